@@ -79,8 +79,8 @@ func (a *Archive) Run(ctx context.Context) error {
 	}
 }
 
-// successorCheckEvery is how often an archive checks whether a standby has taken over. It cannot leave that to its
-// next record, which may wait for a lock, a group or a copy of all data.
+// successorCheckEvery is how often an archive checks whether a standby has taken over. A check with each record is not
+// enough, because the next record may have to wait for a lock, a group or a copy of all data.
 const successorCheckEvery = 5 * time.Second
 
 // runUntilReplaced is runAndRetry, but ends soon after a standby has taken over.
@@ -98,7 +98,7 @@ func (a *Archive) runUntilReplaced(ctx context.Context) error {
 	return cmp.Or(replaced, err)
 }
 
-// awaitSuccessor returns a replacedError, or nil when ctx ends.
+// awaitSuccessor waits until a standby has taken over, and returns a replacedError. It returns nil if ctx ends first.
 func (a *Archive) awaitSuccessor(ctx context.Context) error {
 	for tick.Sleep(ctx, successorCheckEvery) == nil {
 		if m := a.shardMap.Load(); m != nil {
@@ -244,13 +244,13 @@ func (a *Archive) noteEarlierArchive(records []*Record) {
 }
 
 // followFreeze updates the location's ownership file on behalf of a Thaw that cannot reach the location. It runs
-// before the new record r is saved. If a freeze has ended, it revokes the freeze in that file. It also sets
-// r.Exported if the file says that the cluster was exported to Redis. The file keeps saying so until the cluster
-// serves again.
+// before the new record r is saved. If a freeze has ended since the previous record, it calls revokeFreeze, so that no
+// take-over can still rely on that freeze. It also sets r.Exported if the file says that the cluster was exported to
+// Redis. The file keeps saying so until the cluster serves again.
 func (a *Archive) followFreeze(ctx context.Context, previous, r *Record) error {
 	switch {
 	case previous.Frozen && !r.Frozen, previous.isClosed() && !r.isClosed():
-		_, err := revokeFreeze(ctx, a.Repository, r.ClusterID, !r.isClosed())
+		_, err := revokeFreeze(ctx, a.Repository, r.ClusterID, !r.isClosed() /* forgetExport */)
 		r.Exported = errors.Is(err, errExported)
 		if !r.Exported {
 			return err
@@ -311,7 +311,8 @@ func (s *series) cause(err error) error {
 
 // EndArchive unregisters an archive that will not continue. The nodes stop retaining logs for it, and no longer report
 // it as late. The location need not exist. If an archive is still running at another location with the same name, it
-// registers again. If the location is a directory that shows a successor, the cluster is frozen first.
+// registers again. If the location is a directory and shows that a standby has taken over, EndArchive first freezes
+// the cluster.
 func EndArchive(ctx context.Context, cluster Cluster, location string) error {
 	m, err := cluster.Map(ctx)
 	if err != nil {

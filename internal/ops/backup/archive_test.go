@@ -25,7 +25,7 @@ func TestAnArchiveGoesOn(t *testing.T) {
 	errDiskFull := errors.New("the disk is full")
 	for _, test := range []struct {
 		name string
-		// failingAttempts lists the attempts to save a record that fail.
+		// failingAttempts lists the calls of Save that fail, counting from 1.
 		failingAttempts []int
 		reports         string
 	}{
@@ -187,7 +187,10 @@ func TestABackupWaitsForTheConfigGroup(t *testing.T) {
 		for _, test := range []struct {
 			outage      time.Duration
 			wantSuccess bool
-		}{{groupTimeout - 5*time.Second, true}, {groupTimeout + 5*time.Second, false}} {
+		}{
+			{outage: groupTimeout - 5*time.Second, wantSuccess: true},
+			{outage: groupTimeout + 5*time.Second, wantSuccess: false},
+		} {
 			s := series{cluster: &downCluster{twoNodes(), time.Now().Add(test.outage)}, ctx: t.Context()}
 			if err := s.refreshMap(); (err == nil) != test.wantSuccess {
 				t.Errorf("after an outage of %v, refreshMap returned %v, want success: %t", test.outage, err, test.wantSuccess)
@@ -196,8 +199,8 @@ func TestABackupWaitsForTheConfigGroup(t *testing.T) {
 	})
 }
 
-// TestALogIsGoneOnlyIfNoReplicaHasIt has one replica that lacks the log because it received a snapshot, and another
-// that has the log but is still starting.
+// TestALogIsGoneOnlyIfNoReplicaHasIt checks that tryEach waits for a replica that has the log but is still starting.
+// The other replica lacks the log, because it has received a snapshot.
 func TestALogIsGoneOnlyIfNoReplicaHasIt(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := replicas{cluster: twoNodes(), id: 2}

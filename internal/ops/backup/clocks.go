@@ -47,7 +47,7 @@ type ClockSample struct {
 	Leap  int64 `json:"leap,omitempty"`
 }
 
-// clockSample returns the record's clock information. The argument is the previous record, or nil.
+// clockSample returns the record's clock information. previous is the record before it, or nil.
 //
 // If the record has no Clock, clockSample infers it. The clocks were behind the cut if the cut is ahead of the backup
 // host's time and has barely advanced since the previous record. If the cut has advanced normally, the host's clock was
@@ -82,7 +82,7 @@ func (r *Record) aheadOfHost() int64 {
 
 func (s ClockSample) isBehind() bool { return s.Clock < s.Cut }
 
-// mustBeKept reports whether the sample must be kept when records are joined.
+// mustBeKept reports whether the sample shows a wrong clock or a jump. Join keeps such samples when it merges records.
 func (s ClockSample) mustBeKept() bool { return s.isBehind() || s.Leap != 0 }
 
 // era is the period between two backward corrections of the clocks. Times and offsets are in milliseconds.
@@ -184,7 +184,7 @@ func (e *era) clockTimeAt(moment int64) int64 {
 	return moment
 }
 
-// Period is an interval in which any moment can be restored, as measured by the nodes' clocks.
+// Period is an interval in which any moment can be restored. From and To are Unix milliseconds by the nodes' clocks.
 type Period struct {
 	From, To int64
 	// AheadMs is how many milliseconds the clocks were ahead, if the period ends with their correction.
@@ -255,7 +255,8 @@ func Choices(records []*Record, wallTime int64) (choices []Choice) {
 	}
 	add := func(e *era, clockTime int64) {
 		moment, ok := e.lastMomentAt(clockTime)
-		// An inexact match counts only if no gap follows it, because the requested time would be in that gap.
+		// The moment may only approximate the requested time. If a gap follows such a moment, the requested time
+		// is in that gap, and cannot be restored.
 		ok = ok && isRestorable(moment) && (e.clockTimeAt(moment) == clockTime || moment == clockTime || isRestorable(moment+1))
 		if !ok || slices.ContainsFunc(choices, func(c Choice) bool { return c.Moment == moment }) {
 			return

@@ -86,9 +86,9 @@ func TestTimesWhenClocksWereAhead(t *testing.T) {
 		aheadSince int64
 		sameHost   bool
 	}{
-		"the clocks jump ahead":                        {wrongFrom, true},
-		"the archive's clock is right":                 {wrongFrom, false},
-		"the clocks are ahead when the archive begins": {0, false},
+		"the clocks jump ahead":                        {aheadSince: wrongFrom, sameHost: true},
+		"the archive's clock is right":                 {aheadSince: wrongFrom, sameHost: false},
+		"the clocks are ahead when the archive begins": {aheadSince: 0, sameHost: false},
 	} {
 		p := newTimeline(end, test.sameHost, func(real int64) int64 {
 			if real >= test.aheadSince && real < correctedAt {
@@ -141,7 +141,7 @@ func (p *timeline) asRelease0_2(slowByMs int64) *timeline {
 // TestASlowComputerChangesNoTimes uses records of release 0.2.0, which lack the nodes' clocks. The clock of the
 // archive's host may be wrong, and must not affect the choice.
 func TestASlowComputerChangesNoTimes(t *testing.T) {
-	p := newTimeline(noon+3*hour, true, func(int64) int64 { return 0 }).asRelease0_2(5 * minute)
+	p := newTimeline(noon+3*hour, true /* sameHost */, func(int64) int64 { return 0 }).asRelease0_2(5 * minute)
 	for _, p := range []*timeline{p, p.joined()} {
 		for wallTime := int64(noon) + minute; wallTime < noon+3*hour-minute; wallTime += 61234 {
 			if c := Choices(p.records, wallTime); len(c) != 1 || c[0].Moment != wallTime {
@@ -151,11 +151,11 @@ func TestASlowComputerChangesNoTimes(t *testing.T) {
 	}
 }
 
-// TestReleasedTimesWhenClocksWereAhead uses clocks that were two hours ahead when the archive started, and were
+// TestClocksAheadInOldRecords uses clocks that were two hours ahead when the archive started, and were
 // corrected later. In records of release 0.2.0 the only sign of this is that the cuts stop advancing.
-func TestReleasedTimesWhenClocksWereAhead(t *testing.T) {
+func TestClocksAheadInOldRecords(t *testing.T) {
 	const correctedAt, end = noon + 3*hour, noon + 8*hour
-	p := newTimeline(end, false, func(real int64) int64 {
+	p := newTimeline(end, false /* sameHost */, func(real int64) int64 {
 		if real < correctedAt {
 			return 2 * hour
 		}
@@ -172,10 +172,10 @@ func TestReleasedTimesWhenClocksWereAhead(t *testing.T) {
 	}
 }
 
-// TestTimesOfRightClocks checks that with correct clocks each time maps to exactly one moment, which equals the time.
-func TestTimesOfRightClocks(t *testing.T) {
+// TestTimesWithCorrectClocks checks that with correct clocks each time maps to exactly one moment, which equals the time.
+func TestTimesWithCorrectClocks(t *testing.T) {
 	// The clocks differ by a few seconds.
-	p := newTimeline(noon+2*hour, true, func(real int64) int64 { return real % 7 * second })
+	p := newTimeline(noon+2*hour, true /* sameHost */, func(real int64) int64 { return real % 7 * second })
 	for _, p := range []*timeline{p, p.joined()} {
 		for wallTime := int64(noon) + minute; wallTime < noon+2*hour-minute; wallTime += 61234 {
 			if c := Choices(p.records, wallTime); len(c) != 1 || c[0].Moment != wallTime || c[0].AheadMs != 0 {

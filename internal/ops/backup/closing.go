@@ -11,9 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// CheckRestorable returns an error if the named backup cannot be restored because the cluster has other keys. If an earlier
-// attempt had written everything and was interrupted while opening the cluster, CheckRestorable finishes opening it and
-// returns true.
+// CheckRestorable returns an error if the named backup cannot be restored because the cluster has other keys. If an
+// earlier attempt had written everything and was interrupted while opening the cluster, CheckRestorable finishes
+// opening it and returns true.
 func CheckRestorable(ctx context.Context, name string, cluster Cluster) (restored bool, err error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err != nil {
@@ -40,8 +40,8 @@ func (l *loader) reopenAndRefuse(ctx context.Context, m *shardmap.Map, cause err
 	return fmt.Errorf("a backup can only be restored into a cluster without keys: %w", cause)
 }
 
-// CloseForRestore closes a cluster to all clients until a backup is restored. It refuses in the same cases as CheckRestorable,
-// and then closes nothing.
+// CloseForRestore closes a cluster to all clients until a backup is restored. It refuses in the same cases as
+// CheckRestorable, and then closes nothing. The result restored also means the same as there.
 func CloseForRestore(ctx context.Context, name string, cluster Cluster) (restored bool, err error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err != nil {

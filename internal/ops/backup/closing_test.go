@@ -97,8 +97,8 @@ func TestAnotherAttemptOpensTheOtherGroups(t *testing.T) {
 	}
 }
 
-// TestFollowersThatOvertakeEachOtherGetOtherRounds checks that two competing standby writers get different rounds, even
-// if they reach two groups in opposite order.
+// TestFollowersThatOvertakeEachOtherGetOtherRounds checks that two competing followers get different rounds, even if
+// one of them is first at one group, and the other is first at the next.
 func TestFollowersThatOvertakeEachOtherGetOtherRounds(t *testing.T) {
 	var a, b rounds
 	a.adoptGrant(roundsPerGrant)

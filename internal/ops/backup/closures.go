@@ -34,8 +34,8 @@ func FirstClosure(ctx context.Context, cluster Cluster) (*flotillav1.Closure, er
 	return nil, nil
 }
 
-// closureOf returns the closure of a group, or nil if it is open. The loader must have no name. The group then refuses
-// the CHECK step, but the refusal passes through its log and includes its closure.
+// closureOf returns the closure of a group, or nil if it is open. l.closureName must be empty. The group then refuses
+// the CHECK step, but the refusal includes its closure. That is up to date, because the step passes through the log.
 func (l *loader) closureOf(ctx context.Context, id raft.GroupID) (*flotillav1.Closure, error) {
 	response, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
 	if err != nil && response.GetCode() != flotillav1.Code_INVALID {
@@ -88,8 +88,8 @@ type standbyState struct {
 
 	// source is the location that the follower reads.
 	source string
-	// cut is the cut of the latest record that the standby has completely. reachedTime is the primary's time that
-	// the follower has reached, and reportedAt is when the follower last reported. All are in Unix milliseconds.
+	// cut is the cut of the latest record that the standby has received in full. reachedTime is the primary's time
+	// that the follower has reached, and reportedAt is when the follower last reported. All are in Unix milliseconds.
 	cut, reachedTime, reportedAt int64
 	// rewriting is true while the follower rewrites shards. finishing is true once a take-over has asked the follower
 	// to finish without the archive.

@@ -26,8 +26,8 @@ const (
 	silentReplicaWait = 30 * time.Second
 	// groupTimeout is how long to retry a group that does not respond.
 	groupTimeout = 2 * time.Minute
-	// longCallsMax is how many long-running calls may fail and still reset the timer of groupTimeout. The reset is
-	// needed because nodes may restart during a long copy.
+	// longCallsMax limits how often groupTimeout starts over. It does so when a call fails after running for a long
+	// time, because nodes may restart during a long copy.
 	longCallsMax = 5
 )
 

@@ -42,8 +42,8 @@ type copier struct {
 	pace *rateLimiter
 	// timeout applies to reads of the log.
 	timeout adaptiveTimeout
-	// markReplicas sends the marks of cuts. It has its own shard map, because the copier must keep reading from
-	// replicas that the latest map no longer lists.
+	// markReplicas sends the marks of cuts. It has its own shard map, so that a mark never refreshes the map that reads
+	// use. The copier must keep reading from replicas that the latest map no longer lists.
 	markReplicas replicas
 
 	// statusMu guards the fields below.
@@ -149,21 +149,22 @@ func (c *copier) copy(ctx context.Context) error {
 	if len(c.resumePoints) > 0 {
 		end := c.resumePoints[0]
 		c.resumePoints = c.resumePoints[1:]
-		c.setLogStart(end.index, true)
+		c.setLogStart(end.index, true /* hasState */)
 		return c.follow(ctx, end.index, end.term)
 	}
 	var startIndex uint64
 	err := c.tryEach(ctx, func(replica flotillav1.BackupClient) error {
-		r, err := c.readLog(ctx, replica, math.MaxInt64, 0)
+		// Read beyond the end of the log, only to learn the replica's applied index.
+		r, err := c.readLog(ctx, replica, math.MaxInt64, 0 /* term */)
 		startIndex = r.GetApplied()
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	c.setLogStart(startIndex, false)
+	c.setLogStart(startIndex, false /* hasState */)
 	tasks, ctx := errgroup.WithContext(ctx)
-	tasks.Go(func() error { return c.follow(ctx, startIndex, 0) })
+	tasks.Go(func() error { return c.follow(ctx, startIndex, 0 /* term */) })
 	tasks.Go(func() error {
 		return c.tryEach(ctx, func(replica flotillav1.BackupClient) error { return c.copyState(ctx, replica, startIndex) })
 	})
@@ -258,7 +259,7 @@ func (c *copier) setCopiedBytes(bytes int64) {
 	c.progress.bytes = bytes
 }
 
-// follow copies the log after an index until ctx ends.
+// follow copies the log after an index until ctx ends. term is the term of the entry at that index, or 0 if unknown.
 func (c *copier) follow(ctx context.Context, afterIndex, term uint64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	out := c.repo.NewUnsharedStream(ctx)

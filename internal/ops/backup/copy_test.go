@@ -15,9 +15,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestNodesWaitForCopies checks that removedGroupRetention matches the constant in multiraft, which this package must
-// not import.
-func TestNodesWaitForCopies(t *testing.T) {
+// TestRetentionMatchesMultiraft checks that removedGroupRetention matches the constant in multiraft, which this
+// package must not import.
+func TestRetentionMatchesMultiraft(t *testing.T) {
 	if removedGroupRetention != multiraft.FollowedFor || logPauseMax >= removedGroupRetention {
 		t.Errorf("nodes keep removed groups for %v, but this package assumes %v; both must exceed the longest pause between polls, %v", multiraft.FollowedFor, removedGroupRetention, logPauseMax)
 	}
@@ -35,10 +35,11 @@ func TestFollowAfterARecovery(t *testing.T) {
 	cancel()
 	for _, sealed := range []bool{false, true} {
 		c := newCopier(twoNodes(), "", 2, repo)
-		c.setLogStart(2000, true)
+		// The copy has reached index 2000, but the recovered group has marked the cut at index 1520.
+		c.setLogStart(2000, true /* hasState */)
 		c.seal(1520)
 		c.progress.sealed = sealed
-		if err := c.follow(canceled, 2000, 5); err == nil || errors.Is(err, errLogGone) == sealed {
+		if err := c.follow(canceled, 2000, 5 /* term */); err == nil || errors.Is(err, errLogGone) == sealed {
 			t.Errorf("with sealed=%v the copy ended with %v, want errLogGone only if the log is not sealed", sealed, err)
 		}
 	}
@@ -80,7 +81,7 @@ func TestALogEndsOnlyWithoutShards(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		for _, hasShards := range []bool{false, true} {
 			c := newCopier(&vanishingGroup{response: &flotillav1.ReadLogResponse{Applied: 7, HasShards: hasShards}}, "", 2, repo)
-			c.isArchive, c.resumePoints = true, []logEnd{{7, 1}}
+			c.isArchive, c.resumePoints = true, []logEnd{{index: 7, term: 1}}
 			if err := c.run(t.Context()); err != nil || c.status().ended == hasShards ||
 				c.status().removed != hasShards {
 				t.Errorf("with hasShards=%v the copy has the status %+v and the error %v, want removed with shards and ended without", hasShards, c.status(), err)
@@ -99,6 +100,6 @@ func TestARecordWithTooManyShards(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := LoadRecords(t.Context(), repo); !errors.Is(err, repository.ErrDamaged) {
-		t.Errorf("Records returned %v, want ErrDamaged", err)
+		t.Errorf("LoadRecords returned %v, want ErrDamaged", err)
 	}
 }

@@ -43,7 +43,7 @@ type Options struct {
 // Create copies the cluster into a repository, and returns the record. The caller must hold the repository's lock, and
 // must save the record.
 func Create(ctx context.Context, cluster Cluster, repo *repository.Repository, o Options) (*Record, error) {
-	s, err := startSeries(ctx, cluster, repo, nil, nil)
+	s, err := startSeries(ctx, cluster, repo, nil /* records */, nil /* stalls */)
 	if err != nil {
 		return nil, err
 	}
@@ -146,7 +146,7 @@ func (s *series) next() (*Record, error) {
 		if err != nil {
 			return nil, err
 		}
-		// If the group ended after the cut was chosen, the next record sets Group.Over instead.
+		// statuses shows the copies before the cut was chosen. If a group ended later, the next record sets Over.
 		if statuses[id].ended {
 			g.Over = true
 			s.forget(id)
@@ -204,7 +204,8 @@ func (s *series) cut() (cut int64, statuses map[raft.GroupID]copyStatus, err err
 	}
 }
 
-// refreshMap refreshes the shard map. It retries the config group for as long as the copiers retry any other group.
+// refreshMap refreshes the shard map. As with any other group, a backup retries the config group for groupTimeout, and
+// an archive retries it forever.
 func (s *series) refreshMap() error {
 	defer s.stalls.markResumed(s)
 	for began := time.Now(); ; {
@@ -337,7 +338,8 @@ func (s *series) hasShards(id raft.GroupID) bool {
 	return slices.ContainsFunc(s.m.Shards, func(shard shardmap.Assignment) bool { return shard.Group == id })
 }
 
-// markAll sends a mark to the leaders of all groups concurrently. Removed groups are missing from the result.
+// markAll sends a mark to the leaders of all groups concurrently. If cut is 0, it only reads their current moments.
+// Removed groups are missing from the result.
 func (s *series) markAll(cut int64) (answers map[raft.GroupID]*flotillav1.MarkResponse, err error) {
 	calls, ctx := errgroup.WithContext(s.ctx)
 	calls.SetLimit(groupCallsAtOnce)

@@ -10,11 +10,12 @@
 //     is a part of a large value, and is stored like a key.
 //   - A slice is a set of source shards and target shards that cover the same keys. The two clusters may have
 //     different numbers of shards, so one side of a slice has a single shard, and the other has one or more.
-//   - A closed cluster refuses clients during a restore, as a standby, or while frozen. During an import it is
-//     read-only. A closure says why a group is closed, and under which name. A step is a request that checks or changes
-//     a closure.
+//   - A cluster is closed during a restore or an import, as a standby, and while it is frozen. A closed cluster refuses
+//     clients, except that an import allows reads. A closure says why a group is closed, and under which name. A step
+//     is a request that checks or changes a closure. A load is a request that writes keys into a shard.
 //   - A primary is a cluster that archives, and a standby is a cluster that follows the archive. A take-over makes the
-//     standby replace the primary. To thaw is to undo a freeze.
+//     standby replace the primary. It first claims the location, which means that it makes the standby the owner.
+//   - To freeze a cluster is to close it with its keys, so that a successor misses no write. To thaw is to undo that.
 //   - To hold a clock is to keep a closed cluster's time from passing a limit, so that no key expires early.
 //   - To settle is to resolve the transactions and shard moves that were in progress at a cut.
 //   - A round is a fencing token. A closed group refuses loads from a lower round than the highest that it has seen.

@@ -68,15 +68,15 @@ func (f *Follower) finishFromMirror(ctx context.Context) error {
 	}
 	for advanced := !s.settled; advanced; {
 		// Errors are ignored, because the take-over has accepted the loss of unreadable records.
-		advanced, _ = s.mirror.CatchUp(attemptCtx, true)
+		advanced, _ = s.mirror.CatchUp(attemptCtx, true /* listAll */)
 	}
 	if s.mirror.isTorn {
 		return errCannotFinish
 	}
-	return f.finish(ctx, false)
+	return f.finish(ctx, false /* lossless */)
 }
 
-// tryToClaim claims the location for a standby that will open whether or not this succeeds.
+// tryToClaim tries to claim the location during a take-over without the archive. The standby opens even if that fails.
 func (f *Follower) tryToClaim(ctx context.Context) error {
 	current, err := f.ownership(ctx)
 	if err == nil && !(f.isClaimed(current) && current.SkippedArchiveEnd) {

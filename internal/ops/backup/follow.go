@@ -49,7 +49,7 @@ type Follower struct {
 	unusableCount int
 	// takeOver holds the options of TakeOver, if TakeOver itself is running this follower.
 	takeOver TakeOverOptions
-	// claimed is true while that TakeOver depends on having claimed the location.
+	// claimed is true after that TakeOver has claimed the location. It then fails if the location is taken back.
 	claimed bool
 	// intactRecords holds the usable records after a take-over has rolled back to an earlier cut. Otherwise it is nil.
 	intactRecords []*Record
@@ -120,7 +120,7 @@ func (f *Follower) choosePrimary(ctx context.Context) (string, error) {
 	return owner, nil
 }
 
-// ownership returns the ownership of the location, if that belongs to the primary or to the standby.
+// ownership returns the ownership of the location. It fails unless the owner is the primary or the standby.
 func (f *Follower) ownership(ctx context.Context) (repository.Ownership, error) {
 	o, err := f.Repository.Ownership(ctx)
 	if err != nil || o.ID == f.primaryID || o.ID == f.standbyID {

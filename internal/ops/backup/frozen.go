@@ -38,7 +38,7 @@ func (m *Mirror) WatchFreeze(ctx context.Context) (*FreezeWatch, error) {
 // FrozenUntil returns the latest cut up to which the archive shows the freeze, or ErrThawed. It applies no records, so it
 // also works on a settled mirror.
 func (w *FreezeWatch) FrozenUntil(ctx context.Context) (cut int64, err error) {
-	if err := w.mirror.poll(ctx, false); err != nil {
+	if err := w.mirror.poll(ctx, false /* listAll */); err != nil {
 		return 0, err
 	}
 	cut = w.mirror.Last.Cut
@@ -53,8 +53,8 @@ func (w *FreezeWatch) FrozenUntil(ctx context.Context) (cut int64, err error) {
 	return cut, nil
 }
 
-// check returns ErrThawed unless a record is frozen, continues the logs where the last check ended, and has no entry
-// that undoes a freeze.
+// check verifies that a record is frozen, continues the logs where the last check ended, and has no entry that undoes
+// a freeze. Otherwise it returns ErrThawed.
 func (w *FreezeWatch) check(ctx context.Context, r *Record) error {
 	if !r.Frozen {
 		return ErrThawed

@@ -91,7 +91,7 @@ func (t *Target) CompleteImport(ctx context.Context, readIsComplete func() (bool
 			return err
 		}
 	}
-	return t.stepEach(ctx, t.closedMap.Groups, flotillav1.CloseRequest_OPEN_SOON, 0)
+	return t.stepEach(ctx, t.closedMap.Groups, flotillav1.CloseRequest_OPEN_SOON, 0 /* round */)
 }
 
 func (l *loader) decideComplete(ctx context.Context, readIsComplete func() (bool, error)) error {
@@ -133,10 +133,10 @@ func (t *Target) OpenImport(ctx context.Context) error {
 			otherGroups = append(otherGroups, g)
 		}
 	}
-	if err := t.stepEach(ctx, otherGroups, flotillav1.CloseRequest_OPEN_RESTORED, 0); err != nil {
+	if err := t.stepEach(ctx, otherGroups, flotillav1.CloseRequest_OPEN_RESTORED, 0 /* round */); err != nil {
 		return err
 	}
-	return t.stepEach(ctx, decidingGroup, flotillav1.CloseRequest_OPEN_RESTORED, 0)
+	return t.stepEach(ctx, decidingGroup, flotillav1.CloseRequest_OPEN_RESTORED, 0 /* round */)
 }
 
 // ClearImport deletes all keys, before an import writes a copy. It fails if the import is complete.

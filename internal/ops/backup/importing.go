@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// FindImport returns the Target of an earlier CloseForImport, without changing anything. It returns nil if the cluster
-// is not closed under this name. It also returns nil if only some groups are closed, unless the import is complete.
+// FindImport returns the Target of an earlier CloseForImport, without changing anything. All groups with shards must be
+// closed under this name, or at least one if the import is complete. Otherwise FindImport returns nil.
 func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err == nil {

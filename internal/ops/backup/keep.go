@@ -23,8 +23,8 @@ func OutdatedRecords(records []*Record, moment int64) (outdated []*Record) {
 	return outdated
 }
 
-// goesBeyond reports whether g has log entries after the end of the backup base. An archive that ran concurrently with
-// that backup may continue from them.
+// goesBeyond reports whether g has later log entries than the same group has in base, which is a whole backup. An
+// archive that ran concurrently with that backup may continue from those entries.
 func goesBeyond(g *Group, base *Record) bool {
 	baseGroup, ok := base.group(g.ID)
 	return ok && g.Last > baseGroup.Last

@@ -32,7 +32,8 @@ type AbandonOptions struct {
 	Warn func(warning string) error
 }
 
-// AbandonStandby is Abandon for a standby. It refuses without evidence that the primary or its archive still exists.
+// AbandonStandby is Abandon for a standby. If the standby has a full copy, it first requires evidence that the primary
+// or its archive still exists. AbandonOptions.AcceptLoss skips that check.
 func AbandonStandby(ctx context.Context, name string, cluster Cluster, o AbandonOptions) error {
 	state, _, err := readStandby(ctx, cluster)
 	if err != nil {

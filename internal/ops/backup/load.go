@@ -34,7 +34,7 @@ type Contents struct {
 // Load writes a backup into a cluster, verifies it, and reopens the cluster. If Load is interrupted, calling it again
 // with the same backup resumes it.
 func (b *RebuiltCluster) Load(ctx context.Context, cluster Cluster, progress Progress) (Contents, error) {
-	if err := b.checkLevel(ctx, cluster, nil); err != nil {
+	if err := b.checkLevel(ctx, cluster, nil /* selection */); err != nil {
 		return Contents{}, err
 	}
 	// Close the cluster again, because groups may have been created since the caller closed it.
@@ -62,7 +62,7 @@ func (b *RebuiltCluster) checkLevel(ctx context.Context, cluster Cluster, select
 	for shard := range b.Shards {
 		// Check the pages too, because only they show whether a collection has large elements.
 		for _, wantPages := range [2]bool{false, true} {
-			if err := b.cluster.Records(shardmap.ShardID(shard), 0, wantPages, check); err != nil {
+			if err := b.cluster.Records(shardmap.ShardID(shard), 0 /* timeMs */, wantPages, check); err != nil {
 				return err
 			}
 		}
@@ -236,9 +236,9 @@ func (l *loader) hasKeysExpiringSoon(ctx context.Context, i int, compared Conten
 	return unexpired.Keys > compared.Keys, err
 }
 
-// versionMargin is how many versions a shard may have issued since the backup. It must stay well below 1<<32: a
-// shard that is recreated empty starts its versions 1<<32 higher for each generation, and several consecutive
-// restores together must not reach that start.
+// versionMargin is how far a restore raises the versions of a shard. It allows for those that the shard has issued since
+// the backup. It must stay well below 1<<32: a shard that is recreated empty starts its versions 1<<32 higher for each
+// generation, and several consecutive restores together must not reach that start.
 const versionMargin = 1 << 31
 
 // raiseVersions raises the versions of a slice above any that clients may know from the backed-up cluster.
@@ -262,7 +262,8 @@ func (l *loader) sourceShards(i int) []shardmap.ShardID {
 	return shardsOfSlice(i, l.source.Shards, l.shardCount)
 }
 
-// shardsOfSlice returns the shards of slice i in a cluster with n shards.
+// shardsOfSlice returns the shards of slice i in a cluster with n shards. otherShardCount is the number of shards on the
+// other side of the copy.
 func shardsOfSlice(i, n, otherShardCount int) (shards []shardmap.ShardID) {
 	shardsPerSlice := n / min(n, otherShardCount)
 	for s := range shardsPerSlice {

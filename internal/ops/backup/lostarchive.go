@@ -25,8 +25,8 @@ func WithTakeOverAdvice(err error) error {
 		"opens a standby with the keys that it has", err)
 }
 
-// checkArchiveLost returns an error if the failure to read the archive is more likely a mistake of the operator. A
-// take-over without it would then lose writes needlessly, and leave the old primary running.
+// checkArchiveLost returns an error if the archive probably still exists, and the operator has made a mistake. A
+// take-over without the archive would then lose writes needlessly, and leave the old primary running.
 func (f *Follower) checkArchiveLost(ctx context.Context, state standbyState, failure error) error {
 	const advice = "To open the standby without the archive, add --ignore-archive"
 	if errors.Is(failure, ErrOtherCluster) {
@@ -81,7 +81,7 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 		r.Last = &Record{ClusterID: f.primaryID, Cut: state.time()}
 	}
 	isOpen := state.primary == ""
-	// If source is empty, the groups or the follower are too old to understand the request.
+	// If state.source is empty, the groups or the follower are too old to understand a request to finish.
 	if !complete && state.source != "" {
 		if isOpen, err = f.askFollowerToFinish(ctx); err != nil {
 			return r, err

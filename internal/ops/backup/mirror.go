@@ -128,7 +128,7 @@ func (m *Mirror) CatchUp(ctx context.Context, listAll bool) (bool, error) {
 	}
 	if len(m.pending) > 0 && !slices.ContainsFunc(m.pending, m.isContinuedBy) && !listAll {
 		// List all records, because the missing ones may just have been joined under another name.
-		if err := m.poll(ctx, true); err != nil {
+		if err := m.poll(ctx, true /* listAll */); err != nil {
 			return false, err
 		}
 	}
@@ -155,7 +155,8 @@ func (m *Mirror) CatchUp(ctx context.Context, listAll bool) (bool, error) {
 // IsBehind reports whether CatchUp has left records for its next call.
 func (m *Mirror) IsBehind() bool { return len(m.pending) > 0 }
 
-// isConcurrentBackup reports whether r is a separate backup that is less than backupAheadMin ahead of the record last.
+// isConcurrentBackup reports whether r is a backup rather than an archive's record, and its cut is less than
+// backupAheadMin after last.Cut.
 func (r *Record) isConcurrentBackup(last *Record) bool {
 	return !r.Archived && r.Cut < last.Cut+backupAheadMin
 }

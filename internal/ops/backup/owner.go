@@ -45,7 +45,7 @@ func takeOwnership(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *
 	case err != nil:
 		return err
 	case ownership.ID == "":
-		if err := claimLate(ctx, cluster, m, repo, false); err != nil {
+		if err := claimLate(ctx, cluster, m, repo, false /* anyLocation */); err != nil {
 			return err
 		}
 	case ownership.Replaces == m.ClusterID && o.TakeOver:
@@ -56,8 +56,8 @@ func takeOwnership(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *
 	return EnsureOwner(ctx, repo, m.ClusterID, o.TakeOver)
 }
 
-// takeBack returns a location to the primary after a standby has claimed it. Unless the standby is known to be
-// abandoned, this requires acceptLoss, and marks the current owner as replaced.
+// takeBack returns a location to the primary after a standby has claimed it. That is always allowed if the standby is
+// known to be abandoned. Otherwise takeBack requires acceptLoss, and marks the current owner as replaced.
 func takeBack(ctx context.Context, repo *repository.Repository, claim repository.Ownership, acceptLoss bool) error {
 	current, err := repo.Ownership(ctx)
 	switch {
@@ -72,10 +72,10 @@ func takeBack(ctx context.Context, repo *repository.Repository, claim repository
 		"If it is permanently lost or was abandoned, add --accept-loss", replacedError{claim.ID}, repo)
 }
 
-// claimLate records an earlier take-over at a location that was lost at the time, and has since come back or been
-// recreated. The old primary's archive then freezes the old primary. Unless anyLocation is set, this must be the
-// location that the standby followed, so that a drill with a copy of the archive cannot stop the primary. claimLate
-// does nothing if the cluster was never a standby.
+// claimLate claims a location for a former standby that took over while the location was lost. The location has since
+// come back or been recreated. The old primary's archive then sees the claim, and freezes the old primary. Unless
+// anyLocation is set, repo must be the location that the standby followed, so that a drill with a copy of the archive
+// cannot stop the primary. claimLate does nothing if the cluster was never a standby.
 func claimLate(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *repository.Repository, anyLocation bool) error {
 	// If no node responds, the caller fails in its next step.
 	responses, _ := describe(ctx, cluster, m)

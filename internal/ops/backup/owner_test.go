@@ -36,8 +36,16 @@ func TestALocationBelongsToOneCluster(t *testing.T) {
 		takeOver    bool
 		wantRefusal bool
 	}{
-		{current, "a", false, false}, {current, "a", false, false}, {current, "b", false, true}, {current, "b", true, false}, {current, "b", false, false}, {current, "a", false, true},
-		{legacy, "c", false, true}, {legacy, "a", false, false}, {legacy, "b", false, true}, {legacy, "b", true, false},
+		{repo: current, cluster: "a"},
+		{repo: current, cluster: "a"},
+		{repo: current, cluster: "b", wantRefusal: true},
+		{repo: current, cluster: "b", takeOver: true},
+		{repo: current, cluster: "b"},
+		{repo: current, cluster: "a", wantRefusal: true},
+		{repo: legacy, cluster: "c", wantRefusal: true},
+		{repo: legacy, cluster: "a"},
+		{repo: legacy, cluster: "b", wantRefusal: true},
+		{repo: legacy, cluster: "b", takeOver: true},
 	} {
 		if err := EnsureOwner(t.Context(), step.repo, step.cluster, step.takeOver); errors.Is(err, ErrOtherCluster) != step.wantRefusal || !step.wantRefusal && err != nil {
 			t.Errorf("step %d: got the error %v, want a refusal: %v", i, err, step.wantRefusal)
@@ -45,7 +53,7 @@ func TestALocationBelongsToOneCluster(t *testing.T) {
 	}
 	// An archive of the previous owner may still be running.
 	if err := Save(t.Context(), current, record("a", 3000)); !errors.Is(err, ErrOtherCluster) {
-		t.Errorf("a cluster stores a backup after another has taken the place over: %v", err)
+		t.Errorf("saving a record of the previous owner returned %v, want ErrOtherCluster", err)
 	}
 	if err := Save(t.Context(), current, record("b", 3000)); err != nil {
 		t.Error(err)
@@ -71,8 +79,18 @@ func TestBelonging(t *testing.T) {
 		// want is empty if the user has to choose a cluster.
 		want string
 	}{
-		{replaced, "", never, "b"}, {replaced, "b", never, "b"}, {replaced, "b", 2500, "a"}, {replaced, "b", 500, "a"}, {replaced, "b", 3500, "a"}, {replaced, "b", 4500, "b"},
-		{overlapping, "a", never, "a"}, {overlapping, "b", never, "b"}, {overlapping, "a", 4000, "a"}, {overlapping, "", never, ""}, {overlapping, "c", 3000, ""},
+		// If wallTime is the constant never, the case asks for the latest records.
+		{records: replaced, owner: "", wallTime: never, want: "b"},
+		{records: replaced, owner: "b", wallTime: never, want: "b"},
+		{records: replaced, owner: "b", wallTime: 2500, want: "a"},
+		{records: replaced, owner: "b", wallTime: 500, want: "a"},
+		{records: replaced, owner: "b", wallTime: 3500, want: "a"},
+		{records: replaced, owner: "b", wallTime: 4500, want: "b"},
+		{records: overlapping, owner: "a", wallTime: never, want: "a"},
+		{records: overlapping, owner: "b", wallTime: never, want: "b"},
+		{records: overlapping, owner: "a", wallTime: 4000, want: "a"},
+		{records: overlapping, owner: "", wallTime: never, want: ""},
+		{records: overlapping, owner: "c", wallTime: 3000, want: ""},
 	} {
 		got, err := RecordsOfOwnerAt(test.records, test.owner, test.wallTime)
 		if test.want == "" && err == nil || test.want != "" && (err != nil || got[0].ClusterID != test.want) {

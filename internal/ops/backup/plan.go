@@ -23,8 +23,8 @@ type Plan struct {
 // ErrNotRestorable means that no backup covers the requested time.
 var ErrNotRestorable = errors.New("there is no backup of that time")
 
-// PlanForMoment returns the plan for a moment, which is usually a time in Unix milliseconds. The records may belong to several
-// clusters.
+// PlanForMoment returns the plan for restoring a moment. A moment equals the time in Unix milliseconds unless the clocks
+// were wrong; see clocks.go. The records may belong to several clusters.
 func PlanForMoment(records []*Record, cut int64) (*Plan, error) {
 	var last *Record
 	var recordsUpToLast []*Record
@@ -71,7 +71,7 @@ func RecordsOf(cluster string, records []*Record) (clusterRecords []*Record) {
 	return clusterRecords
 }
 
-// planFor takes the latest state of each group that is not later than the cut, and the log from there to the last record.
+// planFor returns a plan with each group's latest state at or before the cut, and its log from there to the last record.
 func planFor(records []*Record, cut int64) (*Plan, error) {
 	last := records[len(records)-1]
 	p := &Plan{Cut: cut, Shards: last.Shards}
@@ -120,7 +120,7 @@ func planGroup(records []*Record, id uint64, cut int64) (Group, error) {
 // needed if the log is complete from its first entry.
 func stateAndLog(parts []groupPart, cut int64) (Group, bool) {
 	var log []repository.Stream
-	// log contains all entries after this index.
+	// The streams in log contain all entries after the index logStart.
 	logStart := uint64(math.MaxUint64)
 	for _, g := range slices.Backward(parts) {
 		if logStart == math.MaxUint64 || g.After < logStart && logStart <= g.Last {

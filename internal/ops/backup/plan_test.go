@@ -16,12 +16,12 @@ func onePieceStream(name string) []repository.Stream {
 	return []repository.Stream{{Bytes: 1, Pieces: []string{name}}}
 }
 
-// backupRecord returns the record of a backup. archiveRecord returns a record of an archive, which has only log
-// entries.
+// backupRecord returns the record of a backup of one group. It has a state, and the log entries in (after, last].
 func backupRecord(name string, cut int64, after, last uint64) *Record {
 	return &Record{Name: name, Cut: cut, Shards: 4, Groups: []Group{{ID: 2, Index: after + 1, State: onePieceStream(name)[0], After: after, Last: last, Log: onePieceStream(name)}}}
 }
 
+// archiveRecord returns a record of an archive. It has only the log entries in (after, last].
 func archiveRecord(name string, cut int64, after, last uint64) *Record {
 	return &Record{Name: name, Cut: cut, Shards: 4, Groups: []Group{{ID: 2, After: after, Last: last, Log: onePieceStream(name)}}}
 }
@@ -105,7 +105,9 @@ func TestNothingNeededIsOutdated(t *testing.T) {
 		moment   int64
 		outdated int
 	}{
-		{sampleRecords(), 90, 0}, {sampleRecords(), 100, 0}, {sampleRecords(), 124, 0}, {sampleRecords(), 125, 3}, {sampleRecords(), 199, 3}, {sampleRecords(), 200, 5}, {sampleRecords(), 1000, 5},
+		// Each case has the earliest moment that must stay restorable, and the expected number of outdated records.
+		{sampleRecords(), 90, 0}, {sampleRecords(), 100, 0}, {sampleRecords(), 124, 0}, {sampleRecords(), 125, 3},
+		{sampleRecords(), 199, 3}, {sampleRecords(), 200, 5}, {sampleRecords(), 1000, 5},
 		{overlapping, 124, 0}, {overlapping, 125, 2}, {overlapping, 199, 2}, {overlapping, 200, 5},
 	} {
 		outdated, rest := prune(test.records, test.moment)
@@ -121,7 +123,7 @@ func TestNothingNeededIsOutdated(t *testing.T) {
 	}
 }
 
-// prune returns the records that are not outdated.
+// prune returns the number of outdated records, and the remaining records.
 func prune(records []*Record, moment int64) (outdatedCount int, kept []*Record) {
 	outdatedRecords := OutdatedRecords(records, moment)
 	return len(outdatedRecords), slices.DeleteFunc(slices.Clone(records), func(r *Record) bool { return slices.Contains(outdatedRecords, r) })

@@ -80,7 +80,7 @@ type Group struct {
 	// LastTerm is the term of the entry at Last, or 0 if it is unknown.
 	LastTerm uint64              `json:"last_term"`
 	Log      []repository.Stream `json:"log,omitempty"`
-	// Ended is true if the group was removed, after giving up all its shards.
+	// Ended is true if the group has given up all its shards and was removed, so that Last is the end of its log.
 	Ended bool `json:"ended,omitempty"`
 	// Over is true if the group was removed before the cut was chosen. Ended also covers a removal just after that.
 	Over bool `json:"over,omitempty"`

@@ -25,7 +25,7 @@ type reporter struct {
 
 // sendProgress says what a follower has sent to the standby.
 type sendProgress struct {
-	// last is the record that the standby has, except for a slice that is being compared. It is nil at first.
+	// last is the latest record that was sent, or nil at first. A slice that is being compared may lack its changes.
 	last *Record
 	// cut is the cut of the latest record that the standby has in all slices.
 	cut int64

@@ -64,8 +64,8 @@ func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *P
 	return r, nil
 }
 
-// RaiseRevisions makes virtual etcds start the given number of revisions above store.RestoreBase for the current time.
-// It must be called before any other method.
+// RaiseRevisions raises the revisions of the virtual etcds (the key spaces of the etcd port). They then start at
+// store.RestoreBase of the current time, plus increment. It must be called before any other method.
 func (b *RebuiltCluster) RaiseRevisions(increment int64) {
 	b.cluster.RaiseRevisionsAt(time.Now().UnixMilli(), increment)
 }
@@ -79,7 +79,7 @@ func (b *RebuiltCluster) CountContents(ctx context.Context, progress Progress) (
 	for shard := range b.Shards {
 		bytesBefore := contents.Bytes
 		for _, isPage := range []bool{true, false} {
-			err := b.cluster.Records(shardmap.ShardID(shard), 0, isPage, func(r rebuild.Record) error {
+			err := b.cluster.Records(shardmap.ShardID(shard), 0 /* timeMs */, isPage, func(r rebuild.Record) error {
 				contents.addRecord(r, isPage)
 				bytesRead.add(len(r.Name) + len(r.Value))
 				return ctx.Err()
@@ -100,7 +100,8 @@ type builder struct {
 	bytesRead meter
 }
 
-// installStart gives a group the state from which its log continues.
+// installStart gives a group the state from which its log continues. If the backup has no state, it creates an empty
+// group, because the log then starts at its first entry.
 func (b *builder) installStart(ctx context.Context, g *Group) error {
 	if g.State.Bytes == 0 {
 		return b.cluster.Found(raft.GroupID(g.ID))

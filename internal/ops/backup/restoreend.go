@@ -13,7 +13,8 @@ import (
 // From feature level 5 on, the group of shard 0 decides whether a restore is completed or abandoned. Both commands go
 // to that group first, and it accepts only the one that arrives first.
 
-// restoreRound makes a group say in its response whether it has the complete backup. Restores have no other rounds.
+// restoreRound is the only round that a restore uses. If a step carries it, the group says in its response whether it
+// has the complete backup.
 const restoreRound = 1
 
 // markRestored tells the groups with shards that the restore is complete. It fails if Abandon has reached the deciding

@@ -12,6 +12,7 @@ import (
 // TestGroupsTakeTurns checks that the slices of one group are written in order, and those of different groups
 // concurrently.
 func TestGroupsTakeTurns(t *testing.T) {
+	// Slices 0 to 2 go to group 2, slices 3 and 4 to group 3, and slice 5 to group 4.
 	scheduler := newSliceScheduler([]raft.GroupID{2, 2, 2, 3, 3, 4})
 	if got, want := scheduler.order(), []int{0, 3, 5, 1, 4, 2}; !slices.Equal(got, want) {
 		t.Errorf("the order of the slices is %v, want %v", got, want)

@@ -82,7 +82,8 @@ type logPart struct {
 	start int64
 }
 
-// add merges a record's log into l.parts, and returns the start of the resulting part.
+// add merges a record's log into l.parts. It returns the earliest moment that the resulting part can restore; see
+// logPart.start.
 func (l *groupLog) add(g *Group, cut int64) int64 {
 	part := logPart{g.After, g.Last, never}
 	if g.State.Bytes > 0 && g.Index >= g.After {

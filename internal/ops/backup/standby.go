@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// A follower compares one slice after another. After each it pauses for comparePause, or comparePauseFactor times
-// as long as the comparison took.
+// A follower compares one slice after another. After each, it pauses for comparePauseFactor times as long as the
+// comparison took, and at least for comparePause.
 const (
 	comparePause       = time.Second
 	comparePauseFactor = 10
@@ -38,8 +38,8 @@ type standby struct {
 	dirtySlices map[int]bool
 	// mirrorTime is the mirror's time at the last call of Changes.
 	mirrorTime int64
-	// clockReached is a time that the cluster's clock may have reached, even though the mirror was rolled back to
-	// before it.
+	// clockReached is the latest time that the cluster's clock may have reached. It is set only after a take-over has
+	// rolled the mirror back, because the clock may then be ahead of the mirror.
 	clockReached int64
 
 	// comparison is the comparison in progress, or nil.
@@ -122,8 +122,8 @@ func (s *standby) collectChanges() error {
 	return nil
 }
 
-// addNames adds the names of changed records. If the number of earlier names that are still unsent exceeds the limit,
-// it drops those and marks their slices as dirty.
+// addNames adds the names of changed records to s.unsentNames. If that already has more names than the limit, addNames
+// first drops them, and marks their slices as dirty.
 func (s *standby) addNames(changed map[shardmap.ShardID]map[string]struct{}, limit int) {
 	unsent := 0
 	for _, names := range s.unsentNames {

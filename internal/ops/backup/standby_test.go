@@ -13,7 +13,8 @@ func TestUnsentNamesAreBounded(t *testing.T) {
 	s := newStandby(&Target{loader: &loader{shardCount: 2}}, &Mirror{Last: &Record{Shards: 4}})
 	clear(s.dirtySlices)
 	for i := range 20 {
-		s.addNames(map[shardmap.ShardID]map[string]struct{}{3: {strconv.Itoa(i): {}}}, 5)
+		// Shard 3 of the mirror belongs to slice 1.
+		s.addNames(map[shardmap.ShardID]map[string]struct{}{3: {strconv.Itoa(i): {}}}, 5 /* limit */)
 	}
 	if len(s.unsentNames[3]) > 6 || !s.dirtySlices[1] || s.dirtySlices[0] {
 		t.Errorf("got the unsent names %v and the dirty slices %v, want at most 6 names, and only slice 1 dirty", s.unsentNames, s.dirtySlices)

@@ -13,8 +13,8 @@ import (
 // PollInterval is how often followers of an archive look for new records.
 const PollInterval = 100 * time.Millisecond
 
-// listAllAfter is how long tail waits for a new record before it lists all names. A new record can sort before the last
-// one if it is a whole backup, or if the clocks were set back.
+// listAllAfter is how long tail waits for a new record before it lists all names. That is needed because a new name can
+// sort before the last one: if the record is a whole backup, or if the clocks were set back.
 const listAllAfter = 10 * time.Second
 
 // listAllEvery is how often all names are listed anyway, so that those of deleted records are forgotten.
@@ -25,7 +25,7 @@ type tail struct {
 	repo    *repository.Repository
 	cluster string
 	seen    map[string]bool
-	// lastLogName is the name of the last record that starts with logPrefix.
+	// lastLogName is the latest record name that starts with logPrefix.
 	lastLogName string
 	// activeAt is when tail last found a record or listed all names.
 	activeAt time.Time

@@ -123,7 +123,7 @@ func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
 		return TakeOverResult{}, errors.New("this cluster is no standby: name one with --server, or run flotilla follow first")
 	}
 	f.primaryID = current.Replaces
-	return f.checkAndBuildResult(ctx, nil)
+	return f.checkAndBuildResult(ctx, nil /* lastBeforeClaim */)
 }
 
 // checkAndBuildResult checks a standby that has opened after a claim, and builds the result. lastBeforeClaim is the
@@ -262,7 +262,7 @@ func awaitFreeze(ctx context.Context, repo *repository.Repository, last *Record)
 	reason := "it has stored nothing. Start flotilla backup archive at the primary"
 	newRecords := 0
 	for began := time.Now(); time.Since(began) < freezeTimeout; {
-		records, err := recordTail.next(ctx, false)
+		records, err := recordTail.next(ctx, false /* listAll */)
 		if err != nil {
 			return nil, err
 		}
@@ -361,7 +361,8 @@ func lastRecord(ctx context.Context, repo *repository.Repository, cluster string
 			if len(records) == 0 {
 				continue
 			}
-			// The second pass sees the archive's records. As in a Mirror, they win unless a backup is much later.
+			// The first pass finds the latest backup, and the second finds the archive's latest record. As in a Mirror,
+			// the archive's record wins unless the backup is much later.
 			if r := records[0]; last == nil || r.Cut > last.Cut || last.isConcurrentBackup(r) {
 				last = r
 			}

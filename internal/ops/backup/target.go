@@ -24,8 +24,8 @@ const ClockMargin = time.Minute
 // changesAtOnce limits the requests that a Writer has in flight.
 const changesAtOnce = 32
 
-// importBytes is extra buffer memory for the Writer of an import. Its records arrive in no shard order, so with less
-// memory each request would carry only a few dozen.
+// importBytes is extra buffer memory for the Writer of an import. Its records are not sorted by shard, so with less
+// memory each request would carry only a few dozen of them.
 const importBytes = 88 << 20
 
 // Target is a cluster that is closed for an import or a follower. Its clock is held: it advances only as far as
@@ -120,8 +120,8 @@ func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, 
 // ShardCount is the number of shards of the cluster.
 func (t *Target) ShardCount() int { return t.shardCount }
 
-// unknownLag is the lag argument of HoldClock that makes the cluster keep the last reported lag. If none has been
-// reported, the lag is measured from now.
+// unknownLag is passed to HoldClock if the lag is not known. The cluster then keeps the last report. If there has been
+// none, it measures the lag from now.
 const unknownLag = -time.Millisecond
 
 // HoldClock lets the cluster's clock advance up to the given time (Unix ms), and tells the cluster how far it lags behind
@@ -205,8 +205,8 @@ const (
 )
 
 // adoptGrant adopts a range that a group has granted, if it is the highest so far. Two racing followers may get the
-// same highest range from different groups. Their grants from the first group always differ, so that grant selects the
-// part of the range.
+// same highest range from different groups. But the first group always grants them different ranges. So each follower
+// uses its first grant to choose a part of the highest range, and their rounds differ.
 func (r *rounds) adoptGrant(round uint64) {
 	r.firstGrant.CompareAndSwap(0, round)
 	part := r.firstGrant.Load() / roundsPerGrant % (partsPerGrant / 2)

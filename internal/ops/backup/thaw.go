@@ -32,7 +32,8 @@ var errExported = errors.New("an export of this cluster has finished, so program
 
 // ThawOptions are the options of Thaw.
 type ThawOptions struct {
-	// Archive is needed only if the cluster's archive does not run, and is not in a directory on this machine.
+	// Archive is the location of the cluster's archive. It may be left out if the archive is running, or if the
+	// location is a directory on this machine.
 	Archive Location
 	// AcceptLoss thaws the cluster even if another one may have replaced it.
 	AcceptLoss bool
@@ -73,8 +74,8 @@ type thaw struct {
 	m       *shardmap.Map
 	// freezeNames has the name of each frozen group's freeze.
 	freezeNames map[raft.GroupID]string
-	// successor is the cluster that has replaced this one, according to the groups. It is cleared if a location turns
-	// out to have been given back.
+	// successor is the cluster that has replaced this one, according to the groups. It is cleared if a location shows
+	// that this cluster has since taken it back from that successor.
 	successor string
 	// revokedLocations has the names of the locations at which the freeze has been revoked.
 	revokedLocations []string
@@ -296,7 +297,8 @@ func (t *thaw) awaitArchives(ctx context.Context, unreached map[string]*flotilla
 	return nil
 }
 
-// checkStillThawing returns an error if an archive has found a successor, and has renamed the freeze.
+// checkStillThawing returns an error if the name of the freeze now shows a successor. An archive renames the freeze
+// when it finds that a standby has taken over.
 func (t *thaw) checkStillThawing(ctx context.Context) error {
 	closure, err := FirstClosure(ctx, t.cluster)
 	if successor, replaced := protocol.Successor(closure.GetName()); replaced {

@@ -16,6 +16,7 @@ import (
 // slowLog is a node with a long log, behind a link that carries bytesPerSecond.
 type slowLog struct {
 	flotillav1.BackupClient
+	// bytesPerSecond is a plain number. Its type only saves conversions.
 	bytesPerSecond time.Duration
 }
 
@@ -29,10 +30,11 @@ func TestTheLogIsReadOverASlowLink(t *testing.T) {
 		c := newCopier(twoNodes(), "", 2, nil)
 		read := func(rate time.Duration) error {
 			return c.tryEach(t.Context(), func(flotillav1.BackupClient) error {
-				_, err := c.readLog(t.Context(), slowLog{bytesPerSecond: rate}, 1, 1)
+				_, err := c.readLog(t.Context(), slowLog{bytesPerSecond: rate}, 1 /* afterIndex */, 1 /* term */)
 				return err
 			})
 		}
+		// Two reads over a slow link raise the timeout, and two over a fast link must lower it again.
 		for _, rate := range []time.Duration{20_000, 20_000, 1 << 30, 1 << 30} {
 			if err := read(rate); err != nil {
 				t.Fatal(err)
