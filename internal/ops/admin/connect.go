@@ -34,7 +34,7 @@ func (d DialFunc) options() []grpc.DialOption {
 }
 
 // connect returns a connection that is ready for calls. If the server cannot be reached, the
-// error is an *unreachable.
+// error is an *unreachableError.
 func (c *Client) connect(ctx context.Context, server string, creds credentials.TransportCredentials) (*grpc.ClientConn, error) {
 	options := append(wire.DialOptions(), grpc.WithContextDialer(reach.DialTCP))
 	options = append(options, c.Dial.options()...)

@@ -24,8 +24,8 @@ const InitPollInterval = 500 * time.Millisecond
 // InitAndWait creates a cluster once all servers have started, unless one of them already belongs to a cluster. It
 // returns the cluster's ID when the cluster serves. It may be killed at any point and run again.
 //
-// It must wait for all servers. A missing one may belong to a cluster that the others have forgotten because they
-// lost their disks.
+// It creates a cluster only after all servers have responded. A missing one may belong to a cluster that the others
+// have forgotten because they lost their disks.
 func (c *Client) InitAndWait(ctx context.Context, r *flotillav1.InitRequest, stderr io.Writer) (cluster string, err error) {
 	servers, err := c.Servers()
 	if err != nil {

@@ -66,7 +66,7 @@ func (c *Client) WhileReachable(ctx context.Context, kv *client.Client, awaitClo
 }
 
 // awaitServer returns nil as soon as kv has a shard map, a server is reachable, or ctx ends. If no server is
-// reachable, it returns the reason when none is likely to come up, or when the channel ended is closed.
+// reachable, it keeps trying until none is likely to come up or the channel ended is closed. It then returns the reason.
 func (c *Client) awaitServer(ctx context.Context, kv *client.Client, awaitClosedPorts bool, ended <-chan struct{}) (lastErr error) {
 	began := time.Now()
 	for pause := ReachCheckDelay; ; pause = ReachCheckEvery {
@@ -95,7 +95,7 @@ func (c *Client) awaitServer(ctx context.Context, kv *client.Client, awaitClosed
 
 // WaitMap waits until kv has a shard map and is ready for use.
 func (c *Client) WaitMap(ctx context.Context, kv *client.Client) error {
-	return c.WhileReachable(ctx, kv, false, func(ctx context.Context) error {
+	return c.WhileReachable(ctx, kv, false /* awaitClosedPorts */, func(ctx context.Context) error {
 		_, err := kv.WaitMap(ctx)
 		return err
 	})
@@ -122,7 +122,7 @@ func (c *Client) Explain(ctx context.Context, err error) error {
 	if !errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrDamaged) {
 		return err
 	}
-	if _, statusErr := c.Status(ctx, false); statusErr != nil && !errors.Is(statusErr, ErrUnknownCall) && !IsDenied(statusErr) {
+	if _, statusErr := c.Status(ctx, false /* shards */); statusErr != nil && !errors.Is(statusErr, ErrUnknownCall) && !IsDenied(statusErr) {
 		return statusErr // This error says why no node responds.
 	}
 	return fmt.Errorf("%v; flotilla status shows what the cluster is waiting for", err)

@@ -43,8 +43,8 @@ func (s *Scaler) ordinalIn(name string) (uint64, bool) {
 // dnsTimeout limits the DNS lookups of KeepsAllPods.
 const dnsTimeout = 10 * time.Second
 
-// KeepsAllPods reports whether a headless Kubernetes service has no pod that would be removed, as before the first
-// installation. It returns false if DNS gives no clear result.
+// KeepsAllPods reports whether scaling would keep every pod of a headless Kubernetes service. That includes a service
+// without pods, as before the first installation. It returns false if DNS gives no clear result.
 func (s *Scaler) KeepsAllPods(ctx context.Context, service string) bool {
 	ctx, cancel := context.WithTimeout(ctx, dnsTimeout)
 	defer cancel()
@@ -77,7 +77,7 @@ func (s *Scaler) undrainKept(ctx context.Context) (others []*flotillav1.Node, m 
 		case i >= s.KeepCount:
 			others = append(others, n)
 		case n.State == "draining":
-			if err := s.drain(ctx, n, true); err != nil {
+			if err := s.drain(ctx, n, true /* undo */); err != nil {
 				return nil, nil, err
 			}
 			fmt.Fprintf(s.Out, "node %s is kept and no longer being drained\n", n.Name)
@@ -110,9 +110,9 @@ func (s *Scaler) Prepare(ctx context.Context) error {
 		if n.State != "up" {
 			continue
 		}
-		if err := s.drain(ctx, n, false); err != nil {
+		if err := s.drain(ctx, n, false /* undo */); err != nil {
 			for _, n := range draining {
-				if undoErr := s.drain(ctx, n, true); undoErr != nil {
+				if undoErr := s.drain(ctx, n, true /* undo */); undoErr != nil {
 					return fmt.Errorf("%w; node %s is still being drained: %w", err, n.Name, undoErr)
 				}
 			}
@@ -158,6 +158,7 @@ func (s *Scaler) Finish(ctx context.Context) error {
 	return nil
 }
 
+// orderWithout describes the departure of the given nodes, for Scaler.Confirm.
 func orderWithout(nodes []*flotillav1.Node) report.Order {
 	return report.Order{LeavingNodes: report.ConvertAll(nodes, (*flotillav1.Node).GetId)}
 }

@@ -104,7 +104,7 @@ func belongsToCluster(ctx context.Context, conn grpc.ClientConnInterface, cluste
 // StatusWithVersions returns the status, including the versions of all nodes. Release 0.1.0 does not collect them,
 // so if the server runs that release, the other nodes are tried.
 func (c *Client) StatusWithVersions(ctx context.Context) (*flotillav1.ClusterStatus, error) {
-	s, err := c.Status(ctx, false)
+	s, err := c.Status(ctx, false /* shards */)
 	if err != nil || s.Level != 0 {
 		return s, err
 	}
@@ -135,7 +135,7 @@ const (
 
 // UpgradeStatus returns the feature levels of the cluster and its nodes.
 func (c *Client) UpgradeStatus(ctx context.Context) (*flotillav1.UpgradeStatus, error) {
-	return c.callUpgrade(ctx, false)
+	return c.callUpgrade(ctx, false /* finish */)
 }
 
 // FinishUpgrade raises the feature level, and waits until all groups have it. While it waits, it calls onWait with
@@ -145,7 +145,7 @@ func (c *Client) FinishUpgrade(ctx context.Context, timeout time.Duration, onWai
 	defer cancel()
 	began := time.Now()
 	for {
-		s, err := c.callUpgrade(ctx, true)
+		s, err := c.callUpgrade(ctx, true /* finish */)
 		if err != nil {
 			return nil, err
 		}
