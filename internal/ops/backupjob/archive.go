@@ -98,7 +98,7 @@ func archiveReport(records []*backup.Record, r *backup.Record) string {
 	return "The archive continues. It has any time since " + from
 }
 
-// save stores a record of the archive. It marks a whole backup that lacks lost shards.
+// save stores a record of the archive. If the record is a whole backup and shards are lost, it sets Record.LacksShards.
 func (a *Archiver) save(ctx context.Context, r *backup.Record) (err error) {
 	a.endCopyStage()
 	if r.IsWhole() { // The record is a full backup. With --keep, it replaces the earlier backups.

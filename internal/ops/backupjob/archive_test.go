@@ -10,6 +10,7 @@ import (
 
 // TestArchiveReport checks that an archive that could not catch up reports the gap.
 func TestArchiveReport(t *testing.T) {
+	// state and log return the copy of a group, with and without a state. Both have the 10 entries after an index.
 	state := func(id, after uint64) backup.Group {
 		return backup.Group{ID: id, Index: after, After: after, Last: after + 10, State: repository.Stream{Bytes: 1}}
 	}

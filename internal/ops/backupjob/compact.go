@@ -25,7 +25,8 @@ type compactor struct {
 	// writes.
 	open func(context.Context) (*repository.Repository, error)
 
-	// newRecords holds the records that were saved since the last compaction began.
+	// newRecords holds the records that were saved since the last compaction began. A record with a state resets it,
+	// because such a record cannot be joined.
 	newRecords    []*backup.Record
 	lastStartedAt time.Time
 	running       sync.WaitGroup

@@ -10,9 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
-// TestAnArchiveDoesNotWaitForItsTidier checks that records can be saved during a compaction, and that the compaction
+// TestAnArchiveDoesNotWaitForCompaction checks that records can be saved during a compaction, and that the compaction
 // joins only the records that existed when it began.
-func TestAnArchiveDoesNotWaitForItsTidier(t *testing.T) {
+func TestAnArchiveDoesNotWaitForCompaction(t *testing.T) {
 	ctx, dir := t.Context(), t.TempDir()
 	repo, err := repository.Create(ctx, dir, repository.Options{})
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 
 // check refuses a backup that would do harm, before the location is locked or changes its owner.
 func (b *Creation) check(ctx context.Context) error {
-	s, err := b.Cluster.Status(ctx, false)
+	s, err := b.Cluster.Status(ctx, false /* shards */)
 	if err != nil && b.Options.TakeOver && !admin.IsDenied(err) {
 		return err
 	}
@@ -53,7 +53,7 @@ func lostShardsLine(s *flotillav1.ClusterStatus) string {
 	return ""
 }
 
-// An archive rarely requests the status, because that involves all nodes.
+// An archive checks for lost shards only once a minute, because a request for the status involves all nodes.
 const (
 	lostShardsEvery   = time.Minute
 	lostShardsTimeout = 5 * time.Second
@@ -72,7 +72,7 @@ func (w *lostShardsWatch) check(ctx context.Context) {
 	w.checkedAt = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, lostShardsTimeout)
 	defer cancel()
-	s, err := w.cluster.Status(ctx, false)
+	s, err := w.cluster.Status(ctx, false /* shards */)
 	if err != nil {
 		return
 	}
@@ -87,8 +87,8 @@ func (w *lostShardsWatch) check(ctx context.Context) {
 	w.areLost = line != ""
 }
 
-// warnOfNewLocation warns if the cluster's earlier backups are not at the location. Some scripts use a new location
-// each time, so this is not an error.
+// warnOfNewLocation warns if the location is empty although the cluster was backed up before. Some scripts use a new
+// location each time, so this is not an error.
 func warnOfNewLocation(ctx context.Context, stderr io.Writer, repo *repository.Repository, s *flotillav1.ClusterStatus) {
 	if !slices.ContainsFunc(s.GetGroups(), func(g *flotillav1.GroupStatus) bool { return g.GetBackedUp() != 0 }) {
 		return

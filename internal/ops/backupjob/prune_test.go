@@ -8,6 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
+// TestKeepWithAClockThatIsAhead checks that the retention period is measured by the nodes' clocks. The machine that
+// makes the daily backups is a year ahead of them.
 func TestKeepWithAClockThatIsAhead(t *testing.T) {
 	repo, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 	if err != nil {

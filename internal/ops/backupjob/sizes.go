@@ -11,7 +11,7 @@ import (
 // disk, although these are partly compressed. For exact sizes the leaders would have to read up to 200 MB of each
 // group, which delays clients and evicts their data from the caches.
 func groupSizes(ctx context.Context, cluster *admin.Client) map[raft.GroupID]int64 {
-	s, err := cluster.Status(ctx, false)
+	s, err := cluster.Status(ctx, false /* shards */)
 	if err != nil {
 		return nil // The backup may still succeed.
 	}
@@ -22,8 +22,8 @@ func groupSizes(ctx context.Context, cluster *admin.Client) map[raft.GroupID]int
 	return sizes
 }
 
-// countRoundsMax limits the status requests of CountKeys. For each request, the nodes count only some shards. They
-// recount a shard after it was written to.
+// countRoundsMax limits the status requests of CountKeys. It needs several, because the nodes count only some shards for
+// each request. It needs a limit, because a write makes them count a shard again.
 const countRoundsMax = 100
 
 // CountKeys returns the number of keys in the cluster, or -1 if it is unknown. If only some shards could be counted,
@@ -31,7 +31,7 @@ const countRoundsMax = 100
 func CountKeys(ctx context.Context, cluster *admin.Client) int64 {
 	keys, countedShards, shardsTotal := int64(0), int64(0), int64(0)
 	for range countRoundsMax {
-		s, err := cluster.Status(ctx, true)
+		s, err := cluster.Status(ctx, true /* shards */)
 		if err != nil {
 			break
 		}

@@ -31,6 +31,7 @@ func TestTempDir(t *testing.T) {
 		t.Fatal(err)
 	}
 	removeOther()
+	// The table says whether each directory must still exist.
 	for name, want := range map[string]bool{tempPrefix + "killed": false, tempPrefix + "2026": true, "other": true, filepath.Base(filepath.Dir(dirInUse)): true} {
 		if _, err := os.Stat(filepath.Join(parent, name)); (err == nil) != want {
 			t.Errorf("%s: got %v from Stat, want exists = %v", name, err, want)
