@@ -17,10 +17,10 @@ const (
 	signatureMax = 16
 )
 
-// ForeignKey returns a key that the workload would overwrite although no workload has written it, or "" if it finds
-// none among the first keys.
+// ForeignKey looks for a user's key that the workload would overwrite: one whose value does not come from an earlier
+// benchmark. It examines only the first few keys, and returns "" if it finds none.
 func ForeignKey(ctx context.Context, c *client.Client, w Workload) (string, error) {
-	numbered := client.Range(string(keyName(0)), keyPrefix+":") // The colon follows the digits.
+	numbered := client.Range(string(keyName(0)), keyPrefix+":") // In ASCII, the colon sorts right after the digits.
 	for item, err := range c.Scan(ctx, numbered, client.Limit(foreignSample)) {
 		if err != nil {
 			return "", err

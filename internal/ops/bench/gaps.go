@@ -11,7 +11,7 @@ type gaps struct {
 	// group is the group that sent the last response.
 	group   uint64
 	longest time.Duration
-	// handOver is the longest gap around a response that came from another group than the previous one.
+	// handOver is the longest gap shortly before a change of the responding group.
 	handOver time.Duration
 	// recent is a ring of the latest gaps, with one slot for each request in flight. That many responses of the old
 	// group can still arrive after the handover, and they split the pause into several gaps.

@@ -10,6 +10,7 @@ import (
 func TestGaps(t *testing.T) {
 	start := time.Now()
 	g := gaps{recent: make([]time.Duration, 3)}
+	// Each element is a response: its time in milliseconds, and the group that sent it. The move pauses from 33 to 40.
 	for _, a := range []struct {
 		ms    int
 		group uint64

@@ -249,7 +249,7 @@ func (b *MoveBench) move(ctx context.Context, to uint64) (*flotillav1.Move, erro
 		return nil, err
 	}
 	for {
-		moves, _, err := b.Cluster.Moves(ctx, true)
+		moves, _, err := b.Cluster.Moves(ctx, true /* brief */)
 		if err != nil {
 			return nil, err
 		}

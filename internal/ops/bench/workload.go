@@ -93,7 +93,7 @@ const windowMax = 256
 
 // Prepare does the setup that must not be measured. If the workload reads, it writes every key so that the reads
 // find values. Otherwise it writes a few keys to open connections and find the leaders. In that case it ignores all
-// errors except a missing right, because Run will report them.
+// errors except a denied permission, because Run will report them.
 func Prepare(ctx context.Context, s Store, w Workload) error {
 	keys := w.Keys
 	if w.Reads == 0 {

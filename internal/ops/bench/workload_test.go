@@ -132,7 +132,7 @@ func TestOneSlowAnswerHoldsUpNothingElse(t *testing.T) {
 	}
 }
 
-func TestFailuresAreCountedApart(t *testing.T) {
+func TestFailuresAreCountedSeparately(t *testing.T) {
 	broken := errors.New("broken")
 	s := &stub{
 		delay: func(int64) time.Duration { return time.Millisecond },
@@ -174,9 +174,15 @@ func TestRunEndsWithItsContext(t *testing.T) {
 func TestPrepareWritesWhatReadsWillFind(t *testing.T) {
 	broken := errors.New("broken")
 	for _, test := range []struct {
+		// reads is the percentage of reads, and keys is the number of keys that Prepare must try to write.
 		reads, keys int
 		fail        error
-	}{{1, 1000, nil}, {0, windowMax, nil}, {1, windowMax, broken}, {0, windowMax, broken}} {
+	}{
+		{reads: 1, keys: 1000},
+		{reads: 0, keys: windowMax},
+		{reads: 1, keys: windowMax, fail: broken},
+		{reads: 0, keys: windowMax, fail: broken},
+	} {
 		s := &stub{fail: func(int64) error { return test.fail }}
 		err := Prepare(t.Context(), s, Workload{Keys: 1000, ValueSize: 10, Reads: test.reads})
 		s.wait.Wait()
