@@ -10,7 +10,7 @@ import (
 const unackedBytesMax = 64 << 10
 
 // acknowledge tells a shard that it may discard the recorded responses to a session's writes. The next write does that
-// too, so a separate message is sent only if the responses are large and no write is in flight.
+// too, so a separate message is sent only if the responses are large and no write to the shard is in progress.
 func (r *Router) acknowledge(now time.Time, n number, results []*flotillav1.Result, frameResults []byte) {
 	window := n.session.shards[n.shard]
 	window.unackedBytes += len(frameResults)

@@ -37,7 +37,8 @@ func (r *Router) attemptTimeout(c *Call) time.Duration {
 // respond in any order, so a request may overtake one that was sent up to this much earlier.
 func (r *Router) lateAfter() time.Duration { return r.options.AttemptTimeout / 4 }
 
-// noteServed records that a node has carried out the current attempt of a call.
+// noteServed is called when a node has carried out the current attempt of a call. If the response is late, it becomes
+// the connection's backlog.
 func (r *Router) noteServed(now time.Time, c *Call) {
 	if now.Sub(c.attempt.sentAt) >= r.lateAfter() {
 		*c.backlog() = backlog{sentAt: c.attempt.sentAt, arrivedAt: now}

@@ -23,7 +23,7 @@ import (
 // caller has built the frame (a preframed call), or a chain, which is consecutive calls of a lane.
 //
 // Requests enter this file only through adaptRequest, and responses only through adaptResponse. The other functions
-// that the router calls answer questions and change nothing.
+// that the router calls here only inspect state.
 
 // hasFrames reports whether the groups accept frames.
 func (r *Router) hasFrames() bool { return r.routes.current.Level >= protocol.Level4 }
@@ -128,8 +128,8 @@ func isConditional(op *flotillav1.Op) bool {
 		e.GetIfNone() || e.GetIfAny() || e.GetIfLater() || e.GetIfSooner()
 }
 
-// chainOpsMax limits the operations of a chain. A frame needs no limit, because the group can refuse individual
-// commands whose values do not fit.
+// chainOpsMax returns how many operations a chain may have. Only an unframed chain needs a limit. In a frame, the group
+// can refuse individual commands whose values do not fit into the response.
 func (r *Router) chainOpsMax(k kind) int {
 	switch {
 	case r.hasFrames():
@@ -140,9 +140,9 @@ func (r *Router) chainOpsMax(k kind) int {
 	return limits.MergedOpsMax
 }
 
-// mustRepack reports whether an unframed chain has writes that have ended and must not be sent again. If an attempt
-// may have had an effect, the result is false and such writes stay in the request: their callers were told that the
-// outcome is unknown, and the recorded results must match the request.
+// mustRepack reports whether an unframed chain has writes whose callers have given up, and which must not be sent again.
+// If an attempt may have had an effect, the result is false and such writes stay in the request: their callers were
+// told that the outcome is unknown, and the recorded results must match the request.
 func (c *Call) mustRepack() bool {
 	return c.isUnframed() && c.kind == kindWrite && c.hasDroppedParts() && !c.history.mayHaveEffect
 }

@@ -69,8 +69,8 @@ func (g *timedGroups) write(shard int) int {
 	return refusalCount
 }
 
-// TestAClientWithAWrongClockWrites checks that the first write takes one extra round trip, however wrong the client's
-// clock is. The writes of the next hours need none, even if the clock is corrected.
+// TestAClientWithAWrongClockWrites checks that the first write takes at most one extra round trip, however wrong the
+// client's clock is. Once the client has learned the groups' time, no write is refused, even if its clock is corrected.
 func TestAClientWithAWrongClockWrites(t *testing.T) {
 	const year = 365 * 24 * time.Hour
 	for _, skew := range []time.Duration{0, 30 * time.Second, 90 * time.Second, 2 * time.Hour, year, -50 * time.Minute, -2 * time.Hour, -year} {
@@ -89,7 +89,8 @@ func TestAClientWithAWrongClockWrites(t *testing.T) {
 				g.now = g.now.Add(time.Minute)
 			}
 			if skew == -50*time.Minute {
-				// Each group ends the first session after 10 minutes.
+				// The first session looks 50 minutes old, so it is accepted, but expires after 10 minutes. Each of the
+				// two groups then refuses one write.
 				want = 2
 			}
 			if g.refusals != want {
@@ -167,7 +168,7 @@ func TestGroupsThatDoNotReportTheirTime(t *testing.T) {
 	g.clockAhead[2], g.clockAhead[3] = -3*time.Hour, -3*time.Hour
 	g.submit(put(0))
 	g.serve()
-	g.expectFailure(ReasonSessionExpired, false)
+	g.expectFailure(ReasonSessionExpired, false /* mayHaveEffect */)
 	clientAhead = -3 * time.Hour
 	g.write(0)
 }

@@ -44,6 +44,7 @@ func (b *chainBench) answerFirst() *flotillav1.Request {
 	return b.takeRequest(1)
 }
 
+// cancel cancels a call, and checks whether its failure says that it may have had an effect.
 func (b *chainBench) cancel(c *Call, mayHaveEffect bool) *Failure {
 	b.t.Helper()
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
@@ -72,7 +73,8 @@ func (b *chainBench) expectIdle() {
 	}
 }
 
-// followsFlags returns the Follows flag of each command in a frame.
+// followsFlags returns the HasSameCaller flag of each command in a frame. It is true if the command follows one of the
+// same caller.
 func followsFlags(q *flotillav1.Request) (flags []bool) {
 	for _, c := range frame.Commands(q.Frame) {
 		flags = append(flags, c.HasSameCaller)
@@ -90,7 +92,7 @@ func putOfSize(bytes int) *flotillav1.Request {
 func TestWaitingCallsOfALaneShareAFrame(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
 	calls := b.queue(put(0), put(0), put(0), put(0), get(0), get(0))
-	b.cancel(calls[1], false)
+	b.cancel(calls[1], false /* mayHaveEffect */)
 	q := b.answerFirst()
 	if !slices.Equal(followsFlags(q), []bool{false, true, true}) {
 		t.Fatalf("got the Follows flags %v, want false, true, true", followsFlags(q))
@@ -111,6 +113,8 @@ func TestWaitingCallsOfALaneShareAFrame(t *testing.T) {
 	b.expectIdle()
 }
 
+// In a frame of several callers, only the later commands of a chain have HasSameCaller set. That also holds if the
+// chain's first call is cancelled.
 func TestAChainFollowsNoOtherCaller(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
 	calls := b.queue(put(0), put(0), put(0))
@@ -121,13 +125,14 @@ func TestAChainFollowsNoOtherCaller(t *testing.T) {
 	b.answer(b.first, flotillav1.Code_OK)
 	b.expectSuccess()
 	b.submit(put(0))
-	b.cancel(calls[0], false)
+	b.cancel(calls[0], false /* mayHaveEffect */)
 	if q := b.nextFrame(otherFrame); !slices.Equal(followsFlags(q), []bool{false, false, true, false}) {
 		t.Errorf("got the Follows flags %v, want false, false, true, false", followsFlags(q))
 	}
 }
 
 func TestALongChainTakesFewFrames(t *testing.T) {
+	// For each size of the values, want has the number of puts in each of three frames.
 	for bytes, want := range map[int][]int{0: {chainMax, chainMax, 44}, 10 << 10: {25, 25, 10}} {
 		b := newChainBench(t, protocol.Level4)
 		for range want[0] + want[1] + want[2] {
@@ -170,9 +175,10 @@ func TestTheRefusedCallsOfAChainGoOnInOrder(t *testing.T) {
 	calls := b.queue(put(0), put(0), put(0), put(0))
 	q := b.answerFirst()
 	calls = append(calls, b.queue(get(0))...)
+	// The group carries out the first command. Version 0 stands for a refusal.
 	b.answer(q, flotillav1.Code_OK, answeredWith(5, 0, 0, 0))
 	b.expectSuccess()
-	b.cancel(calls[2], false)
+	b.cancel(calls[2], false /* mayHaveEffect */)
 	b.expectOneByOne(calls[1], calls[3], calls[4])
 	b.expectIdle()
 }
@@ -183,7 +189,7 @@ func TestAChainWhoseFrameIsRefusedGoesOnInOrder(t *testing.T) {
 	b.answer(b.answerFirst(), flotillav1.Code_INVALID)
 	// The first call is the invalid one.
 	b.answer(b.takeRequest(1), flotillav1.Code_INVALID)
-	b.expectFailure(ReasonInvalid, false)
+	b.expectFailure(ReasonInvalid, false /* mayHaveEffect */)
 	b.expectOneByOne(calls[1:]...)
 	b.expectIdle()
 }
@@ -195,7 +201,7 @@ func TestACallOfAChainEndsAtItsOwnDeadline(t *testing.T) {
 	b.queue(put(0), get(0))
 	q := b.answerFirst()
 	b.advanceTime()
-	b.expectFailure(ReasonDeadline, true)
+	b.expectFailure(ReasonDeadline, true /* mayHaveEffect */)
 	// The next call waits, because the chain is still in flight.
 	b.expectQuiet()
 	b.answer(q, flotillav1.Code_OK, answeredWith(6, 7))
@@ -210,7 +216,7 @@ func TestTheNumberOfAGivenUpChainIsClosedOnce(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
 	calls := b.queue(put(0), put(0), get(0))
 	q := b.answerFirst()
-	if firstFailure, secondFailure := b.cancel(calls[0], true), b.cancel(calls[1], true); firstFailure.Write == secondFailure.Write {
+	if firstFailure, secondFailure := b.cancel(calls[0], true /* mayHaveEffect */), b.cancel(calls[1], true /* mayHaveEffect */); firstFailure.Write == secondFailure.Write {
 		t.Errorf("both writes have the ID %+v, want different IDs", firstFailure.Write)
 	}
 	closeRequest := b.takeRequest(1)
@@ -228,7 +234,7 @@ func TestAGivenUpCallIsNotSentUnderANewNumber(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
 	calls := b.queue(put(0), put(0))
 	q := b.answerFirst()
-	b.cancel(calls[1], true)
+	b.cancel(calls[1], true /* mayHaveEffect */)
 	b.answer(q, flotillav1.Code_SESSION_EXPIRED)
 	if retry := b.takeRequest(1); retry.Session.ClientId == q.Session.ClientId || !slices.Equal(commandShards(retry), []int{0, -1}) {
 		t.Fatalf("sent %v in the session %v, want a new session, with the second command skipped", commandShards(retry), retry.Session)
@@ -248,7 +254,7 @@ func TestASerialLaneSendsOperationsWithoutAFrame(t *testing.T) {
 	// Cancelling this write makes later calls wait in a queue.
 	cancelled := b.queue(put(0))
 	b.takeRequest(1)
-	b.cancel(cancelled[0], true)
+	b.cancel(cancelled[0], true /* mayHaveEffect */)
 	calls := b.queue(put(0), put(0))
 	// The first request closes the number.
 	b.answer(b.takeRequest(1), flotillav1.Code_OK)

@@ -13,6 +13,9 @@ import (
 
 // In testMap, shards 0 and 2 belong to group 2, which node 1 leads. Shards 1 and 3 belong to group 3, which node 2
 // leads. Group 3 is the home of transactions that use both groups.
+//
+// The arguments of put, puts, gets, warmUp and stepToShard are shards. Those of takeRequest and stepToNode are node IDs.
+// A session numbers its writes 2, 4, 6 and so on. Each attempt of a transaction takes one number for each of its groups.
 
 // txnBench has a cluster that supports transactions on several shards.
 func txnBench(t *testing.T) *bench {
@@ -281,13 +284,13 @@ func TestABlindCallerDoesNotWaitForParticipants(t *testing.T) {
 		extraOps     []*flotillav1.Op
 		wantsResults bool
 	}{
-		{"puts", true, nil, false},
-		{"not blind", false, nil, true},
-		{"increment", true, []*flotillav1.Op{incr}, true},
-		{"previous value", true, []*flotillav1.Op{putPrevious}, true},
-		{"condition", true, []*flotillav1.Op{putIfAbsent}, true},
-		{"at home", true, get(3).Ops, false},
-		{"only compared", false, nil, false},
+		{name: "puts", blind: true},
+		{name: "not blind", wantsResults: true},
+		{name: "increment", blind: true, extraOps: []*flotillav1.Op{incr}, wantsResults: true},
+		{name: "previous value", blind: true, extraOps: []*flotillav1.Op{putPrevious}, wantsResults: true},
+		{name: "condition", blind: true, extraOps: []*flotillav1.Op{putIfAbsent}, wantsResults: true},
+		{name: "at home", blind: true, extraOps: get(3).Ops},
+		{name: "only compared"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b := wideBench(t)
@@ -327,7 +330,7 @@ func TestACallThatEndsBeforeItsDecideHasNoEffect(t *testing.T) {
 			b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, comparesHold)
 			b.stepToShard(1, flotillav1.Txn_PREPARE)
 			end(b, c)
-			b.expectFailure(ReasonDeadline, false)
+			b.expectFailure(ReasonDeadline, false /* mayHaveEffect */)
 			b.stepToShard(0, flotillav1.Txn_RESOLVE)
 			b.stepToShard(1, flotillav1.Txn_RESOLVE)
 			b.expectQuiet()
@@ -341,7 +344,7 @@ func TestACallThatEndsAfterItsDecideMayHaveHadAnEffect(t *testing.T) {
 	c := b.submit(puts(0, 3))
 	decide := b.acceptPrepares(0, 3)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	f := b.expectFailure(ReasonCancelled, true)
+	f := b.expectFailure(ReasonCancelled, true /* mayHaveEffect */)
 	if s := decide.Session; f.Write != (WriteID{Client: s.ClientId, BirthMS: s.BirthMs, Shard: 3, Seq: s.Seq}) {
 		t.Errorf("the write has the ID %+v, want the home's number %v", f.Write, s)
 	}
@@ -349,7 +352,7 @@ func TestACallThatEndsAfterItsDecideMayHaveHadAnEffect(t *testing.T) {
 	b.expectQuiet()
 }
 
-func TestAPrepareThatMovedIsNotFollowed(t *testing.T) {
+func TestATransactionStartsAgainIfAPrepareFindsItsShardMoved(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 2, 3))
@@ -404,6 +407,8 @@ func TestAGroupThatFailsDoesNotKeepOthersLocked(t *testing.T) {
 	b.expectSuccess()
 }
 
+// A MOVED response to a step on several shards may name the shard that has moved. If it does not, the router waits for
+// a new map.
 func TestWhichOfSeveralShardsHasMoved(t *testing.T) {
 	b := txnBench(t)
 	b.submit(puts(1, 3))
@@ -480,14 +485,14 @@ func TestADecideThatMovedIsCleared(t *testing.T) {
 	t.Run("session ended", func(t *testing.T) {
 		b, q := start(t)
 		b.answer(q, flotillav1.Code_OK, outcome(flotillav1.OutcomeState_EXPIRED))
-		b.expectFailure(ReasonSessionExpired, true)
+		b.expectFailure(ReasonSessionExpired, true /* mayHaveEffect */)
 		b.expectQuiet()
 	})
 	t.Run("deadline", func(t *testing.T) {
 		b, _ := start(t)
 		b.now = b.now.Add(time.Minute)
 		b.do(func() { b.r.Tick(b.now) })
-		b.expectFailure(ReasonDeadline, true)
+		b.expectFailure(ReasonDeadline, true /* mayHaveEffect */)
 		b.expectQuiet()
 	})
 }
@@ -505,7 +510,7 @@ func TestAnExpiredSessionIsReplacedUnlessTheDecideIsInDoubt(t *testing.T) {
 		}
 		b.answer(decide, flotillav1.Code_SESSION_EXPIRED)
 		if inDoubt {
-			b.expectFailure(ReasonSessionExpired, true)
+			b.expectFailure(ReasonSessionExpired, true /* mayHaveEffect */)
 			b.expectQuiet()
 			continue
 		}
@@ -516,7 +521,7 @@ func TestAnExpiredSessionIsReplacedUnlessTheDecideIsInDoubt(t *testing.T) {
 	}
 }
 
-func TestAClosedTransactionStartsAnew(t *testing.T) {
+func TestATransactionThatItsHomeAbortedStartsAgain(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 3))
@@ -539,7 +544,7 @@ func TestARefusedTransactionHasNoEffect(t *testing.T) {
 	b.answer(b.acceptPrepares(0, 3), flotillav1.Code_UNKNOWN)
 	b.advanceTime()
 	b.answer(b.stepToShard(3, flotillav1.Txn_DECIDE), flotillav1.Code_INVALID, verdictIs(flotillav1.Txn_ABORTED), func(p *flotillav1.Response) { p.Message = "too long" })
-	if f := b.expectFailure(ReasonInvalid, false); f.Message != "too long" {
+	if f := b.expectFailure(ReasonInvalid, false /* mayHaveEffect */); f.Message != "too long" {
 		t.Errorf("the message is %q, want that of the response", f.Message)
 	}
 	b.stepToShard(0, flotillav1.Txn_RESOLVE)
@@ -591,7 +596,7 @@ func TestAHomeThatWasNotHeardFromIsAskedFirst(t *testing.T) {
 	b.stepToShard(0, flotillav1.Txn_RESOLVE)
 	b.now = b.now.Add(time.Minute)
 	b.do(func() { b.r.Tick(b.now) })
-	if f := b.expectFailure(ReasonDeadline, false); f.Last != Cause(flotillav1.Code_NO_QUORUM) {
+	if f := b.expectFailure(ReasonDeadline, false /* mayHaveEffect */); f.Last != Cause(flotillav1.Code_NO_QUORUM) {
 		t.Errorf("the last cause is %v, want no quorum", f.Last)
 	}
 
@@ -640,24 +645,24 @@ func TestALostConnectionEndsAllStepsOnce(t *testing.T) {
 	}
 }
 
-func TestAnIncompleteAnswerIsAFault(t *testing.T) {
+func TestAnIncompleteAnswerIsAnInternalError(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 3))
 	b.answer(b.acceptPrepares(0, 3), flotillav1.Code_OK, comparesHold, func(p *flotillav1.Response) { p.Results = versions(1) })
-	b.expectFailure(ReasonInternal, true)
+	b.expectFailure(ReasonInternal, true /* mayHaveEffect */)
 
 	b.submit(puts(0, 3))
 	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK)
-	b.expectFailure(ReasonInternal, false)
+	b.expectFailure(ReasonInternal, false /* mayHaveEffect */)
 }
 
-func TestScansAndTooLargeRequestsStayInOneShard(t *testing.T) {
+func TestClearsAndTooLargeRequestsOnSeveralShardsAreRefused(t *testing.T) {
 	b := txnBench(t)
 	q := puts(0, 1)
 	q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}})
 	b.submit(q)
-	if f := b.expectFailure(ReasonCrossShard, false); f.Message == "" {
+	if f := b.expectFailure(ReasonCrossShard, false /* mayHaveEffect */); f.Message == "" {
 		t.Error("the failure has no message")
 	}
 	q = new(flotillav1.Request)
@@ -665,13 +670,13 @@ func TestScansAndTooLargeRequestsStayInOneShard(t *testing.T) {
 		q.Ops = append(q.Ops, put(shardmap.ShardID(i%2)).Ops...)
 	}
 	b.submit(q)
-	b.expectFailure(ReasonInvalid, false)
+	b.expectFailure(ReasonInvalid, false /* mayHaveEffect */)
 	q = puts(0, 1, 2)
 	for _, op := range q.Ops {
 		op.GetPut().Value = make([]byte, limits.EntryDataBytesMax/3)
 	}
 	b.submit(q)
-	b.expectFailure(ReasonInvalid, false)
+	b.expectFailure(ReasonInvalid, false /* mayHaveEffect */)
 	b.expectQuiet()
 }
 
@@ -692,8 +697,8 @@ func TestNodesResolveThroughTheRouter(t *testing.T) {
 	}
 }
 
-// TestResultsOfAllGroupsHaveOneLimit checks the total size of the results before the Decide. A response that is too
-// large for a message would break the connection after the commit.
+// TestResultsOfAllGroupsHaveOneLimit checks that the router limits the total size of the results before the Decide. A
+// response that is too large for a message would break the connection after the commit.
 func TestResultsOfAllGroupsHaveOneLimit(t *testing.T) {
 	write := puts(0, 1, 3)
 	read := gets(0, 1, 3)
@@ -722,7 +727,7 @@ func TestResultsOfAllGroupsHaveOneLimit(t *testing.T) {
 				b.expectSuccess()
 				return
 			}
-			if f := b.expectFailure(ReasonInvalid, false); f.Message != c.wantMessage {
+			if f := b.expectFailure(ReasonInvalid, false /* mayHaveEffect */); f.Message != c.wantMessage {
 				t.Errorf("failed with %q, want %q", f.Message, c.wantMessage)
 			}
 			b.stepToShard(0, flotillav1.Txn_RESOLVE)
@@ -734,6 +739,7 @@ func TestResultsOfAllGroupsHaveOneLimit(t *testing.T) {
 
 // TestALargeTransactionPreparesOneGroupAtATime checks that a large transaction does not occupy all its groups at once.
 func TestALargeTransactionPreparesOneGroupAtATime(t *testing.T) {
+	// For each size of the request, want is how many Prepares are sent at once.
 	for bytes, want := range map[int]int{1 << 20: 2, 64 << 20: 1} {
 		b := wideBench(t)
 		b.warmUp(3)
