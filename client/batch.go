@@ -106,8 +106,8 @@ type batchPart struct {
 	mayWrite bool
 }
 
-// canRetryAfter reports whether p can be retried although the parts that follow it in the batch have already run. That
-// is not allowed if one of them is for the same shard, and either it or p may write.
+// canRetryAfter reports whether p can be retried although the parts that follow it in the batch have already run. It
+// cannot if a later part is for the same shard and one of the two may write, because the retry would reorder them.
 func (p *batchPart) canRetryAfter(laterParts []*batchPart) bool {
 	return !slices.ContainsFunc(laterParts, func(l *batchPart) bool { return l.shard == p.shard && (l.mayWrite || p.mayWrite) })
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-func TestTheMethods(t *testing.T) {
+func TestMethodsOnOneKey(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 3).client(Options{})
 		ctx := contextWithTimeout(t, 10*time.Second)
@@ -36,6 +36,7 @@ func TestTheMethods(t *testing.T) {
 		if putResult, err = c.Put(ctx, "k", []byte("two"), Previous(), TTL(1500*time.Microsecond)); err != nil || string(putResult.Previous) != "one" {
 			t.Fatalf("put with previous: %+v, %v", putResult, err)
 		}
+		// The fake cluster's clock stays at 0, so the expiry time equals the TTL, rounded up to milliseconds.
 		if item, _ = c.Get(ctx, "k"); item.Expires.UnixMilli() != 2 {
 			t.Fatalf("a TTL of 1.5 ms became %v", item.Expires)
 		}
@@ -162,7 +163,8 @@ func TestExpiryOptions(t *testing.T) {
 		const year = 365 * 24 * time.Hour
 		for name, test := range map[string]struct {
 			option PutOption
-			ms     int64
+			// ms is the expected expiry time in Unix milliseconds, or 0 for none. The fake cluster's clock stays at 0.
+			ms int64
 		}{
 			"a year":                 {TTL(year), year.Milliseconds()},
 			"the longest":            {TTL(1<<63 - 1), (1<<63-1)/1_000_000 + 1},
@@ -197,7 +199,8 @@ func TestLaterExpiryOptions(t *testing.T) {
 		ctx := contextWithTimeout(t, 10*time.Second)
 		for name, test := range map[string]struct {
 			options []PutOption
-			ms      int64
+			// ms is the expected expiry time, as in TestExpiryOptions.
+			ms int64
 		}{
 			"a TTL after a negative one":          {[]PutOption{TTL(-1), TTL(time.Second)}, 1000},
 			"a negative TTL after a positive one": {[]PutOption{TTL(time.Second), TTL(-1)}, 1},
@@ -242,8 +245,8 @@ func TestAnotherCluster(t *testing.T) {
 			t.Fatal(err)
 		}
 		f.withLock(func() { f.clusterID = "new" })
-		// noEffectCount counts the writes that are known to have had no effect. Others may hit their deadline during an
-		// attempt.
+		// noEffectCount counts the writes that are known to have had no effect. A write has an unknown outcome instead
+		// if its deadline passes while an attempt is in flight.
 		noEffectCount := 0
 		for range 20 {
 			_, err := c.Incr(contextWithTimeout(t, 300*time.Millisecond), "k", 1)
@@ -365,7 +368,7 @@ func TestTxnOnSeveralShardsWithUnknownOutcome(t *testing.T) {
 						f.apply(f.shards[q.GetShard()], q)
 					}
 					giveUp()
-					return nil, true
+					return nil, true /* drop */
 				}
 			})
 			_, err := c.Txn().Then(PutOp(keyOf(0, "a"), nil), PutOp(keyOf(1, "b"), nil)).Commit(ctx)
@@ -381,7 +384,7 @@ func TestTxnOnSeveralShardsWithUnknownOutcome(t *testing.T) {
 	})
 }
 
-// Clusters whose upgrade is not finished have no transactions on several shards.
+// A request on several shards fails with ErrCrossShard if it contains a clear, or if the cluster is at feature level 1.
 func TestErrCrossShard(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -643,7 +646,7 @@ func TestAWriteThatWasSentAndNotAnswered(t *testing.T) {
 				if applied {
 					f.apply(f.shards[q.GetShard()], q)
 				}
-				return nil, true
+				return nil, true /* drop */
 			}
 			c := f.client(Options{})
 			_, err := c.Put(contextWithTimeout(t, 100*time.Millisecond), "k", []byte("v"))
@@ -677,7 +680,7 @@ func TestOutcomeOfARefusedWrite(t *testing.T) {
 					return nil, false
 				}
 				f.apply(f.shards[q.GetShard()], q)
-				return nil, true
+				return nil, true /* drop */
 			}
 		})
 		for name, write := range map[string]func(context.Context) error{
@@ -704,7 +707,7 @@ func TestOutcomeOfARefusedWrite(t *testing.T) {
 func TestAnUnansweredReadDoesNotReportAnUnknownOutcome(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
-		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
+		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true /* drop */ }
 		c := f.client(Options{})
 		_, err := c.Get(contextWithTimeout(t, 50*time.Millisecond), "k")
 		if errors.Is(err, ErrUnknownOutcome) || !errors.Is(err, context.DeadlineExceeded) {
@@ -719,7 +722,7 @@ func TestACallerWhoCancels(t *testing.T) {
 		arrived := make(chan struct{}, 16)
 		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
 			arrived <- struct{}{}
-			return nil, true
+			return nil, true /* drop */
 		}
 		c := f.client(Options{})
 		ctx, cancel := context.WithCancel(context.Background())
@@ -787,7 +790,7 @@ func TestEveryErrorOfSubmitHasACode(t *testing.T) {
 			}
 		}
 		f.withLock(func() {
-			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
+			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true /* drop */ }
 		})
 		if got := errorCode(writeRequest(incrOp("k", 1))); got != flotillav1.Code_UNKNOWN {
 			t.Errorf("a write without a response has the code %v, want UNKNOWN", got)
@@ -805,7 +808,7 @@ func TestEveryErrorOfSubmitHasACode(t *testing.T) {
 	})
 }
 
-func TestNoQuorumIsNamed(t *testing.T) {
+func TestErrNoQuorumHasTheNodesMessage(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
@@ -819,7 +822,7 @@ func TestNoQuorumIsNamed(t *testing.T) {
 	})
 }
 
-func TestAClusterThatIsNotYetMade(t *testing.T) {
+func TestAClusterThatIsNotYetInitialised(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		f.noMap = true
@@ -912,6 +915,7 @@ func TestALaneKeepsItsOrder(t *testing.T) {
 		if err != nil || string(item.Value) != want {
 			t.Fatalf("got the error %v and the value %q, want the appended numbers in order", err, item.Value)
 		}
+		// This is only a rough check of the callbacks' order: it compares how many digits the numbers have.
 		if !slices.IsSortedFunc(order, func(a, b string) int { return len(a) - len(b) }) {
 			t.Fatalf("answered in the order %v", order)
 		}
@@ -930,7 +934,7 @@ func TestClosingEndsEverything(t *testing.T) {
 			t.Fatal(err)
 		}
 		f.withLock(func() {
-			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
+			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true /* drop */ }
 		})
 		errs := make(chan error, 2)
 		go func() { _, err := c.Put(context.Background(), "k", nil); errs <- err }()

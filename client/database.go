@@ -23,7 +23,7 @@ func (c *Client) Database(n int) *Client {
 }
 
 // withStoredKeys returns the request with its keys translated to the names under which the client's database stores
-// them. It cannot translate a frame, which holds commands that are already encoded.
+// them. Outside database 0 it refuses a frame, because it cannot translate commands that are already encoded.
 func (c *Client) withStoredKeys(q *flotillav1.Request) (*flotillav1.Request, error) {
 	if c.database != 0 && len(q.GetFrame()) > 0 {
 		return nil, fmt.Errorf("%w: a frame names its keys as they are stored", ErrInvalid)
@@ -47,7 +47,8 @@ func (c *Client) withStoredKeys(q *flotillav1.Request) (*flotillav1.Request, err
 // database 0, because such requests are not cloned and may be read concurrently.
 type keyMapper struct {
 	database int
-	// sawReserved is true if a key with the reserved prefix was seen.
+	// sawReserved is true if a caller's key began with the prefix that is reserved for stored names; see
+	// keyname.IsReserved.
 	sawReserved bool
 }
 

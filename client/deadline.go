@@ -36,7 +36,7 @@ func (c *Client) deadlineOf(ctx context.Context, bytes int) deadline {
 }
 
 // withDefaultTimeout adds Options.Timeout to a context without a deadline. Do not use it for calls that may transfer a
-// lot of data.
+// lot of data, because a context's deadline is never extended.
 func (c *Client) withDefaultTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}

@@ -103,7 +103,8 @@
 //   - Place: the key of one holder or waiter in the queue of a [Lock].
 //   - Claim: the write with which the first waiter of a [Lock] marks its place as the holder.
 //   - Gate: the semaphore that enforces [Options].CallsMax and [Options].BytesMax.
-//   - Frame: small commands of many callers, which a node's Redis port packs into one request.
+//   - Frame: one request with small commands of many callers. The router packs calls into frames. A node's Redis port
+//     submits commands that it has already encoded in this format (Request.Frame).
 //   - Sign of life: an empty message, with which a node says that it is still working on requests.
 //   - Feature level: a number that says which features a cluster may use. It rises when an upgrade is finished.
 package client

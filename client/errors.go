@@ -40,7 +40,7 @@ var (
 	ErrSessionExpired = errors.New("session expired")
 	// ErrInvalid means that the request is wrong, for example too large.
 	ErrInvalid = errors.New("invalid request")
-	// ErrDenied means that the user may not do this. The text names the rule that is missing. The user is
+	// ErrDenied means that the user may not do this. The text names the access rule that the user lacks. The user is
 	// Options.User, or else the common name of the client's certificate, or "default" without TLS.
 	ErrDenied = errors.New("permission denied")
 	// ErrWrongType means that the key holds a value of another type than the operation needs, such as
@@ -63,8 +63,8 @@ var (
 	ErrNotAnInteger = errors.New("value is not an integer")
 	// ErrOverflow means that the result of Incr does not fit into 64 bits.
 	ErrOverflow = errors.New("increment would overflow")
-	// ErrTooLarge means that the value would become larger than StringBytesMax, or that it exceeds the 11 MiB that a
-	// write can return.
+	// ErrTooLarge means that the value would become larger than StringBytesMax. It also means that a write was asked
+	// for a previous value of more than 11 MiB, which is the most that a write can return.
 	ErrTooLarge = errors.New("value too large")
 	// ErrInternal means that a server failed because of a bug or damaged data.
 	ErrInternal = errors.New("internal error")
@@ -89,7 +89,7 @@ type ConditionError struct {
 	Present bool
 }
 
-// Error does not contain the value, which may be large or secret.
+// Error names the key and its version. It omits the value, which may be large or secret.
 func (e *ConditionError) Error() string {
 	if !e.Present {
 		return fmt.Sprintf("%v: key %q does not exist", ErrConditionFailed, clip(e.Found.Key))

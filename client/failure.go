@@ -21,8 +21,8 @@ type explainedError struct {
 func (e *explainedError) Error() string   { return e.text }
 func (e *explainedError) Unwrap() []error { return e.wrapped }
 
-// callError is the error of a call that had no effect. Code returns the closest response code, for callers that forward
-// responses, such as the Redis port of a node.
+// callError is the error of a call that had no effect. Code returns the response code that describes it best. That is
+// for callers that forward responses, such as the Redis port of a node.
 type callError struct {
 	err  error
 	code flotillav1.Code

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/client/routing"
 )
 
-// TestErrorsSayEachFactOnce compares whole error texts. The sentinel errors that an error matches must not repeat
-// their texts in it.
+// TestErrorsSayEachFactOnce compares whole error texts. An error matches sentinel errors such as ErrBusy, but its text
+// must not repeat what the node's message already says.
 func TestErrorsSayEachFactOnce(t *testing.T) {
 	const noQuorum = "group 3 has no quorum: most of its replicas cannot be reached"
 	for _, test := range []struct {

@@ -24,7 +24,7 @@ import (
 )
 
 // fakeCluster is a set of gRPC servers that share one in-memory store. It looks like a real cluster to a client,
-// and tests can control it.
+// and tests can control it. Its clock stays at 0, so a TTL of n ms gives the expiry time n in Unix milliseconds.
 type fakeCluster struct {
 	t     *testing.T
 	nodes []*fakeNode
@@ -119,7 +119,7 @@ func newFakeCluster(t *testing.T, n int) *fakeCluster {
 	return f
 }
 
-// newFakeServer returns a gRPC server with the same settings as a real node.
+// newFakeServer returns a gRPC server that accepts large messages and frequent keepalive pings, as a real node does.
 func newFakeServer() *grpc.Server {
 	return grpc.NewServer(
 		grpc.MaxRecvMsgSize(16<<20),
@@ -379,7 +379,7 @@ func (h *fakeShard) runOp(op *flotillav1.Op) *flotillav1.Result {
 	case *flotillav1.Op_Append:
 		r := h.get(o.Append.GetKey())
 		value := append(slices.Clone(r.GetValue()), o.Append.GetValue()...)
-		return h.write(o.Append.GetKey(), value, 0, r.GetExisted(), int64(len(value)))
+		return h.write(o.Append.GetKey(), value, 0 /* expire */, r.GetExisted(), int64(len(value)))
 	case *flotillav1.Op_Incr:
 		return h.incr(o.Incr)
 	case *flotillav1.Op_Expire:
@@ -431,7 +431,7 @@ func (h *fakeShard) put(p *flotillav1.Put) *flotillav1.Result {
 		r.Status = flotillav1.Result_CONDITION_FAILED
 		return r
 	}
-	writeResult := h.write(p.GetKey(), p.GetValue(), p.GetTtlMs()+p.GetExpireAtMs(), r.GetExisted(), 0)
+	writeResult := h.write(p.GetKey(), p.GetValue(), p.GetTtlMs()+p.GetExpireAtMs(), r.GetExisted(), 0 /* number */)
 	if p.GetPrevious() {
 		writeResult.Value = r.GetValue()
 	}
@@ -454,7 +454,7 @@ func (h *fakeShard) incr(i *flotillav1.Incr) *flotillav1.Result {
 		}
 	}
 	n += i.GetBy()
-	return h.write(i.GetKey(), strconv.AppendInt(nil, n, 10), 0, r.GetExisted(), n)
+	return h.write(i.GetKey(), strconv.AppendInt(nil, n, 10), 0 /* expire */, r.GetExisted(), n)
 }
 
 func (h *fakeShard) scan(s *flotillav1.Scan) *flotillav1.Result {

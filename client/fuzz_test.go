@@ -94,6 +94,7 @@ func FuzzMap(f *testing.F) {
 // once and in the order of their versions, a shard's current keys only after a reset, and nothing else. Otherwise
 // the stream must end with ErrInternal.
 func FuzzWatchAnswers(f *testing.F) {
+	// The arguments of watchPart are the kind, the shard, After, Version, and the versions of the events.
 	for _, p := range []*flotillav1.WatchResponse{
 		{Parts: []*flotillav1.WatchPart{watchPart(partBegin, 0, 0, 5), watchPart(partChanges, 0, 5, 7, 6, 7), watchPart(partMoved, 0, 0, 7)}},
 		{Parts: []*flotillav1.WatchPart{watchPart(partBegin, 1, 0, 9), watchPart(partState, 1, 0, 9, 3), watchPart(partStateEnd, 1, 0, 9), watchPart(partChanges, 1, 9, 10, 10)}},
@@ -154,13 +155,13 @@ func (h shardEvents) record(t *testing.T, e *Event) shardEvents {
 	switch {
 	case e.Kind == EventReset && !h.inReset:
 		// The version may go back here, because the group may have been recovered.
-		return shardEvents{e.Version, true}
+		return shardEvents{version: e.Version, inReset: true}
 	case e.Kind == EventComplete && h.inReset && e.Version == h.version:
-		return shardEvents{h.version, false}
+		return shardEvents{version: h.version}
 	case h.inReset && e.Kind != EventReset && e.Kind != EventComplete:
 		return h
 	case !h.inReset && e.Version > h.version:
-		return shardEvents{e.Version, false}
+		return shardEvents{version: e.Version}
 	}
 	t.Fatalf("got %v of version %d after version %d (during a reset: %t)", e.Kind, e.Version, h.version, h.inReset)
 	return h

@@ -47,8 +47,8 @@ func (g *gate) takeRoom(weight int) bool {
 	return true
 }
 
-// forceEnter admits a call even if the gate is full. It is for lock renewals and for steps that end a transaction, because
-// the calls that fill the gate may be waiting for that transaction's locks.
+// forceEnter admits a call even if the gate is full. It is for requests that must not wait: renewals of a Lock, the
+// changes made by Redis commands, and steps that end a transaction. The calls that fill the gate may be waiting for them.
 func (g *gate) forceEnter(bytes int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -128,7 +128,7 @@ func (g *gate) admitWaiters() {
 	}
 }
 
-// close refuses the calls that wait and all later ones.
+// close makes current and later calls of wait fail with ErrClosed.
 func (g *gate) close() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 )
 
 func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
-	g := newGate(2, 100)
+	g := newGate(2 /* callsMax */, 100 /* bytesMax */)
 	ctx := context.Background()
 	if err := g.wait(ctx, 60); err != nil {
 		t.Fatal(err)
@@ -74,7 +74,7 @@ func TestACanceledWaitLeavesTheGateEmpty(t *testing.T) {
 func TestPastItsBoundSubmitIsBusyAndMethodsWait(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
-		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
+		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true /* drop */ }
 		c := f.client(Options{CallsMax: 1})
 		firstErr := make(chan error, 1)
 		c.Submit(writeRequest(incrOp("k", 1)), func(_ *flotillav1.Response, err error) { firstErr <- err })
@@ -137,6 +137,7 @@ func TestEndsOfTransactionsPassAFullGate(t *testing.T) {
 		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) { return nil, q.GetTxn() == nil }
 		c := f.client(Options{CallsMax: 1})
 		c.Submit(writeRequest(incrOp("k", 1)), func(*flotillav1.Response, error) {})
+		// Submit refuses a PREPARE as invalid, because only the router may send that step.
 		for step, shouldPass := range map[flotillav1.Txn_Step]bool{flotillav1.Txn_RESOLVE: true, flotillav1.Txn_ASK: true, flotillav1.Txn_PREPARE: false} {
 			errs := make(chan error, 1)
 			c.Submit(&flotillav1.Request{Txn: &flotillav1.Txn{Step: step}}, func(_ *flotillav1.Response, err error) { errs <- err })

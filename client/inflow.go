@@ -8,8 +8,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// A large message is considered to be arriving if inflowBytes have been received, and no message has been completed in
-// the inflowPeriod after that.
+// The client assumes that a large message is arriving if inflowBytes have been received since the last message, and
+// the next message is still incomplete inflowPeriod later.
 const (
 	inflowBytes  = 16 << 10
 	inflowPeriod = 500 * time.Millisecond

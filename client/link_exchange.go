@@ -19,9 +19,9 @@ import (
 const exchangesMax = 32
 
 // exchange is a gRPC stream that carries a single message of large requests. A node that has no memory for a message
-// does not read it, and can refuse it only by ending the stream. With one stream per message, that fails no other
-// request. The stream's deadline also tells the node to refuse the message before the callers give up, so they learn
-// that it had no effect.
+// does not read it, and can refuse it only by ending the stream. Each message has its own stream, so such a refusal
+// affects no other message. The stream's deadline also tells the node to refuse the message before the callers give up,
+// so they learn that it had no effect.
 type exchange struct {
 	link     *link
 	ids      []uint64
@@ -48,8 +48,8 @@ func (l *link) exchangeAll(ctx context.Context, conn *grpcConn) {
 			if err == nil {
 				x.receive(stream)
 			} else {
-				// Drop the gRPC status. If another cluster now has the address, the router must not conclude that the
-				// link's earlier requests had no effect.
+				// Keep only the error's text. Its gRPC status may say that another cluster now has the address. The
+				// router would wrongly conclude from that status that the link's earlier requests had no effect.
 				x.fail(errors.New(readableError(err).Error()))
 			}
 			cancel()
@@ -108,7 +108,8 @@ func (x *exchange) fail(err error) {
 	}
 }
 
-// refuse gives the router an error response for each request that the node has not read.
+// refuse gives the router an error response for each of the given requests. They must be requests that the node has not
+// read.
 func (x *exchange) refuse(code flotillav1.Code, message string, ids ...uint64) {
 	x.link.client.step(func(r *routing.Router, now time.Time) {
 		for _, id := range ids {

@@ -132,10 +132,12 @@ func (d *delayingDialer) Send([]*flotillav1.Request) error {
 
 func (d *delayingDialer) Close() error { return nil }
 
-// TestADelayedReadTimesOutAsBusy covers a client that is too slow to see the node's refusal before its deadline.
+// TestADelayedReadTimesOutAsBusy covers a read that a node delays, and whose deadline passes before the node's BUSY
+// response arrives. The error must match ErrBusy if the node has sent a sign of life.
 func TestADelayedReadTimesOutAsBusy(t *testing.T) {
 	for _, test := range []struct {
-		name    string
+		name string
+		// signs is the number of signs of life that the node sends.
 		signs   int32
 		timeout time.Duration
 	}{{"silent node", 0, time.Second}, {"during the attempt", 1, time.Second}, {"after a retry", 1, 3 * time.Second}} {

@@ -56,7 +56,7 @@ func LockValue(value []byte) LockOption { return func(s *lockSpec) { s.value = v
 type Lock struct {
 	client *Client
 	spec   lockSpec
-	// key is the unique key of this lock's entry in the queue.
+	// key is the unique key of this lock's place, which is its entry in the queue.
 	key   string
 	token uint64
 	// ctx is cancelled when the lock ends, with a cause that matches ErrNotHeld.
@@ -89,9 +89,9 @@ var (
 // Lock waits until it has the lock with the given name, or until ctx ends. Callers get the lock in the order of their
 // arrival, and a release wakes only the next one. The lock is not reentrant.
 //
-// ctx limits only the wait, and Options.Timeout does not. Once the client has reached its cluster, Lock also waits
-// through outages. The lock then lasts until Unlock, or until it cannot be renewed; see Lock.Context. After
-// Client.Close it expires.
+// ctx limits the wait, but not how long the lock is held. Once the client has reached its cluster, Options.Timeout does
+// not limit the wait, and Lock also waits through outages. The lock lasts until Unlock, or until it cannot be renewed;
+// see Lock.Context. Client.Close does not release it, but lets it expire.
 //
 // If ctx ends just as the caller's turn comes, Lock may still succeed up to a second later. So look at the error, not at
 // ctx, to decide whether to call Unlock. A failure may come up to two seconds after ctx has ended, because Lock first
@@ -180,8 +180,8 @@ func (l *Lock) Held() Compare { return Exists(l.key) }
 // feature level 5, with more than 256 held locks, or if no watch is available. An unresponsive watch adds 4 s. Another
 // caller may acquire the lock in that time.
 //
-// Its methods Err and Done look at the clock. So a process that was paused learns at once that it has lost the lock.
-// A context that is derived from it learns that slightly later.
+// The context's methods Err and Done check the clock. So a process that was paused learns at once that it has lost the
+// lock. A context that is derived from this one ends slightly later.
 func (l *Lock) Context() context.Context { return lockContext{l.ctx, l} }
 
 type lockContext struct {
@@ -269,8 +269,8 @@ func (l *Lock) renew() error {
 // ended, so that a deferred call also works while the program shuts down. It may be called more than once.
 //
 // The error matches ErrNotHeld if the lock had already been lost: its context had ended, or its key was gone. Another
-// caller may have held it since. Unlock cannot detect a missing key if a response is lost. After any other error the
-// lock expires by itself.
+// caller may have held it since. If a response is lost, Unlock cannot tell whether the key was already gone, and
+// assumes that it was not. After any other error the lock expires by itself.
 func (l *Lock) Unlock(ctx context.Context) error {
 	l.checkExpiry()
 	l.end(errUnlocked)

@@ -17,7 +17,7 @@ import (
 // because the deleted place may have been that of a waiter that gave up. If there is no predecessor, the waiter claims
 // the lock by marking its place as the holder, and watches its own place from then on.
 
-// lockNameBytesMax is small enough for a key to contain the name twice.
+// lockNameBytesMax limits a lock's name. The key of a place may contain the name twice, and must fit into KeyBytesMax.
 const lockNameBytesMax = 1 << 10
 
 const (
@@ -152,7 +152,7 @@ func (l *Lock) claim(ctx context.Context) error {
 	defer cancel()
 	l.claimed.Store(true)
 	for tries := 0; ; tries++ {
-		_, err := l.writePlace(ctx, true, IfPresent())
+		_, err := l.writePlace(ctx, true /* claimed */, IfPresent())
 		if err == nil || l.Err() != nil || !isTransient(err) || tick.Sleep(ctx, lockPauses.Delay(tries)) != nil {
 			return err
 		}
@@ -195,8 +195,8 @@ func (l *Lock) watchPlace() {
 	}
 }
 
-// awaitGone waits until a key was deleted, has expired, or was in the range of a clear. It uses the function watch, and
-// polls while that function returns errNoWatch.
+// awaitGone waits until a key is deleted, expires, or is in the range of a clear. It waits by calling the function
+// watch, and polls the key instead while that function returns errNoWatch.
 func (c *Client) awaitGone(ctx context.Context, key string, watch func(context.Context, string) error) error {
 	return c.watchOrPoll(ctx, func() error { return watch(ctx, key) }, func() (gone bool, err error) {
 		_, err = c.Get(ctx, key)

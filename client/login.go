@@ -46,8 +46,8 @@ type login struct{ user, password string }
 
 func (l login) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
 	if reach.IsProbe(ctx) {
-		// A probe checks which node listens at an address, which may turn out to be a stranger's. So it omits the
-		// password. It keeps the user name, because a node charges a connection to the user of its first call.
+		// A probe checks which node listens at an address. The server there may not belong to the cluster, so the probe
+		// omits the password. It keeps the user name, because a node charges a connection to the user of its first call.
 		l.password = ""
 	}
 	return map[string]string{wire.LoginUser: l.user, wire.LoginPassword: l.password}, nil

@@ -28,7 +28,8 @@ func TestALoginNeedsNewNodes(t *testing.T) {
 	}
 }
 
-func TestALoginIsSentOrRefused(t *testing.T) {
+// Options that cannot carry a login are refused. Adding a login does not modify the caller's dialer.
+func TestLoginOptionsAreChecked(t *testing.T) {
 	type otherDialer struct{ *GRPCDialer }
 	for _, o := range []Options{
 		{User: "app", Dialer: otherDialer{}},

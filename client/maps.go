@@ -29,8 +29,8 @@ const (
 	// mapTimeoutFactorMax limits how far these two timeouts grow.
 	mapTimeoutFactorMax = 8
 
-	// The pause between GetMap calls grows from refreshPauseMin to refreshPauseMax while the map stays the same. Each
-	// call needs a connection, and all clients of an overloaded node ask at once.
+	// The pause between GetMap calls grows from refreshPauseMin to refreshPauseMax while the map stays the same. That
+	// limits the load: each call needs a new connection, and all clients of an overloaded node ask at once.
 	refreshPauseMin = 100 * time.Millisecond
 	refreshPauseMax = 4 * time.Second
 )
@@ -176,7 +176,7 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (gotMap bool, err err
 	if err != nil {
 		return false, err
 	}
-	defer w.conns.release(conn, true) // The next attempt gets a new connection.
+	defer w.conns.release(conn, true /* isUnusable */) // The next attempt gets a new connection.
 	cc := conn.WatchConn.(grpcWatchConn).cc
 	base := w.version()
 	request := &flotillav1.WatchMapRequest{ChangesSince: new(base.Digest)}
@@ -186,7 +186,7 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (gotMap bool, err err
 	firstMapTimer := time.AfterFunc(w.firstTimeout.timeout(), cancel)
 	defer firstMapTimer.Stop()
 	if request.AfterRevision > 0 {
-		// The client has a map, and there may be no newer one to wait for.
+		// The client already has a map. The stream sends only newer ones, so it may rightly stay silent.
 		firstMapTimer.Stop()
 	}
 	stream, err := flotillav1.NewClusterClient(cc).WatchMap(ctx, request)
@@ -328,7 +328,8 @@ func (w *mapWatch) knownAddrs() []string {
 	return addrs
 }
 
-// target returns the node that one of the known addresses should lead to.
+// target returns the node that the client expects at an address from knownAddrs. For an address in Options.Servers it
+// accepts any node.
 func (w *mapWatch) target(addr string) Target {
 	target := Target{Addr: addr}
 	m := w.Current()

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-func TestAMapThatIsBehindIsAskedForElsewhere(t *testing.T) {
+func TestAnOutdatedMapIsRefreshedAtAnotherNode(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
 		w := testMapWatch(t, Options{Servers: f.addrs(), Dialer: f.dialer()})

@@ -19,7 +19,8 @@ import (
 // methods are safe for concurrent use.
 //
 // A mirror usually lags by a few milliseconds, so it may not have a write that has just returned. While it cannot reach
-// the cluster, it keeps its keys and lags further; Age tells how far. It never goes back in time.
+// the cluster, it keeps its keys and lags further; Age tells how far. It never goes back in time, except for the large
+// strings described below.
 //
 // The keys of one shard always form a consistent snapshot. So Items shows all changes that a transaction has made in a
 // shard, or none. Shards are independent of each other: a mirror may show a transaction in one shard and not yet in
@@ -203,7 +204,8 @@ func (m *Mirror) apply(e Event) (changed bool) {
 	return !isLoading && len(items) != countBefore
 }
 
-// Get returns a key, given with its prefix, and whether it exists. It sends no request. Do not change the item's Value.
+// Get returns the item of a key, and whether it exists. The key must include the mirror's prefix. Get sends no request.
+// Do not change the item's Value.
 func (m *Mirror) Get(key string) (Item, bool) {
 	shard := shardmap.Shard(keyname.InDatabase(m.database, []byte(key)), m.watcher.shardCount)
 	m.mu.RLock()
@@ -239,8 +241,8 @@ func (m *Mirror) Changed() <-chan struct{} {
 }
 
 // Age returns how long ago the cluster last confirmed that the mirror was up to date. It sends no request. The mirror has
-// every write that was acknowledged before then, with a margin: the time that the confirmation took to arrive, and about
-// a second in which a leader may not know that it was replaced.
+// every write that was acknowledged before then, except perhaps the very last ones. The confirmation takes time to
+// arrive, and for about a second a leader may not know that it was replaced.
 //
 // Age normally stays below 3 s, even if no key changes. It grows while any shard is out of reach, is loading, or waits
 // for the decision of a transaction, and after the mirror has ended. A health check might fail above 10 s.

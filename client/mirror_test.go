@@ -38,6 +38,8 @@ func TestAMirrorHoldsBackHalfATransaction(t *testing.T) {
 		const lag = time.Hour
 		began := time.Now()
 		// sendAndCheck sends a message to the watch, and checks which version of the key the mirror shows afterwards.
+		// unfinished says that the message ends in the middle of a transaction. Sending nil on the channel messages
+		// breaks the stream. The numbers given to watchPart are After, Version, and the versions of the events.
 		sendAndCheck := func(wantVersion uint64, unfinished bool, parts ...*flotillav1.WatchPart) {
 			t.Helper()
 			messages <- &flotillav1.WatchResponse{Parts: parts, Unfinished: unfinished, LagMs: uint32(lag.Milliseconds())}
@@ -46,16 +48,16 @@ func TestAMirrorHoldsBackHalfATransaction(t *testing.T) {
 				t.Fatalf("the mirror has version %s, want %d: %v", got, wantVersion, m.Err())
 			}
 		}
-		sendAndCheck(1, true, watchPart(partChanges, shard, 1, 2, 2))
-		sendAndCheck(3, false, watchPart(partChanges, shard, 2, 3, 3))
-		sendAndCheck(3, true, watchPart(partChanges, shard, 3, 4, 4))
+		sendAndCheck(1, true /* unfinished */, watchPart(partChanges, shard, 1, 2, 2))
+		sendAndCheck(3, false /* unfinished */, watchPart(partChanges, shard, 2, 3, 3))
+		sendAndCheck(3, true /* unfinished */, watchPart(partChanges, shard, 3, 4, 4))
 		messages <- nil
-		sendAndCheck(3, true, watchPart(partBegin, shard, 0, 4))
-		sendAndCheck(4, false)
-		sendAndCheck(4, false, watchPart(partChanges, shard, 4, 5, 5), watchPart(partCompacted, shard, 0, 6))
+		sendAndCheck(3, true /* unfinished */, watchPart(partBegin, shard, 0, 4))
+		sendAndCheck(4, false /* unfinished */)
+		sendAndCheck(4, false /* unfinished */, watchPart(partChanges, shard, 4, 5, 5), watchPart(partCompacted, shard, 0, 6))
 		messages <- nil
-		sendAndCheck(7, false, watchPart(partBegin, shard, 0, 7), watchPart(partStateEnd, shard, 0, 7, 7))
-		sendAndCheck(7, false, watchPart(partChanges, shard, 7, 8))
+		sendAndCheck(7, false /* unfinished */, watchPart(partBegin, shard, 0, 7), watchPart(partStateEnd, shard, 0, 7, 7))
+		sendAndCheck(7, false /* unfinished */, watchPart(partChanges, shard, 7, 8))
 		if age := m.Age(); age < time.Since(began) {
 			t.Errorf("the age is %v, although the node lags by %v", age, lag)
 		}

@@ -40,7 +40,8 @@ func TestCommandsOnANode(t *testing.T) {
 	defer cancel()
 	source, destination := inTwoGroups(t, c, "node:jobs")
 
-	// Workers move elements between groups, and some responses get lost. Each element is moved once.
+	// Workers move elements between two groups, with deadlines so short that some calls time out. Each element must be
+	// moved exactly once.
 	var elements [][]byte
 	for i := range 60 {
 		elements = append(elements, fmt.Appendf(nil, "%02d", i))
@@ -274,7 +275,7 @@ func TestClearCountsOnANode(t *testing.T) {
 }
 
 // The calls of a lane take effect in order, even if several of them are packed into one request (a frame) and the
-// group refuses some of these.
+// group refuses some of the calls in it.
 func TestALaneOnANode(t *testing.T) {
 	c := connect(t)
 	wait.For(t, "the cluster has frames", func() bool { return c.Map() != nil && c.Map().Level >= protocol.Level4 })

@@ -104,7 +104,7 @@ func ExpireAt(t time.Time) PutOption {
 	}
 }
 
-// longAgo is the earliest expiry time, in unix milliseconds, because 0 means no expiry.
+// longAgo is the earliest expiry time, in unix milliseconds. It is not 0, because 0 means no expiry.
 const longAgo = 1
 
 // applyPut applies the options of a put. Nodes refuse a negative TTL, so it becomes an expiry in the
@@ -139,13 +139,13 @@ func DeletePrevious() DeleteOption {
 }
 
 // DeleteVersion deletes the key only if it has the given version. 0 is the version of a key
-// that does not exist, so nothing is deleted.
+// that does not exist, so DeleteVersion(0) never deletes anything.
 func DeleteVersion(version uint64) DeleteOption {
 	version = cmp.Or(version, noVersion)
 	return func(d *flotillav1.Delete) { d.Version = version }
 }
 
-// noVersion is a version that no key reaches. In a request, 0 would mean any version.
+// noVersion is a version that no key reaches. DeleteVersion sends it instead of 0, which means "any version" in a request.
 const noVersion = math.MaxUint64
 
 // millis converts a duration to milliseconds. It rounds up, because 0 would mean no expiry. A negative duration gives

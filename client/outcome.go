@@ -22,8 +22,8 @@ const (
 	Applied
 	// NotApplied means that the write did not take effect and never will.
 	NotApplied
-	// Refused means that the conditions of the write did not hold. It changed nothing and never will. If the write was
-	// a transaction, the operations given to Else took effect.
+	// Refused means that the conditions of the write did not hold, so it did not take effect and never will. For a
+	// transaction, this is about the operations given to Then. Those given to Else did take effect.
 	Refused
 )
 
@@ -43,7 +43,8 @@ func (o Outcome) String() string {
 }
 
 // Outcome finds out whether a write or transaction that failed with ErrUnknownOutcome took effect.
-// If it has not taken effect by then, it never will, so the caller can safely repeat it.
+// If the write has not taken effect yet, the query ensures that it never will. So after NotApplied, the caller can
+// safely repeat it.
 //
 // Ask soon. The shard remembers the write for less than an hour, and only until this client has sent 256 more writes
 // to the shard w.Shard. If the write has shared a request with other writes, w.Shard may not be the shard of its key,

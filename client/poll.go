@@ -11,7 +11,6 @@ import (
 
 // errNoWatch makes a caller poll. Locks and blocking commands use a watch only to learn when to check a key again, so
 // they can poll if no watch is available.
-
 var errNoWatch = errors.New("no watch is available")
 
 // retriesBeforePolling is how often a watch stream that fails to start is retried before the caller polls. A stream

@@ -70,6 +70,7 @@ func expectLossWithin(t *testing.T, l *Lock, limit time.Duration) {
 }
 
 func TestHoldersLeaveWatchesToWaiters(t *testing.T) {
+	// For each feature level, want is how many of a client's held locks get a watch. Any further holder must poll.
 	for level, want := range map[uint32]int64{4: 0, 5: holderWatchesMax} {
 		loopback.Virtual(t, func(t *testing.T) {
 			_, c, d := withStubWatches(t, level, silentWatch)
@@ -87,7 +88,7 @@ func TestHoldersLeaveWatchesToWaiters(t *testing.T) {
 
 func TestShortLocksOpenFewConnections(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		_, c, d := withStubWatches(t, 5, silentWatch)
+		_, c, d := withStubWatches(t, 5 /* level */, silentWatch)
 		holdLock := func(duration time.Duration, wantDials, wantCloses int64) {
 			t.Helper()
 			l := mustLock(t, c, "job")
@@ -96,12 +97,12 @@ func TestShortLocksOpenFewConnections(t *testing.T) {
 				t.Fatalf("%d dials and %d closes, want %d and %d: %v", d.dials.Load(), d.closes.Load(), wantDials, wantCloses, err)
 			}
 		}
-		holdLock(holderWatchDelay/2, 0, 0)
+		holdLock(holderWatchDelay/2, 0 /* wantDials */, 0 /* wantCloses */)
 		for range 2 * watchConnIdleMax / time.Second {
-			holdLock(time.Second, 1, 0)
+			holdLock(time.Second, 1 /* wantDials */, 0 /* wantCloses */)
 		}
 		time.Sleep(2 * watchConnIdleMax)
-		holdLock(time.Second, 2, 1)
+		holdLock(time.Second, 2 /* wantDials */, 1 /* wantCloses */)
 		c.Close()
 		if d.closes.Load() != 2 {
 			t.Error("Close has left a connection open")
@@ -112,7 +113,7 @@ func TestShortLocksOpenFewConnections(t *testing.T) {
 func TestCallersPollIfWatchesFail(t *testing.T) {
 	for _, watch := range []func(context.Context) (WatchStream, error){brokenWatch, silentWatch} {
 		loopback.Virtual(t, func(t *testing.T) {
-			_, c, d := withStubWatches(t, 5, watch)
+			_, c, d := withStubWatches(t, 5 /* level */, watch)
 			first := mustLock(t, c, "job")
 			time.AfterFunc(time.Second, func() { _ = first.Unlock(t.Context()) })
 			second := mustLock(t, c, "job")
@@ -130,7 +131,7 @@ func TestCallersPollIfWatchesFail(t *testing.T) {
 func TestAPopWithoutAWatchOutlastsAnOutage(t *testing.T) {
 	for _, watch := range []func(context.Context) (WatchStream, error){brokenWatch, silentWatch} {
 		loopback.Virtual(t, func(t *testing.T) {
-			f, c, d := withStubWatches(t, 2, watch)
+			f, c, d := withStubWatches(t, 2 /* level */, watch)
 			outageEnds := time.Now().Add(20 * time.Second)
 			f.withLock(func() {
 				f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
@@ -160,7 +161,7 @@ func TestAFullConnectionGetsNoFurtherWatch(t *testing.T) {
 		}
 		acquired = append(acquired, conn)
 	}
-	conns.release(acquired[0], true)
+	conns.release(acquired[0], true /* isUnusable */)
 	for _, conn := range acquired[1:] {
 		conns.releaseHealthy(conn)
 	}

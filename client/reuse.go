@@ -8,9 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/client/routing"
 )
 
-// A call with its request and response takes more than a kilobyte. If the call travels in a frame, a request that it
-// shares with other small calls, then allocating that memory costs more than sending the call. So the most frequent
-// kinds of calls are pooled.
+// A call with its request and response takes more than a kilobyte. Small calls can share one request, called a frame.
+// For those, allocating that memory costs more than sending the call. So the most frequent kinds of calls are pooled.
 
 // framePendings pools the calls whose request is already a frame, that is, has Request.Frame set.
 var framePendings = sync.Pool{New: func() any { return &pendingCall{call: routing.Call{Memory: new(flotillav1.Response)}} }}

@@ -9,9 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Any shard may have the first key of a scan, so all must be asked. A scan with a limit of n asks them in three waves.
-// Once it has n keys, no key after the nth can be in the result. So the nth key becomes the end of the range for the
-// next wave, so most shards return nothing. The price is two more round trips.
+// Any shard may have the first key of a scan, so all must be asked. If there are many shards, a scan with a small limit
+// of n keys asks them in three waves. Once it has n keys, no key after the nth can be in the result. So the nth key
+// becomes the end of the range for the next wave, and most shards return nothing. The price is two more round trips.
 
 // waveShardsMin is the number of shards below which waves are not worth their round trips.
 const waveShardsMin = 64
@@ -102,7 +102,7 @@ type firstPages struct {
 // readGroupShards reads the first pages of some shards of a group.
 func (s *scanMerger) readGroupShards(ctx context.Context, groupShards []uint32, pageSize int) (firstRead firstPages) {
 	for len(groupShards) > 0 {
-		q := shardscan.AddRun(s.spec.request(0, s.spec.start, pageSize), groupShards, 0)
+		q := shardscan.AddRun(s.spec.request(0 /* shard */, s.spec.start, pageSize), groupShards, 0 /* keysMax */)
 		response, err := s.client.do(ctx, q)
 		pages, shardsDone, err := pagesOf(groupShards, answer{response, err})
 		if err != nil {

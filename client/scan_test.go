@@ -76,7 +76,7 @@ func TestScanMergesAllShardsInOrder(t *testing.T) {
 				if err != nil || got.Key != wantKey || string(got.Value) != wantKey {
 					t.Fatalf("the scan yielded %+v, %v; want the key %q", got, err, wantKey)
 				}
-				// Leaving the loop early must not leak goroutines.
+				// Leave the loop early, which must not leak goroutines.
 				break
 			}
 		}
@@ -133,6 +133,7 @@ func TestScanGoesOnWhileShardsMove(t *testing.T) {
 				n++
 				if n%5 == 0 {
 					s := f.shards[n%fakeShards]
+					// Move the shard to the other group. The IDs of the two groups are 2 and 3.
 					s.group, s.generation = 5-s.group, s.generation+1
 				}
 				return nil, false
@@ -275,7 +276,7 @@ func TestARequestOfABatchStaysWithinItsLimits(t *testing.T) {
 		ops = append(ops, PutOp("k", make([]byte, 100<<10)))
 	}
 	next := 0
-	for _, part := range splitBatch(ops, 0, fakeShards) {
+	for _, part := range splitBatch(ops, 0 /* database */, fakeShards) {
 		values, bytes := 0, 0
 		for i, op := range part.wireOps {
 			values += valueCountOf(op)
@@ -324,7 +325,13 @@ func TestAScanThatDoesNotAdvanceEnds(t *testing.T) {
 	for _, c := range []struct {
 		start, next string
 		refused     bool
-	}{{"", "", false}, {"", "a", false}, {"k", "k", true}, {"k", "a", true}, {"k", "k\x00", false}} {
+	}{
+		{start: "", next: ""},
+		{start: "", next: "a"},
+		{start: "k", next: "k", refused: true},
+		{start: "k", next: "a", refused: true},
+		{start: "k", next: "k\x00"},
+	} {
 		p := pageOf(&flotillav1.Result{Next: []byte(c.next)}, &flotillav1.Scan{Start: []byte(c.start)})
 		if (p.err != nil) != c.refused || c.refused && !errors.Is(p.err, ErrInternal) {
 			t.Errorf("start %q, next %q: %v", c.start, c.next, p.err)

@@ -63,7 +63,7 @@ func (s *silenceTimer) start() {
 	s.beginPeriod()
 }
 
-// stop ends the wait, and counts a message.
+// stop ends the wait. It also counts a message in the connection's traffic, because streams call it after each one.
 func (s *silenceTimer) stop() {
 	s.traffic.countMessage()
 	s.mu.Lock()
@@ -86,6 +86,8 @@ func (s *silenceTimer) beginPeriod() {
 	})
 }
 
+// endPeriod reports whether the stream has timed out. It begins another period instead if periods are left, and the
+// connection has received at least inflowBytes per message in this one.
 func (s *silenceTimer) endPeriod() (silent bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

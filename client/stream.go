@@ -86,7 +86,8 @@ func (g StreamGroup) Read(ctx context.Context, consumer string, limit int) ([]St
 	return runAndConvert(ctx, g.collection, firstStreamEntries, "XREADGROUP", "GROUP", g.name, consumer, "COUNT", limit, "BLOCK", 0, "STREAMS", g.key, ">")
 }
 
-// Ack acknowledges entries, so that they are not delivered again. It returns how many of them were waiting for that.
+// Ack acknowledges entries, so that they are not delivered again. It returns how many of them were pending: delivered,
+// but not yet acknowledged.
 func (g StreamGroup) Ack(ctx context.Context, ids ...string) (int64, error) {
 	if len(ids) == 0 {
 		return 0, nil

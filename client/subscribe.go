@@ -78,8 +78,8 @@ func (c *Client) Subscribe(ctx context.Context, channels ...string) (*Subscripti
 	return c.subscribe(ctx, channels, nil)
 }
 
-// SubscribePatterns is Subscribe for all channels that match patterns such as "orders.*", as in PSUBSCRIBE. A message
-// arrives once for each pattern that matches.
+// SubscribePatterns is like Subscribe, but for all channels that match patterns such as "orders.*", as in PSUBSCRIBE.
+// A message arrives once for each pattern that matches.
 func (c *Client) SubscribePatterns(ctx context.Context, patterns ...string) (*Subscription, error) {
 	return c.subscribe(ctx, nil, patterns)
 }
@@ -137,7 +137,7 @@ var (
 	errSilent          = errors.New("no answer")
 )
 
-// run keeps the subscription at some node until the subscription ends.
+// run subscribes at a node, and subscribes again whenever the stream breaks, until the subscription ends.
 func (s *Subscription) run() {
 	defer close(s.ended)
 	stopWatchingClose := context.AfterFunc(s.client.ctx, func() { s.end(ErrClosed) })

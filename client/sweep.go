@@ -14,7 +14,7 @@ import (
 // effect.
 func (c *Client) Count(ctx context.Context, options ...ScanOption) (uint64, error) {
 	n, err := c.sweep(ctx, options, func(s *scanSpec, start []byte) *flotillav1.Request {
-		q := s.request(0, start, 0)
+		q := s.request(0 /* shard */, start, 0 /* limit */)
 		q.Ops[0].GetScan().CountOnly = true
 		return q
 	})
@@ -70,7 +70,7 @@ func (c *Client) sweep(ctx context.Context, options []ScanOption, newRequest fun
 	var requests []*flotillav1.Request
 	addRequest := func(groupShards []uint32, start []byte) {
 		shardLists = append(shardLists, groupShards)
-		requests = append(requests, shardscan.AddRun(newRequest(&spec, start), groupShards, 0))
+		requests = append(requests, shardscan.AddRun(newRequest(&spec, start), groupShards, 0 /* keysMax */))
 	}
 	for isScan := newRequest(&spec, nil).Ops[0].GetScan() != nil; len(shards) > 0; {
 		groupShards := shards[:1]

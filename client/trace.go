@@ -79,7 +79,8 @@ func (c *Client) traceNode(ctx context.Context, sentAt, answeredAt time.Time, r 
 	}
 }
 
-// nameOf names a request by its operation, such as "PUT" or "ZADD".
+// nameOf names a request by its operation, such as "PUT" or "ZADD". The name is "TXN" unless the request has exactly one
+// operation and no conditions.
 func nameOf(q *flotillav1.Request) string {
 	if len(q.GetOps()) != 1 || len(q.GetOtherwise())+len(q.GetCompares()) > 0 {
 		return "TXN"

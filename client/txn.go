@@ -48,8 +48,8 @@ func IncrOp(key string, by int64) Op { return Op{key: key, wire: incrOp(key, by)
 
 // OpResult is the result of an operation.
 type OpResult struct {
-	// Item is the key after the operation. Value is set by GetOp, and by PutOp and
-	// DeleteOp if they asked for the previous value.
+	// Item describes the key after the operation. Its Value is set by GetOp. After a PutOp or
+	// DeleteOp that asked for the previous value, Value holds that previous value.
 	Item Item
 	// Existed says whether the key existed before the operation.
 	Existed bool
@@ -141,9 +141,9 @@ func (t *Txn) Else(ops ...Op) *Txn {
 }
 
 // SkipVersions says that the caller does not need Version and Existed in the results of PutOp. They may then be zero.
-// This speeds up a transaction on several shards that writes only with PutOp, without conditions and without Previous:
-// Commit returns when the transaction is decided, and does not wait for the last step. Later reads see its changes all
-// the same.
+// This speeds up a transaction on several shards if all its writes are PutOps that have neither a condition nor the
+// option Previous. Commit then returns when the transaction is decided, and does not wait for the last step. Later
+// reads still see its changes.
 func (t *Txn) SkipVersions() *Txn {
 	t.skipsVersions = true
 	return t

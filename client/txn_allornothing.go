@@ -23,7 +23,7 @@ import (
 //
 // Commit then reads the keys first, finds out whether the operations would succeed, and commits them on condition that
 // these keys have not changed. If one has, it begins again, and fails with ErrBusy when its time is up. So the user
-// must be allowed to read the keys, and keys that many clients write at once are slow.
+// must be allowed to read the keys, and the transaction is slow if many clients write them at once.
 //
 // Such a transaction cannot have a CommandOp: use Client.Eval, with a script that checks before it writes. After
 // ErrUnknownOutcome, Client.Outcome returns Applied if either Then or Else ran, and Refused if nothing changed.
@@ -74,8 +74,8 @@ func (t *Txn) hasCommands() bool {
 }
 
 // readsFirst reports whether the client has to read keys and evaluate the transaction itself. That is needed for
-// AllOrNothing. It is also needed for Exists or ValueIs together with Redis commands, where nodes compare only
-// versions.
+// AllOrNothing. It is also needed for Exists or ValueIs together with Redis commands, because nodes can compare only
+// versions in a request that has Redis commands.
 func (t *Txn) readsFirst() bool {
 	needsMoreThanVersion := func(c *flotillav1.Compare) bool {
 		return c.GetTarget() != flotillav1.Compare_VERSION && c.GetTarget() != flotillav1.Compare_ABSENT
@@ -286,7 +286,7 @@ func (t *Txn) predict(op Op, k *predictedKey) error {
 	return nil
 }
 
-// add predicts the result of an IncrOp.
+// add predicts the result of an IncrOp. It parses only 21 bytes of the value, because no int64 has more than 20.
 func (k *predictedKey) add(amount int64) error {
 	n, _ := strconv.ParseInt(string(k.item.Value[:min(len(k.item.Value), 21)]), 10, 64)
 	switch {

@@ -14,7 +14,7 @@ import (
 )
 
 // Update runs f as a serializable transaction on any keys. If f returns nil, all its writes take effect in one step.
-// If it returns an error or panics, none does, and Update returns that error as it is.
+// If it returns an error or panics, none does. Update returns an error of f unchanged.
 //
 // All reads of f see one consistent snapshot. If another client changes a key that f has read before the writes take
 // effect, Update calls f again. So f must have no side effects except on tx, and must reset any outer variables that it
@@ -195,8 +195,9 @@ func (tx *Tx) Delete(key string) {
 	tx.keyState(key).lastWrite = &Item{Key: key}
 }
 
-// Require adds conditions, such as Lock.Held, that must hold when the transaction commits. They do not see its writes.
-// If one is false, nothing is written, and Update fails with a *ConditionError instead of trying again.
+// Require adds conditions, such as Lock.Held, that must hold when the transaction commits. They are checked before its
+// writes take effect. If one is false, nothing is written, and Update fails with a *ConditionError instead of trying
+// again.
 func (tx *Tx) Require(conditions ...Compare) {
 	for _, c := range conditions {
 		tx.conditions = append(tx.conditions, c.wire)
@@ -263,8 +264,8 @@ func (tx *Tx) checkConditions(versionChecks []*flotillav1.Compare) error {
 	return nil
 }
 
-// tookEffect finds out the outcome of a write, even if ctx has ended. If the write had no effect and ctx has ended, the
-// error says why the write was given up.
+// tookEffect finds out the outcome of a write, even if ctx has ended. If the outcome stays unknown, it returns the
+// argument unknown as the error. If the write had no effect and ctx has ended, the error says why it was given up.
 func (c *Client) tookEffect(ctx context.Context, unknown *UnknownOutcomeError) (bool, error) {
 	outcome, err := c.Outcome(context.WithoutCancel(ctx), unknown.Write)
 	switch {

@@ -24,8 +24,8 @@ const (
 	waitKeysMax = 256
 )
 
-// runOrWait runs a command until its reply is not null. keyPositions says which of its arguments are the keys to wait
-// for. The timeout 0 means for ever.
+// runOrWait runs a command until its reply is not null, or until the timeout has passed. keyPositions says which of its
+// arguments are the keys to wait for. A timeout of 0 means no limit.
 func (c *Client) runOrWait(ctx context.Context, op Op, keyPositions []int, timeout time.Duration) (Reply, error) {
 	if len(keyPositions) > waitKeysMax {
 		return Reply{}, fmt.Errorf("%w: a command can wait for %d keys, not for %d", ErrInvalid, waitKeysMax, len(keyPositions))

@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// A command that waits runs again when its key has changed.
+// A blocking command runs again when its key has changed.
 func TestAPopWaitsForAnElement(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)

@@ -111,7 +111,7 @@ const (
 	watchStableAfter = time.Second
 	watchBackoffMin  = 4 * time.Millisecond
 	watchBackoffMax  = 500 * time.Millisecond
-	// watchMapPeriod is the interval between lookups for a shard that has no owner.
+	// watchMapPeriod is how often the watch looks again for the group of a shard whose group is unknown.
 	watchMapPeriod = 100 * time.Millisecond
 )
 
@@ -183,9 +183,9 @@ type watchItem struct {
 // only for its start.
 //
 // With FromVersion or FromToken, the watch reports the changes after that position, even if they precede the call.
-// Otherwise a write that was acknowledged before the call is not reported as a change, and is among the keys of
-// WithState. For that, the watch first waits for transactions that are writing its keys, as a read does. A node of
-// release 0.4.0 does not wait, so it may report an acknowledged transaction over several groups as a change.
+// Otherwise it does not report a write that was acknowledged before the call. With WithState, the initial keys include
+// such a write. To ensure this, the watch first waits for transactions that are writing its keys, as a read does. A node
+// of release 0.4.0 does not wait, so it may report an acknowledged transaction over several groups as a change.
 func (c *Client) Watch(ctx context.Context, key string, options ...WatchOption) (*Watcher, error) {
 	w, err := c.newWatcher(ctx, watchSpec{key: []byte(key), start: flotillav1.WatchFrom_NOW}, options)
 	if err != nil {
@@ -326,8 +326,8 @@ func (s *watchSpec) shards(m *shardmap.Map) ([]*watchShard, error) {
 // Next waits for the next event. It must not be called concurrently.
 //
 // If ctx ends, Next returns its error and can be called again. Any other error ends the watch:
-// ErrClosed, the error of the context given to Watch, ErrOtherCluster, or ErrInvalid and
-// ErrInternal if the cluster refused the watch.
+// ErrClosed, the error of the context given to Watch, ErrOtherCluster, ErrInvalid or ErrDenied
+// if the cluster refused the watch, or ErrInternal if a node's events have a gap or are malformed.
 func (w *Watcher) Next(ctx context.Context) (Event, error) {
 	for {
 		select {
@@ -397,8 +397,8 @@ func (w *Watcher) endError() error {
 	return context.Cause(w.ctx)
 }
 
-// recordBegin records the version after which a shard's watch has begun. Next is not called
-// before all shards have begun.
+// recordBegin records the version after which a shard's watch has begun. It cannot race with Next,
+// because Watch returns only after it was called for all shards.
 func (w *Watcher) recordBegin(id shardmap.ShardID, version uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -24,7 +24,8 @@ import (
 type watchSender = grpc.ServerStreamingServer[flotillav1.WatchResponse]
 
 // watchPart returns a WatchPart for one shard. The parameters after and version become its fields After and Version. It
-// has a put of one key for each of the remaining versions.
+// has a put of the key "k" for each of the remaining versions. For example, watchPart(partChanges, 0, 5, 7, 6, 7) has
+// the changes of shard 0 after version 5 and up to version 7, which are puts at the versions 6 and 7.
 func watchPart(kind flotillav1.WatchPart_Kind, shard, after, version uint64, versions ...uint64) *flotillav1.WatchPart {
 	p := &flotillav1.WatchPart{Kind: kind, Shard: shard, After: after, Version: version}
 	for _, v := range versions {
@@ -92,7 +93,7 @@ const (
 
 // A watch follows changes of leader and moves, and resumes from its last version each time. It delivers duplicate
 // events only once.
-func TestAWatchGoesOnElsewhere(t *testing.T) {
+func TestAWatchFollowsLeadersAndMoves(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
 		moved := watchPart(partMoved, 0, 0, 9)
@@ -204,7 +205,8 @@ func TestAGapEndsAWatch(t *testing.T) {
 	})
 }
 
-// A gRPC error concerns only the connection, so the watch reconnects. Only an error in a response ends it.
+// The gRPC status Internal may come from the connection, so the watch reconnects. The code INTERNAL in a node's
+// response ends the watch.
 func TestALostStreamIsNotTheEnd(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -301,7 +303,7 @@ func TestACompactedShardIsReset(t *testing.T) {
 		if _, err := w.Next(contextWithTimeout(t, 50*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("want no further event, got: %v", err)
 		}
-		// No event matched, but the token has still advanced.
+		// The last part had no events, but it has advanced the token to version 12.
 		tokens = append(tokens, w.Token())
 		for i, want := range []string{"0 AFTER @5", "0 STATE @0", "0 AFTER @9", "0 AFTER @10", "0 AFTER @12"} {
 			resumed, err := c.Watch(contextWithTimeout(t, 10*time.Second), key, FromToken(tokens[i]))

@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/reach"
 )
 
-// WatchDialer is a Dialer that supports watches. It exists for nodes, and applications do not need it.
+// WatchDialer is the interface with which a Dialer supports watches. It exists for nodes, and applications do not need it.
 type WatchDialer interface {
 	// DialWatches returns a connection for watches to a node. It may connect later, with
 	// the first watch.

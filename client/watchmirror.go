@@ -12,8 +12,8 @@ import (
 // confirmPeriod is the shortest time between two confirmations of a stream.
 const confirmPeriod = 100 * time.Millisecond
 
-// confirmation states that the items queued before it contain all writes to the listed shards that were acknowledged
-// before the time in its field time.
+// confirmation states that some shards are up to date as of a time. The items queued before it contain all writes to
+// those shards that were acknowledged by then.
 type confirmation struct {
 	shards *shardSet
 	time   time.Time
@@ -23,7 +23,7 @@ type confirmation struct {
 // or leaves the stream. So the cost of a confirmation does not depend on the number of shards.
 type shardSet struct {
 	ids []int
-	// confirmedAt is the latest confirmation that the mirror has processed, or zero. The mirror's lock guards it.
+	// confirmedAt is the time in the latest confirmation that the mirror has processed, or zero. Mirror.mu guards it.
 	confirmedAt time.Time
 }
 
@@ -39,9 +39,9 @@ func (s *watchStream) holdEvents(sh *watchShard, events []Event) {
 // message, the stream is up to date as of the given time.
 func (s *watchStream) releaseEvents(upToDateAt time.Time) error {
 	for _, id := range s.heldShards {
-		// A shard that has left the stream may have done so in the middle of a transaction.
+		// Skip a shard that has left the stream, because its held events may end in the middle of a transaction.
 		if sh := s.shards[id]; sh != nil && len(sh.held) > 0 {
-			if err := s.push(sh, sh.held, false); err != nil {
+			if err := s.push(sh, sh.held, false /* isLoading */); err != nil {
 				return err
 			}
 			sh.held = nil

@@ -8,11 +8,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// WatchNames watches which keys change in all databases, for applications that keep a cache. It costs less than
+// WatchNames reports which keys change, in all databases. It is for applications that keep a cache. It costs less than
 // WatchPrefix, because events have no values and the current keys are never sent. It needs feature level 3, and cannot
 // be resumed from a token.
 //
-// It returns immediately. The watch of each shard begins with an EventComplete, and reports all changes from then on.
+// It does not wait for the watch to begin. For each shard, an EventComplete says that all later changes are reported.
 // An EventReset means that the shard's watch is interrupted, for example by an election. Until the next EventComplete,
 // changes may be delayed or missing. An EventClear does not say which keys were deleted.
 func (c *Client) WatchNames(ctx context.Context) (*Watcher, error) {

@@ -29,7 +29,7 @@ type watchShard struct {
 	// hasBegun is true once the current stream has begun to serve the shard.
 	hasBegun bool
 	begunAt  time.Time
-	// tries counts the failed streams since the last event.
+	// tries counts the streams that have failed or returned the shard since the shard last made progress.
 	tries int
 	// otherClusterTries counts the consecutive streams that reached a node of another cluster.
 	otherClusterTries int
@@ -268,9 +268,9 @@ func (s *watchStream) read() (needsBackoff, stopped bool) {
 	return s.reportEnd(leader, lastMessage), false
 }
 
-// otherClusterTriesMax is how many streams in a row may meet a node of another cluster before the watch
-// fails. It happens for a while if another cluster's node has taken over an address, until the
-// next map arrives.
+// otherClusterTriesMax is how many streams in a row may reach a node of another cluster before the watch
+// fails. A few such streams are harmless: if another cluster's node has taken over an address, streams
+// reach it until the next map arrives.
 const otherClusterTriesMax = 10
 
 // recordOtherCluster records whether this stream met a node of another cluster. It returns true if that
@@ -363,7 +363,7 @@ func (s *watchStream) receive(conn *watchConn, target Target) (lastMessage *flot
 			err = s.releaseEvents(upToDateAt)
 		}
 	}
-	// Other codes, even Internal, may come from the connection instead of the node.
+	// Only these gRPC codes can end the watch. Others, even Internal, may come from the connection instead of the node.
 	switch status.Code(err) {
 	case codes.PermissionDenied:
 		err = invalidOrDenied(status.Convert(err).Message())
@@ -414,7 +414,7 @@ func (s *watchStream) handlePart(target Target, p *flotillav1.WatchPart) error {
 			// Report an interruption, because it may be long before any group serves the shard.
 			s.reportInterruption(sh)
 		}
-		s.giveBack(sh, false)
+		s.giveBack(sh, false /* needsBackoff */)
 		return nil
 	case flotillav1.WatchPart_COMPACTED:
 		sh.start = flotillav1.WatchFrom_STATE
@@ -422,7 +422,7 @@ func (s *watchStream) handlePart(target Target, p *flotillav1.WatchPart) error {
 			sh.start = flotillav1.WatchFrom_NOW
 			s.reportInterruption(sh)
 		}
-		s.giveBack(sh, true)
+		s.giveBack(sh, true /* needsBackoff */)
 		return nil
 	}
 	return fmt.Errorf("%w: unknown kind of message in a watch: %v", ErrInternal, p.GetKind())
@@ -462,12 +462,12 @@ func (s *watchStream) startShard(target Target, sh *watchShard, version uint64) 
 	case flotillav1.WatchFrom_STATE:
 		sh.version = version
 		sh.held = nil
-		return s.push(sh, []Event{{Kind: EventReset, Shard: int(sh.id), Version: version}}, true)
+		return s.push(sh, []Event{{Kind: EventReset, Shard: int(sh.id), Version: version}}, true /* isLoading */)
 	default:
 		if version != sh.version {
 			return s.gapError(sh, version)
 		}
-		s.holdEvents(sh, nil) // An earlier stream may have left events.
+		s.holdEvents(sh, nil) // An earlier stream may have left held events, which this one must release.
 	}
 	if s.watcher.spec.namesOnly {
 		s.reportResumption(sh)
@@ -508,7 +508,7 @@ func (s *watchStream) handleChanges(sh *watchShard, p *flotillav1.WatchPart) err
 	sh.version = max(sh.version, p.GetVersion())
 	if s.watcher.spec.forMirror {
 		s.holdEvents(sh, events)
-	} else if err := s.push(sh, events, false); err != nil {
+	} else if err := s.push(sh, events, false /* isLoading */); err != nil {
 		sh.version = versionBefore
 		return err
 	}
@@ -540,12 +540,12 @@ func (s *watchStream) handleState(sh *watchShard, p *flotillav1.WatchPart) error
 		events = append(events, e)
 	}
 	if p.GetKind() == flotillav1.WatchPart_STATE {
-		return s.push(sh, events, true)
+		return s.push(sh, events, true /* isLoading */)
 	}
-	if err := s.push(sh, events, true); err != nil {
+	if err := s.push(sh, events, true /* isLoading */); err != nil {
 		return err
 	}
-	if err := s.push(sh, []Event{{Kind: EventComplete, Shard: int(sh.id), Version: sh.version}}, false); err != nil {
+	if err := s.push(sh, []Event{{Kind: EventComplete, Shard: int(sh.id), Version: sh.version}}, false /* isLoading */); err != nil {
 		return err
 	}
 	sh.start = flotillav1.WatchFrom_AFTER
@@ -561,7 +561,7 @@ func (s *watchStream) readString(e *Event) (version uint64, err error) {
 	case errors.Is(err, ErrNotFound) || errors.Is(err, ErrWrongType):
 		return 0, nil
 	case err != nil:
-		// The cause is not wrapped, so that the next stream retries after any error.
+		// Do not wrap the cause. An error such as ErrDenied would end the watch, but the next stream should try again.
 		return 0, fmt.Errorf("%w: %v", errStringNotRead, err)
 	}
 	e.Value = nonNil(result.GetValue())
