@@ -24,7 +24,7 @@ func newBackupCommand(g *globals) *cobra.Command {
 with transactions either complete or absent. The cluster keeps serving
 meanwhile.
 
-DEST is a directory, or s3://BUCKET/PREFIX. It can have any number of backups.
+LOCATION is a directory, or s3://BUCKET/PREFIX. It can have any number of backups.
 Each stores only what the others do not have.`,
 		newBackupCreateCommand(g), newBackupArchiveCommand(g), newBackupListCommand(), newBackupVerifyCommand(), newBackupRestoreCommand(g), newBackupAbandonCommand(g))
 }
@@ -112,7 +112,7 @@ func newBackupListCommand() *cobra.Command {
 	var location locationFlags
 	g := new(globals)
 	command := &cobra.Command{
-		Use:   "list DEST",
+		Use:   "list LOCATION",
 		Short: "List the backups at a location",
 		Long: `List the backups at a location, oldest first, and the periods that an archive covers:
 "flotilla backup restore --at" can go back to any time in them. MISSING is the gap

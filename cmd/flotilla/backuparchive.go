@@ -21,7 +21,7 @@ func newBackupArchiveCommand(g *globals) *cobra.Command {
 		end      bool
 	)
 	command := &cobra.Command{
-		Use:   "archive DEST",
+		Use:   "archive LOCATION",
 		Short: "Add the cluster's writes to the backups, until the command is stopped",
 		Long: `Add the cluster's writes to the backups continuously, until the command is stopped.
 "flotilla backup restore --at" can then go back to any time.
@@ -76,7 +76,7 @@ every day too.`,
 	location.addFlags(command)
 	copying.addFlags(command)
 	command.Flags().DurationVar(&interval, "every", 10*time.Second, "how often to store the new writes")
-	command.Flags().BoolVar(&end, "end", false, "end the archive at DEST for good: nodes keep no more log for it, and its alert stops")
+	command.Flags().BoolVar(&end, "end", false, "end the archive at LOCATION for good: nodes keep no more log for it, and its alert stops")
 	return command
 }
 

@@ -14,7 +14,7 @@ func newBackupCreateCommand(g *globals) *cobra.Command {
 		job      = &backupjob.Creation{Cluster: &g.cluster}
 	)
 	command := &cobra.Command{
-		Use:   "create DEST",
+		Use:   "create LOCATION",
 		Short: "Back up the whole cluster",
 		Long: `Back up the whole cluster as it is at one point in time, near the end of the command.
 Everything that was acknowledged before the command began is in the backup.
@@ -54,7 +54,7 @@ keys the nodes counted, and its size.`,
 	}
 	location.addFlags(command)
 	copying.addFlags(command)
-	command.Flags().BoolVar(&job.Options.TakeOver, "take-over", false, "take DEST over from the cluster that owns it. That cluster can then no longer store backups there")
+	command.Flags().BoolVar(&job.Options.TakeOver, "take-over", false, "take LOCATION over from the cluster that owns it. That cluster can then no longer store backups there")
 	command.Flags().BoolVar(&job.Options.AcceptLoss, "accept-loss", false,
 		"with --take-over, continue even if this cluster has no keys, is frozen, or was replaced by a standby")
 	addYesFlag(command)

@@ -165,7 +165,7 @@ func newBackupRestoreCommand(g *globals) *cobra.Command {
 		bump      revisionBump = store.RestoreIncrement
 	)
 	command := &cobra.Command{
-		Use:   "restore DEST",
+		Use:   "restore LOCATION",
 		Short: "Write a backup into a cluster",
 		Long: `Write a backup into a cluster without keys. It can have any number of nodes,
 groups and shards. Expiries keep their time.
@@ -338,7 +338,7 @@ func newBackupAbandonCommand(g *globals) *cobra.Command {
 	)
 	command := &cobra.Command{
 		Use:   "abandon NAME",
-		Short: "End a restore that was interrupted, and delete what it has written",
+		Short: "Give up an interrupted restore, an import or a standby, and delete its keys",
 		Long: `End a restore that was interrupted, if you do not want to repeat it. What it has written is
 deleted, and the cluster serves again, without keys. The cluster's error messages
 name the backup. A standby or an import is given up in the same way, but the command

@@ -20,7 +20,7 @@ func newBackupVerifyCommand() *cobra.Command {
 		g        = new(globals)
 	)
 	command := &cobra.Command{
-		Use:   "verify DEST",
+		Use:   "verify LOCATION",
 		Short: "Check that a backup can be restored",
 		Long: `Read a whole backup, rebuild the cluster's data, and count its keys. Everything that
 "flotilla backup restore" does is done, except that no cluster gets the keys.

@@ -16,11 +16,11 @@ func newExportCommand() *cobra.Command {
 		redis redisFlags
 	)
 	command := &cobra.Command{
-		Use:   "export PLACE URL",
+		Use:   "export LOCATION URL",
 		Short: "Copy the cluster that archives to a location into a Redis, until it is frozen",
-		Long: `Copy the cluster that archives to PLACE into an empty single Redis 7.0 or later, or
+		Long: `Copy the cluster that archives to LOCATION into an empty single Redis 7.0 or later, or
 a Valkey, and keep that up to date. URL is redis://HOST:PORT, or rediss://HOST:PORT
-for TLS. The cluster keeps serving. Run "flotilla backup archive PLACE --every 1s"
+for TLS. The cluster keeps serving. Run "flotilla backup archive LOCATION --every 1s"
 against the cluster first.
 
 After "flotilla freeze" the command sends the rest, compares the number of keys, and

@@ -71,14 +71,14 @@ func stagePrinter(out io.Writer) func(verb string) (backup.Progress, func()) {
 func newFollowCommand(g *globals) *cobra.Command {
 	var f followFlags
 	command := &cobra.Command{
-		Use:   "follow PLACE",
+		Use:   "follow LOCATION",
 		Short: "Keep a standby cluster equal to the one that archives to a location",
-		Long: `Keep a standby equal to the cluster that archives to PLACE, until the command is
+		Long: `Keep a standby equal to the cluster that archives to LOCATION, until the command is
 stopped or "flotilla take-over" has run. --server names the standby: a cluster
 without keys, with any number of nodes, groups and shards. It serves no clients
 until it takes over. "flotilla status" shows how far it is behind.
 
-At the primary, run "flotilla backup archive PLACE --every 1s". The two clusters
+At the primary, run "flotilla backup archive LOCATION --every 1s". The two clusters
 never talk to each other.
 
 If the location or the standby is unavailable, the command says so, waits, and resumes.

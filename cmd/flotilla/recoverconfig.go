@@ -38,7 +38,7 @@ their majority.
  6. Run "flotilla status". Recover groups without a leader with
     "flotilla group recover". Then remove the lost nodes with
     "flotilla node remove".
- 7. If you make backups, run "flotilla backup create DEST --take-over" once.
+ 7. If you make backups, run "flotilla backup create LOCATION --take-over" once.
 
 The nodes now form a new cluster with a new id. Use --accept-loss on one node
 only: on two nodes it makes two clusters, which never join again. If you notice
@@ -110,7 +110,7 @@ the mistake before step 5, repeat step 4 with --instead.`,
 		}
 		_, err = fmt.Fprintf(out, "\nthe config group continues from this node. Run this on the data directory of each other remaining node:\n"+
 			"  flotilla config recover --data-dir DIR --last-entry %d:%d --follow %s\nThen start all nodes and run flotilla status.\n"+
-			"If you make backups, run flotilla backup create DEST --take-over once: they belong to the cluster id from before.\n",
+			"If you make backups, run flotilla backup create LOCATION --take-over once: they belong to the cluster id from before.\n",
 			remains.LastTerm, remains.Last, followValue)
 		return err
 	}

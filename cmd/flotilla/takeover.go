@@ -15,7 +15,7 @@ func newTakeOverCommand(g *globals) *cobra.Command {
 		o backup.TakeOverOptions
 	)
 	command := &cobra.Command{
-		Use:   "take-over [PLACE]",
+		Use:   "take-over [LOCATION]",
 		Short: "Make a standby serve in place of its primary",
 		Long: `Make the standby that --server names serve in place of its primary. Run
 "flotilla freeze" at the primary first: then no write is lost. The command waits for
@@ -27,7 +27,7 @@ damaged, it goes back to the time before them. If the archive is lost too, the s
 opens with what it has: leave "flotilla follow" running, so that it can complete the
 last transactions. If the primary may still run, switch it off first.
 
-PLACE is the location of the archive. The default is the directory that the follower
+LOCATION is where the archive is. The default is the directory that the follower
 has read. It belongs to the standby afterwards: the primary's archive freezes the
 primary, and ends. If "flotilla follow" does not run, this command does its work,
 which takes about as long as a restore. If it is interrupted, run it again.`,
@@ -53,7 +53,7 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 				}
 				follower.Logf("An archive has no users: load them with flotilla user set --file, if you have not yet")
 				follower.Logf("Start an archive for this cluster: flotilla backup archive %s --every 1s%s",
-					shellQuote(cmp.Or(o.Archive.Name, "PLACE")),
+					shellQuote(cmp.Or(o.Archive.Name, "LOCATION")),
 					givenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
 				return nil
 			})

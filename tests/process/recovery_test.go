@@ -156,7 +156,7 @@ func recoverConfig(t *testing.T, c *processes.Cluster, node int) string {
 	t.Helper()
 	stdout, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[node].DataDir, "--accept-loss")
 	match := followFlag.FindStringSubmatch(stdout)
-	if code != 0 || match == nil || !strings.Contains(stdout, "flotilla backup create DEST --take-over") {
+	if code != 0 || match == nil || !strings.Contains(stdout, "flotilla backup create LOCATION --take-over") {
 		t.Fatalf("config recover: exit %d, want success and advice on the next steps: %s%s", code, stdout, stderr)
 	}
 	return match[1]
