@@ -28,7 +28,8 @@ func (r *request) windowBytes() int {
 	if !r.IsWrite || r.DroppedBytes+r.Bytes <= largeBytes {
 		return 0
 	}
-	if bytes := r.DroppedBytes + min(r.Bytes, r.Message.SizeVT()); bytes > largeBytes { // r.Bytes includes guesses for values.
+	// r.Bytes includes an estimate of the reply's size, so the size of the encoded request may be smaller.
+	if bytes := r.DroppedBytes + min(r.Bytes, r.Message.SizeVT()); bytes > largeBytes {
 		return min(bytes, admit.WindowPartMax)
 	}
 	return 0

@@ -12,8 +12,8 @@
 // # Terms
 //
 //   - The host runs the Raft groups of the node (package multiraft).
-//   - "The leader", as a receiver of requests and inputs, is a group's leader.Group. To step it is to give
-//     it one input.
+//   - If a request or an input goes to "the leader", that means the state machine leader.Group. To step it is
+//     to give it one input.
 //   - A program is one or more Redis commands that run together: a single command, a MULTI or a script.
 //   - A batch is a series of programs that run one after another and share a log entry.
 //   - A frame is one request with small commands of many callers. A spread request has the commands of one
@@ -31,7 +31,7 @@
 //   - A group is born when it gets its first list of shards. A session's birth is the time of its creation.
 //   - A group is closed while a restore, an import, a standby or a freeze keeps clients out. Its closure
 //     records why. A standby is a cluster that continuously copies another one, and a freeze is an
-//     operator's ban on writes.
+//     operator's order to refuse all clients, including those that read.
 //   - The home of a transaction on several groups is the group that decides it. The other groups are participants.
 //   - A shard moves from a source group to a target group, which pulls its data in pages. The hand-off is
 //     the entry with which the source stops serving the shard. A page is also one stored part of a large
@@ -134,8 +134,9 @@
 //	move_source.go    answers the target's questions
 //	move_compare.go   compares a moving shard among the replicas of its group
 //
-// A move delays few requests. The source proposes HandOff right after other requests for
-// the shard, and their responses already name the new group. So do the responses to writes
-// that arrive while HandOff is being committed. At the target, writes wait until Activate
-// is proposed, and then follow it in the log. Reads wait until Activate is applied.
+// A move delays few requests. The source proposes HandOff right behind clients' requests for
+// the shard. These requests succeed, and their responses tell the clients of the new group. The
+// responses to writes that arrive while HandOff is being committed name the new group too.
+// At the target, writes wait until Activate is proposed, and then follow it in the log. Reads
+// wait until Activate is applied.
 package shardkv

@@ -203,7 +203,7 @@ func etcdMutants() []*mutant {
 			name:    "etcd-restore-does-not-compact",
 			breaks:  "a watcher that resumes after a restore learns that it must read again",
 			changes: in("internal/etcd/store/standalone.go", "\te.compacted = e.revision\n", ""),
-			killers: by(store, "TestARestoreRaisesAndCompacts"),
+			killers: by(store, "TestARestoreRaisesTheRevisionAndCompactsTheHistory"),
 		},
 		{
 			name:    "etcd-flush-deletes-etcds",

@@ -36,7 +36,7 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-treats-every-caller-as-node",
-			breaks:  "without TLS, a caller that does not claim to be a node is the user default",
+			breaks:  "without TLS, a caller that does not claim to be a node counts as the user named default",
 			changes: in("node/internal/guard/caller.go", "c.claimsNode && !c.guard.options.HasTLS", "!c.guard.options.HasTLS"),
 			killers: by(guard, "TestWithoutTLS"),
 		},
@@ -168,7 +168,7 @@ func guardMutants() []*mutant {
 		},
 		{
 			name:    "guard-ignores-rules-of-default-user",
-			breaks:  "without TLS, the rules of the user default apply",
+			breaks:  "without TLS, the rules of the user named default apply",
 			changes: in("node/internal/guard/guard.go", "case c.certificate == nil && id.user.Unrestricted():", "case c.certificate == nil:"),
 			killers: by(guard, "TestWithoutTLS"),
 		},
@@ -203,19 +203,19 @@ func guardMutants() []*mutant {
 			killers: by(guard, "TestNamesOfKeysAreWithheld"),
 		},
 		{
-			name:    "guard-call-waits-for-the-map",
+			name:    "guard-forwards-call-without-a-map",
 			breaks:  "a node without a map forwards no call",
 			changes: in("node/internal/guard/guard.go", "if requiresKnownUsers(info.FullMethod, request) {", "if false {"),
 			killers: by(guard, "TestANodeWithoutAMapPassesNothingOn"),
 		},
 		{
-			name:    "guard-registration-waits-for-the-map",
+			name:    "guard-forwards-registration-without-a-map",
 			breaks:  "a node without a map forwards no registration",
 			changes: in("node/internal/guard/methods.go", "return method == v1.Cluster_Register_FullMethodName", "return false"),
 			killers: by(guard, "TestANodeWithoutAMapPassesNothingOn"),
 		},
 		{
-			name:    "guard-setuser-waits-for-the-map",
+			name:    "guard-forwards-setuser-without-a-map",
 			breaks:  "a node without a map forwards no ACL SETUSER",
 			changes: in("node/internal/guard/service.go", "g.checkUsersKnown(ctx); err != nil {", "g.checkUsersKnown(ctx); false {"),
 			killers: by(guard, "TestANodeWithoutAMapPassesNothingOn"),

@@ -144,9 +144,9 @@ func (s *owners) remember(o *Owner) {
 	s.remote[o.Tag()] = o
 }
 
-// Close ends the owner's waits and reservations, but not its promises. For a while, Gate.ByTag
-// then returns a closed placeholder for it. A placeholder may be closed too. Further calls do
-// nothing.
+// Close ends the owner's waits, and frees what it has taken with Reserve. Its promises stay open until their holders
+// end them. For a while, Gate.ByTag then returns a closed placeholder for it. A placeholder may be closed too. Further
+// calls do nothing.
 func (o *Owner) Close() {
 	if o == nil {
 		return
@@ -170,7 +170,7 @@ func (o *Owner) Close() {
 	g.owners.remember(placeholder)
 }
 
-// Gone reports whether the connection has closed, so that nobody waits for its reads.
+// Gone reports whether the connection has closed. Its read requests can then be dropped.
 func (o *Owner) Gone() bool { return o != nil && o.ctx.Err() != nil }
 
 // Tag returns the tag for the requests of this owner.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/internal/testkit/slowdisk"
 )
 
@@ -42,7 +43,7 @@ func readFirstByte(t *testing.T, file vfs.File) {
 }
 
 func TestPrefetchedReadsTakeTurnsToBlock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const reads, latency = 100, 10 * queueTimeMax
 		file, device := openSlowFile(t, latency)
 		hintsBefore := device.PrefetchCalls.Load()

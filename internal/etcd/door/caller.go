@@ -201,10 +201,13 @@ func (s *Server) logRefusal(c *caller, r *access.Refusal) {
 	s.options.Users.Log.Add(r, access.ContextEtcd, client)
 }
 
-// useOf returns the rights that an operation needs. Writes also need read access, because they can return old values.
-func useOf(isRead bool) catalog.Use {
+// writeRights is what a write needs. It includes read access, because a write can return old values.
+const writeRights = catalog.Read | catalog.Write
+
+// rightsFor returns the rights that an operation needs.
+func rightsFor(isRead bool) catalog.Use {
 	if isRead {
 		return catalog.Read
 	}
-	return catalog.Read | catalog.Write
+	return writeRights
 }

@@ -42,7 +42,7 @@ func (v *leaseService) LeaseLeases(ctx context.Context, q *pb.LeaseLeasesRequest
 // thousands of leases alive even if writes are slow: the further it falls behind, the less each renewal costs.
 func (v *leaseService) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	// A caller without rights gets its error from the first request instead.
-	if c, isAllowed := v.s.identify(stream.Context(), useOf(false)); isAllowed {
+	if c, isAllowed := v.s.identify(stream.Context(), writeRights); isAllowed {
 		if err := v.s.checkLeader(stream.Context(), c.etcd); err != nil {
 			return err
 		}
@@ -124,7 +124,7 @@ func (v *leaseService) renewAll(stream pb.Lease_LeaseKeepAliveServer, leaseIDs [
 	// the client's other work.
 	ctx := admit.WithOwner(stream.Context(), nil)
 	for ids := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(leaseIDs))), store.RenewalsMax) {
-		admittedCall, err := v.s.admitAs(ctx, purpose{scheduler: v.s.leaseScheduler, use: useOf(false), isLaterRequest: true})
+		admittedCall, err := v.s.admitAs(ctx, purpose{scheduler: v.s.leaseScheduler, use: writeRights, isLaterRequest: true})
 		if err != nil {
 			return err
 		}

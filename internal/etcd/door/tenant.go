@@ -152,7 +152,7 @@ func (t *tenant) claimRefresh(now time.Time) bool {
 
 // call admits and runs an operation. The call keeps the promise for the response until the reply is encoded.
 func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
-	admittedCall, err := s.admit(ctx, useOf(op.IsRead()))
+	admittedCall, err := s.admit(ctx, rightsFor(op.IsRead()))
 	if err != nil {
 		return nil, err
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-func TestARestoreRaisesAndCompacts(t *testing.T) {
+func TestARestoreRaisesTheRevisionAndCompactsTheHistory(t *testing.T) {
 	t.Cleanup(keyspace.SmallPages(400, 128))
 	w := newWorld(t, Settings{})
 	lease := must(w, Grant, &pb.LeaseGrantRequest{TTL: 600}).ID

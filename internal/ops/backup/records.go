@@ -40,7 +40,7 @@ func Save(ctx context.Context, repo *repository.Repository, r *Record) error {
 }
 
 // errNewerRecord means that a record cannot be read before the program is upgraded.
-var errNewerRecord = errors.New("this is an older version: use that one")
+var errNewerRecord = errors.New("this program is too old to read it: use that release or a later one")
 
 // LoadRecords loads all records, sorted by cut. It is safe to call while an archive is joining records.
 func LoadRecords(ctx context.Context, repo *repository.Repository) ([]*Record, error) {

@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// Check looks for an order of the transactions that explains all results, and in which a transaction that ended
-// before another one began comes first. It returns nil if the results rule out no such order, and otherwise the
-// anomaly.
+// Check looks for an order of the transactions that explains all results. Among transactions with the same Client, one
+// that ended before another began must come first. Check returns an anomaly if the results prove that no such order
+// exists, and otherwise nil.
 func Check(txns []Txn) *Anomaly {
 	c := checker{txns: txns, objectIndexes: make(map[string]int32), graph: make(graph, len(txns))}
 	c.gather()

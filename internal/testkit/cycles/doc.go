@@ -1,4 +1,7 @@
-// Package cycles tests whether transactions on many keys are strictly serializable. [Check] takes a whole history,
+// Package cycles tests whether transactions on many keys are serializable, and whether those with the same
+// [Txn.Client] also respect real time. With one Client for all, that is strict serializability.
+//
+// [Check] takes a whole history,
 // looks for an order of all transactions that explains every result, and names the anomaly if there is none. It
 // finds the isolation anomalies of Adya's classification (G0, G1 and G2), as Jepsen's checker Elle does: it derives
 // dependencies between transactions from their results, and looks for a cycle among them.

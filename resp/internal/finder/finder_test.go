@@ -54,10 +54,12 @@ func TestWhichNodesAcceptClients(t *testing.T) {
 	f := New(nodes, nodes.Map, pubsub.New(pubsub.Options{}))
 	began := time.Now()
 	for _, step := range []struct {
-		second    int
-		silent    string
-		want      []int
-		situation string
+		second int
+		// silentIDs has a digit for each node that does not respond. Node IDs begin at 1.
+		silentIDs string
+		// wantIndexes lists the nodes that take clients, by their index in the roster, which begins at 0.
+		wantIndexes []int
+		situation   string
 	}{
 		{0, "3", []int{0, 1}, "one has not started"},
 		{1, "", []int{0, 1, 2}, "a new node takes clients at once"},
@@ -70,11 +72,11 @@ func TestWhichNodesAcceptClients(t *testing.T) {
 		{16, "2", []int{0, 2}, "nodes that have just come back are better than none"},
 	} {
 		for id := range nodes.silent {
-			nodes.silent[id].Store(strings.Contains(step.silent, fmt.Sprint(id)))
+			nodes.silent[id].Store(strings.Contains(step.silentIDs, fmt.Sprint(id)))
 		}
 		f.Update(began.Add(time.Duration(step.second) * time.Second))
-		if got := f.Roster().active; !slices.Equal(got, step.want) {
-			t.Errorf("%s: nodes %v take clients, want %v", step.situation, got, step.want)
+		if got := f.Roster().active; !slices.Equal(got, step.wantIndexes) {
+			t.Errorf("%s: the nodes with the indexes %v take clients, want %v", step.situation, got, step.wantIndexes)
 		}
 	}
 }
