@@ -209,7 +209,7 @@ func TestBitFieldOnOneRecord(t *testing.T) {
 	local.stored["k"] = keyspace.Stored{Version: 1, Body: make([]byte, limits.ValueBytesMax)}
 	space := keyspace.New(local, 0)
 	if r := Run(&Env{Space: space}, args); r.IsError() || space.TooMuch() {
-		t.Errorf("BITFIELD replied %.100q, and exceeded the work limit: %v; want success within the limit", redistest.EncodeReply(r, false), space.TooMuch())
+		t.Errorf("BITFIELD replied %.100q, and exceeded the work limit: %v; want success within the limit", redistest.EncodeReply(r, false /* resp3 */), space.TooMuch())
 	}
 }
 
@@ -235,6 +235,6 @@ var bitGrammar = grammar{
 
 func TestRandomBitsLikeRedis(t *testing.T) {
 	for seed := range uint64(4) {
-		randomLikeRedis(t, seed, bitGrammar, "setbit a 500 1", 4000)
+		randomLikeRedis(t, seed, bitGrammar, "setbit a 500 1", 4000 /* steps */)
 	}
 }

@@ -138,7 +138,8 @@ func (c *Call) stream(i int) *keyspace.Stream { return c.keyOfKind(i, keyspace.K
 const quickElementsMax = 2048
 
 // mustRunAlone reports whether a command that is about to list n elements must return at once, because it would delay
-// the commands that run in the same batch. It is then retried on its own; see Space.Confine.
+// other requests that wait for it. In that case it fails the call, and the program is later retried on its own; see
+// Space.Confine.
 func (c *Call) mustRunAlone(n int) bool {
 	if n <= quickElementsMax {
 		return false

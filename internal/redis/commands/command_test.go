@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
-// bind already rejects a function that has no catalog entry, so this test checks the
-// other direction.
+// Each catalog entry with the flag Runs must have exactly one function, and every other entry must have none.
+// functionsByID checks only that each function has an entry.
 func TestFunctionsMatchTheCatalog(t *testing.T) {
 	functionCounts := make(map[string]int)
 	for _, f := range families() {
@@ -41,8 +41,7 @@ func leaderCommands() []*catalog.Entry {
 	return slices.DeleteFunc(slices.Clone(catalog.All()), func(e *catalog.Entry) bool { return !e.AtLeader || strings.Contains(e.Name, "|") })
 }
 
-// No arguments may make a command panic, run for a long time, or fail after changing
-// a key.
+// Whatever its arguments are, a command must not panic, run for a long time, or fail after changing a key.
 func TestOddArguments(t *testing.T) {
 	oddArgs := strings.Fields(`s h l t z x none s h l t z <empty> 0 1 2 -1 -9223372036854775808 9223372036854775807 4294967296 1e308 -inf nan 0.5
 		f m 1-1 * - + ( [ (1 [f $ > = ~ #1 u8 i64 get set ex px limit count withscores withvalues by nosort store left right min max
@@ -65,6 +64,8 @@ func TestOddArguments(t *testing.T) {
 	}
 }
 
+// checkCall runs a command, and reports a panic or a long running time. localDB.do panics if a command fails after
+// changing a key.
 func checkCall(t *testing.T, local *localDB, args []string) {
 	defer func() {
 		if p := recover(); p != nil {

@@ -3,7 +3,8 @@
 //
 // Package catalog describes each command's arity, flags and key positions. In this package, a command is a function
 // that reads and changes keys in a keyspace.Space and sets the reply. Each family of commands has a table that maps
-// names to functions; see strings.go, keys.go, hashes.go and so on. Replies and errors match Redis 7.0.
+// names to functions; see strings.go, keys.go, hashes.go and so on. Replies and errors match Redis 7.0. A few
+// commands and options, such as HEXPIRE, come from later servers.
 //
 // # Terms
 //
@@ -12,6 +13,7 @@
 //	page          a part of a large collection or string, stored separately; in a scan, one reply
 //	work          the bytes that a program reads, writes and returns; see keyspace.Space.Work
 //	stopped       said of a program whose results are invalid, for example because it has done too much work
+//	group         a Raft group; in the code for streams, a consumer group
 //	stored name   a key's name with its database encoded in it; see package keyname
 //	sweep         the internal command that removes the expired fields of a hash
 //	virtual etcd  the data of one emulated etcd cluster, stored as the value of one key

@@ -41,7 +41,7 @@ func valueOf(space *keyspace.Space, k *keyspace.Key) rdb.Value {
 	case keyspace.KindString:
 		add(k.Bytes())
 	case keyspace.KindList:
-		k.List().Each(0, false, func(_ int, item []byte) bool { return add(item) })
+		k.List().Each(0, false /* backwards */, func(_ int, item []byte) bool { return add(item) })
 	case keyspace.KindSet:
 		k.Set().Each(add)
 	case keyspace.KindHash:
@@ -54,7 +54,7 @@ func valueOf(space *keyspace.Space, k *keyspace.Key) rdb.Value {
 			return add(name) && add(value)
 		})
 	case keyspace.KindZSet:
-		k.ZSet().Each(0, false, func(member []byte, score float64) bool {
+		k.ZSet().Each(0, false /* backwards */, func(member []byte, score float64) bool {
 			v.Scores = append(v.Scores, score)
 			return add(member)
 		})
@@ -64,7 +64,8 @@ func valueOf(space *keyspace.Space, k *keyspace.Key) rdb.Value {
 	return v
 }
 
-// restoreBytesMax limits the decoded size of a payload other than a string. It leaves room for the largest element.
+// restoreBytesMax limits how many bytes RESTORE decompresses. It leaves room for the largest element of a collection.
+// For a string, the limit is raised to the size that the key can hold.
 const restoreBytesMax = limits.ElementBytesMax + 4<<20
 
 func runRestore(c *Call) {
@@ -134,7 +135,7 @@ func (o *restoreOptions) parse(c *Call) {
 func setValue(space *keyspace.Space, k *keyspace.Key, v rdb.Value) {
 	switch v.Kind {
 	case keyspace.KindString:
-		k.SetBytes(v.Items[0], 0)
+		k.SetBytes(v.Items[0], 0 /* expires */)
 	case keyspace.KindList:
 		l := k.List()
 		for i := 0; i < len(v.Items) && !space.Stopped(); i++ {
@@ -162,7 +163,7 @@ func setValue(space *keyspace.Space, k *keyspace.Key, v rdb.Value) {
 
 func streamOf(space *keyspace.Space, s *keyspace.Stream) *rdb.Stream {
 	v := &rdb.Stream{StreamCounters: s.StreamCounters}
-	s.Each(keyspace.EntryID{}, keyspace.MaxEntryID, false, func(e keyspace.Entry) bool {
+	s.Each(keyspace.EntryID{}, keyspace.MaxEntryID, false /* backwards */, func(e keyspace.Entry) bool {
 		fields := e.Fields()
 		v.Entries = append(v.Entries, rdb.Entry{ID: e.ID, Fields: fields})
 		return space.MayBuild(argBytes * cap(fields))

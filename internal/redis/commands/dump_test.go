@@ -81,6 +81,7 @@ func dumpCases() map[string][]string {
 	return cases
 }
 
+// sequence returns n bytes that compress badly.
 func sequence(n int) []byte {
 	b := make([]byte, n)
 	for i := range b {
@@ -218,6 +219,7 @@ func TestRestoredKeysExpire(t *testing.T) {
 	local := newLocal()
 	local.now = time.Now().UnixMilli()
 	dump := withChecksum([]byte("\x00\x01a"))
+	// The ttl is in ms, and is relative unless the option is absttl. want is the reply of TTL, which is in seconds.
 	for _, c := range []struct{ ttl, option, want string }{
 		{"100000", "replace", ":100\r\n"}, {"1", "absttl", ":-2\r\n"}, {"0", "absttl", ":-1\r\n"},
 		{"9223372036854775807", "absttl", fmt.Sprintf(":%d\r\n", (math.MaxInt64-local.now+500)/1000)},

@@ -132,7 +132,7 @@ func formatDegrees(f float64) string {
 // (see geohash.go).
 func geohash(p position) string {
 	const alphabet = "0123456789bcdefghjkmnpqrstuvwxyz"
-	bits := cellOf(p, 90, gridStep).bits()
+	bits := cellOf(p, 90 /* latEnd */, gridStep).bits()
 	hash := make([]byte, 0, 11)
 	for shift := 2*gridStep - 5; shift >= 0; shift -= 5 {
 		hash = append(hash, alphabet[bits>>shift&31])

@@ -150,6 +150,6 @@ func TestRandomGeoLikeRedis(t *testing.T) {
 		for i := range members {
 			g["MEMBER"] = append(g["MEMBER"], "m"+strconv.Itoa(i))
 		}
-		randomLikeRedis(t, uint64(seed), g, "geoadd g 1 1 m1", 3000)
+		randomLikeRedis(t, uint64(seed), g, "geoadd g 1 1 m1", 3000 /* steps */)
 	}
 }

@@ -83,7 +83,7 @@ func (a *geoArea) cells() []cell {
 	return cells
 }
 
-// neighborsCover reports whether the neighbors of a cell reach the corners of an area.
+// neighborsCover reports whether the cell and its neighbors cover the box with the corners low and high.
 func (c cell) neighborsCover(low, high position) bool {
 	_, north := c.move(0, 1).corners()
 	south, _ := c.move(0, -1).corners()

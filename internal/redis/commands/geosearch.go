@@ -39,7 +39,7 @@ type geoMatch struct {
 	score, distance float64
 }
 
-// geoStoredBytes is the memory that it takes to store a member that was found.
+// geoStoredBytes estimates the memory that is needed to write one match to the destination key.
 const geoStoredBytes = 128
 
 func runGeoSearch(c *Call) {
@@ -179,7 +179,7 @@ func (s *geoSearch) centerOn(c *Call, z *keyspace.ZSet, member []byte) {
 	}
 }
 
-// parseRadius parses a radius and its unit.
+// parseRadius parses arguments i and i+1 as a radius and its unit.
 func (s *geoSearch) parseRadius(c *Call, i int) {
 	radius := c.floatArg(i, "ERR need numeric radius")
 	if radius < 0 {
@@ -189,7 +189,7 @@ func (s *geoSearch) parseRadius(c *Call, i int) {
 	s.area.radius = radius * s.unit
 }
 
-// parseBox parses the width and height of a box, and their unit.
+// parseBox parses arguments i to i+2 as the width and height of a box, and their unit.
 func (s *geoSearch) parseBox(c *Call, i int) {
 	width := c.floatArg(i, "ERR need numeric width")
 	height := c.floatArg(i+1, "ERR need numeric height")
@@ -226,7 +226,7 @@ func (s *geoSearch) find(z *keyspace.ZSet) (matches []geoMatch) {
 	for _, cell := range s.area.cells() {
 		from, to := cell.scoreRange()
 		first := z.Seek(func(_ []byte, score float64) bool { return score < from })
-		z.Each(first, false, func(member []byte, score float64) bool {
+		z.Each(first, false /* backwards */, func(member []byte, score float64) bool {
 			if score >= to || hasEnough() {
 				return false
 			}

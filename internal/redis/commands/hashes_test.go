@@ -188,7 +188,7 @@ func TestRandomHashesLikeRedis(t *testing.T) {
 			"KEY":   {"a", "b", "list"},
 			"FIELD": {"a", "b", "c", "d", "12", "13"},
 			"VALUE": {"1", "-2", "0.5", "1e3", "9223372036854775807", "text", "1"},
-		}, "rpush list a", 3000)
+		}, "rpush list a", 3000 /* steps */)
 	}
 }
 

@@ -60,7 +60,8 @@ func (c *Call) expiringHash(expiry int64) *keyspace.Hash {
 	return c.hash(1)
 }
 
-// checkFieldExpiry fails the call if the expiry is in the future and k does not support expiring fields.
+// checkFieldExpiry fails the call if the expiry is in the future and k cannot have expiring fields, because the feature
+// level is too low or the key's name is too long.
 func (c *Call) checkFieldExpiry(k *keyspace.Key, expiry int64) {
 	switch {
 	case expiry <= c.Space.Now():
@@ -74,6 +75,7 @@ func (c *Call) checkFieldExpiry(k *keyspace.Key, expiry int64) {
 // copyKey copies the value and expiry of one key to another. It fails the call and returns false if the destination
 // cannot hold the value, for example because fields would lose their expiry.
 func (c *Call) copyKey(src, dst *keyspace.Key) bool {
+	// A virtual etcd has the same limit on the length of its name as a hash with expiring fields.
 	if src.Kind() == keyspace.KindEtcd && !dst.FieldsMayExpire() {
 		c.fail(reply.UnsupportedPrefix + "the name is too long for a virtual etcd")
 		return false
@@ -177,7 +179,7 @@ func expireFields(t syntax.Timing) func(*Call) {
 		c.keyOfKind(1, keyspace.KindHash)
 		expiry := c.fieldExpiry(2, t)
 		var nx, xx, gt, lt bool
-		names := c.fieldsAndOptions(3, 1, "ERR Parameter `numFields` should be greater than 0", func(i int) int {
+		names := c.fieldsAndOptions(3, 1 /* argsPerField */, "ERR Parameter `numFields` should be greater than 0", func(i int) int {
 			return c.parseFlag(i, "nx", &nx) + c.parseFlag(i, "xx", &xx) + c.parseFlag(i, "gt", &gt) + c.parseFlag(i, "lt", &lt)
 		})
 		if nx && (xx || gt || lt) || gt && lt {
@@ -241,9 +243,9 @@ func runHGetDel(c *Call) {
 
 const errFieldCount = "ERR invalid number of fields"
 
-// expiryOption parses EX, PX, EXAT or PXAT with a time, or a keyword that excludes them.
+// expiryOption is the expiry option of HGETEX or HSETEX. It is either EX, PX, EXAT or PXAT with a time, or a keyword.
 type expiryOption struct {
-	// keyword is that keyword in upper case: PERSIST or KEEPTTL.
+	// keyword is the keyword that the command accepts instead of a time, in upper case: PERSIST or KEEPTTL.
 	keyword string
 	// isSet is true if the call has a time or the keyword.
 	isSet bool
@@ -273,7 +275,7 @@ func runHGetEx(c *Call) {
 	// Redis checks the key's type before the arguments.
 	c.keyOfKind(1, keyspace.KindHash)
 	expiry := expiryOption{keyword: "PERSIST"}
-	names := c.fieldsAndOptions(2, 1, errFieldCount, func(i int) int { return expiry.parse(c, i) })
+	names := c.fieldsAndOptions(2, 1 /* argsPerField */, errFieldCount, func(i int) int { return expiry.parse(c, i) })
 	h := c.expiringHash(expiry.unixMillis)
 	c.answerValues(h, names, func(name []byte) {
 		if expiry.isSet {
@@ -285,7 +287,7 @@ func runHGetEx(c *Call) {
 func runHSetEx(c *Call) {
 	expiry := expiryOption{keyword: "KEEPTTL"}
 	var fnx, fxx, nx, xx bool
-	pairs := c.fieldsAndOptions(2, 2, errFieldCount, func(i int) int {
+	pairs := c.fieldsAndOptions(2, 2 /* argsPerField */, errFieldCount, func(i int) int {
 		return expiry.parse(c, i) + c.parseFlag(i, "fnx", &fnx) + c.parseFlag(i, "fxx", &fxx) + c.parseFlag(i, "nx", &nx) + c.parseFlag(i, "xx", &xx)
 	})
 	if fnx && fxx {

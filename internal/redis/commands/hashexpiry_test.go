@@ -108,6 +108,8 @@ func TestAHashWithOnlyExpiredFieldsIsAbsent(t *testing.T) {
 	}
 }
 
+// A hash with a very long name cannot have expiring fields. Commands that would give it such fields must fail, instead
+// of dropping the expiries.
 func TestFieldsDoNotLoseTheirExpiry(t *testing.T) {
 	const refusal = " => -" + reply.UnsupportedPrefix + "the name of the hash is too long for fields that expire\n"
 	local := newLocalWithStoppedClock()
@@ -125,6 +127,7 @@ func TestNoFieldExpiresBelowLevelThree(t *testing.T) {
 	local := newLocalWithStoppedClock()
 	local.do("hsetex", "g", "ex", "1", "fields", "1", "a", "1")
 	_, dump, _ := strings.Cut(strings.TrimSuffix(local.do("dump", "g"), "\r\n"), "\r\n")
+	// This also lowers the feature level to 2.
 	local.shortStrings = true
 	local.replay(t, "hsetex h fields 2 a 1 b 2 => :1\n hexpire h 1 fields 1 a"+refusal+"hgetex h ex 1 fields 1 a"+refusal+"hsetex h ex 1 fields 1 a 1"+refusal+
 		"restore r 0 0x"+hex.EncodeToString([]byte(dump))+refusal+"httl h fields 1 a => *1 :-1\n hgetdel h fields 1 b => *1 $1 2")
@@ -132,11 +135,14 @@ func TestNoFieldExpiresBelowLevelThree(t *testing.T) {
 
 // A sweep must stay within the limits of a program, or every retry of it would fail too.
 func TestSweepsAreBounded(t *testing.T) {
-	for _, test := range []struct{ fields, bytes, sweeps int }{{2*sweepFieldsMax + 1, 1, 3}, {60, 100 << 10, 2}} {
+	for _, test := range []struct{ fields, valueBytes, wantSweeps int }{
+		{fields: 2*sweepFieldsMax + 1, valueBytes: 1, wantSweeps: 3},
+		{fields: 60, valueBytes: 100 << 10, wantSweeps: 2},
+	} {
 		local := newLocalWithStoppedClock()
 		args := []string{"hsetex", "h", "px", "10", "fields", strconv.Itoa(test.fields)}
 		for i := range test.fields {
-			args = append(args, strconv.Itoa(i), strings.Repeat("v", test.bytes))
+			args = append(args, strconv.Itoa(i), strings.Repeat("v", test.valueBytes))
 		}
 		local.do(args...)
 		local.do("hset", "h", "stays", "1")
@@ -145,7 +151,7 @@ func TestSweepsAreBounded(t *testing.T) {
 		for ; local.stored["h"].Kind&keyspace.FlagTimed != 0 && sweeps < 10; sweeps++ {
 			local.do(catalog.Sweep, "h")
 		}
-		if size := keyspace.New(local, local.now).Key([]byte("h")).Size(); sweeps != test.sweeps || size > 100 {
+		if size := keyspace.New(local, local.now).Key([]byte("h")).Size(); sweeps != test.wantSweeps || size > 100 {
 			t.Errorf("%+v: %d bytes are left after %d sweeps, want at most 100 bytes and the given number of sweeps", test, size, sweeps)
 		}
 	}
@@ -153,6 +159,7 @@ func TestSweepsAreBounded(t *testing.T) {
 
 func TestRandomFieldsAreFairAmongExpiredOnes(t *testing.T) {
 	local := newLocalWithStoppedClock()
+	// The first 36 fields expire after 10 ms, and the last 4 after 11 ms.
 	for i := range 40 {
 		local.do("hsetex", "h", "px", strconv.Itoa(10+i/36), "fields", "1", strconv.Itoa(i), "v")
 	}

@@ -173,7 +173,7 @@ func sortedPairs(list []string) (pairs []string) {
 	return pairs
 }
 
-// checkReads reads a hash with every read command, and compares the replies with h.
+// checkReads reads a hash with several commands, and compares the replies with h. names lists all possible fields.
 func (p *hashProgram) checkReads(key string, h modelHash, names []string) {
 	var list, expiries, scannedItems []string
 	for _, name := range names {
@@ -211,7 +211,8 @@ func (p *hashProgram) checkReads(key string, h modelHash, names []string) {
 	}
 }
 
-// run runs the commands and then checks the resulting hashes. It returns the updated model.
+// run runs the commands and then checks the resulting hashes. It returns the updated model. The number of commands
+// selects which hashes are checked, so that a rerun of a program reads the same keys.
 func (p *hashProgram) run(m modelHashes, lines, names []string) modelHashes {
 	now := p.env.Space.Now()
 	for _, line := range lines {
@@ -301,8 +302,8 @@ func TestFieldsExpireAsInAModel(t *testing.T) {
 	}
 }
 
-// checkSwept checks the record that a sweep would leave. The key must exist only if it has fields, and its trailer must
-// hold the earliest expiry.
+// checkSwept checks the record that a sweep would leave. The key must exist exactly if it has fields. If any of them
+// expire, the last 8 bytes of the record must hold the earliest expiry.
 func checkSwept(t *testing.T, local *localDB, key string, m modelHashes) {
 	t.Helper()
 	sweptDB := newLocalWithStoppedClock()

@@ -87,8 +87,8 @@ func (h hyperLogLog) describeRuns() string {
 	}
 }
 
-// runPFSelfTest adds the same elements to a sparse and a dense HyperLogLog. They must agree, with an error of at most
-// 5%.
+// runPFSelfTest adds the same elements to a sparse and a dense HyperLogLog. Their registers must be equal, and their
+// estimate must be within 5% of the number of elements.
 func runPFSelfTest(c *Call) {
 	const elements = 10000
 	sparse := newHyperLogLog()

@@ -87,7 +87,6 @@ func (h *hyperLogLog) raise(register int, rank uint8) (raised, ok bool) {
 }
 
 // denseRank returns a register of the dense form, which packs four registers into three bytes.
-
 func (h hyperLogLog) denseRank(register int) uint8 {
 	b := h[hllCountEnd+register/4*3:][:3]
 	return uint8((uint32(b[0])|uint32(b[1])<<8|uint32(b[2])<<16)>>(register%4*6)) & 63
@@ -119,7 +118,7 @@ func (h hyperLogLog) toDense() (hyperLogLog, bool) {
 	return d, true
 }
 
-// hllRun is a run of registers in the sparse form.
+// hllRun is a run of registers in the sparse form. length is the number of registers, and bytes is the encoded size.
 type hllRun struct {
 	rank   uint8
 	length int

@@ -19,7 +19,7 @@ func hyperLogLogFamily() family {
 
 const errDamagedHLL = "INVALIDOBJ Corrupted HLL object detected"
 
-// hyperLogLog returns the HyperLogLog that argument i names, nil if the key is absent. It must not be changed.
+// hyperLogLog returns the HyperLogLog that argument i names, or nil if the key is absent. The caller must not modify it.
 func (c *Call) hyperLogLog(i int) hyperLogLog {
 	h := hyperLogLog(c.stringKey(i).Bytes())
 	if h != nil && !h.isValid() {
@@ -52,7 +52,7 @@ func runPFAdd(c *Call) {
 	c.answerBool(changed)
 }
 
-// setHyperLogLog writes the key that argument 1 names.
+// setHyperLogLog marks the cached count of h as stale, and stores h in the key that argument 1 names.
 func (c *Call) setHyperLogLog(h hyperLogLog) {
 	h[hllCountEnd-1] |= hllCountStaleBit
 	k := c.key(1)

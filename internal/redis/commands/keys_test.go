@@ -202,6 +202,6 @@ func TestRandomKeysLikeRedis(t *testing.T) {
 			"KEY":    {"a", "b", "c", "1", "2", "3"},
 			"NUMBER": {"1", "2", "3", "-4", "10"},
 			"OPTION": {"asc", "desc", "limit 1 2", "by *", "by *->f", "get *", "get #", "get *->f", "get *->NUMBER"},
-		}, "set a 1", 3000)
+		}, "set a 1", 3000 /* steps */)
 	}
 }

@@ -8,8 +8,8 @@ import (
 // listMoveFamily returns the list commands that move elements, pop from one of several lists, or block.
 func listMoveFamily() family {
 	return family{
-		"lmpop":      runLMPop(1),
-		"blmpop":     blocking(runLMPop(2)),
+		"lmpop":      runLMPop(1 /* countIndex */),
+		"blmpop":     blocking(runLMPop(2 /* countIndex */)),
 		"lmove":      runLMove,
 		"rpoplpush":  runRPopLPush,
 		"blpop":      blocking(runBPop(head)),

@@ -10,10 +10,10 @@ import (
 
 func listFamily() family {
 	return family{
-		"lpush":   runPush(head, false),
-		"rpush":   runPush(tail, false),
-		"lpushx":  runPush(head, true),
-		"rpushx":  runPush(tail, true),
+		"lpush":   runPush(head, false /* onlyIfExists */),
+		"rpush":   runPush(tail, false /* onlyIfExists */),
+		"lpushx":  runPush(head, true /* onlyIfExists */),
+		"rpushx":  runPush(tail, true /* onlyIfExists */),
 		"lpop":    runPop(head),
 		"rpop":    runPop(tail),
 		"llen":    runLLen,
@@ -126,7 +126,7 @@ func runLRange(c *Call) {
 	}
 	items := make([][]byte, 0, initialCap(to-from))
 	if from < to {
-		l.Each(from, false, func(i int, item []byte) bool {
+		l.Each(from, false /* backwards */, func(i int, item []byte) bool {
 			items = append(items, item)
 			return i+1 < to
 		})
@@ -182,7 +182,7 @@ func runLInsert(c *Call) {
 	}
 	l := c.list(1)
 	index := -1
-	l.Each(0, false, func(i int, item []byte) bool {
+	l.Each(0, false /* backwards */, func(i int, item []byte) bool {
 		if bytes.Equal(item, c.arg(3)) {
 			index = i
 		}

@@ -292,6 +292,7 @@ func TestBlockingListCommandsDoNotWait(t *testing.T) {
 	}
 }
 
+// Each case gives the argument indexes of the keys for which a command waits, and its timeout.
 func TestKeysForWhichClientsWait(t *testing.T) {
 	for line, want := range map[string]string{
 		"blpop a b 1.5":              "[1 2] 1.5s",
@@ -340,6 +341,6 @@ var listGrammar = grammar{
 
 func TestRandomListsLikeRedis(t *testing.T) {
 	for seed := range uint64(3) {
-		randomLikeRedis(t, seed, listGrammar, "hset hash field value", 4000)
+		randomLikeRedis(t, seed, listGrammar, "hset hash field value", 4000 /* steps */)
 	}
 }

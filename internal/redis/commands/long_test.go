@@ -4,6 +4,8 @@ package commands
 
 import "testing"
 
+// These tests run other tests again under a name that begins with TestLong, so that size.Choose picks its larger sizes.
+
 func TestLongStringsInPages(t *testing.T)     { TestStringsInPages(t) }
 func TestLongListsInPages(t *testing.T)       { TestListsInPages(t) }
 func TestLongZSetsInPages(t *testing.T)       { TestZSetsInPages(t) }

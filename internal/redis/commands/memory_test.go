@@ -8,10 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// TestMemoryBesideElementsCounts checks that a command's temporary memory counts against
+// TestTemporaryMemoryIsCharged checks that a command's temporary memory counts against
 // the limit. It must be released when the command ends, because a script may repeat the
 // command.
-func TestMemoryBesideElementsCounts(t *testing.T) {
+func TestTemporaryMemoryIsCharged(t *testing.T) {
 	const memoryBytesMax = 512 << 20
 	local := newLocal()
 	local.fill(3_000, "", "sadd", "s")
@@ -24,16 +24,16 @@ func TestMemoryBesideElementsCounts(t *testing.T) {
 		}
 		return space.TooMuch()
 	}
-	if isRefused("smembers s", 50_000, 1) {
+	if isRefused("smembers s", 50_000 /* freeBytes */, 1 /* times */) {
 		t.Error("SMEMBERS is refused, although it needs no memory besides the elements")
 	}
 	for _, line := range []string{"sunion s", "sdiff s", "dump s", "zpopmin z 600"} {
-		if !isRefused(line, 50_000, 1) {
+		if !isRefused(line, 50_000 /* freeBytes */, 1 /* times */) {
 			t.Errorf("%s is not refused, although too little memory is left for it", line)
 		}
 	}
 	for _, line := range []string{"sunion s", "sdiff s", "dump s"} {
-		if isRefused(line, 200_000, 4) {
+		if isRefused(line, 200_000 /* freeBytes */, 4 /* times */) {
 			t.Errorf("%s is refused when repeated, so it does not release its memory", line)
 		}
 	}

@@ -64,7 +64,7 @@ func runObjectEncoding(c *Call) {
 	}
 }
 
-// Up to these limits, Redis stores a collection compactly.
+// Up to these limits, Redis stores a value compactly. The last three are numbers of elements.
 const (
 	// embeddedBytesMax applies to a string.
 	embeddedBytesMax = 44
@@ -125,7 +125,7 @@ func setIsCompact(s *keyspace.Set) bool {
 
 func zsetIsCompact(z *keyspace.ZSet) bool {
 	isCompact := z.Len() <= zsetCompactMax
-	z.Each(0, false, func(member []byte, _ float64) bool {
+	z.Each(0, false /* backwards */, func(member []byte, _ float64) bool {
 		isCompact = isCompact && len(member) <= compactBytesMax
 		return isCompact
 	})

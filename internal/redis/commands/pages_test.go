@@ -15,13 +15,15 @@ import (
 // A large collection is stored in parts, called pages. It must behave like a small one, which is stored in one record.
 // These tests lower the page size, so that even small collections have pages.
 
-func useSmallPages(t *testing.T) { t.Cleanup(keyspace.SmallPages(40, 100)) }
+func useSmallPages(t *testing.T) {
+	t.Cleanup(keyspace.SmallPages(40 /* inlineBytes */, 100 /* nodeBytes */))
+}
 
 func pageSteps(t *testing.T) int { return size.Choose(t, 500, 2500) }
 
 func TestStringsInPages(t *testing.T) {
 	// This gives strings pages of 3 bytes.
-	t.Cleanup(keyspace.SmallPages(6, 24))
+	t.Cleanup(keyspace.SmallPages(6 /* inlineBytes */, 24 /* nodeBytes */))
 	for seed := range uint64(4) {
 		randomLikeRedis(t, seed, stringGrammar, "hset hash field value", pageSteps(t))
 		randomLikeRedis(t, seed, bitGrammar, "setbit a 500 1", pageSteps(t))
@@ -76,7 +78,7 @@ func TestStreamsInPages(t *testing.T) {
 	useSmallPages(t)
 	redis := redistest.Start(t)
 	for seed := range uint64(6) {
-		pair := newServerPair(t, redis, seed%2 == 1)
+		pair := newServerPair(t, redis, seed%2 == 1 /* resp3 */)
 		g := streamGenerator{rand.New(rand.NewPCG(seed, 2))}
 		for step := range pageSteps(t) {
 			pair.do(t, g.command()...)
@@ -97,7 +99,7 @@ func TestStreamsInPages(t *testing.T) {
 func TestManyPendingEntries(t *testing.T) {
 	redis := redistest.Start(t)
 	for seed := range uint64(4) {
-		pair := newServerPair(t, redis, seed%2 == 1)
+		pair := newServerPair(t, redis, seed%2 == 1 /* resp3 */)
 		if seed == 2 {
 			useSmallPages(t)
 		}

@@ -5,8 +5,8 @@ import "github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 // publishFamily returns the pub/sub commands that scripts can call. Subscriptions are implemented in package resp.
 func publishFamily() family {
 	return family{
-		"publish":  runPublish(false),
-		"spublish": runPublish(true),
+		"publish":  runPublish(false /* isShardChannel */),
+		"spublish": runPublish(true /* isShardChannel */),
 	}
 }
 

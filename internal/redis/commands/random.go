@@ -2,7 +2,8 @@ package commands
 
 import "math"
 
-// repeatBytes is the work that is charged for each element of a reply that may repeat elements; see Space.Work.
+// repeatBytes is the work that is charged for each random draw with repeats, and for each lookup of a pattern by SORT.
+// The size of the collection does not limit how many of these a command performs; see Space.Work.
 const repeatBytes = 256
 
 // randomCount parses the count of HRANDFIELD or ZRANDMEMBER, and reports whether the given option follows it. A

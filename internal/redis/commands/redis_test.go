@@ -24,12 +24,12 @@ type localDB struct {
 	random *rand.Rand
 	db     int
 	resp3  bool
-	// usedKeys lists the keys that the last command read.
+	// usedKeys lists the keys that the last command read. The method violation adds those that it changed.
 	usedKeys []string
 	// hasListedKeys is true if the last command listed the names of keys.
 	hasListedKeys bool
 
-	// shortStrings disables large strings, as feature levels below 3 do.
+	// shortStrings runs commands at feature level 2, which has neither large strings nor expiring fields.
 	shortStrings bool
 	// now is the time in Unix milliseconds, or 0 to use the real clock.
 	now int64

@@ -188,7 +188,7 @@ func TestRandomSetsLikeRedis(t *testing.T) {
 	for seed, n := range []int{6, 40, 2000} {
 		g := setGrammar(n)
 		firstCommand := "sadd a " + strings.Join(g["MEMBER"], " ")
-		randomLikeRedis(t, uint64(seed), g, firstCommand, 3000, "smembers", "sscan", "spop", "sinter", "sunion", "sdiff")
+		randomLikeRedis(t, uint64(seed), g, firstCommand, 3000 /* steps */, "smembers", "sscan", "spop", "sinter", "sunion", "sdiff")
 	}
 }
 

@@ -105,11 +105,11 @@ func (c *Call) elementsToSort(k *keyspace.Key) (elements [][]byte) {
 	switch {
 	case !k.Exists():
 	case k.Kind() == keyspace.KindList:
-		k.List().Each(0, false, func(_ int, element []byte) bool { return add(element) })
+		k.List().Each(0, false /* backwards */, func(_ int, element []byte) bool { return add(element) })
 	case k.Kind() == keyspace.KindSet:
 		k.Set().Each(add)
 	case k.Kind() == keyspace.KindZSet:
-		k.ZSet().Each(0, false, func(member []byte, _ float64) bool { return add(member) })
+		k.ZSet().Each(0, false /* backwards */, func(member []byte, _ float64) bool { return add(member) })
 	default:
 		c.fail(errWrongType)
 	}

@@ -77,7 +77,7 @@ func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *syntax.Stre
 	var ids []keyspace.EntryID
 	lastID, entriesRead := g.LastID, g.Read
 	from, _ := lastID.Next()
-	s.Each(from, keyspace.MaxEntryID, false, func(e keyspace.Entry) bool {
+	s.Each(from, keyspace.MaxEntryID, false /* backwards */, func(e keyspace.Entry) bool {
 		ids = append(ids, e.ID)
 		lastID = e.ID
 		entriesRead = entriesReadAfter(s, e.ID, entriesRead)
@@ -86,7 +86,7 @@ func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *syntax.Stre
 	g.Move(lastID, entriesRead)
 	if !o.NoAck {
 		for _, id := range ids {
-			g.Claim(id, consumer, c.Space.Now(), 1)
+			g.Claim(id, consumer, c.Space.Now(), 1 /* deliveryCount */)
 		}
 	}
 	return entries.array()
@@ -117,8 +117,8 @@ func (c *Call) readPending(r *groupRead, consumer *keyspace.Consumer, o *syntax.
 // unknownEntriesRead is the value of a group's entries-read counter if the count is unknown.
 const unknownEntriesRead = -1
 
-// entriesReadAfter returns a group's entries-read counter after the entry id is delivered. previous is the counter's
-// value before that.
+// entriesReadAfter returns a group's entries-read counter after the entry with the given ID is delivered. previous is
+// the counter's value before that.
 func entriesReadAfter(s *keyspace.Stream, id keyspace.EntryID, previous int64) int64 {
 	if previous != unknownEntriesRead && !deletedSince(s, id) {
 		return previous + 1
@@ -126,8 +126,8 @@ func entriesReadAfter(s *keyspace.Stream, id keyspace.EntryID, previous int64) i
 	return entriesReadUpTo(s, id)
 }
 
-// deletedSince reports whether an entry at or after id may have been deleted. If so, the counters cannot tell how many
-// entries follow.
+// deletedSince reports whether an entry at or after id may have been deleted. If so, the stream's count of added
+// entries does not tell how many entries follow id.
 func deletedSince(s *keyspace.Stream, id keyspace.EntryID) bool {
 	return hasGaps(s) && id.Compare(s.DeletedID) <= 0
 }
@@ -213,7 +213,7 @@ func (c *Call) groupStream(mayCreateStream bool) (*keyspace.Stream, *keyspace.Gr
 
 // existingGroup is like groupStream, but fails the call if the group does not exist.
 func (c *Call) existingGroup() (*keyspace.Stream, *keyspace.Group) {
-	s, g := c.groupStream(false)
+	s, g := c.groupStream(false /* mayCreateStream */)
 	if g == nil {
 		c.failNoGroup()
 	}
@@ -226,7 +226,7 @@ func (c *Call) failNoGroup() {
 }
 
 func runXGroupCreate(c *Call) {
-	o := c.groupOptions(true)
+	o := c.groupOptions(true /* isCreate */)
 	s, _ := c.groupStream(o.mayCreateStream)
 	start := s.LastID
 	if string(c.arg(4)) != "$" {
@@ -242,11 +242,11 @@ func runXGroupCreate(c *Call) {
 }
 
 func runXGroupSetID(c *Call) {
-	o := c.groupOptions(false)
+	o := c.groupOptions(false /* isCreate */)
 	s, g := c.existingGroup()
 	start := s.LastID
 	if string(c.arg(4)) != "$" {
-		start = c.idOrExtremeArg(4, 0)
+		start = c.idOrExtremeArg(4, 0 /* defaultSeq */)
 	}
 	if !c.failed() {
 		g.Move(start, o.entriesRead)
@@ -255,7 +255,7 @@ func runXGroupSetID(c *Call) {
 }
 
 func runXGroupDestroy(c *Call) {
-	s, _ := c.groupStream(false)
+	s, _ := c.groupStream(false /* mayCreateStream */)
 	c.answerBool(s.RemoveGroup(c.arg(3)))
 }
 

@@ -41,7 +41,7 @@ func (c *Call) toID(arg []byte, defaultSeq uint64) keyspace.EntryID {
 }
 
 // entryID parses argument i, which must be the ID of one entry.
-func (c *Call) entryID(i int) keyspace.EntryID { return c.toID(c.arg(i), 0) }
+func (c *Call) entryID(i int) keyspace.EntryID { return c.toID(c.arg(i), 0 /* defaultSeq */) }
 
 // entryIDs parses all arguments from i on.
 func (c *Call) entryIDs(i int) []keyspace.EntryID {
@@ -54,7 +54,7 @@ func (c *Call) entryIDs(i int) []keyspace.EntryID {
 
 // rangeStartID parses argument i as the lowest ID of a range. A leading "(" makes the bound exclusive.
 func (c *Call) rangeStartID(i int) keyspace.EntryID {
-	return c.rangeBoundID(i, 0, keyspace.EntryID.Next, "ERR invalid start ID for the interval")
+	return c.rangeBoundID(i, 0 /* defaultSeq */, keyspace.EntryID.Next, "ERR invalid start ID for the interval")
 }
 
 // rangeEndID parses argument i as the highest ID of a range.

@@ -89,7 +89,7 @@ func runXInfoFull(c *Call) {
 		groups = append(groups, c.describeGroup(s, g, count))
 	}
 	c.answer(reply.Map(append(describeStream(s),
-		reply.Text("entries"), c.entriesBetween(s, keyspace.EntryID{}, keyspace.MaxEntryID, false, count),
+		reply.Text("entries"), c.entriesBetween(s, keyspace.EntryID{}, keyspace.MaxEntryID, false /* backwards */, count),
 		reply.Text("groups"), reply.Array(groups...),
 	)...))
 }

@@ -172,7 +172,7 @@ func (c *Call) claimOptions() (o claimOptions) {
 	o.minIdle = c.parseInt(c.arg(4), "ERR Invalid min-idle-time argument for XCLAIM")
 	i := 5
 	for ; i < len(c.args); i++ {
-		id, ok := parseID(c.arg(i), 0)
+		id, ok := parseID(c.arg(i), 0 /* defaultSeq */)
 		if !ok {
 			break
 		}

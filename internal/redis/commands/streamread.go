@@ -6,8 +6,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-func runXRange(c *Call)    { c.streamRange(2, 3, false) }
-func runXRevRange(c *Call) { c.streamRange(3, 2, true) }
+func runXRange(c *Call)    { c.streamRange(2, 3, false /* backwards */) }
+func runXRevRange(c *Call) { c.streamRange(3, 2, true /* backwards */) }
 
 // streamRange replies with the entries between the IDs in the arguments at the indexes startArg and endArg.
 func (c *Call) streamRange(startArg, endArg int, backwards bool) {
@@ -77,7 +77,7 @@ func runXRead(c *Call) {
 	for i, key := range o.Keys() {
 		if s := c.stream(key); s.TopID().Compare(afterIDs[i]) > 0 {
 			from, _ := afterIDs[i].Next()
-			entries := c.entriesBetween(s, from, keyspace.MaxEntryID, false, o.Count)
+			entries := c.entriesBetween(s, from, keyspace.MaxEntryID, false /* backwards */, o.Count)
 			streams = append(streams, reply.Bulk(c.arg(key)), entries)
 		}
 	}

@@ -34,7 +34,7 @@ func (c *Call) referencePolicyArg(i int) referencePolicy {
 	return noPolicy
 }
 
-// isNeeded reports whether any group has yet to receive or acknowledge an entry.
+// isNeeded reports whether some group has not yet received the entry, or has not yet acknowledged it.
 func isNeeded(s *keyspace.Stream, id keyspace.EntryID) bool {
 	return slices.ContainsFunc(s.Groups(), func(g *keyspace.Group) bool {
 		_, isPending := g.Find(id)
@@ -102,12 +102,12 @@ func (r referencePolicy) delete(s *keyspace.Stream, id keyspace.EntryID) (outcom
 	return entryUnknown
 }
 
-// answerDeleted replies with the result of deleteEntry for each ID. If the stream or group does not exist, it reports
-// every ID as unknown without parsing it.
+// answerDeleted replies with the result of deleteEntry for each ID in args. exists says whether the stream or group
+// exists. If it does not, every ID is reported as unknown without being parsed.
 func (c *Call) answerDeleted(args [][]byte, exists bool, deleteEntry func(keyspace.EntryID) int64) {
 	ids := make([]keyspace.EntryID, len(args))
 	for i := 0; i < len(args) && exists; i++ {
-		ids[i] = c.toID(args[i], 0)
+		ids[i] = c.toID(args[i], 0 /* defaultSeq */)
 	}
 	outcomes := c.newReplyList()
 	for i := 0; i < len(ids) && !c.failed(); i++ {

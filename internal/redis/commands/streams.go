@@ -132,8 +132,8 @@ func runXSetID(c *Call) {
 	c.setLastID(id, entriesAdded, maxDeletedID)
 }
 
-// setLastID sets the last ID of a stream, and also its count of added entries unless entriesAdded is negative, and its
-// highest deleted ID unless maxDeletedID is zero.
+// setLastID sets a stream's last ID, its count of added entries, and its highest deleted ID. A negative entriesAdded or
+// a zero maxDeletedID leaves that value unchanged.
 func (c *Call) setLastID(id keyspace.EntryID, entriesAdded int64, maxDeletedID keyspace.EntryID) {
 	s := c.stream(1)
 	switch {

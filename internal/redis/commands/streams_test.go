@@ -40,6 +40,8 @@ func (s *serverPair) do(t *testing.T, args ...string) {
 	}
 }
 
+// These match the parts of a reply that may differ between the two sides: a current time in unix ms or an ID with such a
+// time, an idle time in XPENDING, an idle time in XINFO, and the statistics of the radix tree.
 var (
 	nowID     = regexp.MustCompile(`\b1[789]\d{11}(-\d+)?\b`)
 	idleEntry = regexp.MustCompile(`:(\d+)\r\n:\d+\r\n`)
@@ -248,7 +250,7 @@ func TestBlocksAreTrimmedLikeRedis(t *testing.T) {
 		"maxlen ~ 10 limit 0", "maxlen ~ 10", "minid ~ 250", "minid ~ 200", "minid ~ 201", "minid ~ 999", "maxlen 250", "maxlen 200",
 		"maxlen 199", "minid 201", "minid 250", "minid 5 ", "maxlen 0",
 	} {
-		pair := newServerPair(t, redis, false)
+		pair := newServerPair(t, redis, false /* resp3 */)
 		for i := range 350 {
 			// The last entries are so large that four of them fill a block.
 			value := strings.Repeat("x", i/300*1000)
@@ -543,6 +545,8 @@ func TestLastIDsStayWhileClientsWait(t *testing.T) {
 	}
 }
 
+// Each case gives the argument indexes of the streams for which a command waits and its timeout, or the start of its
+// error.
 func TestStreamsToWaitFor(t *testing.T) {
 	for line, want := range map[string]string{
 		"xread streams s 0":                                   "[]",
@@ -571,7 +575,7 @@ func TestStreamsToWaitFor(t *testing.T) {
 func TestRandomStreams(t *testing.T) {
 	redis := redistest.Start(t)
 	for seed := range size.Choose[uint64](t, 2, 6) {
-		pair := newServerPair(t, redis, seed%2 == 1)
+		pair := newServerPair(t, redis, seed%2 == 1 /* resp3 */)
 		g := streamGenerator{rand.New(rand.NewPCG(seed, 1))}
 		for step := range 2000 {
 			pair.do(t, g.command()...)

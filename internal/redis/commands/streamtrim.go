@@ -51,7 +51,7 @@ func (t *trimOptions) trim(s *keyspace.Stream) int {
 	ids := t.oldest(s, excess)
 	if t.policy == deleteReferences {
 		removePending(s, ids)
-		return s.Trim(len(ids), false, 0)
+		return s.Trim(len(ids), false /* wholeBlocks */, 0 /* limit */)
 	}
 	counters := s.StreamCounters
 	for _, id := range ids {
@@ -73,7 +73,7 @@ func (t *trimOptions) oldest(s *keyspace.Stream, n int) (ids []keyspace.EntryID)
 	if t.policy == onlyAcknowledged {
 		last = deliveredToAll(s)
 	}
-	s.Each(keyspace.EntryID{}, last, false, func(e keyspace.Entry) bool {
+	s.Each(keyspace.EntryID{}, last, false /* backwards */, func(e keyspace.Entry) bool {
 		if t.kind == trimID && e.ID.Compare(t.minID) >= 0 {
 			return false
 		}

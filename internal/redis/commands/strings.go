@@ -137,7 +137,7 @@ func runSetNX(c *Call) {
 	k := c.key(1)
 	c.answerBool(!k.Exists())
 	if !k.Exists() {
-		c.write(k, c.arg(2), 0)
+		c.write(k, c.arg(2), 0 /* expires */)
 	}
 }
 
@@ -150,7 +150,7 @@ func runSetEx(c *Call) {
 func runGetSet(c *Call) {
 	k := c.stringKey(1)
 	c.answerValue(k.Bytes())
-	c.write(k, c.arg(2), 0)
+	c.write(k, c.arg(2), 0 /* expires */)
 }
 
 func runGetDel(c *Call) {
@@ -238,7 +238,7 @@ func (c *Call) checkPairs() {
 
 func (c *Call) setPairs() {
 	for i := 2; i < len(c.args) && !c.Space.Stopped(); i += 2 {
-		c.key(i-1).SetBytes(c.arg(i), 0)
+		c.key(i-1).SetBytes(c.arg(i), 0 /* expires */)
 	}
 }
 
@@ -273,7 +273,8 @@ func runGetRange(c *Call) {
 	c.answer(reply.Bulk(k.Part(from, to)))
 }
 
-// resolveClamped is like resolve, but clamps an end before the start of the string to 0, as GETRANGE and BITCOUNT do.
+// resolveClamped is like resolve, but follows GETRANGE and BITCOUNT: if the last index lies before the start of the
+// string, it counts as 0.
 func (r indexRange) resolveClamped(n int) (from, to int) {
 	if r.first < 0 && r.last < 0 && r.first > r.last {
 		return 0, 0

@@ -322,7 +322,7 @@ var stringGrammar = grammar{
 
 func TestRandomStringsLikeRedis(t *testing.T) {
 	for seed := range uint64(4) {
-		randomLikeRedis(t, seed, stringGrammar, "hset hash field value", 2000)
+		randomLikeRedis(t, seed, stringGrammar, "hset hash field value", 2000 /* steps */)
 	}
 }
 
@@ -350,8 +350,8 @@ func argsOf(line string) [][]byte {
 	return args
 }
 
-// Redis refuses the same strings if it is given the same limit. With its default limit it accepts them, so Flotilla's
-// error must be one that no client library swallows.
+// Flotilla must refuse the same long strings as a Redis that is given the same limit. By default Redis accepts them, so
+// Flotilla's error must begin with reply.UnsupportedPrefix, which no client library swallows.
 func TestStringsOfManyBytesLikeRedis(t *testing.T) {
 	t.Run("short", func(t *testing.T) { testLongStrings(t, limits.ValueBytesMax) })
 	t.Run("large", func(t *testing.T) { testLongStrings(t, limits.StringBytesMax) })

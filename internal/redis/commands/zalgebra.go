@@ -92,7 +92,7 @@ func (in *zinput) each(space *keyspace.Space, visit func(member []byte, score fl
 		in.set.Each(func(member []byte) bool { return chargeAndVisit(member, 1) })
 		return
 	}
-	in.zset.Each(0, false, chargeAndVisit)
+	in.zset.Each(0, false /* backwards */, chargeAndVisit)
 }
 
 // zinputs returns the inputs. Argument i says how many keys follow.

@@ -53,7 +53,7 @@ func runZPop(c *Call) {
 	}
 	members := c.popEnd(c.zset(1), n, c.entry.Name == "zpopmax")
 	if hasCount {
-		c.answerMembers(members, true)
+		c.answerMembers(members, true /* withScores */)
 		return
 	}
 	c.answer(c.flatReplies(members).array())

@@ -25,7 +25,8 @@ var rangeKindByCommand = map[string]rangeKind{
 	"zrangebylex": byLex, "zrevrangebylex": byLex, "zlexcount": byLex, "zremrangebylex": byLex,
 }
 
-// zrangeOptions holds the options of ZRANGE and its variants.
+// zrangeOptions holds the options of ZRANGE and its variants. offset and limit are the two arguments of LIMIT. A
+// negative limit means unlimited.
 type zrangeOptions struct {
 	kind          rangeKind
 	reverse       bool

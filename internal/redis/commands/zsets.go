@@ -73,7 +73,7 @@ func (o *zaddOptions) preventsUpdate(exists bool, oldScore, score float64) bool 
 
 func runZAdd(c *Call) { c.zadd(zaddOptions{}) }
 
-// runZIncrBy is ZADD with INCR. It parses options too, but its arity leaves no room for any.
+// runZIncrBy is ZADD with INCR. So an option of ZADD in place of the increment is a syntax error, as in Redis.
 func runZIncrBy(c *Call) { c.zadd(zaddOptions{incr: true}) }
 
 func (c *Call) zadd(o zaddOptions) {

@@ -459,7 +459,7 @@ func TestRandomZSetsLikeRedis(t *testing.T) {
 			g["MEMBER"] = append(g["MEMBER"], member)
 			firstCommand += " 0 " + member
 		}
-		randomLikeRedis(t, uint64(seed), g, firstCommand, 2500)
+		randomLikeRedis(t, uint64(seed), g, firstCommand, 2500 /* steps */)
 	}
 }
 
