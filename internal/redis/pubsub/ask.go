@@ -45,7 +45,7 @@ func (h *Hub) count(peers []*peer, space Space, names [][]byte) []uint64 {
 }
 
 // List returns the sorted names that match a pattern and have subscribers at any responsive node. Each node contributes
-// up to 8 MiB.
+// up to 8 MiB of names.
 func (h *Hub) List(space Space, pattern []byte) [][]byte { return h.list(h.peers(), space, pattern) }
 
 // ListHere is like List, but considers only this node.
@@ -169,13 +169,15 @@ func askOthers[C, Q, R any](
 	}
 }
 
+// isSilent reports whether queries should skip the node, because it has stopped acknowledging messages or a recent query
+// has timed out.
 func (p *peer) isSilent() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.silent || time.Now().Before(p.queriesPausedUntil)
 }
 
-// pauseQueries excludes the node from queries for the time queryPause.
+// pauseQueries excludes the node from queries until queryPause has passed.
 func (p *peer) pauseQueries() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

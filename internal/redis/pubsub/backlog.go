@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// listenerBytesMax limits the size of the messages that are queued for one listener. A single message may exceed
-	// it.
+	// listenerBytesMax limits the size of the messages that are queued for one listener and are not in flight yet. A
+	// single message may exceed it.
 	listenerBytesMax = 32 << 20
 
 	// messageOverheadBytes estimates the memory of a queued message for each listener, excluding its content.
@@ -172,7 +172,8 @@ func (b *backlog) signal() {
 	}
 }
 
-// take returns the oldest messages, enough to fill a response. Their memory stays charged until the next call.
+// take removes the messages that the previous call returned, and returns the oldest remaining ones, up to a full
+// response. These are in flight, and their memory stays charged, until the next call.
 func (b *backlog) take() []queuedMessage {
 	b.owner.mu.Lock()
 	defer b.owner.mu.Unlock()

@@ -30,7 +30,7 @@ type grants struct {
 	byStream       map[*grant]struct{}
 	// startedAt is when this process started. Leases that were granted before then may still be valid.
 	startedAt time.Time
-	// progress is closed when a node confirms a version. It is created on demand.
+	// progress is closed when a node confirms a version or requests a lease. It is created on demand.
 	progress chan struct{}
 }
 

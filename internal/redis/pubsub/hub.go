@@ -18,7 +18,7 @@ import (
 const (
 	// responseTimeout is how long publishers wait for a node that makes no progress.
 	responseTimeout = 500 * time.Millisecond
-	// queuedTimeMax is how long a message waits for a node that cannot be reached. It is longer than the pauses
+	// queuedTimeMax is how long a message stays queued for a node that cannot be reached. It is longer than the pauses
 	// between attempts to connect.
 	queuedTimeMax = 2 * time.Second
 )
@@ -74,7 +74,7 @@ func New(o Options) *Hub {
 	}
 	h := &Hub{options: o, handlers: make(map[string]func([]byte))}
 	h.ctx, h.stop = context.WithCancel(context.Background())
-	// The largest possible message must fit.
+	// The backlogs may use an eighth of the node's memory, but the largest possible message must fit.
 	h.backlogs.bytesMax = max(o.Admission.Share(8), limits.RequestBytesMax)
 	h.local.makeTopics()
 	h.grants.start(time.Now())
@@ -126,7 +126,7 @@ func (h *Hub) Broadcast(topic string, payload []byte) (missed int) {
 }
 
 // send queues a message for the other nodes, and then delivers it locally. This order ensures that a local subscriber's
-// reaction cannot overtake the message. It returns the number of nodes.
+// reaction cannot overtake the message. It returns the number of nodes, including this one.
 func (h *Hub) send(m *flotillav1.Publication, done func(receivers int)) (nodeCount int) {
 	peers := h.peers()
 	t := &tally{done: done}

@@ -354,6 +354,7 @@ func TestAnOlderStreamEnds(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 1)
 		h, older, newer := w.nodes[0].Hub, new(inbound), new(inbound)
+		// Both streams come from node 7.
 		h.senders.adopt(7, older)
 		if _, err := h.receiveAll(older, nil); err != nil {
 			t.Error(err)
@@ -371,7 +372,7 @@ func TestAnOlderStreamEnds(t *testing.T) {
 
 // A publisher that waits for a slow node would wait forever if its message were dropped.
 func TestAMessageThatIsWaitedForDoesNotExpire(t *testing.T) {
-	p := newPeer(new(Hub), 2, func() {})
+	p := newPeer(new(Hub), 2 /* id */, func() {})
 	message, longAgo := outgoing{Publication: new(flotillav1.Publication)}, time.Now().Add(-2*queuedTimeMax)
 	p.queue = []entry{{message: message, queuedAt: longAgo}, {message: message, queuedAt: longAgo, tally: new(tally)}}
 	p.expire(time.Now())
@@ -384,8 +385,8 @@ func TestTheQueuesOfAllPeersShareALimit(t *testing.T) {
 	const peers, messageBytes = 16, 1 << 20
 	share := Options{}.Admission.Share(16)
 	for _, test := range []struct{ silentPeers, queuedMin, queuedMax int }{
-		{1, queueBytesMax - 2*messageBytes, queueBytesMax},
-		{peers, share - peers*messageBytes, 2 * share},
+		{silentPeers: 1, queuedMin: queueBytesMax - 2*messageBytes, queuedMax: queueBytesMax},
+		{silentPeers: peers, queuedMin: share - peers*messageBytes, queuedMax: 2 * share},
 	} {
 		loopback.Virtual(t, func(t *testing.T) {
 			w := newWorld(t, 1+peers)

@@ -27,7 +27,7 @@ type lease struct {
 	confirmedVersion uint64
 }
 
-// rulesOut reports whether the lease proves that the node had no subscriber for m when it was published.
+// rulesOut reports whether m may be skipped: the lease was valid when m was published, and shows no subscriber for it.
 func (l *lease) rulesOut(m outgoing, publishTime time.Time) bool {
 	return publishTime.Before(l.expiry) && !l.interest.wants(m)
 }

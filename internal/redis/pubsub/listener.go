@@ -101,7 +101,8 @@ type Listener struct {
 	hub    *Hub
 	caller access.Caller
 	names  [Spaces][][]byte
-	// checkedUser is the user, with the rules that it had then, that last passed the check in checkPermissions.
+	// checkedUser is the version of the user that last passed checkPermissions. The check is repeated only for another
+	// version.
 	checkedUser *access.User
 	backlog     *backlog
 }
@@ -154,7 +155,7 @@ func (l *Listener) refusal(u *access.User) *access.Refusal {
 	}
 	for space, command := range [...]string{Channels: "subscribe", Patterns: "psubscribe"} {
 		for _, name := range l.names[space] {
-			if _, r := u.PermitArgs(0, [][]byte{[]byte(command), name}); r != nil {
+			if _, r := u.PermitArgs(0 /* db */, [][]byte{[]byte(command), name}); r != nil {
 				return r
 			}
 		}
@@ -177,7 +178,8 @@ func (l *Listener) serve(stream flotillav1.Channels_SubscribeServer) error {
 	responses := make(chan []queuedMessage, 1)
 	sendResults := make(chan error, 1)
 	defer close(responses)
-	// Send from another goroutine, because Send may block until the stream ends, which requires Subscribe to return.
+	// Send from another goroutine. Send may block until the stream ends, and this function can end the stream only by
+	// returning.
 	go func() {
 		for messages := range responses {
 			sendResults <- respond(stream, messages)

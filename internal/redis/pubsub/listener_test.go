@@ -21,8 +21,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// fakeStream is a fake Subscribe stream. Like gRPC, it buffers one response even if the client
-// does not read.
+// fakeStream is a fake Subscribe stream. If stalled is true, the client does not read. Like gRPC, the stream then still
+// accepts one non-empty response.
 type fakeStream struct {
 	flotillav1.Channels_SubscribeServer
 	access.OnBehalfOf

@@ -31,7 +31,7 @@ type peer struct {
 	roomAvailable sync.Cond
 	// queue holds the unacknowledged messages, oldest first.
 	queue []entry
-	// inFlight is the number of messages at the front of queue that are in flight.
+	// inFlight is the number of messages at the front of queue that have been sent on the current stream.
 	inFlight int
 	bytes    int
 	lease    lease
@@ -115,7 +115,8 @@ func (p *peer) isFull(size int) bool {
 }
 
 // queueLimit returns how many bytes the queue of a peer may have. All queues share a sixteenth of the node's memory. If
-// that is used up, each can still have an equal part of another sixteenth, so that slow peers do not block the others.
+// that is used up, each queue may still grow to an equal part of that amount, so that slow peers do not block the
+// others. Together, the queues can therefore use up to twice the share.
 func (h *Hub) queueLimit(addedBytes int) int {
 	share := h.options.Admission.Share(16)
 	if int(h.queuedBytes.Load())+addedBytes <= share {

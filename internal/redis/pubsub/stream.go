@@ -187,6 +187,7 @@ func (p *peer) handleResponse(r *flotillav1.PublishReply) bool {
 	}
 	p.inFlight -= len(receivers)
 	p.remove(0, len(receivers))
+	// unwanted holds the tallies of the queued messages that the new interest rules out.
 	var unwanted []*tally
 	if r.Interest != nil {
 		unwanted = p.removeUnwanted()

@@ -125,7 +125,7 @@ func (t *topic) deliver(m *Message, filter Filter) (receivers int) {
 	return receivers
 }
 
-// HasSubscribers reports whether a client of this node has a subscription.
+// HasSubscribers reports whether any client of this node has a subscription.
 func (h *Hub) HasSubscribers() bool {
 	return h.local.size(Channels)+h.local.size(Patterns)+h.local.size(ShardChannels) > 0
 }
@@ -149,7 +149,7 @@ func (s *subscriptions) count(space Space, names [][]byte) []uint64 {
 	return counts
 }
 
-// listBytesMax limits the names that one node lists.
+// listBytesMax limits the total size of the names that one node lists.
 const listBytesMax = 8 << 20
 
 // list returns the names that match a pattern and have subscribers.

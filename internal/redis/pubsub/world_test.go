@@ -56,8 +56,8 @@ func newWorld(t *testing.T, nodes int) *world {
 	return w
 }
 
-// start starts a node, at its previous address if it had one. If the function register is not nil, it registers the
-// gRPC services instead of the hub.
+// start starts a node, at its previous address if it had one. The function register, if not nil, replaces
+// Hub.Register, so that a test can serve other gRPC services.
 func (w *world) start(n *testNode, register func(*grpc.Server)) {
 	w.t.Helper()
 	addr := n.addr
@@ -114,7 +114,7 @@ func (n *testNode) publish(space Space, channel, payload string) int {
 	return <-got
 }
 
-// mailbox is a subscriber that stores the messages it receives.
+// mailbox is a subscriber that stores each message as "channel=payload", preceded by the matching pattern if any.
 type mailbox struct {
 	mu       sync.Mutex
 	messages []string
