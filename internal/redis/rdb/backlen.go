@@ -68,7 +68,7 @@ func (v *Value) DependsOnBacklen() bool {
 	return false
 }
 
-// BacklenProbe returns the shortest string for which the forms differ. See [BacklenOf].
+// BacklenProbe returns a string of the smallest size for which the forms of [Backlen] differ. See [BacklenOf].
 func BacklenProbe() []byte { return bytes.Repeat([]byte("x"), 1<<14-1-longStringHeaderBytes) }
 
 // BacklenOf returns the form that a server uses. The payload is the server's dump of a stream whose only value is

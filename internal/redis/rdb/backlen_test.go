@@ -34,6 +34,7 @@ func TestBacklensOfRealServers(t *testing.T) {
 }
 
 func TestBacklensAtEachBoundary(t *testing.T) {
+	// Each case maps the size of an element to its backlen in the padded form and in the short form.
 	for size, forms := range map[int][2]string{
 		1<<7 - 1:  {"\x7f", "\x7f"},
 		1 << 7:    {"\x01\x80", "\x01\x80"},

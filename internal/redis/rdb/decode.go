@@ -19,7 +19,8 @@ const (
 
 // Limits bounds the memory that decoding a payload may use.
 type Limits struct {
-	// Bytes limits the total decompressed size of compressed strings.
+	// Bytes limits the total size of expanded data: decompressed strings, and the field names that a stream stores once
+	// for many entries.
 	Bytes int
 	// MayBuild is called before each allocation, and can refuse it. It may be nil.
 	MayBuild func(bytes int) bool
@@ -66,7 +67,7 @@ func unknownType(valueType byte) string {
 	return fmt.Sprintf("%sthe payload has a value of type %d, which Flotilla cannot store", reply.UnsupportedPrefix, valueType)
 }
 
-// IsString reports whether a payload has a string.
+// IsString reports whether the value in a payload is a string.
 func IsString(payload []byte) bool { return len(payload) > 0 && payload[0] == typeString }
 
 // decoder reads a payload. After an error nothing is left to read, and all results are empty.
@@ -111,11 +112,11 @@ func (d *decoder) value(valueType byte) Value {
 	case typeString:
 		return Value{Kind: keyspace.KindString, Items: [][]byte{d.string()}}
 	case typeList:
-		return Value{Kind: keyspace.KindList, Items: d.strings(1)}
+		return Value{Kind: keyspace.KindList, Items: d.strings(1 /* stringsPerElement */)}
 	case typeSet:
-		return Value{Kind: keyspace.KindSet, Items: d.strings(1)}
+		return Value{Kind: keyspace.KindSet, Items: d.strings(1 /* stringsPerElement */)}
 	case typeHash:
-		return Value{Kind: keyspace.KindHash, Items: d.strings(2)}
+		return Value{Kind: keyspace.KindHash, Items: d.strings(2 /* stringsPerElement */)}
 	case typeHashTimed:
 		return d.timedHash()
 	case typeHashTimedListpack:

@@ -6,7 +6,7 @@
 //	version   2 bytes, little-endian
 //	CRC-64    8 bytes, little-endian; covers all earlier bytes
 //
-// [Encode] writes the plain types, which every Redis can read: a string, or an element count followed by the elements.
+// [Encode] writes the plain types of Redis 7.0: a string, or an element count followed by the elements.
 // [Decode] also reads the compact types in which Redis stores small collections: a listpack, a ziplist (before 7.0) or
 // an intset, each wrapped in a string. Streams have their own types; see [Stream]. So do hashes with expiring fields,
 // which need Redis 7.4; see timed.go. Other types, such as those of modules, are rejected with an error that includes

@@ -31,7 +31,7 @@ const version = 10
 const footerBytes = 10
 
 // The type numbers of values. typeZSetText stores scores as text. Redis wrote typeStream before 7.0, and introduced
-// typeStream3 in 7.2, typeStream4 in 8.6, and typeStream5 in 8.8. Valkey writes typeStream3.
+// typeStream2 in 7.0, typeStream3 in 7.2, typeStream4 in 8.6, and typeStream5 in 8.8. Valkey writes typeStream3.
 const (
 	typeString          = 0
 	typeList            = 1
@@ -81,8 +81,7 @@ const (
 	specialLZF
 )
 
-// Encode returns the payload of a value, in the form that Redis 7.0 reads. The form matters only for some streams; see
-// [Backlen].
+// Encode returns the payload of a value. It uses [PaddedBacklen], as Redis 7 does, which matters only for some streams.
 func Encode(v Value) []byte { return EncodeWith(v, PaddedBacklen) }
 
 // EncodeWith returns the payload of a value for a server that expects the given encoding of the sizes in a listpack.

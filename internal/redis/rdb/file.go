@@ -212,6 +212,7 @@ func (d *decoder) readMetadata(op byte, extras *Extras) (err error) {
 	case opIdle:
 		d.number()
 	case opSizes:
+		// Here and below, d.id only serves to skip two numbers.
 		d.id()
 	case opSlotInfo:
 		extras.HasSlots = true
@@ -222,7 +223,7 @@ func (d *decoder) readMetadata(op byte, extras *Extras) (err error) {
 }
 
 // streamDatabase parses the field repl-stream-db, the selected database of a master's replication stream. It is a C int
-// in canonical decimal form. -1 means that none is selected, so that the stream begins with a SELECT.
+// in canonical decimal form. -1 means that none is selected. The stream then begins with a SELECT, and the result is 0.
 func streamDatabase(text string) (uint64, error) {
 	n, err := strconv.ParseInt(text, 10, 32)
 	if err != nil || n < -1 || strconv.FormatInt(n, 10) != text {

@@ -32,7 +32,8 @@ func serverFiles(t testing.TB) map[string][]byte {
 // withoutChecksum appends the zero checksum that a server writes if checksums are disabled.
 func withoutChecksum(body string) []byte { return append([]byte(body), make([]byte, 8)...) }
 
-// describeKeys returns a description of each key in a file, sorted by name.
+// describeKeys returns a description of each key in a file, sorted by name. It has the key's name, database, expiry,
+// kind, items, scores and field expiries. For a stream, the numbers of entries and of pending entries follow.
 func describeKeys(data []byte) (keys []string, extras rdb.Extras, err error) {
 	f, err := rdb.OpenFile(data)
 	if err != nil {
@@ -107,7 +108,7 @@ const (
 
 func TestWhatCannotBeStoredIsNamed(t *testing.T) {
 	const id = "\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01"
-	// nacked is an empty stream after the command XNACK. It is followed by a group that has a pending entry without a
+	// nacked is an empty stream with one group. The command XNACK has left the group with a pending entry that has no
 	// consumer.
 	const nacked = "\x1b\x01x\x00\x00\x01\x01\x00\x00\x00\x00\x01" +
 		"\x01\x01g\x01\x01\x01\x01" + id + "\x00\x00\x00\x00\x00\x00\x00\x00\x01\x00\x01" + id +
@@ -179,7 +180,7 @@ func FuzzFile(f *testing.F) {
 			if _, fault := rdb.Decode(rdb.Encode(k.Value), rdb.Limits{Bytes: 1 << 30}); fault != "" {
 				t.Errorf("%+v cannot be decoded after it was encoded: %s", k.Value, fault)
 			}
-			if records, err := commands.ToRecords([]byte("k"), k.Value, 0, -1); len(records) == 0 {
+			if records, err := commands.ToRecords([]byte("k"), k.Value, 0 /* expires */, -1 /* now */); len(records) == 0 {
 				t.Errorf("%+v has no records: %v", k.Value, err)
 			}
 			return nil

@@ -113,9 +113,9 @@ func appendNumber(b []byte, n uint64) []byte {
 // packEntries returns the listpack of a node. It has no common fields.
 func packEntries(entries []Entry, form Backlen) []byte {
 	p := packer{b: make([]byte, 6), form: form}
-	p.ints(int64(len(entries)), 0, 0, 0)
+	p.ints(int64(len(entries)), 0 /* deleted entries */, 0 /* common fields */, 0 /* end of the header */)
 	for _, e := range entries {
-		p.ints(0, int64(e.ID.Time-entries[0].ID.Time), int64(e.ID.Number-entries[0].ID.Number), int64(len(e.Fields)/2))
+		p.ints(0 /* flags */, int64(e.ID.Time-entries[0].ID.Time), int64(e.ID.Number-entries[0].ID.Number), int64(len(e.Fields)/2))
 		for _, f := range e.Fields {
 			p.string(f)
 		}
@@ -157,6 +157,7 @@ func (d *decoder) stream(valueType byte) *Stream {
 	return s
 }
 
+// skipProducers skips the state of XADD IDMP; see Stream for its layout.
 func (d *decoder) skipProducers() {
 	d.number()
 	d.number()
