@@ -98,7 +98,7 @@ func (c *Conn) Pipeline(ctx context.Context, commands ...[][]byte) (replies []re
 	for err == nil && len(replies) < len(commands) {
 		bytesLeft := replyBytesMax
 		var r reply.Reply
-		r, err = c.read(&bytesLeft, 0)
+		r, err = c.read(&bytesLeft, 0 /* depth */)
 		replies = append(replies, r)
 	}
 	if err != nil {
@@ -119,7 +119,7 @@ func (c *Conn) wrapError(ctx context.Context, err error) error {
 	return fmt.Errorf("%s: %w", c.addr, err)
 }
 
-// writeBytes is how much must be written within replyTimeout.
+// writeBytes is the largest piece that write sends at once. Each piece must be written within replyTimeout.
 const writeBytes = 1 << 20
 
 func (c *Conn) write(b []byte) error {
@@ -212,7 +212,7 @@ func (c *Conn) Info(ctx context.Context, sections ...string) (Info, error) {
 	return info, err
 }
 
-// Time returns the server's clock.
+// Time returns the server's current time.
 func (c *Conn) Time(ctx context.Context) (time.Time, error) {
 	r, err := c.Do(ctx, "TIME")
 	if err != nil {
