@@ -41,7 +41,7 @@ func editFile(t *testing.T, fs vfs.FS, name string, change func([]byte) []byte) 
 	}
 }
 
-// activeSegmentPath returns the name of the segment that is being written.
+// activeSegmentPath returns the path of the segment that is being written.
 func activeSegmentPath(t *testing.T, fs vfs.FS) string {
 	t.Helper()
 	files, err := openSegments(fs, "log/segments", 1<<20)
@@ -112,7 +112,7 @@ func flipByteNearEnd(data []byte) []byte {
 }
 
 func TestUncutLogIsNotSuspect(t *testing.T) {
-	s := mustOpen(t, testOptions(t, diskWithEntries(t, true)))
+	s := mustOpen(t, testOptions(t, diskWithEntries(t, true /* evidenceCurrent */)))
 	defer mustClose(t, s)
 	if s.Cut() {
 		t.Error("the log counts as cut")
@@ -128,10 +128,10 @@ func TestCutLogIsNoticed(t *testing.T) {
 		evidenceCurrent bool
 		damage          func([]byte) []byte
 	}{
-		"truncated, evidence": {true, cutTail},
-		"flipped, evidence":   {true, flipByteNearEnd},
-		"truncated, votes":    {false, cutTail},
-		"flipped, votes":      {false, flipByteNearEnd},
+		"truncated, evidence": {evidenceCurrent: true, damage: cutTail},
+		"flipped, evidence":   {evidenceCurrent: true, damage: flipByteNearEnd},
+		"truncated, votes":    {evidenceCurrent: false, damage: cutTail},
+		"flipped, votes":      {evidenceCurrent: false, damage: flipByteNearEnd},
 	} {
 		t.Run(name, func(t *testing.T) {
 			fs := diskWithEntries(t, c.evidenceCurrent)
@@ -156,12 +156,12 @@ func TestCutLogIsNoticed(t *testing.T) {
 					}
 				}
 			}
-			check(true)
-			// Replicas stay suspect after a restart, although nothing is missing
-			// then.
+			check(true /* wantCut */)
+			// Replicas stay suspect after a restart, although that Open finds no
+			// new cut.
 			mustClose(t, s)
 			s = mustOpen(t, o)
-			check(false)
+			check(false /* wantCut */)
 			if err := s.ClearSuspect(replicaKey(2, 3)); err != nil {
 				t.Fatal(err)
 			}
@@ -219,7 +219,7 @@ func TestOldCopyOfTheLogIsNoticed(t *testing.T) {
 }
 
 func TestLostLogIsRefused(t *testing.T) {
-	fs := diskWithEntries(t, true)
+	fs := diskWithEntries(t, true /* evidenceCurrent */)
 	if err := fs.RemoveAll("log/segments"); err != nil {
 		t.Fatal(err)
 	}
@@ -238,7 +238,7 @@ func TestCutLogWithDamagedVotesLosesTheReplicas(t *testing.T) {
 		"empty":   func([]byte) []byte { return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
-			fs := diskWithEntries(t, true)
+			fs := diskWithEntries(t, true /* evidenceCurrent */)
 			editFile(t, fs, "log/votes", damage)
 			withIntactLog := afterPowerCut(fs)
 			editFile(t, fs, activeSegmentPath(t, fs), cutTail)
@@ -302,12 +302,12 @@ func checkLost(t *testing.T, s *Store) {
 	}
 }
 
-func TestLostEvidenceMakesSuspect(t *testing.T) {
+func TestLostEvidenceMakesReplicasSuspect(t *testing.T) {
 	for _, damage := range []func([]byte) []byte{
 		func([]byte) []byte { return nil },
 		func(data []byte) []byte { clear(data); return data },
 	} {
-		fs := diskWithEntries(t, true)
+		fs := diskWithEntries(t, true /* evidenceCurrent */)
 		editFile(t, fs, "log/evidence", damage)
 		s := mustOpen(t, testOptions(t, fs))
 		if state, err := s.Load(replicaKey(2, 3)); err != nil || !s.Cut() || !state.Suspect || state.Last != 20 {

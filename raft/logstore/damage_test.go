@@ -29,7 +29,7 @@ func optionsWithApplied(t *testing.T, fs vfs.FS, group2, group3 Applied) Options
 }
 
 func TestAReadOfADamagedEntryAsksForACheck(t *testing.T) {
-	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
+	withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, r *scrubRig) {
 		r.flipEntry(18)
 		log := r.Reader(replicaKey(2, 1))
 		if entries, err := log.Entries(18, 20, 1<<20); err == nil || r.damageCalls.Load() != 1 {
@@ -40,14 +40,14 @@ func TestAReadOfADamagedEntryAsksForACheck(t *testing.T) {
 		}
 		appendEntries(t, r.Store, replicaKey(2, 1), 1)
 		r.applied = 18
-		r.checkFiles(r.suspectFiles(), true)
+		r.checkFiles(r.suspectFiles(), true /* repaired */)
 		r.wantFirstIndexes(19, 1)
 		r.checkAfterPowerCut()
 	})
 }
 
 func TestAMoveOfADamagedEntryAsksForACheck(t *testing.T) {
-	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
+	withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, r *scrubRig) {
 		r.flipEntry(2)
 		appendEntries(t, r.Store, replicaKey(3, 1), 200)
 		compactAndWait(t, r.Store, replicaKey(3, 1), 225)
@@ -56,14 +56,14 @@ func TestAMoveOfADamagedEntryAsksForACheck(t *testing.T) {
 			t.Errorf("OnDamage was called %d times, want once", r.damageCalls.Load())
 		}
 		r.applied = 2
-		r.checkFiles(r.suspectFiles(), true)
+		r.checkFiles(r.suspectFiles(), true /* repaired */)
 		r.wantFirstIndexes(3, 226)
 		r.checkAfterPowerCut()
 	})
 }
 
 func TestAReplicaDoesNotWaitForADamagedEntryForEver(t *testing.T) {
-	withScrubRig(t, 1, func(t *testing.T, original *scrubRig) {
+	withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, original *scrubRig) {
 		r := &scrubRig{t: t, fs: afterPowerCut(original.fs), applied: 17}
 		o := smallSegmentOptions(t, r.fs)
 		o.OnDamage = func() {}
@@ -71,7 +71,7 @@ func TestAReplicaDoesNotWaitForADamagedEntryForEver(t *testing.T) {
 		r.Store = mustOpen(t, o)
 		r.flipEntry(18)
 		_, _ = r.Reader(replicaKey(2, 1)).Entries(18, 19, 0)
-		r.checkFiles(r.suspectFiles(), false)
+		r.checkFiles(r.suspectFiles(), false /* repaired */)
 		if r.Close() == nil {
 			t.Error("the store has not stopped")
 		}
@@ -86,9 +86,9 @@ func TestAReplicaDoesNotWaitForADamagedEntryForEver(t *testing.T) {
 // TestOpenAfterAnUnfinishedRescue opens a log whose repair did not finish. The repair has moved the oldest entries to a
 // position after the damage, so truncating at the damage loses them too.
 func TestOpenAfterAnUnfinishedRescue(t *testing.T) {
-	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
+	withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, r *scrubRig) {
 		r.flipEntry(18)
-		r.checkFiles(r.listFiles(), false)
+		r.checkFiles(r.listFiles(), false /* repaired */)
 		appendEntries(t, r.Store, replicaKey(3, 1), 40)
 		fs := afterPowerCut(r.fs)
 		for range 2 {
@@ -110,8 +110,9 @@ func TestOpenSkipsDamageThatWasApplied(t *testing.T) {
 		"entry":      func(r *scrubRig, f filecheck.File) { r.flipBit(f.Path, f.Bytes/2) },
 		"missing":    func(r *scrubRig, f filecheck.File) { r.must(r.fs.Remove(f.Path)) },
 	} {
-		withScrubRig(t, 1, func(t *testing.T, original *scrubRig) {
+		withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, original *scrubRig) {
 			files := original.listFiles()
+			// Damage each segment but the newest. The first three files are not segments.
 			for _, f := range files[3 : len(files)-1] {
 				r := &scrubRig{t: t, fs: afterPowerCut(original.fs)}
 				damage(r, f)
@@ -128,7 +129,7 @@ func TestOpenSkipsDamageThatWasApplied(t *testing.T) {
 }
 
 func TestOpenSkipsABadSector(t *testing.T) {
-	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
+	withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, r *scrubRig) {
 		badPath := r.listFiles()[4].Path
 		fs := errorfs.Wrap(afterPowerCut(r.fs), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind == errorfs.OpFileReadAt && op.Path == badPath && op.Offset > 0 {
@@ -145,7 +146,7 @@ func TestOpenSkipsABadSector(t *testing.T) {
 }
 
 func TestOpenSkipsOnlyAppliedEntries(t *testing.T) {
-	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
+	withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, r *scrubRig) {
 		name, lastMissing := r.flipEntry(10), raft.Index(0)
 		for _, run := range r.Reader(replicaKey(2, 1)).(reader).g.runs {
 			if run.segment.name == name {
@@ -158,7 +159,10 @@ func TestOpenSkipsOnlyAppliedEntries(t *testing.T) {
 			t.Fatalf("Open returned %v, want the error of Options.Applied", err)
 		}
 		for applied, wantFirst := range map[Applied]raft.Index{
-			{lastMissing - 1, 1}: 1, {lastMissing, 0}: 1, {lastMissing, 1}: lastMissing + 1, {lastMissing + 1, 0}: lastMissing + 2,
+			{Index: lastMissing - 1, Term: 1}: 1,
+			{Index: lastMissing, Term: 0}:     1,
+			{Index: lastMissing, Term: 1}:     lastMissing + 1,
+			{Index: lastMissing + 1, Term: 0}: lastMissing + 2,
 		} {
 			s := mustOpen(t, optionsWithApplied(t, afterPowerCut(r.fs), applied, Applied{Index: 30}))
 			if state, err := s.Load(replicaKey(2, 1)); err != nil || state.First != wantFirst || state.Suspect != (wantFirst == 1) {
@@ -170,7 +174,7 @@ func TestOpenSkipsOnlyAppliedEntries(t *testing.T) {
 }
 
 func TestTermsSurviveMovesAndTruncations(t *testing.T) {
-	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
+	withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, r *scrubRig) {
 		id := replicaKey(4, 1)
 		mustCreate(t, r.Store, id)
 		mustAppend(t, r.Store, id, raft.Write{Entries: []raft.Entry{{Index: 1, Term: 1}, {Index: 2, Term: 2}, {Index: 3, Term: 3}}})
@@ -178,7 +182,7 @@ func TestTermsSurviveMovesAndTruncations(t *testing.T) {
 		appendEntries(t, r.Store, replicaKey(3, 1), 20)
 		mustAppend(t, r.Store, id, raft.Write{Entries: []raft.Entry{{Index: 3, Term: 2}, {Index: 4, Term: 4}, {Index: 5, Term: 4}}})
 		r.flipBit(files[len(files)-1].Path, 10)
-		r.checkFiles(r.listFiles(), true)
+		r.checkFiles(r.listFiles(), true /* repaired */)
 		reopened := mustOpen(t, smallSegmentOptions(t, afterPowerCut(r.fs)))
 		defer mustClose(t, reopened)
 		for _, s := range []*Store{r.Store, reopened} {

@@ -95,10 +95,10 @@
 // one of these frames, it was cut. Open then marks all
 // replicas as suspect, restores terms, votes and replica records from the votes
 // file, and continues with frame numbers above all that were ever used. If files
-// do not fit together, because one is missing or was damaged in the middle of the
-// log, Open returns a *DamagedError.
+// do not fit together, for example because a segment in the middle of the log is
+// missing or has a damaged header, Open returns a *DamagedError.
 //
-// This also detects a frame that was written to the wrong position, and a write that the disk
+// Open also detects a frame that was written to the wrong position, and a write that the disk
 // confirmed but lost: the checksum of a frame includes its number and a random
 // number of its file.
 //

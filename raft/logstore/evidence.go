@@ -75,7 +75,8 @@ func decodeEvidence(buf []byte) (counter uint64, e evidence, ok bool) {
 	return binary.BigEndian.Uint64(buf[4:]), e, true
 }
 
-// writeEvidence durably replaces the file by one that holds e, and keeps it open.
+// writeEvidence durably replaces the file by one that holds e, and keeps it open. counter is the write counter of the
+// old file.
 func writeEvidence(fs vfs.FS, name string, counter uint64, e evidence) (*evidenceFile, error) {
 	buf := make([]byte, 2*evidenceSlotBytes)
 	counter++

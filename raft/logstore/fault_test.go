@@ -151,10 +151,10 @@ func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
 		err    error
 		match  func(errorfs.Op) bool
 	}{
-		"fsync of the log fails once": {false, syscall.EIO, func(op errorfs.Op) bool { return isSync(op) && isSegmentOp(op) }},
-		"fsync of the votes fails":    {false, syscall.EIO, func(op errorfs.Op) bool { return isSync(op) && strings.HasSuffix(op.Path, "votes") }},
-		"fsync of the evidence fails": {false, syscall.EIO, func(op errorfs.Op) bool { return isSync(op) && strings.HasSuffix(op.Path, "evidence") }},
-		"disk is full":                {true, syscall.ENOSPC, func(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsWrite }},
+		"fsync of the log fails once": {sticky: false, err: syscall.EIO, match: func(op errorfs.Op) bool { return isSync(op) && isSegmentOp(op) }},
+		"fsync of the votes fails":    {sticky: false, err: syscall.EIO, match: func(op errorfs.Op) bool { return isSync(op) && strings.HasSuffix(op.Path, "votes") }},
+		"fsync of the evidence fails": {sticky: false, err: syscall.EIO, match: func(op errorfs.Op) bool { return isSync(op) && strings.HasSuffix(op.Path, "evidence") }},
+		"disk is full":                {sticky: true, err: syscall.ENOSPC, match: func(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsWrite }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			failures := 0

@@ -17,7 +17,8 @@ import (
 // fuzzDir creates a log directory from the fuzzer's bytes, with valid
 // checksums everywhere. logInput supplies the frames of one segment,
 // votesInput the votes file, and evidenceInput the evidence file. Each frame
-// or record in the input starts with a two-byte length.
+// or record in the input starts with a two-byte length. The first two bytes of
+// evidenceInput are the numbers of the last synced frame and vote record.
 func fuzzDir(t testing.TB, logInput, votesInput, evidenceInput []byte) *vfs.MemFS {
 	t.Helper()
 	fs := vfs.NewMem()

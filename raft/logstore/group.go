@@ -267,6 +267,7 @@ func (b *tailBudget) add(g *group, last raft.Index, bytes int) {
 
 func (b *tailBudget) release(bytes int) { b.bytes -= bytes }
 
+// enforce evicts the oldest entries until the budget is within b.limit and tailRunsMax.
 func (b *tailBudget) enforce() {
 	n := 0
 	for n < len(b.runs) && (b.bytes > b.limit || len(b.runs)-n > tailRunsMax) {

@@ -49,7 +49,7 @@ func TestAMisplacedOrLostWriteIsNoticed(t *testing.T) {
 	} {
 		for _, position := range []string{"in the middle", "at the end"} {
 			t.Run(c.name+" "+position, func(t *testing.T) {
-				fs := diskWithEntries(t, true)
+				fs := diskWithEntries(t, true /* evidenceCurrent */)
 				editFile(t, fs, activeSegmentPath(t, fs), func(data []byte) []byte {
 					frames := frameStarts(data)
 					n := len(frames) - 2
@@ -89,10 +89,10 @@ func TestAMisplacedRecordStopsTheStore(t *testing.T) {
 		replica raft.ReplicaKey
 		entry   raft.Index
 	}{
-		"of another group":   {replicaKey(3, 1), 4},
-		"of later entries":   {id, 6},
-		"of earlier entries": {id, 2},
-		"of the next entry":  {id, 5},
+		"of another group":   {replica: replicaKey(3, 1), entry: 4},
+		"of later entries":   {replica: id, entry: 6},
+		"of earlier entries": {replica: id, entry: 2},
+		"of the next entry":  {replica: id, entry: 5},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := smallSegmentOptions(t, vfs.NewMem())

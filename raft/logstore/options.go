@@ -41,8 +41,8 @@ type Options struct {
 	// SegmentBytes is the full size of a segment; the first few are smaller. The default is 16 MiB.
 	SegmentBytes int64
 	// EvidenceEvery is the longest delay before a sync is recorded in the evidence
-	// file, which lets Open detect that the log has lost its end. The default is 1
-	// s.
+	// file, which lets Open detect that the log has lost its end. The default is
+	// one second.
 	EvidenceEvery time.Duration
 }
 

@@ -26,10 +26,10 @@ func TestAFailedSyncAndARestart(t *testing.T) {
 		if !rig.fs.Failed() {
 			t.Fatal("no sync has failed")
 		}
-		rig.kill(0)
+		rig.kill(0 /* evictedPercent */)
 		rig.open()
 		rig.appendSome(20)
-		rig.powerCut(0)
+		rig.powerCut(0 /* writtenPercent */)
 		rig.open()
 		rig.discardStore()
 	}
@@ -155,7 +155,7 @@ func (m *crashRig) open() {
 		m.created = m.s.SetIdentity(Identity{Node: 1}) == nil && m.s.Create(m.id, membership(1)) == nil
 		if !m.created {
 			m.discardStore()
-			m.kill(0)
+			m.kill(0 /* evictedPercent */)
 			m.open()
 		}
 		return
@@ -225,7 +225,7 @@ func (m *crashRig) powerCut(writtenPercent int) {
 func (m *crashRig) close() {
 	m.logf("stop: %v", m.s.Close())
 	m.s = nil
-	m.kill(100)
+	m.kill(100 /* evictedPercent */)
 }
 
 // discardStore closes a store whose process is gone.

@@ -29,6 +29,7 @@ func diskWithSlowFile(chunks *atomic.Int32) vfs.FS {
 
 func TestTheNextFileIsMadeSlowlyUntilItIsNeeded(t *testing.T) {
 	const allChunks = segmentBytesMin * segmentGrowth / zeroChunkBytes
+	// want is the number of chunks written. The next file becomes urgent when the active one is half full.
 	for loggedBytes, want := range map[int]int32{segmentBytesMin / 4: 1, segmentBytesMin * 3 / 4: allChunks} {
 		bubble.Test(t, func(t *testing.T) {
 			var chunks atomic.Int32

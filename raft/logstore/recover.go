@@ -84,8 +84,8 @@ func (s *Store) readSideFiles() (sideFiles, error) {
 	return side, nil
 }
 
-// cutReason returns why a log that ends with frame number seq must have lost its end, or
-// "" if there is no sign of that.
+// cutReason checks a log that ends with frame number seq against the side files. It returns the reason to treat the log
+// as cut, or "" if there is none.
 func (side sideFiles) cutReason(seq uint64) string {
 	switch {
 	case seq < side.evidence.seq:

@@ -20,10 +20,10 @@ func (s *Store) replayAll(side sideFiles) error {
 			lastFrame = s.files.used[i+1].header.prevLastFrame
 		}
 		err := s.replaySegment(seg, lastFrame)
-		// endedEarly is true if the replay ended before lastFrame, which the next
-		// segment's header names as its predecessor. A failure can leave a segment
-		// without any valid frame. Then lastFrame is below the segment's first number,
-		// and nothing is missing.
+		// According to the next segment's header, this segment ends with lastFrame.
+		// endedEarly is true if the replay has not reached that frame. A failure can
+		// leave a segment without any valid frame. Then lastFrame is below the number
+		// of the segment's first frame, and nothing is missing.
 		endedEarly := lastFrame != math.MaxUint64 && seg.header.first <= lastFrame && s.seq < lastFrame
 		if endedEarly && (err == nil || errors.Is(err, syscall.EIO)) {
 			if complete, err := s.replayAfter(i, side); complete || err != nil {
@@ -179,7 +179,7 @@ func (s *Store) replayRecord(seg *segment, kind byte, body []byte, offset int64)
 	return err
 }
 
-// replayTarget returns the replica that a record refers to.
+// replayTarget returns the log of the replica that a record refers to.
 func (s *Store) replayTarget(id raft.ReplicaKey) (*group, error) {
 	g := s.groups[id]
 	if g == nil {

@@ -17,7 +17,7 @@ const rescueWait = 10 * time.Millisecond
 
 // rescue moves the entries out of a damaged segment. It also empties all older
 // segments, because the chain of segments cannot have a gap. The struct needs
-// no lock: the writer accesses it only during one of its iterations (a turn),
+// no lock: the writer accesses it only during a turn,
 // and the method Store.rescue only after that turn has ended.
 type rescue struct {
 	target *segment

@@ -72,6 +72,7 @@ func (r *scrubRig) flipEntry(index raft.Index) string {
 	return location.segment.name
 }
 
+// listFiles returns the store's files: FORMAT, votes and evidence, followed by the segments.
 func (r *scrubRig) listFiles() []filecheck.File {
 	files, err := r.Files(r.t.Context(), func(context.Context, raft.ReplicaKey) (raft.Index, error) { return r.applied, nil })
 	r.must(err)
@@ -95,7 +96,7 @@ func (r *scrubRig) checkFiles(files []filecheck.File, wantRepaired ...bool) {
 	}
 }
 
-// checkAfterPowerCut checks that the next Open has the same logs.
+// checkAfterPowerCut checks that a store that is opened after a power failure has the same logs as this one.
 func (r *scrubRig) checkAfterPowerCut() {
 	r.t.Helper()
 	s := mustOpen(r.t, smallSegmentOptions(r.t, afterPowerCut(r.fs)))
@@ -121,9 +122,9 @@ func (r *scrubRig) wantFirstIndexes(group2, group3 raft.Index) {
 
 func TestScrubRewritesEntriesFromMemory(t *testing.T) {
 	for _, index := range []raft.Index{1, 15, 30} {
-		withScrubRig(t, 1<<20, func(_ *testing.T, r *scrubRig) {
+		withScrubRig(t, 1<<20 /* tailBytes */, func(_ *testing.T, r *scrubRig) {
 			r.flipEntry(index)
-			r.checkFiles(r.listFiles(), true)
+			r.checkFiles(r.listFiles(), true /* repaired */)
 			r.wantFirstIndexes(1, 1)
 			r.checkAfterPowerCut()
 			r.checkFiles(r.listFiles())
@@ -133,17 +134,17 @@ func TestScrubRewritesEntriesFromMemory(t *testing.T) {
 
 func TestScrubDropsOnlyAppliedEntries(t *testing.T) {
 	for index, through := range map[raft.Index]raft.Index{1: 1, 18: 18, 30: 30} {
-		withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
+		withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, r *scrubRig) {
 			r.flipEntry(index)
 			r.applied = through - 1
-			r.checkFiles(r.listFiles(), false)
+			r.checkFiles(r.listFiles(), false /* repaired */)
 			r.wantFirstIndexes(1, 1)
 			appendEntries(t, r.Store, replicaKey(3, 1), 200)
 			compactAndWait(t, r.Store, replicaKey(3, 1), 225)
 			// Moving old entries must not stop the store.
 			appendEntries(t, r.Store, replicaKey(3, 1), 20)
 			r.applied = through
-			r.checkFiles(r.listFiles(), true)
+			r.checkFiles(r.listFiles(), true /* repaired */)
 			r.wantFirstIndexes(through+1, 226)
 			r.checkAfterPowerCut()
 		})
@@ -152,11 +153,11 @@ func TestScrubDropsOnlyAppliedEntries(t *testing.T) {
 
 func TestScrubRepairsEachMissingFile(t *testing.T) {
 	for i, hasMore := 0, true; hasMore; i++ {
-		withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
+		withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, r *scrubRig) {
 			files := r.listFiles()
 			hasMore = i+1 < len(files)
 			r.must(r.fs.Remove(files[i].Path))
-			r.checkFiles(files, true)
+			r.checkFiles(files, true /* repaired */)
 			mustAppend(t, r.Store, replicaKey(2, 1), raft.Write{HardState: &raft.HardState{Term: 2}})
 			r.checkFiles(r.listFiles())
 			r.wantFirstIndexes(1, 1)
@@ -166,27 +167,29 @@ func TestScrubRepairsEachMissingFile(t *testing.T) {
 }
 
 func TestScrubRepairsSideFiles(t *testing.T) {
-	withScrubRig(t, 1, func(_ *testing.T, r *scrubRig) {
+	withScrubRig(t, 1 /* tailBytes */, func(_ *testing.T, r *scrubRig) {
 		r.flipBit("log/FORMAT", 18)
 		r.flipBit("log/votes", 30)
 		r.flipBit("log/evidence", 15)
 		r.flipBit("log/evidence", evidenceSlotBytes+15)
-		r.checkFiles(r.listFiles(), true, true, true)
+		r.checkFiles(r.listFiles(), true, true, true /* repaired */)
 		r.checkFiles(r.listFiles())
 		r.checkAfterPowerCut()
 	})
 }
 
+// A check must repair a damaged segment while the store is being written to.
 func TestScrubBesideWrites(t *testing.T) {
 	for seed := range uint64(30) {
-		withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
+		withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, r *scrubRig) {
 			random, segments := rand.New(rand.NewPCG(seed, 0)), r.listFiles()[3:]
 			f := segments[random.IntN(len(segments))]
+			// Every fifth seed damages the segment's header, and the others damage a frame.
 			r.flipBit(f.Path, []int64{random.Int64N(48), segmentHeaderBytes + random.Int64N(f.Bytes-segmentHeaderBytes)}[min(seed%5, 1)])
 			r.applied = 31
 			var writer sync.WaitGroup
 			writer.Go(func() { appendEntries(t, r.Store, replicaKey(3, 1), 30) })
-			r.checkFiles(segments, true)
+			r.checkFiles(segments, true /* repaired */)
 			writer.Wait()
 			r.checkFiles(r.listFiles())
 			r.checkAfterPowerCut()
@@ -195,7 +198,7 @@ func TestScrubBesideWrites(t *testing.T) {
 }
 
 func TestScrubIgnoresReusedFiles(t *testing.T) {
-	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
+	withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, r *scrubRig) {
 		var files []filecheck.File
 		for range 5 {
 			files = append(files, r.listFiles()...)
@@ -203,20 +206,20 @@ func TestScrubIgnoresReusedFiles(t *testing.T) {
 			appendEntries(t, r.Store, replicaKey(2, 1), 100)
 		}
 		r.checkFiles(files)
-		r.must(r.SpareRoom(true))
+		r.must(r.SpareRoom(true /* full */))
 		r.checkFiles(files)
 	})
 }
 
 func TestDamageInAFreeSegmentDoesNotCutTheLog(t *testing.T) {
 	for _, index := range []raft.Index{1, 10} {
-		withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
+		withScrubRig(t, 1 /* tailBytes */, func(t *testing.T, r *scrubRig) {
 			name := r.flipEntry(index)
 			compactAndWait(t, r.Store, replicaKey(2, 1), 25)
 			compactAndWait(t, r.Store, replicaKey(3, 1), 25)
 			files := r.listFiles()
 			r.checkAfterPowerCut()
-			r.checkFiles(files, true)
+			r.checkFiles(files, true /* repaired */)
 			if _, err := afterPowerCut(r.fs).Stat(name); err == nil {
 				t.Error("the damaged file is still there")
 			}

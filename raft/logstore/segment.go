@@ -63,7 +63,7 @@ type segment struct {
 
 // segmentHeader is the header of a file. A file without a valid header is free.
 type segmentHeader struct {
-	// number increases with each new segment. It is 0 for a free file.
+	// number increases with each new segment. It is 0 if the file has no valid header.
 	number uint64
 	// prevSegment is the number of the previous segment, or 0 if there is none.
 	prevSegment uint64
@@ -207,7 +207,7 @@ func readGrowing(in io.Reader, b []byte, length int) ([]byte, error) {
 	return b, nil
 }
 
-// makeSegment durably creates a zero-filled file of the given size. Before each chunk it calls the function pause with
+// makeSegment durably creates a zero-filled file of the given size. Before each chunk, it calls the function pause with
 // the time that the previous chunk took, and it gives up if pause returns an error.
 func makeSegment(fs vfs.FS, name string, size int64, pause func(chunkTime time.Duration) error) (_ *segment, err error) {
 	file, err := fs.Create(name, vfs.WriteCategoryUnspecified)

@@ -48,7 +48,8 @@ type segments struct {
 	preallocator   *preallocator
 	// spareRequested is true if a file has been requested from the preallocator and not yet taken.
 	spareRequested bool
-	freeMax        int
+	// freeMax is the current limit on free files: the constant freeMax, or freeMaxFull.
+	freeMax int
 }
 
 // openSegments opens all files of the directory. It creates the directory if
@@ -106,8 +107,8 @@ func splitChain(files []*segment) (used, free []*segment) {
 	return used, free
 }
 
-// lastSyncedFrame returns the frame number through which the segment headers prove that the log was synced. A segment gets its
-// header only after the previous segment has been synced.
+// lastSyncedFrame returns the number of the last frame before the active segment. That frame is known to be durable,
+// because a segment gets its header only after the previous segment has been synced.
 func (s *segments) lastSyncedFrame() uint64 {
 	if len(s.used) == 0 {
 		return 0
@@ -168,7 +169,8 @@ func (s *segments) bytes() (size, live int64) {
 	return size, live
 }
 
-// next returns a file for the next segment: a free one, or a new one.
+// next returns a file for the next segment: a free one, or a new one. It stops waiting for the preallocator if the
+// channel failed is closed.
 func (s *segments) next(failed <-chan struct{}) (*segment, error) {
 	for i, seg := range s.free {
 		if s.reusable(seg) {

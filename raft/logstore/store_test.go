@@ -305,7 +305,7 @@ func TestCompactForgetsTheBeginning(t *testing.T) {
 	wantEntries(t, s.Reader(id), entriesOf(101, 102, 8))
 }
 
-func TestResetBeginsTheLogBehindTheSnapshot(t *testing.T) {
+func TestResetStartsTheLogAfterTheSnapshot(t *testing.T) {
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
 	s := mustOpen(t, o)

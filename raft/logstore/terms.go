@@ -37,4 +37,5 @@ func (l *termLedger) add(e *raft.Entry) {
 
 func (l *termLedger) dropFrom(index raft.Index) { *l = (*l)[:l.countThrough(index-1)] }
 
+// dropThrough forgets the terms of the entries through index. It keeps the element that covers index+1.
 func (l *termLedger) dropThrough(index raft.Index) { *l = (*l)[max(0, l.countThrough(index+1)-1):] }

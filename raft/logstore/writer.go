@@ -55,7 +55,7 @@ func (s *Store) writeLoop() {
 	}
 }
 
-// turn processes a batch of requests. If it returns an error, the store stops, and failLoop fails the outstanding
+// turn processes a batch of requests. If it fails, the store stops, and failLoop fails the outstanding
 // requests.
 func (s *Store) turn(requests []request, compactions map[raft.ReplicaKey]logStart) error {
 	if err := s.makeRoom(requests); err != nil {
@@ -175,8 +175,8 @@ func (s *Store) encodeEntries(t *turn, g *group, entries []raft.Entry) {
 	s.tails.add(g, last, g.append(entries, r))
 }
 
-// encodeCompact removes the entries of id through start.index, unless the log was reset or
-// removed since the request.
+// encodeCompact removes the entries of id through start.index. It does nothing if that index is no longer in the log,
+// or if the replica has been removed.
 func (s *Store) encodeCompact(id raft.ReplicaKey, start logStart) {
 	g, ok := s.group(id)
 	if !ok {

@@ -97,13 +97,13 @@ func TestSpareRoom(t *testing.T) {
 	}
 	// SpareRoom waits for the writer, so the compaction has been handled when it
 	// returns.
-	if err := s.SpareRoom(false); err != nil {
+	if err := s.SpareRoom(false /* full */); err != nil {
 		t.Fatal(err)
 	}
 	if n := countFiles(); n < 8 {
 		t.Fatalf("only %d files are kept, want at least 8", n)
 	}
-	if err := s.SpareRoom(true); err != nil {
+	if err := s.SpareRoom(true /* full */); err != nil {
 		t.Fatal(err)
 	}
 	// The active file, one free file, and the file being preallocated may remain.

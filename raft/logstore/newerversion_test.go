@@ -15,9 +15,9 @@ import (
 // coming from a newer version, not as damage.
 func TestRecordsOfANewerVersionAreNotTreatedAsDamage(t *testing.T) {
 	replica := encodeReplica(Record{First: raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}}}})
-	replica[0] = 2 * suspectFlag
+	replica[0] = 2 * suspectFlag // This flag is not defined.
 	start := encodeLogStart(logStart{index: 1, term: 1})
-	start[16] = 2
+	start[16] = 2 // The byte "mark" is defined only for 0 and 1.
 	for name, add := range map[string]func(*frame){
 		"unknown kind":                       func(f *frame) { f.add(recordLost+1, encodeID(replicaKey(2, 1)), []byte("new")) },
 		"unknown kind for another replica":   func(f *frame) { f.add(recordLost+1, encodeID(replicaKey(9, 9))) },
