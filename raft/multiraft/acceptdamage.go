@@ -57,7 +57,8 @@ func (r *replica) acceptDamage() error {
 	return r.applyAgain(index)
 }
 
-// deleteUnreadable replaces a range by the records that a scan can still read, such as those next to a damaged block.
+// deleteUnreadable deletes the unreadable records of a range. It does so by rewriting the range with the records that a
+// scan can still read, such as those next to a damaged block.
 func (r *replica) deleteUnreadable(keys statestore.KeyRange) error {
 	view, err := r.state.View()
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 // and keep the entries after it.
 func TestASnapshotDropsTheQueuedEntriesThatItCovers(t *testing.T) {
 	var q applyQueue
-	q.init(1)
+	q.init(1 /* applied */)
 	q.push([]raft.Entry{{Index: 2}, {Index: 3}, {Index: 4}})
 	if !q.start() {
 		t.Fatal("start returned false after a push")

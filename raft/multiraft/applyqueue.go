@@ -21,8 +21,7 @@ type applyQueue struct {
 	closed  bool
 	// halted is true from a failure on damaged data until the state is repaired.
 	halted bool
-	// stepThrough is the last index of the entries that are applied one at a time. That is how a failed batch is
-	// retried.
+	// stepThrough is set when a failed batch is retried. The entries through this index are applied one at a time.
 	stepThrough raft.Index
 	// holdWanted is true while a patch (a repair of unreadable key ranges) is running. Applying is then put on hold at
 	// the next checkpoint that this replica has requested.
@@ -105,8 +104,8 @@ func (q *applyQueue) nextBatch(maxBytes int) []raft.Entry {
 	return batch
 }
 
-// noteApplied records that the entries through index are applied, and the batch is committed. It
-// returns true if the queue is empty.
+// noteApplied records that the entries through index are applied, and that their batch is committed to the state store.
+// It returns true if the queue is empty.
 func (q *applyQueue) noteApplied(index raft.Index) (idle bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -170,7 +169,7 @@ func (q *applyQueue) putBack(batch []raft.Entry) {
 	q.entries = slices.Concat(batch, q.entries)
 }
 
-// retryAfter resumes a halted replica whose state is at index. The queued entries are then applied one at a time.
+// retryAfter ends the halt of a replica whose state is at index. The queued entries are then applied one at a time.
 func (q *applyQueue) retryAfter(index raft.Index) {
 	q.skipTo(index)
 	q.mu.Lock()

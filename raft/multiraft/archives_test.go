@@ -18,26 +18,26 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 		action   func(w *world)
 		wantLost bool
 	}{
-		{"the archive comes back", func(w *world) { w.idle(keepTime - 2*time.Minute) }, false},
-		{"the archive never comes back", func(w *world) { w.idle(keepTime + 2*time.Minute) }, true},
+		{"the archive comes back", func(w *world) { w.idle(keepTime - 2*time.Minute) }, false /* wantLost */},
+		{"the archive never comes back", func(w *world) { w.idle(keepTime + 2*time.Minute) }, true /* wantLost */},
 		{"a disk is nearly full", func(w *world) {
 			for _, n := range w.nodes {
-				n.host.SpareRoom(true)
+				n.host.SpareRoom(true /* full */)
 			}
 			w.idle(2 * time.Minute)
-		}, true},
+		}, true /* wantLost */},
 		{"there is no room for archives", func(w *world) {
 			for _, n := range w.nodes {
 				n.host.ArchiveLogMax(0)
 			}
 			w.idle(2 * time.Minute)
-		}, true},
+		}, true /* wantLost */},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			w := newWorld(t, 3, func(o *Options) { o.Limits.FollowerKeepBytes = 1 })
-			w.group(group, 1, 1, 2, 3)
+			w.group(group, 1 /* preferred */, 1, 2, 3)
 			w.mustPropose(group, "first")
-			_, lastStored, err := w.nodes[1].host.Applied(group, 0, 0, 1)
+			_, lastStored, err := w.nodes[1].host.Applied(group, 0, 0 /* term */, 1 /* bytesMax */)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -50,7 +50,7 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 			w.idle(2 * time.Minute) // The nodes flush and compact their logs.
 			test.action(w)
 			for id, n := range w.nodes {
-				entries, _, err := n.host.Applied(group, lastStored, 0, 1<<20)
+				entries, _, err := n.host.Applied(group, lastStored, 0 /* term */, 1<<20 /* bytesMax */)
 				if lost := errors.Is(err, ErrCompacted); lost != test.wantLost || !lost && (err != nil || len(entries) < 20) {
 					t.Errorf("node %d: Applied returned %d entries and error %v; entries should be compacted: %v", id, len(entries), err, test.wantLost)
 				}
@@ -66,6 +66,8 @@ func TestWhatArchivesNeed(t *testing.T) {
 	for _, test := range []struct {
 		name string
 		logs []KeptLog
+		// want is the first entry that must be kept, or 0 for none. The log starts at entry 10, and ten minutes have
+		// passed since the call to KeepLogs.
 		want raft.Index
 	}{
 		{"there are no archives", nil, 0},
@@ -75,10 +77,10 @@ func TestWhatArchivesNeed(t *testing.T) {
 		{"the group is new, or the node was restarted", []KeptLog{{storedThrough(50), time.Hour}, {nil, time.Hour}}, 10},
 	} {
 		k := &keptLogs{now, test.logs}
-		if got := k.firstNeeded(2, 10, now.Add(10*time.Minute)); got != test.want {
+		if got := k.firstNeeded(2, 10 /* first */, now.Add(10*time.Minute)); got != test.want {
 			t.Errorf("%s: the log is kept from entry %d on, want %d", test.name, got, test.want)
 		}
-		if got := k.firstNeeded(raft.ConfigGroup, 10, now); got != 0 {
+		if got := k.firstNeeded(raft.ConfigGroup, 10 /* first */, now); got != 0 {
 			t.Errorf("%s: the log of the config group is kept from %d on", test.name, got)
 		}
 	}

@@ -39,6 +39,7 @@ func (sink) Committed(raft.Index)               {}
 // process, on the real disk. GOMAXPROCS matters, because a blocking sync holds a P. Use -cpu 8 on a machine with two
 // cores.
 func BenchmarkPropose(b *testing.B) {
+	// Each case gives the number of groups, the number of proposals in flight, and the size of a command in bytes.
 	for _, c := range []struct{ groups, inFlight, size int }{
 		{1, 1, 256}, {1, 64, 256}, {1, 1024, 256}, {48, 64, 256}, {48, 256, 256}, {48, 1024, 256}, {256, 1024, 256}, {48, 10_000, 16},
 	} {

@@ -8,9 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// catchUpTimeout is how long the log is kept for a follower that has received a snapshot but does not reduce its lag,
-// or is down. If sending the snapshot took longer than this, the log is kept for that time instead, because another
-// snapshot would take as long.
+// catchUpTimeout is how long the log is kept for a follower that has received a snapshot and then makes no progress:
+// it is down, or its lag does not shrink. If sending the snapshot took longer than this, the log is kept for that time
+// instead, because another snapshot would take as long.
 const catchUpTimeout = 10 * time.Second
 
 // keepAfterRefusal is how long the whole log is kept, within LogKeepBytes, after sending a snapshot has

@@ -31,9 +31,10 @@ type changeTracker struct {
 }
 
 // Changes returns the groups that may have changed since the last call, or all groups if includeAll is true. Sleeping
-// groups add nothing to its cost. If it returns false, the caller must call it again with includeAll true. It returns
-// false if a worker has stopped or is stuck. Without includeAll, it also does so on the first call, and may do so after
-// a long pause.
+// groups add nothing to its cost.
+//
+// If ok is false, the next call must set includeAll. That happens if a worker has stopped or is stuck. Without
+// includeAll, it also happens on the first call, and may happen if the last call was more than trackingTimeout ago.
 //
 // Changes must not be called concurrently. Like Status, it waits for the workers.
 func (h *Host) Changes(includeAll bool) (c Changes, ok bool) {

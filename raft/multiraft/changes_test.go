@@ -58,6 +58,7 @@ func (m *mirror) compare(t *testing.T, h *Host, phase string) {
 	}
 }
 
+// The results of Host.Changes, applied one after the other, must add up to what Host.Statuses returns.
 func TestChangesLeadToTheStatuses(t *testing.T) {
 	const groups = 20
 	w := newWorld(t, 3, func(o *Options) { o.Timing.SleepAfter = 500 * time.Millisecond })
@@ -65,7 +66,7 @@ func TestChangesLeadToTheStatuses(t *testing.T) {
 		w.group(g, raft.NodeID(1+g%3), 1, 2, 3)
 	}
 	mirrors := map[raft.NodeID]*mirror{1: {}, 2: {}, 3: {}}
-	if _, ok := w.nodes[1].host.Changes(false); ok {
+	if _, ok := w.nodes[1].host.Changes(false /* includeAll */); ok {
 		t.Error("the first call returned incremental changes")
 	}
 	runAndCompare := func(phase string, d time.Duration) {
@@ -107,12 +108,12 @@ func TestChangesLeadToTheStatuses(t *testing.T) {
 }
 
 // Removed replicas must not stay in memory just because Changes was called once.
-func TestNobodyAsksForChangesAnyMore(t *testing.T) {
+func TestTrackingStopsIfChangesIsNotCalled(t *testing.T) {
 	w := newWorld(t, 1, nil)
-	w.group(2, 1, 1)
-	w.group(3, 1, 1)
+	w.group(2, 1 /* preferred */, 1)
+	w.group(3, 1 /* preferred */, 1)
 	h := w.nodes[1].host
-	if _, ok := h.Changes(true); !ok {
+	if _, ok := h.Changes(true /* includeAll */); !ok {
 		t.Fatal("the first call of Changes(true) failed")
 	}
 	w.run(2 * trackingTimeout)
@@ -127,7 +128,7 @@ func TestNobodyAsksForChangesAnyMore(t *testing.T) {
 			t.Errorf("a worker still knows %d replicas", n)
 		}
 	}
-	if _, ok := h.Changes(false); ok {
+	if _, ok := h.Changes(false /* includeAll */); ok {
 		t.Error("Changes succeeded after a long pause, although its result cannot be complete")
 	}
 }

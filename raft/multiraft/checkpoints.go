@@ -36,8 +36,7 @@ func checkpointHolder(e *raft.Entry) (holder raft.ReplicaID, ok bool) {
 	return raft.ReplicaID(id), n > 0
 }
 
-// TakeCheckpoint implements transport.Checkpoints. A damaged leader takes checkpoints too, because repairs depend on
-// it.
+// TakeCheckpoint implements transport.Checkpoints. A damaged leader takes checkpoints too, because repairs need them.
 func (h *Host) TakeCheckpoint(_ context.Context, group raft.GroupID, holder raft.ReplicaID) (index raft.Index, err error) {
 	r, ok := h.find(group)
 	if !ok {
@@ -71,7 +70,7 @@ func (h *Host) TakeCheckpoint(_ context.Context, group raft.GroupID, holder raft
 	return index, err
 }
 
-// keepViewIfCheckpoint keeps a view if the entry that the applier has just committed is a checkpoint.
+// keepViewIfCheckpoint keeps a view if the entry that the applier has just applied is a checkpoint.
 func (r *replica) keepViewIfCheckpoint(e *raft.Entry) {
 	holder, ok := checkpointHolder(e)
 	if !ok {
@@ -131,8 +130,8 @@ func (h *Host) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req t
 	return transport.Piece{}, errNoCheckpoint
 }
 
-// ReleaseCheckpoint implements transport.Checkpoints. It ignores the outcome if the view no longer exists, because a
-// snapshot may have replaced the state that was compared.
+// ReleaseCheckpoint implements transport.Checkpoints. It does not act on the outcome of the comparison if the view no
+// longer exists, because a snapshot may have replaced the state that was compared.
 func (h *Host) ReleaseCheckpoint(_ context.Context, c transport.Checkpoint, outcome transport.Outcome) error {
 	existed := h.views.drop(func(v *keptView) bool { return v.id == c })
 	if !outcome.Different && !outcome.Unanimous {

@@ -48,11 +48,12 @@ type Finding uint8
 const (
 	// NotChecked means that the replica was down, slow or new, or that too few other replicas could be read.
 	NotChecked Finding = iota
-	// Equal means that the replica has the same records as a majority of the voters.
+	// Equal means that the replica has the same records as a majority of the voters, or as the trusted replica.
 	Equal
 	// Unreadable means that the replica could not read the whole range because of a damaged block.
 	Unreadable
-	// Different means that a majority of the voters agree on other records. The replica halts until it is repaired.
+	// Different means that the replica's records differ from those of a majority of the voters, or of the trusted
+	// replica (see CompareTrusting). The replica halts until it is repaired.
 	Different
 	// Disputed means that replicas disagree, and no majority of the voters says who is right. Nothing is repaired.
 	Disputed
@@ -77,7 +78,7 @@ func (h *Host) Compare(ctx context.Context, group raft.GroupID, from []byte) (Co
 // marks replicas that differ from the majority, which starts their repair. It fails if no replica could be read, and the
 // caller should then try again.
 func (h *Host) CompareRange(ctx context.Context, group raft.GroupID, keys statestore.KeyRange) (Comparison, error) {
-	return h.CompareTrusting(ctx, group, keys, 0)
+	return h.CompareTrusting(ctx, group, keys, 0 /* trusted */)
 }
 
 // CompareTrusting is CompareRange, but if no majority agrees, the records of the replica on the trusted node count as
@@ -95,12 +96,12 @@ func (h *Host) CompareTrusting(ctx context.Context, group raft.GroupID, keys sta
 }
 
 // compare implements CompareTrusting. It also returns the readings (the replicas' answers) on which the verdicts are
-// based. Once a majority agrees, it waits for the other replicas only for the duration grace.
+// based. The argument grace limits how long it waits for the other replicas once a majority agrees.
 func (r *replica) compare(
 	ctx context.Context, keys statestore.KeyRange, grace time.Duration, trusted raft.NodeID,
 ) (Comparison, []*reading, error) {
 	h, group := r.worker.h, r.key.Group
-	index, err := h.TakeCheckpoint(ctx, group, 0)
+	index, err := h.TakeCheckpoint(ctx, group, 0 /* holder */)
 	if err != nil {
 		return Comparison{}, nil, err
 	}

@@ -13,8 +13,8 @@ import (
 
 var errDisputed = errors.New("the replicas disagree about the damaged range")
 
-// confirm checks a piece that another replica has read from the start of the given range. It returns errDisputed if the
-// readable records of s differ from the piece. It skips damaged parts of s in exponentially growing steps, because
+// confirm compares the records of s with a piece that another replica has read from the start of the given range. It
+// returns errDisputed if the readable records differ. It skips damaged parts of s in exponentially growing steps, because
 // failed reads are slow. The result isComplete is true if s could read the whole piece.
 func (s *source) confirm(ctx context.Context, keys statestore.KeyRange, piece transport.Piece) (isComplete bool, err error) {
 	if piece.Next != nil {

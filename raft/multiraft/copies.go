@@ -96,9 +96,9 @@ func (h *Host) Snapshot(g raft.GroupID) (*statestore.Snapshot, error) {
 
 // Applied returns the applied entries that follow afterIndex, together with the applied index of this node's replica.
 // It returns about bytesMax bytes, but at least one entry if any is available. The requested part of the log is then
-// kept for a while, unless the log grows too large.
+// kept for at least copyRetention, unless the log grows too large.
 //
-// If term is not 0, the entry at afterIndex must have that term. Otherwise Applied returns ErrCompacted.
+// If term is not 0 and the entry at afterIndex does not have that term, Applied returns ErrCompacted.
 func (h *Host) Applied(g raft.GroupID, afterIndex raft.Index, term raft.Term, bytesMax int) (entries []raft.Entry, applied raft.Index, err error) {
 	r, ok := h.find(g)
 	if !ok {

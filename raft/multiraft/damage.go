@@ -53,8 +53,8 @@ type repair struct {
 	logFull atomic.Bool
 }
 
-// Damaged must be called when the state store has marked a replica; see statestore.Options.OnDamage. It does not
-// block.
+// Damaged must be called when the state store has marked a replica as damaged; see statestore.Options.OnDamage. It does
+// not block.
 func (h *Host) Damaged(key raft.ReplicaKey) {
 	w := h.workerOf(key.Group)
 	w.inbox.call(func() {
@@ -137,8 +137,8 @@ func (r *replica) finishRepair() {
 }
 
 // holdForRepair makes a damaged replica stop applying when it is offered a snapshot. Under load, that snapshot is
-// already older than the replica's state, but the next one will not be. The replica keeps applying until there is an
-// offer, because the group may have no undamaged replica that could make one.
+// already older than the replica's state, and so cannot be installed. The pause lets the next snapshot catch up with
+// the state. The replica does not pause before an offer, because the group may have no undamaged replica to make one.
 func (r *replica) holdForRepair() {
 	if r.phase == running && r.core.Damage() != raft.Whole {
 		r.repair.holdUntil = r.worker.now.Add(repairHold)
@@ -194,7 +194,7 @@ func (r *replica) handOverDamaged() {
 	}
 }
 
-// checkHealthyVoterRemains refuses to remove a voter unless one of the remaining voters is known to be undamaged. The
+// checkHealthyVoterRemains allows the removal of a voter only if a remaining voter is known to be undamaged. The
 // removed replica would be deleted, and it may have the last readable copy of a record. The leader knows a follower's
 // condition only after that follower has replied.
 func (r *replica) checkHealthyVoterRemains(voters []raft.Member) error {

@@ -4,6 +4,7 @@
 // with its many replicas. Each replica has a core of package raft and a [StateMachine]. The core
 // makes the decisions. The host does the I/O, and guarantees the order in which things become
 // durable, are sent and are applied.
+//
 // # Terms
 //
 //   - A turn is one iteration of a worker's loop.
@@ -40,12 +41,13 @@
 // No lock is held during calls to a store, the transport, a state machine or a callback.
 //
 // # One turn of a worker
+//
 // Start reading at turn.go. The turn calls the queues and other helpers,
 // and they never call back into it.
 //
 //  1. Take the inbox: durable writes, applied indexes, messages, proposals, reads and functions to
-//     run. Then read the clock. In this order, a lease is never checked against a time that is
-//     earlier than the read.
+//     run. Only then read the clock, so that a lease is never checked against a time from before
+//     the read request arrived.
 //  2. Pass all of it to the cores. Tick the cores that are awake, once for each elapsed tick.
 //  3. For each group that has work: combine the queued proposals into one entry (or several, if
 //     they exceed EntryBytes), request one read index for all queued reads, and take the core's Ready.
@@ -119,7 +121,7 @@
 //
 // After a crash between steps 3 and 5, the applied index is beyond the end of the log. If the state has the mark of a
 // snapshot, the log begins there. If it has none, the log has lost entries, and all replicas of the node are suspect:
-// each neither votes nor acknowledges until a leader has caught it up.
+// until a leader has caught a replica up, it does not vote, and its acknowledgements do not count.
 //
 // # Damage
 //
@@ -141,7 +143,7 @@
 //
 // # Checkpoints
 //
-// A checkpoint is an entry of kind EntryNoop with data, which earlier releases and backups ignore:
+// A checkpoint is an entry of kind EntryNoop with the following data. Earlier releases and backups ignore it.
 //
 //	0   tag       1         'c'
 //	1   holder    uvarint   the replica that wants to stop applying here, or 0
@@ -153,7 +155,7 @@
 // from a majority of the voters is marked as different, and halts until a snapshot has replaced its state. Without such a majority
 // nothing is marked, unless an operator chooses a replica with [Host.CompareTrusting].
 //
-// A replica whose applied record is unreadable starts halted, at the beginning of its log. It keeps and acknowledges
+// A replica whose applied record is unreadable starts halted, at the beginning of its log. It stores and acknowledges
 // entries. It also votes and campaigns, because each compaction leaves a copy of the membership in the log. If that
 // copy is missing, it does neither until a snapshot or an entry tells it the members.
 //
