@@ -140,8 +140,7 @@ func (g *group) round() (progressed bool) {
 	return progressed
 }
 
-// deliver steps a message at its receiver, unless the two are isolated from each
-// other.
+// deliver steps a message at its receiver. The message is lost if the link is blocked or the receiver is not running.
 func (g *group) deliver(m raft.Message) {
 	g.t.Helper()
 	if g.blocked[[2]raft.ReplicaID{m.From, m.To}] || int(m.To) > len(g.replicas) || !g.replica(m.To).Up() {
@@ -173,7 +172,7 @@ func (g *group) isolate(id raft.ReplicaID) {
 func (g *group) heal() { g.blocked = map[[2]raft.ReplicaID]bool{} }
 
 // crash stops a replica, which loses what it has not synced.
-func (g *group) crash(id raft.ReplicaID) { g.replica(id).Crash(0) }
+func (g *group) crash(id raft.ReplicaID) { g.replica(id).Crash(0 /* keep */) }
 
 // tick ticks a replica n times and delivers nothing.
 func (g *group) tick(id raft.ReplicaID, n int) {
@@ -262,8 +261,8 @@ func entries(first raft.Index, terms ...raft.Term) []raft.Entry {
 	return list
 }
 
-// newGroupWithLog returns a group of n replicas in which replica id has a log with the given terms. That replica's current term
-// is the last of them.
+// newGroupWithLog returns a group of n replicas in which replica id has a log with one entry for each of the given
+// terms. That replica's current term is the last of them.
 func newGroupWithLog(t *testing.T, n int, id raft.ReplicaID, terms ...raft.Term) *group {
 	t.Helper()
 	g := newIdleGroup(t, n)

@@ -93,7 +93,8 @@ func (r *Raft) checkMemberships() error {
 	return nil
 }
 
-// checkHeld checks that every held message waits for a write that is in progress, or for the next write.
+// checkHeld checks the messages that are held back until a write is durable. Each must wait for a write that is in
+// progress, or for the next write.
 func (r *Raft) checkHeld() error {
 	limit := r.disk.lastSeq
 	if r.writePending() {
@@ -111,8 +112,8 @@ func (r *Raft) checkHeld() error {
 	return nil
 }
 
-// checkRole checks that a candidate or leader has voted for itself and is not suspect, and that r.leader agrees with
-// the role.
+// checkRole checks that r.leader agrees with the role, and that a candidate or leader has voted for itself and is not
+// suspect. As an exception, a candidate may be suspect during a recovery.
 func (r *Raft) checkRole() error {
 	switch r.role {
 	case Candidate, Leader:

@@ -47,12 +47,13 @@ func TestOwnVoteNeedsItsOwnWrite(t *testing.T) {
 func TestJointElectionNeedsBothMajorities(t *testing.T) {
 	joint := raft.Membership{Epoch: 2, Voters: members(1, 4, 5), Outgoing: members(1, 2, 3)}
 	for _, c := range []struct {
+		// votes lists the replicas that vote for replica 1, apart from itself.
 		votes []raft.ReplicaID
 		won   bool
 	}{
-		{[]raft.ReplicaID{4, 5}, false},
-		{[]raft.ReplicaID{2, 3}, false},
-		{[]raft.ReplicaID{2, 4}, true},
+		{votes: []raft.ReplicaID{4, 5}, won: false},
+		{votes: []raft.ReplicaID{2, 3}, won: false},
+		{votes: []raft.ReplicaID{2, 4}, won: true},
 	} {
 		g := newIdleGroup(t, 3)
 		e := raft.Entry{Index: 1, Term: 1, Kind: raft.EntryMembership, Data: joint.Encode()}
@@ -139,6 +140,7 @@ func TestEmptyReplicaDoesNotVote(t *testing.T) {
 	}
 }
 
+// A replica can become a voter only if it is a learner that has caught up.
 func TestNewVoterHasCaughtUp(t *testing.T) {
 	g := newLedGroup(t, 3)
 	if _, _, err := g.core(1).ProposeMembership(members(1, 2, 3, 4), nil); !errors.Is(err, raft.ErrNotCaughtUp) {
@@ -189,6 +191,7 @@ func TestLearnersDoNotCount(t *testing.T) {
 func TestImpossibleMemberships(t *testing.T) {
 	g := newLedGroup(t, 3)
 	moved := []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 9}, {Replica: 3, Node: 3}}
+	// Each case holds the voters and the learners.
 	for name, lists := range map[string][2][]raft.Member{
 		"no voters":         {nil, nil},
 		"unchanged":         {members(1, 2, 3), nil},
@@ -252,7 +255,7 @@ func TestTransferWaitsForTheLog(t *testing.T) {
 
 // SnapshotDone is enough for the leader to continue after the snapshot, even if
 // the follower's own reply is lost.
-func TestSnapshotDoneGoesOn(t *testing.T) {
+func TestSnapshotDoneResumesReplication(t *testing.T) {
 	g := newLedGroup(t, 3)
 	g.crash(3)
 	for range 5 {
@@ -266,13 +269,13 @@ func TestSnapshotDoneGoesOn(t *testing.T) {
 	if n := len(g.replica(1).Snapshots); n != 1 {
 		t.Fatalf("%d snapshots were requested, want 1", n)
 	}
-	g.core(1).SnapshotDone(3, 6, false)
+	g.core(1).SnapshotDone(3, 6, false /* ok */)
 	g.tick(1, 1)
 	g.settle()
 	if n := len(g.replica(1).Snapshots); n != 2 {
 		t.Fatalf("%d snapshots were requested after the first one failed, want 2 in total", n)
 	}
-	g.core(1).SnapshotDone(3, 6, true)
+	g.core(1).SnapshotDone(3, 6, true /* ok */)
 	if p := g.core(1).Status().Progress[1]; p.State == raft.Snapshot || p.Next != 7 {
 		t.Errorf("after the snapshot the progress is %+v, want replication to continue at index 7", p)
 	}
@@ -352,7 +355,7 @@ func TestUnappliedLimit(t *testing.T) {
 	for _, applyBytes := range []int{100, 10_000} {
 		g := newLedGroupWith(t, 1, raft.Options{MaxApplyBytes: applyBytes, MaxUnappliedBytes: 300})
 		for range 20 {
-			_, _, err := g.core(1).Propose(make([]byte, 68))
+			_, _, err := g.core(1).Propose(make([]byte, 68)) // With its overhead, the entry counts as 100 bytes.
 			g.must(err)
 		}
 		g.turn()
@@ -403,7 +406,7 @@ func TestRefusedMessages(t *testing.T) {
 		"maximum index":    {messageFrom2To1(5, &raft.AppendEntries{PrevLogIndex: math.MaxUint64, PrevLogTerm: 4}), raft.ErrBadMessage},
 		"zero snapshot":    {messageFrom2To1(5, &raft.InstallSnapshot{}), raft.ErrBadMessage},
 	} {
-		g := newGroupWithLog(t, 3, 1, 1, 1)
+		g := newGroupWithLog(t, 3, 1 /* replica */, 1, 1)
 		before := g.core(1).Status()
 		if err := g.core(1).Step(c.m); !errors.Is(err, c.want) {
 			t.Errorf("%s: Step returned %v, want %v", name, err, c.want)
@@ -444,7 +447,7 @@ func TestMembershipCodec(t *testing.T) {
 // If a learner confirms a read round and then becomes a voter, its confirmation
 // counts at once. Otherwise nobody would complete the round, and all reads would
 // wait.
-func TestARoundIsCountedAnewWhenALearnerVotes(t *testing.T) {
+func TestAReadRoundIsRecountedWhenALearnerBecomesAVoter(t *testing.T) {
 	g := newLedGroup(t, 2)
 	g.add(members(3)[0], raft.Membership{})
 	_, _, err := g.core(1).ProposeMembership(members(1, 2), members(3))

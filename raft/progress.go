@@ -171,6 +171,7 @@ type window struct {
 	bytes    int
 }
 
+// inflight describes an AppendEntries that is not yet acknowledged.
 type inflight struct {
 	// last is the index of the message's last entry.
 	last  Index

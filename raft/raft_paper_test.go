@@ -10,6 +10,14 @@ import (
 )
 
 // Each test quotes the sentence of the Raft paper, or of Ongaro's thesis, that it verifies. The numbers are sections.
+//
+// The tests use these helpers from group_test.go:
+//
+//	g.step(from, to, term, body)             delivers one message and returns the replies
+//	g.tick(replica, n)                       ticks a replica n times
+//	entries(firstIndex, terms...)            returns one entry for each term
+//	g.fillLog(replica, terms...)             gives a replica a log with one entry for each term
+//	newGroupWithLog(t, n, replica, terms...) returns a group of n replicas, one of which has such a log
 
 // 5.1: "If one server's current term is smaller than the other's, then it
 // updates its current term to the larger value. If a candidate or leader
@@ -60,7 +68,7 @@ func moveToRole(g *group, role raft.Role) {
 // 5.1: "If a server receives a request with a stale term number, it rejects
 // the request."
 func TestRejectStaleTerm(t *testing.T) {
-	g := newGroupWithLog(t, 3, 1, 1, 2, 3)
+	g := newGroupWithLog(t, 3, 1 /* replica */, 1, 2, 3)
 	before := g.core(1).Status()
 	out := g.step(2, 1, 2, &raft.AppendEntries{PrevLogIndex: 2, PrevLogTerm: 2, Entries: entries(3, 2), LeaderCommit: 3})
 	if b := onlyReply[*raft.AppendEntriesReply](g, out); b.Success || out[0].Term != 3 {
@@ -171,9 +179,20 @@ func TestVoteIsDurableFirst(t *testing.T) {
 // the servers in the full cluster for the same term."
 func TestMajorityWins(t *testing.T) {
 	for _, c := range []struct {
+		// n is the number of voters. granted counts the votes other than the candidate's own.
 		n, granted int
 		wins       bool
-	}{{1, 0, true}, {2, 0, false}, {2, 1, true}, {3, 0, false}, {3, 1, true}, {4, 1, false}, {4, 2, true}, {5, 1, false}, {5, 2, true}} {
+	}{
+		{n: 1, granted: 0, wins: true},
+		{n: 2, granted: 0, wins: false},
+		{n: 2, granted: 1, wins: true},
+		{n: 3, granted: 0, wins: false},
+		{n: 3, granted: 1, wins: true},
+		{n: 4, granted: 1, wins: false},
+		{n: 4, granted: 2, wins: true},
+		{n: 5, granted: 1, wins: false},
+		{n: 5, granted: 2, wins: true},
+	} {
 		g := newIdleGroup(t, c.n)
 		g.core(1).Campaign()
 		g.turn()
@@ -223,7 +242,7 @@ func TestCandidateMeetsLeader(t *testing.T) {
 	if s := g.core(1).Status(); s.Role != raft.Follower || s.Leader != 2 {
 		t.Errorf("after AppendEntries of its own term, the replica is %v with leader %d, want follower with leader 2", s.Role, s.Leader)
 	}
-	g = newGroupWithLog(t, 3, 1, 4)
+	g = newGroupWithLog(t, 3, 1 /* replica */, 4)
 	g.core(1).Campaign()
 	g.turn()
 	g.step(2, 1, 5, &raft.RequestVoteReply{PreVote: true, Granted: true})
@@ -302,7 +321,7 @@ func TestCommitByMajority(t *testing.T) {
 // a log entry is committed, it applies the entry to its local state machine
 // (in log order)".
 func TestCommitCarriesPredecessors(t *testing.T) {
-	g := newGroupWithLog(t, 3, 1, 1, 2)
+	g := newGroupWithLog(t, 3, 1 /* replica */, 1, 2)
 	g.fillLog(2, 1)
 	g.elect(1)
 	for id := raft.ReplicaID(1); id <= 3; id++ {
@@ -322,14 +341,14 @@ func TestConsistencyCheck(t *testing.T) {
 		conflictTerm  raft.Term
 		conflictIndex raft.Index
 	}{
-		{0, 0, true, 0, 0},
-		{3, 2, true, 0, 0},
-		{3, 3, false, 2, 2},
-		{5, 4, true, 0, 0},
-		{6, 4, false, 0, 6},
-		{9, 4, false, 0, 6},
+		{prev: 0, prevTerm: 0, ok: true},
+		{prev: 3, prevTerm: 2, ok: true},
+		{prev: 3, prevTerm: 3, ok: false, conflictTerm: 2, conflictIndex: 2},
+		{prev: 5, prevTerm: 4, ok: true},
+		{prev: 6, prevTerm: 4, ok: false, conflictTerm: 0, conflictIndex: 6},
+		{prev: 9, prevTerm: 4, ok: false, conflictTerm: 0, conflictIndex: 6},
 	} {
-		g := newGroupWithLog(t, 3, 1, 1, 2, 2, 4, 4)
+		g := newGroupWithLog(t, 3, 1 /* replica */, 1, 2, 2, 4, 4)
 		b := onlyReply[*raft.AppendEntriesReply](g, g.step(2, 1, 5, &raft.AppendEntries{PrevLogIndex: c.prev, PrevLogTerm: c.prevTerm}))
 		if b.Success != c.ok || !c.ok && (b.ConflictTerm != c.conflictTerm || b.ConflictIndex != c.conflictIndex || b.RejectedPrev != c.prev) {
 			t.Errorf("reply to entries after index %d of term %d: %+v", c.prev, c.prevTerm, b)
@@ -403,7 +422,7 @@ func TestBackUpByTerms(t *testing.T) {
 // 5.3: "If an existing entry conflicts with a new one (same index but different terms), delete the existing entry and
 // all that follow it". Without a conflict, a late or repeated message must remove nothing.
 func TestTruncateOnlyOnConflict(t *testing.T) {
-	g := newGroupWithLog(t, 3, 1, 1, 1, 1)
+	g := newGroupWithLog(t, 3, 1 /* replica */, 1, 1, 1)
 	g.step(2, 1, 1, &raft.AppendEntries{Entries: entries(1, 1)})
 	if last := g.core(1).Status().Last; last != 3 {
 		t.Errorf("the log has %d entries after a late message, want 3", last)
@@ -417,7 +436,7 @@ func TestTruncateOnlyOnConflict(t *testing.T) {
 // Figure 2: "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new entry)". A follower
 // never commits beyond the entries that the message covers.
 func TestCommitOnlyWhatTheMessageVouchesFor(t *testing.T) {
-	g := newGroupWithLog(t, 3, 1, 1, 1, 1)
+	g := newGroupWithLog(t, 3, 1 /* replica */, 1, 1, 1)
 	g.step(2, 1, 2, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 1, LeaderCommit: 3})
 	if c := g.core(1).CommitIndex(); c != 1 {
 		t.Errorf("commitIndex is %d after a heartbeat with PrevLogIndex 1, want 1", c)
@@ -432,21 +451,22 @@ func TestCommitOnlyWhatTheMessageVouchesFor(t *testing.T) {
 // that of the candidate".
 func TestVoterComparesLogs(t *testing.T) {
 	for _, c := range []struct {
+		// log holds the terms of the voter's entries. index and term describe the candidate's last entry.
 		log     []raft.Term
 		index   raft.Index
 		term    raft.Term
 		granted bool
 	}{
-		{nil, 0, 0, true},
-		{[]raft.Term{1}, 0, 0, false},
-		{[]raft.Term{1, 1}, 1, 1, false},
-		{[]raft.Term{1, 1}, 2, 1, true},
-		{[]raft.Term{1, 1}, 3, 1, true},
-		{[]raft.Term{1, 2}, 9, 1, false},
-		{[]raft.Term{1, 1, 1}, 1, 2, true},
+		{log: nil, index: 0, term: 0, granted: true},
+		{log: []raft.Term{1}, index: 0, term: 0, granted: false},
+		{log: []raft.Term{1, 1}, index: 1, term: 1, granted: false},
+		{log: []raft.Term{1, 1}, index: 2, term: 1, granted: true},
+		{log: []raft.Term{1, 1}, index: 3, term: 1, granted: true},
+		{log: []raft.Term{1, 2}, index: 9, term: 1, granted: false},
+		{log: []raft.Term{1, 1, 1}, index: 1, term: 2, granted: true},
 	} {
 		for _, isPreVote := range []bool{true, false} {
-			g := newGroupWithLog(t, 3, 1, c.log...)
+			g := newGroupWithLog(t, 3, 1 /* replica */, c.log...)
 			b := onlyReply[*raft.RequestVoteReply](g, g.step(2, 1, 9, &raft.RequestVote{PreVote: isPreVote, LastLogIndex: c.index, LastLogTerm: c.term}))
 			if b.Granted != c.granted {
 				t.Errorf("log has terms %v, the candidate's ends at %d of term %d, pre-vote %v: granted is %v", c.log, c.index, c.term, isPreVote, b.Granted)
@@ -459,7 +479,7 @@ func TestVoterComparesLogs(t *testing.T) {
 // counting replicas. Only log entries from the leader's current term are
 // committed by counting replicas."
 func TestOldTermsAreNotCounted(t *testing.T) {
-	g := newGroupWithLog(t, 3, 1, 1, 2)
+	g := newGroupWithLog(t, 3, 1 /* replica */, 1, 2)
 	g.fillLog(2, 1)
 	g.core(1).LeaderLost()
 	g.core(2).LeaderLost()
@@ -529,7 +549,7 @@ func TestJointNeedsBothMajorities(t *testing.T) {
 // decisions (a server always uses the latest configuration in its log, regardless of whether the entry is committed)".
 // If the entry is truncated, the server returns to the previous configuration.
 func TestMembershipFollowsTheLog(t *testing.T) {
-	g := newGroupWithLog(t, 3, 1, 1)
+	g := newGroupWithLog(t, 3, 1 /* replica */, 1)
 	next := raft.Membership{Epoch: 2, Voters: members(1, 2, 3), Learners: members(4)}
 	e := raft.Entry{Index: 2, Term: 2, Kind: raft.EntryMembership, Data: next.Encode()}
 	g.step(2, 1, 2, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 1, Entries: []raft.Entry{e}})
@@ -701,9 +721,10 @@ func TestCheckQuorum(t *testing.T) {
 func TestSnapshotAndLog(t *testing.T) {
 	mark := raft.SnapshotMark{Index: 2, Term: 1, Membership: raft.Membership{Epoch: 1, Voters: members(1, 2, 3)}}
 	for _, c := range []struct {
+		// log holds the terms of the receiver's entries. last is where its log must end after the snapshot.
 		log  []raft.Term
 		last raft.Index
-	}{{nil, 2}, {[]raft.Term{1}, 2}, {[]raft.Term{1, 1, 1}, 3}} {
+	}{{log: nil, last: 2}, {log: []raft.Term{1}, last: 2}, {log: []raft.Term{1, 1, 1}, last: 3}} {
 		g := newIdleGroup(t, 3)
 		g.fillLog(2, 1, 1, 1)
 		g.core(2).LeaderLost()
@@ -712,7 +733,7 @@ func TestSnapshotAndLog(t *testing.T) {
 		g.fillLog(1, c.log...)
 		snapshot := &rafttest.Machine{Membership: mark.Membership}
 		snapshot.Replay(entries(1, 1, 1))
-		g.must(g.replica(1).Install(raft.Message{Group: rafttest.Group, From: 2, To: 1, Term: g.core(2).Term(), Body: &raft.InstallSnapshot{Snapshot: mark}}, snapshot, false))
+		g.must(g.replica(1).Install(raft.Message{Group: rafttest.Group, From: 2, To: 1, Term: g.core(2).Term(), Body: &raft.InstallSnapshot{Snapshot: mark}}, snapshot, false /* crash */))
 		g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
 		if s := g.core(1).Status(); s.Last != c.last || s.Commit != 2 {
 			t.Errorf("with log terms %v: the log ends at %d, commitIndex is %d", c.log, s.Last, s.Commit)
@@ -740,8 +761,8 @@ func TestLaggardGetsSnapshot(t *testing.T) {
 		t.Fatalf("snapshots were requested for %+v, want only replica 3", s)
 	}
 	snapshot, m := g.replica(1).Stream(3)
-	g.must(g.replica(3).Install(m, snapshot, false))
-	g.core(1).SnapshotDone(3, snapshot.Applied, true)
+	g.must(g.replica(3).Install(m, snapshot, false /* crash */))
+	g.core(1).SnapshotDone(3, snapshot.Applied, true /* ok */)
 	g.settle()
 	g.propose(1, "y")
 	if a := g.replica(3).Machine.Applied; a != 11 {

@@ -24,7 +24,7 @@ func (r *Raft) Recover(epoch uint64, floor ReplicaID) error {
 		// The replica has restarted since the first call, and a suspect replica does not campaign by itself.
 		if r.role == Follower && r.suspicion.on {
 			r.Wake()
-			r.campaign(false)
+			r.campaign(false /* transfer */)
 			r.afterStep()
 		}
 		return nil
@@ -41,7 +41,7 @@ func (r *Raft) Recover(epoch uint64, floor ReplicaID) error {
 	e := Entry{Index: r.log.last + 1, Term: r.currentTerm + 1, Kind: EntryMembership, Data: next.Encode()}
 	r.memberships.push(IndexedMembership{Index: e.Index, Term: e.Term, Membership: next})
 	// Under the new membership, this replica's own vote wins the election.
-	r.campaign(false)
+	r.campaign(false /* transfer */)
 	r.log.append(e)
 	r.afterStep()
 	return nil

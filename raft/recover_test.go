@@ -21,7 +21,7 @@ func TestRecover(t *testing.T) {
 	}
 	g.crash(1)
 	g.crash(2)
-	g.must(g.core(3).Recover(1<<20, 4))
+	g.must(g.core(3).Recover(1<<20 /* epoch */, 4 /* floor */))
 	if sent := takeMessages[*raft.RequestVote](g, 3); len(sent) > 0 {
 		t.Errorf("the survivor asks lost replicas for votes: %+v", sent)
 	}
@@ -33,7 +33,7 @@ func TestRecover(t *testing.T) {
 	if m := g.core(3).Membership(); m.Epoch != 1<<20 || len(m.Voters) != 1 || m.Voters[0].Replica != 3 || m.Joint() {
 		t.Fatalf("the members are %+v, want replica 3 as the only voter, with the new epoch", m)
 	}
-	g.must(g.core(3).Recover(1<<20, 4)) // Repeating the call is harmless.
+	g.must(g.core(3).Recover(1<<20 /* epoch */, 4 /* floor */)) // Repeating the call is harmless.
 	g.propose(3, "c")
 
 	term := s.Term
@@ -65,13 +65,13 @@ func TestRecover(t *testing.T) {
 	}
 }
 
-// TestRecoverEndsAfterARestart checks that a recovery continues from its persisted state after a restart.
-func TestRecoverEndsAfterARestart(t *testing.T) {
+// TestRecoverCompletesAfterARestart checks that a recovery continues from its persisted state after a restart.
+func TestRecoverCompletesAfterARestart(t *testing.T) {
 	g := newLedGroup(t, 3)
 	last := g.propose(1, "a")
 	g.crash(1)
 	g.crash(2)
-	g.must(g.core(3).Recover(7, 4))
+	g.must(g.core(3).Recover(7 /* epoch */, 4 /* floor */))
 	g.turn()
 	g.must(g.replica(3).Persist(g.replica(3).Unsynced()))
 	g.replica(3).Outbox = nil
@@ -110,14 +110,14 @@ func TestRecoverRefuses(t *testing.T) {
 	}
 }
 
-// TestTheSurvivorIsTakenOut checks that the survivor of a recovery can later be removed from the group. The new members
+// TestTheSurvivorCanBeRemoved checks that the survivor of a recovery can later be removed from the group. The new members
 // accept its messages until then, and one of them takes over as leader.
-func TestTheSurvivorIsTakenOut(t *testing.T) {
+func TestTheSurvivorCanBeRemoved(t *testing.T) {
 	g := newLedGroup(t, 3)
 	g.propose(1, "a")
 	g.crash(1)
 	g.crash(2)
-	g.must(g.core(3).Recover(1<<20, 4))
+	g.must(g.core(3).Recover(1<<20 /* epoch */, 4 /* floor */))
 	g.settle()
 	for id := raft.ReplicaID(4); id <= 6; id++ {
 		g.add(members(id)[0], raft.Membership{})
@@ -155,7 +155,7 @@ func TestRecoverOfACutLog(t *testing.T) {
 		if s := g.core(3).Status(); s.Role == raft.Leader || !s.Suspect {
 			t.Fatalf("without Recover the replica is %+v, want it suspect and not the leader", s)
 		}
-		g.must(g.core(3).Recover(1<<20, 4))
+		g.must(g.core(3).Recover(1<<20 /* epoch */, 4 /* floor */))
 		g.settle()
 		if s := g.core(3).Status(); s.Role != raft.Leader || s.Suspect {
 			t.Fatalf("after Recover the replica is %+v, want a leader that is not suspect", s)

@@ -177,7 +177,7 @@ func (r *Raft) replicate() {
 //
 // The leader sends this index to its followers, so that the next leader keeps
 // the same entries. If a leader has not yet heard from a member, it assumes
-// that the member needs the index that the previous leader sent.
+// that the member needs the entries from the previous leader's NeededFrom on.
 func (r *Raft) NeededFrom() Index {
 	if r.leading == nil {
 		return r.neededFrom

@@ -11,7 +11,7 @@ package raft
 // Any message, proposal or read wakes a replica. A follower that wakes up tells
 // its leader, and a leader that wakes up sends a heartbeat to everyone. While a
 // group sleeps, the driver must detect failures: it calls LeaderLost if the
-// leader's node dies, and Wake in other cases.
+// leader's node dies, and Wake after any other failure.
 
 // Asleep reports whether the replica is asleep. Tick then has no effect.
 func (r *Raft) Asleep() bool { return r.asleep }
@@ -77,8 +77,8 @@ func (r *Raft) maybeAsleep() {
 	r.asleep = true
 }
 
-// fallAsleep handles an AppendEntries with Sleep at a follower. The follower
-// stays awake unless its log and commitIndex equal the leader's and are durable.
+// fallAsleep handles an AppendEntries with Sleep at a follower, and reports whether the follower is now asleep. It
+// falls asleep only if its log and commitIndex equal the leader's, and its log is durable.
 func (r *Raft) fallAsleep(a *AppendEntries) bool {
 	canSleep := a.PrevLogIndex == r.log.last && r.log.durable == r.log.last &&
 		r.log.commit == r.log.last && a.LeaderCommit == r.log.last &&

@@ -33,8 +33,8 @@ func (r *Raft) SnapshotDone(to ReplicaID, index Index, ok bool) {
 	r.leading.due = true
 }
 
-// maybeEndSnapshot returns to replication when the follower has caught up to the
-// start of our log, for whatever reason.
+// maybeEndSnapshot moves a follower from state Snapshot to Replicate once our log
+// has its next entry. It does not matter how the follower has caught up.
 func (r *Raft) maybeEndSnapshot(p *progress) {
 	if p.state == Snapshot && p.match+1 >= r.log.firstIndex() {
 		p.probe(p.match + 1)

@@ -16,7 +16,7 @@ func newGroupWithLostEntry(t *testing.T) *group {
 	g.isolate(3)
 	g.propose(1, "a")
 	g.crash(2)
-	g.replica(2).Disk.Cut(1)
+	g.replica(2).Disk.Cut(1 /* entries */)
 	g.replica(2).Suspect = true
 	g.checker.Cuts++
 	g.start(2)
@@ -101,10 +101,10 @@ func TestSuspectIsTrustedWhenWhole(t *testing.T) {
 			g.deliver(m)
 		}
 		g.replica(1).Outbox = nil
-		// Everything makes progress except the suspect replica's disk.
 		if last := g.replica(2).Disk.LastIndex(); !g.core(2).Suspect() && last < 2 {
 			t.Fatalf("trusted although its log on disk ends at %d", last)
 		}
+		// Everything makes progress except the suspect replica's disk, which stalls for the first rounds.
 		for _, r := range g.replicas {
 			if r.Member.Replica != 2 || n > 10 {
 				g.must(r.Persist(r.Unsynced()))
@@ -131,6 +131,7 @@ func TestSuspectReceivesTheLastIndex(t *testing.T) {
 	g.turn()
 	g.must(g.replica(1).Persist(1))
 	g.replica(1).Outbox = nil
+	// The top bit of the ID marks the request of a suspect replica.
 	g.must(g.core(1).Step(messageFrom2To1(1, &raft.ReadIndexRequest{ID: 1<<63 | 5})))
 	g.turn()
 	round := takeMessages[*raft.AppendEntries](g, 1)[0].Body.(*raft.AppendEntries).ReadRound
@@ -148,7 +149,7 @@ func TestSuspectThatIsCutAgain(t *testing.T) {
 	g.tick(1, 1)
 	g.settle() // Replica 2 acknowledges the entry while it is suspect.
 	g.crash(2)
-	g.replica(2).Disk.Cut(20)
+	g.replica(2).Disk.Cut(20 /* entries */)
 	g.replica(2).Suspect = true
 	g.start(2)
 	for range 5 {

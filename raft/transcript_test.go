@@ -107,7 +107,7 @@ func (p *transcript) command(t *testing.T, d *datadriven.TestData) {
 	case "crash":
 		g.replica(id).Crash(p.intArg(d, "keep", 0))
 	case "cut":
-		g.replica(id).Crash(0)
+		g.replica(id).Crash(0 /* keep */)
 		g.replica(id).Disk.Cut(n)
 		g.replica(id).Suspect = true
 		g.checker.Cuts++
@@ -144,8 +144,8 @@ func (p *transcript) logProposal(i raft.Index, term raft.Term, err error) {
 func (p *transcript) snapshot(from, to raft.ReplicaID) {
 	snapshot, m := p.g.replica(from).Stream(to)
 	p.g.logf("  %s", rafttest.Describe(&m))
-	p.g.must(p.g.replica(to).Install(m, snapshot, false))
-	p.g.core(from).SnapshotDone(to, snapshot.Applied, true)
+	p.g.must(p.g.replica(to).Install(m, snapshot, false /* crash */))
+	p.g.core(from).SnapshotDone(to, snapshot.Applied, true /* ok */)
 }
 
 // intArg returns the value of an integer argument, or fallback if the argument is missing.

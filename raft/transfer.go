@@ -64,7 +64,7 @@ func (r *Raft) handleTimeoutNow(m *Message, b *TimeoutNow) error {
 		return err
 	}
 	if r.mayCampaign() {
-		r.campaign(true)
+		r.campaign(true /* transfer */)
 	}
 	return nil
 }
