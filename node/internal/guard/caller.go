@@ -26,7 +26,7 @@ type caller struct {
 	// login is nil if the call has no credentials. If there is a login, it takes precedence over the certificate.
 	login      *login
 	claimsNode bool
-	// author has the values of access.NameHeader, with which a node names the user on whose behalf it calls.
+	// onBehalfOf has the values of access.NameHeader, with which a node names the user on whose behalf it calls.
 	onBehalfOf []string
 
 	lastIdentity atomic.Pointer[identity]

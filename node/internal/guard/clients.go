@@ -133,7 +133,7 @@ func (c *client) toWire() *flotillav1.SeenClient {
 	return w
 }
 
-// problemOf returns the reason why a client would be refused if rights were enforced, or "" if it would not.
+// problemOf returns the reason why a client would be refused if rights were enforced, or "" if it would be admitted.
 func problemOf(t *access.Table, c *flotillav1.SeenClient) string {
 	u := t.User(string(c.Name))
 	defaultUser := t.User(access.Default)

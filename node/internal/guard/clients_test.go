@@ -23,14 +23,15 @@ func (w *world) clientProblems() map[string]string {
 }
 
 func TestVerdictsOnClients(t *testing.T) {
-	w := newWorldWithUsers(t, false)
+	w := newWorldWithUsers(t, false /* enforced */)
 	for _, name := range []string{"x", "default", "viewer", "later", "later-off"} {
 		w.call(callFrom(userCert(name)), v1.Cluster_GetStatus_FullMethodName, nil)
 	}
-	// These calls are refused already, so enforcing rights changes nothing for them.
+	// The next three calls are refused already, so enforcing rights changes nothing for them.
 	w.call(callFrom(userCert("app")), v1.Cluster_GetStatus_FullMethodName, nil)
 	w.call(callFrom(userCert("off")), v1.Cluster_GetStatus_FullMethodName, nil)
 	w.call(callFrom(userCert("viewer")), v1.Cluster_CancelMove_FullMethodName, nil)
+	// These clients are admitted for now, so they are recorded.
 	w.call(callFrom(userCert("reader")), v1.KV_Do_FullMethodName, nil)
 	w.call(callFrom(userCert("impostor"), nodeHeaders...), v1.Migration_Pull_FullMethodName, nil)
 	w.SawUnnamed("x", clientAddr)
@@ -83,7 +84,7 @@ func TestVerdictsOnClients(t *testing.T) {
 
 func TestTheRecordOfClientsIsBounded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		w := newWorldWithUsers(t, false)
+		w := newWorldWithUsers(t, false /* enforced */)
 		for i := range clientsMax + 1 {
 			w.SawUnnamed(fmt.Sprint(i), clientAddr)
 			time.Sleep(time.Second)
@@ -100,13 +101,13 @@ func TestTheRecordOfClientsIsBounded(t *testing.T) {
 }
 
 func TestWarnings(t *testing.T) {
-	w := newWorldWithUsers(t, true)
+	w := newWorldWithUsers(t, true /* enforced */)
 	if all := w.warnings(); len(all) > 0 {
 		t.Errorf("nothing is open, but: %q", all)
 	}
 	w.setUser("open", "on nopass")
 	w.options.RedisPasswords = access.HashNodePasswords("secret", "")
-	for world, words := range map[*world][]string{w: {`log in as "open"`, "--resp-password-file"}, newWorldWithUsers(t, false): {"web page"}, newWorld(t, false): {"without TLS"}} {
+	for world, words := range map[*world][]string{w: {`log in as "open"`, "--resp-password-file"}, newWorldWithUsers(t, false /* enforced */): {"web page"}, newWorld(t, false /* hasTLS */): {"without TLS"}} {
 		for _, word := range words {
 			if all := world.warnings(); !strings.Contains(strings.Join(all, "\n"), word) {
 				t.Errorf("none of the warnings %q has %q", all, word)

@@ -15,7 +15,7 @@ import (
 // TestOnlyClientsWaitForTheUsers checks that calls of nodes do not wait for the list of
 // users. A starting node needs those calls to get the list.
 func TestOnlyClientsWaitForTheUsers(t *testing.T) {
-	w := newWorldWithUsers(t, true)
+	w := newWorldWithUsers(t, true /* enforced */)
 	w.options.Users.Hold()
 	canceled := func(ctx context.Context) context.Context {
 		ctx, cancel := context.WithCancel(ctx)
@@ -34,14 +34,15 @@ func TestOnlyClientsWaitForTheUsers(t *testing.T) {
 	}
 }
 
-// TestSuspendedUsers checks that suspended users have no rights, even in calls that are
-// under way, and even if the users change meanwhile.
+// TestSuspendedUsers checks that a restricted user has no rights while the users are suspended,
+// even in a call that is under way, and even if the users change meanwhile. An unrestricted
+// user keeps its rights.
 func TestSuspendedUsers(t *testing.T) {
-	w := newWorldWithUsers(t, true)
+	w := newWorldWithUsers(t, true /* enforced */)
 	ongoingCall := w.newCaller(callFrom(userCert("viewer")), v1.Cluster_GetStatus_FullMethodName)
 	for _, step := range []struct {
 		change  func()
-		allowed bool
+		allowed bool // This says whether the ongoing call is allowed after the change.
 	}{
 		{func() {}, true},
 		{func() { w.options.Users.Suspend(true) }, false},

@@ -71,8 +71,8 @@ func (g *Guard) UserName(ctx context.Context) string {
 	return fmt.Sprintf("%.*s", userNameBytesMax, g.newCaller(ctx, "").userName())
 }
 
-// MayBeNode reports whether a call says that it comes from a node, and has a certificate that a node could have. It does
-// not need the shard map, because nodes call each other before they are in it.
+// MayBeNode reports whether a call says that it comes from a node. With TLS, the call must also have a certificate that
+// a node could have. It does not use the shard map, because nodes call each other before they are in it.
 func (g *Guard) MayBeNode(ctx context.Context) bool {
 	c := g.newCaller(ctx, "")
 	return c.claimsNode && (!g.options.HasTLS || c.isServer())

@@ -49,7 +49,7 @@ func newWorld(t *testing.T, hasTLS bool) *world {
 
 // newWorldWithUsers returns a guard with TLS and the usual users.
 func newWorldWithUsers(t *testing.T, enforced bool) *world {
-	w := newWorld(t, true)
+	w := newWorld(t, true /* hasTLS */)
 	w.shardMap.Access.Enforced = enforced
 	w.setUser("admin", "on >admin-pw ~* &* +@all")
 	w.setUser("off", "off >off-pw ~* &* +@all")
@@ -138,7 +138,8 @@ func (w *world) allows(ctx context.Context, method string, request any) bool {
 	return err == nil
 }
 
-// allowedCalls lists which of three sample calls a caller may make.
+// allowedCalls lists which of three sample calls a caller may make: "join" is a call of a joining node, "node" is
+// only for nodes, and "status" reads the status.
 func (w *world) allowedCalls(ctx context.Context) string {
 	var allowed []string
 	for _, call := range [][2]string{{"join", v1.Founding_MayFound_FullMethodName}, {"node", v1.Migration_Pull_FullMethodName}, {"status", v1.Cluster_GetStatus_FullMethodName}} {
@@ -182,7 +183,7 @@ func TestCallsAllowedForEachKindOfCaller(t *testing.T) {
 			}
 		}
 	}
-	w := newWorldWithUsers(t, true)
+	w := newWorldWithUsers(t, true /* enforced */)
 	w.setUser("default", "-@all +flotilla|status")
 	if got := w.allowedCalls(callFrom(userCert("default"))); got != "status" {
 		t.Errorf("a certificate called default, after default got rules: may make the calls %q", got)
@@ -196,7 +197,8 @@ func TestCallsAllowedForEachKindOfCaller(t *testing.T) {
 }
 
 func TestWithoutTLS(t *testing.T) {
-	w := newWorld(t, false)
+	w := newWorld(t, false /* hasTLS */)
+	// Each step has the rules of the user "default", and the calls that it may then make.
 	for _, step := range [][2]string{{"", allCalls}, {"-@all +flotilla|status", "status"}, {"off", ""}} {
 		w.setUser("default", step[0])
 		if got := w.allowedCalls(callFrom(nil)); got != step[1] {
@@ -209,7 +211,7 @@ func TestWithoutTLS(t *testing.T) {
 }
 
 func TestUnknownMethodsAreRefused(t *testing.T) {
-	w := newWorldWithUsers(t, false)
+	w := newWorldWithUsers(t, false /* enforced */)
 	for _, certificate := range []*x509.Certificate{serverCert("n1.test"), userCert("x"), userCert("admin")} {
 		if w.allows(callFrom(certificate), "/flotilla.v1.Cluster/Unknown", nil) {
 			t.Errorf("%s may call a method that the table does not have", certificate.Subject)
@@ -218,7 +220,7 @@ func TestUnknownMethodsAreRefused(t *testing.T) {
 }
 
 func TestRequiredRightsDependOnTheRequest(t *testing.T) {
-	w := newWorldWithUsers(t, true)
+	w := newWorldWithUsers(t, true /* enforced */)
 	w.setUser("operator", "on +flotilla|change")
 	w.setUser("creator", "on +acl|setuser")
 	deletion := &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_DeleteUsers{DeleteUsers: new(v1.DeleteUsers)}}
@@ -247,7 +249,7 @@ func TestRightsToRegisterAHost(t *testing.T) {
 		caller                          string
 		ctx                             context.Context
 		addr                            string
-		beforeEnforcing, afterEnforcing bool
+		beforeEnforcing, afterEnforcing bool // These say whether the caller may register addr.
 	}{
 		{"a new node", callFrom(serverCert("n2.test")), "n2.test:7000", true, true},
 		{"a new node", callFrom(serverCert("n2.test")), "n3.test:7000", true, false},
@@ -268,7 +270,7 @@ func TestRightsToRegisterAHost(t *testing.T) {
 }
 
 func TestOnlyNodesNameAnAuthor(t *testing.T) {
-	w := newWorldWithUsers(t, false)
+	w := newWorldWithUsers(t, false /* enforced */)
 	for certificate, want := range map[*x509.Certificate]string{serverCert("n1.test"): "other", serverCert("n2.test"): "n2.test", userCert("admin"): "admin", userCert("x"): "x"} {
 		if got := w.newCaller(callFrom(certificate, access.NameHeader, "other", "user-agent", wire.NodeAgent), "").Name(); got != want {
 			t.Errorf("a request of %s has the author %q, want %q", certificate.Subject, got, want)
@@ -279,7 +281,7 @@ func TestOnlyNodesNameAnAuthor(t *testing.T) {
 // A node without a map must not forward calls. It would admit any caller, and forward the
 // call with a node's rights once it has joined.
 func TestANodeWithoutAMapPassesNothingOn(t *testing.T) {
-	w := newWorld(t, true)
+	w := newWorld(t, true /* hasTLS */)
 	for method, want := range map[string]error{
 		v1.Access_ChangeAccess_FullMethodName: errNoMap, v1.Cluster_MoveShard_FullMethodName: errNoMap, v1.Cluster_ListEvents_FullMethodName: errNoMap,
 		v1.Cluster_Register_FullMethodName: errNoMap,
@@ -299,7 +301,7 @@ func TestANodeWithoutAMapPassesNothingOn(t *testing.T) {
 
 func TestEnforceLocksNobodyOut(t *testing.T) {
 	enforce := &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_Enforce{Enforce: true}}
-	plain := newWorld(t, false)
+	plain := newWorld(t, false /* hasTLS */)
 	plain.publish()
 	for _, test := range []struct {
 		caller string
@@ -308,8 +310,8 @@ func TestEnforceLocksNobodyOut(t *testing.T) {
 		want   codes.Code
 	}{
 		{"a caller without TLS", plain, callFrom(nil), codes.FailedPrecondition},
-		{"a certificate without a user", newWorldWithUsers(t, false), callFrom(userCert("x")), codes.FailedPrecondition},
-		{"a user", newWorldWithUsers(t, false), callFrom(userCert("admin")), codes.OK},
+		{"a certificate without a user", newWorldWithUsers(t, false /* enforced */), callFrom(userCert("x")), codes.FailedPrecondition},
+		{"a user", newWorldWithUsers(t, false /* enforced */), callFrom(userCert("admin")), codes.OK},
 	} {
 		_, err := test.w.Guard.ChangeAccess(access.WithCaller(test.ctx, test.w.newCaller(test.ctx, "")), enforce)
 		if status.Code(err) != test.want || (test.w.changes == 1) != (err == nil) {
@@ -339,7 +341,7 @@ func (w *world) openStream(ctx context.Context, info grpc.StreamServerInfo, requ
 }
 
 func TestStreamsAreCheckedAgain(t *testing.T) {
-	w := newWorldWithUsers(t, true)
+	w := newWorldWithUsers(t, true /* enforced */)
 	messages := grpc.StreamServerInfo{FullMethod: v1.RaftTransport_Messages_FullMethodName, IsClientStream: true}
 	maps := grpc.StreamServerInfo{FullMethod: v1.Cluster_WatchMap_FullMethodName}
 	if w.openStream(callFrom(userCert("admin")), messages, new(v1.RaftBatch)) != nil {
@@ -366,7 +368,7 @@ func TestStreamsAreCheckedAgain(t *testing.T) {
 }
 
 func TestTheHandlerGetsTheCaller(t *testing.T) {
-	newWorldWithUsers(t, true).unary(callFrom(userCert("app")), nil, &grpc.UnaryServerInfo{FullMethod: v1.KV_Do_FullMethodName}, func(ctx context.Context, _ any) (any, error) {
+	newWorldWithUsers(t, true /* enforced */).unary(callFrom(userCert("app")), nil, &grpc.UnaryServerInfo{FullMethod: v1.KV_Do_FullMethodName}, func(ctx context.Context, _ any) (any, error) {
 		if u := access.CallerOf(ctx).User(); u == nil || u.Name != "app" {
 			t.Errorf("the handler gets the user %v", u)
 		}
@@ -375,7 +377,7 @@ func TestTheHandlerGetsTheCaller(t *testing.T) {
 }
 
 func TestNamesOfKeysAreWithheld(t *testing.T) {
-	w := newWorldWithUsers(t, true)
+	w := newWorldWithUsers(t, true /* enforced */)
 	slow := []*v1.SlowRequest{{Key: []byte("slow-key"), Command: "get"}}
 	loads := []*v1.GroupLoad{{Shards: []*v1.ShardLoad{{HotKeys: []*v1.HotKey{{Key: []byte("hot-key")}}}}}}
 	for _, response := range []proto.Message{&v1.ClusterStatus{Slow: slow, Loads: loads}, &v1.NodeReport{Slow: slow, Loads: loads}} {
@@ -398,7 +400,7 @@ func TestNamesOfKeysAreWithheld(t *testing.T) {
 }
 
 func TestRefusalsAreRecorded(t *testing.T) {
-	w := newWorldWithUsers(t, true)
+	w := newWorldWithUsers(t, true /* enforced */)
 	err := w.call(callFrom(userCert("app")), v1.Cluster_GetStatus_FullMethodName, nil)
 	if want := `NOPERM user "app" may not run flotilla|status: it needs the rule "+flotilla|status"`; status.Convert(err).Message() != want {
 		t.Errorf("the refusal is %v, want %s", err, want)

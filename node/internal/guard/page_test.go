@@ -23,11 +23,11 @@ func newPageRequest(path, login string) *http.Request {
 func TestRightsToViewThePage(t *testing.T) {
 	pagePasswords := access.HashNodePasswords("secret ", "secret")
 	for _, test := range []struct {
-		enforced    bool
+		enforced    bool // This says whether rights are enforced.
 		passwords   []access.Password
 		path, login string
-		code        int
-		visitor     Visitor
+		code        int     // This is the expected HTTP status.
+		visitor     Visitor // This is 0 if the request is refused.
 	}{
 		{false, nil, "/", "", 200, AnonymousVisitor},
 		{false, pagePasswords, "/", "", 401, 0},
@@ -61,7 +61,7 @@ func TestRightsToViewThePage(t *testing.T) {
 func TestARequestEndsWithItsRights(t *testing.T) {
 	for _, rules := range []string{"on >admin-pw ~* +get", "on >admin-pw +flotilla|status", "on >other ~* +@all"} {
 		bubble.Test(t, func(t *testing.T) {
-			w, testEnds := newWorldWithUsers(t, true), make(chan struct{})
+			w, testEnds := newWorldWithUsers(t, true /* enforced */), make(chan struct{})
 			defer close(testEnds)
 			ended := false
 			go w.ProtectPage(nil, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {

@@ -29,8 +29,9 @@ type notedRestore struct {
 	notedAt time.Time
 }
 
-// noteRestore records an event in the config group after a successful call that begins or abandons a restore. Unlike
-// other operator commands, these calls go directly to the data groups, so the config group would not see them.
+// noteRestore records an event in the config group after a successful call that begins or abandons a restore, or
+// that closes or thaws the cluster for another reason. Unlike other operator commands, these calls go directly to the
+// data groups, so the config group would not see them.
 func (g *Guard) noteRestore(ctx context.Context, user string, request any) {
 	r := restoreEvent{user: user}
 	switch q := request.(type) {
