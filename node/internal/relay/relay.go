@@ -117,7 +117,7 @@ func (r *Relay) HasRelayedConn(node raft.NodeID) bool {
 	return r.relayed[node] > 0
 }
 
-// UsesRelay reports whether relayNode is the most recent relay for any node to which a relayed connection is still open.
+// UsesRelay reports whether this node still has a relayed connection to a target whose most recent relay is relayNode.
 func (r *Relay) UsesRelay(relayNode raft.NodeID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -194,7 +194,7 @@ func (r *Relay) dialAndServe(ctx context.Context, target shardmap.Node, serve fu
 	if err != nil {
 		return status.Errorf(codes.Unavailable, "node %d cannot be reached from here: %v", target.ID, err)
 	}
-	route := r.NewRoute(false)
+	route := r.NewRoute(false /* ownerResends */)
 	// A relay cannot see whether requests are outstanding, so it assumes that one always is.
 	route.RequestsSent(1)
 	// If this closes the socket, the node that asked for it dials again.

@@ -54,7 +54,8 @@ func (p pings) Silent(to raft.NodeID) bool { return p.w.isCut(p.self, to) }
 func (p pings) Ask(raft.NodeID)            {}
 func (p pings) Lateness() time.Duration    { return 0 }
 
-// newWorld starts a cluster. Those in oldNodes run a release that has no relay service.
+// newWorld starts a cluster. Node IDs begin at 1, so the node with ID i is w.nodes[i-1]. The nodes in oldNodes run a
+// release that has no relay service.
 func newWorld(t *testing.T, nodes int, oldNodes ...raft.NodeID) *world {
 	w := &world{T: t, shardMap: &shardmap.Map{ClusterID: "c"}, cut: make(map[[2]raft.NodeID]bool)}
 	var listeners []net.Listener
@@ -141,13 +142,13 @@ func (w *world) callHealth(conn *grpc.ClientConn) error {
 // that has the relay service and reaches the target.
 func TestAThirdNodeConnects(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		w := newWorld(t, 5, 2)
-		conn, route := w.connectTo(5, true)
+		w := newWorld(t, 5 /* nodes */, 2 /* the ID of an old node */)
+		conn, route := w.connectTo(5, true /* resends */)
 		if err := w.callHealth(conn); err != nil || route.IsRelayed() {
 			t.Fatalf("without a cut link, a call returns %v and relayed is %t; want a direct call that succeeds", err, route.IsRelayed())
 		}
 		w.setCut(1, 5, true)
-		// Node 2 runs an old release, so only node 4 can relay.
+		// Node 2 runs an old release, and node 3 loses its link too, so only node 4 can relay.
 		w.setCut(3, 5, true)
 		w.nodes[0].PeerDown(5)
 		time.Sleep(idleProbeDelay / 2)
@@ -228,7 +229,7 @@ func TestRelayRefusesUnreachableMembersAndExcessConnections(t *testing.T) {
 		for _, x := range []struct {
 			name           string
 			cluster        string
-			from, to, node uint64
+			from, to, node uint64 // These are the IDs of the caller, the relay and the target.
 			want           codes.Code
 		}{
 			{"another cluster", "d", 1, 2, 3, codes.FailedPrecondition},
@@ -262,7 +263,7 @@ func TestADeadNode(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if conn, err := w.nodes[0].NewRoute(true).Dial(ctx, w.shardMap.Nodes[3].Addr); err == nil {
+		if conn, err := w.nodes[0].NewRoute(true /* ownerResends */).Dial(ctx, w.shardMap.Nodes[3].Addr); err == nil {
 			t.Errorf("connected to a dead node over %v, want an error", conn.RemoteAddr())
 		}
 		for _, n := range w.nodes[1:3] {

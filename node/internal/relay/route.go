@@ -27,11 +27,11 @@ const (
 	relaysMax = 8
 	// relaysFailFast replaces relaysMax for watches, because each relay delays a failure by hedgeDelay.
 	relaysFailFast = 2
-	// relaysMin is the number of candidates below which nodes with an unknown ping status are tried too.
+	// If there are fewer than relaysMin candidates, nodes with an unknown ping status are tried as relays too.
 	relaysMin = 2
 
-	// A relayed connection is closed once the target has responded directly for directTime, if the connection's owner
-	// retries requests. If the owner does not, the target must have responded directly for finishTime, so that calls in
+	// If its owner retries requests, a relayed connection is closed once the target has responded directly for
+	// directTime. If the owner does not, the target must have responded directly for finishTime, so that calls in
 	// flight can finish, and the connection must also have been idle for quietTime.
 	directTime = time.Second
 	finishTime = 5 * time.Second

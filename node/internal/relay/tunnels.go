@@ -21,7 +21,7 @@ import (
 const (
 	// tunnelBytes is the memory of a tunnel: its buffer, its goroutines, and the two pieces that gRPC queues.
 	tunnelBytes = 4 * reach.PieceBytes
-	// stallTime is how long a member may take to accept a piece before the client's window counts as full.
+	// stallTime is how long a write to a member may block before it counts as stalled; see reservingWriter.
 	stallTime = 100 * time.Millisecond
 )
 
