@@ -91,7 +91,7 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// listener stays open when the plug is pulled, because a node reports a port that closes as a failure.
+// listener stays open when the plug is pulled, because a node treats the closing of its port as a fatal error.
 type listener struct {
 	*net.TCPListener
 	plug *plug
