@@ -38,7 +38,7 @@ type assignments struct {
 	// yet.
 	removed []raft.ReplicaKey
 
-	// correcting is true while correctAddress runs.
+	// isCorrecting is true while the goroutine of correctAddress runs.
 	isCorrecting atomic.Bool
 	// startErrors holds the last logged error of each replica that failed to start. Only the method follow uses it.
 	startErrors map[raft.ReplicaKey]string
@@ -50,8 +50,8 @@ func newAssignments(n *Node) assignments {
 	return assignments{node: n, changed: make(chan struct{}, 1), startErrors: make(map[raft.ReplicaKey]string)}
 }
 
-// wake has the map applied again. It is called when the config group's leader, the set of replicas or
-// gossip's members have changed.
+// wake makes the method follow apply the map again. It is called when the config group's leader, the set of
+// replicas or gossip's members have changed.
 func (a *assignments) wake() {
 	select {
 	case a.changed <- struct{}{}:
@@ -148,9 +148,9 @@ func (a *assignments) localReplicas(host *multiraft.Host) (keys []raft.ReplicaKe
 // with new addresses, the map has only the old ones, and cannot change before the config
 // group has a leader.
 //
-// An address proves nothing, so the transport checks which node responds there. A node
-// keeps its address for as long as it is alive. A different address then belongs to a copy
-// of the node, or to the restart of a process that is still dying.
+// An address proves nothing, so the transport checks which node responds there. While a peer
+// is alive, its address is not changed. A different address then belongs to a copy of the
+// peer, or to its new process while the old one is still exiting.
 func (a *assignments) followAddresses(m *shardmap.Map, id shardctrler.Identity) (mustRetry bool) {
 	n := a.node
 	gossiped := make(map[raft.NodeID]string)
@@ -210,7 +210,7 @@ func (a *assignments) correctAddress(wrongAddr string) {
 
 // failIfRemoved ends the node if the cluster has removed it. A map without the node may be
 // old, so it asks the config group. A recovered config group may have forgotten the node,
-// in which case the node registers again.
+// in which case the node registers again. The result is true if the node was ended.
 func (a *assignments) failIfRemoved(ctx context.Context, self raft.NodeID) bool {
 	n := a.node
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)

@@ -25,7 +25,7 @@ type neighbours struct {
 	cached  atomic.Pointer[knownNodes]
 }
 
-// knownNodes caches the member list as of a value of neighbours.changes.
+// knownNodes caches the member list. It is valid while its field changes equals neighbours.changes.
 type knownNodes struct {
 	changes uint64
 	nodes   map[raft.NodeID]bool

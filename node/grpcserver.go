@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// A client can send 1/clientWindowShare of the node's memory on a stream that is not
-	// being read, which is 1 MiB of 2 GiB. The window also limits how many small requests a
-	// distant client can send in a round trip.
+	// The flow-control window is what a client can send on a stream that is not being read. It
+	// is 1/clientWindowShare of the node's memory, for example 1 MiB of 2 GiB. The window also
+	// limits how many small requests a distant client can send in a round trip.
 	clientWindowShare    = 2048
 	clientWindowBytesMin = 256 << 10
 	// clientReadBufferBytes is small, because thousands of connections may be nearly idle.

@@ -33,6 +33,7 @@ func TestExpiredFieldsAreSwept(t *testing.T) {
 			}
 			return nil
 		}
+		// expireDuring writes fields that expire in ms milliseconds, calls disturb, and waits for their deletion.
 		expireDuring := func(when string, ms int, disturb func()) {
 			t.Helper()
 			do(0, "hset", someExpire, "stays", 1)
@@ -41,7 +42,7 @@ func TestExpiredFieldsAreSwept(t *testing.T) {
 			do(3, "hsetex", allExpire, "px", ms, "fields", 1, "a", 1)
 			disturb()
 			wait.For(t, "fields are swept "+when, func() bool {
-				// This type lacks the flag for expiring fields.
+				// largeHash is the stored type of a large hash without the flag for expiring fields.
 				const largeHash = 0x41
 				return storedRecord(someExpire).GetType() == largeHash && storedRecord(allExpire).GetStatus() == flotillav1.Result_ABSENT &&
 					storedRecord(string(keyname.InDatabase(3, []byte(allExpire)))).GetStatus() == flotillav1.Result_ABSENT

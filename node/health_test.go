@@ -143,8 +143,10 @@ func TestReadyBesidesLeaderlessGroup(t *testing.T) {
 // TestLeaderless checks when a group counts as having no leader at all. A node that merely
 // does not know the leader yet, as after a restart, is not ready.
 func TestLeaderless(t *testing.T) {
+	// The cluster has the nodes 1 to 4. The group under test is group 3, with replicas on the nodes 1 to 3.
 	const leader = 2
 	for name, test := range map[string]struct {
+		// leader is the node that leads group 3. In all three node fields, 0 means none.
 		leader uint64
 		// silent is a node that does not report which groups it leads.
 		silent raft.NodeID

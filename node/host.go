@@ -19,7 +19,7 @@ import (
 // identity.
 type replicaHost struct {
 	atomic.Pointer[multiraft.Host]
-	// openMu is held while the host opens, because the methods Node.Found and Node.Adopt may run concurrently.
+	// openMu is held while the host opens, because Node.Found and Node.Adopt may run concurrently.
 	openMu sync.Mutex
 }
 

@@ -49,7 +49,7 @@ func (i *identity) saveMap(encoded []byte) error {
 	return err
 }
 
-// Found founds a new cluster with this node as its first member; see shardctrler.Home. After a crash at any point, the
+// Found creates a new cluster with this node as its first member; see shardctrler.Home. After a crash at any point, the
 // methods Found and Adopt may be called again.
 func (n *Node) Found(_ context.Context, id shardctrler.Identity) (shardctrler.Host, error) {
 	first := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: id.Node}}}

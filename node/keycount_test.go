@@ -17,7 +17,7 @@ func TestInfoCountsFewKeysExactly(t *testing.T) {
 			pairs = append(pairs, fmt.Sprint("key", i), "x")
 		}
 		succeed(r.MSet(t.Context(), pairs...).Result())(t)
-		// Some groups apply the transaction after its response, and INFO waits for no lock.
+		// MSET is a transaction, and some groups apply it only after its response. INFO would not wait for them.
 		time.Sleep(100 * time.Millisecond)
 		check := func(want string) {
 			t.Helper()
@@ -27,7 +27,7 @@ func TestInfoCountsFewKeysExactly(t *testing.T) {
 				t.Errorf("after %v: %q, want %q", took, got, want)
 			}
 		}
-		// These sections must not count keys, or the next reply would use a cached count.
+		// INFO must not count keys for these sections. If it did, the check below would get the cached count.
 		succeed(r.Info(t.Context(), "server", "replication").Result())(t)
 		for i := range 30 {
 			succeed(r.Expire(t.Context(), fmt.Sprint("key", i), time.Hour).Result())(t)

@@ -87,8 +87,8 @@ func (n *Node) address(id raft.NodeID) string {
 }
 
 // hasQuorum reports whether a majority of a group's voters is on live nodes. It returns true if the
-// group is unknown. In a group without a replica here, nodes that are not pinged count as alive. The host's
-// callbacks may call it, so it uses the map and the transport, and must not wait for the host.
+// group is unknown. If the group has no replica here, voters that this node does not ping count as alive.
+// The host's callbacks may call hasQuorum, so it must not wait for the host. It uses the map and the transport.
 func (n *Node) hasQuorum(id raft.GroupID) bool {
 	m := n.ctrl.Maps().Current()
 	if m == nil {

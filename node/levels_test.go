@@ -22,7 +22,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// formats returns the first words of both FORMAT files of a data dir.
+// formats returns the contents of both FORMAT files of a data dir, without surrounding white space.
 func formats(t *testing.T, dir string) (log, state string) {
 	t.Helper()
 	read := func(store string) string {
@@ -91,8 +91,8 @@ func TestANewerDataDirIsRefused(t *testing.T) {
 	})
 }
 
-// TestABuildThatIsTooOldStops checks that the node exits with an error that says what to
-// do, and leaves its files unchanged.
+// TestABuildThatIsTooOldStops gives a node a map with a feature level that it does not support. The node
+// exits with an error that says what to do, and leaves its files unchanged.
 func TestABuildThatIsTooOldStops(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.add()
@@ -110,7 +110,7 @@ func TestABuildThatIsTooOldStops(t *testing.T) {
 	})
 }
 
-// openTestLevels opens stores on fs and completes what a crash has interrupted.
+// openTestLevels opens both stores on fs, and prepares them for the same feature level, as a starting node does.
 func openTestLevels(t *testing.T, fs vfs.FS) *Node {
 	t.Helper()
 	quiet := slog.New(slog.DiscardHandler)

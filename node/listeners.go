@@ -97,7 +97,7 @@ type listeners struct {
 	grpc, resp, http net.Listener
 	// etcd is nil if the etcd port is disabled.
 	etcd net.Listener
-	// turnAwayDone is closed when turnAway has ended.
+	// turnAwayDone is closed when the goroutine of turnAway has ended.
 	turnAwayDone chan struct{}
 
 	listen func(ctx context.Context, network, address string) (net.Listener, error)
@@ -149,9 +149,9 @@ func listen(o Options) (*listeners, error) {
 	return l, nil
 }
 
-// turnAway closes all connections to the gRPC port until stopTurningAway is called. The port is open before the
-// node can serve, and opening the stores takes a while. A client whose connection is neither refused
-// nor served would wait for it instead of asking another node.
+// turnAway starts a goroutine that closes all connections to the gRPC port until stopTurningAway is called. The
+// port is open before the node can serve, and opening the stores takes a while. A client whose connection is
+// neither refused nor served would keep waiting instead of asking another node.
 func (l *listeners) turnAway() {
 	l.turnAwayDone = make(chan struct{})
 	go func() {
@@ -210,9 +210,9 @@ func (l *listeners) close() error {
 const hostBytesMax = limits.AddressBytesMax - len(":65535")
 
 // advertisedHosts returns, for each port, the host at which others reach it. That is the
-// advertised host, if there is one. Otherwise it is the address of the port, not a name in
-// Listen, which may be known only on this machine. For a port that listens at all
-// addresses, it is the machine's own address.
+// advertised host, if there is one. Otherwise it is the IP address at which the port listens.
+// A host name in Listen is not advertised, because it may be known only on this machine. For
+// a port that listens at all addresses, the host is the machine's own address.
 func advertisedHosts(ctx context.Context, o Options, ports []Port) ([]string, error) {
 	advertised := make([]string, len(ports))
 	var machineAddr string

@@ -27,7 +27,7 @@ type dialer struct {
 	self atomic.Uint64
 }
 
-// Self returns the id of this node, whose replicas may serve reads; see client.LocalDialer. It
+// Self returns the ID of this node, so that the client may read from its replicas; see client.LocalDialer. It
 // returns 0 while a part of the host is stuck, because the replicas then get nothing from their
 // leaders.
 func (d *dialer) Self() raft.NodeID {
@@ -42,7 +42,8 @@ func (d *dialer) Self() raft.NodeID {
 	return id.Node
 }
 
-// OwnerGone reports whether a client's connection has closed. The node's own client then drops its slow reads.
+// OwnerGone reports whether the connection of an outside client has closed. owner is the connection's admit.Tag.
+// The node's own client then drops the slow reads that it runs for that connection.
 func (d *dialer) OwnerGone(owner uint64) bool { return d.node.admission.ByTag(admit.Tag(owner)).Gone() }
 
 // Dial connects to a node; see client.Dialer.

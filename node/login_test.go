@@ -35,7 +35,8 @@ func (s *securedCluster) logIn(config *tls.Config, user, password string) *clien
 	return c
 }
 
-// expectRights checks which of the names app:1 and other a client may use, as keys and as channels.
+// expectRights tries the names "app:1" and "other" as keys and as channels. The client must be able to use
+// exactly the names in allowed, which are separated by spaces.
 func (s *securedCluster) expectRights(caller string, c *client.Client, allowed string) {
 	s.Helper()
 	for _, name := range []string{"app:1", "other"} {
@@ -57,7 +58,7 @@ func (s *securedCluster) expectRights(caller string, c *client.Client, allowed s
 func TestALoginDeterminesTheRights(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(1, 1, 1)
+		s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 		s.change(setUser("open", "on nopass ~* &* +@all"))
 		asNode := s.withCerts(s.ca.Node(s, hostOf(s.nodes[0])))
 		for _, enforced := range []bool{false, true} {
@@ -84,12 +85,12 @@ func TestALoginDeterminesTheRights(t *testing.T) {
 func TestEveryRPCWithALogin(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(1, 1, 1)
+		s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 		n := s.nodes[0]
 		user, password := wire.LoginUser, wire.LoginPassword
 		for _, login := range []struct {
-			kind  string
-			pairs []string
+			kind  string   // The login must have the rights of this user. The user "off" is disabled.
+			pairs []string // These are the keys and values of the call's metadata.
 		}{
 			{"admin", []string{user, "admin", password, "admin-pw"}},
 			{"viewer", []string{user, "viewer", password, "viewer-pw"}},
@@ -103,7 +104,7 @@ func TestEveryRPCWithALogin(t *testing.T) {
 				return open(metadata.AppendToOutgoingContext(ctx, login.pairs...), d, cc, method, options...)
 			}))
 			allowed := func(r rpc) bool { return hasWord(r.allowed, login.kind) }
-			s.callAll(n, strings.Join(login.pairs, " "), conn, false, allowed)
+			s.callAll(n, strings.Join(login.pairs, " "), conn, false /* isNode */, allowed)
 		}
 	})
 }
@@ -115,7 +116,7 @@ func TestALoginEndsWithItsPassword(t *testing.T) {
 		s := newSecured(t, cl)
 		s.adjust = func(o *Options) { o.TLS, o.RespPassword = tlsfiles.Paths{}, "redis-pw" }
 		cl.TLS = nil
-		s.createCluster(1, 1, 1)
+		s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 		s.expectRights("default", s.logIn(nil, "", "redis-pw"), "app:1 other")
 		s.expectRights("default with a wrong password", s.logIn(nil, "", "guess"), "")
 		deletion := &v1.ChangeAccessRequest_DeleteUsers{DeleteUsers: &v1.DeleteUsers{Names: [][]byte{[]byte("app")}}}
@@ -149,7 +150,7 @@ func TestALoginEndsWithItsPassword(t *testing.T) {
 func TestNotificationsHideKeys(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(1, 1, 1)
+		s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 		s.change(setUser("app", "allchannels"))
 		events, err := s.client(s.nodes[0], "app").Subscribe(t.Context(), "__keyevent@0__:del")
 		if err != nil {

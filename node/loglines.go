@@ -3,7 +3,7 @@ package node
 import "github.com/prometheus/client_golang/prometheus"
 
 // CountDroppedLogLines adds a metric for log lines that the process has dropped, because its output
-// was not read in time. count returns their number. It may be called only once.
+// was not read in time. count returns their number. The method may be called only once.
 func (n *Node) CountDroppedLogLines(count func() uint64) {
 	n.metrics.registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Namespace: "flotilla",

@@ -22,7 +22,7 @@ import (
 const meetTimeout = 3 * time.Second
 
 // meet looks for other nodes before a cluster is created; see shardctrler.Options. It also returns the addresses at
-// which no node responds. If an address to join is a node's gRPC port by mistake, that node counts too.
+// which no node responds. If a --join address is a node's gRPC port by mistake, that node is found too.
 func (n *Node) meet(ctx context.Context) (others []shardctrler.Peer, silent []string) {
 	ctx, cancel := context.WithTimeout(ctx, meetTimeout)
 	defer cancel()
@@ -64,8 +64,8 @@ func (n *Node) mapAt(ctx context.Context, addr string) *flotillav1.ShardMap {
 	return m
 }
 
-// diagnoseJoin explains why gossip gets no response from an address to join, if the address
-// is a node's gRPC port.
+// diagnoseJoin explains why gossip gets no response from a --join address, if the address
+// is a node's gRPC port. Otherwise it returns "".
 func (n *Node) diagnoseJoin(ctx context.Context, addr string) string {
 	m := n.mapAt(ctx, addr)
 	if m == nil {
@@ -115,9 +115,9 @@ func gossipAddr(node shardmap.Node) string {
 	return net.JoinHostPort(host, port)
 }
 
-// joinTrouble explains, for a node that does not belong to a cluster yet, that no node
-// responds at the addresses to join. It returns "" if one responds, or if there are no such
-// addresses.
+// joinTrouble returns a message for the operator if no node responds at the --join addresses. It
+// returns "" if one responds, or if there are no such addresses. It is meant for a node that does
+// not belong to a cluster yet.
 func (n *Node) joinTrouble() string {
 	unreachable := n.gossip.Lonely()
 	if len(unreachable) == 0 {
@@ -126,8 +126,8 @@ func (n *Node) joinTrouble() string {
 	return fmt.Sprintf("; cannot reach any --join address: %s (gossip listens on the gRPC port + 1); if the cluster exists, do not run init", strings.Join(unreachable, ", "))
 }
 
-// isolationReason explains that this node finds no other node of its cluster, although its groups need
-// them. Otherwise it returns "".
+// isolationReason returns a message for the operator if this node finds no other node of its cluster, and one
+// of its groups therefore lacks a majority. Otherwise it returns "".
 func (n *Node) isolationReason(m *shardmap.Map, self raft.NodeID) string {
 	unreachable := n.gossip.Lonely()
 	if len(unreachable) == 0 || len(n.transport.Clocks()) > 1 {

@@ -9,7 +9,8 @@ import (
 )
 
 const (
-	// keyCacheBytesMax limits the cache of single keys, whose tables have 32-bit offsets and grow under a lock.
+	// keyCacheBytesMax limits the state store's cache of single keys, because the cache's tables have 32-bit
+	// offsets and grow while a lock is held.
 	keyCacheBytesMax = 4 << 30
 	// memTableBytesMax limits the write buffers. Their contents are lost in a crash, and the next start must replay them
 	// from the log.

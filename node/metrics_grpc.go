@@ -174,7 +174,7 @@ func (o *openCall) slowRequest(client string, now time.Time, r *flotillav1.Respo
 }
 
 // outcomeOf classifies a response. invalid is 1 if the request was invalid, and failed is 1
-// if the cluster could not carry it out. isRedirect is true for a redirect.
+// if the cluster could not carry it out. isRedirect is true if the client has to ask elsewhere.
 func outcomeOf(r *flotillav1.Response) (invalid, failed int, isRedirect bool) {
 	switch r.GetCode() {
 	case flotillav1.Code_OK:

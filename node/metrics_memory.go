@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
-// memoryCollector exports the state of the node's admission.
+// memoryCollector exports the state of the admit.Gate that limits the memory of requests.
 type memoryCollector struct{ gate *admit.Gate }
 
 // Describe implements prometheus.Collector.

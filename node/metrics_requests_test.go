@@ -55,9 +55,9 @@ func TestRequestsCountWhereClientsAsk(t *testing.T) {
 	})
 }
 
-// TestStatusHasTheLastHour checks that any node reports the samples and the slow requests
-// of all nodes.
-func TestStatusHasTheLastHour(t *testing.T) {
+// TestStatusHasRecentRequests checks that the status from any node has the recent request counts and the slow
+// requests of all nodes.
+func TestStatusHasRecentRequests(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
 		c := nodes[0].client()
@@ -66,7 +66,7 @@ func TestStatusHasTheLastHour(t *testing.T) {
 		}
 		slow := &flotillav1.SlowRequest{Command: "put"}
 		nodes[1].servers.calls.slow.Add(slow)
-		// A sample takes ten seconds.
+		// Requests are counted in samples of ten seconds each.
 		wait.For(t, "a sample has the write", func() bool {
 			s, err := nodes[2].ctrl.GetStatus(t.Context(), &flotillav1.GetStatusRequest{RequestsAfterMs: 1, Slow: true})
 			if err != nil {
@@ -119,7 +119,7 @@ func TestBucketsAreTheSame(t *testing.T) {
 	bounds := latencyBuckets()
 	for i, bound := range bounds {
 		var c requests.Counter
-		c.Add(time.Duration(bound*float64(time.Second)), 1, 0, 0)
+		c.Add(time.Duration(bound*float64(time.Second)), 1 /* requests */, 0 /* invalid */, 0 /* failed */)
 		if n := c.Count(); n.Latencies[i] != 1 {
 			t.Errorf("%v s are not in bucket %d, but in %v", bound, i, n.Latencies)
 		}
@@ -142,7 +142,7 @@ func TestDescribe(t *testing.T) {
 	put := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}}
 	for _, c := range []struct {
 		ops  []*flotillav1.Op
-		want string
+		want string // This is the kind, the command and the key, separated by spaces.
 	}{
 		{nil, "other outcome "},
 		{[]*flotillav1.Op{{}}, "write other "},

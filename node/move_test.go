@@ -21,7 +21,7 @@ func TestAShardMovesUnderLoad(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		cl.createCluster(3)
 		const key, moves = "key", 12
-		writers := startIncrements(t, []*client.Client{cl.Client(0), cl.Client(1), cl.Client(2)}, []string{key}, 8, 10*time.Millisecond)
+		writers := startIncrements(t, []*client.Client{cl.Client(0), cl.Client(1), cl.Client(2)}, []string{key}, 8 /* callers */, 10*time.Millisecond)
 		for range moves {
 			time.Sleep(50 * time.Millisecond)
 			_, from := cl.Locate(key)
@@ -46,7 +46,7 @@ func TestNodesComeAndGo(t *testing.T) {
 		ctx := longContext(t)
 		succeed(nodes[0].ctrl.Init(ctx, &flotillav1.InitRequest{Shards: 16, Replicas: 3, Groups: 4, ReplaceAfterMs: 6_000}))(t)
 		cl.Settle()
-		writers := startIncrements(t, []*client.Client{nodes[1].client()}, numberedKeys("key", 4), 4, 100*time.Millisecond)
+		writers := startIncrements(t, []*client.Client{nodes[1].client()}, numberedKeys("key", 4), 4 /* callers */, 100*time.Millisecond)
 		change := func(r *flotillav1.ChangeClusterRequest) {
 			t.Helper()
 			succeed(nodes[1].ctrl.ChangeCluster(ctx, r))(t)
@@ -66,8 +66,8 @@ func TestNodesComeAndGo(t *testing.T) {
 	})
 }
 
-// checkPlacement returns an error unless every data group has three replicas on the given
-// nodes and no shard is moving.
+// checkPlacement returns an error unless every group has three voters on the targets and no shard
+// is moving. Only the config group may have further members. It asks node n.
 func checkPlacement(n testNode, targets ...testNode) error {
 	m := n.ctrl.Maps().Current()
 	allowed := make(map[uint64]bool)
@@ -100,8 +100,8 @@ func checkPlacement(n testNode, targets ...testNode) error {
 	return nil
 }
 
-// TestTheSourceOfAMoveIsFoundAgain checks that the puller stops asking a former leader of
-// the source group that no longer has a replica of it.
+// TestTheSourceOfAMoveIsFoundAgain makes the puller remember a leader of the source group on a
+// node that has no replica of that group. The puller must find the real leader.
 func TestTheSourceOfAMoveIsFoundAgain(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(4)

@@ -15,7 +15,7 @@ import (
 )
 
 // Init is called at all nodes at once, right after their start. One call succeeds, the
-// others name the new cluster, and all nodes serve in it.
+// others fail with the ID of the new cluster, and all nodes serve in it.
 func TestInitAtAllNodesAtOnce(t *testing.T) {
 	for round := range 6 {
 		t.Run(fmt.Sprint(round), func(t *testing.T) { inWorld(t, testInitAtAllNodesAtOnce) })
@@ -27,7 +27,7 @@ func testInitAtAllNodesAtOnce(t *testing.T, cl *world) {
 	errs := make([]error, len(nodes))
 	var inits sync.WaitGroup
 	for i, n := range nodes {
-		inits.Go(func() { errs[i] = n.Init(t.Context(), 16, 3, 2) })
+		inits.Go(func() { errs[i] = n.Init(t.Context(), 16 /* shards */, 3 /* replicas */, 2 /* groups */) })
 	}
 	inits.Wait()
 	for i := range nodes {
@@ -114,7 +114,10 @@ func TestAHostThatOthersCannotReach(t *testing.T) {
 		for _, test := range []struct {
 			join   string
 			refuse bool
-		}{{"10.0.0.9:7001", i < 2}, {"127.0.0.1:7011", false}} {
+		}{
+			{join: "10.0.0.9:7001", refuse: i == grpcIndex || i == gossipIndex},
+			{join: "127.0.0.1:7011", refuse: false},
+		} {
 			names, err := advertisedHosts(t.Context(), Options{Join: []string{test.join}}, ports)
 			if (err != nil) != test.refuse || err == nil && names[i] != "127.0.1.1" {
 				t.Errorf("port %d, --join %s: %v, %v", i, test.join, names, err)
@@ -158,7 +161,7 @@ func TestJoinWithTheWrongPort(t *testing.T) {
 			return strings.Contains(n.joinTrouble(), "gRPC port, but --join needs its gossip port, "+first.Addresses().Gossip) && strings.Contains(n.joinTrouble(), "do not run init")
 		})
 		id, _ := first.ctrl.Identity()
-		if err := n.Init(t.Context(), 16, 1, 1); err == nil || !strings.Contains(err.Error(), id.ClusterID) {
+		if err := n.Init(t.Context(), 16 /* shards */, 1 /* replicas */, 1 /* groups */); err == nil || !strings.Contains(err.Error(), id.ClusterID) {
 			t.Errorf("init does not name cluster %s: %v", id.ClusterID, err)
 		}
 	})

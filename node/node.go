@@ -162,7 +162,7 @@ func (n *Node) open() error {
 		return err
 	}
 	n.openConnector(files)
-	n.conns = newConns(n.security.credentials(), n.env.dialOptions(), func() *relay.Route { return n.connector.NewRoute(false) })
+	n.conns = newConns(n.security.credentials(), n.env.dialOptions(), func() *relay.Route { return n.connector.NewRoute(false /* ownerResends */) })
 	n.scripts = script.NewCache(n.admission.Share(script.CacheMemoryDivisor))
 	n.kv = shardkv.NewServer(n.kvOptions())
 	n.ctrl = shardctrler.New(n.controllerOptions(identity))

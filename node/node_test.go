@@ -165,7 +165,7 @@ func TestHTTPEndpointsReportWhetherTheNodeServes(t *testing.T) {
 func TestHandOver(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
-		writers := startIncrements(t, []*client.Client{nodes[0].client()}, numberedKeys("key-", 50), 4, 0)
+		writers := startIncrements(t, []*client.Client{nodes[0].client()}, numberedKeys("key-", 50), 4 /* callers */, 0 /* pause */)
 		time.Sleep(100 * time.Millisecond)
 		nodes[2].HandOver(t.Context())
 		for _, s := range nodes[2].host.Load().Statuses() {
@@ -210,7 +210,7 @@ func TestWaitReadyAndRepeatedStopBeforeInit(t *testing.T) {
 	})
 }
 
-func TestStartRefuses(t *testing.T) {
+func TestStartRefusesInvalidOptions(t *testing.T) {
 	good := Options{Name: "n", DataDir: t.TempDir(), Listen: "127.0.0.1:0", GossipListen: "127.0.0.1:0", RespListen: "127.0.0.1:0", HTTPListen: "127.0.0.1:0"}
 	for name, change := range map[string]func(*Options){
 		"no name":        func(o *Options) { o.Name = "" },

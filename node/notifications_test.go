@@ -23,6 +23,8 @@ func TestNotificationsAtAnyNode(t *testing.T) {
 			t.Fatal(err)
 		}
 		replyTo(t, writer, "select 4")
+		// nextMessage returns "<nil>" after a timeout. With a timeout of a second or more, it skips messages about the
+		// probe key.
 		nextMessage := func(timeout time.Duration) string {
 			for {
 				m, err := subscriber.ReceiveTimeout(ctx, timeout)
@@ -41,6 +43,7 @@ func TestNotificationsAtAnyNode(t *testing.T) {
 		}
 		for range 2 {
 			waitUntilFollowed()
+			// Each step is a command and the notification that it causes, if any. ONCE writes a hidden key.
 			for _, step := range [][2]string{
 				{"once id 1 rpush {probe}list x", ""},
 				{"lpop {probe}list", "del: {probe}list"},

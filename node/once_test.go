@@ -31,8 +31,8 @@ func TestOnce(t *testing.T) {
 		for _, n := range nodes {
 			conns = append(conns, n.redis().Conn())
 		}
-		// expectAtEachNode sends the same commands to each node. The last reply must begin with
-		// want.
+		// expectAtEachNode sends the same commands, which are separated by semicolons, to each node.
+		// The last reply must begin with want.
 		expectAtEachNode := func(commands, want string) {
 			t.Helper()
 			for i, c := range conns {
@@ -104,7 +104,7 @@ func TestOnce(t *testing.T) {
 		expectAtEachNode("once short 1 incr fresh; del fresh; exists fresh", "0")
 		wait.For(t, "the receipt expires", func() bool { return replyTo(t, conns[0], "once short 1 decr fresh") == "-1" })
 
-		// startBlocking sends a blocking command to some nodes, and returns their replies.
+		// startBlocking sends a blocking command to some nodes, and returns a channel for their replies.
 		startBlocking := func(command string, nodeIndexes ...int) chan string {
 			replies := make(chan string, len(nodeIndexes))
 			for _, i := range nodeIndexes {

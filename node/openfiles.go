@@ -67,8 +67,8 @@ func shareOpenFiles(limit int) openFiles {
 
 // Limits of a gate.
 const (
-	// unprovenMax limits the connections beyond the limit that may still turn out to come from
-	// nodes.
+	// unprovenMax is how many connections a full gate keeps open because they may still turn out
+	// to come from nodes.
 	unprovenMax = 64
 	// unprovenTime is how long such a connection has to prove that it comes from a node.
 	unprovenTime = time.Second
@@ -99,7 +99,7 @@ type gate struct {
 	mu sync.Mutex // mu guards the fields below.
 	// openCount is the number of connections that count against connsMax or spare.
 	openCount int
-	// unproven holds the connections beyond connsMax, by remote address.
+	// unproven holds the connections beyond the limit on which no node has called yet, by remote address.
 	unproven map[string]*gatedConn
 	// loggedAt is when closed connections were last logged.
 	loggedAt time.Time
@@ -113,7 +113,7 @@ type gatedConn struct {
 	isCounted bool
 }
 
-// Accept returns the next connection that is not beyond the limit.
+// Accept returns the next connection that the gate admits, and closes the others.
 func (g *gate) Accept() (net.Conn, error) {
 	for {
 		c, err := g.Listener.Accept()

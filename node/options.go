@@ -46,8 +46,8 @@ type Options struct {
 	Advertise string
 	// RespAdvertise is the host, or host and port, at which Redis clients reach this node.
 	// The finder port, at which clients for Redis Cluster and Sentinel discover the nodes, reports this
-	// address, and clients must reach the finder port at the port number plus 2. If it is empty, they get the
-	// host of Advertise and the port of RespListen.
+	// address. Clients must be able to reach the finder port at this port number plus 2. If RespAdvertise is
+	// empty, they get the host of Advertise and the port of RespListen.
 	RespAdvertise string
 	// Join lists gossip addresses of other nodes. The node keeps retrying those that do not
 	// respond, and resolves their names each time.
@@ -77,7 +77,7 @@ type Options struct {
 
 	// Memory is how many bytes the process should stay within, including what the rest of the process uses. The node
 	// sizes its caches and queues from it, and makes large requests wait while Go's heap exceeds 60 % of it. The
-	// program should set GOMEMLIMIT to 75 % of it. Zero means the limit of the container, or half of the machine.
+	// program should set GOMEMLIMIT to 75 % of it. Zero means the container's limit, or half of the machine's memory.
 	Memory int64
 	// SharedBy is the number of nodes in the process, which share Memory. Zero means one.
 	SharedBy int

@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
 )
 
-// newConsole returns the web page that shows the cluster. It may use half of the HTTP port's connections, so that metrics and
-// health checks have the rest.
+// newConsole returns the web page that shows the cluster. It may use half of the HTTP port's connections, so that
+// metrics and health checks have the rest.
 func (n *Node) newConsole(connections int) *console.Console {
 	return console.New(console.Options{
 		Cluster:     n.ctrl,

@@ -8,6 +8,7 @@ import (
 
 func TestOnlyCallersOnThisMachineSeeKeys(t *testing.T) {
 	for _, test := range []struct {
+		// These are the caller's address and the headers Host and X-Forwarded-For. want is the result of isLocal.
 		remote, host, forwarded string
 		want                    bool
 	}{

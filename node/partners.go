@@ -18,7 +18,7 @@ const (
 
 // partnersOf returns the nodes that a node has to ping: those with which it shares a group. knownMembers
 // are the nodes in the memberships of its replicas. The map m may be older or newer than those memberships,
-// so both count. m may be nil.
+// so both count. m may be nil. Further nodes are added as allPartnersMax and partnersMin require.
 func partnersOf(self raft.NodeID, knownMembers []raft.NodeID, m *shardmap.Map) []raft.NodeID {
 	partners := slices.Clone(knownMembers)
 	var others []raft.NodeID

@@ -29,7 +29,7 @@ import (
 )
 
 // These constants list who may make a call if rights are enforced, besides nodes. Each word
-// is a kind of certificate; see secured.configsByKind.
+// is a kind of certificate; see securedCluster.configsByKind.
 const (
 	everybody   = "server client-with-host no-user default off app viewer operator backup admin"
 	viewers     = "viewer operator backup admin"
@@ -58,7 +58,8 @@ type rpc struct {
 // it.
 const unregisteredHost = "127.0.0.19"
 
-// rpcs has every method of the gRPC port. It repeats the table of package guard on purpose. None of the requests changes anything.
+// rpcs has every method of the gRPC port. It repeats the table of package guard on purpose. None of the requests
+// changes anything.
 func rpcs(n testNode) []rpc {
 	m := n.ctrl.Maps().Current()
 	get := func(key string) *v1.Request {
@@ -224,7 +225,7 @@ func (s *securedCluster) outsiders(n testNode) map[string]*tls.Config {
 func TestEveryRPC(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(1, 1, 1)
+		s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 		n := s.nodes[0]
 		for service, info := range n.servers.grpc.GetServiceInfo() {
 			for _, method := range info.Methods {
@@ -260,24 +261,24 @@ func TestEveryRPC(t *testing.T) {
 	})
 }
 
-// TestEveryRPCWithoutTLS checks that every caller is the user default, unless it claims to
+// TestEveryRPCWithoutTLS checks that every caller is the user "default", unless it claims to
 // be a node.
 func TestEveryRPCWithoutTLS(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
 		s.adjust = func(o *Options) { o.TLS = tlsfiles.Paths{} }
 		cl.TLS = nil
-		s.createCluster(1, 1, 1)
+		s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 		n, allowAll := s.nodes[0], func(rpc) bool { return true }
 		caller, node := s.dial(n, nil), s.dial(n, nil, grpc.WithUserAgent(wire.NodeAgent))
-		s.callAll(n, "default", caller, true, allowAll)
+		s.callAll(n, "default", caller, true /* isNode */, allowAll)
 		if _, err := v1.NewAccessClient(caller).ChangeAccess(t.Context(), enforce(true)); status.Code(err) != codes.FailedPrecondition {
 			t.Errorf("enforcing rights without TLS: got %v, want FailedPrecondition", err)
 		}
 		for name, rules := range usualUsers {
 			s.change(setUser("default", "reset "+rules))
 			s.callAll(n, "default with the rules of "+name, caller, name == "admin", func(r rpc) bool { return name == "admin" || hasWord(r.allowed, name) })
-			s.callAll(n, "a node", node, true, allowAll)
+			s.callAll(n, "a node", node, true /* isNode */, allowAll)
 		}
 	})
 }
@@ -285,7 +286,7 @@ func TestEveryRPCWithoutTLS(t *testing.T) {
 // createWithFinder makes a cluster of one node, and returns the addresses of its Redis port and its finder port.
 func (s *securedCluster) createWithFinder(password string) (n testNode, addrs []string) {
 	s.adjust = func(o *Options) { o.RespPassword = password }
-	s.createCluster(1, 1, 1)
+	s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 	return s.nodes[0], []string{s.cl.RESP(0), s.cl.FinderAddr(0)}
 }
 
@@ -372,7 +373,7 @@ func TestEveryHTTPPath(t *testing.T) {
 			inWorld(t, func(t *testing.T, cl *world) {
 				s := newSecured(t, cl)
 				s.adjust = func(o *Options) { o.HTTPPassword, o.Pprof = password, true }
-				s.createCluster(1, 1, 1)
+				s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 				n := s.nodes[0]
 				expect := func(config *tls.Config, login string, requests []string, want int) {
 					t.Helper()
@@ -415,12 +416,12 @@ func TestEveryHTTPPath(t *testing.T) {
 	}
 }
 
-// TestNamesOfKeysInTheStatus checks that only users who may read all keys see which are hot
-// or slow.
+// TestNamesOfKeysInTheStatus checks that only users who may read all keys see the names of
+// hot keys, and the keys of slow requests.
 func TestNamesOfKeysInTheStatus(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(1, 1, 1)
+		s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 		s.change(enforce(true))
 		n := s.nodes[0]
 		n.servers.calls.slow.Add(&v1.SlowRequest{Door: "grpc", Command: "slow-command", Key: []byte("app:slow")})

@@ -16,7 +16,7 @@ const (
 	// damageEpisode is the time within which all damage counts as one failure. One bad block can mark many replicas.
 	damageEpisode = time.Minute
 	// faultEvery is how often a fault that the node cannot repair counts as a failure. That keeps the node on
-	// probation, so that its replicas move to other nodes after replace-after.
+	// probation, so that its replicas move to other nodes once the time in the setting replace-after has passed.
 	faultEvery = 5 * time.Minute
 )
 

@@ -58,7 +58,7 @@ func TestPublishAtAnyNode(t *testing.T) {
 				}
 			}
 		}
-		// Messages wait this long for an unreachable node; see docs/redis.md.
+		// Messages for an unreachable node are kept this long (docs/redis.md). Wait until they are dropped.
 		time.Sleep(2 * time.Second)
 		nodes[1] = cl.start(1)
 		cl.WaitReady(1)

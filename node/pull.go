@@ -38,8 +38,8 @@ func newPuller(n *Node) *puller {
 	return &puller{node: n, leaders: make(map[raft.GroupID]raft.NodeID), timeouts: make(map[uint64]time.Duration)}
 }
 
-// pull sends a request and calls done with the response, from a goroutine of its own. Each
-// move has at most one request in progress.
+// pull sends a request and calls done with the response, from a goroutine of its own. The
+// response is nil if no node has responded. Each move has at most one request in progress.
 func (p *puller) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
 	n := p.node
 	n.life.running.Go(func() {
@@ -63,8 +63,8 @@ func (p *puller) takeTimeout(move uint64) time.Duration {
 	return max(p.timeouts[move], pullTimeout)
 }
 
-// timeoutsMax limits the size of puller.timeouts. An entry stays there if another node continues
-// the move.
+// timeoutsMax limits the size of puller.timeouts. The map needs a limit, because an entry is left
+// behind if another node continues the move.
 const timeoutsMax = 1024
 
 func (p *puller) setTimeout(move uint64, timeout time.Duration) {

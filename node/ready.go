@@ -26,7 +26,8 @@ func (n *Node) Initialized() bool {
 	return known
 }
 
-// Init creates a cluster with this node as its first member; see flotilla init. The number of groups is fixed.
+// Init creates a cluster with this node as its first member; see flotilla init. The planner does not change the
+// number of groups by itself.
 func (n *Node) Init(ctx context.Context, shards, replicas, groups int) error {
 	_, err := n.ctrl.Init(ctx, &flotillav1.InitRequest{Shards: uint32(shards), Replicas: uint32(replicas), Groups: uint32(groups)})
 	return err
@@ -66,8 +67,8 @@ func (n *Node) WaitingBesidesQuorums(ctx context.Context) []string {
 	})
 }
 
-// isLeaderless reports whether no node leads a group. It returns false if a live node with a replica has
-// not said what it leads.
+// isLeaderless reports whether the status s shows that a group has no leader. If a live node with a replica
+// has not reported what it leads, that node may be the leader, so the result is false.
 func isLeaderless(s *flotillav1.ClusterStatus, id raft.GroupID, alive func(raft.NodeID) bool) bool {
 	hasNotReported := make(map[uint64]bool)
 	for _, node := range s.GetNodes() {

@@ -31,7 +31,7 @@ func (d *fixedSpaceFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 }
 
 // TestReclaimWhileTheLogWaits checks that the space of deleted data is reclaimed while the
-// log is blocked. The log may be waiting for that very space.
+// log is blocked. The log may be blocked because it needs that space.
 func TestReclaimWhileTheLogWaits(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		fs, quiet := &fixedSpaceFS{vfs.NewMem(), 400 << 20}, slog.New(slog.DiscardHandler)

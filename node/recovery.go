@@ -45,7 +45,7 @@ type Remains struct {
 	Follow string
 	// Damaged is true if the replica's state is unreadable, or was found to differ from the other replicas.
 	Damaged bool
-	// Unreadable is true if the damage makes State empty.
+	// Unreadable is true if the damage prevents reading the state. State is then empty.
 	Unreadable bool
 	// Replayable is true if the log begins with its first entry, so that the state can be computed again.
 	Replayable bool
@@ -162,15 +162,15 @@ func (r *Remains) readState(replica *statestore.Replica, log logstore.State) err
 // in a new cluster. It returns the argument for FollowConfig at the other nodes. It refuses a replica whose
 // state is damaged.
 func RecoverConfig(dataDir string) (followArg string, err error) {
-	return prepareRecovery(dataDir, false)
+	return prepareRecovery(dataDir, false /* useDamaged */)
 }
 
 // RecoverDamagedConfig is like RecoverConfig, for a replica whose state is damaged. It
-// computes the state from the log if that is complete. Otherwise it keeps a state that can
-// be read, although that may be wrong, or rebuilds an unreadable one from the node's shard
-// map.
+// computes the state from the log if the log is complete. Otherwise it keeps the state if it
+// is readable, even though it may be wrong. An unreadable state is rebuilt from the node's
+// shard map.
 func RecoverDamagedConfig(dataDir string) (followArg string, err error) {
-	return prepareRecovery(dataDir, true)
+	return prepareRecovery(dataDir, true /* useDamaged */)
 }
 
 func prepareRecovery(dataDir string, useDamaged bool) (followArg string, err error) {
@@ -222,7 +222,7 @@ func FollowConfig(dataDir, followArg string) error { return followConfig(dataDir
 // FollowConfig was called by mistake. It gives up that other recovery, unless the node has
 // taken part in the resulting cluster.
 func FollowConfigInstead(dataDir, followArg string) error {
-	return followConfig(dataDir, followArg, true)
+	return followConfig(dataDir, followArg, true /* abandonOther */)
 }
 
 func followConfig(dataDir, followArg string, abandonOther bool) (err error) {

@@ -8,10 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
-// TestARecoveryIsOrderedAgain checks that repeating RecoverConfig before the node starts
+// TestRecoverConfigIsIdempotent checks that repeating RecoverConfig before the node starts
 // returns the same recovery. The operator may have missed the first result, or given it to
 // only some nodes.
-func TestARecoveryIsOrderedAgain(t *testing.T) {
+func TestRecoverConfigIsIdempotent(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
 		for _, n := range nodes {

@@ -118,9 +118,9 @@ func (n *Node) IsRemoved(ctx context.Context) bool {
 // gossipTimeout is how long CheckDataIsSpare waits for gossip, which knows no other node right after a start.
 const gossipTimeout = 15 * time.Second
 
-// CheckDataIsSpare checks that the cluster no longer needs the data of this node, which was removed. It returns an
-// error if the node still has replicas, and the cluster may have lost its own copies since the removal. It checks all
-// groups, because shards may have moved.
+// CheckDataIsSpare checks that the cluster no longer needs the data of this node, which was removed. The cluster may
+// have lost its own copies since the removal. So if the node still has replicas, the check fails unless a majority of
+// each group is alive. It covers all groups, because shards may have moved.
 func (n *Node) CheckDataIsSpare(ctx context.Context) error {
 	if len(n.stores.log.Replicas()) == 0 {
 		return nil

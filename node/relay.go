@@ -59,9 +59,9 @@ func (n *Node) peerUp(id raft.NodeID) {
 	}
 }
 
-// peerDown closes connections to a node that no longer responds. They are as dead as the
-// transport's, but have no heartbeats that would soon show it. Connections that no call
-// waits for stay for a while, because the node may only be slow.
+// peerDown closes the connections other than the transport's to a node that no longer
+// responds. They have no heartbeats, so they would not notice the failure soon. Idle
+// connections stay open for a while, because the node may only be slow.
 func (n *Node) peerDown(id raft.NodeID) {
 	if !n.transport.Silent(id) {
 		return // The node has restarted, or is no longer pinged.
@@ -85,7 +85,7 @@ type remoteDialer struct{ node *Node }
 func (d remoteDialer) Dial(ctx context.Context, to client.Target, deliver func([]*flotillav1.Response, error)) (client.Conn, error) {
 	ctx, cancel := d.prolong(ctx)
 	defer cancel()
-	route := d.node.connector.NewRoute(true)
+	route := d.node.connector.NewRoute(true /* ownerResends */)
 	route.RequestsSent(1)
 	defer route.RequestsEnded(1)
 	conn, err := d.dialerOver(route).Dial(ctx, to, func(responses []*flotillav1.Response, err error) {

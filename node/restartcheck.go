@@ -13,7 +13,8 @@ const (
 	// restartCheckWait is how long after the start of a check a caller still waits for it. The planner needs the node's
 	// reports, so a slow file system must not delay them for long.
 	restartCheckWait = 100 * time.Millisecond
-	// restartCheckHungAfter is how long a check may run before that is a problem. A start would read the same files.
+	// restartCheckHungAfter is how long a check may run before it is reported as a problem. A restart would read the
+	// same files, and hang too.
 	restartCheckHungAfter = 10 * time.Second
 )
 

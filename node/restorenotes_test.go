@@ -16,7 +16,7 @@ import (
 func TestRestoresNameTheirUser(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(3, 3, 1)
+		s.createCluster(3 /* nodes */, 3 /* replicas */, 1 /* groups */)
 		s.change(enforce(true))
 		operator := v1.NewClusterClient(s.dial(s.nodes[0], s.certOf("admin")))
 		m, err := operator.GetMap(t.Context(), &v1.GetMapRequest{Linearizable: true})
@@ -63,11 +63,11 @@ func TestRestoresNameTheirUser(t *testing.T) {
 }
 
 // TestAnArchiveLearnsWhetherItMayFreeze checks that Describe tells a user whether it may
-// freeze the cluster, so that it need not try.
+// freeze the cluster, so that an archive need not attempt a freeze to find out.
 func TestAnArchiveLearnsWhetherItMayFreeze(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(1, 1, 1)
+		s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 		s.change(setUser("backup", "on %R~* +flotilla|backup"))
 		s.change(enforce(true))
 		q := &v1.DescribeClosureRequest{ClusterId: s.nodes[0].ctrl.Maps().Current().ClusterID}

@@ -39,8 +39,8 @@ type diskSpace struct {
 	snapshotRefusedAt atomic.Pointer[time.Time]
 }
 
-// openDiskSpace checks the disk before the stores open. If the disk is full, it releases the
-// ballast, so that the node can start.
+// openDiskSpace restricts access to the data dir and checks its disk, before the stores open. If
+// the disk is full, it releases the ballast, so that the node can start.
 func openDiskSpace(fs vfs.FS, dataDir string, logger *slog.Logger, registry *prometheus.Registry) *diskSpace {
 	if err := disk.Protect(fs, dataDir, "log", "state"); err != nil {
 		logger.Warn("could not restrict access to the data dir", "error", err)
@@ -77,8 +77,8 @@ func (d *diskSpace) storesOpened() {
 // watchDiskSpace checks the free space until the node stops, and tells the other nodes.
 func (n *Node) watchDiskSpace() {
 	d := n.stores.diskSpace
-	// Writers that wait for disk space must end even while this goroutine waits for a
-	// worker, which may be one of them.
+	// When the node stops, writers that wait for disk space must be released. This goroutine
+	// cannot do that, because it may be waiting for a worker that is one of those writers.
 	context.AfterFunc(n.life.ctx, d.space.Close)
 	ticker := tick.New(disk.SpaceCheckInterval)
 	defer ticker.Stop()
@@ -114,7 +114,7 @@ func (n *Node) watchDiskSpace() {
 // handOverEvery is how often a node without disk space tries to transfer its leaderships.
 const handOverEvery = time.Second
 
-// othersLackSpace reports whether another node has reported that its disk is full.
+// othersLackSpace reports whether another node has reported that it has no disk space for new data.
 func (n *Node) othersLackSpace() bool {
 	m := n.ctrl.Maps().Current()
 	if m == nil {

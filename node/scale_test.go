@@ -116,7 +116,7 @@ func TestLongTenNodes(t *testing.T) {
 	if *scaleBytes == 0 {
 		t.Skip("make load runs it")
 	}
-	cache := NewCache(256<<20, 11)
+	cache := NewCache(256<<20, 11 /* nodes */)
 	defer cache.Unref()
 	s := &scaleCluster{T: t, cl: onLoopback(t)}
 	s.cl.adjust = func(_ int, o *Options) { o.Cache = cache }
@@ -135,7 +135,7 @@ func TestLongTenNodes(t *testing.T) {
 	t.Logf("%d bytes of values written in %v", *scaleBytes, time.Since(began).Round(100*time.Millisecond))
 	s.waitBalanced("at first", s.nodes)
 
-	writers := startIncrements(t, []*client.Client{s.nodes[1].client()}, numberedKeys("counter", 8), 8, 0)
+	writers := startIncrements(t, []*client.Client{s.nodes[1].client()}, numberedKeys("counter", 8), 8 /* callers */, 0 /* pause */)
 	s.add()
 	s.cl.WaitReady(len(s.nodes) - 1)
 	s.waitBalanced("a node is added", s.nodes)

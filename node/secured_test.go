@@ -25,7 +25,7 @@ import (
 // responseTimeout is how long the tests of rights wait for one response.
 const responseTimeout = 20 * time.Second
 
-// usualUsers are the rules of the users in these tests. Each has the password NAME-pw.
+// usualUsers has the ACL rules of each user in these tests. A user's password is its name followed by "-pw".
 var usualUsers = map[string]string{
 	"off":      "off ~* &* +@all",
 	"app":      "on ~app:* &app:* +@all -@admin -@dangerous",
@@ -123,7 +123,7 @@ func isVoter(n testNode, group raft.GroupID) bool {
 	return false
 }
 
-// withCerts returns the configuration of a client with these certificates.
+// withCerts returns the configuration of a client that presents the last of the certificates, or none.
 func (s *securedCluster) withCerts(pairs ...tlstest.Pair) *tls.Config {
 	certificate := new(tls.Certificate)
 	for _, pair := range pairs {

@@ -21,7 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/resp"
 )
 
-// servers are the node's servers: gRPC for nodes and clients, RESP and HTTP.
+// servers are the node's servers: gRPC for nodes and clients, RESP, HTTP and etcd.
 type servers struct {
 	grpc   *admitrpc.Server
 	guard  *guard.Guard
@@ -45,7 +45,7 @@ type servers struct {
 	history *requests.History
 }
 
-// startServers begins to serve: gRPC, the controller's loops, the client, RESP and HTTP.
+// startServers begins to serve: gRPC, the controller's loops, the client, RESP, HTTP and etcd.
 // limits has the number of connections for each port.
 func (n *Node) startServers(limits clientLimits) error {
 	s := &n.servers
@@ -142,8 +142,8 @@ func (n *Node) startServers(limits clientLimits) error {
 	return nil
 }
 
-// closeToClients closes the ports that are open, except gRPC: the other nodes need it until
-// the controller and the replica groups' server have closed.
+// closeToClients closes the node's own clients and the open ports except gRPC. The other nodes
+// need the gRPC port until the controller and the replica groups' server have closed.
 func (s *servers) closeToClients(ctx context.Context) error {
 	var errs []error
 	if s.resp != nil {

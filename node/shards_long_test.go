@@ -33,6 +33,7 @@ type shardWorkload struct {
 
 const shardKeys = 100_000
 
+// shardWorkloads lists the name, the number of rounds, the ratioMax and the function of each workload.
 var shardWorkloads = []shardWorkload{
 	{"2,000 SET of new keys", 50, 1.1, func(b *shardBench) { b.pipelines(2000, b.set(0)) }},
 	{"2,000 SET", 24, 1.1, func(b *shardBench) { b.pipelines(2000, b.set(0)) }},

@@ -30,7 +30,7 @@ func TestLongADistantLearnerOfABusyGroupBecomesAVoter(t *testing.T) {
 		defer stop()
 		writers.Go(func() {
 			for tick.Sleep(ctx, 2*time.Millisecond) == nil {
-				// Only the log entry matters.
+				// The result is ignored, because the write only has to add a log entry.
 				writers.Go(func() { _, _ = kv.Put(ctx, "key", nil) })
 			}
 		})

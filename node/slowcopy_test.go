@@ -11,10 +11,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-func TestASlowCopyEndsAtItsFirstAttempt(t *testing.T) { copySlowly(t, 100, true) }
+func TestASlowCopyEndsAtItsFirstAttempt(t *testing.T) {
+	copySlowly(t, 100 /* seconds */, true /* bySnapshot */)
+}
 
 // The entries share their connection with the pings, and each entry takes seconds to send.
-func TestASlowCopyFromTheLogEnds(t *testing.T) { copySlowly(t, 20, false) }
+func TestASlowCopyFromTheLogEnds(t *testing.T) {
+	copySlowly(t, 20 /* seconds */, false /* bySnapshot */)
+}
 
 // copySlowly moves a group to another node while clients write to it. The link is so slow
 // that the copy takes the given number of seconds.

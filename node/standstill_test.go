@@ -30,7 +30,7 @@ func TestANodeSaysThatItStandsStill(t *testing.T) {
 		release := make(chan struct{})
 		resume := sync.OnceFunc(func() { close(release) })
 		t.Cleanup(resume)
-		// Callbacks must not block, so this one makes the worker hang.
+		// The worker runs this callback, so the worker hangs while the callback blocks.
 		stuck.host.Load().ReadIndex(group, multiraft.ReadOptions{}, func(raft.Index, error) { <-release })
 
 		wait.For(t, "the node notices the standstill", func() bool { return stuck.standstillReason() != "" })

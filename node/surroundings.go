@@ -56,7 +56,8 @@ func (s environment) connect(ctx context.Context, addr string) (net.Conn, error)
 	return dialer.DialContext(ctx, "tcp", addr)
 }
 
-// dialOptions returns the options for gRPC connections that do not use a route.
+// dialOptions returns the options for gRPC connections to other nodes. A connection that uses a route must
+// override the dialer.
 func (s environment) dialOptions() []grpc.DialOption {
 	options := wire.NodeDialOptions()
 	if s.dial != nil {

@@ -16,13 +16,13 @@ import (
 
 // security protects the node's connections with TLS, or not at all. With TLS, both ends of a gRPC
 // connection show a certificate. Clients of the RESP port need the password or, if there is none, a
-// certificate. Clients of the HTTP port need neither, because it shows no data
+// certificate. Clients of the HTTP port need no certificate, because that port serves no values
 // (docs/decisions/0005).
 type security struct {
 	// files is nil without TLS.
 	files *tlsfiles.Files
-	// mismatch points to the warning of watchTrust that other nodes reject the new TLS files, if there is one. The field
-	// is nil without TLS.
+	// mismatch holds a warning while watchTrust finds that handshakes with the new TLS files fail. The field is nil
+	// without TLS.
 	mismatch *atomic.Pointer[string]
 }
 
@@ -46,8 +46,8 @@ func (n *Node) openSecurity() error {
 }
 
 // loadTLS loads the TLS files. The certificate has to name the host at which others reach
-// this node. If Listen has a host name and the certificate names only that, not its
-// address, the node advertises the name instead of the address.
+// this node. If Listen has a host name, and the certificate contains that name but not its
+// IP address, the node advertises the name instead of the address.
 func (n *Node) loadTLS() (*tlsfiles.Files, error) {
 	advertised, name := n.listeners.hosts[grpcIndex], n.listeners.ports[grpcIndex].host()
 	files, err := tlsfiles.Load(tlsfiles.Options{Paths: n.options.TLS, Host: advertised, Logger: n.logger})

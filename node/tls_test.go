@@ -42,7 +42,7 @@ func portsOf(n, withPassword testNode) []testPort {
 	a, p := n.Addresses(), withPassword.Addresses()
 	const preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00"
 	return []testPort{
-		// The response is an HTTP/2 SETTINGS frame.
+		// The last field of each port is needsCert. The gRPC port responds with an HTTP/2 SETTINGS frame.
 		{n.cl, "gRPC", a.GRPC, []string{"h2"}, preface, "\x04\x00\x00\x00\x00\x00", true},
 		{n.cl, "RESP", a.RESP, nil, "PING\r\n", "+PONG\r\n", true},
 		{n.cl, "RESP with a password", p.RESP, nil, "PING\r\n", "-NOAUTH", false},

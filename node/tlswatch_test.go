@@ -16,6 +16,8 @@ func TestReplacingTheCAInTheWrongOrder(t *testing.T) {
 		cl.adjust = func(i int, o *Options) { o.TLS = tlsFiles(t, oldCA, cl.Nodes[i].Host) }
 		cl.TLS = &tls.Config{RootCAs: oldCA.Pool(), Certificates: []tls.Certificate{oldCA.Client(t).TLS(t)}}
 		nodes := cl.createCluster(3)
+		// step gives the changed nodes new certificates from signer, and a new list of trusted CAs. It then checks that
+		// the status has a warning only if wantWarning is true.
 		step := func(what string, wantWarning bool, changed []testNode, signer *tlstest.CA, trusted ...*tlstest.CA) {
 			t.Helper()
 			for _, n := range changed {

@@ -120,7 +120,7 @@ func TestWatchesGoOnWhereShardsMove(t *testing.T) {
 		}
 		readers.Go(func() { followWithResumes(t, clients, w, resumedState, done) })
 
-		writers := startIncrements(t, clients, keys, 8, 10*time.Millisecond)
+		writers := startIncrements(t, clients, keys, 8 /* callers */, 10*time.Millisecond)
 		ctrl := nodes[1].ctrl
 		const moves = 12
 		resetsAllowed := map[*watchState]int{resumedState: moves}
@@ -257,7 +257,7 @@ func TestWatchEventsAddUpToTheStateAcrossRestarts(t *testing.T) {
 		var readers sync.WaitGroup
 		done := make(chan struct{})
 		state := newWatchState("prefix")
-		writers := startIncrements(t, []*client.Client{c}, keys, 8, 10*time.Millisecond)
+		writers := startIncrements(t, []*client.Client{c}, keys, 8 /* callers */, 10*time.Millisecond)
 		w, err := c.WatchPrefix(t.Context(), "n:", client.WithState())
 		if err != nil {
 			t.Fatal(err)
