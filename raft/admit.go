@@ -22,7 +22,7 @@ const (
 // have added the sender, and a server must process such requests (thesis
 // section 4.1). Replies from non-members are refused by the handlers. After
 // Recover has forced a group back into service, the group ignores the replicas
-// that it was recovered without.
+// that the recovery has left out.
 func (r *Raft) admit(m *Message) error {
 	switch {
 	case m.Group != r.group:

@@ -17,9 +17,9 @@ type delivery struct {
 type deliveredBatch struct {
 	last  Index
 	bytes int
-	// ownBytes is the size of the entries that this replica appended as a leader,
-	// in the term that the next field holds. They count towards
-	// leadership.pendingBytes until they are applied.
+	// ownBytes is the size of the entries that this replica appended as the leader
+	// of deliveredBatch.term. They count towards leadership.pendingBytes until they
+	// are applied.
 	ownBytes int
 	term     Term
 }

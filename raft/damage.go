@@ -35,8 +35,8 @@ func (r *Raft) Damage() Damage { return r.damage }
 func (r *Raft) HoldEntries(hold bool) { r.holding = hold }
 
 // Applies reports whether the replica hands out committed entries to be
-// applied. It does not if its damage is Halted, or if HoldEntries has paused
-// it.
+// applied. The result is false if its damage is Halted, or if it is not the
+// leader and HoldEntries has paused it.
 func (r *Raft) Applies() bool { return r.damage != Halted && (!r.holding || r.role == Leader) }
 
 // replacesState reports whether a snapshot at index may replace the state. A damaged replica also accepts a snapshot at

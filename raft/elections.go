@@ -66,8 +66,8 @@ func (r *Raft) tickFollower() {
 	r.resetElectionTimer()
 }
 
-// mayCampaign reports whether this replica may start an election. It must not
-// be suspect (its log must not have lost entries). It must be a voter in the
+// mayCampaign reports whether this replica may start an election. A suspect
+// replica may not, because its log may have lost entries. The replica must be a voter in the
 // current membership, or in an earlier one that takes effect again if the log
 // is truncated. Thesis section 4.2.2: a server that is not part of its own
 // latest configuration must still start elections, because until that
@@ -135,8 +135,8 @@ func (r *Raft) preCampaign() {
 	r.election.refused = r.election.refused[:0]
 	r.election.transfer = false
 	r.election.ownVoteSeq = 0
-	r.askForVotes(r.currentTerm+1, true)
-	r.countVote(r.self, true)
+	r.askForVotes(r.currentTerm+1, true /* preVote */)
+	r.countVote(r.self, true /* granted */)
 }
 
 // campaign starts an election (section 5.2): the replica enters a new term and
@@ -152,7 +152,7 @@ func (r *Raft) campaign(transfer bool) {
 	r.election.refused = r.election.refused[:0]
 	r.election.transfer = transfer
 	r.election.ownVoteSeq = r.disk.hardSeq
-	r.askForVotes(r.currentTerm, false)
+	r.askForVotes(r.currentTerm, false /* preVote */)
 }
 
 func (r *Raft) askForVotes(term Term, preVote bool) {
@@ -251,7 +251,7 @@ func (r *Raft) countOwnVote() {
 	e := &r.election
 	if r.role == Candidate && e.ownVoteSeq != 0 && e.ownVoteSeq <= r.disk.ackedSeq {
 		e.ownVoteSeq = 0
-		r.countVote(r.self, true)
+		r.countVote(r.self, true /* granted */)
 	}
 }
 
@@ -270,7 +270,7 @@ func (r *Raft) countVote(from ReplicaID, granted bool) {
 	canStillWin := members.hasQuorum(func(id ReplicaID) bool { return !slices.Contains(e.refused, id) })
 	switch {
 	case won && r.role == PreCandidate:
-		r.campaign(false)
+		r.campaign(false /* transfer */)
 	case won:
 		r.becomeLeader(e.granted)
 	case !canStillWin:

@@ -47,7 +47,7 @@ var (
 	ErrWrongGroup = errors.New("raft: message of another group")
 	// ErrWrongReplica means that the message is for another replica.
 	ErrWrongReplica = errors.New("raft: message for another replica")
-	// ErrTermJump means that the term is so far ahead that no series of elections can have reached it.
+	// ErrTermJump means that the term is 0, or so far ahead that no series of elections can have reached it.
 	ErrTermJump = errors.New("raft: message with an impossible term")
 	// ErrBadMessage means that the message is malformed. For example, its entries are out of order or a membership does
 	// not decode.
