@@ -12,7 +12,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// trackedMax limits the memory of WrittenKeys to 32 MiB. Keys with higher numbers stay in the store.
+// trackedMax limits the memory of WrittenKeys to 32 MiB. Keys with higher numbers are not recorded, so Delete
+// leaves them in the store.
 const trackedMax = 1 << 28
 
 const keyPrefix = "bench-"
