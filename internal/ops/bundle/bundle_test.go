@@ -18,8 +18,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-func TestTextsLoseTheirData(t *testing.T) {
+func TestKeysAndCredentialsInTextsAreRedacted(t *testing.T) {
 	r := newRedactor(&flotillav1.ShardMap{ClusterId: "0123456789abcdef01234567", Nodes: []*flotillav1.Node{{Name: "n1", Zone: "zürich"}}})
+	// In a wanted text, # stands for a redacted part. An empty one means that the text must not change.
 	for text, want := range map[string]string{
 		`"n1" joined, zone "zürich"`:                                "",
 		"the node's log took 3µs in 0123456789abcdef01234567 twice": "",

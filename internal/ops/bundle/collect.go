@@ -22,11 +22,11 @@ import (
 )
 
 const (
-	// nodesAtOnce limits the nodes that are asked at the same time, and so the files in memory.
+	// nodesAtOnce limits how many nodes are asked at the same time. That also limits how many files are in memory.
 	nodesAtOnce = 32
 	// responseTimeout is how long a node may take for a file. After that, the file is left out of the bundle.
 	responseTimeout = 10 * time.Second
-	// attemptsMax limits the nodes that are asked for a file that any of them could give.
+	// attemptsMax is how many nodes are tried, one after another, for a file that describes the whole cluster.
 	attemptsMax = 3
 )
 
@@ -170,7 +170,7 @@ func (c *collector) addFile(ctx context.Context, conn grpc.ClientConnInterface, 
 	return nil
 }
 
-// query is a call that nodes of earlier releases know too.
+// query fetches a message from a node without the Diagnostics service, so it also works with earlier releases.
 type query func(context.Context, grpc.ClientConnInterface) (proto.Message, error)
 
 func (c *collector) addResponse(ctx context.Context, name string, conn grpc.ClientConnInterface, ask query) error {

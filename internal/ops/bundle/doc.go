@@ -6,12 +6,13 @@
 //	flotilla-bundle/
 //	  summary.txt                 when it was made, and what is missing
 //	  status.json, map.json       the cluster
-//	  events.json, settings.json  from the most recent replica of the config group
+//	  events.json, settings.json  from the most up-to-date replica of the config group
 //	  nodes/ID-NAME/              report.json, options.json, log.txt, metrics.txt, goroutines.txt, heap.pprof, cpu.pprof
 //
 // # What stays out
 //
-// A bundle has no values, key names or secrets. Profiles have only functions and counts. Messages lose all fields of the
-// type bytes, and log lines all attributes of unknown types. Any other text passes [redactor.text]. That relies on one rule
-// for the rest of the code: a message that names a key or a value quotes it.
+// A bundle has no values, key names or secrets. Profiles have only functions and counts. Protobuf messages lose all
+// their bytes and map fields. Log lines lose the values of attributes of unknown types. Their remaining text is filtered
+// by [redactor.text]. That filter relies on one rule for the rest of the code: an error or a log line that names a key
+// or a value must quote it.
 package bundle

@@ -25,7 +25,7 @@ const (
 	textOverhead = 48
 )
 
-// Log keeps the latest log lines of a node from the level Info on. The zero value is ready to use.
+// Log keeps the latest log lines of a node, at level Info and above. The zero value is ready to use.
 type Log struct {
 	mu         sync.Mutex // mu guards the fields below.
 	lastNumber uint64
@@ -34,7 +34,7 @@ type Log struct {
 	problems, others lineQueue
 }
 
-// lineQueue is a queue, the oldest first.
+// lineQueue holds log lines, oldest first, and their total size.
 type lineQueue struct {
 	lines []line
 	bytes int

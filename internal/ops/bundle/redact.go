@@ -24,7 +24,7 @@ var (
 	urlQuery = regexp.MustCompile(`(://[^\s?]*\?)[^\s"]*`)
 )
 
-// redactor removes what may be data or a secret. Its value is the set of names that may stay.
+// redactor removes what may be data or a secret. The map holds the names that are safe to show.
 type redactor map[string]bool
 
 // newRedactor returns a redactor that keeps the names of a cluster, its nodes and their zones. m may be nil.
@@ -78,7 +78,7 @@ func (r redactor) json(m proto.Message) ([]byte, error) {
 	return protojson.MarshalOptions{Multiline: true, UseProtoNames: true}.Marshal(m)
 }
 
-// message redacts all fields, so that it also covers those that later releases add.
+// message redacts m in place. It visits the fields by reflection, so it also covers those that later releases add.
 func (r redactor) message(m protoreflect.Message) {
 	switch v := m.Interface().(type) {
 	case *flotillav1.Event:

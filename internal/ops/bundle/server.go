@@ -51,7 +51,7 @@ type Sources struct {
 type Server struct {
 	flotillav1.UnimplementedDiagnosticsServer
 	sources Sources
-	// semaphores lets one call at a time make each file. Further calls wait.
+	// semaphores has a semaphore for each file name, so that only one call at a time makes that file. Other calls wait.
 	semaphores map[string]chan struct{}
 }
 
