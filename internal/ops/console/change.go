@@ -80,8 +80,8 @@ func addMap[K comparable, V any](patch map[string]any, name string, before, afte
 }
 
 // patchFrom returns the merge patch that turns oldValue into newValue. Thousands of loads and groups may change at
-// once, so it returns their complete values instead of computing a diff. That is a valid patch unless the hot keys of a
-// load have disappeared.
+// once, so for these it returns the complete value instead of computing a diff. The exception is a load that has lost
+// all its hot keys: its complete value omits them, so the page would keep the old ones.
 func patchFrom(oldValue, newValue any) any {
 	switch newValue := newValue.(type) {
 	case Group:

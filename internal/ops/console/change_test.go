@@ -69,14 +69,14 @@ func TestChangesLeadToTheState(t *testing.T) {
 			after.Groups = before.Groups
 			after.Shards = before.Shards
 		}
-		change := changeOf(before, after, true)
+		change := changeOf(before, after, true /* timeDue */)
 		for viewers := range audienceCount {
 			page := merge(decoded(t, encode(before.shownTo(viewers))), decoded(t, encode(shownTo(viewers, change, before, after))))
 			if want := merge(nil, decoded(t, encode(after.shownTo(viewers)))); !reflect.DeepEqual(merge(nil, page), want) {
 				t.Fatalf("the page has\n%v, want\n%v", page, want)
 			}
 		}
-		if emptyChange := changeOf(after, after, false); len(emptyChange) > 0 {
+		if emptyChange := changeOf(after, after, false /* timeDue */); len(emptyChange) > 0 {
 			t.Fatalf("nothing has changed, but the change is %v", emptyChange)
 		}
 	})

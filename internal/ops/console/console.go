@@ -31,7 +31,7 @@ type Observer interface {
 // Options configures a Console. All fields are required.
 type Options struct {
 	Cluster Cluster
-	// NewObserver is called when the first page is opened.
+	// NewObserver is called whenever polling starts, that is, when a page is opened while no other page is open.
 	NewObserver func() Observer
 	// Map returns the node's latest shard map, or nil if it has none.
 	Map func() *shardmap.Map

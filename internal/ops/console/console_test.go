@@ -145,9 +145,10 @@ func (p *page) summary() string {
 	return p.state.(map[string]any)["health"].(map[string]any)["summary"].(string)
 }
 
+// TestLive checks that open pages get the state first and then its changes, and that polling stops when they close.
 func TestLive(t *testing.T) {
 	cluster := new(fakeCluster)
-	_, url := serve(t, cluster, false)
+	_, url := serve(t, cluster, false /* keyNames */)
 	first, second := openPage(t, url), openPage(t, url)
 	for _, p := range []*page{first, second} {
 		if event := p.next(); event != "state" || p.summary() != "All 2 groups serve, and all 3 nodes are up." {
@@ -183,7 +184,7 @@ func TestLive(t *testing.T) {
 }
 
 func TestKeyNames(t *testing.T) {
-	_, url := serve(t, new(fakeCluster), true)
+	_, url := serve(t, new(fakeCluster), true /* keyNames */)
 	p := openPage(t, url)
 	p.next()
 	if text := string(encode(p.state)); !strings.Contains(text, `\u003cimg src=x\u003e`) {
@@ -203,7 +204,7 @@ func TestReload(t *testing.T) {
 }
 
 func TestCloseEndsStreams(t *testing.T) {
-	c, url := serve(t, new(fakeCluster), false)
+	c, url := serve(t, new(fakeCluster), false /* keyNames */)
 	p := openPage(t, url)
 	p.next()
 	c.Close()
@@ -233,7 +234,7 @@ func TestNoLinkBeginsAtTheRoot(t *testing.T) {
 }
 
 func TestResources(t *testing.T) {
-	_, url := serve(t, new(fakeCluster), false)
+	_, url := serve(t, new(fakeCluster), false /* keyNames */)
 	for path, want := range map[string]struct {
 		code int
 		text string

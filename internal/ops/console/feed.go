@@ -62,7 +62,8 @@ var (
 	errStopping     = errors.New("the node is stopping")
 )
 
-// follow sends the current state to a listener, and then each change. It returns when ctx ends or send fails.
+// follow sends the current state to a listener, and then each change. It returns when ctx ends, send fails or the
+// feed is closed.
 func (f *feed) follow(ctx context.Context, viewers audience, send func(event string, data []byte) error) error {
 	if err := f.join(viewers); err != nil {
 		return err

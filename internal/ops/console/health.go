@@ -16,7 +16,7 @@ const (
 	configGroup = 1
 )
 
-// healthOf formats the judgement of a status for the page.
+// healthOf formats health, the result of report.Judge for the status s, for the page.
 func healthOf(s *flotillav1.ClusterStatus, health report.Health, now time.Time) Health {
 	h := Health{Level: string(health.Level)}
 	for i, c := range health.Concerns {

@@ -23,6 +23,8 @@ func TestHealth(t *testing.T) {
 		change(s)
 		return s
 	}
+	// down marks the node at index i, whose ID is i+1, as down since some time ago. replaced is the time until its
+	// replicas are rebuilt elsewhere, or 0 if that is not planned.
 	down := func(s *flotillav1.ClusterStatus, i int, since, replaced time.Duration) {
 		s.Nodes[i].Node.State = "down"
 		s.Nodes[i].DownSinceMs = now.Add(-since).UnixMilli()
@@ -34,7 +36,7 @@ func TestHealth(t *testing.T) {
 		status  *flotillav1.ClusterStatus
 		level   string
 		summary string
-		// first is a prefix of the first problem, followed by its command.
+		// first is a prefix of "TEXT: COMMAND" for the first problem.
 		first string
 	}{
 		"healthy": {cluster(func(*flotillav1.ClusterStatus) {}), "ok", "All 4 groups serve, and all 4 nodes are up. The data survives 1 more node failure.", ""},

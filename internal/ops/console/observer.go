@@ -23,7 +23,7 @@ const (
 	loadsEvery = 3 * time.Second
 	eventsMax  = 200
 	movesMax   = 200
-	// textBytesMax limits a reason or a similar text.
+	// textBytesMax limits each free-form text of a move or an event, such as its reason.
 	textBytesMax = 300
 )
 
@@ -246,8 +246,8 @@ func withoutQuorum(s *flotillav1.ClusterStatus) map[uint64]bool {
 	return lost
 }
 
-// lagStep is the unit to which lags are rounded down. A follower of a busy group is always up to that many entries
-// behind.
+// lagStep is the unit to which lags are rounded down. It is normal for a follower of a busy group to be up to that
+// many entries behind.
 const lagStep = 256
 
 func roundLag(lag int64) int64 {
@@ -278,8 +278,8 @@ func hotKeys(hot []*flotillav1.HotKey) (keys []HotKey) {
 	return keys
 }
 
-// smooth rounds the current value down to two significant digits. If that value is within 10 % of the previous one, it
-// returns the previous one, so that the page does not flicker.
+// smooth returns previous if current is within 10 % of it, so that the page does not flicker. Otherwise it rounds
+// current down to two significant digits. With a previous value of 0, it only rounds.
 func smooth(previous, current uint64) uint64 {
 	if diff := max(previous, current) - min(previous, current); previous > 0 && diff < previous/10 {
 		return previous

@@ -200,7 +200,7 @@ type Event struct {
 	Reason string `json:"reason"`
 	// User is the user who gave the order.
 	User string `json:"user,omitempty"`
-	// Decision is the ID to pass to /console/why.
+	// Decision is the ID of the planner's decision. /console/why?decision=ID explains it.
 	Decision uint64 `json:"decision,omitempty"`
 }
 
