@@ -7,8 +7,8 @@ import (
 )
 
 // probeBacklen finds out how the server encodes the back length of a listpack entry, which differs between servers. It
-// has the server write a listpack, and looks at the result. It overwrites the given key, which the caller must send
-// next.
+// has the server write a listpack, and looks at the result. It uses the given key for that listpack, so the caller
+// must send the key's real value next.
 func (s *server) probeBacklen(ctx context.Context, db int, key []byte) (rdb.Backlen, error) {
 	if err := s.queue(ctx, db, []byte("UNLINK"), key); err != nil {
 		return 0, err

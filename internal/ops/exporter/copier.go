@@ -19,7 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// A key of more than largeBytes is sent at most once in largeEvery, and at the end.
+// A key of more than largeBytes is sent at most once per largeEvery. The final pass sends it without that delay.
 const (
 	largeBytes = 1 << 20
 	largeEvery = time.Minute
@@ -70,7 +70,7 @@ func (c *copier) inShard(shard shardmap.ShardID, do func(*rebuild.View) error) e
 func (c *copier) eachKey(ctx context.Context, expiryCutoff int64, visit func(*rebuild.View, rebuild.Record) error) error {
 	for shard := range c.mirror.Last.Shards {
 		err := c.inShard(shardmap.ShardID(shard), func(view *rebuild.View) error {
-			return view.Records(expiryCutoff, false, func(r rebuild.Record) error {
+			return view.Records(expiryCutoff, false /* visitPages */, func(r rebuild.Record) error {
 				if err := ctx.Err(); err != nil {
 					return err
 				}
@@ -303,7 +303,7 @@ func (c *copier) compare(ctx context.Context) error {
 	actual := keyCounts(info)
 	expectedMin := map[int]int64{0: 1}
 	expectedMax := map[int]int64{0: 1}
-	err = c.eachKey(ctx, 0, func(_ *rebuild.View, r rebuild.Record) error {
+	err = c.eachKey(ctx, 0 /* expiryCutoff */, func(_ *rebuild.View, r rebuild.Record) error {
 		if db, _ := keyname.Split(r.Name); !isEtcd(r) && string(r.Name) != markKey {
 			expectedMax[db]++
 			if !hasTimedFields(r) && (r.Expires == 0 || r.Expires > max(c.now, countedAt.UnixMilli()+1)) {

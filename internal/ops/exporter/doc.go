@@ -3,11 +3,11 @@
 //
 //  1. Check that the server is an empty master of version 7.0 or later, and that it can store all keys.
 //  2. Send each key with RESTORE. A mark, the key flotilla:export, says that the server holds an unfinished export.
-//  3. For each record of the archive, send the complete value of each changed key. So it does not matter if a key
-//     expires at the server before its renewal arrives. Large keys are sent at most once a minute.
-//  4. At the first new record that is frozen, resolve the transactions in progress, send the remaining changes, and
-//     compare the key counts. If a later record shows that the cluster has stayed frozen, remove the mark. Only then
-//     does the server hold a consistent snapshot of the cluster.
+//  3. For each record of the archive, send the complete value of each changed key. So a key that expires at the
+//     server comes back if the cluster has extended its TTL. Large keys are sent at most once a minute.
+//  4. At the first new record that shows the cluster as frozen, resolve the transactions in progress, send the
+//     remaining changes, and compare the key counts. If a later record shows that the cluster has stayed frozen,
+//     remove the mark. Only then does the server hold a consistent snapshot of the cluster.
 //
 // If the connection breaks, a range of keys is cleared, or the archive has a gap, the exporter deletes its keys and
 // starts again at step 1.

@@ -16,7 +16,7 @@ import (
 // retryPause is the time until an export tries again after it has failed.
 const retryPause = time.Second
 
-// waitNoticeAfter is how long an export waits for its last record before it tells the user.
+// waitNoticeAfter is how long an export waits for the record that confirms the freeze before it tells the user.
 const waitNoticeAfter = 10 * time.Second
 
 // Export copies a cluster from its archive into a Redis server.
@@ -34,7 +34,7 @@ type Export struct {
 	clusterID string
 	// mirror is nil if it must be rebuilt.
 	mirror *backup.Mirror
-	// firstCut is the cut at which the first mirror started.
+	// firstCut is the cut (the point in time) of the archive's latest record when the first mirror was opened.
 	firstCut int64
 	// server is nil while there is no connection.
 	server *server
@@ -53,8 +53,8 @@ func permanentErrorf(format string, args ...any) error {
 	return permanentError{fmt.Errorf(format, args...)}
 }
 
-// Run exports until the cluster is frozen and the server has all keys, and returns their number. Once it has reached
-// the location and the server, it waits out their failures.
+// Run exports until the cluster is frozen and the server has all keys, and returns their number. It fails if it cannot
+// reach the repository or the server at the start. Later, it retries after temporary failures of either.
 func (e *Export) Run(ctx context.Context) (keys int64, err error) {
 	if e.clusterID, err = e.Repository.Owner(ctx); err != nil {
 		return 0, err
@@ -123,7 +123,8 @@ func (e *Export) turn(ctx context.Context) (done bool, err error) {
 	if err != nil || !hasNewRecords && e.copier != nil {
 		return false, err
 	}
-	// A frozen record from before the start proves nothing: the archive may have stopped before the freeze was undone.
+	// Only records from after the start of the export count. An older one may show a freeze that was undone after
+	// archiving had stopped.
 	var freezeWatch *backup.FreezeWatch
 	if e.mirror.Last.Cut > e.firstCut && !e.mirror.IsBehind() {
 		freezeWatch, err = e.mirror.WatchFreeze(ctx)
@@ -162,7 +163,7 @@ func (e *Export) catchUp(ctx context.Context) (hasNewRecords bool, err error) {
 	if err := e.checkOwner(ctx); err != nil {
 		return false, err
 	}
-	return e.mirror.CatchUp(ctx, false)
+	return e.mirror.CatchUp(ctx, false /* listAll */)
 }
 
 func (e *Export) checkOwner(ctx context.Context) error {
@@ -222,8 +223,8 @@ func (e *Export) send(ctx context.Context, freezeWatch *backup.FreezeWatch) (err
 	return e.finish(ctx, freezeWatch)
 }
 
-// finish ends the export if the cluster is still frozen. It first notes that at the location, so that the freeze can no
-// longer be undone by mistake.
+// finish ends the export if the cluster is still frozen. It first records in the repository that the cluster has been
+// exported, so that the freeze can no longer be undone by mistake.
 func (e *Export) finish(ctx context.Context, freezeWatch *backup.FreezeWatch) error {
 	// Read the ownership before verifying the freeze; see backup.Thaw.
 	oldOwnership, err := e.Repository.Ownership(ctx)

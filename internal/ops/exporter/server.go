@@ -44,7 +44,7 @@ type server struct {
 
 	// mayEvict is true if the server evicts keys when its memory is full.
 	mayEvict bool
-	// evictedAtStart is how many keys it had evicted when the export connected. All keys are sent after that.
+	// evictedAtStart is how many keys the server had evicted when the export connected. All keys are sent after that.
 	evictedAtStart int64
 
 	batch []command
@@ -113,8 +113,8 @@ func (s *server) check(ctx context.Context) error {
 	return nil
 }
 
-// checkEvicted fails if the server has evicted keys of the export. The number of keys need not show that, because keys
-// and fields that expire make it inexact.
+// checkEvicted fails if the server has evicted keys of the export. Comparing key counts could miss an eviction,
+// because a missing key might just have expired.
 func (s *server) checkEvicted(stats remote.Info) error {
 	if n := stats.Int("evicted_keys") - s.evictedAtStart; n > 0 {
 		return permanentErrorf("%s has evicted %d of the exported keys: raise its maxmemory, set its maxmemory-policy to "+
@@ -197,8 +197,9 @@ func (s *server) queue(ctx context.Context, db int, args ...[]byte) error {
 	return s.flush(ctx)
 }
 
-// watchedTries is how often a batch is tried with all its keys watched. Expiring keys and fields also abort a
-// transaction, and may do so every time. So one last attempt watches only the mark.
+// watchedTries is how often a batch is tried with all its keys watched. A watched key or field that expires also
+// aborts the transaction, and that may happen on every attempt. So one last attempt watches only the batch's last key,
+// which is the mark.
 const watchedTries = 5
 
 // flush runs the batch as one transaction, unless another client has written to the server. Even with an empty batch,
