@@ -56,8 +56,9 @@ const (
 
 var errRefused = errors.New("refused")
 
-// enter takes the lock after a short pause, so that operations overlap. It
-// reports whether this operation should be faulty.
+// enter counts an operation, and stops the recording once there are enough. It
+// takes the lock after a short pause, so that operations overlap. It reports
+// whether this operation should be faulty.
 func (c *fakeStore) enter(kind Kind) (faulty bool, leave func()) {
 	pause := func() { time.Sleep(time.Duration(rand.IntN(50)) * time.Microsecond) }
 	pause()
@@ -141,7 +142,7 @@ func (c *fakeStore) Incr(_ context.Context, key string, by int64) (int64, error)
 	n, _ := strconv.ParseInt(string(c.items[key].Value), 10, 64)
 	value := n + by
 	if faulty && c.fault == faultTwice {
-		c.write(false, key, decimal(value+by))
+		c.write(false /* faulty */, key, decimal(value+by))
 		return value, nil
 	}
 	_, err := c.write(faulty, key, decimal(value))

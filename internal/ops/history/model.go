@@ -29,8 +29,8 @@ func model() porcupine.Model {
 	}
 }
 
-// hash lets porcupine find equal states quickly. The same set of operations can lead to many
-// states.
+// hash lets porcupine find equal states quickly. That matters because the same set of operations
+// leads to many different states, depending on their order.
 func (s keyState) hash() uint64 {
 	// The multiplier is 2^64 divided by the golden ratio.
 	const multiplier = 0x9E3779B97F4A7C15
@@ -68,7 +68,7 @@ func step(s keyState, op Op) (bool, any) {
 		if !isOpen && op.Result != next {
 			return false, s
 		}
-		return s.write(next, 0, true)
+		return s.write(next, 0 /* version */, true /* versionUnknown */)
 	}
 	conditionHolds := s.present == op.HasOld && (!s.present || s.value == op.Old)
 	switch {

@@ -30,7 +30,7 @@ type Plan struct {
 	Pause time.Duration
 	// Prefix is prepended to all keys. No other client may use it.
 	Prefix string
-	// Reads lists read options. Each read uses one of them or none, with equal probability.
+	// Reads lists read options. Each read picks one of them at random, or uses no option. All choices are equally likely.
 	Reads []client.ReadOption
 	// Seed seeds the random choice of operations.
 	Seed uint64
