@@ -37,8 +37,8 @@ type applier struct {
 
 	// targetSteps is the target number of steps in a transaction. See resize.
 	targetSteps int
-	// stepLimit is the hard limit of steps, which may split a transaction of the source. It halves after a failure, and
-	// doubles after a success.
+	// stepLimit is the most steps that a transaction may have, even if that splits a MULTI block of the source. It
+	// halves after a failure, and doubles after a success.
 	stepLimit int
 
 	// hasAnnounced is true if the method announce has run since the last attempt.
@@ -78,8 +78,8 @@ func (s *stream) apply(ctx context.Context, start position) (err error) {
 }
 
 // waitForCommands waits for more commands. If the stored position has an outdated replication ID, HasPending flag or
-// list of servers, it updates the position instead, because Finish depends on these. handledBytes is the number of
-// bytes of the spool in which nothing is left to apply.
+// list of servers, it updates the position instead, because Finish depends on these. All complete transactions in
+// the first handledBytes bytes of the spool have been applied.
 func (a *applier) waitForCommands(ctx context.Context, handledBytes int64) error {
 	if _, start := a.masterAndStart(); start.ID != a.position.ID || a.position.HasPending || a.knownServers() != a.position.Servers {
 		return a.tryCommit(ctx, nil)
@@ -168,7 +168,8 @@ func (a *applier) tryCommit(ctx context.Context, steps []step) error {
 	return a.handleFailure(ctx, steps, failure)
 }
 
-// resize makes transactions as large as the cluster can take within commitTarget. That depends on the commands.
+// resize adjusts targetSteps after a transaction, so that later ones are as large as the cluster can commit within
+// commitTarget. No fixed size would do, because the cost of a step depends on its command.
 func (a *applier) resize(steps int, took time.Duration) {
 	switch {
 	case took > commitTarget:
@@ -209,7 +210,7 @@ func (a *applier) handleFailure(ctx context.Context, steps []step, failure error
 		return nil
 	case len(steps) == 1 && a.singleStepFailures < singleStepTries:
 	case len(steps) == 1 && steps[0].flushes && (isRefused || !isFinal(failure)):
-		return copyAgainError{errors.New("the source was flushed, and that deletes too many keys for one step"), false}
+		return copyAgainError{errors.New("the source was flushed, and that deletes too many keys for one step"), false /* isLikelyToRecur */}
 	case isRefused && len(steps) == 1:
 		return stuckErrorf("cannot apply %v: %w", steps[0], failure)
 	case isFinal(failure) || time.Since(a.firstFailureAt) > outageMax:

@@ -16,7 +16,7 @@ const (
 	backlogDefault = 1 << 20
 	// backlogMin is the size of the smallest backlog that Redis allows.
 	backlogMin = 16 << 10
-	// A backlog counts as small if it takes at most 1/backlogShare of maxmemory.
+	// A backlog counts as small if it takes at most 1/backlogShare of maxmemory, or at most backlogDefault.
 	backlogShare = 10
 )
 
@@ -39,7 +39,8 @@ func (m *master) hasSmallBacklog() bool {
 	return m.maxMemory() == 0 || m.backlogBytes() <= max(backlogDefault, m.maxMemory()/backlogShare)
 }
 
-// isCache reports whether the master seems to evict keys on purpose: it has done so, and not because of its backlog.
+// isCache reports whether the master seems to evict keys on purpose: it has evicted some, and its backlog is too small
+// to be the cause.
 func (m *master) isCache() bool { return m.mayEvict() && m.evictedKeys() > 0 && m.hasSmallBacklog() }
 
 // safeBacklog returns the largest backlog to suggest. It leaves half of the free memory for new keys.
@@ -57,7 +58,7 @@ func setBacklogCommand(bytes int64) string {
 	return fmt.Sprintf("CONFIG SET repl-backlog-size %dmb", bytes>>20)
 }
 
-// hasRoomForBacklog reports whether a backlog of at least twice the size is safe.
+// hasRoomForBacklog reports whether the backlog could safely grow to at least twice its current size.
 func (m *master) hasRoomForBacklog() bool { return m.safeBacklog()/2 >= m.backlogBytes() }
 
 // backlogAdvice says how to get a larger backlog without losing keys.

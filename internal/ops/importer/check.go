@@ -16,7 +16,8 @@ import (
 // listedProblemsMax is how many unsupported keys and commands are reported individually. The rest are only counted.
 const listedProblemsMax = 1000
 
-// smallBytes is the encoded size up to which a value is certain to fit, however well it is compressed.
+// smallBytes is the encoded size up to which a value is certain to fit into Flotilla's limits, however much it grows
+// when it is decompressed.
 const smallBytes = 32 << 10
 
 // problemList collects all problems that prevent an import, so that the operator sees them in one run.
@@ -29,7 +30,8 @@ type problemList struct {
 	errs                      []error
 }
 
-// list tells the operator about one key or command. The caller must also record a failure.
+// list tells the operator about one key or command. That alone does not fail the import, so the caller must also call
+// record.
 func (f *problemList) list(format string, args ...any) {
 	f.listedCount++
 	switch {

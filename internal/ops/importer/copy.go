@@ -120,9 +120,9 @@ func sizeOf(dumps []*dump) (bytes int64) {
 // replace replaces the cluster's keys with those of the dumps, which must have been checked. The given positions are
 // those that this process has claimed. replace returns the new positions, which still mark the copy as incomplete.
 //
-// Another importer may claim the positions at any time, and then also fences the cluster (makes it refuse the writes of
-// earlier importers) and clears it. So this process's copy is intact only if its last fence succeeds, and the positions
-// are unchanged since it cleared the cluster.
+// Another importer may claim the positions at any time. It then fences the cluster, so that the writes of this process
+// are refused, and clears it. So this process's copy is intact only if its last fence succeeds, and the positions are
+// unchanged since it cleared the cluster.
 func (im *Import) replace(ctx context.Context, positions []position, dumps []*dump) (_ []position, counts Counts, err error) {
 	im.begin(Writing, sizeOf(dumps))
 	positions, err = im.swap(ctx, positions, make([]position, len(positions)))

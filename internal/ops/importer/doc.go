@@ -6,10 +6,11 @@
 //   - The source is the server or Redis Cluster whose data is imported. It has one or more masters.
 //   - A step is one command of a master's stream. The spool holds the part of the stream that is not applied yet.
 //   - A position is a key in the cluster that says how much of one master's data the cluster has.
-//   - To announce commands is to note in the position that more are waiting, before a commit that may take long.
+//   - To announce commands is to note in the position that they are waiting, before a commit that may take long.
 //   - To seal an import is to note in the first position that the cluster has all writes.
 //   - To fence is to make the cluster refuse the writes of earlier importers.
-//   - A held clock does not pass a limit that the importer sets, so that no key expires before its last renewal arrives.
+//   - A held clock stops at a limit that the importer sets. So no key expires while a command that extends its TTL is
+//     still on the way.
 //   - The base of an AOF is its RDB part, and its logs are the commands after the base.
 //   - A dump is an RDB file in memory. A spare is a copy that stays on disk in case the import dies (spare.go).
 //   - A fork is a failover to a replica that lacks the last writes of its master.

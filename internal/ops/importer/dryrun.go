@@ -50,7 +50,7 @@ func (im *Import) CheckLive(ctx context.Context, source remote.Server) (counts C
 	return counts, problems.err(ctx)
 }
 
-// findTarget fails if the cluster would refuse an import. It sets im.target if one is under way.
+// findTarget fails if the cluster would refuse an import. It sets im.target if an import is already under way.
 func (im *Import) findTarget(ctx context.Context) error {
 	heldUntil, err := backup.CheckImport(ctx, im.options.Nodes, Name)
 	if err != nil {
@@ -88,7 +88,7 @@ func (f *problemList) checkMaster(ctx context.Context, m *master) (keys int64) {
 	}
 	f.record(f.im.checkSource([]*master{m}))
 	if m.checkBacklog() != nil {
-		// A dry run must not cause evictions, even if the import may.
+		// A dry run must not cause evictions, even if --accept-loss would allow them in a real import.
 		f.record(fmt.Errorf("the keys of %s were not checked, because a copy would fill its backlog", m.server.Addr))
 		return 0
 	}

@@ -16,7 +16,7 @@ const (
 )
 
 // nameIndex finds keys that occur in several inputs. It spreads their names over temporary files by a hash, so that
-// only those of one file have to be in memory at a time. A record is the number of the input and the length of the
+// only one such bucket has to be in memory at a time. A record is the number of the input and the length of the
 // name, with 4 bytes each, and then the name.
 type nameIndex struct {
 	seed    maphash.Seed

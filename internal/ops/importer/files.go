@@ -32,8 +32,8 @@ var (
 // FromFiles imports files, and opens the cluster. It leaves the cluster untouched if a file is damaged or incomplete, or
 // contains unsupported data.
 func (im *Import) FromFiles(ctx context.Context, files Files) (counts Counts, err error) {
-	// Reading the files may take long, so refuse the wrong cluster first. If some of its groups are closed,
-	// closeCluster has to open them again.
+	// Reading the files may take long, so refuse the wrong cluster first. But continue if an earlier import has closed
+	// some of its groups: closeCluster will refuse the cluster too, and it reopens those groups.
 	if heldUntil, err := backup.CheckImport(ctx, im.options.Nodes, Name); err != nil && heldUntil == 0 {
 		return counts, err
 	}

@@ -23,8 +23,8 @@ const (
 	pollEvery = 5 * time.Millisecond
 )
 
-// Finish switches over from a source to the cluster, while FromServer runs in another process. With sourceStopped it
-// changes nothing at the source, which need not answer.
+// Finish switches over from a source to the cluster, while FromServer runs in another process. If sourceStopped is
+// true, it changes nothing at the source, and also works if the source does not answer.
 func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStopped bool) (err error) {
 	if im.target, err = backup.FindImport(ctx, im.options.Nodes, Name); err != nil {
 		return err
@@ -106,10 +106,10 @@ func (im *Import) finishRunning(ctx context.Context, source remote.Server, posit
 	case errors.As(err, new(forkError)):
 		err = withForkAdvice(err, positions)
 	case hasLostData:
-		err = fmt.Errorf("%w. %s", err, keepAdvice(positions, false))
+		err = fmt.Errorf("%w. %s", err, keepAdvice(positions, false /* isAhead */))
 	}
 	if err == nil {
-		err = im.awaitCaughtUp(ctx, masters, lagMax, lagMax)
+		err = im.awaitCaughtUp(ctx, masters, lagMax /* lagAllowed */, lagMax /* timeout */)
 	}
 	if err != nil {
 		return fmt.Errorf("%w. Nothing was changed", err)
@@ -136,12 +136,12 @@ func checkHistory(masters []*master, positions []position) error {
 	return checkForks(masters, positions)
 }
 
-// checkLosses fails if the cluster would lack writes even with the whole streams of the masters.
+// checkLosses fails if the cluster would lack writes even after it has applied everything that the masters send.
 func (im *Import) checkLosses(ctx context.Context, masters []*master, positions []position) error {
 	im.warnOfEarlierFinish(ctx, masters)
 	evictionErr := im.checkEvictions(masters, positions)
 	if evictionErr != nil && positions[0].hasEnded() {
-		return fmt.Errorf("%w. %s", evictionErr, keepAdvice(positions, true))
+		return fmt.Errorf("%w. %s", evictionErr, keepAdvice(positions, true /* isAhead */))
 	}
 	if err := im.unlessAccepted(evictionErr); err != nil {
 		return err
@@ -157,7 +157,7 @@ func (im *Import) switchOver(ctx context.Context, masters []*master, positions [
 		err = masters[i].refuseWrites(ctx, &oldSettings)
 	}
 	if err == nil {
-		err = im.awaitCaughtUp(ctx, masters, 0, pauseMax)
+		err = im.awaitCaughtUp(ctx, masters, 0 /* lagAllowed */, pauseMax)
 	}
 	if err == nil {
 		err = im.unlessAccepted(im.checkEvictions(masters, positions))
@@ -204,8 +204,8 @@ func mayLackWritesError(cause error) error {
 }
 
 // restoreSettings restores the masters' settings after a failure or an interrupt, unless another Finish may have
-// switched over. Each Finish leaves a token in the masters' settings (see settings.go). That token also reveals another
-// Finish, so this works even if the cluster does not respond.
+// switched over. It first asks the cluster about that. If the cluster does not respond, the masters still reveal
+// another Finish, because each Finish leaves its own token in their settings (see settings.go).
 func (im *Import) restoreSettings(ctx context.Context, oldSettings []settings, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanUpTimeout)
 	defer cancel()
@@ -252,7 +252,7 @@ func (im *Import) awaitCaughtUp(ctx context.Context, masters []*master, lagAllow
 		case p.hasEnded() && lagAllowed == 0:
 			return behindError{fmt.Errorf("flotilla import has stopped, and the cluster lacks the later writes of %s", m.server.Addr)}
 		case p.hasEnded() && isLate:
-			return behindError{fmt.Errorf("flotilla import has stopped: run it again to see why. %s", keepAdvice([]position{p}, true))}
+			return behindError{fmt.Errorf("flotilla import has stopped: run it again to see why. %s", keepAdvice([]position{p}, true /* isAhead */))}
 		case isLate:
 			return behindError{fmt.Errorf("the cluster is more than %v behind %s: see whether flotilla import runs, "+
 				"and try again when its lag is low", timeout, m.server.Addr)}

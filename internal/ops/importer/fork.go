@@ -14,7 +14,8 @@ import (
 // forkError means that a new master lacks writes that the cluster has.
 type forkError struct{ error }
 
-// missingBytes returns how many bytes of the stream lie between the server's fork and the last write of a position.
+// missingBytes returns how many bytes of the old master's stream a promoted server lacks, up to the last write of a
+// position. It returns 0 if the server was not promoted from that stream.
 func (m *master) missingBytes(p position) int64 {
 	if m.replicationID() == p.ID || !m.hasHistory(p.ID) {
 		return 0
@@ -65,7 +66,7 @@ func (im *Import) refuseForks(masters []*master, positions []position) error {
 func withForkAdvice(fork error, positions []position) error {
 	return fmt.Errorf("%w. %s, which deletes nothing on either side. To keep the new master's keys instead, first "+
 		"save what you need from the cluster: flotilla import --accept-loss with the new master's address deletes "+
-		"the writes that only the cluster has", fork, keepAdvice(positions, true))
+		"the writes that only the cluster has", fork, keepAdvice(positions, true /* isAhead */))
 }
 
 // awaitOldImport fails if another import still applies the commands of a master that has been replaced. Its temporary
@@ -102,7 +103,7 @@ func (im *Import) awaitOldImport(ctx context.Context, masters []*master) error {
 	if err != nil {
 		return err
 	}
-	// Check again, because the cluster may have passed the fork in the meantime.
+	// Check again, because the other import may meanwhile have applied writes that the new master lacks.
 	return im.checkResume(ctx, masters)
 }
 

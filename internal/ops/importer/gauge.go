@@ -10,7 +10,7 @@ const (
 	samplesMax = 4096
 	// rateWindow is the interval over which a stream's rate is measured.
 	rateWindow = 5 * time.Second
-	// backlogMax is the longest backlog duration that is worth reporting.
+	// backlogMax limits the reports of how long a master's backlog lasts. A longer time is not worth reporting.
 	backlogMax = time.Hour
 )
 
@@ -37,7 +37,8 @@ type gauge struct {
 	pending []sample
 	// windowStart is the sample at the start of the current rateWindow.
 	windowStart sample
-	backlog     time.Duration
+	// backlog is how long the master's backlog lasts at the current rate; see backlogDuration.
+	backlog time.Duration
 }
 
 // reading is a snapshot of a gauge.

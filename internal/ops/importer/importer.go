@@ -104,7 +104,7 @@ type Status struct {
 	Backlog time.Duration
 }
 
-// Status may be called at any time.
+// Status returns the current progress. It is safe to call while the import runs.
 func (im *Import) Status() Status {
 	im.mu.Lock()
 	defer im.mu.Unlock()
@@ -226,7 +226,7 @@ func (im *Import) openComplete(ctx context.Context) error {
 	return err
 }
 
-// Errors that decide what becomes of the cluster.
+// These errors tell giveUp and its callers how an import has ended.
 var (
 	errOtherImporter = errors.New("another flotilla import has taken over, or the import is being abandoned")
 	errEnded         = errors.New("another command has finished the import")
@@ -272,7 +272,7 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 		}
 	case errors.As(cause, new(stuckError)):
 		if positions[0].RunID == im.runID {
-			im.markEnded(ctx, positions, false)
+			im.markEnded(ctx, positions, false /* onlyCopy */)
 		}
 		return fmt.Errorf("%w. %s", cause, startOverAdvice)
 	}

@@ -26,7 +26,7 @@ type input struct {
 	base    *dump
 	logs    []log
 	flushes flushes
-	// hasPreamble is true if the base begins an AOF that is a single file, even if no commands follow it yet.
+	// hasPreamble is true if the base is the first part of a single-file AOF, even if no commands follow it yet.
 	hasPreamble bool
 }
 

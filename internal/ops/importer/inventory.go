@@ -74,7 +74,7 @@ func (f *problemList) inspectFiles(ctx context.Context, files Files) *inventory 
 			v.checkLogs(ctx, i)
 		}
 	}
-	// Skip this check if a file could not be read, because its missing keys would look like a gap.
+	// Skip this check if a file could not be read, because its missing keys would look like a range of empty slots.
 	if len(f.errs) == errorsBefore {
 		v.checkSlots()
 	}
@@ -97,7 +97,8 @@ func (v *inventory) close() {
 // recordLoss records that the import would lack data, unless loss is nil or the operator accepts it.
 func (v *inventory) recordLoss(loss error) { v.record(v.im.unlessAccepted(loss)) }
 
-// prepare finds out what an input consists of. It returns an error if the input cannot be read.
+// prepare splits an input into its base and its logs, and records what is missing from it. It returns an error if the
+// input cannot be read.
 func (v *inventory) prepare(ctx context.Context, in *input) error {
 	v.recordLoss(in.missingFiles())
 	if err := in.split(ctx); err != nil {

@@ -75,10 +75,12 @@ func (d directory) inspect(t *testing.T, paths string, acceptLoss bool) (output 
 }
 
 type fileCase struct {
-	files       directory
+	files directory
+	// paths has the arguments of the import, separated by spaces. want is a part of the output of directory.inspect.
 	paths, want string
 }
 
+// aofOf returns the files of a multi-part AOF: a manifest, a base and one incremental file.
 func aofOf(base, increment string) directory {
 	const manifest = "file a.1.base.rdb seq 1 type b\nfile a.1.incr.aof seq 1 type i\n"
 	return directory{"a.manifest": manifest, "a.1.base.rdb": base, "a.1.incr.aof": increment}
@@ -105,7 +107,7 @@ func TestWholeDataSetsAreAccepted(t *testing.T) {
 		{aofOf(base, logOf("json.set j . 1", "flushall")+setB), ".", "0 keys, 1 commands"},
 		{aofOf(base, logOf("select 1", "set c 1", "flushdb")+setB), ".", "1 keys, 1 commands"},
 	} {
-		if output, err := c.files.inspect(t, c.paths, false); err != nil || !strings.HasPrefix(output, c.want) {
+		if output, err := c.files.inspect(t, c.paths, false /* acceptLoss */); err != nil || !strings.HasPrefix(output, c.want) {
 			t.Errorf("case %d: got %s, want %s", i, output, c.want)
 		}
 	}
@@ -161,7 +163,7 @@ func TestBadFilesAreRefusedDespiteAcceptLoss(t *testing.T) {
 		{aofOf(rdbWithA, logOf("setex a 1 v")), ".", "relative"},
 		{directory{"f": rdbWithA, "g": logOf("move b 1", "flushdb")}, "f g", "keys of the other files"},
 	} {
-		if output, err := c.files.inspect(t, c.paths, true); err == nil || !strings.Contains(output, c.want) {
+		if output, err := c.files.inspect(t, c.paths, true /* acceptLoss */); err == nil || !strings.Contains(output, c.want) {
 			t.Errorf("case %d: got %s, want %s", i, output, c.want)
 		}
 	}
@@ -179,7 +181,7 @@ func TestNumberedKeysAreNotMistakenForAMissingMaster(t *testing.T) {
 					continue
 				}
 				nextCheck += 1 + i/2
-				if isCertain, loss := c.missingMasters(1); isCertain {
+				if isCertain, loss := c.missingMasters(1 /* inputs */); isCertain {
 					t.Errorf("%d keys like %s with a suffix of %d bytes are mistaken for a missing master: %v", i, format, suffix, loss)
 				}
 			}
@@ -194,7 +196,7 @@ func TestHashTagsAreNotMistakenForAMissingMaster(t *testing.T) {
 		for i := range 2000 {
 			keys = append(keys, fmt.Sprintf("{queue:%d}:%d", i%tags, i))
 		}
-		if _, err := (directory{"f": rdbOf(keys...)}).inspect(t, "f", false); err != nil {
+		if _, err := (directory{"f": rdbOf(keys...)}).inspect(t, "f", false /* acceptLoss */); err != nil {
 			t.Errorf("a file with %d hash tags is refused: %v", tags, err)
 		}
 	}

@@ -43,9 +43,9 @@ func Abandon(ctx context.Context, nodes backup.Cluster) error {
 }
 
 // CheckAbandon fails if the cluster may have the only copy of keys that it has imported from a server. The argument
-// credentials has the login and TLS settings for the servers that the import remembers. It needs no address, and its
-// TLS settings apply only if the import has used TLS. If a server demands credentials that are missing, CheckAbandon
-// calls the function warn and returns its result.
+// credentials has the login and TLS settings for the servers that the import remembers. Its address is ignored, and
+// its TLS settings apply only if the import has used TLS. If a server demands credentials that are missing,
+// CheckAbandon calls the function warn and returns its result.
 func (im *Import) CheckAbandon(ctx context.Context, credentials remote.Server, warn func(warning string) error) (err error) {
 	if im.target, err = backup.FindImport(ctx, im.options.Nodes, Name); err != nil || im.target == nil || im.target.IsComplete {
 		return err
@@ -146,8 +146,9 @@ func (p *position) isHeldBy(server surveyResult) bool {
 	case server.hasHistory(p.ID):
 		return server.missingBytes(*p) == 0
 	}
-	// A master also forgets its replication ID if it has no replicas for an hour. If it has restarted, its keys prove
-	// nothing, even with an AOF: applications may have written them since.
+	// The server does not know the replication ID. It may still have the data, because a master forgets that ID after
+	// an hour without replicas. But it must not have restarted: then its keys prove nothing, even with an AOF, because
+	// applications may have written them since.
 	return isRemembered && !p.MayBeOnlyCopy && server.hasKeys() && server.runID() == p.Evictions.Server
 }
 
@@ -157,7 +158,7 @@ func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []pos
 	if errors.As(cause, new(evictedError)) {
 		cause = fmt.Errorf("%w. The import has stopped, so that you can still read evicted keys from the cluster. "+
 			"%s. To delete the evicted keys there too and continue, run this command again with --accept-loss",
-			cause, keepAdvice(positions, true))
+			cause, keepAdvice(positions, true /* isAhead */))
 	} else if errors.As(cause, new(forkError)) {
 		cause = withForkAdvice(cause, positions)
 	} else if _, lossErr := im.checkOtherCopy(ctx, im.source, positions); lossErr != nil {
@@ -167,7 +168,7 @@ func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []pos
 		return nil
 	}
 	if positions[0].RunID == im.runID || !slices.ContainsFunc(positions, func(p position) bool { return p.HasPending }) {
-		im.markEnded(ctx, positions, true)
+		im.markEnded(ctx, positions, true /* onlyCopy */)
 	}
 	return cause
 }
@@ -182,8 +183,9 @@ func (im *Import) markEnded(ctx context.Context, positions []position, onlyCopy 
 	_, _ = im.swap(ctx, positions, marked) // The advice holds even if this fails.
 }
 
-// markLost records which of the masters that the positions remember have lost data, because CheckAbandon may lack the
-// credentials to see that. It does not end a running import. It reports whether there is such a master.
+// markLost reports whether one of the masters has lost data, and sets MayBeOnlyCopy in its position. CheckAbandon needs
+// that flag, because it may lack the credentials to ask the master. Only masters that the positions remember count.
+// markLost does not end a running import.
 func (im *Import) markLost(ctx context.Context, masters []*master, positions []position) (lost bool) {
 	for _, m := range masters[:min(len(masters), len(positions))] {
 		p := positions[m.index]

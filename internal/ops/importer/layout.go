@@ -68,6 +68,7 @@ type layout struct {
 	ownSlots string
 }
 
+// shard is a shard of a Redis Cluster, not of Flotilla: a master and its slots.
 type shard struct {
 	// addr is the address of the shard's master.
 	addr  string

@@ -155,7 +155,7 @@ func (im *Import) checkReplace(ctx context.Context, masters []*master) error {
 	return cmp.Or(im.refuseForks(masters, positions), im.checkEvictions(masters, positions))
 }
 
-// redial connects to the masters again. The node that the operator has named may be the one that has failed.
+// redial connects to the masters again. If the node that the operator has named fails, it tries the other known masters.
 func (im *Import) redial(ctx context.Context, source remote.Server) (masters []*master, err error) {
 	masters, err = dialMasters(ctx, source)
 	// No lock is needed, because only this goroutine changes im.streams.
@@ -362,7 +362,7 @@ func (im *Import) fetch(ctx context.Context, m *master, d *dump) (*remote.Link, 
 	case errors.Is(err, errTemp) || ctx.Err() != nil:
 		return nil, err
 	}
-	return nil, copyAgainError{fmt.Errorf("the copy broke off: %w", err), true}
+	return nil, copyAgainError{fmt.Errorf("the copy broke off: %w", err), true /* isLikelyToRecur */}
 }
 
 // countedFile adds the bytes written to a temporary file to the import's progress.

@@ -19,7 +19,7 @@ import (
 // by name.
 var dragonflyName = regexp.MustCompile(`-(summary|\d{4})\.dfs(\.gz)?$`)
 
-// missingFiles returns nil unless the input needs further files.
+// missingFiles returns an error if the input needs further files.
 func (in *input) missingFiles() error {
 	if in.manifest != "" {
 		return in.unlistedFiles()
@@ -68,7 +68,7 @@ func (in *input) unlistedFiles() error {
 
 const stopServerAdvice = "shut the server down and import its AOF again"
 
-// laterWrites returns nil unless the input is an AOF to which a server still appends.
+// laterWrites returns an error if the input is an AOF that has changed since it was opened.
 func (in *input) laterWrites() error {
 	isAOF := in.manifest != "" || in.hasPreamble || len(in.logs) > 0
 	changed := isAOF && slices.ContainsFunc(in.files, (*file).hasChanged)

@@ -50,8 +50,10 @@ func transactions(q *queue, limit int) (text string) {
 func TestWhereTheStreamIsCut(t *testing.T) {
 	for _, c := range []struct {
 		commands string
-		limit    int
-		want     string
+		// limit is the most steps that a transaction may have.
+		limit int
+		// want is the result of the function transactions: "3b" is a command on the key b in database 3.
+		want string
 	}{
 		{"incr a,ping,select 3,publish c m,replconf getack *,function flush,incr b", 9, "0a 3b | "},
 		{"incr a,multi,incr b,incr c,exec,incr d", 4, "0a | 0b 0c | 0d | "},
@@ -65,7 +67,7 @@ func TestWhereTheStreamIsCut(t *testing.T) {
 			t.Errorf("%s: %q, %v; want %q", c.commands, got, q.stopErr, c.want)
 		}
 	}
-	if steps := queueOf("multi,incr a,incr b,exec,incr c", nil).next(2, 9); len(steps) != 4 {
+	if steps := queueOf("multi,incr a,incr b,exec,incr c", nil).next(2 /* softLimit */, 9 /* hardLimit */); len(steps) != 4 {
 		t.Errorf("with a soft limit of 2 steps, next returns %d steps of a MULTI block, want all 4", len(steps))
 	}
 	if q := queueOf("incr a,incr b,multi,incr c", nil); !q.hasMore(1) || q.hasMore(2) {
@@ -93,7 +95,7 @@ func TestTheStreamStopsBeforeWhatCannotBeApplied(t *testing.T) {
 		"flushall":                   "the master of the slots 15495 was flushed",
 	} {
 		q := queueOf("incr a,"+commands+",incr a", masterSlots)
-		got := strings.ReplaceAll(transactions(q, 9), "| ", "")
+		got := strings.ReplaceAll(transactions(q, 9 /* limit */), "| ", "")
 		if got != "0a " || q.stopErr == nil || !strings.Contains(q.stopErr.Error(), want) {
 			t.Errorf("%s: applied %q and stopped with %v, want only the first command and another reason", commands, got, q.stopErr)
 		}
@@ -135,7 +137,7 @@ func TestAGaugeShowsOnlyWhatIsApplied(t *testing.T) {
 	var g gauge
 	began := time.Unix(1000, 0)
 	for i := range int64(3 * samplesMax) {
-		g.add(sample{offset: 100 * i, sourceTime: i, localTime: began.Add(time.Duration(i) * time.Second)}, 1000)
+		g.add(sample{offset: 100 * i, sourceTime: i, localTime: began.Add(time.Duration(i) * time.Second)}, 1000 /* backlogBytes */)
 	}
 	g.apply(100*(3*samplesMax-2) + 99)
 	r := g.read(began.Add(3 * samplesMax * time.Second))

@@ -41,7 +41,8 @@ type cursor struct {
 	Offset int64 `json:"offset"`
 	// Database is the currently selected database.
 	Database int `json:"database"`
-	// InTransaction is true between MULTI and EXEC, where only a part of a transaction has been applied.
+	// InTransaction is true between MULTI and EXEC. In a position, it means that the cluster has only a part of that
+	// transaction.
 	InTransaction bool `json:"torn,omitempty"`
 }
 
@@ -307,7 +308,7 @@ func (im *Import) commit(ctx context.Context, master int, version uint64, next p
 			add(s.run)
 		}
 	}
-	// The position comes last, because FLUSHDB deletes it.
+	// Set the position last, because a FLUSHDB among the steps would delete it.
 	add(&flotillav1.Run{Args: [][]byte{[]byte("SET"), key, next.encode()}, Keys: []uint32{1}})
 	q.TimeoutMs = uint32((requestTimeout + limits.ExtraTime(bytesOf(steps))).Milliseconds())
 	return im.submit(ctx, q)

@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// flushes records the last flush of each database in an AOF. An import skips everything before a flush instead of
-// running the flush, which may be too large for a transaction, and would also delete the keys of other inputs.
+// flushes records the last flush of each database in an AOF. An import does not run such a flush, but skips the writes
+// that it would erase. The flush may be too large for a transaction, and would also delete the keys of other inputs.
 //
 // The commands of an AOF are numbered from 1, and its base has the number 0.
 type flushes struct {

@@ -89,8 +89,8 @@ func checkRefusals(ctx context.Context, masters []*master) error {
 	return nil
 }
 
-// extendRefusal gives the settings to the replicas of the masters, so that the source also refuses writes after a
-// failover. They have no effect until then.
+// extendRefusal applies the settings that refuse writes to the masters' replicas too, so that the source still refuses
+// writes after a failover. The settings have no effect on a replica until it is promoted.
 func (im *Import) extendRefusal(ctx context.Context, masters []*master) {
 	var replicas []string
 	for _, m := range masters {

@@ -16,7 +16,8 @@ import (
 // redisMin is the first major version whose stream has no scripts and no relative expiries.
 const redisMin = 7
 
-// master is a connection to a master of the source, with its last reported state.
+// master is a connection to a server of the source, with its last reported state. The server is usually a master, but
+// dialServer also returns replicas.
 type master struct {
 	server remote.Server
 	conn   *remote.Conn
@@ -24,7 +25,7 @@ type master struct {
 	slots *slots
 	// peers has the addresses of the servers that this one knows, such as the nodes of its Redis Cluster.
 	peers []string
-	// index selects the master's position key. It is set only for masters in a list.
+	// index selects the master's position key. dialServer and dialMaster leave it to their callers to set it.
 	index int
 
 	info   remote.Info

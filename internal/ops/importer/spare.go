@@ -9,9 +9,10 @@ import (
 	"strings"
 )
 
-// A second copy cannot be written before the first is deleted. If both the import and the source died in between, no
-// copy would be left. So the second copy is received into spares: RDB files in the temporary directory that outlive the
-// process, and that the operator can import. They are removed once the cluster has a complete copy of the same master.
+// The cluster's first copy must be deleted before a second one is written. If both the import and the source died in
+// between, no copy would be left. So the second copy is received into spares: RDB files in the temporary directory that
+// outlive the process, and that the operator can import. They are removed once the cluster has a complete copy of the
+// same master.
 
 const sparePrefix = "flotilla-import-copy-"
 

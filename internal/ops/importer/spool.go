@@ -42,6 +42,7 @@ func newSpool(dir string) *spool {
 	return &spool{dir: dir, segmentBytes: segmentBytes, grown: make(chan struct{}, 1)}
 }
 
+// size returns how many bytes have been written in total, including those that have already been read.
 func (s *spool) size() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

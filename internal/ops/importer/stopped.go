@@ -48,7 +48,7 @@ func (im *Import) awaitStopped(ctx context.Context, masters []*master, positions
 	if err := tick.Sleep(ctx, writeFreeTime); err != nil {
 		return err
 	}
-	err := im.awaitCaughtUp(ctx, masters, 0, pauseMax)
+	err := im.awaitCaughtUp(ctx, masters, 0 /* lagAllowed */, pauseMax)
 	if errors.As(err, new(behindError)) {
 		if err := im.unlessAccepted(err); err != nil {
 			return err
@@ -153,8 +153,8 @@ func (im *Import) checkRemainingServers(ctx context.Context, source remote.Serve
 var errStillApplies = errors.New("flotilla import still applies commands: stop the source, and try again later")
 
 // awaitQuiet waits until no importer is applying commands, and reports how far the cluster has got. An importer with
-// unapplied commands may hold their only copy, so it counts as dead only once its reports have stopped too. The
-// positions of surviving masters are ignored, because they advance with each ping.
+// unapplied commands may hold their only copy. So it counts as dead only if its position stands still, and it has also
+// stopped reporting its lag. The positions of surviving masters are ignored, because they advance with each ping.
 func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) error {
 	readLostPositions := func() (lost []position, err error) {
 		positions, err := im.readPositions(ctx)
@@ -221,8 +221,8 @@ func (im *Import) reportReached(positions []position) {
 	}
 }
 
-// sameProgress reports whether an importer has neither applied commands nor announced any (by setting HasPending)
-// between two readings of a position.
+// sameProgress reports whether two readings of a position show the same progress. Progress means that an importer has
+// applied commands, or has announced some by setting HasPending.
 func sameProgress(a, b position) bool {
 	if b.hasEnded() || b.MayBeOnlyCopy && !a.MayBeOnlyCopy {
 		// markEnded or markLost has changed the position, which is not progress.

@@ -209,7 +209,7 @@ func (m *master) canContinue(p remote.Point) error {
 		return m.lostHistoryError()
 	case p.ID != m.replicationID() && p.Offset > m.forkOffset():
 		cause := fmt.Errorf("the new master %s lacks the end of the old one's stream", m.server.Addr)
-		return copyAgainError{cause, false}
+		return copyAgainError{cause, false /* isLikelyToRecur */}
 	case p.Offset+1 < m.info.Int("repl_backlog_first_byte_offset"):
 		// Do not send PSYNC, which would make the master write a full copy for nothing.
 		return m.backlogOverrunError()
@@ -219,7 +219,7 @@ func (m *master) canContinue(p remote.Point) error {
 
 func (m *master) backlogOverrunError() error {
 	return copyAgainError{fmt.Errorf("the backlog of %s (%s) no longer has the next commands: %s",
-		m.server.Addr, bytesize.Text(m.backlogBytes()), m.backlogAdvice()), true}
+		m.server.Addr, bytesize.Text(m.backlogBytes()), m.backlogAdvice()), true /* isLikelyToRecur */}
 }
 
 // checkMayReplace returns an error if the master may have lost its data, so that a new copy must not replace the keys

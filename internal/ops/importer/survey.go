@@ -24,7 +24,8 @@ const (
 	surveyedMax = 2000
 	// askedAtOnce is how many servers are asked at the same time.
 	askedAtOnce = 64
-	// replicaTimeout is how long Finish waits for a replica while the masters answer. Firewalls often hide replicas.
+	// replicaTimeout is how long Finish waits for a replica while the masters answer. It is short, because firewalls
+	// often make replicas unreachable.
 	replicaTimeout = 2 * time.Second
 )
 
@@ -43,7 +44,8 @@ func (m *master) replicas() (addrs []string) {
 	return addrs
 }
 
-// addToServers adds the master and its replicas to position.Servers. The order changes only if there is a new address.
+// addToServers returns servers, a value of position.Servers, with the master and its replicas added. If one of their
+// addresses is new, they all move to the front. Otherwise the value is unchanged.
 func (m *master) addToServers(servers string) string {
 	known := strings.Fields(servers)
 	currentAddrs := appendNew([]string{m.server.Addr}, m.replicas(), rememberedMax)
@@ -183,7 +185,7 @@ func (m *master) hasKeys() bool {
 // forkOffset returns the offset at which the server has left the stream of its earlier replication ID.
 func (m *master) forkOffset() int64 { return m.info.Int("second_repl_offset") - 1 }
 
-// changeCounter returns a counter that rises with each write of a client, and falls with each save of an RDB file.
+// changeCounter returns the number of writes by clients since the server last saved an RDB file.
 // Unlike the offset, it ignores pings, published messages and keys that expire.
 func (m *master) changeCounter() string { return m.info["rdb_changes_since_last_save"] }
 
