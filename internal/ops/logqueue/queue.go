@@ -18,8 +18,8 @@ const (
 	// finalLineCount is the number of lines that are still written at exit if the reader is too slow for all. They
 	// explain why the process ends.
 	finalLineCount = 20
-	// finishTimeout limits the writing at exit. The first half is for all lines, and the second half for the last
-	// ones.
+	// finishTimeout limits the writing at exit. If lines remain after half of it, all but the last
+	// finalLineCount lines are dropped.
 	finishTimeout = 2 * time.Second
 	// fullPause is the delay before retrying a write to a non-blocking file that is full.
 	fullPause = 10 * time.Millisecond
@@ -147,7 +147,8 @@ func (q *queue) run() {
 	}
 }
 
-// write writes a line. If that fails, it counts the line as dropped.
+// write writes the notice, if any, and then the line. If that fails, it counts the line as dropped. reported is the
+// number in the notice. If the notice cannot be written, the next one includes that number.
 func (q *queue) write(notice []byte, l outputLine, reported uint64) {
 	err := writeAll(l.file, notice)
 	if err == nil {

@@ -31,7 +31,7 @@ func newPipe(t *testing.T) (q *queue, w io.Writer, reader *os.File) {
 	return q, stream{q, writer}, reader
 }
 
-func TestAnOutletKeepsAllLinesInOrder(t *testing.T) {
+func TestAQueueKeepsAllLinesInOrder(t *testing.T) {
 	q, w, reader := newPipe(t)
 	const count = 20_000
 	received := make(chan string, count)
@@ -95,9 +95,9 @@ func TestTheProcessDoesNotWaitForAReader(t *testing.T) {
 	}
 }
 
-// TestAnOutletEndsWithoutItsReader checks that finish respects its time limit, and that a reader that resumes in
+// TestFinishDoesNotWaitForeverForAReader checks that finish respects its time limit, and that a reader that resumes in
 // time gets the last lines.
-func TestAnOutletEndsWithoutItsReader(t *testing.T) {
+func TestFinishDoesNotWaitForeverForAReader(t *testing.T) {
 	q, w, reader := newPipe(t)
 	fillPipe(w.(stream).file)
 	for i := range 100_000 {
@@ -137,9 +137,9 @@ func fillPipe(pipe *os.File) {
 	pipe.SetWriteDeadline(time.Time{})
 }
 
-// TestAnOutletOutlivesItsReader checks that lines are dropped without further harm after the reader has closed the
+// TestAQueueOutlivesItsReader checks that lines are dropped without further harm after the reader has closed the
 // pipe.
-func TestAnOutletOutlivesItsReader(t *testing.T) {
+func TestAQueueOutlivesItsReader(t *testing.T) {
 	q, w, reader := newPipe(t)
 	reader.Close()
 	for i := range 10 {
