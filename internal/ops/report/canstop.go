@@ -38,7 +38,8 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) StopVer
 		check.unreliable[c.Node] = "has a problem that flotilla status shows"
 		switch drained := check.nodes[c.Node].GetState() == "draining" && !check.hasVoter[c.Node]; {
 		case !check.isStopping[c.Node]:
-		case c.Kind == concern.DiskFull: // The ballast (a file that reserves space) lets the node start, and changing its disk needs a stop.
+		case c.Kind == concern.DiskFull:
+			// The node can start again, because its ballast file reserves space. And it must stop to get a larger disk.
 			result.Warnings = append(result.Warnings, c.Text)
 		case drained:
 			result.Warnings = append(result.Warnings, c.Text)
@@ -47,7 +48,7 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) StopVer
 		}
 	}
 	if s.GetHealth() == nil {
-		// These lines have no kinds, so the operator must judge whether one of them forbids the stop.
+		// An old release reports warnings only as text, so the operator must judge whether one forbids the stop.
 		result.Warnings = append(result.Warnings, s.GetWarnings()...)
 	}
 	var obstacles groupsByText
@@ -119,7 +120,8 @@ func (p stopCheck) whyLost(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatu
 		return "would stop"
 	case r.Damaged:
 		return "has damaged data"
-	case !p.isHealthy(g, r) || !isCaughtUp(r): // A group without shards may be about to serve one.
+	case !p.isHealthy(g, r) || !isCaughtUp(r):
+		// isHealthy ignores the lag in a group without shards, but such a group may be about to serve one.
 		return "has not caught up"
 	case p.notReady[r.NodeId] != "":
 		return "is not ready"

@@ -13,8 +13,12 @@ import (
 func TestCanStop(t *testing.T) {
 	type status = *flotillav1.ClusterStatus
 	expired := &flotillav1.Vitals{CertificateExpiresMs: 1}
+	// third returns the replica of group 2 on node 3.
 	third := func(s status) *flotillav1.ReplicaStatus { return s.Groups[1].Replicas[2] }
+	// Nodes 1 to 3 have the replicas, and node 4 has none. Each case changes the status, and then asks whether nodes 1
+	// and 4 can stop. s.Nodes[i] and s.Groups[i] have the ID i+1.
 	for _, test := range []struct {
+		// obstacle is a part of the wanted obstacles, or "" if the nodes can stop.
 		obstacle string
 		change   func(status)
 	}{

@@ -14,7 +14,7 @@ const LagMax = time.Minute
 // silentAfter is the time without a report after which flotilla follow or flotilla import counts as stopped.
 const silentAfter = 10 * time.Second
 
-// Closure says why a cluster does not serve as usual.
+// Closure says why a cluster or a group does not serve as usual.
 type Closure struct {
 	Reason flotillav1.Closure_Reason
 	Name   string

@@ -8,12 +8,13 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// TestTheLagIsThatOfTheLastGroup checks that the slowest group determines the lag, and that the warning distinguishes
+// TestTheLagIsThatOfTheSlowestGroup checks that the slowest group determines the lag, and that the warning distinguishes
 // a stopped process from a slow one.
-func TestTheLagIsThatOfTheLastGroup(t *testing.T) {
+func TestTheLagIsThatOfTheSlowestGroup(t *testing.T) {
 	now := time.UnixMilli(1_000_000)
 	for _, c := range []struct {
-		reason            flotillav1.Closure_Reason
+		reason flotillav1.Closure_Reason
+		// reached and reported are the times in the slowest group's closure, in Unix milliseconds.
 		reached, reported int64
 		text, warning     string
 	}{

@@ -95,8 +95,8 @@ func (h Health) Texts(level Level) []string {
 	return texts
 }
 
-// RecheckDelay is how long to wait before fetching the status again if Health.MayBeTransient. Nodes cache their group
-// reports for the web page for half a second, so it must be longer than that.
+// RecheckDelay is how long to wait before fetching the status again if Health.MayBeTransient returns true. It must
+// exceed half a second, because nodes cache their group reports for the web page for that long.
 const RecheckDelay = 600 * time.Millisecond
 
 // MayBeTransient reports whether a problem may be an artifact of the way the status is collected. Nodes do not

@@ -140,7 +140,8 @@ func (j *judge) checkTransactions() {
 	}
 }
 
-// checkStalledCopies covers only copies of replicas. The leader of the config group reports stalled moves itself.
+// checkStalledCopies warns if replicas are being copied, but make no progress. It ignores moves of shards, because the
+// leader of the config group reports stalled moves itself.
 func (j *judge) checkStalledCopies() {
 	p := j.status.GetProgress()
 	if idle := milliseconds(p.GetIdleMs()); p.GetReplicasLeft() > 0 && idle >= stalledAfter {

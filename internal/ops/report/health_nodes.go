@@ -140,8 +140,8 @@ func isShortOfMemory(v *flotillav1.Vitals) bool {
 		float64(v.GetMemoryReservedBytes()) > reservedMemoryPartMax*float64(v.GetMemoryLimitBytes())
 }
 
-// checkRequests reports only warnings. The counts stay high for minutes after their cause has ended, and must not
-// delay a rolling restart.
+// checkRequests warns if too many requests have failed or were slow. These are never problems: the counts stay high for
+// minutes after their cause has ended, and a problem would delay a rolling restart.
 func (j *judge) checkRequests() {
 	var requests, failed, readsAndWrites, slow float64
 	for _, n := range j.status.GetNodes() {

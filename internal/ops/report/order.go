@@ -20,7 +20,7 @@ type Order struct {
 }
 
 // LostTolerance describes the fault tolerance that the cluster would lose through the order, or returns "". It compares the
-// best possible placements before and after. It therefore counts nodes that are down.
+// best possible placements before and after the order, so it treats nodes that are down as available.
 func (o Order) LostTolerance(s *flotillav1.ClusterStatus) string {
 	failures, survivesZone := Order{}.tolerance(s)
 	failuresAfter, survivesZoneAfter := o.tolerance(s)

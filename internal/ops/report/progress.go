@@ -28,7 +28,7 @@ type Progress struct {
 	// RepairsLeft counts the damaged replicas that can be repaired. Those that receive a full copy are also among
 	// ReplicasLeft. The others fetch only their unreadable records, whose size is unknown.
 	RepairsLeft uint64 `json:"repairs_left"`
-	// Text is the line of progress for people.
+	// Text describes the progress in one human-readable line.
 	Text string `json:"text"`
 }
 

@@ -6,7 +6,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-func TestTheLineOfProgress(t *testing.T) {
+func TestProgressText(t *testing.T) {
 	for want, p := range map[string]*flotillav1.CopyProgress{
 		"36.0 GiB left": {},
 		"36.0 GiB left, catching up with recent writes":         {BytesPerS: 1, Activity: flotillav1.CopyProgress_ACTIVITY_CATCHING_UP},

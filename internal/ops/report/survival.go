@@ -28,7 +28,7 @@ type Survival struct {
 
 	// nodesWithoutZone names the nodes without a zone, if other nodes have one. They are assumed to fail with any zone.
 	nodesWithoutZone []string
-	// certainlyWeak has the zones that are weak even if no node without a zone is in them.
+	// certainlyWeak has the zones that are weak by themselves, even if all nodes without a zone keep running.
 	certainlyWeak []string
 	// repairable is true if the loss of a zone in certainlyWeak would stop a group, and the planner can prevent that
 	// by moving the group's replicas to other zones.
@@ -264,7 +264,7 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 // weakZone is a zone whose loss may stop a group.
 type weakZone struct {
 	name string
-	// certain is false if the group would stop only together with nodes that have no zone.
+	// certain is true if the loss of the zone alone stops the group. Otherwise nodes without a zone must fail too.
 	certain bool
 }
 
@@ -378,7 +378,7 @@ func (v Survival) ZoneWarning(s *flotillav1.ClusterStatus) string {
 
 // weakZoneIsProblem reports whether ZoneWarning is a problem and not just a warning. That requires that the planner
 // can repair the weak zone, because restarts and upgrades wait until there are no problems. Below feature level 4,
-// the planner may run release 0.3.0, which cannot.
+// the planner may run release 0.3.0, which does not repair weak zones.
 func (v Survival) weakZoneIsProblem(s *flotillav1.ClusterStatus) bool {
 	return v.repairable && s.GetLevel() >= protocol.Level4 && v.ZoneWarning(s) != ""
 }

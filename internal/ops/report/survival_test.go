@@ -8,8 +8,9 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// clusterOf returns a status with one node for each state. Every node has a replica of groups 1 to 3, and the first
-// node leads them all. The state "up" may be followed by a zone, as in "up a".
+// clusterOf returns the status of a cluster that wants the given number of replicas, and has one node for each state.
+// The nodes have the IDs 1, 2, ... and the names a, b, ... Every node has a replica of groups 1 to 3, and the first node
+// leads them all. The state "up" may be followed by a zone, as in "up a".
 func clusterOf(replicas uint32, states ...string) *flotillav1.ClusterStatus {
 	s := &flotillav1.ClusterStatus{Replicas: replicas}
 	for id := uint64(1); id <= 3; id++ {
@@ -110,9 +111,10 @@ func TestSurvival(t *testing.T) {
 	}
 }
 
-func TestAWeakZoneIsAProblemIfItCanBeMended(t *testing.T) {
+func TestAWeakZoneIsAProblemIfThePlannerCanRepairIt(t *testing.T) {
 	s := clusterOf(5, "up a", "up a", "up a", "up b", "up c")
 	s.Level = 4
+	// check checks that there is a weak zone. want is true if that must be a problem, and false if only a warning.
 	check := func(when string, want bool) {
 		t.Helper()
 		warning := SurvivalOf(s).ZoneWarning(s)

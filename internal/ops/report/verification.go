@@ -84,8 +84,8 @@ type Finding struct {
 type Verification struct {
 	// EveryMs is 0 if the background checks are off.
 	EveryMs int64 `json:"every_ms"`
-	// All data has been checked since the time in Verified. It is empty if no check has completed, or the time is
-	// unknown.
+	// Verified is the time since which all data has been checked at least once. It is empty if no check has completed,
+	// or the time is unknown.
 	Verified string `json:"verified"`
 	Overdue  bool   `json:"overdue"`
 	// Found and Repaired count all findings, and Findings has the latest.

@@ -31,7 +31,8 @@ func IsWaitForMoreNodes(s *flotillav1.ClusterStatus, line string) bool {
 // isWaitForLeader reports whether a line is about a missing leader.
 func isWaitForLeader(line string) bool { return strings.HasPrefix(line, "a leader of group ") }
 
-// notReadyReason returns the first reason why a node is not ready, or "". It skips reasons outside the node.
+// notReadyReason returns the first reason why a node is not ready, or "". It skips waits whose cause lies
+// outside the node; see isExternal.
 func (c *statusIndex) notReadyReason(n *flotillav1.NodeStatus) string {
 	for _, reason := range n.NotReady {
 		if reason != "more of the same kind" && !c.isExternal(n.Node.GetId(), reason) {
