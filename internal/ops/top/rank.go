@@ -43,7 +43,8 @@ func (o Order) Top(usages []*flotillav1.ClientUsage, n int) []*flotillav1.Client
 	return usages[:min(n, len(usages))]
 }
 
-// topOfEachOrder keeps up to n usages per order. The result includes the top n by every order.
+// topOfEachOrder reorders usages, and returns a prefix that includes the top n by every order. Each order adds at most
+// n usages to it.
 func topOfEachOrder(usages []*flotillav1.ClientUsage, n int) []*flotillav1.ClientUsage {
 	keptCount := 0
 	for _, order := range Orders() {

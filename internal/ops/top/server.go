@@ -68,7 +68,8 @@ func (s *Server) SampleClients(ctx context.Context, r *flotillav1.SampleClientsR
 	}, nil
 }
 
-// encode replaces invalid UTF-8 in the names that clients choose, because protobuf would refuse the whole sample.
+// encode converts the usage of a client to its message. It replaces invalid UTF-8 in the names that clients choose,
+// because protobuf would otherwise refuse the whole sample.
 func encode(c admit.Client, u admit.Usage) *flotillav1.ClientUsage {
 	return &flotillav1.ClientUsage{
 		User:          strings.ToValidUTF8(c.User, "\uFFFD"),
