@@ -37,7 +37,8 @@ func Write(out io.Writer, users ...*access.User) error {
 
 func writeUser(out io.Writer, u *access.User) error {
 	line := "user " + strings.Join(report.ConvertAll(append([]string{u.Name}, u.Rules()...), report.PrintableKey), " ")
-	if IsUnchanged(u) { // Loading this line would keep the user "default" open when rights are enforced.
+	if IsUnchanged(u) {
+		// Loading this line would count as a change, and then enforcing rights would no longer lock the user "default".
 		line = "# unchanged: " + line
 	}
 	_, err := fmt.Fprintln(out, line)

@@ -36,7 +36,7 @@ func TestListOfUsersLoads(t *testing.T) {
 	}
 }
 
-func TestWrongFilesOfUsers(t *testing.T) {
+func TestInvalidFilesAreRefused(t *testing.T) {
 	for content, want := range map[string]string{
 		"user a on\napp on":          "line 2: want user NAME RULE...",
 		"user":                       "line 1: want user NAME RULE...",
