@@ -27,7 +27,8 @@ type check struct {
 	err            error
 	// isDue is true if the check has to run, or to run again.
 	isDue bool
-	// missedNodes lists the nodes that the latest attempt could not check. It is nil if damage also requires a retry.
+	// missedNodes lists the nodes that the latest attempt could not check. noteReplica clears it, so that skipIfFutile
+	// does not skip a check that has to prove a repair.
 	missedNodes []uint64
 	// took is the duration of the latest attempt.
 	took time.Duration
@@ -55,7 +56,8 @@ func (c *check) run(ctx context.Context, v flotillav1.VerifierClient, progress f
 	}
 }
 
-// runAll runs checks, with the given parallelism. It only fails if it is cancelled or lacks the rights.
+// runAll runs checks, with the given parallelism. Each check keeps its own error. runAll fails only if ctx ends, or
+// the caller lacks the rights.
 func (r *run) runAll(ctx context.Context, phase Phase, checks []*check, parallelism int) error {
 	if len(checks) == 0 {
 		return nil

@@ -53,6 +53,7 @@ func (r *run) judge(c *check) {
 // skipIfFutile reports whether a retry is pointless because all missed nodes are still down. The skipped attempt counts
 // as a miss.
 func (r *run) skipIfFutile(c *check) bool {
+	// A node's count of replicas is -1 if the node did not respond to the latest status request.
 	mayAnswer := func(id uint64) bool {
 		return r.node(id).GetReplicas() >= 0 || c.node == 0 && !r.hasReplica(id, c.group)
 	}
@@ -106,7 +107,7 @@ func (r *run) uncheckedBy(c *check) (unchecked []Unchecked) {
 }
 
 // isRepaired reports whether the checks that followed a finding show that the damage is gone. A replica that has left
-// its group was replaced.
+// its group counts as repaired, because it was replaced.
 func (r *run) isRepaired(key damageKey) bool {
 	if key.path != "" {
 		c := r.checks[target{key.node, r.Group}]

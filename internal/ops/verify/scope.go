@@ -69,7 +69,7 @@ func (r *run) plan() {
 	}
 }
 
-// checkOf returns the check of a target. A new one is due.
+// checkOf returns the check of a target. If there is none yet, it creates one and marks it as due.
 func (r *run) checkOf(t target) *check {
 	if r.checks[t] == nil {
 		r.checks[t] = &check{target: t, trustedNode: r.TrustedNode, isDue: true, err: errNotRun}

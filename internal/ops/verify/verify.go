@@ -28,8 +28,8 @@ const (
 	// attemptsMax bounds the attempts of a check that misses a replica. The pauses between them add up to about 12
 	// seconds, which outlasts an election or a restart.
 	attemptsMax = 7
-	// A failed attempt counts as one extra miss for each longAttempt that it took, so that a large data set is read at
-	// most three times.
+	// A failed attempt counts against attemptsMax once, and once more for each longAttempt that it took, up to three
+	// times in all. So a large data set is read at most three times.
 	longAttempt = 10 * time.Second
 	// damageFindsMax bounds the attempts of a check that keeps finding damage.
 	damageFindsMax = 3
@@ -194,7 +194,8 @@ func (r *run) markedGroups() map[uint64]bool {
 	return marked
 }
 
-// awaitRepairs returns when no repair is left that can succeed, or the time for waiting is used up.
+// awaitRepairs waits until each damaged replica is repaired or beyond repair, or r.RepairTimeout has passed. It
+// subtracts the time that it has waited from r.RepairTimeout.
 func (r *run) awaitRepairs(ctx context.Context) error {
 	deadline := time.Now().Add(r.RepairTimeout)
 	defer func() { r.RepairTimeout = time.Until(deadline) }()

@@ -91,15 +91,16 @@ func (s *fakeStream) RecvMsg(m any) error {
 func TestOnlyALaterCheckProvesARepair(t *testing.T) {
 	const equal, missed, different = v1.ReplicaVerdict_EQUAL, v1.ReplicaVerdict_NOT_CHECKED, v1.ReplicaVerdict_DIFFERENT
 	for _, test := range []struct {
+		// first is the verdict of the first comparison, and later is that of all further ones.
 		first, later v1.ReplicaVerdict_Kind
-		ok, whole    bool
+		ok, isIntact bool
 		summary      string
 	}{
-		{missed, equal, true, true, "no damage found"},
-		{missed, missed, false, false, "no damage found; not everything could be checked"},
-		{different, equal, false, true, "1 finding of damage, 1 repaired"},
-		{different, different, false, false, "1 finding of damage, 0 repaired"},
-		{different, missed, false, false, "1 finding of damage, 0 repaired; not everything could be checked"},
+		{first: missed, later: equal, ok: true, isIntact: true, summary: "no damage found"},
+		{first: missed, later: missed, summary: "no damage found; not everything could be checked"},
+		{first: different, later: equal, isIntact: true, summary: "1 finding of damage, 1 repaired"},
+		{first: different, later: different, summary: "1 finding of damage, 0 repaired"},
+		{first: different, later: missed, summary: "1 finding of damage, 0 repaired; not everything could be checked"},
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			c := newFakeCluster(1)
@@ -110,7 +111,7 @@ func TestOnlyALaterCheckProvesARepair(t *testing.T) {
 				return test.later, nil
 			}
 			r, err := Run(t.Context(), Options{RepairTimeout: time.Hour}, c)
-			if err != nil || r.OK != test.ok || r.IsIntact != test.whole || r.Summary() != test.summary || r.TookMs > 30_000 {
+			if err != nil || r.OK != test.ok || r.IsIntact != test.isIntact || r.Summary() != test.summary || r.TookMs > 30_000 {
 				t.Errorf("with the verdicts %v and then %v, Run returned %+v and the error %v, which differs from the case", test.first, test.later, r, err)
 			}
 		})
@@ -134,7 +135,7 @@ func TestTheWaitForARepairIsBounded(t *testing.T) {
 func TestAComparisonIsNotRepeatedForADeadNode(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newFakeCluster(1)
-		c.status.Nodes[0].Replicas = -1
+		c.status.Nodes[0].Replicas = -1 // The count is unknown, because the node does not respond.
 		c.compare = func(uint64, int) (v1.ReplicaVerdict_Kind, error) { return v1.ReplicaVerdict_NOT_CHECKED, nil }
 		if r, err := Run(t.Context(), Options{}, c); err != nil || len(r.NotChecked) != 1 || c.attempts[1] != 1 {
 			t.Errorf("got %+v and the error %v after the attempts %v, want one unchecked replica and one attempt", r, err, c.attempts)
