@@ -66,6 +66,7 @@ func TestDamagedLogs(t *testing.T) {
 
 func TestExpiries(t *testing.T) {
 	tested := make(map[string]bool)
+	// Each key has the wanted results of Expiry: the time in Unix milliseconds, and isRelative.
 	for want, commands := range map[string][]string{
 		"5000 false": {
 			"set k v PXAT 5000", "set k ex ifeq px exat 5", "expireat k 5", "pexpireat k 5000 gt", "getex k exat 5",

@@ -22,13 +22,13 @@ func (c *Command) Expiry() (expiry int64, isRelative bool) {
 	case "pexpireat", "hpexpireat":
 		return millis(c.Args[2], 1), false
 	case "set":
-		return expiryOption(c.Args[3:], 0)
+		return expiryOption(c.Args[3:], 0 /* argsPerField */)
 	case "getex", "hgetex":
-		return expiryOption(c.Args[2:], 1)
+		return expiryOption(c.Args[2:], 1 /* argsPerField */)
 	case "hsetex":
-		return expiryOption(c.Args[2:], 2)
+		return expiryOption(c.Args[2:], 2 /* argsPerField */)
 	case "msetex":
-		return expiryOption(afterList(c.Args[1:], 2), 0)
+		return expiryOption(afterList(c.Args[1:], 2 /* argsPerItem */), 0 /* argsPerField */)
 	case "restore":
 		if string(c.Args[2]) == "0" {
 			return 0, false
@@ -69,7 +69,8 @@ func afterList(args [][]byte, argsPerItem int) [][]byte {
 	return args[min(len(args), 1+int(n)*argsPerItem):]
 }
 
-// millis converts a time to unix ms. It returns 0 unless the text is a positive number.
+// millis converts a Unix time to milliseconds. unitMillis is 1000 if the text is in seconds, and 1 if it is already in
+// milliseconds. It returns 0 unless the text is a positive number.
 func millis(text []byte, unitMillis int64) int64 {
 	n, _ := strconv.ParseInt(string(text), 10, 64)
 	return max(0, min(n, math.MaxInt64/unitMillis)) * unitMillis
