@@ -39,7 +39,7 @@ func replyNames(keys []*keyspace.Key) reply.Reply {
 func runKeys(c *Call) { c.answer(replyNames(c.matchingKeys(c.arg(1)))) }
 
 // runScan returns all keys in one reply. It ignores the cursor, which may come from a SCAN outside the transaction.
-// That is safe, because SCAN may return a key twice as long as it omits none.
+// That is safe, because SCAN is allowed to return a key twice. It only must not omit one.
 func runScan(c *Call) {
 	c.cursorArg(1)
 	kind := ""
@@ -72,6 +72,6 @@ func runFlush(c *Call) {
 		c.fail(errSyntax)
 		return
 	}
-	c.Space.Flush(c.entry.Name == "flushall", c.Level >= protocol.Level4)
+	c.Space.Flush(c.entry.Name == "flushall", c.Level >= protocol.Level4 /* keepVirtualEtcds */)
 	c.answer(reply.OK())
 }

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// fill runs a command with the numbers 1 to n as extra arguments. The words in prefixWords precede
-// each number.
+// fill runs a command with the numbers 1 to n as extra arguments, 1000 of them per call. The words in prefixWords, such
+// as the score for ZADD, precede each number.
 func (l *localDB) fill(n int, prefixWords string, command ...string) {
 	for from := 1; from <= n; from += 1000 {
 		args := command[:len(command):len(command)]

@@ -163,7 +163,7 @@ func runBitPos(c *Call) {
 	k := c.stringKey(1)
 	switch {
 	case !k.Exists():
-		// An absent key acts as an infinite string of zeros.
+		// An absent key acts as an infinite string of zeros: the reply is 0 for the bit 0, and -1 for the bit 1.
 		c.answerInt(-int(wantBit))
 		return
 	case len(c.args) > 6:
@@ -254,7 +254,7 @@ func runBitOp(c *Call) {
 	// Charge for each argument, because the same key may be named many times.
 	c.Space.Work(size * len(values))
 	if !c.Space.Stopped() {
-		c.write(c.key(2), combineBits(values, size, flipMask, op), 0)
+		c.write(c.key(2), combineBits(values, size, flipMask, op), 0 /* expires */)
 	}
 }
 
