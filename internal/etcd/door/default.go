@@ -65,11 +65,7 @@ func (s *Server) describe(ctx context.Context, admittedCall *admitted) (*store.I
 		admittedCall.Cluster = virtual.EmptyCluster{}
 		return admittedCall.Describe(ctx)
 	}
-<<<<<<< HEAD
-	if s.checkPermission(s.options.Users.Table(), &admittedCall.caller, useOf(false /* isRead */)) != nil {
-=======
 	if s.checkPermission(s.options.Users.Table(), &admittedCall.caller, writeRights) != nil {
->>>>>>> bf3e6303 (all: mend comments and names that misled a reader)
 		// A read-only user may watch, but not create the etcd.
 		return nil, err
 	}
