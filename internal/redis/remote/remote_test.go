@@ -26,6 +26,7 @@ func dialScripted(t *testing.T, pieces ...string) *Conn {
 }
 
 func TestParseURL(t *testing.T) {
+	// Each URL maps to its address, or to "" if it must be rejected.
 	for text, want := range map[string]string{
 		"redis://a": "a:6379", "redis://a:1/": "a:1", "rediss://[::1]:2": "[::1]:2",
 		"redis://": "", "http://a": "", "redis://a:0": "", "redis://a:70000": "", "redis://a/3": "",
@@ -57,7 +58,7 @@ func TestBothKindsOfCopy(t *testing.T) {
 	head := "+OK\r\n\n\n+FULLRESYNC " + id + " 7\r\n\n"
 	for _, transfer := range []string{head + "$45\r\n" + data, head + "$EOF:" + mark + "\r\n" + data + mark} {
 		receive := func(pieces ...string) (string, error) {
-			link, err := dialScripted(t, pieces...).Sync(t.Context(), Point{}, false)
+			link, err := dialScripted(t, pieces...).Sync(t.Context(), Point{}, false /* isValkey */)
 			if err != nil {
 				return "", err
 			}

@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// linkTimeout is how long a master may be silent. By default it pings every 10 seconds, and replicas wait for 60.
+// linkTimeout is how long a master may be silent. By default a master pings every 10 seconds, and Redis's own
+// replicas give up after 60 seconds.
 const linkTimeout = 60 * time.Second
 
 // idBytes is the length of a replication ID, and of the marks that enclose a diskless RDB transfer.
@@ -39,7 +40,7 @@ type Link struct {
 // do. Redis rejects this announcement.
 func (c *Conn) Sync(ctx context.Context, point Point, isValkey bool) (*Link, error) {
 	_, err := c.Do(ctx, "REPLCONF", "capa", "eof", "capa", "psync2")
-	// Ignore an error reply. Valkey 7 rejects the command, but also has no format of its own.
+	// Ignore an error reply. Valkey 7 rejects REPLCONF version, but it has no RDB format of its own to ask for.
 	if err == nil && isValkey {
 		_, err = c.Pipeline(ctx, bytes.Fields([]byte("REPLCONF version 9.0.0")))
 	}

@@ -83,7 +83,8 @@ func (s Server) Dial(ctx context.Context) (*Conn, error) {
 	return c, nil
 }
 
-// ErrNoCertificate is added to the error if a connection fails after the server asked for a missing certificate.
+// ErrNoCertificate is added to the error of a failed connection if the server asked for a client certificate, and the
+// client had none.
 var ErrNoCertificate = errors.New("the server asks for a client certificate: use --redis-cert and --redis-key")
 
 // withCertificateHint adds the likely reason to the failure of a new connection. With TLS 1.3, a server that wants a
