@@ -44,6 +44,7 @@ func baseCollect(c call) int {
 	return c.resultInt(0)
 }
 
+// baseGCInfo reports a fixed memory usage of 64 KiB.
 func baseGCInfo(c call) int { return c.resultInt(64) }
 
 func baseError(c call) int {
@@ -254,8 +255,8 @@ func baseXPCall(c call) int {
 	return c.GetTop()
 }
 
-// protect calls a function in protected mode, with the package-level function protect, and limits how deeply such
-// calls are nested.
+// protect calls a function and catches its errors, like the package-level function of the same name. It also limits how
+// deeply such calls are nested.
 func (c call) protect(nargs int, onError func(lua.LValue) lua.LValue) error {
 	if c.in.pcallDepth == protectedMax {
 		c.Error(lua.LString("C stack overflow"), 0)
@@ -274,7 +275,7 @@ func (c call) callFault(v lua.LValue) (fault string) {
 }
 
 // failedResults returns the results of a failed pcall: false and the error. If a limit has stopped the script, it
-// raises that error again instead, so that pcall cannot catch it.
+// does not return: chargeSteps raises the limit's error again, so that pcall cannot catch it.
 func (c call) failedResults(err lua.LValue) int {
 	c.chargeSteps(1)
 	return c.results(lua.LFalse, err)

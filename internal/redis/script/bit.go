@@ -24,8 +24,8 @@ var bitLibrary = library{
 	"tohex":   bitToHex,
 }
 
-// bitArg rounds argument i to an integer, and returns its low 32 bits. Adding 2^52 + 2^51 moves them to the low bits of
-// the mantissa.
+// bitArg rounds argument i to an integer, and returns its low 32 bits. Adding 2^52 + 2^51 moves these bits to the low
+// end of the float's mantissa.
 func (c call) bitArg(i int) uint32 { return uint32(math.Float64bits(c.number(i) + (1<<52 + 1<<51))) }
 
 func (c call) resultBits(b uint32) int {

@@ -193,7 +193,7 @@ func parseNumber(s string) (float64, bool) {
 
 func isText(v lua.LValue) bool { return lua.LVCanConvToString(v) }
 
-// textOf is what tostring returns for values without metamethod.
+// textOf returns what Lua's tostring returns for a value that has no __tostring metamethod.
 func textOf(v lua.LValue) string {
 	switch v := v.(type) {
 	case lua.LNumber:

@@ -10,8 +10,9 @@
 //
 //	fault   the text of an error, or "" if there is none
 //	step    the unit of a script's work: one Lua instruction, or a similar amount of work in a library function
+//	space   the keyspace.Space that holds the keys of a run. A key is missing if the space has not loaded it yet
 //	charge  count steps or bytes against the script's limits
-//	locked  said of a table that scripts must not change
+//	locked  read-only: scripts cannot change a locked table
 //	frame   a call frame of the Lua interpreter
 //
 // # Limits
@@ -30,11 +31,11 @@
 // # What differs from Redis
 //
 //   - pairs and next visit keys in the order in which they were added, and so does cjson.encode.
-//   - If a table has nils between its elements, its length may differ (Lua allows any border).
+//   - If a table has nils between its elements, its length may differ. Lua allows any index that is followed by a nil.
 //   - goto is a keyword, as in later versions of Lua. string.dump is an error.
-//   - Errors in an expression of several lines may name its first line. Some syntax errors have other texts.
+//   - Errors in an expression of several lines may name its first line. Some syntax errors are worded differently.
 //   - Settings of cjson last until the script ends, not until the server restarts.
-//   - A script may use 64 MiB of memory, run for 30 seconds, and have 16 MiB in one string. The sizes grow with the
-//     largest value that it is given.
-//   - Sources are at most 1 MiB long, and not nested deeply.
+//   - A script may use 64 MiB of memory, run for 30 seconds, and have 16 MiB in one string. Both size limits grow with
+//     the largest value that the script is given.
+//   - A script's source may be at most 1 MiB long, and the depth of its syntax tree is limited.
 package script

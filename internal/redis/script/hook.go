@@ -25,8 +25,8 @@ var closedChannel = func() chan struct{} {
 	return c
 }()
 
-// Done inspects the next instruction. If it must fail, Done returns a closed channel, and Err returns the error.
-// Otherwise the interpreter runs the instruction.
+// Done inspects the next instruction. If the instruction must fail, Done returns a closed channel, and Err then returns
+// the error. Otherwise Done returns nil, and the interpreter runs the instruction.
 func (w *hook) Done() <-chan struct{} {
 	f := frameOf(w.state)
 	// There is no Lua instruction to inspect while a coroutine is being created.

@@ -31,7 +31,7 @@ type interpreter struct {
 	random  random48
 	resp3   bool
 	json    jsonOptions
-	// reusable is true if the interpreter can be reused.
+	// reusable is true if the last script succeeded and created no coroutines. Only then may another script run here.
 	reusable bool
 }
 

@@ -14,11 +14,13 @@ var null = &lua.LUserData{Metatable: lua.LNil}
 type jsonOptions struct {
 	// sparseConvert encodes excessively sparse arrays as objects, instead of raising an error.
 	sparseConvert bool
-	sparseRatio   int
-	sparseSafe    int
-	encodeDepth   int
-	decodeDepth   int
-	precision     int
+	// An array is excessively sparse if its highest index exceeds sparseRatio times the number of its elements.
+	sparseRatio int
+	// sparseSafe is the highest index up to which no array counts as excessively sparse.
+	sparseSafe  int
+	encodeDepth int
+	decodeDepth int
+	precision   int
 	// keepBuffer can be set, but has no effect.
 	keepBuffer bool
 	// encodeInvalid says how infinity and NaN are encoded: 0 raises an error, 1 writes them, and 2 writes null.
@@ -92,7 +94,8 @@ func jsonSwitch(setting func(*jsonOptions) *bool) function {
 	}
 }
 
-// jsonOption returns the index of argument i in options. It also accepts false for 0 and true for 1.
+// jsonOption returns the index of the option that argument i names. A boolean argument selects option 0 if it is false,
+// and option 1 if it is true.
 func (c call) jsonOption(i int, options ...string) int {
 	if b, ok := c.Get(i).(lua.LBool); ok {
 		return toBit(bool(b))

@@ -59,7 +59,7 @@ func (r *jsonReader) failExpected(expectation string) {
 	r.fail("Expected " + expectation + " but found " + r.token.kind + " at character " + strconv.Itoa(r.token.offset+1))
 }
 
-// peek returns the byte i places ahead, 0 at the end.
+// peek returns the byte i places ahead, or 0 if that is past the end of the input.
 func (r *jsonReader) peek(i int) byte {
 	if r.offset+i < len(r.input) {
 		return r.input[r.offset+i]
@@ -183,7 +183,7 @@ func (r *jsonReader) string() {
 
 var jsonUnescapes = map[byte]byte{'"': '"', '\\': '\\', '/': '/', 'b': '\b', 't': '\t', 'n': '\n', 'f': '\f', 'r': '\r'}
 
-// escape appends what an escape sequence stands for.
+// escape decodes the escape sequence at the current position, and appends the result to out.
 func (r *jsonReader) escape(out []byte) (_ []byte, problem string) {
 	if r.peek(1) == 'u' {
 		code, length := r.unicode()

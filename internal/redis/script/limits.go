@@ -8,9 +8,9 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// The limits of a script. If it exceeds one of the first five (runTimeMax to arrayMax), it is stopped and its changes
-// are dropped. Standard Lua also limits results, nesting and stack size, so exceeding those limits raises an ordinary
-// error.
+// The limits of a script. Standard Lua does not have the first five (runTimeMax to arrayMax). A script that exceeds one
+// of them is stopped, and its changes are dropped. The limits on results, nesting and stack size also exist in standard
+// Lua, so they raise an ordinary Lua error.
 const (
 	runTimeMax = 30 * time.Second
 	stepsMax   = 200_000_000
@@ -73,7 +73,7 @@ func newLimits(t time.Duration) limits {
 	return limits{stepsToCheck: checkSteps, stepsLeft: stepsMax, deadline: time.Now().Add(cmp.Or(t, runTimeMax))}
 }
 
-// stop ends the script by raising a Lua error. It does not return.
+// stop ends the script by raising a Lua error. It does not return. If stopReason is already set, reason is ignored.
 func (in *interpreter) stop(l *lua.LState, reason string) {
 	if in.stopReason == "" {
 		in.stopReason = reason
@@ -134,9 +134,11 @@ const errLongString = "a string would be too long"
 // errAbandoned ends a script whose results will be discarded. Clients never see it.
 const errAbandoned = "the script has no result"
 
-// If a key has not been loaded yet, the script continues speculatively as if the key were absent. That is often true,
-// and it lets the caller discover further missing keys in the same run. The script may run as many speculative commands
-// as it ran before the first miss. So a script that reads many key names from data finishes after a few runs, and all
+// If a key has not been loaded yet, the script continues speculatively as if the key did not exist. That guess is
+// often right, and the same run can then discover further missing keys. The caller loads them and runs the script again.
+//
+// A script may run as many speculative commands as it ran commands before the first missing key, so each run can get
+// twice as far as the previous one. Even a script that reads many key names from data finishes after a few runs, and all
 // runs together take about twice as long as the last one.
 const (
 	// speculativeCallsMin is the number of speculative commands that every script may run.

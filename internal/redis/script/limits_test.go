@@ -105,6 +105,7 @@ var runawayScripts = lines(`
 	local t = setmetatable({}, {}) getmetatable(t).__concat = function(a, b) return a .. b end return t .. t
 	local t = setmetatable({}, {}) getmetatable(t).__call = t t()`)
 
+// Each of runawayScripts ends with an error, within bounded CPU time and memory.
 func TestHungryScriptsEnd(t *testing.T) {
 	db := newDatabase()
 	var before, after runtime.MemStats
@@ -144,6 +145,7 @@ func TestMemoryIsLimited(t *testing.T) {
 		}
 	}
 	r := db.eval(Options{}, `local n = 0 for i = 1, 1000 do local s = ('x'):rep(1e5) .. i n = n + #s end return n`, nil, nil)
+	// The numbers from 1 to 1000 have 2893 digits in all.
 	if r.N != 1000*1e5+2893 {
 		t.Errorf("a script that only produces garbage has failed, or has a wrong result: %q", r.Text)
 	}
@@ -203,8 +205,8 @@ func BenchmarkScript(b *testing.B) {
 	}
 }
 
-// Redis would run these scripts successfully. So the errors must not look like Redis errors, which some
-// clients swallow.
+// These scripts exceed limits that only Flotilla has, and Redis would run them successfully. Their errors must not look
+// like Redis errors, because some clients swallow those.
 func TestLimitsThatLuaLacksEndAScript(t *testing.T) {
 	for _, s := range lines(`
 		return ('x'):rep(2e7)

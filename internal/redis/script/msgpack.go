@@ -150,9 +150,11 @@ type unpacker struct {
 	rest string
 }
 
-func msgpackUnpack(c call) int      { return unpack(c, math.MaxInt32, 0, true) }
-func msgpackUnpackOne(c call) int   { return unpack(c, 1, c.optionalInteger(2, 0), false) }
-func msgpackUnpackLimit(c call) int { return unpack(c, c.integer(2), c.optionalInteger(3, 0), false) }
+func msgpackUnpack(c call) int    { return unpack(c, math.MaxInt32, 0, true /* unpackAll */) }
+func msgpackUnpackOne(c call) int { return unpack(c, 1, c.optionalInteger(2, 0), false /* unpackAll */) }
+func msgpackUnpackLimit(c call) int {
+	return unpack(c, c.integer(2), c.optionalInteger(3, 0), false /* unpackAll */)
+}
 
 // unpack decodes up to limit values, starting at offset. If unpackAll is false, the first result is the offset after
 // these values, or -1 at the end of the input.
@@ -218,9 +220,9 @@ func (u *unpacker) value(depth int) lua.LValue {
 	case typeByte < 0x80:
 		return lua.LNumber(typeByte)
 	case typeByte < 0x90:
-		return u.table(int(typeByte&0xf), true, depth)
+		return u.table(int(typeByte&0xf), true /* isMap */, depth)
 	case typeByte < 0xa0:
-		return u.table(int(typeByte&0xf), false, depth)
+		return u.table(int(typeByte&0xf), false /* isMap */, depth)
 	case typeByte < 0xc0:
 		return u.string(int(typeByte & 0x1f))
 	case typeByte >= 0xe0:
@@ -244,9 +246,9 @@ func (u *unpacker) value(depth int) lua.LValue {
 	case 0xd9, 0xda, 0xdb:
 		return u.string(int(u.number(1 << (typeByte - 0xd9))))
 	case 0xdc, 0xdd:
-		return u.table(int(u.number(2<<(typeByte-0xdc))), false, depth)
+		return u.table(int(u.number(2<<(typeByte-0xdc))), false /* isMap */, depth)
 	case 0xde, 0xdf:
-		return u.table(int(u.number(2<<(typeByte-0xde))), true, depth)
+		return u.table(int(u.number(2<<(typeByte-0xde))), true /* isMap */, depth)
 	}
 	u.fail("Bad data format in input.")
 	return nil

@@ -9,8 +9,8 @@ import (
 // matcher matches Lua patterns. Its recursion depth depends only on the pattern, not on the subject, and it charges
 // steps for its work. So no input can overflow the stack or run forever.
 //
-// In its methods, s is an offset in the subject, and p is an offset in the pattern. A method that returns an int mostly
-// returns the offset in the subject at which the match ends, or -1 if there is no match.
+// In its methods, s is an offset in the subject, and p is an offset in the pattern. The methods that match a part of the
+// pattern return the offset in the subject at which the match ends, or -1 if there is no match.
 type matcher struct {
 	call
 	subject  string
@@ -153,7 +153,7 @@ func (m *matcher) matchSpecial(s, p int) (nextS, nextP int, isSpecial bool) {
 	return 0, 0, false
 }
 
-// byteAt is a byte of the subject, 0 outside of it.
+// byteAt returns subject[i], or 0 if i is out of range.
 func (m *matcher) byteAt(i int) byte {
 	if i < 0 || i >= len(m.subject) {
 		return 0

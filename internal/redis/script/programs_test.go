@@ -181,7 +181,7 @@ func TestReadOnlyLikeRedis(t *testing.T) {
 		"return redis.call('publish', 'a', 'b')", "#!lua\nreturn 1", "#!lua flags=no-writes\nreturn 1",
 	} {
 		want := redis.Do(t, "eval_ro", s, "0")
-		if got := redistest.EncodeReply(db.eval(Options{ReadOnly: true}, s, nil, nil), false); got != want {
+		if got := redistest.EncodeReply(db.eval(Options{ReadOnly: true}, s, nil, nil), false /* resp3 */); got != want {
 			t.Errorf("%q\n got %q\nwant %q", s, got, want)
 		}
 	}

@@ -318,7 +318,7 @@ func (c call) bulksToLua(r *reply.Reply) lua.LValue {
 	return c.listTable(t, len(r.List))
 }
 
-// null is false in RESP 2, and nil in RESP 3.
+// null returns the Lua value of a null reply: false in RESP 2, and nil in RESP 3.
 func (c call) null() lua.LValue {
 	if c.in.resp3 {
 		return lua.LNil

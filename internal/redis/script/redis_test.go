@@ -38,7 +38,7 @@ func (d *database) List(prefix []byte) (names [][]byte, known bool) {
 	return names, true
 }
 
-// run calls a function that runs a script, and stores what the script changes.
+// run calls runScript, and stores the script's changes unless runScript returns true to have them undone.
 func (d *database) run(runScript func(env *commands.Env) (reply.Reply, bool)) reply.Reply {
 	space := keyspace.New(d, time.Now().UnixMilli())
 	r, undo := runScript(&commands.Env{Space: space, Random: d.random})

@@ -109,10 +109,10 @@ func (c *replyConverter) convertTagged(t *lua.LTable, depth int) (r reply.Reply,
 		}
 	}
 	if m, ok := t.RawGetString("map").(*lua.LTable); ok {
-		return reply.Map(c.entries(m, depth, true)...), true
+		return reply.Map(c.entries(m, depth, true /* withValues */)...), true
 	}
 	if s, ok := t.RawGetString("set").(*lua.LTable); ok {
-		return reply.Set(c.entries(s, depth, false)...), true
+		return reply.Set(c.entries(s, depth, false /* withValues */)...), true
 	}
 	return r, false
 }

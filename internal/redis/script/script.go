@@ -94,7 +94,8 @@ const (
 	quickCallsMax = 32
 )
 
-// IsQuick reports whether the latest runs of the script have taken only a few thousand steps, and found all their keys.
+// IsQuick reports whether the latest runs of the script were quick: each took only a few thousand steps, called few
+// commands, and needed no key that was not loaded yet.
 func (s *Script) IsQuick() bool { return s.quickRunsNeeded.Load() <= 0 }
 
 // WasRefused records that a group has refused to run the script in a request that it shares with other callers. The
@@ -102,7 +103,7 @@ func (s *Script) IsQuick() bool { return s.quickRunsNeeded.Load() <= 0 }
 func (s *Script) WasRefused() { s.soloCallsLeft.Store(recoveryRuns) }
 
 // MayShare reports whether the next call may share a request with the small commands of many other callers. (The client
-// calls such a request a frame.)
+// calls such a request a frame.) After WasRefused, each use of MayShare counts as one of the calls that are sent alone.
 func (s *Script) MayShare() bool { return s.soloCallsLeft.Load() <= 0 || s.soloCallsLeft.Add(-1) < 0 }
 
 // noteRun records whether a run was quick.
@@ -195,8 +196,8 @@ var idleInterpreters = sync.Pool{New: func() any { return newInterpreter() }}
 // Run runs the script. It retains keys and args no longer than a command would. If the result undo is true, a limit has
 // stopped the script, and the caller must drop its changes. After any other error the changes stay, as in Redis.
 //
-// Run returns early if keys are missing or the space has stopped. As after any command, the caller must check the space
-// for these conditions.
+// Run may return early if it needs keys that env.Space has not loaded, or if env.Space has stopped. The reply then means
+// nothing. As after any command, the caller must check env.Space for these conditions.
 func (s *Script) Run(env *commands.Env, keys, args [][]byte, o Options) (r reply.Reply, undo bool) {
 	if o.ReadOnly && s.header.hasShebang && !s.header.noWrites {
 		return reply.Error("ERR Can not execute a script with write flag using *_ro command."), false

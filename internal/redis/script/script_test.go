@@ -28,13 +28,14 @@ func TestCache(t *testing.T) {
 		// Keep using script 0, so that it is not evicted.
 		c.Find(SHA1(source(0)))
 	}
+	// The cache has room for four scripts. It must keep the loaded one, and the three that were used last.
 	for i, want := range map[int]bool{0: true, 1: false, 2: false, 3: true, 4: true, 9: true} {
 		if got := c.Find(strings.ToUpper(SHA1(source(i)))) != nil; got != want {
 			t.Errorf("script %d is cached: %v, want %v", i, got, want)
 		}
 	}
 	for i := range 4 {
-		// Scripts 0 and 3 are already cached, because they were run.
+		// Scripts 0 and 3 were already added by Get. Load must protect them from eviction too.
 		c.Load(source(i))
 	}
 	if c.Find(SHA1(source(9))) != nil || c.Find(SHA1(source(0))) == nil || c.Find(SHA1(source(4))) != nil {

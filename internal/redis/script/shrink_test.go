@@ -26,6 +26,7 @@ func TestTheCacheKeepsToItsSize(t *testing.T) {
 	} {
 		before := liveHeap()
 		c := NewCache(size)
+		// Add scripts until the cache evicts one.
 		for i := 0; len(c.scripts) == i; i++ {
 			if _, fault := c.Get(fmt.Appendf(nil, "%sreturn %d", body, i)); fault != "" {
 				t.Fatal(fault)

@@ -139,8 +139,8 @@ func (c call) flipCase(from, to byte) int {
 	return c.results(lua.LString(b))
 }
 
-func stringFind(c call) int  { return find(c, true) }
-func stringMatch(c call) int { return find(c, false) }
+func stringFind(c call) int  { return find(c, true /* withPositions */) }
+func stringMatch(c call) int { return find(c, false /* withPositions */) }
 
 // find implements string.find if withPositions is true, and otherwise string.match.
 func find(c call, withPositions bool) int {
@@ -166,11 +166,11 @@ func find(c call, withPositions bool) int {
 		return c.results(lua.LNil)
 	}
 	if !withPositions {
-		return m.pushCaptures(start, end, true)
+		return m.pushCaptures(start, end, true /* orWholeMatch */)
 	}
 	c.resultInt(start + 1)
 	c.resultInt(end)
-	return 2 + m.pushCaptures(start, end, false)
+	return 2 + m.pushCaptures(start, end, false /* orWholeMatch */)
 }
 
 func stringGMatch(c call) int {
@@ -186,7 +186,7 @@ func stringGMatch(c call) int {
 					// Advance by one byte after an empty match.
 					offset++
 				}
-				return m.pushCaptures(start, end, true)
+				return m.pushCaptures(start, end, true /* orWholeMatch */)
 			}
 		}
 		return 0
@@ -237,7 +237,7 @@ func stringGSub(c call) int {
 	return 2
 }
 
-// replacement is what string.gsub puts in place of matches.
+// replacement builds the result of string.gsub in out. value is gsub's third argument: a string, a table or a function.
 type replacement struct {
 	matcher
 	value lua.LValue
@@ -255,7 +255,7 @@ func (r *replacement) add(start, end int) {
 		v = r.GetTable(value, r.captureValue(0, start, end))
 	default:
 		r.Push(value)
-		n := r.pushCaptures(start, end, true)
+		n := r.pushCaptures(start, end, true /* orWholeMatch */)
 		r.Call(n, 1)
 		v = r.Get(-1)
 		r.Pop(1)

@@ -16,16 +16,17 @@ var structLibrary = library{"pack": structPack, "unpack": structUnpack, "size": 
 const (
 	// structIntegerMax is the maximum size of an integer, in bytes.
 	structIntegerMax = 32
-	structAlign      = 8
+	// structAlign is the alignment that the option "!" selects if no number follows it.
+	structAlign = 8
 )
 
 // layout parses a format string, one option at a time.
 type layout struct {
 	call
-	rest string
-	// bigEndian is true if the byte order is big-endian.
+	rest      string
 	bigEndian bool
-	align     int
+	// align is the largest alignment of a field, in bytes.
+	align int
 }
 
 // number parses a number in the format.

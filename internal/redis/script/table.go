@@ -183,7 +183,7 @@ func (s *sorter) less(a, b lua.LValue) bool {
 	return less
 }
 
-// swapIfLess swaps items i and j if j is less.
+// swapIfLess swaps items i and j if item j is less than item i.
 func (s *sorter) swapIfLess(i, j int) {
 	if s.less(s.items[j], s.items[i]) {
 		s.items[i], s.items[j] = s.items[j], s.items[i]
