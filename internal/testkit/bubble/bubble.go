@@ -1,4 +1,5 @@
-// Package bubble runs tests in virtual time, also under the race detector.
+// Package bubble runs tests in virtual time, also under the race detector. A bubble is the group of goroutines that
+// share one virtual clock; see package testing/synctest.
 package bubble
 
 import (
@@ -9,9 +10,9 @@ import (
 )
 
 // Test is like [synctest.Test], and tests should use it instead. The race detector of Go 1.26 crashes the process
-// if timers of one bubble expire on two processors at once, when a callback of time.AfterFunc runs while another
-// goroutine checks a timer's channel. So under the race detector, Test limits the process to one processor while a
-// bubble runs.
+// if timers of one bubble expire on two processors at once. That happens if a callback of time.AfterFunc runs while
+// another goroutine checks a timer's channel. So under the race detector, Test limits the process to one processor
+// while a bubble runs.
 func Test(t *testing.T, f func(*testing.T)) {
 	t.Helper()
 	if race {

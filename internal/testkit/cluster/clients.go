@@ -56,7 +56,8 @@ func transportCredentials(config *tls.Config) credentials.TransportCredentials {
 	return credentials.NewTLS(config)
 }
 
-// Client returns a Go client that first asks the given nodes, or all. It is closed when the test ends.
+// Client returns a Go client that starts with the addresses of the given nodes, or of all nodes if none are given. It is
+// closed when the test ends.
 func (c *Cluster) Client(nodes ...int) *client.Client {
 	c.t.Helper()
 	return c.ClientWithTLS(c.TLS, nodes...)
@@ -92,7 +93,7 @@ func (c *Cluster) client(o client.Options, config *tls.Config, nodes []int) *cli
 	return kv
 }
 
-// HTTPClient returns an HTTP client with the given certificates, or none.
+// HTTPClient returns an HTTP client that uses the cluster's network. config may be nil if the cluster has no TLS.
 func (c *Cluster) HTTPClient(config *tls.Config) *http.Client {
 	return &http.Client{Timeout: wait.Deadline, Transport: &http.Transport{DialContext: c.Dial, TLSClientConfig: config, DisableKeepAlives: true}}
 }
@@ -116,7 +117,7 @@ func (c *Cluster) HTTPGet(i int, path string) (status int, body string) {
 	return response.StatusCode, string(content)
 }
 
-// Metric returns one series of a node's metrics, by its name with labels.
+// Metric returns the value of one series of a node's metrics. series is the name with its labels, as in name{a="b"}.
 func (c *Cluster) Metric(i int, series string) float64 {
 	c.t.Helper()
 	_, page := c.HTTPGet(i, "/metrics")
@@ -133,8 +134,8 @@ func (c *Cluster) Metric(i int, series string) float64 {
 	return 0
 }
 
-// Conn returns the harness's gRPC connection to a node. It is closed when the harness ends or starts
-// the node. Any goroutine may call it.
+// Conn returns the harness's gRPC connection to a node. The connection is closed when the harness kills, stops or
+// starts that node. Any goroutine may call Conn.
 func (c *Cluster) Conn(i int) *grpc.ClientConn {
 	return c.conns.get(c.GRPC(i), c.TLS, func() *grpc.ClientConn { return c.open(c.GRPC(i), c.TLS) })
 }

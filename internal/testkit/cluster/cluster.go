@@ -18,7 +18,7 @@ type Backend interface {
 	AllocateAddr(i int) (host string, port int)
 	// Launch starts node i. It need not wait for anything.
 	Launch(i int) NodeRun
-	// Init runs flotilla init at the first node, which may have just been launched.
+	// Init runs flotilla init at the first node. It must also work if that node has only just been launched.
 	Init(Shape)
 	// Dial connects a client to a node.
 	Dial(ctx context.Context, network, addr string) (net.Conn, error)
@@ -57,8 +57,8 @@ type Cluster struct {
 	Nodes []*Node
 	// TLS is the configuration of the harness's own connections. If it is nil, they use plain text.
 	TLS *tls.Config
-	// WaitForPreferredLeaders makes Settle also wait until each group is led by its preferred node. After a restart that can take
-	// half a minute, so it is the default only in virtual time.
+	// WaitForPreferredLeaders makes Settle also wait until each group is led by its preferred node. This can take half a
+	// minute after a restart, so it is the default only in virtual time.
 	WaitForPreferredLeaders bool
 
 	t       testing.TB
@@ -85,8 +85,8 @@ func (c *Cluster) AddNode() int {
 	return i
 }
 
-// Bootstrap adds nodes until there are the given number, starts those that are not running, creates a cluster of them,
-// and waits until it has settled.
+// Bootstrap adds nodes until the cluster has the given number of them, and starts those that are not running. It then
+// initialises the cluster, and waits until it has settled.
 func (c *Cluster) Bootstrap(nodes int, shape Shape) {
 	c.t.Helper()
 	for len(c.Nodes) < nodes {

@@ -14,9 +14,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// WaitForConcern waits until three sources all show a concern of the given kind and level: the status as report.Judge sees it,
-// the web page, and the metric flotilla_concerns. A concern is something in the cluster's state that an operator should
-// know of. The config group must have a leader, and the cluster must not use TLS.
+// WaitForConcern waits until the cluster reports a concern of the given kind and level. A concern is something in the
+// cluster's state that an operator should know of. It must appear in three places: in report.Judge's result for the
+// status, on the web page, and in the metric flotilla_concerns. The config group must have a leader, and the cluster
+// must not use TLS.
 func (c *Cluster) WaitForConcern(kind concern.Kind, level report.Level) {
 	c.t.Helper()
 	hasConcern := func(concerns []report.Concern) bool {

@@ -23,7 +23,7 @@ const callTimeout = 10 * time.Second
 //     about to change its leader.
 //   - Each replica on a running node is a voter that has caught up.
 //   - No shard moves.
-//   - If all nodes run, the cluster waits for nothing, and all groups have all their replicas.
+//   - If all nodes run, the status lists no work in progress, and all groups have all their replicas.
 //
 // Clients may be busy meanwhile. All links must work, and each group needs a majority.
 func (c *Cluster) Settle() {
@@ -42,7 +42,7 @@ func (c *Cluster) CheckSettled() error {
 			return err
 		}
 	}
-	m, err := c.mapAt(running[0], true)
+	m, err := c.mapAt(running[0], true /* linearizable */)
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (c *Cluster) CheckSettled() error {
 	}
 	// This comes last, so that the map has not changed during the other checks.
 	for _, i := range running {
-		nodeMap, err := c.mapAt(i, false)
+		nodeMap, err := c.mapAt(i, false /* linearizable */)
 		if err != nil {
 			return err
 		}
@@ -133,7 +133,7 @@ func (c *Cluster) isNodeRunning(m *flotillav1.ShardMap, id uint64) bool {
 	return i >= 0 && c.IsRunning(i)
 }
 
-// nodeIndex returns the number of the node with an ID, or -1.
+// nodeIndex returns the index in c.Nodes of the node with the given ID, or -1 if it is unknown or removed.
 func (c *Cluster) nodeIndex(m *flotillav1.ShardMap, id uint64) int {
 	for _, n := range m.Nodes {
 		if n.Id == id && n.State != "removed" {

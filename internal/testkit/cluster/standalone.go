@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// Standalone stands in for a test where there is none: in TestMain, or in a tool. It has the methods of
-// [testing.TB] that the harness calls. A fatal error closes it, and ends the process.
+// Standalone is a [testing.TB] for code that runs outside a test: in TestMain, or in a tool. It implements only the
+// methods that the harness calls. A fatal error runs its cleanups, and ends the process.
 type Standalone struct {
 	// The embedded TB is nil, so all other methods panic.
 	testing.TB

@@ -13,9 +13,15 @@ import (
 //
 //	T1 0-5: a+1 b=1,2 r:3 r?2 x:0v s:4v
 //
-// a+1 appends 1 to a, b=1,2 reads b, r:3 writes version 3 of r, r:0v writes the value v whose
-// version is not known, r?3 and r?3v read version 3. The end "?" stands for an unknown outcome, and "!"
-// for an aborted transaction.
+// The line begins with the transaction's name, and its begin and end times. The end "?" stands for an unknown outcome,
+// and "!" for an aborted transaction. The operations follow:
+//
+//	a+1    appends 1 to the list a
+//	b=1,2  reads the list b, and finds 1 and 2
+//	r:3    writes version 3 of the register r
+//	r:0v   writes the value v to r, and does not learn its version
+//	r?3    reads version 3 of r
+//	r?3v   reads version 3 of r, and finds the value v
 func parse(t *testing.T, history string) (txns []Txn) {
 	t.Helper()
 	for line := range strings.Lines(history) {
@@ -248,7 +254,8 @@ func TestSerialHistories(t *testing.T) {
 	}
 }
 
-// Check finds a single changed result. Each change yields a history that no order explains.
+// Check finds the anomaly after a single result of a correct history was changed. Each function in changes tries to
+// change one result, and returns true if the history is now certain to be wrong.
 func TestWrongHistories(t *testing.T) {
 	changes := map[string]func(*rand.Rand, []Txn) bool{
 		// The final read lacks an element that was acknowledged.
@@ -349,7 +356,12 @@ func TestRealTimeOrderIsRequiredOnlyWithinAClient(t *testing.T) {
 		reader       int
 		mayReadStale bool
 		wantAnomaly  bool
-	}{{0, false, true}, {1, false, false}, {0, true, false}} {
+	}{
+		// The writer is client 0.
+		{reader: 0, wantAnomaly: true},
+		{reader: 1, wantAnomaly: false},
+		{reader: 0, mayReadStale: true, wantAnomaly: false},
+	} {
 		anomaly := Check([]Txn{
 			{Name: "append", End: 1, Ops: []Op{{Kind: Append, Key: "x", Value: "1,"}}},
 			{Name: "miss", Client: c.reader, MayReadStale: c.mayReadStale, Begin: 2, End: 3, Ops: []Op{{Kind: ReadList, Key: "x"}}},

@@ -4,7 +4,8 @@
 // [Check] takes a whole history,
 // looks for an order of all transactions that explains every result, and names the anomaly if there is none. It
 // finds the isolation anomalies of Adya's classification (G0, G1 and G2), as Jepsen's checker Elle does: it derives
-// dependencies between transactions from their results, and looks for a cycle among them.
+// dependencies between transactions from their results, and looks for a cycle among them. Real-time order is
+// required only between transactions with the same [Txn.Client].
 //
 // # What is recorded
 //
@@ -13,14 +14,14 @@
 // which order. Registers reveal less: a result has the version that was written or read, and a higher version was
 // written later.
 //
-// The checker has no false alarms, and needs no search: a history of 100,000 operations takes less
-// than a second. But it only knows what was read. End a history with a read of all keys.
+// The checker raises no false alarms, and does not try out orders: a history of 100,000 operations takes less
+// than a second. But it learns the order of appends only from reads, so end a history with a read of all keys.
 //
 // # Anomalies
 //
 //	G0               writes of transactions are interleaved
 //	G1a              a read returns what an aborted transaction wrote
-//	G1b              a read returns what a transaction overwrote itself
+//	G1b              a read returns an intermediate value, which the writing transaction later overwrote
 //	G1c              transactions saw each other's writes
 //	G-single         a transaction saw some effects of another one and missed others
 //	G2               transactions missed each other's writes

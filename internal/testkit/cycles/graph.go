@@ -9,8 +9,8 @@ import (
 type reason uint8
 
 const (
-	// reasonAuxiliary marks an edge that leaves a node which is no transaction. It only continues the edge into that
-	// node.
+	// reasonAuxiliary marks an edge from an auxiliary node; see graph. It has no reason of its own, and only continues
+	// the edge that led into that node.
 	reasonAuxiliary reason = iota
 	// reasonOverwrites (ww) means that the second transaction wrote a later version.
 	reasonOverwrites
@@ -34,8 +34,8 @@ type edge struct {
 	position int64
 }
 
-// graph is an adjacency list. Its first nodes are the transactions, and further nodes are points in time between
-// them.
+// graph is an adjacency list. Its first nodes are the transactions, and the others are auxiliary. An auxiliary node
+// stands for a point in time, or for the appends to a list that no read has seen.
 type graph [][]edge
 
 func (g *graph) addNode() int32 {
@@ -117,7 +117,7 @@ type step struct {
 // startsMax limits the nodes of a component from which cycles are searched.
 const startsMax = 300
 
-// cheapestCycle returns the cheapest cycle in a strongly connected component.
+// cheapestCycle returns the cheapest cycle through any of the first startsMax nodes of a strongly connected component.
 func (g graph) cheapestCycle(component []int32) (best []step) {
 	inComponent := make(map[int32]bool, len(component))
 	for _, n := range component {

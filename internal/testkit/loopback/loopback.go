@@ -21,7 +21,7 @@ const AnyPort = "127.0.0.1:0"
 // hosts has the *memnet.Host of each testing.TB that is inside Virtual.
 var hosts sync.Map
 
-// lingerTime lets goroutines that are only waiting for a timer end, because virtual time stops with the test.
+// lingerTime is how long virtual time keeps running after a test, so that goroutines that wait for a timer can end.
 const lingerTime = time.Minute
 
 // Virtual runs a test in virtual time. Data takes [memnet.Latency] in each direction.

@@ -33,8 +33,8 @@ func DialOption(shouldLose func() bool) grpc.DialOption {
 // writeID identifies a write across all its attempts.
 type writeID struct{ client, seq uint64 }
 
-// losses tracks the writes whose responses are lost. The client ignores the response to an attempt that it has
-// abandoned, so later attempts must lose their responses too.
+// losses tracks the writes whose responses are lost. The client may already have abandoned the attempt whose response
+// was replaced, and then never sees the error. So all later attempts of that write lose their responses too.
 type losses struct {
 	shouldLose func() bool
 

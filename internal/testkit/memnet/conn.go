@@ -38,7 +38,7 @@ type chunk struct {
 // piecesPerSecond is the number of pieces in which a rate-limited link delivers one second of data.
 const piecesPerSecond = 20
 
-// add sends data.
+// add queues data for the reader, and computes when it arrives.
 func (s *stream) add(data []byte) {
 	s.link.packetCount++
 	s.link.sentBytes += len(data)
@@ -62,7 +62,7 @@ func (s *stream) arrival(bytes int) time.Time {
 	return s.sentAt.Add(s.link.delay)
 }
 
-// hasArrived reports whether the link has delivered what was due at a time.
+// hasArrived reports whether the link has delivered the data that was due at the given time. A cut can delay it.
 func (s *stream) hasArrived(due time.Time) bool {
 	return hasPassed(s.link.actualArrival(due)) && !s.link.holdsBack(due)
 }

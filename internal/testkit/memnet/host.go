@@ -58,7 +58,7 @@ func (n *Network) freePort(ip netip.Addr) netip.AddrPort {
 	}
 }
 
-// bind returns the address of a new port, if it is not taken.
+// bind resolves the address on which a new socket will listen. It fails if that address is taken.
 func (h *Host) bind(address string, isTaken func(netip.AddrPort) bool) (netip.AddrPort, error) {
 	if len(address) > 0 && address[0] == ':' {
 		address = "0.0.0.0" + address
@@ -99,7 +99,7 @@ func (h *Host) Listen(_ context.Context, _, address string) (net.Listener, error
 	return l, nil
 }
 
-// DialContext opens a stream. That takes a round trip, and waits while a direction is cut.
+// DialContext opens a stream. It takes one round trip, and waits for as long as either direction is cut.
 func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, error) {
 	addr, err := netip.ParseAddrPort(address)
 	if err != nil {

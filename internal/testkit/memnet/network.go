@@ -6,7 +6,7 @@
 // A cut link loses packets. It holds back the bytes of a stream, and also its end, until the link works again. A
 // cut causes no error, so only timeouts detect it.
 //
-// It has no host names and no keep-alives.
+// The network has no host names and no TCP keep-alives.
 package memnet
 
 import (
@@ -17,7 +17,7 @@ import (
 )
 
 // Latency is how long data takes in one direction, unless SetDelay says otherwise. It must not be 0: virtual time
-// advances only while all goroutines are blocked, so a busy client would stop it.
+// advances only while all goroutines are blocked, so a client that sends requests in a loop would stop the clock.
 const Latency = time.Millisecond
 
 // Network connects hosts. It is safe for concurrent use.
@@ -67,7 +67,7 @@ func (l *link) isCut() bool { return !l.cutAt.IsZero() }
 // holdsBack reports whether the link holds back data that would arrive at the given time.
 func (l *link) holdsBack(arrival time.Time) bool { return l.isCut() && arrival.After(l.cutAt) }
 
-// actualArrival returns the actual arrival time of data that would arrive at the given time without HealAndReplay.
+// actualArrival takes the time at which data was due, and adds the delay that HealAndReplay has caused, if any.
 func (l *link) actualArrival(arrival time.Time) time.Time {
 	if arrival.After(l.replayFrom) && !arrival.After(l.replayTo) {
 		return arrival.Add(l.replayTo.Sub(l.replayFrom))

@@ -70,7 +70,7 @@ func TestDelaysKeepTheOrder(t *testing.T) {
 
 func TestALimitSlowsAStream(t *testing.T) {
 	withPair(t, func(p pair) {
-		p.net.SetRateLimit(ipA, ipB, 10)
+		p.net.SetRateLimit(ipA, ipB, 10 /* bytes per second */)
 		io.WriteString(p.endA, "12")
 		io.WriteString(p.endA, "3")
 		p.wantRead(p.endB, "1", nil, 100*time.Millisecond+Latency)
@@ -95,7 +95,7 @@ func TestACutHoldsOneDirection(t *testing.T) {
 	})
 }
 
-func TestAKillIsHeardUnlessTheLinkIsCut(t *testing.T) {
+func TestPeersNoticeAKillUnlessTheLinkIsCut(t *testing.T) {
 	withPair(t, func(p pair) {
 		p.net.Cut(ipB, ipA)
 		p.b.Kill()

@@ -7,8 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
 
-// A killed node neither hands over nor flushes, and recovers its writes from its log.
-func TestAKillKeepsOnlyWhatWasWritten(t *testing.T) {
+// Kill takes no time, so a node can neither hand over its leaderships nor flush its store. After a restart, it recovers
+// its writes from its log.
+func TestAKillIsInstantAndKeepsAcknowledgedWrites(t *testing.T) {
 	t.Parallel()
 	Virtual(t, func(t *testing.T, c *Cluster) {
 		c.Bootstrap(3, cluster.Shape{})

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// BlockPorts is the number of ports in a block. A node needs six: gRPC, gossip, Redis, HTTP, the port for Sentinel and
-// Cluster clients, and etcd.
+// BlockPorts is the number of ports in a block. A node uses the first six: gRPC, gossip, Redis, HTTP, the port for
+// Sentinel and Cluster clients, and etcd.
 const BlockPorts = 7
 
 // DevPorts is the number of ports in a block for flotilla dev, whose nodes lie ten ports apart.

@@ -44,7 +44,7 @@ type plugin struct {
 }
 
 // plugins generate the messages, the services, and an encoding without reflection for the most
-// frequent messages. Messages that the unsafe decoding returns share the memory of their input.
+// frequent messages. With the feature unmarshal_unsafe, a decoded message shares memory with the encoded bytes.
 var plugins = []plugin{
 	{name: "protoc-gen-go"},
 	{name: "protoc-gen-go-grpc"},
@@ -53,7 +53,7 @@ var plugins = []plugin{
 	{name: "protoc-gen-go-vtproto", parameter: ",features=marshal+size+unmarshal_unsafe", onlyFiles: []string{"pubsub.proto"}},
 }
 
-// pooled returns the parameter for messages whose memory is reused.
+// pooled returns the plugin parameter that generates a pool for each of the given message types.
 func pooled(messages ...string) (parameter string) {
 	for _, m := range messages {
 		parameter += ",pool=github.com/flotilla-kv/flotilla/api/flotilla/v1." + m

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// Choose returns its argument long if the name of the running test begins with TestLong, and otherwise its argument quick.
+// Choose picks the size for the running test: long if the test's name begins with TestLong, and quick otherwise.
 func Choose[T any](t testing.TB, quick, long T) T {
 	if strings.HasPrefix(t.Name(), "TestLong") {
 		return long

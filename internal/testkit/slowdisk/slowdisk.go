@@ -36,8 +36,8 @@ func (fs *FS) SetDelay(d time.Duration) {
 	fs.delay = d
 }
 
-// TakePeak returns the greatest number of reads that were in flight at once, among those since its last call. A
-// prefetched read is in flight from its Prefetch on. A Prefetch without a ReadAt of the same bytes does not count.
+// TakePeak returns the greatest number of reads that were in flight at once since the last call of TakePeak. A
+// prefetched read begins with its Prefetch. A Prefetch without a ReadAt of the same bytes does not count.
 func (fs *FS) TakePeak() (peak int) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()

@@ -159,7 +159,7 @@ func (p Pair) Serial(t testing.TB) *big.Int {
 // Files are the paths of a CA file, a certificate and its key.
 type Files struct{ CA, Cert, Key string }
 
-// FilesIn returns the paths for a directory.
+// FilesIn returns the paths of the three files in dir. It does not create them.
 func FilesIn(dir string) Files {
 	return Files{filepath.Join(dir, "ca.crt"), filepath.Join(dir, "node.crt"), filepath.Join(dir, "node.key")}
 }

@@ -57,8 +57,8 @@ func WithinPromise(t testing.TB, limit time.Duration, check func() error) {
 	}
 }
 
-// Poll calls the function check until it returns nil or an error marked with [Permanent], or until a call that began at
-// the limit or later has failed. So a process that was suspended gets one more check. Any goroutine may call Poll.
+// Poll calls check until it returns nil or an error marked with [Permanent], or until the limit has passed. The last call
+// always begins at the limit or later, so a process that was suspended gets one more check. Any goroutine may call Poll.
 func Poll(limit time.Duration, check func() error) error {
 	end := time.Now().Add(limit)
 	for pause := pauseMin; ; pause = min(2*pause, pauseMax) {

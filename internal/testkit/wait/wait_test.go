@@ -21,7 +21,7 @@ func TestPoll(t *testing.T) {
 		"final":                {func(time.Duration) error { return Permanent(io.EOF) }, io.EOF, 0},
 		"exactly at the limit": {func(elapsed time.Duration) error { return errUnless(elapsed >= limit) }, nil, limit},
 		"just after the limit": {func(elapsed time.Duration) error { return errUnless(elapsed > limit) }, io.EOF, limit},
-		"stood still during a check": {func(elapsed time.Duration) error {
+		"suspended during a check": {func(elapsed time.Duration) error {
 			time.Sleep(time.Hour - elapsed)
 			return errUnless(elapsed > 0)
 		}, nil, time.Hour},

@@ -9,8 +9,8 @@
 //
 // [OnLoopback] runs them in real time, for code that cannot be given another network.
 //
-// This package does not import node, so that the tests inside that package can use it. All others
-// use internal/testkit/nodetest.
+// This package does not import node, so that the tests inside that package can use it. All other
+// tests use internal/testkit/nodetest.
 package embedded
 
 import (
@@ -57,7 +57,7 @@ type Starter[N Node] func(i int, o Options) (N, error)
 // Cluster is a cluster whose nodes run in this process.
 type Cluster[N Node] struct {
 	*cluster.Cluster
-	// Net connects the nodes, and the clients at ClientHost. It is nil on loopback.
+	// Net connects the nodes to each other, and to the clients at ClientHost. It is nil on loopback.
 	Net *memnet.Network
 
 	t       testing.TB
@@ -95,8 +95,8 @@ func (c *Cluster[N]) close() {
 // Node returns the latest instance of node i, whether or not it is running.
 func (c *Cluster[N]) Node(i int) N { return c.latestRuns[i].node }
 
-// WaitFailure waits until a node fails by itself, stops it, and returns its error. Any other failure of a
-// node fails the test.
+// WaitFailure waits until a node fails by itself, stops it, and returns its error. A node that fails without
+// such a call fails the test.
 func (c *Cluster[N]) WaitFailure(i int) error {
 	c.t.Helper()
 	select {

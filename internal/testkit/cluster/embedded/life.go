@@ -73,7 +73,7 @@ func (r *nodeRun[N]) end() {
 
 // Kill takes no virtual time. Goroutines cannot be killed, so the node loses its network and keeps running in a
 // directory that is never used again. Its next start gets a copy of that directory, made while every goroutine is
-// blocked. The copy has what the kernel would keep of a killed process.
+// blocked. So the copy holds all that the node had written to its files, synced or not, as after kill -9.
 //
 // On loopback, the node stops without handing over its leaderships. The caller may cut off its network first.
 func (r *nodeRun[N]) Kill() {

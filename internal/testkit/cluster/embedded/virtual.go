@@ -26,14 +26,15 @@ func Virtual[N Node](t *testing.T, start Starter[N], test func(*testing.T, *Clus
 	t.Helper()
 	now := time.Now()
 	bubble.Test(t, func(t *testing.T) {
-		// The virtual time of testing/synctest begins in the year 2000, before the process started and its certificates
-		// became valid.
+		// The virtual time of testing/synctest begins in the year 2000. Advance it to the present, so that it is not
+		// earlier than the start of the process, and certificates are valid.
 		time.Sleep(time.Until(now))
 		test(t, InBubble(t, start))
 	})
 }
 
-// InBubble returns a cluster without nodes, for a test that runs in virtual time. It has a network of its own.
+// InBubble returns a cluster without nodes, for a test that already runs in virtual time. The cluster has its own
+// network.
 func InBubble[N Node](t *testing.T, start Starter[N]) *Cluster[N] {
 	network := memnet.New()
 	clients := network.Host(ClientHost)

@@ -37,7 +37,7 @@ func (c *Cluster) callAnyNode(call func(i int) error) {
 func (c *Cluster) Map() (m *flotillav1.ShardMap) {
 	c.t.Helper()
 	c.callAnyNode(func(i int) (err error) {
-		m, err = c.mapAt(i, true)
+		m, err = c.mapAt(i, true /* linearizable */)
 		return err
 	})
 	return m
@@ -146,7 +146,7 @@ func (c *Cluster) MoveShard(shard, toGroup uint64) *flotillav1.Move {
 	return move
 }
 
-// WaitMove waits until a move has ended in any way, and returns it.
+// WaitMove waits until a move has ended, successfully or not, and returns it.
 func (c *Cluster) WaitMove(id uint64) (move *flotillav1.Move) {
 	c.t.Helper()
 	c.callAnyNode(func(i int) error {
