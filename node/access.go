@@ -18,7 +18,7 @@ import (
 )
 
 // clientsFile is the file in the data dir that lists the clients of the last few days, for
-// flotilla access status. Nothing else depends on it.
+// flotilla access status. Nothing else depends on this record of clients.
 const clientsFile = "clients.json"
 
 // clientsSaveEvery is how often clientsFile is written while clients are active.

@@ -27,7 +27,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// expectEnforced checks that the user app can work with a key at a node, and that others cannot.
+// expectEnforced checks at each port of a node that rights are enforced. The user "app" must be able to write the given
+// key, and callers without a user must be refused.
 func (s *securedCluster) expectEnforced(n testNode, key string) {
 	s.Helper()
 	s.expect(s.redis(n.Addresses().RESP, s.certOf("no-user")), "GET "+key, "NOAUTH", "AUTH app wrong", "WRONGPASS", "AUTH app app-pw", "OK",
@@ -50,7 +51,7 @@ func (s *securedCluster) expectEnforced(n testNode, key string) {
 func TestNodesJoinAnEnforcedCluster(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(1, 1, 3)
+		s.createCluster(1 /* nodes */, 1 /* replicas */, 3 /* groups */)
 		s.change(enforce(true))
 		s.nodes[0].stop()
 		first := s.restart(0)
@@ -70,7 +71,8 @@ func TestNodesJoinAnEnforcedCluster(t *testing.T) {
 			}
 		}
 
-		// The node that receives the call checks the host, even if it forwards the call.
+		// The node that receives the call checks that the certificate names the host to register, even if it forwards
+		// the call.
 		for _, n := range s.nodes {
 			newcomer := v1.NewClusterClient(s.dial(n, s.withCerts(s.ca.Node(t, unregisteredHost))))
 			_, err := newcomer.Register(t.Context(), &v1.RegisterRequest{RandomId: "x", Name: "x", Addr: first.Addresses().GRPC})
@@ -93,7 +95,7 @@ func TestARemovedNodeLosesItsRights(t *testing.T) {
 		t.Run(fmt.Sprint("runs=", isRunning), func(t *testing.T) {
 			inWorld(t, func(t *testing.T, cl *world) {
 				s := newSecured(t, cl)
-				s.createCluster(1, 1, 1)
+				s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 				s.change(enforce(true))
 				first, leaver := s.nodes[0], s.add()
 				cl.Settle()
@@ -132,15 +134,15 @@ func TestARemovedNodeLosesItsRights(t *testing.T) {
 	}
 }
 
-// TestNodesMoveUnderEnforcement checks that one node can always restart on another host.
-// All nodes can do so at once if gossip has a key.
+// TestNodesMoveUnderEnforcement checks that a single node can restart on another host while rights are enforced.
+// If gossip has a key, all nodes can do so at once.
 func TestNodesMoveUnderEnforcement(t *testing.T) {
 	for movedNodes, key := range map[int][]byte{1: nil, 3: []byte("0123456789abcdef")} {
 		t.Run(fmt.Sprint("moved=", movedNodes), func(t *testing.T) {
 			inWorld(t, func(t *testing.T, cl *world) {
 				s := newSecured(t, cl)
 				s.adjust = func(o *Options) { o.GossipKey = key }
-				s.createCluster(3, 3, 2)
+				s.createCluster(3 /* nodes */, 3 /* replicas */, 2 /* groups */)
 				s.change(enforce(true))
 				for _, n := range s.nodes[:movedNodes] {
 					n.stop()
@@ -168,7 +170,7 @@ func TestNodesMoveUnderEnforcement(t *testing.T) {
 func TestGossipWithoutAKeyGrantsNoNodeRights(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(2, 1, 1)
+		s.createCluster(2 /* nodes */, 1 /* replicas */, 1 /* groups */)
 		n := s.nodes[0]
 		wait.For(t, "gossip has the other node", func() bool { members := n.gossip.Members(); return len(members) == 1 && members[0].Node != 0 })
 		if addrs := n.gossipedAddresses(n.ctrl.Maps().Current()); len(addrs) > 0 {
@@ -186,7 +188,7 @@ const changeTimeMax = time.Second
 func TestRevokedRightsApplyAtEveryPortOfEveryNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(4, 3, 2)
+		s.createCluster(4 /* nodes */, 3 /* replicas */, 2 /* groups */)
 		if !slices.ContainsFunc(s.nodes, func(n testNode) bool { return !isVoter(n, raft.ConfigGroup) }) {
 			t.Fatal("all nodes have the config group")
 		}
@@ -250,7 +252,7 @@ func TestRevokedRightsApplyAtEveryPortOfEveryNode(t *testing.T) {
 func TestRightsWithoutTheConfigGroup(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(3, 1, 3)
+		s.createCluster(3 /* nodes */, 1 /* replicas */, 3 /* groups */)
 		s.change(enforce(true))
 		// The last node must be the only member of a group.
 		lastNode, key := s.nodes[2], ""
@@ -290,7 +292,7 @@ func TestRightsWithoutTheConfigGroup(t *testing.T) {
 func TestOrdersNameTheirUser(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(3, 3, 1)
+		s.createCluster(3 /* nodes */, 3 /* replicas */, 1 /* groups */)
 		s.change(enforce(true))
 		s.change(setUser("keeper", "on +acl"))
 		forged := metadata.AppendToOutgoingContext(t.Context(), access.NameHeader, "somebody-else")
@@ -325,12 +327,12 @@ func TestOrdersNameTheirUser(t *testing.T) {
 	})
 }
 
-// TestTheRecordOfClients checks that each node keeps its record across a restart, that the
-// record does not list nodes, and that refusals are counted.
+// TestTheRecordOfClients checks that a node still knows its recent clients after a restart, that it
+// does not list other nodes as clients, and that refusals are counted.
 func TestTheRecordOfClients(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(2, 1, 1)
+		s.createCluster(2 /* nodes */, 1 /* replicas */, 1 /* groups */)
 		n := s.nodes[1]
 		for _, name := range []string{"app", "no-user"} {
 			if _, err := s.client(n, name).Put(t.Context(), "app:1", nil); err != nil {
@@ -366,12 +368,12 @@ func TestTheRecordOfClients(t *testing.T) {
 	})
 }
 
-// In TestAHeldCommandIsCheckedAgain, CLIENT PAUSE holds a command that was allowed when it
-// arrived.
+// In TestAHeldCommandIsCheckedAgain, CLIENT PAUSE holds a command that was allowed when it arrived. The user loses its
+// rights during the pause, so the command must be refused afterwards.
 func TestAHeldCommandIsCheckedAgain(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.createCluster(1, 1, 1)
+		s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 		addr := s.nodes[0].Addresses().RESP
 		admin, app := s.redis(addr, s.certOf("admin")), s.redis(addr, s.certOf("app"))
 		s.expect(admin, "CLIENT PAUSE 60000 WRITE", "OK")

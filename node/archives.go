@@ -45,9 +45,10 @@ type archives struct {
 	node *Node
 
 	// mu guards the fields below. It is not held during I/O.
-	mu         sync.Mutex
+	mu sync.Mutex
+	// byLocation is keyed by the archive's full name, including the suffix that locationOf removes.
 	byLocation map[string]*archive
-	// savedAt is when known was last made durable.
+	// savedAt is when update last had its caller persist the list of archives.
 	savedAt time.Time
 }
 
@@ -134,7 +135,8 @@ func (a *archives) update(q *flotillav1.KeepLogRequest, now time.Time) (mustSave
 	return mustSave
 }
 
-// locationOf returns the location of an archive as users know it. Several archives can share a location,
+// locationOf returns the location of an archive as users know it: its name without the suffix from the last "@" on.
+// Several archives can share a location,
 // such as the same directory on two machines, or the same bucket on two servers.
 func locationOf(archive string) string {
 	if i := strings.LastIndexByte(archive, '@'); i >= 0 {

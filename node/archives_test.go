@@ -81,24 +81,24 @@ func TestRoomForArchives(t *testing.T) {
 		free, total uint64
 		want        int64
 	}{
-		{0, 0, gb / 4},
-		{50 * gb, 100 * gb, gb},
-		{9 * gb, 10 * gb, gb / 2},
-		{900 * gb, 1000 * gb, gb},
-		{3 * gb, 100 * gb, gb},
-		{gb, 100 * gb, 0},
-		{gb / 2, 100 * gb, 0},
-		{0, 100 * gb, 0},
+		{free: 0, total: 0, want: gb / 4},
+		{free: 50 * gb, total: 100 * gb, want: gb},
+		{free: 9 * gb, total: 10 * gb, want: gb / 2},
+		{free: 900 * gb, total: 1000 * gb, want: gb},
+		{free: 3 * gb, total: 100 * gb, want: gb},
+		{free: gb, total: 100 * gb, want: 0},
+		{free: gb / 2, total: 100 * gb, want: 0},
+		{free: 0, total: 100 * gb, want: 0},
 	} {
-		if got := archiveLogLimit(test.free, test.total, 1000); got != test.want {
+		if got := archiveLogLimit(test.free, test.total, 1000 /* segments */); got != test.want {
 			t.Errorf("%d of %d GB free: %d bytes, want %d", test.free/gb, test.total/gb, got, test.want)
 		}
 	}
-	if got := archiveLogLimit(50*gb, 100*gb, 12); got != 12*logSegmentBytes {
+	if got := archiveLogLimit(50*gb, 100*gb, 12 /* segments */); got != 12*logSegmentBytes {
 		t.Errorf("with 12 segments the limit is %d bytes, want their size", got)
 	}
 	for free := uint64(0); free < 20*gb; free += gb / 4 {
-		if room := uint64(archiveLogLimit(free, 100*gb, 1000)); room > 0 && free-room <= disk.ReserveBytes(100*gb) {
+		if room := uint64(archiveLogLimit(free, 100*gb, 1000 /* segments */)); room > 0 && free-room <= disk.ReserveBytes(100*gb) {
 			t.Errorf("a limit of %d bytes with %d bytes free would use up the disk's reserve", room, free)
 		}
 	}

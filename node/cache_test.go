@@ -13,10 +13,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Pebble takes its memtables out of the block cache. Even in a busy store, the size that was passed to
+// Pebble subtracts the memory of its memtables from the block cache. Even in a busy store, the size that was passed to
 // NewCache must remain available for blocks. Otherwise each read of a key would load megabytes of filters
 // again.
-func TestLongMemTablesLeaveTheCacheItsSize(t *testing.T) {
+func TestLongMemTablesDoNotShrinkTheCache(t *testing.T) {
 	cache := NewCache(64<<20, 1)
 	defer cache.Unref()
 	store, err := statestore.Open(statestore.Options{

@@ -110,8 +110,8 @@ func verdictKind(f multiraft.Finding) flotillav1.ReplicaVerdict_Kind {
 }
 
 // shardsIn returns the shards with keys in the given ranges of a replica, in ascending
-// order. It returns none if any shard may be affected, which is so if the ranges include records that
-// belong to the whole group.
+// order. It returns nil if the ranges include records that belong to the whole group, because every
+// shard may then be affected.
 func (n checker) shardsIn(group raft.GroupID, ranges []statestore.KeyRange) (all []uint64) {
 	if group == raft.ConfigGroup {
 		return nil

@@ -39,7 +39,7 @@ func TestRedisConnectionsShareSeveralClients(t *testing.T) {
 	})
 }
 
-// A moment is a timestamp of the groups' hybrid logical clocks.
+// If one of a node's clients has seen a moment (a timestamp of the groups' hybrid logical clocks), the others know it too.
 func TestTheClientsOfANodeShareTheirMoment(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		const futureMoment = 1 << 62 // No group accepts this moment, so only the clients can pass it on.

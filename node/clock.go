@@ -17,7 +17,7 @@ type wallClock struct {
 }
 
 // newWallClock returns the clock of a node. If clock is not nil, it replaces the machine's
-// clock, and the machine is assumed to have been up for long.
+// clock, and the machine is assumed to have been up for clockSettleTime, so that the filter is active at once.
 func newWallClock(clock func() time.Time) *wallClock {
 	if clock == nil {
 		return &wallClock{clock: time.Now, uptime: new(quickUptime).read}

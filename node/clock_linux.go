@@ -11,7 +11,7 @@ import (
 func uptime() time.Duration {
 	var t unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &t); err != nil {
-		return monotonic() // A sandbox may lack this clock. If so, every call fails.
+		return monotonic() // A sandbox may lack this clock. Every call then fails, so the two clocks are never mixed.
 	}
 	return time.Duration(t.Nano())
 }

@@ -5,6 +5,5 @@ package node
 import "time"
 
 // uptime returns the time since the process started, without the time for which the machine
-// was suspended. The wall clock of a machine that wakes up has therefore jumped; see
-// clockFilter.
+// was suspended. So when the machine wakes up, clockFilter sees a jump of the wall clock.
 func uptime() time.Duration { return monotonic() }

@@ -31,8 +31,8 @@ type clockFilter struct {
 	// offset is the filtered time minus the uptime.
 	offset time.Duration
 
-	// After the clock was set back, it may return to the offset formerOffset until the
-	// uptime reaches returnUntil.
+	// formerOffset is the offset before the clock was set back. Until the uptime reaches returnUntil, a step forward to
+	// that offset does not count as a jump.
 	formerOffset time.Duration
 	returnUntil  time.Duration
 

@@ -17,7 +17,8 @@ func TestClockFilter(t *testing.T) {
 		ahead time.Duration
 	}
 	for _, c := range []struct {
-		name  string
+		name string
+		// clock lists the changes of the machine's clock.
 		clock []change
 		// want lists the expected changes of the filtered time.
 		want []change
@@ -135,10 +136,11 @@ func TestUptime(t *testing.T) {
 func TestOtherNodesConfirmAJump(t *testing.T) {
 	const h = time.Hour
 	for _, c := range []struct {
-		name     string
-		jump     time.Duration
-		readings []clockReading
-		want     bool
+		// In a name, "it" is this node's clock before the jump.
+		name          string
+		jump          time.Duration
+		readings      []clockReading
+		wantConfirmed bool
 	}{
 		{"it was behind", h, clocksAhead(0, h, h+clockBound/2), true},
 		{"it was behind the only other node", h, clocksAhead(0, h), true},
@@ -147,8 +149,8 @@ func TestOtherNodesConfirmAJump(t *testing.T) {
 		{"no other node is up", h, clocksAhead(0), false},
 		{"no jump", 0, clocksAhead(0, 0, 0), false},
 	} {
-		if got := confirmsJump(c.jump, c.readings); got != c.want {
-			t.Errorf("%s: confirmsJump returns %v, want %v", c.name, got, c.want)
+		if got := confirmsJump(c.jump, c.readings); got != c.wantConfirmed {
+			t.Errorf("%s: confirmsJump returns %v, want %v", c.name, got, c.wantConfirmed)
 		}
 	}
 }

@@ -16,8 +16,8 @@ import (
 
 // Limits for comparing the nodes' clocks.
 const (
-	// clockBound is the largest difference without a warning, in addition to the uncertainty of the
-	// round trip. Machines with a time service differ much less.
+	// clockBound is how far clocks may differ without a warning. The uncertainty of the readings is added to it.
+	// Machines with a time service differ much less.
 	clockBound = 500 * time.Millisecond
 	// clockEvery is the time between two comparisons.
 	clockEvery = 2 * time.Second

@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// clocksAhead returns the readings that node 1 has of nodes 1, 2 and so on.
+// clocksAhead returns readings as node 1 would take them. The arguments say how far the clocks of nodes 1, 2 and so on
+// are ahead of node 1's clock.
 func clocksAhead(ahead ...time.Duration) (readings []clockReading) {
 	for i, offset := range ahead {
 		readings = append(readings, clockReading{node: raft.NodeID(i + 1), offset: offset})
@@ -40,7 +41,7 @@ func TestClocksThatDiffer(t *testing.T) {
 			`["half of the nodes' clocks are 10s ahead of the others: check the time services of all nodes" "" "" ""]`},
 		{"one of four", clocksAhead(0, 10*s, 0, 0), wrongClocks{2: 10 * s},
 			`["" "its clock is 10s ahead of the clocks of the other nodes: check its time service" "" ""]`},
-		{"within the uncertainty of the round trip", []clockReading{{1, 0, 0}, {2, 0, 0}, {3, -s, s}}, wrongClocks{}, `["" "" ""]`},
+		{"within the uncertainty of the round trip", []clockReading{{node: 1}, {node: 2}, {node: 3, offset: -s, uncertainty: s}}, wrongClocks{}, `["" "" ""]`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if got := compareClocks(c.readings); fmt.Sprint(got) != fmt.Sprint(c.want) {
@@ -64,7 +65,8 @@ func TestAWrongClockIsLoggedOnce(t *testing.T) {
 	w := newClockWatch()
 	for i, step := range []struct {
 		readings []clockReading
-		changed  []raft.NodeID
+		// changed lists the nodes to log. Node 0 stands for an even split.
+		changed []raft.NodeID
 	}{
 		{clocksAhead(0, 0, 0), nil},
 		{clocksAhead(0, 0, time.Hour), nil},

@@ -145,7 +145,8 @@ func (c *closures) Refusal() string {
 	return ""
 }
 
-// lastKnown returns the closure of one group, or nil if that is open or unknown.
+// lastKnown returns the closure of the first usable local group. If there is none, it requests a refresh, and returns the
+// recent response of another node. nil means that the cluster is open, or that its state is unknown.
 func (c *closures) lastKnown() *flotillav1.Closure {
 	for _, id := range c.localGroups() {
 		if closure := c.node.kv.Closure(id); !c.node.kv.Halted(id) {
@@ -177,7 +178,7 @@ func (c *closures) follow(ctx context.Context) {
 	}
 }
 
-// ask gets the closure from a node with shards. Different nodes ask different groups.
+// ask gets the closure from a voter of a group with shards. The node's ID selects the group, which spreads the load.
 func (c *closures) ask(ctx context.Context) (closure *flotillav1.Closure, err error) {
 	err = errors.New("no node has shards")
 	m := c.node.ctrl.Maps().Current()

@@ -63,7 +63,7 @@ type conns struct {
 	// closing tracks the goroutines that close connections; see forget and renew.
 	closing sync.WaitGroup
 
-	// mu guards the fields below. It is never held during I/O.
+	// mu guards the fields below. It is never held while dialing or during a call.
 	mu     sync.Mutex
 	byAddr map[string]pooledConn
 	closed bool
@@ -143,7 +143,7 @@ func (c *conns) forget(addr string) {
 
 // renew makes later calls use a direct connection, if the current one leads through a third
 // node. Calls in progress continue until the relay closes the old connection. If the old connection is
-// unused, it closes after connIdleTime. Otherwise a flapping link would leave a connection behind each
+// unused, it closes after connIdleTime. Without that timeout, a flapping link would leave a connection behind each
 // time, and the third node relays only a limited number of them.
 func (c *conns) renew(addr string) {
 	c.mu.Lock()

@@ -42,8 +42,8 @@ func TestConnectionsToAllNodesAreKept(t *testing.T) {
 	}
 }
 
-// A dead connection must be noticed even by calls that only wait on it. If the node learns in another way that the
-// peer is gone, and calls forget, the calls must end at once.
+// Calls that only wait on a dead connection must end when its keep-alive times out. If the node learns in another way
+// that the peer is gone, and calls forget, the calls must end at once.
 func TestHalfOpenConnectionsOfControllers(t *testing.T) {
 	for isForgotten, timeLimit := range map[bool]time.Duration{true: 0, false: connAliveEvery + connAliveTimeout} {
 		bubble.Test(t, func(t *testing.T) {

@@ -47,7 +47,7 @@ func TestTheCopyRateChangesForAMoveUnderWay(t *testing.T) {
 		if cl.Map().Shards[shard].Group != sourceGroup {
 			t.Fatal("the shard has moved faster than the rate allows")
 		}
-		n.setCopyRate(0)
+		n.setCopyRate(0) // Restore the default rate.
 		began := time.Now()
 		if m := cl.WaitMove(response.MoveId); m.Phase != "done" || time.Since(began) > 2*time.Second {
 			t.Errorf("%v after the rate was lifted, the move is %v", time.Since(began), m)
@@ -69,7 +69,7 @@ func TestTheCopyRateChangesForASnapshotUnderWay(t *testing.T) {
 		if hasArrived() {
 			t.Fatal("the snapshot has arrived faster than the rate allows")
 		}
-		first.setCopyRate(0)
+		first.setCopyRate(0) // Restore the default rate.
 		time.Sleep(time.Second)
 		if !hasArrived() {
 			t.Error("the snapshot has not arrived a second after the rate was lifted")

@@ -18,8 +18,8 @@ import (
 
 // cost is the work for one operation from the socket to the response, summed over the three
 // nodes of a cluster and their client. Unlike time, it hardly depends on the machine. The
-// limits in the tests allow for the part that does, which is how many operations share a
-// message or an entry. Run the tests with -v to see the counts.
+// machine does affect how many operations share a message or an entry, so the limits in the
+// tests leave a margin. Run the tests with -v to see the counts.
 type cost struct {
 	// objects counts the allocated objects.
 	objects float64
@@ -67,10 +67,10 @@ func TestLongWhatACallCosts(t *testing.T) {
 		run     func(ctx context.Context, i int) error
 		limit   cost
 	}{
-		{"put", 1, put, cost{210, 40_000, 130, 1.1}},
-		{"get", 1, get, cost{145, 15_000, 90, 0.01}},
-		{"put", 256, put, cost{50, 13_000, 12, 1.1}},
-		{"get", 256, get, cost{50, 9_000, 12, 0.01}},
+		{"put", 1, put, cost{objects: 210, bytes: 40_000, wakeUps: 130, commands: 1.1}},
+		{"get", 1, get, cost{objects: 145, bytes: 15_000, wakeUps: 90, commands: 0.01}},
+		{"put", 256, put, cost{objects: 50, bytes: 13_000, wakeUps: 12, commands: 1.1}},
+		{"get", 256, get, cost{objects: 50, bytes: 9_000, wakeUps: 12, commands: 0.01}},
 	} {
 		t.Run(fmt.Sprintf("%s/%d", w.name, w.callers), func(t *testing.T) {
 			ops := max(1000, 40*w.callers)
@@ -101,12 +101,12 @@ func TestLongWhatAPipelineCosts(t *testing.T) {
 		command string
 		limit   cost
 	}{
-		{"SET string-# VALUE", cost{55, 16_000, 28, 0.35}},
-		{"GET string-#", cost{36, 5_000, 16, 0.01}},
-		{"HSET hash-# field VALUE", cost{105, 22_000, 28, 0.35}},
-		{"HGET hash-# field", cost{62, 9_000, 17, 0.01}},
-		{"ZINCRBY sorted-# 1 member", cost{115, 19_000, 28, 0.35}},
-		{"EVAL return(redis.call('incr',KEYS[1])) 1 counter-#", cost{145, 26_000, 28, 0.35}},
+		{"SET string-# VALUE", cost{objects: 55, bytes: 16_000, wakeUps: 28, commands: 0.35}},
+		{"GET string-#", cost{objects: 36, bytes: 5_000, wakeUps: 16, commands: 0.01}},
+		{"HSET hash-# field VALUE", cost{objects: 105, bytes: 22_000, wakeUps: 28, commands: 0.35}},
+		{"HGET hash-# field", cost{objects: 62, bytes: 9_000, wakeUps: 17, commands: 0.01}},
+		{"ZINCRBY sorted-# 1 member", cost{objects: 115, bytes: 19_000, wakeUps: 28, commands: 0.35}},
+		{"EVAL return(redis.call('incr',KEYS[1])) 1 counter-#", cost{objects: 145, bytes: 26_000, wakeUps: 28, commands: 0.35}},
 	} {
 		t.Run(strings.Fields(w.command)[0], func(t *testing.T) {
 			checkCost(t, nodes, pipelines*commandsEach, w.limit, newPipelineSender(t, nodes[0], w.command, 0, commandsEach, pipelines))
@@ -126,12 +126,12 @@ func TestLongWhatFramesCost(t *testing.T) {
 		commandsEach int
 		limit        cost
 	}{
-		{"SET string-# VALUE", 64, cost{1.75, 6_000, 2, 0.05}},
-		{"GET string-#", 64, cost{1, 2_000, 1, 0.01}},
-		{"HSET hash-# field VALUE", 64, cost{15, 9_000, 2, 0.05}},
-		{"SET string-# VALUE", 16, cost{2, 6_000, 3, 0.05}},
-		{"GET string-#", 16, cost{1, 2_000, 2, 0.01}},
-		{"HSET hash-# field VALUE", 16, cost{15, 9_000, 3, 0.05}},
+		{"SET string-# VALUE", 64, cost{objects: 1.75, bytes: 6_000, wakeUps: 2, commands: 0.05}},
+		{"GET string-#", 64, cost{objects: 1, bytes: 2_000, wakeUps: 1, commands: 0.01}},
+		{"HSET hash-# field VALUE", 64, cost{objects: 15, bytes: 9_000, wakeUps: 2, commands: 0.05}},
+		{"SET string-# VALUE", 16, cost{objects: 2, bytes: 6_000, wakeUps: 3, commands: 0.05}},
+		{"GET string-#", 16, cost{objects: 1, bytes: 2_000, wakeUps: 2, commands: 0.01}},
+		{"HSET hash-# field VALUE", 16, cost{objects: 15, bytes: 9_000, wakeUps: 3, commands: 0.05}},
 	} {
 		t.Run(fmt.Sprint(strings.Fields(w.command)[0], "/", w.commandsEach), func(t *testing.T) {
 			var all []func()
@@ -149,8 +149,9 @@ func TestLongWhatFramesCost(t *testing.T) {
 	}
 }
 
-// newPipelineSender connects to a node. The function that it returns sends some pipelines, each after the replies to the previous one.
-// In the command, # stands for consecutive numbers that start at firstNumber, and VALUE for a value.
+// newPipelineSender connects to a node. The function that it returns sends the given number of pipelines, each after the
+// replies to the previous one. In the command, # stands for consecutive numbers that start at firstNumber, and VALUE
+// for a value.
 func newPipelineSender(t *testing.T, n testNode, command string, firstNumber, commandsEach, pipelines int) (send func()) {
 	var pipeline []byte
 	for i := range commandsEach {

@@ -22,7 +22,8 @@ type damageReports struct {
 	foundCount, repairedCount prometheus.Counter
 }
 
-// openDamage must be called before the stores open, because they may find damage at once. It writes nothing.
+// openDamage loads the reports about damage, and writes nothing. It must be called before the stores open, because they
+// may find damage at once.
 func (n *Node) openDamage() {
 	counter := func(name, help string) prometheus.Counter {
 		return prometheus.NewCounter(prometheus.CounterOpts{Namespace: "flotilla", Name: name, Help: help})
@@ -83,7 +84,7 @@ func (n *Node) recordMissedFindings() {
 // recordLogRepair records the damage that the log store skipped when it opened.
 func (n *Node) recordLogRepair() {
 	if path := n.stores.log.Mended(); path != "" {
-		n.noteFileProblem(filecheck.Problem{Path: path, Cause: "a part of the log was unreadable at the start", Repaired: true}, true)
+		n.noteFileProblem(filecheck.Problem{Path: path, Cause: "a part of the log was unreadable at the start", Repaired: true}, true /* isNewDamage */)
 	}
 }
 
@@ -103,7 +104,7 @@ func (n *Node) replicasDiffer(group raft.GroupID, c multiraft.Comparison) {
 	dispute := finding{Kind: shardctrler.FindingDifferent, Group: group,
 		Text: fmt.Sprintf("its replicas differ, and no majority says which is right: run flotilla verify --group %d", group)}
 	if slices.ContainsFunc(c.Replicas, isDisputed) && !n.damage.findings.addUnlessRecent(dispute) {
-		return // Nothing is repaired, so the replicas themselves keep the evidence.
+		return // The dispute is already known. It is not repaired, so the replicas themselves keep the evidence.
 	}
 	n.logger.Error("replicas differ", "group", group, "index", c.Index, "records_in", n.damage.differences.path)
 	if err := n.damage.differences.save(group, c); err != nil {

@@ -24,7 +24,8 @@ func (n *Node) newDiagnostics() *bundle.Server {
 	})
 }
 
-// publicOptions lists the options one by one, so that a new secret among them stays out of bug reports.
+// publicOptions returns the options that may appear in a bug report. It names each one explicitly, so that a secret
+// option that is added later stays out by default.
 func (n *Node) publicOptions() map[string]any {
 	o := &n.options
 	return map[string]any{

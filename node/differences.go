@@ -35,8 +35,8 @@ const (
 )
 
 // differences keeps the records in which replicas have differed, because the repair
-// destroys that evidence. The cause is a bug or bad memory, so the alarm lasts until an
-// operator removes the file.
+// destroys that evidence. The cause is a bug or bad memory, so the node also raises an alarm (a
+// warning in the status). It lasts until an operator removes the file, or for differencesAlarmTime.
 type differences struct {
 	path string
 	// written signals that the method watch has to check the file again.

@@ -13,13 +13,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 )
 
-// A node that a disk error has stopped does not come back as healthy. It is put on probation at once (other
-// nodes lead its groups for a while), and has a warning until it has read all its files.
+// If a disk error has stopped a node, the node does not count as healthy after its restart. It is put on probation at
+// once (other nodes lead its groups for a while), and reports a warning until it has checked all its files.
 
 const (
 	// diskErrorMark is an empty file in the data dir. It exists from a disk error until the next start has recorded it.
 	diskErrorMark = "disk-error"
-	// markTimeout is how long the stop waits for a failing disk to write diskErrorMark.
+	// markTimeout is how long a stopping node waits for a failing disk to write diskErrorMark.
 	markTimeout = time.Second
 
 	causeDiskError  = "a disk error"
@@ -67,7 +67,7 @@ func (n *Node) checkAfterDiskError(ctx context.Context) {
 	if n.uncheckedDiskError() == "" {
 		return
 	}
-	if _, err := n.checkFiles(ctx, 0, nil); err != nil && ctx.Err() == nil {
+	if _, err := n.checkFiles(ctx, 0 /* all groups */, nil); err != nil && ctx.Err() == nil {
 		n.logger.Warn("could not check the files after a disk error", "error", err)
 	}
 }

@@ -18,8 +18,8 @@
 //   - The node's own client is a client of the Go library inside the node. It runs the commands of the
 //     Redis and etcd ports, and carries requests between groups.
 //   - A partner is a node that this node pings, usually because they share a group.
-//   - A route is the way of one connection to another node: direct, or through a third node that acts as a relay.
-//   - A gate is a listener that limits the connections of a port. admit.Gate is another thing: it limits
+//   - A route is the path that one connection takes to another node: direct, or through a third node that acts as a relay.
+//   - A gate is a listener that limits the connections of a port. admit.Gate is unrelated: it limits
 //     the memory of requests.
 //   - The finder port is where clients for Redis Cluster and Sentinel discover the nodes.
 //   - A virtual etcd is an etcd whose data is one key of the cluster. The etcd port serves many of them.
@@ -29,7 +29,7 @@
 //   - A replica is marked if the state store has recorded it as damaged. In the data dir, a mark is an
 //     empty file whose existence records a fact.
 //   - A node that keeps failing is put on probation. Other nodes then lead its groups, and take over its
-//     replicas if that lasts.
+//     replicas if the probation lasts.
 //   - A standstill is a time in which a part of the host makes no progress.
 //   - The vitals are the figures about its recent health that a node reports to the config group.
 //   - The level of a disk says how full it is: disk.SpaceAmple, disk.SpaceLow (the reserve is in use) or disk.SpaceExhausted

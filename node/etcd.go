@@ -66,8 +66,8 @@ func (n *Node) serveEtcd(maxClients int, sharedConns *semaphore.Weighted) error 
 	return nil
 }
 
-// isMostlyDown reports whether the map lists so many voters of a group as down that the rest is no majority. A node of
-// a large cluster may know that from the map alone, because it pings only a few others.
+// isMostlyDown reports whether the map lists at least half of a group's voters as down. In a large cluster, the map
+// may be a node's only way to know this, because the node pings only a few others.
 func isMostlyDown(m *shardmap.Map, id raft.GroupID) bool {
 	if m == nil {
 		return false

@@ -50,7 +50,7 @@ func (cl *world) etcdCluster(size int, adjust func(i int, o *Options)) []testNod
 	return cl.createClusterAs(size, cluster.Shape{Groups: 2})
 }
 
-// eachWithEtcdNode runs each test with a node of its own, and checks that no watcher is left.
+// eachWithEtcdNode runs each test with a node of its own, and checks that no watcher is left afterwards.
 func eachWithEtcdNode(t *testing.T, tests map[string]func(*testing.T, testNode)) {
 	t.Parallel()
 	for name, test := range tests {
@@ -355,7 +355,10 @@ func testEtcdLimits(t *testing.T, n testNode) {
 	for i, x := range []struct {
 		size int
 		want error
-	}{{5000, rpctypes.ErrGRPCRequestTooLarge}, {4000, nil}, {4000, nil}, {4000, rpctypes.ErrGRPCNoSpace}, {1, nil}, {1, nil}} {
+	}{
+		// All puts go to the same key, but its old revisions count toward MaxBytes until a compaction.
+		{5000, rpctypes.ErrGRPCRequestTooLarge}, {4000, nil}, {4000, nil}, {4000, rpctypes.ErrGRPCNoSpace}, {1, nil}, {1, nil},
+	} {
 		if err := put(c, x.size); !errors.Is(err, x.want) {
 			t.Errorf("put %d: got %v, want %v", i, err, x.want)
 		}

@@ -74,7 +74,8 @@ func (c *etcdClient) keepLeases(leases int, ttl int64, ttlsToRun int) {
 	}
 }
 
-// In TestEtcdClientsOfSeveralNodes, each message between nodes takes 10 ms.
+// TestEtcdClientsOfSeveralNodes checks that the list of members names the advertised addresses, that leases survive
+// a delay of 10 ms between nodes, and that a stopping node finishes the writes in progress.
 func TestEtcdClientsOfSeveralNodes(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.etcdCluster(3, func(i int, o *Options) {
@@ -88,7 +89,7 @@ func TestEtcdClientsOfSeveralNodes(t *testing.T) {
 			t.Errorf("the members are at %s, want %s", got, want)
 		}
 		cl.SetDelay(10 * time.Millisecond)
-		c.keepLeases(250, 2, 2)
+		c.keepLeases(250 /* leases */, 2 /* ttl */, 2 /* ttlsToRun */)
 
 		nodes[0].HandOver(c.ctx)
 		c.watch(new(pb.WatchCreateRequest))
@@ -118,6 +119,7 @@ func TestEtcdClientsOfSeveralNodes(t *testing.T) {
 	})
 }
 
+// TestEtcdForItsClients checks further behavior that etcd's clients rely on, each case on a single node.
 func TestEtcdForItsClients(t *testing.T) {
 	eachWithEtcdNode(t, map[string]func(*testing.T, testNode){
 		"no name": testEtcdWithoutAName, "full disks": testEtcdOnFullDisks, "flush": testEtcdOutlastsAFlush,
@@ -125,7 +127,8 @@ func TestEtcdForItsClients(t *testing.T) {
 	})
 }
 
-// In testEtcdWithoutAName, the clients connect to an IP address.
+// In testEtcdWithoutAName, the clients connect to an IP address, so no host name selects their virtual etcd. A user who
+// has rights for only one etcd gets that one. Others get the etcd "default".
 func testEtcdWithoutAName(t *testing.T, n testNode) {
 	anonymous := dialEtcd(t, n, n.Addresses().Etcd)
 	probe := func() {
@@ -178,8 +181,8 @@ func testEtcdWithoutAName(t *testing.T, n testNode) {
 	}
 }
 
-// testEtcdOnFullDisks checks that leases are still renewed and expire, and that tenants can
-// free space.
+// testEtcdOnFullDisks checks that leases can still be renewed and still expire, and that clients can
+// free space by deleting and compacting.
 func testEtcdOnFullDisks(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "full", store.Settings{})
 	for i, key := range []string{"kept", "lost"} {
@@ -204,8 +207,8 @@ func testEtcdOnFullDisks(t *testing.T, n testNode) {
 	}
 }
 
-// testEtcdMaintenance checks the response fields that clients act on against the values of
-// etcd 3.7.
+// testEtcdMaintenance checks the responses of HashKV and Snapshot. The fields that clients act on must have the same
+// values as in etcd 3.7.
 func testEtcdMaintenance(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "a", store.Settings{})
 	c.put("k", strings.Repeat("x", 100<<10))

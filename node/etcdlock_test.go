@@ -34,7 +34,7 @@ func (c *etcdClient) startCall(ctx context.Context, method string, q *lockpb.Cla
 func testEtcdLocks(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "locks", store.Settings{})
 	c.grantAll(5)
-	var responses [6]lockpb.Locked
+	var responses [6]lockpb.Locked // The index is the lease ID.
 	lock := func(ctx context.Context, lease int64) <-chan string {
 		return c.startCall(ctx, "/v3lockpb.Lock/Lock", &lockpb.Claim{Name: []byte("l"), Lease: lease}, &responses[lease])
 	}

@@ -20,16 +20,20 @@ func TestLongEtcdKeepsManyLeases(t *testing.T) {
 		newEtcd(t, nodes[0], "a", store.Settings{})
 		cl.SetDelay(5 * time.Millisecond)
 		follower := nodes[(cl.LeaderOf(store.Key("a"))+1)%len(nodes)]
-		dialEtcd(t, follower, "a"+etcdDomain).keepLeases(25_000, 10, 3)
+		dialEtcd(t, follower, "a"+etcdDomain).keepLeases(25_000 /* leases */, 10 /* ttl */, 3 /* ttlsToRun */)
 	})
 }
 
-// TestLongEtcdReadsBeforeALongHistory reads old revisions whose later history is larger
-// than a request may read.
+// TestLongEtcdReadsBeforeALongHistory reads at an old revision. The history after that revision is larger
+// than what one request may read.
 func TestLongEtcdReadsBeforeALongHistory(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.etcdCluster(1, nil)[0]
-		for _, test := range []struct{ keys, rounds, bytes int }{{1, 300, 1 << 20}, {1, 5000, 20_000}, {500, 10, 20_000}} {
+		for _, test := range []struct{ keys, rounds, bytes int }{
+			{keys: 1, rounds: 300, bytes: 1 << 20},
+			{keys: 1, rounds: 5000, bytes: 20_000},
+			{keys: 500, rounds: 10, bytes: 20_000},
+		} {
 			c := newEtcd(t, n, fmt.Sprint("e", test.rounds), store.Settings{})
 			var revision int64
 			for i := range test.keys {

@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
 
+// TestEtcdParity checks corner cases in which the etcd port must behave as etcd's clients expect.
 func TestEtcdParity(t *testing.T) {
 	eachWithEtcdNode(t, map[string]func(*testing.T, testNode){
 		"gzip": testEtcdGzip, "login": testEtcdNeedlessLogin, "health": testEtcdHealthWithoutLogin,
@@ -39,6 +40,8 @@ func testEtcdGzip(t *testing.T, n testNode) {
 	}
 }
 
+// testEtcdNeedlessLogin checks the error of a failed login. If the client needs no login and names an unknown user, it is
+// told that authentication is not enabled.
 func testEtcdNeedlessLogin(t *testing.T, n testNode) {
 	namedClient, unnamedClient := newEtcd(t, n, "a", store.Settings{}), dialEtcd(t, n, n.Addresses().Etcd)
 	expect := func(c *etcdClient, user string, want error) {

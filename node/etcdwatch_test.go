@@ -60,8 +60,9 @@ func (w *etcdWatch) askProgress() {
 	w.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: new(pb.WatchProgressRequest)}})
 }
 
-// expect checks the next responses. An event is written as its type, key, revision and
-// previous value.
+// expect checks the next responses. An event is written as its type, key, revision and previous value, as in
+// "PUT k 3 old". Other responses begin with the watch ID, which is -1 for the whole stream: "5 progress 2", or
+// "0 canceled, compacted 6".
 func (w *etcdWatch) expect(want ...string) {
 	w.t.Helper()
 	var got []string
@@ -160,7 +161,7 @@ func TestEtcdWatchersGetTheirEvents(t *testing.T) {
 		}
 
 		succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: 6}))(t)
-		c.watch(allKeysFrom(5)).expect("0 canceled, compacted 6") // The watcher is canceled even if the feed still has the revision.
+		c.watch(allKeysFrom(5)).expect("0 canceled, compacted 6") // The watcher is canceled even if the node still has the events in memory.
 		c.watch(allKeysFrom(6)).expectOnly(7, "DELETE a 6", "DELETE aa 6", "DELETE b 6", "PUT a 7")
 
 		w := c.watch(&pb.WatchCreateRequest{Key: a, WatchId: 1})
@@ -199,7 +200,7 @@ func testEtcdIdleWatchers(t *testing.T, n testNode) {
 	c.watch(&pb.WatchCreateRequest{Key: []byte("k"), ProgressNotify: true, WatchId: 5}).expect("5 progress 2", "5 progress 2", "5 progress 2")
 	c.put("k", "")
 	silent.expect("PUT k 3")
-	// An earlier progress notification would make the client resume too early.
+	// The watcher future starts at revision 4. Progress at revision 2 would make its client resume at 3, before that start.
 	if response := future.next(); response.Header.Revision != 3 || len(response.Events) > 0 {
 		t.Errorf("a watcher from revision 4 on gets %v, want progress at revision 3", response)
 	}
@@ -384,7 +385,7 @@ func TestEtcdWatchWithoutAMajority(t *testing.T) {
 		nodes[2].stop()
 		var calls sync.WaitGroup
 		var refused atomic.Int64
-		// Call more etcds than both groups have slots for. The etcds need not exist.
+		// Call more etcds than the port lets send to the two groups at the same time. The etcds need not exist.
 		for i := range 48 * max(runtime.GOMAXPROCS(0), runtime.NumCPU()) {
 			other := dialEtcd(t, nodes[0], fmt.Sprint("other-", i, etcdDomain))
 			calls.Go(func() {

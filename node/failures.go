@@ -28,8 +28,8 @@ const (
 )
 
 // failures remembers the node's failures across restarts. The config group reads them in the node's reports, and puts a
-// node that keeps failing on probation, so that other nodes lead its groups. No data depends on them, so errors of
-// their files are only logged.
+// node that keeps failing on probation, so that other nodes lead its groups. No data depends on this record, so errors
+// in reading or writing its files are only logged.
 type failures struct {
 	dir    string
 	logger *slog.Logger

@@ -19,8 +19,8 @@ const checkedFile = "checked"
 // fileCheckResult is the result of reading the node's files.
 type fileCheckResult = filecheck.Pass
 
-// openFileCheck starts the background check, which reads nothing until it has a period. The stores and the record of
-// failures must be open.
+// openFileCheck starts the background check, which is idle until setFileCheckPeriod is called. The stores and the
+// record of failures must be open.
 func (n *Node) openFileCheck() {
 	n.stores.checker = filecheck.New(filecheck.Options{
 		FS:        disk.Private(vfs.Default),
@@ -57,5 +57,5 @@ func (n *Node) checkFiles(ctx context.Context, group raft.GroupID, progress func
 func (n *Node) lastFileCheck() fileCheckResult { return n.stores.checker.LastPass() }
 
 // fileProblems lists the files that are damaged, missing or unreadable now, and that the node could not repair.
-// It survives restarts.
+// The list survives restarts.
 func (n *Node) fileProblems() []filecheck.Problem { return n.stores.checker.Problems() }

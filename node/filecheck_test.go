@@ -26,7 +26,7 @@ func (n testNode) restart() testNode {
 	return n
 }
 
-// damageLog changes a value in the files of the node's log.
+// damageLog finds value in the node's log files, and overwrites its first byte.
 func (n testNode) damageLog(t *testing.T, value []byte) {
 	for _, path := range succeed(filepath.Glob(filepath.Join(n.dir(), "log", "segments", "*.log")))(t) {
 		if offset := bytes.Index(succeed(os.ReadFile(path))(t), value); offset >= 0 {
@@ -37,7 +37,8 @@ func (n testNode) damageLog(t *testing.T, value []byte) {
 	}
 }
 
-// keepValueInLogs returns two nodes that keep a value in an older file of their logs, because the third one is down.
+// keepValueInLogs creates a cluster of three nodes, stops the third, and writes value. It restarts the other two, so that
+// the entry is in an older log file, and returns them. They keep the entry because the third node still needs it.
 func (cl *world) keepValueInLogs(t *testing.T, value []byte) []testNode {
 	nodes := cl.createClusterAs(3, cluster.Shape{Shards: 2, Groups: 1})
 	nodes[2].stop()
@@ -94,7 +95,7 @@ func TestARunningNodeRepairsItsLog(t *testing.T) {
 		n = cl.start(0) // The entry is now neither in the log's memory nor in a table.
 		cl.Settle()
 		n.damageLog(t, value)
-		pass := succeed(n.checkFiles(t.Context(), 0, nil))(t)
+		pass := succeed(n.checkFiles(t.Context(), 0 /* all groups */, nil))(t)
 		if len(pass.Problems) != 1 || !pass.Problems[0].Repaired {
 			t.Fatalf("the check has found %+v, want one repaired problem", pass)
 		}
@@ -107,7 +108,8 @@ func TestARunningNodeRepairsItsLog(t *testing.T) {
 	})
 }
 
-// The only node of this cluster is on probation, and must still serve.
+// After a disk error, a node is put on probation and checks all its files, even if it restarts twice. As the only node of
+// its cluster, it must still serve.
 func TestADiskErrorIsRemembered(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.createSingleNode()
@@ -125,6 +127,7 @@ func TestADiskErrorIsRemembered(t *testing.T) {
 	})
 }
 
+// Damage in several replicas within one damageEpisode counts as a single failure.
 func TestDamageCountsTowardProbation(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.add()
@@ -141,12 +144,13 @@ func TestDamageCountsTowardProbation(t *testing.T) {
 	})
 }
 
+// A file that cannot be repaired counts as a new failure again and again.
 func TestAFileBeyondRepairKeepsCounting(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.add()
 		path := filepath.Join(n.dir(), "state", "FORMAT")
 		succeed(0, errors.Join(os.Remove(path), os.Mkdir(path, 0o700)))(t)
-		succeed(n.checkFiles(t.Context(), 0, nil))(t)
+		succeed(n.checkFiles(t.Context(), 0 /* all groups */, nil))(t)
 		time.Sleep(3 * faultEvery)
 		if got := n.failures.report(); len(got) < 2 || !got[len(got)-1].Severe || len(n.fileProblems()) != 1 {
 			t.Errorf("the failures are %v, and the problems %v; want repeated severe failures and one problem", got, n.fileProblems())

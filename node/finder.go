@@ -24,8 +24,8 @@ func (n *Node) serveFinder(ctx context.Context) {
 		m := n.ctrl.Maps().Current()
 		return m != nil && slices.ContainsFunc(m.Nodes, func(node shardmap.Node) bool { return node.ID == peers.Self() })
 	}
-	// If the system has chosen the Redis port, the number of the finder port may belong to
-	// another program.
+	// Open no finder port if the system has chosen the Redis port (port 0). The finder port's number follows from it, and
+	// may belong to another program.
 	if n.listeners.ports[respIndex].Opens.Port() == 0 || pollUntil(ctx, isRegistered) != nil {
 		n.servers.finderKnown.Store(true)
 		return
@@ -35,7 +35,7 @@ func (n *Node) serveFinder(ctx context.Context) {
 	n.servers.finderKnown.Store(true)
 	if err == nil {
 		err = n.servers.resp.ServeFinder(n.security.respListener(n.delayUntilUsersFetched(listener), n.options.RespPassword), peers)
-		n.transport.TellFinder(false)
+		n.transport.TellFinder(false /* the port is closed again */)
 	}
 	if err != nil && ctx.Err() == nil {
 		n.logger.Warn("the finder port is closed, so clients for Redis Cluster and Sentinel do not use this node", "error", err)
@@ -75,7 +75,7 @@ func (p finderPeers) Serves(id raft.NodeID) bool {
 		return !p.node.life.stopping.Load()
 	}
 	serves, isCurrent := p.node.transport.Serves(id)
-	return serves && (isCurrent || p.node.gossip.knows(id)) // Gossip is slower, but needs no config group.
+	return serves && (isCurrent || p.node.gossip.knows(id)) // If the transport's answer is stale, also ask gossip. It is slower, but needs no config group.
 }
 
 // Alone reports whether this node reaches no other node. It implements resp.Peers.

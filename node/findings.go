@@ -24,7 +24,8 @@ import (
 const (
 	// findingsFile has the node's latest findings as JSON, the oldest first.
 	findingsFile = "findings"
-	// findingsKept bounds the journal. If the config group is down for long, older findings are only in the log.
+	// findingsKept bounds the journal. If the config group is down for long, older findings are dropped, and
+	// remain only in the node's log messages.
 	findingsKept = 256
 	// findingRepeatAfter is how long addUnlessRecent suppresses a finding.
 	findingRepeatAfter = 24 * time.Hour
@@ -32,7 +33,7 @@ const (
 
 // findings is the journal of the damage that this node has found and repaired. A repair may
 // take only milliseconds, so polling would miss it. No data depends on the journal, so
-// errors of its file are only logged.
+// errors in reading or writing its file are only logged.
 type findings struct {
 	path   string
 	logger *slog.Logger
@@ -83,8 +84,8 @@ func (j *findings) add(f finding) {
 	}
 }
 
-// addUnlessRecent is like add, for a lasting condition, which each check finds again. It
-// reports whether it added the finding.
+// addUnlessRecent is like add, but skips a finding that was already added within findingRepeatAfter. It is meant for
+// lasting conditions, which each check finds again. It reports whether it added the finding.
 func (j *findings) addUnlessRecent(f finding) bool {
 	isRecent := slices.ContainsFunc(j.after(0), func(old finding) bool {
 		return old.Group == f.Group && old.Text == f.Text && time.Since(old.At).Abs() < findingRepeatAfter
