@@ -94,9 +94,9 @@ func (r *replica) scheduleCampaign(base, gap time.Duration) {
 	r.campaign = campaign{scheduled: true, base: base, gap: gap}
 }
 
-// startCampaigns starts the campaigns that are due, the most overdue first. It starts no more new campaigns than the
-// argument limit allows. A campaign in progress is retried regardless, because the caller has already subtracted it
-// from the limit; see also countedAttemptsMax.
+// startCampaigns starts the campaigns that are due, the most overdue first. The argument limit is the number of new
+// campaigns that may start. Retrying a campaign in progress does not count against it, because the caller has already
+// subtracted those campaigns; see also countedAttemptsMax.
 func (w *worker) startCampaigns(due []*replica, limit int) {
 	slices.SortStableFunc(due, func(a, b *replica) int {
 		return cmp.Or(a.campaign.nextAttempt.Compare(b.campaign.nextAttempt), cmp.Compare(a.key.Group, b.key.Group))
@@ -129,8 +129,9 @@ func (r *replica) campaigning() bool {
 		r.campaign.attempts > 0 && r.campaign.attempts <= countedAttemptsMax && r.quorumAlive()
 }
 
-// electionTimerPaused reports whether the core must skip this tick, because the replica is still waiting for its first
-// scheduled attempt or because no majority is alive.
+// electionTimerPaused reports whether the core of a replica without a leader must skip this tick. It skips all ticks
+// until the first scheduled attempt. While no majority is alive, it gets only one in noQuorumSlowdown ticks. A group
+// with leases skips none.
 func (r *replica) electionTimerPaused(now time.Time) bool {
 	if r.view.Leader.Replica != 0 || r.spec.LeaseReads {
 		return false
@@ -162,8 +163,8 @@ func (r *replica) campaignDue(now time.Time) bool {
 }
 
 // rank returns the replica's position among the live voters. The replica on the preferred node is
-// first. The order of the others begins at a different voter in each group. It returns -1 if the
-// replica is not a voter.
+// first. The order of the others begins at a different voter in each group. A replica ranks behind all of them if it
+// is damaged, if its disk is slow, or if Options.CampaignsLast says so. The result is -1 if the replica is not a voter.
 func (r *replica) rank() int {
 	m := r.core.Membership()
 	if !m.IsVoter(r.key.Replica) {

@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-func TestNeighboursFlushAtDifferentTimes(t *testing.T) {
+func TestConsecutiveNodesFlushAtDifferentTimes(t *testing.T) {
 	const limit = 10 * time.Second
 	for node := raft.NodeID(1); node < 200; node++ {
 		age := flushAge(limit, node)

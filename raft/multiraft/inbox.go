@@ -125,7 +125,7 @@ func (b *inbox) addAcks(acks []ack) {
 }
 
 // addApplied tells the worker that the replica's applied index has changed. If the argument wake is false, the worker
-// sees the change only when it next runs for another reason.
+// is not woken, and sees the change in its next turn.
 func (b *inbox) addApplied(r *replica, wake bool) {
 	b.mu.Lock()
 	if !b.closed {

@@ -41,8 +41,8 @@ func (h *Host) Recorded() []logstore.Record { return h.opts.Log.Replicas() }
 // nothing. It fails with
 //
 //   - ErrRunning, if another replica of the group runs here;
-//   - logstore.ErrOldReplica, if the group has had a replica here whose ReplicaID is the same or higher, unless it
-//     is the replica that is recorded now;
+//   - logstore.ErrOldReplica, if the replica is not recorded, and the group has already had a replica here with the
+//     same or a higher ReplicaID;
 //   - logstore.ErrVotesLost, if the votes of the replica are lost.
 func (h *Host) Start(spec ReplicaSpec) error {
 	key := raft.ReplicaKey{Group: spec.Group, Replica: spec.Replica}
@@ -180,7 +180,8 @@ func (h *Host) coreOptions(spec ReplicaSpec) raft.Options {
 		MaxAppendBytes:    h.opts.Limits.AppendBytes,
 		MaxUnappliedBytes: h.opts.Limits.UnappliedBytes,
 		LeaseReads:        spec.LeaseReads,
-		// Every node must learn the config group's commits at once.
+		// The config group does not delay the news of a commit, because every node must learn of it at once. With Lazy,
+		// group 1 is an ordinary group; see ReplicaSpec.Lazy.
 		LateCommits: spec.Lazy || spec.Group != raft.ConfigGroup,
 	}
 }

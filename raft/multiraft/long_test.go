@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// These tests run again with more seeds, because their names begin with TestLong.
+// These wrappers run two tests again with more seeds. A test gets more seeds if its name begins with TestLong.
 func TestLongSeeds(t *testing.T)                          { TestSeeds(t) }
 func TestLongStaleReadsStayWithinTheirBound(t *testing.T) { TestStaleReadsStayWithinTheirBound(t) }
 
@@ -83,9 +83,9 @@ func TestLongABulkWritingGroupDoesNotStarveOthers(t *testing.T) {
 	}
 }
 
-// The property tests below run again with more cases, because only the Makefile's quick targets limit their number.
+// The property tests below run again here, with more cases. Only the Makefile's quick targets limit the number of cases.
 
-func TestLongCommandsComeBackAsTheyWent(t *testing.T) { TestCommandsComeBackAsTheyWent(t) }
+func TestLongCommandEntriesRoundTrip(t *testing.T) { TestCommandEntriesRoundTrip(t) }
 func TestLongNoCutGoesBehindWhatIsDurableOrPinned(t *testing.T) {
 	TestNoCutGoesBehindWhatIsDurableOrPinned(t)
 }

@@ -61,7 +61,8 @@ func (r *replica) proposeMembership(epoch uint64, voters, learners []raft.Member
 	w.touch(r)
 }
 
-// changeApplied is called by the applier when the entry of a membership change is applied or lost.
+// changeApplied receives the result of a membership change's entry, usually from the applier. If the entry begins a
+// joint phase, the call to done waits until that phase has ended.
 func (w *worker) changeApplied(r *replica, res Result, done func(error)) {
 	m, ok := res.Value.(raft.Membership)
 	if res.Err != nil || !ok || !m.Joint() {

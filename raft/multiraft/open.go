@@ -28,7 +28,7 @@ func Open(opts Options) (*Host, error) {
 	for i := range opts.Workers {
 		w := newWorker(h)
 		h.workers = append(h.workers, w)
-		h.watchdog.watch(fmt.Sprintf("worker %d", i), &w.activity, 1)
+		h.watchdog.watch(fmt.Sprintf("worker %d", i), &w.activity, 1 /* factor of the time limit */)
 	}
 	for i := range h.appliers.activities {
 		h.watchdog.watch(fmt.Sprintf("applier %d", i), &h.appliers.activities[i], diskFactor)
@@ -103,7 +103,7 @@ func (h *Host) RunOnce() (more bool) {
 	for _, w := range h.workers {
 		w.turn()
 	}
-	for r := h.appliers.next(false); r != nil; r = h.appliers.next(false) {
+	for r := h.appliers.next(false /* block */); r != nil; r = h.appliers.next(false /* block */) {
 		h.appliers.applyNext(r, &h.scratch, &h.appliers.activities[0])
 	}
 	h.snapshotSender.runManual()

@@ -33,12 +33,11 @@ type Options struct {
 	// If Manual is true, the host starts no goroutines, and the caller drives it with RunOnce.
 	Manual bool
 	// Go starts a function in the background. The host uses it for work that blocks during a snapshot transfer or a
-	// repair. Those functions return when Close is called. By default each gets a goroutine or, with Manual, runs
-	// inside RunOnce.
+	// repair. Close cancels those functions. By default each gets a goroutine. If Go is nil and Manual is true,
+	// snapshots are sent inside RunOnce, and no patches run.
 	Go func(func())
 	// Peers gives access to the checkpoints of another node; see transport.Transport.CheckpointsOf. If it is nil, replicas
-	// cannot be compared, and only snapshots repair them. If Manual is true, the options Go and Sleep must be set as
-	// well.
+	// cannot be compared, and only snapshots repair them. With Manual, Peers also requires the options Go and Sleep.
 	Peers func(raft.NodeID) transport.Checkpoints
 	// Sleep pauses a comparison or a repair. It returns the error of ctx if that ends first. The default uses a timer.
 	Sleep func(ctx context.Context, d time.Duration) error
@@ -48,7 +47,7 @@ type Options struct {
 	// Appliers defaults to the number of CPUs, but at least 2.
 	Appliers int
 
-	// OnLeader is called when a replica here sees a new leader of its group. A worker calls it, so
+	// OnLeader is called when a replica here sees a new leader of its group, or loses its leader. A worker calls it, so
 	// it must not block, and must not call methods of Host that wait for a worker.
 	OnLeader func(LeaderChange)
 	// OnRemoved is called when a replica has applied its own removal from the group. It has the same restrictions as
@@ -165,8 +164,7 @@ type Timing struct {
 	ProposalTimeout time.Duration
 	// ReadTimeout is how long a read may wait for its read index before it fails with ErrNoQuorum. Default 5 s.
 	ReadTimeout time.Duration
-	// FlushAfter is the approximate age of the oldest unflushed batch at which the state store is flushed. Default 10
-	// s.
+	// FlushAfter is about how old the oldest unflushed batch may get before the state store is flushed. Default 10 s.
 	FlushAfter time.Duration
 	// TrimEvery is how often the size of the log is checked. Default 1 s.
 	TrimEvery time.Duration

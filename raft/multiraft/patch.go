@@ -82,13 +82,13 @@ type patchAttempts struct {
 	running   bool
 	failures  int
 	notBefore time.Time
-	// acceptDamage is true if the next attempt runs acceptDamage instead of fetching records.
+	// acceptDamage is true if the next attempt calls the method replica.acceptDamage instead of fetching records.
 	acceptDamage bool
 }
 
-// Lost returns the unreadable ranges of this node's replica that no member could supply in the last attempt to repair
-// them, although all members answered. A member that has halted at another index may still be able to read them. The
-// caller must not change the result.
+// Lost returns the ranges of this node's replica that the last patch could not repair: all members answered, but none
+// could supply the records. A member that has halted at another index may still be able to read them. The caller must
+// not change the result.
 func (h *Host) Lost(group raft.GroupID) []statestore.KeyRange {
 	if r, ok := h.find(group); ok && r.state.Damaged() {
 		if lost := r.repair.lost.Load(); lost != nil {

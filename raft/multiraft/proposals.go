@@ -11,13 +11,13 @@ import (
 // or from the caller's if the answer is known at once. done must not block, and command must not be modified until done
 // is called. Result.Err is one of the errors of this package. Only with ErrUnknown may the command still take effect.
 func (h *Host) Propose(g raft.GroupID, command []byte, done func(Result)) {
-	h.propose(g, command, done, true)
+	h.propose(g, command, done, true /* checkLimits */)
 }
 
 // ProposeUrgent is Propose without admission control: it is never refused with ErrBusy. It is for
 // commands that advance the group's time, change its members or move shards.
 func (h *Host) ProposeUrgent(g raft.GroupID, command []byte, done func(Result)) {
-	h.propose(g, command, done, false)
+	h.propose(g, command, done, false /* checkLimits */)
 }
 
 // proposalOverheadBytes is the memory that a proposal takes in addition to its command.
@@ -62,9 +62,9 @@ func (h *Host) admit(r *replica, size int64) bool {
 	return true
 }
 
-// propose combines the queued proposals into entries. Proposals stay queued while the core
-// transfers its leadership, has too many uncommitted entries, or the clocks of a quorum are not
-// known. Admission limits how many can wait.
+// propose combines the queued proposals into entries. Proposals stay queued while the core transfers its leadership or
+// has too many uncommitted entries, while the disk is too far behind, and while the clocks of a quorum are unknown.
+// Admission control limits how many can wait.
 func (r *replica) propose() {
 	for len(r.queuedProposals) > 0 {
 		if role := r.core.Role(); role != raft.Leader {

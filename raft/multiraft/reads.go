@@ -192,8 +192,9 @@ func (r *replica) refuseReads(reads []read, match func(*read) bool) (kept []read
 	return kept
 }
 
-// leaseReads answers the reads that the lease covers and returns the others. The reads arrived before this turn took
-// the current time. So anything that happens after the check of the lease is concurrent with them.
+// leaseReads answers the reads that the lease covers, or makes them wait until their index is applied. It returns the
+// other reads. All reads arrived before this turn read the clock, so they were already in progress at the time for
+// which the lease is checked. A write by a later leader is therefore concurrent with them, and they may miss it.
 func (r *replica) leaseReads(reads []read) (others []read) {
 	index, ok := r.core.LeaseRead()
 	if !ok {

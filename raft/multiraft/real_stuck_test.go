@@ -30,7 +30,7 @@ func TestAStuckWorkerOverTheRealTransport(t *testing.T) {
 		wait.For(c.t, "node 1 leads", func() bool {
 			leader := c.currentLeader(3)
 			if leader != nil && leader != c.node(1) {
-				_ = leader.host.Transfer(3, 1) // Another node won the election.
+				_ = leader.host.Transfer(3, 1) // Another node won the election, so move the leadership to replica 1.
 			}
 			return leader == c.node(1)
 		})

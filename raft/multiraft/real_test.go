@@ -198,7 +198,7 @@ func (c *cluster) startOn(id int, spec ReplicaSpec) {
 	c.must(n.host.Start(spec))
 }
 
-// group starts a group with replica i on node i.
+// group starts group g on the given nodes, with replica i on node i.
 func (c *cluster) group(g raft.GroupID, nodes ...int) {
 	c.t.Helper()
 	m := raft.Membership{Epoch: 1}
@@ -264,8 +264,8 @@ func (c *cluster) mustPropose(g raft.GroupID, command string) Result {
 	return res
 }
 
-// mustRead waits until n has applied all committed entries. It retries while the replica knows no leader, which happens
-// just after the first election, or while the preferred node takes over.
+// mustRead waits until n has applied all committed entries. It retries while the replica knows no leader. That happens
+// just after the first election, and while the preferred node takes over.
 func (c *cluster) mustRead(n *clusterNode, g raft.GroupID) {
 	c.t.Helper()
 	wait.For(c.t, fmt.Sprintf("node %d reads", n.id), func() bool {
@@ -386,7 +386,7 @@ func TestDrainMovesAllLeaders(t *testing.T) {
 	})
 }
 
-// makeStallable prepares the state machines of groups that start later, so that the test can block them. Once the returned
+// makeStallable lets the test block state machines. It must be called before the groups start. Once the returned
 // function is called with a node, that node's state machines block until the channel gate is closed.
 func (c *cluster) makeStallable(gate <-chan struct{}) (stall func(*clusterNode)) {
 	var stalled atomic.Pointer[clusterNode]

@@ -12,7 +12,7 @@ import (
 // after a restart. It must accept new members, and ignore lost replicas that come back.
 func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 	w := newWorld(t, 4, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "a")
 	w.waitForAgreement(2, 1)
 	w.crash(1)
@@ -35,7 +35,7 @@ func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 	key := raft.ReplicaKey{Group: 2, Replica: 3}
 	// Repeating the call is harmless.
 	for range 2 {
-		if err := w.nodes[3].host.Recover(key, 1000, 10); err != nil {
+		if err := w.nodes[3].host.Recover(key, 1000 /* epoch */, 10 /* floor */); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -58,7 +58,7 @@ func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 	newcomer := raft.Member{Replica: 14, Node: 4}
 	w.startOn(4, ReplicaSpec{Group: 2, Replica: 14})
 	done := false
-	w.nodes[3].host.ChangeMembership(2, 1000, []raft.Member{{Replica: 3, Node: 3}}, []raft.Member{newcomer}, func(err error) {
+	w.nodes[3].host.ChangeMembership(2, 1000 /* epoch */, []raft.Member{{Replica: 3, Node: 3}}, []raft.Member{newcomer}, func(err error) {
 		done = true
 		if err != nil {
 			t.Error(err)
@@ -76,7 +76,7 @@ func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 // replicas. The snapshot is sent when the partition heals, and has a later term.
 func TestASurvivorRefusesASnapshotFromLostReplicas(t *testing.T) {
 	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "first")
 	w.isolate(3)
 	for i := range 30 {
@@ -85,13 +85,13 @@ func TestASurvivorRefusesASnapshotFromLostReplicas(t *testing.T) {
 	w.run(3 * time.Second)
 	// Transfer the leadership back and forth, to raise the term.
 	for range 6 {
-		if err := w.nodes[w.leader(2)].host.Transfer(2, 0); err != nil {
+		if err := w.nodes[w.leader(2)].host.Transfer(2, 0 /* any voter */); err != nil {
 			t.Fatal(err)
 		}
 		w.run(2 * time.Second)
 	}
 	key := raft.ReplicaKey{Group: 2, Replica: 3}
-	if err := w.nodes[3].host.Recover(key, 1000, 10); err != nil {
+	if err := w.nodes[3].host.Recover(key, 1000 /* epoch */, 10 /* floor */); err != nil {
 		t.Fatal(err)
 	}
 	w.until("the survivor leads", func() bool { s, _ := w.nodes[3].host.Status(2); return s.Role == raft.Leader })

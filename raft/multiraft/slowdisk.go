@@ -69,5 +69,5 @@ func (r *replica) transferFromSlowDisk(now time.Time, commit, durable raft.Index
 func (h *Host) LetOthersLead() { h.slowUntil.Store(h.now().Add(yieldTime).UnixNano()) }
 
 // SlowDisk reports whether other nodes should lead, because this node's disk has recently held a
-// group back.
+// group back, or because LetOthersLead was called recently for another reason.
 func (h *Host) SlowDisk() bool { return h.now().UnixNano() < h.slowUntil.Load() }

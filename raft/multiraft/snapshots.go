@@ -154,11 +154,11 @@ func (s *snapshotSender) sendNext() bool {
 	}
 	if req.forRepair && req.r.state.Damaged() {
 		// A damaged leader cannot repair the follower, and further offers would only keep the follower from applying.
-		s.reportResult(req, 0, false)
+		s.reportResult(req, 0, false /* ok */)
 		return true
 	}
 	if !req.r.mayOverwrite(s.ctx, req) {
-		s.reportResult(req, 0, false)
+		s.reportResult(req, 0, false /* ok */)
 		return true
 	}
 	req.startedAt = s.h.now()
@@ -167,10 +167,10 @@ func (s *snapshotSender) sendNext() bool {
 	case err == nil:
 		s.h.stats.snapshotsSent.Add(1)
 		s.h.log.Info("snapshot sent", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "index", index)
-		s.reportResult(req, index, true)
+		s.reportResult(req, index, true /* ok */)
 	case errors.Is(err, transport.ErrSnapshotRefused):
 		s.h.log.Info("snapshot refused by follower", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
-		s.reportResult(req, index, false)
+		s.reportResult(req, index, false /* ok */)
 	default:
 		s.h.stats.snapshotsFailed.Add(1)
 		s.h.log.Warn("snapshot failed, will retry", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
@@ -227,7 +227,8 @@ func (s *snapshotSender) retryLater(req sendRequest) {
 	s.waiting = append(s.waiting, req)
 }
 
-// reportResult tells the core the outcome. If the follower still needs a snapshot, the core asks again.
+// reportResult tells the core the outcome of a send. The argument index is that of the snapshot's last entry, or 0 if
+// nothing was sent. If the follower still needs a snapshot, the core asks again.
 func (s *snapshotSender) reportResult(req sendRequest, index raft.Index, ok bool) {
 	r := req.r
 	r.worker.inbox.call(func() {

@@ -20,8 +20,8 @@ type StateMachine interface {
 	// values that every entry changes, so that the batch contains them only once. The resulting
 	// state must not depend on how entries are grouped into batches.
 	Finish(b *statestore.Batch)
-	// Restored is called after the start and after a snapshot was installed. It reads r to rebuild what the state
-	// machine keeps in memory.
+	// Restored is called after the start, after a snapshot was installed, and before a halted replica resumes. It
+	// reads r to rebuild what the state machine keeps in memory.
 	Restored(r *statestore.Replica) error
 	// Committed is called when readers of the state store can see the entries through index, before
 	// their proposers get the results.

@@ -39,7 +39,7 @@ type Stats struct {
 	LogCuts uint64
 	// Standstills counts how often the host has become stuck; see Host.Stuck.
 	Standstills uint64
-	// UnconfirmedCopies counts the snapshot offers and patch pieces whose records no second replica could confirm.
+	// UnconfirmedCopies counts the snapshot offers and patch pieces whose records no witness could confirm.
 	UnconfirmedCopies uint64
 
 	// Groups is the number of replicas on this node. Awake and Leaders count those that are not asleep, and those that

@@ -72,7 +72,7 @@ func (r *replica) detachApplier(applier *activity) bool {
 	}
 	s.detached = true
 	applier.markIdle()
-	// Count the replacement. The detached applier stays counted too, so that Close waits for it.
+	// Count the applier that will replace this one. The detached applier stays counted too, so that Close waits for it.
 	r.worker.h.appliers.running.Add(1)
 	return true
 }

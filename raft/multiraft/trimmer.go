@@ -64,8 +64,8 @@ func (h *Host) Flushed() {
 // keepBytesFull replaces Limits.LogKeepBytes while the disk is nearly full.
 const keepBytesFull = 32 << 20
 
-// SpareRoom tells the host whether the disk is nearly full. The host then keeps less log for
-// lagging members, which may need a snapshot instead.
+// SpareRoom tells the host whether it must save space because the disk is nearly full. If so, the host keeps no log
+// for archives, and less for lagging members, which may then need a snapshot.
 func (h *Host) SpareRoom(full bool) { h.trimmer.diskFull.Store(full) }
 
 // noteApply records that a batch was applied and is not flushed yet.

@@ -17,6 +17,8 @@ func newLogUse(group raft.GroupID, first, last, durable, needed, pinned raft.Ind
 func TestWhatTheLogKeeps(t *testing.T) {
 	// none is the last index plus 1. As the first entry that is needed or pinned, it means that nothing has to be kept.
 	const none = 101
+	// The arguments of newLogUse are: group, first, last, durable, needed, pinned, bytes. The budget is in bytes. The
+	// field want maps each group to the last entry that is deleted.
 	tests := []struct {
 		name       string
 		uses       []logUse
@@ -36,7 +38,7 @@ func TestWhatTheLogKeeps(t *testing.T) {
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			compactions, overBudget := planCompactions(test.uses, test.budget, 0)
+			compactions, overBudget := planCompactions(test.uses, test.budget, 0 /* archiveBudget */)
 			got := map[raft.GroupID]raft.Index{}
 			for _, c := range compactions {
 				got[c.key.Group] = c.through
@@ -60,13 +62,16 @@ func TestTheLogThatArchivesNeed(t *testing.T) {
 		u.archive = from
 		return u
 	}
+	// Each log has the entries 1 to 100, of which 90 are flushed, and an archive needs them from 41 on. The small log
+	// has 1000 bytes and the large one 3000. The third log is small too, and a lagging member needs it from 31 on.
 	small, large := withArchive(newLogUse(2, 1, 100, 90, 101, 101, 1000), 41), withArchive(newLogUse(3, 1, 100, 90, 101, 101, 3000), 41)
 	lagging := withArchive(newLogUse(2, 1, 100, 90, 31, 101, 1000), 41)
 	tests := []struct {
 		name                  string
 		uses                  []logUse
 		budget, archiveBudget int64
-		want                  map[raft.GroupID]raft.Index
+		// want maps each group to the last entry that is deleted.
+		want map[raft.GroupID]raft.Index
 	}{
 		{"entries that an archive needs stay", []logUse{small, large}, 1000, 2000, map[raft.GroupID]raft.Index{2: 40, 3: 40}},
 		{"over the archives' budget, the largest log is compacted first", []logUse{small, large}, 1000, 1999, map[raft.GroupID]raft.Index{2: 40, 3: 90}},
@@ -88,6 +93,8 @@ func TestTheLogThatArchivesNeed(t *testing.T) {
 	}
 }
 
+// TestNoCutGoesBehindWhatIsDurableOrPinned checks that every compaction keeps the unflushed entries, and those that a
+// follower needs after a snapshot.
 func TestNoCutGoesBehindWhatIsDurableOrPinned(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(0, 8).Draw(t, "groups")

@@ -10,7 +10,7 @@ func TestSmallAppliesRarelyWakeTheWorker(t *testing.T) {
 	var wake workerWake
 	wakeCount := 0
 	for range 100 {
-		if wake.noteBatch(100, 8000, true) {
+		if wake.noteBatch(100 /* bytes */, 8000 /* limit */, true /* idle */) {
 			wakeCount++
 		}
 	}
@@ -19,8 +19,8 @@ func TestSmallAppliesRarelyWakeTheWorker(t *testing.T) {
 	}
 }
 
-// TestNoCoreWaitsForEver checks that a core that has reached its limit of unapplied bytes is woken once enough is
-// applied, no matter how entries are batched and applied.
+// TestNoCoreWaitsForEver lets a core reach its limit of unapplied bytes. Its worker must be woken once enough is
+// applied, no matter how the entries are batched.
 func TestNoCoreWaitsForEver(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const limit = 1000

@@ -113,7 +113,7 @@ func (r *replica) mayOverwrite(ctx context.Context, request sendRequest) bool {
 
 // witnessStep compares the next range, and returns false if that has to be repeated later.
 func (r *replica) witnessStep(ctx context.Context, check *witnessCheck, request sendRequest) (advanced bool) {
-	c, readings, err := r.compare(ctx, statestore.KeyRange{Lo: check.nextKey}, witnessGrace, 0)
+	c, readings, err := r.compare(ctx, statestore.KeyRange{Lo: check.nextKey}, witnessGrace, 0 /* trust no node */)
 	check.leaderFinding = NotChecked
 	var isConfirmed, metDamage bool
 	if i := slices.IndexFunc(readings, r.isLocal); i >= 0 {
@@ -158,8 +158,9 @@ func (r *replica) hasWitness() bool {
 	})
 }
 
-// mayCommitWithout returns false if the follower is a voter that needs a snapshot, and the group has no quorum without
-// it. Only the worker may call it.
+// mayCommitWithout reports whether the group may be able to commit before the follower has its snapshot. It returns
+// false only if the follower is a voter that needs a snapshot, and the other voters are too few for a quorum. Only the
+// worker may call it.
 func (r *replica) mayCommitWithout(follower raft.Member) bool {
 	if !r.needsSnapshot(follower) {
 		return true

@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
-// worker owns the Raft cores of its groups. Only its own goroutine may call its methods, except for ask, run and
-// requestStop. Other goroutines send it work through its inbox.
+// worker owns the Raft cores of its groups. Only its own goroutine may call its methods, except for run, requestStop
+// and changeApplied. Other goroutines send it work through its inbox, or with the function ask.
 type worker struct {
 	h        *Host
 	inbox    *inbox

@@ -12,7 +12,7 @@ import (
 
 func TestAGroupElectsProposesAndReads(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 2, 1, 2, 3)
+	w.group(2, 2 /* preferred */, 1, 2, 3)
 	if leader := w.leader(2); leader != 2 {
 		t.Fatalf("node %d leads, want the preferred node 2", leader)
 	}
@@ -47,7 +47,7 @@ func TestAGroupElectsProposesAndReads(t *testing.T) {
 
 func TestProposalsOfATurnShareAnEntryAndKeepTheirOrder(t *testing.T) {
 	w := newWorld(t, 3, func(o *Options) { o.Limits.EntryBytes = 1000 })
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.leader(2)
 	before := w.nodes[1].host.Stats().EntriesProposed
 	var got []Result
@@ -71,7 +71,7 @@ func TestProposalsOfATurnShareAnEntryAndKeepTheirOrder(t *testing.T) {
 
 func TestADeadLeaderIsReplacedAndComesBack(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "a")
 	w.crash(1)
 	start := w.now
@@ -92,7 +92,7 @@ func TestADeadLeaderIsReplacedAndComesBack(t *testing.T) {
 
 func TestAllCrashAtOnce(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	for i := range 20 {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
@@ -112,7 +112,7 @@ func TestAllCrashAtOnce(t *testing.T) {
 // twice or skipped, whichever commit of the state store was the last durable one.
 func TestARestartAppliesEachEntryOnce(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	const rounds, commands = 8, 3
 	for round := range rounds {
 		for i := range commands {
@@ -146,7 +146,7 @@ func TestARestartAppliesEachEntryOnce(t *testing.T) {
 // If the leader never learns of one, the outcome stays unknown.
 func TestReplacedProposalsHaveNoEffectAndUndecidedOnesAreUnknown(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "a")
 	var replacedResult *Result
 	w.nodes[1].host.Propose(2, []byte("lost"), func(r Result) { replacedResult = &r })
@@ -180,7 +180,7 @@ func TestReplacedProposalsHaveNoEffectAndUndecidedOnesAreUnknown(t *testing.T) {
 
 func TestAFollowerCatchesUpFromTheLog(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "first")
 	w.crash(3)
 	for i := range 50 {
@@ -214,7 +214,7 @@ func TestTheNextLeaderHasTheLogToo(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, 5, func(o *Options) { o.Limits.FollowerKeepBytes = 1 })
-			w.group(2, 1, 1, 2, 3, 4, 5)
+			w.group(2, 1 /* preferred */, 1, 2, 3, 4, 5)
 			w.mustPropose(2, "first")
 			w.crash(5)
 			for i := range 50 {
@@ -262,7 +262,7 @@ func TestTheNextLeaderHasTheLogToo(t *testing.T) {
 
 func TestAFollowerCatchesUpBySnapshot(t *testing.T) {
 	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "first")
 	w.crash(3)
 	for i := range 50 {
@@ -296,7 +296,7 @@ func TestIdleGroupsSleepAndWake(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	const groups = 30
 	for g := raft.GroupID(2); g < 2+groups; g++ {
-		w.group(g, raft.NodeID(g%3+1), 1, 2, 3)
+		w.group(g, raft.NodeID(g%3+1) /* preferred */, 1, 2, 3)
 	}
 	for g := raft.GroupID(2); g < 2+groups; g++ {
 		if leader := w.leader(g); leader != raft.NodeID(g%3+1) {
@@ -337,7 +337,7 @@ func TestIdleGroupsSleepAndWake(t *testing.T) {
 	w.waitForAgreement(5, 1)
 }
 
-// If a node comes back while the leader is falling asleep, the leader must wake up and catch it up.
+// If a node comes back while the leader is falling asleep, the leader must wake up and bring that node up to date.
 func TestANodeIsBackWhileItsLeaderFallsAsleep(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.isolate(3)
@@ -367,6 +367,7 @@ func TestANodeIsBackWhileItsLeaderFallsAsleep(t *testing.T) {
 }
 
 func TestLowerMedian(t *testing.T) {
+	// The map's keys are the expected medians of its values.
 	for want, clocks := range map[int64][]int64{5: {5}, 1: {9, 1}, 4: {9, 1, 4}, 3: {3, 9, 9, 1}} {
 		if got := lowerMedian(clocks); got != want {
 			t.Errorf("lower median of %v is %d, want %d", clocks, got, want)
@@ -378,7 +379,7 @@ func TestLowerMedian(t *testing.T) {
 // stamps follow them.
 func TestStampsFollowTheLowerMedian(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	stamp := func() int64 {
 		w.mustPropose(2, "x")
 		return w.nodes[w.leader(2)].machines[2].lastStamp
@@ -401,7 +402,7 @@ func TestStampsFollowTheLowerMedian(t *testing.T) {
 // enough of them.
 func TestNothingIsStampedByTooFewClocks(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "x")
 	leader := w.nodes[w.leader(2)]
 	w.isolate(leader.id)
@@ -426,7 +427,7 @@ func TestNothingIsStampedByTooFewClocks(t *testing.T) {
 // to sleep, because nothing would wake them.
 func TestADeadLeadersLateMessagePutsNoFollowerToSleep(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "x")
 	var delayed []packet
 	w.until("the leader is falling asleep", func() bool {

@@ -131,6 +131,7 @@ func TestHealthyReplicasAreEqualUnderLoad(t *testing.T) {
 
 func TestADifferentReplicaIsRepaired(t *testing.T) {
 	value := []byte("v")
+	// Got is the corrupted replica's value, and Want that of the others. A nil value means that the key is missing.
 	for _, d := range []Difference{
 		{Key: []byte("k4"), Got: []byte("w"), Want: value},
 		{Key: []byte("k4"), Got: []byte{}, Want: value},
@@ -199,6 +200,7 @@ func TestLearnersDoNotOutvoteVoters(t *testing.T) {
 	newReading := func(isVoter bool, digest uint64) *reading {
 		return &reading{source: new(source), isVoter: isVoter, piece: transport.Piece{Digest: digest}}
 	}
+	// One voter and two learners have digest 1. The other two voters have digest 2, and are the majority that counts.
 	verdicts, _ := judge([]*reading{newReading(true, 1), newReading(false, 1), newReading(false, 1), newReading(true, 2), newReading(true, 2)})
 	for i, want := range []Finding{Different, Different, Different, Equal, Equal} {
 		if verdicts[i].Finding != want {
@@ -224,7 +226,7 @@ func TestAWrongLeaderDoesNotOverwriteAGoodRecord(t *testing.T) {
 
 func TestALateVerdictIsIgnored(t *testing.T) {
 	w := newComparedWorld(t)
-	index, _ := w.nodes[1].host.TakeCheckpoint(t.Context(), 2, 0)
+	index, _ := w.nodes[1].host.TakeCheckpoint(t.Context(), 2, 0 /* no holder */)
 	w.corrupt(3, "k0", []byte("w"))
 	w.wantFindings(Equal, Equal, Different)
 	w.waitUntilUndamaged()
@@ -237,7 +239,7 @@ func TestALateVerdictIsIgnored(t *testing.T) {
 func TestViewsAreBounded(t *testing.T) {
 	w := newComparedWorld(t)
 	for range 3 * replicaViewsMax {
-		_, _ = w.nodes[1].host.TakeCheckpoint(t.Context(), 2, 0)
+		_, _ = w.nodes[1].host.TakeCheckpoint(t.Context(), 2, 0 /* no holder */)
 	}
 	w.run(time.Second)
 	if kept := len(w.nodes[2].host.views.kept); kept != replicaViewsMax {

@@ -15,7 +15,7 @@ import (
 func newDamageWorld(t *testing.T, tune func(*Options)) *world {
 	w := newWorld(t, 3, tune)
 	w.haltOnDamage = true
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "#a")
 	w.idle(15 * time.Second)
 	return w
@@ -105,7 +105,7 @@ func TestAHaltedReplicaVotesAndAcknowledges(t *testing.T) {
 		withoutSnapshots(o)
 		o.Limits.HaltedLogBytes = 10_000
 	})
-	w.damage("tally", 3)
+	w.damage("tally", 3) // The state machine reads this key when it is restored.
 	w.crash(3)
 	w.startNode(3)
 	w.crash(1)
@@ -120,7 +120,7 @@ func TestAHaltedReplicaVotesAndAcknowledges(t *testing.T) {
 		t.Error("the halted replica is given the leadership")
 	}
 	var changeErr error
-	w.nodes[2].host.ChangeMembership(2, 1, []raft.Member{{Replica: 3, Node: 3}}, nil, func(err error) { changeErr = err })
+	w.nodes[2].host.ChangeMembership(2, 1 /* epoch */, []raft.Member{{Replica: 3, Node: 3}}, nil, func(err error) { changeErr = err })
 	w.run(time.Second)
 	if !errors.Is(changeErr, raft.ErrNotCaughtUp) {
 		t.Fatalf("removing all undamaged voters returned %v, want ErrNotCaughtUp", changeErr)
@@ -157,7 +157,7 @@ func TestAHaltedReplicaWithTheLongestLogHandsOver(t *testing.T) {
 	w.waitForAgreement(2, 2)
 }
 
-func TestWithoutAWholeReplicaNothingIsReplaced(t *testing.T) {
+func TestNoStateIsReplacedIfAllReplicasAreDamaged(t *testing.T) {
 	w := newDamageWorld(t, nil)
 	w.damage("#a", 1)
 	w.damage("#b", 2, 3)
@@ -174,10 +174,11 @@ func TestWithoutAWholeReplicaNothingIsReplaced(t *testing.T) {
 	}
 }
 
+// Without ReplicaSpec.HaltOnDamage, damage stops the whole host.
 func TestDamageStopsAHostThatHasNotOptedIn(t *testing.T) {
 	var fatal error
 	w := newWorld(t, 3, func(o *Options) { o.OnFatal = func(err error) { fatal = err } })
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.nodes[3].states.Damage(raft.ReplicaKey{Group: 2, Replica: 3}, nil, nil)
 	w.mustPropose(2, "#a")
 	w.until("the host stops", func() bool { return statestore.IsDamage(fatal) })

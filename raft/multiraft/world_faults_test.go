@@ -14,12 +14,13 @@ import (
 
 func TestAMemberIsReplaced(t *testing.T) {
 	w := newWorld(t, 4, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "a")
 	leader := w.leader(2)
 	voters := []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 2}, {Replica: 3, Node: 3}}
 	newcomer := raft.Member{Replica: 14, Node: 4}
 
+	// change asks the leader for a membership change that was planned for the given epoch, and waits for the answer.
 	change := func(epoch uint64, voters, learners []raft.Member) (err error) {
 		done := false
 		w.nodes[w.leader(2)].host.ChangeMembership(2, epoch, voters, learners, func(e error) { err, done = e, true })
@@ -67,13 +68,13 @@ func TestAMemberIsReplaced(t *testing.T) {
 
 func TestLeadershipIsHandedOver(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.leader(2)
 	if err := w.nodes[2].host.Transfer(2, 3); !errors.Is(err, ErrNotLeader) {
 		t.Fatalf("Transfer at a follower returned %v, want ErrNotLeader", err)
 	}
-	// A proposal during the transfer waits until the new leader is known. It is then committed, or refused with the new
-	// leader's name, but never lost.
+	// A proposal during the transfer waits until the new leader is known. It is either committed, or refused with an
+	// error that names the new leader. Its outcome is never unknown.
 	if err := w.nodes[1].host.Transfer(2, 3); err != nil {
 		t.Fatal(err)
 	}
@@ -85,7 +86,7 @@ func TestLeadershipIsHandedOver(t *testing.T) {
 		}
 	}
 	w.until("3 leads", func() bool { return w.leader(2) == 3 })
-	if err := w.nodes[3].host.Transfer(2, 0); err != nil {
+	if err := w.nodes[3].host.Transfer(2, 0 /* any voter */); err != nil {
 		t.Fatal(err)
 	}
 	w.until("another leads", func() bool { return w.leader(2) != 3 })
@@ -94,7 +95,7 @@ func TestLeadershipIsHandedOver(t *testing.T) {
 // An operator or the controller may ask for a transfer to a node that they can reach, but the leader cannot.
 func TestLeadershipIsNotHandedToAnUnreachableNode(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.leader(2)
 	w.isolate(3)
 	w.until("1 notices that 3 is out of reach", func() bool { return !w.nodes[1].host.opts.Transport.Alive(3) })
@@ -107,15 +108,15 @@ func TestLeadershipIsNotHandedToAnUnreachableNode(t *testing.T) {
 // A stopping node must not transfer its leadership to another stopping node, which would only transfer it back.
 func TestLeadershipIsNotHandedToALeavingNode(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.leader(2)
 	w.nodes[1].leaving, w.nodes[2].leaving = true, true
-	if err := w.nodes[1].host.Transfer(2, 0); err != nil {
+	if err := w.nodes[1].host.Transfer(2, 0 /* any voter */); err != nil {
 		t.Fatal(err)
 	}
 	w.until("the remaining node leads", func() bool { return w.leader(2) == 3 })
 	w.nodes[3].leaving = true
-	if err := w.nodes[3].host.Transfer(2, 0); !errors.Is(err, ErrNoTarget) {
+	if err := w.nodes[3].host.Transfer(2, 0 /* any voter */); !errors.Is(err, ErrNoTarget) {
 		t.Errorf("while all nodes are leaving, Transfer returned %v, want ErrNoTarget", err)
 	}
 }
@@ -127,7 +128,7 @@ func TestADiskThatStandsStill(t *testing.T) {
 		o.Limits.GroupBytes = 100_000
 		o.Limits.LogQueueBytes = 20_000
 	})
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "a")
 	for _, id := range w.nodeIDs {
 		w.nodes[id].noSync = true
@@ -177,15 +178,17 @@ func TestADiskThatStandsStill(t *testing.T) {
 	}
 }
 
+// A replica is suspect if its log has lost durable entries. It stays suspect until a leader that a majority of the
+// other replicas supports has caught it up.
 func TestACutLogMakesSuspect(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	for i := range 10 {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
 	w.waitForAgreement(2, 10)
 	n := w.nodes[3]
-	n.log.CrashCut(raft.ReplicaKey{Group: 2, Replica: 3}, 4)
+	n.log.CrashCut(raft.ReplicaKey{Group: 2, Replica: 3}, 4 /* entries */)
 	n.states.Crash()
 	n.host.Close()
 	n.host = nil
@@ -206,11 +209,11 @@ func TestACutLogMakesSuspect(t *testing.T) {
 	w.waitForAgreement(2, 11)
 }
 
-// A log may lose its end so soon after a sync that the log store cannot detect the loss. A state that is ahead of the
-// log still reveals the loss.
+// The log store cannot always detect that a log has lost its most recently synced entries. A state that is ahead of the
+// log still reveals the loss, and the replica becomes suspect.
 func TestAStateAheadOfItsLogMakesSuspect(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	for i := range 10 {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
@@ -219,7 +222,7 @@ func TestAStateAheadOfItsLogMakesSuspect(t *testing.T) {
 	id := raft.ReplicaKey{Group: 2, Replica: 3}
 	n.states.Flush()
 	w.crash(3)
-	n.log.CrashCut(id, 4)
+	n.log.CrashCut(id, 4 /* entries */)
 	store, err := n.log.Open()
 	if err != nil {
 		t.Fatal(err)
@@ -242,7 +245,7 @@ func TestAStateAheadOfItsLogMakesSuspect(t *testing.T) {
 // continue as if it were down.
 func TestLostVotesKeepAReplicaDown(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	for i := range 10 {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
@@ -279,7 +282,7 @@ func TestLostVotesKeepAReplicaDown(t *testing.T) {
 // nothing, and must not become suspect.
 func TestACrashBetweenInstallAndReset(t *testing.T) {
 	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "first")
 	w.crash(3)
 	for i := range 30 {
@@ -306,7 +309,7 @@ func TestACrashBetweenInstallAndReset(t *testing.T) {
 // state nor the entries that lead to it.
 func TestTheLogIsResetBehindTheInstall(t *testing.T) {
 	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "first")
 	w.crash(3)
 	for i := range 30 {
@@ -333,7 +336,7 @@ func TestTheLogIsResetBehindTheInstall(t *testing.T) {
 // wrong.
 func TestTheCoreStandsStillWhileItsStateIsReplaced(t *testing.T) {
 	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "first")
 	w.crash(3)
 	for i := range 30 {
@@ -363,7 +366,7 @@ func TestTheCoreStandsStillWhileItsStateIsReplaced(t *testing.T) {
 
 func TestWhatCannotBeAppliedStopsTheHost(t *testing.T) {
 	w := newWorld(t, 1, nil)
-	w.group(2, 1, 1)
+	w.group(2, 1 /* preferred */, 1)
 	n := w.nodes[1]
 	w.until("it leads", func() bool { _, _, ok := n.host.Leader(2); return ok })
 	var got []error
@@ -387,16 +390,16 @@ func TestWhatCannotBeAppliedStopsTheHost(t *testing.T) {
 
 func TestAQueuedChangeOfMembersIsAnsweredAtClose(t *testing.T) {
 	w := newWorld(t, 1, nil)
-	w.group(2, 1, 1)
+	w.group(2, 1 /* preferred */, 1)
 	var got []error
-	w.nodes[1].host.ChangeMembership(2, 1, nil, nil, func(err error) { got = append(got, err) })
+	w.nodes[1].host.ChangeMembership(2, 1 /* epoch */, nil, nil, func(err error) { got = append(got, err) })
 	w.nodes[1].host.Close()
 	if len(got) != 1 || !errors.Is(got[0], ErrStopped) {
 		t.Errorf("got %v, want ErrStopped once", got)
 	}
 }
 
-func TestACopierAtTheBeginningKeepsTheWholeLog(t *testing.T) {
+func TestTheWholeLogIsKeptForACopierAtIndexZero(t *testing.T) {
 	var copied copiedLog
 	now := time.Now()
 	for _, lastCopied := range []raft.Index{5, 0, 7} {
@@ -511,7 +514,7 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 	})
 	w.rand = rand.New(rand.NewPCG(seed, 7))
 	for g := raft.GroupID(2); g < 5; g++ {
-		w.group(g, raft.NodeID(g%3+1), 1, 2, 3)
+		w.group(g, raft.NodeID(g%3+1) /* preferred */, 1, 2, 3)
 	}
 	type outcome struct {
 		group   raft.GroupID
@@ -554,7 +557,7 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 			}
 		case 6:
 			if n := w.nodes[raft.NodeID(rng.IntN(3)+1)]; n.host != nil {
-				_ = n.host.Transfer(raft.GroupID(rng.IntN(3)+2), 0)
+				_ = n.host.Transfer(raft.GroupID(rng.IntN(3)+2), 0 /* any voter */)
 			}
 		case 7:
 			n := w.nodes[raft.NodeID(rng.IntN(3)+1)]
@@ -605,7 +608,7 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 // with a fast one, and does not get it back at once. If all disks are slow, the leader stays.
 func TestALeaderWithASlowDiskTransfersLeadership(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "a")
 	w.run(6 * time.Second)
 	if w.leader(2) != 1 {
@@ -655,7 +658,7 @@ func TestALeaderWithASlowDiskTransfersLeadership(t *testing.T) {
 func TestAnIsolatedFollowerChangesNoLeader(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	for g := raft.GroupID(2); g < 4; g++ {
-		w.group(g, 1, 1, 2, 3)
+		w.group(g, 1 /* preferred */, 1, 2, 3)
 		w.mustPropose(g, "before")
 	}
 	const quietGroup, busyGroup = 2, 3

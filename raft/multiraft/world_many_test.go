@@ -9,17 +9,18 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// manyGroups is more groups than one worker lets campaign at once.
+// manyGroups exceeds the default of Limits.CampaignsMax, the number of campaigns that one worker runs at once. The tests
+// below use only even group IDs, so that all groups belong to the same one of a node's two workers.
 const manyGroups = 80
 
 // Groups that have lost their majority keep campaigning. However many of them there are, other groups must still be
 // able to elect a leader.
-func TestGroupsWithoutAMajorityKeepNoOtherFromElecting(t *testing.T) {
+func TestGroupsWithoutAMajorityDoNotBlockOtherElections(t *testing.T) {
 	w := newWorld(t, 5, nil)
-	w.group(2, 2, 1, 2, 3)
+	w.group(2, 2 /* preferred */, 1, 2, 3)
 	for i := range raft.GroupID(manyGroups) {
-		w.group(10+4*i, 4, 1, 4, 5)
-		w.group(12+4*i, 4, 3, 4, 5)
+		w.group(10+4*i, 4 /* preferred */, 1, 4, 5)
+		w.group(12+4*i, 4 /* preferred */, 3, 4, 5)
 	}
 	w.mustPropose(2, "before")
 	w.run(5 * time.Second)
@@ -30,9 +31,9 @@ func TestGroupsWithoutAMajorityKeepNoOtherFromElecting(t *testing.T) {
 	w.mustPropose(2, "after")
 }
 
-// Groups whose other replicas have not started cannot elect a leader, although the nodes are alive. They must not block
-// other groups, because those replicas may be waiting for a shard map from another group's leader.
-func TestGroupsThatAreAloneKeepNoOtherFromElecting(t *testing.T) {
+// A group cannot elect a leader if only one of its replicas has started, even though all nodes are alive. Such groups
+// must not block the elections of others, because the missing replicas may be waiting for a shard map from one of them.
+func TestGroupsWithOneStartedReplicaDoNotBlockOtherElections(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	for i := range raft.GroupID(manyGroups) {
 		for node := range raft.NodeID(3) {
@@ -41,16 +42,16 @@ func TestGroupsThatAreAloneKeepNoOtherFromElecting(t *testing.T) {
 		}
 	}
 	w.run(5 * time.Second)
-	w.group(2, 2, 1, 2, 3)
+	w.group(2, 2 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "it has a leader")
 }
 
 // The last remaining node has the longest logs, so only it can lead when another node returns. By then all its groups
 // are already campaigning, and all must still win.
-func TestManyGroupsThatWereAloneElect(t *testing.T) {
+func TestManyGroupsElectWhenTheirMajorityReturns(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	for i := range raft.GroupID(manyGroups) {
-		w.group(2+2*i, 3, 1, 2, 3)
+		w.group(2+2*i, 3 /* preferred */, 1, 2, 3)
 	}
 	w.run(5 * time.Second)
 	w.crash(2)
@@ -99,7 +100,7 @@ func (w *world) replace(g raft.GroupID, oldMember, newMember raft.Member) {
 // however many members it has seen before.
 func TestAReplicaThatOutlivedManyMembersAnswersANewOne(t *testing.T) {
 	w := newWorld(t, 5, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	thirdMember := raft.Member{Replica: 3, Node: 3}
 	for id := raft.ReplicaID(4); id < 40; id++ {
 		next := raft.Member{Replica: id, Node: 7 - thirdMember.Node} // Alternate between nodes 4 and 3.
@@ -134,7 +135,7 @@ func TestAReplicaThatOutlivedManyMembersAnswersANewOne(t *testing.T) {
 
 // A node that returns to thousands of groups needs a snapshot of each. While the snapshots wait, the worker checks
 // every log once a second, so that check must be cheap.
-func TestManySnapshotsWaitWithoutCost(t *testing.T) {
+func TestManyWaitingSnapshotsAreCheapToCheck(t *testing.T) {
 	const groups = 10_000
 	s := &snapshotSender{h: &Host{}, marks: map[raft.ReplicaKey]sendMarks{}, closed: true}
 	keyOf := func(i int) raft.ReplicaKey { return raft.ReplicaKey{Group: raft.GroupID(2 + i), Replica: 1} }
@@ -154,19 +155,19 @@ func TestManySnapshotsWaitWithoutCost(t *testing.T) {
 	}
 }
 
-// deadNodes is a Transport for which all other nodes are dead.
+// deadNodes is a Transport that reports all other nodes as dead.
 type deadNodes struct{ Transport }
 
 func (deadNodes) Alive(raft.NodeID) bool { return false }
 
 // Queuing snapshots for a dead node must be cheap too, because the logs of thousands of groups may be compacted while
 // the node is away.
-func TestManySnapshotsForADeadNodeBeginWithoutCost(t *testing.T) {
+func TestManySnapshotsForADeadNodeAreCheapToQueue(t *testing.T) {
 	opts := Options{Self: 1, Transport: deadNodes{}, Clock: time.Now, Go: func(func()) { t.Error("a snapshot for a dead node was started") }}
 	took := cputime.Measure(func() {
 		s := newSnapshotSender(&Host{opts: opts})
 		for i := range 10_000 {
-			s.enqueue(&replica{key: raft.ReplicaKey{Group: raft.GroupID(2 + i), Replica: 1}}, raft.Member{Replica: 3, Node: 3}, false)
+			s.enqueue(&replica{key: raft.ReplicaKey{Group: raft.GroupID(2 + i), Replica: 1}}, raft.Member{Replica: 3, Node: 3}, false /* forRepair */)
 		}
 	})
 	// It normally takes about 3 ms.

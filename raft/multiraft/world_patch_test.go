@@ -118,8 +118,8 @@ func TestALostRecordDoesNotKeepReplicasHalted(t *testing.T) {
 	w.haltAtOneEntry()
 }
 
-// haltAtOneEntry proposes an entry that reads a different damaged key on each replica, and waits until all have applied
-// it.
+// haltAtOneEntry damages a different key on each replica, and proposes one entry that reads all three keys. All replicas
+// halt at that entry. The function waits until they have repaired each other and applied it.
 func (w *world) haltAtOneEntry() {
 	keys := []string{"#a", "#b", "#c"}
 	w.mustPropose(2, "#b")

@@ -50,7 +50,7 @@ func (w *world) appliedIndex(id raft.NodeID, g raft.GroupID) raft.Index {
 
 func TestAStaleReadAsksOncePerBoundAndLetsAQuietGroupSleep(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "a")
 	w.leader(2)
 	for _, id := range w.nodeIDs {
@@ -85,7 +85,7 @@ func TestAStaleReadAsksOncePerBoundAndLetsAQuietGroupSleep(t *testing.T) {
 
 // Either clock can understate the age. The monotonic clock stops while the machine is suspended, and the wall clock can
 // be set back.
-func TestTheAgeOfAnAnswerIsTheGreaterOfTwoClocks(t *testing.T) {
+func TestTheAgeOfAReadIndexIsTheGreaterOfTwoClocks(t *testing.T) {
 	r := &replica{}
 	r.apply.init(7)
 	start := time.Now()
@@ -93,7 +93,8 @@ func TestTheAgeOfAnAnswerIsTheGreaterOfTwoClocks(t *testing.T) {
 		elapsed time.Duration
 		// wallJump is how far the wall clock has jumped, in addition to the elapsed time.
 		wallJump time.Duration
-		want     bool
+		// want is true if the read index is still within the bound of two seconds.
+		want bool
 	}{
 		{time.Second, 0, true},
 		{3 * time.Second, 0, false},
@@ -111,14 +112,14 @@ func TestTheAgeOfAnAnswerIsTheGreaterOfTwoClocks(t *testing.T) {
 // Neither notices, but the follower must not serve a read that is staler than its bound.
 func TestStaleReadsBesideASleepingLeaderThatWasReplaced(t *testing.T) {
 	w := newWorld(t, 5, nil)
-	w.group(2, 1, 1, 2, 3, 4, 5)
+	w.group(2, 1 /* preferred */, 1, 2, 3, 4, 5)
 	w.mustPropose(2, "a")
 	w.until("2 sleeps", func() bool { s, _ := w.nodes[2].host.Status(2); return s.Asleep })
 	if _, err := w.read(2, 2, ReadOptions{Follower: true, Stale: time.Second}); err != nil {
 		t.Fatal(err)
 	}
 	w.until("2 sleeps again", func() bool { s, _ := w.nodes[2].host.Status(2); return s.Asleep })
-	w.cutBetween([]raft.NodeID{1, 2}, []raft.NodeID{3, 4, 5}, true)
+	w.cutBetween([]raft.NodeID{1, 2}, []raft.NodeID{3, 4, 5}, true /* block */)
 	var res Result
 	w.until("the majority goes on", func() bool {
 		leader, _, ok := w.nodes[3].host.Leader(2)
@@ -192,7 +193,7 @@ func runStaleSeed(t *testing.T, seed uint64) staleTally {
 	s := &staleWorld{world: newWorld(t, 5, nil), rng: rand.New(rand.NewPCG(seed, 123))}
 	s.world.rand = rand.New(rand.NewPCG(seed, 8))
 	s.delayMax = time.Duration(1+s.rng.IntN(300)) * time.Millisecond
-	s.group(2, 1, 1, 2, 3, 4, 5)
+	s.group(2, 1 /* preferred */, 1, 2, 3, 4, 5)
 	// isolated holds the nodes that are cut off from the others.
 	var isolated []raft.NodeID
 	downNode := raft.NodeID(0)
@@ -207,11 +208,11 @@ func runStaleSeed(t *testing.T, seed uint64) staleTally {
 		}
 		switch s.rng.IntN(1000) {
 		case 0, 1:
-			s.cutBetween(isolated, s.nodesExcept(isolated), false)
+			s.cutBetween(isolated, s.nodesExcept(isolated), false /* block */)
 			isolated = s.randomNodes()
-			s.cutBetween(isolated, s.nodesExcept(isolated), true)
+			s.cutBetween(isolated, s.nodesExcept(isolated), true /* block */)
 		case 2:
-			s.cutBetween(isolated, s.nodesExcept(isolated), false)
+			s.cutBetween(isolated, s.nodesExcept(isolated), false /* block */)
 			isolated = nil
 		case 3:
 			if downNode == 0 {
@@ -233,12 +234,13 @@ func runStaleSeed(t *testing.T, seed uint64) staleTally {
 
 func (s *staleWorld) anyNode() raft.NodeID { return s.nodeIDs[s.rng.IntN(len(s.nodeIDs))] }
 
-// randomNodes returns one or two random nodes.
+// randomNodes returns one random node, or two with consecutive IDs.
 func (s *staleWorld) randomNodes() []raft.NodeID {
 	i := s.rng.IntN(len(s.nodeIDs) - 1)
 	return s.nodeIDs[i : i+1+s.rng.IntN(2)]
 }
 
+// nodesExcept returns the nodes that are not isolated. The isolated ones must have consecutive, ascending IDs.
 func (s *staleWorld) nodesExcept(isolated []raft.NodeID) (rest []raft.NodeID) {
 	for _, id := range s.nodeIDs {
 		if len(isolated) == 0 || id < isolated[0] || id > isolated[len(isolated)-1] {

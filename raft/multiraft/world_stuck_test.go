@@ -63,7 +63,7 @@ func (n *worldNode) runOnce() bool {
 	for _, w := range others {
 		w.turn()
 	}
-	for r := h.appliers.next(false); r != nil; r = h.appliers.next(false) {
+	for r := h.appliers.next(false /* block */); r != nil; r = h.appliers.next(false /* block */) {
 		h.appliers.applyNext(r, &h.scratch, &h.appliers.activities[0])
 	}
 	h.watchdog.checkManual()
@@ -76,7 +76,7 @@ func TestAStuckWorkerLosesItsGroups(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	const groups = 4 // Each worker gets two groups.
 	for g := raft.GroupID(2); g < 2+groups; g++ {
-		w.group(g, 1, 1, 2, 3)
+		w.group(g, 1 /* preferred */, 1, 2, 3)
 		w.mustPropose(g, "a")
 	}
 	w.until("all groups sleep", func() bool { return w.nodes[1].host.Stats().Awake == 0 })
@@ -126,10 +126,10 @@ func TestAStuckWorkerLosesItsGroups(t *testing.T) {
 }
 
 // TestSlowDisksAreNotMistakenForDeadNodes checks that a sync of one second does not count as a stall. If the disks of
-// all nodes pause for a long time together, each node goes silent only once.
+// all nodes have long pauses again and again, each node goes silent only once, because its time limits then grow.
 func TestSlowDisksAreNotMistakenForDeadNodes(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "a")
 	// load proposes commands for the given time, and returns the highest number of times that any node has gone silent.
 	load := func(d time.Duration) (silences uint64) {

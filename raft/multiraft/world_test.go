@@ -21,7 +21,11 @@ import (
 )
 
 // tally is a state machine that counts and hashes the commands that it applies. A command's result is the number of
-// commands applied so far, including itself. A command "k=v" also sets a key.
+// commands applied so far, including itself. Some commands do more:
+//
+//   - "a=b" sets the key "ka" to "b": the key gets the prefix "k".
+//   - "#a" reads the key "#a" and appends an "x" to its value. So the value shows how often the command was applied.
+//   - "poison" makes Apply fail.
 type tally struct {
 	state *statestore.Replica
 	count uint64
@@ -122,7 +126,7 @@ type worldNode struct {
 	// leaving is true if the node has announced that it is stopping.
 	leaving bool
 
-	// silentSince is when the host reported that it is stuck. It is zero otherwise.
+	// silentSince is when the host first reported that it is stuck, or zero if it is not stuck.
 	silentSince time.Time
 	// stalledWorker, if set, is a worker that takes no turns.
 	stalledWorker *worker
@@ -236,7 +240,7 @@ func (w *world) startOn(id raft.NodeID, spec ReplicaSpec) {
 	}
 }
 
-// group starts a group with replica i on node i.
+// group starts group g on the given nodes, with replica i on node i. The preferred node campaigns first.
 func (w *world) group(g raft.GroupID, preferred raft.NodeID, nodes ...raft.NodeID) {
 	w.t.Helper()
 	m := raft.Membership{Epoch: 1}

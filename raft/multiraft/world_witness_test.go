@@ -105,8 +105,8 @@ func TestASnapshotWaitsForAWitnessOnlyForAWhile(t *testing.T) {
 	w.wantValues("#a", "xx", "x", "xx")
 }
 
-// The receiver of a copy can tell that k25 does not exist, although the key is in its unreadable range. It must dispute
-// the copy.
+// Node 1 has a wrong key k25, which lies in node 3's unreadable range. Node 3 can still tell that it has no such key, so
+// it must dispute the records that node 1 supplies.
 func TestAReceiverContradictsAnUnconfirmedCopy(t *testing.T) {
 	w := newComparedWorld(t)
 	w.corrupt(1, "k25", []byte("w"))
@@ -130,6 +130,7 @@ func (w *world) trust(id raft.NodeID) []Verdict {
 }
 
 func TestAnOperatorDecidesADispute(t *testing.T) {
+	// The map gives the value of k9 that all replicas must end up with if the operator trusts a node.
 	for trusted, want := range map[raft.NodeID]string{1: "w", 2: "v"} {
 		for _, halts := range []bool{false, true} {
 			w := newComparedWorld(t, keepNoLog)
@@ -203,6 +204,7 @@ func TestAnUnconfirmedCopyOutvotesNobody(t *testing.T) {
 	}
 }
 
+// A comparison of all keys confirms an unconfirmed copy. Afterwards, that copy can outvote a wrong replica.
 func TestACopyIsConfirmedByTheNextPass(t *testing.T) {
 	for _, bySnapshot := range []bool{false, true} {
 		w := newComparedWorld(t)
@@ -238,7 +240,7 @@ func TestCopiesOfAnUnconfirmedCopyOutvoteNobody(t *testing.T) {
 	} {
 		w := newWorld(t, 4, withPeers)
 		w.haltOnDamage = true
-		w.group(2, 1, 1, 2, 3)
+		w.group(2, 1 /* preferred */, 1, 2, 3)
 		w.mustPropose(2, "#a")
 		w.mustPropose(2, "9=v")
 		w.idle(15 * time.Second)
@@ -259,7 +261,7 @@ func TestCopiesOfAnUnconfirmedCopyOutvoteNobody(t *testing.T) {
 func TestAnUnconfirmedCopyConfirmsNoRepair(t *testing.T) {
 	w := newComparedWorld(t)
 	w.corrupt(1, "k25", []byte("w"))
-	w.copyWithoutAWitness(true)
+	w.copyWithoutAWitness(true /* bySnapshot */)
 	w.damageRange(2, "k2", "k3")
 	w.idle(2 * witnessTimeout)
 	w.wantValues("k25", "w", "", "w")

@@ -90,7 +90,7 @@ func (l *slowLink) run() {
 	}
 }
 
-// logBudget is the number of log bytes that a node keeps.
+// logBudget is Limits.LogKeepBytes in these tests.
 const logBudget = 256 << 10
 
 // newSlowLinkWorld returns a world whose node 3 has been away, and now needs a snapshot that takes four seconds to
@@ -104,7 +104,7 @@ func newSlowLinkWorld(t *testing.T) *world {
 	})
 	link.w = w
 	w.link = link
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "first")
 	w.crash(3)
 	for i := range 64 {
@@ -197,7 +197,8 @@ func TestANewLeaderSendsNoSecondSnapshot(t *testing.T) {
 		t.Fatalf("%d snapshots are already installed, so the test proves nothing", n)
 	}
 	w.until("the snapshot is installed", func() bool { return w.nodes[3].host.Stats().SnapshotsInstalled == 1 })
-	// On a real network an offer arrives before the leader has the reply to its heartbeat.
+	// On a real network, the new leader may offer a snapshot before a heartbeat reply tells it about the installed one.
+	// Simulate that offer.
 	offer := transport.SnapshotHeader{Group: 2, From: 2, To: 3, Term: 2, Mark: raft.SnapshotMark{Index: 1000, Term: 2}}
 	makeOffer := func() error {
 		return w.nodes[3].host.HandleSnapshot(t.Context(), 2, offer, func() ([]byte, error) { return nil, io.ErrUnexpectedEOF })
@@ -220,7 +221,7 @@ func TestANewLeaderSendsNoSecondSnapshot(t *testing.T) {
 
 // After a snapshot that took half a minute, the follower is away for longer than catchUpTimeout. The leader must still
 // keep the log for it.
-func TestTheLogWaitsLongerAfterALongSnapshot(t *testing.T) {
+func TestTheLogIsKeptLongerAfterALongSnapshot(t *testing.T) {
 	w := newSlowLinkWorld(t)
 	w.link.snapshotRate = 128 << 10
 	w.run(25 * time.Second)

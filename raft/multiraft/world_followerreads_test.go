@@ -13,7 +13,7 @@ import (
 // ordinary follower read waits.
 func TestAPromptReadDoesNotWaitForAReplicaThatIsBehind(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "a")
 	follower := 1 + w.leader(2)%3
 	prompt := ReadOptions{Follower: true, Prompt: true}
@@ -44,7 +44,7 @@ func TestAPromptReadDoesNotWaitForAReplicaThatIsBehind(t *testing.T) {
 // share the next request. If a request is lost, they wait only briefly.
 func TestReadsOfAFollowerShareAReadIndexRequest(t *testing.T) {
 	w := newWorld(t, 3, nil)
-	w.group(2, 1, 1, 2, 3)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(2, "a")
 	follower := 1 + w.leader(2)%3
 	host := w.nodes[follower].host

@@ -34,7 +34,7 @@ func TestANewLeaderDoesNotAssumeASilentVoterIsIntact(t *testing.T) {
 	var changeErr error
 	voters := []raft.Member{{Replica: 2, Node: 2}, {Replica: 3, Node: 3}}
 	w.run(5 * time.Second)
-	w.nodes[w.leader(2)].host.ChangeMembership(2, 1, voters, nil, func(err error) { changeErr = err })
+	w.nodes[w.leader(2)].host.ChangeMembership(2, 1 /* epoch */, voters, nil, func(err error) { changeErr = err })
 	w.run(time.Second)
 	if !errors.Is(changeErr, raft.ErrNotCaughtUp) {
 		t.Errorf("a change that leaves only a damaged and a silent voter returned %v, want ErrNotCaughtUp", changeErr)

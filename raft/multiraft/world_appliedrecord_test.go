@@ -20,7 +20,9 @@ func (w *world) crashWithoutRecord(ids ...raft.NodeID) {
 	}
 }
 
+// A group recovers if only one of its three replicas can still read its applied record.
 func TestOneAppliedRecordIsEnough(t *testing.T) {
+	// With 1 byte the followers compact their logs, and with 1 MiB they keep all entries.
 	for _, keepBytes := range []int64{1, 1 << 20} {
 		for _, node3Lags := range []bool{false, true} {
 			w := newComparedWorld(t, func(o *Options) { o.Limits.FollowerKeepBytes = keepBytes })
@@ -48,7 +50,7 @@ func TestASurvivorWithoutItsAppliedRecordIgnoresLostReplicas(t *testing.T) {
 	w := newDamageWorld(t, func(o *Options) { o.Limits.FollowerKeepBytes = 1 })
 	w.crash(1)
 	w.crash(2)
-	if err := w.nodes[3].host.Recover(replicaOn(3), 1000, 10); err != nil {
+	if err := w.nodes[3].host.Recover(replicaOn(3), 1000 /* epoch */, 10 /* floor */); err != nil {
 		t.Fatal(err)
 	}
 	w.idle(20 * time.Second)
@@ -75,7 +77,7 @@ func TestAReplicaThatKnowsNoMembersDoesNotVote(t *testing.T) {
 		// The wrapper hides the method CompactKeeping, so that compactions store no membership.
 		o.Log = struct{ Log }{o.Log}
 	})
-	w.group(3, 1, 1, 2, 3)
+	w.group(3, 1 /* preferred */, 1, 2, 3)
 	w.mustPropose(3, "a")
 	w.mustPropose(2, "b")
 	last := w.statusOf(1).Last
