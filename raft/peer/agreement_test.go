@@ -11,7 +11,7 @@ import (
 )
 
 func TestBasicAgreement(t *testing.T) {
-	runScenario(t, 5, func(c *cluster) {
+	runScenario(t, 5 /* peers */, func(c *cluster) {
 		for want := 1; want <= 3; want++ {
 			if n, _ := c.checker.appliedBy(want); n > 0 {
 				c.fatal("%d peers have command %d before it was started", n, want)
@@ -24,7 +24,7 @@ func TestBasicAgreement(t *testing.T) {
 }
 
 func TestFollowerFailure(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		c.commitOnPeers(3)
 		leader := c.waitForLeader()
 		followers := c.otherPeers(leader)
@@ -39,7 +39,7 @@ func TestFollowerFailure(t *testing.T) {
 }
 
 func TestLeaderFailure(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		c.commitOnPeers(3)
 		firstLeader := c.waitForLeader()
 		c.disconnect(firstLeader)
@@ -54,7 +54,7 @@ func TestLeaderFailure(t *testing.T) {
 	})
 }
 
-// wantNotCommitted checks that no peer applies the command at index for a while.
+// wantNotCommitted waits for a while, and fails if any peer applies the command at index.
 func (c *cluster) wantNotCommitted(index, term int) {
 	c.t.Helper()
 	if c.waitUntil(2*electionTimeout, func() bool { n, _ := c.checker.appliedBy(index); return n > 0 }) {
@@ -64,7 +64,7 @@ func (c *cluster) wantNotCommitted(index, term int) {
 
 // A follower that was disconnected catches up when it returns.
 func TestAgreementAfterAFollowerReturns(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		c.commitOnPeers(3)
 		absent := c.otherPeers(c.waitForLeader())[0]
 		c.disconnect(absent)
@@ -84,7 +84,7 @@ func TestAgreementAfterAFollowerReturns(t *testing.T) {
 // Without a majority nothing is committed. When the followers return, commands
 // commit again, and all logs follow the new leader's.
 func TestNoAgreementWithoutAMajority(t *testing.T) {
-	runScenario(t, 5, func(c *cluster) {
+	runScenario(t, 5 /* peers */, func(c *cluster) {
 		c.commitOnPeers(5)
 		leader := c.waitForLeader()
 		absent := c.otherPeers(leader)[:3]
@@ -106,7 +106,7 @@ func TestNoAgreementWithoutAMajority(t *testing.T) {
 
 // Concurrent calls of Start get distinct indexes without gaps, and all commands are committed.
 func TestConcurrentStarts(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		c.retry(5, func() bool {
 			leader := c.waitForLeader()
 			lastIndex, term := c.mustStart(leader)
@@ -165,7 +165,7 @@ func (c *cluster) retry(times int, attempt func() bool) {
 
 // A leader that was disconnected and kept accepting commands adopts the new leader's log.
 func TestRejoinOfAPartitionedLeader(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		c.commitOnPeers(3)
 		firstLeader := c.waitForLeader()
 		c.disconnect(firstLeader)
@@ -187,7 +187,7 @@ func TestRejoinOfAPartitionedLeader(t *testing.T) {
 // Long conflicting logs, left by disconnected leaders, are reconciled in few
 // round trips.
 func TestBackUpOverLongConflictingLogs(t *testing.T) {
-	runScenario(t, 5, func(c *cluster) {
+	runScenario(t, 5 /* peers */, func(c *cluster) {
 		commandCount := size.Choose(c.t, 20, 50)
 		c.commitOnPeers(5)
 
@@ -225,7 +225,7 @@ func TestBackUpOverLongConflictingLogs(t *testing.T) {
 		// peer that was just disconnected.
 		c.disconnect(c.connectedPeers()...)
 		c.reconnect(firstLeader, firstFollower, absent)
-		callsBefore, _ := c.net.traffic(-1)
+		callsBefore, _ := c.net.traffic(-1 /* all peers */)
 		start := time.Now()
 		for range commandCount {
 			c.commitOnPeers(3)
@@ -234,7 +234,7 @@ func TestBackUpOverLongConflictingLogs(t *testing.T) {
 		c.reconnect(0, 1, 2, 3, 4)
 		c.commitOnPeers(5)
 		c.waitUntilCaughtUp()
-		callsAfter, _ := c.net.traffic(-1)
+		callsAfter, _ := c.net.traffic(-1 /* all peers */)
 		limit := 200 + 12*commandCount + int(time.Since(start)/tickInterval)*5
 		if calls := callsAfter - callsBefore; calls > limit {
 			c.fatal("reconciling the logs took %d calls, more than %d", calls, limit)
@@ -244,7 +244,7 @@ func TestBackUpOverLongConflictingLogs(t *testing.T) {
 
 // All commands are committed on a network that loses and delays messages.
 func TestUnreliableAgreement(t *testing.T) {
-	runScenario(t, 5, func(c *cluster) {
+	runScenario(t, 5 /* peers */, func(c *cluster) {
 		c.net.setFaults(netFaults{lossy: true})
 		var running sync.WaitGroup
 		for round := range size.Choose(c.t, 10, 50) {
@@ -261,9 +261,9 @@ func TestUnreliableAgreement(t *testing.T) {
 	})
 }
 
-// Each command must be committed in time, with all network faults at once and with crashing leaders.
+// Each command must be committed within agreementLimit, with all network faults at once and with crashing leaders.
 func TestAgreementInAStorm(t *testing.T) {
-	runScenario(t, 5, func(c *cluster) {
+	runScenario(t, 5 /* peers */, func(c *cluster) {
 		c.net.setFaults(allFaults)
 		for round := range size.Choose(c.t, 5, 25) {
 			c.commitOnPeers(3)

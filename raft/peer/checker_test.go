@@ -25,6 +25,7 @@ type checker struct {
 	terms []int
 	// applied holds the last command that each peer has applied since its last start.
 	applied []int
+	// leaders maps each term to the peer that was seen leading it.
 	leaders map[int]int
 	events  []string
 	failed  bool

@@ -41,7 +41,7 @@ const (
 	agreementLimit = 10 * time.Second
 )
 
-// electionTimeout is the longest time until a healthy group starts an election.
+// electionTimeout is the longest time that a follower waits for its leader before it starts an election.
 const electionTimeout = 2 * electionTicks * tickInterval
 
 // cluster is a group of peers on a network, with a checker that compares them
@@ -119,7 +119,7 @@ func (c *cluster) close() {
 	}
 }
 
-// start restarts peer i from what it has saved.
+// start starts peer i from what it has saved, if anything.
 func (c *cluster) start(i int) {
 	c.checker.recordStart(i)
 	c.persisters[i] = c.persisters[i].copy()
@@ -292,8 +292,8 @@ func (c *cluster) currentLeader() int {
 	return leader
 }
 
-// wantNoLeader checks that the connected peers, which are a minority, have no leader
-// for a while, once an old leader has stepped down.
+// wantNoLeader is for a cluster in which only a minority is connected. It waits until
+// any old leader among those peers has stepped down, and then checks for a while that they elect no new one.
 func (c *cluster) wantNoLeader() {
 	c.t.Helper()
 	hasLeader := func() bool { return c.currentLeader() >= 0 }
@@ -396,7 +396,7 @@ func (c *cluster) largestStateBytes() int {
 	return size
 }
 
-// disk is a persister. Once closed, it ignores Save.
+// disk is a persister in memory. Once it is closed, Save stores nothing and calls onLateSave.
 type disk struct {
 	// mu guards the fields below.
 	mu       sync.Mutex

@@ -8,10 +8,10 @@ import (
 )
 
 // Without faults, the bytes of a command are sent to each follower once.
-func TestBytes(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+func TestACommandIsSentToEachFollowerOnce(t *testing.T) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		c.commitOnPeers(3)
-		_, before := c.net.traffic(-1)
+		_, before := c.net.traffic(-1 /* all peers */)
 		payload := 0
 		for i := range 10 {
 			command := append(fmt.Appendf(nil, "%d ", i), bytes.Repeat([]byte{byte('a' + i)}, 5000)...)
@@ -20,7 +20,7 @@ func TestBytes(t *testing.T) {
 			}
 			payload += len(command)
 		}
-		_, after := c.net.traffic(-1)
+		_, after := c.net.traffic(-1 /* all peers */)
 		if sentBytes, limit := after-before, 2*payload+100_000; sentBytes > limit {
 			c.fatal("ten commands of 5,000 bytes took %d bytes on the network, more than %d", sentBytes, limit)
 		} else {
@@ -31,10 +31,10 @@ func TestBytes(t *testing.T) {
 
 // A burst of large commands is not sent again while it is in flight.
 func TestBytesOfABurst(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		c.commitOnPeers(3)
 		leader := c.waitForLeader()
-		_, before := c.net.traffic(-1)
+		_, before := c.net.traffic(-1 /* all peers */)
 		const n, size = 100, 10_000
 		last := 0
 		for i := range n {
@@ -48,7 +48,7 @@ func TestBytesOfABurst(t *testing.T) {
 		if !c.waitUntil(agreementLimit, func() bool { k, _ := c.checker.appliedBy(last); return k == 3 }) {
 			c.fatal("the burst is not committed within %v", agreementLimit)
 		}
-		_, after := c.net.traffic(-1)
+		_, after := c.net.traffic(-1 /* all peers */)
 		if sentBytes, limit := after-before, 2*n*size*11/10; sentBytes > limit {
 			c.fatal("%d commands of %d bytes took %d bytes on the network, more than %d", n, size, sentBytes, limit)
 		}
@@ -56,15 +56,15 @@ func TestBytesOfABurst(t *testing.T) {
 }
 
 // Elections, commits and idle time need few calls.
-func TestCalls(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+func TestNumberOfCalls(t *testing.T) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		leader := c.waitForLeader()
-		if calls, _ := c.net.traffic(-1); calls < 1 || calls > 30 {
+		if calls, _ := c.net.traffic(-1 /* all peers */); calls < 1 || calls > 30 {
 			c.fatal("the first election took %d calls, want 1 to 30", calls)
 		}
 
 		c.commitOnPeers(3)
-		before, _ := c.net.traffic(-1)
+		before, _ := c.net.traffic(-1 /* all peers */)
 		const commandCount = 10
 		last := 0
 		for range commandCount {
@@ -73,19 +73,19 @@ func TestCalls(t *testing.T) {
 		if !c.waitUntil(agreementLimit, func() bool { n, _ := c.checker.appliedBy(last); return n == 3 }) {
 			c.fatal("command %d is not committed", last)
 		}
-		after, _ := c.net.traffic(-1)
+		after, _ := c.net.traffic(-1 /* all peers */)
 		if calls := after - before; calls > (commandCount+1+3)*3 {
 			c.fatal("%d commands took too many calls: %d", commandCount, calls)
 		}
 
 		time.Sleep(time.Second)
-		c.checkIdleCalls(leader, 1, 3)
+		c.checkIdleCalls(leader, 1 /* senders */, 3 /* seconds */)
 	})
 }
 
-// checkIdleCalls checks that each peer, except the given leader, gets at most
-// ten calls per second from each sender. The argument senders is the number of
-// peers that may call it.
+// checkIdleCalls checks that a peer gets at most ten calls per second from each
+// sender. It checks all peers except the leader, which is -1 if there is none. The
+// argument senders is the number of peers that may call each of them.
 func (c *cluster) checkIdleCalls(leader, senders, seconds int) {
 	c.t.Helper()
 	for range seconds {
@@ -105,19 +105,19 @@ func (c *cluster) checkIdleCalls(leader, senders, seconds int) {
 
 // A group without a quorum makes few calls too, even though most calls hang and the campaigns of its peers fail.
 func TestIdleCallsWithoutAQuorum(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		c.net.setFaults(netFaults{hanging: true})
 		leader := c.waitForLeader()
 		c.disconnect(c.otherPeers(leader)...)
 		time.Sleep(3 * electionTimeout)
-		c.checkIdleCalls(-1, 2, 10)
+		c.checkIdleCalls(-1 /* no leader */, 2 /* senders */, 10 /* seconds */)
 	})
 }
 
 // While calls to one follower hang for seconds, the other peers continue. When that follower is reachable again, it
 // catches up at once.
 func TestHangingCallsHoldNothingUp(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		c.net.setFaults(netFaults{hanging: true})
 		c.commitOnPeers(3)
 		absent := c.otherPeers(c.waitForLeader())[0]

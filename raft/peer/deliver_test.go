@@ -102,7 +102,7 @@ func (d *fuzzSource) answer() Answer {
 // restarts. The peer must not panic, and the state of its core must stay valid.
 func deliverHostileRequests(t *testing.T, data []byte) {
 	d := &fuzzSource{rest: data}
-	rp, err := openReplica(3, 1, func(n int) int { return int(d.byte()) % n }, nil, nil)
+	rp, err := openReplica(3 /* peers */, 1 /* me */, func(n int) int { return int(d.byte()) % n }, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -119,7 +119,7 @@ func deliverHostileRequests(t *testing.T, data []byte) {
 		case 3:
 			runUntilIdle(t, rp)
 			state := rp.encode()
-			reopened, err := openReplica(3, 1, func(n int) int { return int(d.byte()) % n }, state, rp.snapshot.data)
+			reopened, err := openReplica(3 /* peers */, 1 /* me */, func(n int) int { return int(d.byte()) % n }, state, rp.snapshot.data)
 			if err != nil {
 				t.Fatalf("the peer cannot open its saved state: %v", err)
 			}
@@ -175,9 +175,9 @@ func TestHostileDeliveries(t *testing.T) {
 	}
 }
 
-// TestStrangeCalls checks that Deliver ignores calls that are malformed, addressed to another peer, or from an unknown
+// TestInvalidCallsAreIgnored checks that Deliver ignores calls that are malformed, addressed to another peer, or from an unknown
 // peer.
-func TestStrangeCalls(t *testing.T) {
+func TestInvalidCallsAreIgnored(t *testing.T) {
 	vote := []Request{{Term: 7, RequestVote: &RequestVote{}}}
 	voteAndAppend := []Request{{Term: 7, RequestVote: &RequestVote{}, AppendEntries: &AppendEntries{}}}
 	voteAndSnapshot := []Request{{Term: 7, RequestVote: &RequestVote{}, InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 3, LastIncludedTerm: 2, CommandIndex: 1}}}
@@ -213,24 +213,25 @@ func TestStrangeCalls(t *testing.T) {
 // accepts a consistent one.
 func TestImpossibleSnapshots(t *testing.T) {
 	for _, c := range []struct {
-		name                         string
-		index, term, command         uint64
+		name string
+		// index and term identify the snapshot's last entry. commands is the number of commands in the snapshot.
+		index, term, commands        uint64
 		wantAccepted, alreadyApplied bool
 	}{
-		{"fewer commands than were applied", 20, 2, 1, false, false},
-		{"more commands than entries", 20, 2, 21, false, false},
-		{"more commands than the log has there", 5, 1, 4, false, false},
-		{"fewer commands than the log has there", 5, 1, 2, false, false},
-		{"consistent with the log", 5, 1, 3, true, false},
-		{"far ahead", 20, 2, 15, true, false},
-		{"at a negative number", 20, 2, 1 << 63, false, false},
-		{"beyond all indexes", 1 << 63, 2, 15, false, false},
-		{"with term 0", 20, 0, 15, false, false},
-		{"of a later term than its leader's", 20, 9, 15, false, false},
-		{"of entries that are already applied", 3, 1, 2, false, true},
+		{name: "fewer commands than were applied", index: 20, term: 2, commands: 1},
+		{name: "more commands than entries", index: 20, term: 2, commands: 21},
+		{name: "more commands than the log has there", index: 5, term: 1, commands: 4},
+		{name: "fewer commands than the log has there", index: 5, term: 1, commands: 2},
+		{name: "consistent with the log", index: 5, term: 1, commands: 3, wantAccepted: true},
+		{name: "far ahead", index: 20, term: 2, commands: 15, wantAccepted: true},
+		{name: "at a negative number", index: 20, term: 2, commands: 1 << 63},
+		{name: "beyond all indexes", index: 1 << 63, term: 2, commands: 15},
+		{name: "with term 0", index: 20, term: 0, commands: 15},
+		{name: "of a later term than its leader's", index: 20, term: 9, commands: 15},
+		{name: "of entries that are already applied", index: 3, term: 1, commands: 2, alreadyApplied: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			rp, err := openReplica(3, 1, func(int) int { return 0 }, nil, nil)
+			rp, err := openReplica(3 /* peers */, 1 /* me */, func(int) int { return 0 }, nil, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -243,7 +244,7 @@ func TestImpossibleSnapshots(t *testing.T) {
 				t.Fatalf("%d commands are handed out, want 2", rp.deliveredCommands)
 			}
 			w := rp.deliver(&DeliverArgs{From: 0, To: 1, Requests: []Request{{Term: 2, InstallSnapshot: &InstallSnapshot{
-				LastIncludedIndex: c.index, LastIncludedTerm: c.term, CommandIndex: c.command, Data: []byte("state"),
+				LastIncludedIndex: c.index, LastIncludedTerm: c.term, CommandIndex: c.commands, Data: []byte("state"),
 			}}}})
 			runUntilIdle(t, rp)
 			if accepted := rp.snapshot.index > 0; accepted != c.wantAccepted || w.reply.Installed != (c.wantAccepted || c.alreadyApplied) {

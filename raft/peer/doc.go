@@ -29,7 +29,7 @@
 //     the Save that it depends on has returned.
 //   - All traffic uses one RPC, "Raft.Deliver", handled by [Raft.Deliver]. Its
 //     arguments are plain exported structs that gob and similar encodings can
-//     carry as they are. The reply carries an answer to each request. The peer holds no lock
+//     carry as they are. The reply carries the answers to the requests. The peer holds no lock
 //     during a Call or while it writes to applyCh.
 //   - Kill stops the peer and does not close applyCh.
 //
@@ -42,8 +42,8 @@
 //
 // # What it refuses
 //
-//   - Make panics if the persister holds anything but the intact state of this peer of this group. A peer that has lost
-//     its vote or its log must not continue, and this API has no other way to report it.
+//   - The persister must be empty, or hold the intact state of this peer of this group. Otherwise Make panics. A peer
+//     that has lost its vote or its log must not continue, and this API has no other way to report it.
 //   - A group has at most 32 peers. Its members never change.
 //   - Deliver drops requests that no correct peer sends: for another peer, with
 //     impossible terms or indexes, with entries out of order, with more than one

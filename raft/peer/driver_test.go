@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// gatedPersister is a persister whose Save blocks between calls of the methods
-// shut and release.
+// gatedPersister is a persister that can block. After a call to the method shut, Save
+// blocks until the method release is called.
 type gatedPersister struct {
 	disk
 	// blockedSaves counts the calls of Save that are blocked.

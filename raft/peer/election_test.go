@@ -10,7 +10,7 @@ import (
 )
 
 func TestInitialElection(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		leader := c.waitForLeader()
 		term, _ := c.peers[leader].GetState()
 		if term < 1 {
@@ -32,7 +32,7 @@ func TestInitialElection(t *testing.T) {
 }
 
 func TestReElection(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		firstLeader := c.waitForLeader()
 		c.disconnect(firstLeader)
 		secondLeader := c.waitForLeader()
@@ -56,10 +56,10 @@ func TestReElection(t *testing.T) {
 }
 
 func TestManyElections(t *testing.T) {
-	runScenario(t, 7, func(c *cluster) {
+	runScenario(t, 7 /* peers */, func(c *cluster) {
 		c.waitForLeader()
 		for range size.Choose(c.t, 4, 12) {
-			absent := c.otherPeers(-1)[:3]
+			absent := c.otherPeers(-1 /* all peers */)[:3]
 			c.disconnect(absent...)
 			c.waitForLeader()
 			c.reconnect(absent...)
@@ -71,7 +71,7 @@ func TestManyElections(t *testing.T) {
 
 // Leaders are disconnected again and again, on the worst network.
 func TestElectionsInAStorm(t *testing.T) {
-	runScenario(t, 5, func(c *cluster) {
+	runScenario(t, 5 /* peers */, func(c *cluster) {
 		c.net.setFaults(allFaults)
 		for range size.Choose(c.t, 4, 15) {
 			leader := c.waitForLeader()
@@ -83,8 +83,8 @@ func TestElectionsInAStorm(t *testing.T) {
 }
 
 // A leader that cannot reach any other peer steps down.
-func TestLoneLeaderSteps(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+func TestLoneLeaderStepsDown(t *testing.T) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		leader := c.waitForLeader()
 		c.disconnect(leader)
 		if !c.waitUntil(electionLimit, func() bool { _, isLeader := c.peers[leader].GetState(); return !isLeader }) {
@@ -94,7 +94,7 @@ func TestLoneLeaderSteps(t *testing.T) {
 }
 
 func TestOnePeerAlone(t *testing.T) {
-	runScenarioWithSnapshots(t, 1, 3, func(c *cluster) {
+	runScenarioWithSnapshots(t, 1 /* peers */, 3 /* snapshotEvery */, func(c *cluster) {
 		for n := 1; n <= 10; n++ {
 			if index := c.commitOnPeers(1); index != n {
 				c.fatal("command %d is at index %d", n, index)
@@ -135,7 +135,7 @@ func TestTermOfACommand(t *testing.T) {
 
 // Kill is final and may be called twice.
 func TestKill(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		leader := c.waitForLeader()
 		rf := c.peers[leader]
 		c.crash(leader)
@@ -156,7 +156,7 @@ func TestKill(t *testing.T) {
 }
 
 // A peer whose applyCh is never read still accepts commands, and can be killed.
-func TestNobodyReads(t *testing.T) {
+func TestAnUnreadApplyChannelBlocksNothing(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		applyCh := make(chan ApplyMsg)
 		rf := Make(make([]ClientEnd, 1), 0, &disk{}, applyCh)

@@ -52,7 +52,7 @@ func (w *logAndList) put(e raft.Entry) {
 	w.list, w.commands = append(w.list, e), append(w.commands, n)
 }
 
-// append writes a few entries starting at index first, and replaces any that were there.
+// append deletes the entries from index first on, and writes a few new ones in their place.
 func (w *logAndList) append(first raft.Index) {
 	w.list, w.commands = w.list[:first-1], w.commands[:first-1]
 	w.term += raft.Term(rapid.IntRange(0, 2).Draw(w.t, "terms"))

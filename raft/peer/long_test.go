@@ -4,6 +4,8 @@ package peer
 
 import "testing"
 
+// These wrappers run the tests again with more rounds. A test gets more rounds if its name begins with TestLong.
+
 func TestLongConcurrentStarts(t *testing.T)              { TestConcurrentStarts(t) }
 func TestLongBackUpOverLongConflictingLogs(t *testing.T) { TestBackUpOverLongConflictingLogs(t) }
 func TestLongUnreliableAgreement(t *testing.T)           { TestUnreliableAgreement(t) }

@@ -207,7 +207,7 @@ func (net *network) intn(n int) int {
 }
 
 // traffic returns the number of calls that went to peer i, or to all peers if
-// i is negative. It also returns the total size of the calls to all peers.
+// i is negative. The result bytes is the size of all calls and replies, whatever i is.
 func (net *network) traffic(i int) (calls, bytes int) {
 	net.mu.Lock()
 	defer net.mu.Unlock()

@@ -54,7 +54,7 @@ type ApplyMsg struct {
 }
 
 // Timing of a peer. A heartbeat every 120 ms stays below ten messages per second.
-// The election timeout of 450 to 900 ms allows three heartbeats to get lost. A
+// The election timeout of 450 to 900 ms spans at least three heartbeats. A
 // leader that does not hear from a majority steps down after 0.9 to 1.8 s; this
 // is longer than an election timeout, because replies on a slow network often
 // take longer than that.
@@ -96,8 +96,8 @@ type Raft struct {
 // snapshots arrive on applyCh until Kill, starting with the persister's
 // snapshot if there is one.
 //
-// Make panics if the persister holds anything but the state of this peer, because a peer that has lost its vote or its
-// log must not continue. It also panics if persister is nil, or if the ClientEnd of another peer is nil.
+// The persister must be empty, or hold the intact state of this peer. Otherwise Make panics, because a peer that has
+// lost its vote or its log must not continue. It also panics if persister or the ClientEnd of another peer is nil.
 func Make(peers []ClientEnd, me int, persister Persister, applyCh chan ApplyMsg) *Raft {
 	cannotStart := func(reason any) {
 		panic(fmt.Sprintf("peer: peer %d of %d cannot start: %v", me, len(peers), reason))
@@ -177,7 +177,7 @@ func (rf *Raft) Snapshot(index int, data []byte) {
 		rf.mu.Unlock()
 		return
 	}
-	w := rf.replica.addWaiter(0)
+	w := rf.replica.addWaiter(0 /* not a call from a peer */)
 	rf.mu.Unlock()
 	rf.await(w)
 }

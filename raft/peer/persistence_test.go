@@ -21,7 +21,7 @@ func (c *cluster) restart(peers ...int) {
 }
 
 func TestRestarts(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		c.commitOnPeers(3)
 		c.restart(0, 1, 2)
 		c.commitOnPeers(3)
@@ -49,7 +49,7 @@ func TestRestarts(t *testing.T) {
 
 // Different majorities commit commands while the other peers are down.
 func TestRestartsOfChangingMajorities(t *testing.T) {
-	runScenario(t, 5, func(c *cluster) {
+	runScenario(t, 5 /* peers */, func(c *cluster) {
 		for range size.Choose(c.t, 2, 5) {
 			c.commitOnPeers(5)
 			firstLeader := c.waitForLeader()
@@ -78,7 +78,7 @@ func TestRestartsOfChangingMajorities(t *testing.T) {
 // disconnected, and then both crash. The command must stay committed when the
 // old leader restarts and forms a majority with the third peer.
 func TestRestartOfALeaderWithAPartition(t *testing.T) {
-	runScenario(t, 3, func(c *cluster) {
+	runScenario(t, 3 /* peers */, func(c *cluster) {
 		c.commitOnPeers(3)
 		leader := c.waitForLeader()
 		rest := c.otherPeers(leader)
@@ -97,7 +97,7 @@ func TestRestartOfALeaderWithAPartition(t *testing.T) {
 // TestFigure8 is a randomized version of Figure 8 of the Raft paper. Leaders crash with entries that may or may not be
 // on a majority.
 func TestFigure8(t *testing.T) {
-	runScenario(t, 5, func(c *cluster) {
+	runScenario(t, 5 /* peers */, func(c *cluster) {
 		c.commitOnPeers(1)
 		running := 5
 		for range size.Choose(c.t, 60, 400) {
@@ -143,7 +143,7 @@ func TestFigure8Unreliable(t *testing.T) {
 func TestFigure8InAStorm(t *testing.T) { runFigure8(t, netFaults{lossy: true, late: true}, allFaults) }
 
 func runFigure8(t *testing.T, initialFaults, laterFaults netFaults) {
-	runScenario(t, 5, func(c *cluster) {
+	runScenario(t, 5 /* peers */, func(c *cluster) {
 		c.net.setFaults(initialFaults)
 		c.commitOnPeers(1)
 		rounds := size.Choose(c.t, 100, 600)
@@ -175,19 +175,19 @@ func runFigure8(t *testing.T, initialFaults, laterFaults netFaults) {
 	})
 }
 
-func TestChurn(t *testing.T) { runChurn(t, netFaults{}, 20) }
+func TestChurn(t *testing.T) { runChurn(t, netFaults{}, 20 /* minConfirmed */) }
 
-func TestUnreliableChurn(t *testing.T) { runChurn(t, netFaults{lossy: true}, 5) }
+func TestUnreliableChurn(t *testing.T) { runChurn(t, netFaults{lossy: true}, 5 /* minConfirmed */) }
 
 // With all faults and half of the peers down, it is acceptable that nothing is committed.
-func TestChurnInAStorm(t *testing.T) { runChurn(t, allFaults, 0) }
+func TestChurnInAStorm(t *testing.T) { runChurn(t, allFaults, 0 /* minConfirmed */) }
 
 // runChurn crashes, restarts, disconnects and reconnects peers while clients
 // write. In the end, every command that a client saw committed must be in the
 // log, and there must be at least minConfirmed such commands. A period without
 // faults follows the churn, and is long enough to commit that many.
 func runChurn(t *testing.T, faults netFaults, minConfirmed int) {
-	runScenario(t, 5, func(c *cluster) {
+	runScenario(t, 5 /* peers */, func(c *cluster) {
 		c.commitOnPeers(5)
 		c.net.setFaults(faults)
 		clients := newClients(c, 3)
@@ -283,8 +283,8 @@ func (cl *clients) write(id int) {
 	}
 }
 
-// start tries every running peer, because a client does not know which one is
-// disconnected.
+// start starts a command at every running peer, because a client does not know which
+// ones are disconnected. It returns the index that a leader has assigned, or -1.
 func (cl *clients) start(command string) int {
 	cl.lock.RLock()
 	defer cl.lock.RUnlock()

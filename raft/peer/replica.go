@@ -184,7 +184,7 @@ func (rp *replica) start(command []byte) (int, bool) {
 	// Compute the command's number. rp.log has only the entries that the core has
 	// handed out to be saved. The entries after them are this leader's own,
 	// because a leader accepts none from others. They are all commands, except for
-	// one no-op if the term has just started (section 8).
+	// one no-op if the term has just started (Raft section 8).
 	last := rp.log.LastIndex()
 	n := rp.log.commandsThrough(last) + int(i-last)
 	if rp.log.lastTerm() != term {
@@ -194,8 +194,8 @@ func (rp *replica) start(command []byte) (int, bool) {
 }
 
 // compact accepts a snapshot from the state machine, taken after the given
-// command. It returns false if the snapshot is not newer than the last one, or if
-// the command was not delivered yet.
+// command. The next turn compacts the log. The result is false if the snapshot is
+// not newer than the last one, or if the command was not delivered yet.
 func (rp *replica) compact(commandIndex int, data []byte) bool {
 	if commandIndex <= rp.snapshot.commandCount || commandIndex > rp.deliveredCommands {
 		return false
@@ -223,7 +223,7 @@ func (rp *replica) tick() {
 		s.age++
 		if s.inProgress && s.age >= snapshotTicks<<min(s.timeouts, snapshotDoublingMax) {
 			s.timeouts++
-			rp.endStream(i, 0, false)
+			rp.endStream(i, 0, false /* ok */)
 		}
 	}
 }
@@ -302,7 +302,7 @@ func (rp *replica) handleResult(to int, args *DeliverArgs, reply *DeliverReply, 
 		rp.stepAnswers(to, reply)
 		if rp.streams[to].lost {
 			// The peer is reachable again, so let the core request another snapshot.
-			rp.endStream(to, 0, false)
+			rp.endStream(to, 0, false /* ok */)
 		}
 	}
 	for i := range args.Requests {
@@ -311,7 +311,7 @@ func (rp *replica) handleResult(to int, args *DeliverArgs, reply *DeliverReply, 
 		case s == nil:
 		case ok && reply.Installed:
 			rp.streams[to].timeouts = 0
-			rp.endStream(to, raft.Index(s.LastIncludedIndex), true)
+			rp.endStream(to, raft.Index(s.LastIncludedIndex), true /* ok */)
 		default:
 			rp.streams[to].lost = rp.streams[to].inProgress
 		}
@@ -327,6 +327,8 @@ func (rp *replica) stepAnswers(from int, reply *DeliverReply) {
 	}
 }
 
+// endStream ends a snapshot transfer and tells the core. If the follower has installed the snapshot, ok is true and
+// index is the snapshot's index.
 func (rp *replica) endStream(to int, index raft.Index, ok bool) {
 	s := &rp.streams[to]
 	s.inProgress = false
@@ -508,7 +510,7 @@ func (rp *replica) handOut(t *turn, committed []raft.Entry) {
 	t.deliveries = append(t.deliveries, d)
 }
 
-// release adds to t the waiters whose replies are complete. If this turn saves
+// release adds the waiters whose replies are complete to t. If this turn saves
 // state, the core produces the answers that depend on that state only in the
 // next turn. So new waiters are then kept for one more turn.
 func (rp *replica) release(t *turn) {

@@ -10,26 +10,26 @@ import (
 // machine takes a snapshot after every ten small commands.
 const stateLimit = 2000
 
-func TestSnapshotBasic(t *testing.T) { runSnapshotScenario(t, absence{}, netFaults{}, 30) }
+func TestSnapshotBasic(t *testing.T) { runSnapshotScenario(t, absence{}, netFaults{}, 30 /* rounds */) }
 
 func TestSnapshotInstallDisconnected(t *testing.T) {
-	runSnapshotScenario(t, absence{disconnected: true}, netFaults{}, 30)
+	runSnapshotScenario(t, absence{disconnected: true}, netFaults{}, 30 /* rounds */)
 }
 
 func TestSnapshotInstallDisconnectedUnreliable(t *testing.T) {
-	runSnapshotScenario(t, absence{disconnected: true}, netFaults{lossy: true}, 30)
+	runSnapshotScenario(t, absence{disconnected: true}, netFaults{lossy: true}, 30 /* rounds */)
 }
 
 func TestSnapshotInstallCrash(t *testing.T) {
-	runSnapshotScenario(t, absence{crashed: true}, netFaults{}, 30)
+	runSnapshotScenario(t, absence{crashed: true}, netFaults{}, 30 /* rounds */)
 }
 
 func TestSnapshotInstallCrashUnreliable(t *testing.T) {
-	runSnapshotScenario(t, absence{crashed: true}, netFaults{lossy: true}, 30)
+	runSnapshotScenario(t, absence{crashed: true}, netFaults{lossy: true}, 30 /* rounds */)
 }
 
 func TestSnapshotInstallInAStorm(t *testing.T) {
-	runSnapshotScenario(t, absence{crashed: true}, allFaults, 12)
+	runSnapshotScenario(t, absence{crashed: true}, allFaults, 12 /* rounds */)
 }
 
 // absence says how a peer is kept away from the group while the others compact
@@ -39,7 +39,7 @@ type absence struct{ disconnected, crashed bool }
 // runSnapshotScenario repeatedly makes a peer miss more commands than the other peers keep in their logs. A snapshot must bring
 // it up to date, and the saved state must stay small.
 func runSnapshotScenario(t *testing.T, absenceKind absence, faults netFaults, rounds int) {
-	runScenarioWithSnapshots(t, 3, 10, func(c *cluster) {
+	runScenarioWithSnapshots(t, 3 /* peers */, 10 /* snapshotEvery */, func(c *cluster) {
 		c.net.setFaults(faults)
 		c.commitOnPeers(3)
 		leader := c.waitForLeader()
@@ -90,7 +90,7 @@ func (c *cluster) checkStateSizes() {
 
 // All peers crash and restart, with snapshots.
 func TestSnapshotAllCrash(t *testing.T) {
-	runScenarioWithSnapshots(t, 3, 10, func(c *cluster) {
+	runScenarioWithSnapshots(t, 3 /* peers */, 10 /* snapshotEvery */, func(c *cluster) {
 		c.commitOnPeers(3)
 		for range size.Choose(c.t, 2, 5) {
 			for range 5 + c.net.intn(10) {
@@ -109,7 +109,7 @@ func TestSnapshotAllCrash(t *testing.T) {
 // snapshot. A second restart of all peers, without a new snapshot, must work
 // too.
 func TestSnapshotAndSecondRestart(t *testing.T) {
-	runScenarioWithSnapshots(t, 3, 10, func(c *cluster) {
+	runScenarioWithSnapshots(t, 3 /* peers */, 10 /* snapshotEvery */, func(c *cluster) {
 		for range 15 {
 			c.commitOnPeers(3)
 		}
@@ -124,7 +124,7 @@ func TestSnapshotAndSecondRestart(t *testing.T) {
 // Every command is compacted at once, so every peer that returns needs a
 // snapshot, while leaders change.
 func TestSnapshotOfEveryCommand(t *testing.T) {
-	runScenarioWithSnapshots(t, 3, 1, func(c *cluster) {
+	runScenarioWithSnapshots(t, 3 /* peers */, 1 /* snapshotEvery */, func(c *cluster) {
 		c.net.setFaults(netFaults{lossy: true})
 		for range size.Choose(c.t, 5, 20) {
 			victim := c.net.intn(3)

@@ -13,7 +13,7 @@ import (
 // someState returns the saved state of one of three peers: a snapshot and the log after it.
 func someState() (state, snapshot []byte) {
 	l := memoryLog{}
-	l.reset(5, 2, 4)
+	l.reset(5 /* base */, 2 /* term */, 4 /* commands */)
 	l.replace([]raft.Entry{
 		{Index: 6, Term: 3, Kind: raft.EntryNoop},
 		{Index: 7, Term: 3, Kind: raft.EntryCommand, Data: []byte("seven")},
@@ -34,7 +34,7 @@ func TestStateIsReadBack(t *testing.T) {
 	if len(state) != headerBytes+1+7+3 {
 		t.Errorf("the state has %d bytes, which does not match the format in doc.go", len(state))
 	}
-	rp, err := openReplica(3, 1, func(int) int { return 0 }, state, snapshot)
+	rp, err := openReplica(3 /* peers */, 1 /* me */, func(int) int { return 0 }, state, snapshot)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -60,7 +60,8 @@ func TestStateThatIsNotOurs(t *testing.T) {
 		return other
 	}
 	for _, c := range []struct {
-		name            string
+		name string
+		// me is this peer's position, from 0, and peers the size of the group. someState belongs to peer 1 of 3.
 		me, peers       int
 		state, snapshot []byte
 		wantText        string
@@ -122,7 +123,7 @@ func FuzzState(f *testing.F) {
 	f.Add(state[:headerBytes], snapshot)
 	f.Add([]byte{}, []byte{})
 	header := stateHeader{peerCount: 3, me: 1, hardState: raft.HardState{Term: 3}, baseTerm: 2}
-	f.Add(header.encode(nil), []byte{}) // This state has a base term but no entry.
+	f.Add(header.encode(nil), []byte{}) // This state is invalid: it has a base term, but base is 0.
 	f.Fuzz(func(t *testing.T, state, snapshot []byte) {
 		if len(state) >= headerBytes {
 			copy(state, stateMagic)

@@ -16,7 +16,7 @@ const (
 // newLeaderWithLaggard returns the leader of three peers, just after it has sent a snapshot to the lagging follower.
 func newLeaderWithLaggard(t *testing.T) *replica {
 	t.Helper()
-	rp, err := openReplica(3, 0, func(int) int { return 0 }, nil, nil)
+	rp, err := openReplica(3 /* peers */, 0 /* me */, func(int) int { return 0 }, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,7 +48,7 @@ func newLeaderWithLaggard(t *testing.T) *replica {
 
 // deliverReply delivers a follower's reply to the leader.
 func deliverReply(rp *replica, from int, a Answer) {
-	rp.handleResult(from, &DeliverArgs{}, &DeliverReply{Answers: []Answer{a}}, true)
+	rp.handleResult(from, &DeliverArgs{}, &DeliverReply{Answers: []Answer{a}}, true /* ok */)
 }
 
 // runAndCollectRequests runs all turns and collects the requests to the lagging follower and
@@ -107,7 +107,7 @@ func TestSnapshotThatHangsIsSentAgain(t *testing.T) {
 func TestSnapshotThatIsLostIsSentAgain(t *testing.T) {
 	rp := newLeaderWithLaggard(t)
 	lostCall := &DeliverArgs{To: laggingPeer, Requests: []Request{{InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 4}}}}
-	rp.handleResult(laggingPeer, lostCall, &DeliverReply{}, false)
+	rp.handleResult(laggingPeer, lostCall, &DeliverReply{}, false /* ok */)
 	for range heartbeatTicks {
 		rp.tick()
 		for _, r := range runAndCollectRequests(rp) {
@@ -122,10 +122,10 @@ func TestSnapshotThatIsLostIsSentAgain(t *testing.T) {
 }
 
 // An installed snapshot is not sent again. Entries follow it.
-func TestSnapshotThatArrived(t *testing.T) {
+func TestAnInstalledSnapshotIsNotSentAgain(t *testing.T) {
 	rp := newLeaderWithLaggard(t)
 	installedCall := &DeliverArgs{To: laggingPeer, Requests: []Request{{InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 4}}}}
-	rp.handleResult(laggingPeer, installedCall, &DeliverReply{Installed: true}, true)
+	rp.handleResult(laggingPeer, installedCall, &DeliverReply{Installed: true}, true /* ok */)
 	for _, r := range runAndCollectRequests(rp) {
 		if r.InstallSnapshot != nil {
 			t.Error("an installed snapshot was sent again")

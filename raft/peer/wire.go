@@ -70,7 +70,7 @@ type Answer struct {
 	AppendEntries *AppendEntriesReply
 }
 
-// RequestVoteReply answers a RequestVote of the same kind.
+// RequestVoteReply answers a RequestVote. PreVote has the same value as in the request.
 type RequestVoteReply struct {
 	PreVote bool
 	Granted bool

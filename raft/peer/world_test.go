@@ -116,16 +116,16 @@ func (w *world) pick(t *rapid.T) int { return rapid.IntRange(0, len(w.machines)-
 func (w *world) tick(t *rapid.T) {
 	i := w.pick(t)
 	w.machines[i].rp.tick()
-	w.runTurns(i, 0)
+	w.runTurns(i, 0 /* no crash */)
 }
 
-// forceCampaign ticks a peer until it campaigns.
+// forceCampaign ticks a peer for the longest election timeout, so that it campaigns unless it is the leader.
 func (w *world) forceCampaign(t *rapid.T) {
 	i := w.pick(t)
 	for range 2 * electionTicks {
 		w.machines[i].rp.tick()
 	}
-	w.runTurns(i, 0)
+	w.runTurns(i, 0 /* no crash */)
 }
 
 func (w *world) start(t *rapid.T) {
@@ -135,7 +135,7 @@ func (w *world) start(t *rapid.T) {
 	}
 	// Sometimes more inputs arrive before the turn.
 	if rapid.Bool().Draw(t, "turn") {
-		w.runTurns(i, 0)
+		w.runTurns(i, 0 /* no crash */)
 	}
 }
 
@@ -154,6 +154,7 @@ func (w *world) deliver(t *rapid.T) {
 	}
 	k := rapid.IntRange(0, len(w.calls)-1).Draw(t, "call")
 	c := w.calls[k]
+	// Fate 0 keeps a duplicate, and fate 1 drops the call.
 	fate := rapid.IntRange(0, 9).Draw(t, "fate")
 	if fate > 0 {
 		w.calls = slices.Delete(w.calls, k, k+1)
@@ -176,20 +177,20 @@ func (w *world) depose(t *rapid.T) {
 	w.deliverAll(t)
 	w.disconnected = i
 	w.startAt(i)
-	w.runTurns(i, 0)
+	w.runTurns(i, 0 /* no crash */)
 	other := (i + 1) % len(w.machines)
 	for range 2 * electionTicks {
 		w.machines[other].rp.tick()
 	}
-	w.runTurns(other, 0)
+	w.runTurns(other, 0 /* no crash */)
 	w.deliverAll(t)
 	w.startAt(other)
-	w.runTurns(other, 0)
+	w.runTurns(other, 0 /* no crash */)
 	w.deliverAll(t)
 	w.disconnected = -1
 }
 
-// deliverAll delivers all calls in order until none is left.
+// deliverAll delivers calls in order until none is left, but at most 1000.
 func (w *world) deliverAll(*rapid.T) {
 	for n := 0; len(w.calls) > 0 && n < 1000; n++ {
 		c := w.calls[0]
@@ -205,8 +206,8 @@ func (w *world) deliverCall(c call) {
 	}
 	if c.reply != nil {
 		i = c.args.From
-		w.machines[i].rp.handleResult(c.args.To, &c.args, c.reply, true)
-		w.runTurns(i, 0)
+		w.machines[i].rp.handleResult(c.args.To, &c.args, c.reply, true /* ok */)
+		w.runTurns(i, 0 /* no crash */)
 		return
 	}
 	rp := w.machines[i].rp
@@ -214,7 +215,7 @@ func (w *world) deliverCall(c call) {
 		w.t.Fatalf("peer %d refuses a correct call: %+v", i, c.args)
 	}
 	waiter := rp.deliver(&c.args)
-	w.runTurns(i, 0)
+	w.runTurns(i, 0 /* no crash */)
 	select {
 	case <-waiter.done:
 		w.calls = append(w.calls, call{c.args, &waiter.reply})
@@ -223,14 +224,14 @@ func (w *world) deliverCall(c call) {
 	}
 }
 
-// These are the points in a turn at which a peer may crash. 0 means no crash.
+// These are the points in a turn at which a peer may crash. 0 means no crash, and crashPointEnd only ends the list.
 const (
 	crashBeforeSave = 1 + iota
 	crashAfterSave
 	crashPointEnd
 )
 
-// crash stops a peer in the middle of its next turn, if it has one.
+// crash crashes a peer and restarts it. If the peer has work, the crash comes in the middle of its next turn.
 func (w *world) crash(t *rapid.T) {
 	i := w.pick(t)
 	rp := w.machines[i].rp
@@ -338,7 +339,7 @@ func (w *world) snapshot(t *rapid.T) {
 		return
 	}
 	w.snapshots[n] = m.rp.snapshot
-	w.runTurns(i, 0)
+	w.runTurns(i, 0 /* no crash */)
 	if m.rp.log.base != m.rp.snapshot.index || string(m.snapshot) != string(data) {
 		t.Fatalf("peer %d: the log begins after %d, the snapshot is at %d", i, m.rp.log.base, m.rp.snapshot.index)
 	}
