@@ -33,8 +33,8 @@ type Checker struct {
 	// committed[i-1] describes the committed entry at index i.
 	committed []committedEntry
 	observed  map[raft.ReplicaID]*observation
-	// rules checks how the core votes and changes memberships. It is nil in tests
-	// that construct messages by hand, because it must see every vote being sent.
+	// rules checks how the core votes and changes memberships. It must see every vote
+	// as a core sends it, so it is nil in tests that construct messages by hand.
 	rules *rules
 	// Cuts counts how often a log has lost durable entries; see Disk.Cut. After that, committed entries may no longer
 	// be durable on a quorum.
@@ -299,7 +299,7 @@ func (c *Checker) checkLeader(r *Replica, previous, current *observation) error 
 	c.leaders[current.term] = &leaderTerm{leader: id, log: r.view.copy()}
 	c.terms = append(c.terms, current.term)
 	for i, entry := range c.committed {
-		// The entry was committed in this leader's term or a later one, so the leader
+		// If the entry was committed in this leader's term or a later one, the leader
 		// need not have it. That happens if delayed votes elect a leader in an old
 		// term.
 		if entry.commitTerm >= current.term {

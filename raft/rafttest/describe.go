@@ -61,7 +61,8 @@ func DescribeEntries(es []raft.Entry) string {
 	return strings.Join(parts, ", ")
 }
 
-// DescribeMembership lists the replicas: voters, then outgoing, then learners.
+// DescribeMembership returns the epoch, followed by the replica IDs of the voters, the outgoing voters and the
+// learners. An example is "e3(1 2 4) out(1 2 3) learn(5)".
 func DescribeMembership(m raft.Membership) string {
 	text := fmt.Sprintf("e%d(%s)", m.Epoch, replicaIDs(m.Voters))
 	if m.Joint() {
