@@ -149,8 +149,8 @@ func (d *Disk) Crash(keep int) {
 	d.unsynced = nil
 }
 
-// Cut loses the last n entries of the durable log. A replica must notice this
-// fault and become suspect. Term and vote survive, because the real log store keeps a second copy of them.
+// Cut removes the last n entries of the durable log, as a faulty disk would. It does not mark the replica as suspect.
+// Term and vote survive, because the real log store keeps a second copy of them.
 func (d *Disk) Cut(n int) {
 	keep := max(0, len(d.entries)-n)
 	d.entries = d.entries[:keep:keep]

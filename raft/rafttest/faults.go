@@ -31,8 +31,10 @@ type profile struct {
 	burstMax int
 	// leaderCrashes is the percentage of new leaders that crash soon after their election.
 	leaderCrashes int
-	leases        bool
-	sleeping      bool
+	// leases enables lease reads.
+	leases bool
+	// sleeping lets idle leaders fall asleep.
+	sleeping bool
 	// smallLimits selects small in-flight windows and messages.
 	smallLimits bool
 	// singleEntries limits each message to one entry.
@@ -214,7 +216,7 @@ func (s *Sim) partition(r *simReplica) {
 		}
 	}
 	s.traceEvent("partition", r.Member.Replica, uint64(len(a)), uint64(len(b)))
-	s.network.split(a, b, s.rng.IntN(3) == 0)
+	s.network.split(a, b, s.rng.IntN(3) == 0 /* oneWay */)
 	// Sometimes one replica stays connected to both sides.
 	if len(b) > 1 && s.rng.IntN(3) == 0 {
 		for _, id := range a {

@@ -154,7 +154,7 @@ func (r *Replica) Install(m raft.Message, snapshot *Machine, crash bool) error {
 	r.Flush()
 	r.toApply = nil
 	if crash {
-		r.Crash(0)
+		r.Crash(0 /* keep */)
 		return nil
 	}
 	if err := r.Core.Step(m); err != nil {

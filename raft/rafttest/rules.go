@@ -8,7 +8,7 @@ import (
 
 // rules checks the rules that the core follows to guarantee the paper's
 // properties. If a rule is broken, it may take thousands of seeds until a property is violated. Checking the rule
-// itself finds the bug at once.
+// itself finds the bug at once. A nil *rules checks nothing.
 type rules struct {
 	// votes holds the replicas that have granted their vote in each campaign.
 	votes map[campaign]map[raft.ReplicaID]bool
@@ -32,8 +32,8 @@ func newRules() *rules {
 	}
 }
 
-// checkSentMessage records votes and checks the rules for leases: a leader gives up its lease before a transfer, and a replica does
-// not vote right after it starts.
+// checkSentMessage records votes and checks two rules for leases. A leader gives up its lease before a transfer. A
+// replica does not vote within an election timeout of its start, except in a transfer.
 func (c *rules) checkSentMessage(r *Replica, m *raft.Message) error {
 	if c == nil {
 		return nil

@@ -84,9 +84,11 @@ type simReplica struct {
 	leaderTerm raft.Term
 	// pausedUntil is the time until which the replica's process is paused.
 	pausedUntil int64
-	retired     bool
-	syncing     bool
-	applying    bool
+	// retired is true once the replica has been removed from the group and stopped permanently.
+	retired bool
+	// syncing and applying are true while a sync or an apply is scheduled.
+	syncing  bool
+	applying bool
 }
 
 // RunSim simulates one group from a seed. It reports a panic as an error, so that
@@ -261,7 +263,7 @@ func (s *Sim) crash(r *simReplica) {
 	s.ops.forget(r.Member.Replica)
 }
 
-// runTurn processes the core's Readys, as the driver does.
+// runTurn processes everything that the core has ready, as a real driver would, and dispatches the output.
 func (s *Sim) runTurn(r *simReplica) {
 	if err := r.Turn(); err != nil {
 		s.fail(err)

@@ -22,7 +22,7 @@ var (
 // prints the command that replays its seed.
 func TestSimulation(t *testing.T) {
 	if *seed != 0 {
-		replay(t, *seed, 1<<30)
+		replay(t, *seed, 1<<30 /* eventsMax */)
 		return
 	}
 	n := cmp.Or(*seeds, size.Choose(t, 100, 1000))
@@ -40,7 +40,7 @@ func TestSimulation(t *testing.T) {
 				addResult(&total, r)
 				if r.Err != nil {
 					t.Errorf("seed %d: %v\nprofile: %s\nthe last 60 events are printed too; to see all of them, run\n    go test ./raft/rafttest -run 'TestSimulation$' -seed %d -duration %d", s, r.Err, r.Profile, s, *duration)
-					replay(t, s, 60)
+					replay(t, s, 60 /* eventsMax */)
 				}
 				mu.Unlock()
 			}
