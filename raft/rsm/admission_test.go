@@ -20,7 +20,7 @@ func (w *world) startOnlyMember() {
 }
 
 func TestAnOlderCopyOfAnOnlyMemberStops(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startOnlyMember()
 		oldDisk := w.copyDisk(1)
 		w.wantAdd(1, 2)
@@ -32,7 +32,7 @@ func TestAnOlderCopyOfAnOnlyMemberStops(t *testing.T) {
 }
 
 func TestACopyOfARunningOnlyMemberStops(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startOnlyMember()
 		w.wantStop(w.twinOf(1), "is already running")
 		w.wantAdd(2, 2)
@@ -40,7 +40,7 @@ func TestACopyOfARunningOnlyMemberStops(t *testing.T) {
 }
 
 func TestAStreamOfADeadProcessIsNotMistakenForADuplicateNode(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startOnlyMember()
 		w.isolate(2)
 		w.kill(2)
@@ -53,8 +53,10 @@ func TestAStreamOfADeadProcessIsNotMistakenForADuplicateNode(t *testing.T) {
 	})
 }
 
+// TestAnEmptyMajorityWaitsForAPortThatOpensLate restarts two of three nodes with empty disks, shortly before the third.
+// They must not form a new group meanwhile, but wait for the third node, which shows that their directories are wrong.
 func TestAnEmptyMajorityWaitsForAPortThatOpensLate(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndMeet()
 		for _, node := range w.founders {
 			w.must(w.node(node).Close())
@@ -73,7 +75,7 @@ func TestAnEmptyMajorityWaitsForAPortThatOpensLate(t *testing.T) {
 
 func TestForgottenNodesAreFoundAfterAPartition(t *testing.T) {
 	for _, cutFrom := range [][]raft.NodeID{{1, 2, 3}, {2, 3}} {
-		inWorld(t, 1, func(t *testing.T, w *world) {
+		inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 			w.tune = func(node raft.NodeID, o *Options) {
 				listOnlyNodeOne(node, o)
 				o.forgetAfter = 5 * time.Second
@@ -85,7 +87,7 @@ func TestForgottenNodesAreFoundAfterAPartition(t *testing.T) {
 				w.net.Cut(ipOf(4), ipOf(node))
 				w.net.Cut(ipOf(node), ipOf(4))
 			}
-			for range 4 { // Pings make both sides close their streams.
+			for range 4 { // Unanswered pings make both sides close their streams.
 				for _, node := range cutFrom {
 					w.node(4).transport.Ask(node)
 					w.node(node).transport.Ask(4)
@@ -104,13 +106,13 @@ func TestForgottenNodesAreFoundAfterAPartition(t *testing.T) {
 }
 
 func TestABanSettlesADisagreementAboutAThirdNode(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndMeet()
 		w.kill(1)
 		w.kill(3)
 		identity := &w.node(2).stores.identity
 		identity.mu.Lock()
-		// A directory of release 0.4.0 has no records of other nodes.
+		// Make node 2's directory look like one of release 0.4.0, which has no records of other nodes.
 		identity.roster.drop([]raft.NodeID{1, 3})
 		err := identity.saveLocked()
 		identity.mu.Unlock()

@@ -25,9 +25,10 @@ func assign(s *State, command []byte) ([]byte, error) {
 
 const sourceGroup = 7
 
-// withBackup runs a test with the nodes 1 to 3, whose group 1 is empty, and a backup whose restore needs many commands.
+// withBackup runs a test with nodes 1 to 3, whose group 1 is empty. The test gets a backup of sourceGroup, and the keys
+// and values in it. Restoring that backup takes many commands.
 func withBackup(t *testing.T, test func(t *testing.T, w *world, backup []byte, keys map[string]string)) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.tune = func(_ raft.NodeID, o *Options) { o.partBytes = 50 }
 		w.start(1, 2, 3)
 		source, err := w.node(1).Group(sourceGroup, []raft.NodeID{1}, assign)
@@ -167,7 +168,7 @@ func (b *callbackWriter) Write(p []byte) (int, error) {
 }
 
 func TestABackupShowsTheMomentOfItsCall(t *testing.T) {
-	inWorld(t, 2, func(t *testing.T, w *world) {
+	inWorld(t, 2 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
 		leader, follower, _ := w.roles()
 		sum := 0
@@ -185,7 +186,7 @@ func TestABackupShowsTheMomentOfItsCall(t *testing.T) {
 	})
 }
 
-func TestCutControlCommandsStayOutOfTheLog(t *testing.T) {
+func TestTruncatedControlCommandsAreRejected(t *testing.T) {
 	command := encodeCommand(ticket{}, piece{key: []byte("key"), value: []byte("value")}.appendTo(phase{partCount: 1}.encode()))
 	command[0] = controlVersion
 	for n := range len(command) + 1 {

@@ -81,7 +81,7 @@ func (w *world) readBlob(node raft.NodeID, key string) error {
 }
 
 func TestAFlippedBitIsRepaired(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startWithBlobs()
 		w.kill(3)
 		w.flipBlob(3, "c")
@@ -95,7 +95,7 @@ func TestAFlippedBitIsRepaired(t *testing.T) {
 }
 
 func TestFilesAreCheckedInTheBackground(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.founders = []raft.NodeID{1}
 		w.applyFuncs = map[raft.NodeID]ApplyFunc{1: blobs}
 		w.tune = func(_ raft.NodeID, o *Options) { o.checkFilesEvery = 10 * time.Second }

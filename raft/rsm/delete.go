@@ -12,7 +12,7 @@ import (
 // majority. Nodes that are down delete their replicas when they are back. Afterwards the group's methods
 // and [Host.Group] return [ErrDeleted], so a new group needs a new id.
 //
-// Delete does nothing if the group is deleted. After [ErrUnknownOutcome], call it again.
+// Delete does nothing if the group is already deleted. After [ErrUnknownOutcome], call it again.
 func (g *Group) Delete(ctx context.Context) error {
 	err := g.checkMembersKnowControl(ctx)
 	if err == nil {

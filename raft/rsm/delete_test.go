@@ -7,13 +7,16 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+// TestADecisionShutsOutRelease040 checks that release 0.4.0 refuses a directory once it has recorded a deletion. That
+// release would ignore the deletion.
 func TestADecisionShutsOutRelease040(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
+		// wantAccepted checks whether release 0.4.0 would accept the directories of both nodes.
 		wantAccepted := func(want bool) {
 			t.Helper()
 			for _, node := range []raft.NodeID{1, 2} {
 				id, _ := w.node(node).stores.log.Identity()
-				// Release 0.4.0 accepts a directory by this check.
+				// Release 0.4.0 accepts a directory only if this field has 8 bytes.
 				if got := len(id.LastNodes) == 8; got != want {
 					t.Fatalf("0.4.0 accepts the directory of node %d: got %t, want %t", node, got, want)
 				}
@@ -24,14 +27,14 @@ func TestADecisionShutsOutRelease040(t *testing.T) {
 		w.must(w.groupAt(2).Delete(w.timeout(time.Minute)))
 		wantAccepted(false)
 		w.kill(1)
-		w.groups = 0
+		w.groups = 0 // Start without opening the deleted group.
 		w.start(1)
 		wantAccepted(false)
 	})
 }
 
 func TestADeletedIDIsRefusedWithOtherFounders(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startOnlyMember()
 		w.must(w.groupAt(2).Delete(w.timeout(time.Minute)))
 		w.founders = []raft.NodeID{1, 2, 3}

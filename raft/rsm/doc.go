@@ -19,6 +19,7 @@
 //
 // The package connects the parts that Flotilla's own nodes use: multiraft, logstore, statestore,
 // transport and gossip. The rest of this comment describes what it adds to them.
+//
 // # Terms
 //
 //   - The program is the application that uses this package.
@@ -30,8 +31,8 @@
 //   - The roster is a node's list of the nodes that it knows, each with its directory ID, address and latest stamp.
 //   - A greeting is the handshake in which two nodes compare their rosters.
 //   - A twin is a second process that runs with the same node ID.
-//   - A recovery lets a group that has lost its majority continue from one replica, the survivor. Its floor is the
-//     replica ID below which all other replicas are excluded.
+//   - A recovery lets a group that has lost its majority continue from one replica, the survivor. Its floor is a
+//     replica ID: the recovery excludes all replicas with lower IDs, except for the survivor.
 //   - A decision records a recovery or a deletion of a group. The ledger is a node's file of all decisions.
 //   - A replica is fenced if a decision forbids it to serve.
 //   - A control command is a command that this package proposes and applies itself, to restore or delete a group. The
@@ -96,8 +97,9 @@
 // If another node has seen a stamp in such a gap, or beyond the latest, the directory is an older copy. Its replicas
 // become suspect, as if the log had lost entries: they do not vote until a leader has caught them up.
 //
-// A starting host only queries the other nodes. They record and admit it only after all reachable nodes have responded
-// to it, so a wrong directory leaves no trace in their rosters. docs/raft-faults.md lists what stays undetected.
+// While a host is starting, its greetings change nothing at the other nodes. They record and admit it only after it has
+// heard from all reachable nodes, so a wrong directory leaves no trace in their rosters. docs/raft-faults.md lists what
+// stays undetected.
 //
 // # Between nodes
 //

@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// TestAnEntryTakesOnlyWhatFits checks that commands beyond an entry's limit have no effect, and can be proposed again.
+// TestAnEntryTakesOnlyWhatFits checks the limit on the changes and results of one log entry, entryBytesMax. The commands
+// beyond it must have no effect, and must succeed in a later entry.
 func TestAnEntryTakesOnlyWhatFits(t *testing.T) {
 	const fittingCount = entryBytesMax / resultBytesMax
 	callCount, result := 0, make([]byte, resultBytesMax)

@@ -14,12 +14,12 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-func TestFaults(t *testing.T) { runFaults(t, 1, 2) }
+func TestFaults(t *testing.T) { runFaults(t, 1 /* seed */, 2 /* rounds */) }
 
 // runFaults has five nodes increment and read a counter in each group, while each fault is injected the given number of
 // times. The seed determines the faults, but not the order of goroutines.
 func runFaults(t *testing.T, seed uint64, rounds int) {
-	inWorld(t, 2, func(t *testing.T, w *world) {
+	inWorld(t, 2 /* groups */, func(t *testing.T, w *world) {
 		w.tune = trimEarly
 		w.start(1, 2, 3, 4, 5)
 		histories := []*history{new(history), new(history)}

@@ -99,8 +99,8 @@ func (g *Group) isCurrent(m raft.Membership) bool {
 	return !f.isSplit && m.Floor == f.latest.floor
 }
 
-// checkJoin rejects a replica ID that the current membership cannot have added, because joining would replace the local
-// replica.
+// checkJoin returns an error if a recovery has excluded the replica ID with which this node is asked to join, or if no
+// replica of the group may serve. Such a request must be refused, because joining replaces the local replica.
 func (g *Group) checkJoin(replica raft.ReplicaID) error {
 	f := g.fate()
 	if replica < f.latest.floor {

@@ -51,7 +51,7 @@ func (g *Group) correctFounders(oldReplica raft.ReplicaID) error {
 		g.wrongFoundersReplica = oldReplica
 		return nil
 	}
-	newReplica := g.founders.member(1, h.options.Self).Replica
+	newReplica := g.founders.member(1 /* epoch */, h.options.Self).Replica
 	if err := h.stores.log.Replace(g.key(oldReplica), newReplica, g.founders.membership()); err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (g *Group) needsConfirmation(replica raft.ReplicaID) bool {
 	if len(g.founders.nodes) > 1 || epochOf(replica) > 1 || len(g.host.peers.nodes())+len(g.host.options.Join) == 0 {
 		return false
 	}
-	unused, err := g.isUnused(replica, true)
+	unused, err := g.isUnused(replica, true /* onlyFounder */)
 	return unused || errors.Is(err, logstore.ErrNoReplica)
 }
 

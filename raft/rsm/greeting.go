@@ -47,7 +47,8 @@ type greeting struct {
 	Twin bool
 }
 
-// versions says which rosters two processes have exchanged. The zero value means none.
+// versions holds the versions of the rosters that two processes have last exchanged. It is zero before the first
+// exchange.
 type versions struct{ ours, theirs uint64 }
 
 // refusal is an error that keeps two nodes from working together until an operator corrects a mistake.
@@ -160,7 +161,7 @@ func (h *Host) greet(ctx context.Context, node raft.NodeID, exchanged *versions,
 		}
 		return nil
 	case codes.FailedPrecondition:
-		return h.peers.refuse(node, 0, errors.New(s.Message()))
+		return h.peers.refuse(node, 0 /* boot */, errors.New(s.Message()))
 	case codes.DeadlineExceeded:
 		return fmt.Errorf("%w: %s", errGreetingLate, s.Message())
 	default:
@@ -169,7 +170,7 @@ func (h *Host) greet(ctx context.Context, node raft.NodeID, exchanged *versions,
 	theirGreeting, err := h.decodeGreeting(answer.Value)
 	switch {
 	case err != nil:
-		return h.peers.refuse(node, 0, err)
+		return h.peers.refuse(node, 0 /* boot */, err)
 	case theirGreeting.Twin:
 		h.transport.Ask(node) // Ping the node. The transport ends this process only if its pings are refused.
 		return errIsTwin
@@ -205,7 +206,7 @@ func (h *Host) handleGreeting(g *greeting) error {
 			delete(g.Roster.Nodes, node)
 		}
 		if h.peers.isStarting() {
-			// These nodes may also know whether this host's directory is wrong.
+			// Greet the nodes in the sender's roster too. They may know that this host's directory is wrong.
 			h.peers.learnAll(&g.Roster)
 		}
 		return errStarting

@@ -14,7 +14,7 @@ import (
 )
 
 func TestEveryNodeProposesAndEveryMemberReads(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2, 3, 4)
 		for node := raft.NodeID(1); node <= 4; node++ {
 			w.wantAdd(node, int(node))
@@ -36,7 +36,7 @@ func TestEveryNodeProposesAndEveryMemberReads(t *testing.T) {
 func TestALostAnswerIsRepeated(t *testing.T) {
 	// Node 1 is a follower, and node 4 has no replica.
 	for _, proposer := range []raft.NodeID{1, 4} {
-		inWorld(t, 1, func(t *testing.T, w *world) {
+		inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 			w.start(1, 2, 3, 4)
 			leader, _, third := w.roles()
 			w.wantAdd(proposer, 1)
@@ -58,7 +58,7 @@ func TestALostAnswerIsRepeated(t *testing.T) {
 }
 
 func TestErrorsSayWhetherACommandMayTakeEffect(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1)
 		_, err := add(w.timeout(time.Second), w.groupAt(1), "k")
 		wantError(t, err, "no leader is known", context.DeadlineExceeded)
@@ -76,7 +76,7 @@ func TestErrorsSayWhetherACommandMayTakeEffect(t *testing.T) {
 }
 
 func TestAMemberThatIsCutOffDoesNotRead(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
 		leader, follower, _ := w.roles()
 		w.wantAdd(leader, 1)
@@ -91,7 +91,7 @@ func TestAMemberThatIsCutOffDoesNotRead(t *testing.T) {
 }
 
 func TestAllSurviveALossOfPower(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
 		// The second round reuses the slots and numbers of the first.
 		for round := range 2 {
@@ -106,7 +106,7 @@ func TestAllSurviveALossOfPower(t *testing.T) {
 }
 
 func TestMoreProposalsThanSlots(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		const proposals = slotsMax + 100
 		w.start(1, 2, 3)
 		_, follower, _ := w.roles()
@@ -129,8 +129,8 @@ func TestMoreProposalsThanSlots(t *testing.T) {
 	})
 }
 
-func TestLeadersReturnToANodeAndThenRest(t *testing.T) {
-	inWorld(t, 6, func(t *testing.T, w *world) {
+func TestLeadersReturnToARestartedNodeAndThenSendNothing(t *testing.T) {
+	inWorld(t, 6 /* groups */, func(t *testing.T, w *world) {
 		wantLedByNode2 := func(want int) {
 			t.Helper()
 			wait.WithinPromise(t, 5*time.Second, func() error {
@@ -166,7 +166,7 @@ func TestLeadersReturnToANodeAndThenRest(t *testing.T) {
 // TestGroupOneIsLikeTheOthers checks that group 1 sends no more than other groups. In a Flotilla node, group 1 is the
 // config group, which sends more messages.
 func TestGroupOneIsLikeTheOthers(t *testing.T) {
-	inWorld(t, 4, func(t *testing.T, w *world) {
+	inWorld(t, 4 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
 		leader, follower, _ := w.roles() // Group 4 has the same roles.
 		bytesSent := func(id raft.GroupID) int {
@@ -188,7 +188,7 @@ func TestGroupOneIsLikeTheOthers(t *testing.T) {
 // TestFollowersApplyLazily checks that followers collect entries and apply them once per tick, but that a read does not
 // wait for the tick.
 func TestFollowersApplyLazily(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
 		leader, follower, third := w.roles()
 		const commands = 40

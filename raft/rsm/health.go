@@ -36,7 +36,8 @@ var (
 // groups are not affected. It reports
 //
 //   - a replica that has halted at [ErrUnknownCommand], or whose ApplyFunc has not returned for five seconds;
-//   - a replica that waits for a repair and, at the leader, replicas that differ without a majority;
+//   - a replica that waits for a repair;
+//   - at the leader, replicas whose states differ, if no majority has the same state;
 //   - a mistake that may keep the group from electing a leader, such as differing lists of founders, or nodes of another cluster;
 //   - a running member that this node cannot work with, even if the others have a leader;
 //   - a replica that a recovery has excluded, and a group that was deleted;
@@ -68,7 +69,8 @@ func (g *Group) Err() error {
 	return nil
 }
 
-// checkMembersAdmitted returns why this node cannot work with a member, or nil. That member may be the one with the right data.
+// checkMembersAdmitted returns why this node cannot work with a member, or nil. This matters even if the group has a
+// leader, because the refused member may be the one with the right data.
 func (g *Group) checkMembersAdmitted() error {
 	for _, node := range g.host.raft.Partners() {
 		// Call Status last, because it has to wait for the group's worker.

@@ -24,14 +24,15 @@ func outdatedAt(err error, nodes ...raft.NodeID) map[raft.NodeID]ApplyFunc {
 	return applyFuncs
 }
 
-// proposeNew proposes a command that the state machines from outdatedAt do not know. For the others it adds 1.
+// proposeNew proposes a command that the state machines from outdatedAt do not know. All other state machines
+// treat it as an increment.
 func (w *world) proposeNew(node raft.NodeID) error {
 	_, err := w.groupAt(node).Propose(w.timeout(callMax), []byte("new k"))
 	return err
 }
 
 func TestAnUnknownCommandHaltsOnlyItsReplica(t *testing.T) {
-	inWorld(t, 2, func(t *testing.T, w *world) {
+	inWorld(t, 2 /* groups */, func(t *testing.T, w *world) {
 		w.applyFuncs = outdatedAt(ErrUnknownCommand, 2)
 		w.startAndMeet()
 		w.must(w.proposeNew(2))
@@ -58,7 +59,7 @@ func TestAnUnknownCommandHaltsOnlyItsReplica(t *testing.T) {
 }
 
 func TestAGroupWaitsForOneNodeThatKnowsACommand(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.applyFuncs = outdatedAt(ErrUnknownCommand, 1, 2, 3)
 		w.startAndMeet()
 		wantError(t, w.proposeNew(1), "does not know the command", ErrUnknownOutcome)
@@ -70,7 +71,7 @@ func TestAGroupWaitsForOneNodeThatKnowsACommand(t *testing.T) {
 }
 
 func TestANodeThatWasUpgradedTooLateIsRepaired(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.applyFuncs = outdatedAt(errRefused, 3)
 		w.tune = trimEarly
 		w.startAndMeet()
@@ -91,7 +92,7 @@ func TestANodeThatWasUpgradedTooLateIsRepaired(t *testing.T) {
 }
 
 func TestTwoReplicasThatDifferAreReported(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.founders = []raft.NodeID{1, 2}
 		w.applyFuncs = outdatedAt(errRefused, 1)
 		w.startAndMeet()

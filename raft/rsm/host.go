@@ -51,7 +51,7 @@ type Host struct {
 }
 
 // Open opens the directory and the port. It does not wait for other nodes. The host runs no group
-// until [Host.Group] is called, also after a restart.
+// until [Host.Group] is called, even after a restart.
 func Open(options Options) (*Host, error) {
 	options, err := options.withDefaults()
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 )
 
 func TestBadOptionsAreExplained(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1)
 		const ifGiven = tls.VerifyClientCertIfGiven
 		for wantText, change := range map[string]func(*Options){
@@ -41,7 +41,7 @@ func TestBadOptionsAreExplained(t *testing.T) {
 			_, err := Open(o)
 			wantError(t, err, wantText)
 		}
-		w.start(2) // No failed Open may have kept the port.
+		w.start(2) // This succeeds only if each failed Open has released the port.
 		for wantText, founders := range map[string][]raft.NodeID{
 			"0 founders": nil, "founder twice": {1, 2, 1}, "node id 0": {0}, "already open": {1, 2, 3},
 		} {
@@ -57,7 +57,7 @@ func TestBadOptionsAreExplained(t *testing.T) {
 }
 
 func TestCloseHandsOverAndEndsCalls(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
 		leader, follower, third := w.roles()
 		w.wantAdd(follower, 1)
@@ -93,7 +93,7 @@ func TestCloseHandsOverAndEndsCalls(t *testing.T) {
 }
 
 func TestCloseWaitsForARead(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.founders = []raft.NodeID{1}
 		w.start(1)
 		w.wantAdd(1, 1)
@@ -112,7 +112,7 @@ func TestCloseWaitsForARead(t *testing.T) {
 }
 
 func TestAHostWhoseDiskFailsEnds(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		var broken atomic.Bool
 		w.tune = func(node raft.NodeID, o *Options) {
 			o.fs = errorfs.Wrap(o.fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -133,7 +133,7 @@ func TestAHostWhoseDiskFailsEnds(t *testing.T) {
 }
 
 func TestGossipFindsANodeThatMoves(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		ips := map[raft.NodeID]string{1: ipOf(1), 2: ipOf(2), 3: ipOf(3)}
 		w.tune = func(node raft.NodeID, o *Options) {
 			o.Peers = nil
@@ -167,7 +167,7 @@ func TestStrangersAreRefused(t *testing.T) {
 			o.TLS.Certificates[0] = tlstest.NewCA(t, "other").Node(t, ipOf(4)).TLS(t)
 		},
 	} {
-		inWorld(t, 1, func(t *testing.T, w *world) {
+		inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 			ca := tlstest.NewCA(t, "ours")
 			w.tune = func(node raft.NodeID, o *Options) {
 				o.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Node(t, ipOf(node)).TLS(t)}}

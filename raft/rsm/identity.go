@@ -161,15 +161,15 @@ func (i *identity) flush(progressed bool) error {
 	defer i.mu.Unlock()
 	switch {
 	case progressed:
-		return i.stampLocked(0)
+		return i.stampLocked(0 /* minStamp */)
 	case i.unsaved:
 		return i.saveLocked()
 	}
 	return nil
 }
 
-// copyFor returns the roster and its version. If the node has that version already, the copy lists only that node and
-// this one.
+// copyFor returns the roster and its version, for a greeting to the given node. If that node has seen this version
+// already, the copy lists only that node and this one.
 func (i *identity) copyFor(node raft.NodeID, seenVersion uint64) (roster, uint64) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -180,7 +180,7 @@ func (i *identity) copyFor(node raft.NodeID, seenVersion uint64) (roster, uint64
 	return roster{Self: r.Self, Nodes: maps.Clone(r.Nodes), Gaps: slices.Clone(r.Gaps)}, i.version
 }
 
-// mayHaveDir reports whether a node is known with this directory, or with none.
+// mayHaveDir reports whether the roster has the given directory ID for a node, or no directory ID yet.
 func (i *identity) mayHaveDir(node raft.NodeID, dir string) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()

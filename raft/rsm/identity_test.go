@@ -79,7 +79,7 @@ func (w *world) startAndMeet() {
 }
 
 func TestANodeOfAnEarlierClusterIsRefused(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndMeet()
 		w.wantAdd(3, 2)
 		for _, node := range w.founders {
@@ -109,7 +109,7 @@ func TestANodeThatHasLostCommandsDoesNotVote(t *testing.T) {
 		"node 1 knows node 3 with another directory": func(*world) *vfs.MemFS { return vfs.NewCrashableMem() },
 		"the directory is an older copy":             func(w *world) *vfs.MemFS { return w.copyDisk(3) },
 	} {
-		inWorld(t, 1, func(t *testing.T, w *world) {
+		inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 			w.startAndMeet()
 			disk := wrongDisk(w)
 			w.wantAdd(3, 2)
@@ -137,8 +137,10 @@ func TestANodeThatHasLostCommandsDoesNotVote(t *testing.T) {
 	}
 }
 
+// TestAnEmptyMajorityAsksBeforeItServes restarts two of three nodes with empty disks. They must wait for the slow
+// response of the third node, which shows that their directories are wrong.
 func TestAnEmptyMajorityAsksBeforeItServes(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndMeet()
 		for _, node := range []raft.NodeID{1, 2} {
 			w.kill(node)
@@ -151,7 +153,7 @@ func TestAnEmptyMajorityAsksBeforeItServes(t *testing.T) {
 }
 
 func TestACopyOfARunningNodeStops(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.tune = listOnlyNodeOne
 		w.startAndMeet()
 		w.wantStop(w.twinOf(3), "is already running")
@@ -183,7 +185,7 @@ func (w *world) withHalfOf(node raft.NodeID, dir string, otherDisk *vfs.MemFS) O
 }
 
 func TestTheLogAndTheStateBelongTogether(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.tune = trimEarly
 		w.startAndMeet()
 		time.Sleep(3 * time.Second)
@@ -201,7 +203,7 @@ func listOnlyNodeOne(node raft.NodeID, o *Options) {
 }
 
 func TestNodesLearnAndKeepAddresses(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.tune = listOnlyNodeOne
 		w.founders = []raft.NodeID{1}
 		w.start(1, 2, 3)
@@ -213,7 +215,7 @@ func TestNodesLearnAndKeepAddresses(t *testing.T) {
 		w.kill(3)
 		w.start(2)
 		w.tune = func(node raft.NodeID, o *Options) {
-			listOnlyNodeOne(33, o)
+			listOnlyNodeOne(33, o) // Node 3 moves to a new address.
 			o.Network = w.net.Host(ipOf(33))
 		}
 		w.start(3)
@@ -232,7 +234,7 @@ func TestNodesLearnAndKeepAddresses(t *testing.T) {
 }
 
 func TestOnlyUnneededNodesAreForgotten(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.tune = func(node raft.NodeID, o *Options) {
 			listOnlyNodeOne(node, o)
 			o.forgetAfter = 5 * time.Second
@@ -255,13 +257,13 @@ func TestOnlyUnneededNodesAreForgotten(t *testing.T) {
 }
 
 func TestWrongFoundersAreExplainedAndCorrected(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2)
 		w.wantAdd(1, 1)
 		for _, wrongFounders := range [][]raft.NodeID{{1, 2, 3, 4}, {3}, {1, 3}, {3}, {2, 3}, {1, 2}} {
 			w.founders = wrongFounders
 			w.start(3)
-			// If node 4 is listed, the start waits for it.
+			// The timeout includes startWait, because node 3 waits for node 4 if the list names it.
 			_, err := add(w.timeout(startWait+time.Second), w.groupAt(3), "k")
 			wantError(t, err, fmt.Sprint("other founders: [1 2 3], and this node with ", wrongFounders))
 			w.kill(3)
@@ -276,9 +278,11 @@ func TestWrongFoundersAreExplainedAndCorrected(t *testing.T) {
 	})
 }
 
+// TestFoundersOfAGroupThatHasRunStay checks that a node refuses another list of founders once the group has applied a
+// command, even if the log has been compacted since.
 func TestFoundersOfAGroupThatHasRunStay(t *testing.T) {
 	for _, compacted := range []bool{false, true} {
-		inWorld(t, 1, func(t *testing.T, w *world) {
+		inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 			w.tune = trimEarly
 			w.founders = []raft.NodeID{1}
 			w.start(1)
@@ -294,7 +298,7 @@ func TestFoundersOfAGroupThatHasRunStay(t *testing.T) {
 }
 
 func TestOnlyAdmittedProcessesAreHeard(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndMeet()
 		h := w.node(1)
 		h.stores.identity.mu.Lock()
@@ -309,7 +313,7 @@ func TestOnlyAdmittedProcessesAreHeard(t *testing.T) {
 }
 
 func TestMalformedGreetingsAreRefused(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1)
 		for name, corrupt := range map[string]func(*greeting){
 			"no nodes":      func(g *greeting) { g.Roster.Nodes = nil },
@@ -333,7 +337,7 @@ func TestMalformedGreetingsAreRefused(t *testing.T) {
 }
 
 func TestNothingIsSentToAnAddressThatWasNotGreeted(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2)
 		w.wantAdd(1, 1)
 		for _, node := range []raft.NodeID{1, 2} {
@@ -345,14 +349,14 @@ func TestNothingIsSentToAnAddressThatWasNotGreeted(t *testing.T) {
 }
 
 func TestAFounderThatHasLeftNeverFoundsAgain(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndMeet()
 		w.must(w.groupAt(3).RemoveMember(w.timeout(callMax), 3))
 		w.wantNoReplica(3, 2*upkeepEvery)
 		for _, w.founders = range [][]raft.NodeID{{3}, {1, 3}, {2, 3}, {1, 2, 3, 4}, {1, 2, 3}} {
 			w.kill(3)
 			w.start(3)
-			w.wantNoReplica(3, 0)
+			w.wantNoReplica(3, 0 /* limit */)
 		}
 	})
 }

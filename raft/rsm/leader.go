@@ -48,7 +48,8 @@ func (r *retries) checkEnded(reason error) error {
 	return fmt.Errorf("%w: %v", err, r.group.explain(reason))
 }
 
-// pause waits before the next attempt, at most until the channel wake is closed.
+// pause waits before the next attempt. It returns early if the channel wake is closed. If the replica still knows no
+// leader after inquireAfter attempts, pause also starts to compare the founder list with other nodes.
 func (r *retries) pause(wake <-chan struct{}) {
 	timer := time.NewTimer(backoff.Backoff{First: pauseFirst, Max: pauseMax}.Jittered(r.pauseCount, rand.Uint64()))
 	defer timer.Stop()
@@ -135,7 +136,8 @@ func (g *Group) search(ctx context.Context, timeout time.Duration, r request) (a
 	return a, maybeArrived
 }
 
-// candidates yields all known nodes, first those that are likely to lead.
+// candidates yields the nodes that may lead the group, the most likely first: the last leader that a search has found,
+// the founders, and then all other known nodes.
 func (g *Group) candidates() iter.Seq[raft.NodeID] {
 	return func(yield func(raft.NodeID) bool) {
 		lastLeader := raft.NodeID(g.lastLeader.Load())
@@ -188,5 +190,5 @@ func (g *Group) call(ctx context.Context, abandon <-chan struct{}, node raft.Nod
 func (g *Group) callWithin(ctx context.Context, timeout time.Duration, node raft.NodeID, r request) answer {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return g.call(ctx, nil, node, r)
+	return g.call(ctx, nil /* abandon */, node, r)
 }

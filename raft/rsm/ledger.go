@@ -15,7 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// A decision records a recovery or a deletion of a group. The package comment shows the format.
+// The ledger is the file of all decisions, which record recoveries and deletions of groups. The package comment shows
+// its format.
 const (
 	ledgerName    = "decisions"
 	ledgerVersion = 1

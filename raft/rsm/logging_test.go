@@ -11,7 +11,7 @@ import (
 )
 
 func TestALogThatBlocksStopsNothing(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		out := &blockingLog{released: make(chan struct{})}
 		defer close(out.released)
 		w.tune = func(node raft.NodeID, o *Options) {

@@ -49,7 +49,7 @@ const (
 
 const (
 	commandBytesMax = 8 << 20
-	// resultBytesMax limits a result, which its slot stores until the next proposal.
+	// resultBytesMax limits a result, because the group stores it until the next proposal in the same slot.
 	resultBytesMax = 1 << 20
 	// entryBytesMax limits the changes and results of the commands that share an entry, so that they fit into one batch.
 	// Further commands of the entry are proposed again.
@@ -89,8 +89,8 @@ func checkCommand(b []byte) error {
 	return nil
 }
 
-// machine implements multiraft.StateMachine. Everything that it keeps in memory is also in the store, so it need not
-// write anything for a snapshot.
+// machine implements multiraft.StateMachine. Everything that it keeps between entries is also in the store, so it
+// need not write anything for a snapshot.
 type machine struct {
 	apply ApplyFunc
 	// state has no pending changes between commands.
@@ -113,7 +113,7 @@ func (m *machine) Committed(raft.Index)     { m.onCommitted(m.phase) }
 // Restored clears the cached serials, because a snapshot may have later ones, and reads the phase record.
 func (m *machine) Restored(r *statestore.Replica) (err error) {
 	m.serials = nil
-	// The snapshot may have repaired the damage that caused the error.
+	// Forget an earlier read error, because the snapshot may have repaired the damage that caused it.
 	m.state.err = nil
 	m.phase, err = readPhase(r.Get)
 	return err

@@ -36,7 +36,7 @@ func (m *soloMachine) applyTicket(t ticket, command string) (string, error) {
 	results := make([]any, 1)
 	entry := multiraft.Applied{Stamp: 1500, Commands: [][]byte{encodeCommand(t, []byte(command))}, Waited: true}
 	err := m.Apply(b, entry, results)
-	b.SetApplied(m.index, 1, raft.Membership{})
+	b.SetApplied(m.index, 1 /* term */, raft.Membership{})
 	if err := errors.Join(err, b.Commit()); err != nil {
 		return "", err
 	}
@@ -50,6 +50,7 @@ func (m *soloMachine) applyNext(command string) (string, error) {
 
 func TestASlotAppliesEachSerialOnce(t *testing.T) {
 	m := newSoloMachine(counters)
+	// The fields of a ticket are node, slot, boot and number. The last two form the serial.
 	for _, step := range []struct {
 		name          string
 		ticket        ticket
@@ -77,7 +78,7 @@ func TestASlotAppliesEachSerialOnce(t *testing.T) {
 // machine must use the snapshot's serial.
 func TestASnapshotReplacesTheSerials(t *testing.T) {
 	lagging, leader := newSoloMachine(counters), newSoloMachine(counters)
-	first, second := ticket{1, 0, 5, 1}, ticket{1, 0, 5, 2}
+	first, second := ticket{node: 1, boot: 5, number: 1}, ticket{node: 1, boot: 5, number: 2}
 	lagging.applyTicket(first, "add k")
 	leader.applyTicket(first, "add k")
 	leader.applyTicket(second, "add k")
@@ -90,7 +91,7 @@ func TestASnapshotReplacesTheSerials(t *testing.T) {
 	}
 }
 
-// TestManyChanges runs a command with more than changesKeptMax changes, which are stored differently.
+// TestManyChanges runs a command with so many changes that they are indexed by a map, and their list is not reused.
 func TestManyChanges(t *testing.T) {
 	const keyCount = 2 * changesKeptMax
 	value := func(key, round int) string { return strings.Repeat(fmt.Sprint(round), key) }
@@ -209,7 +210,7 @@ func wantKeys(t *rapid.T, keys func(func(string, []byte) bool), model map[string
 }
 
 func TestBadRequestsChangeNothing(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
 		leader, follower, _ := w.roles()
 		w.wantAdd(follower, 1)

@@ -13,7 +13,7 @@ import (
 
 // AddMember gives a node a replica of the group, and returns when that replica has caught up and votes. The node must
 // be running, and must have opened the group. Any node may call AddMember, including the new one. It does nothing if
-// the node is a member.
+// the node is already a member.
 //
 // If ctx ends first, the node may remain in Status.Joining: it gets the log, but does not vote. Call AddMember again,
 // or RemoveMember.
@@ -26,7 +26,7 @@ func (g *Group) AddMember(ctx context.Context, node raft.NodeID) error {
 
 // RemoveMember takes a node out of the group. The node deletes its replica, now or when it is back. Any
 // node may call it. It does nothing if the node is not a member, and refuses to remove the last one.
-// It waits until a majority of the remaining members is up.
+// It makes the change only when a majority of the remaining members is up, and waits for that.
 //
 // If ctx ends first, the node may still be removed.
 func (g *Group) RemoveMember(ctx context.Context, node raft.NodeID) error {

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+// wantMembers waits until the status of group 1 at a node lists exactly the given members, and no joining node.
 func (w *world) wantMembers(node raft.NodeID, want ...raft.NodeID) {
 	w.t.Helper()
 	wait.WithinPromise(w.t, time.Second, func() error {
@@ -39,7 +40,7 @@ func (w *world) wantNoReplica(node raft.NodeID, limit time.Duration) {
 func trimEarly(_ raft.NodeID, o *Options) { o.limits.LogKeepBytes = 1 }
 
 func TestAGroupMovesToOtherNodes(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.tune = trimEarly
 		w.start(1, 2, 3)
 		w.wantAdd(1, 1)
@@ -61,7 +62,7 @@ func TestAGroupMovesToOtherNodes(t *testing.T) {
 
 		w.kill(1)
 		w.start(1) // A removed founder must not found the group again.
-		w.wantNoReplica(1, 0)
+		w.wantNoReplica(1, 0 /* limit */)
 		w.wantAdd(1, 2)
 		w.must(w.groupAt(1).AddMember(w.timeout(callMax), 1))
 		w.wantRead(1, 2)
@@ -69,7 +70,7 @@ func TestAGroupMovesToOtherNodes(t *testing.T) {
 }
 
 func TestAMemberThatWasAwayLearnsOfItsRemoval(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
 		w.wantAdd(3, 1)
 		removeWhileAway := func() {
@@ -88,8 +89,8 @@ func TestAMemberThatWasAwayLearnsOfItsRemoval(t *testing.T) {
 	})
 }
 
-func TestAMemberThatAsksKeepsItsReplica(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+func TestAMemberThatChecksForItsRemovalKeepsItsReplica(t *testing.T) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
 		leader, follower, _ := w.roles()
 		w.wantAdd(follower, 1)
@@ -101,7 +102,7 @@ func TestAMemberThatAsksKeepsItsReplica(t *testing.T) {
 }
 
 func TestChangesThatWouldStopAGroupAreRefused(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
 		w.roles()
 		wantError(t, w.groupAt(1).AddMember(t.Context(), 0), "want 1 to 65535")
@@ -118,7 +119,7 @@ func TestChangesThatWouldStopAGroupAreRefused(t *testing.T) {
 }
 
 func TestOtherFoundersAreKeptApart(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.start(1, 2)
 		w.wantAdd(1, 1)
 		w.founders = []raft.NodeID{1, 2, 3, 4}

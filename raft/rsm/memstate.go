@@ -55,11 +55,11 @@ func (m *MemState) Apply(apply ApplyFunc, command []byte) (result []byte, err er
 	if !first.equals(second) {
 		return nil, errNotDeterministic
 	}
-	batch.SetApplied(1, 1, raft.Membership{})
+	batch.SetApplied(1 /* index */, 1 /* term */, raft.Membership{})
 	if err := batch.Commit(); err != nil {
 		return nil, err
 	}
-	m.disk.Flush() // The model keeps all versions that are not flushed.
+	m.disk.Flush() // This frees memory, because the model keeps every version until it is flushed.
 	return decodeOutcome(first.outcome)
 }
 

@@ -13,13 +13,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-func TestMistakes(t *testing.T) { runMistakes(t, 1, 1) }
+func TestMistakes(t *testing.T) { runMistakes(t, 1 /* seed */, 1 /* rounds */) }
 
 // runMistakes has three nodes increment and read a counter, while an operator makes each mistake the given number of
 // times, in random order and together with crashes and partitions. One node that can detect the mistake stays
 // reachable. Each mistake must cause a clear error, and the history must be linearizable.
 func runMistakes(t *testing.T, seed uint64, rounds int) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		m := mistakes{faults: faults{world: w, random: rand.New(rand.NewPCG(seed, 0))}}
 		m.runOtherCluster()
 		w.start(1, 2, 3)

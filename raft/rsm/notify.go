@@ -90,8 +90,8 @@ func (g *Group) runJob(ctx context.Context, state *localState, job func(context.
 // cutOffEvery is how often a leader with a job checks that it reaches a majority.
 const cutOffEvery = 500 * time.Millisecond
 
-// wakeIfCutOff makes an idle leader step down if it loses its majority. Otherwise it would stay idle, and its job would
-// never be canceled.
+// wakeIfCutOff wakes an idle leader that has lost contact with its majority, so that it steps down. Otherwise it would
+// stay the leader, and its job would never be canceled.
 func (g *Group) wakeIfCutOff(ctx context.Context, state *localState) {
 	for tick.Sleep(ctx, cutOffEvery) == nil {
 		if s, exists := g.host.raft.Status(g.id); exists && !s.HasQuorum {

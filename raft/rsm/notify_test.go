@@ -13,7 +13,7 @@ import (
 )
 
 func TestWatchSeesTheLatestState(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3)
 		var seenCount atomic.Int64
 		watchResult := make(chan error, 1)
@@ -38,9 +38,9 @@ func TestWatchSeesTheLatestState(t *testing.T) {
 }
 
 func TestAJobFollowsTheLeadership(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3)
-		var running [4]atomic.Bool
+		var running [4]atomic.Bool // The index is the node ID. Node 2 is the preferred leader.
 		results := make(chan error, 3)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -70,7 +70,7 @@ func TestAJobFollowsTheLeadership(t *testing.T) {
 }
 
 func TestStatusAndStatsShowLostNodes(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3)
 		if s := w.node(2).Stats(); s.Leaders != 1 || s.CommandsProposed == 0 || s.LogBytes == 0 || s.Degraded+s.Unavailable > 0 {
 			t.Errorf("a healthy group has the statistics %+v", s)

@@ -27,7 +27,7 @@ type Options struct {
 	// Dir holds the log and the state of all groups. Open creates it if necessary.
 	Dir string
 	// Self is this node's id, from 1 to 65535. It is permanently tied to Dir. If a node loses Dir, it must
-	// come back under a new id, because it has forgotten its votes. The others refuse the old one.
+	// come back under a new id, because it has forgotten its votes. The other nodes refuse the old id.
 	Self raft.NodeID
 	// Peers has the HOST:PORT of the nodes, and may include this one. Nodes tell each other the addresses that they
 	// know, and keep them in Dir. So a new node needs to list only one running node.
@@ -45,7 +45,7 @@ type Options struct {
 	Banned []raft.NodeID
 
 	// GossipListen turns gossip on, at this HOST:PORT with TCP and UDP. Nodes then find each other
-	// without Peers, also after their addresses have changed.
+	// without Peers, even after their addresses have changed.
 	GossipListen string
 	// Join has the gossip addresses of some other nodes.
 	Join []string

@@ -59,7 +59,7 @@ type peer struct {
 
 // open begins to connect to Options.Peers, and to the nodes of the roster.
 func (ps *peers) open(h *Host) error {
-	r, _ := h.stores.identity.copyFor(0, 0)
+	r, _ := h.stores.identity.copyFor(0 /* node */, 0 /* seenVersion */)
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	ps.host = h
@@ -81,8 +81,8 @@ func (ps *peers) open(h *Host) error {
 	return nil
 }
 
-// learn records an address from gossip or from a third node, unless a later process of the node is known or the current
-// address works.
+// learn records an address from gossip or from a third node. For a known node, it does so only if the address belongs to
+// a later process and the node is not connected.
 func (ps *peers) learn(node raft.NodeID, addr string, boot uint64) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -99,7 +99,7 @@ func (ps *peers) learnAll(r *roster) {
 
 // announceRoster connects to the nodes that are new in the roster, and tells all nodes about them.
 func (ps *peers) announceRoster() {
-	r, _ := ps.host.stores.identity.copyFor(0, 0)
+	r, _ := ps.host.stores.identity.copyFor(0 /* node */, 0 /* seenVersion */)
 	ps.learnAll(&r)
 	ps.regreet(ps.nodes())
 }
@@ -115,7 +115,7 @@ func (ps *peers) regreet(nodes []raft.NodeID) {
 	}
 }
 
-// updateAddrLocked sets the address of a node, unless it is invalid, or Options.Peers has one.
+// updateAddrLocked sets the address of a node, unless the address is invalid or Options.Peers fixes it.
 func (ps *peers) updateAddrLocked(node raft.NodeID, addr string, boot uint64) {
 	if !ps.host.options.mayConnect(node) || checkNode(node) != nil || checkAddr(addr) != nil {
 		return
@@ -214,7 +214,8 @@ func (ps *peers) keepConnected(node raft.NodeID, p *peer) {
 	}
 }
 
-// keepGreeting greets a node whenever p.wake is signaled, until ctx ends or either node refuses the other.
+// keepGreeting greets a node whenever p.wake is signaled, until ctx ends or a greeting fails. A greeting that times
+// out is repeated.
 func (ps *peers) keepGreeting(ctx context.Context, node raft.NodeID, p *peer, exchanged versions) {
 	for {
 		select {
@@ -257,7 +258,7 @@ func (ps *peers) runStream(node raft.NodeID, p *peer) (accepted bool) {
 	var senders sync.WaitGroup
 	senders.Go(func() {
 		defer cancel()
-		// receiveAll returns the same error.
+		// The error can be ignored, because receiveAll below then fails too.
 		_ = s.out.drain(ctx, grpcStream)
 	})
 	senders.Go(func() {

@@ -32,12 +32,12 @@ type Loss struct {
 	// Last is the last log entry that is kept. No surviving node can tell how many entries came after it.
 	Last raft.Index
 	// Token is passed to [Group.Recover] to accept this loss. It is valid for one recovery of this group at this node,
-	// also after a restart. So it does no harm if it is left in a program's flags.
+	// even after a restart. So it does no harm if it is left in a program's flags.
 	Token string
 }
 
 // PlanRecovery checks whether the group has lost its majority, and whether this node has the best replica
-// that is left. It asks all known nodes for 5 to 13 seconds, and changes nothing. If a recovery is not
+// that is left. It queries all known nodes, which takes 5 to 13 seconds, and changes nothing. If a recovery is not
 // needed or belongs on another node, the error says so.
 func (g *Group) PlanRecovery(ctx context.Context) (Loss, error) {
 	loss, _, err := g.planRecovery(ctx)
@@ -69,8 +69,8 @@ func (g *Group) Recover(ctx context.Context, acceptLoss string) error {
 	return nil
 }
 
-// applyRecovery records a recovery before it changes the replica, so that no crash leaves a recovered group whose
-// old replicas are not fenced.
+// applyRecovery records a recovery in the ledger, and then changes the replica. In this order, the old replicas of a
+// recovered group are fenced even if the node crashes in between.
 func (g *Group) applyRecovery(ctx context.Context, recovery decision) error {
 	h := g.host
 	if err := h.lifetime.enter(); err != nil {

@@ -52,7 +52,7 @@ func (w *world) awaitNoReplica(nodes ...raft.NodeID) {
 }
 
 func TestLostReplicasThatReturnFormNoSecondGroup(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3)
 		w.kill(1)
 		w.kill(2)
@@ -85,7 +85,7 @@ func TestLostReplicasThatReturnFormNoSecondGroup(t *testing.T) {
 }
 
 func TestNeedlessRecoveriesAreRefused(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3, 4)
 		w.wantNoRecovery(4, "not a member")
 		w.kill(1)
@@ -95,14 +95,14 @@ func TestNeedlessRecoveriesAreRefused(t *testing.T) {
 		w.wantNoRecovery(3, "node 2 is not lost: it answers the pings of node 4")
 		w.net.HealAll()
 		w.kill(2)
-		w.groups = 0
+		w.groups = 0 // Node 2 starts, but does not open the group.
 		w.start(2)
 		w.wantNoRecovery(3, "node 2 has a replica that does not run")
 	})
 }
 
 func TestOnlyTheBestSurvivorRecovers(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.founders = []raft.NodeID{1, 2, 3, 4, 5}
 		w.startAndAddOne(w.founders...)
 		w.kill(4)
@@ -122,7 +122,7 @@ func TestOnlyTheBestSurvivorRecovers(t *testing.T) {
 }
 
 func TestFencedReplicasAreKeptIfTheSurvivorIsLostToo(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3, 4)
 		w.kill(1)
 		w.kill(2)
@@ -138,7 +138,7 @@ func TestFencedReplicasAreKeptIfTheSurvivorIsLostToo(t *testing.T) {
 }
 
 func TestTwoRecoveriesStopBothSides(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3)
 		w.kill(2)
 		w.isolate(3)
@@ -158,7 +158,7 @@ func TestTwoRecoveriesStopBothSides(t *testing.T) {
 }
 
 func TestACrashInARecoveryLeavesTheGroupFenced(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3)
 		w.kill(2)
 		w.kill(3)
@@ -175,7 +175,7 @@ func TestACrashInARecoveryLeavesTheGroupFenced(t *testing.T) {
 }
 
 func TestTheOldMajorityCannotHarmARecoveredGroup(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3)
 		w.isolate(3)
 		w.recoverAt(3)
@@ -186,13 +186,14 @@ func TestTheOldMajorityCannotHarmARecoveredGroup(t *testing.T) {
 			decisions, _ := w.node(3).ledger.decisionsAfter(0)
 			return len(decisions) == 2
 		})
-		wantError(t, w.groupAt(3).join(w.groupAt(3).founders.member(9, 3).Replica), "recovered without")
+		wantError(t, w.groupAt(3).join(w.groupAt(3).founders.member(9 /* epoch */, 3 /* node */).Replica), "recovered without")
 		w.wantAdd(3, 2)
 	})
 }
 
 func TestADeletedGroupStaysDeleted(t *testing.T) {
-	inWorld(t, 2, func(t *testing.T, w *world) {
+	inWorld(t, 2 /* groups */, func(t *testing.T, w *world) {
+		// wantGroups checks which groups a node lists.
 		wantGroups := func(node raft.NodeID, want ...raft.GroupID) {
 			t.Helper()
 			if got := w.node(node).Groups(); !slices.Equal(got, want) {
@@ -214,7 +215,7 @@ func TestADeletedGroupStaysDeleted(t *testing.T) {
 		w.kill(1)
 		w.kill(2)
 		w.kill(4)
-		w.groups = 0
+		w.groups = 0 // From now on, nodes start without opening any group.
 		w.start(3)
 		wantGroups(3, 1, 2)
 		w.start(4)
@@ -230,7 +231,7 @@ func TestADeletedGroupStaysDeleted(t *testing.T) {
 }
 
 func TestAHaltedSurvivorIsNotPassedOver(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.founders = []raft.NodeID{1, 2, 3, 4, 5}
 		w.applyFuncs = outdatedAt(ErrUnknownCommand, 5)
 		w.startAndAddOne(w.founders...)
@@ -246,7 +247,7 @@ func TestAHaltedSurvivorIsNotPassedOver(t *testing.T) {
 }
 
 func TestAGroupRecoversFromOlderCopies(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3)
 		// Mark each log as suspect, as a host does when it finds an older copy of its directory.
 		for _, node := range w.founders {
@@ -264,7 +265,7 @@ func TestAGroupRecoversFromOlderCopies(t *testing.T) {
 }
 
 func TestDecisionsStayInTheirCluster(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3)
 		for _, node := range w.founders {
 			w.kill(node)
@@ -281,10 +282,11 @@ func TestDecisionsStayInTheirCluster(t *testing.T) {
 }
 
 func TestAHostWaitsForDecisionsThatAreUnderWay(t *testing.T) {
-	inWorld(t, 1, func(t *testing.T, w *world) {
+	inWorld(t, 1 /* groups */, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3)
 		w.kill(1)
 		w.kill(2)
+		// Many decisions and a slow link make the recovery reach nodes 1 and 2 late.
 		var deletions []decision
 		for id := range raft.GroupID(5000) {
 			deletions = append(deletions, decision{group: groupName{id: 100 + id}})

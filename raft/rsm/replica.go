@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// membersMax is the limit of package raft.
+	// membersMax is the largest number of members that package raft allows in a group.
 	membersMax = 32
 
 	// The parts of a replica id; see the package comment.
@@ -66,7 +66,7 @@ func epochOf(replica raft.ReplicaID) uint64 { return uint64(replica) >> epochShi
 func (f founders) membership() raft.Membership {
 	m := raft.Membership{Epoch: 1}
 	for _, node := range f.nodes {
-		m.Voters = append(m.Voters, f.member(1, node))
+		m.Voters = append(m.Voters, f.member(1 /* epoch */, node))
 	}
 	return m
 }
@@ -131,10 +131,10 @@ func (g *Group) resume() error {
 		return nil
 	}
 	if g.host.stores.log.Highest(g.id) != 0 {
-		// The node has left the group.
+		// The node once had a replica and has left the group. It must not found the group again.
 		return nil
 	}
-	return g.start(g.founders.member(1, self).Replica, g.founders.membership())
+	return g.start(g.founders.member(1 /* epoch */, self).Replica, g.founders.membership())
 }
 
 // start starts a replica. The caller must hold g.replacing.

@@ -24,8 +24,8 @@ const (
 // The data reaches the replicas through the log.
 //
 // The keys appear all at once, after the backup's checksum is verified. Until then, reads and commands may
-// fail with [ErrRestoring]. After an error the group is empty again, which may take five seconds beyond
-// the end of ctx. There are two exceptions:
+// fail with [ErrRestoring]. After an error, Restore removes the keys that it has written, which may take up to
+// five seconds after ctx has ended. There are two exceptions:
 //
 //   - If the error matches ErrRestoring, or the process has died, the group may go on refusing calls. Call
 //     Restore again, at any node.
@@ -88,7 +88,7 @@ func (r *restorer) send(ctx context.Context, nextStage stage) error {
 	r.pieces = r.pieces[:0]
 	_, err := r.group.propose(ctx, controlVersion, command)
 	if nextStage != stageServing && errors.Is(err, ErrUnknownOutcome) {
-		// The restore has failed, whatever becomes of this part.
+		// Only the last part completes a restore. So this one has failed, whether or not the part takes effect.
 		return cmp.Or(r.group.host.Err(), ctx.Err(), errInterrupted)
 	}
 	return err

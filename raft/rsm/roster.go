@@ -63,7 +63,7 @@ func (n nodeRecord) check(node raft.NodeID) error {
 	return nil
 }
 
-// isAlone reports whether no other node has ever been admitted with its directory.
+// isAlone reports whether this node's own directory is the only one in the roster.
 func (r *roster) isAlone() bool {
 	for node, record := range r.Nodes {
 		if node != r.Self && record.Dir != "" {
@@ -103,8 +103,8 @@ func (r *roster) drop(nodes []raft.NodeID) {
 	}
 }
 
-// hasSkipped reports whether another node has seen a stamp that this directory never issued, which means that the
-// directory is an older copy.
+// hasSkipped reports whether the other roster has a stamp of this node that this directory never issued. The directory
+// is then an older copy.
 func (r *roster) hasSkipped(other *roster) bool {
 	seenRecord := other.Nodes[r.Self]
 	if seenRecord.Dir != r.ownRecord().Dir {

@@ -17,8 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestLongRows covers the rows of the tables of faults in docs/raft-faults.md that no quick test covers. Node 2 leads
-// when a fault begins.
+// TestLongRows tests the faults that are listed in the tables of docs/raft-faults.md and have no quick test. Each case
+// is one row of those tables. Node 2 leads when a fault begins.
 func TestLongRows(t *testing.T) {
 	for name, row := range map[string]func(*testing.T, *world){
 		"killed while starting": func(_ *testing.T, w *world) {
@@ -111,7 +111,7 @@ func TestLongRows(t *testing.T) {
 			time.Sleep(2 * stampEvery)
 			w.kill(3)
 			w.flipBit(3, "data/log/segments", []byte("add k"))
-			w.flipBit(3, "data/log", []byte("FLVO"))
+			w.flipBit(3, "data/log", []byte("FLVO")) // This is the magic number of the file with the votes.
 			w.wantStop(w.options(3), "votes")
 		},
 		"different records at all replicas": func(t *testing.T, w *world) {
@@ -198,7 +198,7 @@ func TestLongRows(t *testing.T) {
 			w.wantAdd(1, 2)
 		},
 	} {
-		t.Run(name, func(t *testing.T) { inWorld(t, 1, row) })
+		t.Run(name, func(t *testing.T) { inWorld(t, 1 /* groups */, row) })
 	}
 }
 

@@ -185,7 +185,7 @@ func (g *Group) serveProposal(command []byte, done func(answer)) {
 	})
 }
 
-// serveTask carries out a request that has to wait.
+// serveTask carries out a request that may block. It runs in a goroutine of its own.
 func (g *Group) serveTask(r request) answer {
 	switch {
 	case r.op == opMembership:

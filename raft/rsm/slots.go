@@ -29,7 +29,7 @@ func (s *slots) take(ctx context.Context) (slot uint16, number uint64, err error
 	select {
 	case s.inUse <- struct{}{}:
 	default:
-		// There is no need to watch for the end of the host, because all slots are released then.
+		// This wait also ends if the host ends, because the running proposals then return and release their slots.
 		select {
 		case s.inUse <- struct{}{}:
 		case <-ctx.Done():

@@ -47,8 +47,8 @@ func (h *Host) serveDecisions(s grpc.ServerStream) error {
 	}
 }
 
-// followDecisions returns when this node has all decisions of another one. It goes on receiving new ones
-// until ctx ends, and calls onBroken if the stream fails.
+// followDecisions returns when this node has all decisions of another one. It then receives new decisions in the
+// background until ctx ends or the stream fails, and finally calls onBroken.
 func (h *Host) followDecisions(ctx context.Context, node raft.NodeID, onBroken func()) error {
 	stream, err := h.peers.dial(ctx, node, decisionsStream())
 	if err == nil {

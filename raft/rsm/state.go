@@ -82,7 +82,7 @@ func (v *View) Prefix(prefix string) iter.Seq2[string, []byte] {
 }
 
 // Range iterates in byte order over the keys from start up to, but not including, end. If end is empty, there is no
-// upper bound. A command may change keys in the loop, which still sees them as they were when it began.
+// upper bound. A command may change keys inside the loop. The loop still sees the keys as they were at its start.
 func (v *View) Range(start, end string) iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
 		v.mustBeValid()
@@ -145,7 +145,7 @@ func (s *State) change(key string, value []byte) {
 	s.changes.put(key, value)
 }
 
-// Time returns when the leader put the command into the log, in UTC and whole milliseconds. Use it in
+// Time returns the time at which the leader put the command into the log, in UTC and whole milliseconds. Use it in
 // place of time.Now, because it is the same at all replicas. It is the median of the members' clocks,
 // and goes back if they do.
 func (s *State) Time() time.Time { return time.UnixMilli(s.stamp).UTC() }

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// cacheBytes is the memory for blocks of the state on disk.
+// cacheBytes is the size of the state store's block cache, without the memory for Pebble's memtables.
 const cacheBytes = 128 << 20
 
 // stores are a host's data on disk.
@@ -20,7 +20,7 @@ type stores struct {
 	log    *logstore.Store
 	states *statestore.Store
 
-	// logDamaged is signaled when a read of the log finds damage that the file check has not seen yet.
+	// logDamaged is signaled when a read of the log finds damage, so that Host.checkFiles checks the files early.
 	logDamaged chan struct{}
 
 	identity identity

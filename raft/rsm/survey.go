@@ -17,7 +17,7 @@ const surveyWait = 2 * time.Second
 
 // report describes a node's replica of a group. It is the JSON response to opInspect.
 type report struct {
-	// Obstacle says why the node cannot describe a replica that it may have.
+	// Obstacle, if not empty, says why the node cannot report on a replica that it may have. It rules out a recovery.
 	Obstacle string
 	// Reaches lists the members named in the request that answer the node's pings.
 	Reaches []raft.NodeID
@@ -110,7 +110,7 @@ func (g *Group) survey(ctx context.Context, nodes []raft.NodeID, m raft.Membersh
 // askForReport returns nil if the node does not answer.
 func (g *Group) askForReport(ctx context.Context, node raft.NodeID, question request) *report {
 	for retry := g.retries(ctx); retry.checkEnded(nil) == nil && !g.host.transport.Silent(node); retry.pause(nil) {
-		switch a := g.call(ctx, nil, node, question); a.status {
+		switch a := g.call(ctx, nil /* abandon */, node, question); a.status {
 		case statusRefused:
 			return &report{Obstacle: obstacleOld}
 		case statusOK:

@@ -12,8 +12,10 @@ import (
 )
 
 const (
+	// upkeepEvery is how often a host checks its replicas.
 	upkeepEvery = 2 * time.Second
-	stampEvery  = 2 * time.Second
+	// stampEvery is how often a host issues a stamp while it applies entries.
+	stampEvery = 2 * time.Second
 	// upkeepWait is the timeout of maintenance requests.
 	upkeepWait = 500 * time.Millisecond
 
@@ -55,8 +57,8 @@ func (h *Host) shouldLead(s multiraft.GroupStatus) bool {
 	return preferred.Replica == s.Key.Replica && s.Role == raft.Follower && !hasUnreachable && canLead
 }
 
-// checkRemoved deletes the replica if the group has removed it. A replica that was down during its removal is never
-// notified.
+// checkRemoved asks the leader whether the group has removed the replica, and deletes it if so. This is needed because
+// nobody notifies a replica that was down during its removal.
 func (g *Group) checkRemoved(ctx context.Context, replica raft.ReplicaID) {
 	a, _ := g.search(ctx, upkeepWait, g.request(opMembership, nil))
 	if a.status != statusOK {

@@ -186,7 +186,7 @@ func (w *world) isolate(node raft.NodeID) {
 	}
 }
 
-// roles waits until the founders know the preferred leader of group 1, and returns it and the two others.
+// roles waits until all founders know node 2 as the leader of group 1, which prefers that node. It returns 2, 1 and 3.
 func (w *world) roles() (leader, follower, third raft.NodeID) {
 	w.t.Helper()
 	wait.WithinPromise(w.t, 5*time.Second, func() error {
