@@ -41,7 +41,7 @@ func BenchmarkApply(b *testing.B) {
 						writeBatch.Set(session, value[:16])
 						n++
 					}
-					writeBatch.SetApplied(raft.Index(n), 1, membership())
+					writeBatch.SetApplied(raft.Index(n), 1 /* term */, membership())
 					if err := writeBatch.Commit(); err != nil {
 						b.Fatal(err)
 					}
@@ -107,7 +107,7 @@ func BenchmarkGetFromFiles(b *testing.B) {
 	for _, n := range rand.Perm(keys) {
 		put(b, r, 1, fmt.Sprintf("%s=%s", numberedKey(n), noise(1000)(n)))
 	}
-	if err := s.Reclaim(false, neverEnoughSpace); err != nil {
+	if err := s.Reclaim(false /* onlyDeleted */, neverEnoughSpace); err != nil {
 		b.Fatal(err)
 	}
 	b.ReportAllocs()

@@ -33,7 +33,8 @@ type separation struct {
 	// enabled is true from feature level 5 on. Older releases would panic if a blob file were damaged, or if the disk
 	// became full while one is written.
 	enabled atomic.Bool
-	// mayRewrite is true while Pebble may rewrite blob files. A failure clears it, because Pebble would retry at once.
+	// mayRewrite is true while Pebble may rewrite blob files. A failed rewrite clears it, because Pebble would otherwise
+	// retry at once.
 	mayRewrite atomic.Bool
 	// reclaiming is true while Reclaim waits for rewrites.
 	reclaiming atomic.Bool
@@ -51,7 +52,7 @@ func (e *pebbleEngine) separationPolicy() pebble.ValueSeparationPolicy {
 		Enabled: s.enabled.Load(), MinimumSize: s.bytesMin, MaxBlobReferenceDepth: referenceDepthMax, TargetGarbageRatio: garbageMax,
 	}
 	if len(e.damage.damageMap.Load().files) > 0 {
-		policy.MaxBlobReferenceDepth = math.MaxInt // A compaction that copies no value cannot fail at a damaged one.
+		policy.MaxBlobReferenceDepth = math.MaxInt // Compactions then copy no values, so a damaged value cannot make them fail.
 	}
 	switch {
 	case !s.mayRewrite.Load():
@@ -90,9 +91,9 @@ func blobNumberIn(fs vfs.FS, path string) (file uint64, ok bool) {
 	return numberBefore(".blob", fs, path)
 }
 
-// pinVersion returns Pebble's list of files, which stays valid until the returned function release is called. That list
-// is the only record of the live blob files. The argument currentVersion must be db.DebugCurrentVersion. It is a
-// parameter because its result type is internal to Pebble.
+// pinVersion returns Pebble's current version, that is, its list of files. The list stays valid until the returned
+// function release is called. It is the only record of the live blob files. The argument currentVersion must be
+// db.DebugCurrentVersion. It is a parameter because its result type is internal to Pebble.
 func pinVersion[V comparable](db *pebble.DB, currentVersion func() V) (version V, release func()) {
 	for {
 		version = currentVersion()

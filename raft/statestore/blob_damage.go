@@ -70,7 +70,7 @@ func (e *pebbleEngine) lostKeys(t pebble.SSTableInfo, f blobFile, isLost func(bl
 	if err != nil {
 		return nil, err
 	}
-	e.damage.reports.add(fileNumber(t), tableDamage.cause, false)
+	e.damage.reports.add(fileNumber(t), tableDamage.cause, false /* inCompaction */)
 	readable := spans{boundsOf(t)}
 	for _, s := range tableDamage.spans {
 		readable = readable.without(s)

@@ -10,7 +10,7 @@ const (
 	// deletedSpansMax limits the number of ranges that wait for a compaction. Further ranges
 	// are left to Pebble.
 	deletedSpansMax = 1 << 14
-	// deletedKeyBytesMax limits the combined size of the bounds of such a range.
+	// deletedKeyBytesMax limits the combined size of the two bounds of a range in the queue.
 	deletedKeyBytesMax = 256
 	// deletedBytesMin is the size from which a range is worth a compaction.
 	deletedBytesMin = 1 << 20
@@ -65,8 +65,8 @@ func (e *pebbleEngine) compactDeleted() error {
 	return nil
 }
 
-// isWorthCompacting reports whether a deleted span is large, and whether the separated values of the tables
-// that overlap it amount to at least half of its size.
+// isWorthCompacting reports whether a deleted span is large and consists mainly of separated values. For the latter,
+// the separated values of the tables that overlap the span must amount to at least half of its size.
 func (e *pebbleEngine) isWorthCompacting(s span) bool {
 	sizes, _ := e.separatedSizes(s)
 	var separatedBytes float64

@@ -31,7 +31,8 @@ const rewriteWrites vfs.DiskWriteCategory = "pebble-blob-file-rewrite"
 // lastWriteRetry is the pause before the last write to a blob file is tried again on a full disk.
 const lastWriteRetry = 100 * time.Millisecond
 
-// blobDamage is an error for which IsDamage is true. It does not wrap its cause, so that Pebble does not recognize it.
+// blobDamage is an error for which IsDamage is true. It does not wrap its cause, so that Pebble does not treat it as
+// corruption.
 type blobDamage struct {
 	path  string
 	cause error
@@ -74,7 +75,8 @@ func (f reportingBlob) ReadAt(p []byte, offset int64) (int, error) {
 
 // blobReadFailed reports a failed read, and returns the error for Pebble.
 func (e *pebbleEngine) blobReadFailed(file uint64, err error) error {
-	if calledBy("(*FileRewriter).CopyBlock") { // A rewrite cannot be aborted. checkRewrite could still read this block.
+	if calledBy("(*FileRewriter).CopyBlock") {
+		// A rewrite cannot be aborted. This is rare, because checkRewrite has just read the block successfully.
 		e.halt(fmt.Errorf("rewrite %s: %w", e.blobPath(file), err))
 	}
 	if !IsDamage(err) {
@@ -91,7 +93,7 @@ func (e *pebbleEngine) blobReadFailed(file uint64, err error) error {
 // the store instead.
 func (e *pebbleEngine) reportDamage(file uint64, path string, cause error) {
 	if e.survivesDamage() {
-		e.damage.reports.add(file, cause, false)
+		e.damage.reports.add(file, cause, false /* inCompaction */)
 	} else {
 		e.stop.Fail(fmt.Errorf("stored data is damaged: %s: %w", path, cause))
 	}
@@ -140,7 +142,7 @@ func (f *createdBlob) Write(p []byte) (writtenBytes int, err error) {
 			return writtenBytes, err
 		}
 		f.fs.engine.stop.NoteFull()
-		if !f.fs.engine.sleep(lastWriteRetry) { // Otherwise Close would block until disk space is freed.
+		if !f.fs.engine.sleep(lastWriteRetry) { // Give up if the store closes, so that Close does not wait for disk space.
 			return writtenBytes, f.haltOn(err)
 		}
 	}

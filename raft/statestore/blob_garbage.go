@@ -165,7 +165,7 @@ func (e *pebbleEngine) resumeRewrites(shouldStop func() bool) (err error) {
 	return err
 }
 
-// hasGarbage reports whether the blob files have more dead values than Reclaim leaves.
+// hasGarbage reports whether the share of dead values in the blob files is above the target of Reclaim.
 func (e *pebbleEngine) hasGarbage() bool { return garbageShare(e.db.Metrics()) > garbageMaxReclaiming }
 
 // garbageShare returns the share of dead values in all blob files.

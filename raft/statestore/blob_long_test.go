@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// The write buffers are as large as on a node with 512 MiB of memory. The limits below cover only this
-// store. On a node, the Raft log writes each byte once more.
+// TestLongBytesOfLargeValues limits the bytes that the store writes and keeps for large values, as percentages of the
+// data. The write buffers are as large as on a node with 512 MiB of memory. The limits cover only this store. On a
+// node, the Raft log writes each byte once more.
 func TestLongBytesOfLargeValues(t *testing.T) {
 	const keys, valueBytes, shards = 4096, 100_000, 256
 	const dataBytes = keys * valueBytes
@@ -28,15 +29,15 @@ func TestLongBytesOfLargeValues(t *testing.T) {
 		}
 		value := noise(valueBytes)(0)
 		sameValue := func(int) []byte { return value }
-		l.load(2, keys, sameValue)
+		l.load(2 /* group */, keys, sameValue)
 		checkPhase("load", 110, 105)
-		l.load(2, keys, sameValue)
+		l.load(2 /* group */, keys, sameValue)
 		checkPhase("overwrite", 200, 175)
 		for n := 0; n < keys; n += keys / shards {
-			l.commit(2, func(b *Batch) { b.DeleteRange(numberedKey(n), numberedKey(n+keys/shards)) })
+			l.commit(2 /* group */, func(b *Batch) { b.DeleteRange(numberedKey(n), numberedKey(n+keys/shards)) })
 		}
 		checkPhase("clear", 100, 75)
-		l.must(l.Reclaim(true, neverEnoughSpace))
+		l.must(l.Reclaim(true /* onlyDeleted */, neverEnoughSpace))
 		checkPhase("reclaim", 100, 1)
 	})
 }

@@ -108,7 +108,7 @@ func (r *blobReader) close() {
 	_ = r.file.Close()
 }
 
-// checkBlock reads the block to which a table refers.
+// checkBlock reads one block of values. The id is the one that tables use for the block.
 func (r *blobReader) checkBlock(id blob.BlockID) error {
 	_, _, err := r.fetcher.Fetch(context.Background(), 0, id, 0)
 	return err
@@ -144,7 +144,7 @@ func (r *blobReader) checkAll() error {
 	return err
 }
 
-// eachSeparated calls visit for each record in a span of a table whose value is in a blob
+// eachSeparated reads a span of a table, and calls visit for each record whose value is in a blob
 // file. In the handle, BlobFileID is the position of that file among the table's
 // references. followsVisited is true if the preceding record was visited too.
 func (e *pebbleEngine) eachSeparated(t pebble.SSTableInfo, s span, visit func(key []byte, value blob.Handle, followsVisited bool)) error {

@@ -71,7 +71,7 @@ func (l *loadRig) reopen() {
 
 func (l *loadRig) compact() {
 	l.must(l.Flush())
-	l.must(l.pebble().db.Compact(l.Context(), allKeys().lo, allKeys().hi, false))
+	l.must(l.pebble().db.Compact(l.Context(), allKeys().lo, allKeys().hi, false /* parallelize */))
 }
 
 func numberedKey(n int) []byte { return fmt.Appendf(nil, "key%06d", n) }
@@ -89,20 +89,20 @@ func (l *loadRig) commit(group uint64, change func(*Batch)) {
 	l.index++
 	b := l.Replica(key(group, 1)).NewBatch()
 	change(b)
-	b.SetApplied(l.index, 1, membership())
+	b.SetApplied(l.index, 1 /* term */, membership())
 	l.must(b.Commit())
 }
 
-// load writes the keys with the numbers 0 to keyCount-1, in random order.
+// load writes the keys with the numbers 0 to keyCount-1 to a group, in random order.
 func (l *loadRig) load(group uint64, keyCount int, value func(int) []byte) {
 	for _, n := range rand.New(rand.NewPCG(1, uint64(l.index))).Perm(keyCount) {
 		l.commit(group, func(b *Batch) { b.Set(numberedKey(n), value(n)) })
 	}
 }
 
-// deleteEach deletes every nth of the keys with the numbers 0 to keyCount-1.
+// deleteEach deletes every nth of the keys with the numbers 0 to keyCount-1 from group 2.
 func (l *loadRig) deleteEach(nth, keyCount int) {
-	l.commit(2, func(b *Batch) {
+	l.commit(2 /* group */, func(b *Batch) {
 		for n := 0; n < keyCount; n += nth {
 			b.Delete(numberedKey(n))
 		}
@@ -150,7 +150,7 @@ func neverEnoughSpace() bool { return false }
 
 func TestLargeValuesAreWrittenOnce(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
-		l.load(2, 100, noise(100_000))
+		l.load(2 /* group */, 100, noise(100_000))
 		l.compact()
 		l.wantAtMost("bytes written", int(l.disk.WrittenBytes.Load()), 11_000_000)
 		copyTo(l.T, l.Replica(key(2, 1)), l.Replica(key(3, 1)))
@@ -163,7 +163,7 @@ func TestNoBlobFilesWhileAnUpgradeCanBeUndone(t *testing.T) {
 	defer closeTest(t, l)
 	for _, level := range []uint32{protocol.Level4, protocol.Level5} {
 		l.must(l.Prepare(level))
-		l.load(2, 4, noise(100_000))
+		l.load(2 /* group */, 4, noise(100_000))
 		l.compact()
 		if n := len(l.pebble().blobFiles()); n > 0 != (level == protocol.Level5) {
 			t.Errorf("%d blob files at feature level %d, want some at level 5 and none below", n, level)
@@ -180,7 +180,7 @@ func TestSeparatedDocumentsAreCompressed(t *testing.T) {
 			return text
 		}
 		loadAndMeasure := func(l *loadRig) int {
-			l.load(2, 2_000_000/size, document)
+			l.load(2 /* group */, 2_000_000/size, document)
 			l.compact()
 			return l.storedBytes()
 		}
@@ -194,12 +194,12 @@ func TestSeparatedDocumentsAreCompressed(t *testing.T) {
 
 func TestDeadValuesAreFreed(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
-		l.load(2, 300, noise(10_000))
+		l.load(2 /* group */, 300, noise(10_000))
 		l.compact()
-		l.deleteEach(10, 300)
-		l.must(l.Reclaim(false, neverEnoughSpace))
+		l.deleteEach(10 /* nth */, 300)
+		l.must(l.Reclaim(false /* onlyDeleted */, neverEnoughSpace))
 		l.wantAtMost("bytes after Reclaim", l.storedBytes(), 2_800_000)
-		l.deleteEach(2, 300)
+		l.deleteEach(2 /* nth */, 300)
 		l.compact()
 		l.wantAtMost("bytes without Reclaim", l.storedBytes(), 1_900_000)
 		l.reopen()
@@ -210,9 +210,9 @@ func TestDeadValuesAreFreed(t *testing.T) {
 // If the store rewrites a file endlessly, virtual time stands still and the test hangs.
 func TestTheValuesOfADestroyedReplicaAreFreed(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
-		l.load(2, 10, noise(separatedBytesMin))
-		l.load(3, 1500, noise(separatedBytesMin))
-		l.load(4, 10, noise(separatedBytesMin))
+		l.load(2 /* group */, 10, noise(separatedBytesMin))
+		l.load(3 /* group */, 1500, noise(separatedBytesMin))
+		l.load(4 /* group */, 10, noise(separatedBytesMin))
 		l.compact()
 		time.Sleep(2 * garbagePause)
 		l.must(l.Replica(key(3, 1)).Destroy())
@@ -227,9 +227,9 @@ func TestTheValuesOfADestroyedReplicaAreFreed(t *testing.T) {
 func TestTheValuesOfADeletedRangeAreFreed(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
 		l.pebble().pointDeletesMax = 0
-		l.load(2, 30, noise(100_000))
+		l.load(2 /* group */, 30, noise(100_000))
 		l.compact()
-		l.commit(2, func(b *Batch) { b.DeleteRange(numberedKey(5), nil) })
+		l.commit(2 /* group */, func(b *Batch) { b.DeleteRange(numberedKey(5), nil) })
 		l.wantAtMost("bytes stored", l.storedBytes(), 700_000)
 		l.wantAtMost("lost keys", 5-l.verify(2, noise(100_000)), 0)
 	})
@@ -237,7 +237,7 @@ func TestTheValuesOfADeletedRangeAreFreed(t *testing.T) {
 
 func TestEstimatesOfSeparatedValues(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
-		l.load(2, 100, func(n int) []byte { return append(noise(20_000)(n), make([]byte, 20_000)...) })
+		l.load(2 /* group */, 100, func(n int) []byte { return append(noise(20_000)(n), make([]byte, 20_000)...) })
 		l.must(l.Flush())
 		for range 2 {
 			for _, keyCount := range []int{5, 30, 90} {
@@ -254,12 +254,12 @@ func TestEstimatesOfSeparatedValues(t *testing.T) {
 // churn makes the store write a blob file and rewrite it. It writes 12 keys, of which the
 // odd ones remain.
 func (l *loadRig) churn() error {
-	l.load(2, 12, noise(10_000))
+	l.load(2 /* group */, 12, noise(10_000))
 	if err := l.Flush(); err != nil {
 		return err
 	}
-	l.deleteEach(2, 12)
-	return l.Reclaim(false, neverEnoughSpace)
+	l.deleteEach(2 /* nth */, 12)
+	return l.Reclaim(false /* onlyDeleted */, neverEnoughSpace)
 }
 
 func TestPowerCutsWithBlobFiles(t *testing.T) {
@@ -295,7 +295,8 @@ func TestPowerCutsWithBlobFiles(t *testing.T) {
 	})
 }
 
-// The disk is full for some seconds, starting at the nth operation.
+// TestAFullDiskWithBlobFiles makes the disk full for three seconds, starting at the nth operation on a blob file, for
+// each n. The store must lose no key and leave no abandoned file.
 func TestAFullDiskWithBlobFiles(t *testing.T) {
 	for n, wasFull := int64(1), true; wasFull && !t.Failed(); n++ {
 		bubble.Test(t, func(t *testing.T) {
@@ -347,19 +348,20 @@ func TestAFailedSyncOfABlobFileStopsTheStore(t *testing.T) {
 	}
 }
 
-// Each shard is cleared in a batch of its own, as FLUSHALL may do it.
+// TestClearingReadsLittle checks that deleting a large range reads almost none of its data. Each shard is deleted in a
+// batch of its own, as FLUSHALL may do it.
 func TestClearingReadsLittle(t *testing.T) {
 	const shards, shardBytes = 8, 480_000
 	for _, size := range []int{1000, 40_000} {
 		loadTest(t, func(l *loadRig) {
 			keysPerShard := shardBytes / size
-			l.load(2, shards*keysPerShard, noise(size))
+			l.load(2 /* group */, shards*keysPerShard, noise(size))
 			l.compact()
 			l.reopen()
 			time.Sleep(time.Second)
 			bytesBefore := l.disk.ReadBytes.Load()
 			for shard := range shards {
-				l.commit(2, func(b *Batch) { b.DeleteRange(numberedKey(shard*keysPerShard), numberedKey((shard+1)*keysPerShard)) })
+				l.commit(2 /* group */, func(b *Batch) { b.DeleteRange(numberedKey(shard*keysPerShard), numberedKey((shard+1)*keysPerShard)) })
 			}
 			l.wantAtMost("bytes read", int(l.disk.ReadBytes.Load()-bytesBefore), shards*shardBytes/50)
 			l.wantAtMost("keys left", l.verify(2, noise(size)), 0)

@@ -47,8 +47,8 @@ func TestTableSortsAsBytesDo(t *testing.T) {
 	}
 }
 
-// TestValuesThatGrowTakeWhatTheyNeed appends to one value repeatedly.
-func TestValuesThatGrowTakeWhatTheyNeed(t *testing.T) {
+// TestAGrowingValueWastesLittleMemory appends to one value repeatedly.
+func TestAGrowingValueWastesLittleMemory(t *testing.T) {
 	var table table
 	key, value := []byte("k"), []byte{}
 	for n := range 100_000 {
@@ -76,7 +76,7 @@ func TestViewsUnderCommitsAndDrains(t *testing.T) {
 		for _, k := range keys {
 			b.Set([]byte(k), fmt.Appendf(nil, "%d%s", n, bytes.Repeat([]byte(" "), n%9)))
 		}
-		b.SetApplied(1, 1, membership())
+		b.SetApplied(1, 1 /* term */, membership())
 		if err := b.Commit(); err != nil {
 			t.Error(err)
 		}
@@ -146,10 +146,10 @@ func checkViewHasOneNumber(t *testing.T, r *Replica, keys []string) {
 	}
 }
 
-// TestWritingOverFlushes overwrites one key until MemTableBytes have been committed. This
+// TestOverwritesCauseAFlush overwrites one key until MemTableBytes have been committed. This
 // must cause a flush although the buffer is nearly empty, because the Raft log still holds
 // all those writes.
-func TestWritingOverFlushes(t *testing.T) {
+func TestOverwritesCauseAFlush(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	flushed := make(chan struct{}, 1)
 	o.OnFlushed = func() {
@@ -246,7 +246,7 @@ func TestARangeDeletionCoversCommitsMadeWhileItsBatchWasOpen(t *testing.T) {
 		b := r.NewBatch()
 		b.DeleteRange([]byte("a"), []byte("b"))
 		b.Set([]byte("b"), []byte("2"))
-		b.SetApplied(3, 1, membership())
+		b.SetApplied(3, 1 /* term */, membership())
 		put(t, r, 2, "a=x", "b=x")
 		if err := b.Commit(); err != nil {
 			t.Fatal(err)
@@ -275,7 +275,7 @@ func TestACommitAfterCloseIsRefused(t *testing.T) {
 	closeTest(t, s)
 	b := r.NewBatch()
 	b.Set([]byte("b"), []byte("2"))
-	b.SetApplied(2, 1, membership())
+	b.SetApplied(2, 1 /* term */, membership())
 	if err := b.Commit(); !errors.Is(err, ErrClosed) {
 		t.Fatalf("Commit after Close returned %v, want ErrClosed", err)
 	}
@@ -287,6 +287,7 @@ func TestOnlyAFlushResetsTheCount(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
 	put(t, s.Replica(key(2, 1)), 1, "a=1")
+	// EachApplied drains the buffers, but does not flush.
 	if err := s.EachApplied(func(raft.ReplicaKey, raft.Index) {}); err != nil {
 		t.Fatal(err)
 	}

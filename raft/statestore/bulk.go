@@ -27,8 +27,8 @@ const runBytesMin = 256 << 10
 // flushed memtable cannot go there: it also has the applied record and other keys
 // that every commit changes, so it overlaps all earlier files of its replica.
 //
-// If these files survive a crash, so do all earlier commits. Each commit has written the
-// applied record, and Pebble flushes a memtable before it ingests a file that overlaps it.
+// If these files survive a crash, so do all earlier commits. The reason is that each commit writes the applied
+// record, so the files overlap any memtable with an earlier commit. Pebble flushes such a memtable before the ingest.
 func (e *pebbleEngine) ingest(prefix []byte, t *table, sorted []ref) (done bool, err error) {
 	if e.damage.marks.has(splitPrefix(prefix)) {
 		return false, nil
@@ -100,8 +100,8 @@ func (e *pebbleEngine) splitAtRuns(prefix []byte, t *table, sorted []ref) (parts
 	}
 	for _, part := range parts {
 		// To ingest a file between two keys of an existing table, Pebble splits that table. It then needs the block
-		// before the file's first key, so check that this block is readable. The method widen explains what Pebble does
-		// otherwise.
+		// before the file's first key, so check that this block is readable. If it is not, Pebble silently drops
+		// the rest of the table; see the method widen.
 		fullKey = append(fullKey[:prefixBytes], t.refKey(part[0])...)
 		storedKeys.SeekLTWithLimit(fullKey, fullKey)
 		if err := storedKeys.Error(); err != nil {

@@ -35,7 +35,7 @@ func bulkValue(part, i int) []byte {
 	return value
 }
 
-// load commits one part of the keys as the entry with the given index. Like a state machine, it also changes
+// load commits the keys of one part as the entry with the given index. Like a state machine, it also changes
 // one key that sorts before them and one that sorts after them.
 func load(r *Replica, index raft.Index, part int) error {
 	b := r.NewBatch()
@@ -45,7 +45,7 @@ func load(r *Replica, index raft.Index, part int) error {
 	}
 	b.Set([]byte("g"), fmt.Append(nil, index))
 	b.Set([]byte("s"), fmt.Append(nil, index))
-	b.SetApplied(index, 1, membership())
+	b.SetApplied(index, 1 /* term */, membership())
 	return b.Commit()
 }
 

@@ -17,11 +17,12 @@ import (
 )
 
 // flipCold flips a bit in each block while the store is closed, so that no cache has the intact block
-// afterwards. Block 0 is in the last level, and holds all of group 2 and the beginning of group 3.
+// afterwards. Many tests pass the first data block. It is in the last level, and holds all of group 2 and the beginning
+// of group 3.
 func (w *sweepRig) flipCold(blocks ...tableBlock) {
 	w.close()
 	for _, b := range blocks {
-		w.flip(b, 0)
+		w.flip(b, 0 /* bit */)
 	}
 	w.open()
 }
@@ -37,7 +38,7 @@ func (w *sweepRig) readableRows(id raft.ReplicaKey) (rows []int) {
 }
 
 func TestUnreadableRangesAreNarrow(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		w.flipCold(w.nthBlock("data", 1), w.nthBlock("data", 4))
 		w.scrub()
 		w.restartOn(afterPowerCut(w.fs))
@@ -50,9 +51,11 @@ func TestUnreadableRangesAreNarrow(t *testing.T) {
 	})
 }
 
+// TestANeighbourKeepsWhatIsReadable destroys a replica that shares damage with another one. The other replica must
+// keep all rows that were readable before.
 func TestANeighbourKeepsWhatIsReadable(t *testing.T) {
 	for _, inNewestFile := range []bool{false, true} {
-		sweepTest(t, 0, func(w *sweepRig) {
+		sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 			blocks := w.blocks()
 			b := blocks[0]
 			if inNewestFile {
@@ -71,7 +74,7 @@ func TestANeighbourKeepsWhatIsReadable(t *testing.T) {
 }
 
 func TestASalvageBeyondItsLimitKeepsTheAppliedRecord(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		w.flipCold(w.nthBlock("data", 0))
 		w.engine().salvageBytes = 0
 		w.destroy(key(2, 1))
@@ -82,7 +85,7 @@ func TestASalvageBeyondItsLimitKeepsTheAppliedRecord(t *testing.T) {
 }
 
 func TestASalvageLosesNoConcurrentCommit(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		w.flipCold(w.nthBlock("data", 0))
 		w.scrub()
 		var drainer sync.WaitGroup
@@ -114,7 +117,7 @@ func TestASalvageLosesNoConcurrentCommit(t *testing.T) {
 }
 
 func TestHolesSurviveTheDamageOfTheirList(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		w.flipCold(w.nthBlock("data", 0))
 		w.destroy(key(2, 1))
 		w.flipCold(tableBlock{path: "state/" + damageMapName, Handle: block.Handle{Offset: 16, Length: 1}})
@@ -123,7 +126,7 @@ func TestHolesSurviveTheDamageOfTheirList(t *testing.T) {
 }
 
 func TestABatchWithARangeDeletionSeesHoles(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		w.flipCold(w.nthBlock("data", 0))
 		w.destroy(key(2, 1))
 		w.engine().pointDeletesMax = 0
@@ -138,10 +141,10 @@ func TestABatchWithARangeDeletionSeesHoles(t *testing.T) {
 }
 
 func TestUnrepairedDamageDoesNotBlockWrites(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		w.flipCold(w.nthBlock("range deletions", 0))
 		for range cutDepth + 8 {
-			w.writeRows(20)
+			w.writeRows(20 /* nth */)
 			w.commit(key(3, 1), func(*Batch) {})
 			time.Sleep(time.Second)
 		}
@@ -155,7 +158,7 @@ func TestUnrepairedDamageDoesNotBlockWrites(t *testing.T) {
 
 func TestADamagedFilterIsRewritten(t *testing.T) {
 	for n := range 3 {
-		sweepTest(t, 0, func(w *sweepRig) {
+		sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 			b := w.nthBlock("filter", n)
 			w.flipCold(b)
 			for _, id := range w.ids.list() {
@@ -164,7 +167,7 @@ func TestADamagedFilterIsRewritten(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			file, _ := tableNumberIn(w.fs, b.path)
 			w.expect(len(w.engine().tablesIn(file))+len(w.store.Damaged()) == 0, "the file of the block %v has not been rewritten, or the replicas %v are marked", b, w.store.Damaged())
-			w.check(true)
+			w.check(true /* isLocated */)
 		})
 	}
 }
@@ -175,11 +178,11 @@ func TestADamageMarkIsClearedWhenTheDamageIsGone(t *testing.T) {
 			w.flipCold(b)
 			w.scrub()
 			time.Sleep(4 * recheckFirst)
-			w.flip(b, 0)
+			w.flip(b, 0 /* bit */)
 		},
 		"the cache has the block": func(w *sweepRig, b tableBlock) {
-			w.check(true)
-			w.flip(b, 0)
+			w.check(true /* isLocated */)
+			w.flip(b, 0 /* bit */)
 			w.scrub()
 		},
 		"one read has failed": func(w *sweepRig, _ tableBlock) { w.store.Replica(key(3, 1)).Contain(errHole) },
@@ -188,21 +191,21 @@ func TestADamageMarkIsClearedWhenTheDamageIsGone(t *testing.T) {
 			w.restartOn(afterPowerCut(w.fs))
 		},
 	} {
-		sweepTest(t, 0, func(w *sweepRig) {
+		sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 			w.name = name
 			prepare(w, w.nthBlock("data", 0))
 			w.expect(len(w.store.Damaged()) > 0, "nothing is marked")
 			time.Sleep(4 * recheckFirst)
 			w.expect(len(w.store.Damaged()) == 0, "%v are still marked", w.store.Damaged())
 			w.restartOn(afterPowerCut(w.fs))
-			w.check(true)
+			w.check(true /* isLocated */)
 		})
 	}
 }
 
 func TestAppliedRecordsAreRescuedFromMemory(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
-		w.flip(w.nthBlock("footer", 2), 0)
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
+		w.flip(w.nthBlock("footer", 2), 0 /* bit */)
 		w.scrub()
 		synctest.Wait()
 		w.restartOn(afterPowerCut(w.fs))
@@ -225,7 +228,7 @@ func TestOpenRefusesTablesThatDoNotMatchTheManifest(t *testing.T) {
 			return disk.WriteFile(w.fs, oldest, fileText(w.t, w.fs, newest))
 		},
 	} {
-		sweepTest(t, 0, func(w *sweepRig) {
+		sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 			oldest, newest := w.nthBlock("footer", 0).path, w.nthBlock("footer", 2).path
 			w.close()
 			w.must(change(w, oldest, newest))
@@ -238,11 +241,11 @@ func TestOpenRefusesTablesThatDoNotMatchTheManifest(t *testing.T) {
 	}
 }
 
-// A store without damage containment checks nothing before an excise. Pebble would then
-// drop the part of the table before the damaged block.
+// TestAnExciseBesideDamageLosesNothing uses a store without damage containment, which checks nothing before an excise.
+// The excise must fail, because Pebble would otherwise drop the part of the table before the damaged block.
 func TestAnExciseBesideDamageLosesNothing(t *testing.T) {
 	d := newDamageRig(t, protocol.Level4)
-	d.flip(2, 99)
+	d.flip(2 /* group */, 99 /* row */)
 	s := openTest(t, d.options)
 	if err := s.Replica(key(3, 1)).Destroy(); !errors.Is(err, errExciseUnreadable) {
 		t.Fatalf("Destroy has returned %v, want errExciseUnreadable", err)
@@ -252,7 +255,7 @@ func TestAnExciseBesideDamageLosesNothing(t *testing.T) {
 // If bulk data falls between two keys of a table, Pebble splits the table. For that it reads the blocks on
 // both sides of the new data.
 func TestBulkDataBesideDamage(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		id := key(2, 1)
 		w.commit(id, func(b *Batch) {
 			for _, k := range []string{"a1", "a2", "a3", "a4", "a5", "a6", "b1", "b9", "c"} {
@@ -273,9 +276,10 @@ func TestBulkDataBesideDamage(t *testing.T) {
 	})
 }
 
-// The footer contains the format version, which decides whether the footer has a checksum.
-func TestEachBitOfAFooter(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
+// TestEachFlippedBitOfAFooterIsDetected includes the bits of the format version, which decides whether the footer has a
+// checksum at all.
+func TestEachFlippedBitOfAFooterIsDetected(t *testing.T) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		synctest.Wait()
 		b := w.nthBlock("footer", 1)
 		file, _ := tableNumberIn(w.fs, b.path)
@@ -288,10 +292,10 @@ func TestEachBitOfAFooter(t *testing.T) {
 	})
 }
 
-// Each read of an empty file looks like new damage. If the store never becomes idle,
-// virtual time stands still and the test hangs.
+// TestAStoreWithAMissingTableComesToRest checks that the store becomes idle, although each read of the missing table
+// looks like new damage. If it never does, virtual time stands still and the test hangs.
 func TestAStoreWithAMissingTableComesToRest(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		b := w.nthBlock("missing", 2)
 		w.close()
 		w.damage(b)

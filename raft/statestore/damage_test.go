@@ -65,7 +65,7 @@ func (d *damageRig) must(err error) {
 	}
 }
 
-// flip flips a bit in the value of a row.
+// flip flips a bit in the value of a row of group g.
 func (d *damageRig) flip(g uint64, row int) {
 	text, err := os.ReadFile(d.table)
 	d.must(err)
@@ -80,6 +80,7 @@ func (d *damageRig) readDamagedRow(s *Store, g uint64, row int) {
 	}
 }
 
+// waitMarked waits until the given replicas are marked as damaged, and checks that no other one is.
 func (d *damageRig) waitMarked(s *Store, want ...raft.ReplicaKey) {
 	d.t.Helper()
 	wait.For(d.t, "the marks", func() bool { return len(s.Damaged()) >= len(want) || len(d.fatal) > 0 })
@@ -114,13 +115,13 @@ func (d *damageRig) compact(s *Store) error {
 		put(d.t, s.Replica(key(g, 1)), 2, "z=1")
 	}
 	d.must(s.Flush())
-	return s.engine.(*pebbleEngine).db.Compact(d.t.Context(), []byte{0}, []byte{1}, false)
+	return s.engine.(*pebbleEngine).db.Compact(d.t.Context(), []byte{0}, []byte{1}, false /* parallelize */)
 }
 
 func TestDamageMarksItsReplicaUntilItIsReplaced(t *testing.T) {
 	d := newDamageRig(t, protocol.Level5)
-	d.flip(2, 50)
-	d.flip(4, 50)
+	d.flip(2 /* group */, 50 /* row */)
+	d.flip(4 /* group */, 50 /* row */)
 	s := openTest(t, d.options)
 	d.readDamagedRow(s, 2, 50)
 	d.waitMarked(s, key(2, 1), key(4, 1))
@@ -138,7 +139,7 @@ func TestDamageMarksItsReplicaUntilItIsReplaced(t *testing.T) {
 	if !IsDamage(err) {
 		t.Errorf("a view from before the repair returned %v, want an error about damage", err)
 	}
-	d.expectScrub(s, 1, 0)
+	d.expectScrub(s, 1 /* wantReplicas */, 0 /* wantProblems */)
 	_ = oldView.Close()
 	d.must(s.Replica(key(4, 1)).Destroy())
 	d.must(d.compact(s))
@@ -158,7 +159,7 @@ func TestDamageMarksItsReplicaUntilItIsReplaced(t *testing.T) {
 
 func TestDamageThatACompactionFinds(t *testing.T) {
 	d := newDamageRig(t, protocol.Level5)
-	d.flip(3, 50)
+	d.flip(3 /* group */, 50 /* row */)
 	s := openTest(t, d.options)
 	defer closeTest(t, s)
 	if err := d.compact(s); !IsDamage(err) {
@@ -197,7 +198,7 @@ func TestDamageThatStopsTheStore(t *testing.T) {
 
 func TestDamageIsNotForgottenByAReader(t *testing.T) {
 	d := newDamageRig(t, protocol.Level5)
-	d.flip(3, 50)
+	d.flip(3 /* group */, 50 /* row */)
 	s := openTest(t, d.options)
 	defer closeTest(t, s)
 	r := s.Replica(key(3, 1))
@@ -216,7 +217,7 @@ func TestDamageIsNotForgottenByAReader(t *testing.T) {
 	} {
 		b := r.NewBatch()
 		read(b)
-		b.SetApplied(2, 1, membership())
+		b.SetApplied(2, 1 /* term */, membership())
 		if err := b.Commit(); !IsDamage(err) {
 			t.Errorf("a commit after a failed %s returned %v, want an error about damage", name, err)
 		}

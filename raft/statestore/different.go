@@ -70,7 +70,8 @@ func (e *pebbleEngine) acceptDifference(id raft.ReplicaKey) error {
 	})
 }
 
-// unmarkDifferent removes the mark after the whole state was replaced. The caller holds repairLock, and syncs the directory.
+// unmarkDifferent removes the mark, after the whole state was replaced or the difference was accepted. It does not sync
+// the directory. The caller holds repairLock.
 func (e *pebbleEngine) unmarkDifferent(id raft.ReplicaKey) error {
 	if !e.different().has(id) {
 		return nil

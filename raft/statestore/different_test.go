@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-func TestDifferentUntilReplaced(t *testing.T) {
+func TestAReplicaStaysMarkedAsDifferentUntilItIsReplaced(t *testing.T) {
 	d := newDamageRig(t, protocol.Level5)
 	s := openTest(t, d.options)
 	d.must(s.Replica(key(2, 1)).MarkDifferent())
@@ -28,7 +28,7 @@ func TestDifferentUntilReplaced(t *testing.T) {
 	}
 }
 
-func TestUnconfirmedUntilDestroyed(t *testing.T) {
+func TestAReplicaStaysUnconfirmedUntilItIsDestroyed(t *testing.T) {
 	d := newDamageRig(t, protocol.Level5)
 	s := openTest(t, d.options)
 	d.must(errors.Join(s.Replica(key(2, 1)).SetUnconfirmed(true), s.Replica(key(3, 1)).SetUnconfirmed(true)))

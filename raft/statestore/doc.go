@@ -58,10 +58,10 @@
 // Commits first go to a buffer of their replica, a hash table in memory. This
 // costs a fraction of writing to Pebble's memtable, and most values are soon
 // overwritten. A full buffer is written to Pebble in the background, as one
-// sorted batch; large batches are flushed without a memtable. When up to
-// Options.MemTableBytes have been committed, all buffers are written and Pebble
-// is flushed, because until then the Raft log must keep these entries. Reads look
-// into the buffer first. See docs/decisions/0007.
+// sorted batch; large batches are flushed without a memtable. The Raft log must
+// keep all entries that are not flushed. So all buffers are written and Pebble is
+// flushed at the latest when Options.MemTableBytes have been committed since the
+// last flush. Reads look into the buffer first. See docs/decisions/0007.
 //
 // Background compactions and flushes pause between steps, for up to four seconds in total, unless they lag behind the
 // writes. Store.Flush never pauses.
@@ -117,10 +117,10 @@
 // value, but a lookup of a missing key fails, and so does a scan. Hard links keep the old
 // files until all holes are repaired.
 //
-// The store still stops in two cases: if the disk lacks space for these copies until all
-// writes are blocked, and if a block fails between the check before a cut and the cut
-// itself. Open refuses a missing table if there are newer tables that the manifest does not
-// list, because the manifest itself may be outdated.
+// The store still stops in two cases. One is that the disk lacks space for these copies for so
+// long that Pebble blocks all writes. The other is that a block fails between the check before a
+// cut and the cut itself. Open fails if a table is missing and there are newer tables that the
+// manifest does not list, because the manifest itself may then be outdated.
 //
 // A damaged block stays in its file while other replicas use the rest of the file. So
 // checks read only within the bounds of the live tables, and ignore damage that old views

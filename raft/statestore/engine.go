@@ -28,7 +28,7 @@ type engine interface {
 	newView(lo, hi []byte) (rawView, error)
 	// newReader is like newView, but its get may also show later commits.
 	newReader(lo, hi []byte) (rawView, error)
-	// newSnapshot is like newView, but may be kept for long.
+	// newSnapshot is like newView, but may be kept for a long time.
 	newSnapshot(lo, hi []byte) (rawView, error)
 	// newInstall starts to replace all of [lo, hi), including the applied record.
 	newInstall(lo, hi []byte) rawInstall

@@ -142,9 +142,9 @@ func TestPowerCutDuringInstall(t *testing.T) {
 		}
 	}
 	for n, clone := range clones {
-		check(n, clone, false)
+		check(n, clone, false /* wasFinished */)
 	}
-	check(len(clones), finalDisk, true)
+	check(len(clones), finalDisk, true /* wasFinished */)
 	if oldStates == 0 || newStates == 0 {
 		t.Errorf("%d cuts left the old state and %d the new one, want some of each", oldStates, newStates)
 	}
@@ -259,7 +259,7 @@ func churn(s *Store, mark raft.SnapshotMark, chunks [][]byte, durableIndex *atom
 		mark.Index = index
 		b := r.NewBatch()
 		b.Set([]byte("k"), make([]byte, 1000))
-		b.SetApplied(index-1, 1, membership())
+		b.SetApplied(index-1, 1 /* term */, membership())
 		if b.Commit() != nil || s.Flush() != nil {
 			return
 		}
@@ -294,7 +294,7 @@ func TestInstallTablesAreRemovedByAbort(t *testing.T) {
 
 // The end of an incoming table is written and synced only when the table is closed. If that fails,
 // the install must report this failure, and must not give the table to Pebble.
-func TestInstallFailsWithItsTable(t *testing.T) {
+func TestAnInstallFailsIfItsTableCannotBeWritten(t *testing.T) {
 	mark, chunks, _ := sourceSnapshot(t)
 	for _, kind := range []errorfs.OpKind{errorfs.OpFileWrite, errorfs.OpFileSyncData} {
 		o := testOptions(t, errorfs.Wrap(vfs.NewMem(), observer(func(op errorfs.Op) error {

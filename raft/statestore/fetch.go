@@ -81,7 +81,8 @@ func (b *buffer) fetch(hashes []uint32) {
 	b.owner.hot.fetch(b.stored.dataVersion, b.older.fetch(b.table.fetch(hashes)))
 }
 
-// fetch loads the entries of a replica's keys, given by their hashes.
+// fetch loads the entries of a replica's keys, given by their hashes. It skips parts that have only one of the keys,
+// because a single load overlaps with nothing.
 func (h *hotTable) fetch(version dataVersion, hashes []uint32) {
 	var buf [fetchedAtOnce]uint32
 	for i := range h.parts {

@@ -151,6 +151,7 @@ func TestCloseOnAFullDiskWhileDraining(t *testing.T) {
 			t.Fatal(err)
 		}
 		put(t, s.Replica(key(2, 1)), 2, "b=2")
+		// Take all slots, so that no drain can run until they are released.
 		for range cap(e.buffers.slots) {
 			e.buffers.slots <- struct{}{}
 		}
@@ -180,12 +181,12 @@ func TestReclaim(t *testing.T) {
 	for i := range keyCount {
 		b := r.NewBatch()
 		b.Set(fmt.Appendf(nil, "k%03d", i), value)
-		b.SetApplied(raft.Index(i+1), 1, membership())
+		b.SetApplied(raft.Index(i+1), 1 /* term */, membership())
 		if err := b.Commit(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := s.Reclaim(false, func() bool { return false }); err != nil {
+	if err := s.Reclaim(false /* onlyDeleted */, func() bool { return false }); err != nil {
 		t.Fatal(err)
 	}
 	bytesBefore := size()
@@ -193,14 +194,14 @@ func TestReclaim(t *testing.T) {
 	for i := range keyCount {
 		b.Delete(fmt.Appendf(nil, "k%03d", i))
 	}
-	b.SetApplied(raft.Index(keyCount+1), 1, membership())
+	b.SetApplied(raft.Index(keyCount+1), 1 /* term */, membership())
 	if err := b.Commit(); err != nil {
 		t.Fatal(err)
 	}
 	// Reclaim must flush the deletions itself, because a full disk rarely has space for a
 	// flush. Pebble counts deletions and deletes files in the background, so the test polls.
 	wait.NoError(t, func() error {
-		if err := s.Reclaim(true, func() bool { return false }); err != nil {
+		if err := s.Reclaim(true /* onlyDeleted */, func() bool { return false }); err != nil {
 			return wait.Permanent(err)
 		}
 		if bytesAfter := size(); bytesAfter > bytesBefore/4 {

@@ -33,7 +33,7 @@ func FuzzInstall(f *testing.F) {
 		replica := OpenModel(NewModel(), nil).Replica(raft.ReplicaKey{Group: 2, Replica: 3})
 		b := replica.NewBatch()
 		b.Set([]byte("old"), []byte("state"))
-		b.SetApplied(4, 1, fuzzMembership())
+		b.SetApplied(4, 1 /* term */, fuzzMembership())
 		if err := b.Commit(); err != nil {
 			t.Fatal(err)
 		}

@@ -27,7 +27,7 @@ const (
 type hotTable struct {
 	parts     [hotParts]hotPart
 	partBytes int
-	// namespaces is the last namespace that was assigned.
+	// namespaces is the last namespace that was assigned; see dataVersion.
 	namespaces atomic.Uint64
 }
 
@@ -47,8 +47,8 @@ type dataVersion struct {
 	// bypasses the hot table, and is 0 during that write. Entries of former namespaces are evicted like any unused
 	// entry.
 	namespace uint64
-	// drains counts the replica's drains, starting at 1. Each entry records, in its field commit, the value
-	// that this counter had when the entry was added. The entry is valid in that version and in later ones.
+	// drains counts the replica's drains, starting at 1. When an entry is added, its field commit gets the value of
+	// this counter. The entry is valid in that version and in later ones.
 	drains uint64
 }
 

@@ -62,7 +62,7 @@ func TestBulkDataIsHotOnlyAfterARead(t *testing.T) {
 	b := r.NewBatch()
 	b.Bulk()
 	b.Set([]byte("a"), []byte("new"))
-	b.SetApplied(2, 1, raft.Membership{})
+	b.SetApplied(2, 1 /* term */, raft.Membership{})
 	if err := b.Commit(); err != nil {
 		t.Fatal(err)
 	}
@@ -77,9 +77,9 @@ func TestBulkDataIsHotOnlyAfterARead(t *testing.T) {
 func TestTheHotTableKeepsItsLimitAndWhatIsRead(t *testing.T) {
 	const limit = 1 << 20
 	h, version := newHotTable(limit), dataVersion{namespace: 1, drains: 1}
-	h.add(version, []byte("often"), []byte("value"), true)
+	h.add(version, []byte("often"), []byte("value"), true /* exists */)
 	for i := range 50_000 {
-		h.add(version, fmt.Append(nil, i), make([]byte, 100), true)
+		h.add(version, fmt.Append(nil, i), make([]byte, 100), true /* exists */)
 		if _, _, found := h.get(version, []byte("often"), nil); !found {
 			t.Fatalf("a key that is read all the time is gone after %d others", i)
 		}
@@ -176,7 +176,7 @@ func TestAReaderDuringADrainAddsNothingToTheHotTable(t *testing.T) {
 	}
 	defer oldView.Close()
 	b, drained := r.engine.(*pebbleEngine).buffers.forKey(r.prefix), new(table)
-	drained.set(hashKey([]byte("a")), []byte("a"), []byte("2"), nil, 2, 0)
+	drained.set(hashKey([]byte("a")), []byte("a"), []byte("2"), nil, 2 /* commit */, 0 /* viewedCommit */)
 	if err := b.write(drained, noPause); err != nil {
 		t.Fatal(err)
 	}
@@ -221,7 +221,7 @@ func TestDeletingSmallRangesKeepsHotKeys(t *testing.T) {
 	for i := range 40 {
 		b.DeleteRange(fmt.Append(nil, i, "a"), fmt.Append(nil, i, "b"))
 	}
-	b.SetApplied(2, 1, raft.Membership{})
+	b.SetApplied(2, 1 /* term */, raft.Membership{})
 	err := b.Commit()
 	if _, exists, _ := r.Get([]byte("39a")); err != nil || exists || !isHot(r, "read") {
 		t.Errorf("the deleted key exists: %t, want false; the other key is hot: %t, want true; error: %v", exists, isHot(r, "read"), err)
