@@ -40,6 +40,7 @@ func TestMessagesArriveInOrder(t *testing.T) {
 	})
 }
 
+// TestBothWaysAmongThree checks that each of three nodes reaches the other two, and sends nothing to itself.
 func TestBothWaysAmongThree(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		nodes := []*testNode{startNode(t, nodeSpec{id: 1}), startNode(t, nodeSpec{id: 2}), startNode(t, nodeSpec{id: 3})}
@@ -257,7 +258,7 @@ func TestOneWayIsNotAlive(t *testing.T) {
 	})
 }
 
-// A send that is blocked on a dead peer must not delay the peer's return.
+// A send that is blocked on a dead peer must be canceled, so that messages flow again as soon as the peer is back.
 func TestSuspicionCancelsABlockedSend(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		network := newFaultyNet(t)
@@ -290,9 +291,9 @@ func TestStrangersAreRefused(t *testing.T) {
 		expectedID raft.NodeID
 		wantText   string
 	}{
-		{"another cluster", nodeSpec{id: 2, cluster: "another"}, 2, "cluster"},
-		{"another node at the address", nodeSpec{id: 3}, 2, "node 3 listens at this address"},
-		{"a second node with our id", nodeSpec{id: 1, boot: 9}, 2, "node 1 listens at this address"},
+		{name: "another cluster", spec: nodeSpec{id: 2, cluster: "another"}, expectedID: 2, wantText: "cluster"},
+		{name: "another node at the address", spec: nodeSpec{id: 3}, expectedID: 2, wantText: "node 3 listens at this address"},
+		{name: "a second node with our id", spec: nodeSpec{id: 1, boot: 9}, expectedID: 2, wantText: "node 1 listens at this address"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
@@ -421,6 +422,8 @@ func TestRemovedPeer(t *testing.T) {
 	})
 }
 
+// TestTooLargeForAnyPeer checks that a message above messageBytesMax is dropped, and that the others of the same Send
+// arrive.
 func TestTooLargeForAnyPeer(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		a, b := startPair(t)
@@ -493,10 +496,9 @@ func TestNoGoroutineIsLeft(t *testing.T) {
 	})
 }
 
-// A node whose ping timer does not fire must stay up, by sending an overdue
-// ping whenever one arrives. Here the timer is set to an hour and never fires.
-// But the node's clock runs so fast that an hour passes in 36 ms, so its pings
-// are overdue.
+// A node must stay up even if its ping timer does not fire: when a peer's ping arrives, it sends its own overdue ping.
+// Here b's timer is set to an hour and never fires. But b's clock runs so fast that an hour passes in 36 ms, so its
+// pings are overdue.
 func TestLatePingsAreSentWithoutATimer(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		start := time.Now()

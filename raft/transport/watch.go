@@ -29,14 +29,14 @@ func (t *Transport) watchPeers() {
 }
 
 // pauseWatch detects delays of this process itself. After a pause, the process has not yet read the pings that arrived
-// meanwhile, so it must not mark peers as down for suspectAfter. Shorter delays show that it is short of CPU, and
-// extend the timeouts of all peers.
+// meanwhile, so it must wait for suspectAfter before it marks any peer as down. Shorter delays show that the process is
+// short of CPU, and extend the timeouts of all peers.
 type pauseWatch struct {
 	suspectAfter      time.Duration
 	lastCheck         time.Time
 	markDownNotBefore time.Time
 	delays            delayEstimator
-	// latePeer and latePeerAt identify the last delay that recordPeerDelay has counted.
+	// latePeer and latePeerAt identify the last delay that recordPeerDelay has accepted.
 	latePeer   raft.NodeID
 	latePeerAt time.Time
 }
@@ -73,8 +73,8 @@ type survey struct {
 	legacy bool
 	// silentPeers lists the silent peers in ascending order.
 	silentPeers []raft.NodeID
-	// roster is the list of serving nodes that the watcher has sent. It is nil if
-	// no peer that is up is the watcher.
+	// roster is the list of serving nodes that the cluster's watcher (see WatchAll) has sent. It is nil unless the
+	// watcher is one of the peers and is up.
 	roster *roster
 	// lateness is the largest timeout extension of any peer or of this process.
 	lateness time.Duration

@@ -67,6 +67,7 @@ func (r *recorder) event(e string) {
 	r.events = append(r.events, e)
 }
 
+// eventLine returns all events so far, such as "up 2/1, down 2". In "up 2/1", 2 is the node ID and 1 its boot number.
 func (r *recorder) eventLine() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -285,6 +286,7 @@ func (f *faultyNet) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return &faultyConn{Conn: conn, f: f, closed: make(chan struct{}), halfOpen: halfOpen}, nil
 }
 
+// refuse sets whether new dials fail.
 func (f *faultyNet) refuse(refused bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -301,6 +303,7 @@ func (f *faultyNet) cut() {
 	f.conns = nil
 }
 
+// stall blocks the reads and writes of all connections until heal is called.
 func (f *faultyNet) stall() (heal func()) {
 	ch := make(chan struct{})
 	f.mu.Lock()
