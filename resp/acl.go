@@ -75,8 +75,8 @@ func runDelUser(j *job) {
 	}
 }
 
-// changeAccess changes the named users and applies the new rules to this node's clients. If it returns nil, the reply
-// is an error.
+// changeAccess changes the named users and applies the new rules to this node's clients. If it returns nil, it has set
+// an error reply.
 func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *flotillav1.ChangeAccessResponse {
 	s := j.c.server
 	clientLogin := j.c.mailbox.login
@@ -115,8 +115,8 @@ func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *f
 	return nil
 }
 
-// reportEvery is how often a connection is reported to Options.Access again. Access forgets clients after some days,
-// and a connection may last longer.
+// reportEvery is how often reportDefaultUsers runs. Options.Access forgets a reported client after some days, and a
+// connection may last longer.
 const reportEvery = time.Hour
 
 // reportDefaultUsers reports to Options.Access the connections that still use the default user without a password.

@@ -37,8 +37,8 @@ type gateRequest struct {
 // takeFunc is a method of admit.Owner that waits for a promise.
 type takeFunc func(ctx context.Context, bytes int) (*admit.Promise, error)
 
-// requestPromise requests a promise in the background. It calls the function done with p.mu held, unless the pipe is
-// abandoned or gateRequest.stop is called first.
+// requestPromise requests a promise in the background. It calls the function done with p.mu held. It does not call done
+// at all if the pipe is abandoned or gateRequest.stop is called first.
 func (p *pipe) requestPromise(take takeFunc, bytes int, done func(*admit.Promise, error)) *gateRequest {
 	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
 	request := &gateRequest{cancel: cancel}
@@ -116,7 +116,7 @@ func (p *pipe) tryAdmit(d demand) bool {
 	return ok
 }
 
-// grantSize returns the weight to ask for. An estimate may be far too high, so it counts only within limits.
+// grantSize returns the weight to ask for. d.estimatedWeight may be far too high, so it is capped.
 func (p *pipe) grantSize(d demand) int {
 	owner := p.replies.owner
 	weight := max(d.weight, owner.Allowance())
@@ -127,7 +127,8 @@ func (p *pipe) grantSize(d demand) int {
 	return max(weight, min(d.estimatedWeight, estimateMax, owner.LargestRequest()))
 }
 
-// isFull reports whether the connection has reached a limit of its own. A single command always fits.
+// isFull reports whether a further command of the given size must wait, because the connection has too many operations
+// in progress or would exceed its share of memory. A single command always fits.
 func (p *pipe) isFull(bytes int) bool {
 	if p.replies.held == 0 && p.order.Ops() == 0 {
 		return false
@@ -161,7 +162,8 @@ func (p *pipe) waitForMemory(d demand) (fault string) {
 		case p.output == outputStalled && p.replies.incompleteCount == 0:
 			return errUnread
 		case fault != "" && d.weight > owner.Allowance():
-			// A small command keeps waiting, because later commands may depend on it, as they do on MULTI or SELECT.
+			// Only a large command is refused. A small one, such as MULTI or SELECT, keeps waiting, because later
+			// commands may depend on it.
 			return fault
 		case pendingRequest == nil && p.replies.incompleteCount == 0 && !p.isFull(d.received) && p.mustAsk(d):
 			if d.received > admit.AllowanceMax && inputMemory.fitRequest(owner, d.received) != "" {

@@ -31,11 +31,11 @@ type smallNode struct {
 	server *Server
 	gate   *admit.Gate
 	pool   atomic.Pointer[pool]
-	// hasOldLeader makes the backend ignore Request.ReplyBytes.
+	// hasOldLeader makes the backend ignore Request.ReplyBytes for reads, like a leader of an earlier release.
 	hasOldLeader atomic.Bool
 	// deliveredBytes counts the bytes of all responses.
 	deliveredBytes atomic.Int64
-	// lastOwner is the tag of the latest request.
+	// lastOwner is Request.Owner of the latest request: the admit.Tag of its connection.
 	lastOwner atomic.Uint64
 	// writeReplyBytes is the size that the backend expects for the response to any write.
 	writeReplyBytes atomic.Uint64
@@ -66,6 +66,7 @@ func runOnSmallNode(t *testing.T, test func(*testing.T, *smallNode)) {
 	})
 }
 
+// Bytes and Collect let the gate use n as its heap.
 func (n *smallNode) Bytes() int    { return int(n.pool.Load().held.Load()) }
 func (n *smallNode) Collect()      {}
 func (n *smallNode) NewLane() Lane { return n }
@@ -132,8 +133,11 @@ func (c *rawClient) expectReplies(prefixes ...string) {
 	}
 }
 
+// kib returns a string of n KiB.
 func kib(n int) string { return strings.Repeat("v", n<<10) }
 
+// TestALargeCommandAsksBeforeItIsRead checks that the server leaves most of a large command unread until it has the
+// memory for it.
 func TestALargeCommandAsksBeforeItIsRead(t *testing.T) {
 	mset := []string{"MSET"}
 	for i := range 1000 {
@@ -190,7 +194,8 @@ func TestADeepPipelineSlowsDownOnAFullNode(t *testing.T) {
 	})
 }
 
-// TestADroppedReadKeepsItsPlace also checks that the write behind the read holds no promise meanwhile.
+// TestADroppedReadKeepsItsPlace drops the response to a read for lack of memory. The write behind the read must not
+// overtake it, and must hold no promise while it waits.
 func TestADroppedReadKeepsItsPlace(t *testing.T) {
 	for _, oldLeader := range []bool{false, true} {
 		runOnSmallNode(t, func(t *testing.T, n *smallNode) {
@@ -213,6 +218,8 @@ func TestADroppedReadKeepsItsPlace(t *testing.T) {
 	}
 }
 
+// TestACrowdOfReadsAsksBeforeItGetsTheValues checks that many reads of a large value wait for memory before they fetch
+// the value.
 func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		n.dial().expect("+OK\r\n", "SET", "k", kib(500))
@@ -233,6 +240,8 @@ func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
 	})
 }
 
+// TestAStepWaitsForRoom checks that a command with several steps (see steps.go), here KEYS, waits for the memory of a
+// large response.
 func TestAStepWaitsForRoom(t *testing.T) {
 	for _, oldLeader := range []bool{false, true} {
 		runOnSmallNode(t, func(t *testing.T, n *smallNode) {
@@ -250,6 +259,8 @@ func TestAStepWaitsForRoom(t *testing.T) {
 	}
 }
 
+// TestStalledClientsMakeRoom checks that clients that stop reading or sending are disconnected if another client needs
+// their memory.
 func TestStalledClientsMakeRoom(t *testing.T) {
 	for name, stallingInput := range map[string]string{
 		"readers": strings.Repeat(array("GET", "k"), 8),
@@ -322,7 +333,8 @@ func TestInboxesShareTheirMemory(t *testing.T) {
 	})
 }
 
-// giveUpOnOneRead shows the server that clients disconnect without waiting for their replies.
+// giveUpOnOneRead lets one client disconnect before it gets its reply. For the server, that is evidence that other
+// clients whose input has ended are gone too; see hangup.go.
 func (n *smallNode) giveUpOnOneRead() {
 	release, c := n.holdAnswers(), n.dial()
 	c.send(array("GET", "n"))
@@ -386,9 +398,12 @@ func TestAPausedWriteHoldsNoPromise(t *testing.T) {
 func TestHalfClosedClientsGetTheirReplies(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		for _, test := range []struct {
-			clients            int
+			clients int
+			// pause is the time between a client's command and its half-close. answerDelay is how long the backend
+			// delays its responses after the last half-close.
 			pause, answerDelay time.Duration
-			othersGiveUp       bool
+			// othersGiveUp is true if another client has really disconnected shortly before.
+			othersGiveUp bool
 		}{
 			{clients: doubtfulMax, pause: time.Second, answerDelay: time.Minute, othersGiveUp: true},
 			{clients: 3 * doubtfulMax, answerDelay: 2 * time.Second, othersGiveUp: true},
@@ -460,8 +475,8 @@ func mixedPipeline(random *rand.Rand, client int) (commands, replies string) {
 	return in.String(), out.String()
 }
 
-// TestPipelinesWhileMemoryComesAndGoes lets another port ask for all memory again and again. The port gets the memory
-// only if the connections hold no promise while they wait.
+// TestPipelinesWhileMemoryComesAndGoes lets another port ask for most of the node's memory again and again. The port
+// gets the memory only if the connections hold no promise while they wait.
 func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
 	seed := rand.Uint64()
 	t.Log("seed", seed)
@@ -534,6 +549,8 @@ func TestALargeReportWaitsForMemory(t *testing.T) {
 	})
 }
 
+// TestBlockedClientsPauseAfterALargeAnswer checks that a wait queue whose last response was large waits for memory
+// before it serves its next client.
 func TestBlockedClientsPauseAfterALargeAnswer(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		first, second := n.dial(), n.dial()
@@ -552,6 +569,8 @@ func TestBlockedClientsPauseAfterALargeAnswer(t *testing.T) {
 	})
 }
 
+// TestLargeWritesGoToAGroupFewAtATime fills a group's writeWindow. A large write must wait for room in it, while a
+// small write passes.
 func TestLargeWritesGoToAGroupFewAtATime(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		c, anonymousOwner := n.dial(), n.gate.Anonymous()

@@ -2,6 +2,8 @@ package resp
 
 import "testing"
 
+// TestAnswersStayUntilTheirRepliesAreWritten checks that the result of copyAnswers is not overwritten while a slot is
+// still in the ring, and that the buffer for such copies stays small.
 func TestAnswersStayUntilTheirRepliesAreWritten(t *testing.T) {
 	r := replies{ring: newRing()}
 	r.push(r.newSlot())

@@ -82,8 +82,8 @@ func BenchmarkWriter(b *testing.B) {
 	ok := reply.OK()
 	b.ReportAllocs()
 	for b.Loop() {
-		w.Reply(&value, false)
-		w.Reply(&ok, false)
+		w.Reply(&value, false /* resp3 */)
+		w.Reply(&ok, false /* resp3 */)
 	}
 }
 
@@ -163,7 +163,7 @@ func TestAllocations(t *testing.T) {
 	replies := []reply.Reply{reply.Bulk(make([]byte, 64)), reply.OK(), reply.Int(12345), reply.Null(), reply.Error("ERR x"), reply.Bulks([][]byte{nil, {}})}
 	if got := testing.AllocsPerRun(1000, func() {
 		for i := range replies {
-			w.Reply(&replies[i], i%2 == 0)
+			w.Reply(&replies[i], i%2 == 0 /* resp3 */)
 		}
 	}); got > 0.01 {
 		t.Errorf("the writer allocates %.3f times for %d replies, want 0", got, len(replies))

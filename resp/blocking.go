@@ -38,7 +38,7 @@ func runBlocking(j *job) {
 		return
 	}
 	args, errorReply := catalog.FixLastIDs(args, func(args [][]byte) reply.Reply {
-		r, _ := j.runAndWait(args, nil, false)
+		r, _ := j.runAndWait(args, nil, false /* asUser */)
 		return r
 	})
 	if errorReply != nil {
@@ -57,7 +57,8 @@ func runBlocking(j *job) {
 func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 	// Run the command at once, unless competing clients are already queued for its key.
 	if j.c.server.blocked.enter(w) {
-		r, ok := j.runAndWait(w.call.args, w.call.receipt, true)
+		r, ok := j.runAndWait(w.call.args, w.call.receipt, true /* asUser */)
+		// If the command failed without effect, the client joins the queue, which runs the command again.
 		w.isNewcomer = !ok && strings.HasPrefix(r.Text, notApplied)
 		w.failed = w.isNewcomer
 		if !w.isNewcomer && (!ok || !r.IsNull()) {
@@ -73,7 +74,7 @@ func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 	stop()
 	// One large stream entry may wake many readers. If the reply does not fit, read it again under admission control.
 	if size := r.Bytes(); w.call.cmd.Reads() && size > j.c.owner.Allowance() && !j.c.owner.Fits(size) {
-		r, _ = j.runAndWait(w.call.args, w.call.receipt, true)
+		r, _ = j.runAndWait(w.call.args, w.call.receipt, true /* asUser */)
 	}
 	// The client asked to block, so the wait does not count as latency.
 	j.c.pipe.arrival.ReceivedAt = time.Now()
@@ -103,10 +104,11 @@ func (j *job) blockOnce(w *waiter, timeout time.Duration) (r reply.Reply) {
 		r = j.block(w, pause)
 		finished = finished || !r.IsNull() || w.unblocked || isClosed(j.c.gone) || isClosed(j.c.server.closed)
 	}
+	// While receipt.Waits is set, the leader returns a stored null reply as the status OK.
 	if receiptHasNull := r.Kind == reply.KindStatus; !receiptHasNull && !r.IsNull() || isClosed(j.c.gone) {
 		return r
 	}
-	r, ok := j.runAndWait(call.args, j.receipt(), true)
+	r, ok := j.runAndWait(call.args, j.receipt(), true /* asUser */)
 	if !ok {
 		return reply.Error(errUnknownOutcome)
 	}
@@ -122,7 +124,7 @@ func (j *job) replyOrDisconnect(r reply.Reply) {
 	}
 }
 
-// wait returns the reply to a client that waits for keys, null if it gets nothing.
+// wait waits until a queued client is served, and returns its reply. The reply is null if the client gets nothing.
 func (j *job) wait(w *waiter, timeout time.Duration) reply.Reply {
 	var timedOut <-chan time.Time
 	if timeout > 0 {

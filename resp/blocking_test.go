@@ -54,7 +54,7 @@ func (f *keyWatchers) notify(keys [][]byte) {
 }
 
 // blockingScripts lists scenarios whose replies must match those of Redis. Client b sends the command in setup. Then
-// client a sends the one in blocking, and client b sends those in waking.
+// client a sends the one in blocking, and client b sends those in waking. There, "ID" stands for the ID of client a.
 var blockingScripts = []struct{ setup, blocking, waking string }{
 	{"", "blpop k 0", "rpush k 1 2"},
 	{"", "brpop none k none 0", "rpush k 1 2"},
@@ -178,8 +178,8 @@ func TestFirstComeFirstServed(t *testing.T) {
 	pusher.expect(":0\r\n", "EXISTS", "k")
 }
 
-// TestWorkersTakeTurns checks that a new entry goes to the consumer that has waited longest. An entry costs two or
-// three requests, regardless of the number of consumers.
+// TestWorkersTakeTurns checks that a new entry goes to the consumer that has waited longest. An entry costs only a
+// few requests, regardless of the number of consumers.
 func TestWorkersTakeTurns(t *testing.T) {
 	const workers = 20
 	s, m := startModel(t, 16, nil)
@@ -223,7 +223,7 @@ func TestNewcomersComeLast(t *testing.T) {
 		q.entries = append(q.entries, w.entries...)
 	}
 	want := append(slices.Clone(q.entries[:widthMin]), q.entries[widthMin+2])
-	if chosen := q.chooseClients(false); !slices.Equal(chosen, want) {
+	if chosen := q.chooseClients(false /* wantsReaders */); !slices.Equal(chosen, want) {
 		t.Errorf("%d clients are chosen, want %d", len(chosen), len(want))
 	}
 }
@@ -314,8 +314,8 @@ func TestClosingEndsWaits(t *testing.T) {
 	}
 }
 
-// TestBlockingClientsHearNoOutage checks that a blocking pop is retried during an outage, because job queues exit if it
-// gets an error.
+// TestBlockingClientsHearNoOutage checks that a blocking pop is retried during an outage, because the workers of job
+// queues exit if they get an error.
 func TestBlockingClientsHearNoOutage(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 16, func(o *Options) { o.RequestTimeout = 10 * time.Millisecond })
@@ -356,7 +356,7 @@ func TestNoElementForAClientThatIsGone(t *testing.T) {
 		w.entries = []*queueEntry{{waiter: w, queue: q}}
 		q.entries = append(q.entries, w.entries...)
 	}
-	if chosen := q.chooseClients(false); len(chosen) != 1 || chosen[0] != q.entries[1] {
+	if chosen := q.chooseClients(false /* wantsReaders */); len(chosen) != 1 || chosen[0] != q.entries[1] {
 		t.Errorf("%d clients are chosen, want only the connected one", len(chosen))
 	}
 }

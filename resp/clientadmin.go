@@ -66,7 +66,8 @@ func (j *job) killOption(option, value []byte) (filter func(*conn) bool, ok bool
 	return nil, j.failed(errSyntax)
 }
 
-// killClients disconnects clients and returns how many. The caller itself still gets the reply.
+// killClients disconnects the matching clients and returns their number. If the client that sent the command matches,
+// it still gets the reply.
 func (j *job) killClients(matches func(*conn) bool) (n int) {
 	for _, c := range j.c.server.conns.all() {
 		switch {

@@ -82,7 +82,7 @@ func goRedisStrings(t *testing.T, c *redis.Client) {
 	expectEqual(t, "DEL", must[int64](t)(c.Del(ctx, "a", "n", "none").Result()), 2)
 	must[string](t)(c.MSet(ctx, "a", 1, "b", 2, "c", 3, "d", 4).Result())
 	expectEqual(t, "MSETNX", must[bool](t)(c.MSetNX(ctx, "x", 1, "d", 5).Result()), false)
-	expectEqual(t, "COPY", must[int64](t)(c.Copy(ctx, "d", "y", 0, false).Result()), 1)
+	expectEqual(t, "COPY", must[int64](t)(c.Copy(ctx, "d", "y", 0 /* db */, false /* replace */).Result()), 1)
 	expectEqual(t, "RENAMENX", must[bool](t)(c.RenameNX(ctx, "y", "z").Result()), true)
 	must[string](t)(c.Rename(ctx, "z", "a").Result())
 	expectEqual(t, "MGET", fmt.Sprint(must[[]any](t)(c.MGet(ctx, "a", "b", "x", "y", "z").Result())), "[4 2 <nil> <nil> <nil>]")

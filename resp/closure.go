@@ -80,8 +80,8 @@ func (c *conn) awaitsPublishers() bool {
 	return false
 }
 
-// needsPublishers reports whether any of the subscriptions depends on other clients. Only the Sentinel events of the
-// finder port do not: they continue while the cluster is closed.
+// needsPublishers reports whether any of the subscriptions depends on other clients. All do, except those to the
+// Sentinel events of the finder port, which continue while the cluster is closed.
 func (c *conn) needsPublishers(space pubsub.Space, names [][]byte) bool {
 	return slices.ContainsFunc(names, func(name []byte) bool { return c.finder == nil || !finder.MatchesSentinelChannel(space, name) })
 }

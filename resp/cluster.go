@@ -13,7 +13,7 @@ import (
 
 // ClusterClock tells the time of a cluster.
 type ClusterClock interface {
-	// At returns the cluster's time, in unix milliseconds, that corresponds to the local time given as the argument.
+	// At converts now, a reading of this machine's clock, to the cluster's time in Unix milliseconds.
 	At(now time.Time) int64
 }
 

@@ -17,7 +17,7 @@ type command struct {
 	entry *catalog.Entry
 	run   func(*job)
 	mode  commandMode
-	// subcommands are the subcommands.
+	// subcommands holds rows with names such as "client|list".
 	subcommands []*command
 	calls       *callCounts
 }
@@ -64,8 +64,8 @@ type commandTable struct {
 	all []*command
 }
 
-// add adds a row, replacing any earlier row with the same name. This lets the server override a command that scripts
-// run at the leader.
+// add adds a row, replacing any earlier row with the same name. So the server can have its own handler for a command
+// that a leader can run too.
 func (t *commandTable) add(c *command) {
 	if existing := t.byName[c.Name]; existing != nil {
 		*existing = *c

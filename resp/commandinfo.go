@@ -38,7 +38,7 @@ func runCommandInfo(j *job) {
 }
 
 // commandNamesMax limits the arguments of COMMAND INFO and COMMAND DOCS, because each one adds kilobytes to the reply.
-// It is twice the number of commands.
+// It is well above the number of commands.
 const commandNamesMax = 1024
 
 func (j *job) checkNameCount() bool {

@@ -30,7 +30,7 @@ func parameters() []parameter {
 		return func(*Server) string { return v }
 	}
 	return []parameter{
-		// Writes are always synced, whatever value the client sets.
+		// Writes are always synced, whatever the client sets for appendfsync or appendonly.
 		{"appendfsync", constant("always"), ""},
 		{"appendonly", constant("yes"), ""},
 		{"databases", constant(strconv.Itoa(keyname.DatabaseCount)), errImmutable},

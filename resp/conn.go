@@ -17,7 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/resp/internal/tracking"
 )
 
-// conn is a connection. Only its reader uses the fields, except for pipe, mailbox, gone and profile.
+// conn is a connection. Its reader owns the fields. Other goroutines may use those that never change, such as id, nc,
+// pipe, mailbox and gone, and those that have a lock: profile and subs.
 type conn struct {
 	port
 	server      *Server
@@ -150,7 +151,7 @@ func (c *conn) resetSession() {
 	c.endTracking()
 	c.session = connState{}
 	c.nameOwner()
-	c.setProtocol(false)
+	c.setProtocol(false /* resp3 */)
 }
 
 // subscribed reports whether the client has subscriptions. In RESP 2 that restricts the commands it may send.

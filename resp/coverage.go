@@ -29,7 +29,8 @@ func (j *job) coverage(pattern []byte) coverage {
 	case j.c.server.level() >= protocol.Level4:
 		return ownSlots
 	case hasLiteralTag(pattern) && j.c.mailbox.reportsKey(pattern):
-		// Some clients ask only the node that owns the tag. Clients that ask all nodes may get a key twice.
+		// Some clients ask only the node that owns the tag's hash slot, so that node must report all matching keys.
+		// Clients that ask all nodes may then get a key twice.
 		return allKeys
 	}
 	return ownShards

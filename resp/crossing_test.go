@@ -254,7 +254,7 @@ func TestMergingAcrossShards(t *testing.T) {
 	for range 10 {
 		c.do("SET", "a", "v", "GET")
 	}
-	// keysByGroup lists keys by group.
+	// keysByGroup is indexed by the position of a group, counted from 0, not by its ID.
 	keysByGroup := make(map[uint64][]string)
 	for i := 0; len(keysByGroup[0]) < 200 || len(keysByGroup[1]) < 200; i++ {
 		key := fmt.Sprint("k", i)
@@ -263,20 +263,20 @@ func TestMergingAcrossShards(t *testing.T) {
 	}
 	for _, test := range []struct {
 		name        string
-		groups      uint64
+		groupCount  uint64
 		requestsMax int
 		command     string
 	}{
-		{"reads of one group", 1, 4, "MGET"},
-		{"reads of two groups, alternating", 2, 100, "MGET"},
-		{"writes to one group", 1, 4, "DEL"},
+		{name: "reads of one group", groupCount: 1, requestsMax: 4, command: "MGET"},
+		{name: "reads of two groups, alternating", groupCount: 2, requestsMax: 100, command: "MGET"},
+		{name: "writes to one group", groupCount: 1, requestsMax: 4, command: "DEL"},
 	} {
 		m.mu.Lock()
 		m.requests = 0
 		m.mu.Unlock()
 		var in strings.Builder
 		for i := range 100 {
-			keys := keysByGroup[uint64(i)%test.groups]
+			keys := keysByGroup[uint64(i)%test.groupCount]
 			in.WriteString(array(test.command, keys[i], keys[i+1], keys[i+2]))
 		}
 		c.send(in.String())
@@ -284,7 +284,7 @@ func TestMergingAcrossShards(t *testing.T) {
 			c.reply()
 		}
 		m.mu.Lock()
-		if m.requests > test.requestsMax || test.groups > 1 && m.requests < 50 {
+		if m.requests > test.requestsMax || test.groupCount > 1 && m.requests < 50 {
 			t.Errorf("%s: %d requests for 100 commands; want them merged only within a group", test.name, m.requests)
 		}
 		m.mu.Unlock()

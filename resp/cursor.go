@@ -41,7 +41,7 @@ type position struct {
 // shardOrder has the shards of a scan in the order in which it reads them. A scan keeps its order if shards move.
 type shardOrder struct {
 	shards []uint32
-	// cursors counts the cursors that use this order. It is guarded by cursors.mu.
+	// cursors counts the cursors that use this order. The lock of the cursor table (type cursors) guards it.
 	cursors int
 }
 
@@ -156,7 +156,7 @@ func (t *cursors) adopt(c *flotillav1.Cursor, shardCount int) (position, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.order == nil || !slices.Equal(orderedShards, t.order.shards) {
-		// The cached order differs, so it cannot be shared.
+		// The cached order differs, so replace it. Later cursors of this scan can then share the new one.
 		t.order = &shardOrder{shards: orderedShards}
 		t.revision = 0
 	}

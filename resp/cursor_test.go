@@ -14,7 +14,7 @@ import (
 
 const cursorBytesMax = 32 << 20
 
-// testCursors returns a table, and its clock for the test to set.
+// testCursors returns the cursor table of node 7, and its clock for the test to set.
 func testCursors() (*cursors, *time.Time) {
 	now := time.Unix(1_000_000, 0)
 	return newCursors(func() time.Time { return now }, func() raft.NodeID { return 7 }, cursorBytesMax), &now
@@ -58,8 +58,8 @@ func TestCursorsSurviveFloats(t *testing.T) {
 	}
 }
 
-// TestCursorBefore checks that a scan holds at most two cursors. The previous one is kept until the newest is used.
-func TestCursorBefore(t *testing.T) {
+// TestAScanKeepsAtMostTwoCursors checks that a scan holds at most two cursors. The previous one is kept until the newest is used.
+func TestAScanKeepsAtMostTwoCursors(t *testing.T) {
 	table, _ := testCursors()
 	ids := []uint64{table.store(0, position{})}
 	for range 100 {
@@ -179,7 +179,7 @@ func TestCursorsOfOtherNodes(t *testing.T) {
 		t.Errorf("cursor %d does not name its node", idleID)
 	}
 	for range cursorsMax + 1 {
-		if got, ok := remote.adopt(local.export(local.store(0, pos)), 2); !ok || got.next != 1 || string(got.start) != "k" {
+		if got, ok := remote.adopt(local.export(local.store(0, pos)), 2 /* shardCount */); !ok || got.next != 1 || string(got.start) != "k" {
 			t.Fatalf("the other node has adopted %+v, %t; want the exported position", got, ok)
 		}
 	}
@@ -188,7 +188,7 @@ func TestCursorsOfOtherNodes(t *testing.T) {
 			t.Errorf("a cursor for 2 shards was adopted in a cluster with %d", shards)
 		}
 	}
-	if _, ok := remote.adopt(local.export(0), 0); ok || local.export(idleID) == nil {
-		t.Error("an unknown cursor is taken, or the idle one is gone")
+	if _, ok := remote.adopt(local.export(0), 0 /* shardCount */); ok || local.export(idleID) == nil {
+		t.Error("an unknown cursor was adopted, or the idle one is gone")
 	}
 }

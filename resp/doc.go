@@ -11,7 +11,8 @@
 //   - A frame holds small commands for one group in encoded form. The frames of many connections share a request.
 //   - A job is the command that a connection's reader is working on.
 //   - The feature level says which features all nodes support. It rises when an operator finishes an upgrade.
-//   - A leader is the leader of the Raft group that serves a key. A Run is an operation that has it run a Redis command.
+//   - A leader is the leader of the Raft group that serves a key. A Run is an operation that asks the
+//     leader to run a Redis command.
 //   - A part is the operations of one command that travel together. Most commands have one part.
 //   - A slot holds the reply to one command until it is written. The slots of Redis Cluster are called hash slots.
 //   - A fault, or error line, is the text of an error reply. "" means no error.
@@ -85,8 +86,8 @@
 //
 // Most commands are forwarded unchanged. The leader of their keys runs them (package commands) and returns
 // the reply. Some common commands on strings and expiry are translated to KV operations instead, which cost
-// less; see directCommands. A request has either commands or operations. So EXEC sends commands if one of its
-// commands is not an operation.
+// less; see directCommands. A request cannot mix forwarded commands and KV operations. So EXEC forwards all its
+// commands if one of them cannot be translated.
 //
 // Scripts are commands, too. The request has the source, so any leader can run them (see scripts.go).
 //
@@ -94,8 +95,8 @@
 // replies. They may overtake replies that are not complete, but not the confirmation of a subscription.
 // PUBLISH waits until earlier commands on keys are answered.
 //
-// Invalidations for client-side caching and keyspace notifications take the same path. They come from one watch of all keys, which
-// runs only while a client wants them.
+// Invalidations for client-side caching and keyspace notifications take the same path. They come from the feed,
+// which runs only while a client wants them.
 //
 // At the finder port the same server also answers CLUSTER and SENTINEL (docs/decisions/0023).
 //

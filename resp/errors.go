@@ -66,7 +66,8 @@ func isNoSpace(resp *flotillav1.Response, err error) bool {
 const notApplied = "NOTAPPLIED "
 
 // phpredis, the usual PHP client, returns false for an error that begins with ERR, and throws an exception for other
-// errors. So ERR is used only for errors that redis-server also returns. Other errors have one of these prefixes.
+// errors. Applications easily overlook the false. So ERR is used only for errors that redis-server also returns. Other
+// errors have one of these prefixes.
 const (
 	noSpace           = "OOM "
 	unsupported       = reply.UnsupportedPrefix

@@ -34,7 +34,7 @@ func runExpire(j *job) {
 	case !j.accepts(fault):
 		return
 	case ms <= 0 && len(j.args) == 3:
-		j.write(key, len(key), shapeCount, newDelete(key, false))
+		j.write(key, len(key), shapeCount, newDelete(key, false /* returnsPrevious */))
 		return
 	case ms <= 0:
 		// A time in the past deletes the key if the condition is met.
@@ -49,5 +49,5 @@ func runExpire(j *job) {
 // runPersist reads the expiry before removing it, because the reply says whether there was one.
 func runPersist(j *job) {
 	key := j.key(1)
-	j.write(key, 2*len(key), shapePersist, newGet(key, true), newExpire(key, expiry{}))
+	j.write(key, 2*len(key), shapePersist, newGet(key, true /* noValue */), newExpire(key, expiry{}))
 }

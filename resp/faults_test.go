@@ -92,7 +92,7 @@ func TestByteByByte(t *testing.T) {
 	}
 }
 
-// TestHundredThousandPipelined sends a long pipeline before reading anything.
+// TestHundredThousandPipelined sends a long pipeline without waiting for replies.
 func TestHundredThousandPipelined(t *testing.T) {
 	s, _ := startModel(t, 256, nil)
 	c := dial(t, s.Addr().String())
@@ -118,8 +118,9 @@ func TestHundredThousandPipelined(t *testing.T) {
 	c.expect("$5\r\n99999\r\n", "GET", "key:4999")
 }
 
-// TestWritingAllBeforeReading writes a whole pipeline before it reads, as some clients do. If other connections hold
-// all memory, the connection runs one command at a time, and loses none.
+// TestWritingAllBeforeReading writes a whole pipeline before it reads, as some clients do. In a second round, other
+// connections hold all memory, and the client reads while it writes. The connection then runs few commands at a time,
+// and must lose none.
 func TestWritingAllBeforeReading(t *testing.T) {
 	const size, n = 1000, 50_000
 	for _, othersBytes := range []int64{0, heldBytesMax} {
@@ -471,8 +472,8 @@ func TestHalfClose(t *testing.T) {
 	}
 }
 
-// TestCloseAnswers closes the server with commands in flight. They are answered, later ones are not read, and no
-// goroutine is left.
+// TestCloseAnswers closes the server with commands in flight. They must be answered, new connections must be refused,
+// and no goroutine may be left.
 func TestCloseAnswers(t *testing.T) {
 	goroutines := runtime.NumGoroutine()
 	m := newModel(8, 2)
@@ -682,8 +683,8 @@ func TestTooManyArguments(t *testing.T) {
 	}
 }
 
-// TestCloseRunsAllOfAPipelineThatHasArrived checks that a complete pipeline runs even if the time for reading ends
-// during the pause after it.
+// TestCloseRunsAllOfAPipelineThatHasArrived checks that a closing server runs a pipeline that it has received
+// completely, even if finishTime ends while the server waits to see whether the client sends more.
 func TestCloseRunsAllOfAPipelineThatHasArrived(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		const n = 20_000

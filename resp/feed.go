@@ -76,7 +76,7 @@ func newFeed(s *Server) *feed {
 	onFailure := func(err error) {
 		if !errors.Is(err, errNoNames) {
 			s.options.Logger.Warn("resp: cannot follow the changes of keys, trying again", "error", err)
-			f.trackers.ScheduleInvalidateAll(false)
+			f.trackers.ScheduleInvalidateAll(false /* sendsNull */)
 		}
 	}
 	f.Follower = follow.New(ctx, &f.running, follow.Options{Watch: f.watch, OnFailure: onFailure, RetryDelay: feedPause,
@@ -89,8 +89,8 @@ var errNoNames = errors.New("the cluster does not tell of changes")
 // available reports whether the cluster supports watching all keys.
 func (f *feed) available() bool { return f.names != nil && f.cluster.level() >= protocol.Level3 }
 
-// wait blocks until the feed covers all shards, or for feedStartWaitMax if a group is down. The caller must have called
-// Join.
+// wait blocks until the feed covers all shards, but at most for feedStartWaitMax, because a group may be down. The
+// caller must have called Join.
 func (f *feed) wait(gone <-chan struct{}) {
 	if !f.available() {
 		return
@@ -154,7 +154,8 @@ func (f *feed) watch(ctx context.Context, onStarted func()) error {
 		}
 		followedShards[c.Shard] = struct{}{}
 		if len(followedShards) == f.cluster.shards() {
-			// Invalidate now, so that clients that are waiting for the feed to start get no needless invalidation.
+			// Send the scheduled invalidation before onStarted releases the waiting clients. Otherwise it would
+			// needlessly drop what they cache next.
 			f.trackers.SendScheduledInvalidation()
 			onStarted()
 		}

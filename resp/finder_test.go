@@ -203,6 +203,8 @@ func TestAScanMissesNoKeysIfSlotsMove(t *testing.T) {
 	}
 }
 
+// TestALostNode lets the node fail that Sentinel names as the master. The finder port must announce the new master, and
+// send MOVED only for commands outside transactions whose keys share a hash slot.
 func TestALostNode(t *testing.T) {
 	nodes, redisAddr, finderAddr := startFinder(t)
 	redisPortClient, listener, c := dial(t, redisAddr), dial(t, finderAddr), dial(t, finderAddr)

@@ -54,7 +54,7 @@ func (gs *grants) grow(weight int) bool {
 	return true
 }
 
-// pin keeps the current grant for the next command, even if all earlier ones are answered.
+// pin keeps the current grant for the next command, even if all earlier commands are answered.
 func (gs *grants) pin() {
 	if !gs.pinned {
 		gs.pinned = true
@@ -79,6 +79,7 @@ func (gs *grants) join(weight int) *grant {
 	return gs.current
 }
 
+// leave records that a command no longer uses g. The last one releases the grant.
 func (gs *grants) leave(g *grant) {
 	g.refCount--
 	if g.refCount > 0 {

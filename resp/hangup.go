@@ -25,7 +25,7 @@ const (
 	halfCloseTime = 100 * time.Millisecond
 	// verdictDelay postpones the decision, so that a connection with nothing in progress can end normally.
 	verdictDelay = 10 * time.Millisecond
-	// doubtfulMax is the number of connections that are served although their clients have probably gone.
+	// doubtfulMax is the number of doubtful connections that are served even if their clients have probably gone.
 	doubtfulMax = 4
 	// unprovenMax is the number of doubtful connections above which the server needs no evidence to treat them as
 	// disconnected. In an overload, thousands would pile up before the first of them gets a reply.

@@ -14,11 +14,11 @@ const (
 	// inboxBytesSoft may be exceeded for at most inboxSoftTime.
 	inboxBytesSoft = 8 << 20
 	inboxSoftTime  = time.Minute
-	// messageBytes is the overhead of a message in an inbox.
+	// messageBytes is the overhead that a message adds to inbox.bytes, which the limits above apply to.
 	messageBytes = 64
 )
 
-// entryBytes is the memory that each receiver of a shared message needs for it.
+// entryBytes is what the pool counts for each inbox that holds a message, besides the shared message itself.
 const entryBytes = 32
 
 // message is an encoded message. The inboxes of all its receivers share it, so the pool counts it once.
@@ -65,6 +65,7 @@ func (in *inbox) add(msg *message) bool {
 	// message does not disconnect the subscribers of other channels.
 	budgetLeft := in.pool.share - int(in.pool.messages.Load())
 	limit := min(inboxBytesMax, max(budgetLeft, (budgetLeft+in.pool.share)/32, in.owner.Allowance()))
+	// If the inboxes hold more than twice their budget, refuse a large new message even for an empty inbox.
 	isFlood := budgetLeft < -in.pool.share && size > limit && msg.inboxCount.Load() == 0
 	in.overflowed = isFlood || in.tooSlow(in.bytes+size, limit, time.Now())
 	if in.overflowed {
@@ -79,7 +80,8 @@ func (in *inbox) add(msg *message) bool {
 	return true
 }
 
-// tooSlow reports whether an inbox of the given size exceeds its limits. A single message is always allowed.
+// tooSlow reports whether the inbox would exceed its limits if it grew to the given size. An empty inbox accepts one
+// message that is larger than limit.
 func (in *inbox) tooSlow(bytes, limit int, now time.Time) bool {
 	switch {
 	case bytes <= inboxBytesSoft:

@@ -228,7 +228,7 @@ func keyspaceLines(s *Server, roster *finder.Roster) []string {
 		expiring := min(info.Expiring[db], n)
 		if roster != nil && n > 0 {
 			from, to := roster.OwnRange(int(n))
-			// The shares of all nodes add up, and none has more expiring keys than keys.
+			// Round so that the shares of all nodes add up to the total, and no node has more expiring keys than keys.
 			expiringAmong := func(keyCount int) int64 { return int64(math.Round(float64(keyCount) * float64(expiring) / float64(n))) }
 			expiring = expiringAmong(to) - expiringAmong(from)
 			n = int64(to - from)

@@ -11,6 +11,7 @@ func TestRate(t *testing.T) {
 	timeAt := func(seconds float64) time.Time {
 		return time.Unix(1000, 0).Add(time.Duration(seconds * float64(time.Second)))
 	}
+	// Add ten per second for three seconds.
 	for i := range 30 {
 		r.add(1, timeAt(float64(i)/10))
 	}

@@ -104,7 +104,7 @@ func (in *input) demand() demand {
 	return d
 }
 
-// reportAwaited reports to the gate how many promised bytes are held up until the client sends more.
+// reportAwaited tells the gate how much promised memory stays in use until the client sends the rest of its command.
 func (in *input) reportAwaited(bytes int) {
 	if bytes != in.awaitedBytes {
 		in.owner.AddPending(bytes - in.awaitedBytes)
@@ -146,7 +146,8 @@ func (in *input) interrupt(stopped <-chan struct{}) {
 	in.nc.SetReadDeadline(time.Time{})
 }
 
-// readAhead reads until the limit, an error or stopAhead. The reader's next read returns the error again.
+// readAhead reads until the limit, an error or stopAhead. It drops the error, because the reader's next read gets the
+// same one from the socket.
 func (in *input) readAhead() {
 	defer func() { in.stopped <- struct{}{} }()
 	for in.hasRoom() {
@@ -178,8 +179,8 @@ func (in *input) readToPause(quietTime time.Duration, deadline time.Time) bool {
 	return true
 }
 
-// hasRoom reports whether more input may be read ahead. That memory is freed only by running the commands, so enough
-// must remain to run them.
+// hasRoom reports whether more input may be read ahead. Its memory is freed only by running the commands, so enough
+// memory must remain to run them.
 func (in *input) hasRoom() bool {
 	bytes := in.parser.UnparsedBytes()
 	if bytes < in.owner.Allowance() {
@@ -225,7 +226,7 @@ func (in *input) hold(bytes int) {
 	}
 }
 
-// nextPiece reports whether the last parsed command ends in another piece of the input than the one before it, and
+// nextPiece reports whether the last parsed command ends in a later piece of the input than the previous command, and
 // when that piece arrived.
 func (in *input) nextPiece() (arrivedAt time.Time, isNewPiece bool) {
 	parsed := in.parser.ReceivedBytes - int64(in.parser.UnparsedBytes())

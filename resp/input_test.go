@@ -24,14 +24,20 @@ func TestWriteDeadlines(t *testing.T) {
 	s := &socket{nc: nc, traffic: new(traffic), writeTimeout: time.Minute}
 	began := time.Now()
 	for _, step := range []struct {
-		offset time.Duration
-		want   bool
-	}{{0, true}, {10 * time.Second, false}, {16 * time.Second, true}, {-10 * time.Minute, true}, {-10*time.Minute + time.Second, false}} {
+		offset  time.Duration
+		wantSet bool
+	}{
+		{offset: 0, wantSet: true},
+		{offset: 10 * time.Second, wantSet: false},
+		{offset: 16 * time.Second, wantSet: true},
+		{offset: -10 * time.Minute, wantSet: true},
+		{offset: -10*time.Minute + time.Second, wantSet: false},
+	} {
 		now := began.Add(step.offset)
 		nc.writeDeadline = time.Time{}
 		s.extendDeadline(now)
-		if isSet := nc.writeDeadline.Equal(now.Add(time.Minute)); isSet != step.want {
-			t.Errorf("at %v the deadline is set: %v, want %v", step.offset, isSet, step.want)
+		if isSet := nc.writeDeadline.Equal(now.Add(time.Minute)); isSet != step.wantSet {
+			t.Errorf("at %v the deadline is set: %v, want %v", step.offset, isSet, step.wantSet)
 		}
 	}
 }

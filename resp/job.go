@@ -243,7 +243,7 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 	if !isRead {
 		receipt = j.receipt()
 	}
-	// Only writes may have conditions on keys in several shards.
+	// With WATCH, send even a read as a write, because only writes may have conditions on keys in several shards.
 	isRead = isRead && (j.exec == nil || !j.exec.hasWatches)
 	op := reuse(&j.spare.run).set(j.c.session.database, args, keyPositions, isRead)
 	j.c.mailbox.login.attachUser(op)
@@ -284,7 +284,7 @@ func (j *job) partFor(run *flotillav1.Op) (p pipeline.Part, ok bool) {
 	return j.partOn(shards), true
 }
 
-// receipt returns the deduplication record for the job's command, or nil without ONCE.
+// receipt returns what the leader needs to store or find the receipt of the job's command, or nil without ONCE.
 func (j *job) receipt() *flotillav1.Once {
 	if j.once == nil {
 		return nil
@@ -310,7 +310,7 @@ func (j *job) add(p pipeline.Part) {
 	}
 	j.parts = append(j.parts, p)
 	if len(j.parts) >= partsMax {
-		j.push(false)
+		j.push(false /* isLast */)
 		j.c.pipe.submitAndWait()
 	}
 }
@@ -328,7 +328,8 @@ type execBuilder struct {
 	// scripts holds the SHA1 of each script whose source is already in the request; see runEval.
 	scripts map[string]struct{}
 
-	// commands names the commands, so that transactions with the same wake-ups can be recognized.
+	// commands holds the name, or the kind of wake-up, of each command. Together they form the transaction's kind of
+	// wake-up.
 	commands []string
 	// wakesOthers is true if any command may notify or unblock other clients.
 	wakesOthers bool

@@ -64,8 +64,8 @@ type keyScan struct {
 func (s *keyScan) done() bool { return s.pos.next >= len(s.pos.order.shards) }
 
 // step sends up to requestsMax requests for up to limit keys each. It passes the pages (the keys that one shard has
-// returned) in order to the callback, until that returns true. The next step continues after the last page that was
-// passed.
+// returned) in order to the callback, until the callback returns true. The next step continues after the last page that
+// was passed. If step returns false, the reply is an error.
 func (s *keyScan) step(j *job, requestsMax, limit int, visit func(keys [][]byte) (stop bool)) bool {
 	// A batch is a sequence of shards that one request reads.
 	var shardBatches [][]uint32
@@ -118,7 +118,8 @@ func (s *keyScan) visitPages(j *job, pages []shardscan.Page, shardsDone int, vis
 	return false
 }
 
-// skipHidden returns the first name at or after name that the client may read, or nil if there is none.
+// skipHidden skips the names that the client certainly may not read. It returns the first name at or after name that
+// might be readable, or nil if there is none.
 func (j *job) skipHidden(name []byte) []byte {
 	if u := j.c.mailbox.login.restrictedUser(); u != nil {
 		name, _ = u.NextReadable(j.c.session.database, name)
@@ -249,7 +250,7 @@ func (j *job) filterByType(keys [][]byte, kind string) (matching [][]byte, ok bo
 			requests = append(requests, &flotillav1.Request{Shard: uint64(shard)})
 		}
 		last := requests[len(requests)-1]
-		last.Ops = append(last.Ops, newRun(j.c.session.database, [][]byte{[]byte("type"), key}, []int{1}, true))
+		last.Ops = append(last.Ops, newRun(j.c.session.database, [][]byte{[]byte("type"), key}, []int{1} /* keys */, true /* isRead */))
 	}
 	responses, ok := j.runRequests(requests)
 	for _, resp := range responses {
@@ -333,7 +334,7 @@ func runKeys(j *job) {
 	}
 }
 
-// runRandomKey starts at a random shard, and returns one of the first keys of the first shard that is not empty.
+// runRandomKey starts at a random shard, finds the next shard that is not empty, and returns one of its first keys.
 func runRandomKey(j *job) {
 	s, ok := j.scanFrom(0, nil)
 	if !ok {
@@ -360,7 +361,7 @@ func runRandomKey(j *job) {
 	j.reply(reply.Bulk(found[rand.IntN(len(found))]))
 }
 
-// runDBSize counts shard by shard. The result is not a snapshot. It has only keys that the client may read.
+// runDBSize counts shard by shard, so the result is not a snapshot. It counts only keys that the client may read.
 func runDBSize(j *job) {
 	total := int64(0)
 	dbPrefix := keyname.InDatabase(j.c.session.database, nil)

@@ -36,7 +36,7 @@ type credentials struct {
 	byCertificate bool
 }
 
-// name is the name of the user, for CLIENT LIST.
+// name returns the name of the user. Before authentication, that is "default".
 func (l *login) name() string {
 	if u := l.user.Load(); u != nil {
 		return u.Name

@@ -60,9 +60,9 @@ func (m *mailbox) Invalidate(keys [][]byte, redirected bool) {
 	resp3 := m.resp3.Load()
 	switch {
 	case resp3:
-		b = appendBulk(appendPush(b, true, 2), []byte("invalidate"))
+		b = appendBulk(appendPush(b, true /* resp3 */, 2), []byte("invalidate"))
 	case redirected && m.subscribed.Load():
-		b = appendBulk(appendBulk(appendPush(b, false, 3), []byte("message")), []byte("__redis__:invalidate"))
+		b = appendBulk(appendBulk(appendPush(b, false /* resp3 */, 3), []byte("message")), []byte("__redis__:invalidate"))
 	default:
 		return
 	}
@@ -70,7 +70,7 @@ func (m *mailbox) Invalidate(keys [][]byte, redirected bool) {
 		b = appendNull(b, resp3)
 	} else {
 		// The keys form a plain array in both protocol versions.
-		b = appendPush(b, false, int64(len(keys)))
+		b = appendPush(b, false /* resp3 */, int64(len(keys)))
 	}
 	for _, key := range keys {
 		b = appendBulk(b, key)
@@ -81,7 +81,7 @@ func (m *mailbox) Invalidate(keys [][]byte, redirected bool) {
 // RedirectBroken implements tracking.Client. RESP 2 has no such message.
 func (m *mailbox) RedirectBroken(id uint64) {
 	if m.resp3.Load() {
-		b := appendBulk(appendPush(nil, true, 2), []byte("tracking-redir-broken"))
+		b := appendBulk(appendPush(nil, true /* resp3 */, 2), []byte("tracking-redir-broken"))
 		m.put(&message{bytes: append(b, ":"+itoa(int64(id))+"\r\n"...)})
 	}
 }

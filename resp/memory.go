@@ -44,7 +44,7 @@ func newPool(o *Options) *pool {
 	if p.gate == nil {
 		p.gate = admit.NewCounted(o.HeldBytesMax, func() int { return int(p.held.Load()) }, o.Logger)
 	}
-	p.share = p.gate.Share(8)
+	p.share = p.gate.Share(8 /* divisor */)
 	return p
 }
 
@@ -65,8 +65,8 @@ func (p *pool) holdMessage(bytes int) {
 	p.messages.Add(int64(bytes))
 }
 
-// writeOfferMax limits the response size that pool.offer allows a write. A request with a larger limit gets more
-// time, so the write would wait longer for a failed leader.
+// writeOfferMax caps the response size limit that pool.offer gives to a write. A request with a larger limit gets a
+// longer timeout, so the write would wait longer for a failed leader.
 const writeOfferMax = 512 << 10
 
 // offer returns the response size limit for a request that has no promised memory. Each request gets a fraction of the
@@ -125,7 +125,7 @@ func (m *memory) close() {
 	m.pool.held.Add(-int64(m.held))
 }
 
-// estimate adjusts the estimated size of the next value to one that was read.
+// estimate updates m.guess after a value of n bytes was read.
 func (m *memory) estimate(n int) {
 	if n > m.guess {
 		m.guess = n
@@ -139,7 +139,7 @@ func (m *memory) estimate(n int) {
 // zero value reserves nothing.
 type reservation struct{ bytes int }
 
-// resize reserves or releases the difference to bytes. If it returns an error line, nothing has changed.
+// resize grows or shrinks the reservation to the given size. If it returns an error line, nothing has changed.
 func (r *reservation) resize(o *admit.Owner, bytes int) (fault string) {
 	return r.resizeWith(o.Reserve, o, bytes)
 }
@@ -149,7 +149,7 @@ func (r *reservation) resizeWith(reserve func(int) error, o *admit.Owner, bytes 
 	case bytes < r.bytes:
 		o.Release(r.bytes - bytes)
 	case bytes > r.bytes:
-		// The commands that a client has sent before it left still run.
+		// Ignore a refusal if the client has disconnected, because the commands that it has sent must still run.
 		if err := reserve(bytes - r.bytes); err != nil && !o.Gone() {
 			return errMemoryUsedUp
 		}

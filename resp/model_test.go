@@ -74,6 +74,7 @@ const modelGroups = 4
 // modelResponseMax is the size limit of a response, as in a real cluster.
 const modelResponseMax = 32 << 20
 
+// newModel returns a model at feature level 2 with the given numbers of shards and worker goroutines.
 func newModel(shards, workers int) *model {
 	m := &model{pubsub: pubsub.New(pubsub.Options{}), shards: make([]modelShard, shards), level: protocol.Level2, work: make(chan func(), 1<<16)}
 	for i := range m.shards {

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// Limits of what MONITOR shows of a command. Redis shows everything, but a line has up to four times the bytes of its
-// arguments.
+// Limits of what MONITOR shows of a command. Redis has no such limits. They are needed because escaping can make a line
+// four times as large as the arguments.
 const (
 	monitorArgBytes  = 64 << 10
 	monitorLineBytes = 1 << 20
@@ -63,7 +63,8 @@ func (m *monitors) contains(c *conn) bool {
 	return ok
 }
 
-// show sends a command of c to all monitors. As in Redis, they see neither passwords nor the commands of administrators.
+// show sends a command of c to all monitors. As in Redis, they see neither passwords nor commands with the flag
+// "admin".
 func (m *monitors) show(c *conn, cmd *command, args [][]byte) {
 	if m.count.Load() == 0 || cmd.Has("admin") {
 		return

@@ -87,7 +87,7 @@ func runWatch(j *job) {
 			return
 		}
 		newWatches[i] = watchedKey{key: key, shard: shard}
-		requests[i] = &flotillav1.Request{Shard: uint64(shard), Ops: []*flotillav1.Op{newGet(key, true)}}
+		requests[i] = &flotillav1.Request{Shard: uint64(shard), Ops: []*flotillav1.Op{newGet(key, true /* noValue */)}}
 	}
 	if !j.waitForAnswers() {
 		return
@@ -114,11 +114,11 @@ func (c *conn) isWatching(key []byte) bool {
 // because a request needs one.
 func (e *execBuilder) addWatches(j *job, keys []watchedKey) {
 	if len(keys) > 0 && e.request.PartCount() == 0 {
-		p := pipeline.Part{Shard: keys[0].shard, Op: newGet(keys[0].key, true), Target: pipeline.Target{Slot: j.slot, Reply: j.dst, Shape: shapeNone}}
+		p := pipeline.Part{Shard: keys[0].shard, Op: newGet(keys[0].key, true /* noValue */), Target: pipeline.Target{Slot: j.slot, Reply: j.dst, Shape: shapeNone}}
 		if e.request.IsRun {
 			db, name := keyname.Split(keys[0].key)
 			p.IsWrite = true
-			p.Op = newRun(db, [][]byte{[]byte("exists"), name}, []int{1}, false)
+			p.Op = newRun(db, [][]byte{[]byte("exists"), name}, []int{1} /* keys */, false /* isRead */)
 		}
 		e.add(&p)
 	}

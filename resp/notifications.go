@@ -9,9 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
-// Keyspace notifications are enabled by default, because a setting would be lost when its node restarts. To avoid
-// surprising applications, they go only to channels and patterns that begin with notificationPrefix, and not to PSUBSCRIBE
-// *.
+// notificationPrefix begins the names of the channels for keyspace notifications. Notifications are enabled by default,
+// because a setting would be lost when its node restarts. To avoid surprising applications, they go only to channels
+// and patterns that begin with this prefix, and not to the pattern "*".
 const notificationPrefix = "__key"
 
 // notificationClasses are the supported letters of notify-keyspace-events: del, expired, and both kinds of channels.

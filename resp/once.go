@@ -58,7 +58,7 @@ func (j *job) unwrap() (fault string) {
 	if cmd.is(isPrefix) || cmd.Group == "pubsub" || cmd.Group == "transactions" {
 		return unsupported + "'" + cmd.Name + "' cannot follow ONCE: it is for commands on keys, also between MULTI and EXEC"
 	}
-	// A command with invalid arguments fails later, without an effect.
+	// A command with invalid arguments needs no receipt: it fails later, without an effect.
 	keyPositions, hasValidArgs := cmd.KeysOf(args)
 	if hasValidArgs && len(keyPositions) == 0 {
 		return unsupported + "ONCE needs a command that names a key, and '" + cmd.Name + "' names none"

@@ -8,7 +8,8 @@ import (
 // opBytes is the approximate size of an operation without its key and value.
 const opBytes = pipeline.OpBytes
 
-// Operations are allocated together with their oneof.
+// Each of these types holds an Op, the wrapper for its protobuf oneof field, and the message in that field. So an
+// operation takes one allocation instead of three.
 type (
 	getOp struct {
 		op    flotillav1.Op

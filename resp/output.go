@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// socketWriteBytesMax bounds a single write. A client that reads this much within the time limit is not disconnected.
+// socketWriteBytesMax bounds a single write. The deadline is extended before each write, so a slow client stays
+// connected as long as it reads this much before each deadline.
 const socketWriteBytesMax = 256 << 10
 
 // blockedAfter is how long a write may take before it counts as blocked and standIn runs.
@@ -49,7 +50,7 @@ func newOutput(nc net.Conn, p *pipe, s *Server) *output {
 	return o
 }
 
-// run is the goroutine of the writer. It also submits the requests that have waited for others.
+// run is the goroutine of the writer. It also submits the requests that had to wait for the response to an earlier one.
 func (o *output) run() {
 	defer close(o.ended)
 	w := &reply.Writer{Out: o}

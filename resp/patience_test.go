@@ -113,14 +113,14 @@ func playOutage(t *testing.T, seed uint64) {
 		allDown := isIdle && !spansShards && o.down == [outageShards]bool{true, true, true, true} && p.arrival.ReceivedAt.After(o.begin) && p.arrival.ReceivedAt.Add(fullTimeout).Before(o.end)
 		for range burst {
 			shard, otherShard := byte(random.IntN(outageShards)), byte(random.IntN(outageShards))
-			part := pipeline.Part{Shard: shardmap.ShardID(shard), IsWrite: random.IntN(2) == 0, Op: newGet([]byte{shard}, false)}
+			part := pipeline.Part{Shard: shardmap.ShardID(shard), IsWrite: random.IntN(2) == 0, Op: newGet([]byte{shard}, false /* noValue */)}
 			if otherShard != shard && spansShards && random.IntN(2) == 0 {
-				part.OtherShards, part.MoreOps = []shardmap.ShardID{shardmap.ShardID(otherShard)}, []*flotillav1.Op{newGet([]byte{otherShard}, false)}
+				part.OtherShards, part.MoreOps = []shardmap.ShardID{shardmap.ShardID(otherShard)}, []*flotillav1.Op{newGet([]byte{otherShard}, false /* noValue */)}
 			}
 			commands <- sentCommand{p.arrival.ReceivedAt, fmt.Sprintf("a command on shards %d%v", shard, part.OtherShards), allDown}
 			s, _ := p.newSlot(demand{})
 			part.Target = pipeline.Target{Slot: s, Reply: &s.reply, Shape: shapeNone}
-			p.push(s, []pipeline.Part{part}, true)
+			p.push(s, []pipeline.Part{part}, true /* isLast */)
 		}
 		p.flush()
 		time.Sleep(randomUpTo(2 * gap))

@@ -50,7 +50,8 @@ func publish(space pubsub.Space) func(*job) {
 	}
 }
 
-// onlyPublishes reports whether a transaction depends on no keys and changes none, so that it needs no leader.
+// onlyPublishes reports whether a transaction consists only of PUBLISH and SPUBLISH and watches no keys, so that it
+// needs no leader.
 func onlyPublishes(queued []queued, watched []watchedKey) bool {
 	for _, q := range queued {
 		if q.cmd.Name != "publish" && q.cmd.Name != "spublish" {

@@ -132,8 +132,8 @@ func newPair(t *testing.T, addr string, resp3 bool) pair {
 	return p
 }
 
-// receivedSoFar returns what Redis has sent to a client so far. Redis has one thread, so all earlier commands are
-// answered once another client has received two replies.
+// receivedSoFar returns what Redis has sent to client c so far. It first pings Redis twice on the connection other.
+// Redis has one thread, so it has then answered all earlier commands of c.
 func receivedSoFar(c, other *rawClient) string {
 	other.do("ping")
 	other.do("ping")
@@ -301,13 +301,13 @@ func TestInboxSoftLimit(t *testing.T) {
 		elapsed  time.Duration
 		wantSlow bool
 	}{
-		{inboxBytesSoft + 1, 0, false},
-		{inboxBytesSoft + 1, inboxSoftTime, false},
-		{inboxBytesSoft, inboxSoftTime, false},
-		{inboxBytesSoft + 1, inboxSoftTime + 1, false},
-		{inboxBytesSoft + 1, 2*inboxSoftTime + 2, true},
+		{bytes: inboxBytesSoft + 1, elapsed: 0, wantSlow: false},
+		{bytes: inboxBytesSoft + 1, elapsed: inboxSoftTime, wantSlow: false},
+		{bytes: inboxBytesSoft, elapsed: inboxSoftTime, wantSlow: false},
+		{bytes: inboxBytesSoft + 1, elapsed: inboxSoftTime + 1, wantSlow: false},
+		{bytes: inboxBytesSoft + 1, elapsed: 2*inboxSoftTime + 2, wantSlow: true},
 		// A single message is always allowed.
-		{inboxBytesMax + 1, 0, false},
+		{bytes: inboxBytesMax + 1, elapsed: 0, wantSlow: false},
 	} {
 		if step.bytes > inboxBytesMax {
 			in = new(inbox)
@@ -318,6 +318,6 @@ func TestInboxSoftLimit(t *testing.T) {
 	}
 	in.bytes = 1
 	if !in.tooSlow(inboxBytesMax+1, inboxBytesMax, begin) {
-		t.Error("an inbox with several messages may exceed inboxBytesMax")
+		t.Error("an inbox with several messages was allowed to exceed inboxBytesMax")
 	}
 }

@@ -12,7 +12,7 @@ type rate struct {
 	second atomic.Int64
 	// totalAtSecond is the total at the start of that second.
 	totalAtSecond atomic.Int64
-	// perSecond is the average rate in the preceding interval.
+	// perSecond is the average rate before that second, since the previous second in which add was called.
 	perSecond atomic.Int64
 }
 

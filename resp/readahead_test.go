@@ -67,7 +67,7 @@ func TestALongPipelineTakesTheTimeOfACommand(t *testing.T) {
 	for _, test := range []struct {
 		name     string
 		commands string
-		// n is the number of replies.
+		// n is the number of commands to send, and so of replies.
 		n int
 	}{
 		{"operations", array("SET", "key:000000000123", strings.Repeat("v", 64)), 100_000},

@@ -112,8 +112,8 @@ func (c *conn) runReceived(isLastPipeline bool) (keepOpen bool, lastCommand *com
 	}
 }
 
-// admitUnfinished gets the memory for a large command before the rest of it is read, or has the parser skip it. It
-// reports whether there is more to parse now.
+// admitUnfinished gets the memory for a large command before the rest of it is read. If that fails, it tells the parser
+// to skip the command. It reports whether there is more to parse now.
 func (c *conn) admitUnfinished() bool {
 	in := c.input
 	d := in.demand()
@@ -126,7 +126,7 @@ func (c *conn) admitUnfinished() bool {
 		in.refusal = fault
 		return in.parser.Skip()
 	}
-	in.reportAwaited(d.weight + admit.AllowanceMax) // The gate ignores what is within an allowance.
+	in.reportAwaited(d.weight + admit.AllowanceMax) // Add an allowance, because the gate ignores that much.
 	return in.parser.ReceivedBytes != receivedBefore
 }
 
@@ -173,7 +173,7 @@ func (c *conn) protocolFault(err error) {
 	if s, _ := c.pipe.newSlot(demand{}); s != nil {
 		s.silent = c.session.mute != muteNone
 		s.reply = reply.Error(err.Error())
-		c.pipe.push(s, nil, true)
+		c.pipe.push(s, nil, true /* isLast */)
 	}
 }
 
@@ -224,7 +224,7 @@ func (c *conn) run(args [][]byte) bool {
 	if len(args) > 1 {
 		s.call.firstArg = args[1]
 	}
-	j.push(true)
+	j.push(true /* isLast */)
 	return !c.quits
 }
 

@@ -22,8 +22,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// resendingLibraries maps the beginnings of errors to the client libraries that react by resending commands, at worst the whole
-// pipeline.
+// resendingLibraries maps the beginnings of errors to the client libraries that react by resending commands, at worst
+// the whole pipeline. A key that begins with "-" matches anywhere in an error.
 var resendingLibraries = map[string]string{
 	"TRYAGAIN":    "go-redis, ioredis, StackExchange.Redis",
 	"CLUSTERDOWN": "go-redis, ioredis, StackExchange.Redis",
@@ -139,8 +139,9 @@ var ignorableErrors = []string{
 	"ERR this port speaks TLS, and the client does not (redis-cli --tls)\r\n",
 }
 
-// TestOnlyErrorsOfRedisBeginWithERR searches the redis-server binary for every error that begins with ERR. PHP applications
-// do not notice such errors, so an error that Redis does not have must begin with another word.
+// TestOnlyErrorsOfRedisBeginWithERR checks that each of our errors that begins with ERR also occurs in the redis-server
+// binary. PHP applications easily overlook such errors, so an error that Redis does not have must begin with another
+// word.
 func TestOnlyErrorsOfRedisBeginWithERR(t *testing.T) {
 	path, err := exec.LookPath("redis-server")
 	if err != nil {
@@ -209,8 +210,8 @@ func TestPipelineIsAppliedOnce(t *testing.T) {
 	}
 }
 
-// TestNoCommandRunsOnARefusedConnection checks that no command runs on a refused connection, because clients reconnect
-// and resend after this error.
+// TestNoCommandRunsOnARefusedConnection checks that no command runs on a connection beyond MaxClients, because clients
+// reconnect and resend their commands after that refusal.
 func TestNoCommandRunsOnARefusedConnection(t *testing.T) {
 	s, _ := startModel(t, 8, func(o *Options) { o.MaxClients = 1 })
 	first := dial(t, s.Addr().String())

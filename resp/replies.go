@@ -50,11 +50,11 @@ type replies struct {
 	answers []byte
 }
 
-// answersKept limits replies.answers.
+// answersKept is the size limit of replies.answers, in bytes.
 const answersKept = 8 << 10
 
-// copyAnswers copies this connection's part of a frame response. Otherwise a slow client would keep the responses of
-// all other clients in memory.
+// copyAnswers copies this connection's part of a frame response. Otherwise a slow client would keep the whole response
+// in memory, with the parts of all other clients.
 func (r *replies) copyAnswers(answers []byte) []byte {
 	if len(r.answers)+len(answers) > answersKept {
 		return bytes.Clone(answers)
@@ -198,7 +198,7 @@ func (r *replies) recycle(slots []*slot) {
 	}
 }
 
-// drop stops counting a slot, and keeps it for reuse if there are not many.
+// drop stops counting the memory of a slot, and keeps the slot for reuse unless r.free is long already.
 func (r *replies) drop(s *slot) {
 	r.hold(-s.weight)
 	if s.messages != nil {

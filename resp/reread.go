@@ -16,7 +16,8 @@ import (
 // The per-connection memory limit never delays the client's next reply, so a client that keeps reading gets all its
 // values. If it stops reading, the dropped reads fail, so that the rest of its pipeline can run.
 
-// rereads are the dropped reads of a connection. The pipe's lock guards them.
+// rereads are the dropped requests of a connection. The names in this file say "read", but cover dropped writes too.
+// The pipe's lock guards the fields.
 type rereads struct {
 	// dropped lists the reads that wait only for memory, in command order.
 	dropped *pipeline.DroppedQueue
@@ -33,8 +34,8 @@ func (q *rereads) pop() *request { return requestOf(q.dropped.Pop()) }
 // replyLimitFor returns the size limit for retrying a response of neededBytes. It allows for some growth.
 func replyLimitFor(neededBytes int) int { return neededBytes + neededBytes/8 + 1<<10 }
 
-// replyLimit returns the size up to which a response is kept without consulting the gate. The admission of a command covers a
-// short reply.
+// replyLimit returns the size up to which a response is kept without consulting the gate. It allows 1 KiB for each part
+// and 128 bytes for each operation, because the memory for which a command was admitted includes a short reply.
 func (r *request) replyLimit() int {
 	return replyLimitFor(r.DroppedBytes) + r.PartCount()<<10 + r.Ops<<7
 }
@@ -116,8 +117,8 @@ func (p *pipe) blocksNextReply(r *request) bool {
 	return next == r.firstSlot() || next.missingOps > 0 && !next.pending && p.order.StartedCount() == p.rereads.dropped.Len()
 }
 
-// askForReplyMemory makes a read wait at the gate. If the node stays busy, the other dropped reads fail with it, because each
-// of them would wait as long again.
+// askForReplyMemory makes a dropped request wait at the gate. If the node stays busy, the request fails. So do the
+// dropped reads directly behind it, because each of them would wait as long again.
 func (p *pipe) askForReplyMemory(r *request) {
 	q := &p.rereads
 	q.waitsAtGate = true

@@ -66,7 +66,7 @@ const (
 	errPreviousTooLarge = unsupported + "a command that changes a key cannot reply more than 11 MiB; read the value with GET first"
 )
 
-// statusText is the error line for a result that is an error for every shape, "" for other results.
+// statusText returns the error line for a status that means an error whatever the shape, and "" for any other status.
 func statusText(s flotillav1.Result_Status) string {
 	switch s {
 	case flotillav1.Result_NOT_AN_INTEGER:
@@ -129,7 +129,7 @@ func failReplies(replies *replies, out *pipeline.Output, fault string) {
 func (r *request) recordPath(s *slot, shard shardmap.ShardID, resp *flotillav1.Response) {
 	s.applied = s.applied || r.IsWrite && r.Applied()
 	spentUs, logUs := uint32(resp.GetSpentUs()), uint32(resp.GetLogUs())
-	s.call.path = path{true, uint32(shard), uint32(r.delay.Microseconds()), spentUs, logUs}
+	s.call.path = path{true /* wasSent */, uint32(shard), uint32(r.delay.Microseconds()), spentUs, logUs}
 }
 
 // item says where the results of a part go. It is a pipeline.Target with the slot's real type.
@@ -221,7 +221,8 @@ func (it *item) fillValue(replies *replies, r *flotillav1.Result) {
 	replies.valueRead(it.slot, len(value))
 }
 
-// fillElement sets element i of a list. A nil element is a null, as for keys that hold no string.
+// fillElement sets element i of a list. If the key is absent or holds no string, the element stays nil, which is
+// written as null.
 func (it *item) fillElement(replies *replies, r *flotillav1.Result, i int) {
 	value := r.GetValue()
 	if r.GetStatus() == flotillav1.Result_DONE && it.dst.List != nil {

@@ -71,12 +71,13 @@ func (c *conn) logInImplicitly() {
 
 func (c *conn) authenticated() bool { return c.mailbox.login.user.Load() != nil }
 
-// reviewIfChanged reviews the connection if the users have changed since the reader's last review. The reader calls it before
-// each command. It also calls it after the client blocks or subscribes, which a concurrent reviewAll may have missed.
+// reviewIfChanged reviews the connection if the users have changed since the reader's last review. The reader calls it
+// before each command. It also calls it after the client blocks or subscribes, because a concurrent reviewAll may have
+// missed the new wait or subscription.
 func (c *conn) reviewIfChanged() {
 	if t := c.server.users.Table(); t != c.reviewedTable {
 		c.reviewedTable = t
-		c.review(true)
+		c.review(true /* thorough */)
 	}
 }
 
@@ -120,7 +121,7 @@ func (c *conn) review(thorough bool) {
 // reviewAll reviews all connections.
 func (s *Server) reviewAll() {
 	for _, c := range s.conns.all() {
-		c.review(false)
+		c.review(false /* thorough */)
 	}
 }
 

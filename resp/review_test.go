@@ -23,7 +23,8 @@ type fakeUsers struct {
 	mu     sync.Mutex
 	stored shardmap.Access
 
-	// unnamedCount counts the calls of SawUnnamed, which reports a client of the default user without a password.
+	// unnamedCount counts the calls of SawUnnamed, which reports a client that uses the default user without a
+	// password.
 	unnamedCount atomic.Int32
 }
 
@@ -99,6 +100,7 @@ type aclServer struct {
 	admin  *rawClient
 }
 
+// startUsers starts an aclServer. password is Options.Password.
 func startUsers(t *testing.T, password string) *aclServer {
 	w := &aclServer{t: t, config: &fakeUsers{users: access.NewUsers()}, model: &userRecorder{model: newModel(16, 2)},
 		names: &fakeNames{changes: make(chan Change), handled: make(chan struct{})}}
@@ -238,6 +240,7 @@ func TestClientsAreNotifiedOnlyOfReadableKeys(t *testing.T) {
 }
 
 func TestChangedRightsApplyToOpenConnections(t *testing.T) {
+	// Each key is a change of the rules that must disconnect a client that has sent the command. "" deletes the user.
 	for change, command := range map[string]string{"off": "ping", "resetpass >other": "ping", "": "ping", "resetchannels &other": "subscribe news", "-subscribe": "subscribe news", "-monitor": "monitor"} {
 		t.Run(change, func(t *testing.T) {
 			w := startUsers(t, "")
