@@ -26,7 +26,7 @@ const (
 	indexParts     = 16
 	indexSlotBytes = 8
 	indexSlotsMin  = 4
-	// If a part has more than indexSparseMax times the slots that its keys need, index.reset frees them.
+	// index.reset frees the slots of a part that has more than indexSparseMax times as many as its keys need.
 	indexSparseMax = 64
 )
 

@@ -21,8 +21,8 @@ func TestLongSnapshotOfAVeryLargeRecord(t *testing.T) {
 	})
 }
 
-// These tests repeat short tests under a long name, so that they try more cases. The quick targets of the
-// Makefile limit the number of cases.
+// The quick targets of the Makefile limit the number of cases that a test tries. These wrappers have names that
+// begin with TestLong, so that "make long" runs the same tests with more cases.
 
 func TestLongModelAgreesWithPebble(t *testing.T) { TestModelAgreesWithPebble(t) }
 

@@ -13,8 +13,8 @@ import (
 const (
 	// lookAheadWidth is how many keys of one Prefetcher are looked up at the same time.
 	lookAheadWidth = 32
-	// lookAheadBytesMax is the total size of values after which a Prefetcher stops. Its
-	// caller may never reach further values, and the caches might not keep them.
+	// lookAheadBytesMax is the total size of values after which a Prefetcher stops. Reading more could be a waste:
+	// the caller may stop early, and the caches may evict the values before they are used.
 	lookAheadBytesMax = 4 << 20
 	// lookAheadCacheBytes is how much block cache the store needs for each goroutine that
 	// looks ahead. One goroutine may hold three copies of a 1 MiB value.
@@ -74,7 +74,8 @@ func (l *lookups) run(beforeEachKey func()) {
 	}
 }
 
-// startWorkers starts a worker for each key that is left, as far as lookAheadWidth and the store's limit allow.
+// startWorkers starts a worker for each key that is left, within the limits of lookAheadWidth and of the store's
+// semaphore lookingAhead.
 func (l *lookups) startWorkers() {
 	keysLeft := len(l.keys) - int(l.keysTaken.Load())
 	for range min(keysLeft, lookAheadWidth-1-l.workersStarted) {

@@ -9,7 +9,7 @@ import (
 
 // slowDown empties the caches, and reads keys of another replica until the store has noticed that its disk is slow.
 func (l *loadRig) slowDown() {
-	l.load(9, 200, noise(blockBytes))
+	l.load(9 /* group */, 200 /* keyCount */, noise(blockBytes))
 	l.compact()
 	l.reopen()
 	time.Sleep(time.Second)
@@ -34,6 +34,7 @@ func (l *loadRig) prefetch(keyCount int) int {
 }
 
 func TestKeysWaitForASlowDiskTogether(t *testing.T) {
+	// A cache of 32 MiB allows only 8 workers (see lookAheadCacheBytes). With the caller, that makes 9 reads.
 	for cacheBytes, wantInFlight := range map[int64]int{256 << 20: lookAheadWidth, 32 << 20: 9} {
 		cache := pebble.NewCache(cacheBytes)
 		defer cache.Unref()
@@ -41,7 +42,7 @@ func TestKeysWaitForASlowDiskTogether(t *testing.T) {
 			// The first lookups wait for each other while they load index blocks. So it takes several rounds of
 			// lookups to reach the peak of concurrent reads.
 			const keys = 200
-			l.load(2, keys+20, noise(blockBytes))
+			l.load(2 /* group */, keys+20, noise(blockBytes))
 			l.slowDown()
 			hintsBefore := l.disk.PrefetchCalls.Load()
 			l.prefetch(keys)
@@ -60,7 +61,7 @@ func TestKeysWaitForASlowDiskTogether(t *testing.T) {
 
 func TestLookingAheadEndsAtItsLimit(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
-		l.load(2, 260, noise(32<<10))
+		l.load(2 /* group */, 260 /* keyCount */, noise(32<<10))
 		l.slowDown()
 		l.wantAtMost("bytes read ahead", l.prefetch(260), lookAheadBytesMax+(lookAheadWidth+2)*32<<10)
 	})
@@ -71,7 +72,7 @@ func TestLookingAheadTakesWorkersThatBecomeFree(t *testing.T) {
 	defer cache.Unref()
 	loadTest(t, func(l *loadRig) {
 		const keys = 100
-		l.load(2, keys, noise(blockBytes))
+		l.load(2 /* group */, keys, noise(blockBytes))
 		l.slowDown()
 		// Take all workers for the time of two reads, as other Prefetchers would.
 		workers := l.pebble().lookingAhead

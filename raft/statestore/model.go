@@ -117,7 +117,7 @@ func (m *Model) cloneDurable() *modelTree {
 	return m.durable.Clone()
 }
 
-// change creates a new version.
+// change creates a new version by applying ops to the newest one.
 func (m *Model) change(generation uint64, ops []modelOp) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

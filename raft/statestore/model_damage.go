@@ -33,7 +33,7 @@ func (d *modelDamage) clearSpan(s span) {
 	}
 }
 
-// clearReplica removes all damage of a replica.
+// clearReplica removes all damage of a replica. The span must cover the whole replica.
 func (d *modelDamage) clearReplica(s span) {
 	d.different.remove(splitPrefix(s.lo))
 	delete(d.unreadableRecords, splitPrefix(s.lo))

@@ -65,15 +65,19 @@ func (i *modelIter) lastBefore(hi []byte) (found *modelPair) {
 	return found
 }
 
-func (i *modelIter) First() bool            { return i.moveTo(i.firstFrom(i.lo), false) }
-func (i *modelIter) Last() bool             { return i.moveTo(i.lastBefore(nil), true) }
-func (i *modelIter) SeekGE(key []byte) bool { return i.moveTo(i.firstFrom(key), false) }
-func (i *modelIter) SeekLT(key []byte) bool { return i.moveTo(i.lastBefore(key), true) }
+func (i *modelIter) First() bool { return i.moveTo(i.firstFrom(i.lo), false /* isBeforeFirst */) }
+func (i *modelIter) Last() bool  { return i.moveTo(i.lastBefore(nil), true /* isBeforeFirst */) }
+func (i *modelIter) SeekGE(key []byte) bool {
+	return i.moveTo(i.firstFrom(key), false /* isBeforeFirst */)
+}
+func (i *modelIter) SeekLT(key []byte) bool {
+	return i.moveTo(i.lastBefore(key), true /* isBeforeFirst */)
+}
 
 func (i *modelIter) Next() bool {
 	switch {
 	case i.current != nil:
-		return i.moveTo(i.firstFrom(append(append([]byte{}, i.current.key...), 0)), false)
+		return i.moveTo(i.firstFrom(append(append([]byte{}, i.current.key...), 0)), false /* isBeforeFirst */)
 	case i.isBeforeFirst:
 		return i.First()
 	}
@@ -83,7 +87,7 @@ func (i *modelIter) Next() bool {
 func (i *modelIter) Prev() bool {
 	switch {
 	case i.current != nil:
-		return i.moveTo(i.lastBefore(i.current.key), true)
+		return i.moveTo(i.lastBefore(i.current.key), true /* isBeforeFirst */)
 	case !i.isBeforeFirst:
 		return i.Last()
 	}

@@ -19,7 +19,7 @@ import (
 // from a newer release, not as damage.
 func TestNewerVersionsAreNotTreatedAsDamage(t *testing.T) {
 	applied := encodeApplied(appliedRecord{SnapshotMark: raft.SnapshotMark{Index: 3, Term: 2, Membership: fuzzMembership()}})
-	applied[16] |= 2 * installedFlag
+	applied[16] |= 2 * installedFlag // Byte 16 holds the flags. Set one that this version does not know.
 	_, errApplied := decodeApplied(applied)
 	errStream := newStreamReader().add([]byte{streamVersion + 1, 0}, nil)
 	for name, err := range map[string]error{"applied record": errApplied, "snapshot stream": errStream} {

@@ -46,30 +46,30 @@ func TestAWindowedScanReturnsTheContentAsOfItsStart(t *testing.T) {
 
 func TestOnlyLargeOrFrequentScansSortATable(t *testing.T) {
 	for _, c := range []struct {
-		lo, hi      string
-		scans, keys int
-		wantSorted  bool
+		lo, hi          string
+		scans, wantKeys int
+		wantSorted      bool
 	}{
-		{"few", "fex", 10, 100, false},
-		{"few", "fex", 100, 100, true},
-		{"many", "manz", 1, 10_000, true},
+		{lo: "few", hi: "fex", scans: 10, wantKeys: 100, wantSorted: false},
+		{lo: "few", hi: "fex", scans: 100, wantKeys: 100, wantSorted: true},
+		{lo: "many", hi: "manz", scans: 1, wantKeys: 10_000, wantSorted: true},
 	} {
 		table := new(table)
 		for kind, keys := range map[string]int{"few": 100, "many": 10_000} {
 			for i := range keys {
 				key := fmt.Append(nil, kind, i)
-				table.set(hashKey(key), key, nil, nil, 1, 0)
+				table.set(hashKey(key), key, nil, nil, 1 /* commit */, 0 /* viewedCommit */)
 			}
 		}
 		laterKey := []byte(c.lo + " after the view")
-		table.set(hashKey(laterKey), laterKey, nil, nil, 2, 1)
+		table.set(hashKey(laterKey), laterKey, nil, nil, 2 /* commit */, 1 /* viewedCommit */)
 		scan := bufferScan{view: bufferView{buffer: new(buffer), table: table, commit: 1}, lo: []byte(c.lo), hi: []byte(c.hi)}
 		for range c.scans {
 			items := scan.begin(nil)
 			for scan.next != nil {
 				items = append(items, scan.take()...)
 			}
-			if len(items) != c.keys {
+			if len(items) != c.wantKeys {
 				t.Fatalf("%+v: a scan has the wrong number of keys, %d", c, len(items))
 			}
 		}

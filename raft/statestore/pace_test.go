@@ -14,13 +14,15 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+// TestCompactionsRestOnlyAfterTheyWereIdle checks that the total pause of compactions is limited by the budget that
+// they have earned while idle.
 func TestCompactionsRestOnlyAfterTheyWereIdle(t *testing.T) {
 	p, now := new(compactionPace), time.Unix(1000, 0)
 	for _, step := range []struct{ idle, work, wantPause time.Duration }{
-		{time.Hour, 100 * time.Millisecond, 300 * time.Millisecond},
-		{time.Hour, time.Minute, pausesMax},
-		{idleTimeMin / 2, time.Minute, 0},
-		{time.Second, time.Minute, time.Second / 2},
+		{idle: time.Hour, work: 100 * time.Millisecond, wantPause: 300 * time.Millisecond},
+		{idle: time.Hour, work: time.Minute, wantPause: pausesMax},
+		{idle: idleTimeMin / 2, work: time.Minute, wantPause: 0},
+		{idle: time.Second, work: time.Minute, wantPause: time.Second / 2},
 	} {
 		now = now.Add(step.idle)
 		pauses := p.pauseAt(now)
@@ -44,7 +46,7 @@ func TestCompactionsArePaced(t *testing.T) {
 		put(t, s.Replica(key(2, 1)), 1+i, "key=value")
 		flush(t, s)
 	}
-	err := e.db.Compact(t.Context(), []byte{0}, []byte{0xff}, false)
+	err := e.db.Compact(t.Context(), []byte{0}, []byte{0xff}, false /* parallelize */)
 	if closeTest(t, s); err != nil || e.options.FS.(*pacedFS).pace.lastWrite.IsZero() {
 		t.Fatalf("no write of a compaction was seen: %v", err)
 	}
@@ -85,6 +87,8 @@ func leaveACompactionDue(t *testing.T, o Options) {
 	closeTest(t, db)
 }
 
+// TestAFlushRestsUnlessCommitsPileUp checks that a background flush pauses between two buffers, but not if the next
+// flush is due or will be soon.
 func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
 	for i, c := range []struct {
 		// drainTime is how long the drain of the first buffer takes.
@@ -98,7 +102,7 @@ func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
 		{time.Second, (*buffers).askForFlush, 0},
 	} {
 		bubble.Test(t, func(t *testing.T) {
-			s := newBuffers(nil, memTableBytesMin, 1, newHotTable(0), nil, nil)
+			s := newBuffers(nil, memTableBytesMin, 1 /* drainsAtOnce */, newHotTable(0), nil, nil)
 			var prefix [prefixBytes]byte
 			first := s.forKey(prefix[:])
 			prefix[0]++

@@ -29,8 +29,9 @@ func (r *Replica) Unreadable() (ranges []KeyRange) {
 	return ranges
 }
 
-// Patch replaces a range of a replica with the content that it has at the replica's applied index. It keeps little in
-// memory. Only one goroutine may use it at a time. It must be ended with Finish or Abort.
+// Patch replaces a range of a replica's keys. The caller must supply the records that the range should have at the
+// replica's applied index. A Patch keeps little in memory. Only one goroutine may use it at a time. It must be ended
+// with Finish or Abort.
 type Patch struct {
 	replica *Replica
 	raw     rawInstall

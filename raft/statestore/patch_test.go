@@ -87,14 +87,15 @@ func TestPatchesRepairTheModel(t *testing.T) {
 }
 
 func TestPatchKeepsTheMarkOfADifferentReplica(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		r := w.store.Replica(key(3, 1))
 		w.must(errors.Join(r.MarkDifferent(), patchFrom(r, r, KeyRange{})))
 		w.expect(r.Damaged() && r.Different(), "a patch has removed the mark of a different replica")
 	})
 }
 
-// smallDisk reports its reserve of 4 MiB plus spareBytes as free, minus the size of the incoming files.
+// smallDisk simulates a disk that is almost full. Its free space is smallReserve plus spareBytes, minus the size of
+// the incoming files.
 type smallDisk struct {
 	vfs.FS
 	spareBytes uint64
@@ -114,7 +115,7 @@ func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 }
 
 func TestARepairLeavesTheReserveOfTheDisk(t *testing.T) {
-	sweepTest(t, 0, func(w *sweepRig) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		w.close()
 		o, limitedDisk := w.options(), &smallDisk{FS: w.fs, spareBytes: 2 << 20}
 		o.FS = limitedDisk

@@ -101,7 +101,7 @@ func (e *pebbleEngine) writeMark(path string) error {
 	return disk.WriteFile(e.fs, path, nil)
 }
 
-// sleep waits for d. It returns false at once if the store closes.
+// sleep waits for d and returns true. If the store closes, it returns false at once.
 func (e *pebbleEngine) sleep(d time.Duration) bool {
 	select {
 	case <-time.After(d):
@@ -173,8 +173,9 @@ func (e *pebbleEngine) examine(files ...uint64) error {
 	return errors.Join(e.rescueApplied(changedSpans, e.owners()), e.updateMarks())
 }
 
-// owners returns the sorted replicas that may have data in the store. It includes those of
-// Options.Replicas, and also removed replicas that are still marked or in whose keys a damaged span begins or ends.
+// owners returns the replicas that may have data in the store, sorted. These are the replicas of Options.Replicas.
+// A removed replica is included too if it is still marked, or if a damaged span begins or ends in its keys.
+// The result is nil if the store does not survive damage.
 func (e *pebbleEngine) owners() []raft.ReplicaKey {
 	if !e.survivesDamage() {
 		return nil

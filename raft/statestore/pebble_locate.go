@@ -29,7 +29,7 @@ type fileDamage struct {
 	spans spans
 	// inFilter is true if the Bloom filter or the list of separated values is damaged, which loses no record.
 	inFilter bool
-	// inBlob is true for a blob file. Its spans do not include the keys on each side.
+	// inBlob is true for a blob file. Its spans do not include the readable key on each side.
 	inBlob bool
 	// offsets are the positions of damaged blocks in the file.
 	offsets []int64
@@ -130,7 +130,7 @@ func (e *pebbleEngine) withDeletions(damaged spans) spans {
 	}
 }
 
-// noteError records the result of a read, and reports whether it is an error.
+// noteError records the result of a read, and reports whether the read has failed.
 func (l *locator) noteError(err error) bool {
 	if IsDamage(err) {
 		l.damage.cause = cmp.Or(l.damage.cause, err)

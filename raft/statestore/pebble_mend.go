@@ -142,7 +142,7 @@ func (e *pebbleEngine) compactSoon(s span) error {
 			}
 		}
 	}()
-	return e.db.Compact(ctx, s.lo, s.hi, false)
+	return e.db.Compact(ctx, s.lo, s.hi, false /* parallelize */)
 }
 
 // rewriteKey writes the current value or the absence of a key to Pebble again. The caller holds repairLock.

@@ -76,7 +76,8 @@ func copyAndClose(value []byte, source io.Closer) ([]byte, bool, error) {
 	return value, true, nil
 }
 
-// checkAbsent returns an error if a key that Pebble does not have lies in one of these holes.
+// checkAbsent is called for a key that Pebble has not found. It returns errHole if the key lies in one of these holes,
+// because the key may then have been lost.
 func (ss spans) checkAbsent(key []byte) error {
 	if ss.contains(key) {
 		return errHole

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// widenTriesMax limits how often the method widen finds further damage at the ends of a span before it gives up.
+// The method widen gives up after it has found further damage at the ends of a span widenTriesMax times.
 const widenTriesMax = 32
 
 // replace atomically replaces a span of one replica by the content of files. The caller

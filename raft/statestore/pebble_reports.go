@@ -33,7 +33,7 @@ var errExciseUnreadable = errors.New("cannot read the block next to a range that
 
 // report describes how Pebble has encountered damage in a file.
 type report struct {
-	// isNew is true unless the blocks were known to be damaged.
+	// isNew is true if a block has failed that was not yet known to be damaged.
 	isNew bool
 	// inCompaction is true if a compaction has failed.
 	inCompaction bool
@@ -95,7 +95,7 @@ func calledBy(name string) bool {
 	}
 }
 
-// failedFile matches the file in the error of a block.
+// failedFile matches the file number in the error message for a damaged block.
 var failedFile = regexp.MustCompile(`file (\d{6,})`)
 
 // reportError reports damage that Pebble has found while estimating a size. Pebble sends no
@@ -106,11 +106,11 @@ func (e *pebbleEngine) reportError(err error) {
 	}
 	if match := failedFile.FindStringSubmatch(err.Error()); match != nil {
 		file, _ := strconv.ParseUint(match[1], 10, 64)
-		e.damage.reports.add(file, err, false)
+		e.damage.reports.add(file, err, false /* inCompaction */)
 	}
 }
 
-// listenForDamage wraps a listener that stops the store, so that it reports damaged tables
+// listenForDamage changes the listener l, which would stop the store on any damage, so that it reports damaged tables
 // to locateLoop instead.
 func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
 	original := *l

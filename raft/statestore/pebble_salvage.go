@@ -15,7 +15,7 @@ const (
 	// salvageBytesMax limits a salvage to a few seconds, because no buffer can be drained meanwhile. A salvage copies
 	// the newest records first. Records beyond the limit remain only in the files in keptDir.
 	salvageBytesMax = 128 << 20
-	// salvageKeyCost is the number of bytes that each lookup counts towards that limit.
+	// salvageKeyCost is how many bytes each record counts towards that limit in addition to its size, for its lookup.
 	salvageKeyCost = 256
 	// keptDir has hard links to the files from which holes were cut, until all holes are repaired.
 	keptDir = "kept"

@@ -55,7 +55,7 @@ func numberBefore(extension string, fs vfs.FS, path string) (file uint64, ok boo
 	return file, ok && err == nil
 }
 
-// tablesOf lists the live tables. Of two tables with the same key, the first one has the newer version.
+// tablesOf lists the live tables. If two tables contain the same key, the one with the newer version comes first.
 func tablesOf(db *pebble.DB) []pebble.SSTableInfo {
 	levels, _ := db.SSTables() // It fails only if Open has not seen a file, which openDB prevents.
 	if len(levels) > 0 {

@@ -72,7 +72,7 @@ func (p *storePair) drawBound(name string) []byte {
 	return p.drawKey(name)
 }
 
-// drawSpan draws two bounds in ascending order, because callers must not swap them.
+// drawSpan draws two bounds in ascending order, as the store requires.
 func (p *storePair) drawSpan() (lo, hi []byte) {
 	lo = p.drawBound("lo")
 	hi = p.drawBound("hi")
@@ -110,7 +110,7 @@ func (p *storePair) batch(prepare func(*Batch)) {
 		case 3:
 			ops = append(ops, func(b *Batch) string { b.Delete(k); return "" })
 		case 4:
-			// Range deletions are rare, because they drain the buffer.
+			// Delete ranges only rarely, because that may drain the buffer.
 			if rapid.IntRange(0, 2).Draw(p.t, "range") == 0 {
 				ops = append(ops, func(b *Batch) string { b.DeleteRange(lo, hi); return "" })
 			}
@@ -326,7 +326,7 @@ func eachText(p *storePair, each func(func(raft.ReplicaKey, raft.Index)) error) 
 }
 
 func (p *storePair) compare(*rapid.T) {
-	// Listing is rare, because it drains the buffers.
+	// List the applied indexes only rarely, because that drains the buffers.
 	if rapid.IntRange(0, 3).Draw(p.t, "list") == 0 {
 		compareStores(p, func(s *Store) string { return appliedText(p, s) })
 	}

@@ -25,7 +25,7 @@ func ReadStream(r io.Reader, visit func(key, value []byte) error) error {
 	}
 }
 
-// checkEnded is called after the last chunk.
+// checkEnded returns ErrBadStream if the stream is incomplete. It is called after the last chunk.
 func (r *streamReader) checkEnded() error {
 	if !r.ended {
 		return fmt.Errorf("%w: it ends after %d records without an end mark", ErrBadStream, r.records)

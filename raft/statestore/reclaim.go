@@ -16,10 +16,9 @@ import (
 // eventually, but only after many further writes, for which a full disk has no space.
 //
 // Reclaim compacts one replica after the other, some files at a time, and then rewrites blob files. It ends
-// when hasEnoughSpace returns true, when the disk has no space for the compaction itself,
-// or when the store closes. If a Reclaim is running already, a second call returns at
-// once. With onlyDeleted it compacts nothing unless Pebble holds deletions that have
-// not been compacted yet.
+// early when hasEnoughSpace returns true, or when the store closes. It skips a replica that is damaged, or whose
+// compaction fails for lack of space. If a Reclaim is running already, a second call returns at once. If onlyDeleted
+// is true, it compacts only if Pebble holds deletions that have not been compacted yet.
 func (s *Store) Reclaim(onlyDeleted bool, hasEnoughSpace func() bool) error {
 	e, ok := s.engine.(*pebbleEngine)
 	if !ok {
@@ -52,7 +51,7 @@ func (s *Store) Reclaim(onlyDeleted bool, hasEnoughSpace func() bool) error {
 			continue // Its compaction would fail.
 		}
 		lo := appendPrefix(nil, id)
-		err := e.stop.Try(func() error { return e.db.Compact(ctx, lo, successor(lo), true) })
+		err := e.stop.Try(func() error { return e.db.Compact(ctx, lo, successor(lo), true /* parallelize */) })
 		if IsDamage(err) && e.survivesDamage() {
 			continue // It shares a table with a damaged replica.
 		}

@@ -29,7 +29,7 @@ func (r *Replica) key(key []byte) []byte {
 }
 
 // bounds adds the replica's prefix to the bounds of a range. A nil bound means
-// the first or last key. The range never includes the applied record.
+// no bound within the replica. The range never includes the applied record.
 func (r *Replica) bounds(lo, hi []byte) (fullLo, fullHi []byte) {
 	if len(lo) == 0 {
 		lo = []byte{0}
@@ -61,8 +61,8 @@ func (r *Replica) EstimateBytes(lo, hi []byte) (int64, error) {
 	return r.engine.estimateBytes(r.bounds(lo, hi))
 }
 
-// BufferedBytes returns the size of the latest commits, which are only in the write buffer. It includes values that
-// were overwritten since.
+// BufferedBytes returns the size of the commits that are still in the write buffer. It includes values that were
+// overwritten since.
 func (r *Replica) BufferedBytes() int64 { return int64(r.engine.bufferedBytes(r.prefix)) }
 
 // View returns the current state. Only one goroutine may use it at a time. It

@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Files lists the files with data of a group, or all files for group 0, so that they can be checked for damage.
+// Files lists the files with data of a group, so that they can be checked for damage. If group is 0, it lists all files.
 // A check marks damaged replicas if Options.OnDamage allows that. Damage that it finds never stops the store.
 func (s *Store) Files(group raft.GroupID) (files []filecheck.File, err error) {
 	e, ok := s.engine.(*pebbleEngine)
@@ -93,7 +93,7 @@ func mayHold(t pebble.SSTableInfo, group raft.GroupID) bool {
 	return group == 0 || spansPrefix(t, binary.BigEndian.AppendUint64(nil, uint64(group)))
 }
 
-// spansPrefix reports whether the bounds of a table include keys with a prefix.
+// spansPrefix reports whether the bounds of a table include any key that begins with the given prefix.
 func spansPrefix(t pebble.SSTableInfo, prefix []byte) bool {
 	first := t.Smallest.UserKey
 	return bytes.Compare(first[:min(len(first), len(prefix))], prefix) <= 0 && bytes.Compare(prefix, endOf(t)) < 0

@@ -23,14 +23,14 @@ func TestScrubRepairsTheFilesThatOpenNeeds(t *testing.T) {
 		for _, f := range files {
 			spoil(f.Path)
 		}
-		_, problems := d.checkFiles(d.files(s, 0))
+		_, problems := d.checkFiles(d.files(s, 0 /* all groups */))
 		if len(problems) != 3 || !problems[0].Repaired || !problems[1].Repaired || !problems[2].Repaired {
 			t.Fatalf("the check found %v, want three repaired files", problems)
 		}
 		newReplica := key(uint64(5+i), 1)
 		put(t, s.Replica(newReplica), 1, "k=v")
 		d.must(s.Flush())
-		d.expectScrub(s, 0, 0)
+		d.expectScrub(s, 0 /* replicas */, 0 /* problems */)
 		closeTest(t, s)
 
 		s = openTest(t, d.options)

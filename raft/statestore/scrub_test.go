@@ -21,7 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// checkFiles checks files, and returns the replicas and the problems that were found.
+// checkFiles checks files, and returns the damaged replicas and the other problems that it has found.
 func (d *damageRig) checkFiles(files []filecheck.File) (replicas []raft.ReplicaKey, problems []filecheck.Finding) {
 	d.t.Helper()
 	for _, f := range files {
@@ -44,7 +44,7 @@ func (d *damageRig) files(s *Store, group raft.GroupID) []filecheck.File {
 // expectScrub checks all files of a store, and expects the given numbers of damaged replicas and of other problems.
 func (d *damageRig) expectScrub(s *Store, wantReplicas, wantProblems int) {
 	d.t.Helper()
-	damaged, problems := d.checkFiles(d.files(s, 0))
+	damaged, problems := d.checkFiles(d.files(s, 0 /* all groups */))
 	if len(damaged) != wantReplicas || len(s.Damaged()) != wantReplicas || len(problems) != wantProblems || len(d.fatal) > 0 {
 		d.t.Fatalf("the scrub has an unexpected result: damaged replicas %v, other problems %v, marked replicas %v, %d fatal errors", damaged, problems, s.Damaged(), len(d.fatal))
 	}
@@ -54,11 +54,11 @@ func TestScrubFindsColdDamageOnce(t *testing.T) {
 	d := newDamageRig(t, protocol.Level5)
 	s := openTest(t, d.options)
 	defer closeTest(t, s)
-	d.expectScrub(s, 0, 0)
-	d.flip(2, 50)
-	d.expectScrub(s, 1, 0)
+	d.expectScrub(s, 0 /* replicas */, 0 /* problems */)
+	d.flip(2 /* group */, 50 /* row */)
+	d.expectScrub(s, 1 /* replicas */, 0 /* problems */)
 	d.must(d.receive(s.Replica(key(2, 1))).Finish())
-	d.expectScrub(s, 0, 0)
+	d.expectScrub(s, 0 /* replicas */, 0 /* problems */)
 	e := s.engine.(*pebbleEngine)
 	// The remaining tables must pass the check, although their file still has the damaged block. Otherwise
 	// each scrub would read the file a second time, at full speed, to locate the damage.
@@ -71,16 +71,16 @@ func TestScrubOnlyReportsBelowLevel5(t *testing.T) {
 	d := newDamageRig(t, protocol.Level4)
 	s := openTest(t, d.options)
 	defer closeTest(t, s)
-	d.flip(2, 50)
-	d.expectScrub(s, 0, 1)
+	d.flip(2 /* group */, 50 /* row */)
+	d.expectScrub(s, 0 /* replicas */, 1 /* problems */)
 }
 
 func TestScrubOfAGroup(t *testing.T) {
 	d := newDamageRig(t, protocol.Level5)
 	s := openTest(t, d.options)
-	for group, want := range map[raft.GroupID]int{1: 0, 2: 1, 3: 1, 4: 1, 5: 0} {
-		if got := len(d.files(s, group)); got != want {
-			t.Errorf("group %d has %d files, want %d", group, got, want)
+	for group, wantFiles := range map[raft.GroupID]int{1: 0, 2: 1, 3: 1, 4: 1, 5: 0} {
+		if got := len(d.files(s, group)); got != wantFiles {
+			t.Errorf("group %d has %d files, want %d", group, got, wantFiles)
 		}
 	}
 	f := d.files(s, 2)[0]
@@ -103,7 +103,7 @@ func TestScrubReadsTheFilterOfACutTable(t *testing.T) {
 	layout, err := reader.Layout()
 	d.must(errors.Join(err, reader.Close()))
 	d.flipByteOf(d.table, int64(layout.Filter[0].Offset))
-	if replicas, problems := d.checkFiles(d.files(s, 0)); len(replicas)+len(problems) == 0 {
+	if replicas, problems := d.checkFiles(d.files(s, 0 /* all groups */)); len(replicas)+len(problems) == 0 {
 		t.Error("the check found nothing")
 	}
 }
@@ -128,7 +128,7 @@ func TestScrubOfEachBlock(t *testing.T) {
 		text[offset] ^= 1
 		d.must(os.WriteFile(d.table, text, 0o600))
 		s := openTest(t, d.options)
-		if replicas, problems := d.checkFiles(d.files(s, 0)); len(replicas)+len(problems) == 0 {
+		if replicas, problems := d.checkFiles(d.files(s, 0 /* all groups */)); len(replicas)+len(problems) == 0 {
 			t.Fatalf("byte %d: the check found nothing", offset)
 		}
 		for _, id := range s.Damaged() {
@@ -153,14 +153,14 @@ func TestScrubRaisesNoFalseAlarm(t *testing.T) {
 		levels, err := e.db.SSTables()
 		d.must(err)
 		seenTables = append(seenTables, slices.Concat(levels...)...)
-		files = append(files, d.files(s, 0)...)
+		files = append(files, d.files(s, 0 /* all groups */)...)
 		if replicas, problems := d.checkFiles(files); len(replicas)+len(problems) > 0 {
 			t.Fatalf("the check of an intact store reports the damaged replicas %v and the problems %v", replicas, problems)
 		}
 	}
 	d.must(d.receive(s.Replica(key(3, 1))).Finish())
 	checkAll()
-	mustLoad(t, s.Replica(key(5, 1)), 1, 0)
+	mustLoad(t, s.Replica(key(5, 1)), 1 /* index */, 0 /* part */)
 	checkAll()
 	for g := uint64(2); g <= 4; g++ {
 		lo, hi := s.Replica(key(g, 1)).bounds(rowKey(10), nil)
@@ -195,13 +195,13 @@ func TestScrubReportsErrorsOfTheSystem(t *testing.T) {
 			time.Sleep(time.Minute)
 			failing.Store(true)
 			if errors.Is(failure, syscall.EMFILE) {
-				d.expectScrub(s, 0, 1)
+				d.expectScrub(s, 0 /* replicas */, 1 /* problems */)
 			} else {
-				d.expectScrub(s, 3, 0)
+				d.expectScrub(s, 3 /* replicas */, 0 /* problems */)
 			}
 			failing.Store(false)
 			time.Sleep(2 * recheckFirst)
-			d.expectScrub(s, 0, 0)
+			d.expectScrub(s, 0 /* replicas */, 0 /* problems */)
 		})
 	}
 }

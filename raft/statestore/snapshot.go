@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Snapshot streams the state of a replica at one moment. It may be kept for long,
+// Snapshot streams the state of a replica at one moment. It may stay open for a long time,
 // because it needs little memory: one chunk and one record. It does keep files in use. Only one
 // goroutine may use it at a time.
 type Snapshot struct {
@@ -29,7 +29,7 @@ type Snapshot struct {
 	// chunksMax is how many chunks one iterator reads. It is iterChunks, or less in tests.
 	chunksMax int
 	ended     bool
-	// err is the first failure. It is final, because a new iterator would repeat records.
+	// err is the first failure. There is no retry, because a new iterator would repeat records.
 	err error
 }
 
@@ -73,8 +73,8 @@ func (s *Snapshot) Next() ([]byte, error) {
 }
 
 // iterChunks is how many chunks one iterator reads. An iterator pins memtables, so it must
-// be closed soon. But a new iterator reads a block of each level, which is many times the
-// size of a chunk while compactions are behind.
+// be closed soon. But each new iterator reads a block of each level. While compactions are behind, these blocks
+// add up to many times the size of a chunk.
 const iterChunks = 64
 
 // fill encodes records until a chunk is full.

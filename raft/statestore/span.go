@@ -10,13 +10,13 @@ import (
 // span is the range of keys [lo, hi). Both bounds are set, and include the prefix of a replica.
 type span struct{ lo, hi []byte }
 
-// spanOf returns all keys of a replica, with its applied record.
+// spanOf returns the span of all keys of a replica, including its applied record.
 func spanOf(id raft.ReplicaKey) span {
 	prefix := appendPrefix(nil, id)
 	return span{prefix, successor(prefix)}
 }
 
-// allKeys returns the keys of all replicas.
+// allKeys returns the span that covers all replicas.
 func allKeys() span { return span{[]byte{0}, bytes.Repeat([]byte{0xff}, prefixBytes)} }
 
 // keyAfter returns the smallest key that is greater than key, in new memory.

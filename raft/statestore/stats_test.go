@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// blockingFS lets Pebble create files of a category only after its channel is closed.
+// blockingFS blocks the creation of files of one category until the channel release is closed.
 type blockingFS struct {
 	vfs.FS
 	category vfs.DiskWriteCategory
@@ -31,7 +31,7 @@ func TestTheWriteRateFallsSmoothlyWhileCompactionsAreBehind(t *testing.T) {
 		defer closeTest(t, l)
 		var lastRate int64
 		for range pacedDepth + 8 {
-			l.load(2, 1, noise(10))
+			l.load(2 /* group */, 1 /* keyCount */, noise(10))
 			l.must(l.Flush())
 			time.Sleep(time.Second)
 			depth, rate := l.Stats().Depth, l.WriteRate()
@@ -60,7 +60,7 @@ func TestStatsCountStallsAndHits(t *testing.T) {
 		if s := l.Stats(); s.Stalls == 0 || s.Stalled != 5*time.Second {
 			t.Errorf("%d stalls took %v, want at least one stall and 5 s in total", s.Stalls, s.Stalled)
 		}
-		l.load(2, 2, noise(10))
+		l.load(2 /* group */, 2 /* keyCount */, noise(10))
 		l.reopen()
 		for _, n := range []int{0, 0, 0, 1, 1} {
 			wantGet(t, l.Replica(key(2, 1)).Get, string(numberedKey(n)), string(noise(10)(n)))
@@ -72,13 +72,17 @@ func TestStatsCountStallsAndHits(t *testing.T) {
 }
 
 func TestBackgroundWorkFollowsCoresAndMemory(t *testing.T) {
-	for _, c := range []struct{ cores, cacheMiB, compactions, drains int }{{2, 1024, 2, 1}, {32, 1024, 16, 8}, {32, 64, 2, 8}} {
+	for _, c := range []struct{ cores, cacheMiB, wantCompactions, wantDrains int }{
+		{cores: 2, cacheMiB: 1024, wantCompactions: 2, wantDrains: 1},
+		{cores: 32, cacheMiB: 1024, wantCompactions: 16, wantDrains: 8},
+		{cores: 32, cacheMiB: 64, wantCompactions: 2, wantDrains: 8},
+	} {
 		o := testOptions(t, vfs.NewMem())
 		o.Cores = c.cores
 		o.Cache = pebble.NewCache(int64(c.cacheMiB) << 20)
 		s := openTest(t, o)
 		e := s.engine.(*pebbleEngine)
-		if _, compactions := e.options.CompactionConcurrencyRange(); compactions != c.compactions || cap(e.buffers.slots) != c.drains {
+		if _, compactions := e.options.CompactionConcurrencyRange(); compactions != c.wantCompactions || cap(e.buffers.slots) != c.wantDrains {
 			t.Errorf("in the case %+v, the store allows %d compactions and %d drains", c, compactions, cap(e.buffers.slots))
 		}
 		closeTest(t, s)

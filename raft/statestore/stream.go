@@ -58,7 +58,7 @@ func (w *streamWriter) chunk() []byte {
 	return w.pending[:w.chunkBytes]
 }
 
-// dropChunk removes the last chunk.
+// dropChunk removes the last returned chunk from pending.
 func (w *streamWriter) dropChunk() {
 	_, _ = w.hash.Write(w.pending[:w.chunkBytes])
 	w.pending = append(w.pending[:0], w.pending[w.chunkBytes:]...)
@@ -96,7 +96,7 @@ func (r *streamReader) add(chunk []byte, visit func(key, value []byte) error) er
 		rest = rest[n:]
 	}
 	if len(rest) == len(r.pending) {
-		return nil // Otherwise each chunk of a large record would copy all earlier ones again.
+		return nil // Nothing was decoded. Skip the copy below, which would be repeated for each chunk of a large record.
 	}
 	_, _ = r.hash.Write(r.pending[:len(r.pending)-len(rest)])
 	r.pending = append(r.pending[:0], rest...)
@@ -142,7 +142,7 @@ func (r *streamReader) decodeNext(p []byte, visit func(key, value []byte) error)
 	return n + m, nil
 }
 
-// newerStreamError is the version of a stream that only a newer build can read.
+// newerStreamError means that only a newer build can read the stream. Its value is the stream's version.
 type newerStreamError byte
 
 func (e newerStreamError) Error() string {

@@ -27,7 +27,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// sweepRows is the number of rows by group. The small replicas share their blocks.
+// sweepRows maps each group to its number of rows. The small replicas share their blocks.
 var sweepRows = map[raft.GroupID]int{2: 4, 3: 60, 4: 3, 5: 3, 6: 24, 7: 3, 8: 4}
 
 // sweepKey returns the key of a row. Keys of group 6 are long, so that its table gets a
@@ -77,13 +77,13 @@ func newSweepRig(t *testing.T, seed, separatedBytesMin int) *sweepRig {
 	}
 	w.open()
 	w.must(w.store.Prepare(protocol.Level5))
-	w.writeRows(1)
+	w.writeRows(1 /* nth */)
 	w.compact()
 	w.destroy(key(7, 1))
-	w.writeRows(2)
+	w.writeRows(2 /* nth */)
 	w.engine().pointDeletesMax = 0
 	w.commit(key(3, 1), func(b *Batch) { b.DeleteRange(rowKey(20), rowKey(22)) })
-	w.writeRows(9)
+	w.writeRows(9 /* nth */)
 	w.rng = rand.New(rand.NewPCG(uint64(seed), 2))
 	return w
 }
@@ -154,6 +154,7 @@ func (w *sweepRig) commit(id raft.ReplicaKey, change func(*Batch)) {
 func (w *sweepRig) writeRows(nth int) {
 	for _, id := range w.ids.list() {
 		for row := w.rng.IntN(nth); row < sweepRows[id.Group] && (id.Group != 5 || nth == 1); row += nth {
+			// The values of groups 3 and 6 are padded to 1500 and 5000 bytes.
 			value := fmt.Appendf(nil, "%0*d", map[raft.GroupID]int{3: 1500, 6: 5000}[id.Group], w.rng.Int())
 			if nth > 1 && w.rng.IntN(5) == 0 {
 				w.commit(id, func(b *Batch) { b.Delete(sweepKey(id, row)) })
@@ -166,7 +167,7 @@ func (w *sweepRig) writeRows(nth int) {
 }
 
 func (w *sweepRig) compact() {
-	w.must(w.engine().db.Compact(w.t.Context(), []byte{0}, []byte{1}, false))
+	w.must(w.engine().db.Compact(w.t.Context(), []byte{0}, []byte{1}, false /* parallelize */))
 }
 
 func (w *sweepRig) destroy(id raft.ReplicaKey) {
@@ -314,12 +315,12 @@ func (w *sweepRig) checkReplica(r *Replica, unreadable []KeyRange) {
 	start := []byte{0}
 	for _, keyRange := range unreadable {
 		if keyRange.Lo != nil {
-			w.checkScan(view.NewIter, model, KeyRange{start, keyRange.Lo}, false)
+			w.checkScan(view.NewIter, model, KeyRange{start, keyRange.Lo}, false /* mayFail */)
 		}
 		start = keyRange.Hi
 	}
 	if start != nil {
-		w.checkScan(view.NewIter, model, KeyRange{Lo: start}, false)
+		w.checkScan(view.NewIter, model, KeyRange{Lo: start}, false /* mayFail */)
 	}
 	got, err := streamOf(r)
 	want, _ := streamOf(model)
@@ -392,7 +393,8 @@ func (w *sweepRig) repair(id raft.ReplicaKey) {
 	w.must(patchFrom(model, r, keyRange))
 }
 
-// crashDuring loses power before a random change to the disk, or at the end of the action.
+// crashDuring runs an action, and simulates a power failure before a random one of its changes to the disk, or at
+// its end. It then restarts the store.
 func (w *sweepRig) crashDuring(action func()) {
 	var changes atomic.Int64
 	crashAt, fs := w.rng.Int64N(60), w.fs
@@ -415,7 +417,7 @@ func (w *sweepRig) step(candidates []raft.ReplicaKey) {
 	case n == 0 && len(w.ids.list()) > 3:
 		w.destroy(id)
 	case n == 1:
-		w.writeRows(7)
+		w.writeRows(7 /* nth */)
 	case n == 2:
 		w.cutAll()
 	case n == 3:
@@ -442,7 +444,7 @@ func (w *sweepRig) cutAll() {
 func (w *sweepRig) heal() {
 	for steps := 0; ; steps++ {
 		w.scrub()
-		w.check(true)
+		w.check(true /* isLocated */)
 		damaged := w.store.Damaged()
 		if len(damaged) == 0 {
 			break
@@ -450,10 +452,10 @@ func (w *sweepRig) heal() {
 		w.expect(steps < 100, "still damaged: %v", damaged)
 		w.step(damaged)
 	}
-	w.writeRows(1)
+	w.writeRows(1 /* nth */)
 	w.compact()
 	w.restartOn(afterPowerCut(w.fs))
-	w.check(true)
+	w.check(true /* isLocated */)
 	names, err := w.fs.List("state")
 	w.must(err)
 	w.expect(len(w.store.Damaged()) == 0 && !slices.Contains(names, keptDir) && !slices.Contains(names, damageMapName), "marks or files of the damage are left; the directory has %v", names)
@@ -463,7 +465,9 @@ func (w *sweepRig) heal() {
 func sweepTest(t *testing.T, seed int, test func(*sweepRig)) { runSweep(t, seed, math.MaxInt, test) }
 
 // blobSweepTest is sweepTest with the values of groups 3 and 6 in blob files.
-func blobSweepTest(t *testing.T, seed int, test func(*sweepRig)) { runSweep(t, seed, 1000, test) }
+func blobSweepTest(t *testing.T, seed int, test func(*sweepRig)) {
+	runSweep(t, seed, 1000 /* separatedBytesMin */, test)
+}
 
 func runSweep(t *testing.T, seed, separatedBytesMin int, test func(*sweepRig)) {
 	bubble.Test(t, func(t *testing.T) {
@@ -484,7 +488,7 @@ func TestDamageOfEachBlock(t *testing.T) {
 func damageEachBlock(t *testing.T, sweepTest func(*testing.T, int, func(*sweepRig)), neededKind string) {
 	var blockCount int
 	lastOfKind := map[string]int{}
-	sweepTest(t, 0, func(w *sweepRig) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		for i, b := range w.blocks() {
 			lastOfKind[b.kind] = i
 			blockCount++
@@ -517,7 +521,7 @@ func damageEachBlock(t *testing.T, sweepTest func(*testing.T, int, func(*sweepRi
 			if w.rng.IntN(2) == 0 {
 				w.step(w.ids.list()) // The store does not know of the damage yet.
 			}
-			w.check(false)
+			w.check(false /* isLocated */)
 			w.heal()
 		})
 	}

@@ -13,8 +13,8 @@ const unconfirmedName = "UNCONFIRMED-%d-%d"
 
 // SetUnconfirmed durably records whether the replica is unconfirmed: it has sent or received a copy of data
 // that no third replica has confirmed, so that both replicas may hold the same wrong record.
-// The store only keeps the mark and does not act on it. If the mark cannot be written, it lasts until the
-// store is closed.
+// The store only keeps the mark and does not act on it. If the mark cannot be written to disk, it is still
+// kept in memory until the store is closed.
 func (r *Replica) SetUnconfirmed(marked bool) error {
 	if marked == r.Unconfirmed() {
 		return nil
