@@ -17,15 +17,15 @@ func TestQueuesShareOneLimit(t *testing.T) {
 	}
 	stalled := queue{messagesMax: 100, bytesMax: 32 << 20, shared: shared}
 	healthy := stalled
-	fill(&stalled, 30, 1e6)
-	if dropped := fill(&healthy, 6, 1e6); dropped > 0 {
+	fill(&stalled, 30 /* messages */, 1e6 /* bytes */)
+	if dropped := fill(&healthy, 6 /* messages */, 1e6 /* bytes */); dropped > 0 {
 		t.Errorf("a queue within its share dropped %d messages", dropped)
 	}
-	fill(&stalled, 1, 1e6)
+	fill(&stalled, 1 /* messages */, 1e6 /* bytes */)
 	if stalled.count != 10 {
 		t.Errorf("the longer queue has %d messages, want 10", stalled.count)
 	}
-	fill(&stalled, 1, 20e6)
+	fill(&stalled, 1 /* messages */, 20e6 /* bytes */)
 	if stalled.count != 1 {
 		t.Errorf("a message beyond the limit left %d messages in the queue, want 1", stalled.count)
 	}

@@ -32,7 +32,7 @@ func (r *recorder) ReleaseCheckpoint(_ context.Context, c Checkpoint, outcome Ou
 func TestCheckpointCallsArriveUnchanged(t *testing.T) {
 	a, b := startPair(t)
 	peer := a.CheckpointsOf(b.id)
-	if index, err := peer.TakeCheckpoint(t.Context(), 4, 2); index != 42 {
+	if index, err := peer.TakeCheckpoint(t.Context(), 4 /* group */, 2 /* holder */); index != 42 {
 		t.Errorf("TakeCheckpoint returned %d and error %v, want 42", index, err)
 	}
 	c := Checkpoint{Replica: raft.ReplicaKey{Group: 4, Replica: 2}, Index: 42}

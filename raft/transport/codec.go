@@ -182,7 +182,7 @@ func (e *batchEncoder) appendEntriesReply(body *raft.AppendEntriesReply) *flotil
 	return &f.message
 }
 
-// encodeRare encodes the bodies that are not sent often enough to reuse their memory.
+// encodeRare encodes the less frequent kinds of messages. It allocates new memory for each, because reuse would not pay.
 func encodeRare(body raft.Body) *flotillav1.RaftMessage {
 	out := new(flotillav1.RaftMessage)
 	switch b := body.(type) {

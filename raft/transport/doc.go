@@ -9,8 +9,8 @@
 //   - A peer is up if it confirms our pings, and silent if it is pinged but does not confirm them.
 //   - The watcher is the one node that pings all others. Its roster lists the nodes that serve clients.
 //   - Lateness is the time by which timeouts are extended because this node or a peer has recently been slow.
-//   - A feature level says which formats the nodes of a cluster may use. A node is prepared for a level once it may use those formats, and then refuses
-//     peers that do not support the level.
+//   - A feature level says which formats the nodes of a cluster may use. A node is prepared for a level once it
+//     may use those formats, and then refuses peers that do not support the level.
 //   - A checkpoint is a log index at which each replica keeps a read-only view of its state. A piece is a bounded part
 //     of such a view.
 //   - The finder port is the port on which Redis clients discover the nodes of the cluster.
@@ -41,8 +41,8 @@
 // It refuses a stream from a process that Options.Admit does not accept. The answer is Unavailable.
 //
 // It drops and counts a Raft message that has no body or a body of a later
-// version, an id of 0, the same sender and recipient, a term or index above
-// 2^63, or entries with gaps. The core, not the transport, decides whether a
+// version, an id of 0, the same sender and recipient, a term or index of
+// 2^63 or more, or entries with gaps. The core, not the transport, decides whether a
 // message fits the state of its group.
 //
 // No input from the network can make this package panic.
@@ -57,7 +57,7 @@
 //	connection 2   Bulk.Snapshot            one stream for each snapshot
 //
 // The first message of a stream carries the envelope: cluster id, sender, recipient, and the
-// sender's boot number and protocol versions. It may carry nothing else. A batch takes all
+// sender's boot number and feature levels. The rest of that message may be empty. A batch takes all
 // messages in the queue, up to BatchBytes; only a single larger message exceeds that. No gRPC
 // message exceeds ReceiveBytesMax. A new stream replaces an older one of the same kind from the
 // same node.
@@ -143,8 +143,8 @@
 //
 // # In memory
 //
-// [Memory] is a network for simulations with the same methods. It has no sockets, goroutines or
-// clock of its own, and can inject faults for each direction between two nodes. It shares the codec
+// [Memory] is a network for simulations. Its nodes have the main methods of a Transport. It has no sockets,
+// goroutines or clock of its own, and can inject faults for each direction between two nodes. It shares the codec
 // and the liveness rules with the real transport.
 //
 // # Why Start takes the identity

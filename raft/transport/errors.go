@@ -4,11 +4,11 @@ import "errors"
 
 // Errors that callers can act on.
 var (
-	// ErrClosed means that the transport was closed or the peer was removed.
+	// ErrClosed means that the transport was closed. SendSnapshot also returns it before Start.
 	ErrClosed = errors.New("transport: closed")
 	// ErrNotStarted means that Start has not been called.
 	ErrNotStarted = errors.New("transport: not started")
-	// ErrUnknownPeer means that no address was given for the node.
+	// ErrUnknownPeer means that no address was given for the node, or that the peer was removed.
 	ErrUnknownPeer = errors.New("transport: unknown peer")
 	// ErrSnapshotBusy means that the receiver has reached its limit of concurrent snapshots. Retry after a pause.
 	ErrSnapshotBusy = errors.New("transport: the receiver is busy with other snapshots")

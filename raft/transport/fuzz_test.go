@@ -58,11 +58,11 @@ func FuzzSnapshotWire(f *testing.F) {
 		}
 		wirePing := new(flotillav1.LivenessPing)
 		if proto.Unmarshal(b, wirePing) == nil {
-			l := newLink(3)
+			l := newLink(3 /* selfBoot */)
 			now := time.UnixMilli(1_700_000_000_000)
 			for range 2 {
 				l.nextPing(now, now.UnixMilli())
-				l.handlePing(now, decodePing(9, wirePing), time.Second)
+				l.handlePing(now, decodePing(9 /* boot */, wirePing), time.Second)
 				now = now.Add(100 * time.Millisecond)
 				l.clockNow(now)
 				l.expire(now, time.Second)

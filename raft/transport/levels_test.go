@@ -16,7 +16,7 @@ import (
 
 // startNodeAtLevel starts a node whose build supports feature levels up to highest.
 func startNodeAtLevel(t *testing.T, id raft.NodeID, highest uint32, log *bytes.Buffer) (*testNode, *protocol.Levels) {
-	levels := protocol.NewLevels(highest, 1, func(uint32) error { return nil })
+	levels := protocol.NewLevels(highest, 1 /* prepared */, func(uint32) error { return nil })
 	return startNode(t, nodeSpec{id: id, editOptions: func(o *Options) {
 		o.Levels = levels
 		o.Timing.RefusedPause = time.Millisecond
@@ -32,9 +32,9 @@ func TestPreparedNodesLeaveOlderBuilds(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		// Read each log only after its node has stopped.
 		var logs [3]bytes.Buffer
-		a, levels := startNodeAtLevel(t, 1, 2, &logs[0])
-		oldNode, _ := startNodeAtLevel(t, 2, 1, &logs[1])
-		newNode, _ := startNodeAtLevel(t, 3, 2, &logs[2])
+		a, levels := startNodeAtLevel(t, 1 /* id */, 2 /* highest */, &logs[0])
+		oldNode, _ := startNodeAtLevel(t, 2 /* id */, 1 /* highest */, &logs[1])
+		newNode, _ := startNodeAtLevel(t, 3 /* id */, 2 /* highest */, &logs[2])
 		introduce(t, a, oldNode, newNode)
 		awaitUp(t, a, oldNode, newNode)
 		a.Send(oldNode.id, []raft.Message{numberedMessage(1)})

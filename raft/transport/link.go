@@ -74,7 +74,7 @@ type link struct {
 	seq uint64
 	// sentAt[i%sendTimesMax] is the time at which ping i was sent.
 	sentAt [sendTimesMax]time.Time
-	// staleSeq is the sequence number through which echoes are ignored as stale.
+	// Echoes of pings with a sequence number up to and including staleSeq are ignored as stale.
 	staleSeq uint64
 
 	// boot, heardSeq and heardAt describe the last ping from the peer. boot is 0 if none has arrived.
@@ -336,10 +336,10 @@ func (l *Liveness) Expire(now time.Time, suspectAfter time.Duration) {
 // Broken marks the node as down, because its connection was refused or reset.
 func (l *Liveness) Broken() { l.link.markBroken() }
 
-// News reports whether the node has gone down or come up since the last call, and its boot number. If both are true, it
-// went down first.
+// News reports whether the node has gone down or come up since the last call, and returns its boot number. If
+// down and up are both true, it went down first.
 func (l *Liveness) News() (down, up bool, boot uint64) {
-	down, up = l.link.changes(false)
+	down, up = l.link.changes(false /* removed */)
 	return down, up, l.link.boot
 }
 
@@ -364,8 +364,8 @@ type PeerLiveness struct {
 	// HeardAt is when the peer's last ping arrived, or zero if none has.
 	HeardAt time.Time
 	// ProvenAt is the send time of the latest ping that the peer has confirmed, or
-	// zero if it has confirmed none since the connection last broke. So the peer
-	// has received a ping from this node at or after this time.
+	// zero if it has confirmed none since it last went down or the connection broke.
+	// So the peer has received a ping from this node at or after this time.
 	ProvenAt time.Time
 	// RTT is the round-trip time, or -1 if it is unknown.
 	RTT time.Duration

@@ -22,7 +22,7 @@ const ms = time.Millisecond
 // three pings, all within the first 30 ms.
 func newUpLinks(t *testing.T) (a, b *link) {
 	t.Helper()
-	x, y := newLink(11), newLink(22)
+	x, y := newLink(11 /* selfBoot */), newLink(22 /* selfBoot */)
 	sendPing(&x, &y, 0, 1*ms)
 	if y.up {
 		t.Fatal("the link is up without an echo, although the peer may receive nothing")
@@ -81,7 +81,7 @@ func TestLinkSilentPeerGoesDown(t *testing.T) {
 
 func TestLinkGoesDownWhenThePeerRestarts(t *testing.T) {
 	a, _ := newUpLinks(t)
-	restarted := newLink(23)
+	restarted := newLink(23 /* selfBoot */)
 	if !a.handlePing(timeAt(41*ms), restarted.nextPing(timeAt(40*ms), timeAt(40*ms).UnixMilli()), testSuspectAfter) {
 		t.Error("the new boot was not noticed")
 	}
@@ -95,6 +95,7 @@ func TestLinkGoesDownWhenThePeerRestarts(t *testing.T) {
 	}
 }
 
+// TestLinkBreakNeedsNewProof checks that after a broken connection, only the echo of a later ping brings the peer up.
 func TestLinkBreakNeedsNewProof(t *testing.T) {
 	a, b := newUpLinks(t)
 	if !a.markBroken() || a.up {
@@ -112,6 +113,7 @@ func TestLinkBreakNeedsNewProof(t *testing.T) {
 	}
 }
 
+// TestLinkIgnoresLies checks that a link ignores reordered pings, and echoes of pings that this process never sent.
 func TestLinkIgnoresLies(t *testing.T) {
 	a, b := newUpLinks(t)
 	provenAt, heardAt := a.provenAt, a.heardAt

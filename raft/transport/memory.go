@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Memory is a network for simulations. Its nodes have the methods of a Transport. It has no
+// Memory is a network for simulations. Its nodes have the main methods of a Transport. It has no
 // sockets, goroutines or clock of its own, so its behaviour depends only on the calls, the given
 // clock and the given random source. It encodes messages as the real transport does, and uses the
 // same liveness rules. A Memory and its nodes are not safe for concurrent use.
@@ -167,7 +167,7 @@ func (m *Memory) Turn() (delivered int) {
 	}
 	for _, n := range slices.Clone(m.nodes) {
 		for _, p := range n.peers {
-			if p.checkLiveness(now, m.timing.SuspectAfter, true).wentDown {
+			if p.checkLiveness(now, m.timing.SuspectAfter, true /* mayExpire */).wentDown {
 				n.notify(p)
 			}
 		}
@@ -232,7 +232,8 @@ func (m *Memory) enqueue(p packet, reorder bool) {
 	m.packets = slices.Insert(m.packets, index, p)
 }
 
-// deliver passes a packet to the receiver, unless the traffic has been cut since it was sent.
+// deliver passes a packet to the receiver, unless the traffic has been cut since it was sent, or either
+// node has restarted. It returns the number of Raft messages delivered.
 func (m *Memory) deliver(now time.Time, p packet) int {
 	from, to := m.node(p.from), m.node(p.to)
 	if from == nil || to == nil || to.handler == nil || p.boots != [2]uint64{from.id.Boot, to.id.Boot} ||

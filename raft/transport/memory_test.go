@@ -23,7 +23,7 @@ func newMemoryWorld(seed uint64, ids ...raft.NodeID) *memoryWorld {
 	w := &memoryWorld{clock: timeAt(0), node: make(map[raft.NodeID]*MemoryNode), recorders: make(map[raft.NodeID]*recorder)}
 	w.Memory = NewMemory(func() time.Time { return w.clock }, rand.New(rand.NewPCG(seed, 0)), Timing{})
 	for _, id := range ids {
-		w.boot(id, 1)
+		w.boot(id, 1 /* boot */)
 	}
 	return w
 }
@@ -50,6 +50,7 @@ func (w *memoryWorld) run(d time.Duration) {
 	w.Turn()
 }
 
+// receivedTerms returns the terms of the messages that have arrived. numberedMessage stores its number in the term.
 func (w *memoryWorld) receivedTerms(to, from raft.NodeID) (terms []int) {
 	for _, m := range w.recorders[to].messagesFrom(from) {
 		terms = append(terms, int(m.Term))
@@ -58,7 +59,7 @@ func (w *memoryWorld) receivedTerms(to, from raft.NodeID) (terms []int) {
 }
 
 func TestMemoryLiveness(t *testing.T) {
-	w := newMemoryWorld(1, 1, 2, 3)
+	w := newMemoryWorld(1 /* seed */, 1, 2, 3)
 	w.run(time.Second)
 	for _, id := range []raft.NodeID{1, 2, 3} {
 		if !w.node[1].Alive(id) || len(w.node[id].Clocks()) != 3 {
@@ -77,7 +78,7 @@ func TestMemoryLiveness(t *testing.T) {
 	if w.node[1].Alive(2) {
 		t.Error("node 2 is still alive right after its crash")
 	}
-	w.boot(2, 2)
+	w.boot(2 /* id */, 2 /* boot */)
 	w.run(time.Second)
 	if got := w.recorders[1].eventLine(); got != "up 2/1, up 3/1, down 2, up 2/1, down 2, up 2/2" {
 		t.Errorf("node 1 saw the events %q, want node 2 to go down and come up twice, the second time with boot number 2", got)
@@ -90,7 +91,7 @@ func TestMemoryLiveness(t *testing.T) {
 }
 
 func TestMemoryMessages(t *testing.T) {
-	w := newMemoryWorld(7, 1, 2)
+	w := newMemoryWorld(7 /* seed */, 1, 2)
 	faults := Faults{DelayMax: 50 * time.Millisecond}
 	w.SetFaults(1, 2, faults)
 	want := make([]int, 200)
@@ -100,20 +101,20 @@ func TestMemoryMessages(t *testing.T) {
 		w.run(ms)
 	}
 	w.run(time.Second)
-	if got := w.receivedTerms(2, 1); !slices.Equal(got, want) {
+	if got := w.receivedTerms(2 /* to */, 1 /* from */); !slices.Equal(got, want) {
 		t.Errorf("the messages arrived as %v, want all of them in order", got)
 	}
 	faults.Reorder = true
 	faults.Drop = 0.3
 	faults.Duplicate = 0.3
 	w.SetFaults(1, 2, faults)
-	w.boot(2, 2)
+	w.boot(2 /* id */, 2 /* boot */)
 	for i := range want {
 		w.node[1].Send(2, []raft.Message{numberedMessage(i + 1)})
 		w.run(ms)
 	}
 	w.run(time.Second)
-	got := w.receivedTerms(2, 1)
+	got := w.receivedTerms(2 /* to */, 1 /* from */)
 	if slices.IsSorted(got) {
 		t.Error("no message was reordered")
 	}
@@ -126,9 +127,9 @@ func TestMemoryMessages(t *testing.T) {
 
 // A packet shares no memory with its sender, and is dropped if its receiver restarts.
 func TestMemoryPacketsAreCopiedAndDroppedOnRestart(t *testing.T) {
-	w := newMemoryWorld(1, 1, 2)
+	w := newMemoryWorld(1 /* seed */, 1, 2)
 	w.SetFaults(1, 2, Faults{DelayMin: 10 * ms, DelayMax: 11 * ms})
-	m := largeMessage(1, 3)
+	m := largeMessage(1, 3 /* bytes */)
 	w.node[1].Send(2, []raft.Message{m})
 	m.Body.(*raft.AppendEntries).Entries[0].Data[0] = 9
 	w.run(20 * ms)
@@ -136,13 +137,14 @@ func TestMemoryPacketsAreCopiedAndDroppedOnRestart(t *testing.T) {
 		t.Error("sender and receiver share memory")
 	}
 	w.node[1].Send(2, []raft.Message{numberedMessage(2)})
-	w.boot(2, 2)
+	w.boot(2 /* id */, 2 /* boot */)
 	w.run(time.Second)
 	if w.recorders[2].messageCount(1) != 0 {
 		t.Error("a message to the old process reached the new one")
 	}
 }
 
+// TestMemoryReplays checks that the seed alone determines the history of a faulty network.
 func TestMemoryReplays(t *testing.T) {
 	history := func(seed uint64) string {
 		w := newMemoryWorld(seed, 1, 2, 3)
@@ -166,14 +168,14 @@ func TestMemoryReplays(t *testing.T) {
 }
 
 func TestMemorySnapshot(t *testing.T) {
-	w := newMemoryWorld(1, 1, 2)
+	w := newMemoryWorld(1 /* seed */, 1, 2)
 	var got []byte
 	w.recorders[2].onSnapshot(readInto(&got))
-	next, want := chunkSource(5, 100)
+	next, want := chunkSource(5 /* count */, 100 /* size */)
 	if err := w.node[1].SendSnapshot(t.Context(), 2, testHeader(), next); err != nil || string(got) != string(want) {
 		t.Errorf("SendSnapshot returned %v and delivered %d of %d bytes, want all of them", err, len(got), len(want))
 	}
-	next, _ = chunkSource(50, 100)
+	next, _ = chunkSource(50 /* count */, 100 /* size */)
 	calls := 0
 	err := w.node[1].SendSnapshot(t.Context(), 2, testHeader(), func() ([]byte, error) {
 		calls++

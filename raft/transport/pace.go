@@ -85,7 +85,7 @@ func (l *link) resetIdle() {
 // allowance returns the extra time that a peer gets to confirm a ping at the
 // current pace. If our ping arrives just after the peer has sent its own, the
 // confirmation comes only with the peer's next ping, so it can take two
-// intervals.
+// intervals. At paceQuick, SuspectAfter already covers that.
 func (l *link) allowance() time.Duration {
 	if l.pace == paceSlow {
 		return l.slowEvery * 5 / 2

@@ -57,7 +57,7 @@ func TestTheHigherRequestedPingRateApplies(t *testing.T) {
 			time.Sleep(time.Second + time.Millisecond)
 			for _, n := range nodes {
 				other := 3 - n.id
-				got := n.countPings(3)
+				got := n.countPings(3 /* seconds */)
 				if got != step.pings || n.Alive(other) != (got > 0) || n.Silent(other) || n.Stats().PeerDowns > 0 {
 					t.Errorf("%s: node %d sends %d pings, want %d; its events: %s", step.name, n.id, got, step.pings, n.eventLine())
 				}
@@ -131,15 +131,15 @@ func TestTheWatcherReportsWhichNodesServe(t *testing.T) {
 				t.Errorf("after %v, node %d serves: %t, and that is current: %t; want %t and %t", delay, node, s, c, serves, current)
 			}
 		}
-		wantServes(3*time.Second, 3, true, true)
+		wantServes(3*time.Second, 3 /* node */, true /* serves */, true /* current */)
 		heal := networks[2].stall()
-		wantServes(2*testSuspectAfter+150*ms, 3, false, true)
+		wantServes(2*testSuspectAfter+150*ms, 3 /* node */, false /* serves */, true /* current */)
 		heal()
 		wait.For(t, "it serves again", func() bool { serves, _ := nodes[3].Serves(3); return serves })
 		nodes[1].Leave()
-		wantServes(150*ms, 2, false, true)
+		wantServes(150*ms, 2 /* node */, false /* serves */, true /* current */)
 		nodes[0].stop()
-		wantServes(100*ms, 3, true, false)
+		wantServes(100*ms, 3 /* node */, true /* serves */, false /* current */)
 	})
 }
 
@@ -183,6 +183,8 @@ func TestConnectionsToASilentPeerAreReplacedMoreAndMoreRarely(t *testing.T) {
 	})
 }
 
+// TestALateNodeWaitsLonger checks that a node extends its timeouts if its own timer is late repeatedly, but hardly
+// after a single pause.
 func TestALateNodeWaitsLonger(t *testing.T) {
 	w, now := pauseWatch{suspectAfter: testSuspectAfter, lastCheck: timeAt(0)}, time.Hour
 	w.mayMarkDown(timeAt(now))
@@ -204,7 +206,7 @@ func TestLinkBytesAreASignOfLife(t *testing.T) {
 	now := 30 * ms
 	for range 50 {
 		now += 100 * ms
-		a.nextPing(timeAt(now), 0)
+		a.nextPing(timeAt(now), 0 /* clock */)
 		b.inboundReadAt = timeAt(now)
 		sendPing(b, a, now+ms, ms)
 		if a.expire(timeAt(now+90*ms), testSuspectAfter) || b.expire(timeAt(now+90*ms), testSuspectAfter) {
@@ -214,7 +216,7 @@ func TestLinkBytesAreASignOfLife(t *testing.T) {
 	// Now b's pings are lost, while a's pings arrive.
 	for range 6 {
 		now += 100 * ms
-		b.nextPing(timeAt(now), 0)
+		b.nextPing(timeAt(now), 0 /* clock */)
 		b.inboundReadAt = timeAt(now)
 		sendPing(a, b, now, ms)
 		b.expire(timeAt(now+2*ms), testSuspectAfter)
@@ -226,23 +228,23 @@ func TestLinkBytesAreASignOfLife(t *testing.T) {
 
 func TestPeersThatAreLateInTurnGiveAllMoreTime(t *testing.T) {
 	for name, c := range map[string]struct {
-		peers    []raft.NodeID
-		interval time.Duration
-		want     time.Duration
+		latePeers    []raft.NodeID
+		interval     time.Duration
+		wantLateness time.Duration
 	}{
-		"one peer":                     {[]raft.NodeID{2, 2, 2}, time.Second, 0},
-		"three peers at the same time": {[]raft.NodeID{2, 3, 4}, time.Millisecond, 0},
-		"three peers minutes apart":    {[]raft.NodeID{2, 3, 4}, time.Minute, 0},
-		"two peers in turn":            {[]raft.NodeID{2, 3}, time.Second, 300 * time.Millisecond},
-		"several peers repeatedly":     {[]raft.NodeID{2, 3, 2, 4, 3, 2}, time.Second, 3 * time.Second},
+		"one peer":                     {latePeers: []raft.NodeID{2, 2, 2}, interval: time.Second, wantLateness: 0},
+		"three peers at the same time": {latePeers: []raft.NodeID{2, 3, 4}, interval: time.Millisecond, wantLateness: 0},
+		"three peers minutes apart":    {latePeers: []raft.NodeID{2, 3, 4}, interval: time.Minute, wantLateness: 0},
+		"two peers in turn":            {latePeers: []raft.NodeID{2, 3}, interval: time.Second, wantLateness: 300 * time.Millisecond},
+		"several peers repeatedly":     {latePeers: []raft.NodeID{2, 3, 2, 4, 3, 2}, interval: time.Second, wantLateness: 3 * time.Second},
 	} {
 		w := pauseWatch{suspectAfter: 500 * time.Millisecond, lastCheck: time.Unix(1e9, 0)}
-		for _, peer := range c.peers {
+		for _, peer := range c.latePeers {
 			w.lastCheck = w.lastCheck.Add(c.interval)
 			w.recordPeerDelay(peer, delay{w.lastCheck, time.Second})
 		}
-		if got := w.delays.lateness(w.lastCheck); got != c.want {
-			t.Errorf("%s: the timeouts of all peers are extended by %v, want %v", name, got, c.want)
+		if got := w.delays.lateness(w.lastCheck); got != c.wantLateness {
+			t.Errorf("%s: the timeouts of all peers are extended by %v, want %v", name, got, c.wantLateness)
 		}
 	}
 }

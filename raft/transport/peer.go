@@ -288,7 +288,7 @@ func (p *peer) liveness() PeerLiveness {
 	return PeerLiveness{Node: p.id, Up: l.up, Boot: l.boot, HeardAt: l.heardAt, ProvenAt: l.provenAt, RTT: l.rtt}
 }
 
-// clock estimates the peer's current wall clock in Unix milliseconds.
+// clock estimates the peer's current wall clock in Unix milliseconds. ok is false if the peer is not up.
 func (p *peer) clock(now time.Time) (ms int64, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

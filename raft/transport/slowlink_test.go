@@ -56,7 +56,7 @@ func onSlowLink(t *testing.T, test func(t *testing.T, network *memnet.Network, a
 
 func TestAMessageMayTakeLongerThanAllTimeouts(t *testing.T) {
 	onSlowLink(t, func(t *testing.T, _ *memnet.Network, a, b *testNode) {
-		a.Send(2, []raft.Message{largeMessage(1, 800_000)})
+		a.Send(2, []raft.Message{largeMessage(1, 800_000 /* bytes */)})
 		time.Sleep(45 * time.Second)
 		if b.messageCount(1) != 1 || a.eventLine() != "up 2/1" || b.eventLine() != "up 1/1" {
 			t.Errorf("%d messages have arrived; events: %q and %q; want one message, and no node down", b.messageCount(1), a.eventLine(), b.eventLine())
@@ -71,7 +71,7 @@ func TestASlowSnapshotOutlastsAnOutage(t *testing.T) {
 		a.SetPartners(nil) // Pings would only slow the test down.
 		b.SetPartners(nil)
 		results := b.acceptSnapshots()
-		next, want := chunkSource(12, 500_000)
+		next, want := chunkSource(12 /* count */, 500_000 /* size */)
 		time.AfterFunc(4*time.Minute, func() {
 			network.Cut(hostA, hostB)
 			network.Cut(hostB, hostA)

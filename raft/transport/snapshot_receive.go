@@ -255,8 +255,8 @@ func (tr *transfer) isDone() bool {
 }
 
 // detach ends the caller's role as the carrier of a transfer. If no other
-// stream continues the transfer within SnapshotGrace, the transfer is
-// cancelled.
+// stream continues the transfer in time (see Timing.graceAfter), the transfer
+// is cancelled.
 func (r *snapshotReceiver) detach(tr *transfer, c *carrier) {
 	r.mu.Lock()
 	if tr.carrier == c {

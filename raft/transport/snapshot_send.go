@@ -39,7 +39,7 @@ type snapshotSender struct {
 	// slots is a semaphore that limits the concurrent transfers.
 	slots  chan struct{}
 	bucket *bucket
-	// lastTransferID generates transfer IDs.
+	// lastTransferID is the ID of the latest transfer.
 	lastTransferID atomic.Uint64
 }
 
@@ -58,8 +58,9 @@ func (t *Transport) SetSnapshotRate(bytesPerSecond int) {
 
 // SendSnapshot streams a snapshot to a node. It returns nil when the node has installed it. The function nextChunk
 // returns the chunks and then io.EOF. A chunk has at most SnapshotChunkBytesMax and must stay valid until the next
-// call. While SnapshotSendsMax transfers are in progress, SendSnapshot waits. If the stream breaks, it tries to
-// continue for SnapshotGrace. It returns one of the errors of this package, an error of nextChunk, or that of ctx.
+// call. While SnapshotSendsMax transfers are in progress, SendSnapshot waits. If the stream breaks, it tries to resume
+// the transfer; see Timing.SnapshotGrace. It returns one of the errors of this package, an error of nextChunk, or that
+// of ctx.
 func (t *Transport) SendSnapshot(ctx context.Context, to raft.NodeID, h SnapshotHeader, nextChunk func() ([]byte, error)) error {
 	if !t.enter() {
 		return ErrClosed
@@ -110,7 +111,7 @@ type outgoingTransfer struct {
 	spareBuffers [][]byte
 }
 
-// errStreamBroken means that another stream may continue the transfer.
+// errStreamBroken means that a stream has broken, but that another one may continue the transfer.
 var errStreamBroken = errors.New("stream broken")
 
 func (s *outgoingTransfer) run(ctx context.Context) error {

@@ -125,7 +125,7 @@ func TestSnapshotSurvivesBrokenStreams(t *testing.T) {
 		introduce(t, a, b)
 		awaitUp(t, a, b)
 		results := b.acceptSnapshots()
-		next, want := chunkSource(60, 50_000)
+		next, want := chunkSource(60 /* count */, 50_000 /* size */)
 		sent := 0
 		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
 			sent++
@@ -163,7 +163,7 @@ func TestSnapshotOutcomes(t *testing.T) {
 		b.onSnapshot(func(context.Context, raft.NodeID, SnapshotHeader, func() ([]byte, error)) error {
 			return errors.New("have a newer one")
 		})
-		next, _ := chunkSource(50, 100_000)
+		next, _ := chunkSource(50 /* count */, 100_000 /* size */)
 		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next)
 		if !errors.Is(err, ErrSnapshotRefused) || !bytes.Contains([]byte(err.Error()), []byte("have a newer one")) {
 			t.Errorf("SendSnapshot returned %v, want the handler's refusal", err)
@@ -174,14 +174,14 @@ func TestSnapshotOutcomes(t *testing.T) {
 			_, err := next()
 			return err
 		})
-		next, _ := chunkSource(5, 1000)
+		next, _ := chunkSource(5 /* count */, 1000 /* size */)
 		if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotRefused) {
 			t.Errorf("SendSnapshot returned %v although the handler read only one chunk, want ErrSnapshotRefused", err)
 		}
 	})
 	run("source fails", func(t *testing.T, a, b *testNode) {
 		results := b.acceptSnapshots()
-		next, _ := chunkSource(5, 1000)
+		next, _ := chunkSource(5 /* count */, 1000 /* size */)
 		errSource, calls := errors.New("disk"), 0
 		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
 			calls++
@@ -200,7 +200,7 @@ func TestSnapshotOutcomes(t *testing.T) {
 	run("cancelled", func(t *testing.T, a, b *testNode) {
 		results := b.acceptSnapshots()
 		ctx, cancel := context.WithCancel(t.Context())
-		next, _ := chunkSource(1000, 1000)
+		next, _ := chunkSource(1000 /* count */, 1000 /* size */)
 		calls := 0
 		err := a.SendSnapshot(ctx, 2, testHeader(), func() ([]byte, error) {
 			calls++
@@ -230,14 +230,14 @@ func TestSnapshotOutcomes(t *testing.T) {
 	})
 	run("nobody there", func(t *testing.T, a, b *testNode) {
 		a.SetAddr(5, "127.0.0.1:1")
-		next, _ := chunkSource(1, 10)
+		next, _ := chunkSource(1 /* count */, 10 /* size */)
 		if err := a.SendSnapshot(contextWithDeadline(t), 5, testHeader(), next); !errors.Is(err, ErrSnapshotBroken) {
 			t.Errorf("SendSnapshot returned %v, want ErrSnapshotBroken", err)
 		}
 	})
 	run("receiver restarts", func(t *testing.T, a, b *testNode) {
 		results := b.acceptSnapshots()
-		next, _ := chunkSource(100, 1000)
+		next, _ := chunkSource(100 /* count */, 1000 /* size */)
 		calls := 0
 		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
 			calls++
@@ -265,7 +265,7 @@ func TestSnapshotSenderThatVanishes(t *testing.T) {
 		introduce(t, a, b)
 		awaitUp(t, a, b)
 		results := b.acceptSnapshots()
-		next, _ := chunkSource(100, 1000)
+		next, _ := chunkSource(100 /* count */, 1000 /* size */)
 		calls := 0
 		done := make(chan error, 1)
 		a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
@@ -300,11 +300,11 @@ func TestSnapshotLimits(t *testing.T) {
 		c.acceptSnapshots()
 		firstResult := make(chan error, 1)
 		go func() {
-			next, _ := chunkSource(3, 1000)
+			next, _ := chunkSource(3 /* count */, 1000 /* size */)
 			firstResult <- a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next)
 		}()
 		<-started
-		next, _ := chunkSource(3, 1000)
+		next, _ := chunkSource(3 /* count */, 1000 /* size */)
 		if err := c.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotBusy) {
 			t.Errorf("a second snapshot to the same receiver returned %v, want ErrSnapshotBusy", err)
 		}
@@ -335,10 +335,10 @@ func TestSnapshotWithoutASender(t *testing.T) {
 	other := testHeader()
 	other.Group++
 	t.Run("makes room", func(t *testing.T) {
-		loopback.Virtual(t, func(t *testing.T) { testSnapshotWithoutASender(t, 1, other) })
+		loopback.Virtual(t, func(t *testing.T) { testSnapshotWithoutASender(t, 1 /* receivesMax */, other) })
 	})
 	t.Run("is replaced", func(t *testing.T) {
-		loopback.Virtual(t, func(t *testing.T) { testSnapshotWithoutASender(t, 4, testHeader()) })
+		loopback.Virtual(t, func(t *testing.T) { testSnapshotWithoutASender(t, 4 /* receivesMax */, testHeader()) })
 	})
 }
 
@@ -372,7 +372,7 @@ func testSnapshotWithoutASender(t *testing.T, receivesMax int, secondHeader Snap
 	}
 	wait.For(t, "the sender is gone", senderGone)
 	wait.For(t, "a snapshot from another sender is accepted", func() bool {
-		next, _ := chunkSource(1, 10)
+		next, _ := chunkSource(1 /* count */, 10 /* size */)
 		err := c.SendSnapshot(contextWithDeadline(t), 2, secondHeader, next)
 		if err != nil && !errors.Is(err, ErrSnapshotBusy) {
 			t.Fatal(err)
@@ -442,6 +442,7 @@ func TestSnapshotDamagedOnTheWay(t *testing.T) {
 	}
 }
 
+// TestSnapshotHelloRefused checks that a stream is refused if its first message, the hello, is invalid.
 func TestSnapshotHelloRefused(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		a, b := startPair(t)
@@ -470,7 +471,7 @@ func TestSnapshotHelloRefused(t *testing.T) {
 }
 
 func TestBucketHoldsTheRate(t *testing.T) {
-	b := newBucket(1000)
+	b := newBucket(1000 /* bytesPerSecond */)
 	now := time.Unix(1000, 0)
 	var total time.Duration
 	for range 50 {
@@ -500,7 +501,7 @@ func TestSnapshotRate(t *testing.T) {
 		b := startNode(t, nodeSpec{id: 2})
 		introduce(t, a, b)
 		b.acceptSnapshots()
-		next, _ := chunkSource(8, 64<<10)
+		next, _ := chunkSource(8 /* count */, 64<<10 /* size */)
 		start := time.Now()
 		if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); err != nil {
 			t.Fatal(err)
@@ -539,7 +540,7 @@ func TestHowLongAChunkIsValid(t *testing.T) {
 					}
 					buffers[&chunkData[0]] = true
 					if reuse {
-						// Wait until the sender has sent all chunks that its window allows. They would
+						// Wait until the sender has sent all chunks that its window of 4 allows. They would
 						// overwrite this chunk if it was freed too early.
 						for sent := uint64(min(count, len(kept)+4) * size); a.Stats().SnapshotBytesSent < sent && ctx.Err() == nil; {
 							time.Sleep(100 * time.Microsecond)

@@ -16,11 +16,13 @@ type Stats struct {
 	DroppedUnknownPeer uint64
 	// DroppedTooLarge counts the messages that were larger than a peer accepts.
 	DroppedTooLarge uint64
-	// DroppedInvalid counts the received messages that were malformed.
+	// DroppedInvalid counts the received messages that were malformed, or that only a newer version understands.
 	DroppedInvalid uint64
-	// StreamsOpened and StreamsBroken count outgoing streams.
+	// StreamsOpened counts the outgoing streams of messages. StreamsBroken counts the outgoing streams of messages or
+	// pings that broke or could not be opened.
 	StreamsOpened, StreamsBroken uint64
-	// StreamsRefused counts the incoming streams that had the wrong cluster, sender or recipient.
+	// StreamsRefused counts the incoming streams that had the wrong cluster, sender or recipient, had incompatible
+	// feature levels, or came from a twin.
 	StreamsRefused uint64
 	// StreamsCancelled counts the outgoing connections that were closed because the peer had long been silent.
 	StreamsCancelled         uint64
