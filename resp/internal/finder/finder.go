@@ -55,7 +55,7 @@ type Finder struct {
 	// listed caches listNodes(shardMap).
 	listed  []listedNode
 	history map[raft.NodeID]presence
-	// allSteady is true if every node was accepting clients at the last check.
+	// allSteady is true if, at the last check, every node was serving and none had been down within returnAfter.
 	allSteady bool
 }
 
@@ -156,7 +156,9 @@ func listNodes(m *shardmap.Map) (nodes []listedNode) {
 	return nodes
 }
 
-// chooseActive returns the indexes of the nodes that take clients, at least one.
+// chooseActive returns the indexes of the nodes that take clients, at least one. It prefers the steady nodes, which
+// serve and have not been down within returnAfter. Failing that, it takes all nodes that serve, then the other nodes if
+// this one is cut off, and finally this node.
 func (f *Finder) chooseActive(nodes []listedNode, self int, now time.Time) []int {
 	// A node that has lost contact with several others cannot serve. It is more likely to be partitioned than to be the
 	// only survivor.

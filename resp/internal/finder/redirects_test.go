@@ -15,6 +15,8 @@ func TestRedirectLoops(t *testing.T) {
 	isStuck := func(conn uint64, command string, elapsed time.Duration) bool {
 		return conns[conn].RecordAndCheckStuck(bytes.Fields([]byte(command)), began.Add(elapsed))
 	}
+	// Connection 1 sends different commands for a long time. Connection 2 repeats one command, but no time passes.
+	// Connection 3 repeats one command only once, an hour later.
 	for i := range 10 * loopRepeats {
 		if isStuck(1, fmt.Sprint("set k ", i), time.Duration(i)*loopTime) || isStuck(2, "incr k", 0) {
 			t.Fatalf("command %d of a pipeline is taken for a loop", i)

@@ -89,14 +89,14 @@ func (r *Roster) OwnRange(items int) (from, to int) {
 // redirects cannot form a cycle, even if the rosters differ.
 const slotCount = hashslot.Count
 
-// locate returns a slot's home node and the node with which the slot's part is associated.
+// locate returns the indexes of a slot's home node and of the node with which the slot's part is associated.
 func (r *Roster) locate(slot int) (home, partNode int) {
 	n := len(r.nodes)
 	part := slot * n * n / slotCount
 	return part / n, part % n
 }
 
-// owner is the node to which clients are told to send a slot's commands.
+// owner returns the index of the node to which clients are told to send a slot's commands.
 func (r *Roster) owner(slot int) int {
 	home, partNode := r.locate(slot)
 	i := slices.Index(r.active, home)

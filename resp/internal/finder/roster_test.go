@@ -9,7 +9,7 @@ import (
 )
 
 // rosterOf returns a roster for a cluster of n nodes, as the node with the index self sees it. The mask active has a
-// bit for each node that takes clients.
+// bit for each node that takes clients. Each node's port is its index, so that tests can identify the node by it.
 func rosterOf(n, self, active int, since time.Time) *Roster {
 	nodes := make([]listedNode, n)
 	for i := range nodes {
@@ -82,7 +82,9 @@ func TestOldMapsGetMoved(t *testing.T) {
 	}
 }
 
-func TestSlotsAndShardsAreShared(t *testing.T) {
+// TestSlotsAndShardsAreDividedAmongActiveNodes checks that each hash slot and each shard belongs to exactly one node,
+// for every set of active nodes.
+func TestSlotsAndShardsAreDividedAmongActiveNodes(t *testing.T) {
 	const n, shards = 5, 16
 	for active := 1; active < 1<<n; active++ {
 		next := 0
@@ -106,6 +108,8 @@ func TestSlotsAndShardsAreShared(t *testing.T) {
 	}
 }
 
+// TestMastersSpreadAndStay checks that Sentinel clients are spread evenly over the nodes, and that only the clients of
+// a failed node get a new master.
 func TestMastersSpreadAndStay(t *testing.T) {
 	fullRoster, reducedRoster := rosterOf(3, 0, 0b111, time.Now()), rosterOf(3, 2, 0b101, time.Now())
 	var clients [3]int
