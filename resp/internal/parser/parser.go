@@ -38,7 +38,7 @@ const (
 	ChunkBytesMax = 64 << 10
 	// readBytesMin is the free space below which a new chunk is allocated.
 	readBytesMin = 1 << 10
-	// spansKept is the capacity of the largest argument slice that is kept for reuse.
+	// spansKept is the largest capacity at which the slices Parser.spans and Parser.args are kept for reuse.
 	spansKept = 1 << 10
 )
 
@@ -217,7 +217,8 @@ func (p *Parser) Progress() Progress {
 // LimitChunk limits the size of the next chunk, which a connection keeps even if it is idle.
 func (p *Parser) LimitChunk(bytes int) { p.chunkBytes = max(min(p.chunkBytes, bytes), chunkBytesMin) }
 
-// Skip skips the current command, because it takes too much memory. It returns false if there is none.
+// Skip discards the current command, for a caller that has no memory for it. Next then reports the command as too
+// large. Skip returns false if there is no current command.
 func (p *Parser) Skip() bool {
 	if p.argsLeft == 0 {
 		return false
@@ -340,7 +341,7 @@ func (p *Parser) skipBytes() bool {
 	return p.skipLeft == 0
 }
 
-// checkBulkEnd refuses a wrong end as soon as its first byte arrives.
+// checkBulkEnd returns an error if the byte after an argument has arrived and is not CR. It does not wait for the LF.
 func (p *Parser) checkBulkEnd(end int) error {
 	if len(p.buf) > end && p.buf[end] != '\r' {
 		return errBulkEnd

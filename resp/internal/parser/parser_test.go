@@ -235,6 +235,8 @@ func TestSkippedArgumentsTakeNoMemory(t *testing.T) {
 	}
 }
 
+// TestEqualPipelinesTakeOneReadEach checks that the read buffer adapts to pipelines of the same size. After the first
+// ten, each must fit into one read.
 func TestEqualPipelinesTakeOneReadEach(t *testing.T) {
 	p := New()
 	pipeline := strings.Repeat("SET key "+strings.Repeat("v", 290)+"\r\n", 16)
