@@ -15,7 +15,8 @@ var Inputs = []struct {
 	Input string
 	// Commands has the arguments of each command, formatted with %q.
 	Commands string
-	Err      string
+	// Err is the text of the error without its prefix "ERR Protocol error: ", or "" if there is no error.
+	Err string
 }{
 	{"array", "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", `["GET" "k"]`, ""},
 	{"two commands", "*1\r\n$4\r\nPING\r\n*1\r\n$4\r\nQUIT\r\n", `["PING"] ["QUIT"]`, ""},
