@@ -97,14 +97,14 @@ type submitted struct {
 func newModel(t *testing.T, seed uint64, events map[string]int) *model {
 	return &model{
 		t: t, random: rand.New(rand.NewPCG(seed, 0)), events: events, hasFaults: seed%3 > 0, now: time.Unix(1e9, 0),
-		p:      newTestPipeline(modelTimeout, seed%4 > 0),
+		p:      newTestPipeline(modelTimeout, seed%4 > 0 /* frames */),
 		writes: make(map[string][]int), downSince: make(map[shardmap.ShardID]time.Time),
 	}
 }
 
 func (m *model) oneIn(n int) bool { return m.random.IntN(n) == 0 }
 
-// fault decides whether a fault happens, and counts it.
+// fault decides whether a fault happens, with a probability of 1/oneIn, and counts it.
 func (m *model) fault(name string, oneIn int) bool {
 	happens := m.hasFaults && m.oneIn(oneIn)
 	if happens {

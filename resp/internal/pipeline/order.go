@@ -101,7 +101,8 @@ func (t tail) extend(r *Request) tail {
 	return t
 }
 
-// Add queues a part. The caller may reuse the Part afterwards, but its operations only if part.Copied is true.
+// Add queues a part. Afterwards the caller may reuse the Part. It may reuse the part's operations only if Add has set
+// part.Copied.
 func (p *Pipeline) Add(part *Part, arrival Arrival) {
 	p.addedCount++
 	p.ops += part.Ops()

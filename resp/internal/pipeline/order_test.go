@@ -37,7 +37,7 @@ func succeed(p *Pipeline, r *Request) []*Request {
 // read request is higher than that of a frame.
 func TestReadsOfLongKeysFitTheirFrames(t *testing.T) {
 	const reads = 200
-	p := newTestPipeline(time.Second, true)
+	p := newTestPipeline(time.Second, true /* frames */)
 	key := make([]byte, 10<<10)
 	for shard := range shardmap.ShardID(reads) {
 		p.Add(&Part{Shard: shard, FrameGroup: 1, Op: newGet(key), Bytes: len(key)}, Arrival{})
@@ -55,7 +55,7 @@ func TestReadsOfLongKeysFitTheirFrames(t *testing.T) {
 // TestARequestKeepsItsForm checks that a part that does not fit a frame starts the next request. Later small parts join
 // that request, so alternating sizes do not cost a round trip each.
 func TestARequestKeepsItsForm(t *testing.T) {
-	p := newTestPipeline(time.Second, true)
+	p := newTestPipeline(time.Second, true /* frames */)
 	for range 3 {
 		p.Add(&Part{FrameGroup: 1, Op: newGet([]byte("small"))}, Arrival{})
 		p.Add(&Part{Op: newGet([]byte("large"))}, Arrival{})
@@ -76,7 +76,7 @@ func appendOneResult(buf []byte) []byte { return wire.AppendAnswer(buf, []*floti
 
 // TestAMalformedFrameResponse checks that a response that is too short fails only the commands that it lacks.
 func TestAMalformedFrameResponse(t *testing.T) {
-	p := newTestPipeline(time.Second, true)
+	p := newTestPipeline(time.Second, true /* frames */)
 	for range 2 {
 		p.Add(&Part{FrameGroup: 1, Op: newGet([]byte("k"))}, Arrival{})
 	}
@@ -90,7 +90,7 @@ func TestAMalformedFrameResponse(t *testing.T) {
 // TestFramesAllocateNothing checks the hot path: small commands that succeed in a frame.
 func TestFramesAllocateNothing(t *testing.T) {
 	const commands = 16
-	p := newTestPipeline(time.Second, true)
+	p := newTestPipeline(time.Second, true /* frames */)
 	op := newGet([]byte("k"))
 	answer := Answer{Response: new(flotillav1.Response)}
 	for range commands {
@@ -112,15 +112,17 @@ func TestFramesAllocateNothing(t *testing.T) {
 	}
 }
 
-// TestARunWaitsOnce checks that wake-ups of the same kind do not wait for each other, even if there are other writes
-// between them. So a long pipeline takes few rounds of requests. During a bulk load that also holds for wake-ups of
-// different kinds.
-func TestARunWaitsOnce(t *testing.T) {
+// TestManyWakeupsTakeFewRounds checks that wake-ups of the same kind do not wait for each other, even if there are
+// other writes between them. So a long pipeline takes few rounds of requests. During a bulk load that also holds for
+// wake-ups of different kinds.
+func TestManyWakeupsTakeFewRounds(t *testing.T) {
 	const commands, shards = 60_000, 256
+	// Each case repeats a sequence of writes, given by their kinds of wake-up. "" is a plain write, and "its expire" is
+	// a plain write to the key of the previous command.
 	for name, wakeups := range map[string][]string{
 		"events": {"", "xadd"}, "bulk load": {"", "lpush", "", "", "zadd", ""}, "lists that expire": {"rpush", "its expire"},
 	} {
-		p := newTestPipeline(time.Second, true)
+		p := newTestPipeline(time.Second, true /* frames */)
 		rounds, added := 0, 0
 		for inFlight := []*Request(nil); added < commands || len(inFlight) > 0; rounds++ {
 			for ; added < commands && p.Ops() < OpsMax; added++ {
@@ -153,7 +155,7 @@ func TestARunWaitsOnce(t *testing.T) {
 func TestDifferentWakeupsDuringAnOutage(t *testing.T) {
 	const fullTimeout = 3 * time.Second
 	receivedAt := time.Now()
-	p := newTestPipeline(fullTimeout, true)
+	p := newTestPipeline(fullTimeout, true /* frames */)
 	add := func(shard int, arrivedAt time.Time) {
 		key := fmt.Append(nil, "key", shard)
 		wakeup := []string{"lpush", "zadd"}[shard%2]

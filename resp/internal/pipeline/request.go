@@ -131,7 +131,8 @@ func (r *Request) PartCount() int { return len(r.items) }
 // FirstSlot returns the Target.Slot of the request's earliest command.
 func (r *Request) FirstSlot() any { return r.items[0].target.Slot }
 
-// IsSingleCommand reports whether all parts of the request belong to one command.
+// IsSingleCommand reports whether all parts of the request belong to one command. Parts are in the order of their
+// commands, so it compares only the first and the last.
 func (r *Request) IsSingleCommand() bool { return r.FirstSlot() == r.items[len(r.items)-1].target.Slot }
 
 // ValueBytes returns the estimated size of all values in the response.
@@ -221,7 +222,7 @@ func (r *Request) encode(part *Part) {
 //
 // NewTransaction does not change the pipeline, so it may be called concurrently with other methods.
 func (p *Pipeline) NewTransaction(isRun bool) *Request {
-	r := p.newRequest(false, isRun)
+	r := p.newRequest(false /* isWrite */, isRun)
 	r.sealed = true
 	return r
 }
@@ -229,7 +230,7 @@ func (p *Pipeline) NewTransaction(isRun bool) *Request {
 // Append adds a part to a request from NewTransaction.
 func (r *Request) Append(part *Part) {
 	r.IsWrite = r.IsWrite || part.IsWrite
-	r.add(part, 0)
+	r.add(part, 0 /* number */)
 }
 
 func (p *Pipeline) newRequest(isWrite, isRun bool) *Request {

@@ -36,14 +36,15 @@ const (
 	attemptDivisor = 2
 
 	// A connection with bulkOps operations in progress is loading data in bulk. The client is still sending or expects
-	// to wait, and the cluster may be saturated, so the timeout is multiplied by bulkFactor. If a command fails anyway,
-	// or if a command that started before the bulk load fails, the shard is probably down. The commands behind it get
-	// one more short attempt, in case the shard was only slow.
+	// to wait, and the cluster may be saturated, so the timeout is multiplied by bulkFactor. Once a command has timed
+	// out, even one that started before the bulk load, its shard is probably down, and the commands behind it lose that
+	// factor. In case the shard was only slow, they get one more attempt if they have waited for at most the full timeout.
 	bulkOps    = OpsMax * 3 / 4
 	bulkFactor = 4
 
-	// A short attempt gets 1/shortDivisor of the full timeout. A pipeline may spend one such attempt on each shard that
-	// is down, if it has a different kind of wake-up for each of those shards.
+	// A wake-up that has waited behind a timeout still gets a short attempt, of at least 1/shortDivisor of the full
+	// timeout; see leftForWakeup. It must be short, because wake-ups of different kinds wait for each other. So a
+	// pipeline may spend one such attempt on each shard that is down.
 	shortDivisor = 8
 )
 
@@ -54,7 +55,7 @@ func WorthTrying(timeLeft, fullTimeout time.Duration) bool {
 
 // TimeLeft returns the timeout for a request that bypasses the pipeline. If it is 0, the request should fail.
 func (p *Pipeline) TimeLeft(shards []shardmap.ShardID, received time.Time) time.Duration {
-	return p.timeouts.timeLeft(shards, len(shards) > 1, received, false)
+	return p.timeouts.timeLeft(shards, len(shards) > 1, received, false /* isBulk */)
 }
 
 // RecordOutcome records the result of a request that has bypassed the pipeline.

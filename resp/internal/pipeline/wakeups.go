@@ -25,7 +25,8 @@ const (
 	bulkWakeup    = "bulk"
 )
 
-// wakeups delays commands until earlier writes have completed. While none is held, it costs one comparison per command.
+// wakeups delays commands until earlier writes have completed. While no command is held, it costs one comparison per
+// command.
 type wakeups struct {
 	// writes counts the write requests so far, excluding wake-ups.
 	writes uint64
@@ -42,8 +43,8 @@ type wakeups struct {
 	held []heldCommand
 	// tags counts the held commands for each key tag.
 	tags map[shardmap.ShardID]int
-	// lastReleased is the number of the last write that was released from the list held. Held commands also wait for
-	// all writes up to it.
+	// lastReleased is the number of the last write that was held and then released. The commands that are still held
+	// also wait for all writes up to it.
 	lastReleased uint64
 }
 
