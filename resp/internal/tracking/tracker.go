@@ -96,7 +96,8 @@ func (o *Options) Conflict(existing *Tracker) (fault string) {
 }
 
 // mayBeOvertaken reports whether an invalidation that goes to another connection may arrive before a pending reply. If
-// so, the key must stay tracked, because the value in that reply may be newer than the change.
+// so, the key must stay tracked: the client would cache the value after the invalidation, and needs another one when the
+// key changes again.
 func (t *Tracker) mayBeOvertaken() bool {
 	return t.Receiver != t.client && t.client.AwaitsTrackedReply()
 }
