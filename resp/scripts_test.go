@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
-// TestSourcesInARequest checks that calls of a long script share requests. A request must not have too many, because
-// each call carries the source.
+// TestSourcesInARequest checks that calls of a long script share requests. One request must not hold too many calls,
+// because each call carries the script's source.
 func TestSourcesInARequest(t *testing.T) {
 	const calls, scriptBytes = 200, 100 << 10
 	s, m := startModel(t, 1, nil)

@@ -47,7 +47,8 @@ func (m *mailbox) isAllowedForSentinel(u *access.User, command string, args [][]
 	return command == "unsubscribe" || command == "punsubscribe"
 }
 
-// receives reports whether a subscriber gets a message that matches its subscription.
+// receives reports whether a subscriber gets a message that matches its subscription. At the finder port, a message on
+// one of Sentinel's channels is delivered only if it comes from the node itself (message.Own).
 func (m *mailbox) receives(message *pubsub.Message) bool {
 	switch {
 	case m.finder == nil || message.Own || message.Space == pubsub.ShardChannels:

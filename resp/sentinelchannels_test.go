@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
-// TestOnlyNodesSpeakOnSentinelsChannels checks that clients cannot publish on Sentinel's channels at the finder port.
-// The rule +sentinel lets a user subscribe to these channels, but to no others.
+// TestOnlyNodesSpeakOnSentinelsChannels checks that subscribers at the finder port get no messages that clients publish
+// on Sentinel's channels. The rule +sentinel lets a user subscribe to these channels, but to no others.
 func TestOnlyNodesSpeakOnSentinelsChannels(t *testing.T) {
 	nodes := &threeNodes{model: newModel(16, 4)}
 	config := &fakeUsers{users: access.NewUsers()}

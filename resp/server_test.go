@@ -202,7 +202,7 @@ func TestAnOversizedValueIsRefusedAndThePipelineContinues(t *testing.T) {
 }
 
 // TestWhatMultiRefuses checks that a command that is not allowed in MULTI aborts the transaction, so that EXEC does not
-// run the other commands.
+// run the other commands. It also checks that PEXPIRE with a condition is allowed.
 func TestWhatMultiRefuses(t *testing.T) {
 	s, _ := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
@@ -273,8 +273,8 @@ type lateClock time.Duration
 
 func (c lateClock) At(now time.Time) int64 { return now.Add(-time.Duration(c)).UnixMilli() }
 
-// TestTimeComesFromTheCluster serves at a node whose clock is 90 seconds ahead of the cluster's time, by which keys
-// expire.
+// TestTimeComesFromTheCluster checks that TTL, PTTL and TIME use the cluster's time, by which keys expire. The node's
+// own clock is 90 seconds ahead of it.
 func TestTimeComesFromTheCluster(t *testing.T) {
 	const skew = 90 * time.Second
 	s, m := startModel(t, 8, func(o *Options) {
@@ -319,7 +319,8 @@ func TestSetWithAComparison(t *testing.T) {
 	c.expect(":1\r\n", "MSETEX", "2", "k", "c", "other", "d", "EX", "100")
 }
 
-func TestTheLatestExpiry(t *testing.T) {
+// TestTheLargestExpiryTime checks that EXPIRETIME does not overflow when it rounds the largest possible time to seconds.
+func TestTheLargestExpiryTime(t *testing.T) {
 	s, _ := startModel(t, 1, nil)
 	c := dial(t, s.Addr().String())
 	c.expect("+OK\r\n", "SET", "k", "v", "PXAT", "9223372036854775807")

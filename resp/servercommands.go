@@ -78,7 +78,8 @@ func runTime(j *job) {
 
 func runLastSave(j *job) { j.reply(reply.Int(j.c.server.now().Unix())) }
 
-// runMemoryUsage answers with the size of the stored key, which is the same for any number of samples.
+// runMemoryUsage replies with the stored size of a key and its value. The option SAMPLES is validated, but does not
+// change the result.
 func runMemoryUsage(j *job) {
 	if j.c.server.allowsCrossShard() {
 		runAtLeader(j)

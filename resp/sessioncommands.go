@@ -107,7 +107,7 @@ func runAuth(j *job) {
 	}
 }
 
-// authenticate checks user and password. If they are wrong, the reply is an error.
+// authenticate logs the client in. If the user or the password is wrong, it sets an error reply and returns false.
 func (j *job) authenticate(user string, password []byte) bool {
 	if !j.c.logIn(user, credentials{password: access.Hash(password)}) {
 		j.c.logRefusal(&access.Refusal{User: user, Reason: access.ReasonAuth, Object: string(j.arg(0))})
@@ -160,7 +160,8 @@ func runHello(j *job) {
 	))
 }
 
-// helloOptions authenticates for AUTH, and returns the name for SETNAME.
+// helloOptions handles the options of HELLO. It logs the client in if there is an AUTH option, and returns the argument
+// of the SETNAME option. If ok is false, it has set an error reply.
 func (j *job) helloOptions(args [][]byte) (name string, hasName, ok bool) {
 	for i := 0; i < len(args); i++ {
 		switch {

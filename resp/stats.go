@@ -155,7 +155,7 @@ func (r *recorder) count(now time.Time, slots []*slot) {
 	latency := now.Sub(call.arrivedAt)
 	switch {
 	case call.cmd == nil && refused > 0:
-		r.stats.refused.Add(0, refused, refused, 0)
+		r.stats.refused.Add(0 /* latency */, refused, refused /* invalid */, 0 /* failed */)
 	case call.cmd == nil:
 		// The slots hold messages, or packed replies that were already counted.
 	case call.queued:
@@ -190,8 +190,8 @@ func (r *recorder) countKeys(found keysFound) {
 	r.stats.misses.Add(found.misses)
 }
 
-// isClusterFailure reports whether an error says that the cluster could not carry a command out. Otherwise something is
-// wrong with the command.
+// isClusterFailure reports whether an error says that the cluster could not carry out a command. Any other error means
+// that something is wrong with the command.
 func isClusterFailure(text string) bool {
 	return strings.HasPrefix(text, notApplied) || strings.HasPrefix(text, errUnknownOutcome) ||
 		strings.HasPrefix(text, errInternal) || strings.HasPrefix(text, noSpace)
@@ -342,7 +342,7 @@ func (p *profile) set(snapshot profileSnapshot) {
 	p.snapshot = snapshot
 }
 
-// profileSnapshot is what CLIENT LIST shows of a connection, as of its last read.
+// profileSnapshot is what CLIENT LIST shows of a connection, as of the last read from its socket.
 type profileSnapshot struct {
 	takenAt time.Time
 	command *command

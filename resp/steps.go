@@ -27,7 +27,7 @@ func (j *job) waitForAnswers() bool {
 
 const errGivenUp = notApplied + "the connection is being closed"
 
-// runRequests runs requests at the same time. If some fail, the reply is the first error.
+// runRequests runs requests concurrently. If any fails, it sets the first error as the reply and returns false.
 func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Response, bool) {
 	if j.c.input.startAhead() {
 		// Reading ahead detects a client that disconnects.

@@ -30,7 +30,8 @@ type subscriber struct {
 	reserved reservation
 }
 
-// count returns the number that confirmations show. Channels and patterns count together.
+// count returns the number of subscriptions that the reply to a subscribe or unsubscribe command shows. Channels and
+// patterns count together.
 func (s *subscriber) count(space pubsub.Space) int {
 	if space == pubsub.ShardChannels {
 		return len(s.names[space])

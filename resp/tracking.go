@@ -27,7 +27,7 @@ func (j *job) track() {
 	}
 	isRead := j.cmd.Reads() || j.cmd.Group == "scripting"
 	recordsRead := isRead && !t.Broadcast && (t.OptIn && t.Caching || !t.OptIn && !t.Caching)
-	// The feed also reports the client's own writes, but only after their replies.
+	// The feed also reports the client's own writes, but only after their replies. So they are invalidated here.
 	recordsWrite := !j.cmd.Reads() && !t.Broadcast && !t.NoLoop && j.cmd.Has("write")
 	if recordsRead || recordsWrite || isRead && t.Broadcast {
 		j.c.pipe.announce(j.slot)

@@ -148,8 +148,8 @@ func TestNoInvalidationOvertakesAValue(t *testing.T) {
 	}
 }
 
-// TestATransactionIsTrackedWhenItRuns checks that a change before EXEC does not use up the invalidation for a queued
-// read.
+// TestATransactionIsTrackedWhenItRuns checks that a read in MULTI is tracked from EXEC on. A read gets only one
+// invalidation, so a change between the queuing and EXEC must not trigger it.
 func TestATransactionIsTrackedWhenItRuns(t *testing.T) {
 	s, _, names := startNames(t)
 	c := dialTracking(t, s)
@@ -220,8 +220,8 @@ func TestRedirectedInvalidations(t *testing.T) {
 	}
 }
 
-// TestAnEarlyInvalidationIsNotTheLast checks that a key stays tracked if a redirected invalidation overtakes the reply.
-// That invalidation may be for a write before the read.
+// TestAnEarlyInvalidationIsNotTheLast checks that a key stays tracked if a redirected invalidation overtakes the reply
+// to a read. The client then caches the value after that invalidation, and needs another one at the next change.
 func TestAnEarlyInvalidationIsNotTheLast(t *testing.T) {
 	s, m, names := startNames(t)
 	listener := dial(t, s.Addr().String())

@@ -22,7 +22,7 @@ type transaction struct {
 	broken bool
 }
 
-// queuedBytes is the size of the struct queued.
+// queuedBytes is the size of one value of the type queued.
 const queuedBytes = 40
 
 type queued struct {

@@ -19,9 +19,9 @@ import (
 
 // Limits of the requests that a wait queue sends for blocked clients.
 const (
-	// widthMin is the number of competing clients in the first request after a change, although usually only one gets
-	// an element. So a few elements need only one request, and a new client is served after the earlier ones. If all of
-	// them get an element, the number doubles, up to widthMax.
+	// widthMin is the number of competing clients whose commands go into the first request after a change. Usually only
+	// one of them gets an element, but if a few elements have arrived, one request serves them all, in the order in which
+	// the clients came. If every client in a request gets an element, the number doubles, up to widthMax.
 	widthMin = 4
 	widthMax = 256
 
@@ -49,9 +49,9 @@ type waitingCall struct {
 	receipt *flotillav1.Once
 }
 
-// queueCall is a request with the commands of clients in a queue. Its first operation asks for the type of the key. If
-// that is the wrong one, clients keep waiting, except those of XREADGROUP. If another key of a command has the wrong type,
-// its client gets the error.
+// queueCall is a request with the commands of clients in a queue. Its first operation asks for the type of the queue's
+// key. If that key has the wrong type for a command, the client keeps waiting, unless the command is XREADGROUP. If
+// another key of a command has the wrong type, the client gets the error.
 type queueCall struct {
 	queue   *waitQueue
 	entries []*queueEntry
@@ -80,7 +80,7 @@ func (q *waitQueue) startNextCall() {
 	req := &flotillav1.Request{Shard: uint64(shardmap.Shard([]byte(q.key), q.queues.cluster.shards()))}
 	for _, args := range catalog.PeekCommands(name) {
 		if c.isPeek || len(req.Ops) == 0 {
-			req.Ops = append(req.Ops, newRun(db, args, []int{len(args) - 1}, true))
+			req.Ops = append(req.Ops, newRun(db, args, []int{len(args) - 1}, true /* isRead */))
 		}
 	}
 	for _, entry := range c.entries {
@@ -196,7 +196,8 @@ func (c *queueCall) endAfter(size int) {
 	}()
 }
 
-// handlePeek decides whether the commands of the clients have to run.
+// handlePeek handles the response to a peek, which is a read that checks whether the key has elements for the clients.
+// If it may have some, the next request runs their commands.
 func (c *queueCall) handlePeek(results []*flotillav1.Result) {
 	replies := make([]reply.Reply, len(results))
 	for i := range results {
@@ -263,7 +264,7 @@ func (p *queueEntry) foundNothing(changes uint64) {
 			other.seenChanges = max(other.seenChanges, changes)
 		}
 	}
-	// A peek must not reset other waiters, whose commands may be in flight for another key.
+	// After a peek, only a newcomer changes its state. Any other client may have its command in flight for another key.
 	if p.isNewcomer || !p.queue.call.isPeek {
 		p.isNewcomer = false
 		p.keepWaiting()
@@ -322,7 +323,8 @@ type poll struct {
 	callsInFlight int
 }
 
-// pollCall asks for the types of keys, all of one group.
+// pollCall is a request that polls keys of one group. It asks for the type of each key, or for XINFO STREAM if the
+// clients wait for a stream.
 type pollCall struct {
 	waitQueues *waitQueues
 	queues     []*waitQueue
@@ -379,10 +381,10 @@ func (qs *waitQueues) pollNow() {
 		}
 		db, name := keyname.Split([]byte(q.key))
 		c.queues = append(c.queues, q)
-		op := newRun(db, catalog.PeekCommands(name)[0], []int{1}, true)
+		op := newRun(db, catalog.PeekCommands(name)[0], []int{1}, true /* isRead */)
 		if q.entries[0].call.valueType == "stream" {
 			// A stream exists even without new entries, so its type is not enough to detect a change.
-			op = newRun(db, [][]byte{[]byte("xinfo"), []byte("stream"), name}, []int{2}, true)
+			op = newRun(db, [][]byte{[]byte("xinfo"), []byte("stream"), name}, []int{2}, true /* isRead */)
 		}
 		c.attempt.req.Ops = append(c.attempt.req.Ops, op)
 	}
@@ -415,7 +417,7 @@ func (c *pollCall) answered(resp *flotillav1.Response, err error) {
 			previousHash := q.pollHash
 			q.pollHash = xxhash.Sum64(encodedReply)
 			if len(q.entries) > 0 && typeReply.Text != "none" && (q.entries[0].call.valueType != "stream" || q.pollHash != previousHash || q.isWatched) {
-				q.changed(false)
+				q.changed(false /* isCertain */)
 			}
 		}
 	})

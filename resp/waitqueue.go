@@ -33,7 +33,7 @@ const (
 	queueLinger = 5 * time.Second
 )
 
-// waitQueues has the clients of this node that wait for keys. While nothing changes, they cost nothing. When a key
+// waitQueues has the clients of this node that wait for keys. While nothing changes, they cost only polls. When a key
 // changes, its queue runs the commands of the first clients in one request, in the order in which the clients came.
 type waitQueues struct {
 	// changes watches keys. If it is nil, all keys are polled.
@@ -171,9 +171,10 @@ func (qs *waitQueues) update(change func()) {
 	}
 }
 
-// enter assigns a client its position in the queues. It returns false if the client must not run its command
-// directly, because competing clients are ahead of it. That applies only to commands with one key and without ONCE. A
-// command with ONCE always runs directly, because its reply may already be stored.
+// enter gives a client its arrival number, which decides its position once join adds it to the queues. It returns
+// false if competing clients are ahead of it, so that it must leave its command to the queue instead of running it
+// directly. That applies only to commands with one key and without ONCE. A command with ONCE always runs directly,
+// because its reply may already be stored.
 func (qs *waitQueues) enter(w *waiter) (mayRunDirectly bool) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -324,7 +325,7 @@ func (w *waiter) finish(r reply.Reply) {
 	w.answer <- r
 }
 
-// unblock ends the wait of a connection's client. It returns false if it does not wait.
+// unblock ends the wait of the client with the given connection ID. It returns false if that client is not waiting.
 func (qs *waitQueues) unblock(id uint64, fault string) bool {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -339,7 +340,7 @@ func (qs *waitQueues) unblock(id uint64, fault string) bool {
 	return true
 }
 
-// command returns the command with which a connection's client waits, nil if it does not.
+// command returns the blocking command of the client with the given connection ID, or nil if that client is not waiting.
 func (qs *waitQueues) command(id uint64) (args [][]byte, db int) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()

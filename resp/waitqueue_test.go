@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// partlyDownCluster is a cluster in which a group is down until end. Until then requests with two keys fail, and
-// afterwards they return "x". Requests with one key find nothing.
+// partlyDownCluster is a cluster in which a group is down until the time in the field end. Until then commands with two
+// keys fail, and afterwards they return "x". Commands with one key find nothing.
 type partlyDownCluster struct {
 	Backend
 	end time.Time

@@ -64,6 +64,7 @@ func TestWakeupsComeLast(t *testing.T) {
 			t.Fatalf("a command failed: %q", r)
 		}
 	}
+	// Six of the wakingCalls notify others: XADD, RPUSH, ZADD, EVAL, LPUSH and PUBLISH.
 	if want := orders * 6; notifications != want {
 		t.Errorf("there were %d notifications of purchase orders, want %d", notifications, want)
 	}
