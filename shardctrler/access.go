@@ -20,8 +20,7 @@ import (
 var errNoUsersYet = topology.Stalef("there are no users until the upgrade of the cluster is finished: run flotilla upgrade finish")
 
 // ChangeAccess creates, changes or deletes users, turns the enforcement of their rights on or off, or records the
-// restore of a backup as an event.
-// It is a method of the Access service.
+// restore of a backup as an event. It is a method of the Access service.
 func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
 	answer, err := sendOrder(ctx, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) {
 		return forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) {
@@ -99,7 +98,8 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 	return nil, topology.Invalidf("the request names no change")
 }
 
-// describeRestore returns the text of the event for a restore, or for another reason to close the cluster to clients.
+// describeRestore returns the text of the event for a restore. Despite its name, a RestoreNote may also describe
+// anything else that closes the cluster to clients or opens it again, such as a freeze or an import.
 func describeRestore(r *flotillav1.RestoreNote) string {
 	switch {
 	case r.GetAbandoned():

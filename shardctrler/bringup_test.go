@@ -25,8 +25,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// checkSettled returns nil if the cluster matches the Init request: the groups exist and have all shards, and the
-// config group has its replicas.
+// checkSettled returns nil if the cluster has the given numbers of nodes, data groups and shards, and the config group
+// has the given number of voters. The map of every live node must agree.
 func (f *fakeCluster) checkSettled(nodes, groups, shards, voters int) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -86,6 +86,7 @@ func mustInit(t *testing.T, n *fakeNode, r *flotillav1.InitRequest) *flotillav1.
 	return answer
 }
 
+// waitSettled waits for at most limit until checkSettled succeeds. It returns how long that took.
 func waitSettled(t *testing.T, f *fakeCluster, limit time.Duration, nodes, groups, shards, voters int) time.Duration {
 	t.Helper()
 	began := time.Now()
@@ -125,11 +126,11 @@ func TestBringUp(t *testing.T) {
 		a := f.add("a", "z1")
 		f.add("b", "z2")
 		f.add("c", "z3")
-		answer := mustInit(t, a, initRequest(256, 3, 4))
+		answer := mustInit(t, a, initRequest(256 /* shards */, 3 /* replicas */, 4 /* groups */))
 		if answer.Warning == "" || len(answer.ClusterId) != 36 {
 			t.Errorf("Init returned %v, want a warning and a UUID as the cluster ID", answer)
 		}
-		took := waitSettled(t, f, 5*time.Second, 3, 4, 256, 3)
+		took := waitSettled(t, f, 5*time.Second, 3 /* nodes */, 4 /* groups */, 256 /* shards */, 3 /* voters */)
 		// The time includes two elections of 100 ms: one of the config group, and one of the other groups.
 		if took > 600*time.Millisecond {
 			t.Errorf("bring-up took %v, want at most 600 ms", took)
@@ -161,25 +162,26 @@ func (f *fakeCluster) checkLeadersEven(t *testing.T) {
 	})
 }
 
+// As nodes join, the config group grows from one voter to three, and then to five. It never settles at four.
 func TestBringUpGrowsToFive(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		a := f.add("a", "z1")
-		mustInit(t, a, initRequest(64, 1, 2))
-		waitSettled(t, f, 5*time.Second, 1, 2, 64, 1)
+		mustInit(t, a, initRequest(64 /* shards */, 1 /* replicas */, 2 /* groups */))
+		waitSettled(t, f, 5*time.Second, 1 /* nodes */, 2 /* groups */, 64 /* shards */, 1 /* voters */)
 		for i, name := range []string{"b", "c"} {
 			f.add(name, fmt.Sprint("z", i))
 		}
-		waitSettled(t, f, 5*time.Second, 3, 2, 64, 3)
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 2 /* groups */, 64 /* shards */, 3 /* voters */)
 		f.add("d", "z0")
 		waitFor(t, "four nodes", time.Second, func() bool { return f.checkSettled(4, 2, 64, 3) == nil })
 		time.Sleep(3 * time.Second)
-		if err := f.checkSettled(4, 2, 64, 3); err != nil {
+		if err := f.checkSettled(4 /* nodes */, 2 /* groups */, 64 /* shards */, 3 /* voters */); err != nil {
 			t.Fatalf("three seconds after a fourth node has joined: %v", err)
 		}
 		f.add("e", "z2")
-		waitSettled(t, f, 5*time.Second, 5, 2, 64, 5)
+		waitSettled(t, f, 5*time.Second, 5 /* nodes */, 2 /* groups */, 64 /* shards */, 5 /* voters */)
 	})
 }
 
@@ -208,7 +210,7 @@ func TestBringUpCrashingTheLeader(t *testing.T) {
 						}
 						time.Sleep(50 * time.Millisecond)
 					}
-					waitSettled(t, f, 30*time.Second, 3, 4, 32, 3)
+					waitSettled(t, f, 30*time.Second, 3 /* nodes */, 4 /* groups */, 32 /* shards */, 3 /* voters */)
 					f.checkHistory(t)
 				})
 			})
@@ -255,6 +257,7 @@ func TestInitIsRefused(t *testing.T) {
 		defer f.close()
 		a, b := f.add("a", ""), f.add("b", "")
 		ctx := context.Background()
+		// The arguments of initRequest are the numbers of shards, replicas and groups.
 		for _, invalid := range []*flotillav1.InitRequest{initRequest(100, 3, 4), initRequest(256, 0, 4), initRequest(256, 10, 4), initRequest(4, 3, 5), initRequest(0, 3, 1), initRequest(1<<20, 3, 1)} {
 			if _, err := a.controller().Init(ctx, invalid); status.Code(err) != codes.InvalidArgument {
 				t.Errorf("Init with the invalid request %v returned %v, want InvalidArgument", invalid, err)
@@ -263,7 +266,7 @@ func TestInitIsRefused(t *testing.T) {
 		if _, err := a.controller().GetStatus(ctx, &flotillav1.GetStatusRequest{}); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "flotilla init") {
 			t.Errorf("GetStatus before Init returned %v, want Unavailable with the advice to run flotilla init", err)
 		}
-		mustInit(t, a, initRequest(256, 3, 4))
+		mustInit(t, a, initRequest(256 /* shards */, 3 /* replicas */, 4 /* groups */))
 		for _, n := range []*fakeNode{a, b} {
 			if _, err := n.controller().Init(ctx, initRequest(256, 3, 4)); status.Code(err) != codes.FailedPrecondition {
 				t.Errorf("a second Init at %s returned %v, want FailedPrecondition", n.reg.Name, err)
@@ -280,7 +283,7 @@ func TestRegisterIsRefused(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		a, b := f.add("a", ""), f.add("b", "")
-		mustInit(t, a, initRequest(16, 3, 2))
+		mustInit(t, a, initRequest(16 /* shards */, 3 /* replicas */, 2 /* groups */))
 		waitFor(t, "b registered", time.Second, func() bool { _, ok := b.controller().Identity(); return ok })
 		ctx := context.Background()
 		_, err := b.controller().Register(ctx, &flotillav1.RegisterRequest{Protocol: protocol.Highest, RandomId: "other", Name: "a", Addr: "x:1"})
@@ -338,8 +341,8 @@ func TestRestartElsewhere(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		nodes := []*fakeNode{f.add("a", ""), f.add("b", ""), f.add("c", "")}
-		mustInit(t, nodes[0], initRequest(16, 3, 2))
-		waitSettled(t, f, 5*time.Second, 3, 2, 16, 3)
+		mustInit(t, nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 2 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 2 /* groups */, 16 /* shards */, 3 /* voters */)
 		for _, n := range nodes {
 			n.crash()
 		}
@@ -372,8 +375,8 @@ func TestRestartRemembers(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		nodes := []*fakeNode{f.add("a", ""), f.add("b", ""), f.add("c", "")}
-		mustInit(t, nodes[0], initRequest(16, 3, 2))
-		waitSettled(t, f, 5*time.Second, 3, 2, 16, 3)
+		mustInit(t, nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 2 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 2 /* groups */, 16 /* shards */, 3 /* voters */)
 		time.Sleep(2 * saveEvery)
 		for _, n := range nodes {
 			n.crash()
@@ -395,10 +398,10 @@ func TestWatchFollowsWithoutReplica(t *testing.T) {
 		a := f.add("a", "")
 		f.add("b", "")
 		f.add("c", "")
-		mustInit(t, a, initRequest(16, 3, 2))
-		waitSettled(t, f, 5*time.Second, 3, 2, 16, 3)
+		mustInit(t, a, initRequest(16 /* shards */, 3 /* replicas */, 2 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 2 /* groups */, 16 /* shards */, 3 /* voters */)
 		d := f.add("d", "")
-		waitSettled(t, f, 5*time.Second, 4, 2, 16, 3)
+		waitSettled(t, f, 5*time.Second, 4 /* nodes */, 2 /* groups */, 16 /* shards */, 3 /* voters */)
 		if d.machine != nil {
 			t.Fatal("d has a replica of the config group")
 		}
@@ -433,7 +436,11 @@ func TestWatchFollowsWithoutReplica(t *testing.T) {
 		for _, want := range []struct {
 			key            raft.ReplicaKey
 			removed, known bool
-		}{{raft.ReplicaKey{Group: 2, Replica: 1}, false, true}, {raft.ReplicaKey{Group: 2, Replica: 9}, false, false}, {raft.ReplicaKey{Group: 99, Replica: 1}, false, false}} {
+		}{
+			{key: raft.ReplicaKey{Group: 2, Replica: 1}, removed: false, known: true},
+			{key: raft.ReplicaKey{Group: 2, Replica: 9}, removed: false, known: false},
+			{key: raft.ReplicaKey{Group: 99, Replica: 1}, removed: false, known: false},
+		} {
 			got, err := d.controller().ReplicaState(ctx, &flotillav1.ReplicaStateRequest{Group: uint64(want.key.Group), ReplicaId: uint64(want.key.Replica)})
 			if err != nil || got.Removed != want.removed || got.Known != want.known {
 				t.Errorf("ReplicaState of replica %v returned the wrong result: %v, %v", want.key, got, err)
@@ -450,8 +457,8 @@ func TestALaggingReplicaDoesNotSayWhatIsGone(t *testing.T) {
 		a := f.add("a", "")
 		b := f.add("b", "")
 		f.add("c", "")
-		mustInit(t, a, initRequest(16, 3, 2))
-		waitSettled(t, f, 5*time.Second, 3, 2, 16, 3)
+		mustInit(t, a, initRequest(16 /* shards */, 3 /* replicas */, 2 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 2 /* groups */, 16 /* shards */, 3 /* voters */)
 		f.mu.Lock()
 		leader, other := a, b
 		if f.groups[raft.ConfigGroup].leader == b.identity.Node {
@@ -485,8 +492,8 @@ func TestAReplicaThatHearsNothingIsNotBelieved(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		nodes := []*fakeNode{f.add("a", ""), f.add("b", ""), f.add("c", "")}
-		mustInit(t, nodes[0], initRequest(16, 3, 2))
-		waitSettled(t, f, 5*time.Second, 3, 2, 16, 3)
+		mustInit(t, nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 2 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 2 /* groups */, 16 /* shards */, 3 /* voters */)
 		f.mu.Lock()
 		leaderIndex := slices.IndexFunc(nodes, func(n *fakeNode) bool { return n.identity.Node == f.groups[raft.ConfigGroup].leader })
 		leader, other := nodes[leaderIndex], nodes[(leaderIndex+1)%3]
@@ -513,13 +520,15 @@ func TestAReplicaThatHearsNothingIsNotBelieved(t *testing.T) {
 	})
 }
 
+// GetStatus describes the whole cluster. If a node is dead, it still responds in time, and shows that node's figures
+// as unknown (-1).
 func TestStatusAnswersAnyway(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		nodes := []*fakeNode{f.add("a", ""), f.add("b", ""), f.add("c", "")}
-		mustInit(t, nodes[0], initRequest(16, 3, 4))
-		waitSettled(t, f, 5*time.Second, 3, 4, 16, 3)
+		mustInit(t, nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 4 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 4 /* groups */, 16 /* shards */, 3 /* voters */)
 		f.checkLeadersEven(t)
 		ctx := context.Background()
 		s, err := nodes[2].controller().GetStatus(ctx, &flotillav1.GetStatusRequest{Shards: true})
@@ -562,8 +571,8 @@ func TestTransferOnRequest(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		nodes := []*fakeNode{f.add("a", ""), f.add("b", ""), f.add("c", "")}
-		mustInit(t, nodes[0], initRequest(16, 3, 1))
-		waitSettled(t, f, 5*time.Second, 3, 1, 16, 3)
+		mustInit(t, nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 1 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 1 /* groups */, 16 /* shards */, 3 /* voters */)
 		ctx := context.Background()
 		transferTo := func(to uint64) *flotillav1.ExecuteRequest {
 			return &flotillav1.ExecuteRequest{Group: 2, Operation: &flotillav1.ExecuteRequest_TransferLeader{TransferLeader: &flotillav1.TransferLeader{ToNode: to}}}
@@ -589,8 +598,8 @@ func TestStoppingNodeGetsNoLeadershipBack(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		nodes := []*fakeNode{f.add("a", ""), f.add("b", ""), f.add("c", "")}
-		mustInit(t, nodes[0], initRequest(16, 3, 3))
-		waitSettled(t, f, 5*time.Second, 3, 3, 16, 3)
+		mustInit(t, nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 3 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 3 /* groups */, 16 /* shards */, 3 /* voters */)
 		f.checkLeadersEven(t)
 		time.Sleep(10 * time.Second)
 		nodes[0].controller().BeginStop()
@@ -620,8 +629,8 @@ func TestExecuteRefuses(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		a := f.add("a", "")
-		mustInit(t, a, initRequest(16, 1, 1))
-		waitSettled(t, f, 5*time.Second, 1, 1, 16, 1)
+		mustInit(t, a, initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */))
+		waitSettled(t, f, 5*time.Second, 1 /* nodes */, 1 /* groups */, 16 /* shards */, 1 /* voters */)
 		ctx := context.Background()
 		transfer := &flotillav1.ExecuteRequest_TransferLeader{TransferLeader: &flotillav1.TransferLeader{ToNode: 1}}
 		if _, err := a.controller().Execute(ctx, &flotillav1.ExecuteRequest{ClusterId: "another", OperationId: 1, Group: 2, Operation: transfer}); status.Code(err) != codes.FailedPrecondition {
@@ -650,8 +659,8 @@ func TestForwardingIsPatient(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		nodes := []*fakeNode{f.add("a", ""), f.add("b", ""), f.add("c", "")}
-		mustInit(t, nodes[0], initRequest(16, 3, 1))
-		waitSettled(t, f, 5*time.Second, 3, 1, 16, 3)
+		mustInit(t, nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 1 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 1 /* groups */, 16 /* shards */, 3 /* voters */)
 		ctx, cancel := context.WithTimeout(t.Context(), 12*time.Second)
 		defer cancel()
 		answer, err := forwardTo(ctx, nodes[1].controller(), func(context.Context) (string, error) { return "", errElsewhere },
@@ -675,8 +684,8 @@ func TestForwardingIsBounded(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		a, b := f.add("a", ""), f.add("b", "")
-		mustInit(t, a, initRequest(16, 1, 1))
-		waitSettled(t, f, 5*time.Second, 2, 1, 16, 1)
+		mustInit(t, a, initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */))
+		waitSettled(t, f, 5*time.Second, 2 /* nodes */, 1 /* groups */, 16 /* shards */, 1 /* voters */)
 		a.crash()
 		began := time.Now()
 		_, err := b.controller().GetConfig(context.Background(), &flotillav1.GetConfigRequest{})
@@ -691,14 +700,14 @@ func TestForwardingIsBounded(t *testing.T) {
 	})
 }
 
-// A node of another cluster that has taken over the address of one of our nodes must refuse our calls. Otherwise it
+// A node of another cluster may take over the address of one of our nodes. It must refuse our calls. Otherwise it
 // would report our replicas as removed.
 func TestANodeOfAnotherClusterRefusesOurCalls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		a, b := f.add("a", "z1"), f.add("b", "z1")
-		mustInit(t, a, initRequest(16, 1, 1))
+		mustInit(t, a, initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */))
 		waitFor(t, "b to be registered", time.Minute, func() bool { _, known := b.controller().Identity(); return known })
 		ask := func() error {
 			conns := b.controller().Conns(1)

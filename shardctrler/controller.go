@@ -76,7 +76,8 @@ type Options struct {
 	SaveMap func([]byte) error
 	// Users is the node's table of users, which the controller updates from each new map. If it is nil, the controller
 	// creates a table itself.
-	Users  *access.Users
+	Users *access.Users
+	// Logger may be nil, which discards the log messages.
 	Logger *slog.Logger
 	// Levels are the feature levels of this node. If it is nil, the controller uses the levels of this build and does
 	// not mark the node's files when the level rises.
@@ -218,7 +219,8 @@ func (c *Controller) Close() {
 // Maps returns the source of the shard map.
 func (c *Controller) Maps() *MapSource { return c.maps }
 
-// WaitingFor lists what the node needs before it has an identity and a map.
+// WaitingFor lists what the node is still waiting for in order to get an identity and a map. It returns nil once the
+// node has both, unless its registration is refused.
 func (c *Controller) WaitingFor() []string {
 	c.mu.Lock()
 	id, refusal := c.id, c.ownRefusal

@@ -73,7 +73,7 @@ type copyHistory struct {
 type copyMeter struct {
 	openCopies map[copyKey]copyState
 	history    map[copyKey]copyHistory
-	// doneBytes is the sum of the bytes of all copies.
+	// doneBytes is the number of bytes that all copies have delivered since the meter was last reset.
 	doneBytes int64
 	// finished is the total size of the copies that were seen running and have completed. It gives the compression
 	// ratio.
@@ -141,8 +141,8 @@ func (m *copyMeter) isCopyingReplica() bool {
 	return false
 }
 
-// closeEnded counts the remaining bytes of the copies that have just completed, and reports whether there were any. It
-// remembers abandoned copies for abandonedRetention.
+// closeEnded counts the remaining bytes of the copies that have just completed as done, and reports whether any copy has
+// completed. It remembers abandoned copies for abandonedRetention.
 func (m *copyMeter) closeEnded(now time.Time, openCopies map[copyKey]copyState, hasArrived func(copyKey) bool) (ended bool) {
 	maps.DeleteFunc(m.history, func(_ copyKey, a copyHistory) bool {
 		return !a.abandonedAt.IsZero() && now.Sub(a.abandonedAt) >= abandonedRetention
@@ -170,8 +170,9 @@ func (m *copyMeter) closeEnded(now time.Time, openCopies map[copyKey]copyState, 
 	return ended
 }
 
-// addReceived counts what has arrived since the last update. It reports whether a copy is repeating a failed attempt,
-// and whether a copy has got further than any earlier attempt, while it is still copying the existing data.
+// addReceived counts what has arrived since the last update. repeating is true if a copy is receiving bytes again that
+// a failed attempt had already received. gotFurther is true if a copy in its first pass has received more than ever
+// before.
 func (m *copyMeter) addReceived(now time.Time, openCopies map[copyKey]copyState) (repeating, gotFurther bool) {
 	if m.history == nil {
 		m.history = make(map[copyKey]copyHistory)

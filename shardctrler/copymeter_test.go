@@ -13,6 +13,8 @@ func TestTheCopyMeter(t *testing.T) {
 	a, b, c := copyKey{group: 2, shard: 1}, copyKey{group: 2, shard: 2}, copyKey{group: 3, node: 4}
 	type copies = map[copyKey]copySize
 	var m copyMeter
+	// The steps are one second apart. Each open copy has {stored, received} bytes. The last three numbers are the
+	// expected bytes done, bytes left and bytes per second. Copy b is the one that is given up.
 	for i, step := range []struct {
 		what             string
 		open             copies
@@ -62,8 +64,9 @@ func TestACopyThatKeepsFailingMakesNoProgress(t *testing.T) {
 	s := copyingCluster()
 	s.Moves = nil
 	for name, test := range map[string]struct {
-		// received is negative while no snapshot runs.
-		received   func(second int64) int64
+		// received returns the bytes that the current attempt has received. It is negative while no snapshot runs.
+		received func(second int64) int64
+		// done is the expected number of bytes done, and idle is the expected idle time in seconds.
 		done, idle int64
 	}{
 		"it fails once":                 {func(s int64) int64 { return 1 + s%700 }, 700, 0},

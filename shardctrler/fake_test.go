@@ -450,7 +450,7 @@ func (n *fakeNode) Propose(_ context.Context, command []byte) (any, error) {
 	number := f.proposals
 	f.proposals++
 	shouldCrash := f.shouldCrash
-	if shouldCrash != nil && shouldCrash(number, false) {
+	if shouldCrash != nil && shouldCrash(number, false /* applied */) {
 		f.mu.Unlock()
 		f.kill(n)
 		return nil, errCrashed
@@ -468,7 +468,7 @@ func (n *fakeNode) Propose(_ context.Context, command []byte) (any, error) {
 		}
 	}
 	f.mu.Unlock()
-	if shouldCrash != nil && shouldCrash(number, true) {
+	if shouldCrash != nil && shouldCrash(number, true /* applied */) {
 		f.kill(n)
 		return nil, errCrashed
 	}
@@ -713,7 +713,7 @@ func (move *fakeImport) report() *flotillav1.MoveReport {
 	return r
 }
 
-// Settle reports all shards of the group. A shard that the table assigns to another group is reported in the next
+// Settle reports all shards of the group. A shard that the request assigns to another group is reported in the next
 // generation, as if it had moved here since.
 func (n *fakeNode) Settle(id raft.GroupID, _ uint64, order *flotillav1.Settle, done func([]*flotillav1.ShardStatus, error)) {
 	n.cluster.mu.Lock()
@@ -746,7 +746,7 @@ func (n *fakeNode) GroupLevel(id raft.GroupID) uint32 {
 	return protocol.Lowest
 }
 
-// TxnWaits reports one transaction that waits for the first data group, in every other group.
+// TxnWaits reports one transaction that waits for the first data group. For that group itself it reports none.
 func (n *fakeNode) TxnWaits(id raft.GroupID) []*flotillav1.TxnWait {
 	if id == raft.ConfigGroup+1 {
 		return nil
@@ -781,7 +781,6 @@ func (n *fakeNode) ShardStatuses(id raft.GroupID) []*flotillav1.ShardStatus {
 }
 
 // Peers returns all live nodes, as perfect gossip would.
-
 func (n *fakeNode) Peers() []Peer {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()

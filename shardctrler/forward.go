@@ -20,8 +20,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// These constants limit forwarding. The node that the client has called keeps retrying until the deadline. Every other
-// node forwards the call at most once.
+// These constants limit forwarding. The node that the client has called keeps retrying until the deadline. A node that
+// gets a forwarded call tries each likely leader once, and does not retry.
 const (
 	hopsMax = 3
 	// hopsKey is the header that counts how often a call has been forwarded.
@@ -198,8 +198,8 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (any
 	return answer, nil
 }
 
-// latestState returns the latest state of the config group, linearizably. It returns
-// errElsewhere if this node has no replica of the config group.
+// latestState returns the latest state of the config group, linearizably. It returns errElsewhere if this node has no
+// replica of the config group that can serve such a read.
 func (c *Controller) latestState(ctx context.Context) (*topology.State, error) {
 	_, host, machine := c.parts()
 	if host == nil || machine == nil || machine.halted.Load() {

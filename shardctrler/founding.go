@@ -158,8 +158,8 @@ func (f foundingServer) MayFound(_ context.Context, r *flotillav1.MayFoundReques
 }
 
 // awaitAgreement waits until every reachable node without a cluster lets this node create one. The caller must withdraw the
-// candidacy in any case. The result level is the highest feature level that all known nodes support. If no node
-// responded at any join address, the result silentAddrs lists those addresses.
+// candidacy in any case. The result level is the highest feature level that all known nodes support. If no other node
+// was found at all, the result silentAddrs lists the join addresses at which no node responded.
 func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silentAddrs []string, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, foundingTimeout, fmt.Errorf("no agreement within %s", foundingTimeout))
 	defer cancel()

@@ -182,7 +182,7 @@ func TestInitAtAllNodesAtOnce(t *testing.T) {
 	}
 }
 
-// A node that is asked by a node that its gossip does not know yet asks that node in turn.
+// Node a asks node b for agreement before b's gossip knows a. When b runs Init itself, it must ask a in turn.
 func TestInitQueriesAnUnknownCallerInTurn(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -201,13 +201,13 @@ func TestInitQueriesAnUnknownCallerInTurn(t *testing.T) {
 		a.controller().candidacy.update(func(c *candidacy) { c.beginRound(); c.finishRound() })
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
-		if answer, err := b.controller().Init(ctx, initRequest(16, 1, 1)); err == nil {
+		if answer, err := b.controller().Init(ctx, initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */)); err == nil {
 			t.Errorf("b made cluster %s beside that of a", answer.ClusterId)
 		}
 	})
 }
 
-// Init succeeds even if trying the join addresses takes seconds, because they do not even refuse the connection.
+// Trying the join addresses takes seconds if their hosts do not respond at all. Init must still succeed.
 func TestInitDespiteDeadAddresses(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -223,8 +223,8 @@ func TestInitDespiteDeadAddresses(t *testing.T) {
 	})
 }
 
-// The caller of Init may give up. If there is no cluster yet, none is created. If others may
-// already know it, it is completed.
+// The caller of Init may give up. If it does so before the cluster is founded, none is created. If it does so
+// afterwards, Init completes the cluster, because other nodes may already know of it.
 func TestInitWithoutItsCaller(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -236,7 +236,7 @@ func TestInitWithoutItsCaller(t *testing.T) {
 		a := f.add("a", "")
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
-		if _, err := a.controller().Init(ctx, initRequest(16, 1, 1)); err == nil {
+		if _, err := a.controller().Init(ctx, initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */)); err == nil {
 			t.Error("init succeeded after its caller had gone")
 		}
 		if id, _ := a.controller().Identity(); id.ClusterID != "" {
@@ -244,7 +244,7 @@ func TestInitWithoutItsCaller(t *testing.T) {
 		}
 		ctx, cancelCall := context.WithCancel(t.Context())
 		a.onFound = cancelCall
-		if _, err := a.controller().Init(ctx, initRequest(16, 1, 1)); err != nil {
+		if _, err := a.controller().Init(ctx, initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */)); err != nil {
 			t.Errorf("the cluster was left incomplete: %v", err)
 		}
 	})
@@ -262,7 +262,7 @@ func TestInitOutlivesARival(t *testing.T) {
 		done := make(chan error)
 		go func() {
 			began := time.Now()
-			_, err := b.controller().Init(context.Background(), initRequest(16, 1, 1))
+			_, err := b.controller().Init(context.Background(), initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */))
 			took = time.Since(began)
 			done <- err
 		}()

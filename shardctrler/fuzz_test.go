@@ -144,6 +144,7 @@ func handler[Q any, R any, P interface {
 // FuzzService sends arbitrary requests to a node that has created a cluster. Each request must succeed or fail with
 // a meaningful code, and the cluster must still work afterwards.
 func FuzzService(f *testing.F) {
+	// add adds a request to the seed corpus, and returns its encoding. The argument call is an index into serviceCalls.
 	add := func(call byte, q proto.Message) []byte {
 		b, err := proto.Marshal(q)
 		if err != nil {
@@ -157,7 +158,7 @@ func FuzzService(f *testing.F) {
 	report := add(4, &flotillav1.GetNodeReportRequest{})
 	transfer := add(7, &flotillav1.ExecuteRequest{Group: 2, Operation: &flotillav1.ExecuteRequest_TransferLeader{TransferLeader: &flotillav1.TransferLeader{ToNode: 1}}})
 	add(1, &flotillav1.RegisterRequest{RandomId: "r", Name: "b", Addr: "b:7000", Protocol: 9, OldestProtocol: 9})
-	add(0, initRequest(4, 3, 1))
+	add(0, initRequest(4 /* shards */, 3 /* replicas */, 1 /* groups */))
 	add(2, &flotillav1.GetMapRequest{Linearizable: true})
 	add(3, &flotillav1.GetStatusRequest{})
 	add(5, &flotillav1.GetConfigRequest{Num: 1})
@@ -179,8 +180,8 @@ func FuzzService(f *testing.F) {
 			cluster := newFakeCluster(t)
 			defer cluster.close()
 			n := cluster.add("a", "")
-			mustInit(t, n, initRequest(4, 1, 1))
-			waitSettled(t, cluster, time.Minute, 1, 1, 4, 1)
+			mustInit(t, n, initRequest(4 /* shards */, 1 /* replicas */, 1 /* groups */))
+			waitSettled(t, cluster, time.Minute, 1 /* nodes */, 1 /* groups */, 4 /* shards */, 1 /* voters */)
 			mapBefore := n.controller().Maps().Current()
 			for len(b) >= 3 {
 				call, size := serviceCalls[int(b[0])%len(serviceCalls)].call, int(binary.BigEndian.Uint16(b[1:]))

@@ -67,7 +67,7 @@ func sumKeys(m *shardmap.Map, reports []*flotillav1.NodeReport) []int64 {
 		for _, g := range r.GetKeys().GetGroups() {
 			if id := raft.GroupID(g.Group); !groups[id] {
 				groups[id] = true
-				add(0, g.Databases)
+				add(0 /* firstDB */, g.Databases)
 			}
 		}
 	}
@@ -76,6 +76,7 @@ func sumKeys(m *shardmap.Map, reports []*flotillav1.NodeReport) []int64 {
 			isOwner := s.Shard < uint64(len(m.Shards)) && m.Shards[s.Shard].Group == raft.GroupID(s.Group)
 			if isOwner && s.Keys >= 0 && !groups[raft.GroupID(s.Group)] && !shards[s.Shard] {
 				shards[s.Shard] = true
+				// s.Keys counts all databases, and s.Others counts those from 1 on.
 				sum[0] += s.Keys - add(1, s.Others)
 			}
 		}

@@ -11,16 +11,19 @@ import (
 func TestSumKeys(t *testing.T) {
 	type report = flotillav1.NodeReport
 	m := &shardmap.Map{Shards: []shardmap.Assignment{{Group: 2}, {Group: 2}, {Group: 3}, {Group: 3}}}
+	// keysReport reports a group, with its number of keys in each database.
 	keysReport := func(id uint64, keys ...int64) *report {
 		return &report{Keys: &flotillav1.KeyCounts{Groups: []*flotillav1.GroupKeys{{Group: id, Databases: keys}}}}
 	}
-	// Nodes of release 0.3.0 report the keys of each shard instead.
+	// Nodes of release 0.3.0 report the keys of each shard instead. keys is the total, or -1 if it is unknown, and others
+	// holds the numbers for the databases from 1 on.
 	shardReport := func(group, shard uint64, keys int64, others ...int64) *report {
 		return &report{Shards: []*flotillav1.ShardStatus{{Group: group, Shard: shard, Keys: keys, Others: others}}}
 	}
 	for name, test := range map[string]struct {
 		reports []*report
-		want    []int64
+		// want holds the numbers of keys in the databases 0 and 1.
+		want []int64
 	}{
 		"no answer":                {nil, nil},
 		"no count":                 {[]*report{shardReport(2, 0, -1)}, nil},

@@ -17,6 +17,7 @@ func TestReadsAtFollowersCount(t *testing.T) {
 		{NodeId: 1, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: []*flotillav1.GroupLoad{{Group: 2, Shards: atLeader}}},
 		{NodeId: 2, FollowerLoads: []*flotillav1.GroupLoad{{Group: 2, Shards: atFollowers}}},
 	}
+	// At level 4 the planner sees only the leader's 100 reads less its 40 local ones. At level 5 it sees all 100 + 300.
 	for level, want := range map[uint32]uint64{protocol.Level4: 60, protocol.Level5: 400} {
 		s := new(topology.State)
 		s.Level = level

@@ -66,8 +66,8 @@ func (s *mapSaver) maybeSave(now time.Time, m *shardmap.Map, self raft.NodeID) (
 }
 
 // isUrgent reports whether the change from the old map to m must be saved at once. That is so if it changes something
-// that a restarted node needs before it can fetch a newer map: the users, the settings for clients, the
-// addresses of nodes, or the members of the config group and of the node's own groups.
+// that a restarted node needs before it can fetch a newer map: the cluster ID, the feature level, the users, the
+// settings, the addresses of nodes, or the members of the config group and of the node's own groups.
 func isUrgent(old, m *shardmap.Map, self raft.NodeID) bool {
 	sameNode := func(a, b shardmap.Node) bool {
 		a.State = b.State

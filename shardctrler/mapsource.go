@@ -192,7 +192,8 @@ type watcher struct {
 	gracePeriod time.Duration
 }
 
-// follow watches one source of maps until it delivers a map or fails.
+// follow does one round of the watcher. If the local replica is up to date, it takes the map from there. Otherwise it
+// streams maps from one other node until that stream ends. It then waits until the next round is due.
 func (w *watcher) follow(ctx context.Context) {
 	s := w.source
 	viewChanged, trust := s.view.News(), s.currentTrust()
@@ -332,9 +333,9 @@ func (s *MapSource) offerIfRemoved(ctx context.Context, conn grpc.ClientConnInte
 	return s.offer(m)
 }
 
-// guard cancels a stream when the local replica is up to date, or when Refresh wants a newer map than the stream
-// delivers. Refresh may be called more often than a stream can start, so each stream gets a grace period. The
-// returned channel is closed when the guard has ended.
+// guard cancels a stream when the local replica is up to date, when distrust is called, or when Refresh wants a newer
+// map than the stream delivers. Refresh may be called more often than a stream can start, so each stream gets a grace
+// period. The returned channel is closed when the guard has ended.
 func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, trustAtStart trustState) <-chan struct{} {
 	s := w.source
 	w.gracePeriod = min(max(w.gracePeriod*2, gracePeriodMin), gracePeriodMax)

@@ -18,8 +18,8 @@ func TestObserverSeesTheSame(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		nodes := []*fakeNode{f.add("a", ""), f.add("b", ""), f.add("c", "")}
-		mustInit(t, nodes[0], initRequest(16, 3, 8))
-		waitSettled(t, f, 5*time.Second, 3, 8, 16, 3)
+		mustInit(t, nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 8 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 8 /* groups */, 16 /* shards */, 3 /* voters */)
 		o := nodes[2].controller().Observe()
 		var last *flotillav1.ClusterStatus
 		checkSame := func(when string) {
@@ -82,7 +82,8 @@ func TestObserverSeesTheSame(t *testing.T) {
 	})
 }
 
-// Nodes that do not support revisions report all their groups each time.
+// An Observer handles both kinds of report. Nodes that do not support revisions report all their groups each time, and
+// newer nodes report only changes.
 func TestObserverOfMixedReleases(t *testing.T) {
 	status := func(id uint64, term int64) *flotillav1.GroupStatus {
 		return &flotillav1.GroupStatus{Id: id, Term: term}
@@ -91,7 +92,8 @@ func TestObserverOfMixedReleases(t *testing.T) {
 	for _, step := range []struct {
 		name   string
 		report *flotillav1.NodeReport
-		want   []uint64
+		// want holds the IDs of the groups that the node leads after the report.
+		want []uint64
 	}{
 		{"changes to a report that the observer never had", &flotillav1.NodeReport{Partial: true, Revision: 7, Groups: []*flotillav1.GroupStatus{status(2, 1)}, Left: []uint64{3}}, []uint64{2}},
 		{"all groups", &flotillav1.NodeReport{Groups: []*flotillav1.GroupStatus{status(2, 1), status(3, 1)}}, []uint64{2, 3}},

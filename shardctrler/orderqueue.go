@@ -94,7 +94,7 @@ func (q *orderQueue) leave(slot *orderSlot, overtaken bool) {
 	switch i := slices.Index(q.slots, slot); {
 	case i < 0:
 	case overtaken:
-		slot.expiry = time.AfterFunc(slotRetention, func() { q.leave(slot, false) })
+		slot.expiry = time.AfterFunc(slotRetention, func() { q.leave(slot, false /* overtaken */) })
 	default:
 		q.slots = slices.Delete(q.slots, i, i+1)
 		close(slot.removed)

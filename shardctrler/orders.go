@@ -96,7 +96,8 @@ func (c *Controller) decideOrder(ctx context.Context, o order) (topology.Outcome
 }
 
 // decideOnce proposes an order together with its stamp, so that the config group stores a receipt for it. If the order
-// already has a receipt, it returns the stored outcome.
+// already has a receipt, it returns the stored outcome. If the stamp has no receipt number yet, the order counts as
+// overtaken, which tells its sender the latest number.
 func (c *Controller) decideOnce(ctx context.Context, s *topology.State, o order) (topology.Outcome, error) {
 	stamp, _ := orders.StampOf(ctx)
 	if !stamp.IsNumbered {

@@ -22,13 +22,13 @@ func runAtLeader(t *testing.T, test func(*testing.T, *Controller)) {
 		f := newFakeCluster(t)
 		defer f.close()
 		a := f.add("a", "z1")
-		mustInit(t, a, initRequest(4, 1, 2))
-		waitSettled(t, f, 5*time.Second, 1, 2, 4, 1)
+		mustInit(t, a, initRequest(4 /* shards */, 1 /* replicas */, 2 /* groups */))
+		waitSettled(t, f, 5*time.Second, 1 /* nodes */, 2 /* groups */, 4 /* shards */, 1 /* voters */)
 		test(t, a.controller())
 	})
 }
 
-// An earlier attempt takes effect while the leader checks a later one, and so causes that one to be refused. The
+// An earlier attempt of an order takes effect while the leader checks a later attempt, so the later one is refused. The
 // sender must get the outcome of the earlier attempt.
 func TestARefusedAttemptFindsTheReceiptOfAnEarlierOne(t *testing.T) {
 	runAtLeader(t, func(t *testing.T, c *Controller) {
@@ -54,6 +54,8 @@ func TestARefusedAttemptFindsTheReceiptOfAnEarlierOne(t *testing.T) {
 	})
 }
 
+// The stamp names a receipt that the config group does not have, so the leader cannot tell whether the order has
+// already taken effect. The order must fail at once.
 func TestAForgottenOrderIsNotTriedAgain(t *testing.T) {
 	runAtLeader(t, func(t *testing.T, c *Controller) {
 		began, stamp := time.Now(), &orders.Stamp{ID: 1, IsNumbered: true, After: 1 << 40}
@@ -104,14 +106,15 @@ func TestNarrowOrdersDoNotStarveAWideOne(t *testing.T) {
 func TestAnAbandonedQueueSlotBrieflyDelaysOnlyItsSubject(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var q orderQueue
-		q.leave(q.join(1, subjectUsers), true)
+		q.leave(q.join(1, subjectUsers), true /* overtaken */)
 		began := time.Now()
 		canceledCtx, cancel := context.WithCancel(t.Context())
 		cancel()
 		for i, test := range []struct {
 			ctx     context.Context
 			subject string
-			want    string
+			// want is the time since the start, followed by the error of await.
+			want string
 		}{
 			{t.Context(), subjectLayout, "0s <nil>"},
 			{canceledCtx, subjectUsers, fmt.Sprint("0s ", context.Canceled)},
@@ -119,7 +122,7 @@ func TestAnAbandonedQueueSlotBrieflyDelaysOnlyItsSubject(t *testing.T) {
 		} {
 			slot := q.join(uint64(2+i), test.subject)
 			err := q.await(test.ctx, slot)
-			q.leave(slot, false)
+			q.leave(slot, false /* overtaken */)
 			if got := fmt.Sprint(time.Since(began), err); got != test.want {
 				t.Errorf("%s: %s, want %s", test.subject, got, test.want)
 			}

@@ -37,6 +37,8 @@ func TestAReportIsAwaitedWhileItsNodeIsHeard(t *testing.T) {
 func TestAttemptsAtASlowNodeGetMoreTime(t *testing.T) {
 	var a sendState
 	now := time.Unix(1_000, 0)
+	// checkNextTimeout makes an attempt from node 1 at node 2, which needs the given duration unless it times out first.
+	// It then checks the timeout of the next attempt.
 	checkNextTimeout := func(what string, duration time.Duration, alive bool, want time.Duration) {
 		t.Helper()
 		now = now.Add(min(duration, a.begin(now, 2, nil).Timeout))
@@ -45,11 +47,11 @@ func TestAttemptsAtASlowNodeGetMoreTime(t *testing.T) {
 			t.Errorf("after %s the next attempt gets %v, want %v", what, got, want)
 		}
 	}
-	checkNextTimeout("a timeout", time.Hour, true, 4*time.Second)
-	checkNextTimeout("a slow answer", 3*time.Second, true, 4*time.Second)
-	checkNextTimeout("a second timeout", time.Hour, true, 8*time.Second)
-	checkNextTimeout("a third", time.Hour, true, 16*time.Second)
-	checkNextTimeout("a fourth", time.Hour, true, 16*time.Second)
-	checkNextTimeout("a quick answer", time.Millisecond, true, 2*time.Second)
-	checkNextTimeout("a timeout at a dead node", time.Hour, false, 2*time.Second)
+	checkNextTimeout("a timeout", time.Hour, true /* alive */, 4*time.Second)
+	checkNextTimeout("a slow answer", 3*time.Second, true /* alive */, 4*time.Second)
+	checkNextTimeout("a second timeout", time.Hour, true /* alive */, 8*time.Second)
+	checkNextTimeout("a third", time.Hour, true /* alive */, 16*time.Second)
+	checkNextTimeout("a fourth", time.Hour, true /* alive */, 16*time.Second)
+	checkNextTimeout("a quick answer", time.Millisecond, true /* alive */, 2*time.Second)
+	checkNextTimeout("a timeout at a dead node", time.Hour, false /* alive */, 2*time.Second)
 }

@@ -13,6 +13,8 @@ func TestHowLongAReplicaIsUnrepaired(t *testing.T) {
 	const notDamaged = -1
 	r, began := NewReconciler(), time.Now()
 	state := &topology.State{Groups: []topology.Group{{ID: 2, Members: []shardmap.Member{{Replica: 1, Node: 1}}}}}
+	// The steps are one minute apart. Each has the leader's term, the replica's lag, the bytes received of a snapshot,
+	// whether the leader reports damage, and the expected time for which the replica counts as unrepaired.
 	for minute, step := range []struct {
 		what                string
 		term, lag, received int64

@@ -15,6 +15,7 @@ func TestALearnerStallsOnlyWithoutProgress(t *testing.T) {
 	type progress = flotillav1.SnapshotProgress
 	for name, c := range map[string]struct {
 		reportAt func(second int64) (lag int64, p *progress)
+		// stallsAt is the second at which the learner is expected to count as stalled.
 		stallsAt int64
 	}{
 		"nothing happens":       {func(s int64) (int64, *progress) { return 1000 + s, nil }, 60},
@@ -61,7 +62,7 @@ func TestEntriesInFlightDoNotCountAsLag(t *testing.T) {
 	self, learner := raft.Member{Replica: 1, Node: 1}, raft.Member{Replica: 2, Node: 2}
 	st := GroupStatus{Group: 2, Leader: self, Membership: raft.Membership{Voters: []raft.Member{self}, Learners: []raft.Member{learner}},
 		Lag: map[raft.ReplicaID]int64{2: 500}, UnderWay: map[raft.ReplicaID]int64{2: 480}}
-	report := groupReport(st, true)
+	report := groupReport(st, true /* born */)
 	if shownLag, plannerLag := report.Replicas[1].MatchLag, observedGroup(report).Members[1].Lag; shownLag != 500 || plannerLag != 20 {
 		t.Errorf("a status shows a lag of %d, and the planner sees %d", shownLag, plannerLag)
 	}

@@ -223,7 +223,7 @@ func (l *reconcilerLoop) calmDelay(now time.Time, state *topology.State) time.Du
 	return time.Duration(len(state.Groups)) * calmDelayPerGroup
 }
 
-// propose commits the commands at the same time, and reports whether all were accepted.
+// propose proposes the commands concurrently, and reports whether all were accepted.
 func (l *reconcilerLoop) propose(ctx context.Context, commands []topology.Command) bool {
 	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
 	defer cancel()

@@ -166,8 +166,8 @@ func observedMembers(st GroupStatus) []topology.ObservedMember {
 				Lag: lag, Damaged: slices.Contains(st.Damaged, m.Replica)})
 		}
 	}
-	add(st.Membership.Voters, false)
-	add(st.Membership.Learners, true)
+	add(st.Membership.Voters, false /* learner */)
+	add(st.Membership.Learners, true /* learner */)
 	slices.SortFunc(members, func(a, b topology.ObservedMember) int { return cmp.Compare(a.Replica, b.Replica) })
 	return members
 }

@@ -17,7 +17,7 @@ const (
 	stuckAfter = time.Minute
 	// failedMoveConcernTime is how long a failed move is shown to operators, unless its shard moves again.
 	failedMoveConcernTime = time.Hour
-	// stuckConcernsMax limits the concerns about operations, and separately those about moves. Thousands may have
+	// stuckConcernsMax limits the warnings about operations, and separately those about moves. Thousands may have
 	// the same cause.
 	stuckConcernsMax = 20
 )
@@ -38,8 +38,8 @@ func (r *Reconciler) stuckOperations(s *topology.State, now time.Time) (all []*f
 		group, _ := o.Group()
 		switch a := r.attempts[o.ID]; {
 		case len(all) == 2*stuckConcernsMax:
-			// The warnings of the last case may use only half of this limit, so they never crowd out the more severe
-			// problems of the next case.
+			// Warnings about stalled operations may use only half of this limit, so that they never crowd out the
+			// incomplete recoveries, which are more severe.
 			return all
 		case s.Unsettled(group):
 			all = append(all, concern.NotReady.Problems(fmt.Sprintf("the recovery of group %d is not complete", group))...)

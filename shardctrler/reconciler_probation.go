@@ -31,9 +31,9 @@ func probationCommands(in TurnInput) []topology.Command {
 	return commands
 }
 
-// A time in which a node was down counts as a failure only if its process had started at least absenceMargin before the
-// node fell silent. Silence is noticed with a delay, so without the margin, the silence of a restart could be blamed on
-// the new process.
+// A node's absence counts as a failure only if its current process started at least absenceMargin before the node fell
+// silent. Silence is noticed with a delay, so without the margin, the silence during a restart could be blamed on the
+// new process.
 const absenceMargin = 10 * time.Second
 
 // absenceCommands returns the commands that record the return of nodes that were down although their process kept

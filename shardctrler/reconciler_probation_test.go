@@ -11,8 +11,9 @@ import (
 )
 
 func TestProbationCommands(t *testing.T) {
-	r := newTestCluster(t, 3, 16, 3, 2)
+	r := newTestCluster(t, 3 /* nodes */, 16 /* shards */, 3 /* replicas */, 2 /* groups */)
 	reports := []*flotillav1.NodeReport{{NodeId: 2, Failures: []*flotillav1.NodeFailure{{Number: 1}, {Number: 2}, {Number: 3}}}}
+	// expect checks the number of commands at the given time after the state's time, and applies them.
 	expect := func(when string, elapsed time.Duration, want int) {
 		t.Helper()
 		commands := probationCommands(TurnInput{Now: time.UnixMilli(r.state.Time).Add(elapsed), State: r.state, Reports: reports})

@@ -47,7 +47,8 @@ type progressWatch struct {
 	lastRunning time.Time
 }
 
-// measureProgress publishes the progress. It does nothing while an earlier call makes a forecast.
+// measureProgress measures the progress of copies and publishes it. It does nothing while an earlier call is still
+// running, which can take seconds if that call makes a forecast.
 func (l *reconcilerLoop) measureProgress(ctx context.Context, reports []*flotillav1.NodeReport) {
 	w := &l.progress
 	if ctx.Err() != nil || !w.busy.CompareAndSwap(false, true) {

@@ -142,8 +142,8 @@ func (a *sendState) isStalled(now time.Time, m topology.Move) bool {
 	return now.Sub(since) >= topology.StalledAfter
 }
 
-// nextNode returns the node that should get the next request for a group. That is a.nextTarget if it is set, and
-// otherwise each likely leader in turn.
+// nextNode returns the node that should get the next request for a group. That is a.nextTarget if it is set.
+// Otherwise successive calls go through the likely leaders.
 func (a *sendState) nextNode(s *topology.State, observed topology.Observed, id raft.GroupID) raft.NodeID {
 	if to := a.nextTarget; to != 0 {
 		a.nextTarget = 0
