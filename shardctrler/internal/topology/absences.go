@@ -45,8 +45,8 @@ func hasMember(g Group, id raft.NodeID) bool {
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id })
 }
 
-// tooManyDown reports whether more than a third of the nodes are down. Then the cause is probably a common one,
-// such as the network, so nothing is replaced. An operator can remove nodes that are permanently lost.
+// tooManyDown reports whether more than a third of the nodes, and at least two, are down. They then probably share a
+// cause, such as the network, so nothing is replaced. An operator can remove nodes that are permanently lost.
 //
 // A node that is down and holds no data is left out of the count. Its replicas have already been replaced, and such old
 // failures must not add up to the limit. A replica of the config group is not counted as data, because it stays until

@@ -17,6 +17,8 @@ func TestAbsences(t *testing.T) {
 		}
 		return all
 	}
+	// Each Absence is {Node, Since, ReplacedAt}. A node that was marked as down at 100 s fell silent at 95 s, and is
+	// replaced 60 s after that.
 	for name, test := range map[string]struct {
 		nodes   []Node
 		members []shardmap.Member
@@ -36,11 +38,11 @@ func TestAbsences(t *testing.T) {
 	}
 }
 
-// Nodes die one after the other, and nobody removes them. With five nodes, the dead ones keep their replicas of the
-// config group.
+// Nodes die one after the other, and nobody removes them. The data of each is still replaced, because the earlier
+// failures do not count toward tooManyDown. With five nodes, the dead ones keep their replicas of the config group.
 func TestRepairedFailuresDoNotAddUp(t *testing.T) {
 	for _, nodes := range []int{5, 9} {
-		f := newFleet(t, Init{Shards: 64, Replicas: 3, Groups: 6}, gb, machines(nodes, "a", 2, 100*gb))
+		f := newFleet(t, Init{Shards: 64, Replicas: 3, Groups: 6}, gb, machines(nodes, "a", 2 /* cores */, 100*gb))
 		for dead := raft.NodeID(nodes); dead > 3; dead-- {
 			f.silence(replaceAfterDefault, func(n Node) bool { return n.ID == dead })
 			f.settle()

@@ -197,7 +197,7 @@ func (d *draft) checkPending(id raft.GroupID, next Body) error {
 	o, pending := d.PendingFor(id)
 	_, isSettle := next.(Settle)
 	if _, pendingSettle := o.Body.(Settle); pendingSettle && !isSettle {
-		d.endOperation(o, false, "it gives way to a "+next.Kind())
+		d.endOperation(o, false /* done */, "it gives way to a "+next.Kind())
 		pending = false
 	}
 	if pending {

@@ -203,7 +203,7 @@ func TestRemovedNodeDoesNotReturn(t *testing.T) {
 	fresh := registrationOf("b")
 	fresh.RandomID = "fresh"
 	if got := r.apply(Register{Registration: fresh}); got != (Registered{ClusterID: "cluster", Node: 3}) {
-		t.Errorf("its name with a new data dir: %v", got)
+		t.Errorf("registering the removed node's name with a new data directory returned %v, want node 3", got)
 	}
 	if _, ok := r.state.Map().Node(2); ok {
 		t.Error("the map shows a removed node")
@@ -273,7 +273,7 @@ func TestChangeMembershipIsChecked(t *testing.T) {
 		t.Errorf("the group is %+v, and the last event is %+v; want the observed membership and a refused change", g, last)
 	}
 	if removed, known := r.state.Removed(raft.ReplicaKey{Group: 1, Replica: 2}); !removed || !known {
-		t.Error("replica 2 was never removed")
+		t.Error("replica 2 does not count as removed")
 	}
 	// An epoch that is not newer changes nothing.
 	revision := r.state.Revision
@@ -300,7 +300,7 @@ func TestBirthOnlyOnce(t *testing.T) {
 	for _, id := range []raft.GroupID{1, 2, 77} {
 		got := r.apply(Commit{Operations: []Operation{{Body: Birth{Group: id, Generation: 1}}}}).(Committed)
 		if got.Refused[0] == nil {
-			t.Errorf("a birth of group %d was taken", id)
+			t.Errorf("a Birth of group %d was accepted", id)
 		}
 	}
 }

@@ -44,15 +44,14 @@ type Comparison struct {
 	Shards []uint64
 }
 
-// ReportPasses records the progress of comparisons. A pass with an empty Next is complete. Its result is nil.
+// ReportPasses records the progress of comparisons. Its result is nil. A pass with an empty Next is complete.
 type ReportPasses struct {
 	Passes []Pass
 	// The field Verified is the new value for Checks.Verified. It is ignored unless it is later than the stored value.
 	Verified int64
 }
 
-// ReportDispute records that all replicas of a group have responded, and that no majority of them agrees. Its
-// result is nil.
+// ReportDispute records that the replicas of a group differ, and that no majority of them agrees. Its result is nil.
 type ReportDispute struct {
 	Group  raft.GroupID
 	Shards []uint64

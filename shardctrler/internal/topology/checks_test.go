@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// checkedCluster has one node. After each command it checks that a restart would restore the same records of
-// checks.
+// checkedCluster is a cluster of one node for testing the records of the checks for damage. After each command, it
+// verifies that a restart would restore those records unchanged.
 type checkedCluster struct {
 	*State
 	now   int64
@@ -31,7 +31,7 @@ func newCheckedCluster(t *testing.T, level uint32) *checkedCluster {
 		}
 		return answers[0]
 	}
-	initCmd := autoGroups(16)
+	initCmd := autoGroups(16 /* shards */)
 	initCmd.ClusterID, initCmd.Level, initCmd.First = "c", level, registrationOf("a")
 	c.apply(initCmd)
 	return c
@@ -46,11 +46,11 @@ func (c *checkedCluster) reportPass(began int64, next string) Comparison {
 
 func TestVerifyEvery(t *testing.T) {
 	set := func(d time.Duration) Set { return Set{Name: SettingVerifyEvery, Number: uint64(d.Milliseconds())} }
-	old := newCheckedCluster(t, 4)
+	old := newCheckedCluster(t, 4 /* level */)
 	if err, _ := old.apply(set(time.Hour)).(error); !errors.Is(err, ErrNoChecksYet) || old.Map().VerifyEvery != 0 {
 		t.Errorf("at level 4: %v, and the period is %v", err, old.Map().VerifyEvery)
 	}
-	c := newCheckedCluster(t, 5)
+	c := newCheckedCluster(t, 5 /* level */)
 	for _, d := range []time.Duration{time.Millisecond, 366 * day, -time.Hour} {
 		if c.apply(set(d)) == nil || c.Policy.Setting(SettingVerifyEvery) != "7d" {
 			t.Errorf("the invalid period %v was accepted", d)
@@ -67,7 +67,7 @@ func TestVerifyEvery(t *testing.T) {
 }
 
 func TestOnlyALaterCompletePassEndsADispute(t *testing.T) {
-	c := newCheckedCluster(t, 5)
+	c := newCheckedCluster(t, 5 /* level */)
 	earlyMs := c.now
 	c.apply(ReportDispute{Group: raft.ConfigGroup, Shards: []uint64{7, 1 << 40}})
 	c.apply(ReportDispute{Group: raft.ConfigGroup, Shards: []uint64{3, 7}})
@@ -82,7 +82,7 @@ func TestOnlyALaterCompletePassEndsADispute(t *testing.T) {
 }
 
 func TestPassesCountAfterTheClocksWereAhead(t *testing.T) {
-	c := newCheckedCluster(t, 5)
+	c := newCheckedCluster(t, 5 /* level */)
 	c.now += (365 * day).Milliseconds()
 	c.reportPass(c.now, "")
 	c.apply(ReportPasses{Verified: c.now})
@@ -94,7 +94,7 @@ func TestPassesCountAfterTheClocksWereAhead(t *testing.T) {
 }
 
 func TestFindingsCountOnceAndAreBounded(t *testing.T) {
-	c := newCheckedCluster(t, 5)
+	c := newCheckedCluster(t, 5 /* level */)
 	report, before := ReportFindings{Node: 1}, len(c.Events)
 	add := func() {
 		report.Findings = append(report.Findings, Finding{Number: uint64(len(report.Findings) + 1), Kind: FindingDamaged, Node: 1})
@@ -114,7 +114,7 @@ func TestFindingsCountOnceAndAreBounded(t *testing.T) {
 }
 
 func TestADisputeAboutAnyShardIsNotNarrowed(t *testing.T) {
-	c := newCheckedCluster(t, 5)
+	c := newCheckedCluster(t, 5 /* level */)
 	for _, shards := range [][]uint64{{3}, nil, {7}} {
 		c.apply(ReportDispute{Group: raft.ConfigGroup, Shards: shards})
 	}

@@ -217,7 +217,7 @@ func (c *codec) bool(v *bool) {
 	}
 }
 
-// flags writes or reads up to eight booleans as one byte. The first is the lowest bit.
+// flags writes or reads up to eight booleans as one byte. The first boolean is the lowest bit.
 func (c *codec) flags(values ...*bool) {
 	var b byte
 	for i, v := range values {

@@ -48,8 +48,8 @@ type Registered struct {
 	Node      raft.NodeID
 }
 
-// Prefer sets the preferred leader of a group, on an operator's request. It ends the node's probation, because the
-// planner would otherwise undo the order. Its result is nil.
+// Prefer sets the preferred leader of a group, on an operator's request. If that node is on probation, the command
+// ends the probation, because the planner would otherwise undo the order. Its result is nil.
 type Prefer struct {
 	Group raft.GroupID
 	Node  raft.NodeID
@@ -107,8 +107,8 @@ type Ordered struct {
 // Its result is nil. The state of the move later shows whether the request came in time.
 type CancelMove struct{ Move OperationID }
 
-// FinishMove lets a move whose target serves the shard delete the old copies without comparing them. It needs
-// feature level 5. Its result is nil.
+// FinishMove allows a move to delete the old copies of its shard without comparing them with the new ones. The target
+// must already serve the shard. The command needs feature level 5. Its result is nil.
 type FinishMove struct{ Move OperationID }
 
 // ReportMove records the progress of a move, as the leader of the target group reports it. It has no effect if the move
@@ -151,8 +151,8 @@ type Finish struct {
 	Detail    string
 }
 
-// Observe reports a group's membership and its epoch, as its own log has decided them. A membership in its joint
-// phase must not be reported. It has no effect unless the epoch is higher than the recorded one. Its result is nil.
+// Observe reports a group's membership and epoch, as the group's own log has decided them. It has no effect unless the
+// epoch is higher than the recorded one. Its result is nil. A membership in its joint phase must not be reported.
 type Observe struct {
 	Group   raft.GroupID
 	Epoch   uint64
@@ -168,7 +168,7 @@ type RecoverGroup struct {
 }
 
 // TakeOver turns a config group that has permanently lost its majority into the config group of a new cluster.
-// Nodes that still run the old cluster elsewhere are excluded from it. Its result is nil.
+// Nodes that still run the old cluster elsewhere are excluded from the new one. Its result is nil.
 type TakeOver struct {
 	ClusterID string
 	// From is the ID of the old cluster.

@@ -82,7 +82,7 @@ func falseFirst(a, b bool) int {
 	return 1
 }
 
-// deal moves at most the given number of shards, and returns the moves sorted by shard.
+// deal reassigns at most movesLimit shards, and returns them with their new groups, sorted by shard.
 func (d *dealer) deal(movesLimit int) (moved []Reassigned) {
 	bySurplus := func(a, b *dealerGroup) int {
 		return cmp.Or(cmp.Compare(a.surplus(), b.surplus()), cmp.Compare(a.id, b.id))

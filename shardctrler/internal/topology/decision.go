@@ -113,7 +113,7 @@ func digestOf(s *State) uint64 {
 	return h.Sum64()
 }
 
-// applyOrder applies an order of an operator and stores it as a decision.
+// applyOrder applies an order of an operator, and stores it as a decision if it had an effect.
 func (d *draft) applyOrder(c Command, applyCommand func() any) any {
 	var sceneBefore []byte
 	// If earlier commands of the same entry have changed the state, the order starts from the draft, not from d.base.
@@ -165,5 +165,5 @@ func (d *draft) addDecision(decision Decision) {
 	}
 }
 
-// findDecision finds a decision.
+// findDecision returns the decision with the given ID, or false if it is not stored.
 func (s *State) findDecision(id DecisionID) (Decision, bool) { return find(s.Decisions, id) }

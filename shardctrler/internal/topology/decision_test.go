@@ -131,7 +131,7 @@ func TestReplayNoticesADifference(t *testing.T) {
 	r.mustApply(t, ReportMove{Move: r.state.Moves[0].ID, State: MoveCancelled})
 	r.mustApply(t, CancelMove{Move: r.state.Moves[0].ID})
 	if n := len(r.state.Decisions); n != 3 {
-		t.Errorf("%d decisions after an order that is carried out already", n)
+		t.Errorf("%d decisions are stored, want 3: the repeated CancelMove must add none", n)
 	}
 	x, err := ExplainDecision(r.state, order.ID)
 	if want := "assigns 1 shards to other groups; 0 have arrived"; err != nil || !strings.Contains(strings.Join(x.Facts, "\n"), want) {
@@ -143,7 +143,7 @@ func TestReplayNoticesADifference(t *testing.T) {
 	}
 }
 
-// A plan that is committed after the state has changed is stored with its original inputs, and with the operations
+// If a plan is committed after the state has changed, it is stored with its original inputs, including the operations
 // that were refused.
 func TestALatePlanIsKeptAsItWasMade(t *testing.T) {
 	r := afterBringUp(t)

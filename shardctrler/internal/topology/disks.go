@@ -59,8 +59,8 @@ func (s *space) measure(d Disk) {
 		return
 	}
 	free, total := int64(min(d.Free, unlimitedRoom)), int64(min(d.Total, unlimitedRoom))
-	// Do not count the space that other programs use as capacity. A laptop's disk may be 90 % full, and still have
-	// room for a thousand times the node's data.
+	// Limit the capacity to twice the space that the node can use, because other programs may fill most of the disk. A
+	// laptop's disk may be 90 % full, and still have room for a thousand times the node's data.
 	s.capacity = max(1, min(total, 2*(s.storedBytes+free)))
 	s.spareBytes = free - max(int64((1-fillMax)*float64(s.capacity)), int64(min(d.Reserve, unlimitedRoom)))
 	s.lendableBytes = int64(lendablePart * float64(free-int64(min(d.Reserve, unlimitedRoom))))
@@ -78,8 +78,8 @@ func (s *space) roomForBalance() int64 { return s.room() - int64(fillMargin*floa
 // roomAfterMoves returns what roomForBalance will be when all planned moves have ended.
 func (s *space) roomAfterMoves() int64 { return s.roomForBalance() + s.releasedBytes }
 
-// isOverfull reports whether the disk is beyond fillMax, or will be so when all planned moves have ended. Learners do
-// not count, because the free space may already reflect their bytes.
+// isOverfull reports whether the disk will be beyond fillMax when all planned moves have ended. Learners do not count,
+// because the free space may already reflect their bytes.
 func (s *space) isOverfull() bool { return s.spareBytes-s.assignedBytes+s.releasedBytes < 0 }
 
 // CheckRoom refuses an order that needs more room than the disks have: a move, a drain, or a higher
@@ -162,9 +162,8 @@ func (p *planner) missingBytes() (missing int64) {
 	return missing
 }
 
-// subtractNodes returns the nodes that are not among the excluded ones. When a shard moves, only the nodes of the
-// target minus those of the source need space for it permanently, and only the nodes of the source minus those of the
-// target gain space.
+// subtractNodes returns the nodes that are not among the excluded ones. When a shard moves, a node needs space for it
+// permanently only if it is in the target group but not in the source group. It gains space only in the opposite case.
 func subtractNodes(nodes, excluded []raft.NodeID) []raft.NodeID {
 	return slices.DeleteFunc(slices.Clone(nodes), func(id raft.NodeID) bool { return slices.Contains(excluded, id) })
 }

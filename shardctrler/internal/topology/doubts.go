@@ -104,7 +104,7 @@ func (d *draft) reportShards(c ReportShards) error {
 	} else {
 		detail += fmt.Sprintf("; shards %v are its by the table, and it does not serve them", doubt.Missing)
 	}
-	d.endOperation(o, true, detail)
+	d.endOperation(o, true /* done */, detail)
 	return nil
 }
 
@@ -194,8 +194,8 @@ func (d *draft) remakeShard(c RemakeShard) error {
 	return nil
 }
 
-// Unreported looks for a group in doubt that has not reported its shards yet, and returns false if there is none. It
-// ignores the group that is given as the argument.
+// Unreported returns a group in doubt that has not reported its shards yet, or false if there is none. It ignores lost
+// groups, and the group that is given as the argument.
 func (s *State) Unreported(except raft.GroupID) (raft.GroupID, bool) {
 	for _, doubt := range s.Doubts {
 		if doubt.Group != except && !doubt.Settled && !doubt.Told && len(doubt.Remake) == 0 && !s.isLost(doubt.Group) {
@@ -230,8 +230,8 @@ func (d *draft) addDoubt(id raft.GroupID) {
 }
 
 // SettleTable returns what a group in doubt needs to settle: the owner of each shard, and the shards that the group
-// must create again without keys. Moving shards are omitted, so that the group keeps its copies of them. The
-// exception is a shard that is moving into the group, because an old copy would block the move.
+// must create again without keys. The entries of moving shards are zero, so that the group keeps its copies of them.
+// The exception is a shard that is moving into the group, because an old copy would block the move.
 func (s *State) SettleTable(group raft.GroupID) (table []shardmap.Assignment, remake []shardmap.ShardID) {
 	table = make([]shardmap.Assignment, len(s.Shards))
 	moving := s.MovingShards()

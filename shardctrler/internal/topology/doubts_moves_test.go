@@ -45,7 +45,8 @@ func TestAMoveKeepsItsPause(t *testing.T) {
 	}
 }
 
-// The target of a move learns that the source was rolled back, however early the source reports its shards.
+// A source that was rolled back stays in doubt during its move, however early it reports its shards. That is how the
+// target learns of the rollback.
 func TestAMoveHearsThatItsSourceWentBack(t *testing.T) {
 	r := afterBringUp(t)
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
@@ -54,7 +55,7 @@ func TestAMoveHearsThatItsSourceWentBack(t *testing.T) {
 	settle := r.recoverGroup(t, from)
 	g, _ := r.state.Group(from)
 	// The source was rolled back to before the hand-off.
-	claims := append([]Claim{{Shard: 0, Generation: 1, Serves: true}}, r.claims(from, 0)...)
+	claims := append([]Claim{{Shard: 0, Generation: 1, Serves: true}}, r.claims(from, 0 /* skipped */)...)
 	r.apply(ReportShards{Operation: settle, Epoch: g.Epoch, Shards: claims})
 	if !r.state.Unsettled(from) {
 		t.Errorf("the source is settled too early; doubts: %+v", r.state.Doubts)
@@ -73,7 +74,7 @@ func TestAMoveEndsWhoseTargetWentBack(t *testing.T) {
 	r.mustApply(t, ReportMove{Move: id, State: MoveServed, Bytes: -1})
 	settle := r.recoverGroup(t, to)
 	g, _ := r.state.Group(to)
-	r.apply(ReportShards{Operation: settle, Epoch: g.Epoch, Shards: r.claims(to, 0)})
+	r.apply(ReportShards{Operation: settle, Epoch: g.Epoch, Shards: r.claims(to, 0 /* skipped */)})
 	// The source has deleted its copy, so the import cannot start over.
 	r.mustApply(t, ReportMove{Move: id, State: MoveCancelled, Bytes: -1})
 	if m, _ := r.state.Move(id); m.Active() {
@@ -89,6 +90,7 @@ func TestAnOldCopyDoesNotBlockAMove(t *testing.T) {
 	firstMove := r.mustApply(t, OrderMove{Shard: 0, To: b}).(Ordered).Move
 	r.mustApply(t, ReportMove{Move: firstMove, State: MoveDone, Bytes: -1})
 	r.mustApply(t, OrderMove{Shard: 0, To: a})
+	// Group a, the target, is told that b has the shard. Group b, the source, is told no owner, and so keeps its copy.
 	for group, want := range map[raft.GroupID]raft.GroupID{a: b, b: 0} {
 		if table, _ := r.state.SettleTable(group); table[0].Group != want {
 			t.Errorf("group %d is told that the shard is at %d, not %d", group, table[0].Group, want)
@@ -112,8 +114,8 @@ func TestAnOlderCopyIsFoundLater(t *testing.T) {
 	r := afterBringUp(t)
 	a, b := r.state.Shards[0].Group, r.state.Shards[1].Group
 	r.mustApply(t, TakeOver{ClusterID: "new", From: r.state.ClusterID})
-	r.settleGroup(t, a, 0, Claim{Shard: 0, Generation: 1, Serves: true})
-	r.settleGroup(t, b, 0, Claim{Shard: 0, Generation: 2, Serves: true})
+	r.settleGroup(t, a, 0 /* skipped */, Claim{Shard: 0, Generation: 1, Serves: true})
+	r.settleGroup(t, b, 0 /* skipped */, Claim{Shard: 0, Generation: 2, Serves: true})
 	if assignment := r.state.Shards[0]; assignment.Group != b || assignment.Generation != 2 {
 		t.Fatalf("the shard is assigned to %+v, want the newer copy", assignment)
 	}
@@ -122,17 +124,17 @@ func TestAnOlderCopyIsFoundLater(t *testing.T) {
 	}
 }
 
-// A shard is not created again while some group may still have it. Once it is, its generation is above all earlier
-// ones.
+// A shard is not created again while some group may still have it. When it is created again, its generation is above
+// all earlier ones.
 func TestAShardIsNotRecreatedWhileAGroupMayHaveIt(t *testing.T) {
 	r := afterBringUp(t)
 	a, b := r.state.Shards[0].Group, r.state.Shards[1].Group
 	r.mustApply(t, TakeOver{ClusterID: "new", From: r.state.ClusterID})
-	r.settleGroup(t, a, 0)
+	r.settleGroup(t, a, 0 /* skipped */)
 	r.wantRefusal(t, RemakeShard{Shard: 0}, "has not reported its shards")
 	for _, g := range r.state.dataGroups() {
 		if g.ID != a {
-			r.settleGroup(t, g.ID, 0)
+			r.settleGroup(t, g.ID, 0 /* skipped */)
 		}
 	}
 	r.wantRefusal(t, RemakeShard{Shard: 1}, "not known to be lost")
@@ -143,7 +145,7 @@ func TestAShardIsNotRecreatedWhileAGroupMayHaveIt(t *testing.T) {
 	if assignment := r.state.Shards[0]; assignment.Group != a || assignment.Generation < 100 {
 		t.Errorf("the shard is assigned to %+v, but an old map may name group %d in a later generation", assignment, b)
 	}
-	r.settleGroup(t, a, 0, Claim{Shard: 0, Generation: r.state.Shards[0].Generation, Serves: true})
+	r.settleGroup(t, a, 0 /* skipped */, Claim{Shard: 0, Generation: r.state.Shards[0].Generation, Serves: true})
 	if len(r.state.Doubts) > 0 {
 		t.Errorf("got the doubts %+v, want none", r.state.Doubts)
 	}
@@ -153,7 +155,7 @@ func TestAShardIsNotRecreatedWhileAGroupMayHaveIt(t *testing.T) {
 // the group is deleted.
 func TestAGroupThatIsLostWhole(t *testing.T) {
 	r := newTestCluster()
-	r.apply(initCommand(16, 1, 4))
+	r.apply(initCommand(16 /* shards */, 1 /* replicas */, 4 /* groups */))
 	r.apply(Register{Registration: registrationOf("b")})
 	r.mustApply(t, Commit{Operations: Plan(r.state, allUp(r.state))})
 	r.mustApply(t, Commit{Operations: Plan(r.state, allUp(r.state))})
@@ -177,7 +179,7 @@ func TestAGroupThatIsLostWhole(t *testing.T) {
 	}
 	for _, doubt := range r.state.Doubts {
 		if doubt.Group != lostGroup {
-			r.settleGroup(t, doubt.Group, 99)
+			r.settleGroup(t, doubt.Group, 99 /* no such shard, so none is skipped */)
 		}
 	}
 	if n := len(r.state.ShardsOf(lostGroup)); n > 0 || len(r.state.MovingShards()) > 0 {
@@ -202,26 +204,26 @@ func TestAShardThatWasHandedOffToNobody(t *testing.T) {
 		}
 		r.mustApply(t, TakeOver{ClusterID: "new", From: r.state.ClusterID})
 		handedOff := Claim{Shard: 0, Generation: 1, HandedOff: true}
-		r.settleGroup(t, a, 0, handedOff)
+		r.settleGroup(t, a, 0 /* skipped */, handedOff)
 		r.wantRefusal(t, RemakeShard{Shard: 0}, "lost")
 		for _, g := range r.state.dataGroups() {
 			if g.ID != a {
-				r.settleGroup(t, g.ID, 0)
+				r.settleGroup(t, g.ID, 0 /* skipped */)
 			}
 		}
 		o, _ := r.state.PendingFor(a)
 		g, _ := r.state.Group(a)
-		r.mustApply(t, ReportShards{Operation: o.ID, Epoch: g.Epoch, Shards: append(r.claims(a, 0), handedOff)})
+		r.mustApply(t, ReportShards{Operation: o.ID, Epoch: g.Epoch, Shards: append(r.claims(a, 0 /* skipped */), handedOff)})
 		if served {
 			// Group b reports again, because the table assigned the shard to it.
-			r.settleGroup(t, b, 0)
+			r.settleGroup(t, b, 0 /* skipped */)
 		}
 		r.mustApply(t, RemakeShard{Shard: 0})
 		assignment := r.state.Shards[0]
 		if _, remake := r.state.SettleTable(a); assignment.Group != a || len(remake) != 1 {
 			t.Fatalf("the shard is assigned to %+v, and the shards to remake are %v", assignment, remake)
 		}
-		r.settleGroup(t, a, 0, Claim{Shard: 0, Generation: assignment.Generation, Serves: true})
+		r.settleGroup(t, a, 0 /* skipped */, Claim{Shard: 0, Generation: assignment.Generation, Serves: true})
 		if len(r.state.Doubts) > 0 {
 			t.Errorf("got the doubts %+v, want none", r.state.Doubts)
 		}

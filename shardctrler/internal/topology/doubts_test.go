@@ -56,7 +56,7 @@ func (w *rolledBackCluster) observe() Observed {
 	return o
 }
 
-// turn commits and carries out one round of the reconciler's commands. It returns false if there was nothing to do.
+// turn commits and carries out one round of the reconciler's commands. It reports whether there was anything to do.
 func (w *rolledBackCluster) turn() (busy bool) {
 	o := w.observe()
 	commands := MembershipCommands(w.state, o)
@@ -155,7 +155,7 @@ func TestAConfigGroupThatWentBack(t *testing.T) {
 
 		takeOver := TakeOver{ClusterID: "new", From: "cluster", Floor: 1 << 30}
 		if _, refused := w.apply(TakeOver{ClusterID: "new", From: "another"}).(error); !refused {
-			t.Fatal("another cluster is taken over")
+			t.Fatal("a TakeOver that names another old cluster was accepted")
 		}
 		w.mustApply(takeOver)
 		if revision := w.state.Revision; w.apply(takeOver) != nil || w.state.Revision != revision {

@@ -37,7 +37,7 @@ func newDraft(s *State, index raft.Index, stamp int64) *draft {
 
 // setTime sets the time from an entry's stamp. At feature level 1, the time never runs backward. From level 2 on,
 // it does if the clocks were ahead and have been corrected. Future times in the records that are still in use are then
-// reset to the present, so that nothing appears to have begun in the future.
+// set back too, so that nothing appears to have begun in the future.
 func (d *draft) setTime(stamp int64) {
 	aheadMs := d.Time - stamp
 	if !d.Has(protocol.Level2) || aheadMs <= clockSlack {

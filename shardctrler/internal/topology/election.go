@@ -11,7 +11,7 @@ import (
 // leaderBalancer chooses a leader for each of a set of groups, so that all nodes lead the same number of groups per
 // core. It changes no membership, and as few leaders as it can.
 type leaderBalancer struct {
-	// groups holds the nodes that could lead each group.
+	// groups holds the nodes that could lead each group. The field leaders has the chosen node at the same index, or 0.
 	groups  [][]raft.NodeID
 	leaders []raft.NodeID
 	// ledCounts is how many groups each node leads. The caller may also count groups here that it does not pass to the
@@ -35,7 +35,7 @@ func (lb *leaderBalancer) add(nodes []raft.NodeID, leader raft.NodeID) {
 	lb.leaders = append(lb.leaders, leader)
 }
 
-// assignLeaderless gives each group without a leader the candidate that leads the fewest groups.
+// assignLeaderless gives each group without a leader the candidate that leads the fewest groups per core.
 func (lb *leaderBalancer) assignLeaderless() {
 	for g, nodes := range lb.groups {
 		if lb.leaders[g] == 0 {

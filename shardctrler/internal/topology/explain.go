@@ -62,7 +62,7 @@ func (x *Explanation) addEvents(s *State) {
 	x.Events = x.Events[max(0, len(x.Events)-explainedEvents):]
 }
 
-// ExplainShard says why a shard is at its group.
+// ExplainShard says why a shard is in its group.
 func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, error) {
 	if uint64(shard) >= uint64(len(s.Shards)) {
 		return nil, Invalidf("there is no shard %d: the shards are 0 to %d", shard, len(s.Shards)-1)

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// CheckExplained is for tests. It checks the explanations of everything in s, and of the decisions whose ID is
-// higher than the given one. It returns the ID of the last decision.
+// CheckExplained is for tests. It checks the explanations of all groups, nodes and shards in s, and of the decisions
+// whose ID is higher than afterID. It returns the ID of the last decision.
 //
 // Each explanation must have facts, and each candidate must have a reason. The candidates that are marked as chosen
 // must be the group that a shard is assigned to, or the nodes of a group's members. The explanation of a shard must

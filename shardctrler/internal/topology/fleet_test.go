@@ -26,7 +26,7 @@ type machine struct {
 	disk  uint64
 }
 
-// machines returns n equal machines, assigned to the zones round-robin.
+// machines returns n equal machines, assigned to the zones round-robin. Each letter of zones names one zone.
 func machines(n int, zones string, cores, disk uint64) (all []machine) {
 	for i := range n {
 		all = append(all, machine{string(zones[i%len(zones)]), cores, disk})
@@ -47,6 +47,7 @@ type fleet struct {
 	plannedCount int
 }
 
+// newFleet returns a settled cluster of the given machines. The argument bytes is the size of one copy of its data.
 func newFleet(t testing.TB, initCmd Init, bytes int64, nodes []machine) *fleet {
 	initCmd.ClusterID, initCmd.Level, initCmd.First = "fleet", cmp.Or(initCmd.Level, protocol.Level5), registrationOf("n1")
 	initCmd.First.Zone = nodes[0].zone
@@ -236,7 +237,8 @@ func (f *fleet) ledBytes() map[raft.NodeID]int64 {
 	return led
 }
 
-// largestDeviation returns the largest deviation of a node that is up from the mean, as a fraction of the mean.
+// largestDeviation returns how far the bytes of a node differ from the mean at most, as a fraction of the mean. It
+// considers only the nodes that are up.
 func (f *fleet) largestDeviation(bytes map[raft.NodeID]int64) (deviation float64) {
 	upNodes := slices.DeleteFunc(slices.Clone(f.state.Nodes), func(n Node) bool { return n.State != shardmap.NodeUp })
 	mean := 0.0

@@ -84,7 +84,7 @@ func (f *dryRun) storedBytes() map[raft.NodeID]int64 {
 	return stored
 }
 
-// sizes returns the sizes of the groups, as their leaders would report them.
+// sizes returns the sizes of each group's shards, as its leader would report them.
 func (f *dryRun) sizes() map[raft.GroupID]GroupSize {
 	sizes := make(map[raft.GroupID]GroupSize, len(f.state.Groups))
 	shards := make(map[raft.GroupID][]int64, len(f.state.Groups))

@@ -23,7 +23,7 @@ func (d *draft) createGroups(o Operation, c CreateGroups) error {
 	}
 	first := d.LastGroup + 1
 	for _, g := range c.Groups {
-		d.createGroup(g, true)
+		d.createGroup(g, true /* initial */)
 	}
 	owners := make([]raft.GroupID, len(c.Owners))
 	for shard, index := range c.Owners {
@@ -120,7 +120,7 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 	d.turnOffAutoGroups()
 	var added Added
 	for _, g := range c.Groups {
-		added.Groups = append(added.Groups, d.createGroup(g, false))
+		added.Groups = append(added.Groups, d.createGroup(g, false /* initial */))
 	}
 	reason := fmt.Sprintf("an operator adds %d groups", len(c.Groups))
 	d.rebalance(reason)
@@ -195,7 +195,7 @@ func (d *draft) destroyGroup(o Operation, b DestroyGroup) error {
 		}
 	}
 	if p, pending := d.PendingFor(b.Group); pending {
-		d.endOperation(p, false, "the group is removed")
+		d.endOperation(p, false /* done */, "the group is removed")
 	}
 	if _, inDoubt := d.doubt(b.Group); inDoubt {
 		d.removeDoubt(b.Group)

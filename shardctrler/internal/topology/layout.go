@@ -22,8 +22,8 @@ type layout struct {
 	bytes int64
 	// pendingChanges counts the pending membership changes.
 	pendingChanges int
-	// countsTwice is true if a node in both groups of a move needs room for a second copy. The planner allows for that
-	// from feature level 5 on.
+	// A node that is in both groups of a move stores the shard twice until the move ends. countsTwice is true if the
+	// layout counts that second copy, as plans do from feature level 5 on.
 	countsTwice bool
 }
 
@@ -46,6 +46,7 @@ type nodeUse struct {
 }
 
 // add counts the given number of replicas, each with the given weight. A negative number of replicas removes them.
+// Replicas of weight 0 are not counted.
 func (n *nodeUse) add(weight float64, replicas int) {
 	if weight > 0 {
 		n.totalWeight += weight * float64(replicas)

@@ -14,8 +14,8 @@ import (
 // group until an operator finishes the upgrade. So code that changes what is stored or returned must check
 // [State.Has], and keep the behaviour of earlier levels.
 
-// ErrLevelRose refuses a registration that was proposed before the feature level rose, and
-// does not say which levels the node supports. The node can register again at once.
+// ErrLevelRose refuses a registration that was proposed before the feature level rose. Such a registration does not say
+// which levels the node supports. The node can register again at once.
 var ErrLevelRose = errors.New("the cluster's feature level has just risen: register again")
 
 // RaiseLevel raises the feature level of the cluster. It is refused if a member of the cluster is not among Nodes.

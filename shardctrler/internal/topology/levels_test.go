@@ -103,7 +103,7 @@ func TestARemovedNodeDoesNotCount(t *testing.T) {
 
 func TestAClusterCanBeginAtALevel(t *testing.T) {
 	r := newTestCluster()
-	c := initCommand(16, 3, 2)
+	c := initCommand(16 /* shards */, 3 /* replicas */, 2 /* groups */)
 	c.Level = 2
 	r.mustApply(t, c)
 	if r.state.FeatureLevel() != 2 || r.restored(t).Level != 2 {
@@ -124,12 +124,12 @@ func TestForeseeANodeAtEachLevel(t *testing.T) {
 	}
 }
 
-// TestNoOldNodeAtALevel interleaves registrations of old and new nodes with attempts to raise the level. The
-// leader's survey of the members and its proposal are separate steps.
+// A cluster at level 2 never has a member that supports only level 1. The test interleaves registrations of old and new
+// nodes with attempts to raise the level. The leader's survey of the members and its proposal are separate steps.
 func TestNoOldNodeAtALevel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := newTestCluster()
-		r.apply(initCommand(16, 3, 2))
+		r.apply(initCommand(16 /* shards */, 3 /* replicas */, 2 /* groups */))
 		// isOldRelease records whether each node, by random ID, currently runs an old release.
 		isOldRelease := make(map[string]bool)
 		// surveyed holds the members at the leader's last survey. It is nil if one of them was old.
@@ -182,7 +182,7 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 	})
 }
 
-// All clocks are two hours ahead, and are then corrected.
+// All clocks are two hours ahead, and are then corrected. The state's time follows them back only from level 2 on.
 func TestTimeFollowsClocksBack(t *testing.T) {
 	const ahead = 2 * time.Hour
 	for level := uint32(1); level <= 2; level++ {
@@ -244,7 +244,7 @@ func TestRecoveredFromBeforeTheFirstConfig(t *testing.T) {
 	for _, raiseWhen := range []string{"never", "at first", "at last"} {
 		t.Run("level 2 "+raiseWhen, func(t *testing.T) {
 			r := newTestCluster()
-			r.mustApply(t, initCommand(16, 1, 2))
+			r.mustApply(t, initCommand(16 /* shards */, 1 /* replicas */, 2 /* groups */))
 			raiseCmd := RaiseLevel{Level: 2, Nodes: []raft.NodeID{1}}
 			if raiseWhen == "at first" {
 				r.mustApply(t, raiseCmd)

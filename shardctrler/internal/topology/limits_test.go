@@ -9,11 +9,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A cluster whose machines have been replaced for years still accepts new nodes, and still refuses the removed
-// ones.
+// Removed nodes do not count toward nodesMax. After years of replacing machines, a cluster still accepts new nodes, and
+// still refuses the removed ones.
 func TestNodesThatWereRemovedDoNotCount(t *testing.T) {
 	r := newTestCluster()
-	r.apply(initCommand(16, 1, 1))
+	r.apply(initCommand(16 /* shards */, 1 /* replicas */, 1 /* groups */))
 	join := func(name string) raft.NodeID {
 		answer := r.apply(Register{Registration: registrationOf(name)})
 		registered, ok := answer.(Registered)

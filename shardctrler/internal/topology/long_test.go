@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Property tests draw more cases here, because only the quick targets of the Makefile limit them.
+// The following tests repeat the property tests with more cases. The quick targets of the Makefile limit the number of
+// cases, and the long target does not.
 
 func TestLongRestoredEqualsApplied(t *testing.T)         { TestRestoredEqualsApplied(t) }
 func TestLongDrawnCommandsRoundTrip(t *testing.T)        { TestDrawnCommandsRoundTrip(t) }
@@ -38,12 +39,12 @@ func TestLongYearsOfSmallClusters(t *testing.T) {
 	}
 }
 
-// The cluster is even at each size, whether it gets there by growing, by changing the number of replicas, or by
-// shrinking.
+// At each cluster size, all nodes store and lead about the same amount. That holds after growing, after changing the
+// number of replicas, and after shrinking.
 func TestLongClustersOfAnySizeAreEven(t *testing.T) {
 	for n := 15; n <= 48; n++ {
-		all := machines(n+9, "abc", 2, 100*gb)
-		f := newFleet(t, autoGroups(1024), 10*gb, all[:3])
+		all := machines(n+9, "abc", 2 /* cores */, 100*gb)
+		f := newFleet(t, autoGroups(1024 /* shards */), 10*gb, all[:3])
 		f.join(all[3:n]...)
 		f.settle()
 		f.checkEven(fmt.Sprint(n, " nodes"))
@@ -64,8 +65,8 @@ func TestLongMixedZonesComeToRest(t *testing.T) { mixZones(t, 100) }
 // The cluster grows to 150 nodes and 15 TiB. Each node has 16 cores and adds an equal part of the data.
 func TestLongTheDefaultShardsReach150Nodes(t *testing.T) {
 	const bytesPerNode = 15 << 40 / 150
-	all := machines(150, "abc", 16, 500*gb)
-	f := newFleet(t, autoGroups(1024), 30*bytesPerNode, all[:30])
+	all := machines(150, "abc", 16 /* cores */, 500*gb)
+	f := newFleet(t, autoGroups(1024 /* shards */), 30*bytesPerNode, all[:30])
 	var largest int64
 	for _, nodes := range []int{60, 66, 99, 150} {
 		f.join(all[len(f.state.Nodes):nodes]...)

@@ -33,7 +33,7 @@ func (d *draft) observe(c Observe) error {
 	o, pending := d.PendingFor(g.ID)
 	if b, isRecover := o.Body.(Recover); pending && isRecover && c.Epoch >= b.Epoch {
 		d.putDoubt(Doubt{Group: g.ID})
-		d.endOperation(o, true, fmt.Sprintf("the group is at epoch %d with %s", g.Epoch, membersText(g.Members)))
+		d.endOperation(o, true /* done */, fmt.Sprintf("the group is at epoch %d with %s", g.Epoch, membersText(g.Members)))
 		return nil
 	}
 	change, isChange := Body(nil), false
@@ -112,8 +112,8 @@ func (d *draft) commitChange(o Operation, c ChangeMembership) error {
 	return nil
 }
 
-// unassign withdraws the replicas that a change would have added, so that nodes need not run them. If the change
-// still takes effect, the method observe sets their field Gone.
+// unassign withdraws the replicas that an abandoned change would have added, so that nodes need not run them. If the
+// change takes effect after all, the method observe records these replicas again, with their field Gone set.
 func (d *draft) unassign(c ChangeMembership) {
 	g, ok := d.Group(c.Group)
 	if !ok || c.Added == 0 || g.Epoch != c.Epoch || c.Added > len(c.Members) {

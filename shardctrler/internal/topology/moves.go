@@ -17,7 +17,8 @@ const (
 	activeMovesMax = 4_096
 	// MovesPerGroup limits the running moves out of a group, and separately those into it.
 	MovesPerGroup = 2
-	// MovesPerNode is the same limit for all groups with the same preferred leader. Stalled moves do not count.
+	// MovesPerNode is like MovesPerGroup, but counts together all groups that have the same preferred leader. Stalled
+	// moves do not count.
 	MovesPerNode = 6
 	// MovesAtOnce limits the running moves in the whole cluster. Stalled moves do not count.
 	MovesAtOnce = 32
@@ -50,6 +51,7 @@ type moveCounts struct {
 	groups, nodes map[moveEnd]int
 }
 
+// add counts a running move at its source (isTarget is false) and at its target (isTarget is true).
 func (l *moveCounts) add(s *State, m Move) {
 	l.groups[moveEnd{uint64(m.From), false}]++
 	l.groups[moveEnd{uint64(m.To), true}]++
@@ -211,7 +213,7 @@ func (d *draft) commitMove(o Operation, s StartMove) error {
 	if m, moving := d.moveOf(s.Shard); moving {
 		return Stalef("shard %d is in move %d", s.Shard, m.ID)
 	}
-	d.startMove(s, o.Reason, false)
+	d.startMove(s, o.Reason, false /* wasPinned */)
 	return nil
 }
 
@@ -329,7 +331,7 @@ func (d *draft) recordHandOff(m Move) {
 	}
 }
 
-// keepAt makes a config that assigns a shard to the group where it has ended up.
+// keepAt makes a config that assigns a shard to the group where it has ended up, unless that group is being removed.
 func (d *draft) keepAt(m Move, group raft.GroupID, reason string) {
 	config := d.Config()
 	if g, ok := d.Group(group); !ok || g.Leaving || d.owners()[m.Shard] == group {

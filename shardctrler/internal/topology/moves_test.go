@@ -150,7 +150,7 @@ func TestAQueuedMoveFollowsTheConfig(t *testing.T) {
 
 // The concurrent moves of a node are limited, however many groups it leads.
 func TestMovesAtANode(t *testing.T) {
-	d := newDraft(afterBringUp(t).state, 1_000, 1_000_000)
+	d := newDraft(afterBringUp(t).state, 1_000 /* index */, 1_000_000 /* stamp */)
 	groups := slices.Clone(d.dataGroups())
 	for _, g := range groups {
 		g.Preferred = 1
@@ -165,6 +165,7 @@ func TestMovesAtANode(t *testing.T) {
 	}
 }
 
+// After a failed move, the shard stays in its source group, and the planner does not try again.
 func TestARefusedShardStays(t *testing.T) {
 	r := afterBringUp(t)
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
@@ -210,7 +211,7 @@ func TestMovesInAnyOrder(t *testing.T) {
 }
 
 func smallBringUpCommands() []Command {
-	commands := []Command{initCommand(16, 1, 4)}
+	commands := []Command{initCommand(16 /* shards */, 1 /* replicas */, 4 /* groups */)}
 	r := newTestCluster()
 	r.apply(commands[0])
 	for range 8 {
@@ -281,7 +282,7 @@ func checkMoves(t *rapid.T, before, after *State) {
 
 // A stalled move counts toward the limits of its own groups, but not toward any others.
 func TestAStalledMoveHoldsUpOnlyItsGroups(t *testing.T) {
-	d := newDraft(afterBringUp(t).state, 1_000, 1_000_000)
+	d := newDraft(afterBringUp(t).state, 1_000 /* index */, 1_000_000 /* stamp */)
 	for i := range MovesAtOnce + 8 {
 		from := raft.GroupID(100 + 2*i)
 		d.putMove(Move{ID: OperationID(1_000 + i), Shard: shardmap.ShardID(i), From: from, To: from + 1})
@@ -317,7 +318,7 @@ func TestAStalledMoveHoldsUpOnlyItsGroups(t *testing.T) {
 // Other moves are planned, however many moves wait behind a stalled one.
 func TestOthersArePlannedBesideStalledMoves(t *testing.T) {
 	for _, stalled := range []bool{false, true} {
-		d := newDraft(afterBringUp(t).state, 1_000, 1_000_000)
+		d := newDraft(afterBringUp(t).state, 1_000 /* index */, 1_000_000 /* stamp */)
 		owners := slices.Clone(d.Config().Owners)
 		owners[0] = d.Shards[1].Group
 		for i := range movesMax {
@@ -359,7 +360,7 @@ func TestExplainShard(t *testing.T) {
 }
 
 func TestOnlyAServedMoveCanBeFinished(t *testing.T) {
-	d := newDraft(&State{Moves: []Move{{ID: 1}, {ID: 2, State: MoveServed}, {ID: 3, State: MoveFailed}}}, 1, 0)
+	d := newDraft(&State{Moves: []Move{{ID: 1}, {ID: 2, State: MoveServed}, {ID: 3, State: MoveFailed}}}, 1 /* index */, 0 /* stamp */)
 	for id := range OperationID(4) {
 		err := d.finishMove(FinishMove{Move: id})
 		if m, _ := d.Move(id); m.Forced != (id == 2) || m.Forced != (err == nil) {
@@ -368,8 +369,9 @@ func TestOnlyAServedMoveCanBeFinished(t *testing.T) {
 	}
 }
 
+// If the replicas of the config group differ, the map and its users get a new revision: the index of the entry.
 func TestADifferentConfigReplicaRenewsTheMap(t *testing.T) {
-	d := newDraft(&State{Nodes: []Node{{ID: 1}}, Access: Access{Revision: 3}}, 7, 0)
+	d := newDraft(&State{Nodes: []Node{{ID: 1}}, Access: Access{Revision: 3}}, 7 /* index */, 0 /* stamp */)
 	d.reportFindings(ReportFindings{Node: 1, Findings: []Finding{{Number: 1, Kind: FindingDifferent, Group: raft.ConfigGroup}}})
 	if m := d.Map(); m.Revision != 7 || m.Access.Revision != 7 {
 		t.Errorf("the map has revision %d, and its users have %d", m.Revision, m.Access.Revision)

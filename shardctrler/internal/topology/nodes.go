@@ -83,7 +83,7 @@ func (d *draft) register(c Register) (Registered, error) {
 	case len(d.Nodes) >= nodesMax && !d.deleteRemovedNode():
 		return Registered{}, ErrTooManyNodes
 	}
-	// A node keeps an ID that it got before the config group was recovered.
+	// An unknown node that already has an ID got it in a log entry that a recovery has lost. It keeps that ID.
 	id := c.Node
 	if id == 0 {
 		d.LastNode++

@@ -174,7 +174,7 @@ type Recover struct {
 }
 
 // Settle asks a group in doubt which shards it has, and tells it to delete those that
-// other groups serve in a later generation. Any other operation on the group ends the Settle.
+// other groups serve in a later generation. An operation of another kind on the group ends the Settle.
 type Settle struct{ Group raft.GroupID }
 
 func (Birth) Kind() string            { return "birth" }

@@ -69,10 +69,10 @@ func (p *planner) placeGroups(n int) []NewGroup {
 	for i := range groups {
 		for _, s := range p.zoning.pickSites(sites, nil, int(p.state.Policy.Replicas), compare) {
 			groups[i].Nodes = append(groups[i].Nodes, s.ID)
-			p.nodeUse(s.ID).add(1, 1)
+			p.nodeUse(s.ID).add(1 /* weight */, 1 /* replicas */)
 		}
 		partners.add(groups[i].Nodes)
-		balancer.add(p.bestLeaders(groups[i].Nodes), 0)
+		balancer.add(p.bestLeaders(groups[i].Nodes), 0 /* no leader yet */)
 	}
 	balancer.assignLeaderless()
 	balancer.balance()
@@ -85,8 +85,8 @@ func (p *planner) placeGroups(n int) []NewGroup {
 // partnerSets maps each node to the nodes that share a group with it.
 type partnerSets map[raft.NodeID]map[raft.NodeID]bool
 
-// partnersWanted is how many partners (nodes that share a group with it) a node should have. If it has few partners and
-// fails, those few must take over all its work and rebuild all its replicas. If it has many, it sends many pings.
+// partnersWanted is how many partners a node should have. Partners are nodes that share a group. If a node with few
+// partners fails, those few must take over all its work and rebuild all its replicas. With many, it sends many pings.
 const partnersWanted = 6
 
 func (p partnerSets) add(group []raft.NodeID) {

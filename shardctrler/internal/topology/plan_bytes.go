@@ -22,8 +22,8 @@ const (
 	// bytesGain is the least improvement for which shards move. A plan must bring some node or group that is outside
 	// the dead band closer to the mean, by this fraction of the mean.
 	bytesGain = 0.02
-	// shareTolerance is the fraction by which the target size of a group, its share, may differ from the mean. It is
-	// well below overloadFactor, so that a large group does not count as overloaded.
+	// A group's share is its target size. shareTolerance is the fraction by which a share may differ from the mean.
+	// 1+shareTolerance is well below overloadFactor, so that a large group does not count as overloaded.
 	shareTolerance = 0.12
 	// A group takes no shard that would raise its load above loadTakeFactor times the mean; see overloadFactor.
 	loadTakeFactor = 1.2
@@ -84,8 +84,8 @@ func (p *planner) isWorthwhile(moved []Reassigned) bool {
 	return p.state.Policy.AutoGroups || len(moved) >= worthwhileShards || bytes >= worthwhileBytes
 }
 
-// limitLoads keeps the dealer, which redistributes the shards, from giving a group so much load that balanceLoad would
-// move it away again.
+// limitLoads limits the load that the dealer may give to a group. Otherwise balanceLoad would move the group's new
+// shards away again.
 func (p *planner) limitLoads(d *dealer) {
 	d.loads = make(map[shardmap.ShardID]uint64)
 	overloaded, sum := OverloadedGroups(p.state, p.observed), uint64(0)
@@ -114,7 +114,7 @@ type gauge struct {
 	groups []int
 	// target is the target value, in units of the mean group size.
 	target float64
-	// tolerance is the tolerated deviation.
+	// tolerance is the fraction by which the gauge may differ from its target before shards move.
 	tolerance float64
 }
 

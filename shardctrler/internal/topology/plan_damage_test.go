@@ -14,7 +14,8 @@ func (f *fleet) members(id raft.GroupID) []shardmap.Member {
 	return g.Members
 }
 
-// damage makes the planner see some members of a group as damaged, and no others.
+// damage makes the planner see the given members of a group as damaged for the duration unrepaired. It replaces all
+// earlier damage, so a call without members repairs everything.
 func (f *fleet) damage(id raft.GroupID, unrepaired time.Duration, members ...shardmap.Member) {
 	f.distort = func(o *Observed) {
 		observed, _ := o.group(id)
@@ -39,16 +40,16 @@ func (f *fleet) wantReplicas(id raft.GroupID, wantPresent bool, members ...shard
 }
 
 func TestADamagedReplicaIsGivenNoLeadership(t *testing.T) {
-	f := probationFleet(t, 3)
+	f := probationFleet(t, 3 /* nodes */)
 	leader := f.leader(2)
 	others := slices.DeleteFunc(slices.Clone(f.members(2)), func(m shardmap.Member) bool { return m.Node == leader })
-	f.damage(2, 0, others...)
+	f.damage(2, 0 /* unrepaired */, others...)
 	f.crash(leader, 3, time.Second)
 	f.settle()
 	if f.leader(2) != leader {
 		t.Fatal("a damaged replica has taken over")
 	}
-	f.damage(2, 0)
+	f.damage(2, 0 /* unrepaired */)
 	f.settle()
 	if f.leader(2) == leader {
 		t.Error("a repaired replica has not taken over")
@@ -57,22 +58,23 @@ func TestADamagedReplicaIsGivenNoLeadership(t *testing.T) {
 
 func TestAnUnrepairedReplicaIsReplaced(t *testing.T) {
 	for _, id := range []raft.GroupID{raft.ConfigGroup, 2} {
-		f := probationFleet(t, 4)
+		f := probationFleet(t, 4 /* nodes */)
 		members := f.members(id)
 		f.damage(id, replaceAfterDefault-time.Second, members[0])
-		f.wantReplicas(id, true, members...)
+		f.wantReplicas(id, true /* wantPresent */, members...)
 		f.damage(id, replaceAfterDefault, members...)
-		f.wantReplicas(id, true, members...)
+		f.wantReplicas(id, true /* wantPresent */, members...)
 		f.damage(id, replaceAfterDefault, members[:2]...)
-		f.wantReplicas(id, false, members[:2]...)
+		f.wantReplicas(id, false /* wantPresent */, members[:2]...)
 	}
-	f := probationFleet(t, 3)
+	f := probationFleet(t, 3 /* nodes */)
 	f.damage(2, replaceAfterDefault, f.members(2)[0])
 	if f.settleAndCountCopies() > 0 || len(f.notes.Warnings) > 0 {
 		t.Errorf("without a spare node, the members are %s and the warnings are %q; want no copy and no warning", membersText(f.members(2)), f.notes.Warnings)
 	}
 }
 
+// A group loses no replica unless an undamaged one remains.
 func TestNoReplicaLeavesUnlessAWholeOneStays(t *testing.T) {
 	for name, loseNode := range map[string]func(*fleet, raft.NodeID){
 		"surplus": func(*fleet, raft.NodeID) {},
@@ -80,23 +82,23 @@ func TestNoReplicaLeavesUnlessAWholeOneStays(t *testing.T) {
 		"down":    func(f *fleet, id raft.NodeID) { f.silence(replaceAfterDefault, isNode(id)) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := probationFleet(t, 4)
+			f := probationFleet(t, 4 /* nodes */)
 			members := f.members(2)
 			f.state.Policy.Replicas, f.state.Policy.Paused = 2, true
-			f.damage(2, 0, members[1:]...)
+			f.damage(2, 0 /* unrepaired */, members[1:]...)
 			if name == "surplus" {
-				f.damage(2, 0, members...)
+				f.damage(2, 0 /* unrepaired */, members...)
 			}
 			loseNode(f, members[0].Node)
-			f.wantReplicas(2, true, members...)
+			f.wantReplicas(2, true /* wantPresent */, members...)
 			if err := CheckLastIntactCopy(f.state, f.plannerInput(), members[0].Node); (err != nil) != (name == "down") {
 				t.Errorf("the check for removing the node returned %v, want a refusal only if the node is down", err)
 			}
-			f.damage(2, 0, members[:2]...)
+			f.damage(2, 0 /* unrepaired */, members[:2]...)
 			if err := CheckLastIntactCopy(f.state, f.plannerInput(), members[0].Node); err != nil {
 				t.Error(err)
 			}
-			f.wantReplicas(2, true, members[2])
+			f.wantReplicas(2, true /* wantPresent */, members[2])
 			if len(f.members(2)) != 2 {
 				t.Errorf("after a repair the members are %s", membersText(f.members(2)))
 			}
@@ -104,18 +106,19 @@ func TestNoReplicaLeavesUnlessAWholeOneStays(t *testing.T) {
 	}
 }
 
+// A shard moves only if both its source group and its target group have an undamaged replica.
 func TestNoMoveWithoutAWholeReplica(t *testing.T) {
 	for _, id := range []raft.GroupID{2, 3} {
-		f := probationFleet(t, 3)
+		f := probationFleet(t, 3 /* nodes */)
 		f.state.Policy.Paused = true
 		shard := f.state.ShardsOf(2)[0]
 		f.state.Shards[shard].Group = 3 // The config still assigns it to group 2.
-		f.damage(id, 0, f.members(id)...)
+		f.damage(id, 0 /* unrepaired */, f.members(id)...)
 		f.settle()
 		if f.state.Shards[shard].Group != 3 || len(f.notes.Warnings) != 1 {
 			t.Fatalf("the shard is in group %d, with the warnings %q", f.state.Shards[shard].Group, f.notes.Warnings)
 		}
-		f.damage(id, 0, f.members(id)[1:]...)
+		f.damage(id, 0 /* unrepaired */, f.members(id)[1:]...)
 		f.settle()
 		if f.state.Shards[shard].Group != 2 {
 			t.Error("the shard does not move, although a replica is whole")
@@ -123,9 +126,10 @@ func TestNoMoveWithoutAWholeReplica(t *testing.T) {
 	}
 }
 
-// A node can mark a replica as soon as it is prepared for level 5, but a decision of level 4 cannot record that.
+// A node can mark a replica as damaged as soon as the node is prepared for level 5. But the stored inputs of a decision
+// at level 4 cannot record damage, so the planner must ignore it.
 func TestThePlannerSeesNoDamageBelowLevel5(t *testing.T) {
-	f := probationFleet(t, 3)
+	f := probationFleet(t, 3 /* nodes */)
 	f.damage(2, time.Hour, f.members(2)[0])
 	observed, old := f.plannerInput(), *f.state
 	old.Level = 4

@@ -25,7 +25,7 @@ func (f *fleet) restart(id raft.NodeID, duration time.Duration) {
 func TestARollingRestartMovesNothing(t *testing.T) {
 	for nodes := 3; nodes <= 11; nodes++ {
 		for _, cores := range []uint64{2, 6} {
-			f := newFleet(t, autoGroups(128), 10*gb, machines(nodes, "abc", cores, 100*gb))
+			f := newFleet(t, autoGroups(128 /* shards */), 10*gb, machines(nodes, "abc", cores, 100*gb))
 			for _, n := range f.state.Nodes {
 				f.restart(n.ID, time.Minute)
 			}
@@ -37,7 +37,7 @@ func TestARollingRestartMovesNothing(t *testing.T) {
 }
 
 func TestClientsAreNotSentToARestartingNode(t *testing.T) {
-	f := newFleet(t, fixedGroups(6), gb, machines(3, "abc", 2, 100*gb))
+	f := newFleet(t, fixedGroups(6), gb, machines(3, "abc", 2 /* cores */, 100*gb))
 	f.silence(time.Minute, inZone("a"))
 	f.settle()
 	for _, g := range f.state.Map().Groups[1:] {
@@ -49,7 +49,7 @@ func TestClientsAreNotSentToARestartingNode(t *testing.T) {
 
 func TestOneLargerMachineMovesNothing(t *testing.T) {
 	for _, nodes := range []int{3, 6, 9} {
-		f := newFleet(t, autoGroups(1024), 10*gb, machines(nodes, "abc", 4, 100*gb))
+		f := newFleet(t, autoGroups(1024 /* shards */), 10*gb, machines(nodes, "abc", 4 /* cores */, 100*gb))
 		f.observed.Nodes[1].Cores = 64
 		if copies := f.settleAndCountCopies(); copies != 0 {
 			t.Errorf("%d nodes: the data was copied %.2f times", nodes, copies)
@@ -58,7 +58,7 @@ func TestOneLargerMachineMovesNothing(t *testing.T) {
 }
 
 func TestHalfACoreCountsAsHalf(t *testing.T) {
-	f := newFleet(t, fixedGroups(18), gb, machines(3, "abc", 2, 100*gb))
+	f := newFleet(t, fixedGroups(18), gb, machines(3, "abc", 2 /* cores */, 100*gb))
 	f.observed.Nodes[0].Millicores = 500
 	f.settle()
 	led := slices.DeleteFunc(slices.Clone(f.state.Groups), func(g Group) bool { return g.Preferred != 1 })
@@ -68,7 +68,7 @@ func TestHalfACoreCountsAsHalf(t *testing.T) {
 }
 
 func TestAMoveOnTheSameNodesNeedsRoom(t *testing.T) {
-	f := newFleet(t, Init{Shards: 16, Replicas: 3, Groups: 2}, 12*gb, machines(3, "abc", 2, 100*gb))
+	f := newFleet(t, Init{Shards: 16, Replicas: 3, Groups: 2}, 12*gb, machines(3, "abc", 2 /* cores */, 100*gb))
 	f.shardBytes[0] = 44 * gb
 	if err := f.order(OrderMove{Shard: 0, To: 3}); err == nil || !strings.Contains(err.Error(), "no room for shard 0") {
 		t.Fatalf("the order to move the large shard returned %v, want a refusal for lack of room", err)
@@ -87,7 +87,7 @@ func TestAMoveOnTheSameNodesNeedsRoom(t *testing.T) {
 }
 
 func TestMovesTakeTurnsForRoomWithoutAWarning(t *testing.T) {
-	f := newFleet(t, Init{Shards: 16, Replicas: 3, Groups: 2}, 75*gb, machines(3, "abc", 2, 100*gb))
+	f := newFleet(t, Init{Shards: 16, Replicas: 3, Groups: 2}, 75*gb, machines(3, "abc", 2 /* cores */, 100*gb))
 	f.mustOrder(RemoveGroup{Group: 2})
 	for f.step() && len(f.notes.Warnings) == 0 {
 	}
@@ -99,8 +99,8 @@ func TestMovesTakeTurnsForRoomWithoutAWarning(t *testing.T) {
 func TestAFullClusterCanGrow(t *testing.T) {
 	for _, shards := range []uint64{16, 256} {
 		for newNodes := 1; newNodes <= 3; newNodes++ {
-			f := newFleet(t, autoGroups(shards), 92*gb, machines(3, "a", 2, 100*gb))
-			f.join(machines(newNodes, "a", 2, 100*gb)...)
+			f := newFleet(t, autoGroups(shards), 92*gb, machines(3, "a", 2 /* cores */, 100*gb))
+			f.join(machines(newNodes, "a", 2 /* cores */, 100*gb)...)
 			f.settle()
 			f.checkDisks("afterwards")
 			if waiting := f.state.MovesToPlan(); waiting > 0 {

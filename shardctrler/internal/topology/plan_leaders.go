@@ -116,7 +116,8 @@ func (p *planner) leaderCandidates(g Group) (candidates []raft.NodeID) {
 	return p.bestLeaders(candidates)
 }
 
-// bestLeaders narrows nodes down to those that are not on probation, and then to those in the zone for leaders.
+// bestLeaders narrows nodes down to those that are not on probation, and then to those in the zone for leaders. It
+// skips a step that would leave no node.
 func (p *planner) bestLeaders(nodes []raft.NodeID) []raft.NodeID {
 	zone := p.state.Policy.LeaderZone
 	return goodNodesOrAll(goodNodesOrAll(nodes, p.isTrusted), func(id raft.NodeID) bool { return zone == "" || p.nodeUse(id).zone == zone })

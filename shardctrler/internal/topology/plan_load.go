@@ -142,7 +142,8 @@ type placedShard struct {
 // relief describes how the load of one overloaded group is reduced.
 type relief struct {
 	group raft.GroupID
-	// highestLoadAfter is the highest load among this group and those that have received its shards.
+	// meanLoad is the mean load of the groups that were not handled yet, and loadBefore is this group's load before its
+	// shards move. highestLoadAfter is the highest load among this group and those that have received its shards.
 	meanLoad, loadBefore, highestLoadAfter uint64
 	// hotShard is the shard that causes most of the group's load. Its load is 0 if there is none.
 	hotShard placedShard
@@ -182,7 +183,7 @@ func (b *loadBalance) balance(groups []raft.GroupID) {
 	slices.SortFunc(b.moved, func(a, b Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
 }
 
-// clone returns a copy of b for a tentative plan. The copy may move at least the given number of shards.
+// clone returns a copy of b for a tentative plan. The copy's movesLimit is raised to the given limit if that is higher.
 func (b *loadBalance) clone(limit int) *loadBalance {
 	return &loadBalance{loads: maps.Clone(b.loads), hottest: b.hottest, shards: slices.Clone(b.shards), moved: slices.Clone(b.moved), movesLimit: max(limit, b.movesLimit)}
 }
@@ -199,8 +200,7 @@ func (b *loadBalance) relieve(r *relief, targets []raft.GroupID) bool {
 	return float64(r.highestLoadAfter) <= (1-loadGain)*float64(r.loadBefore)
 }
 
-// evenOut moves the shards that even out the loads best, until the group has about the
-// mean.
+// evenOut moves the shards that even out the loads best, until the group has about the mean load.
 func (b *loadBalance) evenOut(r *relief, targets []raft.GroupID) {
 	for len(b.moved) < b.movesLimit && b.loads[r.group] > r.meanLoad {
 		to := b.idlest(targets)
@@ -221,7 +221,7 @@ func (b *loadBalance) evenOut(r *relief, targets []raft.GroupID) {
 	r.highestLoadAfter = max(r.highestLoadAfter, b.loads[r.group])
 }
 
-// isolate moves all shards of the group except the hot one, the heaviest first.
+// isolate moves the group's movable shards away from the hot one, those with the most load first.
 func (b *loadBalance) isolate(r *relief, targets []raft.GroupID) {
 	var neighbours []int
 	for i, s := range b.shards {

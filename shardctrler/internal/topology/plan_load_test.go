@@ -211,6 +211,7 @@ func TestLoadsThatMoveNothing(t *testing.T) {
 	for i, l := range lowLoads {
 		lowLoads[i] = ShardLoad{Shard: i, Reads: l.Reads / 10}
 	}
+	// The last field of a case says whether shards should move. Only the first case, the control, moves any.
 	for name, c := range map[string]struct {
 		loads   map[shardmap.ShardID]ShardLoad
 		distort func(*Observed)

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// planMoves starts moves of shards that are not in the group that the config assigns them to.
+// planMoves starts moves for the shards that one group serves and that the config assigns to another.
 func (p *planner) planMoves() {
 	s := p.state
 	if len(s.Configs) == 0 {

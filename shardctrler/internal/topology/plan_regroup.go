@@ -58,9 +58,9 @@ func (p *planner) demand() demand {
 	return d
 }
 
-// liveCores returns two sums over the live nodes. The second is all their cores. The first determines the number and
-// sizes of groups. From feature level 5 on, it counts the largest node like the second largest, so that one machine
-// cannot rearrange the cluster.
+// liveCores sums the cores of the live nodes. The result all is the plain sum. The result counted determines the number
+// and sizes of groups. From feature level 5 on, it credits the largest node with only as many cores as the second
+// largest has, so that one large machine does not make data move.
 func (p *planner) liveCores() (counted, all float64) {
 	largest, second := 0.0, 0.0
 	for _, s := range p.liveSites {
