@@ -14,7 +14,7 @@ import (
 // pendingBirths returns a cluster with two pending Birth operations.
 func pendingBirths(t *testing.T) *testCluster {
 	t.Helper()
-	r := newTestCluster(t, 3, 16, 3, 2)
+	r := newTestCluster(t, 3 /* nodes */, 16 /* shards */, 3 /* replicas */, 2 /* groups */)
 	r.apply(t, topology.Commit{Operations: topology.Plan(r.state, allUp(r.state))})
 	// End the growth of the config group, which is not under test.
 	for _, o := range r.state.Operations {
@@ -58,7 +58,7 @@ func (r *testCluster) input(reconciler *Reconciler, now time.Time, observed topo
 		if g.ID == raft.ConfigGroup {
 			in.Config = st
 		} else {
-			in.Reports[0].Groups = append(in.Reports[0].Groups, groupReport(st, true))
+			in.Reports[0].Groups = append(in.Reports[0].Groups, groupReport(st, true /* born */))
 		}
 	}
 	return in
@@ -145,7 +145,8 @@ func TestBackoffGrowsAndIsBounded(t *testing.T) {
 	}
 }
 
-func TestReconcilerObservesNewsOnly(t *testing.T) {
+// The reconciler records a group's membership only if its epoch is new and it is not in a joint phase.
+func TestReconcilerRecordsOnlyNewMemberships(t *testing.T) {
 	run := pendingBirths(t)
 	o := allUp(run.state)
 	r := NewReconciler()
@@ -166,7 +167,8 @@ func TestReconcilerObservesNewsOnly(t *testing.T) {
 	}
 }
 
-func TestTransferIsGivenUpAndHeld(t *testing.T) {
+// A leader transfer is given up after transferTimeout, and the next one is planned only after transferHold.
+func TestAFailedTransferIsGivenUpAndRetriedLater(t *testing.T) {
 	run := settledCluster(t)
 	g := run.state.Groups[1]
 	o := allUp(run.state)
@@ -177,14 +179,14 @@ func TestTransferIsGivenUpAndHeld(t *testing.T) {
 	}
 	r := NewReconciler()
 	now := time.UnixMilli(run.state.Time)
-	// A new leader is left alone. The same node in a new term counts as new too.
+	// No transfer is planned while the leader is new. The same node in a new term counts as new too.
 	if out := run.turn(r, now, o); len(out.Commands) != 0 {
 		t.Fatalf("with a new leader, got the commands %+v, want none", out.Commands)
 	}
 	now = now.Add(newLeaderGrace)
 	o.Groups[1].Term++
 	if out := run.turn(r, now, o); len(out.Commands) != 0 {
-		t.Fatalf("in a new term at once: %+v", out.Commands)
+		t.Fatalf("at the start of a new term, got the commands %+v, want none", out.Commands)
 	}
 	now = now.Add(newLeaderGrace)
 	out := run.turn(r, now, o)
@@ -210,7 +212,7 @@ func TestTransferIsGivenUpAndHeld(t *testing.T) {
 }
 
 func TestSendsAreBounded(t *testing.T) {
-	run := newTestCluster(t, 1, 256, 1, 200)
+	run := newTestCluster(t, 1 /* nodes */, 256 /* shards */, 1 /* replicas */, 200 /* groups */)
 	run.apply(t, topology.Commit{Operations: topology.Plan(run.state, allUp(run.state))})
 	run.apply(t, topology.Commit{Operations: topology.Plan(run.state, allUp(run.state))})
 	out := run.turn(NewReconciler(), time.Unix(1, 0), topology.Observed{})
@@ -230,7 +232,7 @@ func TestAnUncommittedMembershipIsNotReported(t *testing.T) {
 	for _, unsettled := range []bool{true, false} {
 		st := GroupStatus{Group: 2, IsLeader: true, Leader: raft.Member{Replica: 1, Node: 1}, Term: 1, Unsettled: unsettled,
 			Membership: raft.Membership{Epoch: 9, Voters: []raft.Member{{Replica: 1, Node: 1}}}}
-		observed := observedGroup(groupReport(st, true))
+		observed := observedGroup(groupReport(st, true /* born */))
 		if commands := topology.MembershipCommands(r.state, topology.Observed{Groups: []topology.ObservedGroup{observed}}); (len(commands) == 0) != unsettled {
 			t.Errorf("with unsettled = %v, got the commands %+v, want an Observe only for a committed membership", unsettled, commands)
 		}
@@ -239,7 +241,7 @@ func TestAnUncommittedMembershipIsNotReported(t *testing.T) {
 
 // The target of a move skips the comparison with the source only if the source may have been rolled back to before
 // the move. A source that has lost some other shard is still compared.
-func TestOnlyASourceInDoubtExcusesFromComparing(t *testing.T) {
+func TestAMoveSkipsTheComparisonOnlyIfItsSourceIsInDoubt(t *testing.T) {
 	for _, doubt := range []topology.Doubt{{Group: 2}, {Group: 2, Settled: true, Missing: []shardmap.ShardID{9}}, {Group: 3}} {
 		s := &topology.State{Doubts: []topology.Doubt{doubt}}
 		if lost := importRequest(s, topology.Move{ID: 1, From: 2, To: 4}).GetImportShard().GetSourceLost(); lost != (doubt.Group == 2 && !doubt.Settled) {

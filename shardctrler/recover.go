@@ -159,8 +159,8 @@ func isBeyondRepair(remaining []*flotillav1.LocalReplica) bool {
 	})
 }
 
-// hasHalted reports whether a group cannot be repaired, and at most one of its voters still applies entries.
-// The other voters have halted. They may be a majority that can elect a leader, but they cannot serve clients.
+// hasHalted reports whether a group is beyond repair and all its voters, or all but one, have halted. The halted
+// voters may be a majority that can elect a leader, but they cannot serve clients.
 func hasHalted(m *shardmap.Map, group raft.GroupID, reports []*flotillav1.NodeReport) bool {
 	var damaged []*flotillav1.DamagedReplica
 	for _, r := range reports {
@@ -198,8 +198,8 @@ func chooseReplica(remaining []*flotillav1.LocalReplica, c topology.RecoverGroup
 	return bestIntact, nil
 }
 
-// compareLogs orders replicas by their logs, as an election does: the greatest has the best log. It prefers voters, and
-// replicas that have lost no log entries.
+// compareLogs orders replicas so that the greatest has the best log. It prefers a replica that has lost no log entries,
+// then a voter, and then, as an election does, the later last term and the higher last index.
 func compareLogs(a, b *flotillav1.LocalReplica) int {
 	rank := func(l *flotillav1.LocalReplica) (rank int) {
 		if slices.Contains(l.GetVoters(), l.GetReplicaId()) {
@@ -214,8 +214,8 @@ func compareLogs(a, b *flotillav1.LocalReplica) int {
 		cmp.Compare(a.GetLastIndex(), b.GetLastIndex()))
 }
 
-// RebuildState writes a state of the config group that is derived from a shard map, as of an index of its log. It is for
-// the recovery of a config group of which no replica can be read.
+// RebuildState derives a state of the config group from a shard map, and writes it to b as the state at the given log
+// index. It is used to recover a config group that has no readable replica.
 func RebuildState(b *statestore.Batch, m *shardmap.Map, index raft.Index) error {
 	return topology.Rebuild(b, m, index, time.Now().UnixMilli())
 }

@@ -46,6 +46,8 @@ func TestWhatAGroupIsRecoveredFrom(t *testing.T) {
 	damagedAndIntact := func(lastIndex uint64) []*flotillav1.NodeReport {
 		return []*flotillav1.NodeReport{report(1, &localReplica{LastIndex: 10, Damaged: true}), report(2, &localReplica{LastIndex: lastIndex})}
 	}
+	// Each case ends with the node that the operator names, the node that should be chosen, and a part of the expected
+	// refusal. Node 0 means none.
 	for _, x := range []struct {
 		name        string
 		reports     []*flotillav1.NodeReport

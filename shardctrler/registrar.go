@@ -28,7 +28,8 @@ type registrar struct {
 	next int
 	// failures counts consecutive failures.
 	failures int
-	refusal  string
+	// refusal is the reason if the last attempt was definitely refused, and otherwise empty.
+	refusal string
 }
 
 // nextAddr returns the address to try now, or "" if none is known.
@@ -39,8 +40,8 @@ func (r *registrar) nextAddr(addrs []string) string {
 	return addrs[r.next%len(addrs)]
 }
 
-// recordFailure records a failed attempt and returns how long to wait before the next. Even a refusal is retried, though
-// slowly, because an operator may remove its cause.
+// recordFailure records a failed attempt and returns how long to wait before the next. It backs off only after each
+// round through all addresses. Even a refusal is retried, though slowly, because an operator may remove its cause.
 func (r *registrar) recordFailure(err error, addrCount int) time.Duration {
 	r.next++
 	r.failures++
@@ -97,7 +98,7 @@ func (c *Controller) register(ctx context.Context) {
 
 var errNoPeer = errors.New("no node of a cluster is known")
 
-// registerAddrs returns the addresses of nodes that may take the registration.
+// registerAddrs returns the addresses of nodes that may take the registration, or nil if this node has an identity.
 func (c *Controller) registerAddrs() []string {
 	if c.identity().Node != 0 {
 		return nil

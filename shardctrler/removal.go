@@ -11,7 +11,7 @@ import (
 )
 
 // checkRemoval refuses to remove a node that a group needs to elect a leader, and accepts all other requests.
-// The state machine only counts the nodes that are up. It does not know that some of their replicas have lost log
+// The state machine's own check merely counts the nodes that are up. It does not know that some replicas have lost log
 // entries and cannot vote. The node that is to be removed may then have the only copy of those entries, and a removed
 // node can never return.
 func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, observed topology.Observed, r *flotillav1.ChangeClusterRequest) error {

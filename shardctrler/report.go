@@ -90,7 +90,7 @@ func roleOf(m topology.ObservedMember, leader raft.ReplicaID) string {
 	return "follower"
 }
 
-// localReplica reports the replica of a group on its node.
+// localReplica describes the given node's own replica of a group.
 func localReplica(node raft.NodeID, st GroupStatus) *flotillav1.LocalReplica {
 	l := &flotillav1.LocalReplica{Group: uint64(st.Group), ReplicaId: uint64(st.Self), NodeId: uint64(node), Leads: st.IsLeader,
 		LastIndex: uint64(st.Last), LastTerm: uint64(st.LastTerm), Commit: uint64(st.Commit), Applied: uint64(st.Applied), Suspect: st.Suspect,

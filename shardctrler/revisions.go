@@ -23,8 +23,8 @@ const (
 	readyPauseFactor = 1000
 	readyPauseMax    = 10 * time.Second
 	// busyFor is how long after its last Raft activity a group is still examined for moves and transactions. It must
-	// cover two delays. A waiting move or transaction is first reported after one second, and from then on keeps the
-	// group in the set of busy groups. A size estimate is updated within five seconds of a write.
+	// cover two delays: one second until a waiting move or transaction is first reported, and five seconds until a size
+	// estimate reflects a write. A group stays busy for as long as it reports a move or transaction.
 	busyFor = 6 * time.Second
 	// fullScanEvery is how often all groups are asked for their load. Otherwise only the busy groups are asked. That
 	// misses stale reads, which cause load without any Raft activity.
@@ -130,7 +130,7 @@ func (v *revisionTracker) loads(shards Shards) (loads []*flotillav1.GroupLoad) {
 		if g.status == nil || id == raft.ConfigGroup {
 			continue
 		}
-		load := shards.Load(id, g.term, true)
+		load := shards.Load(id, g.term, true /* keys */)
 		g.hasLoad = len(load.GetShards()) > 0
 		if g.hasLoad {
 			loads = append(loads, load)
@@ -140,7 +140,8 @@ func (v *revisionTracker) loads(shards Shards) (loads []*flotillav1.GroupLoad) {
 	return loads
 }
 
-// freeIfUnused frees the memory if there was no call for a while. It does not wait for a call in progress.
+// freeIfUnused drops the tracked groups if nobody has asked for changes for revisionsRetention. It does nothing while
+// a call is in progress.
 func (v *revisionTracker) freeIfUnused() {
 	if !v.mu.TryLock() {
 		return
@@ -217,7 +218,8 @@ func (v *revisionTracker) updateSizes(shards Shards) {
 	}
 }
 
-// collectWaits collects the moves and transactions under way.
+// collectWaits collects the moves and the waiting transactions of the busy groups. It also removes the groups that are
+// no longer busy from that set.
 func (v *revisionTracker) collectWaits(shards Shards) {
 	v.moves, v.waits = nil, nil
 	txns, _ := shards.(TxnWaits)
@@ -279,11 +281,11 @@ func changesOf(host Host, wantAll bool) (c Changes, listsAll, complete bool) {
 	groups, tracksChanges := host.(GroupChanges)
 	if tracksChanges {
 		if !wantAll {
-			if c, ok := groups.Changes(false); ok {
+			if c, ok := groups.Changes(false /* all */); ok {
 				return c, false, true
 			}
 		}
-		if c, ok := groups.Changes(true); ok {
+		if c, ok := groups.Changes(true /* all */); ok {
 			return c, true, true
 		}
 	}

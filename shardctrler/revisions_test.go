@@ -116,7 +116,7 @@ func TestQuietGroupsCostNothing(t *testing.T) {
 			shown = len(nextReport().Loads) == 1
 		}
 		if !shown {
-			t.Error("a load that causes no steps is never shown")
+			t.Error("a load that causes no Raft activity is never shown")
 		}
 
 		time.Sleep(revisionsRetention)

@@ -117,7 +117,7 @@ func (c *Controller) Register(ctx context.Context, r *flotillav1.RegisterRequest
 	return forwardOrder(ctx, c, flotillav1.ClusterClient.Register, r, local)
 }
 
-// checkProtocol refuses a node with an incompatible release. It logs each refusal once.
+// checkProtocol refuses a node with an incompatible release. It does not log a repeated refusal of the same node again.
 func (c *Controller) checkProtocol(r *flotillav1.RegisterRequest) error {
 	name := fmt.Sprintf("node %.64s", r.Name)
 	err := protocol.Check(protocol.Node{Name: "the cluster", Range: c.options.Levels.Range()},
@@ -177,7 +177,7 @@ func identityOf(r *flotillav1.RegisterResponse) Identity {
 // GetMap returns this node's map, or the latest map of the config group if the request sets Linearizable.
 func (c *Controller) GetMap(ctx context.Context, r *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error) {
 	if !r.Linearizable {
-		if _, w := c.maps.encode(r.ChangesSince, false); w != nil {
+		if _, w := c.maps.encode(r.ChangesSince, false /* withUsers */); w != nil {
 			return w, nil
 		}
 		return nil, toStatus(c.noMap())
@@ -187,8 +187,8 @@ func (c *Controller) GetMap(ctx context.Context, r *flotillav1.GetMapRequest) (*
 	})
 }
 
-// WatchMap sends this node's map if its revision is higher than the requested one, and then each newer map, as
-// changes if the caller asks for that. It skips maps if they change faster than it can send.
+// WatchMap sends this node's map if its revision is higher than the requested one, and then each newer map. If the
+// request sets ChangesSince, it sends only the changes. It skips maps if they change faster than it can send.
 //
 // If the caller is another node's MapSource, it sets the request's field Origin. The stream then ends when this node's
 // replica of the config group is no longer up to date, because two nodes that watch each other would wait forever.

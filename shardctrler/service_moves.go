@@ -46,7 +46,7 @@ func (c *Controller) CancelMove(ctx context.Context, r *flotillav1.CancelMoveReq
 	return forwardOrder(ctx, c, flotillav1.ClusterClient.CancelMove, r, local)
 }
 
-// awaitCancel waits until a move is cancelled, or until it is too late.
+// awaitCancel waits until a move is cancelled. It returns an error if the move fails or hands off the shard instead.
 func (c *Controller) awaitCancel(ctx context.Context, id topology.OperationID) (*flotillav1.CancelMoveResponse, error) {
 	_, _, machine := c.parts()
 	for {

@@ -18,15 +18,15 @@ import (
 )
 
 // The reconciler marks a move without progress as stalled, and clears the mark when the move resumes.
-func TestMovesStallAndGoOn(t *testing.T) {
+func TestMovesStallAndResume(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		a := f.add("a", "z1")
 		f.add("b", "z2")
 		f.add("c", "z3")
-		mustInit(t, a, initRequest(16, 3, 4))
-		waitSettled(t, f, 5*time.Second, 3, 4, 16, 3)
+		mustInit(t, a, initRequest(16 /* shards */, 3 /* replicas */, 4 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 4 /* groups */, 16 /* shards */, 3 /* voters */)
 		f.mu.Lock()
 		f.stallMoves = true
 		f.mu.Unlock()
@@ -54,8 +54,8 @@ func TestAnOperatorMovesShards(t *testing.T) {
 		defer f.close()
 		a, b := f.add("a", "z1"), f.add("b", "z2")
 		f.add("c", "z3")
-		mustInit(t, a, initRequest(16, 3, 4))
-		waitSettled(t, f, 5*time.Second, 3, 4, 16, 3)
+		mustInit(t, a, initRequest(16 /* shards */, 3 /* replicas */, 4 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 4 /* groups */, 16 /* shards */, 3 /* voters */)
 		ctx := context.Background()
 		move := func(shard uint64) uint64 {
 			to := uint64(a.controller().Maps().Current().Shards[shard].Group)%4 + 2
@@ -140,8 +140,8 @@ func TestMovesSurviveTheControllersLeader(t *testing.T) {
 					a := f.add("a", "z1")
 					f.add("b", "z2")
 					c := f.add("c", "z3")
-					mustInit(t, a, initRequest(16, 3, 4))
-					waitSettled(t, f, 5*time.Second, 3, 4, 16, 3)
+					mustInit(t, a, initRequest(16 /* shards */, 3 /* replicas */, 4 /* groups */))
+					waitSettled(t, f, 5*time.Second, 3 /* nodes */, 4 /* groups */, 16 /* shards */, 3 /* voters */)
 					// Groups take shards only once they are born.
 					waitFor(t, "the config group to know that all groups are born", 5*time.Second, func() bool {
 						_, _, machine := c.controller().parts()
@@ -192,8 +192,8 @@ func TestAMoveWithoutRoomIsRefused(t *testing.T) {
 		a := f.add("a", "z1")
 		f.add("b", "z2")
 		f.add("c", "z3")
-		mustInit(t, a, initRequest(16, 3, 4))
-		waitSettled(t, f, 5*time.Second, 3, 4, 16, 3)
+		mustInit(t, a, initRequest(16 /* shards */, 3 /* replicas */, 4 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 4 /* groups */, 16 /* shards */, 3 /* voters */)
 		_, err := a.controller().MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: 0, ToGroup: 3})
 		if err == nil || !strings.Contains(err.Error(), "no room for shard 0") {
 			t.Errorf("MoveShard returned %v, want a refusal for lack of room", err)
@@ -202,6 +202,7 @@ func TestAMoveWithoutRoomIsRefused(t *testing.T) {
 }
 
 func TestAMoveThatCatchesUpIsNotStalled(t *testing.T) {
+	// The key is what the move reports that it waits for. The value says whether the move then counts as stalled.
 	for waitingFor, want := range map[string]bool{"": false, "group 2 to answer": true} {
 		a := &sendState{began: time.Unix(1000, 0)}
 		later := a.began.Add(2 * topology.StalledAfter)

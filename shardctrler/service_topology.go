@@ -28,7 +28,7 @@ func (c *Controller) ChangeCluster(ctx context.Context, r *flotillav1.ChangeClus
 	return forwardOrder(ctx, c, flotillav1.ClusterClient.ChangeCluster, r, local)
 }
 
-// dryRunChange predicts the effect of a change on the leader of the config group.
+// dryRunChange predicts the effect of a change. It runs on the leader of the config group.
 func (c *Controller) dryRunChange(ctx context.Context, r *flotillav1.ChangeClusterRequest) (
 	*flotillav1.ChangeClusterResponse, error) {
 	s, err := c.leaderState(ctx)
@@ -45,7 +45,7 @@ func (c *Controller) dryRunChange(ctx context.Context, r *flotillav1.ChangeClust
 	return dryRunResponse(ctx, s, observed, r)
 }
 
-// changeCluster applies a change on the leader of the config group.
+// changeCluster applies a change. It runs on the leader of the config group.
 func (c *Controller) changeCluster(ctx context.Context, r *flotillav1.ChangeClusterRequest) (
 	*flotillav1.ChangeClusterResponse, error) {
 	buildCommand := func(s *topology.State) (topology.Command, error) {

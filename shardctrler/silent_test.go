@@ -17,8 +17,8 @@ func TestOrdersSeeCrashedNodes(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		nodes := []*fakeNode{f.add("anna", ""), f.add("bert", ""), f.add("carl", ""), f.add("dora", "")}
-		mustInit(t, nodes[0], initRequest(16, 3, 4))
-		waitSettled(t, f, 5*time.Second, 4, 4, 16, 3)
+		mustInit(t, nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 4 /* groups */))
+		waitSettled(t, f, 5*time.Second, 4 /* nodes */, 4 /* groups */, 16 /* shards */, 3 /* voters */)
 		victim := nodes[3]
 		id := uint64(victim.controller().self())
 		victim.crash()

@@ -25,7 +25,7 @@ func smallMap(revision uint64, generation shardmap.Generation) *shardmap.Map {
 		Nodes:  []shardmap.Node{{ID: 1, Name: "a", Addr: "a:1"}}}
 }
 
-func TestSourceTakesWhatIsNewer(t *testing.T) {
+func TestAMapSourceAcceptsOnlyNewerMaps(t *testing.T) {
 	s := newMapSource(nil, slog.New(slog.DiscardHandler))
 	if s.offer(smallMap(1, 1)) {
 		t.Error("a map was accepted before the cluster was known")
@@ -67,9 +67,10 @@ func TestSourceTakesWhatIsNewer(t *testing.T) {
 // often for a large map.
 func TestTheMapIsSavedSparingly(t *testing.T) {
 	saves := 0
-	// Each step changes the map, lets time pass, and checks the total number of saves.
 	s := mapSaver{save: func([]byte) error { saves++; return nil }}
 	now, m := time.Unix(1_000, 0), smallMap(1, 1)
+	// step changes the map, lets time pass, and checks the total number of saves, which is its last argument. It
+	// returns the time until the next save is due. The saver runs on node 1.
 	step := func(what string, change func(*shardmap.Map), elapsed time.Duration, want int) (wait time.Duration) {
 		t.Helper()
 		if change != nil {
@@ -148,8 +149,8 @@ func TestNodesGetChanges(t *testing.T) {
 		a := f.add("a", "")
 		b := f.add("b", "")
 		f.add("c", "")
-		mustInit(t, a, initRequest(64, 3, 2))
-		waitSettled(t, f, 5*time.Second, 3, 2, 64, 3)
+		mustInit(t, a, initRequest(64 /* shards */, 3 /* replicas */, 2 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 2 /* groups */, 64 /* shards */, 3 /* voters */)
 		first := a.controller().maps.version()
 		var shards, streams atomic.Int64
 		s := newMapSource(countingView{nodeView: b.controller(), shards: &shards, streams: &streams}, slog.New(slog.DiscardHandler))
@@ -164,7 +165,7 @@ func TestNodesGetChanges(t *testing.T) {
 		// Act as if gossip had announced the next map.
 		s.Refresh(s.Current().Revision)
 		f.add("d", "")
-		waitSettled(t, f, 5*time.Second, 4, 2, 64, 3)
+		waitSettled(t, f, 5*time.Second, 4 /* nodes */, 2 /* groups */, 64 /* shards */, 3 /* voters */)
 		time.Sleep(time.Second)
 		if streams.Load() != 1 {
 			t.Errorf("the node has opened %d streams, although the first brought what it wanted", streams.Load())
@@ -187,10 +188,10 @@ func TestOnlyOriginsServeOtherSources(t *testing.T) {
 		a := f.add("a", "")
 		f.add("b", "")
 		f.add("c", "")
-		mustInit(t, a, initRequest(16, 3, 2))
-		waitSettled(t, f, 5*time.Second, 3, 2, 16, 3)
+		mustInit(t, a, initRequest(16 /* shards */, 3 /* replicas */, 2 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 2 /* groups */, 16 /* shards */, 3 /* voters */)
 		d := f.add("d", "")
-		waitSettled(t, f, 5*time.Second, 4, 2, 16, 3)
+		waitSettled(t, f, 5*time.Second, 4 /* nodes */, 2 /* groups */, 16 /* shards */, 3 /* voters */)
 		conn, err := a.dial(d.addr)
 		if err != nil {
 			t.Fatal(err)
@@ -224,11 +225,11 @@ func TestFrequentRefreshesDoNotDelayTheMap(t *testing.T) {
 		f.latency = 20 * time.Millisecond
 		defer f.close()
 		nodes := []*fakeNode{f.add("a", ""), f.add("b", ""), f.add("c", "")}
-		mustInit(t, nodes[0], initRequest(16, 3, 2))
-		waitSettled(t, f, 5*time.Second, 3, 2, 16, 3)
+		mustInit(t, nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 2 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 2 /* groups */, 16 /* shards */, 3 /* voters */)
 		// Node d has no replica of the config group.
 		d := f.add("d", "")
-		waitSettled(t, f, 5*time.Second, 4, 2, 16, 3)
+		waitSettled(t, f, 5*time.Second, 4 /* nodes */, 2 /* groups */, 16 /* shards */, 3 /* voters */)
 		maps := d.controller().Maps()
 		ctx, stop := context.WithCancel(context.Background())
 		var refresher sync.WaitGroup
@@ -286,14 +287,14 @@ func TestInitTwiceAtOnce(t *testing.T) {
 	})
 }
 
-// A report is ignored if another node responds at the expected address.
+// A report is ignored if it comes from another node than the one that was expected at that address.
 func TestReportOfAnotherNode(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		nodes := []*fakeNode{f.add("a", ""), f.add("b", ""), f.add("c", "")}
-		mustInit(t, nodes[0], initRequest(16, 3, 2))
-		waitSettled(t, f, 5*time.Second, 3, 2, 16, 3)
+		mustInit(t, nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 2 /* groups */))
+		waitSettled(t, f, 5*time.Second, 3 /* nodes */, 2 /* groups */, 16 /* shards */, 3 /* voters */)
 		nodes[1].crash()
 		f.mu.Lock()
 		f.nodes["b:7000"] = nodes[2]
@@ -311,7 +312,8 @@ func TestReportOfAnotherNode(t *testing.T) {
 	})
 }
 
-// loneView is the view of a node that knows no other node. Its replica becomes fresh without a signal.
+// loneView is the view of a node that knows no other node. Its replica of the config group becomes fresh at freshAt,
+// and nothing notifies the MapSource of that.
 type loneView struct {
 	nodeView
 	machine *Machine
@@ -328,8 +330,8 @@ func TestALoneNodeSoonFindsItsMap(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		a := f.add("a", "")
-		mustInit(t, a, initRequest(64, 1, 1))
-		waitSettled(t, f, 5*time.Second, 1, 1, 64, 1)
+		mustInit(t, a, initRequest(64 /* shards */, 1 /* replicas */, 1 /* groups */))
+		waitSettled(t, f, 5*time.Second, 1 /* nodes */, 1 /* groups */, 64 /* shards */, 1 /* voters */)
 		machine, _ := a.controller().local()
 		s := newMapSource(loneView{machine: machine, freshAt: time.Now().Add(time.Millisecond)}, slog.New(slog.DiscardHandler))
 		s.setCluster(machine.Map().ClusterID)

@@ -59,10 +59,10 @@ func allUp(s *topology.State) topology.Observed {
 	return o
 }
 
-// settledCluster returns a cluster of four nodes and four groups in which nothing is left to plan.
+// settledCluster returns a cluster of four nodes and four data groups in which nothing is left to plan.
 func settledCluster(t testing.TB) *testCluster {
 	t.Helper()
-	r := newTestCluster(t, 4, 512, 3, 4)
+	r := newTestCluster(t, 4 /* nodes */, 512 /* shards */, 3 /* replicas */, 4 /* groups */)
 	for range 10 {
 		planned := topology.Plan(r.state, allUp(r.state))
 		if len(planned) == 0 {

@@ -20,7 +20,7 @@ import (
 // These timeouts limit the wait for a node's report. A late report is ignored.
 const (
 	statusTimeout = 500 * time.Millisecond
-	// busyTimeout applies while the node responds to pings. Otherwise the busiest nodes would look dead to
+	// busyTimeout applies instead while the node responds to pings. Without it, the busiest nodes would look dead to
 	// operators, and the planner would not see the groups that most need relief.
 	busyTimeout = 4 * time.Second
 )
@@ -87,8 +87,8 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	}
 	report.Absences = c.absences()
 	if _, _, machine := c.parts(); machine != nil {
-		// Receivers use this field only below feature level 4. The number of replicas cannot change there, so even an
-		// outdated state has the right value.
+		// Receivers use this field only below feature level 4. At those levels the number of replicas cannot change, so
+		// even an outdated state has the right value.
 		report.GroupReplicas = uint32(machine.State().Policy.Replicas)
 	}
 	if c.stopping.Load() {
@@ -140,8 +140,8 @@ func (c *Controller) isHeard(node raft.NodeID) bool {
 }
 
 // reportContext returns a context that ends after statusTimeout. As long as isHeard returns true, the context is
-// extended up to busyTimeout, or to half of the caller's remaining time, whichever is shorter. The caller prefers an
-// incomplete response to none.
+// extended up to busyTimeout, or to half of the caller's remaining time, whichever is shorter. The other half lets the
+// caller respond without the late reports, which is better than no response.
 func reportContext(ctx context.Context, isHeard func() bool) (context.Context, context.CancelFunc) {
 	limit := busyTimeout
 	if deadline, ok := ctx.Deadline(); ok {
@@ -343,7 +343,7 @@ func nodeStatus(n shardmap.Node, r *flotillav1.NodeReport) *flotillav1.NodeStatu
 		Protocol: max(protocol.Lowest, r.Protocol), Level: max(protocol.Lowest, r.Level), DiskFree: r.DiskFree, DiskTotal: r.DiskTotal, Cores: r.Cores}
 }
 
-// addAbsences sets the time since which each unresponsive node has been down.
+// addAbsences sets, for each unresponsive node, since when it has been down and when its replicas will be replaced.
 func addAbsences(nodes []*flotillav1.NodeStatus, reports []nodeResponse) {
 	for _, r := range reports {
 		for _, a := range r.report.GetAbsences() {
@@ -356,7 +356,7 @@ func addAbsences(nodes []*flotillav1.NodeStatus, reports []nodeResponse) {
 	}
 }
 
-// groupStatuses returns the status of each group in the map. If several leaders report a group, the highest term
+// groupStatuses returns the status of each group in the map. If several nodes claim to lead a group, the highest term
 // wins. A group without a report is described from the map.
 func groupStatuses(m *shardmap.Map, reports []nodeResponse) []*flotillav1.GroupStatus {
 	byGroup := make(map[uint64]*flotillav1.GroupStatus)
@@ -395,7 +395,7 @@ func statusFromMap(g *shardmap.Group) *flotillav1.GroupStatus {
 	s := &flotillav1.GroupStatus{Id: uint64(g.ID), Term: -1, Epoch: g.Epoch}
 	for _, member := range g.Members {
 		s.Replicas = append(s.Replicas, &flotillav1.ReplicaStatus{ReplicaId: uint64(member.Replica), NodeId: uint64(member.Node),
-			Role: roleOf(topology.ObservedMember{Member: member}, 0), MatchLag: -1})
+			Role: roleOf(topology.ObservedMember{Member: member}, 0 /* leader */), MatchLag: -1})
 	}
 	return s
 }
@@ -501,7 +501,7 @@ func shardStatuses(m *shardmap.Map, reports []nodeResponse) []*flotillav1.ShardS
 // else from a node that responds in time.
 func (c *Controller) movesUnderWay(ctx context.Context, reports []nodeResponse) []*flotillav1.Move {
 	if machine, fresh := c.local(); fresh {
-		return movesToWire(machine.State(), reports, true)
+		return movesToWire(machine.State(), reports, true /* activeOnly */)
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()

@@ -13,7 +13,13 @@ func TestTxnWaitsComeFromPresentLeaders(t *testing.T) {
 		return &flotillav1.NodeReport{TxnWaits: []*flotillav1.TxnWait{{Group: group, ForGroup: 2, Count: count}}}
 	}
 	groups := []*flotillav1.GroupStatus{{Id: 3, LeaderNode: 2}, {Id: 4}, {Id: 5, LeaderNode: 3}}
-	waits := txnWaits(groups, []nodeResponse{{1, waitReport(3, 10)}, {3, waitReport(5, 30)}, {2, waitReport(3, 20)}, {4, waitReport(4, 40)}, {5, nil}})
+	waits := txnWaits(groups, []nodeResponse{
+		{node: 1, report: waitReport(3, 10)},
+		{node: 3, report: waitReport(5, 30)},
+		{node: 2, report: waitReport(3, 20)},
+		{node: 4, report: waitReport(4, 40)},
+		{node: 5},
+	})
 	if len(waits) != 2 || waits[0].Count != 20 || waits[1].Count != 30 {
 		t.Errorf("got the waits %v, want only those of the present leaders, with the counts 20 and 30", waits)
 	}

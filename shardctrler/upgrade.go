@@ -24,7 +24,7 @@ import (
 //
 //  1. The leader of the config group asks every member which levels it supports. If one does not respond or is
 //     too old, nothing changes.
-//  2. Every member prepares its files, which means that it marks them with the new level. The leader's node is
+//  2. Every member prepares its files, which means that it marks them with the new level. The leader's node does so
 //     first. From then on, older builds refuse to open the files.
 //  3. The config group commits the level, unless another node has joined since step 1.
 //  4. The leaders of the groups see the level in the shard map, and commit it to their logs.
@@ -72,7 +72,7 @@ func (u upgradesServer) Upgrade(ctx context.Context, r *flotillav1.UpgradeReques
 	c := u.controller
 	answer, err := forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.UpgradeStatus, error) {
 		if r.Finish {
-			return c.finishUpgrade(ctx, 0, fmt.Sprintf("an operator at node %d", c.self()))
+			return c.finishUpgrade(ctx, 0 /* targetLevel */, fmt.Sprintf("an operator at node %d", c.self()))
 		}
 		return c.upgradeStatus(ctx)
 	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.UpgradeStatus, error) {
@@ -146,8 +146,8 @@ type LevelAnswer struct {
 
 // RaiseClusterLevel raises the cluster's feature level to targetLevel. If that is 0, it uses the highest level that any
 // node supports. If a node blocks the upgrade, the level stays unchanged, and the returned status names the node.
-// Otherwise the returned state has the new level. The initiator says who asked for the upgrade, and appears in the
-// event.
+// The returned state is nil in that case, and otherwise has the new level. The initiator says who asked for the
+// upgrade, and appears in the raise-level event.
 func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, targetLevel uint32, initiator string) (answer *flotillav1.UpgradeStatus, s *State, err error) {
 	for {
 		s, err = steps.LatestState(ctx)
@@ -254,9 +254,9 @@ func releaseOf(registered string) string {
 	return protocol.Release(protocol.Lowest)
 }
 
-// survey asks all members which levels they support.
+// survey asks all members which levels they support, and sets targetLevel to the highest level that any of them supports.
 func survey(ctx context.Context, levels *levelSurvey, steps UpgradeSteps) *levelSurvey {
-	levels.ask(ctx, steps, 0)
+	levels.ask(ctx, steps, 0 /* level */)
 	levels.targetLevel = levels.level
 	for _, n := range levels.nodes {
 		levels.targetLevel = max(levels.targetLevel, n.response.GetHighest())
@@ -264,7 +264,8 @@ func survey(ctx context.Context, levels *levelSurvey, steps UpgradeSteps) *level
 	return levels
 }
 
-// ask asks all members, and keeps the last response of each.
+// ask asks all members for their levels, and has them prepare for the given level unless it is 0. A member whose call
+// fails keeps its previous response.
 func (s *levelSurvey) ask(ctx context.Context, steps UpgradeSteps, level uint32) {
 	for i, a := range steps.AskLevels(ctx, s.ids(), level) {
 		s.nodes[i].err = a.Err

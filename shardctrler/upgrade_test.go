@@ -43,7 +43,7 @@ func startRolling(t *testing.T, n int) *rollingUpgrade {
 		name := string(rune('a' + i))
 		r.nodes = append(r.nodes, r.addRelease(name, "", protocol.Lowest))
 		if i == 0 {
-			mustInit(t, r.nodes[0], initRequest(16, 3, 2))
+			mustInit(t, r.nodes[0], initRequest(16 /* shards */, 3 /* replicas */, 2 /* groups */))
 		}
 		waitFor(t, name+" registered", 5*time.Second, func() bool { _, ok := r.nodes[i].controller().Identity(); return ok })
 	}
@@ -63,7 +63,7 @@ func (r *rollingUpgrade) restartUpgraded(nodes ...*fakeNode) {
 		r.awaitLeaders()
 	}
 	waitFor(r.t, "connections to all nodes", time.Minute, func() bool {
-		for _, n := range r.upgrade(nodes[0], false).Nodes {
+		for _, n := range r.upgrade(nodes[0], false /* finish */).Nodes {
 			if n.Highest == 0 && r.isAlive(raft.NodeID(n.NodeId)) {
 				return false
 			}
@@ -110,18 +110,19 @@ func (r *rollingUpgrade) upgrade(n *fakeNode, finish bool) *flotillav1.UpgradeSt
 // first get the new map.
 func (r *rollingUpgrade) finish(n *fakeNode) *flotillav1.UpgradeStatus {
 	r.t.Helper()
-	s := r.upgrade(n, true)
+	s := r.upgrade(n, true /* finish */)
 	waitFor(r.t, "the level in all groups that are not held back", 10*time.Second, func() bool {
 		if !slices.ContainsFunc(s.Groups, func(g *flotillav1.GroupLevel) bool { return raft.GroupID(g.Group) != r.heldBackGroup }) {
 			return true
 		}
-		s = r.upgrade(n, false)
+		s = r.upgrade(n, false /* finish */)
 		return false
 	})
 	return s
 }
 
-// checkLevels checks the level of the cluster, and which level the nodes' files are prepared for.
+// checkLevels checks the level of the cluster. Each further argument is the level that one node's files must be
+// prepared for, in the order of the nodes.
 func (r *rollingUpgrade) checkLevels(cluster uint32, prepared ...uint32) {
 	r.t.Helper()
 	if got := r.leader().controller().machine.State().FeatureLevel(); got != cluster {
@@ -175,7 +176,7 @@ func TestFinishUpgrade(t *testing.T) {
 		defer r.close()
 		r.restartUpgraded(r.nodes...)
 		for _, n := range r.nodes {
-			if s := r.upgrade(n, false); s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 0 || len(s.Nodes) != 3 || s.Nodes[2].Highest != topLevel || s.Nodes[2].Prepared != 1 {
+			if s := r.upgrade(n, false /* finish */); s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 0 || len(s.Nodes) != 3 || s.Nodes[2].Highest != topLevel || s.Nodes[2].Prepared != 1 {
 				t.Errorf("before the upgrade is finished, %s reports %v, want level 1 and nothing that blocks the highest level", n.reg.Name, s)
 			}
 		}
@@ -236,7 +237,7 @@ func TestUnresponsiveOrOldMembersBlockTheUpgrade(t *testing.T) {
 		if _, err := r.leader().controller().propose(context.Background(), topology.RemoveNode{Node: 5}); err != nil {
 			t.Fatal(err)
 		}
-		if s := r.upgrade(r.nodes[0], true); s.Level != topLevel {
+		if s := r.upgrade(r.nodes[0], true /* finish */); s.Level != topLevel {
 			t.Errorf("with node 5 removed, the status is %v, want the highest level", s)
 		}
 		r.checkLevels(topLevel, topLevel, topLevel, topLevel, topLevel, 1)
@@ -274,7 +275,7 @@ func TestOldLeader(t *testing.T) {
 
 // The leader crashes at each step of an upgrade. The next leader completes the upgrade if any node is prepared.
 // Otherwise nothing has changed.
-func TestFinishIsBrokenOff(t *testing.T) {
+func TestTheLeaderCrashesDuringAnUpgrade(t *testing.T) {
 	for _, crashPoint := range []string{"own files", "files of another node", "before the commit", "after the commit"} {
 		t.Run(crashPoint, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
@@ -334,7 +335,8 @@ func TestPreparedNodeIsEnough(t *testing.T) {
 	})
 }
 
-// A node joins after the members were asked for their levels.
+// A node joins after the members were asked for their levels. It is upgraded with them, or blocks the upgrade if it is
+// too old.
 func TestJoinWhileFinishing(t *testing.T) {
 	for _, release := range []uint32{protocol.Lowest, protocol.Highest} {
 		t.Run(fmt.Sprint("release ", release), func(t *testing.T) {
@@ -351,7 +353,7 @@ func TestJoinWhileFinishing(t *testing.T) {
 					return nil
 				})
 				r.mu.Unlock()
-				s := r.upgrade(follower, true)
+				s := r.upgrade(follower, true /* finish */)
 				if release == protocol.Highest {
 					if s.Level != topLevel || len(s.Nodes) != 4 {
 						t.Errorf("after a node of this release has joined, the status is %v, want the highest level and 4 nodes", s)
@@ -398,7 +400,7 @@ func TestNewClusterBeginsWithTheCommonLevel(t *testing.T) {
 				r := &rollingUpgrade{fakeCluster: newFakeCluster(t), t: t}
 				defer r.close()
 				r.nodes = append(r.nodes, r.add("a", ""), r.addRelease("b", "", oldest))
-				mustInit(t, r.nodes[0], initRequest(16, 1, 1))
+				mustInit(t, r.nodes[0], initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */))
 				waitFor(t, "b registered", time.Minute, func() bool { _, ok := r.nodes[1].controller().Identity(); return ok })
 				r.checkLevels(oldest, oldest, oldest)
 				lateNode := r.addRelease("late", "", protocol.Lowest)
@@ -436,7 +438,7 @@ func TestOnlyMembersArePrepared(t *testing.T) {
 		r.mu.Lock()
 		n.onPrepare = firstTimeOnly(func() error { return errors.New("disk full") })
 		r.mu.Unlock()
-		if _, err := n.controller().Init(t.Context(), initRequest(16, 1, 1)); err == nil || !strings.Contains(err.Error(), "disk full") {
+		if _, err := n.controller().Init(t.Context(), initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */)); err == nil || !strings.Contains(err.Error(), "disk full") {
 			t.Errorf("Init returned %v, want the error of the full disk", err)
 		}
 		n.crash()
@@ -445,7 +447,7 @@ func TestOnlyMembersArePrepared(t *testing.T) {
 		}
 		n.start()
 		r.awaitLeaders()
-		mustInit(t, n, initRequest(16, 1, 1))
+		mustInit(t, n, initRequest(16 /* shards */, 1 /* replicas */, 1 /* groups */))
 		r.checkLevels(1, 1)
 	})
 }
@@ -467,7 +469,7 @@ func TestPrepareLevelIsForOneNode(t *testing.T) {
 	})
 }
 
-// Gossip still lists the address of each node's earlier process.
+// An upgrade can be finished while gossip still lists the address of each node's earlier process.
 func TestFinishWithAnOutdatedAddress(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 3)

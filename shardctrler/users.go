@@ -41,7 +41,8 @@ func (c *Controller) UsersRevision(ctx context.Context, r *flotillav1.GetUsersRe
 }
 
 const (
-	// The method awaitUsers asks for a newer map after mapWait, and gives up after mapWaitMax.
+	// The users arrive with the shard map. So the method awaitUsers asks for a newer map after mapWait. It gives up
+	// after mapWaitMax.
 	mapWait    = 100 * time.Millisecond
 	mapWaitMax = 2 * time.Second
 )
@@ -85,7 +86,7 @@ func (c *Controller) checkUsers(ctx context.Context, limit time.Duration) bool {
 	return false
 }
 
-// rightsTimeout returns the setting of that name, 0 if it is off.
+// rightsTimeout returns the setting rights-timeout, or 0 if it is off.
 func (c *Controller) rightsTimeout() time.Duration {
 	if m := c.maps.users.Map(); m != nil {
 		return m.RightsTimeout
@@ -93,8 +94,8 @@ func (c *Controller) rightsTimeout() time.Duration {
 	return 0
 }
 
-// followUsers admits the node's clients once the node has the latest users. It refuses users with limited rights
-// whenever the last successful check is older than rights-timeout.
+// followUsers admits the node's clients once the node has the latest users, or after usersWaitMax. From then on, it
+// refuses users with limited rights whenever the last successful check is older than rights-timeout.
 func (c *Controller) followUsers(ctx context.Context) {
 	// checkedAt is the last time at which the node's users were known to be up to date.
 	checkedAt := time.Now()

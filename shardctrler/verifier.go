@@ -23,9 +23,10 @@ type Checker interface {
 	// CheckFiles reads the files of a group's replica, or all files if the group is 0. It calls progress from one
 	// goroutine at a time.
 	CheckFiles(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (*flotillav1.CheckProgress, error)
-	// CompareRange compares a bounded range of the replicas of a group that this node leads.
+	// CompareRange compares the replicas of a group that this node leads, over one key range of limited size.
 	CompareRange(ctx context.Context, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error)
-	// Checks is called for each node report, so it must not wait for the disk.
+	// Checks returns the state of this node's checks. It is called for each node report, so it must not wait for the
+	// disk.
 	Checks() *flotillav1.NodeChecks
 	// NoteLoss reports data that cannot be repaired. It is called repeatedly at the leader of the config group, as long
 	// as a group cannot be repaired.

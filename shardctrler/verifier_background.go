@@ -17,8 +17,8 @@ const (
 	// The background comparison handles rangesAtOnce key ranges at a time, plus one for every nodesPerRange nodes.
 	rangesAtOnce  = 2
 	nodesPerRange = 8
-	// Progress is saved savesPerPeriod times within the period of the setting verify-every, and at least once in
-	// saveEveryMax.
+	// Progress is saved savesPerPeriod times within the period of the setting verify-every, but the interval between
+	// saves never exceeds saveEveryMax.
 	savesPerPeriod = 60
 	saveEveryMax   = time.Minute
 	// After a node starts, it waits for warmUpSaves save intervals before it compares anything. Groups that are
@@ -42,7 +42,8 @@ func (c *Controller) compareInBackground(ctx context.Context) {
 	}
 }
 
-// compareWhileLeading follows a schedule until the leadership ends or the period changes.
+// compareWhileLeading follows a schedule until the leadership ends or the setting verify-every changes. startedAt is
+// when the node started.
 func (c *Controller) compareWhileLeading(ctx context.Context, lead configLeadership, startedAt time.Time) {
 	var calls sync.WaitGroup
 	defer calls.Wait()

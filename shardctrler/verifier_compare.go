@@ -16,7 +16,7 @@ const (
 	// rangeTimeout bounds the comparison of one key range at one node.
 	rangeTimeout = time.Minute
 	// A comparison that an operator has started retries a range for up to rangeRetryMax, which outlasts an
-	// election.
+	// election. It waits for rangePause between the attempts.
 	rangeRetryMax = 5 * time.Second
 	rangePause    = 250 * time.Millisecond
 )
@@ -45,7 +45,8 @@ func isDamage(v *flotillav1.ReplicaVerdict) bool {
 }
 
 // combine combines the verdicts of the ranges so far with those of the next one. Each replica keeps its worst
-// verdict. A replica that has left the group is dropped unless it was damaged.
+// verdict. A replica that has left the group is dropped unless it was damaged. One that has joined counts as not
+// checked unless it is damaged.
 func (all verdicts) combine(next verdicts) (combined verdicts) {
 	if len(all) == 0 {
 		return next
@@ -96,8 +97,8 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 	return stream.Send(result)
 }
 
-// compareWithRetries retries a range while the group has no leader, or while a replica that was equal so far could
-// not be checked.
+// compareWithRetries compares a range. For up to rangeRetryMax, it retries while the group has no leader, or while a
+// replica that was equal so far cannot be checked. It does not retry the first range, or a range that shows damage.
 func (c *Controller) compareWithRetries(ctx context.Context, r *flotillav1.CompareRangeRequest, earlierVerdicts verdicts) (*flotillav1.CompareRangeResponse, error) {
 	isWorthWaitingFor := func(v *flotillav1.ReplicaVerdict) bool {
 		return v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && earlierVerdicts.forNode(v.NodeId).GetKind() == flotillav1.ReplicaVerdict_EQUAL
@@ -148,8 +149,9 @@ func (c *Controller) compareRange(ctx context.Context, r *flotillav1.CompareRang
 }
 
 // needsOperator reports whether the comparison of a range has found a dispute that cannot wait. In a dispute,
-// replicas differ and no majority of them agrees. A dispute cannot wait if it blocks a copy. It also cannot wait if all
-// replicas were checked, because no unchecked replica is left that could form a majority.
+// replicas differ and no majority of them agrees. A dispute cannot wait if a replica needs a full copy, because it gets
+// none during a dispute. It also cannot wait if all replicas were checked, because then no further replica can break
+// the tie.
 func needsOperator(response *flotillav1.CompareRangeResponse) bool {
 	all := verdicts(response.Verdicts)
 	return all.has(flotillav1.ReplicaVerdict_DISPUTED) && (response.NeedsCopy || !all.has(flotillav1.ReplicaVerdict_NOT_CHECKED))

@@ -16,8 +16,8 @@ const (
 	// setting verify-every). The rest is a reserve for outages and wrong estimates.
 	passesPerPeriod = 3
 	// passesPerReport and savedKeyMax limit the size of the log entry that saves the progress: its number of passes,
-	// and the bytes of the key at which each continues. A longer key is truncated, so the pass compares some records
-	// again.
+	// and the bytes of the key at which each continues. A longer key is truncated, so the next leader compares some
+	// records again.
 	passesPerReport = 256
 	savedKeyMax     = 1024
 	// clockSkewMax is how far a recorded time may lie in the future before it counts as wrong.
@@ -126,7 +126,8 @@ func (s *schedule) group(record topology.Comparison, clusterMs int64) *scheduled
 	return g
 }
 
-// untilStale returns how long the last complete pass of a group stays recent enough.
+// untilStale returns the time until the last complete pass of a group is older than the period. It returns 0 if there
+// is no such pass, if its time lies in the future, or if the group has a dispute.
 func (s *schedule) untilStale(record topology.Comparison, clusterMs int64) time.Duration {
 	age := clusterMs - record.Verified
 	if record.Verified == 0 || record.Disputed != 0 || age < -clockSkewMax.Milliseconds() {

@@ -21,7 +21,7 @@ const (
 	rangeBytes = 16 << 20
 )
 
-// scheduleWorld follows a schedule over groups that have the same number of ranges.
+// scheduleWorld simulates the background comparison of some groups, which all have the same number of key ranges.
 type scheduleWorld struct {
 	state  *topology.State
 	now    time.Time
@@ -105,7 +105,7 @@ func TestAPassOver100GiBSurvivesDailyRestarts(t *testing.T) {
 }
 
 func TestIdleGroupsAreComparedOnceInAPeriod(t *testing.T) {
-	w := newScheduleWorld(500, 1)
+	w := newScheduleWorld(500 /* groups */, 1 /* ranges */)
 	w.lead(time.Minute)
 	if w.totalCompared > 60 {
 		t.Errorf("%d groups were compared in the first minute, want at most 60", w.totalCompared)
@@ -145,7 +145,8 @@ func TestATimeInTheFutureStopsNoComparison(t *testing.T) {
 
 func TestAReplicaKeepsItsWorstVerdict(t *testing.T) {
 	var all verdicts
-	// Each string is one range, with the verdict kinds of nodes 0 to 5. A dash means that the node is not a member.
+	// Each string is one range, with the verdicts of nodes 0 to 5: not checked (0), equal (1), unreadable (2) or
+	// different (3). A dash means that the node is not a member.
 	for _, kinds := range []string{"10312-", "1100-1", "1112-1"} {
 		var next verdicts
 		for node, kind := range kinds {
@@ -164,7 +165,7 @@ func TestAReplicaKeepsItsWorstVerdict(t *testing.T) {
 
 func TestWhichDamageIsBeyondRepair(t *testing.T) {
 	// Each letter is a replica: intact or silent (-), unreadable (u), halted (h), with lost records (l), or on a
-	// removed node (x).
+	// removed node (x). The value lists the lost shards. The group has shards 0 to 2, and the damage is in shard 1.
 	for replicas, want := range map[string]string{"u": "[1]", "h": "[0 1 2]", "hhh": "[0 1 2]", "luh": "[1]", "uuu": "", "hhu": "", "hh-": "", "lu-": "",
 		"hhx": "[0 1 2]", "h-x": ""} {
 		m := &shardmap.Map{Groups: []shardmap.Group{{ID: 2}}, Shards: []shardmap.Assignment{{Group: 2}, {Group: 2}, {Group: 2}, {Group: 3}}}
@@ -196,7 +197,7 @@ func TestTheOldestCheckCounts(t *testing.T) {
 		s := &flotillav1.ClusterStatus{Groups: []*flotillav1.GroupStatus{{Id: 1, LeaderNode: 1}}}
 		leader := &flotillav1.NodeReport{Checks: &flotillav1.NodeChecks{FilesAgeMs: proto.Int64(age.Milliseconds())},
 			RecordedChecks: &flotillav1.RecordedChecks{Summary: new(flotillav1.Verification), ComparedMs: now, SinceMs: 1, NowMs: now}}
-		addVerification(s, m, []nodeResponse{{1, leader}, {node: 2}})
+		addVerification(s, m, []nodeResponse{{node: 1, report: leader}, {node: 2}})
 		if v := s.Verification; v.VerifiedMs != now-age.Milliseconds() || strings.Contains(fmt.Sprint(s.Warnings), "files of node 1") != overdue {
 			t.Errorf("with files that were read %v ago, the status is %v; want that time, and a warning only if it is overdue", age, s)
 		}

@@ -138,8 +138,8 @@ func (c *Controller) noMap() error {
 	return errNoMap
 }
 
-// noCluster returns why this node has no cluster: either no cluster exists yet, or the node cannot reach its join
-// addresses to find out.
+// noCluster returns why this node has no cluster: either no cluster exists yet, or the node cannot tell, because nobody
+// answers at its join addresses.
 func (c *Controller) noCluster() error {
 	if c.options.Silent != nil {
 		if silent := c.options.Silent(); len(silent) > 0 {

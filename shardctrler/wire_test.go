@@ -27,8 +27,8 @@ func TestMapRoundTrip(t *testing.T) {
 	}
 }
 
-// A node may delete its data after this refusal, so it must be distinguishable from all others, even in a cluster
-// of mixed releases.
+// A node may delete its data when its registration is refused because it was removed. So that refusal must be
+// distinguishable from all others, even in a cluster of mixed releases.
 func TestSaysRemoved(t *testing.T) {
 	const firstReleaseText = "this node was removed from the cluster; it can come back only as a new one, with an empty data dir"
 	for _, err := range []error{toStatus(topology.ErrNodeRemoved), status.Error(codes.FailedPrecondition, firstReleaseText)} {
