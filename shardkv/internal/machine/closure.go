@@ -49,7 +49,7 @@ type Closure struct {
 	// CompleteUntil is the time up to which the group has all data of its source, by the group's clocks. It is 0 before the
 	// first Hold.
 	CompleteUntil int64
-	// LastHoldTime is the timestamp of the last Hold.
+	// LastHoldTime is the stamp of the entry that carried the last Hold.
 	LastHoldTime int64
 	// Round is the highest round that a Load has used or that Close has granted.
 	Round uint64
@@ -74,7 +74,7 @@ const holdRoundsBehind = 1 << 20
 type Close struct {
 	// Name is the name of the backup, follower, import or freeze.
 	Name string
-	// DryRun makes the command a dry run.
+	// DryRun only checks whether the group could be closed, and changes nothing.
 	DryRun bool
 	Reason Reason
 	// Until is the initial Closure.Until. It must be positive if the reason holds the clock, and 0 otherwise.
@@ -229,8 +229,8 @@ func (c *Closure) Refuse(command Command) *Answer {
 	return nil
 }
 
-// refusePrograms calls RefuseWrite for the session of each program, or for the session fallback if there are no
-// programs.
+// refusePrograms returns the first refusal that RefuseWrite gives for the session of a program. If there are no
+// programs, it checks fallback instead.
 func (c *Closure) refusePrograms(programs []ProgramAnswer, fallback Session) *Answer {
 	if len(programs) == 0 {
 		return c.RefuseWrite(fallback)
@@ -395,8 +395,10 @@ func (m *Machine) ensureEmpty(b *statestore.Batch, c *Open) (*Answer, error) {
 	return nil, nil
 }
 
-// clearShard deletes all keys of a shard. scratch preallocates one answer for a command that a client waits for. The
-// write that deletes the keys must not use up that answer, so scratch.hasWaiter is false while it runs.
+// clearShard deletes all keys of a shard with an internal write.
+//
+// If a client waits for the current command, m.scratch provides one preallocated answer for it. The internal write must
+// not use up that answer, so scratch.hasWaiter is false while it runs.
 func (m *Machine) clearShard(b *statestore.Batch, sh *Shard) (*Answer, error) {
 	hadWaiter := m.scratch.hasWaiter
 	m.scratch.hasWaiter = false

@@ -42,6 +42,7 @@ func loadChanges(round uint64, ops ...Op) *Load {
 // TestAHeldClockKeepsKeysForTheirRenewal checks that a key that has expired by the clock stays until the source's time
 // has passed its expiry too, because the source may still renew the key.
 func TestAHeldClockKeepsKeysForTheirRenewal(t *testing.T) {
+	// Times are in milliseconds. The group's time is first held one minute behind the clock.
 	const until, hour = epoch - 60_000, 3_600_000
 	expiring := func(key string, expires int64) Op {
 		return Op{Kind: OpPut, Key: []byte(key), Value: []byte("v"), ExpireAt: expires}
@@ -91,7 +92,7 @@ func TestOnlyTheImportWrites(t *testing.T) {
 		return answers
 	}
 	r.wantAnswer(t, &Close{Name: "east", Reason: ForImport, Until: 1}, CodeOK, "")
-	// A participant must refuse too, because the transaction's home may be open.
+	// Before the first Hold a participant must refuse too, because the transaction's home may still be open.
 	r.wantAnswer(t, newPrepare(1, stepNumber(9, 1), part(1, put("p", "v"))), CodeInvalid, "READONLY ")
 	r.wantAnswer(t, &Hold{Name: "east"}, CodeOK, "")
 	for _, c := range []Command{
@@ -197,7 +198,7 @@ func TestChangesDeleteAndClear(t *testing.T) {
 	r.restart(t)
 	r.wantAnswer(t, loadChanges(1, put("b", "1"), put("a", "1")), CodeInvalid, "another process")
 	if a, b := r.storedValue(t, "a"), r.storedValue(t, "b"); a != "" || b != "2" {
-		t.Errorf("a is %q and b is %q, want a deleted and b 2", a, b)
+		t.Errorf("key a is %q and key b is %q, want no value and \"2\"", a, b)
 	}
 	r.wantAnswer(t, &Open{Name: "east", Mode: OpenSoon, Round: roundsPerGrant + 1}, CodeInvalid, "another process")
 	r.wantAnswer(t, loadChanges(3, Op{Kind: OpClear}), CodeOK, "")

@@ -109,7 +109,7 @@ func (d *decoder) count() int {
 
 func (d *decoder) bool() bool { return d.byte() != 0 }
 
-// checkEnd returns an error unless everything was read.
+// checkEnd returns an error if a read has failed, or if input is left over.
 func (d *decoder) checkEnd() error {
 	if d.err == nil && len(d.b) != 0 {
 		d.err = errMalformed

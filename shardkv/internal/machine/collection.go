@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A large collection has pages, which are stored like keys, under names that no client can choose. Leaders read and
-// write them; see internal/keys/keyspace. The state machine only knows that
+// A large collection has pages, which are stored like keys, under names that no client can choose. The Redis programs
+// that a leader runs read and write them; see internal/keys/keyspace. The state machine only knows that
 //
 //   - scans and watches do not show them,
 //   - clearing a span clears the pages of the collections in it,
@@ -46,7 +46,7 @@ func (r *Record) collectionID() uint64 {
 }
 
 // releasePages schedules the removal of a key's pages, unless newRecord uses the same pages. It must be
-// called before a key is overwritten or deleted.
+// called before a key is overwritten or deleted. For a deletion, newRecord is the zero value.
 func (x *effects) releasePages(key []byte, newRecord Record) error {
 	if !x.target.HasHadPages || keyname.IsHidden(key) || !x.target.paged.mayHavePages(key) {
 		return nil

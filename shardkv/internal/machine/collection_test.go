@@ -24,6 +24,7 @@ func TestPagesGoWithTheirCollection(t *testing.T) {
 		"cleared":     {clearOp},
 	} {
 		r := newRigAtHighestLevel(t, 1)
+		// The three sets have the same collection ID, 7. Set "a" has 100 pages, more than one entry removes.
 		r.applyOne(t, epoch, plain(0, largeSet("a", 7, 100)...))
 		r.applyOne(t, epoch, plain(0, largeSet("\x00", 7, 3)...))
 		r.applyOne(t, epoch, plain(0, largeSet("b", 7, 3)...))

@@ -31,9 +31,9 @@ func ContentsSum(view *statestore.View, shard shardmap.ShardID, inc Incarnation,
 		s.AddContent(name, r)
 		return nil
 	}
-	err = VisitContents(view, shard, inc, time, true, add)
+	err = VisitContents(view, shard, inc, time, true /* visitPages */, add)
 	if err == nil {
-		err = VisitContents(view, shard, inc, time, false, add)
+		err = VisitContents(view, shard, inc, time, false /* visitPages */, add)
 	}
 	return s, err
 }
@@ -240,7 +240,7 @@ func (c *contentsReader) visitPage(name []byte, r Record) error {
 	return c.visit(name, r)
 }
 
-// isEmpty reports whether a shard's copy holds nothing at all.
+// isEmpty reports whether a shard's copy stores no keys and no pages. Recorded answers do not count.
 func (sh *Shard) isEmpty(b *statestore.Batch) (bool, error) {
 	it := b.Iter(spaceOf(kindValue, sh))
 	exists := it.First()

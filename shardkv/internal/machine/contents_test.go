@@ -29,7 +29,7 @@ func TestDigestsOfKeysHaveTheirPages(t *testing.T) {
 	}
 	before := r.keyDigests(t, "")
 	page := put(string(keyname.Page([]byte("a"), 7, 19)), "MEMBERS")
-	page.Type = 0x20
+	page.Type = 0x20 // the type of a page
 	r.applyOne(t, epoch, plain(0, page))
 	after := r.keyDigests(t, "")
 	if len(after) != 2 || after["a"] == before["a"] || after["b"] != before["b"] {
@@ -67,7 +67,8 @@ func TestKeysAreNotListedWhileTheirPagesGo(t *testing.T) {
 	}
 }
 
-// TestAnAnswerHasRoomForLongNames lists keys whose names together exceed the size limit of a message.
+// TestAnAnswerHasRoomForLongNames lists keys whose names together exceed the size limit of a message. ListShard must
+// return them in several lists, each of which fits into a message.
 func TestAnAnswerHasRoomForLongNames(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	const keyCount, messageBytesMax = 300, 16 << 20

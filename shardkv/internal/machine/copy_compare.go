@@ -9,9 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// FirstDifference compares a page of the source's frozen copy with the local copy. It returns the name of the first item
-// that differs although it was not changed since the target began to serve the copy (MoveActivate), or "" if there is
-// none.
+// FirstDifference compares a page of the copy that the source has handed off with the target's copy in view. It returns
+// the quoted name of the first item that differs, or "" if none does. It ignores items that the target has changed since
+// it began to serve the copy (MoveActivate).
 func FirstDifference(view *statestore.View, status *ImportStatus, items []MoveItem) (differingName string, err error) {
 	state, err := ReadGroup(view)
 	if err != nil {

@@ -113,9 +113,9 @@ func (r *copyReader) content(id SessionID, seq uint64) ([]byte, error) {
 	return content, err
 }
 
-// ScanCopy reads a page of the copy in stored order, keys before answers. It continues after the position from, which
-// is the field NextPosition of the previous page, or nil for the first page. The page has about bytesMax bytes, and at
-// least one item if any is left.
+// ScanCopy reads a page of the copy in stored order, keys before answers. The argument from is the NextPosition of the
+// previous page, or nil for the first page. The page has about bytesMax bytes. It can be empty without being the last
+// one, if pageExaminedMax acknowledged answers were skipped.
 //
 // A position is the kind of the last record that was read, followed by the key, or by session
 // and slot.
@@ -210,7 +210,8 @@ const touchesPerRead = 4096
 type touchRecord struct{ position, item string }
 
 // TouchedSince reads the current state of everything that was changed ("touched") after the position from, in the
-// order of the touches. The page has about bytesMax bytes, and at least one item if any is left.
+// order of the touches. The page has about bytesMax bytes. It can be empty without being the last one, if
+// pageExaminedMax touches were skipped.
 //
 // If something is touched again soon after, only the last touch counts. Otherwise a few large
 // values would be copied as often as they are written.

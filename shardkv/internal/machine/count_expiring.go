@@ -62,8 +62,8 @@ func (c *Census) recountExpiring(replica *statestore.Replica, view *statestore.V
 	return nil
 }
 
-// readExpiryIndex returns the first entries of the expiry index, and the estimated ratio of the size of the whole index
-// to their size.
+// readExpiryIndex returns as many of the first entries of the expiry index as the budget allows. It also estimates by
+// what factor the whole index is larger than these entries.
 func (c *Census) readExpiryIndex(replica *statestore.Replica, view *statestore.View, budget int) ([][]byte, float64, error) {
 	lo, hi := []byte{kindExpiry}, []byte{kindExpiry + 1}
 	it := view.NewIter(lo, hi)

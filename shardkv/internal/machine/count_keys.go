@@ -50,8 +50,9 @@ const (
 	sampleDivisor   = 32
 )
 
-// CountKeys returns how many keys the served shards have, including expired ones that are not removed yet. It reads
-// roughly budget keys at most; see [ReadCost]. The result is exact if the group has at most budget/2 keys.
+// CountKeys returns how many keys the served shards have, including expired ones that are not removed yet. budget is a
+// rough limit on the work, in reads of small keys; see [ReadCost]. The result is exact if reading all keys costs at
+// most budget/2.
 //
 // Otherwise it extrapolates from the first shards, because hashing spreads keys evenly. If those shards have similar
 // sizes, a small sample is enough. It spends at most half of the budget on one shard, and estimates the rest of that
@@ -97,7 +98,7 @@ func (c *keyCounter) hasEnough(budget, shards int) bool {
 	const tolerance = 16
 	mean := c.cost / c.small.shards
 	areSimilar := c.costMin >= mean/2-tolerance && c.costMax <= mean*3/2+tolerance
-	// The margin above half of the budget covers the error of the sample.
+	// Stop if reading all shards would cost more than half of the budget. The extra 1/16 covers the error of the sample.
 	return areSimilar && c.cost*shards/c.small.shards > budget*9/16
 }
 

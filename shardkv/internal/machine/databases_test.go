@@ -22,6 +22,7 @@ func TestADatabaseIsClearedWhileItsShardMoves(t *testing.T) {
 		t.Helper()
 		wantCode(t, x.source.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: s})), want)
 	}
+	// A span that starts at "\x00" leaves out the reserved names, so it covers only database 0.
 	database0, database3 := Span{Start: []byte{0}}, Span{Prefix: keyname.InDatabase(3, nil)}
 	keyInDatabase3 := string(keyname.InDatabase(3, []byte("k")))
 	x.source.applyOne(t, epoch, plain(0, put(keyInDatabase3, "1")))
@@ -32,6 +33,7 @@ func TestADatabaseIsClearedWhileItsShardMoves(t *testing.T) {
 	wantClear(database0, CodeOK)
 	x.handOver(t, 1<<16)
 	x.finish(t)
+	// The target must have no key in database 0, which a scan of the empty span reads, and one in database 3.
 	for span, want := range map[*Span]int{{}: 0, &database3: 1} {
 		if a := x.target.applyOne(t, epoch, plain(0, Op{Kind: OpScan, Span: *span})); len(a.Results[0].Pairs) != want {
 			t.Errorf("the target has %s in %q, want %d keys", show(a), span.Prefix, want)

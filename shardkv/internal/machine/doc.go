@@ -260,8 +260,8 @@
 //
 // Both groups know the digest of their copy. The source computes it from a view taken at
 // beginExport and then follows each change. The target keeps its digest in its state. HandOff
-// is the point of decision: the source stops serving the shard. Activate serves the copy at
-// the target, with the source's time, if the digests are equal.
+// is the point of decision: the source stops serving the shard. With Activate the target begins
+// to serve the copy, if the digests are equal. "Time" above says what happens to the target's time.
 //
 // Until the move is verified, the target stores a tombstone for each deleted key, so that it
 // can compare its copy with the source's. While a shard moves, a clear of more than 10,000
@@ -288,7 +288,8 @@
 // # Commands
 //
 // This is the encoding of one command. uv is an unsigned varint, v a signed (zigzag) varint.
-// bytes are a uv length followed by that many bytes. All other numbers are big-endian.
+// bytes are a uv length followed by that many bytes. All other numbers are big-endian, and the number after the name of
+// such a field is its size in bytes.
 //
 //	version  1   1
 //	kind     1   1 write, 2 birth, 3 time, 4 outcome, 5 to 21 entries of a move, 22 level, 23 end,
@@ -301,8 +302,8 @@
 //	compare  target 1 (0 exists, 1 absent, 2 version, 3 value, 4 content) | key bytes
 //	         | version uv (target 2) | value bytes (target 3) | digest bytes (target 4)
 //	op       kind 1, followed by
-//	  1 get       key bytes | flags 1 (4 no value)
-//	  2 put       key bytes | value bytes | flags 1 (1 keep ttl, 2 previous, 128 shrinks)
+//	  1 get       key bytes | flags 1 (4 no value, 64 any type)
+//	  2 put       key bytes | value bytes | flags 1 (1 keep ttl, 2 previous, 32 typed, 128 shrinks) | type 1 (if typed)
 //	              | condition 1 (0 always, 1 absent, 2 present, 3 version, 4 value)
 //	              | version uv (3) | expected bytes (4) | ttl v | expire at v
 //	  3 delete    key bytes | flags 1 (2 previous, 128 shrinks) | version uv
@@ -312,6 +313,7 @@
 //	  7 scan      start, end, prefix bytes | limit uv | flags 1 (8 keys only, 16 count only)
 //	  8 clear     as scan
 //	  9 expire if conditions 1 (1 none, 2 any, 4 later, 8 sooner) | as expire
+//	  10 splice   key bytes | type 1 | expire at v | offset uv | bytes to cut uv | value bytes
 //	birth    generation uv | count uv | count times shard uv
 //	time     nothing, or from level 2 on: moment v
 //	outcome  shard uv | client 8 | birth v | seq uv | lowest uv (left out if 0)
@@ -321,7 +323,7 @@
 //	         5 beginExport, 6 handOff, 7 cancelExport, 8 takeBack, 9 deleteCopy,
 //	         10 beginImport, 14 refuse, 15 dropImport, 17 cancelImport, 18 done, 19 differs: nothing
 //	         16 verified: pause v | 20 compared: to bytes
-//	         21 settle: anew 1
+//	         21 settle: may recreate the shard empty 1
 //	         11 chunk, 12 changes: from bytes | to bytes | changes begin at bytes | last 1 | items
 //	         13 activate: to bytes | time v | writes uv | digest | pause v | ended v
 //	         from level 2 on also: moment v | decisions, a uv count followed by that many of
@@ -350,7 +352,7 @@
 //	38 frame     shard uv | client 8 | birth v | seq uv | lowest uv | commands bytes (from level 4 on)
 //	39 frames    as 37 | for each program: a uv count and the shards of its commands, each uv (from level 4 on)
 //	42 close     reason 1 (1 follow, 2 import, 3 freeze) | until v | as 31 (from level 4 on)
-//	43 hold      name bytes | until v | lag v (from level 4 on)
+//	43 hold      name bytes | until v | lag v | round uv (from level 4 on) | StandbyReport, unless it is zero (from level 5 on)
 //	44 changes   round uv | as load (from level 4 on)
 //	number   shard uv | client 8 | birth v | seq uv
 //	numbers  a uv count followed by that many numbers
@@ -365,7 +367,8 @@
 //	                                                  | last incarnation uv | version 4: feature level uv | moment, as the difference to time v
 //	                                                  | floor of the membership when its shards were last settled uv
 //	                                                  | if one of them is set: name of the backup that is being restored bytes | time of the last backup v
-//	                                                  | name of the last backup that was restored bytes
+//	                                                  | name of the last backup that was restored bytes | from level 5 on: followed archive bytes
+//	                                                  | if it is closed, but not for a restore: the other fields of its Closure
 //	's' shard 4                                       a shard: state 1 | generation uv | incarnation uv
 //	                                                  | writes uv (the shard's slots may hold a larger count)
 //	                                                  | migration uv | other group uv | beginExport at uv | handOff at uv

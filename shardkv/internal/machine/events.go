@@ -14,7 +14,7 @@ type Event struct {
 	Shard   shardmap.ShardID
 	Version uint64
 	Expires int64
-	// ValueOmitted is true if the value was too large to keep and is omitted.
+	// ValueOmitted is true if the value was dropped because it, or the batch that wrote it, was too large.
 	ValueOmitted bool
 	// Type is the type of the value, or 0 for a string. Values of other types are omitted.
 	Type byte
@@ -23,8 +23,11 @@ type Event struct {
 	Value []byte
 }
 
-// Layout of an encoded event: its size 4 | kind 1 (plus 16 times the type, plus 128 if large) | shard 4 | version 8 |
-// expiry 8 | size of the key 2 | key | value.
+// An encoded event has this layout. The numbers are sizes in bytes.
+//
+//	size of the event 4 | kind 1 | shard 4 | version 8 | expiry 8 | size of the key 2 | key | value
+//
+// The kind byte also holds the type of the value (eventTypeMask), and the flag eventLarge if the value is omitted.
 const (
 	eventHeadBytes = 4 + 1 + 4 + 8 + 8 + 2
 	eventLarge     = 128

@@ -144,7 +144,7 @@ func (m *Machine) completeAnswer(b *statestore.Batch, w *Write, sh *Shard, a *An
 	return a, nil
 }
 
-// checkSession refuses sessions that have ended by the group's time, or were born in its future.
+// checkSession refuses sessions that have ended by the group's time, or were born too far ahead of that time.
 // From level 2 on the time does not matter to a session; see checkBirth.
 func (m *Machine) checkSession(sh *Shard, id SessionID) *Answer {
 	switch {
@@ -248,7 +248,7 @@ func (m *Machine) applyOutcome(b *statestore.Batch, c *Outcome) (*Answer, error)
 	return a, m.recordAnswer(b, s, n, a)
 }
 
-// noteEnd makes the machine check the shard's sessions when the first one ends.
+// noteEnd lowers nextSessionEnd to the time at which the first session of a served shard ends.
 func (m *Machine) noteEnd(sh *Shard) {
 	if end, ok := sh.sessions.nextEnd(); ok && sh.State.Serves() {
 		m.nextSessionEnd = min(m.nextSessionEnd, end)

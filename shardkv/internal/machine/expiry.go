@@ -34,7 +34,7 @@ func expiryQuota(commands [][]byte) int {
 	return expiredPerWriteEntry + min(totalBytes/writeBytesMin, expiredPerIdleEntry*len(commands))
 }
 
-// noteDue makes the machine check the shard's keys when the first one expires.
+// noteDue lowers nextExpiry to the time at which the first key of a served shard expires.
 func (m *Machine) noteDue(sh *Shard) {
 	if sh.State.Serves() {
 		m.nextExpiry = min(m.nextExpiry, sh.nextExpiry)
@@ -178,7 +178,8 @@ func (sh *Shard) noteExpiry(expires int64) {
 	}
 }
 
-// removeIfExpired removes the key if it still has the expiry that the index entry says.
+// removeIfExpired deletes an entry of the expiry index. It also removes the key, if the key is not locked and its expiry
+// is still that of the index entry.
 func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 	b.Delete(d.indexKey)
 	_, key, _ := splitExpiryKey(d.indexKey)

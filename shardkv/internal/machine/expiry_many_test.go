@@ -11,7 +11,7 @@ import (
 )
 
 // TestExpiredKeysGoInOneOrder checks that an entry removes the same expired keys on every replica, whatever the replica
-// has prefetched, and even if other keys get an earlier expiry in the meantime.
+// has cached in Shard.dueKeys, and even if other keys get an earlier expiry in the meantime.
 func TestExpiredKeysGoInOneOrder(t *testing.T) {
 	for seed := range size.Choose[uint64](t, 4, 20) {
 		rng := rand.New(rand.NewPCG(seed, 0))

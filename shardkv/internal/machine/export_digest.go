@@ -23,7 +23,8 @@ type Export struct {
 	HandOffTerm raft.Term
 }
 
-// Failed reports whether the DigestScan could not read the copy. The next entry of the move starts a new scan.
+// Failed reports whether the DigestScan could not read the copy, or its digest was discarded. A new scan starts when the
+// group commits its next entry.
 func (x *Export) Failed() bool { return x.scan != nil && x.scan.failed.Load() }
 
 // DiscardDigest discards the digest, as if its DigestScan had failed.
@@ -34,7 +35,7 @@ func (x *Export) DiscardDigest() {
 	}
 }
 
-// Digest is the digest of the copy as it is now. It returns false until the DigestScan is done.
+// Digest returns the current digest of the copy. It returns false until a DigestScan has succeeded.
 func (x *Export) Digest() (CopyDigest, bool) {
 	if x == nil || x.scan == nil || x.Failed() {
 		return CopyDigest{}, false

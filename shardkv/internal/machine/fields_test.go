@@ -96,6 +96,8 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 	}
 }
 
+// TestAnUnfinishedSweepIsContinuedAtOnce rewrites a hash so that it still has an expired field, as a partial sweep does.
+// The machine must request the next sweep without waiting for sweepRetryMs.
 func TestAnUnfinishedSweepIsContinuedAtOnce(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	r.applyOne(t, epoch, plain(0, putHashWithExpiringField("h", epoch+1000)))
@@ -151,7 +153,7 @@ func TestReplicasAgreeOnSweeps(t *testing.T) {
 func TestNoSweepsBelowLevelThree(t *testing.T) {
 	write := plain(0, putHashWithExpiringField("h", epoch+1000))
 	if write.Level() != protocol.Level3 {
-		t.Error("fields that expire may enter the log of a group with a lower level")
+		t.Errorf("a write of fields that expire needs level %d, want level 3", write.Level())
 	}
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)

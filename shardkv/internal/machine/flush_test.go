@@ -33,11 +33,12 @@ func TestAFlushSparesEtcds(t *testing.T) {
 			r.applyOne(t, epoch, &RaiseLevel{Level: c.level})
 		}
 		for _, key := range allKeys {
+			// The value is the collection ID, 7.
 			o := put(key, "\x00\x00\x00\x00\x00\x00\x00\x07")
 			o.Type = typeLarge | 1
 			switch {
 			case keyname.IsPage(o.Key):
-				o.Type = 0x20
+				o.Type = 0x20 // the type of a page
 			case slices.Contains(etcdKeys, key) || key == keyInDatabase3:
 				o.Type = typeLarge | typeEtcd
 			}
@@ -56,6 +57,8 @@ func TestAFlushSparesEtcds(t *testing.T) {
 	}
 }
 
+// TestARestoreThatIsGivenUpLeavesNoEtcd checks that OpenCleared also deletes virtual etcds. The last Close succeeds only
+// if the group is empty.
 func TestARestoreThatIsGivenUpLeavesNoEtcd(t *testing.T) {
 	r, putEtcd := newRig(t), put("etcd:{a}", "")
 	putEtcd.Type = typeEtcd

@@ -36,7 +36,7 @@ func decodeFrame(d *decoder) *Frame {
 	return &Frame{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Commands: d.bytes()}
 }
 
-// AppendOps appends the operations of a frame's command. ok is false if it is malformed.
+// AppendOps appends the operations of a frame's command to ops. ok is false if the command is malformed.
 func AppendOps(ops []Op, c frame.Command) (_ []Op, ok bool) {
 	var o frame.Op
 	for body, n := c.Body, 0; len(body) > 0; n++ {

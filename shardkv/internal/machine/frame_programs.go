@@ -15,8 +15,8 @@ import (
 // proposes the changes of several frames as one ProgramBatch.
 //
 // Such a batch of frames takes effect shard by shard. Each command of a frame uses the keys of only one shard, so the
-// parts of the batch are independent. If a key was changed or is locked, only the commands of its shard are refused.
-// The leader does not rerun the frames.
+// parts of the batch are independent. If a key is locked, or has changed since the leader read it, only the commands of
+// its shard are refused. The leader does not rerun the frames.
 
 // encodeFrames encodes the shard of each command. Only batches of frames have this section.
 func encodeFrames(e *encoder, programs []ProgramAnswer) {

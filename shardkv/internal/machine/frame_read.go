@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// FrameRead answers a frame of gets, the small reads of many callers that share a request, from one view.
+// FrameRead answers a frame of gets from one view. Such a frame holds the small reads of many callers.
 type FrameRead struct {
 	View *statestore.View
 	// Time is the group's time in View.

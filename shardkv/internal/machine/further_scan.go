@@ -54,12 +54,12 @@ func NewMultiShardScan(
 	return f
 }
 
-// Full reports whether no further shard may be scanned.
+// Full reports whether the scan has reached a limit, so that the caller must not scan another shard.
 func (f *MultiShardScan) Full() bool {
 	return f.keysLeft == 0 || f.resultBytes >= scanBytesMax || f.view.bytesRead >= pageReadBytesMax
 }
 
-// Scan reads a page of a copy.
+// Scan returns one page of the scan's results in a shard's copy. Shards must be passed in ascending order.
 func (f *MultiShardScan) Scan(shardCopy Copy) (Result, error) {
 	f.view.shard = shardCopy.Shard
 	f.view.inc = shardCopy.Incarnation

@@ -27,6 +27,7 @@ func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 	for range 120 {
 		op := put(string(randomKey(random.IntN(3), 1)), "v")
 		op.TTL = random.Int64N(3) * 10_000
+		// Every third shard stays empty.
 		r.applyOne(t, epoch, plain(shardmap.ShardID(random.IntN(shardCount)/3*3+random.IntN(2)), op))
 	}
 	view, err := r.replica.View()
@@ -42,7 +43,8 @@ func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 		if random.IntN(2) == 0 {
 			s.Start, s.End = randomKey(db, 0), randomKey(db, 1)
 		}
-		f, wantExpiry := NewMultiShardScan(view, now, s, new(Result), 0, 0, shardCount-1), int64(0)
+		f := NewMultiShardScan(view, now, s, new(Result), 0 /* keysMax */, 0 /* firstShard */, shardCount-1)
+		wantExpiry := int64(0)
 		for shard := shardmap.ShardID(0); shard < shardCount; shard += shardmap.ShardID(1 + random.IntN(2)) {
 			inc := r.machine.shards[shard].Incarnation
 			want, expires, err := (&Query{Ops: []Op{{Kind: OpScan, Span: s}}}).Run(view, shard, inc, now)
@@ -50,6 +52,7 @@ func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 			if err != nil || furtherErr != nil || !reflect.DeepEqual(got, want.Results[0]) {
 				t.Fatalf("%+v in shard %d: %+v, %v, want %+v, %v", s, shard, got, furtherErr, want.Results[0], err)
 			}
+			// All live keys that expire have the same expiry, so max only skips the 0 that means "none".
 			wantExpiry = max(wantExpiry, expires)
 		}
 		if err := f.Close(); err != nil || f.EarliestExpiry != wantExpiry {

@@ -55,6 +55,7 @@ func FuzzDecodeCommand(f *testing.F) {
 	for _, c := range fuzzedSteps() {
 		f.Add(EncodeCommand(c))
 	}
+	// This write claims to have 2^32-1 compares.
 	f.Add([]byte{1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x0f})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		c, err := DecodeCommand(b, nil)
@@ -129,6 +130,7 @@ func FuzzRestored(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+	// state holds the stored keys and values in turn, each preceded by a length byte.
 	var state []byte
 	it := view.NewIter(nil, nil)
 	for ok := it.First(); ok; ok = it.Next() {

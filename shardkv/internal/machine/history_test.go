@@ -100,7 +100,7 @@ func TestEventsAreTheWrites(t *testing.T) {
 				if r != restartedRig && history.BeginVersion != 0 {
 					t.Fatalf("shard %d: the history begins at version %d, want 0", shard, history.BeginVersion)
 				}
-				compareEvents(t, shard, history, got[shard], sh.events, false)
+				compareEvents(t, shard, history, got[shard], sh.events, false /* mayOmitValues */)
 			}
 		}
 		for shard, sh := range s.shards {
@@ -168,7 +168,7 @@ func TestTheRing(t *testing.T) {
 			got := h.allEvents(t, rapid.IntRange(eventHeadBytes, 20_000).Draw(t, "piece"))
 			for _, sh := range shards {
 				history, _, _ := h.Shard(sh.ID)
-				compareEvents(t, sh.ID, history, got[sh.ID], want[sh.ID], true)
+				compareEvents(t, sh.ID, history, got[sh.ID], want[sh.ID], true /* mayOmitValues */)
 			}
 			if chargedBytes := max(0, h.ring.capacity()-historyBytesMin); int64(chargedBytes) != initialBudget-budget.Load() || budget.Load() < 0 {
 				t.Fatalf("the ring has %d bytes, and took %d of the budget, want all but historyBytesMin", h.ring.capacity(), initialBudget-budget.Load())
@@ -182,7 +182,8 @@ func TestTheRing(t *testing.T) {
 }
 
 // TestTheStartOfAHistoryIsRecomputedOnlyAfterDrops checks that updateBeginVersions recomputes where a shard's history
-// begins only if events of that shard were dropped.
+// begins only if events of that shard were dropped. To detect a recomputation, the test sets BeginVersion to a wrong
+// value, 0, and checks whether it stays.
 func TestTheStartOfAHistoryIsRecomputedOnlyAfterDrops(t *testing.T) {
 	h := new(History)
 	shards := []*Shard{{ID: 0}, {ID: 1}}
@@ -201,6 +202,7 @@ func TestTheStartOfAHistoryIsRecomputedOnlyAfterDrops(t *testing.T) {
 	for range 14 {
 		write(shards[0])
 	}
+	// The ring holds 15 of these events. wantBegins checks the BeginVersion of shards 0 and 1.
 	wantBegins := func(want0, want1 uint64) {
 		t.Helper()
 		h.updateBeginVersions()
@@ -234,14 +236,15 @@ func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 		budget     int64
 		key        string
 		// wantBegin is the version at which the history begins afterwards.
-		wantBegin  uint64
+		wantBegin uint64
+		// wantSuffix is how Event.String must end for the batch's events. "large=true" means that the value is omitted.
 		wantSuffix string
 	}{
-		{"it fits", 15, historyValueMax, 1 << 30, "k", 0, "large=false"},
-		{"more than the largest ring", 16, historyValueMax, 1 << 30, "k", 0, "large=true"},
-		{"more than the budget", 2, historyBytesMin / 2, 0, "k", 0, "large=true"},
-		{"keys of more than the ring", 17, 10, 1 << 30, strings.Repeat("k", 62_000), 18, ""},
-		{"keys of more than the budget", 2, 10, 0, strings.Repeat("k", historyBytesMin/2), 3, ""},
+		{name: "it fits", eventCount: 15, valueBytes: historyValueMax, budget: 1 << 30, key: "k", wantSuffix: "large=false"},
+		{name: "more than the largest ring", eventCount: 16, valueBytes: historyValueMax, budget: 1 << 30, key: "k", wantSuffix: "large=true"},
+		{name: "more than the budget", eventCount: 2, valueBytes: historyBytesMin / 2, budget: 0, key: "k", wantSuffix: "large=true"},
+		{name: "keys of more than the ring", eventCount: 17, valueBytes: 10, budget: 1 << 30, key: strings.Repeat("k", 62_000), wantBegin: 18},
+		{name: "keys of more than the budget", eventCount: 2, valueBytes: 10, budget: 0, key: strings.Repeat("k", historyBytesMin/2), wantBegin: 3},
 	} {
 		var budget atomic.Int64
 		budget.Store(c.budget)
@@ -311,6 +314,8 @@ func TestAnIdleGroupKeepsNothing(t *testing.T) {
 	}
 }
 
+// TestALateHistoryUsesTheOverdraft grows two histories after the budget is used up. The first grows to
+// historyOverdraftSizeMax. The second gets its free first piece, and the one piece that is left of the overdraft.
 func TestALateHistoryUsesTheOverdraft(t *testing.T) {
 	var budget atomic.Int64
 	for _, want := range []int{historyOverdraftSizeMax, 2 * historyBytesMin} {

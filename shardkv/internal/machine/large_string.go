@@ -97,8 +97,8 @@ func (x *effects) readOld(o *Op) (r Record, exists bool, err error) {
 	return r, exists, err
 }
 
-// limitResult replaces a result by StatusTooLarge if its value is too large for a recorded answer. The result of a
-// failed condition keeps its status. It loses only its value, and gets the type typeLargeString to show that.
+// limitResult replaces a result by StatusTooLarge if its value is too large for a recorded answer. The exception is the
+// result of a failed condition. It keeps its status and loses only its value, which the type typeLargeString shows.
 func limitResult(r Result) Result {
 	switch {
 	case len(r.Value) <= limits.EntryResultBytesMax:

@@ -13,7 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// TestLimitsOfStrings checks that a string can have 64 MiB, but that the answer to a write has a lower limit.
+// TestLimitsOfStrings checks that a string can have 64 MiB. A read can return such a string, but a write cannot, because
+// the answer to a write has a lower size limit.
 func TestLimitsOfStrings(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	largeValue := strings.Repeat("0123456789abcdef", limits.StringBytesMax/16)
@@ -50,7 +51,7 @@ func TestLimitsOfStrings(t *testing.T) {
 	if a := r.applyOne(t, epoch, plain(0, incr("a", 1))); a.Results[0].Status != StatusNotAnInteger {
 		t.Errorf("an increment got %s, want StatusNotAnInteger", show(a))
 	}
-	// The names of this key's pages would be too long.
+	// This key cannot have pages, because their names would be too long. So its value is limited to ValueBytesMax.
 	longKey := strings.Repeat("k", 40_000)
 	r.applyOne(t, epoch, plain(0, put(longKey, largeValue[:limits.ValueBytesMax])))
 	if a := r.applyOne(t, epoch, plain(0, appendTo(longKey, "x"))); a.Results[0].Status != StatusTooLarge {
@@ -58,7 +59,8 @@ func TestLimitsOfStrings(t *testing.T) {
 	}
 }
 
-// TestManyAppendsTogether checks that an append is charged for the appended bytes, not for the whole string.
+// TestManyAppendsTogether checks that only the appended bytes count against the work limit of a request, and not the
+// whole string.
 func TestManyAppendsTogether(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	r.applyOne(t, epoch, plain(0, put("a", strings.Repeat("x", 20<<20))))
@@ -71,7 +73,8 @@ func TestManyAppendsTogether(t *testing.T) {
 	}
 }
 
-// TestManyLargeStringsGoTogether checks that an operation that does not need a string's pages is not charged for them.
+// TestManyLargeStringsGoTogether gets the lengths of five large strings in one request, and then expires and deletes
+// them in the same way. These operations need no pages, so the pages must not count against the request's work limit.
 func TestManyLargeStringsGoTogether(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	zeros := string(make([]byte, 60<<20))
@@ -95,7 +98,7 @@ func TestManyLargeStringsGoTogether(t *testing.T) {
 // TestNoLargeStringsBelowLevelThree checks that strings get no pages below level 3, because replicas of release 0.2.0
 // would misread them.
 func TestNoLargeStringsBelowLevelThree(t *testing.T) {
-	defer largestring.SmallPages(4, 3)()
+	defer largestring.SmallPages(4 /* threshold */, 3 /* page size */)()
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level2})
@@ -117,13 +120,13 @@ func TestNoLargeStringsBelowLevelThree(t *testing.T) {
 		return err
 	})
 	if (&Write{Ops: []Op{head}}).Level() != protocol.Level3 || (&Write{Ops: []Op{put("a", strings.Repeat("x", limits.ValueBytesMax+1))}}).Level() != protocol.Level3 {
-		t.Error("a large string may enter the log of a group with a lower level")
+		t.Error("a write of a large string or of its head must need level 3")
 	}
 }
 
 // TestAppendsKeepTheString appends at each position of a page, and across pages.
 func TestAppendsKeepTheString(t *testing.T) {
-	defer largestring.SmallPages(4, 3)()
+	defer largestring.SmallPages(4 /* threshold */, 3 /* page size */)()
 	r, want := newRigAtHighestLevel(t, 1), "a string"
 	r.applyOne(t, epoch, plain(0, put("a", want)))
 	for _, suffix := range []string{"1", "2", "3", "4567", "89"} {
@@ -138,7 +141,7 @@ func TestAppendsKeepTheString(t *testing.T) {
 
 // TestPagesOfStringsGo removes a large string in every possible way. Its pages must be deleted in small steps.
 func TestPagesOfStringsGo(t *testing.T) {
-	defer largestring.SmallPages(4, 3)()
+	defer largestring.SmallPages(4 /* threshold */, 3 /* page size */)()
 	text := strings.Repeat("x", 1000)
 	expiringPut := put("a", text)
 	expiringPut.ExpireAt = epoch + 1000

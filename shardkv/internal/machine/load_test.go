@@ -91,8 +91,8 @@ func TestARestoredGroupSaysSo(t *testing.T) {
 	}
 }
 
-// TestTheHistoryBeginsAboveTheBackup checks that the history begins above the backup's versions. A watch that starts
-// after a restore then misses nothing, and one that continues from an earlier version gets an error.
+// TestTheHistoryBeginsAboveTheBackup checks that the history begins above the backup's versions. So a watch that starts
+// after a restore misses nothing, and one that continues from an earlier version gets an error.
 func TestTheHistoryBeginsAboveTheBackup(t *testing.T) {
 	r := newRigAtHighestLevel(t, 2)
 	r.applyOne(t, epoch, plain(0, put("k", "v"), del("k")))
@@ -145,8 +145,8 @@ func TestALoadStoresRecordsAsTheyAre(t *testing.T) {
 	}
 }
 
-// TestContentsSum checks that copies with the same keys have the same digest, regardless of their versions and of
-// leftover records.
+// TestContentsSum checks that copies with the same keys have the same digest. Versions do not matter, and neither do
+// expired keys or the pages of deleted collections that are still stored.
 func TestContentsSum(t *testing.T) {
 	const digestTime = epoch + 60_000
 	sum := func(r *rig) Sum {
@@ -178,8 +178,8 @@ func TestContentsSum(t *testing.T) {
 	}
 }
 
-// TestARestoreIsBulkData checks that the store writes the data that a closed group loads as finished files, which are
-// durable without a flush.
+// TestARestoreIsBulkData checks that a Load into a closed group is a bulk write. The store puts such data directly into
+// finished files, so it is durable without a flush.
 func TestARestoreIsBulkData(t *testing.T) {
 	r := newPebbleRig(t)
 	r.assignShards(t, epoch, 1)

@@ -70,7 +70,8 @@ func TestLongManySessionsEndTogether(t *testing.T) {
 
 func TestLongExpiredKeysGoInOneOrder(t *testing.T) { TestExpiredKeysGoInOneOrder(t) }
 
-// The property tests below run again with more cases, because only the Makefile's quick targets limit their number.
+// The functions below repeat the property tests in the long suite. They run more cases there, because only the
+// Makefile's quick targets limit the number of cases.
 
 func TestLongCommandsSurviveTheCodec(t *testing.T) { TestCommandsSurviveTheCodec(t) }
 func TestLongEventsAreTheWrites(t *testing.T)      { TestEventsAreTheWrites(t) }

@@ -32,6 +32,8 @@ func (r *rig) forbidReading(t fataler, key string) {
 	}
 }
 
+// TestASetReadsNothingInAUsedShard checks that a plain put does not read the key that it overwrites, even if other keys
+// of the shard have pages. After a restart, this holds again once the scan for keys with pages has finished.
 func TestASetReadsNothingInAUsedShard(t *testing.T) {
 	r := newOneShardRig(t)
 	// A receipt is the stored reply to a ONCE command. It is named like a page, but must not cause reads.
@@ -55,7 +57,7 @@ func TestASetReadsNothingInAUsedShard(t *testing.T) {
 
 // TestAScanFindsAllKeysWithPages checks that the scan after a restart finds every key with pages, including keys in
 // other databases and keys that get pages during or after the scan. The restarted replica must store the same bytes as
-// one that kept running, even if a large value has no page.
+// one that kept running, even if a key is marked as a large collection but has no page.
 func TestAScanFindsAllKeysWithPages(t *testing.T) {
 	for _, level := range []uint32{protocol.Level3, protocol.Level4} {
 		steadyRig, restartedRig := newRigAtLevel(t, level), newRigAtLevel(t, level)
@@ -116,6 +118,8 @@ func (r *rig) newBatchWithRead(t fataler, key string, time int64) *ProgramBatch 
 	return &ProgramBatch{Basis: basis, Parts: []TxnPart{{Compares: versionCompares(key, version), Ops: []Op{put("result", key)}}}}
 }
 
+// TestUndisturbedFramesReadNothing checks that neither a batch of frames nor a frame with a plain put reads its key.
+// "Undisturbed" means that the key was not written after the leader read it.
 func TestUndisturbedFramesReadNothing(t *testing.T) {
 	r := newOneShardRig(t)
 	r.applyOne(t, epoch, plain(0, append(largeSet("large", 7, 3), put("hash", "fields"))...))
@@ -135,6 +139,8 @@ func TestUndisturbedFramesReadNothing(t *testing.T) {
 	}
 }
 
+// TestAnUndisturbedBatchReadsNothing checks that a batch skips the compare of a key that was not written after the leader
+// read it.
 func TestAnUndisturbedBatchReadsNothing(t *testing.T) {
 	r := newOneShardRig(t)
 	r.applyOne(t, epoch, plain(0, put("hash", "fields")))
@@ -185,7 +191,7 @@ func TestABasisOfAnEarlierTermIsCompared(t *testing.T) {
 	r := newOneShardRig(t)
 	r.applyOne(t, epoch, plain(0, put("key", "value")))
 	batch := r.newBatchWithRead(t, "key", epoch)
-	// Pretend that the store was empty when the batch read the key.
+	// Pretend that the key was absent when the batch read it. The machine notices that only if it ignores the Basis.
 	batch.Parts[0].Compares = versionCompares("key", 0)
 	r.termChanges++
 	if r.applyOne(t, epoch, batch).Compared {

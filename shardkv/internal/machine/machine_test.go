@@ -37,7 +37,7 @@ func TestOverPebble(t *testing.T) {
 	for shard := range shardmap.ShardID(2) {
 		a, err := Digest(modelRig.replica, shard)
 		b, err2 := Digest(pebbleRig.replica, shard)
-		// Only the commands of shard 0 have a session, so only that shard stores responses.
+		// Only the commands of shard 0 have a session, so only that shard stores answers.
 		wantAnswers := shard == 0
 		if err != nil || err2 != nil || a != b || a.Keys == 0 || (a.Answers > 0) != wantAnswers {
 			t.Fatalf("shard %d has the digest %+v (%v) in the model and %+v (%v) in Pebble, want equal digests with keys", shard, a, err, b, err2)
@@ -352,12 +352,12 @@ func TestTheGroupsTimeIsStored(t *testing.T) {
 func TestEdgesOfExpiry(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
-	// An expiry at time 0 is in the past and does not mean "never".
+	// A TTL of -epoch gives the expiry 0. That is in the past, and must not be taken for "never".
 	a := r.applyOne(t, epoch, plain(0, put("k", "v"), expireIn("k", -epoch), get("k")))
 	if a.Results[2].Status != StatusAbsent {
 		t.Fatalf("the key has not expired: %s", show(a))
 	}
-	// A deleted key's expiry is not kept.
+	// KeepTTL does not keep the expiry of a key that has already expired.
 	putExpired := Op{Kind: OpPut, Key: []byte("k"), ExpireAt: epoch - 1}
 	putKeepTTL := Op{Kind: OpPut, Key: []byte("k"), Value: []byte("w"), KeepTTL: true}
 	a = r.applyOne(t, epoch, plain(0, putExpired, get("k"), putKeepTTL, get("k")))
@@ -382,6 +382,8 @@ func TestAValueDoesNotGrowPastItsLimit(t *testing.T) {
 	}
 }
 
+// TestNamesAndValuesDoNotRunTogether checks that a record's hash depends on its kind and on where its name ends. It also
+// checks that ShardDigest adds hashes as 128-bit numbers.
 func TestNamesAndValuesDoNotRunTogether(t *testing.T) {
 	high1, low1 := digestOf(kindValue, []byte("a"), []byte("bc"))
 	high2, low2 := digestOf(kindValue, []byte("ab"), []byte("c"))

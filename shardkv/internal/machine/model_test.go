@@ -62,6 +62,7 @@ func newLogGenerator(txnShards ...shardmap.ShardID) *logGenerator {
 func (g *logGenerator) log(t *rapid.T) (log []randomEntry) {
 	g.raisePercent = rapid.SampledFrom([]int{0, 10, 100}).Draw(t, "raised")
 	log = append(log, randomEntry{epoch, []Command{&Birth{Generation: 1, Shards: []shardmap.ShardID{0, 1, 5}}}})
+	// A string of 21 bytes needs pages only if TestLargeStringsAreTheSpec has lowered the threshold.
 	g.atLevel3 = largestring.NeedsPages(21)
 	if g.atLevel3 {
 		g.raisePercent = 100
@@ -213,14 +214,15 @@ func (g *logGenerator) collection(t *rapid.T) (ops []Op) {
 	return setOps
 }
 
-// largeSet returns the operations that store a set with pages.
+// largeSet returns the operations that store a set with pages: first the put of its key, then one put for each page. id
+// is the collection ID.
 func largeSet(key string, id, pageCount uint64) []Op {
 	o := put(key, string(binary.AppendUvarint(binary.BigEndian.AppendUint64(nil, id), pageCount)))
 	o.Type = 3 | typeLarge
 	ops := []Op{o}
 	for number := range pageCount {
 		page := put(string(keyname.Page([]byte(key), id, uint32(number))), "members")
-		page.Type = 0x20
+		page.Type = 0x20 // the type of a page
 		ops = append(ops, page)
 	}
 	return ops

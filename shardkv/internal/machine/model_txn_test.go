@@ -6,8 +6,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// txnGenerator is the state that a logGenerator, which embeds it, needs to add the steps of multi-shard transactions to
-// a log. The generated steps may come in any order, may be repeated, and may come after their transaction has ended.
+// txnGenerator is the part of a logGenerator that adds the steps of multi-shard transactions to a log. The generated
+// steps may come in any order, may be repeated, and may come after their transaction has ended.
 type txnGenerator struct {
 	// txnShards lists the shards that transactions may use, in ascending order.
 	txnShards []shardmap.ShardID

@@ -91,8 +91,10 @@ func spaceOf(kind byte, sh *Shard) (lo, hi []byte) {
 }
 
 // beginServing starts the background work for a copy that the group now serves: expiring keys and ending sessions.
-// handOffTime is the copy's ShardRecord.HandOffTime. Keys and sessions that had expired by then must not come back,
-// even if the group's time is lower, as it can be from level 2 on.
+//
+// handOffTime is the copy's ShardRecord.HandOffTime, which is 0 unless the copy was handed off at level 1. Keys and
+// sessions that had expired by then must not come back. So the group raises its time to handOffTime. From level 2 on
+// the time does not end sessions, so the group also marks those sessions as ended.
 //
 // beginServing must not be called while the group's time is ahead of the clocks, because the copy's keys would expire
 // too early.

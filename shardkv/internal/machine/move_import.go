@@ -49,7 +49,7 @@ func (sh *Shard) importMismatch(c *MoveEntry) string {
 	return ""
 }
 
-// applyPage adds a page to the copy, if it begins where the copy ends.
+// applyPage adds a page to the copy. It refuses a page that does not begin at the position that the import has reached.
 func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answer, error) {
 	importState := sh.importState
 	position := &importState.ChunkPosition

@@ -25,8 +25,8 @@ const (
 	itemSpan = 'C'
 )
 
-// WellFormed reports whether every replica can apply the item. exists is true if Stored is present, even if it is
-// empty.
+// WellFormed reports whether every replica can apply the item. The argument exists says whether the item has a Stored
+// value, which may be empty.
 func (i *MoveItem) WellFormed(exists bool) bool {
 	switch i.Kind {
 	case kindValue:

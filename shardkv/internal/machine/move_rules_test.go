@@ -98,6 +98,7 @@ func TestAPageEndsWithinASession(t *testing.T) {
 		}
 		return nil
 	})
+	// A page ends only between answers, so the size of a single answer must be limited too.
 	getDel := Op{Kind: OpDelete, Key: []byte("a"), ReturnPrevious: true}
 	largePut := plain(0, put("a", strings.Repeat("v", limits.ValueBytesMax)))
 	r.applyOne(t, epoch, largePut)
@@ -107,8 +108,8 @@ func TestAPageEndsWithinASession(t *testing.T) {
 	}
 }
 
-// TestClearsAreCountedTogether checks that the limit applies to all clears of a request
-// together.
+// TestClearsAreCountedTogether checks that clearedKeysMax, the limit on keys cleared in a moving shard, applies to all
+// clears of a request together.
 func TestClearsAreCountedTogether(t *testing.T) {
 	r, _ := newExportingRig(t)
 	const keyCount = 1_500
@@ -227,6 +228,8 @@ func TestATimeThatCameWithAShardStays(t *testing.T) {
 // TestWhatAPageMayHold checks that WellFormed rejects items that would stop a replica.
 func TestWhatAPageMayHold(t *testing.T) {
 	validRecord := Record{Version: 1}.appendHead(nil)
+	// Each case is named after the part of the item that is malformed. The content of an answer begins with the
+	// session's lowest number, the flags and the number of results.
 	for name, c := range map[string]struct {
 		item   MoveItem
 		exists bool
@@ -245,7 +248,7 @@ func TestWhatAPageMayHold(t *testing.T) {
 			t.Errorf("%s: the malformed item was accepted", name)
 		}
 	}
-	if i := (&MoveItem{Kind: kindValue, Name: []byte("k"), Stored: validRecord}); !i.WellFormed(true) {
+	if i := (&MoveItem{Kind: kindValue, Name: []byte("k"), Stored: validRecord}); !i.WellFormed(true /* exists */) {
 		t.Error("a well-formed key item was rejected")
 	}
 }

@@ -214,7 +214,7 @@ func TestAMoveDoesNotShow(t *testing.T) {
 				continue
 			}
 			x.stamp = logEntry.stamp
-			// The target already serves the shard.
+			// If the target already serves the shard, the move only needs to be finished.
 			if owner == x.target {
 				if rapid.Bool().Draw(t, "verified") {
 					x.finish(t)
@@ -246,7 +246,8 @@ func TestAMoveDoesNotShow(t *testing.T) {
 				x.handOver(t, pageBytes)
 				generation++
 				owner, nonOwner = nonOwner, owner
-				// The source removed the shard's expired keys, and its time did not move with the shard.
+				// From level 2 on, the hand-off removes the shard's expired keys, and the target does not adopt the source's
+				// time. So remove these keys from the spec too, and advance the target's time to that of the spec.
 				if s.level >= 2 {
 					s.shards[movedShard].expire(s.time, nil)
 					owner.applyOne(t, s.time, TimeOnly{})
@@ -260,6 +261,7 @@ func TestAMoveDoesNotShow(t *testing.T) {
 		if want := s.shards[movedShard]; sh.Writes != want.writes {
 			t.Fatalf("the shard has had %d writes, want %d", sh.Writes, want.writes)
 		}
+		// Compare only the moved shard, because its owner may not have the other two.
 		delete(s.shards, 1)
 		delete(s.shards, 5)
 		owner.compareKeys(t, s)
@@ -437,7 +439,8 @@ func TestALargeClearIsRefusedDuringAMove(t *testing.T) {
 	}
 }
 
-// TestADeletionIsAnsweredLate repeats MoveDeleteCopy after the shard has begun to move back.
+// TestADeletionIsAnsweredLate repeats MoveDeleteCopy after the shard has begun to move back. The repeated entry must
+// succeed, and must not harm the new move.
 func TestADeletionIsAnsweredLate(t *testing.T) {
 	x := startMove(t, epoch, plain(0, put("k", "v")))
 	x.handOver(t, 1<<20)

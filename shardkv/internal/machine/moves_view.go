@@ -14,14 +14,14 @@ type Moves struct {
 	Imports []ImportStatus
 }
 
-// ExportStatus is a shard that is exporting or handed off.
+// ExportStatus describes a shard that is exporting or handed off.
 type ExportStatus struct {
 	Shard  shardmap.ShardID
 	Record ShardRecord
 	Export Export
 }
 
-// ImportStatus is a shard that is importing or not verified yet.
+// ImportStatus describes a shard that the group imports, until the move is done.
 type ImportStatus struct {
 	Shard  shardmap.ShardID
 	Record ShardRecord

@@ -50,7 +50,7 @@ func (o *Op) IsReadOnly() bool { return operations[o.Kind].readOnly }
 // HasSpan reports whether the operation works on the keys in its Span, and not on its Key.
 func (o *Op) HasSpan() bool { return operations[o.Kind].usesSpan }
 
-// AddsData reports whether the operation may add data. Then it is refused if the disk is full.
+// AddsData reports whether the operation may add data. Such an operation is refused if the disk is full.
 func (o *Op) AddsData() bool {
 	return operations[o.Kind].addsData && !o.Shrinks && (o.Kind != OpSplice || uint64(len(o.Value)) > o.CutBytes)
 }

@@ -20,11 +20,13 @@ import (
 // does not depend on the shard's other keys.
 //
 // The scan needs level 4. Below that level, replacing a large value stores a cleanup marker even if the value has no
-// stored page. The scan would miss such a key, and so this replica would omit the marker.
+// stored page. The scan finds keys by their pages, so it would miss such a key. This replica would then omit a marker
+// that the others store.
 
 // The size of a filter, and the pace of the scan that rebuilds it.
 const (
-	filterBits         = 1 << 13
+	filterBits = 1 << 13
+	// The scan takes a step after wastedReadsPerStep reads that found no pages. A step reads about stepRecords records.
 	wastedReadsPerStep = 32
 	stepRecords        = 512
 	// seekRecords is the cost of seeking past a key's pages, expressed in records read.

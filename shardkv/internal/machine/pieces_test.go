@@ -71,7 +71,7 @@ func TestACommandInPieces(t *testing.T) {
 }
 
 // TestPiecesOfACommandThatNeverComes checks that the pieces of an incomplete command have no effect, and are eventually
-// deleted.
+// deleted. Each case interrupts the command after its first piece, and returns the answer to a later piece.
 func TestPiecesOfACommandThatNeverComes(t *testing.T) {
 	batch := &ProgramBatch{Parts: []TxnPart{part(0, put("a", "1"))}}
 	for name, interrupt := range map[string]func(r *rig, pieces []Command) *Answer{
@@ -98,6 +98,7 @@ func TestPiecesOfACommandThatNeverComes(t *testing.T) {
 		}
 		r.termChanges++
 		r.applyOne(t, epoch, TimeOnly{})
+		// "too late" has advanced the group's time, which is stored, so its contents cannot be equal.
 		if sumAfter, keys := r.contents(t); name != "too late" && sumAfter != sumBefore {
 			t.Errorf("%s: the replica stores %v, want the state from before the first piece", name, keys)
 		}

@@ -46,6 +46,7 @@ func TestABatchTakesEffectAsAWhole(t *testing.T) {
 // how often the key was written.
 func TestContent(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
+	// Type 1 is a hash. Each otherRecord below differs from it in one field.
 	hash := Record{Type: 1, Expires: epoch + 10_000, Value: []byte("field")}
 	store := func(r Record) Op {
 		return Op{Kind: OpPut, Key: []byte("h"), Type: r.Type, Value: r.Value, ExpireAt: r.Expires}

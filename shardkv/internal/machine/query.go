@@ -38,8 +38,8 @@ const (
 	resultHeadBytes = 128
 )
 
-// Clone copies the query's keys and values. A query that waits must not hold on to the message
-// that it came in.
+// Clone replaces the query's keys and values by copies, so that a waiting query does not retain the message that it
+// came in. It does so in place: the result shares the slices Compares, Ops and Otherwise with q.
 func (q Query) Clone() Query {
 	for i := range q.Compares {
 		c := &q.Compares[i]

@@ -65,7 +65,7 @@ type Size struct {
 	Bytes int64
 }
 
-// Measure measures a shard's copy. It includes expired keys that are not removed yet.
+// Measure reads a shard's whole copy and returns its size. That includes expired keys that are not removed yet.
 func Measure(view *statestore.View, shard shardmap.ShardID, inc Incarnation) (size Size, err error) {
 	space := appendSpace(nil, kindValue, shard, inc)
 	it := view.NewIter(space, successor(space))

@@ -456,6 +456,7 @@ func recordMoves(t *testing.T, rec *recording) {
 
 // recordSettled applies MoveSettle in each stage of a move.
 func recordSettled(t *testing.T, rec *recording) {
+	// stage is how many of the five steps below the move has taken.
 	for stage := range 6 {
 		for _, c := range []MoveEntry{{Peer: rigGroup, Generation: 5}, {Peer: otherGroup, Generation: 5}, {Peer: rigGroup, Generation: 1}, {Peer: rigGroup, Generation: 7, Done: true}} {
 			x := startMove(t, epoch, plain(movedShard, put("k", "v")), numbered(movedShard, SessionID{Client: 1, Birth: epoch}, 1, 1, incr("n", 1)))

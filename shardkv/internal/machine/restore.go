@@ -188,8 +188,7 @@ func (m *Machine) restoreExpiries(view *statestore.View) error {
 	return it.Close()
 }
 
-// firstExpiry is the first entry of the expiry index for the shard's copy, MaxInt64 if there is
-// none.
+// firstExpiry returns the earliest time in the expiry index of the shard's copy, or MaxInt64 if that index is empty.
 func firstExpiry(it *statestore.Iter, sh *Shard) (int64, error) {
 	space := appendSpace(nil, kindExpiry, sh.ID, sh.Incarnation)
 	if !it.SeekGE(space) || !bytes.HasPrefix(it.Key(), space) {

@@ -7,6 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
+// TestALoadChangesNoKeyOfAnOpenGroup checks that from level 5 on, a Load into an open group cannot change an existing
+// key or its pages. Level 4 allows that. At both levels, a Load of the same records can be repeated.
 func TestALoadChangesNoKeyOfAnOpenGroup(t *testing.T) {
 	for level, code := range map[uint32]Code{protocol.Level4: CodeOK, protocol.Level5: CodeInvalid} {
 		r := newRig(t)
@@ -26,13 +28,15 @@ func TestALoadChangesNoKeyOfAnOpenGroup(t *testing.T) {
 	}
 }
 
+// TestARemadeShardPassesTheVersionsOfARestore checks that a shard that is recreated empty starts at a higher version
+// than one that is restored at the same time.
 func TestARemadeShardPassesTheVersionsOfARestore(t *testing.T) {
 	restoredRig, recreatedRig := newRig(t), newRig(t)
 	restoredRig.assignShards(t, epoch, 1)
 	restoredRig.apply(t, newEntry(epoch, &RaiseLevel{Level: protocol.Level5}, &Close{Name: "b"}, &Load{Name: "b", VersionFloor: 1}))
 	recreatedRig.assignShards(t, epoch, 0)
 	recreatedRig.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level5})
-	if restoredVersion, recreatedVersion := restoredRig.machine.shards[0].Writes, recreatedRig.settle(t, rigGroup, 1, true).Writes; recreatedVersion <= restoredVersion {
+	if restoredVersion, recreatedVersion := restoredRig.machine.shards[0].Writes, recreatedRig.settle(t, rigGroup, 1, true /* recreate */).Writes; recreatedVersion <= restoredVersion {
 		t.Errorf("a restored shard is at version %d and a recreated one at %d, want the second higher", restoredVersion, recreatedVersion)
 	}
 }

@@ -27,8 +27,8 @@ type rig struct {
 	results []any
 	// termChanges is how often the term has changed. Entries have the term 1+termChanges.
 	termChanges raft.Term
-	// floor is passed to the machine as Entry.Floor. It is the replica ID below which a group ignores its lost replicas
-	// after it was recovered from a single one, and 0 if the group was never recovered.
+	// floor is passed to the machine as Entry.Floor. It is 0 at first. A test raises it to simulate a recovery of the
+	// group, after which the group ignores its lost replicas, whose IDs are below the floor.
 	floor raft.ReplicaID
 	// noWaiters is true if no proposal waits for the answers.
 	noWaiters bool

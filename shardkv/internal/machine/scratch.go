@@ -19,10 +19,11 @@ type scratch struct {
 	// workBytes counts the bytes of values that the current entry has read, written and returned.
 	workBytes int
 
-	// hasWaiter is true if a proposer waits for the entry's answers. They then outlive the entry, so the slice answers
-	// is allocated anew for each such entry.
+	// hasWaiter is true if a proposer waits for the entry's answers.
 	hasWaiter bool
-	answers   []singleAnswer
+	// answers has one preallocated answer for each command if a proposer waits. These answers outlive the entry, so the
+	// slice is allocated anew for each such entry.
+	answers []singleAnswer
 	// sharedAnswer is reused for every answer if no proposer waits.
 	sharedAnswer Answer
 }

@@ -32,7 +32,7 @@ func (w *Selection) Match(e *Event) (bool, error) {
 	return w.overlaps(&s), nil
 }
 
-// IsWrittenBy reports whether operations on single keys may change a selected key.
+// IsWrittenBy reports whether ops may change a selected key. It checks only Op.Key, not the spans of clears.
 func (w *Selection) IsWrittenBy(ops []Op) bool {
 	for i := range ops {
 		if !ops[i].IsReadOnly() && w.selects(ops[i].Key) {

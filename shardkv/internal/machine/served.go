@@ -10,7 +10,8 @@ import (
 )
 
 // ServedName extracts the shard and the name from the store key of a key or a page. ok is false for other records, and
-// for copies of shards that the group does not serve. isRange is true if the store key is the start of a range.
+// for copies of shards that the group does not serve. The caller sets isRange if storeKey is the start of a range, which
+// may have any name.
 func (m *Machine) ServedName(storeKey []byte, isRange bool) (shard shardmap.ShardID, name []byte, ok bool) {
 	if len(storeKey) < spaceBytes || storeKey[0] != kindValue {
 		return 0, nil, false

@@ -146,7 +146,7 @@ type sessions struct {
 	byID map[SessionID]*sessionState
 	// ends is a heap with the session that ends first on top.
 	ends endHeap
-	// totals points to the totals of the group.
+	// totals points to the totals of the group if it serves the copy, and otherwise to a separate tally.
 	totals *tally
 }
 
@@ -248,7 +248,7 @@ func (t *sessions) acknowledge(s *sessionState, lowest uint64) (acknowledged []k
 	return answers[:n]
 }
 
-// subtractFromCounts subtracts answers from the counts.
+// subtractFromCounts subtracts answers from the session's size and from the totals.
 func (t *sessions) subtractFromCounts(s *sessionState, answers []keptAnswer) {
 	for i := range answers {
 		s.bytes -= answers[i].size

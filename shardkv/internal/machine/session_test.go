@@ -17,6 +17,8 @@ func wantCode(t fataler, a *Answer, code Code) {
 	}
 }
 
+// wantNumber checks that an answer has a single result with the given Number, and whether it is the replay of a recorded
+// answer.
 func wantNumber(t *testing.T, a *Answer, number int64, replayed bool) {
 	t.Helper()
 	wantCode(t, a, CodeOK)
@@ -25,21 +27,22 @@ func wantNumber(t *testing.T, a *Answer, number int64, replayed bool) {
 	}
 }
 
+// TestARetryIsAnsweredNotApplied checks that a retry gets the recorded answer, and is not applied a second time.
 func TestARetryIsAnsweredNotApplied(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	firstWrite := numbered(0, alice, 1, 1, incr("n", 5))
-	wantNumber(t, r.applyOne(t, epoch, firstWrite), 5, false)
-	wantNumber(t, r.applyOne(t, epoch, firstWrite), 5, true)
+	wantNumber(t, r.applyOne(t, epoch, firstWrite), 5, false /* replayed */)
+	wantNumber(t, r.applyOne(t, epoch, firstWrite), 5, true /* replayed */)
 	r.restart(t)
-	wantNumber(t, r.applyOne(t, epoch+1, firstWrite), 5, true)
+	wantNumber(t, r.applyOne(t, epoch+1, firstWrite), 5, true /* replayed */)
 
-	wantNumber(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, incr("n", 1))), 6, false)
+	wantNumber(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, incr("n", 1))), 6, false /* replayed */)
 	// The first write is now acknowledged, so its answer is gone.
 	wantCode(t, r.applyOne(t, epoch, firstWrite), CodeInvalid)
 	r.restart(t)
 	wantCode(t, r.applyOne(t, epoch, firstWrite), CodeInvalid)
-	wantNumber(t, r.applyOne(t, epoch, plain(0, incr("n", 0))), 6, false)
+	wantNumber(t, r.applyOne(t, epoch, plain(0, incr("n", 0))), 6, false /* replayed */)
 }
 
 // TestALargeAnswerIsKept checks that a large answer is repeated in full.
@@ -63,9 +66,9 @@ func TestAnEndedSessionNeverWrites(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	w := numbered(0, alice, 1, 1, incr("n", 1))
-	wantNumber(t, r.applyOne(t, epoch, w), 1, false)
+	wantNumber(t, r.applyOne(t, epoch, w), 1, false /* replayed */)
 	endTime := epoch + sessionLifetime.Milliseconds()
-	wantNumber(t, r.applyOne(t, endTime-1, w), 1, true)
+	wantNumber(t, r.applyOne(t, endTime-1, w), 1, true /* replayed */)
 	wantCode(t, r.applyOne(t, endTime, w), CodeSessionExpired)
 	if s := r.machine.shards[0].sessions; len(s.byID) != 0 || len(s.ends) != 0 || r.machine.sessionTotals != (tally{}) {
 		t.Fatalf("%d sessions are still kept, and the totals are %+v; want none", len(s.byID), r.machine.sessionTotals)
@@ -79,7 +82,7 @@ func TestAnEndedSessionNeverWrites(t *testing.T) {
 	if a := r.applyOne(t, endTime, &Outcome{Shard: 0, ID: alice, Seq: 2}); a.Outcome != OutcomeExpired {
 		t.Fatalf("the outcome is %v, want expired", a.Outcome)
 	}
-	wantNumber(t, r.applyOne(t, endTime, plain(0, incr("n", 0))), 1, false)
+	wantNumber(t, r.applyOne(t, endTime, plain(0, incr("n", 0))), 1, false /* replayed */)
 }
 
 func TestASessionFromTheFutureIsRefused(t *testing.T) {
@@ -101,7 +104,7 @@ func TestOutcomeClosesTheNumber(t *testing.T) {
 		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 1, 1, incr("n", 1))), CodeInvalid)
 		r.restart(t)
 	}
-	wantNumber(t, r.applyOne(t, epoch, numbered(0, alice, 2, 1, incr("n", 1))), 1, false)
+	wantNumber(t, r.applyOne(t, epoch, numbered(0, alice, 2, 1, incr("n", 1))), 1, false /* replayed */)
 	a := r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 2})
 	if a.Outcome != OutcomeApplied || a.Results[0].Number != 1 {
 		t.Fatalf("the outcome of an applied write is %s, want applied, with its result", show(a))
@@ -156,6 +159,8 @@ func getLarge(n int) (ops []Op) {
 	return ops
 }
 
+// TestNothingHappensPastTheBounds checks that a write that may exceed the limits of one request is refused before its
+// first operation, the put of "mark", takes effect.
 func TestNothingHappensPastTheBounds(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
@@ -275,15 +280,15 @@ func TestARefusalOverALargeValue(t *testing.T) {
 			t.Fatalf("the swap got %.200s, want a failed condition with the current value", show(a))
 		}
 	}
-	wantConditionFailed(firstValue, false)
+	wantConditionFailed(firstValue, false /* replayed */)
 	if r.machine.sessionTotals.bytes > 200 {
 		t.Errorf("the answer takes %d bytes, want it recorded without the value", r.machine.sessionTotals.bytes)
 	}
-	wantConditionFailed(firstValue, true)
+	wantConditionFailed(firstValue, true /* replayed */)
 	r.applyOne(t, epoch, plain(0, put("k", secondValue)))
-	wantConditionFailed(secondValue, true)
+	wantConditionFailed(secondValue, true /* replayed */)
 	r.restart(t)
-	wantConditionFailed(secondValue, true)
+	wantConditionFailed(secondValue, true /* replayed */)
 	r.applyOne(t, epoch, plain(0, put("k", "expected")))
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 1, 1, swap)), CodeSessionExpired)
 	if a := r.applyOne(t, epoch, plain(0, get("k"))); string(a.Results[0].Value) != "expected" {
@@ -313,8 +318,8 @@ func TestARetryAfterASnapshotIsAnswered(t *testing.T) {
 	source, target := newRig(t), newRig(t)
 	source.assignShards(t, epoch, 1)
 	write := numbered(0, alice, 1, 1, incr("n", 5))
-	wantNumber(t, source.applyOne(t, epoch, write), 5, false)
+	wantNumber(t, source.applyOne(t, epoch, write), 5, false /* replayed */)
 	source.copyTo(t, target)
-	wantNumber(t, target.applyOne(t, epoch, write), 5, true)
-	wantNumber(t, target.applyOne(t, epoch, plain(0, incr("n", 0))), 5, false)
+	wantNumber(t, target.applyOne(t, epoch, write), 5, true /* replayed */)
+	wantNumber(t, target.applyOne(t, epoch, plain(0, incr("n", 0))), 5, false /* replayed */)
 }

@@ -5,9 +5,10 @@ import "github.com/flotilla-kv/flotilla/raft/statestore"
 // settleShard reconciles a shard with the shard table after a group was recovered from an earlier state. According to
 // the table, group c.Peer serves the shard at generation c.Generation.
 //
-// If that is another group, an older local copy is dropped. If it is this group, but the recovery has lost the move
-// that brought the shard back, the older copy is served, because no better one exists. If there is no copy at all, an
-// operator may recreate the shard empty.
+// A local copy of that generation or a later one stays as it is. An older copy is dropped if c.Peer is another group,
+// or if the copy is still being imported. Otherwise the recovery has lost the move that brought the shard back, and the
+// group serves the older copy, because no better one exists. If there is no copy at all, an operator may recreate the
+// shard empty (c.Done).
 func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answer, error) {
 	copyGeneration := sh.Generation
 	if sh.State == ShardImporting {
@@ -73,5 +74,5 @@ func (m *Machine) remakeShard(c *MoveEntry, sh *Shard) {
 	sh.Writes = m.versionBase() + c.Generation*writesPerGeneration
 	sh.historyBegin = sh.Writes
 	m.save(sh)
-	m.beginServing(sh, 0)
+	m.beginServing(sh, 0 /* handOffTime */)
 }

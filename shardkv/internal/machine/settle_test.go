@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// settle applies a MoveSettle with the shard table's owner and generation for the moved shard.
+// settle applies a MoveSettle to movedShard, restarts the rig, and returns the shard. owner and generation are what the
+// shard table says. recreate allows a lost shard to be recreated empty.
 func (r *rig) settle(t *testing.T, owner raft.GroupID, generation uint64, recreate bool) *Shard {
 	t.Helper()
 	if a := r.applyOne(t, epoch, &MoveEntry{Kind: MoveSettle, Shard: movedShard, ID: 100, Generation: generation, Peer: owner, Done: recreate}); a.Refused != CodeOK {
@@ -20,6 +21,7 @@ func (r *rig) settle(t *testing.T, owner raft.GroupID, generation uint64, recrea
 // TestAnOldCopyIsDropped checks that a recovered group drops its copy, in each stage of a move, if another group serves
 // the shard in a later generation. A copy that is not older stays.
 func TestAnOldCopyIsDropped(t *testing.T) {
+	// A lastStep of 0 means that no move has begun.
 	for _, lastStep := range []MoveKind{0, MoveBeginExport, MoveHandOff} {
 		r := newRig(t)
 		r.assignShards(t, epoch, 1)
@@ -30,10 +32,10 @@ func TestAnOldCopyIsDropped(t *testing.T) {
 				x.mustApplyStep(r, t, kind, nil)
 			}
 		}
-		if sh := r.settle(t, otherGroup, 1, false); sh.State == ShardAbsent {
+		if sh := r.settle(t, otherGroup, 1, false /* recreate */); sh.State == ShardAbsent {
 			t.Errorf("after move entry %d: a copy that is not older was dropped", lastStep)
 		}
-		if sh := r.settle(t, otherGroup, 2, false); sh.State != ShardAbsent || sh.Generation != 2 || sh.Peer != otherGroup {
+		if sh := r.settle(t, otherGroup, 2, false /* recreate */); sh.State != ShardAbsent || sh.Generation != 2 || sh.Peer != otherGroup {
 			t.Errorf("after move entry %d: the shard is %+v, want it absent at generation 2", lastStep, sh.ShardRecord)
 		}
 		// Only the group's record, the shard's record and the applied index may remain.
@@ -58,7 +60,7 @@ func TestTheBestCopyLeftIsServed(t *testing.T) {
 	x := &migration{source: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
 	x.mustApplyStep(r, t, MoveBeginExport, nil)
 	x.mustApplyStep(r, t, MoveHandOff, nil)
-	if sh := r.settle(t, rigGroup, 3, false); sh.State != ShardOwned || sh.Generation != 3 {
+	if sh := r.settle(t, rigGroup, 3, false /* recreate */); sh.State != ShardOwned || sh.Generation != 3 {
 		t.Fatalf("the shard is %+v, want it owned at generation 3", sh.ShardRecord)
 	}
 	if a := r.applyOne(t, epoch, plain(movedShard, get("k"))); a.Refused != CodeOK || string(a.Results[0].Value) != "v" {
@@ -71,17 +73,17 @@ func TestTheBestCopyLeftIsServed(t *testing.T) {
 func TestALostShardBeginsAnew(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 0)
-	if sh := r.settle(t, rigGroup, 3, false); sh != nil && sh.State != ShardAbsent {
+	if sh := r.settle(t, rigGroup, 3, false /* recreate */); sh != nil && sh.State != ShardAbsent {
 		t.Fatalf("without a request to recreate it, the shard is %+v, want it absent", sh.ShardRecord)
 	}
-	if sh := r.settle(t, rigGroup, 3, true); sh.State != ShardOwned || sh.Generation != 3 {
+	if sh := r.settle(t, rigGroup, 3, true /* recreate */); sh.State != ShardOwned || sh.Generation != 3 {
 		t.Fatalf("the shard is %+v, want it owned at generation 3", sh.ShardRecord)
 	}
 	a := r.applyOne(t, epoch, plain(movedShard, put("k", "v")))
 	if a.Refused != CodeOK || a.Results[0].Version <= 2*writesPerGeneration {
 		t.Errorf("the first write has version %d and code %v, want a version above those of earlier generations", a.Results[0].Version, a.Refused)
 	}
-	if sh := r.settle(t, rigGroup, 3, true); sh.Writes != 3*writesPerGeneration+1 {
+	if sh := r.settle(t, rigGroup, 3, true /* recreate */); sh.Writes != 3*writesPerGeneration+1 {
 		t.Errorf("after a second request to recreate it, the shard's write count is %d, want it unchanged", sh.Writes)
 	}
 }
@@ -96,14 +98,15 @@ func TestTheBestCopyLeftCanBeMoved(t *testing.T) {
 	x.mustApplyStep(r, t, MoveBeginImport, nil)
 	x.mustApplyStep(source, t, MoveBeginExport, nil)
 	x.handOver(t, 1<<20)
-	if sh := r.settle(t, rigGroup, 4, false); sh.State != ShardOwned || sh.Generation != 4 {
+	if sh := r.settle(t, rigGroup, 4, false /* recreate */); sh.State != ShardOwned || sh.Generation != 4 {
 		t.Fatalf("the shard is %+v, want it owned at generation 4", sh.ShardRecord)
 	}
 	x.mustApplyStep(r, t, MoveBeginExport, func(c *MoveEntry) { c.ID, c.Generation = 101, 4 })
 }
 
 // TestARecoveredGroupWaitsForTheTable checks that a recovered group takes part in no transaction until its shards have
-// been compared with the shard table. One of its transaction numbers may have been decided in another group.
+// been compared with the shard table. Another group may serve one of its shards by now, and may have decided a
+// transaction there.
 func TestARecoveredGroupWaitsForTheTable(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, put("a", "1"))))
@@ -129,7 +132,7 @@ func TestARemadeHomeReleasesLocks(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 0)
 	r.raiseToHighestLevel(t, epoch)
-	r.settle(t, rigGroup, 3, true)
+	r.settle(t, rigGroup, 3, true /* recreate */)
 	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: stepNumber(movedShard, 7)}), VerdictAborted)
 	wantVerdict(t, r.applyOne(t, epoch, newDecide(7, part(movedShard, put("a", "1")))), VerdictAborted)
 }

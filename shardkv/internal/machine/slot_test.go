@@ -76,7 +76,8 @@ func TestAnswersTakeTheLowestFreeSlot(t *testing.T) {
 		}
 		r.restart(t)
 	}
-	writeAndCheck("0:1", 1, 1, "k")
+	// Reading "k" gives a small answer, and reading "large" a large one.
+	writeAndCheck("0:1", 1 /* seq */, 1 /* lowest */, "k")
 	writeAndCheck("0:2", 2, 2, "k")
 	writeAndCheck("0:2 1:4", 4, 2, "large")
 	writeAndCheck("0:2 1:4 2:3", 3, 2, "k")
@@ -204,6 +205,7 @@ func TestAnswersOfAnotherCopyDoNotCount(t *testing.T) {
 	r.applyOne(t, epoch, numbered(0, alice, 1, 1, put("k", "v")))
 	want := r.digests(t)
 	b := r.replica.NewBatch()
+	// Store answers in a wrong incarnation of shard 0, and in a shard that the group does not have.
 	for shard, inc := range map[shardmap.ShardID]Incarnation{0: 9, 3: 1} {
 		var e encoder
 		closedAnswer("").encode(&e, answerHead{writes: 100, seq: 50, lowest: 50})

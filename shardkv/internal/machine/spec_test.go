@@ -15,7 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// spec is a reference model of a group's behavior. It uses plain maps, and has no store and no limits.
+// spec is a reference model of a group's behavior. It uses plain maps, and has no store and no limits. Times are in
+// milliseconds: 3_600_000 is the lifetime of a session, and the time steps back if it is more than 1000 ahead of a stamp.
 type spec struct {
 	level uint32
 	// stamp is the stamp of the last entry.
@@ -32,8 +33,7 @@ type specShard struct {
 	events   []Event
 	keys     map[string]Record
 	sessions map[SessionID]*specSession
-	// endedBefore applies from level 2 on. Sessions born before it have ended, unless they are still in the map
-	// sessions.
+	// endedBefore applies from level 2 on. Unknown sessions that were born before it count as ended.
 	endedBefore int64
 }
 

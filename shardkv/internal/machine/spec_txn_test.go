@@ -178,7 +178,7 @@ func (s *spec) prepare(c *Prepare) *Answer {
 	return &Answer{Verdict: specVerdict(compared)}
 }
 
-// asRecorded returns the answer that an ordinary write with the same number would get.
+// asRecorded returns a copy of a without its verdict. An ordinary write with the same number would get that answer.
 func (a *Answer) asRecorded() *Answer {
 	answer := *a
 	answer.Verdict = VerdictNone
