@@ -33,7 +33,8 @@ type CrossGroupState struct {
 // CrossGroupTimeoutMs is the timeout of each read and each transaction that a batch sends to other groups.
 const CrossGroupTimeoutMs = 2_000
 
-// fetchesMax limits the rounds of fetching for a batch in which some programs are already waiting to be committed.
+// fetchesMax limits the rounds of fetching once some programs of the batch have finished, so that the other programs
+// cannot delay their commit for long.
 const fetchesMax = 4
 
 // CrossesGroups reports whether a program of the batch uses keys of several groups.

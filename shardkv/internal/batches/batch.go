@@ -226,8 +226,9 @@ func (r *Result) lookAhead(interpreter *Interpreter, env *Env, source *source, p
 	}
 }
 
-// writesOtherGroups reports whether a program has written keys of other groups, without reading them, that this batch
-// cannot commit. It adds all written keys of other groups to p.Keys.
+// writesOtherGroups reports whether a program has written a key of another group that this batch cannot commit. That
+// is so if the batch is not prepared for other groups, or if the key's group has a higher ID. Only a write without a
+// read can cause this. writesOtherGroups adds all written keys of other groups to p.Keys.
 func (b *Batch) writesOtherGroups(p *Program, keys Keys) (found bool) {
 	for i := range p.changes {
 		key := p.changes[i].Key

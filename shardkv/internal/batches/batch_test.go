@@ -20,7 +20,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// store is an in-memory set of keys. Shard 0 belongs to the group under test, and shard 1 to another group.
+// store is an in-memory set of keys. Names that begin with "a" are in shard 0, which belongs to the group under test.
+// Those that begin with "b" are in shard 1, which belongs to another group.
 type store struct {
 	stored map[string]keyspace.Stored
 	// busyKeys holds the keys that another batch is using.
@@ -115,7 +116,7 @@ func TestBatchesCountRight(t *testing.T) {
 			for _, p := range b.Programs {
 				p.Rewind()
 			}
-			r := b.Run(interpreter, keys, 1)
+			r := b.Run(interpreter, keys, 1 /* now */)
 			if len(r.DonePrograms)+len(r.Unfinished) != n {
 				t.Fatalf("seed %d: of %d programs, %d are done and %d are unfinished; want each to be one or the other", seed, n, len(r.DonePrograms), len(r.Unfinished))
 			}
@@ -167,9 +168,9 @@ func (x *slowSource) Load([]byte) (keyspace.Stored, bool, error) {
 	return keyspace.Stored{}, true, nil
 }
 
-// TestScriptsAtOnce checks that only a limited number of scripts run at once, because each may use much memory. The
+// TestConcurrentScriptsAreLimited checks that only a limited number of scripts run at once, because each may use much memory. The
 // others must run later.
-func TestScriptsAtOnce(t *testing.T) {
+func TestConcurrentScriptsAreLimited(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 		source := &slowSource{release: make(chan struct{})}
@@ -202,7 +203,7 @@ func TestEndlessChannels(t *testing.T) {
 	p := &Program{Commands: []Command{{Args: [][]byte{[]byte("eval"), []byte(code), []byte("0")}}}}
 	for range 2 * countRoundsMax {
 		p.Rewind()
-		r := (&Batch{Programs: []*Program{p}}).Run(interpreter, keys, 1)
+		r := (&Batch{Programs: []*Program{p}}).Run(interpreter, keys, 1 /* now */)
 		if len(r.DonePrograms) == 1 {
 			return
 		}
@@ -220,7 +221,7 @@ func TestAnEndedScriptSaysWhy(t *testing.T) {
 	source := `local t = {} for i = 1, 1000 do t[i] = ('x'):rep(1e6) .. i end`
 	p := &Program{Commands: []Command{{Args: [][]byte{[]byte("eval"), []byte(source), []byte("0")}}}}
 	keys := &store{stored: make(map[string]keyspace.Stored)}
-	(&Batch{Programs: []*Program{p}}).Run(NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler)), keys, 1)
+	(&Batch{Programs: []*Program{p}}).Run(NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler)), keys, 1 /* now */)
 	if text := p.Answer.Message; !strings.HasPrefix(text, "not enough memory, so it was ended") {
 		t.Errorf("the message is %q, want it to begin with \"not enough memory\"", text)
 	}
@@ -241,7 +242,7 @@ func TestFlushWhileOthersWrite(t *testing.T) {
 	for _, command := range []string{"dbsize", "keys *", "flushdb"} {
 		p.Commands = append(p.Commands, Command{Args: bytes.Fields([]byte(command))})
 	}
-	r := (&Batch{Programs: []*Program{p}}).Run(interpreter, keys, 1)
+	r := (&Batch{Programs: []*Program{p}}).Run(interpreter, keys, 1 /* now */)
 	keys.put("a3", "another value")
 	if len(r.DonePrograms) != 1 || !keys.apply(t, r.Entry) || len(keys.stored) != 0 {
 		t.Errorf("%d programs are done, and %d keys are left; want the program applied and no keys", len(r.DonePrograms), len(keys.stored))

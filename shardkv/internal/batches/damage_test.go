@@ -29,7 +29,7 @@ func TestALostPageEndsAProgram(t *testing.T) {
 	program := func(line string) *Program { return &Program{Commands: []Command{{Args: bytes.Fields([]byte(line))}}} }
 	run := func(p *Program, state CrossGroupState) Result {
 		p.Rewind()
-		return (&Batch{Programs: []*Program{p}, CrossGroupState: state}).Run(interpreter, keys, 1)
+		return (&Batch{Programs: []*Program{p}, CrossGroupState: state}).Run(interpreter, keys, 1 /* now */)
 	}
 	push := program("rpush list" + strings.Repeat(" element", 5_000))
 	run(push, CrossGroupState{})

@@ -18,8 +18,8 @@ import (
 const (
 	// framePagesMax is how many pages of collections a command of a frame may read.
 	framePagesMax = 64
-	// framePagesAfterExcess is the lower limit that applies once a command has exceeded framePagesMax. It bounds the
-	// work that is wasted on refused commands.
+	// framePagesAfterExcess is the stricter limit for all later commands, once one has exceeded framePagesMax. It
+	// bounds the work that is wasted on refused commands.
 	framePagesAfterExcess = 4
 )
 

@@ -20,8 +20,8 @@ type records map[string]keyspace.Stored
 
 func (x records) Load(name []byte) (keyspace.Stored, bool, error) { return x[string(name)], true, nil }
 
-// run runs commands as one program. The parameter work is the amount of work that the program is charged with in
-// advance.
+// run runs commands as one program. work is charged to the program before it starts, in bytes, and counts against
+// limits.RequestWorkBytesMax.
 func (x records) run(t *testing.T, work int, lines ...string) *Program {
 	t.Helper()
 	p := new(Program)
@@ -64,7 +64,7 @@ func TestAProgramWithAnIncompleteResultIsRefused(t *testing.T) {
 	}
 }
 
-func TestNothingLargeIsBuiltInVain(t *testing.T) {
+func TestAHugeReplyIsRefusedBeforeItIsBuilt(t *testing.T) {
 	keys := make(records)
 	keys.run(t, 0, "hset h a 1", "sadd s a", "zadd z 1 a", "hset fat f "+strings.Repeat("v", 100_000))
 	for _, line := range []string{

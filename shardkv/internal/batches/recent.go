@@ -34,7 +34,8 @@ type recentKey struct {
 // ContentionPauseMs is how long a key is not cached after another client has written it.
 const ContentionPauseMs = 1_000
 
-// versionUnknown is the version of a key that a batch has written in another group.
+// versionUnknown is the version of every cached key that exists. A batch compares such a key by its content; see
+// Batch.CompareContents.
 const versionUnknown = ^uint64(0)
 
 // Get returns the cached state of a key. A key that has expired by now is returned as missing.

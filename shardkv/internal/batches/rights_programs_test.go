@@ -24,7 +24,8 @@ const (
 )
 
 // keyRecipes holds the commands that create the keys of a tenant, such as a:s. K stands for the key and M for its mark,
-// a unique number that reveals leaks. Keys with a capital letter have pages.
+// a unique number that reveals leaks. A command with # runs 25 times, each time with another number, and PAD stands
+// for filler. Keys with a capital letter have pages, except M.
 var keyRecipes = []struct{ letter, commands string }{
 	{"s", "set K text-M"},
 	{"n", "set K M ex 5000"},
@@ -97,6 +98,7 @@ func newWorld(t *testing.T) *world {
 
 // templates holds calls that usually succeed. $h stands for a key with a hash, $k for any key, and $0 for a key that
 // does not exist. DB stands for a database, PATTERN for a pattern that generates key names, and a/b for either a or b.
+// DUMP stands for a valid argument of RESTORE. The letter after $ is that of a recipe in keyRecipes.
 const templates = `get $s;set $k v;set $s v get;set $k v nx/xx/keepttl;getset $s v;getdel $s;getex $s;getex $s ex 100;getex $n persist;mget $s $k
 mset $k v $k v;msetnx $0 v $0 v;setnx $k v;setex $k 100 v;psetex $k 9000 v;append $s v;strlen $s;setrange $s 1 v;getrange $s 0 40;substr $s 0 40
 msetex 2 $k v $k v ex 100;set $s v ifeq/ifne v;xdelex $x delref/acked ids 1 1-1;xackdel $x g ids 1 1-1

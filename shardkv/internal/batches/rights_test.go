@@ -25,7 +25,7 @@ import (
 
 var (
 	programsFlag  = flag.Int("programs", programsDefault, "how many programs TestRandomProgramsKeepToTheirRights runs")
-	firstSeedFlag = flag.Uint64("first", 1, "its first `seed`")
+	firstSeedFlag = flag.Uint64("first", 1, "the first `seed` of TestRandomProgramsKeepToTheirRights")
 )
 
 const (
@@ -313,9 +313,9 @@ func TestAReceiptNeedsTheRightsOfItsCommand(t *testing.T) {
 	}
 }
 
-// TestTheLastDestinationOfSortOpens checks that SORT can write to its last STORE destination. The first destination is
+// TestSortMayWriteToItsLastDestination checks that SORT can write to its last STORE destination. The first destination is
 // named "limit", which the key specification mistakes for the LIMIT option.
-func TestTheLastDestinationOfSortOpens(t *testing.T) {
+func TestSortMayWriteToItsLastDestination(t *testing.T) {
 	interpreter := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	setUsers(t, interpreter, map[string][]string{"app": {"on", "+@all", "~list", "%W~*"}})
 	p := runAs(t, interpreter, envOf(keyspace.EmptySource{}, worldTime, 0), "app", Command{Args: argsOf("sort", "list", "store", "limit", "store", "to")})
