@@ -34,7 +34,8 @@ type programs struct {
 	homes shardmap.Homes
 	// lengthyBatches is the number of batches in flight that have Batch.isLengthy set.
 	lengthyBatches int
-	// lengthyMayWait is true from when a lengthy program enters a queue until all queues are empty.
+	// lengthyMayWait is true if a lengthy program may be in a queue. It is set when one is queued, and cleared when
+	// another program finds all queues empty.
 	lengthyMayWait bool
 }
 
@@ -174,7 +175,7 @@ func (g *Group) onInterrupted(b *Batch, unfinished []UnfinishedProgram) {
 		case u.Reason == Suspended:
 			r.state = waiting
 		case u.Reason == ShardNotServed:
-			g.requestReadIndex(r, false)
+			g.requestReadIndex(r, false /* lease */)
 		case u.Reason == NextBatch || g.becomeHome(r):
 			b.Retries = append(b.Retries, u.Program)
 		}
@@ -331,7 +332,7 @@ func (g *Group) endBatch(b *Batch) {
 		if p.ConflictCount >= conflictsBeforeFence {
 			g.addFence(p)
 		}
-		g.queueProgram(p.Request, true)
+		g.queueProgram(p.Request, true /* isRetry */)
 	}
 	if b.isLengthy {
 		g.programs.lengthyBatches--

@@ -45,10 +45,10 @@ func (g *Group) commitWhenFree(r *Request, command machine.Command) {
 }
 
 // A hand-off is the entry with which the source group of a move stops serving the shard. Clients wait from the source's
-// last answer to the target's first one. To keep this pause short, HandOff is proposed right after other requests for
-// the shard, and their answers already name the new group. Clients that write while HandOff is being committed are
-// redirected too. So their next requests are already waiting at the target when it proposes Activate, and are committed
-// together with it.
+// last answer to the target's first one. To keep this pause short, the source proposes HandOff right behind clients'
+// requests for the shard. These requests succeed, and their answers tell the clients of the new group. Writes that
+// arrive while HandOff is being committed are refused, with a redirect to that group. So the clients' next requests are
+// already waiting at the target when it proposes Activate, and are committed together with it.
 
 // commit proposes the command of a request, unless it is a write to a shard that is handed off.
 //
@@ -67,7 +67,7 @@ func (g *Group) commit(r *Request) {
 	case isLeaving || export.Export.HandOffTerm == g.now.Term:
 		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, export.Record)})
 	default:
-		g.requestReadIndex(r, true)
+		g.requestReadIndex(r, true /* lease */)
 	}
 }
 
@@ -140,7 +140,7 @@ func (g *Group) closeAndRefuse(r *Request, reason *Refusal) {
 		return
 	}
 	r.state = closing
-	g.proposeCommand(&machine.Outcome{Shard: r.Shard, ID: number.ID, Seq: number.Seq}, false, &numberClosing{r, reason})
+	g.proposeCommand(&machine.Outcome{Shard: r.Shard, ID: number.ID, Seq: number.Seq}, false /* urgent */, &numberClosing{r, reason})
 }
 
 // sessionNumber returns the sequence number of a program or of a write to several shards. It is zero for other requests.
@@ -199,7 +199,7 @@ func (g *Group) checkDuplicate(check *duplicateCheck) {
 	}
 	failingPart := machine.TxnPart{Shard: r.Shard, Compares: []machine.Compare{machine.VersionIs([]byte{0}, ^uint64(0))}}
 	programs := []machine.ProgramAnswer{{Shard: r.Shard, Session: r.Program.Session}}
-	g.proposeCommand(&machine.ProgramBatch{Programs: programs, Parts: []machine.TxnPart{failingPart}}, false, check)
+	g.proposeCommand(&machine.ProgramBatch{Programs: programs, Parts: []machine.TxnPart{failingPart}}, false /* urgent */, check)
 }
 
 func (check *duplicateCheck) applied(g *Group, a *machine.Answer, err error) {

@@ -108,7 +108,7 @@ func (t *decisions) track(d *machine.Decision) *decision {
 	return tracked
 }
 
-// resend sends a decision to all its participants, whether they have confirmed it or not.
+// resend schedules a decision to be sent to all its participants, whether they have confirmed it or not.
 func (t *decisions) resend(d *decision) {
 	d.participants = make([]participant, len(d.Participants))
 	d.unconfirmedCount = len(d.Participants)
@@ -119,7 +119,7 @@ func (t *decisions) resend(d *decision) {
 	t.unsent = append(t.unsent, d)
 }
 
-// resendAll sends all decisions to their participants, because the leader is new.
+// resendAll schedules all decisions to be sent again. It is called when this replica has become the leader.
 func (t *decisions) resendAll() {
 	t.unsent = nil
 	t.confirmed = nil
@@ -218,7 +218,8 @@ func (g *Group) onParticipantReply(p *participant, r *Reply) {
 	}
 }
 
-// collect answers a Decide that has taken effect, when all participants have sent their results.
+// collect makes a Decide that has taken effect wait for the results of all participants. If they have already arrived,
+// it answers the Decide at once.
 func (g *Group) collect(r *Request) {
 	tracker := &g.decisions
 	options := r.Txn
@@ -292,7 +293,7 @@ func (g *Group) forgetConfirmed() {
 	homes := tracker.confirmed[:n:n]
 	tracker.confirmed = tracker.confirmed[n:]
 	tracker.forgetAt = g.now.Time.Add(forgetInterval)
-	g.proposeCommand(&machine.Forget{Homes: homes, Moment: tracker.moment}, true, forgetProposal(homes))
+	g.proposeCommand(&machine.Forget{Homes: homes, Moment: tracker.moment}, true /* urgent */, forgetProposal(homes))
 }
 
 func (homes forgetProposal) applied(g *Group, _ *machine.Answer, err error) {

@@ -57,7 +57,7 @@
 //
 //	a key has changed since it was read   its programs run again. After two failures, writes of their keys wait
 //	a key is locked                       its programs are handled like any request that finds a lock
-//	one program was answered before       each of its programs runs again in a batch of its own
+//	a program is a duplicate              each of its programs runs again in a batch of its own
 //	the state machine refuses a program   each of its programs runs again in a batch of its own
 //	a key has moved to another group      its programs run again
 //	the proposal has failed               its programs are answered with that error

@@ -17,7 +17,7 @@ type Replica interface {
 	Moment() int64
 	// State returns the local state of a shard, and the other group of its last move.
 	State(shardmap.ShardID) (state machine.ShardState, peer raft.GroupID)
-	// IsLeaving reports whether the hand-off of a shard is proposed.
+	// IsLeaving reports whether the hand-off of a shard has been proposed.
 	IsLeaving(shardmap.ShardID) bool
 	// Owner returns the group that serves a shard according to the node's shard map, or 0 if unknown.
 	Owner(shardmap.ShardID) raft.GroupID

@@ -12,7 +12,8 @@ import (
 // yet, asking aborts the transaction. So locks are released without the client, as soon as the home group responds.
 
 const (
-	// askHomeAfter counts from the client's last message. A live client repeats Prepare every 100 ms.
+	// askHomeAfter is how long after the client's last message a participant asks the home. A live client repeats
+	// Prepare every 100 ms.
 	askHomeAfter      = 300 * time.Millisecond
 	askHomeBackoffMax = 5 * time.Second
 )
@@ -65,10 +66,11 @@ func (g *Group) onHomeReply(txn *openTxn, r *Reply) {
 	}
 }
 
-// resetInDoubt gives clients time to reach a new leader.
+// resetInDoubt restarts the timers of all transactions at a new leader, so that their clients have time to reach it.
+// It also forgets which releases were proposed in an earlier term.
 func (g *Group) resetInDoubt() {
 	for _, txn := range g.holdingTxns() {
 		txn.inDoubt = askTimer{grace: txn.inDoubt.grace}
-		g.lockTable.SetReleasing(&txn.holder, false)
+		g.lockTable.SetReleasing(&txn.holder, false /* isProposed */)
 	}
 }

@@ -42,7 +42,8 @@ type (
 		input
 		Request   *Request
 		HasQuorum bool
-		// HasGrace is true if the client waits longer for a program that has started and is not blocked on a lock.
+		// HasGrace is true if the client allows extra time for a program that has started and is not blocked on a
+		// lock. Step then leaves such a program unanswered, as long as the group has a quorum.
 		HasGrace bool
 	}
 
@@ -164,7 +165,7 @@ type (
 	}
 
 	// PageCopied reports that the target of a move has pulled a page of the shard. Touches is the number of changes that
-	// the page covers.
+	// the page covers. CaughtUp is true if the target has caught up with the shard's changes.
 	PageCopied struct {
 		input
 		Shard    shardmap.ShardID

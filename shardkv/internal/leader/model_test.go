@@ -23,7 +23,7 @@ func anyOrderOfEvents(t *testing.T, seeds uint64) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w := newWorld(t, seed)
 			for range 300 {
-				w.act(seed%2 == 1)
+				w.act(seed%2 == 1 /* withFaults */)
 			}
 			w.runUntilIdle()
 			for _, c := range w.clients {
@@ -83,7 +83,7 @@ func (w *world) sendAny() {
 	case 5:
 		w.send(w.newClient(Read, pickPolicy(Wait, AskLeader), keys...), nil)
 	default:
-		w.program(pickPolicy(Wait, Split), w.random.IntN(2) == 0, keys...)
+		w.program(pickPolicy(Wait, Split), w.random.IntN(2) == 0 /* lengthy */, keys...)
 	}
 }
 

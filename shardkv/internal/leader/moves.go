@@ -76,7 +76,8 @@ func (g *Group) shardToWaitFor(r *Request, otherShards []shardmap.ShardID) shard
 	return waitShard
 }
 
-// waitsForShard makes a new request wait or refuses it, if its shard is being imported or is throttled.
+// waitsForShard queues or refuses a new request if its shard is being imported or is throttled. It returns true if it
+// has done either, and false if the request may begin.
 //
 // Steps without parts, such as Resolve, never wait, because the requests ahead of them may be waiting for the locks
 // that they release.
@@ -95,7 +96,7 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, otherShards [
 		releaseTime = p.nextStart(now)
 		g.lockTable.Hold(blocker)
 	case r.IfHeld == Skip && !r.mayChange():
-		// A frame of reads records no answer, so it does not depend on r.Shard.
+		// A frame needs r.Shard only to record its answer there, and a frame of reads records none.
 		return false
 	case g.isArriving(shard) && (g.now.IsLeader || !r.mayChange()):
 		blocker = &g.arrivalOf(shard).holder
@@ -197,7 +198,9 @@ type Stage byte
 const (
 	// ActivateBegins means that the entry is about to be proposed.
 	ActivateBegins Stage = iota
+	// ActivateProposed means that the entry has been proposed.
 	ActivateProposed
+	// ActivateDecided means that the entry was applied, or that its proposal has failed.
 	ActivateDecided
 )
 

@@ -34,8 +34,8 @@ const (
 	releaseCheckInterval = 2 * time.Millisecond
 	// pacePagesMin is how many pages the target must pull without catching up before throttling starts.
 	pacePagesMin = 8
-	// changesPerRequest is how many changes the target must copy for each admitted request. A request changes a key and a
-	// recorded answer, and a second factor of 2 lets the target catch up.
+	// changesPerRequest is how many changes the target must copy for each admitted request. A request makes two: it
+	// changes a key and a recorded answer. That is doubled, so that the target catches up.
 	changesPerRequest = 2 * 2
 )
 

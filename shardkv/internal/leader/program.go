@@ -19,7 +19,7 @@ type Program struct {
 	// Parts are the commands of a frame, a program with independent commands of many callers. It is nil for other
 	// programs.
 	Parts []Part
-	// IsReadOnly is true if the program is read-only.
+	// IsReadOnly is true if the program may not change anything.
 	IsReadOnly bool
 	// IsLengthy is true if the program may take so long that frames should not wait for it.
 	IsLengthy bool
@@ -151,9 +151,9 @@ func (g *Group) schedule(r *Request) {
 	case g.closeErr != nil:
 		g.fail(r, g.closeErr)
 	case !state.Serves():
-		g.requestReadIndex(r, false)
+		g.requestReadIndex(r, false /* lease */)
 	case r.Program.IsFrame() || !g.markIfCrossesGroups(r.Program) || g.becomeHome(r):
-		g.queueProgram(r, false)
+		g.queueProgram(r, false /* isRetry */)
 	}
 }
 

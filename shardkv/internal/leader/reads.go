@@ -37,8 +37,8 @@ type ReadInfo struct {
 	IsSingleKey bool
 	// Index is the read index. The read must see all entries up to it.
 	Index raft.Index
-	// StaleSince is set for a stale read, which may miss writes from this group time on. It is 0 if the read must see all
-	// writes.
+	// StaleSince is a group time. A stale read may miss the writes at or after that time. It is 0 if the read must see
+	// all writes.
 	StaleSince int64
 }
 

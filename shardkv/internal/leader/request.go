@@ -72,7 +72,8 @@ const (
 type state byte
 
 const (
-	// withCaller means that the request has bypassed the group, or is a read that the caller is serving.
+	// withCaller means that the request has not arrived yet, has bypassed the group, or is a read or a drain that the
+	// caller is carrying out.
 	withCaller state = iota
 	// waiting means that the request is queued, Suspended, or waiting for a Confirmation. It has had no effect.
 	waiting

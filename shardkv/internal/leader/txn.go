@@ -168,11 +168,11 @@ func (g *Group) resolve(c *machine.Resolve, r *Request) {
 	if r != nil {
 		r.state = proposed
 	}
-	g.proposeCommand(c, true, &resolution{c.Number, r})
+	g.proposeCommand(c, true /* urgent */, &resolution{c.Number, r})
 	txn := g.txns.byNumber[c.Number]
 	isAbort := c.Verdict == machine.VerdictAborted
 	if txn != nil && txn.intent != nil && !txn.IsReleasing() {
-		g.markReady(g.lockTable.SetReleasing(&txn.holder, true))
+		g.markReady(g.lockTable.SetReleasing(&txn.holder, true /* isProposed */))
 		if isAbort {
 			g.out.Counts.TxnsAborted++
 		}
@@ -185,7 +185,7 @@ func (g *Group) resolve(c *machine.Resolve, r *Request) {
 
 func (s *resolution) applied(g *Group, a *machine.Answer, err error) {
 	if txn := g.txns.byNumber[s.number]; txn != nil && (err != nil || a.Refused != machine.CodeOK) {
-		g.lockTable.SetReleasing(&txn.holder, false)
+		g.lockTable.SetReleasing(&txn.holder, false /* isProposed */)
 	}
 	if s.request != nil {
 		g.answer(Answer{Request: s.request, Result: a, Err: err})

@@ -112,7 +112,7 @@ func (g *Group) enter(r *Request) {
 		g.fail(r, g.closeErr)
 		return
 	}
-	if outcome, blocker := g.lockTable.Enter(&r.waiter.tableEntry, false); outcome != locks.Admitted {
+	if outcome, blocker := g.lockTable.Enter(&r.waiter.tableEntry, false /* mayWait */); outcome != locks.Admitted {
 		g.onHeld(r, blocker)
 		return
 	}

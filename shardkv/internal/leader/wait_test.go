@@ -38,7 +38,7 @@ func TestWritesFollowTheReleaseOfTheirKeys(t *testing.T) {
 // that has failed too often because of them.
 func TestWritesWaitForAFence(t *testing.T) {
 	w := newWorld(t, 1)
-	p := w.program(Wait, false, "a")
+	p := w.program(Wait, false /* lengthy */, "a")
 	for range conflictsBeforeFence {
 		w.events[0]() // The program runs.
 		w.write("a")
@@ -85,10 +85,10 @@ func TestAClosedGroupRefusesWhatWaits(t *testing.T) {
 	w := newWorld(t, 1)
 	w.prepare(Wait, "a")
 	w.runPending()
-	w.program(Wait, false, "b")
-	waitingClients := []*client{w.write("a"), w.prepare(Wait, "a"), w.program(Wait, false, "b")}
+	w.program(Wait, false /* lengthy */, "b")
+	waitingClients := []*client{w.write("a"), w.prepare(Wait, "a"), w.program(Wait, false /* lengthy */, "b")}
 	w.step(GroupClosed{Err: errLost})
-	for _, c := range append(waitingClients, w.write("a"), w.program(Wait, true, "c")) {
+	for _, c := range append(waitingClients, w.write("a"), w.program(Wait, true /* lengthy */, "c")) {
 		if c.answer == nil || c.answer.Err != errLost {
 			t.Errorf("%s got %+v, want the error with which the group was closed", c.name, c.answer)
 		}
@@ -96,6 +96,7 @@ func TestAClosedGroupRefusesWhatWaits(t *testing.T) {
 }
 
 // reportPages reports copied pages to the group, as for a target that does not catch up.
+// Each page covers 100 changes.
 func (w *world) reportPages(pages int, interval time.Duration) {
 	for range pages {
 		w.advance(interval)
@@ -165,8 +166,8 @@ func TestARequestMayExpireBeforeItArrives(t *testing.T) {
 	}
 }
 
-// TestARefusedPrepareLeavesNothing has a PREPARE take its keys in the lock table, and then meet a lock from an earlier
-// leader's entry. The refused PREPARE must release its keys.
+// TestARefusedPrepareLeavesNothing lets a PREPARE take its keys in the lock table. The state machine then refuses it,
+// because an earlier leader's entry has locked one of them. The refused PREPARE must release its keys.
 func TestARefusedPrepareLeavesNothing(t *testing.T) {
 	w, previousLeader := newWorld(t, 1), newWorld(t, 1)
 	// Send two writes first, so that the clients of the two worlds get different numbers and names.

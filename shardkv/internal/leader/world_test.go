@@ -228,8 +228,8 @@ func (w *world) publish(b *Batch) {
 	w.step(PubSubSent{Batch: b})
 }
 
-// reply responds on behalf of another group. As a home it always reports a commit, so that a stray lock causes a
-// visible write.
+// reply responds on behalf of another group; one message in four fails. As a home it always reports a commit. So if a
+// refused Prepare has left a lock behind, its write takes effect, and the test notices.
 func (w *world) reply(m Message) {
 	in := ReplyReceived{Message: m}
 	if w.random.IntN(4) > 0 {
