@@ -43,7 +43,7 @@ func TestLocksShareAHolder(t *testing.T) {
 			if w.IsExclusive {
 				w.LockHolder.Vacancies = 0
 			}
-			if outcome, _ := table.Enter(w, true); outcome == Admitted {
+			if outcome, _ := table.Enter(w, true /* mayWait */); outcome == Admitted {
 				start([]*waiter{w})
 			}
 		}
@@ -96,7 +96,7 @@ func TestClassesShareNoHolder(t *testing.T) {
 	table.Hold(firstHolder)
 	for _, class := range []Class{1, 1, 0, 1} {
 		newHolder := &holder{Keys: keys, Class: class, Vacancies: 8}
-		table.Enter(&waiter{Mode: Lock, Keys: keys, Class: class, LockHolder: newHolder}, true)
+		table.Enter(&waiter{Mode: Lock, Keys: keys, Class: class, LockHolder: newHolder}, true /* mayWait */)
 	}
 	if granted := table.Release(firstHolder); len(granted) != 2 || granted[0].LockHolder != granted[1].LockHolder {
 		t.Errorf("%d requests were admitted, want the first two with one holder", len(granted))

@@ -193,14 +193,14 @@ func (t *Table[H, W]) Enter(w *Waiter[H, W], mayWait bool) (outcome Outcome, blo
 	return Admitted, nil
 }
 
-// Retry queues an admitted request again, because it has found a key locked after all. It returns the requests that are
-// admitted as a result, which may include w.
+// Retry queues a request that has found a key locked, even if the table has admitted it before. The request keeps its
+// position. Retry returns the requests that are admitted as a result, which may include w.
 func (t *Table[H, W]) Retry(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
 	t.assignArrival(w)
 	// Enqueue w before its keys are released, so that later requests cannot overtake it.
 	t.enqueue(w)
 	ready = t.Abandon(w)
-	if outcome, _ := t.Enter(w, true); outcome != Admitted {
+	if outcome, _ := t.Enter(w, true /* mayWait */); outcome != Admitted {
 		return ready
 	}
 	ready = append(ready, w)

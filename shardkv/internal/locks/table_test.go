@@ -65,7 +65,7 @@ func (r *simulation) arrive() {
 		w.Keys = nil
 		w.AwaitedHolder = r.holders[r.rand.IntN(len(r.holders))]
 	}
-	if outcome, _ := r.Enter(w, true); outcome == Admitted {
+	if outcome, _ := r.Enter(w, true /* mayWait */); outcome == Admitted {
 		r.checkAdmitted(w)
 	}
 }
@@ -119,7 +119,7 @@ func (r *simulation) oneStep() {
 		w.LockHolder.Committed = true
 		return
 	case w.Mode == Lock && !w.LockHolder.IsFence && !w.LockHolder.isReleasing:
-		r.checkAdmitted(r.SetReleasing(w.LockHolder, true)...)
+		r.checkAdmitted(r.SetReleasing(w.LockHolder, true /* isProposed */)...)
 		return
 	}
 	r.granted = slices.Delete(r.granted, i, i+1)
@@ -153,10 +153,10 @@ func TestNoLockWaitsForAFence(t *testing.T) {
 		}
 		table.Hold(fence)
 		write, lock := &waiter{Keys: keys}, &waiter{Mode: Lock, Keys: keys, LockHolder: &holder{Keys: keys}}
-		if outcome, _ := table.Enter(write, true); outcome != Queued {
+		if outcome, _ := table.Enter(write, true /* mayWait */); outcome != Queued {
 			t.Fatal("the write does not wait")
 		}
-		outcome, _ := table.Enter(lock, true)
+		outcome, _ := table.Enter(lock, true /* mayWait */)
 		if granted := table.Release(h); outcome != Admitted && !slices.Equal(granted, []*waiter{lock}) {
 			t.Errorf("the lock waits for the fence (the key had another holder: %v)", isHeld)
 		}
@@ -171,7 +171,7 @@ func TestARefusedRequestDoesNotGoOn(t *testing.T) {
 	h := &holder{Keys: keys}
 	table.Hold(h)
 	w := &waiter{Keys: keys}
-	if outcome, blockingHolder := table.Enter(w, true); outcome != Queued || blockingHolder != h {
+	if outcome, blockingHolder := table.Enter(w, true /* mayWait */); outcome != Queued || blockingHolder != h {
 		t.Fatal("the request does not wait")
 	}
 	if !table.Refuse(w) {
