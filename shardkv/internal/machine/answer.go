@@ -34,8 +34,8 @@ type Answer struct {
 	// 0 if no such time is known.
 	Birth int64
 
-	// Round is set in the answer to a Close with the reason ForFollow. It is the first fencing token (Load.Round) that
-	// the caller may use.
+	// Round is set in the answer to a Close with the reason ForFollow, which makes the group part of a standby. It is
+	// the first fencing token (Load.Round) that the caller may use.
 	Round uint64
 
 	// The remaining fields are set for the steps of a transaction.
@@ -49,7 +49,7 @@ type Answer struct {
 	ResultBytes uint64
 }
 
-// Result is what one operation returns.
+// Result is what one operation returns. Its exported fields are explained at the API's message flotillav1.Result.
 type Result struct {
 	Status  Status
 	Existed bool

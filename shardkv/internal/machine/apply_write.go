@@ -53,7 +53,7 @@ func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
 	return a, m.recordAnswer(b, sess, n, recorded)
 }
 
-// clearsTooMuch reports whether one of the branches clears more keys than a move can keep up
+// clearsTooMuch reports whether w.Ops or w.Otherwise clears more keys than a move can keep up
 // with.
 func (m *Machine) clearsTooMuch(b *statestore.Batch, w *Write, sh *Shard) (bool, error) {
 	shardEffects := m.scratch.effectsOn(b, sh, m.state.Time, m)

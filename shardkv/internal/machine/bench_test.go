@@ -43,8 +43,8 @@ func BenchmarkApply(b *testing.B) {
 }
 
 // BenchmarkApplyPut applies numbered puts of 256 bytes from 256 clients, each of which waits for its previous response.
-// An entry has 64 commands, and a batch has four entries. One operation is one put, including its encoding. cpu-ns is
-// processor time, including flushes, compactions and garbage collection. It varies less than ns on a busy machine.
+// An entry has 64 commands, and a batch has four entries. One operation is one put, including its encoding. cpu-ns/op is
+// processor time, including flushes, compactions and garbage collection. It varies less than ns/op on a busy machine.
 //
 //	go test -bench ApplyPut ./shardkv/internal/machine
 func BenchmarkApplyPut(b *testing.B) {
@@ -148,8 +148,8 @@ func BenchmarkHistory(b *testing.B) {
 //
 //	go test -bench Transaction ./shardkv/internal/machine
 func BenchmarkTransaction(b *testing.B) {
-	b.Run("writes", func(b *testing.B) { benchmarkTransaction(b, false) })
-	b.Run("transaction", func(b *testing.B) { benchmarkTransaction(b, true) })
+	b.Run("writes", func(b *testing.B) { benchmarkTransaction(b, false /* asTransaction */) })
+	b.Run("transaction", func(b *testing.B) { benchmarkTransaction(b, true /* asTransaction */) })
 }
 
 func benchmarkTransaction(b *testing.B, asTransaction bool) {

@@ -10,7 +10,7 @@ import (
 // These constants are used to estimate the cost of a request. The estimate is checked against the limits before the
 // first operation runs, and must be the same at every replica.
 const (
-	// clearWorkBytes is the cost of a range deletion to all later readers, expressed in bytes.
+	// clearWorkBytes is what a clear is charged, in bytes, because its range deletion slows down later reads.
 	clearWorkBytes = 64 << 10
 	// appendWorkBytes is the number of bytes that an append to a large string reads and writes besides the new data.
 	appendWorkBytes = 16 << 10

@@ -58,7 +58,8 @@ func TouchPosition(index raft.Index, ordinal uint32) []byte {
 
 const positionBytes = 8 + 4
 
-// markImportDirty adds the record of an unverified import to the current batch, because its digest has changed.
+// markImportDirty notes that the record of an unverified import must be saved with the current batch, because its
+// digest has changed.
 func (t *changeTracker) markImportDirty(sh *Shard) {
 	if sh.Unverified && !sh.importState.dirty {
 		sh.importState.dirty = true

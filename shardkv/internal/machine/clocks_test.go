@@ -127,6 +127,7 @@ func (r *rig) visibleKeys(t fataler) map[string]bool {
 // slightly behind.
 func TestSmallDifferencesOfClocksDoNotShow(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
+	// Each case is an entry's stamp and the group time that it must produce, in milliseconds after the epoch.
 	for _, test := range []struct{ stamp, time int64 }{{5000, 5000}, {4000, 5000}, {3999, 3999}, {3000, 3999}, {4500, 4500}} {
 		r.applyOne(t, epoch+test.stamp, TimeOnly{})
 		if got := r.machine.state.Time - epoch; got != test.time {
@@ -166,11 +167,11 @@ func TestAnAbsoluteExpiryWaitsForTheTime(t *testing.T) {
 func TestASessionSurvivesWrongClocks(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	firstWrite := numbered(0, alice, 1, 1, incr("n", 1))
-	wantNumber(t, r.applyOne(t, epoch, firstWrite), 1, false)
+	wantNumber(t, r.applyOne(t, epoch, firstWrite), 1, false /* replayed */)
 	for i, stamp := range []int64{epoch + 2*hour, epoch, epoch - 5*hour, epoch + 100*hour, epoch} {
 		r.applyOne(t, stamp, TimeOnly{})
-		wantNumber(t, r.applyOne(t, stamp, firstWrite), 1, true)
-		wantNumber(t, r.applyOne(t, stamp, numbered(0, alice, uint64(i+2), 1, incr("n", 1))), int64(i+2), false)
+		wantNumber(t, r.applyOne(t, stamp, firstWrite), 1, true /* replayed */)
+		wantNumber(t, r.applyOne(t, stamp, numbered(0, alice, uint64(i+2), 1, incr("n", 1))), int64(i+2), false /* replayed */)
 		r.restart(t)
 	}
 	fastClient, slowClient := SessionID{Client: 1, Birth: epoch + 90_000}, SessionID{Client: 2, Birth: epoch - hour/2}
@@ -188,7 +189,7 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 	newRigWithSession := func(t *testing.T) *rig {
 		r := newRig(t)
 		r.assignShards(t, epoch, 1)
-		wantNumber(t, r.applyOne(t, epoch, w), 1, false)
+		wantNumber(t, r.applyOne(t, epoch, w), 1, false /* replayed */)
 		return r
 	}
 	move := func(t *testing.T, r *rig, beforeHandOff func()) *rig {
@@ -273,6 +274,7 @@ func TestARefusalReportsWhichBirthTimeIsAccepted(t *testing.T) {
 			r.applyOne(t, epoch, numbered(0, SessionID{Client: 1, Birth: epoch - hour/2}, 1, 1, get("k")))
 			r.applyOne(t, epoch, &EndSessions{Cutoff: epoch + hour})
 			a := r.applyOne(t, epoch, numbered(0, SessionID{Client: 2, Birth: epoch + clockError}, 1, 1, get("k")))
+			// From level 2 on, the group may accept a clock that is only a minute ahead.
 			if a.Refused == CodeOK && level > protocol.Level1 && clockError == 61_000 {
 				continue
 			}
@@ -405,14 +407,14 @@ func TestAShardWaitsForTheTime(t *testing.T) {
 func TestTheLevelStays(t *testing.T) {
 	r, other := newRigAtHighestLevel(t, 1), newRig(t)
 	w := numbered(0, alice, 1, 1, incr("n", 1))
-	wantNumber(t, r.applyOne(t, epoch, w), 1, false)
+	wantNumber(t, r.applyOne(t, epoch, w), 1, false /* replayed */)
 	r.copyTo(t, other)
 	r.restart(t)
 	for _, r := range []*rig{r, other} {
 		if r.machine.Level() != protocol.Highest {
 			t.Errorf("after a restart or a snapshot the level is %d, want the highest", r.machine.Level())
 		}
-		wantNumber(t, r.applyOne(t, epoch+2*hour, w), 1, true)
+		wantNumber(t, r.applyOne(t, epoch+2*hour, w), 1, true /* replayed */)
 		wantCode(t, r.applyOne(t, epoch+2*hour, &RaiseLevel{Level: 1}), CodeOK)
 		if r.machine.Level() != protocol.Highest {
 			t.Errorf("the level fell to %d", r.machine.Level())
