@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// finishFurther answers a scan that continues in further shards, which the request lists besides its own. The given
-// answer has the result of the first shard.
+// finishFurther answers a scan of several shards. The given answer already has the result of the request's own
+// shard. finishFurther continues the scan in the further shards that the request lists.
 func (r *read) finishFurther(
 	view *statestore.View, groupTime int64, applied raft.Index, answer *machine.Answer, earliestExpiry int64,
 ) {
@@ -32,7 +32,7 @@ func (r *read) finishFurther(
 
 // scanFurther adds the further shards to a response. It stops before a shard that the group
 // does not serve, or in which a transaction has locked a key of the range. The caller's
-// next request begins there, and is redirected or waits.
+// next request begins there, and is redirected or waits. It also stops when the response is full.
 func (r *read) scanFurther(
 	view *statestore.View, applied raft.Index, scan *machine.MultiShardScan, response *flotillav1.Response,
 ) error {

@@ -15,19 +15,19 @@ import (
 //
 //	over Request.reply_bytes       The answer is BUSY with need_bytes. The caller reserves memory, and retries.
 //	for a client of this node      The read waits for a reservation, and runs again.
-//	for a client of another node   The answer is BUSY, but only if this node is short of memory.
+//	for a client of another node   The answer is BUSY. This happens only if this node is short of memory.
 //
 // A frame never waits. Commands that do not fit are refused, and the client sends them
 // again individually.
 
-// smallMessageBytes is the size up to which a message or a response needs no reservation,
-// because it takes about as much memory as its call. The limits of the stream bound that
-// memory.
+// smallMessageBytes is the size up to which a message or a response needs no reservation. It
+// takes about as much memory as the call struct of its request, and a stream limits the
+// number of its calls.
 const smallMessageBytes = 1 << 10
 
 // replyRoom describes the memory that is available for the response to a read.
 type replyRoom struct {
-	// limit is Request.reply_bytes.
+	// limit is Request.reply_bytes: the largest response that the caller accepts. 0 means unlimited.
 	limit int
 	// reservedBytes is the response size for which the read has reserved memory.
 	reservedBytes int

@@ -28,6 +28,8 @@ func (b *memoryTestServer) largeReads() map[string]*flotillav1.Request {
 	}
 }
 
+// TestAnAnswerNeedsRoom checks that a read is refused if its response exceeds Request.reply_bytes. While memory is
+// full, a client's read waits, and a read from another node does not.
 func TestAnAnswerNeedsRoom(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		for name, q := range b.largeReads() {
@@ -88,7 +90,7 @@ func TestALeaderLowOnMemoryRefusesLargeForwardedRequests(t *testing.T) {
 	})
 }
 
-func TestALargeStringIsReadInATurn(t *testing.T) {
+func TestReadingALargeStringWaitsForAProcessor(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		q := b.largeReads()["paged"]
 		q.Owner = 7
@@ -104,6 +106,8 @@ func TestALargeStringIsReadInATurn(t *testing.T) {
 	})
 }
 
+// TestReadsInAFrameDoNotBuildOnEachOther checks that all commands of a frame that search a long list are refused. A
+// later command must not get further because the earlier ones have cached some of the list's pages.
 func TestReadsInAFrameDoNotBuildOnEachOther(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		b.pushElements(1000)

@@ -136,7 +136,7 @@ func (p *partView) answer() (result *flotillav1.TxnAnswer, earliestExpiry int64,
 }
 
 // mayHaveChanged reports whether any of the keys may have changed since the shard's write count
-// was p.Since. The given answer has their current state.
+// was p.SinceWriteCount. The given answer has their current state.
 func (p *partView) mayHaveChanged(answer *machine.Answer, incarnation machine.Incarnation) (bool, error) {
 	absent := make(map[string]bool)
 	for i := range p.Query.Ops {
@@ -156,7 +156,7 @@ func (p *partView) mayHaveChanged(answer *machine.Answer, incarnation machine.In
 }
 
 // mayHaveWritten reports whether any of the keys may have been written since the shard's write count
-// was p.Since. The keys are absent, so only the history can tell.
+// was p.SinceWriteCount. The keys are absent, so only the history can tell.
 func (p *partView) mayHaveWritten(keys map[string]bool) bool {
 	history := &p.read.group.machine.state.History
 	shardHistory, publishedIndex, known := history.Shard(p.Shard)

@@ -23,8 +23,8 @@ func multiShardReadRequest(parts ...*flotillav1.TxnPart) *flotillav1.Request {
 	return &flotillav1.Request{Id: 9, Shard: parts[len(parts)-1].Shard, Txn: &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: parts}}
 }
 
-// TestAReadIsCheckedAgain reads keys of two shards, causes an event, and then asks the group whether the keys may have
-// changed.
+// TestAReadIsCheckedAgain reads keys of two shards, runs the event of each case, and then asks the group whether the
+// keys may have changed.
 func TestAReadIsCheckedAgain(t *testing.T) {
 	existingKey, absentKey, key1 := keyIn(0), neighbourKey(), keyIn(1)
 	deleteOp := func(key string) *flotillav1.Op {
@@ -35,7 +35,7 @@ func TestAReadIsCheckedAgain(t *testing.T) {
 		event       func(w *txnGroups)
 		wantChanged bool
 	}{
-		{"nothing", func(*txnGroups) {}, false},
+		{"nothing", func(*txnGroups) {}, false /* wantChanged */},
 		{"another key is written", func(w *txnGroups) { w.wantCode(w.do(shardRequest(0, wirePut(unreadKey(), ""))), flotillav1.Code_OK) }, false},
 		{"the key is written", func(w *txnGroups) { w.do(shardRequest(0, wirePut(existingKey, "w"))) }, true},
 		{"the key is deleted", func(w *txnGroups) { w.do(shardRequest(0, deleteOp(existingKey))) }, true},

@@ -32,10 +32,10 @@ const readBatchMax = 512
 
 const (
 	readersMin = 4
-	// diskReadersPerCore is how many further goroutines may answer reads for each core while reads wait for the disk.
+	// diskReadersPerCore limits the extra goroutines, per core, that answer reads while the disk is slow.
 	diskReadersPerCore = 32
-	// readerBytes is the memory that a goroutine takes before it checks whether its response
-	// fits.
+	// readerBytes is how much memory a reader goroutine may use for a response before it checks
+	// whether the response fits in memory.
 	readerBytes = 2 << 20
 )
 
@@ -50,15 +50,15 @@ func newReadQueue(o Options) *readQueue {
 	}
 }
 
-// answerInNewGoroutine answers reads of one group in a new goroutine, so that reads from memory do not wait behind them. It returns
-// false if there are too many such goroutines.
+// answerInNewGoroutine answers reads of one group in a new goroutine, so that they do not delay other reads while
+// they wait for the disk. It returns false if there are too many such goroutines, or if the server is stopping.
 func (q *readQueue) answerInNewGoroutine(batch []*read) bool {
 	select {
 	case q.diskSlots <- struct{}{}:
 	default:
 		return false
 	}
-	return batch[0].group.server.runners.run(func() { // If the server is stopping, nobody needs the slot.
+	return batch[0].group.server.runners.run(func() { // A stopping server never frees the slot, which is harmless.
 		answerFromView(batch)
 		<-q.diskSlots
 	})

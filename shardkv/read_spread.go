@@ -7,8 +7,8 @@ import (
 )
 
 // A spread request has operations on keys in any shards of a group. Clients use it at feature level 3,
-// which does not have frames (requests with commands of many callers) yet. If it meets a lock or a shard
-// that has moved, it is refused, and the caller sends its operations one by one.
+// which does not have frames (requests with commands of many callers) yet. If a key is locked or a shard
+// has moved, the request is refused, and the caller sends its operations one by one.
 
 // answerSpread answers a spread request from the view.
 func (r *read) answerSpread(view *statestore.View, state machine.GroupRecord, applied raft.Index) {

@@ -80,7 +80,9 @@ func (f *filteredScan) begin() {
 	f.request.Further = nil
 	f.call.releaseMessage() // A step may wait for memory.
 	f.placeFilter = requests.PredecessorFilterOf(f.request)
-	scan.PlaceBefore = 0 // Keys that the user may not read must not affect which key is reported as the previous one in a lock's queue.
+	// PlaceBefore asks for the previous key in the queue of a named lock. Keys that the user may not read must not
+	// affect that result, so placeFilter computes it from the filtered page.
+	scan.PlaceBefore = 0
 	f.isCountOnly = scan.CountOnly
 	scan.KeysOnly = scan.KeysOnly || f.isCountOnly
 	scan.CountOnly = false
@@ -202,7 +204,7 @@ func firstReadable(u *access.User, db int, start []byte) (stored []byte, ok bool
 	return keyname.InDatabase(db, name), true
 }
 
-// refuseWatch returns the final message of a watch if the user may not have it, and
+// refuseWatch returns the refusal that ends a watch if the user lacks the rights for the watch, and
 // otherwise nil. u is nil if no check is needed.
 func refuseWatch(caller access.Caller, u *access.User, q *flotillav1.WatchRequest) *flotillav1.WatchResponse {
 	if u == nil {

@@ -75,13 +75,15 @@ type tenantFixture struct {
 
 	// keys holds the stored names of all keys.
 	keys [][]byte
-	// nameableKeys holds the keys that requests may name. The names of the other keys contain their secrets.
+	// nameableKeys holds the keys that requests may name. The other keys have their secret in their name, so a
+	// response that merely repeated the name would look like a leak.
 	nameableKeys [][]byte
 	// secrets maps each key to its secret: a unique number in its value, by which the test detects leaks.
 	secrets map[string]string
 	// knownVersions holds the version of each key, and of each page of pagedList.
 	knownVersions map[string]uint64
-	pages         [][]byte
+	// pages holds the stored names of the pages of pagedList.
+	pages [][]byte
 }
 
 // pagedList is the only key that is not a string.
@@ -94,6 +96,7 @@ func withTenants(t *testing.T, test func(t *testing.T, w *tenantFixture)) {
 		p.participant.level.Store(protocol.Highest)
 		p.home.level.Store(protocol.Highest)
 		time.Sleep(time.Second)
+		// addKey creates a key. It replaces MARK in the name with the key's secret.
 		addKey := func(db int, name string) {
 			secret := fmt.Sprint(7301_0000_0000_00 + w.Int64N(1e10))
 			key := keyname.InDatabase(db, []byte(strings.ReplaceAll(name, "MARK", secret)))

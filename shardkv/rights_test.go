@@ -91,7 +91,7 @@ func (d *requestBuilder) part(shard shardmap.ShardID) *flotillav1.TxnPart {
 	return p
 }
 
-// run returns a Redis command that claims to be for another user. Its arguments may name other keys than it declares.
+// run returns a Redis command. It may claim to be from the user "root", and may use keys that it does not declare.
 func (d *requestBuilder) run(shard shardmap.ShardID) *flotillav1.Op {
 	key := d.key(shard)
 	db, name := keyname.Split(key)
@@ -165,8 +165,8 @@ func (d *requestBuilder) send() (q *flotillav1.Request, r *flotillav1.Response) 
 	return q, d.asUser(q)
 }
 
-// sendFrame sends a command in a frame. If the command is refused there, sendFrame sends it again in a request of its
-// own.
+// sendFrame sends a command in a frame. If the command does not fit in a frame or is refused there, sendFrame sends
+// it in a request of its own.
 func (d *requestBuilder) sendFrame(shard shardmap.ShardID) (q *flotillav1.Request, r *flotillav1.Response) {
 	op, head := d.op(shard), frame.Head{Shard: uint32(shard)}
 	if d.oneInThree() {
@@ -245,8 +245,8 @@ func TestRandomRequestsKeepToTheirRights(t *testing.T) {
 	})
 }
 
-// pageThrough reads a range as the user, and checks that each page begins with a key that the user may read. It returns
-// the refusal of the first page, if there is one.
+// pageThrough reads a range as the user, page by page. It checks that the user may read the key that each page names
+// as the start of the next one. It returns the refusal of the first page, if there is one.
 func (w *tenantFixture) pageThrough(shard shardmap.ShardID, scan *flotillav1.Scan) (pairs []*flotillav1.KeyValue, count int, refusal *flotillav1.Response) {
 	w.Helper()
 	for scan, isFirstPage := proto.CloneOf(scan), true; isFirstPage || len(scan.Start) > 0; isFirstPage = false {
@@ -314,6 +314,7 @@ func TestAScanHasExactlyTheReadableKeys(t *testing.T) {
 func TestAScanPassesManyUnreadableKeys(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenantFixture) {
 		q := inShard(0)
+		// The name of every 1200th key ends in "!".
 		for i := 0; len(q.Ops) < 3500; i++ {
 			key := fmt.Sprintf("b:%06d%s", i, strings.Repeat("!", max(0, 1-len(q.Ops)%1200)))
 			if shardOf([]byte(key)) == 0 {
@@ -324,7 +325,7 @@ func TestAScanPassesManyUnreadableKeys(t *testing.T) {
 		for _, w.grants = range []grants{{{nil, "R", "*!"}}, {{nil, "R", "a:*"}, {nil, "R", "c:*"}}, {{nil, "R", "b:002*"}, {nil, "R", "b:004*"}}} {
 			w.setUser(w.grants.rules()...)
 			for _, scan := range []*flotillav1.Scan{{}, {Limit: 1}, {CountOnly: true}} {
-				w.checkScan(0, scan, false)
+				w.checkScan(0, scan, false /* mayBeRefused */)
 			}
 		}
 	})

@@ -135,7 +135,7 @@ func TestAWatchHasExactlyTheReadableKeys(t *testing.T) {
 				}
 				for _, key := range coveredKeys {
 					if w.grants.allows("R", key) && !(isRefused && mayBeReserved) && !slices.Equal(eventsAffecting(key, got), eventsAffecting(key, allEvents)) {
-						t.Fatalf("with the rules %q, the watch %v has other events of %q than a node's\n got %v\nwant %v", w.grants.rules(), q, key, got, allEvents)
+						t.Fatalf("with the rules %q, the watch %v differs from a node's watch in the events of %q\n got %v\nwant %v", w.grants.rules(), q, key, got, allEvents)
 					}
 				}
 				eventCount += len(got)
@@ -157,7 +157,7 @@ func TestAWatchHasExactlyTheReadableKeys(t *testing.T) {
 // TestAWatchEndsWithItsRight checks that a watch ends when its user loses the right to it, even if no key changes.
 func TestAWatchEndsWithItsRight(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenantFixture) {
-		q := watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
+		q := watchRequest(flotillav1.WatchFrom_NOW, 0 /* version */, 0)
 		q.Prefix = []byte("a:")
 		for _, rules := range [][]string{{"on", "+get", "%W~a:*", "~b:*"}, {"on", "+set", "~a:*"}, {"off", "+@all", "~*", "&*"}} {
 			w.setUser("on", "+get", "%R~a:*")

@@ -21,8 +21,8 @@ func (h *acceptingHost) Propose(_ raft.GroupID, _ []byte, done func(multiraft.Re
 	done(multiraft.Result{Value: &machine.Answer{}})
 }
 
-// TestWithoutRoom checks that a full disk refuses writes that add data, with a code that clients do not retry, and
-// accepts all other writes.
+// TestWithoutRoom checks that a node with a full disk refuses writes that add data, and accepts all other writes.
+// The refusal has a code that clients do not retry.
 func TestWithoutRoom(t *testing.T) {
 	key := []byte("k")
 	for _, c := range []struct {
@@ -30,7 +30,7 @@ func TestWithoutRoom(t *testing.T) {
 		write        machine.Command
 		wantAccepted bool
 	}{
-		{"put", &machine.Write{Ops: []machine.Op{{Kind: machine.OpPut, Key: key}}}, false},
+		{"put", &machine.Write{Ops: []machine.Op{{Kind: machine.OpPut, Key: key}}}, false /* wantAccepted */},
 		{"append", &machine.Write{Ops: []machine.Op{{Kind: machine.OpAppend, Key: key}}}, false},
 		{"incr", &machine.Write{Ops: []machine.Op{{Kind: machine.OpIncr, Key: key}}}, false},
 		{"delete", &machine.Write{Ops: []machine.Op{{Kind: machine.OpDelete, Key: key}}}, true},

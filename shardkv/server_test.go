@@ -344,7 +344,7 @@ func TestRefusalsSayWhichNodeToAsk(t *testing.T) {
 	}
 }
 
-func TestWhatThisNodeDoesNotServe(t *testing.T) {
+func TestRequestsForOtherGroupsAndShardsAreRefused(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		otherGroupRead := newRequest(wireGet(keyIn(0)))
 		otherGroupRead.Group = 99
@@ -361,8 +361,9 @@ func TestWhatThisNodeDoesNotServe(t *testing.T) {
 	})
 }
 
-// TestAReadChecksOwnershipInItsOwnState hands the shard off after a read has got its read index, but before it
-// responds. The store shows the hand-off before ownedShards does, and another reader still has an earlier view.
+// TestAReadChecksOwnershipInItsOwnState checks that a read's own view decides whether the group serves the shard.
+// A read gets MOVED as soon as the store has the hand-off, even before ownedShards shows it. In a view from before
+// the hand-off, the group still serves the shard.
 func TestAReadChecksOwnershipInItsOwnState(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		key := keyIn(0)
@@ -388,6 +389,8 @@ func TestAReadChecksOwnershipInItsOwnState(t *testing.T) {
 	})
 }
 
+// TestTimeoutsSayWhatIsKnown checks when a stalled request times out, and with which code. A proposed write may still
+// take effect, so it gets UNKNOWN. The message mentions the quorum only if that is lost.
 func TestTimeoutsSayWhatIsKnown(t *testing.T) {
 	for _, c := range []struct {
 		name      string
@@ -395,7 +398,7 @@ func TestTimeoutsSayWhatIsKnown(t *testing.T) {
 		hasQuorum bool
 		want      flotillav1.Code
 	}{
-		{"a write that was proposed", wirePut(keyIn(0), "v"), true, flotillav1.Code_UNKNOWN},
+		{"a write that was proposed", wirePut(keyIn(0), "v"), true /* hasQuorum */, flotillav1.Code_UNKNOWN},
 		{"a write without a quorum", wirePut(keyIn(0), "v"), false, flotillav1.Code_UNKNOWN},
 		{"a read", wireGet(keyIn(0)), true, flotillav1.Code_UNAVAILABLE},
 		{"a read without a quorum", wireGet(keyIn(0)), false, flotillav1.Code_NO_QUORUM},
@@ -467,7 +470,7 @@ func (h *lateHost) release() {
 }
 
 // TestALeaderCommitsItsTimeFirst checks that a leader does not return a key that has expired by
-// its clock, and that a follower does not commit the time.
+// its clock. It commits the time before it answers such a read, and not for a key that is still valid.
 func TestALeaderCommitsItsTimeFirst(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		key := keyIn(0)
@@ -490,8 +493,8 @@ func TestALeaderCommitsItsTimeFirst(t *testing.T) {
 	})
 }
 
-// TestTimeGoesOnByItself checks that the leader commits the time when keys are due to expire, and only then.
-func TestTimeGoesOnByItself(t *testing.T) {
+// TestTheLeaderCommitsTheTimeWhenKeysExpire checks that the leader commits the time when keys are due to expire, and only then.
+func TestTheLeaderCommitsTheTimeWhenKeysExpire(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		for i := range 200 {
 			key := fmt.Sprintf("{%s}%d", keyIn(0), i)
@@ -521,7 +524,6 @@ func TestTimeGoesOnByItself(t *testing.T) {
 	})
 }
 
-// TestAnIdleGroupExpiresSessionsOnTime checks that an idle group expires its sessions on time.
 func TestAnIdleGroupExpiresSessionsOnTime(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		q := newRequest(wirePut(keyIn(0), "v"))
@@ -567,7 +569,7 @@ func TestLargeAnswersAreRefused(t *testing.T) {
 	})
 }
 
-func TestCloseAnswersWhatWaits(t *testing.T) {
+func TestAClosedServerRefusesReads(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		b.server.Close()
 		b.wantCode(b.do(newRequest(wireGet(keyIn(0)))), flotillav1.Code_UNAVAILABLE)
@@ -774,6 +776,7 @@ func TestAStreamOfAnotherCluster(t *testing.T) {
 	})
 }
 
+// newFakeStream returns a stream that buffers up to capacity messages from the client.
 func newFakeStream(ctx context.Context, capacity int) *fakeStream {
 	return &fakeStream{
 		grpcServerStream: grpcServerStream{ctx: ctx},

@@ -9,7 +9,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// numberedIncr returns an increment with the given sequence number.
+// numberedIncr returns an increment with the given sequence number. lowest is the lowest number whose response the
+// session still waits for.
 func numberedIncr(key string, seq, lowest uint64) *flotillav1.Request {
 	q := newRequest(wireIncr(key))
 	q.Session = &flotillav1.Session{ClientId: 7, BirthMs: bubbleStartMs, Seq: seq, Lowest: lowest}
@@ -65,7 +66,7 @@ func TestTheLastNumbers(t *testing.T) {
 		wantCount(numberedIncr(key, lastSeq-1, lastSeq-1), 1)
 		wantCount(numberedIncr(key, lastSeq, lastSeq-1), 2)
 		wantCount(numberedIncr(key, lastSeq-1, lastSeq-1), 1) // This is a retry.
-		wantCount(numberedIncr(key, lastSeq, lastSeq), 2)
+		wantCount(numberedIncr(key, lastSeq, lastSeq), 2)     // So is this.
 		// The responses to these numbers are already acknowledged.
 		for _, oldSeq := range []uint64{1, lastSeq - 1} {
 			if r := b.do(numberedIncr(key, oldSeq, 1)); r.Code == flotillav1.Code_OK && !r.Replayed {

@@ -9,9 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
 
-// TestAMoveEndsWhoseSourceWentBack checks that a move finishes if its source has lost the copy that the target wants to
-// compare with, but only after an order of the config group says that the source has lost it.
-func TestAMoveEndsWhoseSourceWentBack(t *testing.T) {
+// TestAMoveEndsAfterItsSourceLostItsCopy lets the source of a move lose its copy before the target has verified its own copy
+// against it. The move must finish, but only after an order of the config group confirms the loss.
+func TestAMoveEndsAfterItsSourceLostItsCopy(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
@@ -19,7 +19,7 @@ func TestAMoveEndsWhoseSourceWentBack(t *testing.T) {
 		})
 		w.beginMove(b, testGroup, 0, 1, 1)
 		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
-		a.settle(t, 0, uint64(otherGroup), 2)
+		a.settle(t, 0 /* shard */, uint64(otherGroup), 2 /* generation */)
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return false })
 		time.Sleep(5 * time.Second)
 		if !b.shard(0).Unverified {
@@ -50,8 +50,9 @@ func (b *testServer) settle(t *testing.T, shard, owner, generation uint64) []*fl
 	return nil
 }
 
-// TestAnOldCopyDoesNotBlockAMove moves a shard back to a group that was recovered to a state in which it still had the
-// shard. The move was ordered before Settle, and the old copy must not block it.
+// TestAnOldCopyDoesNotBlockAMove moves a shard back to its earlier group. That group was recovered from an old state,
+// so it still has an old copy of the shard. The copy must not block the move, even though the move (ID 50) was
+// ordered before Settle (ID 100).
 func TestAnOldCopyDoesNotBlockAMove(t *testing.T) {
 	r := newReplica(t)
 	r.assignShards(1)
@@ -85,7 +86,7 @@ func TestARecoveredGroupTakesPartAgain(t *testing.T) {
 		if got := askVerdict(); got != machine.CodeOK {
 			t.Fatalf("a group that was never recovered answers %v, want OK", got)
 		}
-		b.host.withLock(func() { b.host.replica.floor = 100 })
+		b.host.withLock(func() { b.host.replica.floor = 100 }) // This marks the group as recovered.
 		if got := askVerdict(); got != machine.CodeUnavailable {
 			t.Fatalf("a recovered group answers %v, want UNAVAILABLE", got)
 		}

@@ -84,7 +84,7 @@ func (m *measuredSize) shardBytes(shard shardmap.ShardID) int64 {
 
 // Size estimates the disk space of a group's replica. It returns nil if that is not known.
 // The result must not be modified. Size returns the same pointer until the size has changed
-// by a few percent.
+// by a few percent, or a shard moves.
 func (s *Server) Size(id raft.GroupID) *flotillav1.GroupSize {
 	g := s.group(id)
 	if g == nil || !g.machine.Born() {
@@ -129,7 +129,7 @@ func (g *group) measureSize() error {
 	return nil
 }
 
-// unusualShards returns the shards that differ most from the median, in ascending order. It reorders its argument.
+// unusualShards returns the shards whose size differs most from the median, sorted by ID. It overwrites its argument.
 func unusualShards(shards []machine.ShardBytes) (unusual []*flotillav1.ShardSize) {
 	if len(shards) == 0 {
 		return nil

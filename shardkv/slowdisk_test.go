@@ -53,6 +53,7 @@ func TestManyReadsWaitForASlowDiskAtOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 		fs.SetDelay(100 * time.Microsecond)
+		// Let the store notice that the disk is slow, but leave unread keys for the six cases below.
 		for keysUsed < 2*keyCount-6*concurrentReads {
 			b.do(newRequest(nextOps(1, wireGet)...))
 		}
@@ -95,7 +96,7 @@ func TestOnlyLongScansWaitForAProcessor(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		endTurn, err := b.connect().Turn(t.Context())
 		b.must(err)
-		multiShardScan := multiShardScanRequest(&flotillav1.Scan{Limit: 1}, 0, 0, 1)
+		multiShardScan := multiShardScanRequest(&flotillav1.Scan{Limit: 1}, 0 /* keysMax */, 0, 1)
 		multiShardScan.Group = uint64(testGroup)
 		var scans []<-chan *flotillav1.Response
 		for range b.server.reads.readerCount {

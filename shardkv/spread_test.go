@@ -118,8 +118,8 @@ func TestASpreadRequestWithAShardOfAnotherGroup(t *testing.T) {
 	})
 }
 
-// TestASpreadRequestWithAShardThatDoesNotArrive checks that the response does not claim that the request's own shard
-// has moved, if another of its shards is still being imported.
+// TestASpreadRequestWithAShardThatDoesNotArrive sends spread requests while one of their shards is still being
+// imported. The response must not be MOVED, which would claim that the shard in Request.shard has moved.
 func TestASpreadRequestWithAShardThatDoesNotArrive(t *testing.T) {
 	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })

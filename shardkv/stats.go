@@ -41,8 +41,8 @@ type Stats struct {
 	// LockWaiting is the number of requests that wait for a locked key now.
 	LockWaiting int
 
-	// BackedUp is the time of the last complete backup in Unix milliseconds, or 0 if no
-	// group on this node has one.
+	// BackedUp is the time of the last complete backup in Unix milliseconds. If the groups on this
+	// node differ, it is the oldest of their times. It is 0 if none of them has a backup.
 	BackedUp int64
 	// SourceLag is how far the groups on this node are behind the source that they copy, as a standby cluster
 	// or in an import. It is 0 if they copy none.

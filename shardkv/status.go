@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// These constants limit the work of one listing, which is one call of ShardStatuses. Further shards are reported
-// with their last count, or with an estimate.
+// These constants limit the work of one listing, which is one call of ShardStatuses. When its budget is spent, the
+// remaining shards are reported with their last count, or with an estimate.
 const (
 	// countedKeysMax is the budget of a listing, in the unit of machine.ReadCost.
 	countedKeysMax = 200_000
@@ -43,7 +43,7 @@ type shardCount struct {
 	// listing is the number of the listing that made this count.
 	listing uint64
 	size    machine.Size
-	// estimated is true if only the bytes are known.
+	// estimated is true if the keys were not counted, and the bytes are an estimate.
 	estimated bool
 }
 

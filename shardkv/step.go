@@ -59,8 +59,8 @@ func (g *group) inspect(visit func(*leader.Group)) {
 	visit(g.leader)
 }
 
-// lockOn returns the transaction that has locked a key as of an applied index, or nil if the leader does
-// not know it.
+// lockOn returns the transaction that has locked a key as of an applied index, or nil if the leader knows
+// of no such transaction.
 func (g *group) lockOn(shard shardmap.ShardID, key []byte, applied raft.Index) (lock *machine.Intent) {
 	g.inspect(func(l *leader.Group) { lock = l.LockOn(shard, key, applied) })
 	return lock

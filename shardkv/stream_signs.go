@@ -31,8 +31,8 @@ func (s *keepalives) run(ctx context.Context) {
 	}
 }
 
-// oldClientWaitLimit returns how long a message may wait for memory on a stream without a
-// deadline.
+// oldClientWaitLimit returns how long a message of the given length may wait for memory on a
+// stream without a deadline. limited is false below 2 MiB.
 //
 // Clients up to 0.4.0 repeat a request after 2 s plus limits.ExtraTime, even if they get keepalives,
 // and ignore the response to the earlier attempt. If messages waited longer than that, the node would only

@@ -42,7 +42,7 @@ func TestAClientThatWaitsRepeatsNothing(t *testing.T) {
 	})
 }
 
-func TestLargeWritesThatWaitInVainAreRefused(t *testing.T) {
+func TestLargeWritesThatGetNoMemoryAreRefused(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		kv := b.goClient(client.Options{Timeout: 10 * time.Second})
 		defer b.fillMemory()()
@@ -62,9 +62,9 @@ func TestLargeWritesThatWaitInVainAreRefused(t *testing.T) {
 	})
 }
 
-// TestAReleasedClientIsRefusedBeforeItRepeats sends a large put as a client of release 0.4.0 does, on a stream without
+// TestAnOldClientIsRefusedBeforeItRetries sends a large put as a client of release 0.4.0 does, on a stream without
 // a deadline. The server must refuse it before the client would send it again.
-func TestAReleasedClientIsRefusedBeforeItRepeats(t *testing.T) {
+func TestAnOldClientIsRefusedBeforeItRetries(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		const valueBytes, repeatsAfter = 2 << 20, 3 * time.Second
 		b.goClient(client.Options{})

@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
-// serveAtLevel3 is like serve, but at feature level 3.
+// serveAtLevel3 is like withServer, but at feature level 3.
 func serveAtLevel3(t *testing.T, test func(t *testing.T, b *testServer)) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		b.level.Store(protocol.Level3)
@@ -54,14 +54,14 @@ func TestLargeStringsNeedALevel(t *testing.T) {
 
 // TestLargeStringsAreWatched checks that a watch reports a paged string like any other string.
 func TestLargeStringsAreWatched(t *testing.T) {
-	defer largestring.SmallPages(3, 4)()
+	defer largestring.SmallPages(3, 4)() // Even a short string now has pages.
 	serveAtLevel3(t, func(t *testing.T, b *testServer) {
 		key := keyIn(0)
-		s := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
+		s := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0 /* version */, 0))
 		s.expect("0 BEGIN @0")
 		b.do(newRequest(wirePut(key, "a string")))
 		s.expect("0 CHANGES @1 PUT " + key + "=a string@1")
-		stateWatch := b.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
+		stateWatch := b.watch(watchRequest(flotillav1.WatchFrom_STATE, 0 /* version */, 0))
 		stateWatch.expect("0 BEGIN @1", "0 STATE_END @1 PUT "+key+"=a string@1")
 	})
 }

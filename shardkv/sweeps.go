@@ -38,7 +38,7 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 	}
 }
 
-// leaderTerm is a term of a group, with the time of its first batch.
+// leaderTerm is a Raft term of a group, with the time of the first batch that this node has run in it.
 type leaderTerm struct {
 	term         raft.Term
 	firstBatchAt int64

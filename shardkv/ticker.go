@@ -28,8 +28,8 @@ func newTicker() *ticker {
 	return &ticker{groups: map[raft.GroupID]*group{}, urgent: map[raft.GroupID]*group{}, wake: make(chan struct{}, 1)}
 }
 
-// add registers a group for ticks for as long as it is busy. If urgent is true, the group
-// gets a tick at once.
+// add registers a group for ticks for as long as it is busy. The group gets a tick at once if
+// urgent is true, or if it was not registered yet.
 func (d *ticker) add(g *group, urgent bool) {
 	d.mu.Lock()
 	urgent = urgent || d.groups[g.id] != g
@@ -87,7 +87,7 @@ func (d *ticker) run(ctx context.Context) {
 	}
 }
 
-// tick ticks the groups that are due. It returns false if none needs ticks.
+// tick ticks the groups that are due. It returns false if no group needs further ticks.
 func (d *ticker) tick(now time.Time) (hasGroups bool) {
 	groups, hasGroups := d.next(now)
 	for _, g := range groups {

@@ -136,7 +136,7 @@ func (s *Server) commitTimeIfDue(host Host, g *group) {
 }
 
 // sessionEndDelay is how long sessions must have been expired by the group's clock before
-// its leader ends them. So no session ends because clocks were wrong for a short time.
+// its leader ends them. A clock that is wrong for a short time therefore ends no session.
 const sessionEndDelay = 10 * time.Minute
 
 // expiredSessions tracks since when a group has had expired sessions. Only checkDueOnce uses

@@ -15,6 +15,7 @@ func TestAGroupIsRarelyCheckedBeforeWorkIsDue(t *testing.T) {
 	var schedule dueSchedule
 	start := time.Unix(1000, 0)
 	groups := make([]*group, 3)
+	// These are the due times of the three groups. 0 means that nothing is due.
 	for i, due := range []time.Duration{time.Minute, 250 * time.Millisecond, 0} {
 		g := &group{id: raft.GroupID(9 - i), machine: NewMachine(raft.GroupID(9 - i))}
 		if due > 0 {

@@ -108,7 +108,7 @@ func txnPart(shard shardmap.ShardID, ops ...*flotillav1.Op) *flotillav1.TxnPart 
 	return &flotillav1.TxnPart{Shard: uint64(shard), Ops: ops}
 }
 
-// readValue reads a key of a shard.
+// readValue returns the value of keyIn(shard).
 func (w *txnGroups) readValue(shard shardmap.ShardID) string {
 	w.Helper()
 	q := newRequest(wireGet(keyIn(shard)))
@@ -277,7 +277,10 @@ func TestAClientThatFallsSilent(t *testing.T) {
 		name      string
 		isDecided bool
 		want      string
-	}{{"before it decides", false, ""}, {"after it has decided", true, "new"}} {
+	}{
+		{name: "before it decides", isDecided: false, want: ""},
+		{name: "after it has decided", isDecided: true, want: "new"},
+	} {
 		t.Run(c.name, func(t *testing.T) {
 			withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 				prepare, decide := w.txnRequests(txnPart(0, wirePut(keyIn(0), "new")), txnPart(3, wirePut(keyIn(3), "new")))
@@ -401,9 +404,9 @@ func TestADecisionOutlivesItsReplica(t *testing.T) {
 	}
 }
 
-// TestALostHomeDecidesNothing checks that a leader without a quorum does not append a Decide to its log. The
+// TestAHomeWithoutAQuorumDecidesNothing checks that a leader without a quorum does not append a Decide to its log. The
 // transaction would then be in doubt, and the participant's keys would stay locked.
-func TestALostHomeDecidesNothing(t *testing.T) {
+func TestAHomeWithoutAQuorumDecidesNothing(t *testing.T) {
 	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		prepare, decide := w.txnRequests(txnPart(0, wirePut(keyIn(0), "a")), txnPart(3, wirePut(keyIn(3), "b")))
 		w.wantCode(w.do(prepare), flotillav1.Code_OK)

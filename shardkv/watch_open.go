@@ -14,7 +14,7 @@ import (
 const (
 	// watchLeaderCheckInterval is how late a watch may notice that the node no longer leads its group.
 	watchLeaderCheckInterval = 100 * time.Millisecond
-	// The rights of idle watches are checked once in this many leader checks.
+	// leaderChecksPerRightsCheck is the interval at which the rights of idle watches are checked, in leader checks.
 	leaderChecksPerRightsCheck = 2
 )
 
@@ -54,7 +54,7 @@ func (s *openWatches) add(w *watch) *flotillav1.WatchResponse {
 	return nil
 }
 
-// forGroup returns the watches of a group, and starts their goroutine if there are none. The lock must be held.
+// forGroup returns the watches of a group, and starts their goroutine for the first watch. The lock must be held.
 func (s *openWatches) forGroup(g *group) *groupWatches {
 	if s.byGroup == nil {
 		s.byGroup = make(map[*group]*groupWatches)

@@ -9,7 +9,8 @@ import (
 )
 
 const (
-	// watchBytes is the memory of an idle watch without its shards: the stream of gRPC, and a goroutine with its stack.
+	// watchBytes is the fixed memory of an idle watch: the gRPC stream, and a goroutine with its stack. Each watched
+	// shard adds to that.
 	watchBytes = 12 << 10
 	// watchSmallBytes is the size of the largest message that needs no memory reservation.
 	watchSmallBytes = 4 << 10

@@ -14,24 +14,24 @@ import (
 func TestWatchesReserveMemory(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		owner := b.connect()
-		b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_NOW, 0, 0)).expect("0 BEGIN @0")
+		b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_NOW, 0 /* version */, 0)).expect("0 BEGIN @0")
 		for owner.Reserve(watchBytes) == nil {
 		}
-		b.watchFor(owner, watchRequest(flotillav1.WatchFrom_NOW, 0, 0)).expect("BUSY 0")
+		b.watchFor(owner, watchRequest(flotillav1.WatchFrom_NOW, 0 /* version */, 0)).expect("BUSY 0")
 		owner.Close()
 		b.heap.Store(memoryLimit)
-		b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)).expect("0 BEGIN @0") // Nodes are exempt.
+		b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0 /* version */, 0)).expect("0 BEGIN @0") // Nodes are exempt.
 	})
 }
 
 func TestLargeEventsWaitForMemory(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
-		changesWatch := b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
+		changesWatch := b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_NOW, 0 /* version */, 0))
 		changesWatch.expect("0 BEGIN @0")
 		freeMemory := b.fillMemory()
 		b.commit(plainWrite(0, putOp("a", "v")), plainWrite(0, putOp("k", largeValue)))
 		changesWatch.expect("0 CHANGES @1 PUT a=v@1")
-		stateWatch := b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
+		stateWatch := b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_STATE, 0 /* version */, 0))
 		for _, w := range []*watchStream{changesWatch, stateWatch, changesWatch, stateWatch} {
 			if p := <-w.responses; p.Code != flotillav1.Code_OK || len(p.Parts) > 0 {
 				t.Fatalf("got %v, want a keepalive", w.format(p))
@@ -46,7 +46,7 @@ func TestLargeEventsWaitForMemory(t *testing.T) {
 
 func TestACommitWakesTheWatchesThatItConcerns(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
-		q := watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
+		q := watchRequest(flotillav1.WatchFrom_NOW, 0 /* version */, 0)
 		q.Prefix = []byte("config/")
 		w := b.watch(q)
 		w.expect("0 BEGIN @0")

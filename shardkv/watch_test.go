@@ -60,6 +60,7 @@ func (b *testServer) watchFor(owner *admit.Owner, q *flotillav1.WatchRequest) *w
 	return s
 }
 
+// watchRequest returns a request to watch the given shards. version matters only if start is AFTER.
 func watchRequest(start flotillav1.WatchFrom_Start, version uint64, shards ...shardmap.ShardID) *flotillav1.WatchRequest {
 	q := new(flotillav1.WatchRequest)
 	for _, id := range shards {
@@ -85,7 +86,8 @@ func (s *watchStream) next() (parts []string) {
 	return parts
 }
 
-// format formats a response, and checks that each part continues where the last one ended.
+// format formats a response, and checks that each part continues where the last one ended. A part becomes
+// "SHARD KIND @VERSION", followed by "KIND key=value@VERSION" for each event. A refusal becomes "CODE LEADER_NODE".
 func (s *watchStream) format(p *flotillav1.WatchResponse) (parts []string) {
 	s.t.Helper()
 	if p.Code != flotillav1.Code_OK {
@@ -139,7 +141,7 @@ func (b *testServer) commit(commands ...machine.Command) []*machine.Answer {
 func TestAWatchReportsMatchingChanges(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		b.commit(plainWrite(0, putOp("x1", "a")), plainWrite(0, putOp("y", "b")))
-		fullWatch := b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 0, 0))
+		fullWatch := b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 0 /* version */, 0))
 		fullWatch.expect("0 BEGIN @0", "0 CHANGES @2 PUT x1=a@1 PUT y=b@2")
 		q := watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1)
 		q.Prefix = []byte("x")
@@ -177,7 +179,8 @@ func TestAWatchOfOneKey(t *testing.T) {
 	})
 }
 
-// TestAWatchFromElsewhereIsCompacted begins watches at versions that the history does not have.
+// TestAWatchFromElsewhereIsCompacted begins watches after the versions 0 to 4. The history covers only 2 and 3, so
+// the other watches must get COMPACTED.
 func TestAWatchFromElsewhereIsCompacted(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		b.commit(plainWrite(0, putOp("k", "a"), putOp("k", "b")))
@@ -197,9 +200,9 @@ func TestAWatchFromElsewhereIsCompacted(t *testing.T) {
 	})
 }
 
-// TestAReplicaTakesThePlaceOfTheOneBefore restarts a replica. The watches of the old one must
+// TestARestartedReplicaReplacesTheOldOne restarts a replica. The watches of the old one must
 // end, and its history must release its memory.
-func TestAReplicaTakesThePlaceOfTheOneBefore(t *testing.T) {
+func TestARestartedReplicaReplacesTheOldOne(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		historyBytes := b.server.historyBudget.Load()
 		for range 3 {
@@ -223,8 +226,8 @@ func TestAReplicaTakesThePlaceOfTheOneBefore(t *testing.T) {
 	})
 }
 
-// TestASlowWatchIsCompacted checks that a watch gets COMPACTED for a shard whose history it has fallen behind, and
-// continues with its other shards.
+// TestASlowWatchIsCompacted lets a watch fall so far behind that the history drops changes that it has not reported.
+// The watch must get COMPACTED for that shard, and continue with its other shards.
 func TestASlowWatchIsCompacted(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		w := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1))
@@ -286,8 +289,8 @@ func TestManyLargeValuesAreNotOneResponse(t *testing.T) {
 	})
 }
 
-// TestALargeClearIsCompacted checks that a span which the history does not keep ends the watch
-// of that shard only.
+// TestALargeClearIsCompacted clears a range whose bounds are too long for the history to keep. That
+// must end the watch of that shard only.
 func TestALargeClearIsCompacted(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		w := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1))
@@ -448,7 +451,7 @@ func TestWrongWatchesAreRefused(t *testing.T) {
 func TestAWatchGoesOnWhereTheShardMoves(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		a.commit(plainWrite(0, putOp("k", "a")), plainWrite(0, putOp("k", "b")))
-		sourceWatch := a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 0, 0, 1))
+		sourceWatch := a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 0 /* version */, 0, 1))
 		sourceWatch.expect("0 BEGIN @0", "1 BEGIN @0", "0 CHANGES @2 PUT k=a@1 PUT k=b@2")
 		w.beginMove(b, testGroup, 0, 1, 1)
 		targetWatch := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)) // This watch waits for the shard to arrive.
@@ -459,9 +462,9 @@ func TestAWatchGoesOnWhereTheShardMoves(t *testing.T) {
 		w.waitUntil("the move is done", func() bool { return !b.isImporting(0) })
 		b.commit(plainWrite(0, putOp("k", "d")))
 		targetWatch.expect("0 CHANGES @3 PUT k=d@3")
-		b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 2, 0)).expect("0 BEGIN @2", "0 CHANGES @3 PUT k=d@3")
-		b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 1, 0)).expect("0 COMPACTED @2")
-		a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 2, 0)).expect("0 MOVED @0 to 8")
+		b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 2 /* version */, 0)).expect("0 BEGIN @2", "0 CHANGES @3 PUT k=d@3")
+		b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 1 /* version */, 0)).expect("0 COMPACTED @2")
+		a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 2 /* version */, 0)).expect("0 MOVED @0 to 8")
 		b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 1)).expect("1 MOVED @0 to 0")
 
 		// The shard moves back. The old history of the first group does not count.
@@ -469,8 +472,8 @@ func TestAWatchGoesOnWhereTheShardMoves(t *testing.T) {
 		targetWatch.expect("0 MOVED @3 to 7")
 		w.waitUntil("the move is done", func() bool { return !a.isImporting(0) })
 		a.commit(plainWrite(0, putOp("k", "e")))
-		a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 2, 0)).expect("0 COMPACTED @3")
-		a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 3, 0)).expect("0 BEGIN @3", "0 CHANGES @4 PUT k=e@4")
+		a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 2 /* version */, 0)).expect("0 COMPACTED @3")
+		a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 3 /* version */, 0)).expect("0 BEGIN @3", "0 CHANGES @4 PUT k=e@4")
 		sourceWatch.stop()
 	})
 }

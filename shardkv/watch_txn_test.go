@@ -26,7 +26,7 @@ func TestAWatchWaitsOnlyForEarlierWritesOfItsKeys(t *testing.T) {
 		readKeyWatch, namesWatch := watchRequest(flotillav1.WatchFrom_NOW, 0, 0), watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
 		readKeyWatch.Key = []byte(neighbourKey())
 		namesWatch.Names = true
-		for _, q := range []*flotillav1.WatchRequest{readKeyWatch, namesWatch, watchRequest(flotillav1.WatchFrom_AFTER, 0, 0), watchRequest(flotillav1.WatchFrom_NOW, 0, 1)} {
+		for _, q := range []*flotillav1.WatchRequest{readKeyWatch, namesWatch, watchRequest(flotillav1.WatchFrom_AFTER, 0 /* version */, 0), watchRequest(flotillav1.WatchFrom_NOW, 0, 1)} {
 			s := w.participant.watch(q)
 			s.expect(fmt.Sprint(q.Shards[0].Shard, " BEGIN @0"))
 			s.stop()
@@ -83,8 +83,8 @@ func TestAWatchLagsWhileATransactionIsInDoubt(t *testing.T) {
 	})
 }
 
-// TestAWatchSaysWhereACommitEnds checks that a watch marks the end of a commit, even if the last of the commit's
-// messages would have no watched key, or the watch is behind.
+// TestAWatchSaysWhereACommitEnds checks that Unfinished is set in all messages of a commit but the last. That last
+// message must be sent even if it has no watched key, and even if the next commit is already waiting.
 func TestAWatchSaysWhereACommitEnds(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		q := watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
@@ -100,10 +100,10 @@ func TestAWatchSaysWhereACommitEnds(t *testing.T) {
 		}
 		piece := strings.Repeat("v", watches.PieceBytes)
 		b.commit(plainWrite(0, putOp("x1", piece), putOp("x2", piece), putOp("y", piece)))
-		expect(1, true)
+		expect(1 /* wantParts */, true /* wantUnfinished */) // x1
 		b.commit(plainWrite(0, putOp("x3", "a")))
-		expect(1, true)
-		expect(0, false)
-		expect(1, false)
+		expect(1, true)  // x2
+		expect(0, false) // The first commit ends with y, which is not watched.
+		expect(1, false) // x3
 	})
 }

@@ -44,7 +44,7 @@ type links struct {
 
 func newWheel(expire func(*call)) *wheel { return &wheel{expire: expire, wake: make(chan struct{}, 1)} }
 
-// add puts a call into the slot of its deadline, and takes it out of an earlier one.
+// add puts a call into the slot of its deadline, and removes it from its previous slot, if any.
 func (w *wheel) add(c *call, timeout time.Duration) {
 	timeoutTicks := max(1, int(timeout/wheelTick))
 	w.mu.Lock()
@@ -68,8 +68,8 @@ func (w *wheel) add(c *call, timeout time.Duration) {
 	}
 }
 
-// remove takes a call out of the wheel, if it is in it. It reports whether the call was in the wheel for
-// less than a tick.
+// remove takes a call out of the wheel, if it is in it. It reports whether the call was in the wheel,
+// and the wheel has not ticked since the call was added.
 func (w *wheel) remove(c *call) (wasWithinTick bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

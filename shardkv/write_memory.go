@@ -17,10 +17,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// A short write can have a response of megabytes, which cannot be dropped once the write
-// has taken effect. So the leader learns the size before the write enters the log. For Redis commands the
-// size is known, because they have already run by then. For plain operations the leader looks up the
-// values.
+// A small write can have a response of megabytes, which cannot be dropped once the write
+// has taken effect. So the leader learns the response's size before the write enters the log. For Redis
+// commands the size is known, because they have already run by then. For plain operations the leader
+// looks up the values. If the response is large, these rules apply:
 //
 //	the size exceeds Request.reply_bytes   The answer is BUSY with need_bytes. The caller reserves memory, and retries.
 //	the client is connected to this node   The write waits for a reservation, unless other groups keep locks for it.
@@ -32,7 +32,7 @@ import (
 // writeRoom describes the memory that is available for the response to a write.
 type writeRoom struct {
 	replyRoom
-	// timeout applies to a write that does not wait. patience is how long the caller is willing to wait otherwise,
+	// timeout is the time limit of a write that need not wait for room. patience is the limit of one that must,
 	// counted from the write's arrival.
 	timeout, patience time.Duration
 	// throttled is true if the write has yet to pass the node's throttle, which delays writes while compactions are
@@ -117,9 +117,9 @@ func (c *call) startLargeRequest(r *requests.Request) {
 	c.awaitRoom(writeNeeds{windowBytes: min(c.Bytes, admit.WindowPartMax)}, c.startLater(r))
 }
 
-// isThrottled reports whether a request has to wait because the store's compactions are behind. Small writes need not,
-// because they may renew a lease. Neither need steps of a transaction for which other groups keep locks. Many small
-// writes come as frames, which wait.
+// isThrottled reports whether a request has to wait because the store's compactions are behind. Small writes are exempt,
+// because they may renew a lease. So are steps of a transaction for which other groups keep locks. A flood of small
+// writes is still throttled, because it arrives in frames, which count with their total size.
 func (c *call) isThrottled(q *flotillav1.Request, r *requests.Request) bool {
 	rate := c.server.throttle.Rate
 	if rate == nil || rate() == 0 {
