@@ -156,8 +156,9 @@ func (p *planner) hasLostVoter(voters []ObservedMember) bool {
 	return slices.ContainsFunc(voters, func(m ObservedMember) bool { return !p.keepsReplicas(m.Node) && !p.isDraining(m.Node) })
 }
 
-// shrink removes a group's surplus voters. It picks unresponsive voters first, then damaged ones, then those in the
-// most crowded zone, then those on probation, and then those on the fullest nodes. The leader stays if possible.
+// shrink removes a group's surplus voters. It picks voters that are not live first, then damaged ones, then those in
+// the most crowded zone, and then those on probation. Among equals it keeps the preferred leader, or the current
+// leader if the preferred one cannot lead, and picks the voters on the fullest nodes.
 func (p *planner) shrink(g Group, observed ObservedGroup, kept []ObservedMember, size int, reason string) {
 	p.repairing = true
 	if p.pendingChanges >= changesMax {

@@ -30,7 +30,7 @@ func (p *planner) findRestarting() map[raft.NodeID]bool {
 	return restarting
 }
 
-// chooseStandIns spreads the groups whose preferred leaders are restarting over the other nodes. The argument ledCounts
+// chooseStandIns spreads the groups whose preferred leaders are restarting over the other nodes. The argument led
 // says how many groups each node already leads.
 func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 	balancer := p.newLeaderBalancer()

@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file gives each shard its own group if a cluster is large for its number of shards. Groups of two or three shards
-// could not be equally large. Design decision 37 in docs/decisions has the reasons.
+// This file gives each shard its own group if a cluster is large for its number of shards. Otherwise each group would
+// have only two or three shards, and the groups could not be made equally large. Design decision 37 in docs/decisions
+// has the reasons.
 
 // outgrowsShards reports whether the number of groups that the cluster needs exceeds half the number of shards.
 func (d demand) outgrowsShards() bool { return 2*d.neededGroups() > float64(d.shards) }
@@ -62,7 +63,7 @@ func (p *planner) overfills(g NewGroup) bool {
 	return slices.ContainsFunc(g.Nodes, func(id raft.NodeID) bool { return p.nodeUse(id).roomAfterMoves() < p.sizes.usualBytes })
 }
 
-// placeGroupPerShard places the new groups, and counts their shards in the layout. Each old group keeps its pinned
+// placeGroupPerShard places the new groups, and counts their shards in the layout. Each existing group keeps its pinned
 // shards, or, if it has none, the shard that would cost most to move.
 func (p *planner) placeGroupPerShard() Rebalance {
 	d := p.newDealer()
@@ -86,7 +87,8 @@ func (p *planner) placeGroupPerShard() Rebalance {
 	return b
 }
 
-// keepLastShards stops the dealer, which redistributes shards, from emptying a group if each shard has its own group.
+// keepLastShards applies if each shard has its own group. It then stops the dealer from taking a group's only shard.
+// The dealer redistributes shards among groups.
 func (p *planner) keepLastShards(d *dealer) {
 	if !p.state.Has(protocol.Level5) || len(d.serving) < len(p.state.Shards) {
 		return

@@ -20,16 +20,19 @@ func (f *fleet) checkGroups(when string, want int) {
 	}
 }
 
-func (f *fleet) checkAdvice(text string, want bool) {
+// checkAdvice settles the cluster, and checks whether some advice of the planner contains text.
+func (f *fleet) checkAdvice(text string, wantPresent bool) {
 	f.t.Helper()
 	f.settle()
-	if slices.ContainsFunc(f.notes.Advice, func(a string) bool { return strings.Contains(a, text) }) != want {
-		f.t.Errorf("the advice is %q; want %q: %v", f.notes.Advice, text, want)
+	if slices.ContainsFunc(f.notes.Advice, func(a string) bool { return strings.Contains(a, text) }) != wantPresent {
+		f.t.Errorf("the advice is %q; want it to contain %q: %v", f.notes.Advice, text, wantPresent)
 	}
 }
 
+// Each shard gets its own group once the data needs more groups than half the number of shards. The groups are merged
+// again once the data needs no more groups than a quarter of the number of shards.
 func TestEachShardGetsAGroupAndBack(t *testing.T) {
-	f := newFleet(t, autoGroups(64), 32*bytesPerGroup, machines(6, "abc", 2, 4000*gb))
+	f := newFleet(t, autoGroups(64), 32*bytesPerGroup, machines(6, "abc", 2 /* cores */, 4000*gb))
 	f.checkGroups("at half of the shards", 12)
 	f.resize(33 * bytesPerGroup)
 	if copies := f.settleAndCountCopies(); copies > 3*(64-12)/64.0 {
@@ -51,7 +54,7 @@ func TestEachShardGetsAGroupAndBack(t *testing.T) {
 }
 
 func TestALostZoneKeepsShardsSeparate(t *testing.T) {
-	f := newFleet(t, autoGroups(64), gb, machines(9, "abc", 8, 100*gb))
+	f := newFleet(t, autoGroups(64), gb, machines(9, "abc", 8 /* cores */, 100*gb))
 	for i := range f.observed.Nodes {
 		f.observed.Nodes[i].Cores = 4
 	}
@@ -60,17 +63,17 @@ func TestALostZoneKeepsShardsSeparate(t *testing.T) {
 }
 
 func TestFullDisksDelayTheSeparation(t *testing.T) {
-	f := newFleet(t, autoGroups(64), 500*gb, machines(6, "abc", 2, 350*gb))
+	f := newFleet(t, autoGroups(64), 500*gb, machines(6, "abc", 2 /* cores */, 350*gb))
 	f.resize(570 * gb)
 	f.checkGroups("at 81 %", 12)
-	f.checkAdvice("too full", true)
+	f.checkAdvice("too full", true /* wantPresent */)
 	f.resize(520 * gb)
 	f.checkGroups("at 74 %", 64)
 	f.checkDisks("afterwards")
 }
 
 func TestUnequalAndPinnedShardsAreSeparated(t *testing.T) {
-	f := newFleet(t, autoGroups(64), 100*gb, machines(7, "abc", 2, 4000*gb))
+	f := newFleet(t, autoGroups(64), 100*gb, machines(7, "abc", 2 /* cores */, 4000*gb))
 	to := f.state.Shards[1].Group
 	f.mustOrder(OrderMove{Shard: 0, To: to})
 	for i := range f.shardBytes {
@@ -85,12 +88,12 @@ func TestUnequalAndPinnedShardsAreSeparated(t *testing.T) {
 func TestAdviceOnLargeGroups(t *testing.T) {
 	initCmd := autoGroups(16)
 	initCmd.Level = protocol.Level4
-	f := newFleet(t, initCmd, 32*bytesPerGroup, machines(4, "abcd", 2, 4000*gb))
+	f := newFleet(t, initCmd, 32*bytesPerGroup, machines(4, "abcd", 2 /* cores */, 4000*gb))
 	f.checkGroups("at level 4", 4)
-	f.checkAdvice("upgrade finish", true)
+	f.checkAdvice("upgrade finish", true /* wantPresent */)
 	f.mustOrder(RaiseLevel{Level: protocol.Level5, Nodes: []raft.NodeID{1, 2, 3, 4}})
 	f.checkGroups("at level 5", 16)
-	f.checkAdvice("standby", false)
+	f.checkAdvice("standby", false /* wantPresent */)
 	f.resize(33 * bytesPerGroup)
-	f.checkAdvice("standby", true)
+	f.checkAdvice("standby", true /* wantPresent */)
 }

@@ -33,8 +33,8 @@ func (l *layout) compareFullness(a, b raft.NodeID) int {
 	return cmp.Or(falseFirst(l.nodeUse(a).isOverfull(), l.nodeUse(b).isOverfull()), cmp.Compare(l.nodeUse(a).fullness(0), l.nodeUse(b).fullness(0)))
 }
 
-// moveReplicaAway moves a replica of one of the groups away from a node, and reports whether it did. The sites must be
-// sorted fullest first.
+// moveReplicaAway plans to move a replica of one of the groups from a node to one of the sites, and reports whether it
+// found such a move. The sites must be sorted fullest first.
 func (p *planner) moveReplicaAway(from Site, groups []stableGroup, sites []Site) bool {
 	source := p.nodeUse(from.ID)
 	urgent := source.isOverfull()
@@ -94,9 +94,9 @@ func (l *layout) sizeText(id raft.GroupID) string {
 	return ""
 }
 
-// swap completes a move of a replica that evenOutZones or spreadReplicas began: a learner replaces a voter in a zone
-// that has too many, or else the voter on the fullest node. If that no longer improves anything, the learner is
-// removed.
+// swap completes a move of a replica that evenOutZones or spreadReplicas began: the learner replaces the voter that
+// voterToReplace picks. If that no longer improves anything, or the learner's node is on probation, the learner is
+// removed instead.
 func (p *planner) swap(g Group, observed ObservedGroup, kept []ObservedMember, learner ObservedMember) {
 	if !p.isTrusted(learner.Node) {
 		p.release(g.ID, learner.Node)

@@ -117,7 +117,7 @@ func checkGroup(t *rapid.T, g NewGroup, replicas int, zone map[raft.NodeID]strin
 	}
 }
 
-// checkLeaders checks that no leadership can be passed, over any chain of groups, to a node that leads two fewer.
+// checkLeaders checks that no chain of leader transfers can pass a leadership to a node that leads two groups fewer.
 // It computes reachability by a fixed-point iteration, which is independent of the search under test.
 func checkLeaders(t *rapid.T, groups [][]raft.NodeID, leaders []raft.NodeID) {
 	led := make(map[raft.NodeID]int)
@@ -232,8 +232,10 @@ func TestANewMembershipNeedsACaughtUpMajority(t *testing.T) {
 		return p.pendingChanges == 1
 	}
 	for _, x := range []struct {
-		group   raft.GroupID
-		lags    []int64
+		group raft.GroupID
+		// lags holds the lag of each new voter in entries, or -1 if it is unknown.
+		lags []int64
+		// changes is true if the membership change is planned.
 		changes bool
 	}{
 		{raft.ConfigGroup, []int64{0, 0}, true},
@@ -255,7 +257,7 @@ func TestANewMembershipNeedsACaughtUpMajority(t *testing.T) {
 
 func TestConfigGroupGrowsLearnersFirst(t *testing.T) {
 	r := newTestCluster()
-	r.apply(initCommand(16, 3, 2))
+	r.apply(initCommand(16 /* shards */, 3 /* replicas */, 2 /* groups */))
 	for _, name := range []string{"b", "c"} {
 		r.apply(Register{Registration: registrationOf(name)})
 	}
@@ -356,7 +358,7 @@ func TestLeadersAreTransferredWhenSafe(t *testing.T) {
 
 func TestPlanIsBounded(t *testing.T) {
 	r := newTestCluster()
-	r.apply(initCommand(1024, 1, 1000))
+	r.apply(initCommand(1024 /* shards */, 1 /* replicas */, 1000 /* groups */))
 	r.apply(Commit{Operations: Plan(r.state, allUp(r.state))})
 	planned := Plan(r.state, allUp(r.state))
 	if len(planned) != birthsMax {

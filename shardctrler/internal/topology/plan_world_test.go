@@ -200,7 +200,7 @@ func (w *planWorld) changeMembership(b ChangeMembership) {
 	w.testCluster.apply(Observe{Group: b.Group, Epoch: b.Epoch + 1, Members: b.Members})
 }
 
-// randomEvent draws one event and applies it to the cluster.
+// randomEvent draws one event and applies it to the cluster. If a node joins, n makes its name unique.
 func (w *planWorld) randomEvent(n int) {
 	node := func() raft.NodeID {
 		return raft.NodeID(rapid.IntRange(1, max(1, len(w.state.Nodes))).Draw(w.T, "node"))
@@ -421,7 +421,7 @@ func TestPlansInAnyHistory(t *testing.T) {
 // such as the network.
 func TestNothingIsReplacedInALargeFailure(t *testing.T) {
 	r := newTestCluster()
-	r.apply(initCommand(64, 3, 4))
+	r.apply(initCommand(64 /* shards */, 3 /* replicas */, 4 /* groups */))
 	for i := range 8 {
 		r.apply(Register{Registration: registrationOf(fmt.Sprint("n", i))})
 	}
@@ -447,7 +447,12 @@ func TestNothingIsReplacedInALargeFailure(t *testing.T) {
 		down   int
 		silent time.Duration
 		want   bool
-	}{{1, replaceAfterDefault, true}, {1, replaceAfterDefault - time.Second, false}, {3, replaceAfterDefault, true}, {4, replaceAfterDefault, false}} {
+	}{
+		{down: 1, silent: replaceAfterDefault, want: true},
+		{down: 1, silent: replaceAfterDefault - time.Second, want: false},
+		{down: 3, silent: replaceAfterDefault, want: true},
+		{down: 4, silent: replaceAfterDefault, want: false},
+	} {
 		if got := replaces(x.down, x.silent); got != x.want {
 			t.Errorf("with %d of 9 nodes down for %v, got replaced = %v, want the opposite", x.down, x.silent, got)
 		}
@@ -659,10 +664,10 @@ func TestAGroupThatNeverStartedIsRemoved(t *testing.T) {
 	}
 }
 
-// The replacement of a leaving replica may be in the same zone as that replica.
+// A leaving replica does not count in its zone, so its replacement goes to the same zone.
 func TestReplicasStayInTheirZones(t *testing.T) {
 	r := newTestCluster()
-	initCmd := initCommand(16, 3, 1)
+	initCmd := initCommand(16 /* shards */, 3 /* replicas */, 1 /* groups */)
 	initCmd.First.Zone = "z1"
 	r.apply(initCmd)
 	for i, zone := range []string{"z2", "z3", "z1", "z3"} {

@@ -34,7 +34,7 @@ func (p *planner) evenOutZones() {
 	}
 }
 
-// hasWeakZone reports whether a named zone has so many of the voters that the voters outside it are not a majority.
+// hasWeakZone reports whether a named zone has at least half of the voters, so that its loss would stop the group.
 func (p *planner) hasWeakZone(voters []ObservedMember) bool {
 	for zone, n := range countByZone(p.sitesOf(voters)) {
 		if zone != "" && 2*n >= len(voters) {
@@ -86,7 +86,7 @@ func (p *planner) evenOutConfigZones(g Group, observed ObservedGroup, voters []O
 	}
 }
 
-// weakensZones reports whether the config group could survive the loss of any zone with the smaller number of
+// weakensZones reports whether the config group could survive the loss of any one zone with the smaller number of
 // voters, but not with the larger one. It returns false if data groups have at least the larger number of replicas,
 // because they would not survive either. A node that has been silent only briefly still counts.
 func (p *planner) weakensZones(voters, moreVoters int) bool {

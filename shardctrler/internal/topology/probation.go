@@ -22,7 +22,7 @@ const (
 
 // Failure is a crash or another sign of an unreliable node, as the node itself reports it.
 type Failure struct {
-	// Number is higher than that of all earlier failures of the node.
+	// Number is higher than that of all earlier failures that the node has reported.
 	Number uint64
 	// Age is how long ago the node noticed the failure. It notices a crash when it starts again.
 	Age time.Duration
@@ -142,7 +142,7 @@ func (d *draft) reportAbsence(c ReportAbsence) {
 	if n, known := d.node(c.Node); known && n.State != shardmap.NodeRemoved {
 		r, _ := d.probation(c.Node)
 		d.addFailure(c.Node, Failure{Number: r.Number, Cause: "a loss of contact"})
-		d.reviewProbation(c.Node, false)
+		d.reviewProbation(c.Node, false /* severe */)
 	}
 }
 
@@ -181,8 +181,9 @@ func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 	d.addEvent("probation", subjectNode(id), r.text())
 }
 
-// mostNodesFail reports whether more than half of the nodes are on probation, or would be with one more failure. After
-// a power cut, the nodes report one by one, and the first to report must not be singled out.
+// mostNodesFail reports whether more than half of the nodes are on probation, or would be with one more failure. The
+// second kind counts because nodes report a common failure, such as a power cut, one by one. The first node to report
+// must not be singled out.
 func (s *State) mostNodesFail() bool {
 	failing, others := 0, 0
 	for _, n := range s.Nodes {

@@ -17,7 +17,7 @@ import (
 func probationFleet(t testing.TB, nodes int) *fleet {
 	initCmd := autoGroups(64)
 	initCmd.Level = protocol.Level5
-	f := newFleet(t, initCmd, gb, machines(nodes, "a", 2, 100*gb))
+	f := newFleet(t, initCmd, gb, machines(nodes, "a", 2 /* cores */, 100*gb))
 	f.advance(24 * time.Hour)
 	return f
 }
@@ -29,7 +29,7 @@ func (f *fleet) advance(d time.Duration) {
 	f.state, _, _ = apply(f.state, f.index, now.UnixMilli(), f.state.ExpiredProbations(now))
 }
 
-// crash lets a node report some crashes, each after a pause.
+// crash makes a node report the given number of crashes. The time advances by pause before each.
 func (f *fleet) crash(id raft.NodeID, times int, pause time.Duration) {
 	for range times {
 		f.advance(pause)
@@ -37,6 +37,7 @@ func (f *fleet) crash(id raft.NodeID, times int, pause time.Duration) {
 	}
 }
 
+// wantOnProbation checks that exactly the given nodes are on probation.
 func (f *fleet) wantOnProbation(want ...raft.NodeID) {
 	f.t.Helper()
 	var got []raft.NodeID
@@ -57,13 +58,13 @@ func (f *fleet) leadsAny(id raft.NodeID) bool {
 func isNode(id raft.NodeID) func(Node) bool { return func(n Node) bool { return n.ID == id } }
 
 func TestProbationBeginsAndEnds(t *testing.T) {
-	f := probationFleet(t, 3)
-	f.crash(1, 5, probationTime/2)
+	f := probationFleet(t, 3 /* nodes */)
+	f.crash(1, 5 /* times */, probationTime/2)
 	f.wantOnProbation()
-	f.crash(1, 1, time.Second)
+	f.crash(1, 1 /* times */, time.Second)
 	f.wantOnProbation(1)
 	staleEnd := EndProbation{Node: 1, Number: f.state.Failures[0].Number}
-	f.crash(1, 1, probationTime-time.Second)
+	f.crash(1, 1 /* times */, probationTime-time.Second)
 	f.mustOrder(staleEnd)
 	f.advance(probationTime - time.Second)
 	f.wantOnProbation(1)
@@ -76,10 +77,10 @@ func TestProbationBeginsAndEnds(t *testing.T) {
 	f.advance(time.Second)
 	f.wantOnProbation()
 
-	f.crash(1, 3, time.Second)
+	f.crash(1, 3 /* times */, time.Second)
 	f.mustOrder(Prefer{Group: 2, Node: 1})
 	f.wantOnProbation()
-	f.crash(1, 1, time.Second)
+	f.crash(1, 1 /* times */, time.Second)
 	f.advance(-10 * time.Hour) // The clocks were ahead.
 	f.wantOnProbation(1)
 	f.advance(probationTime)
@@ -87,7 +88,7 @@ func TestProbationBeginsAndEnds(t *testing.T) {
 }
 
 func TestProbationIgnoresOldAndRepeatedReports(t *testing.T) {
-	f := probationFleet(t, 3)
+	f := probationFleet(t, 3 /* nodes */)
 	for _, id := range []raft.NodeID{1, 1, 1, 99} {
 		f.mustOrder(ReportFailures{Node: id, Failures: []Failure{{Number: 1, Age: probationTime}, {Number: 2}, {Number: 3}, {Number: 3}}})
 	}
@@ -95,9 +96,9 @@ func TestProbationIgnoresOldAndRepeatedReports(t *testing.T) {
 }
 
 func TestProbationMovesLeadersButNoData(t *testing.T) {
-	f := probationFleet(t, 4)
+	f := probationFleet(t, 4 /* nodes */)
 	failingNode := f.leader(raft.ConfigGroup)
-	f.crash(failingNode, 3, time.Second)
+	f.crash(failingNode, 3 /* times */, time.Second)
 	if copies := f.settleAndCountCopies(); copies > 0 || f.leadsAny(failingNode) {
 		t.Errorf("the data was copied %.2f times, and the leaders are %v", copies, f.leaders)
 	}
@@ -119,16 +120,16 @@ func TestProbationMovesLeadersButNoData(t *testing.T) {
 }
 
 func TestProbationMakesANodeTheLastChoice(t *testing.T) {
-	f := probationFleet(t, 4)
+	f := probationFleet(t, 4 /* nodes */)
 	f.join(machine{"b", 2, 100 * gb})
-	f.crash(5, 3, time.Second)
+	f.crash(5, 3 /* times */, time.Second)
 	f.settle()
 	f.silence(replaceAfterDefault, isNode(4))
 	f.settle()
 	if f.state.replicasAt(5) > 0 || f.state.holdsData(4) {
 		t.Fatalf("three good nodes should have all replicas: %+v", f.state.Groups)
 	}
-	f.crash(5, 1, replaceAfterDefault)
+	f.crash(5, 1 /* times */, replaceAfterDefault)
 	f.silence(replaceAfterDefault, isNode(3))
 	f.settle()
 	if f.state.holdsData(3) {
@@ -136,14 +137,16 @@ func TestProbationMakesANodeTheLastChoice(t *testing.T) {
 	}
 }
 
+// A node that keeps crashing loses its replicas after replace-after, although it runs between the crashes. With only
+// three nodes, no other node can take them.
 func TestProbationOutlastsShortUptimes(t *testing.T) {
 	for nodes, replaced := range map[int]bool{3: false, 4: true, 5: true} {
 		f := probationFleet(t, nodes)
-		f.crash(1, 10, replaceAfterDefault/10)
+		f.crash(1, 10 /* times */, replaceAfterDefault/10)
 		if f.settleAndCountCopies() > 0 {
 			t.Errorf("%d nodes: data is copied before replace-after", nodes)
 		}
-		f.crash(1, 1, replaceAfterDefault/10)
+		f.crash(1, 1 /* times */, replaceAfterDefault/10)
 		f.settle()
 		if f.state.holdsData(1) == replaced || len(f.notes.Warnings) != 1 {
 			t.Errorf("%d nodes: the node has %d replicas, and the warnings are %q", nodes, f.state.replicasAt(1), f.notes.Warnings)
@@ -151,10 +154,12 @@ func TestProbationOutlastsShortUptimes(t *testing.T) {
 	}
 }
 
+// If a node on probation goes down after only a short uptime, the time since its first failure counts toward
+// replace-after. After a longer uptime, it may be silent for the full time.
 func TestProbationShortensTheNextAbsence(t *testing.T) {
 	for uptime, allowed := range map[time.Duration]time.Duration{10 * time.Second: replaceAfterDefault - 130*time.Second, shortUptime: replaceAfterDefault} {
-		f := probationFleet(t, 4)
-		f.crash(1, 3, time.Minute)
+		f := probationFleet(t, 4 /* nodes */)
+		f.crash(1, 3 /* times */, time.Minute)
 		f.advance(uptime + DownAfter)
 		f.silence(allowed-time.Second, isNode(1))
 		f.settle()
@@ -170,23 +175,23 @@ func TestProbationShortensTheNextAbsence(t *testing.T) {
 }
 
 func TestNoProbationIfAllNodesCrash(t *testing.T) {
-	f := probationFleet(t, 5)
+	f := probationFleet(t, 5 /* nodes */)
 	for range 10 {
 		for _, n := range f.state.Nodes {
-			f.crash(n.ID, 1, 10*time.Second)
+			f.crash(n.ID, 1 /* times */, 10*time.Second)
 			f.wantOnProbation()
 		}
 	}
 	f.advance(probationTime)
-	f.crash(1, 3, 0)
-	f.crash(2, 3, 0)
+	f.crash(1, 3 /* times */, 0)
+	f.crash(2, 3 /* times */, 0)
 	f.wantOnProbation(1, 2)
-	f.crash(3, 3, 0)
+	f.crash(3, 3 /* times */, 0)
 	f.wantOnProbation()
 }
 
 // Whichever nodes crash, die or are drained, planning converges, and the plans can be replayed and explained. Each
-// group then has three live voters, and a node on probation leads only if no other node can.
+// group then has three live voters, and a node on probation leads only if no other member can.
 func TestProbationInAnyHistory(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		nodes := rapid.IntRange(4, 7).Draw(rt, "nodes")
@@ -210,7 +215,7 @@ func TestProbationInAnyHistory(t *testing.T) {
 					f.mustOrder(DrainNode{Node: id})
 				}
 			default:
-				f.crash(id, 3, time.Duration(event)*replaceAfterDefault/4)
+				f.crash(id, 3 /* times */, time.Duration(event)*replaceAfterDefault/4)
 			}
 			if rapid.Bool().Draw(rt, "the next event comes before the plan is carried out") {
 				f.step()

@@ -29,7 +29,7 @@ func (s *State) byRandomID(id string) (Node, bool) {
 	return s.Nodes[i], true
 }
 
-// byName finds the node with a name. Removed nodes have given up their names.
+// byName finds the node with the given name. Removed nodes have given up their names.
 func (s *State) byName(name string) (Node, bool) {
 	i := slices.IndexFunc(s.Nodes, func(n Node) bool { return n.Name == name && n.State != shardmap.NodeRemoved })
 	if i < 0 {

@@ -42,7 +42,7 @@ func (d *draft) commitRebalance(o Operation, b Rebalance) error {
 	}
 	o = d.withID(o)
 	for _, g := range b.Add {
-		created, _ := d.Group(d.createGroup(g, false))
+		created, _ := d.Group(d.createGroup(g, false /* initial */))
 		d.addOperationEvent(o, "add-group", subjectGroup(created.ID), "replicas "+membersText(created.Members))
 	}
 	for _, id := range b.Remove {

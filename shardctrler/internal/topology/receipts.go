@@ -17,12 +17,11 @@ import (
 // cannot learn its outcome.
 const receiptsMax = 1_024
 
-// Once wraps an order so that it takes effect at most once. It carries the stamp of its sender: an ID, and the number
-// of the latest receipt that the sender knows.
-// Its result is an Outcome.
+// Once wraps an order so that it takes effect at most once. The sender stamps the order with an ID and with the number
+// of the latest receipt that it knows. The result is an Outcome, or an error if the order is refused.
 //
-// It leaves a receipt even if the order is refused or changes nothing. Otherwise a delayed duplicate could take
-// effect after the sender has got its response.
+// An order that passes CheckOnce leaves a receipt even if it is then refused or changes nothing. Otherwise a delayed
+// duplicate could take effect after the sender has got its response.
 type Once struct {
 	ID uint64
 	// The field After is the number of the latest receipt that the sender knows of.
@@ -65,7 +64,7 @@ type Outcome struct {
 	Note []byte
 }
 
-// OutcomeOf converts the result of an order that was not refused.
+// OutcomeOf converts the result of an accepted order to an Outcome.
 func OutcomeOf(answer any) Outcome {
 	switch a := answer.(type) {
 	case Outcome:

@@ -13,8 +13,8 @@ func TestOrdersTakeEffectOnce(t *testing.T) {
 		r.state, answers, _ = apply(r.state, r.state.Applied+1, r.state.Time, commands)
 		return answers
 	}
-	isOvertaken := func(answer any, latest uint64) bool {
-		return reflect.DeepEqual(answer, &OvertakenError{Latest: latest})
+	isOvertaken := func(answer any, latestReceipt uint64) bool {
+		return reflect.DeepEqual(answer, &OvertakenError{Latest: latestReceipt})
 	}
 
 	applyEntry(PutUser{Name: "a"}, PutUser{Name: "b"})

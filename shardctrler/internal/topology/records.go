@@ -47,7 +47,8 @@ const (
 // shardsPerPage keeps a page at about a kilobyte. Each move of a shard rewrites the whole page.
 const shardsPerPage = 256
 
-// recordKey names a record. The id is 0 for the meta record, and the page number for a page of the shard table.
+// recordKey names a record. The id is that of the stored element, or the page number for a page of the shard table. It
+// is 0 for a kind that has only one record, such as recordMeta.
 type recordKey struct {
 	kind recordKind
 	id   uint64
@@ -121,7 +122,7 @@ func (s *State) load(key, value []byte) error {
 	return nil
 }
 
-// record writes the record with a key, or reads it into the state. It reports whether the state has such a record.
+// record writes the record that has the key k, or reads it into the state. It reports whether the state has such a record.
 func (c *codec) record(s *State, k recordKey) bool {
 	switch k.kind {
 	case recordMeta:

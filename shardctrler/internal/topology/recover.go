@@ -51,8 +51,8 @@ func (d *draft) takeOver(c TakeOver) error {
 	return nil
 }
 
-// skipIDs adds count to the last assigned ID, and returns the range of skipped IDs. The range includes those that
-// earlier recoveries have skipped.
+// skipIDs adds count to the last assigned ID, and returns the range of skipped IDs. If earlier recoveries have skipped
+// the range lost, the result extends that range.
 func skipIDs[T ~uint64](last *T, lost Span, count uint64) Span {
 	if lost == (Span{}) {
 		lost.After = uint64(*last)
@@ -80,7 +80,7 @@ func (d *draft) endOperations(reason string) {
 		if b, ok := o.Body.(ChangeMembership); ok {
 			d.unassign(b)
 		}
-		d.endOperation(o, false, reason)
+		d.endOperation(o, false /* done */, reason)
 	}
 	lastSafeID := uint64(lastEnded)
 	if d.Lost.Moves != (Span{}) {
@@ -151,7 +151,7 @@ func (d *draft) recoverGroup(c RecoverGroup) error {
 			d.unassign(b)
 			g, _ = d.Group(g.ID)
 		}
-		d.endOperation(o, false, "the group is recovered")
+		d.endOperation(o, false /* done */, "the group is recovered")
 	}
 	d.addPending(Operation{At: d.Time, Decision: d.decision,
 		Reason: fmt.Sprintf("an operator has group %d go on from replica %d at node %d alone, of %s", g.ID, c.Replica, c.Node, membersText(g.Members)),

@@ -156,7 +156,7 @@ func (h *history) registration() Registration {
 	return r
 }
 
-// next draws a command, usually one that continues something under way.
+// next draws a command. Most commands refer to nodes, groups, operations or moves that exist.
 func (h *history) next() Command {
 	s := h.state
 	if s.ClusterID == "" || h.intN(200) == 0 {
@@ -205,7 +205,8 @@ func (h *history) next() Command {
 	return h.commit()
 }
 
-// atLevel adapts or replaces a command to exercise the levels above 1. The cluster begins one level below h.level.
+// atLevel adapts or replaces a command to exercise the levels above 1. The cluster begins one level below h.level, and
+// a later RaiseLevel raises it.
 func (h *history) atLevel(c Command) Command {
 	if h.level == protocol.Level1 {
 		return c

@@ -24,8 +24,8 @@ const (
 	scenePacked
 )
 
-// encodeScene encodes the inputs of a decision. It leaves out events, old configs and
-// moves that have ended, because no decision depends on them.
+// encodeScene encodes the inputs of a decision. It leaves out what no decision depends on, such as events, old configs
+// and moves that have ended.
 func encodeScene(s *State, o Observed) []byte {
 	c := &codec{b: []byte{scenePlain}}
 	trimmed := *s
@@ -116,7 +116,8 @@ func decodeScene(b []byte) (scene, error) {
 	return scene{s, o}, s.check()
 }
 
-// withoutUnusedLoads returns the observation without the loads if none of the planned operations depends on them.
+// withoutUnusedLoads returns the observation without the loads, unless a planned operation depends on them or a group
+// is hot.
 func (o Observed) withoutUnusedLoads(planned []Operation) Observed {
 	if slices.ContainsFunc(planned, func(op Operation) bool { return dependsOnLoad(op.Body) }) || slices.ContainsFunc(o.Groups, ObservedGroup.Hot) {
 		return o

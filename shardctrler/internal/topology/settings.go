@@ -12,7 +12,7 @@ import (
 // Policy has the settings of the cluster. The command Init gives them their first values. From feature level 4 on, the
 // command Set changes them.
 type Policy struct {
-	// Replicas is the number of replicas of each group.
+	// Replicas is the number of replicas of each data group.
 	Replicas uint64
 	// Groups is the initial number of groups.
 	Groups uint64
@@ -26,7 +26,7 @@ type Policy struct {
 	AutoGroups bool
 	// Paused is true if the planner only repairs and executes orders, and does not balance.
 	Paused bool
-	// CopyRate limits the copies of each node, in bytes per second. Zero selects the defaults.
+	// CopyRate limits how fast each node copies replicas and shards, in bytes per second. Zero selects the defaults.
 	CopyRate uint64
 	// LeaderZone is the zone in which groups should be led. Empty means any zone.
 	LeaderZone string
@@ -36,8 +36,8 @@ type Policy struct {
 	// MasterName is the name that Sentinel clients ask for. Empty means shardmap.DefaultMasterName.
 	MasterName string
 
-	// VerifyEvery is the period of the background checks in milliseconds. 0 means the default, and a negative value
-	// turns them off. It is 0 below feature level 5.
+	// VerifyEvery is the period of the background checks for damaged data, in milliseconds. 0 means the default, and a
+	// negative value turns them off. It is 0 below feature level 5.
 	VerifyEvery int64
 }
 
@@ -247,7 +247,7 @@ func (d *draft) applySet(c Set) error {
 	return nil
 }
 
-// setPolicy records that one setting has changed.
+// setPolicy replaces the policy with next, in which the named setting differs, and adds an event for the change.
 func (d *draft) setPolicy(next Policy, name, author string) {
 	d.addEvent("set", "cluster", fmt.Sprintf("%s changes %s from %s to %s", author, name, d.Policy.Setting(name), next.Setting(name)))
 	d.Policy = next
@@ -255,8 +255,8 @@ func (d *draft) setPolicy(next Policy, name, author string) {
 	d.mapChanged()
 }
 
-// turnOffAutoGroups fixes the number of groups. Otherwise the planner would undo an operator's order to add or remove
-// groups.
+// turnOffAutoGroups changes the setting "groups" to fixed. Otherwise the planner would undo an operator's order to add
+// or remove groups.
 func (d *draft) turnOffAutoGroups() {
 	if next := d.Policy; next.AutoGroups {
 		next.AutoGroups = false

@@ -21,7 +21,7 @@ func TestSettingsNeedLevel4(t *testing.T) {
 }
 
 func TestWrongSettingsChangeNothing(t *testing.T) {
-	f := newFleet(t, autoGroups(16), 0, machines(4, "ab", 2, gb))
+	f := newFleet(t, autoGroups(16), 0, machines(4, "ab", 2 /* cores */, gb))
 	before := f.state.Policy
 	for want, c := range map[string]Set{
 		"odd number":      {Name: SettingReplicas, Number: 2},
@@ -63,7 +63,7 @@ func TestSettingsAreStored(t *testing.T) {
 }
 
 func TestRebalanceRefusals(t *testing.T) {
-	f := newFleet(t, autoGroups(16), 0, machines(3, "abc", 2, gb))
+	f := newFleet(t, autoGroups(16), 0, machines(3, "abc", 2 /* cores */, gb))
 	f.mustOrder(OrderMove{Shard: 0, To: 3})
 	f.settle()
 	config, group := f.state.Config().Num, NewGroup{Nodes: []raft.NodeID{1, 2, 3}}

@@ -42,8 +42,8 @@ type sizes struct {
 const noiseBytes = 256 << 20
 
 // groupNoiseBytes is by how much each group's estimate may be wrong, because a store counts whole blocks of its files.
-// An error of up to half this value (four blocks) changes no weight. The sum over all groups replaces noiseBytes if it
-// is larger, as it is with thousands of groups.
+// An error of up to half this value (four blocks) changes no weight. With thousands of groups, the sum of these errors
+// exceeds noiseBytes, and sizesOf uses the sum instead.
 const groupNoiseBytes = 128 << 10
 
 // shardBytesMax limits a reported size, so that no sum overflows.

@@ -26,7 +26,8 @@ const (
 	configsMin = 16
 	// configOwnersMax limits the sum of the shards of all stored configs.
 	configOwnersMax = 4 << 20
-	// nodesMax limits the nodes. At the limit, a removed node is deleted, or else Register is refused.
+	// nodesMax limits the node records. At the limit, Register deletes the record of a removed node, and is refused if
+	// there is none.
 	nodesMax = 4_096
 	// operationsMax limits the pending operations. The planner continues when some have ended.
 	operationsMax = 8_192
@@ -49,8 +50,8 @@ type State struct {
 	// Level is the feature level of the cluster; 0 and 1 are the same. See FeatureLevel.
 	// Use the method Has to test for a level.
 	Level uint32
-	// Time is the highest time stamp of an applied entry, in Unix milliseconds. From level 2 on it goes back if the
-	// clocks were ahead.
+	// Time is normally the highest time stamp of an applied entry, in Unix milliseconds. From feature level 2 on, it
+	// goes back when clocks that were ahead are corrected; see setTime.
 	Time int64
 	// Applied is the index of the last entry applied.
 	Applied raft.Index
@@ -147,8 +148,8 @@ type Group struct {
 	Leaving bool
 }
 
-// isGone reports whether no node runs a member. That happens if the group added the replica after the config group had
-// given up the membership change.
+// isGone reports whether a replica is a member of the group although no node runs it. That happens if the group added
+// the replica after the config group had given up the membership change.
 func (g Group) isGone(id raft.ReplicaID) bool {
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Replica == id && m.Gone })
 }
@@ -257,8 +258,8 @@ func (s MoveState) String() string {
 // Active reports whether the move has not ended. A shard has at most one active move.
 func (m *Move) Active() bool { return m.State == MoveOrdered || m.State == MoveServed }
 
-// StalledAfter is how long a move may make no progress until it counts as stalled. It is
-// stored in events, so it must not change.
+// StalledAfter is the time without progress after which a move counts as stalled. It is stored in events, so it must
+// not change.
 const StalledAfter = time.Minute
 
 // Event is a line of the event log, which says what was decided and why.
@@ -280,8 +281,8 @@ type Event struct {
 // Doubt marks a group whose shards may not be those in the shard table.
 type Doubt struct {
 	Group raft.GroupID
-	// The field Members is true if the group's members are in doubt too, because they may have changed. No replica then
-	// counts as removed.
+	// The field Members is true if the group's members are in doubt too, because they may have changed in the lost part
+	// of the config group's log. No replica then counts as removed.
 	Members bool
 	// Settled is true once the group's shards have been compared with the table. Only Missing and Remake then
 	// remain to be handled.

@@ -13,8 +13,8 @@ type RecordWriter interface {
 }
 
 // ApplyEntry applies the encoded commands of one log entry. It returns the new state, stores the records that
-// changed, and puts the result of each command into results. An error means that a newer release has written a
-// command that this one cannot read. Then the node must stop: if it skipped the command, its state would differ
+// changed, and puts the result of each command into results. An error means that a command cannot be read, usually
+// because a newer release has written it. Then the node must stop: if it skipped the command, its state would differ
 // from that of the other replicas.
 func (s *State) ApplyEntry(w RecordWriter, index raft.Index, stamp int64, encoded [][]byte, results []any) (*State, error) {
 	commands := make([]Command, len(encoded))

@@ -41,7 +41,8 @@ func (m *memoryRecords) Key() []byte   { return []byte(m.keys[m.position]) }
 func (m *memoryRecords) Value() []byte { return m.values[m.keys[m.position]] }
 func (m *memoryRecords) Error() error  { return nil }
 
-// encodedState encodes a state, so that equal states yield equal bytes.
+// encodedState encodes a state so that equal states yield equal bytes. It leaves out the records of users, receipts,
+// failures and checks for damage.
 func encodedState(s *State) []byte {
 	var b []byte
 	add := func(k recordKey) {
@@ -83,6 +84,7 @@ func encodedState(s *State) []byte {
 	return b
 }
 
+// An entry with an unreadable command returns an error and stores nothing.
 func TestUnreadableCommandStops(t *testing.T) {
 	for _, bad := range [][]byte{nil, {9}, {1, 99}, {1, tagFinish}, append(EncodeCommand(Finish{Operation: 1}), 0)} {
 		records := newMemoryRecords()

@@ -42,8 +42,8 @@ type DeleteUsers struct{ Names []string }
 // SetEnforced sets whether the rights of users are enforced. Its result is nil.
 type SetEnforced struct{ On bool }
 
-// NoteRestore adds an event for a restore, of a backup. It only records the event: the data groups carry out the
-// restore by themselves. Its result is nil.
+// NoteRestore adds an event which says that a backup is being restored. It only records the event: the data groups
+// carry out the restore by themselves. Its result is nil.
 type NoteRestore struct{ Description string }
 
 // UserOrder wraps an order with the name of the user who gave it, so that the events of the order can name that user. Its
@@ -154,7 +154,7 @@ func (d *draft) accessChanged(kind, subject, reason string) {
 }
 
 // restoreNotedEvery is the minimum interval between two events for the same restore. Each node that takes part in a
-// restore reports it.
+// restore reports it, which would otherwise add one event per node.
 const restoreNotedEvery = 10 * time.Minute
 
 func (d *draft) noteRestore(c NoteRestore) {

@@ -75,7 +75,7 @@ type LeaderChange struct {
 	From, To raft.NodeID
 }
 
-// foreseeRounds limits the number of plans.
+// foreseeRounds limits the number of plans in one dry run.
 const foreseeRounds = 2_000
 
 // Foresee simulates a change. In a large cluster that can take seconds, so it calls

@@ -15,8 +15,8 @@ import (
 type zoning struct {
 	// mixed is true if some nodes have a zone and some have none.
 	mixed bool
-	// avoided is true if the planner avoids the nodes without a zone. It avoids them if most nodes have a zone, and a
-	// group with replicas only on those nodes can survive the loss of any zone.
+	// avoided is true if the planner avoids the nodes without a zone. It avoids them if most nodes have a zone, and the
+	// nodes with a zone are enough to place a group so that it survives the loss of any zone.
 	avoided bool
 	// incomplete is true if a node without a zone holds data. An operator may then be introducing zones by a rolling
 	// restart.
@@ -74,8 +74,8 @@ func (p *planner) findZoning() zoning {
 func (z zoning) isUnknown(zone string) bool { return z.mixed && zone == "" }
 
 // crowding ranks a zone as the location of a replica: the lower, the safer. It is the number of the group's other
-// replicas in that zone. An unknown zone ranks like the fullest one. If nodes without a zone are avoided, it ranks
-// after the zones that can take another replica safely, and before the rest.
+// replicas in that zone. An unknown zone normally ranks like the zone with the most of them. But if nodes without a
+// zone are avoided, it ranks after the zones that can take another replica safely, and before the rest.
 func (z zoning) crowding(zone string, others []Site) float64 {
 	if !z.isUnknown(zone) {
 		return float64(countIn(others, zone))

@@ -13,7 +13,7 @@ import (
 
 // machinesInZones returns a machine for each letter. A dash stands for no zone.
 func machinesInZones(zones string) []machine {
-	all := machines(len(zones), zones, 2, 100*gb)
+	all := machines(len(zones), zones, 2 /* cores */, 100*gb)
 	for i := range all {
 		if all[i].zone == "-" {
 			all[i].zone = ""
@@ -108,7 +108,7 @@ func TestOnlyAFirstZoneCountsAsArriving(t *testing.T) {
 	}
 }
 
-func TestMixedZonesComeToRest(t *testing.T) { mixZones(t, 10) }
+func TestMixedZonesComeToRest(t *testing.T) { mixZones(t, 10 /* seeds */) }
 
 // mixZones lets nodes join, fail and change their zones. The fleet checks that planning converges.
 func mixZones(t *testing.T, seeds uint64) {
