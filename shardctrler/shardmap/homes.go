@@ -34,7 +34,7 @@ func (h *Homes) Note(key []byte, shard ShardID, now time.Time) {
 	h.shards[xxhash.Sum64(key)] = homeEntry{shard, now.Add(homeTTL)}
 }
 
-// Find returns the shard that was last recorded for a key.
+// Find returns the shard that was last recorded for a key, unless that record has expired.
 func (h *Homes) Find(key []byte, now time.Time) (shard ShardID, known bool) {
 	if len(h.shards) == 0 {
 		return 0, false

@@ -23,7 +23,9 @@ type Map struct {
 	// Level is the feature level of the cluster. 0 and 1 are the same.
 	Level  uint32
 	Access Access
+
 	// The following fields are the cluster settings that nodes need. They are zero below feature level 4.
+
 	// GroupReplicas is the number of replicas that each group except the config group should have.
 	GroupReplicas uint32
 	// CopyRate limits how fast each node copies replicas and shards, in bytes per second. Zero selects the
@@ -64,8 +66,8 @@ type Member struct {
 	Replica raft.ReplicaID
 	Node    raft.NodeID
 	Learner bool
-	// First is true if the replica belongs to the group's first membership, and starts with it. Any other replica
-	// starts empty.
+	// First is true if the replica was created with the group, and the group's membership has not changed since. Such a
+	// replica starts with that membership. Any other replica starts empty.
 	First bool
 	// Gone is true if the group has made the replica a member, but the controller has withdrawn it. Its node may have
 	// deleted the replica, and never starts it again.

@@ -93,7 +93,9 @@ func TestCheckShards(t *testing.T) {
 func testMap() *Map {
 	return &Map{
 		ClusterID: "c", Revision: 7, Config: 1,
-		Shards: []Assignment{{2, 1}, {3, 1}, {2, 1}, {3, 4}},
+		Shards: []Assignment{
+			{Group: 2, Generation: 1}, {Group: 3, Generation: 1}, {Group: 2, Generation: 1}, {Group: 3, Generation: 4},
+		},
 		Groups: []Group{
 			{ID: 1, Epoch: 3, Members: []Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 2, Learner: true}}},
 			{ID: 2, Epoch: 1, Preferred: 2, Members: []Member{{Replica: 1, Node: 1, First: true}, {Replica: 2, Node: 2, First: true}}},
@@ -156,7 +158,8 @@ func TestMerge(t *testing.T) {
 		t.Error("a map of another cluster was taken")
 	}
 	newer := testMap()
-	newer.Revision, newer.Shards[0], newer.Shards[3] = 8, Assignment{3, 2}, Assignment{2, 3}
+	// Compared with the old map, shard 0 has a higher generation, and shard 3 a lower one.
+	newer.Revision, newer.Shards[0], newer.Shards[3] = 8, Assignment{Group: 3, Generation: 2}, Assignment{Group: 2, Generation: 3}
 	before := slices.Clone(newer.Shards)
 	for _, m := range []*Map{Merge(old, newer), Merge(newer, old)} {
 		if m.Revision != 8 || m.Shards[0] != (Assignment{3, 2}) || m.Shards[3] != (Assignment{3, 4}) {
