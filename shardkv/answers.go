@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// response converts the leader's answer to its wire form.
+// response converts an answer of the group's leader.Group to its wire form.
 func (c *call) response(a *leader.Answer) *flotillav1.Response {
 	if a.Err != nil {
 		return c.group.refusal(a.Err)
@@ -66,7 +66,7 @@ var refusalCodes = [...]flotillav1.Code{
 	leader.Unknown:        flotillav1.Code_UNKNOWN,
 }
 
-// refusal returns the response to a request that the leader has ended with an error.
+// refusal returns the response to a request that the group's leader.Group has ended with an error.
 func (g *group) refusal(err error) *flotillav1.Response {
 	var wrapped responseError
 	var refusal *leader.Refusal

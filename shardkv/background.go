@@ -20,7 +20,8 @@ type background struct {
 	lastDone chan struct{}
 }
 
-// run runs a function later. If background is closed, it runs the function at once.
+// run runs a function in a goroutine, after all earlier functions have returned. Once close has been called, it runs
+// the function at once, in the caller's goroutine.
 func (b *background) run(f func()) {
 	b.mu.Lock()
 	isClosed := b.closed
@@ -42,7 +43,7 @@ func (b *background) run(f func()) {
 }
 
 // runAndWait is like run, but waits until the function has returned or the timeout has passed. It does not
-// wait if the function is queued behind another function.
+// wait at all if the function of an earlier runAndWait has not finished yet.
 func (b *background) runAndWait(timeout time.Duration, f func()) {
 	isFirst, done := b.queued.Add(1) == 1, make(chan struct{})
 	b.run(func() {

@@ -15,9 +15,9 @@ import (
 // TestVersionsHaveRoomAfterARestore checks that a restore cannot start versions too high, because a version
 // shares a 64-bit word with the type of its record.
 func TestVersionsHaveRoomAfterARestore(t *testing.T) {
-	for firstVersion, isValid := range map[uint64]bool{1: true, 1 << 40: true, 1 << 56: false, 1<<64 - 1: false} {
-		if _, err := writeForLoad(&flotillav1.LoadRequest{Backup: "monday", VersionsAfter: firstVersion}, 1); (err == nil) != isValid {
-			t.Errorf("a load with versions after %d returned %v, want valid = %t", firstVersion, err, isValid)
+	for versionsAfter, isValid := range map[uint64]bool{1: true, 1 << 40: true, 1 << 56: false, 1<<64 - 1: false} {
+		if _, err := writeForLoad(&flotillav1.LoadRequest{Backup: "monday", VersionsAfter: versionsAfter}, 1 /* shards */); (err == nil) != isValid {
+			t.Errorf("a load with versions after %d returned %v, want valid = %t", versionsAfter, err, isValid)
 		}
 	}
 }
@@ -56,8 +56,8 @@ func TestAWriteNeverGetsAnEarlierMomentThanItsClientSent(t *testing.T) {
 	})
 }
 
-// TestNoClientCanEndBackups sends the largest possible moment in a write and in a transaction. Backups must still be
-// able to choose a cut, the moment at which they end, afterwards.
+// TestNoClientCanEndBackups checks that a faulty client cannot make backups impossible. It sends the largest possible
+// moment in a write and in a transaction. Afterwards, each backup must still find a cut, the moment at which it ends.
 func TestNoClientCanEndBackups(t *testing.T) {
 	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		write := newRequest(wirePut(keyIn(0), "v"))
@@ -103,7 +103,7 @@ func TestAnAnswerCarriesTheMomentOfItsEntry(t *testing.T) {
 	})
 }
 
-// emptyLogHost is a host whose replicas have applied nothing new.
+// emptyLogHost implements Copies for replicas whose logs have no new entries.
 type emptyLogHost struct{ Copies }
 
 func (emptyLogHost) Applied(raft.GroupID, raft.Index, raft.Term, int) ([]raft.Entry, raft.Index, error) {

@@ -46,9 +46,8 @@ func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches
 	}
 }
 
-// cacheRemoteKeys caches the values that keys of other groups have after the batch. After a failed commit
-// it also keeps batches from reading this node's replicas of other groups for a while, because those may
-// lag.
+// cacheRemoteKeys updates the node's cache for the keys of other groups that the batch has used. After a failed commit
+// it also keeps batches from reading this node's replicas of other groups for a while, because those may lag.
 func (b *batchRun) cacheRemoteKeys(committed bool) {
 	s := b.group.server
 	now := s.now()
@@ -90,7 +89,8 @@ func clientErrorResponse(err error) *flotillav1.Response {
 	return r
 }
 
-// opBytes is the fixed cost of an operation or a compare, expressed in bytes.
+// opBytes is how many bytes an operation or a compare counts besides its key and value, when toTxnRequest derives a
+// transaction's timeout from its size.
 const opBytes = 64
 
 // toTxnRequest converts a batch to a transaction for the node's client.

@@ -41,8 +41,8 @@ func (b *batchRun) fetch() (isPending bool) {
 	return true
 }
 
-// missingKeys returns the keys that the batch has to fetch. It leaves out those in the node's
-// cache.
+// missingKeys returns the keys that the batch has to fetch, and enters them into b.Fetched as absent until their values
+// arrive. It leaves out those in the node's cache.
 func (b *batchRun) missingKeys() (missing [][]byte) {
 	keys := &batchKeys{server: b.group.server, batch: b, now: b.group.programTime()}
 	for _, p := range b.Programs {
@@ -67,8 +67,7 @@ const (
 	fetchKeysMax = 1_024
 )
 
-// fetchesAtOnce limits the concurrent read requests of a batch. Each response may have 64
-// MiB of values.
+// fetchesAtOnce limits the concurrent read requests of a batch, because each response may have 64 MiB of values.
 const fetchesAtOnce = 4
 
 // fetch is a read, in progress, of the keys that a batch needs from other groups.
@@ -103,8 +102,8 @@ func (f *fetch) sendNext() {
 	f.batch.group.server.options.Send(q, func(a *flotillav1.Response, err error) { f.onResponse(keys, a, err) })
 }
 
-// onResponse handles a response and sends the next request. After the last response, it runs
-// the batch.
+// onResponse handles a response and sends the next request. After the last response, it runs the batch, or ends it if
+// a read has failed or memory is lacking.
 func (f *fetch) onResponse(keys [][]byte, response *flotillav1.Response, err error) {
 	f.mu.Lock()
 	f.unanswered--

@@ -106,14 +106,14 @@ func (x *batchKeys) groupForStaleReads(shard shardmap.ShardID) raft.GroupID {
 	return 0
 }
 
-// localReadPause is how long batches avoid local replicas of other groups after a batch has
-// failed. That gives the replicas time to catch up.
+// localReadPause is how long batches avoid local replicas of other groups after a batch that crosses groups has failed
+// to commit. That gives the replicas time to catch up.
 const localReadPause = 50 * time.Millisecond
 
 // localReplicaFor returns this node's replica of the other group that serves a shard, or nil if
 // the batch cannot use it. The replica may lag by some milliseconds, so it is used only for keys that a
-// program finds while it runs, and not for those in its arguments. It is unlikely that the client has just
-// written such a key. A replica that has caught up for an import is used for all keys.
+// program finds while it runs, which the client is unlikely to have just written. The keys in the program's
+// arguments are fetched. Only a replica that has caught up for an import is used for all keys.
 func (x *batchKeys) localReplicaFor(shard shardmap.ShardID) (*group, ownedShard) {
 	g, isCaughtUp := x.server.group(x.groupForStaleReads(shard)), x.batch.CaughtUpShards[shard]
 	if g != nil && (isCaughtUp || x.server.now().UnixNano() > x.server.localReadsPausedUntil.Load()) {

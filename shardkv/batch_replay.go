@@ -19,7 +19,8 @@ import (
 // therefore reads from them. That is only an optimization: the commit still compares the keys.
 
 const (
-	// catchUpMax limits the wait. If a replica is still behind then, the batch fetches those keys from their group.
+	// catchUpMax limits the wait for the local replicas. If one is still behind then, the batch fetches that replica's
+	// keys from its group.
 	catchUpMax  = time.Second
 	catchUpPoll = time.Millisecond
 )
@@ -64,9 +65,8 @@ func (b *batchRun) shardsByLocalReplica() map[*group][]shardmap.ShardID {
 	return shards
 }
 
-// readIndexes asks each replica for a read index, and returns the indexes. Each replica
-// has then applied all that its group had committed before the call. Replicas that fail or
-// are too late are left out.
+// readIndexes asks each replica for a read index, and returns the indexes. It leaves out the replicas that fail, or
+// have not responded when ctx ends. Each of the others has applied all that its group had committed before the call.
 func readIndexes(ctx context.Context, replicas map[*group][]shardmap.ShardID) map[*group]raft.Index {
 	type answer struct {
 		group *group

@@ -34,7 +34,7 @@ func (b *batchRun) start() {
 	}
 }
 
-// takePrograms takes over the programs of the batch, before its first run.
+// takePrograms fills b.Programs from the leader's batch. It does nothing after the first run.
 func (b *batchRun) takePrograms() {
 	if b.Programs != nil {
 		return
@@ -158,7 +158,8 @@ func (b *batchRun) interrupt(unfinished []batches.UnfinishedProgram) {
 	}
 }
 
-// commitLocally commits a batch that concerns only this group. If nothing was read or written, it needs no entry.
+// commitLocally commits a batch that concerns only this group. It proposes no log entry if there is nothing to record:
+// no key to compare or write, and no result of a program.
 func (b *batchRun) commitLocally(entry *machine.ProgramBatch, finished []*batches.Program) {
 	ran := leader.BatchRan{Entry: entry}
 	if len(finished) > 0 && len(entry.Parts)+len(entry.Programs) > 0 {
@@ -168,8 +169,8 @@ func (b *batchRun) commitLocally(entry *machine.ProgramBatch, finished []*batche
 	b.end(finished, ran)
 }
 
-// fail ends a batch that cannot run. An INVALID refusal is marked as permanent: a single program may have
-// asked for too much, so the same batch would fail again.
+// fail ends a batch that cannot run. An INVALID refusal is marked as permanent, because the same batch would fail
+// again. The cause may be a single program that has asked for too much.
 func (b *batchRun) fail(refusal *flotillav1.Response) {
 	b.end(b.Programs, leader.BatchRan{Err: responseError{refusal}, IsPermanent: refusal.Code == flotillav1.Code_INVALID})
 }
@@ -195,7 +196,7 @@ func (b *batchRun) end(finished []*batches.Program, ran leader.BatchRan) {
 	b.group.step(ran)
 }
 
-// publish sends the messages of a batch that has taken effect. A program is answered only
+// publish sends the Pub/Sub messages of a batch that has taken effect. A program is answered only
 // after its messages are delivered, so that its client's next messages cannot overtake
 // them.
 func (g *group) publish(b *leader.Batch) {
@@ -216,8 +217,8 @@ func (c *call) resume() {
 	c.group.step(leader.RequestResumed{Request: &c.Request})
 }
 
-// countReceivers counts the subscribers for the messages of a program that uses those
-// counts, and then resumes the program.
+// countReceivers counts the subscribers of each message, for a program that uses the replies of its PUBLISH commands.
+// Then it resumes the program.
 func (c *call) countReceivers(messages []keyspace.Message) {
 	onCounts := func(receivers []int) {
 		c.program.SetSubscriberCounts(messages, receivers)

@@ -101,7 +101,7 @@ func newCrossGroupServer(t *testing.T) (*testServer, *otherGroups) {
 	return b, others
 }
 
-// evalRequest returns a request to run a script. The script's first key belongs to the group under test.
+// evalRequest returns a request to run a script. KEYS[1] is a key of the group under test, and the given keys follow it.
 func evalRequest(code string, keys ...string) *flotillav1.Request {
 	run := &flotillav1.Run{Keys: []uint32{3}}
 	args := append([]string{"eval", code, fmt.Sprint(1 + len(keys)), keyIn(0)}, keys...)
@@ -198,10 +198,10 @@ func TestScriptsThatRunLong(t *testing.T) {
 			isReadOnly bool
 			want       flotillav1.Code
 		}{
-			{0, false, flotillav1.Code_UNKNOWN},
-			{10 * time.Second, false, flotillav1.Code_OK},
-			{0, true, flotillav1.Code_UNAVAILABLE},
-			{10 * time.Second, true, flotillav1.Code_OK},
+			{want: flotillav1.Code_UNKNOWN},
+			{grace: 10 * time.Second, want: flotillav1.Code_OK},
+			{isReadOnly: true, want: flotillav1.Code_UNAVAILABLE},
+			{grace: 10 * time.Second, isReadOnly: true, want: flotillav1.Code_OK},
 		} {
 			// Occupy all script slots, so that the script has to wait.
 			for range batches.ConcurrentScriptsMax {
@@ -303,12 +303,12 @@ func TestAScriptNeedNotFetchKeysThatThePreviousOneWrote(t *testing.T) {
 			// fetches and commits are running totals.
 			fetches, commits int
 		}{
-			{"", 1, 1, 1},
-			{"", 2, 1, 2},
-			{"", 3, 1, 3},
-			{"10", 11, 2, 5},
-			{"20", 21, 3, 6},
-			{"", 22, 4, 7},
+			{want: 1, fetches: 1, commits: 1},
+			{want: 2, fetches: 1, commits: 2},
+			{want: 3, fetches: 1, commits: 3},
+			{otherWrite: "10", want: 11, fetches: 2, commits: 5},
+			{otherWrite: "20", want: 21, fetches: 3, commits: 6},
+			{want: 22, fetches: 4, commits: 7},
 		} {
 			if step.otherWrite != "" {
 				others.put(keyIn(2), step.otherWrite)

@@ -47,7 +47,7 @@ func (b *testServer) hasKey(shard shardmap.ShardID, key string) bool {
 }
 
 // TestAllClocksAreAheadForSeconds sets the clocks of all nodes two hours ahead, writes to each group, and corrects the
-// clocks. Every client must still be able to write, also after restarts and shard moves.
+// clocks five seconds later. Every client must still be able to write, also after restarts and shard moves.
 func TestAllClocksAreAheadForSeconds(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		a.level.Store(2)
@@ -62,7 +62,7 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 			})
 		}
 		// Give each group one shard.
-		move(a, b, 1, 1)
+		move(a, b, 1 /* shard */, 1 /* generation */)
 		owners := []*testServer{a, b}
 		now := func() int64 { return time.Now().UnixMilli() }
 		oldClient := newClient(w.T, 1, now())
@@ -109,8 +109,8 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 			g.host.withLock(func() { g.host.replica.restart(t) })
 		}
 		check("after a restart")
-		move(a, b, 0, 1)
-		move(b, a, 1, 2)
+		move(a, b, 0 /* shard */, 1 /* generation */)
+		move(b, a, 1 /* shard */, 2 /* generation */)
 		owners = []*testServer{b, a}
 		check("after moves")
 		for shard, g := range owners {
@@ -135,7 +135,7 @@ func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		a.level.Store(2)
 		b.level.Store(2)
-		w.beginMove(b, a.id, 1, 1, 1)
+		w.beginMove(b, a.id, 1 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("the target has a shard", func() bool { return b.shard(1).State == machine.ShardOwned && !b.isImporting(1) })
 		for n := range 50 {
 			c := &machine.Write{Shard: 1}
@@ -151,7 +151,7 @@ func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
 		b.host.commit(machine.EncodeCommand(machine.TimeOnly{}))
 		b.host.clockSkew.Store(0)
 		startedAt := time.Now()
-		w.beginMove(b, a.id, 0, 2, 1)
+		w.beginMove(b, a.id, 0 /* shard */, 2 /* id */, 1 /* generation */)
 		w.waitUntil("the shard is served by the target", func() bool { return b.shard(0).State == machine.ShardOwned })
 		elapsed, pause := time.Since(startedAt), time.Duration(b.shard(0).PauseMicros)*time.Microsecond
 		if elapsed > time.Second || pause == 0 || pause > 20*time.Millisecond {
@@ -216,8 +216,8 @@ func TestSessionsEndWhenClocksAgree(t *testing.T) {
 	})
 }
 
-// TestAnIdleGroupGetsRidOfExpiredKeys sets the clock back while many expired keys are still stored. No client writes,
-// so the leader has to remove them on its own.
+// TestAnIdleGroupGetsRidOfExpiredKeys puts the group's time two hours ahead of the clock, so that many stored keys have
+// expired. No client writes, so the leader has to remove them, and set the group's time back, on its own.
 func TestAnIdleGroupGetsRidOfExpiredKeys(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {
 		b.level.Store(2)

@@ -32,8 +32,8 @@ func (g *group) refuseClosedWatch() *flotillav1.WatchResponse {
 	return nil
 }
 
-// clockLimitingHost is a Host that stops the clock of a closed group at the time that its machine.Closure
-// specifies.
+// clockLimitingHost is a Host that keeps the clock of a closed group from passing the limit that its machine.Closure
+// sets; see machine.Closure.CapTime.
 type clockLimitingHost struct {
 	Host
 	server *Server

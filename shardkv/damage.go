@@ -30,11 +30,12 @@ func (s *Server) ShardsIn(group raft.GroupID, lo, hi []byte) (shards []shardmap.
 	return shards, !machine.CoversOnlyKeys(lo, hi)
 }
 
-// Dispensable implements multiraft.ReplicaSpec.Dispensable. It reports whether a range has only keys of
-// clients. A group can go on after losing those, but not after losing its own records.
+// Dispensable implements multiraft.ReplicaSpec.Dispensable. It reports whether a range holds only the keys that clients
+// have stored. A group can go on after losing those, but not after losing its own records.
 func Dispensable(keys statestore.KeyRange) bool { return machine.CoversOnlyKeys(keys.Lo, keys.Hi) }
 
-// hasCopy reports whether a group stores a shard. If the replica on this node cannot tell, the shard map decides.
+// hasCopy reports whether a group stores a shard. If this node has no replica of the group, or that replica has halted,
+// the shard map decides.
 func (s *Server) hasCopy(id raft.GroupID, shard shardmap.ShardID) bool {
 	if g := s.group(id); g != nil {
 		shardState, _, _, known := g.machine.owned.current(shard)
@@ -49,7 +50,7 @@ func (s *Server) Halted(id raft.GroupID) bool {
 	return ok && g.(*group).machine.halted()
 }
 
-// view returns a view for a request that was admitted earlier. The replica may have halted since.
+// view returns a view of the replica, or ErrDamaged if the replica has halted since the request was admitted.
 func (g *group) view() (*statestore.View, error) {
 	if g.machine.halted() {
 		return nil, multiraft.ErrDamaged

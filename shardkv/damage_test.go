@@ -45,7 +45,8 @@ func TestShardsIn(t *testing.T) {
 	}
 	for _, test := range []struct {
 		lo, hi []byte
-		want   string
+		// want holds both results: the shards, and whether the range also covers the group's own records.
+		want string
 	}{
 		{nil, nil, "[0 2 4] true"},
 		{storedKey(2, "a"), storedKey(2, "b"), "[2] false"},
@@ -53,7 +54,7 @@ func TestShardsIn(t *testing.T) {
 		{storedKey(4, "a"), nil, "[4] true"},
 		{[]byte("a"), []byte("h"), "[] true"},
 	} {
-		if got := fmt.Sprint(s.ShardsIn(2, test.lo, test.hi)); got != test.want {
+		if got := fmt.Sprint(s.ShardsIn(2 /* group */, test.lo, test.hi)); got != test.want {
 			t.Errorf("ShardsIn from %q to %q returned %s, want %s", test.lo, test.hi, got, test.want)
 		}
 	}

@@ -15,8 +15,8 @@ import (
 // sessionCompactor chooses which sessions the leader compacts if its group has too many. A session has a
 // record in each shard that it has written. Compacting it (a machine.CompactSession) replaces those records by one
 // watermark, the sequence number below which the client waits for no response. A write adds at most one
-// such record. So after every few writes, the leader compacts the sessions that have written most since
-// their last compaction.
+// such record, so the sessions that have written most since their last compaction probably have the most records.
+// The leader compacts those, in rounds; see countWrite.
 type sessionCompactor struct {
 	// inFlight is the number of compaction commands that are not applied yet.
 	inFlight atomic.Int32
@@ -33,7 +33,8 @@ type writingSession struct {
 	writes int
 }
 
-// countWrite counts a write, and returns the compactions that are due.
+// countWrite counts a write, and returns the compactions that are due. The argument fold holds the session and the
+// watermark of the write. writersMax limits the sessions that are tracked, and the size of a round derives from it.
 //
 // With the default limit, a round of compactions starts after 1,024 writes. It selects sessions with at
 // least 16 writes each, until they account for 2,048 writes. That is twice as many writes as lie between two

@@ -24,7 +24,11 @@ func TestSessionsDoNotGrowWithShardsTimesClients(t *testing.T) {
 		level           uint32
 		sendsWatermarks bool
 		wantWrites      int
-	}{{protocol.Level4, true, clients * shards}, {protocol.Level4, false, sessionsMax}, {protocol.Level3, true, sessionsMax}} {
+	}{
+		{level: protocol.Level4, sendsWatermarks: true, wantWrites: clients * shards},
+		{level: protocol.Level4, sendsWatermarks: false, wantWrites: sessionsMax},
+		{level: protocol.Level3, sendsWatermarks: true, wantWrites: sessionsMax},
+	} {
 		bubble.Test(t, func(t *testing.T) {
 			b := newTestServer(t, testGroup, nil, func(o *Options) {
 				o.Shards = func() int { return shards }

@@ -104,6 +104,7 @@ func atLevel4(t *testing.T, test func(*testing.T, *txnGroups)) {
 	})
 }
 
+// inBothKinds runs a test at feature level 4 twice: with frames of plain operations, and with frames of programs.
 func inBothKinds(t *testing.T, test func(*testing.T, *txnGroups, commandEncoder)) {
 	for name, c := range map[string]commandEncoder{"operations": {}, "programs": {frame.Programs}} {
 		t.Run(name, func(t *testing.T) { atLevel4(t, func(t *testing.T, w *txnGroups) { test(t, w, c) }) })
@@ -113,6 +114,7 @@ func inBothKinds(t *testing.T, test func(*testing.T, *txnGroups, commandEncoder)
 // keyInSameShard returns another key in the same shard.
 func keyInSameShard(key string) string { return "{" + key + "}beside" }
 
+// TestAFrameIsOneCommand checks that a frame of writes takes one log entry, and a frame of reads one read index.
 func TestAFrameIsOneCommand(t *testing.T) {
 	inBothKinds(t, func(t *testing.T, w *txnGroups, c commandEncoder) {
 		a, b, host := keyIn(0), keyIn(1), w.participant.host
@@ -127,8 +129,8 @@ func TestAFrameIsOneCommand(t *testing.T) {
 	})
 }
 
-// TestAFrameWaitsForNoLock checks that a command on a locked key is refused, and that commands on other shards are not.
-// The refusal is recorded, so an outcome request reports it.
+// TestAFrameWaitsForNoLock checks that a command on a locked key is refused, and so are its caller's later commands on
+// that shard. Commands on other shards succeed. The refusal is recorded, so an outcome request reports it.
 func TestAFrameWaitsForNoLock(t *testing.T) {
 	inBothKinds(t, func(t *testing.T, w *txnGroups, c commandEncoder) {
 		lockedKey, unlockedKey := keyIn(0), keyIn(1)
@@ -136,6 +138,7 @@ func TestAFrameWaitsForNoLock(t *testing.T) {
 		q := w.frameRequest(0, c.incr(unlockedKey, lockedKey, keyInSameShard(lockedKey), unlockedKey))
 		w.wantAnswers(q, "1 - - 2")
 		w.wantAnswers(w.frameRequest(0, c.get(lockedKey, keyInSameShard(lockedKey), unlockedKey), c.get(keyInSameShard(lockedKey))), "- - 2 0")
+		// The commands of a frame are numbered from 1.
 		for command, want := range map[uint32]flotillav1.OutcomeState{
 			1: flotillav1.OutcomeState_APPLIED, 2: flotillav1.OutcomeState_NOT_APPLIED,
 			4: flotillav1.OutcomeState_APPLIED,
@@ -280,6 +283,8 @@ func TestAFrameQueuesBehindNoSlowProgram(t *testing.T) {
 	})
 }
 
+// TestAnUnknownChangeToAUserHoldsUpNoOther sends a command that needs a revision of its user which the node has not seen
+// yet. That command must be refused, so that the other commands of the frame need not wait for the revision.
 func TestAnUnknownChangeToAUserHoldsUpNoOther(t *testing.T) {
 	atLevel4(t, func(t *testing.T, w *txnGroups) {
 		command := wireRun("incr", keyIn(0))
@@ -319,6 +324,7 @@ func TestAFrameReadsNoKeyThatHasExpiredByTheClock(t *testing.T) {
 	})
 }
 
+// fastClockHost is a host whose clock is 2 ms ahead.
 type fastClockHost struct{ Host }
 
 func (h fastClockHost) GroupClock(g raft.GroupID) int64 { return h.Host.GroupClock(g) + 2 }

@@ -26,6 +26,7 @@ func splitFuzzInput(b []byte, messagesMax int) (messages []fuzzMessage) {
 }
 
 type fuzzMessage struct {
+	// flag is used only by FuzzPullAnswers. If its lowest bit is set, the test corrects the message's checksum.
 	flag byte
 	data []byte
 }
@@ -81,7 +82,7 @@ func FuzzPullAnswers(f *testing.F) {
 				if current, isImporting := r.machine.currentMoves().FindImport(movedShard); c.Kind == machine.MoveActivate && a.Refused == machine.CodeOK && isImporting && current.Record.State == machine.ShardOwned && current.Import.Digest != c.Digest {
 					t.Fatalf("the shard is served with digest %v, want %v", current.Import.Digest, c.Digest)
 				}
-				importer.OnApplied(now, true)
+				importer.OnApplied(now, true /* ok */)
 			}
 			if action.PageToCompare != nil || action.CheckDigest {
 				importer.OnCompared(now, action.PageToCompare, "", nil)
@@ -133,8 +134,8 @@ func FuzzPullRequests(f *testing.F) {
 	})
 }
 
-// FuzzWatchRequests starts arbitrary watches. A watch may report only the shards that it asked for, and no part may end
-// before it begins.
+// FuzzWatchRequests starts arbitrary watches. A watch may report only the shards that it asked for, and no reported
+// range of versions may end before it begins.
 func FuzzWatchRequests(f *testing.F) {
 	for _, q := range []*flotillav1.WatchRequest{
 		watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1),

@@ -33,7 +33,7 @@ func FuzzRequest(f *testing.F) {
 		if proto.Unmarshal(b, q) != nil {
 			return
 		}
-		r, err := requests.Decode(q, 2, nil)
+		r, err := requests.Decode(q, 2 /* shards */, nil)
 		if err != nil {
 			return
 		}

@@ -69,9 +69,9 @@ func (g *group) leads() bool {
 	return leads
 }
 
-// group returns the replica of a group, or nil. It also returns nil for a halted replica,
-// so that nothing is served from its state. A replica whose state machine could not be
-// restored might even report an unverified import as done.
+// group returns this node's replica of a group, or nil if there is none. It also returns nil for a halted replica, so
+// that nothing is served from its state. For example, a replica that halted because its state machine could not be
+// restored might report an unverified import as done.
 func (s *Server) group(id raft.GroupID) *group {
 	g, ok := s.groups.Load(id)
 	if !ok || g.(*group).machine.halted() {
@@ -106,8 +106,8 @@ func (s *Server) Born(id raft.GroupID) bool {
 	return ok && g.(*group).machine.Born()
 }
 
-// BackedUp returns when the last complete backup of a group was made, in unix ms. It is 0 if there is none, or the group is not on this
-// node.
+// BackedUp returns when the last complete backup of a group was made, in Unix milliseconds. It is 0 if there is none,
+// or if the group is not on this node.
 func (s *Server) BackedUp(id raft.GroupID) int64 {
 	if g := s.group(id); g != nil {
 		return g.machine.lastBackupAt.Load()
@@ -156,7 +156,7 @@ func (g *group) clampMoment(moment int64) int64 {
 	return min(moment, max(clientMomentMax, g.machine.moment.Load()+1))
 }
 
-// raiseMoment raises the group's moment to one that a client got from another group, before
+// raiseMoment raises the group's moment to the given moment, which a client got from another group. It is called before
 // the client's write enters the log. So a backup that includes the write also includes
 // everything that the client had seen. An entry is needed only if the clocks of the two
 // groups differ.

@@ -13,7 +13,8 @@ func TestHotKeysHaveSizes(t *testing.T) {
 		defer b.server.Close()
 		for _, test := range []struct {
 			script, kind string
-			size         uint64
+			// size is in bytes for a string, and in elements for a collection.
+			size uint64
 		}{
 			{"redis.call('SET', KEYS[1], 'value')", "string", 5},
 			{"redis.call('HSET', KEYS[1], 'a', 1, 'b', 2)", "hash", 2},

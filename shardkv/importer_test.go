@@ -44,7 +44,7 @@ func TestNoTimerTakesAShardBack(t *testing.T) {
 			importer.OnResponse(now, action.Request, nil)
 		case len(action.Entries) > 0:
 			for range action.Entries {
-				importer.OnApplied(now, false)
+				importer.OnApplied(now, false /* ok */)
 			}
 		default:
 			t.Fatalf("after %d hours the importer does nothing", hour+1)
@@ -52,8 +52,8 @@ func TestNoTimerTakesAShardBack(t *testing.T) {
 	}
 }
 
-// TestNothingIsHandedOffWhileMuchIsLeft checks that the source refuses an early hand-off by
-// itself.
+// TestNothingIsHandedOffWhileMuchIsLeft checks that the source does not hand a shard off while the remaining changes
+// exceed one page, even if the target asks for the hand-off.
 func TestNothingIsHandedOffWhileMuchIsLeft(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		key := keyIn(0)
@@ -61,7 +61,7 @@ func TestNothingIsHandedOffWhileMuchIsLeft(t *testing.T) {
 		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 			return q.Want != flotillav1.PullRequest_WANT_SCAN
 		})
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("the target has scanned the shard", func() bool {
 			status, _ := b.host.replica.machine.currentMoves().FindImport(0)
 			return status.Import.HasAllChunks
@@ -86,7 +86,7 @@ func TestAnInterruptedReadBackDoesNotCountAsPassed(t *testing.T) {
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 			return b.shard(0).State == machine.ShardOwned
 		})
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 		b.server.stop()
 		if difference, err := b.server.compareCopy(b.server.group(b.id), moves.ImportID{Group: b.id, Move: 1}, nil); err == nil || difference != "" {
@@ -106,7 +106,7 @@ func TestAClearBetweenCommitAndPublishIsNotTreatedAsDamage(t *testing.T) {
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 			return b.shard(0).State == machine.ShardOwned
 		})
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 		page := &moves.Page{PullResponse: &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{
 			{Kind: 'k', Name: []byte(keyIn(0)), There: true, Stored: encodeRecord(1, "v")},
@@ -140,7 +140,7 @@ func TestAShardOfManyPagesMoves(t *testing.T) {
 			a.wantCode(a.do(newRequest(wirePut(fmt.Sprintf("{%s}%d", keyIn(0), i), "v"))), flotillav1.Code_OK)
 		}
 		b.server.options.Limits = Limits{PageBytes: 1, ComparedPages: 2}
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("the target has verified its copy", func() bool { sh := b.shard(0); return sh.State == machine.ShardOwned && !sh.Unverified })
 	})
 }
@@ -150,7 +150,7 @@ func TestAShardOfManyPagesMoves(t *testing.T) {
 func TestARequestWaitingAtAFollowerIsRedirected(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		b.host.withLock(func() { b.host.leader, b.host.err = selfNode+1, &multiraft.NotLeaderError{} })
 		startedAt := time.Now()
 		q := newRequest(wirePut(keyIn(0), "v"))
@@ -171,7 +171,7 @@ func TestALongDigestHoldsUpOnlyDigests(t *testing.T) {
 		unblock := sync.OnceFunc(func() { close(blocked) })
 		defer unblock()
 		a.server.digests.runAndWait(time.Millisecond, func() { <-blocked })
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("the wait for the digest counts as progress", func() bool {
 			r := b.server.MoveReports(b.id)
 			return len(r) == 1 && r[0].Comparing && strings.Contains(r[0].WaitingFor, "digest")

@@ -61,8 +61,8 @@ func usedDatabases(keys machine.KeyCount) []int64 {
 	return keys[:used]
 }
 
-// countKeys returns the cached count. If that has expired and entries were applied since, it counts again,
-// and reads about as many keys as the parameter budget says.
+// countKeys returns the cached count. If that has expired and entries were applied since, it counts again. A new count
+// reads up to about budget keys.
 func (g *group) countKeys(budget int) (machine.Census, error) {
 	c := &g.keyCount
 	c.mu.Lock()

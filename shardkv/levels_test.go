@@ -124,8 +124,8 @@ func TestTypedWritesNeedLevel2(t *testing.T) {
 	})
 }
 
-// TestATargetFirstGetsTheLevelOfItsSource moves a shard between groups of different levels. The
-// source gets its level before the move or in the middle of it.
+// TestATargetFirstGetsTheLevelOfItsSource moves a shard between groups of different feature levels. The source's level
+// is raised at various steps of the move. The target must reach that level before it activates the shard.
 func TestATargetFirstGetsTheLevelOfItsSource(t *testing.T) {
 	raise := func(b *testServer) {
 		b.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: 2}))
@@ -157,7 +157,7 @@ func TestATargetFirstGetsTheLevelOfItsSource(t *testing.T) {
 					raise(a)
 					return true // Drop the response, so that the target asks again.
 				})
-				w.beginMove(b, testGroup, 0, 1, 1)
+				w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 				w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned && !b.isImporting(0) })
 				if got := b.server.GroupLevel(b.id); got != 2 {
 					t.Fatalf("the target has level %d, want 2", got)

@@ -21,7 +21,8 @@ import (
 const (
 	// meterTimeConstant is the time constant of the averages.
 	meterTimeConstant = 10 * time.Second
-	meterStep         = 500 * time.Millisecond
+	// meterStep is the minimum time between two updates of the averages.
+	meterStep = 500 * time.Millisecond
 	// metersPerBlock is the number of shards whose pointers are allocated together.
 	metersPerBlock = 256
 	// hotLoadStart is the load (operations a second, plus a share for their bytes) at which a shard starts to count
@@ -29,7 +30,7 @@ const (
 	hotLoadStart = 100
 	// hotLoadStop is the load below which a shard stops counting requests by key.
 	hotLoadStop = 10
-	// hotKeysKept is the number of keys that a shard tracks.
+	// A shard tracks hotKeysKept keys, and reports up to hotKeysShown of them.
 	hotKeysKept  = 16
 	hotKeysShown = 5
 	// hotKeyBytes is the length to which a tracked key is truncated.
@@ -50,7 +51,7 @@ type meter struct {
 	all []*shardMeter
 	// term is the term in which this node leads the group, or 0 if it is a follower.
 	term raft.Term
-	// since is when this node began to lead or to follow.
+	// since is when the averages were last reset; see restart.
 	since time.Time
 	// computedAt is when the averages were last computed.
 	computedAt time.Time
@@ -91,8 +92,8 @@ type shardMeter struct {
 	averages [measureCount]average
 }
 
-// average is an exponentially smoothed rate. It does not include the time before the leader
-// began to count; see meter.totalWeight.
+// average is an exponentially smoothed rate. It starts at 0, so it is too low until it is divided by
+// meter.totalWeight.
 type average struct {
 	// lastCount is the count at the last step.
 	lastCount uint64
@@ -109,8 +110,8 @@ func (a *average) step(count uint64, seconds, weight float64) {
 // decay returns the weight that an average keeps after the time d.
 func decay(d time.Duration) float64 { return math.Exp(-float64(d) / float64(meterTimeConstant)) }
 
-// totalWeight returns the total weight of all steps since the leader began. Dividing by it
-// makes the averages correct from the first step on.
+// totalWeight returns the total weight of all steps since the averages were reset. Dividing by it makes the averages
+// correct from the first step on.
 func (m *meter) totalWeight() float64 { return max(1-decay(m.computedAt.Sub(m.since)), 1e-9) }
 
 // count counts a request and its size. The size of the response is counted by countResponse.
@@ -280,7 +281,8 @@ func (m *meter) load(group raft.GroupID, term raft.Term, now time.Time, withHotK
 
 func rounded(rate float64) uint64 { return uint64(math.Round(rate)) }
 
-// restart resets the averages, because another node has counted until now.
+// restart resets the averages. It is called at the first measurement, when the clock has gone back, and when this node
+// begins a new term as leader or becomes a follower.
 func (m *meter) restart(term raft.Term, now time.Time) {
 	m.term = term
 	m.since = now
@@ -332,7 +334,7 @@ func (s *Server) FollowerLoads(withHotKeys bool) (loads []*flotillav1.GroupLoad)
 		if g.meter.blocks.Load() == nil || g.leads() {
 			return true
 		}
-		if load := s.Load(g.id, 0, withHotKeys); len(load.GetShards()) > 0 {
+		if load := s.Load(g.id, 0 /* term */, withHotKeys); len(load.GetShards()) > 0 {
 			for _, shardLoad := range load.Shards {
 				shardLoad.WritesPerS = 0 // The writes were redirected to the leader, which counts them.
 			}
@@ -418,8 +420,8 @@ func (h *hotKeys) hottest() []*flotillav1.HotKey {
 // hotShareMin is the smallest share that is reported.
 const hotShareMin = 0.01
 
-// describe adds the type and size of a hot key's value, as this replica has it. It reads only the key's record, because
-// that has the size of a collection, however large the collection is.
+// describe adds the type and size of a hot key's value, as this replica has it. It reads no pages, because the key's
+// main record stores the number of elements of a collection.
 func (g *group) describe(shard shardmap.ShardID, k *flotillav1.HotKey) {
 	shardState, _, _, known := g.machine.owned.current(shard)
 	if !known || len(k.Key) == hotKeyBytes { // The key may be truncated.

@@ -26,7 +26,7 @@ func (g *group) compareReplicas(agreement *moves.Agreement, done func(complete b
 	s := g.server
 	keys, hasMore := agreement.NextRange()
 	if !hasMore || s.options.Compare == nil {
-		done(true, "")
+		done(true /* complete */, "")
 		return
 	}
 	startedAt := s.now()
@@ -39,12 +39,12 @@ func (g *group) compareReplicas(agreement *moves.Agreement, done func(complete b
 			err = checkConfirmed(comparison, g.replica.ID().Replica)
 		}
 		if err != nil {
-			done(false, fmt.Sprintf("a majority of group %d to agree on the shard (%v)", g.id, err))
+			done(false /* complete */, fmt.Sprintf("a majority of group %d to agree on the shard (%v)", g.id, err))
 			return
 		}
 		agreement.Confirm(keys, comparison.Next, s.now().Sub(startedAt))
 		if comparison.Next != nil {
-			done(false, "")
+			done(false /* complete */, "")
 			return
 		}
 		g.compareReplicas(agreement, done)
@@ -80,7 +80,9 @@ var (
 )
 
 // whenConfirmed calls the function proceed, which may take long, once a majority of the voters has confirmed
-// this replica's copy of the shard. Otherwise it responds with BUSY.
+// this replica's copy of the shard. Until then it responds with BUSY. It skips the comparison if the target asks for the
+// last changes after the hand-off, because no group serves the shard meanwhile. It also skips it if this replica knows
+// no such export, or if the group does not compare replicas.
 func (p *pullRequest) whenConfirmed(proceed func()) {
 	export, known := p.export()
 	handedOff := export.Record.State == machine.ShardHandedOff
@@ -92,8 +94,8 @@ func (p *pullRequest) whenConfirmed(proceed func()) {
 	}
 	progress, isNewRound := p.group.machine.agreements.GetOrCreate(export.Shard, &export.Record, p.GetRound())
 	if isNewRound && p.GetRound() > 0 {
-		// The digest stays wrong if a client has overwritten a wrong value, so make the next entry compute the
-		// digest from scratch.
+		// The digest is updated with each write, so an error in it remains even after a client has overwritten the wrong
+		// value. Discard it, so that the next entry computes it from scratch.
 		export.Export.DiscardDigest()
 	}
 	spentBefore := progress.TimeSpent()
@@ -124,9 +126,8 @@ func (g *group) recheckImport(importer *moves.Importer, status *machine.ImportSt
 	})
 }
 
-// HeldMoves returns a line for each move that cannot finish because copies of its shard
-// disagree, and that is therefore held until they agree or an operator steps in. It covers the moves into groups that
-// this node leads.
+// HeldMoves returns a line for each move that cannot finish because copies of its shard disagree. Such a move is held
+// until they agree or an operator steps in. HeldMoves covers the moves into groups that this node leads.
 func (s *Server) HeldMoves() (lines []string) {
 	groups := s.movingGroups()
 	s.drivers.mu.Lock()

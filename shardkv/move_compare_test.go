@@ -29,7 +29,8 @@ type comparedMove struct {
 
 	// stepsMu guards steps.
 	stepsMu sync.Mutex
-	// steps records the shard's state at the source and at the target for each step of a comparison.
+	// steps has an element "group:source/target" for each step of a comparison. It names the group that compared, and
+	// the shard's states at the source and at the target.
 	steps []string
 }
 
@@ -83,7 +84,7 @@ func (m *comparedMove) start(tamper func(*flotillav1.PullRequest, *flotillav1.Pu
 		tamper(q, r)
 		return false
 	})
-	m.beginMove(m.target, m.source.id, 0, 1, 1)
+	m.beginMove(m.target, m.source.id, 0 /* shard */, 1 /* id */, 1 /* generation */)
 }
 
 func (m *comparedMove) waitDone() {
@@ -196,6 +197,8 @@ func TestOldCopiesStayIfTheMajorityHasOtherData(t *testing.T) {
 	})
 }
 
+// TestASecondCopyNeedsASecondComparison corrupts the first copy, so that the target has to copy the shard again after
+// the hand-off. The source must first compare its replicas again. Without a majority, it takes the shard back.
 func TestASecondCopyNeedsASecondComparison(t *testing.T) {
 	for _, disputed := range []bool{false, true} {
 		serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
@@ -217,6 +220,7 @@ func TestASecondCopyNeedsASecondComparison(t *testing.T) {
 }
 
 func TestBothGroupsCompareAgainIfTheirLeadersDiffer(t *testing.T) {
+	// After the hand-off, the source's pages are corrupt for this many rounds of comparison: one, or practically all.
 	for _, rounds := range []uint64{1, 99} {
 		serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
 			m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {

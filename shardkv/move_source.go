@@ -51,7 +51,7 @@ type pullRequest struct {
 	// runSlow runs a function that may take long.
 	runSlow func(func())
 	done    func(*flotillav1.PullResponse)
-	// compareTime is how long the replicas were compared for this request.
+	// compareTime is the time that this request has spent on comparing the group's replicas.
 	compareTime time.Duration
 }
 
@@ -222,7 +222,8 @@ func (p *pullRequest) handOff() {
 			handOff()
 			return
 		}
-		// Clients are writing to the shard, so hand it off right after one of their requests.
+		// Clients are writing to the shard, so hand it off right after one of their requests. That request succeeds, and
+		// its response tells the client of the new group.
 		p.server.handOffs.ProposeAfterRequest(p.group.id, shard, handOff)
 	})
 }
@@ -332,12 +333,12 @@ func (s *Server) runDigestScan(scan *machine.DigestScan) {
 // to finish.
 const drainTimeout = 500 * time.Millisecond
 
-// whenUnlocked calls the function handOff once no transaction has locked a key of the shard. The argument
-// named waited is true if there was a wait. handOff must call its argument endDrain when the hand-off has committed or
-// failed.
+// whenUnlocked calls the function handOff once no transaction has locked a key of the shard. The argument named
+// waited is true if the request may have had to wait. New transactions on the shard are blocked until handOff calls its
+// argument endDrain, which it must do when the hand-off has committed or failed.
 func (p *pullRequest) whenUnlocked(handOff func(waited bool, endDrain func())) {
 	if !p.group.isBusy.Load() {
-		handOff(false, func() {})
+		handOff(false /* waited */, func() {})
 		return
 	}
 	var isDecided atomic.Bool // It is true once the request is answered or the hand-off has begun.
@@ -352,7 +353,7 @@ func (p *pullRequest) whenUnlocked(handOff func(waited bool, endDrain func())) {
 		// If the target has gone away, the function passed to runSlow never runs. The call's
 		// timeout then ends the drain.
 		if isDecided.CompareAndSwap(false, true) {
-			p.runSlow(func() { handOff(true, func() { c.answer(new(flotillav1.Response)) }) })
+			p.runSlow(func() { handOff(true /* waited */, func() { c.answer(new(flotillav1.Response)) }) })
 		}
 	}
 	p.server.wheel.add(c, drainTimeout)

@@ -41,8 +41,8 @@ func (m *moveDrivers) add(g *group) {
 	signal(m.wake)
 }
 
-// noteProgress makes driveMoves check a group in which a move has made progress. It ignores groups that only
-// export: they have nothing to drive, and each of their writes counts as progress.
+// noteProgress makes driveMoves check a group in which a move has made progress. It ignores groups that only export.
+// They have nothing to drive, and would wake driveMoves with each write, which counts as progress.
 func (m *moveDrivers) noteProgress(g *group) {
 	m.mu.Lock()
 	isListed := m.groups[g.id] == g
@@ -187,8 +187,8 @@ func (s *Server) SetCopyRate(bytesPerSecond int64) {
 	s.updateImporter(func(time.Time) { s.drivers.importers.SetRate(bytesPerSecond) })
 }
 
-// proposeImport proposes entries of an import in order. Requests that wait for the shard follow
-// Activate immediately.
+// proposeImport proposes entries of an import in order. If the last one is Activate, the writes that wait for the shard
+// are proposed right after it.
 func (s *Server) proposeImport(host Host, g *group, importer *moves.Importer, entries []*machine.MoveEntry) {
 	last := entries[len(entries)-1]
 	if last.Kind == machine.MoveActivate {

@@ -33,6 +33,8 @@ type twoGroups struct {
 	interceptor func(*flotillav1.PullRequest, *flotillav1.PullResponse) (isLost bool)
 }
 
+// serveTwo runs a test in virtual time with two servers. Server a has testGroup, with shards 0 and 1. Server b has
+// otherGroup, without shards.
 func serveTwo(t *testing.T, test func(w *twoGroups, a, b *testServer), optionChanges ...func(*Options)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
@@ -206,7 +208,10 @@ func TestADamageThatPassesTheChecksumIsNotServed(t *testing.T) {
 		// damagedAttempts is the number of attempts that the test damages.
 		damagedAttempts int
 		wantOwner       raft.GroupID
-	}{{"once", 1, otherGroup}, {"always", 3, testGroup}} {
+	}{
+		{name: "once", damagedAttempts: 1, wantOwner: otherGroup},
+		{name: "always", damagedAttempts: 3, wantOwner: testGroup},
+	} {
 		t.Run(test.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *testServer) {
 				a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
@@ -219,7 +224,7 @@ func TestADamageThatPassesTheChecksumIsNotServed(t *testing.T) {
 					}
 					return false
 				})
-				w.beginMove(b, testGroup, 0, 1, 1)
+				w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 				w.waitUntil("the expected group serves the shard", func() bool {
 					return w.byID[test.wantOwner].shard(0).State == machine.ShardOwned && w.byID[testGroup+otherGroup-test.wantOwner].shard(0).State != machine.ShardImporting
 				})
@@ -237,14 +242,15 @@ func TestADamageThatPassesTheChecksumIsNotServed(t *testing.T) {
 	}
 }
 
-// TestACancelledMoveStays checks that a move can be cancelled before the hand-off.
+// TestACancelledMoveStays checks that a move can be cancelled before the hand-off, and that the shard then stays at the
+// source.
 func TestACancelledMoveStays(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 			return q.Want == flotillav1.PullRequest_WANT_HAND_OFF || q.Want == flotillav1.PullRequest_WANT_TOUCHED
 		})
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		time.Sleep(100 * time.Millisecond)
 		cancel := &machine.MoveEntry{Kind: machine.MoveCancelImport, Shard: 0, ID: 1, Generation: 1, Attempt: 1}
 		b.host.commit(machine.EncodeCommand(cancel))
@@ -273,7 +279,7 @@ func TestAnEarlyRequestWaitsUntilTheTargetServesTheShard(t *testing.T) {
 				w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 					return q.Want == flotillav1.PullRequest_WANT_TOUCHED && time.Now().Before(delayEnd)
 				})
-				w.beginMove(b, testGroup, 0, 1, 1)
+				w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 				for _, op := range []*flotillav1.Op{wireGet(keyIn(0)), wirePut(keyIn(0), "w")} {
 					q := newRequest(op)
 					q.Group = uint64(otherGroup)
@@ -292,7 +298,7 @@ func TestAnEarlyRequestWaitsUntilTheTargetServesTheShard(t *testing.T) {
 func TestAFollowerKeepsNoWrites(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		b.host.withLock(func() { b.host.leader, b.host.err = selfNode+1, multiraft.ErrNotLeader })
 		startedAt := time.Now()
 		q := newRequest(wirePut(keyIn(0), "v"))
@@ -307,7 +313,8 @@ func TestAFollowerKeepsNoWrites(t *testing.T) {
 // gateHost holds back entries of one kind, and everything that is proposed after them.
 type gateHost struct {
 	Host
-	kind             machine.MoveKind
+	kind machine.MoveKind
+	// beforeGatedEntry is called just before an entry of that kind is held back. It may be nil.
 	beforeGatedEntry func()
 	// mu guards the field below.
 	mu          sync.Mutex
@@ -383,7 +390,7 @@ func TestWritesFollowActivate(t *testing.T) {
 			return q.Want == flotillav1.PullRequest_WANT_TOUCHED && isHandOffDelayed.Load()
 		})
 		isHandOffDelayed.Store(true)
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		answers := make(map[string]*flotillav1.Response)
 		var mu sync.Mutex
 		var calls sync.WaitGroup
@@ -473,7 +480,7 @@ func TestWritesDuringAHandOffAreRedirectedAtOnce(t *testing.T) {
 				t.Errorf("%s: the redirect took %d entries and names group %d, want no entry and the target", when, a.host.committedEntries()-entriesBefore, r.GetGroup())
 			}
 		}
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("HandOff is proposed", func() bool { return gate.heldCount() > 0 })
 		wantRedirect("before HandOff is lost")
 		a.wantCode(a.do(newRequest(wireGet(keyIn(0)))), flotillav1.Code_OK) // The source still serves reads.
@@ -519,7 +526,7 @@ func TestHandOffFollowsRequests(t *testing.T) {
 				}
 				return false
 			})
-			w.beginMove(b, testGroup, 0, 1, 1)
+			w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 			for !a.server.handOffs.HasWaiting() {
 				time.Sleep(moves.HandOffWait / 100)
 			}
@@ -568,7 +575,7 @@ func TestAnOldStateSendsNoClientAway(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		// Hold Activate back, so that the shard stays handed off.
 		b.server.Attach(&gateHost{Host: b.host, kind: machine.MoveActivate})
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("the shard is handed off", func() bool { return a.shard(0).State == machine.ShardHandedOff })
 		record := a.shard(0)
 		entriesBefore := a.host.committedEntries()
@@ -593,7 +600,7 @@ func TestTheSourcePausesBeforeItsNextMove(t *testing.T) {
 		a.server.drivers.importers.StartCooldown(testGroup, time.Now().Add(-40*time.Millisecond), time.Now())
 		a.server.drivers.mu.Unlock()
 		startedAt := time.Now()
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 		if elapsed := time.Since(startedAt); elapsed < pause {
 			t.Errorf("the shard moved after only %v, want at least %v", elapsed, pause)
@@ -614,13 +621,13 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 		damage       func(sh machine.ShardRecord) (key, value []byte)
 		wantDetected bool
 	}{
-		{"as it was", nil, false},
-		{"a value is replaced", func(sh machine.ShardRecord) (key, value []byte) {
+		{name: "as it was"},
+		{name: "a value is replaced", wantDetected: true, damage: func(sh machine.ShardRecord) (key, value []byte) {
 			return machine.AppendValueKey(nil, 0, sh.Incarnation, []byte(keyIn(0))), encodeRecord(1, "")
-		}, true},
-		{"a key is there that nobody wrote", func(sh machine.ShardRecord) (key, value []byte) {
+		}},
+		{name: "a key is there that nobody wrote", wantDetected: true, damage: func(sh machine.ShardRecord) (key, value []byte) {
 			return machine.AppendValueKey(nil, 0, sh.Incarnation, []byte("nobody's")), encodeRecord(1, "")
-		}, true},
+		}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *testServer) {
@@ -628,7 +635,7 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 				w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 					return b.shard(0).State == machine.ShardOwned
 				})
-				w.beginMove(b, testGroup, 0, 1, 1)
+				w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 				w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 				q := newRequest(wirePut(keyIn(0)+"{"+keyIn(0)+"}", "written since"))
 				q.Group = uint64(otherGroup)
@@ -661,7 +668,7 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 func TestRequestsWaitingForAShardAreAnsweredOnClose(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		responses := make(chan *flotillav1.Response, 1)
 		q := newRequest(wireGet(keyIn(0)))
 		q.Group = uint64(otherGroup)

@@ -14,7 +14,7 @@ import (
 // records it as the owner.
 func (w *txnGroups) move(shard shardmap.ShardID, target *testServer) (hasMoved func() bool) {
 	source := w.ownerOf(shard)
-	w.beginMove(target, source.id, shard, 1, 1)
+	w.beginMove(target, source.id, shard, 1 /* id */, 1 /* generation */)
 	return func() bool {
 		if target.shard(shard).State != machine.ShardOwned {
 			return false

@@ -9,7 +9,8 @@ import (
 // follower either responds promptly with the same result as the leader would, or sends the
 // client to the leader. There are two such refusals:
 //
-//   - askLeader, if the replica knows no leader, gets no read index or lags. The client avoids it for a while.
+//   - askLeader, if the replica knows no leader, gets no read index or lags. The client then avoids the replica for
+//     a while.
 //   - leaderOnly, if only this read needs the leader: a key is locked, has just expired or is in another
 //     group, or its shard is being imported. The client's other reads still come here.
 

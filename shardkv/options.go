@@ -18,8 +18,8 @@ import (
 
 // Options configures a Server.
 type Options struct {
-	// The functions below are called while requests are served, some from the host's callbacks.
-	// They must not block or call the host. None may be nil, unless its comment allows that.
+	// The functions below are called while requests are served, some from the host's callbacks. Except for Compare,
+	// they must not block or call the host. Each must be set, unless its comment allows nil.
 
 	// ClusterID is the cluster's ID, "" before the node belongs to a cluster.
 	ClusterID func() string

@@ -39,8 +39,8 @@ func (o *origin) tagOf(q *flotillav1.Request) admit.Tag {
 	return admit.Tag(q.GetOwner())
 }
 
-// hasMemoryFor reports whether a client may have another response of the given length without
-// waiting.
+// hasMemoryFor reports whether another response of the given length can be sent to the client without waiting for
+// memory.
 func (o *origin) hasMemoryFor(length int) bool {
 	unsent := int(o.queuedBytes.Load()) + admitrpc.UnsentBytes(o.ctx)
 	return unsent+length <= o.client.Allowance() || o.client.Fits(length)
@@ -71,8 +71,8 @@ func (c *call) releaseMessage() {
 	}
 }
 
-// lacksMemoryFor reports whether the node has to refuse a request or response of the given size for lack of
-// memory. That applies only to large ones that have come over gRPC on behalf of a client.
+// lacksMemoryFor reports whether the node has to refuse a request or response of the given size for lack of memory.
+// That applies only if it is large, and if the call has arrived over gRPC and is charged to a client's connection.
 func (c *call) lacksMemoryFor(bytes int) bool {
 	return bytes > admit.AllowanceMax && c.origin != nil && c.owner != 0 && c.server.options.Gate.Short()
 }

@@ -58,7 +58,7 @@ func TestAMoveOfLargeValuesConverges(t *testing.T) {
 			})
 		}
 		time.Sleep(100 * time.Millisecond)
-		w.beginMove(b, testGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		startedAt := time.Now()
 		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 		t.Logf("served after %v; the slowest write took %v", time.Since(startedAt), time.Duration(slowestNanos.Load()))

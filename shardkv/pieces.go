@@ -39,7 +39,7 @@ type largeCommand struct {
 	addsData bool
 	// offset is the offset of the next piece.
 	offset int
-	// elapsed is the total time of the pieces so far.
+	// elapsed is the total time that the earlier pieces took to commit.
 	elapsed time.Duration
 	done    func(multiraft.Result)
 }
@@ -59,7 +59,7 @@ func (h *pieceHost) Propose(g raft.GroupID, encoded []byte, done func(multiraft.
 
 // ProposeUrgent implements Host. It splits only commands that are too large for any entry, because later
 // entries can overtake a split command, and the entries of a move should stay in order. The only such command
-// is a page of a moving shard that has a very large recorded response. If the entry that activates the shard
+// is a page of a moving shard that holds a very large response of a session. If the entry that activates the shard
 // overtakes its pieces, the move tries again.
 func (h *pieceHost) ProposeUrgent(g raft.GroupID, encoded []byte, done func(multiraft.Result)) {
 	if len(encoded) <= limits.EntryBytesMax || h.level(g) < protocol.Level3 {

@@ -82,7 +82,13 @@ func TestLargeCommandsEnterTheLogInPieces(t *testing.T) {
 		offset  uint64
 		last    bool
 		command uint64
-	}{{0, false, 1}, {testPieceBytes, false, 1}, {2 * testPieceBytes, true, 1}, {0, false, 2}, {testPieceBytes, true, 2}} {
+	}{
+		{command: 1, offset: 0},
+		{command: 1, offset: testPieceBytes},
+		{command: 1, offset: 2 * testPieceBytes, last: true},
+		{command: 2, offset: 0},
+		{command: 2, offset: testPieceBytes, last: true},
+	} {
 		if len(answers) != i/3 {
 			t.Fatalf("before piece %d there are %d answers, want %d", i, len(answers), i/3)
 		}
@@ -106,10 +112,11 @@ func TestLargeCommandsEnterTheLogInPieces(t *testing.T) {
 func TestALargeCommandFails(t *testing.T) {
 	refusal := &machine.Answer{Refused: machine.CodeInvalid, NoSpace: true}
 	for name, c := range map[string]struct {
-		// failingPiece is the index of the piece that fails.
+		// failingPiece is the index of the piece that fails, from 0 to 2. result is the result of that piece.
 		failingPiece int
 		result       multiraft.Result
-		err          error
+		// err is the error that the whole command must get.
+		err error
 	}{
 		"no answer to the first piece": {0, multiraft.Result{Err: multiraft.ErrUnknown}, multiraft.ErrBusy},
 		"no answer to the last piece":  {2, multiraft.Result{Err: multiraft.ErrUnknown}, multiraft.ErrUnknown},

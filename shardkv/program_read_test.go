@@ -51,6 +51,9 @@ func TestProgramsWaitForMemory(t *testing.T) {
 	})
 }
 
+// TestSlowReadsTakeTurnsAndEndWithTheirCaller occupies the only processor. Long reads and scripts must wait for it,
+// and short reads must not. A waiting read ends when a node reports that its client's connection (its owner) is gone.
+// A client cannot make that report.
 func TestSlowReadsTakeTurnsAndEndWithTheirCaller(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		b.pushElements(8 * inlinePagesMax)

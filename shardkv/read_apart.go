@@ -137,8 +137,8 @@ func (r *read) runDetached(needs memoryNeeds) error {
 	return nil
 }
 
-// patienceLeft returns how much longer than its timeout a read may go on, because it had to wait for memory or a
-// processor.
+// patienceLeft returns how much longer, from now, the caller of a detached read is willing to wait. Such a read may
+// outlast its timeout, because it waits for memory or a processor. For any other read, and for nil, it returns 0.
 func (r *read) patienceLeft() time.Duration {
 	if r == nil || r.detached.goroutines.Load() == 0 {
 		return 0
