@@ -64,7 +64,7 @@ func TestImportOfAPipeForEachMaster(t *testing.T) {
 		for key := range 2000 {
 			s.Do(t.Context(), "SET", key, "v") // A master refuses the keys of the others.
 		}
-		maps.Copy(want, describeContents(t, s.addr, 1, false))
+		maps.Copy(want, describeContents(t, s.addr, 1 /* databases */, false /* withFieldExpiry */))
 	}
 	startPipe := func(node int, filter string) string {
 		path := filepath.Join(t.TempDir(), "pipe")
@@ -84,7 +84,7 @@ func TestImportOfAPipeForEachMaster(t *testing.T) {
 		t.Fatalf("an import without the second master says: %s", stderr)
 	}
 	c.MustRun("import", startPipe(0, "cat"), startPipe(1, "gzip"), startPipe(2, "cat"))
-	checkSameContents(t, describeContents(t, c.RESP(0), 1, false), want)
+	checkSameContents(t, describeContents(t, c.RESP(0), 1 /* databases */, false /* withFieldExpiry */), want)
 }
 
 // TestImportAndExportAtListpackBoundaries imports and exports values of the sizes at which servers differ in how they
@@ -107,6 +107,7 @@ func TestImportAndExportAtListpackBoundaries(t *testing.T) {
 		if export.WaitExit(wait.Deadline) != 0 {
 			t.Fatal(export.Tail(10))
 		}
-		checkSameContents(t, describeContents(t, target.addr, 1, false), describeContents(t, s.addr, 1, false))
+		checkSameContents(t, describeContents(t, target.addr, 1 /* databases */, false /* withFieldExpiry */),
+			describeContents(t, s.addr, 1 /* databases */, false /* withFieldExpiry */))
 	})
 }

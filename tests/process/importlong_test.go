@@ -32,11 +32,11 @@ import (
 
 var (
 	importTools = flag.String("import-tools", "../../bin/servers",
-		"has redis/bin/redis-server and valkey/bin/valkey-server")
+		"the directory that has redis/bin/redis-server and valkey/bin/valkey-server")
 	importKeys = flag.Int("import-keys", 100_000, "how many keys TestImportOfManyKeys copies")
 )
 
-// TestImportFromLaterServers imports from Redis 8 and Valkey 9. It also covers both diskless and disk-based syncs.
+// TestImportFromLaterServers imports from Redis 8 with a diskless sync, and from Valkey 9 with a disk-based one.
 func TestImportFromLaterServers(t *testing.T) {
 	t.Run("Redis 8", func(t *testing.T) { importEqualsAReplica(t, *importTools+"/redis/bin/redis-server") })
 	t.Run("Valkey 9", func(t *testing.T) {
@@ -65,6 +65,7 @@ func keepWriting(t *testing.T, r redis.UniversalClient) (stop func()) {
 }
 
 // TestImportThroughKills kills the importer or a node 20 times, cuts the replication link, and fails the source over.
+// The importer must continue each time, and the cluster must end up with the contents of the source.
 func TestImportThroughKills(t *testing.T) {
 	s := startSource(t, "redis-server")
 	c, replica := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16}), s.startReplica("redis-server")
@@ -92,11 +93,13 @@ func TestImportThroughKills(t *testing.T) {
 	if importer.HasPrinted("Copied") {
 		t.Error("the importer made a new copy, want it to continue the earlier import")
 	}
-	checkSameContents(t, describeContents(t, c.RESP(0), 1, false), describeContents(t, replica.addr, 1, false))
+	checkSameContents(t, describeContents(t, c.RESP(0), 1 /* databases */, false /* withFieldExpiry */),
+		describeContents(t, replica.addr, 1 /* databases */, false /* withFieldExpiry */))
 }
 
-// TestImportAfterAStop keeps renewing the TTLs of keys at the source while the importer is down for 30 s. It then
-// stops the importer again and overflows the replication backlog.
+// TestImportAfterAStop keeps renewing the TTLs of keys at the source while the importer is down for 30 s. The keys
+// must not expire in the cluster. The test then stops the importer again and overflows the replication backlog. The
+// importer must name the setting to raise, and still copy everything.
 func TestImportAfterAStop(t *testing.T) {
 	s, c := startSource(t, "redis-server"), processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	renew := func(ms int) {
@@ -113,9 +116,9 @@ func TestImportAfterAStop(t *testing.T) {
 	renew(3_600_000)
 	importer = startImport(t, c, s.url())
 	s.mustDo("WAIT", 1, 0)
-	got := describeContents(t, c.RESP(0), 1, false)
+	got := describeContents(t, c.RESP(0), 1 /* databases */, false /* withFieldExpiry */)
 	delete(got, "0 flotilla:import")
-	checkSameContents(t, got, describeContents(t, s.addr, 1, false))
+	checkSameContents(t, got, describeContents(t, s.addr, 1 /* databases */, false /* withFieldExpiry */))
 
 	importer.Kill()
 	s.mustDo("CONFIG", "SET", "repl-backlog-size", "16kb")
@@ -128,7 +131,8 @@ func TestImportAfterAStop(t *testing.T) {
 		t.Error("the importer does not name the setting")
 	}
 	finishImport(t, c, importer, s.url())
-	checkSameContents(t, describeContents(t, c.RESP(0), 1, false), describeContents(t, s.addr, 1, false))
+	checkSameContents(t, describeContents(t, c.RESP(0), 1 /* databases */, false /* withFieldExpiry */),
+		describeContents(t, s.addr, 1 /* databases */, false /* withFieldExpiry */))
 }
 
 // TestImportAfterALargeFlush flushes more keys at the source than one transaction can delete, so the importer must
@@ -137,13 +141,14 @@ func TestImportAfterALargeFlush(t *testing.T) {
 	s := startSource(t, "redis-server", "--enable-debug-command", "yes")
 	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	s.mustDo("DEBUG", "POPULATE", 400_000)
-	plainRedis(t, s.addr, 1).Set(t.Context(), "stays", 1, 0)
+	plainRedis(t, s.addr, 1 /* database */).Set(t.Context(), "stays", 1, 0)
 	importer := startImport(t, c, s.url())
 	s.mustDo("FLUSHDB")
 	s.mustDo("INCR", "after")
 	importer.WaitLine("Copying again, because the source was flushed", wait.Deadline)
 	finishImport(t, c, importer, s.url())
-	checkSameContents(t, describeContents(t, c.RESP(0), 2, false), describeContents(t, s.addr, 2, false))
+	checkSameContents(t, describeContents(t, c.RESP(0), 2 /* databases */, false /* withFieldExpiry */),
+		describeContents(t, s.addr, 2 /* databases */, false /* withFieldExpiry */))
 }
 
 // TestImportFromARestartedSource checks that an import continues if the source saved all writes before its restart. If
@@ -251,13 +256,13 @@ func TestImportFromARedisCluster(t *testing.T) {
 	finishImport(t, c, importer, nodes[1].url())
 	want := make(map[string]string)
 	for _, s := range masters {
-		maps.Copy(want, describeContents(t, s.addr, 1, false))
+		maps.Copy(want, describeContents(t, s.addr, 1 /* databases */, false /* withFieldExpiry */))
 	}
-	checkSameContents(t, describeContents(t, c.RESP(0), 1, false), want)
+	checkSameContents(t, describeContents(t, c.RESP(0), 1 /* databases */, false /* withFieldExpiry */), want)
 }
 
-// TestImportWithRightsAndTLS imports over TLS, with users at the source and in the cluster that have the rules from
-// docs/migrate.md.
+// TestImportWithRightsAndTLS imports over TLS. The importer's users at the source and in the cluster have only the ACL
+// rules that docs/migrate.md lists.
 func TestImportWithRightsAndTLS(t *testing.T) {
 	ca, files, port := tlstest.NewCA(t, "source"), tlstest.FilesIn(t.TempDir()), fmt.Sprint(porttest.ReserveBlock(t))
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
@@ -314,7 +319,7 @@ func TestImportOfManyKeys(t *testing.T) {
 	importer := startImport(t, c, s.url())
 	checkDuration(t, "copy", time.Since(began), 40*time.Second)
 	ctx, value := t.Context(), strings.Repeat("v", 100)
-	finishUnderLoad(t, c, s, importer, 20_000, func(p redis.Pipeliner) {
+	finishUnderLoad(t, c, s, importer, 20_000 /* writes a second */, func(p redis.Pipeliner) {
 		p.Set(ctx, fmt.Sprint("key:", rand.N(*importKeys)), value, 0)
 	})
 	checkSameSize(t, c, s)
@@ -341,7 +346,7 @@ func TestImportOfLargeCollections(t *testing.T) {
 	importer := startImport(t, c, s.url())
 	t.Log(importer.Tail(2))
 	ctx, value := t.Context(), strings.Repeat("v", 100)
-	finishUnderLoad(t, c, s, importer, 5_000, func(p redis.Pipeliner) {
+	finishUnderLoad(t, c, s, importer, 5_000 /* writes a second */, func(p redis.Pipeliner) {
 		switch n := rand.N(*importKeys / 5); rand.N(4) {
 		case 0:
 			p.ZIncrBy(ctx, fmt.Sprint("zset:", n%4), 1000, strconv.Itoa(n))
@@ -396,8 +401,8 @@ func exportTo(t *testing.T, c *processes.Cluster, target *source, beforeFreeze f
 	}
 }
 
-// finishUnderLoad writes to the source at the given rate, measures the latency of WAIT for ten seconds, and finishes
-// the import. If the cluster cannot keep up, it stops writing first.
+// finishUnderLoad sends rate writes a second to the source, measures the importer's lag with WAIT for ten seconds, and
+// finishes the import. If import finish refuses under this load, finishUnderLoad stops writing and tries again.
 func finishUnderLoad(t *testing.T, c *processes.Cluster, s *source, importer *processes.Process, rate int,
 	write func(redis.Pipeliner)) {
 	ctx, stop := context.WithCancel(t.Context())

@@ -27,8 +27,9 @@ func checkRefusesLoss(t *testing.T, c *processes.Cluster, text string, args ...s
 	t.Log(stderr)
 }
 
-// TestImportFromASourceThatEvicts makes the source's backlog as large as its memory limit, so that it evicts keys. It
-// does so once before the import and once during it.
+// TestImportFromASourceThatEvicts makes the source's replication backlog as large as its memory limit, so that a full
+// backlog evicts keys. With such a backlog, an import must refuse to start. If the backlog is enlarged during the
+// import, the importer must stop at the first eviction, and the cluster must keep all keys.
 func TestImportFromASourceThatEvicts(t *testing.T) {
 	s := startSource(t, "redis-server", "--maxmemory", "16mb", "--maxmemory-policy", "volatile-lru",
 		"--repl-backlog-size", "16mb")
@@ -55,8 +56,8 @@ func TestImportFromASourceThatEvicts(t *testing.T) {
 	c.MustRun("backup", "abandon", "import", "--accept-loss")
 }
 
-// TestImportFinishAfterAFailover checks that import finish refuses after a failover of the source, and that its advice
-// works. The source must still refuse writes after another failover.
+// TestImportFinishAfterAFailover checks that import finish refuses after a failover of the source, and that the import
+// can be finished from the new master. The old master must then refuse writes too, even if it is promoted again.
 func TestImportFinishAfterAFailover(t *testing.T) {
 	s := startSource(t, "redis-server")
 	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})

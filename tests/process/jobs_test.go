@@ -27,8 +27,7 @@ var (
 )
 
 const (
-	// jobBacklog is how many jobs are kept waiting in the queue. If two batches have more jobs than that, two batches
-	// are kept.
+	// jobBacklog is how many jobs the test keeps waiting in the queue. It keeps at least two batches (-job-batch).
 	jobBacklog = 200
 	// batchWaitMax limits the duration of a command that pushes a batch. Celery sends one command per job.
 	batchWaitMax = 10 * time.Second
@@ -50,19 +49,35 @@ type jobQueue struct {
 
 var jobQueues = []jobQueue{
 	// BullMQ takes a minute to notice a stalled job.
-	{javaScript("BullMQ", "jobs_bullmq.js", "bullmq"),
-		[]string{"bull:jobs:wait", "bull:jobs:active", "bull:jobs:events", "bull:jobs:id", "bull:jobs:meta", "bull:jobs:marker"}, 0, 70 * time.Second},
-	{debian("Sidekiq", "ruby-sidekiq", []string{"ruby", "-e", "require 'sidekiq'"}, "ruby", "jobs_sidekiq.rb"),
-		[]string{"queue:default", "queues"}, 4, 15 * time.Second},
-	{debian("Laravel", "php-illuminate-queue php-illuminate-redis php-redis", []string{"php", "-r", "require 'Illuminate/Queue/autoload.php';"}, "php", "jobs_laravel.php"),
-		[]string{"queues:default", "queues:default:reserved", "queues:default:notify"}, 0, 75 * time.Second}, // Laravel retries a job after a minute
-	{python("Celery", "jobs_celery.py", "python3-celery python3-redis", "celery, redis"),
-		[]string{"celery", "unacked", "unacked_index", "_kombu.binding.celery"}, 1, 15 * time.Second},
+	{
+		library:     javaScript("BullMQ", "jobs_bullmq.js", "bullmq"),
+		keys:        []string{"bull:jobs:wait", "bull:jobs:active", "bull:jobs:events", "bull:jobs:id", "bull:jobs:meta", "bull:jobs:marker"},
+		idleTimeout: 70 * time.Second,
+	},
+	{
+		library:          debian("Sidekiq", "ruby-sidekiq", []string{"ruby", "-e", "require 'sidekiq'"}, "ruby", "jobs_sidekiq.rb"),
+		keys:             []string{"queue:default", "queues"},
+		unackedConsumers: 4,
+		idleTimeout:      15 * time.Second,
+	},
+	// Laravel retries a job after a minute.
+	{
+		library: debian("Laravel", "php-illuminate-queue php-illuminate-redis php-redis",
+			[]string{"php", "-r", "require 'Illuminate/Queue/autoload.php';"}, "php", "jobs_laravel.php"),
+		keys:        []string{"queues:default", "queues:default:reserved", "queues:default:notify"},
+		idleTimeout: 75 * time.Second,
+	},
+	{
+		library:          python("Celery", "jobs_celery.py", "python3-celery python3-redis", "celery, redis"),
+		keys:             []string{"celery", "unacked", "unacked_index", "_kombu.binding.celery"},
+		unackedConsumers: 1,
+		idleTimeout:      15 * time.Second,
+	},
 }
 
 // TestJobs (make jobs) pushes and runs jobs on three nodes behind a load balancer. Meanwhile the busiest node is
 // repeatedly killed with -9, and shards move. No job may be lost or run twice, unless the library causes that. No
-// client may wait longer than a second.
+// client may wait longer than a second, or than batchWaitMax if it pushes batches.
 func TestJobs(t *testing.T) {
 	if *jobCount == 0 {
 		t.Skip("SKIPPED: make jobs runs it")
@@ -80,7 +95,7 @@ func TestJobs(t *testing.T) {
 			}
 			if *moveEvery > 0 {
 				key := func(i int) string { return q.keys[i%len(q.keys)] }
-				disturbing.Go(func() { moveRandomly(ctx, c, *moveEvery, 1024, key) })
+				disturbing.Go(func() { moveRandomly(ctx, c, *moveEvery, 1024 /* shards */, key) })
 			}
 			r.run(q, stop)
 			disturbing.Wait()
@@ -122,7 +137,8 @@ func (r *jobRun) killPeriodically(ctx context.Context, c *processes.Cluster) {
 	}
 }
 
-// run runs the library's program until all jobs are done. It calls onAllPushed once all jobs have been pushed.
+// run runs the library's program until it has reported no job for q.idleTimeout. It calls onAllPushed, possibly
+// several times, once all jobs have been pushed.
 func (r *jobRun) run(q jobQueue, onAllPushed func()) {
 	defer onAllPushed()
 	program := programCommand(r.t.Context(), q.program, []string{r.balancer.addr})
@@ -169,7 +185,7 @@ func (r *jobRun) hasPushedEnough() bool {
 
 // feed tells the program to push more jobs if the queue is running low.
 func (r *jobRun) feed(program io.Writer, unackedConsumers int) {
-	lostMax := unackedConsumers * int(r.kills.Load()) // an upper bound
+	lostMax := unackedConsumers * int(r.kills.Load()) // so many unfinished jobs may be lost, and not in the queue
 	for !r.hasPushedEnough() && len(r.jobs)-r.doneCount-r.failedPushes < max(jobBacklog, 2**jobBatch)+lostMax {
 		var batch []string
 		for range *jobBatch {

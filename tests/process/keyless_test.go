@@ -18,7 +18,7 @@ import (
 // ownID is a placeholder for the ID of the node that receives the command.
 const ownID = "OWN-ID"
 
-// keylessArguments has the arguments of the commands that need some.
+// keylessArguments has the arguments for commands that need particular ones. Any other required argument is "1".
 var keylessArguments = map[string]string{
 	"keys": "*", "scan": "0 count 1000", "echo": "x", "select": "0", "swapdb": "0 1", "wait": "0 1", "auth": "x y",
 	"bgsave": "schedule", "publish": "nobody x", "subscribe": "x", "psubscribe": "x",
@@ -54,7 +54,7 @@ func TestKeylessCommandsAsInRedisCluster(t *testing.T) {
 	for _, e := range catalog.All() {
 		family, _, _ := strings.Cut(e.Name, "|")
 		switch {
-		case len(e.Specs) > 0 || len(e.Subs) > 0:
+		case len(e.Specs) > 0 || len(e.Subs) > 0: // it has keys, or only groups subcommands
 		case slices.Contains(keylessNotInRedis, family) || slices.Contains(keylessNotInRedis, e.Name):
 		case strings.HasPrefix(e.Name, "flush") || e.Name == "bgsave": // these would affect other commands, so they run last
 			lastEntries = append(lastEntries, e)

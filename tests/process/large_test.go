@@ -21,7 +21,7 @@ import (
 
 var (
 	largeCommands = flag.Int("large-commands", 30_000, "commands of each transaction in TestLargeTransactions")
-	largeBytes    = flag.Int("large-bytes", 12_000_000, "values of each transaction in TestLargeTransactions")
+	largeBytes    = flag.Int("large-bytes", 12_000_000, "total bytes of the values of each transaction in TestLargeTransactions")
 	largeRounds   = flag.Int("large-rounds", 6, "transactions in TestLargeTransactions")
 )
 
@@ -129,7 +129,7 @@ func TestALargeReplyIsKept(t *testing.T) {
 	}
 }
 
-// askAll sends a request for the group of its shard to each node in turn, until one executes it.
+// askAll addresses q to the group that serves its shard, and sends it to each node in turn until one executes it.
 func askAll(t *testing.T, c *processes.Cluster, q *flotillav1.Request) (r *flotillav1.Response) {
 	t.Helper()
 	wait.NoError(t, func() (err error) {

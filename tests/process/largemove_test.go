@@ -144,7 +144,7 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 // any node.
 func followLargeMove(t *testing.T, c *processes.Cluster) (move *flotillav1.Move, memorySamples []int64) {
 	shard, sourceGroup := c.Locate(movedKey(0))
-	c.MustRun("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+3-sourceGroup))
+	c.MustRun("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+3-sourceGroup)) // the other one of groups 2 and 3
 	for began := time.Now(); move.GetEnded() == ""; pause(t.Context(), 250*time.Millisecond) {
 		response, err := c.ClusterClient(0).ListMoves(t.Context(), new(flotillav1.ListMovesRequest))
 		if err != nil || len(response.Moves) != 1 {

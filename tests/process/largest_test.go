@@ -36,7 +36,7 @@ import (
 
 var (
 	largestNodes    = flag.Int("largest-nodes", 3, "nodes in TestLargestNumbers")
-	largestElements = flag.Int("largest-elements", 200_000, "of each collection in TestLargestNumbers")
+	largestElements = flag.Int("largest-elements", 200_000, "elements of each collection in TestLargestNumbers")
 )
 
 const (
@@ -47,7 +47,8 @@ const (
 // largestCalls lists commands that ask for all the data there is, or more. It uses this notation:
 //
 //	{t}NAME  is a key that fillLargest has created, and {t}own# is a key that only this client uses
-//	MAX      is the largest number
+//	MAX      is the largest int64
+//	PAYLOAD  is the result of largestPayload
 //	WORD*N   is N arguments; a # at the end of WORD is replaced by 0, 1, 2 and so on
 //	WORD^N   is one argument that repeats WORD N times
 //	undo     runs the command in a transaction that is then refused, so that the value stays intact for other clients
@@ -248,7 +249,7 @@ func callAllMethods(t *testing.T, c *processes.Cluster) string {
 					if f := m.Input().Fields().ByName("cluster_id"); f != nil {
 						q.Set(f, protoreflect.ValueOf(id))
 					}
-					setLargest(q, m.Input().Fields().Get(k), 3)
+					setLargest(q, m.Input().Fields().Get(k), 3 /* levels */)
 					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 					name := fmt.Sprintf("/%s/%s", service.FullName(), m.Name())
 					c.Conn(0).Invoke(ctx, name, q, dynamicpb.NewMessage(m.Output()))
@@ -262,8 +263,8 @@ func callAllMethods(t *testing.T, c *processes.Cluster) string {
 	return fmt.Sprint(calls, " calls")
 }
 
-// setLargest sets a field to its largest value. If the field is a message, it does so recursively, down to the depth
-// that levels gives.
+// setLargest sets an integer field to its largest value. If the field is a message, it sets the message's fields
+// recursively, at most levels deep.
 func setLargest(m protoreflect.Message, f protoreflect.FieldDescriptor, levels int) {
 	largest := map[protoreflect.Kind]any{
 		protoreflect.Uint32Kind: uint32(math.MaxUint32), protoreflect.Uint64Kind: uint64(math.MaxUint64),

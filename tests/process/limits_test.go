@@ -40,7 +40,7 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// TestForeignProtocols sends the wrong protocol or random bytes to each port of a node. The node must keep serving.
+// TestForeignProtocols sends the wrong protocol or garbage to each port of a node. The node must keep serving.
 func TestForeignProtocols(t *testing.T) {
 	t.Parallel()
 	d := processes.BootstrapDev(t, 3, cluster.Shape{})

@@ -25,8 +25,9 @@ func killAndRestart(ctx context.Context, c *processes.Cluster) {
 	c.WaitReady(victim)
 }
 
-// moveRandomly moves the shards of random keys to random groups until ctx ends. It ignores refusals, which occur if a
-// move is in progress or a group has no leader.
+// moveRandomly keeps moving the shard of key(i), for a random i below shards, to one of the groups 2 to 5, until ctx
+// ends. shards is the cluster's number of shards. It ignores refusals, which occur if a move is in progress or a group
+// has no leader.
 func moveRandomly(ctx context.Context, c *processes.Cluster, interval time.Duration, shards int, key func(int) string) {
 	for pause(ctx, interval) {
 		shard := shardmap.Shard([]byte(key(rand.IntN(shards))), shards)

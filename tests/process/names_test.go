@@ -158,7 +158,7 @@ func TestNamesOutliveAddresses(t *testing.T) {
 }
 
 // TestAllAddresses checks that a node that listens on a wildcard address or a host name advertises an address that
-// others can reach. A name that resolves to loopback only on this machine is refused.
+// others can reach. A node must refuse to advertise a host name that its own hosts file maps to loopback.
 func TestAllAddresses(t *testing.T) {
 	l := newNetns(t)
 	l.renumber("10.77.1", "a", "b")

@@ -87,7 +87,7 @@ func cpuOfNodes(t *testing.T, nodes []*processes.Process) (sum time.Duration) {
 	return sum
 }
 
-// moveReplica starts a fourth node and returns how long it takes to drain node 2.
+// moveReplica starts a fourth node and returns how long it takes to drain the node n2.
 func moveReplica(t *testing.T, c *processes.Cluster) time.Duration {
 	p99Before := p99During(t, c.RESP(0), func() { pause(t.Context(), 2*time.Second) })
 	c.Start(c.AddNode())

@@ -41,7 +41,7 @@ func TestOnceThroughEverything(t *testing.T) {
 			t.Logf("kill %d, after %d increments", kills.Add(1), lastID.Load())
 		}
 	})
-	var replies sync.Map // maps a counter and its value to the ID of the increment
+	var replies sync.Map // maps {counter, value} to the ID of the increment that returned this value
 	began := time.Now()
 	for range callers {
 		counting.Go(func() {

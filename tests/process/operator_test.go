@@ -45,8 +45,8 @@ func TestDevGoesOnWithoutARemovedNode(t *testing.T) {
 }
 
 // TestGroupRecover kills two of five nodes, so that some groups lose their majority. Each such group must recover from
-// its remaining replica when an operator says so, and not before, and then return to full strength. The lost nodes can
-// rejoin afterwards.
+// its remaining replica only when an operator passes --accept-loss, and then grow back to three replicas. The lost nodes
+// can rejoin afterwards.
 func TestGroupRecover(t *testing.T) {
 	t.Parallel()
 	c := processes.Bootstrap(t, 5, cluster.Shape{Shards: 16, Groups: 4})

@@ -7,6 +7,7 @@ func debian(name, packages string, check []string, program ...string) library {
 	return library{name, program, check, "apt-get install " + packages}
 }
 
+// python describes a Python program that needs Debian packages. They are installed if "import module" succeeds.
 func python(name, program, packages, module string) library {
 	const python = "/usr/bin/python3" // the interpreter that sees Debian's packages
 	return debian(name, packages, []string{python, "-c", "import " + module}, python, program)

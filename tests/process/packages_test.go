@@ -111,7 +111,7 @@ func scanAll(t testing.TB, client *redis.Client) map[string]bool {
 	}
 }
 
-// TestPackageIndexInDev loads the index through one node of flotilla dev, kills and restarts the process, and reads
+// TestPackageIndexInDev loads the package index through one node of flotilla dev, kills and restarts the process, and reads
 // everything through another node.
 func TestPackageIndexInDev(t *testing.T) {
 	needProgram(t, "redis-cli")
@@ -130,7 +130,7 @@ func TestPackageIndexInDev(t *testing.T) {
 	}
 }
 
-// TestPackageIndexWithKills loads the index into three nodes, while two of them are killed and restarted in turn.
+// TestPackageIndexWithKills loads the package index into three nodes, while two of them are killed and restarted in turn.
 func TestPackageIndexWithKills(t *testing.T) {
 	needProgram(t, "redis-cli")
 	records := packageIndex(t)

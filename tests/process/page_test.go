@@ -21,13 +21,14 @@ import (
 
 const (
 	// openPages is the number of web pages that are open at once.
-	openPages  = 50
+	openPages = 50
+	// costWindow is how long one measurement of CPU time takes.
 	costWindow = 30 * time.Second
 )
 
-// TestPagesCost (make load) opens many web pages of a lightly loaded cluster. Each page must get the cluster's state,
-// stay connected and keep getting changes. The CPU time that the pages cost depends on the machine, so the test only
-// reports it.
+// TestPagesCost (make load) opens the web console of a lightly loaded cluster many times. In this file, a page is one
+// open console. Each page must get the cluster's state, stay connected and keep getting changes. The CPU time that the
+// pages cost depends on the machine, so the test only reports it.
 func TestPagesCost(t *testing.T) {
 	if *soak == 0 {
 		t.Skip("SKIPPED: make load runs it")

@@ -14,8 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestPipelinesThroughRestarts repeatedly restarts the node that a Redis client is connected to. With its default
-// retries, the client resends a whole pipeline if the connection closes partway through. No INCR may count twice.
+// TestPipelinesThroughRestarts repeatedly stops and restarts the node that a Redis client is connected to. No INCR may
+// count twice. That would happen if the node closed the connection partway through a pipeline, because the client then
+// resends the whole pipeline by default.
 func TestPipelinesThroughRestarts(t *testing.T) {
 	const restarts, pipelineLength = 4, 5000
 	c := processes.Bootstrap(t, 3, cluster.Shape{})

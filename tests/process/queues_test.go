@@ -70,7 +70,7 @@ func TestWorkersThroughFailures(t *testing.T) {
 	var disturbing, restarting sync.WaitGroup
 	defer restarting.Wait()
 	disturbing.Go(func() {
-		moveRandomly(ctx, c, 300*time.Millisecond, 1024, func(i int) string { return []string{"list", "stream"}[i%2] })
+		moveRandomly(ctx, c, 300*time.Millisecond, 1024 /* shards */, func(i int) string { return []string{"list", "stream"}[i%2] })
 	})
 	for n := range jobs {
 		if n == jobs/3 || n == jobs*2/3 {
@@ -111,5 +111,4 @@ func TestWorkersThroughFailures(t *testing.T) {
 		}
 	}
 	t.Logf("%d jobs, the longest wait was %s", len(deliveries), longestWait)
-
 }

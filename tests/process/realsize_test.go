@@ -52,6 +52,7 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 	}
 	shardOf := func(i int) shardmap.ShardID { return shardmap.Shard(fmt.Append(nil, "large:", i), shards) }
 	slices.SortFunc(writeOrder, func(a, b int) int { return cmp.Compare(shardOf(a), shardOf(b)) })
+	// forEachValue calls action for one value in every step values, from several goroutines.
 	forEachValue := func(step int, action func(i int, value []byte) error) {
 		var workers sync.WaitGroup
 		for w := range writers {
@@ -68,7 +69,7 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 		}
 		workers.Wait()
 	}
-	forEachValue(1, func(i int, value []byte) error {
+	forEachValue(1 /* step */, func(i int, value []byte) error {
 		ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 		defer cancel()
 		_, err := kv.Put(ctx, fmt.Sprint("large:", i), value)
@@ -90,7 +91,7 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 		t.Errorf("the copy needed more than one attempt: %v", replicas)
 	}
 	c.Kill(0) // a graceful stop would wait for the replica's files to be deleted
-	forEachValue(16, func(i int, value []byte) error {
+	forEachValue(16 /* step */, func(i int, value []byte) error {
 		item, err := kv.Get(t.Context(), fmt.Sprint("large:", i))
 		if err == nil && string(item.Value) != string(value) {
 			return fmt.Errorf("the value differs from what was written")
@@ -158,7 +159,7 @@ func TestRealSizeCosts(t *testing.T) {
 	needRealSize(t)
 	// Two cores can sustain this rate with 24 nodes.
 	const ratePerNode, duration = 30, 30 * time.Second
-	// Use few shards. The time to grow depends on the moves, which all share one disk here.
+	// Use few shards, so that adding nodes causes few shard moves. They are slow here, because all nodes share one disk.
 	c := bootstrapInZones(t, nil, "--shards", "256")
 	cpuTimeOf := func(action func()) time.Duration {
 		before := cpuOfNodes(t, processesOf(c))

@@ -48,7 +48,7 @@ func TestOneDiskLeft(t *testing.T) {
 		}
 		c.Start(i)
 	}
-	waitFullyReplicated(t, c, 0, 3)
+	waitFullyReplicated(t, c, 0 /* node */, 3 /* replicas */)
 	c.MustRun("status", "--check", "--wait", "1m", "--server", c.GRPC(0))
 	if stdout, _, _ := c.Run("status", "--server", c.GRPC(0)); !strings.Contains(stdout, "survives 1 more node failure\n") {
 		t.Errorf("all replicas are back, so the cluster should survive a node failure, but the status says\n%s", stdout)
@@ -112,7 +112,7 @@ func TestRecoveredOnTwoSides(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	waitFullyReplicated(t, c, 0, 2) // node 0 and the node that follows its recovery
+	waitFullyReplicated(t, c, 0 /* node */, 2 /* replicas */) // on node 0 and on the node that follows its recovery
 	for i := range 2 {
 		if got, err := c.Redis(i).Get(t.Context(), "side").Int(); err != nil || got != i {
 			t.Errorf("side %d reads %d (error %v), want its own number", i, got, err)

@@ -156,10 +156,10 @@ func checkWatchAcrossNodes(ctx context.Context, t *testing.T, a, b *redis.Client
 			return err
 		}, "{w}balance")
 	}
-	if err := transfer(true); !errors.Is(err, redis.TxFailedErr) {
+	if err := transfer(true /* interfere */); !errors.Is(err, redis.TxFailedErr) {
 		t.Errorf("EXEC after a change at another node: %v, want it to fail", err)
 	}
-	if err := transfer(false); err != nil {
+	if err := transfer(false /* interfere */); err != nil {
 		t.Errorf("EXEC: %v", err)
 	}
 	if values, err := b.MGet(ctx, "{w}balance", "{w}spent").Result(); err != nil || fmt.Sprint(values) != "[10 1]" {

@@ -40,7 +40,7 @@ var redisUnits = []string{
 	"unit/bitops", "unit/bitfield", "unit/geo", "unit/hyperloglog", "unit/keyspace", "unit/scan", "unit/sort", "unit/other",
 }
 
-// evalUnit is unit/scripting without its second half, which repeats all tests with functions.
+// evalUnit is a copy of unit/scripting that runs its tests only with EVAL. The original also runs them as functions.
 const evalUnit = "unit/scripting-eval"
 
 // TestRedisUnits runs Redis's own test suite against a cluster.

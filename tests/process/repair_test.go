@@ -115,8 +115,8 @@ func (c *coldCluster) checkIntact() {
 	c.rows.check(c.t, c.RESP(c.RunningNodes()[0]))
 }
 
-// whileCounting runs action while the given nodes increment a counter in every group. Each increment must succeed and
-// take effect exactly once.
+// whileCounting runs action while a client of each given node increments a counter in every group. Each increment must
+// succeed and take effect exactly once.
 func whileCounting(t *testing.T, c *processes.Cluster, nodes []int, action func()) {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
@@ -177,7 +177,12 @@ func TestRepairOfDataThatClientsUse(t *testing.T) {
 	for _, damage := range []struct {
 		name              string
 		offsetsFromLeader []int
-	}{{"follower", []int{1}}, {"leader", []int{0}}, {"two", []int{0, 1}}, {"all", []int{0, 1, 2}}} {
+	}{
+		{name: "follower", offsetsFromLeader: []int{1}},
+		{name: "leader", offsetsFromLeader: []int{0}},
+		{name: "two", offsetsFromLeader: []int{0, 1}},
+		{name: "all", offsetsFromLeader: []int{0, 1, 2}},
+	} {
 		for _, access := range []string{"read", "modify"} {
 			if damage.name == "all" && access == "modify" {
 				continue // See TestRepairWhenWritesMeetDamageEverywhere.

@@ -24,7 +24,8 @@ var (
 // coreShareMax is the fraction of a core that background checks may use on a node with 100 GiB, at the default rate.
 const coreShareMax = 0.02
 
-// TestVerifySpeed measures flotilla verify and both kinds of repair, with one large group on three nodes.
+// TestVerifySpeed measures flotilla verify and both kinds of repair, with one large group on three nodes. A flipped bit
+// is patched in place, and a wrong value with valid checksums needs a snapshot.
 func TestVerifySpeed(t *testing.T) {
 	if *verifyMiB == 0 {
 		t.Skip("SKIPPED: make verify-speed runs it")
@@ -44,16 +45,16 @@ func TestVerifySpeed(t *testing.T) {
 		c.Settle()
 		waitIdle(t, c)
 	}
-	runVerify := func(want int) {
-		if stdout, stderr, code := c.StartCommand("verify").Wait(time.Hour); code != want {
-			t.Fatalf("flotilla verify exits with %d, want %d: %s%s", code, want, stdout, stderr)
+	mustVerify := func() {
+		if stdout, stderr, code := c.StartCommand("verify").Wait(time.Hour); code != 0 {
+			t.Fatalf("flotilla verify exits with %d, want 0: %s%s", code, stdout, stderr)
 		}
 	}
 	for i := range c.Nodes {
 		restart(i, func() {})
 	}
 
-	cpu := measureNodes(t, c, "verify", func() { runVerify(0) })
+	cpu := measureNodes(t, c, "verify", mustVerify)
 	share := cpu.Seconds() * (100 << 10) / float64(*verifyMiB) / (7 * 24 * time.Hour).Seconds()
 	t.Logf("100 GiB in 7 days cost the busiest node %.3f %% of a core", 100*share)
 	if share > coreShareMax {
@@ -86,7 +87,7 @@ func TestVerifySpeed(t *testing.T) {
 	measureNodes(t, c, "the snapshot for "+c.Nodes[victim].Name, func() { c.Process(victim).WaitLine(repairedMessage, time.Hour) })
 	c.Process(victim).WaitLine(snapshotMessage, wait.Deadline)
 	c.Settle()
-	runVerify(0)
+	mustVerify()
 }
 
 // measureNodes logs how long action takes, and the CPU and memory that each node uses meanwhile. It returns the CPU

@@ -9,9 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestReplays replays the commands of Redis Insight, which CI cannot install. The commands were taken from its source
-// code.
-func TestReplays(t *testing.T) {
+// TestRedisInsightReplay replays the commands of Redis Insight, which CI cannot install. The commands were taken
+// from its source code.
+func TestRedisInsightReplay(t *testing.T) {
 	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	insight := javaScript("the replay of Redis Insight", "insight.js", "ioredis")
 	insight.runAgainst(t, []string{c.RESP(2)})

@@ -146,8 +146,8 @@ func (r rows) value(i int) string {
 // rowConns is the number of connections that load or read rows.
 const rowConns = 4
 
-// sendForEachRow sends a command for every row, in one pipeline per connection. It retries a command that is refused or
-// has an unknown outcome, as any client would. That happens if other work on the machine starves the nodes. With -soak,
+// sendForEachRow sends a command for every row, in one pipeline per connection. Commands may be refused or have an
+// unknown outcome if other work on the machine starves the nodes. It retries those, as any client would. With -soak,
 // the test has the machine to itself, so such an error is a failure unless r.isStarved is set.
 func (r rows) sendForEachRow(t testing.TB, addr string, command func(i int) []string, isGood func(i int, reply string) bool) {
 	t.Helper()

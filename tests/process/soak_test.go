@@ -26,8 +26,10 @@ const (
 	soakGrowthMax = 0.20
 	// soakLogBytesMax limits the size of a node's log on disk.
 	soakLogBytesMax = 2 << 30
-	soakExpiryMax   = time.Minute
 )
+
+// soakExpiryMax is the longest TTL that TestSoak gives a key.
+const soakExpiryMax = time.Minute
 
 // TestSoak (make load) puts three nodes under full load from the Go client and from Redis clients, for the duration of
 // -soak. No request may fail, memory usage must stay flat after the warm-up, and the log on disk must stay bounded.
@@ -59,7 +61,8 @@ func TestSoak(t *testing.T) {
 	for i := range c.Nodes {
 		waitCaughtUp(t, c, i)
 	}
-	// Wait until all TTLs have passed. The nodes are read one after another, so no key may expire in between.
+	// Wait until all TTLs have passed. checkReplicasEqual reads the nodes one after another, so a key that expired in
+	// between would make them differ.
 	time.Sleep(soakExpiryMax + time.Second)
 	checkReplicasEqual(t, c)
 }
@@ -173,8 +176,8 @@ func (w *usageMonitor) takeSample() sample {
 	return s
 }
 
-// check compares a node's memory usage just after the warm-up with its usage at the end. It also checks the peak size
-// of the log.
+// check compares a node's mean memory usage in the interval after the warm-up with that in the last interval. It also
+// checks the peak size of the log.
 func (w *usageMonitor) check(node int, warmUp, interval time.Duration) {
 	w.t.Helper()
 	end := w.samples[len(w.samples)-1].elapsed

@@ -52,7 +52,7 @@ func startWritesAndMoves(t *testing.T, c *processes.Cluster, writers []*sequence
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	runAll(ctx, &running, writers)
-	running.Go(func() { moveRandomly(ctx, c, 300*time.Millisecond, 16, strconv.Itoa) })
+	running.Go(func() { moveRandomly(ctx, c, 300*time.Millisecond, 16 /* shards */, strconv.Itoa) })
 	stop = func() {
 		cancel()
 		running.Wait()
@@ -61,7 +61,8 @@ func startWritesAndMoves(t *testing.T, c *processes.Cluster, writers []*sequence
 	return stop
 }
 
-// newTransferWriters returns the writers that transfer money in transactions. Unlike the others, they tolerate failed writes.
+// newTransferWriters returns those writers of newBackupWriters that transfer money in transactions. Unlike the others,
+// they tolerate failed writes.
 func newTransferWriters(t *testing.T, c *processes.Cluster) []*sequenceWriter {
 	writers := newBackupWriters(t, c)
 	return writers[len(writers)-len(collectionKinds):]
@@ -264,6 +265,7 @@ func TestLongExport(t *testing.T) {
 	t.Logf("%s; fields expire: %v; written: %v", export.Tail(1), hasFieldExpiry, writers)
 	checkRestored(t, server.Addr, writers, endedAt.UnixMilli())
 	db3, db5 := databaseAt(t, server.Addr, 3), databaseAt(t, server.Addr, 5)
+	// Each check is a pair of the actual and the expected value.
 	checks := map[string][2]any{
 		"fields of the large hash": {target.HLen(ctx, "large").Val(), fields + 1},
 		"one of them is right":     {target.HGet(ctx, "large", "2").Val() == bulkValue(2), true},

@@ -19,8 +19,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestOneNodeForMachines runs a node as a service manager would. Every log line must be JSON, the password comes from
-// a file, and SIGHUP must stop the node cleanly.
+// TestOneNodeForMachines runs a node as a service manager would, with its password in a file. Every log line must be
+// JSON, even that of a refused start, and SIGHUP must stop the node cleanly.
 func TestOneNodeForMachines(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

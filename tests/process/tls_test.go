@@ -140,6 +140,7 @@ func TestTLS(t *testing.T) {
 	defer stop()
 	waitWriters := startCounterLoad(ctx, client, counterKeyNames(8))
 	waitCounter(t, client, "counter-0", 50)
+	// Replace the CA in three steps: trust both CAs, sign with the new one, and stop trusting the old one.
 	c.rotate(oldCA, oldCA, newCA)
 	c.useClientCert(newCA.Client(t))
 	c.rotate(newCA, oldCA, newCA)

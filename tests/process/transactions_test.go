@@ -85,8 +85,8 @@ func (g *keyWriter) takeLongest() time.Duration {
 	return longest
 }
 
-// perTransaction is the amount that a transaction adds to each of its keys. A keyWriter adds 1, so the two counts can be
-// separated.
+// perTransaction is the amount that a transaction adds to each of its keys. A keyWriter adds 1, so a key's value shows
+// both how many transactions and how many single writes took effect.
 const perTransaction = 1_000_000_000
 
 // transact repeatedly increments all keys in one transaction until ctx ends. It returns the number of acknowledged
@@ -144,7 +144,7 @@ func TestKillsDuringTransactions(t *testing.T) {
 		}
 		c.Kill(victim)
 		for _, g := range writers {
-			wantWrites := g.count() + 10 // the first of these may have ended before the kill
+			wantWrites := g.count() + 10 // more than one, because the first may have been served before the kill
 			wait.For(t, "writes of "+g.key, func() bool { return g.count() >= wantWrites })
 			longestByRole[role] = max(longestByRole[role], g.takeLongest())
 		}

@@ -83,7 +83,7 @@ func TestFinishUpgrade(t *testing.T) {
 	}
 	for i := range 2 {
 		if format := c.readFormatFile(i); strings.Contains(format, protocol.Release(protocol.Highest)) {
-			t.Errorf("node %d is prepared although nothing should have changed: %s", i+1, format)
+			t.Errorf("the FORMAT file of node %d names the new release, although upgrade finish was refused: %s", i+1, format)
 		}
 	}
 

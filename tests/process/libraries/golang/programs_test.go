@@ -21,7 +21,7 @@ import (
 	"github.com/redis/go-redis/v9"
 )
 
-// address returns the address of a server.
+// address returns the address of server i in $REDIS. It wraps around if there are fewer servers.
 func address(i int) string {
 	servers := strings.Split(os.Getenv("REDIS"), ",")
 	return servers[i%len(servers)]

@@ -1,5 +1,5 @@
-// Listener connects rueidis as a Sentinel client whose user has no rule for channels. It exits once rueidis has
-// subscribed. That needs a check, because rueidis silently continues if the subscription is refused.
+// Listener connects rueidis as a Sentinel client whose user has no rule for channels. It exits once CLIENT LIST
+// shows that rueidis has subscribed. It asks the server, because rueidis silently continues after a refused subscription.
 //
 // Run it with REDIS=HOST:PORT, a finder port.
 package main
