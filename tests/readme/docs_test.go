@@ -53,8 +53,8 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestPagesInComments checks that the pages that Go files mention exist. A decision may be mentioned by its number
-// alone.
+// TestPagesInComments checks that the pages that Go files mention exist. A prefix of the file name is enough, so
+// that a design decision can be cited by its number alone.
 func TestPagesInComments(t *testing.T) {
 	pagePattern := regexp.MustCompile(`\bdocs/[\w/-]+(?:\.md)?`)
 	for path, text := range readFiles(t, ".go") {
@@ -78,8 +78,8 @@ func TestNamedTestsExist(t *testing.T) {
 	}
 }
 
-// TestTheGoOfTheReadmeIsItsExample checks that the README's Go snippet is part of the example program that its tour
-// runs.
+// TestTheGoOfTheReadmeIsItsExample checks that the README's Go snippet is part of examples/hello, and that one of the
+// README's commands runs that program.
 func TestTheGoOfTheReadmeIsItsExample(t *testing.T) {
 	page := read(t, "README.md")
 	_, block, _ := strings.Cut(page, "```go\n")

@@ -171,7 +171,7 @@ func (c *container) waitLine(want string) {
 
 func (c *container) run(args ...string) string {
 	c.t.Helper()
-	out, err := c.command(0, args...).CombinedOutput()
+	out, err := c.command(0 /* flags */, args...).CombinedOutput()
 	if err != nil {
 		c.t.Fatalf("flotilla %v: %v\n%s", args, err, out)
 	}

@@ -14,13 +14,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestCome follows the steps of docs/migrate.md for a running server.
-func TestCome(t *testing.T) {
+// TestMigrationFromRedis migrates from a running Redis server to Flotilla, following the steps of docs/migrate.md.
+func TestMigrationFromRedis(t *testing.T) {
 	followSteps(t, migrationSteps(t, "From a running server", redistest.Start(t)), nil)
 }
 
-// TestLeave follows the steps of the section Leave in docs/migrate.md.
-func TestLeave(t *testing.T) {
+// TestMigrationToRedis migrates from Flotilla to a Redis server, following the section "Leave" of docs/migrate.md.
+func TestMigrationToRedis(t *testing.T) {
 	server := redistest.Start(t)
 	followSteps(t, migrationSteps(t, "Leave", server), func(c command) {
 		if c.text == "flotilla freeze" {

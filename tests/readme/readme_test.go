@@ -154,7 +154,7 @@ func startServer(t *testing.T, term terminal, c command) (stop func()) {
 	return stop
 }
 
-// endGroup interrupts the process group this test started and waits for it.
+// endGroup interrupts the process group of cmd, and waits for cmd to exit.
 func endGroup(t *testing.T, cmd *exec.Cmd) {
 	t.Helper()
 	syscall.Kill(-cmd.Process.Pid, syscall.SIGINT)

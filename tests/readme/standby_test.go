@@ -17,8 +17,8 @@ func TestASecondRegion(t *testing.T) {
 	followSteps(t, consoleCommands(t, filepath.Join(root, "docs/standby.md")), nil)
 }
 
-// followSteps runs commands with its own ports and backup location. afterCommand, if not nil, is called after each
-// command.
+// followSteps runs a page's commands with free ports and a temporary backup location. afterCommand, if not nil, is
+// called after each command that does not keep running.
 func followSteps(t *testing.T, commands []command, afterCommand func(command)) {
 	if len(commands) < 7 {
 		t.Fatalf("found only %d commands", len(commands))
