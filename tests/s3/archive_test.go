@@ -25,8 +25,8 @@ func (noGroups) Map(context.Context) (*shardmap.Map, error) {
 func (noGroups) Conn(string) (grpc.ClientConnInterface, error) { return nil, errors.New("no nodes") }
 
 // TestAnArchiveWaitsForTheServer checks that an archive (a continuous backup) survives a server
-// outage that outlasts its lock on the repository. An archive that has never reached the server
-// must exit instead.
+// outage that outlasts its lock on the repository. An archive that the server refuses from the
+// start must exit instead.
 func TestAnArchiveWaitsForTheServer(t *testing.T) {
 	const outage = 55 * time.Second
 	eachServer(t, func(t *testing.T, p *proxy) {

@@ -66,7 +66,7 @@ func newProxy(t *testing.T, dial dialer) *proxy {
 	return p
 }
 
-// set changes how the proxy behaves.
+// set calls change with p.mu held.
 func (p *proxy) set(change func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

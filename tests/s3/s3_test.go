@@ -175,6 +175,7 @@ func TestOneBackupAtATime(t *testing.T) {
 	})
 }
 
+// TestRefusals checks that Open explains what is wrong with a location, or that credentials are missing.
 func TestRefusals(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
 		for dest, want := range map[string]string{
@@ -236,6 +237,7 @@ func save(t *testing.T, r *repository.Repository, name string, record any) {
 	}
 }
 
+// randomBytes returns n pseudorandom bytes, which are the same in every call.
 func randomBytes(n int) []byte {
 	data := make([]byte, n)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)

@@ -62,7 +62,8 @@ func makeBucket(t *testing.T, p *proxy) {
 	}
 }
 
-// gatewaySocket is the Unix socket of the gateway. A process can run only one gateway.
+// gatewaySocket is the Unix socket of versitygw, the real S3 server. All tests share that server, because a process can
+// run only one.
 var gatewaySocket string
 
 func dialGateway(ctx context.Context, _, _ string) (net.Conn, error) {
