@@ -11,7 +11,8 @@ import (
 // milliseconds. This file aims faults at exactly those points: a leader fails right after it has applied
 // a step, or a client dies or pauses.
 
-// txnStep is the command kind of one step of a transaction.
+// txnStep is the command kind of one step of a transaction. The values are those that package shardkv writes to the log,
+// in the second byte of a command.
 type txnStep byte
 
 const (
@@ -91,7 +92,7 @@ func (w *world) isolate(n *node, d time.Duration) {
 			others = append(others, endpoint(c.num))
 		}
 	}
-	w.network.split([]endpoint{endpoint(n.num)}, others, true)
+	w.network.split([]endpoint{endpoint(n.num)}, others, true /* bothWays */)
 	w.after(d, func() { w.network.rejoin(endpoint(n.num), others) })
 }
 

@@ -41,7 +41,8 @@ type backup struct {
 	copies map[raft.GroupID]*groupCopy
 	// beganAt is the time at which the backup started to choose its cut, or 0 before that.
 	beganAt time.Duration
-	cut     int64
+	// cut is the chosen cut on the groups' hybrid logical clocks, or 0 if none is chosen yet.
+	cut int64
 	// cutPassedAt is the time at which the clocks of all groups will have passed the cut.
 	cutPassedAt time.Duration
 	// awaitsGroups is true while the backup waits for the config group's list of groups.
@@ -58,7 +59,8 @@ type groupCopy struct {
 	moment int64
 	// cutIndex is the log index that marks the cut, or 0 if the cut is not marked yet.
 	cutIndex raft.Index
-	askedAt  time.Duration
+	// askedAt is the time of the last requestMark for this group.
+	askedAt time.Duration
 }
 
 // beginBackups takes backups until the run ends. It does so for one seed in three, and only from feature level 2 on.
@@ -150,7 +152,7 @@ func (b *backup) copyAll() bool {
 		case c == nil:
 			b.copies[id] = n.copyGroup(id)
 		default:
-			entries, _, err := n.host.Applied(id, c.lastIndex, 0, 1<<10)
+			entries, _, err := n.host.Applied(id, c.lastIndex, 0 /* term */, 1<<10 /* bytesMax */)
 			if errors.Is(err, multiraft.ErrCompacted) {
 				b.copies[id] = nil
 				b.newCut()
@@ -262,7 +264,7 @@ func (b *backup) finish(shards int) {
 		// The checks need the key's version, so leave out keys without one.
 		return found && record.Version == 0 && usedOutsideTxns(read.key)
 	})
-	w.history.began(0, b.beganAt, o)
+	w.history.began(0 /* client */, b.beganAt, o)
 	o.finish(w.now, outcomeOK)
 	for _, read := range o.then {
 		r := &flotillav1.Result{Status: flotillav1.Result_ABSENT}
@@ -306,7 +308,7 @@ func (b *backup) rebuild(shards int) (map[string]rebuild.Record, error) {
 		return nil, err
 	}
 	for shard := range shards {
-		err := c.Records(shardmap.ShardID(shard), 0, false, func(r rebuild.Record) error {
+		err := c.Records(shardmap.ShardID(shard), 0 /* timeMs */, false /* visitPages */, func(r rebuild.Record) error {
 			r.Value = bytes.Clone(r.Value)
 			if r.Type == largestring.Type {
 				r.Value = make([]byte, largestring.Decode(r.Value).Bytes)
@@ -315,7 +317,7 @@ func (b *backup) rebuild(shards int) (map[string]rebuild.Record, error) {
 			return nil
 		})
 		if err == nil {
-			err = c.Records(shardmap.ShardID(shard), 0, true, func(r rebuild.Record) error {
+			err = c.Records(shardmap.ShardID(shard), 0 /* timeMs */, true /* visitPages */, func(r rebuild.Record) error {
 				if owner := keys[string(keyname.Owner(r.Name))]; owner.Type == largestring.Type {
 					largestring.New(0, 0).CopyPage(owner.Value, keyname.PageNumber(r.Name), r.Value)
 				}

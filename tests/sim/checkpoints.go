@@ -75,7 +75,7 @@ func (p peerCheckpoints) ReadCheckpoint(
 	err = p.call(ctx, func(host transport.Checkpoints) (err error) {
 		piece, err = host.ReadCheckpoint(ctx, c, req)
 		if w := p.n.w; slices.ContainsFunc(piece.Records, func(r transport.Record) bool { return w.wrong.isKey(c.Replica.Group, r.Key) }) {
-			w.wrong.onCopyOffered(w.find(p.to), c.Replica, p.n, true)
+			w.wrong.onCopyOffered(w.find(p.to), c.Replica, p.n, true /* isPatch */)
 		}
 		return err
 	})

@@ -189,7 +189,7 @@ func (n *node) registerHere(r shardctrler.Registration, sender protocol.Node, re
 		return
 	}
 	command := shardctrler.Register{Registration: r}
-	if n.control.machine.State().Has(2) {
+	if n.control.machine.State().Has(2 /* feature level */) {
 		command.Highest = sender.Current
 	}
 	n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(command), func(res multiraft.Result) {
@@ -199,7 +199,7 @@ func (n *node) registerHere(r shardctrler.Registration, sender protocol.Node, re
 	})
 }
 
-// saveIdentity stores the node's new identity.
+// saveIdentity stores the ID that the node got at its registration, and opens the host.
 func (n *node) saveIdentity(id raft.NodeID) {
 	if err := n.store.SetIdentity(logstore.Identity{ClusterID: clusterID, Node: id}); err != nil {
 		n.w.fail("Assertion", "node %d cannot record its identity: %v", n.num, err)

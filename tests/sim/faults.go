@@ -127,24 +127,24 @@ func (w *world) partition(k faultKind, n *node) {
 	self := endpoint(n.num)
 	switch k {
 	case faultIsolate:
-		w.network.split([]endpoint{self}, nodes, true)
+		w.network.split([]endpoint{self}, nodes, true /* bothWays */)
 	case faultSplit:
 		splitIndex := 1 + w.rng.IntN(len(nodes)-1)
-		w.network.split(nodes[:splitIndex], nodes[splitIndex:], true)
+		w.network.split(nodes[:splitIndex], nodes[splitIndex:], true /* bothWays */)
 		// Put each client on one side of the partition.
 		for _, c := range w.clients {
 			side := nodes[:splitIndex]
 			if w.chance(50) {
 				side = nodes[splitIndex:]
 			}
-			w.network.split([]endpoint{endpoint(c.num)}, side, true)
+			w.network.split([]endpoint{endpoint(c.num)}, side, true /* bothWays */)
 		}
 	case faultOneWay:
 		others := nodes[:1+w.rng.IntN(len(nodes)-1)]
 		if w.chance(50) {
-			w.network.split([]endpoint{self}, others, false)
+			w.network.split([]endpoint{self}, others, false /* bothWays */)
 		} else {
-			w.network.split(others, []endpoint{self}, false)
+			w.network.split(others, []endpoint{self}, false /* bothWays */)
 		}
 	case faultRing:
 		w.network.ring(nodes, max(1, len(nodes)/4))
@@ -173,8 +173,8 @@ func (w *world) damageDisk(n *node) {
 }
 
 // cutLog crashes a node and truncates one of its logs, provided that every group
-// can continue without the node. So no replica may still be suspect after an
-// earlier cut, and every group must have at least three voters. The config group
+// can continue without the node. So it does nothing if a replica is still suspect after an
+// earlier cut, or if a group has fewer than three voters. For example, the config group
 // has only two while one of three nodes is drained.
 func (w *world) cutLog(n *node) {
 	for _, o := range w.nodes {
@@ -201,7 +201,8 @@ func (w *world) cutLog(n *node) {
 	n.scheduleRestart()
 }
 
-// wipe destroys a machine permanently. A new machine with another name replaces it.
+// wipe destroys a machine permanently, at most once in a run, and only if every group can survive that. A new machine
+// with another name replaces it.
 func (w *world) wipe(n *node) {
 	for _, o := range w.nodes {
 		if o.wiped || !o.up() || o.host == nil {
@@ -232,8 +233,8 @@ const clockSpreadDelay = 3 * time.Second
 // maxSkew is the largest error of a single node's clock.
 const maxSkew = time.Hour
 
-// jumpClock gives a node's wall clock a random error, or corrects it. Only a minority of
-// clocks may be wrong, because the majority determines the time. A recently
+// jumpClock gives a node's wall clock a random error, or corrects it. Only one clock
+// may be wrong at a time, because the majority determines the time. A recently
 // corrected clock still counts as wrong, since other nodes may not have learned of
 // the correction yet.
 func (w *world) jumpClock(n *node) {

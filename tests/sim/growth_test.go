@@ -56,7 +56,7 @@ func newGrowth(t *testing.T, seed uint64, shards int) *growth {
 	}
 	g.waitUntil("the cluster serves", func() bool { return w.phase == phaseFaulty })
 	g.waitUntil("the planner owns the groups", func() bool {
-		g.propose(shardctrler.Set{Name: "groups", Number: 1})
+		g.propose(shardctrler.Set{Name: "groups", Number: 1}) // 1 turns on Policy.AutoGroups
 		return g.state().Policy.AutoGroups
 	})
 	t.Cleanup(w.end)
@@ -197,7 +197,7 @@ func (g *growth) withoutZone(zone string, d time.Duration) {
 	}
 }
 
-// finish checks the history of the clients and all replicas.
+// finish ends the run with the usual final checks of the replicas and of the clients' history.
 func (g *growth) finish() {
 	g.t.Helper()
 	g.heal()
@@ -213,7 +213,8 @@ func (g *growth) finish() {
 func TestGroupsComeAndGoWhileNodesCrash(t *testing.T) { growAndShrink(t, *firstFlag) }
 
 func growAndShrink(t *testing.T, seed uint64) {
-	g := newGrowth(t, seed, 64)
+	g := newGrowth(t, seed, 64 /* shards */)
+	// crashUntilGroups crashes five random nodes in turn while shards move, and waits until there are so many data groups.
 	crashUntilGroups := func(groups int) {
 		g.waitUntil(fmt.Sprint("there are ", groups, " groups"), func() bool { return len(g.state().Config().Groups) >= groups || g.state().MovesToPlan() > 0 })
 		for range 5 {

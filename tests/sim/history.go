@@ -22,7 +22,7 @@ type history struct {
 	finalReadAll *op
 }
 
-// opsAfterHeal is how many operations must succeed after the faults.
+// opsAfterHeal is how many operations the clients start after the faults have ended. The run waits for all of them.
 const opsAfterHeal = 30
 
 func (h *history) hasEnoughAfterHeal() bool { return h.opsSinceHeal >= opsAfterHeal }

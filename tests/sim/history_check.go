@@ -59,7 +59,7 @@ func (w *world) countOutcome(o *op) {
 	}
 }
 
-// lastRead returns the last linearizable read.
+// lastRead returns the successful linearizable read that began last, or nil if there is none.
 func lastRead(ops []*op) (last *op) {
 	for _, o := range ops {
 		if o.kind == opGet && o.outcome == outcomeOK && (last == nil || o.begin > last.begin) {

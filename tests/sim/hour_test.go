@@ -14,7 +14,7 @@ var ordersFlag = flag.Duration("orders", 0, "simulated `duration` of TestAnOpera
 
 // TestAnOperatorsHour issues a random operator command every second while
 // faults come and go. Every second it also checks all explanations and replays
-// all decisions.
+// all decisions. It simulates a full hour only with -orders 1h.
 func TestAnOperatorsHour(t *testing.T) {
 	duration := cmp.Or(*ordersFlag, size.Choose(t, 30*time.Second, 2*time.Minute))
 	w := newWorld(Options{Seed: *firstFlag})

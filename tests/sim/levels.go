@@ -130,7 +130,8 @@ func (n *node) admits(g greeting) bool {
 // levelChecker checks the property Feature Levels.
 type levelChecker struct {
 	w *world
-	// firstIndexOfLevel holds the lowest log index at which each group is known to have reached each level.
+	// firstIndexOfLevel holds the lowest log index at which each group is known to have reached a level. Only the
+	// level newRelease is recorded.
 	firstIndexOfLevel map[groupLevel]raft.Index
 }
 

@@ -4,6 +4,8 @@ package sim
 
 import "testing"
 
+// These tests repeat the short ones at their full size. size.Choose picks the size from a test's name.
+
 func TestLongSeeds(t *testing.T)                  { TestSeeds(t) }
 func TestLongSmallSeeds(t *testing.T)             { TestSmallSeeds(t) }
 func TestLongRaces(t *testing.T)                  { TestRaces(t) }

@@ -39,6 +39,7 @@ const (
 	stepDeleted
 	// stepDone means that the config group has recorded the end of the move.
 	stepDone
+	// moveSteps is the number of steps.
 	moveSteps
 )
 
@@ -78,6 +79,7 @@ func TestEachStepOfAMove(t *testing.T) {
 			for _, fault := range []string{"kill", "pause", "cut"} {
 				for _, twice := range []bool{false, true} {
 					seed++
+					// The short test runs one combination in 18, and the long test one in 2.
 					if !*allSteps && seed%size.Choose[uint64](t, 18, 2) != 0 {
 						continue
 					}
@@ -233,7 +235,7 @@ func (s *moveScenario) inject() {
 		case "pause":
 			n.pause(faultTime)
 		default:
-			w.network.split([]endpoint{endpoint(n.num)}, w.shuffledNodes(), true)
+			w.network.split([]endpoint{endpoint(n.num)}, w.shuffledNodes(), true /* bothWays */)
 			w.after(faultTime, w.network.heal)
 		}
 	})

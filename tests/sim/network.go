@@ -101,7 +101,7 @@ func (n *network) rejoin(x endpoint, others []endpoint) {
 }
 
 // ring connects each node only to its neighbours, so that each sees a different
-// majority. With three nodes, all are neighbours, so one pair is disconnected.
+// majority. A ring of three nodes would cut nothing, so three nodes form a chain instead.
 func (n *network) ring(nodes []endpoint, neighbourDistance int) {
 	if len(nodes) == 3 {
 		n.chain(nodes)
@@ -111,7 +111,7 @@ func (n *network) ring(nodes []endpoint, neighbourDistance int) {
 		for j, y := range nodes {
 			distance := min((i-j+len(nodes))%len(nodes), (j-i+len(nodes))%len(nodes))
 			if distance > neighbourDistance {
-				n.cut(x, y, true)
+				n.cut(x, y, true /* bothWays */)
 			}
 		}
 	}
@@ -122,7 +122,7 @@ func (n *network) chain(nodes []endpoint) {
 	for i, x := range nodes {
 		for j, y := range nodes {
 			if i-j > 1 || j-i > 1 {
-				n.cut(x, y, true)
+				n.cut(x, y, true /* bothWays */)
 			}
 		}
 	}
@@ -150,7 +150,7 @@ func (w *world) swizzle() {
 		w.after(delay, func() {
 			if w.phase == phaseFaulty {
 				w.note("clog", int(x), 0, 0, nil)
-				w.network.split([]endpoint{x}, nodes, true)
+				w.network.split([]endpoint{x}, nodes, true /* bothWays */)
 			}
 		})
 		delay += w.upTo(300 * time.Millisecond)

@@ -223,7 +223,7 @@ func (n *node) openHost() {
 	n.kv.Attach(measuredHost{host, n})
 	for _, record := range host.Recorded() {
 		if !record.Lost {
-			n.startReplica(record.ID, record.First, 0)
+			n.startReplica(record.ID, record.First, 0 /* preferred */)
 		}
 	}
 	w.raft.reopened(n)
@@ -451,7 +451,7 @@ const (
 	handOverTimeout = 5 * time.Second
 )
 
-// handOver transfers the node's leaderships and then closes it, as SIGTERM does.
+// handOver transfers the node's leaderships and then closes it, as SIGTERM does. The node restarts after a while.
 func (n *node) handOver(deadline time.Duration) {
 	if n.host != nil {
 		stillLed, err := n.host.DrainOnce()
@@ -473,7 +473,7 @@ func (n *node) handOver(deadline time.Duration) {
 	n.scheduleRestart()
 }
 
-// close ends the process after everything has been written to its disks.
+// close ends the process gracefully. It first syncs all writes, unless the disk is failing.
 func (n *node) close() {
 	if n.diskErr == nil {
 		n.log.SyncAll()

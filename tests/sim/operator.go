@@ -66,7 +66,7 @@ func (w *world) drawCommand(leader *node) shardctrler.Command {
 		for _, n := range state.Nodes {
 			observed.Nodes = append(observed.Nodes, shardctrler.ObservedNode{ID: n.ID, Alive: leader.Alive(n.ID)})
 		}
-		if command, err := shardctrler.Join(state, observed, 1, 0); err == nil && len(state.Groups) < maxGroups {
+		if command, err := shardctrler.Join(state, observed, 1 /* groups */, 0 /* config */); err == nil && len(state.Groups) < maxGroups {
 			return command
 		}
 	case roll < 88:

@@ -58,7 +58,8 @@ type profile struct {
 	compareEvery time.Duration
 
 	// drift is the largest error of a clock's rate, in thousandths.
-	drift  int
+	drift int
+	// leases lets the leaders of data groups serve reads from their lease.
 	leases bool
 
 	// smallPages makes shards move item by item, and splits most commands into
@@ -178,7 +179,7 @@ func (p *profile) shortLeaderships() {
 	p.faults = [faultKinds]int{faultCrash: 1, faultIsolate: 1, faultHeal: 2, faultTransfer: 1}
 }
 
-// beQuiet disables all faults except clock faults.
+// beQuiet disables all faults except the jumps of all clocks together, which clockProfile controls.
 func (p *profile) beQuiet() {
 	p.quiet = true
 	p.dropRate = 0
@@ -241,7 +242,7 @@ func (p profile) shardLimits() shardkv.Limits {
 	return l
 }
 
-// timing makes housekeeping frequent enough to happen within a run.
+// timing makes flushes and log trims frequent enough to happen within a run.
 func (p profile) timing() multiraft.Timing {
 	if p.eagerTrims {
 		return multiraft.Timing{FlushAfter: tickEvery, TrimEvery: tickEvery}

@@ -23,8 +23,8 @@ func (g *growth) status() *flotillav1.ClusterStatus {
 	return shardctrler.StatusOf(g.state().Map(), reports)
 }
 
-// drawPromise picks nodes that "status" or "can-stop" says may be stopped, and names the source of that promise. The
-// name is empty if neither makes a promise.
+// drawPromise picks nodes that are safe to stop according to the command "status" or "can-stop". The result promise
+// names the command that said so. It is empty if neither allows any node to stop.
 func (g *growth) drawPromise(status *flotillav1.ClusterStatus) (promise string, victims []*node) {
 	candidates := slices.DeleteFunc(g.upNodes(), func(n *node) bool { return n.host == nil })
 	g.rng.Shuffle(len(candidates), func(i, j int) { candidates[i], candidates[j] = candidates[j], candidates[i] })
@@ -81,7 +81,7 @@ func (g *growth) unservedGroups(groups []*flotillav1.GroupStatus) []*flotillav1.
 func TestNodesDeclaredSafeToStopCanBeStopped(t *testing.T) { tryPromises(t, *firstFlag) }
 
 func tryPromises(t *testing.T, seed uint64) {
-	g := newGrowth(t, seed, 8)
+	g := newGrowth(t, seed, 8 /* shards */)
 	promiseCounts := make(map[string]int)
 	for round := range 24 {
 		switch {

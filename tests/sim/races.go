@@ -103,6 +103,7 @@ func (w *world) onlyRaces() {
 	w.rollout = rollout{release: newRelease, level: newRelease}
 	w.txns = txnProfile{accounts: 2}
 	w.races = raceProfile{keys: pick(1, 1, 2), stallPercent: pick(0, 10, 30)}
+	// The weights are in the order of raceKind, so pushes are the most frequent.
 	w.races.weights = [raceKinds]int{6, pick(0, 2), pick(0, 2), pick(0, 2), pick(0, 2), pick(0, 1)}
 }
 

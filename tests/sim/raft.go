@@ -96,8 +96,8 @@ type logView struct {
 
 func (v *logView) last() raft.Index { return v.base + raft.Index(len(v.chains)) }
 
-// chainAt returns the chain at i. It returns false if i is not in the log, or if
-// the chain before the log's start is unknown.
+// chainAt returns the chain at i. It returns false if i is neither v.base nor in the log, or if
+// the chain at v.base is unknown.
 func (v *logView) chainAt(i raft.Index) (uint64, bool) {
 	switch {
 	case !v.baseKnown:
