@@ -13,10 +13,10 @@ type Standby struct {
 	Source string
 	// CoveredUntil is the time up to which the latest fully applied archive record covers the source's changes.
 	CoveredUntil int64
-	// ClearedRound is the latest round (Load.Round) in which a shard was cleared to be loaded anew. It is 0 once the
+	// ClearedRound is the latest round (Load.Round) in which a shard was cleared to be loaded again. It is 0 once the
 	// shard is complete again.
 	ClearedRound uint64
-	// Finishing is true if a take-over has asked the following process to finish without the archive.
+	// Finishing is true if a take-over has asked the process that follows the archive to finish without that archive.
 	Finishing bool
 }
 

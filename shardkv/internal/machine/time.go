@@ -53,7 +53,7 @@ func refuseTimeAhead() *Answer {
 	return Refuse(CodeBusy, "the clocks of the group were ahead, and it still removes keys that expired then")
 }
 
-// roundUpToStep rounds a time up to expiryStep.
+// roundUpToStep rounds a time up to a multiple of expiryStep.
 func roundUpToStep(time int64) int64 {
 	if rest := time % expiryStep; rest != 0 && time < math.MaxInt64-expiryStep {
 		return time + expiryStep - rest
@@ -61,8 +61,8 @@ func roundUpToStep(time int64) int64 {
 	return time
 }
 
-// wouldExpireEarly reports whether an operation sets an expiry between the real clock and the group's time, which is
-// ahead of it. Such a key would expire too early.
+// wouldExpireEarly reports whether an operation sets an expiry that the group's time has reached, but the real clock
+// has not. That happens while the group's time is ahead. Such a key would expire too early.
 func (m *Machine) wouldExpireEarly(branches ...[]Op) bool {
 	for _, ops := range branches {
 		for i := range ops {

@@ -126,8 +126,8 @@ func (m *Machine) raiseMoment(moment int64) {
 	}
 }
 
-// beginStep checks whether the group can apply a new step. If not, it returns a refusal, or the recorded answer of an
-// earlier attempt.
+// beginStep checks whether the group can apply a new step. If so, the answer that it returns is nil. Otherwise the
+// answer is a refusal, or the recorded answer of an earlier attempt.
 func (m *Machine) beginStep(b *statestore.Batch, step TxnNumber, lowest uint64, parts []TxnPart, programs []ProgramAnswer) (partsRun, *Answer, error) {
 	p := partsRun{m: m, b: b, parts: parts}
 	answerShard, refusal := m.servedShard(step.Shard)
@@ -183,8 +183,8 @@ func validateParts(step TxnNumber, parts []TxnPart, programs []ProgramAnswer) st
 	return ""
 }
 
-// intentBytesMax returns the limit on the stored size of all intents. From level 3 on, it fits a command of the maximum
-// size and leaves room for other transactions.
+// intentBytesMax returns the limit on the stored size of all intents. From level 3 on, the limit has room for a command
+// of the maximum size, and for other transactions besides.
 func (m *Machine) intentBytesMax() int {
 	if m.state.Level < protocol.Level3 {
 		return intentBytesMax

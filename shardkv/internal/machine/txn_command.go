@@ -77,8 +77,8 @@ type Decide struct {
 	Participants []TxnNumber
 	// Parts is sorted by shard.
 	Parts []TxnPart
-	// Programs are answers to record if all compares hold. If one of their numbers was answered before,
-	// that counts as a compare that does not hold.
+	// Programs are the answers of Redis programs, to be recorded if all compares hold. If one of their sequence numbers
+	// already has an answer, the transaction is decided as if a compare had failed.
 	Programs []ProgramAnswer
 }
 

@@ -79,7 +79,7 @@ func (m *Machine) storeIntent(b *statestore.Batch, intent *Intent, encodedParts 
 	intent.encodeHead(e)
 	b.SetJoined(intent.Number.key(kindIntent), e.b, encodedParts)
 	intent.size = len(e.b) + len(encodedParts)
-	m.trackIntent(intent, false)
+	m.trackIntent(intent, false /* restored */)
 	for i := range intent.Parts {
 		sh := m.shards[intent.Parts[i].Shard]
 		intent.Parts[i].EachKey(func(key []byte) { b.Set(m.lockKey(sh, key), nil) })
@@ -88,6 +88,7 @@ func (m *Machine) storeIntent(b *statestore.Batch, intent *Intent, encodedParts 
 }
 
 // trackIntent adds an intent and its locks to the in-memory state. restored is true if it was loaded from the store.
+// Its keys may then have lost their entries in the expiry index, so they are marked for unlockPart to store those again.
 func (m *Machine) trackIntent(intent *Intent, restored bool) {
 	m.txns.intents[intent.Number] = intent
 	m.txns.intentBytes += intent.size

@@ -165,7 +165,7 @@ func (m *Machine) restoreTxns(view *statestore.View) error {
 				return fmt.Errorf("%w: a transaction has locked keys of shard %d, which the group does not serve", errMalformed, intent.Parts[i].Shard)
 			}
 		}
-		m.trackIntent(intent, true)
+		m.trackIntent(intent, true /* restored */)
 		if sh := m.shards[n.Shard]; sh != nil && intent.hasPartIn(n.Shard) {
 			sh.sessions.open(n.ID).pins++
 		}
@@ -189,7 +189,7 @@ func (m *Machine) takeTxnChanges() TxnChanges {
 	return changes
 }
 
-// allTxns returns all transactions after a restore.
+// allTxns returns all intents, and the decisions of the served shards. They are reported after the state was reloaded.
 func (m *Machine) allTxns() TxnChanges {
 	changes := TxnChanges{Reloaded: true, Prepared: sortedIntents(m.txns.intents)}
 	for _, decision := range sortedDecisions(m.txns.decisions) {

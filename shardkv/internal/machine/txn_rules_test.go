@@ -41,7 +41,7 @@ func TestTheHomeRemembersWhatItDecided(t *testing.T) {
 	r.applyOne(t, epoch, &Forget{Homes: []TxnNumber{home}})
 	r.restart(t)
 	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
-	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, get("a"))), CodeOK) // This write acknowledges the answer.
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2 /* seq */, 2 /* lowest */, get("a"))), CodeOK) // This write acknowledges the answer.
 	// Only a delayed request can see this verdict, because all participants have already resolved.
 	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictAborted)
 }
@@ -68,7 +68,7 @@ func TestAnAbortedNumberStaysClosed(t *testing.T) {
 		wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictAborted)
 	}
 	r.applyOne(t, epoch, &Forget{Homes: []TxnNumber{home}})
-	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 4, 1, put("b", "1"))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 4 /* seq */, 1 /* lowest */, put("b", "1"))), CodeOK)
 	r.restart(t)
 	wantVerdict(t, r.applyOne(t, epoch, newDecide(3, part(0, put("a", "1")))), VerdictAborted)
 	r.wantValue(t, 0, "a", "")

@@ -59,8 +59,8 @@ func TestPrepareReportsHowLargeItsResultsCanBe(t *testing.T) {
 	r.applyOne(t, epoch, plain(1, put("b", strings.Repeat("b", 300))))
 	getdel, resultOverhead := Op{Kind: OpDelete, Key: []byte("a"), ReturnPrevious: true}, uint64(r.machine.resultOverheadBytes())
 	for seq, c := range []struct {
-		want  uint64
-		parts []TxnPart
+		wantBytes uint64
+		parts     []TxnPart
 	}{
 		{0, []TxnPart{part(0, put("a", "1"))}},
 		{resultOverhead + resultOverhead, []TxnPart{part(0, put("a", "1"), del("c"))}},
@@ -70,8 +70,8 @@ func TestPrepareReportsHowLargeItsResultsCanBe(t *testing.T) {
 	} {
 		prepare := newPrepare(uint64(seq+1), stepNumber(9, uint64(seq+1)), c.parts...)
 		for range 2 {
-			if a := r.applyOne(t, epoch, prepare); a.Refused != CodeOK || a.ResultBytes != c.want {
-				t.Errorf("case %d: Prepare got %s with %d bytes, want %d", seq, show(a), a.ResultBytes, c.want)
+			if a := r.applyOne(t, epoch, prepare); a.Refused != CodeOK || a.ResultBytes != c.wantBytes {
+				t.Errorf("case %d: Prepare got %s with %d bytes, want %d", seq, show(a), a.ResultBytes, c.wantBytes)
 			}
 			r.restart(t)
 		}

@@ -44,7 +44,7 @@ type shardView struct {
 	// key is the buffer that storeKey reuses.
 	key []byte
 
-	// room, if not nil, decides whether there is memory for a large string before it is read.
+	// memoryLimiter decides whether there is memory for a large string before it is read. It may be nil.
 	memoryLimiter MemoryLimiter
 	// resultBytes is the size of the query's results so far.
 	resultBytes int
@@ -75,8 +75,8 @@ func (v *shardView) decode(b []byte, ok bool, err error) (Record, bool, error) {
 	return r, r.liveAt(v.time), nil
 }
 
-// Limits of one page of a scan. The page ends at the first limit that is reached. It has at
-// least one key if there is one within pageReadBytesMax.
+// Limits of one page of a scan. The page ends at the first limit that is reached. It has at least one key, unless the
+// span has none, or the scan reads pageReadBytesMax of expired values first.
 const (
 	scanKeysDefault = 1_000
 	scanKeysMax     = 10_000
@@ -90,7 +90,7 @@ const (
 	pageReadBytesMax = 32 << 20
 )
 
-// bounds is the range in which the keys of a span are stored.
+// bounds returns the range of store keys in which the keys of a span are stored.
 func (v *shardView) bounds(s Span) (lo, hi []byte) {
 	space := appendSpace(nil, kindValue, v.shard, v.inc)
 	lo, hi = space, successor(space)

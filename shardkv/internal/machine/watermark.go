@@ -21,7 +21,7 @@ type CompactSession struct {
 func (*CompactSession) isCommand() {}
 
 const (
-	// compactedAnswersMax limits the answers that one CompactSession deletes. The remaining shards keep the session
+	// compactedAnswersMax is the number of answers after which one CompactSession stops. The other shards keep the session
 	// until the next such command. The limit cannot count used slots instead, because a restarted replica may know of
 	// fewer slots than the others.
 	compactedAnswersMax = 4096
@@ -89,7 +89,7 @@ func (m *Machine) compactSession(b *statestore.Batch, sh *Shard, id SessionID) e
 	return err
 }
 
-// dropRemoved keeps removed sessions from piling up in the heap.
+// dropRemoved rebuilds the heap t.ends if most of its elements belong to sessions that were removed.
 func (t *sessions) dropRemoved() {
 	if len(t.ends) <= 2*len(t.byID)+4 {
 		return

@@ -75,9 +75,9 @@ func TestAWatermarkDoesNotReviveASession(t *testing.T) {
 	wantCode(t, b.applyOne(t, laterTime, write), CodeSessionExpired)
 }
 
-// TestAVerdictOfAFoldedSessionFromTheFuture checks that a group with many sessions still closes the numbers of a
+// TestAVerdictOfACompactedSessionFromTheFuture checks that a group with many sessions still closes the numbers of a
 // compacted session that was born in the future, although it refuses such sessions otherwise.
-func TestAVerdictOfAFoldedSessionFromTheFuture(t *testing.T) {
+func TestAVerdictOfACompactedSessionFromTheFuture(t *testing.T) {
 	r, id := newRigWithShards(t, 0, 1), SessionID{Client: 1, Birth: epoch + 2*birthAheadMaxAtLevel1.Milliseconds()}
 	r.applyOne(t, epoch, &CompactSession{id, r.incrEach(t, epoch, id, 0, 1)})
 	r.incrEach(t, epoch, SessionID{Client: 2, Birth: epoch}, 0, 1)
@@ -90,9 +90,9 @@ func TestAVerdictOfAFoldedSessionFromTheFuture(t *testing.T) {
 	}
 }
 
-// TestReplicasFoldTheSameShards checks that replicas compact the same shards if a CompactSession is too large for one
-// entry. A restarted replica does not know which slots were used and deleted, so that must not matter.
-func TestReplicasFoldTheSameShards(t *testing.T) {
+// TestReplicasCompactTheSameShards checks that replicas compact the same shards if a CompactSession is too large for
+// one entry. A restarted replica does not know which slots were used and deleted, so that must not matter.
+func TestReplicasCompactTheSameShards(t *testing.T) {
 	shards, id := make([]shardmap.ShardID, compactedAnswersMax/pointDeletesMax+10), SessionID{Client: 1, Birth: epoch}
 	for i := range shards {
 		shards[i] = shardmap.ShardID(i)
@@ -102,6 +102,7 @@ func TestReplicasFoldTheSameShards(t *testing.T) {
 		r := newRigWithShards(t, shards...)
 		watermark := r.incrEach(t, epoch, id, shards...)
 		for _, sh := range r.machine.sortedShards {
+			// Replica 0 knows of one slot, like a restarted one. Replica 1 remembers many.
 			sh.sessions.get(id).slotCount = max(1, i*pointDeletesMax)
 		}
 		r.applyOne(t, epoch, &CompactSession{id, watermark})
@@ -127,6 +128,7 @@ func TestTheOldestWatermarksMakeRoom(t *testing.T) {
 	if m := r.machine; len(m.watermarks) != 2 || m.sessionTotals.sessions != 2 {
 		t.Errorf("the session totals are %+v and the watermarks %v, want 2 sessions and 2 watermarks", m.sessionTotals, m.watermarks)
 	}
+	// Client 1 has lost its watermark, client 2 still has one, and client 3 was never compacted.
 	for i, want := range []Code{CodeSessionExpired, CodeInvalid, CodeOK} {
 		id := SessionID{Client: uint64(i + 1), Birth: epoch + int64(i)}
 		if a := r.applyOne(t, laterTime, numbered(0, id, 2, 2, incr("k", 1))); a.Refused != want || a.Replayed != (want == CodeOK) {
@@ -135,7 +137,7 @@ func TestTheOldestWatermarksMakeRoom(t *testing.T) {
 	}
 }
 
-func TestFoldingNeedsItsLevel(t *testing.T) {
+func TestSessionCompactionNeedsLevel4(t *testing.T) {
 	r, id := newRig(t), SessionID{Client: 1, Birth: epoch}
 	r.assignShards(t, epoch, 2)
 	r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level3})
@@ -205,10 +207,10 @@ func (w *compactionWorld) step() {
 	case choice < 11 && len(c.pending) > 0:
 		// The client receives an answer.
 		i := w.IntN(len(c.pending))
-		w.deliver(c.pending[i], true)
+		w.deliver(c.pending[i], true /* answerArrives */)
 		c.pending = slices.Delete(c.pending, i, i+1)
 	case choice < 14 && len(w.sentWrites) > 0:
-		w.deliver(w.sentWrites[max(0, len(w.sentWrites)-1-w.IntN(20))], false)
+		w.deliver(w.sentWrites[max(0, len(w.sentWrites)-1-w.IntN(20))], false /* answerArrives */)
 	case choice < 17:
 		watermark := c.lastSeq + 1
 		if len(c.pending) > 0 {
@@ -260,11 +262,11 @@ func (w *compactionWorld) deliver(write *compactionWrite, answerArrives bool) {
 	}
 	isPending := slices.Contains(write.client.pending, write)
 	switch {
-	// The client waits, but the write was refused or has no result.
+	// Wrong: the client waits, but the write was refused or has no result.
 	case isPending && a.Refused != CodeOK, answerArrives && len(a.Results) != 1:
-	// A duplicate of a finished write must not be applied.
+	// Wrong: a duplicate of a finished write was applied.
 	case !isPending && a.Refused == CodeOK && !a.Replayed:
-	// The key must have been incremented exactly once.
+	// Wrong: the key was not incremented exactly once.
 	case len(a.Results) == 1 && a.Results[0].Number != 1:
 	default:
 		return
