@@ -14,9 +14,11 @@ import (
 // on a busy machine.
 const HandOffWait = 10 * time.Millisecond
 
-// HandOffs proposes each hand-off, the entry with which a group stops serving a shard, right after the next requests
-// for that shard. The responses to these requests can then redirect their clients, which shortens the time in which
-// the clients wait for the new group.
+// HandOffs times the hand-offs of a node. A hand-off is the entry with which a group stops serving a shard.
+//
+// Each hand-off waits for the next client requests to its shard, and is proposed right behind them. These requests
+// still succeed, because they precede it in the log. Their responses can already name the new group, so the clients
+// send their next requests there without being refused first.
 type HandOffs struct {
 	waitingCount atomic.Int64
 	// proposeFuncs maps a requestShard to the func() that proposes its hand-off.

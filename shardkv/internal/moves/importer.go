@@ -35,7 +35,7 @@ const (
 	handingOff
 	// dropping deletes the import, because the source has ended the move.
 	dropping
-	// refusing rejects a handed-off shard for which the source cannot supply a confirmed copy.
+	// refusing rejects a handed-off shard, because no majority of the source has confirmed its leader's copy.
 	refusing
 
 	// In the remaining phases the target already serves the shard.
@@ -80,7 +80,8 @@ type Importer struct {
 	// sharedPace limits all imports of the node together. It replaces ownPace if it is not nil and has a rate.
 	sharedPace *pace
 
-	// firstPageAt is when the first page arrived, or zero before that.
+	// firstPageAt is when the first page arrived, or zero before that. The cooldown is computed from it. It is moved
+	// forward by the time that the source spends comparing its replicas, so that this time does not count.
 	firstPageAt time.Time
 	// sourceLevel is the source's feature level when it sent its last page. Nothing from the source
 	// is committed before the target has that level.
@@ -316,7 +317,7 @@ func (v *Importer) onPageResponse(now time.Time, q *flotillav1.PullRequest, r *f
 		// The source has lost the copy that it handed off, so there is nothing to compare with.
 		v.phase = comparisonDone
 	case r.GetEnded() && !isServed:
-		// Only Ended is final. Other refusals may just mean that the wrong replica was asked.
+		// Only a refusal with Ended set is final. Other refusals may just mean that the wrong replica was asked.
 		v.phase = dropping
 	case !ok:
 		v.noteRefusal(now, q, r)

@@ -36,7 +36,8 @@ func TestAHandOffIsAskedForOnlyAfterASuccess(t *testing.T) {
 	}
 }
 
-// TestTheReadBackGoesOnWhereItWas checks that a new leader continues the comparison.
+// TestTheReadBackGoesOnWhereItWas checks that a new leader continues to compare the served copy with the source's,
+// from the position that the old leader has committed.
 func TestTheReadBackGoesOnWhereItWas(t *testing.T) {
 	target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, Unverified: true}}}
 	var importer Importer
@@ -135,7 +136,7 @@ func TestCopiesAreThrottled(t *testing.T) {
 			importer.OnResponse(now, action.Request, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), To: position})
 		case action.Entries != nil:
 			target.Import.ChunkPosition = action.Entries[0].To
-			importer.OnApplied(now, true)
+			importer.OnApplied(now, true /* ok */)
 		default:
 			if action.Delay <= 0 {
 				t.Fatal("the importer has no action and no time to wait")
@@ -167,6 +168,7 @@ func TestAGroupRestsBetweenMoves(t *testing.T) {
 		m.RetainOnly(nil, now)
 		return waited
 	}
+	// The moves run one after another. Each waits for the cooldown that the duration of the previous one has caused.
 	for i, c := range []struct{ duration, wantWait time.Duration }{
 		{cooldownThreshold, 0},
 		{cooldownThreshold + 30*time.Millisecond, 0},

@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	// rechecksMax is how often both groups compare their replicas before a difference between their leaders is final.
+	// rechecksMax is how many times both groups compare their replicas before a difference between their leaders is final.
 	rechecksMax = 2
 	// failedComparisonsMax is how many comparisons in a row may fail to reach a majority before the move is reported as
-	// held up. They take several seconds, which is enough time to replace a leader that differs.
+	// held up. Together they take several seconds, which is enough time to replace a leader that differs.
 	failedComparisonsMax = 12
 	// stuckRetryInterval is the pause between comparisons while a move is held up.
 	stuckRetryInterval = 5 * time.Second
@@ -30,7 +30,8 @@ type mismatchState struct {
 	isForced bool
 }
 
-// askToDelete asks the source to delete its copy, provided that it has the digest of the activated copy.
+// askToDelete asks the source to delete its copy. The request carries the digest of the activated copy, if known, so
+// that the source can check that its own copy is the same.
 func (v *Importer) askToDelete(target Target) Action {
 	action := v.ask(target, flotillav1.PullRequest_WANT_DELETE, nil)
 	action.Request.Forced = v.mismatch.isForced

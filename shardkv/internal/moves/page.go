@@ -64,7 +64,7 @@ func DigestOf(h *flotillav1.HandedOff) machine.CopyDigest {
 	return machine.CopyDigest{Keys: wireform.DecodeSum(h.GetKeys()), Answers: wireform.DecodeSum(h.GetAnswers())}
 }
 
-// PageBytes is the size of the keys and values in a page.
+// PageBytes returns the size of the keys and values in a page.
 func PageBytes(r *flotillav1.PullResponse) (sum int) {
 	for _, item := range r.GetItems() {
 		sum += len(item.GetName()) + len(item.GetStored())

@@ -15,8 +15,8 @@ import (
 // after a group or the config group has permanently lost its majority and was recovered from an earlier state. The side
 // with the higher generation then wins.
 
-// settledMax limits the shards that the group reconciles on one instruction (a Settle order) of the config group. It
-// must be repeated for the remaining ones.
+// settledMax limits the shards that the group reconciles on one instruction (a Settle order) of the config group. The
+// instruction must be repeated for the remaining shards.
 const settledMax = 256
 
 // Holdings lists the shards that a group has a record of, with the state of each.
@@ -31,7 +31,7 @@ type Holdings struct {
 type holding struct {
 	shard shardmap.ShardID
 	machine.ShardRecord
-	// sourceGeneration is set if the shard is importing.
+	// sourceGeneration is the shard's generation in the source group. It is set only if the shard is being imported.
 	sourceGeneration uint64
 }
 
@@ -99,7 +99,7 @@ func (hs *Holdings) AdoptTable(group raft.GroupID, orderID machine.MigrationID, 
 	for _, h := range hs.shards {
 		hasCopy[h.shard] = h.State != machine.ShardAbsent
 		owner, generation := tableRow(h.shard)
-		// If the table does not know the move, the target will finish it by itself.
+		// The config group may have lost its record of the move in a recovery. The target then finishes the move by itself.
 		isMoveUnknown := uint64(h.Migration) > order.GetLostAfter() && uint64(h.Migration) <= order.GetLostThrough()
 		canMoveFinish := isMoveUnknown && (h.State == machine.ShardImporting || h.State == machine.ShardHandedOff && !slices.Contains(order.GetAnew(), uint64(h.shard)))
 		if owner != 0 && hasCopy[h.shard] && !canMoveFinish && h.servedGeneration() < generation && len(entries) < settledMax {

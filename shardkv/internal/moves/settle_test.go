@@ -20,10 +20,11 @@ func TestWhichOldCopiesAreSettled(t *testing.T) {
 		{shard: 4, ShardRecord: machine.ShardRecord{State: machine.ShardImporting, Migration: 50}, sourceGeneration: 3},
 		{shard: 5, ShardRecord: machine.ShardRecord{State: machine.ShardOwned, Generation: 3}},
 	}}
+	// Groups and Generations are the shard table, indexed by shard. The config group has lost the moves 11 to 90.
 	order := &flotillav1.Settle{LostAfter: 10, LostThrough: 90, Anew: []uint64{6, 0, 99, 1 << 63},
 		Groups: []uint64{2, 2, 2, 2, 2, 0, uint64(ownGroup)}, Generations: []uint64{3, 4, 4, 4, 5, 9, 2}}
 	var settledShards []uint64
-	for _, c := range holdings.AdoptTable(ownGroup, 100, order) {
+	for _, c := range holdings.AdoptTable(ownGroup, 100 /* orderID */, order) {
 		settledShards = append(settledShards, uint64(c.(*machine.MoveEntry).Shard))
 	}
 	if len(settledShards) != 3 || settledShards[0] != 1 || settledShards[1] != 3 || settledShards[2] != 6 {

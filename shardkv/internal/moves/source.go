@@ -23,7 +23,7 @@ type Source struct {
 	*statestore.View
 	// Export is nil if the shard is not being exported.
 	Export *machine.ExportStatus
-	// TimeSinceHandOff is the time since HandOff.
+	// TimeSinceHandOff is sent to the target, which computes from it how long no group has served the shard.
 	TimeSinceHandOff time.Duration
 }
 
