@@ -20,7 +20,8 @@ import (
 // permitted are marked as skipped. The client resends skipped commands individually, and gets the actual error then.
 type Frame struct {
 	Kind frame.Kind
-	// Commands holds the encoded commands. It is a copy, except that it may alias the request if Write is set.
+	// Commands holds the encoded commands. If Write is set, they may share memory with the request. Otherwise they are
+	// a copy.
 	Commands []byte
 	// Write is the log command for a frame of write operations, and nil for other frames.
 	Write *machine.Frame
@@ -197,7 +198,8 @@ func MoveResultToFrame(r *flotillav1.Response) {
 	}
 }
 
-// NarrowToCommand narrows the outcome of a frame to one of its commands. The parameter command is its 1-based position.
+// NarrowToCommand rewrites the response to an outcome query for a frame, so that it describes only one of the frame's
+// commands. The parameter command is the 1-based position of that command.
 func NarrowToCommand(r *flotillav1.Response, command int) {
 	if r.Outcome != flotillav1.OutcomeState_APPLIED || len(r.Results) != 1 {
 		return

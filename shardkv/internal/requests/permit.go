@@ -119,7 +119,7 @@ func permitOp(u *access.User, op *flotillav1.Op) *access.Refusal {
 }
 
 // databaseOfRange returns the database of a range, and the prefix of its keys there. It returns false if the range may
-// have names of several databases.
+// include keys of several databases, or internal records.
 func databaseOfRange(start, storedPrefix []byte) (db int, prefix []byte, ok bool) {
 	db, prefix = keyname.Split(storedPrefix)
 	if keyname.IsHidden(storedPrefix) || db == 0 && keyname.IsReserved(start) {

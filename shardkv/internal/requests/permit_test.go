@@ -25,8 +25,10 @@ func userWith(t *testing.T, rules ...string) *access.User {
 }
 
 // checkRules checks that a message is permitted with the given ACL rules, and refused if any one of them is weakened.
-// Empty rules mean that only unrestricted users may send the message. In the argument text, DB1 stands for the prefix
-// of database 1, and RESERVED for the prefix of reserved names. In the argument rules, %ANY stands for either %R or %W.
+// If rules is empty, only unrestricted users may send the message. In rules, %ANY stands for either %R or %W.
+//
+// The parameter text is the message in the protobuf text format, and is decoded into m. In it, DB1 stands for the
+// prefix of database 1, and RESERVED for the prefix of reserved names.
 func checkRules(t *testing.T, text, rules string, m proto.Message, permit func(*access.User) *access.Refusal) {
 	t.Helper()
 	if err := prototext.Unmarshal([]byte(strings.NewReplacer("DB1", reservedText+`d\x01`, "RESERVED", reservedText).Replace(text)), m); err != nil {

@@ -16,8 +16,8 @@ import (
 // hasRedisCommands reports whether a request has Redis commands.
 func hasRedisCommands(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.Ops[0].GetRun() != nil }
 
-// decodeProgram validates a request with Redis commands. It copies the arguments, because a queued program outlives its
-// message.
+// decodeProgram validates a request with Redis commands. It copies all arguments but the sources of scripts, because a
+// queued program outlives its message.
 func decodeProgram(q *flotillav1.Request, r Request, shardCount int) (Request, error) {
 	p := &batches.Program{Shard: r.Shard, Spread: q.Spread}
 	p.IsReadOnly = true
@@ -67,7 +67,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shardCount int) (Request, e
 				return Request{}, fmt.Errorf("argument %d of a command is not there", position)
 			}
 		}
-		otherKeys, otherBytes := cloneArgs(run.GetOthers(), -1)
+		otherKeys, otherBytes := cloneArgs(run.GetOthers(), -1 /* borrowedIndex */)
 		size += otherBytes
 		if run.GetDatabase() >= keyname.DatabaseCount {
 			return Request{}, fmt.Errorf("there is no database %d", run.GetDatabase())
@@ -136,7 +136,7 @@ func decodeOnce(o *flotillav1.Once) (*batches.Once, error) {
 	case !keyname.CanHavePages(o.Key):
 		return nil, errors.New("the name of the first key is too long for ONCE")
 	}
-	clones, _ := cloneArgs([][]byte{o.Key, o.Id, o.Digest}, -1)
+	clones, _ := cloneArgs([][]byte{o.Key, o.Id, o.Digest}, -1 /* borrowedIndex */)
 	return &batches.Once{Key: clones[0], ID: clones[1], Digest: clones[2], KeepMs: o.KeepMs, IsBlocking: o.Waits, KeepsErrors: o.KeepsErrors}, nil
 }
 

@@ -96,7 +96,7 @@ func Decode(q *flotillav1.Request, shardCount int, u *access.User) (Request, err
 	return r, nil
 }
 
-// namesSession reports whether the client expects a retry of its write to be recognized.
+// namesSession reports whether s is filled in. If so, the client expects a retry of its write to be recognized.
 func namesSession(s *flotillav1.Session) bool {
 	return s.GetSeq() != 0 || s.GetBirthMs() > 0
 }
@@ -305,7 +305,8 @@ func (c *checker) put(w *flotillav1.Put) machine.Op {
 	}
 }
 
-// expiryTime converts an expiry time. 0 means none, so a time before 1970 becomes 1.
+// expiryTime converts an expiry time in Unix milliseconds. A negative time becomes 1, which is long past. It cannot
+// become 0, because that means no expiry.
 func (c *checker) expiryTime(ms int64) int64 {
 	if ms < 0 {
 		return 1

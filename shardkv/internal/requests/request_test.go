@@ -19,7 +19,7 @@ func TestAReadThatWaitsKeepsNothingOfItsMessage(t *testing.T) {
 		Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: key}}}},
 		Otherwise: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, End: end, Prefix: prefix}}}},
 	}
-	r, err := Decode(q, 1, nil)
+	r, err := Decode(q, 1 /* shardCount */, nil /* user */)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -88,7 +88,8 @@ func TestACommandRepeatsAScript(t *testing.T) {
 	}
 	source := "return redis.call('incr', KEYS[1])"
 	q := &flotillav1.Request{Ops: []*flotillav1.Op{eval("eval", source), eval("evalsha", batches.ScriptName([]byte(source))), eval("eval", "return 1")}}
-	r, err := Decode(q, 1, nil)
+	r, err := Decode(q, 1 /* shardCount */, nil /* user */)
+	// SameScriptAs is a 1-based position, and 0 means none.
 	if err != nil || r.Program.Commands[1].SameScriptAs != 1 || r.Program.Commands[2].SameScriptAs != 0 {
 		t.Fatalf("Decode returned %+v, %v; want only the second command to refer to the first one's script", r.Program, err)
 	}

@@ -8,6 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
+// TestASessionMayCountFromZero checks that a write with the sequence number 0 is recognized when it is retried, provided
+// that its session has a birth.
 func TestASessionMayCountFromZero(t *testing.T) {
 	for _, op := range []*flotillav1.Op{
 		{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}},
@@ -23,10 +25,10 @@ func TestASessionMayCountFromZero(t *testing.T) {
 			}
 			return r.Write.Session
 		}
-		if s := decodedSession(7, 0, 0); s.Seq != 0 {
+		if s := decodedSession(7 /* client */, 0 /* birth */, 0 /* seq */); s.Seq != 0 {
 			t.Errorf("%v without a creation time and a sequence number has the session %v, want none", op, s)
 		}
-		seqZeroSession := decodedSession(7, 1, 0)
+		seqZeroSession := decodedSession(7 /* client */, 1 /* birth */, 0 /* seq */)
 		if seqZeroSession.Seq == 0 || seqZeroSession != decodedSession(7, 1, 0) {
 			t.Errorf("%v with seq 0: a retry of %v is not recognized", op, seqZeroSession)
 		}

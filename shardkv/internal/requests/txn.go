@@ -31,7 +31,7 @@ type TxnStep struct {
 const graceMax = 30 * time.Second
 
 // PartRead is a step's read in one shard. If IsCheck is set, the read returns no values. It only reports whether the keys
-// may have changed since the time when the shard's write count had the value SinceWriteCount.
+// may have changed since the shard's write count was SinceWriteCount.
 type PartRead struct {
 	Shard           shardmap.ShardID
 	Query           machine.Query
@@ -41,7 +41,8 @@ type PartRead struct {
 	WriteCount uint64
 }
 
-// HoldsLocksElsewhere reports whether other groups keep keys locked until this step is decided.
+// HoldsLocksElsewhere reports whether other groups may keep keys locked while this step waits. That is the case for a
+// Prepare with parts, and for a Decide with participants.
 func (t *TxnStep) HoldsLocksElsewhere() bool {
 	switch c := t.Command.(type) {
 	case *machine.Prepare:
@@ -256,7 +257,7 @@ func (c *txnChecker) reads(encoded []*flotillav1.TxnPart) []PartRead {
 	return reads
 }
 
-// CloneReads copies what the step reads, because the read may outlive the message.
+// CloneReads replaces the queries in t.Reads by copies, because they may outlive the message. It returns t.Reads.
 func (t *TxnStep) CloneReads() []PartRead {
 	for i := range t.Reads {
 		t.Reads[i].Query = t.Reads[i].Query.Clone()
