@@ -23,7 +23,7 @@ type cursor struct {
 // cursorBytes is the size of a cursor.
 const cursorBytes = 16
 
-// This does not compile if a shard can have an ID that does not fit into a cursor.
+// This checks at compile time that every shard ID fits into cursor.shardID.
 const _ = uint16(shardmap.ShardsMax - 1)
 
 func (c *cursor) shard() shardmap.ShardID { return shardmap.ShardID(c.shardID) }

@@ -40,7 +40,7 @@ func (w *Watch) beginEmptyShards(ctx context.Context) (err error) {
 	}
 	// Scan at time 0, at which no key is expired, so that the scan never has to skip keys.
 	span := machine.Span{Prefix: w.selection.Prefix, KeysOnly: true, Limit: 1}
-	scan := machine.NewMultiShardScan(view, 0, span, new(machine.Result), 0, cursors[0].shard(), cursors[len(cursors)-1].shard())
+	scan := machine.NewMultiShardScan(view, 0 /* time */, span, new(machine.Result), 0, cursors[0].shard(), cursors[len(cursors)-1].shard())
 	defer func() { err = errors.Join(err, scan.Close()) }()
 	for i, history := range histories {
 		c := &cursors[i]

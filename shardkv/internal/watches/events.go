@@ -59,14 +59,14 @@ func (w *Watch) reportPiece(ctx context.Context) (hasMore bool, err error) {
 	if isAtEnd {
 		w.horizon.readTime = resolvedTime
 	} else if w.reader.BetweenCommits() && len(w.unserved) == 0 {
-		// This requires that all shards are served here, because a shard that has moved may have writes elsewhere.
+		// readTime may only advance if all shards are served here, because a shard that has moved may have writes elsewhere.
 		w.horizon.readTime = w.horizon.targetTime
 	}
 	w.reportChanged()
 	if len(w.unserved) > 0 && isAtEnd {
 		w.endMoved()
 	}
-	switch err := w.flush(false); {
+	switch err := w.flush(false /* evenIfEmpty */); {
 	case err != nil:
 		return false, err
 	case neededBytes > 0:
@@ -102,8 +102,8 @@ func (w *Watch) readPiece() (neededBytes int, isAtEnd bool, err error) {
 	return neededBytes, isAtEnd && hasReadAll, err
 }
 
-// beginOrEnd begins or ends the watch of a shard, depending on who serves it. A watch that starts with the keys begins
-// in beginWithKeys instead.
+// beginOrEnd begins or ends the watch of a shard, depending on who serves it and on what the history still has. A watch
+// that starts with an initial snapshot begins in beginWithKeys instead.
 func (w *Watch) beginOrEnd(c *cursor, history machine.ShardHistory) {
 	c.isServed = history.Served
 	switch {
@@ -127,7 +127,8 @@ func (w *Watch) beginOrEnd(c *cursor, history machine.ShardHistory) {
 	}
 }
 
-// endIfAbsent ends the watch of a shard that has not begun, unless the shard is served here or is about to be.
+// endIfAbsent ends a shard's watch if it has not begun and the shard is not served here. If the shard is being
+// imported, the watch may first wait for ImportWaitMax.
 func (w *Watch) endIfAbsent(c *cursor) {
 	ownership, isUnserved := w.unserved[c.shard()]
 	if isUnserved && c.phase < begun && (!ownership.Importing || w.source.Clock().Sub(w.createdAt) >= ImportWaitMax) {

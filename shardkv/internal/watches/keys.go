@@ -86,8 +86,8 @@ func (w *Watch) awaitPage(ctx context.Context, reserveLargest bool) error {
 
 var errNoRoom = errors.New("there is no memory for the first page of a shard")
 
-// reportKeys sends the shard's keys as of one version, and returns their size. The last page stays in the next message.
-// If the error is errNoRoom, nothing was sent.
+// reportKeys sends the shard's keys as of one version, and returns their size. It leaves the last page in the pending
+// message, for the caller to send. If the error is errNoRoom, nothing was sent.
 func (w *Watch) reportKeys(ctx context.Context, c *cursor) (sentBytes int, err error) {
 	id := c.shard()
 	view, history, err := w.viewAt(ctx, id)
@@ -124,7 +124,7 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (sentBytes int, err e
 		if err := w.flushInTime(); err != nil {
 			return err
 		}
-		return w.awaitPage(ctx, true)
+		return w.awaitPage(ctx, true /* reserveLargest */)
 	})
 	part.Kind = flotillav1.WatchPart_STATE_END
 	w.add(part)
@@ -140,7 +140,7 @@ func (w *Watch) flushInTime() error {
 		}
 	})
 	defer timer.Stop()
-	return w.flush(false)
+	return w.flush(false /* evenIfEmpty */)
 }
 
 // viewAt returns a view of the store and the shard's history, both at the same log index.

@@ -39,7 +39,7 @@ func NewWaker(history *machine.History) *Waker {
 		byPrefix:      make(map[string]*watchSet),
 		prefixLengths: make(map[int]int),
 	}
-	// A new watch reads earlier events without being woken.
+	// The waker can skip earlier events, because a new watch reads them without being woken.
 	k.reader.SkipToEnd()
 	return k
 }
@@ -88,6 +88,7 @@ func (k *Waker) Wake() (hasMore bool) {
 	defer k.mu.Unlock()
 	k.round++
 	wakeAll := false
+	// Read calls back when the shards must be looked at again. Only the call matters here, so any shard will do.
 	anyShard := func(yield func(shardmap.ShardID) bool) { yield(0) }
 	piece, isAtEnd := k.reader.Read(*buf, anyShard, func(shardmap.ShardID, machine.ShardHistory) { wakeAll = true })
 	for e, rest, ok := machine.CutEvent(piece); ok; e, rest, ok = machine.CutEvent(piece) {

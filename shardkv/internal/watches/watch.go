@@ -156,7 +156,7 @@ func (w *Watch) ReportProgress() error {
 		w.reportPosition(&w.cursors[i])
 	}
 	w.hasUnreported = false
-	return w.flush(true)
+	return w.flush(true /* evenIfEmpty */)
 }
 
 // flush sends the pending message. An empty message is sent only if evenIfEmpty is true, or to say that the
