@@ -102,7 +102,7 @@ func (c *Cluster) recordRestoredPages(shard shardmap.ShardID) error {
 	}
 	defer v.Close()
 	for _, key := range keys {
-		recordPage := func(name []byte) { c.tracker.recordChange(shard, name, false) }
+		recordPage := func(name []byte) { c.tracker.recordChange(shard, name, false /* isRange */) }
 		if err := machine.EachPageName(v.view, shard, v.incarnation, []byte(key), recordPage); err != nil {
 			return c.failure(err)
 		}
@@ -110,7 +110,7 @@ func (c *Cluster) recordRestoredPages(shard shardmap.ShardID) error {
 	return nil
 }
 
-// Thaws reports whether an entry of a group's log undoes a freeze, during which a cluster refuses all clients.
+// Thaws reports whether an entry of a group's log ends a freeze. A frozen cluster refuses all clients.
 func Thaws(e raft.Entry) bool {
 	if e.Kind != raft.EntryCommand {
 		return false

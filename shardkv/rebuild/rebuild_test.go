@@ -92,12 +92,12 @@ func keysAt(t *testing.T, cut int64, groups ...*groupLog) (map[string]string, er
 			t.Fatalf("applying the log of group %d returned %v, %v; want it to pass the cut", id, passedCut, err)
 		}
 	}
-	if err := c.Settle(2); err != nil {
+	if err := c.Settle(2 /* shardCount */); err != nil {
 		return nil, err
 	}
 	values := make(map[string]string)
 	for shard := range 2 {
-		err := c.Records(shardmap.ShardID(shard), 0, false, func(r Record) error {
+		err := c.Records(shardmap.ShardID(shard), 0 /* timeMs */, false /* visitPages */, func(r Record) error {
 			values[string(r.Name)] = string(r.Value)
 			return nil
 		})
@@ -210,7 +210,7 @@ func TestAGroupFromItsBeginningToItsEnd(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := c.Records(0, 0, false, func(r Record) error {
+		if err := c.Records(0 /* shard */, 0 /* timeMs */, false /* visitPages */, func(r Record) error {
 			if string(r.Value) != "new" {
 				t.Errorf("%s has the value %q, want the new group's value", r.Name, r.Value)
 			}
@@ -260,7 +260,7 @@ func TestWhatCannotBeRebuilt(t *testing.T) {
 // TestKeySum checks that a key's digest includes the pages of a large collection, as it does on a node.
 func TestKeySum(t *testing.T) {
 	set, page := put("a", "\x00\x00\x00\x00\x00\x00\x00\x07"), put(string(keyname.Page([]byte("a"), 7, 3)), "members")
-	set.Type, page.Type = 0x43, 0x20
+	set.Type, page.Type = 0x43, 0x20 // The stored types of a set that has pages, and of a page.
 	h := newGroupLog(0)
 	h.add(&machine.Write{Shard: 0, Ops: []machine.Op{page, set}})
 	c := New(statestore.OpenModel(statestore.NewModel(), nil), h.now, shardkv.Limits{})

@@ -26,14 +26,16 @@ func (r Record) Level() uint32 {
 // API) are raised. The default is 10,000,000,000. Call it before Records and KeySum.
 func (c *Cluster) RaiseRevisions(increment int64) { c.revisionIncrement = increment }
 
-// RaiseRevisionsAt is like RaiseRevisions, but counts from a base that grows with the time of the restore (unix ms). So a
-// second restore does not reuse the revisions of the first.
+// RaiseRevisionsAt is like RaiseRevisions, but also sets a minimum revision, which grows with the time of the restore
+// (unix ms). So a second restore does not reuse the revisions of the first.
 func (c *Cluster) RaiseRevisionsAt(restoreTimeMs, increment int64) {
 	c.revisionIncrement = increment
 	c.revisionMin = etcd.RestoreBase(restoreTimeMs) + increment
 }
 
-// Records visits the records of a shard in name order. It skips keys that have expired by the given time (unix ms).
+// Records visits the records of a shard in name order. It skips keys that have expired by timeMs (unix ms), or by the
+// group's time at the cut if that is later.
+//
 // If visitPages is true, it visits the pages of large collections, and otherwise the keys. A restore should store the
 // pages first, so that no collection is ever incomplete. Virtual etcds are returned with their raised revisions.
 //
