@@ -41,7 +41,7 @@ func newScenario() *scenario {
 	return s
 }
 
-// gauge sets a metric, whose name may be followed by a space and labels. It returns the value.
+// gauge sets a metric to a constant value, and returns that value. A space and labels may follow the metric's name.
 func (s *scenario) gauge(metric string, value float64) uint64 {
 	s.series[metric] = fmt.Sprintf("%f+0x60", value)
 	return uint64(max(0, value))
@@ -56,7 +56,7 @@ func (s *scenario) counter(metric string, perSecond float64, period time.Duratio
 // histogram sets a metric with 100 events per second, of which slowPerSecond take slightly longer than the limit.
 func (s *scenario) histogram(metric string, limit time.Duration, slowPerSecond float64) (all, slow uint64) {
 	fast := s.counter(fmt.Sprintf(`%s kind="read",le="%g"`, metric, limit.Seconds()), 100-slowPerSecond, concern.LongPeriod)
-	s.counter(fmt.Sprintf(`%s kind="read",le="%g"`, metric, 1.01*limit.Seconds()), 100, 0)
+	s.counter(fmt.Sprintf(`%s kind="read",le="%g"`, metric, 1.01*limit.Seconds()), 100 /* perSecond */, 0 /* period */)
 	all = s.counter(metric+` kind="read",le="+Inf"`, 100, concern.LongPeriod)
 	return all, all - fast
 }
@@ -217,20 +217,21 @@ func TestAlertsAgreeWithTheJudgement(t *testing.T) {
 	a, isCovered := &agreement{t: t, evalTime: evalTime}, map[concern.Kind]bool{concern.BackupOld: true}
 	for _, threshold := range thresholds {
 		isCovered[threshold.kind] = true
-		a.add(threshold.kind, false, func(s *scenario) { threshold.set(s, 0.95) })
-		a.add(threshold.kind, true, func(s *scenario) { threshold.set(s, 1.1) })
+		a.add(threshold.kind, false /* want */, func(s *scenario) { threshold.set(s, 0.95) })
+		a.add(threshold.kind, true /* want */, func(s *scenario) { threshold.set(s, 1.1) })
 	}
 	for kind, set := range faults {
 		isCovered[kind] = true
-		a.add(kind, true, set)
+		a.add(kind, true /* want */, set)
 	}
-	a.add(concern.WritesRefused, true, func(s *scenario) { // With one node down, every majority includes the node whose disk is full.
+	// With one node down, every majority includes the node whose disk is full.
+	a.add(concern.WritesRefused, true /* want */, func(s *scenario) {
 		faults[concern.NodeDown](s)
 		s.Nodes[0].DiskTotal, s.Nodes[0].DiskReserve = 1000, 100
 	})
 	for kind, metric := range reportedKinds {
 		isCovered[kind] = true
-		a.add(kind, true, func(s *scenario) {
+		a.add(kind, true /* want */, func(s *scenario) {
 			s.Health.Concerns = kind.Warnings("text")
 			s.gauge(cmp.Or(metric, "groups"), 1)
 		})
@@ -246,6 +247,7 @@ func TestAlertsAgreeWithTheJudgement(t *testing.T) {
 	a.check(time.Minute)
 
 	a = &agreement{t: t, evalTime: 30 * time.Hour}
+	// At hour 30, a backup from hour 3.9 is just over 26 hours old, and one from hour 4.1 just under.
 	for hour, isOld := range map[float64]bool{3.9: true, 4.1: false} {
 		a.add(concern.BackupOld, isOld, func(s *scenario) { s.Groups[1].BackedUp = 1000 * int64(s.gauge("backup_timestamp_seconds", 3600*hour)) })
 	}

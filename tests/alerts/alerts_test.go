@@ -54,7 +54,7 @@ func rulesPath(t *testing.T) string {
 	return file
 }
 
-// testRules runs a test in the format of promtool.
+// testRules runs "promtool test rules" on a test, which is given in promtool's YAML format.
 func testRules(t *testing.T, test string) error {
 	promtool, err := exec.LookPath("promtool")
 	if err != nil {

@@ -6,7 +6,8 @@ import "time"
 type alert struct{ name, labels, summary string }
 
 // Each of the cases has metrics, a time, and all alerts that fire at that time. The metrics come from a recording in
-// testdata. For failures that are hard to cause, they are handwritten series instead.
+// testdata. For failures that are hard to cause, the case lists the series instead, in promtool's notation: 5x200
+// repeats the value 5 for 200 intervals, and 0+5x500 starts at 0 and adds 5 in each of 500 intervals.
 var cases = []struct {
 	recording      string
 	series         []string
@@ -32,12 +33,12 @@ var cases = []struct {
 		{"FlotillaFewCopies", "job: a", "5 group(s) of a have too few copies. They survive fewer node failures than planned."},
 		{"FlotillaLastCopy", "job: a", "5 group(s) of a have only one copy left. If its node fails, data is lost."},
 	}},
-	{series: []string{ // a restart and its catching up are no reason to wake an operator
+	{series: []string{ // a node restarts and catches up, which must not raise an alert
 		`flotilla_groups{job="a",instance="n1"} 5x200`,
 		`flotilla_groups_short_of_copies{job="a",instance="n1"} 0x20 5x60 0x120`,
 		`flotilla_groups_with_last_copy{job="a",instance="n1"} 0x200`,
 	}, evalTime: "6m"},
-	{series: []string{ // n4 had only a short burst
+	{series: []string{ // n4 had only a short burst of refusals, so it gets no alert
 		`flotilla_groups{job="a"} 5x500`,
 		`flotilla_memory_waiters{job="a",instance="n1"} 3x500`,
 		`flotilla_admission_refusals_total{job="a",instance="n2"} 0+5x500`,

@@ -22,7 +22,7 @@ const releasedMetricsFile = "../compat/v0_4/metrics.txt"
 const rareMetrics = "flotilla_transactions_wait_seconds flotilla_tls_expiry_timestamp_seconds flotilla_archive_overdue_seconds " +
 	"flotilla_etcd_calls_total flotilla_etcd_call_seconds"
 
-// TestMetricsExist: a node exports every metric that the rules, the dashboard and the docs name.
+// TestMetricsExist checks that a node exports every metric that the rules, the dashboard and the docs name.
 func TestMetricsExist(t *testing.T) {
 	exported := exportedMetrics(t) + read(t, releasedMetricsFile) + rareMetrics
 	for _, file := range []string{rulesFile, dashboardFile, manualFile, "../../docs/damage.md", "../../docs/operations.md", "../../docs/sizing.md"} {
@@ -48,7 +48,7 @@ func exportedMetrics(t *testing.T) (metricsText string) {
 	return metricsText
 }
 
-// TestRunbooks: every alert leads to a section of the manual that names it.
+// TestRunbooks checks that every alert leads to a section of the manual that names it.
 func TestRunbooks(t *testing.T) {
 	sections := make(map[string]string) // by URL
 	for _, page := range []string{"docs/monitoring.md", "docs/damage.md"} {
@@ -65,7 +65,7 @@ func TestRunbooks(t *testing.T) {
 	}
 }
 
-// TestDashboard: the dashboard is JSON, and Prometheus understands its queries.
+// TestDashboard checks that the dashboard is valid JSON, and that Prometheus understands its queries.
 func TestDashboard(t *testing.T) {
 	var dashboard struct {
 		Panels []struct {

@@ -120,7 +120,8 @@ func (c scrapedCluster) scrape(i int, metricNames []string, began time.Time) map
 	return values
 }
 
-// isUnused reports whether a series is of a histogram without observations, or of a kind of requests that no client made.
+// isUnused reports whether a series belongs to a histogram without observations, or counts a kind of request that no
+// client has made.
 func isUnused(series string, values map[string][]string) bool {
 	if head, le, ok := strings.Cut(series, `le="`); ok {
 		_, rest, _ := strings.Cut(le, `"`)
@@ -158,7 +159,7 @@ func TestRecordNodes(t *testing.T) {
 	c := scrapedCluster{processes.Bootstrap(t, 3, cluster.Shape{Shards: 64, Groups: 4, Replicas: 3}), t}
 	c.load()
 	time.Sleep(interval)
-	c.record("well.txt", 24, nil)
+	c.record("well.txt", 24 /* scrapes */, nil /* steps */)
 	c.record("node-down.txt", 30, map[int]func(){4: func() { c.Kill(2) }})
 	c.record("majority-down.txt", 30, map[int]func(){4: func() { c.Kill(1) }})
 }
