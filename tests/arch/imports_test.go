@@ -147,9 +147,9 @@ func TestPackagesHaveOnlyAllowedImports(t *testing.T) {
 	})
 }
 
-// TestOnlyOneShardkvFileImportsRedisAndEtcd checks that only one file of shardkv imports the Redis and etcd
-// implementations. To the rest of shardkv, a program (the Redis or etcd commands that run together) is just a function
-// on keys.
+// TestOnlyOneShardkvFileImportsRedisAndEtcd checks that languages.go is the only file of shardkv that imports the Redis
+// and etcd implementations, apart from one type in options.go. To the rest of shardkv, a program (the Redis or etcd
+// commands that run together) is just a function on keys.
 func TestOnlyOneShardkvFileImportsRedisAndEtcd(t *testing.T) {
 	allowedFiles := []string{"shardkv/internal/batches/languages.go", "shardkv/options.go"} // options.go has the released field Options.Scripts
 	eachFile(t, func(pkg, file string, imports []string) {
@@ -166,6 +166,8 @@ func TestOnlyOneShardkvFileImportsRedisAndEtcd(t *testing.T) {
 	})
 }
 
+// TestTheCoreIsPure checks that package raft imports only the standard library, and from it no clock, lock, I/O or
+// source of random numbers.
 func TestTheCoreIsPure(t *testing.T) {
 	forbidden := []string{"sync", "time", "net", "os", "context", "io", "math/rand", "math/rand/v2", "log", "log/slog"}
 	eachFile(t, func(pkg, file string, imports []string) {
@@ -202,8 +204,8 @@ func TestThePeerStandsAlone(t *testing.T) {
 	}
 }
 
-// TestTheClientPullsInNoServer checks the transitive imports of the client and the controller. Both need to know about
-// Redis commands, but only through the catalog.
+// TestTheClientPullsInNoServer checks the transitive imports of the packages client and shardctrler. Both may know about
+// Redis commands only through the catalog. The client must not import the server's packages either.
 func TestTheClientPullsInNoServer(t *testing.T) {
 	redis := []string{module + "internal/redis/", module + "internal/keys/keyspace", "github.com/yuin/gopher-lua"}
 	server := []string{

@@ -118,8 +118,8 @@ func TestImpuritiesAreFound(t *testing.T) {
 	}
 }
 
-// impurities returns the reasons why a package's results may differ between replicas. It follows the imports of this
-// module's packages, except those in the list allowed.
+// impurities returns the reasons why a package's results may differ between replicas. It also checks the packages of this
+// module that pkg imports, except for trustedPackages. The imports in the list allowed are accepted without a check.
 func impurities(root, pkg string, allowed ...string) (violations []string, err error) {
 	packages := []string{pkg}
 	for i := 0; i < len(packages); i++ {

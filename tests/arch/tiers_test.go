@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// TestTheTagLongGoesWithTheName checks that a test is named TestLong... exactly if its file has the build tag "long".
+// TestTheTagLongGoesWithTheName checks that a test is named TestLong... if and only if its file has the build tag "long".
 // "make long" selects tests by that name, so any other test in such a file would never run. A TestLong... in another
 // file would run at its long size in "make test".
 func TestTheTagLongGoesWithTheName(t *testing.T) {
