@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestChartsFitTheirSamples checks that the lines of a young cluster fill the charts, and that the labels show their
-// time span.
+// TestChartsFitTheirSamples checks that the lines fill the charts even if the cluster has only a short history, and that
+// the labels of the time axis show how long it is.
 func TestChartsFitTheirSamples(t *testing.T) {
 	server := newSite(t, healthy())
 	p := server.tab(1440, 1000)

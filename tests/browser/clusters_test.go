@@ -25,13 +25,13 @@ const hostileName = `<img src=x onerror=alert(1)>`
 
 // healthy returns a cluster of 5 nodes in 3 zones, with 4 data groups.
 func healthy() *console.State {
-	s := healthyOfSize(5, 4, 256)
+	s := healthyOfSize(5 /* nodes */, 4 /* groups */, 256 /* shards */)
 	s.Loads[7] = console.Load{Reads: 8100, Writes: 1100, Bytes: 410_000, Keys: []console.HotKey{
 		{Name: "cart:{7781}:total", Share: 62, Type: "string", Size: 12},
 		{Name: "leaderboard:eu", Share: 21, Type: "zset", Size: 48_210},
 	}}
-	assignShard(s, 7, 3)
-	assignShard(s, 19, 3)
+	assignShard(s, 7 /* shard */, 3 /* to */)
+	assignShard(s, 19 /* shard */, 3 /* to */)
 	s.Moves[12] = console.Move{Shard: 7, From: 2, To: 3, Phase: "done", Percent: 100, Bytes: 48 << 20, Pause: 2100, Verified: true,
 		Reason: "group 2 had 2.4 times the load of group 3", Started: nowMs - 4*minute, Ended: nowMs - 4*minute + 900}
 	s.Moves[13] = console.Move{Shard: 19, From: 2, To: 3, Phase: "done", Percent: 100, Bytes: 31 << 20, Pause: 1700, Verified: true,
@@ -47,7 +47,7 @@ func healthy() *console.State {
 	return s
 }
 
-// healthyOfSize returns a healthy cluster of the given size.
+// healthyOfSize returns a healthy cluster of the given size. The number of groups does not include the config group.
 func healthyOfSize(nodes, groups, shards int) *console.State {
 	random := rand.New(rand.NewPCG(1, 2))
 	s := &console.State{

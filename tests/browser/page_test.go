@@ -81,6 +81,7 @@ type tab struct {
 	ctx context.Context
 }
 
+// tab opens the page in a new tab, whose width and height are given in pixels.
 func (s *site) tab(width, height int64) *tab {
 	needBrowser(s.t)
 	ctx, closeTab := chromedp.NewContext(browser)

@@ -69,7 +69,7 @@ func TestMoves(t *testing.T) {
 	p.waitText("#moves [data-copy]", "Copied")
 
 	moved := withMoves()
-	assignShard(moved, 40, 5)
+	assignShard(moved, 40 /* shard */, 5 /* to */)
 	move := moved.Moves[14]
 	move.Phase, move.Percent, move.Pause, move.Verified, move.Ended = "done", 100, 1900, true, nowMs
 	moved.Moves[14] = move
@@ -79,6 +79,7 @@ func TestMoves(t *testing.T) {
 	p.waitText("#groups tbody tr:nth-child(6)", "5", "63")
 }
 
+// TestWhy checks the panel that explains a shard or a node, as flotilla explain does.
 func TestWhy(t *testing.T) {
 	p := newSite(t, healthy()).tab(1440, 1000)
 	p.waitText("#feed", "Live")
@@ -127,7 +128,7 @@ func TestPatches(t *testing.T) {
 	s := newSite(t, healthy())
 	patchedPage := s.tab(1440, 1000)
 	patchedPage.waitText("#feed", "Live")
-	for i, next := range []*console.State{withMoves(), withoutQuorum(), healthyOfSize(3, 7, 64), withDeadNode()} {
+	for i, next := range []*console.State{withMoves(), withoutQuorum(), healthyOfSize(3 /* nodes */, 7 /* groups */, 64 /* shards */), withDeadNode()} {
 		s.set(next)
 		patchedPage.waitText("#summary", next.Health.Summary)
 		freshPage := s.tab(1440, 1000)
@@ -139,6 +140,7 @@ func TestPatches(t *testing.T) {
 	}
 }
 
+// TestTheNodeIsGone stops the node that serves the page. The page must say so, and reconnect when the node is back.
 func TestTheNodeIsGone(t *testing.T) {
 	began := time.Now()
 	s := newSite(t, healthy())
@@ -177,7 +179,7 @@ func TestAHiddenPageCostsNothing(t *testing.T) {
 }
 
 func TestALargeCluster(t *testing.T) {
-	large := healthyOfSize(60, 10_000, 65_536)
+	large := healthyOfSize(60 /* nodes */, 10_000 /* groups */, 65_536 /* shards */)
 	large.Groups[9000] = console.Group{Replicas: large.Groups[9000].Replicas, Shards: 6}
 	s := newSite(t, large)
 	p := s.tab(1440, 1000)
