@@ -15,7 +15,7 @@ import (
 type Offers map[string]string
 
 // Compare fails the test for each entry of the latest release that is now missing or has changed. It reads the
-// release's entries from folder/v*/list, where folder is the path from the test to this package.
+// release's entries from the file <folder>/v*/<list>. The parameter folder is the path from the test to this package.
 //
 // To record the lists of a release, run the tests in a checkout of its commit, with COMPAT_RECORD set to the name of
 // the new directory. Then delete the old directory and keep the new one.
