@@ -127,6 +127,8 @@ func editedSample(t *testing.T, edits ...edit) fstest.MapFS {
 	return files
 }
 
+// TestBadExceptions checks that an exception needs a reason directly above it, and that only internal types may be
+// listed as moved.
 func TestBadExceptions(t *testing.T) {
 	for _, text := range []string{"kv.Open: removed", "# a reason\n\nkv.Open: removed", "# a reason\nkv.Key -> kv.Name"} {
 		if _, err := parseExceptions(text); err == nil {

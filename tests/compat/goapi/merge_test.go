@@ -103,7 +103,7 @@ func (m *merger) copyNamed(t *types.Named) types.Type {
 		for arg := range t.TypeArgs().Types() {
 			args = append(args, m.copy(arg))
 		}
-		instance, _ := types.Instantiate(nil, m.copy(t.Origin()), args, false) // cannot fail without validation
+		instance, _ := types.Instantiate(nil, m.copy(t.Origin()), args, false /* validate */) // cannot fail without validation
 		return instance
 	}
 	if pkg := t.Obj().Pkg(); pkg == nil || !strings.HasPrefix(pkg.Path(), module) && t.TypeParams().Len() == 0 {
@@ -169,7 +169,7 @@ func (m *merger) copyInterface(receiver types.Type, t *types.Interface) types.Ty
 func (m *merger) copyMethod(receiver types.Type, f *types.Func) *types.Func {
 	signature := f.Signature()
 	if !f.Exported() {
-		signature = types.NewSignatureType(nil, nil, nil, nil, nil, false)
+		signature = types.NewSignatureType(nil, nil, nil, nil, nil, false /* variadic */)
 	}
 	return types.NewFunc(token.NoPos, m.pkg, f.Name(), m.copySignature(receiver, signature))
 }
