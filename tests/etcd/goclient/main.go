@@ -136,7 +136,7 @@ func write(ctx context.Context, c *clientv3.Client) error {
 		return err
 	}
 	var written atomic.Int64
-	err := forEach(16, 16, func(i int) error {
+	err := forEach(16, 16 /* concurrency */, func(i int) error {
 		for ; interrupted.Err() == nil; written.Add(1) {
 			if _, err := c.Put(ctx, keyOf(i), ""); err != nil {
 				stop()
