@@ -88,7 +88,8 @@ func validateHistory(log *zap.Logger, kind traffic.Traffic, h history) error {
 	return nil
 }
 
-// checkFailures finds errors that no fault explains. The validators accept any error as an unknown outcome.
+// checkFailures finds errors that no fault explains. The validators would miss them, because they accept any error as
+// an unknown outcome.
 func checkFailures(reports []report.ClientReport) error {
 	for _, op := range operations(reports) {
 		for _, code := range []codes.Code{codes.Unimplemented, codes.Internal, codes.InvalidArgument, codes.FailedPrecondition} {

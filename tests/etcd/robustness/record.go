@@ -31,7 +31,7 @@ const (
 	// and each write with an unknown outcome widens the search for a linearization.
 	requestTimeout = time.Second
 
-	// compactionLagMax is the most revisions by which a compaction trails the witness, the client that watches
+	// compactionLagMax limits how many revisions a compaction stays behind the witness, the client that watches
 	// all keys. The traffic starts watches up to 100 revisions back, so some of them start at a compacted
 	// revision.
 	compactionLagMax = 150
@@ -154,7 +154,8 @@ func askProgress(ctx context.Context, c *client.RecordingClient, w *witness, sto
 		case <-tick.C:
 		}
 		watchCtx, cancel := context.WithTimeout(ctx, traffic.WatchTimeout)
-		responses := c.Watch(watchCtx, "", max(2, w.revision.Load()-rand.Int64N(compactionLagMax/2)), true, true, true)
+		responses := c.Watch(watchCtx, "", max(2, w.revision.Load()-rand.Int64N(compactionLagMax/2)),
+			true /* withPrefix */, true /* withProgressNotify */, true /* withPrevKV */)
 		for open := true; open; {
 			select {
 			case _, open = <-responses:
