@@ -33,6 +33,8 @@ func TestHangs(t *testing.T)  { time.Sleep(time.Hour) }
 `,
 }
 
+// TestGoTest runs "gate test" on the toy module. Each case has the arguments, the expected exit status, the texts that
+// the output must contain, and those that it must not contain.
 func TestGoTest(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range toy {
@@ -82,6 +84,8 @@ func TestGoTest(t *testing.T) {
 	}
 }
 
+// TestEventsThatBreakOff checks that the run fails, and that no output is lost, if the output of go test -json ends in
+// the middle of a test.
 func TestEventsThatBreakOff(t *testing.T) {
 	var out bytes.Buffer
 	r := report{out: &out, running: make(map[string]*pkg)}
@@ -94,6 +98,8 @@ func TestEventsThatBreakOff(t *testing.T) {
 	}
 }
 
+// TestRun checks the exit status and the summary of "gate run". Each case has the flag of the gate, the shell script
+// that it runs, and the text of expected.txt, followed by the expected exit status and output.
 func TestRun(t *testing.T) {
 	const skips = `echo '{"Package":"p","Test":"TestA/b","Why":"no disk here"}' >>"$GATE_SKIPS"`
 	const expectedSummary, unexpectedSummary = "== skipped tests: 1\np: no disk here\n    TestA/b\n", "== skipped tests: 1\np: no disk here\n    TestA/b  UNEXPECTED\n"

@@ -195,7 +195,7 @@ func (r *report) endPackage(e event) {
 	r.print(p.packageOutput...)
 }
 
-// print prints output that was held back.
+// print prints output that was held back. In verbose mode it does nothing, because the output is already printed.
 func (r *report) print(lines ...string) {
 	if !r.verbose {
 		fmt.Fprint(r.out, strings.Join(lines, ""))

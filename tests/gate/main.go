@@ -43,11 +43,11 @@ func (g gate) run(ctx context.Context, args []string) int {
 	var err error
 	switch {
 	case len(args) > 0 && args[0] == "test":
-		err = g.withSkipList(false, func(g gate) error { return g.test(ctx, args[1:]) })
+		err = g.withSkipList(false /* strict */, func(g gate) error { return g.test(ctx, args[1:]) })
 	case len(args) > 2 && args[0] == "run" && args[1] == "-strict":
-		err = g.withSkipList(true, func(g gate) error { return g.child(ctx, args[2:]).Run() })
+		err = g.withSkipList(true /* strict */, func(g gate) error { return g.child(ctx, args[2:]).Run() })
 	case len(args) > 1 && args[0] == "run" && args[1] != "-strict":
-		err = g.withSkipList(false, func(g gate) error { return g.child(ctx, args[1:]).Run() })
+		err = g.withSkipList(false /* strict */, func(g gate) error { return g.child(ctx, args[1:]).Run() })
 	default:
 		fmt.Fprintln(g.stderr, usage)
 		return 2
