@@ -2,5 +2,5 @@ package processes
 
 import "syscall"
 
-// endsWithTest makes the kernel kill a process if the test is killed or times out.
+// endsWithTest returns attributes that make the kernel kill a child process if the test is killed or times out.
 func endsWithTest() *syscall.SysProcAttr { return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} }

@@ -27,7 +27,7 @@ func TestChildrenEndWithAKilledTest(t *testing.T) {
 	parent.WaitLine("children", wait.Deadline)
 	pids := strings.Fields(parent.Tail(1))[1:]
 	parent.Kill()
-	for i, function := range []string{"Launch", "LaunchTo", "Begin"} {
+	for i, function := range []string{"Launch", "LaunchTo", "StartCommand"} {
 		wait.For(t, "the child of "+function+" ends", func() bool {
 			// A process that has ended stays a zombie until its new parent waits for it.
 			stat, err := os.ReadFile("/proc/" + pids[i] + "/stat")

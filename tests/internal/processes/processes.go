@@ -40,7 +40,8 @@ func childCommand(path string, args []string) *exec.Cmd {
 	return cmd
 }
 
-// Launch starts the binary at path with args. It is killed when the test ends.
+// Launch starts the binary at path with args. name identifies the process in messages. The process is killed when the
+// test ends.
 func Launch(t testing.TB, path, name string, args ...string) *Process {
 	t.Helper()
 	p := &Process{t: t, Name: name, Exited: make(chan struct{}), lineAdded: make(chan struct{})}

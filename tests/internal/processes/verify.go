@@ -14,7 +14,7 @@ import (
 // for replicas that cannot be checked yet.
 func (c *Cluster) Verify() error {
 	c.t.Helper()
-	if err := c.verify(false); err != nil {
+	if err := c.verify(false /* expectsDamage */); err != nil {
 		return err
 	}
 	if v := c.Status().Verification; v.GetFound() > 0 {
@@ -32,7 +32,7 @@ func (c *Cluster) MustVerify() {
 }
 
 // VerifyRepaired repeats flotilla verify until it finds no damage. Use it after a test has damaged the cluster.
-func (c *Cluster) VerifyRepaired() error { return c.verify(true) }
+func (c *Cluster) VerifyRepaired() error { return c.verify(true /* expectsDamage */) }
 
 func (c *Cluster) verify(expectsDamage bool) error {
 	return wait.Poll(wait.Deadline, func() error {
