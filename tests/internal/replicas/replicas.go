@@ -37,8 +37,8 @@ func Digest(ctx context.Context, kv flotillav1.KVClient, shards []Shard) (digest
 	return fmt.Sprintf("%x", hash.Sum(nil)), keys, nil
 }
 
-// leaderlessMax is how long a replica may be without a leader. If it fails to serve for longer, it is assumed not to
-// exist on that node.
+// leaderlessMax is how long a read is retried while a replica has no leader. After that, the replica is assumed to be
+// missing on that node.
 const leaderlessMax = 10 * time.Second
 
 // scanPage reads one page of a shard's keys. It retries only while the replica is briefly without a leader.
