@@ -33,9 +33,10 @@
 //   - basis: what a batch has read, and must still be unchanged when the batch is applied.
 //   - intent: the writes that a participant of a transaction stores until it learns the decision.
 //   - witness: another replica that confirms the data of a snapshot or patch.
-//   - promise-: the prefix of bugs that break a guarantee in the doc comments of the Go client.
 //   - patch: keys that other replicas send to repair a damaged range.
 //   - level: the cluster's feature level, which rises after an upgrade.
+//
+// If a mutant's name begins with "promise-", it breaks a guarantee in the doc comments of the Go client.
 //
 // # Builds
 //

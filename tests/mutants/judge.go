@@ -91,7 +91,7 @@ func (k killer) outcome(r result) outcome {
 	return got
 }
 
-// try returns the verdict on a mutant. It builds the mutant by itself unless the shared build kills it.
+// try returns the verdict on a mutant. Unless the mutant is killed in the shared build, it gets a build of its own.
 func (s *trial) try(ctx context.Context, shared *sharedBuild, m *mutant) (verdict, error) {
 	if killed, err := shared.kills(ctx, s.root, m, s.timeout); killed || err != nil {
 		return verdict{}, err
@@ -130,7 +130,7 @@ func (s *trial) sharedBaseline(ctx context.Context, b *sharedBuild) error {
 			names = append(names, k.test)
 		}
 		start, pkg, timeout := time.Now(), tests[0].pkg, time.Duration(len(names))*s.timeout
-		r, err := b.use(testCommand{root: s.root, pkg: pkg, pattern: exactPattern(names...), args: tests[0].args, timeout: timeout}, "").run(ctx)
+		r, err := b.use(testCommand{root: s.root, pkg: pkg, pattern: exactPattern(names...), args: tests[0].args, timeout: timeout}, "" /* mutant */).run(ctx)
 		if err != nil {
 			return err
 		}

@@ -122,9 +122,9 @@ func TestLongVerdicts(t *testing.T) {
 	}
 }
 
-// TestLongASession checks the rows printed for each mutant, and that the error names
-// the survivors.
-func TestLongASession(t *testing.T) {
+// TestLongTrialReportsSurvivors checks the rows that a trial prints for each mutant, and that its error names the
+// survivors.
+func TestLongTrialReportsSurvivors(t *testing.T) {
 	killed := &mutant{name: "killed", changes: in("toy.go", "a + b", "a - b"), killers: by(".", "TestSum")}
 	survives := &mutant{name: "survives", changes: in("toy.go", "a + b", "a - b"), killers: by(".", "TestZero")}
 	var out bytes.Buffer

@@ -48,7 +48,7 @@ type killer struct {
 // hanging before that.
 const killerTimeout = 2 * wait.Deadline
 
-// apply returns the changed files by path. Several changes of one file are
+// apply returns the texts of the changed files, by path. Several changes of one file are
 // applied in order.
 func (m *mutant) apply(root string) (map[string]string, error) {
 	texts := make(map[string]string)

@@ -52,7 +52,7 @@ func TestEveryMutantFits(t *testing.T) {
 			if _, err := format.Source([]byte(text)); err != nil {
 				t.Errorf("%s: %s: %v", m.name, path, err)
 			}
-			if !size.Choose(t, false, true) {
+			if isLongVariant := size.Choose(t, false, true); !isLongVariant {
 				// Type-checking whole packages is too slow for the quick variant.
 				continue
 			}
@@ -147,7 +147,7 @@ func testsOf(t *testing.T, dir string) (names []string) {
 	return names
 }
 
-// TestSimulationColumn parses output of the simulations.
+// TestSimulationColumn checks what the column of a simulation shows for each kind of output.
 func TestSimulationColumn(t *testing.T) {
 	for _, c := range []struct {
 		column, output string

@@ -22,7 +22,7 @@ type simulation struct {
 	coveredPackages []string
 	// firstSeed is the seed with which the test begins.
 	firstSeed int
-	// args returns the arguments for n seeds. With one processor the seeds run in
+	// args returns the arguments for n seeds. They may include -cpu 1, so that the seeds run in
 	// order.
 	args func(n int) []string
 	// failedSeed matches the first failed seed in the output.

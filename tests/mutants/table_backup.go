@@ -25,7 +25,7 @@ func backupMutants() []*mutant {
 		},
 		{
 			name:    "cut-includes-later-writes",
-			breaks:  "a backup contains nothing that happened after its cut, the point in time that it shows",
+			breaks:  "a backup contains nothing that happened after its cut, the point in time that it restores",
 			changes: in("shardkv/rebuild/rebuild.go", "if g.machine.Moment() > cut {", "if g.machine.Moment() > cut+1 {"),
 			killers: by(rebuild, "TestATransactionIsWholeAtEachCut"),
 		},
@@ -61,7 +61,7 @@ func backupMutants() []*mutant {
 		},
 		{
 			name:    "removed-group-ignored-by-restore",
-			breaks:  "a time before a group's removal can be restored only if the backup has the end of its log",
+			breaks:  "a time before a group's removal can be restored only if the backup has the end of that group's log",
 			changes: in("internal/ops/backup/spans.go", "if !log.wasRemoved {", "if false {"),
 			killers: by("./internal/ops/backup", "TestSpans"),
 		},

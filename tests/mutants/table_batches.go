@@ -38,7 +38,7 @@ func batchMutants() []*mutant {
 		},
 		{
 			name:    "batch-trusts-outdated-cached-keys",
-			breaks:  "a batch that used cached keys has no effect if they were written since",
+			breaks:  "a batch that used cached keys has no effect if they were written after they were cached",
 			changes: in("shardkv/internal/batches/entry.go", "compares[j] = machine.ContentIs(", "compares[j].Target, _ = 0, machine.ContentIs("),
 			killers: by(server, "TestAScriptNeedNotFetchKeysThatThePreviousOneWrote"),
 		},
@@ -50,7 +50,7 @@ func batchMutants() []*mutant {
 		},
 		{
 			name:    "lock-waits-for-a-fence",
-			breaks:  "a command that holds back plain writes (a fence) does not wait for a lock that it holds back itself",
+			breaks:  "a request for a lock does not queue behind plain writes that a fence holds back",
 			changes: in("shardkv/internal/locks/table.go", "if !q.waiters[i].isFenced() {", "if i >= 0 {"),
 			killers: by("./shardkv/internal/locks", "TestNoLockWaitsForAFence"),
 		},

@@ -29,7 +29,7 @@ func collectionMutants() []*mutant {
 		},
 		{
 			name:    "separator-too-short",
-			breaks:  "an inner node of a collection leads to the child that has a key",
+			breaks:  "a lookup in a collection's tree descends to the child that has the key",
 			changes: in("internal/keys/keyspace/tree.go", "rightKey[:min(n+1, len(rightKey))]", "rightKey[:min(n, len(rightKey))]"),
 			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},

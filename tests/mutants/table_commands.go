@@ -37,7 +37,7 @@ func commandMutants() []*mutant {
 		},
 		{
 			name:    "silence-reported-as-protocol-mismatch",
-			breaks:  "a paused process is not reported as one with another protocol",
+			breaks:  "a server that is paused is not reported as speaking another protocol",
 			changes: in("internal/ops/admin/probe.go", "return protocolNone", "return protocolClosed"),
 			killers: by(commands, "TestSilentServer"),
 		},

@@ -55,7 +55,7 @@ func compareMutants() []*mutant {
 		},
 		{
 			name:    "different-mark-set-after-repair",
-			breaks:  "a verdict on an old state does not mark the new state as different",
+			breaks:  "a comparison that began before a repair does not mark the repaired replica as different",
 			changes: in("raft/multiraft/snapshots.go", "r.worker.h.views.dropReplica(r.key)", ""),
 			killers: by("./raft/multiraft", "TestALateVerdictIsIgnored"),
 		},
@@ -73,7 +73,7 @@ func compareMutants() []*mutant {
 		},
 		{
 			name:    "catch-up-without-comparing-the-leader",
-			breaks:  "a leader also compares its state before a snapshot for a lagging follower",
+			breaks:  "a leader also compares its state before it sends a snapshot to a lagging follower",
 			changes: in("raft/multiraft/witness.go", "!r.state.CanBeMarked()", "!request.forRepair"),
 			killers: by("./raft/multiraft", "TestAWrongLeaderSendsNoSnapshotToALaggingFollower"),
 		},
