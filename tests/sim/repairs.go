@@ -167,6 +167,7 @@ func (g stuckGroup) isStuckAtDifferentIndexes() bool {
 			return false
 		}
 	}
+	// The group counts as stuck only if each key is still readable at some voter. Otherwise it has lost data.
 	return g.canRead(statestore.KeyRange{}, func(replica) bool { return true })
 }
 
@@ -187,7 +188,8 @@ func (g stuckGroup) isDisputed() bool {
 	// Both maps are keyed by side: true for the voters that have the wrong record, false for the others.
 	votes, unconfirmed := make(map[bool]int), make(map[bool]bool)
 	for _, r := range g.voters {
-		// The model can tell that a key does not exist, even in a damaged range.
+		// A voter without the record votes even if that range is damaged, because the model of the state store can
+		// still tell that the key does not exist.
 		if hasRecord := record.isStoredAt(r.n, r.Key); g.blockedAt(r) == 0 && (!hasRecord || r.canRead(string(record.key))) {
 			votes[hasRecord]++
 			unconfirmed[hasRecord] = unconfirmed[hasRecord] || r.state().Unconfirmed()

@@ -13,8 +13,8 @@ import (
 // Some transactions are sent as Redis commands, which the leader of the deciding group runs in memory. Their replies
 // are converted to ordinary results, so that all checks apply to them.
 
-// fitsRedis reports whether a transaction can be sent as Redis commands. Redis replies carry no versions, so the
-// transaction must avoid the keys that are checked individually.
+// fitsRedis reports whether a transaction can be sent as Redis commands. It must have no compares. It must also avoid
+// the keys that clients use outside transactions, because their checks need versions, and Redis replies carry none.
 func (o *op) fitsRedis() bool {
 	return len(o.compares) == 0 && !slices.ContainsFunc(o.then, func(part *op) bool {
 		return usedOutsideTxns(part.key) || part.kind == opCAS || part.kind == opTTL || part.kind == opStale
@@ -38,7 +38,8 @@ func init() { keyspace.SmallPages(20, 40) }
 // deleted.
 const appendAndCopy = `local n = redis.call('rpush', KEYS[1], ARGV[1]) redis.call('copy', KEYS[1], KEYS[2], 'replace') return n`
 
-// redisListOp converts an operation on a collection to a Redis command.
+// redisListOp converts an operation on a Redis list to a Redis command. Run.Keys holds the positions of the keys in
+// Run.Args.
 func (o *op) redisListOp() *flotillav1.Op {
 	run := &flotillav1.Run{Keys: []uint32{1}, Reads: true, Args: [][]byte{[]byte("lrange"), []byte(o.key), []byte("0"), []byte("-1")}}
 	if o.kind == opAppend {

@@ -110,7 +110,7 @@ func (f *standbyWriter) turn() {
 // round that delayed copies of that request can cause.
 const firstRound = 1 << 60
 
-// renewal returns a load that gives some key a new expiry.
+// renewal returns a load that gives a random key a new expiry, at most 500 ms after the source's current time.
 func (f *standbyWriter) renewal() *flotillav1.LoadRequest {
 	name := fmt.Append(nil, "renewed", f.w.rng.IntN(standbyKeyCount))
 	return &flotillav1.LoadRequest{
@@ -171,7 +171,7 @@ func (f *standbyWriter) storedKeys(n *node) (keys map[string]int64, ok bool) {
 	for shard := 0; shard < shards && err == nil; shard++ {
 		var view *rebuild.View
 		if view, err = c.View(shardmap.ShardID(shard)); err == nil {
-			err = view.Records(0, false, func(r rebuild.Record) error {
+			err = view.Records(0 /* timeMs */, false /* visitPages */, func(r rebuild.Record) error {
 				keys[string(r.Name)] = r.Expires
 				return nil
 			})

@@ -3,7 +3,7 @@ package sim
 import "testing"
 
 // TestHeldClock runs a few seeds with Options.Standby.
-func TestHeldClock(t *testing.T) { t.Parallel(); runStandbys(t, 8) }
+func TestHeldClock(t *testing.T) { t.Parallel(); runStandbys(t, 8 /* seeds */) }
 
 func runStandbys(t *testing.T, seeds uint64) {
 	checkedKeys := 0

@@ -155,7 +155,7 @@ func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.Sna
 	}
 	receiver := peer.process
 	w.note("snapshot", n.num, uint64(h.Group), uint64(h.Mark.Index), func() string { return fmt.Sprintf("to n%d", peer.num) })
-	w.wrong.onCopyOffered(n, raft.ReplicaKey{Group: h.Group, Replica: h.From}, peer, false)
+	w.wrong.onCopyOffered(n, raft.ReplicaKey{Group: h.Group, Replica: h.From}, peer, false /* isPatch */)
 	nextChunkArrives := func() bool {
 		if !w.wait(w.upTo(2 * w.profile.delay)) {
 			return false
@@ -307,7 +307,7 @@ func (w *world) maybeCorrupt(r *flotillav1.PullResponse) *flotillav1.PullRespons
 // serve handles a request. It calls respond unless the process ends first.
 func (n *node) serve(q *flotillav1.Request, respond func(*flotillav1.Response)) {
 	proc := n.process
-	// The old release does not know this field.
+	// The old release ignores Request.Nearby, and does not set Response.ClockMs.
 	q.Nearby = q.Nearby && n.levels.Highest() != oldRelease
 	n.kv.Submit(context.Background(), []*flotillav1.Request{q}, func(r *flotillav1.Response) {
 		if n.process != proc || n.silent {
@@ -319,7 +319,7 @@ func (n *node) serve(q *flotillav1.Request, respond func(*flotillav1.Response)) 
 		respond(r)
 	})
 	if len(q.GetFrame()) > 0 && q.GetId()%2 == 0 {
-		// Delay the frame, so that other requests arrive before its commands run.
+		// Delay half of the frames, so that other requests arrive before their commands run.
 		n.w.after(2*time.Millisecond, n.runUntilIdleFunc(proc))
 		return
 	}

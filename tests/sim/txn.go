@@ -56,7 +56,8 @@ type txnProfile struct {
 	clientFaultRate int
 }
 
-// drawTxns uses a separate random source, like drawRollout.
+// drawTxns draws the txnProfile of a seed. Like drawRollout, it has its own random source, so that it does not shift
+// the other draws.
 func drawTxns(seed uint64) txnProfile {
 	rng := rand.New(rand.NewPCG(seed, 0x74786e73))
 	pick := func(list ...int) int { return list[rng.IntN(len(list))] }
@@ -171,7 +172,8 @@ func (w *world) readCompared(o *op) {
 	}
 }
 
-// readTogether makes the transaction read many keys atomically.
+// readTogether makes the transaction read many keys atomically. It draws a set of letters, and reads all keys that
+// begin with one of them.
 func (w *world) readTogether(o *op) {
 	letters := []string{"a", "aj", "ajn", "jl", "rcl", "an"}[w.rng.IntN(6)]
 	for _, letter := range letters {
@@ -191,7 +193,7 @@ func (w *world) readTogether(o *op) {
 // is checked individually.
 func usedOutsideTxns(key string) bool { return key != "" && strings.ContainsRune("rclt", rune(key[0])) }
 
-// readAll returns a transaction that reads all keys.
+// readAll returns a transaction that reads all keys, except for the Redis lists and the keys with a TTL.
 func (w *world) readAll() *op {
 	o := w.history.new()
 	o.kind = opTxn
@@ -263,7 +265,7 @@ func (t *txn) fill(q *flotillav1.Request) {
 	}
 	for i, o := range t.then {
 		if t.asRedis {
-			q.Ops = append(q.Ops, o.redisOp(i == 0 || o.id%3 > 0))
+			q.Ops = append(q.Ops, o.redisOp(i == 0 || o.id%3 > 0 /* declaresKey */))
 			continue
 		}
 		q.Ops = append(q.Ops, o.toProto())

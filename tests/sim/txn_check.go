@@ -115,17 +115,19 @@ func (w *world) checkCreated(o *op, reads map[string]*op) {
 	}
 }
 
-// checkCycles checks Strict Serializability of all transactions and single-key operations. Each group reaches a
-// backup's cut by its own clock. So a backup need not respect real time: it need only fit into an order that respects
-// each client's own order.
+// checkCycles checks Strict Serializability of all transactions and single-key operations.
+//
+// If the run has backups, it then checks the property Backup, which treats each backup as one more read. That property
+// is weaker, because each group reaches a backup's cut by its own clock. The order of the transactions must respect
+// each client's own order, but it need not respect real time.
 func (w *world) checkCycles() {
-	if anomaly := cycles.Check(w.cycleTxns(false)); anomaly != nil {
+	if anomaly := cycles.Check(w.cycleTxns(false /* withBackups */)); anomaly != nil {
 		w.fail("Strict Serializability", "%v", anomaly)
 	}
 	if w.counts.Backups == 0 {
 		return
 	}
-	if anomaly := cycles.Check(w.cycleTxns(true)); anomaly != nil {
+	if anomaly := cycles.Check(w.cycleTxns(true /* withBackups */)); anomaly != nil {
 		w.fail("Backup", "%v", anomaly)
 	}
 }
@@ -234,6 +236,7 @@ func (n *node) pendingCleanup(key raft.ReplicaKey) string {
 		return err.Error()
 	}
 	defer view.Close()
+	// A stored key begins with its kind (1 byte), its shard (4) and its incarnation (8). The name follows.
 	const kindValue, nameOffset = 'k', 1 + 4 + 8
 	it := view.NewIter([]byte{kindValue}, []byte{kindValue + 1})
 	reason := ""

@@ -42,6 +42,7 @@ func TestEachStepOfATransaction(t *testing.T) {
 			for _, fault := range []string{"kill", "silent", "pause", "cut"} {
 				for _, withMoves := range []bool{false, true} {
 					seed++
+					// Only a leader can have a silent fault. Without -all-steps, run only a sample of the combinations.
 					if victim == "client" && fault == "silent" || !*allSteps && ((seed/2+uint64(step))%2 == 0 || seed%size.Choose[uint64](t, 10, 1) != 0) {
 						continue
 					}
@@ -90,7 +91,8 @@ func (s *txnScenario) run(seed uint64, withMoves bool) {
 	}
 }
 
-// onStep is called when a leader has applied a step.
+// onStep is called when a leader has applied a step. It lets the first steps of the run pass, and then injects the
+// fault once, at the scenario's step.
 func (s *txnScenario) onStep(n *node, group raft.GroupID, step txnStep) {
 	w := s.w
 	switch {
@@ -144,7 +146,7 @@ func (s *txnScenario) inject(n *node) {
 			case "pause":
 				c.pausedUntil = w.now + faultDuration
 			default:
-				w.network.split([]endpoint{endpoint(c.num)}, w.shuffledNodes(), true)
+				w.network.split([]endpoint{endpoint(c.num)}, w.shuffledNodes(), true /* bothWays */)
 				w.after(faultDuration, w.network.heal)
 			}
 		}

@@ -168,8 +168,9 @@ func (r replica) damage(keys []string, voters []replica) {
 	w.counts.Unreadable++
 }
 
-// drawKeys returns one stored key or several adjacent ones. Almost every entry reads client data, so only
-// clientDataDamagePercent percent of the calls may return keys of such data.
+// drawKeys returns one stored key or several adjacent ones. Damage in client data soon halts a replica, because almost
+// every entry reads such data. So only clientDataDamagePercent percent of the calls draw from all keys. The others draw
+// from the internal keys that sort before the client data.
 func (r replica) drawKeys() []string {
 	const kindValue = "k"
 	w, keys := r.n.w, r.keys()

@@ -60,7 +60,8 @@ func (w *world) finishTurn() {
 	}
 }
 
-// raiseLevel runs the steps that raise the cluster's feature level at the leader.
+// raiseLevel runs the steps that raise the cluster's feature level. The node must lead the config group. Level 0 means
+// the highest level that any node supports.
 func (n *node) raiseLevel(level uint32, requester string) {
 	w, proc := n.w, n.process
 	w.counts.Finishes++

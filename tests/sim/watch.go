@@ -18,7 +18,7 @@ import (
 // watcher watches all keys throughout the run, as the real client's Watcher does. It uses
 // the connections and the router of the first client. It must receive every change once and
 // in order, or be told that the history is compacted. It can verify this because counters
-// grow by one and lists grow by one token.
+// grow by one and lists only grow (see canDirectlyFollow).
 type watcher struct {
 	w *world
 	c *client
@@ -69,7 +69,7 @@ const (
 
 var errStreamOver = errors.New("the stream is over")
 
-// newWatcher starts to watch before anything is written.
+// newWatcher creates the world's watcher. It is called before anything is written.
 func (w *world) newWatcher() {
 	v := &watcher{w: w, c: w.clients[0], streams: make(map[raft.GroupID]*watchStream), keys: make(map[string]*watchedKey)}
 	for id := range w.profile.shards {
@@ -335,7 +335,7 @@ func (v *watcher) handleState(shard *watchedShard, part *flotillav1.WatchPart) {
 		if k.reported || e.GetVersion() < k.version || e.GetVersion() > shard.version || !canFollow(key, k.value, value) {
 			v.fail(shard, "at version %d has %s as %q of version %d, but it was %q at version %d before", shard.version, key, value, e.GetVersion(), k.value, k.version)
 		}
-		k.update(true, value, e.GetVersion())
+		k.update(true /* present */, value, e.GetVersion())
 	}
 	if part.GetKind() == flotillav1.WatchPart_STATE {
 		return
@@ -349,7 +349,7 @@ func (v *watcher) handleState(shard *watchedShard, part *flotillav1.WatchPart) {
 		if k.present && (name[0] == 'c' || isList(name)) {
 			v.fail(shard, "has no %s at version %d; it was %q, and no client deletes it", name, shard.version, k.value)
 		}
-		k.update(false, "", shard.version)
+		k.update(false /* present */, "", shard.version)
 	}
 }
 

@@ -93,8 +93,8 @@ type Counts struct {
 	// Held counts the checks of keys that would have expired without a held
 	// clock.
 	Held int
-	// Unreadable counts damaged replicas. Halts counts the entries that could not
-	// be applied because of damage.
+	// Unreadable counts the ranges of keys that were made unreadable. Halts counts
+	// the entries that could not be applied because of damage.
 	Unreadable, Halts int
 	// Unchecked counts the keys for which the linearizability search ran out of
 	// steps.
@@ -335,7 +335,7 @@ func (w *world) fail(property, format string, args ...any) {
 // after schedules action to run after d.
 func (w *world) after(d time.Duration, action func()) { w.events.push(w.now+max(d, 0), action) }
 
-// every runs action repeatedly.
+// every runs action repeatedly. It calls interval for the length of each pause.
 func (w *world) every(interval func() time.Duration, action func()) {
 	w.after(interval(), func() {
 		action()
@@ -357,7 +357,7 @@ func (w *world) between(lo, hi time.Duration) time.Duration { return lo + w.upTo
 // chance returns true with a probability in percent.
 func (w *world) chance(percent int) bool { return w.rng.IntN(100) < percent }
 
-// find returns the node with an id, or nil.
+// find returns the node with the given ID. It returns nil if there is none, or if that node was wiped.
 func (w *world) find(id raft.NodeID) *node {
 	for _, n := range w.nodes {
 		if n.id == id && id != 0 && !n.wiped {

@@ -16,15 +16,14 @@ type wrongRecord struct {
 	w       *world
 	replica raft.ReplicaKey
 	key     []byte
-	// unconfirmedBefore is the number of snapshots and patches without a witness (another voter that confirms the data)
-	// that the hosts had made when the record was planted.
+	// unconfirmedBefore is the value of world.unconfirmedCopies when the record was planted.
 	unconfirmedBefore uint64
 	// mayBeCopied is true if the record was offered to a replica that was allowed to copy it without a witness.
 	mayBeCopied bool
 	// plantedAt is the time at which the record appeared.
 	plantedAt time.Duration
-	// wasCopied is true if the record was copied while no voter could be a witness. Even then the replicas that have
-	// it must not outvote a correct replica.
+	// wasCopied is true if the record was copied while no voter could be a witness, or by a copy that could not wait
+	// for one. Even then the replicas that have it must not outvote a correct replica.
 	wasCopied bool
 }
 
@@ -59,6 +58,8 @@ func (w *world) plantWrongRecord() {
 	}
 }
 
+// unconfirmedCopies returns how many snapshots and patches the hosts have made without a witness, which is another
+// voter that confirms the data.
 func (w *world) unconfirmedCopies() uint64 {
 	total := w.unconfirmedByEnded
 	for _, n := range w.upNodes() {

@@ -126,7 +126,7 @@ func (o *options) run() (status int) {
 const stopGrace = 5 * time.Second
 
 // eachSeed calls runSeed for each seed until all are done, the time is up, or ctx is canceled. A bug can make a seed
-// run forever, so eachSeed then waits only for stopGrace, and returns the seeds that are still running.
+// run forever. So once ctx is canceled, eachSeed waits at most for stopGrace, and returns the seeds that still run.
 func (o *options) eachSeed(ctx context.Context, runSeed func(seed uint64)) (abandoned []uint64) {
 	var (
 		next atomic.Uint64
