@@ -53,8 +53,9 @@ func (c *mixedCluster) checkFinishRefused(level uint32, blockingNode string) {
 }
 
 // TestBrokenOff interrupts an upgrade in several ways. One node still runs the old release, one is down for the whole
-// upgrade, and one is lost for good. Later, upgrade finish and the first node that has prepared its files for it are
-// killed. In each case the cluster must serve and say what it is waiting for, and the upgrade must be able to complete.
+// upgrade, and one is lost for good. Later, the test kills the command "upgrade finish", and the first node that has
+// prepared its files for the new level. In each case the cluster must serve and say what it is waiting for, and the
+// upgrade must be able to complete.
 //
 // If a node is then started with the old release, it must say that it needs a newer one. The exception is a release
 // with the current feature level, which must run.
@@ -63,9 +64,10 @@ func TestBrokenOff(t *testing.T) {
 	forEachRelease(t, func(t *testing.T, r releases.Release) { runInterruptedUpgrade(t, releasedBuild(t, r), currentBuild(t)) })
 }
 
+// runInterruptedUpgrade runs TestBrokenOff for one release. The nodes have the indexes 0 to 4, and the names n1 to n5.
 func runInterruptedUpgrade(t *testing.T, old, current build) {
 	c := newCluster(t, []build{old, old, old, old, old}, cluster.Shape{Shards: 16, Groups: 3})
-	data := newTestData(c, 16)
+	data := newTestData(c, 16 /* shards */)
 	data.write()
 	c.restart(0, current)
 	c.waitHealthy()

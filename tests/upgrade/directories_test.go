@@ -249,7 +249,7 @@ func (d *testData) send(q *flotillav1.Request) (response *flotillav1.Response, e
 	err = wait.Poll(wait.Deadline, func() (err error) {
 		for _, i := range d.c.RunningNodes() {
 			for group := range uint64(3) {
-				q.Group = 2 + group
+				q.Group = 2 + group // the three data groups have the IDs 2 to 4
 				response, err = flotillav1.NewKVClient(d.c.Conn(i)).Do(ctx, q)
 				if err == nil && response.Code == flotillav1.Code_OK {
 					return nil

@@ -131,6 +131,7 @@ type shardMover struct {
 	stop    context.CancelFunc
 }
 
+// startMoves keeps moving random shards to random groups. The parameter groups lists the IDs of the data groups.
 func (c *mixedCluster) startMoves(shards int, groups []uint64) *shardMover {
 	ctx, stop := context.WithCancel(c.t.Context())
 	m := &shardMover{stop: stop}
