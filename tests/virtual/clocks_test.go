@@ -48,13 +48,13 @@ func TestKeysExpireOnTime(t *testing.T) {
 				if offset < time.Minute {
 					checkExpiry(2*time.Second, offset, correctClocks)
 				} else {
-					checkExpiry(2*time.Second, 0, func() {})
+					checkExpiry(2*time.Second, 0 /* lateMax */, func() {})
 					correctClocks()
 					// Wait until the nodes have learned the corrected clocks from each other's pings. The docs give no
 					// figure for this.
 					time.Sleep(time.Second)
 				}
-				checkExpiry(300*time.Millisecond, 0, func() {})
+				checkExpiry(300*time.Millisecond, 0 /* lateMax */, func() {})
 			})
 		})
 	}

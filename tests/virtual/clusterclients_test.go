@@ -115,6 +115,7 @@ func TestAnnouncedAddressesAndMasterName(t *testing.T) {
 		s := &scenario{Cluster: c, t: t}
 		finder := s.finderConn(1)
 		slots := fmt.Sprint(s.mustDo(finder, "CLUSTER SLOTS"))
+		// CLUSTER SLOTS names the finder ports, whose numbers are two above those of the Redis ports.
 		if !strings.Contains(slots, "outer.test 16381") || !strings.Contains(slots, "other.test 7004") {
 			t.Errorf("CLUSTER SLOTS returns %s, want the advertised addresses", slots)
 		}

@@ -67,7 +67,7 @@ func (c tamperedCluster) stopAndFlip(node int, text string) {
 func TestAnUnreadableConfigReplicaIsRepaired(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
-		c := newClusterWithUser(t, nodes, 3)
+		c := newClusterWithUser(t, nodes, 3 /* nodes */)
 		c.stopAndFlip(0, "rightuser")
 		c.SetSetting("master-name", "newmaster")
 		c.redisReply(1, "ACL SETUSER newuser on")
@@ -87,7 +87,7 @@ func TestAnUnreadableConfigReplicaIsRepaired(t *testing.T) {
 func TestADifferentConfigReplicaLeavesNoWrongUsers(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
-		c := newClusterWithUser(t, nodes, 4)
+		c := newClusterWithUser(t, nodes, 4 /* nodes */)
 		nonMember := slices.IndexFunc(c.RunningNodes(), func(i int) bool { return c.replicaOf(i, configGroupID).Replica == 0 })
 		corruptedNode := (nonMember + 1) % 4
 		c.stopAndEdit(corruptedNode, configGroupID, bitrot.Replacing("right", "wrong"))
@@ -120,6 +120,9 @@ func (c tamperedCluster) trimLog(node int, key raft.ReplicaKey) {
 	}
 }
 
+// TestTheConfigGroupRecoversFromADamagedReplica recovers the config group offline from a damaged replica. The cases
+// "unreadable" and "replayable" have the same damage, but only "replayable" keeps the whole log. The quick run has only
+// the case "unreadable".
 func TestTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
 	t.Parallel()
 	for name, damage := range map[string]func(c tamperedCluster){
@@ -132,7 +135,7 @@ func TestTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
 		}
 		t.Run(name, func(t *testing.T) {
 			nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
-				c := newClusterWithUser(t, nodes, 3)
+				c := newClusterWithUser(t, nodes, 3 /* nodes */)
 				c.MoveShardOf("key")
 				c.Settle()
 				key := c.replicaOf(0, configGroupID)

@@ -104,6 +104,8 @@ func (r *coldRows) waitRepaired(node int) {
 	r.Settle()
 }
 
+// TestAFlippedBitFailsNoRequest damages a row at one replica, and then triggers an access to it. All requests must
+// succeed, and the replica must be repaired. The quick run has only the cases "leader-reads" and "leader-applies".
 func TestAFlippedBitFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	write := func(r *coldRows, key string) {

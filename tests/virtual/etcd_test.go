@@ -30,7 +30,7 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 		if s.victim != s.follower {
 			e.survivorConn = e.conns[s.follower]
 		}
-		firstRevision := e.put("first", 0)
+		firstRevision := e.put("first", 0 /* lease */)
 		var watchers [nodes]*watcher
 		for i := range watchers {
 			watchers[i] = e.watch(i, firstRevision)
@@ -48,11 +48,11 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 		})
 		s.atOffset(-callInterval, func() {
 			n := 0
-			s.every(2*callInterval, func() { n++; e.put(fmt.Sprint("key", n), 0) })
+			s.every(2*callInterval, func() { n++; e.put(fmt.Sprint("key", n), 0 /* lease */) })
 		})
 
 		s.beginFault()
-		e.put("struck", 0)
+		e.put("struck", 0 /* lease */)
 		resumedAt := time.Now() // the new leader or group has now served its first command
 		survivingWatcher := watchers[s.survivors()[0]]
 		if s.victim < 0 {
@@ -65,7 +65,7 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 			e.checkExpiryTime(l, survivingWatcher.deletionTime(l.key), resumedAt)
 		}
 		s.endFault()
-		lastRevision := e.put("last", 0)
+		lastRevision := e.put("last", 0 /* lease */)
 		for _, w := range watchers {
 			wait.WithinPromise(s.t, failoverMax, func() error { return w.checkReached(lastRevision) })
 		}

@@ -53,7 +53,7 @@ func TestAnExportNoticesAnUndoneFreeze(t *testing.T) {
 	for _, servingTime := range []time.Duration{0, 3 * time.Second} {
 		t.Run(servingTime.String(), func(t *testing.T) {
 			server := redistest.Start(t)
-			inRegions(t, 1, func(r *regions) {
+			inRegions(t, 1 /* nodes */, func(r *regions) {
 				t, ctx, primary := r.t, r.t.Context(), backupNodes{r.primary}
 				r.startArchive(r.primary)
 				countingBegan, thawed := make(chan struct{}), make(chan struct{})
@@ -78,7 +78,7 @@ func TestAnExportNoticesAnUndoneFreeze(t *testing.T) {
 // the target.
 func TestAnExportKeepsTheKeysOfOthers(t *testing.T) {
 	server := redistest.Start(t)
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t := r.t
 		r.startArchive(r.primary)
 		export := r.startExport(server, func() {})
@@ -96,7 +96,7 @@ func TestAnExportKeepsTheKeysOfOthers(t *testing.T) {
 // and then changes nothing.
 func TestAnExportNamesAllThatTheServerCannotStore(t *testing.T) {
 	server := redistest.Start(t, "--databases", "2", "--proto-max-bulk-len", "1mb")
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, kv := r.t, r.primary.Client()
 		mustRunCommand(t, kv, "MSET", "a", 1, "b", 2, "c", 3, "d", 4)
 		mustRunCommand(t, kv, "SETBIT", "large", 9<<20, 1)
@@ -116,7 +116,7 @@ func TestAFreezeIsNotUndoneAfterAnExport(t *testing.T) {
 	for name, key := range map[string][]byte{"directly": nil, "through the archive": locationKey} {
 		t.Run(name, func(t *testing.T) {
 			server := redistest.Start(t)
-			inRegions(t, 1, func(r *regions) {
+			inRegions(t, 1 /* nodes */, func(r *regions) {
 				r.key = key
 				r.startFollowing()
 				r.freeze()
@@ -124,7 +124,7 @@ func TestAFreezeIsNotUndoneAfterAnExport(t *testing.T) {
 				for range 2 {
 					failsWith(r.t, r.undoFreeze(backup.ThawOptions{}), "an export of this cluster has finished")
 				}
-				failsWith(r.t, r.takeOver(false).wait(), "was exported")
+				failsWith(r.t, r.takeOver(false /* acceptLoss */).wait(), "was exported")
 				mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{AcceptLoss: true}))
 				r.waitCaughtUp()
 				r.freeze()

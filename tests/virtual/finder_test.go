@@ -21,8 +21,8 @@ const switchMax = 550*time.Millisecond + 2*memnet.Latency
 // TestAClusterClientGoesOn checks that the cluster client of go-redis continues when one of its nodes is killed.
 // The docs promise "within seconds" for clients of the finder port. The test uses the general limit for a failover.
 //
-// The client dials only once for each attempt. By default it dials five times with pauses of 100 ms,
-// whatever the cluster does, and then needs 1.6 to 2.5 s.
+// The test sets DialerRetries to 1. By default the client dials a dead node five times with pauses of 100 ms,
+// whatever the cluster does, and a failover then takes 1.6 to 2.5 s.
 func TestAClusterClientGoesOn(t *testing.T) {
 	runScenario(t, killedLeader, "key:0", func(s *scenario) {
 		s.waitAdvertised()

@@ -73,6 +73,8 @@ func useEveryFeature(t *testing.T, kv *client.Client) {
 	mustSucceed(t, err)
 }
 
+// TestOneForwardedPortIsEnough checks that a client needs to reach only one node, wherever the nodes' advertised
+// addresses lead. It reaches the other nodes through tunnels, which are connections that this node forwards.
 func TestOneForwardedPortIsEnough(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -110,6 +112,8 @@ func TestAForwardedClientSurvivesFailures(t *testing.T) {
 	})
 }
 
+// TestEveryConnectionMayTakeLong checks that a client works if each dial takes 1.2 s, whether or not the advertised
+// addresses are reachable.
 func TestEveryConnectionMayTakeLong(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

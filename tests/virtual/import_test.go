@@ -42,7 +42,7 @@ func testImport(t *testing.T, nodes int, test func(*importFixture)) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Bootstrap(nodes, cluster.Shape{Shards: 8, Groups: 2})
 		s := &importFixture{t: t, c: c, kv: c.Client(), master: newRedisMaster(), tempDir: t.TempDir()}
-		defer s.master.disconnect(true)
+		defer s.master.disconnect(true /* stayDown */)
 		for i := range 20 {
 			s.master.increment(fmt.Sprint("counter", i))
 		}
@@ -186,7 +186,7 @@ func (s *importFixture) wantKeys(counters map[string]int) {
 // TestAnImportAppliesEachWriteOnce checks that each write is applied exactly once while importers, links and nodes
 // fail, and the source fails over.
 func TestAnImportAppliesEachWriteOnce(t *testing.T) {
-	testImport(t, 3, func(s *importFixture) {
+	testImport(t, 3 /* nodes */, func(s *importFixture) {
 		s.c.SetDelay(2 * time.Millisecond)
 		stop, live := s.startLoad(), s.start().waitCaughtUp()
 		defer stop()
@@ -197,7 +197,7 @@ func TestAnImportAppliesEachWriteOnce(t *testing.T) {
 				live.kill()
 				live = s.start()
 			case 1:
-				s.master.disconnect(false)
+				s.master.disconnect(false /* stayDown */)
 			case 2:
 				victim := s.c.LeaderOf("flotilla:import")
 				s.c.Kill(victim)
@@ -205,13 +205,13 @@ func TestAnImportAppliesEachWriteOnce(t *testing.T) {
 				s.c.Start(victim)
 				s.c.WaitReady(victim)
 			case 3:
-				s.master.failOver(0)
+				s.master.failOver(0 /* missingBytes */)
 			}
 			live.waitCaughtUp()
 		}
 		s.c.Settle()
 		began := time.Now()
-		mustSucceed(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false /* sourceStopped */))
 		if took := time.Since(began); took > time.Second {
 			s.t.Errorf("finish took %v, want at most a second", took)
 		}
@@ -226,7 +226,7 @@ func TestAnImportAppliesEachWriteOnce(t *testing.T) {
 // TestAnImportKeepsRenewedKeys stops the importer for longer than backup.ClockMargin while the source keeps renewing a
 // key's TTL. The key must not expire in the cluster.
 func TestAnImportKeepsRenewedKeys(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		inTenSeconds := func() int64 { return time.Now().Add(10 * time.Second).UnixMilli() }
 		live := s.start().waitCaughtUp()
 		s.master.send(fmt.Sprint("SET session 1 PXAT ", inTenSeconds()))
@@ -235,9 +235,9 @@ func TestAnImportKeepsRenewedKeys(t *testing.T) {
 			time.Sleep(5 * time.Second)
 			s.master.send(fmt.Sprint("PEXPIREAT session ", inTenSeconds()))
 		}
-		failsWith(s.t, s.finish(false), "more than 1s behind", "Nothing was changed")
+		failsWith(s.t, s.finish(false /* sourceStopped */), "more than 1s behind", "Nothing was changed")
 		s.start().waitCaughtUp()
-		mustSucceed(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false /* sourceStopped */))
 		s.master.counters["session"] = 1
 		s.wantKeys(s.master.counters)
 	})
@@ -246,7 +246,7 @@ func TestAnImportKeepsRenewedKeys(t *testing.T) {
 // TestAnImportStopsBeforeACommandThatFails checks that all commands before a failing one are applied, and none after
 // it.
 func TestAnImportStopsBeforeACommandThatFails(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		live := s.start().waitCaughtUp()
 		s.master.send("SET a 1", "INCR a", "INCR a", "LPUSH a x", "INCR a", "SET b 1")
 		live.wantEnd(`"LPUSH" on "a"`, "WRONGTYPE", "flotilla backup abandon import")
@@ -256,7 +256,7 @@ func TestAnImportStopsBeforeACommandThatFails(t *testing.T) {
 		}
 		mustSucceed(s.t, s.abandon())
 		s.wantKeys(nil)
-		failsWith(s.t, s.finish(false), "no import is under way")
+		failsWith(s.t, s.finish(false /* sourceStopped */), "no import is under way")
 	})
 }
 
@@ -264,7 +264,7 @@ func TestAnImportStopsBeforeACommandThatFails(t *testing.T) {
 // commands are not yet applied. A failed transaction must set it, even though the last successful transaction had left
 // it unset.
 func TestAnImportSaysThatItHasMore(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		live := s.start().waitCaughtUp()
 		s.master.send("LPUSH counter0 x")
 		live.wantEnd("WRONGTYPE")
@@ -278,7 +278,7 @@ func TestAnImportSaysThatItHasMore(t *testing.T) {
 // TestAnImportFetchesNoPages checks that writes to large collections in other groups need only the round trips of a
 // transaction, and none to fetch the parts (pages) in which the collections are stored.
 func TestAnImportFetchesNoPages(t *testing.T) {
-	testImport(t, 3, func(s *importFixture) {
+	testImport(t, 3 /* nodes */, func(s *importFixture) {
 		const sets, members, delay = 8, 1000, 50 * time.Millisecond
 		live, longName := s.start().waitCaughtUp(), strings.Repeat("m", 20)
 		apply := func(command func(i int) string) time.Duration {
@@ -313,7 +313,7 @@ func TestAnImportFetchesNoPages(t *testing.T) {
 }
 
 func TestADamagedImportLeavesAnEmptyCluster(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		for want, corrupt := range map[string]func([]byte) []byte{
 			"the copy broke off":    func(b []byte) []byte { return append(b[:len(b)/2], hangUpMarker...) },
 			"its checksum is wrong": func(b []byte) []byte { return append(b[:len(b)-1], 1) },
@@ -334,7 +334,7 @@ func TestADamagedImportLeavesAnEmptyCluster(t *testing.T) {
 }
 
 func TestAFileIsImported(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		file := s.master.file()
 		failsWith(s.t, s.importFiles(file[:len(file)-20]), "damaged or cut off")
 		failsWith(s.t, s.importFiles(nil), "not an RDB file")
@@ -350,9 +350,9 @@ func TestAFileIsImported(t *testing.T) {
 // TestAnImportCopiesAgain checks that an import makes a new copy if the source cannot resume its stream, but never
 // from a source that has lost its data.
 func TestAnImportCopiesAgain(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		overrunBacklog := func() {
-			s.master.disconnect(true)
+			s.master.disconnect(true /* stayDown */)
 			s.master.increment("total")
 			s.master.withLock(func() {
 				s.master.backlogStart = len(s.master.stream)
@@ -381,9 +381,9 @@ func TestAnImportCopiesAgain(t *testing.T) {
 			s.master.hangUp()
 		})
 		live.wantEnd("has not got the history")
-		failsWith(s.t, s.finish(false), "has not got the history")
-		failsWith(s.t, s.finish(true), "it has keys", "--accept-loss")
-		s.acceptingLoss().finishWithLoss(true)
+		failsWith(s.t, s.finish(false /* sourceStopped */), "has not got the history")
+		failsWith(s.t, s.finish(true /* sourceStopped */), "it has keys", "--accept-loss")
+		s.acceptingLoss().finishWithLoss(true /* sourceStopped */)
 		s.wantKeys(s.master.counters)
 		if s.master.minReplicas != "0" {
 			s.t.Error("finish has changed the settings of the source")
@@ -394,7 +394,7 @@ func TestAnImportCopiesAgain(t *testing.T) {
 // TestOneOfTwoImportersEnds checks that one of two importers stops, whether the second starts during the first one's
 // copy or after it.
 func TestOneOfTwoImportersEnds(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.c.SetDelay(time.Millisecond)
 		defer s.startLoad()()
 		first := s.start()
@@ -413,7 +413,7 @@ func TestOneOfTwoImportersEnds(t *testing.T) {
 			third = second
 		}
 		third.waitCaughtUp()
-		mustSucceed(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false /* sourceStopped */))
 		s.wantKeys(s.master.counters)
 	})
 }
@@ -421,12 +421,12 @@ func TestOneOfTwoImportersEnds(t *testing.T) {
 // TestAFailedFinishLetsTheSourceWrite stalls the stream just after finish has made the source refuse writes. The
 // failed finish must restore the source's settings.
 func TestAFailedFinishLetsTheSourceWrite(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		live := s.start().waitCaughtUp()
 		s.master.withLock(func() {
 			s.master.onSet = func() { s.master.stream = append(s.master.stream, "*1\r\n"...) } // an incomplete command stalls the stream
 		})
-		failsWith(s.t, s.finish(false), "more than 10s behind", "has its earlier settings")
+		failsWith(s.t, s.finish(false /* sourceStopped */), "more than 10s behind", "has its earlier settings")
 		if _, err := s.kv.Put(s.t.Context(), "k", nil); err == nil || s.master.minReplicas != "0" {
 			s.t.Errorf("a write to the cluster returned %v, and the source has min-replicas-to-write %s; want an error and 0", err, s.master.minReplicas)
 		}
@@ -437,9 +437,9 @@ func TestAFailedFinishLetsTheSourceWrite(t *testing.T) {
 // TestAFenceStopsAnOlderImporter checks that late requests of a replaced importer cannot affect the keys of its
 // successor.
 func TestAFenceStopsAnOlderImporter(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		ctx := s.t.Context()
-		older, err := backup.CloseForImport(ctx, backupNodes{s.c}, importer.Name, 1)
+		older, err := backup.CloseForImport(ctx, backupNodes{s.c}, importer.Name, 1 /* clockLimit */)
 		mustSucceed(s.t, err)
 		older.SetRank(0)
 		mustSucceed(s.t, older.Clear(ctx))
@@ -449,12 +449,12 @@ func TestAFenceStopsAnOlderImporter(t *testing.T) {
 		for range 4 {
 			failsWith(s.t, older.Clear(ctx), "another process has taken over")
 		}
-		mustSucceed(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false /* sourceStopped */))
 		s.wantKeys(s.master.counters)
 	})
 }
 
-// hookedNodes calls hooks for the requests that an abandon sends.
+// hookedNodes is a cluster that calls hooks for the requests that an abandon sends.
 type hookedNodes struct {
 	backupNodes
 	grpc.ClientConnInterface
@@ -487,10 +487,10 @@ func (s *importFixture) abandon() error {
 // TestAnImportAfterHalfAnAbandonHasAllKeys interrupts an abandon at several points. A new import must have all keys in
 // each case.
 func TestAnImportAfterHalfAnAbandonHasAllKeys(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
 		isClearOrOpen := func(q any) bool { return isClear(q) || isStep(flotillav1.CloseRequest_OPEN_CLEARED)(q) }
-		for _, n := range []int{2, 6, 10} { // there are 8 shards, and 2 groups
+		for _, n := range []int{2, 6, 10} { // requests 1 to 8 clear the shards, and 9 and 10 open the groups
 			ctx, cancel := context.WithCancel(s.t.Context())
 			nodes, _ := s.pausedAt(n, isClearOrOpen, func() { time.Sleep(time.Second); cancel() })
 			failsWith(s.t, backup.Abandon(ctx, importer.Name, nodes), "cancel")
@@ -502,7 +502,7 @@ func TestAnImportAfterHalfAnAbandonHasAllKeys(t *testing.T) {
 			}
 		}
 		s.start().waitCaughtUp()
-		mustSucceed(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false /* sourceStopped */))
 		s.wantKeys(s.master.counters)
 		_, err := s.kv.Put(s.t.Context(), backup.ImportKey, []byte("{}"))
 		mustSucceed(s.t, err)
@@ -511,7 +511,7 @@ func TestAnImportAfterHalfAnAbandonHasAllKeys(t *testing.T) {
 }
 
 func TestAnAbandonedImportLeavesNoKeys(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		defer s.startLoad()()
 		live := s.start().waitCaughtUp()
 		slowNodes := hookedNodes{backupNodes: backupNodes{s.c}, afterClear: func() { time.Sleep(200 * time.Millisecond) }}
@@ -529,15 +529,15 @@ func TestAnAbandonedImportLeavesNoKeys(t *testing.T) {
 // TestFinishWaitsForASlowImporter checks that finish does not succeed while a slow importer still applies commands.
 // Its temporary files hold the only copy of the last writes.
 func TestFinishWaitsForASlowImporter(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
-		s.master.disconnect(true)
+		s.master.disconnect(true /* stayDown */)
 		writer, err := s.newWriter()
 		mustSucceed(s.t, err)
 		defer writer.Close()
 		for _, commitTime := range []time.Duration{11 * time.Second, 23 * time.Second} {
 			finishErr := make(chan error, 1)
-			go func() { finishErr <- s.finish(true) }()
+			go func() { finishErr <- s.finish(true /* sourceStopped */) }()
 			time.Sleep(commitTime)
 			_, err := writer.Put(s.t.Context(), backup.ImportKey, []byte(`{"id":"a","masters":1,"more":true}`))
 			mustSucceed(s.t, err)
@@ -549,7 +549,7 @@ func TestFinishWaitsForASlowImporter(t *testing.T) {
 // TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile checks that an import does not mistake a restart from an old
 // file for a failover.
 func TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		live := s.start().waitCaughtUp()
 		s.master.send("SET late 1")
 		live.waitCaughtUp()
@@ -557,7 +557,7 @@ func TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile(t *testing.T) {
 		s.master.failOver(len("*3\r\n$3\r\nSET\r\n$4\r\nlate\r\n$1\r\n1\r\n"))
 		live.wantEnd("it was restarted")
 		s.start().wantEnd("it was restarted")
-		mustSucceed(s.t, s.finish(true))
+		mustSucceed(s.t, s.finish(true /* sourceStopped */))
 		s.master.counters["late"] = 1
 		s.wantKeys(s.master.counters)
 	})
@@ -565,9 +565,9 @@ func TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile(t *testing.T) {
 
 // TestFinishNoticesAnAbandon abandons the import just after finish has seen the last write arrive.
 func TestFinishNoticesAnAbandon(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
-		s.master.disconnect(true)
+		s.master.disconnect(true /* stayDown */)
 		abandonErr := make(chan error, 1)
 		note := func(text string) {
 			if strings.Contains(text, "has the writes up to") {
@@ -578,7 +578,7 @@ func TestFinishNoticesAnAbandon(t *testing.T) {
 		mustSucceed(s.t, err)
 		defer writer.Close()
 		im := importer.New(importer.Options{Nodes: backupNodes{s.c}, Client: writer, Log: note})
-		failsWith(s.t, im.Finish(s.t.Context(), s.master.server(), true), "the import was abandoned")
+		failsWith(s.t, im.Finish(s.t.Context(), s.master.server(), true /* sourceStopped */), "the import was abandoned")
 		mustSucceed(s.t, <-abandonErr)
 	})
 }
@@ -586,11 +586,11 @@ func TestFinishNoticesAnAbandon(t *testing.T) {
 // TestAFailedFinishDoesNotUndoAnotherOne checks that a failing finish leaves the source read-only if another finish
 // has sealed the position. A later finish must check again that the source refuses writes.
 func TestAFailedFinishDoesNotUndoAnotherOne(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
 		s.master.withLock(func() { s.master.onSet = func() { s.master.propagate("PING") } })
 		finishErr := make(chan error, 1)
-		go func() { finishErr <- s.finish(false) }()
+		go func() { finishErr <- s.finish(false /* sourceStopped */) }()
 		time.Sleep(2 * time.Second)
 		writer, err := s.newWriter()
 		mustSucceed(s.t, err)
@@ -602,7 +602,7 @@ func TestAFailedFinishDoesNotUndoAnotherOne(t *testing.T) {
 			s.t.Error("the source accepts writes again, although another finish has sealed the position")
 		}
 		s.master.withLock(func() { s.master.minReplicas = "0" })
-		failsWith(s.t, s.finish(false), "the cluster is open", "takes writes")
+		failsWith(s.t, s.finish(false /* sourceStopped */), "the cluster is open", "takes writes")
 		s.wantKeys(s.master.counters)
 	})
 }

@@ -70,12 +70,12 @@ func (s *importFixture) abandonOneShard() error {
 }
 
 func (s *importFixture) finishThrough(ctx context.Context, nodes backup.Cluster) error {
-	return s.runCommandThrough(nodes, func(im *importer.Import) error { return im.Finish(ctx, s.master.server(), false) })
+	return s.runCommandThrough(nodes, func(im *importer.Import) error { return im.Finish(ctx, s.master.server(), false /* sourceStopped */) })
 }
 
 // checkOutcome checks the state after a finish that returned finishErr. After a success, the cluster must have all
-// keys and the source must refuse writes. After a failure, the source must accept writes. It then resets both for
-// another import.
+// keys and the source must refuse writes (min-replicas-to-write is 99). After a failure, the source must accept
+// writes. checkOutcome then resets the cluster and the source for another import.
 func (s *importFixture) checkOutcome(finishErr error) {
 	s.t.Helper()
 	minReplicas := ""
@@ -96,7 +96,7 @@ func (s *importFixture) checkOutcome(finishErr error) {
 // TestAnAbandonDuringFinish runs an abandon before each request of finish in turn. Exactly one of the two must
 // succeed.
 func TestAnAbandonDuringFinish(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		for _, abandon := range []func() error{s.abandon, s.abandonOneShard} {
 			for n, reached := 1, true; reached; n++ {
 				s.start().waitCaughtUp().kill()
@@ -117,7 +117,7 @@ func TestAnAbandonDuringFinish(t *testing.T) {
 // TestAFinishDuringAnAbandon runs a finish just before an abandon deletes its first keys. The finish marks the groups
 // as about to open, and is then interrupted. The abandon must delete nothing.
 func TestAFinishDuringAnAbandon(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
 		nodes, _ := s.pausedAt(1, isClear, func() {
 			ctx, cancel := context.WithCancel(s.t.Context())
@@ -126,14 +126,14 @@ func TestAFinishDuringAnAbandon(t *testing.T) {
 			failsWith(s.t, s.finishThrough(ctx, nodes), "run the command again")
 		})
 		failsWith(s.t, backup.Abandon(s.t.Context(), importer.Name, nodes), "nothing was deleted")
-		s.checkOutcome(s.finish(false))
+		s.checkOutcome(s.finish(false /* sourceStopped */))
 	})
 }
 
 // TestALateAbandonLeavesTheNextImportAlone delays an abandon that has deleted all keys, so that it tries to open the
 // groups only after a new import has made its copy.
 func TestALateAbandonLeavesTheNextImportAlone(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
 		var once sync.Once
 		copied, isOpening := make(chan struct{}), isStep(flotillav1.CloseRequest_OPEN_CLEARED)
@@ -157,7 +157,7 @@ func TestALateAbandonLeavesTheNextImportAlone(t *testing.T) {
 		s.start().waitCaughtUp().kill()
 		close(copied)
 		failsWith(s.t, <-ended, "cancel")
-		mustSucceed(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false /* sourceStopped */))
 		s.wantKeys(s.master.counters)
 	})
 }
@@ -165,7 +165,7 @@ func TestALateAbandonLeavesTheNextImportAlone(t *testing.T) {
 // TestAnAbandonDuringTheCopy runs an abandon before each request of the initial copy in turn. The import must end, and
 // no key may remain.
 func TestAnAbandonDuringTheCopy(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		isLoad := func(request any) bool { _, ok := request.(*flotillav1.LoadRequest); return ok }
 		for n := 1; ; n++ {
 			abandoned := make(chan error, 1)
@@ -184,7 +184,7 @@ func TestAnAbandonDuringTheCopy(t *testing.T) {
 
 // TestAFileImportIsRunAgain reruns a file import that was interrupted while it opened the cluster.
 func TestAFileImportIsRunAgain(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		interrupt := func(n int, step flotillav1.CloseRequest_Step) {
 			_, err := s.kv.Clear(s.t.Context())
 			mustSucceed(s.t, err)
@@ -211,10 +211,11 @@ func TestAFileImportIsRunAgain(t *testing.T) {
 // TestAFailedFinishWithoutTheCluster checks that a finish that cannot reach the cluster lets the source accept writes
 // again, unless another finish has changed the source's settings since.
 func TestAFailedFinishWithoutTheCluster(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		for _, c := range []struct{ maxLag, wantMessage, wantMinReplicas string }{
-			{"", "has its earlier settings", "0"},
-			{"1000000007", "left as it is", "99"},
+			{wantMessage: "has its earlier settings", wantMinReplicas: "0"},
+			// A new min-replicas-max-lag shows that another finish has changed the settings.
+			{maxLag: "1000000007", wantMessage: "left as it is", wantMinReplicas: "99"},
 		} {
 			s.master.withLock(func() { s.master.onSet = func() { s.master.propagate("PING") } })
 			s.start().waitCaughtUp().kill()
@@ -240,10 +241,10 @@ func TestAFailedFinishWithoutTheCluster(t *testing.T) {
 // TestFinishNoticesThatTheSourceTakesWrites checks that finish fails if the source accepts writes again, both before
 // and after the position is sealed.
 func TestFinishNoticesThatTheSourceTakesWrites(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
 		s.master.withLock(func() { s.master.onSet = func() { s.master.minReplicas, s.master.onSet = "0", nil } })
-		failsWith(s.t, s.finish(false), "another command has changed min-replicas-to-write")
+		failsWith(s.t, s.finish(false /* sourceStopped */), "another command has changed min-replicas-to-write")
 		nodes, _ := s.pausedAt(1, isStep(flotillav1.CloseRequest_OPEN_RESTORED), func() {
 			s.master.withLock(func() { s.master.minReplicas = "0" })
 		})
@@ -254,7 +255,7 @@ func TestFinishNoticesThatTheSourceTakesWrites(t *testing.T) {
 // TestFinishWaitsForAnImporterThatReports checks that finish does not succeed while an importer keeps reporting that
 // it is busy, however long its transaction takes. An importer with nothing left to apply lets finish succeed.
 func TestFinishWaitsForAnImporterThatReports(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
 		writer, err := s.newWriter()
 		mustSucceed(s.t, err)
@@ -268,27 +269,27 @@ func TestFinishWaitsForAnImporterThatReports(t *testing.T) {
 		ctx, cancel := context.WithCancel(s.t.Context())
 		var reporting sync.WaitGroup
 		reporting.Go(func() {
-			for tick.Sleep(ctx, 5*time.Second) == nil && target.HoldClock(ctx, 0, 0) == nil {
+			for tick.Sleep(ctx, 5*time.Second) == nil && target.HoldClock(ctx, 0 /* clockLimit */, 0 /* lag */) == nil {
 			}
 		})
-		s.master.disconnect(true)
-		err = s.finish(true)
+		s.master.disconnect(true /* stayDown */)
+		err = s.finish(true /* sourceStopped */)
 		cancel()
 		reporting.Wait()
 		failsWith(s.t, err, "still applies commands")
 
-		s.master.disconnect(false)
+		s.master.disconnect(false /* stayDown */)
 		live := s.start().waitCaughtUp()
-		s.master.disconnect(true)
-		mustSucceed(s.t, s.finish(true))
+		s.master.disconnect(true /* stayDown */)
+		mustSucceed(s.t, s.finish(true /* sourceStopped */))
 		live.wantEnd()
 	})
 }
 
-// TestAnImportThatOnlyOpensSaysSo interrupts a finish after it has deleted the positions, and starts an import from
+// TestAnImportThatOnlyOpensSaysSo interrupts a finish after it has deleted the position, and starts an import from
 // another server. That import only opens the cluster, and must warn that it imported nothing.
 func TestAnImportThatOnlyOpensSaysSo(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
 		ctx, cancel := context.WithCancel(s.t.Context())
 		defer cancel()

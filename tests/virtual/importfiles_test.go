@@ -79,7 +79,7 @@ func commandLog(commands ...string) (file []byte) {
 }
 
 func TestAnAOFKeepsRenewedKeys(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		hoursFromNow := func(hours time.Duration) time.Time { return time.Now().Add(hours * time.Hour) }
 		for _, baseExpires := range []time.Time{hoursFromNow(-9), hoursFromNow(-1)} {
 			mustSucceed(s.t, s.importFiles(aofWith(baseExpires, "INCR base", "PERSIST base",
@@ -93,7 +93,7 @@ func TestAnAOFKeepsRenewedKeys(t *testing.T) {
 }
 
 func TestAFlushInAnAOFSparesOtherFiles(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		flushingFile := aofWith(time.Now().Add(time.Hour), "SET early 1", "FLUSHALL", "INCR late", "SELECT 1", "SET k 1")
 		largeFile := commandLog(slices.Repeat([]string{"INCR many"}, 1000)...)
 		mustSucceed(s.t, s.importFiles(s.master.file(), flushingFile, largeFile))
@@ -103,14 +103,14 @@ func TestAFlushInAnAOFSparesOtherFiles(t *testing.T) {
 }
 
 func TestAKeyOfAnAOFOutlivesItsFirstDatabase(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		mustSucceed(s.t, s.importFiles(commandLog("SELECT 1", "MSET a 1 b 2", "MOVE a 0", "FLUSHDB", "MOVE b 0")))
 		s.wantKeys(map[string]int{"a": 1})
 	})
 }
 
 func TestAFailedAOFLeavesAnEmptyCluster(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		failsWith(s.t, s.importFiles(commandLog("SET a 1", "LPUSH a x")), "WRONGTYPE", "is open, and has no keys")
 		s.wantKeys(nil)
 
@@ -124,8 +124,10 @@ func TestAFailedAOFLeavesAnEmptyCluster(t *testing.T) {
 	})
 }
 
+// TestAnInterruptedImportGetsOtherFiles reruns an interrupted import with other files. The rerun must be refused if
+// their keys would expire too early in the cluster that the first run has closed.
 func TestAnInterruptedImportGetsOtherFiles(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		renewingFile := aofWith(time.Now().Add(-time.Hour), "INCR base", "PERSIST base")
 		s.interruptImport(4, hasRecords, s.master.file())
 		failsWith(s.t, s.checkFiles(renewingFile), "would expire too early")
@@ -133,15 +135,16 @@ func TestAnInterruptedImportGetsOtherFiles(t *testing.T) {
 		mustSucceed(s.t, s.abandon())
 
 		s.interruptImport(4, hasRecords, s.master.file(), renewingFile)
-		failsWith(s.t, s.finish(true), "no whole copy")
+		failsWith(s.t, s.finish(true /* sourceStopped */), "no whole copy")
 		mustSucceed(s.t, s.importFiles(renewingFile))
 		s.wantKeys(map[string]int{"base": 2})
 	})
 }
 
-// TestOnlyTheSameFilesCompleteAnImport interrupts an import before its last group opens.
+// TestOnlyTheSameFilesCompleteAnImport interrupts an import before its last group opens. Any later import opens the
+// cluster, but an import of other files or from a server must report that it has imported nothing.
 func TestOnlyTheSameFilesCompleteAnImport(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		for _, rerun := range []func(){
 			func() { mustSucceed(s.t, s.importFiles(commandLog("SET a 1"))) },
 			func() { failsWith(s.t, s.importFiles(commandLog("SET a 2")), "these files were not imported") },
@@ -160,7 +163,7 @@ func TestOnlyTheSameFilesCompleteAnImport(t *testing.T) {
 // TestThePositionOfFilesExpires closes the import's client just before the cluster opens, so that it cannot delete its
 // position. The position must expire by itself.
 func TestThePositionOfFilesExpires(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		writer, err := s.newWriter()
 		mustSucceed(s.t, err)
 		nodes, _ := s.pausedAt(2, isStep(flotillav1.CloseRequest_OPEN_RESTORED), func() { writer.Close() })
@@ -172,18 +175,19 @@ func TestThePositionOfFilesExpires(t *testing.T) {
 }
 
 func TestFilesDoNotDisturbALiveImport(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		live := s.start().waitCaughtUp()
 		failsWith(s.t, s.checkFiles(commandLog("SET a 1")), "an import from a server")
 		failsWith(s.t, s.importFiles(commandLog("SET a 1")), "an import from a server")
 		live.waitCaughtUp()
-		mustSucceed(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false /* sourceStopped */))
 		s.wantKeys(s.master.counters)
 	})
 }
 
+// TestADryRunNamesAllAndChangesNothing checks that a dry run reports all problems at once, and writes no key.
 func TestADryRunNamesAllAndChangesNothing(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		checkLive := func(im *importer.Import) error {
 			_, err := im.CheckLive(s.t.Context(), s.master.server())
 			return err

@@ -52,7 +52,7 @@ func (s *importFixture) finishWithLoss(sourceStopped bool) {
 const fullMemory = "maxmemory:16777216 used_memory:16777216 maxmemory_policy:volatile-lru repl_backlog_size:1048576"
 
 func TestAnImportRefusesABacklogThatDoesNotFit(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.master.overrideInfo(fullMemory + " used_memory:2000000 repl_backlog_size:16777216")
 		s.start().wantEnd("will evict keys", "repl-backlog-size 1mb", "--accept-loss")
 		s.wantKeys(nil)
@@ -66,7 +66,7 @@ func TestAnImportRefusesABacklogThatDoesNotFit(t *testing.T) {
 // TestAnImportStopsBeforeAnEviction checks that no command deletes the last copy of an evicted key without
 // --accept-loss.
 func TestAnImportStopsBeforeAnEviction(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		live := s.start().waitCaughtUp()
 		s.master.send("SET deleted 1", "DEL deleted")
 		live.waitCaughtUp()
@@ -76,29 +76,31 @@ func TestAnImportStopsBeforeAnEviction(t *testing.T) {
 		s.start().wantEnd("has evicted 1 of")
 		s.master.withLock(func() { s.master.backlogStart = len(s.master.stream) }) // The import now needs a new full copy to continue.
 		s.start().wantEnd("has evicted 1 of")
-		failsWith(s.t, s.finish(false), "has evicted 1 of", "Nothing was changed")
-		failsWith(s.t, s.finish(true), "has evicted 1 of", "Nothing was changed")
+		failsWith(s.t, s.finish(false /* sourceStopped */), "has evicted 1 of", "Nothing was changed")
+		failsWith(s.t, s.finish(true /* sourceStopped */), "has evicted 1 of", "Nothing was changed")
 		failsWith(s.t, s.checkAbandon(), "only copy")
 		_, err := s.kv.Get(s.t.Context(), "counter0")
 		mustSucceed(s.t, err)
 
 		s.acceptingLoss().start().waitCaughtUp()
-		s.finishWithLoss(false)
+		s.finishWithLoss(false /* sourceStopped */)
 		s.wantKeys(s.master.counters)
 	})
 }
 
+// TestACacheIsImported imports from a source that was already full and evicting keys. The import must continue after
+// further evictions, but finish must not claim that the cluster has all writes.
 func TestACacheIsImported(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.master.overrideInfo(fullMemory)
 		s.master.evict("counter0")
 		live := s.start().waitCaughtUp()
 		s.master.evict("counter1")
 		live.waitCaughtUp()
 		s.master.overrideInfo("repl_backlog_size:16777216")
-		failsWith(s.t, s.finish(false), "has evicted 1 of", "repl-backlog-size")
+		failsWith(s.t, s.finish(false /* sourceStopped */), "has evicted 1 of", "repl-backlog-size")
 		s.master.overrideInfo(fullMemory)
-		s.finishWithLoss(false)
+		s.finishWithLoss(false /* sourceStopped */)
 		s.wantKeys(s.master.counters)
 	})
 }
@@ -108,12 +110,12 @@ func TestACacheIsImported(t *testing.T) {
 func TestFinishAfterAFailover(t *testing.T) {
 	for name, changeOldMaster := range map[string]func(*redisMaster){
 		"demoted": func(m *redisMaster) { m.overrideInfo("role:slave") },
-		"dead":    func(m *redisMaster) { m.disconnect(true) },
+		"dead":    func(m *redisMaster) { m.disconnect(true /* stayDown */) },
 		"emptied": (*redisMaster).restartEmpty,
 		"unaware": func(*redisMaster) {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			testImport(t, 1, func(s *importFixture) {
+			testImport(t, 1 /* nodes */, func(s *importFixture) {
 				live, wantCounters := s.start().waitCaughtUp(), maps.Clone(s.master.counters)
 				replica := s.master.addReplica()
 				time.Sleep(2 * time.Second)
@@ -121,9 +123,9 @@ func TestFinishAfterAFailover(t *testing.T) {
 				live.waitCaughtUp()
 				replica.increment("new")
 				changeOldMaster(s.master)
-				failsWith(s.t, s.finish(false), "Nothing was changed")
-				failsWith(s.t, s.finish(true), replicaAddr, "may have writes", "--accept-loss")
-				s.acceptingLoss().finishWithLoss(true)
+				failsWith(s.t, s.finish(false /* sourceStopped */), "Nothing was changed")
+				failsWith(s.t, s.finish(true /* sourceStopped */), replicaAddr, "may have writes", "--accept-loss")
+				s.acceptingLoss().finishWithLoss(true /* sourceStopped */)
 				s.wantKeys(wantCounters)
 			})
 		})
@@ -133,46 +135,46 @@ func TestFinishAfterAFailover(t *testing.T) {
 // TestFinishLooksAgainAfterItsWait promotes a replica while finish is waiting for the import. finish must notice the
 // promotion.
 func TestFinishLooksAgainAfterItsWait(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		replica := s.master.addReplica()
 		s.start().waitCaughtUp()
-		s.master.disconnect(true)
+		s.master.disconnect(true /* stayDown */)
 		time.AfterFunc(10*time.Second, func() {
 			s.master.promote()
 			replica.increment("new")
 		})
-		failsWith(s.t, s.finish(true), replicaAddr, "--accept-loss")
+		failsWith(s.t, s.finish(true /* sourceStopped */), replicaAddr, "--accept-loss")
 	})
 }
 
 func TestFinishChecksThatTheSourceHasStopped(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
-		failsWith(s.t, s.finish(true), "none has finished")
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
+		failsWith(s.t, s.finish(true /* sourceStopped */), "none has finished")
 		s.start().waitCaughtUp()
 		stop := s.startLoad()
-		err := s.finish(true)
+		err := s.finish(true /* sourceStopped */)
 		stop()
 		failsWith(s.t, err, "still takes writes")
 		failsWith(s.t, s.runCommand(func(im *importer.Import) error {
-			return im.Finish(s.t.Context(), s.master.server().WithAddr("typo:6379"), true)
+			return im.Finish(s.t.Context(), s.master.server().WithAddr("typo:6379"), true /* sourceStopped */)
 		}), "imports from redis:6379")
 		tlsServer := s.master.server()
 		tlsServer.TLS = new(tls.Config)
 		failsWith(s.t, s.runCommand(func(im *importer.Import) error {
-			return im.Finish(s.t.Context(), tlsServer, true)
+			return im.Finish(s.t.Context(), tlsServer, true /* sourceStopped */)
 		}), "same scheme")
 		time.AfterFunc(time.Second/2, func() { s.master.send("PING") })
-		mustSucceed(s.t, s.finish(true))
+		mustSucceed(s.t, s.finish(true /* sourceStopped */))
 		s.wantKeys(s.master.counters)
-		failsWith(s.t, s.finish(true), "its last import has finished")
+		failsWith(s.t, s.finish(true /* sourceStopped */), "its last import has finished")
 	})
 }
 
 func TestFinishMakesReplicasRefuseWrites(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		replica := s.master.addReplica()
 		s.start().waitCaughtUp()
-		mustSucceed(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false /* sourceStopped */))
 		if replica.minReplicas != "99" {
 			s.t.Error("the replica would take writes after a failover")
 		}
@@ -180,7 +182,7 @@ func TestFinishMakesReplicasRefuseWrites(t *testing.T) {
 }
 
 func TestAWrongSourceDoesNotEndAnImport(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		live, otherServer := s.start().waitCaughtUp(), s.master.addReplica()
 		otherServer.overrideInfo("role:master master_replid:other")
 		s.master.withLock(func() { s.master.isDown = true }) // Only the running import still reaches the source.
@@ -189,7 +191,7 @@ func TestAWrongSourceDoesNotEndAnImport(t *testing.T) {
 		}), "has not got the history", "Another import is running")
 		s.master.increment("later")
 		live.waitCaughtUp().kill()
-		s.master.disconnect(false)
+		s.master.disconnect(false /* stayDown */)
 		typo := s.master.server().WithAddr("typo:6379")
 		typo.Connect = func(ctx context.Context, network, addr string) (net.Conn, error) {
 			return s.master.connect(ctx, network, strings.Replace(addr, "typo", "replica", 1))
@@ -202,7 +204,7 @@ func TestAWrongSourceDoesNotEndAnImport(t *testing.T) {
 // TestAnImportStoresAllThatItHasReceived empties the source while the copy and the last write exist only in the
 // importer's temporary files.
 func TestAnImportStoresAllThatItHasReceived(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		want := maps.Clone(s.master.counters)
 		want["last"] = 1
 		isLoad := func(request any) bool { _, ok := request.(*flotillav1.LoadRequest); return ok }
@@ -219,22 +221,22 @@ func TestAnImportStoresAllThatItHasReceived(t *testing.T) {
 				s.t.Errorf("the advice deletes the only copy: %v", live.err)
 			}
 		}
-		mustSucceed(s.t, s.finish(true))
+		mustSucceed(s.t, s.finish(true /* sourceStopped */))
 		s.wantKeys(want)
 	})
 }
 
 func TestAbandonKeepsTheOnlyCopyOfAnImport(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		mustSucceed(s.t, s.checkAbandon())
 		live := s.start().waitCaughtUp()
 		mustSucceed(s.t, s.checkAbandon())
 		s.master.withLock(func() { s.master.isDown = true }) // Only the import still reaches the source.
 		mustSucceed(s.t, s.checkAbandon())
-		s.master.disconnect(true)
+		s.master.disconnect(true /* stayDown */)
 		failsWith(s.t, s.checkAbandon(), "only copy", "--accept-loss")
 		live.kill()
-		s.master.disconnect(false)
+		s.master.disconnect(false /* stayDown */)
 		withPassword := func(password string) error {
 			s.master.withLock(func() { s.master.needsPassword = true })
 			defer s.master.withLock(func() { s.master.needsPassword = false })
@@ -256,7 +258,7 @@ func TestAbandonKeepsTheOnlyCopyOfAnImport(t *testing.T) {
 // TestARestartedSourceDoesNotCountAsACopy delays the import's check for evictions until the source has lost its data.
 // The source must then not count as a copy.
 func TestARestartedSourceDoesNotCountAsACopy(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		nodes, _ := s.pausedAt(1, isClear, func() {
 			s.master.send("DEL counter0")
 			time.Sleep(time.Second)
@@ -285,8 +287,10 @@ func (s *importFixture) wantTempFiles(want int) []string {
 	return paths
 }
 
+// TestASecondCopyOutlivesTheImportAndTheSource interrupts an import while it loads a second full copy, and then empties
+// the source. The temporary file with that copy must remain, so that its keys can still be imported.
 func TestASecondCopyOutlivesTheImportAndTheSource(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		for range 2 {
 			s.forceSecondCopy()
 			s.wantTempFiles(0)
@@ -305,9 +309,10 @@ func TestASecondCopyOutlivesTheImportAndTheSource(t *testing.T) {
 	})
 }
 
-// TestASecondCopyDoesNotHideEvictions evicts all keys between the request for the copy and the fork.
+// TestASecondCopyDoesNotHideEvictions evicts all keys after the import has requested a second full copy, and before
+// the source makes that copy.
 func TestASecondCopyDoesNotHideEvictions(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.forceSecondCopy()
 		s.master.withLock(func() {
 			s.master.corrupt = func([]byte) []byte {
@@ -327,63 +332,66 @@ func TestASecondCopyDoesNotHideEvictions(t *testing.T) {
 func TestALaggingReplicaIsPromoted(t *testing.T) {
 	const keepAdvice = "import finish redis://redis:6379 --source-stopped --accept-loss"
 	t.Run("keep the cluster", func(t *testing.T) {
-		testImport(t, 1, func(s *importFixture) {
+		testImport(t, 1 /* nodes */, func(s *importFixture) {
 			replica := s.master.addReplica()
 			live := s.start().waitCaughtUp()
 			s.master.increment("paid")
 			s.master.send("PING")
 			live.waitCaughtUp()
-			s.master.disconnect(true)
+			s.master.disconnect(true /* stayDown */)
 			s.master.promote()
 			replica.increment("new")
 			failsWith(s.t, s.checkAbandon(), "only copy", keepAdvice)
-			failsWith(s.t, s.finish(true), "lacks writes that the cluster has", keepAdvice)
+			failsWith(s.t, s.finish(true /* sourceStopped */), "lacks writes that the cluster has", keepAdvice)
 			failsWith(s.t, s.runCommand(func(im *importer.Import) error {
 				ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 				defer cancel()
 				return im.FromServer(ctx, s.master.server().WithAddr(replicaAddr))
 			}), "(39 bytes", "(52 bytes", keepAdvice)
-			s.acceptingLoss().finishWithLoss(true)
+			s.acceptingLoss().finishWithLoss(true /* sourceStopped */)
 			s.wantKeys(s.master.counters)
 		})
 	})
 	t.Run("keep the new master", func(t *testing.T) {
-		testImport(t, 1, func(s *importFixture) {
+		testImport(t, 1 /* nodes */, func(s *importFixture) {
 			live := s.start().waitCaughtUp()
 			sharedBytes := len(s.master.stream)
 			s.master.send("SET paid 1")
 			live.waitCaughtUp()
 			s.master.failOver(len(s.master.stream) - sharedBytes)
 			live.wantEnd("lacks writes that the cluster has", keepAdvice)
-			failsWith(s.t, s.finish(false), keepAdvice)
+			failsWith(s.t, s.finish(false /* sourceStopped */), keepAdvice)
 			s.acceptingLoss().start().waitCaughtUp()
-			s.finishWithLoss(false)
+			s.finishWithLoss(false /* sourceStopped */)
 			s.wantKeys(s.master.counters)
 		})
 	})
 }
 
+// TestAbandonKnowsWhatFinishHasSeen lets a failed finish see that the source has lost its data. An abandon must then be
+// refused, even if it cannot log in to the source itself.
 func TestAbandonKnowsWhatFinishHasSeen(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
 		s.master.restartEmpty()
-		failsWith(s.t, s.finish(false), "finish redis://redis:6379 --source-stopped")
+		failsWith(s.t, s.finish(false /* sourceStopped */), "finish redis://redis:6379 --source-stopped")
 		s.master.withLock(func() { s.master.needsPassword = true })
 		failsWith(s.t, s.checkAbandon(), "nothing was deleted", "only copy")
 	})
 }
 
 func TestFinishWarnsOfAnotherFinish(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
-		for _, want := range []bool{false, true} {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
+		// The second finish finds that the first one has already made the source refuse writes.
+		for _, wantWarning := range []bool{false, true} {
 			_, err := s.kv.Clear(s.t.Context())
 			mustSucceed(s.t, err)
 			s.start().waitCaughtUp().kill()
 			fixture, notes := *s, ""
 			fixture.onNote = func(text string) { notes += text }
-			mustSucceed(s.t, fixture.finish(false))
-			if strings.Contains(notes, "already refuses writes") != want {
-				s.t.Errorf("finish says %q; want a warning: %v", notes, want)
+			mustSucceed(s.t, fixture.finish(false /* sourceStopped */))
+			if strings.Contains(notes, "already refuses writes") != wantWarning {
+				s.t.Errorf("finish says %q; want a warning: %v", notes, wantWarning)
 			}
 		}
 		for range 2 {
@@ -394,16 +402,16 @@ func TestFinishWarnsOfAnotherFinish(t *testing.T) {
 }
 
 func TestTheAdviceAfterAnEvictionKeepsTheKeys(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		const keepAdvice = "import finish redis://redis:6379 --source-stopped --accept-loss"
 		live, want := s.start().waitCaughtUp(), maps.Clone(s.master.counters)
 		s.master.evict("counter0")
 		live.wantEnd(keepAdvice)
 		failsWith(s.t, s.checkAbandon(), keepAdvice)
-		failsWith(s.t, s.finish(false), keepAdvice)
-		failsWith(s.t, s.acceptingLoss().finish(false), keepAdvice)
+		failsWith(s.t, s.finish(false /* sourceStopped */), keepAdvice)
+		failsWith(s.t, s.acceptingLoss().finish(false /* sourceStopped */), keepAdvice)
 		began := time.Now()
-		s.acceptingLoss().finishWithLoss(true)
+		s.acceptingLoss().finishWithLoss(true /* sourceStopped */)
 		if took := time.Since(began); took > 5*time.Second {
 			s.t.Errorf("finish has waited %v for an import that has ended", took)
 		}
@@ -412,14 +420,14 @@ func TestTheAdviceAfterAnEvictionKeepsTheKeys(t *testing.T) {
 }
 
 func TestASourceThatHangsIsNotLost(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
 		hanging := s.master.server()
 		hanging.Connect = func(context.Context, string, string) (net.Conn, error) {
 			conn, _ := net.Pipe()
 			return conn, nil
 		}
-		finish := func(im *importer.Import) error { return im.Finish(s.t.Context(), hanging, true) }
+		finish := func(im *importer.Import) error { return im.Finish(s.t.Context(), hanging, true /* sourceStopped */) }
 		failsWith(s.t, s.runCommand(finish), "may still run", "--accept-loss")
 		mustSucceed(s.t, s.acceptingLoss().runCommand(finish))
 	})
@@ -428,7 +436,7 @@ func TestASourceThatHangsIsNotLost(t *testing.T) {
 // TestANewMasterWaitsForTheOldImport starts an import from a new master while only the old importer has the dead
 // master's last write.
 func TestANewMasterWaitsForTheOldImport(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 		var oldImport sync.WaitGroup
 		defer oldImport.Wait()
@@ -451,29 +459,29 @@ func TestANewMasterWaitsForTheOldImport(t *testing.T) {
 		s.master.send("DEL missing") // Before it applies a deletion, the import connects to ask for evictions.
 		s.master.increment("paid")
 		time.Sleep(time.Second)
-		s.master.disconnect(true)
+		s.master.disconnect(true /* stayDown */)
 		s.master.promote()
 		promoted := s.master.server().WithAddr(replicaAddr)
 		failsWith(s.t, importFrom(promoted), "still applies", "--accept-loss")
 		failsWith(s.t, importFrom(promoted), "lacks writes that the cluster has")
-		mustSucceed(s.t, s.finish(true))
+		mustSucceed(s.t, s.finish(true /* sourceStopped */))
 		s.wantKeys(s.master.counters)
 	})
 }
 
 func TestANewMasterTakesOverFromAnIdleImport(t *testing.T) {
-	testImport(t, 1, func(s *importFixture) {
+	testImport(t, 1 /* nodes */, func(s *importFixture) {
 		newMasterFixture := *s
 		newMasterFixture.master = s.master.addReplica()
-		defer newMasterFixture.master.disconnect(true)
+		defer newMasterFixture.master.disconnect(true /* stayDown */)
 		oldImport := s.start().waitCaughtUp()
-		s.master.disconnect(true)
+		s.master.disconnect(true /* stayDown */)
 		s.master.promote()
 		newMasterFixture.master.increment("new")
 		live := newMasterFixture.start()
 		oldImport.wantEnd("taken over")
 		live.waitCaughtUp()
-		mustSucceed(s.t, newMasterFixture.finish(false))
+		mustSucceed(s.t, newMasterFixture.finish(false /* sourceStopped */))
 		newMasterFixture.wantKeys(newMasterFixture.master.counters)
 	})
 }

@@ -23,8 +23,8 @@ func oneWay(dropsSent bool) func(*scenario) {
 // TestLongWaits is TestWaits with further faults.
 func TestLongWaits(t *testing.T) {
 	t.Parallel()
-	checkWaits(t, fault{name: "leader-cannot-send", inject: oneWay(true), undo: heal, victim: leader}, failoverMax, failoverMax)
-	checkWaits(t, fault{name: "leader-cannot-receive", inject: oneWay(false), undo: heal, victim: leader}, failoverMax, failoverMax)
+	checkWaits(t, fault{name: "leader-cannot-send", inject: oneWay(true /* dropsSent */), undo: heal, victim: leader}, failoverMax, failoverMax)
+	checkWaits(t, fault{name: "leader-cannot-receive", inject: oneWay(false /* dropsSent */), undo: heal, victim: leader}, failoverMax, failoverMax)
 	checkWaits(t, cutFastLink, failoverMax, failoverMax)
 }
 
@@ -45,6 +45,8 @@ func TestLongZoneReadsThroughFaults(t *testing.T) {
 	checkZoneReads(t, isolatedLeader, silentMax)
 	checkZoneReads(t, movedShard, rollingRestartMax)
 }
+
+// The following tests run all cases of the tests that they call, because size.Choose sees the prefix TestLong.
 
 func TestLongAFlippedBitFailsNoRequest(t *testing.T) { TestAFlippedBitFailsNoRequest(t) }
 

@@ -55,7 +55,7 @@ func (r *regions) wantKeyAtStandby(key string) {
 // TestATakeOverWithoutTheLocationHasWholeTransactions checks that a take-over without the backup location has no
 // partial transactions, provided that the follow process still runs.
 func TestATakeOverWithoutTheLocationHasWholeTransactions(t *testing.T) {
-	inRegions(t, 3, func(r *regions) { loseThePrimary(r, locationIsLost, 0) })
+	inRegions(t, 3 /* nodes */, func(r *regions) { loseThePrimary(r, locationIsLost, 0 /* extraWait */) })
 }
 
 // TestTheLastCopyOpens checks that a standby with the only remaining copy can be opened, and cannot be abandoned. When
@@ -63,7 +63,7 @@ func TestATakeOverWithoutTheLocationHasWholeTransactions(t *testing.T) {
 func TestTheLastCopyOpens(t *testing.T) {
 	for _, followerRuns := range []bool{true, false} {
 		t.Run(fmt.Sprint("follower runs: ", followerRuns), func(t *testing.T) {
-			inRegions(t, 1, func(r *regions) {
+			inRegions(t, 1 /* nodes */, func(r *regions) {
 				t := r.t
 				archive, follower := r.startFollowing()
 				archive.stop()
@@ -72,8 +72,8 @@ func TestTheLastCopyOpens(t *testing.T) {
 				if !followerRuns {
 					follower.stop()
 				}
-				failsWith(t, r.abandon(backup.Location{}, false), "only copy")
-				failsWith(t, r.takeOver(false).wait(), "take-over --accept-loss")
+				failsWith(t, r.abandon(backup.Location{}, false /* acceptLoss */), "only copy")
+				failsWith(t, r.takeOver(false /* acceptLoss */).wait(), "take-over --accept-loss")
 
 				result, err := r.newFollower().TakeOver(t.Context(), backup.TakeOverOptions{AcceptLoss: true})
 				mustSucceed(t, err)
@@ -86,7 +86,7 @@ func TestTheLastCopyOpens(t *testing.T) {
 				r.regainLocation()
 				r.startArchive(r.primary)
 				if followerRuns {
-					mustSucceed(t, r.takeOver(true).wait())
+					mustSucceed(t, r.takeOver(true /* acceptLoss */).wait())
 				} else {
 					r.startArchive(r.standby)
 				}
@@ -99,7 +99,7 @@ func TestTheLastCopyOpens(t *testing.T) {
 // TestAWrongNameOrMissingKeyIsNotTreatedAsALostLocation checks that a wrong name or a missing key is not treated as a
 // lost location. A take-over would otherwise lose the data in the archive.
 func TestAWrongNameOrMissingKeyIsNotTreatedAsALostLocation(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		r.key = locationKey
 		_, follower := r.startFollowing()
 		_, err := r.newFollower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: r.dir + "x"}, AcceptLoss: true})
@@ -109,14 +109,14 @@ func TestAWrongNameOrMissingKeyIsNotTreatedAsALostLocation(t *testing.T) {
 			_, err := r.newFollower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: name}, AcceptLoss: true})
 			failsWith(r.t, err, want)
 		}
-		mustSucceed(r.t, r.abandon(backup.Location{}, false)) // allowed, because the follow process was healthy a moment ago
+		mustSucceed(r.t, r.abandon(backup.Location{}, false /* acceptLoss */)) // allowed, because the follow process was healthy a moment ago
 	})
 }
 
 // TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive checks that a partially filled standby refuses to open without the
 // archive. It would otherwise look like a complete copy.
 func TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		r.startArchive(r.primary).stop()
 		ctx, interrupt := context.WithCancel(r.t.Context())
 		defer interrupt()
@@ -125,14 +125,14 @@ func TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive(t *testing.T) {
 		f.BeginStage = func(string) (backup.Progress, func()) { return nil, interrupt }
 		failsWith(r.t, f.Run(ctx), "canceled")
 		r.loseLocation()
-		failsWith(r.t, r.takeOver(true).wait(), "no complete copy")
+		failsWith(r.t, r.takeOver(true /* acceptLoss */).wait(), "no complete copy")
 	})
 }
 
 // TestAStandbyKeepsWhatTheArchiveHasLost deletes the newest records of an archive. Neither the follow process nor a
 // take-over may roll the standby back without being told to.
 func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t := r.t
 		archive, follower := r.startFollowing()
 		archive.stop()
@@ -152,9 +152,9 @@ func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
 		follower = r.startFollower()
 		wait.For(t, "the follower's warning", func() bool { return r.countPrinted("and keeps them") > 0 })
 		follower.stop()
-		failsWith(t, r.abandon(r.location(), false), "is intact only until")
-		failsWith(t, r.takeOver(true).wait(), "--ignore-archive")
-		o := r.takeOverOptions(true)
+		failsWith(t, r.abandon(r.location(), false /* acceptLoss */), "is intact only until")
+		failsWith(t, r.takeOver(true /* acceptLoss */).wait(), "--ignore-archive")
+		o := r.takeOverOptions(true /* acceptLoss */)
 		o.IgnoreArchive = true
 		_, err = r.newFollower().TakeOver(t.Context(), o)
 		mustSucceed(t, err)
@@ -165,7 +165,7 @@ func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
 // TestAMirrorAppliesARecordCompletelyOrNotAtAll checks that a mirror applies each record atomically. That keeps it
 // consistent if the location is lost in the middle of a record.
 func TestAMirrorAppliesARecordCompletelyOrNotAtAll(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
 		r.startArchive(r.primary).stop()
 		m, err := backup.OpenMirror(ctx, r.repo(), r.primary.Map().GetClusterId(), filepath.Join(t.TempDir(), "m"), nil)
@@ -182,7 +182,7 @@ func TestAMirrorAppliesARecordCompletelyOrNotAtAll(t *testing.T) {
 		records, err := backup.LoadRecords(ctx, r.repo())
 		mustSucceed(t, err)
 		mustSucceed(t, os.Remove(filepath.Join(r.dir, records[len(earlyRecords)].Groups[2].Log[0].Pieces[0])))
-		_, err = m.CatchUp(ctx, true)
+		_, err = m.CatchUp(ctx, true /* listAll */)
 		failsWith(t, err, "gap")
 		if changes, err := m.Changes(m.Last.Shards); err != nil || len(changes.Names) > 0 {
 			t.Errorf("the mirror has applied changes to %v (error %v), want none", changes.Names, err)
@@ -203,7 +203,7 @@ func TestATakeOverWithALossRaisesRevisions(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inRegions(t, 1, func(r *regions) {
+			inRegions(t, 1 /* nodes */, func(r *regions) {
 				t, planned := r.t, name == "planned"
 				_, err := pb.NewKVClient(r.primary.ConnWithTLS(r.primary.Etcd(0), nil)).Put(t.Context(), &pb.PutRequest{Key: []byte("k")})
 				mustSucceed(t, err)

@@ -113,9 +113,9 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 	})
 }
 
-// recoverGroup recovers a group from its replica on node, or from the best replica if node is 0.
-func (c tamperedCluster) recoverGroup(group, node uint64) error {
-	order := &flotillav1.ChangeClusterRequest_RecoverGroup{RecoverGroup: &flotillav1.RecoverGroup{Group: group, Node: node}}
+// recoverGroup recovers a group from its replica on the node with the ID nodeID, or from the best replica if nodeID is 0.
+func (c tamperedCluster) recoverGroup(group, nodeID uint64) error {
+	order := &flotillav1.ChangeClusterRequest_RecoverGroup{RecoverGroup: &flotillav1.RecoverGroup{Group: group, Node: nodeID}}
 	_, err := c.ClusterClient(0).ChangeCluster(c.t.Context(), &flotillav1.ChangeClusterRequest{Change: order})
 	return err
 }
@@ -132,7 +132,7 @@ func TestAGroupRecoversFromItsLastDamagedReplica(t *testing.T) {
 			if unreadable {
 				c.stopAndFlip(0, string(coldValue("d")[1000:1016]))
 			} else {
-				c.stopAndEdit(0, 2, (*statestore.Replica).MarkDifferent)
+				c.stopAndEdit(0, 2 /* group */, (*statestore.Replica).MarkDifferent)
 			}
 			c.Start(0)
 			kv := c.Client()
@@ -144,10 +144,10 @@ func TestAGroupRecoversFromItsLastDamagedReplica(t *testing.T) {
 			if leader := c.Status().Groups[1].LeaderNode; !unreadable && leader != 0 {
 				t.Errorf("the status names node %d as leader, want none, because its replica is halted", leader)
 			}
-			if err := c.recoverGroup(2, 0); !strings.Contains(fmt.Sprint(err), "--from") {
+			if err := c.recoverGroup(2 /* group */, 0 /* nodeID */); !strings.Contains(fmt.Sprint(err), "--from") {
 				t.Fatalf("a recovery without a node returned %v, want the advice --from", err)
 			}
-			if err := c.recoverGroup(2, c.ID(0)); err != nil {
+			if err := c.recoverGroup(2 /* group */, c.ID(0)); err != nil {
 				t.Fatal(err)
 			}
 			wait.For(t, "an undamaged replica", func() bool { return c.Metric(0, "flotilla_replicas_damaged") == 0 })

@@ -29,7 +29,7 @@ func (c countedConn) Read(b []byte) (int, error) {
 }
 
 // TestAMoveSendsLittleToAnIdleClient checks that an idle client receives few bytes when a shard moves, even if the
-// node that it watches has stopped. A client of release 0.3.0 must still get whole maps.
+// node that sent it the shard map has stopped. A client of release 0.3.0 must still get whole maps.
 func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

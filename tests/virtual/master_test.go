@@ -159,7 +159,7 @@ func (m *redisMaster) addReplica() *redisMaster {
 // promote makes the replica a second master.
 func (m *redisMaster) promote() {
 	m.overrideInfo("slave0:")
-	m.replica.failOver(0)
+	m.replica.failOver(0 /* missingBytes */)
 	m.replica.overrideInfo("role:master")
 }
 

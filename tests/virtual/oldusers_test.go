@@ -32,6 +32,7 @@ func TestANodeThatStartsAsksForTheUsers(t *testing.T) {
 		s.wantOutcome(c, "app", "at the start", err, "WRONGPASS")
 		s.SetDelay(0)
 
+		// Only the second round runs with rights-timeout.
 		for _, want := range []string{"served", "NOPERM"} {
 			s.Kill(node)
 			s.Isolate(node)

@@ -21,8 +21,8 @@ func TestOnceCountsOnce(t *testing.T) {
 			survives := s.victim >= 0 && i != s.victim
 			s.every(3*callInterval, func() {
 				if untilFault := time.Until(s.faultAt); survives && untilFault > 0 && untilFault < callInterval {
-					// Wait for the fault. Otherwise the log entry that is in flight then might contain no command from
-					// the victim.
+					// Hold this survivor's command back until the fault. The log entry that is in flight at the fault
+					// should contain a command from the victim, and this one could take its place.
 					time.Sleep(untilFault)
 				}
 				n++

@@ -100,23 +100,23 @@ func setUpOrders(c *nodetest.Cluster) []orderKind {
 	cancelMove := orderOf(v1.NewClusterClient, v1.ClusterClient.CancelMove, &v1.CancelMoveRequest{MoveId: 1 << 40})
 	unrelated := setSetting("replace-after", "1h")
 	return []orderKind{
-		{"set a user", setUser("app", "on"), setUser("app", "off"), false},
-		{"set a user without changing it", setUser("app", "off"), setUser("app", "on"), false},
-		{"delete a user", deleteUser, setUser("app", "on"), false},
-		{"stop enforcing", stopEnforcing, setUser("other", "on"), false},
-		{"note a restore", noteRestore(false), noteRestore(true), false},
-		{"change a setting", setSetting("copy-rate", "1MiB"), setSetting("copy-rate", "2MiB"), false},
-		{"transfer a leader", transferLeader(shardGroup, leader), transferLeader(shardGroup, leader), false},
-		{"move a shard", moveShard(0, otherGroup), moveShard(0, 0), false},
-		{"drain a node", drain, undrain, false},
-		{"drain it again", drain, unrelated, false},
-		{"end a drain", undrain, unrelated, false},
-		{"cancel a move", cancelMove, unrelated, true},
-		{"remove a node", removeNode, unrelated, true},
-		{"recover a group", changeCluster(&change{Change: recovery}), unrelated, true},
-		{"remake a shard", remake, unrelated, true},
-		{"add a group", addGroup, unrelated, false},
-		{"remove a group", removeGroup, unrelated, false},
+		{name: "set a user", first: setUser("app", "on"), followUp: setUser("app", "off")},
+		{name: "set a user without changing it", first: setUser("app", "off"), followUp: setUser("app", "on")},
+		{name: "delete a user", first: deleteUser, followUp: setUser("app", "on")},
+		{name: "stop enforcing", first: stopEnforcing, followUp: setUser("other", "on")},
+		{name: "note a restore", first: noteRestore(false /* abandoned */), followUp: noteRestore(true /* abandoned */)},
+		{name: "change a setting", first: setSetting("copy-rate", "1MiB"), followUp: setSetting("copy-rate", "2MiB")},
+		{name: "transfer a leader", first: transferLeader(shardGroup, leader), followUp: transferLeader(shardGroup, leader)},
+		{name: "move a shard", first: moveShard(0, otherGroup), followUp: moveShard(0, 0)},
+		{name: "drain a node", first: drain, followUp: undrain},
+		{name: "drain it again", first: drain, followUp: unrelated},
+		{name: "end a drain", first: undrain, followUp: unrelated},
+		{name: "cancel a move", first: cancelMove, followUp: unrelated, isRefused: true},
+		{name: "remove a node", first: removeNode, followUp: unrelated, isRefused: true},
+		{name: "recover a group", first: changeCluster(&change{Change: recovery}), followUp: unrelated, isRefused: true},
+		{name: "remake a shard", first: remake, followUp: unrelated, isRefused: true},
+		{name: "add a group", first: addGroup, followUp: unrelated},
+		{name: "remove a group", first: removeGroup, followUp: unrelated},
 	}
 }
 
@@ -136,7 +136,8 @@ func orderEvents(t *testing.T, c *nodetest.Cluster) (events []string) {
 }
 
 // TestLateCopiesOfOrders replays every attempt of every kind of order at all nodes, after a later order. A copy must
-// change nothing. If the order had succeeded, the copy must get the same response.
+// change nothing. If the order had succeeded, a copy of a numbered attempt must get the same response. All other copies
+// must get Aborted, including those of the first attempt, which only fetches the order's number.
 func TestLateCopiesOfOrders(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

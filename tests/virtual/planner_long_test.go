@@ -61,7 +61,9 @@ func TestLongShardsGetTheirOwnGroupsAndBack(t *testing.T) {
 		moves, bytes := e.awaitGroups(16)
 		t.Logf("to 16 groups: %d moves have copied %d of %d bytes", moves, bytes, keys*valueBytes)
 
-		e.restartWithCPULimit(3000) // Three nodes of this size call for more than four groups. Two such nodes would not.
+		// Three nodes of this size call for more than four groups, but two would not. Even so, the loss of one node
+		// must not make the planner remove groups.
+		e.restartWithCPULimit(3000)
 		c.Kill(2)
 		time.Sleep(6 * time.Minute)
 		c.Start(2)
@@ -78,7 +80,7 @@ func TestLongShardsGetTheirOwnGroupsAndBack(t *testing.T) {
 
 func TestLongARollingRestartMovesNoShard(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		e := newElasticCluster(t, c, 128, 200, 1000)
+		e := newElasticCluster(t, c, 128 /* shards */, 200 /* keys */, 1000 /* valueBytes */)
 		time.Sleep(2 * time.Minute)
 		before, _ := e.awaitGroups(4)
 		e.restartWithCPULimit(2000)

@@ -15,6 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
+// waitForProbation waits until one node is on probation for the given cause. A node gets there if it keeps failing, and
+// other nodes then lead its groups (docs/operations.md, Probation).
 func waitForProbation(t *testing.T, c *nodetest.Cluster, cause string) {
 	t.Helper()
 	wait.For(t, "a probation for "+cause, func() bool {

@@ -35,11 +35,11 @@ func (l *ledger) checkLock() (check func()) {
 	for i := range 3 {
 		l.every(7*callInterval, func() {
 			time.Sleep(time.Duration(i) * callInterval / 3)
-			k.takeTurn(c, true)
+			k.takeTurn(c, true /* shouldBlock */)
 		})
 	}
 	for range 2 {
-		l.every(3*callInterval, func() { k.takeTurn(lossyClient, false) })
+		l.every(3*callInterval, func() { k.takeTurn(lossyClient, false /* shouldBlock */) })
 	}
 	var reportedHolders []client.Holder
 	l.clients.Go(func() {

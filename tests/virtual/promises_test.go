@@ -159,8 +159,8 @@ func (l *ledger) read(tx *client.Tx) (round int, err error) {
 	return round, nil
 }
 
-// checkUpdate has two clients that lose responses compete to write rounds. It starts new mirrors and watches right
-// after each acknowledgement, when the group that did not decide the transaction has not yet applied the round.
+// checkUpdate lets two clients compete to write rounds. Both lose some responses. It starts new mirrors and watches
+// right after each acknowledgement, when the transaction's participant has not yet applied the round.
 func (l *ledger) checkUpdate() (check func()) {
 	reader := l.clientAt("10.3.0.9")
 	for i, checkNewReader := range []func(*client.Client){l.checkNewMirror, l.checkNewWatches} {

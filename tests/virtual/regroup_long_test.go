@@ -32,7 +32,7 @@ func TestLongFromThreeToTwelveNodesAndBack(t *testing.T) {
 		}
 		sentBefore, comparedBefore := sentBetweenNodes(), comparedBytes()
 		e.growTo(12)
-		e.awaitEven(24, 3)
+		e.awaitEven(24 /* groups */, 3 /* replicas */)
 		const minimumBytes = 3 * keys * valueBytes * 9 / 12
 		sentBytes := float64(sentBetweenNodes() - sentBefore)
 		copiedBytes := sentBytes - float64(comparedBytes()-comparedBefore)
@@ -42,11 +42,11 @@ func TestLongFromThreeToTwelveNodesAndBack(t *testing.T) {
 			t.Error("the nodes copied more than 1.3 times the minimum")
 		}
 		c.SetSetting("replicas", "5")
-		e.awaitEven(24, 5)
+		e.awaitEven(24 /* groups */, 5 /* replicas */)
 		c.SetSetting("replicas", "3")
-		e.awaitEven(24, 3)
+		e.awaitEven(24 /* groups */, 3 /* replicas */)
 		e.drainTo(3)
-		e.awaitEven(6, 3)
+		e.awaitEven(6 /* groups */, 3 /* replicas */)
 		e.checkValues()
 	})
 }

@@ -135,14 +135,14 @@ func (e *elasticCluster) checkValues() {
 func TestJoiningNodesGetGroups(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		e := newElasticCluster(t, c, 64, 200, 5_000)
+		e := newElasticCluster(t, c, 64 /* shards */, 200 /* keys */, 5_000 /* valueBytes */)
 		wait.For(t, "the status has the sizes", func() bool { return c.Status().Nodes[0].StoredBytes >= 200*5_000 })
 		forecast := e.changeCluster(&flotillav1.ChangeClusterRequest{DryRun: true, AddNodes: []string{"a", "b", "c"}}).Foresight
 		if n := forecast.Nodes; len(n) != 6 || forecast.CopiedBytes < 3*n[5].BytesAfter || 3*n[5].BytesAfter < n[0].BytesBefore {
 			t.Errorf("%d bytes would be copied, and the nodes would store %v; want six nodes with similar shares", forecast.CopiedBytes, n)
 		}
 		e.growTo(6)
-		e.awaitEven(12, 3)
+		e.awaitEven(12 /* groups */, 3 /* replicas */)
 		e.checkValues()
 		if response := e.changeCluster(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}}); !response.GroupsFixed {
 			t.Errorf("a request to add a group returned %v, want GroupsFixed", response)
@@ -161,6 +161,7 @@ func TestSettingsAtAnyNode(t *testing.T) {
 			_, err := flotillav1.NewSettingsClient(c.Conn(node)).SetSetting(t.Context(), &flotillav1.SetSettingRequest{Name: name, Value: value})
 			return err
 		}
+		// Each case has the name of a setting, a value, and a part of the expected error.
 		for i, invalid := range [][3]string{
 			{"shards", "16", "the settings are replicas, groups"}, {"replicas", "three", "want an odd number"}, {"replicas", "5", "add nodes first"},
 			{"groups", "8", "want auto or fixed"}, {"copy-rate", "0", "want a size"}, {"replace-after", "-1h", "want 1s to"},

@@ -100,11 +100,11 @@ func TestAReplacedPrimaryFreezesWhenItReturns(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inRegions(t, 1, func(r *regions) {
+			inRegions(t, 1 /* nodes */, func(r *regions) {
 				archive, _ := r.startFollowing()
 				archive.stop()
 				r.primary.Kill(0)
-				mustSucceed(r.t, r.takeOver(true).wait())
+				mustSucceed(r.t, r.takeOver(true /* acceptLoss */).wait())
 				r.startArchive(r.standby)
 				comeBack(r)
 				r.waitPrimaryRetired()
@@ -120,14 +120,14 @@ func TestAReplacedPrimaryFreezesWhenItReturns(t *testing.T) {
 // TestAStuckArchiveFreezesItsReplacedCluster checks that an archive freezes its replaced cluster even if it is stuck
 // before its next record.
 func TestAStuckArchiveFreezesItsReplacedCluster(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		archive, _ := r.startFollowing()
 		archive.stop()
 		r.startArchiveWith(r.primary, func(ctx context.Context, _ *backup.Record) error {
 			<-ctx.Done()
 			return ctx.Err()
 		})
-		mustSucceed(r.t, r.takeOver(true).wait())
+		mustSucceed(r.t, r.takeOver(true /* acceptLoss */).wait())
 		r.waitPrimaryRetired()
 	})
 }
@@ -135,13 +135,13 @@ func TestAStuckArchiveFreezesItsReplacedCluster(t *testing.T) {
 // TestAFreezeIsNotUndoneAfterATakeOver checks that a freeze cannot be undone after a take-over, even if the archive
 // stopped before it learned of the take-over.
 func TestAFreezeIsNotUndoneAfterATakeOver(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		r.key = locationKey
 		archive, _ := r.startFollowing()
 		r.freeze()
 		r.waitCaughtUp()
 		archive.stop()
-		mustSucceed(r.t, r.takeOver(true).wait())
+		mustSucceed(r.t, r.takeOver(true /* acceptLoss */).wait())
 		failsWith(r.t, r.undoFreeze(backup.ThawOptions{}), "cannot check")
 		failsWith(r.t, r.undoFreeze(backup.ThawOptions{Archive: r.location()}), "has taken over")
 		r.waitPrimaryRetired()
@@ -152,9 +152,10 @@ func TestAFreezeIsNotUndoneAfterATakeOver(t *testing.T) {
 	})
 }
 
-// TestAFreezeIsUndoneWithoutTheLocation undoes a freeze as a script would that has no access to the backup location.
+// TestAFreezeIsUndoneWithoutTheLocation undoes a freeze without the key of the backup location, so that the undo cannot
+// read it. The undo must succeed, and warn only if no archive is running.
 func TestAFreezeIsUndoneWithoutTheLocation(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		r.key = locationKey
 		archive, _ := r.startFollowing()
 		warnings := 0
@@ -180,7 +181,7 @@ func TestAFreezeIsUndoneWithoutTheLocation(t *testing.T) {
 func TestAnUndoRevokesAClaimThatIsOnItsWay(t *testing.T) {
 	for name, key := range map[string][]byte{"directly": nil, "through the archive": locationKey} {
 		t.Run(name, func(t *testing.T) {
-			inRegions(t, 1, func(r *regions) {
+			inRegions(t, 1 /* nodes */, func(r *regions) {
 				r.key = key
 				r.startArchive(r.primary)
 				r.freeze()
@@ -198,16 +199,16 @@ func TestAnUndoRevokesAClaimThatIsOnItsWay(t *testing.T) {
 // TestThePrimaryGoesOnAfterItsStandbyWasAbandoned abandons a standby in the middle of a take-over. The primary must be
 // able to serve again.
 func TestThePrimaryGoesOnAfterItsStandbyWasAbandoned(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		archive, follower := r.startFollowing()
 		follower.stop()
-		takeOver := r.takeOver(true)
+		takeOver := r.takeOver(true /* acceptLoss */)
 		failsWith(r.t, archive.wait(), "frozen now")
 		takeOver.stop()
-		mustSucceed(r.t, r.abandon(backup.Location{}, false))
+		mustSucceed(r.t, r.abandon(backup.Location{}, false /* acceptLoss */))
 		failsWith(r.t, r.undoFreeze(backup.ThawOptions{}), "has taken over")
 		failsWith(r.t, r.backUpPrimary(backup.Options{TakeOver: true}), "may have newer writes")
-		failsWith(r.t, r.takeOver(true).wait(), "was abandoned")
+		failsWith(r.t, r.takeOver(true /* acceptLoss */).wait(), "was abandoned")
 		mustSucceed(r.t, r.backUpPrimary(backup.Options{TakeOver: true}))
 		mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{}))
 		if !acceptsWrites(r.t, r.primary) {
@@ -219,7 +220,7 @@ func TestThePrimaryGoesOnAfterItsStandbyWasAbandoned(t *testing.T) {
 // TestAnArchiveThatCannotFreezeIsNamed checks the warnings about an archive that lacks the rights to freeze its
 // cluster. Both the follow process and the take-over must warn.
 func TestAnArchiveThatCannotFreezeIsNamed(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		save := r.saver()
 		r.startArchiveWith(r.primary, func(ctx context.Context, record *backup.Record) error {
 			record.CannotFreeze = true
@@ -227,7 +228,7 @@ func TestAnArchiveThatCannotFreezeIsNamed(t *testing.T) {
 		})
 		r.startFollower()
 		r.waitCaughtUp()
-		result, err := r.newFollower().TakeOver(r.t.Context(), r.takeOverOptions(true))
+		result, err := r.newFollower().TakeOver(r.t.Context(), r.takeOverOptions(true /* acceptLoss */))
 		mustSucceed(r.t, err)
 		if r.countPrinted("could not freeze the primary") != 1 || !strings.Contains(fmt.Sprint(result.Warnings), "lacks the rights") {
 			r.t.Errorf("the take-over warns of %q; want a warning about missing rights from it and from the follow process", result.Warnings)
@@ -240,11 +241,11 @@ func TestAnArchiveThatCannotFreezeIsNamed(t *testing.T) {
 func TestANewLocationOfTheSameNameFreezesTheOldPrimary(t *testing.T) {
 	for _, oldIsFirst := range []bool{true, false} {
 		t.Run(fmt.Sprint(oldIsFirst), func(t *testing.T) {
-			inRegions(t, 1, func(r *regions) {
+			inRegions(t, 1 /* nodes */, func(r *regions) {
 				archive, _ := r.startFollowing()
 				archive.stop()
 				r.loseLocation()
-				mustSucceed(r.t, r.takeOver(true).wait())
+				mustSucceed(r.t, r.takeOver(true /* acceptLoss */).wait())
 				clusters := []*nodetest.Cluster{r.standby, r.primary}
 				if oldIsFirst {
 					slices.Reverse(clusters)
@@ -261,21 +262,21 @@ func TestANewLocationOfTheSameNameFreezesTheOldPrimary(t *testing.T) {
 // TestADrillDoesNotStopThePrimary checks that a take-over from a copy of the location does not affect the primary,
 // even if the standby is pointed at the real location afterwards.
 func TestADrillDoesNotStopThePrimary(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		archive, _ := r.startFollowing()
 		archive.stop()
-		mustSucceed(r.t, r.takeOver(true).wait())
+		mustSucceed(r.t, r.takeOver(true /* acceptLoss */).wait())
 		r.dir = r.t.TempDir()
 		r.startArchive(r.primary)
 		failsWith(r.t, r.startArchive(r.standby).wait(), "belong to another cluster")
-		failsWith(r.t, r.takeOver(false).wait(), "no standby")
+		failsWith(r.t, r.takeOver(false /* acceptLoss */).wait(), "no standby")
 	})
 }
 
 // TestNoPlannedTakeOverFromAReplacedPrimary checks that a planned take-over is refused if another cluster has replaced
 // the primary through a second location. The primary is frozen, and the first location knows nothing of the successor.
 func TestNoPlannedTakeOverFromAReplacedPrimary(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		r.startFollowing()
 		second := &regions{t: r.t, primary: r.primary, dir: r.t.TempDir()}
 		second.startArchive(r.primary).stop()
@@ -284,21 +285,21 @@ func TestNoPlannedTakeOverFromAReplacedPrimary(t *testing.T) {
 		mustSucceed(r.t, err)
 		mustSucceed(r.t, second.repo().SwapOwnership(r.t.Context(), current, repository.Ownership{ID: "third", Replaces: current.ID}))
 		mustSucceed(r.t, backup.EndArchive(r.t.Context(), backupNodes{r.primary}, second.dir))
-		failsWith(r.t, r.takeOver(false).wait(), "cluster third has replaced it")
+		failsWith(r.t, r.takeOver(false /* acceptLoss */).wait(), "cluster third has replaced it")
 	})
 }
 
 // TestTakingTheLocationBackFreezesTheSuccessor checks that the successor freezes if the old primary takes the location
 // back, so that only one cluster accepts writes.
 func TestTakingTheLocationBackFreezesTheSuccessor(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		r.startFollowing()
-		mustSucceed(r.t, r.takeOver(true).wait())
+		mustSucceed(r.t, r.takeOver(true /* acceptLoss */).wait())
 		r.waitPrimaryRetired()
 		successor := r.startArchive(r.standby)
 		mustSucceed(r.t, r.backUpPrimary(backup.Options{TakeOver: true, AcceptLoss: true}))
 		mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{}))
 		failsWith(r.t, successor.wait(), "frozen now")
-		failsWith(r.t, r.takeOver(true).wait(), "no standby")
+		failsWith(r.t, r.takeOver(true /* acceptLoss */).wait(), "no standby")
 	})
 }

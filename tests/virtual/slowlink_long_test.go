@@ -8,7 +8,7 @@ import (
 )
 
 func TestLongHugeValuesPassASlowLinkAndATunnel(t *testing.T) {
-	checkLargeWrites(t, 2, 16<<20, 3*time.Second)
-	checkLargeReads(t, 2, 1, 16<<20)
-	checkLargeReads(t, 2, 30, 500_000)
+	checkLargeWrites(t, 2 /* nodes */, 16<<20 /* bytes */, 3*time.Second)
+	checkLargeReads(t, 2 /* nodes */, 1 /* values */, 16<<20 /* bytes */)
+	checkLargeReads(t, 2 /* nodes */, 30 /* values */, 500_000 /* bytes */)
 }

@@ -99,11 +99,11 @@ func checkLargeReads(t *testing.T, nodes, values, bytes int) {
 
 func TestLargeWritesPassASlowLink(t *testing.T) {
 	t.Parallel()
-	checkLargeWrites(t, 1, 2<<20, 300*time.Millisecond)
+	checkLargeWrites(t, 1 /* nodes */, 2<<20 /* bytes */, 300*time.Millisecond)
 }
 
 func TestLargeReadsPassASlowLink(t *testing.T) {
 	t.Parallel()
-	checkLargeReads(t, 1, 1, 900_000)
-	checkLargeReads(t, 1, 100, 10_000)
+	checkLargeReads(t, 1 /* nodes */, 1 /* values */, 900_000 /* bytes */)
+	checkLargeReads(t, 1 /* nodes */, 100 /* values */, 10_000 /* bytes */)
 }

@@ -19,7 +19,7 @@ func TestLongThePrimaryIsLostAtAnyTime(t *testing.T) {
 	for i := range 20 {
 		extraWait := time.Duration(i) * 173 * time.Millisecond
 		t.Run(fmt.Sprint(extraWait), func(t *testing.T) {
-			inRegions(t, 3, func(r *regions) { loseThePrimary(r, loss(i%3), extraWait) })
+			inRegions(t, 3 /* nodes */, func(r *regions) { loseThePrimary(r, loss(i%3), extraWait) })
 		})
 	}
 }
@@ -27,7 +27,7 @@ func TestLongThePrimaryIsLostAtAnyTime(t *testing.T) {
 // TestLongAFollowerKeepsUpWithNewGroups checks that the follow process handles added and removed groups without
 // starting over.
 func TestLongAFollowerKeepsUpWithNewGroups(t *testing.T) {
-	inRegions(t, 3, func(r *regions) {
+	inRegions(t, 3 /* nodes */, func(r *regions) {
 		t := r.t
 		r.startArchive(r.primary)
 		r.startFollower()
@@ -53,7 +53,7 @@ func TestLongAFollowerKeepsUpWithNewGroups(t *testing.T) {
 
 // TestLongAFollowerBeginsAnewAfterAGap deletes records that the follow process needs, so that it has to start over.
 func TestLongAFollowerBeginsAnewAfterAGap(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, ctx, kv := r.t, r.t.Context(), r.primary.Client()
 		mustRunCommand(t, kv, "MSET", "deleted", 1, "kept", 2)
 		archive := r.startArchive(r.primary)
@@ -79,7 +79,7 @@ func TestLongAFollowerBeginsAnewAfterAGap(t *testing.T) {
 // TestLongAStandbyIsGivenUp abandons a standby. Its keys must be deleted, it must serve, and its follow process must
 // exit.
 func TestLongAStandbyIsGivenUp(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
 		mustRunCommand(t, r.primary.Client(), "SET", "key", "v")
 		r.startArchive(r.primary)
@@ -89,7 +89,7 @@ func TestLongAStandbyIsGivenUp(t *testing.T) {
 		if err != nil || closure.GetReason() != flotillav1.Closure_FOLLOW {
 			t.Fatalf("the standby's closure is %v (error %v), want the reason FOLLOW", closure, err)
 		}
-		mustSucceed(t, r.abandon(backup.Location{}, false))
+		mustSucceed(t, r.abandon(backup.Location{}, false /* acceptLoss */))
 		if err, contents := follower.wait(), dumpAll(t, r.standby); err == nil || len(contents) > 0 {
 			t.Errorf("the follow process ended with %v, and the cluster has %v; want an error and no keys", err, contents)
 		}
@@ -105,7 +105,7 @@ func TestLongAStandbyIsGivenUp(t *testing.T) {
 // follow process holds that clock back, so that keys do not expire too early. But this rollback goes so far that a key
 // which existed at its target time has already expired at the standby.
 func TestLongATakeOverGoesBackBehindTheHeldClock(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, ctx, repo := r.t, r.t.Context(), r.repo()
 		mustRunCommand(t, r.primary.Client(), "SET", "expires", "v", "EX", 10)
 		mustRunCommand(t, r.primary.Client(), "SET", "stays", "v")
@@ -116,7 +116,7 @@ func TestLongATakeOverGoesBackBehindTheHeldClock(t *testing.T) {
 		records, err := backup.LoadRecords(ctx, repo)
 		mustSucceed(t, err)
 		mustSucceed(t, repo.Delete(ctx, records[2].Name))
-		failsWith(t, r.takeOver(true).wait(), "the only copy")
+		failsWith(t, r.takeOver(true /* acceptLoss */).wait(), "the only copy")
 		ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 		defer cancel()
 		_, err = r.newFollower().TakeOver(ctx, backup.TakeOverOptions{AcceptLoss: true, AllowRollback: true})
@@ -127,4 +127,4 @@ func TestLongATakeOverGoesBackBehindTheHeldClock(t *testing.T) {
 	})
 }
 
-func TestLongRandomSwitches(t *testing.T) { randomSwitches(t, 3, 200) }
+func TestLongRandomSwitches(t *testing.T) { randomSwitches(t, 3 /* first */, 200 /* seeds */) }

@@ -159,10 +159,10 @@ func (r *regions) switchOver() (pause time.Duration) {
 	r.t.Helper()
 	ctx, began := r.t.Context(), time.Now()
 	mustSucceed(r.t, backup.Freeze(ctx, backupNodes{r.primary}))
-	firstResult, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(false))
+	firstResult, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(false /* acceptLoss */))
 	mustSucceed(r.t, err)
 	pause = time.Since(began)
-	secondResult, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(false))
+	secondResult, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(false /* acceptLoss */))
 	mustSucceed(r.t, err)
 	if !firstResult.SawFreeze || secondResult.SawFreeze {
 		r.t.Errorf("the first take-over saw the freeze: %v, and the second: %v; want only the first", firstResult.SawFreeze, secondResult.SawFreeze)
@@ -254,7 +254,7 @@ func audit(t *testing.T, c *nodetest.Cluster) (transfers int) {
 // TestAPlannedSwitchLosesNothing checks that a planned switchover loses nothing, after keys were deleted and cleared,
 // a shard moved, and transactions ran.
 func TestAPlannedSwitchLosesNothing(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, kv := r.t, r.primary.Client()
 		for _, key := range []string{"changed", "deleted", "cleared:hash", "kept"} {
 			putLargeHash(t, kv, key)
@@ -298,7 +298,7 @@ func TestAPlannedSwitchLosesNothing(t *testing.T) {
 // TestATakeOverAfterALossHasWholeTransactions checks that a take-over has no partial transactions. The links are slow,
 // so the archive's records catch transactions in flight.
 func TestATakeOverAfterALossHasWholeTransactions(t *testing.T) {
-	inRegions(t, 3, func(r *regions) { loseThePrimary(r, followerSurvives, 0) })
+	inRegions(t, 3 /* nodes */, func(r *regions) { loseThePrimary(r, followerSurvives, 0 /* extraWait */) })
 }
 
 // loss selects what is lost along with the primary.
@@ -343,7 +343,7 @@ func loseThePrimary(r *regions, lostParts loss, extraWait time.Duration) {
 	if lostParts == locationIsLost {
 		r.loseLocation()
 	}
-	result, err := r.newFollower().TakeOver(t.Context(), r.takeOverOptions(true))
+	result, err := r.newFollower().TakeOver(t.Context(), r.takeOverOptions(true /* acceptLoss */))
 	mustSucceed(t, err)
 	lastRecord := result.Last
 	limits := map[loss]time.Duration{followerSurvives: time.Second, locationIsLost: 5 * time.Second, followerIsLost: time.Minute}
@@ -369,7 +369,7 @@ func loseThePrimary(r *regions, lostParts loss, extraWait time.Duration) {
 // TestARenewedKeySurvivesAStoppedArchive renews a key's TTL while the archive is stopped. The renewal does not rewrite
 // the pages that hold the key's fields, so they would be lost if the key expired at the standby.
 func TestARenewedKeySurvivesAStoppedArchive(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, kv := r.t, r.primary.Client()
 		putLargeHash(t, kv, "session")
 		mustRunCommand(t, kv, "EXPIRE", "session", 6)
@@ -393,7 +393,7 @@ func TestARenewedKeySurvivesAStoppedArchive(t *testing.T) {
 // TestAFollowerRepairsItsStandby checks that the follow process removes a stray key from the standby. It also checks
 // that a second follow process stops the first.
 func TestAFollowerRepairsItsStandby(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
 		r.startArchive(r.primary)
 		first := r.startFollower()
@@ -404,7 +404,7 @@ func TestAFollowerRepairsItsStandby(t *testing.T) {
 			t.Errorf("the first follow process ended with %v, want an error that names another process", err)
 		}
 
-		m, shard := r.standby.Map(), shardmap.Shard([]byte("stray"), 8)
+		m, shard := r.standby.Map(), shardmap.Shard([]byte("stray"), 8 /* shards */)
 		_, group := r.standby.Locate("stray")
 		closure, err := backup.FirstClosure(ctx, backupNodes{r.standby})
 		mustSucceed(t, err)
@@ -423,9 +423,9 @@ func TestAFollowerRepairsItsStandby(t *testing.T) {
 
 // TestATakeOverWaitsForTheFreeze checks that a planned take-over does not accept a record from an earlier freeze.
 func TestATakeOverWaitsForTheFreeze(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
-		if _, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(true)); err == nil || !strings.Contains(err.Error(), "no standby") {
+		if _, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(true /* acceptLoss */)); err == nil || !strings.Contains(err.Error(), "no standby") {
 			t.Errorf("a take-over by a cluster that has not followed returned %v, want \"no standby\"", err)
 		}
 		archive := r.startArchive(r.primary)
@@ -436,7 +436,7 @@ func TestATakeOverWaitsForTheFreeze(t *testing.T) {
 		follower.stop()
 		mustSucceed(t, backup.Thaw(ctx, backupNodes{r.primary}, backup.ThawOptions{}))
 		mustRunCommand(t, r.primary.Client(), "SET", "later", "v")
-		if _, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(false)); !errors.Is(err, backup.ErrNotFrozen) {
+		if _, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(false /* acceptLoss */)); !errors.Is(err, backup.ErrNotFrozen) {
 			t.Errorf("a take-over from a primary that still serves returned %v, want ErrNotFrozen", err)
 		}
 		r.startArchive(r.primary)

@@ -24,12 +24,12 @@ import (
 //   - unless the operator has accepted a loss, only one cluster takes writes, and it has all acknowledged writes.
 //
 // In the end, a standby that has the last copy must open with its keys.
-func TestRandomSwitches(t *testing.T) { randomSwitches(t, 0, 3) }
+func TestRandomSwitches(t *testing.T) { randomSwitches(t, 0 /* first */, 3 /* seeds */) }
 
 func randomSwitches(t *testing.T, first, seeds uint64) {
 	for seed := first; seed < first+seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			inRegions(t, 1, func(r *regions) {
+			inRegions(t, 1 /* nodes */, func(r *regions) {
 				d := &switchRun{regions: r, random: rand.New(rand.NewPCG(seed, 0)), lastWrite: "first"}
 				d.run()
 			})
@@ -71,10 +71,10 @@ func (d *switchRun) run() {
 	}{
 		{"freeze", d.tryFreeze},
 		{"undo", d.tryUndo},
-		{"take over", func() { d.tryTakeOver(d.takeOverOptions(false)) }},
-		{"take over with a loss", func() { d.tryTakeOver(d.takeOverOptions(true)) }},
+		{"take over", func() { d.tryTakeOver(d.takeOverOptions(false /* acceptLoss */)) }},
+		{"take over with a loss", func() { d.tryTakeOver(d.takeOverOptions(true /* acceptLoss */)) }},
 		{"take over during an undo", d.raceTakeOverWithUndo},
-		{"abandon", func() { d.tryAbandon(false) }},
+		{"abandon", func() { d.tryAbandon(false /* acceptLoss */) }},
 		{"take the location back", d.tryTakeBack},
 		{"stop or start the archive", d.toggleArchive},
 		{"stop or start the follower", d.toggleFollower},
@@ -136,7 +136,7 @@ func (d *switchRun) tryTakeOver(o backup.TakeOverOptions) {
 
 func (d *switchRun) raceTakeOverWithUndo() {
 	d.tryFreeze()
-	takeOver := d.takeOver(false)
+	takeOver := d.takeOver(false /* acceptLoss */)
 	time.Sleep(d.upTo(2500 * time.Millisecond))
 	d.tryUndo()
 	d.tryWrite(fmt.Sprint("race", d.random.Int()))
@@ -156,7 +156,7 @@ func (d *switchRun) tryAbandon(acceptLoss bool) {
 	case err == nil:
 		d.abandoned = true
 	case strings.Contains(err.Error(), "add --accept-loss"):
-		d.tryAbandon(true)
+		d.tryAbandon(true /* acceptLoss */)
 	default:
 		d.followAdvice(err.Error())
 	}
@@ -179,7 +179,7 @@ func (d *switchRun) followAdvice(message string) {
 	for _, advice := range advisedCommand.FindAllStringSubmatch(message, -1) {
 		switch {
 		case advice[1] == "backup abandon":
-			d.tryAbandon(true)
+			d.tryAbandon(true /* acceptLoss */)
 		case d.random.IntN(2) == 0:
 		case advice[1] == "take-over":
 			o := d.takeOverOptions(strings.Contains(advice[0], "--accept-loss"))
@@ -323,7 +323,7 @@ func (d *switchRun) check() {
 	mustSucceed(d.t, err)
 	// If the location has no new owner, the take-over could not reach it, and told the operator to run it again.
 	if owner.Replaces == "" {
-		mustSucceed(d.t, d.takeOver(true).wait())
+		mustSucceed(d.t, d.takeOver(true /* acceptLoss */).wait())
 	}
 	d.t.Log("checking that the old primary freezes")
 	d.waitPrimaryRetired()
@@ -334,10 +334,10 @@ func (d *switchRun) loseAllButTheStandby() {
 		d.toggleRegion()
 	}
 	time.Sleep(2 * time.Second)
-	d.tryAbandon(false)
+	d.tryAbandon(false /* acceptLoss */)
 	d.followPrintedAdvice()
 	if !d.standbyIsOpen() {
-		mustSucceed(d.t, d.takeOver(true).wait())
+		mustSucceed(d.t, d.takeOver(true /* acceptLoss */).wait())
 	}
 	d.wantKeyAtStandby("first")
 }

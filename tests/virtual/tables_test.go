@@ -64,7 +64,7 @@ func TestAnyByteOfASmallTable(t *testing.T) {
 	for seed := range size.Choose(t, 1, 12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-				damageSmallTables(t, c, rand.New(rand.NewPCG(uint64(seed), 0)), size.Choose(t, 2, 6))
+				damageSmallTables(t, c, rand.New(rand.NewPCG(uint64(seed), 0)), size.Choose(t, 2, 6) /* rounds */)
 			})
 		})
 	}
@@ -126,8 +126,8 @@ func TestASingleNodeContinuesWhenItsDamageIsGone(t *testing.T) {
 		r.restart(0)
 		blobFiles := bitrot.Blobs(c.Nodes[0].DataDir)
 		intactContents := map[string][]byte{}
-		for _, table := range blobFiles {
-			intactContents[table], _ = os.ReadFile(table)
+		for _, path := range blobFiles {
+			intactContents[path], _ = os.ReadFile(path)
 		}
 		r.flipBit(0, "c")
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -135,8 +135,8 @@ func TestASingleNodeContinuesWhenItsDamageIsGone(t *testing.T) {
 		if _, err := kv.Append(ctx, "c", nil); err == nil {
 			t.Fatal("an append to the damaged key has succeeded")
 		}
-		for table, content := range intactContents {
-			if err := os.WriteFile(table, content, 0o600); err != nil {
+		for path, content := range intactContents {
+			if err := os.WriteFile(path, content, 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}

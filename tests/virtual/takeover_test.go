@@ -26,7 +26,7 @@ func (r *regions) takeOver(acceptLoss bool) *job {
 // TestABackupOfAFrozenClusterAllowsNoPlannedTakeOver checks that a backup of a frozen cluster does not allow a planned
 // take-over. The follow process skips backups, so the standby would lose the last writes.
 func TestABackupOfAFrozenClusterAllowsNoPlannedTakeOver(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, ctx, repo := r.t, r.t.Context(), r.repo()
 		archive := r.startArchive(r.primary)
 		r.startFollower()
@@ -34,7 +34,7 @@ func TestABackupOfAFrozenClusterAllowsNoPlannedTakeOver(t *testing.T) {
 		archive.stop()
 		mustRunCommand(t, r.primary.Client(), "SET", "later", "v")
 		mustSucceed(t, backup.Freeze(ctx, backupNodes{r.primary}))
-		takeOver := r.takeOver(false)
+		takeOver := r.takeOver(false /* acceptLoss */)
 		for range 2 {
 			time.Sleep(time.Second)
 			record, err := backup.Create(ctx, backupNodes{r.primary}, repo, backup.Options{})
@@ -50,13 +50,13 @@ func TestABackupOfAFrozenClusterAllowsNoPlannedTakeOver(t *testing.T) {
 // TestAnAbandonedStandbyHasNotTakenOver checks that an abandoned standby does not count as having taken over, even
 // though it has claimed the location.
 func TestAnAbandonedStandbyHasNotTakenOver(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
 		r.startArchive(r.primary)
 		follower := r.startFollower()
 		r.waitCaughtUp()
 		follower.stop()
-		takeOver := r.takeOver(true)
+		takeOver := r.takeOver(true /* acceptLoss */)
 		time.Sleep(time.Second)
 		takeOver.stop()
 		if err := takeOver.wait(); !strings.Contains(fmt.Sprint(err), "is claimed for the standby") {
@@ -65,7 +65,7 @@ func TestAnAbandonedStandbyHasNotTakenOver(t *testing.T) {
 		closure, err := backup.FirstClosure(ctx, backupNodes{r.standby})
 		mustSucceed(t, err)
 		mustSucceed(t, backup.Abandon(ctx, closure.GetName(), backupNodes{r.standby}))
-		if err := r.takeOver(true).wait(); !strings.Contains(fmt.Sprint(err), "was abandoned") {
+		if err := r.takeOver(true /* acceptLoss */).wait(); !strings.Contains(fmt.Sprint(err), "was abandoned") {
 			t.Errorf("the next take-over ended with %v, want \"was abandoned\"", err)
 		}
 	})
@@ -85,7 +85,7 @@ func TestATakeOverGoesBackBeforeDamage(t *testing.T) {
 			return os.Truncate(filepath.Join(dir, "records", r.Name), 10)
 		},
 	} {
-		t.Run(name, func(t *testing.T) { inRegions(t, 1, func(r *regions) { checkRollback(r, damage) }) })
+		t.Run(name, func(t *testing.T) { inRegions(t, 1 /* nodes */, func(r *regions) { checkRollback(r, damage) }) })
 	}
 }
 
@@ -105,14 +105,14 @@ func checkRollback(r *regions, damage func(dir string, r *backup.Record) error) 
 	mustSucceed(t, err)
 	mustSucceed(t, damage(r.dir, records[lastIntact+1]))
 
-	interrupted := r.takeOver(true) // gets only as far as claiming the location
+	interrupted := r.takeOver(true /* acceptLoss */) // gets only as far as claiming the location
 	time.Sleep(time.Second)
 	interrupted.stop()
-	if err := r.takeOver(false).wait(); !strings.Contains(fmt.Sprint(err), "With --accept-loss") {
+	if err := r.takeOver(false /* acceptLoss */).wait(); !strings.Contains(fmt.Sprint(err), "With --accept-loss") {
 		t.Fatalf("a take-over that may lose nothing ended with %v, want the advice --accept-loss", err)
 	}
 	for range 2 {
-		result, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(true))
+		result, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(true /* acceptLoss */))
 		mustSucceed(t, err)
 		last := result.Last
 		if want := records[lastIntact].Time(); !last.Time().Equal(want) {
@@ -127,7 +127,7 @@ func checkRollback(r *regions, damage func(dir string, r *backup.Record) error) 
 // TestADelayedRecordProvesNoFreeze undoes a freeze while the record of that freeze is in flight. The late record must
 // not count as proof of a freeze.
 func TestADelayedRecordProvesNoFreeze(t *testing.T) {
-	inRegions(t, 1, func(r *regions) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, ctx, repo, primary := r.t, r.t.Context(), r.repo(), backupNodes{r.primary}
 		archive := r.startArchive(r.primary)
 		r.startFollower()

@@ -39,6 +39,7 @@ var revocations = []revocation{
 // second after a revocation was acknowledged, all nodes must refuse the users, even on open connections. The victim
 // cannot learn of the change during the fault, but must have caught up when it is ready again.
 func TestRevokedUsersAreRefused(t *testing.T) {
+	// Each user is revoked at one of these offsets from the start of the fault. They are in milliseconds.
 	offsets := []time.Duration{-1500, -50, -3, 0, 200, 700, 1500, 2900, 3000, 3100}
 	forEachFault(t, "{app}", func(s *scenario) {
 		s.targetGroup(uint64(raft.ConfigGroup))

@@ -17,13 +17,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// tamperedCluster is a cluster whose replicas a test modifies while keeping their checksums valid. Its background
-// checks are off.
+// tamperedCluster is a cluster whose replicas a test modifies. The method stopAndEdit keeps their checksums valid, and
+// stopAndFlip breaks them.
 type tamperedCluster struct {
 	*nodetest.Cluster
 	t *testing.T
 }
 
+// newTamperedCluster creates a cluster whose background checks are off.
 func newTamperedCluster(t *testing.T, c *nodetest.Cluster, nodes int) tamperedCluster {
 	c.Bootstrap(nodes, cluster.Shape{Shards: 2, Groups: 2})
 	c.SetSetting("verify-every", "off")
@@ -80,7 +81,7 @@ func (c tamperedCluster) wantValue(key, value string) {
 // withWrongLeader returns a cluster in which node 0 leads the group of "key", and has a different value for it than
 // its followers.
 func withWrongLeader(t *testing.T, nodes *nodetest.Cluster) tamperedCluster {
-	c := newTamperedCluster(t, nodes, 3)
+	c := newTamperedCluster(t, nodes, 3 /* nodes */)
 	c.put("key", "right")
 	_, group := c.Locate("key")
 	c.Settle()
@@ -116,6 +117,7 @@ func TestAMoveWaitsForANodeOnlyToSettleADispute(t *testing.T) {
 		c := withWrongLeader(t, nodes)
 		shard, from := c.Locate("key")
 		c.Stop(2)
+		// The data groups are 2 and 3, so this moves the shard to the other one.
 		response, err := c.ClusterClient(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 2 + 3 - from})
 		if err != nil {
 			t.Fatal(err)

@@ -148,8 +148,8 @@ func TestReadsStayInTheirZone(t *testing.T) {
 		if c.Nodes[c.LeaderOf(key)].Zone == zone {
 			zone = "c"
 		}
-		clients := map[*client.Client]bool{c.ClientInZone(zone): true, c.Client(): false, c.ClientInZone("none"): false}
-		for kv, wantStays := range clients {
+		staysInZone := map[*client.Client]bool{c.ClientInZone(zone): true, c.Client(): false, c.ClientInZone("none"): false}
+		for kv, wantStays := range staysInZone {
 			var err error
 			// Only the last read counts. The earlier ones find the leader and connect to it.
 			for range 4 {
