@@ -6,7 +6,7 @@ func coordinatorMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "released-by-client-after-decide",
-			breaks:  "once Decide was sent, the client does not give a transaction up on its own",
+			breaks:  "once Decide was sent, the client does not abort the transaction on its own",
 			changes: in("client/routing/transaction.go", "\tif !t.mayHaveEffect() {\n\t\tr.abortAttempt(now, t)", "\tif true {\n\t\tr.abortAttempt(now, t)"),
 			killers: by(routing, "TestACallThatEndsAfterItsDecideMayHaveHadAnEffect"),
 		},
@@ -29,8 +29,8 @@ func coordinatorMutants() []*mutant {
 			killers: by(routing, "TestPreparesAreRepeatedWhileTheTransactionWaits"),
 		},
 		{
-			name:    "home-without-response-leaves-locks",
-			breaks:  "a transaction that names a lost shard leaves no lock",
+			name:    "home-that-does-not-respond-leaves-locks",
+			breaks:  "a transaction whose home group is down leaves no lock in the other groups",
 			changes: in("client/routing/commit.go", "now.Sub(g.answeredAt) <= answerAgeMax", "true"),
 			killers: by(routing, "TestAHomeThatWasNotHeardFromIsAskedFirst"),
 		},
@@ -84,13 +84,13 @@ func coordinatorMutants() []*mutant {
 		},
 		{
 			name:    "accepted-sessions-replaced",
-			breaks:  "transactions of groups with different times do not replace the session each time",
+			breaks:  "a client does not start a new session for each transaction on groups whose clocks differ",
 			changes: in("client/routing/commit.go", "c.number.session.accepted = true", "c.number.session.accepted = c.number.session.accepted"),
 			killers: by(routing, "TestGroupsWithDifferentTimesTakePartInOneTransaction"),
 		},
 		{
 			name:    "slow-copy-given-up",
-			breaks:  "a copy that makes progress may take any time",
+			breaks:  "the copy of a shard has no time limit as long as it makes progress",
 			changes: in("shardctrler/multiraft.go", "ReceivedBytes: s.Received,", "ReceivedBytes: 0,"),
 			killers: by("./node", "TestASlowCopyEndsAtItsFirstAttempt"),
 		},

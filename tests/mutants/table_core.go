@@ -43,7 +43,7 @@ func coreMutants() []*mutant {
 		},
 		{
 			name:    "acknowledgement-of-a-replaced-entry",
-			breaks:  "a completed write does not mark the entries that have since replaced it as durable",
+			breaks:  "if entries are replaced during a disk write, the end of that write does not mark the new ones as durable",
 			changes: in("raft/append_entries.go", "\tr.disk.entriesReplaced(last)\n", ""),
 			killers: by(raft, "TestAReplacedWriteDoesNotMakeNewEntriesDurable"),
 		},
@@ -55,7 +55,7 @@ func coreMutants() []*mutant {
 		},
 		{
 			name:    "commit-index-of-follower-goes-to-end-of-log",
-			breaks:  "a follower's commitIndex goes to the last new entry of the message at most, not to the end of its log",
+			breaks:  "a follower's commitIndex advances at most to the last entry of the message, not to the end of its log",
 			changes: in("raft/append_entries.go", "min(a.LeaderCommit, lastNew)", "min(a.LeaderCommit, r.log.last)"),
 			killers: by(raft, "TestCommitOnlyWhatTheMessageVouchesFor"),
 		},
@@ -79,7 +79,7 @@ func coreMutants() []*mutant {
 		},
 		{
 			name:    "read-without-a-quorum",
-			breaks:  "a read waits until a quorum has confirmed a round that started after it",
+			breaks:  "a read waits until a quorum has confirmed a round of heartbeats that started after the read",
 			changes: in("raft/readindex.go", "len(reads.confirming) == 0 || confirmed < reads.confirmingRound", "len(reads.confirming) == 0"),
 			killers: by(raft, "TestReadNeedsARoundOfItsOwn"),
 		},

@@ -11,7 +11,7 @@ func crowdMutants() []*mutant {
 		},
 		{
 			name:    "crowd-kv-reply-limit-ignored",
-			breaks:  "a port receives no response for which it has no memory",
+			breaks:  "a response that exceeds the request's reply limit is not sent, because the port has no memory for it",
 			changes: in("shardkv/read_memory.go", "r.limit > 0 && length > r.limit", "false"),
 			killers: by("./shardkv", "TestAnAnswerNeedsRoom"),
 		},
@@ -71,7 +71,7 @@ func crowdMutants() []*mutant {
 		},
 		{
 			name:    "crowd-redis-half-closed-counts-as-disconnected",
-			breaks:  "half-closed clients are served while no client disconnects",
+			breaks:  "a half-closed client is served, unless other clients are disconnecting",
 			changes: in("resp/hangup.go", "if h.shared.areClientsDisconnecting() {", "if true {"),
 			killers: by("./resp", "TestHalfClosedClientsGetTheirReplies"),
 		},
@@ -89,7 +89,7 @@ func crowdMutants() []*mutant {
 		},
 		{
 			name:    "crowd-kv-idle-watch-falls-behind-history",
-			breaks:  "an idle watch keeps up with the history",
+			breaks:  "a watch without events still advances, so that the history does not drop its position",
 			changes: in("shardkv/internal/watches/waker.go", "if wakeAll || k.reader", "if wakeAll && k.reader"),
 			killers: by("./shardkv", "TestACommitWakesTheWatchesThatItConcerns"),
 		},

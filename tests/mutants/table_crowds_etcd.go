@@ -17,7 +17,7 @@ func etcdCrowdMutants() []*mutant {
 		},
 		{
 			name:    "crowd-rpc-request-parts-not-counted",
-			breaks:  "the parts of a request count towards its memory",
+			breaks:  "a request is charged its decoded size, if that exceeds its encoded size",
 			changes: in("internal/base/admit/admitrpc/receive.go", "decodedBytes > body.Len() &&", "false &&"),
 			killers: by("./internal/base/admit/admitrpc", "TestARequestIsChargedItsDecodedSize"),
 		},
@@ -71,13 +71,13 @@ func etcdCrowdMutants() []*mutant {
 		},
 		{
 			name:    "crowd-etcd-renewal-waits-for-memory",
-			breaks:  "a renewal does not wait for memory",
+			breaks:  "the renewal of a lease does not wait for memory",
 			changes: in("internal/etcd/door/server.go", "[]string{pb.Lease_LeaseKeepAlive_FullMethodName}", "nil"),
 			killers: by("./internal/etcd/door", "TestWatchesAreRefusedBeforeLeasesAndLocks"),
 		},
 		{
 			name:    "crowd-etcd-renewal-refused",
-			breaks:  "watches leave room for a stream of renewals",
+			breaks:  "watches leave enough memory for a stream of lease renewals",
 			changes: in("internal/etcd/door/server.go", "reserve = s.reserveVitalStream", "reserve = reserveStream"),
 			killers: by("./internal/etcd/door", "TestWatchesAreRefusedBeforeLeasesAndLocks"),
 		},

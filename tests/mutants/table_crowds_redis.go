@@ -18,13 +18,13 @@ func redisCrowdMutants() []*mutant {
 		},
 		{
 			name:    "redis-exec-reserves-no-memory",
-			breaks:  "EXEC asks for the memory of its transaction",
+			breaks:  "EXEC reserves memory for all commands of its transaction",
 			changes: in("resp/reader.go", "weigh(bytes+tx.bytes,", "weigh(bytes,"),
 			killers: by(resp, "TestRefusalsHaveNoEffect"),
 		},
 		{
 			name:    "redis-reply-kept-although-too-large",
-			breaks:  "a response that does not fit is dropped, even if the leader ignores the limit",
+			breaks:  "a response that does not fit in memory is dropped, even if the leader has ignored the reply limit",
 			changes: in("resp/reread.go", " && p.replies.owner.Fits(size)", ""),
 			killers: by(resp, "TestADroppedReadKeepsItsPlace"),
 		},

@@ -11,7 +11,7 @@ func damageMutants() []*mutant {
 		},
 		{
 			name:    "damage-forgotten-by-iterator",
-			breaks:  "an iterator reports every failed step to another key",
+			breaks:  "an iterator reports an error whenever it fails to move to another key",
 			changes: in("raft/statestore/iter.go", "i.err = i.raw.Error()", "i.err = nil"),
 			killers: by("./raft/statestore", "TestDamageIsNotForgottenByAReader"),
 		},
@@ -23,7 +23,7 @@ func damageMutants() []*mutant {
 		},
 		{
 			name:    "damage-forgotten-by-restart",
-			breaks:  "a replica's mark as damaged survives a restart",
+			breaks:  "a replica that is marked as damaged is still marked after a restart",
 			changes: in("raft/statestore/pebble_damage.go", "c.marks.load(names, markName)", ""),
 			killers: by("./raft/statestore", "TestADamageMarkIsClearedWhenTheDamageIsGone"),
 		},

@@ -30,7 +30,7 @@ func diskMutants() []*mutant {
 		},
 		{
 			name:    "full-group-drops-deletes",
-			breaks:  "a group with mostly full disks accepts deletes, however many arrive at once",
+			breaks:  "a group accepts any number of concurrent deletes, even if most of its disks are full",
 			changes: in("node/room.go", "return isLargeAppend(m) && hasSpace(m.Group)", "return isLargeAppend(m)"),
 			killers: by("./node", "TestFullGroupsTakeDeletes"),
 		},

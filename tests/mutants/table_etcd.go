@@ -18,7 +18,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-watcher-resumes-lost-history",
-			breaks:  "a watcher that is ahead of an imported etcd reads its keys again",
+			breaks:  "a watcher that has seen revisions that an import has undone is told to read its keys again",
 			changes: in("internal/etcd/door/watch.go", "return q.StartRevision > 0 &&", "return false &&"),
 			killers: by("./node", "TestEtcdParity"),
 		},
@@ -48,7 +48,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-sweep-keeps-deletions",
-			breaks:  "a compaction frees everything that no revision needs",
+			breaks:  "a compaction frees all data that the remaining revisions do not need",
 			changes: in("internal/etcd/store/compact.go", "\t\t\te.forget(c.key, c.position)\n", ""),
 			killers: by(store, "TestAsInAModel"),
 		},
@@ -139,7 +139,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-open-before-users-are-known",
-			breaks:  "a node without a shard map admits no call",
+			breaks:  "a node admits no call until it has learned the users from the shard map",
 			changes: in("internal/etcd/door/caller.go", "\tif t.Provisional {\n", "\tif false {\n"),
 			killers: by("./node", "TestEtcdPortWaitsForTheUsers"),
 		},
@@ -201,7 +201,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-restore-does-not-compact",
-			breaks:  "a watcher that resumes after a restore learns that it must read again",
+			breaks:  "a watcher that resumes after a restore learns that it must read its keys again",
 			changes: in("internal/etcd/store/standalone.go", "\te.compacted = e.revision\n", ""),
 			killers: by(store, "TestARestoreRaisesTheRevisionAndCompactsTheHistory"),
 		},

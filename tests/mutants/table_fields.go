@@ -33,7 +33,7 @@ func fieldMutants() []*mutant {
 		},
 		{
 			name:    "fields-lose-their-expiry-in-rename",
-			breaks:  "RENAME refuses a name under which fields cannot expire",
+			breaks:  "RENAME refuses to give a hash with expiring fields a name under which fields cannot expire",
 			changes: in("internal/redis/commands/hashexpiry.go", "c.checkFieldExpiry(dst, src.LastFieldExpiry())", "c.checkFieldExpiry(dst, 0)"),
 			killers: by(commands, "TestFieldsDoNotLoseTheirExpiry"),
 		},
@@ -45,7 +45,7 @@ func fieldMutants() []*mutant {
 		},
 		{
 			name:    "fields-swept-in-another-database",
-			breaks:  "the leader sweeps a hash in its own database",
+			breaks:  "the leader sweeps a hash in the database that has the hash",
 			changes: in("shardkv/sweeps.go", "Database: uint32(db)}", "Database: uint32(db) * 0}"),
 			killers: by("./node", "TestExpiredFieldsAreSwept"),
 		},

@@ -6,7 +6,7 @@ func fileMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "rescue-drops-unapplied-entries",
-			breaks:  "a log is compacted past damage only as far as the state is durable",
+			breaks:  "a damaged part of a log is dropped only if its entries are applied and the state is durable",
 			changes: in("raft/logstore/rescue.go", "start.index > r.applied[item.g.id]", "false"),
 			killers: by("./raft/logstore", "TestScrubDropsOnlyAppliedEntries"),
 		},

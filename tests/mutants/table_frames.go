@@ -37,14 +37,14 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:   "reused-call-keeps-its-options",
-			breaks: "a put that reuses memory does not get the condition of an earlier put",
+			breaks: "a put that reuses the memory of an earlier put does not inherit its condition",
 			changes: in("client/reuse.go",
 				"*k = keyCall{}", "k.pendingCall = pendingCall{}"),
 			killers: by("./tests/virtual", "TestCallsInFramesLeaveNothingToEachOther"),
 		},
 		{
 			name:   "reused-call-is-still-sent",
-			breaks: "a request is not overwritten while a connection may still use it",
+			breaks: "the memory of a request is not reused while a connection may still send it",
 			changes: in("client/routing/call.go",
 				"c.framing.answered && ", ""),
 			killers: by("./client/routing", "TestOnlyACallThatAFrameHasAnsweredIsReusable"),
@@ -112,7 +112,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "frame-of-programs-compares-nothing",
-			breaks:  "a program takes effect only on the keys that it has read",
+			breaks:  "a program takes effect only if the keys that it has read are unchanged",
 			changes: in(machine+"frame_programs.go", "basis); !holds || err != nil {", "basis); !holds && err != nil {"),
 			killers: seeds("TestSmallSeeds", "400"),
 		},
@@ -155,13 +155,13 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "frame-ignores-rights",
-			breaks:  "no request reaches a key that its user may not touch",
+			breaks:  "a request accesses only the keys that its user has rights to",
 			changes: in("shardkv/internal/requests/frame.go", " || !permits(u, c) {", " {"),
 			killers: by(server, "TestRandomRequestsKeepToTheirRights"),
 		},
 		{
 			name:    "frame-program-ignores-rights",
-			breaks:  "no program reaches a key that its user may not touch",
+			breaks:  "a program accesses only the keys that its user has rights to",
 			changes: in("shardkv/internal/requests/frame.go", " || permitRun(u, &run) == nil)", " || true)"),
 			killers: by(server, "TestRandomRequestsKeepToTheirRights"),
 		},
@@ -191,7 +191,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "frame-returns-outcome-of-another-command",
-			breaks:  "a caller finds the outcome of its own write",
+			breaks:  "a caller that asks for the outcome of its write gets that of its own command in the frame",
 			changes: in(parts, "withCommandIndex(c.framing.firstCommand)", "withCommandIndex(0)"),
 			killers: by(routing, keepsPlace),
 		},

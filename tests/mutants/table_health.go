@@ -5,7 +5,7 @@ func healthMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "can-stop-accepts-half-as-majority",
-			breaks:  "all groups keep serving without the nodes that can-stop accepts",
+			breaks:  "if can-stop says that some nodes may stop, all groups keep serving without them",
 			changes: in("internal/ops/report/canstop.go", "remainingVoters := voters - len(lostVoters);", "remainingVoters := voters - len(lostVoters) + 1;"),
 			killers: by("./tests/sim", "TestNodesDeclaredSafeToStopCanBeStopped"),
 		},
@@ -29,13 +29,13 @@ func healthMutants() []*mutant {
 		},
 		{
 			name:    "planner-ignores-follower-reads",
-			breaks:  "reads at followers count for the planner",
+			breaks:  "the planner includes reads at followers in a shard's load",
 			changes: in("shardctrler/loads.go", "loads[l.Group] = append(loads[l.Group], l.Shards...)", "_ = l"),
 			killers: by("./shardctrler", "TestReadsAtFollowersCount"),
 		},
 		{
 			name:    "hot-list-ignores-follower-reads",
-			breaks:  "reads at followers count for the list of hot shards",
+			breaks:  "the list of hot shards includes reads at followers",
 			changes: in("shardctrler/loads.go", "sumByShard(led[g.Id].GetShards(), atFollowers[g.Id])", "sumByShard(led[g.Id].GetShards(), nil)"),
 			killers: by("./shardctrler", "TestReadsAtFollowersCount"),
 		},

@@ -1,6 +1,7 @@
 package main
 
-// importMutants returns bugs in imports from Redis.
+// importMutants returns bugs in imports from Redis. The source is the Redis server or cluster. The finish command
+// completes an import and opens the cluster to clients. The abandon command deletes what was imported.
 func importMutants() []*mutant {
 	const (
 		files   = "internal/ops/importer/"
@@ -23,7 +24,7 @@ func importMutants() []*mutant {
 		},
 		{
 			name:    "import-resumes-at-the-start",
-			breaks:  "after a cut link each command still takes effect once",
+			breaks:  "each command takes effect once, even if the connection to the source breaks",
 			changes: in(files+"stream.go", "Offset: start.Offset + s.spool.size()}", "Offset: start.Offset}"),
 			killers: by(virtual, "TestAnImportAppliesEachWriteOnce"),
 		},
@@ -44,7 +45,7 @@ func importMutants() []*mutant {
 		},
 		{
 			name:   "finish-does-not-wait",
-			breaks: "the cluster opens only when it has the last write of the source",
+			breaks: "the cluster opens to clients only when it has the last write of the source",
 			changes: in(files+"finish.go",
 				"	if err == nil {\n		err = im.awaitCaughtUp(ctx, masters, 0, pauseMax)\n	}\n", ""),
 			killers: by(virtual, "TestAFailedFinishLetsTheSourceWrite"),
@@ -129,7 +130,7 @@ func importMutants() []*mutant {
 		},
 		{
 			name:    "finish-does-not-check-that-source-has-stopped",
-			breaks:  "the finish command refuses if a stopped source still takes writes",
+			breaks:  "the finish command refuses if a source that is said to have stopped still takes writes",
 			changes: in(files+"stopped.go", "m.changeCounter() != oldStates[i].changeCounter()", "false"),
 			killers: by(virtual, "TestFinishChecksThatTheSourceHasStopped"),
 		},
@@ -153,7 +154,7 @@ func importMutants() []*mutant {
 		},
 		{
 			name:    "abandon-trusts-lagging-replica",
-			breaks:  "a new master that lacks writes does not count as a copy",
+			breaks:  "a new master that lacks writes does not count as another copy of the imported data",
 			changes: in(files+"lastcopy.go", "server.missingBytes(*p) == 0", "true"),
 			killers: by(virtual, "TestALaggingReplicaIsPromoted"),
 		},
@@ -171,7 +172,7 @@ func importMutants() []*mutant {
 		},
 		{
 			name:    "import-trusts-restarted-source",
-			breaks:  "a source that has restarted without its data does not count as a copy",
+			breaks:  "a source that has restarted without its data does not count as another copy of the imported data",
 			changes: in(files+"eviction.go", "g.master.runID() == g.evictionCounts.Server", "true"),
 			killers: by(virtual, "TestARestartedSourceDoesNotCountAsACopy"),
 		},

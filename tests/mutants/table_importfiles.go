@@ -10,7 +10,7 @@ func importFileMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "files-base-of-aof-accepted-as-complete",
-			breaks:  "the base of an AOF is not imported as if it were complete",
+			breaks:  "the base file of an AOF is not imported as complete if the later files are missing",
 			changes: in(files+"inventory.go", "v.recordLoss(in.missingFiles())", ""),
 			killers: by(importer, "TestPartsOfDataSetsNeedAcceptLoss"),
 		},
@@ -28,7 +28,7 @@ func importFileMutants() []*mutant {
 		},
 		{
 			name:    "files-ignore-clock-of-earlier-import",
-			breaks:  "an AOF is not applied if an earlier import has left the cluster's held clock too far ahead",
+			breaks:  "an AOF is not applied if an earlier import holds the cluster's clock at a time that is too late for the AOF",
 			changes: in(files+"files.go", "return positions, false, v.checkClock(ctx)", "return positions, false, nil"),
 			killers: by(virtual, "TestAnInterruptedImportGetsOtherFiles"),
 		},

@@ -84,7 +84,7 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "owner-taken-from-an-earlier-state",
-			breaks:  "the ownership that is published to readers only applies to the state for which it was published",
+			breaks:  "published ownership does not apply to readers of a later state",
 			changes: in("shardkv/machine.go", "applied > o.lastIndex", "false"),
 			killers: by(shardkv, "TestAReadChecksOwnershipInItsOwnState"),
 		},
@@ -126,7 +126,7 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "all-reads-retry-a-failed-replica",
-			breaks:  "a replica that has failed gets only one trial read until it responds",
+			breaks:  "a replica that has failed gets only one trial read at a time until it responds",
 			changes: in("client/routing/localreads.go", "\tp.until = now.Add(localTimeout)\n", ""),
 			killers: by(routing, "TestAReplicaThatHasFailedGetsOneTrial"),
 		},
@@ -228,7 +228,7 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "watch-goes-on-without-a-quorum",
-			breaks:  "a watch ends at an isolated leader, even if the leader sleeps and does not notice",
+			breaks:  "a watch ends at an isolated leader, even if the group is idle and the leader has not stepped down",
 			changes: in("shardkv/watch.go", " && g.server.options.HasQuorum(g.id)\n", "\n"),
 			killers: by(shardkv, "TestAWatchEndsWhereTheQuorumIsLost"),
 		},
@@ -246,7 +246,7 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "locks-not-released-by-a-full-client",
-			breaks:  "a node ends transactions even if its internal client is at its limit, with calls that wait for their locks",
+			breaks:  "a node can end a transaction even if calls that wait for its locks have used up the limit of the node's client",
 			changes: in("client/submit.go", "if request.GetTxn() != nil ||", "if false ||"),
 			killers: by(client, "TestEndsOfTransactionsPassAFullGate"),
 		},

@@ -11,7 +11,7 @@ func levelMutants() []*mutant {
 		},
 		{
 			name:    "half-prepared-node-does-not-finish-preparing",
-			breaks:  "a start completes the preparation that a crash has interrupted",
+			breaks:  "a node that starts completes a preparation that a crash has interrupted",
 			changes: in("node/levels.go", "prepared := max(s.log.Level(), s.states.Level())", "prepared := min(s.log.Level(), s.states.Level())"),
 			killers: by("./node", "TestCrashWhilePreparing"),
 		},

@@ -5,7 +5,7 @@ func libraryMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "lock-outlives-its-key",
-			breaks:  "the context of a lock ends before another caller can have it",
+			breaks:  "the context of a lock ends before another caller can acquire the lock",
 			changes: in("client/lock.go", "l.spec.ttl - l.spec.ttl/5 - age", "2*l.spec.ttl - age"),
 			killers: by("./tests/virtual", "TestLocksUpdatesAndMirrors"),
 		},

@@ -48,8 +48,8 @@ func lineMutants() []*mutant {
 			killers: by(shardkv, "TestARequestForALockedKeyWaits"),
 		},
 		{
-			name:    "reader-waits-for-younger-locks",
-			breaks:  "a read of several keys waits for younger locks too",
+			name:    "reader-of-several-keys-ignores-later-locks",
+			breaks:  "a read of several keys also waits for locks that were taken after it began",
 			changes: in("shardkv/internal/leader/reads.go", "r.IsSingleKey && lock.PrepareIndex > r.Index:", "lock.PrepareIndex > r.Index:"),
 			killers: by(shardkv, "TestAKeyThatIsAlwaysLocked"),
 		},
@@ -79,7 +79,7 @@ func lineMutants() []*mutant {
 		},
 		{
 			name:    "hand-off-overtaken-by-new-locks",
-			breaks:  "new locks queue behind a handoff, so that it waits only for existing ones",
+			breaks:  "new locks queue behind a hand-off, so that it waits only for existing locks",
 			changes: in("shardkv/move_source.go", "if !p.group.isBusy.Load() {", "if true {"),
 			killers: by(shardkv, "TestAHandOffWaitsForLocks"),
 		},

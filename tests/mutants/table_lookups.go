@@ -1,6 +1,7 @@
 package main
 
-// lookupMutants returns bugs in the optimizations that let a replica skip lookups.
+// lookupMutants returns bugs in the optimizations that let a replica skip lookups, and in the pacing of flushes and
+// compactions. The hot table is the state store's cache of frequently used values.
 func lookupMutants() []*mutant {
 	const statestore, machine = "./raft/statestore", "./shardkv/internal/machine"
 	// The simulator stops at the first seed that finds the bug. The rarest bug needs about 30 seeds.
@@ -9,14 +10,14 @@ func lookupMutants() []*mutant {
 	return []*mutant{
 		{
 			name:   "index-trusts-the-hash",
-			breaks: "keys with equal hashes stay apart",
+			breaks: "different keys with equal hashes are not confused",
 			changes: in("raft/statestore/table.go",
 				"n != 0 && string(t.keyOf(t.entry(n))) != string(key)", "false"),
 			killers: by(statestore, "TestKeysWithEqualHashesStayApart"),
 		},
 		{
 			name:   "compactions-pause-while-behind",
-			breaks: "compactions pause for only a fraction of the time that they were idle",
+			breaks: "the pauses of compactions add up to only a fraction of their earlier idle time",
 			changes: in("raft/statestore/pace.go",
 				"p.pauseBudget -= pause", ""),
 			killers: by(statestore, "TestCompactionsRestOnlyAfterTheyWereIdle"),
@@ -72,7 +73,7 @@ func lookupMutants() []*mutant {
 		},
 		{
 			name:   "hot-key-not-updated",
-			breaks: "draining the write buffer updates the hot table (the cache of frequently used values)",
+			breaks: "draining the write buffer updates the hot table",
 			changes: in("raft/statestore/hot.go",
 				"b.owner.hot.add(nextVersion, t.keyOf(e), t.valueOf(e), !e.deleted)", ""),
 			killers: by(statestore, "TestAKeyStaysHotThroughFlushes"),
@@ -166,7 +167,7 @@ func lookupMutants() []*mutant {
 		},
 		{
 			name:   "basis-check-ignores-leader-clock-ahead",
-			breaks: "the check for conflicts compares a key that has not expired yet",
+			breaks: "the check for conflicts compares a key that the leader saw as expired, but that has not expired by the group's time",
 			changes: in("shardkv/internal/machine/last_writes.go",
 				"basis.From <= m.state.Time && ", ""),
 			killers: basis,

@@ -24,7 +24,7 @@ func moveMutants() []*mutant {
 		},
 		{
 			name:    "forgotten-replicas-count-as-removed",
-			breaks:  "a config group that was restored to an earlier state does not treat forgotten replicas as removed",
+			breaks:  "a config group that was restored to an earlier state does not treat replicas that it does not know as removed",
 			changes: in("shardctrler/internal/topology/queries.go", "case doubt.Members && !isMember, !ok", "case doubt.Members && key.Replica == 0, !ok"),
 			killers: by(topology, "TestAConfigGroupThatWentBack"),
 		},
@@ -115,7 +115,7 @@ func moveMutants() []*mutant {
 		},
 		{
 			name:    "goes-to-voters-whose-majority-may-be-down",
-			breaks:  "a group does not change to a set of voters of which a majority may be down",
+			breaks:  "a group changes to a new set of voters only if a majority of them is up and has caught up",
 			changes: in("shardctrler/internal/topology/plan_replicas.go", "p.observedNode(m.Node).Alive && m.Lag >= 0 && m.Lag <= lagMax", "p.observedNode(m.Node).Alive && lagMax > 0"),
 			killers: by(topology, "TestANewMembershipNeedsACaughtUpMajority"),
 		},
@@ -145,7 +145,7 @@ func moveMutants() []*mutant {
 		},
 		{
 			name:    "imported-before-the-feature-level",
-			breaks:  "a group takes nothing from a source before it has the source's feature level",
+			breaks:  "a group imports a shard only after it has reached the feature level of the source",
 			changes: in("shardkv/internal/moves/importer.go", "case v.sourceLevel > target.Level:", "case false:"),
 			killers: by(shardkv, "TestATargetFirstGetsTheLevelOfItsSource"),
 		},
@@ -235,7 +235,7 @@ func moveMutants() []*mutant {
 		},
 		{
 			name:    "hand-off-not-timed-after-a-request",
-			breaks:  "a shard with writes is handed off right after a request of the target, and not at an arbitrary time",
+			breaks:  "a shard that gets writes is handed off right after a client's request for it, so that the response can name the new group",
 			changes: in("shardkv/internal/moves/handoff.go", "\tif h.HasWaiting() {", "\tif false {"),
 			killers: by(shardkv, "TestHandOffFollowsRequests"),
 		},
@@ -304,14 +304,14 @@ func moveMutants() []*mutant {
 		},
 		{
 			name:   "silent-learner-given-up",
-			breaks: "a copy survives a period in which its node is silent",
+			breaks: "the copy to a learner is not abandoned just because the learner's node is silent for a while",
 			changes: in("shardctrler/internal/topology/plan_replicas.go",
 				"p.keepsReplicas(m.Node) && canStall", "false && canStall"),
 			killers: by("./shardctrler/internal/topology", "TestACopyOutlastsASilenceOfItsNode"),
 		},
 		{
 			name:   "leader-moves-during-a-copy",
-			breaks: "a leader that keeps the log for a copy keeps its leadership",
+			breaks: "a leader keeps its leadership while a learner catches up, because it retains the log that the learner needs",
 			changes: in("shardctrler/internal/topology/plan_leaders.go",
 				"return m.Learner && !m.caughtUp()", "return false && !m.caughtUp()"),
 			killers: by("./shardctrler/internal/topology", "TestAGroupKeepsItsLeaderDuringACopy"),
@@ -325,7 +325,7 @@ func moveMutants() []*mutant {
 		},
 		{
 			name:   "silent-zone-lets-the-config-group-grow",
-			breaks: "a short silence does not give one zone the majority",
+			breaks: "one zone does not get the majority of the config group just because other nodes are silent for a short time",
 			changes: in("shardctrler/internal/topology/plan_zones.go",
 				"if p.keepsReplicas(n.ID) {", "if p.isLive(n.ID) {"),
 			killers: by("./shardctrler/internal/topology", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),

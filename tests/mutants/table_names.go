@@ -17,13 +17,13 @@ func nameMutants() []*mutant {
 		},
 		{
 			name:    "long-address-in-field-of-old-releases",
-			breaks:  "an address that older releases cannot read comes after the part that they read",
+			breaks:  "an address that is too long for older releases is encoded after the fields that they read",
 			changes: in("gossip/codec.go", "isLongAddr := len(addr) > shortAddrBytesMax", "isLongAddr := false"),
 			killers: by("./gossip", "TestMetaFitsAndRoundTrips"),
 		},
 		{
 			name:    "gossip-listens-on-all-addresses",
-			breaks:  "gossip listens only at the address of the given name",
+			breaks:  "if gossip is given a host name, it listens only at the address of that name",
 			changes: in("gossip/gossip.go", "c.BindAddr, c.BindPort = listenIP.String(), port", "c.BindAddr, c.BindPort = host, port"),
 			killers: by("./gossip", "TestListensAtTheConfiguredAddress"),
 		},

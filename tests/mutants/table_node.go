@@ -12,13 +12,13 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "a-watch-waits-for-a-dead-node",
-			breaks:  "a node's watch soon tries another node if its own node is lost",
+			breaks:  "a watch that one node has opened at another soon tries a third node if the other is lost",
 			changes: in("node/internal/relay/route.go", "if rt.failFast && ", "if false && rt.failFast && "),
 			killers: by(relay, "TestAWatchSoonGivesUpADeadNode"),
 		},
 		{
 			name:    "a-watch-asks-many-third-nodes",
-			breaks:  "a node's watch does not wait for many third nodes",
+			breaks:  "a watch tries only a few nodes as relays, so that it does not wait long",
 			changes: in("node/internal/relay/route.go", "min(len(candidates), relaysFailFast)", "min(len(candidates), relaysMax)"),
 			killers: by(relay, "TestAWatchAsksFewThirdNodes"),
 		},
@@ -54,7 +54,7 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "two-copies-of-a-node-run",
-			breaks:  "a process with a copy of another node's data is refused, with a reason, by the nodes that still hear the original",
+			breaks:  "nodes that still hear a node refuse a second process with a copy of its data, and say why",
 			changes: in("raft/transport/link.go", "return l.boot != boot && l.up && !l.leaving && l.isFresh(now, suspectAfter)", "return false"),
 			killers: by("./raft/transport", "TestTwins"),
 		},
@@ -129,7 +129,7 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "undecided-proposal-reported-as-failed",
-			breaks:  "a proposal with an open outcome ends as unknown, not as failed",
+			breaks:  "a proposal that may still be committed ends as unknown, not as failed",
 			changes: in("raft/multiraft/ticks.go", "\th.failWaiters(waiters, ErrUnknown)\n\tlateReads = append", "\th.failWaiters(waiters, r.notLeader())\n\tlateReads = append"),
 			killers: by(multiraft, "TestReplacedProposalsHaveNoEffectAndUndecidedOnesAreUnknown"),
 		},
@@ -165,7 +165,7 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "cut-log-not-noticed",
-			breaks:  "if the state is ahead of the log without a snapshot's mark, the log was cut",
+			breaks:  "if the state is ahead of the log and did not come from a snapshot, the log counts as cut",
 			changes: in("raft/multiraft/open.go", "logLost = logLost || !isFromSnapshot", "logLost = logLost && !isFromSnapshot"),
 			killers: by(multiraft, "TestAStateAheadOfItsLogMakesSuspect"),
 		},
@@ -177,7 +177,7 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "change-of-the-map-keeps-old-users",
-			breaks:  "applying a change gives the same map as the sender has",
+			breaks:  "applying the changes of a shard map gives the same map as the sender has",
 			changes: in("internal/keys/mapcodec/history.go", "merged.usersChanged = merged.usersChanged || s.usersChanged", "merged.usersChanged = s.usersChanged"),
 			killers: by("./internal/keys/mapcodec", "TestChangesLeadToTheSameMap"),
 		},
@@ -219,7 +219,7 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "stale-read-without-its-bound",
-			breaks:  "a stale read returns nothing older than it allows",
+			breaks:  "a stale read returns no data that is older than its bound",
 			changes: in("raft/multiraft/reads.go", "age <= bound &&", "age <= 1000*bound &&"),
 			killers: by("./raft/multiraft", "TestLongStaleReadsStayWithinTheirBound"),
 		},

@@ -18,7 +18,7 @@ func pingMutants() []*mutant {
 		},
 		{
 			name:    "watcher-ignores-reports-of-silent-nodes",
-			breaks:  "the node that watches all others quickly pings a node that another node reports as silent",
+			breaks:  "if a peer is reported as silent, the node that watches all others pings it at a high rate",
 			changes: in("raft/transport/server.go", "if p.silentPeers != nil {", "if false {"),
 			killers: by(transport, "TestTheWatcherReportsWhichNodesServe"),
 		},

@@ -1,6 +1,7 @@
 package main
 
-// promiseMutants returns bugs that break what the doc comments of the Go client promise.
+// promiseMutants returns bugs that break what the doc comments of the Go client promise. A mirror (client.Mirror) is
+// a local copy of keys that a watch keeps up to date.
 func promiseMutants() []*mutant {
 	return []*mutant{
 		{
@@ -47,7 +48,7 @@ func promiseMutants() []*mutant {
 		},
 		{
 			name:    "promise-new-watch-ignores-intents",
-			breaks:  "a watch reports no write that was acknowledged before it",
+			breaks:  "a watch reports no write that was acknowledged before the watch began",
 			changes: in("shardkv/internal/watches/events.go", " && !w.waitsForIntents()", ""),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
@@ -59,7 +60,7 @@ func promiseMutants() []*mutant {
 		},
 		{
 			name:    "promise-watch-misses-an-abort",
-			breaks:  "a watch begins soon after the transaction that it waits for",
+			breaks:  "a watch that waits for a transaction begins soon after that transaction is aborted",
 			changes: in("shardkv/watch.go", "pause > 0 {", "pause < 0 {"),
 			killers: by("./shardkv", "TestAWatchBeginsSoonAfterAnAbort"),
 		},
@@ -100,7 +101,7 @@ func promiseMutants() []*mutant {
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
-			name:    "promise-token-skips-events",
+			name:    "promise-resume-token-skips-events",
 			breaks:  "a resumed watch skips no change",
 			changes: in("client/watch.go", "position := shardPosition{e.Version,", "position := shardPosition{w.batch.lastVersion,"),
 			killers: by("./tests/virtual", "TestPromises"),
@@ -143,7 +144,7 @@ func promiseMutants() []*mutant {
 		},
 		{
 			name:    "promise-late-renewal-displaces-the-holder",
-			breaks:  "Holder names the holder",
+			breaks:  "Holder names the current holder, even if the renewal of a former holder arrives late",
 			changes: in("client/lock.go", "IfVersion(l.version)", "IfPresent()"),
 			killers: by("./tests/virtual", "TestALateRenewalDoesNotDisplaceTheLockHolder"),
 		},

@@ -11,7 +11,7 @@ func respMutants() []*mutant {
 			killers: by(resp, "TestPipelineIsAppliedOnce"),
 		},
 		{
-			name:    "failure-in-part-told-as-none",
+			name:    "failure-after-partial-effect-reported-as-no-effect",
 			breaks:  `an answer says "no effect" only if no part of the command had one`,
 			changes: in("resp/replies.go", `if s.fault != "" && s.applied {`, `if false {`),
 			killers: by(resp, "TestAFailureInPart"),
@@ -48,7 +48,7 @@ func respMutants() []*mutant {
 		},
 		{
 			name:    "attempts-too-short-for-a-slow-link",
-			breaks:  "a command that has waited behind a failed one makes an attempt only if a slow link can answer in time",
+			breaks:  "a command that has waited behind a failed one is sent only if enough time remains for a response over a slow link",
 			changes: in("resp/internal/pipeline/timeouts.go", "WorthTrying(remaining, fullTimeout) {", "remaining > 0 {"),
 			killers: by(resp, "TestNoCommandFailsAfterAnOutage"),
 		},

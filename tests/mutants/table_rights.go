@@ -1,8 +1,8 @@
 package main
 
 // rightMutants returns bugs in the key permissions of a user's programs (Redis commands that run
-// together), requests and watches. The guard is the check that is asked before each access to a
-// key.
+// together), requests and watches. The guard is a check that the key space calls before each access
+// to a key.
 func rightMutants() []*mutant {
 	const (
 		program = "internal/keys/access/checker.go"
@@ -104,13 +104,13 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-opens-write-only-key-not-named",
-			breaks:  "a key that may only be written opens only for a command that names it",
+			breaks:  "a write-only key is opened only for a command that has it as an argument",
 			changes: in(program, " && c.isArgumentKey(storedName) {", " {"),
 			killers: programs,
 		},
 		{
 			name:    "rights-opens-in-any-database",
-			breaks:  "a named key opens only in the user's databases",
+			breaks:  "a key that a command names is opened only in the user's databases",
 			changes: in(program, "c.mayUse(0, storedName) && ", ""),
 			killers: inBatches("TestOnlyANamedKeyOpensWithoutTheRightToRead"),
 		},
@@ -128,7 +128,7 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-pattern-counts-in-any-database",
-			breaks:  "a pattern counts only in the databases of its selector",
+			breaks:  "a key pattern applies only in the databases of its selector",
 			changes: in(keys, "s.allowsDatabase(db) && s.allowsKey(name, use) {", "s.allowsKey(name, use) {"),
 			killers: programs,
 		},
@@ -200,7 +200,7 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-listing-without-read",
-			breaks:  "a listing needs a pattern for reading",
+			breaks:  "a listing needs a key pattern with the right to read",
 			changes: in(keys, "return p.use&catalog.Read != 0 && (", "return ("),
 			killers: rules,
 		},
@@ -368,7 +368,7 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-clear-all-checked-as-flushdb",
-			breaks:  "a clear without bounds needs all databases",
+			breaks:  "a clear without bounds needs the right to all databases",
 			changes: in(permit, " || len(c.GetStart())+len(c.GetEnd())+len(c.GetPrefix()) == 0", ""),
 			killers: rules,
 		},
@@ -416,7 +416,7 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-client-names-another-user",
-			breaks:  "a client cannot name another user",
+			breaks:  "a client cannot run a command in the name of another user",
 			changes: in(permit, "\trun.User = u.Name\n", ""),
 			killers: requests,
 		},
@@ -446,7 +446,7 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-unrestricted-user-names-another",
-			breaks:  "only nodes name a user",
+			breaks:  "only nodes may choose the user in whose name a command runs",
 			changes: in(server, "run.User = \"\"", ""),
 			killers: userNaming,
 		},
@@ -506,7 +506,7 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-clear-reveals-prefix",
-			breaks:  "a watch leaves out a clear of keys that may not be read",
+			breaks:  "a watch reports the clear of a prefix only if the user may read keys with that prefix",
 			changes: in(server, " || !bytes.HasPrefix(start, e.Prefix)", ""),
 			killers: watches,
 		},

@@ -12,7 +12,7 @@ func rsmGuardMutants() []*mutant {
 		},
 		{
 			name:    "rsm-guard-empty-directory-runs",
-			breaks:  "a node with an empty directory and a used ID stops",
+			breaks:  "a node stops if its directory is empty but its ID has been used before",
 			changes: in("raft/rsm/identity.go", "&& r.isAlone()", "&& false"),
 			killers: by(rsm, "TestANodeThatHasLostCommandsDoesNotVote"),
 		},
@@ -24,7 +24,7 @@ func rsmGuardMutants() []*mutant {
 		},
 		{
 			name:    "rsm-guard-does-not-report-progress",
-			breaks:  "a copy that was taken of a running node's directory is recognized if it is started later",
+			breaks:  "if a running node's directory is copied, a node that later starts on the copy is recognized as outdated",
 			changes: in("raft/rsm/upkeep.go", "h.peers.regreet(h.witnesses())", "h.peers.regreet(nil)"),
 			killers: by(rsm, "TestANodeThatHasLostCommandsDoesNotVote"),
 		},
@@ -54,7 +54,7 @@ func rsmGuardMutants() []*mutant {
 		},
 		{
 			name:    "rsm-guard-takes-a-foreign-state",
-			breaks:  "the log and the state belong together",
+			breaks:  "a host refuses a state store that does not belong to its log",
 			changes: in("raft/rsm/stores.go", "err != nil || hasOwner", "err != nil || !hasOwner"),
 			killers: by(rsm, "TestTheLogAndTheStateBelongTogether"),
 		},

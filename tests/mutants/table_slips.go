@@ -30,7 +30,7 @@ func slipMutants() []*mutant {
 		},
 		{
 			name:    "slip-abandoned-restore-succeeds",
-			breaks:  "a restore whose keys were deleted fails",
+			breaks:  "a restore fails if it was abandoned and its keys were deleted",
 			changes: in("internal/ops/backup/restoreend.go", "if !response.GetRestored() {", "if response == nil {"),
 			killers: by(tool, "TestARestoreIsEitherCompletedOrAbandoned"),
 		},
@@ -74,7 +74,7 @@ func slipMutants() []*mutant {
 		},
 		{
 			name:    "slip-any-answer-confirms",
-			breaks:  "only the input 'yes' confirms a command",
+			breaks:  "only the input 'y' or 'yes' confirms a command",
 			changes: in("cmd/flotilla/confirm.go", "line == \"y\" ||", "line != \"\" ||"),
 			killers: by(tool, "TestQuestionsOnATerminal"),
 		},

@@ -1,12 +1,13 @@
 package main
 
-// spreadMutants returns bugs in requests to several shards of a group.
+// spreadMutants returns bugs in spread requests. Such a request has the commands of one pipeline for several shards
+// of a group.
 func spreadMutants() []*mutant {
 	const routing, server = "./client/routing", "./shardkv"
 	return []*mutant{
 		{
 			name:    "spread-refusal-not-recorded",
-			breaks:  "no attempt of a refused spread request takes effect later",
+			breaks:  "once a spread request is refused, none of its attempts takes effect",
 			changes: in("shardkv/internal/leader/commit.go", "if number.Seq == 0 {", "if true {"),
 			killers: by(server, "TestASpreadRequestWaitsForNoLock"),
 		},

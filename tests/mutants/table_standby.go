@@ -1,7 +1,8 @@
 package main
 
 // standbyMutants returns bugs in groups that are closed to clients, and in a standby cluster that
-// follows the archive (the continuous backup) of a primary.
+// follows the archive (the continuous backup) of a primary. A takeover turns the standby into the
+// primary. A freeze makes a cluster refuse reads and writes, and a thaw undoes it.
 func standbyMutants() []*mutant {
 	const (
 		machine  = "./shardkv/internal/machine"
@@ -51,7 +52,7 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "old-freeze-allows-take-over",
-			breaks:  "a takeover waits for a freeze that is still in effect",
+			breaks:  "a takeover waits for proof that the primary is still frozen",
 			changes: in(backup+"takeover.go", "if !f.takeOver.AcceptLoss {", "if !f.takeOver.AcceptLoss && !last.Frozen {"),
 			killers: by(virtual, "TestATakeOverWaitsForTheFreeze"),
 		},
@@ -63,7 +64,7 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "export-misses-thaw",
-			breaks:  "an export does not end if the freeze was undone",
+			breaks:  "an export notices that the freeze was undone, and does not end without the later writes",
 			changes: in(backup+"frozen.go", "&& rebuild.Thaws(e) {", "&& rebuild.Thaws(e) && false {"),
 			killers: by(virtual, "TestAnExportNoticesAnUndoneFreeze"),
 		},
@@ -93,19 +94,19 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "delayed-record-counts-as-freeze",
-			breaks:  "a record that was already in flight does not prove a freeze",
+			breaks:  "an archive record that was already in flight does not prove a freeze",
 			changes: in(backup+"takeover.go", "if newRecords > 1 &&", "if newRecords > 0 &&"),
 			killers: by(virtual, "TestADelayedRecordProvesNoFreeze"),
 		},
 		{
 			name:    "mirror-stops-at-a-gap",
-			breaks:  "a take-over notices a missing record",
+			breaks:  "a takeover notices that a record of the archive is missing",
 			changes: in(backup+"mirror.go", "PlanForMoment(clusterRecords, latest.Cut)", "PlanForMoment(clusterRecords, Spans(clusterRecords)[0].To)"),
 			killers: by(virtual, "TestATakeOverGoesBackBeforeDamage"),
 		},
 		{
 			name:    "loss-not-reported",
-			breaks:  "a takeover reports how far it has gone back",
+			breaks:  "a takeover that loses writes reports the time to which it has gone back",
 			changes: in(backup+"takeover.go", "case claim.LostAfter != 0:", "case false:"),
 			killers: by(virtual, "TestATakeOverGoesBackBeforeDamage"),
 		},
@@ -143,7 +144,7 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "archive-needs-lock-before-freezing",
-			breaks:  "a replaced primary is frozen although its successor has the lock",
+			breaks:  "a replaced primary is frozen, even if its successor holds the lock of the backup location",
 			changes: in(backup+"owner.go", "return replacedError{ownership.ID}", "return ErrOtherCluster"),
 			killers: by(virtual, "TestAReplacedPrimaryFreezesWhenItReturns"),
 		},
@@ -155,19 +156,19 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "undo-trusts-silent-archive",
-			breaks:  "a freeze that is visible at the location is not undone without a check",
+			breaks:  "if the backup location shows a freeze, the freeze is undone only after a check that no standby has taken over",
 			changes: in(backup+"thaw.go", "last.GetFrozen() || last.GetCut() == 0", "last.GetCut() == 0"),
 			killers: by(virtual, "TestAFreezeIsNotUndoneAfterATakeOver"),
 		},
 		{
 			name:    "archive-does-not-revoke-take-over",
-			breaks:  "an undo through the archive makes running take-overs fail",
+			breaks:  "if the archive undoes a freeze, takeovers that are in progress fail",
 			changes: in(backup+"archive.go", "case previous.Frozen && !r.Frozen, ", "case "),
 			killers: by(virtual, "TestAnUndoRevokesAClaimThatIsOnItsWay"),
 		},
 		{
 			name:    "thawing-counts-as-frozen",
-			breaks:  "no record shows a freeze that is being undone",
+			breaks:  "no archive record shows a freeze that is being undone",
 			changes: in("shardkv/backup.go", " && closure.Name != protocol.Thawing", ""),
 			killers: by(virtual, "TestAFreezeIsUndoneWithoutTheLocation"),
 		},
@@ -185,7 +186,7 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "unfilled-standby-opens",
-			breaks:  "only a complete copy opens without the archive",
+			breaks:  "without the archive, a standby opens to clients only if it has a complete copy",
 			changes: in(backup+"closures.go", "GetUntil() > clockAtStart", "GetUntil() >= clockAtStart"),
 			killers: by(virtual, "TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive"),
 		},

@@ -106,7 +106,7 @@ func storeMutants() []*mutant {
 		},
 		{
 			name:    "snapshot-accepted-right-after-another",
-			breaks:  "a follower lets a new leader learn of its last snapshot before it accepts another",
+			breaks:  "after a snapshot, a follower refuses another for a while, so that a new leader can learn that none is needed",
 			changes: in("raft/multiraft/snapshots.go", "if r.worker.h.now().Before(r.refuseUntil) {", "if false {"),
 			killers: by("./raft/multiraft", "TestANewLeaderSendsNoSecondSnapshot"),
 		},

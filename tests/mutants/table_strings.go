@@ -29,7 +29,7 @@ func stringMutants() []*mutant {
 		},
 		{
 			name:    "new-string-asks-for-its-pages",
-			breaks:  "a program on keys of several groups ends, although its new strings have other pages each time it runs",
+			breaks:  "a program does not fetch the pages of strings that it has created; they differ in each run, so it would never end",
 			changes: in("internal/keys/keyspace/text.go", "	k.isLoaded = k.isLoaded || t.key.space.newStringIDs[t.head.ID]\n", ""),
 			killers: by(keyspace, "TestNewStringsAskForNoPages"),
 		},
@@ -47,7 +47,7 @@ func stringMutants() []*mutant {
 		},
 		{
 			name:    "restore-splits-strings-into-pages",
-			breaks:  "restored data is compared with the backup",
+			breaks:  "a restore stores strings as the backup has them, so that the digests are equal",
 			changes: in("shardkv/internal/machine/effects.go", "x.atLeastLevel3 && !x.keepUnsplit &&", "x.atLeastLevel3 &&"),
 			killers: by(machine, "TestALoadStoresRecordsAsTheyAre"),
 		},

@@ -78,7 +78,7 @@ func txnMutants() []*mutant {
 		},
 		{
 			name:    "participant-keeps-all-answers",
-			breaks:  "a Prepare acknowledges the responses to earlier steps",
+			breaks:  "a Prepare acknowledges the responses to earlier steps, so that the participant can forget them",
 			changes: in("shardkv/internal/machine/txn.go", "seq: intent.Number.Seq, lowest: intent.lowest}", "seq: intent.Number.Seq}"),
 			killers: by(machine, "TestAParticipantForgetsAnswers"),
 		},

@@ -65,13 +65,13 @@ func userMutants() []*mutant {
 		},
 		{
 			name:    "login-outlives-password",
-			breaks:  "a connection ends if its client could not log in again",
+			breaks:  "a connection ends if its credentials are no longer valid",
 			changes: in("resp/review.go", "&& !c.server.accepts(t, u, l.credentials)", "&& false"),
 			killers: append(by("./resp", "TestChangedRightsApplyToOpenConnections"), by("./tests/virtual", "TestRevokedUsersAreRefused")...),
 		},
 		{
 			name:    "subscription-outlives-right",
-			breaks:  "a connection ends if it could not subscribe again",
+			breaks:  "a connection ends if its user loses the right to one of its subscriptions",
 			changes: in("resp/review.go", "!c.subs.isPermittedFor(u) ||", ""),
 			killers: by("./resp", "TestChangedRightsApplyToOpenConnections"),
 		},
@@ -83,7 +83,7 @@ func userMutants() []*mutant {
 		},
 		{
 			name:    "any-password-for-default",
-			breaks:  "if the user default has nopass, it needs the node's password",
+			breaks:  `if the user "default" has nopass, it needs the node's password`,
 			changes: in("internal/keys/access/table.go", "return p.Among(g)", "return true"),
 			killers: by("./resp", "TestThePasswordOfDefault"),
 		},
@@ -102,13 +102,13 @@ func userMutants() []*mutant {
 		},
 		{
 			name:    "start-with-old-users",
-			breaks:  "a node that starts asks for the users first",
+			breaks:  "a node that starts fetches the latest users before it serves",
 			changes: in("node/node.go", "n.users.Hold()", ""),
 			killers: by("./tests/virtual", "TestANodeThatStartsAsksForTheUsers"),
 		},
 		{
 			name:    "rights-never-time-out",
-			breaks:  "after rights-timeout restricted users are refused",
+			breaks:  "a node refuses restricted users if it has not confirmed their rights within rights-timeout",
 			changes: in("shardctrler/users.go", "c.suspendUsers(expired)", "c.suspendUsers(false)"),
 			killers: by("./tests/virtual", "TestANodeThatStartsAsksForTheUsers"),
 		},

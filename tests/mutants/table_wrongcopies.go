@@ -1,6 +1,7 @@
 package main
 
-// wrongCopyMutants returns bugs that let a damaged or different replica spread its data, or fail more than it must.
+// wrongCopyMutants returns bugs in the handling of a replica that is damaged, or whose data differs from that of the
+// others. They let its data spread, or make more requests fail than necessary.
 func wrongCopyMutants() []*mutant {
 	const compare, source = "shardkv/move_compare.go", "shardkv/move_source.go"
 	return []*mutant{
@@ -36,7 +37,7 @@ func wrongCopyMutants() []*mutant {
 		},
 		{
 			name:    "copy-deleted-without-majority",
-			breaks:  "old copies are deleted only if a majority of them agrees",
+			breaks:  "the old copies of a moved shard are deleted only if a majority of them agrees",
 			changes: in(source, "p.whenConfirmed(p.deleteIfDigestMatches)", "p.runSlow(p.deleteIfDigestMatches)"),
 			killers: by("./shardkv", "TestOldCopiesStayWithoutAMajority"),
 		},
@@ -72,7 +73,7 @@ func wrongCopyMutants() []*mutant {
 		},
 		{
 			name:    "copy-of-wrong-map-is-kept",
-			breaks:  "a node replaces a map that came from a different replica",
+			breaks:  "a node replaces a shard map that came from a damaged replica of the config group",
 			changes: in("shardctrler/maptrust.go", "s.current = m\n", "s.current = shardmap.Merge(s.current, m)\n"),
 			killers: by("./shardctrler", "TestADistrustedMapIsReplaced"),
 		},
