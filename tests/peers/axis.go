@@ -52,7 +52,7 @@ func logAxis(lowest, highest float64) axis {
 	return a
 }
 
-// position returns the position of a value.
+// position returns where a value is on the axis: 0 for a.from, and 1 for a.to.
 func (a axis) position(value float64) float64 {
 	if a.isLogarithmic {
 		return math.Log(value/a.from) / math.Log(a.to/a.from)

@@ -46,7 +46,7 @@ func cutCommand(m []byte) (command, key, value, rest []byte) {
 	return m[:end], m[commandHeaderBytes:keyEnd], m[keyEnd:end], m[end:]
 }
 
-// bareCodec sends bytes unchanged. gRPC owns them afterwards.
+// bareCodec sends bytes unchanged. It does not copy them, so the sender must not change them afterwards.
 type bareCodec struct{}
 
 func (bareCodec) Name() string { return "bare" }
@@ -78,6 +78,7 @@ func openBare(ctx context.Context, address, method string) (grpc.ClientStream, e
 	return conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, method)
 }
 
+// bareWindow is the size of gRPC's flow-control windows, in bytes.
 const bareWindow = 8 << 20
 
 // bareMember is one of three members. The one that is given followers is the leader.
@@ -87,7 +88,7 @@ type bareMember struct {
 	values    map[string][]byte
 	followers []grpc.ClientStream
 	requests  chan bareRequest
-	// acks receives the number of each round that a follower has stored.
+	// acks receives the number of each round that a follower has stored. A round is one message from the leader.
 	acks chan int
 }
 

@@ -41,15 +41,15 @@ func compare(ctx context.Context, o options) error {
 	return r.finish(o.jsonFile)
 }
 
-// trial is one round of one system.
+// trial is the measurement of one system in one round.
 type trial struct {
 	options options
 	peer    peer
 	round   int
 	report  *report
 	system  system
-	// maxOpsPerSecond is the throughput that the system reached in basisWorkload, or 0 if it is unknown. Paced workloads run at
-	// half of it.
+	// maxOpsPerSecond is the throughput that the system reached in basisWorkload, or 0 if it is unknown. Paced
+	// workloads run at half of it.
 	maxOpsPerSecond float64
 }
 

@@ -54,8 +54,8 @@ func (p servers) sampleUsage() (usage, error) {
 	return s, nil
 }
 
-// awaitIdle waits until the servers use at most an eighth of a core, and reports whether they are still busy
-// after ten seconds. If a server has ended, the next measurement fails.
+// awaitIdle waits up to ten seconds until the servers use at most an eighth of a core. It reports whether they are
+// still busy. It does not report that a server has exited, because the next measurement then fails anyway.
 func (p servers) awaitIdle(ctx context.Context) (stillBusy bool) {
 	const window, windowsMax, idleDivisor = 400 * time.Millisecond, 25, 8
 	for range windowsMax {
@@ -83,6 +83,7 @@ func cpuOf(stat []byte) (time.Duration, error) {
 	if len(fields) < 13 {
 		return 0, fmt.Errorf("/proc/PID/stat says %q", stat)
 	}
+	// These are the fields utime and stime of proc(5).
 	user, err1 := strconv.ParseInt(string(fields[11]), 10, 64)
 	system, err2 := strconv.ParseInt(string(fields[12]), 10, 64)
 	return time.Duration(user+system) * tick, errors.Join(err1, err2)

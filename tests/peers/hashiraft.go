@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 )
 
-// startHashicorp builds and starts three nodes, and a client at their leader.
+// startHashicorp builds the program in o.hashiraftDir, starts three nodes of it, and connects a client to their leader.
 func startHashicorp(ctx context.Context, o options, dir string, s *system) error {
 	program, err := filepath.Abs(filepath.Join(dir, "hashiraft"))
 	if err != nil {
@@ -40,9 +40,8 @@ func startHashicorp(ctx context.Context, o options, dir string, s *system) error
 	})
 }
 
-// connsMax is the number of connections that the callers share. With two, one
-// batch is in flight while the next is collected. More connections only make the
-// batches smaller.
+// connsMax is the number of connections that the callers share. With two, one batch of commands is in flight while
+// the next is collected. More connections only make the batches smaller.
 const connsMax = 2
 
 // connPool holds the connections to the leader. hashiraft/door.go describes the

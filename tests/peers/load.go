@@ -74,7 +74,7 @@ type schedule struct {
 	requestsClaimed atomic.Int64
 }
 
-// wakeMax is how late Go may wake a sleeping goroutine, because epoll counts in milliseconds.
+// wakeMax is how late Go may wake a sleeping goroutine, because the timeout of epoll is in milliseconds.
 const wakeMax = time.Millisecond
 
 // next waits until the next request is due. It returns the time from which the request's latency
@@ -142,9 +142,8 @@ func measure(ctx context.Context, o options, s *system, w workload, rate float64
 	return n, nil
 }
 
-// caller is one goroutine that sends requests. It keeps a plain list of
-// latencies. Histograms for 256 callers would take 50 MB, and evict the servers'
-// data from the CPU caches.
+// caller is one goroutine that sends requests. It keeps a plain list of latencies, because histograms for 256 callers
+// would take 50 MB, and evict the servers' data from the CPU caches.
 type caller struct {
 	// latencies has an entry for each successful request.
 	latencies []time.Duration
@@ -201,7 +200,7 @@ func worstSecond(callers []caller) (worst time.Duration) {
 // summarise computes the throughput and the latency percentiles of all callers.
 func summarise(callers []caller, took time.Duration) (numbers, error) {
 	const latencyMicrosMax = int64(time.Minute / time.Microsecond)
-	histogram := hdrhistogram.New(1, latencyMicrosMax, 3)
+	histogram := hdrhistogram.New(1, latencyMicrosMax, 3 /* significant digits */)
 	var n numbers
 	var lastErr error
 	for _, c := range callers {

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// measureFake measures a fake system in virtual time. The function delay returns the duration of
-// request n.
+// measureFake measures a fake system for one second of virtual time. rate is in requests per second, and 0 means
+// unlimited. The function delay returns the duration of request n, counted from 1.
 func measureFake(t *testing.T, callers int, rate float64, delay func(n int64) time.Duration) (n numbers) {
 	synctest.Test(t, func(t *testing.T) {
 		var count atomic.Int64
@@ -28,17 +28,17 @@ func measureFake(t *testing.T, callers int, rate float64, delay func(n int64) ti
 }
 
 func TestWithoutARateCallersSendWhenTheyAreAnswered(t *testing.T) {
-	n := measureFake(t, 4, 0, func(int64) time.Duration { return 10 * time.Millisecond })
+	n := measureFake(t, 4 /* callers */, 0 /* rate */, func(int64) time.Duration { return 10 * time.Millisecond })
 	if n.Ops != 400 || n.OpsPerS != 400 || n.P50ms < 9.9 || n.MaxMs > 10.1 {
 		t.Errorf("4 callers, each answered after 10 ms, for a second: got %+v, want 400 requests of 10 ms each", n)
 	}
 }
 
-func TestAStallCountsForAllThatWasDueMeanwhile(t *testing.T) {
+func TestAStallAddsLatencyToAllRequestsDueDuringIt(t *testing.T) {
 	for _, callers := range []int{1, 20} {
 		// stallEnd is the end of the stall in Unix nanoseconds.
 		var stallEnd atomic.Int64
-		n := measureFake(t, callers, 1000, func(n int64) time.Duration {
+		n := measureFake(t, callers, 1000 /* rate */, func(n int64) time.Duration {
 			if n == 100 {
 				stallEnd.Store(time.Now().Add(300 * time.Millisecond).UnixNano())
 			}
@@ -78,6 +78,7 @@ func TestFailuresAreCountedAndHaveNoLatency(t *testing.T) {
 }
 
 func TestPickingWorkloadsAddsTheirPrerequisites(t *testing.T) {
+	// The map has the number of workloads that the patterns pick. put-half needs put-256, which sets its rate.
 	for patterns, want := range map[string]int{"put-half": 2, "put-half,put-256": 2, "get-*": 2, "*": len(workloads), "put-1,put-1": 1} {
 		if picked, err := pickWorkloads(patterns); err != nil || len(picked) != want {
 			t.Errorf("%q picks %v with error %v, want %d workloads", patterns, picked, err, want)

@@ -49,7 +49,8 @@ func runNATSMember(ctx context.Context, args []string) error {
 	return nil
 }
 
-// startNATS starts three servers, a bucket, and a client at the bucket's leader.
+// startNATS returns a function that starts three servers, creates a bucket, and connects a client to its leader. If
+// syncAlways is true, the servers sync each write.
 func startNATS(syncAlways bool) func(context.Context, options, string, *system) error {
 	return func(ctx context.Context, _ options, dir string, s *system) error {
 		s.version = ownVersion("github.com/nats-io/nats-server/v2")

@@ -32,6 +32,7 @@ type peer struct {
 // that must be stopped.
 type starter func(ctx context.Context, o options, dir string, s *system) error
 
+// allKinds lists the kinds that Flotilla's Go client and Redis port are measured with. That is every kind but list.
 var allKinds = []kind{put, get, respSet, respGet, respOther}
 
 var peers = []peer{
@@ -41,15 +42,15 @@ var peers = []peer{
 		note: "3 Flotilla nodes with one virtual etcd, etcd's client at its leader"},
 	{name: "hashicorp-raft", kinds: []kind{put}, start: startHashicorp,
 		note: "3 nodes with raft-boltdb, defaults and BatchApplyCh, a map in memory; client at the leader over plain TCP, writes only"},
-	{name: "nats-sync", kinds: []kind{put, get}, start: startNATS(true), caveats: map[kind]string{get: "leader only"},
+	{name: "nats-sync", kinds: []kind{put, get}, start: startNATS(true /* syncAlways */), caveats: map[kind]string{get: "leader only"},
 		note: "3 servers, a JetStream KV bucket of 3 replicas, sync_interval always; the leader answers reads and asks no majority"},
-	{name: "nats-default", kinds: []kind{put, get}, start: startNATS(false),
+	{name: "nats-default", kinds: []kind{put, get}, start: startNATS(false /* syncAlways */),
 		caveats: map[kind]string{put: "not durable", get: "leader only"},
 		note:    "as nats-sync, but with the default sync_interval: fsynced every two minutes, not before a write is acknowledged"},
-	{name: "redis", kinds: []kind{respSet, respGet, respOther}, start: startRedis(0), requiredProgram: "redis-server",
+	{name: "redis", kinds: []kind{respSet, respGet, respOther}, start: startRedis(0 /* replicas */), requiredProgram: "redis-server",
 		caveats: map[kind]string{respSet: "one node", respGet: "one node", respOther: "one node"},
 		note:    "1 server, appendfsync always, not replicated"},
-	{name: "redis-replicas", kinds: []kind{respSet}, start: startRedis(2), requiredProgram: "redis-server",
+	{name: "redis-replicas", kinds: []kind{respSet}, start: startRedis(2 /* replicas */), requiredProgram: "redis-server",
 		caveats: map[kind]string{respSet: "asynchronous"},
 		note:    "1 master and 2 replicas, all with appendfsync always; the master does not wait for the replicas"},
 	{name: "bare", kinds: []kind{put, get}, start: startBare, caveats: map[kind]string{put: "no database", get: "no database"},
@@ -82,7 +83,7 @@ type system struct {
 	harness cluster.Standalone
 	servers servers
 	put     func(ctx context.Context, key string, value []byte) error
-	// get is linearizable. A missing key is not an error.
+	// get is linearizable, unless the peer has a caveat for it. A missing key is not an error.
 	get  func(ctx context.Context, key string) error
 	list func(ctx context.Context, from, to string) error
 	// resp is the host and port of one node's Redis listener.

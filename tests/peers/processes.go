@@ -48,7 +48,7 @@ func retry(ctx context.Context, description string, attempt func(ctx context.Con
 	})
 }
 
-// addresses returns up to porttest.BlockPorts free addresses on loopback.
+// addresses returns n free addresses on loopback. n must not exceed porttest.BlockPorts.
 func (s *system) addresses(n int) (addrs []string) {
 	firstPort := porttest.ReserveBlock(&s.harness)
 	for i := range n {

@@ -20,7 +20,8 @@ func scramble(n int) uint64 {
 	return x ^ x>>29
 }
 
-// randomBytes is large enough that neighbouring records share no bytes. A server could compress shared bytes.
+// randomBytes returns the buffer from which values are cut. It is large enough that neighbouring records get different
+// parts of it. Otherwise a server could compress them.
 var randomBytes = sync.OnceValue(func() []byte { return newValues(64 << 20).buffer })
 
 func newRecordValues(size int) *valueSource {

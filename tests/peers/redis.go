@@ -11,7 +11,7 @@ import (
 	"strconv"
 )
 
-// startRedis starts a master and its replicas. Each syncs a write before it responds.
+// startRedis returns a function that starts a master and its replicas. Each syncs a write before it responds.
 func startRedis(replicas int) func(context.Context, options, string, *system) error {
 	return func(ctx context.Context, _ options, dir string, s *system) error {
 		s.version = redisVersion()

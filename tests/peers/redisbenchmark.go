@@ -15,8 +15,8 @@ import (
 // protocol.
 const benchmarkProgram = "redis-benchmark"
 
-// fillRESP writes random keys until nearly every key that a GET may ask for
-// exists.
+// fillRESP writes random keys, so that most keys that a GET may ask for exist. It sends three times as many writes as
+// there are keys, but at most o.requests.
 func fillRESP(ctx context.Context, o options, s *system) error {
 	o.requests = min(o.requests, 3*o.keys)
 	_, err := benchmarkCommand(ctx, o, s, workload{kind: respSet}).Output()
@@ -73,7 +73,7 @@ func benchmarkCommand(ctx context.Context, o options, s *system, w workload) *ex
 	return exec.CommandContext(ctx, benchmarkProgram, args...)
 }
 
-// explainExit adds a program's standard error output to its exit error.
+// explainExit adds the standard error output of redis-benchmark to its exit error.
 func explainExit(err error) error {
 	if exit, ok := err.(*exec.ExitError); ok {
 		return fmt.Errorf("%s: %w: %s", benchmarkProgram, err, exit.Stderr)
@@ -81,7 +81,7 @@ func explainExit(err error) error {
 	return err
 }
 
-// parseBenchmark parses a CSV header and one row. The output has no p99.9.
+// parseBenchmark parses the output of redis-benchmark: a CSV header and one row. The output has no p99.9.
 func parseBenchmark(out []byte) (numbers, error) {
 	var n numbers
 	rows, err := csv.NewReader(bytes.NewReader(out)).ReadAll()

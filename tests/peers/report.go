@@ -64,7 +64,7 @@ type numbers struct {
 type measurement struct {
 	System   string `json:"system"`
 	Workload string `json:"workload"`
-	Round    int    `json:"round"`
+	Round    int    `json:"round"` // counted from 0
 	numbers
 }
 
@@ -98,8 +98,8 @@ type ratios struct {
 
 type failure struct {
 	System string `json:"system"`
-	What   string `json:"what"`
-	Round  int    `json:"round"`
+	What   string `json:"what"`  // "start", "fill" or the name of a workload
+	Round  int    `json:"round"` // counted from 0
 	Error  string `json:"error"`
 }
 
@@ -206,7 +206,7 @@ func compareWithOurs(medians []median) {
 	}
 }
 
-// ratio returns 0 if theirs is 0, because JSON cannot represent infinity. That
+// ratio returns ours divided by theirs. It returns 0 if theirs is 0, because JSON cannot represent infinity. That
 // happens if a short run uses less CPU time than the kernel can measure.
 func ratio(ours, theirs float64) float64 {
 	if theirs == 0 {
@@ -215,9 +215,8 @@ func ratio(ours, theirs float64) float64 {
 	return ours / theirs
 }
 
-// medianOf takes the median of each number separately, because at a fixed rate no
-// single round is representative. Failures are summed instead, so that none is
-// hidden.
+// medianOf takes the median of each number separately. It does not pick the round with the median throughput, because
+// at a fixed rate all rounds have the same throughput. Failures are summed instead, so that none is hidden.
 func medianOf(rounds []numbers) numbers {
 	medianBy := func(number func(numbers) float64) float64 {
 		values := make([]float64, len(rounds))

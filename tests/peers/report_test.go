@@ -19,7 +19,7 @@ func TestMedianOfValues(t *testing.T) {
 	}
 }
 
-// sample is a report of two systems and two rounds.
+// sample returns a report of two systems and two rounds.
 func sample() *report {
 	r := &report{
 		Date:    time.Date(2026, 12, 17, 0, 0, 0, 0, time.UTC),
@@ -73,7 +73,8 @@ func TestAReportComesBackFromItsFile(t *testing.T) {
 	}
 }
 
-func TestWhatOthersPrintIsRead(t *testing.T) {
+func TestParsingProcFilesAndBenchmarkOutput(t *testing.T) {
+	// The user and system times are 150 and 50 ticks of 10 ms.
 	stat := []byte("42 (a (strange) name) S 1 42 42 0 -1 4194560 1 0 0 0 150 50 0 0 20 0 9 0 1 1 1")
 	if cpu, err := cpuOf(stat); err != nil || cpu != 2*time.Second {
 		t.Errorf("cpuOf returned %v and error %v, want 2s", cpu, err)

@@ -28,7 +28,7 @@ const (
 // singleServer is one unreplicated server that syncs each write, for measurements of its storage.
 type singleServer struct {
 	system
-	// write stores the next values under the keys, in one round trip.
+	// write stores a value from values under each key, in one round trip.
 	write func(ctx context.Context, values *valueSource, keys ...string) error
 	// read fails if the key is missing.
 	read func(ctx context.Context, key string) error
@@ -75,7 +75,7 @@ func singleNodes(binary, earlierBinary string) []singlePeer {
 	return builds
 }
 
-// singleNode reads and writes with the Redis protocol, and scans with the Go client.
+// singleNode returns one Flotilla node as a peer. Reads and writes use the Redis protocol, and scans use the Go client.
 func singleNode(name, binary string, flags ...string) singlePeer {
 	return singlePeer{name, func(ctx context.Context, dir string, s *singleServer) (err error) {
 		c := processes.New(&s.harness, 1)
@@ -118,7 +118,7 @@ func (s *singleServer) connectRedis(ctx context.Context, addr string) error {
 	s.write = func(ctx context.Context, values *valueSource, keys ...string) error {
 		pipeline := s.redis.Pipeline()
 		for _, key := range keys {
-			pipeline.Set(ctx, key, values.next(), 0)
+			pipeline.Set(ctx, key, values.next(), 0 /* no expiry */)
 		}
 		_, err := pipeline.Exec(ctx)
 		return err

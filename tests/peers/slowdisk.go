@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/overlay"
 )
 
-// slowDiskSource makes each random read of a node take half a millisecond.
+// slowDiskSource is a Go file that is compiled into the node. It makes each random disk read take half a millisecond.
 //
 //go:embed testdata/slowdisk.go
 var slowDiskSource string
@@ -23,8 +23,8 @@ var slowDiskSource string
 // slowDiskRecords is the number of records whose total size is four times that of the caches.
 const slowDiskRecords = 4 * cacheMiB << 20 / ycsbRecordBytes
 
-// runSlowDisk measures reads of a single node on a simulated disk. It builds the nodes itself, because a delaying file
-// system such as FUSE would take more CPU than the node.
+// runSlowDisk measures reads of a single node on a simulated slow disk. It compiles the delay into the node, because a
+// FUSE file system that adds the delay would take more CPU than the node.
 func runSlowDisk(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("slow-disk", flag.ContinueOnError)
 	source := flags.String("source", "../..", "the checkout to measure")

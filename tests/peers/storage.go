@@ -58,8 +58,8 @@ func (s *singleServer) measureLargeValues(ctx context.Context, records int) erro
 	return err
 }
 
-// measureScanBytes runs "flotilla scan" from the same build as the node, because the client decides how much a
-// scan fetches.
+// measureScanBytes measures how many bytes the node sends for a short scan. It runs "flotilla scan" from the same build
+// as the node, because the client decides how much a scan fetches.
 func (s *singleServer) measureScanBytes(ctx context.Context) error {
 	s.awaitCompactions(ctx)
 	bytesSent, err := s.countIO("wchar", func() error {
@@ -83,7 +83,7 @@ func (s *singleServer) measureReadsBesideScans(ctx context.Context) error {
 	scanning.Go(func() {
 		scans, scanErr = repeatCalls(ctx, scanCallers, duration, func() error { return s.scan(ctx, randomKey(), shortScanKeys) })
 	})
-	reads, err := repeatCalls(ctx, 1, duration, func() error { return s.read(ctx, randomKey()) })
+	reads, err := repeatCalls(ctx, 1 /* callerCount */, duration, func() error { return s.read(ctx, randomKey()) })
 	scanning.Wait()
 	fmt.Printf("  GET beside %.0f scans/s: p99 %.0f ms, %d calls failed\n", scans.OpsPerS, reads.P99ms, scans.Failed+reads.Failed)
 	return errors.Join(err, scanErr)
@@ -112,7 +112,8 @@ func (s *singleServer) awaitCompactions(ctx context.Context) {
 	}
 }
 
-// countIO returns how much a counter in the server's /proc/PID/io grows during f. It includes files and sockets.
+// countIO returns how much a counter in the server's /proc/PID/io grows during f. The counters rchar and wchar
+// include both files and sockets.
 func (s *singleServer) countIO(counter string, f func() error) (float64, error) {
 	sample := func() (n float64, err error) {
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", s.servers[0].Cmd.Process.Pid))

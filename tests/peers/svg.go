@@ -65,7 +65,7 @@ text { font: 12px system-ui, -apple-system, "Segoe UI", "DejaVu Sans", sans-seri
 }
 `
 
-// draw returns an SVG file with the panels in two columns.
+// draw returns an SVG file with the panels in up to two columns. origin is the line below the title.
 func draw(title, origin string, panels []panel) []byte {
 	cols := min(columns, len(panels))
 	width := 2*margin + cols*panelWidth + (cols-1)*panelGap

@@ -78,7 +78,7 @@ func runYCSB(ctx context.Context, args []string) error {
 // ycsbRun is the state of the workloads on one server.
 type ycsbRun struct {
 	*singleServer
-	// ranks has one element for each loaded record.
+	// ranks is the distribution of the records' popularity. Its length is the number of loaded records.
 	ranks zipfian
 	// insertsBegun counts the inserts that have begun.
 	insertsBegun atomic.Int64
@@ -129,12 +129,13 @@ func (r *ycsbRun) operate(ctx context.Context, w ycsbWorkload) error {
 	return w.second(r, ctx)
 }
 
-// popularKey draws a loaded record. Its popularity does not depend on its age.
+// popularKey returns the key of a random loaded record. Some records are far more likely than others, regardless of
+// their age.
 func (r *ycsbRun) popularKey() string {
 	return recordKey(int(scramble(r.ranks.rank(rand.Float64())) % uint64(len(r.ranks))))
 }
 
-// latestKey draws a record. The newest one is the most popular.
+// latestKey returns the key of a random record. The newer a record is, the more likely it is.
 func (r *ycsbRun) latestKey() string {
 	age := r.ranks.rank(rand.Float64())
 	r.mu.Lock()

@@ -9,7 +9,7 @@ import (
 )
 
 func TestZipfianRanks(t *testing.T) {
-	// The weights add up to 7.73, so rank 0 has 12.9%, and rank 1 has 6.5%.
+	// The weights of 1,000 ranks add up to 7.73, so rank 0 has a probability of 12.9%, and rank 1 of 6.5%.
 	z := newZipfian(1000)
 	for uniform, want := range map[float64]int{0: 0, 0.128: 0, 0.131: 1, 0.193: 1, 0.196: 2, 0.99999: 999} {
 		if got := z.rank(uniform); got != want {

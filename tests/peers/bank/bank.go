@@ -7,8 +7,7 @@
 // All libraries sync their logs. Flotilla keeps the balances on disk and applies each command at most
 // once; the other libraries keep the balances in memory, and may apply a repeated command twice.
 //
-// The programs are modules of their own, because the libraries want versions of go-metrics that exclude
-// each other.
+// The two programs are separate modules, because the libraries need incompatible versions of go-metrics.
 package bank
 
 import (
@@ -95,7 +94,8 @@ func Main(libraries map[string]Open) {
 	if o.groups < 1 || o.callers < o.groups || o.duration <= 0 {
 		log.Fatal("want at least one group, a caller for each, and a duration")
 	}
-	// With these arguments, this is a child process that the function measure has started.
+	// A process with positional arguments is a child that the function measure has started. The arguments are the
+	// library, the directory, the node number, the start time and the addresses.
 	if args := flag.Args(); len(args) > 4 {
 		self, _ := strconv.Atoi(args[2])
 		startNanos, _ := strconv.ParseInt(args[3], 10, 64)

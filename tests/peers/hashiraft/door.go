@@ -11,7 +11,7 @@ import (
 
 // The client protocol uses big-endian integers, and has these messages:
 //
-//	node    1 byte: 1 if it leads, otherwise 0, and the connection ends
+//	node    1 byte: 1 if it leads; otherwise 0, after which it closes the connection
 //	client  frames, each with a command's length (4 bytes) and the command
 //	node    1 byte for each frame, in their order: 0 if it was applied, else 1
 //
@@ -55,7 +55,7 @@ func serveClient(connection net.Conn, r *raft.Raft) {
 		if err != nil {
 			return
 		}
-		futures <- r.Apply(command, 0)
+		futures <- r.Apply(command, 0 /* no timeout */)
 	}
 }
 

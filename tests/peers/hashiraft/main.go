@@ -67,11 +67,11 @@ func startRaft(dir, raftAddr string, raftAddrs []string) (*raft.Raft, error) {
 	if err != nil {
 		return nil, err
 	}
-	snapshots, err := raft.NewFileSnapshotStore(dir, 1, io.Discard)
+	snapshots, err := raft.NewFileSnapshotStore(dir, 1 /* retain */, io.Discard)
 	if err != nil {
 		return nil, err
 	}
-	transport, err := raft.NewTCPTransport(raftAddr, nil, 3, 10*time.Second, io.Discard)
+	transport, err := raft.NewTCPTransport(raftAddr, nil /* advertise */, 3 /* maxPool */, 10*time.Second, io.Discard)
 	if err != nil {
 		return nil, err
 	}

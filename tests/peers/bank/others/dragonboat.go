@@ -42,7 +42,7 @@ func openDragonboat(p bank.Place) (groups []bank.Group, err error) {
 	}
 	create := func(_, _ uint64) sm.IStateMachine { return new(dragonBank) }
 	for id := uint64(1); id <= uint64(p.Groups); id++ {
-		err := host.StartReplica(members, false, create, config.Config{
+		err := host.StartReplica(members, false /* join */, create, config.Config{
 			ShardID: id, ReplicaID: self, ElectionRTT: 10, HeartbeatRTT: 2, CheckQuorum: true,
 			SnapshotEntries: 1_000_000, CompactionOverhead: 10_000,
 		})

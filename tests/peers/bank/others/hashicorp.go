@@ -46,7 +46,7 @@ func openHashicorp(p bank.Place) (groups []bank.Group, err error) {
 		}
 		groups = append(groups, bank.Group{
 			Leads:   func() bool { return r.State() == raft.Leader },
-			Propose: func(_ context.Context, command []byte) error { return r.Apply(command, 0).Error() },
+			Propose: func(_ context.Context, command []byte) error { return r.Apply(command, 0 /* no timeout */).Error() },
 		})
 	}
 	return groups, nil
@@ -65,8 +65,8 @@ func startHashicorp(p bank.Place, group int) (*raft.Raft, error) {
 		return nil, err
 	}
 	logCache, cacheErr := raft.NewLogCache(1024, log)
-	snapshots, snapshotsErr := raft.NewFileSnapshotStore(dir, 1, io.Discard)
-	transport, err := raft.NewTCPTransport(p.Addr(p.Self, group), nil, 3, 10*time.Second, io.Discard)
+	snapshots, snapshotsErr := raft.NewFileSnapshotStore(dir, 1 /* retain */, io.Discard)
+	transport, err := raft.NewTCPTransport(p.Addr(p.Self, group), nil /* advertise */, 3 /* maxPool */, 10*time.Second, io.Discard)
 	if err := errors.Join(cacheErr, snapshotsErr, err); err != nil {
 		return nil, err
 	}
