@@ -88,7 +88,8 @@ func (c *accessCluster) mustRunAs(user string, args ...string) string {
 	return stdout
 }
 
-// wantOutput runs a command as user. It checks the exit code, and that the output contains all texts.
+// wantOutput runs the command line as user. It checks that the exit code equals code, and that the output contains all
+// texts.
 func (c *accessCluster) wantOutput(user, line string, code int, texts ...string) {
 	c.t.Helper()
 	stdout, stderr, got := flotilla(c.t, c.argsAs(user, strings.Fields(line)...)...)
@@ -125,7 +126,7 @@ func (c *accessCluster) waitUsers() {
 	}
 }
 
-// login returns a Redis client for n2 that authenticates with only a password.
+// login returns a Redis client for database db at n2. It authenticates with only a password.
 func (c *accessCluster) login(user string, db int) *redis.Client {
 	return c.RedisWith(redis.Options{Addr: c.RESP(1), Username: user, Password: c.passwords[user], DB: db, TLSConfig: &tls.Config{RootCAs: c.trustedCAs}})
 }
@@ -135,7 +136,8 @@ func (c *accessCluster) loginWithCertificate() *redis.Client {
 	return c.RedisWith(redis.Options{Addr: c.RESP(2), TLSConfig: c.clientTLSConfig()})
 }
 
-// wantReply checks that the reply or error of a Redis command contains want.
+// wantReply prints the reply of a Redis command followed by its error, and checks that this text contains want. For
+// example, "1<nil>" is the reply 1 without an error.
 func (c *accessCluster) wantReply(r *redis.Client, line, want string) {
 	c.t.Helper()
 	var args []any
@@ -147,7 +149,7 @@ func (c *accessCluster) wantReply(r *redis.Client, line, want string) {
 	}
 }
 
-// pageStatus requests the web page of n1 as user, and returns the HTTP status code.
+// pageStatus requests the web page of n1 as user, and returns the HTTP status code. If user is empty, it sends no login.
 func (c *accessCluster) pageStatus(user string) int {
 	c.t.Helper()
 	login := ""
@@ -280,7 +282,7 @@ func (c *accessCluster) tryDashboardAndTenant() {
 	}
 
 	c.createFromManual("acme")
-	acme := c.login("acme", 3)
+	acme := c.login("acme", 3 /* db */)
 	for _, step := range [][2]string{{"SET other 3", "OK"}, {"KEYS *", "[other]"}, {"COPY other stolen DB 0", "NOPERM"}, {"SELECT 0", "NOPERM"},
 		{"FLUSHALL", "NOPERM"}, {"PUBLISH app:news x", "NOPERM"}, {"SCRIPT FLUSH", "NOPERM"}, {"FLUSHDB", "OK"}} {
 		c.wantReply(acme, step[0], step[1])

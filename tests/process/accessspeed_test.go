@@ -21,8 +21,9 @@ import (
 )
 
 // BenchmarkRights measures the cost of access checks. It compares an unrestricted user with one of 1,000 restricted
-// users, whose keys match the last of ten patterns. Single runs vary far more than the checks cost, so each iteration
-// is a pair of short runs, and the benchmark reports the quartiles of their ratios. Run it with -benchtime 24x.
+// users. The keys match only the last of that user's ten patterns. The noise between runs is far larger than the cost
+// of the checks. So each iteration is a pair of short runs, and the benchmark reports the quartiles of their ratios.
+// Run it with -benchtime 24x.
 func BenchmarkRights(b *testing.B) {
 	needProgram(b, "redis-benchmark")
 	c := processes.Bootstrap(b, 3, cluster.Shape{})

@@ -90,7 +90,7 @@ func (c aclClient) arities() map[string]int {
 	for rows := c.send([][]string{{"COMMAND"}})[0].([]any); len(rows) > 0; rows = rows[1:] {
 		row := rows[0].([]any)
 		arities[row[0].(string)] = int(row[1].(int64))
-		rows = append(rows, row[9].([]any)...)
+		rows = append(rows, row[9].([]any)...) // the subcommands
 	}
 	return arities
 }
@@ -258,7 +258,7 @@ func namesNotIn(names, others []string) []string {
 }
 
 // starPattern finds rules such as %R~*. They match the empty key in Flotilla but not in Redis 7.0, although ~* matches
-// it in both.
+// it in both. For a user with such a rule, calls with an empty argument are not compared.
 var starPattern = regexp.MustCompile(`%[RW]+~\*( |$)`)
 
 // compareUser creates the same random user on both servers and compares their replies. It also checks a copy of the
@@ -327,8 +327,8 @@ func TestDatabaseRulesAsValkey(t *testing.T) {
 	t.Setenv("PATH", dir+string(filepath.ListSeparator)+os.Getenv("PATH"))
 	valkey, flotillaNode := dialACL(t, redistest.Start(t).Addr), dialACL(t, processes.BootstrapDev(t, 3, cluster.Shape{}).RESP(0))
 	calls, flotillaArities := [][]string{{"flushall"}, {"flushdb"}}, flotillaNode.arities()
-	// FUNCTION FLUSH is skipped because Valkey requires access to all databases for it. In Flotilla it has nothing to
-	// delete.
+	// FUNCTION FLUSH is skipped. Valkey requires access to all databases for it, but Flotilla has no functions to delete.
+	// SELECT, MOVE and SWAPDB are added below, with several databases.
 	for command, n := range valkey.arities() {
 		if flotillaArities[command] == n && !slices.Contains([]string{"select", "move", "swapdb", "function|flush"}, command) {
 			call := strings.Split(command, "|")

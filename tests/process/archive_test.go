@@ -40,7 +40,7 @@ func TestAnArchiveIsKilled(t *testing.T) {
 		}
 		pause(ctx, 6*time.Second) // let the nodes flush and truncate their logs
 	}
-	restartAll(t, c, 0)
+	restartAll(t, c, 0 /* downtime */)
 	overdueMetric := fmt.Sprintf("flotilla_archive_overdue_seconds{archive=%q}", dir)
 	if overdueSeconds := c.Metric(0, overdueMetric); overdueSeconds < 10 {
 		t.Errorf("a restarted node reports the archive as %v s overdue, want at least 10", overdueSeconds)
@@ -71,7 +71,9 @@ func TestAnArchiveIsKilled(t *testing.T) {
 	for i := range 2 {
 		cutMs := spans[0].From + rand.Int64N(spans[0].To-spans[0].From)
 		cutText := backup.TimeText(cutMs)
-		t.Run("at "+cutText, func(t *testing.T) { checkRestored(t, restore(t, dir, i+1, "--at", cutText), writers, cutMs) })
+		t.Run("at "+cutText, func(t *testing.T) {
+			checkRestored(t, restore(t, dir, i+1 /* shapeIndex */, "--at", cutText), writers, cutMs)
+		})
 	}
 }
 

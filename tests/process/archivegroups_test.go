@@ -35,11 +35,11 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 	runAll(ctx, &running, writers)
 	began := time.Now()
 	pause(ctx, 2*time.Second)
-	var changePeriods [][2]time.Time
+	var changePeriods [][2]time.Time // the start and end of each change
 	for _, args := range [][]string{{"add"}, {"remove", "2"}} {
 		changeBegan := time.Now()
 		c.MustRun(append([]string{"group"}, args...)...)
-		wait.NoError(t, func() error { return checkGroupExists(c, 2, args[0] == "add") })
+		wait.NoError(t, func() error { return checkGroupExists(c, 2 /* id */, args[0] == "add" /* wantExists */) })
 		changePeriods = append(changePeriods, [2]time.Time{changeBegan, time.Now().Add(time.Second)}) // nodes remove their replicas a little later
 		pause(ctx, 2*time.Second)
 	}
@@ -57,7 +57,7 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 			restoreTime := period[0].Add(rand.N(period[1].Sub(period[0])))
 			t.Run(fmt.Sprint("at ", restoreTime.Sub(began).Round(time.Millisecond)), func(t *testing.T) {
 				text := restoreTime.UTC().Format("2006-01-02T15:04:05.000Z")
-				checkRestored(t, restore(t, dir, 1, "--at", text), writers, restoreTime.UnixMilli())
+				checkRestored(t, restore(t, dir, 1 /* shapeIndex */, "--at", text), writers, restoreTime.UnixMilli())
 			})
 		}
 	}

@@ -41,23 +41,23 @@ const (
 )
 
 // restoredShapes lists the shapes of the clusters that backups are restored into. The source cluster has 3 nodes, 4
-// groups and 16 shards. If devNodes is 0, the cluster has three processes, and one of them is killed during the
-// restore.
+// groups and 16 shards. devNodes is the number of nodes of a development cluster, which runs in one process. If it is
+// 0, the cluster has three processes instead, and one of them is killed during the restore.
 var restoredShapes = []struct {
 	devNodes int
 	cluster.Shape
 }{
-	{0, cluster.Shape{Shards: 32}},
-	{1, cluster.Shape{Shards: 64, Groups: 3}},
-	{3, cluster.Shape{Shards: 4, Groups: 4}},
-	{2, cluster.Shape{Shards: 1, Groups: 1}},
-	{4, cluster.Shape{Shards: 512, Groups: 2}},
+	{devNodes: 0, Shape: cluster.Shape{Shards: 32}},
+	{devNodes: 1, Shape: cluster.Shape{Shards: 64, Groups: 3}},
+	{devNodes: 3, Shape: cluster.Shape{Shards: 4, Groups: 4}},
+	{devNodes: 2, Shape: cluster.Shape{Shards: 1, Groups: 1}},
+	{devNodes: 4, Shape: cluster.Shape{Shards: 512, Groups: 2}},
 }
 
 // TestBackup (make backups N=20) backs up three nodes under load while an archive runs. Meanwhile shards move, and the
 // busiest node is repeatedly killed with -9. The test then restores each backup, and as many random points in time,
 // into clusters of other shapes. A restored cluster must have every write that was acknowledged before the time that it
-// was restored to (the cut), no write that began after that time, and no partial transaction.
+// was restored to (the cut), no write that began more than lagMax after that time, and no partial transaction.
 func TestBackup(t *testing.T) {
 	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	storeBulk(t, c.Redis(0))
@@ -89,7 +89,7 @@ func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, writers []*
 	defer running.Wait()
 	defer stop()
 	runAll(ctx, &running, writers)
-	running.Go(func() { moveRandomly(ctx, c, 300*time.Millisecond, 16, strconv.Itoa) })
+	running.Go(func() { moveRandomly(ctx, c, 300*time.Millisecond, 16 /* shards */, strconv.Itoa) })
 	kills := 0
 	running.Go(func() {
 		// This loop kills a node at least once.
@@ -202,7 +202,7 @@ func restoreWithKills(t *testing.T, command []string) {
 		code := p.Cmd.ProcessState.ExitCode()
 		switch {
 		case code < 0: // killed
-		case code == 0, strings.Contains(p.Tail(1), "is already restored"): // the last attempt may have been killed just before its end
+		case code == 0, strings.Contains(p.Tail(1), "is already restored"): // the previous run may have been killed just before it exited
 			t.Log(p.Tail(1))
 			return
 		default:
@@ -284,9 +284,9 @@ func (s *sequenceWriter) run(ctx context.Context) {
 	}
 }
 
-// lagMax returns how far a group's time may lag behind real time. A node that has stalled reads old pings, and
-// concludes that the other clocks are slow by the length of the stall. The limit is tight only under make backups,
-// which has the machine to itself.
+// lagMax returns how far a group's time may lag behind real time. Nodes estimate each other's clocks from pings. A node
+// that has stalled reads old pings, and concludes that the other clocks are slow by the length of the stall. The limit
+// is tight only under "make backups", which has the machine to itself.
 func lagMax() time.Duration {
 	if *backupCount > 1 {
 		return 500 * time.Millisecond

@@ -17,8 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// selection is a set of keys that flags select for flotilla backup restore. It has strings, and a hash that is large
-// enough to be stored in many parts (pages).
+// selection is a set of keys, with the flags that make "flotilla backup restore" restore only these keys. It has
+// strings, and a hash that is large enough to be stored in many parts (pages).
 type selection struct {
 	flags  []string
 	rdb    *redis.Client
@@ -165,7 +165,8 @@ func killWhileWriting(t *testing.T, c *processes.Cluster, reset func(), hasWritt
 	})
 }
 
-// storedRecords counts the records in a cluster. It works even while the cluster serves no clients.
+// storedRecords counts the keys and pages that a cluster stores. The backup record names the cluster, its groups and
+// its shards. It works even while the cluster serves no clients.
 func storedRecords(t *testing.T, node flotillav1.BackupClient, record *backup.Record) (n uint64) {
 	t.Helper()
 	for _, g := range record.Groups {

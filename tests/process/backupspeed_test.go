@@ -102,7 +102,7 @@ func measureRestore(t *testing.T, dir string, count int) {
 	began := time.Now()
 	t.Log(runBackup(t, target, "restore", dir))
 	took := time.Since(began)
-	speed := 3 * float64(count) * documentBytes / took.Seconds()
+	speed := 3 /* replicas */ * float64(count) * documentBytes / took.Seconds()
 	t.Logf("the restore took %v: %.0f MB/s to all replicas; the disk writes %.0f MB/s bare: %.0f %%", took.Round(time.Second), speed/1e6, rawDiskSpeed/1e6, 100*speed/rawDiskSpeed)
 	client := target.Redis(0)
 	for range 1000 {
@@ -136,7 +136,7 @@ func diskSpeed(t *testing.T) float64 {
 	return blocks * float64(len(block)) / time.Since(began).Seconds()
 }
 
-// fullLoad is flotilla bench, at full speed unless a flag limits it.
+// fullLoad is a running "flotilla bench". It sends at full speed, unless a flag limits its rate.
 type fullLoad struct {
 	cmd  *exec.Cmd
 	done chan struct{}

@@ -21,7 +21,8 @@ import (
 )
 
 // balancer is a TCP load balancer in front of the Redis ports of a cluster. It connects each client to the node with
-// the fewest connections. It records which jobs were sent, and how long clients wait for replies.
+// the fewest connections. It records how long clients wait for replies, and which jobs the clients of TestJobs have sent
+// to their queues.
 type balancer struct {
 	addr string
 	// nodes holds the Redis address of each node.
@@ -121,7 +122,7 @@ func (b *balancer) connect() (node int, server net.Conn) {
 			return node, server
 		}
 		b.releaseClient(node)
-		b.setUp(node, false)
+		b.setUp(node, false /* isUp */)
 	}
 	return node, nil
 }
@@ -152,7 +153,7 @@ func (b *balancer) releaseClient(node int) {
 // replyTimer measures how long one client waits for its replies.
 type replyTimer struct {
 	b *balancer
-	// pendingCommand is the name of the first command since the last reply.
+	// pendingCommand is the name of the first non-blocking command since the last reply, or empty if there is none.
 	pendingCommand string
 	sentAt         time.Time
 }

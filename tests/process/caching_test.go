@@ -103,7 +103,7 @@ func (c *cachingClient) receive() (ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case firstLine == ">2":
+	case firstLine == ">2": // a push message: the word "invalidate", and then the keys, or null for all keys
 		c.readLine()
 		c.readLine()
 		names := c.readLine()

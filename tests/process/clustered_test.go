@@ -20,9 +20,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestClusterClientsAddUp runs Socket.IO and other cluster clients against the finder ports. It also runs them against
-// a real Redis Cluster, to show that the test program itself is correct.
-func TestClusterClientsAddUp(t *testing.T) {
+// TestJavaScriptClusterClients runs Socket.IO and other cluster clients against the finder ports. It also runs them
+// against a real Redis Cluster, to show that the test program itself is correct.
+func TestJavaScriptClusterClients(t *testing.T) {
 	program := javaScript("Socket.IO and cluster clients in JavaScript", "clustered.js", "socket.io")
 	program.skipIfMissing(t)
 	t.Run("Redis", func(t *testing.T) { program.runAgainst(t, startRedisCluster(t)) })

@@ -34,7 +34,7 @@ const (
 	listRate    = 1000
 	listClients = 50
 	movePause   = 10 * time.Second
-	// moveWaitMax is long because other shards may also move when the load changes.
+	// moveWaitMax limits the wait for all moves. It is long, because the planner may also move other shards.
 	moveWaitMax = 15 * time.Minute
 
 	// TestCollections enforces these limits.
@@ -161,7 +161,7 @@ type growingList struct {
 	failed int64
 	// samples maps some list indexes to their elements.
 	samples map[int64]string
-	// longestWait is the longest wait of any client since the last call of measureWaits.
+	// longestWait is the longest wait of any client since measureWaits last began.
 	longestWait time.Duration
 }
 

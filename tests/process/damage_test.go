@@ -89,8 +89,8 @@ func lastSegmentIsPartlyFull(t *testing.T, dataDir string) bool {
 }
 
 // waitEvidence waits until a node's evidence file, which records how far the log has been synced, covers most of the
-// last log segment. The node can then detect the loss of half of that segment. See raft/logstore/doc.go for the two
-// slots of the evidence file.
+// last log segment. The node can then detect the loss of half of that segment. See raft/logstore/doc.go for the format
+// of the evidence file, which has two slots.
 func waitEvidence(t *testing.T, dataDir string) {
 	t.Helper()
 	wait.NoError(t, func() error {
@@ -198,7 +198,7 @@ func TestAnOlderCopy(t *testing.T) {
 	}
 
 	c.Start(restoredNode)
-	wantExitWithMessage(t, c.Process(restoredNode), "older copy", "tart the node again")
+	wantExitWithMessage(t, c.Process(restoredNode), "older copy", "tart the node again") // "Start" or "start"
 	c.Start(restoredNode)
 	c.Settle()
 	waitCaughtUp(t, c, restoredNode)
@@ -329,7 +329,8 @@ func TestDamagedFiles(t *testing.T) {
 	}
 }
 
-// wantExitWithMessage checks that a process exits with code 1, and that its last message outside the log contains all words.
+// wantExitWithMessage checks that a process exits with code 1, and that its last message contains all words. A message
+// is a line that begins with "flotilla: ", unlike a log line.
 func wantExitWithMessage(t *testing.T, p *processes.Process, words ...string) {
 	t.Helper()
 	if code := p.WaitExit(wait.Deadline); code != 1 {

@@ -23,6 +23,7 @@ func TestDatabases(t *testing.T) {
 	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
+	// connect returns a client of database db at the given node.
 	connect := func(node, db int) *redis.Client {
 		options, err := redis.ParseURL(fmt.Sprintf("redis://%s/%d", c.RESP(node), db))
 		if err != nil {
@@ -80,6 +81,7 @@ func TestDatabases(t *testing.T) {
 		t.Fatal(err)
 	}
 	kv := c.Client(0)
+	// The map has the number of keys in each database. Database 9 has the scripts' counter.
 	for db, want := range map[int]uint64{0: 0, 1: 51, 9: 1, 15: 51} {
 		if n, err := kv.Database(db).Count(ctx); err != nil || n != want {
 			t.Errorf("after FLUSHDB in database 0, database %d has %d keys, %v; want %d", db, n, err, want)

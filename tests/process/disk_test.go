@@ -51,7 +51,7 @@ func fillDisk(t *testing.T, dir string, freeBytesMax int64) (ballast string) {
 		_, err := file.Write(chunk[:min(int64(len(chunk)), free-freeBytesMax)])
 		switch {
 		case errors.Is(err, syscall.ENOSPC):
-			chunk = chunk[:len(chunk)/2] // down to the last byte
+			chunk = chunk[:len(chunk)/2] // retry with smaller writes, until not even one byte fits
 		case err != nil:
 			t.Fatal(err)
 		}

@@ -2,7 +2,8 @@
 // under load, kill with -9, stop and restart. The harness is tests/internal/processes.
 //
 // The tests need the binary (make build). The build tag "process" selects the tests that every change must pass. They
-// need only Go, and root to simulate a full disk. The tag "long" adds all other tests:
+// need only Go. Some are skipped without redis-server, or without root to simulate a full disk. The tag "long" adds
+// all other tests:
 //
 //	go test -tags process ./tests/process
 //	go test -tags process,long -timeout 1h ./tests/process

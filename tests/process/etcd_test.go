@@ -84,7 +84,7 @@ func (e etcdctl) expect(t *testing.T, description, want string) {
 	}
 }
 
-// fill writes keys with leases and several versions. The last revision is a deletion.
+// fill writes keys with leases and several versions. A new etcd then has revision 10, which is a deletion.
 func (e etcdctl) fill(t *testing.T) {
 	t.Helper()
 	lease := e.grant(t, "900")
@@ -125,8 +125,8 @@ func withEtcdPort(c *processes.Cluster) func(int, []string) []string {
 	return func(i int, line []string) []string { return append(line, "--etcd-listen", c.Etcd(i)) }
 }
 
-// TestEtcdComesAndLeaves migrates an etcd to Flotilla and back. It uses the first etcd in PATH.
-func TestEtcdComesAndLeaves(t *testing.T) {
+// TestEtcdMigratesToFlotillaAndBack migrates the data of a real etcd both ways. It uses the first etcd in PATH.
+func TestEtcdMigratesToFlotillaAndBack(t *testing.T) {
 	needsEtcd(t)
 	restoreProgram := "etcdutl"
 	if _, err := exec.LookPath(restoreProgram); err != nil {

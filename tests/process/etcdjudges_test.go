@@ -139,12 +139,11 @@ func TestEtcdJudgeRobustness(t *testing.T) {
 			c := bootstrapWithEtcd(t, cluster.Shape{})
 			judge := processes.StartCommand(t, binary, append([]string{"-traffic", traffic}, endpoints(c)...)...)
 			for round := range *etcdRounds {
-				awaitWrites(t, c, judge, 0)
+				awaitWrites(t, c, judge, 0 /* node */)
 				c.MoveShardOf(defaultEtcdKey)
-				awaitWrites(t, c, judge, 0)
+				awaitWrites(t, c, judge, 0 /* node */)
 
-				// Two of every three rounds kill the leader. The second of those two rounds does so just as a move
-				// begins.
+				// The rounds take turns: kill the leader, kill the leader just as a move begins, kill a follower.
 				victim := c.LeaderOf(defaultEtcdKey)
 				switch round % 3 {
 				case 1:

@@ -40,7 +40,7 @@ func TestEtcdJudgeGoClient(t *testing.T) {
 		run(t, c, "fill")
 		t.Logf("the nodes have used %v of CPU for the watchers", run(t, c, "resume"))
 	})
-	// The client starts with a single address, and none of its writes may fail.
+	// Each node is stopped and restarted in turn. The client starts with a single address, and none of its writes may fail.
 	t.Run("SIGTERM", func(t *testing.T) {
 		c := bootstrapWithEtcd(t, cluster.Shape{})
 		writer := processes.StartCommand(t, binary, "write", c.Etcd(0))

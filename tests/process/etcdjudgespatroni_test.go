@@ -25,7 +25,7 @@ const patroniTTL = 12 * time.Second
 
 // TestEtcdJudgePatroni has Patroni fail over a PostgreSQL server. Patroni uses leases, transactions and watches
 // through the JSON gateway. It connects by IP address, so its user name selects the virtual etcd. Another tenant
-// stores its own leader under the same key.
+// has Patroni's leader key in a second virtual etcd, which must not affect this Patroni.
 func TestEtcdJudgePatroni(t *testing.T) {
 	needsEtcdJudges(t)
 	needProgram(t, "patroni")
@@ -52,7 +52,7 @@ func TestEtcdJudgePatroni(t *testing.T) {
 	second.start()
 	second.await(wordsQuery, "before")
 
-	// Keep-alives must carry the lease beyond its time to live.
+	// The first Patroni must stay the leader for longer than the time to live, because its keep-alives renew the lease.
 	wait.NoError(t, func() error {
 		if got, err := second.query(inRecoveryQuery); got == "f" {
 			t.Fatalf("the second Patroni took over while the first was healthy (%v)", err)

@@ -72,6 +72,7 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 		}
 	}
 	const backwards = pb.RangeRequest_DESCEND
+	const mustSucceed, mayFail = true, false
 	readAll := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: virtual.RangeAll(0)}}
 	deleteAll := &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true}
 	for _, c := range []struct {
@@ -80,17 +81,17 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 		// mustSucceed is true if at least one client must succeed.
 		mustSucceed bool
 	}{
-		{"all keys", rangeCall(func(*pb.RangeRequest) {}), false},
-		{"200 MB of them", rangeCall(func(q *pb.RangeRequest) { q.Limit = 2000 }), true},
-		{"80 MB as JSON", jsonRangeCall(800), true},
-		{"200 MB as JSON", jsonRangeCall(2000), false},
-		{"45 MB backwards", rangeCall(func(q *pb.RangeRequest) { q.Limit, q.SortOrder = 450, backwards }), true},
-		{"by value", rangeCall(func(q *pb.RangeRequest) { q.SortTarget = pb.RangeRequest_VALUE }), false},
+		{"all keys", rangeCall(func(*pb.RangeRequest) {}), mayFail},
+		{"200 MB of them", rangeCall(func(q *pb.RangeRequest) { q.Limit = 2000 }), mustSucceed},
+		{"80 MB as JSON", jsonRangeCall(800), mustSucceed},
+		{"200 MB as JSON", jsonRangeCall(2000), mayFail},
+		{"45 MB backwards", rangeCall(func(q *pb.RangeRequest) { q.Limit, q.SortOrder = 450, backwards }), mustSucceed},
+		{"by value", rangeCall(func(q *pb.RangeRequest) { q.SortTarget = pb.RangeRequest_VALUE }), mayFail},
 		{"in a transaction", func() error {
 			_, err := kv.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{readAll, readAll}})
 			return err
-		}, false},
-		{"a deletion with values", func() error { _, err := kv.DeleteRange(ctx, deleteAll); return err }, false},
+		}, mayFail},
+		{"a deletion with values", func() error { _, err := kv.DeleteRange(ctx, deleteAll); return err }, mayFail},
 	} {
 		var errs [clients]error
 		rssMax := peakMemory(func() {

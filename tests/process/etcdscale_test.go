@@ -265,7 +265,7 @@ func disturbEtcds(t *testing.T, c *processes.Cluster, movedTenants []*tenant, be
 				if time.Since(began) > *etcdWriteDuration+wait.Deadline {
 					t.Fatalf("move %d: %s", moves, stderr)
 				}
-				continue // an election may be in progress, or another etcd's move of this shard
+				continue // an election may be in progress, or the shard may already be moving for another etcd
 			}
 			moves++
 		}

@@ -38,7 +38,7 @@ func smallDisk(t *testing.T, bytes int64) (dir string) {
 	return mount(t, "-o", "loop", image)
 }
 
-// TestFullDiskOfExt4 runs the scenario of TestFullDisk on ext4, as a production server would.
+// TestFullDiskOfExt4 runs the scenario of TestFullDisk on ext4, which a production server would use.
 func TestFullDiskOfExt4(t *testing.T) { fillOneDisk(t, smallDisk(t, 1<<30)) }
 
 // TestFullDisks fills the disks of all nodes at once. No node may exit. Writes of new data are refused with a clear
@@ -109,7 +109,7 @@ func TestFullDisks(t *testing.T) {
 		pipeline(from, to, func(p redis.Pipeliner, k string) { p.Del(ctx, k) })
 	}
 
-	// Only the space that a node keeps in reserve is free, and deletes alone must free enough space.
+	// Leave less free space than a node keeps in reserve. Deletes alone must then free enough space for new writes.
 	for _, disk := range disks {
 		fillDisk(t, disk, 110<<20)
 	}
@@ -127,7 +127,7 @@ func TestFullDisks(t *testing.T) {
 	wantWriteRefused("on full disks")
 	wantRead("on full disks")
 	if _, err := client.Pipelined(ctx, func(p redis.Pipeliner) error {
-		// These deletes add up to far more than a full disk accepts in new data at once.
+		// Together, these deletes are far larger than the largest write of new data that a full disk accepts.
 		for i := range 5000 {
 			p.Del(ctx, fmt.Sprintf("a-long-key-that-was-never-written-%d", i))
 		}

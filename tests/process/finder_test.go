@@ -47,6 +47,7 @@ func finderClients(t *testing.T) (clients []finderClient, control finderClient) 
 			clients = append(clients, mode)
 		}
 	}
+	const subscribes, doesNotSubscribe = true, false // values of hearsSentinel
 	mode := func(name, argument string, hearsSentinel bool) finderClient {
 		return finderClient{library{name: name, program: []string{argument}}, hearsSentinel}
 	}
@@ -55,16 +56,16 @@ func finderClients(t *testing.T) (clients []finderClient, control finderClient) 
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
 	add(library{program: []string{goProgram}, installCheck: []string{"true"}},
-		mode("go-redis cluster", "go-redis-cluster", false), mode("go-redis Sentinel", "go-redis-sentinel", true),
-		mode("rueidis cluster", "rueidis-cluster", false), mode("rueidis Sentinel", "rueidis-sentinel", true))
+		mode("go-redis cluster", "go-redis-cluster", doesNotSubscribe), mode("go-redis Sentinel", "go-redis-sentinel", subscribes),
+		mode("rueidis cluster", "rueidis-cluster", doesNotSubscribe), mode("rueidis Sentinel", "rueidis-sentinel", subscribes))
 	add(javaScript("ioredis", "finder.js", "ioredis"),
-		mode("ioredis cluster", "ioredis-cluster", false), mode("ioredis Sentinel", "ioredis-sentinel", true))
+		mode("ioredis cluster", "ioredis-cluster", doesNotSubscribe), mode("ioredis Sentinel", "ioredis-sentinel", subscribes))
 	add(javaScript("node-redis", "finder.js", "redis"),
-		mode("node-redis cluster", "node-redis-cluster", false), mode("node-redis Sentinel", "node-redis-sentinel", true))
-	// The cluster client of redis-py 4.3.4 fails to copy its own options when it looks for another node.
-	add(python("redis-py", "finder.py", "python3-redis", "redis"), mode("redis-py Sentinel", "sentinel", false))
-	add(withPHPRedis("finder.php"), mode("phpredis cluster", "cluster", false), mode("phpredis Sentinel", "sentinel", false))
-	add(withRedisRB("finder.rb"), mode("redis-rb cluster", "cluster", false), mode("redis-rb Sentinel", "sentinel", false))
+		mode("node-redis cluster", "node-redis-cluster", doesNotSubscribe), mode("node-redis Sentinel", "node-redis-sentinel", subscribes))
+	// The cluster client of redis-py 4.3.4 is left out. It fails to copy its own options when it looks for another node.
+	add(python("redis-py", "finder.py", "python3-redis", "redis"), mode("redis-py Sentinel", "sentinel", doesNotSubscribe))
+	add(withPHPRedis("finder.php"), mode("phpredis cluster", "cluster", doesNotSubscribe), mode("phpredis Sentinel", "sentinel", doesNotSubscribe))
+	add(withRedisRB("finder.rb"), mode("redis-rb cluster", "cluster", doesNotSubscribe), mode("redis-rb Sentinel", "sentinel", doesNotSubscribe))
 	return clients, finderClient{library: library{name: "control", program: []string{goProgram, "go-redis-plain"}}}
 }
 
@@ -315,18 +316,18 @@ func restartUnderClients(t *testing.T, clients []finderClient) {
 		wait.NoError(t, func() error { return writeAndScan(t.Context(), scanner, masters) })
 	}
 	writers.waitAllKeys(t)
-	scan(3)
+	scan(3 /* masters */)
 
 	c.Stop(node)
 	waitAdvertised(t, c, (node+1)%3, (node+2)%3)
 	t.Logf("errors during the stop: %v", writers.waitAllKeys(t))
-	scan(2)
+	scan(2 /* masters */)
 
 	c.Start(node)
 	c.WaitReady(node)
 	waitAdvertised(t, c, 0, 1, 2)
 	writers.waitAllKeys(t)
-	scan(3)
+	scan(3 /* masters */)
 	t.Logf("errors after the return: %v", writers.waitAllKeys(t))
 }
 

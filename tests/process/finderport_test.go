@@ -77,7 +77,7 @@ func useSecuredFinder(t *testing.T, host string) {
 		})
 		return master
 	}
-	master := useClients(3)
+	master := useClients(3 /* masters */)
 
 	for want, options := range map[string]*redis.Options{
 		"NOAUTH":    {TLSConfig: tlsConfig},
@@ -104,7 +104,7 @@ func useSecuredFinder(t *testing.T, host string) {
 		t.Fatalf("the master %s is not the Redis port of a node", master)
 	}
 	c.Kill(victim)
-	useClients(2)
+	useClients(2 /* masters */)
 }
 
 // TestFinderPortTaken checks that a node warns and still serves if another program has its finder port. No client may
@@ -133,6 +133,6 @@ func TestFinderPortTaken(t *testing.T) {
 			return fmt.Errorf("the other Sentinels are %v (%v), want only n3", others, err)
 		}
 		clusterClient.ReloadState(t.Context())
-		return writeAndScan(t.Context(), clusterClient, 2)
+		return writeAndScan(t.Context(), clusterClient, 2 /* wantMasters */)
 	})
 }

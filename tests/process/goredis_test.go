@@ -96,7 +96,7 @@ func renameAndCopy(ctx context.Context, t *testing.T, a, b *redis.Client) {
 		if err := a.Set(ctx, drafts[i], i, time.Hour).Err(); err != nil {
 			t.Fatal(err)
 		}
-		if n, err := a.Copy(ctx, drafts[i], "copy", 0, true).Result(); err != nil || n != 1 {
+		if n, err := a.Copy(ctx, drafts[i], "copy", 0 /* db */, true /* replace */).Result(); err != nil || n != 1 {
 			t.Fatalf("COPY returned %d and error %v, want 1", n, err)
 		}
 		if err := a.Rename(ctx, drafts[i], pages[i]).Err(); err != nil {
@@ -107,7 +107,7 @@ func renameAndCopy(ctx context.Context, t *testing.T, a, b *redis.Client) {
 			t.Errorf("after RENAME the TTL is %v (error %v), want about an hour", ttl, err)
 		}
 	}
-	if n, err := a.Copy(ctx, pages[0], pages[1], 0, false).Result(); err != nil || n != 0 {
+	if n, err := a.Copy(ctx, pages[0], pages[1], 0 /* db */, false /* replace */).Result(); err != nil || n != 0 {
 		t.Errorf("COPY to a key that exists returned %d and error %v, want 0", n, err)
 	}
 }

@@ -46,8 +46,8 @@ func addInZones(c *processes.Cluster, nodes int) {
 	}
 }
 
-// imbalance returns the largest relative deviation of any live node from the mean, for the bytes that it stores and
-// for the bytes that it leads. It counts the bytes of the keys, not the stores' estimates.
+// imbalance returns the largest relative deviation of any live node from the mean. It does so for the bytes that a node
+// stores, and for the bytes in the groups that it leads. It counts the bytes of the keys, not the stores' estimates.
 func imbalance(s *flotillav1.ClusterStatus) (storedDeviation, ledDeviation float64) {
 	groupBytes, totalBytes := make(map[uint64]float64), 0.0
 	for _, shard := range s.Shards {
@@ -88,7 +88,7 @@ func (s *quiescence) check(t *testing.T, c *processes.Cluster) error {
 	return c.CheckSettled()
 }
 
-// waitBalanced waits until the planner has finished, and every node stores and leads within 15 % of the mean.
+// waitBalanced waits until the planner has finished, and both results of imbalance are at most 15 %.
 func waitBalanced(t *testing.T, c *processes.Cluster, change string) {
 	t.Helper()
 	began := time.Now()
@@ -174,11 +174,11 @@ func TestFromThreeToManyNodes(t *testing.T) {
 		waitBalanced(t, c, name)
 		load.check(t, name, mayFail)
 	}
-	step(fmt.Sprint("3 to ", nodes, " nodes"), false, func() {
+	step(fmt.Sprint("3 to ", nodes, " nodes"), false /* mayFail */, func() {
 		addInZones(c, nodes)
 		c.StartAll()
 	})
-	step("a zone lost and back", true, func() {
+	step("a zone lost and back", true /* mayFail */, func() {
 		for i := 2; i < nodes; i += 3 {
 			c.Kill(i)
 		}
@@ -186,13 +186,13 @@ func TestFromThreeToManyNodes(t *testing.T) {
 		data.check(t, c.RESP(0))
 		c.StartAll()
 	})
-	step("5 replicas", false, func() { c.MustRun("settings", "set", "replicas", "5", "--server", c.GRPC(0)) })
-	step("3 replicas", false, func() { c.MustRun("settings", "set", "replicas", "3", "--server", c.GRPC(0)) })
-	step("all killed and restarted", true, func() {
+	step("5 replicas", false /* mayFail */, func() { c.MustRun("settings", "set", "replicas", "5", "--server", c.GRPC(0)) })
+	step("3 replicas", false /* mayFail */, func() { c.MustRun("settings", "set", "replicas", "3", "--server", c.GRPC(0)) })
+	step("all killed and restarted", true /* mayFail */, func() {
 		c.KillAll()
 		c.StartAll()
 	})
-	step(fmt.Sprint(nodes, " to 3 nodes"), false, func() {
+	step(fmt.Sprint(nodes, " to 3 nodes"), false /* mayFail */, func() {
 		for _, n := range c.Nodes[3:] {
 			c.MustRun("node", "drain", n.Name, "--server", c.GRPC(0))
 		}
@@ -215,9 +215,9 @@ func TestSmallAndLargeDisks(t *testing.T) {
 			n.DataDir = filepath.Join(memoryDisk(t, bytes), "data")
 		}
 	}
-	c := bootstrapInZones(t, func(c *processes.Cluster) { mountDisks(c, 0, 400e6) })
+	c := bootstrapInZones(t, func(c *processes.Cluster) { mountDisks(c, 0 /* firstNode */, 400e6) })
 	addInZones(c, 6)
-	mountDisks(c, 3, 4000e6)
+	mountDisks(c, 3 /* firstNode */, 4000e6)
 	c.StartAll()
 	wait.Within(t, rebalanceDeadline, func() error {
 		if groups := len(c.Map().Groups) - 1; groups < 6 {

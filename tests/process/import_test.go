@@ -220,7 +220,8 @@ func checkSameContents(t *testing.T, got, want map[string]string) {
 
 var commandWord = regexp.MustCompile(`"[^"]*"|\S+`)
 
-// runWriteCommands runs import-commands.txt, and returns the names of its commands.
+// runWriteCommands runs import-commands.txt on keys with the given prefix, and returns the names of its commands. The
+// head of that file explains its syntax.
 func (s *source) runWriteCommands(prefix string) (names []string) {
 	s.t.Helper()
 	text, err := os.ReadFile("import-commands.txt")
@@ -249,7 +250,7 @@ func (s *source) runWriteCommands(prefix string) (names []string) {
 	return names
 }
 
-// writeLargeValues writes one value of each type. Each is large enough to be stored in several parts (pages) in
+// writeLargeValues writes a collection of each type. Each is large enough to be stored in several parts (pages) in
 // Flotilla, and too large for a packed encoding in Redis.
 func (s *source) writeLargeValues(prefix string) {
 	s.mustDo("EVAL", `for i = 1, 3000 do

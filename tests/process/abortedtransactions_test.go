@@ -191,8 +191,8 @@ func TestKilledClients(t *testing.T) {
 	}
 }
 
-// TestTooLargeTransactions checks that a transaction over a limit is refused with an error that names the limit. It
-// must change nothing and leave the connection usable. Transactions within the limits succeed.
+// TestTooLargeTransactions checks that a transaction over a limit is refused with an error that names the limit. The
+// transaction must change nothing and leave the connection usable. Transactions within the limits succeed.
 func TestTooLargeTransactions(t *testing.T) {
 	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	rdb := c.Redis(0)
