@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/svg"
 )
 
 // chart describes one SVG file. It has a panel for each workload, with a bar
@@ -37,12 +39,12 @@ var charts = []chart{
 	{file: "resp.svg", title: "Throughput over the Redis protocol", unit: "operations a second", workloads: "resp-*", bar: throughput},
 }
 
-func throughput(n numbers) bar { return bar{to: n.OpsPerS, label: formatShort(n.OpsPerS)} }
+func throughput(n numbers) bar { return bar{to: n.OpsPerS, label: svg.FormatShort(n.OpsPerS)} }
 
-func serverCPU(n numbers) bar { return bar{to: n.ServerCPUus, label: formatShort(n.ServerCPUus)} }
+func serverCPU(n numbers) bar { return bar{to: n.ServerCPUus, label: svg.FormatShort(n.ServerCPUus)} }
 
 func latency(n numbers) bar {
-	return bar{from: n.P50ms, to: n.P99ms, label: formatShort(n.P50ms) + " / " + formatShort(n.P99ms)}
+	return bar{from: n.P50ms, to: n.P99ms, label: svg.FormatShort(n.P50ms) + " / " + svg.FormatShort(n.P99ms)}
 }
 
 // runCharts draws the charts for which there are measurements.
@@ -106,15 +108,15 @@ func (c chart) panels(r *report) []panel {
 	return all
 }
 
-func (c chart) axis(rows []row) axis {
+func (c chart) axis(rows []row) svg.Axis {
 	lowest, highest := rows[0].from, rows[0].to
 	for _, r := range rows {
 		lowest, highest = min(lowest, r.from), max(highest, r.to)
 	}
 	if c.logarithmic {
-		return logAxis(lowest, highest)
+		return svg.LogAxis(lowest, highest)
 	}
-	return linearAxis(highest)
+	return svg.LinearAxis(highest)
 }
 
 // class returns the CSS class of a bar. Flotilla's bar is highlighted, and a

@@ -3,14 +3,15 @@ package main
 import (
 	"bytes"
 	"fmt"
-	"html"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/svg"
 )
 
 // panel is a small chart with horizontal bars above an axis.
 type panel struct {
 	title string
 	unit  string
-	axis  axis
+	axis  svg.Axis
 	rows  []row
 }
 
@@ -24,8 +25,6 @@ type row struct {
 // These sizes are in pixels. This program cannot measure text, so it leaves
 // ample room.
 const (
-	margin     = 20
-	headHeight = 64
 	panelWidth = 480
 	panelGap   = 24
 	// nameWidth is the space for the systems' names, to the left of the bars.
@@ -39,25 +38,14 @@ const (
 	columns     = 2
 )
 
-// style gives the chart its own background, so that it is legible on any page.
-// It also supports dark mode.
+// style has the CSS classes of the bars and their labels.
 const style = `
-text { font: 12px system-ui, -apple-system, "Segoe UI", "DejaVu Sans", sans-serif; fill: #1f2328 }
-.head { font-size: 17px; font-weight: 600 }
-.title { font-size: 13px; font-weight: 600 }
-.faint { font-size: 11px; fill: #59636e }
-.ground { fill: #ffffff; stroke: #d1d9e0 }
-.grid { stroke: #d1d9e0 }
 .ours { fill: #0969da }
 .theirs { fill: #8c959f }
 .caveat { fill: none; stroke: #8c959f; stroke-dasharray: 3 2 }
 .strong { font-weight: 600 }
 .value { stroke: #ffffff; stroke-width: 3px; paint-order: stroke }
 @media (prefers-color-scheme: dark) {
-  text { fill: #e6edf3 }
-  .faint { fill: #9198a1 }
-  .ground { fill: #0d1117; stroke: #3d444d }
-  .grid { stroke: #3d444d }
   .value { stroke: #0d1117 }
   .ours { fill: #4493f8 }
   .theirs { fill: #7d8590 }
@@ -68,45 +56,37 @@ text { font: 12px system-ui, -apple-system, "Segoe UI", "DejaVu Sans", sans-seri
 // draw returns an SVG file with the panels in up to two columns. origin is the line below the title.
 func draw(title, origin string, panels []panel) []byte {
 	cols := min(columns, len(panels))
-	width := 2*margin + cols*panelWidth + (cols-1)*panelGap
+	width := 2*svg.Margin + cols*panelWidth + (cols-1)*panelGap
 	var body bytes.Buffer
-	top := headHeight
+	top := svg.HeadHeight
 	for i := 0; i < len(panels); i += cols {
 		tallest := 0
 		for j, p := range panels[i:min(i+cols, len(panels))] {
-			fmt.Fprintf(&body, "<g transform=\"translate(%d %d)\">\n", margin+j*(panelWidth+panelGap), top)
+			fmt.Fprintf(&body, "<g transform=\"translate(%d %d)\">\n", svg.Margin+j*(panelWidth+panelGap), top)
 			p.draw(&body)
 			fmt.Fprintln(&body, "</g>")
 			tallest = max(tallest, p.height())
 		}
 		top += tallest + panelGap
 	}
-	var out bytes.Buffer
-	fmt.Fprintf(&out, "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"%d\" height=\"%d\" viewBox=\"0 0 %d %d\" role=\"img\">\n", width, top, width, top)
-	fmt.Fprintf(&out, "<title>%s</title>\n<style>%s</style>\n", html.EscapeString(title), style)
-	fmt.Fprintf(&out, "<rect class=\"ground\" x=\"0.5\" y=\"0.5\" width=\"%d\" height=\"%d\" rx=\"6\"/>\n", width-1, top-1)
-	writeText(&out, margin, 28, "head", "start", title)
-	writeText(&out, margin, 47, "faint", "start", origin)
-	body.WriteTo(&out)
-	fmt.Fprintln(&out, "</svg>")
-	return out.Bytes()
+	return svg.Document{Title: title, Subtitle: origin, Width: width, Height: top, Style: style}.Wrap(body.Bytes())
 }
 
 func (p panel) height() int { return titleHeight + len(p.rows)*rowHeight + axisHeight }
 
 // x returns the horizontal position of a value.
 func (p panel) x(value float64) float64 {
-	return nameWidth + p.axis.position(value)*(panelWidth-nameWidth-labelWidth)
+	return nameWidth + p.axis.Position(value)*(panelWidth-nameWidth-labelWidth)
 }
 
 func (p panel) draw(out *bytes.Buffer) {
-	writeText(out, 0, 16, "title", "start", p.title)
+	svg.Text(out, 0, 16, "title", "start", p.title)
 	bottom := titleHeight + len(p.rows)*rowHeight
-	for _, tick := range p.axis.ticks {
+	for _, tick := range p.axis.Ticks {
 		fmt.Fprintf(out, "<path class=\"grid\" d=\"M%.1f %dV%d\"/>\n", p.x(tick), titleHeight, bottom+4)
-		writeText(out, p.x(tick), bottom+17, "faint", "middle", formatShort(tick))
+		svg.Text(out, p.x(tick), bottom+17, "faint", "middle", svg.FormatShort(tick))
 	}
-	writeText(out, p.x(p.axis.to), bottom+33, "faint", "end", p.unit)
+	svg.Text(out, p.x(p.axis.To), bottom+33, "faint", "end", p.unit)
 	for i, r := range p.rows {
 		r.draw(out, titleHeight+i*rowHeight, p.x(r.from), p.x(r.to))
 	}
@@ -120,13 +100,8 @@ func (r row) draw(out *bytes.Buffer, top int, from, to float64) {
 	if r.class == "ours" {
 		class = "strong"
 	}
-	writeText(out, nameWidth-8, baseline, class, "end", r.name)
+	svg.Text(out, nameWidth-8, baseline, class, "end", r.name)
 	fmt.Fprintf(out, "<rect class=\"%s\" x=\"%.1f\" y=\"%d\" width=\"%.1f\" height=\"%d\"/>\n", r.class, from, top+(rowHeight-barHeight)/2,
 		max(to-from, widthMin), barHeight)
-	writeText(out, max(to, from+widthMin)+6, baseline, "value "+class, "start", r.label)
-}
-
-// writeText writes a line of text. anchor says which part of it is at x.
-func writeText[T int | float64](out *bytes.Buffer, x T, y int, class, anchor, line string) {
-	fmt.Fprintf(out, "<text class=\"%s\" x=\"%.1f\" y=\"%d\" text-anchor=\"%s\">%s</text>\n", class, float64(x), y, anchor, html.EscapeString(line))
+	svg.Text(out, max(to, from+widthMin)+6, baseline, "value "+class, "start", r.label)
 }

@@ -1,63 +1,63 @@
-package main
+package svg
 
 import (
 	"math"
 	"strconv"
 )
 
-// axis maps values to positions between 0 and 1.
-type axis struct {
-	from, to      float64
+// Axis maps values to positions between 0 and 1.
+type Axis struct {
+	From, To      float64
 	isLogarithmic bool
-	ticks         []float64
+	Ticks         []float64
 }
 
 // ticksMax limits the number of steps on an axis, so that the labels do not
 // overlap.
 const ticksMax = 5
 
-// linearAxis returns an axis from 0 to the first tick at or above highest.
-func linearAxis(highest float64) axis {
+// LinearAxis returns an axis from 0 to the first tick at or above highest.
+func LinearAxis(highest float64) Axis {
 	if highest <= 0 {
 		highest = 1
 	}
 	step := roundUp(highest / ticksMax)
-	a := axis{ticks: []float64{0}}
+	a := Axis{Ticks: []float64{0}}
 	// Multiply instead of adding, so that rounding errors do not accumulate.
-	for n := 1.0; a.to < highest; n++ {
-		a.to = n * step
-		a.ticks = append(a.ticks, a.to)
+	for n := 1.0; a.To < highest; n++ {
+		a.To = n * step
+		a.Ticks = append(a.Ticks, a.To)
 	}
 	return a
 }
 
-// logAxis returns a logarithmic axis that covers the values lowest and highest, which must be
+// LogAxis returns a logarithmic axis that covers the values lowest and highest, which must be
 // positive. Its ticks are the series 1, 2, 5, 10, 20 and so on, or only the powers of ten if there
 // would be too many.
-func logAxis(lowest, highest float64) axis {
-	a := axis{from: roundDown(lowest), to: roundUp(highest), isLogarithmic: true}
-	if a.to <= a.from {
-		a.to = roundUp(a.from * 1.5)
+func LogAxis(lowest, highest float64) Axis {
+	a := Axis{From: roundDown(lowest), To: roundUp(highest), isLogarithmic: true}
+	if a.To <= a.From {
+		a.To = roundUp(a.From * 1.5)
 	}
 	var powersOfTen []float64
-	for tick := a.from; tick <= a.to; tick = roundUp(tick * 1.5) {
-		a.ticks = append(a.ticks, tick)
+	for tick := a.From; tick <= a.To; tick = roundUp(tick * 1.5) {
+		a.Ticks = append(a.Ticks, tick)
 		if leading, _ := split10(tick); leading == 1 {
 			powersOfTen = append(powersOfTen, tick)
 		}
 	}
-	if len(a.ticks) > ticksMax+1 {
-		a.ticks = powersOfTen
+	if len(a.Ticks) > ticksMax+1 {
+		a.Ticks = powersOfTen
 	}
 	return a
 }
 
-// position returns where a value is on the axis: 0 for a.from, and 1 for a.to.
-func (a axis) position(value float64) float64 {
+// Position returns where a value is on the axis: 0 for a.From, and 1 for a.To.
+func (a Axis) Position(value float64) float64 {
 	if a.isLogarithmic {
-		return math.Log(value/a.from) / math.Log(a.to/a.from)
+		return math.Log(value/a.From) / math.Log(a.To/a.From)
 	}
-	return (value - a.from) / (a.to - a.from)
+	return (value - a.From) / (a.To - a.From)
 }
 
 // split10 splits a value into leading * power, where leading is in [1, 10) and
@@ -91,8 +91,8 @@ func roundDown(value float64) float64 {
 	return power
 }
 
-// formatShort formats a value with three significant digits, such as 53.2k.
-func formatShort(value float64) string {
+// FormatShort formats a value with three significant digits, such as 53.2k.
+func FormatShort(value float64) string {
 	unit := ""
 	switch {
 	case value >= 999_500:
