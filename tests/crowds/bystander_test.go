@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/tests/internal/crowd"
 )
 
 // The bystander is an ordinary program beside a crowd. It keeps a lock and a lease, and reads and writes a small key
@@ -86,7 +87,7 @@ func runBystander(crowdCtx context.Context) error {
 	if err != nil {
 		return err
 	}
-	conn, err := connect(ctx, flag.Arg(2))
+	conn, err := crowd.Connect(ctx, flag.Arg(2))
 	if err != nil {
 		return err
 	}
@@ -124,7 +125,7 @@ func runBystander(crowdCtx context.Context) error {
 }
 
 func newRedisClient(addr string) *redis.Client {
-	return redis.NewClient(&redis.Options{Addr: addr, MaxRetries: -1, ReadTimeout: clientTimeout})
+	return redis.NewClient(&redis.Options{Addr: addr, MaxRetries: -1, ReadTimeout: crowd.Timeout})
 }
 
 func grantLease(ctx context.Context, leases pb.LeaseClient) (renew func() error, err error) {

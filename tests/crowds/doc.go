@@ -1,9 +1,9 @@
 // Package crowds sends crowds of clients to each port of real nodes, and checks that the nodes stay within their
 // memory. It needs Linux.
 //
-// A crowd is a large number of clients that do the same thing at the same time. Each of them is a member. The bystander
-// is an ordinary client that runs beside the crowd, and must be served throughout. A mirror is a client.Mirror: a
-// local copy of the keys with a prefix, which a watch keeps up to date.
+// The crowds are in package tests/internal/crowd. The bystander is an ordinary client that runs beside a crowd, and
+// must be served throughout. A mirror is a client.Mirror: a local copy of the keys with a prefix, which a watch keeps
+// up to date.
 //
 //	make crowds
 //	make crowds ONLY=Mirrors MIB=2048 NODES=1

@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/tests/internal/crowd"
 )
 
 // TestLimits sends the largest requests of docs/sizing.md, one after another, to nodes with 2 GiB.
@@ -19,7 +20,7 @@ func TestLimits(t *testing.T) {
 	}
 	w := newWorld(t)
 	w.SetSetting("balancing", "off") // A huge transaction starts over whenever one of its shards moves.
-	ctx, cancel := context.WithTimeout(w.ctx, 10*clientTimeout)
+	ctx, cancel := context.WithTimeout(w.ctx, 10*crowd.Timeout)
 	defer cancel()
 	redis := newRedisClient(w.RESP(0))
 	defer redis.Close()

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/tests/internal/crowd"
 )
 
 // mirrorsPerChild keeps the connections of one process within a common limit of open files.
@@ -33,7 +34,7 @@ func TestMirrors(t *testing.T) {
 		t.Errorf("a new program cannot get a free lock: %v", err)
 	}
 	began := time.Now()
-	if _, err := w.kv.Put(w.ctx, newSetting, make([]byte, 1000)); err != nil {
+	if _, err := w.kv.Put(w.ctx, crowd.NewSetting, make([]byte, 1000)); err != nil {
 		t.Fatal(err)
 	}
 	for _, stop := range children {
@@ -44,9 +45,9 @@ func TestMirrors(t *testing.T) {
 }
 
 // runMirrors mirrors a prefix with many clients. The test cancels untilWritten after it has written
-// newSetting. runMirrors then waits until all mirrors have that key.
+// crowd.NewSetting. runMirrors then waits until all mirrors have that key.
 func runMirrors(untilWritten context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(untilWritten), 6*clientTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(untilWritten), 6*crowd.Timeout)
 	defer cancel()
 	mirrors := make([]*client.Mirror, mirrorsPerChild)
 	var starting errgroup.Group
@@ -57,7 +58,7 @@ func runMirrors(untilWritten context.Context) error {
 			return err
 		}
 		starting.Go(func() (err error) {
-			defer time.AfterFunc(startTimeout, cancel).Stop()
+			defer time.AfterFunc(crowd.StartTimeout, cancel).Stop()
 			mirrors[i], err = kv.Mirror(ctx, "config/")
 			return err
 		})
@@ -68,7 +69,7 @@ func runMirrors(untilWritten context.Context) error {
 	fmt.Print(ready)
 	<-untilWritten.Done()
 	for _, mirror := range mirrors {
-		if err := awaitNewSetting(ctx, mirror); err != nil {
+		if err := crowd.AwaitNewSetting(ctx, mirror); err != nil {
 			return err
 		}
 	}

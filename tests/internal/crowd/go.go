@@ -1,6 +1,4 @@
-//go:build process && long
-
-package crowds
+package crowd
 
 import (
 	"bytes"
@@ -12,21 +10,21 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/tests/internal/releases"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-func goCrowds() []crowd {
+func goCrowds() []Crowd {
 	huge, large, event := make([]byte, 16e6), make([]byte, 5e6), make([]byte, 34e3)
-	putLarge := func(w *world) error { return errorOf(w.kv.Put(w.ctx, "large", large)) }
+	putLarge := func(s *Site) error { return errorOf(s.kv.Put(s.ctx, "large", large)) }
 	put := func(value []byte) func(*member) error {
 		return withClient(func(m *member, kv *client.Client) error {
 			m.gather()
 			return errorOf(kv.Put(m.ctx, m.key, value))
 		})
 	}
-	return []crowd{
-		{name: "requests", size: 16, keyExists: keyExists, member: put(huge)},
-		{name: "replies", size: 150, prepare: putLarge, member: withClient(func(m *member, kv *client.Client) error {
+	return []Crowd{
+		{Name: "requests", Size: 16, keyExists: keyExists, member: put(huge)},
+		{Name: "replies", Size: 150, prepare: putLarge, member: withClient(func(m *member, kv *client.Client) error {
 			m.gather()
 			return repeat(func() error {
 				item, err := kv.Get(m.ctx, "large")
@@ -39,24 +37,24 @@ func goCrowds() []crowd {
 		slowGRPCReaders("slow", large),
 		slowGRPCReaders("transactions", large, &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("{large}.read")}}}),
 		releasedClients(huge),
-		{name: "connections", size: 500, keyExists: keyExists, member: put(event)},
-		{name: "watchers", size: 500, member: withClient(runMirror),
-			trigger: func(w *world) error { return errorOf(w.kv.Put(w.ctx, newSetting, event)) }},
+		{Name: "connections", Size: 500, keyExists: keyExists, member: put(event)},
+		{Name: "watchers", Size: 500, member: withClient(runMirror),
+			trigger: func(s *Site) error { return errorOf(s.kv.Put(s.ctx, NewSetting, event)) }},
 	}
 }
 
-// startTimeout is how long a Go client tries to connect, or to start a mirror.
-const startTimeout = 30 * time.Second
+// StartTimeout is how long a Go client tries to connect, or to start a mirror.
+const StartTimeout = 30 * time.Second
 
 // withClient returns a member that calls f with a client of its own, which has reached the cluster.
 func withClient(f func(*member, *client.Client) error) func(*member) error {
 	return func(m *member) error {
-		kv, err := client.New(client.Options{Servers: m.Servers()})
+		kv, err := client.New(client.Options{Servers: m.Servers})
 		if err != nil {
 			return err
 		}
 		defer kv.Close()
-		ctx, cancel := context.WithTimeout(m.ctx, startTimeout)
+		ctx, cancel := context.WithTimeout(m.ctx, StartTimeout)
 		defer cancel()
 		if _, err := kv.Get(ctx, m.key); !errors.Is(err, client.ErrNotFound) {
 			return refusal{err}
@@ -72,23 +70,24 @@ func withClient(f func(*member, *client.Client) error) func(*member) error {
 func runMirror(m *member, kv *client.Client) error {
 	ctx, cancel := context.WithCancel(m.ctx)
 	defer cancel()
-	giveUp := time.AfterFunc(startTimeout, cancel)
+	giveUp := time.AfterFunc(StartTimeout, cancel)
 	mirror, err := kv.Mirror(ctx, "config/")
 	if !giveUp.Stop() || err != nil {
 		return refusal{fmt.Errorf("the mirror did not start: %w", err)}
 	}
 	defer mirror.Close()
 	m.gather()
-	return awaitNewSetting(ctx, mirror)
+	return AwaitNewSetting(ctx, mirror)
 }
 
-// newSetting is the key that the test writes once all mirrors have started.
-const newSetting = "config/new"
+// NewSetting is the key that the test writes once all mirrors have started.
+const NewSetting = "config/new"
 
-func awaitNewSetting(ctx context.Context, mirror *client.Mirror) error {
+// AwaitNewSetting waits until a mirror has the key NewSetting.
+func AwaitNewSetting(ctx context.Context, mirror *client.Mirror) error {
 	for mirror.Err() == nil {
 		changed := mirror.Changed()
-		if _, found := mirror.Get(newSetting); found {
+		if _, found := mirror.Get(NewSetting); found {
 			return nil
 		}
 		select {
@@ -101,18 +100,17 @@ func awaitNewSetting(ctx context.Context, mirror *client.Mirror) error {
 }
 
 // slowGRPCReaders is a crowd that uses plain gRPC, because the Go client always reads at once.
-func slowGRPCReaders(name string, value []byte, extraOps ...*flotillav1.Op) crowd {
+func slowGRPCReaders(name string, value []byte, extraOps ...*flotillav1.Op) Crowd {
 	var leader string
 	request := &flotillav1.Request{Id: 1, Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("large")}}}}}
 	request.Ops = append(request.Ops, extraOps...)
-	return crowd{name: name, size: 150,
-		prepare: func(w *world) error {
-			leader = w.GRPC(w.LeaderOf("large"))
-			request.Shard, request.Group = w.Locate("large")
-			return errorOf(w.kv.Put(w.ctx, "large", value))
+	return Crowd{Name: name, Size: 150,
+		prepare: func(s *Site) (err error) {
+			request.Shard, request.Group, leader, err = s.locate("large")
+			return errors.Join(err, errorOf(s.kv.Put(s.ctx, "large", value)))
 		},
 		member: func(m *member) error {
-			conn, err := connect(m.ctx, leader)
+			conn, err := Connect(m.ctx, leader)
 			if err != nil {
 				return err
 			}
@@ -132,18 +130,42 @@ func slowGRPCReaders(name string, value []byte, extraOps ...*flotillav1.Op) crow
 		}}
 }
 
+// locate returns the shard and the group of a key, and the gRPC address of the group's leader.
+func (s *Site) locate(key string) (shard, group uint64, leader string, err error) {
+	conn, err := Connect(s.ctx, s.Servers[0])
+	if err != nil {
+		return 0, 0, "", err
+	}
+	defer conn.Close()
+	m, mapErr := flotillav1.NewClusterClient(conn).GetMap(s.ctx, new(flotillav1.GetMapRequest))
+	status, statusErr := flotillav1.NewClusterClient(conn).GetStatus(s.ctx, new(flotillav1.GetStatusRequest))
+	if err := errors.Join(mapErr, statusErr); err != nil {
+		return 0, 0, "", err
+	}
+	shard = uint64(shardmap.Shard([]byte(key), len(m.Shards)))
+	group = m.Shards[shard].Group
+	for _, g := range status.Groups {
+		for _, n := range m.Nodes {
+			if g.Id == group && n.Id == g.LeaderNode {
+				return shard, group, n.Addr, nil
+			}
+		}
+	}
+	return 0, 0, "", fmt.Errorf("group %d has no leader", group)
+}
+
 // releasedClients is a crowd of clients of 0.4.0, which do not know that a node can make them wait. All their
 // writes must succeed.
-func releasedClients(value []byte) crowd {
+func releasedClients(value []byte) Crowd {
 	var binary string
-	return crowd{name: "released", size: 12, keyExists: keyExists,
-		prepare: func(w *world) error {
-			binary = releases.All[3].Binary(w.t)
+	return Crowd{Name: "released", Size: 12, keyExists: keyExists,
+		prepare: func(s *Site) error {
+			binary = s.OldBinary()
 			return nil
 		},
 		member: func(m *member) error {
 			// Hundreds of threads would leave the nodes almost no processor time, even with the default of nice.
-			put := exec.CommandContext(m.t.Context(), "nice", "-n", "19", binary, "put", m.key, "-", "--server", m.GRPC(0), "--timeout", "10m")
+			put := exec.CommandContext(m.Site.ctx, "nice", "-n", "19", binary, "put", m.key, "-", "--server", m.Servers[0], "--timeout", "10m")
 			put.Stdin = bytes.NewReader(value)
 			if output, err := put.CombinedOutput(); err != nil {
 				return fmt.Errorf("%w: %s", err, output)

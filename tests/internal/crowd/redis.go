@@ -1,9 +1,8 @@
-//go:build process && long
-
-package crowds
+package crowd
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -13,28 +12,35 @@ import (
 	"time"
 )
 
-func redisCrowds() []crowd {
+func redisCrowds() []Crowd {
 	huge, large, message := make([]byte, 16e6), make([]byte, 5e6), make([]byte, 34e3)
-	putLarge := func(w *world) error { return errorOf(w.kv.Put(w.ctx, "large", large)) }
-	return []crowd{
-		{name: "requests", size: 16, keyExists: keyExists, member: withRedisConn(func(m *member, c *redisConn) error {
+	putLarge := func(s *Site) error { return errorOf(s.kv.Put(s.ctx, "large", large)) }
+	return []Crowd{
+		{Name: "requests", Size: 16, keyExists: keyExists, member: withRedisConn(func(m *member, c *redisConn) error {
 			m.gather()
 			return c.call(0, "SET "+m.key, huge)
 		})},
-		{name: "replies", size: 150, prepare: putLarge, member: withRedisConn(func(m *member, c *redisConn) error {
+		{Name: "replies", Size: 150, prepare: putLarge, member: withRedisConn(func(m *member, c *redisConn) error {
 			m.gather()
 			return repeat(func() error { return c.call(len(large), "GET large") })
 		})},
-		{name: "slow", size: 150, prepare: putLarge, member: readLate(len(large), "GET large")},
-		{name: "transactions", size: 150, prepare: putLarge, member: readLate(len(large), "MULTI", "GET large", "INCR {large}.read", "EXEC")},
-		{name: "scripts", size: 150, prepare: putLarge,
+		{Name: "slow", Size: 150, prepare: putLarge, member: readLate(len(large), "GET large")},
+		{Name: "transactions", Size: 150, prepare: putLarge, member: readLate(len(large), "MULTI", "GET large", "INCR {large}.read", "EXEC")},
+		{Name: "scripts", Size: 150, prepare: putLarge,
 			member: readLate(len(large), "EVAL redis.call('incr',KEYS[2]);return(redis.call('get',KEYS[1])) 2 large {large}.read")},
-		{name: "connections", size: 1000, keyExists: keyExists, member: withRedisConn(func(m *member, c *redisConn) error {
+		{Name: "connections", Size: 1000, keyExists: keyExists, member: withRedisConn(func(m *member, c *redisConn) error {
 			m.gather()
 			return c.call(0, "SET "+m.key, message)
 		})},
-		{name: "watchers", size: 1000,
-			trigger: func(w *world) error { return w.Redis(len(w.Nodes)-1).Publish(w.ctx, "news", message).Err() },
+		{Name: "watchers", Size: 1000,
+			trigger: func(s *Site) error {
+				c, err := dialRedis(s.ctx, s.OtherRESP)
+				if err != nil {
+					return err
+				}
+				defer c.Close()
+				return c.call(0, "PUBLISH news", message)
+			},
 			member: withRedisConn(func(m *member, c *redisConn) error {
 				if err := c.call(len("subscribenews"), "SUBSCRIBE news"); err != nil {
 					return err
@@ -42,7 +48,7 @@ func redisCrowds() []crowd {
 				m.gather()
 				return c.expect(len("messagenews") + len(message))
 			})},
-		{name: "impatient", size: 50, prepare: fillHash, member: func(m *member) error {
+		{Name: "impatient", Size: 50, prepare: fillHash, member: func(m *member) error {
 			return repeat(func() error { return withRedisConn(giveUpOnHash)(m) })
 		}},
 	}
@@ -65,8 +71,8 @@ func readLate(replyBytes int, commands ...string) func(*member) error {
 	})
 }
 
-func keyExists(w *world, key string) (bool, error) {
-	reply, err := w.kv.Do(w.ctx, "EXISTS", key)
+func keyExists(s *Site, key string) (bool, error) {
+	reply, err := s.kv.Do(s.ctx, "EXISTS", key)
 	if err != nil {
 		return false, err
 	}
@@ -74,12 +80,12 @@ func keyExists(w *world, key string) (bool, error) {
 	return n == 1, err
 }
 
-func fillHash(w *world) error {
+func fillHash(s *Site) error {
 	args := []any{"hash"}
 	for i := range 50_000 {
 		args = append(args, i, "value")
 	}
-	return errorOf(w.kv.Do(w.ctx, "HSET", args...))
+	return errorOf(s.kv.Do(s.ctx, "HSET", args...))
 }
 
 func giveUpOnHash(_ *member, c *redisConn) error {
@@ -97,17 +103,25 @@ type redisConn struct {
 	in *bufio.Reader
 }
 
+// dialRedis returns a connection that has the deadline of ctx.
+func dialRedis(ctx context.Context, addr string) (*redisConn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	deadline, _ := ctx.Deadline()
+	conn.SetDeadline(deadline)
+	return &redisConn{conn, bufio.NewReaderSize(conn, 32<<10)}, nil
+}
+
 // withRedisConn returns a member that calls f with a connection that the node has accepted.
 func withRedisConn(f func(*member, *redisConn) error) func(*member) error {
 	return func(m *member) error {
-		conn, err := m.Dial(m.ctx, "tcp", m.RESP(0))
+		c, err := dialRedis(m.ctx, m.RESP)
 		if err != nil {
 			return err
 		}
-		defer conn.Close()
-		deadline, _ := m.ctx.Deadline()
-		conn.SetDeadline(deadline)
-		c := &redisConn{conn, bufio.NewReaderSize(conn, 32<<10)}
+		defer c.Close()
 		if err := c.call(0, "PING"); err != nil {
 			return refusal{err}
 		}

@@ -1,6 +1,4 @@
-//go:build process && long
-
-package crowds
+package crowd
 
 import (
 	"context"
@@ -22,7 +20,7 @@ import (
 
 const listKeys = 60
 
-func etcdCrowds() []crowd {
+func etcdCrowds() []Crowd {
 	large, event := make([]byte, 1e6), make([]byte, 34e3)
 	put := func(value []byte) func(*member) error {
 		return withEtcdConn(func(m *member, conn *grpc.ClientConn) error {
@@ -30,25 +28,25 @@ func etcdCrowds() []crowd {
 			return errorOf(pb.NewKVClient(conn).Put(m.ctx, &pb.PutRequest{Key: []byte(m.key), Value: value}))
 		})
 	}
-	return []crowd{
-		{name: "requests", size: 400, keyExists: etcdKeyExists, member: put(large)},
-		{name: "replies", size: 100, prepare: fillList, member: withEtcdConn(func(m *member, conn *grpc.ClientConn) error {
+	return []Crowd{
+		{Name: "requests", Size: 400, keyExists: etcdKeyExists, member: put(large)},
+		{Name: "replies", Size: 100, prepare: fillList, member: withEtcdConn(func(m *member, conn *grpc.ClientConn) error {
 			m.gather()
 			return repeat(func() error { return list(m, conn, 0) })
 		})},
-		{name: "slow", size: 400, prepare: fillList, member: withEtcdConn(func(m *member, conn *grpc.ClientConn) error {
+		{Name: "slow", Size: 400, prepare: fillList, member: withEtcdConn(func(m *member, conn *grpc.ClientConn) error {
 			m.gather()
 			return list(m, conn, stayTime)
 		})},
-		{name: "connections", size: 1000, keyExists: etcdKeyExists, member: put(event)},
+		{Name: "connections", Size: 1000, keyExists: etcdKeyExists, member: put(event)},
 		watchersOfOneKey("watchers", event),
 		watchersOfOneKey("events", make([]byte, 400e3)),
-		{name: "transactions", size: 150, prepare: fillList, keyExists: etcdKeyExists, member: withEtcdConn(putAndListLate)},
+		{Name: "transactions", Size: 150, prepare: fillList, keyExists: etcdKeyExists, member: withEtcdConn(putAndListLate)},
 	}
 }
 
-// connect returns a connection that the node has accepted. Its small window leaves unread replies at the node.
-func connect(ctx context.Context, addr string) (*grpc.ClientConn, error) {
+// Connect returns a gRPC connection that the node has accepted. Its small window leaves unread replies at the node.
+func Connect(ctx context.Context, addr string) (*grpc.ClientConn, error) {
 	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy(),
 		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(8<<20), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
 	if err != nil {
@@ -67,7 +65,7 @@ func connect(ctx context.Context, addr string) (*grpc.ClientConn, error) {
 // withEtcdConn returns a member that calls f with its own connection to the etcd port.
 func withEtcdConn(f func(*member, *grpc.ClientConn) error) func(*member) error {
 	return func(m *member) error {
-		conn, err := connect(m.ctx, m.Etcd(0))
+		conn, err := Connect(m.ctx, m.Etcd)
 		if err != nil {
 			return err
 		}
@@ -85,14 +83,23 @@ func classify(err error) error {
 	return err
 }
 
-func etcdKeyExists(w *world, key string) (bool, error) {
-	r, err := w.etcd.Range(w.ctx, &pb.RangeRequest{Key: []byte(key), CountOnly: true})
+func etcdKeyExists(s *Site, key string) (bool, error) {
+	r, err := s.etcd.Range(s.ctx, &pb.RangeRequest{Key: []byte(key), CountOnly: true})
 	return r.GetCount() == 1, err
 }
 
-func fillList(w *world) error {
+// deleteEtcdKeys deletes the keys of all members, and the history that has their values.
+func deleteEtcdKeys(s *Site) error {
+	r, err := s.etcd.DeleteRange(s.ctx, &pb.DeleteRangeRequest{Key: []byte("member/"), RangeEnd: []byte("member0")})
+	if err != nil || r.Deleted == 0 {
+		return err
+	}
+	return errorOf(s.etcd.Compact(s.ctx, &pb.CompactionRequest{Revision: r.Header.Revision}))
+}
+
+func fillList(s *Site) error {
 	for i := range listKeys {
-		if _, err := w.etcd.Put(w.ctx, &pb.PutRequest{Key: fmt.Append(nil, "list/", i), Value: make([]byte, 100e3)}); err != nil {
+		if _, err := s.etcd.Put(s.ctx, &pb.PutRequest{Key: fmt.Append(nil, "list/", i), Value: make([]byte, 100e3)}); err != nil {
 			return err
 		}
 	}
@@ -129,11 +136,11 @@ func callAndReadLate(m *member, conn *grpc.ClientConn, method string, request, r
 }
 
 // watchersOfOneKey is a crowd in which each connection has ten streams with a watch.
-func watchersOfOneKey(name string, value []byte) crowd {
+func watchersOfOneKey(name string, value []byte) Crowd {
 	key := []byte("watched")
 	create := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: key}}}
-	return crowd{name: name, size: 300,
-		trigger: func(w *world) error { return errorOf(w.etcd.Put(w.ctx, &pb.PutRequest{Key: key, Value: value})) },
+	return Crowd{Name: name, Size: 300,
+		trigger: func(s *Site) error { return errorOf(s.etcd.Put(s.ctx, &pb.PutRequest{Key: key, Value: value})) },
 		member: withEtcdConn(func(m *member, conn *grpc.ClientConn) error {
 			var streams [10]pb.Watch_WatchClient
 			for i := range streams {
