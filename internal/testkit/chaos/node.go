@@ -87,6 +87,9 @@ func (n *Node) FS() vfs.FS { return errorfs.Wrap(vfs.Default, errorfs.InjectorFu
 
 // inject delays a disk operation or makes it fail.
 func (n *Node) inject(op errorfs.Op) error {
+	for n.current.Load().settings.DiskStalled {
+		time.Sleep(pollEvery)
+	}
 	s := &n.current.Load().settings
 	switch op.Kind {
 	case errorfs.OpFileSync, errorfs.OpFileSyncData, errorfs.OpFileSyncTo:

@@ -28,6 +28,8 @@ type Settings struct {
 	ClockRate float64
 	// SyncDelay is added to each sync.
 	SyncDelay time.Duration
+	// DiskStalled blocks all operations on the disk, including reads, until it is false again.
+	DiskStalled bool
 	// SyncFails makes each sync fail with EIO, and DiskFull each write with ENOSPC.
 	SyncFails, DiskFull bool
 	// Panics makes the next sync panic, as a bug would.
