@@ -41,7 +41,7 @@ unit test-build generated $(GATE): export GOMEMLIMIT := 1500MiB
 
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-damage chaos-short sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed verify-speed large-move crowds switch-speed collections browser alerts alerts-recorded
+.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-damage chaos-short unattended sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed verify-speed large-move crowds switch-speed collections browser alerts alerts-recorded
 
 # make help lists these groups, and then all other targets that have a description.
 EVERYDAY   := build check test lint gate ci
@@ -187,6 +187,10 @@ chaos-damage: $(GATE) ## flipped bits on all disks during random faults: make ch
 
 chaos-upgrade: $(GATE) ## a rolling upgrade from the last release during random faults: make chaos-upgrade DURATION=10m SEED=7
 	$(CHAOS) -v -timeout 24h -run '^TestUpgrade$$' -duration $(or $(DURATION),10m) -nodes $(or $(NODES),3) -chaos.seed $(or $(SEED),0) -chaos.network $(NETWORK)
+
+unattended: $(GATE) ## seven nodes get no command while bits flip, machines are lost and crowds come; draws bin/unattended.svg: make unattended DURATION=12m SEED=7
+	$(CHAOS) -v -timeout 24h -run '^TestUnattended$$' -unattended -duration $(or $(DURATION),45m) -chaos.seed $(or $(SEED),0) -chaos.network $(NETWORK) \
+	  -picture $(CURDIR)/bin/unattended.svg
 
 chaos-short: test-build ## all tests of tests/chaos: each fault once, on real processes, and half a minute of drawn ones
 	$(call timed,chaos-short,$(TEST) -tags chaos ./internal/testkit/chaos && $(CHAOS) -timeout 1h -duration 30s -chaos.seed 4711 -chaos.network $(NETWORK))

@@ -38,8 +38,8 @@ type faultyCluster struct {
 	// dir holds the nodes' data, settings and logs.
 	dir     string
 	network network
-	// problem is called if a process exits unexpectedly.
-	problem func(error)
+	// onExit is called if a process exits unexpectedly. By default it reports a problem.
+	onExit func(*nodeProcess)
 	// settings holds the settings of each node.
 	settings []chaos.Settings
 	// binaries holds the binary for each node's next start.
@@ -55,9 +55,24 @@ type nodeProcess struct {
 	mayExit atomic.Bool
 }
 
+// exitError describes how the process has ended.
+func (p *nodeProcess) exitError() error {
+	return fmt.Errorf("%s ended by itself: %v; its last lines:\n%s", p.Name, p.Cmd.ProcessState, p.Tail(30))
+}
+
 // clusterOptions configures a cluster. Zero fields mean defaults.
 type clusterOptions struct {
 	nodes int
+	// spares is the number of further nodes, which the test may start later.
+	spares int
+	// zones has the zone of each node, including the spares.
+	zones []string
+	// groups is the number of data groups.
+	groups int
+	// memoryBytes is the --memory of each node. If possible, a cgroup enforces it.
+	memoryBytes int64
+	// etcd opens the etcd ports.
+	etcd bool
 	// binary defaults to flotilla built with the tag "chaos".
 	binary string
 	dir    string
@@ -67,7 +82,6 @@ type clusterOptions struct {
 	leases bool
 	// ahead is the initial offset of all clocks.
 	ahead time.Duration
-
 	// network defaults to the value of -chaos.network.
 	network string
 }
@@ -75,28 +89,43 @@ type clusterOptions struct {
 // newCluster starts a cluster and waits until it has settled.
 func newCluster(t testing.TB, o clusterOptions, problem func(error)) *faultyCluster {
 	t.Helper()
-	c := &faultyCluster{Cluster: processes.New(t, o.nodes), t: t, dir: o.dir, problem: problem, runs: make([][]*nodeProcess, o.nodes)}
+	total := o.nodes + o.spares
+	c := &faultyCluster{Cluster: processes.New(t, total), t: t, dir: o.dir, runs: make([][]*nodeProcess, total)}
+	c.onExit = func(p *nodeProcess) { problem(p.exitError()) }
 	c.Binary = cmp.Or(o.binary, binary)
-	c.binaries = slices.Repeat([]string{c.Binary}, o.nodes)
+	c.binaries = slices.Repeat([]string{c.Binary}, total)
 	c.network = newNetwork(t, cmp.Or(o.network, *networkKind), c.Servers())
 	c.Adjust = func(i int, line []string) []string {
 		program := []string{"env", chaos.Environment + "=" + c.settingsPath(i), c.binaries[i]}
-		return slices.Concat(c.network.placement(i).wrapper, program, line[1:], []string{"--insecure"})
+		line = slices.Concat(c.network.placement(i).wrapper, program, line[1:], []string{"--insecure"})
+		if o.etcd {
+			line = append(line, "--etcd-listen", c.Etcd(i))
+		}
+		if o.memoryBytes > 0 {
+			line = slices.Concat(processes.Confine(t, o.memoryBytes), line, []string{fmt.Sprintf("--memory=%dMiB", o.memoryBytes>>20)})
+		}
+		return line
 	}
 	t.Cleanup(c.saveLogs)
 	for i, n := range c.Nodes {
 		place := c.network.placement(i)
 		n.Host = place.host
+		if o.zones != nil {
+			n.Zone = o.zones[i]
+		}
 		n.DataDir = filepath.Join(cmp.Or(o.disks[i], o.dir), n.Name)
 		c.settings = append(c.settings, chaos.Settings{Number: 1, Dial: place.dials, LeaseReads: o.leases, ClockOffset: o.ahead})
 		if err := c.settings[i].Write(c.settingsPath(i)); err != nil {
 			t.Fatal(err)
 		}
 	}
+	withSpares := c.Nodes
+	c.Nodes = c.Nodes[:o.nodes] // The harness creates the cluster from all nodes that it knows.
+	defer func() { c.Nodes = withSpares }()
 	for i := range c.Nodes {
 		c.start(i)
 	}
-	c.Bootstrap(o.nodes, cluster.Shape{Shards: shards, Groups: groups})
+	c.Bootstrap(o.nodes, cluster.Shape{Shards: shards, Groups: cmp.Or(o.groups, groups)})
 	return c
 }
 
@@ -108,7 +137,7 @@ func (c *faultyCluster) settingsPath(i int) string {
 // lastRun returns the most recent process of a node.
 func (c *faultyCluster) lastRun(i int) *nodeProcess { return c.runs[i][len(c.runs[i])-1] }
 
-// start starts a node, and reports a problem if it exits unexpectedly.
+// start starts a node, and calls onExit if it exits unexpectedly.
 func (c *faultyCluster) start(i int) {
 	c.t.Helper()
 	c.Start(i)
@@ -122,7 +151,7 @@ func (c *faultyCluster) start(i int) {
 		case <-c.t.Context().Done():
 		case <-process.Exited:
 			if !process.mayExit.Load() {
-				c.problem(fmt.Errorf("%s ended by itself: %v; its last lines:\n%s", process.Name, process.Cmd.ProcessState, process.Tail(30)))
+				c.onExit(process)
 			}
 		}
 	}()
@@ -148,6 +177,16 @@ func (c *faultyCluster) signal(nodes []int, s syscall.Signal) error {
 		}
 	}
 	return nil
+}
+
+// countLogged counts how often nodes have logged a text.
+func (c *faultyCluster) countLogged(text string, nodes ...int) (count int) {
+	for _, i := range nodes {
+		for _, process := range c.runs[i] {
+			count += strings.Count(process.Tail(math.MaxInt), text)
+		}
+	}
+	return count
 }
 
 // waitExit waits for a node to exit. It checks the exit code, and that the last lines of output contain text.
@@ -183,11 +222,8 @@ func (c *faultyCluster) set(i int, change func(*chaos.Settings)) error {
 
 // residentBytes returns a node's resident memory in bytes, or 0 if it is not running.
 func (c *faultyCluster) residentBytes(i int) int64 {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.lastRun(i).Cmd.Process.Pid))
-	_, value, _ := strings.Cut(string(status), "VmRSS:")
-	var kib int64
-	fmt.Sscan(value, &kib)
-	return kib << 10
+	current, _ := c.lastRun(i).Resident()
+	return current
 }
 
 // busiest returns the node that leads the most groups. Unlike Cluster.BusiestNode, it works without a quorum. It trusts the

@@ -6,11 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math"
 	"math/rand/v2"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -36,12 +34,12 @@ func TestDamage(t *testing.T) {
 		d.checkCold()
 		r.finish()
 	}
-	repairs := d.countLogged("damaged replica has been repaired", r.nodesStartingWith(0)...)
+	repairs := d.cluster.countLogged("damaged replica has been repaired", r.nodesStartingWith(0)...)
 	if repairs == 0 {
 		t.Error("no replica was repaired")
 	}
 	r.summary(t, fmt.Sprintf("damage on %d nodes, seed %d: %d rounds, %d repairs, %d snapshots",
-		*nodes, seed, rounds, repairs, d.countLogged("snapshot installed", r.nodesStartingWith(0)...)))
+		*nodes, seed, rounds, repairs, d.cluster.countLogged("snapshot installed", r.nodesStartingWith(0)...)))
 }
 
 // corruptor damages the disks of a cluster.
@@ -92,7 +90,7 @@ func (d *corruptor) runRound(number int, plan round) {
 	d.flush(order[:2])
 	const damageMessage = "replica is damaged"
 	victim := order[0]
-	messagesBefore := d.countLogged(damageMessage, victim)
+	messagesBefore := d.cluster.countLogged(damageMessage, victim)
 	switch number % 4 {
 	case 2:
 		d.flipAndModify(victim)
@@ -104,7 +102,7 @@ func (d *corruptor) runRound(number int, plan round) {
 	backups := filepath.Join(d.t.TempDir(), "backups")
 	backup, verification := d.cluster.StartCommand("backup", "create", backups), d.cluster.StartCommand("verify")
 	for end := time.Now().Add(wait.Deadline); verification.IsRunning() && time.Now().Before(end); d.wait(5 * time.Millisecond) {
-		if d.countLogged(damageMessage, victim) > messagesBefore {
+		if d.cluster.countLogged(damageMessage, victim) > messagesBefore {
 			d.wait(time.Duration(d.random.IntN(50)) * time.Millisecond)
 			d.must(d.cluster.kill([]int{victim}))
 			d.cluster.start(victim)
@@ -168,7 +166,7 @@ func (d *corruptor) flipAnywhere(order []int) {
 	damaged := make([][]bitrot.Groups, len(order))
 	for _, i := range slices.Concat(order, order) {
 		for range 8 {
-			b, groups, ok := bitrot.Draw(d.t, d.random, d.cluster.Nodes[i].DataDir)
+			b, groups, ok := bitrot.Draw(d.t, d.random, bitrot.Files(d.cluster.Nodes[i].DataDir))
 			if !ok {
 				continue
 			}
@@ -205,14 +203,4 @@ func (d *corruptor) flip(node int, b bitrot.Bit, description string) {
 		d.logEvent(bitFlip, d.names([]int{node}), fmt.Sprintf("%s at %d: %s", filepath.Base(b.Path), b.Offset, description))
 		d.injected[bitFlip]++
 	}
-}
-
-// countLogged counts how often nodes have logged a text.
-func (d *corruptor) countLogged(text string, nodes ...int) (count int) {
-	for _, i := range nodes {
-		for _, process := range d.cluster.runs[i] {
-			count += strings.Count(process.Tail(math.MaxInt), text)
-		}
-	}
-	return count
 }

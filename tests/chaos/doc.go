@@ -12,6 +12,7 @@
 //	make chaos-archive DURATION=10m         an archive of backups during random faults
 //	make chaos-damage DURATION=10m          flipped bits on all disks during random faults
 //	make chaos-upgrade DURATION=10m         a rolling upgrade from the last release during random faults
+//	make unattended DURATION=45m            seven nodes that get no command while all kinds of things break
 //	go test -tags chaos ./tests/chaos -v -run TestFaults
 //	                                        each scenario by itself
 //
@@ -32,10 +33,26 @@
 //
 // The tests log how long clients waited, and fail only at a generous deadline. The tests in virtual time assert the
 // time limits. tests/mutants plants bugs that these tests must find.
+//
+// # The unattended run
+//
+// TestUnattended runs only with the flag -unattended. It differs from the other tests in that it neither waits for the
+// cluster nor helps it: faults happen at the times in a script, and a supervisor only starts processes. Its parts:
+//
+//	script_test.go      the faults and their times, as a function of the seed and the duration
+//	unattended_test.go  the set-up, the loop that follows the script, and the final checks
+//	supervisor_test.go  restarts nodes, and replaces lost machines
+//	rot_test.go         flips bits, so that each record keeps a good copy
+//	crowds_test.go      sends crowds of clients from a child process
+//	bulk_test.go        the data that does not fit in the caches
+//	observe_test.go     probes the groups, and reads the status and the memory
+//	recording_test.go   what happened in each second; picture_test.go draws it
+//
 // # Terms
 //
 //   - A round injects one to three faults together, holds them for a few seconds, and heals them.
 //   - An epoch is a period of client load with its own keys. The checks above run at its end.
+//   - A door is a way into the cluster: one client library, and the node that it connects to.
 //   - A run of a node is one process, from its start to its exit.
 //   - An order is an operator's command, such as moving a shard. A fault's node order is something else: a random
 //     permutation of the nodes, of which the fault affects the first ones.

@@ -24,6 +24,46 @@ const (
 	thinkTime = 4 * time.Millisecond
 )
 
+// port is a kind of client, named after the port that it uses.
+type port string
+
+const (
+	goPort    port = "go"
+	redisPort port = "redis"
+	etcdPort  port = "etcd"
+)
+
+var ports = []port{goPort, redisPort, etcdPort}
+
+// pacer sets the pace of one client, and counts its successful operations.
+type pacer struct {
+	port port
+	// pause is how long the client waits between two operations.
+	pause time.Duration
+	// onSuccess is called for each successful operation. It may be nil.
+	onSuccess func(port)
+}
+
+func (p pacer) count(succeeded bool) {
+	if succeeded && p.onSuccess != nil {
+		p.onSuccess(p.port)
+	}
+}
+
+// rest counts an operation, and waits until the next one is due.
+func (p pacer) rest(ctx context.Context, succeeded bool) {
+	p.count(succeeded)
+	sleep(ctx, p.pause)
+}
+
+// door is a way into the cluster: one client library, and the node that it connects to.
+type door struct {
+	store  history.Store
+	writer writer
+	teller teller
+	pacer  pacer
+}
+
 // redisClient returns a client for a node's Redis port. Its commands respect the deadline of their context.
 func (c *faultyCluster) redisClient(i, connections int) *redis.Client {
 	return c.RedisWith(redis.Options{Addr: c.RESP(i), DialerRetries: 1, PoolSize: connections, ContextTimeoutEnabled: true})
@@ -109,29 +149,35 @@ func (s redisStore) CompareAndSwap(ctx context.Context, key string, old, value [
 	return client.PutResult{Version: history.NoVersion}, convertError(err)
 }
 
-// randomStore is a store that uses a random connection for each operation.
-type randomStore []history.Store
+// randomStore is a store that uses a random door for each operation.
+type randomStore []door
 
-func (a randomStore) pick() history.Store { return a[rand.IntN(len(a))] }
+// throughAny runs an operation through a random door, and counts it if it got a response.
+func throughAny[T any](doors []door, operation func(history.Store) (T, error)) (T, error) {
+	d := doors[rand.IntN(len(doors))]
+	result, err := operation(d.store)
+	d.pacer.count(err == nil || errors.Is(err, client.ErrNotFound) || errors.Is(err, client.ErrConditionFailed))
+	return result, err
+}
 
 func (a randomStore) Get(ctx context.Context, key string, o ...client.ReadOption) (client.Item, error) {
-	return a.pick().Get(ctx, key, o...)
+	return throughAny(a, func(s history.Store) (client.Item, error) { return s.Get(ctx, key, o...) })
 }
 
 func (a randomStore) Put(ctx context.Context, key string, value []byte, o ...client.PutOption) (client.PutResult, error) {
-	return a.pick().Put(ctx, key, value, o...)
+	return throughAny(a, func(s history.Store) (client.PutResult, error) { return s.Put(ctx, key, value, o...) })
 }
 
 func (a randomStore) Delete(ctx context.Context, key string, o ...client.DeleteOption) (client.DeleteResult, error) {
-	return a.pick().Delete(ctx, key, o...)
+	return throughAny(a, func(s history.Store) (client.DeleteResult, error) { return s.Delete(ctx, key, o...) })
 }
 
 func (a randomStore) Incr(ctx context.Context, key string, delta int64) (int64, error) {
-	return a.pick().Incr(ctx, key, delta)
+	return throughAny(a, func(s history.Store) (int64, error) { return s.Incr(ctx, key, delta) })
 }
 
 func (a randomStore) CompareAndSwap(ctx context.Context, key string, old, value []byte, o ...client.PutOption) (client.PutResult, error) {
-	return a.pick().CompareAndSwap(ctx, key, old, value, o...)
+	return throughAny(a, func(s history.Store) (client.PutResult, error) { return s.CompareAndSwap(ctx, key, old, value, o...) })
 }
 
 // effect is what is known about the outcome of a write.
@@ -145,10 +191,14 @@ const (
 	uncertain
 )
 
-// writer sends increments and appends. incr returns known = false if an increment's result is unknown, even if it took
-// effect.
-type writer interface {
+// incrementer sends increments. incr returns known = false if an increment's result is unknown, even if it took effect.
+type incrementer interface {
 	incr(ctx context.Context, key string) (response int64, known bool, e effect)
+}
+
+// writer sends increments and appends.
+type writer interface {
+	incrementer
 	append(ctx context.Context, key, token string) effect
 }
 

@@ -20,19 +20,38 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// clients are the connections that the load uses: a Go client for all nodes, and
-// a Redis client for each node.
+// clients are the connections that the load uses.
 type clients struct {
+	// store is a Go client for all nodes.
 	store *client.Client
+	// redis has a client for each of several nodes.
 	redis []*redis.Client
+	// etcd is like redis. It is empty if the nodes have no etcd port.
+	etcd []etcdStore
+	// pause and onSuccess are passed on to the pacer of each client.
+	pause     time.Duration
+	onSuccess func(port)
 }
 
 func newClients(c *faultyCluster) *clients {
-	cs := &clients{store: c.Client()}
+	cs := &clients{store: c.Client(), pause: thinkTime}
 	for i := range c.Nodes {
 		cs.redis = append(cs.redis, c.redisClient(i, 16))
 	}
 	return cs
+}
+
+func (cs *clients) pacer(p port) pacer {
+	return pacer{port: p, pause: cs.pause, onSuccess: cs.onSuccess}
+}
+
+// doors returns the doors to the keys that Go and Redis clients share. The Go client comes first.
+func (cs *clients) doors() []door {
+	doors := []door{{cs.store, goWriter{cs.store}, goTeller{cs.store}, cs.pacer(goPort)}}
+	for _, r := range cs.redis {
+		doors = append(doors, door{redisStore{r}, redisWriter{r}, redisTeller{r}, cs.pacer(redisPort)})
+	}
+	return doors
 }
 
 // An epoch is a period of load with its own keys, from its start to its check. It
@@ -53,6 +72,8 @@ type epoch struct {
 	bank     *bank
 	ledger   *ledger
 	follower *follower
+	// etcd is nil if the load has no etcd clients.
+	etcd *etcdLoad
 }
 
 // These constants size an epoch. A register is a key whose operations are checked for linearizability.
@@ -71,45 +92,41 @@ func beginEpoch(cs *clients, name string, seed uint64) *epoch {
 	watchCtx, stopWatch := context.WithCancel(context.Background())
 	e := &epoch{name: name, clients: cs, stop: stop, stopWatch: stopWatch, bank: &bank{prefix: name + "-bank"}, ledger: newLedger(name), follower: newFollower(name + "-counter-")}
 	e.watcherDone.Go(func() { e.follower.work(watchCtx, cs.store) })
-	stores := randomStore{cs.store}
-	writers := []writer{goWriter{cs.store}}
-	tellers := []teller{goTeller{cs.store}}
-	for _, r := range cs.redis {
-		stores = append(stores, redisStore{r})
-		writers = append(writers, redisWriter{r})
-		tellers = append(tellers, redisTeller{r})
-	}
-	for i, teller := range tellers {
+	doors := cs.doors()
+	for i, d := range doors {
 		e.running.Go(func() {
 			e.ledger.open(ctx, cs.store)
-			e.ledger.work(ctx, teller, i)
+			e.ledger.work(ctx, d.teller, d.pacer, i)
 		})
 	}
-	for _, teller := range tellers[:2] {
+	for _, d := range doors[:2] {
 		e.running.Go(func() {
 			e.ledger.open(ctx, cs.store)
-			e.ledger.audit(ctx, teller)
+			e.ledger.audit(ctx, d.teller, d.pacer)
 		})
 	}
 	plan := history.Plan{
-		Clients: registerClients, Keys: registerKeys, Duration: epochMax, OpTimeout: opTimeout, Pause: thinkTime,
+		Clients: registerClients, Keys: registerKeys, Duration: epochMax, OpTimeout: opTimeout, Pause: cs.pause,
 		Prefix: name + "-register-", Reads: []client.ReadOption{client.Follower(), client.Lease()}, Seed: seed,
 	}
-	e.running.Go(func() { e.history = history.Record(ctx, stores, plan) })
+	e.running.Go(func() { e.history = history.Record(ctx, randomStore(doors), plan) })
 	for i := range 2 {
-		c := &counter{key: fmt.Sprintf("%s-counter-%d", name, i), seenResults: make(map[int64]bool)}
+		c := newCounter(fmt.Sprintf("%s-counter-%d", name, i))
 		l := &list{prefix: fmt.Sprintf("%s-list-%d-", name, i), tokens: make(map[token]effect)}
 		e.counters = append(e.counters, c)
 		e.lists = append(e.lists, l)
-		for j, w := range []writer{writers[0], writers[1+i%len(cs.redis)], writers[1+(i+1)%len(cs.redis)]} {
-			e.running.Go(func() { c.work(ctx, w) })
-			appender := w
+		for j, d := range []door{doors[0], doors[1+i%len(cs.redis)], doors[1+(i+1)%len(cs.redis)]} {
+			e.running.Go(func() { c.work(ctx, d.writer, d.pacer) })
+			appender := d.writer
 			if i == 1 {
-				appender = pusher(w)
+				appender = pusher(d.writer)
 			}
-			e.running.Go(func() { l.work(ctx, appender, j) })
+			e.running.Go(func() { l.work(ctx, appender, d.pacer, j) })
 		}
-		e.running.Go(func() { e.bank.work(ctx, cs.store, i) })
+		e.running.Go(func() { e.bank.work(ctx, cs.store, cs.pacer(goPort), i) })
+	}
+	if len(cs.etcd) > 0 {
+		e.etcd = beginEtcdLoad(ctx, e, plan)
 	}
 	return e
 }
@@ -126,6 +143,9 @@ func (e *epoch) checkProgress() error {
 	defer e.ledger.mu.Unlock()
 	if len(e.ledger.problems) == 0 && (increments < 50 || e.ledger.outcomes.ok == 0 || e.ledger.audits == 0) {
 		return fmt.Errorf("%s: only %d increments, %d transfers and %d sums of the accounts were answered", e.name, increments, e.ledger.outcomes.ok, e.ledger.audits)
+	}
+	if e.etcd != nil {
+		return e.etcd.checkProgress()
 	}
 	return nil
 }
@@ -152,8 +172,11 @@ func (e *epoch) checkWatch() (problems []string) {
 
 // tally counts the operations after the load has stopped.
 func (e *epoch) tally() (sum tally) {
-	unknown := int64(e.history.UnknownCount())
-	sum = tally{ok: int64(len(e.history.Ops)) - unknown, failed: int64(e.history.Failed), unknown: unknown}
+	sum.addHistory(e.history)
+	if e.etcd != nil {
+		sum.addHistory(e.etcd.history)
+		sum.addAll(e.etcd.counter.outcomes)
+	}
 	for i := range e.counters {
 		sum.addAll(e.counters[i].outcomes)
 		sum.addAll(e.lists[i].outcomes)
@@ -173,6 +196,9 @@ func (e *epoch) readBack() (problems []string) {
 	}
 	problems = append(problems, e.lists[0].check(ctx, get)...)
 	problems = append(problems, e.lists[1].check(ctx, readListWithRetries(e.clients.store))...)
+	if e.etcd != nil {
+		problems = append(problems, e.etcd.counter.check(ctx, e.etcd.read)...)
+	}
 	problems = append(problems, e.bank.check(ctx, e.clients.store)...)
 	return append(problems, e.ledger.check(ctx, goTeller{e.clients.store})...)
 }
@@ -185,15 +211,26 @@ func (e *epoch) sampleError() string {
 	return ", one of them: " + strings.SplitN(e.history.Error.Error(), "\n", 2)[0]
 }
 
-// checkLinearizable checks the history. If the check fails, it saves the operations and an HTML page that shows them.
-func (e *epoch) checkLinearizable(dir string) error {
-	finding := history.Check(e.history, searchMax)
+// checkHistories checks that the histories of the registers are linearizable, and then frees their memory.
+func (e *epoch) checkHistories(dir string) error {
+	err := checkLinearizable(e.history, e.name, dir)
+	e.history.Ops = nil
+	if e.etcd != nil {
+		err = errors.Join(err, checkLinearizable(e.etcd.history, e.name+"-etcd", dir))
+		e.etcd.history.Ops = nil
+	}
+	return err
+}
+
+// checkLinearizable checks a history. If the check fails, it saves the operations and an HTML page that shows them.
+func checkLinearizable(h *history.History, name, dir string) error {
+	finding := history.Check(h, searchMax)
 	if finding.Verdict == history.Linearizable {
 		return nil
 	}
-	pagePath, opsPath := filepath.Join(dir, e.name+".html"), filepath.Join(dir, e.name+".json")
-	err := fmt.Errorf("%s: the history of %d operations is %s", e.name, len(e.history.Ops), finding.Verdict)
-	savedOps := e.history.Ops
+	pagePath, opsPath := filepath.Join(dir, name+".html"), filepath.Join(dir, name+".json")
+	err := fmt.Errorf("%s: the history of %d operations is %s", name, len(h.Ops), finding.Verdict)
+	savedOps := h.Ops
 	if finding.Verdict == history.NotLinearizable {
 		savedOps = finding.Ops
 		err = fmt.Errorf("%w: no order of the operations of %s explains the last answer\n%s\nto see them on a time axis, open %s", err, finding.Key, lastOps(finding.Ops), pagePath)

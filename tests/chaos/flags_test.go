@@ -39,6 +39,9 @@ var binary string
 
 func TestMain(m *testing.M) {
 	flag.Parse()
+	if *crowdPort != "" {
+		os.Exit(runCrowds(port(*crowdPort), flag.Args()))
+	}
 	redis.SetLogger(discardLogger{})
 	code, err := build(m)
 	if err != nil {

@@ -266,6 +266,11 @@ func (r *runner) split(side, otherSide []int) error {
 	return errors.Join(r.forEachPair(side, otherSide, r.cluster.network.cut), r.forEachPair(otherSide, side, r.cluster.network.cut))
 }
 
+// rejoin undoes split.
+func (r *runner) rejoin(side, otherSide []int) error {
+	return errors.Join(r.forEachPair(side, otherSide, r.cluster.network.join), r.forEachPair(otherSide, side, r.cluster.network.join))
+}
+
 // healNetwork ends all network faults.
 func (r *runner) healNetwork(nodes []int) (err error) {
 	for _, i := range nodes {
@@ -337,8 +342,7 @@ func unswizzle(r *runner, f fault) error {
 	victims := append([]int(nil), f.order[:(len(f.order)+1)/2]...)
 	rand.New(rand.NewPCG(uint64(f.order[0]), uint64(len(victims)))).Shuffle(len(victims), func(i, j int) { victims[i], victims[j] = victims[j], victims[i] })
 	for _, i := range victims {
-		others := allExcept(f.order, i)
-		errs = append(errs, r.forEachPair([]int{i}, others, r.cluster.network.join), r.forEachPair(others, []int{i}, r.cluster.network.join))
+		errs = append(errs, r.rejoin([]int{i}, allExcept(f.order, i)))
 		r.wait(300 * time.Millisecond)
 	}
 	return errors.Join(errors.Join(errs...), r.healNetwork(f.order))

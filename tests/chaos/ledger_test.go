@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/redis/go-redis/v9"
 
@@ -45,7 +44,8 @@ const (
 	ledgerHotAccounts = 5
 	// journalEntries is the number of entries per journal key.
 	journalEntries = 500
-	auditPause     = 100 * time.Millisecond
+	// An audit reads all accounts, so its client pauses auditSlowdown times as long as the others.
+	auditSlowdown = 25
 )
 
 func newLedger(name string) *ledger {
@@ -97,7 +97,7 @@ func (l *ledger) open(ctx context.Context, c *client.Client) {
 }
 
 // work transfers money as one client.
-func (l *ledger) work(ctx context.Context, teller teller, clientID int) {
+func (l *ledger) work(ctx context.Context, teller teller, p pacer, clientID int) {
 	random := rand.New(rand.NewPCG(uint64(clientID), uint64(len(l.name))))
 	for number := 0; ctx.Err() == nil; number++ {
 		from := random.IntN([...]int{ledgerAccounts, ledgerHotAccounts}[random.IntN(2)])
@@ -114,12 +114,12 @@ func (l *ledger) work(ctx context.Context, teller teller, clientID int) {
 		l.transfers[t] = e
 		l.outcomes.add(e)
 		l.mu.Unlock()
-		sleep(ctx, thinkTime)
+		p.rest(ctx, e == applied)
 	}
 }
 
 // audit repeatedly checks the total of all accounts.
-func (l *ledger) audit(ctx context.Context, teller teller) {
+func (l *ledger) audit(ctx context.Context, teller teller, p pacer) {
 	for ctx.Err() == nil {
 		// On a slow machine, reading all accounts can take longer than opTimeout.
 		opCtx, cancel := context.WithTimeout(ctx, wait.Deadline)
@@ -128,7 +128,8 @@ func (l *ledger) audit(ctx context.Context, teller teller) {
 		if err == nil {
 			l.checkTotal(values)
 		}
-		sleep(ctx, auditPause)
+		p.count(err == nil)
+		sleep(ctx, auditSlowdown*p.pause)
 	}
 }
 

@@ -201,7 +201,7 @@ func (v *probers) cutAndHeal(a, b []int, holdTime time.Duration) {
 	r.wait(time.Until(begin.Add(holdTime)))
 	v.waitServed("while " + link + " stays cut")
 
-	r.must(errors.Join(r.forEachPair(a, b, r.cluster.network.join), r.forEachPair(b, a, r.cluster.network.join)))
+	r.must(r.rejoin(a, b))
 	took = v.waitServed("after " + link + " was healed")
 	r.logEvent("healed", link, fmt.Sprint("clients waited for up to ", took))
 	v.afterHeal = max(v.afterHeal, took)

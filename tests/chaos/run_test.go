@@ -70,7 +70,7 @@ func newRunner(t *testing.T, o clusterOptions, replay string) *runner {
 	for shard := range shards {
 		r.probes = append(r.probes, keyOf(shard))
 	}
-	r.logEvent("ready", "", fmt.Sprintf("%d nodes on %s", len(r.cluster.Nodes), r.cluster.network))
+	r.logEvent("ready", "", fmt.Sprintf("%d nodes on %s", o.nodes, r.cluster.network))
 	return r
 }
 
@@ -168,17 +168,24 @@ func (r *runner) setTest(t *testing.T) {
 }
 
 // startEpoch starts an epoch.
-func (r *runner) startEpoch() {
-	r.epoch = beginEpoch(r.clients, fmt.Sprintf("e%d", len(r.epochs)), uint64(len(r.epochs)))
+func (r *runner) startEpoch() { r.startEpochWith(r.clients) }
+
+// startEpochWith starts an epoch that uses the given clients.
+func (r *runner) startEpochWith(cs *clients) {
+	r.epoch = beginEpoch(cs, fmt.Sprintf("e%d", len(r.epochs)), uint64(len(r.epochs)))
 	r.epochs = append(r.epochs, r.epoch)
 }
 
 // checkEpoch ends the current epoch and checks it.
 func (r *runner) checkEpoch() {
-	e := r.epoch
+	r.endEpoch(r.epoch)
+	r.epoch = nil
+}
+
+// endEpoch ends an epoch and checks it.
+func (r *runner) endEpoch(e *epoch) {
 	r.must(wait.Poll(wait.Deadline, e.checkProgress))
 	e.halt()
-	r.epoch = nil
 	t := e.tally()
 	r.ops.addAll(t)
 	begin := time.Now()
@@ -187,8 +194,7 @@ func (r *runner) checkEpoch() {
 			r.problem("%s: %s", e.name, problem)
 		}
 	}
-	r.must(e.checkLinearizable(r.dir))
-	e.history.Ops = nil // frees memory; it is not needed any more
+	r.must(e.checkHistories(r.dir))
 	r.logEvent("check", e.name, fmt.Sprintf("took %s; %d ok, %d failed, %d unknown%s; %d transfers, %d sums; %d events, %d resets", time.Since(begin).Round(10*time.Millisecond), t.ok, t.failed, t.unknown, e.sampleError(),
 		e.ledger.outcomes.ok, e.ledger.audits, e.follower.events, e.follower.resets))
 }
@@ -281,6 +287,17 @@ func (r *runner) probeRedisPorts() error {
 // finish checks the final state: no epoch has lost anything, the cluster settles,
 // all replicas are equal, and none is damaged.
 func (r *runner) finish() {
+	r.readBackEpochs()
+	r.must(wait.Poll(wait.Deadline, r.cluster.CheckSettled))
+	keys, err := replicas.Compare(r.cluster.Cluster.Cluster)
+	if r.must(err) {
+		r.logEvent("replicas", "", fmt.Sprintf("%d keys, equal on all nodes", keys))
+	}
+	r.verify()
+}
+
+// readBackEpochs checks that nothing has been lost since the end of each epoch.
+func (r *runner) readBackEpochs() {
 	for _, e := range r.epochs {
 		for i, problem := range e.readBack() {
 			if i < 10 {
@@ -288,12 +305,6 @@ func (r *runner) finish() {
 			}
 		}
 	}
-	r.must(wait.Poll(wait.Deadline, r.cluster.CheckSettled))
-	keys, err := replicas.Compare(r.cluster.Cluster.Cluster)
-	if r.must(err) {
-		r.logEvent("replicas", "", fmt.Sprintf("%d keys, equal on all nodes", keys))
-	}
-	r.verify()
 }
 
 // verify checks that flotilla verify finds no damage. If the test has flipped bits, it first waits for repairs.
@@ -308,8 +319,8 @@ func (r *runner) verify() {
 	}
 }
 
-// summary prints the results of the run.
-func (r *runner) summary(t *testing.T, title string) {
+// summary prints the results of the run, with some extra lines.
+func (r *runner) summary(t *testing.T, title string, extra ...string) {
 	verdict := "linearizable, nothing lost, nothing applied twice"
 	if t.Failed() {
 		verdict = "FAILED, see above"
@@ -324,10 +335,12 @@ func (r *runner) summary(t *testing.T, title string) {
 		title,
 		fmt.Sprintf("  operations  %d ok, %d failed, %d unknown", r.ops.ok, r.ops.failed, r.ops.unknown),
 		fmt.Sprintf("  faults      %d: %s", total, strings.Join(kinds, ", ")),
-		fmt.Sprintf("  recovery    %s at most, after %s", r.longestRecovery.Round(time.Millisecond), r.slowestFault),
 		fmt.Sprintf("  memory      %d MiB at most in one node", r.peakBytes>>20),
-		fmt.Sprintf("  verdict     %s", verdict),
 	}
+	if r.slowestFault != "" {
+		lines = append(lines, fmt.Sprintf("  recovery    %s at most, after %s", r.longestRecovery.Round(time.Millisecond), r.slowestFault))
+	}
+	lines = append(append(lines, extra...), "  verdict     "+verdict)
 	for _, kind := range slices.Sorted(maps.Keys(r.skipped)) {
 		t.Logf("SKIPPED the fault %s: %s", kind, r.skipped[kind])
 	}

@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/ops/history"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -34,6 +35,11 @@ func (t *tally) addAll(o tally) {
 	t.unknown += o.unknown
 }
 
+func (t *tally) addHistory(h *history.History) {
+	unknown := int64(h.UnknownCount())
+	t.addAll(tally{ok: int64(len(h.Ops)) - unknown, failed: int64(h.Failed), unknown: unknown})
+}
+
 // counter is a key that several clients increment through different nodes.
 type counter struct {
 	key string
@@ -46,8 +52,10 @@ type counter struct {
 	problems    []string
 }
 
+func newCounter(key string) *counter { return &counter{key: key, seenResults: make(map[int64]bool)} }
+
 // work increments the counter as one client.
-func (c *counter) work(ctx context.Context, w writer) {
+func (c *counter) work(ctx context.Context, w incrementer, p pacer) {
 	last := int64(0)
 	for ctx.Err() == nil {
 		opCtx, cancel := context.WithTimeout(context.Background(), opTimeout)
@@ -66,7 +74,7 @@ func (c *counter) work(ctx context.Context, w writer) {
 			last = response
 		}
 		c.mu.Unlock()
-		sleep(ctx, thinkTime)
+		p.rest(ctx, e == applied)
 	}
 }
 
@@ -129,7 +137,7 @@ func (l *list) next(client, number int) token {
 }
 
 // work appends to the list as one client.
-func (l *list) work(ctx context.Context, w writer, client int) {
+func (l *list) work(ctx context.Context, w writer, p pacer, client int) {
 	for number := 1; ctx.Err() == nil; number++ {
 		t := l.next(client, number)
 		opCtx, cancel := context.WithTimeout(context.Background(), opTimeout)
@@ -139,7 +147,7 @@ func (l *list) work(ctx context.Context, w writer, client int) {
 		l.tokens[t] = e
 		l.outcomes.add(e)
 		l.mu.Unlock()
-		sleep(ctx, thinkTime)
+		p.rest(ctx, e == applied)
 	}
 }
 
@@ -206,7 +214,7 @@ const (
 func (b *bank) account(i int) string { return fmt.Sprintf("{%s}%d", b.prefix, i) }
 
 // work transfers money as one client.
-func (b *bank) work(ctx context.Context, c *client.Client, clientID int) {
+func (b *bank) work(ctx context.Context, c *client.Client, p pacer, clientID int) {
 	for n := clientID; ctx.Err() == nil; n++ {
 		opCtx, cancel := context.WithTimeout(context.Background(), opTimeout)
 		err := b.transfer(opCtx, c, n%accounts, (n+1+n/7%(accounts-1))%accounts, int64(1+n%9))
@@ -214,7 +222,7 @@ func (b *bank) work(ctx context.Context, c *client.Client, clientID int) {
 		b.mu.Lock()
 		b.outcomes.add(effectOf(err))
 		b.mu.Unlock()
-		sleep(ctx, thinkTime)
+		p.rest(ctx, err == nil)
 	}
 }
 

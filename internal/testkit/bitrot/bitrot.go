@@ -7,6 +7,7 @@ package bitrot
 import (
 	"bytes"
 	"errors"
+	"io"
 	"io/fs"
 	"math/rand/v2"
 	"os"
@@ -35,6 +36,9 @@ func Blobs(dataDir string) []string {
 	return paths
 }
 
+// Files lists a node's tables and blob files.
+func Files(dataDir string) []string { return append(Tables(dataDir), Blobs(dataDir)...) }
+
 // Bit is a bit in a file.
 type Bit struct {
 	Path   string
@@ -58,17 +62,42 @@ func (b Bit) Flip() error {
 // sampleBytes is how much of a long value Find searches for, because compression may split even a random value.
 const sampleBytes = 16
 
+// chunkBytes is how much of a file FindIn reads at a time.
+const chunkBytes = 128 << 10
+
 // Find returns one bit for each occurrence of a value in a node's tables and blob files. A long value must be random.
 func Find(t testing.TB, dataDir string, value []byte) (bits []Bit) {
+	t.Helper()
+	for _, path := range Files(dataDir) {
+		bits = append(bits, FindIn(t, path, value)...)
+	}
+	return bits
+}
+
+// FindIn is like Find for a single file. It returns nothing if a compaction has deleted the file.
+func FindIn(t testing.TB, path string, value []byte) (bits []Bit) {
 	t.Helper()
 	if len(value) > 4*sampleBytes {
 		// Pebble searches a damaged block for the flipped bit, so an early one saves time.
 		value = value[2*sampleBytes:][:sampleBytes]
 	}
-	for _, path := range append(Tables(dataDir), Blobs(dataDir)...) {
-		content := read(t, path)
-		for _, rest, found := bytes.Cut(content, value); found; _, rest, found = bytes.Cut(rest, value) {
-			bits = append(bits, Bit{Path: path, Offset: int64(len(content) - len(rest) - len(value)), Mask: 1})
+	file, err := os.Open(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	// The chunks overlap, so that each occurrence is complete in exactly one of them.
+	chunk := make([]byte, chunkBytes+len(value)-1)
+	for offset := int64(0); err == nil; offset += chunkBytes {
+		var n int
+		if n, err = file.ReadAt(chunk, offset); err != nil && err != io.EOF {
+			t.Fatal(err)
+		}
+		for _, rest, found := bytes.Cut(chunk[:n], value); found; _, rest, found = bytes.Cut(rest, value) {
+			bits = append(bits, Bit{Path: path, Offset: offset + int64(n-len(rest)-len(value)), Mask: 1})
 		}
 	}
 	return bits

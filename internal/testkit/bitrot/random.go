@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math"
 	"math/rand/v2"
+	"path/filepath"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -22,15 +23,15 @@ func (g Groups) Contains(group uint64) bool { return g.First <= group && group <
 // tailBytes is about the size of the filter, index and footer at the end of a small table.
 const tailBytes = 2 << 10
 
-// Draw chooses a random bit of a random table, and returns the groups that may lose records if it flips. One draw in
-// eight is from the end of the file. It returns false if there is no table, or the chosen one has been deleted.
-func Draw(t testing.TB, random *rand.Rand, dataDir string) (b Bit, affected Groups, ok bool) {
+// Draw chooses a random bit in one of the given tables or blob files, and returns the groups that may lose records if
+// it flips. For a blob file these are all groups, because it has no keys. One draw in eight is from the end of the file.
+// Draw returns false if there is no file, or the chosen one has been deleted.
+func Draw(t testing.TB, random *rand.Rand, files []string) (b Bit, affected Groups, ok bool) {
 	t.Helper()
-	tables := Tables(dataDir)
-	if len(tables) == 0 {
+	if len(files) == 0 {
 		return b, affected, false
 	}
-	b.Path = tables[random.IntN(len(tables))]
+	b.Path = files[random.IntN(len(files))]
 	content := read(t, b.Path)
 	if len(content) == 0 {
 		return b, affected, false
@@ -41,6 +42,9 @@ func Draw(t testing.TB, random *rand.Rand, dataDir string) (b Bit, affected Grou
 	}
 	b.Offset = int64(len(content) - 1 - random.IntN(rangeBytes))
 	b.Mask = 1 << random.IntN(8)
+	if filepath.Ext(b.Path) == ".blob" {
+		return b, Groups{Last: math.MaxUint64}, true
+	}
 	return b, harmedBy(content, b.Offset), true
 }
 
@@ -75,7 +79,7 @@ func harmedBy(table []byte, offset int64) Groups {
 	return affected
 }
 
-// holedFile fails each read that includes the byte at the offset hole.
+// holedFile fails each read that includes the byte at one offset, the hole.
 type holedFile struct {
 	vfs.File
 	hole int64

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -121,17 +122,21 @@ func (c *Cluster) HTTPGet(i int, path string) (status int, body string) {
 func (c *Cluster) Metric(i int, series string) float64 {
 	c.t.Helper()
 	_, page := c.HTTPGet(i, "/metrics")
+	value, err := MetricIn(page, series)
+	if err != nil {
+		c.t.Fatalf("the metrics of %s: %v", c.Nodes[i].Name, err)
+	}
+	return value
+}
+
+// MetricIn returns one series of a page of metrics.
+func MetricIn(page, series string) (float64, error) {
 	for line := range strings.Lines(page) {
 		if text, found := strings.CutPrefix(line, series+" "); found {
-			value, err := strconv.ParseFloat(strings.TrimSpace(text), 64)
-			if err != nil {
-				c.t.Fatalf("%s: %v", line, err)
-			}
-			return value
+			return strconv.ParseFloat(strings.TrimSpace(text), 64)
 		}
 	}
-	c.t.Fatalf("the metrics of %s have no %s", c.Nodes[i].Name, series)
-	return 0
+	return 0, fmt.Errorf("there is no series %s", series)
 }
 
 // Conn returns the harness's gRPC connection to a node. The connection is closed when the harness kills, stops or
