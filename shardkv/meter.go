@@ -102,8 +102,8 @@ type average struct {
 
 // step updates the average with the current count, which was taken some seconds after the
 // previous one.
-func (a *average) step(count uint64, seconds, weight float64) {
-	a.sum += weight * (float64(count-a.lastCount)/seconds - a.sum)
+func (a *average) step(count uint64, seconds, sampleWeight float64) {
+	a.sum += sampleWeight * (float64(count-a.lastCount)/seconds - a.sum)
 	a.lastCount = count
 }
 
@@ -255,21 +255,21 @@ func (m *meter) load(group raft.GroupID, term raft.Term, now time.Time, withHotK
 	}
 	if elapsed := now.Sub(m.computedAt); elapsed >= meterStep {
 		m.computedAt = now
-		decayFactor, weight := decay(elapsed), m.totalWeight()
+		decayFactor, totalWeight := decay(elapsed), m.totalWeight()
 		for _, s := range m.all {
-			s.step(elapsed, decayFactor, weight)
+			s.step(elapsed, decayFactor, totalWeight)
 		}
 	}
 	groupLoad := &flotillav1.GroupLoad{Group: uint64(group), MeasuredMs: m.computedAt.Sub(m.since).Milliseconds()}
-	weight := m.totalWeight()
+	totalWeight := m.totalWeight()
 	for _, s := range m.all {
-		reads, writes := s.reads()/weight, s.averages[writeOps].sum/weight
+		reads, writes := s.reads()/totalWeight, s.averages[writeOps].sum/totalWeight
 		if reads+writes < 0.5 {
 			continue
 		}
 		shardLoad := &flotillav1.ShardLoad{
 			Shard: uint64(s.shard), ReadsPerS: rounded(reads), WritesPerS: rounded(writes),
-			BytesPerS: rounded(s.averages[sizeBytes].sum / weight), LocalReadsPerS: rounded(s.averages[localReadOps].sum / weight),
+			BytesPerS: rounded(s.averages[sizeBytes].sum / totalWeight), LocalReadsPerS: rounded(s.averages[localReadOps].sum / totalWeight),
 		}
 		if k := s.keys.Load(); withHotKeys && k != nil {
 			shardLoad.HotKeys = k.hottest()
@@ -296,11 +296,11 @@ func (m *meter) restart(term raft.Term, now time.Time) {
 
 func (s *shardMeter) reads() float64 { return s.averages[readOps].sum + s.averages[localReadOps].sum }
 
-func (s *shardMeter) step(elapsed time.Duration, decayFactor, weight float64) {
+func (s *shardMeter) step(elapsed time.Duration, decayFactor, totalWeight float64) {
 	for i := range s.counts {
 		s.averages[i].step(s.counts[i].Load(), elapsed.Seconds(), 1-decayFactor)
 	}
-	load := (s.reads() + s.averages[writeOps].sum + s.averages[sizeBytes].sum/shardmap.LoadBytes) / weight
+	load := (s.reads() + s.averages[writeOps].sum + s.averages[sizeBytes].sum/shardmap.LoadBytes) / totalWeight
 	switch k := s.keys.Load(); {
 	case k == nil && load >= hotLoadStart:
 		s.keys.Store(newHotKeys())

@@ -124,7 +124,7 @@ func TestAFollowerThatFindsALock(t *testing.T) {
 		}
 		w.wantPending(oneKeyReply, twoKeyReply)
 		number := machine.TxnNumber{ID: machine.SessionID{Client: 1, Birth: w.sessionBirthMs}, Seq: prepare.Session.Seq}
-		w.participant.host.commit(machine.EncodeCommand(&machine.Resolve{Number: number, Verdict: machine.VerdictCompared}))
+		w.participant.host.commit(machine.EncodeCommand(&machine.Resolve{Number: number, Verdict: machine.VerdictComparesHold}))
 		for _, answer := range []<-chan *flotillav1.Response{oneKeyReply, twoKeyReply} {
 			if r := w.wantCode(<-answer, flotillav1.Code_OK); string(r.Results[0].Value) != "new" {
 				t.Errorf("the read returned %v, want the new value", r)

@@ -45,7 +45,7 @@ func TestWithoutRoom(t *testing.T) {
 		{"prepare a put", &machine.Prepare{Parts: []machine.TxnPart{{}, {Otherwise: []machine.Op{{Kind: machine.OpPut, Key: key}}}}}, false},
 		{"decide on a put", &machine.Decide{Parts: []machine.TxnPart{{Ops: []machine.Op{{Kind: machine.OpPut, Key: key}}}}}, false},
 		{"decide on a delete", &machine.Decide{Parts: []machine.TxnPart{{Ops: []machine.Op{{Kind: machine.OpDelete, Key: key}}}}}, true},
-		{"resolve", &machine.Resolve{Verdict: machine.VerdictCompared}, true},
+		{"resolve", &machine.Resolve{Verdict: machine.VerdictComparesHold}, true},
 	} {
 		host := &acceptingHost{}
 		fullReason := "no room"

@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// otherFoundersText marks the response of a node that has a different list of founders, the nodes with which the
+	// founderMismatchText marks the response of a node that has a different list of founders, the nodes with which the
 	// group began. The text is needed because release 0.4.0 has no status code for that.
-	otherFoundersText = "has opened the group with other founders"
+	founderMismatchText = "has opened the group with other founders"
 	// inquiryPause is the minimum interval between inquiries, in which a group compares its founders with those of
 	// other nodes.
 	inquiryPause = 500 * time.Millisecond
@@ -122,19 +122,19 @@ func (g *Group) inquire() {
 		if g.health.unconfirmed.Load() || g.local.Load().replica == 0 {
 			nodes = h.peers.nodes()
 		}
-		if reason := g.findOtherFounders(nodes); reason == nil {
-			g.health.otherFounders.Store(nil)
+		if reason := g.checkFoundersAgree(nodes); reason == nil {
+			g.health.founderMismatch.Store(nil)
 			g.health.unconfirmed.Store(false)
-		} else if g.health.otherFounders.Swap(&reason) == nil {
+		} else if g.health.founderMismatch.Swap(&reason) == nil {
 			h.options.Logger.Error("nodes disagree about the founders of a group", "group", g.id, "err", reason)
 		}
 		_ = tick.Sleep(h.lifetime.ctx, inquiryPause) // An error does not matter, because the goroutine ends here anyway.
 	})
 }
 
-// findOtherFounders returns an error if one of the nodes has a different founder list. It queries them in parallel,
+// checkFoundersAgree returns an error if one of the nodes has a different founder list. It queries them in parallel,
 // because some may not respond.
-func (g *Group) findOtherFounders(nodes []raft.NodeID) (reason error) {
+func (g *Group) checkFoundersAgree(nodes []raft.NodeID) (reason error) {
 	h := g.host
 	ctx, cancel := context.WithTimeout(h.lifetime.ctx, startWait)
 	defer cancel()
@@ -154,7 +154,7 @@ func (g *Group) findOtherFounders(nodes []raft.NodeID) (reason error) {
 	for timeout := time.After(upkeepWait); pendingCount > 0; pendingCount-- {
 		select {
 		case a := <-answers:
-			if bytes.Contains(a.body, []byte(otherFoundersText)) {
+			if bytes.Contains(a.body, []byte(founderMismatchText)) {
 				return fmt.Errorf("%w, and this node with %v", a.err(), g.founders.nodes)
 			}
 		case <-timeout:

@@ -12,8 +12,8 @@ import (
 
 // health records the problems of a group that this package detects.
 type health struct {
-	// otherFounders is set if another node has opened the group with other founders.
-	otherFounders atomic.Pointer[error]
+	// founderMismatch is set if another node has opened the group with other founders.
+	founderMismatch atomic.Pointer[error]
 	// unconfirmed is true while this node is the only founder of a new group, and has not made sure that the other
 	// nodes agree with that.
 	unconfirmed atomic.Bool
@@ -89,7 +89,7 @@ func (g *Group) reachesLeader() bool {
 
 // findMistake returns a known configuration or data problem that may explain why the group has no leader, or nil.
 func (g *Group) findMistake() error {
-	if reason := g.health.otherFounders.Load(); reason != nil {
+	if reason := g.health.founderMismatch.Load(); reason != nil {
 		return *reason
 	}
 	for node := range g.candidates() {

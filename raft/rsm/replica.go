@@ -104,7 +104,7 @@ func (h *Host) leaderChanged(c multiraft.LeaderChange) {
 		close(oldState.changed)
 	}
 	if newState.leader != 0 && !g.health.unconfirmed.Load() {
-		g.health.otherFounders.Store(nil)
+		g.health.founderMismatch.Store(nil)
 	}
 }
 

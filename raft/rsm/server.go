@@ -118,7 +118,7 @@ func (h *Host) serve(r request, done func(answer)) {
 	case !ok:
 		done(failure(statusElsewhere, fmt.Errorf("node %d has not opened the group", h.options.Self)))
 	case r.foundersHash != g.founders.hash:
-		reason := fmt.Errorf("node %d %s: %v", h.options.Self, otherFoundersText, g.founders.nodes)
+		reason := fmt.Errorf("node %d %s: %v", h.options.Self, founderMismatchText, g.founders.nodes)
 		done(failure(statusElsewhere, reason))
 	default:
 		g.serve(r, done)

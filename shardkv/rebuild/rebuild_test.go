@@ -115,7 +115,7 @@ func put(key, value string) machine.Op {
 // TestATransactionIsWholeAtEachCut runs a transaction on two groups, and rebuilds the cluster at each of its moments.
 // Either both writes or none must be visible.
 func TestATransactionIsWholeAtEachCut(t *testing.T) {
-	for _, verdict := range []machine.Verdict{machine.VerdictCompared, machine.VerdictAborted} {
+	for _, verdict := range []machine.Verdict{machine.VerdictComparesHold, machine.VerdictAborted} {
 		participantLog, homeLog := newGroupLog(0), newGroupLog(1)
 		session := machine.Session{ID: machine.SessionID{Client: 7, Birth: startTimeMs}, Seq: 1, Lowest: 1}
 		home := machine.TxnNumber{Shard: 1, ID: session.ID, Seq: 1}
@@ -123,7 +123,7 @@ func TestATransactionIsWholeAtEachCut(t *testing.T) {
 		participantLog.add(&machine.Prepare{Shard: 0, Session: session, Home: home, Parts: []machine.TxnPart{{Shard: 0, Ops: []machine.Op{put("a", "1")}}}})
 		preparedAt := participantLog.now
 		homeLog.now = participantLog.now
-		if verdict == machine.VerdictCompared {
+		if verdict == machine.VerdictComparesHold {
 			homeLog.add(&machine.Decide{Shard: 1, Session: session, Moment: participantLog.now, Verdict: verdict, Participants: []machine.TxnNumber{participant}, Parts: []machine.TxnPart{{Shard: 1, Ops: []machine.Op{put("b", "1")}}}})
 		}
 		decidedAt := homeLog.now
@@ -134,7 +134,7 @@ func TestATransactionIsWholeAtEachCut(t *testing.T) {
 		for cut := int64(startTimeMs + 1); cut < participantLog.now+3; cut++ {
 			values, err := keysAt(t, cut, participantLog, homeLog)
 			want := "map[]"
-			if verdict == machine.VerdictCompared && cut >= decidedAt {
+			if verdict == machine.VerdictComparesHold && cut >= decidedAt {
 				want = "map[a:1 b:1]"
 			}
 			if got := fmt.Sprint(values); err != nil || got != want {

@@ -21,7 +21,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "batch-ignores-versions",
 			breaks:  "a batch has no effect if a key has changed since its programs have read it",
-			changes: in("shardkv/internal/machine/program_batch.go", "	case verdict != VerdictCompared:\n", "	case false:\n"),
+			changes: in("shardkv/internal/machine/program_batch.go", "	case verdict != VerdictComparesHold:\n", "	case false:\n"),
 			killers: by(machine, "TestABatchTakesEffectAsAWhole"),
 		},
 		{
@@ -33,7 +33,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "decision-repeats-a-program",
 			breaks:  "a transaction that commits programs has no effect if one of them already has a response",
-			changes: in("shardkv/internal/machine/txn.go", "		verdict = VerdictNotCompared\n	}\n	err = errors.Join", "		_ = verdict\n	}\n	err = errors.Join"),
+			changes: in("shardkv/internal/machine/txn.go", "		verdict = VerdictCompareFailed\n	}\n	err = errors.Join", "		_ = verdict\n	}\n	err = errors.Join"),
 			killers: by(machine, "TestADecisionAnswersPrograms"),
 		},
 		{

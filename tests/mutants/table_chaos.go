@@ -34,7 +34,7 @@ func chaosMutants() []*mutant {
 		{
 			name:    "other-groups-conditions-ignored",
 			breaks:  "a transaction commits only if its conditions hold in all groups",
-			changes: in("shardkv/internal/machine/txn.go", "a.Verdict = verdict\n", "a.Verdict = VerdictCompared\n"),
+			changes: in("shardkv/internal/machine/txn.go", "a.Verdict = verdict\n", "a.Verdict = VerdictComparesHold\n"),
 			killers: chaos("TestChaos"),
 		},
 		{

@@ -47,7 +47,7 @@ func importMutants() []*mutant {
 			name:   "finish-does-not-wait",
 			breaks: "the cluster opens to clients only when it has the last write of the source",
 			changes: in(files+"finish.go",
-				"	if err == nil {\n		err = im.awaitCaughtUp(ctx, masters, 0, pauseMax)\n	}\n", ""),
+				"	if err == nil {\n		err = im.awaitCaughtUp(ctx, masters, 0 /* lagAllowed */, pauseMax)\n	}\n", ""),
 			killers: by(virtual, "TestAFailedFinishLetsTheSourceWrite"),
 		},
 		{

@@ -19,9 +19,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestOneNodeForMachines runs a node as a service manager would, with its password in a file. Every log line must be
+// TestANodeUnderAServiceManager runs a node as a service manager would, with its password in a file. Every log line must be
 // JSON, even that of a refused start, and SIGHUP must stop the node cleanly.
-func TestOneNodeForMachines(t *testing.T) {
+func TestANodeUnderAServiceManager(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	passwordFile := filepath.Join(dir, "password")

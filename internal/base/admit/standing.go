@@ -42,8 +42,8 @@ func (o *Owner) isWithinShare(bytes, freeBytes int) bool {
 }
 
 // ReserveForRequest is like Reserve, for a request that grows over time, such as a queued
-// transaction. One connection at a time may exceed its share, up to the length of the
-// largest reply that could run alone.
+// transaction. One connection at a time may exceed its share. Its total is then limited to
+// the size of the largest reply that an otherwise idle node could hold.
 func (o *Owner) ReserveForRequest(bytes int) error {
 	if o == nil || o.reserveExcess(bytes) {
 		return nil

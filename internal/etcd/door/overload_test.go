@@ -190,7 +190,7 @@ func (c *fakeCluster) cacheSettings(ctx context.Context) {
 	}
 }
 
-// saturatingCalls is the number of puts that saturate sends to the first etcd. They share one turn. Each other etcd gets
+// saturatingCalls is how many puts the function saturate sends to the first etcd. They share one turn. Each other etcd gets
 // one put.
 const saturatingCalls = 30
 

@@ -226,7 +226,8 @@ func (c *copier) sendOne(ctx context.Context, name []byte) error {
 	return c.inShard(shard, func(view *rebuild.View) error { return c.send(ctx, view, name) })
 }
 
-// send replaces or deletes a key at the server to match the view. It retains the slice name.
+// send replaces or deletes a key at the server to match the view. It keeps a reference to the argument name, so the
+// caller must not reuse those bytes.
 func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) error {
 	db, key := keyname.Split(name)
 	r, exists, err := view.Get(name)

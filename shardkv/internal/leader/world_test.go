@@ -233,7 +233,7 @@ func (w *world) publish(b *Batch) {
 func (w *world) reply(m Message) {
 	in := ReplyReceived{Message: m}
 	if w.random.IntN(4) > 0 {
-		in.Reply = &Reply{Verdict: machine.VerdictCompared, Results: "results"}
+		in.Reply = &Reply{Verdict: machine.VerdictComparesHold, Results: "results"}
 	}
 	w.step(in)
 }
@@ -275,7 +275,7 @@ func (w *world) frame(keys ...string) *client {
 // decide sends a Decide: a write that may be split, or the home's step of a transaction with another group.
 func (w *world) decide(kind Kind, ifHeld Policy, keys ...string) *client {
 	c := w.newClient(kind, ifHeld, keys...)
-	command := &machine.Decide{Session: c.session, Verdict: machine.VerdictCompared, Parts: []machine.TxnPart{c.part()}}
+	command := &machine.Decide{Session: c.session, Verdict: machine.VerdictComparesHold, Parts: []machine.TxnPart{c.part()}}
 	if kind == Txn {
 		c.Txn = &TxnOptions{WantsResults: w.random.IntN(2) == 0}
 		command.Participants = []machine.TxnNumber{txnNumberOf(otherShard, c.session)}
@@ -294,7 +294,7 @@ func (w *world) prepare(ifHeld Policy, keys ...string) *client {
 func (w *world) resolve(preparingClient *client) *client {
 	c := w.newClient(Txn, Wait)
 	c.Txn = new(TxnOptions)
-	return w.send(c, &machine.Resolve{Number: txnNumberOf(0, preparingClient.session), Verdict: machine.VerdictCompared})
+	return w.send(c, &machine.Resolve{Number: txnNumberOf(0, preparingClient.session), Verdict: machine.VerdictComparesHold})
 }
 
 // program sends a request that runs Redis commands on the given keys.

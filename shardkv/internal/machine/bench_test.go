@@ -181,8 +181,8 @@ func benchmarkTransaction(b *testing.B, asTransaction bool) {
 			participant, home := TxnNumber{Shard: 0, ID: s.ID, Seq: seq}, TxnNumber{Shard: 1, ID: s.ID, Seq: seq}
 			homes = append(homes, home)
 			add(0, &Prepare{Shard: 0, Session: s, Home: home, Parts: []TxnPart{{Shard: 0, Ops: ops}}})
-			add(1, &Decide{Shard: 1, Session: s, Verdict: VerdictCompared, Participants: []TxnNumber{participant}, Parts: []TxnPart{{Shard: 1, Ops: ops}}})
-			add(2, &Resolve{Number: participant, Verdict: VerdictCompared})
+			add(1, &Decide{Shard: 1, Session: s, Verdict: VerdictComparesHold, Participants: []TxnNumber{participant}, Parts: []TxnPart{{Shard: 1, Ops: ops}}})
+			add(2, &Resolve{Number: participant, Verdict: VerdictComparesHold})
 		}
 		if asTransaction {
 			add(3, &Forget{Homes: homes})

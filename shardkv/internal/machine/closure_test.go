@@ -100,16 +100,16 @@ func TestOnlyTheImportWrites(t *testing.T) {
 		&Write{Session: session(2), Ops: parts[0].Ops},
 		&Frame{Session: session(2)},
 		&ProgramBatch{Programs: programs(importSession(1), session(2)), Parts: parts},
-		&Decide{Session: session(2), Verdict: VerdictCompared, Parts: parts},
-		&Decide{Session: session(2), Verdict: VerdictCompared, Parts: parts, Programs: programs(session(3))},
+		&Decide{Session: session(2), Verdict: VerdictComparesHold, Parts: parts},
+		&Decide{Session: session(2), Verdict: VerdictComparesHold, Parts: parts, Programs: programs(session(3))},
 	} {
 		r.wantAnswer(t, c, CodeInvalid, "READONLY ")
 	}
 	for _, c := range []Command{
 		&Write{Session: importSession(1), Ops: parts[0].Ops},
 		&ProgramBatch{Programs: programs(importSession(2)), Parts: parts},
-		&Decide{Session: importSession(3), Verdict: VerdictCompared, Parts: parts},
-		&Decide{Session: session(2), Verdict: VerdictCompared, Parts: parts, Programs: programs(importSession(4))},
+		&Decide{Session: importSession(3), Verdict: VerdictComparesHold, Parts: parts},
+		&Decide{Session: session(2), Verdict: VerdictComparesHold, Parts: parts, Programs: programs(importSession(4))},
 		newPrepare(1, stepNumber(9, 1), part(1, put("p", "v"))),
 	} {
 		r.wantAnswer(t, c, CodeOK, "")
@@ -174,7 +174,7 @@ func TestAFrozenGroupKeepsItsKeys(t *testing.T) {
 	for mode := range OpenThawed {
 		r.wantAnswer(t, &Open{Name: "freeze", Mode: mode}, CodeInvalid, "frozen")
 	}
-	r.wantAnswer(t, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared}, CodeOK, "")
+	r.wantAnswer(t, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictComparesHold}, CodeOK, "")
 	r.wantAnswer(t, &Open{Name: "freeze", Mode: OpenThawed}, CodeOK, "")
 	r.wantAnswer(t, plain(0, put("more", "v")), CodeOK, "")
 	if r.storedValue(t, "k") != "v" || r.storedValue(t, "decided") != "v" {

@@ -45,7 +45,7 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 		"written by a transaction": func(t *testing.T) *rig {
 			r := newRigAtHighestLevel(t, 1)
 			r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, write.Ops...)))
-			r.applyOne(t, epoch, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared})
+			r.applyOne(t, epoch, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictComparesHold})
 			return r
 		},
 		"from a snapshot": func(t *testing.T) *rig {
@@ -111,7 +111,7 @@ func TestALockDoesNotEndSweeps(t *testing.T) {
 	r.applyOne(t, epoch, plain(0, putHashWithExpiringField("h", epoch+1000)))
 	wantCode(t, r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, get("h")))), CodeOK)
 	r.applyOne(t, epoch+5000, TimeOnly{})
-	r.applyOne(t, epoch+5000, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared})
+	r.applyOne(t, epoch+5000, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictComparesHold})
 	r.sweeps = nil
 	r.wantSweeps(t, epoch+8000, "h")
 }
@@ -130,7 +130,7 @@ func TestReplicasAgreeOnSweeps(t *testing.T) {
 		switch {
 		case rng.IntN(3) > 0:
 		case isLocked:
-			c = &Resolve{Number: stepNumber(0, seq), Verdict: VerdictCompared}
+			c = &Resolve{Number: stepNumber(0, seq), Verdict: VerdictComparesHold}
 			isLocked = false
 		default:
 			seq++

@@ -51,7 +51,7 @@ func FuzzDecodeCommand(f *testing.F) {
 	f.Add(EncodeCommand(&RaiseLevel{Level: protocol.Highest}))
 	f.Add(EncodeCommand(&EndSessions{Cutoff: epoch}))
 	f.Add(EncodeCommand(&Settled{Floor: 3}))
-	f.Add(EncodeCommand(&MoveEntry{Kind: MoveActivate, Moment: epoch, Decisions: []*Decision{{Home: stepNumber(0, 1), Verdict: VerdictCompared, Participants: []TxnNumber{stepNumber(1, 1)}}}}))
+	f.Add(EncodeCommand(&MoveEntry{Kind: MoveActivate, Moment: epoch, Decisions: []*Decision{{Home: stepNumber(0, 1), Verdict: VerdictComparesHold, Participants: []TxnNumber{stepNumber(1, 1)}}}}))
 	for _, c := range fuzzedSteps() {
 		f.Add(EncodeCommand(c))
 	}
@@ -80,7 +80,7 @@ func fuzzedSteps() []Command {
 		newPrepare(1, stepNumber(1, 2), TxnPart{Shard: 0, Compares: []Compare{{Target: compareAbsent, Key: []byte("k")}}, Ops: []Op{put("k", "v")}, Otherwise: []Op{get("k")}}, part(1, incr("n", 1))),
 		newDecide(2, part(0, putWithTTL("l", 5)), part(1, appendTo("m", "x"))),
 		&AskVerdict{Home: stepNumber(1, 2), Moment: epoch + 5},
-		&Resolve{Number: stepNumber(1, 1), Verdict: VerdictCompared},
+		&Resolve{Number: stepNumber(1, 1), Verdict: VerdictComparesHold},
 		&Forget{Homes: []TxnNumber{stepNumber(1, 2)}},
 	}
 }
@@ -170,7 +170,7 @@ func FuzzRestored(f *testing.F) {
 		defer b.Close()
 		e := newEntry(epoch+50, numbered(0, alice, 1, 1, incr("n", 1)), numbered(0, alice, 3, 2, put("k", "w"), get("x"), scanAll()),
 			&Outcome{Shard: 1, ID: alice, Seq: 2}, plain(1, del("k"), Op{Kind: OpClear}), TimeOnly{},
-			&AskVerdict{Home: stepNumber(1, 2)}, &Resolve{Number: stepNumber(1, 1), Verdict: VerdictCompared}, &Forget{Homes: []TxnNumber{stepNumber(1, 2)}})
+			&AskVerdict{Home: stepNumber(1, 2)}, &Resolve{Number: stepNumber(1, 1), Verdict: VerdictComparesHold}, &Forget{Homes: []TxnNumber{stepNumber(1, 2)}})
 		if err := r.machine.Apply(b, Entry{Index: 6, Term: 1, Stamp: e.stamp, Commands: e.commands, Waited: true}, make([]any, len(e.commands))); err != nil {
 			return
 		}

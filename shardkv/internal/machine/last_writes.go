@@ -77,10 +77,10 @@ func (w *lastWrites) isUnchangedSince(key []byte, index raft.Index) bool {
 func (p *partsRun) compareSince(basis Basis) (Verdict, error) {
 	for i, sh := range p.shards {
 		if holds, err := p.m.comparesHold(p.b, sh, p.parts[i].Compares, basis); !holds || err != nil {
-			return VerdictNotCompared, err
+			return VerdictCompareFailed, err
 		}
 	}
-	return VerdictCompared, nil
+	return VerdictComparesHold, nil
 }
 
 // comparesHold reports whether the compares in a shard hold. Its reads are not charged against any limit, because they

@@ -27,7 +27,7 @@ func (g *logGenerator) step(t *rapid.T) Command {
 }
 
 func (g *logGenerator) newStep(t *rapid.T) Command {
-	verdict := rapid.SampledFrom([]Verdict{VerdictCompared, VerdictCompared, VerdictNotCompared, VerdictAborted, VerdictNone}).Draw(t, "verdict")
+	verdict := rapid.SampledFrom([]Verdict{VerdictComparesHold, VerdictComparesHold, VerdictCompareFailed, VerdictAborted, VerdictNone}).Draw(t, "verdict")
 	moment := g.time + rapid.Int64Range(-50, 5).Draw(t, "moment")
 	choice := rapid.IntRange(0, 9).Draw(t, "kind of step")
 	if choice < 5 || len(g.numbers) == 0 {

@@ -123,15 +123,15 @@ func TestAProgramIsAnsweredOnce(t *testing.T) {
 func TestADecisionAnswersPrograms(t *testing.T) {
 	r := newRigAtHighestLevel(t, 2)
 	decide := func(seq uint64, p ProgramAnswer) *Decide {
-		return &Decide{Shard: 1, Session: session(seq), Verdict: VerdictCompared, Participants: []TxnNumber{stepNumber(9, seq)},
+		return &Decide{Shard: 1, Session: session(seq), Verdict: VerdictComparesHold, Participants: []TxnNumber{stepNumber(9, seq)},
 			Parts: []TxnPart{part(1, incr("n", 1))}, Programs: []ProgramAnswer{p}}
 	}
-	if a := r.applyOne(t, epoch, decide(1, programAnswer(0, 7, "done"))); a.Verdict != VerdictCompared {
-		t.Fatalf("the first Decide got %s, want VerdictCompared", show(a))
+	if a := r.applyOne(t, epoch, decide(1, programAnswer(0, 7, "done"))); a.Verdict != VerdictComparesHold {
+		t.Fatalf("the first Decide got %s, want VerdictComparesHold", show(a))
 	}
 	r.restart(t)
-	if a := r.applyOne(t, epoch, decide(2, programAnswer(0, 7, "again"))); a.Verdict != VerdictNotCompared {
-		t.Errorf("a Decide with an answered program got %s, want VerdictNotCompared", show(a))
+	if a := r.applyOne(t, epoch, decide(2, programAnswer(0, 7, "again"))); a.Verdict != VerdictCompareFailed {
+		t.Errorf("a Decide with an answered program got %s, want VerdictCompareFailed", show(a))
 	}
 	if a := r.applyOne(t, epoch, &ProgramBatch{Programs: []ProgramAnswer{programAnswer(0, 7, "")}}); string(a.Results[0].Value) != "done" {
 		t.Errorf("a retry of the program got %s, want the reply done", show(a))

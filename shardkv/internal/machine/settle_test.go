@@ -112,7 +112,7 @@ func TestARecoveredGroupWaitsForTheTable(t *testing.T) {
 	r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, put("a", "1"))))
 	r.floor = 5
 	r.applyOne(t, epoch, &Settled{Floor: 4}) // This Settled belongs to an earlier recovery.
-	steps := []Command{newPrepare(2, stepNumber(9, 2), part(0, put("b", "1"))), newDecide(3, part(0, put("c", "1"))), &AskVerdict{Home: stepNumber(0, 4)}, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared}}
+	steps := []Command{newPrepare(2, stepNumber(9, 2), part(0, put("b", "1"))), newDecide(3, part(0, put("c", "1"))), &AskVerdict{Home: stepNumber(0, 4)}, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictComparesHold}}
 	for _, c := range steps {
 		wantCode(t, r.applyOne(t, epoch, c), CodeUnavailable)
 	}
@@ -150,7 +150,7 @@ func TestALostShardLeavesItsTransactions(t *testing.T) {
 		if r.machine.shards[lostShard].Locked() || !r.machine.shards[remainingShard].Locked() || len(r.machine.txns.intents) != 1 {
 			t.Fatalf("after shard %d was dropped the intents are %+v, want one that locks only the other shard", lostShard, r.machine.txns.intents)
 		}
-		if a := r.applyOne(t, epoch, &Resolve{Number: stepNumber(1, 1), Verdict: VerdictCompared}); a.Verdict != VerdictCompared || len(a.Results) != 1 {
+		if a := r.applyOne(t, epoch, &Resolve{Number: stepNumber(1, 1), Verdict: VerdictComparesHold}); a.Verdict != VerdictComparesHold || len(a.Results) != 1 {
 			t.Fatalf("Resolve got %s, want the result of the remaining part", show(a))
 		}
 		r.wantValue(t, remainingShard, []string{"a", "b"}[remainingShard], "1")

@@ -148,9 +148,9 @@ func (s *spec) beginStep(number TxnNumber, parts []TxnPart) (*specSession, *Answ
 
 func specVerdict(compared bool) Verdict {
 	if compared {
-		return VerdictCompared
+		return VerdictComparesHold
 	}
-	return VerdictNotCompared
+	return VerdictCompareFailed
 }
 
 func (s *spec) prepare(c *Prepare) *Answer {
@@ -202,7 +202,7 @@ func (s *spec) decide(c *Decide) *Answer {
 	if a != nil {
 		return a
 	}
-	compared := c.Verdict == VerdictCompared
+	compared := c.Verdict == VerdictComparesHold
 	for _, p := range c.Parts {
 		compared = s.compare(s.shards[p.Shard], p.Compares) && compared
 	}
@@ -228,7 +228,7 @@ func (s *spec) runParts(parts []TxnPart, compared bool) *Answer {
 }
 
 func (s *spec) resolve(c *Resolve) *Answer {
-	if c.Verdict == VerdictNone || c.Verdict > VerdictNotCompared {
+	if c.Verdict == VerdictNone || c.Verdict > VerdictCompareFailed {
 		return Refuse(CodeInvalid, "")
 	}
 	intent := s.intents[c.Number]
@@ -239,7 +239,7 @@ func (s *spec) resolve(c *Resolve) *Answer {
 	if c.Verdict != VerdictAborted {
 		now := s.time
 		s.time = intent.time
-		a = s.runParts(intent.prepare.Parts, c.Verdict == VerdictCompared)
+		a = s.runParts(intent.prepare.Parts, c.Verdict == VerdictComparesHold)
 		s.time = now
 	}
 	delete(s.intents, c.Number)

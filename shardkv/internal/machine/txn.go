@@ -206,7 +206,7 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 	}
 	verdict, overLimit, err := p.compare()
 	resultBytes := 0
-	for _, branch := range [...]Verdict{VerdictCompared, VerdictNotCompared} {
+	for _, branch := range [...]Verdict{VerdictComparesHold, VerdictCompareFailed} {
 		if overLimit == "" && err == nil {
 			var n int
 			// Locked keys do not change, so the estimate is still valid at Resolve.
@@ -255,9 +255,9 @@ func withVerdict(a *Answer) *Answer {
 
 func verdictOf(compared bool) Verdict {
 	if compared {
-		return VerdictCompared
+		return VerdictComparesHold
 	}
-	return VerdictNotCompared
+	return VerdictCompareFailed
 }
 
 func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
@@ -274,8 +274,8 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 		return a, err
 	}
 	verdict, overLimit, err := p.compare()
-	if c.Verdict != VerdictCompared {
-		verdict = VerdictNotCompared
+	if c.Verdict != VerdictComparesHold {
+		verdict = VerdictCompareFailed
 	}
 	// Pin the session, so that opening the sessions of the programs cannot evict it.
 	s.pins++
@@ -290,7 +290,7 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 		// Record nothing, because a retry may find room for the sessions.
 		return refusal, nil
 	default:
-		verdict = VerdictNotCompared
+		verdict = VerdictCompareFailed
 	}
 	err = errors.Join(err, openErr)
 	if overLimit == "" && err == nil {
@@ -324,7 +324,7 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 // resolve commits or aborts an intent. The answer is recorded under the number of the Prepare. If an abort overtakes
 // its Prepare, the Prepare is refused when it arrives.
 func (m *Machine) resolve(b *statestore.Batch, c *Resolve) (*Answer, error) {
-	if c.Verdict < VerdictAborted || c.Verdict > VerdictNotCompared {
+	if c.Verdict < VerdictAborted || c.Verdict > VerdictCompareFailed {
 		return Refuse(CodeInvalid, "a transaction cannot be resolved before it is decided"), nil
 	}
 	intent := m.txns.intents[c.Number]

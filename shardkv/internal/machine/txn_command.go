@@ -43,10 +43,10 @@ const (
 	VerdictNone Verdict = 0
 	// VerdictAborted means that the transaction never takes effect.
 	VerdictAborted Verdict = 1
-	// VerdictCompared means that all compares hold, so Ops run.
-	VerdictCompared Verdict = 2
-	// VerdictNotCompared means that a compare has failed, so Otherwise runs.
-	VerdictNotCompared Verdict = 3
+	// VerdictComparesHold means that all compares hold, so Ops run.
+	VerdictComparesHold Verdict = 2
+	// VerdictCompareFailed means that a compare has failed, so Otherwise runs.
+	VerdictCompareFailed Verdict = 3
 )
 
 // Prepare locks the keys of a participant's parts and keeps their operations.

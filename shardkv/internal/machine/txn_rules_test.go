@@ -21,7 +21,7 @@ func wantVerdict(t *testing.T, a *Answer, v Verdict) {
 
 // newDecide returns a Decide with one participant. The step's sequence number is recorded in the last part's shard.
 func newDecide(seq uint64, parts ...TxnPart) *Decide {
-	return &Decide{Shard: parts[len(parts)-1].Shard, Session: session(seq), Verdict: VerdictCompared, Participants: []TxnNumber{stepNumber(8, 1)}, Parts: parts}
+	return &Decide{Shard: parts[len(parts)-1].Shard, Session: session(seq), Verdict: VerdictComparesHold, Participants: []TxnNumber{stepNumber(8, 1)}, Parts: parts}
 }
 
 func (r *rig) wantValue(t *testing.T, shard shardmap.ShardID, key, value string) {
@@ -37,10 +37,10 @@ func TestTheHomeRemembersWhatItDecided(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	home := stepNumber(0, 1)
 	r.applyOne(t, epoch, newDecide(1, part(0, put("a", "1"))))
-	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
+	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictComparesHold)
 	r.applyOne(t, epoch, &Forget{Homes: []TxnNumber{home}})
 	r.restart(t)
-	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
+	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictComparesHold)
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2 /* seq */, 2 /* lowest */, get("a"))), CodeOK) // This write acknowledges the answer.
 	// Only a delayed request can see this verdict, because all participants have already resolved.
 	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictAborted)
@@ -51,12 +51,12 @@ func TestTheHomeRemembersWhatItDecided(t *testing.T) {
 func TestADecisionOutlivesItsAnswer(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	d := newDecide(1, part(0, put("a", "1")))
-	d.Verdict = VerdictNotCompared
+	d.Verdict = VerdictCompareFailed
 	r.applyOne(t, epoch, d)
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, get("a"))), CodeOK)
 	r.applyOne(t, epoch+2*hour, &EndSessions{Cutoff: epoch + 2*hour})
 	r.restart(t)
-	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: stepNumber(0, 1)}), VerdictNotCompared)
+	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: stepNumber(0, 1)}), VerdictCompareFailed)
 }
 
 // TestAnAbortedNumberStaysClosed asks for the verdict before the Decide arrives. The Decide must then never take
@@ -89,8 +89,8 @@ func TestALateResolveDoesNothing(t *testing.T) {
 	r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, incr("n", 1))))
 	// The client acknowledges the number once the home has responded.
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, put("b", "1"))), CodeOK)
-	resolve := &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared}
-	wantVerdict(t, r.applyOne(t, epoch, resolve), VerdictCompared)
+	resolve := &Resolve{Number: stepNumber(0, 1), Verdict: VerdictComparesHold}
+	wantVerdict(t, r.applyOne(t, epoch, resolve), VerdictComparesHold)
 	wantVerdict(t, r.applyOne(t, epoch, resolve), VerdictNone)
 	if a := r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, incr("n", 1)))); a.Refused != CodeInvalid {
 		t.Fatalf("the repeated Prepare got %s, want INVALID", show(a))
@@ -106,7 +106,7 @@ func TestAShardIsDrainedBeforeItLeaves(t *testing.T) {
 	wantCode(t, x.applyStep(x.source, t, MoveHandOff, nil), CodeBusy)
 	x.source.restart(t)
 	wantCode(t, x.applyStep(x.source, t, MoveHandOff, nil), CodeBusy)
-	wantVerdict(t, x.source.applyOne(t, epoch, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared}), VerdictCompared)
+	wantVerdict(t, x.source.applyOne(t, epoch, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictComparesHold}), VerdictComparesHold)
 	x.handOver(t, 1<<20)
 	x.target.wantValue(t, 0, "a", "1")
 	x.finish(t)
@@ -130,7 +130,7 @@ func TestDecisionsMoveWithTheirShard(t *testing.T) {
 		t.Errorf("the target sends the decisions %+v, want the one that has moved", decisions)
 	}
 	x.target.restart(t)
-	wantVerdict(t, x.target.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
+	wantVerdict(t, x.target.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictComparesHold)
 	x.finish(t)
 	if sourceTxns := x.source.machine.txns; len(sourceTxns.decisions) != 0 || sourceTxns.decisionBytes != 0 {
 		t.Errorf("the source keeps %+v", sourceTxns.decisions)
@@ -143,7 +143,7 @@ func TestDecisionsMoveWithTheirShard(t *testing.T) {
 	if decisions := x.source.machine.allTxns().Decided; len(decisions) != 1 {
 		t.Errorf("after MoveTakeBack the source sends the decisions %+v, want one", decisions)
 	}
-	wantVerdict(t, x.source.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
+	wantVerdict(t, x.source.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictComparesHold)
 }
 
 // TestLockedKeysDoNotExpire lets keys reach their expiry while they are locked. The operations must run as of the time
@@ -157,7 +157,7 @@ func TestLockedKeysDoNotExpire(t *testing.T) {
 		if withRestart {
 			r.restart(t)
 		}
-		a := r.applyOne(t, epoch+60_000, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared})
+		a := r.applyOne(t, epoch+60_000, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictComparesHold})
 		if len(a.Results) != 4 || a.Results[0].Number != 2 || a.Results[1].Status != StatusAbsent || a.Results[2].Expires != epoch+310 || string(a.Results[3].Value) != "v" {
 			t.Fatalf("Resolve got %s, want the results as of the time of Prepare", show(a))
 		}
@@ -180,8 +180,8 @@ func TestAParticipantForgetsAnswers(t *testing.T) {
 	for seq := uint64(1); seq < sessionAnswersMax+10; seq++ {
 		p := newPrepare(seq, stepNumber(9, seq), part(0, put("a", "1")))
 		p.Session.Lowest = seq
-		for _, a := range r.apply(t, newEntry(epoch, p, &Resolve{Number: stepNumber(0, seq), Verdict: VerdictCompared})) {
-			wantVerdict(t, a, VerdictCompared)
+		for _, a := range r.apply(t, newEntry(epoch, p, &Resolve{Number: stepNumber(0, seq), Verdict: VerdictComparesHold})) {
+			wantVerdict(t, a, VerdictComparesHold)
 		}
 	}
 	if n := r.machine.sessionTotals.answers; n != 1 {
@@ -258,12 +258,12 @@ func TestAGroupIsFullOfTransactions(t *testing.T) {
 	r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, put("a", ""))))
 	r.machine.txns.intentBytes += r.machine.intentBytesMax()
 	wantCode(t, r.applyOne(t, epoch, newPrepare(2, stepNumber(9, 2), part(0, put("b", "")))), CodeBusy)
-	wantVerdict(t, r.applyOne(t, epoch, newDecide(3, part(0, put("b", "")))), VerdictCompared)
+	wantVerdict(t, r.applyOne(t, epoch, newDecide(3, part(0, put("b", "")))), VerdictComparesHold)
 	r.machine.txns.decisionBytes += decisionBytesMax
 	wantCode(t, r.applyOne(t, epoch, newDecide(4, part(0, put("b", "")))), CodeBusy)
 	withoutParticipants := newDecide(4, part(0, put("b", "")))
 	withoutParticipants.Participants = nil
-	wantVerdict(t, r.applyOne(t, epoch, withoutParticipants), VerdictCompared)
+	wantVerdict(t, r.applyOne(t, epoch, withoutParticipants), VerdictComparesHold)
 }
 
 // TestANumberIsClosedWithoutRoom fills a group with sessions that hold locks. The group has no room for another
@@ -277,7 +277,7 @@ func TestANumberIsClosedWithoutRoom(t *testing.T) {
 		t.Fatalf("AskVerdict got %+v, want VerdictAborted", a)
 	}
 	r.machine.Limits.Sessions = 0
-	lateDecide := &Decide{Shard: 5, Session: Session{ID: otherSession, Seq: 7, Lowest: 1}, Verdict: VerdictCompared, Parts: []TxnPart{part(5, put("b", ""))}}
+	lateDecide := &Decide{Shard: 5, Session: Session{ID: otherSession, Seq: 7, Lowest: 1}, Verdict: VerdictComparesHold, Parts: []TxnPart{part(5, put("b", ""))}}
 	if a := r.applyOne(t, epoch, lateDecide); a.Refused != CodeSessionExpired {
 		t.Fatalf("a late Decide got %+v, want SESSION_EXPIRED", a)
 	}

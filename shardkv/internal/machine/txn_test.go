@@ -28,8 +28,8 @@ func TestATransactionLocksUntilItIsResolved(t *testing.T) {
 	r := newRigAtHighestLevel(t, 6)
 	home := TxnNumber{Shard: 9, ID: alice, Seq: 1}
 	r.applyOne(t, epoch, plain(0, put("a", "1")))
-	if a := r.applyOne(t, epoch, newPrepare(1, home, part(0, incr("a", 1)), part(5, put("b", "x")))); a.Verdict != VerdictCompared {
-		t.Fatalf("Prepare got %+v, want VerdictCompared", a)
+	if a := r.applyOne(t, epoch, newPrepare(1, home, part(0, incr("a", 1)), part(5, put("b", "x")))); a.Verdict != VerdictComparesHold {
+		t.Fatalf("Prepare got %+v, want VerdictComparesHold", a)
 	}
 	r.restart(t)
 	for _, w := range []*Write{plain(0, get("a")), plain(0, scanAll()), plain(5, del("b"))} {
@@ -38,10 +38,10 @@ func TestATransactionLocksUntilItIsResolved(t *testing.T) {
 		}
 	}
 	wantCode(t, r.applyOne(t, epoch, plain(0, put("other", ""))), CodeOK)
-	resolve := &Resolve{Number: stepNumber(5, 1), Verdict: VerdictCompared}
+	resolve := &Resolve{Number: stepNumber(5, 1), Verdict: VerdictComparesHold}
 	for range 2 {
 		a := r.applyOne(t, epoch, resolve)
-		if len(a.Results) != 2 || a.Results[0].Number != 2 || a.Verdict != VerdictCompared {
+		if len(a.Results) != 2 || a.Results[0].Number != 2 || a.Verdict != VerdictComparesHold {
 			t.Fatalf("Resolve got %+v, want the results of both parts", a)
 		}
 	}

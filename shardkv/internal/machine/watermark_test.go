@@ -257,7 +257,7 @@ func (w *compactionWorld) deliver(write *compactionWrite, answerArrives bool) {
 		a = r.applyOne(w, epoch, &Prepare{Shard: write.Shard, Session: write.Session, Parts: parts})
 		if answerArrives {
 			number := TxnNumber{Shard: write.Shard, ID: write.Session.ID, Seq: write.Session.Seq}
-			a = r.applyOne(w, epoch, &Resolve{Number: number, Verdict: VerdictCompared})
+			a = r.applyOne(w, epoch, &Resolve{Number: number, Verdict: VerdictComparesHold})
 		}
 	}
 	isPending := slices.Contains(write.client.pending, write)

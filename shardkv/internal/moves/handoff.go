@@ -14,7 +14,8 @@ import (
 // on a busy machine.
 const HandOffWait = 10 * time.Millisecond
 
-// HandOffs times the hand-offs of a node. A hand-off is the entry with which a group stops serving a shard.
+// HandOffs decides when a node's hand-offs are proposed. A hand-off is the entry with which a group stops serving a
+// shard.
 //
 // Each hand-off waits for the next client requests to its shard, and is proposed right behind them. These requests
 // still succeed, because they precede it in the log. Their responses can already name the new group, so the clients

@@ -59,7 +59,7 @@ func decodeSpread(q *flotillav1.Request, r Request, shardCount int) (Request, er
 	case c.totalBytes > limits.RequestBytesMax:
 		return Request{}, fmt.Errorf("the request has %d bytes of keys and values: the limit is %d", c.totalBytes, limits.RequestBytesMax)
 	case c.hasWrites:
-		r.Txn = &TxnStep{Command: &machine.Decide{Shard: r.Shard, Session: c.session(q.Session), Moment: q.Moment, Verdict: machine.VerdictCompared, Parts: r.Spread.parts(ops)}}
+		r.Txn = &TxnStep{Command: &machine.Decide{Shard: r.Shard, Session: c.session(q.Session), Moment: q.Moment, Verdict: machine.VerdictComparesHold, Parts: r.Spread.parts(ops)}}
 	default:
 		r.Read.Ops = ops
 	}
