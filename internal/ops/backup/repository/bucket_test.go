@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"encoding/base64"
 	"encoding/xml"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -140,6 +141,29 @@ func backUp(t *testing.T, r *Repository, name string) {
 	}
 	defer unlock()
 	save(t, r, name, write(t, r, sampleData(1, 1000)))
+}
+
+// On a server without conditional writes, a name that is taken gives ErrExists, whatever the size of its file.
+func TestATakenNameWithoutConditionalWrites(t *testing.T) {
+	s := startS3(t)
+	s.refuse = func(r *http.Request) (int, string) {
+		if r.Header.Get("If-None-Match") != "" {
+			return http.StatusNotImplemented, "NotImplemented"
+		}
+		return 0, ""
+	}
+	r, err := s.open(t, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := r.Save(t.Context(), "taken", "first"); err != nil {
+		t.Fatal(err)
+	}
+	for _, record := range []string{"less", "equal", "a longer one"} {
+		if err := r.Save(t.Context(), "taken", record); !errors.Is(err, ErrExists) {
+			t.Errorf("saving %q under a name that is taken: got %v, want ErrExists", record, err)
+		}
+	}
 }
 
 // TestObjectLock checks that uploads carry Content-MD5 and no newer checksum. Buckets with Object Lock require a

@@ -216,11 +216,15 @@ func (b *bucket) put(ctx context.Context, path string, data []byte, replace bool
 
 // putNew is the fallback for servers without conditional writes. Its check for an existing file is not atomic.
 func (b *bucket) putNew(ctx context.Context, path string, data []byte) error {
-	_, err := b.get(ctx, path, int64(len(data)))
-	if errors.Is(err, ErrMissing) {
+	switch _, err := b.get(ctx, path, int64(len(data))); {
+	case errors.Is(err, ErrMissing):
 		return b.put(ctx, path, data, true /* replace */)
+	case err == nil, errors.Is(err, ErrDamaged):
+		// ErrDamaged only means that the existing file is larger than the data.
+		return ErrExists
+	default:
+		return err
 	}
-	return cmp.Or(err, ErrExists)
 }
 
 func (b *bucket) get(ctx context.Context, path string, limit int64) (data []byte, err error) {
