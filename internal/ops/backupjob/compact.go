@@ -1,6 +1,7 @@
 package backupjob
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,10 @@ import (
 
 // compactEvery is the interval at which an archive's records are joined and outdated ones are deleted.
 const compactEvery = time.Hour
+
+// joinTriesMax is how many compactions try to join a run of records. After that the records stay separate, which only
+// makes reading them slower. Without a limit, a run that can never be joined would prevent all pruning.
+const joinTriesMax = 3
 
 // compactor joins the small records of an archive and deletes outdated ones. It runs in the background, because
 // deleting thousands of files is slow.
@@ -33,8 +38,16 @@ type compactor struct {
 
 	// busy is held during a compaction. It guards pending.
 	busy sync.Mutex
-	// pending holds the records that are still to be joined.
-	pending []*backup.Record
+	// pending holds the runs that are still to be joined.
+	pending []*pendingRun
+}
+
+// pendingRun is a run of consecutive records that one record will replace, because reading thousands would be slow.
+type pendingRun struct {
+	records []*backup.Record
+	// isSaved is true once the joined record is stored. A retry then only deletes the records.
+	isSaved  bool
+	failures int
 }
 
 // addRecord registers a new record, and starts a compaction if one is due. Canceling ctx stops the compaction, and the
@@ -48,7 +61,9 @@ func (c *compactor) addRecord(ctx context.Context, r *backup.Record) {
 	if time.Since(c.lastStartedAt) < compactEvery || !c.busy.TryLock() {
 		return
 	}
-	c.pending = append(c.pending, c.newRecords...)
+	for _, records := range backup.SplitIntoRuns(c.newRecords) {
+		c.pending = append(c.pending, &pendingRun{records: records})
+	}
 	c.newRecords = nil
 	c.lastStartedAt = time.Now()
 	c.running.Go(func() {
@@ -70,9 +85,7 @@ func (c *compactor) compact(ctx context.Context) error {
 	}
 	defer repo.Close()
 	return withLockIfFree(ctx, repo, func() error {
-		small := c.pending
-		c.pending = nil
-		if err := joinRecords(ctx, repo, small); err != nil || c.retention == 0 {
+		if err := c.joinPending(ctx, repo); err != nil || c.retention == 0 {
 			return err
 		}
 		return pruneAndPrint(ctx, c.out, repo, c.retention)
@@ -92,31 +105,46 @@ func withLockIfFree(ctx context.Context, repo *repository.Repository, work func(
 	return work()
 }
 
-// joinRecords replaces each run of consecutive records with one record, because reading thousands would be slow.
-func joinRecords(ctx context.Context, repo *repository.Repository, records []*backup.Record) error {
+// joinPending joins the pending runs, and returns the first error. A run that fails stays pending; see joinTriesMax.
+func (c *compactor) joinPending(ctx context.Context, repo *repository.Repository) error {
 	existing, err := repo.Names(ctx)
 	if err != nil {
 		return err
 	}
-	records = slices.DeleteFunc(records, func(r *backup.Record) bool {
+	var firstErr error
+	var failed []*pendingRun
+	for _, run := range c.pending {
+		if err := run.join(ctx, repo, existing); err != nil {
+			firstErr = cmp.Or(firstErr, err)
+			run.failures++
+			if run.failures < joinTriesMax {
+				failed = append(failed, run)
+			}
+		}
+	}
+	c.pending = failed
+	return firstErr
+}
+
+// join replaces the run with one record. The argument existing has the sorted names of all stored records.
+func (p *pendingRun) join(ctx context.Context, repo *repository.Repository, existing []string) error {
+	p.records = slices.DeleteFunc(p.records, func(r *backup.Record) bool {
 		_, found := slices.BinarySearch(existing, r.Name)
-		return !found // The record was deleted as outdated.
+		return !found // The record was deleted as outdated, or by an earlier attempt.
 	})
-	for _, run := range backup.SplitIntoRuns(records) {
-		joined := backup.Join(run)
+	if !p.isSaved {
+		joined := backup.Join(p.records)
 		if joined == nil {
-			continue
+			return nil
 		}
 		if err := backup.Save(ctx, repo, joined); err != nil {
 			return err
 		}
-		var names []string
-		for _, r := range run {
-			names = append(names, r.Name)
-		}
-		if err := repo.Delete(ctx, names...); err != nil {
-			return err
-		}
+		p.isSaved = true
 	}
-	return nil
+	var names []string
+	for _, r := range p.records {
+		names = append(names, r.Name)
+	}
+	return repo.Delete(ctx, names...)
 }
