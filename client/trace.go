@@ -79,9 +79,12 @@ func (c *Client) traceNode(ctx context.Context, sentAt, answeredAt time.Time, r 
 	}
 }
 
-// nameOf names a request by its operation, such as "PUT" or "ZADD". The name is "TXN" unless the request has exactly one
-// operation and no conditions.
+// nameOf names a request by its operation, such as "PUT" or "ZADD". A request with conditions, or without exactly one
+// operation, is a "TXN" unless it asks for an outcome.
 func nameOf(q *flotillav1.Request) string {
+	if q.GetOutcome() != nil {
+		return "OUTCOME"
+	}
 	if len(q.GetOps()) != 1 || len(q.GetOtherwise())+len(q.GetCompares()) > 0 {
 		return "TXN"
 	}

@@ -4,6 +4,7 @@ import (
 	"os"
 	"slices"
 	"testing"
+	"time"
 
 	"go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
@@ -37,6 +38,10 @@ func TestTrace(t *testing.T) {
 		{func() error { _, err := c.Do(t.Context(), "hset", "traced:hash", "a", "1"); return err }, []string{"HSET", "", "apply", "node", "log", "node", "node", "HSET"}},
 		{func() error { _, err := c.Batch(t.Context(), client.PutOp(key1, nil)); return err }, []string{"BATCH", ""}},
 		{func() error { _, err := c.MultiGet(t.Context(), []string{key1}); return err }, []string{"MULTIGET", ""}},
+		{func() error {
+			_, err := c.Outcome(t.Context(), client.WriteID{Client: 1, BirthMS: time.Now().UnixMilli(), Seq: 1})
+			return err
+		}, []string{"OUTCOME", "", "apply", "node", "log", "node", "node", "OUTCOME"}},
 		{func() error {
 			_, err := c.Txn().Then(client.PutOp(key1, nil), client.PutOp(key2, nil)).Commit(t.Context())
 			return err
