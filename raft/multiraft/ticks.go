@@ -68,7 +68,7 @@ func (r *replica) tick(n, excusedCount int, now time.Time) {
 		}
 		r.core.Tick()
 	}
-	if ticksPerSecond := int(time.Second / r.worker.h.opts.Timing.Tick); previousTicks/ticksPerSecond != r.ticks/ticksPerSecond {
+	if ticksPerSecond := max(1, int(time.Second/r.worker.h.opts.Timing.Tick)); previousTicks/ticksPerSecond != r.ticks/ticksPerSecond {
 		r.expire(now)
 	}
 	r.watchDisk(now)

@@ -12,6 +12,23 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
+// With ticks of more than a second, a group works, and a proposal without a quorum still times out.
+func TestTicksLongerThanASecond(t *testing.T) {
+	w := newWorld(t, 3, func(o *Options) {
+		o.Timing = Timing{Tick: 2 * time.Second, Heartbeat: 2 * time.Second, Election: 20 * time.Second, ProposalTimeout: 4 * time.Second}
+	})
+	w.group(2, 1 /* preferred */, 1, 2, 3)
+	w.mustPropose(2, "a")
+	leader := w.leader(2)
+	for _, id := range w.nodeIDs {
+		w.nodes[id].noSync = id != leader
+	}
+	start := w.now
+	if r := w.propose(leader, 2, "b"); !errors.Is(r.Err, ErrUnknown) || w.now.Sub(start) > 8*time.Second {
+		t.Errorf("a proposal without a quorum got %v after %v, want ErrUnknown soon after its timeout", r.Err, w.now.Sub(start))
+	}
+}
+
 func TestAMemberIsReplaced(t *testing.T) {
 	w := newWorld(t, 4, nil)
 	w.group(2, 1 /* preferred */, 1, 2, 3)
