@@ -24,7 +24,7 @@ func (r *Replica) MarkDifferent() error { return r.engine.markDifferent(r.id) }
 // CanBeMarked reports whether the store marks damaged and different replicas; see Options.OnDamage.
 func (r *Replica) CanBeMarked() bool { return r.engine.survivesDamage() }
 
-// AcceptDifference removes the mark of MarkDifferent, and keeps the data. It is for the last remaining
+// AcceptDifference durably removes the mark of MarkDifferent, and keeps the data. It is for the last remaining
 // replica of a group, which no other replica can repair.
 func (r *Replica) AcceptDifference() error {
 	if !r.Different() {
@@ -70,13 +70,13 @@ func (e *pebbleEngine) acceptDifference(id raft.ReplicaKey) error {
 	})
 }
 
-// unmarkDifferent removes the mark, after the whole state was replaced or the difference was accepted. It does not sync
-// the directory. The caller holds repairLock.
+// unmarkDifferent durably removes the mark, after the whole state was replaced or the difference was accepted. The
+// caller holds repairLock.
 func (e *pebbleEngine) unmarkDifferent(id raft.ReplicaKey) error {
 	if !e.different().has(id) {
 		return nil
 	}
-	if err := e.fs.Remove(e.differentPath(id)); err != nil && !isNotExist(err) {
+	if err := e.removeDurably(e.differentPath(id)); err != nil {
 		return e.fail(fmt.Errorf("remove the mark of a different replica: %w", err))
 	}
 	e.different().remove(id)

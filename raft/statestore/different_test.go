@@ -28,6 +28,19 @@ func TestAReplicaStaysMarkedAsDifferentUntilItIsReplaced(t *testing.T) {
 	}
 }
 
+// AcceptDifference is durable even if the replica stays marked as damaged.
+func TestAnAcceptedDifferenceSurvivesAPowerCut(t *testing.T) {
+	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
+		w.flipCold(w.nthBlock("data", 1))
+		w.scrub()
+		r := w.store.Replica(key(3, 1))
+		w.must(errors.Join(r.MarkDifferent(), r.AcceptDifference()))
+		w.restartOn(afterPowerCut(w.fs))
+		r = w.store.Replica(key(3, 1))
+		w.expect(r.Damaged() && !r.Different(), "Damaged is %v and Different is %v, want true and false", r.Damaged(), r.Different())
+	})
+}
+
 func TestAReplicaStaysUnconfirmedUntilItIsDestroyed(t *testing.T) {
 	d := newDamageRig(t, protocol.Level5)
 	s := openTest(t, d.options)
