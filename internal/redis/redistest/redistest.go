@@ -121,8 +121,11 @@ func (s *Server) Do(t testing.TB, args ...string) string {
 // read appends one reply in RESP 2 or 3.
 func (s *Server) read(dst []byte) ([]byte, error) {
 	line, err := s.in.ReadString('\n')
-	if err != nil || len(line) < 3 {
+	if err != nil {
 		return dst, fmt.Errorf("%q: %w", line, err)
+	}
+	if len(line) < 3 {
+		return dst, fmt.Errorf("the line %q is too short for a reply", line)
 	}
 	dst = append(dst, line...)
 	n, _ := strconv.Atoi(line[1 : len(line)-2])

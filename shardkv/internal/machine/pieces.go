@@ -141,8 +141,11 @@ func (m *Machine) joinPieces(b *statestore.Batch, lastData []byte) ([]byte, erro
 	encoded := make([]byte, 0, m.pieces.size+uint64(len(lastData)))
 	for _, offset := range m.pieces.offsets {
 		stored, exists, err := b.Get(pieceKey(offset))
-		if err != nil || !exists {
-			return nil, fmt.Errorf("piece at %d of a command: there: %t, %w", offset, exists, err)
+		if err != nil {
+			return nil, fmt.Errorf("read the piece at offset %d of a command: %w", offset, err)
+		}
+		if !exists {
+			return nil, fmt.Errorf("the piece at offset %d of a command is missing", offset)
 		}
 		_, _, _, data, err := splitPiece(stored)
 		if err != nil {

@@ -129,6 +129,18 @@ func TestPiecesAreRefused(t *testing.T) {
 	}
 }
 
+func TestAMissingPieceIsReported(t *testing.T) {
+	r := newRigAtHighestLevel(t, 1)
+	r.applyOne(t, epoch, piecesOf(1, plain(0, put("a", "1")), 2)[0])
+	b := r.replica.NewBatch()
+	defer b.Close()
+	b.Delete(pieceKey(0))
+	const want = "the piece at offset 0 of a command is missing"
+	if _, err := r.machine.joinPieces(b, nil); err == nil || err.Error() != want {
+		t.Errorf("got the error %v, want %q", err, want)
+	}
+}
+
 // recordPieces is a section of TestReleasedBytes. It records commands in pieces, some of which have a piece missing.
 func recordPieces(t *testing.T, rec *recording) {
 	r := newRig(t)
