@@ -386,7 +386,7 @@
 //	'a' shard 4 | incarnation 8 | client 8 | birth 8 | slot 2   an answer, or a leftover
 //	'w' client 8 | birth 8                            the watermark of a compacted session: uv
 //	't' shard 4 | client 8 | birth 8 | seq 8          an intent, by the number of its prepare: home number | verdict 1
-//	                                                  | time of prepare v | lowest uv | parts
+//	                                                  | time of prepare v | lowest uv | most bytes of results uv | parts
 //	'l' shard 4 | incarnation 8 | key                 (empty) an intent has locked that key
 //	'q' shard 4 | client 8 | birth 8 | seq 8          a decision, by the number of its decide: verdict 1 | participants numbers
 //	'p' begins at 8                                   a piece of a command that is not complete: number of the command uv | term uv | time v | data
