@@ -353,6 +353,7 @@ func TestNoShardsYet(t *testing.T) {
 		c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "DBSIZE")
 		c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "SCAN", "0")
 		c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "WATCH", "k")
+		c.expect("-NOTAPPLIED the cluster has no shards yet; flotilla status says why\r\n", "FLUSHALL")
 		c.expect("+PONG\r\n", "PING")
 	})
 }
