@@ -50,11 +50,11 @@ func aclCommand() *command {
 		newCommand("acl|help", "Describe ACL's subcommands", 0, help(
 			"CAT [<category>]", "    List the categories of commands, or the commands of one.",
 			"DELUSER <username> [<username> ...]", "    Delete users, and disconnect their clients.",
-			"DRYRUN <username> <command> [<arg> ...]", "    Tell whether the user may run the command.",
+			"DRYRUN <username> <command> [<arg> ...]", "    Check whether the user may run the command.",
 			"GETUSER <username>", "    Return the rules of a user.",
 			"GENPASS [<bits>]", "    Return a random password, of 256 bits by default.",
 			"LIST", "    Return all users with their rules.",
-			"LOG [<count> | RESET]", "    Return or forget what the nodes of the cluster have refused.",
+			"LOG [<count> | RESET]", "    Return or clear the log of refused commands and logins, for all nodes.",
 			"SETUSER <username> [<rule> ...]", "    Create or change a user in the whole cluster.",
 			"USERS", "    Return the names of all users.",
 			"WHOAMI", "    Return the name of this connection's user.")),

@@ -29,10 +29,10 @@ func clusterCommands() []*command {
 			newCommand("cluster|help", "Describe CLUSTER's subcommands", 0, help(
 				"SLOTS", "    Return the node for each range of slots.",
 				"SHARDS", "    Return the slots of each node.",
-				"NODES", "    Return the same as text.",
+				"NODES", "    Return the nodes and their slots as text.",
 				"INFO", "    Count slots and nodes.",
 				"MYID", "    Return the ID of this node.",
-				"KEYSLOT <key>", "    Tell in which slot a key lies.",
+				"KEYSLOT <key>", "    Return the slot of a key.",
 				"REPLICAS <node-id>", "    Return an empty list: every node takes writes.")),
 		),
 	}

@@ -20,10 +20,10 @@ func commandCommand() *command {
 		newCommand("command|help", "Describe COMMAND's subcommands", 0, help(
 			"(no subcommand)", "    Describe every command.",
 			"COUNT", "    Count the commands.",
-			"LIST", "    Name them.",
-			"INFO [<name> ...]", "    Tell their arity, flags and key positions.",
-			"DOCS [<name> ...]", "    Tell what they do.",
-			"GETKEYS <command> [<argument> ...]", "    Pick out the keys of a call.")),
+			"LIST", "    List the names of the commands.",
+			"INFO [<name> ...]", "    Return the arity, flags and key positions of commands.",
+			"DOCS [<name> ...]", "    Return the summaries of commands.",
+			"GETKEYS <command> [<argument> ...]", "    Return the arguments that are keys.")),
 	)
 }
 

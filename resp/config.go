@@ -78,7 +78,7 @@ func configCommand() *command {
 		newCommand("config|help", "Describe CONFIG's subcommands", 0, help(
 			"GET <pattern>", "    List the settings whose names match.",
 			"SET <directive> <value>", "    Set a parameter of this node until it restarts.",
-			"RESETSTAT", "    Begin the counts of INFO anew.")),
+			"RESETSTAT", "    Set the counters of INFO to zero.")),
 	)
 }
 

@@ -23,8 +23,8 @@ func pubsubCommands() []*command {
 			newCommand("pubsub|shardnumsub", "Numbers of subscribers to shard channels", 0, countSubscribers(pubsub.ShardChannels)),
 			newCommand("pubsub|help", "Describe PUBSUB's subcommands", 0, help(
 				"CHANNELS [<pattern>]", "    List the channels that have subscribers.",
-				"NUMPAT", "    Count the patterns that have some.",
-				"NUMSUB [<channel> ...]", "    Count each channel's subscribers, without those of patterns.",
+				"NUMPAT", "    Count the patterns that have subscribers.",
+				"NUMSUB [<channel> ...]", "    Count each channel's subscribers. Subscriptions to patterns do not count.",
 				"SHARDCHANNELS [<pattern>]", "    Like CHANNELS, for SSUBSCRIBE.",
 				"SHARDNUMSUB [<channel> ...]", "    Like NUMSUB, for SSUBSCRIBE.")),
 		),

@@ -55,9 +55,9 @@ func scriptCommand() *command {
 		newCommand("script|kill", "Refused: scripts end by themselves", 0, always(reply.Error("NOTBUSY No scripts in execution right now."))),
 		newCommand("script|debug", "Refused: there is no debugger", 0, runScriptDebug),
 		newCommand("script|help", "Describe SCRIPT's subcommands", 0, help(
-			"EXISTS <sha1> [<sha1> ...]", "    Tell for each script whether a node has it.",
-			"FLUSH [ASYNC|SYNC]", "    Forget the scripts.",
-			"KILL", "    Has no effect: a script ends by itself at its limits.",
+			"EXISTS <sha1> [<sha1> ...]", "    Report for each script whether a node has it.",
+			"FLUSH [ASYNC|SYNC]", "    Empty the script cache.",
+			"KILL", "    Has no effect: a script is stopped when it reaches its limits.",
 			"LOAD <script>", "    Compile a script and keep it for EVALSHA.")),
 	)
 }

@@ -21,11 +21,11 @@ func sentinelCommand() *command {
 		newCommand("sentinel|myid", "ID of this node", 0, runMyID),
 		newCommand("sentinel|help", "Describe SENTINEL's subcommands", 0, help(
 			"GET-MASTER-ADDR-BY-NAME <name>", "    Return the host and port of the node for this client.",
-			"MASTER <name>", "    Describe that node.",
-			"MASTERS", "    Return a list with that node.",
+			"MASTER <name>", "    Describe the node for this client.",
+			"MASTERS", "    Return a list that contains only the node for this client.",
 			"REPLICAS <name>", "    Return an empty list: every node takes writes.",
 			"SENTINELS <name>", "    Describe the other nodes.",
-			"CKQUORUM <name>", "    Count the nodes that serve.",
+			"CKQUORUM <name>", "    Count the nodes that serve clients.",
 			"MYID", "    Return the ID of this node.")),
 	)
 }

@@ -45,11 +45,11 @@ func serverCommands() []*command {
 			newCommand("latency|reset", "Forget events", 0, always(reply.Int(0))),
 			newCommand("latency|doctor", "Advice", 0, always(reply.Verbatim("No latency events are recorded. See SLOWLOG GET and INFO commandstats.\n"))),
 			newCommand("latency|help", "Describe LATENCY's subcommands", 0, help(
-				"DOCTOR", "    Say where to look instead.",
-				"HISTORY <event>", "    Empty: no events are recorded.",
-				"LATEST", "    Likewise.",
+				"DOCTOR", "    Explain where to find latency figures instead.",
+				"HISTORY <event>", "    Return an empty list: no events are recorded.",
+				"LATEST", "    Return an empty list: no events are recorded.",
 				"RESET [<event> ...]", "    Accepted and without effect.",
-				"HISTOGRAM [<command> ...]", "    Empty: see INFO commandstats.")),
+				"HISTOGRAM [<command> ...]", "    Return an empty reply: see INFO commandstats.")),
 		),
 		newCommand("memory", "Describe the use of memory", 0, nil,
 			newCommand("memory|usage", "Size of a key and its value", 0, runMemoryUsage),
@@ -57,9 +57,9 @@ func serverCommands() []*command {
 			newCommand("memory|doctor", "Advice", 0, always(reply.Verbatim("Memory is fine. The dataset is on disk.\n"))),
 			newCommand("memory|purge", "Accepted and without effect", 0, always(reply.OK())),
 			newCommand("memory|help", "Describe MEMORY's subcommands", 0, help(
-				"DOCTOR", "    Say that the data is on disk.",
+				"DOCTOR", "    Report that the data is on disk.",
 				"PURGE", "    Accepted and without effect.",
-				"STATS", "    Tell how much memory this node uses.",
+				"STATS", "    Report how much memory this node uses.",
 				"USAGE <key> [SAMPLES <count>]", "    Return the bytes that <key> and its value take.")),
 		),
 	}

@@ -42,8 +42,8 @@ func slowLogCommand() *command {
 		newCommand("slowlog|reset", "Forget them", 0, runSlowLogReset),
 		newCommand("slowlog|help", "Describe SLOWLOG's subcommands", 0, help(
 			"GET [<count>]", "    List this node's latest slow commands: 10 by default, all with -1.",
-			"LEN", "    Count them.",
-			"RESET", "    Forget them.")),
+			"LEN", "    Count the entries of the slow log.",
+			"RESET", "    Empty the slow log.")),
 	)
 }
 

@@ -20,13 +20,13 @@ func objectFamily() family {
 
 func runObjectHelp(c *Call) {
 	c.answerHelp(`ENCODING <key>
-    Name the form in which Redis would hold the value.
+    Return the encoding that Redis would use for the value.
 FREQ <key>
-    Fails: uses of keys are not counted.
+    Fails, because accesses to keys are not counted.
 IDLETIME <key>
-    Always 0: uses of keys are not noted.
+    Return 0, because access times are not recorded.
 REFCOUNT <key>
-    Tell how often Redis would refer to the value.`)
+    Return the reference count that Redis would report for the value.`)
 }
 
 func runObjectFreq(c *Call) {

@@ -165,7 +165,7 @@ func groupFamily() family {
 
 func runXGroupHelp(c *Call) {
 	c.answerHelp(`CREATE <key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]
-    Add a group that reads on behind an ID. MKSTREAM also makes the stream.
+    Add a group that reads the entries after an ID. MKSTREAM creates the stream if it is missing.
 CREATECONSUMER <key> <group> <consumer>
     Add a consumer to a group.
 DELCONSUMER <key> <group> <consumer>
@@ -173,7 +173,7 @@ DELCONSUMER <key> <group> <consumer>
 DESTROY <key> <group>
     Delete a group.
 SETID <key> <group> <id|$> [ENTRIESREAD <count>]
-    Make a group read on behind an ID. <count> is how many entries lie before.`)
+    Make a group continue after an ID. <count> is the number of entries that it has read.`)
 }
 
 // groupOptions are the options of XGROUP CREATE and SETID.

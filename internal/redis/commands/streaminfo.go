@@ -20,7 +20,7 @@ func runXInfoHelp(c *Call) {
 	c.answerHelp(`CONSUMERS <key> <group>
     List a group's consumers, each with its pending entries and idle time.
 GROUPS <key>
-    List the groups, each with how far it has read.
+    List the groups, each with its position in the stream.
 STREAM <key> [FULL [COUNT <count>]]
     Describe a stream. FULL adds entries and groups, up to <count> of each list.`)
 }
