@@ -172,7 +172,7 @@ func (pc *peerConn) close() {
 }
 
 // errIdle ends a stream because neither node wants pings any more.
-var errIdle = errors.New("the line rests")
+var errIdle = errors.New("the stream is idle")
 
 // maintainStream keeps a stream open while pings are wanted, until the
 // peerConn is closed. The function runStream opens one stream and returns when
