@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -877,6 +876,8 @@ func TestManyCallersShareMessages(t *testing.T) {
 	})
 }
 
+// The requests of a lane take effect once each and in order, despite refusals and changes of the leader. A lane
+// promises no order of the callbacks.
 func TestALaneKeepsItsOrder(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
@@ -894,17 +895,14 @@ func TestALaneKeepsItsOrder(t *testing.T) {
 		c := f.client(Options{})
 		lane := c.NewLane()
 		var done sync.WaitGroup
-		var mu sync.Mutex
-		var order []string
+		var callbacks [300]atomic.Int32
 		want := ""
-		for i := range 300 {
+		for i := range len(callbacks) {
 			done.Add(1)
 			want += fmt.Sprintf("%d,", i)
 			lane.Submit(writeRequest(appendOp("log", fmt.Appendf(nil, "%d,", i))), func(_ *flotillav1.Response, err error) {
 				defer done.Done()
-				mu.Lock()
-				defer mu.Unlock()
-				order = append(order, fmt.Sprint(i))
+				callbacks[i].Add(1)
 				if err != nil {
 					t.Error(err)
 				}
@@ -915,9 +913,10 @@ func TestALaneKeepsItsOrder(t *testing.T) {
 		if err != nil || string(item.Value) != want {
 			t.Fatalf("got the error %v and the value %q, want the appended numbers in order", err, item.Value)
 		}
-		// This is only a rough check of the callbacks' order: it compares how many digits the numbers have.
-		if !slices.IsSortedFunc(order, func(a, b string) int { return len(a) - len(b) }) {
-			t.Fatalf("answered in the order %v", order)
+		for i := range callbacks {
+			if count := callbacks[i].Load(); count != 1 {
+				t.Errorf("request %d got %d callbacks, want 1", i, count)
+			}
 		}
 	})
 }
