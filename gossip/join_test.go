@@ -56,18 +56,28 @@ func openAndClose(network, addr string) error {
 	return err
 }
 
-// A node advertises the IP address to which Options.Advertise resolves. If that name is invalid, it advertises the
-// address at which it listens.
+// A node advertises the IP address to which Options.Advertise resolves. It advertises the address at which it listens
+// if the name is invalid, or if the name resolves to loopback and the port is open to other machines.
 func TestAdvertisedName(t *testing.T) {
-	for advertise, want := range map[string]string{"127.0.0.3": "127.0.0.3", "localhost": "127.0.0.1", "a..b": "127.0.0.1"} {
-		g := start(t, "1", func(o *Options) { o.Advertise = advertise })
-		if host, _, _ := net.SplitHostPort(g.Addr()); host != want {
-			t.Errorf("--advertise %s: others are told %s, want %s", advertise, host, want)
+	// Nothing listens at this address or connects to it.
+	const public = "192.0.2.1"
+	for _, test := range []struct{ advertise, wantOnLoopback, wantOnPublic string }{
+		{"127.0.0.3", "127.0.0.3", "127.0.0.3"},
+		{"localhost", "127.0.0.1", public},
+		{"a..b", "127.0.0.1", public},
+	} {
+		g := start(t, "1", func(o *Options) { o.Advertise = test.advertise })
+		if host, _, _ := net.SplitHostPort(g.Addr()); host != test.wantOnLoopback {
+			t.Errorf("--advertise %s: others are told %s, want %s", test.advertise, host, test.wantOnLoopback)
+		}
+		if got := g.advertisedIP(netip.MustParseAddr(public)).String(); got != test.wantOnPublic {
+			t.Errorf("--advertise %s with a port at %s: others are told %s, want %s", test.advertise, public, got, test.wantOnPublic)
 		}
 		// If the port is open at all addresses, an IP address is advertised as it was given.
-		advertised := g.advertisedIP(netip.IPv4Unspecified()).String()
-		if isAddress := !hosts.IsName(advertise); isAddress && advertised != advertise {
-			t.Errorf("--advertise %s with a port on all interfaces advertises %s, want the given address", advertise, advertised)
+		if !hosts.IsName(test.advertise) {
+			if got := g.advertisedIP(netip.IPv4Unspecified()).String(); got != test.advertise {
+				t.Errorf("--advertise %s with a port on all interfaces advertises %s, want the given address", test.advertise, got)
+			}
 		}
 	}
 }
