@@ -6,11 +6,13 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
@@ -85,26 +87,35 @@ func TestAClosedClaimWritesNothing(t *testing.T) {
 	}
 }
 
-// TestPreparedIsDurable checks that a power failure never loses a level that Prepare has
-// confirmed, no matter how much unsynced data survives.
+// TestPreparedIsDurable checks that a power failure during Prepare leaves the old or the new level, and that a later one
+// never loses the new level, no matter how much unsynced data survives.
 func TestPreparedIsDurable(t *testing.T) {
 	fs := vfs.NewCrashableMem()
-	c := claimTestDir(t, fs)
-	crash := func(seed uint64) uint32 {
-		clone := fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: int(seed % 101), RNG: rand.New(rand.NewPCG(seed, 0))})
-		return claimTestDir(t, clone).Level()
-	}
-	if level := crash(0); level != 1 {
-		t.Errorf("after a crash the new directory has level %d", level)
-	}
-	if err := c.Prepare(2); err != nil {
-		t.Fatal(err)
-	}
-	for seed := range uint64(101) {
-		if level := crash(seed); level != 2 {
-			t.Fatalf("after a crash with seed %d the prepared directory has level %d", seed, level)
+	crash := func(when string, wantLevels ...uint32) {
+		for seed := range uint64(101) {
+			clone := fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: int(seed), RNG: rand.New(rand.NewPCG(seed, 0))})
+			// ClaimDir would hide the loss of the FORMAT file by writing a new one.
+			if level, err := readFormat(clone, "store", "teststore"); err != nil || !slices.Contains(wantLevels, level) {
+				t.Fatalf("after a crash %s with seed %d: got level %d and error %v, want one of %d", when, seed, level, err, wantLevels)
+			}
+			claimTestDir(t, clone)
 		}
 	}
+	isPreparing := false
+	steps := 0
+	c := claimTestDir(t, errorfs.Wrap(fs, errorfs.InjectorFunc(func(errorfs.Op) error {
+		if isPreparing {
+			steps++
+			crash(fmt.Sprintf("before step %d of Prepare", steps), 1, 2)
+		}
+		return nil
+	})))
+	crash("before Prepare", 1)
+	isPreparing = true
+	if err := c.Prepare(2); err != nil || steps == 0 {
+		t.Fatalf("Prepare took %d steps and returned %v, want some steps and nil", steps, err)
+	}
+	crash("after Prepare", 2)
 }
 
 // TestFormatOfANewerRelease checks that the refusal names the release to start, if the
