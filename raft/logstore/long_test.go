@@ -9,4 +9,4 @@ func TestLongFailedSyncsKillsAndPowerCuts(t *testing.T) { TestFailedSyncsKillsAn
 // The property test runs again here, with more cases: the Makefile limits
 // their number only in its quick targets.
 
-func TestLongModelAgreesWithPebble(t *testing.T) { TestModelAgreesWithPebble(t) }
+func TestLongModelAgreesWithStore(t *testing.T) { TestModelAgreesWithStore(t) }

@@ -282,9 +282,8 @@ func stateText(s State) string {
 	return fmt.Sprintf("%+v mark %s", s, mark)
 }
 
-// TestModelAgreesWithPebble applies random operations to a Model and to a real Store, and compares them after each one.
-// The Store uses nothing of Pebble but its in-memory file system.
-func TestModelAgreesWithPebble(t *testing.T) {
+// TestModelAgreesWithStore applies random operations to a Model and to a real Store, and compares them after each one.
+func TestModelAgreesWithStore(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newStorePair(t)
 		defer func() {

@@ -8,7 +8,7 @@ func storeMutants() []*mutant {
 			name:    "log-answers-before-the-sync",
 			breaks:  "a write to the log is acknowledged only after its sync",
 			changes: in("raft/logstore/writer.go", "\tif err := s.files.active().sync(); err != nil {\n\t\treturn err\n\t}\n\tif len(t.votes)", "\tif len(t.votes)"),
-			killers: byRapid(logstore, "TestModelAgreesWithPebble"),
+			killers: byRapid(logstore, "TestModelAgreesWithStore"),
 		},
 		{
 			name:    "page-cache-trusted",
