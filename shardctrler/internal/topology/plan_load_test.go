@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"maps"
 	"math/rand/v2"
 	"reflect"
@@ -110,18 +111,39 @@ func (w *loadWorld) carryOut(t interface{ Fatalf(string, ...any) }, o Operation)
 	}
 }
 
+// pin pins a shard to its group. It moves the shard away and back, because an order to stay is refused.
+func (w *loadWorld) pin(t *rapid.T, shard shardmap.ShardID) {
+	home := w.state.Shards[shard].Group
+	groups := w.state.servingGroups()
+	other := groups[slices.IndexFunc(groups, func(g raft.GroupID) bool { return g != home })]
+	for _, to := range []raft.GroupID{other, home} {
+		answer := w.apply(OrderMove{Shard: shard, To: to})
+		ordered, ok := answer.(Ordered)
+		if !ok {
+			t.Fatalf("the move of shard %d to group %d is refused: %v", shard, to, answer)
+		}
+		w.apply(ReportMove{Move: ordered.Move, State: MoveDone})
+	}
+	if w.state.Shards[shard].Group != home || !slices.Contains(w.state.Config().Pinned, shard) {
+		t.Fatalf("shard %d is not pinned to group %d", shard, home)
+	}
+}
+
 // For any loads, each plan lowers the highest loads, no pinned shard moves, and balancing ends soon. Small
 // fluctuations of the loads do not keep it going.
 func TestLoadsAreEvenedOut(t *testing.T) {
 	base := *afterBringUp(t)
 	rapid.Check(t, func(t *rapid.T) {
 		w := &loadWorld{testCluster: base, loads: drawLoads(t, len(base.state.Shards))}
-		for range rapid.IntRange(0, 5).Draw(t, "pins") {
-			shard := shardmap.ShardID(rapid.IntRange(0, len(base.state.Shards)-1).Draw(t, "pinned"))
-			w.apply(OrderMove{Shard: shard, To: w.state.Shards[shard].Group})
+		// Pin shards with high loads, because the planner prefers to move those.
+		hottest := slices.SortedFunc(maps.Keys(w.loads), func(a, b shardmap.ShardID) int {
+			return cmp.Or(cmp.Compare(w.loads[b].total(), w.loads[a].total()), cmp.Compare(a, b))
+		})
+		pinned := rapid.SliceOfNDistinct(rapid.SampledFrom(hottest[:8]), 0, 5, rapid.ID).Draw(t, "pinned")
+		for _, shard := range pinned {
+			w.pin(t, shard)
 		}
 		noise := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "noise"), 0))
-		pinned := w.state.Config().Pinned
 		owners := slices.Clone(w.state.Shards)
 		for round := 0; ; round++ {
 			o, planned := plannedReassign(t, w.state, w.observe())
