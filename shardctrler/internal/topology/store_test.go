@@ -3,6 +3,7 @@ package topology
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"runtime"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
@@ -41,47 +43,68 @@ func (m *memoryRecords) Key() []byte   { return []byte(m.keys[m.position]) }
 func (m *memoryRecords) Value() []byte { return m.values[m.keys[m.position]] }
 func (m *memoryRecords) Error() error  { return nil }
 
-// encodedState encodes a state so that equal states yield equal bytes. It leaves out the records of users, receipts,
-// failures and checks for damage.
+// encodedState encodes all records of a state, so that equal states yield equal bytes.
 func encodedState(s *State) []byte {
+	keys := slices.Concat(
+		keysOf(s.Nodes), keysOf(s.Groups), keysOf(s.Configs), keysOf(s.Operations), keysOf(s.Moves), keysOf(s.Events),
+		keysOf(s.Decisions), keysOf(s.Doubts), keysOf(s.Users), keysOf(s.Receipts), keysOf(s.Failures),
+		keysOf(s.Comparisons), keysOf(s.Journals))
+	for _, kind := range []recordKind{recordMeta, recordLost, recordLevel, recordSettings, recordAccess, recordChecks} {
+		keys = append(keys, recordKey{kind: kind})
+	}
+	for page := range (len(s.Shards) + shardsPerPage - 1) / shardsPerPage {
+		keys = append(keys, recordKey{recordShards, uint64(page)})
+	}
 	var b []byte
-	add := func(k recordKey) {
+	for _, k := range keys {
 		if v, ok := s.record(k); ok {
 			b = append(append(b, k.encode()...), v...)
 		}
 	}
-	add(recordKey{kind: recordMeta})
-	for _, n := range s.Nodes {
-		add(recordKey{recordNode, uint64(n.ID)})
-	}
-	for _, g := range s.Groups {
-		add(recordKey{recordGroup, uint64(g.ID)})
-	}
-	for page := range (len(s.Shards) + shardsPerPage - 1) / shardsPerPage {
-		add(recordKey{recordShards, uint64(page)})
-	}
-	for _, c := range s.Configs {
-		add(recordKey{recordConfig, uint64(c.Num)})
-	}
-	for _, o := range s.Operations {
-		add(recordKey{recordOperation, uint64(o.ID)})
-	}
-	for _, m := range s.Moves {
-		add(recordKey{recordMove, uint64(m.ID)})
-	}
-	for _, e := range s.Events {
-		add(recordKey{recordEvent, uint64(e.ID)})
-	}
-	for _, v := range s.Decisions {
-		add(recordKey{recordDecision, uint64(v.ID)})
-	}
-	for _, doubt := range s.Doubts {
-		add(recordKey{recordDoubt, uint64(doubt.Group)})
-	}
-	add(recordKey{kind: recordLost})
-	add(recordKey{kind: recordLevel})
-	add(recordKey{kind: recordSettings})
 	return b
+}
+
+func keysOf[T storedElement](elements []T) (keys []recordKey) {
+	for _, e := range elements {
+		keys = append(keys, e.key())
+	}
+	return keys
+}
+
+// commandsOfAllLevels brings up a cluster, and then creates and changes the records of the higher feature levels.
+func commandsOfAllLevels(t testing.TB) []Command {
+	commands := append(bringUpCommands(t), RaiseLevel{Level: protocol.Highest, Nodes: []raft.NodeID{1, 2, 3, 4}})
+	for i := range uint64(2) {
+		commands = append(commands,
+			PutUser{Name: fmt.Sprint("user", i), Rules: "on"},
+			Once{ID: 1 + i, After: i, Order: SetEnforced{}},
+			ReportFailures{Node: 2, Failures: []Failure{{Number: 1 + i, Cause: "a crash"}}},
+			ReportPasses{Verified: int64(1 + i)},
+			ReportDispute{Group: raft.ConfigGroup, Shards: []uint64{7 - i}},
+			ReportFindings{Node: 1, Findings: []Finding{{Number: 1 + i, Kind: FindingDamaged, Group: 2}}})
+	}
+	return append(commands, DeleteUsers{Names: []string{"user0"}})
+}
+
+// The tests that compare states are blind to any record that encodedState leaves out, or that no command creates.
+func TestEncodedStateHasAllRecords(t *testing.T) {
+	s, records := new(State), newMemoryRecords()
+	for i, c := range commandsOfAllLevels(t) {
+		s = applyStored(t, s, records, raft.Index(i+1), int64(i), [][]byte{EncodeCommand(c)}, make([]any, 1))
+	}
+	encoded := encodedState(s)
+	kinds := make(map[recordKind]bool)
+	for key, value := range records.values {
+		kinds[recordKind(key[0])] = true
+		if !bytes.Contains(encoded, append([]byte(key), value...)) {
+			t.Errorf("the encoded state lacks the stored record %q", key)
+		}
+	}
+	for _, kind := range []recordKind{recordUser, recordAccess, recordReceipt, recordFailures, recordChecks, recordComparison, recordJournal} {
+		if !kinds[kind] {
+			t.Errorf("no command has created a record of kind %q", kind)
+		}
+	}
 }
 
 // An entry with an unreadable command returns an error and stores nothing.
@@ -98,8 +121,8 @@ func TestAStateIsNeverModified(t *testing.T) {
 	s := new(State)
 	var states []*State
 	var encoded [][]byte
-	for i, c := range bringUpCommands(t) {
-		s = applyStored(t, s, newMemoryRecords(), 1, int64(i), [][]byte{EncodeCommand(c)}, make([]any, 1))
+	for i, c := range commandsOfAllLevels(t) {
+		s = applyStored(t, s, newMemoryRecords(), raft.Index(i+1), int64(i), [][]byte{EncodeCommand(c)}, make([]any, 1))
 		states = append(states, s)
 		encoded = append(encoded, encodedState(s))
 	}
@@ -163,14 +186,22 @@ func restoreFrom(t *rapid.T, r *statestore.Replica) *State {
 // A replica that crashes and replays its unflushed entries, and one that installs a snapshot, reach the same state
 // as a replica that did neither.
 func TestCrashReplayAndSnapshot(t *testing.T) {
+	scripted := commandsOfAllLevels(t)
 	rapid.Check(t, func(t *rapid.T) {
 		model := statestore.NewModel()
 		store := statestore.OpenModel(model, func() {})
 		replica := store.Replica(raft.ReplicaKey{Group: 1, Replica: 1})
 		s := new(State)
 		var log []entry
-		for i := range rapid.IntRange(1, 30).Draw(t, "entries") {
-			e := entry{raft.Index(i + 1), int64(i), [][]byte{EncodeCommand(drawCommand(t, s))}}
+		scriptedCount := rapid.SampledFrom([]int{0, len(scripted)}).Draw(t, "scripted entries")
+		for i := range scriptedCount + rapid.IntRange(1, 30).Draw(t, "entries") {
+			var c Command
+			if i < scriptedCount {
+				c = scripted[i]
+			} else {
+				c = drawCommand(t, s)
+			}
+			e := entry{raft.Index(i + 1), int64(i), [][]byte{EncodeCommand(c)}}
 			log = append(log, e)
 			s = e.applyTo(t, s, replica)
 			if rapid.IntRange(0, 5).Draw(t, "flush") == 0 {
