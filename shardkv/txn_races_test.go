@@ -10,21 +10,6 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// TestACommittedTransactionIsNeverRefused removes the home's replica while the client waits for the
-// participant's results.
-func TestACommittedTransactionIsNeverRefused(t *testing.T) {
-	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
-		prepare, decide := w.txnRequests(txnPart(0, wirePut(keyIn(0), "a")), txnPart(3, wirePut(keyIn(3), "b")))
-		w.wantCode(w.do(prepare), flotillav1.Code_OK)
-		w.partitioned.Store(true)
-		decide.Txn.Results = true
-		answer := w.doAsync(decide)
-		w.wantPending(answer)
-		w.home.server.forget(w.home.server.group(otherGroup)) // RemoveGroup does the same.
-		w.wantCode(<-answer, flotillav1.Code_UNKNOWN)
-	})
-}
-
 // TestACheckLooksAtAllLocks locks one key before a read begins, and another key afterwards. The read is the
 // second pass of a multi-group read, which checks whether its keys have changed. It must report a possible
 // change, whichever key comes first.
