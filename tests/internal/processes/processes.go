@@ -151,6 +151,10 @@ func (p *Process) WaitLine(text string, timeout time.Duration) {
 		select {
 		case <-lineAdded:
 		case <-p.Exited:
+			// The line may have arrived since the last scan. All output is read before Exited is closed.
+			if p.HasPrinted(text) {
+				return
+			}
 			p.t.Fatalf("%s exited before it printed %q:\n%s", p.Name, text, p.Tail(20))
 		case <-deadline:
 			p.t.Fatalf("%s did not print %q within %s:\n%s", p.Name, text, timeout, p.Tail(20))
