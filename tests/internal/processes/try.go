@@ -21,6 +21,7 @@ func (c *Cluster) TryRun(ctx context.Context, args ...string) (stdout string, er
 	}
 	var out, stderr strings.Builder
 	cmd := exec.CommandContext(ctx, c.binary(), line...)
+	cmd.SysProcAttr = endsWithTest()
 	cmd.Stdout, cmd.Stderr = &out, &stderr
 	if err := cmd.Run(); err != nil {
 		return out.String(), fmt.Errorf("flotilla %s: %w: %s%s", strings.Join(args, " "), err, &out, &stderr)
