@@ -195,15 +195,20 @@ func (c *levelChecker) checkLevel(n *node, group raft.GroupID, index raft.Index)
 	if level > n.filesLevel {
 		c.w.fail("Feature Levels", "node %d has group %d with level %d, but its files are prepared for level %d", n.num, group, level, n.filesLevel)
 	}
-	if firstIndex, isKnown := c.firstIndexOfLevel[groupLevel{group, newRelease}]; isKnown && index >= firstIndex && level < newRelease {
-		c.w.fail("Feature Levels", "node %d has group %d with level %d at index %d, but it had a higher one at index %d", n.num, group, level, index, firstIndex)
+	for higher := max(level, oldRelease) + 1; higher <= newRelease; higher++ {
+		if firstIndex, isKnown := c.firstIndexOfLevel[groupLevel{group, higher}]; isKnown && index >= firstIndex {
+			c.w.fail("Feature Levels", "node %d has group %d with level %d at index %d, but it had level %d at index %d", n.num, group, level, index, higher, firstIndex)
+		}
 	}
-	if level < newRelease {
+	if level <= oldRelease {
 		return
 	}
 	key := groupLevel{group, level}
 	if first, known := c.firstIndexOfLevel[key]; !known || index < first {
 		c.firstIndexOfLevel[key] = index
+	}
+	if level < newRelease {
+		return
 	}
 	if _, clusterHasLevel := c.firstIndexOfLevel[groupLevel{raft.ConfigGroup, level}]; !clusterHasLevel && group != raft.ConfigGroup {
 		c.w.fail("Feature Levels", "group %d has level %d, and the cluster does not", group, level)
