@@ -14,6 +14,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
@@ -30,33 +31,41 @@ type largeText struct {
 	retries int
 }
 
-// overwrite overwrites a part of the string. SETRANGE is idempotent, so it retries until it succeeds.
-func (s *largeText) overwrite(ctx context.Context, offset int, part string) {
-	for s.client.SetRange(ctx, s.key, int64(offset), part).Err() != nil {
+// retry repeats a command until it succeeds. If ctx ends first, it fails the test.
+func (s *largeText) retry(ctx context.Context, command func() error) {
+	for err := command(); err != nil; err = command() {
+		if ctx.Err() != nil {
+			s.t.Errorf("a command on %s has not succeeded in time: %v", s.key, err)
+			return
+		}
 		s.retries++
 	}
+}
+
+// overwrite overwrites a part of the string. SETRANGE is idempotent, so it can be retried.
+func (s *largeText) overwrite(ctx context.Context, offset int, part string) {
+	s.retry(ctx, func() error { return s.client.SetRange(ctx, s.key, int64(offset), part).Err() })
 	copy(s.want[offset:], part)
 }
 
 // setBit is like overwrite, for a single bit.
 func (s *largeText) setBit(ctx context.Context, bitOffset, bit int) {
-	for s.client.SetBit(ctx, s.key, int64(bitOffset), bit).Err() != nil {
-		s.retries++
-	}
+	s.retry(ctx, func() error { return s.client.SetBit(ctx, s.key, int64(bitOffset), bit).Err() })
 	s.want[bitOffset/8] = s.want[bitOffset/8]&^(128>>(bitOffset%8)) | byte(bit<<7>>(bitOffset%8))
 }
 
 // appendPart appends to the string. After an error, it checks the length to find out whether the append took effect.
 func (s *largeText) appendPart(ctx context.Context, part string) {
-	for s.client.Append(ctx, s.key, part).Err() != nil {
-		s.retries++
-		length, err := s.client.StrLen(ctx, s.key).Result()
-		for ; err != nil; length, err = s.client.StrLen(ctx, s.key).Result() {
+	mayHaveAppended := false
+	s.retry(ctx, func() error {
+		if mayHaveAppended {
+			if length, err := s.client.StrLen(ctx, s.key).Result(); err != nil || int(length) != len(s.want) {
+				return err
+			}
 		}
-		if int(length) != len(s.want) {
-			break
-		}
-	}
+		mayHaveAppended = true
+		return s.client.Append(ctx, s.key, part).Err()
+	})
 	s.want = append(s.want, part...)
 }
 
@@ -64,9 +73,13 @@ func (s *largeText) appendPart(ctx context.Context, part string) {
 // In the end, every node must return the expected contents.
 func TestLargeStrings(t *testing.T) {
 	c := processes.Bootstrap(t, 3, cluster.Shape{})
-	ctx, stop := context.WithTimeout(t.Context(), stringChangeDuration)
-	defer stop()
 	var running sync.WaitGroup
+	defer running.Wait()
+	// The last commands get time to finish after ctx has ended, so that their outcome is known.
+	commandCtx, cancel := context.WithTimeout(t.Context(), stringChangeDuration+wait.Deadline)
+	defer cancel()
+	ctx, stop := context.WithTimeout(commandCtx, stringChangeDuration)
+	defer stop()
 	texts := make([]*largeText, 2)
 	for i := range texts {
 		s := &largeText{t: t, key: fmt.Sprint("text", i), want: make([]byte, 5_000_001)}
@@ -74,15 +87,15 @@ func TestLargeStrings(t *testing.T) {
 		texts[i] = s
 		running.Go(func() {
 			rng := rand.New(rand.NewPCG(uint64(i), 0))
-			s.setBit(t.Context(), 40_000_000, 1)
+			s.setBit(commandCtx, 40_000_000, 1)
 			for ctx.Err() == nil {
 				switch rng.IntN(4) {
 				case 0:
-					s.appendPart(t.Context(), strings.Repeat(fmt.Sprint(rng.IntN(10)), rng.IntN(20_000)))
+					s.appendPart(commandCtx, strings.Repeat(fmt.Sprint(rng.IntN(10)), rng.IntN(20_000)))
 				case 1:
-					s.overwrite(t.Context(), rng.IntN(4_900_000), strings.Repeat("x", 1+rng.IntN(50_000)))
+					s.overwrite(commandCtx, rng.IntN(4_900_000), strings.Repeat("x", 1+rng.IntN(50_000)))
 				default:
-					s.setBit(t.Context(), rng.IntN(40_000_000), rng.IntN(2))
+					s.setBit(commandCtx, rng.IntN(40_000_000), rng.IntN(2))
 				}
 			}
 		})
