@@ -28,7 +28,7 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 	const million = 1_000_000
 	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	// The planner would move one shard after the other, and each move would abort the transaction on all shards.
-	c.Set("balancing", "off")
+	c.SetSetting("balancing", "off")
 	client := c.Redis(0)
 	fill := func(command string, key string, args func(i int) []any) {
 		t.Helper()
