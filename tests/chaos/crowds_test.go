@@ -25,32 +25,49 @@ var crowdSizes = map[port]map[string]int{
 	goPort:    {"requests": 4, "replies": 60, "watchers": 100},
 }
 
-// crowdProcess is a child process that sends crowds.
-type crowdProcess struct {
-	*processes.Command
-	incident incident
+// crowdQueue sends the crowds of one incident after another. They must not overlap, because they use the same keys. The
+// crowds run in a child process, so that they do not delay the probes and the checked clients. Only the test's goroutine
+// may use the queue.
+type crowdQueue struct {
+	u *unattended
+	// due lists the incidents whose crowds have not left yet.
+	due []incident
+	// child sends the crowds of due[0]. It is nil if they have not come yet.
+	child     *processes.Command
+	startedAt time.Duration
 }
 
-// startCrowds starts the child process for an incident. In the test's own process, a crowd would delay the probes and
-// the checked clients.
-func (u *unattended) startCrowds(in incident) *crowdProcess {
-	c, node := u.cluster, in.nodes[0]
+// tend reports the results of crowds that have left, and starts the next ones.
+func (q *crowdQueue) tend() {
+	if q.child != nil && !q.child.IsRunning() {
+		q.wait()
+	}
+	if q.child != nil || len(q.due) == 0 {
+		return
+	}
+	c, in := q.u.cluster, q.due[0]
+	node := in.nodes[0]
 	args := []string{"-chaos.crowds", string(in.port), c.RESP(node), c.Etcd(node), c.GRPC(node)}
-	for _, i := range allExcept(u.script.nodesAt(in.at), node) {
+	for _, i := range allExcept(q.u.script.nodesAt(in.at), node) {
 		args = append(args, c.GRPC(i))
 	}
-	return &crowdProcess{processes.StartCommand(c.t, os.Args[0], args...), in}
+	q.child, q.startedAt = processes.StartCommand(c.t, os.Args[0], args...), q.u.recording.now()
 }
 
-// endCrowds waits for a child process, and reports its results.
-func (u *unattended) endCrowds(p *crowdProcess) {
-	stdout, stderr, code := p.Wait(time.Duration(len(crowdSizes[p.incident.port])+1) * crowd.Timeout)
-	u.recording.mark(string(crowdsCome), p.incident.at, u.recording.now()-p.incident.at, string(p.incident.port))
+// wait waits for the child process, if there is one, and reports its results.
+func (q *crowdQueue) wait() {
+	if q.child == nil {
+		return
+	}
+	u, in := q.u, q.due[0]
+	stdout, stderr, code := q.child.Wait(time.Duration(len(crowdSizes[in.port])+1) * crowd.Timeout)
+	q.child, q.due = nil, q.due[1:]
+	u.recording.mark(string(crowdsCome), q.startedAt, u.recording.now()-q.startedAt, string(in.port))
 	for line := range strings.Lines(stdout) {
-		u.logEvent("crowd", u.names(p.incident.nodes), strings.TrimSpace(line))
+		u.logEvent("crowd", u.names(in.nodes), strings.TrimSpace(line))
 	}
 	if code != 0 {
-		u.problem("crowds at the %s port: %s", p.incident.port, stderr)
+		u.problem("crowds at the %s port: %s", in.port, stderr)
 	}
 }
 

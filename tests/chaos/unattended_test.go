@@ -56,8 +56,7 @@ type unattended struct {
 
 	// Only the test's goroutine uses the fields below.
 	supervisor *supervisor
-	// crowds lists the child processes that have not been waited for.
-	crowds []*crowdProcess
+	crowds     *crowdQueue
 	// lastSampleAt is the time of the last sample, and lastCPUWait the result of cpuWaitTotal then.
 	lastSampleAt, lastCPUWait time.Duration
 }
@@ -105,6 +104,7 @@ func setUpUnattended(t *testing.T, seed uint64) *unattended {
 		groups: unattendedGroups, memoryBytes: nodeMemoryBytes, etcd: true,
 	}, fmt.Sprintf("make unattended DURATION=%v SEED=%d NETWORK=%s", *duration, seed, *networkKind))
 	u.supervisor = newSupervisor(t, u.runner)
+	u.crowds = &crowdQueue{u: u}
 	u.prober = u.cluster.Client(u.cluster.RunningNodes()...)
 	u.clients.pause = unattendedPause
 	u.clients.onSuccess = func(p port) { u.recording.update(func(s *second) { s.operations[p]++ }) }
@@ -187,15 +187,10 @@ func (u *unattended) followScript(t *testing.T) {
 		}
 		u.supervisor.tend(t)
 		u.sample()
-		if len(u.crowds) > 0 && !u.crowds[0].IsRunning() {
-			u.endCrowds(u.crowds[0])
-			u.crowds = u.crowds[1:]
-		}
+		u.crowds.tend()
 		u.wait(tickEvery)
 	}
-	for _, p := range u.crowds {
-		u.endCrowds(p)
-	}
+	u.crowds.wait()
 }
 
 // announce logs and records the beginning of an incident.
@@ -203,7 +198,7 @@ func (u *unattended) announce(in incident) error {
 	u.injected[string(in.kind)]++
 	u.logEvent(string(in.kind), u.names(in.nodes), cmp.Or(string(in.port), fmt.Sprintf("zone %s, for %v", u.script.zones[in.nodes[0]], in.length)))
 	switch in.kind {
-	case crowdsCome: // endCrowds records them, because it knows for how long they have stayed.
+	case crowdsCome: // The queue records them, because it knows for how long they have stayed.
 	case zoneAway:
 		u.recording.mark(string(in.kind), in.at, in.length, u.script.zones[in.nodes[0]])
 	default:
@@ -232,7 +227,7 @@ func (u *unattended) stepsOf(in incident) (steps []step) {
 		steps = []step{{in.at, func() error { return u.split(in.nodes, others) }}, {end, func() error { return u.rejoin(in.nodes, others) }}}
 	case crowdsCome:
 		steps = []step{{in.at, func() error {
-			u.crowds = append(u.crowds, u.startCrowds(in))
+			u.crowds.due = append(u.crowds.due, in)
 			return nil
 		}}}
 	}
