@@ -54,7 +54,7 @@ func TestKeylessCommandsAsInRedisCluster(t *testing.T) {
 	for _, e := range catalog.All() {
 		family, _, _ := strings.Cut(e.Name, "|")
 		switch {
-		case len(e.Specs) > 0 || len(e.Subs) > 0: // it has keys, or only groups subcommands
+		case len(e.Specs) > 0 || len(e.Subs) > 0: // The command has keys, or only groups subcommands.
 		case slices.Contains(keylessNotInRedis, family) || slices.Contains(keylessNotInRedis, e.Name):
 		case strings.HasPrefix(e.Name, "flush") || e.Name == "bgsave": // these would affect other commands, so they run last
 			lastEntries = append(lastEntries, e)
