@@ -62,5 +62,13 @@ func TestPrefetchedReadsTakeTurnsToBlock(t *testing.T) {
 		if got, want := time.Since(began), queueTimeMax+latency; got != want {
 			t.Errorf("all reads together took %v, want %v: none may wait for its turn longer than queueTimeMax", got, want)
 		}
+		// Several reads follow, because a timed one would not wait for its turn anyway.
+		for range 5 {
+			began = time.Now()
+			readFirstByte(t, file)
+			if got := time.Since(began); got != latency {
+				t.Fatalf("a single later read took %v, want %v: the earlier reads must give up their turns", got, latency)
+			}
+		}
 	})
 }
