@@ -34,7 +34,7 @@ func root(t *testing.T) string {
 func TestEveryMutantFits(t *testing.T) {
 	root := root(t)
 	names := make(map[string]bool)
-	kebab := regexp.MustCompile(`^[a-z]+([-'][a-z]+)*$`)
+	kebab := regexp.MustCompile(`^[a-z]+(-[a-z]+)*$`)
 	tests := make(map[string][]string)
 	for _, m := range allMutants() {
 		if names[m.name] || !kebab.MatchString(m.name) {

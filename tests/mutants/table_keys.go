@@ -41,7 +41,7 @@ func keyMutants() []*mutant {
 			killers: by(machine, "TestARetryAfterASnapshotIsAnswered"),
 		},
 		{
-			name:    "version-from-the-entry's-index",
+			name:    "version-from-the-index-of-the-entry",
 			breaks:  "the version of a key is its shard's write count, which moves with the shard",
 			changes: in("shardkv/internal/machine/machine.go", "\tm.scratch.beginEntry(len(e.Commands), e.Waited)\n", "\tfor _, sh := range m.shards {\n\t\tsh.Writes = max(sh.Writes, uint64(e.Index))\n\t}\n\tm.scratch.beginEntry(len(e.Commands), e.Waited)\n"),
 			killers: byRapid(machine, "TestTheMachineIsTheSpec"),

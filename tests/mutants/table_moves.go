@@ -17,7 +17,7 @@ func moveMutants() []*mutant {
 			killers: by(shardkv, "TestWhatIsStoredIsReadBack"),
 		},
 		{
-			name:    "another-cluster's-node-answers",
+			name:    "node-of-another-cluster-answers",
 			breaks:  "a node of another cluster that now uses an old address is ignored, because its responses could cause the deletion of replicas",
 			changes: in("shardctrler/caller.go", "len(target) > 0 && target[0] != ownCluster", "len(target) > 0 && target[0] == \"\" && ownCluster != \"\""),
 			killers: by(controller, "TestANodeOfAnotherClusterRefusesOurCalls"),
@@ -132,7 +132,7 @@ func moveMutants() []*mutant {
 			killers: by(machine, "TestACancelOfAnotherMoveIsRefused"),
 		},
 		{
-			name:    "target's-time-stays-behind-the-source",
+			name:    "time-of-the-target-stays-behind-the-source",
 			breaks:  "a group's time is never earlier than that of the group from which a shard came",
 			changes: in("shardkv/internal/machine/move_apply.go", "m.state.Time = max(m.state.Time, handOffTime)", "m.state.Time = max(m.state.Time, 0)"),
 			killers: by(machine, "TestATimeThatCameWithAShardStays"),

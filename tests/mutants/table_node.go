@@ -146,7 +146,7 @@ func nodeMutants() []*mutant {
 			killers: by(multiraft, "TestALeaseReadThatWaitedLooksAtTheLeaseAgain"),
 		},
 		{
-			name:    "stamp-by-the-leader's-own-clock",
+			name:    "stamp-by-the-clock-of-the-leader",
 			breaks:  "an entry's time stamp is the lower median of the clocks of the group's voters",
 			changes: in("raft/multiraft/clock.go", "return lowerMedian(clocks), true", "return h.opts.Wall(), true"),
 			killers: by(multiraft, "TestStampsFollowTheLowerMedian"),
