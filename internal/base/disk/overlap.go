@@ -3,7 +3,6 @@ package disk
 import (
 	"math/rand/v2"
 	"runtime"
-
 	"slices"
 	"sync/atomic"
 	"time"
@@ -16,10 +15,10 @@ const (
 	timedEvery = 8
 	// While reads are slow, fewer are timed, because each timed read blocks a processor until the disk has responded.
 	timedEveryWhileSlow = 64
-	// blockingMax is how many prefetched reads may block their threads at the same time.
-	blockingMax = 2
+	// blockingMin is how many prefetched reads may block their threads at the same time, even on a single core.
+	blockingMin = 2
 	// queueTimeMax is how long a prefetched read waits for its turn before it blocks anyway. So a read that hangs does
-	// not hold up the others, and reads still overlap on a system that ignores the prefetch.
+	// not hold up the others, and reads still overlap on a file system that ignores the prefetch.
 	queueTimeMax = 2 * time.Millisecond
 	// A read has waited for the disk if it took longer than waitThreshold, plus a nanosecond for each byte.
 	waitThreshold = 50 * time.Microsecond
@@ -36,20 +35,29 @@ const (
 //
 // A thread that waits in a read keeps its Go processor for some time, so other goroutines cannot start their reads.
 // While reads are slow, each one therefore tells the kernel to prefetch its data, and yields. Then the reads take turns
-// to block, so that the other processors stay free. On systems that cannot prefetch, reads overlap as far as the runtime
-// starts threads for them.
+// to block, one for each core, so that the spare processors of a server stay free. On systems that cannot prefetch, reads
+// take no turns, and overlap as far as the runtime starts threads for them.
 type OverlapFS struct {
 	vfs.FS
-	// blocking is a semaphore for the prefetched reads that block their threads.
+	// blocking is a semaphore for the prefetched reads that block their threads. It is nil if reads take no turns.
 	blocking chan struct{}
 	score    atomic.Int32
 	// waitedAt is the time of the last timed read that has waited.
 	waitedAt atomic.Pointer[time.Time]
 }
 
-// NewOverlapFS returns an OverlapFS on top of fs.
-func NewOverlapFS(fs vfs.FS) *OverlapFS {
-	return &OverlapFS{FS: fs, blocking: make(chan struct{}, blockingMax)}
+// NewOverlapFS returns an OverlapFS on top of fs, for a process that may use the given number of cores.
+func NewOverlapFS(fs vfs.FS, cores int) *OverlapFS {
+	// Pebble implements Prefetch only on Linux.
+	return newOverlapFS(fs, cores, runtime.GOOS == "linux")
+}
+
+func newOverlapFS(fs vfs.FS, cores int, canPrefetch bool) *OverlapFS {
+	overlap := &OverlapFS{FS: fs}
+	if canPrefetch {
+		overlap.blocking = make(chan struct{}, max(cores, blockingMin))
+	}
+	return overlap
 }
 
 // Unwrap implements vfs.FS.
@@ -110,8 +118,11 @@ func isTimed(isSlow bool) bool {
 	return rand.N(timedEvery) == 0
 }
 
-// acquire waits until fewer than blockingMax prefetched reads are blocking. It returns false after queueTimeMax.
+// acquire waits for a turn to block, and reports whether it has got one. It gives up after queueTimeMax.
 func (fs *OverlapFS) acquire() bool {
+	if fs.blocking == nil {
+		return false
+	}
 	select {
 	case fs.blocking <- struct{}{}:
 		return true

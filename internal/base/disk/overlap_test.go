@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"fmt"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -14,7 +15,7 @@ import (
 
 // openSlowFile returns a file on a disk that ignores prefetches, and whose reads take the given time.
 // Its OverlapFS has already noticed that.
-func openSlowFile(t *testing.T, latency time.Duration) (vfs.File, *slowdisk.FS) {
+func openSlowFile(t *testing.T, latency time.Duration, cores int, canPrefetch bool) (vfs.File, *slowdisk.FS) {
 	device := &slowdisk.FS{FS: vfs.NewMem(), IgnoresPrefetch: true}
 	created, err := device.Create("table", vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -23,7 +24,7 @@ func openSlowFile(t *testing.T, latency time.Duration) (vfs.File, *slowdisk.FS) 
 	if _, err := created.Write([]byte{1}); err != nil {
 		t.Fatal(err)
 	}
-	fs := NewOverlapFS(device)
+	fs := newOverlapFS(device, cores, canPrefetch)
 	file, err := fs.Open("table", vfs.RandomReadsOption)
 	if err != nil {
 		t.Fatal(err)
@@ -43,9 +44,15 @@ func readFirstByte(t *testing.T, file vfs.File) {
 }
 
 func TestPrefetchedReadsTakeTurnsToBlock(t *testing.T) {
+	for cores, turns := range map[int]int{1: 2, 2: 2, 32: 32} {
+		t.Run(fmt.Sprint(cores, " cores"), func(t *testing.T) { testTurns(t, cores, turns) })
+	}
+}
+
+func testTurns(t *testing.T, cores, turns int) {
 	bubble.Test(t, func(t *testing.T) {
 		const reads, latency = 100, 10 * queueTimeMax
-		file, device := openSlowFile(t, latency)
+		file, device := openSlowFile(t, latency, cores, true /* canPrefetch */)
 		hintsBefore := device.PrefetchCalls.Load()
 		began := time.Now()
 		var readers sync.WaitGroup
@@ -55,8 +62,8 @@ func TestPrefetchedReadsTakeTurnsToBlock(t *testing.T) {
 		synctest.Wait()
 		// The reads that are timed give no hint, and block at once.
 		timed := reads - int(device.PrefetchCalls.Load()-hintsBefore)
-		if got := device.TakePeak(); got != timed+blockingMax {
-			t.Errorf("%d reads block at first, want %d besides the %d timed ones", got, blockingMax, timed)
+		if got := device.TakePeak(); got != timed+turns {
+			t.Errorf("%d reads block at first, want %d besides the %d timed ones", got, turns, timed)
 		}
 		readers.Wait()
 		if got, want := time.Since(began), queueTimeMax+latency; got != want {
@@ -69,6 +76,22 @@ func TestPrefetchedReadsTakeTurnsToBlock(t *testing.T) {
 			if got := time.Since(began); got != latency {
 				t.Fatalf("a single later read took %v, want %v: the earlier reads must give up their turns", got, latency)
 			}
+		}
+	})
+}
+
+func TestReadsTakeNoTurnsWithoutPrefetch(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		const reads, latency = 100, 10 * queueTimeMax
+		file, _ := openSlowFile(t, latency, 2, false /* canPrefetch */)
+		began := time.Now()
+		var readers sync.WaitGroup
+		for range reads {
+			readers.Go(func() { readFirstByte(t, file) })
+		}
+		readers.Wait()
+		if got := time.Since(began); got != latency {
+			t.Errorf("all reads together took %v, want the %v of a single one", got, latency)
 		}
 	})
 }
