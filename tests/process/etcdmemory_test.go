@@ -21,16 +21,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // TestEtcdLargeRequestsFitInMemory has eight clients send the largest possible requests to an etcd of 300 MB at once.
-// Each must get a response or a refusal, and the node must stay below 2 GiB. The test then deletes all keys while
-// watchers are open.
+// Each must get a response or a refusal, and the node must stay within its --memory of 2 GiB. The test then deletes all
+// keys while watchers are open.
 func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 	const keys, size, clients = 3000, 100_000, 8
 	t.Setenv("GOGC", "") // run the node with its default GC settings
 	t.Setenv("GOMEMLIMIT", "")
-	d, _ := startEtcdDev(t, cluster.Shape{})
+	d := processes.NewDev(t, 1, cluster.Shape{})
+	d.Adjust = func(i int, line []string) []string { return append(withEtcdPort(d)(i, line), "--memory=2GiB") }
+	d.Bootstrap(1, cluster.Shape{})
 	conn := d.ConnWithTLS(d.Etcd(0), nil, grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
 	ctx, kv := t.Context(), pb.NewKVClient(conn)
 	for i := range keys {
