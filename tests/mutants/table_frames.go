@@ -208,7 +208,7 @@ func frameMutants() []*mutant {
 			killers: by(routing, "TestAFrameFollowsItsShardOnlyInDoubt"),
 		},
 		{
-			name:    "frame-number-closed-by-one-caller's-timeout",
+			name:    "frame-number-closed-by-the-timeout-of-one-caller",
 			breaks:  "one caller's timeout does not make the outcome of another caller's write unknown",
 			changes: in("client/routing/lane.go", "c.number.borrowed = true", "c.number.borrowed = false"),
 			killers: by(routing, "TestALaneClosesTheNumberOfAFrame"),
