@@ -106,6 +106,9 @@ func (n *Node) leaderChanged(c multiraft.LeaderChange) {
 	if c.Role == raft.Leader {
 		n.gossip.BroadcastHint(gossip.Hint{Group: c.Group, Leader: c.Leader.Node, Term: c.Term})
 	}
+	if host := n.host.Load(); host != nil && host.SlowDisk() && c.Role != raft.Leader && c.Leader.Node != 0 {
+		n.kv.Redirect(c.Group)
+	}
 	if c.Group == raft.ConfigGroup {
 		n.assignments.wake()
 		n.partnersChanged()

@@ -428,6 +428,42 @@ func TestTimeoutsSayWhatIsKnown(t *testing.T) {
 	}
 }
 
+// TestRedirectEndsOnlyRepeatableRequests checks that a write without a session gets its full time, and so do the
+// requests of other groups.
+func TestRedirectEndsOnlyRepeatableRequests(t *testing.T) {
+	for _, c := range []struct {
+		name                   string
+		op                     *flotillav1.Op
+		hasSession, otherGroup bool
+		wantEarly              bool
+	}{
+		{name: "a read", op: wireGet(keyIn(0)), wantEarly: true},
+		{name: "a write with a session", op: wirePut(keyIn(0), "v"), hasSession: true, wantEarly: true},
+		{name: "a write without a session", op: wirePut(keyIn(0), "v")},
+		{name: "a read of another group", op: wireGet(keyIn(0)), otherGroup: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			withServer(t, func(t *testing.T, b *testServer) {
+				b.host.withLock(func() { b.host.stalled = true })
+				q := newRequest(c.op)
+				if c.hasSession {
+					q.Session = &flotillav1.Session{ClientId: 1, BirthMs: time.Now().UnixMilli(), Seq: 1, Lowest: 1}
+				}
+				group := raft.GroupID(q.Group)
+				if c.otherGroup {
+					group++
+				}
+				time.AfterFunc(time.Second, func() { b.server.Redirect(group) })
+				startedAt := time.Now()
+				b.do(q)
+				if elapsed := time.Since(startedAt); (elapsed < 2*time.Second) != c.wantEarly {
+					t.Errorf("the request ended after %v; want an early end: %t", elapsed, c.wantEarly)
+				}
+			})
+		})
+	}
+}
+
 // TestALateAnswerIsDropped checks that a request that has timed out gets no second response when its write commits.
 func TestALateAnswerIsDropped(t *testing.T) {
 	withServer(t, func(t *testing.T, b *testServer) {

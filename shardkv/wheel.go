@@ -46,8 +46,36 @@ func newWheel(expire func(*call)) *wheel { return &wheel{expire: expire, wake: m
 
 // add puts a call into the slot of its deadline, and removes it from its previous slot, if any.
 func (w *wheel) add(c *call, timeout time.Duration) {
-	timeoutTicks := max(1, int(timeout/wheelTick))
 	w.mu.Lock()
+	w.link(c, timeout)
+	isFirst := w.callCount == 1
+	w.mu.Unlock()
+	if isFirst {
+		signal(w.wake)
+	}
+}
+
+// reschedule gives a new timeout to the calls that match. It calls the function match under the wheel's lock.
+func (w *wheel) reschedule(timeout time.Duration, match func(*call) bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	var matching []*call
+	for _, c := range &w.slots {
+		for ; c != nil; c = c.next {
+			if match(c) {
+				matching = append(matching, c)
+			}
+		}
+	}
+	for _, c := range matching {
+		addedAtTick := c.addedAtTick
+		w.link(c, timeout)
+		c.addedAtTick = addedAtTick
+	}
+}
+
+func (w *wheel) link(c *call, timeout time.Duration) {
+	timeoutTicks := max(1, int(timeout/wheelTick))
 	w.unlink(c)
 	c.links = links{
 		slot:        (w.nextSlot + (timeoutTicks-1)%wheelSlots) % wheelSlots,
@@ -61,11 +89,6 @@ func (w *wheel) add(c *call, timeout time.Duration) {
 	}
 	w.slots[c.slot] = c
 	w.callCount++
-	isFirst := w.callCount == 1
-	w.mu.Unlock()
-	if isFirst {
-		signal(w.wake)
-	}
 }
 
 // remove takes a call out of the wheel, if it is in it. It reports whether the call was in the wheel,

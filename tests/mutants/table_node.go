@@ -71,6 +71,12 @@ func nodeMutants() []*mutant {
 			killers: by(multiraft, "TestSlowDisksAreNotMistakenForDeadNodes"),
 		},
 		{
+			name:    "requests-wait-for-a-hanging-disk",
+			breaks:  "a node that has given up a group because of its disk sends the waiting clients to the new leader",
+			changes: in("node/host.go", "\t\tn.kv.Redirect(c.Group)\n", ""),
+			killers: by("./node", "TestRequestsDoNotWaitForAHangingDisk"),
+		},
+		{
 			name:    "entry-applied-twice",
 			breaks:  "the applied index is that of the last entry whose effects are stored with it",
 			changes: in("raft/multiraft/statemachine.go", "b.SetApplied(last.Index, last.Term, r.appliedMembership)", "b.SetApplied(last.Index-1, last.Term, r.appliedMembership)"),

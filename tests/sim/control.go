@@ -307,6 +307,9 @@ func (n *node) leaderChanged(c multiraft.LeaderChange) {
 		return
 	}
 	w.raft.leaderChanged(n, c)
+	if n.host.SlowDisk() && c.Role != raft.Leader && c.Leader.Node != 0 {
+		n.kv.Redirect(c.Group)
+	}
 	if c.Role == raft.Leader && w.phase == phaseFaulty && w.chance(w.profile.leaderCrashPercent) {
 		proc := n.process
 		w.after(w.upTo(w.profile.syncTimeMax+2*w.profile.delay), func() {
