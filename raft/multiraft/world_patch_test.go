@@ -43,6 +43,21 @@ func TestDamageOnEveryReplicaIsPatchedUnderLoad(t *testing.T) {
 	}
 }
 
+// TestAPatchContinuesAfterDamageAtItsSource damages both sources inside the range, without letting them notice. So they
+// cannot be repaired first, and the first piece ends at damage whichever of them supplies it.
+func TestAPatchContinuesAfterDamageAtItsSource(t *testing.T) {
+	w := newComparedWorld(t)
+	w.nodes[1].states.Damage(replicaOn(1), []byte("k3"), []byte("k4"))
+	w.nodes[2].states.Damage(replicaOn(2), []byte("k6"), []byte("k7"))
+	w.damageRange(3, "k1", "k9")
+	w.until("node 3 is repaired", func() bool { return !w.stateOf(3).Damaged() })
+	for i := range 10 {
+		if value, _, err := w.stateOf(3).Get(fmt.Appendf(nil, "k%d", i)); err != nil || string(value) != "v" {
+			t.Errorf("node 3 has k%d=%q (%v), want v", i, value, err)
+		}
+	}
+}
+
 func TestLostRangesAreNamedAndKept(t *testing.T) {
 	w := newComparedWorld(t)
 	for _, id := range w.nodeIDs {

@@ -99,7 +99,7 @@ func compareMutants() []*mutant {
 			name:    "patch-ends-early",
 			breaks:  "a patch continues after a piece that stops at damage",
 			changes: in("raft/multiraft/patchranges.go", "bytes.Equal(piece.Next, keys.Hi)", "piece.Status == transport.PieceUnreadable"),
-			killers: append(by("./raft/multiraft", "TestDamageOnEveryReplicaIsPatchedUnderLoad"), sim),
+			killers: append(by("./raft/multiraft", "TestAPatchContinuesAfterDamageAtItsSource"), sim),
 		},
 		{
 			name:    "lost-range-declared-while-replica-is-down",

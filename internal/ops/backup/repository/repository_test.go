@@ -88,6 +88,10 @@ func TestAPieceThatCouldNotBeStored(t *testing.T) {
 	if _, err := w.Close(); err == nil || !strings.Contains(err.Error(), "no room") {
 		t.Errorf("Close returned %v, want the error of the store", err)
 	}
+	// A bucket is trusted to have the pieces that claim reports, so they are not read back.
+	if _, exists := r.claim(piecesFolder, r.keys.name(data), "", false /* unshared */); exists {
+		t.Error("the piece counts as stored")
+	}
 	m.fail = nil
 	wantContent(t, r, write(t, r, data), data)
 }
