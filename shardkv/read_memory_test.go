@@ -110,12 +110,19 @@ func TestReadingALargeStringWaitsForAProcessor(t *testing.T) {
 // later command must not get further because the earlier ones have cached some of the list's pages.
 func TestReadsInAFrameDoNotBuildOnEachOther(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
-		b.pushElements(1000)
-		q := newRequest()
-		for range 50 {
-			q.Frame = wire.AppendCommand(q.Frame, frame.Head{}, redisReadRequest("lpos", "missing").Ops...)
+		areAllRefused := func() bool {
+			q := newRequest()
+			for range 50 {
+				q.Frame = wire.AppendCommand(q.Frame, frame.Head{Kind: frame.Programs}, redisReadRequest("lpos", "missing").Ops...)
+			}
+			return bytes.Equal(b.wantCode(b.do(q), flotillav1.Code_OK).Frame, frame.Refusals(50))
 		}
-		if answers := b.wantCode(b.do(q), flotillav1.Code_OK).Frame; !bytes.Equal(answers, frame.Refusals(50)) {
+		b.pushElements(10)
+		if areAllRefused() {
+			t.Fatal("the commands are refused even for a short list")
+		}
+		b.pushElements(1000)
+		if !areAllRefused() {
 			t.Error("a command in the frame has read the whole list instead of being refused")
 		}
 	})
