@@ -105,6 +105,7 @@ func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
 			_, err := pb.NewKVClient(conn).Put(c.Context(), &pb.PutRequest{Value: make([]byte, c.gate.ByTag(1).Allowance()-1028)})
 			return err
 		})
+		time.Sleep(100 * time.Millisecond) // The put crosses the network.
 		c.heap.Store(memory)
 		renewals, err := pb.NewLeaseClient(conn).LeaseKeepAlive(c.Context())
 		if err == nil {
