@@ -149,10 +149,13 @@ lpop {t}list#
 rpush {t}list# x*1000000`, "MAX", strconv.Itoa(math.MaxInt64)), "\n")
 
 // TestLargestNumbers sends every command with the largest possible numbers, from eight clients at once. A command may
-// be refused, but no node may ever use more than 2 GiB.
+// be refused, but no node may ever use more than its --memory of 2 GiB.
 func TestLargestNumbers(t *testing.T) {
-	t.Setenv("GOMEMLIMIT", fmt.Sprint(memoryCap/4*3)) // the limit that a node would choose in a container with this cap
-	c := processes.Bootstrap(t, *largestNodes, cluster.Shape{Replicas: min(3, *largestNodes|1)})
+	t.Setenv("GOGC", "") // run the nodes with their default GC settings
+	t.Setenv("GOMEMLIMIT", "")
+	c := processes.New(t, *largestNodes)
+	c.Adjust = func(_ int, line []string) []string { return append(line, fmt.Sprintf("--memory=%dMiB", memoryCap>>20)) }
+	c.Bootstrap(*largestNodes, cluster.Shape{Replicas: min(3, *largestNodes|1)})
 	monitor := watchMemory(t, c)
 	runCase := func(name string, call func(t *testing.T, client int) string) {
 		t.Run(name[:min(len(name), 60)], func(t *testing.T) {
