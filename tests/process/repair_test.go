@@ -315,7 +315,7 @@ func TestRepairAfterASecondDeath(t *testing.T) {
 }
 
 // TestRepairLeavesNodesReady stops or drains one of four nodes, and throttles the copies. The other nodes must report
-// that they are ready throughout.
+// that they are ready throughout, except during the elections in which that node's groups get new leaders.
 func TestRepairLeavesNodesReady(t *testing.T) {
 	for name, takeNodeOut := range map[string]func(*processes.Cluster){
 		"lost":    func(c *processes.Cluster) { c.Stop(3) },
@@ -342,7 +342,7 @@ func TestRepairLeavesNodesReady(t *testing.T) {
 						c.SetSetting("copy-rate", "default")
 					}
 					for i := range 3 {
-						if status, body := c.HTTPGet(i, "/readyz"); status != http.StatusOK {
+						if status, body := readinessAfterElection(t, c, i); status != http.StatusOK {
 							t.Fatalf("/readyz of %s answers %d: %s", c.Nodes[i].Name, status, body)
 						}
 					}
@@ -353,6 +353,17 @@ func TestRepairLeavesNodesReady(t *testing.T) {
 			}
 			r.check(t, c.RESP(1))
 		})
+	}
+}
+
+// readinessAfterElection returns a node's response to /readyz. If the node waits for a leader, it first gives the
+// election some seconds, which is much less than a throttled copy takes.
+func readinessAfterElection(t *testing.T, c *processes.Cluster, node int) (status int, body string) {
+	for deadline := time.Now().Add(5 * time.Second); ; {
+		status, body = c.HTTPGet(node, "/readyz")
+		if !strings.Contains(body, "a leader of group") || time.Now().After(deadline) || !pause(t.Context(), 10*time.Millisecond) {
+			return status, body
+		}
 	}
 }
 
