@@ -3,12 +3,34 @@ package shardctrler
 import (
 	"context"
 	"slices"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
+
+const (
+	// recoveryWaitMax is how long the removal of a node waits for groups that are being recovered.
+	recoveryWaitMax    = 1500 * time.Millisecond
+	recoveryCheckEvery = 20 * time.Millisecond
+)
+
+// awaitRecoveries waits briefly until no group is being recovered. Until then, such a group's lost nodes still count as
+// its voters, so their removal would be refused.
+func (c *Controller) awaitRecoveries(ctx context.Context) {
+	isRecovery := func(o topology.Operation) bool {
+		_, ok := o.Body.(topology.Recover)
+		return ok
+	}
+	for began := time.Now(); time.Since(began) < recoveryWaitMax; sleep(ctx, recoveryCheckEvery) {
+		// The caller reads the state again, and reports an error then.
+		if s, err := c.leaderState(ctx); err != nil || ctx.Err() != nil || !slices.ContainsFunc(s.Operations, isRecovery) {
+			return
+		}
+	}
+}
 
 // checkRemoval refuses to remove a node that a group needs to elect a leader, and accepts all other requests.
 // The state machine's own check merely counts the nodes that are up. It does not know that some replicas have lost log

@@ -16,6 +16,9 @@ import (
 // says what would happen.
 func (c *Controller) ChangeCluster(ctx context.Context, r *flotillav1.ChangeClusterRequest) (*flotillav1.ChangeClusterResponse, error) {
 	local := func(ctx context.Context) (*flotillav1.ChangeClusterResponse, error) {
+		if r.GetRemoveNode() != 0 {
+			c.awaitRecoveries(ctx)
+		}
 		switch _, isRecover := r.Change.(*flotillav1.ChangeClusterRequest_RecoverGroup); {
 		case isRecover:
 			// A recovery does not call recordSilent, because it has its own rules for nodes that have just failed.
