@@ -5,6 +5,8 @@ package sim
 import (
 	"flag"
 	"fmt"
+	"maps"
+	"slices"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -32,11 +34,14 @@ func TestLongALargeCluster(t *testing.T) {
 		g.hardware.diskBytes[n] = 64 * gib
 	}
 	fillDisks := func(percent uint64) {
-		totalBytes := uint64(0)
+		totalBytes, zoneBytes := uint64(0), make(map[string]uint64)
 		for _, n := range g.upNodes() {
 			totalBytes += g.hardware.diskBytes[n]
+			zoneBytes[n.zone()] += g.hardware.diskBytes[n]
 		}
-		g.hardware.shardBytes = totalBytes * percent / 100 / 3 / uint64(shards)
+		// The disks are random, and the smallest zone must also have room for a copy of all data.
+		copyBytesMax := slices.Min(slices.Collect(maps.Values(zoneBytes))) * 70 / 100
+		g.hardware.shardBytes = min(totalBytes*percent/100/3, copyBytesMax) / uint64(shards)
 	}
 	g.hardware.baseLoad = 100
 	g.join(*nodesFlag/4 + g.rng.IntN(*nodesFlag/4))
@@ -49,6 +54,7 @@ func TestLongALargeCluster(t *testing.T) {
 	g.lose(g.anyUp())
 	g.lose(g.anyUp())
 	g.join(2)
+	fillDisks(55) // A zone may have become smaller.
 	g.waitStable("the data has grown and two nodes were replaced")
 
 	g.withoutZone("b", 2*g.profile.replaceAfter)
