@@ -108,6 +108,11 @@ func (p stopCheck) obstacleFor(g *flotillav1.GroupStatus) string {
 	case g.Id != uint64(raft.ConfigGroup) && wantedReplicas > 0 && voters > wantedReplicas && len(lostVoters) > (wantedReplicas-1)/2:
 		return fmt.Sprintf("it is shrinking to %s, and may keep the wrong ones: %s", CountWithNoun(wantedReplicas, "replica"), strings.Join(lostVoters, ", "))
 	}
+	if shrunk := p.shrunkConfigGroup(g); shrunk != nil {
+		if why := p.obstacleFor(shrunk); why != "" {
+			return "it is about to lose its replicas on draining nodes, and then " + why
+		}
+	}
 	return ""
 }
 

@@ -35,6 +35,10 @@ func TestCanStop(t *testing.T) {
 			s.Groups[1].Shards = 0
 			third(s).MatchLag = 5000
 		}},
+		{"group 1: it is about to lose its replicas on draining nodes, and then 1 of 2 replicas", func(s status) {
+			s.Nodes[2].Node.State = "draining"
+			s.Nodes[3].Node.State = "down"
+		}},
 		{"is shrinking to 1 replica", func(s status) { s.Replicas = 1 }},
 		{readinessHidden, func(s status) { s.WaitingFor = []string{"move 7"} }},
 		{"has damaged data", func(s status) { third(s).Damaged = true }},
@@ -67,6 +71,14 @@ func TestCanStop(t *testing.T) {
 		if got := CanStop(s, []uint64{1, 4}, time.Now()); got.OK != (test.obstacle == "") || !strings.Contains(fmt.Sprint(got.Obstacles), test.obstacle) {
 			t.Errorf("got %+v, want the obstacle %q", got, test.obstacle)
 		}
+	}
+}
+
+// TestSurvivalForeseesASmallerConfigGroup drains one of five nodes, which all have a replica of the config group.
+func TestSurvivalForeseesASmallerConfigGroup(t *testing.T) {
+	s := clusterOf(5, "up", "up", "up", "up", "draining")
+	if got := SurvivalOf(s).Failures; got != 1 {
+		t.Errorf("the cluster survives %d failures, want the 1 of a config group with four voters", got)
 	}
 }
 

@@ -56,7 +56,7 @@ const configReplicas = 3
 
 // SurvivalOf counts the copies of each group. A replica is a copy if it votes, is not damaged, has caught up with its
 // leader, and is on a node that is up. Replicas on a draining node still serve, so they count for Failures. They do
-// not count for ShortGroup.Copies, because they must move to another node.
+// not count for ShortGroup.Copies, because they must move to another node. See also shrunkConfigGroup.
 func SurvivalOf(s *flotillav1.ClusterStatus) Survival { return newStatusIndex(s).survival() }
 
 func (c *statusIndex) survival() (v Survival) {
@@ -287,9 +287,28 @@ func (c *statusIndex) tolerance(g *flotillav1.GroupStatus, n replicaCounts) (tol
 	if len(g.Outgoing) > 0 {
 		outgoing := &flotillav1.GroupStatus{Id: g.Id, LeaderNode: g.LeaderNode, Shards: g.Shards, Replicas: g.Outgoing}
 		outgoingSpare, outgoingWeak := c.tolerance(outgoing, c.countReplicas(outgoing))
-		return min(toleratedFailures, outgoingSpare), append(weak, outgoingWeak...)
+		toleratedFailures = min(toleratedFailures, outgoingSpare)
+		weak = append(weak, outgoingWeak...)
+	}
+	if shrunk := c.shrunkConfigGroup(g); shrunk != nil {
+		shrunkSpare, shrunkWeak := c.tolerance(shrunk, c.countReplicas(shrunk))
+		// The planner does not shrink the group to voters that have no majority.
+		toleratedFailures = min(toleratedFailures, max(0, shrunkSpare))
+		weak = append(weak, shrunkWeak...)
 	}
 	return toleratedFailures, weak
+}
+
+// shrunkConfigGroup returns the config group without its replicas on draining nodes, if there may be no nodes to take
+// them. The planner can then remove them at any moment, because nothing has to be copied first. For any other group, and
+// if there are enough nodes, it returns nil.
+func (c *statusIndex) shrunkConfigGroup(g *flotillav1.GroupStatus) *flotillav1.GroupStatus {
+	n := c.countReplicas(g)
+	if g.Id != uint64(raft.ConfigGroup) || n.staying == n.voters || n.staying == 0 || c.upCount >= n.voters {
+		return nil
+	}
+	isDraining := func(r *flotillav1.ReplicaStatus) bool { return c.nodes[r.NodeId].GetState() == "draining" }
+	return &flotillav1.GroupStatus{Id: g.Id, LeaderNode: g.LeaderNode, Replicas: slices.DeleteFunc(slices.Clone(g.Replicas), isDraining)}
 }
 
 // Text describes in one line which failures the cluster survives, and which groups lack copies. It returns "" if

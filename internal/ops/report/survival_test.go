@@ -73,7 +73,7 @@ func TestSurvival(t *testing.T) {
 			[]string{"groups 1-3 have 4 of 5 copies: start node 5 (e) again, or 1 new node"}},
 		"a majority is down":          {clusterOf(3, "up", "down", "down"), "at least one group has lost its majority: groups 1-3 have 1 of 3 copies", nil},
 		"drained, with a place to go": {changed(clusterOf(3, "up", "up", "draining"), addNode("up")), "survives 1 more node failure", nil},
-		"drained, without one": {clusterOf(3, "up", "up", "draining"), "survives 1 more node failure: groups 1-3 have 2 of 3 copies",
+		"drained, without one": {clusterOf(3, "up", "up", "draining"), "survives no further node failure: groups 1-3 have 2 of 3 copies",
 			[]string{"groups 1-3 have 2 of 3 copies: start 1 new node"}},
 		"a replica with a cut log": {changed(clusterOf(3, "up", "up", "up"), changeReplica(func(r *flotillav1.ReplicaStatus) { r.Suspect = true })),
 			"survives no further node failure: group 2 has 2 of 3 copies",
