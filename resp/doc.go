@@ -68,6 +68,9 @@
 //	internal/finder    To which node is a client of Redis Cluster or Sentinel sent?
 //	internal/tracking  Which clients cache which keys?
 //
+// Subscriptions have no package of their own, because they share the login lock, the inbox and the reserved memory with
+// their connection.
+//
 // # The path of a command
 //
 //	socket -> input -> reader -> command -> pipe -> pipeline -> Lane.Submit
