@@ -9,6 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -30,7 +31,7 @@ func (l *hangingLog) MaybeError(op errorfs.Op) error {
 }
 
 // TestRequestsDoNotWaitForAHangingDisk checks that the requests which a leader has accepted are answered within a second
-// if its disk hangs. Each takes effect once, and a transaction still publishes its message.
+// if its disk hangs, and take effect once. A transaction that publishes waits instead, so its client's messages stay in order.
 func TestRequestsDoNotWaitForAHangingDisk(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		var logs [3]hangingLog
@@ -63,10 +64,21 @@ func TestRequestsDoNotWaitForAHangingDisk(t *testing.T) {
 			})
 			time.Sleep(20 * time.Millisecond)
 		}
+		requests.Go(func() {
+			publisher := other.redis()
+			multi := publisher.TxPipeline()
+			multi.Incr(ctx, "{a}counter")
+			multi.Publish(ctx, "news", "first")
+			if _, err := multi.Exec(ctx); err != nil {
+				t.Errorf("the transaction that publishes returned %v", err)
+			}
+			publisher.Publish(ctx, "news", "second")
+		})
+		time.Sleep(20 * time.Millisecond)
 		send("MULTI", func() error {
 			multi := other.redis().TxPipeline()
 			multi.Incr(ctx, "{a}counter")
-			multi.Publish(ctx, "news", "counted")
+			multi.Get(ctx, "{a}counter")
 			_, err := multi.Exec(ctx)
 			return err
 		})
@@ -78,11 +90,12 @@ func TestRequestsDoNotWaitForAHangingDisk(t *testing.T) {
 			t.Fatal("the node with the hanging disk still leads")
 		}
 
-		if got := succeed(other.redis().Get(ctx, "{a}counter").Result())(t); got != "2" {
-			t.Errorf("the counter is %s after two increments", got)
+		if got := succeed(other.redis().Get(ctx, "{a}counter").Result())(t); got != "3" {
+			t.Errorf("the counter is %s after three increments", got)
 		}
-		if _, err := subscription.ReceiveTimeout(ctx, 10*time.Second); err != nil {
-			t.Errorf("the transaction's message has not arrived: %v", err)
+		message, err := subscription.ReceiveTimeout(ctx, 10*time.Second)
+		if m, ok := message.(*redis.Message); !ok || m.Payload != "first" {
+			t.Errorf("the subscriber got %v, %v; want the transaction's message first", message, err)
 		}
 	})
 }

@@ -16,6 +16,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -431,6 +432,7 @@ func TestTimeoutsSayWhatIsKnown(t *testing.T) {
 // TestRedirectEndsOnlyRepeatableRequests checks that a write without a session gets its full time, and so do the
 // requests of other groups.
 func TestRedirectEndsOnlyRepeatableRequests(t *testing.T) {
+	command := func(name string) *flotillav1.Op { return redisReadRequest(name).Ops[0] }
 	for _, c := range []struct {
 		name                   string
 		op                     *flotillav1.Op
@@ -440,10 +442,14 @@ func TestRedirectEndsOnlyRepeatableRequests(t *testing.T) {
 		{name: "a read", op: wireGet(keyIn(0)), wantEarly: true},
 		{name: "a write with a session", op: wirePut(keyIn(0), "v"), hasSession: true, wantEarly: true},
 		{name: "a write without a session", op: wirePut(keyIn(0), "v")},
+		{name: "a command with a session", op: command("incr"), hasSession: true, wantEarly: true},
+		{name: "a command without a session", op: command("incr")},
 		{name: "a read of another group", op: wireGet(keyIn(0)), otherGroup: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			withServer(t, func(t *testing.T, b *testServer) {
+				b.level.Store(protocol.Highest)
+				time.Sleep(time.Second)
 				b.host.withLock(func() { b.host.stalled = true })
 				q := newRequest(c.op)
 				if c.hasSession {

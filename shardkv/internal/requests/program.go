@@ -111,6 +111,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shardCount int) (Request, e
 		p.Bytes += size
 		p.IsReadOnly = p.IsReadOnly && run.GetReads() && command.Once == nil && !traits.Writes
 		p.HasSlowCommand = p.HasSlowCommand || traits.Slow
+		p.MayPublish = p.MayPublish || traits.MayPublish
 	}
 	if p.Bytes > limits.RequestBytesMax {
 		return Request{}, fmt.Errorf("the request has %d bytes: the limit is %d", p.Bytes, limits.RequestBytesMax)
