@@ -37,7 +37,7 @@ func TestRequestsDoNotWaitForAHangingDisk(t *testing.T) {
 		var logs [3]hangingLog
 		cl.adjust = func(i int, o *Options) { o.fs = errorfs.Wrap(vfs.Default, &logs[i]) }
 		nodes := cl.createClusterAs(3, cluster.Shape{Shards: 2, Groups: 1})
-		time.Sleep(10 * time.Second) // A new leader does not hand its group over.
+		time.Sleep(10 * time.Second) // A leader keeps its group for the first seconds, even with a slow disk.
 		_, group := cl.Locate("key")
 		var slow, other testNode
 		for _, n := range nodes {

@@ -18,7 +18,7 @@ func newBackupCreateCommand(g *globals) *cobra.Command {
 		Short: "Back up the whole cluster",
 		Long: `Back up the whole cluster as it is at one point in time, near the end of the command.
 Everything that was acknowledged before the command began is in the backup.
-The cluster's users are not: save them with "flotilla user list".
+A backup does not contain the cluster's users. Save them with "flotilla user list".
 
 Nodes may fail meanwhile, and shards may move. If a group has no majority, the
 command waits for it for two minutes.
