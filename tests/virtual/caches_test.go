@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// outdatedMax is how long a client's cache may keep an old value if a node other than the client's fails. See
-// "outdated for 1.5 s at most" in docs/perf.md, Failover.
+// outdatedMax is how long a client's cache may keep an old value if a node other than the client's fails. The
+// limit is in virtual time. docs/perf.md, Failover, has the time on a real machine.
 const outdatedMax = 1500 * time.Millisecond
 
 // TestCachesAreOutdatedOnlyBriefly has clients of all nodes cache keys that are written before, during and after a

@@ -11,9 +11,10 @@ import (
 )
 
 const (
-	// killMax is the longest wait after kill -9 in docs/perf.md, Failover.
+	// killMax is the limit for a wait after kill -9, in virtual time. docs/perf.md, Failover, has the waits on a real
+	// machine.
 	killMax = 297 * time.Millisecond
-	// stopMax is the longest wait after SIGTERM in the same section.
+	// stopMax is the limit for a wait after SIGTERM.
 	stopMax = 23 * time.Millisecond
 	// silentMax is failoverMax for a Go client whose node stops responding. The client waits two seconds for that node
 	// (docs/architecture.md, What happens when a node dies), and then needs a few round trips to other nodes.
@@ -178,7 +179,7 @@ func TestARollingRestart(t *testing.T) {
 	})
 }
 
-// TestThePauseOfAMove checks the limits in docs/perf.md, Moving shards, while clients write to the shard continuously.
+// TestThePauseOfAMove limits, in virtual time, how long a move interrupts clients that write to the shard continuously.
 func TestThePauseOfAMove(t *testing.T) {
 	const unservedMax, waitMax = 17 * time.Millisecond, 22 * time.Millisecond
 	runScenario(t, fault{}, "{key}", func(s *scenario) {
