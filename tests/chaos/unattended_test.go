@@ -86,6 +86,7 @@ func TestUnattended(t *testing.T) {
 
 	// flotilla verify comes before the reads, which would make the cluster notice damage that its checks have missed.
 	u.checkClean()
+	u.moveEtcdClientsToRunningNodes()
 	u.readBackEpochs()
 	u.must(checkBulk(t.Context(), u.clients.store))
 	u.sample()
@@ -275,6 +276,18 @@ func (u *unattended) clientsInEachZone(turn int) *clients {
 		cs.redis, cs.etcd = append(cs.redis, u.clients.redis[i]), append(cs.etcd, u.clients.etcd[i])
 	}
 	return &cs
+}
+
+// moveEtcdClientsToRunningNodes prepares the epochs for their last reads. All nodes that an epoch used may have been
+// lost since.
+func (u *unattended) moveEtcdClientsToRunningNodes() {
+	var stores []etcdStore
+	for _, i := range u.cluster.RunningNodes() {
+		stores = append(stores, u.clients.etcd[i])
+	}
+	for _, e := range u.epochs {
+		e.etcd.stores = stores
+	}
 }
 
 // checkReplicas checks that each group has all its replicas now: intact voters on running nodes. The status must have no
