@@ -123,7 +123,10 @@ func checkOperatorCommands(t *testing.T, c *processes.Cluster) {
 func TestRealSizeKeys(t *testing.T) {
 	needRealSize(t)
 	const keysPerPart = 10_000_000
-	c := processes.Bootstrap(t, 1, cluster.Shape{Replicas: 1})
+	c := processes.New(t, 1)
+	// By default the caches grow with the machine, and could hold most of the keys.
+	c.Adjust = func(_ int, line []string) []string { return append(line, "--memory", "1GiB") }
+	c.Bootstrap(1, cluster.Shape{Replicas: 1})
 	var memory []int64
 	for part := range 3 {
 		began := time.Now()
