@@ -26,7 +26,7 @@ func TestAnArchiveIsKilled(t *testing.T) {
 	storeBulk(t, c.Redis(0))
 	writers := newBackupWriters(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
-	archive := startArchive(t, c, dir, "1s")
+	archive := c.StartArchive(dir, "1s")
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -63,7 +63,7 @@ func TestAnArchiveIsKilled(t *testing.T) {
 	stop()
 	running.Wait()
 
-	spans := backup.Spans(backupRecords(t, dir))
+	spans := backup.Spans(processes.BackupRecords(t, dir))
 	if len(spans) != 1 {
 		t.Fatalf("the archive has the spans %v, want one without gaps", spans)
 	}

@@ -27,7 +27,7 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 	storeBulk(t, c.Redis(0))
 	writers := newBackupWriters(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
-	archive := startArchive(t, c, dir, "5s")
+	archive := c.StartArchive(dir, "5s")
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -43,12 +43,12 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 		changePeriods = append(changePeriods, [2]time.Time{changeBegan, time.Now().Add(time.Second)}) // nodes remove their replicas a little later
 		pause(ctx, 2*time.Second)
 	}
-	waitArchived(t, dir, changePeriods[1][1])
+	processes.WaitArchived(t, dir, changePeriods[1][1])
 	archive.Terminate(wait.Deadline)
 	stop()
 	running.Wait()
 	c.KillAll()
-	spans := backup.Spans(backupRecords(t, dir))
+	spans := backup.Spans(processes.BackupRecords(t, dir))
 	if len(spans) != 1 || spans[0].From > began.UnixMilli() || spans[0].To < changePeriods[1][1].UnixMilli() {
 		t.Fatalf("the archive has the spans %v, want one from %d to %d", spans, began.UnixMilli(), changePeriods[1][1].UnixMilli())
 	}

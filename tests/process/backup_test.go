@@ -20,8 +20,6 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
@@ -67,7 +65,7 @@ func TestBackup(t *testing.T) {
 	c.MustVerify()
 	c.KillAll()
 	firstCut, lastCut := int64(math.MaxInt64), int64(0)
-	for _, r := range backupRecords(t, dir) {
+	for _, r := range processes.BackupRecords(t, dir) {
 		if i := slices.Index(names, r.Name); i >= 0 {
 			t.Run(r.Name, func(t *testing.T) { checkRestored(t, restore(t, dir, i, "--backup", r.Name), writers, r.Cut) })
 		}
@@ -83,7 +81,7 @@ func TestBackup(t *testing.T) {
 // backUpUnderLoad takes backups under load, shard moves and kills, and returns their names.
 func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, writers []*sequenceWriter) (names []string) {
 	t.Helper()
-	archive := startArchive(t, c, dir, "1s")
+	archive := c.StartArchive(dir, "1s")
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -106,31 +104,12 @@ func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, writers []*
 		names = append(names, strings.TrimSuffix(strings.Fields(report)[1], ":"))
 	}
 	wait.For(t, "a shard has moved", func() bool { return verifiedMoves(c) > 0 })
-	waitArchived(t, dir, time.Now())
+	processes.WaitArchived(t, dir, time.Now())
 	archive.Terminate(wait.Deadline)
 	stop()
 	running.Wait()
 	t.Logf("%d kills, %d moves; written: %v", kills, finishMoves(c), writers)
 	return names
-}
-
-// startArchive starts an archive process, and waits until it is recording changes.
-func startArchive(t testing.TB, c *processes.Cluster, dir, interval string) *processes.Process {
-	t.Helper()
-	archive := launch(t, "archive", c.Args("backup", "archive", dir, "--every", interval)...)
-	archive.WaitLine("The archive begins", wait.Deadline)
-	return archive
-}
-
-// waitArchived waits until the archive in dir covers the given time.
-func waitArchived(t *testing.T, dir string, target time.Time) {
-	t.Helper()
-	wait.NoError(t, func() error {
-		if !slices.ContainsFunc(backupRecords(t, dir), func(r *backup.Record) bool { return r.Archived && r.Cut >= target.UnixMilli() }) {
-			return fmt.Errorf("the archive does not have %s", backup.TimeText(target.UnixMilli()))
-		}
-		return nil
-	})
 }
 
 // runAll starts all writers, which write until ctx ends.
@@ -148,20 +127,6 @@ func runBackup(t *testing.T, c *processes.Cluster, args ...string) string {
 		t.Fatalf("flotilla backup %s: exit %d: %s", strings.Join(args, " "), code, stderr)
 	}
 	return strings.TrimSpace(stdout)
-}
-
-func backupRecords(t *testing.T, dir string) []*backup.Record {
-	t.Helper()
-	repo, err := repository.Open(t.Context(), dir, repository.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer repo.Close()
-	records, err := backup.LoadRecords(t.Context(), repo)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return records
 }
 
 // restore restores the backup that flags select into a new cluster with one of restoredShapes, and returns that

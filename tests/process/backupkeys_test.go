@@ -88,7 +88,7 @@ func TestRestoresThatAreRepeated(t *testing.T) {
 	}
 	dir := filepath.Join(t.TempDir(), "backups")
 	runBackup(t, c, "create", dir)
-	record := backupRecords(t, dir)[0]
+	record := processes.BackupRecords(t, dir)[0]
 	selections[0].rdb.Set(t.Context(), "later", "kept", 0)
 	for _, s := range selections {
 		t.Run(strings.Join(s.flags, " "), func(t *testing.T) {

@@ -85,7 +85,7 @@ func BenchmarkArchive(b *testing.B) {
 	var rateWithoutArchive, rateWithArchive float64
 	for b.Loop() {
 		rateWithoutArchive += load.rateDuring(b, waitPeriod) / 2
-		archive := startArchive(b, c, filepath.Join(b.TempDir(), "archive"), "1s")
+		archive := c.StartArchive(filepath.Join(b.TempDir(), "archive"), "1s")
 		rateWithArchive += load.rateDuring(b, waitPeriod)
 		archive.Kill()
 		rateWithoutArchive += load.rateDuring(b, waitPeriod) / 2

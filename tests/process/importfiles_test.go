@@ -100,7 +100,7 @@ func TestImportAndExportAtListpackBoundaries(t *testing.T) {
 		c.MustRun("import", filepath.Join(s.dir, "dump.rdb"))
 
 		target, dir := startSource(t, program), filepath.Join(t.TempDir(), "archive")
-		startArchive(t, c, dir, "1s")
+		c.StartArchive(dir, "1s")
 		export := launch(t, "export", "export", dir, target.url())
 		export.WaitLine("The export goes on until", wait.Deadline)
 		c.MustRun("freeze")

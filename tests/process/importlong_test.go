@@ -391,7 +391,7 @@ func TestImportOfLargeCollections(t *testing.T) {
 func exportTo(t *testing.T, c *processes.Cluster, target *source, beforeFreeze func()) {
 	t.Helper()
 	location := t.TempDir()
-	startArchive(t, c, location, "1s")
+	c.StartArchive(location, "1s")
 	export := launch(t, "export", "export", location, target.url())
 	export.WaitLine("until flotilla freeze", wait.Deadline)
 	beforeFreeze()

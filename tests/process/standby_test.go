@@ -89,7 +89,7 @@ func TestLongStandby(t *testing.T) {
 	startFollow := func(c *processes.Cluster) *processes.Process {
 		return launch(t, "follow", c.Args("follow", dir, "--temp", tempDir)...)
 	}
-	archive, followProcess := startArchive(t, primary, dir, "1s"), startFollow(standby)
+	archive, followProcess := primary.StartArchive(dir, "1s"), startFollow(standby)
 	stop := startWritesAndMoves(t, primary, writers)
 	followProcess.WaitLine("follows it", wait.Deadline)
 	for _, injectFault := range []func(){
@@ -118,7 +118,7 @@ func TestLongStandby(t *testing.T) {
 	checkRestored(t, standby.RESP(0), writers, cut.UnixMilli())
 
 	thirdCluster := processes.BootstrapDev(t, 1, cluster.Shape{Shards: 4, Groups: 2})
-	archive, followProcess = startArchive(t, standby, dir, "1s"), startFollow(thirdCluster)
+	archive, followProcess = standby.StartArchive(dir, "1s"), startFollow(thirdCluster)
 	followProcess.WaitLine("follows it", wait.Deadline)
 	if err := standby.Redis(0).Set(t.Context(), "last", "write", 0).Err(); err != nil {
 		t.Fatal(err)
@@ -174,7 +174,7 @@ func switchUnderLoad(t *testing.T, isPlanned bool) {
 	standby := processes.Bootstrap(t, 3, cluster.Shape{Shards: 64, Groups: 2})
 	storeBulk(t, primary.Redis(0))
 	writers, dir := newTransferWriters(t, primary), filepath.Join(t.TempDir(), "place")
-	archive := startArchive(t, primary, dir, "1s")
+	archive := primary.StartArchive(dir, "1s")
 	followProcess := launch(t, "follow", standby.Args("follow", dir, "--temp", t.TempDir())...)
 	followProcess.WaitLine("follows it", wait.Deadline)
 	stop := startWritesAndMoves(t, primary, writers)
@@ -221,7 +221,7 @@ func TestLongExport(t *testing.T) {
 	mustDo(databaseAt(t, c.RESP(0), 5), "SET", "flushed", "v")
 	c.MustRun("etcd", "create", "left")
 	writers, dir, tempDir := newTransferWriters(t, c), filepath.Join(t.TempDir(), "place"), t.TempDir()
-	startArchive(t, c, dir, "1s")
+	c.StartArchive(dir, "1s")
 	args := []string{"export", dir, "redis://" + server.Addr, "--temp", tempDir}
 
 	mustDo(target, "SET", "other", "v")

@@ -45,7 +45,13 @@ type mixedCluster struct {
 func newCluster(t testing.TB, builds []build, shape cluster.Shape) *mixedCluster {
 	t.Helper()
 	c := &mixedCluster{Cluster: processes.New(t, len(builds)), t: t, builds: make(map[int]build)}
-	c.Adjust = func(i int, line []string) []string { return append([]string{c.builds[i].path}, line[1:]...) }
+	c.Adjust = func(i int, line []string) []string {
+		line = append([]string{c.builds[i].path}, line[1:]...)
+		if c.builds[i].level >= protocol.Level3 {
+			line = append(line, "--etcd-listen", c.Etcd(i))
+		}
+		return line
+	}
 	for i, b := range builds {
 		c.Nodes[i].Zone = string(rune('a' + i%3)) // with zones, reads go to followers of either build
 		c.start(i, b)

@@ -1,5 +1,5 @@
 // Package upgrade tests real processes of earlier releases together with the current build. It covers rolling upgrades
-// and rollbacks under load, mixed clusters, and old data directories.
+// and rollbacks under load, mixed clusters, and old data directories and backups.
 // A feature level is a number that says what nodes may write to logs, files and messages. It rises when an operator
 // finishes the upgrade. Each node first prepares its files for the new level, after which an older release refuses to
 // open them.

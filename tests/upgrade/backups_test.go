@@ -1,0 +1,179 @@
+//go:build process && long
+
+package upgrade
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
+	"github.com/flotilla-kv/flotilla/tests/internal/releases"
+)
+
+// The clusters that get a copy of the data have other numbers of shards and groups than its source.
+var (
+	sourceShape = cluster.Shape{Shards: 16, Groups: 3}
+	copyShape   = cluster.Shape{Shards: 8, Groups: 2, Replicas: 1}
+)
+
+// TestBackups has an old release make a backup and an archive, and restores both with the current build. It then
+// upgrades the cluster, adds a backup to the same location, and restores that too.
+func TestBackups(t *testing.T) {
+	t.Parallel()
+	forEachRelease(t, func(t *testing.T, r releases.Release) {
+		if r.Level < protocol.Level2 {
+			t.Skip("this release has no backups")
+		}
+		old, dir := releasedBuild(t, r), filepath.Join(t.TempDir(), "backups")
+		data := newSource(t, old)
+		c := data.c
+		c.withCommandsOf(old, func() { c.MustRun("backup", "create", dir) })
+		data.checkRestore(dir)
+
+		var archive *processes.Process
+		c.withCommandsOf(old, func() { archive = c.StartArchive(dir, "1s") })
+		data.change()
+		changedAt := time.Now()
+		processes.WaitArchived(t, dir, changedAt)
+		archive.Terminate(wait.Deadline)
+		at := backup.TimeText(changedAt.UnixMilli())
+		data.checkRestore(dir, "--at", at)
+
+		c.finishAndVerify()
+		data.change()
+		c.MustRun("backup", "create", dir)
+		data.checkRestore(dir)
+	})
+}
+
+// TestStandby upgrades a standby and its follow process before the primary, as docs/upgrading.md says. The standby
+// must follow the old release's archive, and take over with all writes.
+func TestStandby(t *testing.T) {
+	t.Parallel()
+	forEachRelease(t, func(t *testing.T, r releases.Release) {
+		if r.Level < protocol.Level4 {
+			t.Skip("this release has no standby")
+		}
+		old, current, dir := releasedBuild(t, r), currentBuild(t), filepath.Join(t.TempDir(), "archive")
+		data := newSource(t, old)
+		primary, standby := data.c, newCluster(t, []build{old}, copyShape)
+		followWith := func(b build) *processes.Process {
+			follow := processes.Launch(t, b.path, "follow", standby.Args("follow", dir, "--temp", t.TempDir())...)
+			follow.WaitLine("follows it", wait.Deadline)
+			return follow
+		}
+		primary.withCommandsOf(old, func() { primary.StartArchive(dir, "1s") })
+		oldFollow := followWith(old)
+		data.change()
+
+		oldFollow.Terminate(wait.Deadline)
+		standby.restart(0, current)
+		followWith(current)
+		data.change()
+
+		primary.withCommandsOf(old, func() { primary.MustRun("freeze") })
+		if output := standby.MustRun("take-over", dir, "--temp", t.TempDir()); !strings.Contains(output, "No write is lost") {
+			t.Errorf("take-over printed %q, want that no write is lost", output)
+		}
+		data.checkCopy(standby)
+		standby.finishAndVerify()
+	})
+}
+
+// sourceData is the data of a cluster that is backed up.
+type sourceData struct {
+	*testData
+	// level is the feature level at which the cluster began.
+	level   uint32
+	changes int
+}
+
+// newSource starts a cluster of a build, and fills it with all kinds of data that the build has.
+func newSource(t *testing.T, b build) *sourceData {
+	t.Helper()
+	c := newCluster(t, []build{b, b, b}, sourceShape)
+	d := &sourceData{testData: newTestData(c, sourceShape.Shards), level: b.level}
+	d.write()
+	d.remember([]any{"MGET", "sold", "stock", "scripted"}, []any{"EXISTS", "added-1", "added-2", "added-3"})
+	if d.level >= protocol.Level3 {
+		d.remember([]any{"HPEXPIRETIME", "hash-5000", "FIELDS", 1, "member-9"}, []any{"GET", "large"})
+	}
+	d.change()
+	return d
+}
+
+// change writes in ways that an archive must replay: within a shard, across shards, and while shards move.
+func (d *sourceData) change() {
+	d.c.t.Helper()
+	d.changes++
+	n := d.changes
+	moveIDs := d.startMoves()
+	d.run("MSET", "sold", n, "stock", 100-n, fmt.Sprint("added-", n), n)
+	d.run("DEL", fmt.Sprint("added-", n-1))
+	d.run("EVAL", "return redis.call('INCR', KEYS[1])", 1, "scripted")
+	d.run("HSET", "hash-5000", "member-0", n, fmt.Sprint("added-", n), n)
+	d.run("LPOP", "list-5000")
+	d.run("SADD", "set-5000", fmt.Sprint("added-", n))
+	d.run("ZINCRBY", "sorted-5000", 1000, "member-4321")
+	d.run("XADD", "stream-5000", "*", "change", n)
+	if d.level >= protocol.Level3 {
+		d.run("HEXPIRE", "hash-5000", 3600*n, "FIELDS", 1, "member-9")
+		d.run("SET", "large", strings.Repeat(fmt.Sprint(n), 5<<20))
+		wait.NoError(d.c.t, func() error {
+			_, err := d.c.etcd().Put(d.c.t.Context(), &pb.PutRequest{Key: []byte("changes"), Value: fmt.Append(nil, n)})
+			return err
+		})
+	}
+	for _, id := range moveIDs {
+		d.c.WaitMove(id)
+	}
+	earlier := d.replies
+	d.replies = nil
+	for _, r := range earlier {
+		d.remember(r.command)
+	}
+}
+
+// checkRestore verifies a location, restores from it into a new cluster of the current build, and checks the result.
+func (d *sourceData) checkRestore(dir string, flags ...string) {
+	t := d.c.t
+	t.Helper()
+	restored := newCluster(t, []build{currentBuild(t)}, copyShape)
+	restored.MustRun("backup", "verify", dir, "--all")
+	restored.MustRun(append([]string{"backup", "restore", dir, "--temp", t.TempDir()}, flags...)...)
+	d.checkCopy(restored)
+	restored.MustVerify()
+	restored.Stop(0)
+}
+
+// checkCopy checks that another cluster has the same keys, with higher versions.
+func (d *sourceData) checkCopy(c *mixedCluster) {
+	t := c.t
+	t.Helper()
+	expected := *d.testData
+	expected.c = c
+	expected.client = c.Client()
+	expected.checkKeys(func(got, written uint64) bool { return got > written })
+	if d.level < protocol.Level3 {
+		return
+	}
+	response, err := c.etcd().Range(t.Context(), &pb.RangeRequest{Key: []byte("changes")})
+	if err != nil || len(response.Kvs) != 1 || string(response.Kvs[0].Value) != fmt.Sprint(d.changes) {
+		t.Errorf("the virtual etcd returned %v and error %v, want the value %d", response, err, d.changes)
+	}
+}
+
+// etcd returns a client of the virtual etcd "default".
+func (c *mixedCluster) etcd() pb.KVClient {
+	c.t.Helper()
+	return pb.NewKVClient(c.ConnWithTLS(c.Etcd(0), nil))
+}
