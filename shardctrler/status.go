@@ -426,7 +426,12 @@ func isLeaderOf(node raft.NodeID, groups []*flotillav1.GroupStatus, group uint64
 func clusterWaits(m *shardmap.Map, groups []*flotillav1.GroupStatus) []string {
 	var waits []string
 	if m.Config == 0 {
-		waits = append(waits, fmt.Sprintf("more nodes: groups are created when there is a node for each of their replicas; nodes so far: %d", len(m.Nodes)))
+		joined := fmt.Sprint(len(m.Nodes))
+		if m.GroupReplicas > 0 { // Below feature level 4, the map does not have this setting.
+			joined += fmt.Sprint(" of ", m.GroupReplicas)
+		}
+		waits = append(waits, "more nodes: "+joined+" so far, and each replica of a group needs its own node. "+
+			"Start more, or lower the number with `flotilla settings set replicas`")
 	}
 	for _, g := range groups {
 		voters := 0

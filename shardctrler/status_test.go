@@ -1,9 +1,11 @@
 package shardctrler
 
 import (
+	"strings"
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // A node that has lost its leadership without noticing still reports its waiting transactions. The status must
@@ -22,5 +24,14 @@ func TestTxnWaitsComeFromPresentLeaders(t *testing.T) {
 	})
 	if len(waits) != 2 || waits[0].Count != 20 || waits[1].Count != 30 {
 		t.Errorf("got the waits %v, want only those of the present leaders, with the counts 20 and 30", waits)
+	}
+}
+
+func TestANewClusterSaysHowManyNodesItNeeds(t *testing.T) {
+	for replicas, want := range map[uint32]string{5: "more nodes: 3 of 5 so far", 0: "more nodes: 3 so far"} {
+		waits := clusterWaits(&shardmap.Map{Nodes: make([]shardmap.Node, 3), GroupReplicas: replicas}, nil)
+		if len(waits) != 1 || !strings.HasPrefix(waits[0], want) {
+			t.Errorf("the cluster waits for %q, want %q", waits, want)
+		}
 	}
 }

@@ -65,10 +65,12 @@ can be run at any time, and again. With --timeout it gives up after that time.`,
 					defer cancel()
 				}
 				cluster, err := g.cluster.InitAndWait(ctx, request, c.ErrOrStderr())
-				if err == nil {
-					fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", cluster)
+				if err != nil {
+					return err
 				}
-				return err
+				fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", cluster)
+				warnOfOtherShards(c, g, request.Shards)
+				return nil
 			}
 			// The server first searches for other nodes, which takes seconds if some are down. Another server would
 			// refuse the request during that time. So the first one in --server gets the whole timeout, which is
@@ -93,6 +95,19 @@ can be run at any time, and again. With --timeout it gives up after that time.`,
 	command.Flags().BoolVar(&wait, "wait", false, "wait for all nodes in --server, create the cluster unless it exists, and return when it serves")
 	command.Flags().DurationVar(&timeout, "timeout", 0, "with --wait, give up after this time (0 means never)")
 	return command
+}
+
+// warnOfOtherShards warns if --shards differs from the cluster's number of shards, which means that the cluster existed
+// already. It ignores a failed status request, because init does not need the right to make one.
+func warnOfOtherShards(c *cobra.Command, g *globals, wanted uint32) {
+	if !c.Flags().Changed("shards") {
+		return
+	}
+	s, err := g.cluster.Status(c.Context(), false /* shards */)
+	if err == nil && s.ShardsTotal != uint64(wanted) {
+		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: --shards %d has no effect: the cluster exists already, and has %d shards\n",
+			wanted, s.ShardsTotal)
+	}
 }
 
 // checkShards checks the value of --shards.

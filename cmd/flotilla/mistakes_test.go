@@ -114,6 +114,18 @@ func TestInitWaitNoticesTwoClusters(t *testing.T) {
 	})
 }
 
+func TestInitWaitWarnsOfAnotherNumberOfShards(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(1, smallShape)
+		c.expect("init --wait --shards 64", exitOK, "--shards 64 has no effect: the cluster exists already, and has 4 shards")
+		for _, line := range []string{"init --wait", "init --wait --shards 4"} {
+			if printed := c.expect(line, exitOK, "cluster "); strings.Contains(printed, "warning") {
+				t.Errorf("%s printed %q, want no warning", line, printed)
+			}
+		}
+	})
+}
+
 // TestAnEmptyFileOfUsersGetsAWarning checks that an empty file is accepted, because an aclfile of Redis may be empty.
 func TestAnEmptyFileOfUsersGetsAWarning(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {

@@ -15,6 +15,7 @@ const (
 	gossipOffset = 1
 	redisOffset  = 2
 	httpOffset   = 3
+	finderOffset = 4
 )
 
 // portAdvice explains why a command cannot use the port at addr, and what to do about it. It returns "" if the port
@@ -30,11 +31,11 @@ func portAdvice(addr string, p probeResult, withTLS bool) string {
 	case portProtocol == protocolNone:
 		return "accepts connections but does not answer: the node is still starting, or its process is suspended or hangs"
 	case portProtocol == protocolRedis:
-		return "this is the port for Redis clients; " + grpcPortAdvice(addr, redisOffset)
+		return "this is the port for Redis clients; " + grpcPortAdvice(addr, redisProtocolOffset(addr))
 	case portProtocol == protocolHTTP:
 		return "this is an HTTP port; " + grpcPortAdvice(addr, httpOffset)
 	case p.tls && portProtocol == protocolClosed: // The port requires a client certificate, so it is not the HTTP port.
-		return "this port speaks TLS but not gRPC, so it is probably the port for Redis clients; " + grpcPortAdvice(addr, redisOffset)
+		return "this port speaks TLS but not gRPC, so it is probably the port for Redis clients; " + grpcPortAdvice(addr, redisProtocolOffset(addr))
 	case portProtocol == protocolClosed:
 		return "this is probably the gossip port, because it closes connections at once; " + grpcPortAdvice(addr, gossipOffset)
 	case portProtocol == protocolOther && !p.tls:
@@ -45,6 +46,15 @@ func portAdvice(addr string, p probeResult, withTLS bool) string {
 		return "the node does not use TLS: omit --tls-ca, --tls-cert and --tls-key, and unset FLOTILLA_TLS_..."
 	}
 	return ""
+}
+
+// redisProtocolOffset guesses whether addr is the Redis port or the finder port, which speak the same protocol. Default
+// gRPC ports are multiples of ten, so the last digit tells them apart.
+func redisProtocolOffset(addr string) int {
+	if strings.HasSuffix(addr, strconv.Itoa(finderOffset)) {
+		return finderOffset
+	}
+	return redisOffset
 }
 
 // grpcPortAdvice names the likely gRPC port. With the default ports, that is the port in addr minus offset.

@@ -23,3 +23,13 @@ func TestDialAdvice(t *testing.T) {
 		}
 	}
 }
+
+func TestBothPortsForRedisClientsLeadToTheGRPCPort(t *testing.T) {
+	for _, addr := range []string{"10.0.0.4:7012", "10.0.0.4:7014"} {
+		for _, probe := range []probeResult{{plain: protocolRedis}, {tls: true, inTLS: protocolClosed}} {
+			if advice := portAdvice(addr, probe, probe.tls); !strings.HasSuffix(advice, "10.0.0.4:7010") {
+				t.Errorf("%s, %+v: the advice is %q, want port 7010", addr, probe, advice)
+			}
+		}
+	}
+}
