@@ -89,7 +89,7 @@ func (c *mixedCluster) tryCommands(i int, greeting string) {
 		c.t.Errorf("put of %q at %s prints %q", greeting, c.Nodes[i].Name, out)
 	}
 	for _, args := range readCommands {
-		out := c.MustRun(append(args, "--server", c.GRPC(i))...)
+		out := c.runWithAllNodesUp(append(args, "--server", c.GRPC(i))...)
 		if out == "" || args[0] == "get" && strings.TrimSpace(out) != greeting {
 			c.t.Errorf("after the put of %q, flotilla %s at %s prints %q", greeting, strings.Join(args, " "), c.Nodes[i].Name, out)
 		}
@@ -104,6 +104,20 @@ func (c *mixedCluster) tryCommands(i int, greeting string) {
 	}
 }
 
+// runWithAllNodesUp is like MustRun, but repeats a command that is refused because too few nodes are up. On a busy
+// machine, a node that gets no CPU time counts as down for a moment.
+func (c *mixedCluster) runWithAllNodesUp(args ...string) (stdout string) {
+	c.t.Helper()
+	wait.NoError(c.t, func() (err error) {
+		stdout, err = c.TryRun(c.t.Context(), args...)
+		if err != nil && !strings.Contains(err.Error(), "nodes are up, and a group needs") {
+			return wait.Permanent(err)
+		}
+		return err
+	})
+	return stdout
+}
+
 // addAndRemoveNode adds a node of one build, and drains and removes it with the commands of another.
 func (c *mixedCluster) addAndRemoveNode(nodeBuild, commandBuild build) {
 	c.t.Helper()
@@ -112,7 +126,7 @@ func (c *mixedCluster) addAndRemoveNode(nodeBuild, commandBuild build) {
 	c.start(i, nodeBuild)
 	c.WaitReady(i)
 	c.withCommandsOf(commandBuild, func() {
-		c.MustRun("node", "drain", name, "--server", c.GRPC(0))
+		c.runWithAllNodesUp("node", "drain", name, "--server", c.GRPC(0))
 		c.waitSuccess("node", "remove", name, "--server", c.GRPC(0)) // succeeds once the node is empty
 	})
 	c.Process(i).WaitExit(wait.Deadline)
