@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/archives"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -63,7 +64,7 @@ func TestAnArchiveIsKilled(t *testing.T) {
 	stop()
 	running.Wait()
 
-	spans := backup.Spans(processes.BackupRecords(t, dir))
+	spans := backup.Spans(archives.Records(t, dir))
 	if len(spans) != 1 {
 		t.Fatalf("the archive has the spans %v, want one without gaps", spans)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/archives"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -43,12 +44,12 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 		changePeriods = append(changePeriods, [2]time.Time{changeBegan, time.Now().Add(time.Second)}) // nodes remove their replicas a little later
 		pause(ctx, 2*time.Second)
 	}
-	processes.WaitArchived(t, dir, changePeriods[1][1])
+	archives.WaitCovers(t, dir, changePeriods[1][1])
 	archive.Terminate(wait.Deadline)
 	stop()
 	running.Wait()
 	c.KillAll()
-	spans := backup.Spans(processes.BackupRecords(t, dir))
+	spans := backup.Spans(archives.Records(t, dir))
 	if len(spans) != 1 || spans[0].From > began.UnixMilli() || spans[0].To < changePeriods[1][1].UnixMilli() {
 		t.Fatalf("the archive has the spans %v, want one from %d to %d", spans, began.UnixMilli(), changePeriods[1][1].UnixMilli())
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/archives"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -65,7 +66,7 @@ func TestBackup(t *testing.T) {
 	c.MustVerify()
 	c.KillAll()
 	firstCut, lastCut := int64(math.MaxInt64), int64(0)
-	for _, r := range processes.BackupRecords(t, dir) {
+	for _, r := range archives.Records(t, dir) {
 		if i := slices.Index(names, r.Name); i >= 0 {
 			t.Run(r.Name, func(t *testing.T) { checkRestored(t, restore(t, dir, i, "--backup", r.Name), writers, r.Cut) })
 		}
@@ -104,7 +105,7 @@ func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, writers []*
 		names = append(names, strings.TrimSuffix(strings.Fields(report)[1], ":"))
 	}
 	wait.For(t, "a shard has moved", func() bool { return verifiedMoves(c) > 0 })
-	processes.WaitArchived(t, dir, time.Now())
+	archives.WaitCovers(t, dir, time.Now())
 	archive.Terminate(wait.Deadline)
 	stop()
 	running.Wait()

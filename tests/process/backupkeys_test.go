@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/archives"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -88,7 +89,7 @@ func TestRestoresThatAreRepeated(t *testing.T) {
 	}
 	dir := filepath.Join(t.TempDir(), "backups")
 	runBackup(t, c, "create", dir)
-	record := processes.BackupRecords(t, dir)[0]
+	record := archives.Records(t, dir)[0]
 	selections[0].rdb.Set(t.Context(), "later", "kept", 0)
 	for _, s := range selections {
 		t.Run(strings.Join(s.flags, " "), func(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/tests/internal/archives"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
@@ -43,7 +44,7 @@ func TestBackups(t *testing.T) {
 		c.withCommandsOf(old, func() { archive = c.StartArchive(dir, "1s") })
 		data.change()
 		changedAt := time.Now()
-		processes.WaitArchived(t, dir, changedAt)
+		archives.WaitCovers(t, dir, changedAt)
 		archive.Terminate(wait.Deadline)
 		at := backup.TimeText(changedAt.UnixMilli())
 		data.checkRestore(dir, "--at", at)
