@@ -426,12 +426,11 @@ func isLeaderOf(node raft.NodeID, groups []*flotillav1.GroupStatus, group uint64
 func clusterWaits(m *shardmap.Map, groups []*flotillav1.GroupStatus) []string {
 	var waits []string
 	if m.Config == 0 {
-		joined := fmt.Sprint(len(m.Nodes))
-		if m.GroupReplicas > 0 { // Below feature level 4, the map does not have this setting.
-			joined += fmt.Sprint(" of ", m.GroupReplicas)
+		text := fmt.Sprintf("more nodes: groups are created when a node is up for each of their replicas; nodes so far: %d", len(m.Nodes))
+		if len(m.Nodes) < int(m.GroupReplicas) {
+			text += fmt.Sprintf(" of %d. Start more, or lower the number with `flotilla settings set replicas`", m.GroupReplicas)
 		}
-		waits = append(waits, "more nodes: "+joined+" so far, and each replica of a group needs its own node. "+
-			"Start more, or lower the number with `flotilla settings set replicas`")
+		waits = append(waits, text)
 	}
 	for _, g := range groups {
 		voters := 0

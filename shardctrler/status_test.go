@@ -28,10 +28,14 @@ func TestTxnWaitsComeFromPresentLeaders(t *testing.T) {
 }
 
 func TestANewClusterSaysHowManyNodesItNeeds(t *testing.T) {
-	for replicas, want := range map[uint32]string{5: "more nodes: 3 of 5 so far", 0: "more nodes: 3 so far"} {
+	for replicas, want := range map[uint32]string{
+		5: "so far: 3 of 5. Start more, or lower the number with `flotilla settings set replicas`",
+		3: "so far: 3", // Enough nodes have joined, but one may be down.
+		0: "so far: 3", // Below feature level 4, the map does not have the number of replicas.
+	} {
 		waits := clusterWaits(&shardmap.Map{Nodes: make([]shardmap.Node, 3), GroupReplicas: replicas}, nil)
-		if len(waits) != 1 || !strings.HasPrefix(waits[0], want) {
-			t.Errorf("the cluster waits for %q, want %q", waits, want)
+		if len(waits) != 1 || !strings.HasSuffix(waits[0], want) {
+			t.Errorf("the cluster waits for %q, want one line that ends with %q", waits, want)
 		}
 	}
 }

@@ -141,7 +141,7 @@ func TestABackupWithLostShardsIsRefused(t *testing.T) {
 			t.Errorf("got %q from the archive, want a warning about lost shards", printed)
 		}
 		expectNothingOutdated(t, dir)
-		c.expect(fmt.Sprint("shard remake ", shard), exitOK, "if a node with its lost keys comes back, it deletes them")
+		c.expect(fmt.Sprint("shard remake ", shard), exitOK, "if a node comes back with the shard's old keys, it deletes them")
 		time.Sleep(10 * time.Second)
 		c.mustRun("backup create "+dir, "backup verify "+dir)
 	})

@@ -69,7 +69,7 @@ can be run at any time, and again. With --timeout it gives up after that time.`,
 					return err
 				}
 				fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", cluster)
-				warnOfOtherShards(c, g, request.Shards)
+				warnOfOtherShards(ctx, c, g, request.Shards)
 				return nil
 			}
 			// The server first searches for other nodes, which takes seconds if some are down. Another server would
@@ -98,12 +98,12 @@ can be run at any time, and again. With --timeout it gives up after that time.`,
 }
 
 // warnOfOtherShards warns if --shards differs from the cluster's number of shards, which means that the cluster existed
-// already. It ignores a failed status request, because init does not need the right to make one.
-func warnOfOtherShards(c *cobra.Command, g *globals, wanted uint32) {
+// already. It ignores a failed status request, because init has succeeded.
+func warnOfOtherShards(ctx context.Context, c *cobra.Command, g *globals, wanted uint32) {
 	if !c.Flags().Changed("shards") {
 		return
 	}
-	s, err := g.cluster.Status(c.Context(), false /* shards */)
+	s, err := g.cluster.Status(ctx, false /* shards */)
 	if err == nil && s.ShardsTotal != uint64(wanted) {
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: --shards %d has no effect: the cluster exists already, and has %d shards\n",
 			wanted, s.ShardsTotal)

@@ -279,7 +279,7 @@ that group first.`,
 			_, err = admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ChangeCluster, change)
 			if err == nil {
 				fmt.Fprintf(c.OutOrStdout(), "shard %d is being recreated; flotilla explain shard %d shows the progress\n", shard, shard)
-				fmt.Fprintln(c.OutOrStdout(), "if a node with its lost keys comes back, it deletes them")
+				fmt.Fprintln(c.OutOrStdout(), "if a node comes back with the shard's old keys, it deletes them")
 				fmt.Fprintln(c.OutOrStdout(), "transactions on keys of several shards may be torn: what they wrote to other shards stays there")
 			}
 			return err
