@@ -1,5 +1,5 @@
-// Package archives reads the backups and archives that a test's commands have written to a directory. It is apart from
-// package processes, so that the modules which only start processes do not need the S3 client.
+// Package archives reads the backups and archives that a test's commands have written to a directory. It is separate
+// from package processes, so that the modules which only start processes do not need the S3 client.
 package archives
 
 import (
