@@ -2,4 +2,4 @@
 
 package protocol
 
-const highest = Level5
+const highest = Level6

@@ -45,6 +45,9 @@ const (
 	//   - restores that overwrite no keys, reuse no versions, and cannot be abandoned once complete
 	//   - damaged replicas that repair themselves
 	Level5 = 5
+	// Level6 brings
+	//   - the name of the cluster
+	Level6 = 6
 )
 
 // Highest and Lowest are the levels that this build supports.
@@ -54,7 +57,7 @@ const (
 )
 
 // releases maps each level to the first release that supports it.
-var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0", Level5: "0.5.0"}
+var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0", Level5: "0.5.0", Level6: "0.6.0"}
 
 // Release returns the first release that supports a level, or "" if this build does not
 // know the level.

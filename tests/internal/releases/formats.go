@@ -25,4 +25,5 @@ var Formats = []Format{
 	{"internal/base/protocol/highest.go highest", "Level3", "0.3.0"},
 	{"internal/base/protocol/highest.go highest", "Level4", "0.4.0"},
 	{"internal/base/protocol/highest.go highest", "Level5", "0.5.0"},
+	{"internal/base/protocol/highest.go highest", "Level6", "0.6.0"},
 }
