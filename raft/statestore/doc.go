@@ -135,6 +135,8 @@
 //   - A failed compaction is reported under Pebble's lock. A compaction of level 0 is repeated at once. At
 //     any other level, Pebble avoids the failed range for five minutes, even after the repair
 //     (listenForDamage).
+//   - A snapshot must not be made or closed during an excise (exciseGate). A marker is moved without the syncs that a
+//     power cut needs (markerFS). A later version may make both guards unnecessary.
 //   - The format of the manifest (checkManifest), and of blob files (checkedBlob, blobReader).
 //   - The failures of blob files that Pebble mishandles (blobFS), and its list of live files (pinVersion).
 //

@@ -25,9 +25,11 @@ func (e *pebbleEngine) replace(target span, files []string) error {
 }
 
 func (e *pebbleEngine) ingestOver(s span, files []string) error {
-	_, err := e.db.IngestAndExcise(context.Background(), files, nil, nil, pebble.KeyRange{Start: s.lo, End: s.hi})
-	signal(e.separation.due)
-	return err
+	defer signal(e.separation.due)
+	return e.excises.excise(s, func() error {
+		_, err := e.db.IngestAndExcise(context.Background(), files, nil, nil, pebble.KeyRange{Start: s.lo, End: s.hi})
+		return err
+	})
 }
 
 // cutOut widens the span requiredSpan until both ends lie in readable blocks, and calls the function excise with the
