@@ -79,7 +79,7 @@ func (g *group) countKeys(budget int) (machine.Census, error) {
 	if err != nil || applied == c.appliedIndex {
 		return c.keys, err
 	}
-	keys, err := machine.CountKeys(g.replica, view, budget)
+	keys, err := machine.CountKeys(view, budget)
 	if err == nil {
 		c.appliedIndex = applied
 		c.keys = keys

@@ -188,25 +188,42 @@ func (l *locator) keyAfterDamage(start, end []byte) []byte {
 
 // separatorOf returns the index's upper bound for the keys of the block at an offset, or nil if that is not known.
 func (l *locator) separatorOf(offset int64) (separator []byte) {
-	layout, err := l.reader.Layout()
-	if err != nil || !layout.Format.BlockColumnar() {
+	err := eachDataBlock(l.reader, func(blockSeparator []byte, blockOffset int64) {
+		if blockOffset == offset {
+			separator = bytes.Clone(blockSeparator)
+		}
+	})
+	if err != nil {
 		return nil
 	}
+	return separator
+}
+
+// eachDataBlock reads the index of a file, and calls visit with each data block's offset and the upper bound of its
+// keys. The bound is inclusive, and valid only during the call.
+func eachDataBlock(reader *sstable.Reader, visit func(separator []byte, offset int64)) error {
+	layout, err := reader.Layout()
+	if err != nil {
+		return err
+	}
+	if !layout.Format.BlockColumnar() {
+		return fmt.Errorf("cannot read the index of a table with the format %s", layout.Format)
+	}
 	for _, h := range layout.Index {
-		content, err := readBlock(l.reader, h)
+		content, err := readBlock(reader, h)
 		if err != nil {
-			return nil
+			return err
 		}
 		var index colblk.IndexIter
-		err = index.Init(l.reader.Comparer, content.BlockData(), sstable.NoTransforms)
+		err = index.Init(reader.Comparer, content.BlockData(), sstable.NoTransforms)
 		for ok := err == nil && index.First(); ok; ok = index.Next() {
-			if data, err := index.BlockHandleWithProperties(); err == nil && int64(data.Offset) == offset {
-				separator = bytes.Clone(index.Separator())
+			if data, err := index.BlockHandleWithProperties(); err == nil {
+				visit(index.Separator(), int64(data.Offset))
 			}
 		}
 		content.Release()
 	}
-	return separator
+	return nil
 }
 
 // checkFilter records whether the Bloom filter is damaged. It looks up a key, because a lookup reads the

@@ -23,8 +23,8 @@ const (
 // recountExpiring corrects c.Expiring from the expiry index, which is accurate even if only a tiny share of the keys
 // expire. Index entries can be stale, so they are checked against their keys. If there are many entries, only an evenly
 // spaced sample is checked.
-func (c *Census) recountExpiring(replica *statestore.Replica, view *statestore.View, servedCopies []Copy, budget int) error {
-	entries, factor, err := c.readExpiryIndex(replica, view, budget/entriesDivisor)
+func (c *Census) recountExpiring(view *statestore.View, servedCopies []Copy, budget int) error {
+	entries, factor, err := c.readExpiryIndex(view, budget/entriesDivisor)
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func (c *Census) recountExpiring(replica *statestore.Replica, view *statestore.V
 
 // readExpiryIndex returns as many of the first entries of the expiry index as the budget allows. It also estimates by
 // what factor the whole index is larger than these entries.
-func (c *Census) readExpiryIndex(replica *statestore.Replica, view *statestore.View, budget int) ([][]byte, float64, error) {
+func (c *Census) readExpiryIndex(view *statestore.View, budget int) ([][]byte, float64, error) {
 	lo, hi := []byte{kindExpiry}, []byte{kindExpiry + 1}
 	it := view.NewIter(lo, hi)
 	var entries [][]byte
@@ -76,9 +76,9 @@ func (c *Census) readExpiryIndex(replica *statestore.Replica, view *statestore.V
 	if !it.Valid() {
 		return entries, 1, it.Close()
 	}
-	readBytes, err := replica.EstimateBytes(lo, it.Key())
-	totalBytes, totalErr := replica.EstimateBytes(lo, hi)
-	return entries, sizeRatio(totalBytes, readBytes), errors.Join(err, totalErr, it.Close())
+	unreadCount := 0.0
+	err := view.SampleKeys(it.Key(), hi, budget, func(_ []byte, weight float64) { unreadCount += weight })
+	return entries, 1 + unreadCount/float64(max(len(entries), 1)), errors.Join(err, it.Close())
 }
 
 // copyOfKey returns the shard and the incarnation from the prefix of a store key.

@@ -55,9 +55,9 @@ const (
 // most budget/2.
 //
 // Otherwise it extrapolates from the first shards, because hashing spreads keys evenly. If those shards have similar
-// sizes, a small sample is enough. It spends at most half of the budget on one shard, and estimates the rest of that
-// shard from its size in the store.
-func CountKeys(replica *statestore.Replica, view *statestore.View, budget int) (Census, error) {
+// sizes, a small sample is enough. It reads one shard for at most half of the budget, and then as much again for a
+// sample of the rest of that shard.
+func CountKeys(view *statestore.View, budget int) (Census, error) {
 	var copies []Copy
 	err := EachShard(view, func(shard shardmap.ShardID, record ShardRecord) {
 		if record.State.Serves() {
@@ -67,7 +67,7 @@ func CountKeys(replica *statestore.Replica, view *statestore.View, budget int) (
 	if err != nil {
 		return Census{}, err
 	}
-	c := keyCounter{replica: replica, costMin: math.MaxInt, iter: view.NewIter([]byte{kindValue}, []byte{kindValue + 1})}
+	c := keyCounter{view: view, costMin: math.MaxInt, iter: view.NewIter([]byte{kindValue}, []byte{kindValue + 1})}
 	c.iter.First()
 	unreadCopies := copies
 	for len(unreadCopies) > 0 && !c.hasEnough(budget, len(copies)) && err == nil {
@@ -79,7 +79,7 @@ func CountKeys(replica *statestore.Replica, view *statestore.View, budget int) (
 	// The first keys of a large shard are a biased sample, because keys that expire often share a prefix.
 	needsRecount := c.large.shards > 0 || len(unreadCopies) > 0 && c.small.census.Expiring.sum() < expiringSampleMin
 	if err == nil && needsRecount {
-		err = total.recountExpiring(replica, view, copies, budget)
+		err = total.recountExpiring(view, copies, budget)
 	}
 	return total, errors.Join(err, c.iter.Close())
 }
@@ -104,8 +104,8 @@ func (c *keyCounter) hasEnough(budget, shards int) bool {
 
 // keyCounter counts the keys of shards in ascending shard order.
 type keyCounter struct {
-	replica *statestore.Replica
-	iter    *statestore.Iter
+	view *statestore.View
+	iter *statestore.Iter
 	// cost is how much of the budget has been used; see ReadCost.
 	cost int
 	// keyPrefix is the store prefix of the current shard's keys.
@@ -137,7 +137,7 @@ func (c *keyCounter) countShard(shardCopy Copy, costMax int) error {
 			c.cost++
 			c.skipInternal(shardCopy, name)
 		} else if c.cost >= costLimit {
-			return c.addLarge(shardCopy, &census, c.iter.Key())
+			return c.addLarge(shardCopy, &census, c.iter.Key(), costMax)
 		} else {
 			census.Keys[db]++
 			if r, _ := decodeRecord(c.iter.Value()); r.Expires != 0 {
@@ -172,34 +172,37 @@ func internalRange(shardCopy Copy) storedRange {
 	return storedRange{valueKey(shardCopy.Shard, shardCopy.Incarnation, from), valueKey(shardCopy.Shard, shardCopy.Incarnation, to)}
 }
 
-// addLarge adds a copy that was read only up to stopKey. It scales the counts in partialCensus to the size of the whole
-// copy.
-func (c *keyCounter) addLarge(shardCopy Copy, partialCensus *Census, stopKey []byte) error {
-	readBytes, err := c.bytesBefore(shardCopy, stopKey)
-	totalBytes, totalErr := c.bytesBefore(shardCopy, successor(c.keyPrefix))
+// addLarge adds a copy that was read only up to stopKey, with the counts in firstPart. It estimates the other keys from
+// a sample of about sampleKeys, and assumes that the same share of them expires.
+func (c *keyCounter) addLarge(shardCopy Copy, firstPart *Census, stopKey []byte, sampleKeys int) error {
+	var otherKeys [keyname.DatabaseCount]float64
+	for _, r := range visibleRanges(shardCopy, stopKey) {
+		err := c.view.SampleKeys(r.lo, r.hi, sampleKeys, func(key []byte, weight float64) {
+			if name := key[spaceBytes:]; !keyname.IsHidden(name) {
+				db, _ := keyname.Split(name)
+				otherKeys[db] += weight
+			}
+		})
+		if err != nil {
+			return err
+		}
+	}
 	c.large.shards++
-	c.large.census.add(partialCensus, sizeRatio(totalBytes, readBytes))
-	return errors.Join(err, totalErr)
+	for db, readKeys := range firstPart.Keys {
+		keys := readKeys + int64(math.Round(otherKeys[db]))
+		c.large.census.Keys[db] += keys
+		c.large.census.Expiring[db] += firstPart.Expiring[db] * keys / max(readKeys, 1)
+	}
+	return nil
 }
 
-// sizeRatio returns totalBytes/partBytes, but at least 1. partBytes can be 0, because size estimates omit keys that
-// are not flushed yet.
-func sizeRatio(totalBytes, partBytes int64) float64 {
-	if partBytes <= 0 {
-		return 1
+// visibleRanges returns the store ranges of a copy from the key start on, without its internalRange.
+func visibleRanges(shardCopy Copy, start []byte) []storedRange {
+	hidden, end := internalRange(shardCopy), successor(start[:spaceBytes])
+	if bytes.Compare(start, hidden.lo) >= 0 {
+		return []storedRange{{start, end}}
 	}
-	return max(1, float64(totalBytes)/float64(partBytes))
-}
-
-// bytesBefore estimates the size of a copy's keys before the store key end, excluding pages.
-func (c *keyCounter) bytesBefore(shardCopy Copy, end []byte) (int64, error) {
-	hidden := internalRange(shardCopy)
-	if bytes.Compare(end, hidden.lo) <= 0 {
-		return c.replica.EstimateBytes(c.keyPrefix, end)
-	}
-	bytesBeforePages, err := c.replica.EstimateBytes(c.keyPrefix, hidden.lo)
-	bytesAfterPages, afterErr := c.replica.EstimateBytes(hidden.hi, end)
-	return bytesBeforePages + bytesAfterPages, errors.Join(err, afterErr)
+	return []storedRange{{start, hidden.lo}, {hidden.hi, end}}
 }
 
 // total returns the count of all shards, including an estimate for the unread ones. The estimate is the average of the

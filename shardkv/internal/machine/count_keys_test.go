@@ -3,6 +3,7 @@ package machine
 import (
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -23,7 +24,7 @@ func (r *rig) census(t *testing.T, budget int) Census {
 		t.Fatal(err)
 	}
 	defer view.Close()
-	census, err := CountKeys(r.replica, view, budget)
+	census, err := CountKeys(view, budget)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,10 +81,63 @@ func TestManyKeysAreEstimated(t *testing.T) {
 		}
 		got := r.countKeys(t, budget)[0]
 		t.Logf("%s: estimated %d keys, stored %d", name, got, want)
-		if got == want || got < want*8/10 || got > want*12/10 {
+		if got < want*8/10 || got > want*12/10 {
 			t.Errorf("%s: %d keys, want an estimate of %d", name, got, want)
 		}
 	}
+}
+
+// TestTheEstimateIgnoresCompactions counts a shard whose first keys are in the last level, which is the only compressed
+// one. The other keys are in memory, in the first level, overwritten or deleted.
+func TestTheEstimateIgnoresCompactions(t *testing.T) {
+	const budget, keys, oldKeys = 16_000, 40_000, 10_000
+	r := newPebbleRig(t)
+	r.assignShards(t, epoch, 1)
+	write := func(from, to int, op func(key string) Op) {
+		for first := from; first < to; first += 1000 {
+			var ops []Op
+			for i := first; i < first+1000; i++ {
+				ops = append(ops, op(fmt.Sprintf("row:%08d", i)))
+			}
+			r.applyOne(t, epoch, plain(0, ops...))
+		}
+	}
+	set := func(key string) Op {
+		op := put(key, strings.Repeat("0123456789", 4))
+		op.TTL = 60_000
+		return op
+	}
+	check := func(state string, want int64) {
+		t.Helper()
+		got := r.census(t, budget)
+		t.Logf("%s: estimated %d keys, stored %d", state, got.Keys[0], want)
+		for _, n := range []int64{got.Keys[0], got.Expiring[0]} {
+			if n < want*9/10 || n > want*11/10 {
+				t.Errorf("%s: %d keys, of which %d expire; want about %d for both", state, got.Keys[0], got.Expiring[0], want)
+			}
+		}
+	}
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	compact := func() { must(r.store.Reclaim(false /* onlyDeleted */, func() bool { return false })) }
+	write(0, oldKeys, set)
+	compact()
+	write(oldKeys, keys, set)
+	check("in memory", keys)
+	must(r.store.Flush())
+	check("flushed", keys)
+	write(keys/2, keys, set)
+	must(r.store.Flush())
+	check("overwritten", keys)
+	write(keys*3/4, keys, del)
+	must(r.store.Flush())
+	check("deleted", keys*3/4)
+	compact()
+	check("compacted", keys*3/4)
 }
 
 // TestLargeValuesUseUpTheBudget checks that large values count against the budget, because the store reads them along

@@ -1,0 +1,171 @@
+package statestore
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
+)
+
+// Sizes on disk say little about the number of keys. Only the last level is compressed, the others hold deleted and
+// overwritten keys, and the newest keys are in no file. So a sample takes from the files only where to divide a span:
+// at the ends of their blocks. It counts the keys of some evenly spaced parts in a view, and weights each part with the
+// inverse of its chance to be chosen. Compactions change the parts, but not the expected result.
+
+const (
+	// A sample reads one part for each two blocks that it may read, within these limits.
+	samplePartsMin = 4
+	samplePartsMax = 24
+	// keysPerBlock is about how many small keys a block holds.
+	keysPerBlock = 256
+	// indexedBytes is about how many bytes of tables a sample divides into blocks for each part, which takes reading
+	// their indexes. A larger span is first divided at the ends of tables.
+	indexedBytes = 16 << 20
+)
+
+// SampleKeys calls visit with a sample of the keys in [lo, hi). The weight of a key is the number of keys that it
+// stands for, so the sum of the weights estimates their number. The key is valid only during the call.
+//
+// It reads no separated values, and about as much as keysMax small keys, besides keys that are not in files yet. If
+// that covers the range, it visits every key with the weight 1.
+func (v *View) SampleKeys(lo, hi []byte, keysMax int, visit func(key []byte, weight float64)) error {
+	var whole span
+	whole.lo, whole.hi = v.replica.bounds(lo, hi)
+	if whole.isEmpty() {
+		return nil
+	}
+	parts := []samplePart{{whole, 1}} // The model has no blocks.
+	if e, ok := v.replica.engine.(*pebbleEngine); ok {
+		var err error
+		parts, err = sampler{e, indexedBytes}.choose(whole, keysMax/keysPerBlock)
+		if err != nil {
+			return err
+		}
+	}
+	for _, part := range parts {
+		iter, err := v.raw.newIter(part.lo, part.hi)
+		if err != nil {
+			return err
+		}
+		for ok := iter.First(); ok; ok = iter.Next() {
+			visit(iter.Key()[prefixBytes:], part.weight)
+		}
+		if err := errors.Join(iter.Error(), iter.Close()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// samplePart is a span whose keys are counted.
+type samplePart struct {
+	span
+	// weight is how many such spans it stands for.
+	weight float64
+}
+
+// boundary is a key at which a span may be divided.
+type boundary struct {
+	key []byte
+	// size is the amount of data that ends at the key, in any unit.
+	size uint64
+}
+
+// sampler chooses the parts of a sample.
+type sampler struct {
+	engine *pebbleEngine
+	// indexedBytes is the constant of this name, or less in tests.
+	indexedBytes uint64
+}
+
+// choose returns the parts of a span that a sample reads. Together they have about the given number of blocks.
+func (s sampler) choose(whole span, blocks int) (parts []samplePart, err error) {
+	partCount := min(max(blocks/2, samplePartsMin), samplePartsMax)
+	partBlocks := max(blocks/partCount, 1)
+	err = s.engine.withTables(whole, func(tables []pebble.SSTableInfo) error {
+		regions := spread(whole, tableEnds(whole, tables), s.indexedBytes, partCount)
+		for _, region := range regions {
+			ends, err := s.blockEnds(region.span, tables)
+			if err != nil {
+				return err
+			}
+			for _, part := range spread(region.span, ends, uint64(partBlocks), max(partCount/len(regions), 1)) {
+				parts = append(parts, samplePart{part.span, part.weight * region.weight})
+			}
+		}
+		return nil
+	})
+	return parts, err
+}
+
+// tableEnds returns the ends of tables within a span, with their sizes in bytes.
+func tableEnds(s span, tables []pebble.SSTableInfo) (ends []boundary) {
+	for _, t := range tables {
+		if end := endOf(t); s.contains(end) {
+			ends = append(ends, boundary{end, t.Size})
+		}
+	}
+	return ends
+}
+
+// blockEnds returns the ends of blocks within a span, each with the size 1.
+func (s sampler) blockEnds(region span, tables []pebble.SSTableInfo) (ends []boundary, err error) {
+	for _, t := range tables {
+		inTable := boundsOf(t).within(region)
+		if inTable.isEmpty() {
+			continue
+		}
+		err := s.engine.readTable(t, func(reader *sstable.Reader) error {
+			return eachDataBlock(reader, func(separator []byte, _ int64) {
+				if inTable.contains(separator) {
+					ends = append(ends, boundary{keyAfter(bytes.Clone(separator)), 1})
+				}
+			})
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return ends, nil
+}
+
+// spread divides a span at some of its boundaries into parts of at least partSize, and returns count of them, evenly
+// spaced. It adds the rest after the last full part with the weight 1. If there are no more parts than count, it
+// returns the whole span. It sorts the boundaries in place.
+func spread(whole span, boundaries []boundary, partSize uint64, count int) (chosen []samplePart) {
+	slices.SortFunc(boundaries, func(a, b boundary) int { return bytes.Compare(a.key, b.key) })
+	var partEnds []boundary
+	var size, totalSize uint64
+	for i, b := range boundaries {
+		size += b.size
+		isLastAtKey := i+1 == len(boundaries) || less(b.key, boundaries[i+1].key)
+		if size >= partSize && isLastAtKey {
+			partEnds = append(partEnds, boundary{b.key, size})
+			totalSize += size
+			size = 0
+		}
+	}
+	if len(partEnds) <= count {
+		return []samplePart{{whole, 1}}
+	}
+	// The parts lie on a line, each as long as its size. Those that one of the evenly spaced points hits are chosen.
+	step := float64(totalSize) / float64(count)
+	start, position, nextPoint := whole.lo, 0.0, step/2
+	for _, end := range partEnds {
+		position += float64(end.size)
+		weight := 0.0
+		for ; nextPoint < position; nextPoint += step {
+			weight += step / float64(end.size)
+		}
+		if weight > 0 {
+			chosen = append(chosen, samplePart{span{start, end.key}, weight})
+		}
+		start = end.key
+	}
+	if rest := (span{start, whole.hi}); !rest.isEmpty() {
+		chosen = append(chosen, samplePart{rest, 1})
+	}
+	return chosen
+}
