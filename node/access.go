@@ -11,17 +11,14 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// clientsFile is the file in the data dir that lists the clients of the last few days, for
-// flotilla access status. Nothing else depends on this record of clients.
-const clientsFile = "clients.json"
-
-// clientsSaveEvery is how often clientsFile is written while clients are active.
+// clientsSaveEvery is how often datadir.ClientsFile is written while clients are active.
 const clientsSaveEvery = time.Minute
 
 // newGuard returns the guard that authenticates the callers of the gRPC port and of the web
@@ -30,12 +27,12 @@ func (n *Node) newGuard() *guard.Guard {
 	g := guard.New(guard.Options{Users: n.users, HasTLS: n.security.files != nil, Name: n.options.Name, MovedAddresses: n.gossipedAddresses, Cluster: n.ctrl,
 		RedisPasswords:  access.HashNodePasswords(n.options.RespPassword, n.options.RespPasswordTyped),
 		HasPagePassword: n.options.HTTPPassword != ""})
-	encoded, err := os.ReadFile(filepath.Join(n.options.DataDir, clientsFile))
+	encoded, err := os.ReadFile(filepath.Join(n.options.DataDir, datadir.ClientsFile))
 	if err == nil {
 		err = g.DecodeClients(encoded)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		n.logger.Warn("the record of clients is unreadable and begins anew", "file", clientsFile, "error", err)
+		n.logger.Warn("the record of clients is unreadable and begins anew", "file", datadir.ClientsFile, "error", err)
 	}
 	for reason := range n.users.Log.Counts() {
 		n.metrics.registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
@@ -98,16 +95,17 @@ func (n *Node) gossipedAddresses(m *shardmap.Map) (addrs []string) {
 
 // saveClients writes the record of clients from time to time, and when ctx ends.
 func (n *Node) saveClients(ctx context.Context) {
-	path := filepath.Join(n.options.DataDir, clientsFile)
+	path := filepath.Join(n.options.DataDir, datadir.ClientsFile)
+	newPath := filepath.Join(n.options.DataDir, datadir.NewClientsFile)
 	for isStopping := false; !isStopping; {
 		isStopping = tick.Sleep(ctx, clientsSaveEvery) != nil
 		encoded := n.servers.guard.EncodeClients()
 		if encoded == nil {
 			continue
 		}
-		err := os.WriteFile(path+".new", encoded, 0o600)
+		err := os.WriteFile(newPath, encoded, 0o600)
 		if err == nil {
-			err = os.Rename(path+".new", path)
+			err = os.Rename(newPath, path)
 		}
 		if err != nil {
 			n.logger.Warn("cannot save the record of clients", "error", err)

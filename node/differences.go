@@ -15,6 +15,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -22,9 +23,7 @@ import (
 )
 
 const (
-	// differencesFile has one line of JSON for each record in which replicas have differed, the oldest first.
-	differencesFile = "differences"
-	// differencesBytesMax limits the size of differencesFile. Beyond it, the oldest lines
+	// differencesBytesMax limits the size of datadir.DifferencesFile. Beyond it, the oldest lines
 	// are dropped.
 	differencesBytesMax = 4 << 20
 	// differencesAlarmTime is how long the alarm lasts if nobody removes the file.
@@ -48,7 +47,7 @@ type differences struct {
 	latest atomic.Pointer[time.Time]
 }
 
-// differenceLine is a line of differencesFile. Its key and values are in base64, and a missing value is null.
+// differenceLine is a line of datadir.DifferencesFile. Its key and values are in base64, and a missing value is null.
 type differenceLine struct {
 	At      time.Time    `json:"at"`
 	Group   raft.GroupID `json:"group"`
@@ -61,7 +60,7 @@ type differenceLine struct {
 }
 
 func openDifferences(dir string) *differences {
-	d := &differences{path: filepath.Join(dir, differencesFile), written: make(chan struct{}, 1)}
+	d := &differences{path: filepath.Join(dir, datadir.DifferencesFile), written: make(chan struct{}, 1)}
 	if info, err := os.Stat(d.path); err == nil {
 		modifiedAt := info.ModTime()
 		d.latest.Store(&modifiedAt)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 )
@@ -17,9 +18,7 @@ import (
 // once (other nodes lead its groups for a while), and reports a warning until it has checked all its files.
 
 const (
-	// diskErrorMark is an empty file in the data dir. It exists from a disk error until the next start has recorded it.
-	diskErrorMark = "disk-error"
-	// markTimeout is how long a stopping node waits for a failing disk to write diskErrorMark.
+	// markTimeout is how long a stopping node waits for a failing disk to write datadir.DiskErrorMark.
 	markTimeout = time.Second
 
 	causeDiskError  = "a disk error"
@@ -34,13 +33,13 @@ func (n *Node) storeFailed(err error) {
 	n.fail(err)
 }
 
-// markDiskError tries to create diskErrorMark. If the disk refuses even that, the next
+// markDiskError tries to create datadir.DiskErrorMark. If the disk refuses even that, the next
 // start counts an ordinary crash.
 func (n *Node) markDiskError() {
 	dir, done := n.options.DataDir, make(chan struct{})
 	go func() {
 		defer close(done)
-		if err := errors.Join(os.WriteFile(filepath.Join(dir, diskErrorMark), nil, 0o600), disk.SyncDir(vfs.Default, dir)); err != nil {
+		if err := errors.Join(os.WriteFile(filepath.Join(dir, datadir.DiskErrorMark), nil, 0o600), disk.SyncDir(vfs.Default, dir)); err != nil {
 			n.logger.Warn("could not record the disk error for the next start", "error", err)
 		}
 	}()

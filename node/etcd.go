@@ -2,7 +2,6 @@ package node
 
 import (
 	"cmp"
-	"os"
 	"path"
 	"path/filepath"
 	"time"
@@ -11,18 +10,12 @@ import (
 	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc/status"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/etcd/door"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
-
-// etcdTempDir is the directory in the data dir that holds the snapshots of virtual etcds
-// while they are sent.
-const etcdTempDir = "etcd-snapshots"
-
-// etcdRosterFile has the addresses of the etcd ports that the node has seen.
-const etcdRosterFile = "etcd-addresses"
 
 // serveEtcd serves the etcd port, if the node has one. It always accepts maxClients connections. Beyond that, it takes
 // connections from the pool that it shares with the gRPC port.
@@ -37,8 +30,8 @@ func (n *Node) serveEtcd(maxClients int, sharedConns *semaphore.Weighted) error 
 		Gate:       n.admission,
 		Users:      n.users,
 		Passwords:  access.HashNodePasswords(n.options.RespPassword, n.options.RespPasswordTyped),
-		TempDir:    filepath.Join(n.options.DataDir, etcdTempDir),
-		RosterFile: filepath.Join(n.options.DataDir, etcdRosterFile),
+		TempDir:    filepath.Join(n.options.DataDir, datadir.StateDir),
+		RosterFile: filepath.Join(n.options.DataDir, datadir.EtcdRosterFile),
 		Nodes:      n.etcdAddresses,
 		Ready:      n.serves,
 		Refusal:    n.closures.Refusal,
@@ -48,12 +41,6 @@ func (n *Node) serveEtcd(maxClients int, sharedConns *semaphore.Weighted) error 
 	}
 	if n.security.files != nil {
 		o.TLS = n.security.files.OptionalClientCertConfig(door.Protocols)
-	}
-	if err := os.RemoveAll(o.TempDir); err != nil { // Remove what a crash has left behind.
-		return err
-	}
-	if err := os.Mkdir(o.TempDir, 0o700); err != nil {
-		return err
 	}
 	server := door.Serve(o)
 	n.servers.etcd = server

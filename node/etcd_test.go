@@ -8,8 +8,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -139,9 +137,8 @@ func TestEtcdPortIsClosedByDefault(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.add()
 		_, metrics := n.get("/metrics")
-		_, err := os.Stat(filepath.Join(n.options.DataDir, etcdTempDir))
-		if n.Addresses().Etcd != "" || n.listeners.etcd != nil || n.servers.etcd != nil || strings.Contains(metrics, "flotilla_etcd") || err == nil {
-			t.Errorf("the node has the addresses %+v, metrics of the port, or its directory (%v)", n.Addresses(), err)
+		if n.Addresses().Etcd != "" || n.listeners.etcd != nil || n.servers.etcd != nil || strings.Contains(metrics, "flotilla_etcd") {
+			t.Errorf("the node has the addresses %+v, or metrics of the port", n.Addresses())
 		}
 	})
 }

@@ -14,18 +14,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 )
 
-const (
-	// runningMark is an empty file in the data dir. It exists from the node's start until its orderly stop.
-	runningMark = "running"
-	// failuresFile has the node's latest failures as JSON, the oldest first.
-	failuresFile = "failures"
-	// failuresKept limits the failures in failuresFile. The node may crash several times
-	// before the config group asks for a report.
-	failuresKept = 8
-)
+// failuresKept limits the failures in datadir.FailuresFile. The node may crash several times
+// before the config group asks for a report.
+const failuresKept = 8
 
 // failures remembers the node's failures across restarts. The config group reads them in the node's reports, and puts a
 // node that keeps failing on probation, so that other nodes lead its groups. No data depends on this record, so errors
@@ -54,12 +49,12 @@ func openFailures(dir string, wasLogCut bool, logger *slog.Logger) *failures {
 	f := &failures{dir: dir, logger: logger}
 	f.latest.Store(new([]failure))
 	f.logError(f.load())
-	crashed, diskError := f.exists(runningMark), f.exists(diskErrorMark)
+	crashed, diskError := f.exists(datadir.RunningMark), f.exists(datadir.DiskErrorMark)
 	switch {
 	case diskError:
 		logger.Warn("the node's last run ended with a disk error")
 		f.add(failure{Cause: causeDiskError, Severe: true})
-		f.logError(os.Remove(filepath.Join(dir, diskErrorMark)))
+		f.logError(os.Remove(filepath.Join(dir, datadir.DiskErrorMark)))
 	case wasLogCut:
 		f.add(failure{Cause: causeDamagedLog, Severe: true})
 	case crashed:
@@ -67,7 +62,7 @@ func openFailures(dir string, wasLogCut bool, logger *slog.Logger) *failures {
 		f.add(failure{Cause: "a crash"})
 	}
 	if !crashed {
-		f.write(runningMark, nil)
+		f.write(datadir.RunningMark, nil)
 	}
 	return f
 }
@@ -78,7 +73,7 @@ func (f *failures) exists(name string) bool {
 }
 
 func (f *failures) load() error {
-	encoded, err := os.ReadFile(filepath.Join(f.dir, failuresFile))
+	encoded, err := os.ReadFile(filepath.Join(f.dir, datadir.FailuresFile))
 	if err != nil {
 		return err
 	}
@@ -111,7 +106,7 @@ func (f *failures) add(newFailure failure) {
 		f.logError(err)
 		return
 	}
-	f.write(failuresFile, encoded)
+	f.write(datadir.FailuresFile, encoded)
 }
 
 // report returns the failures for a node report.
@@ -125,7 +120,7 @@ func (f *failures) report() (all []*flotillav1.NodeFailure) {
 
 // recordOrderlyStop keeps the next start from counting a crash. It needs no free space on the disk.
 func (f *failures) recordOrderlyStop() {
-	f.logError(os.Remove(filepath.Join(f.dir, runningMark)))
+	f.logError(os.Remove(filepath.Join(f.dir, datadir.RunningMark)))
 	f.logError(disk.SyncDir(vfs.Default, f.dir))
 }
 

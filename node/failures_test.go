@@ -11,6 +11,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -106,7 +107,7 @@ func TestAFatalErrorCountsTowardProbation(t *testing.T) {
 
 func TestFailuresAreBoundedAndSurviveADamagedFile(t *testing.T) {
 	dir, logger := t.TempDir(), slog.New(slog.DiscardHandler)
-	if err := os.WriteFile(filepath.Join(dir, failuresFile), []byte("[{"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, datadir.FailuresFile), []byte("[{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	// There is never an orderly stop, so each open after the first counts a crash.

@@ -13,9 +13,6 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// checkedFile is the file in the data dir that records how far the files have been checked.
-const checkedFile = "checked"
-
 // fileCheckResult is the result of reading the node's files.
 type fileCheckResult = filecheck.Pass
 
@@ -24,7 +21,7 @@ type fileCheckResult = filecheck.Pass
 func (n *Node) openFileCheck() {
 	n.stores.checker = filecheck.New(filecheck.Options{
 		FS:        disk.Private(vfs.Default),
-		Path:      filepath.Join(n.options.DataDir, checkedFile),
+		Path:      filepath.Join(n.options.DataDir, datadir.CheckedFile),
 		Logger:    n.logger,
 		List:      datadir.FileLister(n.stores.log, n.stores.states),
 		Alarm:     n.stores.logDamaged,

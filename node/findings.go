@@ -17,13 +17,12 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
 const (
-	// findingsFile has the node's latest findings as JSON, the oldest first.
-	findingsFile = "findings"
 	// findingsKept bounds the journal. If the config group is down for long, older findings are dropped, and
 	// remain only in the node's log messages.
 	findingsKept = 256
@@ -57,7 +56,7 @@ type finding struct {
 }
 
 func openFindings(dir string, logger *slog.Logger) *findings {
-	j := &findings{path: filepath.Join(dir, findingsFile), logger: logger, added: make(chan struct{}, 1)}
+	j := &findings{path: filepath.Join(dir, datadir.FindingsFile), logger: logger, added: make(chan struct{}, 1)}
 	encoded, err := os.ReadFile(j.path)
 	if err == nil {
 		err = json.Unmarshal(encoded, &j.latest)

@@ -9,8 +9,11 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
@@ -76,6 +79,9 @@ func Start(options Options) (*Node, error) {
 	}
 	recentLog := new(bundle.Log)
 	options.Logger = recentLog.Tee(cmp.Or(options.Logger, slog.New(slog.DiscardHandler)))
+	if err := datadir.OfNode().Check(vfs.Default, options.DataDir); err != nil {
+		return nil, err
+	}
 	if err := finishDeletion(options.DataDir); err != nil {
 		return nil, err
 	}

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
@@ -70,9 +72,12 @@ func openStoppedLog(dataDir string) (*logstore.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	dir := filepath.Join(dataDir, "log")
+	dir := filepath.Join(dataDir, datadir.LogDir)
 	if _, err := os.Stat(dir); err != nil {
 		return nil, fmt.Errorf("%s is not the data dir of a node: %w", dataDir, err)
+	}
+	if err := datadir.OfNode().Check(vfs.Default, dataDir); err != nil {
+		return nil, err
 	}
 	log, err := logstore.Open(logstore.Options{
 		Dir: dir, FS: env.disk(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {},

@@ -11,21 +11,21 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// deletingMark is a file that exists in the data dir while DeleteData runs. Without it, a
-// node that starts after a crash would mistake the remaining files for damaged data.
-const deletingMark = "deleting"
-
 // DeleteData deletes a node's data, so that the next start in this data dir makes a new node. The
 // node must not run, and the cluster must have removed it. If the process ends too early, the next
-// Start completes the deletion.
+// Start completes the deletion. Files that the node has not made stay.
 func DeleteData(dataDir string) error {
+	if err := datadir.OfNode().Check(vfs.Default, dataDir); err != nil {
+		return err
+	}
 	return whileUnused(dataDir, func() error {
-		if err := os.WriteFile(filepath.Join(dataDir, deletingMark), nil, 0o600); err != nil {
+		if err := markForDeletion(dataDir); err != nil {
 			return err
 		}
 		return deleteIfMarked(dataDir)
@@ -35,7 +35,7 @@ func DeleteData(dataDir string) error {
 // finishDeletion completes an interrupted DeleteData. It ignores a failure to check for the
 // mark, because opening the stores will then fail with a better error.
 func finishDeletion(dataDir string) error {
-	if !hasDeletingMark(dataDir) {
+	if !datadir.IsBeingDeleted(vfs.Default, dataDir) {
 		return nil
 	}
 	if err := whileUnused(dataDir, func() error { return deleteIfMarked(dataDir) }); err != nil {
@@ -44,15 +44,22 @@ func finishDeletion(dataDir string) error {
 	return nil
 }
 
-func hasDeletingMark(dataDir string) bool {
-	_, err := os.Stat(filepath.Join(dataDir, deletingMark))
-	return err == nil
+// markForDeletion creates the mark, unless it exists. It does not overwrite another file of that name.
+func markForDeletion(dataDir string) error {
+	if datadir.IsBeingDeleted(vfs.Default, dataDir) {
+		return nil
+	}
+	mark, err := os.OpenFile(filepath.Join(dataDir, datadir.DeletingMark), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	return mark.Close()
 }
 
 // whileUnused calls the function work while no node can use the data dir. A node locks its log first, and
 // releases it last.
 func whileUnused(dataDir string, work func() error) error {
-	claim, err := disk.ClaimDir(disk.Private(vfs.Default), filepath.Join(dataDir, "log"), "logstore")
+	claim, err := disk.ClaimDir(disk.Private(vfs.Default), filepath.Join(dataDir, datadir.LogDir), disk.LogStore)
 	if err != nil {
 		return err
 	}
@@ -60,10 +67,9 @@ func whileUnused(dataDir string, work func() error) error {
 }
 
 // deleteIfMarked deletes the stores and then the mark. If there is no mark, another process
-// has finished the deletion, and the stores belong to a new node. The log's lock file
-// stays, because the caller has locked it.
+// has finished the deletion, and the stores belong to a new node.
 func deleteIfMarked(dataDir string) error {
-	if !hasDeletingMark(dataDir) {
+	if !datadir.IsBeingDeleted(vfs.Default, dataDir) {
 		return nil
 	}
 	// The mark must survive a power failure before anything is deleted, even if this process
@@ -71,29 +77,10 @@ func deleteIfMarked(dataDir string) error {
 	if err := disk.SyncDir(vfs.Default, dataDir); err != nil {
 		return err
 	}
-	logDir := filepath.Join(dataDir, "log")
-	files, err := os.ReadDir(logDir)
-	if err != nil {
+	if err := datadir.DeleteNode(disk.Private(vfs.Default), dataDir); err != nil {
 		return err
 	}
-	paths := []string{filepath.Join(dataDir, "state"), filepath.Join(dataDir, runningMark), filepath.Join(dataDir, failuresFile),
-		filepath.Join(dataDir, checkedFile), filepath.Join(dataDir, findingsFile), filepath.Join(dataDir, diskErrorMark)}
-	for _, f := range files {
-		if f.Name() != "LOCK" {
-			paths = append(paths, filepath.Join(logDir, f.Name()))
-		}
-	}
-	for _, path := range paths {
-		if err := os.RemoveAll(path); err != nil {
-			return err
-		}
-	}
-	for _, dir := range []string{logDir, dataDir} {
-		if err := disk.SyncDir(vfs.Default, dir); err != nil {
-			return err
-		}
-	}
-	if err := os.Remove(filepath.Join(dataDir, deletingMark)); err != nil {
+	if err := os.Remove(filepath.Join(dataDir, datadir.DeletingMark)); err != nil {
 		return err
 	}
 	return disk.SyncDir(vfs.Default, dataDir) // If the mark reappeared after a crash, the new node's data would be deleted.

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 )
 
@@ -24,7 +25,7 @@ func TestDeleteDataIsCompleted(t *testing.T) {
 		if err := os.Remove(filepath.Join(dir, "log", "FORMAT")); err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(filepath.Join(dir, deletingMark), nil, 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, datadir.DeletingMark), nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		cl.Nodes[0].Name = "renamed"
@@ -32,7 +33,7 @@ func TestDeleteDataIsCompleted(t *testing.T) {
 		if current, _ := n.identity.log.Identity(); current.RandomID == oldIdentity.RandomID {
 			t.Error("the node has kept its identity")
 		}
-		if _, err := os.Stat(filepath.Join(dir, deletingMark)); !errors.Is(err, os.ErrNotExist) {
+		if _, err := os.Stat(filepath.Join(dir, datadir.DeletingMark)); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("the mark is still there: %v", err)
 		}
 	})
@@ -57,7 +58,7 @@ func TestDeleteDataOfARunningNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.add()
 		dir := n.dir()
-		mark := filepath.Join(dir, deletingMark)
+		mark := filepath.Join(dir, datadir.DeletingMark)
 		if err := DeleteData(dir); !errors.Is(err, disk.ErrInUse) {
 			t.Errorf("DeleteData returns %v, want ErrInUse", err)
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -42,13 +43,13 @@ type diskSpace struct {
 // openDiskSpace restricts access to the data dir and checks its disk, before the stores open. If
 // the disk is full, it releases the ballast, so that the node can start.
 func openDiskSpace(fs vfs.FS, dataDir string, logger *slog.Logger, registry *prometheus.Registry) *diskSpace {
-	if err := disk.Protect(fs, dataDir, "log", "state"); err != nil {
+	if err := disk.Protect(fs, dataDir, datadir.LogDir, datadir.StateDir); err != nil {
 		logger.Warn("could not restrict access to the data dir", "error", err)
 	}
 	d := &diskSpace{
 		space:          disk.NewSpace(fs, dataDir, logger),
-		ballast:        disk.NewBallast(fs, dataDir, "ballast"),
-		reclaimBallast: disk.NewBallast(fs, dataDir, "ballast-deletes"),
+		ballast:        disk.NewBallast(fs, dataDir, datadir.Ballast),
+		reclaimBallast: disk.NewBallast(fs, dataDir, datadir.DeletesBallast),
 	}
 	if d.space.Level() == disk.SpaceExhausted {
 		d.ballast.Release()

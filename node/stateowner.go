@@ -11,7 +11,7 @@ import (
 // claimDataDir returns the node's identity, and creates one in a new data dir. It refuses a state directory that was
 // written with another log.
 func (n *Node) claimDataDir() (logstore.Identity, error) {
-	fs, dir := disk.Private(n.env.disk()), filepath.Join(n.options.DataDir, "state")
+	fs, dir := disk.Private(n.env.disk()), filepath.Join(n.options.DataDir, datadir.StateDir)
 	stored, _ := n.stores.log.Identity()
 	hasOwner, err := datadir.CheckOwner(fs, dir, stored.RandomID)
 	if err != nil {

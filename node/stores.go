@@ -48,7 +48,7 @@ func (n *Node) openStores(filesMax int) error {
 	s.logDamaged = make(chan struct{}, 1)
 	var err error
 	s.log, err = logstore.Open(logstore.Options{
-		Dir:          filepath.Join(n.options.DataDir, "log"),
+		Dir:          filepath.Join(n.options.DataDir, datadir.LogDir),
 		FS:           fs,
 		Logger:       n.logger,
 		OnFatal:      n.storeFailed,
@@ -62,7 +62,7 @@ func (n *Node) openStores(filesMax int) error {
 	}
 	n.openDamage()
 	s.states, err = statestore.Open(statestore.Options{
-		Dir:     filepath.Join(n.options.DataDir, "state"),
+		Dir:     filepath.Join(n.options.DataDir, datadir.StateDir),
 		FS:      fs,
 		Cache:   s.cache,
 		Logger:  n.logger,

@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/node"
@@ -145,7 +146,7 @@ func checkHasLog(dataDir string) error {
 	if _, err := os.Stat(dataDir); err != nil {
 		return withoutPath("--data-dir", err)
 	}
-	files, err := os.ReadDir(filepath.Join(dataDir, "log"))
+	files, err := os.ReadDir(filepath.Join(dataDir, datadir.LogDir, "segments"))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return withoutPath("--data-dir", err)
 	}

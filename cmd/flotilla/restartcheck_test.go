@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -9,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/node"
+	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
 func TestRestartCheckReadsTheFilesAgain(t *testing.T) {
@@ -23,12 +25,18 @@ func TestRestartCheckReadsTheFilesAgain(t *testing.T) {
 	for name, content := range files {
 		write(name, content)
 	}
-	for _, dir := range []string{"data", "empty", "copy/log"} {
+	for _, dir := range []string{"data", "empty"} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
-	write("copy/log/000001.log", "")
+	log, err := logstore.Open(logstore.Options{Dir: "copy/log", OnFatal: func(error) {}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(log.SetIdentity(logstore.Identity{RandomID: "id", Name: "n1"}), log.Close()); err != nil {
+		t.Fatal(err)
+	}
 	write("hunter2.empty", "")
 	configWith := func(old, replacement string) string { return strings.Replace(config, old, replacement, 1) }
 	command, load := newStart(new(globals))

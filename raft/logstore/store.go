@@ -89,7 +89,7 @@ func Open(options Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	claim, err := disk.ClaimDir(options.FS, options.Dir, "logstore")
+	claim, err := disk.ClaimDir(options.FS, options.Dir, disk.LogStore)
 	if err != nil {
 		return nil, err
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -18,7 +19,6 @@ import (
 // The ledger is the file of all decisions, which record recoveries and deletions of groups. The package comment shows
 // its format.
 const (
-	ledgerName    = "decisions"
 	ledgerVersion = 1
 	decisionBytes = 32
 )
@@ -131,7 +131,7 @@ type ledger struct {
 func (l *ledger) open(fs vfs.FS, dir string, identity *identity) error {
 	l.identity = identity
 	l.fs = fs
-	l.path = fs.PathJoin(dir, ledgerName)
+	l.path = fs.PathJoin(dir, datadir.DecisionsFile)
 	l.byGroup = make(map[groupName][]decision)
 	l.names = make(map[raft.GroupID][]groupName)
 	f, err := fs.Open(l.path)

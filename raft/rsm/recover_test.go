@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -224,7 +225,7 @@ func TestADeletedGroupStaysDeleted(t *testing.T) {
 		_, err = w.node(3).Group(1, w.founders, counters)
 		wantError(t, err, "", ErrDeleted)
 
-		w.must(disk.WriteFile(w.node(1).disk, "data/"+ledgerName, []byte("damaged")))
+		w.must(disk.WriteFile(w.node(1).disk, "data/"+datadir.DecisionsFile, []byte("damaged")))
 		_, err = Open(w.options(1))
 		wantError(t, err, "copy the file from another node")
 	})

@@ -32,16 +32,19 @@ type stores struct {
 
 // open opens the stores. After an error the caller must still call close.
 func (s *stores) open(o Options, onFatal func(error), onFlushed func(), onDamage func(raft.ReplicaKey)) (err error) {
+	if err := datadir.OfHost().Check(o.fs, o.Dir); err != nil {
+		return err
+	}
 	s.logDamaged = make(chan struct{}, 1)
 	s.log, err = logstore.Open(logstore.Options{
-		Dir: o.fs.PathJoin(o.Dir, "log"), FS: o.fs, Logger: o.Logger, OnFatal: onFatal,
+		Dir: o.fs.PathJoin(o.Dir, datadir.LogDir), FS: o.fs, Logger: o.Logger, OnFatal: onFatal,
 		OnDamage: func() { signal(s.logDamaged) },
 		Applied:  datadir.AppliedIndexReader(o.fs, o.Dir),
 	})
 	if err != nil {
 		return err
 	}
-	stateDir := o.fs.PathJoin(o.Dir, "state")
+	stateDir := o.fs.PathJoin(o.Dir, datadir.StateDir)
 	logIdentity, _ := s.log.Identity()
 	hasOwner, err := datadir.CheckOwner(o.fs, stateDir, logIdentity.RandomID)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

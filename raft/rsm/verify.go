@@ -38,7 +38,7 @@ const (
 func (h *Host) checkFiles() {
 	o, s := &h.options, &h.stores
 	checker := filecheck.New(filecheck.Options{
-		FS: o.fs, Path: o.fs.PathJoin(o.Dir, "checked"), Logger: o.Logger,
+		FS: o.fs, Path: o.fs.PathJoin(o.Dir, datadir.CheckedFile), Logger: o.Logger,
 		List:      datadir.FileLister(s.log, s.states),
 		Alarm:     s.logDamaged,
 		OnProblem: func(filecheck.Problem, bool) {}, // The checker logs it.

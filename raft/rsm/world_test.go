@@ -15,6 +15,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -100,6 +101,11 @@ func (w *world) close() {
 		w.closingHosts.Go(func() { p.Close() })
 	}
 	w.closingHosts.Wait()
+	for node, p := range w.nodes {
+		if names, _ := datadir.OfHost().Unlisted(p.disk, "data"); len(names) > 0 {
+			w.t.Errorf("node %d has created %q: add that to datadir.OfHost, or to dataNames in package disk", node, names)
+		}
+	}
 	time.Sleep(time.Minute) // Let the timers of gRPC and gossip expire.
 	if w.t.Failed() {
 		w.t.Logf("the last lines of the log:\n%s", strings.Join(w.log.lines, ""))

@@ -85,7 +85,7 @@ func flushState(ctx context.Context, states *statestore.Store, key raft.ReplicaK
 // marks when it opens the store later.
 func OpenStatesQuietly(fs vfs.FS, dataDir string, replicas func() []raft.ReplicaKey) (*statestore.Store, error) {
 	states, err := statestore.Open(statestore.Options{
-		Dir: filepath.Join(dataDir, "state"), FS: fs, Logger: slog.New(slog.DiscardHandler),
+		Dir: filepath.Join(dataDir, StateDir), FS: fs, Logger: slog.New(slog.DiscardHandler),
 		OnFatal: func(error) {}, OnDamage: func(raft.ReplicaKey) {}, Replicas: replicas,
 	})
 	if err != nil {

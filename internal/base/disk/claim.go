@@ -17,7 +17,7 @@ import (
 var (
 	// ErrInUse means that this or another process has the directory open.
 	ErrInUse = errors.New("in use by a running node: stop that node first")
-	// ErrForeign means that the FORMAT file names another kind of data.
+	// ErrForeign means that the FORMAT file names another kind of data, or that a name which the program uses is taken.
 	ErrForeign = errors.New("the directory holds something else")
 )
 
@@ -42,7 +42,10 @@ func ClaimDir(fs vfs.FS, dir, kind string) (*Claim, error) {
 	if err := MakeDir(fs, dir); err != nil {
 		return nil, err
 	}
-	lock, err := fs.Lock(fs.PathJoin(dir, "LOCK"))
+	if err := checkNamesAreFree(fs, dir, kind); err != nil {
+		return nil, err
+	}
+	lock, err := fs.Lock(fs.PathJoin(dir, lockFile))
 	if err != nil {
 		return nil, lockError(dir, err)
 	}
@@ -59,6 +62,21 @@ func ClaimDir(fs vfs.FS, dir, kind string) (*Claim, error) {
 		return nil, errors.Join(err, lock.Close())
 	}
 	return &Claim{fs: fs, dir: dir, kind: kind, lock: lock, level: level}, nil
+}
+
+// checkNamesAreFree refuses a directory that is not a store, but has a name that the store would overwrite or delete.
+func checkNamesAreFree(fs vfs.FS, dir, kind string) error {
+	if _, err := fs.Stat(fs.PathJoin(dir, formatFile)); !errors.Is(err, os.ErrNotExist) {
+		return nil // The content of the file decides.
+	}
+	contents, err := ReadContents(fs, dir, kind)
+	if err != nil {
+		return err
+	}
+	if len(contents.Data) > 0 && !IsEmptyFile(fs, fs.PathJoin(dir, lockFile)) {
+		return fmt.Errorf("%s: %w: it has no FORMAT file, and the name %s is taken", dir, ErrForeign, contents.Data[0])
+	}
+	return nil
 }
 
 // Level returns the feature level that the directory is prepared for.
@@ -137,7 +155,7 @@ func lockError(dir string, err error) error {
 // WriteFile durably replaces a file in one step: after a crash there is either the old file or the
 // new one.
 func WriteFile(fs vfs.FS, name string, bytes []byte) error {
-	temp := name + ".tmp"
+	temp := name + TempSuffix
 	f, err := fs.Create(temp, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return fmt.Errorf("create %s: %w", temp, err)

@@ -13,7 +13,8 @@
 //
 // ClaimDir refuses a directory that is already open (ErrInUse), that a newer version of the program
 // has written (*FormatError), or that holds something else (ErrForeign). It changes nothing in such
-// a directory. Only the owner can read the files; see Private and Protect.
+// a directory. ReadContents tells a store's own files from those of others, by a list of all names
+// that a store creates. Only the owner can read the files; see Private and Protect.
 //
 // A full disk is not a failure. Space watches the free space. Below a reserve, the node
 // refuses new data, so that the log, flushes, compactions and deletes can continue. If

@@ -43,7 +43,7 @@ const formatBytesMax = 128
 
 // readFormat returns the feature level in a FORMAT file.
 func readFormat(fs vfs.FS, dir, kind string) (level uint32, err error) {
-	name := fs.PathJoin(dir, "FORMAT")
+	name := fs.PathJoin(dir, formatFile)
 	text, err := readSmall(fs, name)
 	if err != nil {
 		return 0, fmt.Errorf("read %s: %w", name, err)
@@ -73,7 +73,7 @@ func formatText(kind string, level uint32) string {
 }
 
 func writeFormat(fs vfs.FS, dir, kind string, level uint32) error {
-	return WriteFile(fs, fs.PathJoin(dir, "FORMAT"), []byte(formatText(kind, level)))
+	return WriteFile(fs, fs.PathJoin(dir, formatFile), []byte(formatText(kind, level)))
 }
 
 // releaseIn returns the release in the parentheses of a FORMAT file, or "" if there is none that can

@@ -96,7 +96,7 @@ func isShared(dir string, stores []string) bool {
 	}
 	entries, err := os.ReadDir(dir)
 	return err != nil || slices.ContainsFunc(entries, func(e os.DirEntry) bool {
-		return e.IsDir() && e.Name() != "lost+found" && !slices.Contains(stores, e.Name())
+		return e.IsDir() && e.Name() != lostAndFound && !slices.Contains(stores, e.Name())
 	})
 }
 

@@ -40,14 +40,10 @@ func revisionKey(revision, number int64) []byte {
 }
 
 // Save writes the keys and leases of a virtual etcd as of one revision. Earlier revisions count as compacted. It builds
-// the snapshot in a temporary file in dir. If the writer has an Expect method, Save first calls it with the size.
+// the snapshot in a file in dir. That file has no name, so a crash leaves nothing to clean up. If the writer has an
+// Expect method, Save first calls it with the size.
 func Save(ctx context.Context, e virtual.Etcd, dir string, out io.Writer) (err error) {
-	file, err := os.CreateTemp(dir, "etcd-snapshot-")
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, file.Close(), os.Remove(file.Name())) }()
-	db, err := bbolt.Open(file.Name(), 0o600, &bbolt.Options{NoSync: true, NoGrowSync: true})
+	db, err := bbolt.Open(dir, 0o600, &bbolt.Options{NoSync: true, NoGrowSync: true, OpenFile: createUnnamed})
 	if err != nil {
 		return err
 	}
@@ -68,6 +64,18 @@ func Save(ctx context.Context, e virtual.Etcd, dir string, out io.Writer) (err e
 	}
 	_, err = out.Write(sum.Sum(nil))
 	return err
+}
+
+// createUnnamed creates a file in dir that vanishes when it is closed.
+func createUnnamed(dir string, _ int, _ os.FileMode) (*os.File, error) {
+	file, err := os.CreateTemp(dir, "etcd-snapshot-")
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Remove(file.Name()); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
 }
 
 func fill(ctx context.Context, e virtual.Etcd, db *bbolt.DB) error {

@@ -65,6 +65,9 @@ func Run(ctx context.Context, out io.Writer, logger *slog.Logger, o Options) err
 	if err != nil {
 		return err
 	}
+	if err := checkNodeDirs(dir, o.Nodes); err != nil {
+		return err
+	}
 	nodes, err := startNodes(ctx, logger, dir, o, isNew)
 	if err != nil {
 		return errors.Join(err, stopNodes(nodes))

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 )
 
@@ -39,8 +40,8 @@ func loadShape(dir string, shape *Shape, isFlagSet func(flag string) bool) (isNe
 		return false, err
 	}
 	var stored Shape
-	if err := json.Unmarshal(content, &stored); err != nil {
-		return false, fmt.Errorf("%s: %w", filepath.Join(dir, shapeFile), err)
+	if err := json.Unmarshal(content, &stored); err != nil || !stored.isValid() {
+		return false, fmt.Errorf("%s is damaged, or belongs to another program: use another --data-dir", filepath.Join(dir, shapeFile))
 	}
 	for _, c := range []struct {
 		flag              string
@@ -52,6 +53,21 @@ func loadShape(dir string, shape *Shape, isFlagSet func(flag string) bool) (isNe
 	}
 	*shape = stored
 	return false, nil
+}
+
+func (s Shape) isValid() bool {
+	return s.Nodes >= 1 && s.Nodes <= NodesMax && s.Groups >= 1 && s.Shards >= s.Groups
+}
+
+// checkNodeDirs refuses a data directory in which any node would take over other files. So a new cluster is not left
+// half created.
+func checkNodeDirs(dir string, nodes int) error {
+	for i := range nodes {
+		if err := datadir.OfNode().Check(vfs.Default, filepath.Join(dir, nodeName(i))); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func writeShape(dir string, shape Shape) error {

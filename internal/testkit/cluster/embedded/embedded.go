@@ -137,11 +137,12 @@ func (b backend[N]) AllocateAddr(i int) (host string, port int) {
 func (b backend[N]) Launch(i int) cluster.NodeRun {
 	b.t.Helper()
 	o := b.Options(i)
+	dir := watchNames(o.DataDir)
 	n, err := b.start(i, o)
 	if err != nil {
 		b.t.Fatalf("start %s: %v", o.Name, err)
 	}
-	run := &nodeRun[N]{c: b.Cluster, spec: b.Nodes[i], node: n}
+	run := &nodeRun[N]{c: b.Cluster, spec: b.Nodes[i], node: n, dir: dir}
 	run.host, _ = o.Network.(*memnet.Host)
 	b.latestRuns[i] = run
 	return run

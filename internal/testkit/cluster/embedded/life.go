@@ -9,10 +9,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing/synctest"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -23,6 +27,7 @@ type nodeRun[N Node] struct {
 	c    *Cluster[N]
 	spec *cluster.Node
 	node N
+	dir  watchedDir
 	// host is nil on loopback.
 	host  *memnet.Host
 	ended atomic.Bool
@@ -69,6 +74,28 @@ func (r *nodeRun[N]) end() {
 	if err := r.node.Stop(ctx); err != nil && !r.failed {
 		r.c.t.Errorf("stop %s: %v", r.spec.Name, err)
 	}
+	if names := r.dir.newUnlisted(); len(names) > 0 {
+		r.c.t.Errorf("%s has created %q in its data dir: add that to datadir.OfNode, or to dataNames in package disk", r.spec.Name, names)
+	}
+}
+
+// watchedDir finds the names that a node creates in its data dir although datadir.OfNode does not list them. A node
+// would take over an owner's file with such a name.
+type watchedDir struct {
+	path string
+	// unlistedAtStart has the files that the test has put there.
+	unlistedAtStart []string
+}
+
+func watchNames(path string) watchedDir {
+	d := watchedDir{path: path}
+	d.unlistedAtStart = d.newUnlisted()
+	return d
+}
+
+func (d watchedDir) newUnlisted() []string {
+	names, _ := datadir.OfNode().Unlisted(vfs.Default, d.path) // A test may have made the directory unreadable.
+	return slices.DeleteFunc(names, func(name string) bool { return slices.Contains(d.unlistedAtStart, name) })
 }
 
 // Kill takes no virtual time. Goroutines cannot be killed, so the node loses its network and keeps running in a
