@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -26,6 +27,9 @@ type Meta struct {
 	EtcdAddr string
 	// MemoryMiB is the node's memory limit, or zero if it is not reported.
 	MemoryMiB uint32
+	// ClusterName is the name of the node's cluster or, without a ClusterID, the name that its cluster must have. It may
+	// be empty.
+	ClusterName string
 }
 
 // Hint names the leader of a group. It may be stale.
@@ -83,20 +87,33 @@ func (m Meta) encode(fallbackAddr string) ([]byte, error) {
 		b = binary.BigEndian.AppendUint64(b, uint64(m.Node))
 		b = append(b, byte(len(m.Addr)))
 		b = append(b, m.Addr...)
-	} else if m.EtcdAddr != "" || m.MemoryMiB != 0 {
-		// Write an empty longNode and longAddr, because more fields follow.
-		b = append(b, make([]byte, 9)...)
 	}
-	if n := len(m.EtcdAddr); n > 0 && n <= limits.AddressBytesMax && len(b)+1+n <= metaBytesMax {
-		b = append(append(b, byte(n)), m.EtcdAddr...)
-	} else if m.MemoryMiB != 0 && len(b) < metaBytesMax {
-		// Write an empty etcdAddr, because the memory field follows.
-		b = append(b, 0)
+	return m.appendOptional(b, isLongAddr), nil
+}
+
+// appendOptional appends etcdAddr, memory and clusterName. It leaves a field empty if it does not fit, and omits empty
+// fields at the end.
+func (m Meta) appendOptional(b []byte, hasLongAddr bool) []byte {
+	// end is the length without the empty fields at the end.
+	end := len(b)
+	if !hasLongAddr {
+		b = append(b, make([]byte, 9)...) // These are an empty longNode and longAddr.
 	}
-	if m.MemoryMiB != 0 && len(b)+4 <= metaBytesMax {
-		b = binary.BigEndian.AppendUint32(b, m.MemoryMiB)
+	appendText := func(text string) {
+		if text == "" || len(text) > math.MaxUint8 || len(b)+1+len(text) > metaBytesMax {
+			b = append(b, 0)
+			return
+		}
+		b = append(append(b, byte(len(text))), text...)
+		end = len(b)
 	}
-	return b, nil
+	appendText(m.EtcdAddr)
+	b = binary.BigEndian.AppendUint32(b, m.MemoryMiB)
+	if m.MemoryMiB != 0 && len(b) <= metaBytesMax {
+		end = len(b)
+	}
+	appendText(m.ClusterName)
+	return b[:end]
 }
 
 func truncate(s string, bytesMax int) string { return s[:min(len(s), bytesMax)] }
@@ -137,8 +154,13 @@ func decodeMeta(b []byte) (Meta, error) {
 	}
 	m.EtcdAddr = string(rest[1 : 1+int(rest[0])])
 	rest = rest[1+int(rest[0]):]
-	if len(rest) >= 4 {
-		m.MemoryMiB = binary.BigEndian.Uint32(rest)
+	if len(rest) < 4 {
+		return m, nil
+	}
+	m.MemoryMiB = binary.BigEndian.Uint32(rest)
+	rest = rest[4:]
+	if len(rest) > 0 && len(rest) > int(rest[0]) {
+		m.ClusterName = string(rest[1 : 1+int(rest[0])])
 	}
 	return m, nil
 }

@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/hashicorp/memberlist"
 )
@@ -26,19 +27,22 @@ func (d *delegate) NotifyMsg(b []byte) {
 	switch {
 	case err != nil:
 	case revision != 0:
-		d.handleRevision(revision, b)
+		d.handleRevision(revision)
 	case d.gossip.options.OnHint != nil:
 		d.gossip.options.OnHint(hint)
 	}
 }
 
-// handleRevision handles a revision of the shard map. If the revision is new, it rebroadcasts the message and calls
-// Options.OnHighWater.
-func (d *delegate) handleRevision(revision uint64, message []byte) {
-	if !d.gossip.raiseHighWater(revision) {
+// handleRevision handles a revision of the shard map. If the revision is new, it calls Options.OnHighWater. A strict node
+// neither records it nor passes it on: the message may come from another cluster, whose revisions may be higher for ever.
+func (d *delegate) handleRevision(revision uint64) {
+	if d.gossip.options.Strict {
+		if revision <= d.gossip.HighWater() {
+			return
+		}
+	} else if !d.gossip.spreadHighWater(revision) {
 		return
 	}
-	d.gossip.queue.QueueBroadcast(&broadcast{subject: "revision", message: append([]byte(nil), message...)})
 	if d.gossip.options.OnHighWater != nil {
 		d.gossip.options.OnHighWater(revision)
 	}
@@ -56,59 +60,70 @@ func (d *delegate) LocalState(bool) []byte { return encodeHighWater(d.gossip.Hig
 // MergeRemoteState handles the LocalState of another node.
 func (d *delegate) MergeRemoteState(b []byte, _ bool) {
 	if _, revision, err := decodeMessage(b); err == nil && revision != 0 {
-		d.handleRevision(revision, b)
+		d.handleRevision(revision)
 	}
 }
 
 // NotifyJoin handles a new member.
 func (d *delegate) NotifyJoin(node *memberlist.Node) {
 	d.gossip.addMember(node)
-	d.notifyChange()
+	d.gossip.notifyChange()
 }
 
 // NotifyLeave handles a member that has left or is considered dead.
 func (d *delegate) NotifyLeave(node *memberlist.Node) {
 	d.gossip.removeMember(node.Name)
-	d.notifyChange()
+	d.gossip.notifyChange()
 }
 
 // NotifyUpdate handles a member's new metadata.
 func (d *delegate) NotifyUpdate(node *memberlist.Node) {
 	d.gossip.addMember(node)
-	d.notifyChange()
+	d.gossip.notifyChange()
 }
 
-func (d *delegate) notifyChange() {
-	if d.gossip.options.OnChange != nil {
-		d.gossip.options.OnChange()
-	}
-}
+// refusedText is part of the errors with which this node refuses peers. Such a refusal is no fault.
+const refusedText = "not known to belong to this node's cluster"
 
 // NotifyAlive refuses members of another cluster.
-func (d *delegate) NotifyAlive(peer *memberlist.Node) error { return d.checkPeer(peer) }
-
-// NotifyMerge refuses to merge with another cluster.
-func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
-	for _, peer := range peers {
-		if err := d.checkPeer(peer); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (d *delegate) checkPeer(peer *memberlist.Node) error {
+func (d *delegate) NotifyAlive(peer *memberlist.Node) error {
+	g := d.gossip
 	meta, err := decodeMeta(peer.Meta)
 	if err != nil {
 		return fmt.Errorf("%s: %w metadata", peer.Name, err)
 	}
-	d.gossip.mu.Lock()
-	ownClusterID := d.gossip.meta.ClusterID
-	d.gossip.mu.Unlock()
-	if ownClusterID != "" && meta.ClusterID != "" && ownClusterID != meta.ClusterID {
-		return fmt.Errorf("%s at %s belongs to another cluster (%s)", peer.Name, peer.Address(), meta.ClusterID)
+	g.mu.Lock()
+	isAccepted := peer.Name == g.name || g.roster.accepts(meta)
+	isNews := !isAccepted && g.roster.noteRefused(peer.Name, Member{Meta: meta, GossipAddr: peer.Address()}, time.Now())
+	if isNews && g.roster.isChoosing() {
+		g.announceNews()
+	}
+	g.mu.Unlock()
+	if isNews {
+		g.notifyChange()
+	}
+	if !isAccepted {
+		return fmt.Errorf("%s at %s is %s (it has the cluster id %q)", peer.Name, peer.Address(), refusedText, meta.ClusterID)
 	}
 	return nil
+}
+
+// NotifyMerge refuses to merge with another cluster.
+func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
+	g := d.gossip
+	members := liveMembers(peers)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	// An empty list comes from a node that only looks.
+	if len(members) == 0 || g.roster.acceptsList(members) {
+		return nil
+	}
+	for _, m := range members {
+		if g.roster.noteStranger(m, time.Now()) {
+			g.announceNews()
+		}
+	}
+	return fmt.Errorf("the node is %s", refusedText)
 }
 
 // NotifyConflict handles two processes at different addresses that have the same random id and

@@ -13,6 +13,21 @@
 // and memberlist's incarnation numbers from before the restart do not matter. The NodeID is in the metadata, because
 // it is known only after registration. If a node has several members, Members reports the latest.
 //
+// # Choosing a cluster
+//
+// A node without a cluster id accepts the members of any cluster. That is dangerous if addresses are reused, because a
+// cluster keeps trying the addresses of its former seeds. [Options.Strict] adds these rules:
+//
+//   - A node with seeds first looks at all of them without joining (look.go). It accepts the members of a cluster only if
+//     that is the one cluster that its seeds lead to, and if the names do not differ (choice.go). Seeds that do not
+//     answer are left out. [Gossip.Choice] reports the result.
+//   - If its seeds lead to no cluster, it accepts that of a member which it knew without a cluster, and which has
+//     become node 1. That member has created the cluster.
+//   - A node with a cluster name but no seeds accepts the clusters of that name, and such a new cluster.
+//   - A node with a cluster id takes over the list of another node only if it has a member of that cluster. New nodes
+//     become members by announcing themselves.
+//   - A node passes on only the revisions that were given to [Gossip.SetHighWater].
+//
 // # Metadata, at most 480 bytes
 //
 //	version   1 byte   1
@@ -27,13 +42,14 @@
 //	longNode  8 bytes  NodeID
 //	longAddr  1 byte length (73 to 255) + bytes
 //	etcdAddr  1 byte length + bytes: host:port; empty if the port is closed, or if it does not fit
-//	memory    4 bytes  MiB; left out if it is unknown, or if it does not fit
+//	memory    4 bytes  MiB; 0 if it is unknown; left out if it does not fit
+//	name      1 byte length + bytes: the cluster's name; left out if it does not fit
 //
 // longNode and longAddr are used only for an address of more than 72 bytes, such as a name in a
 // Kubernetes StatefulSet. In that case node is 0, and addr holds the IP address. Older releases would
 // drop the whole message if addr were longer. Instead they see a node without an id, and reach it at
 // the address in the shard map. For shorter addresses, both fields are omitted, or zero if another field
-// follows. An empty etcdAddr at the end is omitted too.
+// follows. Other empty fields at the end are omitted too.
 //
 // # Messages
 //

@@ -214,10 +214,10 @@ func TestAForgedNameDoesNotDisplaceAMember(t *testing.T) {
 	b := start(t, "2", withSeeds(a))
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 })
 	genuine := a.Members()[0]
-	forged := start(t, "2", func(o *Options) { o.Meta.Boot, o.Meta.Addr = b.meta.Boot, "127.0.0.1:1666" })
+	forged := start(t, "2", func(o *Options) { o.Meta.Boot, o.Meta.Addr = b.options.Meta.Boot, "127.0.0.1:1666" })
 	for range 5 {
 		// Each update raises the forger's incarnation.
-		_ = forged.UpdateMeta(forged.meta)
+		_ = forged.UpdateMeta(forged.options.Meta)
 	}
 	_, _ = forged.list.Join([]string{a.Addr()})
 	wait.For(t, "the conflict is logged", func() bool { return strings.Contains(logs.String(), "two gossip members have the same name") })

@@ -45,13 +45,14 @@ func (g *Gossip) joinForever() {
 	lastContact := time.Now()
 	wasMember := false
 	for round := 0; ; round++ {
+		news := g.nextNews()
 		failedAttempts := g.join(g.ctx, append(slices.Clone(g.options.Join), g.nextRememberedAddrs(round)...))
 		if g.ctx.Err() != nil {
 			return
 		}
 		g.setSilent(failedAttempts)
 		pause := joinPauseMax
-		if g.list.NumMembers() > 1 {
+		if len(g.Members()) > 0 {
 			lastContact = time.Now()
 			wasMember = true
 			g.setLonely(nil)
@@ -67,6 +68,7 @@ func (g *Gossip) joinForever() {
 		}
 		select {
 		case <-time.After(pause):
+		case <-news.Done():
 		case <-g.ctx.Done():
 			return
 		}
@@ -99,62 +101,93 @@ func (g *Gossip) Meet(ctx context.Context) (silentAddrs []string) {
 }
 
 // join tries each address whose node is not a member, and returns the failed attempts. It resolves host names on each
-// attempt.
+// attempt. A node that is choosing its cluster tries only its seeds.
 func (g *Gossip) join(ctx context.Context, addrs []string) (failedAttempts []attempt) {
+	if g.isChoosing() {
+		return g.chooseAndJoin(ctx)
+	}
+	return tryEach(addrs, func(addr string) error { return g.joinOne(ctx, addr) })
+}
+
+// tryEach calls try for each address, up to joinsMax at a time, and returns the failed attempts.
+func tryEach(addrs []string, try func(addr string) error) (failedAttempts []attempt) {
 	attempts := make([]attempt, len(addrs))
 	slots := make(chan struct{}, joinsMax)
-	var joins sync.WaitGroup
+	var tries sync.WaitGroup
 	for i, addr := range addrs {
 		slots <- struct{}{}
-		joins.Go(func() {
+		tries.Go(func() {
 			defer func() { <-slots }()
-			attempts[i] = attempt{addr: addr, err: g.joinOne(ctx, addr)}
+			attempts[i] = attempt{addr: addr, err: try(addr)}
 		})
 	}
-	joins.Wait()
+	tries.Wait()
 	return slices.DeleteFunc(attempts, func(a attempt) bool { return a.err == nil })
 }
 
-// joinOne joins the nodes at an address that are not members yet. A name may resolve to the
-// addresses of many nodes, including this one. joinOne skips this node. It fails if the name does
+func joinErrors(failedAttempts []attempt) error {
+	var errs []error
+	for _, a := range failedAttempts {
+		errs = append(errs, a.err)
+	}
+	return errors.Join(errs...)
+}
+
+// joinOne joins the nodes at an address that are not members yet. It fails if the name does
 // not resolve, or if there are other nodes and none of them answers or is already a member.
 func (g *Gossip) joinOne(ctx context.Context, addr string) error {
 	if g.isJoined(addr) {
 		return nil
 	}
+	targets, err := g.resolve(ctx, addr)
+	if err != nil {
+		return err
+	}
+	failures := tryEach(targets, func(gossipAddr string) error {
+		if g.isMember(gossipAddr) {
+			return nil
+		}
+		_, err := g.list.Join([]string{gossipAddr})
+		return err
+	})
+	if len(failures) < len(targets) {
+		return nil
+	}
+	return joinErrors(failures)
+}
+
+// resolve returns up to joinsMax gossip addresses of the other nodes at an address. A name may resolve to the addresses
+// of many nodes, including this one.
+func (g *Gossip) resolve(ctx context.Context, addr string) (gossipAddrs []string, err error) {
 	lookup := g.options.lookup
 	if lookup == nil {
 		lookup = hosts.LookupPort
 	}
 	targets, err := lookup(ctx, addr)
 	if err != nil {
-		return err
-	}
-	errs := make([]error, min(len(targets), joinsMax))
-	var joins sync.WaitGroup
-	hasMember := false
-	nonMembers := 0
-	for i, target := range targets[:len(errs)] {
-		switch gossipAddr := target.String(); {
-		case gossipAddr == g.addr:
-		case g.isMember(gossipAddr):
-			hasMember = true
-		default:
-			nonMembers++
-			joins.Go(func() { _, errs[i] = g.list.Join([]string{gossipAddr}) })
-		}
-	}
-	joins.Wait()
-	failures := slices.DeleteFunc(errs, func(err error) bool { return err == nil })
-	if !hasMember && nonMembers > 0 && len(failures) == nonMembers {
-		return errors.Join(failures...)
+		return nil, err
 	}
 	if len(targets) == 1 {
 		g.mu.Lock()
 		g.resolvedAddrs[addr] = targets[0].String()
 		g.mu.Unlock()
 	}
-	return nil
+	for _, target := range targets[:min(len(targets), joinsMax)] {
+		if gossipAddr := target.String(); gossipAddr != g.addr {
+			gossipAddrs = append(gossipAddrs, gossipAddr)
+		}
+	}
+	return gossipAddrs, nil
+}
+
+// nextNews returns a context that ends when the choice of a cluster may have become outdated.
+func (g *Gossip) nextNews() context.Context {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.news.Err() != nil {
+		g.news, g.announceNews = context.WithCancel(g.ctx)
+	}
+	return g.news
 }
 
 // isJoined reports whether the node that was last found at a seed address is still a member.
@@ -169,12 +202,7 @@ func (g *Gossip) isJoined(addr string) bool {
 func (g *Gossip) isMember(gossipAddr string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, m := range g.membersByName {
-		if m.GossipAddr == gossipAddr {
-			return true
-		}
-	}
-	return false
+	return g.roster.hasAddr(gossipAddr)
 }
 
 // isExpectedHost reports whether host belongs to a member or a seed address.
@@ -185,7 +213,7 @@ func (g *Gossip) isExpectedHost(host string) bool {
 		addrHost, _, _ := net.SplitHostPort(addr)
 		return addrHost == host
 	}
-	for _, m := range g.membersByName {
+	for _, m := range g.roster.list() {
 		if isOnHost(m.GossipAddr) {
 			return true
 		}
@@ -216,10 +244,8 @@ func (g *Gossip) diagnose(failedAttempts []attempt) {
 // logs a warning when the node becomes isolated.
 func (g *Gossip) setLonely(failedAttempts []attempt) {
 	var descriptions []string
-	var errs []error
 	for _, a := range failedAttempts {
 		descriptions = append(descriptions, a.String())
-		errs = append(errs, a.err)
 	}
 	g.mu.Lock()
 	becameLonely := len(descriptions) > 0 && len(g.lonelyAddrs) == 0
@@ -227,7 +253,7 @@ func (g *Gossip) setLonely(failedAttempts []attempt) {
 	g.mu.Unlock()
 	if becameLonely {
 		g.logger.Warn("no node answers at the gossip addresses to join: check the addresses, and that all nodes have the same gossip key", "addresses", descriptions,
-			"error", strings.Join(strings.Fields(errors.Join(errs...).Error()), " "))
+			"error", strings.Join(strings.Fields(joinErrors(failedAttempts).Error()), " "))
 	}
 }
 
@@ -259,7 +285,7 @@ func (g *Gossip) Silent() []string {
 func (g *Gossip) Lonely() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if len(g.membersByName) > 0 {
+	if len(g.roster.list()) > 0 {
 		return nil
 	}
 	return g.lonelyAddrs

@@ -46,7 +46,7 @@ func (w *logWriter) Write(line []byte) (int, error) {
 	rest = strings.TrimPrefix(rest, "memberlist: ")
 	message, sender, hasSender := cutLast(rest, " from=")
 	switch {
-	case level != "[ERR":
+	case level != "[ERR", strings.Contains(rest, refusedText):
 		w.logger.Debug("gossip: " + rest)
 	case hasSender:
 		w.logInvalidPacket(message, sender)

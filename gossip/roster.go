@@ -1,0 +1,254 @@
+package gossip
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/clustername"
+)
+
+const (
+	// strangersMax limits the foreign clusters that a roster remembers.
+	strangersMax = 8
+	// strangerTTL is how long it remembers one. A cluster tries its seed addresses every joinPauseMax.
+	strangerTTL = 6 * joinPauseMax
+)
+
+// roster holds the other members, and decides whom this node accepts. It does no I/O, and is not safe for concurrent use.
+//
+// memberlist cannot drop a member that still responds. So the roster also holds members that it does not accept, or no
+// longer, and hides them.
+type roster struct {
+	// own is this node's metadata.
+	own Meta
+	// isStrict is Options.Strict, and hasSeeds is true if Options.Join is not empty.
+	isStrict, hasSeeds bool
+	// members is keyed by memberlist's names.
+	members map[string]*rosterEntry
+	// visible caches the result of list. It is nil after a change.
+	visible []Member
+
+	// choice is the result of the survey with the number choiceSurvey. lastSurvey is the number of the latest survey
+	// that has begun.
+	choice                   Choice
+	choiceSurvey, lastSurvey uint64
+	// strangers holds the clusters whose members were refused while this node was choosing, by id.
+	strangers map[string]stranger
+}
+
+type rosterEntry struct {
+	Member
+	// wasNew is true if this node has known the member without a cluster.
+	wasNew bool
+	// next is set if the member has joined a cluster that this node has not chosen. It replaces Member when a survey
+	// with a number above nextAfter ends. Until then the member stays visible, because it may be a seed: an init on this
+	// node must ask it, or it would create a second cluster.
+	next      *Meta
+	nextAfter uint64
+}
+
+type stranger struct {
+	Lead
+	seenAt time.Time
+}
+
+func newRoster(o Options) *roster {
+	return &roster{own: o.Meta, isStrict: o.Strict, hasSeeds: len(o.Join) > 0, members: make(map[string]*rosterEntry), strangers: make(map[string]stranger)}
+}
+
+// isChoosing reports whether this node has no cluster, and has settings that say which one it may join.
+func (r *roster) isChoosing() bool {
+	hasSettings := r.hasSeeds || r.own.ClusterName != ""
+	return r.isStrict && r.own.ClusterID == "" && hasSettings
+}
+
+// accepts reports whether this node gossips with a peer.
+func (r *roster) accepts(peer Meta) bool {
+	switch {
+	case !r.isChoosing():
+		return r.own.ClusterID == "" || peer.ClusterID == "" || peer.ClusterID == r.own.ClusterID
+	case peer.ClusterID == "":
+		return !clustername.Differ(r.own.ClusterName, peer.ClusterName)
+	case !r.hasSeeds && peer.ClusterName == r.own.ClusterName:
+		return true
+	}
+	return peer.ClusterID == r.choice.clusterID()
+}
+
+// acceptsList reports whether this node takes over the members that another node knows. One stranger among them does not
+// forbid it, because the other node cannot drop that stranger.
+func (r *roster) acceptsList(peers []Member) bool {
+	isWelcome := func(m Member) bool { return m.ClusterID != "" && r.accepts(m.Meta) }
+	if slices.ContainsFunc(peers, isWelcome) {
+		return true
+	}
+	if r.isStrict && r.own.ClusterID != "" {
+		// These nodes may only have inherited an address that this cluster once used. If they want to join, they have
+		// received this node's list in the same exchange, and will announce themselves.
+		return false
+	}
+	return !slices.ContainsFunc(peers, func(m Member) bool { return !r.accepts(m.Meta) })
+}
+
+// put adds or updates a member.
+func (r *roster) put(name string, m Member) {
+	wasNew := m.ClusterID == ""
+	if old := r.members[name]; old != nil {
+		wasNew = wasNew || old.wasNew
+	}
+	r.members[name] = &rosterEntry{Member: m, wasNew: wasNew}
+	r.visible = nil
+}
+
+func (r *roster) remove(name string) {
+	delete(r.members, name)
+	r.visible = nil
+}
+
+func (r *roster) setOwn(m Meta) {
+	r.own = m
+	r.visible = nil
+}
+
+// noteRefused records the metadata of a peer that this node does not accept. It reports whether that is news, which may
+// change the members or the choice.
+func (r *roster) noteRefused(name string, peer Member, now time.Time) (isNews bool) {
+	isNews = r.noteStranger(peer, now)
+	entry := r.members[name]
+	switch {
+	case entry == nil || entry.Meta == peer.Meta:
+		return isNews
+	case !r.isChoosing() || entry.ClusterID != "":
+		r.put(name, peer)
+		return true
+	case entry.next == nil:
+		entry.nextAfter = r.lastSurvey
+		isNews = true
+	}
+	entry.next = &peer.Meta
+	return isNews
+}
+
+// noteStranger records that the cluster of a peer has contacted this node, and reports whether that is news.
+func (r *roster) noteStranger(peer Member, now time.Time) (isNews bool) {
+	if !r.isChoosing() || peer.ClusterID == "" {
+		return false
+	}
+	maps.DeleteFunc(r.strangers, func(_ string, s stranger) bool { return now.Sub(s.seenAt) > strangerTTL })
+	known, isKnown := r.strangers[peer.ClusterID]
+	if !isKnown && len(r.strangers) == strangersMax {
+		return false
+	}
+	if !isKnown {
+		known.Lead = Lead{Meta: peer.Meta, Via: peer.GossipAddr}
+	}
+	known.seenAt = now
+	r.strangers[peer.ClusterID] = known
+	return !isKnown
+}
+
+// beginSurvey returns the number of a new survey of the seeds.
+func (r *roster) beginSurvey() uint64 {
+	r.lastSurvey++
+	return r.lastSurvey
+}
+
+// endSurvey chooses a cluster from what a survey has found, unless a later survey has ended already.
+func (r *roster) endSurvey(survey uint64, sightings []sighting) {
+	if survey < r.choiceSurvey {
+		return
+	}
+	var founders []Member
+	for _, entry := range r.members {
+		if entry.next != nil && survey > entry.nextAfter {
+			entry.Meta, entry.next = *entry.next, nil
+		}
+		// The node that creates a cluster gets the id 1.
+		if entry.wasNew && entry.ClusterID != "" && entry.Node == 1 {
+			founders = append(founders, entry.Member)
+		}
+	}
+	r.choice, r.choiceSurvey = choose(r.own.ClusterName, sightings, founders), survey
+	r.visible = nil
+}
+
+// currentChoice returns the choice, together with the clusters that it leaves out.
+func (r *roster) currentChoice(now time.Time) Choice {
+	if !r.isChoosing() {
+		return Choice{}
+	}
+	choice := r.choice
+	choice.Leads = slices.Clone(choice.Leads)
+	var ignored []Lead
+	for _, id := range slices.Sorted(maps.Keys(r.strangers)) {
+		isLed := slices.ContainsFunc(choice.Leads, func(l Lead) bool { return l.ClusterID == id })
+		if s := r.strangers[id]; !isLed && now.Sub(s.seenAt) <= strangerTTL {
+			ignored = append(ignored, s.Lead)
+		}
+	}
+	if len(ignored) == 0 {
+		return choice
+	}
+	reason := "--join does not lead there"
+	if !r.hasSeeds {
+		reason = fmt.Sprintf("--cluster-name is %q", r.own.ClusterName)
+	}
+	choice.Ignored = fmt.Sprintf("this node was contacted by %s, but does not join, because %s", listLeads(ignored), reason)
+	return choice
+}
+
+// list returns the accepted members, as Gossip.Members describes. The caller must not modify the result.
+func (r *roster) list() []Member {
+	if r.visible == nil {
+		var accepted []Member
+		for _, entry := range r.members {
+			if r.accepts(entry.Meta) {
+				accepted = append(accepted, entry.Member)
+			}
+		}
+		r.visible = latestBoots(accepted)
+	}
+	return r.visible
+}
+
+// hasAddr reports whether an accepted member has this gossip address.
+func (r *roster) hasAddr(gossipAddr string) bool {
+	for _, entry := range r.members {
+		if entry.GossipAddr == gossipAddr && r.accepts(entry.Meta) {
+			return true
+		}
+	}
+	return false
+}
+
+// latestBoots keeps only the latest start of each node, and sorts the result by address. Members without a node id are
+// deduplicated by address.
+func latestBoots(members []Member) []Member {
+	slices.SortFunc(members, func(a, b Member) int {
+		return cmp.Or(cmp.Compare(b.Boot, a.Boot), cmp.Compare(a.Addr, b.Addr))
+	})
+	// Every cluster numbers its nodes from 1, so an id alone does not identify a node.
+	type identity struct {
+		cluster, addr string
+		node          uint64
+	}
+	seen := make(map[identity]bool)
+	var latest []Member
+	for _, m := range members {
+		id := identity{cluster: m.ClusterID, node: uint64(m.Node)}
+		if m.Node == 0 {
+			id = identity{addr: m.Addr}
+		}
+		if !seen[id] {
+			seen[id] = true
+			latest = append(latest, m)
+		}
+	}
+	slices.SortFunc(latest, func(a, b Member) int {
+		return cmp.Or(cmp.Compare(a.Addr, b.Addr), cmp.Compare(a.Node, b.Node), cmp.Compare(a.ClusterID, b.ClusterID))
+	})
+	return latest
+}
