@@ -33,7 +33,7 @@ var (
 	// ErrUnavailable means that no node could serve the request in time.
 	ErrUnavailable = errors.New("unavailable")
 	// ErrOtherCluster means that the known nodes now belong to another cluster, for example because the cluster was
-	// recreated. Such an error also matches ErrUnavailable, but is permanent. Make a new client.
+	// recreated, or that Options.ClusterName does not fit them. Such an error also matches ErrUnavailable, but is permanent. Make a new client.
 	ErrOtherCluster = errors.New("the nodes belong to another cluster than this client")
 	// ErrSessionExpired means that the client's session ended before the write was
 	// answered, or that the client's clock differs a lot from the cluster's.

@@ -13,6 +13,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
@@ -39,7 +40,9 @@ const (
 // date, it asks another node.
 type mapWatch struct {
 	servers []string
-	dialer  *clusterDialer
+	// clusterName is Options.ClusterName.
+	clusterName string
+	dialer      *clusterDialer
 	// conns is shared with the client's key watches if they use the same dialer. That saves the node a connection.
 	conns    *watchConns
 	hasLogin bool
@@ -65,11 +68,15 @@ type mapWatch struct {
 	watchedAddr string
 	// err is the error of the last failed attempt to get a map.
 	err error
+	// misnamed holds the error of each server whose cluster had another name at the last attempt.
+	misnamed map[string]error
 }
 
 func newMapWatch(options Options, dialer *clusterDialer) *mapWatch {
 	return &mapWatch{
 		servers:        options.Servers,
+		clusterName:    options.ClusterName,
+		misnamed:       make(map[string]error),
 		dialer:         dialer,
 		conns:          new(watchConns),
 		hasLogin:       options.hasLogin(),
@@ -138,7 +145,20 @@ func (w *mapWatch) lastFailure() error {
 	if w.current != nil {
 		return nil
 	}
+	for _, addr := range w.servers {
+		if err := w.misnamed[addr]; err != nil && !errors.Is(w.err, errMisnamed) {
+			return fmt.Errorf("%w; %w", err, w.err)
+		}
+	}
 	return w.err
+}
+
+// areAllMisnamed reports whether there is no map, because the clusters of all servers have other names.
+func (w *mapWatch) areAllMisnamed() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	isCandidate := func(addr string) bool { return w.misnamed[addr] == nil }
+	return w.current == nil && !slices.ContainsFunc(w.servers, isCandidate)
 }
 
 // run watches and refreshes until ctx ends.
@@ -156,7 +176,7 @@ func (w *mapWatch) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		w.recordFailure(fmt.Errorf("%s: %w", addr, readableError(err)))
+		w.recordFailure(addr, err)
 		if gotMap {
 			retries = 0
 			w.logger.Info("shard map watch ended", slog.String("addr", addr), slog.Any("error", err))
@@ -225,10 +245,11 @@ func (w *mapWatch) refreshLoop(ctx context.Context) {
 		}
 		if w.takeRefreshRequest() {
 			began := time.Now()
-			err := w.get(ctx, pickServer(w.otherAddrs(), attempt))
+			addr := pickServer(w.otherAddrs(), attempt)
+			err := w.get(ctx, addr)
 			w.refreshTimeout.recordAttempt(err == nil, time.Since(began))
 			if err != nil {
-				w.recordFailure(err)
+				w.recordFailure(addr, err)
 			}
 		}
 		if current := w.Current(); current != lastMap {
@@ -252,13 +273,16 @@ func (w *mapWatch) get(ctx context.Context, addr string) error {
 	request := &flotillav1.GetMapRequest{ChangesSince: new(base.Digest)}
 	m, err := flotillav1.NewClusterClient(cc).GetMap(ctx, request, grpc.WaitForReady(false))
 	if err != nil {
-		return fmt.Errorf("%s: %w", addr, readableError(err))
+		return err
 	}
 	_, err = w.update(base, m)
 	return err
 }
 
-var errOtherCluster = errors.New("the node belongs to another cluster")
+var (
+	errOtherCluster = errors.New("the node belongs to another cluster")
+	errMisnamed     = errors.New("its cluster has another name")
+)
 
 // update decodes the map in a message, which may be a delta against base. It stores the map if it is newer.
 func (w *mapWatch) update(base mapcodec.Version, message *flotillav1.ShardMap) (mapcodec.Version, error) {
@@ -270,6 +294,9 @@ func (w *mapWatch) update(base mapcodec.Version, message *flotillav1.ShardMap) (
 	defer w.mu.Unlock()
 	if w.current != nil && v.Map.ClusterID != w.current.ClusterID {
 		return v, errOtherCluster
+	}
+	if w.current == nil && clustername.Differ(w.clusterName, v.Map.ClusterName) {
+		return v, fmt.Errorf("%w: %q, not %q", errMisnamed, v.Map.ClusterName, w.clusterName)
 	}
 	if w.hasLogin && v.Map.Level < protocol.Level4 {
 		return v, errNoLogins
@@ -285,10 +312,25 @@ func (w *mapWatch) update(base mapcodec.Version, message *flotillav1.ShardMap) (
 	return v, nil
 }
 
-func (w *mapWatch) recordFailure(err error) {
+// recordFailure records why the node at an address gave no map. It logs a server of another cluster once, because the
+// client may go on to work with the next server, and would hide the mistake.
+func (w *mapWatch) recordFailure(addr string, cause error) {
+	isMisnamed := errors.Is(cause, errMisnamed)
+	if !isMisnamed {
+		cause = readableError(cause)
+	}
+	err := fmt.Errorf("%s: %w", addr, cause)
 	w.mu.Lock()
-	defer w.mu.Unlock()
 	w.err = err
+	isNews := isMisnamed && w.misnamed[addr] == nil
+	delete(w.misnamed, addr)
+	if isMisnamed {
+		w.misnamed[addr] = err
+	}
+	w.mu.Unlock()
+	if isNews {
+		w.logger.Warn("a server is ignored", slog.Any("error", err))
+	}
 }
 
 func (w *mapWatch) version() mapcodec.Version {

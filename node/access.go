@@ -85,10 +85,8 @@ func (n *Node) gossipedAddresses(m *shardmap.Map) (addrs []string) {
 	if len(n.options.GossipKey) == 0 {
 		return nil
 	}
-	for _, member := range n.gossip.Members() {
-		if _, listed := m.Node(member.Node); listed && member.ClusterID == m.ClusterID {
-			addrs = append(addrs, member.Addr)
-		}
+	for _, member := range n.gossip.listedMembers(m) {
+		addrs = append(addrs, member.Addr)
 	}
 	return addrs
 }

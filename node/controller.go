@@ -37,8 +37,14 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Peers:  peers{n.gossip.Gossip},
 		Meet:   n.meet,
 		Silent: n.gossip.Silent,
-		Dial:   n.conns.get,
-		Alive:  func(id raft.NodeID) bool { return n.transport.Alive(id) || n.connector.HasRelayedConn(id) },
+		Joining: func() (obstacle, ignored string) {
+			choice := n.gossip.Choice()
+			return choice.Obstacle, choice.Ignored
+		},
+		ClusterName: n.options.ClusterName,
+
+		Dial:  n.conns.get,
+		Alive: func(id raft.NodeID) bool { return n.transport.Alive(id) || n.connector.HasRelayedConn(id) },
 		Heard: func(id raft.NodeID) bool {
 			serves, current := n.transport.Serves(id)
 			return n.transport.Alive(id) || serves && current

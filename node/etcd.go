@@ -81,10 +81,9 @@ func (n *Node) etcdAddress() string {
 
 // etcdAddresses returns the addresses of the etcd ports of this cluster's nodes, as gossip knows them.
 func (n *Node) etcdAddresses() (all []string) {
-	self, _ := n.ctrl.Identity()
 	all = append(all, n.etcdAddress())
-	for _, m := range n.gossip.Members() {
-		if m.EtcdAddr != "" && m.ClusterID == self.ClusterID {
+	for _, m := range n.gossip.listedMembers(n.gossip.currentMap()) {
+		if m.EtcdAddr != "" {
 			all = append(all, m.EtcdAddr)
 		}
 	}

@@ -44,6 +44,8 @@ type assignments struct {
 	startErrors map[raft.ReplicaKey]string
 	// copyRate is the copy rate of the last map. Only the method follow uses it.
 	copyRate uint64
+	// clusterName is the name that was last announced, or nil before the first map. Only the method follow uses it.
+	clusterName *string
 }
 
 func newAssignments(n *Node) assignments {
@@ -96,6 +98,8 @@ func (a *assignments) apply(ctx context.Context, m *shardmap.Map) (mustRetry boo
 		return true
 	}
 	n.gossip.SetHighWater(m.Revision)
+	n.gossip.memory.update(m, id.Node, n.gossip.listedMembers(m))
+	a.announceClusterName(m.ClusterName)
 	n.setFileCheckPeriod(m.VerifyEvery)
 	if m.CopyRate != a.copyRate {
 		a.copyRate = m.CopyRate
@@ -132,6 +136,19 @@ func (a *assignments) apply(ctx context.Context, m *shardmap.Map) (mustRetry boo
 	return mustRetry
 }
 
+// announceClusterName tells gossip the name of the cluster, if it has changed.
+func (a *assignments) announceClusterName(name string) {
+	if a.clusterName != nil && *a.clusterName == name {
+		return
+	}
+	a.clusterName = &name
+	n := a.node
+	identity, _ := n.identity.log.Identity()
+	if err := n.gossip.UpdateMeta(n.meta(identity)); err != nil {
+		n.logger.Warn("cannot announce the name of the cluster", "error", err)
+	}
+}
+
 // localReplicas lists the replicas that run here, and those that cannot run because the log has lost their votes.
 func (a *assignments) localReplicas(host *multiraft.Host) (keys []raft.ReplicaKey) {
 	keys = host.Running()
@@ -154,10 +171,8 @@ func (a *assignments) localReplicas(host *multiraft.Host) (keys []raft.ReplicaKe
 func (a *assignments) followAddresses(m *shardmap.Map, id shardctrler.Identity) (mustRetry bool) {
 	n := a.node
 	gossiped := make(map[raft.NodeID]string)
-	for _, member := range n.gossip.Members() {
-		if member.Node != 0 && member.ClusterID == id.ClusterID {
-			gossiped[member.Node] = member.Addr
-		}
+	for _, member := range n.gossip.listedMembers(m) {
+		gossiped[member.Node] = member.Addr
 	}
 	inUse := make(map[raft.NodeID]string)
 	for _, peer := range n.transport.Peers() {

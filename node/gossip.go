@@ -1,8 +1,8 @@
 package node
 
 import (
-	"math"
 	"net"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // neighbours tracks the other nodes that gossip knows.
@@ -23,14 +24,13 @@ type neighbours struct {
 	// changes counts the changes of the member list.
 	changes atomic.Uint64
 	cached  atomic.Pointer[knownNodes]
+	memory  peerMemory
 }
 
 // knownNodes caches the member list. It is valid while its field changes equals neighbours.changes.
 type knownNodes struct {
 	changes uint64
 	nodes   map[raft.NodeID]bool
-	// smallestMemory is the least memory that a node has announced, or zero.
-	smallestMemory int
 }
 
 // knows reports whether gossip considers a node alive.
@@ -45,10 +45,6 @@ func (g *neighbours) current() *knownNodes {
 	known = &knownNodes{changes: changes, nodes: make(map[raft.NodeID]bool)}
 	for _, m := range g.Members() {
 		known.nodes[m.Node] = true
-		memory := int(min(int64(m.MemoryMiB)<<20, math.MaxInt))
-		if memory > 0 && (known.smallestMemory == 0 || memory < known.smallestMemory) {
-			known.smallestMemory = memory
-		}
 	}
 	g.cached.Store(known)
 	return known
@@ -64,6 +60,7 @@ func (n *Node) openGossip(identity logstore.Identity) error {
 		Listen:    n.listeners.ports[gossipIndex].listenAddr(),
 		Advertise: n.listeners.hosts[gossipIndex],
 		Join:      n.options.Join,
+		Strict:    true,
 
 		Remembered: n.rememberedGossip(identity),
 		Diagnose:   n.diagnoseJoin,
@@ -81,7 +78,7 @@ func (n *Node) openGossip(identity logstore.Identity) error {
 			n.gossip.notifyController(func(c *shardctrler.Controller) { c.LeaderChanged(h.Group, h.Leader) })
 		},
 		OnHighWater: func(revision uint64) {
-			n.gossip.notifyController(func(c *shardctrler.Controller) { c.Maps().Refresh(revision - 1) })
+			n.gossip.notifyController(func(c *shardctrler.Controller) { refreshMap(c.Maps(), revision) })
 		},
 	})
 	if err != nil {
@@ -89,6 +86,33 @@ func (n *Node) openGossip(identity logstore.Identity) error {
 	}
 	n.listeners.addresses.Gossip = withPortOf(n.listeners.hosts[gossipIndex], n.gossip.Addr())
 	return nil
+}
+
+// refreshMap asks for a newer map if gossip names a higher revision than the node has. It asks only for the next one,
+// because the revision may be that of another cluster, which this one would never reach.
+func refreshMap(maps *shardctrler.MapSource, revision uint64) {
+	if m := maps.Current(); m != nil && m.Revision < revision {
+		maps.Refresh(m.Revision)
+	}
+}
+
+// currentMap returns the controller's map, or nil if there is none yet.
+func (g *neighbours) currentMap() *shardmap.Map {
+	if ctrl := g.ctrl.Load(); ctrl != nil {
+		return ctrl.Maps().Current()
+	}
+	return nil
+}
+
+// listedMembers returns the members that the map lists as nodes of its cluster. A removed node may still gossip.
+func (g *neighbours) listedMembers(m *shardmap.Map) []gossip.Member {
+	if m == nil {
+		return nil
+	}
+	return slices.DeleteFunc(g.Members(), func(member gossip.Member) bool {
+		_, isListed := m.Node(member.Node)
+		return !isListed || member.ClusterID != m.ClusterID
+	})
 }
 
 // notifyController passes a change from gossip to the controller, if that is open.
@@ -110,6 +134,8 @@ func (n *Node) meta(identity logstore.Identity) gossip.Meta {
 		Release:   release(),
 		EtcdAddr:  n.etcdAddress(),
 		MemoryMiB: uint32(n.budget.Peak >> 20),
+
+		ClusterName: announcedClusterName(n.options.ClusterName, identity, n.gossip.currentMap()),
 	}
 }
 

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -27,6 +28,9 @@ func (n *Node) meet(ctx context.Context) (others []shardctrler.Peer, silent []st
 	ctx, cancel := context.WithTimeout(ctx, meetTimeout)
 	defer cancel()
 	addrs := n.gossip.Meet(ctx)
+	for _, lead := range n.gossip.Choice().Leads {
+		others = append(others, shardctrler.Peer{Addr: lead.Addr, ClusterID: lead.ClusterID, Node: lead.Node})
+	}
 	maps := make([]*flotillav1.ShardMap, len(addrs))
 	var asking sync.WaitGroup
 	for i, addr := range addrs {
@@ -89,10 +93,7 @@ func (n *Node) rememberedGossip(identity logstore.Identity) func() []string {
 		last = nil // The controller logs the error.
 	}
 	return func() []string {
-		m := last
-		if ctrl := n.gossip.ctrl.Load(); ctrl != nil && ctrl.Maps().Current() != nil {
-			m = ctrl.Maps().Current()
-		}
+		m := cmp.Or(n.gossip.currentMap(), last)
 		if m == nil {
 			return nil
 		}

@@ -34,7 +34,7 @@ func (n *Node) openAdmission() {
 	n.admission = admit.New(admit.Options{
 		Budget:       n.budget,
 		Cores:        n.options.Cores,
-		SmallestPeer: func() int { return n.gossip.current().smallestMemory },
+		SmallestPeer: n.gossip.memory.smallest,
 		Logger:       n.logger,
 	})
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/gossip"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
@@ -50,8 +51,12 @@ type Options struct {
 	// empty, they get the host of Advertise and the port of RespListen.
 	RespAdvertise string
 	// Join lists gossip addresses of other nodes. The node keeps retrying those that do not
-	// respond, and resolves their names each time.
+	// respond, and resolves their names each time. A new node joins only the cluster that they lead to, and waits if
+	// they lead to several.
 	Join []string
+	// ClusterName is the name of the node's cluster, and may be empty. A new node joins no cluster that has another name.
+	// Without Join, it joins only one that has this name. It gives the name to a cluster that it creates.
+	ClusterName string
 	// Zone is the node's failure zone. It may be empty.
 	Zone string
 
@@ -155,6 +160,9 @@ func (o *Options) Validate() error {
 		if c <= ' ' || c == 0x7f || c == ',' {
 			return fmt.Errorf("the name %q must not contain spaces, commas or control characters", o.Name)
 		}
+	}
+	if err := clustername.Check(o.ClusterName); err != nil {
+		return err
 	}
 	if err := o.checkEtcdAdvertise(); err != nil {
 		return err

@@ -35,7 +35,14 @@ type Options struct {
 	// The function Silent returns the join addresses at which no node has responded. It is nil if there are no join
 	// addresses.
 	Silent func() []string
-	Dial   Dialer
+	// Joining explains why a node without a cluster joins none. The result obstacle says what keeps it from the clusters
+	// that its settings lead to, and ignored names other clusters that have contacted it. Both may be empty, and the
+	// function may be nil.
+	Joining func() (obstacle, ignored string)
+	// ClusterName is the name that the node's cluster must have, if it has one. It only applies until the node has an
+	// identity, and may be empty.
+	ClusterName string
+	Dial        Dialer
 	// Alive reports whether a node responds. Only the leader of the config group calls it.
 	Alive func(raft.NodeID) bool
 	// The function Heard reports whether a node responds to the pings of this or any other node. The controller waits
@@ -162,6 +169,9 @@ func New(options Options) *Controller {
 		buildLevels := protocol.OwnRange()
 		options.Levels = protocol.NewLevels(buildLevels.Current, buildLevels.Oldest, func(uint32) error { return nil })
 	}
+	if options.Joining == nil {
+		options.Joining = func() (obstacle, ignored string) { return "", "" }
+	}
 	c := &Controller{options: options, logger: options.Logger, identitySem: make(chan struct{}, 1), upgradeSem: make(chan struct{}, 1),
 		proposalSem: make(chan struct{}, proposalsMax), leaderHints: make(map[raft.GroupID]raft.NodeID)}
 	c.started = time.Now()
@@ -225,10 +235,16 @@ func (c *Controller) WaitingFor() []string {
 	c.mu.Lock()
 	id, refusal := c.id, c.ownRefusal
 	c.mu.Unlock()
+	obstacle, ignored := c.options.Joining()
+	isAlone := id.Node == 0 && len(c.peerAddrs()) == 0
 	switch {
+	case obstacle != "":
+		return []string{"a cluster to join: " + obstacle}
 	case refusal != "":
 		return []string{"registration, which is refused: " + refusal}
-	case id.Node == 0 && len(c.peerAddrs()) == 0:
+	case isAlone && ignored != "":
+		return []string{"init; " + ignored}
+	case isAlone:
 		return []string{"init"}
 	case id.Node == 0:
 		return []string{"registration"}

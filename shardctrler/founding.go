@@ -169,6 +169,9 @@ func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silentAd
 	if c.options.Meet != nil {
 		discovered, silentAddrs = c.options.Meet(ctx)
 	}
+	if obstacle, _ := c.options.Joining(); obstacle != "" {
+		return 0, nil, fmt.Errorf("%w: %s", ErrHeardOfCluster, obstacle)
+	}
 	began := time.Now()
 	rounds := 0
 	for {

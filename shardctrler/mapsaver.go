@@ -74,7 +74,7 @@ func isUrgent(old, m *shardmap.Map, self raft.NodeID) bool {
 		return a == b
 	}
 	sameMembers := func(a, b shardmap.Group) bool { return a.ID == b.ID && slices.Equal(a.Members, b.Members) }
-	return old.ClusterID != m.ClusterID || old.Access.Revision != m.Access.Revision || old.Level != m.Level ||
+	return old.ClusterID != m.ClusterID || old.Access.Revision != m.Access.Revision || old.Level != m.Level || old.ClusterName != m.ClusterName ||
 		old.RightsTimeout != m.RightsTimeout || old.MasterName != m.MasterName || old.VerifyEvery != m.VerifyEvery ||
 		old.Access.Enforced != m.Access.Enforced || !slices.Equal(old.Access.Users, m.Access.Users) ||
 		!slices.EqualFunc(old.Nodes, m.Nodes, sameNode) ||

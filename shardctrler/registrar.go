@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -130,7 +131,8 @@ func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 	if addr == "" {
 		return errNoPeer
 	}
-	conn, err := c.dial(addr)
+	request.ClusterName = c.options.ClusterName
+	conn, err := c.dialPeer(addr)
 	if err != nil {
 		return err
 	}
@@ -141,6 +143,18 @@ func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 		return err
 	}
 	return c.storeRegistration(ctx, id, answer)
+}
+
+// dialPeer connects to a node that gossip knows. Only a node of the cluster that was announced for the address accepts
+// the calls, because another one may have taken the address over since.
+func (c *Controller) dialPeer(addr string) (grpc.ClientConnInterface, error) {
+	for _, p := range c.options.Peers.Peers() {
+		if p.Addr == addr && p.ClusterID != "" {
+			conn, err := c.options.Dial(addr)
+			return clusterConn{conn, p.ClusterID}, err
+		}
+	}
+	return nil, errNoPeer
 }
 
 // RegisterAgain registers this node again and reports whether the config group knows it. An error means that the

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -32,6 +33,11 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 	if err := command.Check(); err != nil {
 		return nil, toStatus(err)
 	}
+	name, err := c.newClusterName(r.ClusterName)
+	if err != nil {
+		return nil, toStatus(err)
+	}
+	_, ignored := c.options.Joining()
 	select {
 	case c.identitySem <- struct{}{}:
 		defer func() { <-c.identitySem }()
@@ -43,6 +49,9 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 		return nil, toStatus(err)
 	}
 	command.ClusterID, command.Level = id.ClusterID, c.options.Levels.Prepared()
+	if command.Level >= protocol.Level6 {
+		command.ClusterName = name
+	}
 	// Other nodes may already know the cluster, so Init must complete even if the call is cancelled.
 	ctx = context.WithoutCancel(ctx)
 	_, err = forwardTo(ctx, c, func(ctx context.Context) (any, error) { return c.propose(ctx, command) },
@@ -58,7 +67,25 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 	if len(silentAddrs) > 0 {
 		warning += "; no node answered at the addresses to join (" + strings.Join(silentAddrs, ", ") + "): if they belong to a cluster, this is a second one"
 	}
-	return &flotillav1.InitResponse{ClusterId: id.ClusterID, Warning: warning}, nil
+	if name != command.ClusterName {
+		warning += "; the cluster has no name, because a node has an earlier release or did not answer"
+	}
+	if ignored != "" {
+		warning += "; " + ignored + ": this is a separate cluster"
+	}
+	return &flotillav1.InitResponse{ClusterId: id.ClusterID, ClusterName: command.ClusterName, Warning: warning}, nil
+}
+
+// newClusterName returns the name for a cluster that this node creates: the requested one, or else that of its options.
+func (c *Controller) newClusterName(requested string) (string, error) {
+	if err := clustername.Check(requested); err != nil {
+		return "", topology.Invalidf("%v", err)
+	}
+	if own := c.options.ClusterName; clustername.Differ(requested, own) {
+		return "", topology.Invalidf("node %s was started with --cluster-name %q, so it creates no cluster %q: check --server",
+			c.options.Registration.Name, own, requested)
+	}
+	return cmp.Or(requested, c.options.ClusterName), nil
 }
 
 // foundCluster makes this node the first of a new cluster if all other nodes agree. If an interrupted Init has already
@@ -112,7 +139,7 @@ func (c *Controller) Register(ctx context.Context, r *flotillav1.RegisterRequest
 		return nil, toStatus(err)
 	}
 	local := func(ctx context.Context) (*flotillav1.RegisterResponse, error) {
-		return c.registerHere(ctx, command, protocol.ReportedRange(r.Protocol, r.OldestProtocol).Current)
+		return c.registerHere(ctx, command, protocol.ReportedRange(r.Protocol, r.OldestProtocol).Current, r.ClusterName)
 	}
 	return forwardOrder(ctx, c, flotillav1.ClusterClient.Register, r, local)
 }
@@ -131,8 +158,9 @@ func (c *Controller) checkProtocol(r *flotillav1.RegisterRequest) error {
 }
 
 // registerHere registers a node at the leader. A registration that changes nothing
-// needs no log entry. The argument highest is the highest feature level that the node supports.
-func (c *Controller) registerHere(ctx context.Context, command topology.Register, highest uint32) (*flotillav1.RegisterResponse, error) {
+// needs no log entry. The argument highest is the highest feature level that the node supports, and clusterName is
+// the name that it expects.
+func (c *Controller) registerHere(ctx context.Context, command topology.Register, highest uint32, clusterName string) (*flotillav1.RegisterResponse, error) {
 	lead, leads := c.currentLeadership()
 	if !leads {
 		return nil, errElsewhere
@@ -154,6 +182,9 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 			}
 		}
 		return registerResponse(s, n.ID), nil
+	}
+	if clustername.Differ(clusterName, s.Policy.ClusterName) {
+		return nil, topology.Invalidf("the cluster has the name %q, but --cluster-name is %.140q: correct it or --join", s.Policy.ClusterName, clusterName)
 	}
 	answer, err := c.propose(ctx, command)
 	if err != nil {

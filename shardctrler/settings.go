@@ -14,7 +14,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -39,6 +39,8 @@ func allSettings() []setting {
 		{topology.SettingMasterName, "the name for which Sentinel clients ask",
 			"up to 255 letters, digits and characters of -_.:", parseMasterName},
 		{topology.SettingVerifyEvery, "how often all data is checked for damage", "a time such as 7d or 12h, or off", parseTimeOrOff},
+		{topology.SettingClusterName, "nodes and clients that expect another name are refused",
+			clustername.Syntax + ", or " + clustername.None, parseClusterName},
 	}
 }
 
@@ -93,6 +95,14 @@ func parseMasterName(value string, command *topology.Set) bool {
 	return masterName.MatchString(value)
 }
 
+func parseClusterName(value string, command *topology.Set) bool {
+	if strings.EqualFold(value, clustername.None) {
+		return true
+	}
+	command.Text = value
+	return value != "" && clustername.Check(value) == nil
+}
+
 func parseZone(value string, command *topology.Set) bool {
 	if value != "any" {
 		command.Text = value
@@ -124,7 +134,9 @@ func parseSetting(r *flotillav1.SetSettingRequest) (topology.Set, error) {
 func settingsToWire(state *topology.State) *flotillav1.ClusterSettings {
 	w := new(flotillav1.ClusterSettings)
 	for _, s := range allSettings() {
-		if s.name == topology.SettingVerifyEvery && !state.Has(protocol.Level5) {
+		// Below level 4 no setting can be changed, but the settings of that level have values.
+		isLater := s.name == topology.SettingVerifyEvery || s.name == topology.SettingClusterName
+		if isLater && state.CheckSettingLevel(s.name) != nil {
 			continue
 		}
 		w.Settings = append(w.Settings, &flotillav1.Setting{Name: s.name, Value: state.Policy.Setting(s.name), Meaning: s.meaning})
@@ -179,12 +191,8 @@ func (s settingsServer) SetSetting(ctx context.Context, r *flotillav1.SetSetting
 // set changes a setting at the leader.
 func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1.ClusterSettings, error) {
 	buildCommand := func(s *topology.State) (topology.Command, error) {
-		if !s.Has(protocol.Level4) {
-			// Nodes of earlier releases would halt on this command.
-			return nil, topology.ErrNoSettingsYet
-		}
-		if command.Name == topology.SettingVerifyEvery && !s.Has(protocol.Level5) {
-			return nil, topology.ErrNoChecksYet
+		if err := s.CheckSettingLevel(command.Name); err != nil {
+			return nil, err
 		}
 		if command.Name != topology.SettingReplicas {
 			return command, nil

@@ -138,9 +138,12 @@ func (c *Controller) noMap() error {
 	return errNoMap
 }
 
-// noCluster returns why this node has no cluster: either no cluster exists yet, or the node cannot tell, because nobody
-// answers at its join addresses.
+// noCluster returns why this node has no cluster: its settings contradict each other, no cluster exists yet, or the node
+// cannot tell, because nobody answers at its join addresses.
 func (c *Controller) noCluster() error {
+	if obstacle, _ := c.options.Joining(); obstacle != "" {
+		return &undecidedError{obstacle}
+	}
 	if c.options.Silent != nil {
 		if silent := c.options.Silent(); len(silent) > 0 {
 			return &isolatedError{silent}
@@ -162,6 +165,14 @@ func (e *isolatedError) Error() string {
 
 // Is makes the error match ErrNotInitialised.
 func (e *isolatedError) Is(target error) bool { return target == topology.ErrNotInitialised }
+
+// undecidedError means that a node has no cluster, because its settings lead to a wrong one or to several.
+type undecidedError struct{ obstacle string }
+
+func (e *undecidedError) Error() string { return isolatedText + ", because " + e.obstacle }
+
+// Is makes the error match ErrNotInitialised.
+func (e *undecidedError) Is(target error) bool { return target == topology.ErrNotInitialised }
 
 // SaysNoCluster reports whether a node refused a call with this message because it belongs to no cluster.
 func SaysNoCluster(message string) bool {

@@ -3,11 +3,15 @@ package main
 import (
 	"context"
 	"fmt"
+	"os"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -37,7 +41,8 @@ The command fails and changes nothing if the cluster exists already.
 For scripts, use --wait and name all nodes in --server. The command then waits
 until all of them have started, creates the cluster, and returns when it serves.
 If a node belongs to a cluster already, it only waits until that serves. So it
-can be run at any time, and again. With --timeout it gives up after that time.`,
+can be run at any time, and again. With --timeout it gives up after that time.
+It fails if that cluster has another name than --cluster-name.`,
 		Example: `  flotilla init --server 10.0.0.1:7000
   flotilla init --wait --server 10.0.0.1:7000,10.0.0.2:7000,10.0.0.3:7000
   flotilla init --server 10.0.0.1:7000 --shards 16384 --replicas 5`,
@@ -45,6 +50,9 @@ can be run at any time, and again. With --timeout it gives up after that time.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if err := checkInit(request); err != nil {
 				return usageError{err}
+			}
+			if err := checkClusterName(request.ClusterName); err != nil {
+				return err
 			}
 			if replaceAfter < time.Second {
 				return usagef("--replace-after %v: want at least 1s", replaceAfter)
@@ -69,7 +77,7 @@ can be run at any time, and again. With --timeout it gives up after that time.`,
 					return err
 				}
 				fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", cluster)
-				warnOfOtherShards(ctx, c, g, request.Shards)
+				warnOfExistingCluster(ctx, c, g, request)
 				return nil
 			}
 			// The server first searches for other nodes, which takes seconds if some are down. Another server would
@@ -85,6 +93,7 @@ can be run at any time, and again. With --timeout it gives up after that time.`,
 			if response.Warning != "" {
 				fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", response.Warning)
 			}
+			warnOfMissingName(c, request.ClusterName, response.ClusterName)
 			return nil
 		},
 	}
@@ -92,22 +101,50 @@ can be run at any time, and again. With --timeout it gives up after that time.`,
 	command.Flags().Uint32Var(&request.Replicas, "replicas", 3, "replicas of each group, an odd number; a group with 3 tolerates 1 failed node, with 5 it tolerates 2")
 	command.Flags().Uint32Var(&request.Groups, "groups", 4, "a fixed number of groups that hold the data; without this flag, the cluster begins with 4 and adjusts the number by itself")
 	command.Flags().DurationVar(&replaceAfter, "replace-after", 5*time.Minute, "rebuild the replicas of a node on other nodes after it was down for this long")
+	addClusterNameFlag(command.Flags(), &request.ClusterName, "`NAME` of the cluster; by default, the name with which the node in --server was started")
 	command.Flags().BoolVar(&wait, "wait", false, "wait for all nodes in --server, create the cluster unless it exists, and return when it serves")
 	command.Flags().DurationVar(&timeout, "timeout", 0, "with --wait, give up after this time (0 means never)")
 	return command
 }
 
-// warnOfOtherShards warns if --shards differs from the cluster's number of shards, which means that the cluster existed
-// already. It ignores a failed status request, because init has succeeded.
-func warnOfOtherShards(ctx context.Context, c *cobra.Command, g *globals, wanted uint32) {
-	if !c.Flags().Changed("shards") {
+// warnOfExistingCluster warns of flags that had no effect, because the cluster existed already. It ignores a failed
+// status request, because init has succeeded.
+func warnOfExistingCluster(ctx context.Context, c *cobra.Command, g *globals, wanted *flotillav1.InitRequest) {
+	hasShards := c.Flags().Changed("shards")
+	if !hasShards && wanted.ClusterName == "" {
 		return
 	}
 	s, err := g.cluster.Status(ctx, false /* shards */)
-	if err == nil && s.ShardsTotal != uint64(wanted) {
-		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: --shards %d has no effect: the cluster exists already, and has %d shards\n",
-			wanted, s.ShardsTotal)
+	if err != nil {
+		return
 	}
+	if hasShards && s.ShardsTotal != uint64(wanted.Shards) {
+		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: --shards %d has no effect: the cluster exists already, and has %d shards\n",
+			wanted.Shards, s.ShardsTotal)
+	}
+	warnOfMissingName(c, wanted.ClusterName, s.ClusterName)
+}
+
+// warnOfMissingName warns if the cluster has no name although one was given: it existed already, or has nodes of an
+// earlier release.
+func warnOfMissingName(c *cobra.Command, wanted, actual string) {
+	if wanted != "" && actual == "" {
+		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: the cluster has no name, so it accepts any: "+
+			"once any upgrade is finished, run: flotilla settings set cluster-name %s\n", wanted)
+	}
+}
+
+// addClusterNameFlag adds --cluster-name, whose default comes from the environment.
+func addClusterNameFlag(flags *pflag.FlagSet, name *string, usage string) {
+	flags.StringVar(name, "cluster-name", strings.TrimSpace(os.Getenv(clustername.Env)), usage+" (env "+clustername.Env+")")
+}
+
+// checkClusterName checks the value of --cluster-name.
+func checkClusterName(name string) error {
+	if err := clustername.Check(name); err != nil {
+		return usagef("--cluster-name (env %s): %w", clustername.Env, err)
+	}
+	return nil
 }
 
 // checkShards checks the value of --shards.

@@ -15,6 +15,7 @@ import (
 
 type statusJSON struct {
 	ClusterID   string      `json:"cluster_id"`
+	ClusterName string      `json:"cluster_name,omitempty"`
 	ConfigNum   uint64      `json:"config_num"`
 	Nodes       []nodeJSON  `json:"nodes"`
 	Groups      []groupJSON `json:"groups"`
@@ -187,6 +188,7 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 	}
 	return statusJSON{
 		ClusterID:   s.ClusterId,
+		ClusterName: s.ClusterName,
 		ConfigNum:   s.ConfigNum,
 		Nodes:       report.ConvertAll(s.Nodes, toNodeJSON),
 		Groups:      report.ConvertAll(s.Groups, toGroupJSON),

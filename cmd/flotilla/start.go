@@ -43,6 +43,9 @@ func newStart(g *globals) (command *cobra.Command, load func(*slog.Logger) (node
 		for i, addr := range options.Join {
 			options.Join[i] = strings.TrimSpace(addr) // A configuration file may have "a, b".
 		}
+		if err := checkClusterName(options.ClusterName); err != nil {
+			return options, err
+		}
 		if err := deriveListenAddrs(&options); err != nil {
 			return options, usageError{err}
 		}
@@ -90,6 +93,10 @@ To make a cluster, start all nodes with the gossip addresses of some others in
 "flotilla: waiting for init"; it prints "flotilla: ready" when it serves. To
 add a node later, start it with --join. A node remembers its cluster, so later
 starts do not need --join.
+
+A new node joins only the cluster that its --join addresses lead to, and waits
+if they lead to several. With --cluster-name, it joins no cluster that has
+another name. With neither flag, it joins any cluster that contacts it.
 
 Configuration file: --config names a file that sets flags, one in a line, as in
 "listen = 10.0.0.1:7000". Flags of the command line win over the file, and the
@@ -167,6 +174,7 @@ key. On a network that you trust, --insecure allows it.`,
 	flags.StringVar(&options.RespAdvertise, "resp-advertise", "",
 		"`HOST[:PORT]` for Redis clients behind NAT, with the finder port 2 above it (default: as --advertise)")
 	flags.StringSliceVar(&options.Join, "join", nil, "gossip addresses of other nodes, `HOST:PORT[,...]`; retried until one responds")
+	addClusterNameFlag(flags, &options.ClusterName, "`NAME` of the cluster; a new node joins no cluster with another name")
 	flags.StringVar(&options.Zone, "zone", "", "name of the failure zone, such as a rack; the replicas of a group are spread over zones")
 	flags.StringVar(&keyFile, "gossip-key-file", "", "`FILE` with the key that encrypts gossip: 16, 24 or 32 bytes, the same on all nodes")
 	flags.StringVar(&options.RespPassword, "resp-password", "", "password for Redis clients (AUTH, HELLO); visible to other users of this machine, so prefer --resp-password-file")

@@ -46,7 +46,11 @@ const (
 )
 
 func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
-	fmt.Fprintf(out, "cluster %s  config %d  shards %d\n", s.ClusterId, s.ConfigNum, s.ShardsTotal)
+	fmt.Fprintf(out, "cluster %s  config %d  shards %d", s.ClusterId, s.ConfigNum, s.ShardsTotal)
+	if s.ClusterName != "" {
+		fmt.Fprintf(out, "  name %s", s.ClusterName)
+	}
+	fmt.Fprintln(out)
 	health := report.Judge(s, time.Now())
 	if survivalText := health.Survival.Text(s); survivalText != "" {
 		fmt.Fprintln(out, survivalText)

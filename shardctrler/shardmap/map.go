@@ -39,6 +39,9 @@ type Map struct {
 	// VerifyEvery is the period of the background checks for damaged data. It is 0 if they are off, and below
 	// feature level 5.
 	VerifyEvery time.Duration
+	// ClusterName is the name that an operator has given the cluster. It is empty if there is none, and below
+	// feature level 6.
+	ClusterName string
 }
 
 // DefaultMasterName is the default of the setting master-name.

@@ -30,7 +30,10 @@ type InitRequest struct {
 	// default.
 	ReplaceAfterMs uint64 `protobuf:"varint,4,opt,name=replace_after_ms,json=replaceAfterMs,proto3" json:"replace_after_ms,omitempty"`
 	// auto_groups lets the planner add and remove groups. It needs feature level 4.
-	AutoGroups    bool `protobuf:"varint,5,opt,name=auto_groups,json=autoGroups,proto3" json:"auto_groups,omitempty"`
+	AutoGroups bool `protobuf:"varint,5,opt,name=auto_groups,json=autoGroups,proto3" json:"auto_groups,omitempty"`
+	// cluster_name is the name of the new cluster. Empty selects the name with which the called node was started, if any.
+	// It needs feature level 6.
+	ClusterName   string `protobuf:"bytes,6,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -100,10 +103,19 @@ func (x *InitRequest) GetAutoGroups() bool {
 	return false
 }
 
+func (x *InitRequest) GetClusterName() string {
+	if x != nil {
+		return x.ClusterName
+	}
+	return ""
+}
+
 type InitResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Warning       string                 `protobuf:"bytes,2,opt,name=warning,proto3" json:"warning,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Warning   string                 `protobuf:"bytes,2,opt,name=warning,proto3" json:"warning,omitempty"`
+	// cluster_name is the name that the cluster has got.
+	ClusterName   string `protobuf:"bytes,3,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -152,6 +164,13 @@ func (x *InitResponse) GetWarning() string {
 	return ""
 }
 
+func (x *InitResponse) GetClusterName() string {
+	if x != nil {
+		return x.ClusterName
+	}
+	return ""
+}
+
 type RegisterRequest struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	RandomId   string                 `protobuf:"bytes,1,opt,name=random_id,json=randomId,proto3" json:"random_id,omitempty"`
@@ -168,8 +187,10 @@ type RegisterRequest struct {
 	// protocol is the version that the node speaks, and oldest_protocol the oldest that it understands. Zero means 1.
 	Protocol       uint32 `protobuf:"varint,11,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	OldestProtocol uint32 `protobuf:"varint,12,opt,name=oldest_protocol,json=oldestProtocol,proto3" json:"oldest_protocol,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// A new node is refused if it has a cluster_name, and the cluster has another.
+	ClusterName   string `protobuf:"bytes,13,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RegisterRequest) Reset() {
@@ -284,6 +305,13 @@ func (x *RegisterRequest) GetOldestProtocol() uint32 {
 		return x.OldestProtocol
 	}
 	return 0
+}
+
+func (x *RegisterRequest) GetClusterName() string {
+	if x != nil {
+		return x.ClusterName
+	}
+	return ""
 }
 
 type RegisterResponse struct {
@@ -507,6 +535,8 @@ type ShardMap struct {
 	Change *MapChange `protobuf:"bytes,15,opt,name=change,proto3" json:"change,omitempty"`
 	// verify_every_ms is the setting verify-every. It is 0 if that is off, and below feature level 5.
 	VerifyEveryMs uint64 `protobuf:"varint,16,opt,name=verify_every_ms,json=verifyEveryMs,proto3" json:"verify_every_ms,omitempty"`
+	// cluster_name is the setting cluster-name. It is empty if the cluster has no name, and below feature level 6.
+	ClusterName   string `protobuf:"bytes,17,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -644,6 +674,13 @@ func (x *ShardMap) GetVerifyEveryMs() uint64 {
 		return x.VerifyEveryMs
 	}
 	return 0
+}
+
+func (x *ShardMap) GetClusterName() string {
+	if x != nil {
+		return x.ClusterName
+	}
+	return ""
 }
 
 // MapChange marks a ShardMap as a change of another map, its base. Its shards, groups and nodes then have only the
@@ -1256,8 +1293,10 @@ type ClusterStatus struct {
 	// The verification is absent below feature level 5.
 	Verification *Verification `protobuf:"bytes,17,opt,name=verification,proto3" json:"verification,omitempty"`
 	// Releases up to 0.4.0 report neither health nor progress.
-	Health        *HealthFacts  `protobuf:"bytes,20,opt,name=health,proto3" json:"health,omitempty"`
-	Progress      *CopyProgress `protobuf:"bytes,21,opt,name=progress,proto3" json:"progress,omitempty"`
+	Health   *HealthFacts  `protobuf:"bytes,20,opt,name=health,proto3" json:"health,omitempty"`
+	Progress *CopyProgress `protobuf:"bytes,21,opt,name=progress,proto3" json:"progress,omitempty"`
+	// cluster_name is empty if the cluster has no name.
+	ClusterName   string `protobuf:"bytes,22,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1423,6 +1462,13 @@ func (x *ClusterStatus) GetProgress() *CopyProgress {
 		return x.Progress
 	}
 	return nil
+}
+
+func (x *ClusterStatus) GetClusterName() string {
+	if x != nil {
+		return x.ClusterName
+	}
+	return ""
 }
 
 // TxnWait summarizes the transactions that have waited in one group for another group for at least a second.
@@ -6368,18 +6414,20 @@ var File_flotilla_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x18flotilla/v1/health.proto\x1a\x18flotilla/v1/verify.proto\"\xa4\x01\n" +
+	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x18flotilla/v1/health.proto\x1a\x18flotilla/v1/verify.proto\"\xc7\x01\n" +
 	"\vInitRequest\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\rR\breplicas\x12\x16\n" +
 	"\x06groups\x18\x03 \x01(\rR\x06groups\x12(\n" +
 	"\x10replace_after_ms\x18\x04 \x01(\x04R\x0ereplaceAfterMs\x12\x1f\n" +
 	"\vauto_groups\x18\x05 \x01(\bR\n" +
-	"autoGroups\"G\n" +
+	"autoGroups\x12!\n" +
+	"\fcluster_name\x18\x06 \x01(\tR\vclusterName\"j\n" +
 	"\fInitResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
-	"\awarning\x18\x02 \x01(\tR\awarning\"\xdc\x02\n" +
+	"\awarning\x18\x02 \x01(\tR\awarning\x12!\n" +
+	"\fcluster_name\x18\x03 \x01(\tR\vclusterName\"\xff\x02\n" +
 	"\x0fRegisterRequest\x12\x1b\n" +
 	"\trandom_id\x18\x01 \x01(\tR\brandomId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -6395,7 +6443,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\anode_id\x18\n" +
 	" \x01(\x04R\x06nodeId\x12\x1a\n" +
 	"\bprotocol\x18\v \x01(\rR\bprotocol\x12'\n" +
-	"\x0foldest_protocol\x18\f \x01(\rR\x0eoldestProtocol\"s\n" +
+	"\x0foldest_protocol\x18\f \x01(\rR\x0eoldestProtocol\x12!\n" +
+	"\fcluster_name\x18\r \x01(\tR\vclusterName\"s\n" +
 	"\x10RegisterResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
@@ -6412,7 +6461,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\rchanges_since\x18\x04 \x01(\x06H\x00R\fchangesSince\x88\x01\x01\x12\x1d\n" +
 	"\n" +
 	"only_fresh\x18\x05 \x01(\bR\tonlyFreshB\x10\n" +
-	"\x0e_changes_since\"\xa0\x04\n" +
+	"\x0e_changes_since\"\xc3\x04\n" +
 	"\bShardMap\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1a\n" +
@@ -6432,7 +6481,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"masterName\x12\x16\n" +
 	"\x06digest\x18\x0e \x01(\x06R\x06digest\x12.\n" +
 	"\x06change\x18\x0f \x01(\v2\x16.flotilla.v1.MapChangeR\x06change\x12&\n" +
-	"\x0fverify_every_ms\x18\x10 \x01(\x04R\rverifyEveryMs\"\xa2\x01\n" +
+	"\x0fverify_every_ms\x18\x10 \x01(\x04R\rverifyEveryMs\x12!\n" +
+	"\fcluster_name\x18\x11 \x01(\tR\vclusterName\"\xa2\x01\n" +
 	"\tMapChange\x12\x12\n" +
 	"\x04base\x18\x01 \x01(\x06R\x04base\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\rR\x06shards\x12%\n" +
@@ -6480,7 +6530,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06shards\x18\x01 \x01(\bR\x06shards\x12\x14\n" +
 	"\x05loads\x18\x02 \x01(\bR\x05loads\x12*\n" +
 	"\x11requests_after_ms\x18\x03 \x01(\x03R\x0frequestsAfterMs\x12\x12\n" +
-	"\x04slow\x18\x04 \x01(\bR\x04slow\"\x9d\x06\n" +
+	"\x04slow\x18\x04 \x01(\bR\x04slow\"\xc0\x06\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
@@ -6504,7 +6554,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06advice\x18\x10 \x03(\tR\x06advice\x12=\n" +
 	"\fverification\x18\x11 \x01(\v2\x19.flotilla.v1.VerificationR\fverification\x120\n" +
 	"\x06health\x18\x14 \x01(\v2\x18.flotilla.v1.HealthFactsR\x06health\x125\n" +
-	"\bprogress\x18\x15 \x01(\v2\x19.flotilla.v1.CopyProgressR\bprogress\"\x9f\x01\n" +
+	"\bprogress\x18\x15 \x01(\v2\x19.flotilla.v1.CopyProgressR\bprogress\x12!\n" +
+	"\fcluster_name\x18\x16 \x01(\tR\vclusterName\"\x9f\x01\n" +
 	"\aTxnWait\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1b\n" +
 	"\tfor_group\x18\x02 \x01(\x04R\bforGroup\x12\x18\n" +

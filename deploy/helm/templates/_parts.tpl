@@ -57,6 +57,8 @@ env:
   - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
   # All pods count alike, whatever their hosts have. Images before 0.5.0 would refuse the flag --cores.
   - {name: FLOTILLA_CORES, value: {{ coalesce .Values.cores ((.Values.resources).limits).cpu ((.Values.resources).requests).cpu 2 | quote }}}
+  # Pods reuse addresses, also across namespaces. Images before 0.6.0 would refuse the flag --cluster-name.
+  - {name: FLOTILLA_CLUSTER_NAME, value: {{ .Values.clusterName | default (printf "%s/%s" .Release.Namespace (include "flotilla.name" .)) | quote }}}
   {{- if .Values.secrets }}
   - {name: FLOTILLA_TLS_CA, value: /etc/flotilla/ca.crt}
   - {name: FLOTILLA_TLS_CERT, value: /etc/flotilla/tls.crt}

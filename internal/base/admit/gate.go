@@ -25,8 +25,8 @@ type Options struct {
 	Cores int
 	// Heap is the gauge of the memory in use. Nil means the heap of this process.
 	Heap Heap
-	// SmallestPeer returns the Budget.Peak of the smallest node of the cluster, or zero if that is unknown.
-	SmallestPeer func() int
+	// SmallestPeer returns the smallest other node that may have to apply a request, or zero if none is known.
+	SmallestPeer func() Peer
 	Logger       *slog.Logger
 }
 

@@ -132,7 +132,7 @@ func TestAHugeRequestRunsAloneOrIsRefused(t *testing.T) {
 }
 
 func TestTheSmallestNodeLimitsRequests(t *testing.T) {
-	g := New(Options{Budget: Budget{Bytes: 1000 * mib}, SmallestPeer: func() int { return 200 * mib }})
+	g := New(Options{Budget: Budget{Bytes: 1000 * mib}, SmallestPeer: func() Peer { return Peer{Name: "n2", Peak: 200 * mib} }})
 	o := g.Connect(GRPC, "host:1", nil)
 	if smallErr, largeErr := o.CheckRequest(10*mib), o.CheckRequest(60*mib); smallErr != nil || !errors.Is(largeErr, ErrTooLarge) {
 		t.Errorf("a request of 10 MiB: got %v, want nil; of 60 MiB: got %v, want ErrTooLarge", smallErr, largeErr)

@@ -98,8 +98,13 @@ func (o *Owner) CheckRequest(length int) error {
 		return nil
 	}
 	o.CountRefusal()
-	return fmt.Errorf("%w: it has %s, and a node with %s accepts %s; raise --memory",
-		ErrTooLarge, bytesize.Text(length), bytesize.Text(o.gate.smallestPeak()), bytesize.Text(o.LargestRequest()))
+	smallest := o.gate.smallestNode()
+	node := "this node"
+	if smallest.Name != "" {
+		node = "node " + smallest.Name
+	}
+	return fmt.Errorf("%w: it has %s, and %s with %s accepts %s; raise --memory there",
+		ErrTooLarge, bytesize.Text(length), node, bytesize.Text(smallest.Peak), bytesize.Text(LargestRequestFor(smallest.Peak)))
 }
 
 // LargestRequest returns the greatest length that CheckRequest accepts.
@@ -107,15 +112,26 @@ func (o *Owner) LargestRequest() int {
 	if o == nil {
 		return math.MaxInt
 	}
-	return largestPromise(o.gate.smallestPeak()) / RequestCopies
+	return LargestRequestFor(o.gate.smallestNode().Peak)
 }
 
-func (g *Gate) smallestPeak() int {
+// LargestRequestFor returns the length of the largest request that a node with the given Budget.Peak can apply.
+func LargestRequestFor(peak int) int { return largestPromise(peak) / RequestCopies }
+
+// Peer is another node of the cluster.
+type Peer struct {
+	Name string
+	// Peak is the node's Budget.Peak.
+	Peak int
+}
+
+// smallestNode returns the node that limits the size of requests. It has no name if it is this node.
+func (g *Gate) smallestNode() Peer {
 	options := &g.options
-	smallest := options.Budget.peak()
+	smallest := Peer{Peak: options.Budget.peak()}
 	if options.SmallestPeer != nil {
-		if peer := options.SmallestPeer(); peer > 0 {
-			smallest = min(smallest, peer)
+		if peer := options.SmallestPeer(); peer.Peak > 0 && peer.Peak < smallest.Peak {
+			smallest = peer
 		}
 	}
 	return smallest

@@ -28,7 +28,7 @@ func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	message := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level,
 		Replicas: m.GroupReplicas, CopyRate: m.CopyRate, VerifyEveryMs: uint64(m.VerifyEvery.Milliseconds()),
-		RightsTimeoutMs: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName}
+		RightsTimeoutMs: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName, ClusterName: m.ClusterName}
 	assignments := make([]flotillav1.Assignment, len(m.Shards))
 	message.Shards = make([]*flotillav1.Assignment, len(m.Shards))
 	for i, a := range m.Shards {
@@ -79,6 +79,7 @@ func decode(message *flotillav1.ShardMap) *shardmap.Map {
 		CopyRate:      message.GetCopyRate(),
 		RightsTimeout: time.Duration(min(message.GetRightsTimeoutMs(), millisecondsMax)) * time.Millisecond,
 		MasterName:    message.GetMasterName(),
+		ClusterName:   message.GetClusterName(),
 		VerifyEvery:   time.Duration(min(message.GetVerifyEveryMs(), millisecondsMax)) * time.Millisecond,
 	}
 	for _, u := range message.GetUsers().GetUsers() {

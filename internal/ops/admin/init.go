@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 )
 
 // InitPollInterval is the interval at which InitAndWait polls the servers.
@@ -36,7 +37,7 @@ func (c *Client) InitAndWait(ctx context.Context, r *flotillav1.InitRequest, std
 		return "", err
 	}
 	for printed := ""; ; {
-		cluster, waitingFor, err := c.findCluster(ctx, servers, creds)
+		cluster, waitingFor, err := c.findCluster(ctx, servers, creds, r.ClusterName)
 		if err != nil {
 			return "", err
 		}
@@ -82,8 +83,8 @@ func (c *Client) createAt(ctx context.Context, server string, creds credentials.
 
 // findCluster queries all servers concurrently. It returns the ID of the cluster that one of them belongs to, or ""
 // if none does. waitingFor describes what keeps the cluster from serving or from being created. It fails if the user
-// may not see the status, or if the servers belong to different clusters.
-func (c *Client) findCluster(ctx context.Context, servers []string, creds credentials.TransportCredentials) (cluster, waitingFor string, _ error) {
+// may not see the status, or if the servers belong to different clusters, or to one that has another name than the given one.
+func (c *Client) findCluster(ctx context.Context, servers []string, creds credentials.TransportCredentials, name string) (cluster, waitingFor string, _ error) {
 	statuses := make([]*flotillav1.ClusterStatus, len(servers))
 	errs := make([]error, len(servers))
 	var calls sync.WaitGroup
@@ -110,9 +111,12 @@ func (c *Client) findCluster(ctx context.Context, servers []string, creds creden
 	if err := checkOneCluster(servers, statuses); err != nil {
 		return "", "", err
 	}
-	for _, s := range statuses {
+	for i, s := range statuses {
 		if s.GetClusterId() == "" {
 			continue
+		}
+		if clustername.Differ(name, s.ClusterName) {
+			return "", "", fmt.Errorf("%s belongs to the cluster %q, but --cluster-name is %q: check --server", servers[i], s.ClusterName, name)
 		}
 		cluster, waitingFor = s.ClusterId, whyNotServing(s)
 		if waitingFor == "" {

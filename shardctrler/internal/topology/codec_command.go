@@ -112,6 +112,9 @@ func (c *codec) command(tag byte, v Command) Command {
 			if v.Level >= protocol.Level4 {
 				c.fields(&v.AutoGroups)
 			}
+			if v.Level >= protocol.Level6 {
+				c.fields(&v.ClusterName)
+			}
 		})
 	case tagRegister, tagRegisterAt:
 		return codeFields(v, func(v *Register) {

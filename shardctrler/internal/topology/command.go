@@ -28,6 +28,8 @@ type Init struct {
 	Level uint32
 	// AutoGroups is the initial value of Policy.AutoGroups. It is ignored below feature level 4.
 	AutoGroups bool
+	// ClusterName is the initial value of Policy.ClusterName. It is ignored below feature level 6.
+	ClusterName string
 }
 
 // Register adds a node and gives it an ID. A node whose random ID is known keeps its ID, and its addresses are

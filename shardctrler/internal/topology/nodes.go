@@ -23,6 +23,10 @@ func (d *draft) init(c Init) (Registered, error) {
 		d.Policy.AutoGroups = true
 		d.touched[recordKey{kind: recordSettings}] = true
 	}
+	if c.ClusterName != "" && d.Has(protocol.Level6) {
+		d.Policy.ClusterName = c.ClusterName
+		d.touched[recordKey{kind: recordSettings}] = true
+	}
 	d.resetShards(int(c.Shards))
 	d.LastNode, d.LastGroup = 1, raft.ConfigGroup
 	d.putNode(Node{Registration: c.First, ID: d.LastNode, State: shardmap.NodeUp, Since: d.Time})

@@ -170,14 +170,22 @@ func (c *codec) record(s *State, k recordKey) bool {
 		return codeElement(c, &s.Journals, k, func(j *Journal) { c.fields(&j.Node, &j.Number, &j.Since, &j.Events) })
 	case recordSettings:
 		c.settings(&s.Policy)
-		if s.Policy.VerifyEvery != 0 || c.reading && len(c.b) > 0 {
+		// The fields of later levels are left out while they are unused, so that earlier releases write the same bytes.
+		hasName := s.Policy.ClusterName != ""
+		if s.Policy.VerifyEvery != 0 || hasName || c.hasMore() {
 			c.fields(&s.Policy.VerifyEvery)
+		}
+		if hasName || c.hasMore() {
+			c.fields(&s.Policy.ClusterName)
 		}
 		return s.Policy != Policy{Replicas: s.Policy.Replicas, Groups: s.Policy.Groups, ReplaceAfter: s.Policy.ReplaceAfter}
 	}
 	c.failNewer("a record of kind %q", k.kind)
 	return false
 }
+
+// hasMore reports whether the codec is reading, and has bytes left.
+func (c *codec) hasMore() bool { return c.reading && len(c.b) > 0 }
 
 // codeElement writes the element of s that has the key k, or reads an element and appends it to s. It reports whether
 // there was an element.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -39,6 +40,9 @@ type Policy struct {
 	// VerifyEvery is the period of the background checks for damaged data, in milliseconds. 0 means the default, and a
 	// negative value turns them off. It is 0 below feature level 5.
 	VerifyEvery int64
+
+	// ClusterName is the name that new nodes and clients may expect. It is empty below feature level 6.
+	ClusterName string
 }
 
 // replaceAfterDefault is the default of Policy.ReplaceAfter.
@@ -98,6 +102,7 @@ const (
 	SettingRightsTimeout = "rights-timeout"
 	SettingMasterName    = "master-name"
 	SettingVerifyEvery   = "verify-every"
+	SettingClusterName   = "cluster-name"
 )
 
 // Setting returns the value of a setting as an operator writes it. It is stored in events, so it must not
@@ -128,6 +133,8 @@ func (p Policy) Setting(name string) string {
 		return choose(p.MasterName == "", shardmap.DefaultMasterName, p.MasterName)
 	case SettingVerifyEvery:
 		return periodText(p.verifyEvery())
+	case SettingClusterName:
+		return choose(p.ClusterName == "", clustername.None, p.ClusterName)
 	}
 	return ""
 }
@@ -138,7 +145,7 @@ type Set struct {
 	// Number is the new value, in the same unit as the corresponding field of Policy. For the setting "groups", 1 means
 	// auto. For "balancing", 1 means on. For "verify-every", 0 means off.
 	Number uint64
-	// Text is the value of leader-zone or master-name.
+	// Text is the value of leader-zone, master-name or cluster-name.
 	Text string
 }
 
@@ -164,6 +171,20 @@ var ErrNoSettingsYet = Stalef("settings cannot be changed until the upgrade of t
 // ErrNoChecksYet refuses checks and their setting below feature level 5.
 var ErrNoChecksYet = Stalef("checks for damage need feature level 5: upgrade all nodes to release 0.5.0 or later, " +
 	"and run flotilla upgrade finish")
+
+// CheckSettingLevel returns an error if the feature level is too low for a setting. The leader must not propose such a
+// command, because nodes of earlier releases would halt on it.
+func (s *State) CheckSettingLevel(name string) error {
+	switch {
+	case !s.Has(protocol.Level4):
+		return ErrNoSettingsYet
+	case name == SettingVerifyEvery && !s.Has(protocol.Level5):
+		return ErrNoChecksYet
+	case name == SettingClusterName && !s.Has(protocol.Level6):
+		return Stalef("a name for the cluster needs feature level 6: upgrade all nodes to release 0.6.0 or later, and run flotilla upgrade finish")
+	}
+	return nil
+}
 
 // withSetting returns the policy with a setting changed.
 func (p Policy) withSetting(c Set) (Policy, error) {
@@ -199,6 +220,8 @@ func (p Policy) withSetting(c Set) (Policy, error) {
 		p.RightsTimeout = c.Number
 	case SettingMasterName:
 		p.MasterName = c.Text
+	case SettingClusterName:
+		p.ClusterName = c.Text
 	case SettingVerifyEvery:
 		switch {
 		case c.Number == 0:
@@ -217,11 +240,8 @@ func (p Policy) withSetting(c Set) (Policy, error) {
 }
 
 func (d *draft) applySet(c Set) error {
-	if !d.Has(protocol.Level4) {
-		return ErrNoSettingsYet
-	}
-	if c.Name == SettingVerifyEvery && !d.Has(protocol.Level5) {
-		return ErrNoChecksYet
+	if err := d.CheckSettingLevel(c.Name); err != nil {
+		return err
 	}
 	next, err := d.Policy.withSetting(c)
 	if err != nil || next == d.Policy {
