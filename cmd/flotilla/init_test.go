@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -79,4 +80,52 @@ func TestInitWarnsOfNineReplicas(t *testing.T) {
 			}
 		}
 	})
+}
+
+// namedServer is a cluster that exists and serves.
+type namedServer struct {
+	initServer
+	name string
+}
+
+func (f *namedServer) GetStatus(context.Context, *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
+	return &flotillav1.ClusterStatus{ClusterId: "c", ClusterName: f.name, ConfigNum: 1}, nil
+}
+
+func TestInitChecksTheClusterName(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		const advice = "settings set cluster-name prod"
+		for _, c := range []struct {
+			actual, flags string
+			code          int
+			stderr        string
+		}{
+			{"prod", "--wait --cluster-name prod", exitOK, ""},
+			{"prod", "--wait", exitOK, ""},
+			{"test", "--wait --cluster-name prod", exitFailed, `belongs to the cluster "test", but --cluster-name is "prod"`},
+			{"", "--wait --cluster-name prod", exitOK, advice},
+			{"", "--cluster-name prod", exitOK, advice}, // A node of an earlier release ignores the name.
+			{"", "--cluster-name prod,test", exitUsage, "want up to 128 letters"},
+			{"", "--cluster-name None", exitUsage, "reserved"},
+		} {
+			listener := loopback.Listen(t, loopback.AnyPort)
+			server := grpc.NewServer()
+			flotillav1.RegisterClusterServer(server, &namedServer{name: c.actual})
+			go server.Serve(listener)
+			code, _, stderr := runCommand(t, append([]string{"init", "--server", listener.Addr().String()}, strings.Fields(c.flags)...)...)
+			server.Stop()
+			if code != c.code || !strings.Contains(stderr, c.stderr) || (stderr == "") != (c.stderr == "") {
+				t.Errorf("%+v: exit %d: %s", c, code, stderr)
+			}
+		}
+	})
+}
+
+func TestTheClusterNameComesFromTheEnvironment(t *testing.T) {
+	t.Setenv("FLOTILLA_CLUSTER_NAME", "team/flotilla\r\n")
+	for _, command := range []*cobra.Command{newInitCommand(new(globals)), newStartCommand(new(globals))} {
+		if got := command.Flags().Lookup("cluster-name").Value.String(); got != "team/flotilla" {
+			t.Errorf("%s has the cluster name %q, want that of the environment", command.Name(), got)
+		}
+	}
 }

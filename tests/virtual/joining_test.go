@@ -8,10 +8,12 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/gossip"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -296,6 +298,32 @@ func TestWhoseMemoryLimitsRequests(t *testing.T) {
 		wantWords(t, strings.Join(c.Node(refused).WaitingFor(), ""), "registration, which is refused")
 		if err := put(); err != nil {
 			t.Errorf("beside a drained and a refused node: %v", err)
+		}
+	})
+}
+
+// A node that the cluster has forgotten may still gossip with the cluster's ID.
+func TestEtcdMembersAreNodesOfTheMap(t *testing.T) {
+	inNeighbourhood(t, 2, func(t *testing.T, h *neighbourhood) {
+		adjust := h.Adjust
+		h.Adjust = func(i int, o *node.Options) {
+			adjust(i, o)
+			o.EtcdListen = h.Etcd(i)
+		}
+		h.start(0, "")
+		created := h.create(0, "")
+		removed, err := gossip.Start(gossip.Options{
+			RandomID: "removed", Listen: h.Gossip(1), Join: []string{h.Gossip(0)}, Network: h.Net.Host(h.Nodes[1].Host),
+			Meta: gossip.Meta{Boot: 1, Node: 2, ClusterID: created.ClusterId, Addr: h.GRPC(1), EtcdAddr: h.Etcd(1)},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer removed.Stop()
+		time.Sleep(seedRounds)
+		list, err := etcdserverpb.NewClusterClient(h.ConnWithTLS(h.Etcd(0), nil)).MemberList(t.Context(), new(etcdserverpb.MemberListRequest))
+		if err != nil || len(removed.Members()) != 1 || strings.Contains(list.String(), h.Etcd(1)) {
+			t.Errorf("the members are %v (%v), want none at %s", list, err, h.Etcd(1))
 		}
 	})
 }

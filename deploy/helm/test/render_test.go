@@ -143,6 +143,16 @@ func TestPodsDoNotCountTheCoresOfTheirHosts(t *testing.T) {
 	}
 }
 
+// Releases of the same name in two namespaces must not mix.
+func TestTheClusterNameHasTheNamespace(t *testing.T) {
+	for values, want := range map[string]string{"": "data/flotilla", "clusterName: prod": "prod"} {
+		env := mustRender(t, release{name: "flotilla", namespace: "data", values: values}).nodes.Spec.Template.Spec.Containers[0].Env
+		if !slices.Contains(env, corev1.EnvVar{Name: "FLOTILLA_CLUSTER_NAME", Value: want}) {
+			t.Errorf("%q: want the name %s in %v", values, want, env)
+		}
+	}
+}
+
 func TestValues(t *testing.T) {
 	o := mustRender(t, release{name: "flotilla", values: `
 replicas: 5

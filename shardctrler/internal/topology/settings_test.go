@@ -83,3 +83,25 @@ func TestRebalanceRefusals(t *testing.T) {
 	f.mustOrder(Set{Name: SettingGroups})
 	refuses("is fixed", Rebalance{Config: config, Add: []NewGroup{group}})
 }
+
+// The name is stored beside the other settings, and only from level 6 on.
+func TestTheClusterNameIsStored(t *testing.T) {
+	for level, want := range map[uint32][]string{5: {"", "", "", "", ""}, 6: {"first", "first", "second", "second", ""}} {
+		initCmd := autoGroups(16)
+		initCmd.ClusterID, initCmd.Level, initCmd.First, initCmd.ClusterName = "c", level, registrationOf("a"), "first"
+		s, records := new(State), newMemoryRecords()
+		for i, c := range []Command{
+			initCmd,
+			Set{Name: SettingVerifyEvery},
+			Set{Name: SettingClusterName, Text: "second"},
+			Set{Name: SettingVerifyEvery, Number: uint64(verifyEveryDefault.Milliseconds())},
+			Set{Name: SettingClusterName},
+		} {
+			s = applyStored(t, s, records, raft.Index(i+1), 0, [][]byte{EncodeCommand(c)}, make([]any, 1))
+			restored, err := Restore(records)
+			if err != nil || restored.Policy != s.Policy || restored.Map().ClusterName != want[i] {
+				t.Fatalf("at level %d, after %+v, Restore returns %+v, %v; want %+v with the name %q", level, c, restored.Policy, err, s.Policy, want[i])
+			}
+		}
+	}
+}

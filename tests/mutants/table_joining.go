@@ -1,0 +1,37 @@
+package main
+
+// joiningMutants returns bugs that let a node or a client use the wrong cluster.
+func joiningMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "joins-any-cluster-that-calls",
+			breaks:  "a new node joins only a cluster that its --join addresses lead to",
+			changes: in("gossip/roster.go", "return peer.ClusterID == r.choice.clusterID()", "return true"),
+			killers: by("./tests/virtual", "TestNewNodesAtTheAddressOfAnOldSeed"),
+		},
+		{
+			name:    "joins-the-quicker-of-two-clusters",
+			breaks:  "a new node waits if its --join addresses lead to two clusters",
+			changes: in("gossip/survey.go", "grace := surveyGrace\n", "grace := time.Duration(0)\n"),
+			killers: by("./gossip", "TestSeedsOfTwoClusters"),
+		},
+		{
+			name:    "follows-any-new-node-into-its-cluster",
+			breaks:  "a new node follows only the node that has created a cluster",
+			changes: in("gossip/roster.go", " && entry.Node == 1", ""),
+			killers: by("./gossip", "TestNewNodesFollowOnlyAFounder"),
+		},
+		{
+			name:    "registers-with-another-name",
+			breaks:  "the config group refuses a new node that expects another name",
+			changes: in("shardctrler/service.go", "clustername.Differ(clusterName, s.Policy.ClusterName)", "false"),
+			killers: by("./tests/virtual", "TestClusterNames"),
+		},
+		{
+			name:    "client-ignores-the-cluster-name",
+			breaks:  "a client uses no cluster with another name",
+			changes: in("client/maps.go", "w.current == nil && clustername.Differ(", "false && clustername.Differ("),
+			killers: by("./tests/virtual", "TestAClientWithAClusterName"),
+		},
+	}
+}
