@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/node/internal/recopy"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -61,7 +62,7 @@ func (n *Node) openStores(filesMax int) error {
 		return n.explainOpenError(err)
 	}
 	n.openDamage()
-	s.states, err = statestore.Open(statestore.Options{
+	stateOptions := statestore.Options{
 		Dir:     filepath.Join(n.options.DataDir, datadir.StateDir),
 		FS:      fs,
 		Cache:   s.cache,
@@ -84,7 +85,11 @@ func (n *Node) openStores(filesMax int) error {
 				host.Flushed()
 			}
 		},
-	})
+	}
+	direct := newConns(n.security.credentials(), n.env.dialOptions(), nil /* no relays */)
+	s.states, err = recopy.Open(n.life.ctx, recopy.Options{States: stateOptions, Log: s.log, Dial: direct.get,
+		OnProblem: func(p filecheck.Problem) { n.noteFileProblem(p, true /* isNewDamage */) }})
+	direct.close()
 	if err != nil {
 		return n.explainOpenError(err)
 	}

@@ -122,6 +122,9 @@
 // cut and the cut itself. Open fails if a table is missing and there are newer tables that the
 // manifest does not list, because the manifest itself may then be outdated.
 //
+// If Open fails with a *DamagedError, and other replicas can replace all data, the owner may call SetAside. The store
+// then opens empty, with one hole for each replica. A damaged OPTIONS file is simply written again.
+//
 // A damaged block stays in its file while other replicas use the rest of the file. So
 // checks read only within the bounds of the live tables, and ignore damage that old views
 // report.
@@ -150,6 +153,7 @@
 //	DIR/UNCONFIRMED-G-R   the same for Replica.SetUnconfirmed
 //	DIR/UNREADABLE        a line of JSON with the damaged files and the holes, and a line with its xxhash64
 //	DIR/kept/             hard links to the files from which holes were cut
+//	DIR/aside/N/          a former DIR/pebble; see SetAside
 //
 // # Keys
 //

@@ -12,7 +12,9 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
 
@@ -198,6 +200,9 @@ func checkManifest(o Options, dir string) error {
 		return checkNoTables(o, dir)
 	}
 	content, err := filecheck.ReadSmall(o.FS, o.FS.PathJoin(dir, name), math.MaxInt64)
+	if errors.Is(err, syscall.EIO) { // The disk has just read other files, so this is a bad sector.
+		return &DamagedError{Dir: o.Dir, Err: err}
+	}
 	if err != nil {
 		return nil
 	}
@@ -224,6 +229,25 @@ func checkNoTables(o Options, dir string) error {
 		}
 	}
 	return err
+}
+
+// dropDamagedOptions removes the OPTIONS files that would keep Pebble from opening. Pebble only compares them with
+// the current options, in points that never change, and then writes a new one.
+func dropDamagedOptions(o Options, current *pebble.Options, dir string) {
+	names, _ := o.FS.List(dir) // Pebble will report the error, unless the store is new.
+	for _, name := range names {
+		if !strings.HasPrefix(name, "OPTIONS-") {
+			continue
+		}
+		path := o.FS.PathJoin(dir, name)
+		content, err := filecheck.ReadSmall(o.FS, path, math.MaxInt64)
+		if err == nil {
+			err = current.CheckCompatibility(dir, string(content))
+		}
+		if err != nil && o.FS.Remove(path) == nil {
+			o.Logger.Warn("a file was damaged, and is written again", "file", path, "err", err.Error())
+		}
+	}
 }
 
 // inTrailer reports whether the rest of a block is too short for a chunk.

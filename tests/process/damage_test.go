@@ -250,8 +250,8 @@ func waitKnownUp(t *testing.T, c *processes.Cluster, i int) {
 	})
 }
 
-// TestDamagedFiles checks that a missing log or a damaged manifest stops a node with exit code 1 and one clear
-// message, while the other nodes continue. The node serves again once the files are back. Damaged tables are repaired.
+// TestDamagedFiles checks that a missing log stops a node with exit code 1 and one clear message. The node serves
+// again once the files are back. A damaged manifest and damaged tables are repaired.
 // A node that has lost its data dir is removed and joins again. No data is lost.
 func TestDamagedFiles(t *testing.T) {
 	t.Parallel()
@@ -273,17 +273,15 @@ func TestDamagedFiles(t *testing.T) {
 	}
 	t.Log("data that Pebble refuses")
 	manifest := newestFile(t, c.Nodes[victim].DataDir, "state", "pebble", "MANIFEST-*")
-	intactManifest := rewriteFile(t, manifest, func(text []byte) []byte {
+	rewriteFile(t, manifest, func(text []byte) []byte {
 		text[10] ^= 1
 		return text
 	})
-	c.Start(victim)
-	wantExitWithMessage(t, c.Process(victim), "cannot be opened", "flotilla node remove", filepath.Join(c.Nodes[victim].DataDir, "state"))
 	r.seed++
 	r.load(t, c.RESP(0)) // the other nodes keep serving
-	rewriteFile(t, manifest, func([]byte) []byte { return intactManifest })
 	c.Start(victim)
 	c.WaitReady(victim)
+	wait.For(t, "the copies", func() bool { return c.Metric(victim, "flotilla_replicas_damaged") == 0 })
 	waitCaughtUp(t, c, victim)
 	checkReplicasEqual(t, c)
 

@@ -106,13 +106,13 @@ func TestADifferentConfigReplicaLeavesNoWrongUsers(t *testing.T) {
 	})
 }
 
-// trimLog removes the first entry from a replica's log. The node must be stopped.
-func (c tamperedCluster) trimLog(node int, key raft.ReplicaKey) {
+// trimLog removes the entries through an index from a replica's log. The node must be stopped.
+func (c tamperedCluster) trimLog(node int, key raft.ReplicaKey, through raft.Index) {
 	log, err := logstore.Open(logstore.Options{
 		Dir: filepath.Join(c.Nodes[node].DataDir, "log"), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {},
 	})
 	if err == nil {
-		log.Compact(key, 1)
+		log.Compact(key, through)
 		err = log.Close()
 	}
 	if err != nil {
@@ -141,7 +141,7 @@ func TestTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
 				key := c.replicaOf(0, configGroupID)
 				damage(c)
 				if name != "replayable" {
-					c.trimLog(0, key)
+					c.trimLog(0, key, 1)
 				}
 				if _, err := node.RecoverConfig(c.Nodes[0].DataDir); err == nil || !strings.Contains(err.Error(), "--use-damaged") {
 					t.Fatalf("the recovery from a damaged replica returned %v, want the advice --use-damaged", err)

@@ -76,6 +76,12 @@ func writeFormat(fs vfs.FS, dir, kind string, level uint32) error {
 	return WriteFile(fs, fs.PathJoin(dir, formatFile), []byte(formatText(kind, level)))
 }
 
+// RestoreFormat replaces the damaged FORMAT file of a store that is not open. The caller must know from another source
+// what kind of store it is, and what level it is prepared for.
+func RestoreFormat(fs vfs.FS, dir, kind string, level uint32) error {
+	return writeFormat(fs, dir, kind, level)
+}
+
 // releaseIn returns the release in the parentheses of a FORMAT file, or "" if there is none that can
 // be shown to a user.
 func releaseIn(text string) string {

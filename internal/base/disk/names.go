@@ -33,7 +33,7 @@ func dataNames(kind string) []string {
 	case LogStore:
 		return []string{"segments", "evidence", "votes"}
 	case StateStore:
-		return []string{"pebble", "install", "kept", "UNREADABLE", "OWNER-*", "DAMAGED-*-*", "DIFFERENT-*-*", "UNCONFIRMED-*-*"}
+		return []string{"pebble", "install", "kept", "aside", "UNREADABLE", "OWNER-*", "DAMAGED-*-*", "DIFFERENT-*-*", "UNCONFIRMED-*-*"}
 	}
 	return nil
 }

@@ -56,3 +56,13 @@ func (c *Cluster) start(i int, e embedded.Options) (*node.Node, error) {
 	}
 	return node.Start(o)
 }
+
+// StartError starts node i, which must refuse to start, and returns its error.
+func (c *Cluster) StartError(t testing.TB, i int) error {
+	t.Helper()
+	n, err := c.start(i, c.Options(i))
+	if err == nil {
+		t.Fatalf("%s has started (error of its stop: %v)", c.Nodes[i].Name, n.Stop(t.Context()))
+	}
+	return err
+}

@@ -1,0 +1,111 @@
+package statestore
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+const (
+	// asideDir has a numbered directory for each Pebble store that was set aside.
+	asideDir = "aside"
+	// asidesMax limits how many stores wait there. If a disk damages even more before one repair ends, it is of no use.
+	asidesMax = 3
+	// asideCheckEvery is how often a store with such directories checks whether it may delete them.
+	asideCheckEvery = 10 * time.Second
+)
+
+// SetAside moves the files of a store that is damaged as a whole out of the way, and returns their new directory. The
+// next Open finds an empty store in which all keys of all Options.Replicas are unreadable, so that each needs an
+// Install. The store deletes the old files once no replica is marked as damaged or unconfirmed.
+//
+// The store must be closed, and options.OnDamage must be set. SetAside prepares the store for feature level 5. After a
+// crash the store either still has its old files, or is set aside completely.
+func SetAside(options Options) (oldDir string, err error) {
+	options, err = options.withDefaults()
+	if err != nil {
+		return "", err
+	}
+	if options.OnDamage == nil {
+		return "", errors.New("statestore: SetAside requires OnDamage")
+	}
+	fs := options.FS
+	claim, err := disk.ClaimDir(fs, options.Dir, disk.StateStore)
+	if err != nil {
+		return "", err
+	}
+	defer func() { err = errors.Join(err, claim.Close()) }()
+	oldDir, err = nextAsideDir(fs, options.Dir)
+	if err != nil {
+		return "", err
+	}
+	if err := claim.Prepare(protocol.Level5); err != nil {
+		return "", err
+	}
+	// The holes must be durable first. Otherwise a crash could leave a store whose replicas seem to have no keys.
+	var holes []span
+	for _, id := range options.Replicas() {
+		holes = append(holes, spanOf(id))
+	}
+	m := damageMap{holes: spans{}.with(holes...)}
+	if err := disk.WriteFile(fs, fs.PathJoin(options.Dir, damageMapName), m.encode()); err != nil {
+		return "", err
+	}
+	if err := fs.Rename(fs.PathJoin(options.Dir, "pebble"), oldDir); err != nil {
+		return "", err
+	}
+	return oldDir, errors.Join(disk.SyncDir(fs, fs.PathDir(oldDir)), disk.SyncDir(fs, options.Dir))
+}
+
+// nextAsideDir returns an unused path in asideDir, which it creates.
+func nextAsideDir(fs vfs.FS, storeDir string) (string, error) {
+	dir := fs.PathJoin(storeDir, asideDir)
+	if err := disk.MakeDir(fs, dir); err != nil {
+		return "", err
+	}
+	for i := range asidesMax {
+		path := fs.PathJoin(dir, strconv.Itoa(i+1))
+		if _, err := fs.Stat(path); isNotExist(err) {
+			return path, nil
+		}
+	}
+	return "", fmt.Errorf("%s already has %d damaged stores", dir, asidesMax)
+}
+
+// asideCleaner deletes the stores that were set aside.
+type asideCleaner struct {
+	fs     vfs.FS
+	damage *containment
+	// sleep returns false if the store closes.
+	sleep func(time.Duration) bool
+}
+
+// run returns when nothing is left to delete, or the store closes.
+func (c asideCleaner) run() {
+	dir := c.fs.PathJoin(c.damage.dir, asideDir)
+	if _, err := c.fs.Stat(dir); err != nil {
+		return
+	}
+	for c.sleep(asideCheckEvery) {
+		if !c.areCopiesConfirmed() {
+			continue
+		}
+		if err := c.fs.RemoveAll(dir); err != nil {
+			c.damage.log.Warn("could not delete the state that was set aside; the next start tries again", "err", err.Error())
+		} else {
+			c.damage.log.Info("deleted the state that was set aside, because no replica is damaged or unconfirmed", "dir", dir)
+		}
+		return
+	}
+}
+
+// areCopiesConfirmed looks at the damage first, because a replica is marked as unconfirmed before its Install ends.
+func (c asideCleaner) areCopiesConfirmed() bool {
+	return len(c.damage.damageMap.Load().holes) == 0 && len(c.damage.marks.list()) == 0 && len(c.damage.unconfirmed.list()) == 0
+}
