@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft/statestore"
-	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
 // errIndispensable means that a recovered replica has unreadable records that it must not delete.
@@ -37,15 +36,8 @@ func (r *replica) beginAcceptingDamage() {
 // lost. The method deletes the unreadable ranges if ReplicaSpec.Dispensable allows that for all of them. The caller has
 // paused the apply queue.
 func (r *replica) acceptDamage() error {
-	unreadable := r.state.Unreadable()
-	if slices.ContainsFunc(unreadable, r.isEssential) {
-		return errIndispensable
-	}
-	for _, keys := range unreadable {
-		r.worker.h.log.Warn("deleting unreadable records of a recovered group", "group", r.key.Group, "from", keys.Lo, "to", keys.Hi)
-		if err := r.deleteUnreadable(keys); err != nil {
-			return err
-		}
+	if err := deleteUnreadable(r); err != nil {
+		return err
 	}
 	if err := r.state.AcceptDifference(); err != nil {
 		return err
@@ -55,36 +47,4 @@ func (r *replica) acceptDamage() error {
 		return err
 	}
 	return r.applyAgain(index)
-}
-
-// deleteUnreadable deletes the unreadable records of a range. It does so by rewriting the range with the records that a
-// scan can still read, such as those next to a damaged block.
-func (r *replica) deleteUnreadable(keys statestore.KeyRange) error {
-	view, err := r.state.View()
-	if err != nil {
-		return err
-	}
-	defer view.Close()
-	patch := r.state.NewPatch(keys)
-	// Abort does nothing after Finish.
-	defer patch.Abort()
-	for {
-		piece, err := r.readPiece(r.worker.h.patches.ctx, view, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
-		if err != nil {
-			return err
-		}
-		for _, record := range piece.Records {
-			if err := patch.Add(record.Key, record.Value); err != nil {
-				return err
-			}
-		}
-		next := piece.Next
-		if piece.Status == transport.PieceUnreadable {
-			next = piece.Resume
-		}
-		if !isStrictlyInside(next, keys) {
-			return patch.Finish()
-		}
-		keys.Lo = next
-	}
 }

@@ -1,6 +1,7 @@
 package multiraft
 
 import (
+	"context"
 	"fmt"
 
 	"github.com/flotilla-kv/flotilla/internal/base/assert"
@@ -79,6 +80,12 @@ type ReplicaSpec struct {
 	// Dispensable reports whether the state machine can continue without the records in a range. Host.Recover deletes
 	// such a range if it is unreadable. It may be nil.
 	Dispensable func(statestore.KeyRange) bool
+	// BeforeLoss is called before Host.Recover deletes unreadable records, while the replica applies nothing. The
+	// ranges in lost are sorted and disjoint, and the view can read everything that is known to be readable. It
+	// returns further ranges that must be deleted too, such as the other parts of a value, and may write to b. All of
+	// that becomes durable before the unreadable records are gone. It may be called again for the same ranges, and may
+	// be nil.
+	BeforeLoss func(ctx context.Context, view *statestore.View, lost []statestore.KeyRange, b *statestore.Batch) (dependents []statestore.KeyRange, err error)
 	// NewStateMachine is called once, by Start.
 	NewStateMachine func(*statestore.Replica) StateMachine
 }

@@ -110,6 +110,8 @@ type world struct {
 	tasks tasks
 	// haltOnDamage is the value of ReplicaSpec.HaltOnDamage for new replicas.
 	haltOnDamage bool
+	// adjustSpec, if not nil, changes the spec of each replica that starts.
+	adjustSpec func(*ReplicaSpec)
 }
 
 type worldNode struct {
@@ -230,6 +232,9 @@ func (w *world) startOn(id raft.NodeID, spec ReplicaSpec) {
 	w.t.Helper()
 	n := w.nodes[id]
 	spec.HaltOnDamage = w.haltOnDamage
+	if w.adjustSpec != nil {
+		w.adjustSpec(&spec)
+	}
 	spec.NewStateMachine = func(*statestore.Replica) StateMachine {
 		m := &tally{}
 		n.machines[spec.Group] = m
