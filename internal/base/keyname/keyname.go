@@ -17,6 +17,7 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
+	"fmt"
 	"iter"
 )
 
@@ -193,6 +194,15 @@ func Split(name []byte) (db int, clientName []byte) {
 		return 0, name
 	}
 	return int(name[kindPrefixBytes]), name[kindPrefixBytes+1:]
+}
+
+// Text returns a stored name for a message: the quoted key, and its database unless that is 0.
+func Text(name []byte) string {
+	db, clientName := Split(name)
+	if db == 0 {
+		return fmt.Sprintf("%q", clientName)
+	}
+	return fmt.Sprintf("%q of database %d", clientName, db)
 }
 
 // OtherDatabasesPrefix returns the common prefix of all keys outside database 0.

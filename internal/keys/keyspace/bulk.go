@@ -35,12 +35,16 @@ func (l *largeValue) copyPages(dst *Key) bool {
 // copySubtree recursively copies the pages that n refers to. They keep their page numbers.
 func (p *pages) copySubtree(n *node, dst *pages, level int) {
 	space := p.owner.space
-	space.isTorn = space.isTorn || level > levelsMax
+	if level > LevelsMax {
+		p.markTorn()
+	}
 	for _, e := range n.elements {
 		for _, number := range slices.Concat(e.keyParts.pageNumbers(), e.parts.pageNumbers()) {
 			part := p.key(number)
 			dst.store(number, KindRawPage, part.pageBody())
-			space.isTorn = space.isTorn || !part.isMissing && (!part.exists || part.kind != KindRawPage)
+			if !part.isMissing && (!part.exists || part.kind != KindRawPage) {
+				p.markTorn()
+			}
 		}
 	}
 	for _, child := range n.children {

@@ -142,7 +142,7 @@ func (k *Key) load() {
 	if k.owner != nil {
 		k.space.loadedPages++
 	}
-	k.state = state{exists: stored.Version != 0, kind: stored.Kind.Plain(), pagesID: stored.pagesID(), hasExpiringData: stored.Kind&FlagTimed != 0, expires: stored.Expires, body: stored.Body}
+	k.state = stored.state()
 	// Drop the empty collection that a command may have opened while the key was missing.
 	k.value = nil
 	k.space.workBytes += len(stored.Body)

@@ -47,8 +47,8 @@ const (
 	KindReceipt Kind = 0x23
 )
 
-// pagesID returns the ID of the value's pages, or 0 if it has none.
-func (s *Stored) pagesID() uint64 {
+// PagesID returns the ID of the value's pages, or 0 if it has none.
+func (s *Stored) PagesID() uint64 {
 	if s.Kind&FlagLarge == 0 || len(s.Body) < 8 {
 		return 0
 	}
@@ -100,19 +100,28 @@ func (p *pages) open(number uint32) *node {
 	k.prefetched = false
 	// A page of another kind means that the collection has changed since its key was read.
 	if k.Exists() && k.kind != KindPage {
-		p.owner.space.isTorn = true
+		p.markTorn()
 		return new(node)
 	}
 	n := open(k, KindPage, decodePage)
 	if k.isMissing && !wasMissing {
 		p.prefetch(number)
 	}
-	p.owner.space.isTorn = p.owner.space.isTorn || !k.exists && !k.isMissing
+	if !k.exists && !k.isMissing {
+		p.markTorn()
+	}
 	if n.incomplete {
 		// Decode the node again when the missing part has been loaded.
 		k.value = nil
 	}
 	return n
+}
+
+// markTorn notes that the collection refers to a page that is gone; see Space.Torn.
+func (p *pages) markTorn() {
+	if space := p.owner.space; space.tornKey == nil {
+		space.tornKey = p.owner
+	}
 }
 
 // prefetch requests the pages with numbers near that of a missing page, because a program that iterates will need them

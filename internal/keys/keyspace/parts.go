@@ -50,7 +50,9 @@ func (s *parts) join() []byte {
 	for _, number := range s.numbers {
 		k := s.pages.key(number)
 		part := k.pageBody()
-		space.isTorn = space.isTorn || !k.isMissing && (!k.exists || k.kind != KindRawPage || len(value)+len(part) > s.size)
+		if !k.isMissing && (!k.exists || k.kind != KindRawPage || len(value)+len(part) > s.size) {
+			s.pages.markTorn()
+		}
 		if space.Stopped() {
 			return nil
 		}

@@ -92,8 +92,8 @@ type Space struct {
 	// allowsKey reports whether a program may access a key. It is nil unless Confine was called.
 	allowsKey func(name []byte) bool
 
-	// isTorn is true if a collection's key refers to a page that is gone; see Torn.
-	isTorn bool
+	// tornKey is the first collection that was found to refer to a page that is gone, or nil; see Torn.
+	tornKey *Key
 	// unlistedPrefix is a prefix whose keys the current program needs and the source has not listed yet; see Unlisted.
 	unlistedPrefix []byte
 
@@ -144,12 +144,16 @@ func (s *Space) IsSpeculative() bool { return len(s.missingKeys)+len(s.uncounted
 func (s *Space) Guesses() bool { return s.IsSpeculative() }
 
 // Torn reports whether a collection's key refers to a page that is gone, because another client changed the collection
-// between the two reads. If so, the results are invalid, and the program must run again on freshly read keys.
-func (s *Space) Torn() bool { return s.isTorn }
+// between the two reads. If so, the results are invalid, and the program must run again on freshly read keys. If all
+// keys were read from one snapshot, the value is damaged, and running again does not help.
+func (s *Space) Torn() bool { return s.tornKey != nil }
+
+// TornName returns the stored name of the collection for which Torn is true.
+func (s *Space) TornName() []byte { return s.tornKey.name }
 
 // Stopped reports whether the program should stop because its results are invalid.
 func (s *Space) Stopped() bool {
-	return s.err != nil || s.isTorn || s.TooMuch() || s.Short() || s.unlistedPrefix != nil || s.denial != nil
+	return s.err != nil || s.Torn() || s.TooMuch() || s.Short() || s.unlistedPrefix != nil || s.denial != nil
 }
 
 // Select sets the database in which Key looks up names. The default is 0.
@@ -293,7 +297,7 @@ func (s *Space) reset() {
 	s.missingKeys = nil
 	s.skippedKeys = nil
 	s.unlistedPrefix = nil
-	s.isTorn = false
+	s.tornKey = nil
 	s.uncountedMessages = nil
 	s.denial = nil
 }

@@ -77,7 +77,7 @@ func (c *fakeStore) dropPages(name string, old Stored, change Change) {
 		return
 	}
 	for page := range c.stored {
-		if keyname.IsPage([]byte(page)) && string(keyname.Owner([]byte(page))) == name && keyname.PageCollection([]byte(page)) == old.pagesID() {
+		if keyname.IsPage([]byte(page)) && string(keyname.Owner([]byte(page))) == name && keyname.PageCollection([]byte(page)) == old.PagesID() {
 			delete(c.stored, page)
 		}
 	}

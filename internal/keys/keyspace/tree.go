@@ -72,16 +72,16 @@ func (t *tree) descend(path treePath, n *node, pick func(*node) int) treePath {
 		if !n.isInner() {
 			return path
 		}
-		if len(path) == levelsMax {
-			t.pages.owner.space.isTorn = true
+		if len(path) == LevelsMax {
+			t.pages.markTorn()
 			return path
 		}
 		n = t.pages.open(n.children[i].number)
 	}
 }
 
-// levelsMax bounds the depth of a tree. Only a damaged tree can reach it.
-const levelsMax = 16
+// LevelsMax bounds the depth of a tree. Only a damaged tree can reach it.
+const LevelsMax = 16
 
 // seek returns the position of the first element for which isBefore returns false. If that element begins a leaf, seek
 // may instead return the end of the preceding leaf, which has the same rank.
