@@ -80,6 +80,9 @@ func invalidOrDenied(message string) error {
 	if strings.HasPrefix(message, wire.DeniedPrefix) {
 		return &explainedError{message, []error{ErrDenied}}
 	}
+	if strings.HasPrefix(message, protocol.DamagedPrefix) {
+		return &explainedError{message, []error{ErrDamaged, ErrInvalid}}
+	}
 	if strings.HasPrefix(message, protocol.ReadOnlyPrefix) {
 		return &explainedError{message, []error{ErrInvalid}}
 	}

@@ -74,7 +74,22 @@ func (n checker) CompareRange(ctx context.Context, r *flotillav1.CompareRangeReq
 	if slices.ContainsFunc(c.Replicas, isDisputed) {
 		response.DisputedShards = n.shardsIn(group, disputedRanges(c))
 	}
-	return response, nil
+	return response, n.checkValues(ctx, group, from, response)
+}
+
+// checkValues looks for broken values in a range that was compared. If that takes too long, it makes the next range
+// begin earlier.
+func (n checker) checkValues(ctx context.Context, group raft.GroupID, from []byte, response *flotillav1.CompareRangeResponse) error {
+	names, next, err := n.kv.ValueChecks().Check(ctx, group, statestore.KeyRange{Lo: from, Hi: response.Next})
+	response.BrokenKeys = names
+	if next != nil {
+		response.Next = next
+	}
+	if statestore.IsDamage(err) || errors.Is(err, multiraft.ErrDamaged) {
+		// The replica is marked now. The verdicts must not be lost, because they may show further damage.
+		return nil
+	}
+	return err
 }
 
 func isDisputed(v multiraft.Verdict) bool { return v.Finding == multiraft.Disputed }
@@ -129,7 +144,7 @@ func (n checker) shardsIn(group raft.GroupID, ranges []statestore.KeyRange) (all
 }
 
 func (n checker) Checks() *flotillav1.NodeChecks {
-	checks := new(flotillav1.NodeChecks)
+	checks := &flotillav1.NodeChecks{Broken: n.kv.ValueChecks().Known()}
 	if began := n.lastFileCheck().Began; !began.IsZero() && time.Since(began) >= 0 {
 		checks.FilesAgeMs = proto.Int64(time.Since(began).Milliseconds())
 	}

@@ -54,6 +54,9 @@ func (c *damageCollector) Collect(metrics chan<- prometheus.Metric) {
 	for _, loss := range v.Losses {
 		lostGroups[loss.Group] = true
 	}
+	for _, broken := range v.Broken {
+		lostGroups[broken.Group] = true
+	}
 	gauge(c.verified, float64(v.VerifiedMs/1000))
 	gauge(c.overdue, overdueValue)
 	gauge(c.lost, float64(len(lostGroups)))

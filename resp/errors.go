@@ -70,6 +70,7 @@ const notApplied = "NOTAPPLIED "
 // errors have one of these prefixes.
 const (
 	noSpace           = "OOM "
+	damaged           = "DAMAGED "
 	unsupported       = reply.UnsupportedPrefix
 	errUnknownOutcome = "UNKNOWN outcome unknown: "
 	errInternal       = reply.InternalErrorPrefix
@@ -113,6 +114,9 @@ func codeText(code flotillav1.Code, message string) string {
 	case flotillav1.Code_INVALID:
 		if strings.HasPrefix(message, wire.DeniedPrefix) || strings.HasPrefix(message, protocol.ReadOnlyPrefix) {
 			return message
+		}
+		if strings.HasPrefix(message, protocol.DamagedPrefix) {
+			return damaged + message
 		}
 		return unsupported + cmp.Or(message, "invalid request")
 	case flotillav1.Code_UNKNOWN:

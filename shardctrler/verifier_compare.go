@@ -2,6 +2,7 @@ package shardctrler
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -9,6 +10,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -71,6 +75,7 @@ func (all verdicts) combine(next verdicts) (combined verdicts) {
 func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progressStream) error {
 	ctx, began := stream.Context(), time.Now()
 	result := new(flotillav1.CheckProgress)
+	broken := make(brokenKeys)
 	for from := []byte(nil); ; {
 		request := &flotillav1.CompareRangeRequest{Group: r.Group, From: from, TrustedNode: r.TrustedNode}
 		response, err := v.c.compareWithRetries(ctx, request, result.Verdicts)
@@ -83,6 +88,7 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 		}
 		result.BytesDone += response.Bytes
 		result.Verdicts = verdicts(result.Verdicts).combine(response.Verdicts)
+		broken.add(response.BrokenKeys)
 		if from = response.Next; len(from) == 0 {
 			break
 		}
@@ -94,7 +100,30 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 		compared := &flotillav1.ComparedGroup{Group: r.Group, TookMs: time.Since(began).Milliseconds(), Bytes: result.BytesDone}
 		v.c.recordComparison(ctx, &flotillav1.RecordChecksRequest{Compared: compared})
 	}
+	result.BrokenKeys = broken.visibleTo(access.CallerOf(ctx).User())
 	return stream.Send(result)
+}
+
+// brokenKeys collects the stored names of up to limits.BrokenKeysMax values that lack a page.
+type brokenKeys map[string]bool
+
+func (b brokenKeys) add(names [][]byte) {
+	for _, name := range names {
+		if len(b) < limits.BrokenKeysMax {
+			b[string(name)] = true
+		}
+	}
+}
+
+// visibleTo returns the sorted names. Those that the user may not read are empty. A nil user may read everything.
+func (b brokenKeys) visibleTo(user *access.User) (names [][]byte) {
+	for _, name := range slices.Sorted(maps.Keys(b)) {
+		if user != nil && !user.MayStored(catalog.Read, []byte(name)) {
+			name = ""
+		}
+		names = append(names, []byte(name))
+	}
+	return names
 }
 
 // compareWithRetries compares a range. For up to rangeRetryMax, it retries while the group has no leader, or while a

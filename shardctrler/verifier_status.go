@@ -58,6 +58,7 @@ func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []nod
 		}
 	}
 	summary := recorded.GetSummary()
+	v.Broken = brokenValues(reports)
 	v.Losses = losses(m, v.Damaged, summary.GetLosses())
 	if v.Partial = summary == nil; v.Partial {
 		return
@@ -75,6 +76,18 @@ func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []nod
 		s.Health = cmp.Or(s.Health, new(flotillav1.HealthFacts))
 		s.Health.Concerns = append(s.Health.Concerns, concern.VerificationOverdue.Warnings(text)...)
 	}
+}
+
+// brokenValues returns the values that lack a page, sorted by group. Several replicas may know of the same ones, so the
+// highest count is used.
+func brokenValues(reports []nodeResponse) (all []*flotillav1.BrokenValues) {
+	for _, r := range reports {
+		all = append(all, r.report.GetChecks().GetBroken()...)
+	}
+	slices.SortStableFunc(all, func(a, b *flotillav1.BrokenValues) int {
+		return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(b.Count, a.Count))
+	})
+	return slices.CompactFunc(all, func(a, b *flotillav1.BrokenValues) bool { return a.Group == b.Group })
 }
 
 // oldestCheck returns the time since which everything has been checked, or 0. oldestItem describes the item that has

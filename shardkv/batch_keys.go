@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/integrity"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -76,11 +77,7 @@ func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, origin batches.Re
 	if err != nil || record.Expires != 0 && record.Expires <= x.now {
 		return keyspace.Stored{}, batches.KeyRead, err
 	}
-	return storedOf(record), batches.KeyRead, nil
-}
-
-func storedOf(r machine.Record) keyspace.Stored {
-	return keyspace.Stored{Version: r.Version, Expires: r.Expires, Kind: keyspace.Kind(r.Type), Body: r.Value}
+	return integrity.StoredOf(record), batches.KeyRead, nil
 }
 
 // cached returns a key of another group from the cache of this node's recent batches.

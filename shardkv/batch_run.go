@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
 // programOf returns the batches.Program in which the given leader.Program is embedded.
@@ -129,6 +130,7 @@ var interruptions = map[batches.Reason]leader.Interruption{
 	batches.NeedsReceivers:  leader.Suspended,
 	batches.NeedsRoom:       leader.Suspended,
 	batches.ReadFailed:      leader.Suspended,
+	batches.PageMissing:     leader.Suspended,
 }
 
 // interrupt returns unfinished programs to the leader, and starts to obtain what each of
@@ -154,6 +156,9 @@ func (b *batchRun) interrupt(unfinished []batches.UnfinishedProgram) {
 			c.awaitRoom(writeNeeds{responseBytes: u.AnswerBytes, mustReserve: true, mustNotWait: u.ConflictCount > 0}, c.resume)
 		case batches.ReadFailed:
 			c.answer(g.readFailed(u.Shard, u.Err))
+		case batches.PageMissing:
+			g.broken.suspect(u.TornName)
+			c.answer(requests.EncodeAnswer(u.Refusal, 0))
 		}
 	}
 }

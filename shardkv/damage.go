@@ -3,15 +3,18 @@ package shardkv
 import (
 	"bytes"
 	"fmt"
+	"math"
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/integrity"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
@@ -113,11 +116,41 @@ func (u unreadableKeys) isUnreadable(key []byte) bool {
 	contains := func(r statestore.KeyRange) bool {
 		return bytes.Compare(r.Lo, storedKey) <= 0 && (r.Hi == nil || bytes.Compare(storedKey, r.Hi) < 0)
 	}
-	if len(key) == 0 || len(u.ranges) > 0 && !slices.ContainsFunc(u.ranges, contains) {
+	if len(key) == 0 {
+		return false
+	}
+	if u.hasUnreadablePage(shard, shardState.incarnation, key) {
+		return true
+	}
+	if len(u.ranges) > 0 && !slices.ContainsFunc(u.ranges, contains) {
 		return false
 	}
 	_, _, err := u.group.replica.Get(storedKey) // Try the read, because a damaged range may contain readable keys, and some damage may not be located yet.
 	return statestore.IsDamage(err)
+}
+
+// hasUnreadablePage reports whether a page of a key's value is in a damaged block. After a write has replaced or
+// deleted the value, the state machine reads all its pages to remove them.
+func (u unreadableKeys) hasUnreadablePage(shard shardmap.ShardID, inc machine.Incarnation, key []byte) bool {
+	overlaps := func(firstID, lastID uint64) (shared []statestore.KeyRange) {
+		pages := statestore.KeyRange{
+			Lo: machine.AppendValueKey(nil, shard, inc, keyname.Page(key, firstID, 0)),
+			Hi: machine.AppendValueKey(nil, shard, inc, keyname.Page(key, lastID, math.MaxUint32)),
+		}
+		for _, r := range u.ranges {
+			if part, exists := integrity.Intersect(pages, r); exists {
+				shared = append(shared, part)
+			}
+		}
+		return shared
+	}
+	if len(overlaps(0, math.MaxUint64)) == 0 {
+		return false
+	}
+	value, _, _ := u.group.replica.Get(machine.AppendValueKey(nil, shard, inc, key))
+	record, _ := machine.DecodeRecord(value) // An absent or unreadable key has no pages that could be found.
+	root := integrity.StoredOf(record)
+	return root.PagesID() != 0 && len(overlaps(root.PagesID(), root.PagesID())) > 0
 }
 
 func (u unreadableKeys) anyUsedBy(p machine.TxnPart) bool {

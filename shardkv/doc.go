@@ -123,7 +123,8 @@
 //
 // A replica that has halted because of damage, or whose data differs from its group's, answers nothing from its state.
 // One that has unreadable ranges serves its other keys. A request that needs damaged data is answered UNAVAILABLE, and
-// the client tries again until another replica leads or the range is repaired. See damage.go.
+// the client tries again until another replica leads or the range is repaired. See damage.go. A request that needs a
+// page which no replica has any more is answered INVALID. See broken.go, and package integrity.
 //
 // # Moves of shards
 //

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -96,6 +97,9 @@ func (p *pullRequest) servePage() {
 	_, hasDigest := export.Export.Digest()
 	sendPage := func() { p.whenConfirmed(func() { p.answer(p.readPage(p.GetFrom())) }) }
 	switch {
+	case !hasDigest && machine.HasUnreadableKeys(p.group.replica, shardmap.ShardID(p.GetShard())):
+		// Without this, each request would read the shard up to the damage again.
+		p.refuseUnreadable()
 	case !known && p.GetWant() != flotillav1.PullRequest_WANT_SCAN:
 		p.whenCurrent(sendPage)
 	case !known && p.isCoolingDown():
@@ -271,7 +275,16 @@ func (p *pullRequest) fail(err error) {
 	p.done(&flotillav1.PullResponse{Code: f.GetCode(), Message: f.GetMessage(), LeaderNode: f.GetLeaderNode()})
 }
 
+// refuseUnreadable makes the move wait for a repair. The store logs the damage itself.
+func (p *pullRequest) refuseUnreadable() {
+	p.busy(damaged("shard %d cannot be read on node %d", p.GetShard(), p.server.options.Self()).Message)
+}
+
 func (p *pullRequest) answer(r *flotillav1.PullResponse, err error) {
+	if statestore.IsDamage(err) {
+		p.refuseUnreadable()
+		return
+	}
 	if err != nil {
 		p.server.logger.Error("cannot read a page of a moving shard", "group", p.group.id, "shard", p.GetShard(), "error", err)
 		r = &flotillav1.PullResponse{Code: flotillav1.Code_UNAVAILABLE, Message: err.Error()}

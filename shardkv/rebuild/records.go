@@ -1,8 +1,13 @@
 package rebuild
 
 import (
+	"context"
+	"math"
+
 	etcd "github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/integrity"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -84,4 +89,35 @@ func (c *Cluster) KeySum(key []byte) (s Sum, exists bool, err error) {
 		s, err = machine.KeySum(view, shard, o.record.Incarnation, key, r)
 	}
 	return s, exists, c.failure(err)
+}
+
+// BrokenKeys returns the stored names of the large values that lack a page, up to 100 for each group. It must be called
+// after Settle.
+func (c *Cluster) BrokenKeys(ctx context.Context) (names [][]byte, err error) {
+	for _, g := range c.sortedGroups() {
+		found, err := g.brokenKeys(ctx)
+		if err != nil {
+			return nil, c.failure(err)
+		}
+		for _, name := range found {
+			if c.owners[shardmap.Shard(name, len(c.owners))].group == g {
+				names = append(names, name)
+			}
+		}
+	}
+	return names, nil
+}
+
+func (g *group) brokenKeys(ctx context.Context) ([][]byte, error) {
+	view, err := g.replica.View()
+	if err != nil {
+		return nil, err
+	}
+	defer view.Close()
+	checker, err := integrity.NewChecker(view)
+	if err != nil {
+		return nil, err
+	}
+	_, err = checker.Check(ctx, statestore.KeyRange{}, math.MaxInt64)
+	return checker.Broken, err
 }

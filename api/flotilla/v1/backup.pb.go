@@ -348,8 +348,11 @@ func (x *ReadStateRequest) GetGroup() uint64 {
 type StatePiece struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// mark is only set in the first piece.
-	Mark          *StateMark `protobuf:"bytes,1,opt,name=mark,proto3" json:"mark,omitempty"`
-	Data          []byte     `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
+	Mark *StateMark `protobuf:"bytes,1,opt,name=mark,proto3" json:"mark,omitempty"`
+	Data []byte     `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
+	// broken_keys has the stored names of the values that lack a page. It is only set in the last piece. Releases up to
+	// 0.5.0 do not set it.
+	BrokenKeys    [][]byte `protobuf:"bytes,3,rep,name=broken_keys,json=brokenKeys,proto3" json:"broken_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -394,6 +397,13 @@ func (x *StatePiece) GetMark() *StateMark {
 func (x *StatePiece) GetData() []byte {
 	if x != nil {
 		return x.Data
+	}
+	return nil
+}
+
+func (x *StatePiece) GetBrokenKeys() [][]byte {
+	if x != nil {
+		return x.BrokenKeys
 	}
 	return nil
 }
@@ -1718,11 +1728,13 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\x10ReadStateRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
-	"\x05group\x18\x02 \x01(\x04R\x05group\"L\n" +
+	"\x05group\x18\x02 \x01(\x04R\x05group\"m\n" +
 	"\n" +
 	"StatePiece\x12*\n" +
 	"\x04mark\x18\x01 \x01(\v2\x16.flotilla.v1.StateMarkR\x04mark\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data\"U\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data\x12\x1f\n" +
+	"\vbroken_keys\x18\x03 \x03(\fR\n" +
+	"brokenKeys\"U\n" +
 	"\tStateMark\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +

@@ -191,8 +191,11 @@ type CheckProgress struct {
 	// The total is 0 if it is unknown.
 	BytesTotal int64 `protobuf:"varint,2,opt,name=bytes_total,json=bytesTotal,proto3" json:"bytes_total,omitempty"`
 	// A check of files lists only the damaged replicas. A comparison lists all.
-	Verdicts      []*ReplicaVerdict `protobuf:"bytes,3,rep,name=verdicts,proto3" json:"verdicts,omitempty"`
-	Files         []*FileProblem    `protobuf:"bytes,4,rep,name=files,proto3" json:"files,omitempty"`
+	Verdicts []*ReplicaVerdict `protobuf:"bytes,3,rep,name=verdicts,proto3" json:"verdicts,omitempty"`
+	Files    []*FileProblem    `protobuf:"bytes,4,rep,name=files,proto3" json:"files,omitempty"`
+	// broken_keys has the stored names of the values that a comparison has found to lack a page. A name is empty if the
+	// caller may not read that key.
+	BrokenKeys    [][]byte `protobuf:"bytes,5,rep,name=broken_keys,json=brokenKeys,proto3" json:"broken_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -251,6 +254,13 @@ func (x *CheckProgress) GetVerdicts() []*ReplicaVerdict {
 func (x *CheckProgress) GetFiles() []*FileProblem {
 	if x != nil {
 		return x.Files
+	}
+	return nil
+}
+
+func (x *CheckProgress) GetBrokenKeys() [][]byte {
+	if x != nil {
+		return x.BrokenKeys
 	}
 	return nil
 }
@@ -454,7 +464,9 @@ type CompareRangeResponse struct {
 	// disputed_shards lists the shards that have disputed records.
 	DisputedShards []uint64 `protobuf:"varint,4,rep,packed,name=disputed_shards,json=disputedShards,proto3" json:"disputed_shards,omitempty"`
 	// If needs_copy is set, a replica waits for a full copy, which it does not get during a dispute.
-	NeedsCopy     bool `protobuf:"varint,5,opt,name=needs_copy,json=needsCopy,proto3" json:"needs_copy,omitempty"`
+	NeedsCopy bool `protobuf:"varint,5,opt,name=needs_copy,json=needsCopy,proto3" json:"needs_copy,omitempty"`
+	// broken_keys has the stored names of the values that lack a page.
+	BrokenKeys    [][]byte `protobuf:"bytes,6,rep,name=broken_keys,json=brokenKeys,proto3" json:"broken_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -522,6 +534,13 @@ func (x *CompareRangeResponse) GetNeedsCopy() bool {
 		return x.NeedsCopy
 	}
 	return false
+}
+
+func (x *CompareRangeResponse) GetBrokenKeys() [][]byte {
+	if x != nil {
+		return x.BrokenKeys
+	}
+	return nil
 }
 
 type RecordChecksRequest struct {
@@ -787,6 +806,7 @@ type NodeChecks struct {
 	// none.
 	FilesAgeMs    *int64            `protobuf:"varint,1,opt,name=files_age_ms,json=filesAgeMs,proto3,oneof" json:"files_age_ms,omitempty"`
 	Damaged       []*DamagedReplica `protobuf:"bytes,2,rep,name=damaged,proto3" json:"damaged,omitempty"`
+	Broken        []*BrokenValues   `protobuf:"bytes,3,rep,name=broken,proto3" json:"broken,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -835,6 +855,74 @@ func (x *NodeChecks) GetDamaged() []*DamagedReplica {
 	return nil
 }
 
+func (x *NodeChecks) GetBroken() []*BrokenValues {
+	if x != nil {
+		return x.Broken
+	}
+	return nil
+}
+
+// BrokenValues counts the values of a group that are known to lack a page, in all replicas.
+type BrokenValues struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	Shards        []uint64               `protobuf:"varint,2,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	Count         uint64                 `protobuf:"varint,3,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BrokenValues) Reset() {
+	*x = BrokenValues{}
+	mi := &file_flotilla_v1_verify_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BrokenValues) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BrokenValues) ProtoMessage() {}
+
+func (x *BrokenValues) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_verify_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BrokenValues.ProtoReflect.Descriptor instead.
+func (*BrokenValues) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_verify_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *BrokenValues) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *BrokenValues) GetShards() []uint64 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *BrokenValues) GetCount() uint64 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
 // DamagedReplica is a replica that is not repaired yet.
 type DamagedReplica struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -854,7 +942,7 @@ type DamagedReplica struct {
 
 func (x *DamagedReplica) Reset() {
 	*x = DamagedReplica{}
-	mi := &file_flotilla_v1_verify_proto_msgTypes[12]
+	mi := &file_flotilla_v1_verify_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +954,7 @@ func (x *DamagedReplica) String() string {
 func (*DamagedReplica) ProtoMessage() {}
 
 func (x *DamagedReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_verify_proto_msgTypes[12]
+	mi := &file_flotilla_v1_verify_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +967,7 @@ func (x *DamagedReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedReplica.ProtoReflect.Descriptor instead.
 func (*DamagedReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_verify_proto_rawDescGZIP(), []int{12}
+	return file_flotilla_v1_verify_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DamagedReplica) GetGroup() uint64 {
@@ -940,7 +1028,7 @@ type Loss struct {
 
 func (x *Loss) Reset() {
 	*x = Loss{}
-	mi := &file_flotilla_v1_verify_proto_msgTypes[13]
+	mi := &file_flotilla_v1_verify_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -952,7 +1040,7 @@ func (x *Loss) String() string {
 func (*Loss) ProtoMessage() {}
 
 func (x *Loss) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_verify_proto_msgTypes[13]
+	mi := &file_flotilla_v1_verify_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -965,7 +1053,7 @@ func (x *Loss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Loss.ProtoReflect.Descriptor instead.
 func (*Loss) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_verify_proto_rawDescGZIP(), []int{13}
+	return file_flotilla_v1_verify_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Loss) GetGroup() uint64 {
@@ -1018,15 +1106,16 @@ type Verification struct {
 	Findings []*Finding        `protobuf:"bytes,6,rep,name=findings,proto3" json:"findings,omitempty"`
 	Damaged  []*DamagedReplica `protobuf:"bytes,7,rep,name=damaged,proto3" json:"damaged,omitempty"`
 	Losses   []*Loss           `protobuf:"bytes,8,rep,name=losses,proto3" json:"losses,omitempty"`
-	// If partial is set, the config group did not respond, so only every_ms, damaged and losses are known.
-	Partial       bool `protobuf:"varint,9,opt,name=partial,proto3" json:"partial,omitempty"`
+	// If partial is set, the config group did not respond, so only every_ms, damaged, losses and broken are known.
+	Partial       bool            `protobuf:"varint,9,opt,name=partial,proto3" json:"partial,omitempty"`
+	Broken        []*BrokenValues `protobuf:"bytes,10,rep,name=broken,proto3" json:"broken,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Verification) Reset() {
 	*x = Verification{}
-	mi := &file_flotilla_v1_verify_proto_msgTypes[14]
+	mi := &file_flotilla_v1_verify_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1038,7 +1127,7 @@ func (x *Verification) String() string {
 func (*Verification) ProtoMessage() {}
 
 func (x *Verification) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_verify_proto_msgTypes[14]
+	mi := &file_flotilla_v1_verify_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1051,7 +1140,7 @@ func (x *Verification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Verification.ProtoReflect.Descriptor instead.
 func (*Verification) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_verify_proto_rawDescGZIP(), []int{14}
+	return file_flotilla_v1_verify_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Verification) GetEveryMs() int64 {
@@ -1117,6 +1206,13 @@ func (x *Verification) GetPartial() bool {
 	return false
 }
 
+func (x *Verification) GetBroken() []*BrokenValues {
+	if x != nil {
+		return x.Broken
+	}
+	return nil
+}
+
 // RecordedChecks is what the config group knows about checks. Times are in Unix milliseconds.
 type RecordedChecks struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1135,7 +1231,7 @@ type RecordedChecks struct {
 
 func (x *RecordedChecks) Reset() {
 	*x = RecordedChecks{}
-	mi := &file_flotilla_v1_verify_proto_msgTypes[15]
+	mi := &file_flotilla_v1_verify_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1147,7 +1243,7 @@ func (x *RecordedChecks) String() string {
 func (*RecordedChecks) ProtoMessage() {}
 
 func (x *RecordedChecks) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_verify_proto_msgTypes[15]
+	mi := &file_flotilla_v1_verify_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1160,7 +1256,7 @@ func (x *RecordedChecks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordedChecks.ProtoReflect.Descriptor instead.
 func (*RecordedChecks) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_verify_proto_rawDescGZIP(), []int{15}
+	return file_flotilla_v1_verify_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RecordedChecks) GetSummary() *Verification {
@@ -1208,14 +1304,16 @@ const file_flotilla_v1_verify_proto_rawDesc = "" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\"N\n" +
 	"\x13CompareGroupRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12!\n" +
-	"\ftrusted_node\x18\x02 \x01(\x04R\vtrustedNode\"\xb8\x01\n" +
+	"\ftrusted_node\x18\x02 \x01(\x04R\vtrustedNode\"\xd9\x01\n" +
 	"\rCheckProgress\x12\x1d\n" +
 	"\n" +
 	"bytes_done\x18\x01 \x01(\x03R\tbytesDone\x12\x1f\n" +
 	"\vbytes_total\x18\x02 \x01(\x03R\n" +
 	"bytesTotal\x127\n" +
 	"\bverdicts\x18\x03 \x03(\v2\x1b.flotilla.v1.ReplicaVerdictR\bverdicts\x12.\n" +
-	"\x05files\x18\x04 \x03(\v2\x18.flotilla.v1.FileProblemR\x05files\"\xde\x01\n" +
+	"\x05files\x18\x04 \x03(\v2\x18.flotilla.v1.FileProblemR\x05files\x12\x1f\n" +
+	"\vbroken_keys\x18\x05 \x03(\fR\n" +
+	"brokenKeys\"\xde\x01\n" +
 	"\x0eReplicaVerdict\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x124\n" +
@@ -1235,14 +1333,16 @@ const file_flotilla_v1_verify_proto_rawDesc = "" +
 	"\x13CompareRangeRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\fR\x04from\x12!\n" +
-	"\ftrusted_node\x18\x03 \x01(\x04R\vtrustedNode\"\xc1\x01\n" +
+	"\ftrusted_node\x18\x03 \x01(\x04R\vtrustedNode\"\xe2\x01\n" +
 	"\x14CompareRangeResponse\x12\x12\n" +
 	"\x04next\x18\x01 \x01(\fR\x04next\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x127\n" +
 	"\bverdicts\x18\x03 \x03(\v2\x1b.flotilla.v1.ReplicaVerdictR\bverdicts\x12'\n" +
 	"\x0fdisputed_shards\x18\x04 \x03(\x04R\x0edisputedShards\x12\x1d\n" +
 	"\n" +
-	"needs_copy\x18\x05 \x01(\bR\tneedsCopy\"\xc7\x01\n" +
+	"needs_copy\x18\x05 \x01(\bR\tneedsCopy\x12\x1f\n" +
+	"\vbroken_keys\x18\x06 \x03(\fR\n" +
+	"brokenKeys\"\xc7\x01\n" +
 	"\x13RecordChecksRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
 	"\bfindings\x18\x02 \x03(\v2\x14.flotilla.v1.FindingR\bfindings\x126\n" +
@@ -1259,13 +1359,18 @@ const file_flotilla_v1_verify_proto_rawDesc = "" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x17\n" +
 	"\anode_id\x18\x04 \x01(\x04R\x06nodeId\x12\x14\n" +
 	"\x05group\x18\x05 \x01(\x04R\x05group\x12\x12\n" +
-	"\x04text\x18\x06 \x01(\tR\x04text\"{\n" +
+	"\x04text\x18\x06 \x01(\tR\x04text\"\xae\x01\n" +
 	"\n" +
 	"NodeChecks\x12%\n" +
 	"\ffiles_age_ms\x18\x01 \x01(\x03H\x00R\n" +
 	"filesAgeMs\x88\x01\x01\x125\n" +
-	"\adamaged\x18\x02 \x03(\v2\x1b.flotilla.v1.DamagedReplicaR\adamagedB\x0f\n" +
-	"\r_files_age_ms\"\xa1\x01\n" +
+	"\adamaged\x18\x02 \x03(\v2\x1b.flotilla.v1.DamagedReplicaR\adamaged\x121\n" +
+	"\x06broken\x18\x03 \x03(\v2\x19.flotilla.v1.BrokenValuesR\x06brokenB\x0f\n" +
+	"\r_files_age_ms\"R\n" +
+	"\fBrokenValues\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
+	"\x06shards\x18\x02 \x03(\x04R\x06shards\x12\x14\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\"\xa1\x01\n" +
 	"\x0eDamagedReplica\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12\x16\n" +
@@ -1278,7 +1383,7 @@ const file_flotilla_v1_verify_proto_rawDesc = "" +
 	"\x06shards\x18\x02 \x03(\x04R\x06shards\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x1a\n" +
 	"\bdisputed\x18\x04 \x01(\bR\bdisputed\x12\x1b\n" +
-	"\tlast_node\x18\x05 \x01(\x04R\blastNode\"\xc4\x02\n" +
+	"\tlast_node\x18\x05 \x01(\x04R\blastNode\"\xf7\x02\n" +
 	"\fVerification\x12\x19\n" +
 	"\bevery_ms\x18\x01 \x01(\x03R\aeveryMs\x12\x1f\n" +
 	"\vverified_ms\x18\x02 \x01(\x03R\n" +
@@ -1289,7 +1394,9 @@ const file_flotilla_v1_verify_proto_rawDesc = "" +
 	"\bfindings\x18\x06 \x03(\v2\x14.flotilla.v1.FindingR\bfindings\x125\n" +
 	"\adamaged\x18\a \x03(\v2\x1b.flotilla.v1.DamagedReplicaR\adamaged\x12)\n" +
 	"\x06losses\x18\b \x03(\v2\x11.flotilla.v1.LossR\x06losses\x12\x18\n" +
-	"\apartial\x18\t \x01(\bR\apartial\"\xbb\x01\n" +
+	"\apartial\x18\t \x01(\bR\apartial\x121\n" +
+	"\x06broken\x18\n" +
+	" \x03(\v2\x19.flotilla.v1.BrokenValuesR\x06broken\"\xbb\x01\n" +
 	"\x0eRecordedChecks\x123\n" +
 	"\asummary\x18\x01 \x01(\v2\x19.flotilla.v1.VerificationR\asummary\x12\x1f\n" +
 	"\vcompared_ms\x18\x02 \x01(\x03R\n" +
@@ -1317,7 +1424,7 @@ func file_flotilla_v1_verify_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_verify_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_verify_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_flotilla_v1_verify_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
 var file_flotilla_v1_verify_proto_goTypes = []any{
 	(ReplicaVerdict_Kind)(0),     // 0: flotilla.v1.ReplicaVerdict.Kind
 	(*CheckFilesRequest)(nil),    // 1: flotilla.v1.CheckFilesRequest
@@ -1332,10 +1439,11 @@ var file_flotilla_v1_verify_proto_goTypes = []any{
 	(*ComparedGroup)(nil),        // 10: flotilla.v1.ComparedGroup
 	(*Finding)(nil),              // 11: flotilla.v1.Finding
 	(*NodeChecks)(nil),           // 12: flotilla.v1.NodeChecks
-	(*DamagedReplica)(nil),       // 13: flotilla.v1.DamagedReplica
-	(*Loss)(nil),                 // 14: flotilla.v1.Loss
-	(*Verification)(nil),         // 15: flotilla.v1.Verification
-	(*RecordedChecks)(nil),       // 16: flotilla.v1.RecordedChecks
+	(*BrokenValues)(nil),         // 13: flotilla.v1.BrokenValues
+	(*DamagedReplica)(nil),       // 14: flotilla.v1.DamagedReplica
+	(*Loss)(nil),                 // 15: flotilla.v1.Loss
+	(*Verification)(nil),         // 16: flotilla.v1.Verification
+	(*RecordedChecks)(nil),       // 17: flotilla.v1.RecordedChecks
 }
 var file_flotilla_v1_verify_proto_depIdxs = []int32{
 	4,  // 0: flotilla.v1.CheckProgress.verdicts:type_name -> flotilla.v1.ReplicaVerdict
@@ -1344,25 +1452,27 @@ var file_flotilla_v1_verify_proto_depIdxs = []int32{
 	4,  // 3: flotilla.v1.CompareRangeResponse.verdicts:type_name -> flotilla.v1.ReplicaVerdict
 	11, // 4: flotilla.v1.RecordChecksRequest.findings:type_name -> flotilla.v1.Finding
 	10, // 5: flotilla.v1.RecordChecksRequest.compared:type_name -> flotilla.v1.ComparedGroup
-	14, // 6: flotilla.v1.RecordChecksRequest.disputed:type_name -> flotilla.v1.Loss
-	13, // 7: flotilla.v1.NodeChecks.damaged:type_name -> flotilla.v1.DamagedReplica
-	11, // 8: flotilla.v1.Verification.findings:type_name -> flotilla.v1.Finding
-	13, // 9: flotilla.v1.Verification.damaged:type_name -> flotilla.v1.DamagedReplica
-	14, // 10: flotilla.v1.Verification.losses:type_name -> flotilla.v1.Loss
-	15, // 11: flotilla.v1.RecordedChecks.summary:type_name -> flotilla.v1.Verification
-	1,  // 12: flotilla.v1.Verifier.CheckFiles:input_type -> flotilla.v1.CheckFilesRequest
-	2,  // 13: flotilla.v1.Verifier.CompareGroup:input_type -> flotilla.v1.CompareGroupRequest
-	6,  // 14: flotilla.v1.Verifier.CompareRange:input_type -> flotilla.v1.CompareRangeRequest
-	8,  // 15: flotilla.v1.Verifier.RecordChecks:input_type -> flotilla.v1.RecordChecksRequest
-	3,  // 16: flotilla.v1.Verifier.CheckFiles:output_type -> flotilla.v1.CheckProgress
-	3,  // 17: flotilla.v1.Verifier.CompareGroup:output_type -> flotilla.v1.CheckProgress
-	7,  // 18: flotilla.v1.Verifier.CompareRange:output_type -> flotilla.v1.CompareRangeResponse
-	9,  // 19: flotilla.v1.Verifier.RecordChecks:output_type -> flotilla.v1.RecordChecksResponse
-	16, // [16:20] is the sub-list for method output_type
-	12, // [12:16] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	15, // 6: flotilla.v1.RecordChecksRequest.disputed:type_name -> flotilla.v1.Loss
+	14, // 7: flotilla.v1.NodeChecks.damaged:type_name -> flotilla.v1.DamagedReplica
+	13, // 8: flotilla.v1.NodeChecks.broken:type_name -> flotilla.v1.BrokenValues
+	11, // 9: flotilla.v1.Verification.findings:type_name -> flotilla.v1.Finding
+	14, // 10: flotilla.v1.Verification.damaged:type_name -> flotilla.v1.DamagedReplica
+	15, // 11: flotilla.v1.Verification.losses:type_name -> flotilla.v1.Loss
+	13, // 12: flotilla.v1.Verification.broken:type_name -> flotilla.v1.BrokenValues
+	16, // 13: flotilla.v1.RecordedChecks.summary:type_name -> flotilla.v1.Verification
+	1,  // 14: flotilla.v1.Verifier.CheckFiles:input_type -> flotilla.v1.CheckFilesRequest
+	2,  // 15: flotilla.v1.Verifier.CompareGroup:input_type -> flotilla.v1.CompareGroupRequest
+	6,  // 16: flotilla.v1.Verifier.CompareRange:input_type -> flotilla.v1.CompareRangeRequest
+	8,  // 17: flotilla.v1.Verifier.RecordChecks:input_type -> flotilla.v1.RecordChecksRequest
+	3,  // 18: flotilla.v1.Verifier.CheckFiles:output_type -> flotilla.v1.CheckProgress
+	3,  // 19: flotilla.v1.Verifier.CompareGroup:output_type -> flotilla.v1.CheckProgress
+	7,  // 20: flotilla.v1.Verifier.CompareRange:output_type -> flotilla.v1.CompareRangeResponse
+	9,  // 21: flotilla.v1.Verifier.RecordChecks:output_type -> flotilla.v1.RecordChecksResponse
+	18, // [18:22] is the sub-list for method output_type
+	14, // [14:18] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_verify_proto_init() }
@@ -1377,7 +1487,7 @@ func file_flotilla_v1_verify_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_verify_proto_rawDesc), len(file_flotilla_v1_verify_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   16,
+			NumMessages:   17,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -39,6 +39,8 @@ const (
 	FindingsFile = "findings"
 	// DifferencesFile has one line of JSON for each record in which replicas have differed, the oldest first.
 	DifferencesFile = "differences"
+	// LostKeysFile has a line of text for each key, or range of keys, that a recovery has deleted on the node.
+	LostKeysFile = "lost-keys"
 	// ClientsFile lists the clients of the last few days, for flotilla access status. Nothing else depends on it.
 	ClientsFile = "clients.json"
 	// NewClientsFile is renamed to ClientsFile once it is complete.
@@ -55,7 +57,7 @@ type Layout []string
 // OfNode returns the layout of a node's data directory.
 func OfNode() Layout {
 	return Layout{CheckedFile, Ballast, DeletesBallast, RunningMark, DiskErrorMark, DeletingMark, FailuresFile, FindingsFile,
-		DifferencesFile, ClientsFile, NewClientsFile, EtcdRosterFile, etcdSnapshotsDir}
+		DifferencesFile, LostKeysFile, ClientsFile, NewClientsFile, EtcdRosterFile, etcdSnapshotsDir}
 }
 
 // OfHost returns the layout of the directory of a host of package rsm.

@@ -16,6 +16,9 @@ const (
 	StringBytesMax = 64 << 20
 	// ElementBytesMax limits an element of a collection. Below feature level 3, ValueBytesMax applies instead.
 	ElementBytesMax = 64 << 20
+	// BrokenKeysMax limits how many values that lack a page are listed for one group. With the longest names, the list
+	// still fits into a gRPC message of 4 MiB. Further values are listed once these are deleted.
+	BrokenKeysMax = 100
 )
 
 // Limits of a request.

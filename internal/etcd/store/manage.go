@@ -27,6 +27,8 @@ type Info struct {
 	// Rewound is true for a day after an import. Clients of the original etcd may have seen revisions that the
 	// imported snapshot lacks.
 	Rewound bool `json:"rewound,omitempty"`
+	// Damaged is set by a caller that got no description, because a part of the etcd is lost.
+	Damaged bool `json:"-"`
 	Settings
 }
 

@@ -199,6 +199,8 @@ func StatusOf(err error) error {
 		return rpctypes.ErrGRPCNoSpace
 	case errors.Is(err, client.ErrDenied):
 		return status.Error(codes.PermissionDenied, err.Error())
+	case errors.Is(err, client.ErrDamaged) && errors.Is(err, client.ErrInvalid):
+		return status.Error(codes.DataLoss, err.Error())
 	case errors.Is(err, client.ErrInvalid):
 		return status.Error(codes.InvalidArgument, err.Error())
 	case errors.Is(err, client.ErrInternal):

@@ -1,8 +1,6 @@
 package batches
 
 import (
-	"errors"
-
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
@@ -94,6 +92,9 @@ type UnfinishedProgram struct {
 	Messages []keyspace.Message
 	// AnswerBytes is set for NeedsRoom.
 	AnswerBytes int
+	// Refusal and TornName are set for PageMissing. TornName is the stored name of the value.
+	Refusal  *machine.Answer
+	TornName []byte
 }
 
 // Reason is why a batch cannot commit a program.
@@ -115,6 +116,8 @@ const (
 	NeedsRoom
 	// ReadFailed means that the store could not be read. The program fails with Err.
 	ReadFailed
+	// PageMissing means that the program has found a page missing too often. It fails with Refusal.
+	PageMissing
 )
 
 // Run runs the programs of a batch in order. Each sees the changes of the earlier ones. Programs that have timed out
@@ -284,12 +287,43 @@ func (x *source) Receivers(m *keyspace.Message) (n int, known bool) {
 	return n, known || x.program.countRounds >= countRoundsMax
 }
 
-// missingPageRetriesMax limits the retries of a program that finds a page missing in its own group. The usual cause is
-// a concurrent write. After a few retries the leader makes other writes to the program's keys wait, which rules that
-// cause out. If the page is still missing, it is lost, and the program fails.
-const missingPageRetriesMax = 16
+// Limits on the runs of a program that finds a page missing. The usual cause is a concurrent write.
+const (
+	// missingPageRetriesMax applies to runs that rule that cause out sooner or later. In its own group, the leader makes
+	// other writes to the program's keys wait. Keys of other groups are read from one snapshot. If the page is still
+	// missing, it is lost.
+	missingPageRetriesMax = 16
+	// tornRunsMax applies to all runs. Beyond it, the client has to try again, if it still waits.
+	tornRunsMax = 256
+)
 
-var errPageLost = errors.New("a value is damaged: one of its pages is missing")
+// RefuseBroken returns the answer to a program that needs a lost page of the value with the given stored name.
+func RefuseBroken(name []byte) *machine.Answer {
+	const nameBytesMax = 200
+	return machine.Refuse(machine.CodeInvalid, protocol.DamagedPrefix+"a part of the value of "+
+		keyname.Text(name[:min(len(name), nameBytesMax)])+" is lost: delete the key, and restore it from a backup")
+}
+
+// noteTorn counts a run that has found a page missing. It returns the answer if the program must not run again.
+func (x *source) noteTorn(p *Program, space *keyspace.Space) *machine.Answer {
+	// Counting a conflict makes the next batch read a consistent snapshot.
+	p.ConflictCount++
+	p.tornRuns++
+	switch {
+	case x.batch.Fetched == nil:
+		p.missingPageRuns++
+		p.useOwnersOfLostPages(space)
+	case !x.batch.MixesSnapshots && !x.readLocally:
+		p.missingPageRuns++
+	}
+	switch {
+	case p.missingPageRuns > missingPageRetriesMax:
+		return RefuseBroken(space.TornName())
+	case p.tornRuns > tornRunsMax:
+		return machine.Refuse(machine.CodeBusy, "a large value has changed each time that it was read, or is damaged: see flotilla verify")
+	}
+	return nil
+}
 
 // useOwnersOfLostPages adds the keys with missing pages to p.Keys, so that the leader holds back other writes to
 // them.
@@ -313,14 +347,8 @@ func (x *source) diagnose(p *Program, space *keyspace.Space) UnfinishedProgram {
 		return UnfinishedProgram{Program: p, Reason: NeedsReceivers, Messages: messages}
 	}
 	if space.Torn() {
-		// Counting a conflict makes the next batch read a consistent snapshot.
-		p.ConflictCount++
-		if x.batch.Fetched == nil {
-			p.missingPageRuns++
-			p.useOwnersOfLostPages(space)
-		}
-		if p.missingPageRuns > missingPageRetriesMax {
-			return UnfinishedProgram{Program: p, Reason: ReadFailed, Err: errPageLost}
+		if refusal := x.noteTorn(p, space); refusal != nil {
+			return UnfinishedProgram{Program: p, Reason: PageMissing, Refusal: refusal, TornName: space.TornName()}
 		}
 	}
 	for _, name := range space.Missing() {

@@ -2,7 +2,6 @@ package batches
 
 import (
 	"bytes"
-	"errors"
 	"log/slog"
 	"math/rand/v2"
 	"strings"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
 // oneShard is a store that serves all names, including those of pages.
@@ -21,8 +21,7 @@ func (x *oneShard) Read(name []byte) (keyspace.Stored, ReadOutcome, error) {
 	return x.stored[string(name)], KeyRead, nil
 }
 
-// TestALostPageEndsAProgram checks that a program that misses a page runs again a few times, and then fails. A program
-// on fetched keys keeps retrying, because other clients can change those keys at any time.
+// TestALostPageEndsAProgram checks that a program that misses a page runs again a few times, and then fails.
 func TestALostPageEndsAProgram(t *testing.T) {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 	keys := &oneShard{store{stored: make(map[string]keyspace.Stored)}}
@@ -38,18 +37,24 @@ func TestALostPageEndsAProgram(t *testing.T) {
 			keys.stored[string(c.Key)] = keyspace.Stored{Version: 1, Kind: c.Kind, Body: c.Body}
 		}
 	}
-	pop := program("lpop list")
-	for _, state := range []CrossGroupState{{Fetched: make(map[string]keyspace.Stored)}, {}} {
-		for i := range missingPageRetriesMax {
-			if r := run(pop, state); len(r.Unfinished) != 1 || r.Unfinished[0].Reason != NextBatch {
+	// A batch that has mixed snapshots cannot tell a lost page from a concurrent write.
+	mixed := CrossGroupState{Fetched: make(map[string]keyspace.Stored), MixesSnapshots: true}
+	for _, c := range []struct {
+		state   CrossGroupState
+		retries int
+		want    machine.Code
+	}{{CrossGroupState{}, missingPageRetriesMax, machine.CodeInvalid}, {mixed, tornRunsMax, machine.CodeBusy}} {
+		pop := program("lpop list")
+		for i := range c.retries {
+			if r := run(pop, c.state); len(r.Unfinished) != 1 || r.Unfinished[0].Reason != NextBatch {
 				t.Fatalf("run %d: %+v, want another run", i, r)
 			}
 		}
-	}
-	if len(pop.Keys) != 1 || string(pop.Keys[0]) != "list" {
-		t.Errorf("the program has the keys %q, want only the list", pop.Keys)
-	}
-	if u := run(pop, CrossGroupState{}).Unfinished[0]; u.Reason != ReadFailed || !errors.Is(u.Err, errPageLost) {
-		t.Errorf("the last run ends with reason %d and error %v, want ReadFailed and errPageLost", u.Reason, u.Err)
+		if c.state.Fetched == nil && (len(pop.Keys) != 1 || string(pop.Keys[0]) != "list") {
+			t.Errorf("the program has the keys %q, want only the list", pop.Keys)
+		}
+		if u := run(pop, c.state).Unfinished[0]; u.Reason != PageMissing || u.Refusal.Refused != c.want || string(u.TornName) != "list" {
+			t.Errorf("the last run ends with %+v, want the code %d for the list", u, c.want)
+		}
 	}
 }

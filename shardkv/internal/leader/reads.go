@@ -88,8 +88,17 @@ func (g *Group) onFoundLocked(in LockFound) {
 	g.onHeld(r, g.holderOf(in.Lock))
 }
 
+// postponementsMax limits how often a read is postponed. The ticks for it follow each other without a pause, so a read
+// that can never succeed would use a whole processor until its time is up, even if its client has left.
+const postponementsMax = 64
+
 // postpone retries a read at the next tick. An immediate retry would find the same lock again.
 func (g *Group) postpone(r *Request) {
+	if r.postponements == postponementsMax {
+		g.fail(r, refusal(Busy, "the keys were changing each time that they were read"))
+		return
+	}
+	r.postponements++
 	g.postponed = append(g.postponed, r)
 	g.requestTicks(TickAtOnce)
 }

@@ -31,6 +31,8 @@ type Request struct {
 	mode  locks.Mode
 	// locksFound counts how often a read of several keys has found a lock.
 	locksFound uint8
+	// postponements counts how often a read was postponed.
+	postponements uint8
 	// waiter is the request's entry in Group.lockTable. It is nil until the request needs one.
 	waiter *waiter
 }

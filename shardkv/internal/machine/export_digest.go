@@ -80,10 +80,11 @@ func (m *Machine) newScans() (scans []*DigestScan, err error) {
 	return scans, nil
 }
 
-// retryScans discards scans that have failed, so that newScans replaces them.
+// retryScans discards scans that have failed, so that newScans replaces them. A copy with unreadable records has to be
+// repaired first, because each entry would otherwise start a scan that fails again.
 func (m *Machine) retryScans() {
 	for _, sh := range m.possiblyMovingShards() {
-		if sh.export != nil && sh.export.scan != nil && sh.export.scan.failed.Load() {
+		if sh.export != nil && sh.export.scan != nil && sh.export.scan.failed.Load() && !HasUnreadableKeys(m.replica, sh.ID) {
 			sh.export = &Export{HandOffTerm: sh.export.HandOffTerm}
 			m.needsDigestScan = true
 		}

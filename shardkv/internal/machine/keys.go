@@ -3,13 +3,16 @@ package machine
 import (
 	"bytes"
 	"encoding/binary"
+	"slices"
 
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // The kinds of stored records, and the sizes of the fields in their keys. The package comment describes each record.
 const (
 	kindGroup     = 'g'
+	kindLoss      = 'h'
 	kindShard     = 's'
 	kindValue     = 'k'
 	kindExpiry    = 'e'
@@ -138,4 +141,9 @@ func CoversKeysOf(shard shardmap.ShardID, lo, hi []byte) bool {
 // CoversOnlyKeys reports whether the stored range [lo, hi) can contain nothing but the keys of clients.
 func CoversOnlyKeys(lo, hi []byte) bool {
 	return bytes.Compare(lo, []byte{kindValue}) >= 0 && hi != nil && bytes.Compare(hi, []byte{kindValue + 1}) <= 0
+}
+
+// HasUnreadableKeys reports whether a replica is known to have unreadable records among the keys of a shard.
+func HasUnreadableKeys(replica *statestore.Replica, shard shardmap.ShardID) bool {
+	return slices.ContainsFunc(replica.Unreadable(), func(r statestore.KeyRange) bool { return CoversKeysOf(shard, r.Lo, r.Hi) })
 }

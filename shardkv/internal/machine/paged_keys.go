@@ -118,8 +118,12 @@ func (x *effects) noteWastedRead() error {
 	if p.wastedReads < wastedReadsPerStep || !p.needsRebuild() || x.machine.state.Level < protocol.Level4 {
 		return nil
 	}
-	pagesStart, pagesEnd := keyname.PageRange()
 	p.wastedReads = 0
+	if x.machine.replica.Damaged() {
+		// An unreadable page would halt the replica, although the write does not need it.
+		return nil
+	}
+	pagesStart, pagesEnd := keyname.PageRange()
 	if p.nextFilter == nil {
 		p.nextFilter = new(keyFilter)
 		p.resumeName = pagesStart

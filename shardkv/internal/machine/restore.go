@@ -30,6 +30,10 @@ func (m *Machine) Reload(r *statestore.Replica) (Update, error) {
 	m.movesChanged = true
 	applied, _, _, err := view.Applied()
 	m.lastWrites = lastWrites{lastUnknownChange: applied}
+	if applied == m.lossIndex && applied > 0 {
+		// The next entry may rest on keys that the leader has read at this index, before they were deleted.
+		m.lastWrites.lastUnknownChange++
+	}
 	for _, sh := range m.sortedShards {
 		sh.historyBegin = sh.Writes
 	}
@@ -52,6 +56,9 @@ func (m *Machine) restore(r *statestore.Replica, view *statestore.View) error {
 	m.storedState = m.state
 	if err := m.restoreShards(view); err != nil {
 		return fmt.Errorf("group %d: shards: %w", m.group, err)
+	}
+	if err := m.restoreLoss(view); err != nil {
+		return fmt.Errorf("group %d: its last loss: %w", m.group, err)
 	}
 	if err := m.restoreTxns(view); err != nil {
 		return fmt.Errorf("group %d: transactions: %w", m.group, err)
