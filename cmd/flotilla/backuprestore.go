@@ -22,6 +22,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 	"github.com/flotilla-kv/flotilla/internal/ops/importer"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -297,6 +298,9 @@ func restoreAll(c *cobra.Command, tempDir string, repo *repository.Repository, n
 	}
 	return rebuildIn(ctx, dir, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 		b.RaiseRevisions(int64(bump))
+		if err := warnOfBrokenKeys(c, b, nil /* selection */); err != nil {
+			return err
+		}
 		return runLoad(c, name, func(p backup.Progress) (backup.Contents, error) { return b.Load(ctx, nodes, p) })
 	})
 }
@@ -304,6 +308,9 @@ func restoreAll(c *cobra.Command, tempDir string, repo *repository.Repository, n
 // restoreSome restores some keys into a cluster that keeps serving. A prefix without keys is not an error, because a
 // script may restore the prefixes of many tenants, some of which are empty.
 func restoreSome(c *cobra.Command, b *backup.RebuiltCluster, selection backup.KeySelection, nodes *admin.Nodes) error {
+	if err := warnOfBrokenKeys(c, b, &selection); err != nil {
+		return err
+	}
 	var contents backup.Contents
 	err := runLoad(c, b.Name, func(p backup.Progress) (_ backup.Contents, err error) {
 		contents, err = b.LoadKeys(c.Context(), selection, nodes, p)
@@ -312,6 +319,18 @@ func restoreSome(c *cobra.Command, b *backup.RebuiltCluster, selection backup.Ke
 	if err == nil && contents.Keys == 0 && selection.Prefix != "" {
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: backup %s has no %v, or they have expired. "+
 			"Check the prefix, or choose an earlier backup\n", b.Name, &selection)
+	}
+	return err
+}
+
+// warnOfBrokenKeys names the selected values that lack a part. They are restored like all others, because their other
+// parts may be the last copy.
+func warnOfBrokenKeys(c *cobra.Command, b *backup.RebuiltCluster, selection *backup.KeySelection) error {
+	names, err := b.BrokenKeys(c.Context(), selection)
+	if len(names) > 0 {
+		backupjob.PrintBrokenKeys(c.ErrOrStderr(), names)
+		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s in backup %s. Delete these keys afterwards, "+
+			"and restore them from an earlier backup\n", report.BrokenText(len(names)), b.Name)
 	}
 	return err
 }

@@ -10,6 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 func newBackupVerifyCommand() *cobra.Command {
@@ -23,7 +25,8 @@ func newBackupVerifyCommand() *cobra.Command {
 		Use:   "verify LOCATION",
 		Short: "Check that a backup can be restored",
 		Long: `Read a whole backup, rebuild the cluster's data, and count its keys. Everything that
-"flotilla backup restore" does is done, except that no cluster gets the keys.
+"flotilla backup restore" does is done, except that no cluster gets the keys. The command
+fails if a large value lacks a part, and names its key.
 
 With --all, read all files of all backups and archives at the location instead, and
 name those that are missing or damaged, and the backups that need them. Each file is
@@ -49,18 +52,7 @@ read once.`,
 				return err
 			}
 			return point.rebuild(c.Context(), repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
-				countStage := beginStage(c.ErrOrStderr(), "counted")
-				defer countStage.end()
-				contents, err := b.CountContents(c.Context(), countStage.progress)
-				countStage.end()
-				switch {
-				case err != nil:
-					return err
-				case g.output == "json":
-					return writeJSON(c.OutOrStdout(), contentsJSON{ID: b.Name, At: backup.TimeText(p.Cut), Keys: contents.Keys, Bytes: contents.Bytes})
-				}
-				fmt.Fprintf(c.OutOrStdout(), "backup %s is complete: %d keys, %s\n", b.Name, contents.Keys, bytesize.Text(contents.Bytes))
-				return nil
+				return verifyContents(c, b, p, g.output == "json")
 			})
 		},
 	}
@@ -71,12 +63,41 @@ read once.`,
 	return command
 }
 
+// verifyContents counts the keys of a backup, and checks that its large values are whole.
+func verifyContents(c *cobra.Command, b *backup.RebuiltCluster, p *backup.Plan, asJSON bool) error {
+	countStage := beginStage(c.ErrOrStderr(), "counted")
+	defer countStage.end()
+	contents, err := b.CountContents(c.Context(), countStage.progress)
+	if err != nil {
+		return err
+	}
+	broken, err := b.BrokenKeys(c.Context(), nil /* selection */)
+	countStage.end()
+	switch {
+	case err != nil:
+		return err
+	case asJSON:
+		err = writeJSON(c.OutOrStdout(), contentsJSON{ID: b.Name, At: backup.TimeText(p.Cut), Keys: contents.Keys, Bytes: contents.Bytes,
+			Broken: report.ConvertAll(broken, report.BrokenKeyOf)})
+	case len(broken) > 0:
+		backupjob.PrintBrokenKeys(c.OutOrStdout(), broken)
+	default:
+		fmt.Fprintf(c.OutOrStdout(), "backup %s is complete: %d keys, %s\n", b.Name, contents.Keys, bytesize.Text(contents.Bytes))
+	}
+	if err == nil && len(broken) > 0 {
+		err = fmt.Errorf("backup %s can be restored, but %s in it. An earlier backup may have these keys whole", b.Name, report.BrokenText(len(broken)))
+	}
+	return err
+}
+
 // contentsJSON summarizes the contents of a backup.
 type contentsJSON struct {
 	ID    string `json:"id"`
 	At    string `json:"at"`
 	Keys  int64  `json:"keys"` // -1 if unknown
 	Bytes int64  `json:"bytes"`
+	// Broken lists the large values that lack a part.
+	Broken []report.BrokenKey `json:"broken_keys,omitempty"`
 }
 
 // verifiedJSON is the result of --all.

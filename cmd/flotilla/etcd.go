@@ -114,6 +114,7 @@ type etcdJSON struct {
 	Leases             int64  `json:"leases"`
 	Bytes              int64  `json:"bytes"`
 	Importing          bool   `json:"importing"`
+	Damaged            bool   `json:"damaged,omitempty"`
 	Shard              uint64 `json:"shard"`
 	Group              uint64 `json:"group"`
 	MaxBytes           int64  `json:"max_bytes"`
@@ -128,7 +129,7 @@ type etcdJSON struct {
 func toEtcdJSON(c *client.Client, name string, i *store.Info) etcdJSON {
 	shard, owner := c.Map().Owner([]byte(store.Key(name)))
 	return etcdJSON{Name: name, Revision: i.Revision, Compacted: i.Compacted, Keys: i.Keys, Leases: i.Leases, Bytes: i.Bytes,
-		Importing: i.Loading, Shard: uint64(shard), Group: uint64(owner.Group), MaxBytes: i.MaxBytes, MaxRequestBytes: i.MaxRequestBytes,
+		Importing: i.Loading, Damaged: i.Damaged, Shard: uint64(shard), Group: uint64(owner.Group), MaxBytes: i.MaxBytes, MaxRequestBytes: i.MaxRequestBytes,
 		MaxWatches: i.MaxWatches, MaxRate: i.MaxRate, ProgressIntervalMs: i.ProgressInterval.Milliseconds()}
 }
 
@@ -310,7 +311,7 @@ func listEtcds(ctx context.Context, g *globals, args []string) (etcds []etcdJSON
 			}
 		}
 		etcds, err = eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
-			info, err := e.Describe(ctx)
+			info, err := describeEvenIfDamaged(ctx, e)
 			// Skip an etcd that was just deleted, and an ordinary key whose name only looks like that of an etcd.
 			if len(args) == 0 && (store.IsMissing(err) || status.Code(err) == codes.FailedPrecondition) {
 				return nil, nil
@@ -320,6 +321,15 @@ func listEtcds(ctx context.Context, g *globals, args []string) (etcds []etcdJSON
 		return err
 	})
 	return etcds, err
+}
+
+// describeEvenIfDamaged describes an etcd. If that needs a part that is lost, only Info.Damaged is set.
+func describeEvenIfDamaged(ctx context.Context, e virtual.Etcd) (*store.Info, error) {
+	info, err := e.Describe(ctx)
+	if status.Code(err) == codes.DataLoss {
+		return &store.Info{Damaged: true}, nil
+	}
+	return info, err
 }
 
 // scanEtcds returns the sorted names of all keys that may be virtual etcds.
@@ -342,6 +352,9 @@ func printEtcdTable(out io.Writer, etcds []etcdJSON) error {
 		revision := fmt.Sprint(e.Revision)
 		if e.Importing {
 			revision = "importing"
+		}
+		if e.Damaged {
+			revision = "damaged"
 		}
 		t.row(e.Name, revision, e.Keys, e.Leases, bytesize.Text(e.Bytes), bytesize.Text(e.MaxBytes), e.Shard, e.Group)
 	}
@@ -419,8 +432,10 @@ default is created again, empty, when a client uses it.`,
 // deleteEtcds deletes the named etcds, and returns their descriptions from just before the deletion.
 func deleteEtcds(ctx context.Context, c *client.Client, names []string, acceptLoss bool) ([]etcdJSON, error) {
 	describe := func(e virtual.Etcd) (*store.Info, error) {
-		info, err := e.Describe(ctx)
+		info, err := describeEvenIfDamaged(ctx, e)
 		switch {
+		case err == nil && info.Damaged && !acceptLoss:
+			return nil, fmt.Errorf("a part of the virtual etcd %s is lost: add --accept-loss to delete the rest", e.Name)
 		case store.IsMissing(err):
 			return nil, fmt.Errorf("there is no virtual etcd %s: see flotilla etcd list", e.Name)
 		case err == nil && info.HasData() && !acceptLoss:
@@ -433,7 +448,10 @@ func deleteEtcds(ctx context.Context, c *client.Client, names []string, acceptLo
 	}
 	return eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
 		info, err := describe(e)
-		if err == nil {
+		if err == nil && info.Damaged {
+			// The conditions of Drop cannot be checked without the lost part.
+			_, err = virtual.Call(ctx, e, store.Drop, new(store.Nothing))
+		} else if err == nil {
 			err = e.Drop(ctx, store.Deletion{ID: info.ID, AcceptLoss: acceptLoss})
 		}
 		if err != nil {

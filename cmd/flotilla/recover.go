@@ -37,9 +37,10 @@ replicas of these groups. Writes that only these replicas had are then gone, and
 the node gets new replicas like any other.
 
 A damaged replica is used only if you name its node with --from. The group then
-keeps its wrong values, and deletes the keys that it cannot read: restore them
-from a backup. This also works for a group with a majority, if all its replicas
-are damaged beyond repair and at most one of them still applies writes. If the
+keeps its wrong values, and deletes the keys that it cannot read entirely. The
+file lost-keys in the node's data directory names them: restore them from a
+backup. This also works for a group with a majority, if all its replicas are
+damaged beyond repair and at most one of them still applies writes. If the
 group's own records are unreadable, it stays damaged. Then stop the node, keep a
 copy of its data directory, and continue as if no replica were left.
 
@@ -228,7 +229,8 @@ func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 				"a group that continues from there keeps the wrong values\n", replica.GetNodeId())
 		case replica.GetDamaged():
 			fmt.Fprintf(&b, "- a part of the data on node %d is unreadable: a group that continues from there deletes the keys "+
-				"in that part. If other records are affected, it stays damaged; see flotilla group recover --help\n", replica.GetNodeId())
+				"in that part, and each large value with a page there. The file lost-keys in that node's data directory will name them. "+
+				"If other records are affected, it stays damaged; see flotilla group recover --help\n", replica.GetNodeId())
 		}
 	}
 	if chosen.GetDamaged() && len(r.GetReplicas()) > 1 {

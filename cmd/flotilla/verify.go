@@ -184,6 +184,7 @@ func printVerified(out io.Writer, format string, r *verify.Result) error {
 		bytesize.Text(r.ComparedBytes), report.CountWithNoun(r.Groups, "group"), time.Duration(r.TookMs)*time.Millisecond)
 	printTruncated(out, r.Damage)
 	printTruncated(out, r.NotChecked)
+	printTruncated(out, r.Broken)
 	printLosses(out, r.Lost)
 	_, err := fmt.Fprintln(out, r.Summary())
 	return err

@@ -28,6 +28,10 @@ func rowValue(key string) []byte { return bitrot.Value(key, 20_000) }
 // createWithRows starts a cluster in which victimKey lies between other keys of its shard.
 func (c testCluster) createWithRows(nodes int) {
 	c.Bootstrap(nodes, smallShape)
+	c.writeRows()
+}
+
+func (c testCluster) writeRows() {
 	kv := c.Client()
 	for i := range 10 {
 		key := fmt.Sprint("{row}", i)

@@ -9,7 +9,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "program-runs-for-ever-on-a-lost-page",
 			breaks:  "a program fails if a page of its collection stays missing",
-			changes: in("shardkv/internal/batches/batch.go", "p.missingPageRuns++", ""),
+			changes: in("shardkv/internal/batches/batch.go", "p.missingPageRuns > missingPageRetriesMax", "false"),
 			killers: by("./shardkv/internal/batches", "TestALostPageEndsAProgram"),
 		},
 		{

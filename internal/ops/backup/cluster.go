@@ -1,10 +1,12 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -26,6 +29,11 @@ const (
 	silentReplicaWait = 30 * time.Second
 	// groupTimeout is how long to retry a group that does not respond.
 	groupTimeout = 2 * time.Minute
+	// repairTimeout is how long to retry a group whose replicas are all damaged. They usually repair each other within
+	// seconds, if they can.
+	repairTimeout = 30 * time.Second
+	// repairPause is the pause between these retries.
+	repairPause = time.Second
 	// longCallsMax limits how often groupTimeout starts over. It does so when a call fails after running for a long
 	// time, because nodes may restart during a long copy.
 	longCallsMax = 5
@@ -43,7 +51,7 @@ type Cluster interface {
 type replicas struct {
 	cluster Cluster
 	id      raft.GroupID
-	// stalls reports stalls. Only an archive sets it, and then retries forever. If it is nil, groupTimeout applies.
+	// stalls reports stalls. It may be nil. groupTimeout applies unless it waits forever.
 	stalls *stallReporter
 
 	// mu guards the fields below.
@@ -104,16 +112,19 @@ func (r *replicas) setLastResponder(node raft.NodeID) {
 }
 
 // tryEach calls the function do for each replica in turn, until one call succeeds. It stops at an error that another
-// replica would return too. It also gives up after groupTimeout, unless r.stalls is set.
+// replica would return too. It also gives up after groupTimeout or repairTimeout, unless r.stalls waits forever.
 func (r *replicas) tryEach(ctx context.Context, do func(flotillav1.BackupClient) error) error {
 	lastErr := errors.New("it has no replicas")
 	longCallCount := 0
 	// unreadySince is when all nodes became unready. compactedSince is when a node first reported the log as compacted.
-	var unreadySince, compactedSince time.Time
-	defer r.stalls.markResumed(r)
-	for began, refresh := time.Now(), false; r.stalls != nil || time.Since(began) < groupTimeout; refresh = true {
-		if time.Since(began) > stallReportAfter {
-			r.stalls.markStalled(r, fmt.Errorf("group %d does not answer: %w", r.id, lastErr))
+	// damagedSince is when all replicas turned out to be damaged.
+	var unreadySince, compactedSince, damagedSince time.Time
+	// Each call stalls by itself: the log of a group may be readable while its state is not.
+	call := new(int)
+	defer r.stalls.markResumed(call)
+	for began, refresh := time.Now(), false; r.stalls.waitsForever() || time.Since(began) < groupTimeout; refresh = true {
+		if time.Since(began) > stallReportAfter && damagedSince.IsZero() {
+			r.stalls.markStalled(call, fmt.Errorf("group %d does not answer: %w", r.id, lastErr))
 		}
 		if err := ctx.Err(); err != nil {
 			return err
@@ -122,7 +133,7 @@ func (r *replicas) tryEach(ctx context.Context, do func(flotillav1.BackupClient)
 		if err != nil {
 			return err
 		}
-		compactedCount, unreadyCount := 0, 0
+		compactedCount, unreadyCount, damagedCount := 0, 0, 0
 		for _, n := range nodes {
 			callStart := time.Now()
 			conn, err := r.cluster.Conn(n.Addr)
@@ -154,6 +165,9 @@ func (r *replicas) tryEach(ctx context.Context, do func(flotillav1.BackupClient)
 			if status.Code(err) == codes.FailedPrecondition {
 				unreadyCount++
 			}
+			if strings.HasPrefix(status.Convert(err).Message(), protocol.DamagedPrefix) {
+				damagedCount++
+			}
 		}
 		if compactedCount > 0 && compactedSince.IsZero() {
 			compactedSince = time.Now()
@@ -170,11 +184,29 @@ func (r *replicas) tryEach(ctx context.Context, do func(flotillav1.BackupClient)
 			// This has lasted too long for nodes that are merely starting.
 			return lastErr
 		}
-		if err := tick.Sleep(ctx, retryPause); err != nil {
+		if damagedCount > 0 && damagedCount == len(nodes) {
+			damagedSince = cmp.Or(damagedSince, time.Now())
+			err = r.awaitRepair(ctx, call, damagedSince, lastErr)
+		} else {
+			damagedSince = time.Time{}
+			err = tick.Sleep(ctx, retryPause)
+		}
+		if err != nil {
 			return err
 		}
 	}
 	return fmt.Errorf("group %d has not answered for %v: %w", r.id, groupTimeout, lastErr)
+}
+
+// awaitRepair reports that a call has found all replicas damaged since some time, and pauses. It returns an error if the
+// caller should give up.
+func (r *replicas) awaitRepair(ctx context.Context, call any, since time.Time, cause error) error {
+	reason := fmt.Errorf("all replicas of group %d are damaged: %w", r.id, cause)
+	if !r.stalls.waitsForever() && time.Since(since) > repairTimeout {
+		return reason
+	}
+	r.stalls.markStalled(call, reason)
+	return tick.Sleep(ctx, repairPause)
 }
 
 // isFinal reports whether every replica would return the same error.

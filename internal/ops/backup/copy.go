@@ -215,6 +215,7 @@ func (c *copier) copyState(ctx context.Context, replica flotillav1.BackupClient,
 		return err
 	}
 	var mark *flotillav1.StateMark
+	var brokenKeys [][]byte
 	for copied := int64(0); ; {
 		piece, err := pieces.Recv()
 		if errors.Is(err, io.EOF) {
@@ -229,6 +230,7 @@ func (c *copier) copyState(ctx context.Context, replica flotillav1.BackupClient,
 				return fmt.Errorf("the replica lags: it has applied %d entries of %d", mark.GetIndex(), startIndex)
 			}
 		}
+		brokenKeys = piece.GetBrokenKeys()
 		if _, err := out.Write(piece.GetData()); err != nil && ctx.Err() == nil {
 			return repositoryError{err}
 		}
@@ -248,6 +250,7 @@ func (c *copier) copyState(ctx context.Context, replica flotillav1.BackupClient,
 	c.copied.Term = mark.GetTerm()
 	c.copied.Membership = mark.GetMembership()
 	c.copied.State = state
+	c.copied.brokenKeys = brokenKeys
 	c.progress.hasState = true
 	return nil
 }

@@ -34,6 +34,8 @@ type Options struct {
 	Sizes map[raft.GroupID]int64
 	// Progress, if not nil, reports on the copying of states.
 	Progress Progress
+	// OnWait, if not nil, is called with the reason when Create has to wait for a group. It may be called concurrently.
+	OnWait func(reason error)
 	// TakeOver takes the location from the cluster that owns it. See EnsureOwner.
 	TakeOver bool
 	// AcceptLoss allows TakeOver even if the owner has replaced this cluster and has served clients.
@@ -43,7 +45,12 @@ type Options struct {
 // Create copies the cluster into a repository, and returns the record. The caller must hold the repository's lock, and
 // must save the record.
 func Create(ctx context.Context, cluster Cluster, repo *repository.Repository, o Options) (*Record, error) {
-	s, err := startSeries(ctx, cluster, repo, nil /* records */, nil /* stalls */)
+	stalls := &stallReporter{givesUp: true, report: func(reason error, _ time.Duration) {
+		if reason != nil && o.OnWait != nil {
+			o.OnWait(reason)
+		}
+	}}
+	s, err := startSeries(ctx, cluster, repo, nil /* records */, stalls)
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +88,7 @@ type series struct {
 	// resumeFrom lists the records that the series may continue from, in order of preference.
 	resumeFrom []*Record
 	isArchive  bool
-	// stalls reports stalls. It is set only for an archive, which retries forever.
+	// stalls reports stalls, and says whether the series retries forever.
 	stalls  *stallReporter
 	pace    rateLimiter
 	options Options
@@ -216,7 +223,7 @@ func (s *series) refreshMap() error {
 			return nil
 		case s.ctx.Err() != nil:
 			return context.Cause(s.ctx)
-		case s.stalls == nil && time.Since(began) > groupTimeout:
+		case !s.stalls.waitsForever() && time.Since(began) > groupTimeout:
 			return err
 		case time.Since(began) > stallReportAfter:
 			s.stalls.markStalled(s, err)

@@ -84,4 +84,16 @@ type Group struct {
 	Ended bool `json:"ended,omitempty"`
 	// Over is true if the group was removed before the cut was chosen. Ended also covers a removal just after that.
 	Over bool `json:"over,omitempty"`
+
+	// brokenKeys has the stored names of the values in State that lack a page. It is not saved.
+	brokenKeys [][]byte
+}
+
+// BrokenKeys returns the stored names of the large values that lack a page. It works only for a record that this
+// process has made; see RebuiltCluster.BrokenKeys for others.
+func (r *Record) BrokenKeys() (names [][]byte) {
+	for _, g := range r.Groups {
+		names = append(names, g.brokenKeys...)
+	}
+	return names
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -91,6 +92,12 @@ func (b *RebuiltCluster) CountContents(ctx context.Context, progress Progress) (
 		bytesRead.addPartSize(contents.Bytes - bytesBefore)
 	}
 	return contents, nil
+}
+
+// BrokenKeys returns the stored names of the large values that lack a page. A nil selection stands for all keys.
+func (b *RebuiltCluster) BrokenKeys(ctx context.Context, selection *KeySelection) ([][]byte, error) {
+	names, err := b.cluster.BrokenKeys(ctx)
+	return slices.DeleteFunc(names, func(name []byte) bool { return !selection.contains(name) }), err
 }
 
 // builder installs the groups of a backup.

@@ -12,11 +12,13 @@ const (
 	stallReportEvery = 10 * time.Minute
 )
 
-// stallReporter tells the user about stalls of an archive or follower: when they start, periodically, and when they
+// stallReporter tells the user about stalls of a backup, an archive or a follower: when they start, periodically, and when they
 // end.
 type stallReporter struct {
 	// report is called with a nil reason when the stall ends.
 	report func(reason error, waited time.Duration)
+	// givesUp is true if the waits still end at their usual limits, as those of a single backup do.
+	givesUp bool
 
 	// mu guards the fields below.
 	mu sync.Mutex
@@ -25,6 +27,9 @@ type stallReporter struct {
 	// startedAt is when the stall started, and reportedAt is when it was last reported.
 	startedAt, reportedAt time.Time
 }
+
+// waitsForever reports whether waits have no limit. w may be nil.
+func (w *stallReporter) waitsForever() bool { return w != nil && !w.givesUp }
 
 // markStalled records that a component is stalled, and why.
 func (w *stallReporter) markStalled(component any, reason error) {

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // Archiver runs flotilla backup archive.
@@ -126,6 +127,10 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 			return err
 		}
 		fmt.Fprintln(a.Out, archiveReport(backup.RecordsOf(r.ClusterID, records), r))
+	}
+	if names := r.BrokenKeys(); len(names) > 0 {
+		PrintBrokenKeys(a.Out, names)
+		fmt.Fprintf(a.Out, "The archive continues, but %s in it and in the cluster: see flotilla status\n", report.BrokenText(len(names)))
 	}
 	a.groupCount = len(r.Groups)
 	a.compactor.addRecord(ctx, r)

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // StageFunc starts to show the progress of a long step, such as "copied". Calling end stops the display, and may be
@@ -66,6 +67,12 @@ func (b *Creation) Run(ctx context.Context) error {
 		err = b.OnSaved(r)
 	}
 	err = errors.Join(err, announceBackup(ctx, b.Out, b.nodes, r))
+	if names := r.BrokenKeys(); len(names) > 0 {
+		// Keep the earlier backups, because they may have the only whole copies of these values.
+		PrintBrokenKeys(b.Stderr, names)
+		return errors.Join(err, fmt.Errorf("backup %s is saved, but %s in it and in the cluster. No earlier backup was deleted. "+
+			"Delete these keys, and restore them from one with --prefix", r.Name, report.BrokenText(len(names))))
+	}
 	if b.Retention > 0 {
 		err = errors.Join(err, pruneAndPrint(ctx, b.Out, b.Repository, b.Retention))
 	}
@@ -91,6 +98,7 @@ func (b *Creation) copy(ctx context.Context) (*backup.Record, error) {
 	progress, end := b.Stage("copied")
 	defer end()
 	b.Options.Progress = progress
+	b.Options.OnWait = func(reason error) { fmt.Fprintf(b.Stderr, "The backup waits: %v\n", reason) }
 	_, _, storedBefore := b.Repository.Stats()
 	r, err := backup.Create(ctx, b.nodes, b.Repository, b.Options)
 	if err == nil {

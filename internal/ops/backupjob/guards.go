@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // check refuses a backup that would do harm, before the location is locked or changes its owner.
@@ -24,9 +25,22 @@ func (b *Creation) check(ctx context.Context) error {
 	if err := refuseLostShards(s); err != nil {
 		return err
 	}
+	if err := refuseUnreadable(s); err != nil {
+		return err
+	}
 	warnOfNewLocation(ctx, b.Stderr, b.Repository, s)
 	if b.Options.TakeOver && !backup.IsOwner(ctx, b.nodes, b.Repository) {
 		return b.checkTakeOver(ctx, s)
+	}
+	return nil
+}
+
+// refuseUnreadable returns an error if no replica of a data group can be copied, and none will be repaired.
+func refuseUnreadable(s *flotillav1.ClusterStatus) error {
+	for _, loss := range s.GetVerification().GetLosses() {
+		if !loss.Disputed && loss.Group != uint64(raft.ConfigGroup) {
+			return fmt.Errorf("no backup was made, because group %d cannot be copied: %s. flotilla status says what to do", loss.Group, loss.Reason)
+		}
 	}
 	return nil
 }

@@ -3,10 +3,12 @@ package report
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
@@ -26,6 +28,18 @@ type Loss struct {
 // Losses returns the damage that the cluster cannot repair. Of the suggested commands, only flotilla verify --trust
 // changes the data of this cluster.
 func Losses(s *flotillav1.ClusterStatus) []Loss {
+	return append(groupLosses(s), ConvertAll(s.GetVerification().GetBroken(), brokenLoss)...)
+}
+
+func brokenLoss(broken *flotillav1.BrokenValues) Loss {
+	return Loss{Group: broken.Group, Shards: append([]uint64{}, broken.Shards...),
+		Reason:   BrokenText(int(broken.Count)),
+		Advice:   "The other keys are intact. Find the damaged keys, delete them, and restore them from an earlier backup with --prefix",
+		Commands: []string{fmt.Sprintf("flotilla verify --group %d", broken.Group)}}
+}
+
+// groupLosses returns the losses that concern replicas.
+func groupLosses(s *flotillav1.ClusterStatus) []Loss {
 	groups := s.GetGroups()
 	return ConvertAll(s.GetVerification().GetLosses(), func(reported *flotillav1.Loss) Loss {
 		loss := Loss{Group: reported.Group, Shards: append([]uint64{}, reported.Shards...), Reason: reported.Reason,
@@ -148,4 +162,33 @@ func RecentFindings(s *flotillav1.ClusterStatus, now time.Time) (lines []string)
 		lines = append(lines, fmt.Sprintf("%s %s: %s", timeText(f.TimeMs), subject, Printable(f.Text)))
 	}
 	return lines
+}
+
+// BrokenText says that some large values lack a part.
+func BrokenText(count int) string {
+	return "a part is missing from " + CountWithNoun(count, "large value")
+}
+
+// BrokenKey is a large value that lacks a part.
+type BrokenKey struct {
+	Database int `json:"database"`
+	// Key is the name as a quoted string in Go's syntax, because it may be any bytes. It is empty if the user may not
+	// read the key.
+	Key string `json:"key"`
+}
+
+// BrokenKeyOf converts a stored name, which is empty if the user may not read the key.
+func BrokenKeyOf(name []byte) BrokenKey {
+	if len(name) == 0 {
+		return BrokenKey{}
+	}
+	database, key := keyname.Split(name)
+	return BrokenKey{Database: database, Key: strconv.Quote(string(key))}
+}
+
+func (k BrokenKey) String() string {
+	if k.Key == "" {
+		return "a part is missing: a key that you may not read; the log of its group's leader names it"
+	}
+	return fmt.Sprintf("a part is missing: the key %s of database %d", k.Key, k.Database)
 }

@@ -128,7 +128,7 @@ func (r *run) isRepaired(key damageKey) bool {
 }
 
 func (r *run) result() *Result {
-	result := &Result{Damage: []Damage{}, NotChecked: []Unchecked{}}
+	result := &Result{Damage: []Damage{}, NotChecked: []Unchecked{}, Broken: []report.BrokenKey{}}
 	result.Lost = slices.DeleteFunc(report.Losses(r.status), func(l report.Loss) bool { return !r.covers(l.Group) })
 	for _, c := range r.sortedChecks() {
 		result.NotChecked = append(result.NotChecked, r.uncheckedBy(c)...)
@@ -136,13 +136,14 @@ func (r *run) result() *Result {
 		case c.err != nil:
 		case c.node == 0:
 			result.Groups++
+			result.Broken = append(result.Broken, report.ConvertAll(c.lastProgress.BrokenKeys, report.BrokenKeyOf)...)
 			result.ComparedBytes += c.lastProgress.BytesDone
 		case c.group == r.Group:
 			result.Nodes++
 			result.FileBytes += c.lastProgress.BytesDone
 		}
 	}
-	result.IsIntact = len(result.NotChecked) == 0 && len(result.Lost) == 0
+	result.IsIntact = len(result.NotChecked) == 0 && len(result.Lost) == 0 && len(result.Broken) == 0
 	for key, d := range r.damage {
 		d.Repaired = d.Repaired || r.isRepaired(key)
 		result.IsIntact = result.IsIntact && d.Repaired

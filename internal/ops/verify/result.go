@@ -25,6 +25,8 @@ type Result struct {
 	Damage     []Damage      `json:"damage"`
 	NotChecked []Unchecked   `json:"not_checked"`
 	Lost       []report.Loss `json:"lost"`
+	// Broken lists the large values that lack a part in all replicas.
+	Broken []report.BrokenKey `json:"broken_keys"`
 }
 
 // Subject is a replica. If Node is 0, it is a whole group. If Group is 0, it is the files of a node.
@@ -102,7 +104,7 @@ func (r *Result) Summary() string {
 	parts := []string{"no damage found"}
 	if len(r.Damage) > 0 {
 		parts[0] = fmt.Sprintf("%s of damage, %d repaired", report.CountWithNoun(len(r.Damage), "finding"), repaired)
-	} else if len(r.Lost) > 0 {
+	} else if len(r.Lost)+len(r.Broken) > 0 {
 		parts[0] = "earlier damage is not repaired"
 	}
 	if len(r.NotChecked) > 0 {
