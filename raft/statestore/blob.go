@@ -42,8 +42,6 @@ type separation struct {
 	rewritingFile atomic.Uint64
 	// due wakes garbageLoop.
 	due chan struct{}
-	// deleted holds the deleted ranges that garbageLoop has not examined yet.
-	deleted deletedSpans
 }
 
 func (e *pebbleEngine) separationPolicy() pebble.ValueSeparationPolicy {

@@ -130,14 +130,12 @@ func (e *pebbleEngine) checkBlocks(f blobFile, blocks []blob.BlockID) error {
 	return nil
 }
 
-// garbageLoop compacts deleted ranges, and the tables that keep Pebble from rewriting blob files, until the store
-// closes.
+// garbageLoop compacts the tables that keep Pebble from rewriting blob files, until the store closes.
 func (e *pebbleEngine) garbageLoop() {
 	e.onEach(e.separation.due, func() {
 		if !e.separation.enabled.Load() || !e.sleep(garbagePause) || e.stop.Err() != nil {
 			return
 		}
-		_ = e.stop.Try(e.compactDeleted) // Later compactions or Reclaim free what is left.
 		if e.stop.Try(func() error { return e.resumeRewrites(e.isClosing) }) != nil {
 			signal(e.separation.due) // The disk is full or a table is damaged, which has been reported.
 		}

@@ -32,11 +32,11 @@ func TestLongBytesOfLargeValues(t *testing.T) {
 		l.load(2 /* group */, keys, sameValue)
 		checkPhase("load", 110, 105)
 		l.load(2 /* group */, keys, sameValue)
-		checkPhase("overwrite", 200, 175)
+		checkPhase("overwrite", 200, 130)
 		for n := 0; n < keys; n += keys / shards {
 			l.commit(2 /* group */, func(b *Batch) { b.DeleteRange(numberedKey(n), numberedKey(n+keys/shards)) })
 		}
-		checkPhase("clear", 100, 75)
+		checkPhase("clear", 100, 1)
 		l.must(l.Reclaim(true /* onlyDeleted */, neverEnoughSpace))
 		checkPhase("reclaim", 100, 1)
 	})

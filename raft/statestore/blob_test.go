@@ -224,17 +224,6 @@ func TestTheValuesOfADestroyedReplicaAreFreed(t *testing.T) {
 	}, func(o *Options) { o.MemTableBytes = 64 << 20 })
 }
 
-func TestTheValuesOfADeletedRangeAreFreed(t *testing.T) {
-	loadTest(t, func(l *loadRig) {
-		l.pebble().pointDeletesMax = 0
-		l.load(2 /* group */, 30, noise(100_000))
-		l.compact()
-		l.commit(2 /* group */, func(b *Batch) { b.DeleteRange(numberedKey(5), nil) })
-		l.wantAtMost("bytes stored", l.storedBytes(), 700_000)
-		l.wantAtMost("lost keys", 5-l.verify(2, noise(100_000)), 0)
-	})
-}
-
 func TestEstimatesOfSeparatedValues(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
 		l.load(2 /* group */, 100, func(n int) []byte { return append(noise(20_000)(n), make([]byte, 20_000)...) })

@@ -88,6 +88,12 @@
 // Store.WriteRate tells the owner to slow down if compactions are behind. See
 // docs/decisions/0035.
 //
+// # Dead records
+//
+// Deleted and overwritten records, and the cut parts of files, take space until they are compacted. The store estimates
+// them from samples of its tables, and compacts a table if that frees at least a fifth of what it rewrites. So their
+// space returns without further writes. See dead.go and docs/decisions/0043.
+//
 // # Damage
 //
 // A read of a damaged block fails with an error for which IsDamage is true. By default the store then stops. With

@@ -117,7 +117,7 @@ func (e *pebbleEngine) rewriteFile(file uint64) error {
 func (e *pebbleEngine) rewriteTable(t pebble.SSTableInfo) error {
 	key, isLive := t.Smallest.UserKey, false
 	err := e.damage.withRepairLock(func() error {
-		isLive = slices.ContainsFunc(tablesOf(e.db), func(current pebble.SSTableInfo) bool { return current.FileNum == t.FileNum })
+		isLive = hasTable(e.db, t)
 		if !isLive {
 			return nil // The key's replica may have been destroyed.
 		}

@@ -26,6 +26,7 @@ func (e *pebbleEngine) replace(target span, files []string) error {
 
 func (e *pebbleEngine) ingestOver(s span, files []string) error {
 	defer signal(e.separation.due)
+	defer e.collector.wake() // Pebble has no event for an excise.
 	return e.excises.excise(s, func() error {
 		_, err := e.db.IngestAndExcise(context.Background(), files, nil, nil, pebble.KeyRange{Start: s.lo, End: s.hi})
 		return err

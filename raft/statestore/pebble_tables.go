@@ -56,12 +56,20 @@ func numberBefore(extension string, fs vfs.FS, path string) (file uint64, ok boo
 }
 
 // tablesOf lists the live tables. If two tables contain the same key, the one with the newer version comes first.
-func tablesOf(db *pebble.DB) []pebble.SSTableInfo {
+func tablesOf(db *pebble.DB) []pebble.SSTableInfo { return slices.Concat(levelsOf(db)...) }
+
+// levelsOf is like tablesOf, with a list for each level.
+func levelsOf(db *pebble.DB) [][]pebble.SSTableInfo {
 	levels, _ := db.SSTables() // It fails only if Open has not seen a file, which openDB prevents.
 	if len(levels) > 0 {
 		slices.Reverse(levels[0])
 	}
-	return slices.Concat(levels...)
+	return levels
+}
+
+// hasTable reports whether a table is still live.
+func hasTable(db *pebble.DB, t pebble.SSTableInfo) bool {
+	return slices.ContainsFunc(tablesOf(db), func(current pebble.SSTableInfo) bool { return current.FileNum == t.FileNum })
 }
 
 // tablesIn lists the live tables of a table file, or those that have values in a blob file.

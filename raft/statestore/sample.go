@@ -87,7 +87,7 @@ func (s sampler) choose(whole span, blocks int) (parts []samplePart, err error) 
 	err = s.engine.withTables(whole, func(tables []pebble.SSTableInfo) error {
 		regions := spread(whole, tableEnds(whole, tables), s.indexedBytes, partCount)
 		for _, region := range regions {
-			ends, err := s.blockEnds(region.span, tables)
+			ends, err := s.blockEndsIn(region.span, tables)
 			if err != nil {
 				return err
 			}
@@ -110,25 +110,33 @@ func tableEnds(s span, tables []pebble.SSTableInfo) (ends []boundary) {
 	return ends
 }
 
-// blockEnds returns the ends of blocks within a span, each with the size 1.
-func (s sampler) blockEnds(region span, tables []pebble.SSTableInfo) (ends []boundary, err error) {
+// blockEndsIn returns the blockEnds of several tables.
+func (s sampler) blockEndsIn(region span, tables []pebble.SSTableInfo) (ends []boundary, err error) {
 	for _, t := range tables {
 		inTable := boundsOf(t).within(region)
 		if inTable.isEmpty() {
 			continue
 		}
 		err := s.engine.readTable(t, func(reader *sstable.Reader) error {
-			return eachDataBlock(reader, func(separator []byte, _ int64) {
-				if inTable.contains(separator) {
-					ends = append(ends, boundary{keyAfter(bytes.Clone(separator)), 1})
-				}
-			})
+			tableEnds, err := blockEnds(reader, inTable)
+			ends = append(ends, tableEnds...)
+			return err
 		})
 		if err != nil {
 			return nil, err
 		}
 	}
 	return ends, nil
+}
+
+// blockEnds returns the ends of a file's blocks within a span, each with the size 1.
+func blockEnds(reader *sstable.Reader, s span) (ends []boundary, err error) {
+	err = eachDataBlock(reader, func(separator []byte, _ int64) {
+		if s.contains(separator) {
+			ends = append(ends, boundary{keyAfter(bytes.Clone(separator)), 1})
+		}
+	})
+	return ends, err
 }
 
 // spread divides a span at some of its boundaries into parts of at least partSize, and returns count of them, evenly

@@ -102,17 +102,24 @@ func (g *gauges) current() Stats {
 	return stats
 }
 
-// listener returns the events that the gauges need. It ignores failures, which another listener handles.
+// listener returns the events that the gauges need.
 func (g *gauges) listener() pebble.EventListener {
+	l := onTablesChanged(func() { signal(g.changed) })
+	l.BlobFileRewriteEnd = func(pebble.BlobFileRewriteInfo) { signal(g.changed) }
+	l.WriteStallBegin = func(pebble.WriteStallBeginInfo) { g.setStalled(true) }
+	l.WriteStallEnd = func() { g.setStalled(false) }
+	return l
+}
+
+// onTablesChanged returns a listener that calls changed after each flush, compaction and ingest. It ignores failures,
+// which another listener handles.
+func onTablesChanged(changed func()) pebble.EventListener {
 	return pebble.EventListener{
-		BackgroundError:    func(error) {},
-		DataCorruption:     func(pebble.DataCorruptionInfo) {},
-		FlushEnd:           func(pebble.FlushInfo) { signal(g.changed) },
-		CompactionEnd:      func(pebble.CompactionInfo) { signal(g.changed) },
-		TableIngested:      func(pebble.TableIngestInfo) { signal(g.changed) },
-		BlobFileRewriteEnd: func(pebble.BlobFileRewriteInfo) { signal(g.changed) },
-		WriteStallBegin:    func(pebble.WriteStallBeginInfo) { g.setStalled(true) },
-		WriteStallEnd:      func() { g.setStalled(false) },
+		BackgroundError: func(error) {},
+		DataCorruption:  func(pebble.DataCorruptionInfo) {},
+		FlushEnd:        func(pebble.FlushInfo) { changed() },
+		CompactionEnd:   func(pebble.CompactionInfo) { changed() },
+		TableIngested:   func(pebble.TableIngestInfo) { changed() },
 	}
 }
 

@@ -55,3 +55,5 @@ func TestLongAnyByteOfASmallTable(t *testing.T) { TestAnyByteOfASmallTable(t) }
 func TestLongTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
 	TestTheConfigGroupRecoversFromADamagedReplica(t)
 }
+
+func TestLongSpaceReturnsOnAnIdleNode(t *testing.T) { TestSpaceReturnsOnAnIdleNode(t) }

@@ -1,0 +1,173 @@
+package statestore
+
+import (
+	"bytes"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
+)
+
+// A record is dead if a newer table deletes or overwrites it. The store estimates dead records from the newer side: it
+// looks up a sample of a table's keys in the older tables. Tables never change, so one sample lasts until a table that
+// it has read is gone.
+
+const (
+	// scannedBlocksMax is how many blocks of a table supply its sample.
+	scannedBlocksMax = 128
+	// sampledMax limits the sample of each kind of record in a table.
+	sampledMax = 64
+)
+
+// deadBytes has the estimated size on disk of dead records, by the table that holds them.
+type deadBytes map[pebble.TableNum]float64
+
+// sampledKey is a key that stands for weight records.
+type sampledKey struct {
+	key    []byte
+	weight float64
+}
+
+// evenSample keeps at most sampledMax evenly spaced elements of a series of unknown length.
+type evenSample[T any] struct {
+	kept []T
+	// count is the length of the series so far.
+	count int
+	// halvings says how often every other element was dropped.
+	halvings int
+}
+
+// add adds an element to the series. It calls get only if it keeps the element.
+func (s *evenSample[T]) add(get func() T) {
+	if len(s.kept) == sampledMax && s.isNextKept() {
+		for i := range sampledMax / 2 {
+			s.kept[i] = s.kept[2*i]
+		}
+		s.kept = s.kept[:sampledMax/2]
+		s.halvings++
+	}
+	if s.isNextKept() {
+		s.kept = append(s.kept, get())
+	}
+	s.count++
+}
+
+func (s *evenSample[T]) isNextKept() bool { return s.count%(1<<s.halvings) == 0 }
+
+// weight returns how many elements each kept one stands for.
+func (s *evenSample[T]) weight() float64 { return float64(s.count) / float64(max(len(s.kept), 1)) }
+
+// deadEstimator estimates which records one table has made dead.
+type deadEstimator struct {
+	read func(pebble.SSTableInfo, func(*sstable.Reader) error) error
+	// separated has the size of each table's separated values.
+	separated map[pebble.TableNum]separatedSize
+}
+
+// estimate returns the dead bytes that the table newer causes in the tables older, which are sorted from new to old. The
+// result has an entry for each table that it depends on. A table that cannot be read counts as having no dead records.
+func (d deadEstimator) estimate(newer pebble.SSTableInfo, older []pebble.SSTableInfo) deadBytes {
+	dead := make(deadBytes)
+	older = slices.DeleteFunc(slices.Clone(older), func(t pebble.SSTableInfo) bool { return !boundsOf(t).overlaps(boundsOf(newer)) })
+	if len(older) == 0 {
+		return dead
+	}
+	var keys []sampledKey
+	var ranges evenSample[span]
+	_ = d.read(newer, func(reader *sstable.Reader) (err error) {
+		if keys, err = sampleRecords(reader, boundsOf(newer)); err != nil {
+			return err
+		}
+		return eachRangeDeletion(reader, func(deleted span) {
+			if deleted = deleted.within(boundsOf(newer)); !deleted.isEmpty() {
+				ranges.add(func() span { return deleted })
+			}
+		})
+	})
+	for _, t := range older {
+		bounds := boundsOf(t)
+		hasKey := slices.ContainsFunc(keys, func(k sampledKey) bool { return bounds.contains(k.key) })
+		if !hasKey && !slices.ContainsFunc(ranges.kept, bounds.overlaps) {
+			continue
+		}
+		var pointBytes, rangeBytes float64
+		_ = d.read(t, func(reader *sstable.Reader) (err error) {
+			if keys, pointBytes, err = takeStored(reader, bounds, keys); err != nil {
+				return err
+			}
+			rangeBytes, err = bytesIn(reader, bounds, ranges.kept)
+			return err
+		})
+		storedBytes := float64(t.Size) + d.separated[t.FileNum].storedBytes
+		compression := min(storedBytes/float64(t.TableStats.RawKeySize+t.TableStats.RawValueSize+1), 1)
+		dead[t.FileNum] = pointBytes*compression + rangeBytes*ranges.weight()*storedBytes/float64(t.Size)
+	}
+	return dead
+}
+
+// sampleRecords returns a sorted sample of a file's keys within bounds. Deletions and separated values have samples of
+// their own, because a few of them among many small values may account for most dead bytes.
+func sampleRecords(reader *sstable.Reader, bounds span) (keys []sampledKey, err error) {
+	ends, err := blockEnds(reader, bounds)
+	if err != nil {
+		return nil, err
+	}
+	var deletions, largeValues, smallValues evenSample[sampledKey]
+	for _, part := range spread(bounds, ends, 1 /* block in each part */, scannedBlocksMax) {
+		err := iterate(reader, part.lo, part.hi, func(it sstable.Iterator) {
+			for kv := it.SeekGE(part.lo, 0); kv != nil; kv = it.Next() {
+				sample := &smallValues
+				if kv.Kind() == pebble.InternalKeyKindDelete {
+					sample = &deletions
+				} else if kv.V.Len() >= separatedBytesMin {
+					sample = &largeValues
+				}
+				sample.add(func() sampledKey { return sampledKey{bytes.Clone(kv.K.UserKey), part.weight} })
+			}
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	for _, sample := range []*evenSample[sampledKey]{&deletions, &largeValues, &smallValues} {
+		for _, k := range sample.kept {
+			keys = append(keys, sampledKey{k.key, k.weight * sample.weight()})
+		}
+	}
+	slices.SortFunc(keys, func(a, b sampledKey) int { return bytes.Compare(a.key, b.key) })
+	return keys, nil
+}
+
+// takeStored looks up keys in a file, within bounds. It returns those that it has not found, and the weighted
+// uncompressed size of the records of the others. It modifies the slice.
+func takeStored(reader *sstable.Reader, bounds span, keys []sampledKey) (rest []sampledKey, size float64, err error) {
+	err = iterate(reader, nil, nil, func(it sstable.Iterator) {
+		keys = slices.DeleteFunc(keys, func(k sampledKey) bool {
+			if !bounds.contains(k.key) || it.Error() != nil {
+				return false
+			}
+			kv := it.SeekGE(k.key, 0)
+			if kv == nil || !bytes.Equal(kv.K.UserKey, k.key) {
+				return false
+			}
+			size += k.weight * float64(len(k.key)+kv.V.Len())
+			return true
+		})
+	})
+	return keys, size, err
+}
+
+// bytesIn returns the size of the blocks of a file that have keys of the ranges, within bounds.
+func bytesIn(reader *sstable.Reader, bounds span, ranges []span) (size float64, err error) {
+	for _, r := range ranges {
+		if r = r.within(bounds); r.isEmpty() {
+			continue
+		}
+		rangeBytes, err := reader.EstimateDiskUsage(r.lo, r.hi, sstable.NoReadEnv)
+		if err != nil {
+			return 0, err
+		}
+		size += float64(rangeBytes)
+	}
+	return size, nil
+}
