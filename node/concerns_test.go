@@ -30,6 +30,7 @@ import (
 // The disk of an adjustableDisk has 100 GiB, so its reserve is 512 MiB.
 const (
 	plentyOfSpace = 90 << 30
+	nearlyFull    = 2 << 30
 	belowReserve  = 400 << 20
 	noSpace       = 1 << 20
 )
@@ -73,6 +74,19 @@ func (cl *world) startSlowMove(t *testing.T) (id, from uint64) {
 		return len(moves) == 1 && moves[0].BytesDone > 0
 	})
 	return move.MoveId, from
+}
+
+func TestANearlyFullDiskIsOnlyAWarning(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		cl.startOnAdjustableDisks()[1].free.Store(nearlyFull)
+		cl.WaitForConcern(concern.DiskSpaceLow, report.Warning)
+		if health := report.Judge(cl.Status(), time.Now()); health.Level != report.Warning {
+			t.Errorf("got %v, want no problem, so that status --check succeeds", health.Concerns)
+		}
+		if size := cl.Metric(1, "flotilla_disk_size_bytes"); size != 100<<30 {
+			t.Errorf("the metric gives the disk %v bytes, want 100 GiB", size)
+		}
+	})
 }
 
 func TestConcernsOfFullDisks(t *testing.T) {
@@ -197,7 +211,10 @@ func TestConcernOfADamagedFile(t *testing.T) {
 func TestConcernOfAFailingRestartCheck(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		var broken atomic.Bool
+		roomy := &adjustableDisk{FS: vfs.Default}
+		roomy.free.Store(plentyOfSpace)
 		cl.adjust = func(_ int, o *Options) {
+			o.fs = roomy
 			o.CheckRestart = func() error {
 				if broken.Load() {
 					return errors.New("a file is missing")

@@ -57,6 +57,8 @@ func openDiskSpace(fs vfs.FS, dataDir string, logger *slog.Logger, registry *pro
 	registry.MustRegister(
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "flotilla_disk_free_bytes", Help: "Free space on the disk of the data dir."},
 			func() float64 { free, _ := d.space.Free(); return float64(free) }),
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "flotilla_disk_size_bytes", Help: "Size of the disk of the data dir."},
+			func() float64 { _, total := d.space.Size(); return float64(total) }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "flotilla_disk_reserve_bytes", Help: "Reserved disk space. With less free space, writes of new data are refused."},
 			func() float64 { _, reserve := d.space.Free(); return float64(reserve) }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "flotilla_writes_refused_no_space_total", Help: "Writes refused because most nodes of their group have no disk space."},

@@ -20,7 +20,7 @@ func TestLongHealthyGrowthShowsNoWarning(t *testing.T) {
 		isQuiet := func() bool {
 			time.Sleep(700 * time.Millisecond)
 			concerns, page := c.statusCheck().Concerns, c.pageState().Health
-			if len(concerns) > 0 || page.Level != "ok" {
+			if !isCalm(concerns, page) {
 				t.Fatalf("got %v from --check and %v from the page, want no concerns", concerns, page)
 			}
 			sawProgress = sawProgress || page.Progress != nil && strings.Contains(page.Progress.Text, " to go")

@@ -81,6 +81,14 @@ func (c testCluster) awaitConcern(kind concern.Kind, level report.Level) {
 	})
 }
 
+// isCalm reports whether neither --check nor the page has a concern. It ignores warnings about free space, which
+// depend on the disk of the machine that runs the test.
+func isCalm(concerns []report.Concern, page console.Health) bool {
+	return !slices.ContainsFunc(concerns, func(c report.Concern) bool { return c.Kind != concern.DiskSpaceLow }) &&
+		!slices.ContainsFunc(page.Problems, func(p console.Problem) bool { return p.Kind != concern.DiskSpaceLow }) &&
+		(page.Level == "ok" || len(page.Problems) > 0)
+}
+
 // createInZones creates the cluster with one node for each of the given zones.
 func (c testCluster) createInZones(shape cluster.Shape, zones ...string) {
 	for _, zone := range zones {
@@ -172,7 +180,7 @@ func TestRefusedCommandsAreNoConcern(t *testing.T) {
 			c.expect("put key value", exitFailed, "NOPERM")
 		}
 		time.Sleep(15 * time.Second)
-		if concerns, page := c.statusCheck().Concerns, c.pageState().Health; len(concerns) > 0 || page.Level != "ok" {
+		if concerns, page := c.statusCheck().Concerns, c.pageState().Health; !isCalm(concerns, page) {
 			t.Errorf("--check has %v and the page has %v, want no concern", concerns, page)
 		}
 	})

@@ -82,11 +82,11 @@ groups:
           summary: '{{ $labels.instance }} has too little memory for its clients.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-node-is-short-of-memory
       - alert: FlotillaDiskSpaceLow
-        expr: flotilla_disk_free_bytes < 2 * flotilla_disk_reserve_bytes
+        expr: flotilla_disk_free_bytes < 0.1 * flotilla_disk_size_bytes or flotilla_disk_free_bytes < 2 * flotilla_disk_reserve_bytes
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} has only {{ $value | humanize1024 }}B of disk space left, and will soon refuse new data.'
+          summary: '{{ $labels.instance }} has only {{ $value | humanize1024 }}B of disk space left. Near the end, it refuses new data.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-disk-is-nearly-full
       - alert: FlotillaWritesRefused
         expr: increase(flotilla_writes_refused_no_space_total[5m]) > 0 or on (job) flotilla_concerns{kind="WritesRefused"} > 0

@@ -92,6 +92,11 @@ var thresholds = []struct {
 		s.Nodes[0].DiskReserve = s.gauge("disk_reserve_bytes", 100)
 		s.Nodes[0].DiskFree = s.gauge("disk_free_bytes", 200/x)
 	}},
+	{concern.DiskSpaceLow, func(s *scenario, x float64) {
+		s.Nodes[0].DiskTotal = s.gauge("disk_size_bytes", 100e9)
+		s.Nodes[0].DiskReserve = s.gauge("disk_reserve_bytes", 512<<20)
+		s.Nodes[0].DiskFree = s.gauge("disk_free_bytes", 10e9/x)
+	}},
 	{concern.TransactionsWait, func(s *scenario, x float64) {
 		s.gauge("transactions_wait_seconds", 5*x)
 		s.TxnWaits = []*flotillav1.TxnWait{{LongestMs: int64(5000 * x)}}

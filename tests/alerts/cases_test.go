@@ -68,7 +68,7 @@ var cases = []struct {
 		{"FlotillaDamageNotRepaired", "job: a, instance: n2", "1 damaged replica(s) on n2 have not been repaired."},
 	}},
 	{recording: "disk-full.txt", evalTime: "1m55s", want: []alert{
-		{"FlotillaDiskSpaceLow", "job: flotilla, instance: n1", "n1 has only 60MiB of disk space left, and will soon refuse new data."},
+		{"FlotillaDiskSpaceLow", "job: flotilla, instance: n1", "n1 has only 60MiB of disk space left. Near the end, it refuses new data."},
 		{"FlotillaWritesRefused", "job: flotilla, instance: n1", "n1 refuses new data, because most nodes of a group have no disk space left."},
 		{"FlotillaRequestsFail", "job: flotilla", "flotilla cannot carry out 11.65 requests a second, more than 1% of all."},
 	}},

@@ -91,6 +91,15 @@ func (j *judge) checkReadiness() {
 	}
 }
 
+// diskFreeMin is the fraction of a disk below which its free space gets a warning. It is less than what the planner
+// leaves free (see diskFillMax), so a disk that the planner has filled gets none.
+const diskFreeMin = 0.1
+
+// isNearlyFull reports whether a node's disk deserves a warning. On a small disk, the reserve decides.
+func isNearlyFull(n *flotillav1.NodeStatus) bool {
+	return n.DiskTotal > 0 && float64(n.DiskFree) < max(diskFreeMin*float64(n.DiskTotal), 2*float64(n.DiskReserve))
+}
+
 func isBelowReserve(n *flotillav1.NodeStatus) bool {
 	return n.DiskTotal > 0 && n.DiskFree < n.DiskReserve
 }
@@ -108,8 +117,9 @@ func (j *judge) checkVitals(n *flotillav1.NodeStatus) {
 	case expires < j.now.Add(certificateNotice).UnixMilli():
 		add(Warning, concern.CertificateExpires, "its TLS certificate or CA expires at %s: replace the files, which needs no restart", timeText(expires))
 	}
-	if n.DiskTotal > 0 && n.DiskFree < 2*n.DiskReserve && !isBelowReserve(n) { // Below the reserve, the node warns by itself.
-		add(Warning, concern.DiskSpaceLow, "only %s are free on its disk, and it takes no new data below %s", bytesize.Text(n.DiskFree), bytesize.Text(n.DiskReserve))
+	if isNearlyFull(n) && !isBelowReserve(n) { // Below the reserve, the node warns by itself.
+		add(Warning, concern.DiskSpaceLow, "only %s are free on its disk of %s, and it takes no new data below %s",
+			bytesize.Text(n.DiskFree), bytesize.Text(n.DiskTotal), bytesize.Text(n.DiskReserve))
 	}
 	if recent.GetSpaceRefusals() > 0 {
 		add(Warning, concern.WritesRefused, "it has refused writes for lack of disk space in the last %s", RoughDuration(concern.LongPeriod))
