@@ -161,7 +161,8 @@ func (r *Reconciler) Waits(s *topology.State, now time.Time) []string {
 	}
 	for _, doubt := range s.Doubts {
 		if _, hasUnreported := s.Unreported(doubt.Group); doubt.Settled && !hasUnreported {
-			waits = append(waits, lostShardsPrefix+fmt.Sprintf("%v of group %d are lost; `flotilla shard remake` creates them again without keys", doubt.Missing, doubt.Group))
+			waits = append(waits, lostShardsPrefix+fmt.Sprintf("%v of group %d are lost; `flotilla shard remake` creates them again without keys: "+
+				"run it with --group %[2]d, or with --all", doubt.Missing, doubt.Group))
 		}
 	}
 	for _, m := range s.MovesUnderWay() {

@@ -114,7 +114,7 @@ func planRecovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotil
 // the nodes that are up but did not report.
 func checkRecoveryNeeded(remaining []*flotillav1.LocalReplica, c topology.RecoverGroup, silentNodes []raft.NodeID) error {
 	if len(remaining) == 0 {
-		return topology.Stalef("no running node has a replica of group %d: start a node that has one. If all are lost, run \"flotilla group remove %d\", and then \"flotilla shard remake\" for each of its shards", c.Group, c.Group)
+		return topology.Stalef("no running node has a replica of group %d: start a node that has one. If all are lost, run \"flotilla group remove %d\", and then \"flotilla shard remake --group %d\"", c.Group, c.Group, c.Group)
 	}
 	if isBeyondRepair(remaining) {
 		return nil

@@ -41,6 +41,9 @@ func (c *Controller) dryRunChange(ctx context.Context, r *flotillav1.ChangeClust
 	if err != nil {
 		return nil, err
 	}
+	if selection := r.GetRemakeShards(); selection != nil {
+		return dryRunRemake(s, selection)
+	}
 	observed := c.observeCluster(ctx, s)
 	if err := c.checkRemoval(ctx, s, observed, r); err != nil {
 		return nil, err
@@ -116,6 +119,8 @@ func changeFromWire(s *topology.State, observed topology.Observed, r *flotillav1
 		return topology.RemoveNode{Node: raft.NodeID(change.RemoveNode)}, nil
 	case *flotillav1.ChangeClusterRequest_RemakeShard:
 		return topology.RemakeShard{Shard: shardmap.ShardID(change.RemakeShard)}, nil
+	case *flotillav1.ChangeClusterRequest_RemakeShards:
+		return remakeCommand(s, change.RemakeShards)
 	case *flotillav1.ChangeClusterRequest_FinishMove:
 		if !s.Has(protocol.Level5) {
 			return nil, topology.Stalef("this needs feature level %d: run flotilla upgrade finish", protocol.Level5)
@@ -166,21 +171,13 @@ func foresightToWire(f topology.Foresight, namer nodeNamer) *flotillav1.Foresigh
 		w.Shards = append(w.Shards, &flotillav1.ShardChange{Shard: uint64(s.Shard), From: uint64(s.From), To: uint64(s.To), Bytes: s.Bytes})
 	}
 	for _, r := range f.Replicas {
-		w.Replicas = append(w.Replicas, &flotillav1.ReplicaChange{Group: uint64(r.Group), Before: nodesToWire(r.Before), After: nodesToWire(r.After), Bytes: r.Bytes})
+		w.Replicas = append(w.Replicas, &flotillav1.ReplicaChange{Group: uint64(r.Group), Before: convertIDs[uint64](r.Before), After: convertIDs[uint64](r.After), Bytes: r.Bytes})
 	}
 	for _, l := range f.Leaders {
 		w.Leaders = append(w.Leaders, &flotillav1.LeaderChange{Group: uint64(l.Group), From: uint64(l.From), To: uint64(l.To)})
 	}
 	for _, o := range f.Steps {
 		w.Steps = append(w.Steps, namer.annotate(fmt.Sprintf("%s: %s", topology.OperationText(o), o.Reason)))
-	}
-	return w
-}
-
-func nodesToWire(nodes []raft.NodeID) []uint64 {
-	w := make([]uint64, len(nodes))
-	for i, n := range nodes {
-		w[i] = uint64(n)
 	}
 	return w
 }

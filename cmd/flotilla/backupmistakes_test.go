@@ -141,6 +141,8 @@ func TestABackupWithLostShardsIsRefused(t *testing.T) {
 			t.Errorf("got %q from the archive, want a warning about lost shards", printed)
 		}
 		expectNothingOutdated(t, dir)
+		c.expect("status --check", exitFailed, fmt.Sprintf("run it with --group %d, or with --all", group))
+		c.expect("shard remake --all --dry-run", exitOK, fmt.Sprintf("shard %d would be recreated", shard))
 		c.expect(fmt.Sprint("shard remake ", shard), exitOK, "if a node comes back with the shard's old keys, it deletes them")
 		time.Sleep(10 * time.Second)
 		c.mustRun("backup create "+dir, "backup verify "+dir)

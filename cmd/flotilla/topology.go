@@ -95,7 +95,7 @@ The command does not wait for the moves; "flotilla move wait" does. A removal
 cannot be cancelled, but "flotilla group add" makes a new group.
 
 If all replicas of the group are lost, its shards cannot move. Then recreate
-them without their keys: see "flotilla shard remake --help".`,
+them without their keys, with "flotilla shard remake --group GROUP".`,
 		Args: checkArgs,
 	}
 	dryRun := dryRunFlag(remove)

@@ -24,6 +24,7 @@ var allowedImports = map[string][]string{
 	"internal/base/cgroup":         {},
 	"internal/base/admit":          {"internal/base/bytesize", "internal/base/cgroup", "internal/base/limits"},
 	"internal/base/backoff":        {},
+	"internal/base/shardlist":      {"shardctrler/shardmap"},
 	"internal/base/bytesize":       {},
 	"internal/base/clustername":    {},
 	"internal/keys/access":         {"internal/base/keyname", "internal/base/limits", "internal/keys/catalog", "internal/keys/glob", "shardctrler/shardmap", "internal/keys/syntax"},

@@ -91,7 +91,8 @@ func TestGrowth(t *testing.T) {
 		c.MustRun("node", "remove", c.Nodes[i].Name)
 	}
 	page.waitText("#summary", "all 3 nodes are up")
-	if alarms := js[[]string](page, "[...alarms]"); len(alarms) > 0 {
+	// Warnings about free space depend on the disk of the machine that runs the test.
+	if alarms := js[[]string](page, "[...alarms].filter(text => !text.includes('free on its disk'))"); len(alarms) > 0 {
 		t.Errorf("the page has warned: %q", alarms)
 	}
 }

@@ -5157,6 +5157,7 @@ type ChangeClusterRequest struct {
 	//	*ChangeClusterRequest_RemakeShard
 	//	*ChangeClusterRequest_MoveShard
 	//	*ChangeClusterRequest_FinishMove
+	//	*ChangeClusterRequest_RemakeShards
 	Change isChangeClusterRequest_Change `protobuf_oneof:"change"`
 	// dry_run changes nothing, and reports what would move.
 	DryRun bool `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
@@ -5290,6 +5291,15 @@ func (x *ChangeClusterRequest) GetFinishMove() uint64 {
 	return 0
 }
 
+func (x *ChangeClusterRequest) GetRemakeShards() *RemakeShards {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeClusterRequest_RemakeShards); ok {
+			return x.RemakeShards
+		}
+	}
+	return nil
+}
+
 func (x *ChangeClusterRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
@@ -5368,6 +5378,11 @@ type ChangeClusterRequest_FinishMove struct {
 	FinishMove uint64 `protobuf:"varint,13,opt,name=finish_move,json=finishMove,proto3,oneof"`
 }
 
+type ChangeClusterRequest_RemakeShards struct {
+	// remake_shards is like remake_shard, for many shards. Without dry_run it needs feature level 6.
+	RemakeShards *RemakeShards `protobuf:"bytes,16,opt,name=remake_shards,json=remakeShards,proto3,oneof"`
+}
+
 func (*ChangeClusterRequest_AddGroups) isChangeClusterRequest_Change() {}
 
 func (*ChangeClusterRequest_RemoveGroup) isChangeClusterRequest_Change() {}
@@ -5385,6 +5400,8 @@ func (*ChangeClusterRequest_RemakeShard) isChangeClusterRequest_Change() {}
 func (*ChangeClusterRequest_MoveShard) isChangeClusterRequest_Change() {}
 
 func (*ChangeClusterRequest_FinishMove) isChangeClusterRequest_Change() {}
+
+func (*ChangeClusterRequest_RemakeShards) isChangeClusterRequest_Change() {}
 
 // RecoverGroup makes a group that has permanently lost its majority continue from one replica.
 type RecoverGroup struct {
@@ -5451,7 +5468,9 @@ type ChangeClusterResponse struct {
 	// recovery is the result of recover_group, with or without a dry run.
 	Recovery *Recovery `protobuf:"bytes,4,opt,name=recovery,proto3" json:"recovery,omitempty"`
 	// groups_fixed is true if the order has changed the setting "groups" from auto to fixed.
-	GroupsFixed   bool `protobuf:"varint,5,opt,name=groups_fixed,json=groupsFixed,proto3" json:"groups_fixed,omitempty"`
+	GroupsFixed bool `protobuf:"varint,5,opt,name=groups_fixed,json=groupsFixed,proto3" json:"groups_fixed,omitempty"`
+	// remake is the result of a dry run of remake_shards. Releases up to 0.5.0 do not set it.
+	Remake        *RemakePlan `protobuf:"bytes,6,opt,name=remake,proto3" json:"remake,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5521,6 +5540,150 @@ func (x *ChangeClusterResponse) GetGroupsFixed() bool {
 	return false
 }
 
+func (x *ChangeClusterResponse) GetRemake() *RemakePlan {
+	if x != nil {
+		return x.Remake
+	}
+	return nil
+}
+
+// RemakeShards selects lost shards with exactly one of its fields. It is checked and carried out as a whole.
+type RemakeShards struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Each of these shards must be lost, or must have been recreated before.
+	Shards []uint64 `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	// group selects the lost shards of a group.
+	Group uint64 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	// all selects all lost shards.
+	All           bool `protobuf:"varint,3,opt,name=all,proto3" json:"all,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemakeShards) Reset() {
+	*x = RemakeShards{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemakeShards) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemakeShards) ProtoMessage() {}
+
+func (x *RemakeShards) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemakeShards.ProtoReflect.Descriptor instead.
+func (*RemakeShards) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *RemakeShards) GetShards() []uint64 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *RemakeShards) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *RemakeShards) GetAll() bool {
+	if x != nil {
+		return x.All
+	}
+	return false
+}
+
+// RemakePlan sorts the selected shards by what RemakeShards would do to them.
+type RemakePlan struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// lost lists the shards that would be recreated.
+	Lost []uint64 `protobuf:"varint,1,rep,packed,name=lost,proto3" json:"lost,omitempty"`
+	// pending lists those that an earlier order is recreating.
+	Pending []uint64 `protobuf:"varint,2,rep,packed,name=pending,proto3" json:"pending,omitempty"`
+	// remade lists those that an earlier order has recreated. They keep their keys.
+	Remade []uint64 `protobuf:"varint,3,rep,packed,name=remade,proto3" json:"remade,omitempty"`
+	// one_by_one is true below feature level 6, where each shard needs a request with remake_shard.
+	OneByOne      bool `protobuf:"varint,4,opt,name=one_by_one,json=oneByOne,proto3" json:"one_by_one,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemakePlan) Reset() {
+	*x = RemakePlan{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemakePlan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemakePlan) ProtoMessage() {}
+
+func (x *RemakePlan) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemakePlan.ProtoReflect.Descriptor instead.
+func (*RemakePlan) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
+}
+
+func (x *RemakePlan) GetLost() []uint64 {
+	if x != nil {
+		return x.Lost
+	}
+	return nil
+}
+
+func (x *RemakePlan) GetPending() []uint64 {
+	if x != nil {
+		return x.Pending
+	}
+	return nil
+}
+
+func (x *RemakePlan) GetRemade() []uint64 {
+	if x != nil {
+		return x.Remade
+	}
+	return nil
+}
+
+func (x *RemakePlan) GetOneByOne() bool {
+	if x != nil {
+		return x.OneByOne
+	}
+	return false
+}
+
 // Recovery describes the replicas from which a group can be recovered.
 type Recovery struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5539,7 +5702,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5551,7 +5714,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5564,7 +5727,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Recovery) GetGroup() uint64 {
@@ -5633,7 +5796,7 @@ type LocalReplica struct {
 
 func (x *LocalReplica) Reset() {
 	*x = LocalReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5645,7 +5808,7 @@ func (x *LocalReplica) String() string {
 func (*LocalReplica) ProtoMessage() {}
 
 func (x *LocalReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5658,7 +5821,7 @@ func (x *LocalReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalReplica.ProtoReflect.Descriptor instead.
 func (*LocalReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LocalReplica) GetGroup() uint64 {
@@ -5787,7 +5950,7 @@ type Foresight struct {
 
 func (x *Foresight) Reset() {
 	*x = Foresight{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5799,7 +5962,7 @@ func (x *Foresight) String() string {
 func (*Foresight) ProtoMessage() {}
 
 func (x *Foresight) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5812,7 +5975,7 @@ func (x *Foresight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Foresight.ProtoReflect.Descriptor instead.
 func (*Foresight) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Foresight) GetShards() []*ShardChange {
@@ -5878,7 +6041,7 @@ type NodeChange struct {
 
 func (x *NodeChange) Reset() {
 	*x = NodeChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5890,7 +6053,7 @@ func (x *NodeChange) String() string {
 func (*NodeChange) ProtoMessage() {}
 
 func (x *NodeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5903,7 +6066,7 @@ func (x *NodeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeChange.ProtoReflect.Descriptor instead.
 func (*NodeChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *NodeChange) GetNodeId() uint64 {
@@ -5954,7 +6117,7 @@ type ShardChange struct {
 
 func (x *ShardChange) Reset() {
 	*x = ShardChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5966,7 +6129,7 @@ func (x *ShardChange) String() string {
 func (*ShardChange) ProtoMessage() {}
 
 func (x *ShardChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5979,7 +6142,7 @@ func (x *ShardChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardChange.ProtoReflect.Descriptor instead.
 func (*ShardChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ShardChange) GetShard() uint64 {
@@ -6024,7 +6187,7 @@ type ReplicaChange struct {
 
 func (x *ReplicaChange) Reset() {
 	*x = ReplicaChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6036,7 +6199,7 @@ func (x *ReplicaChange) String() string {
 func (*ReplicaChange) ProtoMessage() {}
 
 func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6049,7 +6212,7 @@ func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaChange.ProtoReflect.Descriptor instead.
 func (*ReplicaChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ReplicaChange) GetGroup() uint64 {
@@ -6092,7 +6255,7 @@ type LeaderChange struct {
 
 func (x *LeaderChange) Reset() {
 	*x = LeaderChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6104,7 +6267,7 @@ func (x *LeaderChange) String() string {
 func (*LeaderChange) ProtoMessage() {}
 
 func (x *LeaderChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6117,7 +6280,7 @@ func (x *LeaderChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderChange.ProtoReflect.Descriptor instead.
 func (*LeaderChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *LeaderChange) GetGroup() uint64 {
@@ -6156,7 +6319,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6168,7 +6331,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6181,7 +6344,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ExplainRequest) GetWhat() isExplainRequest_What {
@@ -6270,7 +6433,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6282,7 +6445,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6295,7 +6458,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Explanation) GetSubject() string {
@@ -6347,7 +6510,7 @@ type Candidate struct {
 
 func (x *Candidate) Reset() {
 	*x = Candidate{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6359,7 +6522,7 @@ func (x *Candidate) String() string {
 func (*Candidate) ProtoMessage() {}
 
 func (x *Candidate) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6372,7 +6535,7 @@ func (x *Candidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Candidate.ProtoReflect.Descriptor instead.
 func (*Candidate) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Candidate) GetId() uint64 {
@@ -6888,7 +7051,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x0e \x01(\x04R\n" +
 	"generation\x12\x14\n" +
-	"\x05begun\x18\x0f \x01(\tR\x05begun\"\xa7\x04\n" +
+	"\x05begun\x18\x0f \x01(\tR\x05begun\"\xe9\x04\n" +
 	"\x14ChangeClusterRequest\x12\x1f\n" +
 	"\n" +
 	"add_groups\x18\x01 \x01(\rH\x00R\taddGroups\x12#\n" +
@@ -6904,7 +7067,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"move_shard\x18\f \x01(\v2\x1d.flotilla.v1.MoveShardRequestH\x00R\tmoveShard\x12!\n" +
 	"\vfinish_move\x18\r \x01(\x04H\x00R\n" +
-	"finishMove\x12\x17\n" +
+	"finishMove\x12@\n" +
+	"\rremake_shards\x18\x10 \x01(\v2\x19.flotilla.v1.RemakeShardsH\x00R\fremakeShards\x12\x17\n" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x12\x1b\n" +
 	"\tadd_nodes\x18\a \x03(\tR\baddNodes\x12\x1d\n" +
 	"\n" +
@@ -6915,14 +7079,26 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06change\"8\n" +
 	"\fRecoverGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\x04R\x04node\"\xda\x01\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\"\x8b\x02\n" +
 	"\x15ChangeClusterResponse\x12\x1d\n" +
 	"\n" +
 	"config_num\x18\x01 \x01(\x04R\tconfigNum\x12\x16\n" +
 	"\x06groups\x18\x02 \x03(\x04R\x06groups\x124\n" +
 	"\tforesight\x18\x03 \x01(\v2\x16.flotilla.v1.ForesightR\tforesight\x121\n" +
 	"\brecovery\x18\x04 \x01(\v2\x15.flotilla.v1.RecoveryR\brecovery\x12!\n" +
-	"\fgroups_fixed\x18\x05 \x01(\bR\vgroupsFixed\"\xa2\x01\n" +
+	"\fgroups_fixed\x18\x05 \x01(\bR\vgroupsFixed\x12/\n" +
+	"\x06remake\x18\x06 \x01(\v2\x17.flotilla.v1.RemakePlanR\x06remake\"N\n" +
+	"\fRemakeShards\x12\x16\n" +
+	"\x06shards\x18\x01 \x03(\x04R\x06shards\x12\x14\n" +
+	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x10\n" +
+	"\x03all\x18\x03 \x01(\bR\x03all\"p\n" +
+	"\n" +
+	"RemakePlan\x12\x12\n" +
+	"\x04lost\x18\x01 \x03(\x04R\x04lost\x12\x18\n" +
+	"\apending\x18\x02 \x03(\x04R\apending\x12\x16\n" +
+	"\x06remade\x18\x03 \x03(\x04R\x06remade\x12\x1c\n" +
+	"\n" +
+	"one_by_one\x18\x04 \x01(\bR\boneByOne\"\xa2\x01\n" +
 	"\bRecovery\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x125\n" +
@@ -7032,7 +7208,7 @@ func file_flotilla_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_cluster_proto_rawDescData
 }
 
-var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 71)
+var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*InitRequest)(nil),           // 0: flotilla.v1.InitRequest
 	(*InitResponse)(nil),          // 1: flotilla.v1.InitResponse
@@ -7095,25 +7271,27 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*ChangeClusterRequest)(nil),  // 58: flotilla.v1.ChangeClusterRequest
 	(*RecoverGroup)(nil),          // 59: flotilla.v1.RecoverGroup
 	(*ChangeClusterResponse)(nil), // 60: flotilla.v1.ChangeClusterResponse
-	(*Recovery)(nil),              // 61: flotilla.v1.Recovery
-	(*LocalReplica)(nil),          // 62: flotilla.v1.LocalReplica
-	(*Foresight)(nil),             // 63: flotilla.v1.Foresight
-	(*NodeChange)(nil),            // 64: flotilla.v1.NodeChange
-	(*ShardChange)(nil),           // 65: flotilla.v1.ShardChange
-	(*ReplicaChange)(nil),         // 66: flotilla.v1.ReplicaChange
-	(*LeaderChange)(nil),          // 67: flotilla.v1.LeaderChange
-	(*ExplainRequest)(nil),        // 68: flotilla.v1.ExplainRequest
-	(*Explanation)(nil),           // 69: flotilla.v1.Explanation
-	(*Candidate)(nil),             // 70: flotilla.v1.Candidate
-	(*Verification)(nil),          // 71: flotilla.v1.Verification
-	(*HealthFacts)(nil),           // 72: flotilla.v1.HealthFacts
-	(*CopyProgress)(nil),          // 73: flotilla.v1.CopyProgress
-	(*Vitals)(nil),                // 74: flotilla.v1.Vitals
-	(*Closure)(nil),               // 75: flotilla.v1.Closure
-	(*NodeChecks)(nil),            // 76: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 77: flotilla.v1.RecordedChecks
-	(*Concern)(nil),               // 78: flotilla.v1.Concern
-	(*Oversight)(nil),             // 79: flotilla.v1.Oversight
+	(*RemakeShards)(nil),          // 61: flotilla.v1.RemakeShards
+	(*RemakePlan)(nil),            // 62: flotilla.v1.RemakePlan
+	(*Recovery)(nil),              // 63: flotilla.v1.Recovery
+	(*LocalReplica)(nil),          // 64: flotilla.v1.LocalReplica
+	(*Foresight)(nil),             // 65: flotilla.v1.Foresight
+	(*NodeChange)(nil),            // 66: flotilla.v1.NodeChange
+	(*ShardChange)(nil),           // 67: flotilla.v1.ShardChange
+	(*ReplicaChange)(nil),         // 68: flotilla.v1.ReplicaChange
+	(*LeaderChange)(nil),          // 69: flotilla.v1.LeaderChange
+	(*ExplainRequest)(nil),        // 70: flotilla.v1.ExplainRequest
+	(*Explanation)(nil),           // 71: flotilla.v1.Explanation
+	(*Candidate)(nil),             // 72: flotilla.v1.Candidate
+	(*Verification)(nil),          // 73: flotilla.v1.Verification
+	(*HealthFacts)(nil),           // 74: flotilla.v1.HealthFacts
+	(*CopyProgress)(nil),          // 75: flotilla.v1.CopyProgress
+	(*Vitals)(nil),                // 76: flotilla.v1.Vitals
+	(*Closure)(nil),               // 77: flotilla.v1.Closure
+	(*NodeChecks)(nil),            // 78: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 79: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 80: flotilla.v1.Concern
+	(*Oversight)(nil),             // 81: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	6,  // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
@@ -7132,14 +7310,14 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	16, // 13: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
 	30, // 14: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
 	31, // 15: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	71, // 16: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
-	72, // 17: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
-	73, // 18: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
+	73, // 16: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
+	74, // 17: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
+	75, // 18: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
 	13, // 19: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	74, // 20: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	76, // 20: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
 	21, // 21: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
 	19, // 22: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	75, // 23: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	77, // 23: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
 	21, // 24: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
 	20, // 25: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
 	18, // 26: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
@@ -7147,7 +7325,7 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	44, // 28: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
 	32, // 29: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
 	32, // 30: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	62, // 31: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	64, // 31: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
 	16, // 32: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
 	29, // 33: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
 	30, // 34: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
@@ -7155,12 +7333,12 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	28, // 36: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
 	25, // 37: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
 	26, // 38: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	76, // 39: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	77, // 40: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	78, // 41: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	74, // 42: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	79, // 43: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	73, // 44: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	78, // 39: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	79, // 40: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	80, // 41: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	76, // 42: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	81, // 43: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	75, // 44: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
 	27, // 45: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
 	33, // 46: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
 	34, // 47: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
@@ -7178,51 +7356,53 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	57, // 59: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
 	59, // 60: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
 	51, // 61: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	63, // 62: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	61, // 63: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	62, // 64: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	65, // 65: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	66, // 66: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	67, // 67: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	64, // 68: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	70, // 69: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	39, // 70: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	69, // 71: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	0,  // 72: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	2,  // 73: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	4,  // 74: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	5,  // 75: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	14, // 76: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	23, // 77: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	35, // 78: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	37, // 79: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	40, // 80: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	49, // 81: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	51, // 82: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	53, // 83: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	55, // 84: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	58, // 85: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	68, // 86: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	1,  // 87: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	3,  // 88: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	6,  // 89: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	6,  // 90: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	15, // 91: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	24, // 92: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	36, // 93: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	38, // 94: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	48, // 95: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	50, // 96: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	52, // 97: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	54, // 98: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	56, // 99: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	60, // 100: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	69, // 101: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	87, // [87:102] is the sub-list for method output_type
-	72, // [72:87] is the sub-list for method input_type
-	72, // [72:72] is the sub-list for extension type_name
-	72, // [72:72] is the sub-list for extension extendee
-	0,  // [0:72] is the sub-list for field type_name
+	61, // 62: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	65, // 63: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	63, // 64: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	62, // 65: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	64, // 66: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	67, // 67: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	68, // 68: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	69, // 69: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	66, // 70: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	72, // 71: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	39, // 72: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	71, // 73: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	0,  // 74: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	2,  // 75: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	4,  // 76: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	5,  // 77: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	14, // 78: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	23, // 79: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	35, // 80: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	37, // 81: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	40, // 82: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	49, // 83: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	51, // 84: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	53, // 85: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	55, // 86: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	58, // 87: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	70, // 88: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	1,  // 89: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	3,  // 90: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	6,  // 91: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	6,  // 92: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	15, // 93: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	24, // 94: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	36, // 95: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	38, // 96: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	48, // 97: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	50, // 98: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	52, // 99: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	54, // 100: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	56, // 101: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	60, // 102: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	71, // 103: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	89, // [89:104] is the sub-list for method output_type
+	74, // [74:89] is the sub-list for method input_type
+	74, // [74:74] is the sub-list for extension type_name
+	74, // [74:74] is the sub-list for extension extendee
+	0,  // [0:74] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -7255,8 +7435,9 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ChangeClusterRequest_RemakeShard)(nil),
 		(*ChangeClusterRequest_MoveShard)(nil),
 		(*ChangeClusterRequest_FinishMove)(nil),
+		(*ChangeClusterRequest_RemakeShards)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[68].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[70].OneofWrappers = []any{
 		(*ExplainRequest_Shard)(nil),
 		(*ExplainRequest_Group)(nil),
 		(*ExplainRequest_Node)(nil),
@@ -7268,7 +7449,7 @@ func file_flotilla_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_cluster_proto_rawDesc), len(file_flotilla_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   71,
+			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

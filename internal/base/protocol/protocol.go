@@ -47,6 +47,7 @@ const (
 	Level5 = 5
 	// Level6 brings
 	//   - the name of the cluster
+	//   - one order that remakes many shards, and reports of groups that cannot undo such an order
 	Level6 = 6
 )
 

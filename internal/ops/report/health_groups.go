@@ -1,6 +1,7 @@
 package report
 
 import (
+	"slices"
 	"fmt"
 	"strings"
 	"time"
@@ -39,7 +40,7 @@ func (j *judge) checkLeaders() {
 			c.Command = "flotilla config recover --help"
 		case lost:
 			c = j.add(Problem, concern.NoQuorum, "group %d has no leader and no quorum, so its %s cannot be used: start %s again, "+
-				"or recover the group if they are lost for good", g.Id, CountWithNoun(int(g.Shards), "shard"), joinNames(j.unavailableVoters(g)))
+				"or %s", g.Id, CountWithNoun(int(g.Shards), "shard"), joinNames(j.unavailableVoters(g)), j.lastResort(g))
 			c.Command = fmt.Sprintf("flotilla group recover %d", g.Id)
 		case j.isEmpty(g):
 			continue
@@ -49,6 +50,16 @@ func (j *judge) checkLeaders() {
 		}
 		c.Group = g.Id
 	}
+}
+
+// lastResort says what to do with a group whose majority does not come back.
+func (j *judge) lastResort(g *flotillav1.GroupStatus) string {
+	hasReplica := slices.ContainsFunc(g.Replicas, func(r *flotillav1.ReplicaStatus) bool { return IsServing(j.nodes[r.NodeId]) })
+	if hasReplica || g.Shards == 0 {
+		return "recover the group if they are lost for good"
+	}
+	return fmt.Sprintf("recover the group once one is back. If all are lost for good, give up its keys with "+
+		"`flotilla group remove %d` and `flotilla shard remake --group %[1]d`", g.Id)
 }
 
 // unavailableVoters names the nodes of a group's voters that are down or removed.

@@ -3,7 +3,9 @@ package topology
 import (
 	"errors"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // apply is the state machine. It returns the state after the commands of one entry, the result of each command, and
@@ -70,7 +72,12 @@ func (d *draft) apply(c Command) any {
 	case AdoptGroup:
 		return errorOrNil(d.adoptGroup(c))
 	case RemakeShard:
-		return d.applyOrder(c, func() any { return errorOrNil(d.remakeShard(c)) })
+		return d.applyOrder(c, func() any { return errorOrNil(d.remakeShards([]shardmap.ShardID{c.Shard})) })
+	case RemakeShards:
+		if !d.Has(protocol.Level6) {
+			return ErrRemakeOneByOne
+		}
+		return d.applyOrder(c, func() any { return errorOrNil(d.remakeShards(c.Shards)) })
 	case OrderMove:
 		return d.applyOrder(c, func() any { return valueOrError(d.orderMove(c)) })
 	case FinishMove:

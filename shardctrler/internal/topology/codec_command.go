@@ -55,6 +55,8 @@ const (
 	tagReportPasses byte = 34 + iota
 	tagReportDispute
 	tagReportFindings
+	// The following tags need feature level 6.
+	tagRemakeShards
 )
 
 // These tags identify the body of an operation.
@@ -170,6 +172,8 @@ func (c *codec) command(tag byte, v Command) Command {
 		return codeFields(v, func(v *AdoptGroup) { c.fields(&v.Group, &v.Epoch, &v.Members) })
 	case tagRemakeShard:
 		return codeFields(v, func(v *RemakeShard) { c.fields(&v.Shard) })
+	case tagRemakeShards:
+		return codeFields(v, func(v *RemakeShards) { c.fields(&v.Shards) })
 	case tagStallMove:
 		return codeFields(v, func(v *StallMove) { c.fields(&v.Move, &v.Stalled) })
 	case tagRaiseLevel:

@@ -48,6 +48,7 @@ func everyCommand() []Command {
 		ReportDispute{Group: 300, Shards: []uint64{1, 300}},
 		ReportFindings{Node: 300, Findings: []Finding{{Number: 1 << 40, Time: 5, Kind: "damage-found", Node: 2, Group: 3, Text: "text"}}},
 		RemakeShard{Shard: 300},
+		RemakeShards{Shards: []shardmap.ShardID{0, 300}},
 		ReportAbsence{Node: 300},
 		ReportFailures{Node: 300, Failures: []Failure{{Number: 1 << 40, Age: 1 << 35, Cause: "a crash"}, {Number: 2, Severe: true}}},
 		EndProbation{Node: 300, Number: 1 << 40},

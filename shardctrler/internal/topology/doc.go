@@ -138,6 +138,7 @@
 //	34 ReportPasses pass*, verified i; likewise
 //	35 ReportDispute group u, shard u*; likewise
 //	36 ReportFindings node u, finding*; likewise
+//	37 RemakeShards shard u*; from level 6 on
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	pass          group u, began i, next t, bytes i

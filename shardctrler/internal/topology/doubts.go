@@ -37,6 +37,9 @@ func (s *State) diffWithTable(g Group, c ReportShards) tableDiff {
 	_, hasUnreported := s.Unreported(g.ID)
 	claimed := make(map[shardmap.ShardID]bool)
 	diff := tableDiff{isFinal: c.Epoch != 0 && c.Epoch == g.Epoch}
+	if s.Has(protocol.Level6) && s.awaitsRemake(g.ID, c) {
+		diff.isFinal = false
+	}
 	for _, m := range moving {
 		diff.isFinal = diff.isFinal && m.From != g.ID && m.To != g.ID
 	}
@@ -151,49 +154,6 @@ func (d *draft) recordServedShards(group raft.GroupID, claims []Claim) {
 	d.addEvent("take-shards", subjectGroup(group), reason)
 }
 
-// remakeGenerationJump is added to the generation of a shard that is created again. It exceeds any number of
-// generations that the table can have missed, so that neither an old map nor an old copy that reappears wins over
-// the new shard.
-const remakeGenerationJump = 1 << 10
-
-func (d *draft) remakeShard(c RemakeShard) error {
-	if uint64(c.Shard) >= uint64(len(d.Shards)) {
-		return Invalidf("there is no shard %d: the shards are 0 to %d", c.Shard, len(d.Shards)-1)
-	}
-	assignment := d.Shards[c.Shard]
-	doubt, _ := d.doubt(assignment.Group)
-	to := assignment.Group
-	switch {
-	case slices.Contains(doubt.Remake, c.Shard):
-		// This is a retry of the same order.
-		return nil
-	case d.isLost(assignment.Group), assignment.Group == 0 && d.Has(protocol.Level2):
-		// Group 0 means that no group has reported the shard since a recovery.
-		to = d.owners()[c.Shard]
-		if to == assignment.Group || d.isLost(to) {
-			return Stalef("shard %d is not assigned to another running group yet: try again in a moment", c.Shard)
-		}
-	case !slices.Contains(doubt.Missing, c.Shard):
-		return Stalef("shard %d is not known to be lost: it belongs to group %d. If all replicas of that group are lost, run `flotilla group remove %d` first", c.Shard, assignment.Group, assignment.Group)
-	}
-	if g, ok := d.Unreported(assignment.Group); ok {
-		return Stalef("group %d has not reported its shards since the recovery, and may have shard %d: bring the group back or recover it. If it is lost for good, run `flotilla group remove %d`", g, c.Shard, g)
-	}
-	if to != assignment.Group {
-		d.abandonMove(c.Shard)
-		// If the lost group comes back, it must report its shards, because it still has an old copy of this one.
-		d.addDoubt(assignment.Group)
-	}
-	d.setOwner(c.Shard, shardmap.Assignment{Group: to, Generation: assignment.Generation + remakeGenerationJump})
-	doubt, _ = d.doubt(to)
-	doubt.Group = to
-	doubt.Remake = withShard(doubt.Remake, c.Shard)
-	doubt.Settled = false
-	d.putDoubt(doubt)
-	d.addEvent("remake-shard", subjectShard(c.Shard), fmt.Sprintf("an operator has it begin without keys at group %d: nobody has them any more", to))
-	return nil
-}
-
 // Unreported returns a group in doubt that has not reported its shards yet, or false if there is none. It ignores lost
 // groups, and the group that is given as the argument.
 func (s *State) Unreported(except raft.GroupID) (raft.GroupID, bool) {
@@ -208,7 +168,13 @@ func (s *State) Unreported(except raft.GroupID) (raft.GroupID, bool) {
 // isLost reports whether a group is being removed and all nodes with a replica of it are down.
 func (s *State) isLost(id raft.GroupID) bool {
 	g, ok := s.Group(id)
-	return ok && g.Leaving && !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return s.IsUp(m.Node) })
+	return ok && g.Leaving && s.isDown(id)
+}
+
+// isDown reports whether a group exists and all nodes with a replica of it are down.
+func (s *State) isDown(id raft.GroupID) bool {
+	g, ok := s.Group(id)
+	return ok && !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return s.IsUp(m.Node) })
 }
 
 // abandonMove ends the move of a shard whose source is lost.

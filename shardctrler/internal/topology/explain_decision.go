@@ -117,6 +117,8 @@ func orderText(order []byte) string {
 		return fmt.Sprintf("group recover %d --from %d", c.Group, c.Node)
 	case RemakeShard:
 		return fmt.Sprintf("shard remake %d", c.Shard)
+	case RemakeShards:
+		return "shard remake " + clip(IDsText(c.Shards))
 	case Set:
 		policy, _ := Policy{}.withSetting(c)
 		return fmt.Sprintf("settings set %s %s", c.Name, policy.Setting(c.Name))
