@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -24,7 +25,7 @@ type identity struct {
 func (i *identity) loadOrCreate(o Options) (logstore.Identity, error) {
 	current, known := i.log.Identity()
 	if known {
-		if current.Name != o.Name {
+		if textfile.ToUTF8(current.Name) != o.Name { // Releases up to 0.5.0 have stored any bytes.
 			return current, fmt.Errorf("data dir %s belongs to node %s, not %s: correct the name, or choose another data dir", o.DataDir, current.Name, o.Name)
 		}
 		return current, nil

@@ -79,6 +79,7 @@ func Start(options Options) (*Node, error) {
 	}
 	recentLog := new(bundle.Log)
 	options.Logger = recentLog.Tee(cmp.Or(options.Logger, slog.New(slog.DiscardHandler)))
+	options = withValidText(options)
 	if err := datadir.OfNode().Check(vfs.Default, options.DataDir); err != nil {
 		return nil, err
 	}

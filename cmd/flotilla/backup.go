@@ -81,7 +81,8 @@ func (p *copyFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&p.keep, "keep", "", "afterwards, delete what is not needed to go back to any `TIME` in the past, such as 12h or 30d")
 }
 
-func (p *copyFlags) parse() (rate int64, keep time.Duration, err error) {
+func (p *copyFlags) parse(c *cobra.Command) (rate int64, keep time.Duration, err error) {
+	warnOfSizes(c, "rate")
 	rate, err = bytesize.Parse(p.rate)
 	if err != nil {
 		return 0, 0, usagef("--rate %q: %v", p.rate, err)

@@ -39,7 +39,7 @@ Restoring takes longer, the older the last backup is. So run "flotilla backup cr
 every day too.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			rate, keep, err := copying.parse()
+			rate, keep, err := copying.parse(c)
 			if err != nil {
 				return err
 			}

@@ -29,7 +29,7 @@ keys the nodes counted, and its size.`,
   flotilla backup create "s3://backups/flotilla?endpoint=https://s3.example.com&region=eu-1" --key-file backup.key`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) (err error) {
-			job.Options.BytesPerSecond, job.Retention, err = copying.parse()
+			job.Options.BytesPerSecond, job.Retention, err = copying.parse(c)
 			if err != nil {
 				return err
 			}

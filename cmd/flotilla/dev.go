@@ -42,6 +42,7 @@ releases can no longer open it.`,
 			if err != nil {
 				return err
 			}
+			warnOfServerSettings(logger, c.Flags())
 			if err := o.check(); err != nil {
 				return usageError{err}
 			}
@@ -64,7 +65,7 @@ releases can no longer open it.`,
 	flags.IntVar(&o.BasePort, "base-port", 7000, "gRPC port of the first node")
 	flags.StringVar(&o.EtcdListen, "etcd-listen", "", "loopback `HOST:PORT` at which the first node serves etcd clients (default: closed)")
 	flags.BoolVar(&o.Pprof, "pprof", false, "serve Go profiles at /debug/pprof on the HTTP ports")
-	(*memoryFlag)(&o.Memory).add(flags)
+	addMemoryFlag(flags, &o.Memory)
 	o.log.add(flags, "warn")
 	return command
 }

@@ -157,6 +157,7 @@ func (l *etcdLimits) add(c *cobra.Command, showDefaults bool) {
 
 // read validates the flags and returns the settings. A setting whose flag is not given is 0.
 func (l *etcdLimits) read(c *cobra.Command) (store.Settings, error) {
+	warnOfSizes(c, "max-bytes", "max-request-bytes")
 	s := l.Settings
 	s.MaxBytes, _ = bytesize.Parse(l.bytes) // An invalid size yields 0, which is refused below.
 	s.MaxRequestBytes, _ = bytesize.Parse(l.requestBytes)

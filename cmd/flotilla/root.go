@@ -121,6 +121,7 @@ once.`,
 	add("rights", "Manage users and their rights:", newUserCommand(g), newAccessCommand(g))
 	add("measure", "Measure and verify:", newBenchCommand(g), newCheckCommand(g), newVerifyCommand(g))
 	root.AddCommand(newVersionCommand(g))
+	useDecimalFlags(root)
 	root.SetVersionTemplate("{{.Version}}\n")
 	return root
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
@@ -62,7 +63,7 @@ and does not wait for the copies that follow from it.
   flotilla settings set copy-rate 50MiB`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			r := &flotillav1.SetSettingRequest{Name: strings.ToValidUTF8(args[0], "?"), Value: strings.ToValidUTF8(args[1], "?")}
+			r := &flotillav1.SetSettingRequest{Name: textfile.ToUTF8(args[0]), Value: textfile.ToUTF8(args[1])}
 			if err := confirmSetting(c, g, r); err != nil {
 				return err
 			}

@@ -148,6 +148,7 @@ key. On a network that you trust, --insecure allows it.`,
 					err = errSilent
 				}
 			}()
+			warnOfServerSettings(options.Logger, c.Flags())
 			if _, err := load(options.Logger); err != nil {
 				return err
 			}
@@ -185,7 +186,7 @@ key. On a network that you trust, --insecure allows it.`,
 	flags.BoolVar(&insecure, "insecure", false, "allow ports that are open to the network without TLS or gossip key")
 	flags.DurationVar(&lifecycle.StopDelay, "stop-delay", 0, "on SIGTERM, serve for this long before stopping, while /readyz already fails; load balancers need it to send new connections elsewhere")
 	flags.BoolVar(&lifecycle.Rejoin, "rejoin", false, "if an operator has removed this node from the cluster, delete its data and join as a new node")
-	(*memoryFlag)(&options.Memory).add(flags)
+	addMemoryFlag(flags, &options.Memory)
 	flags.StringVar(&cores, "cores", os.Getenv("FLOTILLA_CORES"),
 		"plan with at most `N` cores for this node, such as 4, 0.5 or 500m (env FLOTILLA_CORES; default: the container's limit)")
 	log.add(flags, "info")

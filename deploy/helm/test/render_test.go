@@ -190,6 +190,29 @@ extraArgs: ["--pprof", "--resp-password-file=/etc/flotilla/it's \"x\": #1"]
 	}
 }
 
+// A value that probably lacks its unit must not stop an upgrade, so it only gets a warning.
+func TestValuesWithoutAUnit(t *testing.T) {
+	for values, want := range map[string]string{
+		"storage: 10":                           "storage is 10, which means bytes",
+		"storage: '0.5'":                        "storage is 0.5, which means bytes",
+		"resources: {limits: {memory: 512}}":    "resources.limits.memory is 512, which means bytes",
+		"resources: {requests: {memory: 512m}}": "resources.requests.memory is 512m, which means thousandths",
+		"cores: 500":                            "cores is 500, which means whole cores",
+		"":                                      "",
+		"{storage: 10000000000, cores: 0.5, resources: {limits: {memory: 0.5Gi}}}": "",
+	} {
+		_, warning, _ := strings.Cut(mustRender(t, release{name: "flotilla", values: values}).notes, "WARNING: ")
+		if !strings.HasPrefix(warning, want) || (want == "") != (warning == "") {
+			t.Errorf("%q: got the warning %q, want %q", values, warning, want)
+		}
+	}
+	for _, values := range []string{"memory: 0.8", "memory: '0.8'", "memory: '512'", "memory: 512m", "replicas: 3.5", "groups: 1.5"} {
+		if _, err := (release{name: "flotilla", values: values}).render(); err == nil {
+			t.Errorf("%q is accepted", values)
+		}
+	}
+}
+
 // Only the notes of an upgrade explain how to finish it.
 func TestNotes(t *testing.T) {
 	for revision, want := range map[int]bool{1: false, 2: true} {

@@ -8,8 +8,33 @@ import (
 	"strings"
 )
 
-// Parse parses a size. It accepts binary and decimal units, and ignores case.
+// Parse parses a size. It accepts binary and decimal units, and ignores case. A number without a unit means bytes, and
+// fractions of a byte are dropped; see Doubt.
 func Parse(text string) (int64, error) {
+	bytes, _, err := parse(text)
+	return int64(bytes), err
+}
+
+// unitlessDoubted is the number below which a size without a unit was probably not meant as bytes.
+const unitlessDoubted = 64 << 10
+
+// Doubt says why a size that Parse accepts is probably a mistake, in words that follow the size in a sentence. It
+// returns "" for all other texts.
+func Doubt(text string) string {
+	bytes, hasUnit, err := parse(text)
+	switch {
+	case err != nil || bytes == 0:
+	case !hasUnit && int64(bytes) == 1:
+		return "has no unit, and counts as 1 byte"
+	case !hasUnit && bytes < unitlessDoubted:
+		return fmt.Sprintf("has no unit, and counts as %d bytes", int64(bytes))
+	case bytes < 1:
+		return "counts as 0 bytes"
+	}
+	return ""
+}
+
+func parse(text string) (bytes float64, hasUnit bool, err error) {
 	units := []struct {
 		name string
 		size float64
@@ -25,11 +50,11 @@ func Parse(text string) (int64, error) {
 		}
 		n, err := strconv.ParseFloat(strings.TrimSpace(number), 64)
 		if err == nil && n >= 0 && n*unit.size < 1<<62 {
-			return int64(n * unit.size), nil
+			return n * unit.size, unit.name != "", nil
 		}
 		break
 	}
-	return 0, errors.New("want a size such as 64MiB")
+	return 0, false, errors.New("want a size such as 64MiB")
 }
 
 // Text returns a rounded size for a message.

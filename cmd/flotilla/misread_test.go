@@ -1,0 +1,106 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+func TestDoubtfulServerSettingsGetAWarning(t *testing.T) {
+	// A setting is a flag or an environment variable. The machine has 64 cores.
+	for setting, want := range map[string]string{
+		"--memory=0.8": "--memory 0.8 has no unit, and counts as 0 bytes, so the default applies", "--memory=0.5B": "counts as 0 bytes",
+		"--memory=0": "", "--memory=0GiB": "", "--memory=0.8GiB": "", "--memory=1e9": "",
+		"--cores=500": "append m", "FLOTILLA_CORES=250": "append m", "--cores=1.5m": "omit the m",
+		"--cores=64": "", "--cores=0.5": "", "--cores=500m": "",
+		"GOMAXPROCS=0.5": "is ignored", "GOMAXPROCS=500m": "is ignored", "GOMAXPROCS=0": "is ignored", "GOMAXPROCS=4": "",
+		"GOGC=0.5": "is ignored", "GOGC=50%": "is ignored", "GOGC=5\xfc": "is ignored", "GOGC=off": "", "GOGC=-1": "", "GOGC=200": "",
+		"GOMEMLIMIT=512": "means bytes", "GOMEMLIMIT=512MiB": "", "GOMEMLIMIT=536870912": "",
+		"FLOTILLA_USAGE_STATUS=7.5": "is ignored", "FLOTILLA_USAGE_STATUS=78": "",
+	} {
+		for _, name := range []string{"FLOTILLA_CORES", "GOMAXPROCS", "GOGC", "GOMEMLIMIT", usageStatusEnv} {
+			t.Setenv(name, "")
+		}
+		args := []string{setting}
+		name, value, _ := strings.Cut(setting, "=")
+		if !strings.HasPrefix(name, "--") {
+			t.Setenv(name, value)
+			args = nil
+		}
+		command, _ := newStart(new(globals))
+		if err := command.ParseFlags(args); err != nil {
+			t.Fatal(err)
+		}
+		got := strings.Join(serverWarnings(command.Flags(), 64 /* machineCores */), "\n")
+		if !strings.Contains(got, want) || (want == "") != (got == "") {
+			t.Errorf("%q: got the warnings %q, want %q", setting, got, want)
+		}
+		if strings.HasPrefix(name, "GO") && (os.Getenv(name) == "") != (want == "is ignored") {
+			t.Errorf("%q: tuneRuntime sees %q, want nothing exactly if the value is ignored", setting, os.Getenv(name))
+		}
+	}
+}
+
+// Each of these commands warns, and then fails for an unrelated reason before it opens a port or a connection.
+func TestCommandsPrintTheirWarnings(t *testing.T) {
+	dir := t.TempDir()
+	config := filepath.Join(dir, "conf")
+	if err := os.WriteFile(config, []byte("name = n\ndata-dir = d\nlisten = none\nmemory = 0.8\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for line, want := range map[string]string{
+		"start --config " + config:                           "--memory 0.8 has no unit",
+		"dev --nodes 0 --memory 0.8":                         "--memory 0.8 has no unit",
+		"backup create --keep x --rate 0.5 " + dir:           "--rate 0.5 has no unit, and counts as 0 bytes",
+		"backup archive --keep x --rate 50 " + dir:           "--rate 50 has no unit, and counts as 50 bytes",
+		"etcd create a --max-rate 0 --max-bytes 2048":        "--max-bytes 2048 has no unit",
+		"etcd create a --max-rate 0 --max-request-bytes 1.5": "--max-request-bytes 1.5 has no unit, and counts as 1 byte:",
+	} {
+		var stderr strings.Builder
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if code := run(ctx, strings.Fields(line), nil, &stderr, &stderr); code != exitUsage || !strings.Contains(stderr.String(), want) {
+			t.Errorf("%s: exit %d, %q; want the warning %q", line, code, &stderr, want)
+		}
+	}
+}
+
+// TestNumbersInAllFlags tries each numeric flag of each command.
+func TestNumbersInAllFlags(t *testing.T) {
+	tried := 0
+	var try func(c *cobra.Command)
+	try = func(c *cobra.Command) {
+		c.Flags().VisitAll(func(f *pflag.Flag) {
+			kind, flag := f.Value.Type(), fmt.Sprint(c.CommandPath(), " --", f.Name)
+			isInteger := strings.Contains(kind, "int") || kind == "revisions"
+			if !isInteger && kind != "duration" {
+				return
+			}
+			tried++
+			for _, text := range []string{"0.8", "1.5", "1,5", "1\xfc"} {
+				if f.Value.Set(text) == nil {
+					t.Errorf("%s reads %q as %s", flag, text, f.Value)
+				}
+			}
+			switch err := f.Value.Set("010"); {
+			case isInteger && (err != nil || f.Value.String() != "10"):
+				t.Errorf("%s reads 010 as %s: %v", flag, f.Value, err)
+			case !isInteger && err == nil:
+				t.Errorf("%s reads a time without a unit as %s", flag, f.Value)
+			}
+		})
+		for _, sub := range c.Commands() {
+			try(sub)
+		}
+	}
+	try(newRootCommand())
+	if tried < 40 {
+		t.Errorf("found only %d flags: the test is probably broken", tried)
+	}
+}
