@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -25,7 +24,7 @@ type identity struct {
 func (i *identity) loadOrCreate(o Options) (logstore.Identity, error) {
 	current, known := i.log.Identity()
 	if known {
-		if textfile.ToUTF8(current.Name) != o.Name { // Releases up to 0.5.0 have stored any bytes.
+		if !isStoredAs(o.Name, current.Name) {
 			return current, fmt.Errorf("data dir %s belongs to node %s, not %s: correct the name, or choose another data dir", o.DataDir, current.Name, o.Name)
 		}
 		return current, nil

@@ -33,3 +33,11 @@ func withValidText(o Options) Options {
 	}
 	return o
 }
+
+// isStoredAs reports whether a node's name matches the one in its identity. Releases up to 0.5.0 have stored a
+// replacement character for each byte that was not UTF-8.
+func isStoredAs(name, stored string) bool {
+	return slices.EqualFunc([]rune(name), []rune(stored), func(given, kept rune) bool {
+		return given == kept || (kept == utf8.RuneError && given >= utf8.RuneSelf && given <= unicode.MaxLatin1)
+	})
+}

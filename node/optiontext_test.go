@@ -23,8 +23,8 @@ func TestNodesWithLatin1OptionsFormACluster(t *testing.T) {
 			cl.Nodes[i].Name += "ü"
 		}
 		nodes := cl.createClusterAs(2, cluster.Shape{Replicas: 1})
-		// An earlier release has stored the name as it was given.
-		succeed(nodes[0].identity.modify(func(i *logstore.Identity) { i.Name = "n1\xfc" }))(t)
+		// An earlier release has stored the name with a replacement character.
+		succeed(nodes[0].identity.modify(func(i *logstore.Identity) { i.Name = "n1\ufffd" }))(t)
 		nodes[0].stop()
 		cl.start(0)
 		cl.Settle()
