@@ -88,9 +88,15 @@ func (g *Group) onFoundLocked(in LockFound) {
 	g.onHeld(r, g.holderOf(in.Lock))
 }
 
-// postponementsMax limits how often a read is postponed. The ticks for it follow each other without a pause, so a read
-// that can never succeed would use a whole processor until its time is up, even if its client has left.
-const postponementsMax = 64
+// Limits on how often a read is postponed. Without them, a read that can never succeed would use a whole processor
+// until its time is up, even if its client has left.
+const (
+	// urgentPostponementsMax is the number of retries that follow each other without a pause. Later ones wait for the
+	// regular ticks.
+	urgentPostponementsMax = 64
+	// After postponementsMax retries, the client has to try again, if it still waits.
+	postponementsMax = urgentPostponementsMax + 32
+)
 
 // postpone retries a read at the next tick. An immediate retry would find the same lock again.
 func (g *Group) postpone(r *Request) {
@@ -100,5 +106,9 @@ func (g *Group) postpone(r *Request) {
 	}
 	r.postponements++
 	g.postponed = append(g.postponed, r)
-	g.requestTicks(TickAtOnce)
+	if r.postponements > urgentPostponementsMax {
+		g.requestTicks(TickRegularly)
+	} else {
+		g.requestTicks(TickAtOnce)
+	}
 }

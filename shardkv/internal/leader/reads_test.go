@@ -9,7 +9,14 @@ func TestAReadIsNotPostponedForever(t *testing.T) {
 		if attempt > postponementsMax {
 			t.Fatalf("the read is not answered after %d attempts", attempt)
 		}
-		w.step(LockFound{Request: &c.Request})
+		var out Output
+		w.group.Step(w.now, LockFound{Request: &c.Request}, &out)
+		if isUrgent := out.TickUrgency == TickAtOnce; isUrgent != (attempt < urgentPostponementsMax) {
+			t.Fatalf("attempt %d is retried without a pause: %v", attempt, isUrgent)
+		}
+		if len(out.Answers) > 0 {
+			c.answer = &out.Answers[0]
+		}
 		w.step(Tick{})
 	}
 	if reason, isRefused := c.reason(); !isRefused || reason != Busy {
