@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -24,6 +26,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
@@ -329,6 +332,31 @@ func TestBrokenValuesAreNamedAndCanBeDeleted(t *testing.T) {
 		c.await("status", "a part is missing", false /* wantPresent */)
 		c.mustRun("backup restore --prefix {row} --backup "+strings.TrimSuffix(whole, ":")+" "+location, "verify", "backup create "+location)
 		c.expectWhole(collections...)
+	})
+}
+
+// TestAnEtcdWatchEndsAtALostPage loses the previous value of a key, which the node reads for the watchers of the key.
+func TestAnEtcdWatchEndsAtALostPage(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
+		c.Bootstrap(1, smallShape)
+		etcd := c.writeEtcd()
+		c.editGroup(func(storeKey, value []byte) bool {
+			return bytes.Contains(storeKey, keyname.PagesWithPrefix(nil)) && bytes.Contains(value, middleOf("etcd"))
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		watch, err := pb.NewWatchClient(c.ConnWithTLS(c.Etcd(0), nil, grpc.WithAuthority(etcdName+".etcd.example"))).Watch(ctx)
+		c.noError(err)
+		key := middleOf("etcd key")
+		c.noError(watch.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: key}}}))
+		_, err = watch.Recv()
+		c.noError(err)
+		_, err = virtual.Call(ctx, etcd, store.Put, &pb.PutRequest{Key: key})
+		c.noError(err)
+		if r, err := watch.Recv(); status.Code(err) != codes.DataLoss {
+			t.Errorf("got %v, %v; want DataLoss", r, err)
+		}
 	})
 }
 

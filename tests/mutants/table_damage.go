@@ -142,6 +142,12 @@ func damageMutants() []*mutant {
 			killers: by("./cmd/flotilla", "TestBrokenValuesAreNamedAndCanBeDeleted"),
 		},
 		{
+			name:    "loss-etcd-watch-silent",
+			breaks:  "a watch of a virtual etcd ends if it needs a lost page",
+			changes: in("internal/etcd/door/deliver.go", "status.Code(state.err) == codes.DataLoss", "false"),
+			killers: by("./cmd/flotilla", "TestAnEtcdWatchEndsAtALostPage"),
+		},
+		{
 			name:    "loss-postponed-forever",
 			breaks:  "a read is postponed only a few times",
 			changes: in("shardkv/internal/leader/reads.go", "r.postponements++", ""),

@@ -19,7 +19,8 @@ import (
 func (w *watchStream) runRound() error {
 	state := w.feed.currentState()
 	switch {
-	case errors.Is(state.err, virtual.ErrReplaced):
+	case errors.Is(state.err, virtual.ErrReplaced), status.Code(state.err) == codes.DataLoss:
+		// No later read of the feed can succeed, so the watchers would wait forever.
 		return state.err
 	case state.err != nil && w.wantsLeader && !errors.Is(state.err, virtual.ErrOverloaded):
 		return rpctypes.ErrGRPCNoLeader
