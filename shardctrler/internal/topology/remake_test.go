@@ -63,12 +63,12 @@ func TestShardsAreRemadeAsAWhole(t *testing.T) {
 func TestBadSelectionsOfLostShards(t *testing.T) {
 	r, group, lost, kept := withLostShards(t)
 	for want, selection := range map[string]RemakeSelection{
-		"want either":          {},
-		"want either shards":   {All: true, Group: group},
-		"config group":         {Group: raft.ConfigGroup},
-		"there is no group 99": {Group: 99},
+		"want either":            {},
+		"want either shards":     {All: true, Group: group},
+		"config group":           {Group: raft.ConfigGroup},
+		"there is no group 99":   {Group: 99},
 		"there is no shard 9999": {Shards: []shardmap.ShardID{lost[0], 9999}},
-		"not known to be lost": {Shards: []shardmap.ShardID{lost[0], kept}},
+		"not known to be lost":   {Shards: []shardmap.ShardID{lost[0], kept}},
 	} {
 		if _, err := r.state.PlanRemake(selection); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: got %v, want %q", selection, err, want)
