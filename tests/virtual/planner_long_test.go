@@ -57,7 +57,7 @@ func TestLongShardsGetTheirOwnGroupsAndBack(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const keys, valueBytes = 1000, 10_000
 		e := newElasticCluster(t, c, 16, keys, valueBytes)
-		e.restartWithCPULimit(6000)
+		e.restartWithCPULimit(24_000)
 		moves, bytes := e.awaitGroups(16)
 		t.Logf("to 16 groups: %d moves have copied %d of %d bytes", moves, bytes, keys*valueBytes)
 

@@ -16,8 +16,11 @@ import (
 // This file decides how many groups there are. Design decision 28 in docs/decisions has the reasons for the numbers.
 
 const (
-	// coresPerGroup is how many cores one group can keep busy on the node of its leader.
-	coresPerGroup = 2
+	// coresPerGroup is how many cores one group can keep busy on the node of its leader. More groups would only divide
+	// the requests among more frames.
+	coresPerGroup = 8
+	// coresPerGroupBelowLevel6 is the value that earlier releases plan with.
+	coresPerGroupBelowLevel6 = 2
 	// bytesPerGroup is the intended size of a group. It is small enough that a replica is copied within minutes.
 	bytesPerGroup = 16 << 30
 	// groupsPerNode is the fewest groups for each node. With one group per node, nodes in zones of unequal size
@@ -44,11 +47,19 @@ type demand struct {
 	bytes         int64
 	// downNodes counts the unresponsive nodes, which the field nodes does not include.
 	downNodes int
+	// isBelowLevel6 selects coresPerGroupBelowLevel6.
+	isBelowLevel6 bool
+}
+
+// belowLevel6 returns the demand as earlier releases see it.
+func (d demand) belowLevel6() demand {
+	d.isBelowLevel6 = true
+	return d
 }
 
 // demand collects the inputs that determine the number of groups.
 func (p *planner) demand() demand {
-	d := demand{nodes: len(p.liveSites), shards: len(p.state.Shards), bytes: p.bytes}
+	d := demand{nodes: len(p.liveSites), shards: len(p.state.Shards), bytes: p.bytes, isBelowLevel6: !p.state.Has(protocol.Level6)}
 	d.cores, _ = p.liveCores()
 	for _, n := range p.state.Nodes {
 		if n.State != shardmap.NodeRemoved && !n.Drain && !p.isLive(n.ID) {
@@ -81,7 +92,11 @@ func (d demand) String() string {
 
 // neededGroups is the number of groups that the cores and the data need.
 func (d demand) neededGroups() float64 {
-	return max(float64(d.nodes), d.cores/coresPerGroup, float64(d.bytes)/bytesPerGroup)
+	groupsForCores := d.cores / coresPerGroup
+	if d.isBelowLevel6 {
+		groupsForCores = d.cores / coresPerGroupBelowLevel6
+	}
+	return max(float64(d.nodes), groupsForCores, float64(d.bytes)/bytesPerGroup)
 }
 
 // perNodeMax returns the most groups per node that the number of shards allows.
@@ -94,9 +109,21 @@ func (d demand) idealPerNode() float64 {
 	return min(d.perNodeMax(), max(groupsPerNode, d.neededGroups()/float64(d.nodes)))
 }
 
-// wantedGroups returns how many groups the cluster should have, given its current and its initial number. A new number
-// is a multiple of the number of nodes, so that all nodes lead equally many groups.
+// wantedGroups returns how many groups the cluster should have, given its current and its initial number. It keeps the
+// groups that earlier releases have made for their cores, so that an upgrade moves no data. Such a cluster adds no groups
+// until it has grown into them.
 func (d demand) wantedGroups(current, initial int) int {
+	best, formerBest := d.bestGroups(current, initial), d.belowLevel6().bestGroups(current, initial)
+	hasSurplusByRule := best < current && best < formerBest
+	if hasSurplusByRule && float64(current) <= groupsTolerance*float64(formerBest) {
+		return current
+	}
+	return best
+}
+
+// bestGroups returns the number of groups that fits the demand. A new number is a multiple of the number of nodes, so
+// that all nodes lead equally many groups.
+func (d demand) bestGroups(current, initial int) int {
 	isNearIdeal := func(perNode float64) bool {
 		return perNode*groupsTolerance >= d.idealPerNode() && perNode <= groupsTolerance*d.idealPerNode()
 	}

@@ -30,9 +30,9 @@ func (p *planner) needsGroupPerShard(d demand, current int) bool {
 		return false
 	}
 	// The shards have their own groups already. Merging the groups would move most shards again, so it must not happen
-	// merely because nodes are down or have not reported their sizes.
+	// merely because nodes are down or have not reported their sizes, or because of an upgrade.
 	anySizeKnown := slices.ContainsFunc(p.observed.Groups, func(g ObservedGroup) bool { return g.Size.Known })
-	return shardsPerGroup*d.neededGroups() > float64(d.shards) || d.downNodes > 0 || !anySizeKnown
+	return shardsPerGroup*d.belowLevel6().neededGroups() > float64(d.shards) || d.downNodes > 0 || !anySizeKnown
 }
 
 // separateShards adds groups until there is one for each shard, and reports whether it has planned that. It waits for

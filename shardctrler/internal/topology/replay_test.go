@@ -11,10 +11,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// Plans at feature level 4 must not change, or the decisions that release 0.4.0 has recorded would not replay. The
-// clusters cover the cases that level 5 plans differently: missing zones, restarts, unequal cores, full disks and
-// few shards.
-func TestPlansOfLevel4StayTheSame(t *testing.T) {
+// Plans at a released feature level must not change, or the decisions that its release has recorded would not replay.
+// The same test gives these digests at the commits of the releases. Other processors may round differently.
+func TestPlansOfReleasesStayTheSame(t *testing.T) {
+	for level, want := range map[uint32]uint64{protocol.Level4: 0x3e46642d9dba242a, protocol.Level5: 0x448825d83e6ab59c} {
+		if got := digestOfPlans(t, level); got != want && runtime.GOARCH == "amd64" {
+			t.Errorf("the plans have the digest %#x, which differs from that of release %s", got, protocol.Release(level))
+		}
+	}
+}
+
+// digestOfPlans hashes the plans for clusters that cover the cases that the levels plan differently: missing zones,
+// restarts, many and unequal cores, full disks and few shards.
+func digestOfPlans(t *testing.T, level uint32) uint64 {
 	plans := fnv.New64a()
 	for seed := range uint64(12) {
 		random := rand.New(rand.NewPCG(seed, 4))
@@ -22,7 +31,7 @@ func TestPlansOfLevel4StayTheSame(t *testing.T) {
 			return machine{[]string{"", "a", "b", "c"}[random.IntN(4)], 2 << random.IntN(4), 100 * gb}
 		}
 		initCmd := autoGroups(16 << random.IntN(4))
-		initCmd.Level = protocol.Level4
+		initCmd.Level = level
 		f := newFleet(t, initCmd, (10+random.Int64N(74))*gb, []machine{draw(), draw(), draw()})
 		for range 5 {
 			f.join(draw())
@@ -38,8 +47,5 @@ func TestPlansOfLevel4StayTheSame(t *testing.T) {
 			}
 		}
 	}
-	// The same test gives this digest at commit fb908509. Other processors may round differently.
-	if got := plans.Sum64(); got != 0x3e46642d9dba242a && runtime.GOARCH == "amd64" {
-		t.Errorf("the plans have the digest %#x, which differs from that of release 0.4.0", got)
-	}
+	return plans.Sum64()
 }
