@@ -41,11 +41,11 @@ unit test-build generated $(GATE): export GOMEMLIMIT := 1500MiB
 
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-damage chaos-short unattended sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed verify-speed large-move crowds switch-speed collections browser alerts alerts-recorded
+.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api slots race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-damage chaos-short unattended sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed verify-speed large-move crowds switch-speed collections browser alerts alerts-recorded
 
 # make help lists these groups, and then all other targets that have a description.
 EVERYDAY   := build check test lint gate ci
-GATE_PARTS := unit readme api race process
+GATE_PARTS := unit readme api slots race process
 CI_PARTS   := modules peers long race-rest mutants-short process-long chaos-short browser helm s3 etcd-judges packages
 BENCHMARKS := bench bench-peers backup-speed verify-speed switch-speed
 UPKEEP     := reference alerts-recorded profile release
@@ -79,7 +79,7 @@ test: $(GATE) ## the quick tests of all packages, and the README's commands; nee
 	@$(GATE) run $(if $(STRICT),-strict) $(MAKE) unit readme
 
 gate: $(GATE) ## the tests that every change passes beside make test; fails on an unexpected skip. ".ci/install gate" installs their tools
-	@$(GATE) run -strict $(MAKE) api race process
+	@$(GATE) run -strict $(MAKE) api slots race process
 
 ci: $(GATE) ## all tests beyond the gate; fails on an unexpected skip. ".ci/install ci" installs their tools
 	@$(GATE) run -strict $(MAKE) --keep-going $(CI_PARTS)
@@ -138,6 +138,11 @@ race-rest: $(GATE) ## the race detector on the other concurrent packages
 
 api: $(GATE) ## Go programs that were written for a release still compile; needs the git history
 	$(call timed,api,$(TEST) -C tests/compat/goapi -count=1 -timeout 15m .)
+
+WITH_SLOTS := Promises|PipelinesKeepTheirOrder|RepliesOfAllNodesAddUp|AClusterClientGoesOn|ThePauseOfAMove|KeysOfAbandonedTransactions|AShortScanFetchesLittle|EtcdWatchesAndLeases|AnImportAppliesEachWriteOnce|AnExportKeepsTheKeysOfOthers
+
+slots: $(GATE) ## tests of the Redis port, moves and imports again, with --hash slots
+	$(call timed,slots,FLOTILLA_TEST_HASH=slots $(UNIT) ./tests/virtual -run '^Test($(WITH_SLOTS))$$')
 
 PROCESS := ./tests/process/... ./tests/internal/processes ./tests/upgrade ./examples/bank
 

@@ -59,7 +59,7 @@ func (c *Client) batch(ctx context.Context, method string, ops []Op, options []R
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", method, err)
 	}
-	parts := splitBatch(ops, c.database, len(m.Shards))
+	parts := splitBatch(ops, c.database, m.Sharding())
 	results = make([]OpResult, len(ops))
 	requests, failures := c.runParts(ctx, parts, options, ops, results)
 	if len(failures) > 0 {
@@ -122,11 +122,11 @@ func (p *batchPart) splitByOp() []*batchPart {
 }
 
 // splitBatch distributes ops over requests. It keeps their order within a shard.
-func splitBatch(ops []Op, database, shardCount int) []*batchPart {
+func splitBatch(ops []Op, database int, sharding shardmap.Sharding) []*batchPart {
 	var parts []*batchPart
 	lastParts := make(map[shardmap.ShardID]*batchPart)
 	for i, op := range ops {
-		shard, isCrossShard := op.shard(database, shardCount)
+		shard, isCrossShard := op.shard(database, sharding)
 		part := lastParts[shard]
 		isCommand := op.wire.GetRun() != nil
 		valueCount := valueCountOf(op.wire)

@@ -12,6 +12,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 func TestDo(t *testing.T) {
@@ -234,7 +235,7 @@ func TestBatchOfCommands(t *testing.T) {
 		}
 
 		// A cross-shard command gets its own request, because sharing one would reorder its neighbours.
-		parts := splitBatch([]Op{CommandOp("LPOP", list), CommandOp("LMOVE", list, other, "LEFT", "LEFT"), CommandOp("LPOP", list)}, 0 /* database */, fakeShards)
+		parts := splitBatch([]Op{CommandOp("LPOP", list), CommandOp("LMOVE", list, other, "LEFT", "LEFT"), CommandOp("LPOP", list)}, 0 /* database */, shardmap.Sharding{Shards: fakeShards})
 		if len(parts) != 2 || !slices.Equal(parts[0].positions, []int{0, 2}) {
 			t.Errorf("a command on several shards shares its request: %v", parts)
 		}

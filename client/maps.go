@@ -199,7 +199,7 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (gotMap bool, err err
 	defer w.conns.release(conn, true /* isUnusable */) // The next attempt gets a new connection.
 	cc := conn.WatchConn.(grpcWatchConn).cc
 	base := w.version()
-	request := &flotillav1.WatchMapRequest{ChangesSince: new(base.Digest)}
+	request := &flotillav1.WatchMapRequest{ChangesSince: new(base.Digest), AnyHash: true}
 	if base.Map != nil {
 		request.AfterRevision = base.Map.Revision
 	}
@@ -270,7 +270,7 @@ func (w *mapWatch) get(ctx context.Context, addr string) error {
 	cc := w.dialer.connector.Conn(w.target(addr).reach(), forMaps, nil)
 	defer cc.Close()
 	base := w.version()
-	request := &flotillav1.GetMapRequest{ChangesSince: new(base.Digest)}
+	request := &flotillav1.GetMapRequest{ChangesSince: new(base.Digest), AnyHash: true}
 	m, err := flotillav1.NewClusterClient(cc).GetMap(ctx, request, grpc.WaitForReady(false))
 	if err != nil {
 		return err

@@ -12,7 +12,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Mirror is a copy in memory of all keys with a prefix, which follows the cluster. Make it with Client.Mirror. All
@@ -207,7 +206,7 @@ func (m *Mirror) apply(e Event) (changed bool) {
 // Get returns the item of a key, and whether it exists. The key must include the mirror's prefix. Get sends no request.
 // Do not change the item's Value.
 func (m *Mirror) Get(key string) (Item, bool) {
-	shard := shardmap.Shard(keyname.InDatabase(m.database, []byte(key)), m.watcher.shardCount)
+	shard := m.watcher.sharding.Shard(keyname.InDatabase(m.database, []byte(key)))
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	item, found := m.shards[int(shard)][key]

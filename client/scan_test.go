@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // newFilledCluster returns a cluster with n keys spread over all shards, a client, and the keys in order.
@@ -276,7 +277,7 @@ func TestARequestOfABatchStaysWithinItsLimits(t *testing.T) {
 		ops = append(ops, PutOp("k", make([]byte, 100<<10)))
 	}
 	next := 0
-	for _, part := range splitBatch(ops, 0 /* database */, fakeShards) {
+	for _, part := range splitBatch(ops, 0 /* database */, shardmap.Sharding{Shards: fakeShards}) {
 		values, bytes := 0, 0
 		for i, op := range part.wireOps {
 			values += valueCountOf(op)

@@ -219,15 +219,15 @@ func opsError(ops []Op) error {
 
 // shards counts the shards of the transaction's keys. Call it after a success, when there is a map.
 func (t *Txn) shards() int {
-	shardCount := len(t.client.Map().Shards)
+	sharding := t.client.Map().Sharding()
 	seen := make(map[shardmap.ShardID]struct{})
 	for _, cmp := range t.compares {
-		seen[shardmap.Shard(keyname.InDatabase(t.client.database, cmp.GetKey()), shardCount)] = struct{}{}
+		seen[sharding.Shard(keyname.InDatabase(t.client.database, cmp.GetKey()))] = struct{}{}
 	}
 	for _, ops := range [2][]Op{t.thenOps, t.elseOps} {
 		for _, op := range ops {
 			for _, key := range op.keys(t.client.database) {
-				seen[shardmap.Shard(key, shardCount)] = struct{}{}
+				seen[sharding.Shard(key)] = struct{}{}
 			}
 		}
 	}

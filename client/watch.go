@@ -155,8 +155,7 @@ type watchPosition struct {
 	// batch holds the events that Next returns one by one.
 	batch     watchItem
 	positions map[shardmap.ShardID]shardPosition
-	// shardCount is the number of shards in the cluster.
-	shardCount int
+	sharding  shardmap.Sharding
 	// clusterID is the cluster's ID.
 	clusterID string
 }
@@ -236,9 +235,9 @@ func (c *Client) newWatcher(ctx context.Context, spec watchSpec, options []Watch
 		ready:          make(chan struct{}),
 		ended:          make(chan struct{}),
 		watchPosition: watchPosition{
-			positions:  make(map[shardmap.ShardID]shardPosition, len(shards)),
-			shardCount: len(m.Shards),
-			clusterID:  m.ClusterID,
+			positions: make(map[shardmap.ShardID]shardPosition, len(shards)),
+			sharding:  m.Sharding(),
+			clusterID: m.ClusterID,
 		},
 	}
 	w.ctx, w.stop = context.WithCancel(ctx)
@@ -307,9 +306,9 @@ func (s *watchSpec) shards(m *shardmap.Map) ([]*watchShard, error) {
 	first := shardmap.ShardID(0)
 	n := len(m.Shards)
 	if s.key != nil {
-		first, n = shardmap.Shard(s.key, n), 1
+		first, n = m.Sharding().Shard(s.key), 1
 	} else if hasCompleteTag(s.prefix) {
-		first, n = shardmap.Shard(s.prefix, n), 1
+		first, n = m.Sharding().Shard(s.prefix), 1
 	}
 	backing := make([]watchShard, n)
 	shards := make([]*watchShard, n)
@@ -424,8 +423,8 @@ func (w *Watcher) Token() []byte {
 	//   - for each watched shard in ascending order, its version + 1, or 0 if its keys must be read again (uvarint)
 	b := binary.BigEndian.AppendUint32([]byte{tokenVersion}, hashOf(w.clusterID))
 	b = binary.BigEndian.AppendUint32(b, w.spec.hash())
-	b = binary.AppendUvarint(b, uint64(w.shardCount))
-	for id := range shardmap.ShardID(w.shardCount) {
+	b = binary.AppendUvarint(b, uint64(w.sharding.Shards))
+	for id := range shardmap.ShardID(w.sharding.Shards) {
 		if position, isWatched := w.positions[id]; isWatched && position.isLoading {
 			b = binary.AppendUvarint(b, 0)
 		} else if isWatched {

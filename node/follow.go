@@ -230,7 +230,7 @@ func (a *assignments) failIfRemoved(ctx context.Context, self raft.NodeID) bool 
 	n := a.node
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	latest, err := n.ctrl.GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: true})
+	latest, err := n.ctrl.GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: true, AnyHash: true})
 	if err != nil || slices.ContainsFunc(latest.Nodes, func(node *flotillav1.Node) bool { return raft.NodeID(node.Id) == self }) {
 		return false
 	}

@@ -33,6 +33,7 @@ func (n *Node) kvOptions() shardkv.Options {
 			}
 			return 0
 		},
+		Hash:      func() shardmap.Hash { return n.ctrl.Maps().Current().Hash },
 		Level:     n.level,
 		Address:   n.address,
 		HasQuorum: n.hasQuorum,

@@ -58,7 +58,7 @@ func (n *Node) mapAt(ctx context.Context, addr string) *flotillav1.ShardMap {
 		return nil
 	}
 	defer n.conns.forget(addr)
-	m, err := flotillav1.NewClusterClient(conn).GetMap(ctx, new(flotillav1.GetMapRequest))
+	m, err := flotillav1.NewClusterClient(conn).GetMap(ctx, &flotillav1.GetMapRequest{AnyHash: true})
 	if err != nil && shardctrler.SaysNoCluster(status.Convert(err).Message()) {
 		return new(flotillav1.ShardMap)
 	}

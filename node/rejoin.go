@@ -114,7 +114,7 @@ func (n *Node) CheckDataIsSpare(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, gossipTimeout)
 	defer cancel()
-	m, err := n.ctrl.GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: true})
+	m, err := n.ctrl.GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: true, AnyHash: true})
 	if err != nil {
 		return fmt.Errorf("the config group does not answer: %w", err)
 	}

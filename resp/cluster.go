@@ -26,8 +26,8 @@ func (machineClock) At(now time.Time) int64 { return now.UnixMilli() }
 type cluster struct {
 	backend Backend
 	clock   ClusterClock
-	// cachedShards caches the number of shards, which never changes.
-	cachedShards atomic.Int64
+	// cachedSharding caches the sharding, which never changes.
+	cachedSharding atomic.Pointer[shardmap.Sharding]
 	// cachedLevel caches the feature level, which never decreases.
 	cachedLevel atomic.Uint32
 }
@@ -39,16 +39,19 @@ func (c *cluster) now() time.Time {
 }
 
 // shards is the number of shards, 0 if it is not known yet.
-func (c *cluster) shards() int {
-	if n := c.cachedShards.Load(); n > 0 {
-		return int(n)
+func (c *cluster) shards() int { return c.sharding().Shards }
+
+// sharding returns how keys are assigned to shards. It is zero if that is not known yet.
+func (c *cluster) sharding() shardmap.Sharding {
+	if s := c.cachedSharding.Load(); s != nil {
+		return *s
 	}
 	m := c.backend.Map()
-	if m == nil {
-		return 0
+	if m == nil || len(m.Shards) == 0 {
+		return shardmap.Sharding{}
 	}
-	c.cachedShards.Store(int64(len(m.Shards)))
-	return len(m.Shards)
+	c.cachedSharding.Store(new(m.Sharding()))
+	return m.Sharding()
 }
 
 // level is the feature level, 0 if it is not known yet.

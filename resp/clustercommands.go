@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 )
 
 // clusterCommands returns the commands with which Redis Cluster clients discover the nodes. Only the finder port has
@@ -50,14 +50,24 @@ func (j *job) redirection() string {
 		return ""
 	}
 	slot := hashslot.Slot(j.args[keyPositions[0]])
-	targetAddr := c.roster().RedirectAddr(slot, c.connectedAt)
-	if targetAddr == "" || slices.ContainsFunc(keyPositions[1:], func(i int) bool { return hashslot.Slot(j.args[i]) != slot }) {
+	if slices.ContainsFunc(keyPositions[1:], func(i int) bool { return hashslot.Slot(j.args[i]) != slot }) {
 		return ""
 	}
-	if c.redirects.RecordAndCheckStuck(j.args, time.Now()) {
+	var targetAddr string
+	if roster := c.roster(); roster.LeadsToLeaders() {
+		targetAddr = c.hints.RedirectAddr(roster, slot, c.hasOnlyOneCommand)
+	} else {
+		targetAddr = roster.RedirectAddr(slot, c.connectedAt)
+	}
+	if targetAddr == "" || c.redirects.RecordAndCheckStuck(j.args, time.Now()) {
 		return ""
 	}
 	return fmt.Sprintf("MOVED %d %s", slot, targetAddr)
+}
+
+// hasOnlyOneCommand reports whether the command that is being dispatched is the only one that the client waits for.
+func (c *conn) hasOnlyOneCommand() bool {
+	return !c.input.parser.HasPartialCommand() && !c.pipe.hasIncompleteReplies()
 }
 
 func runMyID(j *job)         { j.reply(j.c.roster().MyID()) }

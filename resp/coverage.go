@@ -2,9 +2,10 @@ package resp
 
 import (
 	"bytes"
+	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
-	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 )
 
 // coverage selects the keys that a keyspace command such as SCAN reports. Clients of the finder port combine the
@@ -38,7 +39,11 @@ func (j *job) coverage(pattern []byte) coverage {
 
 // includesKey reports whether the reply should include a key that the scan has found.
 func (j *job) includesKey(c coverage, key []byte) bool {
-	return c != ownSlots || j.c.mailbox.reportsKey(key)
+	if c != ownSlots || j.c.mailbox.reportsKey(key) {
+		return true
+	}
+	// SCAN may repeat keys, but must not miss any.
+	return j.is("scan") && j.c.roster().HasGivenAway(hashslot.Slot(key), time.Now())
 }
 
 // widenIfSlotsMoved restarts a scan of this node's slots as a scan of all keys if slots have moved since it began. A

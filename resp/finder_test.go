@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
-	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )

@@ -99,28 +99,31 @@ func (j *job) shard(key []byte) (shardmap.ShardID, bool) {
 	case keyname.IsHidden(key):
 		return 0, j.failed(errReserved)
 	}
-	n := j.shards()
-	if n == 0 {
+	sharding := j.sharding()
+	if sharding.Shards == 0 {
 		return 0, j.failed(errNoShards)
 	}
-	return shardmap.Shard(key, n), true
+	return sharding.Shard(key), true
 }
 
 // shardsPause is the time between two attempts to learn the number of shards.
 const shardsPause = 20 * time.Millisecond
 
-// shards returns the number of shards. A node that has just started may not know it yet. In that case shards waits, and
-// returns 0 after the request timeout.
-func (j *job) shards() int {
+// shards returns the number of shards, as sharding does.
+func (j *job) shards() int { return j.sharding().Shards }
+
+// sharding returns how keys are assigned to shards. A node that has just started may not know it yet. In that case
+// sharding waits, and returns zero after the request timeout.
+func (j *job) sharding() shardmap.Sharding {
 	deadline := j.c.pipe.arrival.ReceivedAt.Add(j.c.server.options.RequestTimeout)
 	for {
-		if n := j.c.server.shards(); n > 0 || time.Now().After(deadline) {
-			return n
+		if s := j.c.server.sharding(); s.Shards > 0 || time.Now().After(deadline) {
+			return s
 		}
 		select {
 		case <-time.After(shardsPause):
 		case <-j.c.gone:
-			return 0
+			return shardmap.Sharding{}
 		}
 	}
 }

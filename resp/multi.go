@@ -195,7 +195,7 @@ func (j *job) needsLeader(queued []queued, keys []watchedKey) bool {
 			isWatchedRead = false
 		default:
 			for _, key := range argsAt(q.args, keyPositions) {
-				shards = append(shards, shardmap.Shard(keyname.InDatabase(db, key), j.shards()))
+				shards = append(shards, j.sharding().Shard(keyname.InDatabase(db, key)))
 			}
 		}
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Limits of the requests that a wait queue sends for blocked clients.
@@ -77,7 +76,7 @@ func (q *waitQueue) startNextCall() {
 	q.servedReaders = c.entries[0].call.cmd.Reads()
 	c.isPeek = q.shouldPeek && !q.servedReaders
 	db, name := keyname.Split([]byte(q.key))
-	req := &flotillav1.Request{Shard: uint64(shardmap.Shard([]byte(q.key), q.queues.cluster.shards()))}
+	req := &flotillav1.Request{Shard: uint64(q.queues.cluster.sharding().Shard([]byte(q.key)))}
 	for _, args := range catalog.PeekCommands(name) {
 		if c.isPeek || len(req.Ops) == 0 {
 			req.Ops = append(req.Ops, newRun(db, args, []int{len(args) - 1}, true /* isRead */))
@@ -370,7 +369,7 @@ func (qs *waitQueues) pollNow() {
 		if len(q.entries) == 0 || q.isWatched && !pollsAll {
 			continue
 		}
-		shard := shardmap.Shard([]byte(q.key), len(m.Shards))
+		shard := m.Sharding().Shard([]byte(q.key))
 		c := calls[m.Shards[shard].Group]
 		if c == nil || len(c.queues) == polledKeysMax {
 			c = &pollCall{waitQueues: qs}

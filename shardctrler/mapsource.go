@@ -282,7 +282,7 @@ func (w *watcher) stream(ctx context.Context, addr string) (gotMap bool) {
 	if trust.isLost {
 		base = mapcodec.Version{}
 	}
-	request := &flotillav1.WatchMapRequest{Origin: true, OnlyFresh: trust.isLost, Users: true, ChangesSince: new(base.Digest)}
+	request := &flotillav1.WatchMapRequest{Origin: true, OnlyFresh: trust.isLost, Users: true, ChangesSince: new(base.Digest), AnyHash: true}
 	if base.Map != nil {
 		request.AfterRevision = base.Map.Revision
 	}
@@ -315,7 +315,7 @@ func (w *watcher) stream(ctx context.Context, addr string) (gotMap bool) {
 // offerIfRemoved fetches the map that clients get, and adopts it if this node is not listed. A removed node is
 // denied maps with users, but must still learn that it was removed. The node keeps the users of its previous map.
 func (s *MapSource) offerIfRemoved(ctx context.Context, conn grpc.ClientConnInterface) bool {
-	encoded, err := flotillav1.NewClusterClient(conn).GetMap(ctx, new(flotillav1.GetMapRequest))
+	encoded, err := flotillav1.NewClusterClient(conn).GetMap(ctx, &flotillav1.GetMapRequest{AnyHash: true})
 	if err != nil {
 		return false
 	}

@@ -30,6 +30,13 @@ const initWarning = "until three nodes have joined, only this node stores the cl
 func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
 	command := topology.Init{ClusterID: NewClusterID(), Shards: uint64(r.Shards), Replicas: uint64(r.Replicas), Groups: uint64(r.Groups), ReplaceAfter: r.ReplaceAfterMs, First: c.options.Registration,
 		AutoGroups: r.AutoGroups}
+	levelMin := uint32(protocol.Lowest)
+	if r.SlotShards != 0 {
+		if r.Shards != 0 {
+			return nil, toStatus(topology.Invalidf("both shards and slot_shards are set: want one of them"))
+		}
+		command.Shards, command.Hash, levelMin = uint64(r.SlotShards), shardmap.Slots, protocol.Level6
+	}
 	if err := command.Check(); err != nil {
 		return nil, toStatus(err)
 	}
@@ -44,7 +51,7 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 	case <-ctx.Done():
 		return nil, toStatus(ctx.Err())
 	}
-	id, silentAddrs, err := c.foundCluster(ctx, command.ClusterID)
+	id, silentAddrs, err := c.foundCluster(ctx, command.ClusterID, levelMin)
 	if err != nil {
 		return nil, toStatus(err)
 	}
@@ -59,7 +66,7 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 	if err != nil {
 		return nil, err
 	}
-	c.logger.Info("cluster created", "cluster", id.ClusterID, "shards", r.Shards, "replicas", r.Replicas, "groups", r.Groups)
+	c.logger.Info("cluster created", "cluster", id.ClusterID, "shards", command.Shards, "hash", command.Hash, "replicas", r.Replicas, "groups", r.Groups)
 	warning := initWarning
 	if r.AutoGroups && command.Level < protocol.Level4 {
 		warning += "; the number of groups is fixed, because a node has an earlier release"
@@ -90,11 +97,12 @@ func (c *Controller) newClusterName(requested string) (string, error) {
 
 // foundCluster makes this node the first of a new cluster if all other nodes agree. If an interrupted Init has already
 // done so, it returns that identity. If no node responded at any join address, silentAddrs lists those addresses.
-func (c *Controller) foundCluster(ctx context.Context, clusterID string) (id Identity, silentAddrs []string, err error) {
+// It fails if the cluster would not have at least the feature level levelMin.
+func (c *Controller) foundCluster(ctx context.Context, clusterID string, levelMin uint32) (id Identity, silentAddrs []string, err error) {
 	id, _, machine := c.parts()
 	if id.Node != 0 {
 		if id.Node == 1 && machine != nil && !machine.State().Initialised() && c.maps.Current() == nil {
-			return id, nil, nil
+			return id, nil, checkFirstLevel(c.options.Levels.Prepared(), levelMin)
 		}
 		return Identity{}, nil, fmt.Errorf("%w: this is node %d of cluster %s", topology.ErrInitialised, id.Node, id.ClusterID)
 	}
@@ -102,6 +110,9 @@ func (c *Controller) foundCluster(ctx context.Context, clusterID string) (id Ide
 	level := uint32(0)
 	level, silentAddrs, err = c.awaitAgreement(ctx)
 	if err != nil {
+		return Identity{}, nil, err
+	}
+	if err := checkFirstLevel(level, levelMin); err != nil {
 		return Identity{}, nil, err
 	}
 	id = Identity{ClusterID: clusterID, Node: 1}
@@ -117,6 +128,14 @@ func (c *Controller) foundCluster(ctx context.Context, clusterID string) (id Ide
 		return Identity{}, nil, err
 	}
 	return id, silentAddrs, nil
+}
+
+// checkFirstLevel returns an error if a new cluster would begin below the feature level that its hash needs.
+func checkFirstLevel(level, levelMin uint32) error {
+	if level >= levelMin {
+		return nil
+	}
+	return topology.Stalef("--hash slots needs release %s or later on all nodes, but a node has an earlier one or did not answer", protocol.Release(levelMin))
 }
 
 // NewClusterID returns a random UUID (version 4).
@@ -208,14 +227,31 @@ func identityOf(r *flotillav1.RegisterResponse) Identity {
 // GetMap returns this node's map, or the latest map of the config group if the request sets Linearizable.
 func (c *Controller) GetMap(ctx context.Context, r *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error) {
 	if !r.Linearizable {
-		if _, w := c.maps.encode(r.ChangesSince, false /* withUsers */); w != nil {
-			return w, nil
+		m, w := c.maps.encode(r.ChangesSince, false /* withUsers */)
+		if w == nil {
+			return nil, toStatus(c.noMap())
 		}
-		return nil, toStatus(c.noMap())
+		if err := checkKnowsHash(m, r.AnyHash); err != nil {
+			return nil, err
+		}
+		return w, nil
 	}
 	return readState(ctx, c, flotillav1.ClusterClient.GetMap, r, func(s *topology.State) (*flotillav1.ShardMap, error) {
-		return mapcodec.Encode(s.Map()), nil
+		m := s.Map()
+		if err := checkKnowsHash(m, r.AnyHash); err != nil {
+			return nil, err
+		}
+		return mapcodec.Encode(m), nil
 	})
+}
+
+// checkKnowsHash refuses a map to a caller that would compute wrong shards from it.
+func checkKnowsHash(m *shardmap.Map, callerKnowsAnyHash bool) error {
+	if m.Hash == shardmap.XXHash || callerKnowsAnyHash {
+		return nil
+	}
+	return status.Errorf(codes.FailedPrecondition, "this cluster was created with --hash %v, which needs a Go client or command of release 0.6.0 or later; "+
+		"other gRPC clients must set any_hash", m.Hash)
 }
 
 // WatchMap sends this node's map if its revision is higher than the requested one, and then each newer map. If the
@@ -237,6 +273,9 @@ func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerS
 			return err
 		}
 		if m := c.maps.Current(); m != nil && m != lastSent && (m.Revision > afterRevision || lastSent != nil) {
+			if err := checkKnowsHash(m, r.AnyHash); err != nil {
+				return err
+			}
 			var w *flotillav1.ShardMap
 			if lastSent, w = c.maps.encode(receiverDigest, r.Users); w == nil {
 				continue

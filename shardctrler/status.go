@@ -226,7 +226,7 @@ func StatusOf(m *shardmap.Map, answers []*flotillav1.NodeReport) *flotillav1.Clu
 // reconciler is waiting for.
 func combineReports(m *shardmap.Map, reports []nodeResponse, groups []*flotillav1.GroupStatus, waits []string) *flotillav1.ClusterStatus {
 	s := &flotillav1.ClusterStatus{Level: max(protocol.Lowest, m.Level), ClusterId: m.ClusterID, ConfigNum: uint64(m.Config), ShardsTotal: uint64(len(m.Shards)), Groups: groups}
-	s.ClusterName = m.ClusterName
+	s.ClusterName, s.Hash = m.ClusterName, flotillav1.KeyHash(m.Hash)
 	for i, n := range m.Nodes {
 		s.Nodes = append(s.Nodes, nodeStatus(n, reports[i].report))
 	}

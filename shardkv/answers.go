@@ -193,5 +193,5 @@ func (s *Server) owner(shard shardmap.ShardID) raft.GroupID {
 
 // shardOf returns the shard of a key.
 func (s *Server) shardOf(key []byte) shardmap.ShardID {
-	return shardmap.Shard(key, s.options.Shards())
+	return s.options.sharding().Shard(key)
 }

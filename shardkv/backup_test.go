@@ -16,7 +16,7 @@ import (
 // shares a 64-bit word with the type of its record.
 func TestVersionsHaveRoomAfterARestore(t *testing.T) {
 	for versionsAfter, isValid := range map[uint64]bool{1: true, 1 << 40: true, 1 << 56: false, 1<<64 - 1: false} {
-		if _, err := writeForLoad(&flotillav1.LoadRequest{Backup: "monday", VersionsAfter: versionsAfter}, 1 /* shards */); (err == nil) != isValid {
+		if _, err := writeForLoad(&flotillav1.LoadRequest{Backup: "monday", VersionsAfter: versionsAfter}, shardmap.Sharding{Shards: 1}); (err == nil) != isValid {
 			t.Errorf("a load with versions after %d returned %v, want valid = %t", versionsAfter, err, isValid)
 		}
 	}

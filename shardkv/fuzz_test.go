@@ -33,7 +33,7 @@ func FuzzRequest(f *testing.F) {
 		if proto.Unmarshal(b, q) != nil {
 			return
 		}
-		r, err := requests.Decode(q, 2 /* shards */, nil)
+		r, err := requests.Decode(q, shardmap.Sharding{Shards: 2}, nil)
 		if err != nil {
 			return
 		}

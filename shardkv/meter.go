@@ -115,7 +115,8 @@ func decay(d time.Duration) float64 { return math.Exp(-float64(d) / float64(mete
 func (m *meter) totalWeight() float64 { return max(1-decay(m.computedAt.Sub(m.since)), 1e-9) }
 
 // count counts a request and its size. The size of the response is counted by countResponse.
-func (m *meter) count(r *requests.Request, shardCount int) {
+func (m *meter) count(r *requests.Request, sharding shardmap.Sharding) {
+	shardCount := sharding.Shards
 	switch kind := measureOf(r); {
 	case r.Frame != nil:
 		m.countFrame(r, shardCount, kind)
@@ -125,7 +126,7 @@ func (m *meter) count(r *requests.Request, shardCount int) {
 		// Each key that the program names counts as an operation.
 		bytes := r.Bytes
 		for _, key := range r.Program.Keys {
-			m.add(shardmap.Shard(key, shardCount), shardCount, kind, []machine.Op{{Key: key}}, bytes)
+			m.add(sharding.Shard(key), shardCount, kind, []machine.Op{{Key: key}}, bytes)
 			bytes = 0
 		}
 	case r.Spread != nil:

@@ -28,7 +28,7 @@ func meterRequest(shard shardmap.ShardID, key string, isWrite bool, bytes int) *
 func (m *meter) simulate(now *time.Time, seconds int, perSecond int, request func(i int) *requests.Request) (lastLoad *flotillav1.GroupLoad) {
 	for second := range seconds {
 		for i := range perSecond {
-			m.count(request(second*perSecond+i), 1024)
+			m.count(request(second*perSecond+i), shardmap.Sharding{Shards: 1024})
 		}
 		*now = now.Add(time.Second)
 		if second%2 == 1 {
@@ -139,7 +139,7 @@ func TestCountingAllocatesNothing(t *testing.T) {
 	m, now := new(meter), time.Unix(1000, 0)
 	r := meterRequest(3, "hot", true /* isWrite */, 1)
 	m.simulate(&now, 4 /* seconds */, 4000 /* perSecond */, func(int) *requests.Request { return r })
-	if n := testing.AllocsPerRun(1000, func() { m.count(r, 1024) }); n != 0 {
+	if n := testing.AllocsPerRun(1000, func() { m.count(r, shardmap.Sharding{Shards: 1024}) }); n != 0 {
 		t.Errorf("counting a request took %v allocations, want 0", n)
 	}
 }

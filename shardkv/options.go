@@ -27,6 +27,9 @@ type Options struct {
 	Self func() raft.NodeID
 	// Shards is the number of shards of the cluster, 0 before it is known.
 	Shards func() int
+	// Hash is the cluster's hash. It is called only after Shards has returned a number. If it is nil, the hash is
+	// shardmap.XXHash.
+	Hash func() shardmap.Hash
 	// Level is the feature level of the cluster, as the shard map has it. Groups that this
 	// node leads are raised to it. If it is nil, the level is 1.
 	Level func() uint32
@@ -106,4 +109,13 @@ type Limits struct {
 	SessionsOver time.Duration
 	// A command larger than PieceBytes enters the log in pieces of that size.
 	PieceBytes int
+}
+
+// sharding returns how keys are assigned to shards. It is zero before that is known.
+func (o *Options) sharding() shardmap.Sharding {
+	s := shardmap.Sharding{Shards: o.Shards()}
+	if s.Shards > 0 && o.Hash != nil {
+		s.Hash = o.Hash()
+	}
+	return s
 }

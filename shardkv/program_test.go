@@ -5,6 +5,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
@@ -18,7 +19,7 @@ func TestAProgramHasItsOwnMemory(t *testing.T) {
 			for _, arg := range []string{"eval", "return 'answer ' .. #KEYS[1]", "1", keyIn(0)} {
 				run.Args = append(run.Args, []byte(arg))
 			}
-			r, err := requests.Decode(newRequest(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}), 4, nil)
+			r, err := requests.Decode(newRequest(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}), shardmap.Sharding{Shards: 4}, nil)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -4,7 +4,6 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -31,7 +30,7 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 		db, name := keyname.Split(key)
 		run := &flotillav1.Run{Args: batches.SweepCommand(name), Keys: []uint32{1}, Database: uint32(db)}
 		s.options.Send(&flotillav1.Request{
-			Shard:     uint64(shardmap.Shard(key, s.options.Shards())),
+			Shard:     uint64(s.shardOf(key)),
 			Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
 			TimeoutMs: sweepTimeoutMs,
 		}, func(*flotillav1.Response, error) { s.sweeps.Add(-1) })

@@ -27,7 +27,7 @@ func (p *part) shard() shardmap.ShardID { return shardmap.ShardID(p.wire.Shard) 
 
 // split divides a request by shards, in ascending order. ok is false if it has scans or
 // clears, which name no key.
-func split(q *flotillav1.Request, shardCount int) (parts []*part, ok bool) {
+func split(q *flotillav1.Request, sharding shardmap.Sharding) (parts []*part, ok bool) {
 	ok = true
 	byShard := make(map[shardmap.ShardID]*part)
 	partOfShard := func(shard shardmap.ShardID) *part {
@@ -39,7 +39,7 @@ func split(q *flotillav1.Request, shardCount int) (parts []*part, ok bool) {
 		}
 		return p
 	}
-	partOfKey := func(key []byte) *part { return partOfShard(shardmap.Shard(key, shardCount)) }
+	partOfKey := func(key []byte) *part { return partOfShard(sharding.Shard(key)) }
 	for _, program := range q.GetPrograms() {
 		p := partOfShard(shardmap.ShardID(program.GetShard()))
 		p.wire.Programs = append(p.wire.Programs, program)

@@ -50,10 +50,10 @@ func hasRedisCommands(q *flotillav1.Request) bool {
 //
 // spansGroups is true if the keys are in several groups. ok is false if the shard does not exist.
 func (r *Router) homeShard(now time.Time, q *flotillav1.Request) (home shardmap.ShardID, spansGroups, ok bool) {
-	shardCount := len(r.routes.owners)
+	sharding := r.routes.sharding()
 	hasKey := false
 	visit := func(key []byte) {
-		s := shardmap.Shard(key, shardCount)
+		s := sharding.Shard(key)
 		spansGroups = spansGroups || hasKey && r.routes.owner(s) != r.routes.owner(home)
 		if !hasKey || r.routes.owner(s) > r.routes.owner(home) {
 			home = s
@@ -76,7 +76,7 @@ func (r *Router) homeShard(now time.Time, q *flotillav1.Request) (home shardmap.
 			home = redirectShard
 		}
 	}
-	return home, spansGroups, uint64(home) < uint64(shardCount)
+	return home, spansGroups, uint64(home) < uint64(sharding.Shards)
 }
 
 // firstKey is the first key of a request with Redis commands, nil if it names none.
@@ -98,17 +98,17 @@ func opsBytes(ops []*flotillav1.Op) (sum int) {
 
 // appendShards appends to dst the shards that a request's operations use, and returns dst sorted and without
 // duplicates. ok is false if there is a scan or a clear.
-func appendShards(dst []shardmap.ShardID, q *flotillav1.Request, shardCount int) (_ []shardmap.ShardID, ok bool) {
+func appendShards(dst []shardmap.ShardID, q *flotillav1.Request, sharding shardmap.Sharding) (_ []shardmap.ShardID, ok bool) {
 	ok = true
 	for _, op := range q.GetOps() {
 		if run := op.GetRun(); run != nil {
 			for key := range keyname.CommandKeys(run) {
-				dst = append(dst, shardmap.Shard(key, shardCount))
+				dst = append(dst, sharding.Shard(key))
 			}
 			continue
 		}
 		key, hasKey := wire.OpKey(op)
-		dst = append(dst, shardmap.Shard(key, shardCount))
+		dst = append(dst, sharding.Shard(key))
 		ok = ok && hasKey
 	}
 	slices.Sort(dst)
@@ -118,10 +118,10 @@ func appendShards(dst []shardmap.ShardID, q *flotillav1.Request, shardCount int)
 // shardOf is the shard of all keys in a request. If the request names no key, it is
 // the request's own Shard. ok is false if the keys are in different shards or the
 // shard does not exist.
-func shardOf(q *flotillav1.Request, shardCount int) (id shardmap.ShardID, ok bool) {
+func shardOf(q *flotillav1.Request, sharding shardmap.Sharding) (id shardmap.ShardID, ok bool) {
 	var hasKey, spansShards bool
 	visit := func(key []byte) {
-		s := shardmap.Shard(key, shardCount)
+		s := sharding.Shard(key)
 		if hasKey && s != id {
 			spansShards = true
 		}
@@ -141,5 +141,5 @@ func shardOf(q *flotillav1.Request, shardCount int) (id shardmap.ShardID, ok boo
 	if !hasKey {
 		id = shardmap.ShardID(q.GetShard())
 	}
-	return id, !spansShards && uint64(id) < uint64(shardCount)
+	return id, !spansShards && uint64(id) < uint64(sharding.Shards)
 }

@@ -13,7 +13,7 @@ import (
 // serves them all.
 func (r *Router) admitSpread(now time.Time, c *Call) {
 	var ok bool
-	c.laneShards, ok = appendShards(c.laneShardsBuf[:0], c.Request, len(r.routes.owners))
+	c.laneShards, ok = appendShards(c.laneShardsBuf[:0], c.Request, r.routes.sharding())
 	q := c.Request
 	onlyOps := c.kind != kindOutcome && len(q.GetCompares())+len(q.GetOtherwise())+len(q.GetPrograms()) == 0
 	if !ok || len(c.laneShards) == 0 || !onlyOps {

@@ -89,7 +89,7 @@ func (t *transaction) participants() []*party { return t.parties[:len(t.parties)
 
 // admitTransaction admits a call whose keys are not all in one shard.
 func (r *Router) admitTransaction(now time.Time, c *Call) {
-	parts, ok := split(c.Request, len(r.routes.owners))
+	parts, ok := split(c.Request, r.routes.sharding())
 	limitMessage := exceededLimit(c.Request, r.routes.current.Level)
 	switch {
 	case len(parts) == 0 || c.kind == kindOutcome:

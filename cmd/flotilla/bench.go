@@ -106,7 +106,7 @@ func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 		return err
 	}
 	if o.Txn > 0 {
-		if err := o.SpreadOver(len(c.Map().Shards)); err != nil {
+		if err := o.SpreadOver(c.Map().Sharding()); err != nil {
 			return usageError{err}
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -115,7 +116,11 @@ func locate(s *flotillav1.ClusterStatus, key string) (locateJSON, error) {
 	if s.ShardsTotal == 0 {
 		return locateJSON{}, fmt.Errorf("the cluster has no shards yet: flotilla status says what it waits for")
 	}
-	placement := locateJSON{Key: key, KeyBase64: base64IfBinary(key), Shard: uint64(shardmap.Shard([]byte(key), int(s.ShardsTotal)))}
+	sharding := shardmap.Sharding{Shards: int(s.ShardsTotal), Hash: mapcodec.DecodeHash(s.Hash)}
+	if err := sharding.Check(); err != nil {
+		return locateJSON{}, err
+	}
+	placement := locateJSON{Key: key, KeyBase64: base64IfBinary(key), Shard: uint64(sharding.Shard([]byte(key)))}
 	for _, shard := range s.Shards {
 		if shard.Shard == placement.Shard {
 			placement.Group = shard.Group

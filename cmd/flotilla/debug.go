@@ -81,7 +81,7 @@ func writeNewFile(name string, stdout io.Writer, write func(io.Writer) error) er
 }
 
 func writeBundle(ctx context.Context, g *globals, w io.Writer, cpu time.Duration) (bundle.Result, error) {
-	m, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, new(flotillav1.GetMapRequest))
+	m, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
 	if err != nil {
 		return bundle.Result{}, err
 	}

@@ -12,6 +12,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -26,6 +27,7 @@ func newInitCommand(g *globals) *cobra.Command {
 	request := new(flotillav1.InitRequest)
 	var replaceAfter, timeout time.Duration
 	var wait bool
+	var hashName string
 	command := &cobra.Command{
 		Use:   "init",
 		Short: "Create the cluster from the nodes that were started",
@@ -34,7 +36,8 @@ func newInitCommand(g *globals) *cobra.Command {
 The node in --server becomes node 1. The other nodes find it by gossip and
 join. The data groups are created as soon as --replicas nodes have joined; then
 every node prints "flotilla: ready". To add nodes later, start them with
---join. Only --shards is permanent: "flotilla settings" changes the rest.
+--join. Only --shards and --hash are permanent: "flotilla settings" changes the
+rest.
 
 The command fails and changes nothing if the cluster exists already.
 
@@ -50,6 +53,17 @@ It fails if that cluster has another name than --cluster-name.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if err := checkInit(request); err != nil {
 				return usageError{err}
+			}
+			hash, err := shardmap.ParseHash(hashName)
+			if err != nil {
+				return usagef("--hash: %w", err)
+			}
+			sharding := shardmap.Sharding{Shards: int(request.Shards), Hash: hash}
+			if err := sharding.Check(); err != nil {
+				return usagef("--hash %v with %w", hash, err)
+			}
+			if hash == shardmap.Slots {
+				request.Shards, request.SlotShards = 0, request.Shards
 			}
 			if err := checkClusterName(request.ClusterName); err != nil {
 				return err
@@ -77,14 +91,14 @@ It fails if that cluster has another name than --cluster-name.`,
 					return err
 				}
 				fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", cluster)
-				warnOfExistingCluster(ctx, c, g, request)
+				warnOfExistingCluster(ctx, c, g, sharding, request.ClusterName)
 				return nil
 			}
 			// The server first searches for other nodes, which takes seconds if some are down. Another server would
 			// refuse the request during that time. So the first one in --server gets the whole timeout, which is
 			// usually divided among them.
 			response, err := admin.CallService(c.Context(), &g.cluster, admin.CallTimeout, flotillav1.NewClusterClient, func(ctx context.Context, cluster flotillav1.ClusterClient) (*flotillav1.InitResponse, error) {
-				return cluster.Init(ctx, request)
+				return admin.Init(ctx, cluster, request)
 			})
 			if err != nil {
 				return err
@@ -98,6 +112,7 @@ It fails if that cluster has another name than --cluster-name.`,
 		},
 	}
 	command.Flags().Uint32Var(&request.Shards, "shards", shardmap.ShardsDefault, "number of shards, a power of two; cannot be changed later, and limits the number of groups")
+	command.Flags().StringVar(&hashName, "hash", shardmap.XXHash.String(), "how keys are assigned to shards: xxhash, or slots to let Redis Cluster clients reach the leaders directly; cannot be changed later")
 	command.Flags().Uint32Var(&request.Replicas, "replicas", 3, "replicas of each group, an odd number; a group with 3 tolerates 1 failed node, with 5 it tolerates 2")
 	command.Flags().Uint32Var(&request.Groups, "groups", 4, "a fixed number of groups that hold the data; without this flag, the cluster begins with 4 and adjusts the number by itself")
 	command.Flags().DurationVar(&replaceAfter, "replace-after", 5*time.Minute, "rebuild the replicas of a node on other nodes after it was down for this long")
@@ -109,9 +124,9 @@ It fails if that cluster has another name than --cluster-name.`,
 
 // warnOfExistingCluster warns of flags that had no effect, because the cluster existed already. It ignores a failed
 // status request, because init has succeeded.
-func warnOfExistingCluster(ctx context.Context, c *cobra.Command, g *globals, wanted *flotillav1.InitRequest) {
-	hasShards := c.Flags().Changed("shards")
-	if !hasShards && wanted.ClusterName == "" {
+func warnOfExistingCluster(ctx context.Context, c *cobra.Command, g *globals, wanted shardmap.Sharding, wantedName string) {
+	hasShards, hasHash := c.Flags().Changed("shards"), c.Flags().Changed("hash")
+	if !hasShards && !hasHash && wantedName == "" {
 		return
 	}
 	s, err := g.cluster.Status(ctx, false /* shards */)
@@ -122,7 +137,10 @@ func warnOfExistingCluster(ctx context.Context, c *cobra.Command, g *globals, wa
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: --shards %d has no effect: the cluster exists already, and has %d shards\n",
 			wanted.Shards, s.ShardsTotal)
 	}
-	warnOfMissingName(c, wanted.ClusterName, s.ClusterName)
+	if actual := mapcodec.DecodeHash(s.Hash); hasHash && actual != wanted.Hash {
+		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: --hash %v has no effect: the cluster exists already, and has --hash %v\n", wanted.Hash, actual)
+	}
+	warnOfMissingName(c, wantedName, s.ClusterName)
 }
 
 // warnOfMissingName warns if the cluster has no name although one was given: it existed already, or has nodes of an

@@ -8,10 +8,13 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // initServer records the timeout that Init receives.
@@ -128,4 +131,37 @@ func TestTheClusterNameComesFromTheEnvironment(t *testing.T) {
 			t.Errorf("%s has the cluster name %q, want that of the environment", command.Name(), got)
 		}
 	}
+}
+
+// oldInitServer refuses a request without shards, as releases up to 0.5.0 do.
+type oldInitServer struct {
+	flotillav1.UnimplementedClusterServer
+}
+
+func (oldInitServer) Init(_ context.Context, r *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
+	if err := shardmap.CheckShards(int(r.Shards)); err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	return &flotillav1.InitResponse{ClusterId: "c"}, nil
+}
+
+func TestInitChecksTheHash(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		listener := loopback.Listen(t, loopback.AnyPort)
+		server := grpc.NewServer()
+		flotillav1.RegisterClusterServer(server, oldInitServer{})
+		go server.Serve(listener)
+		defer server.Stop()
+		for flags, want := range map[string]string{
+			"--hash slots":                "needs release 0.6.0",
+			"--hash slots --wait":         "needs release 0.6.0",
+			"--hash crc16":                "want xxhash or slots",
+			"--hash slots --shards 32768": "want at most 16384",
+		} {
+			code, _, stderr := runCommand(t, append([]string{"init", "--server", listener.Addr().String()}, strings.Fields(flags)...)...)
+			if code == exitOK || !strings.Contains(stderr, want) {
+				t.Errorf("%s: exit %d: %s; want a failure with %q", flags, code, stderr, want)
+			}
+		}
+	})
 }

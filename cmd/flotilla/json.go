@@ -6,6 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -16,6 +17,7 @@ import (
 type statusJSON struct {
 	ClusterID   string      `json:"cluster_id"`
 	ClusterName string      `json:"cluster_name,omitempty"`
+	Hash        string      `json:"hash"`
 	ConfigNum   uint64      `json:"config_num"`
 	Nodes       []nodeJSON  `json:"nodes"`
 	Groups      []groupJSON `json:"groups"`
@@ -189,6 +191,7 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 	return statusJSON{
 		ClusterID:   s.ClusterId,
 		ClusterName: s.ClusterName,
+		Hash:        mapcodec.DecodeHash(s.Hash).String(),
 		ConfigNum:   s.ConfigNum,
 		Nodes:       report.ConvertAll(s.Nodes, toNodeJSON),
 		Groups:      report.ConvertAll(s.Groups, toGroupJSON),

@@ -12,7 +12,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 func newStatusCommand(g *globals) *cobra.Command {
@@ -47,6 +49,9 @@ const (
 
 func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 	fmt.Fprintf(out, "cluster %s  config %d  shards %d", s.ClusterId, s.ConfigNum, s.ShardsTotal)
+	if hash := mapcodec.DecodeHash(s.Hash); hash != shardmap.XXHash {
+		fmt.Fprintf(out, "  hash %v", hash)
+	}
 	if s.ClusterName != "" {
 		fmt.Fprintf(out, "  name %s", s.ClusterName)
 	}

@@ -109,7 +109,7 @@ func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
 
 // nodes returns the nodes to observe. Listing all of them needs no quorum.
 func (o topOptions) nodes(ctx context.Context, g *globals) (clusterID string, nodes []*flotillav1.Node, err error) {
-	m, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{})
+	m, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
 	if err != nil || o.node == "" {
 		return m.GetClusterId(), m.GetNodes(), err
 	}

@@ -17,4 +17,5 @@ spread:
 # Used when the cluster is created, and ignored after that.
 copies: 3                # of all data; at most as many as nodes
 shards: 1024
+hash: xxhash             # or slots, for Redis Cluster clients
 groups: auto             # or a fixed number

@@ -17,6 +17,8 @@ type Map struct {
 	Config   ConfigNum
 	// Shards is indexed by ShardID.
 	Shards []Assignment
+	// Hash assigns keys to the shards; see the method Sharding.
+	Hash Hash
 	// Groups and Nodes are sorted by ID.
 	Groups []Group
 	Nodes  []Node

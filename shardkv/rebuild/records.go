@@ -76,7 +76,7 @@ func (c *Cluster) Version(shard shardmap.ShardID) uint64 { return c.owners[shard
 
 // KeySum returns the digest of a key that the cluster held, expired or not, as flotillav1.BackupServer lists it.
 func (c *Cluster) KeySum(key []byte) (s Sum, exists bool, err error) {
-	shard := shardmap.Shard(key, len(c.owners))
+	shard := c.shardOf(key)
 	o := c.owners[shard]
 	view, err := o.replica.View()
 	if err != nil {
@@ -100,7 +100,7 @@ func (c *Cluster) BrokenKeys(ctx context.Context) (names [][]byte, err error) {
 			return nil, c.failure(err)
 		}
 		for _, name := range found {
-			if c.owners[shardmap.Shard(name, len(c.owners))].group == g {
+			if c.owners[c.shardOf(name)].group == g {
 				names = append(names, name)
 			}
 		}

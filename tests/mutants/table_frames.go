@@ -168,7 +168,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-does-not-check-the-shard-of-a-key",
 			breaks:  "a key is stored only in its shard",
-			changes: in("shardkv/internal/requests/frame.go", " == shardmap.ShardID(shard)", " == shardmap.Shard(key, shardCount)"),
+			changes: in("shardkv/internal/requests/frame.go", " == shardmap.ShardID(shard)", " == sharding.Shard(key)"),
 			killers: by(server, "TestAnInvalidPartOfAFrameIsRefusedAlone"),
 		},
 		{

@@ -28,7 +28,7 @@ func (n backupNodes) Map(ctx context.Context) (*shardmap.Map, error) {
 	for i := range n.c.Nodes {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		var m *flotillav1.ShardMap
-		m, err = flotillav1.NewClusterClient(n.c.Conn(i)).GetMap(ctx, new(flotillav1.GetMapRequest))
+		m, err = flotillav1.NewClusterClient(n.c.Conn(i)).GetMap(ctx, &flotillav1.GetMapRequest{AnyHash: true})
 		cancel()
 		if err == nil {
 			return mapcodec.Decode(m)

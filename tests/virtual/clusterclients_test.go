@@ -47,7 +47,7 @@ func TestRepliesOfAllNodesAddUp(t *testing.T) {
 		}
 		keysByNode := make([][]any, nodes)
 		for tag := range tags {
-			key, pattern := fmt.Sprintf("{%d}:a", tag), fmt.Sprintf("{%d}:*", tag)
+			key, pattern := fmt.Sprintf("{%d-tag}:a", tag), fmt.Sprintf("{%d-tag}:*", tag)
 			s.mustDo(redisPorts[0], "SET", key, 1)
 			node := ownerOf(key)
 			keysByNode[node] = append(keysByNode[node], key)
@@ -109,7 +109,7 @@ func TestAnnouncedAddressesAndMasterName(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Adjust = func(i int, o *node.Options) { o.RespAdvertise = []string{"outer.test:16379", "other.test"}[i] }
-		c.Bootstrap(2, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})
+		c.Bootstrap(2, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1, Hash: "xxhash"})
 		c.SetSetting("master-name", "orders")
 		time.Sleep(changeMax)
 		s := &scenario{Cluster: c, t: t}

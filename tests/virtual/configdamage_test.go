@@ -45,7 +45,7 @@ func (c tamperedCluster) waitConfig(word string, nodes ...int) {
 	c.t.Helper()
 	for _, node := range nodes {
 		wait.NoError(c.t, func() error {
-			m, _ := c.ClusterClient(node).GetMap(c.t.Context(), new(flotillav1.GetMapRequest))
+			m, _ := c.ClusterClient(node).GetMap(c.t.Context(), &flotillav1.GetMapRequest{AnyHash: true})
 			got := c.redisReply(node, "ACL USERS") + m.GetMasterName()
 			if !strings.Contains(got, word+"user") || !strings.Contains(got, word+"master") {
 				return fmt.Errorf("node %d has the users and master name %s, want %q in both", node, got, word)

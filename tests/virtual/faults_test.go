@@ -14,7 +14,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 const (
@@ -209,7 +208,7 @@ func keyOfEachGroup(c *nodetest.Cluster) (keys []string) {
 	m := c.Map()
 	for _, g := range m.Groups {
 		for i := 0; g.Id != uint64(raft.ConfigGroup); i++ {
-			if key := fmt.Sprintf("{%d}", i); m.Shards[shardmap.Shard([]byte(key), len(m.Shards))].Group == g.Id {
+			if key := fmt.Sprintf("{%d}", i); m.Shards[cluster.ShardingOf(m).Shard([]byte(key))].Group == g.Id {
 				keys = append(keys, key)
 				break
 			}

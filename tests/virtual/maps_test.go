@@ -34,7 +34,7 @@ func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const shards, bytesMax = 16_384, 2000
-		c.Bootstrap(3, cluster.Shape{Shards: shards, Groups: 2})
+		c.Bootstrap(3, cluster.Shape{Hash: "xxhash", Shards: shards, Groups: 2})
 		var received atomic.Int64
 		dial := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			conn, err := c.Dial(ctx, "tcp", addr)

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // TestPromises checks the guarantees in the doc comments of Update, Mirror, Watch, Lock and Subscribe, while
@@ -59,6 +61,7 @@ func checkPromises(t *testing.T, faults ...fault) {
 // ledger is a set of keys in both groups. A round is one transaction that writes the next number to all of these keys.
 type ledger struct {
 	*scenario
+	sharding shardmap.Sharding
 	// tags lists the hash tags of the keys, which decide their shards.
 	tags, keys []string
 	// roundTrip is the round-trip time between two nodes.
@@ -81,7 +84,7 @@ const (
 )
 
 func newLedger(s *scenario) *ledger {
-	l := &ledger{
+	l := &ledger{sharding: cluster.ShardingOf(s.Map()),
 		scenario: s, tags: append([]string{s.key}, keyOfEachGroup(s.Cluster)...),
 		roundTrip: 2 * (s.delay + time.Millisecond), acks: make(map[int]time.Time),
 	}

@@ -30,7 +30,7 @@ func (l *ledger) roundsIn(m *client.Mirror, roundMin int, promise string) map[sh
 	var keys []string
 	for _, item := range m.Items() {
 		keys = append(keys, item.Key)
-		shard, round := shardmap.Shard([]byte(item.Key), shards), roundOf(item.Value)
+		shard, round := l.sharding.Shard([]byte(item.Key)), roundOf(item.Value)
 		if other, known := rounds[shard]; known {
 			l.ensure(round == other, "a mirror shows whole transactions within a shard", item.Key, round, other)
 		}
@@ -197,7 +197,7 @@ func (l *ledger) checkWatch() (check func()) {
 		ctx, cancel := context.WithTimeout(l.t.Context(), recoveryMax)
 		defer cancel()
 		for _, key := range l.keys {
-			for watchedShards[shardmap.Shard([]byte(key), shards)].rounds[key] < l.lastAcked() {
+			for watchedShards[l.sharding.Shard([]byte(key))].rounds[key] < l.lastAcked() {
 				if err := step(ctx); !l.ensure(err == nil, "a watch reports the last change", key, err) {
 					return
 				}

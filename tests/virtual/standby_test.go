@@ -22,7 +22,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/node"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // regions is a pair of clusters: a primary that archives to a directory (the location), and a standby with different
@@ -42,13 +41,16 @@ type regions struct {
 	output []string
 }
 
-func inRegions(t *testing.T, nodes int, test func(*regions)) {
+func inRegions(t *testing.T, nodes int, test func(*regions)) { inRegionsWith(t, nodes, "", "", test) }
+
+// inRegionsWith is like inRegions, and takes the hashes of both clusters.
+func inRegionsWith(t *testing.T, nodes int, primaryHash, standbyHash string, test func(*regions)) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		r := &regions{t: t, primary: c, standby: nodetest.NewSeparateCluster(t), dir: t.TempDir()}
 		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
-		r.primary.Bootstrap(nodes, cluster.Shape{Shards: 4, Groups: 3})
-		r.standby.Bootstrap(nodes, cluster.Shape{Shards: 8, Groups: 2})
+		r.primary.Bootstrap(nodes, cluster.Shape{Shards: 4, Groups: 3, Hash: primaryHash})
+		r.standby.Bootstrap(nodes, cluster.Shape{Shards: 8, Groups: 2, Hash: standbyHash})
 		test(r)
 	})
 }
@@ -253,8 +255,16 @@ func audit(t *testing.T, c *nodetest.Cluster) (transfers int) {
 
 // TestAPlannedSwitchLosesNothing checks that a planned switchover loses nothing, after keys were deleted and cleared,
 // a shard moved, and transactions ran.
-func TestAPlannedSwitchLosesNothing(t *testing.T) {
-	inRegions(t, 1 /* nodes */, func(r *regions) {
+func TestAPlannedSwitchLosesNothing(t *testing.T) { checkPlannedSwitch(t, "", "") }
+
+func TestAPlannedSwitchChangesTheHash(t *testing.T) {
+	t.Parallel()
+	t.Run("to slots", func(t *testing.T) { checkPlannedSwitch(t, "xxhash", "slots") })
+	t.Run("to xxhash", func(t *testing.T) { checkPlannedSwitch(t, "slots", "xxhash") })
+}
+
+func checkPlannedSwitch(t *testing.T, primaryHash, standbyHash string) {
+	inRegionsWith(t, 1 /* nodes */, primaryHash, standbyHash, func(r *regions) {
 		t, kv := r.t, r.primary.Client()
 		for _, key := range []string{"changed", "deleted", "cleared:hash", "kept"} {
 			putLargeHash(t, kv, key)
@@ -404,8 +414,8 @@ func TestAFollowerRepairsItsStandby(t *testing.T) {
 			t.Errorf("the first follow process ended with %v, want an error that names another process", err)
 		}
 
-		m, shard := r.standby.Map(), shardmap.Shard([]byte("stray"), 8 /* shards */)
-		_, group := r.standby.Locate("stray")
+		m := r.standby.Map()
+		shard, group := r.standby.Locate("stray")
 		closure, err := backup.FirstClosure(ctx, backupNodes{r.standby})
 		mustSucceed(t, err)
 		q := &flotillav1.LoadRequest{ClusterId: m.GetClusterId(), Group: group, Shard: uint32(shard),

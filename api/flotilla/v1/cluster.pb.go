@@ -21,6 +21,55 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// KeyHash is the function that assigns keys to shards. If a key has a {tag} that is not empty, only the tag is hashed.
+type KeyHash int32
+
+const (
+	// The shard is the top bits of the key's xxhash64.
+	KeyHash_XXHASH KeyHash = 0
+	// The shard is the key's hash slot in Redis Cluster, times the number of shards, divided by 16,384.
+	KeyHash_SLOTS KeyHash = 1
+)
+
+// Enum value maps for KeyHash.
+var (
+	KeyHash_name = map[int32]string{
+		0: "XXHASH",
+		1: "SLOTS",
+	}
+	KeyHash_value = map[string]int32{
+		"XXHASH": 0,
+		"SLOTS":  1,
+	}
+)
+
+func (x KeyHash) Enum() *KeyHash {
+	p := new(KeyHash)
+	*p = x
+	return p
+}
+
+func (x KeyHash) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (KeyHash) Descriptor() protoreflect.EnumDescriptor {
+	return file_flotilla_v1_cluster_proto_enumTypes[0].Descriptor()
+}
+
+func (KeyHash) Type() protoreflect.EnumType {
+	return &file_flotilla_v1_cluster_proto_enumTypes[0]
+}
+
+func (x KeyHash) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use KeyHash.Descriptor instead.
+func (KeyHash) EnumDescriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{0}
+}
+
 type InitRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Shards   uint32                 `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`
@@ -33,7 +82,10 @@ type InitRequest struct {
 	AutoGroups bool `protobuf:"varint,5,opt,name=auto_groups,json=autoGroups,proto3" json:"auto_groups,omitempty"`
 	// cluster_name is the name of the new cluster. Empty selects the name with which the called node was started, if any.
 	// It needs feature level 6.
-	ClusterName   string `protobuf:"bytes,6,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	ClusterName string `protobuf:"bytes,6,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	// slot_shards replaces shards, which must then be 0, to create a cluster with the hash SLOTS. So releases up to 0.5.0
+	// refuse the request, instead of creating a cluster with the wrong hash.
+	SlotShards    uint32 `protobuf:"varint,7,opt,name=slot_shards,json=slotShards,proto3" json:"slot_shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -108,6 +160,13 @@ func (x *InitRequest) GetClusterName() string {
 		return x.ClusterName
 	}
 	return ""
+}
+
+func (x *InitRequest) GetSlotShards() uint32 {
+	if x != nil {
+		return x.SlotShards
+	}
+	return 0
 }
 
 type InitResponse struct {
@@ -378,7 +437,9 @@ type GetMapRequest struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Linearizable bool                   `protobuf:"varint,1,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
 	// changes_since works as in WatchMapRequest. It is ignored with linearizable.
-	ChangesSince  *uint64 `protobuf:"fixed64,2,opt,name=changes_since,json=changesSince,proto3,oneof" json:"changes_since,omitempty"`
+	ChangesSince *uint64 `protobuf:"fixed64,2,opt,name=changes_since,json=changesSince,proto3,oneof" json:"changes_since,omitempty"`
+	// any_hash works as in WatchMapRequest.
+	AnyHash       bool `protobuf:"varint,3,opt,name=any_hash,json=anyHash,proto3" json:"any_hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -427,6 +488,13 @@ func (x *GetMapRequest) GetChangesSince() uint64 {
 	return 0
 }
 
+func (x *GetMapRequest) GetAnyHash() bool {
+	if x != nil {
+		return x.AnyHash
+	}
+	return false
+}
+
 type WatchMapRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Only maps with a revision above after_revision are sent.
@@ -439,7 +507,10 @@ type WatchMapRequest struct {
 	// has none. Releases up to 0.3.0 ignore it, and send whole maps.
 	ChangesSince *uint64 `protobuf:"fixed64,4,opt,name=changes_since,json=changesSince,proto3,oneof" json:"changes_since,omitempty"`
 	// With origin and only_fresh, no map is sent at all unless the node's replica of the config group is up to date.
-	OnlyFresh     bool `protobuf:"varint,5,opt,name=only_fresh,json=onlyFresh,proto3" json:"only_fresh,omitempty"`
+	OnlyFresh bool `protobuf:"varint,5,opt,name=only_fresh,json=onlyFresh,proto3" json:"only_fresh,omitempty"`
+	// any_hash says that the caller reads ShardMap.hash. Without it, a cluster refuses the call unless its hash is XXHASH,
+	// because the caller would compute wrong shards.
+	AnyHash       bool `protobuf:"varint,6,opt,name=any_hash,json=anyHash,proto3" json:"any_hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -509,6 +580,13 @@ func (x *WatchMapRequest) GetOnlyFresh() bool {
 	return false
 }
 
+func (x *WatchMapRequest) GetAnyHash() bool {
+	if x != nil {
+		return x.AnyHash
+	}
+	return false
+}
+
 type ShardMap struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -536,7 +614,8 @@ type ShardMap struct {
 	// verify_every_ms is the setting verify-every. It is 0 if that is off, and below feature level 5.
 	VerifyEveryMs uint64 `protobuf:"varint,16,opt,name=verify_every_ms,json=verifyEveryMs,proto3" json:"verify_every_ms,omitempty"`
 	// cluster_name is the setting cluster-name. It is empty if the cluster has no name, and below feature level 6.
-	ClusterName   string `protobuf:"bytes,17,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	ClusterName   string  `protobuf:"bytes,17,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	Hash          KeyHash `protobuf:"varint,18,opt,name=hash,proto3,enum=flotilla.v1.KeyHash" json:"hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -681,6 +760,13 @@ func (x *ShardMap) GetClusterName() string {
 		return x.ClusterName
 	}
 	return ""
+}
+
+func (x *ShardMap) GetHash() KeyHash {
+	if x != nil {
+		return x.Hash
+	}
+	return KeyHash_XXHASH
 }
 
 // MapChange marks a ShardMap as a change of another map, its base. Its shards, groups and nodes then have only the
@@ -1296,7 +1382,8 @@ type ClusterStatus struct {
 	Health   *HealthFacts  `protobuf:"bytes,20,opt,name=health,proto3" json:"health,omitempty"`
 	Progress *CopyProgress `protobuf:"bytes,21,opt,name=progress,proto3" json:"progress,omitempty"`
 	// cluster_name is empty if the cluster has no name.
-	ClusterName   string `protobuf:"bytes,22,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	ClusterName   string  `protobuf:"bytes,22,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	Hash          KeyHash `protobuf:"varint,23,opt,name=hash,proto3,enum=flotilla.v1.KeyHash" json:"hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1469,6 +1556,13 @@ func (x *ClusterStatus) GetClusterName() string {
 		return x.ClusterName
 	}
 	return ""
+}
+
+func (x *ClusterStatus) GetHash() KeyHash {
+	if x != nil {
+		return x.Hash
+	}
+	return KeyHash_XXHASH
 }
 
 // TxnWait summarizes the transactions that have waited in one group for another group for at least a second.
@@ -6577,7 +6671,7 @@ var File_flotilla_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x18flotilla/v1/health.proto\x1a\x18flotilla/v1/verify.proto\"\xc7\x01\n" +
+	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x18flotilla/v1/health.proto\x1a\x18flotilla/v1/verify.proto\"\xe8\x01\n" +
 	"\vInitRequest\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\rR\breplicas\x12\x16\n" +
@@ -6585,7 +6679,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x10replace_after_ms\x18\x04 \x01(\x04R\x0ereplaceAfterMs\x12\x1f\n" +
 	"\vauto_groups\x18\x05 \x01(\bR\n" +
 	"autoGroups\x12!\n" +
-	"\fcluster_name\x18\x06 \x01(\tR\vclusterName\"j\n" +
+	"\fcluster_name\x18\x06 \x01(\tR\vclusterName\x12\x1f\n" +
+	"\vslot_shards\x18\a \x01(\rR\n" +
+	"slotShards\"j\n" +
 	"\fInitResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
@@ -6612,19 +6708,21 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12'\n" +
-	"\x03map\x18\x03 \x01(\v2\x15.flotilla.v1.ShardMapR\x03map\"o\n" +
+	"\x03map\x18\x03 \x01(\v2\x15.flotilla.v1.ShardMapR\x03map\"\x8a\x01\n" +
 	"\rGetMapRequest\x12\"\n" +
 	"\flinearizable\x18\x01 \x01(\bR\flinearizable\x12(\n" +
-	"\rchanges_since\x18\x02 \x01(\x06H\x00R\fchangesSince\x88\x01\x01B\x10\n" +
-	"\x0e_changes_since\"\xc1\x01\n" +
+	"\rchanges_since\x18\x02 \x01(\x06H\x00R\fchangesSince\x88\x01\x01\x12\x19\n" +
+	"\bany_hash\x18\x03 \x01(\bR\aanyHashB\x10\n" +
+	"\x0e_changes_since\"\xdc\x01\n" +
 	"\x0fWatchMapRequest\x12%\n" +
 	"\x0eafter_revision\x18\x01 \x01(\x04R\rafterRevision\x12\x16\n" +
 	"\x06origin\x18\x02 \x01(\bR\x06origin\x12\x14\n" +
 	"\x05users\x18\x03 \x01(\bR\x05users\x12(\n" +
 	"\rchanges_since\x18\x04 \x01(\x06H\x00R\fchangesSince\x88\x01\x01\x12\x1d\n" +
 	"\n" +
-	"only_fresh\x18\x05 \x01(\bR\tonlyFreshB\x10\n" +
-	"\x0e_changes_since\"\xc3\x04\n" +
+	"only_fresh\x18\x05 \x01(\bR\tonlyFresh\x12\x19\n" +
+	"\bany_hash\x18\x06 \x01(\bR\aanyHashB\x10\n" +
+	"\x0e_changes_since\"\xed\x04\n" +
 	"\bShardMap\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1a\n" +
@@ -6645,7 +6743,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06digest\x18\x0e \x01(\x06R\x06digest\x12.\n" +
 	"\x06change\x18\x0f \x01(\v2\x16.flotilla.v1.MapChangeR\x06change\x12&\n" +
 	"\x0fverify_every_ms\x18\x10 \x01(\x04R\rverifyEveryMs\x12!\n" +
-	"\fcluster_name\x18\x11 \x01(\tR\vclusterName\"\xa2\x01\n" +
+	"\fcluster_name\x18\x11 \x01(\tR\vclusterName\x12(\n" +
+	"\x04hash\x18\x12 \x01(\x0e2\x14.flotilla.v1.KeyHashR\x04hash\"\xa2\x01\n" +
 	"\tMapChange\x12\x12\n" +
 	"\x04base\x18\x01 \x01(\x06R\x04base\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\rR\x06shards\x12%\n" +
@@ -6693,7 +6792,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06shards\x18\x01 \x01(\bR\x06shards\x12\x14\n" +
 	"\x05loads\x18\x02 \x01(\bR\x05loads\x12*\n" +
 	"\x11requests_after_ms\x18\x03 \x01(\x03R\x0frequestsAfterMs\x12\x12\n" +
-	"\x04slow\x18\x04 \x01(\bR\x04slow\"\xc0\x06\n" +
+	"\x04slow\x18\x04 \x01(\bR\x04slow\"\xea\x06\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
@@ -6718,7 +6817,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\fverification\x18\x11 \x01(\v2\x19.flotilla.v1.VerificationR\fverification\x120\n" +
 	"\x06health\x18\x14 \x01(\v2\x18.flotilla.v1.HealthFactsR\x06health\x125\n" +
 	"\bprogress\x18\x15 \x01(\v2\x19.flotilla.v1.CopyProgressR\bprogress\x12!\n" +
-	"\fcluster_name\x18\x16 \x01(\tR\vclusterName\"\x9f\x01\n" +
+	"\fcluster_name\x18\x16 \x01(\tR\vclusterName\x12(\n" +
+	"\x04hash\x18\x17 \x01(\x0e2\x14.flotilla.v1.KeyHashR\x04hash\"\x9f\x01\n" +
 	"\aTxnWait\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1b\n" +
 	"\tfor_group\x18\x02 \x01(\x04R\bforGroup\x12\x18\n" +
@@ -7176,7 +7276,11 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
 	"\x06chosen\x18\x03 \x01(\bR\x06chosen\x12\x10\n" +
 	"\x03for\x18\x04 \x03(\tR\x03for\x12\x18\n" +
-	"\aagainst\x18\x05 \x03(\tR\aagainst2\xd0\b\n" +
+	"\aagainst\x18\x05 \x03(\tR\aagainst* \n" +
+	"\aKeyHash\x12\n" +
+	"\n" +
+	"\x06XXHASH\x10\x00\x12\t\n" +
+	"\x05SLOTS\x10\x012\xd0\b\n" +
 	"\aCluster\x12;\n" +
 	"\x04Init\x12\x18.flotilla.v1.InitRequest\x1a\x19.flotilla.v1.InitResponse\x12G\n" +
 	"\bRegister\x12\x1c.flotilla.v1.RegisterRequest\x1a\x1d.flotilla.v1.RegisterResponse\x12;\n" +
@@ -7208,201 +7312,205 @@ func file_flotilla_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_cluster_proto_rawDescData
 }
 
+var file_flotilla_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
 var file_flotilla_v1_cluster_proto_goTypes = []any{
-	(*InitRequest)(nil),           // 0: flotilla.v1.InitRequest
-	(*InitResponse)(nil),          // 1: flotilla.v1.InitResponse
-	(*RegisterRequest)(nil),       // 2: flotilla.v1.RegisterRequest
-	(*RegisterResponse)(nil),      // 3: flotilla.v1.RegisterResponse
-	(*GetMapRequest)(nil),         // 4: flotilla.v1.GetMapRequest
-	(*WatchMapRequest)(nil),       // 5: flotilla.v1.WatchMapRequest
-	(*ShardMap)(nil),              // 6: flotilla.v1.ShardMap
-	(*MapChange)(nil),             // 7: flotilla.v1.MapChange
-	(*Users)(nil),                 // 8: flotilla.v1.Users
-	(*User)(nil),                  // 9: flotilla.v1.User
-	(*Assignment)(nil),            // 10: flotilla.v1.Assignment
-	(*Group)(nil),                 // 11: flotilla.v1.Group
-	(*GroupMember)(nil),           // 12: flotilla.v1.GroupMember
-	(*Node)(nil),                  // 13: flotilla.v1.Node
-	(*GetStatusRequest)(nil),      // 14: flotilla.v1.GetStatusRequest
-	(*ClusterStatus)(nil),         // 15: flotilla.v1.ClusterStatus
-	(*TxnWait)(nil),               // 16: flotilla.v1.TxnWait
-	(*NodeStatus)(nil),            // 17: flotilla.v1.NodeStatus
-	(*GroupStatus)(nil),           // 18: flotilla.v1.GroupStatus
-	(*GroupSize)(nil),             // 19: flotilla.v1.GroupSize
-	(*ShardSize)(nil),             // 20: flotilla.v1.ShardSize
-	(*ReplicaStatus)(nil),         // 21: flotilla.v1.ReplicaStatus
-	(*ShardStatus)(nil),           // 22: flotilla.v1.ShardStatus
-	(*GetNodeReportRequest)(nil),  // 23: flotilla.v1.GetNodeReportRequest
-	(*NodeReport)(nil),            // 24: flotilla.v1.NodeReport
-	(*NodeFailure)(nil),           // 25: flotilla.v1.NodeFailure
-	(*KeyCounts)(nil),             // 26: flotilla.v1.KeyCounts
-	(*GroupKeys)(nil),             // 27: flotilla.v1.GroupKeys
-	(*SnapshotProgress)(nil),      // 28: flotilla.v1.SnapshotProgress
-	(*Absence)(nil),               // 29: flotilla.v1.Absence
-	(*Requests)(nil),              // 30: flotilla.v1.Requests
-	(*SlowRequest)(nil),           // 31: flotilla.v1.SlowRequest
-	(*GroupLoad)(nil),             // 32: flotilla.v1.GroupLoad
-	(*ShardLoad)(nil),             // 33: flotilla.v1.ShardLoad
-	(*HotKey)(nil),                // 34: flotilla.v1.HotKey
-	(*GetConfigRequest)(nil),      // 35: flotilla.v1.GetConfigRequest
-	(*Config)(nil),                // 36: flotilla.v1.Config
-	(*ListEventsRequest)(nil),     // 37: flotilla.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),    // 38: flotilla.v1.ListEventsResponse
-	(*Event)(nil),                 // 39: flotilla.v1.Event
-	(*ExecuteRequest)(nil),        // 40: flotilla.v1.ExecuteRequest
-	(*Settle)(nil),                // 41: flotilla.v1.Settle
-	(*Recover)(nil),               // 42: flotilla.v1.Recover
-	(*ImportShard)(nil),           // 43: flotilla.v1.ImportShard
-	(*MoveReport)(nil),            // 44: flotilla.v1.MoveReport
-	(*TransferLeader)(nil),        // 45: flotilla.v1.TransferLeader
-	(*ChangeMembership)(nil),      // 46: flotilla.v1.ChangeMembership
-	(*Birth)(nil),                 // 47: flotilla.v1.Birth
-	(*ExecuteResponse)(nil),       // 48: flotilla.v1.ExecuteResponse
-	(*ReplicaStateRequest)(nil),   // 49: flotilla.v1.ReplicaStateRequest
-	(*ReplicaStateResponse)(nil),  // 50: flotilla.v1.ReplicaStateResponse
-	(*MoveShardRequest)(nil),      // 51: flotilla.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),     // 52: flotilla.v1.MoveShardResponse
-	(*CancelMoveRequest)(nil),     // 53: flotilla.v1.CancelMoveRequest
-	(*CancelMoveResponse)(nil),    // 54: flotilla.v1.CancelMoveResponse
-	(*ListMovesRequest)(nil),      // 55: flotilla.v1.ListMovesRequest
-	(*ListMovesResponse)(nil),     // 56: flotilla.v1.ListMovesResponse
-	(*Move)(nil),                  // 57: flotilla.v1.Move
-	(*ChangeClusterRequest)(nil),  // 58: flotilla.v1.ChangeClusterRequest
-	(*RecoverGroup)(nil),          // 59: flotilla.v1.RecoverGroup
-	(*ChangeClusterResponse)(nil), // 60: flotilla.v1.ChangeClusterResponse
-	(*RemakeShards)(nil),          // 61: flotilla.v1.RemakeShards
-	(*RemakePlan)(nil),            // 62: flotilla.v1.RemakePlan
-	(*Recovery)(nil),              // 63: flotilla.v1.Recovery
-	(*LocalReplica)(nil),          // 64: flotilla.v1.LocalReplica
-	(*Foresight)(nil),             // 65: flotilla.v1.Foresight
-	(*NodeChange)(nil),            // 66: flotilla.v1.NodeChange
-	(*ShardChange)(nil),           // 67: flotilla.v1.ShardChange
-	(*ReplicaChange)(nil),         // 68: flotilla.v1.ReplicaChange
-	(*LeaderChange)(nil),          // 69: flotilla.v1.LeaderChange
-	(*ExplainRequest)(nil),        // 70: flotilla.v1.ExplainRequest
-	(*Explanation)(nil),           // 71: flotilla.v1.Explanation
-	(*Candidate)(nil),             // 72: flotilla.v1.Candidate
-	(*Verification)(nil),          // 73: flotilla.v1.Verification
-	(*HealthFacts)(nil),           // 74: flotilla.v1.HealthFacts
-	(*CopyProgress)(nil),          // 75: flotilla.v1.CopyProgress
-	(*Vitals)(nil),                // 76: flotilla.v1.Vitals
-	(*Closure)(nil),               // 77: flotilla.v1.Closure
-	(*NodeChecks)(nil),            // 78: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 79: flotilla.v1.RecordedChecks
-	(*Concern)(nil),               // 80: flotilla.v1.Concern
-	(*Oversight)(nil),             // 81: flotilla.v1.Oversight
+	(KeyHash)(0),                  // 0: flotilla.v1.KeyHash
+	(*InitRequest)(nil),           // 1: flotilla.v1.InitRequest
+	(*InitResponse)(nil),          // 2: flotilla.v1.InitResponse
+	(*RegisterRequest)(nil),       // 3: flotilla.v1.RegisterRequest
+	(*RegisterResponse)(nil),      // 4: flotilla.v1.RegisterResponse
+	(*GetMapRequest)(nil),         // 5: flotilla.v1.GetMapRequest
+	(*WatchMapRequest)(nil),       // 6: flotilla.v1.WatchMapRequest
+	(*ShardMap)(nil),              // 7: flotilla.v1.ShardMap
+	(*MapChange)(nil),             // 8: flotilla.v1.MapChange
+	(*Users)(nil),                 // 9: flotilla.v1.Users
+	(*User)(nil),                  // 10: flotilla.v1.User
+	(*Assignment)(nil),            // 11: flotilla.v1.Assignment
+	(*Group)(nil),                 // 12: flotilla.v1.Group
+	(*GroupMember)(nil),           // 13: flotilla.v1.GroupMember
+	(*Node)(nil),                  // 14: flotilla.v1.Node
+	(*GetStatusRequest)(nil),      // 15: flotilla.v1.GetStatusRequest
+	(*ClusterStatus)(nil),         // 16: flotilla.v1.ClusterStatus
+	(*TxnWait)(nil),               // 17: flotilla.v1.TxnWait
+	(*NodeStatus)(nil),            // 18: flotilla.v1.NodeStatus
+	(*GroupStatus)(nil),           // 19: flotilla.v1.GroupStatus
+	(*GroupSize)(nil),             // 20: flotilla.v1.GroupSize
+	(*ShardSize)(nil),             // 21: flotilla.v1.ShardSize
+	(*ReplicaStatus)(nil),         // 22: flotilla.v1.ReplicaStatus
+	(*ShardStatus)(nil),           // 23: flotilla.v1.ShardStatus
+	(*GetNodeReportRequest)(nil),  // 24: flotilla.v1.GetNodeReportRequest
+	(*NodeReport)(nil),            // 25: flotilla.v1.NodeReport
+	(*NodeFailure)(nil),           // 26: flotilla.v1.NodeFailure
+	(*KeyCounts)(nil),             // 27: flotilla.v1.KeyCounts
+	(*GroupKeys)(nil),             // 28: flotilla.v1.GroupKeys
+	(*SnapshotProgress)(nil),      // 29: flotilla.v1.SnapshotProgress
+	(*Absence)(nil),               // 30: flotilla.v1.Absence
+	(*Requests)(nil),              // 31: flotilla.v1.Requests
+	(*SlowRequest)(nil),           // 32: flotilla.v1.SlowRequest
+	(*GroupLoad)(nil),             // 33: flotilla.v1.GroupLoad
+	(*ShardLoad)(nil),             // 34: flotilla.v1.ShardLoad
+	(*HotKey)(nil),                // 35: flotilla.v1.HotKey
+	(*GetConfigRequest)(nil),      // 36: flotilla.v1.GetConfigRequest
+	(*Config)(nil),                // 37: flotilla.v1.Config
+	(*ListEventsRequest)(nil),     // 38: flotilla.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),    // 39: flotilla.v1.ListEventsResponse
+	(*Event)(nil),                 // 40: flotilla.v1.Event
+	(*ExecuteRequest)(nil),        // 41: flotilla.v1.ExecuteRequest
+	(*Settle)(nil),                // 42: flotilla.v1.Settle
+	(*Recover)(nil),               // 43: flotilla.v1.Recover
+	(*ImportShard)(nil),           // 44: flotilla.v1.ImportShard
+	(*MoveReport)(nil),            // 45: flotilla.v1.MoveReport
+	(*TransferLeader)(nil),        // 46: flotilla.v1.TransferLeader
+	(*ChangeMembership)(nil),      // 47: flotilla.v1.ChangeMembership
+	(*Birth)(nil),                 // 48: flotilla.v1.Birth
+	(*ExecuteResponse)(nil),       // 49: flotilla.v1.ExecuteResponse
+	(*ReplicaStateRequest)(nil),   // 50: flotilla.v1.ReplicaStateRequest
+	(*ReplicaStateResponse)(nil),  // 51: flotilla.v1.ReplicaStateResponse
+	(*MoveShardRequest)(nil),      // 52: flotilla.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),     // 53: flotilla.v1.MoveShardResponse
+	(*CancelMoveRequest)(nil),     // 54: flotilla.v1.CancelMoveRequest
+	(*CancelMoveResponse)(nil),    // 55: flotilla.v1.CancelMoveResponse
+	(*ListMovesRequest)(nil),      // 56: flotilla.v1.ListMovesRequest
+	(*ListMovesResponse)(nil),     // 57: flotilla.v1.ListMovesResponse
+	(*Move)(nil),                  // 58: flotilla.v1.Move
+	(*ChangeClusterRequest)(nil),  // 59: flotilla.v1.ChangeClusterRequest
+	(*RecoverGroup)(nil),          // 60: flotilla.v1.RecoverGroup
+	(*ChangeClusterResponse)(nil), // 61: flotilla.v1.ChangeClusterResponse
+	(*RemakeShards)(nil),          // 62: flotilla.v1.RemakeShards
+	(*RemakePlan)(nil),            // 63: flotilla.v1.RemakePlan
+	(*Recovery)(nil),              // 64: flotilla.v1.Recovery
+	(*LocalReplica)(nil),          // 65: flotilla.v1.LocalReplica
+	(*Foresight)(nil),             // 66: flotilla.v1.Foresight
+	(*NodeChange)(nil),            // 67: flotilla.v1.NodeChange
+	(*ShardChange)(nil),           // 68: flotilla.v1.ShardChange
+	(*ReplicaChange)(nil),         // 69: flotilla.v1.ReplicaChange
+	(*LeaderChange)(nil),          // 70: flotilla.v1.LeaderChange
+	(*ExplainRequest)(nil),        // 71: flotilla.v1.ExplainRequest
+	(*Explanation)(nil),           // 72: flotilla.v1.Explanation
+	(*Candidate)(nil),             // 73: flotilla.v1.Candidate
+	(*Verification)(nil),          // 74: flotilla.v1.Verification
+	(*HealthFacts)(nil),           // 75: flotilla.v1.HealthFacts
+	(*CopyProgress)(nil),          // 76: flotilla.v1.CopyProgress
+	(*Vitals)(nil),                // 77: flotilla.v1.Vitals
+	(*Closure)(nil),               // 78: flotilla.v1.Closure
+	(*NodeChecks)(nil),            // 79: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 80: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 81: flotilla.v1.Concern
+	(*Oversight)(nil),             // 82: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
-	6,  // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
-	10, // 1: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
-	11, // 2: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
-	13, // 3: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
-	8,  // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
-	7,  // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
-	9,  // 6: flotilla.v1.Users.users:type_name -> flotilla.v1.User
-	12, // 7: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
-	17, // 8: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
-	18, // 9: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
-	22, // 10: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
-	57, // 11: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
-	32, // 12: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
-	16, // 13: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
-	30, // 14: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
-	31, // 15: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	73, // 16: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
-	74, // 17: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
-	75, // 18: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
-	13, // 19: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	76, // 20: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
-	21, // 21: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
-	19, // 22: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	77, // 23: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
-	21, // 24: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
-	20, // 25: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
-	18, // 26: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	22, // 27: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	44, // 28: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	32, // 29: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	32, // 30: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	64, // 31: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	16, // 32: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	29, // 33: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	30, // 34: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	31, // 35: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	28, // 36: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	25, // 37: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	26, // 38: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	78, // 39: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	79, // 40: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	80, // 41: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	76, // 42: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	81, // 43: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	75, // 44: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	27, // 45: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	33, // 46: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	34, // 47: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	11, // 48: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	39, // 49: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	45, // 50: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	46, // 51: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	47, // 52: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	43, // 53: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	42, // 54: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	41, // 55: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	12, // 56: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	44, // 57: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	22, // 58: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	57, // 59: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	59, // 60: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	51, // 61: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	61, // 62: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	65, // 63: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	63, // 64: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	62, // 65: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	64, // 66: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	67, // 67: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	68, // 68: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	69, // 69: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	66, // 70: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	72, // 71: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	39, // 72: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	71, // 73: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	0,  // 74: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	2,  // 75: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	4,  // 76: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	5,  // 77: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	14, // 78: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	23, // 79: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	35, // 80: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	37, // 81: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	40, // 82: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	49, // 83: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	51, // 84: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	53, // 85: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	55, // 86: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	58, // 87: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	70, // 88: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	1,  // 89: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	3,  // 90: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	6,  // 91: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	6,  // 92: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	15, // 93: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	24, // 94: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	36, // 95: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	38, // 96: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	48, // 97: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	50, // 98: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	52, // 99: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	54, // 100: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	56, // 101: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	60, // 102: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	71, // 103: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	89, // [89:104] is the sub-list for method output_type
-	74, // [74:89] is the sub-list for method input_type
-	74, // [74:74] is the sub-list for extension type_name
-	74, // [74:74] is the sub-list for extension extendee
-	0,  // [0:74] is the sub-list for field type_name
+	7,  // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
+	11, // 1: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
+	12, // 2: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
+	14, // 3: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
+	9,  // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
+	8,  // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
+	0,  // 6: flotilla.v1.ShardMap.hash:type_name -> flotilla.v1.KeyHash
+	10, // 7: flotilla.v1.Users.users:type_name -> flotilla.v1.User
+	13, // 8: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
+	18, // 9: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
+	19, // 10: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
+	23, // 11: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
+	58, // 12: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
+	33, // 13: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
+	17, // 14: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
+	31, // 15: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
+	32, // 16: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
+	74, // 17: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
+	75, // 18: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
+	76, // 19: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
+	0,  // 20: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
+	14, // 21: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
+	77, // 22: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	22, // 23: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	20, // 24: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
+	78, // 25: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	22, // 26: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
+	21, // 27: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	19, // 28: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	23, // 29: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	45, // 30: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	33, // 31: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	33, // 32: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
+	65, // 33: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	17, // 34: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	30, // 35: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	31, // 36: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	32, // 37: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	29, // 38: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	26, // 39: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	27, // 40: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	79, // 41: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	80, // 42: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	81, // 43: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	77, // 44: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	82, // 45: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	76, // 46: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	28, // 47: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	34, // 48: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	35, // 49: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	12, // 50: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	40, // 51: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	46, // 52: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	47, // 53: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	48, // 54: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	44, // 55: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	43, // 56: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	42, // 57: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	13, // 58: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	45, // 59: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	23, // 60: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	58, // 61: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	60, // 62: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	52, // 63: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	62, // 64: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	66, // 65: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	64, // 66: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	63, // 67: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	65, // 68: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	68, // 69: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	69, // 70: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	70, // 71: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	67, // 72: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	73, // 73: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	40, // 74: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	72, // 75: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	1,  // 76: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	3,  // 77: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	5,  // 78: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	6,  // 79: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	15, // 80: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	24, // 81: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	36, // 82: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	38, // 83: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	41, // 84: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	50, // 85: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	52, // 86: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	54, // 87: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	56, // 88: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	59, // 89: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	71, // 90: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	2,  // 91: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	4,  // 92: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	7,  // 93: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	7,  // 94: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	16, // 95: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	25, // 96: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	37, // 97: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	39, // 98: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	49, // 99: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	51, // 100: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	53, // 101: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	55, // 102: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	57, // 103: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	61, // 104: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	72, // 105: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	91, // [91:106] is the sub-list for method output_type
+	76, // [76:91] is the sub-list for method input_type
+	76, // [76:76] is the sub-list for extension type_name
+	76, // [76:76] is the sub-list for extension extendee
+	0,  // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -7448,13 +7556,14 @@ func file_flotilla_v1_cluster_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_cluster_proto_rawDesc), len(file_flotilla_v1_cluster_proto_rawDesc)),
-			NumEnums:      0,
+			NumEnums:      1,
 			NumMessages:   73,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_flotilla_v1_cluster_proto_goTypes,
 		DependencyIndexes: file_flotilla_v1_cluster_proto_depIdxs,
+		EnumInfos:         file_flotilla_v1_cluster_proto_enumTypes,
 		MessageInfos:      file_flotilla_v1_cluster_proto_msgTypes,
 	}.Build()
 	File_flotilla_v1_cluster_proto = out.File

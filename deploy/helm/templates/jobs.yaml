@@ -30,6 +30,9 @@ spec:
             - --server={{ include "flotilla.servers" . }}
             - --replicas={{ int .Values.copies }}
             - --shards={{ int .Values.shards }}
+            {{- if eq (toString .Values.hash) "slots" }}
+            - --hash=slots
+            {{- end }}
             {{- if ne (toString .Values.groups) "auto" }}
             - --groups={{ int .Values.groups }}
             {{- end }}

@@ -48,6 +48,7 @@ const (
 	// Level6 brings
 	//   - the name of the cluster
 	//   - one order that remakes many shards, and reports of groups that cannot undo such an order
+	//   - new clusters whose shards are ranges of Redis Cluster's slots
 	//   - a planner that counts eight cores for each group
 	Level6 = 6
 )

@@ -16,7 +16,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/keys/follow"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Each virtual etcd is one key of the cluster. A node with watchers runs a single Flotilla watch on all of these keys.
@@ -104,7 +103,7 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 	}
 	if f == nil {
 		f = &feed{etcd: e, id: info.ID, changed: newSignal(), state: feedState{revision: info.Revision}, streams: make(map[signal]struct{})}
-		f.shard = int(shardmap.Shard([]byte(store.Key(e.Name)), len(s.options.Client.Map().Shards)))
+		f.shard = int(s.options.Client.Map().Sharding().Shard([]byte(store.Key(e.Name))))
 		f.lookups.added = newSignal()
 		var ctx context.Context
 		ctx, f.stop = context.WithCancel(s.ctx)

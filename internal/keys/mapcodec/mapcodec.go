@@ -28,7 +28,7 @@ func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	message := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level,
 		Replicas: m.GroupReplicas, CopyRate: m.CopyRate, VerifyEveryMs: uint64(m.VerifyEvery.Milliseconds()),
-		RightsTimeoutMs: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName, ClusterName: m.ClusterName}
+		RightsTimeoutMs: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName, ClusterName: m.ClusterName, Hash: flotillav1.KeyHash(m.Hash)}
 	assignments := make([]flotillav1.Assignment, len(m.Shards))
 	message.Shards = make([]*flotillav1.Assignment, len(m.Shards))
 	for i, a := range m.Shards {
@@ -54,10 +54,16 @@ func Decode(message *flotillav1.ShardMap) (*shardmap.Map, error) {
 	if message.GetChange() != nil {
 		return nil, fmt.Errorf("shard map of revision %d is only a change", message.GetRevision())
 	}
-	if err := shardmap.CheckShards(len(message.GetShards())); err != nil {
+	sharding := shardmap.Sharding{Shards: len(message.GetShards()), Hash: DecodeHash(message.GetHash())}
+	if err := sharding.Check(); err != nil {
 		return nil, fmt.Errorf("shard map of revision %d: %w", message.GetRevision(), err)
 	}
 	return decode(message), nil
+}
+
+// DecodeHash converts a hash. One that this release does not know stays unknown, so that Sharding.Check refuses it.
+func DecodeHash(h flotillav1.KeyHash) shardmap.Hash {
+	return shardmap.Hash(min(uint32(h), math.MaxUint8))
 }
 
 // millisecondsMax is the largest number of milliseconds that fits in a time.Duration.
@@ -72,6 +78,7 @@ func decode(message *flotillav1.ShardMap) *shardmap.Map {
 		Shards:    make([]shardmap.Assignment, len(message.GetShards())),
 		Groups:    make([]shardmap.Group, len(message.GetGroups())),
 		Nodes:     make([]shardmap.Node, len(message.GetNodes())),
+		Hash:      DecodeHash(message.GetHash()),
 		Level:     message.GetLevel(),
 		Access:    shardmap.Access{Revision: message.GetUsers().GetRevision(), Enforced: message.GetUsers().GetEnforced()},
 

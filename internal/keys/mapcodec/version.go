@@ -31,6 +31,9 @@ func (v Version) Apply(message *flotillav1.ShardMap) (Version, error) {
 	if len(change.Shards) != len(m.Shards) || slices.ContainsFunc(change.Shards, isOutOfRange) {
 		return Version{}, fmt.Errorf("shard map of revision %d changes shards that do not exist", message.Revision)
 	}
+	if m.Hash != v.Map.Hash {
+		return Version{}, fmt.Errorf("shard map of revision %d changes the hash", message.Revision)
+	}
 	changedShards := m.Shards
 	m.Shards = v.Map.Shards
 	if len(changedShards) > 0 {

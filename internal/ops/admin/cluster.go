@@ -81,7 +81,7 @@ func canLeave(m *flotillav1.ShardMap, group *flotillav1.Group, node uint64) bool
 
 // Map reads the current shard map from the config group.
 func (c *Client) Map(ctx context.Context) (*flotillav1.ShardMap, error) {
-	return Call(ctx, c, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{Linearizable: true})
+	return Call(ctx, c, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{Linearizable: true, AnyHash: true})
 }
 
 // Node looks up a node by ID or name in the current shard map.

@@ -55,7 +55,7 @@ func (c *Client) connect(ctx context.Context, server string, creds credentials.T
 			continue
 		}
 		// gRPC reveals why a connection failed only in the error of a call. This call has no side effects.
-		_, err := flotillav1.NewClusterClient(conn).GetMap(attemptCtx, new(flotillav1.GetMapRequest))
+		_, err := flotillav1.NewClusterClient(conn).GetMap(attemptCtx, &flotillav1.GetMapRequest{AnyHash: true})
 		if conn.GetState() == connectivity.Ready {
 			break
 		}

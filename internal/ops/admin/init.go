@@ -77,8 +77,17 @@ func (c *Client) createAt(ctx context.Context, server string, creds credentials.
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(ctx, CallTimeout)
 	defer cancel()
-	_, err = flotillav1.NewClusterClient(conn).Init(ctx, r)
+	_, err = Init(ctx, flotillav1.NewClusterClient(conn), r)
 	return err
+}
+
+// Init asks a node to create a cluster. It explains the refusal of a release that does not know the hash slots.
+func Init(ctx context.Context, node flotillav1.ClusterClient, r *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
+	response, err := node.Init(ctx, r)
+	if r.SlotShards != 0 && status.Code(err) == codes.InvalidArgument && strings.HasPrefix(status.Convert(err).Message(), "0 shards") {
+		return nil, status.Error(codes.InvalidArgument, "--hash slots needs release 0.6.0 or later on all nodes")
+	}
+	return response, err
 }
 
 // findCluster queries all servers concurrently. It returns the ID of the cluster that one of them belongs to, or ""

@@ -50,7 +50,7 @@ func (c *Client) callUpgrade(ctx context.Context, finish bool) (*flotillav1.Upgr
 // CallEachNode calls the nodes of the shard map in turn until one call succeeds. lacksRPC is true for the addresses
 // of the nodes that do not implement the RPC.
 func (c *Client) CallEachNode(ctx context.Context, call func(context.Context, grpc.ClientConnInterface) error) (m *flotillav1.ShardMap, lacksRPC map[string]bool, err error) {
-	m, err = Call(ctx, c, flotillav1.ClusterClient.GetMap, new(flotillav1.GetMapRequest))
+	m, err = Call(ctx, c, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -97,7 +97,7 @@ func (c *Client) CallEachNode(ctx context.Context, call func(context.Context, gr
 func belongsToCluster(ctx context.Context, conn grpc.ClientConnInterface, cluster string) bool {
 	ctx, cancel := context.WithTimeout(ctx, ConnectTimeout)
 	defer cancel()
-	m, err := flotillav1.NewClusterClient(conn).GetMap(ctx, new(flotillav1.GetMapRequest))
+	m, err := flotillav1.NewClusterClient(conn).GetMap(ctx, &flotillav1.GetMapRequest{AnyHash: true})
 	return err == nil && m.ClusterId == cluster
 }
 

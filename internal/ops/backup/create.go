@@ -135,7 +135,7 @@ func resumeCandidates(clusterRecords []*Record) (records []*Record) {
 
 // next returns a record that covers everything from the previous record to a new cut.
 func (s *series) next() (*Record, error) {
-	r := &Record{Version: recordVersion, ClusterID: s.clusterID, Began: time.Now(), Shards: len(s.m.Shards)}
+	r := &Record{Version: recordVersionFor(s.m.Hash), ClusterID: s.clusterID, Began: time.Now(), Shards: len(s.m.Shards), Hash: s.m.Hash}
 	previousClocks := s.clocks
 	s.freezeName = ""
 	cut, statuses, err := s.cut()

@@ -113,7 +113,7 @@ func (f *Follower) raiseRevisions(ctx context.Context) error {
 	w := f.target.Writer(ctx)
 	tasks, ctx := errgroup.WithContext(ctx)
 	tasks.SetLimit(changesAtOnce)
-	for shard := range f.target.shardCount {
+	for shard := range f.target.sharding.Shards {
 		tasks.Go(func() error { return f.raiseRevisionsIn(ctx, shardmap.ShardID(shard), w) })
 	}
 	return closeWriter(w, tasks.Wait())

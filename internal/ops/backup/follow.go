@@ -282,7 +282,7 @@ func (f *Follower) logStall(reason error, waited time.Duration) {
 // giveUpMirror drops a mirror that cannot continue. It may be impossible to build another one, so giveUpMirror first
 // tries to complete the standby's transactions.
 func (f *Follower) giveUpMirror(ctx context.Context) {
-	if s := f.standby; s != nil && !s.mirror.isTorn && s.settle() == nil && s.collectChanges() == nil {
+	if s := f.standby; s != nil && !s.mirror.isTorn && s.settle() == nil && s.collectChanges(ctx) == nil {
 		// A failure is harmless, because the next mirror compares all shards.
 		_ = s.send(ctx, nil)
 	}
@@ -379,7 +379,7 @@ func (f *Follower) load(ctx context.Context) error {
 		return err
 	}
 	f.standby = newStandby(f.target, m)
-	if err = f.standby.collectChanges(); err == nil {
+	if err = f.standby.collectChanges(ctx); err == nil {
 		err = f.standby.raiseVersions(ctx)
 	}
 	if err == nil {
@@ -411,7 +411,7 @@ func (f *Follower) load(ctx context.Context) error {
 // is while a comparison holds changes back.
 func (f *Follower) send(ctx context.Context, progress Progress) error {
 	s := f.standby
-	if err := s.collectChanges(); err != nil {
+	if err := s.collectChanges(ctx); err != nil {
 		return err
 	}
 	if err := s.send(ctx, progress); err != nil {

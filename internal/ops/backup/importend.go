@@ -42,7 +42,7 @@ const (
 func (l *loader) decider() (shardmap.ShardID, raft.GroupID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	shard := shardmap.Shard([]byte(ImportKey), len(l.m.Shards))
+	shard := l.m.Sharding().Shard([]byte(ImportKey))
 	return shard, l.m.Shards[shard].Group
 }
 

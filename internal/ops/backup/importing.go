@@ -23,7 +23,7 @@ func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, err
 	if err != nil {
 		return nil, err
 	}
-	l.shardCount = len(m.Shards)
+	l.sharding = m.Sharding()
 	l.reason = flotillav1.Closure_IMPORT
 	answers, err := l.checkEach(ctx, m.Groups)
 	if err != nil {

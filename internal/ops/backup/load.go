@@ -113,9 +113,9 @@ func (l *loader) checkStillClosed(ctx context.Context, m *shardmap.Map) error {
 type loader struct {
 	cluster   Cluster
 	clusterID string
-	// shardCount is the number of shards in the target cluster.
-	shardCount int
-	source     *RebuiltCluster
+	// sharding is that of the target cluster. The source has the same hash.
+	sharding shardmap.Sharding
+	source   *RebuiltCluster
 	// closureName is the name under which the cluster is closed, or "" if it stays open.
 	closureName string
 	// selection selects the keys to restore. nil means all keys.
@@ -142,9 +142,12 @@ func (b *RebuiltCluster) loader(ctx context.Context, cluster Cluster, progress P
 	if err != nil {
 		return nil, err
 	}
-	shardCount := len(m.Shards)
-	l := &loader{cluster: cluster, clusterID: m.ClusterID, shardCount: shardCount, source: b, m: m, groups: make(map[raft.GroupID]*replicas),
-		writeMeter: meter{progress: progress, parts: min(b.Shards, shardCount)}}
+	b, err = b.withHashOf(ctx, m.Sharding())
+	if err != nil {
+		return nil, err
+	}
+	l := &loader{cluster: cluster, clusterID: m.ClusterID, sharding: m.Sharding(), source: b, m: m, groups: make(map[raft.GroupID]*replicas),
+		writeMeter: meter{progress: progress, parts: min(b.Shards, len(m.Shards))}}
 	owners := make([]raft.GroupID, l.writeMeter.parts)
 	for i := range owners {
 		owners[i] = m.Shards[l.targetShards(i)[0]].Group
@@ -256,10 +259,10 @@ func (l *loader) raiseVersions(ctx context.Context, i int) error {
 }
 
 func (l *loader) targetShards(i int) []shardmap.ShardID {
-	return shardsOfSlice(i, l.shardCount, l.source.Shards)
+	return shardsOfSlice(i, l.sharding.Shards, l.source.Shards)
 }
 func (l *loader) sourceShards(i int) []shardmap.ShardID {
-	return shardsOfSlice(i, l.source.Shards, l.shardCount)
+	return shardsOfSlice(i, l.source.Shards, l.sharding.Shards)
 }
 
 // shardsOfSlice returns the shards of slice i in a cluster with n shards. otherShardCount is the number of shards on the
@@ -322,7 +325,7 @@ func (l *loader) visitRecordsOfKind(ctx context.Context, i int, expiryCutoff int
 				return err
 			}
 			contents.addRecord(r, wantPages)
-			return visit(shardmap.Shard(r.Name, l.shardCount), r)
+			return visit(l.sharding.Shard(r.Name), r)
 		})
 		if err != nil {
 			return contents, err

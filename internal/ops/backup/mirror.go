@@ -89,6 +89,7 @@ func openMirror(ctx context.Context, repo *repository.Repository, cluster string
 	if m.Cluster, err = rebuild.Open(dir, p.Cut); err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
+	m.SetHash(m.Last.Hash)
 	if err := m.install(ctx, p, progress); err != nil {
 		return nil, errors.Join(fmt.Errorf("cannot rebuild the cluster up to record %s: %w", m.Last.Name, err),
 			m.Close())

@@ -5,10 +5,20 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// recordVersion is the version of records that this release writes, and the newest that it reads.
-const recordVersion = 1
+// recordVersion is the newest version of records that this release reads. Version 2 has the field Hash.
+const recordVersion = 2
+
+// recordVersionFor returns the oldest version that can describe a cluster, so that earlier releases read as many records as
+// they can, and refuse the others.
+func recordVersionFor(hash shardmap.Hash) int {
+	if hash == shardmap.XXHash {
+		return 1
+	}
+	return recordVersion
+}
 
 // Record describes a backup or one increment of an archive, and refers to its streams in the repository.
 type Record struct {
@@ -32,9 +42,10 @@ type Record struct {
 	// Archived is true if an archive made the record.
 	Archived bool `json:"archived,omitempty"`
 	// Frozen is true if all groups were frozen before the cut, so that no write is missing.
-	Frozen bool    `json:"frozen,omitempty"`
-	Shards int     `json:"shards"`
-	Groups []Group `json:"groups"`
+	Frozen bool          `json:"frozen,omitempty"`
+	Shards int           `json:"shards"`
+	Hash   shardmap.Hash `json:"hash,omitempty"`
+	Groups []Group       `json:"groups"`
 	// Bytes is the total size of the streams.
 	Bytes int64 `json:"bytes"`
 	// Stored is the number of bytes that this record has added to the repository.
@@ -48,6 +59,11 @@ type Record struct {
 	CannotFreeze bool `json:"cannot_freeze,omitempty"`
 	// LacksShards is true if the record has the states of all groups, but shards were lost at the time.
 	LacksShards bool `json:"lacks_shards,omitempty"`
+}
+
+// Sharding returns how the cluster assigned keys to shards.
+func (r *Record) Sharding() shardmap.Sharding {
+	return shardmap.Sharding{Shards: r.Shards, Hash: r.Hash}
 }
 
 // isClosed reports whether some groups were frozen, or were being thawed.

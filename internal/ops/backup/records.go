@@ -95,6 +95,8 @@ func loadRecords(ctx context.Context, repo *repository.Repository, names []strin
 			case r.Shards < 0 || r.Shards > shardmap.ShardsMax:
 				// A restore allocates memory for each shard, so the count must be checked.
 				return fmt.Errorf("backup %s has %d shards: %w", name, r.Shards, repository.ErrDamaged)
+			case r.Hash > shardmap.Slots:
+				return fmt.Errorf("backup %s has the unknown %v: %w", name, r.Hash, repository.ErrDamaged)
 			}
 			records[i] = r
 			return nil

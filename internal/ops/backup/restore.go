@@ -33,17 +33,20 @@ type RebuiltCluster struct {
 	// Name is the name of the backup.
 	Name    string
 	Shards  int
+	hash    shardmap.Hash
 	cluster *rebuild.Cluster
 	// bytes is the total size of the groups' states.
 	bytes int64
 }
 
-// Rebuild reconstructs a cluster's data as of a plan's cut. dir is for temporary files, about as large as the data.
+// Rebuild reconstructs a cluster's data as of a plan's cut. dir is for temporary files, about as large as the data, or
+// twice as large if it is restored into a cluster with another hash.
 func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *Plan, dir string, progress Progress) (*RebuiltCluster, error) {
 	c, err := rebuild.Open(dir, p.Cut)
 	if err != nil {
 		return nil, err
 	}
+	c.SetHash(p.Hash)
 	b := &builder{repo: repo, cluster: c, bytesRead: meter{progress: progress, parts: 1}}
 	b.bytesRead.addPartSize(p.Bytes)
 	tasks, ctx := errgroup.WithContext(ctx)
@@ -58,7 +61,7 @@ func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *P
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	r := &RebuiltCluster{Name: name, Shards: p.Shards, cluster: c}
+	r := &RebuiltCluster{Name: name, Shards: p.Shards, hash: p.Hash, cluster: c}
 	for i := range p.groups {
 		r.bytes += p.groups[i].State.Bytes
 	}
@@ -69,6 +72,18 @@ func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *P
 // store.RestoreBase of the current time, plus increment. It must be called before any other method.
 func (b *RebuiltCluster) RaiseRevisions(increment int64) {
 	b.cluster.RaiseRevisionsAt(time.Now().UnixMilli(), increment)
+}
+
+// withHashOf returns the same data in shards that have the hash of the target. That is b itself, or else a copy.
+func (b *RebuiltCluster) withHashOf(ctx context.Context, target shardmap.Sharding) (*RebuiltCluster, error) {
+	if b.hash == target.Hash {
+		return b, nil
+	}
+	resharded, err := b.cluster.Reshard(ctx, target)
+	if err != nil {
+		return nil, fmt.Errorf("sorting the backup into shards with --hash %v: %w", target.Hash, err)
+	}
+	return &RebuiltCluster{Name: b.Name, Shards: target.Shards, hash: target.Hash, cluster: resharded.Contents(), bytes: b.bytes}, nil
 }
 
 // Close frees what Rebuild has stored. The directory can then be deleted.

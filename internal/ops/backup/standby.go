@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -30,6 +31,7 @@ const unsentNamesMax = 1 << 20
 type standby struct {
 	*Target
 	mirror     *Mirror
+	feed       *feed
 	sliceCount int
 
 	// unsentNames holds the names of changed records that have not been sent, by shard of the mirror.
@@ -66,7 +68,8 @@ type comparison struct {
 }
 
 func newStandby(t *Target, m *Mirror) *standby {
-	s := &standby{Target: t, mirror: m, sliceCount: min(t.shardCount, m.Last.Shards), dirtySlices: make(map[int]bool)}
+	source := newFeed(m, t.sharding)
+	s := &standby{Target: t, mirror: m, feed: source, sliceCount: min(t.sharding.Shards, source.shards), dirtySlices: make(map[int]bool)}
 	s.unsentNames = make(map[shardmap.ShardID]map[string]struct{})
 	for i := range s.sliceCount {
 		s.dirtySlices[i] = true
@@ -75,14 +78,14 @@ func newStandby(t *Target, m *Mirror) *standby {
 }
 
 func (s *standby) sliceOf(sourceShard shardmap.ShardID) int {
-	return int(sourceShard) / (s.mirror.Last.Shards / s.sliceCount)
+	return int(sourceShard) / (s.feed.shards / s.sliceCount)
 }
 
 func (s *standby) sourceShards(i int) []shardmap.ShardID {
-	return shardsOfSlice(i, s.mirror.Last.Shards, s.shardCount)
+	return shardsOfSlice(i, s.feed.shards, s.sharding.Shards)
 }
 func (s *standby) targetShards(i int) []shardmap.ShardID {
-	return shardsOfSlice(i, s.shardCount, s.mirror.Last.Shards)
+	return shardsOfSlice(i, s.sharding.Shards, s.feed.shards)
 }
 
 // expiryCutoff returns the time up to which keys count as expired. A key that expires later must be copied, because a
@@ -109,8 +112,12 @@ func (s *standby) updateClockReached(ctx context.Context, clockLimit int64) erro
 }
 
 // collectChanges moves the mirror's changes into s.unsentNames and s.dirtySlices.
-func (s *standby) collectChanges() error {
-	changes, err := s.mirror.Changes(s.mirror.Last.Shards)
+func (s *standby) collectChanges(ctx context.Context) error {
+	changes, err := s.feed.changes(ctx)
+	if errors.Is(err, context.Canceled) {
+		// The mirror is intact, and a take-over without the archive needs it.
+		return err
+	}
 	if err != nil {
 		return asGap(err)
 	}
@@ -183,7 +190,7 @@ func closeWriter(w *Writer, err error) error {
 
 // sendNames sends the current values of the named records. So a key costs one write, however often it has changed.
 func (s *standby) sendNames(w *Writer, shard shardmap.ShardID, names map[string]struct{}) error {
-	view, err := s.mirror.View(shard)
+	view, err := s.feed.contents().View(shard)
 	if err != nil {
 		return asGap(err)
 	}
@@ -276,7 +283,7 @@ func (s *standby) eachSlice(ctx context.Context, sliceIDs []int,
 // views returns a view of each of the mirror's shards in a slice.
 func (s *standby) views(i int) (views []*rebuild.View, err error) {
 	for _, shard := range s.sourceShards(i) {
-		v, err := s.mirror.View(shard)
+		v, err := s.feed.contents().View(shard)
 		if err != nil {
 			closeViews(views)
 			return nil, asGap(err)
@@ -315,7 +322,7 @@ func (t *Target) isEqual(ctx context.Context, shards []shardmap.ShardID, views [
 	expiryCutoff int64) (bool, error) {
 	want := make(map[shardmap.ShardID]rebuild.Sum)
 	err := eachRecord(ctx, views, expiryCutoff, func(r rebuild.Record) error {
-		shard := shardmap.Shard(r.Name, t.shardCount)
+		shard := t.sharding.Shard(r.Name)
 		sum := want[shard]
 		r.AddTo(&sum)
 		want[shard] = sum
@@ -390,7 +397,7 @@ func (s *standby) raiseVersions(ctx context.Context) error {
 	for i := range s.sliceCount {
 		highestVersion := uint64(0)
 		for _, shard := range s.sourceShards(i) {
-			highestVersion = max(highestVersion, s.mirror.Version(shard))
+			highestVersion = max(highestVersion, s.feed.contents().Version(shard))
 		}
 		for _, shard := range s.targetShards(i) {
 			q := &flotillav1.LoadRequest{Changes: true, Round: round, VersionsAfter: highestVersion + versionMargin}

@@ -61,7 +61,7 @@ func closeTarget(ctx context.Context, cluster Cluster, name string, reason floti
 	if err != nil {
 		return nil, err
 	}
-	l.shardCount = len(m.Shards)
+	l.sharding = m.Sharding()
 	l.reason = reason
 	l.clockLimit = max(clockLimit, 1)
 	t := &Target{loader: l, closedMap: m}
@@ -118,7 +118,7 @@ func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, 
 }
 
 // ShardCount is the number of shards of the cluster.
-func (t *Target) ShardCount() int { return t.shardCount }
+func (t *Target) ShardCount() int { return t.sharding.Shards }
 
 // unknownLag is passed to HoldClock if the lag is not known. The cluster then keeps the last report. If there has been
 // none, it measures the lag from now.
@@ -161,7 +161,7 @@ func (t *Target) holdClock(ctx context.Context, clockLimit int64, lag time.Durat
 
 // Clear deletes all keys of the cluster.
 func (t *Target) Clear(ctx context.Context) error {
-	shards := make([]shardmap.ShardID, t.shardCount)
+	shards := make([]shardmap.ShardID, t.sharding.Shards)
 	for i := range shards {
 		shards[i] = shardmap.ShardID(i)
 	}
@@ -225,8 +225,8 @@ func (r *rounds) raiseTo(round uint64) {
 // Writer sends records to a Target, in any order and in large requests. A name must occur only once in a Writer.
 // Several goroutines may use it.
 type Writer struct {
-	sends  *errgroup.Group
-	shards int
+	sends    *errgroup.Group
+	sharding shardmap.Sharding
 
 	// mu guards out.
 	mu  sync.Mutex
@@ -238,7 +238,7 @@ func (t *Target) Writer(ctx context.Context) *Writer {
 	sends, ctx := errgroup.WithContext(ctx)
 	sends.SetLimit(changesAtOnce)
 	round := t.round.next()
-	w := &Writer{sends: sends, shards: t.shardCount, out: outbox{batches: make(map[shardmap.ShardID]*batch)}}
+	w := &Writer{sends: sends, sharding: t.sharding, out: outbox{batches: make(map[shardmap.ShardID]*batch)}}
 	if t.reason == flotillav1.Closure_IMPORT {
 		w.out.extraBytesMax = importBytes
 	}
@@ -256,14 +256,14 @@ func (t *Target) Writer(ctx context.Context) *Writer {
 func (w *Writer) Put(r rebuild.Record) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.out.add(shardmap.Shard(r.Name, w.shards), r)
+	return w.out.add(w.sharding.Shard(r.Name), r)
 }
 
 // Delete deletes a record, if the cluster has it.
 func (w *Writer) Delete(name []byte) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.out.delete(shardmap.Shard(name, w.shards), name)
+	return w.out.delete(w.sharding.Shard(name), name)
 }
 
 // Close sends the rest, and returns when the cluster has all records.

@@ -97,8 +97,8 @@ type MoveBench struct {
 
 // Run runs the benchmark. The map must have at least two serving groups. The caller deletes [MovingKeys] afterwards.
 func (b *MoveBench) Run(ctx context.Context, m *shardmap.Map) (r MovesResult, err error) {
-	shards := len(m.Shards)
-	b.shard = shardmap.Shard([]byte("bench-moving"), shards)
+	sharding := m.Sharding()
+	b.shard = sharding.Shard([]byte("bench-moving"))
 	keys := MovingKeys()
 	initial := make([]int64, len(keys))
 	for i, key := range keys {
@@ -111,7 +111,7 @@ func (b *MoveBench) Run(ctx context.Context, m *shardmap.Map) (r MovesResult, er
 	halfLoad := b.Workload
 	halfLoad.Clients = max(1, halfLoad.Clients/2)
 	halfLoad.Duration = time.Hour
-	halfLoad.Skip = func(key []byte) bool { return shardmap.Shard(key, shards) == b.shard }
+	halfLoad.Skip = func(key []byte) bool { return sharding.Shard(key) == b.shard }
 	b.counters = NewCounters(b.Client, keys)
 	b.otherShardsMeter = NewMeter(halfLoad.Clients)
 	loadCtx, stop := context.WithCancel(ctx)

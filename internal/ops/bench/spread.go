@@ -14,14 +14,15 @@ type keysByShard struct {
 	shards [][]int
 }
 
-// SpreadOver prepares transactions in a cluster with this number of shards. It returns an error if
+// SpreadOver prepares transactions in a cluster with this sharding. It returns an error if
 // the keys are in fewer shards than a transaction needs.
-func (w *Workload) SpreadOver(shards int) error {
+func (w *Workload) SpreadOver(sharding shardmap.Sharding) error {
+	shards := sharding.Shards
 	// position maps a shard to its index in s.shards plus 1. Zero means that the shard has no key yet.
 	position := make([]int, shards)
 	s := new(keysByShard)
 	for key := range w.Keys {
-		shard := shardmap.Shard(keyName(key), shards)
+		shard := sharding.Shard(keyName(key))
 		if position[shard] == 0 {
 			s.shards = append(s.shards, nil)
 			position[shard] = len(s.shards)

@@ -232,7 +232,7 @@ func TestTransactionsSpreadOverShards(t *testing.T) {
 		{Txn: shards, Keys: 1000, Hot: true},
 	} {
 		w.Clients, w.Pipeline, w.Duration, w.ValueSize = 2, 1, 50*time.Millisecond, 3
-		if err := errors.Join(w.Check(), w.SpreadOver(shards)); err != nil {
+		if err := errors.Join(w.Check(), w.SpreadOver(shardmap.Sharding{Shards: shards})); err != nil {
 			t.Fatal(err)
 		}
 		s := &keyStub{}
@@ -264,7 +264,7 @@ func TestTransactionsSpreadOverShards(t *testing.T) {
 
 func TestTransactionsNeedEnoughShards(t *testing.T) {
 	for _, w := range []Workload{{Txn: 9, Keys: 1000}, {Txn: 8, Keys: 7}} {
-		if err := w.SpreadOver(8); err == nil || !strings.Contains(err.Error(), "--txn") {
+		if err := w.SpreadOver(shardmap.Sharding{Shards: 8}); err == nil || !strings.Contains(err.Error(), "--txn") {
 			t.Errorf("%+v: got %v, want an error about --txn", w, err)
 		}
 	}

@@ -222,7 +222,7 @@ func (c *copier) sendChanges(ctx context.Context, changes rebuild.Changes, inclu
 }
 
 func (c *copier) sendOne(ctx context.Context, name []byte) error {
-	shard := shardmap.Shard(name, c.mirror.Last.Shards)
+	shard := c.mirror.Last.Sharding().Shard(name)
 	return c.inShard(shard, func(view *rebuild.View) error { return c.send(ctx, view, name) })
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -18,7 +19,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/internal/redis/aof"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
-	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
+	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 

@@ -8,8 +8,8 @@ import (
 	"regexp"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/redis/aof"
-	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
 )
 

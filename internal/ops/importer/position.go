@@ -14,10 +14,10 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
-	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 

@@ -1,10 +1,12 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
 	"net"
+	"os"
 	"path/filepath"
 	"strconv"
 	"testing"
@@ -37,7 +39,12 @@ type NodeRun interface {
 
 // Shape has the arguments of flotilla init. 0 stands for the backend's default. The number of groups
 // is fixed until a test changes that with SetSetting.
-type Shape struct{ Shards, Replicas, Groups int }
+type Shape struct {
+	Shards, Replicas, Groups int
+	// Hash is the value of --hash. The default is that of the environment variable FLOTILLA_TEST_HASH, or else xxhash. So
+	// a whole package of tests can run with the other hash.
+	Hash string
+}
 
 // Node holds the properties of a node that survive a restart. A test may change them while the node is down.
 type Node struct {
@@ -97,6 +104,7 @@ func (c *Cluster) Bootstrap(nodes int, shape Shape) {
 			c.Start(i)
 		}
 	}
+	shape.Hash = cmp.Or(shape.Hash, os.Getenv("FLOTILLA_TEST_HASH"))
 	c.backend.Init(shape)
 	c.Settle()
 }

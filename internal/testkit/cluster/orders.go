@@ -77,11 +77,16 @@ func (c *Cluster) ID(i int) uint64 {
 	return 0
 }
 
+// ShardingOf returns how the cluster of a map assigns keys to shards.
+func ShardingOf(m *flotillav1.ShardMap) shardmap.Sharding {
+	return shardmap.Sharding{Shards: len(m.Shards), Hash: shardmap.Hash(m.Hash)}
+}
+
 // Locate returns the shard of a key, and the group that serves it.
 func (c *Cluster) Locate(key string) (shard, group uint64) {
 	c.t.Helper()
 	m := c.Map()
-	shard = uint64(shardmap.Shard([]byte(key), len(m.Shards)))
+	shard = uint64(ShardingOf(m).Shard([]byte(key)))
 	return shard, m.Shards[shard].Group
 }
 

@@ -158,7 +158,7 @@ func (c *Cluster) StatusAt(i int) (*flotillav1.ClusterStatus, error) {
 func (c *Cluster) mapAt(i int, linearizable bool) (*flotillav1.ShardMap, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	m, err := c.ClusterClient(i).GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: linearizable})
+	m, err := c.ClusterClient(i).GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: linearizable, AnyHash: true})
 	if err != nil {
 		return nil, fmt.Errorf("the map at %s: %w", c.Nodes[i].Name, err)
 	}

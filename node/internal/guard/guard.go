@@ -127,7 +127,7 @@ func (g *Guard) checkUsersKnown(ctx context.Context) error {
 		return nil
 	}
 	// GetMap's error explains why there is no map.
-	_, err := g.options.Cluster.GetMap(ctx, new(flotillav1.GetMapRequest))
+	_, err := g.options.Cluster.GetMap(ctx, &flotillav1.GetMapRequest{AnyHash: true})
 	return err
 }
 

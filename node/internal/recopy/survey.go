@@ -93,7 +93,7 @@ func (s *survey) reachNodes(ctx context.Context) map[raft.NodeID]flotillav1.Clus
 		}
 		if conn, err := s.dial(n.Addr); err == nil {
 			clients[i] = flotillav1.NewClusterClient(conn)
-			calls.Go(func() { maps[i] = s.askMap(ctx, clients[i], &flotillav1.GetMapRequest{}) })
+			calls.Go(func() { maps[i] = s.askMap(ctx, clients[i], &flotillav1.GetMapRequest{AnyHash: true}) })
 		}
 	}
 	calls.Wait()
@@ -136,7 +136,7 @@ func (s *survey) dropRetiredGroups(ctx context.Context, nodes map[raft.NodeID]fl
 		return
 	}
 	for _, node := range nodes { // Any node passes the request on, so each round asks only one.
-		if m := s.askMap(ctx, node, &flotillav1.GetMapRequest{Linearizable: true}); m != nil {
+		if m := s.askMap(ctx, node, &flotillav1.GetMapRequest{Linearizable: true, AnyHash: true}); m != nil {
 			s.shardMap = m
 			s.open = slices.DeleteFunc(s.open, isUnlisted)
 		}

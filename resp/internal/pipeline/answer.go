@@ -27,8 +27,8 @@ type Answer struct {
 	// KeepTogether is true if the dropped response is small enough to be fetched again in one piece.
 	KeepTogether bool
 
-	// ShardCount is the number of shards in the cluster. It is needed to split a request.
-	ShardCount int
+	// Sharding is needed to split a request.
+	Sharding shardmap.Sharding
 }
 
 // Output is what the caller has to do after a step. The zero value is empty.

@@ -286,7 +286,7 @@ func (m *model) answerOne() {
 		m.t.Fatalf("a request has grown from %d to %d operations after it was submitted", ops, r.Ops)
 	}
 	a := m.answer(r)
-	a.ShardCount = modelShards
+	a.Sharding = shardmap.Sharding{Shards: modelShards}
 	if r.Timeout > 0 && !a.Inconclusive && !IsRetryTimeout(a.Code) {
 		for _, shard := range r.Shards {
 			delete(m.downSince, shard)

@@ -30,7 +30,7 @@ func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer) {
 	default:
 		// Separate requests keep an invalid command from failing the others. After a dropped response, they let the
 		// caller fetch the next reply without also fetching many others.
-		pieces := p.split(r, a.ShardCount)
+		pieces := p.split(r, a.Sharding)
 		if a.DroppedBytes > 0 {
 			for _, piece := range pieces {
 				piece.DroppedBytes = a.DroppedBytes/len(pieces) + 1
@@ -97,19 +97,19 @@ func (p *Pipeline) splitByShard(r *Request, items []item) (pieces []*Request) {
 func (r *Request) splittable() bool { return !r.sealed && (len(r.items) > 1 || r.items[0].divisible) }
 
 // split returns one request for each part of r. If r has only one part, split divides that part.
-func (p *Pipeline) split(r *Request, shardCount int) []*Request {
+func (p *Pipeline) split(r *Request, sharding shardmap.Sharding) []*Request {
 	if len(r.items) == 1 {
-		return p.divide(r, shardCount)
+		return p.divide(r, sharding)
 	}
 	pieces := make([]*Request, len(r.items))
 	for i := range r.items {
-		pieces[i] = p.isolate(r, &r.items[i], shardCount)
+		pieces[i] = p.isolate(r, &r.items[i], sharding)
 	}
 	return pieces
 }
 
 // isolate returns a separate request for an item of r.
-func (p *Pipeline) isolate(r *Request, it *item, shardCount int) *Request {
+func (p *Pipeline) isolate(r *Request, it *item, sharding shardmap.Sharding) *Request {
 	ops := r.opsOf(it)
 	part := it.part(ops, r.Bytes)
 	piece := p.newRequest(r.IsWrite, r.IsRun)
@@ -118,7 +118,7 @@ func (p *Pipeline) isolate(r *Request, it *item, shardCount int) *Request {
 	if len(r.Shards) > 1 {
 		for _, op := range ops {
 			for _, key := range Keys(op) {
-				piece.Shards = append(piece.Shards, shardmap.Shard(key, shardCount))
+				piece.Shards = append(piece.Shards, sharding.Shard(key))
 			}
 		}
 		piece.Shards = DistinctShards(piece.Shards)
@@ -131,7 +131,7 @@ func (p *Pipeline) isolate(r *Request, it *item, shardCount int) *Request {
 }
 
 // divide splits the only part of r into requests by shard and size. The command is then no longer atomic.
-func (p *Pipeline) divide(r *Request, shardCount int) (pieces []*Request) {
+func (p *Pipeline) divide(r *Request, sharding shardmap.Sharding) (pieces []*Request) {
 	// lastByShard holds the latest request for each shard.
 	lastByShard := make(map[shardmap.ShardID]*Request)
 	it, ops := &r.items[0], r.Message.Ops
@@ -139,7 +139,7 @@ func (p *Pipeline) divide(r *Request, shardCount int) (pieces []*Request) {
 		key, _ := wire.OpKey(op)
 		part := it.part(ops[i:i+1], len(key)+OpBytes)
 		part.IsWrite = r.IsWrite
-		part.Shard = shardmap.Shard(key, shardCount)
+		part.Shard = sharding.Shard(key)
 		part.Target.Index += int32(i)
 		if part.ValueBytes > 0 {
 			// The values did not fit into one response, so assume that they are large.

@@ -113,6 +113,8 @@ func (c *codec) fields(fields ...any) {
 			codeList(c, v, c.member)
 		case *shardmap.NodeState:
 			c.state("node", (*byte)(v), byte(shardmap.NodeRemoved))
+		case *shardmap.Hash:
+			c.state("hash", (*byte)(v), byte(shardmap.Slots))
 		case *MoveState:
 			c.state("move", (*byte)(v), byte(MoveFailed))
 		default:

@@ -115,7 +115,7 @@ func (c *codec) command(tag byte, v Command) Command {
 				c.fields(&v.AutoGroups)
 			}
 			if v.Level >= protocol.Level6 {
-				c.fields(&v.ClusterName)
+				c.fields(&v.ClusterName, &v.Hash)
 			}
 		})
 	case tagRegister, tagRegisterAt:

@@ -28,8 +28,9 @@ type Init struct {
 	Level uint32
 	// AutoGroups is the initial value of Policy.AutoGroups. It is ignored below feature level 4.
 	AutoGroups bool
-	// ClusterName is the initial value of Policy.ClusterName. It is ignored below feature level 6.
+	// ClusterName and Hash are the values of Policy. They are ignored below feature level 6.
 	ClusterName string
+	Hash        shardmap.Hash
 }
 
 // Register adds a node and gives it an ID. A node whose random ID is known keeps its ID, and its addresses are

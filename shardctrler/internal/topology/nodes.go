@@ -23,8 +23,8 @@ func (d *draft) init(c Init) (Registered, error) {
 		d.Policy.AutoGroups = true
 		d.touched[recordKey{kind: recordSettings}] = true
 	}
-	if c.ClusterName != "" && d.Has(protocol.Level6) {
-		d.Policy.ClusterName = c.ClusterName
+	if d.Has(protocol.Level6) {
+		d.Policy.ClusterName, d.Policy.Hash = c.ClusterName, c.Hash
 		d.touched[recordKey{kind: recordSettings}] = true
 	}
 	d.resetShards(int(c.Shards))
@@ -47,7 +47,7 @@ func (c Init) Check() error {
 	if c.Shards > shardmap.ShardsMax {
 		return Invalidf("%d shards: want at most %d", c.Shards, shardmap.ShardsMax)
 	}
-	if err := shardmap.CheckShards(int(c.Shards)); err != nil {
+	if err := (shardmap.Sharding{Shards: int(c.Shards), Hash: c.Hash}).Check(); err != nil {
 		return Invalidf("%v", err)
 	}
 	if c.Replicas == 0 || c.Replicas > replicasMax {

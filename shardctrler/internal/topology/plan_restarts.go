@@ -45,7 +45,12 @@ func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 	}
 	p.standIns = make(map[raft.GroupID]raft.NodeID, len(groups))
 	for i, g := range groups {
-		if p.observedNode(g.Preferred).Silent >= DownAfter {
+		switch {
+		case p.observedNode(g.Preferred).Silent < DownAfter:
+		case p.state.Policy.Hash == shardmap.Slots:
+			// Redis Cluster clients are sent to the node that the map names, so that node must lead.
+			p.standIns[g.ID] = p.state.firstToAsk(g)
+		default:
 			p.standIns[g.ID] = balancer.leaders[i]
 		}
 	}

@@ -297,7 +297,7 @@ func (s *State) Map() *shardmap.Map {
 		m.RightsTimeout, m.MasterName = s.Policy.rightsTimeout(), s.Policy.MasterName
 	}
 	m.VerifyEvery = s.VerifyEvery()
-	m.ClusterName = s.Policy.ClusterName
+	m.ClusterName, m.Hash = s.Policy.ClusterName, s.Policy.Hash
 	for _, g := range s.Groups {
 		m.Groups = append(m.Groups, shardmap.Group{ID: g.ID, Members: g.Members, Preferred: s.firstToAsk(g), Epoch: g.Epoch})
 	}

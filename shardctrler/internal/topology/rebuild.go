@@ -34,7 +34,7 @@ func Rebuild(w RecordWriter, m *shardmap.Map, index raft.Index, now int64) error
 	d.Policy = Policy{
 		Replicas: uint64(m.GroupReplicas), Groups: uint64(len(d.dataGroups())), Paused: true,
 		CopyRate: m.CopyRate, RightsTimeout: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName,
-		VerifyEvery: cmp.Or(m.VerifyEvery.Milliseconds(), -1), ClusterName: m.ClusterName,
+		VerifyEvery: cmp.Or(m.VerifyEvery.Milliseconds(), -1), ClusterName: m.ClusterName, Hash: m.Hash,
 	}
 	d.LastOperation = OperationID(now * operationsPerMs)
 	d.Lost = Lost{Nodes: Span{Through: uint64(d.LastNode)}, Moves: Span{Through: uint64(d.LastOperation)}}

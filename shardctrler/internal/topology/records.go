@@ -171,12 +171,12 @@ func (c *codec) record(s *State, k recordKey) bool {
 	case recordSettings:
 		c.settings(&s.Policy)
 		// The fields of later levels are left out while they are unused, so that earlier releases write the same bytes.
-		hasName := s.Policy.ClusterName != ""
-		if s.Policy.VerifyEvery != 0 || hasName || c.hasMore() {
+		usesLevel6 := s.Policy.ClusterName != "" || s.Policy.Hash != shardmap.XXHash
+		if s.Policy.VerifyEvery != 0 || usesLevel6 || c.hasMore() {
 			c.fields(&s.Policy.VerifyEvery)
 		}
-		if hasName || c.hasMore() {
-			c.fields(&s.Policy.ClusterName)
+		if usesLevel6 || c.hasMore() {
+			c.fields(&s.Policy.ClusterName, &s.Policy.Hash)
 		}
 		return s.Policy != Policy{Replicas: s.Policy.Replicas, Groups: s.Policy.Groups, ReplaceAfter: s.Policy.ReplaceAfter}
 	}

@@ -65,6 +65,9 @@ func (c *codec) scene(s *State, o *Observed) {
 		for i := range o.Nodes {
 			c.fields(&o.Nodes[i].Millicores)
 		}
+		if s.Has(protocol.Level6) {
+			c.fields(&s.Policy.Hash)
+		}
 		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)
 		}

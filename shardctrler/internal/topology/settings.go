@@ -43,6 +43,8 @@ type Policy struct {
 
 	// ClusterName is the name that new nodes and clients may expect. It is empty below feature level 6.
 	ClusterName string
+	// Hash is set by Init, and cannot be changed. It is shardmap.XXHash below feature level 6.
+	Hash shardmap.Hash
 }
 
 // replaceAfterDefault is the default of Policy.ReplaceAfter.

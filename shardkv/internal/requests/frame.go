@@ -28,8 +28,8 @@ type Frame struct {
 }
 
 // decodeFrame validates a request with a frame. u is the caller's user, nil if the caller is a node.
-func decodeFrame(q *flotillav1.Request, r Request, shardCount int, u *access.User) (Request, error) {
-	kind, n := frame.Check(q.Frame, shardCount)
+func decodeFrame(q *flotillav1.Request, r Request, sharding shardmap.Sharding, u *access.User) (Request, error) {
+	kind, n := frame.Check(q.Frame, sharding.Shards)
 	hasOtherFields := len(q.Ops)+len(q.Otherwise)+len(q.Compares)+len(q.Programs) > 0 || q.Txn != nil || q.Outcome != nil
 	switch {
 	case n == 0:
@@ -54,12 +54,12 @@ func decodeFrame(q *flotillav1.Request, r Request, shardCount int, u *access.Use
 		f.Commands = bytes.Clone(q.Frame)
 	}
 	if kind&frame.Programs != 0 {
-		r.Program = f.decodePrograms(n, shardCount, u)
+		r.Program = f.decodePrograms(n, sharding, u)
 		r.Program.Shard = r.Shard
 		r.Program.Session = session
 		return r, nil
 	}
-	f.skipInvalid(shardCount, u)
+	f.skipInvalid(sharding, u)
 	if kind == frame.Writes {
 		f.Write = &machine.Frame{Shard: r.Shard, Session: session, Commands: f.Commands}
 	}
@@ -67,13 +67,13 @@ func decodeFrame(q *flotillav1.Request, r Request, shardCount int, u *access.Use
 }
 
 // skipInvalid marks the invalid and forbidden commands in a frame of operations as skipped.
-func (f *Frame) skipInvalid(shardCount int, u *access.User) {
+func (f *Frame) skipInvalid(sharding shardmap.Sharding, u *access.User) {
 	var invalidPositions []int
 	ops := make([]machine.Op, 0, 1)
 	for i, c := range frame.Commands(f.Commands) {
 		var ok bool
 		ops, ok = machine.AppendOps(ops[:0], c)
-		if !ok || !matchesHead(c, ops, shardCount) || !permits(u, c) {
+		if !ok || !matchesHead(c, ops, sharding) || !permits(u, c) {
 			invalidPositions = append(invalidPositions, i)
 		}
 	}
@@ -90,9 +90,9 @@ func (f *Frame) skipInvalid(shardCount int, u *access.User) {
 }
 
 // matchesHead reports whether a command's operations agree with the shard and the kind in its header.
-func matchesHead(c frame.Command, ops []machine.Op, shardCount int) bool {
+func matchesHead(c frame.Command, ops []machine.Op, sharding shardmap.Sharding) bool {
 	for i := range ops {
-		if o := &ops[i]; !isKeyInShard(o.Key, c.Shard, shardCount) || c.Kind&frame.Writes == 0 && !o.IsReadOnly() {
+		if o := &ops[i]; !isKeyInShard(o.Key, c.Shard, sharding) || c.Kind&frame.Writes == 0 && !o.IsReadOnly() {
 			return false
 		}
 	}
@@ -100,8 +100,8 @@ func matchesHead(c frame.Command, ops []machine.Op, shardCount int) bool {
 }
 
 // isKeyInShard reports whether key is a valid client key that belongs to the given shard.
-func isKeyInShard(key []byte, shard uint32, shardCount int) bool {
-	return batches.IsKey(key) && !keyname.IsHidden(key) && shardmap.Shard(key, shardCount) == shardmap.ShardID(shard)
+func isKeyInShard(key []byte, shard uint32, sharding shardmap.Sharding) bool {
+	return batches.IsKey(key) && !keyname.IsHidden(key) && sharding.Shard(key) == shardmap.ShardID(shard)
 }
 
 func permits(u *access.User, c frame.Command) bool {
@@ -113,7 +113,7 @@ func permits(u *access.User, c frame.Command) bool {
 }
 
 // decodePrograms decodes a frame of Redis commands. The result shares memory with f.Commands.
-func (f *Frame) decodePrograms(commandCount, shardCount int, u *access.User) *batches.Program {
+func (f *Frame) decodePrograms(commandCount int, sharding shardmap.Sharding, u *access.User) *batches.Program {
 	p := &batches.Program{Commands: make([]batches.Command, commandCount), Bytes: len(f.Commands)}
 	p.IsReadOnly = f.Kind&frame.Writes == 0
 	p.Parts = make([]leader.Part, commandCount)
@@ -141,7 +141,7 @@ func (f *Frame) decodePrograms(commandCount, shardCount int, u *access.User) *ba
 		p.Parts[i] = leader.Part{Head: c.Head, Skipped: true}
 		p.Commands[i].Args = noArgs
 		if err == nil && !c.IsSkipped() && (u == nil || u.Unrestricted() || permitRun(u, &run) == nil) {
-			addPart(p, i, &run, shardCount)
+			addPart(p, i, &run, sharding)
 		}
 	}
 	return p
@@ -154,7 +154,7 @@ const typicalArgsMax = 6
 var noArgs = [][]byte{nil}
 
 // addPart stores a command as part i of a frame. An invalid or slow command stays marked as skipped.
-func addPart(p *batches.Program, i int, run *flotillav1.Run, shardCount int) {
+func addPart(p *batches.Program, i int, run *flotillav1.Run, sharding shardmap.Sharding) {
 	if len(run.Args) == 0 || len(run.Keys) == 0 || len(run.Others) > 0 || run.Database >= keyname.DatabaseCount {
 		return
 	}
@@ -180,7 +180,7 @@ func addPart(p *batches.Program, i int, run *flotillav1.Run, shardCount int) {
 		keys = append(keys, command.Once.Key)
 	}
 	commandKeys := slices.Clip(keys[len(p.Keys):])
-	if slices.ContainsFunc(commandKeys, func(key []byte) bool { return !isKeyInShard(key, part.Shard, shardCount) }) {
+	if slices.ContainsFunc(commandKeys, func(key []byte) bool { return !isKeyInShard(key, part.Shard, sharding) }) {
 		return
 	}
 	part.Keys = commandKeys

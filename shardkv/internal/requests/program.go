@@ -9,6 +9,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -18,7 +19,7 @@ func hasRedisCommands(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.O
 
 // decodeProgram validates a request with Redis commands. It copies all arguments but the sources of scripts, because a
 // queued program outlives its message.
-func decodeProgram(q *flotillav1.Request, r Request, shardCount int) (Request, error) {
+func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Request, error) {
 	p := &batches.Program{Shard: r.Shard, Spread: q.Spread}
 	p.IsReadOnly = true
 	p.Commands = make([]batches.Command, 0, len(q.Ops))

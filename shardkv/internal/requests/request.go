@@ -39,20 +39,20 @@ type Request struct {
 
 // Decode validates a request and decodes it. The result shares memory with q. Errors are meant for the client. u is the
 // caller's user, or nil for a node. It is used only to check the commands of a frame; see Permit for other requests.
-func Decode(q *flotillav1.Request, shardCount int, u *access.User) (Request, error) {
-	if q.Shard >= uint64(shardCount) {
-		return Request{}, fmt.Errorf("shard %d does not exist: there are %d shards, numbered from 0", q.Shard, shardCount)
+func Decode(q *flotillav1.Request, sharding shardmap.Sharding, u *access.User) (Request, error) {
+	if q.Shard >= uint64(sharding.Shards) {
+		return Request{}, fmt.Errorf("shard %d does not exist: there are %d shards, numbered from 0", q.Shard, sharding.Shards)
 	}
-	further, err := decodeFurther(q, shardCount)
+	further, err := decodeFurther(q, sharding.Shards)
 	if err != nil {
 		return Request{}, err
 	}
 	r := Request{Shard: shardmap.ShardID(q.Shard), FurtherShards: further, Nearby: q.Nearby}
 	if len(q.Frame) > 0 {
-		return decodeFrame(q, r, shardCount, u)
+		return decodeFrame(q, r, sharding, u)
 	}
 	if q.Txn != nil {
-		return decodeTxn(q, r, shardCount)
+		return decodeTxn(q, r, sharding)
 	}
 	if q.Outcome != nil {
 		return decodeOutcome(q, r)
@@ -67,11 +67,11 @@ func Decode(q *flotillav1.Request, shardCount int, u *access.User) (Request, err
 	case q.Spread && len(q.Compares)+len(q.Otherwise) > 0:
 		return Request{}, fmt.Errorf("a spread request must not have compares")
 	case hasRedisCommands(q):
-		return decodeProgram(q, r, shardCount)
+		return decodeProgram(q, r, sharding)
 	case q.Spread:
-		return decodeSpread(q, r, shardCount)
+		return decodeSpread(q, r, sharding)
 	}
-	c := checker{shard: r.Shard, shardCount: shardCount}
+	c := checker{shard: r.Shard, sharding: sharding}
 	compares := c.compares(q.Compares)
 	ops := c.ops(q.Ops)
 	otherwise := c.ops(q.Otherwise)
@@ -130,7 +130,7 @@ func decodeOutcome(q *flotillav1.Request, r Request) (Request, error) {
 // checker decodes operations and keeps the first error.
 type checker struct {
 	shard      shardmap.ShardID
-	shardCount int
+	sharding   shardmap.Sharding
 	totalBytes int
 	hasWrites  bool
 	err        error
@@ -151,8 +151,8 @@ func (c *checker) key(key []byte) []byte {
 		c.fail("the key is empty")
 	case len(key) > limits.KeyBytesMax:
 		c.fail("the key has %d bytes: the limit is %d", len(key), limits.KeyBytesMax)
-	case shardmap.Shard(key, c.shardCount) != c.shard:
-		c.fail("key %q belongs to shard %d, not %d", ShortenKey(key), shardmap.Shard(key, c.shardCount), c.shard)
+	case c.sharding.Shard(key) != c.shard:
+		c.fail("key %q belongs to shard %d, not %d", ShortenKey(key), c.sharding.Shard(key), c.shard)
 	}
 	return key
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -19,7 +20,7 @@ func TestAReadThatWaitsKeepsNothingOfItsMessage(t *testing.T) {
 		Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: key}}}},
 		Otherwise: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, End: end, Prefix: prefix}}}},
 	}
-	r, err := Decode(q, 1 /* shardCount */, nil /* user */)
+	r, err := Decode(q, shardmap.Sharding{Shards: 1}, nil /* user */)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -88,7 +89,7 @@ func TestACommandRepeatsAScript(t *testing.T) {
 	}
 	source := "return redis.call('incr', KEYS[1])"
 	q := &flotillav1.Request{Ops: []*flotillav1.Op{eval("eval", source), eval("evalsha", batches.ScriptName([]byte(source))), eval("eval", "return 1")}}
-	r, err := Decode(q, 1 /* shardCount */, nil /* user */)
+	r, err := Decode(q, shardmap.Sharding{Shards: 1}, nil /* user */)
 	// SameScriptAs is a 1-based position, and 0 means none.
 	if err != nil || r.Program.Commands[1].SameScriptAs != 1 || r.Program.Commands[2].SameScriptAs != 0 {
 		t.Fatalf("Decode returned %+v, %v; want only the second command to refer to the first one's script", r.Program, err)
@@ -98,7 +99,7 @@ func TestACommandRepeatsAScript(t *testing.T) {
 		t.Errorf("the second command runs %q, want the first command's script", got)
 	}
 	q.Ops = q.Ops[1:]
-	if _, err := Decode(q, 1, nil); err == nil {
+	if _, err := Decode(q, shardmap.Sharding{Shards: 1}, nil); err == nil {
 		t.Error("a script that the request does not have was accepted")
 	}
 }

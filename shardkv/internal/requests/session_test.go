@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -16,7 +17,7 @@ func TestASessionMayCountFromZero(t *testing.T) {
 		{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{Args: bytes.Fields([]byte("INCR k")), Keys: []uint32{1}}}},
 	} {
 		decodedSession := func(client uint64, birth int64, seq uint64) machine.Session {
-			r, err := Decode(&flotillav1.Request{Ops: []*flotillav1.Op{op}, Session: &flotillav1.Session{ClientId: client, BirthMs: birth, Seq: seq}}, 1, nil)
+			r, err := Decode(&flotillav1.Request{Ops: []*flotillav1.Op{op}, Session: &flotillav1.Session{ClientId: client, BirthMs: birth, Seq: seq}}, shardmap.Sharding{Shards: 1}, nil)
 			if err != nil {
 				t.Fatalf("decoding %v failed: %v", op, err)
 			}

@@ -36,17 +36,17 @@ func (s Spread) RestoreOrder(r *flotillav1.Response) {
 }
 
 // decodeSpread validates a spread request, and decodes it. A write becomes a Decide without participants.
-func decodeSpread(q *flotillav1.Request, r Request, shardCount int) (Request, error) {
+func decodeSpread(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Request, error) {
 	r.Spread = make(Spread, len(q.Ops))
 	for i, op := range q.Ops {
 		key, hasKey := wire.OpKey(op)
 		if !hasKey {
 			return Request{}, errors.New("a spread request may only have operations on keys")
 		}
-		r.Spread[i] = SpreadOp{shardmap.Shard(key, shardCount), int32(i)}
+		r.Spread[i] = SpreadOp{sharding.Shard(key), int32(i)}
 	}
 	slices.SortFunc(r.Spread, func(a, b SpreadOp) int { return cmp.Or(cmp.Compare(a.Shard, b.Shard), cmp.Compare(a.Index, b.Index)) })
-	c := txnChecker{checker: checker{shardCount: shardCount}}
+	c := txnChecker{checker: checker{sharding: sharding}}
 	ops := make([]machine.Op, len(q.Ops))
 	for i, spreadOp := range r.Spread {
 		c.shard = spreadOp.Shard

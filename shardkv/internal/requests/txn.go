@@ -88,12 +88,12 @@ func (t *TxnStep) Parts() []machine.TxnPart {
 }
 
 // decodeTxn validates a step of a transaction and decodes it. The result shares memory with q.
-func decodeTxn(q *flotillav1.Request, r Request, shardCount int) (Request, error) {
+func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Request, error) {
 	if len(q.Ops)+len(q.Otherwise)+len(q.Compares) != 0 || q.Outcome != nil {
 		return Request{}, fmt.Errorf("a step of a transaction must not have operations, compares or a question of its own: they belong to its parts")
 	}
 	t := q.Txn
-	c := txnChecker{checker: checker{shardCount: shardCount}, requestShard: r.Shard}
+	c := txnChecker{checker: checker{sharding: sharding}, requestShard: r.Shard}
 	step := &TxnStep{WaitsForLocks: t.Wait, WantsResults: t.Results, RunsPrograms: t.Runs,
 		Grace: min(time.Duration(t.PatienceMs)*time.Millisecond, graceMax)}
 	switch t.Step {
@@ -143,7 +143,7 @@ func (c *txnChecker) session(s *flotillav1.Session) machine.Session {
 }
 
 func (c *txnChecker) number(role string, n *flotillav1.TxnNumber) machine.TxnNumber {
-	if n.GetSeq() == 0 || n.GetBirthMs() <= 0 || n.GetShard() >= uint64(c.shardCount) {
+	if n.GetSeq() == 0 || n.GetBirthMs() <= 0 || n.GetShard() >= uint64(c.sharding.Shards) {
 		c.fail("invalid number of the %s: shard %d, number %d, birth %d: the shard must exist, and the others must be positive", role, n.GetShard(), n.GetSeq(), n.GetBirthMs())
 		return machine.TxnNumber{}
 	}
@@ -160,8 +160,8 @@ func (c *txnChecker) numberInRequestShard(role string, w *flotillav1.TxnNumber) 
 }
 
 func (c *txnChecker) participants(encoded []*flotillav1.TxnNumber) []machine.TxnNumber {
-	if len(encoded) > c.shardCount {
-		c.fail("the transaction has %d participants, but there are only %d shards", len(encoded), c.shardCount)
+	if len(encoded) > c.sharding.Shards {
+		c.fail("the transaction has %d participants, but there are only %d shards", len(encoded), c.sharding.Shards)
 		return nil
 	}
 	var numbers []machine.TxnNumber
@@ -216,8 +216,8 @@ func (c *txnChecker) checkParts(encoded []*flotillav1.TxnPart) bool {
 	n := 0
 	for i, w := range encoded {
 		n += len(w.GetOps()) + len(w.GetOtherwise()) + len(w.GetCompares())
-		if w.GetShard() >= uint64(c.shardCount) {
-			c.fail("shard %d does not exist: there are %d shards, numbered from 0", w.GetShard(), c.shardCount)
+		if w.GetShard() >= uint64(c.sharding.Shards) {
+			c.fail("shard %d does not exist: there are %d shards, numbered from 0", w.GetShard(), c.sharding.Shards)
 		} else if i > 0 && w.GetShard() <= encoded[i-1].GetShard() {
 			c.fail("the part of shard %d follows that of shard %d: want ascending shards", w.GetShard(), encoded[i-1].GetShard())
 		}

@@ -81,11 +81,10 @@ type message struct {
 	bytes int
 }
 
-// New checks a request and returns its watch, or the refusal. shardCount is the number of shards of the
-// cluster. The function send may block.
-func New(q *flotillav1.WatchRequest, shardCount int, source Source, send func(*flotillav1.WatchResponse) error) (*Watch, *flotillav1.WatchResponse) {
-	if n := len(q.GetShards()); n > shardCount {
-		return nil, invalid("the watch has %d shards, but the cluster has only %d", n, shardCount)
+// New checks a request and returns its watch, or the refusal. The function send may block.
+func New(q *flotillav1.WatchRequest, sharding shardmap.Sharding, source Source, send func(*flotillav1.WatchResponse) error) (*Watch, *flotillav1.WatchResponse) {
+	if n := len(q.GetShards()); n > sharding.Shards {
+		return nil, invalid("the watch has %d shards, but the cluster has only %d", n, sharding.Shards)
 	}
 	if source.Room == nil {
 		source.Room = unlimitedRoom{}
@@ -101,8 +100,8 @@ func New(q *flotillav1.WatchRequest, shardCount int, source Source, send func(*f
 		openShards: len(q.GetShards()),
 	}
 	for i, start := range q.GetShards() {
-		if start.GetShard() >= uint64(shardCount) {
-			return nil, invalidShard(start.GetShard(), shardCount)
+		if start.GetShard() >= uint64(sharding.Shards) {
+			return nil, invalidShard(start.GetShard(), sharding.Shards)
 		}
 		if q.GetNames() && start.GetStart() == flotillav1.WatchFrom_STATE {
 			return nil, invalid("a watch of names cannot begin with the keys")
@@ -112,7 +111,7 @@ func New(q *flotillav1.WatchRequest, shardCount int, source Source, send func(*f
 	slices.SortFunc(w.cursors, func(a, b cursor) int { return cmp.Compare(a.shardID, b.shardID) })
 	for i := 1; i < len(w.cursors); i++ {
 		if w.cursors[i].shardID == w.cursors[i-1].shardID {
-			return nil, invalidShard(uint64(w.cursors[i].shardID), shardCount)
+			return nil, invalidShard(uint64(w.cursors[i].shardID), sharding.Shards)
 		}
 	}
 	switch key := q.GetKey(); {
@@ -120,7 +119,7 @@ func New(q *flotillav1.WatchRequest, shardCount int, source Source, send func(*f
 		return nil, invalid("the watch has no shards")
 	case len(key) > limits.KeyBytesMax || len(q.GetPrefix()) > limits.KeyBytesMax:
 		return nil, invalid("the key or prefix is too long: the limit is %d bytes", limits.KeyBytesMax)
-	case len(key) > 0 && (len(q.GetPrefix()) > 0 || w.openShards > 1 || shardmap.Shard(key, shardCount) != w.cursors[0].shard()):
+	case len(key) > 0 && (len(q.GetPrefix()) > 0 || w.openShards > 1 || sharding.Shard(key) != w.cursors[0].shard()):
 		return nil, invalid("a watch of one key must name only that key's shard, and no prefix")
 	}
 	if !slices.ContainsFunc(w.cursors, func(c cursor) bool { return c.phase == startsAfter }) {

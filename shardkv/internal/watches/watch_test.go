@@ -49,7 +49,7 @@ func TestAGapInTheHistoryIsReported(t *testing.T) {
 	source, put := newSource(t)
 	var lastResponse *flotillav1.WatchResponse
 	q := &flotillav1.WatchRequest{Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_NOW}}}
-	w, refusal := New(q, 1 /* shardCount */, source, func(r *flotillav1.WatchResponse) error { lastResponse = r; return nil })
+	w, refusal := New(q, shardmap.Sharding{Shards: 1}, source, func(r *flotillav1.WatchResponse) error { lastResponse = r; return nil })
 	if refusal != nil {
 		t.Fatal(refusal)
 	}
@@ -70,7 +70,7 @@ func TestANewWatchSkipsTheHistory(t *testing.T) {
 	put(PieceBytes)
 	for _, start := range []flotillav1.WatchFrom_Start{flotillav1.WatchFrom_NOW, flotillav1.WatchFrom_STATE, flotillav1.WatchFrom_AFTER} {
 		q := &flotillav1.WatchRequest{Shards: []*flotillav1.WatchFrom{{Start: start}}}
-		w, _ := New(q, 1 /* shardCount */, source, func(*flotillav1.WatchResponse) error { return nil })
+		w, _ := New(q, shardmap.Sharding{Shards: 1}, source, func(*flotillav1.WatchResponse) error { return nil })
 		if hasMore, _, err := w.Report(t.Context()); err != nil || hasMore != (start == flotillav1.WatchFrom_AFTER) {
 			t.Errorf("for a watch from %v, Report returned hasMore = %v and the error %v; want more only if it resumes after a version", start, hasMore, err)
 		}
@@ -88,7 +88,7 @@ func TestTheLagOfAWatchThatStaysBehind(t *testing.T) {
 	now := time.Now()
 	source.Clock = func() time.Time { return now }
 	var lags []uint32
-	w, _ := New(&flotillav1.WatchRequest{Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_AFTER}}}, 1, source,
+	w, _ := New(&flotillav1.WatchRequest{Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_AFTER}}}, shardmap.Sharding{Shards: 1}, source,
 		func(r *flotillav1.WatchResponse) error {
 			if !r.Unfinished {
 				lags = append(lags, r.LagMs)

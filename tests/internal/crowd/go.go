@@ -137,12 +137,12 @@ func (s *Site) locate(key string) (shard, group uint64, leader string, err error
 		return 0, 0, "", err
 	}
 	defer conn.Close()
-	m, mapErr := flotillav1.NewClusterClient(conn).GetMap(s.ctx, new(flotillav1.GetMapRequest))
+	m, mapErr := flotillav1.NewClusterClient(conn).GetMap(s.ctx, &flotillav1.GetMapRequest{AnyHash: true})
 	status, statusErr := flotillav1.NewClusterClient(conn).GetStatus(s.ctx, new(flotillav1.GetStatusRequest))
 	if err := errors.Join(mapErr, statusErr); err != nil {
 		return 0, 0, "", err
 	}
-	shard = uint64(shardmap.Shard([]byte(key), len(m.Shards)))
+	shard = uint64(shardmap.Sharding{Shards: len(m.Shards), Hash: shardmap.Hash(m.Hash)}.Shard([]byte(key)))
 	group = m.Shards[shard].Group
 	for _, g := range status.Groups {
 		for _, n := range m.Nodes {

@@ -180,7 +180,11 @@ func (b backend) Init(shape cluster.Shape) {
 		b.lastProcess[i].WaitLine("flotilla: waiting for init", wait.Deadline)
 	}
 	shape.Groups = cmp.Or(shape.Groups, 4) // without --groups, the planner could change the number
-	b.MustRun(append([]string{"init", "--server", b.GRPC(0)}, shapeFlags(shape)...)...)
+	args := append([]string{"init", "--server", b.GRPC(0)}, shapeFlags(shape)...)
+	if shape.Hash != "" {
+		args = append(args, "--hash", shape.Hash)
+	}
+	b.MustRun(args...)
 }
 
 func shapeFlags(shape cluster.Shape) (args []string) {

@@ -24,6 +24,7 @@ import (
 	"testing"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/gossip"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
@@ -159,7 +160,13 @@ func (b backend[N]) Init(shape cluster.Shape) {
 	b.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
-	err := b.Node(0).Init(ctx, cmp.Or(shape.Shards, shardsDefault), cmp.Or(shape.Replicas, min(replicasDefault, len(b.Nodes))), cmp.Or(shape.Groups, groupsDefault))
+	shards, replicas, groups := cmp.Or(shape.Shards, shardsDefault), cmp.Or(shape.Replicas, min(replicasDefault, len(b.Nodes))), cmp.Or(shape.Groups, groupsDefault)
+	var err error
+	if shape.Hash == "slots" {
+		_, err = b.ClusterClient(0).Init(ctx, &flotillav1.InitRequest{SlotShards: uint32(shards), Replicas: uint32(replicas), Groups: uint32(groups)})
+	} else {
+		err = b.Node(0).Init(ctx, shards, replicas, groups)
+	}
 	if err != nil {
 		b.t.Fatalf("init: %v", err)
 	}

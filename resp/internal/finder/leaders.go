@@ -1,0 +1,228 @@
+package finder
+
+import (
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+const (
+	// settleTime is how long a shard must have had its owner before this node redirects to it. By then the owner has the
+	// same map, and does not redirect back.
+	settleTime = time.Second
+	// lostShardTime is how long a node's SCAN still reports the keys of a shard that it has lost. A client that scans one
+	// node after another may have passed the new owner before that got the shard.
+	lostShardTime = 10 * time.Minute
+	// hintEvery is the minimum time between two slots for which a connection begins to get MOVED.
+	hintEvery = time.Second
+)
+
+// Some clients refresh their slot map only after a MOVED, so they would call a dead node for ever. Therefore, while a node
+// is down, each leader lends slots to the next node, and replies MOVED for them. At first it lends all, so that even
+// clients with few keys notice. After lendAllTime it lends only a few, for clients that were idle. That costs under 1 % of
+// the commands a hop.
+//
+// The node that borrows a slot must not redirect it back to its leader; see Roster.mayHint.
+const (
+	lendAllTime = 3 * time.Second
+	// The few slots are the first fewSlots of each run of fewSlotsPeriod.
+	fewSlots       = 4
+	fewSlotsPeriod = 512
+	// noticeSkew is how much later than this node another may notice a failure.
+	noticeSkew = 2 * time.Second
+	// recentTime is how long a change counts as recent. A client that is in use notices one much sooner.
+	recentTime = 20 * time.Second
+)
+
+// lending says which slots the leaders lend.
+type lending uint8
+
+const (
+	lendsNone lending = iota
+	lendsAll
+	lendsFew
+)
+
+func isAmongFew(slot int) bool { return slot%fewSlotsPeriod < fewSlots }
+
+func (l lending) includes(slot int) bool { return l == lendsAll || (l == lendsFew && isAmongFew(slot)) }
+
+// leaderTable assigns slots to the nodes that should lead their groups. Only a cluster with the hash shardmap.Slots has
+// one. It follows the shard map instead of elections, because all nodes must come to the same result: each reports only
+// the keys of its own slots. The planner moves the leaderships to the same nodes.
+type leaderTable struct {
+	sharding shardmap.Sharding
+	// shards is indexed by shard.
+	shards []shardOwner
+	// activeCount counts the nodes that take clients, and lastFailure is when that number last fell.
+	activeCount int
+	lastFailure time.Time
+	lending     lending
+}
+
+// shardOwner is the node to which clients send the commands for a shard.
+type shardOwner struct {
+	// node is 0 if no member of the shard's group takes clients. Otherwise index is its position in Roster.nodes.
+	node  raft.NodeID
+	index int
+	// precedesSelf is true if the owner comes before this node among the group's candidates. Redirects only go in that
+	// direction, so they form no cycle if nodes disagree about who is up.
+	precedesSelf bool
+	// since is when the node became the owner. lostAt is when this node last stopped being the owner.
+	since, lostAt time.Time
+}
+
+// newLeaderTable returns the table for a map, or nil if the cluster has another hash. The argument old is the previous
+// table, and may be nil.
+func newLeaderTable(m *shardmap.Map, nodes []listedNode, self raft.NodeID, old *leaderTable, now time.Time) *leaderTable {
+	if m.Hash != shardmap.Slots {
+		return nil
+	}
+	activeIndex := make(map[raft.NodeID]int, len(nodes))
+	for i := range nodes {
+		if nodes[i].takesClients() {
+			activeIndex[nodes[i].id] = i
+		}
+	}
+	owners := make(map[raft.GroupID]shardOwner, len(m.Groups))
+	for _, g := range m.Groups {
+		owners[g.ID] = ownerOf(g, activeIndex, self)
+	}
+	t := &leaderTable{sharding: m.Sharding(), shards: make([]shardOwner, len(m.Shards)), activeCount: len(activeIndex)}
+	if old != nil {
+		t.lastFailure = old.lastFailure
+		if t.activeCount < old.activeCount {
+			t.lastFailure = now
+		}
+	}
+	switch {
+	case t.activeCount == len(nodes):
+	case now.Sub(t.lastFailure) < lendAllTime:
+		t.lending = lendsAll
+	default:
+		t.lending = lendsFew
+	}
+	for shard, assignment := range m.Shards {
+		owner := owners[assignment.Group]
+		owner.since = now
+		if old != nil {
+			previous := old.shards[shard]
+			owner.lostAt = previous.lostAt
+			if previous.node == owner.node {
+				owner.since = previous.since
+			} else if previous.node == self {
+				owner.lostAt = now
+			}
+		}
+		t.shards[shard] = owner
+	}
+	return t
+}
+
+// ownerOf chooses the first of a group's candidates that takes clients: the preferred leader, or else a voter.
+func ownerOf(g shardmap.Group, activeIndex map[raft.NodeID]int, self raft.NodeID) shardOwner {
+	candidates := []raft.NodeID{g.Preferred}
+	for _, member := range g.Members {
+		if !member.Learner {
+			candidates = append(candidates, member.Node)
+		}
+	}
+	for rank, node := range candidates {
+		if index, isActive := activeIndex[node]; isActive {
+			return shardOwner{node: node, index: index, precedesSelf: !slices.Contains(candidates[:rank+1], self)}
+		}
+	}
+	return shardOwner{}
+}
+
+// equal reports whether two tables are the same. Either may be nil.
+func (t *leaderTable) equal(other *leaderTable) bool {
+	if t == nil || other == nil {
+		return t == other
+	}
+	return t.lending == other.lending && slices.Equal(t.shards, other.shards)
+}
+
+// ownerOfSlot returns the owner of a slot. Its node is 0 if there is none, or if t is nil.
+func (t *leaderTable) ownerOfSlot(slot int) shardOwner {
+	if t == nil {
+		return shardOwner{}
+	}
+	return t.shards[t.sharding.ShardOfSlot(slot)]
+}
+
+// listedAt returns the index of the node at which a slot is listed, given that of its leader.
+func (r *Roster) listedAt(slot, leader int) int {
+	if !r.leaders.lending.includes(slot) {
+		return leader
+	}
+	return r.nextActive(leader)
+}
+
+// nextActive returns the index of the active node that follows an active node.
+func (r *Roster) nextActive(index int) int {
+	return r.active[(slices.Index(r.active, index)+1)%len(r.active)]
+}
+
+// mayHint reports whether this node may redirect a slot to its leader, which must not redirect it back.
+func (r *Roster) mayHint(slot int, leader shardOwner, now time.Time) bool {
+	sinceFailure := now.Sub(r.leaders.lastFailure)
+	if isAmongFew(slot) || sinceFailure < lendAllTime+noticeSkew {
+		return false
+	}
+	// The leader may have noticed a failure that this node has not, such as a cut link, and may have lent the slot to this
+	// node. So this node takes that risk only if clients are likely to have an old map.
+	wouldBorrow := r.nextActive(leader.index) == r.self
+	return !wouldBorrow || min(now.Sub(leader.since), sinceFailure) < recentTime
+}
+
+// LeadsToLeaders reports whether slots are assigned to the leaders of their groups. If so, Hints decides about MOVED,
+// instead of RedirectAddr.
+func (r *Roster) LeadsToLeaders() bool { return r.leaders != nil }
+
+// HasGivenAway reports whether this node has lent a slot, or has lost it within lostShardTime.
+func (r *Roster) HasGivenAway(slot int, now time.Time) bool {
+	owner := r.leaders.ownerOfSlot(slot)
+	if owner.node != 0 && owner.index == r.self {
+		return !r.Owns(slot)
+	}
+	return !owner.lostAt.IsZero() && now.Sub(owner.lostAt) < lostShardTime
+}
+
+// Hints decides which commands of a connection get MOVED, if slots lead to leaders. This node can run any command, so
+// MOVED only serves to make the client refresh its slot map. One slot is enough for that.
+//
+// The client sends a redirected command again, so a later command must not overtake it. Therefore only a command that is
+// alone on its connection begins a redirect, and all later commands for its slot get MOVED too, as in Redis Cluster. All
+// commands for a slot that this node has lent get MOVED.
+type Hints struct {
+	// slot is the slot that gets MOVED since the time in the field began. That is zero before the first redirect.
+	slot  int
+	began time.Time
+}
+
+// RedirectAddr returns the address to which a command is redirected, or "" if this node runs it. isAlone is called only
+// if necessary, and reports whether the connection has no other command that is unanswered.
+func (h *Hints) RedirectAddr(r *Roster, slot int, isAlone func() bool) string {
+	owner := r.leaders.ownerOfSlot(slot)
+	if owner.node != 0 && owner.index == r.self && !r.Owns(slot) {
+		return r.nodes[r.owner(slot)].finderAddr()
+	}
+	if !owner.precedesSelf {
+		return ""
+	}
+	now := time.Now()
+	if !r.mayHint(slot, owner, now) {
+		return ""
+	}
+	continues := slot == h.slot && h.began.After(owner.since)
+	if !continues {
+		if now.Sub(owner.since) < settleTime || now.Sub(h.began) < hintEvery || !isAlone() {
+			return ""
+		}
+		h.slot, h.began = slot, now
+	}
+	return r.nodes[owner.index].finderAddr()
+}

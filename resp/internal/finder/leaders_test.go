@@ -1,0 +1,142 @@
+package finder
+
+import (
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// slotsMap has four nodes and two shards. Shard 0 has the slots below 8192, and belongs to a group on the nodes 1 to 3.
+// Node 4 leads the other shard.
+func slotsMap(preferred raft.NodeID) *shardmap.Map {
+	m := new(threeNodes).Map()
+	m.Nodes = append(m.Nodes, shardmap.Node{ID: 4, RespAddr: "n4:7002"})
+	m.Hash, m.Shards = shardmap.Slots, []shardmap.Assignment{{Group: 2}, {Group: 3}}
+	m.Groups = []shardmap.Group{
+		{ID: 2, Preferred: preferred, Members: []shardmap.Member{{Node: 4, Learner: true}, {Node: 1}, {Node: 2}, {Node: 3}}},
+		{ID: 3, Preferred: 4, Members: []shardmap.Member{{Node: 4}}},
+	}
+	return m
+}
+
+// rosterAt returns the roster of a node. Bit i of active says whether the node with the index i takes clients.
+func rosterAt(self int, m *shardmap.Map, active uint, old *Roster) *Roster {
+	nodes := listNodes(m)
+	for i := range nodes {
+		if active>>i&1 == 1 {
+			nodes[i].activeSince = time.Now()
+		}
+	}
+	r := newRoster(nodes, self)
+	var oldLeaders *leaderTable
+	if old != nil {
+		oldLeaders = old.leaders
+	}
+	r.setLeaders(newLeaderTable(m, nodes, nodes[self].id, oldLeaders, time.Now()))
+	return r
+}
+
+func TestASlotIsListedAtItsLeader(t *testing.T) {
+	for active, want := range map[uint]int{0b1111: 2, 0b1011: 0, 0b1010: 1, 0b1000: 3} {
+		if got := rosterAt(0, slotsMap(3), active, nil).owner(8191); got != want {
+			t.Errorf("with the active nodes %04b, the owner has the index %d, want %d", active, got, want)
+		}
+	}
+	if ranges := rosterAt(0, slotsMap(3), 0b1111, nil).ranges(); len(ranges) != 2 || ranges[1] != (slotRange{8192, 16383, 3}) {
+		t.Errorf("the ranges are %v, want one for each shard", ranges)
+	}
+}
+
+// Clients ask only the nodes that have slots, so these must cover everything.
+func TestOnlyNodesWithSlotsHaveAShare(t *testing.T) {
+	for self, want := range [][2]int{{0, 0}, {0, 0}, {0, 5}, {5, 10}} {
+		if from, to := rosterAt(self, slotsMap(3), 0b1111, nil).OwnRange(10); [2]int{from, to} != want {
+			t.Errorf("the node with the index %d has the range from %d to %d, want %v", self, from, to, want)
+		}
+	}
+}
+
+// Each node has its own idea of who is up.
+func TestHintsFormNoCycle(t *testing.T) {
+	const nodes = 4
+	var redirects [nodes][nodes]bool
+	for self := range nodes {
+		for active := uint(1); active < 1<<nodes; active++ {
+			if owner := rosterAt(self, slotsMap(2), active, nil).leaders.ownerOfSlot(0); owner.precedesSelf {
+				redirects[self][owner.index] = true
+			}
+		}
+	}
+	if want := [nodes][nodes]bool{{1: true}, {}, {0: true, 1: true}, {0: true, 1: true, 2: true}}; redirects != want {
+		t.Errorf("the nodes may redirect as in %v, want %v", redirects, want)
+	}
+}
+
+func TestWhichCommandsGetMoved(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var h Hints
+		r := rosterAt(0, slotsMap(1), 0b1111, nil)
+		check := func(what string, slot int, isAlone bool, want string) {
+			t.Helper()
+			if got := h.RedirectAddr(r, slot, func() bool { return isAlone }); got != want {
+				t.Errorf("%s is redirected to %q, want %q", what, got, want)
+			}
+		}
+		time.Sleep(time.Minute)
+		check("an own slot", 300, true, "")
+		r = rosterAt(0, slotsMap(2), 0b1111, r)
+		check("a slot that has just moved", 300, true, "")
+		time.Sleep(settleTime)
+		check("a command of a pipeline", 300, false, "")
+		check("a lone command", 300, true, "n2:7004")
+		check("a later command for that slot", 300, false, "n2:7004")
+		check("another slot right away", 299, true, "")
+		time.Sleep(hintEvery)
+		check("another slot later", 299, true, "n2:7004")
+
+		time.Sleep(hintEvery)
+		check("a slot that may be lent for long", 0, true, "")
+		time.Sleep(recentTime)
+		check("a slot that this node would borrow, long after a move", 9100, true, "")
+		check("any other slot", 301, true, "n2:7004")
+		r = rosterAt(0, slotsMap(2), 0b1011, r)
+		time.Sleep(lendAllTime + hintEvery)
+		check("a slot that its leader may still lend", 302, true, "")
+		time.Sleep(noticeSkew)
+		check("the same slot later", 302, true, "n2:7004")
+
+		if !r.HasGivenAway(300, time.Now()) || r.HasGivenAway(9000, time.Now()) || r.HasGivenAway(300, time.Now().Add(lostShardTime)) {
+			t.Error("want only the slot of the former own shard to count as lost, and only for a while")
+		}
+	})
+}
+
+func TestLeadersLendSlotsWhileANodeIsDown(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		var r *Roster
+		// redirected updates the roster of the leader of shard 0, and counts the slots of that shard that get MOVED.
+		redirected := func(active uint) (count int) {
+			r = rosterAt(0, slotsMap(1), active, r)
+			for slot := range slotCount / 2 {
+				addr := new(Hints).RedirectAddr(r, slot, func() bool { return false })
+				if addr == "" {
+					continue
+				}
+				count++
+				if addr != "n3:7004" || r.owner(slot) != 2 || !r.HasGivenAway(slot, time.Now()) {
+					t.Fatalf("slot %d is redirected to %s and listed at index %d, want node 3, and a SCAN here", slot, addr, r.owner(slot))
+				}
+			}
+			return count
+		}
+		before, atFirst := redirected(0b1111), redirected(0b1101)
+		time.Sleep(lendAllTime)
+		later, after := redirected(0b1101), redirected(0b1111)
+		if before != 0 || atFirst != 8192 || later != 64 || after != 0 {
+			t.Errorf("%d, %d, %d and %d slots are lent, want none, all, few and none", before, atFirst, later, after)
+		}
+	})
+}
