@@ -13,7 +13,7 @@ import (
 type Choice struct {
 	// Leads has a member of each cluster that the settings lead to, sorted by cluster id.
 	Leads []Lead
-	// Obstacle says why the node joins none of these clusters. It is empty if it joins one, or if there is none.
+	// Obstacle says why the node joins no cluster although there is one that it may belong to. Otherwise it is empty.
 	Obstacle string
 	// Ignored names the other clusters that have contacted the node recently, and says why it does not join them. It is
 	// empty if there are none.

@@ -144,7 +144,7 @@ func TestAReusedAddressLeadsNowhere(t *testing.T) {
 	}
 }
 
-// The slower seed counts too. When it is gone, it blocks nothing.
+// The slower seed counts too, even while it is gone. Its address is free once it leads to no cluster.
 func TestSeedsOfTwoClusters(t *testing.T) {
 	inStrictWorld(t, func(t *testing.T, w strictWorld) {
 		red, blue := w.start(1, Meta{ClusterID: "red", Node: 1}), w.start(2, Meta{ClusterID: "blue", Node: 1})
@@ -160,6 +160,9 @@ func TestSeedsOfTwoClusters(t *testing.T) {
 			t.Errorf("the obstacle is %q, want both clusters", got)
 		}
 		stopOnce(blue)
+		time.Sleep(time.Minute)
+		wantClusters(t, joiner, "")
+		w.start(2, Meta{}, 2)
 		wait.For(t, "the node joins the remaining cluster", func() bool { return clustersKnownTo(joiner) == "red" && clustersKnownTo(red) == "-" })
 	})
 }
@@ -196,6 +199,30 @@ func TestNewNodesFollowOnlyAFounder(t *testing.T) {
 	}
 }
 
+// The seeds of a node are out of reach, and a new node of another cluster has its address as a seed.
+func TestAFounderDoesNotReplaceSilentSeeds(t *testing.T) {
+	inStrictWorld(t, func(t *testing.T, w strictWorld) {
+		waiting, founder := w.start(1, Meta{}, 9), w.start(2, Meta{}, 1)
+		wait.For(t, "they meet", func() bool { return clustersKnownTo(waiting) == "-" })
+		w.register(founder, "red", 1)
+		time.Sleep(time.Minute)
+		wantClusters(t, waiting, "")
+	})
+}
+
+// The only seed of a cluster has lost its disk.
+func TestANamesakeIsAnObstacle(t *testing.T) {
+	inStrictWorld(t, func(t *testing.T, w strictWorld) {
+		wiped := w.start(1, Meta{ClusterName: "x"}, 1)
+		w.start(2, Meta{ClusterID: "red", Node: 2, ClusterName: "x"}, 1)
+		time.Sleep(time.Minute)
+		wantClusters(t, wiped, "")
+		if got := wiped.Choice().Obstacle; !strings.Contains(got, "at 10.0.0.2:7001 has contacted this node") {
+			t.Errorf("the obstacle is %q, want the cluster of the same name", got)
+		}
+	})
+}
+
 // A member that has just joined a cluster stays visible until the seeds have been looked at again. Otherwise an init
 // would neither ask it nor know of its cluster.
 func TestAMemberStaysVisibleUntilTheNextSurvey(t *testing.T) {
@@ -205,11 +232,11 @@ func TestAMemberStaysVisibleUntilTheNextSurvey(t *testing.T) {
 	if !r.noteRefused("a", Member{Meta: Meta{ClusterID: "red", Node: 2}, GossipAddr: "a"}, time.Time{}) {
 		t.Error("the member's cluster is no news")
 	}
-	r.endSurvey(earlier, nil)
+	r.endSurvey(earlier, findings{})
 	if len(r.list()) != 1 {
 		t.Error("a survey that began before the news has hidden the member")
 	}
-	r.endSurvey(r.beginSurvey(), nil)
+	r.endSurvey(r.beginSurvey(), findings{})
 	if len(r.list()) != 0 {
 		t.Errorf("the members are %+v, although no seed leads to their cluster", r.list())
 	}

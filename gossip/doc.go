@@ -19,10 +19,10 @@
 // cluster keeps trying the addresses of its former seeds. [Options.Strict] adds these rules:
 //
 //   - A node with seeds first looks at all of them without joining (look.go). It accepts the members of a cluster only if
-//     that is the one cluster that its seeds lead to, and if the names do not differ (choice.go). Seeds that do not
-//     answer are left out. [Gossip.Choice] reports the result.
+//     that is the one cluster that its seeds lead to, and if the names do not differ (choice.go). Seeds that have never
+//     answered are left out. [Gossip.Choice] reports the result.
 //   - If its seeds lead to no cluster, it accepts that of a member which it knew without a cluster, and which has
-//     become node 1. That member has created the cluster.
+//     become node 1. That member has created the cluster. At least one seed must answer, or be this node.
 //   - A node with a cluster name but no seeds accepts the clusters of that name, and such a new cluster.
 //   - A node with a cluster id takes over the list of another node only if it has a member of that cluster. New nodes
 //     become members by announcing themselves.

@@ -35,6 +35,8 @@ type roster struct {
 	// that has begun.
 	choice                   Choice
 	choiceSurvey, lastSurvey uint64
+	// sightings holds the answers that choice is based on.
+	sightings []sighting
 	// strangers holds the clusters whose members were refused while this node was choosing, by id.
 	strangers map[string]stranger
 }
@@ -157,10 +159,14 @@ func (r *roster) beginSurvey() uint64 {
 }
 
 // endSurvey chooses a cluster from what a survey has found, unless a later survey has ended already.
-func (r *roster) endSurvey(survey uint64, sightings []sighting) {
+func (r *roster) endSurvey(survey uint64, found findings) {
 	if survey < r.choiceSurvey {
 		return
 	}
+	// An address that falls silent keeps its last answer. Otherwise a node that waits between two clusters would join the
+	// wrong one as soon as a node of the right one restarts.
+	hasNewAnswer := func(s sighting) bool { return !found.isSilent[s.gossipAddr] && !found.isSilent[nameKey(s.seed)] }
+	r.sightings = append(slices.DeleteFunc(r.sightings, hasNewAnswer), found.sightings...)
 	var founders []Member
 	for _, entry := range r.members {
 		if entry.next != nil && survey > entry.nextAfter {
@@ -171,7 +177,11 @@ func (r *roster) endSurvey(survey uint64, sightings []sighting) {
 			founders = append(founders, entry.Member)
 		}
 	}
-	r.choice, r.choiceSurvey = choose(r.own.ClusterName, sightings, founders), survey
+	if r.hasSeeds && !found.reachesAnySeed {
+		// The seeds may belong to another cluster than the founder's, which may only have had this node's address.
+		founders = nil
+	}
+	r.choice, r.choiceSurvey = choose(r.own.ClusterName, r.sightings, founders), survey
 	r.visible = nil
 }
 
@@ -190,6 +200,12 @@ func (r *roster) currentChoice(now time.Time) Choice {
 		}
 	}
 	if len(ignored) == 0 {
+		return choice
+	}
+	isNamesake := func(l Lead) bool { return l.ClusterName != "" && l.ClusterName == r.own.ClusterName }
+	if i := slices.IndexFunc(ignored, isNamesake); i >= 0 && len(choice.Leads) == 0 {
+		// This is probably a member that has lost its disk, so init must not create a second cluster of that name.
+		choice.Obstacle = fmt.Sprintf("%s has contacted this node, but --join does not lead there: add that address, and restart this node", ignored[i])
 		return choice
 	}
 	reason := "--join does not lead there"

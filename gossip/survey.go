@@ -34,7 +34,7 @@ func (g *Gossip) isChoosing() bool {
 func (g *Gossip) chooseAndJoin(ctx context.Context) (failedAttempts []attempt) {
 	g.mu.Lock()
 	number := g.roster.beginSurvey()
-	s := &survey{gossip: g, wasSilent: g.silentTargets, isSilent: make(map[string]bool)}
+	s := &survey{gossip: g, wasSilent: g.silentTargets, findings: findings{isSilent: make(map[string]bool)}}
 	s.hurry, s.hurryUp = context.WithCancel(g.news)
 	g.mu.Unlock()
 	defer s.hurryUp()
@@ -43,11 +43,17 @@ func (g *Gossip) chooseAndJoin(ctx context.Context) (failedAttempts []attempt) {
 		return failedAttempts
 	}
 
+	s.reachesAnySeed = len(failedAttempts) < len(g.options.Join)
+
 	g.mu.Lock()
-	g.silentTargets = s.isSilent
 	previous := g.roster.choice
-	g.roster.endSurvey(number, s.sightings)
+	g.roster.endSurvey(number, s.findings)
 	choice := g.roster.choice
+	g.silentTargets = s.isSilent
+	if choice.Obstacle != "" {
+		// The node waits anyway, and a slow answer may remove the obstacle.
+		g.silentTargets = nil
+	}
 	g.mu.Unlock()
 	if choice.Obstacle != "" && choice.Obstacle != previous.Obstacle {
 		g.logger.Error("the node joins no cluster", "reason", choice.Obstacle)
@@ -97,17 +103,27 @@ type survey struct {
 	hurry   context.Context
 	hurryUp context.CancelFunc
 
-	// mu guards the fields below while the survey runs.
-	mu        sync.Mutex
-	sightings []sighting
-	isSilent  map[string]bool
+	// mu guards findings while the survey runs.
+	mu sync.Mutex
+	findings
 }
+
+// findings is the result of a survey.
+type findings struct {
+	sightings []sighting
+	// isSilent has the gossip addresses that did not answer, and the nameKey of each seed that did not resolve.
+	isSilent map[string]bool
+	// reachesAnySeed is true if a seed has answered, or is this node.
+	reachesAnySeed bool
+}
+
+func nameKey(seed string) string { return "name " + seed }
 
 // visitSeed looks at the addresses of a seed. It fails if the name does not resolve, or if there are other nodes and
 // none of them answers.
 func (s *survey) visitSeed(ctx context.Context, seed string) error {
 	var targets []string
-	err := s.try(ctx, "name "+seed, func(ctx context.Context) (err error) {
+	err := s.try(ctx, nameKey(seed), func(ctx context.Context) (err error) {
 		targets, err = s.gossip.resolve(ctx, seed)
 		return err
 	})

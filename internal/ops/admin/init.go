@@ -45,7 +45,7 @@ func (c *Client) InitAndWait(ctx context.Context, r *flotillav1.InitRequest, std
 			return cluster, nil
 		}
 		if cluster == "" && waitingFor == "" {
-			err := c.createAt(ctx, servers[0], creds, r)
+			err := c.createAt(ctx, servers[0], creds, r, stderr)
 			if status.Code(err) == codes.InvalidArgument || IsDenied(err) {
 				return "", errors.New(status.Convert(err).Message())
 			} else if err != nil {
@@ -68,8 +68,8 @@ func (c *Client) InitAndWait(ctx context.Context, r *flotillav1.InitRequest, std
 	}
 }
 
-// createAt creates the cluster with server as node 1.
-func (c *Client) createAt(ctx context.Context, server string, creds credentials.TransportCredentials, r *flotillav1.InitRequest) error {
+// createAt creates the cluster with server as node 1, and prints its warnings.
+func (c *Client) createAt(ctx context.Context, server string, creds credentials.TransportCredentials, r *flotillav1.InitRequest, stderr io.Writer) error {
 	conn, err := c.connect(ctx, server, creds)
 	if err != nil {
 		return err
@@ -77,7 +77,11 @@ func (c *Client) createAt(ctx context.Context, server string, creds credentials.
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(ctx, CallTimeout)
 	defer cancel()
-	_, err = Init(ctx, flotillav1.NewClusterClient(conn), r)
+	response, err := Init(ctx, flotillav1.NewClusterClient(conn), r)
+	// The first warning is always that too few nodes have joined yet, which InitAndWait waits for.
+	if _, further, found := strings.Cut(response.GetWarning(), "; "); found {
+		fmt.Fprintf(stderr, "flotilla: warning: %s\n", further)
+	}
 	return err
 }
 
