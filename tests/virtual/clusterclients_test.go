@@ -68,7 +68,8 @@ func TestRepliesOfAllNodesAddUp(t *testing.T) {
 					s.t.Errorf("%v lists the keys %v, want those of its slots: %v", c, keys, keysByNode[i])
 				}
 			}
-			if key := s.mustDo(c, "RANDOMKEY"); !slices.Contains(keysByNode[i], key) {
+			// With the hash slots, a node that leads no group has no keys.
+			if key := s.mustDo(c, "RANDOMKEY"); len(keysByNode[i]) > 0 && !slices.Contains(keysByNode[i], key) {
 				s.t.Errorf("RANDOMKEY at %v returns %v, want a key of that node's slots", c, key)
 			}
 			dbsizeSum += s.mustDo(c, "DBSIZE").(int)
