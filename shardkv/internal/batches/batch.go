@@ -317,7 +317,7 @@ func (x *source) noteTorn(p *Program, space *keyspace.Space) *machine.Answer {
 		p.missingPageRuns++
 	}
 	switch {
-	case p.missingPageRuns > missingPageRetriesMax:
+	case p.missingPageRuns > missingPageRetriesMax && !x.batch.IsImport: // During an import, the page may still arrive.
 		return RefuseBroken(space.TornName())
 	case p.tornRuns > tornRunsMax:
 		return machine.Refuse(machine.CodeBusy, "a large value has changed each time that it was read, or is damaged: see flotilla verify")

@@ -26,9 +26,10 @@ func TestALostPageEndsAProgram(t *testing.T) {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 	keys := &oneShard{store{stored: make(map[string]keyspace.Stored)}}
 	program := func(line string) *Program { return &Program{Commands: []Command{{Args: bytes.Fields([]byte(line))}}} }
+	isImport := false
 	run := func(p *Program, state CrossGroupState) Result {
 		p.Rewind()
-		return (&Batch{Programs: []*Program{p}, CrossGroupState: state}).Run(interpreter, keys, 1 /* now */)
+		return (&Batch{Programs: []*Program{p}, CrossGroupState: state, IsImport: isImport}).Run(interpreter, keys, 1 /* now */)
 	}
 	push := program("rpush list" + strings.Repeat(" element", 5_000))
 	run(push, CrossGroupState{})
@@ -40,10 +41,16 @@ func TestALostPageEndsAProgram(t *testing.T) {
 	// A batch that has mixed snapshots cannot tell a lost page from a concurrent write.
 	mixed := CrossGroupState{Fetched: make(map[string]keyspace.Stored), MixesSnapshots: true}
 	for _, c := range []struct {
-		state   CrossGroupState
-		retries int
-		want    machine.Code
-	}{{CrossGroupState{}, missingPageRetriesMax, machine.CodeInvalid}, {mixed, tornRunsMax, machine.CodeBusy}} {
+		state    CrossGroupState
+		isImport bool
+		retries  int
+		want     machine.Code
+	}{
+		{retries: missingPageRetriesMax, want: machine.CodeInvalid},
+		{state: mixed, retries: tornRunsMax, want: machine.CodeBusy},
+		{isImport: true, retries: tornRunsMax, want: machine.CodeBusy},
+	} {
+		isImport = c.isImport
 		pop := program("lpop list")
 		for i := range c.retries {
 			if r := run(pop, c.state); len(r.Unfinished) != 1 || r.Unfinished[0].Reason != NextBatch {

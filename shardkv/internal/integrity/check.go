@@ -34,11 +34,15 @@ type Checker struct {
 	workLeft int64
 }
 
-// NewChecker returns a checker, which is valid until the view is closed.
+// NewChecker returns a checker, which is valid until the view is closed. It finds nothing in a group that is being
+// loaded, because the missing pages may still arrive.
 func NewChecker(view *statestore.View) (*Checker, error) {
 	group, err := machine.ReadGroup(view)
 	if err != nil {
 		return nil, err
+	}
+	if group.Closed.IsLoading() {
+		return new(Checker), nil
 	}
 	copies, err := copiesIn(view)
 	// A copy that is still arriving has keys whose pages come later.
@@ -138,10 +142,10 @@ func (c *shardCopy) isBroken(ctx context.Context, name []byte, root keyspace.Sto
 }
 
 // Recheck returns the version of a key if its value is broken. It returns 0 if the value is whole or gone, or if the
-// group does not serve its shard. It reads the whole value, unless the key still has brokenVersion.
+// group is being loaded or does not serve its shard. It reads the whole value, unless the key still has brokenVersion.
 func Recheck(ctx context.Context, view *statestore.View, shard shardmap.ShardID, name []byte, brokenVersion uint64) (version uint64, err error) {
 	group, err := machine.ReadGroup(view)
-	if err != nil {
+	if err != nil || group.Closed.IsLoading() {
 		return 0, err
 	}
 	record, err := machine.ReadShard(view, shard)

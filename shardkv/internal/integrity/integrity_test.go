@@ -61,7 +61,10 @@ func fill(s *keyspace.Space) {
 	}
 }
 
-func newWorld(t *testing.T) *world {
+func newWorld(t *testing.T) *world { return newClosedWorld(t, nil) }
+
+// newClosedWorld loads the values into a group that the command has closed. If that is nil, the group is open.
+func newClosedWorld(t *testing.T, closing *machine.Close) *world {
 	t.Cleanup(keyspace.SmallPages(64, 96))
 	space := keyspace.New(emptySource{}, 1000 /* now */)
 	space.AllowLargeStrings()
@@ -76,7 +79,16 @@ func newWorld(t *testing.T) *world {
 	}
 	slices.SortFunc(w.names, bytes.Compare)
 	entry := machine.Entry{Index: 1, Term: 1, Stamp: 1000}
-	for _, c := range []machine.Command{&machine.RaiseLevel{Level: protocol.Level5}, &machine.Birth{Generation: 1, Shards: []shardmap.ShardID{0}}, write} {
+	commands := []machine.Command{&machine.RaiseLevel{Level: protocol.Level5}, &machine.Birth{Generation: 1, Shards: []shardmap.ShardID{0}}}
+	switch {
+	case closing == nil:
+		commands = append(commands, write)
+	case closing.Reason == machine.ForFreeze:
+		commands = append(commands, write, closing)
+	default:
+		commands = append(commands, closing, &machine.Load{Name: closing.Name, Write: *write})
+	}
+	for _, c := range commands {
 		entry.Commands = append(entry.Commands, machine.EncodeCommand(c))
 	}
 	m := machine.New(2)
@@ -173,6 +185,33 @@ func TestEveryMissingPageOfACollectionIsFound(t *testing.T) {
 	}
 	if len(found) != 7 {
 		t.Errorf("only %v have pages, want all seven collections", found)
+	}
+}
+
+func TestAValueThatIsBeingLoadedIsNotBroken(t *testing.T) {
+	for _, closing := range []*machine.Close{
+		{Name: "backup", Reason: machine.ForRestore},
+		{Name: "follower", Reason: machine.ForFollow, Until: 2000},
+		{Name: "import", Reason: machine.ForImport, Until: 2000},
+		{Name: protocol.Frozen, Reason: machine.ForFreeze},
+	} {
+		w := newClosedWorld(t, closing)
+		key := []byte("list")
+		root, err := w.copy.get(key)
+		if err != nil || root.PagesID() == 0 {
+			t.Fatalf("closed for %s: got %+v and %v, want a large list", closing.Name, root, err)
+		}
+		isOtherRecord := func(name []byte) bool { return !keyname.IsPage(name) || w.valueOf(name) != "list" }
+		view := w.without(slices.DeleteFunc(w.names, isOtherRecord)...)
+		want := closing.Reason == machine.ForFreeze
+		if names := w.broken(view, math.MaxInt64); (len(names) > 0) != want {
+			t.Errorf("closed for %s: got %q, want a broken value: %v", closing.Name, names, want)
+		}
+		for _, knownVersion := range []uint64{0, root.Version} {
+			if version, err := Recheck(t.Context(), view, 0, key, knownVersion); err != nil || (version != 0) != want {
+				t.Errorf("closed for %s: a recheck returns %d, %v; want a broken value: %v", closing.Name, version, err, want)
+			}
+		}
 	}
 }
 

@@ -142,6 +142,10 @@ func (c *Closure) CapTime(time int64) int64 {
 // Frozen reports whether the group is frozen.
 func (c *Closure) Frozen() bool { return c.Reason == ForFreeze }
 
+// IsLoading reports whether the group is closed for a restore, a follower or an import. The records of a large value may
+// then arrive in any order.
+func (c *Closure) IsLoading() bool { return c.Name != "" && !c.Frozen() }
+
 // String says what the group is closed for.
 func (c *Closure) String() string {
 	switch c.Reason {
