@@ -251,6 +251,7 @@ func (c *copier) copyState(ctx context.Context, replica flotillav1.BackupClient,
 	c.copied.Membership = mark.GetMembership()
 	c.copied.State = state
 	c.copied.brokenKeys = brokenKeys
+	c.copied.HasBrokenValues = len(brokenKeys) > 0
 	c.progress.hasState = true
 	return nil
 }

@@ -4,15 +4,18 @@ import "slices"
 
 // OutdatedRecords returns the records that are not needed to restore the given moment or any later one. All records must
 // belong to one cluster.
+//
+// Earlier backups may have the only whole copy of a value that lacks a page. So a backup with such a value replaces
+// none of them, and nothing is outdated until a later backup shows that the value is gone.
 func OutdatedRecords(records []*Record, moment int64) (outdated []*Record) {
 	// base is the latest whole backup at or before the moment.
 	var base *Record
 	for _, r := range records {
-		if r.IsWhole() && r.Cut <= moment && (base == nil || r.Cut > base.Cut) {
+		if r.IsWhole() && !r.hasBrokenValues() && r.Cut <= moment && (base == nil || r.Cut > base.Cut) {
 			base = r
 		}
 	}
-	if base == nil {
+	if base == nil || stillHasBrokenValues(records) {
 		return nil
 	}
 	for _, r := range records {
@@ -21,6 +24,17 @@ func OutdatedRecords(records []*Record, moment int64) (outdated []*Record) {
 		}
 	}
 	return outdated
+}
+
+// stillHasBrokenValues reports whether the latest whole backup, or a record after it, has a value that lacks a page.
+func stillHasBrokenValues(records []*Record) bool {
+	latestCut := int64(0)
+	for _, r := range records {
+		if r.IsWhole() {
+			latestCut = max(latestCut, r.Cut)
+		}
+	}
+	return slices.ContainsFunc(records, func(r *Record) bool { return r.Cut >= latestCut && r.hasBrokenValues() })
 }
 
 // goesBeyond reports whether g has later log entries than the same group has in base, which is a whole backup. An

@@ -101,6 +101,8 @@ type Group struct {
 	// Over is true if the group was removed before the cut was chosen. Ended also covers a removal just after that.
 	Over bool `json:"over,omitempty"`
 
+	// HasBrokenValues is true if a large value in State lacks a page.
+	HasBrokenValues bool `json:"has_broken_values,omitempty"`
 	// brokenKeys has the stored names of the values in State that lack a page. It is not saved.
 	brokenKeys [][]byte
 }
@@ -112,4 +114,8 @@ func (r *Record) BrokenKeys() (names [][]byte) {
 		names = append(names, g.brokenKeys...)
 	}
 	return names
+}
+
+func (r *Record) hasBrokenValues() bool {
+	return slices.ContainsFunc(r.Groups, func(g Group) bool { return g.HasBrokenValues })
 }

@@ -133,6 +133,7 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 		fmt.Fprintf(a.Out, "The archive continues, but %s in it and in the cluster: see flotilla status\n", report.BrokenText(len(names)))
 	}
 	a.groupCount = len(r.Groups)
+	a.compactor.mustKeepAll.Store(a.lostShards.hasBrokenValues)
 	a.compactor.addRecord(ctx, r)
 	return nil
 }
@@ -140,7 +141,7 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 // freeSpace deletes outdated backups when the location is full. It deletes the records first, because taking the
 // lock needs a little space.
 func (a *Archiver) freeSpace(ctx context.Context) {
-	if a.Retention == 0 {
+	if a.Retention == 0 || a.lostShards.hasBrokenValues {
 		return
 	}
 	_, err := deleteOutdated(ctx, a.Repository, a.Retention)

@@ -8,6 +8,7 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
@@ -26,6 +27,8 @@ const joinTriesMax = 3
 type compactor struct {
 	out       io.Writer
 	retention time.Duration
+	// mustKeepAll suspends the deletion of outdated records.
+	mustKeepAll atomic.Bool
 	// open returns a second handle on the location, so that the compactor's lock does not affect the archive's
 	// writes.
 	open func(context.Context) (*repository.Repository, error)
@@ -85,7 +88,7 @@ func (c *compactor) compact(ctx context.Context) error {
 	}
 	defer repo.Close()
 	return withLockIfFree(ctx, repo, func() error {
-		if err := c.joinPending(ctx, repo); err != nil || c.retention == 0 {
+		if err := c.joinPending(ctx, repo); err != nil || c.retention == 0 || c.mustKeepAll.Load() {
 			return err
 		}
 		return pruneAndPrint(ctx, c.out, repo, c.retention)

@@ -37,6 +37,10 @@ type Creation struct {
 
 	nodes  backup.Cluster
 	unlock func()
+	// mustKeepAll is true if the cluster reports values that lack a page.
+	mustKeepAll bool
+	// hasMadeRoom is true if outdated backups were deleted before the copy, because the location was full.
+	hasMadeRoom bool
 }
 
 // Run makes one backup, and then deletes the outdated ones.
@@ -57,7 +61,7 @@ func (b *Creation) Run(ctx context.Context) error {
 	WarnOfRisks(ctx, b.Stderr, b.Repository)
 	b.Options.Sizes = groupSizes(ctx, b.Cluster)
 	r, err := b.copy(ctx)
-	if repository.IsFull(err) && b.Retention > 0 {
+	if repository.IsFull(err) && b.mayMakeRoom() {
 		r, err = b.pruneAndRetry(ctx, err)
 	}
 	if err != nil {
@@ -70,8 +74,7 @@ func (b *Creation) Run(ctx context.Context) error {
 	if names := r.BrokenKeys(); len(names) > 0 {
 		// Keep the earlier backups, because they may have the only whole copies of these values.
 		PrintBrokenKeys(b.Stderr, names)
-		return errors.Join(err, fmt.Errorf("backup %s is saved, but %s in it and in the cluster. No earlier backup was deleted. "+
-			"Delete these keys, and restore them from one with --prefix", r.Name, report.BrokenText(len(names))))
+		return errors.Join(err, b.brokenError(r.Name, len(names)))
 	}
 	if b.Retention > 0 {
 		err = errors.Join(err, pruneAndPrint(ctx, b.Out, b.Repository, b.Retention))
@@ -79,16 +82,31 @@ func (b *Creation) Run(ctx context.Context) error {
 	return err
 }
 
+// mayMakeRoom reports whether outdated backups may be deleted before the new one is checked.
+func (b *Creation) mayMakeRoom() bool { return b.Retention > 0 && !b.mustKeepAll }
+
+// brokenError describes a saved backup with values that lack a page.
+func (b *Creation) brokenError(name string, count int) error {
+	earlier := "No earlier backup was deleted"
+	if b.hasMadeRoom {
+		earlier = "Outdated backups were deleted before that was known, because the location was full"
+	}
+	return fmt.Errorf("backup %s is saved, but %s in it and in the cluster. %s. "+
+		"Delete these keys, and restore them from an earlier backup with --prefix", name, report.BrokenText(count), earlier)
+}
+
 // lock keeps other backups out of the location by writing a small file. If there is no space for that file, it first
 // deletes outdated records, unless the location belongs to another cluster.
 func (b *Creation) lock(ctx context.Context) (err error) {
 	b.unlock, err = b.Repository.Lock(ctx)
-	if !repository.IsFull(err) || b.Retention == 0 || !backup.IsOwner(ctx, b.nodes, b.Repository) {
+	if !repository.IsFull(err) || !b.mayMakeRoom() || !backup.IsOwner(ctx, b.nodes, b.Repository) {
 		return err
 	}
-	if _, errDelete := deleteOutdated(ctx, b.Repository, b.Retention); errDelete != nil {
+	deleted, errDelete := deleteOutdated(ctx, b.Repository, b.Retention)
+	if errDelete != nil {
 		return errors.Join(err, errDelete)
 	}
+	b.hasMadeRoom = b.hasMadeRoom || deleted > 0
 	b.unlock, err = b.Repository.Lock(ctx)
 	return err
 }
@@ -109,7 +127,8 @@ func (b *Creation) copy(ctx context.Context) (*backup.Record, error) {
 
 // pruneAndRetry deletes outdated backups after a copy has run out of space, and then copies once more.
 func (b *Creation) pruneAndRetry(ctx context.Context, fullErr error) (*backup.Record, error) {
-	_, freed, err := prune(ctx, b.Repository, b.Retention)
+	deleted, freed, err := prune(ctx, b.Repository, b.Retention)
+	b.hasMadeRoom = b.hasMadeRoom || deleted > 0
 	if err != nil || freed == 0 {
 		return nil, errors.Join(fullErr, err)
 	}

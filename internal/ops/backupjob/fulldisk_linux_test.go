@@ -38,6 +38,11 @@ func TestKeepOnAFullDisk(t *testing.T) {
 		t.Fatalf("a cluster that does not own the location: got %v, want a full disk", err)
 	}
 	b.nodes = clusterWithID{id: "c"}
+	b.mustKeepAll = true
+	if err := b.lock(t.Context()); !repository.IsFull(err) {
+		t.Fatalf("a cluster with broken values: got %v, want a full disk", err)
+	}
+	b.mustKeepAll = false
 	if err := b.lock(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -28,6 +28,10 @@ func (b *Creation) check(ctx context.Context) error {
 	if err := refuseUnreadable(s); err != nil {
 		return err
 	}
+	b.mustKeepAll = reportsBrokenValues(s)
+	if b.mustKeepAll && b.Retention > 0 {
+		fmt.Fprintln(b.Stderr, retentionSuspendedText)
+	}
 	warnOfNewLocation(ctx, b.Stderr, b.Repository, s)
 	if b.Options.TakeOver && !backup.IsOwner(ctx, b.nodes, b.Repository) {
 		return b.checkTakeOver(ctx, s)
@@ -79,6 +83,8 @@ type lostShardsWatch struct {
 	out       io.Writer
 	areLost   bool
 	checkedAt time.Time
+	// hasBrokenValues is true if the same status has reported values that lack a page.
+	hasBrokenValues bool
 }
 
 // check requests the status. If that fails, it keeps the previous result.
@@ -99,6 +105,10 @@ func (w *lostShardsWatch) check(ctx context.Context) {
 		fmt.Fprintln(w.out, "The cluster no longer reports lost shards. Make a new backup with flotilla backup create")
 	}
 	w.areLost = line != ""
+	if reportsBrokenValues(s) && !w.hasBrokenValues {
+		fmt.Fprintln(w.out, retentionSuspendedText)
+	}
+	w.hasBrokenValues = reportsBrokenValues(s)
 }
 
 // warnOfNewLocation warns if the location is empty although the cluster was backed up before. Some scripts use a new
