@@ -3,7 +3,9 @@ package statestore
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -15,6 +17,11 @@ import (
 const (
 	// asideDir has a numbered directory for each Pebble store that was set aside.
 	asideDir = "aside"
+	// asideMarkSuffix, after the number, names an empty file beside such a directory. It shows that SetAside has made the
+	// directory, and not an operator.
+	asideMarkSuffix = ".set-aside"
+	// pendingMapName is the file with the damage map that takes effect once the Pebble store has been moved.
+	pendingMapName = damageMapName + "-PENDING"
 	// asidesMax limits how many stores wait there. If a disk damages even more before one repair ends, it is of no use.
 	asidesMax = 3
 	// asideCheckEvery is how often a store with such directories checks whether it may delete them.
@@ -23,7 +30,8 @@ const (
 
 // SetAside moves the files of a store that is damaged as a whole out of the way, and returns their new directory. The
 // next Open finds an empty store in which all keys of all Options.Replicas are unreadable, so that each needs an
-// Install. The store deletes the old files once no replica is marked as damaged or unconfirmed.
+// Install. The store deletes the old files once no replica is marked as damaged or unconfirmed. A replica that
+// is removed needs no copy, just as its removal would have deleted its keys from the old files.
 //
 // The store must be closed, and options.OnDamage must be set. SetAside prepares the store for feature level 5. After a
 // crash the store either still has its old files, or is set aside completely.
@@ -54,13 +62,36 @@ func SetAside(options Options) (oldDir string, err error) {
 		holes = append(holes, spanOf(id))
 	}
 	m := damageMap{holes: spans{}.with(holes...)}
-	if err := disk.WriteFile(fs, fs.PathJoin(options.Dir, damageMapName), m.encode()); err != nil {
+	if err := disk.WriteFile(fs, fs.PathJoin(options.Dir, pendingMapName), m.encode()); err != nil {
+		return "", err
+	}
+	if err := disk.WriteFile(fs, oldDir+asideMarkSuffix, nil); err != nil {
 		return "", err
 	}
 	if err := fs.Rename(fs.PathJoin(options.Dir, "pebble"), oldDir); err != nil {
-		return "", err
+		return "", errors.Join(err, fs.Remove(oldDir+asideMarkSuffix))
 	}
 	return oldDir, errors.Join(disk.SyncDir(fs, fs.PathDir(oldDir)), disk.SyncDir(fs, options.Dir))
+}
+
+// finishSettingAside puts the holes of SetAside into effect if it has moved the Pebble store, and drops them otherwise.
+// So a store that has stayed in its place loses nothing, and is whole again if its files are repaired.
+func finishSettingAside(fs vfs.FS, storeDir string) error {
+	pending := fs.PathJoin(storeDir, pendingMapName)
+	if _, err := fs.Stat(pending); isNotExist(err) {
+		return nil
+	}
+	_, err := fs.Stat(fs.PathJoin(storeDir, "pebble"))
+	switch {
+	case err == nil:
+		err = fs.Remove(pending)
+	case isNotExist(err):
+		err = fs.Rename(pending, fs.PathJoin(storeDir, damageMapName))
+	}
+	if err != nil {
+		return err
+	}
+	return disk.SyncDir(fs, storeDir)
 }
 
 // nextAsideDir returns an unused path in asideDir, which it creates.
@@ -89,20 +120,42 @@ type asideCleaner struct {
 // run returns when nothing is left to delete, or the store closes.
 func (c asideCleaner) run() {
 	dir := c.fs.PathJoin(c.damage.dir, asideDir)
-	if _, err := c.fs.Stat(dir); err != nil {
+	names, _ := c.fs.List(dir) // The directory usually does not exist.
+	marks := slices.DeleteFunc(names, func(name string) bool { return !isAsideMark(name) })
+	if len(marks) == 0 {
 		return
 	}
 	for c.sleep(asideCheckEvery) {
 		if !c.areCopiesConfirmed() {
 			continue
 		}
-		if err := c.fs.RemoveAll(dir); err != nil {
+		if err := c.remove(dir, marks); err != nil {
 			c.damage.log.Warn("could not delete the state that was set aside; the next start tries again", "err", err.Error())
 		} else {
 			c.damage.log.Info("deleted the state that was set aside, because no replica is damaged or unconfirmed", "dir", dir)
 		}
 		return
 	}
+}
+
+func isAsideMark(name string) bool {
+	number, hasSuffix := strings.CutSuffix(name, asideMarkSuffix)
+	n, err := strconv.Atoi(number)
+	return hasSuffix && err == nil && n >= 1 && n <= asidesMax
+}
+
+// remove deletes the marked stores in dir, and then dir itself if it is empty.
+func (c asideCleaner) remove(dir string, marks []string) error {
+	for _, mark := range marks {
+		if err := c.fs.RemoveAll(c.fs.PathJoin(dir, strings.TrimSuffix(mark, asideMarkSuffix))); err != nil {
+			return err
+		}
+		if err := c.fs.RemoveAll(c.fs.PathJoin(dir, mark)); err != nil {
+			return err
+		}
+	}
+	_ = c.fs.Remove(dir) // This fails if the directory has other files, which must stay.
+	return nil
 }
 
 // areCopiesConfirmed looks at the damage first, because a replica is marked as unconfirmed before its Install ends.

@@ -117,6 +117,46 @@ func TestTheOldStoreStaysUntilAllCopiesAreConfirmed(t *testing.T) {
 	})
 }
 
+func TestOnlyStoresThatWereSetAsideAreDeleted(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		fs := storeWithoutManifest(t)
+		if err := errors.Join(disk.MakeDir(fs, "state/aside/1"), disk.WriteFile(fs, "state/aside/1/mine", nil)); err != nil {
+			t.Fatal(err)
+		}
+		mark, chunks, _ := sourceSnapshot(t)
+		s := openOrSetAside(t, fs)
+		defer closeTest(t, s)
+		if err := errors.Join(install(s.Replica(key(2, 1)), mark, chunks), install(s.Replica(key(3, 1)), mark, chunks)); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Minute)
+		names, _ := fs.List("state/aside")
+		if _, err := fs.Stat("state/aside/1/mine"); err != nil || len(names) != 1 {
+			t.Errorf("the directory has %q (%v), want only the operator's files", names, err)
+		}
+	})
+}
+
+// TestAStoreThatWasNotMovedStaysWhole leaves the same files as a crash before the move.
+func TestAStoreThatWasNotMovedStaysWhole(t *testing.T) {
+	fs, _ := closedStoreWithFile(t, "MANIFEST-")
+	_, err := SetAside(twoReplicaOptions(t, errorfs.Wrap(fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if op.Kind == errorfs.OpRename && op.Path == "state/pebble" {
+			return syscall.EBUSY
+		}
+		return nil
+	}))))
+	if !errors.Is(err, syscall.EBUSY) {
+		t.Fatalf("SetAside returned %v, want the error of the move", err)
+	}
+	s := openTest(t, twoReplicaOptions(t, fs))
+	defer closeTest(t, s)
+	if damaged := s.Damaged(); len(damaged) > 0 {
+		t.Fatalf("%v are marked as damaged", damaged)
+	}
+	wantContent(t, s.Replica(key(2, 1)), "a=1")
+}
+
 func TestDamagedOptionsAreWrittenAgain(t *testing.T) {
 	for _, damage := range [][2]string{{"comparer=leveldb", "comparer=meveldb"}, {"[Options]", "ZOptions]"}, {"wal_dir=\n", "wal_dir=J"}} {
 		fs, path := closedStoreWithFile(t, "OPTIONS-")

@@ -160,6 +160,8 @@
 //	DIR/UNREADABLE        a line of JSON with the damaged files and the holes, and a line with its xxhash64
 //	DIR/kept/             hard links to the files from which holes were cut
 //	DIR/aside/N/          a former DIR/pebble; see SetAside
+//	DIR/aside/N.set-aside an empty file that allows the store to delete that directory
+//	DIR/UNREADABLE-PENDING  the holes of SetAside, until the next Open
 //
 // # Keys
 //
