@@ -170,3 +170,38 @@ func TestALaggingReplicaCannotReplaceAState(t *testing.T) {
 		r.wantRefusal(0, fmt.Sprintf("no running node has a whole replica (groups: %d)", group))
 	})
 }
+
+// TestAStateThatIsNotMountedIsNotCopiedAnew leaves an empty directory in the place of a state.
+func TestAStateThatIsNotMountedIsNotCopiedAnew(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		r := newColdRows(t, c)
+		tampered := tamperedCluster{Cluster: c, t: t}
+		replica := tampered.replicaOf(0, 2)
+		c.Stop(0)
+		tampered.trimLog(0, replica, 1)
+		state, volume := filepath.Join(c.Nodes[0].DataDir, "state"), filepath.Join(t.TempDir(), "volume")
+		r.must(os.Rename(state, volume))
+		r.must(os.Mkdir(state, 0o700))
+		// The second start finds the empty store that the first one has left.
+		for range 2 {
+			r.wantRefusal(0, "check the mounts")
+		}
+		r.must(os.RemoveAll(state))
+		r.must(os.Rename(volume, state))
+		c.Start(0)
+		c.WaitReady(0)
+	})
+}
+
+func TestANodeWithoutItsVotesKeepsItsDamagedState(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		r := newColdRows(t, c)
+		r.stopAndDamageManifest(0)
+		for _, name := range []string{"evidence", "votes"} {
+			r.must(os.Truncate(filepath.Join(c.Nodes[0].DataDir, "log", name), 0))
+		}
+		r.wantRefusal(0, "the log is damaged too")
+	})
+}

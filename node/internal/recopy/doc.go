@@ -14,5 +14,7 @@
 //
 //   - No such voter has answered for some group within WaitMax. Nodes of another cluster do not count.
 //   - The log is not prepared for feature level 5, so leaders may be unable to repair replicas.
-//   - The state belongs to another node.
+//   - The log of a replica cannot be loaded, so it is unknown which entries another replica must have.
+//   - The state directory is not marked as this node's. It may belong to another node, or be an empty mount point, in
+//     which Open leaves an empty store. Every release with feature level 5 writes the mark.
 package recopy

@@ -41,8 +41,14 @@ func Open(ctx context.Context, o Options) (*statestore.Store, error) {
 	if !isDamaged {
 		return states, err
 	}
-	if _, err := datadir.CheckOwner(o.States.FS, o.States.Dir, identity.RandomID); err != nil {
+	isOwn, err := datadir.CheckOwner(o.States.FS, o.States.Dir, identity.RandomID)
+	if err != nil {
 		return nil, err
+	}
+	if !isOwn {
+		// An empty mount point looks like a state that has lost everything. The copies would fill the wrong disk.
+		return nil, fmt.Errorf("%w. It is not copied anew, because %s is not marked as this node's: "+
+			"check the mounts, or put the right one back", damage, o.States.Dir)
 	}
 	if err := o.awaitWholeReplicas(ctx, identity, damage); err != nil {
 		return nil, fmt.Errorf("%w. It cannot be copied anew: %v", damage, err)
@@ -63,7 +69,8 @@ func (o Options) openCurrent() (*statestore.Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, start := range logStarts(o.Log) {
+	starts, _ := logStarts(o.Log) // A replica whose log cannot be loaded does not start, whatever its state is.
+	for _, start := range starts {
 		// A replica whose index is unreadable is repaired in any case.
 		if applied, err := states.Replica(start.replica).Index(); err == nil && applied < start.index {
 			if err := states.Close(); err != nil {
@@ -96,6 +103,10 @@ func (o Options) awaitWholeReplicas(ctx context.Context, identity logstore.Ident
 	if o.Log.Level() < protocol.Level5 {
 		return fmt.Errorf("that needs feature level %d", protocol.Level5)
 	}
+	starts, err := logStarts(o.Log)
+	if err != nil {
+		return fmt.Errorf("the log is damaged too: %w", err)
+	}
 	lastMap, err := shardctrler.DecodeMap(identity.LastNodes)
 	if err != nil || len(lastMap.Nodes) < 2 {
 		return errors.New("this node knows no other node")
@@ -103,6 +114,6 @@ func (o Options) awaitWholeReplicas(ctx context.Context, identity logstore.Ident
 	o.States.Logger.Warn("the state is damaged; asking the other nodes for whole replicas", "error", damage)
 	ctx, cancel := context.WithTimeout(ctx, WaitMax)
 	defer cancel()
-	s := survey{self: identity.Node, shardMap: lastMap, dial: o.Dial, open: logStarts(o.Log)}
+	s := survey{self: identity.Node, shardMap: lastMap, dial: o.Dial, open: starts}
 	return s.run(ctx)
 }

@@ -1,6 +1,7 @@
 package recopy
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -32,17 +33,17 @@ type logStart struct {
 	term    raft.Term
 }
 
-// logStarts has an element for each replica in the log. Its index is 0 if the log cannot be loaded.
-func logStarts(log *logstore.Store) (starts []logStart) {
+// logStarts has an element for each replica whose log can be loaded. It also returns an error if there is another one.
+func logStarts(log *logstore.Store) (starts []logStart, firstErr error) {
 	for _, record := range log.Replicas() {
-		start := logStart{replica: record.ID}
-		if state, err := log.Load(record.ID); err == nil {
-			start.index = state.First - 1
-			start.term = state.FirstTerm
+		state, err := log.Load(record.ID)
+		if err != nil {
+			firstErr = cmp.Or(firstErr, err)
+			continue
 		}
-		starts = append(starts, start)
+		starts = append(starts, logStart{replica: record.ID, index: state.First - 1, term: state.FirstTerm})
 	}
-	return starts
+	return starts, firstErr
 }
 
 // canReplace reports whether another replica is whole, and has all entries through start. It can then get the later
