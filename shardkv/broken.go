@@ -204,13 +204,13 @@ func (b *brokenValues) endRecheck(began time.Time) {
 // BeforeLoss returns a function for multiraft.ReplicaSpec.BeforeLoss, with which a recovery deletes each large value
 // that it would otherwise leave without a part. Before anything is deleted, that function calls announce with lines that
 // name the lost keys.
-func BeforeLoss(announce func(lines []string)) func(context.Context, *statestore.View, []statestore.KeyRange, *statestore.Batch) ([]statestore.KeyRange, error) {
-	return func(ctx context.Context, view *statestore.View, lost []statestore.KeyRange, b *statestore.Batch) ([]statestore.KeyRange, error) {
+func BeforeLoss(announce func(lines []string)) func(context.Context, *statestore.View, []statestore.KeyRange, raft.Index, *statestore.Batch) ([]statestore.KeyRange, error) {
+	return func(ctx context.Context, view *statestore.View, lost []statestore.KeyRange, lastIndex raft.Index, b *statestore.Batch) ([]statestore.KeyRange, error) {
 		loss, err := integrity.Assess(ctx, view, lost)
 		if err != nil {
 			return nil, err
 		}
-		if err := machine.RecordLoss(view, b, loss.Shards); err != nil {
+		if err := machine.RecordLoss(view, b, loss.Shards, slices.Concat(lost, loss.Dependents), lastIndex); err != nil {
 			return nil, err
 		}
 		announce(loss.Lines)

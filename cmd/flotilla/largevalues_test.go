@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -23,8 +22,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
@@ -402,19 +399,5 @@ func (c testCluster) keyOutsideGroup2() string {
 		if _, group := c.Locate(fmt.Sprint(i)); group != 2 {
 			return fmt.Sprint(i)
 		}
-	}
-}
-
-// expectNothingOutdated checks that an archive with --keep would delete no backup of a location.
-func expectNothingOutdated(t *testing.T, location string) {
-	t.Helper()
-	repo, err := repository.Open(t.Context(), location, repository.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer repo.Close()
-	records, err := backup.LoadRecords(t.Context(), repo)
-	if outdated := backup.OutdatedRecords(records, math.MaxInt64); err != nil || len(outdated) > 0 {
-		t.Errorf("got %d outdated records and the error %v, want none", len(outdated), err)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
@@ -28,6 +29,7 @@ func (r *replica) beginAcceptingDamage() {
 		h.opts.Log.Compact(r.key, 1)
 	}
 	r.repair.patch.acceptDamage = true
+	r.repair.patch.recoveredAt = r.core.Status().Last
 	r.repair.patch.notBefore = time.Time{}
 }
 
@@ -35,8 +37,8 @@ func (r *replica) beginAcceptingDamage() {
 // survivor keeps its values even if a comparison has found that they differ from those of the replicas that are now
 // lost. The method deletes the unreadable ranges if ReplicaSpec.Dispensable allows that for all of them. The caller has
 // paused the apply queue.
-func (r *replica) acceptDamage() error {
-	if err := deleteUnreadable(r); err != nil {
+func (r *replica) acceptDamage(lastIndex raft.Index) error {
+	if err := deleteUnreadable(r, lastIndex); err != nil {
 		return err
 	}
 	if err := r.state.AcceptDifference(); err != nil {
@@ -47,4 +49,18 @@ func (r *replica) acceptDamage() error {
 		return err
 	}
 	return r.applyAgain(index)
+}
+
+// checkRecoveryIsApplied returns raft.ErrMembershipPending while the survivor of a recovery has not applied the entries
+// from before it. A new member must not get a snapshot from among them: they may follow a loss of records, which older
+// releases do not take into account.
+func checkRecoveryIsApplied(current raft.Membership, state *statestore.Replica) error {
+	if current.Survivor == 0 || len(current.All()) > 1 {
+		return nil
+	}
+	_, _, applied, err := state.Applied()
+	if err == nil && applied.Epoch < current.Epoch {
+		return raft.ErrMembershipPending
+	}
+	return err
 }

@@ -46,6 +46,10 @@ func (r *replica) proposeMembership(epoch uint64, voters, learners []raft.Member
 		done(err)
 		return
 	}
+	if err := checkRecoveryIsApplied(r.core.Membership(), r.state); err != nil {
+		done(err)
+		return
+	}
 	index, term, err := r.core.ProposeMembership(voters, learners)
 	if errors.Is(err, raft.ErrNotLeader) {
 		err = r.notLeader()

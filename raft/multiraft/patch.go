@@ -84,6 +84,8 @@ type patchAttempts struct {
 	notBefore time.Time
 	// acceptDamage is true if the next attempt calls the method replica.acceptDamage instead of fetching records.
 	acceptDamage bool
+	// recoveredAt is the last index of the log when acceptDamage was set.
+	recoveredAt raft.Index
 }
 
 // Lost returns the ranges of this node's replica that the last patch could not repair: all members answered, but none
@@ -142,7 +144,9 @@ func (r *replica) startPatch() {
 	attempt := func() error { return r.patch(h.patches.ctx, p) }
 	if r.repair.patch.acceptDamage {
 		r.repair.patch.acceptDamage = false
-		attempt = func() error { return r.whilePaused(r.acceptDamage) }
+		lastIndex := r.repair.patch.recoveredAt
+		accept := func() error { return r.acceptDamage(lastIndex) }
+		attempt = func() error { return r.whilePaused(accept) }
 	}
 	h.opts.Go(func() {
 		defer h.patches.end()

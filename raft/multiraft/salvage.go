@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
@@ -17,9 +18,9 @@ var errFurtherDamage = errors.New("further records have become unreadable")
 
 // deleteUnreadable deletes the unreadable records of a replica, and those that depend on them. The caller has paused
 // the apply queue.
-func deleteUnreadable(r *replica) (err error) {
+func deleteUnreadable(r *replica, lastIndex raft.Index) (err error) {
 	for range salvageAttemptsMax {
-		s := salvage{r: r, unreadable: r.state.Unreadable()}
+		s := salvage{r: r, lastIndex: lastIndex, unreadable: r.state.Unreadable()}
 		if slices.ContainsFunc(s.unreadable, r.isEssential) {
 			return errIndispensable
 		}
@@ -39,6 +40,8 @@ type salvage struct {
 	r          *replica
 	unreadable []statestore.KeyRange
 	view       *statestore.View
+	// lastIndex is the end of the log at the recovery.
+	lastIndex raft.Index
 	// lost has the parts of the unreadable ranges that a scan cannot read.
 	lost rangeSet
 	// dependents has the ranges that ReplicaSpec.BeforeLoss has returned.
@@ -113,7 +116,7 @@ func (s *salvage) deleteDependents(ctx context.Context) error {
 	}
 	b := s.r.state.NewBatch()
 	defer b.Close()
-	dependents, err := s.r.spec.BeforeLoss(ctx, s.view, s.lost, b)
+	dependents, err := s.r.spec.BeforeLoss(ctx, s.view, s.lost, s.lastIndex, b)
 	if err != nil {
 		return err
 	}

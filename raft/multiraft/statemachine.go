@@ -85,7 +85,10 @@ type ReplicaSpec struct {
 	// returns further ranges that must be deleted too, such as the other parts of a value, and may write to b. All of
 	// that becomes durable before the unreadable records are gone. It may be called again for the same ranges, and may
 	// be nil.
-	BeforeLoss func(ctx context.Context, view *statestore.View, lost []statestore.KeyRange, b *statestore.Batch) (dependents []statestore.KeyRange, err error)
+	//
+	// lastIndex is the end of the log at the recovery. The replica still applies the entries up to there, although
+	// they were proposed for a state without the loss.
+	BeforeLoss func(ctx context.Context, view *statestore.View, lost []statestore.KeyRange, lastIndex raft.Index, b *statestore.Batch) (dependents []statestore.KeyRange, err error)
 	// NewStateMachine is called once, by Start.
 	NewStateMachine func(*statestore.Replica) StateMachine
 }

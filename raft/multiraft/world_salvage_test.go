@@ -2,11 +2,13 @@ package multiraft
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
@@ -18,9 +20,13 @@ func keyRange(lo, hi string) statestore.KeyRange {
 func TestARecoveryDeletesDependentRecordsToo(t *testing.T) {
 	w := newComparedWorld(t)
 	var announced []string
+	appliedBefore, _ := w.stateOf(3).Index()
 	w.adjustSpec = func(spec *ReplicaSpec) {
 		spec.Dispensable = func(statestore.KeyRange) bool { return true }
-		spec.BeforeLoss = func(_ context.Context, view *statestore.View, lost []statestore.KeyRange, b *statestore.Batch) ([]statestore.KeyRange, error) {
+		spec.BeforeLoss = func(_ context.Context, view *statestore.View, lost []statestore.KeyRange, lastIndex raft.Index, b *statestore.Batch) ([]statestore.KeyRange, error) {
+			if lastIndex <= appliedBefore {
+				t.Errorf("the log ends at %d, want it to include the recovery, after entry %d", lastIndex, appliedBefore)
+			}
 			announced = append(announced, fmt.Sprintf("%s", lost))
 			if len(lost) == 1 {
 				_, _, err := view.Get([]byte("k7"))
@@ -51,6 +57,34 @@ func TestARecoveryDeletesDependentRecordsToo(t *testing.T) {
 		if _, exists, err := w.stateOf(3).Get([]byte(key)); err != nil || exists != want {
 			t.Errorf("after a crash, %s exists: %v (%v), want %v", key, exists, err, want)
 		}
+	}
+}
+
+func TestASurvivorGetsNoMemberBeforeItHasAppliedItsLog(t *testing.T) {
+	w := newWorld(t, 4, nil)
+	w.group(2, 1 /* preferred */, 1, 2, 3)
+	w.mustPropose(2, "a")
+	w.waitForAgreement(2, 1)
+	w.crash(1)
+	w.crash(2)
+	survivor := []raft.Member{{Replica: 3, Node: 3}}
+	r, _ := w.nodes[3].host.find(2)
+	if err := w.nodes[3].host.Recover(r.key, 1000 /* epoch */, 10 /* floor */); err != nil {
+		t.Fatal(err)
+	}
+	w.until("the survivor has applied the recovery", func() bool { _, _, m, _ := r.state.Applied(); return m.Epoch == 1000 })
+	// Let the state look as if the replica were still applying its backlog.
+	index, term, _, _ := r.state.Applied()
+	b := r.state.NewBatch()
+	b.SetApplied(index, term, raft.Membership{Epoch: 1, Voters: survivor})
+	if err := b.Commit(); err != nil {
+		t.Fatal(err)
+	}
+	var results []error
+	w.nodes[3].host.ChangeMembership(2, 1000 /* epoch */, survivor, []raft.Member{{Replica: 14, Node: 4}}, func(err error) { results = append(results, err) })
+	w.until("the change is answered", func() bool { return len(results) > 0 })
+	if !errors.Is(results[0], raft.ErrMembershipPending) {
+		t.Errorf("got %v, want ErrMembershipPending", results[0])
 	}
 }
 

@@ -118,6 +118,12 @@ func damageMutants() []*mutant {
 			killers: by("./shardkv/internal/machine", "TestABatchFromBeforeALossIsCompared"),
 		},
 		{
+			name:    "loss-backlog-skips-compares",
+			breaks:  "an entry that a lost leader has proposed brings back no part of a deleted value",
+			changes: in("shardkv/internal/machine/last_writes.go", " && !m.loss.isInBacklog(entry)", ""),
+			killers: by("./shardkv/internal/machine", "TestTheBacklogBringsBackNoLostValue"),
+		},
+		{
 			name:    "loss-verify-blind",
 			breaks:  "verify names the values that lack a page",
 			changes: in("node/checker.go", "response.BrokenKeys = names", "_ = names"),

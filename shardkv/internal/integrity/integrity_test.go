@@ -86,7 +86,7 @@ func newClosedWorld(t *testing.T, closing *machine.Close) *world {
 	case closing.Reason == machine.ForFreeze:
 		commands = append(commands, write, closing)
 	default:
-		commands = append(commands, closing, &machine.Load{Name: closing.Name, Write: *write})
+		commands = append(commands, closing, &machine.Load{Name: closing.Name, Incremental: closing.Until != 0, Round: math.MaxUint64, Write: *write})
 	}
 	for _, c := range commands {
 		entry.Commands = append(entry.Commands, machine.EncodeCommand(c))

@@ -61,7 +61,7 @@
 //	history.go, events.go, ring.go, selection.go                recent changes, for watches
 //	query.go, view.go, further_scan.go, read_state.go           reads from a view of the state
 //	count_keys.go, count_expiring.go                            estimates of the number of keys
-//	loss.go                                                     the traces of keys that a recovery has deleted
+//	loss.go, loss_backlog.go                                    keys that a recovery has deleted, and the entries after that
 //	restore.go                                                  rebuilds the memory after a start or a snapshot
 //
 // # Feature levels
@@ -371,6 +371,7 @@
 //	                                                  | name of the last backup that was restored bytes | from level 5 on: followed archive bytes
 //	                                                  | if it is closed, but not for a restore: the other fields of its Closure
 //	'h'                                               the applied index at which a recovery has last deleted keys: uv
+//	                                                  | end of the backlog uv | count uv | each: diverged shard uv, version uv
 //	's' shard 4                                       a shard: state 1 | generation uv | incarnation uv
 //	                                                  | writes uv (the shard's slots may hold a larger count)
 //	                                                  | migration uv | other group uv | beginExport at uv | handOff at uv

@@ -75,6 +75,7 @@ func (w *lastWrites) isUnchangedSince(key []byte, index raft.Index) bool {
 
 // compareSince is like compare, but skips the keys that are known to be unchanged since the leader read them.
 func (p *partsRun) compareSince(basis Basis) (Verdict, error) {
+	p.m.loss.spread(p.m.lastWrites.index, p)
 	for i, sh := range p.shards {
 		if holds, err := p.m.comparesHold(p.b, sh, p.parts[i].Compares, basis); !holds || err != nil {
 			return VerdictCompareFailed, err
@@ -87,8 +88,12 @@ func (p *partsRun) compareSince(basis Basis) (Verdict, error) {
 // differ between replicas. The leader has already bounded them.
 func (m *Machine) comparesHold(b *statestore.Batch, sh *Shard, compares []Compare, basis Basis) (bool, error) {
 	sameExpiries := basis.From <= m.state.Time && m.state.Time < basis.Until
+	entry := m.lastWrites.index
 	for _, c := range compares {
-		knownUnchanged := m.lastWrites.isUnchangedSince(c.Key, basis.AppliedIndex) && sameExpiries
+		if m.loss.distrusts(entry, sh.ID, c) {
+			return false, nil
+		}
+		knownUnchanged := m.lastWrites.isUnchangedSince(c.Key, basis.AppliedIndex) && sameExpiries && !m.loss.isInBacklog(entry)
 		if knownUnchanged && !m.VerifySkippedReads {
 			continue
 		}

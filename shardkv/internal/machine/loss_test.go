@@ -2,6 +2,7 @@ package machine
 
 import (
 	"errors"
+	"slices"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -22,23 +23,103 @@ func (r *rig) makeUnreadable(t *testing.T, name []byte) statestore.KeyRange {
 	return keys
 }
 
-func TestABatchFromBeforeALossIsCompared(t *testing.T) {
-	r := newOneShardRig(t)
-	version := r.applyOne(t, epoch, plain(0, put("key", "value"))).Results[0].Version
-	batch := r.newBatchWithRead(t, "key", epoch)
+// lose deletes a key of shard 0 as a recovery does. backlog is the number of entries that are not applied yet.
+func (r *rig) lose(t *testing.T, name string, backlog raft.Index) {
 	view, err := r.replica.View()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer view.Close()
+	key := valueKey(0, r.machine.shards[0].Incarnation, []byte(name))
+	deleted := []statestore.KeyRange{{Lo: key, Hi: append(slices.Clip(key), 0)}}
 	b := r.replica.NewBatch()
-	b.Delete(valueKey(0, r.machine.shards[0].Incarnation, []byte("key")))
+	b.Delete(key)
 	b.SetApplied(r.index, 1, raft.Membership{})
-	if err := errors.Join(RecordLoss(view, b, []shardmap.ShardID{0}), b.Commit()); err != nil {
+	if err := errors.Join(RecordLoss(view, b, []shardmap.ShardID{0}, deleted, r.index+backlog), b.Commit()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.machine.Reload(r.replica); err != nil || r.machine.LossIndex() != r.index || r.machine.Writes(0) != version+1 {
-		t.Fatalf("got %v, the loss at %d and %d writes; want it at %d, and %d writes", err, r.machine.LossIndex(), r.machine.Writes(0), r.index, version+1)
+	r.restart(t)
+}
+
+func (r *rig) has(t *testing.T, shard shardmap.ShardID, name []byte) bool {
+	return r.applyOne(t, epoch, plain(shard, Op{Kind: OpGet, Key: name, NoValue: true})).Results[0].Existed
+}
+
+// TestTheBacklogBringsBackNoLostValue applies a batch that a lost leader has read after the index of the loss.
+func TestTheBacklogBringsBackNoLostValue(t *testing.T) {
+	for _, isFrameBatch := range []bool{false, true} {
+		r := newOneShardRig(t)
+		r.applyOne(t, epoch, plain(0, append(largeSet("large", 7, 3), put("intact", "value"))...))
+		lost, intact := r.newBatchWithRead(t, "large", epoch), r.newBatchWithRead(t, "intact", epoch)
+		lost.Parts[0].Ops = largeSet("large", 7, 3)[:2]
+		lost.IsFrameBatch = isFrameBatch
+		r.lose(t, "large", 10 /* backlog */)
+		r.applyOne(t, epoch, TimeOnly{})
+		r.applyOne(t, epoch, TimeOnly{})
+		lost.Basis.AppliedIndex = r.index
+		if r.applyOne(t, epoch, lost); r.has(t, 0, []byte("large")) {
+			t.Errorf("a part of the value is back (frames: %v)", isFrameBatch)
+		}
+		if !r.applyOne(t, epoch, intact).Compared {
+			t.Error("a batch on another key of the shard is lost")
+		}
+	}
+}
+
+// TestTheBacklogTrustsNoDivergedVersion compares versions that the survivor has assigned after the loss. The lost
+// replicas have given them to other values. Shard 1 diverges because a batch fails, and shard 2 does not.
+func TestTheBacklogTrustsNoDivergedVersion(t *testing.T) {
+	for _, basis := range []Basis{{}, NewBasis(1)} {
+		r := newRigAtHighestLevel(t, 3)
+		write := func(shard shardmap.ShardID, key string) TxnPart {
+			version := r.applyOne(t, epoch, plain(shard, put(key, "value"))).Results[0].Version
+			return TxnPart{Shard: shard, Compares: versionCompares(key, version), Ops: []Op{put(key, "changed")}}
+		}
+		holds := func(parts ...TxnPart) bool {
+			return r.applyOne(t, epoch, &ProgramBatch{Basis: basis, Parts: parts}).Compared
+		}
+		lost := write(0, "lost")
+		r.lose(t, "lost", 7 /* backlog */)
+		got := []bool{holds(lost, part(1, put("key", "value")))}
+		r.restart(t)
+		got = append(got, holds(write(0, "key")), holds(write(1, "key")), holds(write(2, "key")))
+		// The backlog has ended.
+		got = append(got, holds(write(0, "key")))
+		if want := []bool{false, false, false, true, true}; !slices.Equal(got, want) {
+			t.Errorf("with the basis %v, the batches take effect: %v, want %v", basis, got, want)
+		}
+	}
+}
+
+func TestATransactionBringsBackNoLostValue(t *testing.T) {
+	for _, isPreparedBefore := range []bool{true, false} {
+		r := newOneShardRig(t)
+		version := r.applyOne(t, epoch, plain(0, largeSet("large", 7, 3)...)).Results[0].Version
+		ops := append(largeSet("large", 7, 4), put("other", "value"))
+		prepare := &Prepare{Session: session(1), Home: stepNumber(8, 1), Parts: []TxnPart{{Compares: versionCompares("large", version), Ops: ops}}}
+		if isPreparedBefore {
+			wantVerdict(t, r.applyOne(t, epoch, prepare), VerdictComparesHold)
+			r.lose(t, "large", 0 /* backlog */)
+		} else {
+			r.lose(t, "large", 1 /* backlog */)
+			wantVerdict(t, r.applyOne(t, epoch, prepare), VerdictCompareFailed)
+			r.restart(t)
+		}
+		wantVerdict(t, r.applyOne(t, epoch, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictComparesHold}), VerdictComparesHold)
+		if r.has(t, 0, []byte("large")) || r.has(t, 0, keyname.Page([]byte("large"), 7, 3)) {
+			t.Errorf("a part of the value is back (prepared before the loss: %v)", isPreparedBefore)
+		}
+		r.wantValue(t, 0, "other", "value")
+	}
+}
+
+func TestABatchFromBeforeALossIsCompared(t *testing.T) {
+	r := newOneShardRig(t)
+	version := r.applyOne(t, epoch, plain(0, put("key", "value"))).Results[0].Version
+	batch := r.newBatchWithRead(t, "key", epoch)
+	r.lose(t, "key", 0 /* backlog */)
+	if r.machine.LossIndex() != r.index || r.machine.Writes(0) != version+1 {
+		t.Fatalf("got the loss at %d and %d writes; want it at %d, and %d writes", r.machine.LossIndex(), r.machine.Writes(0), r.index, version+1)
 	}
 	if r.applyOne(t, epoch, batch).Compared {
 		t.Error("the batch has taken effect, although the key that it has read is gone")

@@ -30,7 +30,7 @@ func (m *Machine) Reload(r *statestore.Replica) (Update, error) {
 	m.movesChanged = true
 	applied, _, _, err := view.Applied()
 	m.lastWrites = lastWrites{lastUnknownChange: applied}
-	if applied == m.lossIndex && applied > 0 {
+	if applied == m.loss.index && applied > 0 {
 		// The next entry may rest on keys that the leader has read at this index, before they were deleted.
 		m.lastWrites.lastUnknownChange++
 	}
@@ -57,7 +57,8 @@ func (m *Machine) restore(r *statestore.Replica, view *statestore.View) error {
 	if err := m.restoreShards(view); err != nil {
 		return fmt.Errorf("group %d: shards: %w", m.group, err)
 	}
-	if err := m.restoreLoss(view); err != nil {
+	var err error
+	if m.loss, err = readLoss(view); err != nil {
 		return fmt.Errorf("group %d: its last loss: %w", m.group, err)
 	}
 	if err := m.restoreTxns(view); err != nil {

@@ -227,8 +227,9 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 		}
 	}
 	s.pins++
-	intent := &Intent{Number: step, Home: c.Home, Verdict: verdict, Time: m.state.Time, Parts: c.Parts, ResultBytes: uint64(resultBytes), PrepareIndex: m.tracker.index, lowest: p.number.lowest}
-	m.storeIntent(b, intent, c.encodedParts)
+	parts, encodedParts := m.loss.partsToStore(m.lastWrites.index, c, verdict)
+	intent := &Intent{Number: step, Home: c.Home, Verdict: verdict, Time: m.state.Time, Parts: parts, ResultBytes: uint64(resultBytes), PrepareIndex: m.tracker.index, lowest: p.number.lowest}
+	m.storeIntent(b, intent, encodedParts)
 	a = m.scratch.newAnswer(0)
 	a.Verdict = verdict
 	a.ResultBytes = intent.ResultBytes
