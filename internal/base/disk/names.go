@@ -33,7 +33,8 @@ func dataNames(kind string) []string {
 	case LogStore:
 		return []string{"segments", "evidence", "votes"}
 	case StateStore:
-		return []string{"pebble", "install", "kept", "aside", "UNREADABLE", "OWNER-*", "DAMAGED-*-*", "DIFFERENT-*-*", "UNCONFIRMED-*-*"}
+		return []string{"pebble", "install", "kept", "aside", "UNREADABLE", "UNREADABLE-PENDING",
+			"OWNER-*", "DAMAGED-*-*", "DIFFERENT-*-*", "UNCONFIRMED-*-*"}
 	}
 	return nil
 }
