@@ -22,6 +22,7 @@ var allowedImports = map[string][]string{
 	"examples/jobs":                {},
 	"api/flotilla/v1":              {},
 	"internal/base/cgroup":         {},
+	"internal/base/sockets":        {},
 	"internal/base/admit":          {"internal/base/bytesize", "internal/base/cgroup", "internal/base/limits"},
 	"internal/base/backoff":        {},
 	"internal/base/shardlist":      {"shardctrler/shardmap"},
