@@ -12,6 +12,8 @@ import (
 // allowance. Otherwise it needs a grant. If none is available immediately, the connection first finishes its earlier
 // commands, so that it holds no promised memory while it waits. That also brings a deep pipeline of small commands back
 // within the allowance: on a node that is short of memory it slows down, but does not fail.
+//
+// A command above admit.AllowanceMax gets its grant only when it is complete. Until then an admit.Upload covers it.
 
 // memoryWaitMax is how long a large command or reply waits for memory before it is refused.
 const memoryWaitMax = time.Minute
@@ -22,9 +24,20 @@ type demand struct {
 	received int
 	// weight is the memory that the command is known to need; see weigh.
 	weight int
-	// estimatedWeight is the estimated weight of the complete command. It may be zero.
-	estimatedWeight int
+	// uploaded is the number of received bytes that an upload covers, if the command is complete.
+	uploaded int
+	// step is set if the command needs no grant yet, but a larger upload.
+	step uploadStep
 }
+
+// uploadStep holds the arguments of admit.Upload.Extend. Its zero value means that there is no step.
+type uploadStep struct {
+	upload        *admit.Upload
+	bytes, length int
+}
+
+// promiseBytes returns the size of the promise for a grant of the given weight.
+func (d demand) promiseBytes(weight int) int { return weight*admit.RequestCopies - d.uploaded }
 
 // gateRequest is a pending request for memory at the admission gate. It waits in its own goroutine, so that the connection can
 // react to its client meanwhile.
@@ -67,6 +80,9 @@ func (a *gateRequest) stop() {
 func (p *pipe) admitPartial(d demand) (fault string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if d.step.upload != nil {
+		p.replies.grants.unpin()
+	}
 	return p.admit(d)
 }
 
@@ -97,6 +113,8 @@ func (p *pipe) tryAdmit(d demand) bool {
 	switch {
 	case p.isFull(d.received):
 		return false
+	case d.step.upload != nil:
+		return d.step.upload.TryExtend(d.step.bytes, d.step.length)
 	case p.replies.isSmall(d.weight):
 		return true
 	case grants.covers(d.weight):
@@ -109,23 +127,15 @@ func (p *pipe) tryAdmit(d demand) bool {
 	if grants.grow(weight) {
 		return true
 	}
-	promise, ok := p.replies.owner.TryTake(weight * admit.RequestCopies)
+	promise, ok := p.replies.owner.TryTake(d.promiseBytes(weight))
 	if ok {
 		grants.add(promise, weight)
 	}
 	return ok
 }
 
-// grantSize returns the weight to ask for. d.estimatedWeight may be far too high, so it is capped.
-func (p *pipe) grantSize(d demand) int {
-	owner := p.replies.owner
-	weight := max(d.weight, owner.Allowance())
-	if d.estimatedWeight <= weight {
-		return weight
-	}
-	estimateMax := max(p.replies.pool.share/4, weight+weight/4)
-	return max(weight, min(d.estimatedWeight, estimateMax, owner.LargestRequest()))
-}
+// grantSize returns the weight to ask for.
+func (p *pipe) grantSize(d demand) int { return max(d.weight, p.replies.owner.Allowance()) }
 
 // isFull reports whether a further command of the given size must wait, because the connection has too many operations
 // in progress or would exceed its share of memory. A single command always fits.
@@ -142,6 +152,7 @@ func (p *pipe) waitForMemory(d demand) (fault string) {
 	owner := p.replies.owner
 	p.replies.grants.unpin()
 	var pendingRequest *gateRequest
+	isExtending := func() bool { return d.step.upload != nil && pendingRequest != nil && !pendingRequest.finished }
 	var inputMemory reservation
 	defer func() {
 		inputMemory.release(owner)
@@ -157,7 +168,7 @@ func (p *pipe) waitForMemory(d demand) (fault string) {
 		switch {
 		case p.abandoned():
 			return errGivenUp
-		case p.tryAdmit(d):
+		case !isExtending() && p.tryAdmit(d):
 			return ""
 		case p.output == outputStalled && p.replies.incompleteCount == 0:
 			return errUnread
@@ -165,11 +176,14 @@ func (p *pipe) waitForMemory(d demand) (fault string) {
 			// Only a large command is refused. A small one, such as MULTI or SELECT, keeps waiting, because later
 			// commands may depend on it.
 			return fault
-		case pendingRequest == nil && p.replies.incompleteCount == 0 && !p.isFull(d.received) && p.mustAsk(d):
-			if d.received > admit.AllowanceMax && inputMemory.fitRequest(owner, d.received) != "" {
+		case pendingRequest != nil || p.replies.incompleteCount > 0 || p.isFull(d.received) || !p.mustAsk(d):
+		case d.step.upload != nil:
+			pendingRequest = p.askForStep(d.step, &fault)
+		default:
+			if uncovered := d.received - d.uploaded; uncovered > admit.AllowanceMax && inputMemory.fitRequest(owner, uncovered) != "" {
 				return errMemoryUsedUp
 			}
-			pendingRequest = p.askForGrant(p.grantSize(d), &fault)
+			pendingRequest = p.askForGrant(d, &fault)
 		}
 		p.reader.Wait()
 	}
@@ -182,13 +196,26 @@ func (p *pipe) mustAsk(d demand) bool {
 }
 
 // askForGrant requests a grant in the background. It pins the grant on success, and sets *fault on failure.
-func (p *pipe) askForGrant(weight int, fault *string) *gateRequest {
-	return p.requestPromise(p.replies.owner.TakeEvenIfGone, weight*admit.RequestCopies, func(promise *admit.Promise, err error) {
+func (p *pipe) askForGrant(d demand, fault *string) *gateRequest {
+	weight := p.grantSize(d)
+	return p.requestPromise(p.replies.owner.TakeEvenIfGone, d.promiseBytes(weight), func(promise *admit.Promise, err error) {
 		if err != nil {
 			*fault = refusalText(err)
 			return
 		}
 		p.replies.grants.add(promise, weight)
+	})
+}
+
+// askForStep extends an upload in the background. It sets *fault on failure.
+func (p *pipe) askForStep(step uploadStep, fault *string) *gateRequest {
+	extend := func(ctx context.Context, bytes int) (*admit.Promise, error) {
+		return nil, step.upload.Extend(ctx, bytes, step.length)
+	}
+	return p.requestPromise(extend, step.bytes, func(_ *admit.Promise, err error) {
+		if err != nil {
+			*fault = refusalText(err)
+		}
 	})
 }
 

@@ -50,7 +50,7 @@ func runOnSmallNode(t *testing.T, test func(*testing.T, *smallNode)) {
 			n.model.close()
 			n.gate.Close()
 			stats, pool := n.gate.Stats(), n.server.pool
-			if stats.Promised != 0 || stats.Standing != 0 || stats.Connections != 0 || stats.Heap != 0 {
+			if stats.Promised != 0 || stats.Awaited != 0 || stats.Standing != 0 || stats.Connections != 0 || stats.Heap != 0 {
 				t.Errorf("in the end the gate has %+v, want no memory in use and no connections", stats)
 			}
 			if offered, messages := pool.offered.Load(), pool.messages.Load(); offered != 0 || messages != 0 {
@@ -264,14 +264,14 @@ func TestAStepWaitsForRoom(t *testing.T) {
 func TestStalledClientsMakeRoom(t *testing.T) {
 	for name, stallingInput := range map[string]string{
 		"readers": strings.Repeat(array("GET", "k"), 8),
-		"senders": array("SET", "k", kib(1000))[:100],
+		"senders": array("SET", "k", kib(1000))[:900<<10],
 	} {
 		t.Run(name, func(t *testing.T) {
 			runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 				c := n.dial()
 				c.expect("+OK\r\n", "SET", "k", kib(1000))
 				for range 4 {
-					n.dial().send(stallingInput)
+					go io.WriteString(n.dial().nc, stallingInput)
 				}
 				time.Sleep(time.Second)
 				c.expect("+OK\r\n", "SET", "k", kib(1500))
@@ -605,4 +605,68 @@ func TestManyDoubtfulClientsAreDroppedWithoutEvidence(t *testing.T) {
 			t.Errorf("%d connections are still counted as doubtful", got)
 		}
 	})
+}
+
+// TestASlowClientDoesNotHoldUpOthers transfers a value that takes all free memory while it is processed.
+func TestASlowClientDoesNotHoldUpOthers(t *testing.T) {
+	const pieces = 20
+	value := kib(2000)
+	for name, transferPiece := range map[string]func(c *rawClient, i int){
+		"upload": func(c *rawClient, i int) {
+			command := array("SET", "large", value)
+			c.send(command[i*len(command)/pieces : (i+1)*len(command)/pieces])
+			if i == pieces-1 {
+				c.expectReplies("+OK")
+			}
+		},
+		"download": func(c *rawClient, i int) {
+			if i == 0 {
+				c.send(array("GET", "large"))
+			}
+			if _, err := io.CopyN(io.Discard, c.nc, int64(len(value)/pieces)); err != nil {
+				c.t.Fatal(err)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runOnSmallNode(t, func(t *testing.T, n *smallNode) {
+				slow, other := n.dial(), n.dial()
+				other.expect("+OK\r\n", "SET", "large", value)
+				for i := range pieces {
+					transferPiece(slow, i)
+					time.Sleep(time.Second / 2)
+					began := time.Now()
+					if other.expect("+OK\r\n", "SET", "other", kib(100)); time.Since(began) > 10*time.Millisecond {
+						t.Fatalf("after piece %d, another client has waited for %v", i, time.Since(began))
+					}
+				}
+			})
+		})
+	}
+}
+
+// TestManyPartialCommandsFinish sends six times the node's memory, in pieces that arrive in turns.
+func TestManyPartialCommandsFinish(t *testing.T) {
+	mset := []string{"MSET"}
+	for i := range 50 {
+		mset = append(mset, fmt.Sprint("{k}", i), kib(20))
+	}
+	for _, command := range []string{array("SET", "k", kib(1000)), array(mset...)} {
+		runOnSmallNode(t, func(t *testing.T, n *smallNode) {
+			var clients []*rawClient
+			for range 100 {
+				c := n.dial()
+				clients = append(clients, c)
+				go func() {
+					for piece := range slices.Chunk([]byte(command), 100<<10) {
+						c.nc.Write(piece)
+						time.Sleep(10 * time.Millisecond)
+					}
+				}()
+			}
+			for _, c := range clients {
+				c.expectReplies("+OK")
+			}
+		})
+	}
 }

@@ -63,10 +63,10 @@ func (in *inbox) add(msg *message) bool {
 	// All inboxes share a memory budget. One inbox may hold as much as is left of that budget, so the clients with the
 	// fullest inboxes are disconnected first. Once the budget is used up, the limit falls slowly, so that one huge
 	// message does not disconnect the subscribers of other channels.
-	budgetLeft := in.pool.share - int(in.pool.messages.Load())
-	limit := min(inboxBytesMax, max(budgetLeft, (budgetLeft+in.pool.share)/32, in.owner.Allowance()))
+	budgetLeft := in.pool.share() - int(in.pool.messages.Load())
+	limit := min(inboxBytesMax, max(budgetLeft, (budgetLeft+in.pool.share())/32, in.owner.Allowance()))
 	// If the inboxes hold more than twice their budget, refuse a large new message even for an empty inbox.
-	isFlood := budgetLeft < -in.pool.share && size > limit && msg.inboxCount.Load() == 0
+	isFlood := budgetLeft < -in.pool.share() && size > limit && msg.inboxCount.Load() == 0
 	in.overflowed = isFlood || in.tooSlow(in.bytes+size, limit, time.Now())
 	if in.overflowed {
 		return false

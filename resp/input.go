@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/resp/internal/parser"
 )
@@ -27,7 +28,9 @@ type input struct {
 	closing *atomic.Bool
 	// drained is true if the last read consumed all available input.
 	drained bool
-	// awaitedBytes is the size of an admitted command that the client is still sending, as last reported to the gate.
+	// upload covers the current command if that is above admit.AllowanceMax, and is nil otherwise.
+	upload *admit.Upload
+	// awaitedBytes is the size of a smaller admitted command that the client is still sending, as last reported to the gate.
 	awaitedBytes int
 	// refusal is the error line for the current command, if it is skipped for lack of memory.
 	refusal string
@@ -88,20 +91,42 @@ func (in *input) read() (received time.Time, err error) {
 // optionsMax is how many arguments after a large one are assumed to be short options, as in SET with EX.
 const optionsMax = 4
 
-// demand returns the memory for the command that has not arrived completely, or zero if there is none.
+// firstStepBytes lets a command that is not much larger than admit.AllowanceMax arrive in one step.
+const firstStepBytes = 2 * admit.AllowanceMax
+
+// demand returns the memory for the command that has not arrived completely, or zero if there is none. It begins an
+// upload if the command needs one.
 func (in *input) demand() demand {
 	p := in.parser.Progress()
-	if p.Args == 0 {
-		return demand{}
+	d := demand{received: p.ParsedBytes}
+	if p.Args > 0 {
+		d.weight = weigh(p.DeclaredBytes+p.Args*opBytes, p.Args)
 	}
-	d := demand{received: p.ParsedBytes, weight: weigh(p.DeclaredBytes+p.Args*opBytes, p.Args)}
+	if d.weight <= admit.AllowanceMax {
+		in.endUpload() // The parser may have begun to skip the command.
+		return d
+	}
+	if in.upload == nil {
+		in.upload = in.owner.BeginUpload()
+	}
+	bytes := max(in.parser.NextMemory(), firstStepBytes)
+	d.step = uploadStep{upload: in.upload, bytes: bytes, length: in.estimateWeight(p, d.weight) + parser.ChunkBytesMax}
+	return d
+}
+
+// estimateWeight estimates the weight of the complete command. The estimate may be far too high, so it is capped.
+func (in *input) estimateWeight(p parser.Progress, knownWeight int) int {
 	bytesPerArg := argWeight
 	if p.UnsizedArgs > optionsMax {
 		bytesPerArg = p.DeclaredBytes / max(p.Args-p.UnsizedArgs-1, 1) // The name of the command is left out of the average.
 		bytesPerArg = min(bytesPerArg+bytesPerArg/8, limits.RequestBytesMax/p.UnsizedArgs)
 	}
-	d.estimatedWeight = d.weight + p.UnsizedArgs*bytesPerArg
-	return d
+	return min(knownWeight+p.UnsizedArgs*bytesPerArg, max(in.pool.share()/4, 2*knownWeight))
+}
+
+func (in *input) endUpload() {
+	in.upload.End()
+	in.upload = nil
 }
 
 // reportAwaited tells the gate how much promised memory stays in use until the client sends the rest of its command.
@@ -116,6 +141,7 @@ func (in *input) reportAwaited(bytes int) {
 func (in *input) close() {
 	in.forgetPieces()
 	in.reportAwaited(0)
+	in.endUpload()
 }
 
 // startAhead schedules reading ahead. The reader calls it before it waits. It returns false if nothing will be read.
@@ -186,7 +212,11 @@ func (in *input) hasRoom() bool {
 	if bytes < in.owner.Allowance() {
 		return true
 	}
-	limit := min(in.pool.share, aheadBytesMax)
+	if isUploading := in.upload != nil && in.parser.Progress().Args > 0; isUploading && !in.closing.Load() {
+		// Only its upload decides how much of a large command is read.
+		return false
+	}
+	limit := min(in.pool.share(), aheadBytesMax)
 	return bytes < limit && in.owner.Fits(2*bytes+2*limit)
 }
 

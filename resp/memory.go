@@ -22,9 +22,6 @@ const (
 // pool accounts for the memory of all connections of a server.
 type pool struct {
 	gate *admit.Gate
-	// share is the most that one connection may hold. It is large, because many clients write a whole pipeline before
-	// they read the first reply.
-	share int
 	// held is the memory of all commands, replies and messages. Without Options.Admission, the server's private gate
 	// uses it as the heap size.
 	held atomic.Int64
@@ -44,9 +41,12 @@ func newPool(o *Options) *pool {
 	if p.gate == nil {
 		p.gate = admit.NewCounted(o.HeldBytesMax, func() int { return int(p.held.Load()) }, o.Logger)
 	}
-	p.share = p.gate.Share(8 /* divisor */)
 	return p
 }
+
+// share returns the most that one connection may hold. It is large, because many clients write a whole pipeline before
+// they read the first reply.
+func (p *pool) share() int { return p.gate.Share(8 /* divisor */) }
 
 func (p *pool) newOutput() *pipeline.Output {
 	if out, ok := p.outputs.Get().(*pipeline.Output); ok {
@@ -73,7 +73,7 @@ const writeOfferMax = 512 << 10
 // remaining budget. So a large read on an idle node runs only once, while many concurrent reads learn their sizes
 // without fetching the values. The caller must withdraw the offer when the response has arrived.
 func (p *pool) offer(isWrite bool) int {
-	bytes := max(p.share/4-int(p.offered.Load()), 0) / 8
+	bytes := max(p.share()/4-int(p.offered.Load()), 0) / 8
 	if isWrite {
 		bytes = min(bytes, writeOfferMax)
 	}
@@ -116,7 +116,7 @@ func (m *memory) isSmall(extraBytes int) bool { return m.held+extraBytes <= m.ow
 
 // exceedsShare reports whether extraBytes would take the connection beyond its share when all values have arrived.
 func (m *memory) exceedsShare(extraBytes int) bool {
-	return m.held+m.expected+extraBytes > m.pool.share
+	return m.held+m.expected+extraBytes > m.pool.share()
 }
 
 // close returns the connection's bytes to the pool.

@@ -75,7 +75,7 @@ func playOutage(t *testing.T, seed uint64) {
 	for i := range o.down {
 		o.down[i] = seed%3 == 0 || random.IntN(2) == 0
 	}
-	p := newPipe(o, &cluster{backend: o, clock: machineClock{}}, &pool{share: heldBytesMax}, nil, fullTimeout)
+	p := newPipe(o, &cluster{backend: o, clock: machineClock{}}, new(pool), nil, fullTimeout)
 	p.replies.recorder.stats = new(stats)
 	commands := make(chan sentCommand, 10_000)
 	writerDone := make(chan struct{})

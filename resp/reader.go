@@ -112,8 +112,8 @@ func (c *conn) runReceived(isLastPipeline bool) (keepOpen bool, lastCommand *com
 	}
 }
 
-// admitUnfinished gets the memory for a large command before the rest of it is read. If that fails, it tells the parser
-// to skip the command. It reports whether there is more to parse now.
+// admitUnfinished gets the memory for the next part of a large command before that is read. If that fails, it tells the
+// parser to skip the command. It reports whether there is more to parse now.
 func (c *conn) admitUnfinished() bool {
 	in := c.input
 	d := in.demand()
@@ -124,9 +124,12 @@ func (c *conn) admitUnfinished() bool {
 	in.reportAwaited(0)
 	if fault := c.pipe.admitPartial(d); fault != "" {
 		in.refusal = fault
+		in.endUpload()
 		return in.parser.Skip()
 	}
-	in.reportAwaited(d.weight + admit.AllowanceMax) // Add an allowance, because the gate ignores that much.
+	if in.upload == nil {
+		in.reportAwaited(d.weight + admit.AllowanceMax) // Add an allowance, because the gate ignores that much.
+	}
 	return in.parser.ReceivedBytes != receivedBefore
 }
 
@@ -186,7 +189,10 @@ func (c *conn) run(args [][]byte) bool {
 	c.input.reportAwaited(0)
 	refusal := c.input.refusal
 	c.input.refusal = ""
-	s, fault := c.pipe.newSlot(c.demand(args))
+	d := c.demand(args)
+	d.uploaded = min(c.input.upload.Finish(), d.received)
+	s, fault := c.pipe.newSlot(d)
+	c.input.endUpload()
 	if s == nil { // The refusal needs a slot too, but not the arguments.
 		refusal = fault
 		args = args[:1]

@@ -74,13 +74,13 @@ func (p *pipe) droppedBytes(r *request, resp *flotillav1.Response) int {
 }
 
 func (p *pipe) hasShareFor(size int) bool {
-	return p.replies.held+p.rereads.inFlightBytes+size <= p.replies.pool.share
+	return p.replies.held+p.rereads.inFlightBytes+size <= p.replies.pool.share()
 }
 
 // mayRereadAtOnce reports whether a dropped response of the given size may be fetched again in one piece. Otherwise
 // its commands are retried separately.
 func (p *pipe) mayRereadAtOnce(size int) bool {
-	share := p.replies.pool.share
+	share := p.replies.pool.share()
 	return size <= share/16 || size <= share/2 && p.hasShareFor(size)
 }
 

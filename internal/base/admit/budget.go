@@ -44,6 +44,9 @@ func (b Budget) Share(divisor int) int { return cmp.Or(b.cacheBasis, b.Bytes) / 
 // BlockCache returns the size of one node's block cache, which includes the memtables of its store.
 func (b Budget) BlockCache() int { return b.Share(8) }
 
+// Sockets returns the memory for the kernel's buffers of one node's connections.
+func (b Budget) Sockets() int { return b.Bytes / b.nodes() / 8 }
+
 // outsideHeap returns the memory that the Go runtime does not manage.
 func (b Budget) outsideHeap() int {
 	if cacheInHeap {

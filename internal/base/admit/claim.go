@@ -125,18 +125,18 @@ func (g *Gate) addClaimed(bytes int) {
 
 // largestClaim returns the limit of a claim. It is less than the largest promise, because
 // work that needs a claim, such as a script, leaves much garbage.
-func (g *Gate) largestClaim() int { return percent(g.options.Budget.peak(), 70) }
+func (g *Gate) largestClaim() int { return percent(g.Budget().peak(), 70) }
 
 // claimFits reports whether a claim that already has heldBytes can get extraBytes in addition.
 func (g *Gate) claimFits(heldBytes, extraBytes int) bool {
 	if g.memory.queue.length == 0 && extraBytes <= g.free() {
 		return true
 	}
-	budget, otherClaimBytes := g.options.Budget, g.claims.promised-heldBytes
+	budget, otherClaimBytes := g.Budget(), g.claims.promised-heldBytes
 	if otherClaimBytes > 0 && g.claims.promised+extraBytes > budget.Share(10) {
 		return false
 	}
-	return extraBytes <= budget.RuntimeLimit()-g.options.Heap.Bytes()-otherClaimBytes
+	return extraBytes <= budget.RuntimeLimit()-g.options.Heap.Bytes()-g.uploads.awaitedBytes-otherClaimBytes
 }
 
 // grantClaims grants claims from the head of their queue while they fit.
@@ -162,7 +162,7 @@ func (g *Gate) grantClaim(w *waiter) {
 func (g *Gate) grantClaimAlone() {
 	for g.claims.queue.length > 0 && g.claims.promised == 0 {
 		w := g.claims.queue.head()
-		remainingBytes := percent(g.options.Budget.peak(), 85) - g.options.Heap.Bytes()
+		remainingBytes := percent(g.Budget().peak(), 85) - g.options.Heap.Bytes() - g.uploads.awaitedBytes
 		switch timeWithoutProgress := time.Since(g.claims.progressAt); {
 		case timeWithoutProgress >= settleTime && w.minCost <= remainingBytes:
 			w.cost = min(w.cost, remainingBytes)
@@ -185,7 +185,7 @@ func (g *Gate) Short() bool {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	isShort := g.options.Heap.Bytes() > percent(g.options.Budget.peak(), 70)
+	isShort := g.options.Heap.Bytes() > percent(g.Budget().peak(), 70)
 	if isShort {
 		g.startRelief()
 	}

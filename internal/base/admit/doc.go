@@ -6,6 +6,8 @@
 // remains in use after that, such as a reply that a slow client has not read, is visible in
 // the heap.
 //
+// While a large request is still arriving, it has no promise yet, but an [Upload] that covers only its own bytes.
+//
 // Each connection is an [Owner]. Work that does not fit waits in one queue. Users take turns in it, and so do the
 // connections of a user. A port is a server for one protocol: gRPC, Redis or etcd.
 //

@@ -20,11 +20,15 @@ var (
 
 // Options configure a Gate. Only Budget is required.
 type Options struct {
+	// Budget is the budget until SetBudget is called.
 	Budget Budget
 	// Cores is the number of long reads that run at the same time. Zero means GOMAXPROCS.
 	Cores int
 	// Heap is the gauge of the memory in use. Nil means the heap of this process.
 	Heap Heap
+	// SocketExcess returns the memory that sockets take beyond Budget.Sockets. It counts like the heap of this process.
+	// It must not block, and may be nil.
+	SocketExcess func() int
 	// SmallestPeer returns the smallest other node that may have to apply a request, or zero if none is known.
 	SmallestPeer func() Peer
 	Logger       *slog.Logger
@@ -33,6 +37,7 @@ type Options struct {
 // Gate admits the work of all ports of one node.
 type Gate struct {
 	options Options
+	budget  atomic.Pointer[Budget]
 
 	ctx      context.Context
 	cancel   context.CancelFunc
@@ -46,6 +51,7 @@ type Gate struct {
 	mu         sync.Mutex
 	memory     memory
 	claims     claims
+	uploads    uploads
 	processors processors
 	standing   standing
 	owners     owners
@@ -55,14 +61,39 @@ type Gate struct {
 func New(o Options) *Gate {
 	o.Cores = cmp.Or(o.Cores, runtime.GOMAXPROCS(0))
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
-	if o.Heap == nil {
-		o.Heap = newRuntimeHeap(o.Budget.outsideHeap())
-	}
 	g := &Gate{options: o, owners: newOwners()}
+	if o.Heap == nil {
+		g.options.Heap = newRuntimeHeap(g.unmanagedBytes)
+	}
+	g.budget.Store(&o.Budget)
+	g.uploads.resize(o.Budget)
 	g.standing.byUser = make(map[userID]int)
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.allowance.Store(AllowanceMax)
 	return g
+}
+
+// unmanagedBytes returns the memory that counts as heap, although the Go runtime does not manage it.
+func (g *Gate) unmanagedBytes() int {
+	bytes := g.Budget().outsideHeap()
+	if g.options.SocketExcess != nil {
+		bytes += g.options.SocketExcess()
+	}
+	return bytes
+}
+
+// Budget returns the present budget.
+func (g *Gate) Budget() Budget { return *g.budget.Load() }
+
+// SetBudget changes the budget. Promises and reservations that exceed a smaller one stay valid, and later work waits
+// until they have ended.
+func (g *Gate) SetBudget(b Budget) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.budget.Store(&b)
+	g.updateAllowance()
+	g.uploads.resize(b)
+	g.grantMemory()
 }
 
 // Close ends all waits with ErrBusy. Work that fits is still admitted.
@@ -84,7 +115,7 @@ func (g *Gate) Share(divisor int) int {
 	if g == nil {
 		return bytesWithoutGate / divisor
 	}
-	return g.options.Budget.Share(divisor)
+	return g.Budget().Share(divisor)
 }
 
 // await waits until the waiter has left the queue. It returns nil if its request was granted.
@@ -131,6 +162,8 @@ func (e waitEnded) Unwrap() []error { return []error{ErrBusy, e.cause} }
 // Stats is a snapshot of a gate's state. Sizes are in bytes.
 type Stats struct {
 	Limit, Heap, Promised int
+	// Awaited is the memory for the parts of requests that clients may send now.
+	Awaited int
 	// Free is the memory that can be promised to large work now.
 	Free int
 	// Standing is reserved for connections, watches and subscriptions, and cannot exceed StandingLimit.
@@ -146,14 +179,15 @@ func (g *Gate) Stats() Stats {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return Stats{
-		Limit:            g.options.Budget.Bytes,
+		Limit:            g.Budget().Bytes,
 		Heap:             g.options.Heap.Bytes(),
 		Promised:         g.memory.promised,
+		Awaited:          g.uploads.awaitedBytes,
 		Free:             max(g.free(), 0),
 		Standing:         g.standing.total,
 		StandingLimit:    g.standingLimit(),
 		Connections:      len(g.owners.connected),
-		MemoryWaiters:    g.memory.queue.length + g.claims.queue.length,
+		MemoryWaiters:    g.memory.queue.length + g.claims.queue.length + g.uploads.waiters(),
 		ProcessorWaiters: g.processors.queue.length,
 		Refusals:         g.refusals.Load(),
 		Evictions:        g.evictions.Load(),

@@ -16,11 +16,11 @@ type Heap interface {
 // runtimeHeap is the heap and the stacks of this process.
 type runtimeHeap struct {
 	samples        []metrics.Sample
-	unmanagedBytes int
+	unmanagedBytes func() int
 }
 
-// newRuntimeHeap returns the Heap of this process. unmanagedBytes is the memory that the Go runtime does not manage.
-func newRuntimeHeap(unmanagedBytes int) Heap {
+// newRuntimeHeap returns the Heap of this process. unmanagedBytes returns the memory that the Go runtime does not manage.
+func newRuntimeHeap(unmanagedBytes func() int) Heap {
 	return &runtimeHeap{unmanagedBytes: unmanagedBytes, samples: []metrics.Sample{
 		{Name: "/memory/classes/heap/objects:bytes"},
 		{Name: "/memory/classes/heap/stacks:bytes"},
@@ -29,7 +29,7 @@ func newRuntimeHeap(unmanagedBytes int) Heap {
 
 func (h *runtimeHeap) Bytes() int {
 	metrics.Read(h.samples)
-	bytes := h.unmanagedBytes
+	bytes := h.unmanagedBytes()
 	for _, s := range h.samples {
 		bytes += int(s.Value.Uint64())
 	}

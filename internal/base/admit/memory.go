@@ -22,6 +22,8 @@ type memory struct {
 	modestPromised int
 	// relieving is true while Gate.relieve runs in its goroutine.
 	relieving bool
+	// wantsCollection is true if that goroutine should collect garbage in its next round.
+	wantsCollection bool
 	// progressAt is when the queue became non-empty, a promise was last granted from it, or
 	// a large promise last ended.
 	progressAt time.Time
@@ -52,12 +54,17 @@ func (o *Owner) Take(ctx context.Context, bytes int) (*Promise, error) {
 	if o == nil {
 		return nil, nil
 	}
+	return o.take(ctx, bytes, o.tryTake)
+}
+
+// take implements Take. It calls the function try with the gate's lock held, and waits if that returns nil.
+func (o *Owner) take(ctx context.Context, bytes int, try func(bytes int) *Promise) (*Promise, error) {
 	g := o.gate
-	if bytes > largestPromise(g.options.Budget.peak()) {
+	if bytes > largestPromise(g.Budget().peak()) {
 		return nil, o.refuseSize(bytes)
 	}
 	g.mu.Lock()
-	if p := o.tryTake(bytes); p != nil {
+	if p := try(bytes); p != nil {
 		g.mu.Unlock()
 		return p, nil
 	}
@@ -128,7 +135,7 @@ type Peer struct {
 // smallestNode returns the node that limits the size of requests. It has no name if it is this node.
 func (g *Gate) smallestNode() Peer {
 	options := &g.options
-	smallest := Peer{Peak: options.Budget.peak()}
+	smallest := Peer{Peak: g.Budget().peak()}
 	if options.SmallestPeer != nil {
 		if peer := options.SmallestPeer(); peer.Peak > 0 && peer.Peak < smallest.Peak {
 			smallest = peer
@@ -140,7 +147,7 @@ func (g *Gate) smallestNode() Peer {
 func (o *Owner) refuseSize(bytes int) error {
 	o.CountRefusal()
 	return fmt.Errorf("%w: it needs %s, and a node has %s in all; raise --memory",
-		ErrTooLarge, bytesize.Text(bytes), bytesize.Text(o.gate.options.Budget.peak()))
+		ErrTooLarge, bytesize.Text(bytes), bytesize.Text(o.gate.Budget().peak()))
 }
 
 // TryTake is like Take, but does not wait. A request for zero bytes always succeeds, and the caller can then Grow that
@@ -189,7 +196,7 @@ func (o *Owner) fits(bytes int) (fits, isModest bool) {
 	if bytes > modestBytes-o.promised-int(o.pending.Load()) {
 		return false, false
 	}
-	budget := g.options.Budget
+	budget := g.Budget()
 	spare := budget.reserve() - max(g.options.Heap.Bytes()-budget.ceiling(), 0)
 	return g.memory.modestPromised+bytes <= spare, true
 }
@@ -248,13 +255,13 @@ func (o *Owner) addPromised(bytes int, isModest bool) {
 
 // free returns how much can be promised. It may be negative.
 func (g *Gate) free() int {
-	budget := g.options.Budget
-	return (budget.ceiling()-g.options.Heap.Bytes())/budget.nodes() - g.memory.promised
+	budget := g.Budget()
+	return (budget.ceiling()-g.options.Heap.Bytes())/budget.nodes() - g.uploads.awaitedBytes - g.memory.promised
 }
 
 // exhausted reports whether the heap is so large that the gate refuses even new waiters and connections.
 func (g *Gate) exhausted() bool {
-	return g.options.Heap.Bytes() > percent(g.options.Budget.peak(), 75)
+	return g.options.Heap.Bytes() > percent(g.Budget().peak(), 75)
 }
 
 // grantMemory grants promises from the head of the queue while they fit.

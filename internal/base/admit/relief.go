@@ -19,6 +19,12 @@ const (
 
 // startRelief starts the goroutine that frees memory, unless it is already running. The gate's lock must be held.
 func (g *Gate) startRelief() {
+	g.memory.wantsCollection = true
+	g.startWatching()
+}
+
+// startWatching is like startRelief for a wait that garbage collections cannot end, but evictions can.
+func (g *Gate) startWatching() {
 	if !g.memory.relieving && g.ctx.Err() == nil {
 		g.memory.relieving = true
 		g.reliever.Go(g.relieve)
@@ -32,7 +38,9 @@ func (g *Gate) relieve() {
 	var holders map[*Owner]progress
 	for {
 		began := time.Now()
-		g.options.Heap.Collect()
+		if g.takeCollectionWish() {
+			g.options.Heap.Collect()
+		}
 		pause := min(max(4*time.Since(began), pauseMin), pauseMax)
 
 		g.mu.Lock()
@@ -40,7 +48,7 @@ func (g *Gate) relieve() {
 		holders = g.observeHolders(holders)
 		g.grantClaimAlone()
 		g.grantAlone(holders)
-		stalled := g.pickStalled(holders)
+		stalled := append(g.pickStalled(holders), g.pickStalledUploads(holders)...)
 		g.mu.Unlock()
 		for _, o := range stalled {
 			o.evict()
@@ -57,10 +65,19 @@ func (g *Gate) relieve() {
 	}
 }
 
+// takeCollectionWish reports whether this round of relief should collect garbage.
+func (g *Gate) takeCollectionWish() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	isWanted := g.memory.wantsCollection || g.memory.queue.length+g.claims.queue.length > 0
+	g.memory.wantsCollection = false
+	return isWanted
+}
+
 func (g *Gate) finishRelief() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.memory.relieving = g.memory.queue.length+g.claims.queue.length > 0
+	g.memory.relieving = g.memory.queue.length+g.claims.queue.length+g.uploads.waiters() > 0
 	return !g.memory.relieving
 }
 
@@ -68,19 +85,25 @@ func (g *Gate) finishRelief() bool {
 // work is running. It must follow a garbage collection. It lets the request exceed the
 // ceiling, or refuses it if waiting cannot free enough memory.
 func (g *Gate) grantAlone(holders map[*Owner]progress) {
-	budget := g.options.Budget
-	pending := 0
-	for o := range holders {
+	budget := g.Budget()
+	pending, unmoved := 0, 0
+	for o, last := range holders {
 		pending += int(o.pending.Load())
+		if !last.hasMoved {
+			unmoved += int(o.pending.Load())
+		}
 	}
 	for g.memory.queue.length > 0 && g.memory.promised == g.memory.modestPromised+g.claims.promised {
 		w := g.memory.queue.head()
-		usedBytes := g.options.Heap.Bytes() + g.claims.promised
+		usedBytes := g.options.Heap.Bytes() + g.claims.promised + g.uploads.awaitedBytes
 		timeWithoutProgress := time.Since(g.memory.progressAt)
+		// A huge request does not wait for clients that are merely slow, because others would queue behind it.
+		isHuge := w.cost > budget.ceiling()/2
+		waitsForClients := unmoved > budget.reserve() || (pending > budget.reserve() && !isHuge)
 		switch {
 		case usedBytes < budget.ceiling() && w.cost <= budget.softLimit()-usedBytes:
 			g.promiseTo(w)
-		case pending > budget.reserve() || timeWithoutProgress < settleTime:
+		case waitsForClients || timeWithoutProgress < settleTime:
 			return
 		case usedBytes < percent(budget.peak(), 65) && w.cost <= percent(budget.peak(), 95)-usedBytes:
 			g.promiseTo(w)
@@ -98,6 +121,8 @@ func (g *Gate) grantAlone(holders map[*Owner]progress) {
 type progress struct {
 	at    time.Time
 	bytes int64
+	// hasMoved is true once the client has transferred data while it was observed.
+	hasMoved bool
 }
 
 // observeHolders returns the progress of the connections that hold much memory which only their client can free.
@@ -111,7 +136,7 @@ func (g *Gate) observeHolders(previous map[*Owner]progress) map[*Owner]progress 
 		transferred := o.counters.received.Load() + o.counters.sent.Load()
 		lastProgress, ok := previous[o]
 		if !ok || transferred-lastProgress.bytes >= AllowanceMax {
-			lastProgress = progress{now, transferred}
+			lastProgress = progress{at: now, bytes: transferred, hasMoved: ok}
 		}
 		holders[o] = lastProgress
 	}

@@ -19,7 +19,7 @@ type standing struct {
 	excessOwner *Owner
 }
 
-func (g *Gate) standingLimit() int { return g.options.Budget.Share(4) }
+func (g *Gate) standingLimit() int { return g.Budget().Share(4) }
 
 // ReserveConnection reserves the memory of the connection itself until Close, or returns ErrBusy. The last 64th of
 // the standing memory is only for connections to the gRPC port, because the commands of operators use that port.
@@ -58,7 +58,7 @@ func (o *Owner) reserveExcess(bytes int) bool {
 	switch {
 	case o.isWithinShare(bytes, g.standingLimit()-s.total-bytes):
 	case o.Gone(), s.excess > 0 && s.excessOwner != o:
-	case o.reserved+s.excess+bytes <= largestPromise(g.options.Budget.peak())/ReplyCopies && !g.exhausted():
+	case o.reserved+s.excess+bytes <= largestPromise(g.Budget().peak())/ReplyCopies && !g.exhausted():
 		s.excess += bytes
 		s.excessOwner = o
 		return true

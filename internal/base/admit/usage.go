@@ -141,6 +141,11 @@ func (s *sample) add(o *Owner) {
 	if !o.Gone() {
 		sum.Connections++
 		sum.Waiting += o.memoryFlow.waiters + o.claimFlow.waiters + o.processorFlow.waiters
+		for i := range o.gate.uploads.lanes {
+			if f := o.gate.uploads.lanes[i].window.flows[o]; f != nil {
+				sum.Waiting += f.waiters
+			}
+		}
 		sum.HeldBytes += int64(o.promised+o.reserved) + o.pending.Load()
 	}
 	s.clients[client] = sum

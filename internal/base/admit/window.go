@@ -1,6 +1,7 @@
 package admit
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -18,6 +19,8 @@ type Window struct {
 	// flows has an entry for each connection with waiters.
 	flows     map[*Owner]*flow
 	usedBytes int
+	// sizeBytes replaces WindowBytes, unless it is zero.
+	sizeBytes int
 }
 
 // WindowBytes is the size of a Window. It equals what a leader may have in flight to a
@@ -34,6 +37,11 @@ func (o *Owner) Enter(ctx context.Context, window *Window, bytes int) (leave fun
 	if o == nil {
 		return func() {}, nil
 	}
+	return o.enter(ctx, window, bytes, func() {})
+}
+
+// enter implements Enter. It calls the function onWait, with the gate's lock held, if the window has waiters.
+func (o *Owner) enter(ctx context.Context, window *Window, bytes int, onWait func()) (leave func(), err error) {
 	g := o.gate
 	if o.Gone() { // A write must take effect even if its client has not waited for the reply.
 		o = g.Anonymous()
@@ -42,6 +50,9 @@ func (o *Owner) Enter(ctx context.Context, window *Window, bytes int) (leave fun
 	g.mu.Lock()
 	window.queue.push(w, o.Tag().user(), window.flowOf(o))
 	window.grant()
+	if window.queue.length > 0 {
+		onWait()
+	}
 	g.mu.Unlock()
 
 	err = g.await(ctx, &window.queue, w)
@@ -73,10 +84,14 @@ func (w *Window) flowOf(o *Owner) *flow {
 	return w.flows[o]
 }
 
+func (w *Window) hasRoom(bytes int) bool {
+	return w.usedBytes == 0 || w.usedBytes+bytes <= cmp.Or(w.sizeBytes, WindowBytes)
+}
+
 func (w *Window) grant() {
 	for w.queue.length > 0 {
 		next := w.queue.head()
-		if w.usedBytes > 0 && w.usedBytes+next.cost > WindowBytes {
+		if !w.hasRoom(next.cost) {
 			return
 		}
 		w.queue.serve(next)

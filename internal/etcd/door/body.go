@@ -15,53 +15,64 @@ type admittedBody struct {
 	call    *admitrpc.Call
 	// deadlineSetter sets the read deadline. It is nil for a stream, which has no deadline.
 	deadlineSetter *http.ResponseController
+	deadline       time.Time
 
-	// allowance is how many more bytes of the current message may be read before memory must be requested.
-	allowance int
-	// admittedBytes is the number of bytes admitted for the current message, or zero.
-	admittedBytes int
-	refusal       error
+	// arrival is nil until the current message has exceeded the allowance.
+	arrival *admitrpc.Arrival
+	// readBytes is the number of bytes read for the current message, and admittedBytes is the limit of that number.
+	readBytes, admittedBytes int
+	refusal                  error
 }
 
 // beginMessage releases the memory of the previous message. endMessage must follow.
 func (b *admittedBody) beginMessage() {
 	b.call.Release()
-	b.allowance = admit.OwnerOf(b.call).Allowance()
+	b.readBytes = 0
+	b.admittedBytes = admit.OwnerOf(b.call).Allowance()
 }
 
-func (b *admittedBody) endMessage() {
-	admit.OwnerOf(b.call).AddPending(-b.admittedBytes)
-	b.admittedBytes = 0
+// endMessage waits for the memory to process a large message, if it is complete.
+func (b *admittedBody) endMessage(isComplete bool) {
+	if b.arrival != nil && isComplete && b.refusal == nil {
+		b.refusal = b.arrival.Admit(b.readBytes)
+		b.startTimeout()
+	}
+	b.arrival.End()
+	b.arrival = nil
 }
 
 // Read implements io.Reader.
 func (b *admittedBody) Read(p []byte) (int, error) {
-	if b.allowance > 0 {
-		n, err := b.request.Body.Read(p[:min(len(p), b.allowance)])
-		b.allowance -= n
-		return n, err
-	}
-	if b.admittedBytes == 0 && b.refusal == nil {
+	if b.readBytes == b.admittedBytes && b.refusal == nil {
 		b.refusal = b.requestMemory()
 	}
 	if b.refusal != nil {
 		return 0, b.refusal
 	}
-	return b.request.Body.Read(p)
+	n, err := b.request.Body.Read(p[:min(len(p), b.admittedBytes-b.readBytes)])
+	b.readBytes += n
+	return n, err
 }
 
-func (b *admittedBody) requestMemory() error {
+// requestMemory doubles admittedBytes, as the decoder doubles its buffer.
+func (b *admittedBody) requestMemory() (err error) {
 	length := bodyBytesMax
 	if contentLength := b.request.ContentLength; contentLength > 0 {
 		length = int(min(contentLength, bodyBytesMax))
 	}
-	_, err := b.call.Admit(length)
-	// Restart the timeout, so that the wait for memory does not count against the client.
-	b.startTimeout()
+	if b.arrival == nil {
+		b.arrival, err = b.call.BeginArrival(length)
+	}
+	began := time.Now()
 	if err == nil {
-		b.admittedBytes = length
-		admit.OwnerOf(b.call).AddPending(length)
-	} else if b.deadlineSetter != nil {
+		b.admittedBytes = max(min(2*b.readBytes, length), b.readBytes+1)
+		err = b.arrival.Extend(b.admittedBytes)
+	}
+	// The wait for memory does not count against the client.
+	b.deadline = b.deadline.Add(time.Since(began))
+	b.setDeadline()
+	if err != nil && b.deadlineSetter != nil {
+		b.arrival.End()
 		// Drain the body, because many clients read no response until they have sent the whole request.
 		_, _ = io.CopyN(io.Discard, b.request.Body, bodyBytesMax)
 	}
@@ -69,8 +80,13 @@ func (b *admittedBody) requestMemory() error {
 }
 
 func (b *admittedBody) startTimeout() {
+	b.deadline = time.Now().Add(bodyTimeout)
+	b.setDeadline()
+}
+
+func (b *admittedBody) setDeadline() {
 	if b.deadlineSetter != nil {
 		// This fails only if the connection is broken.
-		_ = b.deadlineSetter.SetReadDeadline(time.Now().Add(bodyTimeout))
+		_ = b.deadlineSetter.SetReadDeadline(b.deadline)
 	}
 }

@@ -209,7 +209,7 @@ func (x *exchange) RecvMsg(m any) error {
 	x.body.N = bodyBytesMax
 	x.source.beginMessage()
 	err := x.requests.Decode(&text)
-	x.source.endMessage()
+	x.source.endMessage(err == nil)
 	if err := cmp.Or(x.source.refusal, x.admitParts(text)); err != nil {
 		return err
 	}

@@ -254,3 +254,27 @@ func TestALargeRequestInJSONWaitsForMemory(t *testing.T) {
 		}
 	})
 }
+
+func TestSlowRequestsInJSONDoNotHoldUpOthers(t *testing.T) {
+	withPort(t, func(c *fakeCluster) {
+		const declaredBytes = 2 << 20
+		for range testMemory / declaredBytes / admit.RequestCopies {
+			conn, err := c.host.DialContext(c.Context(), "tcp", portAddr)
+			if err != nil {
+				c.Fatal(err)
+			}
+			defer conn.Close()
+			fmt.Fprintf(conn, "POST /v3/kv/put HTTP/1.1\r\nHost: a.etcd.test\r\nContent-Length: %d\r\n\r\n{\"value\":\"%s",
+				declaredBytes, strings.Repeat("A", 100<<10))
+		}
+		time.Sleep(time.Second)
+		ended := c.start(func() error { return c.post("kv/put", `{"value":"`+strings.Repeat("A", 100<<10)+`"}`) })
+		if waiters := c.gate.Stats().MemoryWaiters; waiters > 0 {
+			c.Errorf("%d requests wait for memory", waiters)
+		}
+		c.completeAll()
+		if err := <-ended; err != nil {
+			c.Error(err)
+		}
+	})
+}

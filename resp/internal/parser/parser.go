@@ -111,10 +111,22 @@ func New() *Parser {
 // ReadBuffer returns a non-empty buffer for the next read. It replaces an oversized chunk once the command in it has
 // been parsed.
 func (p *Parser) ReadBuffer() []byte {
-	if cap(p.buf)-len(p.buf) < p.roomWanted() || p.start == len(p.buf) && cap(p.buf) > ChunkBytesMax {
+	if p.needsNewChunk() {
 		p.newChunk()
 	}
 	return p.buf[len(p.buf):cap(p.buf)]
+}
+
+func (p *Parser) needsNewChunk() bool {
+	return cap(p.buf)-len(p.buf) < p.roomWanted() || (p.start == len(p.buf) && cap(p.buf) > ChunkBytesMax)
+}
+
+// NextMemory returns the memory that the current command will take after the next ReadBuffer.
+func (p *Parser) NextMemory() int {
+	if p.needsNewChunk() {
+		return p.nextChunkBytes()
+	}
+	return cap(p.buf) - p.start
 }
 
 // roomWanted returns the minimum buffer size for a read. The next pipeline is probably as long as the last one, and its
@@ -126,15 +138,21 @@ func (p *Parser) roomWanted() int {
 	return max(readBytesMin, min(p.lastReadBytes, p.chunkBytes/2))
 }
 
-// newChunk allocates a new chunk and moves the unfinished command into it. For a large command the size doubles, but does
-// not grow far beyond the end of the current argument.
-func (p *Parser) newChunk() {
-	tail := p.buf[p.start:]
-	size := 2 * len(tail)
-	if end := p.pos + p.bulkBytes - p.start; p.argsLeft > 0 && end > len(tail) {
+// nextChunkBytes returns the size of the next chunk. For a large command the size doubles, but does not grow far beyond
+// the end of the current argument.
+func (p *Parser) nextChunkBytes() int {
+	tailBytes := len(p.buf) - p.start
+	size := 2 * tailBytes
+	if end := p.pos + p.bulkBytes - p.start; p.argsLeft > 0 && end > tailBytes {
 		size = min(size, end+ChunkBytesMax)
 	}
-	chunk := make([]byte, len(tail), max(p.chunkBytes, size, len(tail)+readBytesMin))
+	return max(p.chunkBytes, size, tailBytes+readBytesMin)
+}
+
+// newChunk allocates a new chunk and moves the unfinished command into it.
+func (p *Parser) newChunk() {
+	tail := p.buf[p.start:]
+	chunk := make([]byte, len(tail), p.nextChunkBytes())
 	copy(chunk, tail)
 	p.buf = chunk
 	p.pos -= p.start

@@ -120,10 +120,7 @@ func (c *Call) Admit(length int) (tookPromise bool, err error) {
 	if c.urgent && length <= urgentBytesMax {
 		return false, nil
 	}
-	bufferedBytes := c.conn.windowBytes
-	if _, hasDeadline := c.Deadline(); c.isSingleRequest || hasDeadline { // The Go client sends one message on a stream with a deadline.
-		bufferedBytes = min(bufferedBytes, length)
-	}
+	bufferedBytes := c.bufferedBytes(length)
 	if c.isSingleRequest {
 		length += unaryOverheadBytes
 	}
@@ -137,6 +134,14 @@ func (c *Call) Admit(length int) (tookPromise bool, err error) {
 	return true, c.takePromise(length, 0 /* decodedBytes */, bufferedBytes)
 }
 
+// bufferedBytes returns how much the client can send while the call waits, if unreadBytes of its request are left.
+func (c *Call) bufferedBytes(unreadBytes int) int {
+	if _, hasDeadline := c.Deadline(); c.isSingleRequest || hasDeadline { // The Go client sends one message on a stream with a deadline.
+		return min(c.conn.windowBytes, unreadBytes)
+	}
+	return c.conn.windowBytes
+}
+
 // takePromise replaces the call's memory with a promise for a request and for the decodedBytes that its decoded form
 // takes. bufferedBytes is how much of the request may be in memory during the wait.
 func (c *Call) takePromise(length, decodedBytes, bufferedBytes int) error {
@@ -145,18 +150,28 @@ func (c *Call) takePromise(length, decodedBytes, bufferedBytes int) error {
 		return Refusal(err)
 	}
 	c.waiting.Store(true)
-	ctx := context.Context(c)
-	if c.waitMax != nil {
-		if limit, limited := c.waitMax(length); limited {
-			var cancel context.CancelFunc
-			ctx, cancel = context.WithCancel(ctx) // Not WithTimeout: the function take would end the wait before a deadline.
-			defer cancel()
-			defer time.AfterFunc(limit, cancel).Stop()
-		}
-	}
+	ctx, cancel := c.limitWait(length, 0 /* waited */)
+	defer cancel()
 	promise, err := take(ctx, c.conn.owner, length*admit.RequestCopies+decodedBytes, bufferedBytes)
 	c.hold(grant{promise: promise})
 	return err
+}
+
+// limitWait returns the context for a wait of a request that has already waited for the given time; see LimitWaits.
+func (c *Call) limitWait(length int, waited time.Duration) (context.Context, context.CancelFunc) {
+	if c.waitMax == nil {
+		return c, func() {}
+	}
+	limit, limited := c.waitMax(length)
+	if !limited {
+		return c, func() {}
+	}
+	ctx, cancel := context.WithCancel(c) // Not WithTimeout: waitReserved would end the wait before a deadline.
+	timer := time.AfterFunc(limit-waited, cancel)
+	return ctx, func() {
+		timer.Stop()
+		cancel()
+	}
 }
 
 // grow adds bytes to the call's promise, if it has one and the bytes are available without

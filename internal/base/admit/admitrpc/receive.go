@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -89,6 +90,9 @@ func (c *Call) checkLength(subject string, length int64) error {
 
 // readBody waits for memory, and then lets the client send the message.
 func (c *Call) readBody(source transportStream, length int) (mem.BufferSlice, error) {
+	if length > admit.AllowanceMax {
+		return c.readInSteps(source, length)
+	}
 	tookPromise, err := c.Admit(length)
 	if err != nil {
 		return nil, err
@@ -105,8 +109,50 @@ func (c *Call) readBody(source transportStream, length int) (mem.BufferSlice, er
 	})
 }
 
-// readMessage reads the body of a message. If isLast is true, it also checks that the stream ends there, by trying to
-// read another message's prefix into headerBuf.
+// stepTime is the time for which one step of a message should keep its client busy. Each step opens the flow-control
+// window anew, which may cost a round trip.
+const stepTime = 8 * time.Second
+
+// readInSteps reads a large message, and then waits for its promise. The first step needs no larger window, and shows
+// how fast the client is. So a fast client may send all the rest in the second step.
+func (c *Call) readInSteps(source transportStream, length int) (body mem.BufferSlice, err error) {
+	arrival, err := c.BeginArrival(length)
+	if err != nil {
+		return nil, err
+	}
+	defer arrival.End()
+	c.waiting.Store(true)
+	for received, stepBytes := 0, c.conn.windowBytes/2; received < length; {
+		bytes := min(stepBytes, length-received)
+		received += bytes
+		if err := arrival.Extend(received); err != nil {
+			body.Free()
+			return nil, err
+		}
+		began, isLast := time.Now(), c.isSingleRequest && received == length
+		part, err := c.conn.uploads.read(func() (mem.BufferSlice, error) { return readMessage(source, bytes, isLast, c.header[:]) })
+		if err != nil {
+			body.Free()
+			return nil, err
+		}
+		body = append(body, part...)
+		stepBytes = nextStepBytes(bytes, time.Since(began), length)
+	}
+	if err := arrival.Admit(length); err != nil {
+		body.Free()
+		return nil, err
+	}
+	return body, nil
+}
+
+// nextStepBytes returns how much of a message of the given length would arrive in stepTime, at the rate of the last step.
+func nextStepBytes(lastBytes int, lastTime time.Duration, length int) int {
+	bytes := float64(lastBytes) * float64(stepTime) / float64(max(lastTime, 1))
+	return max(int(min(bytes, float64(length))), admit.AllowanceMax)
+}
+
+// readMessage reads the body of a message, or a part of it. If isLast is true, it also checks that the stream ends
+// there, by trying to read another message's prefix into headerBuf.
 func readMessage(source transportStream, length int, isLast bool, headerBuf []byte) (mem.BufferSlice, error) {
 	body, err := source.Read(length)
 	if err != nil {

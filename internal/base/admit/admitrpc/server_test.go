@@ -105,7 +105,7 @@ func TestAPromiseLastsUntilTheNextMessageUnlessItIsKept(t *testing.T) {
 			clientEnd, serverEnd := w.open(w.dial())
 			w.must(clientEnd.Send(batch(largeBytes)))
 			w.must(<-startReceiving(serverEnd))
-			if w.gate.Stats().Promised < admit.RequestCopies*largeBytes || IsWaiting(serverEnd.Context()) {
+			if w.gate.Stats().Promised < (admit.RequestCopies-1)*largeBytes || IsWaiting(serverEnd.Context()) {
 				w.Errorf("after a large message: got %+v, want a promise for it and no waiting", w.gate.Stats())
 			}
 			if keepsMemory {
@@ -287,5 +287,49 @@ func TestTheServerSpeaksFirstUnlessItIsFull(t *testing.T) {
 				w.Errorf("with a heap of %d bytes, the server has sent %d bytes", heap, sent)
 			}
 		})
+	}
+}
+
+// TestASlowClientDoesNotHoldUpOthers transfers a message that takes all free memory while it is processed.
+func TestASlowClientDoesNotHoldUpOthers(t *testing.T) {
+	const slowIP, rate, length = "10.0.0.3", 1 << 20, 12 << 20
+	withServer(t, func(w *world) {
+		other := w.dial()
+		w.must(<-startCall(w.Context(), other, request(1)))
+		w.client = w.network.Host(slowIP)
+		w.network.SetRateLimit(slowIP, serverIP, rate)
+		w.network.SetRateLimit(serverIP, slowIP, rate)
+		slow := startCall(w.Context(), w.dial(grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(2*length))), request(length))
+		if s := w.gate.Stats(); s.Awaited+s.Promised > 10*rate {
+			w.Errorf("at the start of the upload: got %+v, want memory for some seconds only", s)
+		}
+		for len(slow) == 0 { // The reply is as long as the request.
+			if short := startCall(w.Context(), other, request(100<<10)); len(short) == 0 {
+				w.Fatal("another client waits")
+			} else {
+				w.must(<-short)
+			}
+		}
+		w.must(<-slow)
+	})
+}
+
+func TestADistantClientUploadsNoSlowerThanWithoutAdmission(t *testing.T) {
+	measure := func(newServer func(*admit.Gate) anyServer) (elapsed time.Duration) {
+		withServerOf(t, newServer, func(w *world) {
+			w.network.SetDelay(clientIP, serverIP, 50*time.Millisecond)
+			w.network.SetDelay(serverIP, clientIP, 50*time.Millisecond)
+			clientEnd, serverEnd := w.open(w.dial())
+			time.Sleep(time.Second)
+			began := time.Now()
+			w.must(clientEnd.Send(batch(3 << 20)))
+			w.must(serverEnd.RecvMsg(new(flotillav1.BatchRequest)))
+			elapsed = time.Since(began)
+		})
+		return elapsed
+	}
+	// The small window of a client costs one round trip.
+	if plainTime, admittedTime := measure(newPlainServer), measure(newAdmittingServer); admittedTime > plainTime+100*time.Millisecond {
+		t.Errorf("the upload takes %v without admission, and %v with it", plainTime, admittedTime)
 	}
 }

@@ -20,20 +20,29 @@ func Take(ctx context.Context, bytes int) (*admit.Promise, error) {
 	return take(ctx, admit.OwnerOf(ctx), bytes, 0 /* bufferedBytes */)
 }
 
-// take waits for a promise. Meanwhile it reserves the memory that the waiting call
-// occupies, so that waiters cannot fill the heap.
+// take waits for a promise.
 func take(ctx context.Context, owner *admit.Owner, bytes, bufferedBytes int) (*admit.Promise, error) {
-	if promise, granted := owner.TryTake(bytes); granted {
+	promise, granted := owner.TryTake(bytes)
+	if granted {
 		return promise, nil
 	}
+	err := waitReserved(ctx, owner, bytes/admit.RequestCopies, bufferedBytes, func(ctx context.Context) (err error) {
+		promise, err = owner.Take(ctx, bytes)
+		return err
+	})
+	return promise, err
+}
+
+// waitReserved runs a wait for a request of the given length. Meanwhile it reserves the memory that the waiting call
+// occupies, so that waiters cannot fill the heap. The error is a Refusal.
+func waitReserved(ctx context.Context, owner *admit.Owner, length, bufferedBytes int, wait func(context.Context) error) error {
 	if err := owner.Reserve(callBytes + bufferedBytes); err != nil {
-		return nil, Refusal(errTooManyWaiters)
+		return Refusal(errTooManyWaiters)
 	}
 	defer owner.Release(callBytes + bufferedBytes)
-	ctx, cancel := admit.BeforeDeadline(ctx, bytes/admit.RequestCopies)
+	ctx, cancel := admit.BeforeDeadline(ctx, length)
 	defer cancel()
-	promise, err := owner.Take(ctx, bytes)
-	return promise, Refusal(err)
+	return Refusal(wait(ctx))
 }
 
 var errTooManyWaiters = fmt.Errorf("%w: too many requests wait for memory (see flotilla top, and start --memory)", admit.ErrBusy)
