@@ -244,7 +244,7 @@ large-move: build $(GATE) ## a shard of MIB moves under load; needs about 2.5 ti
 	$(MEASURED) $(LONG) -timeout 3h ./tests/process -v -run '^TestALargeShardMovesUnderLoad$$' -move-mib $(or $(MIB),8192) -move-replicas $(or $(REPLICAS),3)
 
 crowds: test-build ## crowds of clients at each port, and the nodes' memory: make crowds ONLY=redis/slow MIB=2048 TIMES=10 NODES=3
-	$(LONG) -timeout 2h ./tests/crowds -v -run '$(if $(filter Mirrors Limits,$(ONLY)),Test$(ONLY),TestCrowds/$(ONLY))' -mib $(or $(MIB),512) -times $(or $(TIMES),1) -nodes $(or $(NODES),3)
+	$(LONG) -timeout 2h ./tests/crowds -v -run '$(if $(filter Mirrors Limits Resize,$(ONLY)),Test$(ONLY),TestCrowds/$(ONLY))' -mib $(or $(MIB),512) -times $(or $(TIMES),1) -nodes $(or $(NODES),3)
 
 switch-speed: build $(GATE) ## the times of an import, of 20 take-overs and of an export, under load
 	$(MEASURED) $(LONG) -timeout 1h ./tests/process -v -switch-times -import-keys 1000000 -take-overs 20 -export-mb 100 \

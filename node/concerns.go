@@ -23,7 +23,7 @@ func (n *Node) concerns() []*flotillav1.Concern {
 		concern.FileDamaged.Problems(n.fileWarnings()...),
 		concern.ReplicasDiffered.Warnings(n.damage.differences.warnings()...),
 		concern.NodeOnProbation.Warnings(n.diskErrorWarnings()...),
-		concern.Other.Warnings(n.gossip.memory.warnings(n.budget.Peak)...),
+		concern.Other.Warnings(n.gossip.memory.warnings(n.admission.Budget().Peak)...),
 		concern.Other.Warnings(clusterNameWarnings(n.options.ClusterName, n.gossip.currentMap())...),
 		concern.MoveHeld.Warnings(n.kv.HeldMoves()...),
 		concern.CompactionsBehind.Warnings(compactionWarnings(n.stores.states.Stats, n.stores.states.WriteRate())...),

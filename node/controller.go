@@ -73,6 +73,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Requests: func(after int64) []*flotillav1.Requests { return n.servers.history.SamplesAfter(after) },
 
 		Millicores:   n.options.Millicores,
+		CPU:          n.options.CPU,
 		SlowRequests: n.slowRequests,
 
 		LastMap: identity.LastNodes,

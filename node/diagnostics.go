@@ -38,7 +38,7 @@ func (n *Node) publicOptions() map[string]any {
 		"etcd_listen":       o.EtcdListen,
 		"advertised":        n.Addresses(),
 		"join":              o.Join,
-		"memory_bytes":      n.budget.Bytes,
+		"memory_bytes":      n.admission.Budget().Bytes,
 		"machine_cores":     runtime.NumCPU(),
 		"millicores":        o.Millicores,
 		"open_files":        o.OpenFiles,

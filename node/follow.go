@@ -143,8 +143,7 @@ func (a *assignments) announceClusterName(name string) {
 	}
 	a.clusterName = &name
 	n := a.node
-	identity, _ := n.identity.log.Identity()
-	if err := n.gossip.UpdateMeta(n.meta(identity)); err != nil {
+	if err := n.identity.announce(n.gossip.Gossip, n.meta); err != nil {
 		n.logger.Warn("cannot announce the name of the cluster", "error", err)
 	}
 }

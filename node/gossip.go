@@ -133,7 +133,7 @@ func (n *Node) meta(identity logstore.Identity) gossip.Meta {
 		Zone:      n.options.Zone,
 		Release:   release(),
 		EtcdAddr:  n.etcdAddress(),
-		MemoryMiB: uint32(n.budget.Peak >> 20),
+		MemoryMiB: uint32(n.admission.Budget().Peak >> 20),
 
 		ClusterName: announcedClusterName(n.options.ClusterName, identity, n.gossip.currentMap()),
 	}

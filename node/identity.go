@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 
+	"github.com/flotilla-kv/flotilla/gossip"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -43,6 +44,22 @@ func (i *identity) modify(change func(*logstore.Identity)) (logstore.Identity, e
 	return current, i.log.SetIdentity(current)
 }
 
+// announce gives gossip the node's metadata. It repeats that if the metadata has changed meanwhile, because it may then
+// have overwritten a newer announcement.
+func (i *identity) announce(g *gossip.Gossip, metaOf func(logstore.Identity) gossip.Meta) error {
+	for announced := (gossip.Meta{}); ; {
+		current, _ := i.log.Identity()
+		meta := metaOf(current)
+		if meta == announced {
+			return nil
+		}
+		if err := g.UpdateMeta(meta); err != nil {
+			return err
+		}
+		announced = meta
+	}
+}
+
 // saveMap stores the controller's map, so that a restart needs neither gossip nor --join.
 func (i *identity) saveMap(encoded []byte) error {
 	_, err := i.modify(func(current *logstore.Identity) { current.LastNodes = encoded })
@@ -66,11 +83,11 @@ func (n *Node) Adopt(_ context.Context, id shardctrler.Identity) (shardctrler.Ho
 }
 
 func (n *Node) adopt(id shardctrler.Identity) (shardctrler.Host, error) {
-	changed, err := n.identity.modify(func(i *logstore.Identity) { i.ClusterID, i.Node = id.ClusterID, id.Node })
+	_, err := n.identity.modify(func(i *logstore.Identity) { i.ClusterID, i.Node = id.ClusterID, id.Node })
 	if err != nil {
 		return nil, err
 	}
-	if err := n.gossip.UpdateMeta(n.meta(changed)); err != nil {
+	if err := n.identity.announce(n.gossip.Gossip, n.meta); err != nil {
 		return nil, err
 	}
 	return n.openHost(id)

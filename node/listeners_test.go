@@ -10,13 +10,15 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+
+	"github.com/flotilla-kv/flotilla/internal/base/sockets"
 )
 
 // TestStartingNodeTurnsCallersAway checks that a connection that arrives before the node
 // can serve ends at once, and the same port serves afterwards. A client would otherwise
 // wait until the stores are open.
 func TestStartingNodeTurnsCallersAway(t *testing.T) {
-	l, err := listen(Options{Name: "n", Listen: "127.0.0.1:0", GossipListen: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)})
+	l, err := listen(Options{Name: "n", Listen: "127.0.0.1:0", GossipListen: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler)}, sockets.NewPool(1<<20))
 	if err != nil {
 		t.Fatal(err)
 	}

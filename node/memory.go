@@ -4,7 +4,7 @@ import (
 	"runtime"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
-	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/sockets"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
 
@@ -22,21 +22,18 @@ const (
 
 // openAdmission decides how much memory the node has, and opens the gate that keeps clients within it.
 func (n *Node) openAdmission() {
-	n.budget = admit.NewBudget(n.options.Memory, n.options.SharedBy)
-	if int64(n.budget.Bytes) < n.options.Memory {
-		n.logger.Warn("--memory is more than the container or the machine has, so the node uses less",
-			"wanted", bytesize.Text(n.options.Memory), "memory", bytesize.Text(n.budget.Bytes))
-	}
-	if n.budget.Bytes < admit.BytesTested {
-		n.logger.Warn("the node has little memory, and may exceed it under load",
-			"memory", bytesize.Text(n.budget.Bytes), "advised_min", bytesize.Text(admit.BytesTested))
-	}
+	n.memory = newMemoryLimit(n.options)
+	budget := admit.NewBudget(n.options.Memory, n.memory.atStart, n.options.SharedBy)
+	n.memory.warn(budget)
+	n.sockets = sockets.NewPool(budget.Sockets())
 	n.admission = admit.New(admit.Options{
-		Budget:       n.budget,
+		Budget:       budget,
+		SocketExcess: n.sockets.Excess,
 		Cores:        n.options.Cores,
 		SmallestPeer: n.gossip.memory.smallest,
 		Logger:       n.logger,
 	})
+	n.admission.FollowBudget(func(b admit.Budget) { n.sockets.SetLimit(b.Sockets()) })
 }
 
 // hostLimits returns the limits of Raft that follow from the node's memory.

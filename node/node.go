@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/sockets"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
@@ -39,7 +40,8 @@ type Node struct {
 	clock     *wallClock
 	life      lifecycle
 
-	budget    admit.Budget
+	memory    *memoryLimit
+	sockets   *sockets.Pool
 	admission *admit.Gate
 	listeners *listeners
 	security  security
@@ -101,8 +103,11 @@ func Start(options Options) (*Node, error) {
 		return nil, errors.Join(err, closeErr)
 	}
 	n.life.running.Go(func() { n.followClocks(n.life.ctx) })
+	n.life.running.Go(func() {
+		n.memory.follow(n.life.ctx, n.admission, func() error { return n.identity.announce(n.gossip.Gossip, n.meta) })
+	})
 	n.startProbation()
-	n.logger.Info("node started", "version", release(), "data_dir", options.DataDir, "memory", bytesize.Text(n.budget.Bytes), "open_files_max", n.options.OpenFiles)
+	n.logger.Info("node started", "version", release(), "data_dir", options.DataDir, "memory", bytesize.Text(n.admission.Budget().Bytes), "open_files_max", n.options.OpenFiles)
 	return n, nil
 }
 
@@ -125,12 +130,12 @@ func (n *Node) open() error {
 	if n.options.EtcdListen != "" {
 		files.clientLimits = files.shareWithEtcd()
 	}
-	n.listeners, err = listen(n.options)
+	n.listeners, err = listen(n.options, n.sockets)
 	if err != nil {
 		return err
 	}
 	n.metrics = newMetrics(n)
-	n.metrics.registry.MustRegister(memoryCollector{n.admission})
+	n.metrics.registry.MustRegister(memoryCollector{n.admission, n.sockets})
 	if err := n.openSecurity(); err != nil {
 		return err
 	}
@@ -157,7 +162,7 @@ func (n *Node) open() error {
 		Wall:        n.clock.now,
 		Dial:        n.env.dial,
 		Levels:      n.levels,
-		Limits:      transport.Limits{AllQueuesBytes: sendQueuesBytes(n.budget)},
+		Limits:      transport.Limits{AllQueuesBytes: sendQueuesBytes(n.admission.Budget())},
 		ReuseChunks: true,
 		OnTwin:      func(err error) { n.fail(fmt.Errorf("data dir %s: %w", n.options.DataDir, err)) },
 	})
@@ -171,6 +176,7 @@ func (n *Node) open() error {
 	n.openConnector(files)
 	n.conns = newConns(n.security.credentials(), n.env.dialOptions(), func() *relay.Route { return n.connector.NewRoute(false /* ownerResends */) })
 	n.scripts = script.NewCache(n.admission.Share(script.CacheMemoryDivisor))
+	n.admission.FollowShare(script.CacheMemoryDivisor, n.scripts.Resize)
 	n.kv = shardkv.NewServer(n.kvOptions())
 	n.ctrl = shardctrler.New(n.controllerOptions(identity))
 	n.gossip.ctrl.Store(n.ctrl)

@@ -3,6 +3,7 @@ package node
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"net"
 	"strings"
@@ -98,6 +99,9 @@ type Options struct {
 	// Millicores limits the cores that the planner counts on, in thousandths of a core. It does not slow the node down.
 	// Zero means no limit.
 	Millicores int
+	// CPU returns what the planner counts on instead of Cores and Millicores, if these can change while the node runs.
+	// It must not block, and may be nil.
+	CPU func() (cores, millicores int)
 	// Logger may be nil, which disables logging.
 	Logger *slog.Logger
 
@@ -117,6 +121,8 @@ type Options struct {
 
 	// fs replaces the file system in tests.
 	fs vfs.FS
+	// machine replaces the file system with /proc and /sys, in tests.
+	machine fs.FS
 	// ports is the last result of Ports.
 	ports []Port
 }

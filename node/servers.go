@@ -70,7 +70,8 @@ func (n *Node) startServers(limits clientLimits) error {
 	n.kv.RegisterBackup(s.grpc, n.backupSource)
 	n.pubsub.RegisterWith(s.grpc)
 	n.connector.Register(s.grpc)
-	flotillav1.RegisterTunnelsServer(s.grpc, &relay.Tunnels{Relay: n.connector.Relay, WindowBytes: n.clientWindowBytes(), TakeSocket: grpcGate.takeSocket})
+	flotillav1.RegisterTunnelsServer(s.grpc, &relay.Tunnels{Relay: n.connector.Relay, WindowBytes: n.clientWindowBytes(), Buffers: n.sockets,
+		TakeSocket: grpcGate.takeSocket})
 	healthv1.RegisterHealthServer(s.grpc, s.health)
 	reflection.Register(s.grpc)
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/node/internal/recopy"
@@ -38,8 +39,8 @@ func (n *Node) openStores(filesMax int) error {
 	s.cache = n.options.Cache
 	keyCacheSize := 0 // With a shared block cache, the key cache keeps the store's small default.
 	if s.cache == nil {
-		keyCacheSize = keyCacheBytes(n.budget)
-		s.cache = pebble.NewCache(int64(n.budget.BlockCache()))
+		keyCacheSize = keyCacheBytes(n.admission.Budget())
+		s.cache = newBlockCache(n.admission)
 	} else {
 		s.cache.Ref()
 	}
@@ -69,7 +70,7 @@ func (n *Node) openStores(filesMax int) error {
 		Logger:  n.logger,
 		OnFatal: n.storeFailed,
 
-		MemTableBytes: uint64(memTableBytes(n.budget)),
+		MemTableBytes: uint64(memTableBytes(n.admission.Budget())),
 		HotBytes:      keyCacheSize,
 		Cores:         n.options.Cores,
 		OpenFilesMax:  filesMax,
@@ -92,6 +93,9 @@ func (n *Node) openStores(filesMax int) error {
 	direct.close()
 	if err != nil {
 		return n.explainOpenError(err)
+	}
+	if n.options.Cache == nil {
+		n.admission.FollowBudget(func(b admit.Budget) { s.states.SetHotBytes(keyCacheBytes(b)) })
 	}
 	if err := n.openLevels(); err != nil {
 		return n.explainOpenError(err)

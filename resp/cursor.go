@@ -71,9 +71,8 @@ func (t *cursors) countMemory(p position, sign int) {
 // cursors holds the positions of all scans on this node. Each step of a scan gets a new cursor. The previous one
 // stays valid until the new one is used, so a client that has lost a reply can repeat the step.
 type cursors struct {
+	mu       sync.Mutex
 	bytesMax int
-
-	mu sync.Mutex
 	// byID maps a cursor's ID to its element in recent.
 	byID map[uint64]*list.Element
 	// recent holds *cursor values, the most recently used first.
@@ -185,6 +184,13 @@ func (t *cursors) newID(self raft.NodeID) uint64 {
 			return id
 		}
 	}
+}
+
+func (t *cursors) resize(bytesMax int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.bytesMax = bytesMax
+	t.evict()
 }
 
 // evict drops expired cursors, and the oldest ones if there are too many.

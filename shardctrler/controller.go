@@ -72,6 +72,8 @@ type Options struct {
 	Cores int
 	// Millicores limits Cores for the planner, in thousandths of a core. Zero means no limit.
 	Millicores int
+	// CPU returns the present values of Cores and Millicores, if these can change. It may be nil.
+	CPU func() (cores, millicores int)
 	// Requests returns the samples of client requests that ended after the given time, in Unix milliseconds. It may
 	// be nil.
 	Requests func(after int64) []*flotillav1.Requests

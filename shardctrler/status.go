@@ -66,8 +66,12 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	if c.options.Reserve != nil {
 		report.DiskReserve = c.options.Reserve(report.DiskTotal)
 	}
-	report.Cores = uint32(max(1, c.options.Cores))
-	report.Millicores = uint32(max(0, c.options.Millicores))
+	cores, millicores := c.options.Cores, c.options.Millicores
+	if c.options.CPU != nil {
+		cores, millicores = c.options.CPU()
+	}
+	report.Cores = uint32(max(1, cores))
+	report.Millicores = uint32(max(0, millicores))
 	if f, ok := c.options.Shards.(followerLoadReporter); ok && (r.GroupsAfter == nil || r.HotKeys) {
 		report.FollowerLoads = f.FollowerLoads(r.HotKeys)
 	}

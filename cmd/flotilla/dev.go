@@ -52,7 +52,7 @@ releases can no longer open it.`,
 			if err := refuseTLSFlags(c.Flags()); err != nil {
 				return err
 			}
-			tuneRuntime(o.Memory)
+			tuneRuntime(c.Context(), o.Memory)
 			o.IsFlagSet = c.Flags().Changed
 			return devcluster.Run(c.Context(), c.OutOrStdout(), logger, o.Options)
 		},

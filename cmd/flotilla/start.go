@@ -155,7 +155,7 @@ key. On a network that you trust, --insecure allows it.`,
 			if err := checkExposure(c.Context(), &options, insecure); err != nil {
 				return err
 			}
-			options.Cores = tuneRuntime(options.Memory)
+			tuneRuntime(c.Context(), options.Memory).describeCPU(&options)
 			restart.attach(&options, config, keyFile, respPasswordFile, httpPasswordFile)
 			return serve.Run(c.Context(), c.OutOrStdout(), options, lifecycle)
 		},

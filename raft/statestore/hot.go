@@ -26,7 +26,7 @@ const (
 // a queue.
 type hotTable struct {
 	parts     [hotParts]hotPart
-	partBytes int
+	partBytes atomic.Int64
 	// namespaces is the last namespace that was assigned; see dataVersion.
 	namespaces atomic.Uint64
 }
@@ -52,7 +52,33 @@ type dataVersion struct {
 	drains uint64
 }
 
-func newHotTable(bytes int) *hotTable { return &hotTable{partBytes: bytes / hotParts} }
+func newHotTable(bytes int) *hotTable {
+	h := new(hotTable)
+	h.resize(bytes)
+	return h
+}
+
+// SetHotBytes changes Options.HotBytes. A smaller size empties that cache.
+func (s *Store) SetHotBytes(bytes int) {
+	if e, ok := s.engine.(*pebbleEngine); ok {
+		e.buffers.hot.resize(bytes)
+	}
+}
+
+// resize sets the size. Tables keep their memory for reuse, so it drops them if they may be too large.
+func (h *hotTable) resize(bytes int) {
+	partBytes := int64(bytes / hotParts)
+	if h.partBytes.Swap(partBytes) <= partBytes {
+		return
+	}
+	for i := range h.parts {
+		p := &h.parts[i]
+		p.mu.Lock()
+		p.young = nil
+		p.old = nil
+		p.mu.Unlock()
+	}
+}
 
 // locate returns the name of a key's entry, its hash, and its part. The name is the namespace followed by
 // the key. It is appended to buf.
@@ -90,7 +116,7 @@ func (h *hotTable) get(version dataVersion, key, valueBuf []byte) (value []byte,
 		value = copyInto(valueBuf, t.valueOf(entry))
 	}
 	if t == p.old {
-		p.put(hash, name, value, exists, entry.commit, h.partBytes)
+		p.put(hash, name, value, exists, entry.commit, int(h.partBytes.Load()))
 	}
 	return value, exists, true
 }
@@ -123,7 +149,7 @@ func (h *hotTable) add(version dataVersion, key, value []byte, exists bool) {
 	name, hash, p := h.locate(buf[:0], version, key)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.put(hash, name, value, exists, version.drains, h.partBytes)
+	p.put(hash, name, value, exists, version.drains, int(h.partBytes.Load()))
 }
 
 // forget invalidates the entry of a key, if it has one.

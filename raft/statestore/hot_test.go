@@ -227,3 +227,24 @@ func TestDeletingSmallRangesKeepsHotKeys(t *testing.T) {
 		t.Errorf("the deleted key exists: %t, want false; the other key is hot: %t, want true; error: %v", exists, isHot(r, "read"), err)
 	}
 }
+
+func TestTheHotTableCanBeResized(t *testing.T) {
+	h, version := newHotTable(1<<20), dataVersion{namespace: 1, drains: 1}
+	cachedKeys := func(addedKeys int) (count int) {
+		for i := range addedKeys {
+			h.add(version, []byte{byte(i), byte(i >> 8)}, make([]byte, 1000), true /* exists */)
+		}
+		for i := range 8000 {
+			if h.has(version, []byte{byte(i), byte(i >> 8)}) {
+				count++
+			}
+		}
+		return count
+	}
+	if h.resize(8 << 20); cachedKeys(8000) < 2000 {
+		t.Error("the table has not grown")
+	}
+	if h.resize(1 << 20); cachedKeys(0) > 1000 || cachedKeys(8000) > 1000 {
+		t.Error("the table has not shrunk")
+	}
+}

@@ -81,7 +81,7 @@ var allowedImports = map[string][]string{
 	"internal/redis/pubsub":        {"internal/base/admit", "internal/base/limits", "api/flotilla/v1", "internal/keys/access", "internal/keys/catalog", "internal/keys/glob", "internal/keys/keyspace", "raft", "shardctrler/shardmap", "internal/base/tick", "internal/base/wire"},
 	"internal/base/reach":          {"api/flotilla/v1", "internal/base/backoff", "internal/base/tick"},
 	"node/internal/recopy":         {"api/flotilla/v1", "internal/base/datadir", "internal/base/disk", "internal/base/filecheck", "internal/base/protocol", "internal/base/tick", "internal/keys/mapcodec", "raft", "raft/logstore", "raft/statestore", "shardctrler", "shardctrler/shardmap"},
-	"node/internal/relay":          {"internal/base/admit", "internal/base/reach", "api/flotilla/v1", "raft", "shardctrler/shardmap"},
+	"node/internal/relay":          {"internal/base/admit", "internal/base/sockets", "internal/base/reach", "api/flotilla/v1", "raft", "shardctrler/shardmap"},
 	"internal/base/tlsfiles":       {"internal/base/textfile"},
 	"internal/base/concern":        {"api/flotilla/v1"},
 	"internal/base/process":        {},

@@ -70,6 +70,7 @@ func testCrowd(t *testing.T, c crowd.Crowd) {
 		t.Fatal(err)
 	}
 	stopBystander := w.startChild(t, "bystander")
+	stopWatching := w.watchSockets(t)
 	began := time.Now()
 	outcomes, err := c.Visit(site)
 	if err != nil {
@@ -77,14 +78,15 @@ func testCrowd(t *testing.T, c crowd.Crowd) {
 	}
 	took, latencies := time.Since(began), stopBystander()
 
+	sockets, together := stopWatching()
 	peak := w.peakMiB(t)
 	began = time.Now()
 	wait.NoError(t, w.servesLargeValues)
 	recovery := time.Since(began)
 	verdict := c.Judge(site, outcomes)
 	checkVerdict(t, verdict)
-	t.Logf("%s: %d clients, %d served, %d refused in %.0f s; peak %d MiB; %s recovered in %.1f s",
-		t.Name(), c.Size, verdict.Served, len(verdict.Refused), took.Seconds(), peak, latencies, recovery.Seconds())
+	t.Logf("%s: %d clients, %d served, %d refused in %.0f s; peak %d MiB, sockets %d MiB, together %d MiB; %s recovered in %.1f s",
+		t.Name(), c.Size, verdict.Served, len(verdict.Refused), took.Seconds(), peak, sockets, together, latencies, recovery.Seconds())
 }
 
 // checkVerdict checks that each member was served, or refused without effect.

@@ -1,5 +1,5 @@
 // Package crowds sends crowds of clients to each port of real nodes, and checks that the nodes stay within their
-// memory. It needs Linux.
+// memory, including what their sockets hold. It needs Linux.
 //
 // The crowds are in package tests/internal/crowd. The bystander is an ordinary client that runs beside a crowd, and
 // must be served throughout. A mirror is a client.Mirror: a local copy of the keys with a prefix, which a watch keeps

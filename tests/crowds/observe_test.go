@@ -3,9 +3,12 @@
 package crowds
 
 import (
+	"context"
 	"errors"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -23,6 +26,34 @@ func (w *world) peakMiB(t *testing.T) (peak int) {
 		t.Errorf("a node had %d MiB", peak)
 	}
 	return peak
+}
+
+// watchSockets samples the nodes until the returned function is called. That function returns the most that the sockets
+// of a node have held. It fails if a node and its sockets together have had too much.
+func (w *world) watchSockets(t *testing.T) (stop func() (socketsMiB, togetherMiB int)) {
+	ctx, cancel := context.WithCancel(w.ctx)
+	var sockets, together int64
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		for ctx.Err() == nil {
+			began := time.Now()
+			for i := range w.Nodes {
+				bytes := w.Process(i).SocketBytes()
+				resident, _ := w.Process(i).Resident()
+				sockets = max(sockets, bytes)
+				together = max(together, bytes+resident)
+			}
+			time.Sleep(min(max(10*time.Since(began), 100*time.Millisecond), time.Second)) // The nodes need the processors.
+		}
+	})
+	return func() (socketsMiB, togetherMiB int) {
+		cancel()
+		watching.Wait()
+		if int(together>>20) > *memoryMiB {
+			t.Errorf("a node and its sockets had %d MiB, and sockets alone up to %d MiB", together>>20, sockets>>20)
+		}
+		return int(sockets >> 20), int(together >> 20)
+	}
 }
 
 func errorOf[T any](_ T, err error) error { return err }

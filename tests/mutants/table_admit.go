@@ -34,6 +34,18 @@ func admitMutants() []*mutant {
 			killers: by("./internal/base/admit", "TestOnlyAStalledClientIsDisconnected"),
 		},
 		{
+			name:    "admit-ignores-awaited-bytes",
+			breaks:  "the bytes that a client may send do not count as free",
+			changes: in("internal/base/admit/memory.go", " - g.uploads.awaitedBytes", ""),
+			killers: by("./internal/base/admit", "TestAStepCountsBeforeItArrives"),
+		},
+		{
+			name:    "admit-lets-partial-requests-fill-the-memory",
+			breaks:  "partial requests leave the memory that they need to finish",
+			changes: in("internal/base/admit/upload.go", "bytes <= freeAfter {", "bytes <= freeAfter || true {"),
+			killers: by("./internal/base/admit", "TestPartialUploadsAllFinishWithinTheBudget"),
+		},
+		{
 			name:    "admit-is-unfair-between-users",
 			breaks:  "users take turns in getting memory",
 			changes: in("internal/base/admit/queue.go", "u.servedCost += int64(cost)", ""),

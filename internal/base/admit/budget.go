@@ -33,13 +33,15 @@ type Budget struct {
 	// Nodes is the number of nodes that share the process. Zero means one.
 	Nodes int
 
-	// cacheBasis, if it is not zero, is used instead of Bytes to size caches and queues. It is set if GOMEMLIMIT is
+	// cacheBasis, if it is not zero, limits the Bytes that size caches and queues. It is set if GOMEMLIMIT is
 	// too low for the sizes that Bytes would give them.
 	cacheBasis int
 }
 
 // Share returns one node's memory divided by divisor.
-func (b Budget) Share(divisor int) int { return cmp.Or(b.cacheBasis, b.Bytes) / b.nodes() / divisor }
+func (b Budget) Share(divisor int) int {
+	return min(cmp.Or(b.cacheBasis, b.Bytes), b.Bytes) / b.nodes() / divisor
+}
 
 // BlockCache returns the size of one node's block cache, which includes the memtables of its store.
 func (b Budget) BlockCache() int { return b.Share(8) }

@@ -36,8 +36,9 @@ type Options struct {
 
 // Gate admits the work of all ports of one node.
 type Gate struct {
-	options Options
-	budget  atomic.Pointer[Budget]
+	options   Options
+	budget    atomic.Pointer[Budget]
+	followers followers
 
 	ctx      context.Context
 	cancel   context.CancelFunc
@@ -80,20 +81,6 @@ func (g *Gate) unmanagedBytes() int {
 		bytes += g.options.SocketExcess()
 	}
 	return bytes
-}
-
-// Budget returns the present budget.
-func (g *Gate) Budget() Budget { return *g.budget.Load() }
-
-// SetBudget changes the budget. Promises and reservations that exceed a smaller one stay valid, and later work waits
-// until they have ended.
-func (g *Gate) SetBudget(b Budget) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.budget.Store(&b)
-	g.updateAllowance()
-	g.uploads.resize(b)
-	g.grantMemory()
 }
 
 // Close ends all waits with ErrBusy. Work that fits is still admitted.

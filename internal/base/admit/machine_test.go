@@ -1,6 +1,10 @@
 package admit
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/cgroup"
+)
 
 func TestTheBudgetFollowsTheContainerOrTheMachine(t *testing.T) {
 	// An input of zero means that there is no such limit, or that it is unknown. bytes and peak are the expected budget.
@@ -19,5 +23,47 @@ func TestTheBudgetFollowsTheContainerOrTheMachine(t *testing.T) {
 		if got := chooseBudget(c.configured, c.container, c.machine); got.Bytes != c.bytes || got.Peak != c.peak {
 			t.Errorf("%+v: got the budget %+v", c, got)
 		}
+	}
+}
+
+func TestTheMemoryThatLXCShowsIsAContainersLimit(t *testing.T) {
+	for _, c := range []struct{ cgroupMiB, shownMiB, wantMiB int64 }{{0, 512, 512}, {1024, 512, 512}, {256, 512, 256}, {0, 1900, 1900}, {0, 2000, 1000}} {
+		limits := cgroup.Limits{MemoryBytes: c.cgroupMiB * mib, MachineBytes: c.shownMiB * mib}
+		if got := budgetWithin(0, limits, 2000*mib); int64(got.Bytes) != c.wantMiB*mib {
+			t.Errorf("%+v: got the budget %+v", c, got)
+		}
+	}
+}
+
+func TestABudgetFollowsItsLimit(t *testing.T) {
+	for _, c := range []struct{ configuredMiB, limitMiB, wantMiB int64 }{{0, 256, 256}, {0, 600, 600}, {0, 513, 512}, {0, 1, 128}, {512, 600, 512}, {512, 256, 256}} {
+		got := Budget{Bytes: 512 * mib}.Follow(c.configuredMiB*mib, cgroup.Limits{MemoryBytes: c.limitMiB * mib})
+		if int64(got.Bytes) != c.wantMiB*mib || got.peak() != got.Bytes {
+			t.Errorf("%+v: got the budget %+v", c, got)
+		}
+	}
+}
+
+func TestAdmissionFollowsTheBudget(t *testing.T) {
+	withNode(t, func(t *testing.T, n *testNode) {
+		var share int
+		n.FollowShare(10, func(bytes int) { share = bytes })
+		first := n.startTake(n.connect(""), 400*mib)
+		second := n.startTake(n.connect(""), 400*mib)
+		if n.SetBudget(Budget{Bytes: 1500 * mib}); !second.granted() || share != 150*mib {
+			t.Errorf("with more memory: granted is %v and the share is %d, want true and 150 MiB", second.granted(), share)
+		}
+		first.promise.End()
+		n.SetBudget(Budget{Bytes: 500 * mib})
+		if o := n.connect(""); o.Fits(mib) || o.CheckRequest(100*mib) == nil || share != 50*mib {
+			t.Errorf("with less memory: got %+v and a share of %d, want nothing free and 50 MiB", n.Stats(), share)
+		}
+	})
+}
+
+func TestAnExcessOfSocketsCountsAsHeap(t *testing.T) {
+	g := New(Options{Budget: Budget{Bytes: 1000 * mib}, SocketExcess: func() int { return 600 * mib }})
+	if free := g.Stats().Free; free > 0 {
+		t.Errorf("%d bytes are free, want none", free)
 	}
 }

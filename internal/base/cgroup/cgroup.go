@@ -1,71 +1,147 @@
 package cgroup
 
 import (
+	"context"
+	"errors"
 	"io/fs"
 	"math"
 	"path"
-	"slices"
 	"strconv"
 	"strings"
+	"syscall"
+	"time"
 )
 
-// MemoryBytes returns the memory limit in bytes.
-func MemoryBytes(root fs.FS) int64 {
-	return lowestLimit(root, "memory", func(dir string) int64 {
-		n := readNumbers(root, dir, "memory.max", "memory.limit_in_bytes")
-		if len(n) != 1 || n[0] >= 1<<60 { // Version 1 has a huge number for "none".
-			return 0
-		}
-		return n[0]
-	})
+// Limits are the resources of a process. Zero means that there is no limit, or that it is unknown.
+type Limits struct {
+	// MemoryBytes is the memory above which the kernel kills the process or throttles it.
+	MemoryBytes int64
+	// MachineBytes is the size of the machine's memory according to /proc/meminfo. LXC shows the limit of the container
+	// there, even if the cgroup that sets it is hidden.
+	MachineBytes int64
+	// Millicores is the limit of CPU time in thousandths of a core. GOMAXPROCS is no substitute, because Go rounds it
+	// up to whole cores, and to at least 2.
+	Millicores int
+	// Cores is the number of cores that are online and that the process may use. LXC can show a limit of CPU time as
+	// fewer cores.
+	Cores int
 }
 
-// Millicores returns the limit of CPU time in thousandths of a core. GOMAXPROCS is no substitute, because Go rounds it
-// up to whole cores, and to at least 2.
-func Millicores(root fs.FS) int {
-	return int(lowestLimit(root, "cpu", func(dir string) int64 {
-		n := readNumbers(root, dir, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us")
-		if len(n) != 2 {
-			return 0
-		}
-		return min(1000*n[0]/n[1], math.MaxInt32)
-	}))
+// Read returns the present limits. After an error they may lack some, for example if the process has no file
+// descriptors left.
+func Read(root fs.FS) (Limits, error) {
+	r := &reader{root: root}
+	l := Limits{
+		MachineBytes: number(field(r.text("proc/meminfo"), "MemTotal:")) << 10,
+		Cores: int(lowest(
+			countCores(field(r.text("proc/self/status"), "Cpus_allowed_list:")),
+			countCores(r.text("sys/devices/system/cpu/online")))),
+	}
+	groups, mounts := r.text("proc/self/cgroup"), r.text("proc/self/mountinfo")
+	for _, dir := range directories(groups, mounts, "memory") {
+		l.MemoryBytes = lowest(l.MemoryBytes, r.memoryBytes(dir))
+	}
+	for _, dir := range directories(groups, mounts, "cpu") {
+		l.Millicores = int(lowest(int64(l.Millicores), r.millicores(dir)))
+	}
+	return l, r.err
 }
 
-// lowestLimit returns the lowest positive limit of the process's cgroup and of its ancestors. A container may see only
-// its own cgroup, which then appears as the root.
-func lowestLimit(root fs.FS, controller string, readLimit func(dir string) int64) (limit int64) {
-	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // Only Linux has it.
-	for line := range strings.Lines(string(groups)) {
-		_, rest, _ := strings.Cut(strings.TrimSpace(line), ":")
-		controllers, group, _ := strings.Cut(rest, ":")
-		mount := "sys/fs/cgroup"
-		if slices.Contains(strings.Split(controllers, ","), controller) { // version 1
-			mount = path.Join(mount, controller)
-		} else if controllers != "" {
-			continue
+// FollowPause is the time between two looks at the limits.
+const FollowPause = 2 * time.Second
+
+// Follow calls the function apply after each change of the limits, until ctx ends. known is what the caller has read.
+func Follow(ctx context.Context, root fs.FS, known Limits, apply func(Limits)) {
+	ticker := time.NewTicker(FollowPause)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
 		}
-		for group = path.Clean("/" + group); ; group = path.Dir(group) {
-			if n := readLimit(path.Join(mount, group)); n > 0 && (limit == 0 || n < limit) {
-				limit = n
-			}
-			if group == "/" {
-				break
-			}
+		if limits, err := Read(root); err == nil && limits != known {
+			known = limits
+			apply(limits)
 		}
+	}
+}
+
+// reader reads files, and remembers an error that may not recur.
+type reader struct {
+	root fs.FS
+	err  error
+}
+
+// text returns the content of a file without surrounding space, or "" if it cannot be read.
+func (r *reader) text(dirAndName ...string) string {
+	text, err := fs.ReadFile(r.root, path.Join(dirAndName...))
+	isAbsent := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.ENOTDIR)
+	if err != nil && !isAbsent {
+		r.err = err
+	}
+	return strings.TrimSpace(string(text))
+}
+
+func (r *reader) memoryBytes(dir directory) int64 {
+	if !dir.isVersion1 {
+		return lowest(number(r.text(dir.path, "memory.max")), number(r.text(dir.path, "memory.high")))
+	}
+	limit := number(r.text(dir.path, "memory.limit_in_bytes"))
+	if dir.isOwn { // This value includes the ancestors that a container cannot see.
+		limit = lowest(limit, number(field(r.text(dir.path, "memory.stat"), "hierarchical_memory_limit")))
 	}
 	return limit
 }
 
-// readNumbers returns the positive numbers in those of the files that exist.
-func readNumbers(root fs.FS, dir string, files ...string) (numbers []int64) {
-	for _, file := range files {
-		text, _ := fs.ReadFile(root, path.Join(dir, file))
-		for field := range strings.FieldsSeq(string(text)) {
-			if n, err := strconv.ParseInt(field, 10, 64); err == nil && n > 0 {
-				numbers = append(numbers, n)
-			}
+func (r *reader) millicores(dir directory) int64 {
+	var quota, period string
+	if dir.isVersion1 {
+		quota, period = r.text(dir.path, "cpu.cfs_quota_us"), r.text(dir.path, "cpu.cfs_period_us")
+	} else {
+		quota, period, _ = strings.Cut(r.text(dir.path, "cpu.max"), " ")
+	}
+	if number(period) == 0 {
+		return 0
+	}
+	return int64(min(1000*float64(number(quota))/float64(number(period)), math.MaxInt32))
+}
+
+// number parses a limit. It returns zero for "max", for -1, and for the huge number with which version 1 says "none".
+func number(text string) int64 {
+	n, err := strconv.ParseInt(text, 10, 64)
+	if err != nil || n < 0 || n >= 1<<52 {
+		return 0
+	}
+	return n
+}
+
+// lowest returns the lower of two limits.
+func lowest(a, b int64) int64 {
+	if a == 0 || b == 0 {
+		return max(a, b)
+	}
+	return min(a, b)
+}
+
+// field returns the word after the name at the start of a line.
+func field(text, name string) string {
+	for line := range strings.Lines(text) {
+		if words := strings.Fields(line); len(words) >= 2 && words[0] == name {
+			return words[1]
 		}
 	}
-	return numbers
+	return ""
+}
+
+// countCores counts the cores in a list such as "0-3,8".
+func countCores(list string) (cores int64) {
+	if list == "" {
+		return 0
+	}
+	for part := range strings.SplitSeq(list, ",") {
+		first, last, _ := strings.Cut(part, "-")
+		cores += max(number(last)-number(first), 0) + 1
+	}
+	return min(cores, math.MaxInt32)
 }

@@ -85,7 +85,7 @@ func delayLink(t *testing.T, roundTrip time.Duration) {
 	must(t, unix.IoctlIfreq(fd, unix.TUNSETIFF, request))
 	device := os.NewFile(uintptr(fd), name)
 	t.Cleanup(func() { device.Close() })
-	const packetBytes, packetsMax = 9000, 10_000
+	const packetBytes, packetsMax = 1500, 20_000
 	ip := exec.Command("ip", "-batch", "-")
 	ip.Stdin = strings.NewReader(fmt.Sprintf("link set lo up\naddr add %s/24 dev %s\nlink set %[2]s up mtu %d txqueuelen %d\n",
 		listenHosts[farHost], name, packetBytes, packetsMax))

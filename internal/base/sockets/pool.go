@@ -46,8 +46,11 @@ func NewPool(limit int) *Pool {
 func (p *Pool) SetLimit(limit int) {
 	p.mu.Lock()
 	p.ledger.limit = limit
+	hasConns := len(p.conns) > 0
 	p.mu.Unlock()
-	p.reviewSoon()
+	if hasConns {
+		p.reviewSoon()
+	}
 }
 
 // Listen opens a TCP port whose connections are added to the pool. The listener has all methods of *net.TCPListener.
@@ -90,7 +93,10 @@ func (p *Pool) Add(nc net.Conn) net.Conn {
 	}
 	c := &conn{Conn: tcp, pool: p, socket: s, endpoints: endpoints{tcp.LocalAddr().String(), tcp.RemoteAddr().String()}}
 	c.roundTrip.Store(int64(s.roundTrip()))
-	c.tunesReceiving = s.canGrow()
+	if s.canGrow() {
+		c.tunesReceiving = true
+		c.capacity = s.lockReceiveBuffer()
+	}
 	p.reviewSoon()
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -57,6 +57,15 @@ func (s socket) canGrow() (ok bool) {
 	return ok
 }
 
+// lockReceiveBuffer keeps the kernel from enlarging the receive buffer, and returns its size.
+func (s socket) lockReceiveBuffer() (size int) {
+	s.control(func(fd int) {
+		set(fd, unix.SOL_SOCKET, unix.SO_BUF_LOCK, unix.SOCK_RCVBUF_LOCK)
+		size = receiveBufferSize(fd)
+	})
+	return size
+}
+
 // resizeReceiveBuffer fixes the size of the receive buffer, including the kernel's overhead. from is the previous size,
 // or zero.
 func (s socket) resizeReceiveBuffer(from, to int) {

@@ -16,6 +16,7 @@ func prepareListener(*net.TCPListener) {}
 
 func (socket) canGrow() bool                    { return false }
 func (socket) resizeReceiveBuffer(from, to int) {}
+func (socket) lockReceiveBuffer() int           { return 0 }
 func (socket) limitWindow(int)                  {}
 func (socket) limitUnsent(int)                  {}
 func (socket) restoreDefaults()                 {}

@@ -35,7 +35,6 @@ func (b *admittedBody) beginMessage() {
 func (b *admittedBody) endMessage(isComplete bool) {
 	if b.arrival != nil && isComplete && b.refusal == nil {
 		b.refusal = b.arrival.Admit(b.readBytes)
-		b.startTimeout()
 	}
 	b.arrival.End()
 	b.arrival = nil

@@ -204,7 +204,7 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 			history.add(0 /* oldSize */, "-")
 			history.add(0 /* oldSize */, "-")
 			c.withHistory(history)
-			c.server.replyLimit = test.limit
+			c.server.replyLimit.Store(int64(test.limit))
 			s := c.watchAll(test.watchers...)
 			time.Sleep(time.Second)
 			c.locked(func() {

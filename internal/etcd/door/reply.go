@@ -80,9 +80,9 @@ func replaceRequestPromise(ctx context.Context, bytes int) (*admit.Promise, erro
 	return admitrpc.Take(ctx, bytes)
 }
 
-// replyLimit returns the length of the largest reply. gRPC sends no more than 2 GiB.
-func replyLimit(gate *admit.Gate) int {
-	return min(max(gate.Share(replyShare), replyBytesMax), math.MaxInt32)
+// setReplyLimit sets the length of the largest reply. gRPC sends no more than 2 GiB.
+func (s *Server) setReplyLimit(shareBytes int) {
+	s.replyLimit.Store(int64(min(max(shareBytes, replyBytesMax), math.MaxInt32)))
 }
 
 // Offer implements virtual.ResponseMemory. It returns the size limit for the next response of the leader.
@@ -200,7 +200,9 @@ func (m *replyMemory) keep(length int) error {
 	return nil
 }
 
-func (m *replyMemory) limit() int { return m.server.replyLimit / m.copies * admit.ReplyCopies }
+func (m *replyMemory) limit() int {
+	return int(m.server.replyLimit.Load()) / m.copies * admit.ReplyCopies
+}
 
 // guess estimates the length of a joined reply that has at least neededBytes. The estimate is generous, so that a reply
 // starts over only a few times. It exceeds half of the node's memory only if neededBytes requires that.

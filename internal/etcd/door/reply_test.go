@@ -153,7 +153,7 @@ func TestARangeThatOutgrowsItsMemoryStartsOver(t *testing.T) {
 func TestARangeBeyondTheLimitIsRefused(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		c.withLargeValues(1 /* pages */)
-		c.server.replyLimit = 2 * largeBytes
+		c.server.replyLimit.Store(2 * largeBytes)
 		c.cacheSettings(c.callContext(idleGroup, "a"))
 		if err := c.post("kv/range", allAsJSON); !strings.Contains(fmt.Sprint(err), "too large") {
 			c.Errorf("a JSON range beyond the limit returned %v, want it refused as too large", err)
@@ -269,6 +269,7 @@ func TestSlowRequestsInJSONDoNotHoldUpOthers(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		ended := c.start(func() error { return c.post("kv/put", `{"value":"`+strings.Repeat("A", 100<<10)+`"}`) })
+		time.Sleep(time.Second)
 		if waiters := c.gate.Stats().MemoryWaiters; waiters > 0 {
 			c.Errorf("%d requests wait for memory", waiters)
 		}

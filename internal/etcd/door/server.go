@@ -97,7 +97,7 @@ type Server struct {
 	leaders         leaderProbes
 
 	// replyLimit is the length of the largest reply.
-	replyLimit int
+	replyLimit atomic.Int64
 	// trialReads counts the trial reads in progress. Such a read has no promise yet; see trialBytes.
 	trialReads atomic.Int64
 	spares     spares
@@ -136,7 +136,8 @@ const (
 // Serve starts a server. Close ends it, and closes the listener.
 func Serve(o Options) *Server {
 	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax), stopping: make(chan struct{}),
-		replyLimit: replyLimit(o.Gate), roster: roster{seen: make(map[string]time.Time)}}
+		roster: roster{seen: make(map[string]time.Time)}}
+	o.Gate.FollowShare(replyShare, s.setReplyLimit)
 	s.sizes.seed = maphash.MakeSeed()
 	s.roster.load(o.RosterFile)
 	s.namedEtcds.lock = make(chan struct{}, 1)

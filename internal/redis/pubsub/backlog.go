@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
@@ -71,15 +72,15 @@ func (q queuedMessage) appendTo(response wire.Encoded) wire.Encoded {
 
 // backlogs enforces the memory limit for the queued messages of all listeners of a node.
 type backlogs struct {
-	// bytesMax limits the size of the messages of all listeners, including those in flight. If it is exceeded, the
-	// listeners that are furthest behind are evicted.
-	bytesMax int
 	// evictions counts the listeners that were evicted because they read too slowly.
 	evictions atomic.Uint64
 
 	// mu guards the fields below, every backlog, and body.refs.
 	mu           sync.Mutex
 	openBacklogs map[*backlog]struct{}
+	// bytesMax limits the size of the messages of all listeners, including those in flight. If it is exceeded, the
+	// listeners that are furthest behind are evicted.
+	bytesMax int
 	// bytes is the memory of all queued messages.
 	bytes int
 	// lastBodyNumber is the last body.number that was assigned.
@@ -111,6 +112,14 @@ func (s *backlogs) open() *backlog {
 	b := &backlog{owner: s, wake: make(chan struct{}, 1)}
 	s.openBacklogs[b] = struct{}{}
 	return b
+}
+
+// resize sets bytesMax, but leaves room for the largest message.
+func (s *backlogs) resize(bytes int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.bytesMax = max(bytes, limits.RequestBytesMax)
+	s.trimLocked()
 }
 
 // trimLocked evicts the listeners with the oldest messages until the total is within bytesMax.

@@ -10,7 +10,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
-	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -75,7 +74,7 @@ func New(o Options) *Hub {
 	h := &Hub{options: o, handlers: make(map[string]func([]byte))}
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	// The backlogs may use an eighth of the node's memory, but the largest possible message must fit.
-	h.backlogs.bytesMax = max(o.Admission.Share(8), limits.RequestBytesMax)
+	o.Admission.FollowShare(8, h.backlogs.resize)
 	h.local.makeTopics()
 	h.grants.start(time.Now())
 	h.senders.streams = make(map[uint64]*inbound)

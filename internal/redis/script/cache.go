@@ -108,9 +108,22 @@ func (c *Cache) add(s *Script, lru *list.List) {
 	}
 	c.scripts[s.SHA] = &cacheEntry{lru, lru.PushFront(s)}
 	c.bytes += s.cacheBytes()
+	c.evict(s)
+}
+
+// Resize changes the memory of the cache.
+func (c *Cache) Resize(bytesMax int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.bytesMax = bytesMax
+	c.evict(nil)
+}
+
+// evict removes scripts until the rest fits. It spares the newest script, which may be nil.
+func (c *Cache) evict(newest *Script) {
 	for c.bytes > c.bytesMax && len(c.scripts) > 1 {
 		oldest := c.evalList.Back()
-		if oldest == nil || oldest.Value == s {
+		if oldest == nil || oldest.Value == newest {
 			oldest = c.loadList.Back()
 		}
 		c.remove(c.scripts[oldest.Value.(*Script).SHA])

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/sockets"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -161,7 +162,7 @@ func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 	default:
 		return status.Errorf(codes.ResourceExhausted, "the node already carries %d connections for others", cap(r.relaySlots))
 	}
-	return r.dialAndServe(s.Context(), target, func(ctx context.Context, socket net.Conn) error {
+	return r.dialAndServe(s.Context(), target, nil /* buffers */, func(ctx context.Context, socket net.Conn) error {
 		if err := s.Send(new(flotillav1.RelayPiece)); err != nil {
 			return err
 		}
@@ -171,8 +172,8 @@ func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 }
 
 // dialAndServe dials a member directly, and calls the function serve with the socket. That function must return
-// when its context ends.
-func (r *Relay) dialAndServe(ctx context.Context, target shardmap.Node, serve func(context.Context, net.Conn) error) error {
+// when its context ends. The socket joins the pool buffers, unless that is nil.
+func (r *Relay) dialAndServe(ctx context.Context, target shardmap.Node, buffers *sockets.Pool, serve func(context.Context, net.Conn) error) error {
 	if !r.trackConn() {
 		return status.Error(codes.Unavailable, errClosed.Error())
 	}
@@ -193,6 +194,9 @@ func (r *Relay) dialAndServe(ctx context.Context, target shardmap.Node, serve fu
 	cancelDial()
 	if err != nil {
 		return status.Errorf(codes.Unavailable, "node %d cannot be reached from here: %v", target.ID, err)
+	}
+	if buffers != nil {
+		socket = buffers.Add(socket)
 	}
 	route := r.NewRoute(false /* ownerResends */)
 	// A relay cannot see whether requests are outstanding, so it assumes that one always is.

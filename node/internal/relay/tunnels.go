@@ -14,6 +14,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/reach"
+	"github.com/flotilla-kv/flotilla/internal/base/sockets"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -25,12 +26,14 @@ const (
 	stallTime = 100 * time.Millisecond
 )
 
-// Tunnels is the service that connects clients to other members. All fields are required.
+// Tunnels is the service that connects clients to other members. All fields except Buffers are required.
 type Tunnels struct {
 	flotillav1.UnimplementedTunnelsServer
 	Relay *Relay
 	// WindowBytes is how much a client can send on a stream that is not read.
 	WindowBytes int
+	// Buffers bounds what the kernel holds for the sockets to other members, whose data a client may leave unread.
+	Buffers *sockets.Pool
 	// TakeSocket counts a socket against the node's limit for clients. It returns false at the limit.
 	TakeSocket func() (release func(), ok bool)
 }
@@ -62,7 +65,7 @@ func (t *Tunnels) Open(s flotillav1.Tunnels_OpenServer) error {
 	}
 	defer release()
 	connected := false
-	err = t.Relay.dialAndServe(s.Context(), target, func(ctx context.Context, socket net.Conn) error {
+	err = t.Relay.dialAndServe(s.Context(), target, t.Buffers, func(ctx context.Context, socket net.Conn) error {
 		connected = true
 		if err := s.Send(new(flotillav1.TunnelPiece)); err != nil {
 			return err

@@ -26,12 +26,13 @@ const (
 // Table records which clients of this node may have cached which keys. Like Redis, it does not distinguish
 // databases. It is safe for concurrent use.
 type Table struct {
-	bytesMax, listBytesMax int
+	listBytesMax int
 
 	// mu guards the following fields.
-	mu     sync.Mutex
-	lastID uint64
-	byID   map[uint64]*Tracker
+	mu       sync.Mutex
+	bytesMax int
+	lastID   uint64
+	byID     map[uint64]*Tracker
 	// readers maps a key to the IDs of the trackers that have read it. Some of them may have been removed.
 	readers map[string][]uint64
 	// bytes is the memory used by readers.
@@ -106,6 +107,18 @@ func (table *Table) RecordRead(t *Tracker, db int, key []byte) {
 		ids = slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return table.byID[id] == nil })
 	}
 	table.setReaders(string(key), append(ids, t.id))
+	table.evict()
+}
+
+// Resize changes the limit of the table's memory.
+func (table *Table) Resize(bytesMax int) {
+	table.mu.Lock()
+	defer table.mu.Unlock()
+	table.bytesMax = bytesMax
+	table.evict()
+}
+
+func (table *Table) evict() {
 	if table.bytes <= table.bytesMax {
 		return
 	}

@@ -10,9 +10,6 @@ import (
 // KeyCache caches the keys of other groups that this node's batches have read or written, so that the next batch can
 // start without fetching them. Entries become stale if other clients write the same keys.
 type KeyCache struct {
-	// BytesMax limits the size of all keys. It must be set before the first use.
-	BytesMax int
-
 	// mu guards the fields below.
 	mu        sync.Mutex
 	youngKeys map[string]recentKey
@@ -20,6 +17,15 @@ type KeyCache struct {
 	oldKeys map[string]recentKey
 	// youngBytes is the size of youngKeys.
 	youngBytes int
+	// bytesMax limits the size of all keys.
+	bytesMax int
+}
+
+// Resize sets the limit for the size of all keys. It must be called before the first use.
+func (x *KeyCache) Resize(bytesMax int) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.bytesMax = bytesMax
 }
 
 type recentKey struct {
@@ -131,7 +137,7 @@ func (x *KeyCache) add(name string, k recentKey) {
 		x.youngBytes -= previous.size(name)
 	}
 	x.youngBytes += k.size(name)
-	if x.youngKeys == nil || x.youngBytes > x.BytesMax/2 {
+	if x.youngKeys == nil || x.youngBytes > x.bytesMax/2 {
 		x.oldKeys = x.youngKeys
 		x.youngKeys = make(map[string]recentKey)
 		x.youngBytes = k.size(name)

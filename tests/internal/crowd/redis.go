@@ -20,6 +20,14 @@ func redisCrowds() []Crowd {
 			m.gather()
 			return c.call(0, "SET "+m.key, huge)
 		})},
+		{Name: "writers", Size: 400, keyExists: keyExists, member: withRedisConn(func(m *member, c *redisConn) error {
+			// The first command gives the kernel a reason to enlarge the socket's buffer.
+			if err := c.call(2<<20, "ECHO", huge[:2<<20]); err != nil {
+				return err
+			}
+			m.gather()
+			return c.call(0, "SET "+m.key, huge[:2<<20])
+		})},
 		{Name: "replies", Size: 150, prepare: putLarge, member: withRedisConn(func(m *member, c *redisConn) error {
 			m.gather()
 			return repeat(func() error { return c.call(len(large), "GET large") })

@@ -41,3 +41,27 @@ func (p *Process) Resident() (current, peak int64) {
 	}
 	return field("VmRSS:"), field("VmHWM:")
 }
+
+// SocketBytes returns the bytes that are unread or unacknowledged in the TCP sockets of the process. Version 2 of
+// cgroups charges them to the process, and the kernel's overhead too. It returns 0 if the system is not Linux.
+func (p *Process) SocketBytes() (bytes int64) {
+	dir := fmt.Sprintf("/proc/%d/", p.Cmd.Process.Pid)
+	queued := make(map[string]int64)
+	for _, table := range []string{"net/tcp", "net/tcp6"} {
+		text, _ := os.ReadFile(dir + table)
+		for line := range strings.Lines(string(text)) {
+			const queuesColumn, inodeColumn = 4, 9
+			var unacknowledged, unread int64
+			if columns := strings.Fields(line); len(columns) > inodeColumn && columns[queuesColumn] != "00000000:00000000" {
+				fmt.Sscanf(columns[queuesColumn], "%x:%x", &unacknowledged, &unread)
+				queued["socket:["+columns[inodeColumn]+"]"] = unacknowledged + unread
+			}
+		}
+	}
+	files, _ := os.ReadDir(dir + "fd")
+	for _, file := range files {
+		target, _ := os.Readlink(dir + "fd/" + file.Name())
+		bytes += queued[target]
+	}
+	return bytes
+}

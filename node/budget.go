@@ -1,0 +1,93 @@
+package node
+
+import (
+	"context"
+	"io/fs"
+	"log/slog"
+	"os"
+	"runtime/debug"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/cgroup"
+)
+
+// memoryLimit finds the node's budget, and follows the limit of its container.
+type memoryLimit struct {
+	// machine is the file system with /proc and /sys.
+	machine fs.FS
+	// isFollowed is false for a node on a simulated network, which has nothing to do with the real machine.
+	isFollowed bool
+	configured int64
+	logger     *slog.Logger
+
+	atStart cgroup.Limits
+}
+
+func newMemoryLimit(o Options) *memoryLimit {
+	m := &memoryLimit{machine: o.machine, isFollowed: o.machine != nil || o.Network == nil, configured: o.Memory, logger: o.Logger}
+	if m.machine == nil {
+		m.machine = os.DirFS("/")
+	}
+	var err error
+	if m.atStart, err = cgroup.Read(m.machine); err != nil {
+		m.logger.Warn("cannot read the limits of the container", "error", err)
+	}
+	return m
+}
+
+// warn says what is wrong with a budget.
+func (m *memoryLimit) warn(b admit.Budget) {
+	if int64(b.Bytes) < m.configured {
+		m.logger.Warn("--memory is more than the container or the machine has, so the node uses less",
+			"wanted", bytesize.Text(m.configured), "memory", bytesize.Text(b.Bytes))
+	}
+	if b.Bytes < admit.BytesTested {
+		m.logger.Warn("the node has little memory, and may exceed it under load",
+			"memory", bytesize.Text(b.Bytes), "advised_min", bytesize.Text(admit.BytesTested))
+	}
+}
+
+// follow changes the gate's budget with the limit, until ctx ends. It calls the function announce after each change.
+func (m *memoryLimit) follow(ctx context.Context, gate *admit.Gate, announce func() error) {
+	if !m.isFollowed {
+		return
+	}
+	first := gate.Budget()
+	cgroup.Follow(ctx, m.machine, m.atStart, func(limits cgroup.Limits) {
+		before := gate.Budget()
+		after := before.Follow(m.configured, limits)
+		if after == before {
+			return
+		}
+		gate.SetBudget(after)
+		m.logger.Info("the limit of memory has changed", "before", bytesize.Text(before.Bytes), "memory", bytesize.Text(after.Bytes))
+		m.warn(after)
+		if after.Bytes < first.Bytes/2 {
+			m.logger.Warn("Raft's queues and the write buffers keep the sizes for the memory at the start: restart the node to shrink them",
+				"at_start", bytesize.Text(first.Bytes))
+		}
+		if err := announce(); err != nil {
+			m.logger.Warn("cannot announce the node's memory", "error", err)
+		}
+		if after.Bytes < before.Bytes {
+			debug.FreeOSMemory()
+		}
+	})
+}
+
+// newBlockCache returns a block cache whose size follows the gate's budget.
+func newBlockCache(gate *admit.Gate) *pebble.Cache {
+	firstBytes := gate.Budget().BlockCache()
+	cache := pebble.NewCache(int64(firstBytes))
+	// Pebble cannot resize a cache, but it subtracts reservations from the size, also negative ones.
+	release := func() {}
+	gate.FollowBudget(func(b admit.Budget) {
+		const unit = 1 << 20 // A tiny negative reservation could not be released.
+		release()
+		release = cache.Reserve((firstBytes - b.BlockCache()) / unit * unit)
+	})
+	return cache
+}
