@@ -125,8 +125,10 @@ func (c *conn) review(held [directions]int, now time.Time, spareBytes int) (kept
 	if keptBytes <= spareBytes {
 		return keptBytes
 	}
-	c.announcedBytes = 0
-	c.applySizes()
+	if !p.ledger.keep(&c.buffers[receiving], c.capacity, now) {
+		c.announcedBytes = 0
+		c.applySizes()
+	}
 	return 0
 }
 

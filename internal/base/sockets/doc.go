@@ -15,7 +15,8 @@
 // A window cannot be taken back once it is announced. If a buffer shrinks below it, the kernel drops data, and the
 // sender backs off for as long as the connection has been unread. So the pool first lowers the window, and shrinks the
 // buffer when the old window is used up. Such buffers may together keep as much again as the limit. Beyond that they
-// shrink at once.
+// keep their loans, and shrink by force only after two idle minutes. Near connections can borrow only half of the
+// memory, so that they cannot keep all of it from distant ones.
 //
 // The limit can also be exceeded by data in flight, by exempt connections, and by thousands of connections whose base
 // size is at its minimum. So the pool also measures its sockets, and reports the [Pool.Excess].

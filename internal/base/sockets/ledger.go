@@ -30,6 +30,10 @@ const (
 
 	// needTime is how long a buffer counts as needed after its connection was last busy.
 	needTime = 2 * time.Second
+	// keepTime is how long after that a buffer may keep its loan for a window that is already announced.
+	keepTime = 2 * time.Minute
+	// distantTime is the round-trip time from which a connection may borrow the second half of what can be lent.
+	distantTime = 5 * time.Millisecond
 )
 
 // buffer is the account of one direction of a socket.
@@ -65,7 +69,7 @@ func (l *ledger) base(d direction) int {
 func (l *ledger) lendable() int { return l.limit / 2 }
 
 // isShort reports whether so much is lent that buffers must give back what exceeds their shares.
-func (l *ledger) isShort() bool { return l.lent > l.lendable()/4*3 }
+func (l *ledger) isShort() bool { return l.lent > l.lendable()/8*3 }
 
 func (l *ledger) share(b *buffer) int {
 	if b.weight == 0 {
@@ -79,7 +83,11 @@ func (l *ledger) borrow(b *buffer, d direction, wanted int, roundTrip time.Durat
 	l.setWeight(b, max(roundTrip, roundTripMin))
 	b.neededAt = now
 	useful := max(nearBytesMax, roundTrip.Microseconds()*bytesPerMicrosecond)
-	extra := min(int(min(int64(wanted), useful))-l.base(d), l.share(b), b.loan+l.lendable()-l.lent)
+	available := l.lendable() - l.lent
+	if roundTrip < distantTime {
+		available -= l.lendable() / 2
+	}
+	extra := min(int(min(int64(wanted), useful))-l.base(d), l.share(b), b.loan+max(available, 0))
 	if extra > b.extra+b.extra/4 { // A smaller step is not worth its system calls.
 		b.extra = extra
 		l.setLoan(b, max(b.loan, extra))
@@ -95,6 +103,15 @@ func (l *ledger) review(b *buffer, d direction, held int, now time.Time) {
 		b.extra = share
 	}
 	l.setLoan(b, max(b.extra, min(b.loan, held-l.base(d))))
+}
+
+// keep renews the loan of a receive buffer that cannot shrink yet. It refuses if the buffer has long been idle.
+func (l *ledger) keep(b *buffer, capacity int, now time.Time) bool {
+	if now.Sub(b.neededAt) > keepTime {
+		return false
+	}
+	l.setLoan(b, capacity-l.base(receiving))
+	return true
 }
 
 // settle closes the account of a buffer.

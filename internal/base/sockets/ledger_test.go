@@ -51,9 +51,9 @@ func TestADistantConnectionGetsItsWindowBesideANearCrowd(t *testing.T) {
 func TestALoanEndsWhenOthersNeedItAndItsDataIsRead(t *testing.T) {
 	l, now := ledger{limit: 64 * mib, sockets: 2}, time.Unix(1, 0)
 	var idle, busy buffer
-	l.borrow(&idle, receiving, 16*mib, far, now)
+	l.borrow(&idle, receiving, 11*mib, far, now)
 	now = now.Add(time.Hour)
-	if l.review(&idle, receiving, 0 /* held */, now); idle.extra < 15*mib {
+	if l.review(&idle, receiving, 0 /* held */, now); idle.extra < 10*mib {
 		t.Errorf("the buffer was shrunk to %d bytes, although nobody needs the memory", idle.extra)
 	}
 	l.borrow(&busy, receiving, 32*mib, far, now)

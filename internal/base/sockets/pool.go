@@ -93,6 +93,7 @@ func (p *Pool) Add(nc net.Conn) net.Conn {
 	}
 	c := &conn{Conn: tcp, pool: p, socket: s, endpoints: endpoints{tcp.LocalAddr().String(), tcp.RemoteAddr().String()}}
 	c.roundTrip.Store(int64(s.roundTrip()))
+	c.buffers[receiving].neededAt = time.Now()
 	if s.canGrow() {
 		c.tunesReceiving = true
 		c.capacity = s.lockReceiveBuffer()

@@ -189,8 +189,26 @@ func TestNoAnnouncedWindowIsTakenBack(t *testing.T) {
 	p.mu.Unlock()
 	expectNoDrops("a connection that has lost its loan", client)
 
-	p.SetLimit(0)
-	wait.For(t, "a small buffer once nothing is spare", func() bool { return option(c, unix.SOL_SOCKET, unix.SO_RCVBUF) <= receiveBaseMin })
+	for _, idleTime := range []time.Duration{0, 2 * keepTime} {
+		c.review([directions]int{}, time.Now().Add(idleTime), 0 /* spareBytes */)
+		if size := option(c, unix.SOL_SOCKET, unix.SO_RCVBUF); (size <= receiveBaseMin) != (idleTime > 0) {
+			t.Errorf("with nothing spare, the buffer has %d bytes; want it shrunk only after a long idle time", size)
+		}
+	}
+}
+
+func TestTheSenderLearnsOfALargerBufferAtOnce(t *testing.T) {
+	client, server := connect(t, NewPool(0), nearHost)
+	c := server.(*conn)
+	wait.For(t, "a closed window", func() bool {
+		flood(t, client)
+		return tcpInfo(t, client).Snd_wnd == 0
+	})
+	before := tcpInfo(t, c.Conn).Segs_out
+	c.socket.resizeReceiveBuffer(receiveBaseMin, mib)
+	if tcpInfo(t, c.Conn).Segs_out == before {
+		t.Error("no window update was sent")
+	}
 }
 
 func TestAnExemptConnectionIsLeftToTheKernel(t *testing.T) {

@@ -82,7 +82,16 @@ func (s socket) resizeReceiveBuffer(from, to int) {
 			growReceiveBuffer(fd, to/2)
 			set(fd, unix.SOL_SOCKET, unix.SO_BUF_LOCK, unix.SOCK_RCVBUF_LOCK)
 		}
+		announceWindow(fd)
 	})
+}
+
+// announceWindow makes the kernel tell the sender of new room, which it does only during a read. Otherwise the next
+// keepalive would carry the larger window. The sender ignores that, but the kernel would then see no need for an update.
+func announceWindow(fd int) {
+	if unread, _ := unix.IoctlGetInt(fd, unix.SIOCINQ); unread > 0 {
+		_, _, _ = unix.Recvfrom(fd, make([]byte, 1), unix.MSG_PEEK|unix.MSG_DONTWAIT)
+	}
 }
 
 // growReceiveBuffer makes room for a window of half the size, and leaves the buffer unlocked.
@@ -115,7 +124,10 @@ func (s socket) limitUnsent(bytes int) {
 func (s socket) restoreDefaults() {
 	s.limitUnsent(0)
 	s.limitWindow(2 * receiveBaseMax)
-	s.control(func(fd int) { growReceiveBuffer(fd, 2*receiveBaseMax) })
+	s.control(func(fd int) {
+		growReceiveBuffer(fd, 2*receiveBaseMax)
+		announceWindow(fd)
+	})
 }
 
 // roundTrip returns the shortest round-trip time that the kernel has seen, or zero.
