@@ -66,7 +66,7 @@ func etcdCrowdMutants() []*mutant {
 		{
 			name:    "crowd-etcd-json-request-reserves-no-memory",
 			breaks:  "a large request in JSON waits for memory",
-			changes: in("internal/etcd/door/body.go", "b.call.Admit(length)", "b.call.Admit(0)"),
+			changes: in("internal/etcd/door/body.go", "b.refusal = b.requestMemory()", "b.admittedBytes = bodyBytesMax"),
 			killers: by("./internal/etcd/door", "TestALargeRequestInJSONWaitsForMemory"),
 		},
 		{
