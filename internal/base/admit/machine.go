@@ -42,7 +42,13 @@ func budgetWithin(configuredBytes int64, limits cgroup.Limits, systemBytes int64
 	if isLXC && (containerBytes == 0 || limits.MachineBytes < containerBytes) {
 		containerBytes = limits.MachineBytes
 	}
-	return chooseBudget(configuredBytes, containerBytes, systemBytes)
+	b := chooseBudget(configuredBytes, containerBytes, systemBytes)
+	if shared := limits.SharedMemoryBytes; shared > 0 && shared < int64(b.Peak) {
+		// A shared limit lowers the budget, but is not this node's to use up.
+		b.Bytes = min(b.Bytes, int(shared))
+		b.Peak = int(shared)
+	}
+	return b
 }
 
 // chooseBudget implements NewBudget for the given sizes. Zero means that there is no limit,

@@ -35,6 +35,18 @@ func TestTheMemoryThatLXCShowsIsAContainersLimit(t *testing.T) {
 	}
 }
 
+// All pods of a machine share a limit that is nearly its whole memory.
+func TestASharedLimitNeverRaisesTheBudget(t *testing.T) {
+	for _, c := range []struct{ configuredMiB, ownMiB, sharedMiB, wantMiB int64 }{
+		{0, 0, 1900, 1000}, {0, 0, 512, 512}, {0, 1500, 1900, 1500}, {0, 1500, 1200, 1200}, {1500, 0, 1900, 1500}, {1500, 0, 512, 512},
+	} {
+		limits := cgroup.Limits{MemoryBytes: c.ownMiB * mib, SharedMemoryBytes: c.sharedMiB * mib}
+		if got := budgetWithin(c.configuredMiB*mib, limits, 2000*mib); int64(got.Bytes) != c.wantMiB*mib || int64(got.Peak) > c.sharedMiB*mib {
+			t.Errorf("%+v: got the budget %+v", c, got)
+		}
+	}
+}
+
 func TestABudgetFollowsItsLimit(t *testing.T) {
 	for _, c := range []struct{ configuredMiB, limitMiB, wantMiB int64 }{{0, 256, 256}, {0, 600, 600}, {0, 513, 512}, {0, 1, 128}, {512, 600, 512}, {512, 256, 256}} {
 		got := Budget{Bytes: 512 * mib}.Follow(c.configuredMiB*mib, cgroup.Limits{MemoryBytes: c.limitMiB * mib})

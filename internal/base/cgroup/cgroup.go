@@ -16,6 +16,9 @@ import (
 type Limits struct {
 	// MemoryBytes is the memory above which the kernel kills the process or throttles it.
 	MemoryBytes int64
+	// SharedMemoryBytes is like MemoryBytes, for limits that may apply to many programs together: memory.high of an
+	// ancestor, and the limits of hidden ancestors, such as that of all pods on a machine.
+	SharedMemoryBytes int64
 	// MachineBytes is the size of the machine's memory according to /proc/meminfo. LXC shows the limit of the container
 	// there, even if the cgroup that sets it is hidden.
 	MachineBytes int64
@@ -39,7 +42,9 @@ func Read(root fs.FS) (Limits, error) {
 	}
 	groups, mounts := r.text("proc/self/cgroup"), r.text("proc/self/mountinfo")
 	for _, dir := range directories(groups, mounts, "memory") {
-		l.MemoryBytes = lowest(l.MemoryBytes, r.memoryBytes(dir))
+		own, shared := r.memoryBytes(dir)
+		l.MemoryBytes = lowest(l.MemoryBytes, own)
+		l.SharedMemoryBytes = lowest(l.SharedMemoryBytes, shared)
 	}
 	for _, dir := range directories(groups, mounts, "cpu") {
 		l.Millicores = int(lowest(int64(l.Millicores), r.millicores(dir)))
@@ -83,15 +88,19 @@ func (r *reader) text(dirAndName ...string) string {
 	return strings.TrimSpace(string(text))
 }
 
-func (r *reader) memoryBytes(dir directory) int64 {
+// memoryBytes returns what a cgroup contributes to Limits.MemoryBytes and to Limits.SharedMemoryBytes.
+func (r *reader) memoryBytes(dir directory) (own, shared int64) {
 	if !dir.isVersion1 {
-		return lowest(number(r.text(dir.path, "memory.max")), number(r.text(dir.path, "memory.high")))
+		hard, soft := number(r.text(dir.path, "memory.max")), number(r.text(dir.path, "memory.high"))
+		if dir.isOwn {
+			return lowest(hard, soft), 0
+		}
+		return hard, soft
 	}
-	limit := number(r.text(dir.path, "memory.limit_in_bytes"))
 	if dir.isOwn { // This value includes the ancestors that a container cannot see.
-		limit = lowest(limit, number(field(r.text(dir.path, "memory.stat"), "hierarchical_memory_limit")))
+		shared = number(field(r.text(dir.path, "memory.stat"), "hierarchical_memory_limit"))
 	}
-	return limit
+	return number(r.text(dir.path, "memory.limit_in_bytes")), shared
 }
 
 func (r *reader) millicores(dir directory) int64 {

@@ -29,9 +29,6 @@ func TestLimitsAreFound(t *testing.T) {
 		{"5:cpu:/\n4:memory:/docker/a\n", map[string]string{"memory/memory.limit_in_bytes": "2048"}, 2048, 0},
 		{"4:memory:/\n", map[string]string{"memory/memory.limit_in_bytes": "9223372036854771712"}, 0, 0},
 		{"0::/\n", map[string]string{"memory.max": "max", "memory.high": "1024"}, 1024, 0},
-		{"0::/a/b\n", map[string]string{"a/memory.high": "1024", "a/b/memory.max": "2048", "a/b/memory.high": "max"}, 1024, 0},
-		{"4:memory:/docker/a\n", map[string]string{"memory/memory.limit_in_bytes": "9223372036854771712",
-			"memory/memory.stat": "rss 1\nhierarchical_memory_limit 1024\nhierarchical_memsw_limit 4096"}, 1024, 0},
 		{"4:memory:/\n", map[string]string{"memory/memory.stat": "hierarchical_memory_limit 9223372036854771712"}, 0, 0},
 		{"0::/\n", map[string]string{"cpu.max": "max 100000"}, 0, 0},
 		{"0::/a/b\n", map[string]string{"a/cpu.max": "50000 100000", "a/b/cpu.max": "400000 100000"}, 0, 500},
@@ -64,6 +61,13 @@ func TestLimitsAreFoundInUnusualPlaces(t *testing.T) {
 		"LXC": {map[string]string{
 			"proc/meminfo": "MemTotal:  524288 kB\nMemFree: 1 kB", "proc/self/status": "Cpus_allowed_list:\t0-63", "sys/devices/system/cpu/online": "0-1",
 		}, Limits{MachineBytes: 512 << 20, Cores: 2}},
+		"memory.high of a slice": {map[string]string{
+			"proc/self/cgroup": "0::/a/b", "sys/fs/cgroup/a/memory.high": "1024", "sys/fs/cgroup/a/b/memory.max": "2048", "sys/fs/cgroup/a/b/memory.high": "max",
+		}, Limits{MemoryBytes: 2048, SharedMemoryBytes: 1024}},
+		"a hidden parent": {map[string]string{
+			"proc/self/cgroup": "4:memory:/docker/a", "sys/fs/cgroup/memory/memory.limit_in_bytes": "9223372036854771712",
+			"sys/fs/cgroup/memory/memory.stat": "rss 1\nhierarchical_memory_limit 1024\nhierarchical_memsw_limit 4096",
+		}, Limits{SharedMemoryBytes: 1024}},
 		"a cpuset": {map[string]string{"proc/self/status": "Cpus_allowed_list:\t0,4-6,9", "sys/devices/system/cpu/online": "0-63"}, Limits{Cores: 5}},
 		"another mount point": {map[string]string{
 			"proc/self/cgroup": "0::/a", "proc/self/mountinfo": `30 1 0:2 / /my\040groups rw shared:4 - cgroup2 none rw`, "my groups/a/memory.max": "1024",
