@@ -89,7 +89,7 @@ func (c *Controller) newClusterName(requested string) (string, error) {
 		return "", topology.Invalidf("%v", err)
 	}
 	if own := c.options.ClusterName; clustername.Differ(requested, own) {
-		return "", topology.Invalidf("node %s was started with --cluster-name %q, so it creates no cluster %q: check --server",
+		return "", topology.Invalidf("node %s was started with --cluster-name %q, so it creates no cluster %q: correct one of the names, or --server",
 			c.options.Registration.Name, own, requested)
 	}
 	return cmp.Or(requested, c.options.ClusterName), nil

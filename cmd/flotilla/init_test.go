@@ -165,3 +165,35 @@ func TestInitChecksTheHash(t *testing.T) {
 		}
 	})
 }
+
+// statusServer answers GetStatus with a fixed result.
+type statusServer struct {
+	flotillav1.UnimplementedClusterServer
+	status *flotillav1.ClusterStatus
+	err    error
+}
+
+func (s statusServer) GetStatus(context.Context, *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
+	return s.status, s.err
+}
+
+func TestInitSaysWhyANodeDoesNotJoin(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		var addrs []string
+		for _, s := range []statusServer{
+			{status: &flotillav1.ClusterStatus{ClusterId: "c", WaitingFor: []string{"more nodes"}}},
+			{err: status.Error(codes.FailedPrecondition, "this node belongs to no cluster yet, because of a typo")},
+		} {
+			listener := loopback.Listen(t, loopback.AnyPort)
+			server := grpc.NewServer()
+			flotillav1.RegisterClusterServer(server, s)
+			go server.Serve(listener)
+			defer server.Stop()
+			addrs = append(addrs, listener.Addr().String())
+		}
+		_, _, stderr := runCommand(t, "init", "--wait", "--timeout", "1s", "--server", strings.Join(addrs, ","))
+		if want := "more nodes; " + addrs[1] + " joins no cluster, because of a typo"; !strings.Contains(stderr, want) {
+			t.Errorf("got %q, want %q", stderr, want)
+		}
+	})
+}

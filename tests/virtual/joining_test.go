@@ -138,7 +138,7 @@ func TestJoinAddressesOfTwoClusters(t *testing.T) {
 		if _, err := h.tryInit(2, ""); err == nil || !strings.Contains(err.Error(), "--join leads to 2 clusters") {
 			t.Errorf("init returned %v, want a refusal that names the cause", err)
 		}
-		if _, err := h.StatusAt(2); err == nil || !strings.Contains(err.Error(), "--join leads to 2 clusters") {
+		if _, err := h.StatusAt(2); err == nil || !strings.Contains(err.Error(), "belongs to no cluster yet, because --join leads to 2 clusters") {
 			t.Errorf("status returned %v, want an error that names the cause", err)
 		}
 

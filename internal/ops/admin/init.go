@@ -94,12 +94,16 @@ func Init(ctx context.Context, node flotillav1.ClusterClient, r *flotillav1.Init
 	return response, err
 }
 
+// undecidedText precedes the reason in the error of a node whose flags keep it from joining.
+const undecidedText = "belongs to no cluster yet, because "
+
 // findCluster queries all servers concurrently. It returns the ID of the cluster that one of them belongs to, or ""
 // if none does. waitingFor describes what keeps the cluster from serving or from being created. It fails if the user
 // may not see the status, or if the servers belong to different clusters, or to one that has another name than the given one.
 func (c *Client) findCluster(ctx context.Context, servers []string, creds credentials.TransportCredentials, name string) (cluster, waitingFor string, _ error) {
 	statuses := make([]*flotillav1.ClusterStatus, len(servers))
 	errs := make([]error, len(servers))
+	obstacles := make([]string, len(servers))
 	var calls sync.WaitGroup
 	for i, server := range servers {
 		calls.Go(func() {
@@ -114,6 +118,8 @@ func (c *Client) findCluster(ctx context.Context, servers []string, creds creden
 			statuses[i], err = flotillav1.NewClusterClient(conn).GetStatus(ctx, new(flotillav1.GetStatusRequest))
 			if IsDenied(err) { // Any other error means that the node has started but has no cluster.
 				errs[i] = errors.New(status.Convert(err).Message())
+			} else if _, obstacle, found := strings.Cut(status.Convert(err).Message(), undecidedText); found {
+				obstacles[i] = fmt.Sprintf("; %s joins no cluster, because %s", server, obstacle)
 			}
 		})
 	}
@@ -129,7 +135,7 @@ func (c *Client) findCluster(ctx context.Context, servers []string, creds creden
 			continue
 		}
 		if clustername.Differ(name, s.ClusterName) {
-			return "", "", fmt.Errorf("%s belongs to the cluster %q, but --cluster-name is %q: check --server", servers[i], s.ClusterName, name)
+			return "", "", fmt.Errorf("%s belongs to the cluster %q, but --cluster-name is %q: correct that or --server", servers[i], s.ClusterName, name)
 		}
 		cluster, waitingFor = s.ClusterId, whyNotServing(s)
 		if waitingFor == "" {
@@ -137,7 +143,7 @@ func (c *Client) findCluster(ctx context.Context, servers []string, creds creden
 		}
 	}
 	if cluster != "" {
-		return cluster, waitingFor, nil
+		return cluster, waitingFor + strings.Join(obstacles, ""), nil
 	}
 	var missing []string
 	for _, err := range errs {
