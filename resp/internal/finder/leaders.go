@@ -27,9 +27,10 @@ const (
 // The node that borrows a slot must not redirect it back to its leader; see Roster.mayHint.
 const (
 	lendAllTime = 3 * time.Second
-	// The few slots are the first fewSlots of each run of fewSlotsPeriod.
-	fewSlots       = 4
-	fewSlotsPeriod = 512
+	// The few slots are the first fewSlots of each run of fewSlotsPeriod. That is a prime, because the slots of similar keys
+	// often have the same low bits.
+	fewSlots       = 3
+	fewSlotsPeriod = 509
 	// noticeSkew is how much later than this node another may notice a failure.
 	noticeSkew = 2 * time.Second
 	// recentTime is how long a change counts as recent. A client that is in use notices one much sooner.

@@ -135,7 +135,7 @@ func TestLeadersLendSlotsWhileANodeIsDown(t *testing.T) {
 		before, atFirst := redirected(0b1111), redirected(0b1101)
 		time.Sleep(lendAllTime)
 		later, after := redirected(0b1101), redirected(0b1111)
-		if before != 0 || atFirst != 8192 || later != 64 || after != 0 {
+		if before != 0 || atFirst != 8192 || later != 51 || after != 0 {
 			t.Errorf("%d, %d, %d and %d slots are lent, want none, all, few and none", before, atFirst, later, after)
 		}
 	})
