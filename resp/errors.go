@@ -120,7 +120,7 @@ func codeText(code flotillav1.Code, message string) string {
 		}
 		return unsupported + cmp.Or(message, "invalid request")
 	case flotillav1.Code_UNKNOWN:
-		return unknownOutcome(cmp.Or(message, "no answer in time"))
+		return unknownOutcome(cmp.Or(message, protocol.TimedOut))
 	case flotillav1.Code_SESSION_EXPIRED:
 		return unknownOutcome(cmp.Or(message, "the session has ended"))
 	}

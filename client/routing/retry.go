@@ -26,6 +26,9 @@ const (
 	// lockWaitMin is the time that must be left for a retry after a lock conflict. With less, the deadline would pass
 	// before the response arrives, and the caller would not know that the write had no effect.
 	lockWaitMin = 200 * time.Millisecond
+
+	// An attempt with less time than shortAttempt may time out at a healthy node.
+	shortAttempt = 200 * time.Millisecond
 )
 
 // history summarizes a call's attempts so far. It determines the next attempt, and the error if the call fails.
@@ -74,8 +77,10 @@ func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, message stri
 	c.state = stateWaiting
 	rule := ruleFor(cause)
 	h := &c.history
-	h.lastCause = cause
-	h.message = message
+	if !c.wasCutShort(message) {
+		h.lastCause = cause
+		h.message = message
+	}
 	if strings.HasPrefix(message, protocol.DamagedPrefix) {
 		h.damageMessage = message
 	}
@@ -127,6 +132,13 @@ func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, message stri
 	default:
 		r.backOff(now, c, rule)
 	}
+}
+
+// wasCutShort reports whether a retry has timed out at its node only because the call's deadline left it almost no time.
+// The caller should then learn why the earlier attempts have failed.
+func (c *Call) wasCutShort(message string) bool {
+	hasBackedOff := c.history.failures > 0 || c.history.busyBackoffs > 0
+	return message == protocol.TimedOut && hasBackedOff && c.Deadline.Sub(c.attempt.sentAt) < shortAttempt
 }
 
 // skipMember makes the next attempts in the group start at another member.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -313,6 +314,36 @@ func TestBusyUntilTheDeadlineIsADefiniteFailure(t *testing.T) {
 	f := b.expectFailure(ReasonDeadline, false /* mayHaveEffect */)
 	if f.Last != Cause(flotillav1.Code_BUSY) {
 		t.Fatalf("the last cause is %v, want busy", f.Last)
+	}
+}
+
+func TestALastAttemptWithoutTimeDoesNotHideTheCause(t *testing.T) {
+	const cause = protocol.DamagedPrefix + "shard 0 cannot be read"
+	for _, tc := range []struct {
+		// timeLeft is the call's remaining time when its attempts begin to time out.
+		timeLeft time.Duration
+		want     string
+	}{
+		{timeLeft: shortAttempt, want: cause},
+		{timeLeft: 2 * shortAttempt, want: protocol.TimedOut},
+	} {
+		b := newBench(t)
+		c := b.submit(get(0))
+		for len(b.deliveries) == 0 {
+			request := b.sends[0].Request
+			b.sends = nil
+			message := cause
+			if c.Deadline.Sub(b.now) < tc.timeLeft {
+				message = protocol.TimedOut
+			}
+			b.answer(request, flotillav1.Code_UNAVAILABLE, func(p *flotillav1.Response) { p.Message = message })
+			if len(b.sends) == 0 {
+				b.advanceTime()
+			}
+		}
+		if got := b.expectFailure(ReasonDeadline, false).Message; got != tc.want {
+			t.Errorf("with timeouts in the last %v, the call failed with %q, want %q", tc.timeLeft, got, tc.want)
+		}
 	}
 }
 

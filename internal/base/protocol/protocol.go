@@ -153,3 +153,6 @@ func (r *Refusals) Forget(node string) {
 // DamagedPrefix is the prefix of the message of an UNAVAILABLE response if the request needs data
 // that the replica has lost.
 const DamagedPrefix = "data is damaged: "
+
+// TimedOut is the message of a response if the request's time has run out at the node for no known reason.
+const TimedOut = "no answer in time"

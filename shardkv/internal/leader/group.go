@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/flotilla-kv/flotilla/internal/base/assert"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
@@ -181,7 +182,7 @@ func (g *Group) end(r *Request) {
 // onExpired answers a request that has timed out.
 func (g *Group) onExpired(in RequestExpired) {
 	r := in.Request
-	message := "no answer in time"
+	message := protocol.TimedOut
 	if !in.HasQuorum {
 		message = fmt.Sprintf(NoQuorumText, g.id)
 	}
