@@ -79,10 +79,11 @@ func (n *Node) startServers(limits clientLimits) error {
 	if err := n.openClients(clusterClock); err != nil {
 		return err
 	}
+	backend := newBackend(n)
 	var err error
 	s.resp, err = resp.New(resp.Options{
 		Listener:         n.security.respListener(n.delayUntilUsersFetched(n.listeners.resp), n.options.RespPassword),
-		Backend:          &backend{node: n},
+		Backend:          backend,
 		Users:            n.users,
 		Access:           s.guard,
 		Password:         n.options.RespPassword,
@@ -93,8 +94,8 @@ func (n *Node) startServers(limits clientLimits) error {
 		ClusterClock:     clusterClock,
 		PubSub:           n.pubsub,
 		Scripts:          n.scripts,
-		Changes:          &backend{node: n},
-		Names:            &backend{node: n},
+		Changes:          backend,
+		Names:            backend,
 		Closure:          n.closures,
 		Version:          release(),
 		Logger:           n.logger,

@@ -1,27 +1,37 @@
 package routing
 
 import (
+	"slices"
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/localread"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // localBench has a router that runs on node 2, and knows that node 1 leads group 2.
 func localBench(t *testing.T) *bench {
 	b := newBench(t)
-	b.r.options.Self = func() raft.NodeID { return 2 }
 	b.submit(get(0))
 	b.answer(b.takeRequest(1), flotillav1.Code_OK)
 	b.expectSuccess()
+	b.r.options.Self = func() raft.NodeID { return 2 }
 	return b
 }
 
-// startManyReads starts so many reads that the next one goes to the local replica.
+// largeRead returns a read that does not fit a frame.
+func largeRead(shard shardmap.ShardID) *flotillav1.Request {
+	return &flotillav1.Request{Ops: slices.Repeat(get(shard).Ops, frame.OpsMax+1)}
+}
+
+// startManyReads starts so many reads that the next one goes to the local replica, whatever its size.
 func (b *bench) startManyReads() {
 	b.t.Helper()
 	for range localReadsDefault - 1 {
-		b.submit(get(0))
+		b.submit(largeRead(0))
 		if b.takeRequest(1).Nearby {
 			b.t.Fatal("a read at the leader is marked Nearby")
 		}
@@ -31,7 +41,7 @@ func (b *bench) startManyReads() {
 func TestReadsThatWaitTogetherGoToTheLocalReplica(t *testing.T) {
 	b := localBench(t)
 	b.startManyReads()
-	b.submit(get(0))
+	b.submit(largeRead(0))
 	localRead := b.takeRequest(2)
 	if !localRead.Nearby {
 		t.Fatal("the read at the local replica is not marked Nearby")
@@ -52,6 +62,23 @@ func TestReadsThatWaitTogetherGoToTheLocalReplica(t *testing.T) {
 	q.Consistency = flotillav1.Consistency_LEASE
 	b.submit(q)
 	b.takeRequest(1)
+}
+
+func TestASmallReadIsLocalAtOnceButWaitsOnlyBriefly(t *testing.T) {
+	b := localBench(t)
+	m := testMap(11)
+	m.Level = protocol.Level4
+	b.do(func() { b.r.MapChanged(b.now, m) })
+	b.submit(get(0))
+	if !b.takeRequest(2).Nearby {
+		t.Fatal("the read at the local replica is not marked Nearby")
+	}
+	began := b.now
+	b.advanceTime()
+	b.takeRequest(1)
+	if waited := b.now.Sub(began); waited != localread.ShortTimeout {
+		t.Errorf("the read went to the leader after %v, want %v", waited, localread.ShortTimeout)
+	}
 }
 
 // TestALocalReadDoesNotConfirmTheLeader runs the router on the leader's node. The response to a local read must not
@@ -87,7 +114,7 @@ func TestAFailedLocalReadGoesToTheLeader(t *testing.T) {
 			b.submit(get(0))
 			began := b.now
 			injectFailure(b, b.takeRequest(2))
-			if waited := b.now.Sub(began); waited > localTimeout {
+			if waited := b.now.Sub(began); waited > localread.Timeout {
 				t.Errorf("the read went to the leader only after %v", waited)
 			}
 			if retry := b.takeRequest(1); retry.Nearby {
@@ -95,7 +122,7 @@ func TestAFailedLocalReadGoesToTheLeader(t *testing.T) {
 			}
 			b.submit(get(0))
 			b.takeRequest(1)
-			b.now = b.now.Add(localPauseMin)
+			b.now = b.now.Add(localread.PauseMin)
 			b.submit(get(0))
 			b.takeRequest(2)
 		})

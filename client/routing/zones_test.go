@@ -5,6 +5,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/localread"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -136,16 +137,16 @@ func TestAReplicaThatHasFailedGetsOneTrial(t *testing.T) {
 	b := zoneBench(t, "abc")
 	b.submit(get(0))
 	earlyRead := b.takeRequest(3)
-	for pause := localPauseMin; pause < 4*localPauseMax; pause *= 2 {
+	for pause := localread.PauseMin; pause < 4*localread.PauseMax; pause *= 2 {
 		b.refuseLocalRead()
-		if pause == localPauseMin {
+		if pause == localread.PauseMin {
 			// A read that was sent before the failure does not end the pause.
 			b.answer(earlyRead, flotillav1.Code_OK)
 			b.expectSuccess()
 		}
 		// The pause does not affect other groups.
 		b.expectReadAt(1, 3)
-		b.now = b.now.Add(min(pause, localPauseMax) - 1)
+		b.now = b.now.Add(min(pause, localread.PauseMax) - 1)
 		b.expectReadAt(0, 1)
 		b.now = b.now.Add(1)
 	}
@@ -168,7 +169,7 @@ func TestAnotherReplicaInTheZoneTakesOver(t *testing.T) {
 	b.r.zoneStartIndex = 1
 	b.refuseLocalRead()
 	b.expectReadAt(0, 2)
-	b.now = b.now.Add(localPauseMin)
+	b.now = b.now.Add(localread.PauseMin)
 	b.expectReadAt(0, 3)
 	// The router's own node is preferred to others in the zone.
 	b.r.options.Self = func() raft.NodeID { return 2 }
@@ -181,7 +182,7 @@ func TestNoReadWaitsForASilentNodeInTheZone(t *testing.T) {
 	b.takeRequest(3)
 	began := b.now
 	b.advanceTime()
-	if q := b.serveAt(1); b.now.Sub(began) != localTimeout || q.TimeoutMs != 1000 {
+	if q := b.serveAt(1); b.now.Sub(began) != localread.Timeout || q.TimeoutMs != 1000 {
 		t.Errorf("after %v, the leader got %d ms; want half of the attempt's time each", b.now.Sub(began), q.TimeoutMs)
 	}
 	b.now = b.now.Add(time.Minute)

@@ -127,7 +127,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "all-reads-retry-a-failed-replica",
 			breaks:  "a replica that has failed gets only one trial read at a time until it responds",
-			changes: in("client/routing/localreads.go", "\tp.until = now.Add(localTimeout)\n", ""),
+			changes: in("internal/base/localread/localread.go", "\tp.until = now.Add(Timeout)\n", ""),
 			killers: by(routing, "TestAReplicaThatHasFailedGetsOneTrial"),
 		},
 		{
