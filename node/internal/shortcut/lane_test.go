@@ -3,7 +3,6 @@ package shortcut
 import (
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -11,6 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/localread"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -44,7 +44,7 @@ type pending struct {
 func (p pending) answer(code flotillav1.Code) { p.done(&flotillav1.Response{Code: code}, nil) }
 
 func inWorld(t *testing.T, test func(*testing.T, *world)) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w := &world{t: t, id: 1, shardMap: &shardmap.Map{Level: protocol.Level4}}
 		for i, member := range []shardmap.Member{{Node: 1}, {Node: 1, Learner: true}, {Node: 3}, {Node: 1}} {
 			id := raft.GroupID(2 + i)
