@@ -41,13 +41,13 @@ unit test-build generated $(GATE): export GOMEMLIMIT := 1500MiB
 
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api slots race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-damage chaos-short unattended sim soak load scale jobs redis-units backups seeds readme bench bench-peers profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed verify-speed large-move crowds switch-speed collections browser alerts alerts-recorded
+.PHONY: help build test-build $(GATE) check test gate ci release lint fmt-check size-check generated modules peers valkey unit long api slots race race-rest process process-long chaos chaos-upgrade chaos-links chaos-archive chaos-damage chaos-short unattended sim soak load scale jobs redis-units backups seeds readme bench bench-peers bench-sides profile fuzz mutants mutants-short upgrades packages helm s3 etcd-judges backup-speed verify-speed large-move crowds switch-speed collections browser alerts alerts-recorded
 
 # make help lists these groups, and then all other targets that have a description.
 EVERYDAY   := build check test lint gate ci
 GATE_PARTS := unit readme api slots race process
 CI_PARTS   := modules peers long race-rest mutants-short process-long chaos-short browser helm s3 etcd-judges packages
-BENCHMARKS := bench bench-peers backup-speed verify-speed switch-speed
+BENCHMARKS := bench bench-peers bench-sides backup-speed verify-speed switch-speed
 UPKEEP     := reference alerts-recorded profile release
 DESCRIBED   = $(shell sed -n 's/^\([a-z0-9-]*\):.*\#\# .*/\1/p' Makefile)
 describe    = echo '$(1)'; for name in $(2); do sed -n "s/^\($$name\):.*\#\# /  \1\t/p" Makefile; done | expand -t 20; echo
@@ -280,6 +280,9 @@ profile: ## make the profile by which the binary is optimised anew
 
 bench-peers: build ## ours beside etcd, hashicorp/raft, NATS and Redis
 	cd tests/peers && GOFLAGS='$(OWN)' $(GO) run . $(BENCH_FLAGS)
+
+bench-sides: test-build ## the CPU for a request: this build beside 0.5.0, and 12 nodes beside four clusters of 3
+	cd tests/peers && $(GO) run . side-by-side $(BENCH_FLAGS)
 
 
 # timed NAME,COMMAND runs the command and prints how long it took.

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"syscall"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
 // usage holds the resources that a system and its client have used so far.
@@ -19,6 +21,8 @@ type usage struct {
 	clientCPU time.Duration
 	// peakBytes is the servers' peak memory since the previous sample, in bytes.
 	peakBytes int64
+	// readsAndWrites counts the servers' system calls that read or write a socket or a file.
+	readsAndWrites int64
 }
 
 // sampleUsage takes a sample, and resets the kernel's record of peak memory. The servers may peak at different
@@ -43,6 +47,11 @@ func (p servers) sampleUsage() (usage, error) {
 		if err != nil {
 			return s, err
 		}
+		readsAndWrites, err := sumIOCounters(server, "syscr", "syscw")
+		if err != nil {
+			return s, err
+		}
+		s.readsAndWrites += readsAndWrites
 		s.serverCPU += cpu
 		s.peakBytes += memory
 		// See clear_refs in proc(5).
@@ -97,6 +106,23 @@ func peakOf(status []byte) (int64, error) {
 		return 0, fmt.Errorf("/proc/PID/status says no VmHWM: %v", err)
 	}
 	return kilobytes * 1024, nil
+}
+
+// sumIOCounters returns the sum of some counters in a server's /proc/PID/io.
+func sumIOCounters(server *processes.Process, names ...string) (sum int64, _ error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", server.Cmd.Process.Pid))
+	if err != nil {
+		return 0, err
+	}
+	for _, name := range names {
+		_, rest, _ := bytes.Cut(text, []byte(name+":"))
+		var count int64
+		if _, err := fmt.Sscan(string(rest), &count); err != nil {
+			return 0, fmt.Errorf("/proc/PID/io says no %s: %w", name, err)
+		}
+		sum += count
+	}
+	return sum, nil
 }
 
 // ownCPU returns the CPU time of this process.

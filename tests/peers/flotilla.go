@@ -12,18 +12,25 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
+// quietFlags make a node log only errors.
+var quietFlags = []string{"--log-level", "error"}
+
+// newNodes returns a cluster that keeps its data in dir. Its nodes have not been started yet.
+func newNodes(s *system, binary, dir string, count int) *processes.Cluster {
+	c := processes.New(&s.harness, count)
+	c.Binary = binary
+	for _, n := range c.Nodes {
+		n.DataDir = filepath.Join(dir, n.Name)
+	}
+	return c
+}
+
 // startNodes starts a cluster of three nodes, each with the given extra flags. The program exits if that
 // fails.
 func startNodes(o options, dir string, s *system, flags func(c *processes.Cluster, node int) []string) *processes.Cluster {
 	s.version = moduleVersion(o.binary, "github.com/flotilla-kv/flotilla")
-	c := processes.New(&s.harness, 3)
-	c.Binary = o.binary
-	c.Adjust = func(i int, args []string) []string {
-		return slices.Concat(args, []string{"--log-level", "error"}, flags(c, i))
-	}
-	for _, n := range c.Nodes {
-		n.DataDir = filepath.Join(dir, n.Name)
-	}
+	c := newNodes(s, o.binary, dir, 3)
+	c.Adjust = func(i int, args []string) []string { return slices.Concat(args, quietFlags, flags(c, i)) }
 	c.Bootstrap(3, cluster.Shape{})
 	c.Settle()
 	// From feature level 4 on, the planner would move some shards after half a minute, in the middle of

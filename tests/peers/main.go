@@ -14,6 +14,37 @@
 //
 // peer.go lists the systems, and workload.go the workloads. GOMAXPROCS in the environment applies
 // to all servers written in Go, and to the client.
+//
+// # Side by side
+//
+// The speed of a machine drifts, so runs in turn cannot show a gain of a tenth. The sub-command side-by-side therefore
+// loads two sides at the same time, and compares the CPU time that their servers use for a request.
+//
+//	make bench-sides                               # both tables, in about 12 minutes
+//	go run . side-by-side -list
+//	go run . side-by-side -rows 'goal-redis-*' -before OLD_BINARY -profiles DIR
+//
+// The rows goal-* compare release 0.5.0 with this build. Their ratio is the gain. The rows scale-* compare four clusters
+// of 3 nodes with one of 12, with equal callers for each node. Their ratio is the efficiency: at 100 %, the large cluster
+// would serve four times as much as a small one if each node had its own cores. sides_rows.go lists the rows.
+//
+//   - Each caller sends its next request or pipeline as soon as it has a response. The keys are chosen at random from
+//     10,000 that exist, and values have 256 bytes. An error or a missing key fails the row.
+//   - The clients run in this process, on a quarter of the cores. All servers share the other cores. The Redis clients
+//     are go-redis. Both sides get the Go client of this source tree, so a change of that client affects both.
+//   - A cluster is created with the groups that its planner would choose. --cores cannot exceed the machine's cores, so
+//     the rows for eight cores also fix the number of groups. A row begins once the planner has nothing left to do and
+//     the preferred leaders lead. Balancing is off from then on. The tables mark a row during which a leader changed.
+//   - A cluster is kept if the next row uses it too, and stopped otherwise.
+//   - The load runs without a pause. After the warm-up, each round takes the difference between two samples of
+//     /proc/PID/stat and /proc/PID/io. So the CPU time includes what the servers would use while idle, and the system
+//     calls are only the reads and writes of sockets and files. A row's ratio is the median of the rounds' ratios.
+//   - The two sides compete for the cores, so their rates are lower than those of a cluster that runs alone.
+//   - Redis Cluster has only masters, which sync each write.
+//
+// Build both binaries with PGO or both without. The time of a failover is measured by a test that takes any binary:
+//
+//	FLOTILLA_BIN=BINARY go test -tags process ./tests/process -run KillLeaderUnderLoad -v -count 20
 package main
 
 import (
@@ -62,6 +93,8 @@ func main() {
 		exit(runStorage(ctx, os.Args[2:]))
 	case "slow-disk":
 		exit(runSlowDisk(ctx, os.Args[2:]))
+	case "side-by-side":
+		exit(runSideBySide(ctx, os.Args[2:]))
 	case "charts":
 		exit(runCharts(os.Args[2:]))
 	}

@@ -18,13 +18,10 @@ func startRedis(replicas int) func(context.Context, options, string, *system) er
 		addrs := s.addresses(1 + replicas)
 		s.resp = addrs[0]
 		for i, addr := range addrs {
-			serverDir := filepath.Join(dir, strconv.Itoa(i))
-			if err := os.MkdirAll(serverDir, 0o755); err != nil {
+			args, err := redisArgs(addr, filepath.Join(dir, strconv.Itoa(i)))
+			if err != nil {
 				return err
 			}
-			host, port := splitAddr(addr)
-			args := []string{"--bind", host, "--port", strconv.Itoa(port), "--dir", serverDir, "--appendonly", "yes", "--appendfsync", "always",
-				"--save", "", "--loglevel", "warning", "--repl-diskless-sync-delay", "0"}
 			if i > 0 {
 				host, port := splitAddr(s.resp)
 				args = append(args, "--replicaof", host, strconv.Itoa(port))
@@ -33,6 +30,14 @@ func startRedis(replicas int) func(context.Context, options, string, *system) er
 		}
 		return retry(ctx, "redis", func(ctx context.Context) error { return checkReplicasOnline(ctx, s.resp, replicas) })
 	}
+}
+
+// redisArgs creates the directory of a server that syncs each write, and returns its arguments.
+func redisArgs(addr, dir string) ([]string, error) {
+	host, port := splitAddr(addr)
+	args := []string{"--bind", host, "--port", strconv.Itoa(port), "--dir", dir, "--appendonly", "yes", "--appendfsync", "always",
+		"--save", "", "--loglevel", "warning", "--repl-diskless-sync-delay", "0"}
+	return args, os.MkdirAll(dir, 0o755)
 }
 
 // checkReplicasOnline returns an error unless the master responds and has the wanted

@@ -6,8 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"strings"
 	"sync"
 	"time"
 )
@@ -115,21 +113,13 @@ func (s *singleServer) awaitCompactions(ctx context.Context) {
 // countIO returns how much a counter in the server's /proc/PID/io grows during f. The counters rchar and wchar
 // include both files and sockets.
 func (s *singleServer) countIO(counter string, f func() error) (float64, error) {
-	sample := func() (n float64, err error) {
-		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", s.servers[0].Cmd.Process.Pid))
-		if err == nil {
-			_, rest, _ := strings.Cut(string(text), counter+":")
-			_, err = fmt.Sscan(rest, &n)
-		}
-		return n, err
-	}
-	before, err := sample()
+	before, err := sumIOCounters(s.servers[0], counter)
 	if err != nil {
 		return 0, err
 	}
 	if err := f(); err != nil {
 		return 0, err
 	}
-	after, err := sample()
-	return after - before, err
+	after, err := sumIOCounters(s.servers[0], counter)
+	return float64(after - before), err
 }

@@ -55,6 +55,9 @@ func (p *Standalone) Fatalf(format string, args ...any) {
 	os.Exit(1)
 }
 
+// Skipf is like Fatalf, because there is no test to skip.
+func (p *Standalone) Skipf(format string, args ...any) { p.Fatalf(format, args...) }
+
 func (p *Standalone) Fatal(args ...any)               { p.Fatalf("%s", fmt.Sprint(args...)) }
 func (p *Standalone) Failed() bool                    { return p.failed }
 func (p *Standalone) Logf(format string, args ...any) { log.Printf(format, args...) }

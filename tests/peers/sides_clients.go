@@ -1,0 +1,174 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/flotilla-kv/flotilla/client"
+)
+
+const (
+	// sideValueBytes is the size of all values.
+	sideValueBytes = 256
+	// requestTimeout is long, because dozens of nodes may share one core.
+	requestTimeout = time.Minute
+)
+
+// clientKind is a library and the port that it uses.
+type clientKind int
+
+const (
+	goClient clientKind = iota
+	// plainClient has connections to the Redis ports, which are spread evenly over the nodes.
+	plainClient
+	// clusterClient routes by slot. It uses Flotilla's finder port.
+	clusterClient
+)
+
+// clients describes the load of one cluster.
+type clients struct {
+	kind clientKind
+	// count is the number of Go clients, of connections, or of Cluster callers.
+	count int
+	// isPerNode is true if count applies to each node.
+	isPerNode bool
+	// callersEach is the number of callers that share a Go client.
+	callersEach int
+	// depth is the number of Redis commands that a caller sends together.
+	depth int
+}
+
+func (c clients) String() string {
+	var text string
+	switch {
+	case c.kind == plainClient:
+		text = fmt.Sprintf("%d Redis connections", c.count)
+	case c.kind == clusterClient:
+		text = fmt.Sprintf("%d Cluster callers", c.count)
+	case c.count == 1:
+		text = fmt.Sprintf("a Go client with %d callers", c.callersEach)
+	default:
+		text = fmt.Sprintf("%d Go clients", c.count)
+	}
+	if c.isPerNode {
+		text += " for each node"
+	}
+	if c.depth > 1 {
+		text += fmt.Sprintf(", pipelines of %d", c.depth)
+	}
+	return text
+}
+
+// sender belongs to one caller. It sends a request or a pipeline, and waits for the responses. It returns the number of
+// requests, or an error if any of them has failed.
+type sender func(ctx context.Context) (requests int, _ error)
+
+// connect returns a sender for each caller, and a function that closes their clients.
+func (c clients) connect(ctx context.Context, target *testCluster, m mix) (senders []sender, closeAll func(), _ error) {
+	var opened []io.Closer
+	closeAll = func() { inParallel(len(opened), func(i int) error { return opened[i].Close() }) }
+	count := c.count
+	if c.isPerNode {
+		count *= len(target.servers)
+	}
+	switch c.kind {
+	case goClient:
+		for range count {
+			kv, err := client.New(client.Options{Servers: target.nodes.Servers(), Timeout: requestTimeout})
+			if err == nil {
+				opened = append(opened, kv)
+				// If all clients connected at once, some could time out on a slow machine.
+				_, err = kv.Get(ctx, keyName(0))
+			}
+			if err != nil {
+				closeAll()
+				return nil, nil, err
+			}
+			for range c.callersEach {
+				senders = append(senders, goSender(kv, m))
+			}
+		}
+	case plainClient:
+		for i := range count {
+			conn := redis.NewClient(&redis.Options{Addr: target.nodes.RESP(i % len(target.servers)), Protocol: 2, PoolSize: 1, MaxRetries: -1,
+				DialTimeout: requestTimeout, ReadTimeout: requestTimeout})
+			opened = append(opened, conn)
+			senders = append(senders, redisSender(conn, m, c.depth))
+		}
+	case clusterClient:
+		shared := newClusterClient(target.slotAddrs, count)
+		opened = append(opened, shared)
+		for range count {
+			senders = append(senders, redisSender(shared, m, c.depth))
+		}
+	}
+	return senders, closeAll, nil
+}
+
+// newClusterClient returns a client that has a connection to each node for each of its callers, if they need that many.
+func newClusterClient(addrs []string, callers int) *redis.ClusterClient {
+	return redis.NewClusterClient(&redis.ClusterOptions{Addrs: addrs, Protocol: 2, PoolSize: callers, MaxRetries: -1,
+		DialTimeout: requestTimeout, ReadTimeout: requestTimeout})
+}
+
+// next chooses the key of a request, and whether the request is a write.
+func (m mix) next() (key string, isWrite bool) {
+	return keyName(rand.IntN(initialKeysMax)), rand.IntN(100) < int(m)
+}
+
+func goSender(kv *client.Client, m mix) sender {
+	values := newValues(sideValueBytes)
+	return func(ctx context.Context) (_ int, err error) {
+		if key, isWrite := m.next(); isWrite {
+			_, err = kv.Put(ctx, key, values.next())
+		} else {
+			_, err = kv.Get(ctx, key)
+		}
+		return 1, err
+	}
+}
+
+func redisSender(r redis.Cmdable, m mix, depth int) sender {
+	values := newValues(sideValueBytes)
+	issue := func(ctx context.Context, to redis.Cmdable) error {
+		key, isWrite := m.next()
+		if isWrite {
+			return to.Set(ctx, key, values.next(), 0 /* no expiry */).Err()
+		}
+		return to.Get(ctx, key).Err()
+	}
+	if depth == 1 {
+		return func(ctx context.Context) (int, error) { return 1, issue(ctx, r) }
+	}
+	return func(ctx context.Context) (int, error) {
+		pipeline := r.Pipeline()
+		for range depth {
+			issue(ctx, pipeline) // Exec returns the first error of the commands.
+		}
+		_, err := pipeline.Exec(ctx)
+		return depth, err
+	}
+}
+
+// writeAllKeys writes the keys that the senders use.
+func writeAllKeys(ctx context.Context, slotAddrs []string) error {
+	const keysPerPipeline = 500
+	r := newClusterClient(slotAddrs, 1 /* callers */)
+	defer r.Close()
+	values, pipeline := newValues(sideValueBytes), r.Pipeline()
+	for i := range initialKeysMax {
+		pipeline.Set(ctx, keyName(i), values.next(), 0 /* no expiry */)
+		if pipeline.Len() < keysPerPipeline && i < initialKeysMax-1 {
+			continue
+		}
+		if _, err := pipeline.Exec(ctx); err != nil {
+			return fmt.Errorf("writing the keys: %w", err)
+		}
+	}
+	return nil
+}

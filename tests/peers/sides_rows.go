@@ -1,0 +1,142 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// product is the program that the nodes of a cluster run.
+type product int
+
+const (
+	baselineBuild product = iota
+	newBuild
+	redisCluster
+)
+
+// setup describes one side of a row: one cluster, or several equal ones.
+type setup struct {
+	product         product
+	clusters, nodes int
+	// hasSlots selects --hash slots. Release 0.5.0 lacks that hash, and uses xxhash instead.
+	hasSlots bool
+	// hasEightCores selects the groups that the planner chooses for nodes with eight cores, instead of two.
+	hasEightCores bool
+}
+
+// mix is the percentage of requests that are writes.
+type mix int
+
+const (
+	onlyReads     mix = 0
+	tenthOfWrites mix = 10
+	onlyWrites    mix = 100
+)
+
+// sideRow is one comparison. Its ratio is the CPU time for a request on the first side, divided by that on the second.
+type sideRow struct {
+	name, title string
+	sides       [2]setup
+	clients     clients
+	mix         mix
+	// goal is the wanted ratio of two builds. It is 0 in the rows that compare two sizes.
+	goal float64
+}
+
+// noWorse is the goal of a load that must not become more expensive.
+const noWorse = 1.0
+
+// pipelineDepth is the number of commands in a pipeline.
+const pipelineDepth = 16
+
+// These clients grow with the cluster.
+var (
+	largeGoClients   = clients{kind: goClient, count: 1, isPerNode: true, callersEach: 1024}
+	smallGoClients   = clients{kind: goClient, count: 1, isPerNode: true, callersEach: 128}
+	clusterCallers   = clients{kind: clusterClient, count: 64, isPerNode: true, depth: 1}
+	clusterPipelines = clients{kind: clusterClient, count: 8, isPerNode: true, depth: pipelineDepth}
+	plainPipelines   = clients{kind: plainClient, count: 8, isPerNode: true, depth: pipelineDepth}
+)
+
+// allRows returns the rows in the order of their measurement.
+func allRows() []sideRow { return inRunOrder(slices.Concat(goalRows(), scaleRows())) }
+
+// goalRows returns the rows that compare the baseline with the new build.
+func goalRows() []sideRow {
+	var rows []sideRow
+	add := func(name, title string, s setup, c clients, goals map[mix]float64) {
+		baseline, current := s, s
+		baseline.product, current.product = baselineBuild, newBuild
+		for m, goal := range goals {
+			r := newRow("goal-"+name, title, [2]setup{baseline, current}, c, m)
+			r.goal = goal
+			rows = append(rows, r)
+		}
+	}
+	both := func(read, write float64) map[mix]float64 { return map[mix]float64{onlyReads: read, onlyWrites: write} }
+
+	three := setup{clusters: 1, nodes: 3}
+	add("redis", "3 nodes", three, clients{kind: plainClient, count: 64, depth: 1}, map[mix]float64{onlyReads: 1.8, tenthOfWrites: 1.4, onlyWrites: 1.1})
+	add("go96", "3 nodes", three, clients{kind: goClient, count: 96, callersEach: 1}, both(1.2, 1.2))
+	add("pipelines", "3 nodes", three, clients{kind: plainClient, count: 64, depth: pipelineDepth}, both(noWorse, noWorse))
+	add("go1024", "3 nodes", three, largeGoClients, both(noWorse, noWorse))
+
+	threeWithSlots := setup{clusters: 1, nodes: 3, hasSlots: true}
+	add("cluster", "3 nodes with slots", threeWithSlots, clients{kind: clusterClient, count: 64, depth: 1}, both(2.1, 1.7))
+
+	twelveWithSlots := setup{clusters: 1, nodes: 12, hasSlots: true}
+	add("12-cluster", "12 nodes with slots", twelveWithSlots, clusterCallers, both(1.7, 1.7))
+	add("12-cluster-pipelines", "12 nodes with slots", twelveWithSlots, clusterPipelines, both(1.7, 1.7))
+
+	add("12-go128", "12 nodes with the groups for 8 cores", setup{clusters: 1, nodes: 12, hasEightCores: true}, smallGoClients, both(1.2, 1.2))
+	return rows
+}
+
+// scaleRows returns the rows that compare four clusters of 3 nodes with one of 12.
+func scaleRows() []sideRow {
+	var rows []sideRow
+	add := func(name, title string, s setup, c clients) {
+		small, large := s, s
+		small.clusters, small.nodes = 4, 3
+		large.clusters, large.nodes = 1, 12
+		for _, m := range []mix{onlyReads, onlyWrites} {
+			rows = append(rows, newRow("scale-"+name, title, [2]setup{small, large}, c, m))
+		}
+	}
+	xxhash, slots, redis := setup{product: newBuild}, setup{product: newBuild, hasSlots: true}, setup{product: redisCluster}
+	add("go1024", "xxhash", xxhash, largeGoClients)
+	add("go128", "xxhash", xxhash, smallGoClients)
+	add("pipelines", "xxhash", xxhash, plainPipelines)
+	add("xxhash-cluster", "xxhash", xxhash, clusterCallers)
+	add("xxhash-cluster-pipelines", "xxhash", xxhash, clusterPipelines)
+	add("slots-cluster", "slots", slots, clusterCallers)
+	add("slots-cluster-pipelines", "slots", slots, clusterPipelines)
+	add("redis-cluster", "Redis Cluster", redis, clusterCallers)
+	add("redis-cluster-pipelines", "Redis Cluster", redis, clusterPipelines)
+	return rows
+}
+
+// newRow returns a row whose name and title also say what the clients send.
+func newRow(name, title string, sides [2]setup, c clients, m mix) sideRow {
+	suffix, requests := "mixed", fmt.Sprintf("%d %% writes", m)
+	switch m {
+	case onlyReads:
+		suffix, requests = "get", "reads"
+	case onlyWrites:
+		suffix, requests = "set", "writes"
+	}
+	return sideRow{name: name + "-" + suffix, title: strings.Join([]string{title, c.String(), requests}, "; "), sides: sides, clients: c, mix: m}
+}
+
+// inRunOrder puts the rows with the same clusters next to each other. Among those, reads come first, so that they do not
+// pay for the compactions that follow writes.
+func inRunOrder(rows []sideRow) []sideRow {
+	firstUse := func(r sideRow) int {
+		return slices.IndexFunc(rows, func(other sideRow) bool { return other.sides == r.sides })
+	}
+	return slices.SortedStableFunc(slices.Values(rows), func(a, b sideRow) int {
+		return cmp.Or(cmp.Compare(firstUse(a), firstUse(b)), cmp.Compare(a.mix, b.mix))
+	})
+}

@@ -1,0 +1,201 @@
+package main
+
+import (
+	"context"
+	"debug/buildinfo"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/tests/internal/releases"
+)
+
+// baselineVersion is the release that the goals refer to.
+const baselineVersion = "0.5.0"
+
+// testbed starts and stops the clusters of the rows.
+type testbed struct {
+	options sideOptions
+	began   time.Time
+	// dir holds the data of all clusters.
+	dir    string
+	builds map[product]build
+	// serverPrefix comes before the command line of each server. It pins the server to its cores.
+	serverPrefix []string
+	// running has the clusters of the latest row.
+	running map[setup][]*testCluster
+	// clustersMade numbers the directories of the clusters.
+	clustersMade int
+}
+
+// build is a binary of Flotilla.
+type build struct {
+	path, version string
+}
+
+// isBaselineRelease reports whether the build lacks slots, and plans a group for every two cores.
+func (b build) isBaselineRelease() bool { return strings.Contains(b.version, baselineVersion) }
+
+func (b build) String() string {
+	pgo := "without PGO"
+	info, err := buildinfo.ReadFile(b.path)
+	if err == nil && slices.ContainsFunc(info.Settings, func(s debug.BuildSetting) bool { return s.Key == "-pgo" }) {
+		pgo = "with PGO"
+	}
+	return b.version + ", " + pgo
+}
+
+// newTestbed finds the programs that the rows need, and pins this process if the options say so.
+func newTestbed(o sideOptions, rows []sideRow) (b *testbed, err error) {
+	b = &testbed{options: o, builds: make(map[product]build), running: make(map[setup][]*testCluster)}
+	for _, r := range rows {
+		for _, s := range r.sides {
+			if err := b.findProgram(s.product); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if o.pins {
+		if b.serverPrefix, err = separateCores(); err != nil {
+			return nil, fmt.Errorf("-pin: %w", err)
+		}
+	}
+	b.began = time.Now()
+	b.dir, err = os.MkdirTemp("", "flotilla-peers-")
+	return b, err
+}
+
+func (b *testbed) findProgram(p product) error {
+	path := b.options.binary
+	switch _, isFound := b.builds[p]; {
+	case isFound:
+		return nil
+	case p == redisCluster:
+		_, err := exec.LookPath("redis-server")
+		return err
+	case p == baselineBuild && b.options.baseline != "":
+		path = b.options.baseline
+	case p == baselineBuild:
+		i := slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == baselineVersion })
+		path = releases.All[i].Binary(new(cluster.Standalone))
+	}
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return err
+	}
+	out, err := exec.Command(path, "version").Output()
+	if err != nil {
+		return fmt.Errorf("%s version: %w", path, err)
+	}
+	version, _, _ := strings.Cut(string(out), "\n")
+	b.builds[p] = build{path: path, version: version}
+	return nil
+}
+
+// separateCores confines this process to a quarter of its cores. It returns the beginning of a command line that runs a
+// program on the others.
+func separateCores() (prefix []string, _ error) {
+	var allowed unix.CPUSet
+	if err := unix.SchedGetaffinity(0, &allowed); err != nil {
+		return nil, err
+	}
+	var cores []string
+	for core := 0; len(cores) < allowed.Count(); core++ {
+		if allowed.IsSet(core) {
+			cores = append(cores, strconv.Itoa(core))
+		}
+	}
+	if len(cores) < 2 {
+		return nil, fmt.Errorf("want at least 2 cores, have %d", len(cores))
+	}
+	clientCores := max(1, len(cores)/4)
+	pin := exec.Command("taskset", "--all-tasks", "--pid", "--cpu-list", strings.Join(cores[:clientCores], ","), strconv.Itoa(os.Getpid()))
+	if out, err := pin.CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("taskset: %w: %s", err, out)
+	}
+	runtime.GOMAXPROCS(clientCores)
+	return []string{"taskset", "--cpu-list", strings.Join(cores[clientCores:], ",")}, nil
+}
+
+// describe writes what the results depend on.
+func (b *testbed) describe(out io.Writer) {
+	h, o := thisHost(), b.options
+	fmt.Fprintf(out, "%s, %d cores, Linux %s, %s; pinned: %t; %d rounds of %v\n", h.CPU, h.Cores, h.Kernel, h.Go, o.pins, o.rounds, o.duration)
+	if baseline, isUsed := b.builds[baselineBuild]; isUsed {
+		fmt.Fprintf(out, "baseline: %v\n", baseline)
+	}
+	if current, isUsed := b.builds[newBuild]; isUsed {
+		fmt.Fprintf(out, "new build: %v\n", current)
+	}
+}
+
+// logf reports progress, with the time since the start.
+func (b *testbed) logf(format string, args ...any) {
+	fmt.Fprintf(os.Stderr, "%4.0f s  %s\n", time.Since(b.began).Seconds(), fmt.Sprintf(format, args...))
+}
+
+// provide returns the settled clusters of two sides. It stops all other clusters, because even idle ones use CPU time.
+func (b *testbed) provide(ctx context.Context, setups [2]setup) (sides [2][]*testCluster, _ error) {
+	for i := range setups {
+		setups[i] = b.effective(setups[i])
+	}
+	for s := range b.running {
+		if !slices.Contains(setups[:], s) {
+			b.stop(s)
+		}
+	}
+	for i, s := range setups {
+		for len(b.running[s]) < s.clusters {
+			b.clustersMade++
+			b.running[s] = append(b.running[s], &testCluster{setup: s, dir: filepath.Join(b.dir, strconv.Itoa(b.clustersMade))})
+		}
+		sides[i] = b.running[s]
+	}
+	clusters := slices.Concat(sides[:]...)
+	return sides, inParallel(len(clusters), func(i int) error { return clusters[i].prepare(ctx, b) })
+}
+
+// effective removes the choices that make no difference to a setup's build, so that more rows can share its clusters.
+func (b *testbed) effective(s setup) setup {
+	if b.builds[s.product].isBaselineRelease() {
+		s.hasSlots = false
+	} else {
+		s.hasEightCores = false
+	}
+	return s
+}
+
+func (b *testbed) stop(s setup) {
+	for _, c := range b.running[s] {
+		c.stop()
+	}
+	delete(b.running, s)
+}
+
+// stopAfterFailure stops all clusters, and prints the last lines of their servers.
+func (b *testbed) stopAfterFailure() {
+	for s, clusters := range b.running {
+		for _, c := range clusters {
+			c.harness.Errorf("stopping a cluster of %d nodes", s.nodes)
+		}
+		b.stop(s)
+	}
+}
+
+func (b *testbed) close() {
+	for s := range b.running {
+		b.stop(s)
+	}
+	os.RemoveAll(b.dir)
+}
