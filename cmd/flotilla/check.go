@@ -24,6 +24,7 @@ type checkOptions struct {
 	*globals
 	history.Plan
 	lease, follower bool
+	redis           redisCheck
 	searchMax       time.Duration
 	htmlFile        string
 }
@@ -41,6 +42,10 @@ type checkJSON struct {
 	Seconds float64 `json:"seconds"`
 	// Key is the key whose history is not linearizable. It is empty if there is none.
 	Key string `json:"key"`
+	// FollowerReads counts the answered reads of Go clients that a follower was allowed to serve.
+	FollowerReads int `json:"follower_reads"`
+	// RedisPorts is empty with --no-redis.
+	RedisPorts []redisPortJSON `json:"redis_ports"`
 }
 
 func newCheckCommand(g *globals) *cobra.Command {
@@ -53,14 +58,21 @@ shared keys for --duration. Then check the recorded history: for each key there
 must be an order of the operations that explains every response. For a meaningful
 test, disturb the cluster during that time, for example by stopping a node.
 
+Half of the clients use the Redis ports of all nodes, mostly with one command at
+a time. The others are Go clients, which let followers serve half of their reads.
+The command says which Redis ports it has covered. One that it cannot use does not
+make it fail. If the ports need a password, add --redis-password-file.
+
 If there is no such order, the command prints the operations on that key and
 exits with 1. It also exits with 1 if it finds no verdict within --search.
 
 The command uses keys of its own, named check-..., and deletes them at the end.`,
 		Example: `  flotilla check --duration 30s
-  flotilla check --clients 32 --follower --html result.html`,
+  flotilla check --clients 32 --redis-password-file redis.password --html result.html`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
+			// The released default of --follower is false, but only an explicit false turns follower reads off.
+			o.follower = o.follower || !c.Flags().Changed("follower")
 			return o.run(c.Context(), c.OutOrStdout(), c.ErrOrStderr())
 		},
 	}
@@ -71,7 +83,8 @@ The command uses keys of its own, named check-..., and deletes them at the end.`
 	flags.DurationVar(&o.OpTimeout, "timeout", 5*time.Second, "give up an operation after this time; its outcome is then unknown")
 	flags.BoolVar(&o.lease, "lease", false,
 		"no effect on released nodes; in builds for tests, let leaders serve some reads by their lease")
-	flags.BoolVar(&o.follower, "follower", false, "let followers serve some reads")
+	flags.BoolVar(&o.follower, "follower", false, "let followers serve some reads of the Go clients; they do unless you write --follower=false")
+	o.redis.addFlags(flags)
 	flags.DurationVar(&o.searchMax, "search", time.Minute, "give up the search for a verdict after this time")
 	flags.StringVar(&o.htmlFile, "html", "", "if the check fails, draw the operations into this HTML `FILE`")
 	g.addOutputFlag(command)
@@ -90,6 +103,8 @@ func (o *checkOptions) run(ctx context.Context, out, stderr io.Writer) error {
 	if err := o.cluster.WaitMap(ctx, c); err != nil {
 		return err
 	}
+	redisClients := o.redis.addCallers(ctx, c.Map(), &o.Plan)
+	defer redisClients.Close()
 	h := history.Record(ctx, c, o.Plan)
 	if admin.IsDenied(h.Error) {
 		return h.Error
@@ -110,16 +125,16 @@ func (o *checkOptions) completeOptions() error {
 		return usagef("--search %v: want more than 0", o.searchMax)
 	}
 	if o.lease {
-		o.Reads = append(o.Reads, client.Lease())
+		o.Reads = append(o.Reads, history.Lease)
 	}
 	if o.follower {
-		o.Reads = append(o.Reads, client.Follower())
+		o.Reads = append(o.Reads, history.Follower)
 	}
 	var id [4]byte
 	rand.Read(id[:])
 	o.Prefix = "check-" + hex.EncodeToString(id[:]) + "-"
 	o.Seed = uint64(time.Now().UnixNano())
-	return nil
+	return o.redis.loadLogin(&o.cluster)
 }
 
 var errStopped = errors.New("stopped")
@@ -143,11 +158,13 @@ func (o *checkOptions) cleanUp(c *client.Client, stderr io.Writer) {
 
 // report prints the result. Anything but a linearizable history is an error.
 func (o *checkOptions) report(out, stderr io.Writer, h *history.History, f history.Finding) error {
-	if err := o.print(out, h, f); err != nil {
+	result := o.result(h, f)
+	if err := o.print(out, result, f); err != nil {
 		return err
 	}
-	if h.Error != nil {
-		fmt.Fprintf(stderr, "flotilla: %d operations failed and %d have an unknown outcome; one error: %s\n", h.Failed, h.UnknownCount(), admin.OneLine(h.Error))
+	printCoverage(stderr, result)
+	if err := cmp.Or(h.Error, h.CallerError); err != nil {
+		fmt.Fprintf(stderr, "flotilla: %d operations failed and %d have an unknown outcome; one error: %s\n", h.Failed, h.UnknownCount(), admin.OneLine(err))
 	}
 	switch f.Verdict {
 	case history.Linearizable:
@@ -163,16 +180,22 @@ func (o *checkOptions) report(out, stderr io.Writer, h *history.History, f histo
 	return errors.New("not linearizable: this is a bug in Flotilla; please report it with the operations above")
 }
 
-func (o *checkOptions) print(out io.Writer, h *history.History, f history.Finding) error {
-	result := checkJSON{
-		Verdict: string(f.Verdict),
-		Ops:     len(h.Ops),
-		Unknown: h.UnknownCount(),
-		Failed:  h.Failed,
-		Keys:    countKeys(h),
-		Seconds: h.Took.Seconds(),
-		Key:     f.Key,
+func (o *checkOptions) result(h *history.History, f history.Finding) checkJSON {
+	answers := h.AnswersByRoute()
+	return checkJSON{
+		Verdict:       string(f.Verdict),
+		Ops:           len(h.Ops),
+		Unknown:       h.UnknownCount(),
+		Failed:        h.Failed,
+		Keys:          countKeys(h),
+		Seconds:       h.Took.Seconds(),
+		Key:           f.Key,
+		FollowerReads: answers[history.Follower],
+		RedisPorts:    o.redis.coverage(answers, len(o.Callers) > 0),
 	}
+}
+
+func (o *checkOptions) print(out io.Writer, result checkJSON, f history.Finding) error {
 	if o.output == "json" {
 		return writeJSON(out, result)
 	}
@@ -205,9 +228,9 @@ func printOps(out io.Writer, f history.Finding) error {
 		fmt.Fprintf(out, "(%d earlier operations are not shown; --html draws all)\n", hidden)
 		ops = lastOps(ops)
 	}
-	t := newTable(out, "client", "began ms", "ended ms", "operation", "answer")
+	t := newTable(out, "client", "began ms", "ended ms", "operation", "answer", "route")
 	for _, op := range ops {
-		t.row(op.Client, millis(op.Begin), millis(op.End), op.CallText(), op.ResponseText())
+		t.row(op.Client, millis(op.Begin), millis(op.End), op.CallText(), op.ResponseText(), op.RouteText())
 	}
 	return t.flush()
 }

@@ -105,6 +105,7 @@ var allowedImports = map[string][]string{
 	"gossip":                       {"internal/base/clustername", "internal/base/tick", "raft", "internal/base/assert", "internal/base/hosts", "internal/base/limits", "internal/base/backoff"},
 	"resp":                         {"internal/base/process", "internal/base/admit", "internal/base/hashslot", "internal/keys/follow", "internal/keys/shardscan", "internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "api/flotilla/v1", "raft", "internal/base/assert", "internal/redis/pubsub", "internal/redis/commands", "internal/keys/glob", "internal/keys/reply", "internal/redis/script", "internal/base/requests", "internal/base/protocol", "resp/internal/finder", "resp/internal/parser", "resp/internal/pipeline", "resp/internal/tracking", "internal/base/tick", "internal/base/wire", "internal/keys/syntax", "internal/base/backoff"},
 
+	"internal/ops/history/redisport": {"client", "internal/keys/reply", "internal/ops/history", "internal/redis/remote", "shardctrler/shardmap"},
 	"internal/ops/backup/repository": {"internal/base/disk", "internal/base/textfile", "internal/base/tick", "internal/base/backoff"},
 	"shardkv/rebuild":                {"internal/base/protocol", "internal/etcd/store", "internal/base/keyname", "raft", "raft/multiraft", "raft/statestore", "shardctrler/shardmap", "shardkv", "shardkv/internal/integrity", "shardkv/internal/machine"},
 	"shardkv/internal/batches":       {"internal/base/admit", "internal/base/frame", "internal/keys/access", "internal/etcd/store", "api/flotilla/v1", "internal/base/keyname", "internal/base/limits", "internal/base/protocol", "internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardctrler/shardmap", "shardkv/internal/machine", "internal/keys/catalog", "internal/keys/syntax", "shardkv/internal/leader"},
@@ -124,7 +125,7 @@ var allowedImports = map[string][]string{
 	"resp/internal/tracking":         {"internal/keys/reply"},
 
 	// These packages do the work of the flotilla commands.
-	"internal/ops/admin":     {"internal/base/clustername", "api/flotilla/v1", "client", "internal/base/limits", "internal/base/orders", "internal/base/protocol", "internal/base/reach", "internal/base/textfile", "internal/base/tick", "internal/base/tlsfiles", "internal/base/wire", "internal/keys/access", "internal/keys/mapcodec", "internal/ops/report", "raft", "shardctrler", "shardctrler/shardmap"},
+	"internal/ops/admin":     {"internal/redis/remote", "internal/base/clustername", "api/flotilla/v1", "client", "internal/base/limits", "internal/base/orders", "internal/base/protocol", "internal/base/reach", "internal/base/textfile", "internal/base/tick", "internal/base/tlsfiles", "internal/base/wire", "internal/keys/access", "internal/keys/mapcodec", "internal/ops/report", "raft", "shardctrler", "shardctrler/shardmap"},
 	"internal/ops/backupjob": {"internal/ops/report", "api/flotilla/v1", "internal/base/bytesize", "internal/base/version", "internal/ops/admin", "internal/ops/backup", "internal/ops/backup/repository", "raft"},
 	"internal/ops/bench":     {"api/flotilla/v1", "client", "internal/base/limits", "internal/base/tick", "internal/ops/admin", "shardctrler/shardmap"},
 	"internal/ops/logqueue":  {},

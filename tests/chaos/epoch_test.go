@@ -107,7 +107,7 @@ func beginEpoch(cs *clients, name string, seed uint64) *epoch {
 	}
 	plan := history.Plan{
 		Clients: registerClients, Keys: registerKeys, Duration: epochMax, OpTimeout: opTimeout, Pause: cs.pause,
-		Prefix: name + "-register-", Reads: []client.ReadOption{client.Follower(), client.Lease()}, Seed: seed,
+		Prefix: name + "-register-", Reads: []history.Route{history.Follower, history.Lease}, Seed: seed,
 	}
 	e.running.Go(func() { e.history = history.Record(ctx, randomStore(doors), plan) })
 	for i := range 2 {
@@ -233,7 +233,7 @@ func checkLinearizable(h *history.History, name, dir string) error {
 	savedOps := h.Ops
 	if finding.Verdict == history.NotLinearizable {
 		savedOps = finding.Ops
-		err = fmt.Errorf("%w: no order of the operations of %s explains the last answer\n%s\nto see them on a time axis, open %s", err, finding.Key, lastOps(finding.Ops), pagePath)
+		err = fmt.Errorf("%w: no order of the operations of %s explains the last answer\n%s\nto see them on a time axis, open %s", err, finding.Key, finding.LastOps(), pagePath)
 		file, fileErr := os.Create(pagePath)
 		if fileErr == nil {
 			fileErr = errors.Join(finding.Draw(file, searchMax), file.Close())
@@ -245,18 +245,4 @@ func checkLinearizable(h *history.History, name, dir string) error {
 		jsonErr = os.WriteFile(opsPath, encoded, 0o644)
 	}
 	return errors.Join(fmt.Errorf("%w\noperations: %s", err, opsPath), jsonErr)
-}
-
-// lastOps lists the latest operations of a history, sorted by start.
-func lastOps(ops []history.Op) string {
-	const opsMax = 20
-	var b strings.Builder
-	for _, op := range ops[max(0, len(ops)-opsMax):] {
-		end := "never"
-		if op.End != history.NeverEnded {
-			end = op.End.Round(time.Microsecond).String()
-		}
-		fmt.Fprintf(&b, "  client %-3d %14v .. %-14s %s\n", op.Client, op.Begin.Round(time.Microsecond), end, op)
-	}
-	return b.String()
 }

@@ -29,7 +29,7 @@ func TestCheckWithKills(t *testing.T) {
 	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	victim := c.BusiestNode()
 	other := (victim + 1) % 3
-	check := c.StartCommand("check", "--follower", "--duration", "1h", "-o", "json")
+	check := c.StartCommand("check", "--duration", "1h", "-o", "json")
 	for _, victim := range []int{victim, other} {
 		waitApplied(t, c, 500)
 		c.Kill(victim)

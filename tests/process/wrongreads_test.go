@@ -26,18 +26,20 @@ func buildTagged(t *testing.T, tag string) string {
 }
 
 // TestWrongReadsAreFound proves that other tests can detect stale reads. It builds a binary whose replicas skip the
-// ReadIndex round. Then flotilla check must exit with 1 and show a key's history, and a paused leader must return an
-// overwritten value.
+// ReadIndex round. Then flotilla check must exit with 1 and show a key's history, even with only the Redis ports or
+// only follower reads. And a paused leader must return an overwritten value.
 func TestWrongReadsAreFound(t *testing.T) {
 	c := processes.New(t, 3)
 	c.Binary = buildTagged(t, "wrongreads")
 	c.Bootstrap(len(c.Nodes), cluster.Shape{})
-	t.Run("check", func(t *testing.T) {
-		stdout, stderr, code := c.StartCommand("check", "--follower", "--duration", "3s").Wait(wait.Deadline)
-		if code != 1 || !strings.Contains(stdout, "no order of its operations explains the last answer") || !strings.Contains(stderr, "not linearizable") {
-			t.Errorf("flotilla check of wrong reads: exit %d; want 1 and the operations of a key\n%s%s", code, stdout, stderr)
-		}
-	})
+	for name, flags := range map[string][]string{"check": nil, "check at Redis ports": {"--follower=false"}, "check at followers": {"--no-redis"}} {
+		t.Run(name, func(t *testing.T) {
+			stdout, stderr, code := c.StartCommand(append([]string{"check", "--duration", "3s"}, flags...)...).Wait(wait.Deadline)
+			if code != 1 || !strings.Contains(stdout, "no order of its operations explains the last answer") || !strings.Contains(stderr, "not linearizable") {
+				t.Errorf("flotilla check of wrong reads: exit %d; want 1 and the operations of a key\n%s%s", code, stdout, stderr)
+			}
+		})
+	}
 	t.Run("paused leader", func(t *testing.T) {
 		const triesMax = 20 // one try is almost always enough
 		for attempt := range triesMax {

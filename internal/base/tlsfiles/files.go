@@ -255,6 +255,9 @@ func (f *Files) OptionalClientCertConfig(protocols []string) *tls.Config {
 	return c
 }
 
+// ClientConfig returns the TLS configuration for a client other than gRPC's. It does not follow later changes of the files.
+func (f *Files) ClientConfig() *tls.Config { return f.latest().mutual.Clone() }
+
 // ServerConfig returns the TLS configuration for a server other than gRPC's.
 func (f *Files) ServerConfig(clients ClientCertificates) *tls.Config {
 	return &tls.Config{

@@ -1,10 +1,12 @@
 package admin
 
 import (
+	"context"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -17,6 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
 // Client holds what is needed to reach a cluster. It keeps no connections, and is safe for concurrent use.
@@ -64,17 +67,38 @@ func (c *Client) Servers() ([]string, error) {
 
 // credentials returns the transport credentials for connections to nodes.
 func (c *Client) credentials() (credentials.TransportCredentials, error) {
+	files, err := c.loadTLS()
+	if err != nil {
+		return nil, err
+	}
+	if files == nil {
+		return insecure.NewCredentials(), nil
+	}
+	return files.Credentials(), nil
+}
+
+// loadTLS reads the TLS files. It returns nil if the client has none.
+func (c *Client) loadTLS() (*tlsfiles.Files, error) {
 	if err := c.TLS.Check(); err != nil {
 		return nil, FlagError{err}
 	}
 	if !c.TLS.Given() {
-		return insecure.NewCredentials(), nil
+		return nil, nil
 	}
-	files, err := tlsfiles.Load(tlsfiles.Options{Paths: c.TLS})
-	if err != nil {
-		return nil, err
+	return tlsfiles.Load(tlsfiles.Options{Paths: c.TLS})
+}
+
+// RedisServer returns how to connect to the Redis ports of the nodes. The result has no address and no password.
+func (c *Client) RedisServer() (remote.Server, error) {
+	var s remote.Server
+	files, err := c.loadTLS()
+	if files != nil {
+		s.TLS = files.ClientConfig()
 	}
-	return files.Credentials(), nil
+	if c.Dial != nil {
+		s.Connect = func(ctx context.Context, _, addr string) (net.Conn, error) { return c.Dial(ctx, addr) }
+	}
+	return s, err
 }
 
 // IsDenied reports whether a request failed because the user lacks a right, so that retrying is pointless. It also

@@ -1,9 +1,11 @@
 package history
 
 import (
+	"fmt"
 	"io"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/anishathalye/porcupine"
@@ -68,7 +70,7 @@ func byKey(ops []Op) map[string][]Op {
 		opsByKey[op.Key] = append(opsByKey[op.Key], op)
 	}
 	for _, ops := range opsByKey {
-		slices.SortFunc(ops, func(a, b Op) int { return int(a.Begin - b.Begin) })
+		slices.SortStableFunc(ops, func(a, b Op) int { return int(a.Begin - b.Begin) })
 	}
 	return opsByKey
 }
@@ -104,7 +106,7 @@ func historyAsOf(ops []Op, cutoff time.Duration) []Op {
 			continue
 		}
 		if op.End > cutoff {
-			if op.Kind == Get {
+			if op.Kind.IsRead() {
 				continue
 			}
 			op.End = NeverEnded
@@ -119,4 +121,18 @@ func (f Finding) Draw(w io.Writer, timeout time.Duration) error {
 	m := model()
 	_, info := porcupine.CheckOperationsVerbose(m, operations(f.Ops), timeout)
 	return porcupine.Visualize(m, info, w)
+}
+
+// LastOps lists the latest operations of a finding, sorted by start.
+func (f Finding) LastOps() string {
+	const opsMax = 20
+	var b strings.Builder
+	for _, op := range f.Ops[max(0, len(f.Ops)-opsMax):] {
+		end := "never"
+		if op.End != NeverEnded {
+			end = op.End.Round(time.Microsecond).String()
+		}
+		fmt.Fprintf(&b, "  client %-3d %14v .. %-14s %s\n", op.Client, op.Begin.Round(time.Microsecond), end, op)
+	}
+	return b.String()
 }

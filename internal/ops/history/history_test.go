@@ -160,7 +160,7 @@ func (c *fakeStore) CompareAndSwap(_ context.Context, key string, old, value []b
 
 func recordWithFault(t *testing.T, f fault) *History {
 	t.Helper()
-	p := Plan{Clients: 6, Keys: 3, Duration: time.Hour, OpTimeout: time.Hour, Prefix: "k", Reads: []client.ReadOption{client.Follower()}}
+	p := Plan{Clients: 6, Keys: 3, Duration: time.Hour, OpTimeout: time.Hour, Prefix: "k", Reads: []Route{Follower}}
 	if err := p.Check(); err != nil {
 		t.Fatal(err)
 	}
@@ -262,6 +262,45 @@ func TestHistoriesMixOperationsWithAndWithoutVersions(t *testing.T) {
 	}
 	if got := Check(&History{Ops: []Op{write, read, versioned, other}}, time.Minute); got.Verdict != NotLinearizable {
 		t.Errorf("one write has two versions, but the verdict is %s", got.Verdict)
+	}
+}
+
+// TestResponsesOfCallersAreChecked covers the parts of the model that only callers use. The key has the value 77 at
+// first.
+func TestResponsesOfCallersAreChecked(t *testing.T) {
+	put := Op{Kind: Put, Value: 123}
+	oldRead, newRead := Op{Kind: Get, Present: true, Result: 77}, Op{Kind: Get, Present: true, Result: 123}
+	pipeline := func(errs []error, ops ...Op) []Op {
+		markPairs(ops, errs, ClientsMax-1)
+		return ops
+	}
+	answered := []error{nil, nil}
+	openPut := put
+	openPut.End = NeverEnded
+	for name, c := range map[string]struct {
+		ops  []Op
+		want Verdict
+	}{
+		"a read sees the write before it":      {pipeline(answered, put, newRead), Linearizable},
+		"a read misses the write before it":    {pipeline(answered, put, oldRead), NotLinearizable},
+		"a read misses the write after it":     {pipeline(answered, oldRead, put), Linearizable},
+		"a read sees the write after it":       {pipeline(answered, newRead, put), NotLinearizable},
+		"a read misses an unknown write":       {pipeline([]error{client.ErrUnknownOutcome, nil}, openPut, oldRead), Linearizable},
+		"a read misses another client's write": {[]Op{put, oldRead}, Linearizable},
+		"the right length":                     {[]Op{{Kind: Length, Result: 2}}, Linearizable},
+		"a wrong length":                       {[]Op{{Kind: Length, Result: 3}}, NotLinearizable},
+		"the key exists":                       {[]Op{{Kind: Exists, Present: true}}, Linearizable},
+		"the key is missed":                    {[]Op{{Kind: Exists}}, NotLinearizable},
+		"a reply to another command":           {[]Op{{Kind: Put, Misfit: "unexpected null"}}, NotLinearizable},
+	} {
+		h := &History{Ops: []Op{{Kind: Put, Value: 77, Begin: 1, End: 2, Version: NoVersion}}}
+		for _, op := range c.ops {
+			op.Begin, op.End, op.Version = 3, max(op.End, 4), NoVersion
+			h.Ops = append(h.Ops, op)
+		}
+		if got := Check(h, time.Minute); got.Verdict != c.want {
+			t.Errorf("%s: the verdict is %s, want %s", name, got.Verdict, c.want)
+		}
 	}
 }
 

@@ -16,16 +16,23 @@ type keyState struct {
 	highestVersion uint64
 }
 
+// modelState is a key and the progress of the pipelines that use it.
+type modelState struct {
+	key keyState
+	// halfDone has the bit of each caller whose pair has taken effect only in its first operation.
+	halfDone uint64
+}
+
 // model is the model of a single key.
 func model() porcupine.Model {
 	return porcupine.Model{
-		Init: func() any { return keyState{} },
+		Init: func() any { return modelState{} },
 		Step: func(state, input, output any) (bool, any) {
-			return step(state.(keyState), input.(Op))
+			return state.(modelState).step(input.(Op))
 		},
-		Hash:              func(state any) uint64 { return state.(keyState).hash() },
+		Hash:              func(state any) uint64 { return state.(modelState).key.hash() ^ state.(modelState).halfDone },
 		DescribeOperation: func(input, _ any) string { return input.(Op).String() },
-		DescribeState:     func(state any) string { return state.(keyState).String() },
+		DescribeState:     func(state any) string { return state.(modelState).key.String() },
 	}
 }
 
@@ -43,10 +50,35 @@ func (s keyState) hash() uint64 {
 	return h
 }
 
+// step applies an operation, and reports whether its response is possible at this point of its pipeline.
+func (s modelState) step(op Op) (ok bool, next modelState) {
+	callerBit := uint64(1) << op.Pair.Caller
+	switch {
+	case op.End == NeverEnded: // An open operation may take effect at any time.
+	case op.Misfit != "":
+		return false, s
+	case op.Pair.Place == First:
+		s.halfDone |= callerBit
+	case op.Pair.Place == Second && s.halfDone&callerBit == 0:
+		return false, s
+	case op.Pair.Place == Second:
+		s.halfDone &^= callerBit
+	}
+	ok, s.key = s.key.step(op)
+	return ok, s
+}
+
 // step applies an operation, and reports whether its response is possible.
-func step(s keyState, op Op) (bool, any) {
+func (s keyState) step(op Op) (bool, keyState) {
 	isOpen := op.End == NeverEnded
 	switch op.Kind {
+	case Exists:
+		return op.Present == s.present, s
+	case Length:
+		if !s.present {
+			return op.Result == 0, s
+		}
+		return op.Result == int64(len(decimal(s.value))), s
 	case Get:
 		if op.Present != s.present || s.present && op.Result != s.value {
 			return false, s
@@ -81,7 +113,7 @@ func step(s keyState, op Op) (bool, any) {
 }
 
 // write sets the value. It also checks and sets the version, unless the response had none.
-func (s keyState) write(value int64, version uint64, versionUnknown bool) (bool, any) {
+func (s keyState) write(value int64, version uint64, versionUnknown bool) (bool, keyState) {
 	next := keyState{present: true, value: value, highestVersion: s.highestVersion}
 	if versionUnknown {
 		return true, next
@@ -94,7 +126,7 @@ func (s keyState) write(value int64, version uint64, versionUnknown bool) (bool,
 }
 
 // withVersion applies the version that a read returned.
-func (s keyState) withVersion(version uint64) (bool, any) {
+func (s keyState) withVersion(version uint64) (bool, keyState) {
 	switch {
 	case version == NoVersion || s.version == version && version != 0:
 		return true, s
@@ -117,13 +149,34 @@ func (s keyState) String() string {
 }
 
 // String formats the operation and its response.
-func (op Op) String() string { return op.CallText() + " -> " + op.ResponseText() }
+func (op Op) String() string {
+	return fmt.Sprintf("%s -> %s (%s)", op.CallText(), op.ResponseText(), op.RouteText())
+}
+
+// RouteText says how the operation was sent.
+func (op Op) RouteText() string {
+	text := string(op.Route)
+	if op.Command != "" {
+		text += " " + op.Command
+	}
+	switch op.Pair.Place {
+	case First:
+		text += ", first in a pipeline"
+	case Second:
+		text += ", second in a pipeline"
+	}
+	return text
+}
 
 // CallText formats the operation without its response.
 func (op Op) CallText() string {
 	switch op.Kind {
 	case Get:
 		return "get"
+	case Length:
+		return "length"
+	case Exists:
+		return "exists"
 	case Put:
 		return fmt.Sprintf("put %d", op.Value)
 	case Delete:
@@ -142,7 +195,15 @@ func (op Op) ResponseText() string {
 	if op.End == NeverEnded {
 		return "unknown"
 	}
+	if op.Misfit != "" {
+		return op.Misfit
+	}
 	switch op.Kind {
+	case Exists:
+		if !op.Present {
+			return "absent"
+		}
+		return "present"
 	case Get:
 		if !op.Present {
 			return "absent"
@@ -155,7 +216,7 @@ func (op Op) ResponseText() string {
 			return "was absent"
 		}
 		return "deleted"
-	case Incr:
+	case Incr, Length:
 		return fmt.Sprint(op.Result)
 	}
 	if !op.Present {

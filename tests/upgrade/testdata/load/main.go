@@ -67,7 +67,7 @@ func run(servers []string, clients int, pause, timeout time.Duration) error {
 		}
 		plan := history.Plan{
 			Clients: clients / 2, Keys: keys, Duration: 24 * time.Hour, OpTimeout: timeout, Pause: pause,
-			Prefix: fmt.Sprintf("load-%d-%d-", os.Getpid(), keys), Reads: []client.ReadOption{client.Follower()}, Seed: uint64(i),
+			Prefix: fmt.Sprintf("load-%d-%d-", os.Getpid(), keys), Reads: []history.Route{history.Follower}, Seed: uint64(i),
 		}
 		recording.Go(func() { histories[i] = history.Record(ctx, timed{c, stats}, plan) })
 	}
