@@ -139,7 +139,7 @@ race-rest: $(GATE) ## the race detector on the other concurrent packages
 api: $(GATE) ## Go programs that were written for a release still compile; needs the git history
 	$(call timed,api,$(TEST) -C tests/compat/goapi -count=1 -timeout 15m .)
 
-WITH_SLOTS := Promises|PipelinesKeepTheirOrder|RepliesOfAllNodesAddUp|AClusterClientGoesOn|ThePauseOfAMove|KeysOfAbandonedTransactions|AShortScanFetchesLittle|EtcdWatchesAndLeases|AnImportAppliesEachWriteOnce|AnExportKeepsTheKeysOfOthers
+WITH_SLOTS := Promises|RedisHistories|PipelinesKeepTheirOrder|RepliesOfAllNodesAddUp|AClusterClientGoesOn|ThePauseOfAMove|KeysOfAbandonedTransactions|AShortScanFetchesLittle|EtcdWatchesAndLeases|AnImportAppliesEachWriteOnce|AnExportKeepsTheKeysOfOthers
 
 slots: $(GATE) ## tests of the Redis port, moves and imports again, with --hash slots
 	$(call timed,slots,FLOTILLA_TEST_HASH=slots $(UNIT) ./tests/virtual -run '^Test($(WITH_SLOTS))$$')

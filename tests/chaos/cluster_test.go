@@ -69,6 +69,8 @@ type clusterOptions struct {
 	zones []string
 	// groups is the number of data groups.
 	groups int
+	// hash is the --hash of the cluster.
+	hash string
 	// memoryBytes is the --memory of each node. If possible, a cgroup enforces it.
 	memoryBytes int64
 	// etcd opens the etcd ports.
@@ -125,7 +127,7 @@ func newCluster(t testing.TB, o clusterOptions, problem func(error)) *faultyClus
 	for i := range c.Nodes {
 		c.start(i)
 	}
-	c.Bootstrap(o.nodes, cluster.Shape{Shards: shards, Groups: cmp.Or(o.groups, groups)})
+	c.Bootstrap(o.nodes, cluster.Shape{Shards: shards, Groups: cmp.Or(o.groups, groups), Hash: o.hash})
 	return c
 }
 

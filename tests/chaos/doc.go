@@ -15,6 +15,8 @@
 //	make unattended DURATION=45m            seven nodes that get no command while all kinds of things break
 //	go test -tags chaos ./tests/chaos -v -run TestFaults
 //	                                        each scenario by itself
+//	go test -tags chaos ./tests/chaos -v -run TestRedisHistories
+//	                                        single Redis commands at all nodes during faults, with both hashes
 //
 // # What is checked
 //

@@ -43,6 +43,8 @@ type fault struct {
 	delay time.Duration
 	// hasZones is true if each node is in its own zone.
 	hasZones bool
+	// hash is the --hash of the cluster, or "" for the default of the tests.
+	hash string
 }
 
 func leader(s *scenario) int   { return s.leader }
@@ -109,7 +111,7 @@ func runScenario(t *testing.T, f fault, key string, test func(*scenario)) {
 		if f.hasZones {
 			addInZones(c, "a", "b", "c")
 		}
-		c.Bootstrap(nodes, cluster.Shape{Shards: shards, Groups: 2})
+		c.Bootstrap(nodes, cluster.Shape{Shards: shards, Groups: 2, Hash: f.hash})
 		c.WaitForPreferredLeaders = false // waiting for the leaders to settle would take half a minute after each fault
 		c.SetDelay(f.delay)
 		s := &scenario{Cluster: c, fault: f, t: t, key: key}
