@@ -1,5 +1,7 @@
 package main
 
+import "slices"
+
 // historyMutants returns bugs that flotilla check and the histories through the Redis port must find.
 func historyMutants() []*mutant {
 	const notLinearizable = "not linearizable"
@@ -12,6 +14,15 @@ func historyMutants() []*mutant {
 			breaks:  "a follower serves a read only after its leader has confirmed a read index",
 			changes: in("raft/multiraft/reads.go", "if wrongReads {", "if r.core.Role() != raft.Leader {"),
 			killers: []killer{histories, checkAtRedisPorts, checkAtFollowers},
+		},
+		{
+			// The ID marks the shortcut's reads, so that all other reads stay correct.
+			name:   "history-shortcut-reads-without-a-read-index",
+			breaks: "a node serves a single Redis read from its own replica only after a read index",
+			changes: slices.Concat(
+				in("node/internal/shortcut/lane.go", "r.message[0] = &r.nearby", "r.nearby.Id = 1 << 63\nr.message[0] = &r.nearby"),
+				in("shardkv/read.go", "if r.hasAskedIndex {", "if r.hasAskedIndex || c.id == 1<<63 {")),
+			killers: []killer{histories, checkAtRedisPorts},
 		},
 	}
 }
