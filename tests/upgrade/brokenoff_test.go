@@ -166,7 +166,7 @@ func (c *mixedCluster) wantStartRefused(b build, i int) {
 // checkNewNodeRefused checks that the cluster refuses a new node that runs an outdated release.
 func (c *mixedCluster) checkNewNodeRefused(b build) {
 	c.t.Helper()
-	i := c.AddNode()
+	i := c.addNode()
 	c.Nodes[i].Name, c.Nodes[i].DataDir = "late", filepath.Join(c.t.TempDir(), "late")
 	c.start(i, b)
 	c.Process(i).WaitLine("upgrade node late first", wait.Deadline)

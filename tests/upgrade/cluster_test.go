@@ -53,11 +53,23 @@ func newCluster(t testing.TB, builds []build, shape cluster.Shape) *mixedCluster
 		return line
 	}
 	for i, b := range builds {
-		c.Nodes[i].Zone = string(rune('a' + i%3)) // with zones, reads go to followers of either build
+		c.Nodes[i].Zone = zoneOf(i) // with zones, reads go to followers of either build
 		c.start(i, b)
 	}
 	c.withCommandsOf(builds[0], func() { c.Bootstrap(len(builds), shape) })
 	return c
+}
+
+// zoneOf returns the zone of the node with the index i.
+func zoneOf(i int) string { return string(rune('a' + i%3)) }
+
+// addNode adds a node with a zone, and returns its index. From release 0.5.0 on, a node without a zone gets no replicas
+// while the others have zones.
+func (c *mixedCluster) addNode() int {
+	c.t.Helper()
+	i := c.AddNode()
+	c.Nodes[i].Zone = zoneOf(i)
+	return i
 }
 
 // withCommandsOf calls action with build b as the binary for commands.

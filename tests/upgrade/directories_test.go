@@ -50,7 +50,7 @@ func TestDirectories(t *testing.T) {
 // join adds a node, and returns as soon as it has a replica.
 func (c *mixedCluster) join(b build) {
 	c.t.Helper()
-	i := c.AddNode()
+	i := c.addNode()
 	c.start(i, b)
 	wait.For(c.t, "a replica on the new node", func() bool {
 		return slices.ContainsFunc(c.Status().Nodes, func(n *flotillav1.NodeStatus) bool { return n.Node.Name == c.Nodes[i].Name && n.Replicas > 0 })

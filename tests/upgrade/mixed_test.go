@@ -121,7 +121,7 @@ func (c *mixedCluster) runWithAllNodesUp(args ...string) (stdout string) {
 // addAndRemoveNode adds a node of one build, and drains and removes it with the commands of another.
 func (c *mixedCluster) addAndRemoveNode(nodeBuild, commandBuild build) {
 	c.t.Helper()
-	i, name := c.AddNode(), "extra-of-"+nodeBuild.name
+	i, name := c.addNode(), "extra-of-"+nodeBuild.name
 	c.Nodes[i].Name, c.Nodes[i].DataDir = name, filepath.Join(c.t.TempDir(), name)
 	c.start(i, nodeBuild)
 	c.WaitReady(i)
