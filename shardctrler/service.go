@@ -28,32 +28,40 @@ const initWarning = "until three nodes have joined, only this node stores the cl
 // If several nodes call it at the same time, one succeeds; see founding.go. If an Init was interrupted, it can be
 // repeated on the same node.
 func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
+	response, err := c.createCluster(ctx, r)
+	if err != nil {
+		return nil, withDetail(toStatus(err), &flotillav1.InitRefusal{Protocol: c.options.Levels.Highest()})
+	}
+	return response, nil
+}
+
+func (c *Controller) createCluster(ctx context.Context, r *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
 	command := topology.Init{ClusterID: NewClusterID(), Shards: uint64(r.Shards), Replicas: uint64(r.Replicas), Groups: uint64(r.Groups), ReplaceAfter: r.ReplaceAfterMs, First: c.options.Registration,
 		AutoGroups: r.AutoGroups}
 	levelMin := uint32(protocol.Lowest)
 	if r.SlotShards != 0 {
 		if r.Shards != 0 {
-			return nil, toStatus(topology.Invalidf("both shards and slot_shards are set: want one of them"))
+			return nil, topology.Invalidf("both shards and slot_shards are set: want one of them")
 		}
 		command.Shards, command.Hash, levelMin = uint64(r.SlotShards), shardmap.Slots, protocol.Level6
 	}
 	if err := command.Check(); err != nil {
-		return nil, toStatus(err)
+		return nil, err
 	}
 	name, err := c.newClusterName(r.ClusterName)
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, err
 	}
 	_, ignored := c.options.Joining()
 	select {
 	case c.identitySem <- struct{}{}:
 		defer func() { <-c.identitySem }()
 	case <-ctx.Done():
-		return nil, toStatus(ctx.Err())
+		return nil, ctx.Err()
 	}
 	id, silentAddrs, err := c.foundCluster(ctx, command.ClusterID, levelMin)
 	if err != nil {
-		return nil, toStatus(err)
+		return nil, err
 	}
 	command.ClusterID, command.Level = id.ClusterID, c.options.Levels.Prepared()
 	if command.Level >= protocol.Level6 {
@@ -67,20 +75,21 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 		return nil, err
 	}
 	c.logger.Info("cluster created", "cluster", id.ClusterID, "shards", command.Shards, "hash", command.Hash, "replicas", r.Replicas, "groups", r.Groups)
-	warning := initWarning
+	var lasting []string
 	if r.AutoGroups && command.Level < protocol.Level4 {
-		warning += "; the number of groups is fixed, because a node has an earlier release"
+		lasting = append(lasting, "the number of groups is fixed, because a node has an earlier release")
 	}
 	if len(silentAddrs) > 0 {
-		warning += "; no node answered at the addresses to join (" + strings.Join(silentAddrs, ", ") + "): if they belong to a cluster, this is a second one"
+		lasting = append(lasting, "no node answered at the addresses to join ("+strings.Join(silentAddrs, ", ")+"): if they belong to a cluster, this is a second one")
 	}
 	if name != command.ClusterName {
-		warning += "; the cluster has no name, because a node has an earlier release or did not answer"
+		lasting = append(lasting, "the cluster has no name, because a node has an earlier release or did not answer")
 	}
 	if ignored != "" {
-		warning += "; " + ignored + ": this is a separate cluster"
+		lasting = append(lasting, ignored+": this is a separate cluster")
 	}
-	return &flotillav1.InitResponse{ClusterId: id.ClusterID, ClusterName: command.ClusterName, Warning: warning}, nil
+	return &flotillav1.InitResponse{ClusterId: id.ClusterID, ClusterName: command.ClusterName,
+		Warning: strings.Join(append([]string{initWarning}, lasting...), "; "), LastingWarnings: lasting}, nil
 }
 
 // newClusterName returns the name for a cluster that this node creates: the requested one, or else that of its options.

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/protoadapt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -83,7 +84,20 @@ func toStatus(err error) error {
 	if _, ok := status.FromError(err); ok {
 		return err
 	}
-	return status.Error(codeOf(err), err.Error())
+	converted := status.Error(codeOf(err), err.Error())
+	if undecided, ok := errors.AsType[*undecidedError](err); ok {
+		return withDetail(converted, &flotillav1.JoinObstacle{Reason: undecided.obstacle})
+	}
+	return converted
+}
+
+// withDetail adds a detail to a gRPC error. If the detail cannot be encoded, it returns the error unchanged.
+func withDetail(err error, detail protoadapt.MessageV1) error {
+	detailed, encodingErr := status.Convert(err).WithDetails(detail)
+	if encodingErr != nil {
+		return err
+	}
+	return detailed.Err()
 }
 
 func codeOf(err error) codes.Code {

@@ -14,6 +14,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -166,34 +167,41 @@ func TestInitChecksTheHash(t *testing.T) {
 	})
 }
 
-// statusServer answers GetStatus with a fixed result.
-type statusServer struct {
-	flotillav1.UnimplementedClusterServer
-	status *flotillav1.ClusterStatus
-	err    error
-}
-
-func (s statusServer) GetStatus(context.Context, *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
-	return s.status, s.err
+// startNamed starts a node for each cluster name, without init. Each has all nodes as its seeds.
+func (c testCluster) startNamed(names ...string) {
+	c.Adjust = func(i int, o *node.Options) { o.ClusterName = names[i] }
+	for range names {
+		c.AddNode()
+	}
+	for i := range names {
+		c.Start(i)
+	}
 }
 
 func TestInitSaysWhyANodeDoesNotJoin(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T) {
-		var addrs []string
-		for _, s := range []statusServer{
-			{status: &flotillav1.ClusterStatus{ClusterId: "c", WaitingFor: []string{"more nodes"}}},
-			{err: status.Error(codes.FailedPrecondition, "this node belongs to no cluster yet, because of a typo")},
-		} {
-			listener := loopback.Listen(t, loopback.AnyPort)
-			server := grpc.NewServer()
-			flotillav1.RegisterClusterServer(server, s)
-			go server.Serve(listener)
-			defer server.Stop()
-			addrs = append(addrs, listener.Addr().String())
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.startNamed("prod", "prod", "prud")
+		c.expect("init --wait --timeout 20s --shards 4", exitFailed, c.GRPC(2)+` joins no cluster, because --join leads to cluster "prod"`)
+	})
+}
+
+func TestInitDoesNotBlameTheReleaseForAnotherRefusal(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.startNamed("prod")
+		for _, flags := range []string{"", " --wait"} {
+			c.expect("init --hash slots --cluster-name test"+flags, exitFailed, `was started with --cluster-name "prod"`)
 		}
-		_, _, stderr := runCommand(t, "init", "--wait", "--timeout", "1s", "--server", strings.Join(addrs, ","))
-		if want := "more nodes; " + addrs[1] + " joins no cluster, because of a typo"; !strings.Contains(stderr, want) {
-			t.Errorf("got %q, want %q", stderr, want)
+	})
+}
+
+func TestInitWaitPrintsOnlyLastingWarnings(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		first, silent := c.AddNode(), c.AddNode()
+		c.Start(first)
+		out := c.expect("init --wait --replicas 1 --shards 4 --server "+c.GRPC(first), exitOK,
+			"warning: no node answered at the addresses to join ("+c.Gossip(silent))
+		if strings.Count(out, "warning") != 1 || strings.Contains(out, "until three nodes") {
+			t.Errorf("got %q, want no other warning", out)
 		}
 	})
 }

@@ -174,9 +174,11 @@ type InitResponse struct {
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Warning   string                 `protobuf:"bytes,2,opt,name=warning,proto3" json:"warning,omitempty"`
 	// cluster_name is the name that the cluster has got.
-	ClusterName   string `protobuf:"bytes,3,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ClusterName string `protobuf:"bytes,3,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	// lasting_warnings lists the parts of warning that still hold when more nodes have joined.
+	LastingWarnings []string `protobuf:"bytes,4,rep,name=lasting_warnings,json=lastingWarnings,proto3" json:"lasting_warnings,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *InitResponse) Reset() {
@@ -230,6 +232,105 @@ func (x *InitResponse) GetClusterName() string {
 	return ""
 }
 
+func (x *InitResponse) GetLastingWarnings() []string {
+	if x != nil {
+		return x.LastingWarnings
+	}
+	return nil
+}
+
+// InitRefusal is a detail of each error of Init. Releases up to 0.5.0 send none.
+type InitRefusal struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// protocol is the highest feature level that the called node's build supports.
+	Protocol      uint32 `protobuf:"varint,1,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InitRefusal) Reset() {
+	*x = InitRefusal{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InitRefusal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InitRefusal) ProtoMessage() {}
+
+func (x *InitRefusal) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InitRefusal.ProtoReflect.Descriptor instead.
+func (*InitRefusal) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *InitRefusal) GetProtocol() uint32 {
+	if x != nil {
+		return x.Protocol
+	}
+	return 0
+}
+
+// JoinObstacle is a detail of the errors of a node that has no cluster, because its settings lead to a wrong one or to
+// several.
+type JoinObstacle struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Reason        string                 `protobuf:"bytes,1,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *JoinObstacle) Reset() {
+	*x = JoinObstacle{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *JoinObstacle) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*JoinObstacle) ProtoMessage() {}
+
+func (x *JoinObstacle) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use JoinObstacle.ProtoReflect.Descriptor instead.
+func (*JoinObstacle) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *JoinObstacle) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 type RegisterRequest struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	RandomId   string                 `protobuf:"bytes,1,opt,name=random_id,json=randomId,proto3" json:"random_id,omitempty"`
@@ -254,7 +355,7 @@ type RegisterRequest struct {
 
 func (x *RegisterRequest) Reset() {
 	*x = RegisterRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[2]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -266,7 +367,7 @@ func (x *RegisterRequest) String() string {
 func (*RegisterRequest) ProtoMessage() {}
 
 func (x *RegisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[2]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -279,7 +380,7 @@ func (x *RegisterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterRequest.ProtoReflect.Descriptor instead.
 func (*RegisterRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RegisterRequest) GetRandomId() string {
@@ -384,7 +485,7 @@ type RegisterResponse struct {
 
 func (x *RegisterResponse) Reset() {
 	*x = RegisterResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[3]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -396,7 +497,7 @@ func (x *RegisterResponse) String() string {
 func (*RegisterResponse) ProtoMessage() {}
 
 func (x *RegisterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[3]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -409,7 +510,7 @@ func (x *RegisterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterResponse.ProtoReflect.Descriptor instead.
 func (*RegisterResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *RegisterResponse) GetClusterId() string {
@@ -446,7 +547,7 @@ type GetMapRequest struct {
 
 func (x *GetMapRequest) Reset() {
 	*x = GetMapRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[4]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -458,7 +559,7 @@ func (x *GetMapRequest) String() string {
 func (*GetMapRequest) ProtoMessage() {}
 
 func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[4]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -471,7 +572,7 @@ func (x *GetMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMapRequest.ProtoReflect.Descriptor instead.
 func (*GetMapRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GetMapRequest) GetLinearizable() bool {
@@ -517,7 +618,7 @@ type WatchMapRequest struct {
 
 func (x *WatchMapRequest) Reset() {
 	*x = WatchMapRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[5]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -529,7 +630,7 @@ func (x *WatchMapRequest) String() string {
 func (*WatchMapRequest) ProtoMessage() {}
 
 func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[5]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -542,7 +643,7 @@ func (x *WatchMapRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchMapRequest.ProtoReflect.Descriptor instead.
 func (*WatchMapRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *WatchMapRequest) GetAfterRevision() uint64 {
@@ -622,7 +723,7 @@ type ShardMap struct {
 
 func (x *ShardMap) Reset() {
 	*x = ShardMap{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[6]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -634,7 +735,7 @@ func (x *ShardMap) String() string {
 func (*ShardMap) ProtoMessage() {}
 
 func (x *ShardMap) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[6]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -647,7 +748,7 @@ func (x *ShardMap) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardMap.ProtoReflect.Descriptor instead.
 func (*ShardMap) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ShardMap) GetClusterId() string {
@@ -787,7 +888,7 @@ type MapChange struct {
 
 func (x *MapChange) Reset() {
 	*x = MapChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[7]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -799,7 +900,7 @@ func (x *MapChange) String() string {
 func (*MapChange) ProtoMessage() {}
 
 func (x *MapChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[7]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -812,7 +913,7 @@ func (x *MapChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MapChange.ProtoReflect.Descriptor instead.
 func (*MapChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MapChange) GetBase() uint64 {
@@ -864,7 +965,7 @@ type Users struct {
 
 func (x *Users) Reset() {
 	*x = Users{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[8]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -876,7 +977,7 @@ func (x *Users) String() string {
 func (*Users) ProtoMessage() {}
 
 func (x *Users) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[8]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -889,7 +990,7 @@ func (x *Users) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Users.ProtoReflect.Descriptor instead.
 func (*Users) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Users) GetRevision() uint64 {
@@ -927,7 +1028,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[9]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -939,7 +1040,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[9]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -952,7 +1053,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *User) GetName() string {
@@ -986,7 +1087,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[10]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -998,7 +1099,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[10]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1011,7 +1112,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Assignment) GetGroup() uint64 {
@@ -1040,7 +1141,7 @@ type Group struct {
 
 func (x *Group) Reset() {
 	*x = Group{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[11]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1052,7 +1153,7 @@ func (x *Group) String() string {
 func (*Group) ProtoMessage() {}
 
 func (x *Group) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[11]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1065,7 +1166,7 @@ func (x *Group) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Group.ProtoReflect.Descriptor instead.
 func (*Group) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Group) GetId() uint64 {
@@ -1109,7 +1210,7 @@ type GroupMember struct {
 
 func (x *GroupMember) Reset() {
 	*x = GroupMember{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[12]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1121,7 +1222,7 @@ func (x *GroupMember) String() string {
 func (*GroupMember) ProtoMessage() {}
 
 func (x *GroupMember) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[12]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1134,7 +1235,7 @@ func (x *GroupMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupMember.ProtoReflect.Descriptor instead.
 func (*GroupMember) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GroupMember) GetReplicaId() uint64 {
@@ -1183,7 +1284,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[13]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1195,7 +1296,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[13]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1208,7 +1309,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Node) GetId() uint64 {
@@ -1291,7 +1392,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[14]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1404,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[14]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1417,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GetStatusRequest) GetShards() bool {
@@ -1390,7 +1491,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[15]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1402,7 +1503,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[15]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1415,7 +1516,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -1587,7 +1688,7 @@ type TxnWait struct {
 
 func (x *TxnWait) Reset() {
 	*x = TxnWait{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[16]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1599,7 +1700,7 @@ func (x *TxnWait) String() string {
 func (*TxnWait) ProtoMessage() {}
 
 func (x *TxnWait) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[16]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1612,7 +1713,7 @@ func (x *TxnWait) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnWait.ProtoReflect.Descriptor instead.
 func (*TxnWait) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *TxnWait) GetGroup() uint64 {
@@ -1694,7 +1795,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[17]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1706,7 +1807,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[17]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1719,7 +1820,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *NodeStatus) GetNode() *Node {
@@ -1870,7 +1971,7 @@ type GroupStatus struct {
 
 func (x *GroupStatus) Reset() {
 	*x = GroupStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[18]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1882,7 +1983,7 @@ func (x *GroupStatus) String() string {
 func (*GroupStatus) ProtoMessage() {}
 
 func (x *GroupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[18]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1895,7 +1996,7 @@ func (x *GroupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupStatus.ProtoReflect.Descriptor instead.
 func (*GroupStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GroupStatus) GetId() uint64 {
@@ -2003,7 +2104,7 @@ type GroupSize struct {
 
 func (x *GroupSize) Reset() {
 	*x = GroupSize{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2015,7 +2116,7 @@ func (x *GroupSize) String() string {
 func (*GroupSize) ProtoMessage() {}
 
 func (x *GroupSize) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[19]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2028,7 +2129,7 @@ func (x *GroupSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupSize.ProtoReflect.Descriptor instead.
 func (*GroupSize) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GroupSize) GetBytes() uint64 {
@@ -2062,7 +2163,7 @@ type ShardSize struct {
 
 func (x *ShardSize) Reset() {
 	*x = ShardSize{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2074,7 +2175,7 @@ func (x *ShardSize) String() string {
 func (*ShardSize) ProtoMessage() {}
 
 func (x *ShardSize) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[20]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2087,7 +2188,7 @@ func (x *ShardSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardSize.ProtoReflect.Descriptor instead.
 func (*ShardSize) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ShardSize) GetShard() uint64 {
@@ -2123,7 +2224,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2135,7 +2236,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[21]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2148,7 +2249,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ReplicaStatus) GetReplicaId() uint64 {
@@ -2216,7 +2317,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2228,7 +2329,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2241,7 +2342,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ShardStatus) GetShard() uint64 {
@@ -2317,7 +2418,7 @@ type GetNodeReportRequest struct {
 
 func (x *GetNodeReportRequest) Reset() {
 	*x = GetNodeReportRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2329,7 +2430,7 @@ func (x *GetNodeReportRequest) String() string {
 func (*GetNodeReportRequest) ProtoMessage() {}
 
 func (x *GetNodeReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2342,7 +2443,7 @@ func (x *GetNodeReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReportRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeReportRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetNodeReportRequest) GetShards() bool {
@@ -2474,7 +2575,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2486,7 +2587,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2499,7 +2600,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *NodeReport) GetNodeId() uint64 {
@@ -2799,7 +2900,7 @@ type NodeFailure struct {
 
 func (x *NodeFailure) Reset() {
 	*x = NodeFailure{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2811,7 +2912,7 @@ func (x *NodeFailure) String() string {
 func (*NodeFailure) ProtoMessage() {}
 
 func (x *NodeFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2824,7 +2925,7 @@ func (x *NodeFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeFailure.ProtoReflect.Descriptor instead.
 func (*NodeFailure) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *NodeFailure) GetNumber() uint64 {
@@ -2865,7 +2966,7 @@ type KeyCounts struct {
 
 func (x *KeyCounts) Reset() {
 	*x = KeyCounts{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2877,7 +2978,7 @@ func (x *KeyCounts) String() string {
 func (*KeyCounts) ProtoMessage() {}
 
 func (x *KeyCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2890,7 +2991,7 @@ func (x *KeyCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyCounts.ProtoReflect.Descriptor instead.
 func (*KeyCounts) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KeyCounts) GetGroups() []*GroupKeys {
@@ -2914,7 +3015,7 @@ type GroupKeys struct {
 
 func (x *GroupKeys) Reset() {
 	*x = GroupKeys{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2926,7 +3027,7 @@ func (x *GroupKeys) String() string {
 func (*GroupKeys) ProtoMessage() {}
 
 func (x *GroupKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2939,7 +3040,7 @@ func (x *GroupKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupKeys.ProtoReflect.Descriptor instead.
 func (*GroupKeys) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *GroupKeys) GetGroup() uint64 {
@@ -2980,7 +3081,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2992,7 +3093,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3005,7 +3106,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SnapshotProgress) GetGroup() uint64 {
@@ -3049,7 +3150,7 @@ type Absence struct {
 
 func (x *Absence) Reset() {
 	*x = Absence{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3061,7 +3162,7 @@ func (x *Absence) String() string {
 func (*Absence) ProtoMessage() {}
 
 func (x *Absence) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3074,7 +3175,7 @@ func (x *Absence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Absence.ProtoReflect.Descriptor instead.
 func (*Absence) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Absence) GetNodeId() uint64 {
@@ -3116,7 +3217,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3128,7 +3229,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3141,7 +3242,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Requests) GetEndMs() int64 {
@@ -3223,7 +3324,7 @@ type SlowRequest struct {
 
 func (x *SlowRequest) Reset() {
 	*x = SlowRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3235,7 +3336,7 @@ func (x *SlowRequest) String() string {
 func (*SlowRequest) ProtoMessage() {}
 
 func (x *SlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3248,7 +3349,7 @@ func (x *SlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
 func (*SlowRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SlowRequest) GetNodeId() uint64 {
@@ -3370,7 +3471,7 @@ type GroupLoad struct {
 
 func (x *GroupLoad) Reset() {
 	*x = GroupLoad{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3382,7 +3483,7 @@ func (x *GroupLoad) String() string {
 func (*GroupLoad) ProtoMessage() {}
 
 func (x *GroupLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3395,7 +3496,7 @@ func (x *GroupLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
 func (*GroupLoad) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GroupLoad) GetGroup() uint64 {
@@ -3438,7 +3539,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3450,7 +3551,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3463,7 +3564,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ShardLoad) GetShard() uint64 {
@@ -3525,7 +3626,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3537,7 +3638,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3550,7 +3651,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *HotKey) GetKey() []byte {
@@ -3590,7 +3691,7 @@ type GetConfigRequest struct {
 
 func (x *GetConfigRequest) Reset() {
 	*x = GetConfigRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3602,7 +3703,7 @@ func (x *GetConfigRequest) String() string {
 func (*GetConfigRequest) ProtoMessage() {}
 
 func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3615,7 +3716,7 @@ func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetConfigRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetConfigRequest) GetNum() uint64 {
@@ -3639,7 +3740,7 @@ type Config struct {
 
 func (x *Config) Reset() {
 	*x = Config{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3651,7 +3752,7 @@ func (x *Config) String() string {
 func (*Config) ProtoMessage() {}
 
 func (x *Config) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3664,7 +3765,7 @@ func (x *Config) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Config.ProtoReflect.Descriptor instead.
 func (*Config) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Config) GetNum() uint64 {
@@ -3712,7 +3813,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3724,7 +3825,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3737,7 +3838,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListEventsRequest) GetAfter() uint64 {
@@ -3763,7 +3864,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3775,7 +3876,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3788,7 +3889,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -3819,7 +3920,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3831,7 +3932,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3844,7 +3945,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Event) GetId() uint64 {
@@ -3933,7 +4034,7 @@ type ExecuteRequest struct {
 
 func (x *ExecuteRequest) Reset() {
 	*x = ExecuteRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3945,7 +4046,7 @@ func (x *ExecuteRequest) String() string {
 func (*ExecuteRequest) ProtoMessage() {}
 
 func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3958,7 +4059,7 @@ func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteRequest.ProtoReflect.Descriptor instead.
 func (*ExecuteRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ExecuteRequest) GetClusterId() string {
@@ -4110,7 +4211,7 @@ type Settle struct {
 
 func (x *Settle) Reset() {
 	*x = Settle{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4122,7 +4223,7 @@ func (x *Settle) String() string {
 func (*Settle) ProtoMessage() {}
 
 func (x *Settle) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4135,7 +4236,7 @@ func (x *Settle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settle.ProtoReflect.Descriptor instead.
 func (*Settle) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Settle) GetGroups() []uint64 {
@@ -4188,7 +4289,7 @@ type Recover struct {
 
 func (x *Recover) Reset() {
 	*x = Recover{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4200,7 +4301,7 @@ func (x *Recover) String() string {
 func (*Recover) ProtoMessage() {}
 
 func (x *Recover) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4213,7 +4314,7 @@ func (x *Recover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recover.ProtoReflect.Descriptor instead.
 func (*Recover) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Recover) GetReplica() uint64 {
@@ -4257,7 +4358,7 @@ type ImportShard struct {
 
 func (x *ImportShard) Reset() {
 	*x = ImportShard{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4269,7 +4370,7 @@ func (x *ImportShard) String() string {
 func (*ImportShard) ProtoMessage() {}
 
 func (x *ImportShard) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4282,7 +4383,7 @@ func (x *ImportShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportShard.ProtoReflect.Descriptor instead.
 func (*ImportShard) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ImportShard) GetShard() uint64 {
@@ -4348,7 +4449,7 @@ type MoveReport struct {
 
 func (x *MoveReport) Reset() {
 	*x = MoveReport{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4360,7 +4461,7 @@ func (x *MoveReport) String() string {
 func (*MoveReport) ProtoMessage() {}
 
 func (x *MoveReport) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4373,7 +4474,7 @@ func (x *MoveReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReport.ProtoReflect.Descriptor instead.
 func (*MoveReport) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MoveReport) GetId() uint64 {
@@ -4455,7 +4556,7 @@ type TransferLeader struct {
 
 func (x *TransferLeader) Reset() {
 	*x = TransferLeader{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4467,7 +4568,7 @@ func (x *TransferLeader) String() string {
 func (*TransferLeader) ProtoMessage() {}
 
 func (x *TransferLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4480,7 +4581,7 @@ func (x *TransferLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeader.ProtoReflect.Descriptor instead.
 func (*TransferLeader) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *TransferLeader) GetToNode() uint64 {
@@ -4500,7 +4601,7 @@ type ChangeMembership struct {
 
 func (x *ChangeMembership) Reset() {
 	*x = ChangeMembership{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4512,7 +4613,7 @@ func (x *ChangeMembership) String() string {
 func (*ChangeMembership) ProtoMessage() {}
 
 func (x *ChangeMembership) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4525,7 +4626,7 @@ func (x *ChangeMembership) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembership.ProtoReflect.Descriptor instead.
 func (*ChangeMembership) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ChangeMembership) GetMembers() []*GroupMember {
@@ -4547,7 +4648,7 @@ type Birth struct {
 
 func (x *Birth) Reset() {
 	*x = Birth{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4559,7 +4660,7 @@ func (x *Birth) String() string {
 func (*Birth) ProtoMessage() {}
 
 func (x *Birth) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4572,7 +4673,7 @@ func (x *Birth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Birth.ProtoReflect.Descriptor instead.
 func (*Birth) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Birth) GetShards() []uint64 {
@@ -4607,7 +4708,7 @@ type ExecuteResponse struct {
 
 func (x *ExecuteResponse) Reset() {
 	*x = ExecuteResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4619,7 +4720,7 @@ func (x *ExecuteResponse) String() string {
 func (*ExecuteResponse) ProtoMessage() {}
 
 func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4632,7 +4733,7 @@ func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExecuteResponse) GetAccepted() bool {
@@ -4687,7 +4788,7 @@ type ReplicaStateRequest struct {
 
 func (x *ReplicaStateRequest) Reset() {
 	*x = ReplicaStateRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4699,7 +4800,7 @@ func (x *ReplicaStateRequest) String() string {
 func (*ReplicaStateRequest) ProtoMessage() {}
 
 func (x *ReplicaStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4712,7 +4813,7 @@ func (x *ReplicaStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStateRequest.ProtoReflect.Descriptor instead.
 func (*ReplicaStateRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReplicaStateRequest) GetGroup() uint64 {
@@ -4739,7 +4840,7 @@ type ReplicaStateResponse struct {
 
 func (x *ReplicaStateResponse) Reset() {
 	*x = ReplicaStateResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4751,7 +4852,7 @@ func (x *ReplicaStateResponse) String() string {
 func (*ReplicaStateResponse) ProtoMessage() {}
 
 func (x *ReplicaStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4764,7 +4865,7 @@ func (x *ReplicaStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStateResponse.ProtoReflect.Descriptor instead.
 func (*ReplicaStateResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReplicaStateResponse) GetRemoved() bool {
@@ -4792,7 +4893,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4804,7 +4905,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4817,7 +4918,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *MoveShardRequest) GetShard() uint64 {
@@ -4845,7 +4946,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4857,7 +4958,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4870,7 +4971,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *MoveShardResponse) GetMoveId() uint64 {
@@ -4896,7 +4997,7 @@ type CancelMoveRequest struct {
 
 func (x *CancelMoveRequest) Reset() {
 	*x = CancelMoveRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4908,7 +5009,7 @@ func (x *CancelMoveRequest) String() string {
 func (*CancelMoveRequest) ProtoMessage() {}
 
 func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4921,7 +5022,7 @@ func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveRequest.ProtoReflect.Descriptor instead.
 func (*CancelMoveRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *CancelMoveRequest) GetMoveId() uint64 {
@@ -4939,7 +5040,7 @@ type CancelMoveResponse struct {
 
 func (x *CancelMoveResponse) Reset() {
 	*x = CancelMoveResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4951,7 +5052,7 @@ func (x *CancelMoveResponse) String() string {
 func (*CancelMoveResponse) ProtoMessage() {}
 
 func (x *CancelMoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4964,7 +5065,7 @@ func (x *CancelMoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveResponse.ProtoReflect.Descriptor instead.
 func (*CancelMoveResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 type ListMovesRequest struct {
@@ -4979,7 +5080,7 @@ type ListMovesRequest struct {
 
 func (x *ListMovesRequest) Reset() {
 	*x = ListMovesRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4991,7 +5092,7 @@ func (x *ListMovesRequest) String() string {
 func (*ListMovesRequest) ProtoMessage() {}
 
 func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5004,7 +5105,7 @@ func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesRequest.ProtoReflect.Descriptor instead.
 func (*ListMovesRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListMovesRequest) GetActive() bool {
@@ -5032,7 +5133,7 @@ type ListMovesResponse struct {
 
 func (x *ListMovesResponse) Reset() {
 	*x = ListMovesResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5044,7 +5145,7 @@ func (x *ListMovesResponse) String() string {
 func (*ListMovesResponse) ProtoMessage() {}
 
 func (x *ListMovesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5057,7 +5158,7 @@ func (x *ListMovesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesResponse.ProtoReflect.Descriptor instead.
 func (*ListMovesResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListMovesResponse) GetMoves() []*Move {
@@ -5104,7 +5205,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5116,7 +5217,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5129,7 +5230,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Move) GetId() uint64 {
@@ -5269,7 +5370,7 @@ type ChangeClusterRequest struct {
 
 func (x *ChangeClusterRequest) Reset() {
 	*x = ChangeClusterRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5281,7 +5382,7 @@ func (x *ChangeClusterRequest) String() string {
 func (*ChangeClusterRequest) ProtoMessage() {}
 
 func (x *ChangeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5294,7 +5395,7 @@ func (x *ChangeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ChangeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ChangeClusterRequest) GetChange() isChangeClusterRequest_Change {
@@ -5509,7 +5610,7 @@ type RecoverGroup struct {
 
 func (x *RecoverGroup) Reset() {
 	*x = RecoverGroup{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5521,7 +5622,7 @@ func (x *RecoverGroup) String() string {
 func (*RecoverGroup) ProtoMessage() {}
 
 func (x *RecoverGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5534,7 +5635,7 @@ func (x *RecoverGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverGroup.ProtoReflect.Descriptor instead.
 func (*RecoverGroup) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RecoverGroup) GetGroup() uint64 {
@@ -5571,7 +5672,7 @@ type ChangeClusterResponse struct {
 
 func (x *ChangeClusterResponse) Reset() {
 	*x = ChangeClusterResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5583,7 +5684,7 @@ func (x *ChangeClusterResponse) String() string {
 func (*ChangeClusterResponse) ProtoMessage() {}
 
 func (x *ChangeClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5596,7 +5697,7 @@ func (x *ChangeClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeClusterResponse.ProtoReflect.Descriptor instead.
 func (*ChangeClusterResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ChangeClusterResponse) GetConfigNum() uint64 {
@@ -5656,7 +5757,7 @@ type RemakeShards struct {
 
 func (x *RemakeShards) Reset() {
 	*x = RemakeShards{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5668,7 +5769,7 @@ func (x *RemakeShards) String() string {
 func (*RemakeShards) ProtoMessage() {}
 
 func (x *RemakeShards) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5681,7 +5782,7 @@ func (x *RemakeShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemakeShards.ProtoReflect.Descriptor instead.
 func (*RemakeShards) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RemakeShards) GetShards() []uint64 {
@@ -5722,7 +5823,7 @@ type RemakePlan struct {
 
 func (x *RemakePlan) Reset() {
 	*x = RemakePlan{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5734,7 +5835,7 @@ func (x *RemakePlan) String() string {
 func (*RemakePlan) ProtoMessage() {}
 
 func (x *RemakePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5747,7 +5848,7 @@ func (x *RemakePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemakePlan.ProtoReflect.Descriptor instead.
 func (*RemakePlan) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RemakePlan) GetLost() []uint64 {
@@ -5796,7 +5897,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5808,7 +5909,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5821,7 +5922,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Recovery) GetGroup() uint64 {
@@ -5890,7 +5991,7 @@ type LocalReplica struct {
 
 func (x *LocalReplica) Reset() {
 	*x = LocalReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5902,7 +6003,7 @@ func (x *LocalReplica) String() string {
 func (*LocalReplica) ProtoMessage() {}
 
 func (x *LocalReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5915,7 +6016,7 @@ func (x *LocalReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalReplica.ProtoReflect.Descriptor instead.
 func (*LocalReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *LocalReplica) GetGroup() uint64 {
@@ -6044,7 +6145,7 @@ type Foresight struct {
 
 func (x *Foresight) Reset() {
 	*x = Foresight{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6056,7 +6157,7 @@ func (x *Foresight) String() string {
 func (*Foresight) ProtoMessage() {}
 
 func (x *Foresight) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6069,7 +6170,7 @@ func (x *Foresight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Foresight.ProtoReflect.Descriptor instead.
 func (*Foresight) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Foresight) GetShards() []*ShardChange {
@@ -6135,7 +6236,7 @@ type NodeChange struct {
 
 func (x *NodeChange) Reset() {
 	*x = NodeChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6147,7 +6248,7 @@ func (x *NodeChange) String() string {
 func (*NodeChange) ProtoMessage() {}
 
 func (x *NodeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6160,7 +6261,7 @@ func (x *NodeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeChange.ProtoReflect.Descriptor instead.
 func (*NodeChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *NodeChange) GetNodeId() uint64 {
@@ -6211,7 +6312,7 @@ type ShardChange struct {
 
 func (x *ShardChange) Reset() {
 	*x = ShardChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6223,7 +6324,7 @@ func (x *ShardChange) String() string {
 func (*ShardChange) ProtoMessage() {}
 
 func (x *ShardChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6236,7 +6337,7 @@ func (x *ShardChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardChange.ProtoReflect.Descriptor instead.
 func (*ShardChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ShardChange) GetShard() uint64 {
@@ -6281,7 +6382,7 @@ type ReplicaChange struct {
 
 func (x *ReplicaChange) Reset() {
 	*x = ReplicaChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6293,7 +6394,7 @@ func (x *ReplicaChange) String() string {
 func (*ReplicaChange) ProtoMessage() {}
 
 func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6306,7 +6407,7 @@ func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaChange.ProtoReflect.Descriptor instead.
 func (*ReplicaChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ReplicaChange) GetGroup() uint64 {
@@ -6349,7 +6450,7 @@ type LeaderChange struct {
 
 func (x *LeaderChange) Reset() {
 	*x = LeaderChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6361,7 +6462,7 @@ func (x *LeaderChange) String() string {
 func (*LeaderChange) ProtoMessage() {}
 
 func (x *LeaderChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6374,7 +6475,7 @@ func (x *LeaderChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderChange.ProtoReflect.Descriptor instead.
 func (*LeaderChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *LeaderChange) GetGroup() uint64 {
@@ -6413,7 +6514,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6425,7 +6526,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6438,7 +6539,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ExplainRequest) GetWhat() isExplainRequest_What {
@@ -6527,7 +6628,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6539,7 +6640,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6552,7 +6653,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Explanation) GetSubject() string {
@@ -6604,7 +6705,7 @@ type Candidate struct {
 
 func (x *Candidate) Reset() {
 	*x = Candidate{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6616,7 +6717,7 @@ func (x *Candidate) String() string {
 func (*Candidate) ProtoMessage() {}
 
 func (x *Candidate) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6629,7 +6730,7 @@ func (x *Candidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Candidate.ProtoReflect.Descriptor instead.
 func (*Candidate) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Candidate) GetId() uint64 {
@@ -6681,12 +6782,17 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"autoGroups\x12!\n" +
 	"\fcluster_name\x18\x06 \x01(\tR\vclusterName\x12\x1f\n" +
 	"\vslot_shards\x18\a \x01(\rR\n" +
-	"slotShards\"j\n" +
+	"slotShards\"\x95\x01\n" +
 	"\fInitResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
 	"\awarning\x18\x02 \x01(\tR\awarning\x12!\n" +
-	"\fcluster_name\x18\x03 \x01(\tR\vclusterName\"\xff\x02\n" +
+	"\fcluster_name\x18\x03 \x01(\tR\vclusterName\x12)\n" +
+	"\x10lasting_warnings\x18\x04 \x03(\tR\x0flastingWarnings\")\n" +
+	"\vInitRefusal\x12\x1a\n" +
+	"\bprotocol\x18\x01 \x01(\rR\bprotocol\"&\n" +
+	"\fJoinObstacle\x12\x16\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\"\xff\x02\n" +
 	"\x0fRegisterRequest\x12\x1b\n" +
 	"\trandom_id\x18\x01 \x01(\tR\brandomId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -7313,199 +7419,201 @@ func file_flotilla_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 73)
+var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
 var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(KeyHash)(0),                  // 0: flotilla.v1.KeyHash
 	(*InitRequest)(nil),           // 1: flotilla.v1.InitRequest
 	(*InitResponse)(nil),          // 2: flotilla.v1.InitResponse
-	(*RegisterRequest)(nil),       // 3: flotilla.v1.RegisterRequest
-	(*RegisterResponse)(nil),      // 4: flotilla.v1.RegisterResponse
-	(*GetMapRequest)(nil),         // 5: flotilla.v1.GetMapRequest
-	(*WatchMapRequest)(nil),       // 6: flotilla.v1.WatchMapRequest
-	(*ShardMap)(nil),              // 7: flotilla.v1.ShardMap
-	(*MapChange)(nil),             // 8: flotilla.v1.MapChange
-	(*Users)(nil),                 // 9: flotilla.v1.Users
-	(*User)(nil),                  // 10: flotilla.v1.User
-	(*Assignment)(nil),            // 11: flotilla.v1.Assignment
-	(*Group)(nil),                 // 12: flotilla.v1.Group
-	(*GroupMember)(nil),           // 13: flotilla.v1.GroupMember
-	(*Node)(nil),                  // 14: flotilla.v1.Node
-	(*GetStatusRequest)(nil),      // 15: flotilla.v1.GetStatusRequest
-	(*ClusterStatus)(nil),         // 16: flotilla.v1.ClusterStatus
-	(*TxnWait)(nil),               // 17: flotilla.v1.TxnWait
-	(*NodeStatus)(nil),            // 18: flotilla.v1.NodeStatus
-	(*GroupStatus)(nil),           // 19: flotilla.v1.GroupStatus
-	(*GroupSize)(nil),             // 20: flotilla.v1.GroupSize
-	(*ShardSize)(nil),             // 21: flotilla.v1.ShardSize
-	(*ReplicaStatus)(nil),         // 22: flotilla.v1.ReplicaStatus
-	(*ShardStatus)(nil),           // 23: flotilla.v1.ShardStatus
-	(*GetNodeReportRequest)(nil),  // 24: flotilla.v1.GetNodeReportRequest
-	(*NodeReport)(nil),            // 25: flotilla.v1.NodeReport
-	(*NodeFailure)(nil),           // 26: flotilla.v1.NodeFailure
-	(*KeyCounts)(nil),             // 27: flotilla.v1.KeyCounts
-	(*GroupKeys)(nil),             // 28: flotilla.v1.GroupKeys
-	(*SnapshotProgress)(nil),      // 29: flotilla.v1.SnapshotProgress
-	(*Absence)(nil),               // 30: flotilla.v1.Absence
-	(*Requests)(nil),              // 31: flotilla.v1.Requests
-	(*SlowRequest)(nil),           // 32: flotilla.v1.SlowRequest
-	(*GroupLoad)(nil),             // 33: flotilla.v1.GroupLoad
-	(*ShardLoad)(nil),             // 34: flotilla.v1.ShardLoad
-	(*HotKey)(nil),                // 35: flotilla.v1.HotKey
-	(*GetConfigRequest)(nil),      // 36: flotilla.v1.GetConfigRequest
-	(*Config)(nil),                // 37: flotilla.v1.Config
-	(*ListEventsRequest)(nil),     // 38: flotilla.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),    // 39: flotilla.v1.ListEventsResponse
-	(*Event)(nil),                 // 40: flotilla.v1.Event
-	(*ExecuteRequest)(nil),        // 41: flotilla.v1.ExecuteRequest
-	(*Settle)(nil),                // 42: flotilla.v1.Settle
-	(*Recover)(nil),               // 43: flotilla.v1.Recover
-	(*ImportShard)(nil),           // 44: flotilla.v1.ImportShard
-	(*MoveReport)(nil),            // 45: flotilla.v1.MoveReport
-	(*TransferLeader)(nil),        // 46: flotilla.v1.TransferLeader
-	(*ChangeMembership)(nil),      // 47: flotilla.v1.ChangeMembership
-	(*Birth)(nil),                 // 48: flotilla.v1.Birth
-	(*ExecuteResponse)(nil),       // 49: flotilla.v1.ExecuteResponse
-	(*ReplicaStateRequest)(nil),   // 50: flotilla.v1.ReplicaStateRequest
-	(*ReplicaStateResponse)(nil),  // 51: flotilla.v1.ReplicaStateResponse
-	(*MoveShardRequest)(nil),      // 52: flotilla.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),     // 53: flotilla.v1.MoveShardResponse
-	(*CancelMoveRequest)(nil),     // 54: flotilla.v1.CancelMoveRequest
-	(*CancelMoveResponse)(nil),    // 55: flotilla.v1.CancelMoveResponse
-	(*ListMovesRequest)(nil),      // 56: flotilla.v1.ListMovesRequest
-	(*ListMovesResponse)(nil),     // 57: flotilla.v1.ListMovesResponse
-	(*Move)(nil),                  // 58: flotilla.v1.Move
-	(*ChangeClusterRequest)(nil),  // 59: flotilla.v1.ChangeClusterRequest
-	(*RecoverGroup)(nil),          // 60: flotilla.v1.RecoverGroup
-	(*ChangeClusterResponse)(nil), // 61: flotilla.v1.ChangeClusterResponse
-	(*RemakeShards)(nil),          // 62: flotilla.v1.RemakeShards
-	(*RemakePlan)(nil),            // 63: flotilla.v1.RemakePlan
-	(*Recovery)(nil),              // 64: flotilla.v1.Recovery
-	(*LocalReplica)(nil),          // 65: flotilla.v1.LocalReplica
-	(*Foresight)(nil),             // 66: flotilla.v1.Foresight
-	(*NodeChange)(nil),            // 67: flotilla.v1.NodeChange
-	(*ShardChange)(nil),           // 68: flotilla.v1.ShardChange
-	(*ReplicaChange)(nil),         // 69: flotilla.v1.ReplicaChange
-	(*LeaderChange)(nil),          // 70: flotilla.v1.LeaderChange
-	(*ExplainRequest)(nil),        // 71: flotilla.v1.ExplainRequest
-	(*Explanation)(nil),           // 72: flotilla.v1.Explanation
-	(*Candidate)(nil),             // 73: flotilla.v1.Candidate
-	(*Verification)(nil),          // 74: flotilla.v1.Verification
-	(*HealthFacts)(nil),           // 75: flotilla.v1.HealthFacts
-	(*CopyProgress)(nil),          // 76: flotilla.v1.CopyProgress
-	(*Vitals)(nil),                // 77: flotilla.v1.Vitals
-	(*Closure)(nil),               // 78: flotilla.v1.Closure
-	(*NodeChecks)(nil),            // 79: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 80: flotilla.v1.RecordedChecks
-	(*Concern)(nil),               // 81: flotilla.v1.Concern
-	(*Oversight)(nil),             // 82: flotilla.v1.Oversight
+	(*InitRefusal)(nil),           // 3: flotilla.v1.InitRefusal
+	(*JoinObstacle)(nil),          // 4: flotilla.v1.JoinObstacle
+	(*RegisterRequest)(nil),       // 5: flotilla.v1.RegisterRequest
+	(*RegisterResponse)(nil),      // 6: flotilla.v1.RegisterResponse
+	(*GetMapRequest)(nil),         // 7: flotilla.v1.GetMapRequest
+	(*WatchMapRequest)(nil),       // 8: flotilla.v1.WatchMapRequest
+	(*ShardMap)(nil),              // 9: flotilla.v1.ShardMap
+	(*MapChange)(nil),             // 10: flotilla.v1.MapChange
+	(*Users)(nil),                 // 11: flotilla.v1.Users
+	(*User)(nil),                  // 12: flotilla.v1.User
+	(*Assignment)(nil),            // 13: flotilla.v1.Assignment
+	(*Group)(nil),                 // 14: flotilla.v1.Group
+	(*GroupMember)(nil),           // 15: flotilla.v1.GroupMember
+	(*Node)(nil),                  // 16: flotilla.v1.Node
+	(*GetStatusRequest)(nil),      // 17: flotilla.v1.GetStatusRequest
+	(*ClusterStatus)(nil),         // 18: flotilla.v1.ClusterStatus
+	(*TxnWait)(nil),               // 19: flotilla.v1.TxnWait
+	(*NodeStatus)(nil),            // 20: flotilla.v1.NodeStatus
+	(*GroupStatus)(nil),           // 21: flotilla.v1.GroupStatus
+	(*GroupSize)(nil),             // 22: flotilla.v1.GroupSize
+	(*ShardSize)(nil),             // 23: flotilla.v1.ShardSize
+	(*ReplicaStatus)(nil),         // 24: flotilla.v1.ReplicaStatus
+	(*ShardStatus)(nil),           // 25: flotilla.v1.ShardStatus
+	(*GetNodeReportRequest)(nil),  // 26: flotilla.v1.GetNodeReportRequest
+	(*NodeReport)(nil),            // 27: flotilla.v1.NodeReport
+	(*NodeFailure)(nil),           // 28: flotilla.v1.NodeFailure
+	(*KeyCounts)(nil),             // 29: flotilla.v1.KeyCounts
+	(*GroupKeys)(nil),             // 30: flotilla.v1.GroupKeys
+	(*SnapshotProgress)(nil),      // 31: flotilla.v1.SnapshotProgress
+	(*Absence)(nil),               // 32: flotilla.v1.Absence
+	(*Requests)(nil),              // 33: flotilla.v1.Requests
+	(*SlowRequest)(nil),           // 34: flotilla.v1.SlowRequest
+	(*GroupLoad)(nil),             // 35: flotilla.v1.GroupLoad
+	(*ShardLoad)(nil),             // 36: flotilla.v1.ShardLoad
+	(*HotKey)(nil),                // 37: flotilla.v1.HotKey
+	(*GetConfigRequest)(nil),      // 38: flotilla.v1.GetConfigRequest
+	(*Config)(nil),                // 39: flotilla.v1.Config
+	(*ListEventsRequest)(nil),     // 40: flotilla.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),    // 41: flotilla.v1.ListEventsResponse
+	(*Event)(nil),                 // 42: flotilla.v1.Event
+	(*ExecuteRequest)(nil),        // 43: flotilla.v1.ExecuteRequest
+	(*Settle)(nil),                // 44: flotilla.v1.Settle
+	(*Recover)(nil),               // 45: flotilla.v1.Recover
+	(*ImportShard)(nil),           // 46: flotilla.v1.ImportShard
+	(*MoveReport)(nil),            // 47: flotilla.v1.MoveReport
+	(*TransferLeader)(nil),        // 48: flotilla.v1.TransferLeader
+	(*ChangeMembership)(nil),      // 49: flotilla.v1.ChangeMembership
+	(*Birth)(nil),                 // 50: flotilla.v1.Birth
+	(*ExecuteResponse)(nil),       // 51: flotilla.v1.ExecuteResponse
+	(*ReplicaStateRequest)(nil),   // 52: flotilla.v1.ReplicaStateRequest
+	(*ReplicaStateResponse)(nil),  // 53: flotilla.v1.ReplicaStateResponse
+	(*MoveShardRequest)(nil),      // 54: flotilla.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),     // 55: flotilla.v1.MoveShardResponse
+	(*CancelMoveRequest)(nil),     // 56: flotilla.v1.CancelMoveRequest
+	(*CancelMoveResponse)(nil),    // 57: flotilla.v1.CancelMoveResponse
+	(*ListMovesRequest)(nil),      // 58: flotilla.v1.ListMovesRequest
+	(*ListMovesResponse)(nil),     // 59: flotilla.v1.ListMovesResponse
+	(*Move)(nil),                  // 60: flotilla.v1.Move
+	(*ChangeClusterRequest)(nil),  // 61: flotilla.v1.ChangeClusterRequest
+	(*RecoverGroup)(nil),          // 62: flotilla.v1.RecoverGroup
+	(*ChangeClusterResponse)(nil), // 63: flotilla.v1.ChangeClusterResponse
+	(*RemakeShards)(nil),          // 64: flotilla.v1.RemakeShards
+	(*RemakePlan)(nil),            // 65: flotilla.v1.RemakePlan
+	(*Recovery)(nil),              // 66: flotilla.v1.Recovery
+	(*LocalReplica)(nil),          // 67: flotilla.v1.LocalReplica
+	(*Foresight)(nil),             // 68: flotilla.v1.Foresight
+	(*NodeChange)(nil),            // 69: flotilla.v1.NodeChange
+	(*ShardChange)(nil),           // 70: flotilla.v1.ShardChange
+	(*ReplicaChange)(nil),         // 71: flotilla.v1.ReplicaChange
+	(*LeaderChange)(nil),          // 72: flotilla.v1.LeaderChange
+	(*ExplainRequest)(nil),        // 73: flotilla.v1.ExplainRequest
+	(*Explanation)(nil),           // 74: flotilla.v1.Explanation
+	(*Candidate)(nil),             // 75: flotilla.v1.Candidate
+	(*Verification)(nil),          // 76: flotilla.v1.Verification
+	(*HealthFacts)(nil),           // 77: flotilla.v1.HealthFacts
+	(*CopyProgress)(nil),          // 78: flotilla.v1.CopyProgress
+	(*Vitals)(nil),                // 79: flotilla.v1.Vitals
+	(*Closure)(nil),               // 80: flotilla.v1.Closure
+	(*NodeChecks)(nil),            // 81: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 82: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 83: flotilla.v1.Concern
+	(*Oversight)(nil),             // 84: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
-	7,  // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
-	11, // 1: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
-	12, // 2: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
-	14, // 3: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
-	9,  // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
-	8,  // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
+	9,  // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
+	13, // 1: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
+	14, // 2: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
+	16, // 3: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
+	11, // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
+	10, // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
 	0,  // 6: flotilla.v1.ShardMap.hash:type_name -> flotilla.v1.KeyHash
-	10, // 7: flotilla.v1.Users.users:type_name -> flotilla.v1.User
-	13, // 8: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
-	18, // 9: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
-	19, // 10: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
-	23, // 11: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
-	58, // 12: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
-	33, // 13: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
-	17, // 14: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
-	31, // 15: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
-	32, // 16: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	74, // 17: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
-	75, // 18: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
-	76, // 19: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
+	12, // 7: flotilla.v1.Users.users:type_name -> flotilla.v1.User
+	15, // 8: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
+	20, // 9: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
+	21, // 10: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
+	25, // 11: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
+	60, // 12: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
+	35, // 13: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
+	19, // 14: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
+	33, // 15: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
+	34, // 16: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
+	76, // 17: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
+	77, // 18: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
+	78, // 19: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
 	0,  // 20: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
-	14, // 21: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	77, // 22: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
-	22, // 23: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
-	20, // 24: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	78, // 25: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
-	22, // 26: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
-	21, // 27: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
-	19, // 28: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	23, // 29: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	45, // 30: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	33, // 31: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	33, // 32: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	65, // 33: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	17, // 34: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	30, // 35: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	31, // 36: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	32, // 37: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	29, // 38: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	26, // 39: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	27, // 40: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	79, // 41: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	80, // 42: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	81, // 43: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	77, // 44: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	82, // 45: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	76, // 46: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	28, // 47: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	34, // 48: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	35, // 49: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	12, // 50: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	40, // 51: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	46, // 52: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	47, // 53: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	48, // 54: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	44, // 55: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	43, // 56: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	42, // 57: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	13, // 58: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	45, // 59: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	23, // 60: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	58, // 61: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	60, // 62: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	52, // 63: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	62, // 64: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	66, // 65: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	64, // 66: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	63, // 67: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	65, // 68: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	68, // 69: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	69, // 70: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	70, // 71: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	67, // 72: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	73, // 73: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	40, // 74: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	72, // 75: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	16, // 21: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
+	79, // 22: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	24, // 23: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	22, // 24: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
+	80, // 25: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	24, // 26: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
+	23, // 27: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	21, // 28: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	25, // 29: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	47, // 30: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	35, // 31: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	35, // 32: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
+	67, // 33: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	19, // 34: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	32, // 35: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	33, // 36: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	34, // 37: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	31, // 38: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	28, // 39: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	29, // 40: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	81, // 41: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	82, // 42: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	83, // 43: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	79, // 44: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	84, // 45: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	78, // 46: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	30, // 47: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	36, // 48: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	37, // 49: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	14, // 50: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	42, // 51: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	48, // 52: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	49, // 53: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	50, // 54: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	46, // 55: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	45, // 56: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	44, // 57: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	15, // 58: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	47, // 59: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	25, // 60: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	60, // 61: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	62, // 62: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	54, // 63: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	64, // 64: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	68, // 65: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	66, // 66: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	65, // 67: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	67, // 68: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	70, // 69: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	71, // 70: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	72, // 71: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	69, // 72: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	75, // 73: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	42, // 74: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	74, // 75: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
 	1,  // 76: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	3,  // 77: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	5,  // 78: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	6,  // 79: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	15, // 80: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	24, // 81: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	36, // 82: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	38, // 83: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	41, // 84: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	50, // 85: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	52, // 86: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	54, // 87: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	56, // 88: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	59, // 89: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	71, // 90: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	5,  // 77: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	7,  // 78: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	8,  // 79: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	17, // 80: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	26, // 81: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	38, // 82: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	40, // 83: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	43, // 84: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	52, // 85: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	54, // 86: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	56, // 87: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	58, // 88: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	61, // 89: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	73, // 90: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
 	2,  // 91: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	4,  // 92: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	7,  // 93: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	7,  // 94: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	16, // 95: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	25, // 96: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	37, // 97: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	39, // 98: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	49, // 99: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	51, // 100: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	53, // 101: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	55, // 102: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	57, // 103: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	61, // 104: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	72, // 105: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	6,  // 92: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	9,  // 93: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	9,  // 94: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	18, // 95: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	27, // 96: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	39, // 97: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	41, // 98: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	51, // 99: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	53, // 100: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	55, // 101: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	57, // 102: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	59, // 103: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	63, // 104: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	74, // 105: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
 	91, // [91:106] is the sub-list for method output_type
 	76, // [76:91] is the sub-list for method input_type
 	76, // [76:76] is the sub-list for extension type_name
@@ -7521,11 +7629,11 @@ func file_flotilla_v1_cluster_proto_init() {
 	file_flotilla_v1_closure_proto_init()
 	file_flotilla_v1_health_proto_init()
 	file_flotilla_v1_verify_proto_init()
-	file_flotilla_v1_cluster_proto_msgTypes[4].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[23].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[31].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[40].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[6].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[7].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[25].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[33].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[42].OneofWrappers = []any{
 		(*ExecuteRequest_TransferLeader)(nil),
 		(*ExecuteRequest_ChangeMembership)(nil),
 		(*ExecuteRequest_Birth)(nil),
@@ -7533,7 +7641,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ExecuteRequest_Recover)(nil),
 		(*ExecuteRequest_Settle)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[58].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[60].OneofWrappers = []any{
 		(*ChangeClusterRequest_AddGroups)(nil),
 		(*ChangeClusterRequest_RemoveGroup)(nil),
 		(*ChangeClusterRequest_DrainNode)(nil),
@@ -7545,7 +7653,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ChangeClusterRequest_FinishMove)(nil),
 		(*ChangeClusterRequest_RemakeShards)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[70].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[72].OneofWrappers = []any{
 		(*ExplainRequest_Shard)(nil),
 		(*ExplainRequest_Group)(nil),
 		(*ExplainRequest_Node)(nil),
@@ -7557,7 +7665,7 @@ func file_flotilla_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_cluster_proto_rawDesc), len(file_flotilla_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   73,
+			NumMessages:   75,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -17,6 +17,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
+	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // InitPollInterval is the interval at which InitAndWait polls the servers.
@@ -68,7 +69,7 @@ func (c *Client) InitAndWait(ctx context.Context, r *flotillav1.InitRequest, std
 	}
 }
 
-// createAt creates the cluster with server as node 1, and prints its warnings.
+// createAt creates the cluster with server as node 1, and prints the warnings that outlast the wait.
 func (c *Client) createAt(ctx context.Context, server string, creds credentials.TransportCredentials, r *flotillav1.InitRequest, stderr io.Writer) error {
 	conn, err := c.connect(ctx, server, creds)
 	if err != nil {
@@ -78,9 +79,8 @@ func (c *Client) createAt(ctx context.Context, server string, creds credentials.
 	ctx, cancel := context.WithTimeout(ctx, CallTimeout)
 	defer cancel()
 	response, err := Init(ctx, flotillav1.NewClusterClient(conn), r)
-	// The first warning is always that too few nodes have joined yet, which InitAndWait waits for.
-	if _, further, found := strings.Cut(response.GetWarning(), "; "); found {
-		fmt.Fprintf(stderr, "flotilla: warning: %s\n", further)
+	for _, warning := range response.GetLastingWarnings() {
+		fmt.Fprintf(stderr, "flotilla: warning: %s\n", warning)
 	}
 	return err
 }
@@ -88,14 +88,23 @@ func (c *Client) createAt(ctx context.Context, server string, creds credentials.
 // Init asks a node to create a cluster. It explains the refusal of a release that does not know the hash slots.
 func Init(ctx context.Context, node flotillav1.ClusterClient, r *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
 	response, err := node.Init(ctx, r)
-	if r.SlotShards != 0 && status.Code(err) == codes.InvalidArgument && strings.HasPrefix(status.Convert(err).Message(), "0 shards") {
+	// An earlier release sees no shards in such a request, and refuses it before it looks at anything else.
+	isEarlierRelease := detailOf[*flotillav1.InitRefusal](err).GetProtocol() < levels.Level6
+	if r.SlotShards != 0 && status.Code(err) == codes.InvalidArgument && isEarlierRelease {
 		return nil, status.Error(codes.InvalidArgument, "--hash slots needs release 0.6.0 or later on all nodes")
 	}
 	return response, err
 }
 
-// undecidedText precedes the reason in the error of a node whose flags keep it from joining.
-const undecidedText = "belongs to no cluster yet, because "
+// detailOf returns the detail of type D that a gRPC error has, or else the zero value.
+func detailOf[D any](err error) (none D) {
+	for _, detail := range status.Convert(err).Details() {
+		if wanted, ok := detail.(D); ok {
+			return wanted
+		}
+	}
+	return none
+}
 
 // findCluster queries all servers concurrently. It returns the ID of the cluster that one of them belongs to, or ""
 // if none does. waitingFor describes what keeps the cluster from serving or from being created. It fails if the user
@@ -118,8 +127,8 @@ func (c *Client) findCluster(ctx context.Context, servers []string, creds creden
 			statuses[i], err = flotillav1.NewClusterClient(conn).GetStatus(ctx, new(flotillav1.GetStatusRequest))
 			if IsDenied(err) { // Any other error means that the node has started but has no cluster.
 				errs[i] = errors.New(status.Convert(err).Message())
-			} else if _, obstacle, found := strings.Cut(status.Convert(err).Message(), undecidedText); found {
-				obstacles[i] = fmt.Sprintf("; %s joins no cluster, because %s", server, obstacle)
+			} else if obstacle := detailOf[*flotillav1.JoinObstacle](err); obstacle != nil {
+				obstacles[i] = fmt.Sprintf("; %s joins no cluster, because %s", server, obstacle.Reason)
 			}
 		})
 	}
