@@ -55,8 +55,11 @@ env:
   - {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
   # Kubernetes 1.35 and later know the zone. An empty one is no zone.
   - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
+  {{- /* A node finds a CPU limit by itself, and follows it if the pod is resized in place. */}}
+  {{- if or .Values.cores (not ((.Values.resources).limits).cpu) }}
   # All pods count alike, whatever their hosts have. Images before 0.5.0 would refuse the flag --cores.
-  - {name: FLOTILLA_CORES, value: {{ coalesce .Values.cores ((.Values.resources).limits).cpu ((.Values.resources).requests).cpu 2 | quote }}}
+  - {name: FLOTILLA_CORES, value: {{ coalesce .Values.cores ((.Values.resources).requests).cpu 2 | quote }}}
+  {{- end }}
   # Pods reuse addresses, also across namespaces. Images before 0.6.0 would refuse the flag --cluster-name.
   - {name: FLOTILLA_CLUSTER_NAME, value: {{ .Values.clusterName | default (printf "%s/%s" .Release.Namespace (include "flotilla.name" .)) | quote }}}
   {{- if .Values.secrets }}

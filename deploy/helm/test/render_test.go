@@ -133,12 +133,16 @@ func TestPodsDoNotCountTheCoresOfTheirHosts(t *testing.T) {
 	for values, want := range map[string]string{
 		"":                                   "2",
 		"resources: {requests: {cpu: 500m}}": "500m",
-		"resources: {requests: {cpu: 1}, limits: {cpu: 4}}": "4",
+		"resources: {requests: {cpu: 1}, limits: {cpu: 4}}": "", // The node follows its limit.
 		"cores: 1.5\nresources: {limits: {cpu: 4}}":         "1.5",
 	} {
 		env := mustRender(t, release{name: "flotilla", values: values}).nodes.Spec.Template.Spec.Containers[0].Env
-		if !slices.Contains(env, corev1.EnvVar{Name: "FLOTILLA_CORES", Value: want}) {
-			t.Errorf("%q: want %s cores in %v", values, want, env)
+		got := ""
+		if i := slices.IndexFunc(env, func(v corev1.EnvVar) bool { return v.Name == "FLOTILLA_CORES" }); i >= 0 {
+			got = env[i].Value
+		}
+		if got != want {
+			t.Errorf("%q: got %q cores, want %q", values, got, want)
 		}
 	}
 }
