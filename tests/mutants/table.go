@@ -6,7 +6,7 @@ import "slices"
 func allMutants() []*mutant {
 	return slices.Concat(
 		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(), redisCrowdMutants(),
-		admitMutants(),
+		admitMutants(), memoryMutants(),
 		crowdMutants(),
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), blobMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),

@@ -33,5 +33,35 @@ func joiningMutants() []*mutant {
 			changes: in("client/maps.go", "w.current == nil && clustername.Differ(", "false && clustername.Differ("),
 			killers: by("./tests/virtual", "TestAClientWithAClusterName"),
 		},
+		{
+			name:    "joins-one-of-two-clusters",
+			breaks:  "a new node says so if its --join addresses lead to two clusters",
+			changes: in("gossip/choice.go", "leads = slices.CompactFunc(leads,", "leads = slices.CompactFunc(leads[:min(len(leads), 1)],"),
+			killers: by("./tests/virtual", "TestJoinAddressesOfTwoClusters"),
+		},
+		{
+			name:    "joins-only-if-all-seeds-answer",
+			breaks:  "silent addresses block nothing",
+			changes: in("gossip/survey.go", "grace := surveyGrace\n", "grace := time.Hour\n"),
+			killers: by("./gossip", "TestASilentSeedBlocksNothing"),
+		},
+		{
+			name:    "joins-a-cluster-of-another-name",
+			breaks:  "a new node joins no cluster with another name",
+			changes: in("gossip/choice.go", "case len(leads) == 1 && clustername.Differ(", "case false && clustername.Differ("),
+			killers: by("./tests/virtual", "TestClusterNames"),
+		},
+		{
+			name:    "drained-node-limits-requests",
+			breaks:  "only a node that may apply a request limits its size",
+			changes: in("node/smallest.go", " || !hosts[node.ID] {", " {"),
+			killers: by("./tests/virtual", "TestWhoseMemoryLimitsRequests"),
+		},
+		{
+			name:    "removed-node-stays-a-member",
+			breaks:  "the shard map decides which members of gossip are nodes of the cluster",
+			changes: in("node/gossip.go", "return !isListed || ", "return (!isListed && false) || "),
+			killers: by("./tests/virtual", "TestEtcdMembersAreNodesOfTheMap"),
+		},
 	}
 }
