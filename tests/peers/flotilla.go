@@ -5,6 +5,7 @@ import (
 	"errors"
 	"path/filepath"
 	"slices"
+	"testing"
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -16,8 +17,8 @@ import (
 var quietFlags = []string{"--log-level", "error"}
 
 // newNodes returns a cluster that keeps its data in dir. Its nodes have not been started yet.
-func newNodes(s *system, binary, dir string, count int) *processes.Cluster {
-	c := processes.New(&s.harness, count)
+func newNodes(harness testing.TB, binary, dir string, count int) *processes.Cluster {
+	c := processes.New(harness, count)
 	c.Binary = binary
 	for _, n := range c.Nodes {
 		n.DataDir = filepath.Join(dir, n.Name)
@@ -29,7 +30,7 @@ func newNodes(s *system, binary, dir string, count int) *processes.Cluster {
 // fails.
 func startNodes(o options, dir string, s *system, flags func(c *processes.Cluster, node int) []string) *processes.Cluster {
 	s.version = moduleVersion(o.binary, "github.com/flotilla-kv/flotilla")
-	c := newNodes(s, o.binary, dir, 3)
+	c := newNodes(&s.harness, o.binary, dir, 3)
 	c.Adjust = func(i int, args []string) []string { return slices.Concat(args, quietFlags, flags(c, i)) }
 	c.Bootstrap(3, cluster.Shape{})
 	c.Settle()

@@ -30,8 +30,10 @@
 //
 //   - Each caller sends its next request or pipeline as soon as it has a response. The keys are chosen at random from
 //     10,000 that exist, and values have 256 bytes. An error or a missing key fails the row.
-//   - The clients run in this process, on a quarter of the cores. All servers share the other cores. The Redis clients
-//     are go-redis. Both sides get the Go client of this source tree, so a change of that client affects both.
+//   - The clients run in this process, on a quarter of the cores. All servers share the other cores. If that leaves
+//     less than a core for six servers, as in the rows with 12 nodes on a small machine, all processes share all cores.
+//   - The Redis clients are go-redis. Both sides get the Go client of this source tree, so a change of that client
+//     affects both.
 //   - A cluster is created with the groups that its planner would choose. --cores cannot exceed the machine's cores, so
 //     the rows for eight cores also fix the number of groups. A row begins once the planner has nothing left to do and
 //     the preferred leaders lead. Balancing is off from then on. The tables mark a row during which a leader changed.
@@ -40,6 +42,7 @@
 //     /proc/PID/stat and /proc/PID/io. So the CPU time includes what the servers would use while idle, and the system
 //     calls are only the reads and writes of sockets and files. A row's ratio is the median of the rounds' ratios.
 //   - The two sides compete for the cores, so their rates are lower than those of a cluster that runs alone.
+//   - The nodes do not inherit GOGC and GOMEMLIMIT.
 //   - Redis Cluster has only masters, which sync each write.
 //
 // Build both binaries with PGO or both without. The time of a failover is measured by a test that takes any binary:

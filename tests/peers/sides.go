@@ -37,7 +37,7 @@ func runSideBySide(ctx context.Context, args []string) error {
 	flags.DurationVar(&o.warmUp, "warm-up", time.Second, "how long the load runs before the first round, once all callers have a response")
 	flags.DurationVar(&o.duration, "duration", 4*time.Second, "the duration of each round")
 	flags.IntVar(&o.rounds, "rounds", 3, "the number of rounds of each row; the results are the medians")
-	flags.BoolVar(&o.pins, "pin", true, "run servers and clients on separate cores; needs taskset")
+	flags.BoolVar(&o.pins, "pin", true, "run servers and clients on separate cores if there are enough; needs taskset")
 	flags.StringVar(&o.nodeFlags, "node-flags", "", "further `FLAGS` for all Flotilla nodes, separated by spaces")
 	flags.StringVar(&o.profileDir, "profiles", "", "save CPU profiles of the new or large cluster as `DIR`/ROW-NODE.pprof; this costs those nodes some CPU")
 	lists := flags.Bool("list", false, "only list the rows")
@@ -86,7 +86,8 @@ func runSideBySide(ctx context.Context, args []string) error {
 }
 
 // measureRow loads both sides of a row at the same time.
-func (b *testbed) measureRow(ctx context.Context, r sideRow) (rowResult, error) {
+func (b *testbed) measureRow(ctx context.Context, r sideRow) (_ rowResult, err error) {
+	defer catchFatal(&err)
 	sides, err := b.provide(ctx, r.sides)
 	if err != nil {
 		return rowResult{}, err

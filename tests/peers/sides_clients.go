@@ -82,8 +82,7 @@ func (c clients) connect(ctx context.Context, target *testCluster, m mix) (sende
 			kv, err := client.New(client.Options{Servers: target.nodes.Servers(), Timeout: requestTimeout})
 			if err == nil {
 				opened = append(opened, kv)
-				// If all clients connected at once, some could time out on a slow machine.
-				_, err = kv.Get(ctx, keyName(0))
+				err = connectToLeaders(ctx, kv, target.setup.groups())
 			}
 			if err != nil {
 				closeAll()
@@ -108,6 +107,18 @@ func (c clients) connect(ctx context.Context, target *testCluster, m mix) (sende
 		}
 	}
 	return senders, closeAll, nil
+}
+
+// connectToLeaders reads enough keys to reach all groups. On a slow machine, a client that connects only under load
+// could time out again and again.
+func connectToLeaders(ctx context.Context, kv *client.Client, groups int) error {
+	const keysPerGroup = 16
+	keys := make([]string, keysPerGroup*groups)
+	for i := range keys {
+		keys[i] = keyName(i)
+	}
+	_, err := kv.MultiGet(ctx, keys)
+	return err
 }
 
 // newClusterClient returns a client that has a connection to each node for each of its callers, if they need that many.

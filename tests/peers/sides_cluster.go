@@ -30,18 +30,33 @@ type testCluster struct {
 	slotAddrs []string
 }
 
+// rowHarness is a harness whose fatal errors fail only the present row. Its users must run within catchFatal.
+type rowHarness struct{ *cluster.Standalone }
+
+// fatalError is the value with which a rowHarness panics.
+type fatalError struct{ error }
+
+func (rowHarness) Fatalf(format string, args ...any) { panic(fatalError{fmt.Errorf(format, args...)}) }
+func (h rowHarness) Fatal(args ...any)               { h.Fatalf("%s", fmt.Sprint(args...)) }
+
+// catchFatal must be deferred. It stores the fatal error of a rowHarness in *err.
+func catchFatal(err *error) {
+	switch value := recover().(type) {
+	case nil:
+	case fatalError:
+		*err = value.error
+	default:
+		panic(value)
+	}
+}
+
 // prepare starts and fills the cluster if it is new, and waits until it has settled.
-func (c *testCluster) prepare(ctx context.Context, b *testbed) error {
+func (c *testCluster) prepare(ctx context.Context, b *testbed) (err error) {
+	defer catchFatal(&err)
 	if len(c.slotAddrs) > 0 {
 		return c.settle(ctx)
 	}
-	c.harness.Cleanup(func() {
-		os.RemoveAll(c.dir)
-		if c.harness.Failed() {
-			os.RemoveAll(b.dir) // The harness may be about to end the program.
-		}
-	})
-	var err error
+	c.harness.Cleanup(func() { os.RemoveAll(c.dir) })
 	if c.setup.product == redisCluster {
 		err = c.startRedis(ctx, b)
 	} else {
@@ -109,13 +124,14 @@ func (c *testCluster) startFlotilla(ctx context.Context, b *testbed) error {
 	if b.options.profileDir != "" {
 		flags = append(flags, "--pprof")
 	}
-	c.nodes = newNodes(&c.system, b.builds[c.setup.product].path, c.dir, c.setup.nodes)
+	c.nodes = newNodes(rowHarness{&c.harness}, b.builds[c.setup.product].path, c.dir, c.setup.nodes)
 	c.nodes.Adjust = func(_ int, line []string) []string { return slices.Concat(b.serverPrefix, line, quietFlags, flags) }
 	shape := cluster.Shape{Groups: c.setup.groups()}
 	if c.setup.hasSlots {
 		shape.Hash = "slots"
 	}
-	c.nodes.Bootstrap(c.setup.nodes, shape)
+	b.startAlone(func() { c.nodes.Bootstrap(c.setup.nodes, shape) })
+	b.logf("%d nodes with %d groups have started", c.setup.nodes, shape.Groups)
 	c.nodes.WaitForPreferredLeaders = true
 	for i := range c.nodes.Nodes {
 		c.servers = append(c.servers, c.nodes.Process(i))

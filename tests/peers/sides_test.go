@@ -3,12 +3,16 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // fakeSide returns a side without servers. Each of its callers completes some requests in each period.
@@ -129,6 +133,34 @@ func TestRowsAreFairAndShareTheirClusters(t *testing.T) {
 			finished[previous.sides] = true
 		case previous.mix > r.mix:
 			t.Errorf("%s comes after a row with more writes", r.name)
+		}
+	}
+}
+
+func TestAFatalErrorOfTheHarnessFailsOnlyTheRow(t *testing.T) {
+	err := func() (err error) {
+		defer catchFatal(&err)
+		wait.NoError(rowHarness{new(cluster.Standalone)}, func() error { return wait.Permanent(errors.New("no leader")) })
+		return nil
+	}()
+	if err == nil || !strings.Contains(err.Error(), "no leader") {
+		t.Errorf("got the error %v, want that of the harness", err)
+	}
+}
+
+func TestServersArePinnedOnlyIfTheyHaveEnoughCores(t *testing.T) {
+	for _, c := range []struct {
+		cores   string
+		servers int
+		want    string
+	}{
+		{"0", 6, "[0] [0]"},
+		{"0 1", 6, "[0] [1]"},
+		{"0 1", 24, "[0 1] [0 1]"},
+		{"0 1 2 3 4 5 8 9", 24, "[0 1] [2 3 4 5 8 9]"},
+	} {
+		if got := fmt.Sprint(cores(strings.Fields(c.cores)).divide(c.servers)); got != c.want {
+			t.Errorf("%d servers on the cores %s: clients and servers get %s, want %s", c.servers, c.cores, got, c.want)
 		}
 	}
 }

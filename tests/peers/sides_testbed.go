@@ -8,14 +8,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
@@ -31,12 +29,16 @@ type testbed struct {
 	// dir holds the data of all clusters.
 	dir    string
 	builds map[product]build
-	// serverPrefix comes before the command line of each server. It pins the server to its cores.
+	// cores is empty if nothing is to be pinned.
+	cores cores
+	// serverPrefix comes before the command line of each server of the present row. It pins the server to its cores.
 	serverPrefix []string
 	// running has the clusters of the latest row.
 	running map[setup][]*testCluster
 	// clustersMade numbers the directories of the clusters.
 	clustersMade int
+	// starting is held while a cluster starts.
+	starting sync.Mutex
 }
 
 // build is a binary of Flotilla.
@@ -56,7 +58,7 @@ func (b build) String() string {
 	return b.version + ", " + pgo
 }
 
-// newTestbed finds the programs that the rows need, and pins this process if the options say so.
+// newTestbed finds the programs that the rows need.
 func newTestbed(o sideOptions, rows []sideRow) (b *testbed, err error) {
 	b = &testbed{options: o, builds: make(map[product]build), running: make(map[setup][]*testCluster)}
 	for _, r := range rows {
@@ -66,8 +68,11 @@ func newTestbed(o sideOptions, rows []sideRow) (b *testbed, err error) {
 			}
 		}
 	}
+	// Values that were meant for the compiler would turn off the nodes' own tuning.
+	os.Unsetenv("GOGC")
+	os.Unsetenv("GOMEMLIMIT")
 	if o.pins {
-		if b.serverPrefix, err = separateCores(); err != nil {
+		if b.cores, err = allowedCores(); err != nil {
 			return nil, fmt.Errorf("-pin: %w", err)
 		}
 	}
@@ -103,35 +108,10 @@ func (b *testbed) findProgram(p product) error {
 	return nil
 }
 
-// separateCores confines this process to a quarter of its cores. It returns the beginning of a command line that runs a
-// program on the others.
-func separateCores() (prefix []string, _ error) {
-	var allowed unix.CPUSet
-	if err := unix.SchedGetaffinity(0, &allowed); err != nil {
-		return nil, err
-	}
-	var cores []string
-	for core := 0; len(cores) < allowed.Count(); core++ {
-		if allowed.IsSet(core) {
-			cores = append(cores, strconv.Itoa(core))
-		}
-	}
-	if len(cores) < 2 {
-		return nil, fmt.Errorf("want at least 2 cores, have %d", len(cores))
-	}
-	clientCores := max(1, len(cores)/4)
-	pin := exec.Command("taskset", "--all-tasks", "--pid", "--cpu-list", strings.Join(cores[:clientCores], ","), strconv.Itoa(os.Getpid()))
-	if out, err := pin.CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("taskset: %w: %s", err, out)
-	}
-	runtime.GOMAXPROCS(clientCores)
-	return []string{"taskset", "--cpu-list", strings.Join(cores[clientCores:], ",")}, nil
-}
-
 // describe writes what the results depend on.
 func (b *testbed) describe(out io.Writer) {
 	h, o := thisHost(), b.options
-	fmt.Fprintf(out, "%s, %d cores, Linux %s, %s; pinned: %t; %d rounds of %v\n", h.CPU, h.Cores, h.Kernel, h.Go, o.pins, o.rounds, o.duration)
+	fmt.Fprintf(out, "%s, %d cores, Linux %s, %s; -pin=%t; %d rounds of %v\n", h.CPU, h.Cores, h.Kernel, h.Go, o.pins, o.rounds, o.duration)
 	if baseline, isUsed := b.builds[baselineBuild]; isUsed {
 		fmt.Fprintf(out, "baseline: %v\n", baseline)
 	}
@@ -146,7 +126,7 @@ func (b *testbed) logf(format string, args ...any) {
 }
 
 // provide returns the settled clusters of two sides. It stops all other clusters, because even idle ones use CPU time.
-func (b *testbed) provide(ctx context.Context, setups [2]setup) (sides [2][]*testCluster, _ error) {
+func (b *testbed) provide(ctx context.Context, setups [2]setup) (sides [2][]*testCluster, err error) {
 	for i := range setups {
 		setups[i] = b.effective(setups[i])
 	}
@@ -154,6 +134,9 @@ func (b *testbed) provide(ctx context.Context, setups [2]setup) (sides [2][]*tes
 		if !slices.Contains(setups[:], s) {
 			b.stop(s)
 		}
+	}
+	if b.serverPrefix, err = b.cores.assign(2 * setups[0].clusters * setups[0].nodes); err != nil {
+		return sides, err
 	}
 	for i, s := range setups {
 		for len(b.running[s]) < s.clusters {
@@ -164,6 +147,14 @@ func (b *testbed) provide(ctx context.Context, setups [2]setup) (sides [2][]*tes
 	}
 	clusters := slices.Concat(sides[:]...)
 	return sides, inParallel(len(clusters), func(i int) error { return clusters[i].prepare(ctx, b) })
+}
+
+// startAlone calls the function start while no other cluster starts. Nodes that are short of CPU time register late, and
+// the planner would then have to move replicas to them.
+func (b *testbed) startAlone(start func()) {
+	b.starting.Lock()
+	defer b.starting.Unlock()
+	start()
 }
 
 // effective removes the choices that make no difference to a setup's build, so that more rows can share its clusters.
