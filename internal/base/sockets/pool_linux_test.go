@@ -66,16 +66,23 @@ func transfer(t *testing.T, from, to net.Conn, bytes int) {
 	must(t, errors.Join(err, <-sent))
 }
 
-// flood writes until the connection takes no more.
+// flood writes until the receiver's buffer is full. A write that times out does not show that, because the writer may
+// have waited for a processor.
 func flood(t *testing.T, c net.Conn) {
-	for piece := make([]byte, 64<<10); ; {
-		c.SetWriteDeadline(time.Now().Add(10 * time.Millisecond))
-		if _, err := c.Write(piece); errors.Is(err, os.ErrDeadlineExceeded) {
-			return
-		} else {
-			must(t, err)
+	t.Helper()
+	piece := make([]byte, 64<<10)
+	wait.For(t, "a closed window", func() bool {
+		var err error
+		for err == nil {
+			must(t, c.SetWriteDeadline(time.Now().Add(10*time.Millisecond)))
+			_, err = c.Write(piece)
 		}
-	}
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Fatal(err)
+		}
+		info := tcpInfo(t, c)
+		return info.Snd_wnd < info.Snd_mss
+	})
 }
 
 func option(c net.Conn, level, name int) (value int) {
@@ -84,6 +91,9 @@ func option(c net.Conn, level, name int) (value int) {
 }
 
 func tcpInfo(t *testing.T, c net.Conn) (info *unix.TCPInfo) {
+	if pooled, ok := c.(*conn); ok {
+		c = pooled.Conn
+	}
 	s, _ := openSocket(c.(*net.TCPConn))
 	var err error
 	s.control(func(fd int) { info, err = unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO) })
@@ -200,13 +210,13 @@ func TestNoAnnouncedWindowIsTakenBack(t *testing.T) {
 func TestTheSenderLearnsOfALargerBufferAtOnce(t *testing.T) {
 	client, server := connect(t, NewPool(0), nearHost)
 	c := server.(*conn)
-	wait.For(t, "a closed window", func() bool {
+	wait.For(t, "a window of zero", func() bool {
 		flood(t, client)
 		return tcpInfo(t, client).Snd_wnd == 0
 	})
-	before := tcpInfo(t, c.Conn).Segs_out
+	before := tcpInfo(t, c).Segs_out
 	c.socket.resizeReceiveBuffer(receiveBaseMin, mib)
-	if tcpInfo(t, c.Conn).Segs_out == before {
+	if tcpInfo(t, c).Segs_out == before {
 		t.Error("no window update was sent")
 	}
 }
