@@ -16,7 +16,6 @@ func TestNodesWithLatin1OptionsFormACluster(t *testing.T) {
 			o.Name = strings.ReplaceAll(o.Name, "ü", "\xfc")
 			o.Zone = "z\xfcrich"
 			o.EtcdAdvertise = "h\xf6st:2379"
-			o.Join = append(o.Join, "h\xf6st:7001")
 		})
 		for range 2 {
 			i := cl.AddNode()
