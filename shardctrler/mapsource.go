@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -52,7 +53,8 @@ type MapSource struct {
 	mu sync.Mutex
 	// cluster is the ID of this node's cluster, or empty until that is known. Maps of other clusters are ignored.
 	cluster string
-	current *shardmap.Map
+	// current is changed only with mu held. It is read without, because each Redis command needs it.
+	current atomic.Pointer[shardmap.Map]
 	// history holds the recent maps, so that receivers can be sent only the changes. Its latest map is the one in the
 	// field current.
 	history mapcodec.History
@@ -83,11 +85,7 @@ func newMapSource(v nodeView, logger *slog.Logger) *MapSource {
 }
 
 // Current returns the latest map, or nil if there is none yet. The map is never modified.
-func (s *MapSource) Current() *shardmap.Map {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.current
-}
+func (s *MapSource) Current() *shardmap.Map { return s.current.Load() }
 
 // version returns the latest map with its digest.
 func (s *MapSource) version() mapcodec.Version {
@@ -100,7 +98,7 @@ func (s *MapSource) version() mapcodec.Version {
 // is nil, the receiver cannot apply changes and gets the whole map. Both results are nil if there is no map.
 func (s *MapSource) encode(receiverDigest *uint64, withUsers bool) (*shardmap.Map, *flotillav1.ShardMap) {
 	s.mu.Lock()
-	m, message := s.current, s.history.Since(receiverDigest)
+	m, message := s.Current(), s.history.Since(receiverDigest)
 	s.mu.Unlock()
 	if m == nil {
 		return nil, nil
@@ -134,7 +132,8 @@ func (s *MapSource) Refresh(after uint64) {
 func (s *MapSource) isBehind() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.current == nil || s.current.Revision <= s.wantAfter
+	m := s.Current()
+	return m == nil || m.Revision <= s.wantAfter
 }
 
 // setCluster sets the cluster. Maps of other clusters are ignored.
@@ -142,8 +141,9 @@ func (s *MapSource) setCluster(cluster string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.cluster = cluster
-	if s.current != nil && s.current.ClusterID != cluster {
-		s.current, s.history, s.wantAfter = nil, mapcodec.History{}, 0
+	if m := s.Current(); m != nil && m.ClusterID != cluster {
+		s.current.Store(nil)
+		s.history, s.wantAfter = mapcodec.History{}, 0
 	}
 }
 
@@ -162,13 +162,13 @@ func (s *MapSource) merge(m *shardmap.Map) bool {
 	if m.ClusterID != s.cluster {
 		return false
 	}
-	merged := shardmap.Merge(s.current, m)
-	if merged == s.current {
+	merged := shardmap.Merge(s.Current(), m)
+	if merged == s.Current() {
 		return false
 	}
 	// Update the users first, so that no request sees the new map with the old users.
 	s.users.Follow(merged)
-	s.current = merged
+	s.current.Store(merged)
 	s.history.Add(merged)
 	return true
 }

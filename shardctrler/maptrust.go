@@ -51,7 +51,7 @@ func (s *MapSource) replace(m *shardmap.Map, trustAtRequest trustState) bool {
 		return false
 	}
 	s.users.Follow(m)
-	s.current = m
+	s.current.Store(m)
 	s.history = mapcodec.History{}
 	s.history.Add(m)
 	s.trust.isLost = false
