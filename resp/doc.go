@@ -50,7 +50,7 @@
 //	          request.go                 What does the server keep of a request in flight?
 //	replies   results.go                 How does a response of the cluster become a reply?
 //	          replies.go                 How do replies stay in order, and how much memory may they take?
-//	          stats.go                   What is counted?
+//	          stats.go, forwarding.go    What is counted?
 //	          replyslot.go, inbox.go     What does the server know about one reply? Which messages wait?
 //	input     input.go                   When has a command arrived?
 //	          hangup.go                  Has the client gone?

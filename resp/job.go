@@ -91,7 +91,7 @@ func (j *job) integer(arg []byte) (int64, bool) {
 	return n, ok
 }
 
-// shard returns the shard of a stored key. If it returns false, the reply is an error.
+// shard returns the shard of a stored key, and counts the command as one on that key. If it returns false, the reply is an error.
 func (j *job) shard(key []byte) (shardmap.ShardID, bool) {
 	switch _, name := keyname.Split(key); {
 	case len(name) == 0 || len(key) > limits.KeyBytesMax:
@@ -103,7 +103,9 @@ func (j *job) shard(key []byte) (shardmap.ShardID, bool) {
 	if sharding.Shards == 0 {
 		return 0, j.failed(errNoShards)
 	}
-	return sharding.Shard(key), true
+	shard := sharding.Shard(key)
+	j.c.forwarding.addKey(shard)
+	return shard, true
 }
 
 // shardsPause is the time between two attempts to learn the number of shards.

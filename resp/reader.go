@@ -210,6 +210,7 @@ func (c *conn) run(args [][]byte) bool {
 	j.dst = &s.reply
 	j.args = args
 	j.once = nil
+	c.forwarding.beginCommand()
 	s.silent = c.session.mute != muteNone
 	if c.session.mute == muteNext {
 		c.session.mute = muteNone

@@ -124,6 +124,41 @@ func TestAnyNodeRunsCommandsOfOtherSlots(t *testing.T) {
 	})
 }
 
+// The metrics count each command on keys once, and as forwarded if another node leads one of its keys.
+func TestForwardedCommandsAreCounted(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Bootstrap(3, cluster.Shape{Groups: 3})
+		own, other, node := "own", "other", c.LeaderOf("own")
+		for c.LeaderOf(other) == node {
+			other += "x"
+		}
+		ctx := t.Context()
+		for port, addr := range map[string]string{"redis": c.RESP(node), "finder": c.FinderAddr(node)} {
+			check := func(when string) {
+				t.Helper()
+				commands := c.Metric(node, `flotilla_redis_key_commands_total{port="`+port+`"}`)
+				forwarded := c.Metric(node, `flotilla_redis_forwarded_commands_total{port="`+port+`"}`)
+				if commands != 7 || forwarded != 4 {
+					t.Errorf("%s, the %s port has forwarded %v of %v commands, want 4 of 7", when, port, forwarded, commands)
+				}
+			}
+			r := redis.NewClient(&redis.Options{Addr: addr, Dialer: c.Dial, PoolSize: 1})
+			for _, command := range [][]any{
+				{"PING"}, {"SET", own, 1}, {"GET", own}, {"HSET", "{" + own + "}h", "f", 1},
+				{"SET", other, 1}, {"GET", other}, {"MGET", own, other, other},
+				{"MULTI"}, {"INCR", own}, {"INCR", other}, {"EXEC"},
+			} {
+				mustSucceed(t, r.Do(ctx, command...).Err())
+			}
+			check("while the client is connected")
+			r.Close()
+			time.Sleep(time.Second)
+			check("after the client has left")
+		}
+	})
+}
+
 // Clients of earlier releases would compute wrong shards.
 func TestSlotsRefuseOldClients(t *testing.T) {
 	t.Parallel()
