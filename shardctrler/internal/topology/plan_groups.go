@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 const (
@@ -32,7 +33,11 @@ func (p *planner) planFirstGroups() {
 		return
 	}
 	groups := p.placeGroups(int(s.Policy.Groups))
-	p.add(CreateGroups{Groups: groups, Owners: firstOwners(len(s.Shards), len(groups))},
+	spread := firstOwners
+	if s.Policy.Hash == shardmap.Slots {
+		spread = neighbouringOwners
+	}
+	p.add(CreateGroups{Groups: groups, Owners: spread(len(s.Shards), len(groups))},
 		"enough nodes are up (%d): create %d groups of %d replicas for %d shards",
 		len(p.liveSites), len(groups), s.Policy.Replicas, len(s.Shards))
 }

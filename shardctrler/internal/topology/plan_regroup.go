@@ -247,7 +247,7 @@ func (p *planner) addGroups(n int, reason string) {
 		// Shrink the old groups proportionally, so that no shard moves between them.
 		group.target = group.weight * float64(len(d.serving)-n) / float64(len(d.serving))
 	}
-	b.Shards = d.deal(len(p.state.Shards))
+	b.Shards = p.gatherNeighbours(d.deal(len(p.state.Shards)))
 	p.add(b, "%s: %d are added, and get %s", reason, n, p.shardsText(b.Shards))
 }
 
@@ -272,7 +272,7 @@ func (p *planner) removeGroups(groups []raft.GroupID, reason string) bool {
 			group.target, group.isFull = -d.totalWeight, true
 		}
 	}
-	b := Rebalance{Config: p.state.Config().Num, Remove: groups, Shards: d.deal(len(p.state.Shards))}
+	b := Rebalance{Config: p.state.Config().Num, Remove: groups, Shards: p.gatherNeighbours(d.deal(len(p.state.Shards)))}
 	if slices.ContainsFunc(d.serving, func(group *dealerGroup) bool { return group.isLeaving && len(group.shards) > 0 }) {
 		// Undo the dealer's assignments.
 		p.layout = layoutOf(p.state, p.observed)
