@@ -9,12 +9,14 @@ import (
 
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/devcluster"
 	"github.com/flotilla-kv/flotilla/internal/base/hosts"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // devOptions holds the flags of flotilla dev.
 type devOptions struct {
 	devcluster.Options
-	log logFlags
+	hashName string
+	log      logFlags
 }
 
 func newDevCommand() *cobra.Command {
@@ -61,6 +63,7 @@ releases can no longer open it.`,
 	flags.IntVar(&o.Nodes, "nodes", 3, "number of nodes")
 	flags.IntVar(&o.Groups, "groups", 4, "number of groups that hold the data")
 	flags.IntVar(&o.Shards, "shards", 256, "number of shards, a power of two")
+	flags.StringVar(&o.hashName, "hash", shardmap.XXHash.String(), "how keys are assigned to shards: xxhash or slots; see flotilla init")
 	flags.StringVar(&o.DataDir, "data-dir", "", "keep the data in this `DIR` (default: a temporary one, deleted at the end)")
 	flags.IntVar(&o.BasePort, "base-port", 7000, "gRPC port of the first node")
 	flags.StringVar(&o.EtcdListen, "etcd-listen", "", "loopback `HOST:PORT` at which the first node serves etcd clients (default: closed)")
@@ -70,6 +73,7 @@ releases can no longer open it.`,
 	return command
 }
 
+// check checks the flags, and sets the hash.
 func (o *devOptions) check() error {
 	if o.Nodes < 1 || o.Nodes > devcluster.NodesMax {
 		return fmt.Errorf("--nodes %d: want 1 to %d", o.Nodes, devcluster.NodesMax)
@@ -77,6 +81,11 @@ func (o *devOptions) check() error {
 	if err := checkShards(o.Shards); err != nil {
 		return err
 	}
+	sharding, err := parseSharding(o.hashName, o.Shards)
+	if err != nil {
+		return err
+	}
+	o.Hash = sharding.Hash
 	if o.Groups < 1 || o.Groups > o.Shards {
 		return fmt.Errorf("--groups %d: want a number from 1 to the number of shards (%d)", o.Groups, o.Shards)
 	}

@@ -54,15 +54,11 @@ It fails if that cluster has another name than --cluster-name.`,
 			if err := checkInit(request); err != nil {
 				return usageError{err}
 			}
-			hash, err := shardmap.ParseHash(hashName)
+			sharding, err := parseSharding(hashName, int(request.Shards))
 			if err != nil {
-				return usagef("--hash: %w", err)
+				return usageError{err}
 			}
-			sharding := shardmap.Sharding{Shards: int(request.Shards), Hash: hash}
-			if err := sharding.Check(); err != nil {
-				return usagef("--hash %v with %w", hash, err)
-			}
-			if hash == shardmap.Slots {
+			if sharding.Hash == shardmap.Slots {
 				request.Shards, request.SlotShards = 0, request.Shards
 			}
 			if err := checkClusterName(request.ClusterName); err != nil {
@@ -187,4 +183,17 @@ func checkInit(r *flotillav1.InitRequest) error {
 		return fmt.Errorf("--groups %d: want a number from 1 to the number of shards (%d)", r.Groups, r.Shards)
 	}
 	return nil
+}
+
+// parseSharding checks the flag --hash, and that it allows the number of shards.
+func parseSharding(hashName string, shards int) (shardmap.Sharding, error) {
+	hash, err := shardmap.ParseHash(hashName)
+	if err != nil {
+		return shardmap.Sharding{}, fmt.Errorf("--hash: %w", err)
+	}
+	sharding := shardmap.Sharding{Shards: shards, Hash: hash}
+	if err := sharding.Check(); err != nil {
+		return shardmap.Sharding{}, fmt.Errorf("--hash %v with %w", hash, err)
+	}
+	return sharding, nil
 }

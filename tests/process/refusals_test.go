@@ -30,6 +30,8 @@ func TestUsageErrors(t *testing.T) {
 		{"dev", "--nodes", "0"},
 		{"dev", "--shards", "100"},
 		{"dev", "--groups", "-1"},
+		{"dev", "--hash", "crc16"},
+		{"dev", "--hash", "slots", "--shards", "32768"},
 		{"dev", "--base-port", "65535"},
 		{"init", "--shards", "3"},
 		{"init", "--replicas", "0"},
@@ -176,14 +178,15 @@ func newerDataDir(t *testing.T) (dir string) {
 // TestDevRefusals checks that flotilla dev refuses flags that contradict its data dir.
 func TestDevRefusals(t *testing.T) {
 	t.Parallel()
-	d := processes.BootstrapDev(t, 3, cluster.Shape{Shards: 64})
+	d := processes.BootstrapDev(t, 3, cluster.Shape{Shards: 64, Hash: "slots"})
 	d.Stop(0)
 	dir, base := filepath.Dir(d.Nodes[0].DataDir), fmt.Sprint(d.Nodes[0].Port)
 	wantFailure(t, []string{"dev", "--data-dir", dir, "--base-port", base, "--shards", "128"}, "--shards", "64")
 	wantFailure(t, []string{"dev", "--data-dir", dir, "--base-port", base, "--nodes", "5"}, "--nodes", "3")
+	wantFailure(t, []string{"dev", "--data-dir", dir, "--base-port", base, "--hash", "xxhash"}, "--hash", "slots")
 	d.Start(0)
 	d.WaitReady(0)
-	if s := d.Status(); s.ShardsTotal != 64 {
-		t.Errorf("%d shards after the refusals, want 64", s.ShardsTotal)
+	if s := d.Status(); s.ShardsTotal != 64 || s.Hash.String() != "SLOTS" {
+		t.Errorf("%d shards with the hash %v after the refusals, want 64 with slots", s.ShardsTotal, s.Hash)
 	}
 }

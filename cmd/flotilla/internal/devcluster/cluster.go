@@ -13,11 +13,13 @@ import (
 	"sync"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // These are the limits of a development cluster.
@@ -31,11 +33,13 @@ const (
 	readyTimeoutPerGroup = 20 * time.Millisecond
 )
 
-// Shape is the size of a development cluster. It is fixed when the cluster is created.
+// Shape is the size and the hash of a development cluster. It is fixed when the cluster is created.
 type Shape struct {
 	Nodes  int `json:"nodes"`
 	Groups int `json:"groups"`
 	Shards int `json:"shards"`
+
+	Hash shardmap.Hash `json:"hash,omitempty"`
 }
 
 // Options configures a development cluster.
@@ -50,7 +54,8 @@ type Options struct {
 	Pprof  bool
 	// EtcdListen is the address at which the first node serves etcd clients. It may be empty.
 	EtcdListen string
-	// IsFlagSet reports whether the user has set "nodes", "groups" or "shards". Such a value must match an existing cluster.
+	// IsFlagSet reports whether the user has set "nodes", "groups", "shards" or "hash". Such a value must match an
+	// existing cluster.
 	IsFlagSet func(name string) bool
 }
 
@@ -271,11 +276,21 @@ func stopRemoved(out io.Writer, n *node.Node) {
 // already exists, and only the file is written.
 func makeCluster(ctx context.Context, first *node.Node, o Options, dir string) error {
 	if !first.Initialized() {
-		if err := first.Init(ctx, o.Shards, replicasFor(o.Nodes), o.Groups); err != nil {
+		if err := initialize(ctx, first, o.Shape); err != nil {
 			return fmt.Errorf("init: %w", err)
 		}
 	}
 	return writeShape(dir, o.Shape)
+}
+
+func initialize(ctx context.Context, first *node.Node, s Shape) error {
+	if s.Hash == shardmap.XXHash {
+		return first.Init(ctx, s.Shards, replicasFor(s.Nodes), s.Groups)
+	}
+	cluster := &admin.Client{Server: first.Addresses().GRPC}
+	request := &flotillav1.InitRequest{SlotShards: uint32(s.Shards), Replicas: uint32(replicasFor(s.Nodes)), Groups: uint32(s.Groups)}
+	_, err := cluster.InitAndWait(ctx, request, io.Discard)
+	return err
 }
 
 // readyError adds to a timeout what node i was waiting for. waitReasons holds that by the index of the node.

@@ -45,10 +45,13 @@ func loadShape(dir string, shape *Shape, isFlagSet func(flag string) bool) (isNe
 	}
 	for _, c := range []struct {
 		flag              string
-		requested, stored int
-	}{{"nodes", shape.Nodes, stored.Nodes}, {"groups", shape.Groups, stored.Groups}, {"shards", shape.Shards, stored.Shards}} {
+		requested, stored any
+	}{
+		{"nodes", shape.Nodes, stored.Nodes}, {"groups", shape.Groups, stored.Groups},
+		{"shards", shape.Shards, stored.Shards}, {"hash", shape.Hash, stored.Hash},
+	} {
 		if isFlagSet(c.flag) && c.requested != c.stored {
-			return false, fmt.Errorf("--%s %d: the cluster in %s was created with %d: omit the flag, or use another --data-dir", c.flag, c.requested, dir, c.stored)
+			return false, fmt.Errorf("--%s %v: the cluster in %s was created with %v: omit the flag, or use another --data-dir", c.flag, c.requested, dir, c.stored)
 		}
 	}
 	*shape = stored
