@@ -24,6 +24,17 @@ func TestLongThePrimaryIsLostAtAnyTime(t *testing.T) {
 	}
 }
 
+// TestLongATakeOverAfterALossChangesTheHash loses a primary whose standby has the other hash, with each kind of loss.
+func TestLongATakeOverAfterALossChangesTheHash(t *testing.T) {
+	for _, hashes := range [][2]string{{"xxhash", "slots"}, {"slots", "xxhash"}} {
+		for _, lostParts := range []loss{followerSurvives, followerIsLost, locationIsLost} {
+			t.Run(fmt.Sprintf("%s to %s, loss %d", hashes[0], hashes[1], lostParts), func(t *testing.T) {
+				inRegionsWith(t, 3 /* nodes */, hashes[0], hashes[1], func(r *regions) { loseThePrimary(r, lostParts, 0 /* extraWait */) })
+			})
+		}
+	}
+}
+
 // TestLongAFollowerKeepsUpWithNewGroups checks that the follow process handles added and removed groups without
 // starting over.
 func TestLongAFollowerKeepsUpWithNewGroups(t *testing.T) {
