@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/resp"
@@ -18,8 +19,11 @@ import (
 // does so as soon as the node knows the ports of the other nodes, and serves the port until the Redis port
 // closes. Releases before 0.3.0 have no finder port, so another program may be using its number. The node
 // then runs without it, so that no upgrade fails.
-func (n *Node) serveFinder(ctx context.Context) {
-	peers := finderPeers{n}
+func (n *Node) serveFinder(ctx context.Context, hasRestarted bool) {
+	var peers resp.Peers = finderPeers{n}
+	if hasRestarted {
+		peers = restartedPeers{finderPeers{n}}
+	}
 	isRegistered := func() bool {
 		m := n.ctrl.Maps().Current()
 		return m != nil && slices.ContainsFunc(m.Nodes, func(node shardmap.Node) bool { return node.ID == peers.Self() })
@@ -80,3 +84,17 @@ func (p finderPeers) Serves(id raft.NodeID) bool {
 
 // Alone reports whether this node reaches no other node. It implements resp.Peers.
 func (p finderPeers) Alone() bool { return p.node.isAlone() }
+
+// restartedPeers implements resp.Peers at a node that has run before.
+type restartedPeers struct{ finderPeers }
+
+// Uptime returns for how long a node has been running, or 0 if it sends this node no pings. Its boot number is the time of
+// its start by its own clock.
+func (p restartedPeers) Uptime(id raft.NodeID) time.Duration {
+	boot, hasBoot := p.node.transport.Boot(id)
+	nowMs, hasClock := p.node.transport.Clock(id)
+	if !hasBoot || !hasClock {
+		return 0
+	}
+	return time.UnixMilli(nowMs).Sub(time.Unix(0, int64(boot)))
+}

@@ -49,6 +49,7 @@ type servers struct {
 // limits has the number of connections for each port.
 func (n *Node) startServers(limits clientLimits) error {
 	s := &n.servers
+	hasRestarted := n.Initialized()
 	spare := semaphore.NewWeighted(int64(limits.spare))
 	grpcGate := &gate{Listener: n.listeners.grpc, portName: "gRPC", connsMax: limits.grpc, spare: spare, servesNodes: true, logger: n.logger,
 		refusals: &n.vitals.connectionRefusals}
@@ -126,7 +127,7 @@ func (n *Node) startServers(limits clientLimits) error {
 			n.fail(fmt.Errorf("the RESP port failed: %w", err))
 		}
 	})
-	n.life.running.Go(func() { n.serveFinder(ctx) })
+	n.life.running.Go(func() { n.serveFinder(ctx, hasRestarted) })
 	if n.security.files != nil {
 		n.life.running.Go(func() { n.security.files.Watch(ctx) })
 		n.life.running.Go(func() { n.watchTrust(ctx) })

@@ -100,6 +100,62 @@ func TestRepliesOfAllNodesAddUp(t *testing.T) {
 	})
 }
 
+// TestSizesAddUpAfterARestart checks the sum of DBSIZE over the nodes that each node lists, while the others still send
+// no clients to a node that has restarted. They have either seen it fail, or have restarted themselves since.
+func TestSizesAddUpAfterARestart(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		const keys = 30
+		c.Bootstrap(3, cluster.Shape{Groups: 3})
+		s := &scenario{Cluster: c, t: t}
+		for k := range keys {
+			s.mustDo(connTo(c, 0), "SET", k, 1)
+		}
+		checkSums := func(when string, wantListed int) {
+			t.Helper()
+			for i := range c.Nodes {
+				sum, listed := 0, s.mustDo(s.finderConn(i), "CLUSTER SHARDS").([]any)
+				for j, n := range c.Nodes {
+					if strings.Contains(fmt.Sprint(listed), n.Host) {
+						sum += s.mustDo(s.finderConn(j), "DBSIZE").(int)
+					}
+				}
+				if sum != keys || len(listed) != wantListed {
+					t.Errorf("%s, n%d lists %d nodes with %d keys, want %d with %d", when, i+1, len(listed), sum, wantListed, keys)
+				}
+			}
+		}
+		start := func(nodes ...int) {
+			for _, i := range nodes {
+				c.Start(i)
+			}
+			time.Sleep(3 * time.Second)
+		}
+		killAll := func() {
+			for i := range c.Nodes {
+				c.Kill(i)
+			}
+		}
+		time.Sleep(12 * time.Second)
+		c.Kill(2)
+		time.Sleep(time.Second)
+		start(2)
+		checkSums("after a restart", 2)
+		time.Sleep(8 * time.Second)
+		checkSums("ten seconds later", 3)
+
+		killAll()
+		start(0, 1, 2)
+		checkSums("after a restart of all nodes", 3)
+
+		killAll()
+		start(0, 1)
+		time.Sleep(10 * time.Second)
+		start(2)
+		checkSums("after a late start", 2)
+	})
+}
+
 func sameElements(a, b []any) bool {
 	return len(a) == len(b) && !slices.ContainsFunc(b, func(e any) bool { return !slices.Contains(a, e) })
 }
