@@ -1,10 +1,6 @@
 package resp
 
 import (
-	"fmt"
-	"slices"
-	"time"
-
 	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
@@ -36,38 +32,6 @@ func clusterCommands() []*command {
 				"REPLICAS <node-id>", "    Return an empty list: every node takes writes.")),
 		),
 	}
-}
-
-// redirection returns a MOVED error if the client should refresh its slot map, and "" otherwise. Only commands outside
-// transactions whose keys share a hash slot are redirected, because clients cannot follow other redirects.
-func (j *job) redirection() string {
-	c := j.c
-	if c.finder == nil || j.once != nil || c.session.watched != nil || j.cmd.is(inMulti) || j.cmd.Group == "pubsub" {
-		return ""
-	}
-	keyPositions, _ := j.cmd.KeysOf(j.args)
-	if len(keyPositions) == 0 {
-		return ""
-	}
-	slot := hashslot.Slot(j.args[keyPositions[0]])
-	if slices.ContainsFunc(keyPositions[1:], func(i int) bool { return hashslot.Slot(j.args[i]) != slot }) {
-		return ""
-	}
-	var targetAddr string
-	if roster := c.roster(); roster.LeadsToLeaders() {
-		targetAddr = c.hints.RedirectAddr(roster, slot, c.hasOnlyOneCommand)
-	} else {
-		targetAddr = roster.RedirectAddr(slot, c.connectedAt)
-	}
-	if targetAddr == "" || c.redirects.RecordAndCheckStuck(j.args, time.Now()) {
-		return ""
-	}
-	return fmt.Sprintf("MOVED %d %s", slot, targetAddr)
-}
-
-// hasOnlyOneCommand reports whether the command that is being dispatched is the only one that the client waits for.
-func (c *conn) hasOnlyOneCommand() bool {
-	return !c.input.parser.HasPartialCommand() && !c.pipe.hasIncompleteReplies()
 }
 
 func runMyID(j *job)         { j.reply(j.c.roster().MyID()) }

@@ -34,6 +34,7 @@
 //	          reader.go                  When does a received command run, and when is it refused?
 //	commands  table.go                   Which function runs a command?
 //	          all files not named here   What does that function do?
+//	          redirect.go                Which commands get MOVED?
 //	          steps.go                   How does it ask the cluster several times?
 //	          job.go                     How does it name its keys, its operations and its reply?
 //	session   review.go                  Who may log in? What if the rights of a client change?

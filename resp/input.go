@@ -259,7 +259,7 @@ func (in *input) hold(bytes int) {
 // nextPiece reports whether the last parsed command ends in a later piece of the input than the previous command, and
 // when that piece arrived.
 func (in *input) nextPiece() (arrivedAt time.Time, isNewPiece bool) {
-	parsed := in.parser.ReceivedBytes - int64(in.parser.UnparsedBytes())
+	parsed := in.parser.ParsedBytes()
 	for len(in.pieces) > 0 && in.pieces[0].offset < parsed {
 		arrivedAt = in.pieces[0].arrivedAt
 		isNewPiece = true

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -48,9 +47,7 @@ func TestSlotsLeadToLeaders(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const nodes, keys = 4, 500
 		c.Bootstrap(nodes, cluster.Shape{Groups: nodes, Hash: "slots"})
-		r := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{c.FinderAddr(0), c.FinderAddr(1)}, DialerRetries: 1,
-			ClusterStateReloadInterval: time.Hour,
-			Dialer:                     func(ctx context.Context, network, addr string) (net.Conn, error) { return c.Dial(ctx, network, addr) }})
+		r := clusterClient(c)
 		defer r.Close()
 		var last atomic.Value
 		r.OnNewNode(func(node *redis.Client) { node.AddHook(lastNode{node.Options().Addr, &last}) })
@@ -80,10 +77,7 @@ func TestSlotsLeadToLeaders(t *testing.T) {
 			}
 		}
 		mustSucceed(t, r.Set(t.Context(), "key0", 1, 0).Err())
-		oldLeader := c.LeaderOf("key0")
-		for c.LeaderOf("key0") == oldLeader {
-			c.MoveShardOf("key0")
-		}
+		oldLeader := moveToAnotherLeader(c, "key0")
 		checkAfterTenSeconds("after a move", false /* mayFail */)
 
 		// The old leader's SCAN still has the key, for a client that has passed the new leader before the move.
@@ -97,29 +91,35 @@ func TestSlotsLeadToLeaders(t *testing.T) {
 	})
 }
 
-// The node leads neither key. It redirects a lone command, but runs a pipeline and a command on several slots.
+// The node leads neither key. It redirects a lone command, but runs a command on several slots, and the pipelines of an
+// unknown library.
 func TestAnyNodeRunsCommandsOfOtherSlots(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Bootstrap(3, cluster.Shape{Groups: 3, Hash: "slots"})
 		time.Sleep(2 * time.Second)
 		node := slices.IndexFunc(c.RunningNodes(), func(i int) bool { return i != c.LeaderOf("a") && i != c.LeaderOf("b") })
-		r := redis.NewClient(&redis.Options{Addr: c.FinderAddr(node), Dialer: c.Dial, PoolSize: 1})
+		pool := redis.NewClient(&redis.Options{Addr: c.FinderAddr(node), Dialer: c.Dial, DisableIdentity: true})
+		defer pool.Close()
+		r := pool.Conn()
 		defer r.Close()
 		ctx := t.Context()
 		mustSucceed(t, r.MSet(ctx, "b", 1, "a", 2).Err())
-		_, err := r.Pipelined(ctx, func(p redis.Pipeliner) error {
-			p.Incr(ctx, "b")
-			p.Incr(ctx, "b")
-			return nil
-		})
-		mustSucceed(t, err)
+		for range 50 {
+			_, err := r.Pipelined(ctx, func(p redis.Pipeliner) error {
+				p.Incr(ctx, "b")
+				p.Incr(ctx, "b")
+				return nil
+			})
+			mustSucceed(t, err)
+			time.Sleep(100 * time.Millisecond)
+		}
 		want := "MOVED 3300 " + c.FinderAddr(c.LeaderOf("b"))
 		if err := r.Incr(ctx, "b").Err(); err == nil || err.Error() != want {
 			t.Errorf("a lone command returned %v, want %s", err, want)
 		}
-		if item, err := c.Client().Get(ctx, "b"); string(item.Value) != "3" {
-			t.Errorf("the value is %q (%v), want 3", item.Value, err)
+		if item, err := c.Client().Get(ctx, "b"); string(item.Value) != "101" {
+			t.Errorf("the value is %q (%v), want 101", item.Value, err)
 		}
 	})
 }

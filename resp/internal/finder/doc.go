@@ -10,7 +10,8 @@
 //
 //	finder.go    which nodes take clients, and who is notified if that changes
 //	roster.go    which node a slot or a client is assigned to, and when a command gets MOVED
-//	leaders.go   the same for slots that lead to leaders
+//	leaders.go   which node a slot is assigned to, if slots lead to leaders
+//	hints.go     when a command gets MOVED in such a cluster
 //	replies.go   the replies to CLUSTER and SENTINEL
 //	channels.go  the names of Sentinel's channels
 package finder

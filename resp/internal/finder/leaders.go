@@ -8,23 +8,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-const (
-	// settleTime is how long a shard must have had its owner before this node redirects to it. By then the owner has the
-	// same map, and does not redirect back.
-	settleTime = time.Second
-	// lostShardTime is how long a node's SCAN still reports the keys of a shard that it has lost. A client that scans one
-	// node after another may have passed the new owner before that got the shard.
-	lostShardTime = 10 * time.Minute
-	// hintEvery is the minimum time between two slots for which a connection begins to get MOVED.
-	hintEvery = time.Second
-)
+// lostShardTime is how long a node's SCAN still reports the keys of a shard that it has lost. A client that scans one
+// node after another may have passed the new owner before that got the shard.
+const lostShardTime = 10 * time.Minute
 
 // Some clients refresh their slot map only after a MOVED, so they would call a dead node for ever. Therefore, while a node
 // is down, each leader lends slots to the next node, and replies MOVED for them. At first it lends all, so that even
 // clients with few keys notice. After lendAllTime it lends only a few, for clients that were idle. That costs under 1 % of
 // the commands a hop.
 //
-// The node that borrows a slot must not redirect it back to its leader; see Roster.mayHint.
+// The node that borrows a slot must not redirect it back to its leader; see Hints.
 const (
 	lendAllTime = 3 * time.Second
 	// The few slots are the first fewSlots of each run of fewSlotsPeriod. That is a prime, because the slots of similar keys
@@ -33,8 +26,6 @@ const (
 	fewSlotsPeriod = 509
 	// noticeSkew is how much later than this node another may notice a failure.
 	noticeSkew = 2 * time.Second
-	// recentTime is how long a change counts as recent. A client that is in use notices one much sooner.
-	recentTime = 20 * time.Second
 )
 
 // lending says which slots the leaders lend.
@@ -61,6 +52,8 @@ type leaderTable struct {
 	activeCount int
 	lastFailure time.Time
 	lending     lending
+	// turns passes from one table to the next.
+	turns *turns
 }
 
 // shardOwner is the node to which clients send the commands for a shard.
@@ -92,7 +85,10 @@ func newLeaderTable(m *shardmap.Map, nodes []listedNode, self raft.NodeID, old *
 		owners[g.ID] = ownerOf(g, activeIndex, self)
 	}
 	t := &leaderTable{sharding: m.Sharding(), shards: make([]shardOwner, len(m.Shards)), activeCount: len(activeIndex)}
-	if old != nil {
+	if old == nil {
+		t.turns = new(turns)
+	} else {
+		t.turns = old.turns
 		t.lastFailure = old.lastFailure
 		if t.activeCount < old.activeCount {
 			t.lastFailure = now
@@ -167,18 +163,6 @@ func (r *Roster) nextActive(index int) int {
 	return r.active[(slices.Index(r.active, index)+1)%len(r.active)]
 }
 
-// mayHint reports whether this node may redirect a slot to its leader, which must not redirect it back.
-func (r *Roster) mayHint(slot int, leader shardOwner, now time.Time) bool {
-	sinceFailure := now.Sub(r.leaders.lastFailure)
-	if isAmongFew(slot) || sinceFailure < lendAllTime+noticeSkew {
-		return false
-	}
-	// The leader may have noticed a failure that this node has not, such as a cut link, and may have lent the slot to this
-	// node. So this node takes that risk only if clients are likely to have an old map.
-	wouldBorrow := r.nextActive(leader.index) == r.self
-	return !wouldBorrow || min(now.Sub(leader.since), sinceFailure) < recentTime
-}
-
 // LeadsToLeaders reports whether slots are assigned to the leaders of their groups. If so, Hints decides about MOVED,
 // instead of RedirectAddr.
 func (r *Roster) LeadsToLeaders() bool { return r.leaders != nil }
@@ -190,40 +174,4 @@ func (r *Roster) HasGivenAway(slot int, now time.Time) bool {
 		return !r.Owns(slot)
 	}
 	return !owner.lostAt.IsZero() && now.Sub(owner.lostAt) < lostShardTime
-}
-
-// Hints decides which commands of a connection get MOVED, if slots lead to leaders. This node can run any command, so
-// MOVED only serves to make the client refresh its slot map. One slot is enough for that.
-//
-// The client sends a redirected command again, so a later command must not overtake it. Therefore only a command that is
-// alone on its connection begins a redirect, and all later commands for its slot get MOVED too, as in Redis Cluster. All
-// commands for a slot that this node has lent get MOVED.
-type Hints struct {
-	// slot is the slot that gets MOVED since the time in the field began. That is zero before the first redirect.
-	slot  int
-	began time.Time
-}
-
-// RedirectAddr returns the address to which a command is redirected, or "" if this node runs it. isAlone is called only
-// if necessary, and reports whether the connection has no other command that is unanswered.
-func (h *Hints) RedirectAddr(r *Roster, slot int, isAlone func() bool) string {
-	owner := r.leaders.ownerOfSlot(slot)
-	if owner.node != 0 && owner.index == r.self && !r.Owns(slot) {
-		return r.nodes[r.owner(slot)].finderAddr()
-	}
-	if !owner.precedesSelf {
-		return ""
-	}
-	now := time.Now()
-	if !r.mayHint(slot, owner, now) {
-		return ""
-	}
-	continues := slot == h.slot && h.began.After(owner.since)
-	if !continues {
-		if now.Sub(owner.since) < settleTime || now.Sub(h.began) < hintEvery || !isAlone() {
-			return ""
-		}
-		h.slot, h.began = slot, now
-	}
-	return r.nodes[owner.index].finderAddr()
 }

@@ -7,6 +7,7 @@ package parser
 import (
 	"bytes"
 	"fmt"
+	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
@@ -175,6 +176,17 @@ func (p *Parser) AddReceived(n int) {
 
 // UnparsedBytes is the number of received bytes that have not been parsed.
 func (p *Parser) UnparsedBytes() int { return len(p.buf) - p.pos }
+
+// ParsedBytes is the number of all bytes that have been parsed.
+func (p *Parser) ParsedBytes() int64 { return p.ReceivedBytes - int64(p.UnparsedBytes()) }
+
+// Clone returns a parser that looks ahead in the bytes received so far. It shares them with p, so it must receive no more.
+func (p *Parser) Clone() *Parser {
+	clone := *p
+	clone.spans = slices.Clone(p.spans)
+	clone.args = nil
+	return &clone
+}
 
 // UnparsedMemory returns the memory of the unparsed bytes, including the buffer's spare capacity.
 func (p *Parser) UnparsedMemory() int { return cap(p.buf) - p.pos }
