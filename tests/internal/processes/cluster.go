@@ -181,9 +181,6 @@ func (b backend) Init(shape cluster.Shape) {
 	}
 	shape.Groups = cmp.Or(shape.Groups, 4) // without --groups, the planner could change the number
 	args := append([]string{"init", "--server", b.GRPC(0)}, shapeFlags(shape)...)
-	if shape.Hash != "" {
-		args = append(args, "--hash", shape.Hash)
-	}
 	b.MustRun(args...)
 }
 
@@ -192,6 +189,9 @@ func shapeFlags(shape cluster.Shape) (args []string) {
 		if value != 0 {
 			args = append(args, flag, strconv.Itoa(value))
 		}
+	}
+	if shape.Hash != "" {
+		args = append(args, "--hash", shape.Hash)
 	}
 	return args
 }
