@@ -74,7 +74,7 @@ func wrongCopyMutants() []*mutant {
 		{
 			name:    "copy-of-wrong-map-is-kept",
 			breaks:  "a node replaces a shard map that came from a damaged replica of the config group",
-			changes: in("shardctrler/maptrust.go", "s.current = m\n", "s.current = shardmap.Merge(s.current, m)\n"),
+			changes: in("shardctrler/maptrust.go", "s.current.Store(m)\n", "s.current.Store(shardmap.Merge(s.Current(), m))\n"),
 			killers: by("./shardctrler", "TestADistrustedMapIsReplaced"),
 		},
 	}
