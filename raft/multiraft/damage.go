@@ -40,6 +40,8 @@ type repair struct {
 	confirmation confirmation
 	// lost holds the unreadable ranges that no member could supply. Host.Lost returns them.
 	lost atomic.Pointer[[]statestore.KeyRange]
+	// haltErr is the error with which the state machine has last failed.
+	haltErr atomic.Pointer[error]
 	// holdUntil is when the replica applies entries again, unless a snapshot is arriving. Only the worker uses it.
 	holdUntil time.Time
 	// backoffUntil is the end of diskFullBackoff. Only the worker uses it.
@@ -72,6 +74,7 @@ func (r *replica) halt(err error) bool {
 	} else if !r.spec.HaltOnDamage || !r.state.Different() && !r.state.Contain(err) {
 		return false
 	}
+	r.repair.haltErr.Store(&err)
 	r.apply.halt()
 	r.worker.h.Damaged(r.key)
 	return true
@@ -131,6 +134,7 @@ func (r *replica) finishRepair() {
 	r.repair.backoffUntil = time.Time{}
 	r.repair.patch = patchAttempts{running: r.repair.patch.running}
 	r.repair.lost.Store(nil)
+	r.repair.haltErr.Store(nil)
 	if h.opts.OnRepair != nil {
 		h.opts.OnRepair(Repair{Key: r.key, Snapshot: r.installing, Took: h.now().Sub(r.repair.since)})
 	}

@@ -157,12 +157,13 @@ func (s *snapshotSender) sendNext() bool {
 		s.reportResult(req, 0, false /* ok */)
 		return true
 	}
-	if !req.r.mayOverwrite(s.ctx, req) {
+	isAllowed, isWitnessed := req.r.mayOverwrite(s.ctx, req)
+	if !isAllowed {
 		s.reportResult(req, 0, false /* ok */)
 		return true
 	}
 	req.startedAt = s.h.now()
-	index, err := s.stream(req)
+	index, err := s.stream(req, isWitnessed)
 	switch {
 	case err == nil:
 		s.h.stats.snapshotsSent.Add(1)
@@ -197,7 +198,7 @@ func (s *snapshotSender) nextDue() (sendRequest, bool) {
 }
 
 // stream sends the current state of the replica.
-func (s *snapshotSender) stream(req sendRequest) (raft.Index, error) {
+func (s *snapshotSender) stream(req sendRequest, isWitnessed bool) (raft.Index, error) {
 	snapshot, err := req.r.state.Snapshot()
 	if err != nil {
 		return 0, err
@@ -209,7 +210,7 @@ func (s *snapshotSender) stream(req sendRequest) (raft.Index, error) {
 	req.r.worker.inbox.call(req.r.pinNow)
 	header := transport.SnapshotHeader{
 		Group: req.r.key.Group, From: req.r.key.Replica, To: req.to.Replica,
-		Term: req.r.published.Load().Term, Mark: snapshot.Mark, Unconfirmed: req.r.state.Unconfirmed(),
+		Term: req.r.published.Load().Term, Mark: snapshot.Mark, Unconfirmed: req.r.state.Unconfirmed(), Witnessed: isWitnessed,
 	}
 	s.h.log.Info("sending snapshot", "group", header.Group, "to", header.To, "peer", req.to.Node, "index", snapshot.Mark.Index)
 	return snapshot.Mark.Index, s.h.opts.Transport.SendSnapshot(s.ctx, req.to.Node, header, snapshot.Next)
@@ -441,7 +442,7 @@ func (r *replica) replaceState(header transport.SnapshotHeader, install *statest
 // full disk, the old state remains. Any other failure stops the host and returns ErrStopped.
 func (r *replica) installState(header transport.SnapshotHeader, install *statestore.Install) error {
 	r.worker.h.views.dropReplica(r.key)
-	if header.Unconfirmed {
+	if header.Unconfirmed || (!header.Witnessed && coversAllKeys(r.state.Unreadable())) {
 		r.markUnconfirmed()
 	}
 	err := install.Finish()

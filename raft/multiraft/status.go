@@ -51,6 +51,8 @@ type GroupStatus struct {
 	Damage     raft.Damage
 	// Different is true if a comparison has found that the replica's data differs from the rest of its group.
 	Different bool
+	// HaltErr is the error of the state machine because of which the replica has halted, or nil.
+	HaltErr error
 }
 
 // MemberStatus describes a member of a group. The leader knows Match, Suspect and Damage for all members; other
@@ -136,6 +138,9 @@ func (r *replica) status() GroupStatus {
 		Installing: r.installing,
 		Damage:     r.core.Damage(),
 		Different:  r.state.Different(),
+	}
+	if err := r.repair.haltErr.Load(); err != nil && s.Damage == raft.Halted {
+		s.HaltErr = *err
 	}
 	for _, m := range s.Membership.All() {
 		member := MemberStatus{Member: m, Learner: !s.Membership.IsVoter(m.Replica), Alive: r.worker.h.alive(m.Node)}

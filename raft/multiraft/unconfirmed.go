@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"slices"
 	"sync"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // If a replica copies data from a second one, and no third replica has confirmed that data, it may duplicate a wrong
@@ -13,6 +15,10 @@ import (
 //   - A marked replica cannot confirm other copies, so a copy that relies on it is marked as well.
 //   - A majority that includes a marked replica cannot outvote a voter. The difference is reported as a dispute.
 //   - The mark is cleared when comparisons have shown that all voters agree on all keys.
+//
+// A copy from the only replica that applies the log has nobody to outvote, and usually needs no mark. But if the receiver
+// can read nothing, its store may have set the old files aside, and keeps them only while a replica has a mark. So such
+// a receiver marks itself after every copy without a witness.
 
 // confirmation tracks the keys on which all voters have agreed since the replica was marked or the process started.
 type confirmation struct {
@@ -48,6 +54,11 @@ func (r *replica) noteUnanimous(lo, hi []byte) error {
 	return nil
 }
 
+// coversAllKeys reports whether a replica with these unreadable ranges can read nothing.
+func coversAllKeys(unreadable []statestore.KeyRange) bool {
+	return len(unreadable) == 1 && len(unreadable[0].Lo) == 0 && unreadable[0].Hi == nil
+}
+
 func (c *confirmation) restart() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -55,7 +66,7 @@ func (c *confirmation) restart() {
 }
 
 // extend adds a range unless that would leave a gap, and reports whether all keys are covered.
-func (c *confirmation) extend(lo, hi []byte) (coversAllKeys bool) {
+func (c *confirmation) extend(lo, hi []byte) (isComplete bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if bytes.Compare(lo, c.upTo) > 0 {

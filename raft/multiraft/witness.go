@@ -75,11 +75,12 @@ func (w *witnessCheck) giveUp() {
 	w.unconfirmed = true
 }
 
-// mayOverwrite reports whether the leader may send its state to a follower now.
-func (r *replica) mayOverwrite(ctx context.Context, request sendRequest) bool {
+// mayOverwrite reports whether the leader may send its state to a follower now, and whether witnesses have confirmed
+// all of it.
+func (r *replica) mayOverwrite(ctx context.Context, request sendRequest) (isAllowed, isWitnessed bool) {
 	h := r.worker.h
 	if h.opts.Peers == nil || !r.state.CanBeMarked() {
-		return true
+		return true, false
 	}
 	defer h.snapshotSender.noteComparing(request)()
 	for ctx.Err() == nil {
@@ -92,13 +93,13 @@ func (r *replica) mayOverwrite(ctx context.Context, request sendRequest) bool {
 		})
 		switch {
 		case !isWanted:
-			return false
+			return false, false
 		case check.done && !check.unconfirmed:
-			return true
+			return true, true
 		case check.done || !hasWitness || !mayCommit:
 			r.noteUnconfirmedCopy(hasWitness)
 			h.log.Info("no other replica can confirm the whole snapshot", "group", r.key.Group, "to", request.to.Replica)
-			return true
+			return true, false
 		}
 		advanced := r.witnessStep(ctx, &check, request)
 		check.took += h.now().Sub(check.lastUsed)
@@ -108,7 +109,7 @@ func (r *replica) mayOverwrite(ctx context.Context, request sendRequest) bool {
 			break
 		}
 	}
-	return false
+	return false, false
 }
 
 // witnessStep compares the next range, and returns false if that has to be repeated later.

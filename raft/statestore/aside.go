@@ -125,6 +125,7 @@ func (c asideCleaner) run() {
 	if len(marks) == 0 {
 		return
 	}
+	c.damage.log.Info("keeping the state that was set aside until all copies have arrived and are confirmed", "dir", dir)
 	for c.sleep(asideCheckEvery) {
 		if !c.areCopiesConfirmed() {
 			continue

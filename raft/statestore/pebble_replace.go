@@ -28,6 +28,7 @@ func (e *pebbleEngine) ingestOver(s span, files []string) error {
 	defer signal(e.separation.due)
 	defer e.collector.wake() // Pebble has no event for an excise.
 	return e.excises.excise(s, func() error {
+		// No context may cancel the ingestion. Pebble would report that as a failed read, which stops the store.
 		_, err := e.db.IngestAndExcise(context.Background(), files, nil, nil, pebble.KeyRange{Start: s.lo, End: s.hi})
 		return err
 	})

@@ -428,6 +428,7 @@ func (h *SnapshotHeader) encode() *flotillav1.SnapshotHeader {
 		Mark:          encodeMark(&h.Mark),
 		BytesEstimate: uint64(max(0, h.BytesEstimate)),
 		Unconfirmed:   h.Unconfirmed,
+		Witnessed:     h.Witnessed,
 	}
 }
 
@@ -450,6 +451,7 @@ func decodeHeader(h *flotillav1.SnapshotHeader) (SnapshotHeader, error) {
 		Mark:          mark,
 		BytesEstimate: int64(h.GetBytesEstimate()),
 		Unconfirmed:   h.GetUnconfirmed(),
+		Witnessed:     h.GetWitnessed(),
 	}, nil
 }
 

@@ -32,6 +32,8 @@ type SnapshotHeader struct {
 	// Unconfirmed is true if the state may have records that were copied from another replica without being confirmed
 	// by a third one.
 	Unconfirmed bool
+	// Witnessed is true if the sender has found its whole state equal to that of another replica.
+	Witnessed bool
 }
 
 // snapshotSender holds the state that all outgoing snapshots share.

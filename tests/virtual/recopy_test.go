@@ -1,18 +1,26 @@
 package virtual
 
 import (
+	"bytes"
+	"context"
+	"crypto/tls"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -56,6 +64,28 @@ func (r *coldRows) checkAllValues() {
 	kv := r.Client()
 	for _, key := range r.keys {
 		r.checkValue(kv, key)
+	}
+}
+
+// verify compares all replicas, which must be equal.
+func (r *coldRows) verify() {
+	r.t.Helper()
+	result, err := verify.Run(r.t.Context(), verify.Options{RepairTimeout: verify.DefaultWait}, r.Conn(0))
+	if err != nil || !result.IsIntact {
+		r.t.Fatalf("verify returned %+v, %v", result, err)
+	}
+}
+
+// enforceRights adds a user, and refuses all certificates without one.
+func (r *coldRows) enforceRights(user, rules string) {
+	r.t.Helper()
+	setUser := &flotillav1.SetUser{Name: []byte(user), Rules: bytes.Fields([]byte(rules))}
+	for _, request := range []*flotillav1.ChangeAccessRequest{
+		{Confirm: true, Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: setUser}},
+		{Confirm: true, Change: &flotillav1.ChangeAccessRequest_Enforce{Enforce: true}},
+	} {
+		_, err := flotillav1.NewAccessClient(r.Conn(0)).ChangeAccess(r.t.Context(), request)
+		r.must(err)
 	}
 }
 
@@ -143,7 +173,55 @@ func TestTwoNodesWithDamagedManifests(t *testing.T) {
 		c.Start(1)
 		r.waitWhole(0, 1)
 		r.checkAllValues()
+
+		// At least the first copy of each group came from the only whole replica, so nothing has confirmed it.
+		time.Sleep(time.Minute)
+		if r.stateFile(0, "aside")+r.stateFile(1, "aside") == "" {
+			t.Error("the old states were deleted before a comparison")
+		}
+		r.verify()
 		wait.For(t, "the deletion of the old states", func() bool { return r.stateFile(0, "aside")+r.stateFile(1, "aside") == "" })
+	})
+}
+
+// TestAStateIsCopiedAnewWithTLSAndUsers asks the other nodes before the damaged one can read its users.
+func TestAStateIsCopiedAnewWithTLSAndUsers(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		ca := tlstest.NewCA(t, "ca")
+		var files []tlstest.Files
+		for range 3 {
+			f := tlstest.FilesIn(t.TempDir())
+			f.Write(t, ca.Node(t, c.Nodes[c.AddNode()].Host), ca)
+			files = append(files, f)
+		}
+		asUser := func(name string) *tls.Config {
+			return &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.User(t, name).TLS(t)}}
+		}
+		c.TLS = asUser("ops")
+		c.Adjust = func(i int, o *node.Options) { o.TLS = tlsfiles.Paths(files[i]) }
+		r := newColdRows(t, c)
+		r.enforceRights("ops", "on ~* &* alldbs +@all")
+
+		r.stopAndDamageManifest(0)
+		c.Start(0)
+		if r.stateFile(0, "aside/1/*") == "" {
+			t.Fatal("the state is not set aside")
+		}
+		wantStrangerRefused := func(when string) {
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			defer cancel()
+			if _, err := c.ClientWithTLS(asUser("stranger"), 0).Get(ctx, r.keys[0]); err == nil {
+				t.Errorf("a certificate without a user can read %s", when)
+			}
+		}
+		wantStrangerRefused("during the copy")
+		c.WaitReady(0)
+		r.waitWhole(0)
+		wait.For(t, "the deletion of the old state", func() bool { return r.stateFile(0, "aside") == "" })
+		c.Kill(1)
+		r.checkAllValues()
+		wantStrangerRefused("after the copy")
 	})
 }
 

@@ -1388,7 +1388,9 @@ type SnapshotHeader struct {
 	Mark          *SnapshotMark `protobuf:"bytes,5,opt,name=mark,proto3" json:"mark,omitempty"`
 	BytesEstimate uint64        `protobuf:"varint,6,opt,name=bytes_estimate,json=bytesEstimate,proto3" json:"bytes_estimate,omitempty"`
 	// unconfirmed is true if the state may have records that no independent replica has confirmed.
-	Unconfirmed   bool `protobuf:"varint,7,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	Unconfirmed bool `protobuf:"varint,7,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	// witnessed is true if the sender has found its whole state equal to another replica's. Release 0.5.0 never sets it.
+	Witnessed     bool `protobuf:"varint,8,opt,name=witnessed,proto3" json:"witnessed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1468,6 +1470,13 @@ func (x *SnapshotHeader) GetBytesEstimate() uint64 {
 func (x *SnapshotHeader) GetUnconfirmed() bool {
 	if x != nil {
 		return x.Unconfirmed
+	}
+	return false
+}
+
+func (x *SnapshotHeader) GetWitnessed() bool {
+	if x != nil {
+		return x.Witnessed
 	}
 	return false
 }
@@ -1657,7 +1666,7 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\bchecksum\x18\x05 \x01(\x04R\bchecksum\x12\x12\n" +
 	"\x04last\x18\x06 \x01(\bR\x04last\x12\x1a\n" +
 	"\btransfer\x18\a \x01(\x04R\btransfer\x12\x16\n" +
-	"\x06cancel\x18\b \x01(\bR\x06cancel\"\xf4\x01\n" +
+	"\x06cancel\x18\b \x01(\bR\x06cancel\"\x92\x02\n" +
 	"\x0eSnapshotHeader\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12!\n" +
 	"\ffrom_replica\x18\x02 \x01(\x04R\vfromReplica\x12\x1d\n" +
@@ -1666,7 +1675,8 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\x04term\x18\x04 \x01(\x04R\x04term\x12-\n" +
 	"\x04mark\x18\x05 \x01(\v2\x19.flotilla.v1.SnapshotMarkR\x04mark\x12%\n" +
 	"\x0ebytes_estimate\x18\x06 \x01(\x04R\rbytesEstimate\x12 \n" +
-	"\vunconfirmed\x18\a \x01(\bR\vunconfirmed\"u\n" +
+	"\vunconfirmed\x18\a \x01(\bR\vunconfirmed\x12\x1c\n" +
+	"\twitnessed\x18\b \x01(\bR\twitnessed\"u\n" +
 	"\rSnapshotReply\x12\x1c\n" +
 	"\tinstalled\x18\x01 \x01(\bR\tinstalled\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +

@@ -1311,6 +1311,16 @@ func (m *SnapshotHeader) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Witnessed {
+		i--
+		if m.Witnessed {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x40
+	}
 	if m.Unconfirmed {
 		i--
 		if m.Unconfirmed {
@@ -2089,6 +2099,9 @@ func (m *SnapshotHeader) SizeVT() (n int) {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.BytesEstimate))
 	}
 	if m.Unconfirmed {
+		n += 2
+	}
+	if m.Witnessed {
 		n += 2
 	}
 	n += len(m.unknownFields)
@@ -5169,6 +5182,26 @@ func (m *SnapshotHeader) UnmarshalVTUnsafe(dAtA []byte) error {
 				}
 			}
 			m.Unconfirmed = bool(v != 0)
+		case 8:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Witnessed", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.Witnessed = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
