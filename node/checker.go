@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
 // checker implements shardctrler.Checker.
@@ -161,6 +162,7 @@ func (n checker) Checks() *flotillav1.NodeChecks {
 		d.Shards = n.shardsIn(key.Group, ranges)
 		status, _ := host.Status(key.Group)
 		d.Halted = status.Damage == raft.Halted
+		d.HaltedAt = shardkv.HaltedAt(status.HaltErr)
 		checks.Damaged = append(checks.Damaged, d)
 	}
 	return checks

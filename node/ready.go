@@ -191,6 +191,8 @@ func (n *Node) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
 	}
 	status, running := host.Status(key.Group)
 	switch {
+	case running && status.Damage == raft.Halted && !n.replays.isReady(key):
+		return fmt.Sprintf("the repair of its damaged replica of group %d: flotilla status says whether that needs an operator", key.Group)
 	case !running && n.stores.log.Lost():
 		return fmt.Sprintf("replica %d of group %d to be replaced: this node has lost log entries and votes", key.Replica, key.Group)
 	case !running:

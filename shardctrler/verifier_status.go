@@ -174,6 +174,17 @@ func lastNotHalted(voters []*flotillav1.DamagedReplica) uint64 {
 	return 0
 }
 
+// haltCause returns a clause that names the background work at which a voter has halted, or "" if none has. Without it,
+// an operator would look for a client's write in vain.
+func haltCause(voters []*flotillav1.DamagedReplica) string {
+	for _, d := range voters {
+		if d.HaltedAt != "" {
+			return ", because " + d.HaltedAt + " needs an unreadable record"
+		}
+	}
+	return ""
+}
+
 // lossOf returns why a group with these damaged voters cannot be repaired, or "" if a repair may be possible. If the
 // returned list of shards is empty, any shard may be affected.
 func lossOf(voters []*flotillav1.DamagedReplica) (reason string, shards []uint64) {
@@ -185,9 +196,9 @@ func lossOf(voters []*flotillav1.DamagedReplica) (reason string, shards []uint64
 	case len(voters) == 1 && anyRunning:
 		return "its only replica has unreadable records", voters[0].Shards
 	case len(voters) == 1:
-		return "its only replica is damaged and has stopped", nil
+		return "its only replica is damaged and has stopped" + haltCause(voters), nil
 	case !anyRunning:
-		return "all its replicas are damaged and have stopped", nil
+		return "all its replicas are damaged and have stopped" + haltCause(voters), nil
 	}
 	for _, d := range running {
 		if !d.Lost {

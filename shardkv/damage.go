@@ -2,6 +2,7 @@ package shardkv
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -51,6 +52,15 @@ func (s *Server) hasCopy(id raft.GroupID, shard shardmap.ShardID) bool {
 func (s *Server) Halted(id raft.GroupID) bool {
 	g, ok := s.groups.Load(id)
 	return ok && g.(*group).machine.halted()
+}
+
+// HaltedAt returns the background work at which a replica has halted with err, such as "the expiry of a key in shard 3".
+// It returns "" for any other error; see multiraft.GroupStatus.HaltErr.
+func HaltedAt(err error) string {
+	if failure, isBackground := errors.AsType[*machine.BackgroundError](err); isBackground {
+		return failure.Work
+	}
+	return ""
 }
 
 // view returns a view of the replica, or ErrDamaged if the replica has halted since the request was admitted.

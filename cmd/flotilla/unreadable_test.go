@@ -2,11 +2,15 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 func TestBackgroundWorkSaysWhatItCannotRead(t *testing.T) {
@@ -69,8 +73,104 @@ func TestAnUnreadableKeyThatExpiresNeedsARecovery(t *testing.T) {
 		c.expectReply("1", "EXPIRE", victimKey, "30")
 		c.flipInTables(rowValue(victimKey))
 		time.Sleep(40 * time.Second)
-		c.expect("status", exitOK, "its only replica is damaged and has stopped")
+		const reason = "its only replica is damaged and has stopped, because the expiry of a key in shard 0 needs an unreadable record"
+		c.expect("status", exitOK, reason)
+		c.Stop(0)
+		c.Start(0)
+		time.Sleep(10 * time.Second)
+		c.expect("status", exitOK, reason)
 		c.recoverAsAdvised()
 		c.mustRun("put {row}new value", "get {row}9", "verify")
+	})
+}
+
+// TestAnUnreadablePageOfADeletedValueNeedsARecovery deletes a value before its damage is known.
+func TestAnUnreadablePageOfADeletedValueNeedsARecovery(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.createAlone()
+		hash := largeValuesWithPrefix("{row}a-")[0]
+		c.writeLarge(hash)
+		c.flipInTables(middleOf(hash.key))
+		c.expectReply("1", "DEL", hash.key)
+		c.await("status", "because the removal of a deleted value's pages in shard 0 needs an unreadable record", true /* wantPresent */)
+		c.expectGone(c.recoverAsAdvised()+fmt.Sprintf("%q\n", hash.key), hash.key)
+		c.mustRun("put {row}new value", "get {row}9", "verify")
+	})
+}
+
+// TestARecoveryAppliesALongBacklog lets one replica halt, and the other two after many more writes. The first one
+// must apply these after the recovery, without bringing back a part of the hash that it has lost.
+func TestARecoveryAppliesALongBacklog(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.createWithRows(3)
+		c.writeFillers()
+		hash := largeValuesWithPrefix("{row}a-")[0]
+		c.writeLarge(hash)
+		const survivor, writes = 0, 500
+		expiry := time.Now().Add(time.Minute)
+		c.expectReply("1", "EXPIRE", "{row}2", "60")
+		for node := range 3 {
+			c.restartAround(node, func() {})
+		}
+		// The others cannot send a copy, but can apply all writes until their unreadable key expires.
+		bitrot.Flip(t, c.Nodes[survivor].DataDir, rowValue(victimKey))
+		bitrot.Flip(t, c.Nodes[survivor].DataDir, middleOf(hash.key))
+		for node := 1; node < 3; node++ {
+			bitrot.Flip(t, c.Nodes[node].DataDir, rowValue("{row}2"))
+		}
+		kv := c.Client()
+		_, err := kv.Append(t.Context(), victimKey, []byte("+"))
+		c.noError(err)
+		for i := range writes {
+			_, err := kv.Append(t.Context(), fmt.Sprint("log", i%10), []byte("x"))
+			c.noError(err)
+			if i%100 == 0 {
+				_, err = kv.Do(t.Context(), "HSET", hash.key, fmt.Sprint("new", i), "v")
+				c.noError(err)
+			}
+		}
+		time.Sleep(time.Second)
+		report, err := c.ClusterClient(survivor).GetNodeReport(t.Context(), &flotillav1.GetNodeReportRequest{ReplicaOf: 2})
+		c.noError(err)
+		if r := report.Replica; r.LastIndex < r.Applied+writes {
+			t.Fatalf("the replica has applied %d of %d entries, want a backlog", r.Applied, r.LastIndex)
+		}
+		time.Sleep(time.Until(expiry))
+		out := c.await("status", "`flotilla group recover 2 --from NODE`", true /* wantPresent */)
+		if !strings.Contains(out, "have stopped, because the expiry of a key in shard 0") {
+			t.Errorf("status prints %s, want the cause", out)
+		}
+		c.mustRun("group recover 2 --accept-loss --from " + c.Nodes[survivor].Name)
+		c.await("group list", "damaged", false /* wantPresent */)
+		c.Settle()
+		for i := range 10 {
+			c.expectReply(fmt.Sprint(writes/10), "STRLEN", fmt.Sprint("log", i))
+		}
+		c.expectReply("0", "EXISTS", hash.key)
+		c.mustRun("get {row}9", "verify")
+	})
+}
+
+// TestALoneNodeSaysWhyItIsNotReady damages a record that a group needs at its start.
+func TestALoneNodeSaysWhyItIsNotReady(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.createAlone()
+		// The table of expiries is read at a start, and contains the names of keys.
+		name := fmt.Sprintf("%x", bitrot.Value("name", 30))
+		c.expectReply("OK", "SET", "{row}"+name, "v", "EX", "3600")
+		location := t.TempDir()
+		c.mustRun("backup create " + location)
+		c.Stop(0)
+		bitrot.Flip(t, c.Nodes[0].DataDir, []byte(name))
+		c.Start(0)
+		wait.For(t, "the reason", func() bool {
+			_, body := c.HTTPGet(0, "/readyz")
+			return strings.Contains(body, "the repair of its damaged replica of group 2: flotilla status")
+		})
+		out := c.await("status", "The group's own records are unreadable", true /* wantPresent */)
+		if strings.Contains(out, "group recover 2") || !strings.Contains(out, "flotilla backup restore LOCATION") {
+			t.Errorf("status prints %s, want only the advice to restore a backup", out)
+		}
+		c.startAnother().mustRun("backup restore "+location, "get {row}"+name)
 	})
 }

@@ -935,7 +935,10 @@ type DamagedReplica struct {
 	Lost bool `protobuf:"varint,5,opt,name=lost,proto3" json:"lost,omitempty"`
 	// shards lists the shards with lost records, or else those with unreadable ones. If it is empty, any shard may be
 	// affected.
-	Shards        []uint64 `protobuf:"varint,6,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	Shards []uint64 `protobuf:"varint,6,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	// halted_at names the background work that the replica could not do, such as "the expiry of a key in shard 3". It is
+	// empty if the replica has not halted, or has halted for another reason.
+	HaltedAt      string `protobuf:"bytes,7,opt,name=halted_at,json=haltedAt,proto3" json:"halted_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1010,6 +1013,13 @@ func (x *DamagedReplica) GetShards() []uint64 {
 		return x.Shards
 	}
 	return nil
+}
+
+func (x *DamagedReplica) GetHaltedAt() string {
+	if x != nil {
+		return x.HaltedAt
+	}
+	return ""
 }
 
 // Loss is damage that the cluster cannot repair.
@@ -1370,14 +1380,15 @@ const file_flotilla_v1_verify_proto_rawDesc = "" +
 	"\fBrokenValues\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\x04R\x06shards\x12\x14\n" +
-	"\x05count\x18\x03 \x01(\x04R\x05count\"\xa1\x01\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\"\xbe\x01\n" +
 	"\x0eDamagedReplica\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12\x16\n" +
 	"\x06halted\x18\x03 \x01(\bR\x06halted\x12\x1c\n" +
 	"\tdifferent\x18\x04 \x01(\bR\tdifferent\x12\x12\n" +
 	"\x04lost\x18\x05 \x01(\bR\x04lost\x12\x16\n" +
-	"\x06shards\x18\x06 \x03(\x04R\x06shards\"\x85\x01\n" +
+	"\x06shards\x18\x06 \x03(\x04R\x06shards\x12\x1b\n" +
+	"\thalted_at\x18\a \x01(\tR\bhaltedAt\"\x85\x01\n" +
 	"\x04Loss\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\x04R\x06shards\x12\x16\n" +

@@ -54,6 +54,10 @@ func groupLosses(s *flotillav1.ClusterStatus) []Loss {
 			survivor = group.Replicas[0].NodeId
 		}
 		stillApplies := func(d *flotillav1.DamagedReplica) bool { return d.Group == reported.Group && !d.Halted }
+		// A recovery can delete only the keys of shards. A replica that lists none has other unreadable records.
+		maySurvive := func(d *flotillav1.DamagedReplica) bool {
+			return d.Group == reported.Group && (d.Different || len(d.Shards) > 0)
+		}
 		isStopped := group.GetLeaderNode() == 0 && !slices.ContainsFunc(s.Verification.Damaged, stillApplies)
 		switch {
 		case reported.Disputed:
@@ -64,9 +68,14 @@ func groupLosses(s *flotillav1.ClusterStatus) []Loss {
 			loss.Commands = []string{"flotilla config recover --help"}
 		case reported.Group == uint64(raft.ConfigGroup):
 			loss.Commands[0] = "flotilla backup create LOCATION"
+		case !slices.ContainsFunc(s.Verification.Damaged, maySurvive):
+			loss.Advice = "The group's own records are unreadable, so `flotilla group recover` cannot help. " + loss.Advice
 		case survivor != 0:
 			loss.Advice = fmt.Sprintf("To continue without the unreadable keys, see `flotilla group recover %d --from %d`. "+
 				"Otherwise keep all data directories, start a new cluster, and restore a backup there", reported.Group, survivor)
+		case !slices.ContainsFunc(s.Verification.Damaged, stillApplies):
+			loss.Advice = fmt.Sprintf("To continue from one replica, without its unreadable keys, see `flotilla group recover %d --from NODE`. "+
+				"Otherwise keep all data directories, start a new cluster, and restore a backup there", reported.Group)
 		}
 		return loss
 	})

@@ -117,7 +117,7 @@ func (m *Machine) runCleanups(b *statestore.Batch) error {
 				return nil
 			}
 			if err := m.runCleanup(b, sh, []byte(sh.cleanups[0]), &pagesLeft); err != nil {
-				return err
+				return cleanupError(sh.ID, err)
 			}
 		}
 	}

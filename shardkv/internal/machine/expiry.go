@@ -62,14 +62,14 @@ func (m *Machine) removeExpired(b *statestore.Batch, limit int) error {
 			var err error
 			dueKeys, err = sh.findExpired(b, cutoff, dueKeys, limit)
 			if err != nil {
-				return err
+				return expiryError(sh.ID, err)
 			}
 		}
 		m.nextExpiry = min(m.nextExpiry, sh.nextExpiry)
 	}
 	for _, d := range dueKeys {
 		if err := m.removeIfExpired(b, d); err != nil {
-			return err
+			return expiryError(d.shard.ID, err)
 		}
 	}
 	return nil
