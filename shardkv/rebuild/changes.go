@@ -146,6 +146,18 @@ func (c *Cluster) Applied(id raft.GroupID) raft.Index {
 	return 0
 }
 
+// Losses returns the groups in which a recovery has deleted keys, each with the applied index of the last such recovery.
+// It must not be called at the same time as other methods.
+func (c *Cluster) Losses() map[raft.GroupID]raft.Index {
+	losses := make(map[raft.GroupID]raft.Index)
+	for id, g := range c.groups {
+		if index := g.machine.LossIndex(); index != 0 {
+			losses[id] = index
+		}
+	}
+	return losses
+}
+
 // Changes returns what Apply and Settle have changed since its last call; the first call returns only the time. All
 // groups must have reached the cut. Afterwards View and Version work without Settle.
 // It must not be called at the same time as other methods.

@@ -62,7 +62,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "repair-without-comparing-the-leader",
 			breaks:  "a leader compares its state before it repairs a follower",
-			changes: in("raft/multiraft/snapshots.go", "!req.r.mayOverwrite(s.ctx, req)", "false"),
+			changes: in("raft/multiraft/snapshots.go", "req.r.mayOverwrite(s.ctx, req)", "true, true"),
 			killers: append(by("./raft/multiraft", "TestAWrongLeaderDoesNotOverwriteAGoodRecord"), sim),
 		},
 		{

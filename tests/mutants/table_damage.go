@@ -183,5 +183,23 @@ func damageMutants() []*mutant {
 			changes: in("shardkv/internal/machine/export_digest.go", " && !HasUnreadableKeys(m.replica, sh.ID)", ""),
 			killers: by("./shardkv/internal/machine", "TestADigestScanWaitsForTheRepair"),
 		},
+		{
+			name:    "old-state-deleted-without-a-witness",
+			breaks:  "a state that was set aside stays until its copies are confirmed",
+			changes: in("raft/multiraft/snapshots.go", "!header.Witnessed &&", "false &&"),
+			killers: by("./tests/virtual", "TestTwoNodesWithDamagedManifests"),
+		},
+		{
+			name:    "follower-ignores-a-recovery",
+			breaks:  "a follower writes the keys again that a recovery of the standby has deleted",
+			changes: in("internal/ops/backup/targetdamage.go", "s.dirtySlices[i] = true", "_ = i"),
+			killers: by("./cmd/flotilla", "TestATakeOverWaitsForAStandbyWithAnUnreadableKey"),
+		},
+		{
+			name:    "take-over-ignores-damage",
+			breaks:  "a planned take-over waits while the standby has unreadable keys",
+			changes: in("internal/ops/backup/targetdamage.go", "if lossless {", "if false {"),
+			killers: by("./cmd/flotilla", "TestATakeOverWaitsForAStandbyWithAnUnreadableKey"),
+		},
 	}
 }

@@ -1636,7 +1636,11 @@ type LoadResponse struct {
 	// completed and not abandoned.
 	Restored bool `protobuf:"varint,4,opt,name=restored,proto3" json:"restored,omitempty"`
 	// closure is the group's state after the call. It is absent if the group is open.
-	Closure       *Closure `protobuf:"bytes,5,opt,name=closure,proto3" json:"closure,omitempty"`
+	Closure *Closure `protobuf:"bytes,5,opt,name=closure,proto3" json:"closure,omitempty"`
+	// floor is set for HOLD. It rises with each recovery of the group, which may have deleted keys or lost writes.
+	Floor uint64 `protobuf:"varint,6,opt,name=floor,proto3" json:"floor,omitempty"`
+	// damaged is true if the leader has unreadable records. It would have handed over to a whole replica if it could.
+	Damaged       bool `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1704,6 +1708,20 @@ func (x *LoadResponse) GetClosure() *Closure {
 		return x.Closure
 	}
 	return nil
+}
+
+func (x *LoadResponse) GetFloor() uint64 {
+	if x != nil {
+		return x.Floor
+	}
+	return 0
+}
+
+func (x *LoadResponse) GetDamaged() bool {
+	if x != nil {
+		return x.Damaged
+	}
+	return false
 }
 
 var File_flotilla_v1_backup_proto protoreflect.FileDescriptor
@@ -1852,14 +1870,16 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"\tKeyDigest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12)\n" +
 	"\x03sum\x18\x02 \x01(\v2\x17.flotilla.v1.CopyDigestR\x03sum\x12\x1b\n" +
-	"\texpire_at\x18\x03 \x01(\x03R\bexpireAt\"\xbc\x01\n" +
+	"\texpire_at\x18\x03 \x01(\x03R\bexpireAt\"\xec\x01\n" +
 	"\fLoadResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
 	"\vleader_node\x18\x03 \x01(\x04R\n" +
 	"leaderNode\x12\x1a\n" +
 	"\brestored\x18\x04 \x01(\bR\brestored\x12.\n" +
-	"\aclosure\x18\x05 \x01(\v2\x14.flotilla.v1.ClosureR\aclosure2\x97\x04\n" +
+	"\aclosure\x18\x05 \x01(\v2\x14.flotilla.v1.ClosureR\aclosure\x12\x14\n" +
+	"\x05floor\x18\x06 \x01(\x04R\x05floor\x12\x18\n" +
+	"\adamaged\x18\a \x01(\bR\adamaged2\x97\x04\n" +
 	"\x06Backup\x12E\n" +
 	"\tReadState\x12\x1d.flotilla.v1.ReadStateRequest\x1a\x17.flotilla.v1.StatePiece0\x01\x12D\n" +
 	"\aReadLog\x12\x1b.flotilla.v1.ReadLogRequest\x1a\x1c.flotilla.v1.ReadLogResponse\x12;\n" +

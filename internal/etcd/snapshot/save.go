@@ -1,6 +1,7 @@
 package snapshot
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -47,7 +48,7 @@ func Save(ctx context.Context, e virtual.Etcd, dir string, out io.Writer) (err e
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, db.Close()) }()
+	defer func() { err = cmp.Or(err, db.Close()) }() // A joined error would repeat the gRPC status in its message.
 	if err := fill(ctx, e, db); err != nil {
 		return err
 	}

@@ -89,6 +89,9 @@ func (f *Follower) tryToClaim(ctx context.Context) error {
 // is true if the primary accepted no write after that cut. finish is safe to repeat.
 func (f *Follower) finish(ctx context.Context, lossless bool) error {
 	s := f.standby
+	if err := f.checkStandby(ctx, lossless); err != nil {
+		return err
+	}
 	if err := s.settle(); err != nil {
 		return err
 	}

@@ -45,6 +45,7 @@ type Follower struct {
 	standby  *standby
 	stalls   *stallReporter
 	reporter *reporter
+	losses   LossWatch
 	// unusableCount counts how often the archive was unusable after a take-over. See isStuck.
 	unusableCount int
 	// takeOver holds the options of TakeOver, if TakeOver itself is running this follower.
@@ -312,6 +313,7 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 		}
 	}
 	s := f.standby
+	f.handleDamage()
 	if f.intactRecords != nil || s.settled {
 		err := f.finishClaimed(ctx)
 		return err == nil, err
@@ -378,6 +380,7 @@ func (f *Follower) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	f.losses.Check(m, f.Logf)
 	f.standby = newStandby(f.target, m)
 	if err = f.standby.collectChanges(ctx); err == nil {
 		err = f.standby.raiseVersions(ctx)

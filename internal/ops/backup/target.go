@@ -38,6 +38,8 @@ type Target struct {
 	// IsComplete is true if an earlier attempt called MarkComplete. Some groups may be open, and only Open remains to be
 	// called.
 	IsComplete bool
+
+	damage targetDamage
 }
 
 // CloseForImport closes an empty cluster, or continues with one that is already closed under this name. All clients may
@@ -149,6 +151,9 @@ func (t *Target) holdClock(ctx context.Context, clockLimit int64, lag time.Durat
 				q.Round = t.round.last.Load()
 			}
 			response, err := t.step(ctx, g.ID, q)
+			if err == nil {
+				t.damage.note(g.ID, response)
+			}
 			if response.GetClosure().GetFinishing() {
 				isFinishRequested.Store(true)
 			}

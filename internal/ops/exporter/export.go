@@ -34,6 +34,7 @@ type Export struct {
 	clusterID string
 	// mirror is nil if it must be rebuilt.
 	mirror *backup.Mirror
+	losses backup.LossWatch
 	// firstCut is the cut (the point in time) of the archive's latest record when the first mirror was opened.
 	firstCut int64
 	// server is nil while there is no connection.
@@ -156,6 +157,7 @@ func (e *Export) catchUp(ctx context.Context) (hasNewRecords bool, err error) {
 		if err != nil {
 			return false, err
 		}
+		e.losses.Check(e.mirror, e.Logf)
 		if e.firstCut == 0 {
 			e.firstCut = e.mirror.Last.Cut
 		}

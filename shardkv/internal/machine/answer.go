@@ -29,7 +29,9 @@ type Answer struct {
 	// Restored is set in the answers to Close, Hold and Open if all groups have loaded their part of the backup. Some
 	// of the groups may already be open to clients again.
 	Restored bool
-	Results  []Result
+	// Floor is set in the answer to Hold. See Entry.Floor.
+	Floor   raft.ReplicaID
+	Results []Result
 	// Birth is set with CodeSessionExpired. It is a creation time that the group accepts in the ID of a new session, or
 	// 0 if no such time is known.
 	Birth int64

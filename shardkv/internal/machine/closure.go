@@ -344,7 +344,7 @@ func (m *Machine) applyHold(c *Hold) *Answer {
 	if c.Lag >= 0 || closure.CompleteUntil == 0 {
 		closure.CompleteUntil = max(1, m.stamp-max(0, c.Lag))
 	}
-	return &Answer{Restored: m.state.RestoredBackup == c.Name}
+	return &Answer{Restored: m.state.RestoredBackup == c.Name, Floor: m.floor}
 }
 
 func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {

@@ -1,0 +1,117 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// A standby can lose keys that the follower has written: a record becomes unreadable, or a recovery deletes it. The
+// follower's slow comparison may not come by before a take-over. So each group reports both whenever its clock is held.
+
+// targetDamage collects these reports. It is safe for concurrent use.
+type targetDamage struct {
+	mu     sync.Mutex // mu guards groups.
+	groups map[raft.GroupID]groupDamage
+}
+
+// groupDamage is what a group has reported.
+type groupDamage struct {
+	// floor rises with each recovery.
+	floor uint64
+	// isRecovered is true if floor has risen since the last call of takeNews.
+	isRecovered bool
+	isDamaged   bool
+	// wasDamaged is the value of isDamaged at the last call of takeNews.
+	wasDamaged bool
+}
+
+// note records a group's response to HOLD.
+func (d *targetDamage) note(id raft.GroupID, response *flotillav1.LoadResponse) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.groups == nil {
+		d.groups = make(map[raft.GroupID]groupDamage)
+	}
+	g, isKnown := d.groups[id]
+	g.isRecovered = g.isRecovered || (isKnown && response.GetFloor() > g.floor)
+	g.floor = max(g.floor, response.GetFloor())
+	g.isDamaged = response.GetDamaged()
+	d.groups[id] = g
+}
+
+// takeNews returns the groups that were recovered, and those that have become damaged, since its last call.
+func (d *targetDamage) takeNews() (recovered, damaged []raft.GroupID) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(d.groups)) {
+		g := d.groups[id]
+		if g.isRecovered {
+			recovered = append(recovered, id)
+		}
+		if g.isDamaged && !g.wasDamaged {
+			damaged = append(damaged, id)
+		}
+		g.isRecovered = false
+		g.wasDamaged = g.isDamaged
+		d.groups[id] = g
+	}
+	return recovered, damaged
+}
+
+// err describes the first damaged group, or is nil if there is none.
+func (d *targetDamage) err() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, id := range slices.Sorted(maps.Keys(d.groups)) {
+		if d.groups[id].isDamaged {
+			return standbyDamageError(id)
+		}
+	}
+	return nil
+}
+
+func standbyDamageError(id raft.GroupID) error {
+	return fmt.Errorf("group %d of the standby has unreadable records. If flotilla status says there that it cannot be repaired, "+
+		"recover that group: the follower then writes the deleted keys again", id)
+}
+
+// handleDamage warns of new damage in the standby, and makes the next send compare the slices of recovered groups.
+func (f *Follower) handleDamage() {
+	recovered, damaged := f.target.damage.takeNews()
+	for _, id := range damaged {
+		f.Logf("WARNING: %v", standbyDamageError(id))
+	}
+	if len(recovered) == 0 {
+		return
+	}
+	s := f.standby
+	for i := range s.sliceCount {
+		for _, shard := range s.targetShards(i) {
+			// The shards of a closed group do not move.
+			if slices.Contains(recovered, s.closedMap.Shards[shard].Group) {
+				s.dirtySlices[i] = true
+			}
+		}
+	}
+	for _, id := range recovered {
+		f.Logf("Group %d of the standby was recovered, so its shards are compared, and written again if they differ", id)
+	}
+}
+
+// checkStandby gets fresh reports before a take-over ends. If that must lose nothing, it fails while a group is damaged.
+func (f *Follower) checkStandby(ctx context.Context, lossless bool) error {
+	if err := f.target.HoldClock(ctx, 0 /* clockLimit */, unknownLag); err != nil {
+		return err
+	}
+	f.handleDamage()
+	if lossless {
+		return f.target.damage.err()
+	}
+	return nil
+}
