@@ -122,6 +122,8 @@ func TestATakeOverWaitsForAStandbyWithAnUnreadableKey(t *testing.T) {
 		takeOver := standby.startJob("take-over " + location)
 		follower.await("The follower waits, and goes on as soon as it can: " + reason)
 		takeOver.await("The take-over waits for the follower")
+		// The comparison that has found the damage gives up meanwhile, so it cannot notice the deletion.
+		time.Sleep(30 * time.Second)
 		standby.mustRun("group recover 2 --from 1 --accept-loss")
 		takeOver.await("No write is lost")
 		standby.expectReply(string(rowValue(victimKey)), "GET", victimKey)
