@@ -40,9 +40,9 @@ func joiningMutants() []*mutant {
 			killers: by("./tests/virtual", "TestJoinAddressesOfTwoClusters"),
 		},
 		{
-			name:    "joins-only-if-all-seeds-answer",
+			name:    "joins-only-after-silent-seeds",
 			breaks:  "silent addresses block nothing",
-			changes: in("gossip/survey.go", "grace := surveyGrace\n", "grace := time.Hour\n"),
+			changes: in("gossip/survey.go", "grace = surveyGraceIfSilent", "grace = surveyGrace"),
 			killers: by("./gossip", "TestASilentSeedBlocksNothing"),
 		},
 		{

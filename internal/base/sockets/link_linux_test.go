@@ -48,7 +48,7 @@ func TestLongDistantClientsKeepTheirWindows(t *testing.T) {
 			}
 			size := [...]int{int(tcpInfo(t, client).Snd_wnd), option(server, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT)}[d]
 			if size <= nearBytesMax {
-				t.Errorf("%s the window has only %d bytes", line, size)
+				t.Fatalf("%s the window has only %d bytes", line, size)
 			}
 			server.Close()
 		}
