@@ -65,7 +65,11 @@ func (c *testCluster) prepare(ctx context.Context, b *testbed) (err error) {
 	if err != nil {
 		return err
 	}
-	return writeAllKeys(ctx, c.slotAddrs)
+	// The first writes wake all groups at once, which can cause elections on a slow machine.
+	if err := retry(ctx, "the keys", func(ctx context.Context) error { return writeAllKeys(ctx, c.slotAddrs) }); err != nil {
+		return err
+	}
+	return c.settle(ctx)
 }
 
 func (c *testCluster) settle(ctx context.Context) error {
