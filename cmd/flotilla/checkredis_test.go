@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
@@ -17,12 +18,19 @@ import (
 )
 
 // shortCheck makes a few hundred operations in virtual time.
-const shortCheck = "check --duration 150ms --keys 2"
+const shortCheck = "check --duration 150ms"
+
+// bootstrapWithLag starts three nodes whose followers learn of a commit well after its client has. Without that, a
+// follower that skips the read index would still return the latest value.
+func (c testCluster) bootstrapWithLag() {
+	c.Bootstrap(3, smallShape)
+	c.SetDelay(10 * time.Millisecond)
+}
 
 // checkResult runs a check that must pass, and returns its JSON.
 func (c testCluster) checkResult(flags string) (result checkJSON) {
 	c.t.Helper()
-	printed := c.expect(shortCheck+" -o json "+flags, exitOK, "flotilla: covered ")
+	printed := c.expect("check --duration 1s -o json "+flags, exitOK, "flotilla: covered ")
 	if err := json.NewDecoder(strings.NewReader(printed)).Decode(&result); err != nil {
 		c.t.Fatalf("%v: %s", err, printed)
 	}
@@ -33,7 +41,7 @@ func (c testCluster) checkResult(flags string) (result checkJSON) {
 // kind is enough to find the planted bug of replicas that do not ask for a read index.
 func TestCheckCoversRedisPorts(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Bootstrap(3, smallShape)
+		c.bootstrapWithLag()
 		result := c.checkResult("--follower=false")
 		if len(result.RedisPorts) != 3 || result.FollowerReads != 0 || result.Failed+result.Unknown != 0 {
 			t.Errorf("got %+v, want three Redis ports, no follower read and no failure", result)
@@ -51,7 +59,7 @@ func TestCheckCoversRedisPorts(t *testing.T) {
 
 func TestCheckCoversFollowers(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Bootstrap(3, smallShape)
+		c.bootstrapWithLag()
 		if result := c.checkResult("--no-redis"); result.FollowerReads == 0 || len(result.RedisPorts) != 0 {
 			t.Errorf("got %+v, want follower reads and no Redis port", result)
 		}

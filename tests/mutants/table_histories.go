@@ -24,5 +24,11 @@ func historyMutants() []*mutant {
 				in("shardkv/read.go", "if r.hasAskedIndex {", "if r.hasAskedIndex || c.id == 1<<63 {")),
 			killers: []killer{histories, checkAtRedisPorts},
 		},
+		{
+			name:    "history-read-overtakes-the-write-before-it",
+			breaks:  "a read sees the write that precedes it on its connection",
+			changes: in("resp/internal/pipeline/order.go", "if t.request != nil {\n\t\tt.request.next", "if t.request != nil && r.IsWrite {\n\t\tt.request.next"),
+			killers: []killer{histories},
+		},
 	}
 }
