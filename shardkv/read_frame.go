@@ -14,12 +14,12 @@ import (
 // answerFrame answers a frame of reads (small commands of many callers) from the view. It refuses each
 // command that would have to wait.
 func (r *read) answerFrame(view *statestore.View, state machine.GroupRecord, applied raft.Index) {
-	clock := max(state.Time, r.group.host().GroupClock(r.group.id))
+	clock := func() int64 { return r.group.host().GroupClock(r.group.id) }
 	var answers []byte
 	var err error
 	if r.program != nil {
 		r.group.prefetchProgram(r.program)
-		answers, err = r.runFrame(r.newViewSource(view, state, applied), clock)
+		answers, err = r.runFrame(r.newViewSource(view, state, applied), max(state.Time, clock()))
 	} else {
 		r.group.prefetchFrame(r.frame)
 		lookUpShard := func(id shardmap.ShardID) (machine.ShardRecord, bool, error) { return r.shardRecord(view, applied, id) }

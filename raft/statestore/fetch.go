@@ -26,8 +26,11 @@ const (
 // are not in memory from the disk, concurrently. It is not safe for concurrent use.
 type Prefetcher struct {
 	replica *Replica
-	// hashes holds the hashes of the keys added since the last Flush.
-	hashes []uint32
+	// hashes holds the hashes of the keys added since the last Flush. It is nil until a second key is added: loading
+	// one key overlaps with nothing, and most requests have only one. Meanwhile firstHash holds its hash.
+	hashes       []uint32
+	firstHash    uint32
+	hasFirstHash bool
 	// diskBytes is how many more bytes may be read ahead from the disk.
 	diskBytes int
 	// keys are the keys since the last Flush, with the prefix. They are kept only while diskBytes is positive.
@@ -48,8 +51,13 @@ func (p *Prefetcher) Add(key []byte) {
 	if p.diskBytes > 0 {
 		p.keys = append(p.keys, p.replica.key(key))
 	}
+	if !p.hasFirstHash {
+		p.firstHash = hashKey(key)
+		p.hasFirstHash = true
+		return
+	}
 	if p.hashes == nil {
-		p.hashes = make([]uint32, 0, 2*fetchedAtOnce)
+		p.hashes = append(make([]uint32, 0, 2*fetchedAtOnce), p.firstHash)
 	}
 	p.hashes = append(p.hashes, hashKey(key))
 	if len(p.hashes) == cap(p.hashes) {

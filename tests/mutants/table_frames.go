@@ -101,7 +101,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-reads-an-expired-key",
 			breaks:  "no read finds a key after its expiry",
-			changes: in(machine+"frame_read.go", " || !keyRecord.liveAt(r.Clock))", ")"),
+			changes: in(machine+"frame_read.go", " || r.hasJustExpired(keyRecord))", ")"),
 			killers: by(server, "TestAFrameReadsNoKeyThatHasExpiredByTheClock"),
 		},
 		{

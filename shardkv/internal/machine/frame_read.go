@@ -13,11 +13,26 @@ type FrameRead struct {
 	View *statestore.View
 	// Time is the group's time in View.
 	Time int64
-	// Clock is the current time by the group's clocks. A get is refused if its key has expired by Clock but not by
-	// Time, because the leader must first commit the newer time.
-	Clock int64
+	// Clock returns the current time by the group's clocks. A get is refused if its key has expired by Clock but not by
+	// Time, because the leader must first commit the newer time. Reading the clocks costs as much as reading a key, so
+	// Clock is called at most once, and only if a key has an expiry.
+	Clock func() int64
 	// Shard returns a shard's record in View. hasNoLocks is true if the shard is known to have no locked keys.
 	Shard func(shardmap.ShardID) (record ShardRecord, hasNoLocks bool, err error)
+
+	// now caches the result of Clock, or Time if that is later.
+	now int64
+}
+
+// hasJustExpired reports whether a key has expired by the clocks.
+func (r *FrameRead) hasJustExpired(key Record) bool {
+	if key.Expires == 0 {
+		return false
+	}
+	if r.now == 0 {
+		r.now = max(r.Time, r.Clock())
+	}
+	return !key.liveAt(r.now)
 }
 
 // Answers returns the answers to the commands.
@@ -69,7 +84,7 @@ func (r *FrameRead) answer(v *shardView, c frame.Command, f *frameMemory) (bool,
 		}
 		exists = exists && keyRecord.liveAt(r.Time)
 		needsPages := keyRecord.Type == typeLargeString && !ops[i].NoValue && !ops[i].AnyType
-		if err != nil || exists && (needsPages || !keyRecord.liveAt(r.Clock)) {
+		if err != nil || exists && (needsPages || r.hasJustExpired(keyRecord)) {
 			return false, err
 		}
 		result, _ := v.getResult(&ops[i], keyRecord, exists)
