@@ -124,11 +124,12 @@ long: $(GATE) ## the tests named TestLong...: more seeds, and larger sizes
 	$(call timed,long,$(UNIT) -timeout 1h -tags long -run '^TestLong' $$(git grep -l '^//go:build long$$' -- '*_test.go' | $(PACKAGES)))
 
 # The gate runs the race detector on the packages that serve requests. The tests of node also take it through the stores
-# and multiraft, whose own tests need minutes with it. make ci runs those, and the other concurrent packages.
+# and multiraft, whose own tests need minutes with it. make ci runs those, and the other concurrent packages,
+# such as raft/rsm, which nodes do not use.
 # node comes first, because it takes longest.
 # Only the compiler gets a larger heap, because the race detector multiplies a test's memory.
 race-on  = export CGO_ENABLED=1; GOGC=400 $(GO) list -race -test -export $(1) >/dev/null && $(FEW) $(UNIT) -race $(1)
-SERVING := '^\./(client|gossip|node|resp|shardctrler|shardkv|raft/(rsm|transport)|internal/(etcd|redis/pubsub))(/|$$)'
+SERVING := '^\./(client|gossip|node|resp|shardctrler|shardkv|raft/transport|internal/(etcd|redis/pubsub))(/|$$)'
 
 race: $(GATE) ## the race detector on the concurrent packages that serve requests; needs a C compiler
 	$(call timed,race,$(call race-on,./node $$(.ci/concurrent | grep -E $(SERVING))))
