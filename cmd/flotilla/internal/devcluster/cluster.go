@@ -13,6 +13,9 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -287,9 +290,13 @@ func initialize(ctx context.Context, first *node.Node, s Shape) error {
 	if s.Hash == shardmap.XXHash {
 		return first.Init(ctx, s.Shards, replicasFor(s.Nodes), s.Groups)
 	}
-	cluster := &admin.Client{Server: first.Addresses().GRPC}
+	conn, err := grpc.NewClient(first.Addresses().GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
 	request := &flotillav1.InitRequest{SlotShards: uint32(s.Shards), Replicas: uint32(replicasFor(s.Nodes)), Groups: uint32(s.Groups)}
-	_, err := cluster.InitAndWait(ctx, request, io.Discard)
+	_, err = flotillav1.NewClusterClient(conn).Init(ctx, request, grpc.WaitForReady(true))
 	return err
 }
 
