@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"bytes"
 	"strings"
 	"sync"
@@ -25,6 +26,8 @@ type job struct {
 	t *testing.T
 	// exitCode waits for the end of the command.
 	exitCode func() int
+	// interrupt acts like Ctrl-C.
+	interrupt func()
 
 	mu     sync.Mutex // mu guards output.
 	output strings.Builder
@@ -33,8 +36,9 @@ type job struct {
 // startJob runs a command line until it ends, or until the test does.
 func (c testCluster) startJob(line string) *job {
 	ended := make(chan int, 1)
-	j := &job{t: c.t, exitCode: sync.OnceValue(func() int { return <-ended })}
-	go func() { ended <- c.run(c.t.Context(), line, strings.NewReader(""), j) }()
+	ctx, interrupt := context.WithCancel(c.t.Context())
+	j := &job{t: c.t, exitCode: sync.OnceValue(func() int { return <-ended }), interrupt: interrupt}
+	go func() { ended <- c.run(ctx, line, strings.NewReader(""), j) }()
 	c.t.Cleanup(func() {
 		j.exitCode()
 		if c.t.Failed() {
@@ -127,6 +131,22 @@ func TestATakeOverWaitsForAStandbyWithAnUnreadableKey(t *testing.T) {
 		standby.mustRun("group recover 2 --from 1 --accept-loss")
 		takeOver.await("No write is lost")
 		standby.expectReply(string(rowValue(victimKey)), "GET", victimKey)
+	})
+}
+
+func TestAcceptLossEndsTheWaitForADamagedStandby(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.createAlone()
+		location := c.startArchive()
+		standby, follower := c.startStandby(location)
+		standby.flipInTables(rowValue(victimKey))
+		follower.await("WARNING: group 2 of the standby has unreadable records")
+		c.mustRun("freeze")
+		planned := standby.startJob("take-over " + location)
+		planned.await("The take-over waits for the follower")
+		planned.interrupt()
+		planned.exitCode()
+		standby.startJob("take-over --accept-loss " + location).await("The primary was frozen at")
 	})
 }
 

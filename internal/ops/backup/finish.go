@@ -95,8 +95,14 @@ func (f *Follower) finish(ctx context.Context, lossless bool) error {
 	if err := s.settle(); err != nil {
 		return err
 	}
-	if err := f.send(ctx, nil); err != nil {
-		return err
+	// Sending can take long, so a group may be damaged or recovered meanwhile.
+	for isUnsent := true; isUnsent; isUnsent = len(s.dirtySlices) > 0 {
+		if err := f.send(ctx, nil); err != nil {
+			return err
+		}
+		if err := f.checkStandby(ctx, lossless); err != nil {
+			return err
+		}
 	}
 	if err := s.raiseVersions(ctx); err != nil {
 		return err

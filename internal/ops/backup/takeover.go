@@ -219,6 +219,10 @@ func (f *Follower) claim(ctx context.Context) (*Record, error) {
 		if err != nil {
 			return nil, unreadableError{err}
 		}
+		if f.isClaimed(current) && f.takeOver.AcceptLoss {
+			// An earlier run may have demanded that nothing is lost, which the follower would wait for.
+			return nil, f.amendClaim(ctx, func(o *repository.Ownership) { o.FrozenAt = 0 })
+		}
 		if f.isClaimed(current) {
 			return nil, nil
 		}
