@@ -184,7 +184,7 @@ func (h *Hints) plan(first Command, c Conn) {
 		return
 	}
 	b := batchOf(first, c)
-	if b.isComplete && (b.end == first.End || c.Client().followsInPipelines()) {
+	if b.isComplete && (c.Client().followsInPipelines() || c.IsAlone()) {
 		h.plannedEnd = b.end
 	}
 }

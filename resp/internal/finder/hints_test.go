@@ -94,7 +94,7 @@ func TestWhichCommandOfAPipelineGetsTheHint(t *testing.T) {
 		{goRedis, "300 301 300 300 9000 301", []int{3}},
 		{goRedis, "300 multi 9000", nil},
 		{goRedis, "300 | 300 301", []int{1}},
-		{Client{}, "300 | 301", []int{0}},
+		{Client{}, "300 | 301", nil},
 		{Client{}, "300 | 300", nil},
 		{Client{Library: "rueidis", UsesMulti: true}, "300 301", []int{0}},
 		{Client{Library: "ioredis", Version: "6.2.0"}, "300 301", []int{0}},
