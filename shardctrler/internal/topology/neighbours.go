@@ -19,8 +19,8 @@ func neighbouringOwners(shards, n int) []uint64 {
 	return owners
 }
 
-// gatherNeighbours swaps the targets of moved shards of the usual weight, so that each target gets neighbours. Each group
-// gives and gets the same weight as before. The list must be sorted by shard, and no target may be a source.
+// gatherNeighbours swaps the targets of moved shards of the usual size, so that each target gets neighbours. Each group
+// gives and gets the same weight as before, and about as many bytes. The list must be sorted by shard, and no target may be a source.
 func (p *planner) gatherNeighbours(moved []Reassigned) []Reassigned {
 	if p.state.Policy.Hash != shardmap.Slots {
 		return moved
@@ -28,7 +28,7 @@ func (p *planner) gatherNeighbours(moved []Reassigned) []Reassigned {
 	var indexes []int
 	var targets []raft.GroupID
 	for i, m := range moved {
-		if p.sizes.weight(m.Shard) == 1 {
+		if p.sizes.isNearlyUsual(m.Shard) {
 			indexes = append(indexes, i)
 			targets = append(targets, m.To)
 		}

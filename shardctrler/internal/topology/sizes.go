@@ -99,6 +99,12 @@ func medianShard(s *State, usualByGroup map[raft.GroupID]int64) int64 {
 	return 0
 }
 
+// isNearlyUsual reports whether a shard's size is within a tenth of the usual one, apart from noise.
+func (z *sizes) isNearlyUsual(shard shardmap.ShardID) bool {
+	difference := z.bytes[shard] - z.usualBytes
+	return z.weight(shard) == 1 && max(difference, -difference) <= z.usualBytes/10+z.noise
+}
+
 // weight returns the weight of a shard. It is 1 unless the shard's size clearly differs from the usual size.
 func (z *sizes) weight(shard shardmap.ShardID) float64 {
 	ratio := float64(z.bytes[shard]+z.noise) / float64(z.usualBytes+z.noise)
