@@ -16,7 +16,8 @@ const (
 	// coresPerClient is how many cores share a client. More clients reduce contention,
 	// because a client routes all its calls under one mutex. But only calls of the same
 	// client share frames (messages with many requests), and each client has its own connection to every other node.
-	coresPerClient = 6
+	// Routing takes about a twentieth of a node's CPU time, so twelve busy cores hold the mutex for half of the time.
+	coresPerClient = 12
 )
 
 // clientPool holds the node's own clients: instances of the Go client library, through which the node runs commands.
