@@ -179,9 +179,9 @@ func TestAReplicaThatHasFailedIsPaused(t *testing.T) {
 		w.submit(readOf(otherVoterShard)).takeAtReplica()
 
 		awaitTrial := func(pause time.Duration) pending {
-			time.Sleep(pause - 1)
+			time.Sleep(pause - time.Nanosecond)
 			w.submit(readOf(voterShard)).takeAtRouter()
-			time.Sleep(1)
+			time.Sleep(time.Nanosecond)
 			trial := w.submit(readOf(voterShard)).takeAtReplica()
 			w.submit(readOf(voterShard)).takeAtRouter()
 			return trial
