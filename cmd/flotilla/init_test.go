@@ -185,6 +185,16 @@ func TestInitSaysWhyANodeDoesNotJoin(t *testing.T) {
 	})
 }
 
+func TestInitWarnsOfASpareNodeThatDoesNotJoin(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.startNamed("prod", "prud")
+		c.mustRun("init --server " + c.GRPC(0) + " --shards 4 --replicas 1")
+		// The second node needs a moment to hear of the new cluster.
+		time.Sleep(10 * time.Second)
+		c.expect("init --wait --server "+c.GRPC(0)+","+c.GRPC(1), exitOK, "warning: "+c.GRPC(1)+" joins no cluster")
+	})
+}
+
 func TestInitDoesNotBlameTheReleaseForAnotherRefusal(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.startNamed("prod")

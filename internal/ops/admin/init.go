@@ -38,7 +38,7 @@ func (c *Client) InitAndWait(ctx context.Context, r *flotillav1.InitRequest, std
 		return "", err
 	}
 	for printed := ""; ; {
-		cluster, waitingFor, err := c.findCluster(ctx, servers, creds, r.ClusterName)
+		cluster, waitingFor, err := c.findCluster(ctx, servers, creds, r.ClusterName, stderr)
 		if err != nil {
 			return "", err
 		}
@@ -109,7 +109,10 @@ func detailOf[D any](err error) (none D) {
 // findCluster queries all servers concurrently. It returns the ID of the cluster that one of them belongs to, or ""
 // if none does. waitingFor describes what keeps the cluster from serving or from being created. It fails if the user
 // may not see the status, or if the servers belong to different clusters, or to one that has another name than the given one.
-func (c *Client) findCluster(ctx context.Context, servers []string, creds credentials.TransportCredentials, name string) (cluster, waitingFor string, _ error) {
+// If the cluster serves, it warns of each server whose flags keep it from joining.
+func (c *Client) findCluster(
+	ctx context.Context, servers []string, creds credentials.TransportCredentials, name string, stderr io.Writer,
+) (cluster, waitingFor string, _ error) {
 	statuses := make([]*flotillav1.ClusterStatus, len(servers))
 	errs := make([]error, len(servers))
 	obstacles := make([]string, len(servers))
@@ -128,11 +131,12 @@ func (c *Client) findCluster(ctx context.Context, servers []string, creds creden
 			if IsDenied(err) { // Any other error means that the node has started but has no cluster.
 				errs[i] = errors.New(status.Convert(err).Message())
 			} else if obstacle := detailOf[*flotillav1.JoinObstacle](err); obstacle != nil {
-				obstacles[i] = fmt.Sprintf("; %s joins no cluster, because %s", server, obstacle.Reason)
+				obstacles[i] = fmt.Sprintf("%s joins no cluster, because %s", server, obstacle.Reason)
 			}
 		})
 	}
 	calls.Wait()
+	obstacles = slices.DeleteFunc(obstacles, func(text string) bool { return text == "" })
 	if i := slices.IndexFunc(errs, IsDenied); i >= 0 {
 		return "", "", errs[i]
 	}
@@ -148,11 +152,14 @@ func (c *Client) findCluster(ctx context.Context, servers []string, creds creden
 		}
 		cluster, waitingFor = s.ClusterId, whyNotServing(s)
 		if waitingFor == "" {
+			for _, obstacle := range obstacles {
+				fmt.Fprintf(stderr, "flotilla: warning: %s\n", obstacle)
+			}
 			return cluster, "", nil
 		}
 	}
 	if cluster != "" {
-		return cluster, waitingFor + strings.Join(obstacles, ""), nil
+		return cluster, strings.Join(append([]string{waitingFor}, obstacles...), "; "), nil
 	}
 	var missing []string
 	for _, err := range errs {
