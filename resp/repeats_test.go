@@ -81,7 +81,7 @@ func TestNoErrorInvitesARepeat(t *testing.T) {
 	texts := errorLines(t, "*.go", "internal/*/*.go")
 	for text, name := range texts {
 		// MOVED is allowed, because clients of Redis Cluster repeat only the redirected command.
-		if trigger := resendTrigger(text); trigger != "" && (trigger != "MOVED" || name != "clustercommands.go") {
+		if trigger := resendTrigger(text); trigger != "" && (trigger != "MOVED" || name != "redirect.go") {
 			t.Errorf("%s: the error %q makes %s resend commands", name, text, resendingLibraries[trigger])
 		}
 	}
