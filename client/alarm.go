@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // alarm calls the router's Tick when it is due. It may also fire early, which is harmless.
@@ -30,7 +32,7 @@ func (a *alarm) set(due time.Time) {
 	}
 	a.mu.Unlock()
 	if isSooner {
-		poke(a.changed)
+		wakeup.Send(a.changed)
 	}
 }
 

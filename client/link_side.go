@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // A node admits the messages of a connection one after another. So a link opens up to two more connections, called side
@@ -44,7 +45,7 @@ func (s *sideQueue) push(q *flotillav1.Request) {
 	s.queue = slices.Insert(s.queue, position, q)
 	s.queuedAt = slices.Insert(s.queuedAt, position, time.Now())
 	s.mu.Unlock()
-	poke(s.poke)
+	wakeup.Send(s.poke)
 }
 
 // next waits for the requests of the next message. It returns none if ctx has ended.

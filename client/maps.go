@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -132,10 +133,7 @@ func (w *mapWatch) Refresh(staleRevision uint64) {
 	w.staleRevision = staleRevision
 	w.refreshPending = true
 	w.mu.Unlock()
-	select {
-	case w.refreshSignal <- struct{}{}:
-	default:
-	}
+	wakeup.Send(w.refreshSignal)
 }
 
 // lastFailure returns why there is no map yet, or nil if there is one.

@@ -15,6 +15,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -121,10 +122,7 @@ func (s *MapSource) Refresh(after uint64) {
 	s.wantAfter = max(s.wantAfter, after)
 	s.mu.Unlock()
 	for _, c := range []chan struct{}{s.wakeWatcher, s.wakeConfirmer} {
-		select {
-		case c <- struct{}{}:
-		default:
-		}
+		wakeup.Send(c)
 	}
 }
 

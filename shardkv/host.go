@@ -73,11 +73,3 @@ func addsAnyData(encoded []byte) bool {
 	}
 	return false
 }
-
-// signal sends on a buffered channel, unless it is full.
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}

@@ -10,6 +10,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -338,7 +339,7 @@ func (s *Server) runDigestScan(scan *machine.DigestScan) {
 		if err := scan.Run(); err != nil {
 			s.logger.Error("cannot compute the digest of a moving shard; the move will try again", "shard", scan.Shard, "error", err)
 		}
-		signal(s.drivers.wake)
+		wakeup.Send(s.drivers.wake)
 	})
 }
 

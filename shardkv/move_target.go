@@ -10,6 +10,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -38,7 +39,7 @@ func (m *moveDrivers) add(g *group) {
 	m.mu.Lock()
 	m.groups[g.id] = g
 	m.mu.Unlock()
-	signal(m.wake)
+	wakeup.Send(m.wake)
 }
 
 // noteProgress makes driveMoves check a group in which a move has made progress. It ignores groups that only export.
@@ -178,7 +179,7 @@ func (s *Server) updateImporter(update func(now time.Time)) {
 	s.drivers.mu.Lock()
 	update(s.now())
 	s.drivers.mu.Unlock()
-	signal(s.drivers.wake)
+	wakeup.Send(s.drivers.wake)
 }
 
 // SetCopyRate limits the combined copy rate of all moves into the groups that this node

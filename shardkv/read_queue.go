@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"sync"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -79,7 +80,7 @@ func (q *readQueue) push(r *read) bool {
 	}
 	q.mu.Unlock()
 	if isFirst {
-		signal(q.arrived)
+		wakeup.Send(q.arrived)
 	}
 	return true
 }
@@ -108,7 +109,7 @@ func (q *readQueue) pop() []*read {
 	if len(batch) > readBatchMax {
 		q.byGroup[id] = batch[readBatchMax:]
 		q.waitingGroups = append(q.waitingGroups, id)
-		signal(q.arrived)
+		wakeup.Send(q.arrived)
 		return batch[:readBatchMax:readBatchMax]
 	}
 	delete(q.byGroup, id)

@@ -8,6 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // keepalivePeriod is the time between two keepalives.
@@ -25,7 +26,7 @@ func (s *keepalives) run(ctx context.Context) {
 		for key := range s.streams.Range {
 			if b := key.(*batchStream); b.waitingRequests.Load() > 0 || admitrpc.IsWaiting(b.ctx) {
 				b.keepaliveDue.Store(true)
-				signal(b.arrived)
+				wakeup.Send(b.arrived)
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 )
@@ -39,7 +40,7 @@ func (d *ticker) add(g *group, urgent bool) {
 	}
 	d.mu.Unlock()
 	if urgent {
-		signal(d.wake)
+		wakeup.Send(d.wake)
 	}
 }
 

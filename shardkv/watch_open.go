@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/watches"
 )
 
@@ -74,7 +75,7 @@ func (gw *groupWatches) wakeOnCommits(commits *subscribers) {
 	defer commits.remove(committed)
 	for {
 		if gw.waker.Wake() {
-			signal(committed)
+			wakeup.Send(committed)
 		}
 		select {
 		case <-committed:
@@ -133,10 +134,10 @@ func (s *openWatches) wakeWatchesThatMustEnd(checkRights bool) {
 		}
 		for w := range entry.all {
 			if mustEndAll {
-				signal(w.wake)
+				wakeup.Send(w.wake)
 			} else if w.hasLostRight() {
 				w.heartbeatDue.Store(true) // The refusal replaces the next message.
-				signal(w.wake)
+				wakeup.Send(w.wake)
 			}
 		}
 	}

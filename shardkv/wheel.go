@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // wheelTick is the precision of deadlines. wheelSlots is how many ticks one revolution covers. Calls with more distant
@@ -51,7 +53,7 @@ func (w *wheel) add(c *call, timeout time.Duration) {
 	isFirst := w.callCount == 1
 	w.mu.Unlock()
 	if isFirst {
-		signal(w.wake)
+		wakeup.Send(w.wake)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
@@ -83,7 +84,7 @@ func (ps *peers) noteGreeting(p *peer, err error) {
 	if err == nil || p.isRefused() {
 		p.maySend = err == nil
 	}
-	signal(ps.greetingEnded)
+	wakeup.Send(ps.greetingEnded)
 }
 
 // admit accepts a node's process with the given boot number, replacing its earlier processes.
@@ -96,7 +97,7 @@ func (ps *peers) admit(node raft.NodeID, addr string, boot uint64) {
 	ps.updateAddrLocked(node, addr, boot)
 	if p := ps.known[node]; p != nil && p.admittedBoot != boot {
 		p.admittedBoot = boot
-		signal(p.wake)
+		wakeup.Send(p.wake)
 	}
 }
 

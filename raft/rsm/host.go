@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/flotilla-kv/flotilla/gossip"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/transport"
@@ -171,7 +172,7 @@ func (h *Host) openRaft(creds credentials.TransportCredentials) error {
 		OnLeader:     h.leaderChanged,
 		OnDifference: h.replicasDiffer,
 		OnRemoved:    h.replicaRemoved,
-		OnPartners:   func() { signal(h.peersChanged) },
+		OnPartners:   func() { wakeup.Send(h.peersChanged) },
 		OnFatal:      h.lifetime.fail,
 		Lateness:     h.transport.Lateness,
 		Limits:       o.limits,
@@ -199,7 +200,7 @@ func (h *Host) openGossip() (err error) {
 		Meta:     gossip.Meta{Boot: h.stores.boot, Node: o.Self, ClusterID: o.Cluster, Addr: o.Addr},
 		Logger:   o.Logger,
 		Network:  o.Network,
-		OnChange: func() { signal(h.peersChanged) },
+		OnChange: func() { wakeup.Send(h.peersChanged) },
 	})
 	return err
 }

@@ -62,11 +62,3 @@ func (l *lifetime) wait() {
 	l.mu.Unlock()
 	l.users.Wait()
 }
-
-// signal sends on the channel without blocking.
-func signal(wake chan struct{}) {
-	select {
-	case wake <- struct{}{}:
-	default:
-	}
-}

@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -110,7 +111,7 @@ func (ps *peers) regreet(nodes []raft.NodeID) {
 	defer ps.mu.RUnlock()
 	for _, node := range nodes {
 		if p := ps.known[node]; p != nil {
-			signal(p.wake)
+			wakeup.Send(p.wake)
 		}
 	}
 }
@@ -224,7 +225,7 @@ func (ps *peers) keepGreeting(ctx context.Context, node raft.NodeID, p *peer, ex
 			return
 		}
 		if err := ps.host.greet(ctx, node, &exchanged); errors.Is(err, errGreetingLate) {
-			signal(p.wake) // On a slow link, the greeting waits behind large commands.
+			wakeup.Send(p.wake) // On a slow link, the greeting waits behind large commands.
 		} else if err != nil {
 			ps.noteGreeting(p, err)
 			return

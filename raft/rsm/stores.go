@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -38,7 +39,7 @@ func (s *stores) open(o Options, onFatal func(error), onFlushed func(), onDamage
 	s.logDamaged = make(chan struct{}, 1)
 	s.log, err = logstore.Open(logstore.Options{
 		Dir: o.fs.PathJoin(o.Dir, datadir.LogDir), FS: o.fs, Logger: o.Logger, OnFatal: onFatal,
-		OnDamage: func() { signal(s.logDamaged) },
+		OnDamage: func() { wakeup.Send(s.logDamaged) },
 		Applied:  datadir.AppliedIndexReader(o.fs, o.Dir),
 	})
 	if err != nil {

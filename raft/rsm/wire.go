@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -175,7 +176,7 @@ func (o *outbox[R]) push(r R) bool {
 	}
 	o.records = append(o.records, r)
 	o.bytes += r.size()
-	signal(o.wake)
+	wakeup.Send(o.wake)
 	return true
 }
 

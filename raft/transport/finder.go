@@ -1,6 +1,9 @@
 package transport
 
-import "github.com/flotilla-kv/flotilla/raft"
+import (
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
+	"github.com/flotilla-kv/flotilla/raft"
+)
 
 // TellFinder immediately tells the peers whether this node's finder port is open. Redis clients use that port to
 // discover the nodes of the cluster.
@@ -8,7 +11,7 @@ func (t *Transport) TellFinder(open bool) {
 	t.finderOpen.Store(open)
 	if peers := t.peers.Load(); peers != nil {
 		for _, p := range *peers {
-			signal(p.pingNow)
+			wakeup.Send(p.pingNow)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -138,7 +139,7 @@ func (t *Transport) publishSurvey(s survey) {
 	if rosterChanged || silentChanged {
 		for _, p := range *t.peers.Load() {
 			if rosterChanged || p.state().isWatcher {
-				signal(p.pingNow)
+				wakeup.Send(p.pingNow)
 			}
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -65,7 +66,7 @@ func newPeer(id raft.NodeID, self Identity, opts *Options) *peer {
 func (p *peer) updatePaceLocked(now time.Time) {
 	wasIdle := p.link.pace == paceNone
 	if p.link.updatePace(now) {
-		signal(p.pingNow)
+		wakeup.Send(p.pingNow)
 	}
 	switch isIdle := p.link.pace == paceNone; {
 	case isIdle && !wasIdle:
@@ -134,13 +135,6 @@ func (p *peer) copyReadTimesLocked() {
 	}
 }
 
-func signal(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
-}
-
 // push queues messages. It returns how many older ones it dropped, and whether the connection is idle.
 func (p *peer) push(ms []raft.Message) (dropped int, idle bool) {
 	p.mu.Lock()
@@ -149,7 +143,7 @@ func (p *peer) push(ms []raft.Message) (dropped int, idle bool) {
 	}
 	idle = p.link.pace == paceNone
 	p.mu.Unlock()
-	signal(p.wake)
+	wakeup.Send(p.wake)
 	return dropped, idle
 }
 
@@ -180,7 +174,7 @@ func (p *peer) handlePing(now time.Time, in ping, suspectAfter time.Duration) (c
 	wasUp, downCount := p.link.up, p.link.downCount
 	if p.link.handlePing(now, in, suspectAfter) || p.link.up && !wasUp {
 		// The peer needs our echo to consider us up, so do not wait for the next tick.
-		signal(p.pingNow)
+		wakeup.Send(p.pingNow)
 	}
 	p.roster = in.roster
 	p.updatePaceLocked(now)
@@ -201,7 +195,7 @@ func (p *peer) pingIfLate(since time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.link.pace == paceQuick && p.link.sentAt[p.link.seq%sendTimesMax].Before(since) {
-		signal(p.pingNow)
+		wakeup.Send(p.pingNow)
 	}
 }
 

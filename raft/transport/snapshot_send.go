@@ -17,6 +17,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -346,7 +347,7 @@ func (r *replies) read(stream snapshotClient) {
 			r.unread = true
 		}
 		r.mu.Unlock()
-		signal(r.arrived)
+		wakeup.Send(r.arrived)
 		if err != nil {
 			return
 		}

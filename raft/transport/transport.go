@@ -13,6 +13,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -331,7 +332,7 @@ func (t *Transport) envelopeTo(node raft.NodeID) *flotillav1.Envelope {
 }
 
 // signalChange wakes notifyLoop after a peer has gone up or down.
-func (t *Transport) signalChange() { signal(t.changed) }
+func (t *Transport) signalChange() { wakeup.Send(t.changed) }
 
 // notifyLoop calls the handler's PeerUp and PeerDown until the transport closes.
 func (t *Transport) notifyLoop() {
@@ -405,7 +406,7 @@ func (t *Transport) Alive(node raft.NodeID) bool {
 func (t *Transport) Leave() {
 	t.leaving.Store(true)
 	for _, p := range *t.peers.Load() {
-		signal(p.pingNow)
+		wakeup.Send(p.pingNow)
 	}
 }
 

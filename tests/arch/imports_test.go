@@ -87,6 +87,7 @@ var allowedImports = map[string][]string{
 	"internal/base/tlsfiles":       {"internal/base/textfile"},
 	"internal/base/concern":        {"api/flotilla/v1"},
 	"internal/base/process":        {},
+	"internal/base/wakeup":         {},
 	"internal/base/zones":          {},
 	"internal/base/version":        {},
 	"raft":                         {},
@@ -132,6 +133,9 @@ var allowedImports = map[string][]string{
 	"internal/ops/userfile":  {"internal/base/bytesize", "internal/base/limits", "internal/base/textfile", "internal/keys/access", "internal/ops/report"},
 }
 
+// commonImports lists the packages that any package may import. They import nothing themselves.
+var commonImports = []string{"internal/base/wakeup"}
+
 // wiringPackages lists the prefixes of the packages that assemble the others. They may import any package.
 var wiringPackages = []string{"node", "cmd/", "tests/", "internal/testkit/"}
 
@@ -147,7 +151,7 @@ func TestPackagesHaveOnlyAllowedImports(t *testing.T) {
 		}
 		for _, path := range imports {
 			ownPkg, isOwn := strings.CutPrefix(path, module)
-			if !isOwn || ownPkg == pkg || slices.Contains(allowed, ownPkg) {
+			if !isOwn || ownPkg == pkg || slices.Contains(allowed, ownPkg) || slices.Contains(commonImports, ownPkg) {
 				continue
 			}
 			t.Errorf("%s imports %s: %s may import only %v of our packages", file, ownPkg, pkg, allowed)

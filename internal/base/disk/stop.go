@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // Stop stops a store when its disk fails. After the first failure it logs the error, closes the channel that
@@ -66,10 +67,7 @@ func (s *Stop) Full() <-chan struct{} { return s.full }
 
 // NoteFull signals the channel of Full. It does not block.
 func (s *Stop) NoteFull() {
-	select {
-	case s.full <- struct{}{}:
-	default:
-	}
+	wakeup.Send(s.full)
 }
 
 // Err returns the first failure, or nil.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 const (
@@ -31,7 +32,7 @@ var errTurnedOff = errors.New("the background check was turned off")
 // SetPeriod sets how often Run begins a pass, with immediate effect. 0 turns the passes off.
 func (c *Checker) SetPeriod(period time.Duration) {
 	if c.period.Swap(int64(period)) != int64(period) {
-		signal(c.periodChanged)
+		wakeup.Send(c.periodChanged)
 	}
 }
 

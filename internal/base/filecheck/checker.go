@@ -200,10 +200,3 @@ func totalBytes(files []File) (total int64) {
 	}
 	return total
 }
-
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}

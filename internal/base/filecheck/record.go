@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // recordBytesMax limits how much of the record's file is read.
@@ -89,7 +90,7 @@ func (c *Checker) recordFinding(f File, finding Finding) {
 		return
 	default:
 		c.options.Logger.Error("a file is damaged or cannot be read", "file", f.Path, "err", finding.Cause.Error())
-		signal(c.problemFound)
+		wakeup.Send(c.problemFound)
 	}
 	c.options.OnProblem(finding.problem(f), !wasKnown && IsDamage(finding.Cause))
 }

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/encoding/protodelim"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -94,10 +95,7 @@ func (c *copier) seal(index uint64) {
 	defer c.statusMu.Unlock()
 	c.sealAt = index
 	c.progress.sealed = false
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
+	wakeup.Send(c.wake)
 }
 
 // markLeaving notes that the group was gone when the cut was marked.

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -56,10 +57,7 @@ func (k *logKeeper) setRecord(r *Record, m *shardmap.Map) {
 	defer k.mu.Unlock()
 	k.record = r
 	k.m = m
-	select {
-	case k.changed <- struct{}{}:
-	default:
-	}
+	wakeup.Send(k.changed)
 }
 
 // run sends requests to the nodes until ctx ends.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // reportEvery is the maximum interval between a follower's reports to the standby.
@@ -40,10 +41,7 @@ func (r *reporter) update(s sendProgress) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if s.last != r.progress.last {
-		select {
-		case r.wake <- struct{}{}:
-		default:
-		}
+		wakeup.Send(r.wake)
 	}
 	s.cut = max(s.cut, r.progress.cut)
 	s.clockLimit = max(s.clockLimit, r.progress.clockLimit)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 const (
@@ -189,7 +190,7 @@ func (a *applier) reload(ctx context.Context) (err error) {
 	}
 	a.im.commands.Add(a.queue.drop(a.position.Offset))
 	a.gauge.apply(a.position.Offset)
-	signal(a.appliedSignal)
+	wakeup.Send(a.appliedSignal)
 	return nil
 }
 

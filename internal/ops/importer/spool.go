@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os"
 	"sync"
+
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // segmentBytes is the size of the files of a spool. A file is freed when it has been read.
@@ -64,7 +66,7 @@ func (s *spool) Write(p []byte) (written int, err error) {
 		s.mu.Lock()
 		s.writtenBytes += int64(n)
 		s.mu.Unlock()
-		signal(s.grown)
+		wakeup.Send(s.grown)
 	}
 	return written, nil
 }
@@ -113,13 +115,5 @@ func (s *spool) take(p []byte) (int, error) {
 func (s *spool) close() {
 	for _, f := range s.files {
 		f.Close()
-	}
-}
-
-// signal does a non-blocking send on a channel with a capacity of 1.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 const (
@@ -89,7 +91,7 @@ func (q *queue) add(l outputLine) {
 		q.drop()
 	}
 	q.mu.Unlock()
-	q.signal()
+	wakeup.Send(q.wake)
 }
 
 func (l outputLine) size() int { return len(l.text) + lineOverhead }
@@ -107,13 +109,6 @@ func (q *queue) pop() outputLine {
 	q.lines = q.lines[1:]
 	q.bytes -= l.size()
 	return l
-}
-
-func (q *queue) signal() {
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
 }
 
 // next removes the oldest line from the queue and returns it. If lines were dropped before that line, it also returns
@@ -194,7 +189,7 @@ func (q *queue) finish(timeout time.Duration) {
 	q.mu.Lock()
 	q.finishing = true
 	q.mu.Unlock()
-	q.signal()
+	wakeup.Send(q.wake)
 	if q.doneWithin(timeout / 2) {
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
@@ -170,15 +171,8 @@ func (b *backlog) add(m *Message) bool {
 	b.queue = append(b.queue, q)
 	b.waitingBytes += size
 	s.trimLocked()
-	b.signal()
+	wakeup.Send(b.wake)
 	return !b.ended
-}
-
-func (b *backlog) signal() {
-	select {
-	case b.wake <- struct{}{}:
-	default:
-	}
 }
 
 // take removes the messages that the previous call returned, and returns the oldest remaining ones, up to a full
@@ -230,7 +224,7 @@ func (b *backlog) endLocked() {
 	b.releaseLocked(len(b.queue))
 	b.waitingBytes = 0
 	b.ended = true
-	b.signal()
+	wakeup.Send(b.wake)
 }
 
 // err returns errTooSlow if the listener has been evicted.

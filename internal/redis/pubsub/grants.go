@@ -6,6 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 const (
@@ -147,10 +148,7 @@ func (s *grants) wakeOutdated(version uint64, now time.Time) (lastExpiry time.Ti
 		if g.expiry.After(lastExpiry) {
 			lastExpiry = g.expiry
 		}
-		select {
-		case g.wake <- struct{}{}:
-		default:
-		}
+		wakeup.Send(g.wake)
 	}
 	if s.progress == nil {
 		s.progress = make(chan struct{})

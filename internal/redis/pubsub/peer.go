@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -133,10 +134,7 @@ func (p *peer) addBytes(delta int) {
 }
 
 func (p *peer) wake() {
-	select {
-	case p.workSignal <- struct{}{}:
-	default:
-	}
+	wakeup.Send(p.workSignal)
 }
 
 // expire drops unsent messages that are older than queuedTimeMax, unless their publishers are still waiting.

@@ -9,6 +9,7 @@ import (
 	grpcstatus "google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -134,10 +135,7 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (sentBytes int, err e
 // flushInTime sends a page of keys. If the client does not read it in time, the watch has stalled.
 func (w *Watch) flushInTime() error {
 	timer := time.AfterFunc(PageTimeout, func() {
-		select {
-		case w.stalled <- struct{}{}:
-		default:
-		}
+		wakeup.Send(w.stalled)
 	})
 	defer timer.Stop()
 	return w.flush(false /* evenIfEmpty */)

@@ -3,6 +3,7 @@ package watches
 import (
 	"sync"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -117,9 +118,6 @@ func (s *watchSet) wake(round uint64) {
 	}
 	s.round = round
 	for c := range s.channels {
-		select {
-		case c <- struct{}{}:
-		default:
-		}
+		wakeup.Send(c)
 	}
 }
