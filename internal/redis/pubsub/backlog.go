@@ -153,7 +153,8 @@ func (b *backlog) add(m *Message) bool {
 	size := q.ownSize() + bodyBytes
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if b.ended || b.waitingBytes > 0 && b.waitingBytes+size > listenerBytesMax || size > s.bytesMax {
+	isFull := b.waitingBytes > 0 && b.waitingBytes+size > listenerBytesMax
+	if b.ended || isFull || size > s.bytesMax {
 		b.evictLocked()
 		return false
 	}

@@ -47,6 +47,11 @@
 // responds again. Messages for a silent node are kept for a short time, so that a restarted node does not miss those
 // published just after it came back. Messages that expire or do not fit are dropped and counted.
 //
+// A client's next message can then overtake one that is kept, if it passes through another node. That is possible
+// because the messages of programs are published by the leaders of their groups. So the receiver drops a late message
+// if it has delivered a newer one on that channel from another node, and a leader has published either of them; see
+// order.go.
+//
 // # Control messages
 //
 // [Hub.Broadcast] runs a function at all nodes. It uses the same streams, so it has the same guarantees as a message.

@@ -53,6 +53,10 @@ type Hub struct {
 	onListener func(names [][]byte, canceled <-chan struct{}) (end func())
 	backlogs   backlogs
 
+	// orderMu guards order. It is held while a client's message is delivered.
+	orderMu sync.Mutex
+	order   channelOrder
+
 	published, delivered, dropped atomic.Uint64
 	// queuedBytes is the total size of the queues of all peers.
 	queuedBytes atomic.Int64
@@ -92,8 +96,12 @@ func (h *Hub) Close() {
 // once, possibly before it returns, with the number of subscriptions that received the message. Nodes that do not
 // respond in time are not counted. Publish retains both slices, and may block while other nodes are busy.
 func (h *Hub) Publish(space Space, channel, payload []byte, done func(receivers int)) {
+	h.publish(&flotillav1.Publication{Space: flotillav1.SubscriptionSpace(space), Channel: channel, Payload: payload}, done)
+}
+
+func (h *Hub) publish(m *flotillav1.Publication, done func(receivers int)) {
 	h.published.Add(1)
-	h.send(&flotillav1.Publication{Space: flotillav1.SubscriptionSpace(space), Channel: channel, Payload: payload}, done)
+	h.send(m, done)
 }
 
 // Filter decides whether a subscriber gets a message. name is the subscribed channel or pattern. A Filter must not use
@@ -131,25 +139,41 @@ func (h *Hub) send(m *flotillav1.Publication, done func(receivers int)) (nodeCou
 	t := &tally{done: done}
 	t.pendingNodes.Store(int32(len(peers) + 1))
 	e := entry{message: newOutgoing(m), queuedAt: time.Now(), tally: t}
+	m.PublishedAt = e.queuedAt.UnixNano()
 	for _, p := range peers {
 		p.push(e)
 	}
-	t.add(h.receive(m))
+	t.add(h.receive(m, arrival{publishedAt: m.PublishedAt}))
 	return len(peers) + 1
 }
 
 // receive delivers a message at this node, and returns the number of receivers.
-func (h *Hub) receive(m *flotillav1.Publication) (receivers int) {
+func (h *Hub) receive(m *flotillav1.Publication, a arrival) (receivers int) {
 	switch m.Space {
 	case flotillav1.SubscriptionSpace_CHANNELS, flotillav1.SubscriptionSpace_SHARD_CHANNELS:
-		receivers = h.local.deliver(Space(m.Space), m.Channel, m.Payload, nil)
-		h.delivered.Add(uint64(receivers))
+		receivers = h.deliverInOrder(m, a)
 	case flotillav1.SubscriptionSpace_CONTROL:
 		if handler := h.handlers[string(m.Channel)]; handler != nil {
 			handler(m.Payload)
 			receivers = 1
 		}
 	}
+	return receivers
+}
+
+// deliverInOrder delivers a client's message, unless a later message of the same client may have overtaken it.
+func (h *Hub) deliverInOrder(m *flotillav1.Publication, a arrival) (receivers int) {
+	h.orderMu.Lock()
+	defer h.orderMu.Unlock()
+	if h.order.isOvertaken(m, a) {
+		h.dropped.Add(1)
+		return 0
+	}
+	receivers = h.local.deliver(Space(m.Space), m.Channel, m.Payload, nil)
+	if receivers > 0 {
+		h.order.record(m, a)
+	}
+	h.delivered.Add(uint64(receivers))
 	return receivers
 }
 
@@ -178,7 +202,8 @@ type Stats struct {
 	Published uint64
 	// Delivered counts the messages delivered to clients of this node, once for each subscription.
 	Delivered uint64
-	// Dropped counts the messages that other nodes have missed, once for each node.
+	// Dropped counts the messages that other nodes have missed, once for each node, and those that came to this node too
+	// late to be delivered in order.
 	Dropped uint64
 
 	// SlowListeners counts the listeners that were evicted because they read too slowly.

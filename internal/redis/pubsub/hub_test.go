@@ -356,15 +356,15 @@ func TestAnOlderStreamEnds(t *testing.T) {
 		h, older, newer := w.nodes[0].Hub, new(inbound), new(inbound)
 		// Both streams come from node 7.
 		h.senders.adopt(7, older)
-		if _, err := h.receiveAll(older, nil); err != nil {
+		if _, err := h.receiveAll(older, new(flotillav1.PublishBatch)); err != nil {
 			t.Error(err)
 		}
 		h.senders.adopt(7, newer)
-		if _, err := h.receiveAll(older, nil); err == nil {
+		if _, err := h.receiveAll(older, new(flotillav1.PublishBatch)); err == nil {
 			t.Error("the replaced stream still delivers messages")
 		}
 		h.senders.remove(7, older)
-		if _, err := h.receiveAll(newer, nil); err != nil || h.senders.streams[7] != newer {
+		if _, err := h.receiveAll(newer, new(flotillav1.PublishBatch)); err != nil || h.senders.streams[7] != newer {
 			t.Errorf("removing the replaced stream has affected the new one (error %v)", err)
 		}
 	})

@@ -42,8 +42,10 @@ func (h *Hub) updatePeers(m *shardmap.Map) []*peer {
 	n := &h.nodes
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if set := n.current.Load(); n.closed || set != nil && set.shardMap.Revision > m.Revision {
-		return set.list()
+	current := n.current.Load()
+	isOutdated := current != nil && current.shardMap.Revision > m.Revision
+	if n.closed || isOutdated {
+		return current.list()
 	}
 	_, self := h.options.Identity()
 	if self == 0 {

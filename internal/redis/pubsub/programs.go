@@ -4,6 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
@@ -59,7 +60,8 @@ func (h *Hub) publishProgram(p programMessages) {
 	remaining.Store(int32(len(p.messages)))
 	receivers := make([]int, len(p.messages))
 	for i, m := range p.messages {
-		h.Publish(spaceOf(&m), m.Channel, m.Payload, func(n int) {
+		space := flotillav1.SubscriptionSpace(spaceOf(&m))
+		h.publish(&flotillav1.Publication{Space: space, Channel: m.Channel, Payload: m.Payload, FromLeader: true}, func(n int) {
 			receivers[i] = n
 			if remaining.Add(-1) == 0 {
 				p.done(receivers)

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // service implements flotillav1.PubSubServer for other nodes.
@@ -43,6 +44,7 @@ type inbound struct {
 	mu sync.Mutex
 	// replaced is true once the node has opened a newer stream. This one must then stop delivering, to preserve order.
 	replaced bool
+	transit  transit
 }
 
 var (
@@ -81,7 +83,8 @@ func (s service) Publish(stream flotillav1.PubSub_PublishServer) error {
 	if cluster, self := s.hub.options.Identity(); self == 0 || envelope.GetClusterId() != cluster || envelope.GetToNode() != uint64(self) {
 		return errNotForUs
 	}
-	in := new(inbound)
+	in := &inbound{transit: transit{sender: raft.NodeID(envelope.GetFromNode())}}
+	in.transit.observe(firstBatch, time.Now().UnixNano())
 	s.hub.senders.adopt(envelope.GetFromNode(), in)
 	defer s.hub.senders.remove(envelope.GetFromNode(), in)
 	g := newGrant()
@@ -97,7 +100,7 @@ func (s service) Publish(stream flotillav1.PubSub_PublishServer) error {
 		firstBatch = nil
 		select {
 		case batch := <-batches:
-			answer, err = s.hub.receiveAll(in, batch.GetMessages())
+			answer, err = s.hub.receiveAll(in, batch)
 			if err != nil {
 				return err
 			}
@@ -135,15 +138,16 @@ func receiveBatches(stream flotillav1.PubSub_PublishServer) (<-chan *flotillav1.
 	return batches, errs
 }
 
-func (h *Hub) receiveAll(in *inbound, messages []*flotillav1.Publication) (*flotillav1.PublishReply, error) {
+func (h *Hub) receiveAll(in *inbound, batch *flotillav1.PublishBatch) (*flotillav1.PublishReply, error) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if in.replaced {
 		return nil, errReplaced
 	}
-	answer := &flotillav1.PublishReply{Receivers: make([]uint32, len(messages))}
-	for i, m := range messages {
-		answer.Receivers[i] = uint32(h.receive(m))
+	in.transit.observe(batch, time.Now().UnixNano())
+	answer := &flotillav1.PublishReply{Receivers: make([]uint32, len(batch.Messages))}
+	for i, m := range batch.Messages {
+		answer.Receivers[i] = uint32(h.receive(m, in.transit.arrival(batch, i)))
 	}
 	return answer, nil
 }

@@ -102,7 +102,7 @@ func (p *peer) open(ctx context.Context) (flotillav1.PubSub_PublishClient, *flot
 	p.mu.Lock()
 	p.lease = lease{requestTime: time.Now()}
 	p.mu.Unlock()
-	stream.Send(&flotillav1.PublishBatch{Envelope: envelope, Ask: true})
+	stream.Send(&flotillav1.PublishBatch{Envelope: envelope, Ask: true, SentAt: time.Now().UnixNano()})
 	// If Send has failed, Recv returns the error.
 	firstReply, err := stream.Recv()
 	return stream, firstReply, err
@@ -140,7 +140,7 @@ func (p *peer) nextBatch() *flotillav1.PublishBatch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	batch := new(flotillav1.PublishBatch)
+	batch := &flotillav1.PublishBatch{SentAt: now.UnixNano()}
 	p.expire(now)
 	for size := 0; p.inFlight < len(p.queue); p.inFlight++ {
 		e := &p.queue[p.inFlight]
@@ -153,6 +153,9 @@ func (p *peer) nextBatch() *flotillav1.PublishBatch {
 			break
 		}
 		batch.Messages = append(batch.Messages, e.message.Publication)
+		if e.tally == nil {
+			batch.Abandoned = uint32(len(batch.Messages))
+		}
 	}
 	if !p.lease.fill(batch, now) && len(batch.Messages) == 0 {
 		return nil
@@ -177,7 +180,7 @@ func (p *peer) receiveReplies(stream flotillav1.PubSub_PublishClient) error {
 func (p *peer) handleResponse(r *flotillav1.PublishReply) bool {
 	receivers := r.Receivers
 	p.mu.Lock()
-	if len(receivers) > p.inFlight || r.Interest != nil && !p.lease.apply(r.Interest) {
+	if len(receivers) > p.inFlight || (r.Interest != nil && !p.lease.apply(r.Interest)) {
 		p.mu.Unlock()
 		return false
 	}

@@ -1,0 +1,106 @@
+package pubsub
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// journey is a message in a batch of its own. Its times are true milliseconds.
+type journey struct {
+	sender                   raft.NodeID
+	published, sent, arrived int64
+	fromLeader, abandoned    bool
+	channel                  string
+	dropped                  bool
+}
+
+func TestALateMessageIsDroppedOnlyIfItWasOvertaken(t *testing.T) {
+	newer := journey{sender: 2, published: 1002, sent: 1002, arrived: 1003, fromLeader: true}
+	newerPlain := journey{sender: 2, published: 1002, sent: 1002, arrived: 1003}
+	for name, journeys := range map[string][]journey{
+		"it waited in the queue": {
+			newer, {sender: 1, published: 1000, sent: 1100, arrived: 1101, abandoned: true, dropped: true}},
+		"it waited in the network": {
+			newer, {sender: 1, published: 500, sent: 500, arrived: 1100, dropped: true}},
+		"it was sent just before the stall ended": {
+			newer, {sender: 1, published: 500, sent: 500, arrived: 1010, channel: "other"},
+			{sender: 1, published: 999, sent: 999, arrived: 1010, dropped: true}},
+		"the stream was idle for an hour": {
+			{sender: 2, published: 3_600_600, sent: 3_600_600, arrived: 3_600_601, fromLeader: true},
+			{sender: 1, published: 3_600_000, sent: 3_600_000, arrived: 3_600_700, dropped: true}},
+		"only the late one is from a leader": {
+			newerPlain, {sender: 1, published: 500, sent: 500, arrived: 1100, fromLeader: true, dropped: true}},
+		"an older message does not hide the newest": {
+			newer, {sender: 1, published: 900, sent: 900, arrived: 1004, fromLeader: true},
+			{sender: 1, published: 901, sent: 1400, arrived: 1401, abandoned: true, dropped: true}},
+		"neither is from a leader":       {newerPlain, {sender: 1, published: 500, sent: 500, arrived: 1100}},
+		"the channels differ":            {newer, {sender: 1, published: 500, sent: 500, arrived: 1100, channel: "other"}},
+		"the late one is the newer":      {newer, {sender: 1, published: 1004, sent: 1004, arrived: 1900}},
+		"its client still waits":         {newer, {sender: 1, published: 900, sent: 900, arrived: 1100}},
+		"its client waited in the queue": {newer, {sender: 1, published: 100, sent: 1100, arrived: 1101}},
+		"the delay has grown step by step": {
+			{sender: 1, published: 100, sent: 100, arrived: 400}, {sender: 1, published: 101, sent: 101, arrived: 700},
+			newer, {sender: 1, published: 102, sent: 102, arrived: 1004}},
+		"the stall is long over": {
+			{sender: 1, published: 1, sent: 1, arrived: 490}, newer, {sender: 1, published: 1000, sent: 1000, arrived: 1004}},
+	} {
+		for _, skew := range []time.Duration{0, time.Hour, -time.Hour} {
+			want := make([]bool, len(journeys))
+			for i, j := range journeys {
+				want[i] = j.dropped
+			}
+			if got := dropsOf(journeys, skew); !slices.Equal(got, want) {
+				t.Errorf("%s, with the clock of node 1 off by %v: dropped %v, want %v", name, skew, got, want)
+			}
+		}
+	}
+}
+
+// dropsOf reports which messages a receiver drops. Each stream was opened at the time 0, and took a millisecond.
+func dropsOf(journeys []journey, skew time.Duration) (dropped []bool) {
+	start := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
+	clock := func(node raft.NodeID, milliseconds int64) int64 {
+		now := start.Add(time.Duration(milliseconds) * time.Millisecond)
+		if node == 1 {
+			now = now.Add(skew)
+		}
+		return now.UnixNano()
+	}
+	streams := map[raft.NodeID]*transit{1: {sender: 1}, 2: {sender: 2}}
+	for node, stream := range streams {
+		stream.observe(&flotillav1.PublishBatch{SentAt: clock(node, 0)}, clock(0, 1))
+	}
+	var order channelOrder
+	for _, j := range journeys {
+		m := &flotillav1.Publication{Channel: []byte(j.channel), PublishedAt: clock(j.sender, j.published), FromLeader: j.fromLeader}
+		batch := &flotillav1.PublishBatch{Messages: []*flotillav1.Publication{m}, SentAt: clock(j.sender, j.sent)}
+		if j.abandoned {
+			batch.Abandoned = 1
+		}
+		stream := streams[j.sender]
+		stream.observe(batch, clock(0, j.arrived))
+		a := stream.arrival(batch, 0)
+		isDropped := order.isOvertaken(m, a)
+		if !isDropped {
+			order.record(m, a)
+		}
+		dropped = append(dropped, isDropped)
+	}
+	return dropped
+}
+
+func TestMessagesOfAnOldReleaseAreNeverLate(t *testing.T) {
+	batch := &flotillav1.PublishBatch{Messages: []*flotillav1.Publication{{}}}
+	stream := transit{sender: 1}
+	now := time.Now()
+	for _, at := range []time.Time{now, now.Add(time.Minute)} {
+		stream.observe(batch, at.UnixNano())
+		if got, want := stream.arrival(batch, 0), (arrival{sender: 1, publishedAt: at.UnixNano()}); got != want {
+			t.Errorf("got %+v, want %+v", got, want)
+		}
+	}
+}
