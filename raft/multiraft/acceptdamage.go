@@ -3,7 +3,6 @@ package multiraft
 import (
 	"errors"
 	"slices"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -13,8 +12,8 @@ import (
 var errIndispensable = errors.New("the state machine cannot do without the unreadable records")
 
 // isEssential reports whether the records in a range are essential to the state machine.
-func (r *replica) isEssential(keys statestore.KeyRange) bool {
-	return r.spec.Dispensable == nil || !r.spec.Dispensable(keys)
+func (s *ReplicaSpec) isEssential(keys statestore.KeyRange) bool {
+	return s.Dispensable == nil || !s.Dispensable(keys)
 }
 
 // beginAcceptingDamage schedules acceptDamage as the next repair attempt of a damaged replica. Once unreadable records
@@ -22,15 +21,13 @@ func (r *replica) isEssential(keys statestore.KeyRange) bool {
 // log entry, which forces new members to start from a snapshot.
 func (r *replica) beginAcceptingDamage() {
 	h := r.worker.h
-	if !r.state.Damaged() || h.opts.Go == nil || slices.ContainsFunc(r.state.Unreadable(), r.isEssential) {
+	if !r.state.Damaged() || h.opts.Go == nil || slices.ContainsFunc(r.state.Unreadable(), r.spec.isEssential) {
 		return
 	}
 	if durable, err := r.state.DurableApplied(); err == nil && durable > 0 {
 		h.opts.Log.Compact(r.key, 1)
 	}
-	r.repair.patch.acceptDamage = true
-	r.repair.patch.recoveredAt = r.core.Status().Last
-	r.repair.patch.notBefore = time.Time{}
+	r.repair.schedule.Recovered(r.core.Status().Last)
 }
 
 // acceptDamage declares the survivor of a recovery undamaged, because no other replica is left to repair it. The

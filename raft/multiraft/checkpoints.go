@@ -8,9 +8,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cespare/xxhash/v2"
-
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
@@ -20,8 +19,6 @@ const (
 	checkpointTag = 'c'
 	// pieceBytes limits the records that one read of a checkpoint returns.
 	pieceBytes = 512 << 10
-	// recordOverheadBytes is added to the size of each record, so that a piece of tiny records is bounded too.
-	recordOverheadBytes = 32
 )
 
 var errNoCheckpoint = errors.New("the replica does not have this checkpoint")
@@ -51,7 +48,7 @@ func (h *Host) TakeCheckpoint(_ context.Context, group raft.GroupID, holder raft
 		if slices.ContainsFunc(r.core.Status().Progress, cannotReach) {
 			// The holder needs a snapshot, so it would never reach the checkpoint, and would refuse the snapshot while
 			// it waits.
-			err = errLags
+			err = repair.ErrLags
 			return
 		}
 		index, _, err = r.core.ProposeNoop(binary.AppendUvarint([]byte{checkpointTag}, uint64(holder)))
@@ -119,7 +116,7 @@ func (h *Host) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req t
 	switch {
 	case kept != nil:
 		defer func() { h.views.release(kept, h.now()) }()
-		return r.readPiece(ctx, kept.view, req)
+		return readPiece(ctx, r.state, kept.view, req)
 	case exists:
 		return transport.Piece{Status: transport.PiecePending}, nil
 	case halted:
@@ -142,7 +139,7 @@ func (h *Host) ReleaseCheckpoint(_ context.Context, c transport.Checkpoint, outc
 		return errNoCheckpoint
 	}
 	if outcome.Unanimous {
-		return r.noteUnanimous(outcome.Lo, outcome.Hi)
+		return r.unconfirmed.noteUnanimous(outcome.Lo, outcome.Hi)
 	}
 	h.log.Error("replica differs from the majority of its group", "group", r.key.Group, "replica", r.key.Replica, "index", c.Index)
 	if err := r.state.MarkDifferent(); err != nil {
@@ -155,10 +152,10 @@ func (h *Host) ReleaseCheckpoint(_ context.Context, c transport.Checkpoint, outc
 
 // readPiece reads up to req.BytesMax from the start of the requested range. It uses an iterator, which bypasses the
 // state store's cache of hot keys.
-func (r *replica) readPiece(ctx context.Context, view *statestore.View, req transport.PieceRequest) (piece transport.Piece, err error) {
-	sum := newPieceSum()
+func readPiece(ctx context.Context, state *statestore.Replica, view *statestore.View, req transport.PieceRequest) (piece transport.Piece, err error) {
+	sum := repair.NewPieceSum()
 	if req.Hi != nil && bytes.Compare(req.Lo, req.Hi) >= 0 {
-		return transport.Piece{Digest: sum.hash.Sum64()}, nil
+		return transport.Piece{Digest: sum.Digest()}, nil
 	}
 	if !req.DigestOnly {
 		req.BytesMax = min(req.BytesMax, pieceBytes)
@@ -171,60 +168,28 @@ func (r *replica) readPiece(ctx context.Context, view *statestore.View, req tran
 		if iter.Error() != nil {
 			break
 		}
-		sum.add(key, value)
+		sum.Add(key, value)
 		if !req.DigestOnly {
 			piece.Records = append(piece.Records, transport.Record{Key: bytes.Clone(key), Value: bytes.Clone(value)})
 		}
 		next = append(append(next[:0], key...), 0)
-		if sum.bytes >= req.BytesMax {
+		if sum.Bytes() >= req.BytesMax {
 			break
 		}
 	}
-	piece.Digest = sum.hash.Sum64()
-	piece.Bytes = sum.bytes
+	piece.Digest = sum.Digest()
+	piece.Bytes = sum.Bytes()
 	switch err := iter.Close(); {
 	case statestore.IsDamage(err):
 		piece.Status = transport.PieceUnreadable
 		piece.Next = next
-		piece.Resume = resumeAfter(next, r.state.Unreadable())
+		piece.Resume = repair.ResumeAfter(next, state.Unreadable())
 	case err != nil:
 		return transport.Piece{}, err
 	case hasMore:
 		piece.Next = next
 	}
-	piece.Damaged = r.state.Damaged()
-	piece.Unconfirmed = r.state.Unconfirmed()
+	piece.Damaged = state.Damaged()
+	piece.Unconfirmed = state.Unconfirmed()
 	return piece, ctx.Err()
-}
-
-// resumeAfter returns the first key after failedKey at which reading may succeed again, or nil. The last key of an
-// unreadable range is usually the readable key that follows the damaged block. Reading resumes at that key rather than
-// after it, because this replica may have the key's last good copy.
-func resumeAfter(failedKey []byte, unreadable []statestore.KeyRange) []byte {
-	for _, badRange := range unreadable {
-		for _, key := range [][]byte{bytes.TrimSuffix(badRange.Hi, []byte{0}), badRange.Hi} {
-			if bytes.Compare(key, failedKey) > 0 {
-				return key
-			}
-		}
-	}
-	return nil
-}
-
-// pieceSum computes Piece.Digest and Piece.Bytes. The results must be identical in all releases.
-type pieceSum struct {
-	hash  *xxhash.Digest
-	bytes int64
-}
-
-func newPieceSum() *pieceSum { return &pieceSum{hash: xxhash.New()} }
-
-func (s *pieceSum) add(key, value []byte) {
-	var lengths [8]byte
-	binary.BigEndian.PutUint32(lengths[:], uint32(len(key)))
-	binary.BigEndian.PutUint32(lengths[4:], uint32(len(value)))
-	_, _ = s.hash.Write(lengths[:])
-	_, _ = s.hash.Write(key)
-	_, _ = s.hash.Write(value)
-	s.bytes += int64(len(key) + len(value) + recordOverheadBytes)
 }

@@ -3,21 +3,13 @@ package multiraft
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
-
-// repairHold is how long a damaged follower stops applying after it was offered a snapshot. The leader offers the next
-// snapshot within this time, unless the leader has turned out to be damaged too.
-const repairHold = 3 * time.Second
-
-// diskFullBackoff is how long a damaged replica refuses snapshots after one did not fit on the disk next to the old
-// state. Each attempt fills the disk, which harms the node's other groups.
-const diskFullBackoff = 15 * time.Minute
 
 // Repair describes the completed repair of a damaged replica.
 type Repair struct {
@@ -28,24 +20,16 @@ type Repair struct {
 	Took time.Duration
 }
 
-// repair holds the state for repairing a replica or one of its followers.
-type repair struct {
-	// since is when the replica learned of its damage. Only the worker uses it.
-	since time.Time
-	// patch tracks the attempts to fetch the unreadable ranges. Only the worker uses it.
-	patch patchAttempts
-	// witnessChecks has an element for each follower that waits for a snapshot. Only the worker uses it.
-	witnessChecks map[raft.ReplicaID]witnessCheck
-	// confirmation tracks the comparisons that will clear the replica's "unconfirmed" mark; see unconfirmed.go.
-	confirmation confirmation
+// repairState holds the state for repairing a replica or one of its followers.
+type repairState struct {
+	// schedule says when the replica tries a patch or accepts a snapshot. Only the worker uses it.
+	schedule repair.Schedule
+	// snapshotChecks has an element for each follower that waits for a snapshot. Only the worker uses it.
+	snapshotChecks repair.SnapshotChecks
 	// lost holds the unreadable ranges that no member could supply. Host.Lost returns them.
 	lost atomic.Pointer[[]statestore.KeyRange]
 	// haltErr is the error with which the state machine has last failed.
 	haltErr atomic.Pointer[error]
-	// holdUntil is when the replica applies entries again, unless a snapshot is arriving. Only the worker uses it.
-	holdUntil time.Time
-	// backoffUntil is the end of diskFullBackoff. Only the worker uses it.
-	backoffUntil time.Time
 	// suspended is true if the core was told that the replica is halted, and the reason is a suspended state machine
 	// (see suspend.go) rather than damaged data. Only the worker uses it.
 	suspended bool
@@ -69,9 +53,12 @@ func (h *Host) Damaged(key raft.ReplicaKey) {
 // halt stops applying after the state machine has failed with err. It returns false if the whole host has to stop.
 // Only the owner of the state machine may call it.
 func (r *replica) halt(err error) bool {
-	if r.spec.Isolated && errors.Is(err, ErrSuspend) {
+	switch {
+	case r.spec.Isolated && errors.Is(err, ErrSuspend):
 		r.suspension.reason.Store(&err)
-	} else if !r.spec.HaltOnDamage || !r.state.Different() && !r.state.Contain(err) {
+	case !r.spec.HaltOnDamage:
+		return false
+	case !r.state.Different() && !r.state.Contain(err):
 		return false
 	}
 	r.repair.haltErr.Store(&err)
@@ -112,11 +99,10 @@ func (r *replica) updateDamage() {
 		log.Warn("replica is damaged and waits for a repair")
 	default:
 		log.Warn("replica is damaged and applies nothing until it is repaired")
-		// Try a patch at once, while the other replicas may still be at the same index.
-		r.repair.patch.notBefore = time.Time{}
+		r.repair.schedule.Halted()
 	}
 	if r.core.Damage() == raft.Whole {
-		r.repair.since = h.now()
+		r.repair.schedule.Damaged(h.now())
 	}
 	r.repair.suspended = suspendErr != nil
 	r.core.SetDamage(damage)
@@ -130,13 +116,11 @@ func (r *replica) updateDamage() {
 // finishRepair resets the repair state and calls Options.OnRepair.
 func (r *replica) finishRepair() {
 	h := r.worker.h
-	r.repair.holdUntil = time.Time{}
-	r.repair.backoffUntil = time.Time{}
-	r.repair.patch = patchAttempts{running: r.repair.patch.running}
+	took := r.repair.schedule.Repaired(h.now())
 	r.repair.lost.Store(nil)
 	r.repair.haltErr.Store(nil)
 	if h.opts.OnRepair != nil {
-		h.opts.OnRepair(Repair{Key: r.key, Snapshot: r.installing, Took: h.now().Sub(r.repair.since)})
+		h.opts.OnRepair(Repair{Key: r.key, Snapshot: r.installing, Took: took})
 	}
 }
 
@@ -145,7 +129,7 @@ func (r *replica) finishRepair() {
 // the state. The replica does not pause before an offer, because the group may have no undamaged replica to make one.
 func (r *replica) holdForRepair() {
 	if r.phase == running && r.core.Damage() != raft.Whole {
-		r.repair.holdUntil = r.worker.now.Add(repairHold)
+		r.repair.schedule.SnapshotOffered(r.worker.now)
 		r.advanceRepair()
 		r.worker.touch(r)
 	}
@@ -155,7 +139,7 @@ func (r *replica) holdForRepair() {
 // runs on each tick of a damaged replica, and whenever the damage changes.
 func (r *replica) advanceRepair() {
 	h := r.worker.h
-	r.core.HoldEntries(r.core.Damage() != raft.Whole && (r.installing || r.worker.now.Before(r.repair.holdUntil)))
+	r.core.HoldEntries(r.repair.schedule.HoldsEntries(r.worker.now, r.condition()))
 	r.repair.stalled.Store(!r.core.Applies())
 	r.handOverDamaged()
 	r.startPatch()
@@ -196,24 +180,6 @@ func (r *replica) handOverDamaged() {
 	if to != 0 {
 		_ = r.transfer(to) // A later tick tries again.
 	}
-}
-
-// checkHealthyVoterRemains allows the removal of a voter only if a remaining voter is known to be undamaged. The
-// removed replica would be deleted, and it may have the last readable copy of a record. The leader knows a follower's
-// condition only after that follower has replied.
-func (r *replica) checkHealthyVoterRemains(voters []raft.Member) error {
-	status := r.core.Status()
-	healthByReplica := make(map[raft.ReplicaID]bool)
-	for _, p := range status.Progress {
-		healthByReplica[p.Member.Replica] = p.Damage == raft.Whole && p.Match > 0 && r.worker.h.alive(p.Member.Node)
-	}
-	healthByReplica[r.key.Replica] = r.core.Damage() == raft.Whole
-	isHealthy := func(m raft.Member) bool { return healthByReplica[m.Replica] }
-	isRemoved := func(m raft.Member) bool { return !slices.Contains(voters, m) }
-	if len(voters) > 0 && !slices.ContainsFunc(voters, isHealthy) && slices.ContainsFunc(status.Membership.Voters, isRemoved) {
-		return fmt.Errorf("%w: all voters that would remain in group %d are damaged or do not answer", raft.ErrNotCaughtUp, r.key.Group)
-	}
-	return nil
 }
 
 // limitHaltedLogs records for each replica whether its log exceeds Limits.HaltedLogBytes. If the replica is halted, it

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 
+	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
@@ -24,14 +25,12 @@ type Difference struct {
 }
 
 // addDifferences fills in Verdict.Differences. The list is only for diagnosis, so a failed read just ends it.
-func (c *Comparison) addDifferences(ctx context.Context, readings []*reading, reference *reading, keys statestore.KeyRange) {
-	if c.Next != nil {
-		keys.Hi = c.Next
-	}
-	for i, answer := range readings {
-		if answer.isComplete() && answer.piece.Digest != reference.piece.Digest {
-			got := &recordCursor{source: answer.source, remaining: keys}
-			want := &recordCursor{source: reference.source, remaining: keys}
+func (c *Comparison) addDifferences(ctx context.Context, rs *readers, reference *repair.Reading, keys statestore.KeyRange) {
+	keys = repair.UpTo(keys, c.Next)
+	for i, answer := range rs.readings {
+		if answer.IsComplete() && answer.Piece.Digest != reference.Piece.Digest {
+			got := &recordCursor{source: rs.sources[i], remaining: keys}
+			want := &recordCursor{source: rs.sources.of(reference.Source), remaining: keys}
 			c.Replicas[i].Differences = differences(ctx, got, want)
 		}
 	}
@@ -68,7 +67,7 @@ func excerpt(value []byte) []byte {
 type recordCursor struct {
 	source    *source
 	remaining statestore.KeyRange
-	records   []transport.Record
+	records   []repair.Record
 	// ended is true once the last piece of the range has been read.
 	ended bool
 }
@@ -83,7 +82,7 @@ func (c *recordCursor) fill(ctx context.Context) bool {
 	c.records = piece.Records
 	c.remaining.Lo = piece.Next
 	c.ended = piece.Next == nil
-	return err == nil && piece.Status == transport.PieceRead
+	return err == nil && piece.Status == repair.PieceRead
 }
 
 // precedes reports whether c has a next key that comes before all remaining keys of other.
@@ -91,7 +90,7 @@ func (c *recordCursor) precedes(other *recordCursor) bool {
 	return len(c.records) > 0 && (len(other.records) == 0 || bytes.Compare(c.records[0].Key, other.records[0].Key) < 0)
 }
 
-func (c *recordCursor) pop() transport.Record {
+func (c *recordCursor) pop() repair.Record {
 	r := c.records[0]
 	c.records = c.records[1:]
 	return r

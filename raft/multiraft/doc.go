@@ -13,14 +13,12 @@
 //     wrong, and halted if it therefore cannot apply entries. It is frozen while a snapshot replaces its state.
 //   - A checkpoint is a log entry at which each replica keeps a view: a read-only snapshot of its state. The holder of
 //     a checkpoint is the replica, if any, that stops applying there in order to be repaired.
-//   - A piece is a bounded part of a key range, read from a view. A reading is one replica's answer in a comparison.
-//   - A patch repairs a replica by replacing only its unreadable key ranges with the records of other replicas.
-//   - A witness is a further replica that confirms records before they are copied. A copy without one is unconfirmed.
 //   - The mark of a snapshot is the index and term of its last entry, with the membership at that point.
 //   - The applied record is the record in the state store that holds a replica's applied index, term and membership.
-//   - A dispute is a difference between replicas in which no majority of the voters says who is right.
 //   - A copier reads a group's log from outside the cluster. An archive is a copier that keeps a continuous backup.
 //   - The survivor is the one replica from which a group was recovered after it had lost its majority.
+//
+// Package internal/repair defines piece, reading, dispute, patch, witness and unconfirmed.
 //
 // # Goroutines and ownership
 //
@@ -124,6 +122,9 @@
 // until a leader has caught a replica up, it does not vote, and its acknowledgements do not count.
 //
 // # Damage
+//
+// Package internal/repair has the rules of comparisons and repairs, as pure steps. This package does their reads and
+// writes, in compare.go, witness.go and patcher.go.
 //
 // If the state store marks a replica as damaged, its owner calls [Host.Damaged]. The replica still votes and
 // acknowledges, and it applies and serves what it can read. If applying fails, it halts and refuses all requests; see

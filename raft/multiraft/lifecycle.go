@@ -7,6 +7,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
+	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
@@ -105,11 +106,13 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 		return nil, appliedErr
 	case appliedErr != nil:
 		// The replica halts at the start of its log and keeps all entries, because it has acknowledged them.
-		applied, term, membership = startOf(logState, firstMembership)
+		log := repair.Log{First: logState.First, FirstTerm: logState.FirstTerm, Mark: logState.SnapshotMark}
+		applied, term, membership = repair.StartOf(log, firstMembership)
 	case applied == 0:
 		membership = firstMembership
 	}
 	r := &replica{key: key, worker: h.workerOf(key.Group), spec: spec, state: state, appliedMembership: membership}
+	r.unconfirmed = unconfirmedMark{state: state, group: key.Group, log: h.log}
 	r.awakeIndex = -1
 	r.log = h.opts.Log.Reader(key)
 	r.suspect = logState.Suspect
@@ -138,19 +141,6 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 		return nil, err
 	}
 	return r, nil
-}
-
-// startOf returns the index and term of the entry that precedes the first one in the log, and the membership to start
-// with. The membership has Epoch 0 if the log was compacted without a copy of the membership. The replica must then not
-// vote, because it could elect a replica that a recovery has excluded.
-func startOf(log logstore.State, firstMembership raft.Membership) (raft.Index, raft.Term, raft.Membership) {
-	switch {
-	case log.First == 1:
-		return 0, 0, firstMembership
-	case log.SnapshotMark != nil:
-		return log.First - 1, log.FirstTerm, log.SnapshotMark.Membership
-	}
-	return log.First - 1, log.FirstTerm, raft.Membership{}
 }
 
 // record durably adds a replica to the log store and returns its first membership. If the replica is already there, it

@@ -2,6 +2,7 @@ package multiraft
 
 import (
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -42,8 +43,8 @@ func (r *replica) proposeMembership(epoch uint64, voters, learners []raft.Member
 		done(&EpochError{Group: r.key.Group, Asked: epoch, Have: current})
 		return
 	}
-	if err := r.checkHealthyVoterRemains(voters); err != nil {
-		done(err)
+	if r.group().LosesHealthyVoters(voters) {
+		done(fmt.Errorf("%w: all voters that would remain in group %d are damaged or do not answer", raft.ErrNotCaughtUp, r.key.Group))
 		return
 	}
 	if err := checkRecoveryIsApplied(r.core.Membership(), r.state); err != nil {

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
@@ -21,7 +22,7 @@ var errFurtherDamage = errors.New("further records have become unreadable")
 func deleteUnreadable(r *replica, lastIndex raft.Index) (err error) {
 	for range salvageAttemptsMax {
 		s := salvage{r: r, lastIndex: lastIndex, unreadable: r.state.Unreadable()}
-		if slices.ContainsFunc(s.unreadable, r.isEssential) {
+		if slices.ContainsFunc(s.unreadable, r.spec.isEssential) {
 			return errIndispensable
 		}
 		if len(s.unreadable) == 0 {
@@ -79,7 +80,7 @@ func (s *salvage) run(ctx context.Context) (err error) {
 // read visits the readable records of a range, and returns the gaps between them.
 func (s *salvage) read(ctx context.Context, keys statestore.KeyRange, visit func(transport.Record) error) (gaps []statestore.KeyRange, err error) {
 	for {
-		piece, err := s.r.readPiece(ctx, s.view, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
+		piece, err := readPiece(ctx, s.r.state, s.view, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
 		if err != nil {
 			return nil, err
 		}
@@ -91,14 +92,14 @@ func (s *salvage) read(ctx context.Context, keys statestore.KeyRange, visit func
 		next := piece.Next
 		if piece.Status == transport.PieceUnreadable {
 			next = keys.Hi
-			if isStrictlyInside(piece.Resume, keys) {
+			if repair.IsStrictlyInside(piece.Resume, keys) {
 				next = piece.Resume
 			}
 			if !bytes.Equal(piece.Next, next) {
 				gaps = append(gaps, statestore.KeyRange{Lo: piece.Next, Hi: next})
 			}
 		}
-		if !isStrictlyInside(next, keys) {
+		if !repair.IsStrictlyInside(next, keys) {
 			return gaps, nil
 		}
 		keys.Lo = next

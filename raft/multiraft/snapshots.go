@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
@@ -70,8 +71,8 @@ func (s *snapshotSender) enqueue(r *replica, to raft.Member, forRepair bool) {
 	s.mu.Lock()
 	if _, known := s.marks[r.key][to.Replica]; !known {
 		s.setMark(r.key, to.Replica, 0)
-		check := r.repair.witnessChecks[to.Replica]
-		s.waiting = append(s.waiting, sendRequest{r: r, to: to, forRepair: forRepair, notBefore: check.nextOffer(), failed: check.isBlocked()})
+		check := r.repair.snapshotChecks.Of(to.Replica)
+		s.waiting = append(s.waiting, sendRequest{r: r, to: to, forRepair: forRepair, notBefore: check.NextOffer(), failed: check.IsBlocked()})
 	}
 	s.mu.Unlock()
 	// For a dead node, PeerUp starts the send. Avoid scanning the queue until then, because thousands of groups may
@@ -79,13 +80,6 @@ func (s *snapshotSender) enqueue(r *replica, to raft.Member, forRepair bool) {
 	if s.h.alive(to.Node) {
 		s.startDue()
 	}
-}
-
-// needsSnapshot reports whether the log no longer has a follower's next entry. Only the worker may call it.
-func (r *replica) needsSnapshot(m raft.Member) bool {
-	return slices.ContainsFunc(r.core.Status().Progress, func(p raft.ProgressStatus) bool {
-		return p.Member == m && p.State == raft.Snapshot
-	})
 }
 
 // setMark records the index of a snapshot. The caller holds mu.
@@ -236,7 +230,7 @@ func (s *snapshotSender) reportResult(req sendRequest, index raft.Index, ok bool
 		if r.phase == running {
 			r.core.SnapshotDone(req.to.Replica, index, ok)
 			if ok {
-				delete(r.repair.witnessChecks, req.to.Replica)
+				r.repair.snapshotChecks.Forget(req.to.Replica)
 				r.keepLogFor(req.to, index, s.h.now().Sub(req.startedAt))
 			} else {
 				r.keepAllUntil = s.h.now().Add(keepAfterRefusal)
@@ -333,7 +327,7 @@ func (r *replica) acceptSnapshot(header transport.SnapshotHeader) (refusal error
 			refusal = fmt.Errorf("%w: the replica has just installed another one", ErrSnapshotRefused)
 			return
 		}
-		if r.worker.h.now().Before(r.repair.backoffUntil) {
+		if r.repair.schedule.AwaitsRoom(r.worker.h.now()) {
 			refusal = fmt.Errorf("%w: the last repair did not fit on the disk", ErrSnapshotRefused)
 			return
 		}
@@ -341,7 +335,7 @@ func (r *replica) acceptSnapshot(header transport.SnapshotHeader) (refusal error
 			refusal = fmt.Errorf("%w: %v", ErrSnapshotRefused, err)
 			return
 		}
-		if r.prefersPatch() {
+		if r.repair.schedule.PrefersPatch(r.condition(), r.describeState()) {
 			refusal = fmt.Errorf("%w: the replica fetches only its damaged ranges", ErrSnapshotRefused)
 			return
 		}
@@ -384,11 +378,7 @@ func (r *replica) receiveSnapshot(ctx context.Context, header transport.Snapshot
 	arrivals.end(r.key)
 	r.worker.run(func() {
 		r.installing = false
-		// Resume applying, so that the replica makes progress even if repairs keep failing.
-		r.repair.holdUntil = time.Time{}
-		if errors.Is(err, statestore.ErrNoRoom) && r.core.Damage() != raft.Whole {
-			r.repair.backoffUntil = r.worker.h.now().Add(diskFullBackoff)
-		}
+		r.repair.schedule.SnapshotEnded(r.worker.h.now(), r.core.Damage(), err)
 	})
 	return err
 }
@@ -442,8 +432,9 @@ func (r *replica) replaceState(header transport.SnapshotHeader, install *statest
 // full disk, the old state remains. Any other failure stops the host and returns ErrStopped.
 func (r *replica) installState(header transport.SnapshotHeader, install *statestore.Install) error {
 	r.worker.h.views.dropReplica(r.key)
-	if header.Unconfirmed || (!header.Witnessed && coversAllKeys(r.state.Unreadable())) {
-		r.markUnconfirmed()
+	snapshot := repair.Snapshot{SenderIsMarked: header.Unconfirmed, IsWitnessed: header.Witnessed}
+	if snapshot.MarksReceiver(r.state.Unreadable()) {
+		r.unconfirmed.set()
 	}
 	err := install.Finish()
 	if errors.Is(err, statestore.ErrBadStream) || errors.Is(err, statestore.ErrNoRoom) || statestore.IsDamage(err) {

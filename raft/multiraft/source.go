@@ -3,9 +3,13 @@ package multiraft
 import (
 	"context"
 	"errors"
+	"math"
+	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
@@ -23,27 +27,27 @@ const (
 
 var (
 	errNodeDown     = errors.New("its node is down")
-	errLags         = errors.New("it has not caught up with the log")
-	errBehindLog    = errors.New("it waits for a full copy")
-	errHalted       = errors.New("it waits for a repair")
 	errGarbledPiece = errors.New("its records do not match their digest")
 )
 
 // source is a replica whose checkpoint this host reads. It may be on any node.
 type source struct {
-	h      *Host
-	member raft.Member
-	id     transport.Checkpoint
-	// err is the first read error. Later reads return it at once, so that a slow replica costs only one timeout.
-	err error
-	// unconfirmed is true if a read has shown that the replica is marked as unconfirmed: it has copied records that no
-	// further replica could check.
-	unconfirmed bool
+	repair.Source
+	h  *Host
+	id transport.Checkpoint
+}
+
+// sources lists replicas that are read at the same index.
+type sources []*source
+
+// of returns the source that a step of package repair has named.
+func (ss sources) of(named *repair.Source) *source {
+	return ss[slices.IndexFunc(ss, func(s *source) bool { return &s.Source == named })]
 }
 
 func (h *Host) newSource(group raft.GroupID, m raft.Member, index raft.Index) *source {
 	key := raft.ReplicaKey{Group: group, Replica: m.Replica}
-	return &source{h: h, member: m, id: transport.Checkpoint{Replica: key, Index: index}}
+	return &source{Source: repair.Source{Member: m}, h: h, id: transport.Checkpoint{Replica: key, Index: index}}
 }
 
 func (h *Host) checkpointsOf(node raft.NodeID) transport.Checkpoints {
@@ -53,66 +57,105 @@ func (h *Host) checkpointsOf(node raft.NodeID) transport.Checkpoints {
 	return h.opts.Peers(node)
 }
 
-// needsCopy reports whether the replica cannot reach any checkpoint until it gets a snapshot or a repair.
-func (s *source) needsCopy() bool {
-	return errors.Is(s.err, errHalted) || errors.Is(s.err, errBehindLog)
-}
-
-// isAbsent reports whether a read has failed, but the replica may answer at a later checkpoint.
-func (s *source) isAbsent() bool { return s.err != nil && !s.needsCopy() }
-
 // read returns a piece with the status PieceRead or PieceUnreadable. It waits until the replica has reached the checkpoint.
-func (s *source) read(ctx context.Context, req transport.PieceRequest) (piece transport.Piece, err error) {
-	if s.err != nil {
-		return piece, s.err
+func (s *source) read(ctx context.Context, req transport.PieceRequest) (piece repair.Piece, err error) {
+	if s.Err != nil {
+		return piece, s.Err
 	}
-	s.err = s.h.poll(ctx, sourceWait, func() (done bool, err error) {
+	s.Err = s.h.poll(ctx, sourceWait, func() (done bool, err error) {
 		piece, err = s.readOnce(ctx, req)
-		return piece.Status != transport.PiecePending, err
+		return piece.Status != repair.PiecePending, err
 	})
-	s.unconfirmed = s.unconfirmed || piece.Unconfirmed
-	return piece, s.err
+	s.Unconfirmed = s.Unconfirmed || piece.Unconfirmed
+	return piece, s.Err
 }
 
-func (s *source) readOnce(ctx context.Context, req transport.PieceRequest) (transport.Piece, error) {
-	if !s.h.alive(s.member.Node) {
-		return transport.Piece{}, errNodeDown
+func (s *source) readOnce(ctx context.Context, req transport.PieceRequest) (repair.Piece, error) {
+	if !s.h.alive(s.Member.Node) {
+		return repair.Piece{}, errNodeDown
 	}
 	ctx, cancel := s.h.withTimeout(ctx, pieceTimeout)
 	defer cancel()
-	piece, err := s.h.checkpointsOf(s.member.Node).ReadCheckpoint(ctx, s.id, req)
+	answer, err := s.h.checkpointsOf(s.Member.Node).ReadCheckpoint(ctx, s.id, req)
+	piece := pieceOf(answer)
 	switch {
-	case err != nil || piece.Status == transport.PiecePending:
+	case err != nil || answer.Status == transport.PiecePending:
 		return piece, err
-	case piece.Status == transport.PieceHalted:
-		return piece, errHalted
-	case !req.DigestOnly && digestOf(piece.Records) != piece.Digest:
+	case answer.Status == transport.PieceHalted:
+		return piece, repair.ErrHalted
+	case !req.DigestOnly && repair.DigestOf(piece.Records) != piece.Digest:
 		return piece, errGarbledPiece
 	}
 	return piece, nil
 }
 
-func digestOf(records []transport.Record) uint64 {
-	sum := newPieceSum()
-	for _, r := range records {
-		sum.add(r.Key, r.Value)
+// pieceOf translates a replica's answer for package repair.
+func pieceOf(answer transport.Piece) repair.Piece {
+	piece := repair.Piece{
+		Next: answer.Next, Digest: answer.Digest, Bytes: answer.Bytes, Resume: answer.Resume,
+		Damaged: answer.Damaged, Unconfirmed: answer.Unconfirmed,
 	}
-	return sum.hash.Sum64()
+	switch answer.Status {
+	case transport.PieceRead:
+		piece.Status = repair.PieceRead
+	case transport.PieceUnreadable:
+		piece.Status = repair.PieceUnreadable
+	default:
+		piece.Status = repair.PiecePending
+	}
+	piece.Records = make([]repair.Record, len(answer.Records))
+	for i, record := range answer.Records {
+		piece.Records[i] = repair.Record(record)
+	}
+	return piece
+}
+
+// crossCheck compares the records of s with a piece that another replica has read from the start of the given range.
+func (s *source) crossCheck(ctx context.Context, keys statestore.KeyRange, piece repair.Piece) repair.Agreement {
+	check := repair.NewCrossCheck(keys, piece)
+	for {
+		keys := check.Keys()
+		ownPiece, err := s.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: math.MaxInt64, DigestOnly: true})
+		if err != nil {
+			return repair.Abstains
+		}
+		if agreement, isDone := check.Step(ownPiece); isDone {
+			return agreement
+		}
+	}
+}
+
+// contradicts reports whether any readable record of s in the range differs from the records of the other source.
+func (s *source) contradicts(ctx context.Context, other *source, keys statestore.KeyRange) bool {
+	for s.Err == nil {
+		piece, err := other.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
+		if err != nil || piece.Status != repair.PieceRead {
+			break
+		}
+		if s.crossCheck(ctx, keys, piece) == repair.Contradicts {
+			return true
+		}
+		if !repair.IsStrictlyInside(piece.Next, keys) {
+			break
+		}
+		keys.Lo = piece.Next
+	}
+	return false
 }
 
 // release tells the replica the outcome, and makes it close its view. If that fails, the view is closed once it has
 // been idle for a while.
 func (s *source) release(ctx context.Context, outcome transport.Outcome) error {
-	if !s.h.alive(s.member.Node) {
+	if !s.h.alive(s.Member.Node) {
 		return errNodeDown
 	}
 	ctx, cancel := s.h.withTimeout(ctx, checkpointWait)
 	defer cancel()
-	return s.h.checkpointsOf(s.member.Node).ReleaseCheckpoint(ctx, s.id, outcome)
+	return s.h.checkpointsOf(s.Member.Node).ReleaseCheckpoint(ctx, s.id, outcome)
 }
 
 // poll calls the function attempt, with growing pauses, until it reports that it is done or fails. Once the timeout has
-// passed, poll tries one last time and then returns errLags.
+// passed, poll tries one last time and then returns repair.ErrLags.
 func (h *Host) poll(ctx context.Context, timeout time.Duration, attempt func() (done bool, err error)) error {
 	deadline := h.now().Add(timeout)
 	for pause := time.Millisecond; ; pause = min(2*pause, pollPauseMax) {
@@ -121,7 +164,7 @@ func (h *Host) poll(ctx context.Context, timeout time.Duration, attempt func() (
 			return err
 		}
 		if isLast {
-			return errLags
+			return repair.ErrLags
 		}
 		if err := h.opts.Sleep(ctx, pause); err != nil {
 			return err

@@ -196,22 +196,6 @@ func TestASlowReplicaIsNotChecked(t *testing.T) {
 	w.until("its view has expired", func() bool { return len(views.kept) == 0 })
 }
 
-func TestLearnersDoNotOutvoteVoters(t *testing.T) {
-	newReading := func(isVoter bool, digest uint64) *reading {
-		return &reading{source: new(source), isVoter: isVoter, piece: transport.Piece{Digest: digest}}
-	}
-	// One voter and two learners have digest 1. The other two voters have digest 2, and are the majority that counts.
-	verdicts, _ := judge([]*reading{newReading(true, 1), newReading(false, 1), newReading(false, 1), newReading(true, 2), newReading(true, 2)})
-	for i, want := range []Finding{Different, Different, Different, Equal, Equal} {
-		if verdicts[i].Finding != want {
-			t.Errorf("replica %d is %v, want %v", i, verdicts[i].Finding, want)
-		}
-	}
-	if verdicts, _ := judge([]*reading{newReading(true, 1), newReading(true, 2)}); verdicts[1].Finding != Disputed {
-		t.Errorf("if two voters disagree, the finding is %v, want Disputed", verdicts[1].Finding)
-	}
-}
-
 func TestAWrongLeaderDoesNotOverwriteAGoodRecord(t *testing.T) {
 	w := newComparedWorld(t)
 	w.corrupt(1, "k9", []byte("w"))

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
@@ -88,7 +89,7 @@ func TestARepairBacksOffWhenTheDiskIsFull(t *testing.T) {
 	offer(statestore.ErrNoRoom)
 	w.idle(time.Minute)
 	offer(ErrSnapshotRefused)
-	w.idle(diskFullBackoff)
+	w.idle(repair.DiskFullBackoff)
 	offer(statestore.ErrNoRoom)
 }
 

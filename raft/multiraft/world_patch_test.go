@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
@@ -218,9 +219,9 @@ func TestAPatchWaitsForAWitnessOnlyForAWhile(t *testing.T) {
 	w := newComparedWorld(t)
 	w.crash(2)
 	w.damageRange(3, "k1", "k2")
-	w.idle(witnessTimeout + 2*time.Second)
-	if len(w.repairs) != 1 || w.repairs[0].Snapshot || w.repairs[0].Took < witnessTimeout {
-		t.Errorf("got the repairs %+v, want one patch that waited for witnessTimeout", w.repairs)
+	w.idle(repair.WitnessTimeout + 2*time.Second)
+	if len(w.repairs) != 1 || w.repairs[0].Snapshot || w.repairs[0].Took < repair.WitnessTimeout {
+		t.Errorf("got the repairs %+v, want one patch that waited for repair.WitnessTimeout", w.repairs)
 	}
 }
 
@@ -268,7 +269,7 @@ func TestReplicasThatHaltApartKeepTheirRecords(t *testing.T) {
 	}
 	w.mustPropose(2, "#a")
 	w.mustPropose(2, "#b")
-	w.idle(2 * witnessTimeout)
+	w.idle(2 * repair.WitnessTimeout)
 	w.wantValues("#a", "xx", "x", "xx")
 	w.wantValues("#b", "xx", "x", "x")
 	w.wantValues("k1", "v", "v", "v")

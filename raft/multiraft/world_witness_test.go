@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
@@ -32,7 +33,7 @@ func TestAWrongLeaderSendsNoSnapshotToALaggingFollower(t *testing.T) {
 		t.Errorf("got %d reports, want one about the dispute", len(w.reports))
 	}
 	w.mustPropose(2, "9=settled")
-	w.idle(disputePause)
+	w.idle(repair.DisputePause)
 	w.wantValues("k9", "settled", "settled", "settled")
 }
 
@@ -89,9 +90,9 @@ func TestARepairWaitsForAWitnessThatRestarts(t *testing.T) {
 			w.corrupt(1, "k9", []byte("w"))
 			w.crash(2)
 			damage(w)
-			w.idle(witnessTimeout / 2)
+			w.idle(repair.WitnessTimeout / 2)
 			w.startNode(2)
-			w.idle(2 * witnessTimeout)
+			w.idle(2 * repair.WitnessTimeout)
 			w.wantValues("k9", "w", "v", "v")
 		})
 	}
@@ -101,7 +102,7 @@ func TestASnapshotWaitsForAWitnessOnlyForAWhile(t *testing.T) {
 	w := newComparedWorld(t)
 	w.crash(2)
 	w.haltOn(3)
-	w.idle(witnessTimeout + 5*time.Second)
+	w.idle(repair.WitnessTimeout + 5*time.Second)
 	w.wantValues("#a", "xx", "x", "xx")
 }
 
@@ -112,7 +113,7 @@ func TestAReceiverContradictsAnUnconfirmedCopy(t *testing.T) {
 	w.corrupt(1, "k25", []byte("w"))
 	w.crash(2)
 	w.damageRange(3, "k2", "k3")
-	w.idle(3 * witnessTimeout)
+	w.idle(3 * repair.WitnessTimeout)
 	w.wantValues("k25", "w", "", "")
 	if len(w.reports) == 0 {
 		t.Error("the dispute was not reported")
@@ -146,7 +147,7 @@ func TestAnOperatorDecidesADispute(t *testing.T) {
 				t.Fatalf("trusting a replica that cannot be read gave the verdicts %+v, want a dispute, and NeedsCopy for node 3", v)
 			}
 			w.trust(trusted)
-			w.idle(disputePause + 5*time.Second)
+			w.idle(repair.DisputePause + 5*time.Second)
 			w.wantValues("k9", want, want, want)
 			w.wantFindings(Equal, Equal, Equal)
 		}
@@ -180,7 +181,7 @@ func (w *comparedWorld) copyWithoutAWitness(bySnapshot bool) {
 	} else {
 		w.damage("k9", 3)
 	}
-	w.idle(witnessTimeout + 5*time.Second)
+	w.idle(repair.WitnessTimeout + 5*time.Second)
 	w.startNode(2)
 	w.idle(5 * time.Second)
 }
@@ -199,7 +200,7 @@ func TestAnUnconfirmedCopyOutvotesNobody(t *testing.T) {
 		w.wantValues("k9", "w", "v", "w")
 
 		w.trust(2)
-		w.idle(disputePause)
+		w.idle(repair.DisputePause)
 		w.wantValues("k9", "v", "v", "v")
 	}
 }
@@ -225,7 +226,7 @@ func (w *world) moveToNode4(oldNode raft.NodeID) {
 				w.t.Error(err)
 			}
 		})
-		w.idle(witnessTimeout + 5*time.Second)
+		w.idle(repair.WitnessTimeout + 5*time.Second)
 	}
 	voters, newMember := slices.Clone(w.statusOf(oldNode).Membership.Voters), raft.Member{Replica: 4, Node: 4}
 	w.startOn(4, ReplicaSpec{Group: 2, Replica: 4})
@@ -248,7 +249,7 @@ func TestCopiesOfAnUnconfirmedCopyOutvoteNobody(t *testing.T) {
 		w.nodes[1].host.opts.Log.Compact(replicaOn(1), 1) // A new replica needs a snapshot.
 		w.crash(2)
 		damage(w)
-		w.idle(witnessTimeout + 5*time.Second)
+		w.idle(repair.WitnessTimeout + 5*time.Second)
 		w.moveToNode4(replacedNode)
 		w.startNode(2)
 		w.idle(5 * time.Second)
@@ -263,6 +264,6 @@ func TestAnUnconfirmedCopyConfirmsNoRepair(t *testing.T) {
 	w.corrupt(1, "k25", []byte("w"))
 	w.copyWithoutAWitness(true /* bySnapshot */)
 	w.damageRange(2, "k2", "k3")
-	w.idle(2 * witnessTimeout)
+	w.idle(2 * repair.WitnessTimeout)
 	w.wantValues("k25", "w", "", "w")
 }

@@ -96,7 +96,7 @@ var allowedImports = map[string][]string{
 	"raft/logstore":                {"internal/base/tick", "internal/base/filecheck", "raft", "internal/base/disk", "internal/base/assert"},
 	"raft/statestore":              {"internal/base/filecheck", "raft", "internal/base/protocol", "internal/base/disk", "internal/base/assert", "internal/base/limits"},
 	"raft/transport":               {"internal/base/backoff", "internal/base/limits", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/tick", "internal/base/wire"},
-	"raft/multiraft":               {"internal/base/tick", "internal/base/backoff", "internal/base/limits", "raft", "raft/logstore", "raft/statestore", "raft/transport", "internal/base/assert"},
+	"raft/multiraft":               {"raft/multiraft/internal/repair", "internal/base/tick", "internal/base/backoff", "internal/base/limits", "raft", "raft/logstore", "raft/statestore", "raft/transport", "internal/base/assert"},
 	"raft/rsm":                     {"gossip", "raft", "raft/logstore", "raft/multiraft", "raft/statestore", "raft/transport", "internal/base/backoff", "internal/base/datadir", "internal/base/disk", "internal/base/filecheck", "internal/base/protocol", "internal/base/hosts", "internal/base/tick"},
 	"shardctrler/shardmap":         {"internal/base/hashslot", "internal/base/keyname", "raft"},
 	"shardctrler":                  {"internal/keys/catalog", "internal/base/clustername", "internal/base/concern", "internal/base/tick", "internal/base/keyname", "internal/keys/access", "internal/base/limits", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/keys/mapcodec", "internal/base/protocol", "internal/base/bytesize", "internal/base/orders", "shardctrler/internal/topology", "internal/base/backoff"},
@@ -108,6 +108,7 @@ var allowedImports = map[string][]string{
 
 	"internal/ops/history/redisport": {"client", "internal/keys/reply", "internal/ops/history", "internal/redis/remote", "shardctrler/shardmap"},
 	"internal/ops/backup/repository": {"internal/base/disk", "internal/base/textfile", "internal/base/tick", "internal/base/backoff"},
+	"raft/multiraft/internal/repair": {"raft", "raft/statestore"},
 	"shardkv/rebuild":                {"internal/base/protocol", "internal/etcd/store", "internal/base/keyname", "raft", "raft/multiraft", "raft/statestore", "shardctrler/shardmap", "shardkv", "shardkv/internal/integrity", "shardkv/internal/machine"},
 	"shardkv/internal/batches":       {"internal/base/admit", "internal/base/frame", "internal/keys/access", "internal/etcd/store", "api/flotilla/v1", "internal/base/keyname", "internal/base/limits", "internal/base/protocol", "internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardctrler/shardmap", "shardkv/internal/machine", "internal/keys/catalog", "internal/keys/syntax", "shardkv/internal/leader"},
 	"shardkv/internal/integrity":     {"internal/base/keyname", "internal/base/limits", "internal/keys/keyspace", "internal/keys/largestring", "raft/statestore", "shardctrler/shardmap", "shardkv/internal/machine"},

@@ -21,6 +21,8 @@ var replicatedPackages = []string{
 	"shardctrler/internal/topology",
 	"shardkv/internal/machine",
 	"shardkv/internal/leader", // not replicated, but the simulator must be able to replay it from a seed
+
+	"raft/multiraft/internal/repair", // not replicated either, but its rules must be testable without a cluster
 }
 
 // trustedPackages lists impure packages of this module that replicated code may still import, each with the reason. Their

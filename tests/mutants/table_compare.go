@@ -1,5 +1,8 @@
 package main
 
+// repairRules is the package with the pure steps of comparisons and repairs.
+const repairRules = "./raft/multiraft/internal/repair"
+
 // compareMutants returns bugs in comparing replicas, and in repairing ranges. A patch consists of
 // the keys that other replicas send for a damaged range.
 func compareMutants() []*mutant {
@@ -8,20 +11,20 @@ func compareMutants() []*mutant {
 		{
 			name:    "unconfirmed-copy-outvotes-third-replica",
 			breaks:  "a copy and its source do not outvote a third replica",
-			changes: in("raft/multiraft/compare.go", " && !a.isInDoubt(readings)", ""),
-			killers: by("./raft/multiraft", "TestAnUnconfirmedCopyOutvotesNobody"),
+			changes: in("raft/multiraft/internal/repair/compare.go", " && !a.isInDoubt(readings)", ""),
+			killers: by(repairRules, "TestLimitsOfRepairs"),
 		},
 		{
 			name:    "unconfirmed-copy-confirmed-despite-gap",
 			breaks:  "only agreement on all keys confirms a copy",
-			changes: in("raft/multiraft/unconfirmed.go", "bytes.Compare(lo, c.upTo) > 0", "false"),
-			killers: by("./raft/multiraft", "TestAnUnconfirmedCopyOutvotesNobody"),
+			changes: in("raft/multiraft/internal/repair/unconfirmed.go", "bytes.Compare(lo, c.upTo) > 0", "false"),
+			killers: by(repairRules, "TestOnlyAgreementOnAllKeysConfirms"),
 		},
 		{
 			name:    "unconfirmed-copy-is-never-confirmed",
 			breaks:  "a complete pass over the keys confirms a copy",
-			changes: in("raft/multiraft/unconfirmed.go", "return hi == nil", "return false"),
-			killers: by("./raft/multiraft", "TestACopyIsConfirmedByTheNextPass"),
+			changes: in("raft/multiraft/internal/repair/unconfirmed.go", "return hi == nil", "return false"),
+			killers: by(repairRules, "TestLimitsOfRepairs"),
 		},
 		{
 			name:    "checkpoint-taken-within-batch",
@@ -32,20 +35,20 @@ func compareMutants() []*mutant {
 		{
 			name:    "compare-lets-half-decide",
 			breaks:  "only a majority decides which replica is wrong",
-			changes: in("raft/multiraft/compare.go", "equalVoters > voters/2", "equalVoters >= voters/2"),
-			killers: append(by("./raft/multiraft", "TestWithoutAMajorityNothingIsRepaired"), sim),
+			changes: in("raft/multiraft/internal/repair/compare.go", "equalVoters > voters/2", "equalVoters >= voters/2"),
+			killers: by(repairRules, "TestFindings"),
 		},
 		{
 			name:    "compare-learners-vote",
 			breaks:  "learners do not count towards the majority of a comparison",
-			changes: in("raft/multiraft/compare.go", "b.isVoter && a.equals(b)", "a.equals(b)"),
-			killers: by("./raft/multiraft", "TestLearnersDoNotOutvoteVoters"),
+			changes: in("raft/multiraft/internal/repair/compare.go", "b.IsVoter && a.equals(b)", "a.equals(b)"),
+			killers: by(repairRules, "TestFindings"),
 		},
 		{
 			name:    "compare-ignores-values",
 			breaks:  "a digest covers the values",
-			changes: in("raft/multiraft/checkpoints.go", "s.hash.Write(value)", "s.hash.Write(nil)"),
-			killers: by("./raft/multiraft", "TestADifferentReplicaIsRepaired"),
+			changes: in("raft/multiraft/internal/repair/piece.go", "s.hash.Write(value)", "s.hash.Write(nil)"),
+			killers: by(repairRules, "TestCrossCheck"),
 		},
 		{
 			name:    "different-replica-keeps-serving",
@@ -68,7 +71,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "compare-at-different-indexes",
 			breaks:  "replicas are compared at one index",
-			changes: in("raft/multiraft/checkpoints.go", "return r.readPiece(ctx, kept.view, req)", "now, _ := r.state.View(); return r.readPiece(ctx, now, req)"),
+			changes: in("raft/multiraft/checkpoints.go", "return readPiece(ctx, r.state, kept.view, req)", "now, _ := r.state.View(); return readPiece(ctx, r.state, now, req)"),
 			killers: []killer{sim},
 		},
 		{
@@ -80,8 +83,8 @@ func compareMutants() []*mutant {
 		{
 			name:    "patch-confirmed-only-up-to-damage",
 			breaks:  "a damaged replica also confirms the records that follow its own damaged range",
-			changes: in("raft/multiraft/confirm.go", "!isStrictlyInside(skipped.Hi, keys)", "skipCount > 0"),
-			killers: by("./raft/multiraft", "TestAPartlyDamagedReplicaContradictsAPatch"),
+			changes: in("raft/multiraft/internal/repair/crosscheck.go", "!IsStrictlyInside(skipped.Hi, c.keys)", "true"),
+			killers: by(repairRules, "TestCrossCheck"),
 		},
 		{
 			name:    "patch-while-replica-applies-entries",
@@ -92,20 +95,20 @@ func compareMutants() []*mutant {
 		{
 			name:    "patch-takes-disputed-piece",
 			breaks:  "a patch includes no piece about which replicas disagree",
-			changes: in("raft/multiraft/confirm.go", "ownPiece.Digest != digestOf(records[:n])", "false"),
-			killers: append(by("./raft/multiraft", "TestAPatchDoesNotSpreadAWrongRecord"), sim),
+			changes: in("raft/multiraft/internal/repair/crosscheck.go", "ownPiece.Digest != DigestOf(c.records[:n])", "false"),
+			killers: by(repairRules, "TestCrossCheck"),
 		},
 		{
 			name:    "patch-ends-early",
 			breaks:  "a patch continues after a piece that stops at damage",
-			changes: in("raft/multiraft/patchranges.go", "bytes.Equal(piece.Next, keys.Hi)", "piece.Status == transport.PieceUnreadable"),
-			killers: append(by("./raft/multiraft", "TestAPatchContinuesAfterDamageAtItsSource"), sim),
+			changes: in("raft/multiraft/internal/repair/piece.go", "bytes.Equal(p.Next, keys.Hi)", "p.Status == PieceUnreadable"),
+			killers: by(repairRules, "TestAPatchContinuesAfterDamageAtItsSource"),
 		},
 		{
 			name:    "lost-range-declared-while-replica-is-down",
 			breaks:  "a range counts as lost only if all replicas have responded",
-			changes: in("raft/multiraft/patchranges.go", "case errors.Is(err, errHalted):", "case errors.Is(err, errHalted), errors.Is(err, errNodeDown):"),
-			killers: by("./raft/multiraft", "TestNothingIsLostWhileAReplicaIsDown"),
+			changes: in("raft/multiraft/internal/repair/patch.go", "case errors.Is(source.Err, ErrHalted):", "case source.Err != nil:"),
+			killers: by(repairRules, "TestPatches"),
 		},
 		{
 			name:    "halted-replica-stays-at-start-of-batch",
@@ -116,19 +119,19 @@ func compareMutants() []*mutant {
 		{
 			name:    "gap-ends-patch",
 			breaks:  "a patch continues after records that no replica can read",
-			changes: in("raft/multiraft/patchranges.go", "case isStrictlyInside(piece.Resume, gap.keys):", "case false:"),
-			killers: by("./raft/multiraft", "TestRecordsBesideLostOnesArePatched"),
+			changes: in("raft/multiraft/internal/repair/patch.go", "case IsStrictlyInside(piece.Resume, s.gap.keys):", "case false:"),
+			killers: by(repairRules, "TestRecordsBesideAGapArePatched"),
 		},
 		{
 			name:    "gap-undoes-patch",
 			breaks:  "a patch keeps the records before a gap",
-			changes: in("raft/multiraft/patchranges.go", "!bytes.Equal(gap.keys.Lo, keys.Lo)", "false"),
-			killers: by("./raft/multiraft", "TestRecordsBesideLostOnesArePatched"),
+			changes: in("raft/multiraft/internal/repair/patch.go", "!bytes.Equal(e.keys.Lo, keys.Lo)", "false"),
+			killers: by(repairRules, "TestRecordsBesideAGapArePatched"),
 		},
 		{
 			name:    "gap-in-patch-deletes-records",
 			breaks:  "a patch does not delete records that only halted replicas have",
-			changes: in("raft/multiraft/patchranges.go", "return transport.Piece{}, gap", "return transport.Piece{}, nil"),
+			changes: in("raft/multiraft/patcher.go", "return repair.Piece{}, search.Gap()", "return repair.Piece{}, nil"),
 			killers: by("./raft/multiraft", "TestReplicasThatHaltApartKeepTheirRecords"),
 		},
 		{
@@ -140,44 +143,44 @@ func compareMutants() []*mutant {
 		{
 			name:    "recordless-replica-forgets-recovery",
 			breaks:  "a replica that has lost the record with its applied index still remembers that its group was recovered",
-			changes: in("raft/multiraft/lifecycle.go", "log.SnapshotMark.Membership", "firstMembership"),
-			killers: by("./raft/multiraft", "TestASurvivorWithoutItsAppliedRecordIgnoresLostReplicas"),
+			changes: in("raft/multiraft/internal/repair/start.go", "log.Mark.Membership", "firstMembership"),
+			killers: by(repairRules, "TestLimitsOfRepairs"),
 		},
 		{
 			name:    "patch-does-not-wait-for-absent-witness",
 			breaks:  "a patch waits for an absent replica that could confirm it",
-			changes: in("raft/multiraft/patchranges.go", "hasAbsentSource && p.waitForWitness", "hasAbsentSource && false"),
-			killers: by("./raft/multiraft", "TestARepairWaitsForAWitnessThatRestarts"),
+			changes: in("raft/multiraft/internal/repair/patch.go", "c.patch.WaitsForWitness", "false"),
+			killers: by(repairRules, "TestLimitsOfRepairs"),
 		},
 		{
 			name:    "snapshot-does-not-wait-for-absent-witness",
 			breaks:  "a snapshot waits for an absent replica that could confirm it",
-			changes: in("raft/multiraft/witness.go", "!isUrgent && check.noteAbsentWitness()", "false"),
-			killers: by("./raft/multiraft", "TestARepairWaitsForAWitnessThatRestarts"),
+			changes: in("raft/multiraft/internal/repair/snapshot.go", "!isUrgent && c.noteAbsentWitness()", "false"),
+			killers: by(repairRules, "TestLimitsOfRepairs"),
 		},
 		{
 			name:    "patch-ignores-receiver",
 			breaks:  "an unconfirmed patch must agree with what its receiver can read",
-			changes: in("raft/multiraft/patchranges.go", "p.local.confirm(", "supplier.confirm("),
-			killers: by("./raft/multiraft", "TestAReceiverContradictsAnUnconfirmedCopy"),
+			changes: in("raft/multiraft/internal/repair/patch.go", "return c.patch.Receiver", "return c.supplier"),
+			killers: by(repairRules, "TestLimitsOfRepairs"),
 		},
 		{
 			name:    "snapshot-ignores-receiver",
 			breaks:  "an unconfirmed snapshot must agree with what damaged replicas can read",
-			changes: in("raft/multiraft/compare.go", "a.contradicted = reference", "a.contradicted = nil"),
+			changes: in("raft/multiraft/compare.go", "a.Contradicted = reference", "a.Contradicted = nil"),
 			killers: by("./raft/multiraft", "TestAReceiverContradictsAnUnconfirmedCopy"),
 		},
 		{
 			name:    "trust-in-a-replica-does-not-decide-dispute",
 			breaks:  "the replica that an operator trusts wins a dispute",
-			changes: in("raft/multiraft/compare.go", " || a.winsDisputes()", ""),
-			killers: by("./raft/multiraft", "TestAnOperatorDecidesADispute"),
+			changes: in("raft/multiraft/internal/repair/compare.go", " || a.winsDisputes()", ""),
+			killers: by(repairRules, "TestFindings"),
 		},
 		{
 			name:    "trust-goes-to-damaged-replica",
 			breaks:  "a damaged replica wins no dispute",
-			changes: in("raft/multiraft/compare.go", " && !a.piece.Damaged", ""),
-			killers: by("./raft/multiraft", "TestADamagedReplicaWinsNoDispute"),
+			changes: in("raft/multiraft/internal/repair/compare.go", " && !a.Piece.Damaged", ""),
+			killers: by(repairRules, "TestFindings"),
 		},
 	}
 }

@@ -72,8 +72,8 @@ func damageMutants() []*mutant {
 		{
 			name:    "damage-last-undamaged-voter-removed",
 			breaks:  "the last undamaged voter stays in its group",
-			changes: in("raft/multiraft/damage.go", "len(voters) > 0 &&", "false &&"),
-			killers: by("./raft/multiraft", "TestAHaltedReplicaVotesAndAcknowledges"),
+			changes: in("raft/multiraft/internal/repair/group.go", "len(voters) > 0 &&", "false &&"),
+			killers: by(repairRules, "TestAHealthyVoterRemains"),
 		},
 		{
 			name:    "damage-log-unbounded",
@@ -186,8 +186,8 @@ func damageMutants() []*mutant {
 		{
 			name:    "old-state-deleted-without-a-witness",
 			breaks:  "a state that was set aside stays until its copies are confirmed",
-			changes: in("raft/multiraft/snapshots.go", "!header.Witnessed &&", "false &&"),
-			killers: by("./tests/virtual", "TestTwoNodesWithDamagedManifests"),
+			changes: in("raft/multiraft/internal/repair/unconfirmed.go", "!s.IsWitnessed &&", "false &&"),
+			killers: by(repairRules, "TestASnapshotMarksItsReceiver"),
 		},
 		{
 			name:    "follower-ignores-a-recovery",

@@ -61,8 +61,8 @@ func fileMutants() []*mutant {
 		{
 			name:    "silent-voter-counts-as-undamaged",
 			breaks:  "a new leader does not assume that a silent voter is undamaged",
-			changes: in("raft/multiraft/damage.go", " && p.Match > 0 && r.worker.h.alive(p.Member.Node)", ""),
-			killers: by("./raft/multiraft", "TestANewLeaderDoesNotAssumeASilentVoterIsIntact"),
+			changes: in("raft/multiraft/internal/repair/group.go", " && p.Match > 0 && g.Alive[p.Member.Node]", ""),
+			killers: by(repairRules, "TestAHealthyVoterRemains"),
 		},
 	}
 }
