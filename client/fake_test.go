@@ -354,7 +354,10 @@ func (h *fakeShard) holds(cmp *flotillav1.Compare) bool {
 	case flotillav1.Compare_ABSENT:
 		return item == nil
 	case flotillav1.Compare_VERSION:
-		return item == nil && cmp.GetVersion() == 0 || item != nil && item.version == cmp.GetVersion()
+		if item == nil {
+			return cmp.GetVersion() == 0
+		}
+		return item.version == cmp.GetVersion()
 	}
 	return item != nil && bytes.Equal(item.value, cmp.GetValue())
 }

@@ -46,7 +46,8 @@ func FuzzAnswers(f *testing.F) {
 		}
 		for n := range len(ops) + 1 {
 			results, err := opResults(ops[:n], p.GetResults())
-			if (err == nil) != (len(p.GetResults()) == n) || err == nil && len(results) != n {
+			hasWrongCount := err == nil && len(results) != n
+			if (err == nil) != (len(p.GetResults()) == n) || hasWrongCount {
 				t.Fatalf("%d results of %d operations: %v", len(results), n, err)
 			}
 		}
@@ -188,7 +189,9 @@ func FuzzReplies(f *testing.F) {
 		}
 		_, listErr := r.List()
 		_, err = r.Bytes()
-		if isNull := errors.Is(err, ErrNotFound) && errors.Is(listErr, ErrNotFound); r.IsNull() != isNull || !isNull && (err == nil) == (listErr == nil) {
+		isNull := errors.Is(err, ErrNotFound) && errors.Is(listErr, ErrNotFound)
+		isAmbiguous := !isNull && (err == nil) == (listErr == nil)
+		if r.IsNull() != isNull || isAmbiguous {
 			t.Fatalf("Bytes returned the error %v and List %v; want ErrNotFound from both for null, and otherwise exactly one error", err, listErr)
 		}
 		_, _ = r.Int()

@@ -141,7 +141,10 @@ func TestEndsOfTransactionsPassAFullGate(t *testing.T) {
 		for step, shouldPass := range map[flotillav1.Txn_Step]bool{flotillav1.Txn_RESOLVE: true, flotillav1.Txn_ASK: true, flotillav1.Txn_PREPARE: false} {
 			errs := make(chan error, 1)
 			c.Submit(&flotillav1.Request{Txn: &flotillav1.Txn{Step: step}}, func(_ *flotillav1.Response, err error) { errs <- err })
-			if err := <-errs; shouldPass && err != nil || !shouldPass && !errors.Is(err, ErrInvalid) {
+			err := <-errs
+			wasRefused := shouldPass && err != nil
+			wasLetIn := !shouldPass && !errors.Is(err, ErrInvalid)
+			if wasRefused || wasLetIn {
 				t.Errorf("%v: %v", step, err)
 			}
 		}

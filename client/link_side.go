@@ -84,7 +84,8 @@ func (l *link) divertLarge(ctx context.Context, firstConn Conn, message []*floti
 	small = message[:0]
 	for _, q := range message {
 		size := requestBytes(q)
-		if size > messageBytesMax || l.isDirect.Load() && size > admit.AllowanceMax && len(q.Frame) == 0 {
+		exceedsAllowance := size > admit.AllowanceMax && len(q.Frame) == 0
+		if size > messageBytesMax || (exceedsAllowance && l.isDirect.Load()) {
 			l.startLarge.Do(func() { l.client.goroutines.Go(func() { l.pumpLarge(ctx, firstConn) }) })
 			l.large.push(q)
 		} else {

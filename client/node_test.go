@@ -251,7 +251,8 @@ func TestAllOrNothingWhileOthersWrite(t *testing.T) {
 		if err == nil {
 			transfers++
 		}
-		if r.Err() != nil || err != nil && !errors.Is(err, client.ErrNotAnInteger) {
+		isOtherError := err != nil && !errors.Is(err, client.ErrNotAnInteger)
+		if r.Err() != nil || isOtherError {
 			t.Errorf("an operation failed with %v and Commit with %v, want only ErrNotAnInteger from Commit", r.Err(), err)
 		}
 	}

@@ -334,7 +334,8 @@ func TestAScanThatDoesNotAdvanceEnds(t *testing.T) {
 		{start: "k", next: "k\x00"},
 	} {
 		p := pageOf(&flotillav1.Result{Next: []byte(c.next)}, &flotillav1.Scan{Start: []byte(c.start)})
-		if (p.err != nil) != c.refused || c.refused && !errors.Is(p.err, ErrInternal) {
+		isOtherError := c.refused && !errors.Is(p.err, ErrInternal)
+		if (p.err != nil) != c.refused || isOtherError {
 			t.Errorf("start %q, next %q: %v", c.start, c.next, p.err)
 		}
 	}

@@ -80,7 +80,10 @@ func (t *Txn) readsFirst() bool {
 	needsMoreThanVersion := func(c *flotillav1.Compare) bool {
 		return c.GetTarget() != flotillav1.Compare_VERSION && c.GetTarget() != flotillav1.Compare_ABSENT
 	}
-	return t.allOrNothing || slices.ContainsFunc(t.compares, needsMoreThanVersion) && t.hasCommands()
+	if t.allOrNothing {
+		return true
+	}
+	return slices.ContainsFunc(t.compares, needsMoreThanVersion) && t.hasCommands()
 }
 
 // commitAfterReading is Commit for a transaction that the client has to evaluate itself; see readsFirst.
@@ -252,6 +255,7 @@ func (k *predictedKey) write(value []byte, size int) {
 func (t *Txn) predict(op Op, k *predictedKey) error {
 	put, del := op.wire.GetPut(), op.wire.GetDelete()
 	wantsPrevious := put.GetPrevious() || del.GetPrevious()
+	isPutOrDelete := put != nil || del != nil
 	switch {
 	case k == nil || !t.allOrNothing:
 		return nil
@@ -259,14 +263,15 @@ func (t *Txn) predict(op Op, k *predictedKey) error {
 		return errUnpredictable
 	case !k.allows(put), k.exists && del.GetVersion() != 0 && !k.hasVersion(del.GetVersion()):
 		return &ConditionError{Found: k.item, Present: k.exists}
-	case k.nonString && (wantsPrevious || put == nil && del == nil):
+	case k.nonString && (wantsPrevious || !isPutOrDelete):
 		return ErrWrongType
 	case wantsPrevious && k.size > limits.EntryResultBytesMax:
 		return ErrTooLarge
 	}
 	switch o := op.wire.GetOp().(type) {
 	case *flotillav1.Op_Put:
-		mayHaveExpired := put.GetExpireAtMs() != 0 || k.mayHaveExpired && put.GetKeepTtl()
+		keepsExpiry := k.mayHaveExpired && put.GetKeepTtl()
+		mayHaveExpired := put.GetExpireAtMs() != 0 || keepsExpiry
 		k.write(put.GetValue(), len(put.GetValue()))
 		k.mayHaveExpired = mayHaveExpired
 	case *flotillav1.Op_Delete:

@@ -171,7 +171,8 @@ func TestAWatchReadsLargeStrings(t *testing.T) {
 		}
 		for _, kind := range []EventKind{EventPut, EventReset, EventPut, EventComplete} {
 			e, err := w.Next(contextWithTimeout(t, 10*time.Second))
-			if err != nil || e.Kind != kind || kind == EventPut && string(e.Value) != "a large string" {
+			hasWrongValue := kind == EventPut && string(e.Value) != "a large string"
+			if err != nil || e.Kind != kind || hasWrongValue {
 				t.Fatalf("got an event %v with the value %q and the error %v, want an event %v", e.Kind, e.Value, err, kind)
 			}
 		}

@@ -296,7 +296,7 @@ func (s *watchStream) recordFailure(target Target, lastMessage *flotillav1.Watch
 		reason = lastMessage.GetMessage()
 	case lastMessage != nil:
 		reason = lastMessage.GetCode().String()
-	case s.ctx.Err() != nil && !s.silent.Load() || err == nil:
+	case s.ctx.Err() != nil && !s.silent.Load(), err == nil:
 		return
 	case s.silent.Load():
 		reason = "no answer"

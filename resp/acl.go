@@ -260,7 +260,10 @@ func runLog(j *job) {
 	if ok && len(j.args) == 3 && !isReset {
 		count, ok = j.integer(j.arg(2))
 	}
-	if !ok || j.c.server.options.Access == nil && !j.failed(errNoAccess) {
+	if !ok {
+		return
+	}
+	if j.c.server.options.Access == nil && !j.failed(errNoAccess) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), aclLogTimeout)

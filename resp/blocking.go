@@ -105,7 +105,9 @@ func (j *job) blockOnce(w *waiter, timeout time.Duration) (r reply.Reply) {
 		finished = finished || !r.IsNull() || w.unblocked || isClosed(j.c.gone) || isClosed(j.c.server.closed)
 	}
 	// While receipt.Waits is set, the leader returns a stored null reply as the status OK.
-	if receiptHasNull := r.Kind == reply.KindStatus; !receiptHasNull && !r.IsNull() || isClosed(j.c.gone) {
+	receiptHasNull := r.Kind == reply.KindStatus
+	hasResult := !receiptHasNull && !r.IsNull()
+	if hasResult || isClosed(j.c.gone) {
 		return r
 	}
 	r, ok := j.runAndWait(call.args, j.receipt(), true /* asUser */)
@@ -191,7 +193,7 @@ func runClientUnblock(j *job) {
 	switch {
 	case len(j.args) == 4 && syntax.IsWord(j.arg(3), "error"):
 		fault = "UNBLOCKED client unblocked via CLIENT UNBLOCK"
-	case len(j.args) > 4 || len(j.args) == 4 && !syntax.IsWord(j.arg(3), "timeout"):
+	case len(j.args) > 4, len(j.args) == 4 && !syntax.IsWord(j.arg(3), "timeout"):
 		j.fail("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
 		return
 	}

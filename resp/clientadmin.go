@@ -104,7 +104,10 @@ func (p *pause) blocks(cmd *command) bool {
 		p.endMs.CompareAndSwap(until, 0)
 		return false
 	}
-	return p.includesReads.Load() || cmd.Has("write") || cmd.Name == "exec" || cmd.Group == "scripting" && !cmd.Reads()
+	if p.includesReads.Load() || cmd.Has("write") || cmd.Name == "exec" {
+		return true
+	}
+	return cmd.Group == "scripting" && !cmd.Reads()
 }
 
 // waitForUnpause waits until the pause is over, or the server is closed. It returns false if the connection ends first.

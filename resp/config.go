@@ -61,7 +61,10 @@ func (p *parameter) refusalReason(s *Server, value string) string {
 		return ""
 	}
 	sizeBytes, isSize := parseBytes(value)
-	if p.fixedReason == "" || value == current || isSize && strconv.FormatUint(sizeBytes, 10) == current {
+	if p.fixedReason == "" || value == current {
+		return ""
+	}
+	if isSize && strconv.FormatUint(sizeBytes, 10) == current {
 		return ""
 	}
 	return p.fixedReason

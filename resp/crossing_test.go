@@ -284,7 +284,8 @@ func TestMergingAcrossShards(t *testing.T) {
 			c.reply()
 		}
 		m.mu.Lock()
-		if m.requests > test.requestsMax || test.groupCount > 1 && m.requests < 50 {
+		mergedAcrossGroups := test.groupCount > 1 && m.requests < 50
+		if m.requests > test.requestsMax || mergedAcrossGroups {
 			t.Errorf("%s: %d requests for 100 commands; want them merged only within a group", test.name, m.requests)
 		}
 		m.mu.Unlock()
@@ -399,7 +400,8 @@ func TestNoErrorClaimsNoEffectAfterAPartialEffect(t *testing.T) {
 		"OOM no space left for new data", codeText(flotillav1.Code_INTERNAL, ""), codeText(flotillav1.Code_INVALID, "too large"),
 	} {
 		got := partialFailure(fault)
-		if !strings.HasPrefix(got, errUnknownOutcome) && !strings.HasPrefix(got, "INTERNAL internal error") || strings.Count(got, "outcome unknown") > 1 {
+		isOtherError := !strings.HasPrefix(got, errUnknownOutcome) && !strings.HasPrefix(got, "INTERNAL internal error")
+		if isOtherError || strings.Count(got, "outcome unknown") > 1 {
 			t.Errorf("partialFailure(%q) = %q, want an internal error or an unknown outcome, stated once", fault, got)
 		}
 	}

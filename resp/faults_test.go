@@ -649,7 +649,8 @@ func TestAFailureInPart(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = time.Millisecond })
 		m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
-			if len(q.Ops) > 0 && (q.Ops[0].GetClear() != nil && q.Shard == 7 || slices.ContainsFunc(requestKeys(q), func(k []byte) bool { return string(k) == "{down}" })) {
+			clearsShard7 := len(q.Ops) > 0 && q.Ops[0].GetClear() != nil && q.Shard == 7
+			if len(q.Ops) > 0 && (clearsShard7 || slices.ContainsFunc(requestKeys(q), func(k []byte) bool { return string(k) == "{down}" })) {
 				return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil
 			}
 			return nil, nil

@@ -122,7 +122,7 @@ func TestTheFinderPortReportsItsShareOfKeys(t *testing.T) {
 			if inShards {
 				shardShareCount++
 			}
-			isListed := level == protocol.Level4 && inSlots || level < protocol.Level4 && inShards
+			isListed := (level == protocol.Level4 && inSlots) || (level < protocol.Level4 && inShards)
 			check("*", key, isListed)
 			check("{*}key", key, isListed)
 			check(key+"*", key, isListed || inSlots)

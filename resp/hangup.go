@@ -110,7 +110,7 @@ func (h *hangup) judge() {
 		return
 	}
 	lastWriteNs := h.lastOutput.Load()
-	if h.isWriting() || lastWriteNs > h.lastInput.Load() && time.Since(time.Unix(0, lastWriteNs)) < h.patience {
+	if h.isWriting() || h.isRecentReply(lastWriteNs) {
 		h.timer.Reset(h.patience)
 		return
 	}
@@ -176,4 +176,10 @@ func (h *hangup) stop() {
 	if h.holdsSemaphore {
 		<-h.shared.semaphore
 	}
+}
+
+// isRecentReply reports whether a write at the given time followed the client's last input, and is younger than the
+// patience.
+func (h *hangup) isRecentReply(writeNs int64) bool {
+	return writeNs > h.lastInput.Load() && time.Since(time.Unix(0, writeNs)) < h.patience
 }

@@ -80,7 +80,10 @@ func (section *infoSection) linesFor(c *conn) []string {
 func selectsSection(args [][]byte, section infoSection) bool {
 	for _, a := range args {
 		wantsAll := syntax.IsWord(a, "all") || syntax.IsWord(a, "everything")
-		if wantsAll || syntax.IsWord(a, strings.ToLower(section.name)) || syntax.IsWord(a, "default") && !section.isOptional {
+		if wantsAll || syntax.IsWord(a, strings.ToLower(section.name)) {
+			return true
+		}
+		if syntax.IsWord(a, "default") && !section.isOptional {
 			return true
 		}
 	}

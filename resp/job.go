@@ -254,7 +254,8 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 	j.c.mailbox.login.attachUser(op)
 	op.GetRun().Others = j.cmd.Others(args)
 	op.GetRun().Once = receipt
-	op.GetRun().Quick = j.cmd.IsQuick() || j.slot.script != nil && j.exec == nil && j.slot.script.MayShare()
+	isLoneScript := j.slot.script != nil && j.exec == nil
+	op.GetRun().Quick = j.cmd.IsQuick() || (isLoneScript && j.slot.script.MayShare())
 	p, ok := j.partFor(op)
 	if !ok {
 		return

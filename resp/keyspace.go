@@ -380,7 +380,8 @@ func runDBSize(j *job) {
 
 // runFlush deletes shard by shard. It is not atomic.
 func runFlush(j *job) {
-	if len(j.args) > 2 || len(j.args) == 2 && !syntax.IsWord(j.arg(1), "async") && !syntax.IsWord(j.arg(1), "sync") {
+	hasUnknownMode := len(j.args) == 2 && !syntax.IsWord(j.arg(1), "async") && !syntax.IsWord(j.arg(1), "sync")
+	if len(j.args) > 2 || hasUnknownMode {
 		j.fail(errSyntax)
 		return
 	}

@@ -365,7 +365,8 @@ func (s *modelShard) change(c keyspace.Change) {
 func (s *modelShard) hasWrongType(op *flotillav1.Op) bool {
 	key, _ := wire.OpKey(op)
 	e, _ := s.find(key)
-	return e.kind != keyspace.KindString && (op.GetGet() != nil && !op.GetGet().NoValue || op.GetPut().GetPrevious() ||
+	getsValue := op.GetGet() != nil && !op.GetGet().NoValue
+	return e.kind != keyspace.KindString && (getsValue || op.GetPut().GetPrevious() ||
 		op.GetAppend() != nil || op.GetIncr() != nil || op.GetDelete().GetPrevious())
 }
 
@@ -507,7 +508,9 @@ func (s *modelShard) incr(i *flotillav1.Incr) *flotillav1.Result {
 			return &flotillav1.Result{Status: flotillav1.Result_NOT_AN_INTEGER}
 		}
 	}
-	if i.By > 0 && n > math.MaxInt64-i.By || i.By < 0 && n < math.MinInt64-i.By {
+	overflows := i.By > 0 && n > math.MaxInt64-i.By
+	underflows := i.By < 0 && n < math.MinInt64-i.By
+	if overflows || underflows {
 		return &flotillav1.Result{Status: flotillav1.Result_OVERFLOW}
 	}
 	n += i.By
@@ -524,7 +527,11 @@ func (s *modelShard) expire(x *flotillav1.Expire) *flotillav1.Result {
 		expiresAtMs = time.Now().UnixMilli() + x.TtlMs
 	}
 	orNever := func(expiresAtMs int64) int64 { return cmp.Or(expiresAtMs, math.MaxInt64) }
-	if x.IfNone && e.expiresAtMs != 0 || x.IfAny && e.expiresAtMs == 0 || x.IfLater && orNever(expiresAtMs) <= orNever(e.expiresAtMs) || x.IfSooner && orNever(expiresAtMs) >= orNever(e.expiresAtMs) {
+	failsIfNone := x.IfNone && e.expiresAtMs != 0
+	failsIfAny := x.IfAny && e.expiresAtMs == 0
+	failsIfLater := x.IfLater && orNever(expiresAtMs) <= orNever(e.expiresAtMs)
+	failsIfSooner := x.IfSooner && orNever(expiresAtMs) >= orNever(e.expiresAtMs)
+	if failsIfNone || failsIfAny || failsIfLater || failsIfSooner {
 		return &flotillav1.Result{Status: flotillav1.Result_CONDITION_FAILED, Existed: true, Version: e.version, ExpireAtMs: e.expiresAtMs}
 	}
 	if expiresAtMs == e.expiresAtMs {

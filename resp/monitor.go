@@ -91,7 +91,10 @@ func (m *monitors) show(c *conn, cmd *command, args [][]byte) {
 // all of the command's keys. Scripts are never shown, because their arguments may contain anything.
 func mayShowTo(u *access.User, c *conn, cmd *command, args [][]byte) bool {
 	call, err := access.ParseCall(c.session.database, args)
-	if err != nil || cmd.Group == "scripting" || c.session.tx != nil && c.session.tx.database != call.Database {
+	if err != nil || cmd.Group == "scripting" {
+		return false
+	}
+	if c.session.tx != nil && c.session.tx.database != call.Database {
 		return false
 	}
 	keys := call.Command.AppendKeys(nil, call.Args)

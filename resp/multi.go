@@ -184,7 +184,7 @@ func (j *job) needsLeader(queued []queued, keys []watchedKey) bool {
 	}
 	for _, q := range queued {
 		switch keyPositions, _ := q.cmd.KeysOf(q.args); {
-		case q.cmd.is(atLeaderInMulti) || q.once != nil || q.cmd.Name == "set" && catalog.SetHasComparison(q.args):
+		case q.cmd.is(atLeaderInMulti) || q.once != nil, q.cmd.Name == "set" && catalog.SetHasComparison(q.args):
 			return true
 		case q.cmd.Name == "select":
 			if n, fault := databaseOf(q.args[1]); fault == "" {

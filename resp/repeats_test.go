@@ -58,7 +58,7 @@ var harmlessErrors = map[string]string{
 // resendTrigger returns the entry of resendingLibraries that an error line matches, or "" if there is none or it is harmless.
 func resendTrigger(text string) string {
 	for prefix := range resendingLibraries {
-		if strings.HasPrefix(text, prefix) || prefix[0] == '-' && strings.Contains(text, prefix) {
+		if strings.HasPrefix(text, prefix) || (prefix[0] == '-' && strings.Contains(text, prefix)) {
 			if harmlessErrors[prefix] == "" {
 				return prefix
 			}

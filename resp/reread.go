@@ -81,7 +81,10 @@ func (p *pipe) hasShareFor(size int) bool {
 // its commands are retried separately.
 func (p *pipe) mayRereadAtOnce(size int) bool {
 	share := p.replies.pool.share()
-	return size <= share/16 || size <= share/2 && p.hasShareFor(size)
+	if size <= share/16 {
+		return true
+	}
+	return size <= share/2 && p.hasShareFor(size)
 }
 
 // resume passes dropped reads to the writer for as long as memory is available.
@@ -89,7 +92,8 @@ func (p *pipe) resume() {
 	q := &p.rereads
 	for q.dropped.Len() > 0 && !q.waitsAtGate && !p.abandoned() {
 		r := requestOf(q.dropped.First())
-		allowed := p.hasShareFor(r.DroppedBytes) || p.blocksNextReply(r) || r.IsWrite && p.output == outputStalled
+		isStalledWrite := r.IsWrite && p.output == outputStalled
+		allowed := p.hasShareFor(r.DroppedBytes) || p.blocksNextReply(r) || isStalledWrite
 		if allowed {
 			if promise, ok := p.replies.owner.TryTake(r.DroppedBytes * admit.ReplyCopies); ok {
 				p.reread(q.pop(), promise)
@@ -114,7 +118,10 @@ func (p *pipe) resume() {
 // nothing else is in flight, because a cross-shard request may be queued behind a later command.
 func (p *pipe) blocksNextReply(r *request) bool {
 	next := p.replies.ring.first()
-	return next == r.firstSlot() || next.missingOps > 0 && !next.pending && p.order.StartedCount() == p.rereads.dropped.Len()
+	if next == r.firstSlot() {
+		return true
+	}
+	return next.missingOps > 0 && !next.pending && p.order.StartedCount() == p.rereads.dropped.Len()
 }
 
 // askForReplyMemory makes a dropped request wait at the gate. If the node stays busy, the request fails. So do the

@@ -127,7 +127,9 @@ func failReplies(replies *replies, out *pipeline.Output, fault string) {
 
 // recordPath records a command's shard and timings, and whether it has written anything.
 func (r *request) recordPath(s *slot, shard shardmap.ShardID, resp *flotillav1.Response) {
-	s.applied = s.applied || r.IsWrite && r.Applied()
+	if !s.applied && r.IsWrite {
+		s.applied = r.Applied()
+	}
 	spentUs, logUs := uint32(resp.GetSpentUs()), uint32(resp.GetLogUs())
 	s.call.path = path{true /* wasSent */, uint32(shard), uint32(r.delay.Microseconds()), spentUs, logUs}
 }

@@ -104,10 +104,13 @@ func (c *conn) review(thorough bool) {
 		return
 	}
 	l.user.Store(u)
-	if u.Unrestricted() || u == previousUser && !thorough {
+	if u.Unrestricted() {
 		return
 	}
-	if !c.subs.isPermittedFor(u) || c.server.monitors.contains(c) && u.PermitCommand(catalog.ByName("monitor")) != nil {
+	if u == previousUser && !thorough {
+		return
+	}
+	if !c.subs.isPermittedFor(u) || c.monitorsWithoutRight(u) {
 		c.disconnect()
 	}
 	if args, db := c.server.blocked.command(c.id); args != nil {
@@ -162,4 +165,9 @@ func (c *conn) logRefusal(r *access.Refusal) {
 	}
 	c.updateProfile(c.job.cmd)
 	c.server.users.Log.Add(r, context, c.describe(time.Now()))
+}
+
+// monitorsWithoutRight reports whether the connection runs MONITOR, although u may not.
+func (c *conn) monitorsWithoutRight(u *access.User) bool {
+	return c.server.monitors.contains(c) && u.PermitCommand(catalog.ByName("monitor")) != nil
 }

@@ -146,7 +146,8 @@ func runScriptExists(j *job) {
 }
 
 func runScriptFlush(j *job) {
-	if len(j.args) > 3 || len(j.args) == 3 && !syntax.IsWord(j.arg(2), "sync") && !syntax.IsWord(j.arg(2), "async") {
+	hasUnknownMode := len(j.args) == 3 && !syntax.IsWord(j.arg(2), "sync") && !syntax.IsWord(j.arg(2), "async")
+	if len(j.args) > 3 || hasUnknownMode {
 		j.fail("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
 		return
 	}

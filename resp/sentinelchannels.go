@@ -31,7 +31,10 @@ func (m *mailbox) mayLookUpMaster(u *access.User) bool {
 
 // maySubscribe reports whether the client may have a subscription.
 func (m *mailbox) maySubscribe(u *access.User, space pubsub.Space, name []byte) bool {
-	return hasRuleFor(u, space, name) || m.mayLookUpMaster(u) && finder.MatchesSentinelChannel(space, name)
+	if hasRuleFor(u, space, name) {
+		return true
+	}
+	return m.mayLookUpMaster(u) && finder.MatchesSentinelChannel(space, name)
 }
 
 // isAllowedForSentinel reports whether a command that the ACL rules deny is allowed anyway, because the client needs it

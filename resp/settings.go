@@ -194,7 +194,10 @@ func parseBytes(value string) (uint64, bool) {
 		return 0, ok
 	}
 	n, err := strconv.ParseUint(digits, 10, 64)
-	if errors.Is(err, strconv.ErrRange) || ok && n > math.MaxUint64/unit {
+	if errors.Is(err, strconv.ErrRange) {
+		return math.MaxUint64, ok
+	}
+	if ok && n > math.MaxUint64/unit {
 		return math.MaxUint64, ok
 	}
 	return n * unit, ok && err == nil

@@ -21,15 +21,18 @@ func (j *job) track() {
 		return
 	}
 	keyPositions, _ := j.cmd.KeysOf(j.args)
-	if awaitedKeys, _ := j.cmd.Wait(j.args); len(keyPositions) == 0 || len(awaitedKeys) > 0 && j.exec == nil {
+	awaitedKeys, _ := j.cmd.Wait(j.args)
+	mayBlock := len(awaitedKeys) > 0 && j.exec == nil
+	if len(keyPositions) == 0 || mayBlock {
 		// Blocking commands are not tracked, because messages would have to wait for their replies.
 		return
 	}
 	isRead := j.cmd.Reads() || j.cmd.Group == "scripting"
-	recordsRead := isRead && !t.Broadcast && (t.OptIn && t.Caching || !t.OptIn && !t.Caching)
+	wantsCaching := t.OptIn == t.Caching
+	recordsRead := isRead && !t.Broadcast && wantsCaching
 	// The feed also reports the client's own writes, but only after their replies. So they are invalidated here.
 	recordsWrite := !j.cmd.Reads() && !t.Broadcast && !t.NoLoop && j.cmd.Has("write")
-	if recordsRead || recordsWrite || isRead && t.Broadcast {
+	if recordsRead || recordsWrite || (isRead && t.Broadcast) {
 		j.c.pipe.announce(j.slot)
 	}
 	for _, i := range keyPositions {
@@ -109,7 +112,9 @@ func (j *job) trackingOptions() (o tracking.Options, fault string) {
 				return o, errNotInteger
 			}
 			target := j.c.server.conns.find(uint64(id))
-			if u := j.c.mailbox.login.restrictedUser(); target == nil || u != nil && target.mailbox.login.name() != u.Name {
+			u := j.c.mailbox.login.restrictedUser()
+			isOfOtherUser := target != nil && u != nil && target.mailbox.login.name() != u.Name
+			if target == nil || isOfOtherUser {
 				return o, "ERR The client ID you want redirect to does not exist"
 			}
 			o.RedirectID = target.id

@@ -204,7 +204,8 @@ func (c *queueCall) handlePeek(results []*flotillav1.Result) {
 	}
 	for _, entry := range c.entries {
 		isWrongType := !entry.isNewcomer && entry.call.valueType != "stream" && entry.call.valueType != replies[0].Text
-		if isWrongType || (!entry.isNewcomer || len(entry.entries) == 1) && entry.call.cmd.FindsNothing(entry.call.args, replies) {
+		mayEndOnPeek := !entry.isNewcomer || len(entry.entries) == 1
+		if isWrongType || (mayEndOnPeek && entry.call.cmd.FindsNothing(entry.call.args, replies)) {
 			entry.foundNothing(c.changes)
 		} else {
 			c.queue.shouldPeek = false
@@ -366,7 +367,10 @@ func (qs *waitQueues) pollNow() {
 	}
 	calls := make(map[raft.GroupID]*pollCall)
 	for _, q := range qs.byKey {
-		if len(q.entries) == 0 || q.isWatched && !pollsAll {
+		if len(q.entries) == 0 {
+			continue
+		}
+		if q.isWatched && !pollsAll {
 			continue
 		}
 		shard := m.Sharding().Shard([]byte(q.key))

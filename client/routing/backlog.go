@@ -75,7 +75,10 @@ func (r *Router) SignOfLife(now time.Time, addr string) {
 
 // wasDelayed reports whether a node has sent a sign of life during the current attempt or an earlier one.
 func (c *Call) wasDelayed() bool {
-	return c.history.delayed || c.state == stateInFlight && c.attempt.link.signOfLife.After(c.attempt.sentAt)
+	if c.history.delayed {
+		return true
+	}
+	return c.state == stateInFlight && c.attempt.link.signOfLife.After(c.attempt.sentAt)
 }
 
 // tooLateToRetry reports whether a large write that was refused has too little time left for another attempt. That

@@ -30,7 +30,10 @@ func (r *Router) hasFrames() bool { return r.routes.current.Level >= protocol.Le
 
 // levelAllowsBatching reports whether the feature level lets a call share a request with others.
 func (r *Router) levelAllowsBatching(c *Call) bool {
-	return r.hasFrames() || c.Lane != nil && c.fitsUnframedChain()
+	if r.hasFrames() {
+		return true
+	}
+	return c.Lane != nil && c.fitsUnframedChain()
 }
 
 // adaptRequest prepares the request of a call that is about to start an attempt. It returns false if it has ended the

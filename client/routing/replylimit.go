@@ -14,7 +14,10 @@ import (
 
 // replyLimit returns the response size limit for an attempt. It is 0 (unlimited) once a write may have had an effect.
 func (c *Call) replyLimit() uint64 {
-	if c.history.mayHaveEffect || c.party != nil && (c.party.txn.inDoubt || c.party.txn.decided) {
+	if c.history.mayHaveEffect {
+		return 0
+	}
+	if c.party != nil && (c.party.txn.inDoubt || c.party.txn.decided) {
 		return 0
 	}
 	return c.Request.GetReplyBytes()

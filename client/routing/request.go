@@ -54,7 +54,9 @@ func (r *Router) homeShard(now time.Time, q *flotillav1.Request) (home shardmap.
 	hasKey := false
 	visit := func(key []byte) {
 		s := sharding.Shard(key)
-		spansGroups = spansGroups || hasKey && r.routes.owner(s) != r.routes.owner(home)
+		if !spansGroups && hasKey {
+			spansGroups = r.routes.owner(s) != r.routes.owner(home)
+		}
 		if !hasKey || r.routes.owner(s) > r.routes.owner(home) {
 			home = s
 			hasKey = true

@@ -87,7 +87,9 @@ func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, message stri
 	if r.localFailed(now, c, cause) {
 		return
 	}
-	h.mayHaveEffect = h.mayHaveEffect || rule.mayHaveEffect && c.kind == kindWrite
+	if rule.mayHaveEffect && c.kind == kindWrite {
+		h.mayHaveEffect = true
+	}
 	if c.numbered && flotillav1.Code(cause) == flotillav1.Code_BUSY {
 		c.number.session.shards[c.shard].forgetAbandoned()
 	}
@@ -160,7 +162,10 @@ func (r *Router) routeHasChanged(c *Call, next action) bool {
 	case actionFollowMove:
 		return owner != c.attempt.group
 	case actionFollowLeader:
-		return c.allowsAnyReplica() || g.leader.Addr != "" && g.leader.Addr != c.attempt.link.target.Addr
+		if c.allowsAnyReplica() {
+			return true
+		}
+		return g.leader.Addr != "" && g.leader.Addr != c.attempt.link.target.Addr
 	}
 	return len(g.members) > 1
 }
@@ -190,7 +195,8 @@ func (r *Router) backOff(now time.Time, c *Call, rule rule) {
 	h.redirects = 0
 	c.state = stateWaiting
 	retryAt := now.Add(delay)
-	if c.tooLateToRetry(now) || retryAt.After(c.Deadline) || h.lastCause == CauseLocked && c.Deadline.Sub(retryAt) < lockWaitMin {
+	isTooLateForLock := h.lastCause == CauseLocked && c.Deadline.Sub(retryAt) < lockWaitMin
+	if c.tooLateToRetry(now) || retryAt.After(c.Deadline) || isTooLateForLock {
 		retryAt = c.Deadline
 	}
 	r.timers.set(c, retryAt)

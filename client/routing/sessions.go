@@ -228,7 +228,11 @@ func (w *numberWindow) forgetAbandoned() {
 
 func (w *numberWindow) advance() {
 	for len(w.held) > 0 {
-		if s := w.held[0].state; s == numberOpen || s == numberAbandoned && len(w.held) <= abandonedMax {
+		s := w.held[0].state
+		if s == numberOpen {
+			return
+		}
+		if s == numberAbandoned && len(w.held) <= abandonedMax {
 			return
 		}
 		w.held = w.held[1:]

@@ -33,7 +33,9 @@ func (s *simulation) chooseLevel(seed uint64) {
 // checkAttempt checks that the cluster's level supports a request, and that all attempts of a number have the same
 // operations.
 func (s *simulation) checkAttempt(q *flotillav1.Request) {
-	if len(q.Frame) > 0 && s.level < protocol.Level4 || q.Spread && s.level < protocol.Level3 {
+	isEarlyFrame := len(q.Frame) > 0 && s.level < protocol.Level4
+	isEarlySpread := q.Spread && s.level < protocol.Level3
+	if isEarlyFrame || isEarlySpread {
 		s.t.Fatalf("sent %v at level %d", q, s.level)
 	}
 	n := simNumber{shardmap.ShardID(q.Shard), q.Session.GetClientId(), q.Session.GetSeq()}

@@ -289,7 +289,7 @@ func (c *Call) wouldHoldUpOthers(rule rule) bool {
 	t := c.party.txn
 	othersHaveLocks := t.method == methodCommit && len(t.parties) > 1 && !t.mustProbe
 	mayBeDecided := t.decided || t.inDoubt || c.kind == kindOutcome || c.history.mayHaveEffect
-	return c.isPrepare() || othersHaveLocks && !mayBeDecided
+	return c.isPrepare() || (othersHaveLocks && !mayBeDecided)
 }
 
 // handleStepEnd continues a transaction after a step.
@@ -308,7 +308,9 @@ func (r *Router) handleStepEnd(now time.Time, c *Call, p *flotillav1.Response, f
 	}
 	party.step = nil
 	t.call.history.attempts += c.history.attempts
-	t.call.history.delayed = t.call.history.delayed || f != nil && f.Delayed
+	if f != nil && f.Delayed {
+		t.call.history.delayed = true
+	}
 	switch {
 	case f != nil:
 		r.handleStepFailure(now, c, f)

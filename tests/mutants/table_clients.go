@@ -25,7 +25,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "invalidation-overtakes-value",
 			breaks:  "an invalidation never overtakes the value that it invalidates",
-			changes: in("resp/tracking.go", "if recordsRead || recordsWrite || isRead && t.Broadcast {", "if recordsWrite {"),
+			changes: in("resp/tracking.go", "if recordsRead || recordsWrite || (isRead && t.Broadcast) {", "if recordsWrite {"),
 			killers: by(resp, "TestNoInvalidationOvertakesAValue"),
 		},
 		{
@@ -55,7 +55,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "timeout-has-no-receipt",
 			breaks:  "a retry of a blocking command that timed out gets the same reply",
-			changes: in("resp/blocking.go", "!receiptHasNull && !r.IsNull() ||", "!receiptHasNull ||"),
+			changes: in("resp/blocking.go", "!receiptHasNull && !r.IsNull()", "!receiptHasNull"),
 			killers: by(node, "TestOnce"),
 		},
 		{

@@ -13,7 +13,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "unanswered-prepares-not-released",
 			breaks:  "abandoning an attempt also closes the sequence numbers of the Prepare requests that got no response",
-			changes: in("client/routing/commit.go", "p.mayBePrepared || p.step != nil && p.step.mayHaveEffect()", "p.mayBePrepared"),
+			changes: in("client/routing/commit.go", "p.mayBePrepared = p.step.mayHaveEffect()", ""),
 			killers: by(routing, "TestPreparesGoOutTogetherUntilOneMeetsALock"),
 		},
 		{

@@ -30,7 +30,7 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-kv-possibly-applied-write-is-renumbered",
 			breaks:  "a write that may have had an effect gets no new sequence number",
-			changes: in("client/routing/replylimit.go", "c.history.mayHaveEffect || ", ""),
+			changes: in("client/routing/replylimit.go", "if c.history.mayHaveEffect {", "if false {"),
 			killers: by("./client/routing", "TestAWriteAsksForRoomOnlyIfItHadNoEffect"),
 		},
 		{

@@ -198,7 +198,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-with-unknown-outcome-is-forgotten",
 			breaks:  "the outcome of a write can be queried",
-			changes: in("client/routing/router.go", " || c.isFrame() && c.frameState.inDoubt {", " {"),
+			changes: in("client/routing/router.go", " || (c.isFrame() && c.frameState.inDoubt) {", " {"),
 			killers: by(routing, keepsPlace),
 		},
 		{

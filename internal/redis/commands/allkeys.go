@@ -68,7 +68,8 @@ func runRandomKey(c *Call) {
 }
 
 func runFlush(c *Call) {
-	if len(c.args) > 2 || len(c.args) == 2 && !c.argIs(1, "async") && !c.argIs(1, "sync") {
+	hasUnknownMode := len(c.args) == 2 && !c.argIs(1, "async") && !c.argIs(1, "sync")
+	if len(c.args) > 2 || hasUnknownMode {
 		c.fail(errSyntax)
 		return
 	}

@@ -159,7 +159,8 @@ func (c *Call) bitFieldPosition(i int, op *bitFieldOp) {
 		bits, _ = syntax.ParseInt(kind[1:])
 		op.isSigned = kind[0] == 'i'
 	}
-	if bits < 1 || bits > 64 || bits == 64 && !op.isSigned {
+	isUnsigned64 := bits == 64 && !op.isSigned
+	if bits < 1 || bits > 64 || isUnsigned64 {
 		c.fail("ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.")
 	}
 	op.bits = int(bits)

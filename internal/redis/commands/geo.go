@@ -61,7 +61,7 @@ func runGeoAdd(c *Call) {
 	for ; c.argIs(firstMemberArg, "nx") || c.argIs(firstMemberArg, "xx") || c.argIs(firstMemberArg, "ch"); firstMemberArg++ {
 		o.parse(c.arg(firstMemberArg))
 	}
-	if firstMemberArg == len(c.args) || (len(c.args)-firstMemberArg)%3 != 0 || o.nx && o.xx {
+	if firstMemberArg == len(c.args) || (len(c.args)-firstMemberArg)%3 != 0 || (o.nx && o.xx) {
 		c.fail(errSyntax)
 		return
 	}

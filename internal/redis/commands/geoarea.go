@@ -71,11 +71,18 @@ func (a *geoArea) cells() []cell {
 	cells := []cell{center}
 	for _, direction := range [][2]int{{0, 1}, {0, -1}, {1, 0}, {-1, 0}, {1, 1}, {-1, 1}, {1, -1}, {-1, -1}} {
 		x, y := direction[0], direction[1]
-		isOutside := y < 0 && cellLow.lat < low.lat || y > 0 && cellHigh.lat > high.lat ||
-			x < 0 && cellLow.lon < low.lon || x > 0 && cellHigh.lon > high.lon
+		isSouth := y < 0 && cellLow.lat < low.lat
+		isNorth := y > 0 && cellHigh.lat > high.lat
+		isWest := x < 0 && cellLow.lon < low.lon
+		isEast := x > 0 && cellHigh.lon > high.lon
+		isOutside := isSouth || isNorth ||
+			isWest || isEast
 		neighbor := center.move(x, y)
 		// Skip neighbors outside the area, and duplicates: in a 2x2 grid, opposite neighbors are the same cell.
-		if center.step >= 2 && isOutside || neighbor == cells[len(cells)-1] {
+		if center.step >= 2 && isOutside {
+			continue
+		}
+		if neighbor == cells[len(cells)-1] {
 			continue
 		}
 		cells = append(cells, neighbor)

@@ -173,22 +173,48 @@ func (c *Call) answerValues(h *keyspace.Hash, names [][]byte, change func(name [
 	c.answer(reply.Bulks(values))
 }
 
+// expiryCondition holds the options of HEXPIRE and its relatives.
+type expiryCondition struct{ nx, xx, gt, lt bool }
+
+func (o *expiryCondition) isContradictory() bool {
+	if o.nx {
+		return o.xx || o.gt || o.lt
+	}
+	return o.gt && o.lt
+}
+
+// allows reports whether a field's expiry may be replaced. An oldExpiry of 0 means never.
+func (o *expiryCondition) allows(oldExpiry, expiry int64) bool {
+	isPermanent := oldExpiry == 0
+	switch {
+	case o.nx && !isPermanent:
+		return false
+	case o.xx && isPermanent:
+		return false
+	case o.gt && (isPermanent || expiry <= oldExpiry):
+		return false
+	case o.lt && !isPermanent && expiry >= oldExpiry:
+		return false
+	}
+	return true
+}
+
 func expireFields(t syntax.Timing) func(*Call) {
 	return func(c *Call) {
 		// Redis checks the key's type before the arguments.
 		c.keyOfKind(1, keyspace.KindHash)
 		expiry := c.fieldExpiry(2, t)
-		var nx, xx, gt, lt bool
+		var condition expiryCondition
 		names := c.fieldsAndOptions(3, 1 /* argsPerField */, "ERR Parameter `numFields` should be greater than 0", func(i int) int {
-			return c.parseFlag(i, "nx", &nx) + c.parseFlag(i, "xx", &xx) + c.parseFlag(i, "gt", &gt) + c.parseFlag(i, "lt", &lt)
+			return c.parseFlag(i, "nx", &condition.nx) + c.parseFlag(i, "xx", &condition.xx) +
+				c.parseFlag(i, "gt", &condition.gt) + c.parseFlag(i, "lt", &condition.lt)
 		})
-		if nx && (xx || gt || lt) || gt && lt {
+		if condition.isContradictory() {
 			c.fail("ERR Multiple condition flags specified")
 		}
 		h := c.expiringHash(expiry)
 		c.answerFields(h, names, func(name []byte) int64 {
-			oldExpiry := h.Expires(name)
-			if isPermanent := oldExpiry == 0; nx && !isPermanent || xx && isPermanent || gt && (isPermanent || expiry <= oldExpiry) || lt && !isPermanent && expiry >= oldExpiry {
+			if !condition.allows(h.Expires(name), expiry) {
 				return fieldUnchanged
 			}
 			h.Expire(name, expiry)

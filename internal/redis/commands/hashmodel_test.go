@@ -98,7 +98,7 @@ func (m modelHashes) apply(args []string, now int64) (want string) {
 		switch {
 		case !exists && args[0] == "renamenx":
 			return errNoSuchKey
-		case !exists || dstExists && args[0] != "copy":
+		case !exists, dstExists && args[0] != "copy":
 			return "0"
 		}
 		m[dst], want = h, "1"

@@ -44,8 +44,13 @@ func newHyperLogLog() hyperLogLog {
 
 // isValid reports whether the value looks like a HyperLogLog. Sparse registers may still be damaged.
 func (h hyperLogLog) isValid() bool {
-	return len(h) >= hllCountEnd && string(h[:len(hllMagic)]) == hllMagic &&
-		(h[hllEncodingOffset] == hllSparse || h[hllEncodingOffset] == hllDense && len(h) == hllDenseBytes)
+	if len(h) < hllCountEnd || string(h[:len(hllMagic)]) != hllMagic {
+		return false
+	}
+	if h[hllEncodingOffset] == hllDense {
+		return len(h) == hllDenseBytes
+	}
+	return h[hllEncodingOffset] == hllSparse
 }
 
 // registers returns all ranks. ok is false if they are damaged.

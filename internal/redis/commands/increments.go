@@ -34,7 +34,9 @@ func (c *Call) increment(delta int64) {
 
 // sum adds integers. If the result is out of range, the call fails.
 func (c *Call) sum(n, delta int64) int64 {
-	if delta > 0 && n > math.MaxInt64-delta || delta < 0 && n < math.MinInt64-delta {
+	overflows := delta > 0 && n > math.MaxInt64-delta
+	underflows := delta < 0 && n < math.MinInt64-delta
+	if overflows || underflows {
 		c.fail(errOverflow)
 	}
 	return n + delta

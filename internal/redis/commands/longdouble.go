@@ -41,7 +41,10 @@ func parseLongDouble(b []byte) (*big.Float, bool) {
 		return nil, false
 	}
 	f, _, err := big.ParseFloat(sign+digits, base, longDoubleBits, big.ToNearestEven)
-	if err != nil || f.IsInf() || f.Sign() != 0 && (f.MantExp(nil) > longDoubleExponentMax || f.MantExp(nil) < longDoubleExponentMin) {
+	if err != nil || f.IsInf() {
+		return nil, false
+	}
+	if f.Sign() != 0 && (f.MantExp(nil) > longDoubleExponentMax || f.MantExp(nil) < longDoubleExponentMin) {
 		return nil, false
 	}
 	return f, true

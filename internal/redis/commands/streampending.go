@@ -201,7 +201,8 @@ func (c *Call) claimOptions() (o claimOptions) {
 			c.fail("ERR Unrecognized XCLAIM option '" + string(c.arg(i)) + "'")
 		}
 	}
-	if o.deliveredAt < 0 || o.deliveredAt > now && !c.Replays {
+	isInFuture := o.deliveredAt > now && !c.Replays
+	if o.deliveredAt < 0 || isInFuture {
 		o.deliveredAt = now
 	}
 	return o

@@ -565,7 +565,9 @@ func TestStreamsToWaitFor(t *testing.T) {
 		if !strings.HasPrefix(got, want) {
 			t.Errorf("%s: %s, want %s", line, got, want)
 		}
-		if positions, ok := catalog.FindAtLeader(args).KeysOf(args); ok != (fault == "") || len(keys) > 0 && !slices.Equal(positions, keys) {
+		positions, ok := catalog.FindAtLeader(args).KeysOf(args)
+		hasOtherKeys := len(keys) > 0 && !slices.Equal(positions, keys)
+		if ok != (fault == "") || hasOtherKeys {
 			t.Errorf("%s: KeysOf returns %v, %v, which disagrees with the keys %v and the error %q of Blocks", line, positions, ok, keys, fault)
 		}
 	}

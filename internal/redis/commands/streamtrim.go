@@ -176,7 +176,8 @@ func (c *Call) trimOption(i int, t *trimOptions, hasLimit *bool) (argCount int) 
 	}
 	valueArg := i + 1
 	t.isApproximate = string(c.arg(valueArg)) == "~" && valueArg < lastArg
-	if t.isApproximate || string(c.arg(valueArg)) == "=" && valueArg < lastArg {
+	isExact := !t.isApproximate && string(c.arg(valueArg)) == "=" && valueArg < lastArg
+	if t.isApproximate || isExact {
 		valueArg++
 	}
 	t.kind = trimID

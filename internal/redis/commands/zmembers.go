@@ -59,7 +59,10 @@ type byScoreAndName zmembers
 
 func (m *byScoreAndName) Len() int { return len(m.names) }
 func (m *byScoreAndName) Less(i, j int) bool {
-	return m.scores[i] < m.scores[j] || m.scores[i] == m.scores[j] && bytes.Compare(m.names[i], m.names[j]) < 0
+	if m.scores[i] != m.scores[j] {
+		return m.scores[i] < m.scores[j]
+	}
+	return bytes.Compare(m.names[i], m.names[j]) < 0
 }
 func (m *byScoreAndName) Swap(i, j int) {
 	m.names[i], m.names[j] = m.names[j], m.names[i]

@@ -45,8 +45,8 @@ func (c *Call) scoreRange(min, max []byte) zrange {
 		c.fail(errNotScore)
 	}
 	return func(z *keyspace.ZSet) (from, to int) {
-		from = z.Seek(func(_ []byte, score float64) bool { return score < low || lowExclusive && score == low })
-		to = z.Seek(func(_ []byte, score float64) bool { return score < high || !highExclusive && score == high })
+		from = z.Seek(func(_ []byte, score float64) bool { return score < low || (lowExclusive && score == low) })
+		to = z.Seek(func(_ []byte, score float64) bool { return score < high || (!highExclusive && score == high) })
 		return from, to
 	}
 }
@@ -68,8 +68,8 @@ func (c *Call) lexRange(min, max []byte) zrange {
 		c.fail(errNotLex)
 	}
 	return func(z *keyspace.ZSet) (from, to int) {
-		from = z.Seek(func(name []byte, _ float64) bool { return low.isAfter(name) || low.exclusive && low.equals(name) })
-		to = z.Seek(func(name []byte, _ float64) bool { return high.isAfter(name) || !high.exclusive && high.equals(name) })
+		from = z.Seek(func(name []byte, _ float64) bool { return low.isAfter(name) || (low.exclusive && low.equals(name)) })
+		to = z.Seek(func(name []byte, _ float64) bool { return high.isAfter(name) || (!high.exclusive && high.equals(name)) })
 		return from, to
 	}
 }
@@ -99,7 +99,10 @@ func parseLexBound(b []byte) (bound lexBound, ok bool) {
 }
 
 func (e *lexBound) isAfter(name []byte) bool {
-	return e.side > 0 || e.side == 0 && bytes.Compare(name, e.name) < 0
+	if e.side != 0 {
+		return e.side > 0
+	}
+	return bytes.Compare(name, e.name) < 0
 }
 
 func (e *lexBound) equals(name []byte) bool { return e.side == 0 && string(name) == string(e.name) }

@@ -68,7 +68,9 @@ func (o *zaddOptions) preventsUpdate(exists bool, oldScore, score float64) bool 
 	if !exists {
 		return o.xx
 	}
-	return o.nx || o.gt && score <= oldScore || o.lt && score >= oldScore
+	failsGT := o.gt && score <= oldScore
+	failsLT := o.lt && score >= oldScore
+	return o.nx || failsGT || failsLT
 }
 
 func runZAdd(c *Call) { c.zadd(zaddOptions{}) }
@@ -126,7 +128,8 @@ func (o *zaddOptions) put(space *keyspace.Space, z *keyspace.ZSet, members *zmem
 		if o.preventsUpdate(exists, old, score) {
 			continue
 		}
-		if z.Put(member, score) || o.ch && old != score {
+		countsAsChange := o.ch && old != score
+		if z.Put(member, score) || countsAsChange {
 			n++
 		}
 	}

@@ -91,7 +91,9 @@ func TestNoDamageGoesUnnoticed(t *testing.T) {
 			truncated := withoutChecksum(string(data[:min(offset, len(data)-9)]))
 			for damage, damaged := range map[string][]byte{"cut": data[:offset], "flipped": flipped,
 				"cut without a sum": truncated} {
-				if _, _, err := describeKeys(damaged); err == nil || offset > 6 && !errors.Is(err, rdb.ErrDamaged) {
+				_, _, err := describeKeys(damaged)
+				isOtherError := offset > 6 && !errors.Is(err, rdb.ErrDamaged)
+				if err == nil || isOtherError {
 					t.Fatalf("%s, %s at byte %d: got %v, want an error about damage", name, damage, offset, err)
 				}
 			}

@@ -17,7 +17,8 @@ func readIntset(b []byte, add func(item []byte) bool) bool {
 	}
 	width := uint64(binary.LittleEndian.Uint32(b))
 	n := uint64(binary.LittleEndian.Uint32(b[4:]))
-	if width != 2 && width != 4 && width != 8 || uint64(len(b)-8) != n*width {
+	isUnknownWidth := width != 2 && width != 4 && width != 8
+	if isUnknownWidth || uint64(len(b)-8) != n*width {
 		return false
 	}
 	for b = b[8:]; len(b) > 0; b = b[width:] {

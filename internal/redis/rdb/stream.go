@@ -150,11 +150,18 @@ func (d *decoder) stream(valueType byte) *Stream {
 		d.skipProducers()
 	}
 	if entryCount != uint64(len(s.Entries)) || !isAscending(s.Groups, func(a, b *keyspace.GroupValue) int { return bytes.Compare(a.Name, b.Name) }) ||
-		!isAscending(s.Entries, func(a, b Entry) int { return a.ID.Compare(b.ID) }) ||
-		entryCount > 0 && (s.Entries[0].ID == keyspace.EntryID{} || s.Entries[entryCount-1].ID.Compare(s.LastID) > 0) {
+		!isAscending(s.Entries, func(a, b Entry) int { return a.ID.Compare(b.ID) }) || s.hasIDOutOfRange() {
 		d.fail(errFormat)
 	}
 	return s
+}
+
+// hasIDOutOfRange reports whether the first entry has the ID 0-0, or the last one an ID after LastID.
+func (s *Stream) hasIDOutOfRange() bool {
+	if len(s.Entries) == 0 {
+		return false
+	}
+	return s.Entries[0].ID == keyspace.EntryID{} || s.Entries[len(s.Entries)-1].ID.Compare(s.LastID) > 0
 }
 
 // skipProducers skips the state of XADD IDMP; see Stream for its layout.
@@ -221,8 +228,8 @@ func (d *decoder) group(valueType byte) *keyspace.GroupValue {
 			d.refusalReason = errNoConsumer
 		})
 	}
-	if !isAscending(g.Consumers, func(a, b *keyspace.Consumer) int { return bytes.Compare(a.Name, b.Name) }) ||
-		d.refusalReason == "" && slices.ContainsFunc(g.Pending, func(p keyspace.Pending) bool { return p.Consumer == nil }) {
+	lacksConsumer := d.refusalReason == "" && slices.ContainsFunc(g.Pending, func(p keyspace.Pending) bool { return p.Consumer == nil })
+	if !isAscending(g.Consumers, func(a, b *keyspace.Consumer) int { return bytes.Compare(a.Name, b.Name) }) || lacksConsumer {
 		d.fail(errFormat)
 	}
 	return g

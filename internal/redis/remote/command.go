@@ -51,7 +51,9 @@ const headerBytesMax = 13
 // incomplete or malformed.
 func parseHeader(b []byte, typeByte byte) (n, headerBytes int, err error) {
 	line, _, isComplete := bytes.Cut(b[:min(len(b), headerBytesMax)], []byte("\r\n"))
-	if len(b) > 0 && b[0] != typeByte || !isComplete && len(b) >= headerBytesMax {
+	hasOtherType := len(b) > 0 && b[0] != typeByte
+	isTooLong := !isComplete && len(b) >= headerBytesMax
+	if hasOtherType || isTooLong {
 		return 0, 0, malformedError(b)
 	}
 	if !isComplete {

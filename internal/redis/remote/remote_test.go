@@ -33,7 +33,8 @@ func TestParseURL(t *testing.T) {
 		"redis://u:secret@a": "", "redis://u:secret@a:x": "",
 	} {
 		s, err := ParseURL(text)
-		if s.Addr != want || (err == nil) != (want != "") || err != nil && strings.Contains(err.Error(), "secret") {
+		leaksPassword := err != nil && strings.Contains(err.Error(), "secret")
+		if s.Addr != want || (err == nil) != (want != "") || leaksPassword {
 			t.Errorf("%s: got the address %q and the error %v, want %q, or else an error without the password", text, s.Addr, err, want)
 		}
 	}

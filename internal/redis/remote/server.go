@@ -36,7 +36,8 @@ func IsURL(text string) bool { return strings.Contains(text, "://") }
 // contain a password.
 func ParseURL(text string) (Server, error) {
 	u, err := url.Parse(text)
-	if err != nil || u.Scheme != "redis" && u.Scheme != "rediss" || u.Hostname() == "" {
+	isRedisURL := err == nil && (u.Scheme == "redis" || u.Scheme == "rediss")
+	if !isRedisURL || u.Hostname() == "" {
 		return Server{}, errors.New("want redis://HOST:PORT, or rediss://HOST:PORT for TLS")
 	}
 	port := cmp.Or(u.Port(), "6379")
@@ -45,7 +46,7 @@ func ParseURL(text string) (Server, error) {
 		return Server{}, errors.New("the port of the Redis server is out of range: want 1 to 65535")
 	case u.User != nil:
 		return Server{}, errors.New("others can see a password in a URL: use --redis-user and --redis-password-file")
-	case u.Path != "" && u.Path != "/" || u.RawQuery != "" || u.Fragment != "":
+	case u.Path != "" && u.Path != "/", u.RawQuery != "" || u.Fragment != "":
 		return Server{}, errors.New("the URL must end after the port: all databases are copied")
 	}
 	s := Server{Addr: net.JoinHostPort(u.Hostname(), port)}

@@ -134,7 +134,9 @@ func baseRawGet(c call) int {
 func baseRawSet(c call) int {
 	t := c.writableTable(1)
 	key := c.anyArg(2)
-	if n, ok := key.(lua.LNumber); key == lua.LNil || ok && math.IsNaN(float64(n)) {
+	n, ok := key.(lua.LNumber)
+	isNaN := ok && math.IsNaN(float64(n))
+	if key == lua.LNil || isNaN {
 		c.fail("table index is nil or NaN")
 	}
 	c.put(t, key, c.anyArg(3))

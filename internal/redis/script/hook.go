@@ -269,7 +269,13 @@ func (w *hook) inspectConcat(f *frame, code uint32) {
 
 // hasConcatNear reports whether register i or an adjacent operand has a __concat metamethod.
 func (w *hook) hasConcatNear(r []lua.LValue, i, firstOperand, lastOperand int) bool {
-	return w.hasMetamethod(r[i], "__concat") || i < lastOperand && w.hasMetamethod(r[i+1], "__concat") || i > firstOperand && w.hasMetamethod(r[i-1], "__concat")
+	if w.hasMetamethod(r[i], "__concat") {
+		return true
+	}
+	if i < lastOperand && w.hasMetamethod(r[i+1], "__concat") {
+		return true
+	}
+	return i > firstOperand && w.hasMetamethod(r[i-1], "__concat")
 }
 
 func (w *hook) inspectComparison(f *frame, code uint32) {

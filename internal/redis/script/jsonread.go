@@ -117,7 +117,7 @@ func isInvalidNumber(s string) bool {
 	}
 	s = strings.TrimPrefix(s, "-")
 	if len(s) > 1 && s[0] == '0' {
-		return s[1]|0x20 == 'x' || s[1] >= '0' && s[1] <= '9'
+		return s[1]|0x20 == 'x' || (s[1] >= '0' && s[1] <= '9')
 	}
 	return len(s) >= 3 && (strings.EqualFold(s[:3], "inf") || strings.EqualFold(s[:3], "nan"))
 }

@@ -273,7 +273,9 @@ func (u *unpacker) table(n int, isMap bool, depth int) lua.LValue {
 			key = u.value(depth + 1)
 		}
 		value := u.value(depth + 1)
-		if k, ok := key.(lua.LNumber); key == lua.LNil || ok && math.IsNaN(float64(k)) {
+		k, ok := key.(lua.LNumber)
+		isNaN := ok && math.IsNaN(float64(k))
+		if key == lua.LNil || isNaN {
 			u.fail("table index is nil or NaN")
 		}
 		u.put(t, key, value)

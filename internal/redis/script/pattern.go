@@ -348,7 +348,8 @@ func inClass(b, class byte) bool {
 	case 'w':
 		isMember = isLetter || isDigit
 	case 'x':
-		isMember = isDigit || b|0x20 >= 'a' && b|0x20 <= 'f'
+		isHexLetter := b|0x20 >= 'a' && b|0x20 <= 'f'
+		isMember = isDigit || isHexLetter
 	case 'z':
 		isMember = b == 0
 	default:

@@ -358,7 +358,7 @@ func (c call) aggregateToLua(r *reply.Reply) lua.LValue {
 		return c.taggedTable("set", t)
 	}
 	t := c.CreateTable(len(elems), 0)
-	if r.Kind == reply.KindPairMap || resp3 && r.Kind == reply.KindPairs {
+	if r.Kind == reply.KindPairMap || (resp3 && r.Kind == reply.KindPairs) {
 		for i := 0; i+1 < len(elems); i += 2 {
 			pair := c.CreateTable(2, 0)
 			pair.RawSetInt(1, c.toLua(&elems[i]))

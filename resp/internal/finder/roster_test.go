@@ -118,7 +118,8 @@ func TestMastersSpreadAndStay(t *testing.T) {
 		oldMaster := fullRoster.master(client).port
 		newMaster := reducedRoster.master(client).port
 		clients[oldMaster]++
-		if newMaster == 1 || oldMaster != 1 && newMaster != oldMaster {
+		movedNeedlessly := oldMaster != 1 && newMaster != oldMaster
+		if newMaster == 1 || movedNeedlessly {
 			t.Fatalf("%s goes from node %d to node %d, want only the clients of the failed node 1 to move", client, oldMaster, newMaster)
 		}
 	}

@@ -127,7 +127,9 @@ func TestParserTrickle(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if isLastByte := i == len(input)-1; isLastByte != (got != nil) || isLastByte && len(got) != argCount {
+		isLastByte := i == len(input)-1
+		hasWrongCount := isLastByte && len(got) != argCount
+		if isLastByte != (got != nil) || hasWrongCount {
 			t.Fatalf("after byte %d the parser returns %d arguments, want none before the last byte and then all", i, len(got))
 		}
 	}

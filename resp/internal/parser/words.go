@@ -35,7 +35,10 @@ func splitWord(line []byte) (word, rest []byte, ok bool) {
 	}
 	word = append(make([]byte, 0, len(line)), line[:end]...)
 	word, rest, ok = unquote(word, line[end:])
-	if !ok || len(rest) > 0 && !isSpace(rest[0]) {
+	if !ok {
+		return nil, nil, false
+	}
+	if len(rest) > 0 && !isSpace(rest[0]) {
 		return nil, nil, false
 	}
 	return word, rest, true
@@ -81,11 +84,13 @@ func unescape(c byte) byte {
 }
 
 func isSpace(c byte) bool {
-	return c == ' ' || c >= '\t' && c <= '\r'
+	return c == ' ' || (c >= '\t' && c <= '\r')
 }
 
 func isHex(c byte) bool {
-	return c >= '0' && c <= '9' || c|0x20 >= 'a' && c|0x20 <= 'f'
+	isDigit := c >= '0' && c <= '9'
+	isHexLetter := c|0x20 >= 'a' && c|0x20 <= 'f'
+	return isDigit || isHexLetter
 }
 
 func hexValue(c byte) byte {

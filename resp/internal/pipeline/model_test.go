@@ -242,7 +242,8 @@ func (m *model) submit(r *Request) {
 	for _, it := range r.items {
 		c := it.target.Slot.(*command)
 		for _, earlier := range m.commands[:c.id-1] {
-			mayOverlap := earlier.wakeup == c.wakeup || earlier.wakeup != "" && r.wakeup == bulkWakeup
+			isCoveredByBulk := earlier.wakeup != "" && r.wakeup == bulkWakeup
+			mayOverlap := earlier.wakeup == c.wakeup || isCoveredByBulk
 			if c.wakeup != "" && earlier.write && earlier.openOps > 0 && !mayOverlap {
 				m.t.Fatalf("wake-up %d (%s) was submitted before write %d (%q) had ended", c.id, c.wakeup, earlier.id, earlier.wakeup)
 			}
@@ -389,7 +390,8 @@ func (m *model) apply(ops []*flotillav1.Op) (results []*flotillav1.Result) {
 func (m *model) checkEnded(end EndedPart) {
 	c := end.Target.Slot.(*command)
 	c.openOps -= int(end.Ops)
-	if c.openOps < 0 || end.Outcome == Malformed || end.Outcome != Done && !m.hasFaults {
+	failedWithoutFault := end.Outcome != Done && !m.hasFaults
+	if c.openOps < 0 || end.Outcome == Malformed || failedWithoutFault {
 		m.t.Fatalf("command %d ended with outcome %d, and has %d operations left", c.id, end.Outcome, c.openOps)
 	}
 	if end.Target.Index > 0 {
@@ -403,7 +405,8 @@ func (m *model) checkEnded(end EndedPart) {
 		for field := range strings.FieldsSeq(string(result.Value)) {
 			key, id, _ := strings.Cut(field, "=")
 			writeID, _ := strconv.Atoi(id)
-			if len(keys) == 0 || key != keys[0] || c.write && writeID != c.id {
+			isOtherWrite := c.write && writeID != c.id
+			if len(keys) == 0 || key != keys[0] || isOtherWrite {
 				m.t.Fatalf("command %d on %v got the result %q", c.id, c.keys, result.Value)
 			}
 			keys = keys[1:]

@@ -160,7 +160,8 @@ func (r *Request) accepts(part *Part) bool {
 		limit = mergeWriteBytesMax
 	}
 	sameKind := r.IsWrite == part.IsWrite && r.IsRun == part.IsRun && r.wakeup == part.Wakeup
-	fitsForm := !r.framed || part.FrameGroup != 0 && len(r.Message.Frame) <= frame.BytesMax/2
+	fitsFrame := r.framed && part.FrameGroup != 0 && len(r.Message.Frame) <= frame.BytesMax/2
+	fitsForm := !r.framed || fitsFrame
 	return sameKind && fitsForm && !r.sealed && part.Compares == nil && r.Ops+part.Ops() <= mergeOpsMax &&
 		r.Bytes+part.Bytes <= limit && r.SourceBytes+part.SourceBytes <= mergeSourceBytesMax
 }

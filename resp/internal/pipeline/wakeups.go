@@ -104,7 +104,10 @@ func tagsOf(req *flotillav1.Request) (tags []shardmap.ShardID) {
 
 // kindOf returns a part's kind of wake-up. A plain write to the key of the latest wake-up inherits that wake-up's kind.
 func (w *wakeups) kindOf(p *Part) string {
-	if !p.IsWrite || p.Wakeup == "" && w.latest.key == nil {
+	if !p.IsWrite {
+		return p.Wakeup
+	}
+	if p.Wakeup == "" && w.latest.key == nil {
 		return p.Wakeup
 	}
 	var key []byte

@@ -198,7 +198,9 @@ func (table *Table) ScheduleInvalidateAll(sendsNull bool) {
 	if table.invalidateAllTimer == nil && len(table.byID) > 0 {
 		table.invalidateAllTimer = time.AfterFunc(invalidateAllDelay, table.SendScheduledInvalidation)
 	}
-	table.sendsNull = table.sendsNull || sendsNull && table.invalidateAllTimer != nil
+	if sendsNull && table.invalidateAllTimer != nil {
+		table.sendsNull = true
+	}
 }
 
 // SendScheduledInvalidation immediately sends the invalidation that ScheduleInvalidateAll has scheduled, if any.

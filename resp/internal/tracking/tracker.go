@@ -75,7 +75,7 @@ func (o *Options) Conflict(existing *Tracker) (fault string) {
 		return "ERR OPTIN and OPTOUT are not compatible with BCAST"
 	case o.OptIn && o.OptOut:
 		return "ERR You can't specify both OPTIN mode and OPTOUT mode"
-	case existing != nil && (o.OptIn && existing.OptOut || o.OptOut && existing.OptIn):
+	case existing != nil && o.OptIn && existing.OptOut, existing != nil && o.OptOut && existing.OptIn:
 		return "ERR You can't switch OPTIN/OPTOUT mode" + offFirst
 	case len(oldPrefixes)+len(o.Prefixes) > prefixesMax || slices.ContainsFunc(o.Prefixes, func(p string) bool { return len(p) > prefixBytesMax }):
 		return reply.UnsupportedPrefix + "a client may track " + strconv.Itoa(prefixesMax) + " prefixes of up to " + strconv.Itoa(prefixBytesMax) + " bytes"
