@@ -1,12 +1,14 @@
 package node
 
 import (
+	"slices"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
 
 // TestArchivesAreRemembered checks that a restarted node keeps its whole log for a known
@@ -30,7 +32,8 @@ func TestArchivesAreRemembered(t *testing.T) {
 	restarted.openArchives(logstore.Identity{Archives: n.archives.list()})
 	for elapsed, want := range map[time.Duration]int{0: 1, archiveKeepLogFor - time.Minute: 1, archiveKeepLogFor + time.Minute: 0} {
 		logs := restarted.archives.logs(began.Add(elapsed))
-		if len(logs) != want || want > 0 && (logs[0].After != nil || logs[0].For > archiveKeepLogFor-elapsed+time.Second) {
+		isWrong := func(l multiraft.KeptLog) bool { return l.After != nil || l.For > archiveKeepLogFor-elapsed+time.Second }
+		if len(logs) != want || slices.ContainsFunc(logs, isWrong) {
 			t.Errorf("%v after the restart, the kept logs are %v, want %d whole ones", elapsed, logs, want)
 		}
 	}

@@ -47,7 +47,8 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Alive: func(id raft.NodeID) bool { return n.transport.Alive(id) || n.connector.HasRelayedConn(id) },
 		Heard: func(id raft.NodeID) bool {
 			serves, current := n.transport.Serves(id)
-			return n.transport.Alive(id) || serves && current
+			isKnownToServe := serves && current
+			return n.transport.Alive(id) || isKnownToServe
 		},
 		Ready: func() (bool, []string) {
 			waiting := n.WaitingFor()

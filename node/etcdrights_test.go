@@ -115,7 +115,9 @@ func (x etcdCaller) callAll(t *testing.T, n testNode) {
 		for _, err := range []error{rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty, rpctypes.ErrInvalidAuthToken} {
 			isRefused = isRefused || strings.Contains(message, err.Error())
 		}
-		if isUnimplemented := neededRight == etcdNever; isUnimplemented != strings.Contains(message, "not implemented") || !isUnimplemented && isRefused != (x.right < neededRight) {
+		isUnimplemented := neededRight == etcdNever
+		ignoresRights := !isUnimplemented && isRefused != (x.right < neededRight)
+		if isUnimplemented != strings.Contains(message, "not implemented") || ignoresRights {
 			t.Errorf("%s has right %d, and %s needs %d: %q", x.name, x.right, call, neededRight, message)
 		}
 	}

@@ -321,7 +321,8 @@ func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
 			defer stopWriters()
 			for i, c := range clients {
 				writers.Go(func() {
-					for err := error(nil); ctx.Err() == nil || err != nil && c.ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
+					mustRetry := func(err error) bool { return err != nil && c.ctx.Err() == nil }
+					for err := error(nil); ctx.Err() == nil || mustRetry(err); time.Sleep(5 * time.Millisecond) {
 						_, err = c.Put(c.ctx, &pb.PutRequest{Key: fmt.Append(nil, i), Lease: longLease})
 						if countsMu.Lock(); err == nil {
 							acked++

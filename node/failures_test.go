@@ -113,7 +113,8 @@ func TestFailuresAreBoundedAndSurviveADamagedFile(t *testing.T) {
 	// There is never an orderly stop, so each open after the first counts a crash.
 	for crashes := range failuresKept + 2 {
 		got := openFailures(dir, false /* wasLogCut */, logger).report()
-		if len(got) != min(crashes, failuresKept) || len(got) > 1 && got[len(got)-1].Number <= got[len(got)-2].Number {
+		isOutOfOrder := len(got) > 1 && got[len(got)-1].Number <= got[len(got)-2].Number
+		if len(got) != min(crashes, failuresKept) || isOutOfOrder {
 			t.Fatalf("after %d crashes, the failures are %v; want one for each crash up to the limit, with rising numbers", crashes, got)
 		}
 	}

@@ -107,7 +107,9 @@ func (n *Node) hasQuorum(id raft.GroupID) bool {
 			continue
 		}
 		voters++
-		if member.Node == self.Node || n.transport.Alive(member.Node) || !hasLocalReplica && !n.transport.Silent(member.Node) {
+		if member.Node == self.Node || n.transport.Alive(member.Node) {
+			alive++
+		} else if !hasLocalReplica && !n.transport.Silent(member.Node) {
 			alive++
 		}
 	}

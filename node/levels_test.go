@@ -194,12 +194,14 @@ func TestCrashWhilePreparing(t *testing.T) {
 		}
 		levels := formats[0] + formats[1]
 		levelCounts[levels]++
-		if levels == "12" || i >= imagesDuringPrepare && levels != "22" {
+		losesConfirmedLevel := i >= imagesDuringPrepare && levels != "22"
+		if levels == "12" || losesConfirmedLevel {
 			t.Errorf("crash %d of %d leaves the log with level %s and the state with level %s", i, imagesDuringPrepare, formats[0], formats[1])
 		}
 		restarted := openTestLevels(t, image)
 		log, state := restarted.stores.log.Level(), restarted.stores.states.Level()
-		if log != state || restarted.levels.Prepared() != log || formats[0] == "2" && log != 2 {
+		hasGoneBack := formats[0] == "2" && log != 2
+		if log != state || restarted.levels.Prepared() != log || hasGoneBack {
 			t.Errorf("crash %d: restarted with the levels %d and %d, prepared for %d", i, log, state, restarted.levels.Prepared())
 		}
 		if err := restarted.stores.close(); err != nil {

@@ -46,7 +46,11 @@ func (s *securedCluster) expectRights(caller string, c *client.Client, allowed s
 		_, publishErr := c.Publish(s.Context(), name, nil)
 		_, subscribeErr := c.Subscribe(s.Context(), name)
 		for i, err := range []error{putErr, scriptErr, mirrorErr, publishErr, subscribeErr} {
-			if isAllowed := hasWord(allowed, name); isAllowed && err != nil || !isAllowed && !errors.Is(err, client.ErrDenied) {
+			isAllowed, want := hasWord(allowed, name), error(nil)
+			if !isAllowed {
+				want = client.ErrDenied
+			}
+			if !errors.Is(err, want) {
 				s.Errorf("%s, call %d with %s: got %v, want allowed to be %v", caller, i, name, err, isAllowed)
 			}
 		}

@@ -81,7 +81,8 @@ func checkPlacement(n testNode, targets ...testNode) error {
 		}
 		placed := 0
 		for _, member := range g.Members {
-			if member.Learner || g.ID != 1 && !allowed[uint64(member.Node)] {
+			isMisplaced := g.ID != 1 && !allowed[uint64(member.Node)]
+			if member.Learner || isMisplaced {
 				return fmt.Errorf("group %d has members %v", g.ID, g.Members)
 			}
 			if allowed[uint64(member.Node)] {

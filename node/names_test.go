@@ -97,7 +97,9 @@ func TestChoiceOfTheAdvertisedHost(t *testing.T) {
 		if err == nil {
 			hosts, err = advertisedHosts(t.Context(), o, ports)
 		}
-		if err != nil && !strings.Contains(err.Error(), test.want) || err == nil && hosts[0] != test.want {
+		isWrongError := err != nil && !strings.Contains(err.Error(), test.want)
+		isWrongHost := err == nil && hosts[0] != test.want
+		if isWrongError || isWrongHost {
 			t.Errorf("%s: %v (%v), want %s", name, hosts, err, test.want)
 		}
 	}
@@ -119,7 +121,8 @@ func TestAHostThatOthersCannotReach(t *testing.T) {
 			{join: "127.0.0.1:7011", refuse: false},
 		} {
 			names, err := advertisedHosts(t.Context(), Options{Join: []string{test.join}}, ports)
-			if (err != nil) != test.refuse || err == nil && names[i] != "127.0.1.1" {
+			isWrongHost := err == nil && names[i] != "127.0.1.1"
+			if (err != nil) != test.refuse || isWrongHost {
 				t.Errorf("port %d, --join %s: %v, %v", i, test.join, names, err)
 			}
 		}

@@ -160,11 +160,13 @@ func (g *gate) admit(c net.Conn) net.Conn {
 }
 
 func (g *gate) takeLocked() bool {
-	if g.openCount < g.connsMax || g.spare != nil && g.spare.TryAcquire(1) {
-		g.openCount++
-		return true
+	if g.openCount >= g.connsMax {
+		if g.spare == nil || !g.spare.TryAcquire(1) {
+			return false
+		}
 	}
-	return false
+	g.openCount++
+	return true
 }
 
 func (g *gate) releaseLocked() {
@@ -193,7 +195,9 @@ func (g *gate) takeSocket() (release func(), ok bool) {
 func (g *gate) removeUnproven(addr string, c *gatedConn) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if listed := g.unproven[addr]; listed == nil || c != nil && c != listed {
+	listed := g.unproven[addr]
+	isAnother := c != nil && c != listed
+	if listed == nil || isAnother {
 		return false
 	}
 	delete(g.unproven, addr)

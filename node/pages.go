@@ -22,7 +22,11 @@ func (n *Node) newConsole(connections int) *console.Console {
 		Version:     release(),
 		PagesMax:    connections / 2,
 		MayShowKeyNames: func(r *http.Request) bool {
-			return guard.VisitorOf(r) == guard.KeyReadingVisitor || guard.VisitorOf(r) == guard.AnonymousVisitor && isLocal(r)
+			visitor := guard.VisitorOf(r)
+			if visitor == guard.AnonymousVisitor {
+				return isLocal(r)
+			}
+			return visitor == guard.KeyReadingVisitor
 		},
 	})
 }
@@ -58,5 +62,6 @@ func isLocal(r *http.Request) bool {
 
 func isLoopbackName(host string) bool {
 	addr, err := netip.ParseAddr(strings.Trim(host, "[]"))
-	return strings.EqualFold(host, "localhost") || err == nil && addr.Unmap().IsLoopback()
+	isLoopbackAddr := err == nil && addr.Unmap().IsLoopback()
+	return strings.EqualFold(host, "localhost") || isLoopbackAddr
 }

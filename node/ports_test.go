@@ -187,13 +187,15 @@ func (s *securedCluster) callAll(n testNode, caller string, conn *grpc.ClientCon
 	hash := []byte(access.Hash([]byte("admin-pw")).String())
 	for _, r := range rpcs(n) {
 		response, err := r.call(s.Context(), conn)
-		isRefused := status.Code(err) == codes.PermissionDenied && strings.HasPrefix(status.Convert(err).Message(), "NOPERM ") ||
-			strings.HasPrefix(r.method, "KV/") && bytes.Contains(response, []byte("NOPERM "))
+		isCallRefused := status.Code(err) == codes.PermissionDenied && strings.HasPrefix(status.Convert(err).Message(), "NOPERM ")
+		isRequestRefused := strings.HasPrefix(r.method, "KV/") && bytes.Contains(response, []byte("NOPERM "))
+		isRefused := isCallRefused || isRequestRefused
 		if code := status.Code(err); isRefused == allowed(r) || code == codes.DeadlineExceeded || code == codes.Unimplemented {
 			s.Errorf("%s calls %s {%v}: refused is %v (%v), want %v", caller, r.method, r.request, isRefused, err, !allowed(r))
 		}
 		watch, _ := r.request.(*v1.WatchMapRequest)
-		if want := !isRefused && (r.method == "Access/GetUsers" || isNode && watch.GetUsers()); bytes.Contains(response, hash) != want || bytes.Contains(response, []byte("-pw")) {
+		nodeWatchesUsers := isNode && watch.GetUsers()
+		if want := !isRefused && (r.method == "Access/GetUsers" || nodeWatchesUsers); bytes.Contains(response, hash) != want || bytes.Contains(response, []byte("-pw")) {
 			s.Errorf("%s calls %s {%v}: want the hash of a password: %v, and no password; got %q", caller, r.method, r.request, want, response)
 		}
 	}
@@ -239,7 +241,8 @@ func TestEveryRPC(t *testing.T) {
 		for _, enforced := range []bool{false, true} {
 			s.change(enforce(enforced))
 			for kind, config := range s.configsByKind(n) {
-				isNode := kind == "node" || !enforced && hasWord(strangers, kind)
+				passesAsNode := !enforced && hasWord(strangers, kind)
+				isNode := kind == "node" || passesAsNode
 				// With TLS, claiming to be a node gives no rights.
 				conn := s.dial(n, config, grpc.WithUserAgent(wire.NodeAgent))
 				s.callAll(n, fmt.Sprintf("%s (enforced: %v)", kind, enforced), conn, isNode, func(r rpc) bool {
@@ -397,7 +400,8 @@ func TestEveryHTTPPath(t *testing.T) {
 						"viewer:viewer-pw": {notRefused, 403}, "operator:operator-pw": {notRefused, 403}, "backup:backup-pw": {notRefused, notRefused}, "admin:admin-pw": {notRefused, notRefused},
 					}
 					for login, want := range logins {
-						if password == "" && !enforced || login == "x:"+password {
+						isOpen := password == "" && !enforced
+						if isOpen || login == "x:"+password {
 							want = [2]int{}
 							logins[login] = [2]int{}
 						}

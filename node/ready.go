@@ -190,6 +190,7 @@ func (n *Node) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
 		return "" // This is the usual case, which needs no request to the group's worker.
 	}
 	status, running := host.Status(key.Group)
+	sleepsWithoutQuorum := status.Asleep && !status.HasQuorum
 	switch {
 	case running && status.Damage == raft.Halted && !n.replays.isReady(key):
 		return fmt.Sprintf("the repair of its damaged replica of group %d: flotilla status says whether that needs an operator", key.Group)
@@ -197,7 +198,7 @@ func (n *Node) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
 		return fmt.Sprintf("replica %d of group %d to be replaced: this node has lost log entries and votes", key.Replica, key.Group)
 	case !running:
 		return fmt.Sprintf("the replica of group %d to start", key.Group)
-	case status.Leader.Node == 0 || status.Asleep && !status.HasQuorum:
+	case status.Leader.Node == 0 || sleepsWithoutQuorum:
 		return fmt.Sprintf("a leader of group %d", key.Group)
 	case !n.replays.hasReplayed(status):
 		return fmt.Sprintf("the log of group %d to be replayed", key.Group)

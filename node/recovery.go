@@ -279,7 +279,11 @@ func canLeaveRecovery(log *logstore.Store, dataDir, oldCluster string) bool {
 		return false
 	}
 	r, err := inspect(log, dataDir)
-	return err == nil && (r.Replica == 0 || identity.Recovery != nil && r.membership.Epoch < identity.Recovery.Epoch)
+	if err != nil {
+		return false
+	}
+	isOnlyPrepared := identity.Recovery != nil && r.membership.Epoch < identity.Recovery.Epoch
+	return r.Replica == 0 || isOnlyPrepared
 }
 
 // moveToCluster stores an identity with a new cluster id. It keeps the shard map in the identity, because

@@ -116,7 +116,8 @@ func TestTLSPortsAcceptOnlyTheRightClients(t *testing.T) {
 			for _, port := range portsOf(n, withPassword) {
 				response, err := port.probe(caller.config)
 				isAccepted := err == nil && strings.Contains(response, port.wantText)
-				if want := caller.validCert || caller.validTLS && !port.needsCert; isAccepted != want {
+				isTLSEnough := caller.validTLS && !port.needsCert
+				if want := caller.validCert || isTLSEnough; isAccepted != want {
 					t.Errorf("%s at %s: let in %v, want %v (%q, %v)", caller.name, port.name, isAccepted, want, response, err)
 				}
 				if e, ok := err.(net.Error); ok && e.Timeout() {

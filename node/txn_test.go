@@ -119,7 +119,8 @@ func TestAllTouchOneKey(t *testing.T) {
 			}
 			callers.Wait()
 			got, err := nodes[0].client().Get(ctx, key)
-			if err != nil && !errors.Is(err, client.ErrNotFound) || string(got.Value) != fmt.Sprint(committed.Load()) {
+			hasFailed := err != nil && !errors.Is(err, client.ErrNotFound)
+			if hasFailed || string(got.Value) != fmt.Sprint(committed.Load()) {
 				t.Errorf("%s: %d transactions have committed, the key has %q: %v", name, committed.Load(), got.Value, err)
 			}
 		}

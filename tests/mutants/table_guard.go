@@ -139,19 +139,19 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-node-registers-any-host",
 			breaks:  "a node may register another host only when it forwards that host's call",
-			changes: in("node/internal/guard/guard.go", "id.isNode && len(c.onBehalfOf) == 0 || ", ""),
+			changes: in("node/internal/guard/guard.go", "isDirectNode := id.isNode && len(c.onBehalfOf) == 0", "isDirectNode := false"),
 			killers: by(guard, "TestRightsToRegisterAHost"),
 		},
 		{
 			name:    "guard-refuses-forwarded-registration",
 			breaks:  "a node may forward the registration of another",
-			changes: in("node/internal/guard/guard.go", "id.isNode && len(c.onBehalfOf) == 0 ||", "id.isNode ||"),
+			changes: in("node/internal/guard/guard.go", "isDirectNode := id.isNode && len(c.onBehalfOf) == 0", "isDirectNode := id.isNode"),
 			killers: by(guard, "TestRightsToRegisterAHost"),
 		},
 		{
 			name:    "guard-lets-client-certificate-register",
 			breaks:  "only a server certificate may register a node",
-			changes: in("node/internal/guard/guard.go", "|| id.unknownCert && c.isServer()):", "|| id.unknownCert):"),
+			changes: in("node/internal/guard/guard.go", "isNewServer := id.unknownCert && c.isServer()", "isNewServer := id.unknownCert"),
 			killers: by(guard, "TestRightsToRegisterAHost"),
 		},
 		{
@@ -337,7 +337,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-client-record-accepts-certificate-named-default",
 			breaks:  "the list of recent clients shows that a certificate named default will be refused",
-			changes: in("node/internal/guard/clients.go", "(u.Revision == 0 || c.Door", "(c.Door"),
+			changes: in("node/internal/guard/clients.go", "(u.Revision == 0 || isRedisDefault)", "isRedisDefault"),
 			killers: by(guard, "TestVerdictsOnClients"),
 		},
 		{

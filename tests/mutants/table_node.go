@@ -37,7 +37,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "healing-of-link-breaks-calls",
 			breaks:  "calls that are not retried survive the return to the direct link",
-			changes: in("node/internal/relay/route.go", "if resends && directFor >= directTime ||", "if directFor >= directTime ||"),
+			changes: in("node/internal/relay/route.go", "resends && directFor >= directTime", "directFor >= directTime"),
 			killers: by(relay, "TestTheDirectWayIsTakenAgain"),
 		},
 		{

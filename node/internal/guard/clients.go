@@ -137,7 +137,8 @@ func (c *client) toWire() *flotillav1.SeenClient {
 func problemOf(t *access.Table, c *flotillav1.SeenClient) string {
 	u := t.User(string(c.Name))
 	defaultUser := t.User(access.Default)
-	if u != nil && (u.Revision == 0 || c.Door == portRedis && u == defaultUser) {
+	isRedisDefault := c.Door == portRedis && u == defaultUser
+	if u != nil && (u.Revision == 0 || isRedisDefault) {
 		u = nil
 	}
 	switch {

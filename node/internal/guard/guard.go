@@ -174,6 +174,14 @@ func (c *caller) needToRecord(id *identity, needed permission) permission {
 	return needed
 }
 
+// registersItself reports whether a registration by this caller is for its own node: the caller is a node that does not
+// forward the call, or a server that is not a node yet.
+func (c *caller) registersItself(id *identity) bool {
+	isDirectNode := id.isNode && len(c.onBehalfOf) == 0
+	isNewServer := id.unknownCert && c.isServer()
+	return isDirectNode || isNewServer
+}
+
 // refusal returns why the caller may not make a call. It returns nil if the call is allowed.
 func (c *caller) refusal(id *identity, needed permission, request any) (r *access.Refusal, reason string) {
 	name := c.userName()
@@ -183,7 +191,7 @@ func (c *caller) refusal(id *identity, needed permission, request any) (r *acces
 		return r, "nobody may call " + c.method
 	case needed == needNothing, needed == needKeys, id.user == nil && !isRegister:
 		return nil, ""
-	case isRegister && c.certificate != nil && c.guard.options.Users.Table().Enforced && (id.isNode && len(c.onBehalfOf) == 0 || id.unknownCert && c.isServer()):
+	case isRegister && c.certificate != nil && c.guard.options.Users.Table().Enforced && c.registersItself(id):
 		if c.certMatchesHost(register.Addr) {
 			return nil, ""
 		}

@@ -38,7 +38,10 @@ func loginOf(ctx context.Context) *login {
 func (g *Guard) userOf(t *access.Table, l *login) *access.User {
 	u := t.User(l.name)
 	flagPasswords := g.options.RedisPasswords
-	if !l.valid || !flagPasswords.Accepts(t, u, l.password) || g.options.HasTLS && u.NoPass && !flagPasswords.AreRequiredFor(u) {
+	if !l.valid || !flagPasswords.Accepts(t, u, l.password) {
+		return access.FailedLogin(l.name)
+	}
+	if g.options.HasTLS && u.NoPass && !flagPasswords.AreRequiredFor(u) {
 		return access.FailedLogin(l.name)
 	}
 	return u

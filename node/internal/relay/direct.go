@@ -81,7 +81,8 @@ func (rt *Route) RequestsSent(requests int) {
 	defer rt.mu.Unlock()
 	rt.pending += requests
 	if c := rt.direct; c != nil {
-		if c.waitingSince.IsZero() || rt.pending == requests && requests > 0 {
+		areFirstRequests := rt.pending == requests && requests > 0
+		if c.waitingSince.IsZero() || areFirstRequests {
 			c.waitingSince = time.Time{}
 			c.scheduleCheckLocked(rt.relay.probeAfter())
 		}

@@ -351,7 +351,9 @@ func (r *Relay) endWhenDirect(ctx context.Context, cancel context.CancelFunc, p 
 				lastSilent = now
 			}
 			directFor := now.Sub(lastSilent)
-			if resends && directFor >= directTime || directFor >= finishTime && p.idleFor(now) >= quietTime {
+			mayInterrupt := resends && directFor >= directTime
+			hasFinished := directFor >= finishTime && p.idleFor(now) >= quietTime
+			if mayInterrupt || hasFinished {
 				cancel()
 			}
 		case <-ctx.Done():
