@@ -14,6 +14,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -189,8 +190,9 @@ func TestInitWarnsOfASpareNodeThatDoesNotJoin(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.startNamed("prod", "prud")
 		c.mustRun("init --server " + c.GRPC(0) + " --shards 4 --replicas 1")
-		// The second node needs a moment to hear of the new cluster.
-		time.Sleep(10 * time.Second)
+		wait.For(t, "the second node to hear of the new cluster", func() bool {
+			return strings.Contains(strings.Join(c.Node(1).WaitingFor(), "\n"), `leads to cluster "prod"`)
+		})
 		c.expect("init --wait --server "+c.GRPC(0)+","+c.GRPC(1), exitOK, "warning: "+c.GRPC(1)+" joins no cluster")
 	})
 }
