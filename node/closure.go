@@ -14,6 +14,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -153,10 +154,7 @@ func (c *closures) lastKnown() *flotillav1.Closure {
 			return closure
 		}
 	}
-	select {
-	case c.refreshWanted <- struct{}{}:
-	default:
-	}
+	wakeup.Send(c.refreshWanted)
 	if last := c.remote.Load(); last != nil && time.Since(last.received) < closureResponseTTL {
 		return last.closure
 	}

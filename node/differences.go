@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 )
@@ -94,10 +95,7 @@ func (d *differences) save(group raft.GroupID, c multiraft.Comparison) error {
 	if err := disk.WriteFile(disk.Private(vfs.Default), d.path, lines); err != nil {
 		return err
 	}
-	select {
-	case d.written <- struct{}{}:
-	default:
-	}
+	wakeup.Send(d.written)
 	return nil
 }
 

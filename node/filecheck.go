@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -32,10 +33,7 @@ func (n *Node) openFileCheck() {
 
 // alarmChecker tells the file checker that the log store has found damage. It implements logstore.Options.OnDamage.
 func (s *stores) alarmChecker() {
-	select {
-	case s.logDamaged <- struct{}{}:
-	default:
-	}
+	wakeup.Send(s.logDamaged)
 }
 
 // setFileCheckPeriod sets how often the node reads all its files, with immediate effect. 0 means never.

@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -77,10 +78,7 @@ func (j *findings) add(f finding) {
 	// The numbers follow the clock, so that they still rise if the file was lost.
 	f.Number = max(lastNumber(j.latest)+1, uint64(max(0, f.At.UnixMicro())))
 	j.latest = append(j.latest[max(0, len(j.latest)+1-findingsKept):], f)
-	select {
-	case j.added <- struct{}{}:
-	default:
-	}
+	wakeup.Send(j.added)
 }
 
 // addUnlessRecent is like add, but skips a finding that was already added within findingRepeatAfter. It is meant for

@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -55,10 +56,7 @@ func newAssignments(n *Node) assignments {
 // wake makes the method follow apply the map again. It is called when the config group's leader, the set of
 // replicas or gossip's members have changed.
 func (a *assignments) wake() {
-	select {
-	case a.changed <- struct{}{}:
-	default:
-	}
+	wakeup.Send(a.changed)
 }
 
 // follow applies each new map until ctx ends.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -70,8 +71,5 @@ func (n *Node) followPartners(ctx context.Context) {
 
 // partnersChanged wakes followPartners. It does not block.
 func (n *Node) partnersChanged() {
-	select {
-	case n.partnersWake <- struct{}{}:
-	default:
-	}
+	wakeup.Send(n.partnersWake)
 }

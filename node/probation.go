@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -55,10 +56,7 @@ func (n *Node) onProbation(self raft.NodeID) bool {
 func (n *Node) countDamage() {
 	n.damage.foundCount.Inc()
 	n.vitals.damageFindings.Add(1)
-	select {
-	case n.life.damaged <- struct{}{}:
-	default:
-	}
+	wakeup.Send(n.life.damaged)
 }
 
 // countFaults records damage and lasting faults as failures, until ctx ends.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 const (
@@ -144,8 +145,5 @@ func (w *window) release(n int) {
 	w.mu.Lock()
 	w.free += n
 	w.mu.Unlock()
-	select {
-	case w.grown <- struct{}{}:
-	default:
-	}
+	wakeup.Send(w.grown)
 }
