@@ -9,8 +9,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
@@ -33,12 +31,6 @@ func (n *Node) newGuard() *guard.Guard {
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		n.logger.Warn("the record of clients is unreadable and begins anew", "file", datadir.ClientsFile, "error", err)
-	}
-	for reason := range n.users.Log.Counts() {
-		n.metrics.registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Namespace: "flotilla", Name: "access_refusals_total", ConstLabels: prometheus.Labels{"reason": reason.String()},
-			Help: "Requests and logins that were refused because of the rules of users; see ACL LOG.",
-		}, func() float64 { return float64(n.users.Log.Counts()[reason]) }))
 	}
 	return g
 }

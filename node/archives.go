@@ -7,8 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -30,7 +28,7 @@ const (
 // The log that is kept for archives takes at most 1/archiveLogDivisor of the disk, and no more
 // than archiveLogMax. The limits exist because a starting node reads the whole log, and the
 // log store needs about 40 bytes of memory for each record. Each segment is also an open
-// file; see openFiles.
+// file; see package openfiles.
 const (
 	archiveLogDivisor = 20
 	archiveLogMax     = 1 << 30
@@ -203,25 +201,4 @@ func archiveLogLimit(free, total uint64, segments int) int64 {
 	}
 	spareBytes := max(free, 2*disk.ReserveBytes(total)) - 2*disk.ReserveBytes(total)
 	return int64(min(total/archiveLogDivisor, limitBytes, spareBytes/2))
-}
-
-// archiveCollector exports how late the archives are.
-type archiveCollector struct {
-	node *Node
-	desc *prometheus.Desc
-}
-
-func newArchiveCollector(n *Node) *archiveCollector {
-	return &archiveCollector{n, prometheus.NewDesc("flotilla_archive_overdue_seconds",
-		"How long ago an archive of the cluster should have stored what has happened since its last record; 0 if it is in time.", []string{"archive"}, nil)}
-}
-
-// Describe implements prometheus.Collector.
-func (c *archiveCollector) Describe(descs chan<- *prometheus.Desc) { descs <- c.desc }
-
-// Collect implements prometheus.Collector.
-func (c *archiveCollector) Collect(metrics chan<- prometheus.Metric) {
-	for location, delay := range c.node.archives.overdue(time.Now()) {
-		metrics <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, delay.Seconds(), location)
-	}
 }

@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/node/internal/findings"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -22,7 +22,7 @@ import (
 type checker struct{ *Node }
 
 func (n checker) CheckFiles(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (*flotillav1.CheckProgress, error) {
-	lastFinding := lastNumber(n.damage.findings.after(0))
+	lastFinding := n.damage.LastNumber()
 	pass, err := n.checkFiles(ctx, group, progress)
 	if err != nil {
 		return nil, err
@@ -35,7 +35,7 @@ func (n checker) CheckFiles(ctx context.Context, group raft.GroupID, progress fu
 	}
 	// A replica that was repaired during the check is no longer marked as damaged, but the journal of findings
 	// lists it.
-	for _, f := range n.damage.findings.after(lastFinding) {
+	for _, f := range n.damage.After(lastFinding) {
 		if f.Kind == shardctrler.FindingDamaged && f.Group != 0 && (group == 0 || group == f.Group) {
 			damaged = append(damaged, f.Group)
 		}
@@ -72,7 +72,7 @@ func (n checker) CompareRange(ctx context.Context, r *flotillav1.CompareRangeReq
 			Kind: verdictKind(v.Finding), Reason: strings.ToValidUTF8(v.Reason, "?")})
 		response.NeedsCopy = response.NeedsCopy || v.NeedsCopy
 	}
-	if slices.ContainsFunc(c.Replicas, isDisputed) {
+	if slices.ContainsFunc(c.Replicas, findings.IsDisputed) {
 		response.DisputedShards = n.shardsIn(group, disputedRanges(c))
 	}
 	return response, n.checkValues(ctx, group, from, response)
@@ -92,8 +92,6 @@ func (n checker) checkValues(ctx context.Context, group raft.GroupID, from []byt
 	}
 	return err
 }
-
-func isDisputed(v multiraft.Verdict) bool { return v.Finding == multiraft.Disputed }
 
 // disputedRanges returns the key ranges in which replicas may differ. A long list of
 // differences may have been truncated, so the rest of the compared range counts too.
@@ -168,12 +166,4 @@ func (n checker) Checks() *flotillav1.NodeChecks {
 	return checks
 }
 
-func (n checker) NoteLoss(loss *flotillav1.Loss) {
-	text := loss.Reason
-	if len(loss.Shards) > 0 {
-		text += fmt.Sprintf(" (shards: %s)", shardctrler.IDsText(loss.Shards))
-	}
-	if n.damage.findings.addUnlessRecent(finding{Kind: shardctrler.FindingLost, Group: raft.GroupID(loss.Group), Text: text}) {
-		n.logger.Error("a group cannot be repaired, see flotilla status", "group", loss.Group, "reason", text)
-	}
-}
+func (n checker) NoteLoss(loss *flotillav1.Loss) { n.damage.NoteLoss(loss) }

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/node/internal/clock"
 )
 
 const (
@@ -48,7 +49,7 @@ func (p *clientPool) next() *client.Client {
 }
 
 // openClients fills the pool. The caller must close its clients, even after an error.
-func (n *Node) openClients(clock *clusterTime) error {
+func (n *Node) openClients(clusterTime *clock.ClusterTime) error {
 	servers := &n.servers
 	cores := cmp.Or(n.options.Cores, runtime.GOMAXPROCS(0)) / max(n.options.SharedBy, 1)
 	for range 1 + (cores-1)/coresPerClient {
@@ -61,7 +62,7 @@ func (n *Node) openClients(clock *clusterTime) error {
 
 			PreferZone:   n.options.Zone,
 			Clock:        n.env.clock,
-			ClusterClock: clock.At,
+			ClusterClock: clusterTime.At,
 		})
 		if err != nil {
 			return err

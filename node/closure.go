@@ -199,7 +199,7 @@ func (c *closures) ask(ctx context.Context) (closure *flotillav1.Closure, err er
 func (c *closures) askNode(ctx context.Context, id raft.NodeID, cluster string) (*flotillav1.Closure, error) {
 	ctx, cancel := context.WithTimeout(ctx, closureAskTimeout)
 	defer cancel()
-	conn, err := c.node.conns.get(c.node.address(id))
+	conn, err := c.node.conns.get(c.node.view.Address(id))
 	if err != nil {
 		return nil, err
 	}

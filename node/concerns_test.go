@@ -19,9 +19,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node/internal/openfiles"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
-	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // These tests cause the faults of the manual's troubleshooting tables in running clusters. Package tests/alerts shows that
@@ -188,9 +188,9 @@ func TestConcernOfShortMemory(t *testing.T) {
 
 func TestConcernOfTooManyConnections(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		cl.adjust = func(_ int, o *Options) { o.OpenFiles = openFilesMin }
+		cl.adjust = func(_ int, o *Options) { o.OpenFiles = openfiles.Min }
 		cl.createSingleNode()
-		for range shareOpenFiles(openFilesMin).resp + 1 {
+		for range openfiles.Divide(openfiles.Min).RESP + 1 {
 			conn := succeed(cl.Dial(t.Context(), "tcp", cl.RESP(0)))(t)
 			defer conn.Close()
 		}
@@ -228,18 +228,4 @@ func TestConcernOfAFailingRestartCheck(t *testing.T) {
 		broken.Store(false)
 		wait.For(t, "a healthy cluster", func() bool { return report.Judge(cl.Status(), time.Now()).Level == report.OK })
 	})
-}
-
-func TestTheWarningAboutCompactions(t *testing.T) {
-	stats := func() statestore.Stats {
-		return statestore.Stats{DebtBytes: 3 << 30, Stalled: 4 * time.Second, KeyHits: 9, KeyMisses: 1, BlockHits: 1, BlockMisses: 3}
-	}
-	if got := compactionWarnings(stats, 0); got != nil {
-		t.Errorf("without a write limit, got %q, want no warning", got)
-	}
-	const want = "compactions are 3.0 GiB behind, so writes are limited to 8.0 MiB a second " +
-		"(since the start: stalled for 4s, cache hits 90% of keys and 25% of blocks): add nodes or use a faster disk"
-	if got := compactionWarnings(stats, 8<<20); len(got) != 1 || got[0] != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
 }

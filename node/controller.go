@@ -4,8 +4,11 @@ import (
 	"cmp"
 	"runtime"
 
+	"google.golang.org/protobuf/proto"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/node/internal/vitals"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -17,6 +20,19 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 	if identity.Recovery != nil {
 		floor = identity.Recovery.Floor
 	}
+	recorder := vitals.NewRecorder(vitals.Sources{
+		Admission: n.admission,
+		Store:     n.stores.states,
+		Host:      n.host.Load,
+		Requests:  n.servers.requests,
+		Syncs:     n.metrics.Syncs,
+		Damage:    n.damage.Counts,
+		TLS:       n.security.files,
+
+		ConnectionRefusals: n.servers.refusedConnections,
+		SpaceRefusals:      n.stores.diskSpace.refusedWrites.Load,
+		ArchivesOverdue:    n.archives.overdue,
+	})
 	return shardctrler.Options{
 		Before: identity.Before,
 		Floor:  floor,
@@ -65,7 +81,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 			return true, n.newReplicasWaitFor()
 		},
 		Concerns: n.concerns,
-		Vitals:   n.measureVitals,
+		Vitals:   recorder.Measure,
 		Checker:  checker{n},
 		Failures: n.failures.report,
 		Disk:     n.stores.diskSpace.space.Size,
@@ -81,4 +97,21 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		SaveMap: n.identity.saveMap,
 		Logger:  n.logger,
 	}
+}
+
+// slowRequests returns the last slow requests at both ports.
+func (n *Node) slowRequests() []*flotillav1.SlowRequest {
+	all := n.servers.resp.SlowRequests()
+	slow, _ := n.servers.calls.Slow.Items()
+	for _, r := range slow {
+		all = append(all, proto.CloneOf(r))
+	}
+	self, m := n.view.Self(), n.view.Map()
+	for _, r := range all {
+		r.NodeId = uint64(self)
+		if m != nil && r.Shard != nil && r.GetShard() < uint64(len(m.Shards)) && r.Group == 0 {
+			r.Group = uint64(m.Shards[r.GetShard()].Group)
+		}
+	}
+	return all
 }

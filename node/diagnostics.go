@@ -12,7 +12,7 @@ import (
 func (n *Node) newDiagnostics() *bundle.Server {
 	return bundle.NewServer(bundle.Sources{
 		Log:           n.recentLog,
-		Metrics:       n.metrics.registry,
+		Metrics:       n.metrics.Gatherer(),
 		Options:       n.publicOptions(),
 		ConfigRecords: n.ctrl.LocalRecords,
 		Map: func() *flotillav1.ShardMap {

@@ -19,8 +19,6 @@
 //     Redis and etcd ports, and carries requests between groups.
 //   - A partner is a node that this node pings, usually because they share a group.
 //   - A route is the path that one connection takes to another node: direct, or through a third node that acts as a relay.
-//   - A gate is a listener that limits the connections of a port. admit.Gate is unrelated: it limits
-//     the memory of requests.
 //   - The finder port is where clients for Redis Cluster and Sentinel discover the nodes.
 //   - A virtual etcd is an etcd whose data is one key of the cluster. The etcd port serves many of them.
 //   - An archive is a continuous backup, which reads the logs of the groups.

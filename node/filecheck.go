@@ -26,7 +26,7 @@ func (n *Node) openFileCheck() {
 		Logger:    n.logger,
 		List:      datadir.FileLister(n.stores.log, n.stores.states),
 		Alarm:     n.stores.logDamaged,
-		OnProblem: n.noteFileProblem,
+		OnProblem: n.damage.NoteFileProblem,
 	})
 	n.life.running.Go(func() { n.stores.checker.Run(n.life.ctx) })
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node/internal/findings"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -48,7 +49,7 @@ func (cl *world) keepValueInLogs(t *testing.T, value []byte) []testNode {
 }
 
 func (n testNode) hasRepairedItsLog() bool {
-	return slices.ContainsFunc(n.damage.findings.after(0), func(f finding) bool { return strings.HasSuffix(f.Text, ".log is repaired") })
+	return slices.ContainsFunc(n.damage.After(0), func(f findings.Finding) bool { return strings.HasSuffix(f.Text, ".log is repaired") })
 }
 
 func TestALeaderMeetsDamageInItsLog(t *testing.T) {
@@ -78,7 +79,7 @@ func TestAMajorityStartsWithDamagedLogs(t *testing.T) {
 			n.damageLog(t, value)
 			n = cl.start(n.index)
 			if !n.hasRepairedItsLog() {
-				t.Fatalf("the node has not repaired its log: the log was cut is %v, and the findings are %v", n.stores.log.Cut(), n.damage.findings.after(0))
+				t.Fatalf("the node has not repaired its log: the log was cut is %v, and the findings are %v", n.stores.log.Cut(), n.damage.After(0))
 			}
 			if item := succeed(n.client().Get(t.Context(), "k"))(t); !bytes.Equal(item.Value, value) {
 				t.Errorf("read %q, want %q", item.Value, value)
@@ -118,7 +119,7 @@ func TestADiskErrorIsRemembered(t *testing.T) {
 		n = n.restart().restart()
 		wait.For(t, "the probation and a check of all files", func() bool {
 			warnings := strings.Join(cl.Status().Warnings, "\n")
-			return strings.Contains(warnings, "it reported a disk error") && n.onProbation(n.id()) && n.diskErrorWarnings() == nil
+			return strings.Contains(warnings, "it reported a disk error") && n.view.OnProbation(n.id()) && n.diskErrorWarnings() == nil
 		})
 		if lastCheck, diskFailure := n.lastFileCheck(), (*n.failures.latest.Load())[0]; lastCheck.Began.Sub(diskFailure.At).Abs() > 30*time.Second {
 			t.Errorf("the files were checked at %v, after %+v", lastCheck.Began, diskFailure)

@@ -83,7 +83,7 @@ func (p finderPeers) Serves(id raft.NodeID) bool {
 }
 
 // Alone reports whether this node reaches no other node. It implements resp.Peers.
-func (p finderPeers) Alone() bool { return p.node.isAlone() }
+func (p finderPeers) Alone() bool { return p.node.view.IsAlone() }
 
 // restartedPeers implements resp.Peers at a node that has run before.
 type restartedPeers struct{ finderPeers }

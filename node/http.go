@@ -11,9 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
-
 	"github.com/flotilla-kv/flotilla/internal/ops/console"
 )
 
@@ -52,9 +49,9 @@ type httpOptions struct {
 	checkOpen func(context.Context) error
 }
 
-func serveHTTP(listener net.Listener, registry *prometheus.Registry, ready readiness, o httpOptions, logger *slog.Logger) *httpServer {
+func serveHTTP(listener net.Listener, metrics http.Handler, ready readiness, o httpOptions, logger *slog.Logger) *httpServer {
 	public := http.NewServeMux()
-	public.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
+	public.Handle("GET /metrics", metrics)
 	healthz := func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") }
 	readyz := func(w http.ResponseWriter, r *http.Request) { respondReady(w, r, ready) }
 	servingz := func(w http.ResponseWriter, r *http.Request) { respondServing(w, r, ready, o.checkOpen) }

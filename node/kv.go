@@ -3,8 +3,6 @@ package node
 import (
 	"context"
 	"errors"
-	"slices"
-	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
@@ -23,10 +21,7 @@ func (n *Node) kvOptions() shardkv.Options {
 			id, _ := n.ctrl.Identity()
 			return id.ClusterID
 		},
-		Self: func() raft.NodeID {
-			id, _ := n.ctrl.Identity()
-			return id.Node
-		},
+		Self: n.view.Self,
 		Shards: func() int {
 			if m := n.ctrl.Maps().Current(); m != nil {
 				return len(m.Shards)
@@ -35,8 +30,8 @@ func (n *Node) kvOptions() shardkv.Options {
 		},
 		Hash:      func() shardmap.Hash { return n.ctrl.Maps().Current().Hash },
 		Level:     n.level,
-		Address:   n.address,
-		HasQuorum: n.hasQuorum,
+		Address:   n.view.Address,
+		HasQuorum: n.view.HasQuorum,
 		Pull:      newPuller(n).pull,
 		Compare:   n.compareForMove,
 		Send:      n.send,
@@ -56,7 +51,7 @@ func (n *Node) kvOptions() shardkv.Options {
 			}
 			return 0
 		},
-		MovePaused: func(d time.Duration) { n.metrics.movePauseSeconds.Observe(d.Seconds()) },
+		MovePaused: n.metrics.MovePaused,
 		Logger:     n.logger,
 	}
 }
@@ -76,42 +71,3 @@ func (n *Node) compareForMove(ctx context.Context, id raft.GroupID, keys statest
 }
 
 var errStarting = errors.New("the node is starting")
-
-// address returns a node's gRPC address, or "" if it is unknown.
-func (n *Node) address(id raft.NodeID) string {
-	if m := n.ctrl.Maps().Current(); m != nil {
-		if node, ok := m.Node(id); ok {
-			return node.Addr
-		}
-	}
-	return ""
-}
-
-// hasQuorum reports whether a majority of a group's voters is on live nodes. It returns true if the
-// group is unknown. If the group has no replica here, voters that this node does not ping count as alive.
-// The host's callbacks may call hasQuorum, so it must not wait for the host. It uses the map and the transport.
-func (n *Node) hasQuorum(id raft.GroupID) bool {
-	m := n.ctrl.Maps().Current()
-	if m == nil {
-		return true
-	}
-	group, ok := m.Group(id)
-	if !ok {
-		return true
-	}
-	self, _ := n.ctrl.Identity()
-	voters, alive := 0, 0
-	hasLocalReplica := slices.ContainsFunc(group.Members, func(m shardmap.Member) bool { return m.Node == self.Node })
-	for _, member := range group.Members {
-		if member.Learner {
-			continue
-		}
-		voters++
-		if member.Node == self.Node || n.transport.Alive(member.Node) {
-			alive++
-		} else if !hasLocalReplica && !n.transport.Silent(member.Node) {
-			alive++
-		}
-	}
-	return voters == 0 || alive > voters/2
-}

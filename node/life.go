@@ -23,8 +23,6 @@ type lifecycle struct {
 	failed chan error
 	// crashed is true after a fatal error. The stop that follows does not count as orderly.
 	crashed atomic.Bool
-	// damaged signals that damage was found and has not been counted as a failure yet.
-	damaged chan struct{}
 
 	// closeOnce ensures that Stop closes the parts only once.
 	closeOnce sync.Once
@@ -39,5 +37,4 @@ func (l *lifecycle) makeContext() {
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.failed = make(chan error, 1)
 	l.closeDone = make(chan struct{})
-	l.damaged = make(chan struct{}, 1)
 }

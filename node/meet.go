@@ -135,7 +135,7 @@ func (n *Node) isolationReason(m *shardmap.Map, self raft.NodeID) string {
 		return ""
 	}
 	for key := range m.Replicas(self) {
-		if !n.hasQuorum(key.Group) {
+		if !n.view.HasQuorum(key.Group) {
 			return fmt.Sprintf("the other nodes of the cluster: none answers at %s. If they have new addresses, restart this node with --join and the gossip address of one of them", strings.Join(unreachable, ", "))
 		}
 	}

@@ -20,25 +20,31 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
+	"github.com/flotilla-kv/flotilla/node/internal/clock"
+	"github.com/flotilla-kv/flotilla/node/internal/clusterview"
+	"github.com/flotilla-kv/flotilla/node/internal/findings"
+	"github.com/flotilla-kv/flotilla/node/internal/metrics"
+	"github.com/flotilla-kv/flotilla/node/internal/openfiles"
 	"github.com/flotilla-kv/flotilla/node/internal/relay"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
 // Node is one running node. Its parts open in the order of the fields, and close roughly
 // in the opposite order; see open and closeAll.
 type Node struct {
-	options   Options
-	logger    *slog.Logger
-	recentLog *bundle.Log
-	metrics   *metrics
-	vitals    vitals
-	restart   restartCheck
-	env       environment
-	clock     *wallClock
-	life      lifecycle
+	options    Options
+	logger     *slog.Logger
+	recentLog  *bundle.Log
+	metrics    *metrics.Metrics
+	restart    restartCheck
+	env        environment
+	clock      *clock.Wall
+	clockWatch *clock.Watch
+	life       lifecycle
 
 	memory    *memoryLimit
 	sockets   *sockets.Pool
@@ -50,8 +56,9 @@ type Node struct {
 	levels    *protocol.Levels
 	identity  identity
 	failures  *failures
-	damage    damageReports
+	damage    *findings.Reporter
 	transport *transport.Transport
+	view      *clusterview.View
 	gossip    neighbours
 	connector connector
 	// conns holds the connections for calls between controllers.
@@ -102,7 +109,7 @@ func Start(options Options) (*Node, error) {
 		}
 		return nil, errors.Join(err, closeErr)
 	}
-	n.life.running.Go(func() { n.followClocks(n.life.ctx) })
+	n.life.running.Go(func() { n.clockWatch.Run(n.life.ctx) })
 	n.life.running.Go(func() {
 		n.memory.follow(n.life.ctx, n.admission, func() error { return n.identity.announce(n.gossip.Gossip, n.meta) })
 	})
@@ -119,27 +126,26 @@ func (n *Node) open() error {
 		return err
 	}
 	n.env = n.env.withOptions(n.options)
-	n.clock = newWallClock(n.env.clock)
+	n.clock = clock.NewWall(n.env.clock)
 	if n.options.OpenFiles == 0 {
 		n.options.OpenFiles = OpenFilesLimit()
-		if n.options.OpenFiles < openFilesMin {
-			return fmt.Errorf("the process may open only %d files, but needs at least %d: raise the limit with ulimit -n", n.options.OpenFiles, openFilesMin)
+		if n.options.OpenFiles < openfiles.Min {
+			return fmt.Errorf("the process may open only %d files, but needs at least %d: raise the limit with ulimit -n", n.options.OpenFiles, openfiles.Min)
 		}
 	}
-	files := shareOpenFiles(n.options.OpenFiles)
+	files := openfiles.Divide(n.options.OpenFiles)
 	if n.options.EtcdListen != "" {
-		files.clientLimits = files.shareWithEtcd()
+		files.ClientLimits = files.ShareWithEtcd()
 	}
 	n.listeners, err = listen(n.options, n.sockets)
 	if err != nil {
 		return err
 	}
-	n.metrics = newMetrics(n)
-	n.metrics.registry.MustRegister(memoryCollector{n.admission, n.sockets})
+	n.metrics = metrics.New()
 	if err := n.openSecurity(); err != nil {
 		return err
 	}
-	if err := n.openStores(files.stores); err != nil {
+	if err := n.openStores(files.Stores); err != nil {
 		return err
 	}
 	n.identity.log = n.stores.log
@@ -159,7 +165,7 @@ func (n *Node) open() error {
 		Logger:      n.logger,
 		Credentials: n.security.credentials(),
 		Clock:       n.env.clock,
-		Wall:        n.clock.now,
+		Wall:        n.clock.Now,
 		Dial:        n.env.dial,
 		Levels:      n.levels,
 		Limits:      transport.Limits{AllQueuesBytes: sendQueuesBytes(n.admission.Budget())},
@@ -170,6 +176,12 @@ func (n *Node) open() error {
 		return err
 	}
 	n.transport.SetPartners(nil) // followPartners sets them later.
+	n.view = &clusterview.View{  // The controller opens later, so the functions must read n.ctrl when they are called.
+		Identity: func() (shardctrler.Identity, bool) { return n.ctrl.Identity() },
+		Map:      func() *shardmap.Map { return n.ctrl.Maps().Current() },
+		Pings:    n.transport,
+	}
+	n.clockWatch = clock.NewWatch(n.clock, n.view.Self, n.transport, n.logger)
 	if err := n.openGossip(identity); err != nil {
 		return err
 	}
@@ -192,7 +204,7 @@ func (n *Node) open() error {
 			return err
 		}
 	}
-	return n.startServers(files.clientLimits)
+	return n.startServers(files.ClientLimits)
 }
 
 // fail reports the first fatal error; see Failed.

@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/node/internal/openfiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
@@ -187,3 +188,7 @@ func (o *Options) checkEtcdAdvertise() error {
 	}
 	return nil
 }
+
+// OpenFilesLimit returns how many files the process may have open. Go has already raised the limit
+// as far as the system allows. If the limit is unknown, it returns math.MaxInt32.
+func OpenFilesLimit() int { return openfiles.Limit() }

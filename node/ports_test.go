@@ -428,7 +428,7 @@ func TestNamesOfKeysInTheStatus(t *testing.T) {
 		s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 		s.change(enforce(true))
 		n := s.nodes[0]
-		n.servers.calls.slow.Add(&v1.SlowRequest{Door: "grpc", Command: "slow-command", Key: []byte("app:slow")})
+		n.servers.calls.Slow.Add(&v1.SlowRequest{Door: "grpc", Command: "slow-command", Key: []byte("app:slow")})
 		app := s.redis(n.Addresses().RESP, s.certOf("app"))
 		// This goroutine runs until the test closes the connection.
 		go func() {

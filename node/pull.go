@@ -109,7 +109,7 @@ func (p *puller) askOne(ctx context.Context, target raft.NodeID, q *flotillav1.P
 	if id, _ := n.ctrl.Identity(); id.Node == target {
 		return n.kv.Pull(ctx, q)
 	}
-	addr := n.address(target)
+	addr := n.view.Address(target)
 	if addr == "" {
 		return nil, errUnknownNode
 	}

@@ -57,9 +57,9 @@ func (n *Node) WaitingBesidesQuorums(ctx context.Context) []string {
 	})
 	return n.listWaitReasons(func(group raft.GroupID) bool {
 		switch {
-		case group == 0 || n.isAlone():
+		case group == 0 || n.view.IsAlone():
 			return true
-		case !n.hasQuorum(group):
+		case !n.view.HasQuorum(group):
 			return false
 		}
 		local, running := n.host.Load().Status(group)
@@ -80,13 +80,6 @@ func isLeaderless(s *flotillav1.ClusterStatus, id raft.GroupID, alive func(raft.
 		}
 	}
 	return false
-}
-
-// isAlone reports whether the node reaches no other node of its cluster.
-func (n *Node) isAlone() bool {
-	self, _ := n.ctrl.Identity()
-	m := n.ctrl.Maps().Current()
-	return m == nil || !slices.ContainsFunc(m.Nodes, func(other shardmap.Node) bool { return other.ID != self.Node && n.transport.Alive(other.ID) })
 }
 
 // listWaitReasons lists what the node waits for, but only for the groups for which the function includes returns
@@ -186,7 +179,7 @@ func (n *Node) newReplicasWaitFor() (waiting []string) {
 // groupWaitsFor returns what a replica assigned to this node waits for, or "" if it is ready.
 func (n *Node) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
 	knowsShards := key.Group == raft.ConfigGroup || n.kv.Born(key.Group)
-	if _, _, hasLeader := host.Leader(key.Group); hasLeader && knowsShards && n.hasQuorum(key.Group) && n.replays.isReady(key) {
+	if _, _, hasLeader := host.Leader(key.Group); hasLeader && knowsShards && n.view.HasQuorum(key.Group) && n.replays.isReady(key) {
 		return "" // This is the usual case, which needs no request to the group's worker.
 	}
 	status, running := host.Status(key.Group)

@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/node/internal/openfiles"
 	"github.com/flotilla-kv/flotilla/node/internal/relay"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -27,7 +28,7 @@ const relaysPrepared = 4
 
 // openConnector opens the relay through which n.conns and the node's client dial. Its callbacks
 // run only later, when n.ctrl is set.
-func (n *Node) openConnector(files openFiles) {
+func (n *Node) openConnector(files openfiles.Shares) {
 	n.connector.relays = newConns(n.security.credentials(), append(n.env.dialOptions(), grpc.WithIdleTimeout(0)), nil)
 	n.connector.Relay = relay.New(relay.Options{
 		Identity: func() (string, raft.NodeID) {
@@ -38,7 +39,7 @@ func (n *Node) openConnector(files openFiles) {
 		Pings:      n.transport,
 		Dial:       n.env.connect,
 		Conn:       n.connector.relays.get,
-		RelayedMax: files.relayed,
+		RelayedMax: files.Relayed,
 		Logger:     n.logger,
 	})
 }
@@ -53,7 +54,7 @@ func (r *connector) close() {
 // peerUp switches the controllers' calls to a peer back to a direct connection, and
 // prepares to use the peer as a relay.
 func (n *Node) peerUp(id raft.NodeID) {
-	if addr := n.address(id); addr != "" {
+	if addr := n.view.Address(id); addr != "" {
 		n.conns.renew(addr)
 		n.connector.relays.prepare(addr, relaysPrepared)
 	}
@@ -73,7 +74,7 @@ func (n *Node) peerDown(id raft.NodeID) {
 	}
 	time.AfterFunc(delay, func() {
 		if n.transport.Silent(id) {
-			n.connector.relays.forget(n.address(id))
+			n.connector.relays.forget(n.view.Address(id))
 		}
 	})
 }

@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/node/internal/openfiles"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -42,7 +42,7 @@ type diskSpace struct {
 
 // openDiskSpace restricts access to the data dir and checks its disk, before the stores open. If
 // the disk is full, it releases the ballast, so that the node can start.
-func openDiskSpace(fs vfs.FS, dataDir string, logger *slog.Logger, registry *prometheus.Registry) *diskSpace {
+func openDiskSpace(fs vfs.FS, dataDir string, logger *slog.Logger) *diskSpace {
 	if err := disk.Protect(fs, dataDir, datadir.LogDir, datadir.StateDir); err != nil {
 		logger.Warn("could not restrict access to the data dir", "error", err)
 	}
@@ -54,18 +54,6 @@ func openDiskSpace(fs vfs.FS, dataDir string, logger *slog.Logger, registry *pro
 	if d.space.Level() == disk.SpaceExhausted {
 		d.ballast.Release()
 	}
-	registry.MustRegister(
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "flotilla_disk_free_bytes", Help: "Free space on the disk of the data dir."},
-			func() float64 { free, _ := d.space.Free(); return float64(free) }),
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "flotilla_disk_size_bytes", Help: "Size of the disk of the data dir."},
-			func() float64 { _, total := d.space.Size(); return float64(total) }),
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "flotilla_disk_reserve_bytes", Help: "Reserved disk space. With less free space, writes of new data are refused."},
-			func() float64 { _, reserve := d.space.Free(); return float64(reserve) }),
-		prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "flotilla_writes_refused_no_space_total", Help: "Writes refused because most nodes of their group have no disk space."},
-			func() float64 { return float64(d.refusedWrites.Load()) }),
-		prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "flotilla_disk_full_errors_total", Help: "Writes to the disk that failed because it was full."},
-			func() float64 { return float64(d.space.FailedWrites()) }),
-	)
 	return d
 }
 
@@ -105,7 +93,7 @@ func (n *Node) watchDiskSpace() {
 		d.isScarce.Store(level != disk.SpaceAmple || n.othersLackSpace())
 		host.SpareRoom(level != disk.SpaceAmple)
 		free, total := d.space.Size()
-		host.ArchiveLogMax(archiveLogLimit(free, total, shareOpenFiles(n.options.OpenFiles).archives))
+		host.ArchiveLogMax(archiveLogLimit(free, total, openfiles.Divide(n.options.OpenFiles).Archives))
 		host.NoRoom(level == disk.SpaceExhausted)
 		if now := time.Now(); level != disk.SpaceAmple && now.Sub(d.handedOverAt) >= handOverEvery {
 			d.handedOverAt = now

@@ -16,7 +16,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/etcd/door"
 	"github.com/flotilla-kv/flotilla/internal/ops/top"
+	"github.com/flotilla-kv/flotilla/node/internal/clock"
+	"github.com/flotilla-kv/flotilla/node/internal/findings"
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
+	"github.com/flotilla-kv/flotilla/node/internal/metrics"
+	"github.com/flotilla-kv/flotilla/node/internal/openfiles"
 	"github.com/flotilla-kv/flotilla/node/internal/relay"
 	"github.com/flotilla-kv/flotilla/resp"
 )
@@ -40,21 +44,24 @@ type servers struct {
 	// finderKnown is true once the finder port is open, or known to stay closed.
 	finderKnown atomic.Bool
 
-	calls grpcCalls
+	calls metrics.GRPCCalls
+	// connectionRefusals counts the connections beyond the limits of the gRPC, HTTP and etcd ports.
+	connectionRefusals atomic.Uint64
+	groupWatch         *metrics.GroupWatch
 	// history records the requests at the RESP and gRPC ports.
 	history *requests.History
 }
 
 // startServers begins to serve: gRPC, the controller's loops, the client, RESP, HTTP and etcd.
 // limits has the number of connections for each port.
-func (n *Node) startServers(limits clientLimits) error {
+func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	s := &n.servers
 	hasRestarted := n.Initialized()
-	spare := semaphore.NewWeighted(int64(limits.spare))
-	grpcGate := &gate{Listener: n.listeners.grpc, portName: "gRPC", connsMax: limits.grpc, spare: spare, servesNodes: true, logger: n.logger,
-		refusals: &n.vitals.connectionRefusals}
+	spare := semaphore.NewWeighted(int64(limits.Spare))
+	grpcLimiter := &openfiles.ConnLimiter{Listener: n.listeners.grpc, PortName: "gRPC", ConnsMax: limits.GRPC, Spare: spare, ServesNodes: true, Logger: n.logger,
+		Refusals: &s.connectionRefusals}
 	s.guard = n.newGuard()
-	s.grpc = n.newGRPCServer(grpcGate)
+	s.grpc = n.newGRPCServer(grpcLimiter)
 	s.health = newHealthService(n.serves)
 	n.transport.Register(s.grpc)
 	flotillav1.RegisterKVServer(s.grpc, n.kv)
@@ -72,11 +79,11 @@ func (n *Node) startServers(limits clientLimits) error {
 	n.pubsub.RegisterWith(s.grpc)
 	n.connector.Register(s.grpc)
 	flotillav1.RegisterTunnelsServer(s.grpc, &relay.Tunnels{Relay: n.connector.Relay, WindowBytes: n.clientWindowBytes(), Buffers: n.sockets,
-		TakeSocket: grpcGate.takeSocket})
+		TakeSocket: grpcLimiter.TakeSocket})
 	healthv1.RegisterHealthServer(s.grpc, s.health)
 	reflection.Register(s.grpc)
 
-	clusterClock := &clusterTime{clock: n.clusterClock}
+	clusterClock := clock.NewClusterTime(n.clusterClock)
 	if err := n.openClients(clusterClock); err != nil {
 		return err
 	}
@@ -90,7 +97,7 @@ func (n *Node) startServers(limits clientLimits) error {
 		Password:         n.options.RespPassword,
 		PasswordTyped:    n.options.RespPasswordTyped,
 		Admission:        n.admission,
-		MaxClients:       limits.resp,
+		MaxClients:       limits.RESP,
 		HandshakeTimeout: handshakeTimeout,
 		ClusterClock:     clusterClock,
 		PubSub:           n.pubsub,
@@ -104,12 +111,13 @@ func (n *Node) startServers(limits clientLimits) error {
 	if err != nil {
 		return err
 	}
-	s.history = requests.NewHistory(func() requests.Counts { return s.resp.Requests().Plus(s.calls.counts()) })
-	httpGate := &gate{Listener: n.listeners.http, portName: "HTTP", connsMax: limits.http, logger: n.logger,
-		refusals: &n.vitals.connectionRefusals}
-	s.http = serveHTTP(n.security.httpListener(httpGate), n.metrics.registry, n,
-		httpOptions{pages: n.newConsole(limits.http), protect: n.protectPage, checkOpen: n.closures.checkOpen, pprof: n.options.Pprof}, n.logger)
-	if err := n.serveEtcd(limits.etcd, spare); err != nil {
+	s.history = requests.NewHistory(s.requests)
+	n.exportMetrics()
+	httpLimiter := &openfiles.ConnLimiter{Listener: n.listeners.http, PortName: "HTTP", ConnsMax: limits.HTTP, Logger: n.logger,
+		Refusals: &s.connectionRefusals}
+	s.http = serveHTTP(n.security.httpListener(httpLimiter), n.metrics.Handler(), n,
+		httpOptions{pages: n.newConsole(limits.HTTP), protect: n.protectPage, checkOpen: n.closures.checkOpen, pprof: n.options.Pprof}, n.logger)
+	if err := n.serveEtcd(limits.Etcd, spare); err != nil {
 		return err
 	}
 
@@ -118,7 +126,7 @@ func (n *Node) startServers(limits clientLimits) error {
 	}
 	ctx := n.life.ctx
 	n.life.running.Go(func() {
-		if err := s.grpc.Serve(n.transport.Listener(grpcGate)); err != nil && ctx.Err() == nil {
+		if err := s.grpc.Serve(n.transport.Listener(grpcLimiter)); err != nil && ctx.Err() == nil {
 			n.fail(fmt.Errorf("the gRPC port failed: %w", err))
 		}
 	})
@@ -136,13 +144,23 @@ func (n *Node) startServers(limits clientLimits) error {
 	n.life.running.Go(func() { n.assignments.follow(ctx) })
 	n.life.running.Go(func() { n.followPartners(ctx) })
 	n.life.running.Go(func() { s.history.Run(ctx) })
-	n.life.running.Go(func() { newGroupWatch(n).follow(ctx) })
+	n.life.running.Go(func() { s.groupWatch.Run(ctx) })
 	n.life.running.Go(func() { s.health.follow(ctx) })
 	n.life.running.Go(func() { n.closures.follow(ctx) })
-	n.life.running.Go(func() { n.damage.findings.run(ctx, n.deliverFindings) })
-	n.life.running.Go(func() { n.damage.differences.watch(ctx) })
+	n.life.running.Go(func() {
+		n.damage.Run(ctx, findings.Recipient{Self: n.view.Self, Clock: n.clusterClock, Record: n.ctrl.RecordFindings})
+	})
+	n.life.running.Go(func() { n.damage.WatchDifferences(ctx) })
 	n.ctrl.Start()
 	return nil
+}
+
+// requests counts the requests of clients at the RESP and gRPC ports.
+func (s *servers) requests() requests.Counts { return s.resp.Requests().Plus(s.calls.Counts()) }
+
+// refusedConnections counts the connections beyond the limits of all ports.
+func (s *servers) refusedConnections() uint64 {
+	return s.connectionRefusals.Load() + uint64(s.resp.Stats().Rejected)
 }
 
 // closeToClients closes the node's own clients and the open ports except gRPC. The other nodes

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/node/internal/findings"
 	"github.com/flotilla-kv/flotilla/node/internal/recopy"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
@@ -45,7 +46,7 @@ func (n *Node) openStores(filesMax int) error {
 		s.cache.Ref()
 	}
 	baseFS := n.env.disk()
-	s.diskSpace = openDiskSpace(baseFS, n.options.DataDir, n.logger, n.metrics.registry)
+	s.diskSpace = openDiskSpace(baseFS, n.options.DataDir, n.logger)
 	fs := s.diskSpace.space.FS(baseFS)
 	s.logDamaged = make(chan struct{}, 1)
 	var err error
@@ -62,7 +63,7 @@ func (n *Node) openStores(filesMax int) error {
 	if err != nil {
 		return n.explainOpenError(err)
 	}
-	n.openDamage()
+	n.damage = findings.Open(n.options.DataDir, n.logger)
 	stateOptions := statestore.Options{
 		Dir:     filepath.Join(n.options.DataDir, datadir.StateDir),
 		FS:      fs,
@@ -89,7 +90,7 @@ func (n *Node) openStores(filesMax int) error {
 	}
 	direct := newConns(n.security.credentials(), n.env.dialOptions(), nil /* no relays */)
 	s.states, err = recopy.Open(n.life.ctx, recopy.Options{States: stateOptions, Log: s.log, Dial: direct.get,
-		OnProblem: func(p filecheck.Problem) { n.noteFileProblem(p, true /* isNewDamage */) }})
+		OnProblem: func(p filecheck.Problem) { n.damage.NoteFileProblem(p, true /* isNewDamage */) }})
 	direct.close()
 	if err != nil {
 		return n.explainOpenError(err)
@@ -100,9 +101,8 @@ func (n *Node) openStores(filesMax int) error {
 	if err := n.openLevels(); err != nil {
 		return n.explainOpenError(err)
 	}
-	n.metrics.registry.MustRegister(storeCollector{s.states})
-	n.recordMissedFindings()
-	n.recordLogRepair()
+	n.damage.RecordMissed(s.states, datadir.Replicas(s.log))
+	n.damage.RecordLogRepair(s.log.Mended())
 	s.diskSpace.storesOpened()
 	n.life.running.Go(n.watchDiskSpace)
 	go s.reclaim(n.life.ctx, n.logger)
@@ -147,4 +147,14 @@ func (n *Node) explainStoreError(err error) error {
 		return fmt.Errorf("data dir %s is damaged: %w", n.options.DataDir, err)
 	}
 	return err
+}
+
+// replicaDamaged is the state store's callback when it has marked a replica as damaged. A replica that
+// starts later finds the mark by itself.
+func (n *Node) replicaDamaged(key raft.ReplicaKey) {
+	host := n.host.Load() // Until there is a host, the store may still be opening.
+	n.damage.ReplicaDamaged(key, host != nil && n.stores.states.Replica(key).Different())
+	if host != nil {
+		host.Damaged(key)
+	}
 }

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
@@ -37,9 +36,6 @@ func (n *Node) openSecurity() error {
 	if err != nil {
 		return err
 	}
-	n.metrics.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Namespace: "flotilla", Name: "tls_expiry_timestamp_seconds", Help: "When the TLS certificate or a CA that it depends on expires.",
-	}, func() float64 { return float64(n.security.files.Expires().Unix()) }))
 	n.logger.Info("TLS is enabled", "not_after", n.security.files.Expires().UTC().Format(time.RFC3339),
 		"resp_wants_certificate", respClients(n.options.RespPassword) == tlsfiles.ClientCertRequired)
 	return nil

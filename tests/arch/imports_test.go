@@ -35,7 +35,7 @@ var allowedImports = map[string][]string{
 	"internal/etcd/store":          {"internal/base/keyname", "internal/base/limits", "internal/base/protocol", "internal/redis/commands", "internal/keys/keyspace", "internal/keys/reply"},
 	"internal/etcd/virtual":        {"internal/base/admit", "api/flotilla/v1", "client", "internal/etcd/store", "internal/keys/reply", "internal/base/tick", "raft"},
 	"internal/etcd/snapshot":       {"internal/etcd/store", "internal/etcd/virtual"},
-	"node/internal/guard":          {"api/flotilla/v1", "internal/keys/access", "internal/base/limits", "internal/base/tick", "internal/base/wire", "raft", "shardctrler/shardmap"},
+	"node/internal/guard":          {"api/flotilla/v1", "internal/keys/access", "internal/base/limits", "internal/base/tick", "internal/base/wire", "raft", "shardctrler/shardmap", "internal/base/protocol"},
 	"internal/etcd/door":           {"internal/base/admit", "internal/base/admit/admitrpc", "internal/base/disk", "internal/base/wire", "internal/keys/follow", "internal/etcd/lockpb", "client", "internal/keys/access", "internal/etcd/snapshot", "internal/etcd/store", "internal/etcd/virtual", "internal/keys/catalog", "internal/base/tick", "raft", "shardctrler/shardmap"},
 	"internal/keys/catalog":        {"internal/keys/syntax", "internal/base/keyname", "internal/keys/reply"},
 	"internal/ops/backup":          {"api/flotilla/v1", "internal/ops/backup/repository", "internal/base/keyname", "internal/base/protocol", "raft", "shardctrler/shardmap", "shardkv/rebuild", "internal/base/tick", "internal/etcd/store"},
@@ -83,7 +83,7 @@ var allowedImports = map[string][]string{
 	"internal/base/reach":          {"api/flotilla/v1", "internal/base/backoff", "internal/base/tick"},
 	"node/internal/recopy":         {"api/flotilla/v1", "internal/base/datadir", "internal/base/disk", "internal/base/filecheck", "internal/base/protocol", "internal/base/tick", "internal/keys/mapcodec", "raft", "raft/logstore", "raft/statestore", "shardctrler", "shardctrler/shardmap"},
 	"node/internal/shortcut":       {"api/flotilla/v1", "client", "internal/base/frame", "internal/base/localread", "internal/base/protocol", "raft", "shardctrler/shardmap"},
-	"node/internal/relay":          {"internal/base/admit", "internal/base/sockets", "internal/base/reach", "api/flotilla/v1", "raft", "shardctrler/shardmap"},
+	"node/internal/relay":          {"internal/base/admit", "internal/base/sockets", "internal/base/reach", "api/flotilla/v1", "raft", "shardctrler/shardmap", "internal/base/wakeup"},
 	"internal/base/tlsfiles":       {"internal/base/textfile"},
 	"internal/base/concern":        {"api/flotilla/v1"},
 	"internal/base/process":        {},
@@ -126,6 +126,14 @@ var allowedImports = map[string][]string{
 	"resp/internal/pipeline":         {"api/flotilla/v1", "internal/base/frame", "internal/base/keyname", "internal/base/limits", "internal/base/wire", "internal/keys/reply", "raft", "shardctrler/shardmap"},
 	"resp/internal/tracking":         {"internal/keys/reply"},
 
+	// These packages are the parts of a node. Package node connects them.
+	"node/internal/clock":       {"internal/base/tick", "raft", "raft/transport"},
+	"node/internal/clusterview": {"raft", "shardctrler", "shardctrler/shardmap"},
+	"node/internal/findings":    {"api/flotilla/v1", "internal/base/backoff", "internal/base/datadir", "internal/base/disk", "internal/base/filecheck", "internal/base/wakeup", "raft", "raft/multiraft", "raft/statestore", "shardctrler"},
+	"node/internal/metrics":     {"api/flotilla/v1", "internal/base/admit", "internal/base/concern", "internal/base/disk", "internal/base/filecheck", "internal/base/frame", "internal/base/keyname", "internal/base/requests", "internal/base/sockets", "internal/base/tick", "internal/base/wire", "internal/etcd/door", "internal/keys/access", "internal/keys/catalog", "internal/ops/report", "internal/redis/pubsub", "node/internal/clusterview", "node/internal/findings", "raft", "raft/multiraft", "raft/statestore", "resp", "shardctrler/shardmap", "shardkv"},
+	"node/internal/openfiles":   {"internal/base/wire", "node/internal/relay"},
+	"node/internal/vitals":      {"api/flotilla/v1", "internal/base/admit", "internal/base/bytesize", "internal/base/concern", "internal/base/process", "internal/base/requests", "internal/base/tlsfiles", "raft/multiraft", "raft/statestore"},
+
 	// These packages do the work of the flotilla commands.
 	"internal/ops/admin":     {"internal/redis/remote", "internal/base/clustername", "api/flotilla/v1", "client", "internal/base/limits", "internal/base/orders", "internal/base/protocol", "internal/base/reach", "internal/base/textfile", "internal/base/tick", "internal/base/tlsfiles", "internal/base/wire", "internal/keys/access", "internal/keys/mapcodec", "internal/ops/report", "raft", "shardctrler", "shardctrler/shardmap"},
 	"internal/ops/backupjob": {"internal/ops/report", "api/flotilla/v1", "internal/base/bytesize", "internal/base/version", "internal/ops/admin", "internal/ops/backup", "internal/ops/backup/repository", "raft"},
@@ -137,7 +145,8 @@ var allowedImports = map[string][]string{
 // commonImports lists the packages that any package may import. They import nothing themselves.
 var commonImports = []string{"internal/base/wakeup"}
 
-// wiringPackages lists the prefixes of the packages that assemble the others. They may import any package.
+// wiringPackages lists the prefixes of the packages that assemble the others. They may import any package. The parts
+// of a node, in node/internal, are not among them.
 var wiringPackages = []string{"node", "cmd/", "tests/", "internal/testkit/"}
 
 func TestPackagesHaveOnlyAllowedImports(t *testing.T) {
@@ -174,6 +183,21 @@ func TestOnlyOneShardkvFileImportsRedisAndEtcd(t *testing.T) {
 		for _, path := range imports {
 			if strings.HasPrefix(path, module+"internal/redis/") || strings.HasPrefix(path, module+"internal/etcd/") {
 				t.Errorf("%s imports %s: put what it needs into %s", file, path, allowedFiles[0])
+			}
+		}
+	})
+}
+
+// TestANodeDefinesItsMetricsInOnePackage checks that no other part of a node imports Prometheus.
+func TestANodeDefinesItsMetricsInOnePackage(t *testing.T) {
+	const home = "node/internal/metrics"
+	eachFile(t, func(pkg, file string, imports []string) {
+		if !strings.HasPrefix(file, "node/") || pkg == home || strings.HasSuffix(file, "_test.go") {
+			return
+		}
+		for _, path := range imports {
+			if strings.HasPrefix(path, "github.com/prometheus/") {
+				t.Errorf("%s imports %s: define the metric in %s", file, path, home)
 			}
 		}
 	})
@@ -301,6 +325,9 @@ func transitiveImports(graph map[string][]string, pkg string) map[string]string 
 }
 
 func isWiring(pkg string) bool {
+	if strings.HasPrefix(pkg, "node/internal/") {
+		return false
+	}
 	return slices.ContainsFunc(wiringPackages, func(w string) bool { return strings.HasPrefix(pkg+"/", strings.TrimSuffix(w, "/")+"/") })
 }
 

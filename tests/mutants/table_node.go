@@ -160,8 +160,8 @@ func nodeMutants() []*mutant {
 		{
 			name:    "clock-that-jumped-trusted-at-once",
 			breaks:  "no key expires because a clock is ahead for a short time",
-			changes: in("node/clockfilter.go", "if ahead <= clockJumpMin || hasReturned || uptime < clockSettleTime {", "if hasReturned || true {"),
-			killers: by("./node", "TestClockFilter"),
+			changes: in("node/internal/clock/filter.go", "if ahead <= clockJumpMin || hasReturned || uptime < clockSettleTime {", "if hasReturned || true {"),
+			killers: by("./node/internal/clock", "TestClockFilter"),
 		},
 		{
 			name:    "stamp-by-too-few-clocks",

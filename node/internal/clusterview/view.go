@@ -1,0 +1,107 @@
+package clusterview
+
+import (
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// View is what a node knows about its cluster.
+type View struct {
+	// Identity returns the node's identity, or false if the node is not registered yet.
+	Identity func() (shardctrler.Identity, bool)
+	// Map returns the latest shard map, or nil if there is none yet.
+	Map   func() *shardmap.Map
+	Pings Pings
+}
+
+// Pings is the part of transport.Transport that says which nodes respond.
+type Pings interface {
+	Alive(raft.NodeID) bool
+	Silent(raft.NodeID) bool
+}
+
+// Self returns the ID of this node, or 0 if it is not registered yet.
+func (v *View) Self() raft.NodeID {
+	id, _ := v.Identity()
+	return id.Node
+}
+
+// Address returns a node's gRPC address, or "" if it is unknown.
+func (v *View) Address(id raft.NodeID) string {
+	if m := v.Map(); m != nil {
+		if node, ok := m.Node(id); ok {
+			return node.Addr
+		}
+	}
+	return ""
+}
+
+// HasQuorum reports whether a majority of a group's voters is on live nodes. It returns true if the
+// group is unknown. If the group has no replica here, voters that this node does not ping count as alive.
+// The host's callbacks may call HasQuorum, so it must not wait for the host. It uses the map and the transport.
+func (v *View) HasQuorum(id raft.GroupID) bool {
+	m := v.Map()
+	if m == nil {
+		return true
+	}
+	group, ok := m.Group(id)
+	if !ok {
+		return true
+	}
+	self := v.Self()
+	voters, alive := 0, 0
+	hasLocalReplica := slices.ContainsFunc(group.Members, func(m shardmap.Member) bool { return m.Node == self })
+	for _, member := range group.Members {
+		if member.Learner {
+			continue
+		}
+		voters++
+		if member.Node == self || v.Pings.Alive(member.Node) {
+			alive++
+		} else if !hasLocalReplica && !v.Pings.Silent(member.Node) {
+			alive++
+		}
+	}
+	return voters == 0 || alive > voters/2
+}
+
+// IsMostlyDown reports whether the map lists at least half of a group's voters as down. In a large cluster, the map
+// may be a node's only way to know this, because the node pings only a few others.
+func (v *View) IsMostlyDown(id raft.GroupID) bool {
+	m := v.Map()
+	if m == nil {
+		return false
+	}
+	group, _ := m.Group(id)
+	voters, down := 0, 0
+	for _, member := range group.Members {
+		if member.Learner {
+			continue
+		}
+		voters++
+		if node, _ := m.Node(member.Node); node.State == shardmap.NodeDown {
+			down++
+		}
+	}
+	return down > 0 && 2*down >= voters
+}
+
+// IsAlone reports whether the node reaches no other node of its cluster.
+func (v *View) IsAlone() bool {
+	self := v.Self()
+	m := v.Map()
+	return m == nil || !slices.ContainsFunc(m.Nodes, func(other shardmap.Node) bool { return other.ID != self && v.Pings.Alive(other.ID) })
+}
+
+// OnProbation reports whether this node is on probation, according to its map.
+func (v *View) OnProbation(self raft.NodeID) bool {
+	m := v.Map()
+	if m == nil {
+		return false
+	}
+	node, known := m.Node(self)
+	return known && node.OnProbation
+}
