@@ -24,19 +24,12 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-var recording = flag.Bool("record", false, "record the metrics in testdata anew, which takes some minutes")
+var recording = flag.Bool("record", false, "replace the files in testdata with the recorded metrics")
 
 // scrapedCluster is a cluster whose metrics are recorded.
 type scrapedCluster struct {
 	*processes.Cluster
 	t *testing.T
-}
-
-func needRecording(t *testing.T) {
-	t.Helper()
-	if !*recording {
-		t.Skip("only with -record")
-	}
 }
 
 // load writes and reads through the first node until the test ends.
@@ -83,6 +76,12 @@ func (c scrapedCluster) record(file string, scrapes int, steps map[int]func()) {
 		if !isUnused(series, values) {
 			fmt.Fprintln(&out, series, compressRuns(values[series]))
 		}
+	}
+	if out.Len() == 0 {
+		c.t.Fatalf("the nodes have none of the metrics for %s", file)
+	}
+	if !*recording {
+		return
 	}
 	if err := os.WriteFile(filepath.Join("testdata", file), out.Bytes(), 0o644); err != nil {
 		c.t.Fatal(err)
@@ -155,7 +154,6 @@ func compressRuns(values []string) string {
 
 // TestRecordNodes records a cluster that is healthy at first, then loses a node, and then loses its majority.
 func TestRecordNodes(t *testing.T) {
-	needRecording(t)
 	c := scrapedCluster{processes.Bootstrap(t, 3, cluster.Shape{Shards: 64, Groups: 4, Replicas: 3}), t}
 	c.load()
 	time.Sleep(interval)
@@ -166,7 +164,6 @@ func TestRecordNodes(t *testing.T) {
 
 // TestRecordDisk records a node whose disk gets full.
 func TestRecordDisk(t *testing.T) {
-	needRecording(t)
 	disk := t.TempDir()
 	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=400m", "flotilla", disk).CombinedOutput(); err != nil {
 		t.Skipf("SKIPPED a disk that gets full: %v: %s", err, out)

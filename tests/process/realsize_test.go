@@ -22,12 +22,14 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-var realSize = flag.Bool("real-size", false, "run the tests that need 40 GiB of disk and the whole machine")
+var realSize = flag.Bool("real-size", false, "run TestRealSize... at full size, which needs 40 GiB of disk and the whole machine")
 
-func needRealSize(t *testing.T) {
-	if !*realSize {
-		t.Skip("SKIPPED: make scale runs it")
+// realOrSmall returns its first argument with -real-size, and its second otherwise.
+func realOrSmall[T any](full, small T) T {
+	if *realSize {
+		return full
 	}
+	return small
 }
 
 // fillRandom fills value with incompressible bytes that depend only on i.
@@ -40,8 +42,8 @@ func fillRandom(value []byte, i int) {
 // TestRealSizeGroupIsCopied copies 16 GiB to a second node under steady writes. The copy must succeed at the first
 // attempt.
 func TestRealSizeGroupIsCopied(t *testing.T) {
-	needRealSize(t)
-	const valueBytes, values, writers = 128 << 10, 128 << 10, 8
+	const valueBytes, writers = 128 << 10, 8
+	values := realOrSmall(128<<10, 1<<10)
 	c := processes.Bootstrap(t, 1, cluster.Shape{Replicas: 1, Groups: 1})
 	kv, began := c.Client(), time.Now()
 	// Write the keys in the store's order. Otherwise, compactions on two cores would take longer than the rest of the
@@ -121,8 +123,7 @@ func checkOperatorCommands(t *testing.T, c *processes.Cluster) {
 // TestRealSizeKeys checks that 30 million small keys need about as much memory as 10 million. It also logs how long a
 // restart and INFO take.
 func TestRealSizeKeys(t *testing.T) {
-	needRealSize(t)
-	const keysPerPart = 10_000_000
+	keysPerPart := realOrSmall(10_000_000, 100_000)
 	c := processes.New(t, 1)
 	// By default the caches grow with the machine, and could hold most of the keys.
 	c.Adjust = func(_ int, line []string) []string { return append(line, "--memory", "1GiB") }
@@ -134,7 +135,8 @@ func TestRealSizeKeys(t *testing.T) {
 		memory = append(memory, rssOf(t, c.Process(0)))
 		t.Logf("%d keys after %v more: %d MiB of memory", (part+1)*keysPerPart, time.Since(began).Round(time.Second), memory[part]>>20)
 	}
-	if memory[2] > memory[0]*3/2 {
+	// At the small size the caches are still filling.
+	if *realSize && memory[2] > memory[0]*3/2 {
 		t.Error("the memory grows with the keys")
 	}
 	c.Kill(0)
@@ -150,7 +152,7 @@ func TestRealSizeKeys(t *testing.T) {
 	keys := 0
 	fmt.Sscanf(line, "keys=%d", &keys)
 	if err != nil || keys < 3*keysPerPart*9/10 || keys > 3*keysPerPart*11/10 {
-		t.Errorf("INFO returned %q and error %v, want about 30 million keys", info, err)
+		t.Errorf("INFO returned %q and error %v, want about %d keys", info, err, 3*keysPerPart)
 	}
 	checkOperatorCommands(t, c)
 }
@@ -159,9 +161,9 @@ func TestRealSizeKeys(t *testing.T) {
 // has its own clients, whose rate is the same for every cluster size. The costs depend on the machine, so the test
 // limits only how much they grow with the cluster.
 func TestRealSizeCosts(t *testing.T) {
-	needRealSize(t)
 	// Two cores can sustain this rate with 24 nodes.
-	const ratePerNode, duration = 30, 30 * time.Second
+	const ratePerNode = 30
+	duration := realOrSmall(30*time.Second, 10*time.Second)
 	// Use few shards, so that adding nodes causes few shard moves. They are slow here, because all nodes share one disk.
 	c := bootstrapInZones(t, nil, "--shards", "256")
 	cpuTimeOf := func(action func()) time.Duration {
@@ -180,7 +182,7 @@ func TestRealSizeCosts(t *testing.T) {
 			t.Errorf("%s costs %v with %d nodes, want at most %d times the %v with 3 nodes", what, cost, nodes, growthMax, costWithThreeNodes[what])
 		}
 	}
-	for _, nodes := range []int{3, 12, 24, 40} {
+	for _, nodes := range realOrSmall([]int{3, 12, 24, 40}, []int{3, 6}) {
 		addInZones(c, nodes)
 		c.StartAll()
 		var planner quiescence
