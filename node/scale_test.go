@@ -114,7 +114,7 @@ func (s *scaleCluster) waitBalanced(step string, nodes []testNode) {
 // the cluster repairs and balances itself, and no request fails.
 func TestLongTenNodes(t *testing.T) {
 	if *scaleBytes == 0 {
-		t.Skip("make load runs it")
+		t.Skip("make run NAME=load/ten-nodes runs it")
 	}
 	cache := NewCache(256<<20, 11 /* nodes */)
 	defer cache.Unref()

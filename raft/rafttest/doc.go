@@ -22,6 +22,6 @@
 //
 // Nothing here reads a clock or starts a goroutine.
 //
-// To run more seeds of [Sim], use "make seeds SEEDS=5000". A failure prints the
+// To run more seeds of [Sim], use "make run NAME=seeds". A failure prints the
 // violated property, the latest events, and the command that replays its seed.
 package rafttest

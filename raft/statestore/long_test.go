@@ -22,7 +22,7 @@ func TestLongSnapshotOfAVeryLargeRecord(t *testing.T) {
 }
 
 // The quick targets of the Makefile limit the number of cases that a test tries. These wrappers have names that
-// begin with TestLong, so that "make long" runs the same tests with more cases.
+// begin with TestLong, so that "make ci" runs the same tests with more cases.
 
 func TestLongModelAgreesWithPebble(t *testing.T) { TestModelAgreesWithPebble(t) }
 

@@ -9,11 +9,45 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/tiers"
 )
 
+// TestEveryTestBelongsToATier checks that make test, the gate or a part of make ci runs each test of each Go module, at
+// least at its small size. A test that nothing runs stops working without anybody noticing.
+func TestEveryTestBelongsToATier(t *testing.T) {
+	plan, err := tiers.Load(os.DirFS("../.."))
+	if err != nil {
+		t.Fatal(err)
+	}
+	const runByTestLibraries = "tests/process/libraries/golang" // These tests need the cluster that TestLibraries starts.
+	for _, problem := range plan.Problems(runByTestLibraries) {
+		t.Errorf("tests/runs.tsv: %s", problem)
+	}
+}
+
+// TestMakeHelpFitsOnOneScreen counts the lines that "make help" prints: one for each target with a description.
+func TestMakeHelpFitsOnOneScreen(t *testing.T) {
+	const linesMax, widthMax = 24, 100
+	const nameWidth = 13
+	makefile, err := os.ReadFile("../../Makefile")
+	if err != nil {
+		t.Fatal(err)
+	}
+	targets := regexp.MustCompile(`(?m)^[a-z-]+:.*## (.*)$`).FindAllStringSubmatch(string(makefile), -1)
+	if len(targets) == 0 || len(targets) > linesMax {
+		t.Errorf("make help has %d lines, want 1 to %d. A long run belongs in tests/runs.tsv", len(targets), linesMax)
+	}
+	for _, target := range targets {
+		if description := target[1]; nameWidth+len(description) > widthMax {
+			t.Errorf("this line of make help has more than %d columns: %s", widthMax, description)
+		}
+	}
+}
+
 // TestTheTagLongGoesWithTheName checks that a test is named TestLong... if and only if its file has the build tag "long".
-// "make long" selects tests by that name, so any other test in such a file would never run. A TestLong... in another
-// file would run at its long size in "make test".
+// The rows with that tag select tests by that name. A TestLong... in another file would run at its long size in
+// "make test".
 func TestTheTagLongGoesWithTheName(t *testing.T) {
 	constraint := regexp.MustCompile(`(?m)^//go:build (.*)$`)
 	processTags := regexp.MustCompile(`\b(process|chaos|browser)\b`)
@@ -30,7 +64,7 @@ func TestTheTagLongGoesWithTheName(t *testing.T) {
 			tags = string(match[1])
 		}
 		if processTags.MatchString(tags) {
-			return // the make targets for these tags do not select by name
+			return // the rows with these tags do not select by name
 		}
 		parsed, err := parser.ParseFile(token.NewFileSet(), file, text, parser.SkipObjectResolution)
 		if err != nil {

@@ -23,7 +23,7 @@ import (
 // restore to any time must have all writes that were acknowledged before it, and none that were sent after it.
 func TestArchive(t *testing.T) {
 	seed := chosenSeed()
-	r := newRunner(t, clusterOptions{nodes: *nodes}, fmt.Sprintf("make chaos-archive DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, seed, *networkKind))
+	r := newRunner(t, clusterOptions{nodes: *nodes}, fmt.Sprintf("make run NAME=chaos-archive ARGS='-duration %v -nodes %d -chaos.seed %d -chaos.network %s'", *duration, *nodes, seed, *networkKind))
 	r.waitRecovered(time.Now(), "nothing") // this also creates the probe keys
 	a := newArchive(r)
 	w := beginWrites(r)

@@ -20,7 +20,7 @@ import (
 // killed as soon as it has noticed its damage. After each round, the cluster must repair all damage.
 func TestDamage(t *testing.T) {
 	seed := chosenSeed()
-	r := newRunner(t, clusterOptions{nodes: *nodes}, fmt.Sprintf("make chaos-damage DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, seed, *networkKind))
+	r := newRunner(t, clusterOptions{nodes: *nodes}, fmt.Sprintf("make run NAME=chaos-damage ARGS='-duration %v -nodes %d -chaos.seed %d -chaos.network %s'", *duration, *nodes, seed, *networkKind))
 	d := &corruptor{runner: r, random: rand.New(rand.NewPCG(seed, 3))}
 	d.writeCold()
 	d.flush(r.nodesStartingWith(0))

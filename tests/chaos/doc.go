@@ -8,10 +8,10 @@
 //	go test -tags chaos ./tests/chaos       the short run: every test, each fault once, and 30 s of random ones
 //	make chaos DURATION=30m NODES=5         random faults, for 30 minutes, on 5 nodes
 //	make chaos SEED=7                       the faults of seed 7
-//	make chaos-links DURATION=30m           one link at a time cut, and all links slow
-//	make chaos-archive DURATION=10m         an archive of backups during random faults
-//	make chaos-damage DURATION=10m          flipped bits on all disks during random faults
-//	make chaos-upgrade DURATION=10m         a rolling upgrade from the last release during random faults
+//	make run NAME=chaos-links               one link at a time cut, and all links slow
+//	make run NAME=chaos-archive             an archive of backups during random faults
+//	make run NAME=chaos-damage              flipped bits on all disks during random faults
+//	make run NAME=chaos-upgrade             a rolling upgrade from the last release during random faults
 //	make unattended DURATION=45m            seven nodes that get no command while all kinds of things break
 //	go test -tags chaos ./tests/chaos -v -run TestFaults
 //	                                        each scenario by itself

@@ -30,7 +30,7 @@ const (
 // cut. The test logs how long they waited.
 func TestLinks(t *testing.T) {
 	seed := chosenSeed()
-	replay := fmt.Sprintf("make chaos-links DURATION=%v NODES=%d DELAY=%v SEED=%d", *duration, *nodes, *linkDelay, seed)
+	replay := fmt.Sprintf("make run NAME=chaos-links ARGS='-duration %v -nodes %d -delay %v -chaos.seed %d'", *duration, *nodes, *linkDelay, seed)
 	r := newRunner(t, clusterOptions{nodes: *nodes, network: "proxies"}, replay)
 	allNodes := r.nodesStartingWith(0)
 	r.must(r.delay(allNodes, allNodes, *linkDelay))

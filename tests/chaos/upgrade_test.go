@@ -16,7 +16,7 @@ import (
 // level rises.
 func TestUpgrade(t *testing.T) {
 	seed, release := chosenSeed(), releases.All[len(releases.All)-1]
-	replay := fmt.Sprintf("make chaos-upgrade DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, seed,
+	replay := fmt.Sprintf("make run NAME=chaos-upgrade ARGS='-duration %v -nodes %d -chaos.seed %d -chaos.network %s'", *duration, *nodes, seed,
 		*networkKind)
 	r := newRunner(t, clusterOptions{nodes: *nodes, binary: release.Binary(t, "chaos")}, replay)
 	r.cluster.Binary = binary // commands use the current build

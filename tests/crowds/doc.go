@@ -5,8 +5,8 @@
 // must be served throughout. A mirror is a client.Mirror: a local copy of the keys with a prefix, which a watch keeps
 // up to date.
 //
-//	make crowds
-//	make crowds ONLY=Mirrors MIB=2048 NODES=1
-//	make crowds ONLY=Limits MIB=2048
-//	make crowds ONLY=redis/slow MIB=2048 TIMES=10 NODES=1
+//	make run NAME=crowds
+//	make run NAME=crowds/mirrors
+//	make run NAME=crowds/limits
+//	make run NAME=crowds/ports ARGS='-run TestCrowds/redis/slow -mib 2048 -times 10 -nodes 1'
 package crowds

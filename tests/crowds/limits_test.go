@@ -16,7 +16,7 @@ import (
 // TestLimits sends the largest requests of docs/sizing.md, one after another, to nodes with 2 GiB.
 func TestLimits(t *testing.T) {
 	if *memoryMiB < 2048 {
-		t.Skip("SKIPPED: make crowds ONLY=Limits MIB=2048 runs it")
+		t.Skip("SKIPPED: make run NAME=crowds/limits runs it")
 	}
 	w := newWorld(t)
 	w.SetSetting("balancing", "off") // A huge transaction starts over whenever one of its shards moves.

@@ -10,8 +10,8 @@
 // and cause the faults. They also run Patroni and Vault, and compare responses
 // with those of etcd's server. To run all of them:
 //
-//	make etcd-judges
+//	make run NAME=etcd-judges
 //
-// The files have the build tag "judges", so that "make modules" does not compile their 750 dependencies a second time,
-// with optimisation.
+// The files have the build tag "judges", so that "make run NAME=modules" does not compile their 750 dependencies a
+// second time, with optimisation.
 package etcd

@@ -5,14 +5,18 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/tests/internal/tiers"
 )
 
 // toy is a module with one test for each way in which a test can end.
 var toy = map[string]string{
 	"go.mod":                "module toy\n\ngo 1.26\n",
-	"broken/broken_test.go": "package broken\n\nvar _ = undeclared\n",
+	"broken/broken_test.go": "package broken\n\nimport \"testing\"\n\nfunc TestBroken(*testing.T) { undeclared() }\n",
+	"tests/runs.tsv":        "toy\ttest\t1\ttest ./\t-\t-\tx\nbroken\tgate\t1\ttest ./broken\t-\t-\tx\nabsent\t1\t1\ttest ./absent\t-\t-\tx\n",
 	"toy_test.go": `package toy
 
 import (
@@ -33,11 +37,10 @@ func TestHangs(t *testing.T)  { time.Sleep(time.Hour) }
 `,
 }
 
-// TestGoTest runs "gate test" on the toy module. Each case has the arguments, the expected exit status, the texts that
-// the output must contain, and those that it must not contain.
-func TestGoTest(t *testing.T) {
+// writeFiles returns a new folder with these files.
+func writeFiles(t *testing.T, files map[string]string) string {
 	dir := t.TempDir()
-	for name, text := range toy {
+	for name, text := range files {
 		path := filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			t.Fatal(err)
@@ -46,27 +49,34 @@ func TestGoTest(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	return dir
+}
+
+// TestGoTest runs a row of the toy module. Each case has the further arguments, the expected exit status, the texts that
+// the output must contain, and those that it must not contain.
+func TestGoTest(t *testing.T) {
+	dir := writeFiles(t, toy)
 	for _, c := range []struct {
 		args                     string
 		status                   int
 		wantTexts, unwantedTexts []string
 	}{
-		{"-run Passes|Skips|Partly .", 0, []string{"ok  \ttoy", "== skipped tests: 2\ntoy: no tool\n    TestSkips/part\ntoy: one half\n    TestPartly\n"}, []string{"chatter", "direct", "=== RUN"}},
-		{"-v -run Passes .", 0, []string{"=== RUN", "chatter", "== skipped tests: 0\n"}, nil},
-		{"-run Passes|Skips|Fails .", 1, []string{"--- FAIL: TestFails/part", strings.Repeat("long", 2000) + " end\n", "direct\n", "FAIL\ttoy", "TestSkips/part"}, []string{"chatter"}},
-		{"-run Panics .", 1, []string{"panic: oh", "toy_test.go:"}, nil},
-		{"-run Exits .", 1, []string{"TestExits", "last words", "FAIL\ttoy"}, nil},
-		{"-run Hangs -timeout 10ms .", 1, []string{"panic: test timed out"}, nil},
-		{"./broken", 1, []string{"undefined: undeclared", "[build failed]"}, nil},
-		{"./absent", 1, []string{"absent"}, nil},
-		{"-run=Gone .", 1, []string{"-run Gone matches no test of toy"}, nil},
-		{"-run Fails/gone .", 1, []string{"matches no test"}, nil},
-		{"-run ^(TestPasses|TestGone)$ .", 1, []string{"-run names TestGone"}, nil},
-		{"-skip Test .", 1, []string{"no test has run"}, nil},
+		{"toy -run Passes|Skips|Partly", 0, []string{"ok  \ttoy", "== skipped tests: 2\ntoy: no tool\n    TestSkips/part\ntoy: one half\n    TestPartly\n"}, []string{"chatter", "direct", "=== RUN"}},
+		{"toy -v -run Passes", 0, []string{"=== RUN", "chatter", "== skipped tests: 0\n"}, nil},
+		{"toy -run Passes|Skips|Fails", 1, []string{"--- FAIL: TestFails/part", strings.Repeat("long", 2000) + " end\n", "direct\n", "FAIL\ttoy", "TestSkips/part"}, []string{"chatter"}},
+		{"toy -run Panics", 1, []string{"panic: oh", "toy_test.go:"}, nil},
+		{"toy -run Exits", 1, []string{"TestExits", "last words", "FAIL\ttoy"}, nil},
+		{"toy -run Hangs -timeout 10ms", 1, []string{"panic: test timed out"}, nil},
+		{"broken", 1, []string{"undefined: undeclared", "[build failed]"}, nil},
+		{"absent", 1, []string{"absent: the row selects no test"}, nil},
+		{"toy -run=Gone", 1, []string{"-run Gone matches no test of toy"}, nil},
+		{"toy -run Fails/gone", 1, []string{"matches no test"}, nil},
+		{"toy -run ^(TestPasses|TestGone)$", 1, []string{"-run names TestGone"}, nil},
+		{"toy -skip Test", 1, []string{"no test has run"}, nil},
 	} {
 		var stdout, stderr bytes.Buffer
-		g := gate{stdout: &stdout, stderr: &stderr}
-		status := g.run(t.Context(), append([]string{"test", "-C", dir}, strings.Fields(c.args)...))
+		g := gate{root: dir, stdout: &stdout, stderr: &stderr}
+		status := g.run(t.Context(), strings.Fields("run "+c.args))
 		out := stdout.String() + stderr.String()
 		if status != c.status {
 			t.Errorf("%s: exit status %d, want %d:\n%s", c.args, status, c.status, out)
@@ -98,56 +108,113 @@ func TestEventsThatBreakOff(t *testing.T) {
 	}
 }
 
-// TestRun checks the exit status and the summary of "gate run". Each case has the flag of the gate, the shell script
-// that it runs, and the text of expected.txt, followed by the expected exit status and output.
-func TestRun(t *testing.T) {
-	const skips = `echo '{"Package":"p","Test":"TestA/b","Why":"no disk here"}' >>"$GATE_SKIPS"`
+// TestExpectedSkips checks the exit status and the summary after a skip. Each case has the flag of the gate, the row's
+// command, and the text of expected.txt, followed by the expected exit status and the end of the output.
+func TestExpectedSkips(t *testing.T) {
 	const expectedSummary, unexpectedSummary = "== skipped tests: 1\np: no disk here\n    TestA/b\n", "== skipped tests: 1\np: no disk here\n    TestA/b  UNEXPECTED\n"
 	for _, c := range []struct {
 		flag, script, expectedFileText string
 		status                         int
 		want                           string
 	}{
-		{"", skips + ";" + skips, "", 0, expectedSummary},
-		{"", skips + "; exit 3", "", 1, expectedSummary},
-		{"-strict", "true", "", 0, "== skipped tests: 0\n"},
-		{"-strict", skips, "", 1, unexpectedSummary},
-		{"-strict", skips, "# why\np TestA anybody no disk", 0, expectedSummary},
-		{"-strict", skips + "; exit 3", "p TestA anybody no disk", 1, expectedSummary},
-		{"-strict", skips, "p * non-root no disk", 0, expectedSummary},
-		{"-strict", skips, "p * root no disk", 1, unexpectedSummary},
-		{"-strict", skips, "p Test anybody no disk", 1, unexpectedSummary},
-		{"-strict", skips, "q TestA anybody no disk", 1, unexpectedSummary},
-		{"-strict", skips, "p TestA anybody no tool", 1, unexpectedSummary},
-		{"-strict", skips, "p TestA anybody", 1, ""},
+		{"", "true", "", 0, expectedSummary},
+		{"", "false", "", 1, expectedSummary},
+		{"-strict", "true", "", 1, unexpectedSummary},
+		{"-strict", "true", "# why\np TestA anybody no disk", 0, expectedSummary},
+		{"-strict", "false", "p TestA anybody no disk", 1, expectedSummary},
+		{"-strict", "true", "p * non-root no disk", 0, expectedSummary},
+		{"-strict", "true", "p * root no disk", 1, unexpectedSummary},
+		{"-strict", "true", "p Test anybody no disk", 1, unexpectedSummary},
+		{"-strict", "true", "q TestA anybody no disk", 1, unexpectedSummary},
+		{"-strict", "true", "p TestA anybody no tool", 1, unexpectedSummary},
+		{"-strict", "true", "p TestA anybody", 1, ""},
 	} {
 		var out bytes.Buffer
-		g := gate{expectedText: c.expectedFileText, stdout: &out, stderr: io.Discard}
-		status := g.run(t.Context(), append(strings.Fields("run "+c.flag), "sh", "-c", c.script))
-		if status != c.status || out.String() != c.want {
+		root := writeFiles(t, map[string]string{"tests/runs.tsv": "x\tgate\t1\tshell " + c.script + "\t-\t-\tx\n"})
+		skipped := skip{Package: "p", Test: "TestA/b", Why: "no disk here"}
+		g := gate{root: root, expectedText: c.expectedFileText, stdout: &out, stderr: io.Discard, skips: []skip{skipped, skipped}}
+		status := g.run(t.Context(), strings.Fields("tier "+c.flag+" gate"))
+		if status != c.status || !strings.HasSuffix(out.String(), c.want) {
 			t.Errorf("case %+v: got exit status %d, output:\n%s", c, status, &out)
 		}
 	}
 }
 
-func TestOnlyTheOutermostGateLists(t *testing.T) {
-	skipFile := filepath.Join(t.TempDir(), "skips")
-	if err := os.WriteFile(skipFile, []byte(`{"Package":"p","Test":"TestA","Why":"no disk"}`+"\n"), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	var out bytes.Buffer
-	g := gate{skipFile: skipFile, stdout: &out, stderr: io.Discard}
-	lenientStatus, strictStatus := g.run(t.Context(), []string{"run", "true"}), g.run(t.Context(), []string{"run", "-strict", "true"})
-	if skips, err := readSkips(skipFile); lenientStatus != 0 || strictStatus != 1 || out.Len() > 0 || len(skips) != 1 {
-		t.Errorf("want exit statuses 0 and 1, one skip and no output; got %d and %d, skips %v, %v, output:\n%s", lenientStatus, strictStatus, skips, err, &out)
+// TestWhichRowsRun has the arguments of the gate in each case, followed by the expected exit status and what the rows
+// print.
+func TestWhichRowsRun(t *testing.T) {
+	root := writeFiles(t, map[string]string{"tests/runs.tsv": strings.ReplaceAll(`quick | test | 1 | shell echo quick | - | - | x
+fails | 1 | 1 | shell false | - | - | x
+scale/a | 1 | 1 | shell echo a | small | full | x
+scale/b | 2 | 1 | shell echo b | small | full | x
+scales | - | - | shell echo c | - | - | x`, " | ", "\t")})
+	for _, c := range []struct {
+		args   string
+		status int
+		want   string
+	}{
+		{"tier test", 0, "quick\n"},
+		{"tier 2", 0, "b small\n"},
+		{"tier ci", 1, "a small\nb small\n"},
+		{"run scale", 0, "a full\nb full\n"},
+		{"run -small scale/a -more", 0, "a small -more\n"},
+		{"run scales", 0, "c\n"},
+		{"tier 3", 2, ""},
+		{"run sca", 2, ""},
+		{"", 2, ""},
+		{"run", 2, ""},
+		{"tier -strict", 2, ""},
+		{"tier -nonsense test", 2, ""},
+		{"nonsense", 2, ""},
+	} {
+		var out bytes.Buffer
+		g := gate{root: root, stdout: &out, stderr: io.Discard}
+		status := g.run(t.Context(), strings.Fields(c.args))
+		lines := slices.DeleteFunc(slices.Collect(strings.Lines(out.String())), func(line string) bool { return strings.HasPrefix(line, "==") })
+		if status != c.status || strings.Join(lines, "") != c.want {
+			t.Errorf("case %+v: got exit status %d, output:\n%s", c, status, &out)
+		}
 	}
 }
 
-func TestUsage(t *testing.T) {
-	for _, args := range []string{"", "run", "run -strict", "nonsense"} {
-		if status := (gate{stderr: io.Discard}).run(t.Context(), strings.Fields(args)); status != 2 {
-			t.Errorf("%q: exit status %d, want 2", args, status)
+func TestTheCommandOfEachSize(t *testing.T) {
+	job := tiers.Job{ModuleDir: ".", Packages: []string{"./p"}, Skip: "^(TestA)$", Run: tiers.Run{
+		Kind: tiers.Measure, Tags: []string{"process"}, Args: []string{"HASH=slots", "-tags", "process"},
+		Small: []string{"-mib", "1"}, Full: []string{"-dir", "$ROOT/d"},
+	}}
+	for want, o := range map[string]options{
+		"HASH=slots -timeout 30m -count=1 -p 1 ./p -tags process -mib 1 -skip ^(TestA)$":                                           {isSmall: true},
+		"FLOTILLA_BIN=/r/bin/flotilla HASH=slots -timeout 24h -v -count=1 -p 1 ./p -tags process -dir /r/d -skip ^(TestA)$ -mib 7": {args: []string{"-mib", "7"}},
+	} {
+		env, args := testCommand("/r", job, o)
+		if got := strings.Join(append(env, args...), " "); got != want {
+			t.Errorf("got  %s\nwant %s", got, want)
 		}
+	}
+}
+
+func TestSlowest(t *testing.T) {
+	r := report{out: io.Discard, running: make(map[string]*pkg)}
+	err := r.read(strings.NewReader(`{"Action":"pass","Package":"p","Test":"TestSerial/a","Elapsed":2}
+{"Action":"pass","Package":"p","Test":"TestSerial","Elapsed":3}
+{"Action":"pass","Package":"p","Test":"TestQuick","Elapsed":0.9}
+{"Action":"pass","Package":"p","Elapsed":4}
+{"Action":"fail","Package":"q","Test":"TestParallel/a","Elapsed":20}
+{"Action":"fail","Package":"q","Test":"TestParallel","Elapsed":1}
+{"Action":"fail","Package":"q","Elapsed":21.5}
+`))
+	const want = `== slowest packages
+   21.5 s  q
+    4.0 s  p
+== slowest tests
+   20.0 s  q  TestParallel/a
+    3.0 s  p  TestSerial
+`
+	if got := slowest(r.timings); err != nil || got != want {
+		t.Errorf("got error %v and\n%swant\n%s", err, got, want)
+	}
+	if got := strings.Count(slowest(slices.Repeat([]timing{{pkg: "p", seconds: 2}}, 50)), "\n"); got != 1+slowestCount {
+		t.Errorf("got %d lines for 50 packages, want a title and %d", got, slowestCount)
 	}
 }
 

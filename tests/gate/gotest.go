@@ -14,13 +14,9 @@ import (
 	"strings"
 )
 
-// test runs go test, prints its output and records its skips.
-func (g gate) test(ctx context.Context, args []string) error {
-	jsonIndex := 0 // -C must be the first flag
-	if len(args) > 1 && args[0] == "-C" {
-		jsonIndex = 2
-	}
-	cmd := g.child(ctx, slices.Concat([]string{"go", "test"}, args[:jsonIndex], []string{"-json"}, args[jsonIndex:]))
+// test runs go test in a module, prints its output, and records its skips and times.
+func (g *gate) test(ctx context.Context, moduleDir string, env, args []string) error {
+	cmd := g.child(ctx, env, append([]string{"go", "test", "-C", moduleDir, "-json"}, args...)...)
 	cmd.Stdout = nil
 	events, err := cmd.StdoutPipe()
 	if err != nil {
@@ -31,7 +27,9 @@ func (g gate) test(ctx context.Context, args []string) error {
 	}
 	r := report{out: g.stdout, verbose: slices.Contains(args, "-v"), running: make(map[string]*pkg)}
 	readErr := r.read(events)
-	if err := errors.Join(cmd.Wait(), readErr, appendSkips(g.skipFile, r.skips)); err != nil {
+	g.skips = append(g.skips, r.skips...)
+	g.timings = append(g.timings, r.timings...)
+	if err := errors.Join(cmd.Wait(), readErr); err != nil {
 		return fmt.Errorf("go test: %w", err)
 	}
 	return r.checkRun(runPattern(args))
@@ -50,7 +48,11 @@ func runPattern(args []string) (pattern string) {
 }
 
 // event is a line from go test -json.
-type event struct{ Action, Package, Test, Output string }
+type event struct {
+	Action, Package, Test, Output string
+	// Elapsed is in seconds.
+	Elapsed float64
+}
 
 // report turns events back into the output of go test.
 type report struct {
@@ -65,6 +67,7 @@ type report struct {
 	// unmatchedPackages lists the packages that have tests, none of which was selected.
 	unmatchedPackages []string
 	skips             []skip
+	timings           []timing
 }
 
 // pkg buffers the output of a package until it is clear whether to print it.
@@ -123,6 +126,7 @@ func (r *report) handle(e event) {
 			p.tests[e.Test] = append(p.tests[e.Test], e.Output)
 		}
 	case "pass", "skip", "fail":
+		r.timings = append(r.timings, timing{pkg: shortName(e.Package), test: e.Test, seconds: e.Elapsed})
 		if e.Test == "" {
 			r.endPackage(e)
 		} else {

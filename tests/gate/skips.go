@@ -1,13 +1,9 @@
 package main
 
 import (
-	"bytes"
 	"cmp"
 	_ "embed"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -16,41 +12,14 @@ import (
 //go:embed expected.txt
 var expectedFile string
 
-// skip is a test that was skipped. The skip file of a run has one skip per line, as JSON.
+// skip is a test that was skipped.
 type skip struct{ Package, Test, Why string }
 
-func appendSkips(skipFile string, skips []skip) error {
-	var lines bytes.Buffer
-	for _, s := range skips {
-		if err := json.NewEncoder(&lines).Encode(s); err != nil {
-			return err
-		}
-	}
-	file, err := os.OpenFile(skipFile, os.O_WRONLY|os.O_APPEND, 0)
-	if err != nil {
-		return err
-	}
-	_, err = file.Write(lines.Bytes()) // a single write, because make -j runs several gates at once
-	return errors.Join(err, file.Close())
-}
-
-// readSkips returns the skips in a skip file, sorted and without duplicates.
-func readSkips(skipFile string) (skips []skip, err error) {
-	lines, err := os.ReadFile(skipFile)
-	if err != nil {
-		return nil, err
-	}
-	for line := range bytes.Lines(lines) {
-		var s skip
-		if err := json.Unmarshal(line, &s); err != nil {
-			return nil, fmt.Errorf("%s: %w", skipFile, err)
-		}
-		skips = append(skips, s)
-	}
-	slices.SortFunc(skips, func(a, b skip) int {
+// sortSkips returns the skips sorted and without duplicates.
+func sortSkips(skips []skip) []skip {
+	return slices.Compact(slices.SortedFunc(slices.Values(skips), func(a, b skip) int {
 		return cmp.Or(cmp.Compare(a.Package, b.Package), cmp.Compare(a.Why, b.Why), cmp.Compare(a.Test, b.Test))
-	})
-	return slices.Compact(skips), nil
+	}))
 }
 
 // expectation is a line of expected.txt: a skip that is allowed. That file describes its own format.
@@ -83,6 +52,7 @@ func (e expectation) covers(s skip) bool {
 // summarize returns the summary that ends a run, and the number of unexpected skips. It groups the tests of a package
 // by reason. If strict is true, it marks the unexpected ones.
 func summarize(skips []skip, expected []expectation, strict bool) (_ string, unexpected int) {
+	skips = sortSkips(skips)
 	var text strings.Builder
 	fmt.Fprintf(&text, "== skipped tests: %d\n", len(skips))
 	for i, s := range skips {

@@ -53,7 +53,7 @@ var restoredShapes = []struct {
 	{devNodes: 4, Shape: cluster.Shape{Shards: 512, Groups: 2}},
 }
 
-// TestBackup (make backups N=20) backs up three nodes under load while an archive runs. Meanwhile shards move, and the
+// TestBackup (make run NAME=backups) backs up three nodes under load while an archive runs. Meanwhile shards move, and the
 // busiest node is repeatedly killed with -9. The test then restores each backup, and as many random points in time,
 // into clusters of other shapes. A restored cluster must have every write that was acknowledged before the time that it
 // was restored to (the cut), no write that began more than lagMax after that time, and no partial transaction.
@@ -252,7 +252,7 @@ func (s *sequenceWriter) run(ctx context.Context) {
 
 // lagMax returns how far a group's time may lag behind real time. Nodes estimate each other's clocks from pings. A node
 // that has stalled reads old pings, and concludes that the other clocks are slow by the length of the stall. The limit
-// is tight only under "make backups", which has the machine to itself.
+// is tight only under "make run NAME=backups", which has the machine to itself.
 func lagMax() time.Duration {
 	if *backupCount > 1 {
 		return 500 * time.Millisecond

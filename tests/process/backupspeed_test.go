@@ -43,12 +43,12 @@ func document(i int) string {
 	return b.String()[:documentBytes]
 }
 
-// TestBackupSpeed (make backup-speed GB=10) backs up a cluster under full load, and restores it. It logs how much
+// TestBackupSpeed (make run NAME=backup-speed) backs up a cluster under full load, and restores it. It logs how much
 // throughput the load loses, and how the restore compares with the raw disk speed. Both depend on the machine, so it
 // asserts only that the data is correct.
 func TestBackupSpeed(t *testing.T) {
 	if *backupGB == 0 {
-		t.Skip("SKIPPED: make backup-speed runs it")
+		t.Skip("SKIPPED: make run NAME=backup-speed runs it")
 	}
 	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	count := int(*backupGB * 1e9 / documentBytes)

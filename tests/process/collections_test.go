@@ -52,12 +52,12 @@ func hashFields(i int) map[string]string {
 	return map[string]string{"name": fmt.Sprint("user ", i), "visits": fmt.Sprint(i % 100), "city": "Berlin"}
 }
 
-// TestCollections (make collections) fills a large set and creates many small hashes while a list grows continuously.
-// It then moves their shards, and kills and restarts each node. No data may be lost, no writer of the list may wait
-// long, and memory and disk usage must stay proportional to the data.
+// TestCollections (make run NAME=collections) fills a large set and creates many small hashes while a list grows
+// continuously. It then moves their shards, and kills and restarts each node. No data may be lost, no writer of the
+// list may wait long, and memory and disk usage must stay proportional to the data.
 func TestCollections(t *testing.T) {
 	if *growDuration == 0 {
-		t.Skip("SKIPPED: make collections runs it")
+		t.Skip("SKIPPED: make run NAME=collections runs it")
 	}
 	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	ctx, stop := context.WithTimeout(t.Context(), *growDuration)

@@ -28,7 +28,7 @@ var (
 func needsEtcdJudges(t *testing.T) {
 	t.Helper()
 	if !*etcdJudges {
-		t.Skip("runs with -etcd-judges: make etcd-judges")
+		t.Skip("runs with -etcd-judges: make run NAME=etcd-judges")
 	}
 }
 

@@ -38,7 +38,7 @@ func (c *cutter) dialer() *client.GRPCDialer {
 	})}}
 }
 
-// TestIncrementsThroughEverything has 64 callers increment 16 counters, a million times in total under make load.
+// TestIncrementsThroughEverything has 64 callers increment 16 counters, a million times in total under make run NAME=load.
 // Meanwhile their connections are repeatedly cut with responses in flight, the node that leads the most groups is
 // killed with -9 and restarted, and the counters' shards move between groups. No increment may fail, and each must
 // count exactly once.

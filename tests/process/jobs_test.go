@@ -75,12 +75,12 @@ var jobQueues = []jobQueue{
 	},
 }
 
-// TestJobs (make jobs) pushes and runs jobs on three nodes behind a load balancer. Meanwhile the busiest node is
+// TestJobs (make run NAME=jobs) pushes and runs jobs on three nodes behind a load balancer. Meanwhile the busiest node is
 // repeatedly killed with -9, and shards move. No job may be lost or run twice, unless the library causes that. No
 // client may wait longer than a second, or than batchWaitMax if it pushes batches.
 func TestJobs(t *testing.T) {
 	if *jobCount == 0 {
-		t.Skip("SKIPPED: make jobs runs it")
+		t.Skip("SKIPPED: make run NAME=jobs runs it")
 	}
 	for _, q := range jobQueues {
 		t.Run(q.name, func(t *testing.T) {

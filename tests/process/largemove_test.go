@@ -92,7 +92,7 @@ func (s largeShard) load(t *testing.T, kv *client.Client) (stop func() []time.Du
 // pause is short. All requests go to the moving shard, whose values do not compress.
 func TestALargeShardMovesUnderLoad(t *testing.T) {
 	if *moveMiB <= 0 {
-		t.Skip("SKIPPED: make large-move runs it")
+		t.Skip("SKIPPED: make run NAME=large-move runs it")
 	}
 	t.Setenv("GOGC", "") // These would override --memory.
 	t.Setenv("GOMEMLIMIT", "")

@@ -23,7 +23,7 @@ import (
 // that run at half of full load. It also moves the shard of the large keys during such a request.
 func TestOthersDuringLargeRequests(t *testing.T) {
 	if *soak == 0 {
-		t.Skip("SKIPPED: make load runs it")
+		t.Skip("SKIPPED: make run NAME=load/beside runs it")
 	}
 	const million = 1_000_000
 	c := processes.Bootstrap(t, 3, cluster.Shape{})

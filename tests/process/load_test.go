@@ -57,8 +57,8 @@ func verifiedMoves(c *processes.Cluster) (verified int) {
 	return verified
 }
 
-// soak makes the long tests run at the full length and size that the product promises. make load sets it. Without it,
-// the tests are small enough for CI.
+// soak makes the long tests run at the full length and size that the product promises. make run NAME=load sets it.
+// Without it, the tests are small enough for CI.
 var soak = flag.Duration("soak", 0, "run TestSoak for so long, and the other long tests at full size")
 
 // soakOrShort returns its first argument with -soak, and its second otherwise.

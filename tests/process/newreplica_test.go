@@ -28,7 +28,7 @@ var replicaMiB = flag.Int("replica-mib", 1024, "the size of the replica in TestN
 // duration with that of a plain TCP transfer of the same keys and values.
 func TestNewReplicaSpeed(t *testing.T) {
 	if *soak == 0 {
-		t.Skip("SKIPPED: make load runs it")
+		t.Skip("SKIPPED: make run NAME=load/beside runs it")
 	}
 	for _, data := range replicaContents() {
 		t.Run(data.name, func(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestOnceThroughEverything has callers increment counters with ONCE, a million times under make load. The callers
+// TestOnceThroughEverything has callers increment counters with ONCE, a million times under make run NAME=load. The callers
 // drop one reply in ten, and resend the command to a random node. Meanwhile nodes are killed and shards move. Each
 // increment must count exactly once, and get a unique reply.
 func TestOnceThroughEverything(t *testing.T) {

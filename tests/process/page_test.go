@@ -26,12 +26,12 @@ const (
 	costWindow = 30 * time.Second
 )
 
-// TestPagesCost (make load) opens the web console of a lightly loaded cluster many times. In this file, a page is one
-// open console. Each page must get the cluster's state, stay connected and keep getting changes. The CPU time that the
-// pages cost depends on the machine, so the test only reports it.
+// TestPagesCost (make run NAME=load/beside) opens the web console of a lightly loaded cluster many times. In this file,
+// a page is one open console. Each page must get the cluster's state, stay connected and keep getting changes. The CPU
+// time that the pages cost depends on the machine, so the test only reports it.
 func TestPagesCost(t *testing.T) {
 	if *soak == 0 {
-		t.Skip("SKIPPED: make load runs it")
+		t.Skip("SKIPPED: make run NAME=load/beside runs it")
 	}
 	t.Run("three processes", func(t *testing.T) {
 		c := processes.Bootstrap(t, 3, cluster.Shape{})

@@ -46,7 +46,7 @@ const evalUnit = "unit/scripting-eval"
 // TestRedisUnits runs Redis's own test suite against a cluster.
 func TestRedisUnits(t *testing.T) {
 	if *redisSource == "" {
-		t.Skip("needs -redis-source: make redis-units")
+		t.Skip("needs -redis-source: make run NAME=redis-units")
 	}
 	needProgram(t, "tclsh")
 	writeEvalUnit(t, *redisSource)

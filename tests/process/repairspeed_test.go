@@ -28,7 +28,7 @@ const coreShareMax = 0.02
 // is patched in place, and a wrong value with valid checksums needs a snapshot.
 func TestVerifySpeed(t *testing.T) {
 	if *verifyMiB == 0 {
-		t.Skip("SKIPPED: make verify-speed runs it")
+		t.Skip("SKIPPED: make run NAME=verify-speed runs it")
 	}
 	const group = 2
 	c := processes.Bootstrap(t, 3, cluster.Shape{Groups: 1})

@@ -31,11 +31,12 @@ const (
 // soakExpiryMax is the longest TTL that TestSoak gives a key.
 const soakExpiryMax = time.Minute
 
-// TestSoak (make load) puts three nodes under full load from the Go client and from Redis clients, for the duration of
-// -soak. No request may fail, memory usage must stay flat after the warm-up, and the log on disk must stay bounded.
+// TestSoak (make run NAME=load/soak) puts three nodes under full load from the Go client and from Redis clients, for
+// the duration of -soak. No request may fail, memory usage must stay flat after the warm-up, and the log on disk must
+// stay bounded.
 func TestSoak(t *testing.T) {
 	if *soak == 0 {
-		t.Skip("SKIPPED: make load runs it")
+		t.Skip("SKIPPED: make run NAME=load/soak runs it")
 	}
 	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	duration, warmUp := *soak, *soak/5 // the first fifth is the warm-up

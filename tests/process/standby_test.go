@@ -162,7 +162,7 @@ func losePrimary(t *testing.T, primary *processes.Cluster, archive *processes.Pr
 // The last round is a planned switchover.
 func TestTakeOverSpeed(t *testing.T) {
 	if *takeOvers == 0 {
-		t.Skip("SKIPPED: -take-overs 20 -switch-times runs it")
+		t.Skip("SKIPPED: make run NAME=switch-speed runs it")
 	}
 	for round := range *takeOvers + 1 {
 		t.Run(strconv.Itoa(round), func(t *testing.T) { switchUnderLoad(t, round == *takeOvers) })

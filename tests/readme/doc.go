@@ -3,5 +3,5 @@
 //
 // The build tag "process" selects all pages except docs/install.md. The tests replace the pages' ports with free ones,
 // so they do not interfere with a running flotilla dev. The tests of docs/install.md also need the tag "long", and
-// make packages runs them. The tests without a build tag check the links and the names in the pages.
+// make run NAME=packages runs them. The tests without a build tag check the links and the names in the pages.
 package readme

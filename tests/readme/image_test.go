@@ -35,7 +35,7 @@ func TestImage(t *testing.T) {
 	archives, _ := filepath.Glob("../../dist/*.image.tar")
 	switch {
 	case !*install:
-		t.Skip("SKIPPED image: make packages builds and runs it")
+		t.Skip("SKIPPED image: make run NAME=packages builds and runs it")
 	case os.Getuid() != 0:
 		t.Skip("SKIPPED image: only root can change the root folder")
 	case len(archives) == 0:

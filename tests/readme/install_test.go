@@ -72,7 +72,7 @@ func TestInstall(t *testing.T) {
 func needPackages(t *testing.T) string {
 	t.Helper()
 	if !*install {
-		t.Skip("SKIPPED install: it installs a package on this machine; make packages runs it")
+		t.Skip("SKIPPED install: it installs a package on this machine; make run NAME=packages runs it")
 	}
 	if os.Getuid() != 0 {
 		t.Skip("SKIPPED install: only root can install a package")

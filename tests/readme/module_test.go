@@ -27,7 +27,7 @@ const module = "github.com/flotilla-kv/flotilla"
 // last commit.
 func TestOutsideTheCheckout(t *testing.T) {
 	if !*install {
-		t.Skip("SKIPPED go install: it compiles everything; make packages runs it")
+		t.Skip("SKIPPED go install: it compiles everything; make run NAME=packages runs it")
 	}
 	root, err := filepath.Abs("../..")
 	if err != nil {

@@ -2,5 +2,5 @@
 // stores objects in a directory. A proxy in front of them delays, refuses, truncates and loses responses. The package
 // is a separate module, because the servers have many dependencies.
 //
-//	make s3
+//	make run NAME=s3
 package s3

@@ -14,7 +14,8 @@ import (
 // TestRedisHistories checks that the replies of all Redis ports are linearizable during each fault. The clients mostly
 // send one command at a time, which a node may serve from its own replica. Their pipelines check that a read sees the
 // write before it in the same packet. An unplugged node stands for a paused one: the commands of its clients arrive
-// when the fault ends, together with the messages that it has missed. make slots runs the test with the other hash.
+// when the fault ends, together with the messages that it has missed. make run NAME=slots runs the test with the other
+// hash.
 func TestRedisHistories(t *testing.T) {
 	faults := []fault{isolatedFollower, isolatedLeader, movedShard, unpluggedLeader, killedLeader}
 	runScenario(t, fault{}, "{history}", func(s *scenario) { checkRedisHistory(s, faults, 2*nodes, 60*time.Millisecond) })

@@ -1,4 +1,4 @@
-// Package size lets one test run in two sizes: a quick one in "make test", and a long one in "make ci".
+// Package size lets one test run in two sizes: a quick one in "make test" or the gate, and a long one in "make ci".
 //
 // The test takes its numbers of seeds or rounds from [Choose]. A file with the build tag long runs it again:
 //
