@@ -12,8 +12,9 @@ const (
 	// percentStep is the unit of the percentage. Each change stops the world, so small changes are not worth it.
 	percentStep = 25
 
-	// minimumHeapMax is the largest minimum of the heap. Beyond it, collections are too rare to matter.
-	minimumHeapMax = 256 << 20
+	// minimumHeapMax is the largest minimum of the heap. Beyond it, collections are too rare to matter, and new objects
+	// miss the processor's caches more often.
+	minimumHeapMax = 128 << 20
 	// limitDivisor is the part of the runtime's memory limit that the minimum may take.
 	limitDivisor = 3
 

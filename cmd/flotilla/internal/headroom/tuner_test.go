@@ -36,11 +36,11 @@ func TestTheRuntimeFollowsTheTuner(t *testing.T) {
 	garbage = make([]byte, busyBytes)
 	garbage = nil
 	runtime.GC()
-	wantGoal("while busy", 240, 256)
-	limit = 384 * mib
-	wantGoal("with a lower budget", 115, 128)
-	debug.SetMemoryLimit(300 * mib)
-	wantGoal("with a lower GOMEMLIMIT", 90, 100)
+	wantGoal("while busy", 115, 128)
+	limit = 288 * mib
+	wantGoal("with a lower budget", 85, 96)
+	debug.SetMemoryLimit(240 * mib)
+	wantGoal("with a lower GOMEMLIMIT", 70, 80)
 
 	const garbageBytes = 32 * mib
 	garbage = make([]byte, garbageBytes)
