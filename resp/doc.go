@@ -50,6 +50,7 @@
 //	          pipe.go, admission.go, reread.go, windows.go   How do reader, writer and cluster work at once? What waits for memory?
 //	          request.go                 What does the server keep of a request in flight?
 //	replies   results.go                 How does a response of the cluster become a reply?
+//	          lonereply.go               Which replies need no writer?
 //	          replies.go                 How do replies stay in order, and how much memory may they take?
 //	          stats.go, forwarding.go    What is counted?
 //	          replyslot.go, inbox.go     What does the server know about one reply? Which messages wait?
@@ -81,7 +82,8 @@
 // a slot to the replies, and passes the command's operations to the pipeline. The pipeline puts the operations of one
 // read that go to the same group into one request. Small ones are encoded as a frame, which the lane joins
 // with the frames of other connections. A connection has one request in flight per shard, and operations that arrive
-// meanwhile are merged into the next one.
+// meanwhile are merged into the next one. The writer sends the replies. But if a response completes the connection's only
+// reply, and that is small, the goroutine that delivers the response writes it at once.
 //
 // So commands on the same key, or on keys with a common {tag}, take effect in order, even if some are retried. The
 // connection's [Lane] neither orders nor merges them again. It only ensures that a command whose outcome is unknown cannot

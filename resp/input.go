@@ -327,14 +327,18 @@ func (s *socket) receive(b []byte) (int, error) {
 
 func (s *socket) send(b []byte) (int, error) {
 	n, err := s.nc.Write(b)
-	now := time.Now()
-	s.traffic.sent.add(int64(n), now)
-	s.owner.CountSent(n)
-	s.lastOutput.Store(now.UnixNano())
+	s.countSent(n)
 	if err != nil {
 		s.writeFailed(err)
 	}
 	return n, err
+}
+
+func (s *socket) countSent(bytes int) {
+	now := time.Now()
+	s.traffic.sent.add(int64(bytes), now)
+	s.owner.CountSent(bytes)
+	s.lastOutput.Store(now.UnixNano())
 }
 
 // extendDeadline gives the current or next write at least three quarters of writeTimeout from now. It does

@@ -70,6 +70,14 @@ func (r *replies) openInbox() *inbox {
 	return r.inbox
 }
 
+// announce keeps later messages from overtaking the reply in s.
+func (r *replies) announce(s *slot) {
+	if !s.isAnnounced {
+		r.openInbox().announced++
+		s.isAnnounced = true
+	}
+}
+
 func (r *replies) newSlot() *slot {
 	n := len(r.free)
 	if n == 0 {

@@ -139,12 +139,7 @@ func (c *conn) Write(p []byte) (written int, err error) {
 			return written, c.opError("write", os.NewSyscallError("write", syscall.ECONNRESET))
 		}
 		if fitBytes := min(len(p)-written, windowBytes-c.out.bytes); fitBytes > 0 {
-			// If there are earlier chunks, the reader is already waiting for the first of them.
-			if len(c.out.chunks) == 0 {
-				n.wake(&c.out.readable)
-			}
-			c.out.add(bytes.Clone(p[written : written+fitBytes]))
-			c.out.bytes += fitBytes
+			c.send(p[written : written+fitBytes])
 			written += fitBytes
 		}
 		if written == len(p) {
@@ -155,6 +150,30 @@ func (c *conn) Write(p []byte) (written int, err error) {
 			resetAt = c.in.endAt
 		}
 		n.sleep(&c.out.writable, c.writeDeadline, resetAt)
+	}
+}
+
+// send passes bytes that fit into the window to the reader.
+func (c *conn) send(p []byte) {
+	// If there are earlier chunks, the reader is already waiting for the first of them.
+	if len(c.out.chunks) == 0 {
+		c.host.net.wake(&c.out.readable)
+	}
+	c.out.add(bytes.Clone(p))
+	c.out.bytes += len(p)
+}
+
+// TryWriter returns a function that writes without waiting, as sockets.TryWriteOf does for a real connection.
+func (c *conn) TryWriter() func(p []byte) (written int) {
+	return func(p []byte) int {
+		c.host.net.mu.Lock()
+		defer c.host.net.mu.Unlock()
+		fitBytes := min(len(p), windowBytes-c.out.bytes)
+		if fitBytes <= 0 || !c.out.endAt.IsZero() || c.out.readerClosed {
+			return 0
+		}
+		c.send(p[:fitBytes])
+		return fitBytes
 	}
 }
 

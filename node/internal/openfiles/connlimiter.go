@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+
+	"github.com/flotilla-kv/flotilla/internal/base/sockets"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
@@ -207,3 +209,6 @@ func (l *ConnLimiter) checkCall(ctx context.Context) error {
 	}
 	return nil
 }
+
+// TryWriter is for sockets.TryWriteOf.
+func (c *limitedConn) TryWriter() sockets.TryWrite { return sockets.TryWriteOf(c.Conn) }
