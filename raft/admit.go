@@ -33,7 +33,7 @@ func (r *Raft) admit(m *Message) error {
 		return fmt.Errorf("%w: invalid sender %d of a message to replica %d", ErrUnknownReplica, m.From, m.To)
 	case r.memberships.current().isLost(m.From):
 		return fmt.Errorf("%w: the group was recovered without replica %d", ErrUnknownReplica, m.From)
-	case m.Term == 0 || m.Term > maxTerm || m.Term > r.currentTerm && m.Term-r.currentTerm > maxTermJump:
+	case m.Term == 0 || m.Term > maxTerm, m.Term > r.currentTerm && m.Term-r.currentTerm > maxTermJump:
 		return fmt.Errorf("%w: term %d from replica %d, the current term is %d", ErrTermJump, m.Term, m.From, r.currentTerm)
 	}
 	if err := admitBody(m); err != nil {

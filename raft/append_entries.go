@@ -64,7 +64,9 @@ func (r *Raft) mergeEntries(a *AppendEntries) error {
 		e := &a.Entries[i]
 		if e.Index <= r.log.last {
 			storedTerm, err := r.log.term(e.Index)
-			if err == nil && storedTerm == e.Term || err != nil && e.Index <= r.log.commit {
+			isStored := err == nil && storedTerm == e.Term
+			isCommitted := err != nil && e.Index <= r.log.commit
+			if isStored || isCommitted {
 				continue
 			}
 			if err != nil {

@@ -42,7 +42,10 @@ func (r *Raft) Applies() bool { return r.damage != Halted && (!r.holding || r.ro
 // replacesState reports whether a snapshot at index may replace the state. A damaged replica also accepts a snapshot at
 // its current index, because an idle group cannot offer a newer one.
 func (r *Raft) replacesState(index Index) bool {
-	return index > r.delivery.handedOut || index == r.delivery.handedOut && r.damage != Whole
+	if index > r.delivery.handedOut {
+		return true
+	}
+	return index == r.delivery.handedOut && r.damage != Whole
 }
 
 // reportDamage sets the Damage field of all outgoing AppendEntries replies.

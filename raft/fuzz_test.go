@@ -121,7 +121,7 @@ func stepHostileMessages(t *testing.T, data []byte) {
 		}
 		for n := 0; r.HasReady(); n++ {
 			rd := r.Ready()
-			if rd.Write.Seq != 0 && d.flag() || n > 5 {
+			if (rd.Write.Seq != 0 && d.flag()) || n > 5 {
 				disk.write(rd.Write)
 				r.Persisted(disk.ack())
 			} else {

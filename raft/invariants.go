@@ -54,7 +54,8 @@ func (r *Raft) checkTail() error {
 	for i := range l.tail {
 		e := &l.tail[i]
 		bytes += entryBytes(e)
-		if e.Index != l.tailFrom+Index(i) || i > 0 && e.Term < l.tail[i-1].Term {
+		hasLowerTerm := i > 0 && e.Term < l.tail[i-1].Term
+		if e.Index != l.tailFrom+Index(i) || hasLowerTerm {
 			return fmt.Errorf("entry %d of term %d is at position %d of the tail, which starts at %d", e.Index, e.Term, i, l.tailFrom)
 		}
 	}
@@ -83,7 +84,8 @@ func (r *Raft) checkPositions() error {
 func (r *Raft) checkMemberships() error {
 	s := r.memberships.stack
 	for i := 1; i < len(s); i++ {
-		if s[i].Index <= s[i-1].Index || s[i].Index <= r.log.commit && i > 1 {
+		isCommitted := s[i].Index <= r.log.commit && i > 1
+		if s[i].Index <= s[i-1].Index || isCommitted {
 			return fmt.Errorf("membership %d of %d is at index %d, after one at %d", i, len(s), s[i].Index, s[i-1].Index)
 		}
 	}
@@ -124,7 +126,7 @@ func (r *Raft) checkRole() error {
 			return fmt.Errorf("a candidate or leader is suspect")
 		}
 	}
-	if r.role == Leader && r.leader != r.self || r.role != Leader && r.leader == r.self {
+	if (r.role == Leader) != (r.leader == r.self) {
 		return fmt.Errorf("role and known leader %d contradict each other", r.leader)
 	}
 	return nil

@@ -107,7 +107,10 @@ func (l *raftLog) matches(i Index, t Term) bool {
 // isUpToDate compares another log with this one (section 5.4.1): the log with the
 // later last term is more up-to-date; if the terms are equal, the longer log is.
 func (l *raftLog) isUpToDate(lastIndex Index, lastTerm Term) bool {
-	return lastTerm > l.lastTerm || lastTerm == l.lastTerm && lastIndex >= l.last
+	if lastTerm != l.lastTerm {
+		return lastTerm > l.lastTerm
+	}
+	return lastIndex >= l.last
 }
 
 // entries returns entries from [lo, hi): at least one, and more only as long as

@@ -308,7 +308,7 @@ func (r *Raft) propose(kind EntryKind, data []byte) (Index, Term, error) {
 // HasReady reports whether Ready would return anything.
 func (r *Raft) HasReady() bool {
 	return len(r.out.messages) > 0 || r.writePending() || r.canDeliver() ||
-		r.leading != nil && r.leading.due ||
+		(r.leading != nil && r.leading.due) ||
 		len(r.out.readStates) > 0 || len(r.out.snapshots) > 0
 }
 

@@ -350,7 +350,8 @@ func TestConsistencyCheck(t *testing.T) {
 	} {
 		g := newGroupWithLog(t, 3, 1 /* replica */, 1, 2, 2, 4, 4)
 		b := onlyReply[*raft.AppendEntriesReply](g, g.step(2, 1, 5, &raft.AppendEntries{PrevLogIndex: c.prev, PrevLogTerm: c.prevTerm}))
-		if b.Success != c.ok || !c.ok && (b.ConflictTerm != c.conflictTerm || b.ConflictIndex != c.conflictIndex || b.RejectedPrev != c.prev) {
+		hasWrongHint := !c.ok && (b.ConflictTerm != c.conflictTerm || b.ConflictIndex != c.conflictIndex || b.RejectedPrev != c.prev)
+		if b.Success != c.ok || hasWrongHint {
 			t.Errorf("reply to entries after index %d of term %d: %+v", c.prev, c.prevTerm, b)
 		}
 	}
@@ -863,7 +864,7 @@ func TestAFollowersReadCountsAsItsConfirmation(t *testing.T) {
 		i := g.propose(1, "a")
 		g.replica(1).Outbox = g.step(2, 1, 1, &raft.ReadIndexRequest{ID: 7})
 		replies := takeMessages[*raft.ReadIndexReply](g, 1)
-		if len(replies) != wantReplies || wantReplies > 0 && replies[0].Body.(*raft.ReadIndexReply).Index != i {
+		if len(replies) != wantReplies || (wantReplies > 0 && replies[0].Body.(*raft.ReadIndexReply).Index != i) {
 			t.Errorf("with %d voters, the leader answered a follower's read with %+v before any round", voters, replies)
 		}
 	}

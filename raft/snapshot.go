@@ -54,7 +54,8 @@ func (r *Raft) WantsSnapshot(from ReplicaID, term Term, index Index) bool {
 
 // handleInstallSnapshot handles a snapshot that the driver has installed durably.
 func (r *Raft) handleInstallSnapshot(m *Message, b *InstallSnapshot) error {
-	if r.role == Leader || r.leader != 0 && r.leader != m.From {
+	hasOtherLeader := r.leader != 0 && r.leader != m.From
+	if r.role == Leader || hasOtherLeader {
 		r.adoptSnapshot(b.Snapshot)
 		return nil
 	}

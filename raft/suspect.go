@@ -81,7 +81,8 @@ func (r *Raft) checkLogLoss(acknowledged Index) error {
 // that it had acknowledged, so its matchIndex is reset. matchIndex is also reset if a follower that is already suspect
 // refuses an entry that it has acknowledged during the repair, because it has then lost entries again.
 func (r *Raft) updateSuspect(p *progress, b *AppendEntriesReply) {
-	if b.Suspect && (!p.suspect || !b.Success && b.RejectedPrev <= p.match) {
+	refusesAcknowledged := !b.Success && b.RejectedPrev <= p.match
+	if b.Suspect && (!p.suspect || refusesAcknowledged) {
 		p.match = 0
 		if p.state == Replicate {
 			p.probe(p.next)

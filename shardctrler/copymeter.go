@@ -105,7 +105,8 @@ func (m *copyMeter) update(now time.Time, openCopies map[copyKey]copyState, hasA
 	if grew {
 		m.grewAt = now
 	}
-	if advanced || (grew || work != noActivity) && !m.isCopyingReplica() {
+	countsAsProgress := (grew || work != noActivity) && !m.isCopyingReplica()
+	if advanced || countsAsProgress {
 		m.advancedAt = now
 	}
 	if work == noActivity && repeating {
@@ -193,8 +194,12 @@ func (m *copyMeter) addReceived(now time.Time, openCopies map[copyKey]copyState)
 		if a.restarts == 1 && c.received > receivedBefore {
 			m.advancedAt = now
 		}
-		repeating = repeating || 0 < c.received && c.received < a.furthestBytes
-		gotFurther = gotFurther || !c.firstPassDone && c.received > a.furthestBytes
+		if 0 < c.received && c.received < a.furthestBytes {
+			repeating = true
+		}
+		if !c.firstPassDone && c.received > a.furthestBytes {
+			gotFurther = true
+		}
 		m.doneBytes += max(0, c.received-a.furthestBytes)
 		m.history[key] = copyHistory{furthestBytes: max(a.furthestBytes, c.received), restarts: a.restarts}
 	}
@@ -278,7 +283,7 @@ func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSi
 // shard, each of these phases takes minutes.
 func activityOf(m *flotillav1.MoveReport) activity {
 	switch isWaiting := m.GetWaitingFor() != ""; {
-	case m.GetComparing() || m.GetPhase() == phaseVerifying && !isWaiting:
+	case m.GetComparing(), m.GetPhase() == phaseVerifying && !isWaiting:
 		return flotillav1.CopyProgress_ACTIVITY_COMPARING
 	case (m.GetPhase() == phaseCatchingUp || m.GetPhase() == phaseHandingOff) && !isWaiting:
 		return flotillav1.CopyProgress_ACTIVITY_CATCHING_UP

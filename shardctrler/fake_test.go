@@ -573,7 +573,10 @@ func (n *fakeNode) Changes(all bool) (c Changes, ok bool) {
 	statuses := n.Statuses()
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
-	if n.identity.Node == 1 || !all && n.lastChanges == nil {
+	if n.identity.Node == 1 {
+		return Changes{}, false
+	}
+	if !all && n.lastChanges == nil {
 		return Changes{}, false
 	}
 	before := n.lastChanges

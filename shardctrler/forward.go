@@ -229,7 +229,8 @@ func (c *Controller) toStatus(err error) error {
 	var invalid *topology.InvalidError
 	var stale *topology.StaleError
 	_, _, machine := c.parts()
-	if machine == nil || !errors.As(err, &invalid) && !errors.As(err, &stale) {
+	isOfConfigGroup := errors.As(err, &invalid) || errors.As(err, &stale)
+	if machine == nil || !isOfConfigGroup {
 		return toStatus(err)
 	}
 	return status.Error(codeOf(err), namesIn(machine.State()).annotate(err.Error()))

@@ -36,7 +36,7 @@ func (r *Reconciler) markUnrepaired(in TurnInput, groups []topology.ObservedGrou
 				d.term = g.Term
 			case !known:
 				continue
-			case d.term == g.Term || m.Lag >= 0 && m.Lag <= topology.LearnerLagMax:
+			case d.term == g.Term, m.Lag >= 0 && m.Lag <= topology.LearnerLagMax:
 				delete(r.damaged, key)
 				continue
 			}

@@ -70,7 +70,8 @@ func (r *Reconciler) recordResult(in TurnInput, result SendResult) topology.Comm
 	a.adjustTimeout(in)
 	m, isMove := in.State.Move(result.Operation)
 	o, _ := in.State.Operation(result.Operation)
-	if !result.Accepted || isMove && result.Move == nil {
+	lacksReport := isMove && result.Move == nil
+	if !result.Accepted || lacksReport {
 		a.fail(in.Now, result)
 		return r.giveUp(in.Now, o, a, result)
 	}
@@ -177,7 +178,8 @@ type moveProgress struct {
 // recordMove records what the leader of the target has reported, and returns the command that reports a new state.
 func (a *sendState) recordMove(now time.Time, m topology.Move, result SendResult) topology.Command {
 	report, phase := result.Move, result.Move.GetPhase()
-	if activityOf(report) != noActivity || a.progress.hasReport && (a.progress.phase != phase || a.progress.bytes != report.GetBytesDone()) {
+	hasChanged := a.progress.hasReport && (a.progress.phase != phase || a.progress.bytes != report.GetBytesDone())
+	if activityOf(report) != noActivity || hasChanged {
 		a.progress.advancedAt = now
 	}
 	a.progress.hasReport, a.progress.phase, a.progress.bytes = true, phase, report.GetBytesDone()

@@ -124,7 +124,7 @@ func (a *sendState) begin(now time.Time, to raft.NodeID, r *flotillav1.ExecuteRe
 // attempt must soon go to the new leader.
 func (a *sendState) adjustTimeout(in TurnInput) {
 	switch elapsed := in.Now.Sub(a.sentAt); {
-	case a.sentTo != in.Self && !in.Alive(a.sentTo) || elapsed < sendTimeout/2:
+	case a.sentTo != in.Self && !in.Alive(a.sentTo), elapsed < sendTimeout/2:
 		a.doublings = 0
 	case elapsed > sendTimeout<<a.doublings*9/10:
 		a.doublings = min(a.doublings+1, sendDoublingsMax)

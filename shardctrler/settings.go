@@ -64,7 +64,10 @@ func parseEither(wordForOne, wordForZero string) func(string, *topology.Set) boo
 func parseRate(value string, command *topology.Set) bool {
 	n, err := bytesize.Parse(strings.TrimSuffix(value, "/s"))
 	command.Number = uint64(n)
-	return err == nil && n > 0 || strings.EqualFold(value, "default")
+	if err == nil && n > 0 {
+		return true
+	}
+	return strings.EqualFold(value, "default")
 }
 
 // leadingDays matches a time that begins with days, which time.ParseDuration does not know.
@@ -81,7 +84,10 @@ func parseTime(value string, command *topology.Set) bool {
 }
 
 func parseTimeOrOff(value string, command *topology.Set) bool {
-	return strings.EqualFold(value, "off") || parseTime(value, command) && command.Number > 0
+	if strings.EqualFold(value, "off") {
+		return true
+	}
+	return parseTime(value, command) && command.Number > 0
 }
 
 // masterName matches the valid values of the setting master-name. It allows no spaces, because spaces separate the

@@ -211,7 +211,9 @@ func TestOnlyOriginsServeOtherSources(t *testing.T) {
 			for err = nil; err == nil; {
 				_, err = stream.Recv()
 			}
-			if origin && status.Code(err) != want || !origin && time.Since(began) < time.Second {
+			hasWrongCode := origin && status.Code(err) != want
+			endedEarly := !origin && time.Since(began) < time.Second
+			if hasWrongCode || endedEarly {
 				t.Errorf("with Origin = %v, the stream ended with %v after %v; want Unavailable for another node, and an open stream for a client", origin, err, time.Since(began))
 			}
 		}

@@ -32,7 +32,8 @@ func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r.Oversight = c.oversight
-	if leads && lead.term == c.progress.term || time.Since(c.progress.measuredAt) < progressRetention {
+	isOfCurrentTerm := leads && lead.term == c.progress.term
+	if isOfCurrentTerm || time.Since(c.progress.measuredAt) < progressRetention {
 		r.Progress = c.progress.last
 	}
 }

@@ -248,7 +248,8 @@ func newLevelSurvey(m *shardmap.Map, s *topology.State) *levelSurvey {
 // releaseOf returns the version that a node has registered. The first release registers Go's build version, such as
 // "devel", so such a version is reported as the first release. The versions of later releases begin with a digit.
 func releaseOf(registered string) string {
-	if registered == "" || registered[0] >= '0' && registered[0] <= '9' {
+	startsWithDigit := registered != "" && registered[0] >= '0' && registered[0] <= '9'
+	if registered == "" || startsWithDigit {
 		return registered
 	}
 	return protocol.Release(protocol.Lowest)

@@ -137,8 +137,9 @@ func (c *Controller) compareWithRetries(ctx context.Context, r *flotillav1.Compa
 		if deadline.IsZero() {
 			deadline = time.Now().Add(rangeRetryMax)
 		}
-		shouldRetry := status.Code(err) == codes.Aborted && len(earlierVerdicts) > 0 ||
-			slices.ContainsFunc(response.GetVerdicts(), isWorthWaitingFor) && !slices.ContainsFunc(response.GetVerdicts(), isDamage)
+		wasAborted := status.Code(err) == codes.Aborted && len(earlierVerdicts) > 0
+		isWorthWaiting := slices.ContainsFunc(response.GetVerdicts(), isWorthWaitingFor) && !slices.ContainsFunc(response.GetVerdicts(), isDamage)
+		shouldRetry := wasAborted || isWorthWaiting
 		if !shouldRetry || ctx.Err() != nil || time.Now().After(deadline) {
 			return response, err
 		}

@@ -209,7 +209,8 @@ func TestParseVerifyEvery(t *testing.T) {
 	for value, want := range map[string]time.Duration{"7d": aWeek, "1d12h": 36 * time.Hour, "0.5d": 12 * time.Hour, " 1m ": time.Minute, "OFF": 0,
 		"": refused, "0": refused, "0d": refused, "7": refused, "-1d": refused, "d": refused, "1d1": refused, "1us": refused, "9999999999d": refused} {
 		got, err := parseSetting(&flotillav1.SetSettingRequest{Name: "verify-every", Value: value})
-		if (err != nil) != (want == refused) || err == nil && got.Number != uint64(want.Milliseconds()) {
+		hasWrongValue := err == nil && got.Number != uint64(want.Milliseconds())
+		if (err != nil) != (want == refused) || hasWrongValue {
 			t.Errorf("parsing %q returned the wrong result: %d ms, %v", value, got.Number, err)
 		}
 	}

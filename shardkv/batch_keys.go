@@ -54,7 +54,8 @@ func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, origin batches.Re
 		}
 		_, isKeyFetched := x.batch.Fetched[string(keyname.Owner(name))]
 		g, shardState = x.localReplicaFor(shard)
-		if g == nil || isKeyFetched && keyname.IsPage(name) {
+		isPageOfFetchedKey := isKeyFetched && keyname.IsPage(name)
+		if g == nil || isPageOfFetchedKey {
 			// There is no usable local replica, or the name is a page of a large value whose main record was fetched
 			// from the other group. In the second case the local page may be older than that record.
 			return keyspace.Stored{}, batches.KeyNeedsFetch, nil
@@ -74,8 +75,11 @@ func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, origin batches.Re
 	}
 	record, err := machine.DecodeRecord(value)
 	x.basis.NoteRead(&record, x.now)
-	if err != nil || record.Expires != 0 && record.Expires <= x.now {
+	if err != nil {
 		return keyspace.Stored{}, batches.KeyRead, err
+	}
+	if record.Expires != 0 && record.Expires <= x.now {
+		return keyspace.Stored{}, batches.KeyRead, nil
 	}
 	return integrity.StoredOf(record), batches.KeyRead, nil
 }

@@ -123,11 +123,16 @@ func FuzzPullRequests(f *testing.F) {
 				if err != nil || answer == nil {
 					t.Fatalf("Pull(%v) returned %v, %v; want a response", q, answer, err)
 				}
-				wasHandedOff = wasHandedOff || q.Want == flotillav1.PullRequest_WANT_HAND_OFF && answer.Code == flotillav1.Code_OK && answer.Frozen
+				if q.Want == flotillav1.PullRequest_WANT_HAND_OFF && answer.Code == flotillav1.Code_OK && answer.Frozen {
+					wasHandedOff = true
+				}
 				synctest.Wait()
 			}
 			r := server.do(newRequest(wireGet(key)))
-			if served := r.GetCode() == flotillav1.Code_OK; !served && (!wasHandedOff || r.GetCode() != flotillav1.Code_MOVED) || served && string(r.GetResults()[0].GetValue()) != "v" {
+			served := r.GetCode() == flotillav1.Code_OK
+			isWronglyRefused := !served && (!wasHandedOff || r.GetCode() != flotillav1.Code_MOVED)
+			hasWrongValue := served && string(r.GetResults()[0].GetValue()) != "v"
+			if isWronglyRefused || hasWrongValue {
 				t.Fatalf("reading the key returned %v; want its value, or MOVED after a hand-off (handed off: %t)", r, wasHandedOff)
 			}
 		})

@@ -72,7 +72,8 @@ func checkOps(t *testing.T, shard shardmap.ShardID, compares []machine.Compare, 
 			if ops[i].Kind != machine.OpScan && ops[i].Kind != machine.OpClear {
 				checkKey(ops[i].Key)
 			}
-			if ops[i].ExpireAt < 0 || ops[i].Kind == machine.OpPut && ops[i].TTL < 0 {
+			hasNegativeTTL := ops[i].Kind == machine.OpPut && ops[i].TTL < 0
+			if ops[i].ExpireAt < 0 || hasNegativeTTL {
 				t.Fatalf("a negative expiry was accepted: ExpireAt %d, TTL %d", ops[i].ExpireAt, ops[i].TTL)
 			}
 		}

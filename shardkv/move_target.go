@@ -59,7 +59,8 @@ func (s *Server) movingGroups() []*group {
 	s.drivers.mu.Lock()
 	defer s.drivers.mu.Unlock()
 	maps.DeleteFunc(s.drivers.groups, func(id raft.GroupID, g *group) bool {
-		return len(g.machine.currentMoves().Imports) == 0 && !g.hasMoves() || s.group(id) != g
+		isIdle := len(g.machine.currentMoves().Imports) == 0 && !g.hasMoves()
+		return isIdle || s.group(id) != g
 	})
 	return slices.SortedFunc(maps.Values(s.drivers.groups), func(a, b *group) int { return cmp.Compare(a.id, b.id) })
 }
@@ -124,7 +125,7 @@ func (s *Server) driveOnce(now time.Time) (wait time.Duration) {
 
 // sooner returns the shorter of two waits. A wait of 0 means forever.
 func sooner(a, b time.Duration) time.Duration {
-	if a == 0 || b != 0 && b < a {
+	if a == 0 || (b != 0 && b < a) {
 		return b
 	}
 	return a
@@ -250,7 +251,8 @@ func (s *Server) Import(id raft.GroupID, number uint64, order *flotillav1.Import
 		})
 	}
 	report, cancellable, err := s.moveReport(g, c)
-	if err != nil || report != nil && !(order.GetCancel() && cancellable) {
+	isAnswered := report != nil && !(order.GetCancel() && cancellable)
+	if err != nil || isAnswered {
 		done(report, err)
 		return
 	}

@@ -58,7 +58,7 @@ func (w *twoGroups) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullRe
 		w.mu.Lock()
 		interceptor := w.interceptor
 		w.mu.Unlock()
-		if err != nil || interceptor != nil && interceptor(q, r) {
+		if err != nil || (interceptor != nil && interceptor(q, r)) {
 			r = nil
 		}
 		time.Sleep(time.Millisecond)
@@ -336,7 +336,8 @@ func (h *gateHost) propose(command []byte, done func(multiraft.Result), forward 
 	}
 	h.mu.Lock()
 	m, isMoveEntry := c.(*machine.MoveEntry)
-	mustHold := isMoveEntry && m.Kind == h.kind || len(h.heldEntries) > 0
+	isGated := isMoveEntry && m.Kind == h.kind
+	mustHold := isGated || len(h.heldEntries) > 0
 	if isMoveEntry && m.Kind == h.kind && h.beforeGatedEntry != nil {
 		h.mu.Unlock()
 		// Submit a request while Activate is being proposed.

@@ -46,7 +46,7 @@ func TestAMoveOfLargeValuesConverges(t *testing.T) {
 						switch {
 						case err == nil && r.GetCode() == flotillav1.Code_MOVED:
 							group = testGroup + otherGroup - group
-						case err != nil || r.GetCode() != flotillav1.Code_OK && r.GetCode() != flotillav1.Code_BUSY:
+						case err != nil, r.GetCode() != flotillav1.Code_OK && r.GetCode() != flotillav1.Code_BUSY:
 							t.Errorf("a write got %v, %v; want OK, BUSY or MOVED", r, err)
 							return
 						default:

@@ -50,7 +50,7 @@ func TestAMoveConvergesAtAnyRate(t *testing.T) {
 					case err == nil && r.GetCode() == flotillav1.Code_MOVED:
 						group = testGroup + otherGroup - group
 						redirects.Add(1)
-					case err != nil || r.GetCode() != flotillav1.Code_OK && r.GetCode() != flotillav1.Code_BUSY:
+					case err != nil, r.GetCode() != flotillav1.Code_OK && r.GetCode() != flotillav1.Code_BUSY:
 						t.Errorf("a write got %v, %v; want OK, BUSY or MOVED", r, err)
 						return
 					}

@@ -130,7 +130,8 @@ func TestALargeCommandFails(t *testing.T) {
 			host.completeNext(t, multiraft.Result{})
 		}
 		host.completeNext(t, c.result)
-		if !errors.Is(got.Err, c.err) || c.err == nil && got.Value != refusal {
+		hasWrongValue := c.err == nil && got.Value != refusal
+		if !errors.Is(got.Err, c.err) || hasWrongValue {
 			t.Errorf("%s: got %v %v, want %v", name, got.Value, got.Err, c.err)
 		}
 		if len(host.proposals) != 0 || len(pieces.queues) != 0 {

@@ -50,7 +50,8 @@ func detachLongReads(batch []*read) (others []*read) {
 
 // mustDetach reports whether a read may take so long that it needs a goroutine of its own.
 func (r *read) mustDetach() bool {
-	return (r.detached.isLong || r.program != nil && r.program.HasSlowCommand) && !r.group.server.options.Manual
+	isSlowProgram := r.program != nil && r.program.HasSlowCommand
+	return (r.detached.isLong || isSlowProgram) && !r.group.server.options.Manual
 }
 
 // shortScanKeys is the number of keys up to which a scan of one shard counts as short. It then costs no

@@ -145,7 +145,10 @@ func (f *filteredScan) continueFrom(start []byte) {
 func guardWatch(caller access.Caller, q *flotillav1.WatchRequest, send func(*flotillav1.WatchResponse) error) func(*flotillav1.WatchResponse) error {
 	return func(r *flotillav1.WatchResponse) error {
 		u := caller.User()
-		if u == nil || u.On && u.Unrestricted() {
+		if u == nil {
+			return send(r)
+		}
+		if u.On && u.Unrestricted() {
 			return send(r)
 		}
 		if refusal := refuseWatch(caller, u, q); refusal != nil {
@@ -172,7 +175,10 @@ func narrowClear(u *access.User, q *flotillav1.WatchRequest, e *flotillav1.Watch
 	}
 	db, _ := keyname.Split(slices.Concat(q.Key, q.Prefix)) // Only one of the two is set.
 	start, ok := firstReadable(u, db, slices.MaxFunc([][]byte{e.Key, e.Prefix}, bytes.Compare))
-	if !ok || !bytes.HasPrefix(start, e.Prefix) || len(e.End) > 0 && bytes.Compare(start, e.End) >= 0 {
+	if !ok || !bytes.HasPrefix(start, e.Prefix) {
+		return false
+	}
+	if len(e.End) > 0 && bytes.Compare(start, e.End) >= 0 {
 		return false
 	}
 	if len(e.Key)+len(e.End) > 0 {

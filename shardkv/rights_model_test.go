@@ -233,7 +233,8 @@ func (w *tenantFixture) changedKeys() (keys [][]byte) {
 	}
 	differs := func(name []byte) bool { return current[string(name)] != w.knownVersions[string(name)] }
 	for _, key := range w.keys {
-		if differs(key) || string(key) == pagedList && slices.ContainsFunc(w.pages, differs) {
+		hasChangedPage := string(key) == pagedList && slices.ContainsFunc(w.pages, differs)
+		if differs(key) || hasChangedPage {
 			keys = append(keys, key)
 			w.resetKey(key)
 		}

@@ -201,7 +201,9 @@ func (d *requestBuilder) findViolation(r *flotillav1.Response) string {
 		return nil
 	}
 	changedKeys := d.changedKeys()
-	if key := firstForbidden("W", changedKeys); key != nil || len(changedKeys) > 0 && isNoPerm(r) {
+	key := firstForbidden("W", changedKeys)
+	changedDespiteRefusal := len(changedKeys) > 0 && isNoPerm(r)
+	if key != nil || changedDespiteRefusal {
 		return fmt.Sprintf("the request has changed %q", changedKeys)
 	}
 	if key := d.leakedKey(r); key != nil {
@@ -258,7 +260,9 @@ func (w *tenantFixture) pageThrough(shard shardmap.ShardID, scan *flotillav1.Sca
 			w.Fatalf("with the rules %q, the scan %v got %v, want OK", w.grants.rules(), scan, r)
 		}
 		page := r.Results[0]
-		if len(page.Next) > 0 && (!w.grants.allows("R", page.Next) || bytes.Compare(page.Next, scan.Start) <= 0) || scan.Limit > 0 && page.Count > uint64(scan.Limit) {
+		hasBadNext := len(page.Next) > 0 && (!w.grants.allows("R", page.Next) || bytes.Compare(page.Next, scan.Start) <= 0)
+		exceedsLimit := scan.Limit > 0 && page.Count > uint64(scan.Limit)
+		if hasBadNext || exceedsLimit {
 			w.Fatalf("with the rules %q, the scan %v got %v; want a page within the limit whose next key is readable and after the start", w.grants.rules(), scan, r)
 		}
 		pairs = append(pairs, page.Pairs...)

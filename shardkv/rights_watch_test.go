@@ -73,7 +73,8 @@ func (w *tenantFixture) randomWatch() (q *flotillav1.WatchRequest, coveredKeys [
 	}
 	for _, k := range w.keys {
 		inRange := bytes.HasPrefix(k, q.Prefix) && keyname.IsReserved(k) == keyname.IsReserved(q.Prefix)
-		if shardOf(k) == shardOf(key) && (q.Names || bytes.Equal(k, q.Key) || q.Key == nil && inRange) {
+		matchesPrefix := q.Key == nil && inRange
+		if shardOf(k) == shardOf(key) && (q.Names || bytes.Equal(k, q.Key) || matchesPrefix) {
 			coveredKeys = append(coveredKeys, k)
 		}
 	}

@@ -56,7 +56,10 @@ func (m *measuredSize) startIfDue(now time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	elapsed := now.Sub(m.startedAt)
-	if m.isMeasuring || m.size.Load() != nil && elapsed >= 0 && elapsed < max(sizeInterval, sizePauseFactor*m.duration) {
+	if m.isMeasuring {
+		return false
+	}
+	if m.size.Load() != nil && elapsed >= 0 && elapsed < max(sizeInterval, sizePauseFactor*m.duration) {
 		return false
 	}
 	m.startedAt = now
@@ -109,8 +112,11 @@ func (g *group) measureSize() error {
 	m, moves := &g.size, g.machine.moves.Load()
 	total, err := g.replica.EstimateBytes(nil, nil)
 	total += g.replica.BufferedBytes()
-	if err != nil || moves == m.moves && distance(total, m.totalBytes) <= max(m.totalBytes/sizeStep, sizeStepBytes) {
+	if err != nil {
 		return err
+	}
+	if moves == m.moves && distance(total, m.totalBytes) <= max(m.totalBytes/sizeStep, sizeStepBytes) {
+		return nil
 	}
 	view, err := g.replica.View()
 	if err != nil {

@@ -130,8 +130,11 @@ func (g *group) addSize(status *flotillav1.ShardStatus) {
 // call.
 func (c *shardCounts) readWrites(view *statestore.View) error {
 	applied, _, _, err := view.Applied()
-	if err != nil || c.writes != nil && applied == c.applied {
+	if err != nil {
 		return err
+	}
+	if c.writes != nil && applied == c.applied {
+		return nil
 	}
 	writes, err := machine.ShardWrites(view)
 	if err == nil {

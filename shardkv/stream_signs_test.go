@@ -101,7 +101,10 @@ func TestARequestThatIsTooLargeFailsAlone(t *testing.T) {
 				_, err := kv.Put(t.Context(), "k", make([]byte, size))
 				isRefused := errors.Is(err, client.ErrInvalid) && !errors.Is(err, client.ErrUnknownOutcome) &&
 					strings.Contains(err.Error(), "--memory")
-				if fits := size <= len(largeValue); fits && err != nil || !fits && !isRefused {
+				fits := size <= len(largeValue)
+				wronglyRefused := fits && err != nil
+				wronglyAccepted := !fits && !isRefused
+				if wronglyRefused || wronglyAccepted {
 					t.Errorf("a put of %d bytes returned %v; want success if it fits (%t), and otherwise a refusal", size, err, fits)
 				}
 			})

@@ -201,7 +201,13 @@ type levelSchedule struct {
 func (s *Server) raiseLevels(host Host, now time.Time) {
 	level := s.clusterLevel()
 	hasNewReplica := s.levelSchedule.hasNewReplica.Swap(false)
-	if level <= protocol.Lowest || level <= s.levelSchedule.commonLevel && !hasNewReplica || now.Before(s.levelSchedule.nextCheck) && !hasNewReplica {
+	if level <= protocol.Lowest {
+		return
+	}
+	if level <= s.levelSchedule.commonLevel && !hasNewReplica {
+		return
+	}
+	if now.Before(s.levelSchedule.nextCheck) && !hasNewReplica {
 		return
 	}
 	anyBehind, raisesLeft := false, levelRaisesMax

@@ -63,7 +63,10 @@ func (r *writeRoom) release() {
 // largeResultBytes returns the expected size of the response to a client's operations, or zero
 // if that is small.
 func (c *call) largeResultBytes(command machine.Command) int {
-	if command == nil || c.owner == 0 && c.room.limit == 0 {
+	if command == nil {
+		return 0
+	}
+	if c.owner == 0 && c.room.limit == 0 {
 		return 0
 	}
 	if length := machine.ExpectedResults(command, c.group.lookUp); length > admit.AllowanceMax {

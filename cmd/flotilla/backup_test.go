@@ -18,7 +18,9 @@ import (
 func TestParseDays(t *testing.T) {
 	for text, want := range map[string]time.Duration{"": 0, "30d": 720 * time.Hour, "12h": 12 * time.Hour, "d": -1, "-1d": -1, "1.5d": -1, "week": -1} {
 		got, err := parseDays(text)
-		if want < 0 && err == nil || want >= 0 && (err != nil || got != want) {
+		wronglyAccepted := want < 0 && err == nil
+		wronglyParsed := want >= 0 && (err != nil || got != want)
+		if wronglyAccepted || wronglyParsed {
 			t.Errorf("%q: got %v, %v; want %v, or an error if that is negative", text, got, err, want)
 		}
 	}

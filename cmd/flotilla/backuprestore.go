@@ -53,7 +53,8 @@ func (m *restorePoint) plan(records []*backup.Record, owner string, stderr io.Wr
 	if m.name != "" && m.timeText != "" {
 		return "", nil, usagef("--backup and --at cannot be used together")
 	}
-	if m.occurrence < 0 || m.occurrence > 0 && m.timeText == "" {
+	lacksTime := m.occurrence > 0 && m.timeText == ""
+	if m.occurrence < 0 || lacksTime {
 		return "", nil, usagef("--occurrence %d: want 1 or more, with --at", m.occurrence)
 	}
 	if m.clusterID != "" {

@@ -23,7 +23,9 @@ func TestLongHealthyGrowthShowsNoWarning(t *testing.T) {
 			if !isCalm(concerns, page) {
 				t.Fatalf("got %v from --check and %v from the page, want no concerns", concerns, page)
 			}
-			sawProgress = sawProgress || page.Progress != nil && strings.Contains(page.Progress.Text, " to go")
+			if page.Progress != nil && strings.Contains(page.Progress.Text, " to go") {
+				sawProgress = true
+			}
 			return page.Progress == nil && c.CheckSettled() == nil
 		}
 		c.WaitForPreferredLeaders = false

@@ -67,7 +67,8 @@ It fails if that cluster has another name than --cluster-name.`,
 			if replaceAfter < time.Second {
 				return usagef("--replace-after %v: want at least 1s", replaceAfter)
 			}
-			if timeout < 0 || timeout > 0 && !wait {
+			lacksWait := timeout > 0 && !wait
+			if timeout < 0 || lacksWait {
 				return usagef("--timeout %v: want 0 or more, and --wait with it", timeout)
 			}
 			if request.Replicas == membersMax {

@@ -105,7 +105,10 @@ func (s *kvStub) do(op *flotillav1.Op) *flotillav1.Result {
 		return lookUp(s.items, o.Get.GetKey())
 	case *flotillav1.Op_Put:
 		previous := lookUp(s.items, o.Put.GetKey())
-		if c := o.Put.GetCondition(); c == flotillav1.Put_IF_ABSENT && previous.GetExisted() || c == flotillav1.Put_IF_VALUE && !bytes.Equal(previous.GetValue(), o.Put.GetExpected()) {
+		c := o.Put.GetCondition()
+		failsIfAbsent := c == flotillav1.Put_IF_ABSENT && previous.GetExisted()
+		failsIfValue := c == flotillav1.Put_IF_VALUE && !bytes.Equal(previous.GetValue(), o.Put.GetExpected())
+		if failsIfAbsent || failsIfValue {
 			previous.Status = flotillav1.Result_CONDITION_FAILED
 			return previous
 		}

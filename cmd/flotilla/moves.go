@@ -207,7 +207,8 @@ func waitMoves(ctx context.Context, g *globals, ids []uint64, view *waitView) er
 			return err
 		}
 		unfinished, err := unfinishedMoves(moves, ids)
-		if err != nil || len(unfinished) == 0 && len(ids) > 0 {
+		allFinished := len(unfinished) == 0 && len(ids) > 0
+		if err != nil || allFinished {
 			return err
 		}
 		for _, m := range unfinished {

@@ -134,8 +134,9 @@ func checkNoLaterLog(dir, follow, lastEntry string) error {
 		return fmt.Errorf("cannot compare the logs (leave out --last-entry to follow anyway): %w", err)
 	}
 	oldCluster, newCluster, _ := strings.Cut(follow, "/")
-	sameHistory := r.ClusterID == oldCluster || r.ClusterID != newCluster && strings.HasPrefix(r.Follow, oldCluster+"/")
-	hasLaterLog := r.LastTerm > term || r.LastTerm == term && r.Last > index
+	followsOldCluster := r.ClusterID != newCluster && strings.HasPrefix(r.Follow, oldCluster+"/")
+	sameHistory := r.ClusterID == oldCluster || followsOldCluster
+	hasLaterLog := r.LastTerm > term || (r.LastTerm == term && r.Last > index)
 	if !sameHistory || !hasLaterLog || r.Cut || r.Damaged {
 		return nil
 	}

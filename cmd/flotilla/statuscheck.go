@@ -17,7 +17,8 @@ func addCheckFlag(g *globals, status *cobra.Command) {
 	wait := status.Flags().Duration("wait", 0, "with --check, wait up to this long until there are no problems")
 	showStatus := status.RunE
 	status.RunE = func(c *cobra.Command, args []string) error {
-		if *wait < 0 || *wait > 0 && !*check {
+		lacksCheck := *wait > 0 && !*check
+		if *wait < 0 || lacksCheck {
 			return usagef("--wait %v: want a positive duration, together with --check", *wait)
 		}
 		if !*check {

@@ -35,7 +35,9 @@ func cannedServer(t *testing.T, response string, keepOpen bool) string {
 			go func() {
 				defer conn.Close()
 				buffer := make([]byte, 4096)
-				if _, err := conn.Read(buffer); err != nil || !keepOpen && response == "" {
+				_, err := conn.Read(buffer)
+				closesSilently := !keepOpen && response == ""
+				if err != nil || closesSilently {
 					return
 				}
 				conn.Write([]byte(response))

@@ -206,8 +206,9 @@ func (s *userSetter) warn(ctx context.Context, changes []userfile.Change) {
 	ownName := s.g.cluster.UserName()
 	for _, c := range changes {
 		u, _ := userList.find(c.Name)
+		isLockedOut := u != nil && (!u.On || u.Permit(access.CallOf("acl|setuser")) != nil)
 		switch {
-		case c.Name == ownName && (admin.IsDenied(err) || u != nil && (!u.On || u.Permit(access.CallOf("acl|setuser")) != nil)):
+		case c.Name == ownName && (admin.IsDenied(err) || isLockedOut):
 			fmt.Fprintf(s.stderr, "flotilla: warning: %q is your own user, and may no longer manage users: %s\n", ownName, lockoutAdvice(s.g.cluster.TLS.Given()))
 		case u == nil:
 		case !u.On && !slices.ContainsFunc(c.Rules, func(rule string) bool { return strings.EqualFold(rule, "off") }):

@@ -141,7 +141,8 @@ func (net *network) returnTrip(w *wire, target *Raft, size int) (delay time.Dura
 	net.mu.Lock()
 	defer net.mu.Unlock()
 	net.bytes += size
-	lost = net.peers[w.to] != target || net.incarnations[w.from] != w.incarnation || net.blocked[w.from][w.to] || net.faults.lossy && net.rng.IntN(10) == 0
+	isCut := net.peers[w.to] != target || net.incarnations[w.from] != w.incarnation || net.blocked[w.from][w.to]
+	lost = isCut || (net.faults.lossy && net.rng.IntN(10) == 0)
 	if net.faults.reordering && net.rng.IntN(3) > 0 {
 		delay = 200*time.Millisecond + net.randomDuration(time.Duration(net.rng.IntN(2000)+1)*time.Millisecond)
 	}

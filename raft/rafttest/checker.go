@@ -285,7 +285,9 @@ func (c *Checker) checkLeader(r *Replica, previous, current *observation) error 
 	}
 	id := r.Member.Replica
 	if previous.role == raft.Leader && previous.term == current.term {
-		if hash, ok := r.view.chainAt(previous.last); current.last < previous.last || ok && hash != previous.chain {
+		hash, ok := r.view.chainAt(previous.last)
+		hasOtherHash := ok && hash != previous.chain
+		if current.last < previous.last || hasOtherHash {
 			return newViolation("Leader Append-Only", "leader %d of term %d changed its log, which ended at %d", id, current.term, previous.last)
 		}
 		return nil
@@ -369,7 +371,7 @@ func (c *Checker) checkQuorum(r *Replica, i raft.Index) error {
 		n := 0
 		for _, m := range list {
 			if voter := c.replicas[m.Replica]; voter != nil {
-				if got, ok := voter.Disk.chainAt(i); voter.Disk.base > i || ok && got == want {
+				if got, ok := voter.Disk.chainAt(i); voter.Disk.base > i || (ok && got == want) {
 					n++
 				}
 			}

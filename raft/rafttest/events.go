@@ -16,7 +16,10 @@ type event struct {
 }
 
 func (e *event) before(o *event) bool {
-	return e.time < o.time || e.time == o.time && e.seq < o.seq
+	if e.time != o.time {
+		return e.time < o.time
+	}
+	return e.seq < o.seq
 }
 
 // after schedules a function to run delay milliseconds from now.

@@ -209,7 +209,7 @@ func (s *Sim) partition(r *simReplica) {
 	var a, b []raft.ReplicaID
 	isolateOne := s.rng.IntN(2) == 0
 	for _, other := range s.replicas {
-		if id := other.Member.Replica; id == r.Member.Replica || !isolateOne && s.rng.IntN(2) == 0 {
+		if id := other.Member.Replica; id == r.Member.Replica || (!isolateOne && s.rng.IntN(2) == 0) {
 			a = append(a, id)
 		} else {
 			b = append(b, id)

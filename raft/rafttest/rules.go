@@ -91,7 +91,8 @@ func (c *rules) checkWrite(r *Replica, w *raft.Write) error {
 		return nil
 	}
 	id := r.Member.Replica
-	if len(w.Entries) > 0 && w.Entries[0].Index <= c.jointIndexes[id] || w.Reset != nil {
+	overwritesJoint := len(w.Entries) > 0 && w.Entries[0].Index <= c.jointIndexes[id]
+	if overwritesJoint || w.Reset != nil {
 		delete(c.jointIndexes, id)
 	}
 	for i := range w.Entries {

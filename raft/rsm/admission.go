@@ -68,7 +68,8 @@ func (ps *peers) awaitsAnswers(withinStartWait bool) bool {
 	defer ps.mu.RUnlock()
 	for _, p := range ps.known {
 		answered := p.greeted && !errors.As(p.lastErr, new(unreachableError))
-		if withinStartWait && !answered || errors.Is(p.lastErr, errIsTwin) {
+		isAwaited := withinStartWait && !answered
+		if isAwaited || errors.Is(p.lastErr, errIsTwin) {
 			return true
 		}
 	}

@@ -32,7 +32,10 @@ func (g *Group) Delete(ctx context.Context) error {
 // groups with the same ID, deleting one does not affect the existing replicas of the other.
 func (g *Group) hasDeletedID() bool {
 	h := g.host
-	return g.fate().isDeleted || h.ledger.hasDeleted(g.id) && !g.founders.owns(h.recordedReplicas[g.id], h.options.Self)
+	if g.fate().isDeleted {
+		return true
+	}
+	return h.ledger.hasDeleted(g.id) && !g.founders.owns(h.recordedReplicas[g.id], h.options.Self)
 }
 
 // onCommitted is called by a replica's state machine when its changes are visible, and after a start.

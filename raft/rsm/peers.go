@@ -87,7 +87,9 @@ func (ps *peers) open(h *Host) error {
 func (ps *peers) learn(node raft.NodeID, addr string, boot uint64) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	if p := ps.known[node]; p == nil || p.boot < boot && p.stream == nil {
+	p := ps.known[node]
+	isLaterProcess := p != nil && p.boot < boot && p.stream == nil
+	if p == nil || isLaterProcess {
 		ps.updateAddrLocked(node, addr, boot)
 	}
 }
@@ -121,7 +123,10 @@ func (ps *peers) updateAddrLocked(node raft.NodeID, addr string, boot uint64) {
 	if !ps.host.options.mayConnect(node) || checkNode(node) != nil || checkAddr(addr) != nil {
 		return
 	}
-	if p := ps.known[node]; p == nil && len(ps.known) >= peersMax || p != nil && p.hasFixedAddr {
+	p := ps.known[node]
+	lacksRoom := p == nil && len(ps.known) >= peersMax
+	isFixed := p != nil && p.hasFixedAddr
+	if lacksRoom || isFixed {
 		return
 	}
 	if ps.setLocked(node, addr) == nil {

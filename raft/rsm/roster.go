@@ -137,7 +137,8 @@ func (r *roster) learn(node raft.NodeID, reported nodeRecord) (hasNewInfo bool) 
 	knownRecord := r.Nodes[node]
 	addsDir := knownRecord.Dir == "" && reported.Dir != ""
 	isLater := knownRecord.Dir == reported.Dir && reported.Boot > knownRecord.Boot
-	if node == r.Self || !addsDir && !isLater {
+	isNews := addsDir || isLater
+	if node == r.Self || !isNews {
 		return false
 	}
 	reported.Stamp = knownRecord.Stamp

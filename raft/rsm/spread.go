@@ -114,6 +114,9 @@ func (h *Host) decisionsSynced() bool {
 			return false
 		}
 		s, _ := h.peers.statusOf(node)
-		return waited < decisionSyncMax || s.greeted && h.peers.isConnecting(node)
+		if waited < decisionSyncMax {
+			return true
+		}
+		return s.greeted && h.peers.isConnecting(node)
 	})
 }

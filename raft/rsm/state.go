@@ -106,7 +106,8 @@ func merge(storeIter *statestore.Iter, changes []change, yield func(string, []by
 		if hasStored {
 			key = string(storeIter.Key()[1:])
 		}
-		if len(changes) == 0 || hasStored && key < changes[0].key {
+		isStoredFirst := len(changes) > 0 && hasStored && key < changes[0].key
+		if len(changes) == 0 || isStoredFirst {
 			if !yield(key, bytes.Clone(storeIter.Value())) {
 				return
 			}

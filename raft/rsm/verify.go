@@ -94,7 +94,8 @@ func (h *Host) planPasses(previous map[raft.GroupID]*pass) map[raft.GroupID]*pas
 			h.setDisputed(s.Key.Group, false)
 			continue
 		}
-		if p == nil || !p.due.IsZero() && (time.Now().After(p.due) || p.lacksProcess(boots)) {
+		isDue := p != nil && !p.due.IsZero() && (time.Now().After(p.due) || p.lacksProcess(boots))
+		if p == nil || isDue {
 			p = &pass{boots: boots, startedAt: time.Now()}
 		}
 		passes[s.Key.Group] = p
@@ -123,7 +124,9 @@ func (h *Host) compareStep(id raft.GroupID, p *pass) (canContinue bool) {
 		return false
 	}
 	for _, v := range c.Replicas {
-		p.unequal = p.unequal || v.Finding != multiraft.Equal && p.boots[v.Member.Replica] != 0
+		if v.Finding != multiraft.Equal && p.boots[v.Member.Replica] != 0 {
+			p.unequal = true
+		}
 		p.disputed = p.disputed || v.Finding == multiraft.Disputed
 	}
 	p.nextKey = c.Next

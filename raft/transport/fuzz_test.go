@@ -150,7 +150,8 @@ func FuzzSnapshotStream(f *testing.F) {
 		_ = (&bulkService{t: tr}).Snapshot(s)
 		cancel()   // gRPC also cancels the context when its handler returns.
 		tr.Close() // Close waits for the handler.
-		if !bytes.HasPrefix(want, sink.received) || sink.done && (!complete || len(sink.received) != len(want)) {
+		endedEarly := sink.done && (!complete || len(sink.received) != len(want))
+		if !bytes.HasPrefix(want, sink.received) || endedEarly {
 			t.Fatalf("the handler received %q of %q; it saw the end: %v; the stream was complete: %v", sink.received, want, sink.done, complete)
 		}
 	})

@@ -170,7 +170,8 @@ func (l *link) handlePing(now time.Time, p ping, suspectAfter time.Duration) (ne
 		l.peerRequestedPace = paceQuick
 	}
 	confirms, slowRoundTrip := l.handleEcho(now, p)
-	if l.pace != paceNone && (confirms || p.receiving && l.up) {
+	isStillReceiving := p.receiving && l.up
+	if l.pace != paceNone && (confirms || isStillReceiving) {
 		l.confirm(now, suspectAfter)
 	}
 	if !slowRoundTrip || l.clockAt.IsZero() {
@@ -255,7 +256,10 @@ func (l *link) isFresh(now time.Time, timeout time.Duration) bool {
 // therefore a fifth shorter here, so that a dead peer is detected just as early.
 func (l *link) hasTraffic(now time.Time, timeout time.Duration) bool {
 	timeout -= timeout / 5
-	return now.Sub(l.confirmedAt) < timeout || now.Sub(l.inboundReadAt) < timeout && l.heardAt.Sub(l.confirmedAt) < timeout/2
+	if now.Sub(l.confirmedAt) < timeout {
+		return true
+	}
+	return now.Sub(l.inboundReadAt) < timeout && l.heardAt.Sub(l.confirmedAt) < timeout/2
 }
 
 // inGracePeriod reports whether the pace has changed too recently for the peer to have adopted it. The period is longer
@@ -273,7 +277,10 @@ func (l *link) expire(now time.Time, suspectAfter time.Duration) (wentDown bool)
 		return false
 	}
 	timeout := l.timeout(now, suspectAfter) + l.allowance()
-	if l.up && (l.isFresh(now, timeout) || l.hasTraffic(now, timeout)) || l.inGracePeriod(now, timeout) {
+	if l.up && (l.isFresh(now, timeout) || l.hasTraffic(now, timeout)) {
+		return false
+	}
+	if l.inGracePeriod(now, timeout) {
 		return false
 	}
 	l.staleSeq = l.seq

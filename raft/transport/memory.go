@@ -187,7 +187,7 @@ func (m *Memory) node(id raft.NodeID) *MemoryNode {
 func (m *Memory) post(p packet) {
 	receiver := m.node(p.to)
 	f := m.faults[[2]raft.NodeID{p.from, p.to}]
-	if receiver == nil || f.Cut || f.Drop > 0 && m.rand.Float64() < f.Drop {
+	if receiver == nil || f.Cut || (f.Drop > 0 && m.rand.Float64() < f.Drop) {
 		m.dropped++
 		return
 	}
@@ -348,8 +348,8 @@ func (n *MemoryNode) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapsho
 	}
 	isBroken := func() bool {
 		f := n.net.faults[[2]raft.NodeID{n.id.Self, to}]
-		return target == nil || target.handler == nil || n.net.node(to) != target || n.net.node(n.id.Self) != n ||
-			f.Cut || f.Drop > 0 && n.net.rand.Float64() < f.Drop
+		isGone := target == nil || target.handler == nil || n.net.node(to) != target || n.net.node(n.id.Self) != n
+		return isGone || f.Cut || (f.Drop > 0 && n.net.rand.Float64() < f.Drop)
 	}
 	sawEOF := false
 	if isBroken() {

@@ -52,7 +52,8 @@ func (l *link) updatePace(now time.Time) (changed bool) {
 	}
 	requestedPace := l.configuredPace
 	// A peer that is not up gets quick pings, because slow ones would take seconds to show that it is back.
-	if now.Before(l.askedUntil) || requestedPace == paceSlow && !l.up {
+	isSlowAndDown := requestedPace == paceSlow && !l.up
+	if now.Before(l.askedUntil) || isSlowAndDown {
 		requestedPace = paceQuick
 	}
 	nextPace := max(requestedPace, l.peerRequestedPace)

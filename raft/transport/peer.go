@@ -172,7 +172,9 @@ func (p *peer) handlePing(now time.Time, in ping, suspectAfter time.Duration) (c
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	wasUp, downCount := p.link.up, p.link.downCount
-	if p.link.handlePing(now, in, suspectAfter) || p.link.up && !wasUp {
+	newBoot := p.link.handlePing(now, in, suspectAfter)
+	cameUp := p.link.up && !wasUp
+	if newBoot || cameUp {
 		// The peer needs our echo to consider us up, so do not wait for the next tick.
 		wakeup.Send(p.pingNow)
 	}

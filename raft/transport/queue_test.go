@@ -41,7 +41,9 @@ func TestQueueAgainstASlice(t *testing.T) {
 						t.Fatalf("message %d taken at position %d, want %d", m.Term, i, model[i].Term)
 					}
 				}
-				if len(taken) > messagesMax || len(taken) > 1 && size > bytesMax || len(taken) == 0 && len(model) > 0 {
+				tookTooManyBytes := len(taken) > 1 && size > bytesMax
+				tookNothing := len(taken) == 0 && len(model) > 0
+				if len(taken) > messagesMax || tookTooManyBytes || tookNothing {
 					t.Fatalf("took %d messages of %d bytes, allowed are %d and %d", len(taken), size, messagesMax, bytesMax)
 				}
 				model = model[len(taken):]

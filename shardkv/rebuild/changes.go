@@ -61,7 +61,9 @@ func (t *tracker) recordChange(shard shardmap.ShardID, name []byte, isRange bool
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	names := t.changes.Names[shard]
-	if _, known := names[string(name)]; known && !isRange || t.changes.Whole[shard] {
+	_, known := names[string(name)]
+	isRecorded := known && !isRange
+	if isRecorded || t.changes.Whole[shard] {
 		return
 	}
 	if isRange || t.nameBytes > changedBytesMax {

@@ -295,7 +295,8 @@ func TestTroubleshootingNamesAlerts(t *testing.T) {
 	for _, section := range strings.Split(text, "\n### ")[1:] {
 		intro, _, hasTable := strings.Cut(section, "\n|")
 		for line := range strings.Lines(section) {
-			isRow := strings.HasPrefix(line, "- **") || strings.HasPrefix(line, "| ") && !strings.Contains(line, "| cause |")
+			isTableRow := strings.HasPrefix(line, "| ") && !strings.Contains(line, "| cause |")
+			isRow := strings.HasPrefix(line, "- **") || isTableRow
 			if isRow && !namesAlert(line) && !(hasTable && namesAlert(intro)) {
 				t.Errorf("no alert is named for %s", line)
 			}

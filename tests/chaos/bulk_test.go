@@ -97,7 +97,8 @@ func useBulk(d door) (succeeded bool, wrong error) {
 		return err == nil, nil
 	}
 	item, err := d.store.Get(ctx, key)
-	if errors.Is(err, client.ErrNotFound) || err == nil && !bytes.Equal(item.Value, s.value(key)) {
+	hasWrongValue := err == nil && !bytes.Equal(item.Value, s.value(key))
+	if errors.Is(err, client.ErrNotFound) || hasWrongValue {
 		return false, fmt.Errorf("a %s client read a wrong value of %d bytes from %s: %v", d.pacer.port, len(item.Value), key, err)
 	}
 	return err == nil, nil

@@ -39,7 +39,7 @@ func keepsGoodCopies(group uint64, survivors []int, all []damage) bool {
 			intact = allExcept(intact, d.node)
 		}
 	}
-	return len(intact) > 0 || allConfined && len(survivors) > 1
+	return len(intact) > 0 || (allConfined && len(survivors) > 1)
 }
 
 // rot flips bits on the disks of an unattended run.

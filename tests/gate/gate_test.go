@@ -231,7 +231,9 @@ func TestExpectedSkipsExist(t *testing.T) {
 			found := false
 			for _, file := range files {
 				text, err := os.ReadFile(file)
-				found = found || err == nil && bytes.Contains(text, []byte("\nfunc "+name))
+				if err == nil && bytes.Contains(text, []byte("\nfunc "+name)) {
+					found = true
+				}
 			}
 			if !found {
 				t.Errorf("expected.txt names %s of %s, which does not exist", e.test, e.pkg)

@@ -169,7 +169,8 @@ func (r *report) endTest(p *pkg, e event) {
 	}
 	for i, message := range messages {
 		reason, isPartialSkip := strings.CutPrefix(message, "SKIPPED")
-		if isPartialSkip || e.Action == "skip" && i == len(messages)-1 {
+		isReasonOfSkip := e.Action == "skip" && i == len(messages)-1
+		if isPartialSkip || isReasonOfSkip {
 			reason = cmp.Or(strings.TrimLeft(reason, ": "), "the test gives no reason")
 			r.skips = append(r.skips, skip{Package: shortName(e.Package), Test: e.Test, Why: reason})
 		}

@@ -141,7 +141,7 @@ func (r result) outcomeOf(test string) outcome {
 		}
 	}
 	switch {
-	case !ran || ended && final == notRun || !ended && !crashed:
+	case !ran, ended && final == notRun, !ended && !crashed:
 		return notRun
 	case ended && final == passed:
 		return passed

@@ -69,7 +69,9 @@ func (b *sharedBuild) kills(ctx context.Context, root string, m *mutant, timeout
 	}
 	for _, k := range m.killers {
 		r, err := b.use(k.command(root, timeout), m.name).run(ctx)
-		if got := k.outcome(r); err != nil || got != failed && (got != hung || !m.mayHang) {
+		got := k.outcome(r)
+		survives := got != failed && (got != hung || !m.mayHang)
+		if err != nil || survives {
 			return false, err
 		}
 	}

@@ -194,7 +194,9 @@ func shadowsType(f *ast.FuncDecl) (shadows bool) {
 	for _, field := range fields {
 		for n := range ast.Preorder(field.Type) {
 			name, isIdent := n.(*ast.Ident)
-			shadows = shadows || isIdent && declared[name.Name]
+			if isIdent && declared[name.Name] {
+				shadows = true
+			}
 		}
 	}
 	return shadows

@@ -74,7 +74,7 @@ func backupMutants() []*mutant {
 		{
 			name:    "time-shown-twice-is-not-reported",
 			breaks:  "if the clocks showed a time twice, the user chooses between the two occurrences",
-			changes: in("internal/ops/backup/clocks.go", "if i == 0 || s.isBehind() && (", "if i == 0 || false && ("),
+			changes: in("internal/ops/backup/clocks.go", "i > 0 && s.isBehind() && (", "i > 0 && false && ("),
 			killers: by(backup, "TestTimesWhenClocksWereAhead"),
 		},
 		{
@@ -146,7 +146,7 @@ func backupMutants() []*mutant {
 		{
 			name:    "archive-gives-up",
 			breaks:  "an archive runs until it is stopped",
-			changes: in("internal/ops/backup/archive.go", "if !a.hasSavedRecord && ", "if "),
+			changes: in("internal/ops/backup/archive.go", ":= !a.hasSavedRecord && ", ":= "),
 			killers: by("./internal/ops/backup", "TestAnArchiveGoesOn"),
 		},
 		{

@@ -43,7 +43,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "failed-script-runs-again",
 			breaks:  "a script that has failed after a change gets a receipt (its stored reply)",
-			changes: in("shardkv/internal/batches/once.go", "r.IsError() && !c.Once.KeepsErrors ||", "r.IsError() ||"),
+			changes: in("shardkv/internal/batches/once.go", "r.IsError() && !c.Once.KeepsErrors", "r.IsError()"),
 			killers: by(node, "TestOnce"),
 		},
 		{
@@ -67,7 +67,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "receipts-outlive-flushdb",
 			breaks:  "clearing a database clears its receipts",
-			changes: in("shardkv/internal/machine/effects.go", " || x.atLeastLevel3 && r.Type == typeReceipt", ""),
+			changes: in("shardkv/internal/machine/effects.go", "isReceipt := x.atLeastLevel3 && r.Type == typeReceipt", "isReceipt := false"),
 			killers: by(node, "TestOnce"),
 		},
 	}

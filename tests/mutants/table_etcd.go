@@ -13,7 +13,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-deletion-ignores-new-keys",
 			breaks:  "a virtual etcd that has just received a key is not deleted as empty",
-			changes: in("internal/etcd/store/manage.go", " || info.HasData() && !q.AcceptLoss", ""),
+			changes: in("internal/etcd/store/manage.go", "info.HasData() && !q.AcceptLoss", "false"),
 			killers: by(store, "TestDeletionChecksItsConditions"),
 		},
 		{
@@ -61,7 +61,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-half-swept-revision-is-reported",
 			breaks:  "a watcher gets all events of a revision or none",
-			changes: in("internal/etcd/store/events.go", " || from.revision == e.swept.revision && from.number < e.swept.number", ""),
+			changes: in("internal/etcd/store/events.go", " || (from.revision == e.swept.revision && from.number < e.swept.number)", ""),
 			killers: by(store, "TestLiveEventsAreWholeOrRefused"),
 		},
 		{

@@ -39,7 +39,7 @@ func importMutants() []*mutant {
 			breaks: "a source that has lost its data does not replace the cluster's data",
 			changes: []change{ // Either check is enough, so the mutant removes both.
 				{files + "stream.go", "case !m.hasHistory(p.ID):", "case false:"},
-				{files + "stream.go", "|| m.hasHistory(p.ID) && ", "|| "},
+				{files + "stream.go", "if m.hasHistory(p.ID) && startedAt", "if startedAt"},
 			},
 			killers: by(virtual, "TestAnImportCopiesAgain"),
 		},

@@ -357,13 +357,13 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-reserved-range-counts-as-first-database",
 			breaks:  "a range that starts among reserved names does not belong to database 0",
-			changes: in(permit, " || db == 0 && keyname.IsReserved(start)", ""),
+			changes: in(permit, "if db == 0 && keyname.IsReserved(start) {", "if false {"),
 			killers: rules,
 		},
 		{
 			name:    "rights-reserved-prefix-counts-as-first-database",
 			breaks:  "a reserved prefix does not belong to database 0",
-			changes: in(permit, "if keyname.IsHidden(storedPrefix) || ", "if "),
+			changes: in(permit, "if keyname.IsHidden(storedPrefix) {", "if false {"),
 			killers: rules,
 		},
 		{

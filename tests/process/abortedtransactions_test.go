@@ -106,7 +106,7 @@ func TestDeadlinesOfTransactions(t *testing.T) {
 	for range 4 {
 		callers.Go(func() {
 			// A slow machine needs more attempts, with longer timeouts.
-			for n := 0; n < 100 || n < 1000 && !bothSeen(); n++ {
+			for n := 0; n < 100 || (n < 1000 && !bothSeen()); n++ {
 				ctx, cancel := context.WithTimeout(t.Context(), rand.N(time.Duration(max(100, n))*time.Millisecond))
 				err := addToAll(ctx, store, keys)
 				cancel()
@@ -200,7 +200,8 @@ func TestTooLargeTransactions(t *testing.T) {
 	keys := numberedKeys("many", opsMax+1)
 	checkRefused := func(description string, err error) {
 		t.Helper()
-		if err == nil || !strings.Contains(err.Error(), fmt.Sprint(opsMax)) && !strings.Contains(err.Error(), "80 MiB") {
+		namesLimit := err != nil && (strings.Contains(err.Error(), fmt.Sprint(opsMax)) || strings.Contains(err.Error(), "80 MiB"))
+		if !namesLimit {
 			t.Errorf("%s: %v, want an error that names the limit", description, err)
 		}
 		if n, err := rdb.Exists(t.Context(), keys[:100]...).Result(); err != nil || n != 0 {

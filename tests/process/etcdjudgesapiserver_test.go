@@ -171,7 +171,8 @@ func (k *apiServer) call(ctx context.Context, method, path, body string, decode 
 func (k *apiServer) create(ctx context.Context, name string) (failures int64) {
 	for ; tick.Sleep(ctx, 10*time.Millisecond) == nil; failures++ {
 		err := k.call(ctx, "POST", configMaps, fmt.Sprintf(`{"metadata": {"name": %q}}`, name), nil)
-		if err == nil || failures > 0 && errors.Is(err, errKubeExists) {
+		wasCreatedEarlier := failures > 0 && errors.Is(err, errKubeExists)
+		if err == nil || wasCreatedEarlier {
 			break
 		}
 		k.t.Logf("create %s: %v", name, err)

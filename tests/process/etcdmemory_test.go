@@ -109,7 +109,8 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 			outcomes[status.Code(err)]++
 		}
 		t.Logf("%s: %d MiB, %v", c.name, rssMax>>20, outcomes)
-		if rssMax > 2<<30 || c.mustSucceed && outcomes[codes.OK] == 0 {
+		neverSucceeded := c.mustSucceed && outcomes[codes.OK] == 0
+		if rssMax > 2<<30 || neverSucceeded {
 			t.Errorf("%s: the node had %d MiB: %v", c.name, rssMax>>20, errs)
 		}
 	}

@@ -70,7 +70,8 @@ func TestIncrementsThroughEverything(t *testing.T) {
 		for began := time.Now(); pause(ctx, 3*time.Second); {
 			killAndRestart(ctx, c)
 			kills++
-			if connCutter.cuts.Load() >= cutsMin && verifiedMoves(c) >= movesMin || time.Since(began) > wait.Deadline {
+			hasReachedMinimums := connCutter.cuts.Load() >= cutsMin && verifiedMoves(c) >= movesMin
+			if hasReachedMinimums || time.Since(began) > wait.Deadline {
 				hasEnoughFaults.Store(true)
 			}
 		}

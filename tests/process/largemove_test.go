@@ -127,7 +127,9 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 	}
 	t.Logf("MiB of the largest node in each tenth of the move: %v", peaks)
 	cachesStillFilling := *moveMiB < 4*moveMemoryMiB // A smaller move ends before the memory has levelled off.
-	if peak := slices.Max(peaks); peak > moveMemoryMiB || !cachesStillFilling && peak > slices.Max(peaks[:2])*3/2 {
+	peak := slices.Max(peaks)
+	hasGrown := !cachesStillFilling && peak > slices.Max(peaks[:2])*3/2
+	if peak > moveMemoryMiB || hasGrown {
 		t.Error("the memory grows during the move")
 	}
 	for i, writes := range s {

@@ -87,7 +87,10 @@ func startReplyDropper(t *testing.T, nodes ...string) *replyDropper {
 func (d *replyDropper) relayReplies(client, node net.Conn) {
 	for buffer := make([]byte, 64<<10); ; {
 		n, err := node.Read(buffer)
-		if err != nil || buffer[0] == ':' && d.integerReplies.Add(1)%dropEvery == 0 {
+		if err != nil {
+			return
+		}
+		if buffer[0] == ':' && d.integerReplies.Add(1)%dropEvery == 0 {
 			return
 		}
 		if _, err := client.Write(buffer[:n]); err != nil {

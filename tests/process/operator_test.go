@@ -85,7 +85,8 @@ func TestGroupRecover(t *testing.T) {
 				return fmt.Errorf("group %d has no leader, or fewer than three replicas: %+v", g.Id, g.Replicas)
 			}
 			for _, r := range g.Replicas {
-				if deadNodes[r.NodeId] && slices.Contains(lostGroups, g.Id) || r.Role == "learner" {
+				isOnDeadNode := deadNodes[r.NodeId] && slices.Contains(lostGroups, g.Id)
+				if isOnDeadNode || r.Role == "learner" {
 					return fmt.Errorf("group %d still has a learner, or a replica on a dead node: %+v", g.Id, g.Replicas)
 				}
 			}

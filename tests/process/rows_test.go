@@ -164,7 +164,7 @@ func (r rows) sendForEachRow(t testing.TB, addr string, command func(i int) []st
 				switch {
 				case isGood(first+i, reply):
 					return nil
-				case !strings.HasPrefix(reply, "-") || *soak > 0 && !r.isStarved:
+				case !strings.HasPrefix(reply, "-"), *soak > 0 && !r.isStarved:
 					return fmt.Errorf("%s %s: %.200q", command(first + i)[0], rowKey(first+i), reply)
 				}
 				mu.Lock()

@@ -37,7 +37,8 @@ func TestANodeUnderAServiceManager(t *testing.T) {
 	for password, want := range map[string]string{"sesame": "", "": "NOAUTH"} {
 		r := c.RedisWith(redis.Options{Addr: c.RESP(0), Password: password})
 		err := r.Set(context.Background(), "key", "value", 0).Err()
-		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		isOtherError := err != nil && !strings.Contains(err.Error(), want)
+		if (err == nil) != (want == "") || isOtherError {
 			t.Errorf("with the password %q, SET returned %v, want the error %q", password, err, want)
 		}
 	}

@@ -96,7 +96,8 @@ func TestWritingIsForbidden(t *testing.T) {
 		began := time.Now()
 		_, errWrite := w.Write(randomBytes(20 << 20))
 		_, err := w.Close()
-		if err == nil || !strings.Contains(err.Error(), "pieces/") || !strings.Contains(err.Error(), "denied") && !strings.Contains(err.Error(), "as planned") {
+		namesReason := err != nil && (strings.Contains(err.Error(), "denied") || strings.Contains(err.Error(), "as planned"))
+		if !namesReason || !strings.Contains(err.Error(), "pieces/") {
 			t.Errorf("error %v, %v, want one that names the file and the reason", errWrite, err)
 		}
 		if took := time.Since(began); took > time.Minute {

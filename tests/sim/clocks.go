@@ -45,7 +45,8 @@ func drawClocks(seed uint64, releases rollout, sessionsMax int) (p clockProfile)
 
 // jumpClocksAhead moves the clocks of all nodes ahead, and moves them back after a while.
 func (w *world) jumpClocksAhead() {
-	if w.phase != phaseFaulty || w.clocksAhead != 0 || w.profile.quiet && w.counts.Jumps > 0 {
+	hasHadItsJump := w.profile.quiet && w.counts.Jumps > 0
+	if w.phase != phaseFaulty || w.clocksAhead != 0 || hasHadItsJump {
 		// A quiet run has only one jump, which leaves time to observe the recovery.
 		return
 	}

@@ -22,7 +22,8 @@ func TestWritesAfterClocksWereAhead(t *testing.T) {
 		}
 		writes := 0
 		for _, o := range w.history.ops {
-			if !o.writes() || !w.clocksCorrect(o.begin, o.begin) || w.rollout.level < 2 && (o.kind == opTxn || o.inTxn) {
+			isRefusedTxn := w.rollout.level < 2 && (o.kind == opTxn || o.inTxn)
+			if !o.writes() || !w.clocksCorrect(o.begin, o.begin) || isRefusedTxn {
 				// At feature level 1, a cluster refuses transactions on several shards.
 				continue
 			}
@@ -32,7 +33,8 @@ func TestWritesAfterClocksWereAhead(t *testing.T) {
 			}
 		}
 		// At level 1 only the writes before the jump count, and their number depends on the seed.
-		if r.Counts.Jumps != 1 || writes < 100 && w.rollout.level > 1 {
+		hasTooFewWrites := writes < 100 && w.rollout.level > 1
+		if r.Counts.Jumps != 1 || hasTooFewWrites {
 			t.Errorf("seed %d: got %d jumps and %d writes with correct clocks, want 1 jump and at least 100 writes", seed, r.Counts.Jumps, writes)
 		}
 	}

@@ -64,7 +64,10 @@ func (n *node) compare(g raft.GroupID) {
 			result, err := proc.host.CompareTrusting(context.Background(), g, statestore.KeyRange{Lo: pass.nextKey}, pass.trusted)
 			w.note("compare", n.num, uint64(g), uint64(result.Index), func() string { return fmt.Sprint(result.Replicas, err) })
 			equal := err == nil && !slices.ContainsFunc(result.Replicas, isUnequal)
-			if err != nil || pass.isFinal && !equal {
+			if err != nil {
+				return
+			}
+			if pass.isFinal && !equal {
 				return
 			}
 			if equal {

@@ -209,7 +209,8 @@ func (w *world) wipe(n *node) {
 			return
 		}
 		for _, s := range o.host.Statuses() {
-			if s.Membership.Joint() || len(s.Membership.Voters) < 3 || s.Key.Group != raft.ConfigGroup && s.Leader.Node == 0 {
+			isBeingCreated := s.Key.Group != raft.ConfigGroup && s.Leader.Node == 0
+			if s.Membership.Joint() || len(s.Membership.Voters) < 3 || isBeingCreated {
 				// A group that is still being created cannot afford the loss.
 				return
 			}
@@ -240,7 +241,8 @@ const maxSkew = time.Hour
 func (w *world) jumpClock(n *node) {
 	wrongClocks := 0
 	for _, o := range w.nodes {
-		if o != n && (o.skew != 0 || o.correctedAt != 0 && w.now-o.correctedAt < clockSpreadDelay) {
+		wasJustCorrected := o.correctedAt != 0 && w.now-o.correctedAt < clockSpreadDelay
+		if o != n && (o.skew != 0 || wasJustCorrected) {
 			wrongClocks++
 		}
 	}

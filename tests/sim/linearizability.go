@@ -55,7 +55,9 @@ func step(s keyState, o *op) (bool, keyState) {
 	answered := o.outcome == outcomeOK
 	switch o.kind {
 	case opGet:
-		if o.present != s.present || s.present && (o.modelValue != s.value || s.version != 0 && o.version != s.version || o.version < s.versionFloor) {
+		hasOtherVersion := s.version != 0 && o.version != s.version
+		differs := o.modelValue != s.value || hasOtherVersion || o.version < s.versionFloor
+		if o.present != s.present || (s.present && differs) {
 			return false, s
 		}
 		if s.present {
@@ -125,7 +127,10 @@ const searchSteps = 1_000_000
 func (w *world) checkLinearizable(key string, ops []*op) {
 	var operations []porcupine.Operation
 	for _, o := range ops {
-		if o.kind == opStale || o.outcome == outcomeFailed || o.outcome == outcomeOpen && !o.writes() {
+		if o.kind == opStale || o.outcome == outcomeFailed {
+			continue
+		}
+		if o.outcome == outcomeOpen && !o.writes() {
 			continue
 		}
 		end := int64(o.end)

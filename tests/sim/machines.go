@@ -74,5 +74,8 @@ func (m *fakeHardware) pings(n, o *node) bool {
 		}
 		m.partners[n] = cache
 	}
-	return cache.nodes[o.id] || n.control.leaderTerm != nil || o.up() && o.control.leaderTerm != nil
+	if cache.nodes[o.id] || n.control.leaderTerm != nil {
+		return true
+	}
+	return o.up() && o.control.leaderTerm != nil
 }

@@ -195,7 +195,10 @@ func (s *moveScenario) currentStep() moveStep {
 		}
 	}
 	n := s.w.leader(s.sourceGroup)
-	if n == nil || step < stepImporting && s.reachedStep < stepImporting {
+	if n == nil {
+		return step
+	}
+	if step < stepImporting && s.reachedStep < stepImporting {
 		return step
 	}
 	for _, shardStatus := range n.kv.ShardStatuses(s.sourceGroup) {

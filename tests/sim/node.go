@@ -350,7 +350,10 @@ func (n *node) runUntilIdle() {
 			// The process has stalled during this turn.
 			return
 		}
-		if n.host == nil || !n.host.RunOnce() && !n.host.Pending() {
+		if n.host == nil {
+			break
+		}
+		if !n.host.RunOnce() && !n.host.Pending() {
 			break
 		}
 	}

@@ -72,7 +72,9 @@ func (w *world) isReady() bool {
 		for _, member := range g.Members {
 			if o := w.find(member.Node); o != nil && o.up() && o.host != nil {
 				s, ok := o.host.Status(g.ID)
-				hasLeader = hasLeader || ok && s.Role == raft.Leader && (g.ID == raft.ConfigGroup || o.kv.Born(g.ID))
+				if !hasLeader && ok && s.Role == raft.Leader && (g.ID == raft.ConfigGroup || o.kv.Born(g.ID)) {
+					hasLeader = true
+				}
 			}
 		}
 		if !hasLeader {

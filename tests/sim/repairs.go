@@ -162,8 +162,14 @@ func (g stuckGroup) isStuckAtDifferentIndexes() bool {
 		hasSource := func(o replica) bool { return g.blockedAt(o) == g.blockedAt(r) && !o.state().Different() }
 		canPatch := func(keys statestore.KeyRange) bool { return g.canRead(keys, hasSource) }
 		appliesLog := g.blockedAt(r) == 0
-		acceptsPatch := appliesLog || r.Damage == raft.Halted && !r.state().Different() && !r.lacksAppliedRecord()
-		if appliesLog && r.Damage == raft.Whole || acceptsPatch && slices.ContainsFunc(r.state().Unreadable(), canPatch) {
+		acceptsPatch := appliesLog
+		if !appliesLog && r.Damage == raft.Halted {
+			acceptsPatch = !r.state().Different() && !r.lacksAppliedRecord()
+		}
+		if appliesLog && r.Damage == raft.Whole {
+			return false
+		}
+		if acceptsPatch && slices.ContainsFunc(r.state().Unreadable(), canPatch) {
 			return false
 		}
 	}

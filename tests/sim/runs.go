@@ -80,7 +80,8 @@ func (o *op) fromRedis(r *flotillav1.Result) *flotillav1.Result {
 	for _, token := range got.List {
 		result.Value = append(result.Value, token...)
 	}
-	if got.Kind == reply.KindNull || got.Kind == reply.KindBulks && len(got.List) == 0 {
+	isEmptyList := got.Kind == reply.KindBulks && len(got.List) == 0
+	if got.Kind == reply.KindNull || isEmptyList {
 		result.Status = flotillav1.Result_ABSENT
 	}
 	return result

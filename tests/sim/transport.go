@@ -33,7 +33,10 @@ func (n *node) ping() {
 	}
 	stuck := n.host.Stuck() != ""
 	for _, peer := range n.w.nodes {
-		if peer == n || peer.id == 0 || peer.wiped && n.liveness[peer.id] == nil {
+		if peer == n || peer.id == 0 {
+			continue
+		}
+		if peer.wiped && n.liveness[peer.id] == nil {
 			continue
 		}
 		shouldPing := n.w.hardware == nil || n.w.hardware.pings(n, peer)
@@ -212,7 +215,10 @@ func withFlippedBit(rng *rand.Rand, chunk []byte) []byte {
 
 // Alive implements multiraft.Transport.
 func (n *node) Alive(id raft.NodeID) bool {
-	return id == n.id || n.up() && n.liveness[id] != nil && n.liveness[id].Up()
+	if id == n.id {
+		return true
+	}
+	return n.up() && n.liveness[id] != nil && n.liveness[id].Up()
 }
 
 // Leaving implements multiraft.Transport. Simulated nodes never announce that

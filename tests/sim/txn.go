@@ -237,7 +237,8 @@ func (c *client) addMixedOps(o *op) {
 	putsOnly := w.chance(30)
 	for range 2 + w.rng.IntN(4) {
 		part := c.chooseOne()
-		if used[part.key] || part.kind == opStale || putsOnly && part.kind != opPut && part.kind != opTTL {
+		isUnwantedKind := putsOnly && part.kind != opPut && part.kind != opTTL
+		if used[part.key] || part.kind == opStale || isUnwantedKind {
 			// Use each key once, because the checks ignore the order within a transaction.
 			continue
 		}

@@ -135,7 +135,9 @@ func (w *world) checkCycles() {
 // cycleTxns converts the history for the cycle checker, with or without backups.
 func (w *world) cycleTxns(withBackups bool) (txns []cycles.Txn) {
 	for _, o := range w.history.ops {
-		if o.inTxn || o.backup && !withBackups || o.kind == opStale || !o.writes() && o.outcome != outcomeOK {
+		isExcludedBackup := o.backup && !withBackups
+		isFailedRead := !o.writes() && o.outcome != outcomeOK
+		if o.inTxn || isExcludedBackup || o.kind == opStale || isFailedRead {
 			continue
 		}
 		t := cycles.Txn{Name: fmt.Sprint("operation ", o.id), Begin: o.begin, End: o.end}

@@ -43,7 +43,9 @@ func TestEachStepOfATransaction(t *testing.T) {
 				for _, withMoves := range []bool{false, true} {
 					seed++
 					// Only a leader can have a silent fault. Without -all-steps, run only a sample of the combinations.
-					if victim == "client" && fault == "silent" || !*allSteps && ((seed/2+uint64(step))%2 == 0 || seed%size.Choose[uint64](t, 10, 1) != 0) {
+					isImpossible := victim == "client" && fault == "silent"
+					isOutsideSample := !*allSteps && ((seed/2+uint64(step))%2 == 0 || seed%size.Choose[uint64](t, 10, 1) != 0)
+					if isImpossible || isOutsideSample {
 						continue
 					}
 					name := fmt.Sprintf("%v/%s/%s", step, victim, fault)

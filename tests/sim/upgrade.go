@@ -211,7 +211,9 @@ func (w *world) endRollout() {
 	r.mustFinish = w.clocks.jumpAhead > 0 || w.chance(75)
 	r.selfCompletes = w.chance(50)
 	for _, n := range w.nodes {
-		r.mustFinish = r.mustFinish || n.filesLevel > oldRelease && !n.wiped
+		if n.filesLevel > oldRelease && !n.wiped {
+			r.mustFinish = true
+		}
 	}
 }
 
@@ -221,7 +223,9 @@ func (w *world) driveUpgrade() string {
 	anyPrepared := false
 	// A run of "upgrade finish" that began before the faults ended may still prepare nodes.
 	for _, n := range w.nodes {
-		w.rollout.mustFinish = w.rollout.mustFinish || w.rollout.installEvery != 0 && n.filesLevel > oldRelease && !n.wiped
+		if w.rollout.installEvery != 0 && n.filesLevel > oldRelease && !n.wiped {
+			w.rollout.mustFinish = true
+		}
 	}
 	for _, n := range w.nodes {
 		if n.wiped || !w.rollout.mustFinish {

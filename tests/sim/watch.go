@@ -376,7 +376,7 @@ func (v *watcher) pending(finalRead *op) string {
 		return ""
 	case k != nil && !finalRead.present && k.present && v.w.history.hasUnknownWrite(finalRead.key, k.value):
 		return ""
-	case k == nil || k.present != finalRead.present || finalRead.present && (k.value != finalRead.result || k.version != finalRead.version):
+	case k == nil || k.present != finalRead.present, finalRead.present && (k.value != finalRead.result || k.version != finalRead.version):
 		return "the watch has not reported " + finalRead.String()
 	}
 	return ""

@@ -105,9 +105,11 @@ func (x *wrongRecord) onCopyOffered(sender *node, key raft.ReplicaKey, receiver 
 			witnesses--
 		}
 		// The witnesses may be down, so the group may need the receiver for a quorum.
-		receiverNeeded = receiverNeeded || r.n == receiver && !isPatch && g.isBehind(r)
+		if !receiverNeeded && r.n == receiver && !isPatch && g.isBehind(r) {
+			receiverNeeded = true
+		}
 	}
-	urgent := receiverNeeded || isPatch && sender.isMarkedDamaged(key.Group)
+	urgent := receiverNeeded || (isPatch && sender.isMarkedDamaged(key.Group))
 	x.mayBeCopied = x.mayBeCopied || witnesses == 0 || urgent || x.w.now-x.plantedAt >= witnessPatience
 }
 
@@ -145,7 +147,10 @@ func (x *wrongRecord) explains(g raft.GroupID, v multiraft.Verdict) bool {
 	// A snapshot may have removed the record since the comparison took its checkpoint, so look at the verdict instead
 	// of the replica's current state.
 	hasRecord := func(d multiraft.Difference) bool { return d.Got != nil }
-	return v.Member.Replica == x.replica.Replica || x.wasCopied && (len(v.Differences) == 0 || slices.ContainsFunc(v.Differences, hasRecord))
+	if v.Member.Replica == x.replica.Replica {
+		return true
+	}
+	return x.wasCopied && (len(v.Differences) == 0 || slices.ContainsFunc(v.Differences, hasRecord))
 }
 
 // checkHalted fails if a replica that is marked as different applies an entry.

@@ -90,7 +90,8 @@ func (c *mixedCluster) tryCommands(i int, greeting string) {
 	}
 	for _, args := range readCommands {
 		out := c.runWithAllNodesUp(append(args, "--server", c.GRPC(i))...)
-		if out == "" || args[0] == "get" && strings.TrimSpace(out) != greeting {
+		hasWrongValue := args[0] == "get" && strings.TrimSpace(out) != greeting
+		if out == "" || hasWrongValue {
 			c.t.Errorf("after the put of %q, flotilla %s at %s prints %q", greeting, strings.Join(args, " "), c.Nodes[i].Name, out)
 		}
 	}

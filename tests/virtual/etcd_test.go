@@ -179,7 +179,10 @@ func (e *etcd) watch(node int, nextRevision int64) *watcher {
 	e.clients.Go(func() {
 		for current := node; ; current = (current + 1) % nodes {
 			err := w.follow(e.ctx, e.conns[current], &nextRevision)
-			if e.ctx.Err() != nil || current != e.victim && e.reportIfFailed("Watch", err) {
+			if e.ctx.Err() != nil {
+				return
+			}
+			if current != e.victim && e.reportIfFailed("Watch", err) {
 				return
 			}
 		}
@@ -234,7 +237,9 @@ func (e *etcd) checkEvents(w *watcher, firstRevision, lastRevision int64) {
 	for i, event := range w.events {
 		revision, key := firstRevision+int64(i), string(event.Kv.Key)
 		putKey, isPut := e.puts[revision]
-		if event.Kv.ModRevision != revision || isPut != (event.Type == mvccpb.Event_PUT) || isPut && key != putKey || key == "kept" && !isPut {
+		hasOtherKey := isPut && key != putKey
+		deletesKeptKey := key == "kept" && !isPut
+		if event.Kv.ModRevision != revision || isPut != (event.Type == mvccpb.Event_PUT) || hasOtherKey || deletesKeptKey {
 			e.t.Fatalf("the watcher of n%d got %v in place of revision %d of %d, which put %q", w.node+1, event, revision, lastRevision, putKey)
 		}
 	}

@@ -96,7 +96,9 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 					ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 					defer cancel()
 					value, err := p.get(ctx, key)
-					if row == lostRow && !strings.Contains(fmt.Sprint(err), "data is damaged") || row != lostRow && !bytes.Equal(value, coldValue(key)) {
+					lacksDamageError := row == lostRow && !strings.Contains(fmt.Sprint(err), "data is damaged")
+					hasWrongValue := row != lostRow && !bytes.Equal(value, coldValue(key))
+					if lacksDamageError || hasWrongValue {
 						t.Errorf("a read of %s returned %d bytes (error %v); want a damage error for the lost row, and the value for all others", key, len(value), err)
 					}
 				})

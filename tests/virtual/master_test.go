@@ -191,7 +191,9 @@ func (m *redisMaster) serve(c net.Conn) {
 		if err != nil || len(args) == 0 {
 			return
 		}
-		loggedIn = loggedIn || string(args[0]) == "AUTH" && string(args[1]) == masterPassword
+		if !loggedIn && string(args[0]) == "AUTH" && string(args[1]) == masterPassword {
+			loggedIn = true
+		}
 		reply, streamOffset := "-NOAUTH Authentication required.\r\n", -1
 		m.withLock(func() {
 			if loggedIn || !m.needsPassword {
@@ -239,7 +241,9 @@ func (m *redisMaster) reply(args [][]byte) (reply string, streamOffset int) {
 		}
 	case "PSYNC":
 		nextOffset, _ := strconv.Atoi(string(args[2]))
-		if id := string(args[1]); nextOffset > m.backlogStart && (id == m.replicationID || id == m.oldReplicationID && nextOffset <= m.oldEndOffset+1) {
+		id := string(args[1])
+		continuesOldHistory := id == m.oldReplicationID && nextOffset <= m.oldEndOffset+1
+		if nextOffset > m.backlogStart && (id == m.replicationID || continuesOldHistory) {
 			return "+CONTINUE " + m.replicationID + "\r\n", nextOffset - 1
 		}
 		file := m.file()

@@ -157,8 +157,10 @@ func TestLateCopiesOfOrders(t *testing.T) {
 			for n, ctx := range attempts {
 				for i := range c.Nodes {
 					copyResponse, err := kind.first(ctx, c.Conn(i))
-					if wantSameResponse := n > 0 && !kind.isRefused; wantSameResponse && (err != nil || !sameOutcome(response, copyResponse)) ||
-						!wantSameResponse && status.Code(err) != codes.Aborted {
+					wantSameResponse := n > 0 && !kind.isRefused
+					hasOtherResponse := wantSameResponse && (err != nil || !sameOutcome(response, copyResponse))
+					isNotAborted := !wantSameResponse && status.Code(err) != codes.Aborted
+					if hasOtherResponse || isNotAborted {
 						t.Errorf("%s: copy %d gets %v, %v; the order got %v", kind.name, n, copyResponse, err, response)
 					}
 				}

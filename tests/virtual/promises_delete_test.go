@@ -95,7 +95,9 @@ func (d *deletionChecker) awaitKeys(ctx context.Context, n int, removal client.E
 		default:
 			// After a reset, the snapshot omits expired keys, even if their expiry events arrive later.
 			_, existed := d.watched[e.Key]
-			d.ensure(existed && e.Kind == removal || !existed && e.Kind == client.EventExpired, "a watch says how a key has gone", e, removal)
+			wasRemoved := existed && e.Kind == removal
+			hasExpired := !existed && e.Kind == client.EventExpired
+			d.ensure(wasRemoved || hasExpired, "a watch says how a key has gone", e, removal)
 			delete(d.watched, e.Key)
 		}
 	}

@@ -177,7 +177,8 @@ func (l *ledger) checkUpdate() (check func()) {
 	return func() {
 		mustSucceed(l.t, reader.Update(l.t.Context(), func(tx *client.Tx) error {
 			round, err := l.read(tx)
-			l.ensure(err != nil || round == len(l.acks) && round > 0, "each Update takes effect once", round, len(l.acks))
+			isLatestRound := round == len(l.acks) && round > 0
+			l.ensure(err != nil || isLatestRound, "each Update takes effect once", round, len(l.acks))
 			return err
 		}))
 	}
@@ -225,5 +226,6 @@ func (l *ledger) failUpdate(c *client.Client) {
 		tx.Require(client.Absent(l.keys[0]))
 		return nil
 	})
-	l.ensure(err == want || failureKind == 2 && errors.Is(err, client.ErrConditionFailed), "Update says why it has failed", err)
+	isConditionError := failureKind == 2 && errors.Is(err, client.ErrConditionFailed)
+	l.ensure(err == want || isConditionError, "Update says why it has failed", err)
 }

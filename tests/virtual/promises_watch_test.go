@@ -163,7 +163,8 @@ func (l *ledger) checkEvent(s *watchedShard, e client.Event) {
 	if slices.Contains(l.keys, e.Key) {
 		last, known := s.rounds[e.Key]
 		round := roundOf(e.Value)
-		l.ensure(s.loading || known && round == last+1, "a watch leaves no change out", e.Key, round, last)
+		isNextRound := known && round == last+1
+		l.ensure(s.loading || isNextRound, "a watch leaves no change out", e.Key, round, last)
 		s.rounds[e.Key] = round
 	}
 }

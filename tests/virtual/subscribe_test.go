@@ -30,7 +30,9 @@ func wantNext(t *testing.T, s *client.Subscription, want string) {
 	defer cancel()
 	m, err := s.Next(ctx)
 	got := strings.TrimSpace(fmt.Sprintf("%s %s %s", m.Pattern, m.Channel, m.Payload))
-	if err == nil && got != want || err != nil && !strings.Contains(err.Error(), want) {
+	hasWrongMessage := err == nil && got != want
+	hasWrongError := err != nil && !strings.Contains(err.Error(), want)
+	if hasWrongMessage || hasWrongError {
 		t.Fatalf("Next returned %.80q (error %v), want %q", got, err, want)
 	}
 }

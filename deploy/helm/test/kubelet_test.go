@@ -241,7 +241,8 @@ func (p *pod) probe() {
 	p.probeUntil(c.ReadinessProbe, func(ok bool, failures int32) bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.ready = ok || p.ready && failures < c.ReadinessProbe.FailureThreshold
+		staysReady := p.ready && failures < c.ReadinessProbe.FailureThreshold
+		p.ready = ok || staysReady
 		return false
 	})
 }

@@ -123,7 +123,9 @@ func TestRefusedValues(t *testing.T) {
 		"storageClass: \"it's \\\"x\\\"\"": "",
 	} {
 		_, err := release{name: "flotilla", values: values}.render()
-		if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+		wronglyRefused := want == "" && err != nil
+		lacksError := want != "" && (err == nil || !strings.Contains(err.Error(), want))
+		if wronglyRefused || lacksError {
 			t.Errorf("values %s: got error %v, want %q", values, err, want)
 		}
 	}

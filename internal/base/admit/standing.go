@@ -25,7 +25,10 @@ func (g *Gate) standingLimit() int { return g.Budget().Share(4) }
 // the standing memory is only for connections to the gRPC port, because the commands of operators use that port.
 func (o *Owner) ReserveConnection(bytes int) error {
 	return o.reserve(bytes, func(freeBytes int) bool {
-		return freeBytes >= o.gate.standingLimit()/64 || freeBytes >= 0 && o.port == GRPC
+		if freeBytes >= o.gate.standingLimit()/64 {
+			return true
+		}
+		return freeBytes >= 0 && o.port == GRPC
 	})
 }
 

@@ -6,7 +6,9 @@ func TestParse(t *testing.T) {
 	for text, want := range map[string]int64{"0": 0, "64MiB": 64 << 20, "64mib": 64 << 20, " 1.5 GiB ": 3 << 29, "10M": 10 << 20, "5MB": 5_000_000, "7": 7, "7B": 7,
 		"": -1, "MiB": -1, "-1": -1, "1e30": -1, "ten": -1, "64 MiB/s": -1, "NaN": -1} {
 		got, err := Parse(text)
-		if want < 0 && err == nil || want >= 0 && (err != nil || got != want) {
+		wronglyAccepted := want < 0 && err == nil
+		wronglyParsed := want >= 0 && (err != nil || got != want)
+		if wronglyAccepted || wronglyParsed {
 			t.Errorf("Parse(%q) = %d, %v; want %d (-1 means an error)", text, got, err, want)
 		}
 	}

@@ -104,7 +104,8 @@ func isShared(dir string, stores []string) bool {
 // last, so that the next start continues after a crash.
 func protectTree(dir string) error {
 	info, err := os.Stat(dir)
-	if errors.Is(err, os.ErrNotExist) || err == nil && info.Mode()&groupAndOtherBits == 0 {
+	isProtected := err == nil && info.Mode()&groupAndOtherBits == 0
+	if errors.Is(err, os.ErrNotExist) || isProtected {
 		return nil
 	}
 	if err != nil {

@@ -105,7 +105,8 @@ func Commands(frame []byte) iter.Seq2[int, Command] {
 func Check(frame []byte, shards int) (kind Kind, commands int) {
 	size := 0
 	for i, c := range Commands(frame) {
-		if i > 0 && c.Kind != kind || uint64(c.Shard) >= uint64(shards) {
+		isOfOtherKind := i > 0 && c.Kind != kind
+		if isOfOtherKind || uint64(c.Shard) >= uint64(shards) {
 			return 0, 0
 		}
 		kind = c.Kind

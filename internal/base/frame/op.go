@@ -82,7 +82,8 @@ func (o *Op) Cut(body []byte) (rest []byte, ok bool) {
 
 // HasAllowedOptions reports whether the operation's options are allowed in a frame. It does not check the key or the size.
 func (o *Op) HasAllowedOptions() bool {
-	if o.Kind == Put && (o.Condition > conditionMax || o.TTL != 0 && o.ExpireAt != 0) {
+	hasTwoExpiries := o.TTL != 0 && o.ExpireAt != 0
+	if o.Kind == Put && (o.Condition > conditionMax || hasTwoExpiries) {
 		return false
 	}
 	return o.TTL >= 0 && o.ExpireAt >= 0

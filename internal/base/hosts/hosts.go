@@ -111,7 +111,10 @@ func (f Finder) OwnAddress(ctx context.Context, peers []string, onlyIPv4 bool) (
 func (f Finder) sourceFor(targets []netip.AddrPort, onlyIPv4 bool) (loopbackSource netip.Addr) {
 	for _, target := range targets {
 		source, ok := f.Source(target)
-		if !ok || onlyIPv4 && !source.Is4() {
+		if !ok {
+			continue
+		}
+		if onlyIPv4 && !source.Is4() {
 			continue
 		}
 		if !source.IsLoopback() {

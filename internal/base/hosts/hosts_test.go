@@ -20,7 +20,8 @@ func TestResolve(t *testing.T) {
 		"a..b":             "", // An empty result stands for an error.
 	} {
 		got, err := Resolve(t.Context(), host)
-		if (err != nil) != (want == "") || err == nil && got.String() != want {
+		isOtherAddress := err == nil && got.String() != want
+		if (err != nil) != (want == "") || isOtherAddress {
 			t.Errorf("%q is %v (%v), want %q", host, got, err, want)
 		}
 	}

@@ -98,7 +98,8 @@ func (h *history) needsDetour(target Target) bool {
 		anyDetour = anyDetour || t.isDetour
 		anyDirect = anyDirect || t.isDirect
 	}
-	return h.targets[target].isDetour || anyDetour && !anyDirect
+	hasOnlyDetours := anyDetour && !anyDirect
+	return h.targets[target].isDetour || hasOnlyDetours
 }
 
 func (h *history) recordSuccess(target Target, isDetour bool) {

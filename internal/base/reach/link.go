@@ -122,7 +122,10 @@ func (l *link) check(ctx context.Context, target Target) error {
 
 // leadsTo reports whether the node has identified itself as the target. Any node will do if the target is a server.
 func (l *link) leadsTo(target Target) bool {
-	return target.isServer() || l.identity.GetClusterId() == target.ClusterID && (target.Node == 0 || l.identity.GetNode() == target.Node)
+	if target.isServer() {
+		return true
+	}
+	return l.identity.GetClusterId() == target.ClusterID && (target.Node == 0 || l.identity.GetNode() == target.Node)
 }
 
 func (l *link) isReady() bool { return l != nil && l.cc.GetState() == connectivity.Ready }

@@ -98,7 +98,10 @@ func (s *Server) hasNamedEtcds(ctx context.Context, mustBeFresh bool) (bool, err
 	case <-ctx.Done():
 		return false, status.FromContextError(ctx.Err()).Err()
 	}
-	if c.checkedAt.After(calledAt) || time.Since(c.checkedAt) < namedEtcdCacheTTL && (c.hasNamed || !mustBeFresh) {
+	if c.checkedAt.After(calledAt) {
+		return c.hasNamed, nil
+	}
+	if time.Since(c.checkedAt) < namedEtcdCacheTTL && (c.hasNamed || !mustBeFresh) {
 		return c.hasNamed, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, virtual.TimeoutMax)

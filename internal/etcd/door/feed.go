@@ -210,7 +210,8 @@ func (f *feed) run(ctx context.Context) {
 func (f *feed) read(ctx context.Context) error {
 	oldState := f.currentState()
 	a, err := f.etcd.Events(ctx, store.EventsQuery{End: []byte{0}, From: oldState.revision + 1, Previous: true, Live: true})
-	if status.Code(err) == codes.FailedPrecondition || store.IsMissing(err) || err == nil && a.ID != f.id {
+	hasOtherID := err == nil && a.ID != f.id
+	if status.Code(err) == codes.FailedPrecondition || store.IsMissing(err) || hasOtherID {
 		err = virtual.ErrReplaced
 	}
 	if err == nil && oldState.err == nil && a.Revision <= oldState.revision {

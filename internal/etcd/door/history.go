@@ -48,7 +48,10 @@ func (e *excerpt) covers(nextRevision int64, isLive bool) bool {
 		// A live watcher may still get compacted changes that have not been removed from the history yet.
 		return !isLive && nextRevision < e.Compacted
 	}
-	return nextRevision < e.Next || nextRevision == e.Next && e.Skip != 0
+	if nextRevision < e.Next {
+		return true
+	}
+	return nextRevision == e.Next && e.Skip != 0
 }
 
 // lookups holds the pending lookups of a feed.

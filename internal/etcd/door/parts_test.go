@@ -15,7 +15,7 @@ func TestARequestWithVeryManyPartsIsNotDecoded(t *testing.T) {
 			_, grpcErr := pb.NewKVClient(c.dial(0 /* pause */)).Txn(c.Context(), q)
 			jsonErr := c.post("kv/txn", `{"compare":[{}`+strings.Repeat(",{}", parts-1)+"]}")
 			for _, err := range []error{grpcErr, jsonErr} {
-				if (err == nil) != fits || !fits && !strings.Contains(err.Error(), "too many parts") {
+				if (err == nil) != fits || (!fits && !strings.Contains(err.Error(), "too many parts")) {
 					c.Errorf("a request with %d compares returned %v, want it accepted: %v", parts, err, fits)
 				}
 			}

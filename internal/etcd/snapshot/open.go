@@ -208,7 +208,8 @@ const revisionMax = 1 << 62
 func revisionOf(key []byte) (revision int64, deleted, ok bool) {
 	const size = 17
 	deleted = len(key) == size+1 && key[size] == 't'
-	if len(key) != size && !deleted || key[8] != '_' {
+	hasWrongSize := len(key) != size && !deleted
+	if hasWrongSize || key[8] != '_' {
 		return 0, false, false
 	}
 	n := binary.BigEndian.Uint64(key)

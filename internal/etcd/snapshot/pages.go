@@ -89,7 +89,8 @@ func (w *walk) elements(id uint64, page []byte, depth int) error {
 		return damageError("a bucket has no page")
 	}
 	kind, count := nativeEndian.Uint16(page[8:]), int(nativeEndian.Uint16(page[10:]))
-	if kind != branchPage && kind != leafPage || headerBytes+count*elementBytes > len(page) {
+	isUnknownKind := kind != branchPage && kind != leafPage
+	if isUnknownKind || headerBytes+count*elementBytes > len(page) {
 		return damageError("page %d has a wrong header", id)
 	}
 	for i := range count {

@@ -159,7 +159,9 @@ func TestPartsAreBounded(t *testing.T) {
 		for _, kv := range p.Keys {
 			size += len(kv.Value)
 		}
-		if size > partBytes && len(p.Keys) != 1 || gotKeys > 0 && gotLeases < leases || (p.Revision != 0) != (gotKeys == keys+1) {
+		isTooLarge := size > partBytes && len(p.Keys) != 1
+		isOutOfOrder := gotKeys > 0 && gotLeases < leases
+		if isTooLarge || isOutOfOrder || (p.Revision != 0) != (gotKeys == keys+1) {
 			t.Errorf("a part has %d bytes and revision %d, after %d leases and %d keys; want bounded parts, leases before keys, and the revision only in the last part", size, p.Revision, gotLeases, gotKeys)
 		}
 		return nil

@@ -87,7 +87,8 @@ func (e *etcd) save() {
 		b = binary.AppendVarint(b, e.importedAt)
 	}
 	dueAt := e.nextLeaseExpiry
-	if dueAt == 0 || e.sweepAt != 0 && e.sweepAt < dueAt {
+	isSweepSooner := e.sweepAt != 0 && e.sweepAt < dueAt
+	if dueAt == 0 || isSweepSooner {
 		dueAt = e.sweepAt
 	}
 	if e.loading != 0 {

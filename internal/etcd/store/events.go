@@ -47,7 +47,7 @@ var EventBytes = 1 << 20
 func (e *etcd) runEvents(q *EventsQuery) (*Events, error) {
 	a := &Events{ID: e.tables.ID(), Revision: e.revision, Next: max(min(q.Through, e.revision)+1, q.From)}
 	from := historyPosition{max(q.From, 0), q.Skip}
-	isSwept := from.revision < e.swept.revision || from.revision == e.swept.revision && from.number < e.swept.number
+	isSwept := from.revision < e.swept.revision || (from.revision == e.swept.revision && from.number < e.swept.number)
 	if from.revision < e.compacted && (!q.Live || isSwept) {
 		a.Compacted = e.compacted
 		return a, nil

@@ -69,7 +69,8 @@ const futureRevisionsMax = 1_000_000
 // an import or a restore. currentRevision is the etcd's revision. A restored etcd is recognized by its high compacted
 // revision.
 func (i *Info) IsLostHistory(seenRevision, currentRevision int64) bool {
-	return seenRevision > currentRevision && (i.Rewound || i.Compacted >= RestoreIncrement && seenRevision-currentRevision > futureRevisionsMax)
+	isAheadOfRestore := i.Compacted >= RestoreIncrement && seenRevision-currentRevision > futureRevisionsMax
+	return seenRevision > currentRevision && (i.Rewound || isAheadOfRestore)
 }
 
 func (e *etcd) runCreate(q *Creation) (*Info, error) {
@@ -114,7 +115,9 @@ type Deletion struct {
 func (i *Info) HasData() bool { return i.Keys > 0 && !i.Loading }
 
 func (e *etcd) runDropIf(q *Deletion) (*Nothing, error) {
-	if info, _ := e.runDescribe(nil); info.ID != q.ID || info.HasData() && !q.AcceptLoss {
+	info, _ := e.runDescribe(nil)
+	wouldLoseData := info.HasData() && !q.AcceptLoss
+	if info.ID != q.ID || wouldLoseData {
 		return nil, status.Errorf(codes.Aborted, "the virtual etcd %s has just changed, and was not deleted", e.name)
 	}
 	return e.runDrop(nil)

@@ -75,8 +75,10 @@ func (m *model) list(q *pb.RangeRequest) *pb.RangeResponse {
 	kvs := state.keysInRange(q.Key, q.RangeEnd)
 	a := &pb.RangeResponse{Header: m.header(), Count: int64(len(kvs))}
 	kvs = slices.DeleteFunc(kvs, func(kv *mvccpb.KeyValue) bool {
+		isModifiedLater := q.MaxModRevision != 0 && kv.ModRevision > q.MaxModRevision
+		isCreatedLater := q.MaxCreateRevision != 0 && kv.CreateRevision > q.MaxCreateRevision
 		return q.CountOnly || kv.ModRevision < q.MinModRevision || kv.CreateRevision < q.MinCreateRevision ||
-			q.MaxModRevision != 0 && kv.ModRevision > q.MaxModRevision || q.MaxCreateRevision != 0 && kv.CreateRevision > q.MaxCreateRevision
+			isModifiedLater || isCreatedLater
 	})
 	slices.SortStableFunc(kvs, func(x, y *mvccpb.KeyValue) int {
 		comparison := [...]int{
@@ -176,7 +178,9 @@ func overwrites(writer, putter *pb.RequestOp, writerIsFirst bool) bool {
 			if bytes.Equal(d.GetRangeEnd(), everything) && (!writerIsFirst || !needsOld) {
 				continue
 			}
-			if key != nil && (p != nil && bytes.Equal(p.Key, key) || d != nil && covers(d.Key, d.RangeEnd, key)) {
+			putsKey := p != nil && bytes.Equal(p.Key, key)
+			deletesKey := d != nil && covers(d.Key, d.RangeEnd, key)
+			if key != nil && (putsKey || deletesKey) {
 				return true
 			}
 		}
@@ -292,7 +296,8 @@ func (m *model) expire(now, leaderSinceMs int64) {
 func (m *model) events(q *EventsQuery) (events []*mvccpb.Event) {
 	for revision := q.From; revision <= min(q.Through, m.lastRevision()); revision++ {
 		for _, e := range m.revisions[revision].events {
-			if !q.Previous || !q.Live && revision <= m.compacted {
+			isCompacted := !q.Live && revision <= m.compacted
+			if !q.Previous || isCompacted {
 				e = &mvccpb.Event{Type: e.Type, Kv: e.Kv}
 			}
 			if covers(q.Key, q.End, e.Kv.Key) {

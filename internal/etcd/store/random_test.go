@@ -181,7 +181,8 @@ func expect[Q, A any](x *trial, op Op[Q, A], q *Q, want *A, wantErr error) {
 
 func (x *trial) expectEqual(q any, got, want proto.Message, err, wantErr error) {
 	x.t.Helper()
-	if !errors.Is(err, wantErr) || err == nil && !proto.Equal(got, want) {
+	differs := err == nil && !proto.Equal(got, want)
+	if !errors.Is(err, wantErr) || differs {
 		x.t.Fatalf("step %d, revision %d, compacted %d: %T %.2000v\n got %.2000v, %v\nwant %.2000v, %v", x.stepNumber, x.model.lastRevision(), x.model.compacted, q, q, got, err, want, wantErr)
 	}
 }
@@ -255,7 +256,8 @@ func (x *trial) lease(id int64) {
 }
 
 func (x *trial) compact(revision int64) {
-	err := cmp.Or(failsIf(revision < 0 || revision <= x.model.compacted && x.model.compacted > 0, rpctypes.ErrGRPCCompacted),
+	isCompacted := revision <= x.model.compacted && x.model.compacted > 0
+	err := cmp.Or(failsIf(revision < 0 || isCompacted, rpctypes.ErrGRPCCompacted),
 		failsIf(revision > x.model.lastRevision(), rpctypes.ErrGRPCFutureRev))
 	expect(x, Compact, &pb.CompactionRequest{Revision: revision}, &pb.CompactionResponse{Header: x.model.header()}, err)
 	if err == nil {
@@ -270,7 +272,9 @@ func (x *trial) events() {
 	firstQuery.Through = firstQuery.From + x.Int64N(12)
 	mustFail, mayFail := !firstQuery.Live && firstQuery.From < x.model.compacted, false
 	for revision, compactionTime := range x.compactedAt {
-		mayFail = mayFail || firstQuery.From < revision && compactionTime+3000 <= x.now
+		if firstQuery.From < revision && compactionTime+3000 <= x.now {
+			mayFail = true
+		}
 	}
 	var got []*mvccpb.Event
 	for q := firstQuery; q.From <= min(q.Through, x.model.lastRevision()); {
@@ -278,7 +282,8 @@ func (x *trial) events() {
 		if a.Compacted == x.model.compacted && a.Compacted != 0 && (mustFail || mayFail) {
 			return
 		}
-		if mustFail || a.Compacted != 0 || a.Revision != x.model.lastRevision() || a.Next < q.From || a.Next == q.From && a.Skip <= q.Skip {
+		isStuck := a.Next == q.From && a.Skip <= q.Skip
+		if mustFail || a.Compacted != 0 || a.Revision != x.model.lastRevision() || a.Next < q.From || isStuck {
 			x.t.Fatalf("step %d, revision %d, compacted %d: %+v returns %+v", x.stepNumber, x.model.lastRevision(), x.model.compacted, q, a)
 		}
 		got = slices.Concat(got, a.List)

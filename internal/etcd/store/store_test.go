@@ -123,7 +123,9 @@ func TestErrors(t *testing.T) {
 			}
 			must(w, Grant, &pb.LeaseGrantRequest{ID: 7})
 			must(w, Compact, &pb.CompactionRequest{Revision: 3})
-			if err := c.call(w); status.Code(err) != status.Code(c.want) || status.Convert(c.want).Message() != "" && !errors.Is(err, c.want) {
+			err := c.call(w)
+			isOtherError := status.Convert(c.want).Message() != "" && !errors.Is(err, c.want)
+			if status.Code(err) != status.Code(c.want) || isOtherError {
 				t.Errorf("got %v, want %v", err, c.want)
 			}
 		})
@@ -136,7 +138,7 @@ func TestNames(t *testing.T) {
 		"a": true, "team-7": true, Default: true, strings.Repeat("a", 63): true,
 		"": false, "-a": false, "a-": false, "A": false, "a.b": false, "a}": false, "*": false, "localhost": false, strings.Repeat("a", 64): false,
 	} {
-		if parsedName, ok := NameOf(Key(name)); ok != want || ok && parsedName != name || (CheckName(name) == nil) != want {
+		if parsedName, ok := NameOf(Key(name)); ok != want || (ok && parsedName != name) || (CheckName(name) == nil) != want {
 			t.Errorf("%q: NameOf returns %q, %v, and CheckName %v", name, parsedName, ok, CheckName(name))
 		}
 	}

@@ -39,7 +39,10 @@ func txnReads(q *pb.TxnRequest) bool {
 func txnPuts(q *pb.TxnRequest) bool {
 	isPut := func(op *pb.RequestOp) bool {
 		inner := op.GetRequestTxn()
-		return op.GetRequestPut() != nil || inner != nil && txnPuts(inner)
+		if op.GetRequestPut() != nil {
+			return true
+		}
+		return inner != nil && txnPuts(inner)
 	}
 	return slices.ContainsFunc(q.Success, isPut) || slices.ContainsFunc(q.Failure, isPut)
 }

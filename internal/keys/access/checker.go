@@ -73,7 +73,10 @@ func (c *Checker) Shows(storedName []byte) bool { return c.mayUse(catalog.Read, 
 // Open checks a key that the command is about to open. The user needs read access, unless the key is an argument that
 // Begin has already checked. For example, LPUSH opens a list but needs only write access.
 func (c *Checker) Open(storedName []byte) error {
-	if c.mayUse(catalog.Read, storedName) || c.mayUse(0, storedName) && c.isArgumentKey(storedName) {
+	if c.mayUse(catalog.Read, storedName) {
+		return nil
+	}
+	if c.mayUse(0, storedName) && c.isArgumentKey(storedName) {
 		return nil
 	}
 	return c.refuseKey(catalog.Read, storedName)

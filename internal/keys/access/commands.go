@@ -65,7 +65,10 @@ type commandRule struct {
 func (c *commandRules) allowsAll() bool { return c.startsFromAll && len(c.list) == 0 }
 
 func (c *commandRules) allows(e *catalog.Entry, args [][]byte) bool {
-	return c.allowed.has(e) || len(args) > 1 && slices.ContainsFunc(c.list, func(r commandRule) bool {
+	if c.allowed.has(e) {
+		return true
+	}
+	return len(args) > 1 && slices.ContainsFunc(c.list, func(r commandRule) bool {
 		return r.command == e && len(r.firstArg) == len(args[1]) && r.firstArg == lower(string(args[1]))
 	})
 }
@@ -85,7 +88,10 @@ func (c *commandRules) apply(rule string) error {
 	countBefore := len(c.list)
 	subcommandPrefix := r.name + "|"
 	c.list = slices.DeleteFunc(c.list, func(oldRule commandRule) bool {
-		return oldRule.name == r.name || strings.HasPrefix(oldRule.name, subcommandPrefix) || oldRule.command != nil && r.set.has(oldRule.command)
+		if oldRule.name == r.name || strings.HasPrefix(oldRule.name, subcommandPrefix) {
+			return true
+		}
+		return oldRule.command != nil && r.set.has(oldRule.command)
 	})
 	if len(c.list) < countBefore {
 		c.evaluate()
@@ -93,7 +99,8 @@ func (c *commandRules) apply(rule string) error {
 	allowedBefore := c.allowed
 	r.applyTo(&c.allowed)
 	// Keep the rule only if it has an effect, or names a category, which may grow in a later release.
-	if c.allowed != allowedBefore || r.name[0] == '@' || r.command != nil && !allowedBefore.has(r.command) {
+	isForDeniedCommand := r.command != nil && !allowedBefore.has(r.command)
+	if c.allowed != allowedBefore || r.name[0] == '@' || isForDeniedCommand {
 		c.list = append(c.list, r)
 	}
 	return nil

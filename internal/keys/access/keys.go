@@ -24,7 +24,10 @@ func (u *User) May(use catalog.Use, db int, name []byte) bool {
 // access hidden names, which Flotilla uses internally.
 func (u *User) MayStored(use catalog.Use, storedName []byte) bool {
 	db, name := keyname.Split(storedName)
-	return u.unrestricted || !keyname.IsHidden(storedName) && u.May(use, db, name)
+	if u.unrestricted {
+		return true
+	}
+	return !keyname.IsHidden(storedName) && u.May(use, db, name)
 }
 
 // ReadsDatabase reports whether the user may read all keys of a database.

@@ -61,7 +61,8 @@ func (u *User) check(c *Call, strict bool) *Refusal {
 		if missing.reason == 0 {
 			return nil
 		}
-		if missing.reason > closest.reason || missing.reason == closest.reason && missing.argIndex > closest.argIndex {
+		isLaterArg := missing.reason == closest.reason && missing.argIndex > closest.argIndex
+		if missing.reason > closest.reason || isLaterArg {
 			closest = missing
 		}
 	}
@@ -255,6 +256,9 @@ func (s *Selector) allowsPrefix(prefix []byte, use catalog.Use) bool {
 // identical to one of the selector's, unless all channels are allowed.
 func (s *Selector) allowsChannel(name []byte, isPattern bool) bool {
 	return matchesAllNames(s.channels) || slices.ContainsFunc(s.channels, func(p pattern) bool {
-		return isPattern && bytes.Equal(p.text, name) || !isPattern && p.matches(name)
+		if isPattern {
+			return bytes.Equal(p.text, name)
+		}
+		return p.matches(name)
 	})
 }

@@ -59,7 +59,10 @@ func (t *Table) Accepts(u *User, p Password) bool {
 	if u == nil || !u.On {
 		return false
 	}
-	return p.Among(u.Passwords) || u.NoPass && (!t.Enforced || u.Revision != 0)
+	if p.Among(u.Passwords) {
+		return true
+	}
+	return u.NoPass && (!t.Enforced || u.Revision != 0)
 }
 
 // NodePasswords holds the passwords that a node was given at its start. While the user "default" has the rule nopass,

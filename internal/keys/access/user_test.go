@@ -151,7 +151,7 @@ func FuzzRules(f *testing.F) {
 			_ = r.Reply() + r.ScriptReply() + r.DryRunReply() + r.Explain()
 		}
 		if c, err := ParseCall(1, argsOf(line)); err == nil {
-			if got, want := u.Permit(c), unstoredUser.Permit(c); !reflect.DeepEqual(got, want) || got == nil && u.DryRun(c) != nil {
+			if got, want := u.Permit(c), unstoredUser.Permit(c); !reflect.DeepEqual(got, want) || (got == nil && u.DryRun(c) != nil) {
 				t.Fatalf("%q, %q: %v, before it was stored: %v, DRYRUN: %v", text, line, got, want, u.DryRun(c))
 			}
 		}

@@ -147,7 +147,10 @@ func (s *Spec) keyRange(args [][]byte, start int) (first, last, step int, wellFo
 func atoi(arg []byte) int {
 	arg = bytes.TrimLeft(arg, " \t\n\v\f\r")
 	end := 0
-	for end < len(arg) && ('0' <= arg[end] && arg[end] <= '9' || end == 0 && (arg[0] == '+' || arg[0] == '-')) {
+	if len(arg) > 0 && (arg[0] == '+' || arg[0] == '-') {
+		end++
+	}
+	for end < len(arg) && '0' <= arg[end] && arg[end] <= '9' {
 		end++
 	}
 	n, _ := strconv.ParseInt(string(arg[:end]), 10, 64)

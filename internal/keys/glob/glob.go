@@ -62,7 +62,9 @@ func matchClass(pattern []byte, p int, c byte) (next int, ok bool) {
 			found = found || pattern[p] == c
 		case p+2 < len(pattern) && pattern[p+1] == '-':
 			low, high := min(pattern[p], pattern[p+2]), max(pattern[p], pattern[p+2])
-			found = found || low <= c && c <= high
+			if low <= c && c <= high {
+				found = true
+			}
 			p += 2
 		default:
 			found = found || pattern[p] == c

@@ -156,7 +156,9 @@ func (t *tree) buildInner(children []child) *node {
 	for {
 		var levelNodes []*node
 		for _, c := range children {
-			if last := len(levelNodes) - 1; last < 0 || levelNodes[last].len() >= childrenMin && levelNodes[last].bytes+c.bytes() > filledBytes() {
+			last := len(levelNodes) - 1
+			isLastFull := last >= 0 && levelNodes[last].len() >= childrenMin && levelNodes[last].bytes+c.bytes() > filledBytes()
+			if last < 0 || isLastFull {
 				levelNodes = append(levelNodes, new(node))
 			}
 			n := levelNodes[len(levelNodes)-1]

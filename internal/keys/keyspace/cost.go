@@ -85,7 +85,9 @@ func (s *Space) Short() bool {
 // It stays true until the program ends, even if a large value raises the limit afterwards. A command that has seen it
 // true may have stopped halfway.
 func (s *Space) TooMuch() bool {
-	s.exceededLimits = s.exceededLimits || !s.unlimited && (s.workBytes > s.workBytesMax() || s.hasAllocatedTooMuch())
+	if !s.exceededLimits && !s.unlimited && (s.workBytes > s.workBytesMax() || s.hasAllocatedTooMuch()) {
+		s.exceededLimits = true
+	}
 	return s.exceededLimits
 }
 
@@ -95,7 +97,10 @@ func (s *Space) LiftLimits() { s.unlimited = true }
 // Exhausted reports whether the program must stop reading keys, because it has exceeded its limits or the budget.
 // Unlike TooMuch, it ignores the work that is charged for missing keys, so that one run can discover all of them.
 func (s *Space) Exhausted() bool {
-	return (s.actualWorkBytes() > s.workBytesMax() || s.hasAllocatedTooMuch()) && s.TooMuch() || s.Short()
+	if (s.actualWorkBytes() > s.workBytesMax() || s.hasAllocatedTooMuch()) && s.TooMuch() {
+		return true
+	}
+	return s.Short()
 }
 
 // actualWorkBytes returns the work without the charge for missing keys.

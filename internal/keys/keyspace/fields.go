@@ -70,7 +70,8 @@ func (f fieldTree) eachElement(visit func(element) bool) {
 
 // scan is the tree's equivalent of the package-level function scan.
 func (f fieldTree) scan(cursor uint64, count int, visit func(element)) (next uint64) {
-	if f.count <= scanPageMin || cursor == 0 && f.count <= count {
+	fitsFirstPage := cursor == 0 && f.count <= count
+	if f.count <= scanPageMin || fitsFirstPage {
 		f.eachElement(func(e element) bool {
 			visit(e)
 			return true

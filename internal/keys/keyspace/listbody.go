@@ -15,7 +15,9 @@ func (b *listBody) bytes() []byte { return b.array[b.start:b.end:b.end] }
 // add adds the elements of head at the front, and those of tail at the back.
 func (b *listBody) add(head, tail [][]byte) {
 	headBytes, tailBytes := itemsBytes(head), itemsBytes(tail)
-	if headBytes > 0 && (b.start > b.low || b.start < headBytes) || tailBytes > 0 && (b.end < b.high || len(b.array)-b.end < tailBytes) {
+	lacksHeadRoom := headBytes > 0 && (b.start > b.low || b.start < headBytes)
+	lacksTailRoom := tailBytes > 0 && (b.end < b.high || len(b.array)-b.end < tailBytes)
+	if lacksHeadRoom || lacksTailRoom {
 		b.reallocate(headBytes, tailBytes)
 	}
 	b.start -= headBytes

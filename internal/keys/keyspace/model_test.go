@@ -140,7 +140,9 @@ func (m model) applyStep(s step, now int64) string {
 			delete(c.scores, name)
 		}
 	}
-	if c.kind != KindString && len(c.items)+len(c.fields)+len(c.scores) == 0 || c.expires != 0 && c.expires <= now {
+	isEmpty := c.kind != KindString && len(c.items)+len(c.fields)+len(c.scores) == 0
+	hasExpired := c.expires != 0 && c.expires <= now
+	if isEmpty || hasExpired {
 		c = content{}
 	}
 	m[s.key] = c

@@ -138,7 +138,9 @@ func (p *pages) prefetch(number uint32) {
 	}
 	for neighbor := number - min(n, number); neighbor < number+min(n, p.nextNumber-number); neighbor++ {
 		k := p.key(neighbor)
-		k.prefetched = k.prefetched || !k.isLoaded && !k.isMissing
+		if !k.isLoaded && !k.isMissing {
+			k.prefetched = true
+		}
 		k.load()
 	}
 }

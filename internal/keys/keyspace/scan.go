@@ -14,7 +14,8 @@ const scanPageMin = 512
 // scan visits a page of a collection's elements, about count of them, and returns the cursor of the next
 // page, or 0 at the end.
 func scan[T any](elements []T, name func(T) []byte, cursor uint64, count int, visit func(T)) (next uint64) {
-	if len(elements) <= scanPageMin || cursor == 0 && len(elements) <= count {
+	fitsFirstPage := cursor == 0 && len(elements) <= count
+	if len(elements) <= scanPageMin || fitsFirstPage {
 		for _, e := range elements {
 			visit(e)
 		}

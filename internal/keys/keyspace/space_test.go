@@ -73,7 +73,10 @@ func (c *fakeStore) apply(t *testing.T, changes []Change) {
 
 // dropPages removes the pages of a collection that a change replaces, as the state machine does.
 func (c *fakeStore) dropPages(name string, old Stored, change Change) {
-	if old.Kind&FlagLarge == 0 || change.Kind&FlagLarge != 0 && !change.Deleted && string(change.Body[:8]) == string(old.Body[:8]) {
+	if old.Kind&FlagLarge == 0 {
+		return
+	}
+	if change.Kind&FlagLarge != 0 && !change.Deleted && string(change.Body[:8]) == string(old.Body[:8]) {
 		return
 	}
 	for page := range c.stored {

@@ -8,7 +8,8 @@ const spliceBytesMin = 512
 // IsSmallRemainder reports whether the change deletes an existing key, or shrinks its value to less than
 // spliceBytesMin.
 func (c *Change) IsSmallRemainder() bool {
-	return c.Existed && (c.Deleted || !c.Expiry && len(c.Body) < min(len(c.oldBody), spliceBytesMin))
+	hasShrunk := !c.Expiry && len(c.Body) < min(len(c.oldBody), spliceBytesMin)
+	return c.Existed && (c.Deleted || hasShrunk)
 }
 
 // Splice describes the change as an edit of the previous value: at the returned offset, remove cutBytes bytes, and put
@@ -16,7 +17,8 @@ func (c *Change) IsSmallRemainder() bool {
 func (c *Change) Splice() (offset, cutBytes int, newBytes []byte, ok bool) {
 	// Always splice a value that shrinks. The write then counts as a removal, which is never refused for lack of space.
 	isShorter := len(c.Body) < len(c.oldBody)
-	if len(c.oldBody) == 0 || len(c.Body) < spliceBytesMin && !isShorter {
+	savesTooLittle := len(c.Body) < spliceBytesMin && !isShorter
+	if len(c.oldBody) == 0 || savesTooLittle {
 		return 0, 0, nil, false
 	}
 	offset = commonPrefixLen(c.oldBody, c.Body)

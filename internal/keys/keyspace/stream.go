@@ -244,7 +244,8 @@ func (s *Stream) Trim(n int, wholeBlocks bool, limit int) (removedCount int) {
 	dropBlocks := 0
 	for ; dropBlocks < len(s.blocks); dropBlocks++ {
 		newCount := removedCount + s.blocks[dropBlocks].count
-		if newCount > n || wholeBlocks && limit > 0 && newCount > limit {
+		exceedsLimit := wholeBlocks && limit > 0 && newCount > limit
+		if newCount > n || exceedsLimit {
 			break
 		}
 		removedCount = newCount

@@ -88,7 +88,9 @@ func TestTablesAreSortedMaps(t *testing.T) {
 		changes, _ := s.Take()
 		c.apply(t, changes)
 		r := c.stored[string(name)]
-		if hasSweepTime := r.Kind&FlagTimed != 0; r.Kind&^FlagTimed != KindEtcd|FlagLarge || hasSweepTime != (m.sweepTime != 0) || hasSweepTime && int64(binary.BigEndian.Uint64(r.Body[len(r.Body)-8:])) != m.sweepTime {
+		hasSweepTime := r.Kind&FlagTimed != 0
+		hasWrongTime := hasSweepTime && int64(binary.BigEndian.Uint64(r.Body[len(r.Body)-8:])) != m.sweepTime
+		if r.Kind&^FlagTimed != KindEtcd|FlagLarge || hasSweepTime != (m.sweepTime != 0) || hasWrongTime {
 			t.Fatalf("round %d: the record has the kind %#x and ends with %x, and a sweep is due at %d", round, byte(r.Kind), r.Body[len(r.Body)-8:], m.sweepTime)
 		}
 	}

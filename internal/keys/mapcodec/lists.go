@@ -44,7 +44,7 @@ func sameGroup(a, b shardmap.Group) bool {
 func (l listDiffer[E, ID]) compare(old, current []E, sum *uint64) (ids []ID) {
 	for len(old) > 0 || len(current) > 0 {
 		switch {
-		case len(current) == 0 || len(old) > 0 && l.id(old[0]) < l.id(current[0]):
+		case len(current) == 0, len(old) > 0 && l.id(old[0]) < l.id(current[0]):
 			*sum -= l.hash(old[0])
 			ids = append(ids, l.id(old[0]))
 			old = old[1:]

@@ -58,7 +58,7 @@ func (t Timing) ParseMillis(command string, arg []byte, now int64) (ms int64, er
 	switch {
 	case !ok:
 		return 0, ErrNotInteger
-	case n > math.MaxInt64/t.Unit || n < math.MinInt64/t.Unit || !t.IsAbsolute && n*t.Unit > math.MaxInt64-now:
+	case n > math.MaxInt64/t.Unit || n < math.MinInt64/t.Unit, !t.IsAbsolute && n*t.Unit > math.MaxInt64-now:
 		return 0, InvalidExpiry(command)
 	}
 	return n * t.Unit, ""

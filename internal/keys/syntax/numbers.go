@@ -72,7 +72,8 @@ func strtod(s string) (f float64, inRange, ok bool) {
 		}
 	}
 	f, err := strconv.ParseFloat(s, 64)
-	if err != nil && !errors.Is(err, strconv.ErrRange) || math.IsNaN(f) {
+	isMalformed := err != nil && !errors.Is(err, strconv.ErrRange)
+	if isMalformed || math.IsNaN(f) {
 		return 0, false, false
 	}
 	underflowed := f == 0 && strings.ContainsAny(digits, "123456789abcdef")

@@ -99,7 +99,8 @@ func FindNode(nodes []*flotillav1.Node, idOrName string) (*flotillav1.Node, erro
 	var names []string
 	var found *flotillav1.Node
 	for _, n := range nodes {
-		if n.Name == idOrName || numberErr == nil && n.Id == id {
+		hasID := numberErr == nil && n.Id == id
+		if n.Name == idOrName || hasID {
 			if found != nil {
 				return nil, fmt.Errorf("%s is the name of one node and the id of another: use the id of the first, or the name of the second", idOrName)
 			}

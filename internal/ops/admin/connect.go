@@ -83,7 +83,8 @@ func (u *unreachableError) Error() string { return u.server + ": " + u.reason }
 // whyUnreachable probes a server to explain why a connection failed. message is the error text from gRPC.
 func (c *Client) whyUnreachable(ctx context.Context, server, message string) *unreachableError {
 	p := probe(ctx, c.Dial, server)
-	u := &unreachableError{server: server, refused: p.isRefused(), transient: isTimeout(p.err) || p.err == nil && p.plain == protocolNone}
+	isSilent := p.err == nil && p.plain == protocolNone
+	u := &unreachableError{server: server, refused: p.isRefused(), transient: isTimeout(p.err) || isSilent}
 	u.reason = portAdvice(server, p, c.TLS.Given())
 	if u.reason == "" {
 		u.reason = certificateAdvice(message)

@@ -86,7 +86,10 @@ func (c *Client) awaitServer(ctx context.Context, kv *client.Client, awaitClosed
 		}
 		lastErr = allUnreachable(dialErrors)
 		if !slices.ContainsFunc(dialErrors, func(u *unreachableError) bool {
-			return u.transient || u.refused && (awaitClosedPorts || time.Since(began) < StartGrace)
+			if u.transient {
+				return true
+			}
+			return u.refused && (awaitClosedPorts || time.Since(began) < StartGrace)
 		}) {
 			return lastErr
 		}

@@ -132,7 +132,8 @@ func (a *Archive) runAndRetry(ctx context.Context) error {
 			return ctx.Err()
 		}
 		isFull := a.OnFull != nil && repository.IsFull(err) && IsOwner(ctx, a.Cluster, a.Repository)
-		if !a.hasSavedRecord && !isFull && !(a.unlock != nil && errors.Is(err, repository.ErrUnavailable)) || errors.Is(err, ErrOtherCluster) {
+		isFatal := !a.hasSavedRecord && !isFull && !(a.unlock != nil && errors.Is(err, repository.ErrUnavailable))
+		if isFatal || errors.Is(err, ErrOtherCluster) {
 			return err
 		}
 		a.stalls.markStalled(a, err)

@@ -117,7 +117,8 @@ func eras(records []*Record) (result []era) {
 	}
 	slices.SortStableFunc(samples, func(a, b sampleWithOffset) int { return cmp.Compare(a.Cut, b.Cut) })
 	for i, s := range samples {
-		if i == 0 || s.isBehind() && (!samples[i-1].isBehind() || s.Clock < samples[i-1].Clock) {
+		hasJumpedBack := i > 0 && s.isBehind() && (!samples[i-1].isBehind() || s.Clock < samples[i-1].Clock)
+		if i == 0 || hasJumpedBack {
 			if i > 0 {
 				result[len(result)-1].endBefore(s.ClockSample)
 			}

@@ -67,7 +67,8 @@ func TestOnlyAnEmptyClusterIsClosed(t *testing.T) {
 	} {
 		cluster := &closableCluster{checks: map[uint64]*flotillav1.LoadResponse{2: empty, 3: empty, 4: c.lastGroupResponse}}
 		_, err := CloseForRestore(t.Context(), "monday", cluster)
-		if (err == nil) != (c.wantErr == "") || err != nil && !strings.Contains(err.Error(), c.wantErr) || strings.Contains(fmt.Sprint(err), "stays closed") {
+		isOtherError := err != nil && !strings.Contains(err.Error(), c.wantErr)
+		if (err == nil) != (c.wantErr == "") || isOtherError || strings.Contains(fmt.Sprint(err), "stays closed") {
 			t.Errorf("closing returned %v, want an error with %q (none if empty) that does not say that the cluster stays closed", err, c.wantErr)
 		}
 		if got := strings.Join(cluster.steps, ", "); got != c.steps {

@@ -113,7 +113,8 @@ var errRestarted = errors.New("the log was lost at the last moment: run the comm
 func (c *copier) takeSealed(attempt int) (Group, error) {
 	c.statusMu.Lock()
 	defer c.statusMu.Unlock()
-	if c.progress.attempt != attempt || !c.progress.sealed && !c.progress.ended {
+	isUnsealed := !c.progress.sealed && !c.progress.ended
+	if c.progress.attempt != attempt || isUnsealed {
 		return Group{}, fmt.Errorf("group %d: %w", c.id, errRestarted)
 	}
 	g := c.copied

@@ -197,7 +197,10 @@ func (s *series) cut() (cut int64, statuses map[raft.GroupID]copyStatus, err err
 		if err := s.await(func(c *copier) bool {
 			status := c.status()
 			isCopyLost = isCopyLost || status.attempt != statuses[c.id].attempt || status.removed
-			return isCopyLost || status.ended || status.sealed && !status.leaving
+			if isCopyLost || status.ended {
+				return true
+			}
+			return status.sealed && !status.leaving
 		}); err != nil {
 			return 0, nil, err
 		}

@@ -227,7 +227,8 @@ func (f *Follower) goBack(ctx context.Context) error {
 	standbyCut := f.reporter.current().cut
 	intactUntil := last.Time().UnixMilli()
 	standbyLead := time.Duration(standbyCut-last.Cut) * time.Millisecond
-	if (standbyLead > goBackMax || standbyLead > 0 && !hasLostRecords) && !f.takeOver.AllowRollback {
+	isLeadUnexplained := standbyLead > 0 && !hasLostRecords
+	if (standbyLead > goBackMax || isLeadUnexplained) && !f.takeOver.AllowRollback {
 		return finalError{fmt.Errorf("the archive is intact only until %s, and the standby has the only copy of the "+
 			"writes until %s. Add --ignore-archive to keep them, although the last transactions may be incomplete. "+
 			"The help describes the alternative",

@@ -114,7 +114,8 @@ func (l *loader) decideComplete(ctx context.Context, readIsComplete func() (bool
 			continue
 		}
 		response, err := l.step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: round})
-		if response.GetRestored() || err != nil && !errors.Is(err, errRefused) {
+		hasFailed := err != nil && !errors.Is(err, errRefused)
+		if response.GetRestored() || hasFailed {
 			return err
 		}
 	}

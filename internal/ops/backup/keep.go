@@ -74,7 +74,7 @@ func Join(records []*Record) *Record {
 		for i, g := range r.Groups {
 			joinedGroup := &joined.Groups[i]
 			switch {
-			case g.State.Bytes > 0 || n > 0 && g.After != joinedGroup.Last:
+			case g.State.Bytes > 0, n > 0 && g.After != joinedGroup.Last:
 				return nil
 			case n > 0:
 				joinedGroup.Log = append(joinedGroup.Log, g.Log...)

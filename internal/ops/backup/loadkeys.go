@@ -118,8 +118,11 @@ func (l *loader) countPresentKeys(ctx context.Context, i int, expiryCutoff int64
 // checkEqualsBackup returns an error if a key in the cluster differs from the backup.
 func (l *loader) checkEqualsBackup(k *flotillav1.KeyDigest) error {
 	s, inBackup, err := l.source.cluster.KeySum(k.GetName())
-	if err != nil || inBackup && s == sumOf(k.GetSum()) {
+	if err != nil {
 		return err
+	}
+	if inBackup && s == sumOf(k.GetSum()) {
+		return nil
 	}
 	problem := "differs"
 	if !inBackup {

@@ -272,7 +272,9 @@ func (m *Mirror) applyLog(g *Group, log *mirroredLog, source entrySource) error 
 		err = source(apply)
 	}
 	log.lastIndex = max(log.lastIndex, uint64(m.Applied(id)))
-	log.ended = err == nil && g.Ended || log.ended
+	if err == nil && g.Ended {
+		log.ended = true
+	}
 	switch {
 	case isDamage(err):
 		return asGap(err)

@@ -81,14 +81,18 @@ func claimLate(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *repo
 	responses, _ := describe(ctx, cluster, m)
 	for _, r := range responses {
 		primary, wasStandby := strings.CutPrefix(r.GetRestored(), standbyPrefix)
-		if !wasStandby || !anyLocation && r.GetFollowed() != repo.String() {
+		if !wasStandby {
+			continue
+		}
+		if !anyLocation && r.GetFollowed() != repo.String() {
 			continue
 		}
 		current, err := repo.Ownership(ctx)
 		if err != nil {
 			return err
 		}
-		isNew := current.ID == "" || current.ID == m.ClusterID && current.Replaces == ""
+		isOwnWithoutPredecessor := current.ID == m.ClusterID && current.Replaces == ""
+		isNew := current.ID == "" || isOwnWithoutPredecessor
 		if !isNew && (current.ID != primary || current.TakenBack) {
 			return nil
 		}

@@ -47,7 +47,9 @@ func TestALocationBelongsToOneCluster(t *testing.T) {
 		{repo: legacy, cluster: "b", wantRefusal: true},
 		{repo: legacy, cluster: "b", takeOver: true},
 	} {
-		if err := EnsureOwner(t.Context(), step.repo, step.cluster, step.takeOver); errors.Is(err, ErrOtherCluster) != step.wantRefusal || !step.wantRefusal && err != nil {
+		err := EnsureOwner(t.Context(), step.repo, step.cluster, step.takeOver)
+		isOtherError := !step.wantRefusal && err != nil
+		if errors.Is(err, ErrOtherCluster) != step.wantRefusal || isOtherError {
 			t.Errorf("step %d: got the error %v, want a refusal: %v", i, err, step.wantRefusal)
 		}
 	}
@@ -93,7 +95,9 @@ func TestBelonging(t *testing.T) {
 		{records: overlapping, owner: "c", wallTime: 3000, want: ""},
 	} {
 		got, err := RecordsOfOwnerAt(test.records, test.owner, test.wallTime)
-		if test.want == "" && err == nil || test.want != "" && (err != nil || got[0].ClusterID != test.want) {
+		wronglyFound := test.want == "" && err == nil
+		wronglyChosen := test.want != "" && (err != nil || got[0].ClusterID != test.want)
+		if wronglyFound || wronglyChosen {
 			t.Errorf("owner %q, time %d: got the records %v and the error %v, want those of cluster %q", test.owner, test.wallTime, got, err, test.want)
 		}
 	}

@@ -125,7 +125,8 @@ func stateAndLog(parts []groupPart, cut int64) (Group, bool) {
 	// The streams in log contain all entries after the index logStart.
 	logStart := uint64(math.MaxUint64)
 	for _, g := range slices.Backward(parts) {
-		if logStart == math.MaxUint64 || g.After < logStart && logStart <= g.Last {
+		extendsLog := g.After < logStart && logStart <= g.Last
+		if logStart == math.MaxUint64 || extendsLog {
 			log = append(slices.Clone(g.Log), log...)
 			logStart = g.After
 		}

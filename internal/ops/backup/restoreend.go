@@ -54,7 +54,8 @@ func (l *loader) decideAbandon(ctx context.Context, m *shardmap.Map) (restored b
 	closure := checkResponse.GetClosure()
 	isDeciderClosed := closure != nil && closure.GetName() == l.closureName && closure.GetReason() == flotillav1.Closure_RESTORE
 	restored, checkErr := l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
-	if restored || !isDeciderClosed || checkErr != nil && !errors.Is(checkErr, errRefused) {
+	hasCheckFailed := checkErr != nil && !errors.Is(checkErr, errRefused)
+	if restored || !isDeciderClosed || hasCheckFailed {
 		return restored, checkErr
 	}
 	response, err := l.step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_CLEARED, Round: restoreRound})

@@ -186,10 +186,11 @@ func TestPrepareWritesWhatReadsWillFind(t *testing.T) {
 		s := &stub{fail: func(int64) error { return test.fail }}
 		err := Prepare(t.Context(), s, Workload{Keys: 1000, ValueSize: 10, Reads: test.reads})
 		s.wait.Wait()
-		if wantErr := test.reads > 0 && test.fail != nil; wantErr != errors.Is(err, broken) || !wantErr && err != nil {
+		if wantErr := test.reads > 0 && test.fail != nil; wantErr != errors.Is(err, broken) || (!wantErr && err != nil) {
 			t.Errorf("%+v: got %v, want an error only if a workload with reads cannot write its keys", test, err)
 		}
-		if len(s.keys) < test.keys || test.fail == nil && len(s.keys) > test.keys {
+		hasTooMany := test.fail == nil && len(s.keys) > test.keys
+		if len(s.keys) < test.keys || hasTooMany {
 			t.Errorf("%+v: got %d keys, want %d", test, len(s.keys), test.keys)
 		}
 	}
@@ -252,7 +253,7 @@ func TestTransactionsSpreadOverShards(t *testing.T) {
 				hot = hot || key == "bench-00000000"
 				used[key] = true
 			}
-			if len(seen) != w.Txn || len(q.GetOps()) != w.Txn || w.Hot && !hot {
+			if len(seen) != w.Txn || len(q.GetOps()) != w.Txn || (w.Hot && !hot) {
 				t.Fatalf("%d shards, %d operations, hot key %v; want %+v", len(seen), len(q.GetOps()), hot, w)
 			}
 		}

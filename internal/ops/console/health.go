@@ -92,7 +92,8 @@ func groupSummary(s *flotillav1.ClusterStatus) string {
 	total := 0
 	var leaderless []string
 	for _, g := range s.Groups {
-		if g.Id == configGroup || g.Shards == 0 && g.LeaderNode == 0 {
+		isCreatedOrRemoved := g.Shards == 0 && g.LeaderNode == 0
+		if g.Id == configGroup || isCreatedOrRemoved {
 			continue
 		}
 		total++

@@ -134,7 +134,8 @@ func (o *observer) judge(ctx context.Context, q *flotillav1.GetStatusRequest, be
 			return nil, report.Health{}, err
 		}
 		h := report.Judge(s, time.Now())
-		mayBeTransient := hasLostNode(s, before) || h.MayBeTransient() && before.Health.Level != string(report.Problem)
+		isNewAndTransient := h.MayBeTransient() && before.Health.Level != string(report.Problem)
+		mayBeTransient := hasLostNode(s, before) || isNewAndTransient
 		if !first || !mayBeTransient || tick.Sleep(ctx, report.RecheckDelay) != nil {
 			return s, h, nil
 		}

@@ -121,8 +121,11 @@ func (e *Export) disconnect() {
 // turn brings the server up to date once.
 func (e *Export) turn(ctx context.Context) (done bool, err error) {
 	hasNewRecords, err := e.catchUp(ctx)
-	if err != nil || !hasNewRecords && e.copier != nil {
+	if err != nil {
 		return false, err
+	}
+	if !hasNewRecords && e.copier != nil {
+		return false, nil
 	}
 	// Only records from after the start of the export count. An older one may show a freeze that was undone after
 	// archiving had stopped.

@@ -80,7 +80,8 @@ func (s keyState) step(op Op) (bool, keyState) {
 		}
 		return op.Result == int64(len(decimal(s.value))), s
 	case Get:
-		if op.Present != s.present || s.present && op.Result != s.value {
+		hasOtherValue := s.present && op.Result != s.value
+		if op.Present != s.present || hasOtherValue {
 			return false, s
 		}
 		if !s.present {
@@ -128,7 +129,7 @@ func (s keyState) write(value int64, version uint64, versionUnknown bool) (bool,
 // withVersion applies the version that a read returned.
 func (s keyState) withVersion(version uint64) (bool, keyState) {
 	switch {
-	case version == NoVersion || s.version == version && version != 0:
+	case version == NoVersion, s.version == version && version != 0:
 		return true, s
 	case s.version != 0 || version <= s.highestVersion:
 		return false, s

@@ -115,7 +115,10 @@ func (d *dump) whyUnsupported(k *rdb.Key, size int64) string {
 		return reason
 	}
 	name := keyname.InDatabase(int(k.Database), k.Name)
-	if k.Refusal != "" || size <= smallBytes && keyname.CanHavePages(name) {
+	if k.Refusal != "" {
+		return k.Refusal
+	}
+	if size <= smallBytes && keyname.CanHavePages(name) {
 		return k.Refusal
 	}
 	if _, err := commands.ToRecords(name, k.Value, k.Expires, d.time); err != nil {

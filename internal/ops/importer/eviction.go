@@ -47,7 +47,10 @@ type evictedError struct{ error }
 
 // check returns an evictedError if the master has evicted keys during the import, and was not expected to.
 func (e evictions) check(m *master) error {
-	if e.DuringImport == 0 || e.IsLossAccepted || e.IsCache && m.hasSmallBacklog() {
+	if e.DuringImport == 0 || e.IsLossAccepted {
+		return nil
+	}
+	if e.IsCache && m.hasSmallBacklog() {
 		return nil
 	}
 	advice := "raise its maxmemory"

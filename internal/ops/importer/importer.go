@@ -112,7 +112,8 @@ func (im *Import) Status() Status {
 	for _, stream := range im.streams {
 		r := stream.gauge.read(time.Now())
 		s.Lag = max(s.Lag, r.lag)
-		if s.Backlog == 0 || r.backlog != 0 && r.backlog < s.Backlog {
+		isSmaller := r.backlog != 0 && r.backlog < s.Backlog
+		if s.Backlog == 0 || isSmaller {
 			s.Backlog = r.backlog
 		}
 	}

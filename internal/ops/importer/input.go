@@ -190,7 +190,8 @@ func (in *input) splitBase(ctx context.Context, f *file) (err error) {
 	in.base.file, err = rdb.OpenFile(in.base.data)
 	origin := rdb.OriginOf(f.data)
 	in.hasPreamble = origin == rdb.OriginAOFPreamble
-	if err == nil || origin != rdb.OriginAOFBase && !in.hasPreamble {
+	isPlainRDB := origin != rdb.OriginAOFBase && !in.hasPreamble
+	if err == nil || isPlainRDB {
 		return err
 	}
 	size, err := rdb.PreambleSize(f.data, func(*rdb.Key) error { return ctx.Err() })

@@ -81,7 +81,10 @@ func (im *Import) CheckAbandon(ctx context.Context, credentials remote.Server, w
 }
 
 func hasCredentials(s remote.Server) bool {
-	return s.User != "" || s.Password != "" || s.TLS != nil && (s.TLS.RootCAs != nil || len(s.TLS.Certificates) > 0)
+	if s.User != "" || s.Password != "" {
+		return true
+	}
+	return s.TLS != nil && (s.TLS.RootCAs != nil || len(s.TLS.Certificates) > 0)
 }
 
 // stillFollows reports whether a running import catches up with the source within a few seconds.

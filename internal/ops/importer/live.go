@@ -117,7 +117,10 @@ func (im *Import) follow(ctx context.Context, source remote.Server, masters []*m
 	}
 	for hasRecurred := false; ; {
 		var copyErr copyAgainError
-		if !errors.As(err, &copyErr) || copyErr.isLikelyToRecur && hasRecurred {
+		if !errors.As(err, &copyErr) {
+			return err
+		}
+		if copyErr.isLikelyToRecur && hasRecurred {
 			return err
 		}
 		hasRecurred = hasRecurred || copyErr.isLikelyToRecur
@@ -325,7 +328,8 @@ func (im *Import) prepareReplace(ctx context.Context, masters []*master, streams
 	for i := 0; i < len(masters) && err == nil; i++ {
 		if i < len(current) {
 			next[i].Evictions = current[i].Evictions
-			next[i].HasDiscardedWrites = current[i].HasDiscardedWrites || !current[i].isCopying() && masters[i].missingBytes(current[i]) > 0
+			hasMissedWrites := !current[i].isCopying() && masters[i].missingBytes(current[i]) > 0
+			next[i].HasDiscardedWrites = current[i].HasDiscardedWrites || hasMissedWrites
 		}
 		next[i].Evictions = im.countEvictions(next[i].Evictions, masters[i])
 		if !current[0].isCopying() {

@@ -194,7 +194,10 @@ func (q *queue) next(softLimit, hardLimit int) []step {
 			completeSteps = i + 1
 		}
 	}
-	if completeSteps > 0 || n == len(q.steps) && !q.isFull() {
+	if completeSteps > 0 {
+		return q.steps[:completeSteps]
+	}
+	if n == len(q.steps) && !q.isFull() {
 		return q.steps[:completeSteps]
 	}
 	return q.steps[:n]

@@ -83,8 +83,12 @@ func (im *Import) eachCommand(ctx context.Context, in *input, visit func(*log, *
 			number++
 			im.done.Add(int64(c.End - countedBytes))
 			countedBytes = c.End
-			if err := ctx.Err(); err != nil || in.flushes.erases(number, c.Database) && !c.HasName("function") {
+			err := ctx.Err()
+			if err != nil {
 				return err
+			}
+			if in.flushes.erases(number, c.Database) && !c.HasName("function") {
+				return nil
 			}
 			return visit(&l, c)
 		}

@@ -224,7 +224,8 @@ func (im *Import) reportReached(positions []position) {
 // sameProgress reports whether two readings of a position show the same progress. Progress means that an importer has
 // applied commands, or has announced some by setting HasPending.
 func sameProgress(a, b position) bool {
-	if b.hasEnded() || b.MayBeOnlyCopy && !a.MayBeOnlyCopy {
+	isNewlyMarked := b.MayBeOnlyCopy && !a.MayBeOnlyCopy
+	if b.hasEnded() || isNewlyMarked {
 		// markEnded or markLost has changed the position, which is not progress.
 		return a.point() == b.point() && a.HasPending == b.HasPending
 	}

@@ -230,7 +230,10 @@ func (m *master) backlogOverrunError() error {
 func (m *master) checkMayReplace(p position) error {
 	// Uptime is in whole seconds, so use the latest possible start time.
 	startedAt := m.sample.sourceTime - 1000*(m.info.Int("uptime_in_seconds")-1)
-	if p.ID == m.replicationID() || m.hasHistory(p.ID) && startedAt < p.Time {
+	if p.ID == m.replicationID() {
+		return nil
+	}
+	if m.hasHistory(p.ID) && startedAt < p.Time {
 		return nil
 	}
 	return m.lostHistoryError()

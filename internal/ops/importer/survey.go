@@ -84,10 +84,11 @@ type surveyResult struct {
 // alert.
 func (r surveyResult) refusesAccess() bool {
 	var op *net.OpError
+	isTLSAlert := errors.As(r.err, &op) && op.Op == "remote error"
 	return errors.As(r.err, new(*remote.Error)) || errors.Is(r.err, remote.ErrProtocol) ||
 		errors.Is(r.err, remote.ErrNoCertificate) ||
 		errors.As(r.err, new(stuckError)) || errors.As(r.err, new(*tls.CertificateVerificationError)) ||
-		errors.As(r.err, new(tls.RecordHeaderError)) || errors.As(r.err, &op) && op.Op == "remote error"
+		errors.As(r.err, new(tls.RecordHeaderError)) || isTLSAlert
 }
 
 // hangs reports whether a server has accepted the connection, but has not answered in time.

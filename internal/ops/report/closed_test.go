@@ -30,8 +30,9 @@ func TestTheLagIsThatOfTheSlowestGroup(t *testing.T) {
 		}}
 		closed, found := ClusterClosure(s, now)
 		warning := closed.Warning()
+		hasNeedlessWarning := c.warning == "" && warning != ""
 		if !found || !strings.Contains(closed.Text(), c.text) || !strings.HasPrefix(warning, c.warning) ||
-			c.warning == "" && warning != "" {
+			hasNeedlessWarning {
 			t.Errorf("got %q and the warning %q, want %q and %q", closed.Text(), warning, c.text, c.warning)
 		}
 	}

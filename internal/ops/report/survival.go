@@ -73,7 +73,8 @@ func (c *statusIndex) survival() (v Survival) {
 		}
 		if counts.failures >= 0 && len(c.zones) > 1 {
 			mayShrink := g.Id == uint64(raft.ConfigGroup) && s.GetReplicas() <= configReplicas
-			fits := zones.CanSurviveZoneLoss(counts.voters, c.upByZone) || mayShrink && zones.CanSurviveZoneLoss(configReplicas, c.upByZone)
+			fitsIfShrunk := mayShrink && zones.CanSurviveZoneLoss(configReplicas, c.upByZone)
+			fits := zones.CanSurviveZoneLoss(counts.voters, c.upByZone) || fitsIfShrunk
 			for _, z := range weakZones {
 				weak[z.name] = true
 				if z.certain {

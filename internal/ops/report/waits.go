@@ -62,7 +62,10 @@ func (c *statusIndex) isExternal(node uint64, line string) bool {
 	needsNode := func(g *flotillav1.GroupStatus) bool {
 		return g.Id == group && slices.ContainsFunc(g.Replicas, isOwnVoter)
 	}
-	return isWaitForLeader(line) && !c.hasLeader[group] || !slices.ContainsFunc(c.status.Groups, needsNode)
+	if isWaitForLeader(line) && !c.hasLeader[group] {
+		return true
+	}
+	return !slices.ContainsFunc(c.status.Groups, needsNode)
 }
 
 const readinessHidden = "an earlier release does not say whether nodes are ready while a move or an operation runs"

@@ -112,7 +112,8 @@ func splitWords(line string) (words []string, err error) {
 		}
 		quoted, err := strconv.QuotedPrefix(line)
 		line = line[len(quoted):]
-		if err != nil || line != "" && !strings.ContainsAny(line[:1], Blanks) {
+		hasTrailingText := line != "" && !strings.ContainsAny(line[:1], Blanks)
+		if err != nil || hasTrailingText {
 			return nil, fmt.Errorf("word %d begins with a quotation mark, but is not a quoted string", len(words)+1)
 		}
 		word, _ = strconv.Unquote(quoted) // QuotedPrefix has validated it.

@@ -42,7 +42,9 @@ func (r *run) judge(c *check) {
 		foundDamage = true
 		nodeFiles := target{node: c.node}
 		r.damage[damageKey{nodeFiles, f.Path}] = &Damage{Subject: r.subject(nodeFiles), Kind: File, Path: f.Path, Cause: f.Cause, Repaired: f.Repaired}
-		c.isDue = c.isDue || !f.Repaired && c.findCount == 0
+		if !f.Repaired && c.findCount == 0 {
+			c.isDue = true
+		}
 	}
 	if foundDamage {
 		c.findCount++
@@ -55,7 +57,10 @@ func (r *run) judge(c *check) {
 func (r *run) skipIfFutile(c *check) bool {
 	// A node's count of replicas is -1 if the node did not respond to the latest status request.
 	mayAnswer := func(id uint64) bool {
-		return r.node(id).GetReplicas() >= 0 || c.node == 0 && !r.hasReplica(id, c.group)
+		if r.node(id).GetReplicas() >= 0 {
+			return true
+		}
+		return c.node == 0 && !r.hasReplica(id, c.group)
 	}
 	if len(c.missedNodes) == 0 || slices.ContainsFunc(c.missedNodes, mayAnswer) {
 		return false

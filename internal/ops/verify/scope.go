@@ -45,7 +45,8 @@ func (r *run) coversReplica(node, group uint64) bool {
 func (r *run) plan() {
 	bytesByTarget := make(map[target]int64)
 	for _, n := range r.status.Nodes {
-		if r.Group == 0 && (r.Node == n.Node.GetId() || r.Node == 0 && report.IsServing(n.Node)) {
+		isIncludedByDefault := r.Node == 0 && report.IsServing(n.Node)
+		if r.Group == 0 && (r.Node == n.Node.GetId() || isIncludedByDefault) {
 			bytesByTarget[target{node: n.Node.GetId()}] = 0
 		}
 	}

@@ -182,7 +182,10 @@ func (r *run) sortedChecks() []*check {
 // repair.
 func (r *run) dueChecks() []*check {
 	marked := r.markedGroups()
-	return slices.DeleteFunc(r.sortedChecks(), func(c *check) bool { return !c.isDue || marked[c.group] && c.findCount > 0 })
+	return slices.DeleteFunc(r.sortedChecks(), func(c *check) bool {
+		awaitsRepair := marked[c.group] && c.findCount > 0
+		return !c.isDue || awaitsRepair
+	})
 }
 
 // markedGroups returns the groups with a replica that waits for its repair.

@@ -75,8 +75,7 @@ func (a *geoArea) cells() []cell {
 		isNorth := y > 0 && cellHigh.lat > high.lat
 		isWest := x < 0 && cellLow.lon < low.lon
 		isEast := x > 0 && cellHigh.lon > high.lon
-		isOutside := isSouth || isNorth ||
-			isWest || isEast
+		isOutside := isSouth || isNorth || isWest || isEast
 		neighbor := center.move(x, y)
 		// Skip neighbors outside the area, and duplicates: in a 2x2 grid, opposite neighbors are the same cell.
 		if center.step >= 2 && isOutside {

@@ -88,7 +88,10 @@ func unfinishedWork(s *flotillav1.ClusterStatus) []string {
 
 func (c *Cluster) unsettledNodes(m *flotillav1.ShardMap) error {
 	for _, n := range m.Nodes {
-		if isRunning := c.isNodeRunning(m, n.Id); n.State == "up" && !isRunning || n.State == "down" && isRunning {
+		isRunning := c.isNodeRunning(m, n.Id)
+		isWronglyUp := n.State == "up" && !isRunning
+		isWronglyDown := n.State == "down" && isRunning
+		if isWronglyUp || isWronglyDown {
 			return fmt.Errorf("%s counts as %s", n.Name, n.State)
 		}
 	}

@@ -75,7 +75,7 @@ func (l *link) actualArrival(arrival time.Time) time.Time {
 	return arrival
 }
 
-func (l *link) losesPacket() bool { return l.isCut() || l.loss > 0 && rand.Float64() < l.loss }
+func (l *link) losesPacket() bool { return l.isCut() || (l.loss > 0 && rand.Float64() < l.loss) }
 
 func (n *Network) link(from, to netip.Addr) *link {
 	r := route{from, to}

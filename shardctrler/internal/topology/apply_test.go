@@ -441,8 +441,9 @@ func mapsEqual(a, b *shardmap.Map) bool { return fmt.Sprintf("%+v", a) == fmt.Sp
 
 // checkState checks the invariants that hold after every entry.
 func checkState(t *rapid.T, before, s *State) {
+	hasEarlierTime := !s.Has(protocol.Level2) && s.Time < before.Time
 	if s.LastNode < before.LastNode || s.LastGroup < before.LastGroup || s.LastOperation < before.LastOperation ||
-		s.LastEvent < before.LastEvent || s.Revision < before.Revision || s.Level < before.Level || !s.Has(protocol.Level2) && s.Time < before.Time {
+		s.LastEvent < before.LastEvent || s.Revision < before.Revision || s.Level < before.Level || hasEarlierTime {
 		t.Fatal("an id, the level or the time went back")
 	}
 	if before.Initialised() && before.ClusterID != s.ClusterID {
@@ -469,7 +470,7 @@ func checkState(t *rapid.T, before, s *State) {
 		hasOperation[id] = true
 	}
 	for _, g := range s.Groups {
-		if old, ok := before.Group(g.ID); ok && (g.Epoch < old.Epoch || g.LastReplica < old.LastReplica || old.Born && !g.Born) {
+		if old, ok := before.Group(g.ID); ok && (g.Epoch < old.Epoch || g.LastReplica < old.LastReplica || (old.Born && !g.Born)) {
 			t.Fatalf("group %d went back from %+v to %+v", g.ID, old, g)
 		}
 	}

@@ -113,7 +113,8 @@ func (d *draft) reportDispute(c ReportDispute) {
 		return
 	}
 	r := d.Comparison(c.Group)
-	anyShard := len(c.Shards) == 0 || r.Disputed != 0 && len(r.Shards) == 0
+	wasAnyShard := r.Disputed != 0 && len(r.Shards) == 0
+	anyShard := len(c.Shards) == 0 || wasAnyShard
 	r.Disputed = d.Time
 	shards := slices.DeleteFunc(slices.Concat(r.Shards, c.Shards), func(shard uint64) bool { return anyShard || shard >= uint64(len(d.Shards)) })
 	r.Shards = slices.Compact(slices.Sorted(slices.Values(shards)))

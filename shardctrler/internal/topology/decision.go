@@ -159,7 +159,7 @@ func (d *draft) addDecision(decision Decision) {
 	for i := range d.Decisions {
 		bytes += d.Decisions[i].size()
 	}
-	for len(d.Decisions) > decisionsMax || bytes > decisionBytesMax && len(d.Decisions) > 1 {
+	for len(d.Decisions) > decisionsMax || (bytes > decisionBytesMax && len(d.Decisions) > 1) {
 		bytes -= d.Decisions[0].size()
 		removeOldest(d, &d.Decisions)
 	}

@@ -52,7 +52,7 @@ func (s *State) diffWithTable(g Group, c ReportShards) tableDiff {
 		assignment := s.Shards[claim.Shard]
 		_, isMoving := moving[claim.Shard]
 		switch {
-		case isMoving || claim.Serves && assignment.Group == g.ID && assignment.Generation == claim.Generation:
+		case isMoving, claim.Serves && assignment.Group == g.ID && assignment.Generation == claim.Generation:
 		case claim.Serves && claim.Generation > assignment.Generation:
 			diff.newer = append(diff.newer, claim)
 		case claim.HandedOff && (assignment == shardmap.Assignment{Group: g.ID, Generation: claim.Generation} || missingShards[claim.Shard]):
@@ -202,7 +202,9 @@ func (s *State) SettleTable(group raft.GroupID) (table []shardmap.Assignment, re
 	table = make([]shardmap.Assignment, len(s.Shards))
 	moving := s.MovingShards()
 	for i, assignment := range s.Shards {
-		if m, isMoving := moving[shardmap.ShardID(i)]; !isMoving || m.To == group && m.State == MoveOrdered {
+		m, isMoving := moving[shardmap.ShardID(i)]
+		isMovingIn := isMoving && m.To == group && m.State == MoveOrdered
+		if !isMoving || isMovingIn {
 			table[i] = assignment
 		}
 	}
@@ -217,5 +219,8 @@ func (s *State) IsNews(settle Operation, c ReportShards) bool {
 	g, _ := s.Group(id)
 	doubt, _ := s.doubt(id)
 	diff := s.diffWithTable(g, c)
-	return diff.isSettled || len(diff.newer) > 0 || !doubt.Told && diff.isFinal
+	if diff.isSettled || len(diff.newer) > 0 {
+		return true
+	}
+	return !doubt.Told && diff.isFinal
 }

@@ -127,7 +127,8 @@ func (c *explainCheck) lastReassignment(id shardmap.ShardID) (reassigning *Confi
 func (c *explainCheck) checkDecision(id DecisionID) {
 	x := c.checkExplanation(ExplainDecision(c.state, id))
 	text, hasAllEvents := strings.Join(x.Facts, "\n"), len(c.state.Events) < eventsMax
-	if !strings.Contains(text, replaySameText) || hasAllEvents && strings.Contains(text, endUnknownText) {
+	lacksEnd := hasAllEvents && strings.Contains(text, endUnknownText)
+	if !strings.Contains(text, replaySameText) || lacksEnd {
 		c.fail("decision %d:\n%s", id, text)
 	}
 	d, _ := c.state.findDecision(id)
@@ -145,7 +146,9 @@ func (c *explainCheck) checkDecision(id DecisionID) {
 	}
 	for _, part := range x.Parts {
 		for _, candidate := range part.Candidates {
-			if to, ok := chosen[part.Subject]; ok && (candidate.Chosen != (candidate.ID == uint64(to)) || candidate.Chosen && len(candidate.For) == 0) {
+			to, ok := chosen[part.Subject]
+			lacksReason := candidate.Chosen && len(candidate.For) == 0
+			if ok && (candidate.Chosen != (candidate.ID == uint64(to)) || lacksReason) {
 				c.fail("decision %d gives %s to group %d, and says of it %+v", id, part.Subject, to, candidate)
 			}
 		}

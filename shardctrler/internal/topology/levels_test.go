@@ -292,7 +292,8 @@ func (r *testCluster) settle(t *testing.T, firstGroup raft.GroupID) {
 			case Settle:
 				report := ReportShards{Operation: o.ID, Epoch: 1}
 				for i, assignment := range r.state.Shards {
-					if assignment.Group == b.Group || assignment.Group == 0 && firstGroup+raft.GroupID(i%2) == b.Group {
+					isFirstOwner := assignment.Group == 0 && firstGroup+raft.GroupID(i%2) == b.Group
+					if assignment.Group == b.Group || isFirstOwner {
 						report.Shards = append(report.Shards, Claim{Shard: shardmap.ShardID(i), Generation: max(1, assignment.Generation), Serves: true})
 					}
 				}

@@ -134,7 +134,9 @@ func (d *draft) checkMembers(g Group, members []shardmap.Member) error {
 	}
 	voters := 0
 	for i, m := range members {
-		if n, ok := d.node(m.Node); !ok || m.Replica == 0 && n.State != shardmap.NodeUp {
+		n, ok := d.node(m.Node)
+		cannotJoin := m.Replica == 0 && n.State != shardmap.NodeUp
+		if !ok || cannotJoin {
 			return Stalef("node %d takes no replicas: it is %v", m.Node, n.State)
 		}
 		if slices.ContainsFunc(members[:i], func(o shardmap.Member) bool { return o.Node == m.Node }) {

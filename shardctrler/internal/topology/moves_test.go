@@ -246,13 +246,17 @@ func checkMoves(t *rapid.T, before, after *State) {
 		assignment := after.Shards[m.Shard]
 		if m.Active() {
 			moving[m.Shard] = m.ID
-			if m.State == MoveOrdered && (assignment.Group != m.From || assignment.Generation != m.Generation) || m.State == MoveServed && (assignment.Group != m.To || assignment.Generation != m.Generation+1) {
+			isWrongBeforeMove := m.State == MoveOrdered && (assignment.Group != m.From || assignment.Generation != m.Generation)
+			isWrongAfterMove := m.State == MoveServed && (assignment.Group != m.To || assignment.Generation != m.Generation+1)
+			if isWrongBeforeMove || isWrongAfterMove {
 				t.Fatalf("the assignment %+v of a shard does not match the state of its move %+v", assignment, m)
 			}
 		}
 	}
 	for i, assignment := range after.Shards {
-		if previous := before.Shards[i]; assignment.Generation < previous.Generation || assignment.Generation == previous.Generation && assignment.Group != previous.Group {
+		previous := before.Shards[i]
+		movedWithinGeneration := assignment.Generation == previous.Generation && assignment.Group != previous.Group
+		if assignment.Generation < previous.Generation || movedWithinGeneration {
 			t.Fatalf("shard %d went from %+v to %+v", i, previous, assignment)
 		}
 	}

@@ -87,7 +87,10 @@ func (p *planner) planBirths() {
 // planDestroyGroups deletes the groups that are being removed and have no shards left.
 func (p *planner) planDestroyGroups() {
 	for _, g := range p.state.dataGroups() {
-		if !g.Leaving || p.groupUse(g.ID).shardCount > 0 || p.state.Unsettled(g.ID) && !p.state.allShardsLocated() {
+		if !g.Leaving || p.groupUse(g.ID).shardCount > 0 {
+			continue
+		}
+		if p.state.Unsettled(g.ID) && !p.state.allShardsLocated() {
 			continue
 		}
 		if !slices.ContainsFunc(p.state.Moves, func(m Move) bool { return m.Active() && (m.From == g.ID || m.To == g.ID) }) {

@@ -44,7 +44,10 @@ func (p *planner) shouldTransfer(g Group, observed ObservedGroup, to raft.NodeID
 	if to == 0 || observed.Leader == 0 || observed.Leader == to || observed.Joint || observed.Hold || observed.Epoch != g.Epoch {
 		return false
 	}
-	if !p.isLive(to) || !p.observedNode(to).Ready || !p.isTrusted(to) && p.isTrusted(observed.Leader) {
+	if !p.isLive(to) || !p.observedNode(to).Ready {
+		return false
+	}
+	if !p.isTrusted(to) && p.isTrusted(observed.Leader) {
 		return false
 	}
 	isBeingCopied := func(m ObservedMember) bool { return m.Learner && !m.caughtUp() && !m.Stalled }
@@ -69,10 +72,10 @@ func (p *planner) planPreferredLeaders() {
 			leader = observed.Leader
 		}
 		switch {
-		case len(candidates) == 0 || g.Leaving && stays:
+		case len(candidates) == 0, g.Leaving && stays:
 		case g.Born && p.restarting[g.Preferred] && hasMember(g, g.Preferred):
 			awaitingRestart = append(awaitingRestart, g)
-		case !g.Born || hot[g.ID] > 0 && stays:
+		case !g.Born, hot[g.ID] > 0 && stays:
 			balancer.ledCounts[g.Preferred] += max(1, hot[g.ID])
 		default:
 			groups = append(groups, g)

@@ -99,7 +99,9 @@ func (w *loadWorld) carryOut(t interface{ Fatalf(string, ...any) }, o Operation)
 			w.apply(ReportMove{Move: m.ID, State: MoveDone})
 		}
 		plan := Plan(w.state, w.observe())
-		if _, planned := plannedReassign(t, w.state, w.observe()); len(plan) == 0 && len(w.state.MovingShards()) == 0 || planned {
+		_, planned := plannedReassign(t, w.state, w.observe())
+		isAtRest := len(plan) == 0 && len(w.state.MovingShards()) == 0
+		if isAtRest || planned {
 			return
 		}
 		if round > 200 {

@@ -196,7 +196,8 @@ func (p *planner) adviseOnGroups(d demand, current, want int) {
 	}
 	tooFew := want > current && (current < d.nodes || float64(2*current) < d.neededGroups())
 	tooMany := current > 4*want
-	if s.Policy.AutoGroups || !tooFew && !tooMany {
+	needsAdvice := tooFew || tooMany
+	if s.Policy.AutoGroups || !needsAdvice {
 		return
 	}
 	if s.Has(protocol.Level4) {

@@ -148,7 +148,8 @@ func (p *planner) staysLearner(g Group, m ObservedMember) bool {
 // mayBeRemovedFirst reports whether a group should not get new replicas yet, because the whole group may soon be
 // removed. That applies only if it lacks replicas because nodes are being drained, not because they are lost.
 func (p *planner) mayBeRemovedFirst(g Group, voters []ObservedMember, size int) bool {
-	return g.ID != raft.ConfigGroup && !p.hasLostVoter(voters) && len(voters) >= size && (p.regrouping || g.Leaving && p.losesShards[g.ID])
+	isBeingEmptied := g.Leaving && p.losesShards[g.ID]
+	return g.ID != raft.ConfigGroup && !p.hasLostVoter(voters) && len(voters) >= size && (p.regrouping || isBeingEmptied)
 }
 
 // hasLostVoter reports whether one of the voters is on a node that is lost.
@@ -222,7 +223,9 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 	missing := size - len(kept) - len(usable)
 	candidates := p.trustedSites(p.sitesWithRoom(g.ID, observed.Members), missing)
 	// Balancing waits for repairs, but not for those that cannot be done.
-	p.repairing = p.repairing || g.ID != raft.ConfigGroup && len(usable)+len(candidates) > 0
+	if g.ID != raft.ConfigGroup && len(usable)+len(candidates) > 0 {
+		p.repairing = true
+	}
 	if missing > 0 && len(candidates) == 0 && p.allReported && len(p.liveSites) >= len(observed.Members)+missing-(len(voters)-len(kept)) {
 		p.groupsWithoutRoom = append(p.groupsWithoutRoom, g.ID)
 	}

@@ -50,7 +50,13 @@ func (p *planner) moveReplicaAway(from Site, groups []stableGroup, sites []Site)
 		}
 		if _, known := groupsByZone[to.Zone]; !known {
 			groupsByZone[to.Zone] = slices.DeleteFunc(slices.Clone(groups), func(stable stableGroup) bool {
-				return p.pending[stable.group.ID] || !urgent && p.losesShards[stable.group.ID] || !p.keepsZonesEven(stable.voters, from.ID, to.Zone)
+				if p.pending[stable.group.ID] {
+					return true
+				}
+				if !urgent && p.losesShards[stable.group.ID] {
+					return true
+				}
+				return !p.keepsZonesEven(stable.voters, from.ID, to.Zone)
 			})
 		}
 		for _, stable := range groupsByZone[to.Zone] {
@@ -104,7 +110,9 @@ func (p *planner) swap(g Group, observed ObservedGroup, kept []ObservedMember, l
 		return
 	}
 	outgoing, evensZones := p.voterToReplace(learner, kept)
-	if outgoing.Node == 0 || !evensZones && !outgoing.Damaged && !p.nodeUse(outgoing.Node).isOverfull() && p.nodeUse(outgoing.Node).fullness(0) < p.nodeUse(learner.Node).fullness(0) {
+	isPointless := outgoing.Node != 0 && !evensZones && !outgoing.Damaged && !p.nodeUse(outgoing.Node).isOverfull() &&
+		p.nodeUse(outgoing.Node).fullness(0) < p.nodeUse(learner.Node).fullness(0)
+	if outgoing.Node == 0 || isPointless {
 		p.release(g.ID, learner.Node)
 		p.replaceVoters(g, observed, kept, nil, "the nodes have become even, so the learner is not needed")
 		return

@@ -163,7 +163,7 @@ func TestShardsAreBalanced(t *testing.T) {
 		shards := 1 << rapid.IntRange(0, 9).Draw(t, "bits")
 		var groups []raft.GroupID
 		for id := raft.GroupID(2); len(groups) < 12 && id < 20; id++ {
-			if rapid.Bool().Draw(t, "exists") || id == 19 && len(groups) == 0 {
+			if rapid.Bool().Draw(t, "exists") || (id == 19 && len(groups) == 0) {
 				groups = append(groups, id)
 			}
 		}

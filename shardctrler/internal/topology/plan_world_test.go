@@ -320,7 +320,8 @@ func (w *planWorld) check() {
 	replicaCounts := make(map[raft.NodeID]int)
 	allComplete := true
 	for _, g := range s.Groups {
-		if g.Leaving || !g.Born && g.ID != raft.ConfigGroup {
+		isUnborn := !g.Born && g.ID != raft.ConfigGroup
+		if g.Leaving || isUnborn {
 			w.Fatalf("group %+v is still being removed or created", g)
 		}
 		voters, kept := 0, 0
@@ -551,7 +552,7 @@ func TestAddingANodeCopiesNothingTwice(t *testing.T) {
 				t.Fatalf("after 400 rounds, operations are still pending: %+v", w.state.Operations)
 			}
 			for i, o := range slices.Clone(w.state.Operations) {
-				if i == 0 && round%8 == 7 || rapid.Bool().Draw(t, "done") {
+				if (i == 0 && round%8 == 7) || rapid.Bool().Draw(t, "done") {
 					w.carryOutOne(o)
 				}
 			}

@@ -77,7 +77,8 @@ func (p *planner) addLearnerInZone(stable stableGroup, from, to Site) {
 // does not wait until the other groups are repaired.
 func (p *planner) evenOutConfigZones(g Group, observed ObservedGroup, voters []ObservedMember) {
 	stable := stableGroup{g, voters, observed.Leader}
-	mayShrink := !p.zoning.incomplete || !p.zoning.repairsWait && p.hasWeakZone(voters)
+	isUrgent := p.zoning.incomplete && !p.zoning.repairsWait && p.hasWeakZone(voters)
+	mayShrink := !p.zoning.incomplete || isUrgent
 	survivesWithFewer := p.allRespond(g) && mayShrink && p.zoning.survivesAnyZone(ConfigReplicasMin, countByZone(p.sitesOf(voters)))
 	if from, to, ok := p.findZoneMove(stable); ok && (!p.zoning.incomplete || p.zoning.avoided) {
 		p.addLearnerInZone(stable, from, to)

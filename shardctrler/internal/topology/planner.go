@@ -92,7 +92,10 @@ func (p *planner) mayBalance() bool { return p.allReported && !p.state.Policy.Pa
 // hasRoom reports whether a node can take a replica of a group. A replica of the config group always fits, because
 // it is small and everything else needs it. Replicas take precedence over shards that have not begun to move.
 func (p *planner) hasRoom(node raft.NodeID, group raft.GroupID) bool {
-	return group == raft.ConfigGroup || p.hasReported(node) && p.nodeUse(node).roomNow() >= p.bytesOf(group)
+	if group == raft.ConfigGroup {
+		return true
+	}
+	return p.hasReported(node) && p.nodeUse(node).roomNow() >= p.bytesOf(group)
 }
 
 func (p *planner) warn(format string, args ...any) {

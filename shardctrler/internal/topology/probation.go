@@ -172,7 +172,8 @@ func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 	}
 	r, onProbation := d.probation(id)
 	recentCount := r.countRecent(d.Time)
-	if onProbation || recentCount == 0 || recentCount < probationFailures && !severe {
+	isTolerable := recentCount < probationFailures && !severe
+	if onProbation || recentCount == 0 || isTolerable {
 		return
 	}
 	r.Count, r.Since = uint64(recentCount), r.Times[len(r.Times)-recentCount]
@@ -190,7 +191,7 @@ func (s *State) mostNodesFail() bool {
 		switch r, onProbation := s.probation(n.ID); {
 		case onProbation || r.countRecent(s.Time) >= probationFailures-1:
 			failing++
-		case s.IsUp(n.ID) || n.State == shardmap.NodeDown && s.holdsData(n.ID):
+		case s.IsUp(n.ID), n.State == shardmap.NodeDown && s.holdsData(n.ID):
 			others++
 		}
 	}

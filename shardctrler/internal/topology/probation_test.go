@@ -225,7 +225,8 @@ func TestProbationInAnyHistory(t *testing.T) {
 			p := newPlanner(f.state, f.plannerInput())
 			for _, g := range f.state.Groups {
 				for _, m := range g.Members {
-					if m.Learner || g.ID != raft.ConfigGroup && (len(g.Members) != 3 || !p.isLive(m.Node)) {
+					isIncomplete := g.ID != raft.ConfigGroup && (len(g.Members) != 3 || !p.isLive(m.Node))
+					if m.Learner || isIncomplete {
 						rt.Fatalf("group %d has the members %s, want only voters, and three live ones in a data group", g.ID, membersText(g.Members))
 					}
 					if !p.isTrusted(f.leader(g.ID)) && p.isTrusted(m.Node) && p.isLive(m.Node) {

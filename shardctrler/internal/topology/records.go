@@ -220,7 +220,9 @@ func (c *codec) page(shards *[]shardmap.Assignment, number uint64) bool {
 // State.owners.
 func (s *State) check() error {
 	for _, c := range s.Configs {
-		if len(c.Owners) != len(s.Shards) && (len(c.Owners) != 0 || len(c.Pinned) != 0) || len(c.Pinned) > 0 && uint64(c.Pinned[len(c.Pinned)-1]) >= uint64(len(s.Shards)) {
+		hasWrongOwners := len(c.Owners) != len(s.Shards) && (len(c.Owners) != 0 || len(c.Pinned) != 0)
+		hasUnknownPin := len(c.Pinned) > 0 && uint64(c.Pinned[len(c.Pinned)-1]) >= uint64(len(s.Shards))
+		if hasWrongOwners || hasUnknownPin {
 			return fmt.Errorf("%w: config %d of %d shards, there are %d", errMalformed, c.Num, len(c.Owners), len(s.Shards))
 		}
 	}
@@ -303,7 +305,7 @@ func (c *codec) move(m *Move) {
 
 func (c *codec) event(e *Event) {
 	c.fields(&e.ID, &e.Time, &e.Kind, &e.Subject, &e.Reason, &e.Operation, &e.Decision)
-	if e.User != "" || c.reading && len(c.b) > 0 {
+	if e.User != "" || (c.reading && len(c.b) > 0) {
 		c.text(&e.User)
 	}
 }

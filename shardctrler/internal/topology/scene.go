@@ -47,7 +47,7 @@ func (c *codec) scene(s *State, o *Observed) {
 	c.observed(o)
 	// hasMore reports whether an optional part follows. When writing, the argument says whether the part is written.
 	// When reading, the part follows if any input is left.
-	hasMore := func(isWritten bool) bool { return isWritten || c.reading && len(c.b) > 0 }
+	hasMore := func(isWritten bool) bool { return isWritten || (c.reading && len(c.b) > 0) }
 	if hasMore(len(s.Doubts) > 0 || s.Lost != (Lost{}) || s.Has(protocol.Level2)) {
 		c.lost(&s.Lost)
 		codeList(c, &s.Doubts, c.doubt)

@@ -254,7 +254,9 @@ func (d *draft) applySet(c Set) error {
 		if n.State == shardmap.NodeUp {
 			nodesUp++
 		}
-		zoneHasNode = zoneHasNode || n.State != shardmap.NodeRemoved && n.Zone == next.LeaderZone
+		if n.State != shardmap.NodeRemoved && n.Zone == next.LeaderZone {
+			zoneHasNode = true
+		}
 	}
 	switch {
 	case next.Replicas > d.Policy.Replicas && nodesUp < next.Replicas:

@@ -96,7 +96,8 @@ func (d *draft) applyWithUser(c UserOrder) any {
 
 func (d *draft) putUser(c PutUser) error {
 	u, exists := d.User(c.Name)
-	if u.Revision != c.BaseRevision || exists && u.Revision == uint64(d.Applied) {
+	wasJustChanged := exists && u.Revision == uint64(d.Applied)
+	if u.Revision != c.BaseRevision || wasJustChanged {
 		return ErrUserChanged
 	}
 	size := len(c.Name) + len(c.Rules)

@@ -46,7 +46,10 @@ func (b *Batch) CrossesGroups() bool {
 // watches keys. The compares of an import are ignored, because an import sends them with every transaction.
 func (b *Batch) expectsConflicts() bool {
 	return slices.ContainsFunc(b.Programs, func(p *Program) bool {
-		return p.ConflictCount > 0 || len(p.Compares) > 0 && !b.IsImport
+		if p.ConflictCount > 0 {
+			return true
+		}
+		return len(p.Compares) > 0 && !b.IsImport
 	})
 }
 
@@ -89,11 +92,17 @@ func (b *Batch) NeedsFetch(key []byte, keys Keys) bool {
 // ShouldFetchAndRerun reports whether a batch with missing keys should fetch them and rerun the same programs. If not, the finished
 // programs are committed without the others. The function lock tries to lock a key for the batch.
 func (b *Batch) ShouldFetchAndRerun(r *Result, programs []*Program, keys Keys, lock func(key []byte) bool) bool {
-	if !r.LacksKeys || b.Fetched == nil || len(r.DonePrograms) > 0 && b.FetchCount >= fetchesMax {
+	if !r.LacksKeys || b.Fetched == nil {
+		return false
+	}
+	if len(r.DonePrograms) > 0 && b.FetchCount >= fetchesMax {
 		return false
 	}
 	// Read-only programs need a consistent snapshot, which an additional fetch would break.
-	if !slices.ContainsFunc(programs, (*Program).MayChange) || len(programs) > 1 && slices.ContainsFunc(programs, func(p *Program) bool { return p.MustRunAlone }) {
+	if !slices.ContainsFunc(programs, (*Program).MayChange) {
+		return false
+	}
+	if len(programs) > 1 && slices.ContainsFunc(programs, func(p *Program) bool { return p.MustRunAlone }) {
 		return false
 	}
 	lacksKeys := false

@@ -49,7 +49,10 @@ func (x *store) apply(t *testing.T, entry *machine.ProgramBatch) bool {
 	for _, p := range entry.Parts {
 		for _, c := range p.Compares {
 			version := x.stored[string(c.Key)].Version
-			if exists := c.Target == machine.Exists(nil).Target; exists && version == 0 || !exists && version != c.Version {
+			exists := c.Target == machine.Exists(nil).Target
+			isMissing := exists && version == 0
+			hasOtherVersion := !exists && version != c.Version
+			if isMissing || hasOtherVersion {
 				return false
 			}
 		}

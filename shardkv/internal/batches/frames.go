@@ -66,7 +66,10 @@ func (f *Frames) Load(name []byte) (keyspace.Stored, bool, error) {
 }
 
 func (f *Frames) hasReadTooMuch() bool {
-	return f.pagesRead > framePagesMax || f.largeKeys != nil && f.pagesRead > framePagesAfterExcess
+	if f.pagesRead > framePagesMax {
+		return true
+	}
+	return f.largeKeys != nil && f.pagesRead > framePagesAfterExcess
 }
 
 func (f *Frames) isLarge(key []byte) bool { return f.largeKeys[string(key)] }
@@ -122,20 +125,28 @@ func (f *Frames) Run(p *Program) {
 func (f *Frames) runOne() bool {
 	space := f.Env.Space
 	p := &f.current
-	if f.changeBytes > batchChangesMax || space.Memory() > batchMemoryMax || f.largeKeys != nil && slices.ContainsFunc(f.part.Keys, f.isLarge) {
+	if f.changeBytes > batchChangesMax || space.Memory() > batchMemoryMax {
+		return false
+	}
+	if f.largeKeys != nil && slices.ContainsFunc(f.part.Keys, f.isLarge) {
 		return false
 	}
 	isValid := f.interpreter.Run(p, f.Env) && !p.IsRefused() && space.Published() == 0
 	if f.hasReadTooMuch() {
 		f.rememberLargeKeys()
 	}
-	if !isValid || p.size() > batchChangesMax || !p.IsReadOnly && len(p.Answer.Results[0].Value) > frame.CommandBytesMax {
+	if !isValid || p.size() > batchChangesMax || p.isWriteWithLargeReply() {
 		space.Undo()
 		return false
 	}
 	f.changeBytes += p.size()
 	space.Keep()
 	return true
+}
+
+// isWriteWithLargeReply reports whether the program may write, and its reply is too large for a frame.
+func (p *Program) isWriteWithLargeReply() bool {
+	return !p.IsReadOnly && len(p.Answer.Results[0].Value) > frame.CommandBytesMax
 }
 
 // runFrames is Run for a batch of frames.

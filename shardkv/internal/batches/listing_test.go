@@ -46,11 +46,13 @@ func TestListing(t *testing.T) {
 				for _, name := range names {
 					seen[string(name)] = true
 				}
-				if test.wantError == "" && failure != nil || !strings.Contains(failure.GetMessage(), test.wantError) {
+				failedNeedlessly := test.wantError == "" && failure != nil
+				if failedNeedlessly || !strings.Contains(failure.GetMessage(), test.wantError) {
 					t.Errorf("the listing failed with %v, want the error %q", failure, test.wantError)
 				}
 			})
-			if calls != 1 || test.wantError == "" && len(seen) != test.wantNames {
+			hasWrongNames := test.wantError == "" && len(seen) != test.wantNames
+			if calls != 1 || hasWrongNames {
 				t.Errorf("%d answers with %d names, want 1 with %d", calls, len(seen), test.wantNames)
 			}
 		})

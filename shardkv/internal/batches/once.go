@@ -52,7 +52,9 @@ func (x *Interpreter) runWithReceipt(env *Env, c *Command) (r reply.Reply, mustU
 		return storedReply, false
 	}
 	r, mustUndo = x.RunCommand(env, c)
-	if mustUndo || r.IsError() && !c.Once.KeepsErrors || c.Once.IsBlocking && r.IsNull() {
+	isUnstoredError := r.IsError() && !c.Once.KeepsErrors
+	foundNothing := c.Once.IsBlocking && r.IsNull()
+	if mustUndo || isUnstoredError || foundNothing {
 		return r, mustUndo
 	}
 	if r.EncodedBytes() > limits.OnceReplyBytesMax {

@@ -50,7 +50,10 @@ func globMatches(pattern, name string) bool {
 	case pattern == "":
 		return name == ""
 	case pattern[0] == '*':
-		return globMatches(pattern[1:], name) || name != "" && globMatches(pattern, name[1:])
+		if globMatches(pattern[1:], name) {
+			return true
+		}
+		return name != "" && globMatches(pattern, name[1:])
 	}
 	return name != "" && (pattern[0] == '?' || pattern[0] == name[0]) && globMatches(pattern[1:], name[1:])
 }

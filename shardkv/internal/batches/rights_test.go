@@ -184,7 +184,8 @@ func (r *trial) round(users []*modelUser) {
 			violation = r.checkPermissionOutcome(u, p, isAllowed)
 		}
 		hasOnce := slices.ContainsFunc(program, func(c Command) bool { return c.Once != nil })
-		if !isAllowed || checker.hasListed && !(&requirements{names: []string{everyName}, databases: r.needs.databases, right: mayRead, isUnpredictable: r.needs.isUnpredictable}).areMetBy(u) {
+		listsTooMuch := checker.hasListed && !(&requirements{names: []string{everyName}, databases: r.needs.databases, right: mayRead, isUnpredictable: r.needs.isUnpredictable}).areMetBy(u)
+		if !isAllowed || listsTooMuch {
 			twin = nil
 		}
 		if violation == "" && twin != nil {

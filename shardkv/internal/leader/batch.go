@@ -230,7 +230,7 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 	case a.NoSpace && b.urgentRetry != nil:
 		g.out.Proposals = append(g.out.Proposals, Proposal{Command: b.urgentRetry, Urgent: true, Subject: b})
 		b.urgentRetry = nil
-	case a.MustSplit || isRefused && hasSeveral:
+	case a.MustSplit, isRefused && hasSeveral:
 		// The refusal may concern only one of the programs.
 		g.retrySeparately(b)
 	case a.Refused == machine.CodeMoved && a.Shard != firstRequest.Shard:

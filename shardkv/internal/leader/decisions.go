@@ -287,7 +287,10 @@ type forgetProposal []machine.TxnNumber
 func (g *Group) forgetConfirmed() {
 	tracker := &g.decisions
 	n := min(len(tracker.confirmed), forgetDecisionsMax)
-	if n == 0 || n < forgetDecisionsMax && g.now.Time.Before(tracker.forgetAt) {
+	if n == 0 {
+		return
+	}
+	if n < forgetDecisionsMax && g.now.Time.Before(tracker.forgetAt) {
 		return
 	}
 	homes := tracker.confirmed[:n:n]

@@ -26,7 +26,10 @@ func (p *Program) IsFrame() bool { return p.Parts != nil }
 
 // skipWrites skips the commands in a frame of writes whose keys are held, or whose shard is throttled.
 func (g *Group) skipWrites(r *Request) {
-	if !g.now.IsLeader || g.lockTable.IsIdle() && !g.IsThrottling() {
+	if !g.now.IsLeader {
+		return
+	}
+	if g.lockTable.IsIdle() && !g.IsThrottling() {
 		return
 	}
 	isHeld := func(h *holder) bool { return !h.IsReleasing() }
@@ -56,8 +59,10 @@ func (g *Group) skipParts(p *Program) {
 		k := locks.Key{Name: string(key)}
 		holders := g.programs.lockTable.HoldersOf(k)
 		waiters := g.programs.lockTable.WaitersOf(k)
-		return len(holders) > 0 && holders[0].Owner.batch.isLengthy ||
-			slices.ContainsFunc(waiters, func(w *tableEntry) bool { return w.Owner.request.Program.isTooSlowForFrames() })
+		if len(holders) > 0 && holders[0].Owner.batch.isLengthy {
+			return true
+		}
+		return slices.ContainsFunc(waiters, func(w *tableEntry) bool { return w.Owner.request.Program.isTooSlowForFrames() })
 	}
 	if g.programs.lengthyBatches == 0 && !g.programs.lengthyMayWait && !g.IsThrottling() {
 		return

@@ -82,7 +82,10 @@ func (g *Group) shardToWaitFor(r *Request, otherShards []shardmap.ShardID) shard
 // Steps without parts, such as Resolve, never wait, because the requests ahead of them may be waiting for the locks
 // that they release.
 func (g *Group) waitsForShard(r *Request, command machine.Command, otherShards []shardmap.ShardID) bool {
-	if r.Kind == Drain || g.closeErr != nil || r.Kind == Txn && len(partsOf(r.decodedCommand(command), nil)) == 0 {
+	if r.Kind == Drain || g.closeErr != nil {
+		return false
+	}
+	if r.Kind == Txn && len(partsOf(r.decodedCommand(command), nil)) == 0 {
 		return false
 	}
 	shard := g.shardToWaitFor(r, otherShards)

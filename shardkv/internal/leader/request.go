@@ -101,7 +101,10 @@ func (r *Request) setState(next state) bool {
 
 // mayChange reports whether the request can have an effect.
 func (r *Request) mayChange() bool {
-	return r.Kind == Write || r.Kind == Txn || r.Kind == RunProgram && !r.Program.IsReadOnly
+	if r.Kind == RunProgram {
+		return !r.Program.IsReadOnly
+	}
+	return r.Kind == Write || r.Kind == Txn
 }
 
 // IsSettledBy reports whether the given answer is the final one to a Write. If not, the caller must pass the answer

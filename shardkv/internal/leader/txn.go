@@ -219,7 +219,7 @@ func (g *Group) onCommitted(changes *machine.TxnChanges) {
 		g.decisions.track(d)
 	}
 	switch {
-	case len(g.ready) > 0 || g.txns.wasLeader && len(g.decisions.unsent) > 0:
+	case len(g.ready) > 0, g.txns.wasLeader && len(g.decisions.unsent) > 0:
 		g.requestTicks(TickAtOnce)
 	case g.IsBusy():
 		g.requestTicks(TickRegularly)

@@ -82,7 +82,11 @@ func eachName(p *machine.TxnPart, visit func(key []byte, span *machine.Span) boo
 	}
 	for _, ops := range [...][]machine.Op{p.Ops, p.Otherwise} {
 		for i := range ops {
-			if o := &ops[i]; o.HasSpan() && !visit(nil, &o.Span) || !o.HasSpan() && !visit(o.Key, nil) {
+			o := &ops[i]
+			if o.HasSpan() && !visit(nil, &o.Span) {
+				return false
+			}
+			if !o.HasSpan() && !visit(o.Key, nil) {
 				return false
 			}
 		}

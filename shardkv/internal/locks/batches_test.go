@@ -21,7 +21,7 @@ func TestLocksShareAHolder(t *testing.T) {
 		start := func(granted []*waiter) {
 			for _, w := range granted {
 				programsByBatch[w.LockHolder] = append(programsByBatch[w.LockHolder], w)
-				if n := len(programsByBatch[w.LockHolder]); n > vacancies+1 || w.IsExclusive && n > 1 {
+				if n := len(programsByBatch[w.LockHolder]); n > vacancies+1 || (w.IsExclusive && n > 1) {
 					t.Fatalf("seed %d: a batch has %d programs, more than it may share", seed, len(programsByBatch[w.LockHolder]))
 				}
 				for _, k := range w.Keys {

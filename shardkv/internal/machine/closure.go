@@ -197,7 +197,10 @@ func (c *Closure) RefuseRead() *Answer {
 
 // RefuseWrite returns the refusal of a write in session s, or nil if the group accepts it.
 func (c *Closure) RefuseWrite(s Session) *Answer {
-	if c.Name == "" || c.Reason == ForImport && protocol.IsImportClient(c.Name, s.ID.Client) {
+	if c.Name == "" {
+		return nil
+	}
+	if c.Reason == ForImport && protocol.IsImportClient(c.Name, s.ID.Client) {
 		return nil
 	}
 	return c.refusal()
@@ -250,6 +253,7 @@ func (c *Closure) refusePrograms(programs []ProgramAnswer, fallback Session) *An
 func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 	closure := &m.state.Closed
 	mayRename := c.Reason == ForFreeze && m.state.Level >= protocol.Level5
+	isDryRunWithoutFreeze := c.DryRun && !closure.Frozen()
 	switch {
 	case m.state.Level < protocol.Level2 || c.Name == "":
 		return refuseInvalid("the group has not got the feature level for restoring backups"), nil
@@ -257,7 +261,7 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 		return Refuse(CodeBusy, fmt.Sprintf("group %d has not got feature level %d yet", m.group, protocol.Level4)), nil
 	case c.Reason > ForFreeze || c.Until < 0 || c.Reason.holdsClock() != (c.Until > 0):
 		return refuseInvalid("a group cannot be closed for reason %d until %d", c.Reason, c.Until), nil
-	case closure.Name == c.Name && (closure.Reason == c.Reason || c.DryRun && !closure.Frozen()):
+	case closure.Name == c.Name && (closure.Reason == c.Reason || isDryRunWithoutFreeze):
 		return &Answer{Restored: m.state.RestoredBackup == c.Name, Round: closure.grantRounds(c)}, nil
 	case mayRename && closure.Frozen() && protocol.MayRenameFreeze(closure.Name, c.Name):
 		// The group stays frozen, under the new name.
@@ -348,7 +352,10 @@ func (m *Machine) applyHold(c *Hold) *Answer {
 }
 
 func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {
-	switch closure := &m.state.Closed; {
+	closure := &m.state.Closed
+	opensForEarlierImport := c.Mode == OpenSoon && c.Round > closure.Round
+	clearsForEarlierImport := c.Mode == OpenCleared && c.Round == 0
+	switch {
 	case closure.Name == "":
 		return &Answer{Restored: c.Round != 0 && m.state.RestoredBackup == c.Name}, nil
 	case closure.Name != c.Name, m.state.Level >= protocol.Level4 && closure.Frozen() != (c.Mode == OpenThawed):
@@ -361,7 +368,7 @@ func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {
 		a := closure.refuseCompleted()
 		a.Restored = true
 		return a, nil
-	case closure.Reason == ForImport && (c.Mode == OpenSoon && c.Round > closure.Round || c.Mode == OpenCleared && c.Round == 0):
+	case closure.Reason == ForImport && (opensForEarlierImport || clearsForEarlierImport):
 		// The command belongs to an earlier import.
 		return closure.refuseSuperseded(), nil
 	case c.Mode == OpenSoon:

@@ -77,7 +77,8 @@ func CountKeys(view *statestore.View, budget int) (Census, error) {
 	total := c.total(len(unreadCopies))
 	total.Cost = c.cost
 	// The first keys of a large shard are a biased sample, because keys that expire often share a prefix.
-	needsRecount := c.large.shards > 0 || len(unreadCopies) > 0 && c.small.census.Expiring.sum() < expiringSampleMin
+	isSampleTooSmall := len(unreadCopies) > 0 && c.small.census.Expiring.sum() < expiringSampleMin
+	needsRecount := c.large.shards > 0 || isSampleTooSmall
 	if err == nil && needsRecount {
 		err = total.recountExpiring(view, copies, budget)
 	}

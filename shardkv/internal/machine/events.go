@@ -61,7 +61,8 @@ func (h *History) add(sh *Shard, kind EventKind, key, value []byte, expires int6
 	if !h.stripped && len(*h.staged)+eventHeadBytes+len(key)+len(value) > historyBytesMax {
 		h.strip()
 	}
-	if len(value) > historyValueMax || h.stripped && len(value) > 0 {
+	isValueStripped := h.stripped && len(value) > 0
+	if len(value) > historyValueMax || isValueStripped {
 		kindByte |= eventLarge
 		value = nil
 	}

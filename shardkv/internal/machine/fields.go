@@ -50,7 +50,7 @@ func (m *Machine) indexExpiry(b *statestore.Batch, sh *Shard, key []byte, r *Rec
 
 // EarlierExpiry is the earlier of two expiries. 0 means never.
 func EarlierExpiry(a, b int64) int64 {
-	if a == 0 || b != 0 && b < a {
+	if a == 0 || (b != 0 && b < a) {
 		return b
 	}
 	return a

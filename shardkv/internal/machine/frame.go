@@ -189,8 +189,11 @@ func (m *Machine) returnsLargeValue(b *statestore.Batch, sh *Shard, ops []Op) (b
 		x := m.scratch.effectsOn(b, sh, m.state.Time, m)
 		r, exists, err := x.get(ops[i].Key)
 		m.scratch.workBytes += x.bytesRead
-		if err != nil || exists && x.size(&r) > frame.CommandBytesMax {
+		if err != nil {
 			return true, err
+		}
+		if exists && x.size(&r) > frame.CommandBytesMax {
+			return true, nil
 		}
 	}
 	return false, nil

@@ -84,8 +84,11 @@ func (r *FrameRead) answer(v *shardView, c frame.Command, f *frameMemory) (bool,
 		}
 		exists = exists && keyRecord.liveAt(r.Time)
 		needsPages := keyRecord.Type == typeLargeString && !ops[i].NoValue && !ops[i].AnyType
-		if err != nil || exists && (needsPages || r.hasJustExpired(keyRecord)) {
+		if err != nil {
 			return false, err
+		}
+		if exists && (needsPages || r.hasJustExpired(keyRecord)) {
+			return false, nil
 		}
 		result, _ := v.getResult(&ops[i], keyRecord, exists)
 		f.answers = result.appendTo(f.answers)

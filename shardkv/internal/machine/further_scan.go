@@ -66,13 +66,17 @@ func (f *MultiShardScan) Scan(shardCopy Copy) (Result, error) {
 	p := page{view: &f.view, span: f.span, limit: min(f.span.pageKeys(), f.keysLeft)}
 	for _, nameRange := range f.ranges {
 		f.seekKey = AppendValueKey(f.seekKey[:0], shardCopy.Shard, shardCopy.Incarnation, nameRange.lo)
-		if !f.hasSought || f.iter.Valid() && bytes.Compare(f.iter.Key(), f.seekKey) < 0 {
+		isBehind := f.hasSought && f.iter.Valid() && bytes.Compare(f.iter.Key(), f.seekKey) < 0
+		if !f.hasSought || isBehind {
 			f.hasSought = true
 			f.iter.SeekGE(f.seekKey)
 		}
 		for ; !p.full && f.iter.Valid(); f.iter.Next() {
 			name, inShard := bytes.CutPrefix(f.iter.Key(), f.seekKey[:spaceBytes])
-			if !inShard || nameRange.hi != nil && bytes.Compare(name, nameRange.hi) >= 0 {
+			if !inShard {
+				break
+			}
+			if nameRange.hi != nil && bytes.Compare(name, nameRange.hi) >= 0 {
 				break
 			}
 			if err := p.add(name, f.iter.Value()); err != nil {

@@ -268,7 +268,9 @@ func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 			t.Errorf("%s: the history begins at %d and has %d events, want all events after version %d", c.name, history.BeginVersion, len(got), c.wantBegin)
 		}
 		for i, e := range got {
-			if i > 0 && !strings.HasSuffix(e.String(), c.wantSuffix) || i == 0 && e.ValueOmitted {
+			hasWrongSuffix := i > 0 && !strings.HasSuffix(e.String(), c.wantSuffix)
+			lostFirstValue := i == 0 && e.ValueOmitted
+			if hasWrongSuffix || lostFirstValue {
 				t.Errorf("%s: event %d has %d bytes, large=%v", c.name, i, len(e.Value), e.ValueOmitted)
 			}
 		}

@@ -69,7 +69,7 @@ func TestSmallEntriesWithLargeEffects(t *testing.T) {
 					t.Fatalf("round %d: command %d was applied after one that exceeded the limit", round, i)
 				}
 			}
-			if len(busyCommands) == len(commands) || round == 1 && len(busyCommands) == 0 {
+			if len(busyCommands) == len(commands) || (round == 1 && len(busyCommands) == 0) {
 				t.Fatalf("round %d: %d of %d commands got BUSY, want some progress, and some BUSY in the first round", round, len(busyCommands), len(commands))
 			}
 			commands = busyCommands
@@ -388,7 +388,9 @@ func TestNamesAndValuesDoNotRunTogether(t *testing.T) {
 	high1, low1 := digestOf(kindValue, []byte("a"), []byte("bc"))
 	high2, low2 := digestOf(kindValue, []byte("ab"), []byte("c"))
 	high3, low3 := digestOf(kindAnswer, []byte("a"), []byte("bc"))
-	if high1 == high2 && low1 == low2 || high1 == high3 && low1 == low3 {
+	equalsSecond := high1 == high2 && low1 == low2
+	equalsThird := high1 == high3 && low1 == low3
+	if equalsSecond || equalsThird {
 		t.Fatal("different records have one digest")
 	}
 	var sum ShardDigest

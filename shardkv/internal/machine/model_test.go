@@ -449,7 +449,8 @@ func (r *rig) countStringPages(t fataler, view *statestore.View, storeKey []byte
 	h, key := largestring.Decode(record.Value), storeKey[spaceBytes:]
 	for n := range h.PageCount() {
 		stored, exists, err := view.Get(append(bytes.Clone(storeKey[:spaceBytes]), keyname.Page(key, h.ID, uint32(n))...))
-		if err != nil || exists && n*h.PageBytes+len(stored)-recordHeadBytes > h.Bytes {
+		isTooLong := exists && n*h.PageBytes+len(stored)-recordHeadBytes > h.Bytes
+		if err != nil || isTooLong {
 			t.Fatalf("page %d of %q has %d bytes (%v)", n, key, len(stored), err)
 		}
 		if exists {

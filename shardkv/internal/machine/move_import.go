@@ -299,7 +299,8 @@ func (m *Machine) dropImport(b *statestore.Batch, sh *Shard) {
 // If the copies differ, both are kept. Below level 5 this function enforces that by refusing MoveVerified. From level 5
 // on the leader enforces it instead, so that an operator can override the rule.
 func (m *Machine) applyVerification(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
-	if sh.Migration != c.ID || sh.importState == nil || sh.State != ShardOwned && sh.State != ShardExporting {
+	isServed := sh.State == ShardOwned || sh.State == ShardExporting
+	if sh.Migration != c.ID || sh.importState == nil || !isServed {
 		return refuseInvalid("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration)
 	}
 	switch c.Kind {

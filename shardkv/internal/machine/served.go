@@ -19,7 +19,10 @@ func (m *Machine) ServedName(storeKey []byte, isRange bool) (shard shardmap.Shar
 	shard = shardmap.ShardID(binary.BigEndian.Uint32(storeKey[kindBytes:]))
 	name = storeKey[spaceBytes:]
 	sh := m.shards[shard]
-	if sh == nil || !sh.State.Serves() || !isRange && keyname.IsHidden(name) && !keyname.IsPage(name) {
+	if sh == nil || !sh.State.Serves() {
+		return 0, nil, false
+	}
+	if !isRange && keyname.IsHidden(name) && !keyname.IsPage(name) {
 		return 0, nil, false
 	}
 	var space [spaceBytes]byte

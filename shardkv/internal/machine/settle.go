@@ -16,7 +16,7 @@ func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*An
 	}
 	switch {
 	case sh.State != ShardAbsent && copyGeneration >= c.Generation:
-	case sh.State == ShardImporting || sh.State != ShardAbsent && c.Peer != m.group:
+	case sh.State == ShardImporting, sh.State != ShardAbsent && c.Peer != m.group:
 		if err := m.dropLocks(b, sh); err != nil {
 			return nil, err
 		}

@@ -209,7 +209,9 @@ func (s *spec) outcome(c *Outcome) *Answer {
 	if refusal != nil {
 		return refusal
 	}
-	if s.level < 2 && s.time >= c.ID.Birth+3_600_000 || s.level >= 2 && sh.sessions[c.ID] == nil && c.ID.Birth < sh.endedBefore {
+	isTooOld := s.level < 2 && s.time >= c.ID.Birth+3_600_000
+	hasSessionEnded := s.level >= 2 && sh.sessions[c.ID] == nil && c.ID.Birth < sh.endedBefore
+	if isTooOld || hasSessionEnded {
 		return &Answer{Outcome: OutcomeExpired}
 	}
 	session, recorded, refusal := s.session(sh, c.ID, c.Seq)
@@ -231,7 +233,8 @@ func (s *spec) outcome(c *Outcome) *Answer {
 // lookup returns a key's record, and whether the key exists at the group's time.
 func (s *spec) lookup(sh *specShard, key []byte) (Record, bool) {
 	r, ok := sh.keys[string(key)]
-	if !ok || r.Expires != 0 && r.Expires <= s.time {
+	hasExpired := r.Expires != 0 && r.Expires <= s.time
+	if !ok || hasExpired {
 		return Record{}, false
 	}
 	return r, true

@@ -48,7 +48,9 @@ func (s *spec) touchesLock(p TxnPart) bool {
 		}
 		for _, o := range slices.Concat(p.Ops, p.Otherwise) {
 			hasSpan := o.Kind == OpScan || o.Kind == OpClear
-			if !hasSpan && string(o.Key) == key || hasSpan && o.Span.containsKey(key) {
+			namesKey := !hasSpan && string(o.Key) == key
+			coversKey := hasSpan && o.Span.containsKey(key)
+			if namesKey || coversKey {
 				return true
 			}
 		}

@@ -165,7 +165,9 @@ func (p *page) add(key, stored []byte) error {
 	if !p.span.KeysOnly {
 		size += min(p.view.size(&r), limits.ValueBytesMax)
 	}
-	if p.bytesRead >= pageReadBytesMax || isLive && (p.Count == p.limit || len(p.Pairs) > 0 && p.bytes+size > scanBytesMax) {
+	exceedsBytes := len(p.Pairs) > 0 && p.bytes+size > scanBytesMax
+	lacksRoom := p.Count == p.limit || exceedsBytes
+	if p.bytesRead >= pageReadBytesMax || (isLive && lacksRoom) {
 		p.Next = append([]byte(nil), key...)
 		p.full = true
 		return nil

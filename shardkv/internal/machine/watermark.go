@@ -186,7 +186,10 @@ func (m *Machine) compactAfterMove(b *statestore.Batch, sh *Shard) error {
 		if err != nil {
 			return err
 		}
-		if watermark == 0 || !hasRoom && m.watermarks[id] == 0 {
+		if watermark == 0 {
+			continue
+		}
+		if !hasRoom && m.watermarks[id] == 0 {
 			continue
 		}
 		if !m.raiseWatermark(b, id, watermark) {

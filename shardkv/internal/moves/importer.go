@@ -285,6 +285,7 @@ func (v *Importer) OnResponse(now time.Time, q *flotillav1.PullRequest, r *floti
 	}
 	v.report.isSourceComparing = r.GetAgreement() == flotillav1.PullResponse_AGREEMENT_PARTIAL
 	ok := r.GetCode() == flotillav1.Code_OK
+	hasSourceLostCopy := r.GetEnded() && v.sourceLost
 	switch want := q.GetWant(); {
 	case r == nil:
 		v.tryLater(now, "group %d to answer", q.GetGroup())
@@ -296,7 +297,7 @@ func (v *Importer) OnResponse(now time.Time, q *flotillav1.PullRequest, r *floti
 		v.onPageResponse(now, q, r)
 	case want == flotillav1.PullRequest_WANT_CANCEL && r.GetEnded():
 		v.cancelRefused = true
-	case want == flotillav1.PullRequest_WANT_DELETE && (ok || r.GetEnded() && v.sourceLost):
+	case want == flotillav1.PullRequest_WANT_DELETE && (ok || hasSourceLostCopy):
 		v.phase = finishing
 	case want != flotillav1.PullRequest_WANT_DELETE && (ok || r.GetEnded()):
 		// The source has cancelled the move or taken the shard back.
@@ -310,10 +311,11 @@ func (v *Importer) OnResponse(now time.Time, q *flotillav1.PullRequest, r *floti
 func (v *Importer) onPageResponse(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	ok := r.GetCode() == flotillav1.Code_OK
 	isServed := v.phase.isServed()
+	isUnfrozen := ok && !r.GetFrozen()
 	switch {
 	case ok && !isWellFormed(r):
 		v.tryLater(now, "an undamaged page from group %d", q.GetGroup())
-	case isServed && v.sourceLost && (r.GetEnded() || ok && !r.GetFrozen()):
+	case isServed && v.sourceLost && (r.GetEnded() || isUnfrozen):
 		// The source has lost the copy that it handed off, so there is nothing to compare with.
 		v.phase = comparisonDone
 	case r.GetEnded() && !isServed:

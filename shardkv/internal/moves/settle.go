@@ -101,7 +101,8 @@ func (hs *Holdings) AdoptTable(group raft.GroupID, orderID machine.MigrationID, 
 		owner, generation := tableRow(h.shard)
 		// The config group may have lost its record of the move in a recovery. The target then finishes the move by itself.
 		isMoveUnknown := uint64(h.Migration) > order.GetLostAfter() && uint64(h.Migration) <= order.GetLostThrough()
-		canMoveFinish := isMoveUnknown && (h.State == machine.ShardImporting || h.State == machine.ShardHandedOff && !slices.Contains(order.GetAnew(), uint64(h.shard)))
+		keepsHandOff := h.State == machine.ShardHandedOff && !slices.Contains(order.GetAnew(), uint64(h.shard))
+		canMoveFinish := isMoveUnknown && (h.State == machine.ShardImporting || keepsHandOff)
 		if owner != 0 && hasCopy[h.shard] && !canMoveFinish && h.servedGeneration() < generation && len(entries) < settledMax {
 			c := &machine.MoveEntry{Kind: machine.MoveSettle, Shard: h.shard, ID: orderID, Generation: generation, Peer: owner}
 			if owner != group {

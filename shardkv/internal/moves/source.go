@@ -38,7 +38,8 @@ func (s *Source) ReadPage(q *flotillav1.PullRequest, position []byte) (r *flotil
 	if err != nil {
 		return nil, 0, err
 	}
-	if record.Migration != machine.MigrationID(q.GetMigration()) || record.State != machine.ShardExporting && record.State != machine.ShardHandedOff {
+	isSource := record.State == machine.ShardExporting || record.State == machine.ShardHandedOff
+	if record.Migration != machine.MigrationID(q.GetMigration()) || !isSource {
 		return &flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Ended: true, Message: fmt.Sprintf("shard %d is not in migration %d at group %d", shard, q.GetMigration(), q.GetGroup())}, 0, nil
 	}
 	size := PageBytesDefault

@@ -92,7 +92,11 @@ func (f *Frame) skipInvalid(sharding shardmap.Sharding, u *access.User) {
 // matchesHead reports whether a command's operations agree with the shard and the kind in its header.
 func matchesHead(c frame.Command, ops []machine.Op, sharding shardmap.Sharding) bool {
 	for i := range ops {
-		if o := &ops[i]; !isKeyInShard(o.Key, c.Shard, sharding) || c.Kind&frame.Writes == 0 && !o.IsReadOnly() {
+		o := &ops[i]
+		if !isKeyInShard(o.Key, c.Shard, sharding) {
+			return false
+		}
+		if c.Kind&frame.Writes == 0 && !o.IsReadOnly() {
 			return false
 		}
 	}
@@ -160,13 +164,19 @@ func addPart(p *batches.Program, i int, run *flotillav1.Run, sharding shardmap.S
 	}
 	traits := batches.TraitsOf(run.Args)
 	part := &p.Parts[i]
-	if !traits.Quick || traits.NamesScript || p.IsReadOnly && (traits.Writes || run.Once != nil) {
+	if !traits.Quick || traits.NamesScript {
+		return
+	}
+	if p.IsReadOnly && (traits.Writes || run.Once != nil) {
 		return
 	}
 	command := batches.Command{Args: run.Args, Database: int(run.Database), User: run.User}
 	keys := p.Keys
 	for _, position := range run.Keys {
-		if int(position) >= len(run.Args) || traits.Script && position == 1 {
+		if int(position) >= len(run.Args) {
+			return
+		}
+		if traits.Script && position == 1 {
 			return
 		}
 		keys = append(keys, keyname.InDatabase(command.Database, run.Args[position]))

@@ -122,7 +122,10 @@ func permitOp(u *access.User, op *flotillav1.Op) *access.Refusal {
 // include keys of several databases, or internal records.
 func databaseOfRange(start, storedPrefix []byte) (db int, prefix []byte, ok bool) {
 	db, prefix = keyname.Split(storedPrefix)
-	if keyname.IsHidden(storedPrefix) || db == 0 && keyname.IsReserved(start) {
+	if keyname.IsHidden(storedPrefix) {
+		return 0, nil, false
+	}
+	if db == 0 && keyname.IsReserved(start) {
 		return 0, nil, false
 	}
 	return db, prefix, true

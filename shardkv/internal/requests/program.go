@@ -117,7 +117,9 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 	if p.Bytes > limits.RequestBytesMax {
 		return Request{}, fmt.Errorf("the request has %d bytes: the limit is %d", p.Bytes, limits.RequestBytesMax)
 	}
-	if s := q.Session; s.GetSeq() != 0 || namesSession(s) && !p.IsReadOnly {
+	s := q.Session
+	writesInSession := namesSession(s) && !p.IsReadOnly
+	if s.GetSeq() != 0 || writesInSession {
 		var err error
 		p.Session, err = decodeSession(s)
 		if err != nil {

@@ -99,7 +99,8 @@ func TestBreaksAreFound(t *testing.T) {
 			}
 			got := findBreaks(released, current, knownExceptions)
 			got = append(got, knownExceptions.unused()...)
-			if c.want == "" && len(got) > 0 || !strings.Contains(strings.Join(got, "\n"), c.want) {
+			hasNeedlessMessages := c.want == "" && len(got) > 0
+			if hasNeedlessMessages || !strings.Contains(strings.Join(got, "\n"), c.want) {
 				t.Errorf("the messages are %q, want %q", got, c.want)
 			}
 		})

@@ -106,7 +106,11 @@ func (m *merger) copyNamed(t *types.Named) types.Type {
 		instance, _ := types.Instantiate(nil, m.copy(t.Origin()), args, false /* validate */) // cannot fail without validation
 		return instance
 	}
-	if pkg := t.Obj().Pkg(); pkg == nil || !strings.HasPrefix(pkg.Path(), module) && t.TypeParams().Len() == 0 {
+	pkg := t.Obj().Pkg()
+	if pkg == nil {
+		return t
+	}
+	if !strings.HasPrefix(pkg.Path(), module) && t.TypeParams().Len() == 0 {
 		return t
 	}
 	copied := types.NewNamed(types.NewTypeName(token.NoPos, m.pkg, m.name(t.Obj()), nil), nil, nil)

@@ -97,7 +97,9 @@ func findDelete(events []*clientv3.Event, allOps []operation) (model.EtcdRequest
 		if op.request.Type != model.Txn || !slices.Equal(op.request.Txn.OperationsOnSuccess, steps) {
 			continue
 		}
-		if op.failed() && op.sentAt < firstSeenAt || !op.failed() && op.response.Revision == revision && deletedOne(op.response.Txn) {
+		mayHaveDeleted := op.failed() && op.sentAt < firstSeenAt
+		hasDeleted := !op.failed() && op.response.Revision == revision && deletedOne(op.response.Txn)
+		if mayHaveDeleted || hasDeleted {
 			// Drop the conditions, because several failed deletes with different conditions may qualify.
 			return model.EtcdRequest{Type: model.Txn, Txn: &model.TxnRequest{OperationsOnSuccess: steps}}, true
 		}
@@ -134,7 +136,8 @@ func withoutLostLeaseRequests(reports []report.ClientReport, persisted []model.E
 	for i := range reports {
 		reports[i].KeyValue = slices.DeleteFunc(slices.Clone(reports[i].KeyValue), func(op porcupine.Operation) bool {
 			request, failed := op.Input.(model.EtcdRequest), op.Output.(model.MaybeEtcdResponse).Error != ""
-			return failed && (request.Type == model.LeaseGrant || request.Type == model.LeaseRevoke && !revoked[request.LeaseRevoke.LeaseID])
+			isLostRevoke := request.Type == model.LeaseRevoke && !revoked[request.LeaseRevoke.LeaseID]
+			return failed && (request.Type == model.LeaseGrant || isLostRevoke)
 		})
 	}
 	return reports

@@ -51,7 +51,7 @@ func scanPage(ctx context.Context, kv flotillav1.KVClient, s Shard, start []byte
 			return nil, fmt.Errorf("read shard %d of group %d: %w", s.Shard, s.Group, err)
 		case response.Code == flotillav1.Code_OK:
 			return response.Results[0], nil
-		case response.Code != flotillav1.Code_NOT_LEADER && response.Code != flotillav1.Code_UNAVAILABLE || time.Since(began) > leaderlessMax:
+		case response.Code != flotillav1.Code_NOT_LEADER && response.Code != flotillav1.Code_UNAVAILABLE, time.Since(began) > leaderlessMax:
 			return nil, fmt.Errorf("read shard %d of group %d: %v %s", s.Shard, s.Group, response.Code, response.Message)
 		}
 	}

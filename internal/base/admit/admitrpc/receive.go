@@ -73,7 +73,8 @@ func (c *Call) readHeader(source transportStream) (length int, compressed bool, 
 		return 0, false, readError(err)
 	}
 	format, declaredLength := c.header[0], int64(binary.BigEndian.Uint32(c.header[1:]))
-	if format > 1 || format == 1 && source.RecvCompress() != gzipEncoding {
+	hasUnknownEncoding := format == 1 && source.RecvCompress() != gzipEncoding
+	if format > 1 || hasUnknownEncoding {
 		return 0, false, status.Errorf(codes.Internal, "grpc: received unexpected payload format %d", format)
 	}
 	return int(declaredLength), format == 1, c.checkLength("message", declaredLength)

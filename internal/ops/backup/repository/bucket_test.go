@@ -300,7 +300,9 @@ func TestRisks(t *testing.T) {
 		}
 		s.lifecycle = rules
 		got := strings.Join(r.Risks(t.Context()), "\n")
-		if want == "" && got != "" || !strings.Contains(got, want) || want != "" && !strings.Contains(got, `prefixes other than "flotilla/"`) {
+		hasNeedlessRisk := want == "" && got != ""
+		lacksPrefixes := want != "" && !strings.Contains(got, `prefixes other than "flotilla/"`)
+		if hasNeedlessRisk || !strings.Contains(got, want) || lacksPrefixes {
 			t.Errorf("%s: %q, want %q", rules, got, want)
 		}
 	}

@@ -25,7 +25,9 @@ func readBackup(t testing.TB, r *Repository, want backup, data [2][]byte) error 
 	t.Helper()
 	var one, two backup
 	errs := []error{r.Load(t.Context(), "one", &one), r.Load(t.Context(), "two", &two)}
-	if errs[0] == nil && one.Streams["b"].Pieces[0] != want.Streams["b"].Pieces[0] || errs[1] == nil && two.Note != "another one" {
+	isFirstWrong := errs[0] == nil && one.Streams["b"].Pieces[0] != want.Streams["b"].Pieces[0]
+	isSecondWrong := errs[1] == nil && two.Note != "another one"
+	if isFirstWrong || isSecondWrong {
 		t.Fatalf("a wrong record was read: %+v, %+v", one, two)
 	}
 	for i, name := range []string{"a", "b"} {

@@ -121,7 +121,9 @@ func (d dir) rename(temp, name string, replace bool) error {
 // process that created it may not have done so.
 func (d dir) makeFolder(folder string) error {
 	_, statErr := d.root.Stat(folder)
-	if _, synced := d.syncedFolders.Load(folder); statErr == nil && synced || folder == "." {
+	_, synced := d.syncedFolders.Load(folder)
+	isDurable := statErr == nil && synced
+	if isDurable || folder == "." {
 		return nil
 	}
 	parent := path.Dir(folder)

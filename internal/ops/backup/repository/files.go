@@ -69,7 +69,8 @@ func dirName(dest string) (string, error) {
 		return "", errors.New("the destination is empty: want a directory or s3://BUCKET/PREFIX")
 	case strings.HasPrefix(dest, "file://"):
 		u, err := url.Parse(dest)
-		if err != nil || u.Host != "" && u.Host != "localhost" {
+		hasRemoteHost := err == nil && u.Host != "" && u.Host != "localhost"
+		if err != nil || hasRemoteHost {
 			return "", fmt.Errorf("%s: want file:///DIRECTORY", dest)
 		}
 		return u.Path, nil

@@ -252,7 +252,9 @@ func TestTheLockOfADeadProcess(t *testing.T) {
 		}
 		m.files[path] = memoryFile{text, m.now}
 		l, err := r.tryLock(t.Context(), backupPurpose)
-		if gone := err == nil; gone != test.wantGone || !gone && !errors.Is(err, ErrInUse) {
+		gone := err == nil
+		isOtherError := !gone && !errors.Is(err, ErrInUse)
+		if gone != test.wantGone || isOtherError {
 			t.Errorf("process %q: %v, want its lock to have ended: %v", test.process, err, test.wantGone)
 		}
 		if err == nil {

@@ -34,7 +34,8 @@ func isGone(name string) bool {
 		return true
 	}
 	currentStart, isZombie := startOf(pid)
-	return isZombie || currentStart != "" && currentStart != start
+	isPIDReused := currentStart != "" && currentStart != start
+	return isZombie || isPIDReused
 }
 
 func machineName() string {

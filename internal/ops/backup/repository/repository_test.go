@@ -138,7 +138,8 @@ func TestKeys(t *testing.T) {
 			m := newMemory()
 			openMemory(t, m, test.createKey)
 			_, err := openIn(t.Context(), m, "memory", Options{Key: test.openKey}, true /* create */)
-			if (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
+			isOtherError := err != nil && !strings.Contains(err.Error(), test.want)
+			if (err == nil) != (test.want == "") || isOtherError {
 				t.Errorf("error %v, want %q", err, test.want)
 			}
 		})

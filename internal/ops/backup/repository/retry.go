@@ -52,7 +52,7 @@ func (b *bucket) withRetries(ctx context.Context, do func(context.Context) error
 			return fmt.Errorf("%w (%w)", ctx.Err(), previousErr)
 		case ctx.Err() != nil:
 			return err
-		case n == triesMax || n == triesBeforeContact && !b.hasResponded.Load():
+		case n == triesMax, n == triesBeforeContact && !b.hasResponded.Load():
 			return unavailableError{fmt.Errorf("%w (tried %d times)", err, n)}
 		}
 		previousErr = err

@@ -152,7 +152,8 @@ func (p *bucketLocation) setEndpoint(endpoint string) error {
 		endpoint = "https://" + endpoint
 	}
 	u, err := url.Parse(endpoint)
-	if err != nil || u.Host == "" || strings.Trim(u.Path, "/") != "" || u.Scheme != "https" && u.Scheme != "http" {
+	isHTTP := err == nil && (u.Scheme == "https" || u.Scheme == "http")
+	if !isHTTP || u.Host == "" || strings.Trim(u.Path, "/") != "" {
 		return fmt.Errorf("%s: endpoint %.100q: want https://HOST:PORT", p, endpoint)
 	}
 	p.host = u.Host

@@ -35,7 +35,8 @@ func TestPiecesDependOnTheContentOnly(t *testing.T) {
 		if !bytes.Equal(piece, piecesInParts[i]) {
 			t.Fatalf("piece %d has %d bytes, and %d if the data comes in parts", i, len(piece), len(piecesInParts[i]))
 		}
-		if len(piece) > pieceBytesMax || i < len(piecesAtOnce)-1 && len(piece) < pieceBytesMin {
+		isTooSmall := i < len(piecesAtOnce)-1 && len(piece) < pieceBytesMin
+		if len(piece) > pieceBytesMax || isTooSmall {
 			t.Errorf("piece %d has %d bytes, want from pieceBytesMin to pieceBytesMax", i, len(piece))
 		}
 		knownPieces[string(piece)] = true
@@ -53,7 +54,8 @@ func TestPiecesDependOnTheContentOnly(t *testing.T) {
 
 func TestUniformDataMakesLargePieces(t *testing.T) {
 	for i, piece := range splitAll(make([]byte, 20<<20), 1<<20) {
-		if len(piece) > pieceBytesMax || i < 2 && len(piece) < pieceBytesMin {
+		isTooSmall := i < 2 && len(piece) < pieceBytesMin
+		if len(piece) > pieceBytesMax || isTooSmall {
 			t.Errorf("piece %d has %d bytes, want from pieceBytesMin to pieceBytesMax", i, len(piece))
 		}
 	}

@@ -60,7 +60,9 @@ func TestRueidis(t *testing.T) {
 		commands = append(commands, c.B().Set().Key(fmt.Sprint("n:", i)).Value(fmt.Sprint(i)).Build(), c.B().Get().Key(fmt.Sprint("n:", i)).Build())
 	}
 	for i, r := range c.DoMulti(ctx, commands...) {
-		if got, err := r.ToString(); err != nil || i%2 == 1 && got != fmt.Sprint(i/2) {
+		got, err := r.ToString()
+		hasWrongValue := i%2 == 1 && got != fmt.Sprint(i/2)
+		if err != nil || hasWrongValue {
 			t.Errorf("reply %d is %q (error %v), want OK for a SET, and the value just set for a GET", i, got, err)
 		}
 	}
