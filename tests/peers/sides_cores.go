@@ -7,8 +7,6 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
-
-	"golang.org/x/sys/unix"
 )
 
 // serversPerCoreMax is the most servers that are pinned to one core. More would spend too much of it on being idle.
@@ -16,20 +14,6 @@ const serversPerCoreMax = 6
 
 // cores lists the numbers of processor cores.
 type cores []string
-
-// allowedCores returns the cores on which this process may run.
-func allowedCores() (c cores, _ error) {
-	var allowed unix.CPUSet
-	if err := unix.SchedGetaffinity(0, &allowed); err != nil {
-		return nil, err
-	}
-	for core := 0; len(c) < allowed.Count(); core++ {
-		if allowed.IsSet(core) {
-			c = append(c, strconv.Itoa(core))
-		}
-	}
-	return c, nil
-}
 
 // divide gives a quarter of the cores to the clients, and the rest to the servers. If that is too few for the servers,
 // both get all cores.
