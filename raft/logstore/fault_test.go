@@ -39,7 +39,9 @@ func (d *brokenDisk) MaybeError(op errorfs.Op) error {
 	if !d.armed.Load() || !d.match(op) {
 		return nil
 	}
-	if left := d.opsLeft.Add(-1); left == 0 || left < 0 && d.sticky {
+	left := d.opsLeft.Add(-1)
+	staysBroken := left < 0 && d.sticky
+	if left == 0 || staysBroken {
 		return d.err
 	}
 	return nil

@@ -66,7 +66,8 @@ func TestAMisplacedOrLostWriteIsNoticed(t *testing.T) {
 				}
 				for _, id := range []raft.ReplicaKey{replicaKey(2, 3), replicaKey(3, 4)} {
 					state, err := s.Load(id)
-					if err != nil || !state.Suspect || state.Last == 0 || position == "in the middle" && state.Last > 15 {
+					endsAfterDamage := position == "in the middle" && state.Last > 15
+					if err != nil || !state.Suspect || state.Last == 0 || endsAfterDamage {
 						t.Errorf("Load(%v) returned %+v and error %v, want a suspect log that ends before the damage", id, state, err)
 					}
 					for i := raft.Index(1); i <= state.Last; i++ {

@@ -158,7 +158,8 @@ func (s *Store) restoreReplica(id raft.ReplicaKey, replica votesReplica) error {
 	if err != nil {
 		return err
 	}
-	if hardState.Term > g.hardState.Term || hardState.Term == g.hardState.Term && g.hardState.Vote == 0 {
+	mayAddVote := hardState.Term == g.hardState.Term && g.hardState.Vote == 0
+	if hardState.Term > g.hardState.Term || mayAddVote {
 		g.hardState = hardState
 	}
 	return nil

@@ -200,7 +200,8 @@ func TestPowerCutDuringBulkData(t *testing.T) {
 		s := openTest(t, testOptions(t, clone))
 		r := s.Replica(key(2, 1))
 		index, err := r.Index()
-		if err != nil || clone == finalDisk && index != 1+parts {
+		lacksLastDrain := clone == finalDisk && index != 1+parts
+		if err != nil || lacksLastDrain {
 			t.Fatalf("index %d (%v), want %d after the last drain", index, err, 1+parts)
 		}
 		if _, exists, err := r.Get([]byte("a")); exists != (index > 0) || err != nil {

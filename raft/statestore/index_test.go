@@ -18,7 +18,8 @@ func TestKeysWithEqualHashesStayApart(t *testing.T) {
 		}
 		for i := range 2 * keyCount {
 			value, _, found := table.get(hashOf(i), fmt.Append(nil, i), nil, batchCommit)
-			if found != (i < keyCount) || found && string(value) != fmt.Sprint(keyCount+i) {
+			hasWrongValue := found && string(value) != fmt.Sprint(keyCount+i)
+			if found != (i < keyCount) || hasWrongValue {
 				t.Fatalf("key %d in a table of %d keys has the wrong result: found %t, value %q", i, keyCount, found, value)
 			}
 		}

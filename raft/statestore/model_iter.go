@@ -45,7 +45,8 @@ func (i *modelIter) firstFrom(lo []byte) (found *modelPair) {
 
 // lastBefore returns the last pair whose key is less than hi. If hi is nil there is no bound.
 func (i *modelIter) lastBefore(hi []byte) (found *modelPair) {
-	if hi == nil || i.hi != nil && bytes.Compare(hi, i.hi) > 0 {
+	isBeyondBound := i.hi != nil && bytes.Compare(hi, i.hi) > 0
+	if hi == nil || isBeyondBound {
 		hi = i.hi
 	}
 	visit := func(p modelPair) bool {

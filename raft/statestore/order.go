@@ -92,6 +92,11 @@ func (t *table) sorted() (settled, recent []int32) {
 
 func (t *table) numberedKey(n int32) []byte { return t.keyOf(t.entry(n)) }
 
+// beginsBefore reports whether a sorted list has a key that is less than the key of entry n.
+func (t *table) beginsBefore(numbers []int32, n int32) bool {
+	return len(numbers) > 0 && string(t.numberedKey(numbers[0])) < string(t.numberedKey(n))
+}
+
 // mergeOrders merges two sorted lists. b is usually the shorter one.
 func (t *table) mergeOrders(a, b []int32) []int32 {
 	if len(a) == 0 {
@@ -123,7 +128,7 @@ func (t *table) window(lo, hi []byte, commit uint64, keysMax int) (items []table
 	recent = recent[t.search(recent, lo):]
 	for len(settled)+len(recent) > 0 {
 		nextList := &settled
-		if len(settled) == 0 || len(recent) > 0 && string(t.numberedKey(recent[0])) < string(t.numberedKey(settled[0])) {
+		if len(settled) == 0 || t.beginsBefore(recent, settled[0]) {
 			nextList = &recent
 		}
 		number := (*nextList)[0]
@@ -180,7 +185,8 @@ func (s *bufferScan) take() []tableItem {
 	newerItems, newerEnd := s.windowOf(v.table)
 	s.size = min(4*s.size, windowMax)
 	s.next = olderEnd
-	if olderEnd == nil || newerEnd != nil && string(newerEnd) < string(olderEnd) {
+	newerEndsFirst := newerEnd != nil && string(newerEnd) < string(olderEnd)
+	if olderEnd == nil || newerEndsFirst {
 		s.next = newerEnd
 	}
 	if s.next != nil {

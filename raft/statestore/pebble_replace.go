@@ -51,7 +51,10 @@ func (e *pebbleEngine) cutOut(requiredSpan, replacedSpan span, excise func(widen
 		}
 		return e.salvageAndExcise(widened, replacedSpan, excise)
 	})
-	if err == nil || errors.Is(err, ErrNoRoom) || errors.Is(err, ErrClosed) || IsDamage(err) && e.survivesDamage() {
+	if err == nil || errors.Is(err, ErrNoRoom) || errors.Is(err, ErrClosed) {
+		return err
+	}
+	if IsDamage(err) && e.survivesDamage() {
 		return err
 	}
 	return e.fail(fmt.Errorf("replace a range: %w", err))

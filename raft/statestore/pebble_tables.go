@@ -233,7 +233,10 @@ func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damagedFiles []uint64,
 		}
 		damagedFiles = append(damagedFiles, file)
 	}
-	if len(damagedFiles) == 0 || len(missingFiles) > 0 && !e.manifestIsCurrent(dir, missingFiles) {
+	if len(damagedFiles) == 0 {
+		return nil, nil, openErr
+	}
+	if len(missingFiles) > 0 && !e.manifestIsCurrent(dir, missingFiles) {
 		return nil, nil, openErr
 	}
 	// Create the missing files, because Pebble treats an empty file as damaged, but cannot

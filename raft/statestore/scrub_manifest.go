@@ -208,7 +208,9 @@ func checkManifest(o Options, dir string) error {
 	}
 	damageOffset := endOfChunks(content, 0)
 	for offset := damageOffset + 1; offset+chunkHeaderBytes < len(content); offset++ {
-		if kind := content[offset+chunkHeaderBytes-1]; kind != chunkWhole && kind != chunkFirst || inTrailer(offset) {
+		kind := content[offset+chunkHeaderBytes-1]
+		beginsRecord := kind == chunkWhole || kind == chunkFirst
+		if !beginsRecord || inTrailer(offset) {
 			continue
 		}
 		offset = endOfChunks(content, offset)

@@ -35,7 +35,9 @@ func TestTheWriteRateFallsSmoothlyWhileCompactionsAreBehind(t *testing.T) {
 			l.must(l.Flush())
 			time.Sleep(time.Second)
 			depth, rate := l.Stats().Depth, l.WriteRate()
-			if rate > 0 != (depth >= pacedDepth) || lastRate > 0 && (rate >= lastRate || rate < lastRate*8/10) {
+			fallsGently := rate < lastRate && rate >= lastRate*8/10
+			isBadStep := lastRate > 0 && !fallsGently
+			if rate > 0 != (depth >= pacedDepth) || isBadStep {
 				t.Errorf("at depth %d the rate goes from %d to %d", depth, lastRate, rate)
 			}
 			lastRate = rate

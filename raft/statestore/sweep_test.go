@@ -280,7 +280,8 @@ func (w *sweepRig) check(isLocated bool) {
 		for _, id := range w.ids.list() {
 			want, _ := w.model.Replica(id).Index()
 			mayBeMissing := !isLocated || slices.Contains(damaged, id)
-			w.expect(listed[id] == want || listed[id] == 0 && mayBeMissing, "%v is listed with index %d, want %d", id, listed[id], want)
+			isExcused := listed[id] == 0 && mayBeMissing
+			w.expect(listed[id] == want || isExcused, "%v is listed with index %d, want %d", id, listed[id], want)
 		}
 	}
 	for _, id := range w.ids.list() {
@@ -297,9 +298,10 @@ func (w *sweepRig) checkReplica(r *Replica, unreadable []KeyRange) {
 	view, err := r.View()
 	w.must(err)
 	defer view.Close()
+	isExcused := func(err error) bool { return IsDamage(err) && len(unreadable) > 0 }
 	wantIndex, _ := model.Index()
 	index, err := r.Index()
-	w.expect(index == wantIndex || IsDamage(err) && len(unreadable) > 0, "%v has the wrong index %d (error: %v)", r.id, index, err)
+	w.expect(index == wantIndex || isExcused(err), "%v has the wrong index %d (error: %v)", r.id, index, err)
 	for row := range sweepRows[r.id.Group] {
 		k := sweepKey(r.id, row)
 		want, wantOK, _ := model.Get(k)
@@ -308,7 +310,9 @@ func (w *sweepRig) checkReplica(r *Replica, unreadable []KeyRange) {
 		})
 		for _, get := range []func([]byte) ([]byte, bool, error){view.Get, r.Get} {
 			got, ok, err := get(k)
-			w.expect(err == nil && ok == wantOK && string(got) == string(want) || IsDamage(err) && mayFail, "%v row %d has a wrong result: found %v, error %v", r.id, row, ok, err)
+			isRight := err == nil && ok == wantOK && string(got) == string(want)
+			failsRightly := IsDamage(err) && mayFail
+			w.expect(isRight || failsRightly, "%v row %d has a wrong result: found %v, error %v", r.id, row, ok, err)
 		}
 	}
 	w.checkScan(r.NewIter, model, KeyRange{}, len(unreadable) > 0)
@@ -324,7 +328,7 @@ func (w *sweepRig) checkReplica(r *Replica, unreadable []KeyRange) {
 	}
 	got, err := streamOf(r)
 	want, _ := streamOf(model)
-	w.expect(got == want || IsDamage(err) && len(unreadable) > 0, "the snapshot of %v is wrong: %v", r.id, err)
+	w.expect(got == want || isExcused(err), "the snapshot of %v is wrong: %v", r.id, err)
 }
 
 func streamOf(r *Replica) (stream string, err error) {
@@ -349,7 +353,8 @@ func (w *sweepRig) checkScan(open func(lo, hi []byte) *Iter, model *Replica, key
 		{func(it *Iter) bool { return it.SeekGE(k) }, (*Iter).Prev},
 		{func(it *Iter) bool { return it.SeekLT(k) }, (*Iter).Next},
 	} {
-		if direction >= 2 && (!less(keyRange.Lo, k) || keyRange.Hi != nil && !less(k, keyRange.Hi)) {
+		isAboveLo, isBelowHi := less(keyRange.Lo, k), keyRange.Hi == nil || less(k, keyRange.Hi)
+		if isInside := isAboveLo && isBelowHi; direction >= 2 && !isInside {
 			// A seek out of bounds may follow a range deletion into the damage.
 			return
 		}
@@ -358,7 +363,9 @@ func (w *sweepRig) checkScan(open func(lo, hi []byte) *Iter, model *Replica, key
 		for move := moves[0]; isCorrect; move = moves[1] {
 			wantMore := move(want)
 			if !move(got) {
-				isCorrect = !wantMore && got.Error() == nil || IsDamage(got.Error()) && mayFail
+				endsRightly := !wantMore && got.Error() == nil
+				failsRightly := IsDamage(got.Error()) && mayFail
+				isCorrect = endsRightly || failsRightly
 				break
 			}
 			isCorrect = wantMore && string(got.Key()) == string(want.Key()) && string(got.Value()) == string(want.Value())
