@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"math/rand/v2"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,51 +15,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/memtable"
 )
-
-// TestTableSortsAsBytesDo sorts keys that have long common prefixes, different lengths, and
-// zero bytes.
-func TestTableSortsAsBytesDo(t *testing.T) {
-	random := rand.New(rand.NewPCG(1, 2))
-	for range 300 {
-		var table table
-		var want [][]byte
-		for range random.IntN(200) {
-			key := bytes.Repeat([]byte("x"), random.IntN(3)*7)
-			for range random.IntN(20) {
-				key = append(key, "ab\x00"[random.IntN(3)])
-			}
-			if table.find(hashKey(key), key) == 0 {
-				want = append(want, key)
-			}
-			table.set(hashKey(key), key, nil, []byte("v"), batchCommit, batchViewedCommit)
-		}
-		slices.SortFunc(want, bytes.Compare)
-		var got [][]byte
-		for _, item := range table.collect(nil, nil, batchCommit) {
-			got = append(got, item.key)
-		}
-		if fmt.Sprintf("%q", got) != fmt.Sprintf("%q", want) {
-			t.Fatalf("sorted\n%q\nwant\n%q", got, want)
-		}
-	}
-}
-
-// TestAGrowingValueWastesLittleMemory appends to one value repeatedly.
-func TestAGrowingValueWastesLittleMemory(t *testing.T) {
-	var table table
-	key, value := []byte("k"), []byte{}
-	for n := range 100_000 {
-		value = append(value, byte(n))
-		table.set(hashKey(key), key, value[:n/2], value[n/2:], batchCommit, batchViewedCommit)
-	}
-	if got, _, _ := table.get(hashKey(key), key, nil, batchCommit); !bytes.Equal(got, value) {
-		t.Fatal("the value differs from what was written")
-	}
-	if limit := 8 * len(value); table.arena.capacity() > limit {
-		t.Fatalf("a value of %d bytes takes %d bytes of memory, want at most 8 times its size", len(value), table.arena.capacity())
-	}
-}
 
 // TestViewsUnderCommitsAndDrains reads views while batches are committed and buffers are
 // drained. Each batch writes the same number to all keys. No view may show two different
@@ -191,9 +146,9 @@ func TestBuffersStayWithinTheirBudget(t *testing.T) {
 		bufferedBytes := 0
 		for _, b := range buffers.all {
 			b.mu.RLock()
-			for _, t := range []*table{b.table, b.older} {
+			for _, t := range []*memtable.Table{b.memtable, b.older} {
 				if t != nil {
-					bufferedBytes += t.bytes()
+					bufferedBytes += t.Bytes()
 				}
 			}
 			b.mu.RUnlock()
@@ -297,25 +252,6 @@ func TestOnlyAFlushResetsTheCount(t *testing.T) {
 	}
 	if err := s.Flush(); err != nil || unflushed.Load() != 0 {
 		t.Fatalf("%d bytes count as unflushed after a flush (error: %v), want 0", unflushed.Load(), err)
-	}
-}
-
-// TestResettingATableCostsOnlyItsCurrentContent checks that the cost of resetting a reused
-// table depends on its current content, not on its largest size.
-func TestResettingATableCostsOnlyItsCurrentContent(t *testing.T) {
-	var table table
-	for _, n := range []int{20_000, 10} {
-		for i := range n {
-			key := fmt.Append(nil, i)
-			table.set(hashKey(key), key, nil, key, batchCommit, batchViewedCommit)
-		}
-		if n == 20_000 {
-			table.reset()
-		}
-	}
-	table.reset()
-	if table.index.capacity() > 4*10 {
-		t.Fatalf("%d slots are left for 10 keys", table.index.capacity())
 	}
 }
 

@@ -11,16 +11,17 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/memtable"
 )
 
 // runBytesMin is the size from which a run, a series of new keys with no stored key among them, gets a file of its own.
 // A file costs a sync, so shorter runs share one with their neighbors.
 const runBytesMin = 256 << 10
 
-// ingest writes the sorted content of a table as finished files, and adds them to Pebble
-// atomically and durably. It returns false and changes nothing if the table has no long run (see below) or
+// ingest writes the sorted content of a memtable as finished files, and adds them to Pebble
+// atomically and durably. It returns false and changes nothing if the memtable has no long run (see below) or
 // the disk has no space for the files. It also returns false near damage, because an ingest has to read
-// existing tables, whereas a write to the memtable does not.
+// existing tables, whereas a write to Pebble's memtable does not.
 //
 // A run is a series of keys with no stored key among them. Pebble puts a file with
 // just one run into its last level, where nothing has to be merged with it. A
@@ -28,8 +29,8 @@ const runBytesMin = 256 << 10
 // that every commit changes, so it overlaps all earlier files of its replica.
 //
 // If these files survive a crash, so do all earlier commits. The reason is that each commit writes the applied
-// record, so the files overlap any memtable with an earlier commit. Pebble flushes such a memtable before the ingest.
-func (e *pebbleEngine) ingest(prefix []byte, t *table, sorted []ref) (done bool, err error) {
+// record, so the files overlap any of Pebble's memtables with an earlier commit. Pebble flushes such a memtable before the ingest.
+func (e *pebbleEngine) ingest(prefix []byte, t *memtable.Table, sorted []memtable.Ref) (done bool, err error) {
 	if e.damage.marks.has(splitPrefix(prefix)) {
 		return false, nil
 	}
@@ -64,7 +65,7 @@ func (e *pebbleEngine) ingest(prefix []byte, t *table, sorted []ref) (done bool,
 
 // splitAtRuns divides sorted keys into long runs and the parts between them. It
 // returns nil if there is no long run.
-func (e *pebbleEngine) splitAtRuns(prefix []byte, t *table, sorted []ref) (parts [][]ref, err error) {
+func (e *pebbleEngine) splitAtRuns(prefix []byte, t *memtable.Table, sorted []memtable.Ref) (parts [][]memtable.Ref, err error) {
 	storedKeys, err := e.db.NewIter(nil)
 	if err != nil {
 		return nil, err
@@ -73,18 +74,18 @@ func (e *pebbleEngine) splitAtRuns(prefix []byte, t *table, sorted []ref) (parts
 	fullKey := bytes.Clone(prefix)
 	firstUnassigned := 0 // This is the position of the first key that is not in a part yet.
 	for start, end := 0, 0; start < len(sorted); start = max(end, start+1) {
-		fullKey = append(fullKey[:prefixBytes], t.refKey(sorted[start])...)
+		fullKey = append(fullKey[:prefixBytes], t.RefKey(sorted[start])...)
 		hasNextStored := storedKeys.SeekGE(fullKey) && bytes.HasPrefix(storedKeys.Key(), prefix)
 		if err := storedKeys.Error(); err != nil {
 			return nil, err
 		}
 		runBytes := 0
 		for end = start; end < len(sorted); end++ {
-			entry := t.entry(sorted[end].entry)
-			if hasNextStored && bytes.Compare(t.keyOf(entry), storedKeys.Key()[prefixBytes:]) >= 0 {
+			entry := t.Entry(sorted[end])
+			if hasNextStored && bytes.Compare(t.Key(entry), storedKeys.Key()[prefixBytes:]) >= 0 {
 				break
 			}
-			runBytes += int(entry.keyLen + entry.valueLen)
+			runBytes += entry.Bytes()
 		}
 		if runBytes < e.runBytes {
 			continue
@@ -102,7 +103,7 @@ func (e *pebbleEngine) splitAtRuns(prefix []byte, t *table, sorted []ref) (parts
 		// To ingest a file between two keys of an existing table, Pebble splits that table. It then needs the block
 		// before the file's first key, so check that this block is readable. If it is not, Pebble silently drops
 		// the rest of the table; see the method widen.
-		fullKey = append(fullKey[:prefixBytes], t.refKey(part[0])...)
+		fullKey = append(fullKey[:prefixBytes], t.RefKey(part[0])...)
 		storedKeys.SeekLTWithLimit(fullKey, fullKey)
 		if err := storedKeys.Error(); err != nil {
 			return nil, err
@@ -111,8 +112,8 @@ func (e *pebbleEngine) splitAtRuns(prefix []byte, t *table, sorted []ref) (parts
 	return parts, nil
 }
 
-// writeFile writes some sorted entries of a table to a new file, and syncs it.
-func (e *pebbleEngine) writeFile(name string, prefix []byte, t *table, sorted []ref) error {
+// writeFile writes some sorted entries of a memtable to a new file, and syncs it.
+func (e *pebbleEngine) writeFile(name string, prefix []byte, t *memtable.Table, sorted []memtable.Ref) error {
 	file, err := e.fs.Create(name, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
@@ -123,12 +124,12 @@ func (e *pebbleEngine) writeFile(name string, prefix []byte, t *table, sorted []
 	writer := sstable.NewWriter(objstorageprovider.NewFileWritable(file), options)
 	fullKey := bytes.Clone(prefix)
 	for _, r := range sorted {
-		entry := t.entry(r.entry)
-		fullKey = append(fullKey[:prefixBytes], t.keyOf(entry)...)
-		if entry.deleted {
+		entry := t.Entry(r)
+		fullKey = append(fullKey[:prefixBytes], t.Key(entry)...)
+		if entry.IsDeleted() {
 			err = writer.Delete(fullKey)
 		} else {
-			err = writer.Set(fullKey, t.valueOf(entry))
+			err = writer.Set(fullKey, t.Value(entry))
 		}
 		if err != nil {
 			break
@@ -138,7 +139,7 @@ func (e *pebbleEngine) writeFile(name string, prefix []byte, t *table, sorted []
 }
 
 // abortIngest handles a failed write. If the disk is only full, it removes the files and
-// returns nil, because a memtable can wait for disk space. Other errors stop the store.
+// returns nil, because Pebble's memtable can wait for disk space. Other errors stop the store.
 func (e *pebbleEngine) abortIngest(files []string, err error) error {
 	var fullErr *disk.FullError
 	if !errors.As(err, &fullErr) {

@@ -10,8 +10,6 @@
 //
 // # Terms
 //
-//   - A table is either a hash table of writes in memory (the type table), or one of Pebble's sorted tables
-//     on disk (an sstable). The code for files, compactions and damage means the latter.
 //   - To drain a write buffer is to write its content to Pebble. A flush then makes it durable.
 //   - The applied record is the record in which a replica stores its applied index, term and membership.
 //   - A separated value is stored in a blob file. The sstable with its key only refers to it.
@@ -55,10 +53,10 @@
 //
 // # Write buffers
 //
-// Commits first go to a buffer of their replica, a hash table in memory. This
+// Commits first go to a buffer of their replica, a hash table in memory (package memtable). This
 // costs a fraction of writing to Pebble's memtable, and most values are soon
 // overwritten. A full buffer is written to Pebble in the background, as one
-// sorted batch; large batches are flushed without a memtable. The Raft log must
+// sorted batch; large batches are flushed without one of Pebble's memtables. The Raft log must
 // keep all entries that are not flushed. So all buffers are written and Pebble is
 // flushed at the latest when Options.MemTableBytes have been committed since the
 // last flush. Reads look into the buffer first. See docs/decisions/0007.
@@ -75,7 +73,7 @@
 //
 // # Bulk data
 //
-// A buffer with commits that have the hint Batch.Bulk bypasses the memtable. It is
+// A buffer with commits that have the hint Batch.Bulk bypasses Pebble's memtable. It is
 // written as finished files, which Pebble ingests atomically. Each long run of new
 // keys gets a file of its own. That file overlaps no other data, so it goes to the
 // last level and need not be compacted. If there is no long run, or the disk is

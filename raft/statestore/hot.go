@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"sync"
 	"sync/atomic"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/memtable"
 )
 
 // Limits of the hot table.
@@ -36,7 +38,7 @@ type hotTable struct {
 type hotPart struct {
 	mu sync.Mutex // mu guards the fields below.
 	// young and old are nil until the first entry is added.
-	young, old *table
+	young, old *memtable.Table
 	// hits and misses count the calls of get.
 	hits, misses uint64
 }
@@ -47,7 +49,7 @@ type dataVersion struct {
 	// bypasses the hot table, and is 0 during that write. Entries of former namespaces are evicted like any unused
 	// entry.
 	namespace uint64
-	// drains counts the replica's drains, starting at 1. When an entry is added, its field commit gets the value of
+	// drains counts the replica's drains, starting at 1. When an entry is added, its field Commit gets the value of
 	// this counter. The entry is valid in that version and in later ones.
 	drains uint64
 }
@@ -65,7 +67,7 @@ func (s *Store) SetHotBytes(bytes int) {
 	}
 }
 
-// resize sets the size. Tables keep their memory for reuse, so it drops them if they may be too large.
+// resize sets the size. Memtables keep their memory for reuse, so it drops them if they may be too large.
 func (h *hotTable) resize(bytes int) {
 	partBytes := int64(bytes / hotParts)
 	if h.partBytes.Swap(partBytes) <= partBytes {
@@ -84,14 +86,14 @@ func (h *hotTable) resize(bytes int) {
 // the key. It is appended to buf.
 func (h *hotTable) locate(buf []byte, version dataVersion, key []byte) ([]byte, uint32, *hotPart) {
 	name := append(binary.BigEndian.AppendUint64(buf, version.namespace), key...)
-	hash := version.hash(hashKey(key))
+	hash := version.hash(memtable.Hash(key))
 	return name, hash, h.partOf(hash)
 }
 
 // hash turns the hash of a key into that of its entry. The factor is 2^32 divided by the golden ratio.
 func (v dataVersion) hash(keyHash uint32) uint32 { return keyHash + uint32(v.namespace)*0x9e3779b9 }
 
-// partOf selects a part by the high bits of an entry's hash, because a table uses the low
+// partOf selects a part by the high bits of an entry's hash, because a memtable uses the low
 // bits.
 func (h *hotTable) partOf(hash uint32) *hotPart { return &h.parts[uint64(hash)*hotParts>>32] }
 
@@ -106,17 +108,17 @@ func (h *hotTable) get(version dataVersion, key, valueBuf []byte) (value []byte,
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t, entry := p.newest(hash, name)
-	if entry == nil || entry.commit > version.drains {
+	if entry == nil || entry.Commit > version.drains {
 		p.misses++
 		return nil, false, false
 	}
 	p.hits++
-	exists = !entry.deleted
+	exists = !entry.IsDeleted()
 	if exists {
-		value = copyInto(valueBuf, t.valueOf(entry))
+		value = memtable.CopyInto(valueBuf, t.Value(entry))
 	}
 	if t == p.old {
-		p.put(hash, name, value, exists, entry.commit, int(h.partBytes.Load()))
+		p.put(hash, name, value, exists, entry.Commit, int(h.partBytes.Load()))
 	}
 	return value, exists, true
 }
@@ -128,7 +130,7 @@ func (h *hotTable) has(version dataVersion, key []byte) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	_, entry := p.newest(hash, name)
-	return entry != nil && entry.commit <= version.drains
+	return entry != nil && entry.Commit <= version.drains
 }
 
 // lookups returns the numbers of hits and misses.
@@ -159,21 +161,21 @@ func (h *hotTable) forget(version dataVersion, key []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if _, entry := p.newest(hash, name); entry != nil {
-		entry.commit = invalidated
+		entry.Commit = invalidated
 	}
 }
 
 // invalidated marks an entry whose value is valid in no version.
 const invalidated = 1<<64 - 1
 
-// newest returns the entry of a name and its table, or nil.
-func (p *hotPart) newest(hash uint32, name []byte) (*table, *tableEntry) {
-	for _, t := range [...]*table{p.young, p.old} {
+// newest returns the entry of a name and its memtable, or nil.
+func (p *hotPart) newest(hash uint32, name []byte) (*memtable.Table, *memtable.Entry) {
+	for _, t := range [...]*memtable.Table{p.young, p.old} {
 		if t == nil {
 			break
 		}
-		if n := t.find(hash, name); n != 0 {
-			return t, t.entry(n)
+		if entry := t.Newest(hash, name); entry != nil {
+			return t, entry
 		}
 	}
 	return nil, nil
@@ -182,18 +184,18 @@ func (p *hotPart) newest(hash uint32, name []byte) (*table, *tableEntry) {
 // put sets an entry in the young generation. Both generations together have up to limitBytes.
 func (p *hotPart) put(hash uint32, name, value []byte, exists bool, validSince uint64, limitBytes int) {
 	if p.young == nil {
-		p.young = new(table)
-		p.old = new(table)
+		p.young = new(memtable.Table)
+		p.old = new(memtable.Table)
 	}
-	if p.young.bytes()+len(name)+len(value) > limitBytes/2 {
+	if p.young.Bytes()+len(name)+len(value) > limitBytes/2 {
 		p.young, p.old = p.old, p.young
-		p.young.reset()
+		p.young.Reset()
 	}
 	const noViews = 0
 	if exists {
-		p.young.set(hash, name, value, nil, validSince, noViews)
+		p.young.Set(hash, name, value, nil, validSince, noViews)
 	} else {
-		p.young.remove(hash, name, validSince, noViews)
+		p.young.Remove(hash, name, validSince, noViews)
 	}
 }
 
@@ -201,14 +203,14 @@ func (p *hotPart) put(hash uint32, name, value []byte, exists bool, validSince u
 // The buffer's mu guards it.
 type storedState struct {
 	dataVersion
-	// draining is the table that is being written to Pebble, or nil.
-	draining *table
+	// draining is the memtable that is being written to Pebble, or nil.
+	draining *memtable.Table
 }
 
 // isChanging reports whether a drain is writing the key. A value that a reader has just
 // found in Pebble may then be outdated, and must not be cached.
 func (s *storedState) isChanging(key []byte) bool {
-	return s.draining != nil && s.draining.find(hashKey(key), key) != 0
+	return s.draining != nil && s.draining.Has(memtable.Hash(key), key)
 }
 
 // read returns the value that Pebble has for a key in a version. It calls readPebble on a miss in
@@ -229,10 +231,10 @@ func (b *buffer) read(version dataVersion, key, buf []byte, readPebble func() ([
 	return value, exists, nil
 }
 
-// write writes a table of the buffer to Pebble and to the hot table. Bulk data is not
+// write writes a memtable of the buffer to Pebble and to the hot table. Bulk data is not
 // cached, because it would evict everything else. Readers keep finding the keys in t until
 // the caller removes t and calls finishWrite, both under the same lock.
-func (b *buffer) write(t *table, pause func()) error {
+func (b *buffer) write(t *memtable.Table, pause func()) error {
 	b.mu.Lock()
 	b.stored.draining = t
 	nextVersion := dataVersion{b.stored.namespace, b.stored.drains + 1}
@@ -240,17 +242,17 @@ func (b *buffer) write(t *table, pause func()) error {
 	if err := b.apply(t, pause); err != nil {
 		return err
 	}
-	var hashes [fetchedAtOnce]uint32
-	for entries := range t.chunks() {
+	var hashes [memtable.FetchedAtOnce]uint32
+	for entries := range t.Chunks() {
 		pause()
-		b.owner.hot.fetch(nextVersion, appendHashes(hashes[:0], entries))
+		b.owner.hot.fetch(nextVersion, memtable.AppendHashes(hashes[:0], entries))
 		for i := range entries {
 			switch e := &entries[i]; {
-			case e.isSuperseded:
-			case t.bulk || e.keyLen+e.valueLen > hotEntryBytesMax:
-				b.owner.hot.forget(nextVersion, t.keyOf(e))
+			case e.IsSuperseded():
+			case t.Bulk || e.Bytes() > hotEntryBytesMax:
+				b.owner.hot.forget(nextVersion, t.Key(e))
 			default:
-				b.owner.hot.add(nextVersion, t.keyOf(e), t.valueOf(e), !e.deleted)
+				b.owner.hot.add(nextVersion, t.Key(e), t.Value(e), !e.IsDeleted())
 			}
 		}
 	}

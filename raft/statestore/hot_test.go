@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/memtable"
 )
 
 func flush(t testing.TB, s *Store) {
@@ -86,7 +87,7 @@ func TestTheHotTableKeepsItsLimitAndWhatIsRead(t *testing.T) {
 	}
 	bytes := 0
 	for i := range h.parts {
-		bytes += h.parts[i].young.bytes() + h.parts[i].old.bytes()
+		bytes += h.parts[i].young.Bytes() + h.parts[i].old.Bytes()
 	}
 	if bytes > limit*21/20 || bytes < limit/2 {
 		t.Errorf("the hot table has %d bytes, with a limit of %d", bytes, limit)
@@ -175,8 +176,8 @@ func TestAReaderDuringADrainAddsNothingToTheHotTable(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer oldView.Close()
-	b, drained := r.engine.(*pebbleEngine).buffers.forKey(r.prefix), new(table)
-	drained.set(hashKey([]byte("a")), []byte("a"), []byte("2"), nil, 2 /* commit */, 0 /* viewedCommit */)
+	b, drained := r.engine.(*pebbleEngine).buffers.forKey(r.prefix), new(memtable.Table)
+	drained.Set(memtable.Hash([]byte("a")), []byte("a"), []byte("2"), nil, 2 /* commit */, 0 /* viewedCommit */)
 	if err := b.write(drained, noPause); err != nil {
 		t.Fatal(err)
 	}

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/memtable"
 )
 
 // While reads wait for the disk, a Prefetcher looks up its keys concurrently. That leaves
@@ -98,8 +100,8 @@ func (b *buffer) isCached(key []byte) bool {
 	key = key[prefixBytes:]
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	for _, t := range [...]*table{b.table, b.older} {
-		if t != nil && t.find(hashKey(key), key) != 0 {
+	for _, t := range [...]*memtable.Table{b.memtable, b.older} {
+		if t != nil && t.Has(memtable.Hash(key), key) {
 			return true
 		}
 	}

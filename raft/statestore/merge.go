@@ -3,17 +3,19 @@ package statestore
 import (
 	"bytes"
 	"sort"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/memtable"
 )
 
-// mergedIter iterates over the items of a table on top of Pebble's content.
+// mergedIter iterates over the items of a memtable on top of Pebble's content.
 type mergedIter struct {
 	base rawIter
 	// prefix is the replica's prefix.
 	prefix []byte
-	items  []tableItem
+	items  []memtable.Item
 	// scan delivers more items. It is nil if items is complete.
 	scan *bufferScan
-	// release releases the table. It is nil if the iterator does not own the table.
+	// release releases the memtable. It is nil if the iterator does not own the memtable.
 	release func()
 
 	// position is an index into items. It is at or after the current key when moving forward,
@@ -33,7 +35,7 @@ type mergedIter struct {
 
 // newMergedIter returns an iterator over the keys of the iterator base, in which the given items take precedence.
 // Closing it calls the function release.
-func newMergedIter(base rawIter, prefix []byte, items []tableItem, release func()) rawIter {
+func newMergedIter(base rawIter, prefix []byte, items []memtable.Item, release func()) rawIter {
 	if len(items) == 0 {
 		if release != nil {
 			release()
@@ -99,7 +101,7 @@ func (m *mergedIter) lowerBound(key []byte) int {
 		return len(m.items)
 	}
 	key = key[prefixBytes:]
-	return sort.Search(len(m.items), func(i int) bool { return string(m.items[i].key) >= string(key) })
+	return sort.Search(len(m.items), func(i int) bool { return string(m.items[i].Key) >= string(key) })
 }
 
 func (m *mergedIter) Next() bool {
@@ -138,7 +140,7 @@ func (m *mergedIter) step(direction int) {
 		m.stepBase()
 		return
 	}
-	if m.base.Valid() && string(m.base.Key()[prefixBytes:]) == string(m.items[m.position].key) {
+	if m.base.Valid() && string(m.base.Key()[prefixBytes:]) == string(m.items[m.position].Key) {
 		m.stepBase()
 	}
 	m.position += direction
@@ -179,14 +181,14 @@ func (m *mergedIter) choose() bool {
 		item := &m.items[m.position]
 		if hasBaseKey {
 			key := m.base.Key()[prefixBytes:]
-			if c := bytes.Compare(item.key, key) * direction; c > 0 {
+			if c := bytes.Compare(item.Key, key) * direction; c > 0 {
 				m.onItem = false
 				return true
 			}
 		}
 		m.onItem = true
-		if !item.deleted {
-			m.fullKey = append(append(m.fullKey[:0], m.prefix...), item.key...)
+		if !item.Deleted {
+			m.fullKey = append(append(m.fullKey[:0], m.prefix...), item.Key...)
 			return true
 		}
 		m.step(direction)
@@ -204,7 +206,7 @@ func (m *mergedIter) Key() []byte {
 
 func (m *mergedIter) Value() []byte {
 	if m.onItem {
-		return m.items[m.position].value
+		return m.items[m.position].Value
 	}
 	return m.base.Value()
 }

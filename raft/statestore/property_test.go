@@ -13,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/memtable"
 )
 
 // storePair applies the same operations to a store on Pebble and to the model, and compares them. The memtable is so
@@ -150,7 +151,7 @@ func (p *storePair) drain(*rapid.T) {
 			drain = func() error {
 				b.commitMu.Lock()
 				defer b.commitMu.Unlock()
-				if b.table == nil {
+				if b.memtable == nil {
 					return nil
 				}
 				return b.startBackgroundDrain(noPause)
@@ -341,7 +342,7 @@ func (p *storePair) compare(*rapid.T) {
 
 func (p *storePair) replicaText(r *Replica, k, lo, hi []byte) string {
 	prefetcher := r.NewPrefetcher()
-	for _, key := range slices.Repeat([][]byte{k, lo, hi}, fetchedAtOnce) {
+	for _, key := range slices.Repeat([][]byte{k, lo, hi}, memtable.FetchedAtOnce) {
 		prefetcher.Add(key)
 	}
 	prefetcher.Flush()

@@ -94,7 +94,6 @@ var allowedImports = map[string][]string{
 	"raft/rafttest":                {"raft", "internal/base/assert"},
 	"raft/peer":                    {"raft"},
 	"raft/logstore":                {"internal/base/tick", "internal/base/filecheck", "raft", "internal/base/disk", "internal/base/assert"},
-	"raft/statestore":              {"internal/base/filecheck", "raft", "internal/base/protocol", "internal/base/disk", "internal/base/assert", "internal/base/limits"},
 	"raft/transport":               {"internal/base/backoff", "internal/base/limits", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/tick", "internal/base/wire"},
 	"raft/multiraft":               {"raft/multiraft/internal/repair", "internal/base/tick", "internal/base/backoff", "internal/base/limits", "raft", "raft/logstore", "raft/statestore", "raft/transport", "internal/base/assert"},
 	"raft/rsm":                     {"gossip", "raft", "raft/logstore", "raft/multiraft", "raft/statestore", "raft/transport", "internal/base/backoff", "internal/base/datadir", "internal/base/disk", "internal/base/filecheck", "internal/base/protocol", "internal/base/hosts", "internal/base/tick"},
@@ -133,6 +132,9 @@ var allowedImports = map[string][]string{
 	"node/internal/metrics":     {"api/flotilla/v1", "internal/base/admit", "internal/base/concern", "internal/base/disk", "internal/base/filecheck", "internal/base/frame", "internal/base/keyname", "internal/base/requests", "internal/base/sockets", "internal/base/tick", "internal/base/wire", "internal/etcd/door", "internal/keys/access", "internal/keys/catalog", "internal/ops/report", "internal/redis/pubsub", "node/internal/clusterview", "node/internal/findings", "raft", "raft/multiraft", "raft/statestore", "resp", "shardctrler/shardmap", "shardkv"},
 	"node/internal/openfiles":   {"internal/base/sockets", "internal/base/wire", "node/internal/relay"},
 	"node/internal/vitals":      {"api/flotilla/v1", "internal/base/admit", "internal/base/bytesize", "internal/base/concern", "internal/base/process", "internal/base/requests", "internal/base/tlsfiles", "raft/multiraft", "raft/statestore"},
+
+	"raft/statestore":                   {"internal/base/filecheck", "raft", "internal/base/protocol", "internal/base/disk", "internal/base/assert", "internal/base/limits", "raft/statestore/internal/memtable"},
+	"raft/statestore/internal/memtable": {},
 
 	// These packages do the work of the flotilla commands.
 	"internal/ops/admin":     {"internal/redis/remote", "internal/base/clustername", "api/flotilla/v1", "client", "internal/base/limits", "internal/base/orders", "internal/base/protocol", "internal/base/reach", "internal/base/textfile", "internal/base/tick", "internal/base/tlsfiles", "internal/base/wire", "internal/keys/access", "internal/keys/mapcodec", "internal/ops/report", "raft", "shardctrler", "shardctrler/shardmap"},

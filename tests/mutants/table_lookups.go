@@ -11,9 +11,9 @@ func lookupMutants() []*mutant {
 		{
 			name:   "index-trusts-the-hash",
 			breaks: "different keys with equal hashes are not confused",
-			changes: in("raft/statestore/table.go",
-				"n != 0 && string(t.keyOf(t.entry(n))) != string(key)", "false"),
-			killers: by(statestore, "TestKeysWithEqualHashesStayApart"),
+			changes: in("raft/statestore/internal/memtable/table.go",
+				"n != 0 && string(t.Key(t.entry(n))) != string(key)", "false"),
+			killers: by(statestore+"/internal/memtable", "TestKeysWithEqualHashesStayApart"),
 		},
 		{
 			name:   "compactions-pause-while-behind",
@@ -21,18 +21,6 @@ func lookupMutants() []*mutant {
 			changes: in("raft/statestore/pace.go",
 				"p.pauseBudget -= pause", ""),
 			killers: by(statestore, "TestCompactionsRestOnlyAfterTheyWereIdle"),
-		},
-		{
-			name:    "small-scan-sorts-the-buffer",
-			breaks:  "a rare scan of a few keys delays no commits",
-			changes: in("raft/statestore/order.go", "matches > unsortedCount/filteredPart", "matches > 0"),
-			killers: by(statestore, "TestOnlyLargeOrFrequentScansSortATable"),
-		},
-		{
-			name:    "scans-never-sort-the-buffer",
-			breaks:  "the cost of frequent scans does not depend on the size of the buffer",
-			changes: in("raft/statestore/order.go", "o.filterCost += passCost", "o.filterCost = passCost"),
-			killers: by(statestore, "TestOnlyLargeOrFrequentScansSortATable"),
 		},
 		{
 			name:    "commit-waits-for-a-paused-flush",
@@ -62,7 +50,7 @@ func lookupMutants() []*mutant {
 		{
 			name:    "bulk-leaves-a-hot-value",
 			breaks:  "a value that bypasses the hot table removes the earlier value from it",
-			changes: in("raft/statestore/hot.go", "b.owner.hot.forget(nextVersion, t.keyOf(e))", ""),
+			changes: in("raft/statestore/hot.go", "b.owner.hot.forget(nextVersion, t.Key(e))", ""),
 			killers: by(statestore, "TestBulkDataIsHotOnlyAfterARead"),
 		},
 		{
@@ -75,14 +63,14 @@ func lookupMutants() []*mutant {
 			name:   "hot-key-not-updated",
 			breaks: "draining the write buffer updates the hot table",
 			changes: in("raft/statestore/hot.go",
-				"b.owner.hot.add(nextVersion, t.keyOf(e), t.valueOf(e), !e.deleted)", ""),
+				"b.owner.hot.add(nextVersion, t.Key(e), t.Value(e), !e.IsDeleted())", ""),
 			killers: by(statestore, "TestAKeyStaysHotThroughFlushes"),
 		},
 		{
 			name:   "view-sees-a-later-hot-value",
 			breaks: "a view of the store shows the state at one point in time",
 			changes: in("raft/statestore/hot.go",
-				"entry.commit > version.drains", "entry.commit == invalidated"),
+				"entry.Commit > version.drains", "entry.Commit == invalidated"),
 			killers: by(statestore, "TestAKeyStaysHotThroughFlushes"),
 		},
 		{

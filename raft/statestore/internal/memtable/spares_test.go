@@ -1,4 +1,4 @@
-package statestore
+package memtable
 
 import (
 	"fmt"
@@ -6,26 +6,26 @@ import (
 )
 
 func TestSparesKeepWhatIsInUse(t *testing.T) {
-	s := spares{bytesMax: 1 << 20}
-	defer s.close()
+	s := Spares{BytesMax: 1 << 20}
+	defer s.Close()
 	for range 4 {
-		s.put(new(table))
+		s.Put(new(Table))
 	}
 	// The first call drops nothing, because the demand is not known yet.
 	s.dropUnused()
 	if len(s.tables) != 4 {
 		t.Fatalf("%d tables after the first call, want 4", len(s.tables))
 	}
-	usedTable := s.take()
-	s.put(usedTable)
+	usedTable := s.Take()
+	s.Put(usedTable)
 	s.dropUnused()
 	if len(s.tables) != 1 {
 		t.Fatalf("%d tables, want the one that was in use", len(s.tables))
 	}
-	if s.take() != usedTable {
+	if s.Take() != usedTable {
 		t.Fatal("a new table was made although a spare existed")
 	}
-	s.put(usedTable)
+	s.Put(usedTable)
 	s.dropUnused()
 	s.dropUnused()
 	if len(s.tables) != 0 || s.dropTimer != nil {
@@ -34,12 +34,12 @@ func TestSparesKeepWhatIsInUse(t *testing.T) {
 }
 
 func TestASpareTableWithAnOpenViewIsNotReused(t *testing.T) {
-	s := spares{bytesMax: 1 << 20}
-	defer s.close()
-	viewedTable := new(table)
+	s := Spares{BytesMax: 1 << 20}
+	defer s.Close()
+	viewedTable := new(Table)
 	viewedTable.views.Store(1)
-	s.put(viewedTable)
-	if s.take() == viewedTable {
+	s.Put(viewedTable)
+	if s.Take() == viewedTable {
 		t.Fatal("a table with an open view was reused")
 	}
 }
@@ -48,15 +48,15 @@ func TestASpareTableWithAnOpenViewIsNotReused(t *testing.T) {
 // tables are.
 func TestSparesAreBounded(t *testing.T) {
 	const limit = 4 << 20
-	s := spares{bytesMax: limit}
-	defer s.close()
+	s := Spares{BytesMax: limit}
+	defer s.Close()
 	for range 8 {
-		largeTable := new(table)
+		largeTable := new(Table)
 		for i := range 10_000 {
 			key := fmt.Append(nil, i)
-			largeTable.set(hashKey(key), key, nil, key, batchCommit, batchViewedCommit)
+			largeTable.Set(Hash(key), key, nil, key, onlyCommit, noViews)
 		}
-		s.put(largeTable)
+		s.Put(largeTable)
 	}
 	keptBytes := 0
 	for _, spare := range s.tables {
@@ -66,7 +66,7 @@ func TestSparesAreBounded(t *testing.T) {
 		t.Fatalf("%d tables keep %d bytes, %d are counted, want at most %d", len(s.tables), keptBytes, s.bytes, limit)
 	}
 	for len(s.tables) > 0 {
-		s.take()
+		s.Take()
 	}
 	if s.bytes != 0 {
 		t.Fatalf("%d bytes are counted although no table is left", s.bytes)
@@ -77,13 +77,13 @@ func TestSparesAreBounded(t *testing.T) {
 // the large table of a busy one forever.
 func TestATableThatWasHardlyUsedIsNotKept(t *testing.T) {
 	const keyCount, keptBytesMax = 20_000, 256 << 10
-	var table table
+	var table Table
 	fill := func(keyCount int) {
 		for i := range keyCount {
 			key := fmt.Append(nil, i)
-			table.set(hashKey(key), key, nil, make([]byte, 100), batchCommit, batchViewedCommit)
+			table.Set(Hash(key), key, nil, make([]byte, 100), onlyCommit, noViews)
 		}
-		table.reset()
+		table.Reset()
 	}
 	fill(keyCount)
 	if table.capacity() < keyCount*100 {

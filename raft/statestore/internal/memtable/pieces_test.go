@@ -1,4 +1,4 @@
-package statestore
+package memtable
 
 import (
 	"bytes"
@@ -10,13 +10,13 @@ import (
 // TestATableGrowsByLittle checks that a table grows by one piece at a time, so that no
 // write waits for a copy of the whole table.
 func TestATableGrowsByLittle(t *testing.T) {
-	const growthMax = 2 * (arenaPieceBytes + pieceLen*(tableEntryBytes+4))
-	var table table
+	const growthMax = 2 * (arenaPieceBytes + pieceLen*(entryBytes+4))
+	var table Table
 	value := make([]byte, 100)
 	for i := range 100_000 {
 		bytesBefore := table.capacity()
 		key := fmt.Append(nil, i)
-		table.set(hashKey(key), key, nil, value, batchCommit, batchViewedCommit)
+		table.Set(Hash(key), key, nil, value, onlyCommit, noViews)
 		if growth := table.capacity() - bytesBefore; growth > growthMax {
 			t.Fatalf("key %d makes a table of %d bytes grow by %d", i, bytesBefore, growth)
 		}

@@ -1,7 +1,6 @@
-package statestore
+package memtable
 
 import (
-	"slices"
 	"sort"
 	"sync"
 )
@@ -42,7 +41,7 @@ const (
 // hi) instead of using the order. Sorting a full table blocks commits for tens of
 // milliseconds, which is too much for a rare scan of a few keys. So scans filter until they
 // have spent half of what sorting would cost.
-func (t *table) prefersFiltering(lo, hi []byte) bool {
+func (t *Table) prefersFiltering(lo, hi []byte) bool {
 	o := &t.order
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -62,17 +61,17 @@ func (t *table) prefersFiltering(lo, hi []byte) bool {
 }
 
 // sorted returns the entry numbers of all keys, in two sorted lists.
-func (t *table) sorted() (settled, recent []int32) {
+func (t *Table) sorted() (settled, recent []int32) {
 	o := &t.order
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.sortedCount == t.entries.len {
 		return o.settled, o.recent
 	}
-	var added []ref
+	var added []Ref
 	for n := int32(o.sortedCount) + 1; int(n) <= t.entries.len; n++ {
 		if !t.entry(n).isSuperseded {
-			added = append(added, ref{entry: n})
+			added = append(added, Ref{entry: n})
 		}
 	}
 	o.sortedCount = t.entries.len
@@ -90,15 +89,15 @@ func (t *table) sorted() (settled, recent []int32) {
 	return o.settled, o.recent
 }
 
-func (t *table) numberedKey(n int32) []byte { return t.keyOf(t.entry(n)) }
+func (t *Table) numberedKey(n int32) []byte { return t.Key(t.entry(n)) }
 
 // beginsBefore reports whether a sorted list has a key that is less than the key of entry n.
-func (t *table) beginsBefore(numbers []int32, n int32) bool {
+func (t *Table) beginsBefore(numbers []int32, n int32) bool {
 	return len(numbers) > 0 && string(t.numberedKey(numbers[0])) < string(t.numberedKey(n))
 }
 
 // mergeOrders merges two sorted lists. b is usually the shorter one.
-func (t *table) mergeOrders(a, b []int32) []int32 {
+func (t *Table) mergeOrders(a, b []int32) []int32 {
 	if len(a) == 0 {
 		return b
 	}
@@ -113,13 +112,13 @@ func (t *table) mergeOrders(a, b []int32) []int32 {
 
 // search returns the position of the first key in a sorted list that is not less
 // than key.
-func (t *table) search(numbers []int32, key []byte) int {
+func (t *Table) search(numbers []int32, key []byte) int {
 	return sort.Search(len(numbers), func(i int) bool { return string(t.numberedKey(numbers[i])) >= string(key) })
 }
 
 // window returns the first items in [lo, hi) as of a commit, and looks at no more than keysMax keys. If there may be
 // more items, the result end is the key to continue from. Otherwise it is nil.
-func (t *table) window(lo, hi []byte, commit uint64, keysMax int) (items []tableItem, end []byte) {
+func (t *Table) window(lo, hi []byte, commit uint64, keysMax int) (items []Item, end []byte) {
 	if t == nil || t.keyCount == 0 {
 		return nil, nil
 	}
@@ -142,82 +141,18 @@ func (t *table) window(lo, hi []byte, commit uint64, keysMax int) (items []table
 			return items, key
 		}
 		if e := t.versionAt(number, commit); e != nil {
-			items = append(items, tableItem{key: key, value: t.valueOf(e), deleted: e.deleted})
+			items = append(items, Item{Key: key, Value: t.Value(e), Deleted: e.deleted})
 		}
 	}
 	return items, nil
 }
 
-// A scan may need a single key or all of them. So it reads the buffer in windows
-// of increasing size.
-const (
-	windowFirst = 16
-	windowMax   = 4096
-)
-
-// bufferScan delivers a buffer's items in [lo, hi) to a scan, in windows. Both
-// bounds are without the replica's prefix.
-type bufferScan struct {
-	view   bufferView
-	lo, hi []byte
-	// next is the key at which to continue, or nil at the end.
-	next []byte
-	// size is the size of the next window.
-	size int
-}
-
-// begin returns the first window, starting at a key.
-func (s *bufferScan) begin(startKey []byte) []tableItem {
-	s.next = startKey
-	s.size = windowFirst
-	if string(startKey) < string(s.lo) {
-		s.next = s.lo
+// Scan returns the first items in [lo, hi) as of a commit. It looks at no more than keysMax keys, unless filtering is
+// cheaper, in which case it returns all items. If there may be more items, the result end is the key to continue from.
+// Otherwise it is nil. t may be nil.
+func (t *Table) Scan(lo, hi []byte, commit uint64, keysMax int) (items []Item, end []byte) {
+	if t != nil && t.prefersFiltering(lo, hi) {
+		return t.Collect(lo, hi, commit), nil
 	}
-	return s.take()
-}
-
-// take returns the next window.
-func (s *bufferScan) take() []tableItem {
-	v := s.view
-	v.buffer.mu.RLock()
-	defer v.buffer.mu.RUnlock()
-	olderItems, olderEnd := s.windowOf(v.older)
-	newerItems, newerEnd := s.windowOf(v.table)
-	s.size = min(4*s.size, windowMax)
-	s.next = olderEnd
-	newerEndsFirst := newerEnd != nil && string(newerEnd) < string(olderEnd)
-	if olderEnd == nil || newerEndsFirst {
-		s.next = newerEnd
-	}
-	if s.next != nil {
-		olderItems = itemsBefore(olderItems, s.next)
-		newerItems = itemsBefore(newerItems, s.next)
-	}
-	return mergeItems(olderItems, newerItems)
-}
-
-// windowOf returns a table's part of the next window. If filtering is cheaper, it returns
-// all remaining items of the table.
-func (s *bufferScan) windowOf(t *table) (items []tableItem, end []byte) {
-	if t != nil && t.prefersFiltering(s.next, s.hi) {
-		return t.collect(s.next, s.hi, s.view.commit), nil
-	}
-	return t.window(s.next, s.hi, s.view.commit, s.size)
-}
-
-// all returns all items of the range, including those of earlier windows, and ends the scan.
-func (s *bufferScan) all() []tableItem {
-	s.next = nil
-	return s.view.collect(s.lo, s.hi)
-}
-
-// itemsBefore returns the items whose keys are less than end.
-func itemsBefore(items []tableItem, end []byte) []tableItem {
-	i, _ := slices.BinarySearchFunc(items, end, func(item tableItem, end []byte) int {
-		if string(item.key) < string(end) {
-			return -1
-		}
-		return 1
-	})
-	return items[:i]
+	return t.window(lo, hi, commit, keysMax)
 }

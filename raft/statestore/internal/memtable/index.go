@@ -1,4 +1,4 @@
-package statestore
+package memtable
 
 import "math/bits"
 

@@ -1,4 +1,4 @@
-package statestore
+package memtable
 
 import (
 	"slices"
@@ -9,15 +9,15 @@ import (
 // sparesDropInterval is the interval at which unused tables are dropped.
 const sparesDropInterval = 10 * time.Second
 
-// spares keeps the store's empty tables for reuse, because new memory costs a page fault
+// Spares keeps the store's empty tables for reuse, because new memory costs a page fault
 // every 4 KiB. A sync.Pool would not work: the garbage collector empties it long before the
 // next drain.
-type spares struct {
-	// bytesMax limits the total size of the tables.
-	bytesMax int
+type Spares struct {
+	// BytesMax limits the total size of the tables.
+	BytesMax int
 
 	mu     sync.Mutex
-	tables []*table
+	tables []*Table
 	// bytes is the total size of the tables' memory.
 	bytes int
 	// unusedTables is the smallest length that the list of tables has had since dropUnused last ran. That many tables
@@ -27,13 +27,13 @@ type spares struct {
 	dropTimer *time.Timer
 }
 
-// take returns an empty table.
-func (s *spares) take() *table {
+// Take returns an empty table.
+func (s *Spares) Take() *Table {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := len(s.tables) - 1
 	if n < 0 {
-		return new(table)
+		return new(Table)
 	}
 	t := s.tables[n]
 	s.tables[n] = nil
@@ -43,15 +43,15 @@ func (s *spares) take() *table {
 	return t
 }
 
-// put keeps a table for reuse, unless a view still uses it or the limit is reached.
-func (s *spares) put(t *table) {
+// Put keeps a table for reuse, unless a view still uses it or the limit is reached.
+func (s *Spares) Put(t *Table) {
 	if t.views.Load() > 0 {
 		return
 	}
-	t.reset()
+	t.Reset()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.bytes+t.capacity() > s.bytesMax {
+	if s.bytes+t.capacity() > s.BytesMax {
 		return
 	}
 	s.tables = append(s.tables, t)
@@ -62,7 +62,7 @@ func (s *spares) put(t *table) {
 }
 
 // dropUnused drops the tables that nobody needed since its previous call.
-func (s *spares) dropUnused() {
+func (s *Spares) dropUnused() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, t := range s.tables[:s.unusedTables] {
@@ -76,8 +76,8 @@ func (s *spares) dropUnused() {
 	}
 }
 
-// close drops all tables.
-func (s *spares) close() {
+// Close drops all tables.
+func (s *Spares) Close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.tables = nil

@@ -1,4 +1,4 @@
-package statestore
+package memtable
 
 import (
 	"fmt"
@@ -10,16 +10,16 @@ import (
 // despite writes between the windows. No window has more keys than requested.
 func TestAWindowedScanReturnsTheContentAsOfItsStart(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
-	table := new(table)
+	table := new(Table)
 	commit := uint64(0)
 	write := func(n int) {
 		commit++
 		for range n {
 			key := fmt.Append(nil, "key", rng.IntN(5000))
 			if rng.IntN(5) == 0 {
-				table.remove(hashKey(key), key, commit, commit-1)
+				table.Remove(Hash(key), key, commit, commit-1)
 			} else {
-				table.set(hashKey(key), key, nil, fmt.Append(nil, commit), commit, commit-1)
+				table.Set(Hash(key), key, nil, fmt.Append(nil, commit), commit, commit-1)
 			}
 		}
 	}
@@ -27,10 +27,10 @@ func TestAWindowedScanReturnsTheContentAsOfItsStart(t *testing.T) {
 		write(1 + rng.IntN(400))
 		lo, hi := fmt.Append(nil, "key", rng.IntN(3000)), fmt.Append(nil, "key", 3000+rng.IntN(3000))
 		scanCommit, windowSize := commit, 1+rng.IntN(100)
-		want := fmt.Sprint(table.collect(lo, hi, scanCommit))
-		var got []tableItem
+		want := fmt.Sprint(table.Collect(lo, hi, scanCommit))
+		var got []Item
 		for next := lo; next != nil; {
-			var items []tableItem
+			var items []Item
 			items, next = table.window(next, hi, scanCommit, windowSize)
 			if len(items) > windowSize {
 				t.Fatalf("a window of at most %d keys has %d", windowSize, len(items))
@@ -54,20 +54,21 @@ func TestOnlyLargeOrFrequentScansSortATable(t *testing.T) {
 		{lo: "few", hi: "fex", scans: 100, wantKeys: 100, wantSorted: true},
 		{lo: "many", hi: "manz", scans: 1, wantKeys: 10_000, wantSorted: true},
 	} {
-		table := new(table)
+		table := new(Table)
 		for kind, keys := range map[string]int{"few": 100, "many": 10_000} {
 			for i := range keys {
 				key := fmt.Append(nil, kind, i)
-				table.set(hashKey(key), key, nil, nil, 1 /* commit */, 0 /* viewedCommit */)
+				table.Set(Hash(key), key, nil, nil, 1 /* commit */, 0 /* viewedCommit */)
 			}
 		}
 		laterKey := []byte(c.lo + " after the view")
-		table.set(hashKey(laterKey), laterKey, nil, nil, 2 /* commit */, 1 /* viewedCommit */)
-		scan := bufferScan{view: bufferView{buffer: new(buffer), table: table, commit: 1}, lo: []byte(c.lo), hi: []byte(c.hi)}
+		table.Set(Hash(laterKey), laterKey, nil, nil, 2 /* commit */, 1 /* viewedCommit */)
 		for range c.scans {
-			items := scan.begin(nil)
-			for scan.next != nil {
-				items = append(items, scan.take()...)
+			var items []Item
+			for next := []byte(c.lo); next != nil; {
+				var window []Item
+				window, next = table.Scan(next, []byte(c.hi), 1 /* commit */, 64 /* keysMax */)
+				items = append(items, window...)
 			}
 			if len(items) != c.wantKeys {
 				t.Fatalf("%+v: a scan has the wrong number of keys, %d", c, len(items))
