@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 const (
@@ -57,11 +58,11 @@ func SetAside(options Options) (oldDir string, err error) {
 		return "", err
 	}
 	// The holes must be durable first. Otherwise a crash could leave a store whose replicas seem to have no keys.
-	var holes []span
+	var holes []span.Span
 	for _, id := range options.Replicas() {
 		holes = append(holes, spanOf(id))
 	}
-	m := damageMap{holes: spans{}.with(holes...)}
+	m := damageMap{holes: span.Set{}.With(holes...)}
 	if err := disk.WriteFile(fs, fs.PathJoin(options.Dir, pendingMapName), m.encode()); err != nil {
 		return "", err
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // locateInBlob finds the keys whose values are unreadable in a blob file. A blob file contains no keys, so this method
@@ -39,7 +40,7 @@ func (e *pebbleEngine) locateInBlob(f blobFile) (fileDamage, error) {
 			if err != nil {
 				return err
 			}
-			finder.damage.spans = finder.damage.spans.with(lostSpans...)
+			finder.damage.spans = finder.damage.spans.With(lostSpans...)
 		}
 		return nil
 	})
@@ -49,16 +50,16 @@ func (e *pebbleEngine) locateInBlob(f blobFile) (fileDamage, error) {
 
 // lostKeys returns the keys of a table whose values are in lost blocks of a blob file.
 // Adjacent keys of one replica share a span.
-func (e *pebbleEngine) lostKeys(t pebble.SSTableInfo, f blobFile, isLost func(blob.BlockID) bool) (lostSpans []span, err error) {
+func (e *pebbleEngine) lostKeys(t pebble.SSTableInfo, f blobFile, isLost func(blob.BlockID) bool) (lostSpans []span.Span, err error) {
 	reference, wasPreviousLost := f.referenceIn(t), false
 	visit := func(key []byte, value blob.Handle, followsVisited bool) {
 		valueLost := int(value.BlobFileID) == reference && isLost(value.BlockID)
 		switch last := len(lostSpans) - 1; {
 		case !valueLost:
-		case followsVisited && wasPreviousLost && splitPrefix(key) == splitPrefix(lostSpans[last].lo):
-			lostSpans[last].hi = keyAfter(key)
+		case followsVisited && wasPreviousLost && splitPrefix(key) == splitPrefix(lostSpans[last].Lo):
+			lostSpans[last].Hi = span.KeyAfter(key)
 		default:
-			lostSpans = append(lostSpans, span{bytes.Clone(key), keyAfter(key)})
+			lostSpans = append(lostSpans, span.Of(bytes.Clone(key), span.KeyAfter(key)))
 		}
 		wasPreviousLost = valueLost
 	}
@@ -71,9 +72,9 @@ func (e *pebbleEngine) lostKeys(t pebble.SSTableInfo, f blobFile, isLost func(bl
 		return nil, err
 	}
 	e.damage.reports.add(fileNumber(t), tableDamage.cause, false /* inCompaction */)
-	readable := spans{boundsOf(t)}
+	readable := span.Set{boundsOf(t)}
 	for _, s := range tableDamage.spans {
-		readable = readable.without(s)
+		readable = readable.Without(s)
 	}
 	for _, s := range readable {
 		if e.eachSeparated(t, s, visit) != nil {
@@ -108,16 +109,16 @@ func (e *pebbleEngine) scrubBlob(number uint64, meter filecheck.Meter) (finding 
 
 // rewriteValues repairs a damaged blob file if Pebble can still read all live keys in the damaged spans. That is the
 // case if their values are cached or were overwritten.
-func (e *pebbleEngine) rewriteValues(file uint64, damaged spans) error {
+func (e *pebbleEngine) rewriteValues(file uint64, damaged span.Set) error {
 	for _, s := range damaged {
-		keys := [][]byte{s.lo}
+		keys := [][]byte{s.Lo}
 		e.scanLive(s, func(key, _ []byte) bool {
 			keys = append(keys, bytes.Clone(key))
 			return len(keys) <= rangeKeysMax
 		})
 		for _, key := range slices.CompactFunc(keys, bytes.Equal) {
 			err := e.damage.withRepairLock(func() error {
-				if !e.damage.damageMap.Load().files[file].spans.contains(key) {
+				if !e.damage.damageMap.Load().files[file].spans.Contains(key) {
 					return nil // The key's replica may have been destroyed.
 				}
 				return e.rewriteKey(key)

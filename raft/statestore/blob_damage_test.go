@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // freshBlob writes all rows again, and returns the second block of values in the only blob file. That block
@@ -35,7 +36,7 @@ func TestAReadFindsDamageInABlobFile(t *testing.T) {
 		ranges := w.store.Replica(id).Unreadable()
 		w.expect(len(ranges) == 1 && slices.Equal(w.store.Damaged(), []raft.ReplicaKey{id}), "the ranges %q are unreadable and the replicas %v are marked, want one range in group 3", ranges, w.store.Damaged())
 		for _, row := range w.readableRows(id) {
-			w.expect(!span{ranges[0].Lo, ranges[0].Hi}.contains(rowKey(row)), "row %d is readable, although it is in the unreadable range", row)
+			w.expect(!span.Of(ranges[0].Lo, ranges[0].Hi).Contains(rowKey(row)), "row %d is readable, although it is in the unreadable range", row)
 		}
 		w.heal()
 	})

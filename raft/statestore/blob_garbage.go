@@ -150,7 +150,7 @@ func (e *pebbleEngine) resumeRewrites(shouldStop func() bool) (err error) {
 		case !t.Virtual || len(t.GetBlobReferenceFiles()) == 0:
 		case shouldStop():
 			return context.Canceled
-		case e.unreadable().overlaps(boundsOf(t)):
+		case e.unreadable().Overlaps(boundsOf(t)):
 			err = errKnownDamage
 		default:
 			err = cmp.Or(e.rewriteTable(t), err)

@@ -13,6 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable/block"
 	"github.com/cockroachdb/pebble/v2/sstable/colblk"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // A blob file has blocks of values, an index block and a footer. The footer begins with the checksum of its other bytes.
@@ -147,15 +149,15 @@ func (r *blobReader) checkAll() error {
 // eachSeparated reads a span of a table, and calls visit for each record whose value is in a blob
 // file. In the handle, BlobFileID is the position of that file among the table's
 // references. followsVisited is true if the preceding record was visited too.
-func (e *pebbleEngine) eachSeparated(t pebble.SSTableInfo, s span, visit func(key []byte, value blob.Handle, followsVisited bool)) error {
-	s = s.within(boundsOf(t))
-	if s.isEmpty() {
+func (e *pebbleEngine) eachSeparated(t pebble.SSTableInfo, s span.Span, visit func(key []byte, value blob.Handle, followsVisited bool)) error {
+	s = s.Within(boundsOf(t))
+	if s.IsEmpty() {
 		return nil
 	}
 	return e.readTable(t, func(reader *sstable.Reader) error {
-		return iterate(reader, s.lo, s.hi, func(it sstable.Iterator) {
+		return iterate(reader, s.Lo, s.Hi, func(it sstable.Iterator) {
 			followsVisited := false
-			for kv := it.SeekGE(s.lo, 0); kv != nil; kv = it.Next() {
+			for kv := it.SeekGE(s.Lo, 0); kv != nil; kv = it.Next() {
 				if kv.V.IsBlobValueHandle() {
 					v := kv.V.LazyValue()
 					suffix := blob.DecodeHandleSuffix(v.ValueOrHandle)

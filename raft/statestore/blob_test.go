@@ -71,7 +71,7 @@ func (l *loadRig) reopen() {
 
 func (l *loadRig) compact() {
 	l.must(l.Flush())
-	l.must(l.pebble().db.Compact(l.Context(), allKeys().lo, allKeys().hi, false /* parallelize */))
+	l.must(l.pebble().db.Compact(l.Context(), allKeys().Lo, allKeys().Hi, false /* parallelize */))
 }
 
 func numberedKey(n int) []byte { return fmt.Appendf(nil, "key%06d", n) }

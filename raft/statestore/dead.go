@@ -98,7 +98,7 @@ func (c *deadCollector) round(deadline time.Time) error {
 
 // isNearDamage reports whether a compaction of the table would probably fail. The repair will wake the collector.
 func (c *deadCollector) isNearDamage(t deadTable) bool {
-	return c.engine.unreadable().overlaps(boundsOf(t.SSTableInfo))
+	return c.engine.unreadable().Overlaps(boundsOf(t.SSTableInfo))
 }
 
 // estimate examines some of the first upperCount tables, and returns the sum of all estimates. The tables are sorted

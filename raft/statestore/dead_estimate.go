@@ -6,6 +6,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // A record is dead if a newer table deletes or overwrites it. The store estimates dead records from the newer side: it
@@ -68,26 +70,26 @@ type deadEstimator struct {
 // result has an entry for each table that it depends on. A table that cannot be read counts as having no dead records.
 func (d deadEstimator) estimate(newer pebble.SSTableInfo, older []pebble.SSTableInfo) deadBytes {
 	dead := make(deadBytes)
-	older = slices.DeleteFunc(slices.Clone(older), func(t pebble.SSTableInfo) bool { return !boundsOf(t).overlaps(boundsOf(newer)) })
+	older = slices.DeleteFunc(slices.Clone(older), func(t pebble.SSTableInfo) bool { return !boundsOf(t).Overlaps(boundsOf(newer)) })
 	if len(older) == 0 {
 		return dead
 	}
 	var keys []sampledKey
-	var ranges evenSample[span]
+	var ranges evenSample[span.Span]
 	_ = d.read(newer, func(reader *sstable.Reader) (err error) {
 		if keys, err = sampleRecords(reader, boundsOf(newer)); err != nil {
 			return err
 		}
-		return eachRangeDeletion(reader, func(deleted span) {
-			if deleted = deleted.within(boundsOf(newer)); !deleted.isEmpty() {
-				ranges.add(func() span { return deleted })
+		return eachRangeDeletion(reader, func(deleted span.Span) {
+			if deleted = deleted.Within(boundsOf(newer)); !deleted.IsEmpty() {
+				ranges.add(func() span.Span { return deleted })
 			}
 		})
 	})
 	for _, t := range older {
 		bounds := boundsOf(t)
-		hasKey := slices.ContainsFunc(keys, func(k sampledKey) bool { return bounds.contains(k.key) })
-		if !hasKey && !slices.ContainsFunc(ranges.kept, bounds.overlaps) {
+		hasKey := slices.ContainsFunc(keys, func(k sampledKey) bool { return bounds.Contains(k.key) })
+		if !hasKey && !slices.ContainsFunc(ranges.kept, bounds.Overlaps) {
 			continue
 		}
 		var pointBytes, rangeBytes float64
@@ -107,15 +109,15 @@ func (d deadEstimator) estimate(newer pebble.SSTableInfo, older []pebble.SSTable
 
 // sampleRecords returns a sorted sample of a file's keys within bounds. Deletions and separated values have samples of
 // their own, because a few of them among many small values may account for most dead bytes.
-func sampleRecords(reader *sstable.Reader, bounds span) (keys []sampledKey, err error) {
+func sampleRecords(reader *sstable.Reader, bounds span.Span) (keys []sampledKey, err error) {
 	ends, err := blockEnds(reader, bounds)
 	if err != nil {
 		return nil, err
 	}
 	var deletions, largeValues, smallValues evenSample[sampledKey]
 	for _, part := range spread(bounds, ends, 1 /* block in each part */, scannedBlocksMax) {
-		err := iterate(reader, part.lo, part.hi, func(it sstable.Iterator) {
-			for kv := it.SeekGE(part.lo, 0); kv != nil; kv = it.Next() {
+		err := iterate(reader, part.Lo, part.Hi, func(it sstable.Iterator) {
+			for kv := it.SeekGE(part.Lo, 0); kv != nil; kv = it.Next() {
 				sample := &smallValues
 				if kv.Kind() == pebble.InternalKeyKindDelete {
 					sample = &deletions
@@ -140,10 +142,10 @@ func sampleRecords(reader *sstable.Reader, bounds span) (keys []sampledKey, err 
 
 // takeStored looks up keys in a file, within bounds. It returns those that it has not found, and the weighted
 // uncompressed size of the records of the others. It modifies the slice.
-func takeStored(reader *sstable.Reader, bounds span, keys []sampledKey) (rest []sampledKey, size float64, err error) {
+func takeStored(reader *sstable.Reader, bounds span.Span, keys []sampledKey) (rest []sampledKey, size float64, err error) {
 	err = iterate(reader, nil, nil, func(it sstable.Iterator) {
 		keys = slices.DeleteFunc(keys, func(k sampledKey) bool {
-			if !bounds.contains(k.key) || it.Error() != nil {
+			if !bounds.Contains(k.key) || it.Error() != nil {
 				return false
 			}
 			kv := it.SeekGE(k.key, 0)
@@ -158,12 +160,12 @@ func takeStored(reader *sstable.Reader, bounds span, keys []sampledKey) (rest []
 }
 
 // bytesIn returns the size of the blocks of a file that have keys of the ranges, within bounds.
-func bytesIn(reader *sstable.Reader, bounds span, ranges []span) (size float64, err error) {
+func bytesIn(reader *sstable.Reader, bounds span.Span, ranges []span.Span) (size float64, err error) {
 	for _, r := range ranges {
-		if r = r.within(bounds); r.isEmpty() {
+		if r = r.Within(bounds); r.IsEmpty() {
 			continue
 		}
-		rangeBytes, err := reader.EstimateDiskUsage(r.lo, r.hi, sstable.NoReadEnv)
+		rangeBytes, err := reader.EstimateDiskUsage(r.Lo, r.Hi, sstable.NoReadEnv)
 		if err != nil {
 			return 0, err
 		}

@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // These constants keep the work of compactions in proportion to the space that they free.
@@ -55,7 +57,7 @@ func (t deadTable) cost(levels [][]pebble.SSTableInfo) float64 {
 	var olderBytes float64
 	for _, tables := range levels[t.level+1:] {
 		for _, older := range tables {
-			if boundsOf(older).overlaps(boundsOf(t.SSTableInfo)) {
+			if boundsOf(older).Overlaps(boundsOf(t.SSTableInfo)) {
 				olderBytes += float64(older.Size)
 			}
 		}
@@ -68,9 +70,9 @@ func (t deadTable) cost(levels [][]pebble.SSTableInfo) float64 {
 
 // span returns what must be compacted to merge the table with the newer ones. A table of level 0 may cover the whole
 // store, but one of its keys is enough, because Pebble takes all tables of that level that overlap each other.
-func (t deadTable) span() span {
+func (t deadTable) span() span.Span {
 	if t.level == 0 {
-		return span{t.Smallest.UserKey, keyAfter(t.Smallest.UserKey)}
+		return span.Of(t.Smallest.UserKey, span.KeyAfter(t.Smallest.UserKey))
 	}
 	return boundsOf(t.SSTableInfo)
 }

@@ -102,7 +102,7 @@ func (e modelEngine) acceptDifference(id raft.ReplicaKey) error {
 	e.model.mu.Lock()
 	defer e.model.mu.Unlock()
 	e.different().remove(id)
-	if !e.model.damage.located.overlaps(spanOf(id)) {
+	if !e.model.damage.located.Overlaps(spanOf(id)) {
 		e.damaged().remove(id)
 	}
 	return nil

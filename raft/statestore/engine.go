@@ -1,6 +1,9 @@
 package statestore
 
-import "github.com/flotilla-kv/flotilla/raft"
+import (
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
+)
 
 // engine is an ordered key-value store. Commits are atomic, visible at once and
 // durable later. Keys include the replica's prefix. Ranges do not include their
@@ -33,7 +36,7 @@ type engine interface {
 	// newInstall starts to replace all of [lo, hi), including the applied record.
 	newInstall(lo, hi []byte) rawInstall
 	// newPatch is like newInstall for one range of a replica's keys. It keeps the applied record.
-	newPatch(target span) rawInstall
+	newPatch(target span.Span) rawInstall
 	// estimateBytes estimates the disk space that [lo, hi) takes.
 	estimateBytes(lo, hi []byte) (int64, error)
 	// bufferedBytes returns the size of the latest commits to a replica, which are only in
@@ -46,7 +49,7 @@ type engine interface {
 	// removes a mark.
 	damaged() *marks
 	// unreadable returns the spans in which damage has been located.
-	unreadable() spans
+	unreadable() span.Set
 	// owners lists the replicas that may have data, without reading any.
 	owners() []raft.ReplicaKey
 	// survivesDamage reports whether the store continues after damage.

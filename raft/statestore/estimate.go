@@ -5,6 +5,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable/blob"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // Pebble estimates a range by the blocks that it touches, and adds a proportional share of
@@ -19,8 +21,8 @@ const countRatioMin = 4
 type separatedSize struct{ storedBytes, uncompressedBytes float64 }
 
 func (e *pebbleEngine) estimateBytes(lo, hi []byte) (int64, error) {
-	s := span{lo, hi}
-	if s.isEmpty() {
+	s := span.Of(lo, hi)
+	if s.IsEmpty() {
 		return 0, nil
 	}
 	if !e.separation.enabled.Load() {
@@ -37,8 +39,8 @@ func (e *pebbleEngine) estimateBytes(lo, hi []byte) (int64, error) {
 	return bytes, nil
 }
 
-func (e *pebbleEngine) estimateByBlocks(s span) (int64, error) {
-	n, err := e.db.EstimateDiskUsage(s.lo, s.hi)
+func (e *pebbleEngine) estimateByBlocks(s span.Span) (int64, error) {
+	n, err := e.db.EstimateDiskUsage(s.Lo, s.Hi)
 	e.reportError(err)
 	return int64(n), err
 }
@@ -47,7 +49,7 @@ func (e *pebbleEngine) estimateByBlocks(s span) (int64, error) {
 // its tables.
 const estimateTriesMax = 3
 
-func (e *pebbleEngine) estimateWithBlobs(s span) (int64, error) {
+func (e *pebbleEngine) estimateWithBlobs(s span.Span) (int64, error) {
 	for range estimateTriesMax {
 		sizes, isBlockEstimateGood := e.separatedSizes(s)
 		if isBlockEstimateGood {
@@ -62,7 +64,7 @@ func (e *pebbleEngine) estimateWithBlobs(s span) (int64, error) {
 
 // separatedSizes returns an entry for each table that overlaps a span. isBlockEstimateGood is true if Pebble's estimate
 // by blocks is good enough.
-func (e *pebbleEngine) separatedSizes(s span) (sizes map[pebble.TableNum]separatedSize, isBlockEstimateGood bool) {
+func (e *pebbleEngine) separatedSizes(s span.Span) (sizes map[pebble.TableNum]separatedSize, isBlockEstimateGood bool) {
 	version, release := pinVersion(e.db, e.db.DebugCurrentVersion)
 	defer release()
 	if version.BlobFiles.Count() == 0 {
@@ -70,7 +72,7 @@ func (e *pebbleEngine) separatedSizes(s span) (sizes map[pebble.TableNum]separat
 	}
 	sizes = make(map[pebble.TableNum]separatedSize)
 	isBlockEstimateGood = true
-	keys := pebble.KeyRange{Start: s.lo, End: s.hi}
+	keys := pebble.KeyRange{Start: s.Lo, End: s.Hi}
 	for level := range version.Levels {
 		for t := range version.Overlaps(level, keys.UserKeyBounds()).All() {
 			size := separatedSize{storedBytes: float64(t.EstimatedReferenceSize())}
@@ -92,15 +94,15 @@ func (e *pebbleEngine) separatedSizes(s span) (sizes map[pebble.TableNum]separat
 }
 
 // needsRecordScan reports whether the records of a table have to be read to estimate a span.
-func (size separatedSize) needsRecordScan(t pebble.SSTableInfo, s span) bool {
+func (size separatedSize) needsRecordScan(t pebble.SSTableInfo, s span.Span) bool {
 	bounds := boundsOf(t)
-	return size.storedBytes > countRatioMin*float64(t.Size) && (t.Virtual || !bounds.within(s).equal(bounds))
+	return size.storedBytes > countRatioMin*float64(t.Size) && (t.Virtual || !bounds.Within(s).Equal(bounds))
 }
 
 // estimateByRecords estimates a span by the value lengths in its records. It returns false if a table
 // cannot be read, or was created after the map of sizes was made.
-func (e *pebbleEngine) estimateByRecords(s span, sizes map[pebble.TableNum]separatedSize) (_ int64, ok bool) {
-	levels, err := e.db.SSTables(pebble.WithKeyRangeFilter(s.lo, s.hi), pebble.WithApproximateSpanBytes())
+func (e *pebbleEngine) estimateByRecords(s span.Span, sizes map[pebble.TableNum]separatedSize) (_ int64, ok bool) {
+	levels, err := e.db.SSTables(pebble.WithKeyRangeFilter(s.Lo, s.Hi), pebble.WithApproximateSpanBytes())
 	var bytes float64
 	for _, t := range slices.Concat(levels...) {
 		size, known := sizes[t.FileNum]

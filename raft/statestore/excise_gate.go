@@ -4,6 +4,7 @@ import (
 	"io"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // exciseGate keeps Pebble's snapshots from being made or closed while an overlapping span is excised. An excise first
@@ -21,7 +22,7 @@ type exciseGate struct {
 
 // runningExcise is an excise in progress.
 type runningExcise struct {
-	span
+	span.Span
 	ended chan struct{}
 	// toClose holds the snapshots that will be closed when the excise ends.
 	toClose []io.Closer
@@ -35,8 +36,8 @@ func (g *exciseGate) lock()   { g.held <- struct{}{} }
 func (g *exciseGate) unlock() { <-g.held }
 
 // excise calls a function that excises the span s.
-func (g *exciseGate) excise(s span, excise func() error) error {
-	running := &runningExcise{span: s, ended: make(chan struct{})}
+func (g *exciseGate) excise(s span.Span, excise func() error) error {
+	running := &runningExcise{Span: s, ended: make(chan struct{})}
 	g.lock()
 	g.running = running
 	g.unlock()
@@ -53,11 +54,11 @@ func (g *exciseGate) excise(s span, excise func() error) error {
 
 // open calls a function that makes a snapshot of the span s. It first waits until no part of s is being excised, and
 // fails if the store stops meanwhile.
-func (g *exciseGate) open(s span, open func()) error {
+func (g *exciseGate) open(s span.Span, open func()) error {
 	for {
 		g.lock()
 		running := g.running
-		if running == nil || !running.overlaps(s) {
+		if running == nil || !running.Overlaps(s) {
 			open()
 			g.unlock()
 			return nil
@@ -73,10 +74,10 @@ func (g *exciseGate) open(s span, open func()) error {
 
 // close closes a snapshot of the span s. If a part of s is being excised, it leaves that to the end of the excise,
 // which may have to wait for the disk for a long time.
-func (g *exciseGate) close(s span, snapshot io.Closer) error {
+func (g *exciseGate) close(s span.Span, snapshot io.Closer) error {
 	g.lock()
 	defer g.unlock()
-	if g.running != nil && g.running.overlaps(s) {
+	if g.running != nil && g.running.Overlaps(s) {
 		g.running.toClose = append(g.running.toClose, snapshot)
 		return nil
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // openWithHeldManifest opens a store. After a call of hold, writes to its manifest wait until release is called.
@@ -43,7 +44,7 @@ func TestASnapshotWaitsForAnExcise(t *testing.T) {
 		hold()
 		var running sync.WaitGroup
 		running.Go(func() {
-			if err := e.ingestOver(span{r.key([]byte("b")), r.key([]byte("c"))}, nil); err != nil {
+			if err := e.ingestOver(span.Of(r.key([]byte("b")), r.key([]byte("c"))), nil); err != nil {
 				t.Error(err)
 			}
 		})

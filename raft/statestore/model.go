@@ -6,6 +6,8 @@ import (
 	"sync"
 
 	"github.com/google/btree"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // Model is an in-memory store for tests and simulations. Every commit creates a
@@ -134,13 +136,13 @@ func (m *Model) change(generation uint64, ops []modelOp) error {
 
 // replace durably replaces the keys in [lo, hi) by the given pairs, and calls clearDamage with that span.
 // Unflushed commits to other keys stay unflushed.
-func (m *Model) replace(generation uint64, lo, hi []byte, pairs []modelPair, clearDamage func(span)) error {
+func (m *Model) replace(generation uint64, lo, hi []byte, pairs []modelPair, clearDamage func(span.Span)) error {
 	m.mu.Lock()
 	if generation != m.generation {
 		m.mu.Unlock()
 		return ErrClosed
 	}
-	clearDamage(span{lo, hi})
+	clearDamage(span.Of(lo, hi))
 	for _, tree := range append(m.versions, m.durable) {
 		deleteSpan(tree, lo, hi)
 		for _, p := range pairs {
@@ -391,13 +393,13 @@ func (in *modelInstall) abort() error { return nil }
 
 type modelPatch struct{ modelInstall }
 
-func (e modelEngine) newPatch(target span) rawInstall {
-	return &modelPatch{modelInstall{engine: e, lo: target.lo, hi: target.hi}}
+func (e modelEngine) newPatch(target span.Span) rawInstall {
+	return &modelPatch{modelInstall{engine: e, lo: target.Lo, hi: target.Hi}}
 }
 
 func (p *modelPatch) finish() error {
 	e := p.engine
-	applied, err := appliedToKeep(e, span{p.lo, p.hi})
+	applied, err := appliedToKeep(e, span.Of(p.lo, p.hi))
 	if err != nil {
 		return err
 	}

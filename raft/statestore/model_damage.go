@@ -6,13 +6,14 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // modelDamage is the damage of a Model. The model's lock guards all fields except the
 // marks.
 type modelDamage struct {
 	// spans holds all damage. The field located holds the part of it that reads have found.
-	spans, located spans
+	spans, located span.Set
 	// unreadableRecords holds, for each replica, the content of the applied record that is unreadable. A record with
 	// other content was written later, and is readable.
 	unreadableRecords map[raft.ReplicaKey]string
@@ -24,19 +25,19 @@ type modelDamage struct {
 
 // clearSpan removes the damage from a span. It also removes the replica's mark if no other
 // damage is known.
-func (d *modelDamage) clearSpan(s span) {
-	id := splitPrefix(s.lo)
-	d.spans = d.spans.without(s)
-	d.located = d.located.without(s)
-	if !d.different.has(id) && !d.located.overlaps(spanOf(id)) {
+func (d *modelDamage) clearSpan(s span.Span) {
+	id := splitPrefix(s.Lo)
+	d.spans = d.spans.Without(s)
+	d.located = d.located.Without(s)
+	if !d.different.has(id) && !d.located.Overlaps(spanOf(id)) {
 		d.marks.remove(id)
 	}
 }
 
 // clearReplica removes all damage of a replica. The span must cover the whole replica.
-func (d *modelDamage) clearReplica(s span) {
-	d.different.remove(splitPrefix(s.lo))
-	delete(d.unreadableRecords, splitPrefix(s.lo))
+func (d *modelDamage) clearReplica(s span.Span) {
+	d.different.remove(splitPrefix(s.Lo))
+	delete(d.unreadableRecords, splitPrefix(s.Lo))
 	d.clearSpan(s)
 }
 
@@ -46,12 +47,12 @@ func (m *Model) Damage(id raft.ReplicaKey, lo, hi []byte) {
 	lo, hi = m.Inspect().Replica(id).bounds(lo, hi)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.damage.spans = m.damage.spans.with(span{lo, hi})
+	m.damage.spans = m.damage.spans.With(span.Of(lo, hi))
 }
 
 // DamageApplied makes the durable applied record of a replica unreadable. A later commit writes a readable one.
 func (m *Model) DamageApplied(id raft.ReplicaKey) {
-	prefix := spanOf(id).lo
+	prefix := spanOf(id).Lo
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	record, ok := treeGet(m.durable, prefix)
@@ -62,14 +63,14 @@ func (m *Model) DamageApplied(id raft.ReplicaKey) {
 		m.damage.unreadableRecords = make(map[raft.ReplicaKey]string)
 	}
 	m.damage.unreadableRecords[id] = string(record)
-	m.damage.spans = m.damage.spans.with(span{prefix, keyAfter(prefix)})
+	m.damage.spans = m.damage.spans.With(span.Of(prefix, span.KeyAfter(prefix)))
 }
 
 // HasDamage reports whether a replica has unreadable keys, whether or not the store has noticed.
 func (m *Model) HasDamage(id raft.ReplicaKey) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.damage.spans.overlaps(spanOf(id))
+	return m.damage.spans.Overlaps(spanOf(id))
 }
 
 // HasDamageAt is HasDamage for one key, which need not exist.
@@ -77,7 +78,7 @@ func (m *Model) HasDamageAt(id raft.ReplicaKey, key []byte) bool {
 	key = m.Inspect().Replica(id).key(key)
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.damage.spans.contains(key)
+	return m.damage.spans.Contains(key)
 }
 
 // OnDamage sets the function that is called when a replica is marked as damaged, like Options.OnDamage. It
@@ -110,21 +111,21 @@ func (m *Model) locate(key []byte) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d, id := &m.damage, splitPrefix(key)
-	if !d.spans.contains(key) {
+	if !d.spans.Contains(key) {
 		return false
 	}
 	if record, _ := treeGet(m.newest(), key); len(key) == prefixBytes && string(record) != d.unreadableRecords[id] {
 		return false
 	}
-	for _, s := range d.spans.within(spanOf(id)) {
-		if s.contains(key) {
-			d.located = d.located.with(s)
+	for _, s := range d.spans.Within(spanOf(id)) {
+		if s.Contains(key) {
+			d.located = d.located.With(s)
 		}
 	}
 	return true
 }
 
-func (e modelEngine) unreadable() spans {
+func (e modelEngine) unreadable() span.Set {
 	e.model.mu.Lock()
 	defer e.model.mu.Unlock()
 	return e.model.damage.located

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // KeyRange is the range [Lo, Hi) of a replica's keys. A nil bound means no bound.
@@ -16,13 +18,13 @@ func (r *Replica) Unreadable() (ranges []KeyRange) {
 	if !r.Damaged() {
 		return nil
 	}
-	for _, s := range r.engine.unreadable().within(span{r.prefix, r.end}) {
+	for _, s := range r.engine.unreadable().Within(span.Of(r.prefix, r.end)) {
 		var keyRange KeyRange
-		if len(s.lo) > prefixBytes {
-			keyRange.Lo = bytes.Clone(s.lo[prefixBytes:])
+		if len(s.Lo) > prefixBytes {
+			keyRange.Lo = bytes.Clone(s.Lo[prefixBytes:])
 		}
-		if less(s.hi, r.end) {
-			keyRange.Hi = bytes.Clone(s.hi[prefixBytes:])
+		if span.Less(s.Hi, r.end) {
+			keyRange.Hi = bytes.Clone(s.Hi[prefixBytes:])
 		}
 		ranges = append(ranges, keyRange)
 	}
@@ -36,7 +38,7 @@ type Patch struct {
 	replica *Replica
 	raw     rawInstall
 	// remaining is the part of the range after the last key that was added.
-	remaining span
+	remaining span.Span
 	// fullKey is scratch memory for a key with its prefix.
 	fullKey []byte
 	// err is the first failure. All later calls return it.
@@ -49,9 +51,9 @@ var errPatchEnded = errors.New("the patch has ended")
 // NewPatch starts to receive the content of a range, which need not be one that Unreadable has returned.
 func (r *Replica) NewPatch(keys KeyRange) *Patch {
 	lo, hi := r.bounds(keys.Lo, keys.Hi)
-	target := span{r.key(keys.Lo), hi}
-	p := &Patch{replica: r, raw: r.engine.newPatch(target), remaining: span{lo, hi}}
-	if target.isEmpty() {
+	target := span.Of(r.key(keys.Lo), hi)
+	p := &Patch{replica: r, raw: r.engine.newPatch(target), remaining: span.Of(lo, hi)}
+	if target.IsEmpty() {
 		p.err = fmt.Errorf("%w: the range from %q to %q is empty", ErrBadStream, keys.Lo, keys.Hi)
 	}
 	return p
@@ -61,11 +63,11 @@ func (r *Replica) NewPatch(keys KeyRange) *Patch {
 // the range.
 func (p *Patch) Add(key, value []byte) error {
 	p.fullKey = append(append(p.fullKey[:0], p.replica.prefix...), key...)
-	if p.err == nil && !p.remaining.contains(p.fullKey) {
+	if p.err == nil && !p.remaining.Contains(p.fullKey) {
 		p.err = fmt.Errorf("%w: key %.100q is out of order or outside the range", ErrBadStream, key)
 	}
 	if p.err == nil {
-		p.remaining.lo = append(append(p.remaining.lo[:0], p.fullKey...), 0)
+		p.remaining.Lo = append(append(p.remaining.Lo[:0], p.fullKey...), 0)
 		p.err = p.raw.add(p.fullKey, value)
 	}
 	return p.failure()
@@ -109,8 +111,8 @@ func (p *Patch) failure() error {
 
 // appliedToKeep returns the applied record of the replica that contains the span target. A patch must not
 // change that record.
-func appliedToKeep(e engine, target span) ([]byte, error) {
-	value, ok, err := e.get(target.lo[:prefixBytes], nil)
+func appliedToKeep(e engine, target span.Span) ([]byte, error) {
+	value, ok, err := e.get(target.Lo[:prefixBytes], nil)
 	if err == nil && !ok {
 		err = ErrNoState
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // markName is the format of the name of the file that marks a replica as damaged. Its
@@ -160,10 +161,10 @@ func (e *pebbleEngine) examine(files ...uint64) error {
 	}
 	// rescueApplied rewrites the applied records in damaged spans. Give it only the spans that have changed. A
 	// failed rescue is reported as damage, and must not trigger another rescue.
-	var changedSpans spans
+	var changedSpans span.Set
 	for file, d := range e.damage.damageMap.Load().files {
-		if !slices.EqualFunc(d.spans, oldFiles[file].spans, span.equal) {
-			changedSpans = changedSpans.with(d.spans...)
+		if !slices.EqualFunc(d.spans, oldFiles[file].spans, span.Span.Equal) {
+			changedSpans = changedSpans.With(d.spans...)
 		}
 		if !oldFiles[file].exists() {
 			e.damage.log.Error("a file is damaged", "file", e.damagedPath(file, d), "unreadable_ranges", len(d.spans), "err", d.cause.Error())
@@ -185,9 +186,9 @@ func (e *pebbleEngine) owners() []raft.ReplicaKey {
 		ids.add(id)
 	}
 	for _, s := range e.damage.damageMap.Load().inFiles() {
-		ids.add(splitPrefix(s.lo))
-		if len(s.hi) > prefixBytes {
-			ids.add(splitPrefix(s.hi))
+		ids.add(splitPrefix(s.Lo))
+		if len(s.Hi) > prefixBytes {
+			ids.add(splitPrefix(s.Hi))
 		}
 	}
 	return ids.list()
@@ -202,7 +203,7 @@ func (e *pebbleEngine) updateMarks() error {
 	}
 	for _, id := range e.owners() {
 		switch {
-		case unreadable.overlaps(spanOf(id)):
+		case unreadable.Overlaps(spanOf(id)):
 			c.unlocated.remove(id)
 			if err := e.mark(id, e.causeOf(id)); err != nil {
 				return err
@@ -221,7 +222,7 @@ func (e *pebbleEngine) updateMarks() error {
 // causeOf says why a replica has unreadable spans.
 func (e *pebbleEngine) causeOf(id raft.ReplicaKey) error {
 	for file, d := range e.damage.damageMap.Load().files {
-		if d.spans.overlaps(spanOf(id)) {
+		if d.spans.Overlaps(spanOf(id)) {
 			return fmt.Errorf("%s: %w", e.damagedPath(file, d), d.cause)
 		}
 	}
@@ -232,7 +233,7 @@ func (e *pebbleEngine) damaged() *marks { return &e.damage.marks }
 
 func (e *pebbleEngine) contain(id raft.ReplicaKey, cause error) bool {
 	return e.survivesDamage() && e.stop.Err() == nil && e.damage.withRepairLock(func() error {
-		if _, _, err := e.get(spanOf(id).lo, nil); err != nil {
+		if _, _, err := e.get(spanOf(id).Lo, nil); err != nil {
 			e.damage.recordless.add(id)
 		}
 		if !e.damage.marks.has(id) {
@@ -280,7 +281,7 @@ func (e *pebbleEngine) unmark(id raft.ReplicaKey) error {
 
 // unmarkIfRepaired removes the mark of a replica after a patch, unless it needs further repairs. The caller holds repairLock.
 func (e *pebbleEngine) unmarkIfRepaired(id raft.ReplicaKey) error {
-	if e.different().has(id) || e.unreadable().overlaps(spanOf(id)) {
+	if e.different().has(id) || e.unreadable().Overlaps(spanOf(id)) {
 		return nil
 	}
 	return e.unmark(id)

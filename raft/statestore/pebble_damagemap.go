@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // damageMapName is the file with the durable part of the damageMap. It exists only while there is damage.
@@ -26,31 +27,31 @@ type damageMap struct {
 	// holes are spans from which damage was cut out. The keys that Pebble has in them are
 	// correct, but others may be missing. Pebble does not know that, so the store itself
 	// fails reads that may have missed a key.
-	holes spans
+	holes span.Set
 }
 
 // inFiles returns the damaged spans of all files.
-func (m *damageMap) inFiles() spans {
-	var all []span
+func (m *damageMap) inFiles() span.Set {
+	var all []span.Span
 	for _, d := range m.files {
 		all = append(all, d.spans...)
 	}
-	return spans{}.with(all...)
+	return span.Set{}.With(all...)
 }
 
 // inTables returns the damaged spans of all table files, but not those of blob files.
-func (m *damageMap) inTables() (all spans) {
+func (m *damageMap) inTables() (all span.Set) {
 	for _, d := range m.files {
 		if !d.inBlob {
-			all = all.with(d.spans...)
+			all = all.With(d.spans...)
 		}
 	}
 	return all
 }
 
-func (e *pebbleEngine) unreadable() spans {
+func (e *pebbleEngine) unreadable() span.Set {
 	m := e.damage.damageMap.Load()
-	return m.inFiles().with(m.holes...)
+	return m.inFiles().With(m.holes...)
 }
 
 // storedDamageMap is the stored form of a damageMap. It omits the spans of files, because
@@ -67,7 +68,7 @@ func (m *damageMap) encode() []byte {
 	}
 	stored := storedDamageMap{Files: slices.Sorted(maps.Keys(m.files))}
 	for _, s := range m.holes {
-		stored.Holes = append(stored.Holes, [2][]byte{s.lo, s.hi})
+		stored.Holes = append(stored.Holes, [2][]byte{s.Lo, s.Hi})
 	}
 	text, _ := json.Marshal(stored) // Encoding these types cannot fail.
 	return withChecksum(text)
@@ -96,7 +97,7 @@ func (c *containment) loadMap(fs vfs.FS) error {
 	if err != nil || !bytes.Equal(text, withChecksum(line)) || json.Unmarshal(line, &stored) != nil {
 		c.log.Error("the list of unreadable ranges is damaged, so each damaged replica needs a full repair", "dir", c.dir)
 		for _, id := range c.marks.list() {
-			m.holes = m.holes.with(spanOf(id))
+			m.holes = m.holes.With(spanOf(id))
 		}
 		return nil
 	}
@@ -104,7 +105,7 @@ func (c *containment) loadMap(fs vfs.FS) error {
 		m.files[file] = fileDamage{}
 	}
 	for _, hole := range stored.Holes {
-		m.holes = m.holes.with(span{hole[0], hole[1]})
+		m.holes = m.holes.With(span.Of(hole[0], hole[1]))
 	}
 	return nil
 }
@@ -117,9 +118,9 @@ func (e *pebbleEngine) changeMap(change func(*damageMap)) error {
 	change(m)
 	for file, d := range m.files {
 		tables := e.tablesIn(file)
-		var liveSpans spans
+		var liveSpans span.Set
 		for _, t := range tables {
-			liveSpans = liveSpans.with(d.spans.within(boundsOf(t))...)
+			liveSpans = liveSpans.With(d.spans.Within(boundsOf(t))...)
 		}
 		d.spans = liveSpans
 		m.files[file] = d

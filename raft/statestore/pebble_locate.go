@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // badBlocksMax is how many damaged blocks of a file are located one by one. All further damaged blocks are
@@ -26,7 +27,7 @@ const badBlocksMax = 256
 type fileDamage struct {
 	// spans include the readable key on each side of a damaged block. An iterator reads one key beyond its bounds,
 	// and an excise does too.
-	spans spans
+	spans span.Set
 	// inFilter is true if the Bloom filter or the list of separated values is damaged, which loses no record.
 	inFilter bool
 	// inBlob is true for a blob file. Its spans do not include the readable key on each side.
@@ -91,7 +92,7 @@ func (e *pebbleEngine) locate(file uint64) (fileDamage, error) {
 	isFileUnusable := l.noteError(err)
 	for _, t := range tables {
 		if isFileUnusable || l.noteError(readIndexEnds(reader, t)) {
-			l.damage.spans = l.damage.spans.with(boundsOf(t))
+			l.damage.spans = l.damage.spans.With(boundsOf(t))
 		} else {
 			l.scan(boundsOf(t))
 		}
@@ -108,22 +109,22 @@ func (e *pebbleEngine) locate(file uint64) (fileDamage, error) {
 
 // withDeletions adds the range deletions that begin or end in damaged spans. An iterator that meets one
 // jumps to the other end of the deletion, even if that is outside the iterator's bounds.
-func (e *pebbleEngine) withDeletions(damaged spans) spans {
+func (e *pebbleEngine) withDeletions(damaged span.Set) span.Set {
 	for {
 		widened := damaged
 		for _, s := range damaged {
 			for _, t := range e.tablesOver(s) {
 				_ = e.readTable(t, func(reader *sstable.Reader) error { // If this table is damaged too, that is located separately.
-					return eachRangeDeletion(reader, func(deleted span) {
-						deleted = deleted.within(boundsOf(t))
-						if s.contains(deleted.lo) || s.contains(deleted.hi) {
-							widened = widened.with(deleted)
+					return eachRangeDeletion(reader, func(deleted span.Span) {
+						deleted = deleted.Within(boundsOf(t))
+						if s.Contains(deleted.Lo) || s.Contains(deleted.Hi) {
+							widened = widened.With(deleted)
 						}
 					})
 				})
 			}
 		}
-		if slices.EqualFunc(widened, damaged, span.equal) {
+		if slices.EqualFunc(widened, damaged, span.Span.Equal) {
 			return damaged
 		}
 		damaged = widened
@@ -142,20 +143,20 @@ func (l *locator) noteError(err error) bool {
 }
 
 // scan finds the unreadable spans of one table. Like Pebble's iterators, it looks one key beyond both ends.
-func (l *locator) scan(table span) {
-	add := func(lo, hi []byte) { l.damage.spans = l.damage.spans.with(span{lo, hi}.within(table)) }
-	if l.noteError(iterate(l.reader, nil, nil, func(it sstable.Iterator) { it.SeekLT(table.lo, 0) })) {
-		add(table.lo, keyAfter(table.lo))
+func (l *locator) scan(table span.Span) {
+	add := func(lo, hi []byte) { l.damage.spans = l.damage.spans.With(span.Of(lo, hi).Within(table)) }
+	if l.noteError(iterate(l.reader, nil, nil, func(it sstable.Iterator) { it.SeekLT(table.Lo, 0) })) {
+		add(table.Lo, span.KeyAfter(table.Lo))
 	}
-	for start := table.lo; less(start, table.hi) && l.err == nil; {
-		lastReadable, err := readKeys(l.reader, start, table.hi)
+	for start := table.Lo; span.Less(start, table.Hi) && l.err == nil; {
+		lastReadable, err := readKeys(l.reader, start, table.Hi)
 		if !l.noteError(err) {
 			return
 		}
-		lo := higher(lastReadable, start)
-		nextReadable := l.keyAfterDamage(lo, table.hi)
-		add(lo, keyAfter(nextReadable))
-		start = higher(nextReadable, keyAfter(lo))
+		lo := span.Higher(lastReadable, start)
+		nextReadable := l.keyAfterDamage(lo, table.Hi)
+		add(lo, span.KeyAfter(nextReadable))
+		start = span.Higher(nextReadable, span.KeyAfter(lo))
 	}
 }
 
@@ -169,7 +170,7 @@ func (l *locator) keyAfterDamage(start, end []byte) []byte {
 			break
 		}
 		err := iterate(l.reader, nil, nil, func(it sstable.Iterator) {
-			if kv := it.SeekGE(keyAfter(separator), 0); kv != nil {
+			if kv := it.SeekGE(span.KeyAfter(separator), 0); kv != nil {
 				nextKey = bytes.Clone(kv.K.UserKey)
 			}
 		})
@@ -248,10 +249,10 @@ func readIndexEnds(reader *sstable.Reader, t pebble.SSTableInfo) error {
 
 // readRangeDeletions reads the block of range deletions, which every use of a file needs.
 func readRangeDeletions(reader *sstable.Reader) error {
-	return eachRangeDeletion(reader, func(span) {})
+	return eachRangeDeletion(reader, func(span.Span) {})
 }
 
-func eachRangeDeletion(reader *sstable.Reader, visit func(span)) error {
+func eachRangeDeletion(reader *sstable.Reader, visit func(span.Span)) error {
 	iter, err := reader.NewRawRangeDelIter(context.Background(), sstable.NoFragmentTransforms, sstable.NoReadEnv)
 	if iter == nil {
 		return err
@@ -259,7 +260,7 @@ func eachRangeDeletion(reader *sstable.Reader, visit func(span)) error {
 	defer iter.Close()
 	deleted, err := iter.First()
 	for ; deleted != nil; deleted, err = iter.Next() {
-		visit(span{bytes.Clone(deleted.Start), bytes.Clone(deleted.End)})
+		visit(span.Of(bytes.Clone(deleted.Start), bytes.Clone(deleted.End)))
 	}
 	return err
 }
@@ -268,7 +269,7 @@ func eachRangeDeletion(reader *sstable.Reader, visit func(span)) error {
 // it could read, or nil.
 func readKeys(reader *sstable.Reader, start, end []byte) (lastKey []byte, err error) {
 	err = iterate(reader, nil, nil, func(it sstable.Iterator) {
-		for kv := it.SeekGE(start, 0); kv != nil && less(kv.K.UserKey, end); kv = it.Next() {
+		for kv := it.SeekGE(start, 0); kv != nil && span.Less(kv.K.UserKey, end); kv = it.Next() {
 			lastKey = append(lastKey[:0], kv.K.UserKey...)
 		}
 	})

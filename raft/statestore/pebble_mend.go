@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // The store checks after recheckFirst whether damage is still there. The pause between checks then doubles up to
@@ -89,7 +90,7 @@ func (e *pebbleEngine) recheck() (err error) {
 	for _, id := range unlocated {
 		e.damage.unlocated.remove(id)
 	}
-	isUnreadable := func(s span) bool { return !e.scanLive(s, func(_, _ []byte) bool { return !e.isClosing() }) }
+	isUnreadable := func(s span.Span) bool { return !e.scanLive(s, func(_, _ []byte) bool { return !e.isClosing() }) }
 	for file, d := range e.damage.damageMap.Load().files {
 		switch {
 		case slices.ContainsFunc(d.spans, isUnreadable):
@@ -126,12 +127,12 @@ func (e *pebbleEngine) rewriteTable(t pebble.SSTableInfo) error {
 	if err != nil || !isLive {
 		return err
 	}
-	return e.compactSoon(span{key, keyAfter(key)})
+	return e.compactSoon(span.Of(key, span.KeyAfter(key)))
 }
 
 // compactSoon compacts a span. Its wait is limited, because Pebble's own compactions have
 // priority, and Pebble repeats a failing compaction until the damage is repaired.
-func (e *pebbleEngine) compactSoon(s span) error {
+func (e *pebbleEngine) compactSoon(s span.Span) error {
 	ctx, cancel := context.WithTimeout(context.Background(), compactWaitMax)
 	defer cancel()
 	go func() {
@@ -142,7 +143,7 @@ func (e *pebbleEngine) compactSoon(s span) error {
 			}
 		}
 	}()
-	return e.db.Compact(ctx, s.lo, s.hi, false /* parallelize */)
+	return e.db.Compact(ctx, s.Lo, s.Hi, false /* parallelize */)
 }
 
 // rewriteKey writes the current value or the absence of a key to Pebble again. The caller holds repairLock.
@@ -165,10 +166,10 @@ func (e *pebbleEngine) rewriteKey(key []byte) error {
 
 // rescueApplied writes the applied records in damaged spans again, if memory still has them. A replica that starts
 // without its applied record may be unable to vote. The caller holds repairLock.
-func (e *pebbleEngine) rescueApplied(damaged spans, owners []raft.ReplicaKey) error {
+func (e *pebbleEngine) rescueApplied(damaged span.Set, owners []raft.ReplicaKey) error {
 	anyRescued := false
 	for _, id := range owners {
-		if prefix := spanOf(id).lo; damaged.contains(prefix) && e.appliedInTables(prefix) == nil {
+		if prefix := spanOf(id).Lo; damaged.Contains(prefix) && e.appliedInTables(prefix) == nil {
 			anyRescued = e.rewriteKey(prefix) == nil || anyRescued
 		}
 	}

@@ -8,6 +8,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // errHole is the result of a read that may have missed a key, because the key's range is a hole: damage was cut out of
@@ -17,7 +19,7 @@ var errHole error = damageError{errors.New("this range was damaged, and has not 
 // openWithHoles calls the function open to get a view of Pebble, and also returns the holes in that view. A hole is
 // recorded before it is cut, and forgotten after it is filled. So the damage map matches the view if the map did not
 // change while the view was being opened.
-func openWithHoles[V io.Closer](c *containment, open func() (V, error)) (V, spans, error) {
+func openWithHoles[V io.Closer](c *containment, open func() (V, error)) (V, span.Set, error) {
 	for {
 		m := c.damageMap.Load()
 		view, err := open()
@@ -41,13 +43,13 @@ func (c *containment) getLatest(reader pebble.Reader, key []byte) ([]byte, bool,
 }
 
 // getCopy returns a copy of a value in Pebble.
-func getCopy(reader pebble.Reader, holes spans, key []byte) ([]byte, bool, error) {
+func getCopy(reader pebble.Reader, holes span.Set, key []byte) ([]byte, bool, error) {
 	value, closer, err := reader.Get(key)
 	switch {
 	case err == nil:
 		return copyAndClose(value, closer)
 	case errors.Is(err, pebble.ErrNotFound):
-		return nil, false, holes.checkAbsent(key)
+		return nil, false, checkAbsent(holes, key)
 	case IsDamage(err):
 		return getUnfiltered(reader.NewIter, holes, key)
 	}
@@ -55,13 +57,13 @@ func getCopy(reader pebble.Reader, holes spans, key []byte) ([]byte, bool, error
 }
 
 // getUnfiltered is a slower getCopy that works if a Bloom filter is damaged.
-func getUnfiltered(open func(*pebble.IterOptions) (*pebble.Iterator, error), holes spans, key []byte) ([]byte, bool, error) {
-	iter, err := open(&pebble.IterOptions{LowerBound: key, UpperBound: keyAfter(key)})
+func getUnfiltered(open func(*pebble.IterOptions) (*pebble.Iterator, error), holes span.Set, key []byte) ([]byte, bool, error) {
+	iter, err := open(&pebble.IterOptions{LowerBound: key, UpperBound: span.KeyAfter(key)})
 	if err != nil {
 		return nil, false, err
 	}
 	if !iter.First() {
-		return nil, false, cmp.Or(iter.Close(), holes.checkAbsent(key))
+		return nil, false, cmp.Or(iter.Close(), checkAbsent(holes, key))
 	}
 	return copyAndClose(iter.Value(), iter)
 }
@@ -76,10 +78,10 @@ func copyAndClose(value []byte, source io.Closer) ([]byte, bool, error) {
 	return value, true, nil
 }
 
-// checkAbsent is called for a key that Pebble has not found. It returns errHole if the key lies in one of these holes,
+// checkAbsent is called for a key that Pebble has not found. It returns errHole if the key lies in one of the holes,
 // because the key may then have been lost.
-func (ss spans) checkAbsent(key []byte) error {
-	if ss.contains(key) {
+func checkAbsent(holes span.Set, key []byte) error {
+	if holes.Contains(key) {
 		return errHole
 	}
 	return nil
@@ -102,7 +104,7 @@ func (e *pebbleEngine) durableApplied(prefix []byte) ([]byte, bool, error) {
 // iterator, it does not need to read the older versions of the record. It can ignore range deletions,
 // because none covers an applied record.
 func (e *pebbleEngine) appliedInTables(prefix []byte) (record []byte) {
-	_ = e.withTables(span{prefix, keyAfter(prefix)}, func(tables []pebble.SSTableInfo) (err error) {
+	_ = e.withTables(span.Of(prefix, span.KeyAfter(prefix)), func(tables []pebble.SSTableInfo) (err error) {
 		for i := 0; i < len(tables) && record == nil && err == nil; i++ {
 			err = e.readTable(tables[i], func(reader *sstable.Reader) error {
 				return iterate(reader, nil, nil, func(it sstable.Iterator) {
@@ -118,10 +120,10 @@ func (e *pebbleEngine) appliedInTables(prefix []byte) (record []byte) {
 	return record
 }
 
-// guard makes an iterator over [lo, hi) fail when it enters or crosses one of these holes.
-func (ss spans) guard(iter rawIter, lo, hi []byte) rawIter {
-	if bounds := (span{lo, hi}); ss.overlaps(bounds) {
-		return &guardedIter{rawIter: iter, bounds: bounds, holes: ss.within(bounds)}
+// guard makes an iterator over [lo, hi) fail when it enters or crosses one of the holes.
+func guard(holes span.Set, iter rawIter, lo, hi []byte) rawIter {
+	if bounds := span.Of(lo, hi); holes.Overlaps(bounds) {
+		return &guardedIter{rawIter: iter, bounds: bounds, holes: holes.Within(bounds)}
 	}
 	return iter
 }
@@ -129,24 +131,24 @@ func (ss spans) guard(iter rawIter, lo, hi []byte) rawIter {
 // guardedIter is the result of guard. After a failure, all moves fail.
 type guardedIter struct {
 	rawIter
-	bounds span
-	holes  spans
+	bounds span.Span
+	holes  span.Set
 	// position is the current key, or the bound at which the iterator has ended.
 	position []byte
 	err      error
 }
 
-func (g *guardedIter) First() bool { return g.checkMove(g.bounds.lo, g.bounds.hi, g.rawIter.First()) }
-func (g *guardedIter) Last() bool  { return g.checkMove(g.bounds.hi, g.bounds.lo, g.rawIter.Last()) }
-func (g *guardedIter) Next() bool  { return g.checkMove(g.position, g.bounds.hi, g.rawIter.Next()) }
-func (g *guardedIter) Prev() bool  { return g.checkMove(g.position, g.bounds.lo, g.rawIter.Prev()) }
+func (g *guardedIter) First() bool { return g.checkMove(g.bounds.Lo, g.bounds.Hi, g.rawIter.First()) }
+func (g *guardedIter) Last() bool  { return g.checkMove(g.bounds.Hi, g.bounds.Lo, g.rawIter.Last()) }
+func (g *guardedIter) Next() bool  { return g.checkMove(g.position, g.bounds.Hi, g.rawIter.Next()) }
+func (g *guardedIter) Prev() bool  { return g.checkMove(g.position, g.bounds.Lo, g.rawIter.Prev()) }
 
 func (g *guardedIter) SeekGE(key []byte) bool {
-	return g.checkMove(key, g.bounds.hi, g.rawIter.SeekGE(key))
+	return g.checkMove(key, g.bounds.Hi, g.rawIter.SeekGE(key))
 }
 
 func (g *guardedIter) SeekLT(key []byte) bool {
-	return g.checkMove(key, g.bounds.lo, g.rawIter.SeekLT(key))
+	return g.checkMove(key, g.bounds.Lo, g.rawIter.SeekLT(key))
 }
 
 // checkMove fails the iterator if a move has crossed a hole. A move that found no key counts as having gone
@@ -156,7 +158,7 @@ func (g *guardedIter) checkMove(start, bound []byte, found bool) bool {
 	if found {
 		end = g.Key()
 	}
-	if g.holes.overlaps(span{lower(start, end), higher(start, end)}) {
+	if g.holes.Overlaps(span.Of(span.Lower(start, end), span.Higher(start, end))) {
 		g.err = errHole
 	}
 	g.position = append(g.position[:0], end...)

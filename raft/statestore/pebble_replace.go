@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // The method widen gives up after it has found further damage at the ends of a span widenTriesMax times.
@@ -18,18 +19,18 @@ const widenTriesMax = 32
 
 // replace atomically replaces a span of one replica by the content of files. The caller
 // holds repairLock, has drained the replica's buffer, and must call finishReplace afterwards.
-func (e *pebbleEngine) replace(target span, files []string) error {
-	return e.cutOut(target, target, func(widened span, salvaged []string) error {
-		return e.buffers.forKey(target.lo).bypass(func() error { return e.ingestOver(widened, slices.Concat(files, salvaged)) })
+func (e *pebbleEngine) replace(target span.Span, files []string) error {
+	return e.cutOut(target, target, func(widened span.Span, salvaged []string) error {
+		return e.buffers.forKey(target.Lo).bypass(func() error { return e.ingestOver(widened, slices.Concat(files, salvaged)) })
 	})
 }
 
-func (e *pebbleEngine) ingestOver(s span, files []string) error {
+func (e *pebbleEngine) ingestOver(s span.Span, files []string) error {
 	defer signal(e.separation.due)
 	defer e.collector.wake() // Pebble has no event for an excise.
 	return e.excises.excise(s, func() error {
 		// No context may cancel the ingestion. Pebble would report that as a failed read, which stops the store.
-		_, err := e.db.IngestAndExcise(context.Background(), files, nil, nil, pebble.KeyRange{Start: s.lo, End: s.hi})
+		_, err := e.db.IngestAndExcise(context.Background(), files, nil, nil, pebble.KeyRange{Start: s.Lo, End: s.Hi})
 		return err
 	})
 }
@@ -40,13 +41,13 @@ func (e *pebbleEngine) ingestOver(s span, files []string) error {
 // copy as holes. The caller holds repairLock.
 //
 // If it fails with ErrNoRoom or because of damage, nothing has changed. Any other failure stops the store.
-func (e *pebbleEngine) cutOut(requiredSpan, replacedSpan span, excise func(widened span, salvaged []string) error) error {
+func (e *pebbleEngine) cutOut(requiredSpan, replacedSpan span.Span, excise func(widened span.Span, salvaged []string) error) error {
 	err := e.stop.Try(func() error {
 		widened, err := e.widen(requiredSpan)
 		if err != nil {
 			return err
 		}
-		if widened.equal(replacedSpan) {
+		if widened.Equal(replacedSpan) {
 			return excise(widened, nil)
 		}
 		return e.salvageAndExcise(widened, replacedSpan, excise)
@@ -60,7 +61,7 @@ func (e *pebbleEngine) cutOut(requiredSpan, replacedSpan span, excise func(widen
 	return e.fail(fmt.Errorf("replace a range: %w", err))
 }
 
-func (e *pebbleEngine) salvageAndExcise(widened, replacedSpan span, excise func(span, []string) error) error {
+func (e *pebbleEngine) salvageAndExcise(widened, replacedSpan span.Span, excise func(span.Span, []string) error) error {
 	e.buffers.writes.Lock()
 	defer e.buffers.writes.Unlock()
 	// The copies will be durable, so the commits that they come from must be durable too.
@@ -69,11 +70,11 @@ func (e *pebbleEngine) salvageAndExcise(widened, replacedSpan span, excise func(
 	}
 	s := &salvage{engine: e, out: e.newFiles(), bytesLeft: e.salvageBytes}
 	defer s.out.abort()
-	if err := s.copyAll(spans{widened}.without(replacedSpan)); err != nil {
+	if err := s.copyAll(span.Set{widened}.Without(replacedSpan)); err != nil {
 		return err
 	}
 	oldHoles := e.damage.damageMap.Load().holes
-	if err := e.changeMap(func(m *damageMap) { m.holes = oldHoles.with(s.holes...) }); err != nil {
+	if err := e.changeMap(func(m *damageMap) { m.holes = oldHoles.With(s.holes...) }); err != nil {
 		return err
 	}
 	if err := e.updateMarks(); err != nil {
@@ -102,14 +103,14 @@ func (e *pebbleEngine) flushMemTables() error {
 
 // widen extends a span until both ends lie in readable blocks of all tables. Pebble reads these blocks when it excises
 // the span, and if that fails, it drops the rest of the table without an error.
-func (e *pebbleEngine) widen(s span) (_ span, err error) {
+func (e *pebbleEngine) widen(s span.Span) (_ span.Span, err error) {
 	if !e.survivesDamage() {
 		return s, nil
 	}
 	for range widenTriesMax {
 		for _, damaged := range e.damage.damageMap.Load().inTables() {
-			if damaged.overlaps(s) {
-				s = span{lower(s.lo, damaged.lo), higher(s.hi, damaged.hi)}
+			if damaged.Overlaps(s) {
+				s = span.Of(span.Lower(s.Lo, damaged.Lo), span.Higher(s.Hi, damaged.Hi))
 			}
 		}
 		var file uint64
@@ -126,19 +127,19 @@ func (e *pebbleEngine) widen(s span) (_ span, err error) {
 
 // damageAtEnds performs the reads that an excise would perform. It returns the first file
 // in which a read finds damage.
-func (e *pebbleEngine) damageAtEnds(s span) (file uint64, err error) {
+func (e *pebbleEngine) damageAtEnds(s span.Span) (file uint64, err error) {
 	for _, t := range e.tablesOver(s) {
-		keepsLeft, keepsRight := less(t.Smallest.UserKey, s.lo), less(s.hi, endOf(t))
+		keepsLeft, keepsRight := span.Less(t.Smallest.UserKey, s.Lo), span.Less(s.Hi, endOf(t))
 		if !keepsLeft && !keepsRight {
 			continue
 		}
 		err := e.readTable(t, func(reader *sstable.Reader) error {
 			return errors.Join(readRangeDeletions(reader), readIndexEnds(reader, t), iterate(reader, nil, nil, func(it sstable.Iterator) {
 				if keepsLeft {
-					it.SeekLT(s.lo, 0)
+					it.SeekLT(s.Lo, 0)
 				}
 				if keepsRight && it.Error() == nil {
-					it.SeekGE(s.hi, 0)
+					it.SeekGE(s.Hi, 0)
 				}
 			}))
 		})
@@ -150,11 +151,11 @@ func (e *pebbleEngine) damageAtEnds(s span) (file uint64, err error) {
 }
 
 // finishReplace updates the map and the marks after a span of a replica has been replaced durably. The caller holds repairLock.
-func (e *pebbleEngine) finishReplace(target span, unmark func(raft.ReplicaKey) error) error {
-	if err := e.changeMap(func(m *damageMap) { m.holes = m.holes.without(target) }); err != nil {
+func (e *pebbleEngine) finishReplace(target span.Span, unmark func(raft.ReplicaKey) error) error {
+	if err := e.changeMap(func(m *damageMap) { m.holes = m.holes.Without(target) }); err != nil {
 		return err
 	}
-	if err := unmark(splitPrefix(target.lo)); err != nil {
+	if err := unmark(splitPrefix(target.Lo)); err != nil {
 		return err
 	}
 	return e.updateMarks()
@@ -163,10 +164,10 @@ func (e *pebbleEngine) finishReplace(target span, unmark func(raft.ReplicaKey) e
 // pebblePatch is the rawInstall of a Patch.
 type pebblePatch struct {
 	*pebbleFiles
-	target span
+	target span.Span
 }
 
-func (e *pebbleEngine) newPatch(target span) rawInstall {
+func (e *pebbleEngine) newPatch(target span.Span) rawInstall {
 	files := e.newFiles()
 	files.checksSpace = true
 	return pebblePatch{files, target}
@@ -181,7 +182,7 @@ func (p pebblePatch) finish() error {
 	if err := p.closeFile(); err != nil {
 		return err
 	}
-	if prefix := p.target.lo[:prefixBytes]; bytes.Equal(prefix, p.target.lo) {
+	if prefix := p.target.Lo[:prefixBytes]; bytes.Equal(prefix, p.target.Lo) {
 		if err := errors.Join(p.add(prefix, applied), p.closeFile()); err != nil {
 			return err
 		}

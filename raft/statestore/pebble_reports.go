@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 const (
@@ -200,7 +202,7 @@ func (e *pebbleEngine) cutFile(file uint64) error {
 			return e.updateMarks()
 		}
 		e.damage.log.Warn("cutting damage out of a file, because it blocks compactions", "file", e.tablePath(file))
-		if err := e.cutOut(damaged[0], span{}, e.ingestOver); err != nil {
+		if err := e.cutOut(damaged[0], span.Span{}, e.ingestOver); err != nil {
 			return fmt.Errorf("cut damage out of %s: %w", e.tablePath(file), err)
 		}
 		if err := e.changeMap(func(*damageMap) {}); err != nil {

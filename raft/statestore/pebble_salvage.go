@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 const (
@@ -31,16 +32,16 @@ type salvage struct {
 	// bytesLeft is what remains of salvageBytesMax.
 	bytesLeft int
 	// holes are the parts whose copies may be incomplete.
-	holes spans
+	holes span.Set
 }
 
 // copyAll copies the readable records of the given spans, which lie to the left and to the right of the replaced span.
-func (s *salvage) copyAll(sides spans) error {
+func (s *salvage) copyAll(sides span.Set) error {
 	owners := s.engine.owners()
 	for _, side := range sides {
 		for _, id := range owners {
-			part := side.within(spanOf(id))
-			if part.isEmpty() {
+			part := side.Within(spanOf(id))
+			if part.IsEmpty() {
 				continue
 			}
 			if err := s.engine.withTables(part, func(tables []pebble.SSTableInfo) error { return s.copyPart(part, tables) }); err != nil {
@@ -55,7 +56,7 @@ func (s *salvage) copyAll(sides spans) error {
 }
 
 // copyPart copies a span of one replica.
-func (s *salvage) copyPart(part span, tables []pebble.SSTableInfo) error {
+func (s *salvage) copyPart(part span.Span, tables []pebble.SSTableInfo) error {
 	keys, isComplete := s.liveKeys(part)
 	if !isComplete {
 		keys = s.storedKeys(part, tables)
@@ -74,14 +75,14 @@ func (s *salvage) copyPart(part span, tables []pebble.SSTableInfo) error {
 		}
 	}
 	if !isComplete {
-		s.holes = s.holes.with(part)
+		s.holes = s.holes.With(part)
 		s.engine.keepFiles(tables)
 	}
 	return nil
 }
 
 // liveKeys lists the keys of a span if Pebble can read all of them, for example from its cache.
-func (s *salvage) liveKeys(part span) (keys [][]byte, isComplete bool) {
+func (s *salvage) liveKeys(part span.Span) (keys [][]byte, isComplete bool) {
 	bytesLeft := s.bytesLeft
 	isComplete = s.engine.scanLive(part, func(key, value []byte) bool {
 		keys = append(keys, bytes.Clone(key))
@@ -95,8 +96,8 @@ func (s *salvage) liveKeys(part span) (keys [][]byte, isComplete bool) {
 }
 
 // scanLive calls visit with Pebble's records in a span, until it returns false. It reports whether it reached the end.
-func (e *pebbleEngine) scanLive(s span, visit func(key, value []byte) bool) bool {
-	iter, err := e.db.NewIter(&pebble.IterOptions{LowerBound: s.lo, UpperBound: s.hi})
+func (e *pebbleEngine) scanLive(s span.Span, visit func(key, value []byte) bool) bool {
+	iter, err := e.db.NewIter(&pebble.IterOptions{LowerBound: s.Lo, UpperBound: s.Hi})
 	if err != nil {
 		return false
 	}
@@ -108,18 +109,18 @@ func (e *pebbleEngine) scanLive(s span, visit func(key, value []byte) bool) bool
 }
 
 // storedKeys lists the keys of a span that occur in readable blocks, in order.
-func (s *salvage) storedKeys(part span, tables []pebble.SSTableInfo) [][]byte {
-	keys := [][]byte{part.lo} // This key may be that of the applied record, which is copied regardless of the limit.
+func (s *salvage) storedKeys(part span.Span, tables []pebble.SSTableInfo) [][]byte {
+	keys := [][]byte{part.Lo} // This key may be that of the applied record, which is copied regardless of the limit.
 	files := s.engine.damage.damageMap.Load().files
 	for _, t := range tables {
-		bounds := part.within(boundsOf(t))
-		starts := [][]byte{bounds.lo}
-		for _, damaged := range files[fileNumber(t)].spans.within(bounds) {
-			starts = append(starts, higher(bounds.lo, bytes.TrimSuffix(damaged.hi, []byte{0})))
+		bounds := part.Within(boundsOf(t))
+		starts := [][]byte{bounds.Lo}
+		for _, damaged := range files[fileNumber(t)].spans.Within(bounds) {
+			starts = append(starts, span.Higher(bounds.Lo, bytes.TrimSuffix(damaged.Hi, []byte{0})))
 		}
 		for _, start := range starts { // Each scan ends at the next damaged block.
 			_ = s.engine.readTable(t, func(reader *sstable.Reader) error {
-				return iterate(reader, nil, bounds.hi, func(it sstable.Iterator) {
+				return iterate(reader, nil, bounds.Hi, func(it sstable.Iterator) {
 					for kv := it.SeekGE(start, 0); kv != nil && s.bytesLeft > 0; kv = it.Next() {
 						keys = append(keys, bytes.Clone(kv.K.UserKey))
 						s.bytesLeft -= salvageKeyCost + len(kv.K.UserKey) + kv.V.Len()

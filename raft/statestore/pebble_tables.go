@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // In Pebble, a table is a range of keys in a file. Several tables share a file after a part was cut out of that file.
@@ -24,10 +25,10 @@ func endOf(t pebble.SSTableInfo) []byte {
 	if t.Largest.IsExclusiveSentinel() {
 		return t.Largest.UserKey
 	}
-	return keyAfter(t.Largest.UserKey)
+	return span.KeyAfter(t.Largest.UserKey)
 }
 
-func boundsOf(t pebble.SSTableInfo) span { return span{t.Smallest.UserKey, endOf(t)} }
+func boundsOf(t pebble.SSTableInfo) span.Span { return span.Of(t.Smallest.UserKey, endOf(t)) }
 
 func fileName(t pebble.SSTableInfo) string { return t.BackingSSTNum.String() + ".sst" }
 
@@ -81,13 +82,13 @@ func (e *pebbleEngine) tablesIn(file uint64) []pebble.SSTableInfo {
 }
 
 // tablesOver lists the live tables that overlap a span.
-func (e *pebbleEngine) tablesOver(s span) []pebble.SSTableInfo {
-	return slices.DeleteFunc(tablesOf(e.db), func(t pebble.SSTableInfo) bool { return !boundsOf(t).overlaps(s) })
+func (e *pebbleEngine) tablesOver(s span.Span) []pebble.SSTableInfo {
+	return slices.DeleteFunc(tablesOf(e.db), func(t pebble.SSTableInfo) bool { return !boundsOf(t).Overlaps(s) })
 }
 
 // withTables calls visit with the live tables that overlap a span. Pebble does not delete their files until
 // visit has returned.
-func (e *pebbleEngine) withTables(s span, visit func([]pebble.SSTableInfo) error) error {
+func (e *pebbleEngine) withTables(s span.Span, visit func([]pebble.SSTableInfo) error) error {
 	for {
 		tables := e.tablesOver(s)
 		pin, err := e.db.NewIter(nil)

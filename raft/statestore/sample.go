@@ -7,6 +7,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // Sizes on disk say little about the number of keys. Only the last level is compressed, the others hold deleted and
@@ -31,9 +33,9 @@ const (
 // It reads no separated values, and about as much as keysMax small keys, besides keys that are not in files yet. If
 // that covers the range, it visits every key with the weight 1.
 func (v *View) SampleKeys(lo, hi []byte, keysMax int, visit func(key []byte, weight float64)) error {
-	var whole span
-	whole.lo, whole.hi = v.replica.bounds(lo, hi)
-	if whole.isEmpty() {
+	var whole span.Span
+	whole.Lo, whole.Hi = v.replica.bounds(lo, hi)
+	if whole.IsEmpty() {
 		return nil
 	}
 	parts := []samplePart{{whole, 1}} // The model has no blocks.
@@ -45,7 +47,7 @@ func (v *View) SampleKeys(lo, hi []byte, keysMax int, visit func(key []byte, wei
 		}
 	}
 	for _, part := range parts {
-		iter, err := v.raw.newIter(part.lo, part.hi)
+		iter, err := v.raw.newIter(part.Lo, part.Hi)
 		if err != nil {
 			return err
 		}
@@ -61,7 +63,7 @@ func (v *View) SampleKeys(lo, hi []byte, keysMax int, visit func(key []byte, wei
 
 // samplePart is a span whose keys are counted.
 type samplePart struct {
-	span
+	span.Span
 	// weight is how many such spans it stands for.
 	weight float64
 }
@@ -81,18 +83,18 @@ type sampler struct {
 }
 
 // choose returns the parts of a span that a sample reads. Together they have about the given number of blocks.
-func (s sampler) choose(whole span, blocks int) (parts []samplePart, err error) {
+func (s sampler) choose(whole span.Span, blocks int) (parts []samplePart, err error) {
 	partCount := min(max(blocks/2, samplePartsMin), samplePartsMax)
 	partBlocks := max(blocks/partCount, 1)
 	err = s.engine.withTables(whole, func(tables []pebble.SSTableInfo) error {
 		regions := spread(whole, tableEnds(whole, tables), s.indexedBytes, partCount)
 		for _, region := range regions {
-			ends, err := s.blockEndsIn(region.span, tables)
+			ends, err := s.blockEndsIn(region.Span, tables)
 			if err != nil {
 				return err
 			}
-			for _, part := range spread(region.span, ends, uint64(partBlocks), max(partCount/len(regions), 1)) {
-				parts = append(parts, samplePart{part.span, part.weight * region.weight})
+			for _, part := range spread(region.Span, ends, uint64(partBlocks), max(partCount/len(regions), 1)) {
+				parts = append(parts, samplePart{part.Span, part.weight * region.weight})
 			}
 		}
 		return nil
@@ -101,9 +103,9 @@ func (s sampler) choose(whole span, blocks int) (parts []samplePart, err error) 
 }
 
 // tableEnds returns the ends of tables within a span, with their sizes in bytes.
-func tableEnds(s span, tables []pebble.SSTableInfo) (ends []boundary) {
+func tableEnds(s span.Span, tables []pebble.SSTableInfo) (ends []boundary) {
 	for _, t := range tables {
-		if end := endOf(t); s.contains(end) {
+		if end := endOf(t); s.Contains(end) {
 			ends = append(ends, boundary{end, t.Size})
 		}
 	}
@@ -111,10 +113,10 @@ func tableEnds(s span, tables []pebble.SSTableInfo) (ends []boundary) {
 }
 
 // blockEndsIn returns the blockEnds of several tables.
-func (s sampler) blockEndsIn(region span, tables []pebble.SSTableInfo) (ends []boundary, err error) {
+func (s sampler) blockEndsIn(region span.Span, tables []pebble.SSTableInfo) (ends []boundary, err error) {
 	for _, t := range tables {
-		inTable := boundsOf(t).within(region)
-		if inTable.isEmpty() {
+		inTable := boundsOf(t).Within(region)
+		if inTable.IsEmpty() {
 			continue
 		}
 		err := s.engine.readTable(t, func(reader *sstable.Reader) error {
@@ -130,10 +132,10 @@ func (s sampler) blockEndsIn(region span, tables []pebble.SSTableInfo) (ends []b
 }
 
 // blockEnds returns the ends of a file's blocks within a span, each with the size 1.
-func blockEnds(reader *sstable.Reader, s span) (ends []boundary, err error) {
+func blockEnds(reader *sstable.Reader, s span.Span) (ends []boundary, err error) {
 	err = eachDataBlock(reader, func(separator []byte, _ int64) {
-		if s.contains(separator) {
-			ends = append(ends, boundary{keyAfter(bytes.Clone(separator)), 1})
+		if s.Contains(separator) {
+			ends = append(ends, boundary{span.KeyAfter(bytes.Clone(separator)), 1})
 		}
 	})
 	return ends, err
@@ -142,13 +144,13 @@ func blockEnds(reader *sstable.Reader, s span) (ends []boundary, err error) {
 // spread divides a span at some of its boundaries into parts of at least partSize, and returns count of them, evenly
 // spaced. It adds the rest after the last full part with the weight 1. If there are no more parts than count, it
 // returns the whole span. It sorts the boundaries in place.
-func spread(whole span, boundaries []boundary, partSize uint64, count int) (chosen []samplePart) {
+func spread(whole span.Span, boundaries []boundary, partSize uint64, count int) (chosen []samplePart) {
 	slices.SortFunc(boundaries, func(a, b boundary) int { return bytes.Compare(a.key, b.key) })
 	var partEnds []boundary
 	var size, totalSize uint64
 	for i, b := range boundaries {
 		size += b.size
-		isLastAtKey := i+1 == len(boundaries) || less(b.key, boundaries[i+1].key)
+		isLastAtKey := i+1 == len(boundaries) || span.Less(b.key, boundaries[i+1].key)
 		if size >= partSize && isLastAtKey {
 			partEnds = append(partEnds, boundary{b.key, size})
 			totalSize += size
@@ -160,7 +162,7 @@ func spread(whole span, boundaries []boundary, partSize uint64, count int) (chos
 	}
 	// The parts lie on a line, each as long as its size. Those that one of the evenly spaced points hits are chosen.
 	step := float64(totalSize) / float64(count)
-	start, position, nextPoint := whole.lo, 0.0, step/2
+	start, position, nextPoint := whole.Lo, 0.0, step/2
 	for _, end := range partEnds {
 		position += float64(end.size)
 		weight := 0.0
@@ -168,11 +170,11 @@ func spread(whole span, boundaries []boundary, partSize uint64, count int) (chos
 			weight += step / float64(end.size)
 		}
 		if weight > 0 {
-			chosen = append(chosen, samplePart{span{start, end.key}, weight})
+			chosen = append(chosen, samplePart{span.Of(start, end.key), weight})
 		}
 		start = end.key
 	}
-	if rest := (span{start, whole.hi}); !rest.isEmpty() {
+	if rest := span.Of(start, whole.Hi); !rest.IsEmpty() {
 		chosen = append(chosen, samplePart{rest, 1})
 	}
 	return chosen

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // TestASampleOfManyTablesReadsLittle has keys with two sizes of values, in tables that overlap only in the applied
@@ -38,10 +39,10 @@ func TestASampleOfManyTablesReadsLittle(t *testing.T) {
 		readKeys, estimate := 0, 0.0
 		for _, part := range parts {
 			var hi []byte
-			if less(part.hi, r.end) {
-				hi = part.hi[prefixBytes:]
+			if span.Less(part.Hi, r.end) {
+				hi = part.Hi[prefixBytes:]
 			}
-			keys := strings.Count(content(t, r.NewIter(part.lo[prefixBytes:], hi)), "=")
+			keys := strings.Count(content(t, r.NewIter(part.Lo[prefixBytes:], hi)), "=")
 			readKeys += keys
 			estimate += part.weight * float64(keys)
 		}

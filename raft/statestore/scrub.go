@@ -148,7 +148,7 @@ func (e *pebbleEngine) handleUnreadable(file uint64, cause error, finding filech
 		err := e.damage.withRepairLock(func() error {
 			err := e.stop.Try(func() error { return e.examine(file) })
 			damage = e.damage.damageMap.Load().files[file]
-			markedReplicas = slices.DeleteFunc(e.damaged().list(), func(id raft.ReplicaKey) bool { return !damage.spans.overlaps(spanOf(id)) })
+			markedReplicas = slices.DeleteFunc(e.damaged().list(), func(id raft.ReplicaKey) bool { return !damage.spans.Overlaps(spanOf(id)) })
 			return err
 		})
 		if err != nil {

@@ -1,11 +1,13 @@
 package statestore
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 var (
@@ -77,7 +79,7 @@ func (s *Store) eachIndex(open func(lo, hi []byte) (rawIter, error), indexOf fun
 	}
 	for _, id := range s.engine.owners() {
 		r := s.Replica(id)
-		if !less(lastVisited, r.prefix) {
+		if !span.Less(lastVisited, r.prefix) {
 			continue
 		}
 		index, err := indexOf(r)
@@ -164,3 +166,12 @@ func successor(prefix []byte) []byte {
 	}
 	return nil
 }
+
+// spanOf returns the span of all keys of a replica, including its applied record.
+func spanOf(id raft.ReplicaKey) span.Span {
+	prefix := appendPrefix(nil, id)
+	return span.Of(prefix, successor(prefix))
+}
+
+// allKeys returns the span that covers all replicas.
+func allKeys() span.Span { return span.Of([]byte{0}, bytes.Repeat([]byte{0xff}, prefixBytes)) }

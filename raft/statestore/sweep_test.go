@@ -25,6 +25,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // sweepRows maps each group to its number of rows. The small replicas share their blocks.
@@ -306,7 +307,7 @@ func (w *sweepRig) checkReplica(r *Replica, unreadable []KeyRange) {
 		k := sweepKey(r.id, row)
 		want, wantOK, _ := model.Get(k)
 		mayFail := slices.ContainsFunc(unreadable, func(keyRange KeyRange) bool {
-			return !less(k, keyRange.Lo) && (keyRange.Hi == nil || less(k, keyRange.Hi))
+			return !span.Less(k, keyRange.Lo) && (keyRange.Hi == nil || span.Less(k, keyRange.Hi))
 		})
 		for _, get := range []func([]byte) ([]byte, bool, error){view.Get, r.Get} {
 			got, ok, err := get(k)
@@ -353,7 +354,7 @@ func (w *sweepRig) checkScan(open func(lo, hi []byte) *Iter, model *Replica, key
 		{func(it *Iter) bool { return it.SeekGE(k) }, (*Iter).Prev},
 		{func(it *Iter) bool { return it.SeekLT(k) }, (*Iter).Next},
 	} {
-		isAboveLo, isBelowHi := less(keyRange.Lo, k), keyRange.Hi == nil || less(k, keyRange.Hi)
+		isAboveLo, isBelowHi := span.Less(keyRange.Lo, k), keyRange.Hi == nil || span.Less(k, keyRange.Hi)
 		if isInside := isAboveLo && isBelowHi; direction >= 2 && !isInside {
 			// A seek out of bounds may follow a range deletion into the damage.
 			return
@@ -394,7 +395,7 @@ func (w *sweepRig) repair(id raft.ReplicaKey) {
 		return
 	}
 	keyRange := ranges[w.rng.IntN(len(ranges))]
-	if k := sweepKey(id, w.rng.IntN(2*sweepRows[id.Group])); less(keyRange.Lo, k) && less(k, keyRange.Hi) {
+	if k := sweepKey(id, w.rng.IntN(2*sweepRows[id.Group])); span.Less(keyRange.Lo, k) && span.Less(k, keyRange.Hi) {
 		keyRange.Hi = k
 	}
 	w.must(patchFrom(model, r, keyRange))
@@ -428,7 +429,7 @@ func (w *sweepRig) step(candidates []raft.ReplicaKey) {
 	case n == 2:
 		w.cutAll()
 	case n == 3:
-		err := w.engine().compactSoon(span{[]byte{0}, []byte{1}})
+		err := w.engine().compactSoon(span.Of([]byte{0}, []byte{1}))
 		w.expect(err == nil || IsDamage(err) || errors.Is(err, context.Canceled), "a compaction: %v", err)
 	case n == 7:
 		w.engine().reclaimBlobs(w.engine().damage.reports.compactionsBlocked.Load)

@@ -133,7 +133,8 @@ var allowedImports = map[string][]string{
 	"node/internal/openfiles":   {"internal/base/sockets", "internal/base/wire", "node/internal/relay"},
 	"node/internal/vitals":      {"api/flotilla/v1", "internal/base/admit", "internal/base/bytesize", "internal/base/concern", "internal/base/process", "internal/base/requests", "internal/base/tlsfiles", "raft/multiraft", "raft/statestore"},
 
-	"raft/statestore":                   {"internal/base/filecheck", "raft", "internal/base/protocol", "internal/base/disk", "internal/base/assert", "internal/base/limits", "raft/statestore/internal/memtable"},
+	"raft/statestore":                   {"internal/base/filecheck", "raft", "internal/base/protocol", "internal/base/disk", "internal/base/assert", "internal/base/limits", "raft/statestore/internal/memtable", "raft/statestore/internal/span"},
+	"raft/statestore/internal/span":     {},
 	"raft/statestore/internal/memtable": {},
 
 	// These packages do the work of the flotilla commands.

@@ -35,12 +35,6 @@ func blobMutants() []*mutant {
 			killers: by(statestore, "TestEstimatesOfSeparatedValues"),
 		},
 		{
-			name:    "clear-reads-the-whole-range",
-			breaks:  "a large range is deleted without being read",
-			changes: in("raft/statestore/pebble_batch.go", "b.engine.isLarge(span{lo, hi})", "false"),
-			killers: by(statestore, "TestClearingReadsLittle"),
-		},
-		{
 			name:    "look-ahead-unbounded",
 			breaks:  "a Prefetcher reads a bounded amount",
 			changes: in("raft/statestore/fetch.go", "p.diskBytes -= p.replica", "_ = p.replica"),

@@ -6,7 +6,7 @@ func blockMutants() []*mutant {
 		{
 			name:    "block-hole-read-as-missing-key",
 			breaks:  "reading a key that may have been in a hole (a range lost to damage) returns an error",
-			changes: in("raft/statestore/pebble_read.go", "if ss.contains(key) {", "if false {"),
+			changes: in("raft/statestore/pebble_read.go", "if holes.Contains(key) {", "if false {"),
 			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
 		},
 		{
@@ -24,7 +24,7 @@ func blockMutants() []*mutant {
 		{
 			name:    "block-hole-list-ignored",
 			breaks:  "a damaged list of holes is not mistaken for an empty one",
-			changes: in("raft/statestore/pebble_damagemap.go", "m.holes.with(spanOf(id))", "m.holes.without(spanOf(id))"),
+			changes: in("raft/statestore/pebble_damagemap.go", "m.holes.With(spanOf(id))", "m.holes.Without(spanOf(id))"),
 			killers: by("./raft/statestore", "TestHolesSurviveTheDamageOfTheirList"),
 		},
 		{
