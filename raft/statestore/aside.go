@@ -162,5 +162,5 @@ func (c asideCleaner) remove(dir string, marks []string) error {
 
 // areCopiesConfirmed looks at the damage first, because a replica is marked as unconfirmed before its Install ends.
 func (c asideCleaner) areCopiesConfirmed() bool {
-	return len(c.damage.damageMap.Load().holes) == 0 && len(c.damage.marks.list()) == 0 && len(c.damage.unconfirmed.list()) == 0
+	return len(c.damage.damageMap.Load().holes) == 0 && len(c.damage.marks.list()) == 0 && len(c.damage.unconfirmedMarks.list()) == 0
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/internal/testkit/slowdisk"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // loadRig is a store at feature level 5 on a disk that counts bytes.
@@ -71,7 +72,7 @@ func (l *loadRig) reopen() {
 
 func (l *loadRig) compact() {
 	l.must(l.Flush())
-	l.must(l.pebble().db.Compact(l.Context(), allKeys().Lo, allKeys().Hi, false /* parallelize */))
+	l.must(l.pebble().db.Compact(l.Context(), span.All().Lo, span.All().Hi, false /* parallelize */))
 }
 
 func numberedKey(n int) []byte { return fmt.Appendf(nil, "key%06d", n) }
@@ -165,7 +166,7 @@ func TestNoBlobFilesWhileAnUpgradeCanBeUndone(t *testing.T) {
 		l.must(l.Prepare(level))
 		l.load(2 /* group */, 4, noise(100_000))
 		l.compact()
-		if n := len(l.pebble().blobFiles()); n > 0 != (level == protocol.Level5) {
+		if n := len(l.pebble().files.Blobs()); n > 0 != (level == protocol.Level5) {
 			t.Errorf("%d blob files at feature level %d, want some at level 5 and none below", n, level)
 		}
 	}

@@ -5,18 +5,35 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/memtable"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 )
 
 // runBytesMin is the size from which a run, a series of new keys with no stored key among them, gets a file of its own.
 // A file costs a sync, so shorter runs share one with their neighbors.
 const runBytesMin = 256 << 10
+
+// ingester writes bulk data to Pebble as finished files.
+type ingester struct {
+	db      *pebble.DB
+	staging *staging
+	damage  *containment
+	life    *lifetime
+	// writes is buffers.writes.
+	writes *sync.RWMutex
+	// onDurable is called after each ingest. It must not block.
+	onDurable func()
+	// runBytes is runBytesMin, or less in tests.
+	runBytes int
+}
 
 // ingest writes the sorted content of a memtable as finished files, and adds them to Pebble
 // atomically and durably. It returns false and changes nothing if the memtable has no long run (see below) or
@@ -30,12 +47,12 @@ const runBytesMin = 256 << 10
 //
 // If these files survive a crash, so do all earlier commits. The reason is that each commit writes the applied
 // record, so the files overlap any of Pebble's memtables with an earlier commit. Pebble flushes such a memtable before the ingest.
-func (e *pebbleEngine) ingest(prefix []byte, t *memtable.Table, sorted []memtable.Ref) (done bool, err error) {
-	if e.damage.marks.has(splitPrefix(prefix)) {
+func (in *ingester) ingest(prefix []byte, t *memtable.Table, sorted []memtable.Ref) (done bool, err error) {
+	if in.damage.marks.has(splitPrefix(prefix)) {
 		return false, nil
 	}
-	parts, err := e.splitAtRuns(prefix, t, sorted)
-	if IsDamage(err) && e.survivesDamage() {
+	parts, err := in.splitAtRuns(prefix, t, sorted)
+	if IsDamage(err) && in.damage.SurvivesDamage() {
 		return false, nil
 	}
 	if err != nil || parts == nil {
@@ -43,30 +60,30 @@ func (e *pebbleEngine) ingest(prefix []byte, t *memtable.Table, sorted []memtabl
 	}
 	var files []string
 	for _, part := range parts {
-		name := e.fs.PathJoin(e.installDir, fmt.Sprintf("bulk-%d.sst", e.lastInstallNumber.Add(1)))
+		name := in.staging.fs.PathJoin(in.staging.dir, fmt.Sprintf("bulk-%d.sst", in.staging.lastNumber.Add(1)))
 		files = append(files, name)
-		if err := e.writeFile(name, prefix, t, part); err != nil {
-			return false, e.abortIngest(files, err)
+		if err := in.writeFile(name, prefix, t, part); err != nil {
+			return false, in.abortIngest(files, err)
 		}
 	}
-	e.buffers.writes.RLock()
-	defer e.buffers.writes.RUnlock()
-	err = e.stop.Try(func() error { return e.db.Ingest(context.Background(), files) })
-	if IsDamage(err) && e.survivesDamage() {
-		e.removeAll(files)
+	in.writes.RLock()
+	defer in.writes.RUnlock()
+	err = in.life.stop.Try(func() error { return in.db.Ingest(context.Background(), files) })
+	if IsDamage(err) && in.damage.SurvivesDamage() {
+		in.removeAll(files)
 		return false, nil
 	}
 	if err != nil {
-		return false, e.fail(fmt.Errorf("ingest: %w", err))
+		return false, in.life.fail(fmt.Errorf("ingest: %w", err))
 	}
-	e.signalFlushed()
+	in.onDurable()
 	return true, nil
 }
 
 // splitAtRuns divides sorted keys into long runs and the parts between them. It
 // returns nil if there is no long run.
-func (e *pebbleEngine) splitAtRuns(prefix []byte, t *memtable.Table, sorted []memtable.Ref) (parts [][]memtable.Ref, err error) {
-	storedKeys, err := e.db.NewIter(nil)
+func (in *ingester) splitAtRuns(prefix []byte, t *memtable.Table, sorted []memtable.Ref) (parts [][]memtable.Ref, err error) {
+	storedKeys, err := in.db.NewIter(nil)
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +104,7 @@ func (e *pebbleEngine) splitAtRuns(prefix []byte, t *memtable.Table, sorted []me
 			}
 			runBytes += entry.Bytes()
 		}
-		if runBytes < e.runBytes {
+		if runBytes < in.runBytes {
 			continue
 		}
 		if firstUnassigned < start {
@@ -100,12 +117,8 @@ func (e *pebbleEngine) splitAtRuns(prefix []byte, t *memtable.Table, sorted []me
 		parts = append(parts, sorted[firstUnassigned:])
 	}
 	for _, part := range parts {
-		// To ingest a file between two keys of an existing table, Pebble splits that table. It then needs the block
-		// before the file's first key, so check that this block is readable. If it is not, Pebble silently drops
-		// the rest of the table; see the method widen.
 		fullKey = append(fullKey[:prefixBytes], t.RefKey(part[0])...)
-		storedKeys.SeekLTWithLimit(fullKey, fullKey)
-		if err := storedKeys.Error(); err != nil {
+		if err := pebblefiles.CheckSplit(storedKeys, fullKey); err != nil {
 			return nil, err
 		}
 	}
@@ -113,13 +126,13 @@ func (e *pebbleEngine) splitAtRuns(prefix []byte, t *memtable.Table, sorted []me
 }
 
 // writeFile writes some sorted entries of a memtable to a new file, and syncs it.
-func (e *pebbleEngine) writeFile(name string, prefix []byte, t *memtable.Table, sorted []memtable.Ref) error {
-	file, err := e.fs.Create(name, vfs.WriteCategoryUnspecified)
+func (in *ingester) writeFile(name string, prefix []byte, t *memtable.Table, sorted []memtable.Ref) error {
+	file, err := in.staging.fs.Create(name, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}
-	file = vfs.NewSyncingFile(file, vfs.SyncingFileOptions{BytesPerSync: e.options.BytesPerSync})
-	options := e.options.MakeWriterOptions(len(e.options.Levels)-1, e.db.TableFormat())
+	file = vfs.NewSyncingFile(file, vfs.SyncingFileOptions{BytesPerSync: in.staging.options.BytesPerSync})
+	options := in.staging.options.MakeWriterOptions(len(in.staging.options.Levels)-1, in.db.TableFormat())
 	options.WritingToLowestLevel = false // Otherwise readers would skip deletions and find the old values.
 	writer := sstable.NewWriter(objstorageprovider.NewFileWritable(file), options)
 	fullKey := bytes.Clone(prefix)
@@ -140,17 +153,17 @@ func (e *pebbleEngine) writeFile(name string, prefix []byte, t *memtable.Table, 
 
 // abortIngest handles a failed write. If the disk is only full, it removes the files and
 // returns nil, because Pebble's memtable can wait for disk space. Other errors stop the store.
-func (e *pebbleEngine) abortIngest(files []string, err error) error {
+func (in *ingester) abortIngest(files []string, err error) error {
 	var fullErr *disk.FullError
 	if !errors.As(err, &fullErr) {
-		return e.fail(fmt.Errorf("write bulk data: %w", err))
+		return in.life.fail(fmt.Errorf("write bulk data: %w", err))
 	}
-	e.removeAll(files)
+	in.removeAll(files)
 	return nil
 }
 
-func (e *pebbleEngine) removeAll(files []string) {
+func (in *ingester) removeAll(files []string) {
 	for _, name := range files {
-		_ = e.fs.Remove(name) // The last file may not exist. Open removes any leftovers.
+		_ = in.staging.fs.Remove(name) // The last file may not exist. Open removes any leftovers.
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 )
 
 // flipCold flips a bit in each block while the store is closed, so that no cache has the intact block
@@ -76,7 +77,7 @@ func TestANeighbourKeepsWhatIsReadable(t *testing.T) {
 func TestASalvageBeyondItsLimitKeepsTheAppliedRecord(t *testing.T) {
 	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		w.flipCold(w.nthBlock("data", 0))
-		w.engine().salvageBytes = 0
+		w.engine().exciser.salvageBytes = 0
 		w.destroy(key(2, 1))
 		_, err := w.store.Replica(key(3, 1)).DurableApplied()
 		w.must(err)
@@ -165,8 +166,8 @@ func TestADamagedFilterIsRewritten(t *testing.T) {
 				w.checkReplica(w.store.Replica(id), nil)
 			}
 			time.Sleep(10 * time.Second)
-			file, _ := tableNumberIn(w.fs, b.path)
-			w.expect(len(w.engine().tablesIn(file))+len(w.store.Damaged()) == 0, "the file of the block %v has not been rewritten, or the replicas %v are marked", b, w.store.Damaged())
+			file, _ := pebblefiles.TableNumber(w.fs, b.path)
+			w.expect(len(w.engine().files.TablesIn(file))+len(w.store.Damaged()) == 0, "the file of the block %v has not been rewritten, or the replicas %v are marked", b, w.store.Damaged())
 			w.check(true /* isLocated */)
 		})
 	}
@@ -247,8 +248,8 @@ func TestAnExciseBesideDamageLosesNothing(t *testing.T) {
 	d := newDamageRig(t, protocol.Level4)
 	d.flip(2 /* group */, 99 /* row */)
 	s := openTest(t, d.options)
-	if err := s.Replica(key(3, 1)).Destroy(); !errors.Is(err, errExciseUnreadable) {
-		t.Fatalf("Destroy has returned %v, want errExciseUnreadable", err)
+	if err := s.Replica(key(3, 1)).Destroy(); !errors.Is(err, pebblefiles.ErrExciseUnreadable) {
+		t.Fatalf("Destroy has returned %v, want pebblefiles.ErrExciseUnreadable", err)
 	}
 }
 
@@ -266,7 +267,7 @@ func TestBulkDataBesideDamage(t *testing.T) {
 		w.compact()
 		// This block holds b1. Pebble would skip it if it were near the applied record.
 		w.flipCold(w.nthBlock("data", 6))
-		w.engine().runBytes = 1000
+		w.engine().ingester.runBytes = 1000
 		w.commit(id, func(b *Batch) {
 			b.Bulk()
 			b.Set([]byte("b5"), make([]byte, 1000))
@@ -282,11 +283,11 @@ func TestEachFlippedBitOfAFooterIsDetected(t *testing.T) {
 	sweepTest(t, 0 /* seed */, func(w *sweepRig) {
 		synctest.Wait()
 		b := w.nthBlock("footer", 1)
-		file, _ := tableNumberIn(w.fs, b.path)
+		file, _ := pebblefiles.TableNumber(w.fs, b.path)
 		for bit := range 8 * b.Length {
 			w.flip(b, bit)
-			d, err := w.engine().locate(file)
-			w.expect(d.exists() && err == nil, "with bit %d flipped, locate returned %v and error %v, want damage", bit, d, err)
+			d, err := w.engine().files.Locate(file)
+			w.expect(d.Exists() && err == nil, "with bit %d flipped, locate returned %v and error %v, want damage", bit, d, err)
 			w.flip(b, bit)
 		}
 	})

@@ -2,39 +2,30 @@ package statestore
 
 import (
 	"cmp"
-	"errors"
 	"maps"
 	"slices"
 	"sync"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 )
 
 // IsDamage reports whether a read failed because the disk returned something other than what was written. The store
 // then stops or marks the replica: see Options.OnDamage.
-func IsDamage(err error) bool {
-	_, inBlob := errors.AsType[blobDamage](err)
-	return inBlob || pebble.IsCorruptionError(err)
-}
-
-// damageError is an error for which IsDamage is true.
-type damageError struct{ error }
-
-func (e damageError) Unwrap() error        { return e.error }
-func (e damageError) Is(target error) bool { return target == pebble.ErrCorruption }
+func IsDamage(err error) bool { return pebblefiles.IsDamage(err) }
 
 // Damaged lists the replicas that are marked as damaged, sorted by id.
-func (s *Store) Damaged() []raft.ReplicaKey { return s.engine.damaged().list() }
+func (s *Store) Damaged() []raft.ReplicaKey { return s.engine.damageRecord().damaged().list() }
 
 // Damaged reports whether the replica is marked as damaged. An Install or Destroy removes the mark. See also Patch
 // and Options.OnMended.
-func (r *Replica) Damaged() bool { return r.engine.damaged().has(r.id) }
+func (r *Replica) Damaged() bool { return r.engine.damageRecord().damaged().has(r.id) }
 
 // Contain durably marks the replica as damaged after a read has failed with err, so that the store can keep running. It
 // returns false if err is another kind of failure, or if this store stops on damage.
-func (r *Replica) Contain(err error) bool { return IsDamage(err) && r.engine.contain(r.id, err) }
+func (r *Replica) Contain(err error) bool {
+	return IsDamage(err) && r.engine.damageRecord().contain(r.id, err)
+}
 
 // marks is a set of replicas that have a mark, such as "damaged". It is safe for concurrent use.
 type marks struct {

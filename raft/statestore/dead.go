@@ -6,6 +6,11 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 const (
@@ -26,7 +31,12 @@ const (
 // ignores the size of separated values, so a store with few new writes would keep them for ever. The collector works
 // from the files alone, and so continues after a restart. It runs no timer once nothing is left to do.
 type deadCollector struct {
-	engine *pebbleEngine
+	fs        vfs.FS
+	files     *pebblefiles.Files
+	damage    *containment
+	compactor *compactor
+	gauges    *gauges
+	life      *lifetime
 	// changed signals that the tables have changed.
 	changed chan struct{}
 
@@ -35,22 +45,18 @@ type deadCollector struct {
 	causedBy map[pebble.TableNum]deadBytes
 }
 
-func newDeadCollector(e *pebbleEngine) *deadCollector {
-	return &deadCollector{engine: e, changed: make(chan struct{}, 1)}
-}
-
-func (c *deadCollector) wake() { signal(c.changed) }
+func (c *deadCollector) wake() { wakeup.Send(c.changed) }
 
 // run works until the store closes.
 func (c *deadCollector) run() {
-	e, pause := c.engine, deadPause
+	pause := deadPause
 	c.wake()
-	e.onEach(c.changed, func() {
-		if !e.sleep(pause) || e.stop.Err() != nil {
+	c.life.onEach(c.changed, func() {
+		if !c.life.Sleep(pause) || c.life.stop.Err() != nil {
 			return
 		}
 		began := time.Now()
-		err := e.stop.Try(func() error { return c.round(began.Add(deadRoundMax)) })
+		err := c.life.stop.Try(func() error { return c.round(began.Add(deadRoundMax)) })
 		pause = max(deadPause, deadPauseFactor*time.Since(began))
 		if err != nil {
 			pause = deadRetryPause
@@ -61,13 +67,12 @@ func (c *deadCollector) run() {
 
 // round updates the estimates, and compacts. Each compaction wakes the collector again.
 func (c *deadCollector) round(deadline time.Time) error {
-	e := c.engine
-	if e.gauges.writeRate.Load() != 0 {
+	if c.gauges.writeRate.Load() != 0 {
 		c.wake() // Pebble's own compactions are behind.
 		return nil
 	}
-	mustEnd := func() bool { return e.isClosing() || time.Now().After(deadline) }
-	levels := levelsOf(e.db)
+	mustEnd := func() bool { return c.life.isClosing() || time.Now().After(deadline) }
+	levels := c.files.Levels()
 	if len(levels) == 0 {
 		return nil
 	}
@@ -83,11 +88,11 @@ func (c *deadCollector) round(deadline time.Time) error {
 		case mustEnd():
 			c.wake()
 			return nil
-		case !hasTable(e.db, t.SSTableInfo) || c.isNearDamage(t):
+		case !c.files.HasTable(t.SSTableInfo) || c.isNearDamage(t):
 		case cutBytes[t.FileNum] > t.bytes/2:
-			err = e.rewriteTable(t.SSTableInfo)
+			err = c.compactor.rewriteTable(t.SSTableInfo)
 		default:
-			err = e.compactSoon(t.span())
+			err = c.compactor.compactSoon(t.span())
 		}
 		if err != nil {
 			return err
@@ -98,7 +103,7 @@ func (c *deadCollector) round(deadline time.Time) error {
 
 // isNearDamage reports whether a compaction of the table would probably fail. The repair will wake the collector.
 func (c *deadCollector) isNearDamage(t deadTable) bool {
-	return c.engine.unreadable().Overlaps(boundsOf(t.SSTableInfo))
+	return c.damage.unreadable().Overlaps(pebblefiles.Bounds(t.SSTableInfo))
 }
 
 // estimate examines some of the first upperCount tables, and returns the sum of all estimates. The tables are sorted
@@ -109,8 +114,8 @@ func (c *deadCollector) estimate(tables []pebble.SSTableInfo, upperCount int, mu
 		isLive[t.FileNum] = true
 	}
 	isGone := func(table pebble.TableNum) bool { return !isLive[table] }
-	separated, _ := c.engine.separatedSizes(allKeys())
-	estimator, budget := deadEstimator{read: c.engine.readTable, separated: separated}, estimatesPerRound
+	separated, _ := c.files.SeparatedSizes(span.All())
+	estimator, budget := deadEstimator{read: c.files.ReadTable, separated: separated}, estimatesPerRound
 	sum, causedBy := make(deadBytes), make(map[pebble.TableNum]deadBytes, upperCount)
 	for i, t := range tables[:upperCount] {
 		dead, hasLasted := c.causedBy[t.FileNum]
@@ -138,12 +143,12 @@ func (c *deadCollector) cutBytes(tables []pebble.SSTableInfo) deadBytes {
 	byFile := make(map[uint64][]pebble.SSTableInfo)
 	for _, t := range tables {
 		if t.Virtual {
-			byFile[fileNumber(t)] = append(byFile[fileNumber(t)], t)
+			byFile[pebblefiles.FileNumber(t)] = append(byFile[pebblefiles.FileNumber(t)], t)
 		}
 	}
 	cut := make(deadBytes)
 	for file, tables := range byFile {
-		info, err := c.engine.fs.Stat(c.engine.tablePath(file))
+		info, err := c.fs.Stat(c.files.TablePath(file))
 		if err != nil {
 			continue // A compaction has just removed it.
 		}

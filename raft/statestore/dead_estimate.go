@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/sstable"
 
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
@@ -61,46 +61,46 @@ func (s *evenSample[T]) weight() float64 { return float64(s.count) / float64(max
 
 // deadEstimator estimates which records one table has made dead.
 type deadEstimator struct {
-	read func(pebble.SSTableInfo, func(*sstable.Reader) error) error
+	read func(pebble.SSTableInfo, func(pebblefiles.Reader) error) error
 	// separated has the size of each table's separated values.
-	separated map[pebble.TableNum]separatedSize
+	separated map[pebble.TableNum]pebblefiles.SeparatedSize
 }
 
 // estimate returns the dead bytes that the table newer causes in the tables older, which are sorted from new to old. The
 // result has an entry for each table that it depends on. A table that cannot be read counts as having no dead records.
 func (d deadEstimator) estimate(newer pebble.SSTableInfo, older []pebble.SSTableInfo) deadBytes {
 	dead := make(deadBytes)
-	older = slices.DeleteFunc(slices.Clone(older), func(t pebble.SSTableInfo) bool { return !boundsOf(t).Overlaps(boundsOf(newer)) })
+	older = slices.DeleteFunc(slices.Clone(older), func(t pebble.SSTableInfo) bool { return !pebblefiles.Bounds(t).Overlaps(pebblefiles.Bounds(newer)) })
 	if len(older) == 0 {
 		return dead
 	}
 	var keys []sampledKey
 	var ranges evenSample[span.Span]
-	_ = d.read(newer, func(reader *sstable.Reader) (err error) {
-		if keys, err = sampleRecords(reader, boundsOf(newer)); err != nil {
+	_ = d.read(newer, func(reader pebblefiles.Reader) (err error) {
+		if keys, err = sampleRecords(reader, pebblefiles.Bounds(newer)); err != nil {
 			return err
 		}
-		return eachRangeDeletion(reader, func(deleted span.Span) {
-			if deleted = deleted.Within(boundsOf(newer)); !deleted.IsEmpty() {
+		return reader.EachRangeDeletion(func(deleted span.Span) {
+			if deleted = deleted.Within(pebblefiles.Bounds(newer)); !deleted.IsEmpty() {
 				ranges.add(func() span.Span { return deleted })
 			}
 		})
 	})
 	for _, t := range older {
-		bounds := boundsOf(t)
+		bounds := pebblefiles.Bounds(t)
 		hasKey := slices.ContainsFunc(keys, func(k sampledKey) bool { return bounds.Contains(k.key) })
 		if !hasKey && !slices.ContainsFunc(ranges.kept, bounds.Overlaps) {
 			continue
 		}
 		var pointBytes, rangeBytes float64
-		_ = d.read(t, func(reader *sstable.Reader) (err error) {
+		_ = d.read(t, func(reader pebblefiles.Reader) (err error) {
 			if keys, pointBytes, err = takeStored(reader, bounds, keys); err != nil {
 				return err
 			}
 			rangeBytes, err = bytesIn(reader, bounds, ranges.kept)
 			return err
 		})
-		storedBytes := float64(t.Size) + d.separated[t.FileNum].storedBytes
+		storedBytes := float64(t.Size) + d.separated[t.FileNum].StoredBytes
 		compression := min(storedBytes/float64(t.TableStats.RawKeySize+t.TableStats.RawValueSize+1), 1)
 		dead[t.FileNum] = pointBytes*compression + rangeBytes*ranges.weight()*storedBytes/float64(t.Size)
 	}
@@ -109,23 +109,22 @@ func (d deadEstimator) estimate(newer pebble.SSTableInfo, older []pebble.SSTable
 
 // sampleRecords returns a sorted sample of a file's keys within bounds. Deletions and separated values have samples of
 // their own, because a few of them among many small values may account for most dead bytes.
-func sampleRecords(reader *sstable.Reader, bounds span.Span) (keys []sampledKey, err error) {
+func sampleRecords(reader pebblefiles.Reader, bounds span.Span) (keys []sampledKey, err error) {
 	ends, err := blockEnds(reader, bounds)
 	if err != nil {
 		return nil, err
 	}
 	var deletions, largeValues, smallValues evenSample[sampledKey]
 	for _, part := range spread(bounds, ends, 1 /* block in each part */, scannedBlocksMax) {
-		err := iterate(reader, part.Lo, part.Hi, func(it sstable.Iterator) {
-			for kv := it.SeekGE(part.Lo, 0); kv != nil; kv = it.Next() {
-				sample := &smallValues
-				if kv.Kind() == pebble.InternalKeyKindDelete {
-					sample = &deletions
-				} else if kv.V.Len() >= separatedBytesMin {
-					sample = &largeValues
-				}
-				sample.add(func() sampledKey { return sampledKey{bytes.Clone(kv.K.UserKey), part.weight} })
+		err := reader.EachRecord(part.Span, func(r pebblefiles.Record) bool {
+			sample := &smallValues
+			if r.IsDeletion {
+				sample = &deletions
+			} else if r.ValueBytes >= separatedBytesMin {
+				sample = &largeValues
 			}
+			sample.add(func() sampledKey { return sampledKey{bytes.Clone(r.Key), part.weight} })
+			return true
 		})
 		if err != nil {
 			return nil, err
@@ -142,30 +141,29 @@ func sampleRecords(reader *sstable.Reader, bounds span.Span) (keys []sampledKey,
 
 // takeStored looks up keys in a file, within bounds. It returns those that it has not found, and the weighted
 // uncompressed size of the records of the others. It modifies the slice.
-func takeStored(reader *sstable.Reader, bounds span.Span, keys []sampledKey) (rest []sampledKey, size float64, err error) {
-	err = iterate(reader, nil, nil, func(it sstable.Iterator) {
+func takeStored(reader pebblefiles.Reader, bounds span.Span, keys []sampledKey) (rest []sampledKey, size float64, err error) {
+	err = reader.WithLookUp(func(lookUp pebblefiles.LookUpFunc) {
 		keys = slices.DeleteFunc(keys, func(k sampledKey) bool {
-			if !bounds.Contains(k.key) || it.Error() != nil {
+			if !bounds.Contains(k.key) {
 				return false
 			}
-			kv := it.SeekGE(k.key, 0)
-			if kv == nil || !bytes.Equal(kv.K.UserKey, k.key) {
-				return false
+			valueBytes, found := lookUp(k.key)
+			if found {
+				size += k.weight * float64(len(k.key)+valueBytes)
 			}
-			size += k.weight * float64(len(k.key)+kv.V.Len())
-			return true
+			return found
 		})
 	})
 	return keys, size, err
 }
 
 // bytesIn returns the size of the blocks of a file that have keys of the ranges, within bounds.
-func bytesIn(reader *sstable.Reader, bounds span.Span, ranges []span.Span) (size float64, err error) {
+func bytesIn(reader pebblefiles.Reader, bounds span.Span, ranges []span.Span) (size float64, err error) {
 	for _, r := range ranges {
 		if r = r.Within(bounds); r.IsEmpty() {
 			continue
 		}
-		rangeBytes, err := reader.EstimateDiskUsage(r.Lo, r.Hi, sstable.NoReadEnv)
+		rangeBytes, err := reader.BytesIn(r)
 		if err != nil {
 			return 0, err
 		}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
@@ -57,7 +58,7 @@ func (t deadTable) cost(levels [][]pebble.SSTableInfo) float64 {
 	var olderBytes float64
 	for _, tables := range levels[t.level+1:] {
 		for _, older := range tables {
-			if boundsOf(older).Overlaps(boundsOf(t.SSTableInfo)) {
+			if pebblefiles.Bounds(older).Overlaps(pebblefiles.Bounds(t.SSTableInfo)) {
 				olderBytes += float64(older.Size)
 			}
 		}
@@ -74,5 +75,5 @@ func (t deadTable) span() span.Span {
 	if t.level == 0 {
 		return span.Of(t.Smallest.UserKey, span.KeyAfter(t.Smallest.UserKey))
 	}
-	return boundsOf(t.SSTableInfo)
+	return pebblefiles.Bounds(t.SSTableInfo)
 }

@@ -19,10 +19,10 @@ const differentName = "DIFFERENT-%d-%d"
 // MarkDifferent durably records that the replica holds wrong data although its checksums
 // are valid. It then counts as damaged too. Only an Install, Destroy or AcceptDifference
 // removes the mark. MarkDifferent needs Options.OnDamage.
-func (r *Replica) MarkDifferent() error { return r.engine.markDifferent(r.id) }
+func (r *Replica) MarkDifferent() error { return r.engine.damageRecord().markDifferent(r.id) }
 
 // CanBeMarked reports whether the store marks damaged and different replicas; see Options.OnDamage.
-func (r *Replica) CanBeMarked() bool { return r.engine.survivesDamage() }
+func (r *Replica) CanBeMarked() bool { return r.engine.damageRecord().SurvivesDamage() }
 
 // AcceptDifference durably removes the mark of MarkDifferent, and keeps the data. It is for the last remaining
 // replica of a group, which no other replica can repair.
@@ -30,56 +30,56 @@ func (r *Replica) AcceptDifference() error {
 	if !r.Different() {
 		return nil
 	}
-	return r.engine.acceptDifference(r.id)
+	return r.engine.damageRecord().acceptDifference(r.id)
 }
 
 // Different reports whether the replica is marked as different.
-func (r *Replica) Different() bool { return r.engine.different().has(r.id) }
+func (r *Replica) Different() bool { return r.engine.damageRecord().different().has(r.id) }
 
-func (e *pebbleEngine) different() *marks { return &e.damage.different }
+func (c *containment) different() *marks { return &c.differentMarks }
 
-func (e *pebbleEngine) differentPath(id raft.ReplicaKey) string {
-	return e.fs.PathJoin(e.damage.dir, fmt.Sprintf(differentName, id.Group, id.Replica))
+func (c *containment) differentPath(id raft.ReplicaKey) string {
+	return c.fs.PathJoin(c.dir, fmt.Sprintf(differentName, id.Group, id.Replica))
 }
 
-func (e *pebbleEngine) markDifferent(id raft.ReplicaKey) error {
-	if !e.survivesDamage() {
+func (c *containment) markDifferent(id raft.ReplicaKey) error {
+	if !c.SurvivesDamage() {
 		return errNoMarks
 	}
 	// A different replica also counts as damaged, so that the store's user repairs it.
-	return e.damage.withRepairLock(func() error {
-		if e.different().has(id) {
+	return c.withRepairLock(func() error {
+		if c.different().has(id) {
 			return nil
 		}
-		if err := e.writeMark(e.differentPath(id)); err != nil {
-			return e.fail(fmt.Errorf("mark a replica as different: %w", err))
+		if err := c.writeMark(c.differentPath(id)); err != nil {
+			return c.life.fail(fmt.Errorf("mark a replica as different: %w", err))
 		}
-		e.different().add(id)
-		e.damaged().add(id)
-		e.damage.onDamage(id)
+		c.different().add(id)
+		c.damaged().add(id)
+		c.onDamage(id)
 		return nil
 	})
 }
 
-func (e *pebbleEngine) acceptDifference(id raft.ReplicaKey) error {
-	return e.damage.withRepairLock(func() error {
-		if err := e.unmarkDifferent(id); err != nil {
+func (c *containment) acceptDifference(id raft.ReplicaKey) error {
+	return c.withRepairLock(func() error {
+		if err := c.unmarkDifferent(id); err != nil {
 			return err
 		}
-		return e.unmarkIfRepaired(id)
+		return c.unmarkIfRepaired(id)
 	})
 }
 
 // unmarkDifferent durably removes the mark, after the whole state was replaced or the difference was accepted. The
 // caller holds repairLock.
-func (e *pebbleEngine) unmarkDifferent(id raft.ReplicaKey) error {
-	if !e.different().has(id) {
+func (c *containment) unmarkDifferent(id raft.ReplicaKey) error {
+	if !c.different().has(id) {
 		return nil
 	}
-	if err := e.removeDurably(e.differentPath(id)); err != nil {
-		return e.fail(fmt.Errorf("remove the mark of a different replica: %w", err))
+	if err := c.removeDurably(c.differentPath(id)); err != nil {
+		return c.life.fail(fmt.Errorf("remove the mark of a different replica: %w", err))
 	}
-	e.different().remove(id)
+	c.different().remove(id)
 	return nil
 }
 

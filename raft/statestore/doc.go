@@ -133,19 +133,20 @@
 // checks read only within the bounds of the live tables, and ignore damage that old views
 // report.
 //
-// # Upgrading Pebble
+// # Parts
 //
-// The handling of damage depends on details that Pebble does not promise. Check them with each new version:
+// pebbleEngine serves reads and writes. It connects these parts, none of which refers back to it:
 //
-//   - The names of functions on the stack (calledBy), and the texts of two errors (failedFile, inconsistentFile).
-//   - An excise reads the blocks at both ends of its range, and silently drops the rest of a table if that fails (widen).
-//   - A failed compaction is reported under Pebble's lock. A compaction of level 0 is repeated at once. At
-//     any other level, Pebble avoids the failed range for five minutes, even after the repair
-//     (listenForDamage).
-//   - A snapshot must not be made or closed during an excise (exciseGate). A marker is moved without the syncs that a
-//     power cut needs (markerFS). A later version may make both guards unnecessary.
-//   - The format of the manifest (checkManifest), and of blob files (checkedBlob, blobReader).
-//   - The failures of blob files that Pebble mishandles (blobFS), and its list of live files (pinVersion).
+//	buffers            the write buffers, their drains, and the hot table
+//	staging, ingester  the files of incoming snapshots and of bulk data
+//	exciser            replaces spans, and salvages what lies next to damage
+//	containment        the unreadable spans, and the marks
+//	repairer           what to do about damage: scrubs, rewrites and cuts
+//	blobCollector      frees the space of dead values in blob files
+//	deadCollector      frees the space of dead records in tables
+//	compactor          compacts particular tables for the three parts above
+//
+// All that relies on Pebble's internals is in package pebblefiles. Its comment says what to check when you upgrade Pebble.
 //
 // # Files
 //

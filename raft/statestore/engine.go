@@ -45,24 +45,8 @@ type engine interface {
 	// excise durably removes [lo, hi).
 	excise(lo, hi []byte) error
 
-	// damaged returns the replicas that are marked as damaged. An install or an excise
-	// removes a mark.
-	damaged() *marks
-	// unreadable returns the spans in which damage has been located.
-	unreadable() span.Set
-	// owners lists the replicas that may have data, without reading any.
-	owners() []raft.ReplicaKey
-	// survivesDamage reports whether the store continues after damage.
-	survivesDamage() bool
-	// contain durably marks a replica as damaged. It returns false if this store cannot continue after damage.
-	contain(id raft.ReplicaKey, cause error) bool
-	// different returns the replicas that are marked as differing from their groups.
-	different() *marks
-	markDifferent(id raft.ReplicaKey) error
-	// unconfirmed returns the replicas that have the mark of Replica.SetUnconfirmed.
-	unconfirmed() *marks
-	setUnconfirmed(id raft.ReplicaKey, marked bool) error
-	acceptDifference(id raft.ReplicaKey) error
+	// damageRecord returns what the store knows about its damage.
+	damageRecord() damageRecord
 
 	// level returns the feature level that the store is prepared for. prepare raises it
 	// durably.
@@ -72,6 +56,28 @@ type engine interface {
 	flush() error
 	asyncFlush() error
 	close() error
+}
+
+// damageRecord has the marks of an engine's replicas, and its unreadable spans.
+type damageRecord interface {
+	// damaged returns the replicas that are marked as damaged. An install or an excise
+	// removes a mark.
+	damaged() *marks
+	// unreadable returns the spans in which damage has been located.
+	unreadable() span.Set
+	// owners lists the replicas that may have data, without reading any.
+	owners() []raft.ReplicaKey
+	// SurvivesDamage reports whether the store continues after damage.
+	SurvivesDamage() bool
+	// contain durably marks a replica as damaged. It returns false if this store cannot continue after damage.
+	contain(id raft.ReplicaKey, cause error) bool
+	// different returns the replicas that are marked as differing from their groups.
+	different() *marks
+	markDifferent(id raft.ReplicaKey) error
+	// unconfirmed returns the replicas that have the mark of Replica.SetUnconfirmed.
+	unconfirmed() *marks
+	setUnconfirmed(id raft.ReplicaKey, marked bool) error
+	acceptDifference(id raft.ReplicaKey) error
 }
 
 // rawIter iterates over keys in order. Key and Value are valid until the next

@@ -44,7 +44,7 @@ func TestASnapshotWaitsForAnExcise(t *testing.T) {
 		hold()
 		var running sync.WaitGroup
 		running.Go(func() {
-			if err := e.ingestOver(span.Of(r.key([]byte("b")), r.key([]byte("c"))), nil); err != nil {
+			if err := e.exciser.ingestOver(span.Of(r.key([]byte("b")), r.key([]byte("c"))), nil); err != nil {
 				t.Error(err)
 			}
 		})

@@ -125,6 +125,8 @@ func (m *Model) locate(key []byte) bool {
 	return true
 }
 
+func (e modelEngine) damageRecord() damageRecord { return e }
+
 func (e modelEngine) unreadable() span.Set {
 	e.model.mu.Lock()
 	defer e.model.mu.Unlock()
@@ -136,7 +138,7 @@ func (e modelEngine) owners() (ids []raft.ReplicaKey) {
 	return ids
 }
 
-func (e modelEngine) survivesDamage() bool {
+func (e modelEngine) SurvivesDamage() bool {
 	e.model.mu.Lock()
 	defer e.model.mu.Unlock()
 	return e.model.damage.onDamage != nil

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 )
 
 // TestNewerVersionsAreNotTreatedAsDamage checks that an unknown version or flag is reported as coming
@@ -83,7 +84,7 @@ func TestPebbleFormat(t *testing.T) {
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
 	closeTest(t, openTest(t, o))
-	marker, text, err := atomicfs.LocateMarker(fs, "state/pebble", pebbleFormatMarker)
+	marker, text, err := atomicfs.LocateMarker(fs, "state/pebble", pebblefiles.FormatMarker)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -100,7 +101,7 @@ func TestPebbleFormat(t *testing.T) {
 		if !errors.As(err, &formatErr) || formatErr.FoundVersion != newerFormat || errors.As(err, &damagedErr) {
 			t.Errorf("Open of format %d returned %v, want a FormatError", newerFormat, err)
 		}
-		if text, err := atomicfs.ReadMarker(fs, "state/pebble", pebbleFormatMarker); err != nil || text != strconv.Itoa(newerFormat) {
+		if text, err := atomicfs.ReadMarker(fs, "state/pebble", pebblefiles.FormatMarker); err != nil || text != strconv.Itoa(newerFormat) {
 			t.Errorf("Open has changed the format marker from %d to %q (error: %v)", newerFormat, text, err)
 		}
 	}

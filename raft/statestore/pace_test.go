@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 )
 
 // TestCompactionsRestOnlyAfterTheyWereIdle checks that the total pause of compactions is limited by the budget that
@@ -74,7 +75,7 @@ func TestOpeningDoesNotWaitForPacing(t *testing.T) {
 func leaveACompactionDue(t *testing.T, o Options) {
 	po := o.pebbleOptions(nil)
 	po.DisableAutomaticCompactions = true
-	po.Logger = disk.NewStop(o.Logger, o.OnFatal).Logger()
+	po.Logger = pebblefiles.NewLogger(disk.NewStop(o.Logger, o.OnFatal))
 	db, err := pebble.Open(path.Join(o.Dir, "pebble"), po)
 	if err != nil {
 		t.Fatal(err)

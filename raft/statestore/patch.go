@@ -18,7 +18,7 @@ func (r *Replica) Unreadable() (ranges []KeyRange) {
 	if !r.Damaged() {
 		return nil
 	}
-	for _, s := range r.engine.unreadable().Within(span.Of(r.prefix, r.end)) {
+	for _, s := range r.engine.damageRecord().unreadable().Within(span.Of(r.prefix, r.end)) {
 		var keyRange KeyRange
 		if len(s.Lo) > prefixBytes {
 			keyRange.Lo = bytes.Clone(s.Lo[prefixBytes:])

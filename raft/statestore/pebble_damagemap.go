@@ -7,11 +7,12 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"sync/atomic"
 
 	"github.com/cespare/xxhash/v2"
-	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
@@ -23,18 +24,21 @@ const damageMapName = "UNREADABLE"
 type damageMap struct {
 	// files has the damage that is still in live tables, by file number. Pebble itself fails the reads that
 	// need these damaged blocks.
-	files map[uint64]fileDamage
+	files map[uint64]pebblefiles.Damage
 	// holes are spans from which damage was cut out. The keys that Pebble has in them are
 	// correct, but others may be missing. Pebble does not know that, so the store itself
 	// fails reads that may have missed a key.
 	holes span.Set
 }
 
+// currentDamageMap holds the latest damageMap of a store. Reads load it without a lock.
+type currentDamageMap struct{ atomic.Pointer[damageMap] }
+
 // inFiles returns the damaged spans of all files.
 func (m *damageMap) inFiles() span.Set {
 	var all []span.Span
 	for _, d := range m.files {
-		all = append(all, d.spans...)
+		all = append(all, d.Spans...)
 	}
 	return span.Set{}.With(all...)
 }
@@ -42,16 +46,21 @@ func (m *damageMap) inFiles() span.Set {
 // inTables returns the damaged spans of all table files, but not those of blob files.
 func (m *damageMap) inTables() (all span.Set) {
 	for _, d := range m.files {
-		if !d.inBlob {
-			all = all.With(d.spans...)
+		if !d.InBlob {
+			all = all.With(d.Spans...)
 		}
 	}
 	return all
 }
 
-func (e *pebbleEngine) unreadable() span.Set {
-	m := e.damage.damageMap.Load()
+func (c *containment) unreadable() span.Set {
+	m := c.damageMap.Load()
 	return m.inFiles().With(m.holes...)
+}
+
+// KnownDamage implements pebblefiles.DamageHandler.
+func (c *containment) KnownDamage(file uint64) pebblefiles.Damage {
+	return c.damageMap.Load().files[file]
 }
 
 // storedDamageMap is the stored form of a damageMap. It omits the spans of files, because
@@ -80,10 +89,10 @@ func withChecksum(line []byte) []byte {
 
 // loadMap reads the map. The marks must be loaded first: if the map's file is damaged too,
 // any key of a marked replica may be missing.
-func (c *containment) loadMap(fs vfs.FS) error {
-	m := &damageMap{files: make(map[uint64]fileDamage)}
+func (c *containment) loadMap() error {
+	m := &damageMap{files: make(map[uint64]pebblefiles.Damage)}
 	defer c.damageMap.Store(m)
-	f, err := fs.Open(fs.PathJoin(c.dir, damageMapName))
+	f, err := c.fs.Open(c.fs.PathJoin(c.dir, damageMapName))
 	if isNotExist(err) {
 		return nil
 	}
@@ -102,7 +111,7 @@ func (c *containment) loadMap(fs vfs.FS) error {
 		return nil
 	}
 	for _, file := range stored.Files {
-		m.files[file] = fileDamage{}
+		m.files[file] = pebblefiles.Damage{}
 	}
 	for _, hole := range stored.Holes {
 		m.holes = m.holes.With(span.Of(hole[0], hole[1]))
@@ -112,46 +121,46 @@ func (c *containment) loadMap(fs vfs.FS) error {
 
 // changeMap durably replaces the map by a changed copy. It drops the damage that is no longer in a live table. The
 // caller holds repairLock.
-func (e *pebbleEngine) changeMap(change func(*damageMap)) error {
-	oldMap := e.damage.damageMap.Load()
+func (c *containment) changeMap(change func(*damageMap)) error {
+	oldMap := c.damageMap.Load()
 	m := &damageMap{files: maps.Clone(oldMap.files), holes: oldMap.holes}
 	change(m)
 	for file, d := range m.files {
-		tables := e.tablesIn(file)
+		tables := c.files.TablesIn(file)
 		var liveSpans span.Set
 		for _, t := range tables {
-			liveSpans = liveSpans.With(d.spans.Within(boundsOf(t))...)
+			liveSpans = liveSpans.With(d.Spans.Within(pebblefiles.Bounds(t))...)
 		}
-		d.spans = liveSpans
+		d.Spans = liveSpans
 		m.files[file] = d
-		if len(tables) == 0 || !d.exists() {
+		if len(tables) == 0 || !d.Exists() {
 			delete(m.files, file)
 		}
 	}
 	if text := m.encode(); !bytes.Equal(text, oldMap.encode()) {
-		if err := e.storeMap(text); err != nil {
-			return e.fail(fmt.Errorf("store the unreadable ranges: %w", err))
+		if err := c.storeMap(text); err != nil {
+			return c.life.fail(fmt.Errorf("store the unreadable ranges: %w", err))
 		}
 	}
-	e.damage.damageMap.Store(m)
+	c.damageMap.Store(m)
 	if len(oldMap.holes) > 0 {
-		e.dropKeptFiles()
+		c.dropKeptFiles()
 	}
 	return nil
 }
 
-func (e *pebbleEngine) storeMap(text []byte) error {
-	path := e.fs.PathJoin(e.damage.dir, damageMapName)
+func (c *containment) storeMap(text []byte) error {
+	path := c.fs.PathJoin(c.dir, damageMapName)
 	if text != nil {
-		return disk.WriteFile(e.fs, path, text)
+		return disk.WriteFile(c.fs, path, text)
 	}
-	return e.removeDurably(path)
+	return c.removeDurably(path)
 }
 
 // removeDurably removes a file from the store's directory, if it exists.
-func (e *pebbleEngine) removeDurably(path string) error {
-	if err := e.fs.Remove(path); err != nil && !isNotExist(err) {
+func (c *containment) removeDurably(path string) error {
+	if err := c.fs.Remove(path); err != nil && !isNotExist(err) {
 		return err
 	}
-	return disk.SyncDir(e.fs, e.damage.dir)
+	return disk.SyncDir(c.fs, c.dir)
 }

@@ -1,29 +1,28 @@
 package statestore
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"io"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/sstable"
 
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 // errHole is the result of a read that may have missed a key, because the key's range is a hole: damage was cut out of
 // it.
-var errHole error = damageError{errors.New("this range was damaged, and has not been repaired yet")}
+var errHole = pebblefiles.AsDamage(errors.New("this range was damaged, and has not been repaired yet"))
 
 // openWithHoles calls the function open to get a view of Pebble, and also returns the holes in that view. A hole is
 // recorded before it is cut, and forgotten after it is filled. So the damage map matches the view if the map did not
 // change while the view was being opened.
-func openWithHoles[V io.Closer](c *containment, open func() (V, error)) (V, span.Set, error) {
+func openWithHoles[V io.Closer](current *currentDamageMap, open func() (V, error)) (V, span.Set, error) {
 	for {
-		m := c.damageMap.Load()
+		m := current.Load()
 		view, err := open()
-		if err != nil || m == c.damageMap.Load() {
+		if err != nil || m == current.Load() {
 			return view, m.holes, err
 		}
 		_ = view.Close() // It has read nothing.
@@ -32,11 +31,11 @@ func openWithHoles[V io.Closer](c *containment, open func() (V, error)) (V, span
 
 // getLatest returns a copy of a value from a reader that shows the latest state. If it finds none and the
 // damage map has changed meanwhile, it tries again, for the reason given at openWithHoles.
-func (c *containment) getLatest(reader pebble.Reader, key []byte) ([]byte, bool, error) {
+func (current *currentDamageMap) getLatest(reader pebble.Reader, key []byte) ([]byte, bool, error) {
 	for {
-		m := c.damageMap.Load()
+		m := current.Load()
 		value, ok, err := getCopy(reader, m.holes, key)
-		if ok || m == c.damageMap.Load() {
+		if ok || m == current.Load() {
 			return value, ok, err
 		}
 	}
@@ -92,32 +91,12 @@ func (e *pebbleEngine) durableApplied(prefix []byte) ([]byte, bool, error) {
 		o.OnlyReadGuaranteedDurable = true
 		return e.db.NewIter(o)
 	}, e.damage.damageMap.Load().holes, prefix)
-	if IsDamage(err) && e.survivesDamage() {
-		if newest := e.appliedInTables(prefix); len(newest) > 0 {
+	if IsDamage(err) && e.damage.SurvivesDamage() {
+		if newest := e.files.NewestValue(prefix); len(newest) > 0 {
 			return newest, true, nil
 		}
 	}
 	return value, ok, err
-}
-
-// appliedInTables returns the newest applied record on the disk, or nil if it cannot be read. Unlike an
-// iterator, it does not need to read the older versions of the record. It can ignore range deletions,
-// because none covers an applied record.
-func (e *pebbleEngine) appliedInTables(prefix []byte) (record []byte) {
-	_ = e.withTables(span.Of(prefix, span.KeyAfter(prefix)), func(tables []pebble.SSTableInfo) (err error) {
-		for i := 0; i < len(tables) && record == nil && err == nil; i++ {
-			err = e.readTable(tables[i], func(reader *sstable.Reader) error {
-				return iterate(reader, nil, nil, func(it sstable.Iterator) {
-					if kv := it.SeekGE(prefix, 0); kv != nil && bytes.Equal(kv.K.UserKey, prefix) {
-						value, _, _ := kv.Value(nil) // A separated record counts as unreadable.
-						record = append([]byte{}, value...)
-					}
-				})
-			})
-		}
-		return err
-	})
-	return record
 }
 
 // guard makes an iterator over [lo, hi) fail when it enters or crosses one of the holes.

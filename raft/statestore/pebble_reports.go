@@ -3,25 +3,16 @@ package statestore
 import (
 	"errors"
 	"fmt"
-	"regexp"
-	"runtime"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
-
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
 const (
-	// retryPause slows down background work that keeps failing, because Pebble repeats it at once.
-	retryPause = 250 * time.Millisecond
-	// For a compaction, the pause grows with each failure up to retryPauseMax, because each
-	// attempt writes files.
-	retryPauseMax = 8 * time.Second
 	// After handling reports, locateLoop sleeps for locatePauseFactor times as long as that
 	// took, up to locatePauseMax.
 	locatePauseFactor = 10
@@ -30,8 +21,6 @@ const (
 	// fail. Pebble stops all writes at a depth of 200, and reads become slow long before.
 	cutDepth = 32
 )
-
-var errExciseUnreadable = errors.New("cannot read the block next to a range that is being replaced")
 
 // report describes how Pebble has encountered damage in a file.
 type report struct {
@@ -62,8 +51,8 @@ func (r *reports) add(file uint64, cause error, inCompaction bool) {
 		r.byFile = make(map[uint64]report)
 	}
 	previous := r.byFile[file]
-	r.byFile[file] = report{isNew: previous.isNew || !errors.Is(cause, errKnownDamage), inCompaction: previous.inCompaction || inCompaction}
-	signal(r.added)
+	r.byFile[file] = report{isNew: previous.isNew || !errors.Is(cause, pebblefiles.ErrKnownDamage), inCompaction: previous.inCompaction || inCompaction}
+	wakeup.Send(r.added)
 }
 
 func (r *reports) take() map[uint64]report {
@@ -74,138 +63,76 @@ func (r *reports) take() map[uint64]report {
 	return all
 }
 
-// signal sends on a channel of capacity 1, unless a signal is already pending. It never blocks.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
-// calledBy reports whether a function of Pebble is on the stack. Pebble's events do not say
-// which operation found the damage, but that decides which locks are held and what happens
-// next.
-func calledBy(name string) bool {
-	var stack [128]uintptr
-	frames := runtime.CallersFrames(stack[:runtime.Callers(2, stack[:])])
-	for {
-		frame, hasMore := frames.Next()
-		found := strings.HasSuffix(frame.Function, "."+name) && strings.Contains(frame.Function, "/pebble/v2")
-		if found || !hasMore {
-			return found
-		}
-	}
-}
-
-// failedFile matches the file number in the error message for a damaged block.
-var failedFile = regexp.MustCompile(`file (\d{6,})`)
-
-// reportError reports damage that Pebble has found while estimating a size. Pebble sends no
-// event in that case.
-func (e *pebbleEngine) reportError(err error) {
-	if !IsDamage(err) || !e.survivesDamage() {
-		return
-	}
-	if match := failedFile.FindStringSubmatch(err.Error()); match != nil {
-		file, _ := strconv.ParseUint(match[1], 10, 64)
-		e.damage.reports.add(file, err, false /* inCompaction */)
-	}
-}
-
-// listenForDamage changes the listener l, which would stop the store on any damage, so that it reports damaged tables
-// to locateLoop instead.
-func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
-	original := *l
-	l.DataCorruption = func(info pebble.DataCorruptionInfo) {
-		if calledBy("determineLeftTableBounds") || calledBy("determineRightTableBounds") {
-			// The excise must not continue; see widen. If the store survives damage, this
-			// block was readable a moment ago.
-			e.halt(fmt.Errorf("stored data is damaged: %s: %w: %w", info.Path, errExciseUnreadable, info.Details))
-		}
-		file, isTable := tableNumberIn(e.fs, info.Path)
-		if !isTable || !e.survivesDamage() {
-			original.DataCorruption(info)
-			return
-		}
-		inCompaction := calledBy("(*DB).compactAndWrite")
-		e.damage.reports.add(file, info.Details, inCompaction)
-		if inCompaction {
-			// Delay Pebble's retry here. BackgroundError must not sleep, because a compaction calls it under Pebble's lock.
-			e.sleep(min(retryPause*time.Duration(e.damage.reports.failures.Add(1)), retryPauseMax))
-		}
-	}
-	l.BackgroundError = func(err error) {
-		if !IsDamage(err) || !e.survivesDamage() || e.stop.Err() != nil {
-			original.BackgroundError(err)
-		} else if calledBy("(*DB).collectTableStats") {
-			e.reportError(err)
-			e.sleep(retryPause)
-		}
-	}
-	l.WriteStallBegin = func(info pebble.WriteStallBeginInfo) {
-		if strings.Contains(info.Reason, "L0") && e.damage.reports.compactionsBlocked.Load() {
-			e.stop.Fail(errors.New("stored data is damaged, could not be cut out, and has blocked compactions for so long that no replica can write"))
-		}
-	}
-}
-
-// locateLoop handles the reports until the store closes.
-func (e *pebbleEngine) locateLoop() {
-	blockingFiles := make(map[uint64]bool) // These files have failed a compaction.
-	runLocked := func(work func() error) { e.tryOrWarn(func() error { return e.damage.withRepairLock(work) }) }
-	e.onEach(e.damage.reports.added, func() {
-		start := time.Now()
-		for file, r := range e.damage.reports.take() {
-			if r.inCompaction {
-				blockingFiles[file] = true
-			}
-			if r.isNew {
-				runLocked(func() error { return e.examine(file) })
-			} else {
-				runLocked(e.updateMarks) // A new replica may lie within a damaged block.
-			}
-		}
-		for file := range blockingFiles {
-			runLocked(func() error { return e.cutIfUrgent(file) })
-			if len(e.damage.damageMap.Load().files[file].spans) == 0 {
-				delete(blockingFiles, file)
-			}
-		}
-		e.damage.reports.compactionsBlocked.Store(len(blockingFiles) > 0)
-		if len(blockingFiles) == 0 {
-			e.damage.reports.failures.Store(0)
-		}
-		e.sleep(min(locatePauseFactor*time.Since(start), locatePauseMax))
-	})
-}
-
 // flushEnded makes locateLoop check the depth of level 0. Reports alone are not enough:
 // Pebble avoids a failed range for minutes, and reports no damage meanwhile.
 func (r *reports) flushEnded() {
 	if r.compactionsBlocked.Load() {
-		signal(r.added)
+		wakeup.Send(r.added)
 	}
 }
 
-func (e *pebbleEngine) cutIfUrgent(file uint64) error {
-	if e.db.Metrics().Levels[0].Sublevels < cutDepth {
+// Report implements pebblefiles.DamageHandler.
+func (c *containment) Report(file uint64, cause error) {
+	c.reports.add(file, cause, false /* inCompaction */)
+}
+
+// ReportFailedCompaction implements pebblefiles.DamageHandler.
+func (c *containment) ReportFailedCompaction(file uint64, cause error) (failures int64) {
+	c.reports.add(file, cause, true /* inCompaction */)
+	return c.reports.failures.Add(1)
+}
+
+// BlocksCompactions implements pebblefiles.DamageHandler.
+func (c *containment) BlocksCompactions() bool { return c.reports.compactionsBlocked.Load() }
+
+// locateLoop handles the reports until the store closes.
+func (r *repairer) locateLoop() {
+	runLocked := func(work func() error) { r.damage.tryOrWarn(func() error { return r.damage.withRepairLock(work) }) }
+	r.life.onEach(r.damage.reports.added, func() {
+		start := time.Now()
+		for file, report := range r.damage.reports.take() {
+			if report.inCompaction {
+				r.blockingFiles[file] = true
+			}
+			if report.isNew {
+				runLocked(func() error { return r.damage.examine(file) })
+			} else {
+				runLocked(r.damage.updateMarks) // A new replica may lie within a damaged block.
+			}
+		}
+		for file := range r.blockingFiles {
+			runLocked(func() error { return r.cutIfUrgent(file) })
+			if len(r.damage.damageMap.Load().files[file].Spans) == 0 {
+				delete(r.blockingFiles, file)
+			}
+		}
+		r.damage.reports.compactionsBlocked.Store(len(r.blockingFiles) > 0)
+		if len(r.blockingFiles) == 0 {
+			r.damage.reports.failures.Store(0)
+		}
+		r.life.Sleep(min(locatePauseFactor*time.Since(start), locatePauseMax))
+	})
+}
+
+func (r *repairer) cutIfUrgent(file uint64) error {
+	if r.db.Metrics().Levels[0].Sublevels < cutDepth {
 		return nil
 	}
-	return e.cutFile(file)
+	return r.cutFile(file)
 }
 
 // cutFile turns the damage of a file into holes, so that compactions work again. The caller holds repairLock.
-func (e *pebbleEngine) cutFile(file uint64) error {
+func (r *repairer) cutFile(file uint64) error {
 	for {
-		damaged := e.damage.damageMap.Load().files[file].spans
+		damaged := r.damage.damageMap.Load().files[file].Spans
 		if len(damaged) == 0 {
-			return e.updateMarks()
+			return r.damage.updateMarks()
 		}
-		e.damage.log.Warn("cutting damage out of a file, because it blocks compactions", "file", e.tablePath(file))
-		if err := e.cutOut(damaged[0], span.Span{}, e.ingestOver); err != nil {
-			return fmt.Errorf("cut damage out of %s: %w", e.tablePath(file), err)
+		r.damage.log.Warn("cutting damage out of a file, because it blocks compactions", "file", r.files.TablePath(file))
+		if err := r.exciser.cutOut(damaged[0], span.Span{}, r.exciser.ingestOver); err != nil {
+			return fmt.Errorf("cut damage out of %s: %w", r.files.TablePath(file), err)
 		}
-		if err := e.changeMap(func(*damageMap) {}); err != nil {
+		if err := r.damage.changeMap(func(*damageMap) {}); err != nil {
 			return err
 		}
 	}

@@ -5,10 +5,10 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
@@ -27,8 +27,10 @@ const (
 // too, if the damaged table's Bloom filter proves that this table does not have the key. All data must be
 // in tables, and nothing may write to Pebble.
 type salvage struct {
-	engine *pebbleEngine
-	out    *pebbleFiles
+	db     *pebble.DB
+	files  *pebblefiles.Files
+	damage *containment
+	out    *stagedFiles
 	// bytesLeft is what remains of salvageBytesMax.
 	bytesLeft int
 	// holes are the parts whose copies may be incomplete.
@@ -37,14 +39,14 @@ type salvage struct {
 
 // copyAll copies the readable records of the given spans, which lie to the left and to the right of the replaced span.
 func (s *salvage) copyAll(sides span.Set) error {
-	owners := s.engine.owners()
+	owners := s.damage.owners()
 	for _, side := range sides {
 		for _, id := range owners {
 			part := side.Within(spanOf(id))
 			if part.IsEmpty() {
 				continue
 			}
-			if err := s.engine.withTables(part, func(tables []pebble.SSTableInfo) error { return s.copyPart(part, tables) }); err != nil {
+			if err := s.files.WithTables(part, func(tables []pebble.SSTableInfo) error { return s.copyPart(part, tables) }); err != nil {
 				return err
 			}
 		}
@@ -62,7 +64,7 @@ func (s *salvage) copyPart(part span.Span, tables []pebble.SSTableInfo) error {
 		keys = s.storedKeys(part, tables)
 	}
 	for _, key := range keys {
-		value, ok, err := getCopy(s.engine.db, nil, key)
+		value, ok, err := getCopy(s.db, nil, key)
 		if IsDamage(err) {
 			isComplete = false
 			continue
@@ -76,7 +78,7 @@ func (s *salvage) copyPart(part span.Span, tables []pebble.SSTableInfo) error {
 	}
 	if !isComplete {
 		s.holes = s.holes.With(part)
-		s.engine.keepFiles(tables)
+		s.damage.keepFiles(tables)
 	}
 	return nil
 }
@@ -84,7 +86,7 @@ func (s *salvage) copyPart(part span.Span, tables []pebble.SSTableInfo) error {
 // liveKeys lists the keys of a span if Pebble can read all of them, for example from its cache.
 func (s *salvage) liveKeys(part span.Span) (keys [][]byte, isComplete bool) {
 	bytesLeft := s.bytesLeft
-	isComplete = s.engine.scanLive(part, func(key, value []byte) bool {
+	isComplete = scanLive(s.db, part, func(key, value []byte) bool {
 		keys = append(keys, bytes.Clone(key))
 		bytesLeft -= salvageKeyCost + len(key) + len(value)
 		return bytesLeft > 0
@@ -96,8 +98,8 @@ func (s *salvage) liveKeys(part span.Span) (keys [][]byte, isComplete bool) {
 }
 
 // scanLive calls visit with Pebble's records in a span, until it returns false. It reports whether it reached the end.
-func (e *pebbleEngine) scanLive(s span.Span, visit func(key, value []byte) bool) bool {
-	iter, err := e.db.NewIter(&pebble.IterOptions{LowerBound: s.Lo, UpperBound: s.Hi})
+func scanLive(db *pebble.DB, s span.Span, visit func(key, value []byte) bool) bool {
+	iter, err := db.NewIter(&pebble.IterOptions{LowerBound: s.Lo, UpperBound: s.Hi})
 	if err != nil {
 		return false
 	}
@@ -111,20 +113,22 @@ func (e *pebbleEngine) scanLive(s span.Span, visit func(key, value []byte) bool)
 // storedKeys lists the keys of a span that occur in readable blocks, in order.
 func (s *salvage) storedKeys(part span.Span, tables []pebble.SSTableInfo) [][]byte {
 	keys := [][]byte{part.Lo} // This key may be that of the applied record, which is copied regardless of the limit.
-	files := s.engine.damage.damageMap.Load().files
+	files := s.damage.damageMap.Load().files
 	for _, t := range tables {
-		bounds := part.Within(boundsOf(t))
+		bounds := part.Within(pebblefiles.Bounds(t))
 		starts := [][]byte{bounds.Lo}
-		for _, damaged := range files[fileNumber(t)].spans.Within(bounds) {
+		for _, damaged := range files[pebblefiles.FileNumber(t)].Spans.Within(bounds) {
 			starts = append(starts, span.Higher(bounds.Lo, bytes.TrimSuffix(damaged.Hi, []byte{0})))
 		}
 		for _, start := range starts { // Each scan ends at the next damaged block.
-			_ = s.engine.readTable(t, func(reader *sstable.Reader) error {
-				return iterate(reader, nil, bounds.Hi, func(it sstable.Iterator) {
-					for kv := it.SeekGE(start, 0); kv != nil && s.bytesLeft > 0; kv = it.Next() {
-						keys = append(keys, bytes.Clone(kv.K.UserKey))
-						s.bytesLeft -= salvageKeyCost + len(kv.K.UserKey) + kv.V.Len()
+			_ = s.files.ReadTable(t, func(reader pebblefiles.Reader) error {
+				return reader.EachRecord(span.Of(start, bounds.Hi), func(r pebblefiles.Record) bool {
+					if s.bytesLeft <= 0 {
+						return false
 					}
+					keys = append(keys, bytes.Clone(r.Key))
+					s.bytesLeft -= salvageKeyCost + len(r.Key) + r.ValueBytes
+					return true
 				})
 			})
 		}
@@ -135,33 +139,33 @@ func (s *salvage) storedKeys(part span.Span, tables []pebble.SSTableInfo) [][]by
 
 // keepFiles links the files of tables into keptDir. A failure does not prevent the repair, because a file may be
 // missing or unreadable.
-func (e *pebbleEngine) keepFiles(tables []pebble.SSTableInfo) {
-	dir := e.fs.PathJoin(e.damage.dir, keptDir)
+func (c *containment) keepFiles(tables []pebble.SSTableInfo) {
+	dir := c.fs.PathJoin(c.dir, keptDir)
 	warnOnError := func(err error) {
 		if err != nil {
-			e.damage.log.Warn("could not keep a file from which damage is cut out", "err", err)
+			c.log.Warn("could not keep a file from which damage is cut out", "err", err)
 		}
 	}
-	warnOnError(disk.MakeDir(e.fs, dir))
+	warnOnError(disk.MakeDir(c.fs, dir))
 	var paths []string
 	for _, t := range tables {
-		paths = append(paths, e.tablePath(fileNumber(t)))
+		paths = append(paths, c.files.TablePath(pebblefiles.FileNumber(t)))
 	}
-	for _, f := range e.blobsOf(tables) {
-		paths = append(paths, e.blobPath(f.number))
+	for _, f := range c.files.BlobsOf(tables) {
+		paths = append(paths, c.files.BlobPath(f.Number))
 	}
 	for _, path := range paths {
-		link := e.fs.PathJoin(dir, e.fs.PathBase(path))
-		if _, err := e.fs.Stat(link); err != nil {
-			warnOnError(vfs.LinkOrCopy(e.fs, path, link))
+		link := c.fs.PathJoin(dir, c.fs.PathBase(path))
+		if _, err := c.fs.Stat(link); err != nil {
+			warnOnError(vfs.LinkOrCopy(c.fs, path, link))
 		}
 	}
-	warnOnError(disk.SyncDir(e.fs, dir))
+	warnOnError(disk.SyncDir(c.fs, dir))
 }
 
 // dropKeptFiles removes keptDir if there are no holes.
-func (e *pebbleEngine) dropKeptFiles() {
-	if len(e.damage.damageMap.Load().holes) == 0 {
-		_ = e.fs.RemoveAll(e.fs.PathJoin(e.damage.dir, keptDir)) // The next Open tries again.
+func (c *containment) dropKeptFiles() {
+	if len(c.damageMap.Load().holes) == 0 {
+		_ = c.fs.RemoveAll(c.fs.PathJoin(c.dir, keptDir)) // The next Open tries again.
 	}
 }

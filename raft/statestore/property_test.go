@@ -44,7 +44,7 @@ func (p *storePair) open() {
 		p.t.Fatalf("open: %v", err)
 	}
 	store.engine.(*pebbleEngine).pointDeletesMax = rapid.SampledFrom([]int{0, 1, 3, pointDeletesMax}).Draw(p.t, "pointDeletesMax")
-	store.engine.(*pebbleEngine).runBytes = rapid.SampledFrom([]int{1, 6, 12}).Draw(p.t, "runBytes")
+	store.engine.(*pebbleEngine).ingester.runBytes = rapid.SampledFrom([]int{1, 6, 12}).Draw(p.t, "runBytes")
 	store.engine.(*pebbleEngine).buffers.hot.resize(hotParts * rapid.SampledFrom([]int{1, 300, 1 << 20}).Draw(p.t, "hot bytes"))
 	p.pebbleStore = store
 	p.modelStore = OpenModel(p.model, nil)

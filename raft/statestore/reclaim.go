@@ -33,8 +33,8 @@ func (s *Store) Reclaim(onlyDeleted bool, hasEnoughSpace func() bool) error {
 	if err := e.flushUntil(ctx.Done()); err != nil || ctx.Err() != nil {
 		return err
 	}
-	if e.separation.enabled.Load() {
-		defer e.reclaimBlobs(func() bool { return hasEnoughSpace() || ctx.Err() != nil })
+	if e.levels.allowsBlobs.Load() {
+		defer e.blobs.reclaim(func() bool { return hasEnoughSpace() || ctx.Err() != nil })
 	}
 	if onlyDeleted && e.db.Metrics().Keys.TombstoneCount == 0 {
 		return nil
@@ -51,8 +51,8 @@ func (s *Store) Reclaim(onlyDeleted bool, hasEnoughSpace func() bool) error {
 			continue // Its compaction would fail.
 		}
 		lo := appendPrefix(nil, id)
-		err := e.stop.Try(func() error { return e.db.Compact(ctx, lo, successor(lo), true /* parallelize */) })
-		if IsDamage(err) && e.survivesDamage() {
+		err := e.life.stop.Try(func() error { return e.db.Compact(ctx, lo, successor(lo), true /* parallelize */) })
+		if IsDamage(err) && e.damage.SurvivesDamage() {
 			continue // It shares a table with a damaged replica.
 		}
 		var fullErr *disk.FullError

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/sstable"
 
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
@@ -41,7 +41,7 @@ func (v *View) SampleKeys(lo, hi []byte, keysMax int, visit func(key []byte, wei
 	parts := []samplePart{{whole, 1}} // The model has no blocks.
 	if e, ok := v.replica.engine.(*pebbleEngine); ok {
 		var err error
-		parts, err = sampler{e, indexedBytes}.choose(whole, keysMax/keysPerBlock)
+		parts, err = sampler{e.files, indexedBytes}.choose(whole, keysMax/keysPerBlock)
 		if err != nil {
 			return err
 		}
@@ -77,7 +77,7 @@ type boundary struct {
 
 // sampler chooses the parts of a sample.
 type sampler struct {
-	engine *pebbleEngine
+	files *pebblefiles.Files
 	// indexedBytes is the constant of this name, or less in tests.
 	indexedBytes uint64
 }
@@ -86,7 +86,7 @@ type sampler struct {
 func (s sampler) choose(whole span.Span, blocks int) (parts []samplePart, err error) {
 	partCount := min(max(blocks/2, samplePartsMin), samplePartsMax)
 	partBlocks := max(blocks/partCount, 1)
-	err = s.engine.withTables(whole, func(tables []pebble.SSTableInfo) error {
+	err = s.files.WithTables(whole, func(tables []pebble.SSTableInfo) error {
 		regions := spread(whole, tableEnds(whole, tables), s.indexedBytes, partCount)
 		for _, region := range regions {
 			ends, err := s.blockEndsIn(region.Span, tables)
@@ -105,7 +105,7 @@ func (s sampler) choose(whole span.Span, blocks int) (parts []samplePart, err er
 // tableEnds returns the ends of tables within a span, with their sizes in bytes.
 func tableEnds(s span.Span, tables []pebble.SSTableInfo) (ends []boundary) {
 	for _, t := range tables {
-		if end := endOf(t); s.Contains(end) {
+		if end := pebblefiles.End(t); s.Contains(end) {
 			ends = append(ends, boundary{end, t.Size})
 		}
 	}
@@ -115,11 +115,11 @@ func tableEnds(s span.Span, tables []pebble.SSTableInfo) (ends []boundary) {
 // blockEndsIn returns the blockEnds of several tables.
 func (s sampler) blockEndsIn(region span.Span, tables []pebble.SSTableInfo) (ends []boundary, err error) {
 	for _, t := range tables {
-		inTable := boundsOf(t).Within(region)
+		inTable := pebblefiles.Bounds(t).Within(region)
 		if inTable.IsEmpty() {
 			continue
 		}
-		err := s.engine.readTable(t, func(reader *sstable.Reader) error {
+		err := s.files.ReadTable(t, func(reader pebblefiles.Reader) error {
 			tableEnds, err := blockEnds(reader, inTable)
 			ends = append(ends, tableEnds...)
 			return err
@@ -132,8 +132,8 @@ func (s sampler) blockEndsIn(region span.Span, tables []pebble.SSTableInfo) (end
 }
 
 // blockEnds returns the ends of a file's blocks within a span, each with the size 1.
-func blockEnds(reader *sstable.Reader, s span.Span) (ends []boundary, err error) {
-	err = eachDataBlock(reader, func(separator []byte, _ int64) {
+func blockEnds(reader pebblefiles.Reader, s span.Span) (ends []boundary, err error) {
+	err = reader.EachDataBlock(func(separator []byte, _ int64) {
 		if s.Contains(separator) {
 			ends = append(ends, boundary{span.KeyAfter(bytes.Clone(separator)), 1})
 		}

@@ -32,7 +32,7 @@ func TestASampleOfManyTablesReadsLittle(t *testing.T) {
 		flush(t, s)
 	}
 	for name, indexedBytes := range map[string]uint64{"by blocks": math.MaxInt64, "by tables first": 32 << 10} {
-		parts, err := sampler{s.engine.(*pebbleEngine), indexedBytes}.choose(spanOf(r.id), 32)
+		parts, err := sampler{s.engine.(*pebbleEngine).files, indexedBytes}.choose(spanOf(r.id), 32)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
@@ -56,27 +57,27 @@ func TestOpenKeepsTheTablesIfTheMarkerIsMissing(t *testing.T) {
 func TestOpenRefusesDamageWithinTheManifest(t *testing.T) {
 	d := newDamageRig(t, protocol.Level5)
 	s := openTest(t, d.options)
-	m := s.engine.(*pebbleEngine).mirror.manifest.Load()
+	manifest := func() filecheck.File { return s.engine.(*pebbleEngine).files.Mirrored()[0] }
+	path := manifest().Path
 	var recordOffsets []int
 	for g := uint64(5); g < 8; g++ {
-		recordOffsets = append(recordOffsets, len(*m.content.Load()))
+		recordOffsets = append(recordOffsets, int(manifest().Bytes))
 		// Such a long key makes the manifest record span blocks.
 		put(t, s.Replica(key(g, 1)), 1, strings.Repeat("k", 25_000)+"=v")
 		d.must(s.Flush())
 	}
-	intact, dir := *m.content.Load(), filepath.Dir(m.path)
+	intact, err := os.ReadFile(path)
+	d.must(err)
+	dir := filepath.Dir(path)
 	closeTest(t, s)
-	if end := endOfChunks(intact, 0); end != len(intact) || end < 2*manifestBlockBytes {
-		t.Fatalf("%d of %d bytes are intact", end, len(intact))
-	}
 	tables, _ := filepath.Glob(filepath.Join(dir, "*.sst"))
 	for _, offset := range []int{recordOffsets[0], recordOffsets[0] + 5, recordOffsets[1] + 100, recordOffsets[2] - 1} {
-		d.flipByteOf(m.path, int64(offset))
+		d.flipByteOf(path, int64(offset))
 		_, err := Open(d.options)
 		if remaining, _ := filepath.Glob(filepath.Join(dir, "*.sst")); !errors.As(err, new(*DamagedError)) || !slices.Equal(remaining, tables) {
 			t.Fatalf("with byte %d damaged, Open returned %v and left %d of %d tables, want a DamagedError and all tables", offset, err, len(remaining), len(tables))
 		}
-		d.flipByteOf(m.path, int64(offset))
+		d.flipByteOf(path, int64(offset))
 	}
 
 	// A crash can tear the last record, so the check must accept that.
@@ -85,7 +86,7 @@ func TestOpenRefusesDamageWithinTheManifest(t *testing.T) {
 	withZeroedSector := bytes.Clone(intact)
 	clear(withZeroedSector[recordOffsets[2]:][:512])
 	for _, torn := range [][]byte{intact[:recordOffsets[2]+3], intact[:len(intact)-1], withZeroedSector} {
-		d.must(os.WriteFile(m.path, torn, 0o600))
+		d.must(os.WriteFile(path, torn, 0o600))
 		d.must(checkManifest(options, dir))
 	}
 }

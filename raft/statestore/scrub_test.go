@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 )
 
 // checkFiles checks files, and returns the damaged replicas and the other problems that it has found.
@@ -62,8 +64,8 @@ func TestScrubFindsColdDamageOnce(t *testing.T) {
 	e := s.engine.(*pebbleEngine)
 	// The remaining tables must pass the check, although their file still has the damaged block. Otherwise
 	// each scrub would read the file a second time, at full speed, to locate the damage.
-	for _, table := range tablesOf(e.db) {
-		d.must(e.scrubTable(table, e.tablePath(fileNumber(table)), filecheck.Unmetered))
+	for _, table := range e.files.Tables() {
+		d.must(e.files.CheckTable(table, filecheck.Unmetered))
 	}
 }
 
@@ -98,10 +100,10 @@ func TestScrubReadsTheFilterOfACutTable(t *testing.T) {
 	s := openTest(t, d.options)
 	defer closeTest(t, s)
 	d.must(d.receive(s.Replica(key(3, 1))).Finish())
-	reader, err := s.engine.(*pebbleEngine).openTable(d.table, func(f vfs.File) vfs.File { return f })
-	d.must(err)
-	layout, err := reader.Layout()
-	d.must(errors.Join(err, reader.Close()))
+	files := s.engine.(*pebbleEngine).files
+	number, _ := pebblefiles.TableNumber(vfs.Default, d.table)
+	var layout *sstable.Layout
+	d.must(files.ReadTable(files.TablesIn(number)[0], func(r pebblefiles.Reader) (err error) { layout, err = r.Layout(); return err }))
 	d.flipByteOf(d.table, int64(layout.Filter[0].Offset))
 	if replicas, problems := d.checkFiles(d.files(s, 0 /* all groups */)); len(replicas)+len(problems) == 0 {
 		t.Error("the check found nothing")

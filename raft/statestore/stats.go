@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // Stats describe the files and the caches of a store. Counts begin when it opens.
@@ -35,8 +37,8 @@ func (s *Store) Stats() Stats {
 	}
 	stats := e.gauges.current()
 	stats.KeyHits, stats.KeyMisses = e.buffers.hot.lookups()
-	if e.beginScrub() == nil { // The cache may be gone after Close.
-		defer e.scrubs.running.Done()
+	if release, err := e.life.KeepOpen(); err == nil { // The cache may be gone after Close.
+		defer release()
 		cache := e.options.Cache.Metrics()
 		stats.BlockHits = uint64(cache.Hits)
 		stats.BlockMisses = uint64(cache.Misses)
@@ -104,8 +106,8 @@ func (g *gauges) current() Stats {
 
 // listener returns the events that the gauges need.
 func (g *gauges) listener() pebble.EventListener {
-	l := onTablesChanged(func() { signal(g.changed) })
-	l.BlobFileRewriteEnd = func(pebble.BlobFileRewriteInfo) { signal(g.changed) }
+	l := onTablesChanged(func() { wakeup.Send(g.changed) })
+	l.BlobFileRewriteEnd = func(pebble.BlobFileRewriteInfo) { wakeup.Send(g.changed) }
 	l.WriteStallBegin = func(pebble.WriteStallBeginInfo) { g.setStalled(true) }
 	l.WriteStallEnd = func() { g.setStalled(false) }
 	return l
@@ -147,14 +149,14 @@ func (g *gauges) update(m *pebble.Metrics) {
 }
 
 // measureLoop updates the gauges whenever the files have changed, until the store closes.
-func (e *pebbleEngine) measureLoop() {
-	signal(e.gauges.changed)
-	e.onEach(e.gauges.changed, func() {
-		if !e.sleep(measurePause) {
+func (g *gauges) measureLoop(db *pebble.DB, life *lifetime) {
+	wakeup.Send(g.changed)
+	life.onEach(g.changed, func() {
+		if !life.Sleep(measurePause) {
 			return
 		}
-		_ = e.stop.Try(func() error { // A store that has failed keeps its last figures.
-			e.gauges.update(e.db.Metrics())
+		_ = life.stop.Try(func() error { // A store that has failed keeps its last figures.
+			g.update(db.Metrics())
 			return nil
 		})
 	})

@@ -8,6 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 )
 
 // blockingFS blocks the creation of files of one category until the channel release is closed.
@@ -26,7 +27,7 @@ func (fs blockingFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fi
 
 func TestTheWriteRateFallsSmoothlyWhileCompactionsAreBehind(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		fs := blockingFS{vfs.NewMem(), compactionWrites, make(chan struct{})}
+		fs := blockingFS{vfs.NewMem(), pebblefiles.CompactionWrites, make(chan struct{})}
 		l := newLoadRig(t, fs)
 		defer closeTest(t, l)
 		var lastRate int64

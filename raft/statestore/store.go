@@ -1,7 +1,6 @@
 package statestore
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -74,10 +73,10 @@ func (s *Store) eachIndex(open func(lo, hi []byte) (rawIter, error), indexOf fun
 		lastVisited = appendPrefix(lastVisited[:0], id)
 		visit(id, index)
 	})
-	if !IsDamage(err) || !s.engine.survivesDamage() {
+	if !IsDamage(err) || !s.engine.damageRecord().SurvivesDamage() {
 		return err
 	}
-	for _, id := range s.engine.owners() {
+	for _, id := range s.engine.damageRecord().owners() {
 		r := s.Replica(id)
 		if !span.Less(lastVisited, r.prefix) {
 			continue
@@ -139,7 +138,7 @@ func (s *Store) AsyncFlush() error { return s.engine.asyncFlush() }
 // open until the process ends.
 func (s *Store) Close() error { return s.engine.close() }
 
-const prefixBytes = 16
+const prefixBytes = span.PrefixBytes
 
 func appendPrefix(buf []byte, id raft.ReplicaKey) []byte {
 	buf = binary.BigEndian.AppendUint64(buf, uint64(id.Group))
@@ -172,6 +171,3 @@ func spanOf(id raft.ReplicaKey) span.Span {
 	prefix := appendPrefix(nil, id)
 	return span.Of(prefix, successor(prefix))
 }
-
-// allKeys returns the span that covers all replicas.
-func allKeys() span.Span { return span.Of([]byte{0}, bytes.Repeat([]byte{0xff}, prefixBytes)) }

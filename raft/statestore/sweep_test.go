@@ -25,6 +25,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
@@ -179,17 +180,17 @@ func (w *sweepRig) destroy(id raft.ReplicaKey) {
 // blocks lists the blocks of all files, from the oldest file to the newest.
 func (w *sweepRig) blocks() (all []tableBlock) {
 	seen := map[uint64]bool{}
-	for _, t := range slices.Backward(tablesOf(w.engine().db)) {
-		if seen[fileNumber(t)] {
+	for _, t := range slices.Backward(w.engine().files.Tables()) {
+		if seen[pebblefiles.FileNumber(t)] {
 			continue
 		}
-		seen[fileNumber(t)] = true
+		seen[pebblefiles.FileNumber(t)] = true
 		var layout *sstable.Layout
-		w.must(w.engine().readTable(t, func(r *sstable.Reader) (err error) { layout, err = r.Layout(); return err }))
+		w.must(w.engine().files.ReadTable(t, func(r pebblefiles.Reader) (err error) { layout, err = r.Layout(); return err }))
 		add := func(kind string, handles ...block.Handle) {
 			for _, h := range handles {
 				if h.Length > 0 {
-					all = append(all, tableBlock{kind, w.engine().tablePath(fileNumber(t)), h})
+					all = append(all, tableBlock{kind, w.engine().files.TablePath(pebblefiles.FileNumber(t)), h})
 				}
 			}
 		}
@@ -207,19 +208,19 @@ func (w *sweepRig) blocks() (all []tableBlock) {
 		add("missing", layout.Footer)
 		add("value list", layout.BlobReferenceIndex)
 	}
-	for _, f := range w.engine().blobFiles() {
-		path := w.engine().blobPath(f.number)
-		reader, err := w.engine().openBlob(f.number, func(f vfs.File) vfs.File { return f })
+	for _, f := range w.engine().files.Blobs() {
+		path := w.engine().files.BlobPath(f.Number)
+		reader, err := w.engine().files.OpenBlob(f.Number, func(f vfs.File) vfs.File { return f })
 		w.must(err)
-		values, err := reader.blocks()
+		layout, err := reader.Layout()
 		w.must(err)
-		for _, h := range values {
+		for _, h := range layout.Values {
 			all = append(all, tableBlock{"values", path, h})
 		}
-		footer := block.Handle{Offset: uint64(f.bytes - blobFooterBytes), Length: blobFooterBytes}
-		all = append(all, tableBlock{"blob index", path, reader.file.IndexHandle()}, tableBlock{"blob footer", path, footer},
+		footer := layout.Footer
+		all = append(all, tableBlock{"blob index", path, layout.Index}, tableBlock{"blob footer", path, footer},
 			tableBlock{"truncated", path, footer}, tableBlock{"missing", path, footer})
-		reader.close()
+		reader.Close()
 	}
 	return all
 }
@@ -429,10 +430,10 @@ func (w *sweepRig) step(candidates []raft.ReplicaKey) {
 	case n == 2:
 		w.cutAll()
 	case n == 3:
-		err := w.engine().compactSoon(span.Of([]byte{0}, []byte{1}))
+		err := w.engine().repairer.compactor.compactSoon(span.Of([]byte{0}, []byte{1}))
 		w.expect(err == nil || IsDamage(err) || errors.Is(err, context.Canceled), "a compaction: %v", err)
 	case n == 7:
-		w.engine().reclaimBlobs(w.engine().damage.reports.compactionsBlocked.Load)
+		w.engine().blobs.reclaim(w.engine().damage.reports.compactionsBlocked.Load)
 	case n <= 6 && !w.lacksFile:
 		w.crashDuring(func() { w.repair(id) })
 	default:
@@ -444,7 +445,7 @@ func (w *sweepRig) step(candidates []raft.ReplicaKey) {
 func (w *sweepRig) cutAll() {
 	e := w.engine()
 	for _, file := range slices.Sorted(maps.Keys(e.damage.damageMap.Load().files)) {
-		w.must(e.damage.withRepairLock(func() error { return e.cutFile(file) }))
+		w.must(e.damage.withRepairLock(func() error { return e.repairer.cutFile(file) }))
 	}
 }
 

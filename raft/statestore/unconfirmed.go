@@ -19,23 +19,23 @@ func (r *Replica) SetUnconfirmed(marked bool) error {
 	if marked == r.Unconfirmed() {
 		return nil
 	}
-	return r.engine.setUnconfirmed(r.id, marked)
+	return r.engine.damageRecord().setUnconfirmed(r.id, marked)
 }
 
 // Unconfirmed reports whether the replica has the mark that SetUnconfirmed sets.
-func (r *Replica) Unconfirmed() bool { return r.engine.unconfirmed().has(r.id) }
+func (r *Replica) Unconfirmed() bool { return r.engine.damageRecord().unconfirmed().has(r.id) }
 
-func (e *pebbleEngine) unconfirmed() *marks { return &e.damage.unconfirmed }
+func (c *containment) unconfirmed() *marks { return &c.unconfirmedMarks }
 
-func (e *pebbleEngine) setUnconfirmed(id raft.ReplicaKey, marked bool) error {
-	path := e.fs.PathJoin(e.damage.dir, fmt.Sprintf(unconfirmedName, id.Group, id.Replica))
-	return e.damage.withRepairLock(func() error {
+func (c *containment) setUnconfirmed(id raft.ReplicaKey, marked bool) error {
+	path := c.fs.PathJoin(c.dir, fmt.Sprintf(unconfirmedName, id.Group, id.Replica))
+	return c.withRepairLock(func() error {
 		if marked {
-			e.unconfirmed().add(id)
-			return disk.WriteFile(e.fs, path, nil)
+			c.unconfirmed().add(id)
+			return disk.WriteFile(c.fs, path, nil)
 		}
-		e.unconfirmed().remove(id)
-		return e.removeDurably(path)
+		c.unconfirmed().remove(id)
+		return c.removeDurably(path)
 	})
 }
 

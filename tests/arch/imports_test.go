@@ -133,9 +133,10 @@ var allowedImports = map[string][]string{
 	"node/internal/openfiles":   {"internal/base/sockets", "internal/base/wire", "node/internal/relay"},
 	"node/internal/vitals":      {"api/flotilla/v1", "internal/base/admit", "internal/base/bytesize", "internal/base/concern", "internal/base/process", "internal/base/requests", "internal/base/tlsfiles", "raft/multiraft", "raft/statestore"},
 
-	"raft/statestore":                   {"internal/base/filecheck", "raft", "internal/base/protocol", "internal/base/disk", "internal/base/assert", "internal/base/limits", "raft/statestore/internal/memtable", "raft/statestore/internal/span"},
-	"raft/statestore/internal/span":     {},
-	"raft/statestore/internal/memtable": {},
+	"raft/statestore":                      {"internal/base/filecheck", "raft", "internal/base/protocol", "internal/base/disk", "internal/base/assert", "internal/base/limits", "internal/base/wakeup", "raft/statestore/internal/memtable", "raft/statestore/internal/pebblefiles", "raft/statestore/internal/span"},
+	"raft/statestore/internal/pebblefiles": {"internal/base/disk", "internal/base/filecheck", "raft/statestore/internal/span"},
+	"raft/statestore/internal/span":        {},
+	"raft/statestore/internal/memtable":    {},
 
 	// These packages do the work of the flotilla commands.
 	"internal/ops/admin":     {"internal/redis/remote", "internal/base/clustername", "api/flotilla/v1", "client", "internal/base/limits", "internal/base/orders", "internal/base/protocol", "internal/base/reach", "internal/base/textfile", "internal/base/tick", "internal/base/tlsfiles", "internal/base/wire", "internal/keys/access", "internal/keys/mapcodec", "internal/ops/report", "raft", "shardctrler", "shardctrler/shardmap"},

@@ -13,26 +13,14 @@ func blobMutants() []*mutant {
 		{
 			name:    "blob-with-content-of-another-accepted",
 			breaks:  "a blob file with the content of another one counts as damaged",
-			changes: in("raft/statestore/blob_read.go", "number != f.number {", "false {"),
+			changes: in("raft/statestore/internal/pebblefiles/blob_read.go", "number != f.number {", "false {"),
 			killers: by(statestore, "TestABlobFileWithTheContentOfAnother"),
 		},
 		{
 			name:    "blob-half-written-is-kept",
 			breaks:  "a blob file that was cut short by a full disk is removed",
-			changes: in("raft/statestore/blob_fs.go", "errors.Join(err, f.fs.Remove(f.name))", "err"),
+			changes: in("raft/statestore/internal/pebblefiles/blob_fs.go", "errors.Join(err, f.fs.Remove(f.name))", "err"),
 			killers: by(statestore, "TestAFullDiskWithBlobFiles"),
-		},
-		{
-			name:    "blob-values-of-destroyed-replica-stay",
-			breaks:  "the values of a destroyed replica are freed",
-			changes: in("raft/statestore/blob_garbage.go", "err = cmp.Or(e.rewriteTable(t), err)", ""),
-			killers: by(statestore, "TestTheValuesOfADestroyedReplicaAreFreed"),
-		},
-		{
-			name:    "blob-size-estimate-counts-other-ranges",
-			breaks:  "the size of a key range includes only its own values in blob files",
-			changes: in("raft/statestore/estimate.go", "countRatioMin = 4", "countRatioMin = 1e9"),
-			killers: by(statestore, "TestEstimatesOfSeparatedValues"),
 		},
 		{
 			name:    "look-ahead-unbounded",

@@ -30,19 +30,19 @@ func blockMutants() []*mutant {
 		{
 			name:    "block-excise-unchecked",
 			breaks:  "a range that is cut out of a table (excised) begins and ends in readable blocks",
-			changes: in("raft/statestore/pebble_replace.go", "if !keepsLeft && !keepsRight {", "if true {"),
+			changes: in("raft/statestore/internal/pebblefiles/cuts.go", "if !keepsLeft && !keepsRight {", "if true {"),
 			killers: by("./raft/statestore", "TestASalvageBeyondItsLimitKeepsTheAppliedRecord"),
 		},
 		{
 			name:    "block-excise-ignores-unreadable-edge",
 			breaks:  "a range is not cut out of a table if the block at its edge is unreadable",
-			changes: in("raft/statestore/pebble_reports.go", "calledBy(\"determineLeftTableBounds\")", "false"),
+			changes: in("raft/statestore/internal/pebblefiles/events.go", "calledBy(exciseReadsLeft)", "false"),
 			killers: by("./raft/statestore", "TestAnExciseBesideDamageLosesNothing"),
 		},
 		{
 			name:    "block-split-unchecked",
 			breaks:  "bulk data splits a table only between readable blocks",
-			changes: in("raft/statestore/bulk.go", "storedKeys.SeekLTWithLimit(fullKey, fullKey)", ""),
+			changes: in("raft/statestore/internal/pebblefiles/cuts.go", "storedKeys.SeekLTWithLimit(firstKey, firstKey)", ""),
 			killers: by("./raft/statestore", "TestBulkDataBesideDamage"),
 		},
 		{
@@ -54,37 +54,37 @@ func blockMutants() []*mutant {
 		{
 			name:    "block-files-not-kept",
 			breaks:  "the files of a hole are kept until it is repaired",
-			changes: in("raft/statestore/pebble_salvage.go", "s.engine.keepFiles(tables)", ""),
+			changes: in("raft/statestore/pebble_salvage.go", "s.damage.keepFiles(tables)", ""),
 			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
 		},
 		{
 			name:    "block-salvage-overtaken-by-write",
 			breaks:  "nothing is written between saving the readable records of a range and cutting the range out",
-			changes: in("raft/statestore/pebble_replace.go", "\te.buffers.writes.Lock()\n\tdefer e.buffers.writes.Unlock()\n", ""),
+			changes: in("raft/statestore/pebble_replace.go", "\tx.buffers.writes.Lock()\n\tdefer x.buffers.writes.Unlock()\n", ""),
 			killers: by("./raft/statestore", "TestASalvageLosesNoConcurrentCommit"),
 		},
 		{
 			name:    "block-patch-before-applied-index-is-durable",
 			breaks:  "the applied index is durable before a patch (keys from other replicas) is written",
-			changes: in("raft/statestore/pebble_replace.go", "e.flush(), e.closedErr()", "e.closedErr()"),
+			changes: in("raft/statestore/pebble_replace.go", "e.flush(), e.life.ClosedErr()", "e.life.ClosedErr()"),
 			killers: by("./raft/statestore", "TestPatchReplacesARange"),
 		},
 		{
 			name:    "block-patch-clears-mark-of-difference",
 			breaks:  "a patch does not clear the mark that a replica differs from the others",
-			changes: in("raft/statestore/pebble_damage.go", "e.different().has(id) || e.unreadable()", "e.unreadable()"),
+			changes: in("raft/statestore/pebble_damage.go", "c.differentMarks.has(id) || c.unreadable()", "c.unreadable()"),
 			killers: by("./raft/statestore", "TestPatchKeepsTheMarkOfADifferentReplica"),
 		},
 		{
 			name:    "block-damage-never-cut-out",
 			breaks:  "damage is cut out before it blocks all writes",
-			changes: in("raft/statestore/pebble_reports.go", "return e.cutFile(file)", "return nil"),
+			changes: in("raft/statestore/pebble_reports.go", "return r.cutFile(file)", "return nil"),
 			killers: by("./raft/statestore", "TestUnrepairedDamageDoesNotBlockWrites"),
 		},
 		{
 			name:    "block-old-manifest-opened",
 			breaks:  "a missing table is not accepted if the manifest may be outdated",
-			changes: in("raft/statestore/pebble_tables.go", "len(missingFiles) > 0 &&", "false &&"),
+			changes: in("raft/statestore/internal/pebblefiles/open.go", "len(missingFiles) > 0 &&", "false &&"),
 			killers: by("./raft/statestore", "TestOpenRefusesTablesThatDoNotMatchTheManifest"),
 		},
 		{

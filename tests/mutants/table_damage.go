@@ -6,7 +6,7 @@ func damageMutants() []*mutant {
 		{
 			name:    "damage-found-again",
 			breaks:  "the scrubber skips the parts of a file that a repair has cut out",
-			changes: in("raft/statestore/scrub.go", "if t.Virtual {", "if false {"),
+			changes: in("raft/statestore/internal/pebblefiles/check.go", "if t.Virtual {", "if false {"),
 			killers: by("./raft/statestore", "TestScrubFindsColdDamageOnce"),
 		},
 		{

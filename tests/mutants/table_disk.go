@@ -12,7 +12,7 @@ func diskMutants() []*mutant {
 		{
 			name:    "full-disk-during-flush-stops-the-store",
 			breaks:  "a flush or compaction on a full disk is retried, and the node keeps running",
-			changes: in("internal/base/disk/stop.go", "if errors.As(err, &full) {", "if errors.As(err, &full) && false {"),
+			changes: in("raft/statestore/internal/pebblefiles/failures.go", "if errors.As(err, &full) {", "if errors.As(err, &full) && false {"),
 			killers: by("./raft/statestore", "TestAFullDiskIsWaitedFor"),
 			mayHang: true, // The stopped store keeps its callers waiting.
 		},

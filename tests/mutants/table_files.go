@@ -37,7 +37,7 @@ func fileMutants() []*mutant {
 		{
 			name:    "damage-treated-as-end-of-manifest",
 			breaks:  "a store with a damaged manifest does not open with an old state",
-			changes: in("raft/statestore/scrub_manifest.go", "damageOffset := endOfChunks(content, 0)", "damageOffset := len(content)"),
+			changes: in("raft/statestore/internal/pebblefiles/manifest.go", "damageOffset := endOfChunks(content, 0)", "damageOffset := len(content)"),
 			killers: by("./raft/statestore", "TestOpenRefusesDamageWithinTheManifest"),
 		},
 		{

@@ -71,13 +71,13 @@ func storeMutants() []*mutant {
 		{
 			name:    "bulk-files-ingested-one-by-one",
 			breaks:  "bulk data and its applied record become durable together",
-			changes: in("raft/statestore/bulk.go", "return e.db.Ingest(context.Background(), files)", "return errors.Join(e.db.Ingest(context.Background(), files[:1]), e.db.Ingest(context.Background(), files[1:]))"),
+			changes: in("raft/statestore/bulk.go", "return in.db.Ingest(context.Background(), files)", "return errors.Join(in.db.Ingest(context.Background(), files[:1]), in.db.Ingest(context.Background(), files[1:]))"),
 			killers: by(statestore, "TestPowerCutDuringBulkData"),
 		},
 		{
 			name:    "bulk-dropped-on-a-full-disk",
 			breaks:  "bulk data that does not fit on the disk goes to the memtable",
-			changes: in("raft/statestore/bulk.go", "return false, e.abortIngest(files, err)", "return true, e.abortIngest(files, err)"),
+			changes: in("raft/statestore/bulk.go", "return false, in.abortIngest(files, err)", "return true, in.abortIngest(files, err)"),
 			killers: by(statestore, "TestBulkDataOnAFullDisk"),
 		},
 		{

@@ -187,18 +187,3 @@ func TestOperationsThatFailAtOnceOnAFullDisk(t *testing.T) {
 		t.Errorf("a sync that failed was tried again: %v", err)
 	}
 }
-
-func TestAFullTableDoesNotStopTheStore(t *testing.T) {
-	stop := NewStop(discardLogger(), func(error) {})
-	stop.Listener().BackgroundError(&FullError{syscall.ENOSPC})
-	if err := stop.Err(); err != nil {
-		t.Errorf("the store has stopped: %v", err)
-	}
-	select {
-	case <-stop.Full():
-	default:
-		t.Error("Full was not signaled")
-	}
-	go stop.Listener().BackgroundError(syscall.ENOSPC) // This simulates a failed sync. The call never returns.
-	<-stop.Failed()
-}

@@ -2,12 +2,9 @@ package disk
 
 import (
 	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"sync"
-
-	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
@@ -17,13 +14,6 @@ import (
 // Failed returns, and calls the node's callback once. The callback has a goroutine of its own,
 // because Pebble reports failures under its locks. Whatever the store returns after the
 // failure is invalid.
-//
-// Pebble reports a failed write-ahead log or manifest by calling Logger.Fatalf in the
-// middle of a commit, and relies on it not to return. It reports a failed flush or
-// compaction as a background error, and retries at once, for ever. So the Logger and the
-// Listener of a Stop block the reporting goroutine forever, possibly while it holds
-// Pebble's locks. Calls of Pebble may then never return. That is why a store that has
-// failed does not close Pebble, and why the process must exit.
 type Stop struct {
 	log     *slog.Logger
 	onFatal func(error)
@@ -77,30 +67,8 @@ func (s *Stop) Err() error {
 	return s.err
 }
 
-// Logger returns the logger for Pebble's options.
-func (s *Stop) Logger() pebble.Logger { return pebbleLogger{s} }
-
-// Listener returns an event listener for Pebble's options that handles failures. Background
-// errors (a flush or compaction on a bad disk) and damaged data stop the store. A table
-// write that fails on a full disk does not, because Pebble writes it again; see Space.FS.
-func (s *Stop) Listener() pebble.EventListener {
-	return pebble.EventListener{
-		BackgroundError: func(err error) {
-			var full *FullError
-			if errors.As(err, &full) {
-				s.NoteFull()
-				return
-			}
-			if !errors.Is(err, pebble.ErrCancelledCompaction) {
-				s.Fail(fmt.Errorf("background write: %w", err))
-				select {}
-			}
-		},
-		DataCorruption: func(info pebble.DataCorruptionInfo) {
-			s.Fail(fmt.Errorf("stored data is damaged: %s: %w", info.Path, info.Details))
-		},
-	}
-}
+// Logger returns the logger for the failures of the store.
+func (s *Stop) Logger() *slog.Logger { return s.log }
 
 // Try runs an operation and returns its result. If the disk fails before the operation has ended, Try returns the
 // failure, and the operation may never return.
@@ -115,20 +83,6 @@ func (s *Stop) Try(operation func() error) error {
 	}
 }
 
-// Open runs pebble.Open in Try.
-func (s *Stop) Open(dir string, options *pebble.Options) (*pebble.DB, error) {
-	opened := make(chan *pebble.DB, 1)
-	err := s.Try(func() error {
-		db, err := pebble.Open(dir, options)
-		opened <- db
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return <-opened, nil
-}
-
 // Prepare prepares the store's directory for a feature level; see Claim.Prepare. If the write fails, the
 // store stops, because it is not known what the disk has. An unsupported level or a closed claim does not stop it.
 func (s *Stop) Prepare(c *Claim, level uint32) error {
@@ -141,33 +95,3 @@ func (s *Stop) Prepare(c *Claim, level uint32) error {
 	}
 	return err
 }
-
-type pebbleLogger struct{ stop *Stop }
-
-func (l pebbleLogger) Infof(string, ...any) {}
-
-func (l pebbleLogger) Errorf(format string, args ...any) {
-	l.stop.log.Warn("pebble: " + fmt.Sprintf(format, args...))
-}
-
-// Fatalf never returns, because the code after it in Pebble assumes that the process has
-// exited.
-func (l pebbleLogger) Fatalf(format string, args ...any) {
-	err := fmt.Errorf(format, args...)
-	for _, arg := range args {
-		if cause, ok := arg.(error); ok && !errors.Is(err, cause) { // The cause was formatted with %v, not wrapped.
-			err = &fatalError{text: err.Error(), cause: cause}
-		}
-	}
-	l.stop.Fail(err)
-	select {}
-}
-
-// fatalError has the text of Pebble's message, and its cause for errors.Is.
-type fatalError struct {
-	text  string
-	cause error
-}
-
-func (e *fatalError) Error() string { return e.text }
-func (e *fatalError) Unwrap() error { return e.cause }

@@ -91,3 +91,10 @@ func (ss Set) Without(o Span) Set {
 	}
 	return Set{}.With(parts...)
 }
+
+// PrefixBytes is the length of the prefix with which all keys of a replica begin.
+const PrefixBytes = 16
+
+// All returns the span that covers all replicas.
+func All() Span { return Of([]byte{0}, bytes.Repeat([]byte{0xff}, PrefixBytes)) }
+

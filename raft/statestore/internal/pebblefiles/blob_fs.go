@@ -1,4 +1,4 @@
-package statestore
+package pebblefiles
 
 import (
 	"errors"
@@ -22,11 +22,8 @@ import (
 //	a failed sync or close           panics                             the store stops
 type blobFS struct {
 	vfs.FS
-	engine *pebbleEngine
+	files *Files
 }
-
-// rewriteWrites is Pebble's write category for the output file of a rewrite.
-const rewriteWrites vfs.DiskWriteCategory = "pebble-blob-file-rewrite"
 
 // lastWriteRetry is the pause before the last write to a blob file is tried again on a full disk.
 const lastWriteRetry = 100 * time.Millisecond
@@ -45,75 +42,59 @@ func (fs blobFS) Unwrap() vfs.FS { return fs.FS }
 
 // Open implements vfs.FS.
 func (fs blobFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error) {
-	number, isBlob := blobNumberIn(fs, name)
+	number, isBlob := blobNumber(fs, name)
 	if !isBlob {
 		return fs.FS.Open(name, options...)
 	}
 	f, err := openCheckedBlob(fs.FS, name, options...)
 	if err != nil {
-		return nil, fs.engine.blobReadFailed(number, err)
+		return nil, fs.files.blobReadFailed(number, err)
 	}
-	return reportingBlob{f, fs.engine}, nil
+	return reportingBlob{f, fs.files}, nil
 }
 
 // reportingBlob is a blob file that Pebble reads.
 type reportingBlob struct {
 	*checkedBlob
-	engine *pebbleEngine
+	files *Files
 }
 
 func (f reportingBlob) ReadAt(p []byte, offset int64) (int, error) {
-	if slices.Contains(f.engine.damage.damageMap.Load().files[f.number].offsets, offset) {
-		return 0, f.engine.blobReadFailed(f.number, damageError{errKnownDamage})
+	if slices.Contains(f.files.damage.KnownDamage(f.number).Offsets, offset) {
+		return 0, f.files.blobReadFailed(f.number, damageError{ErrKnownDamage})
 	}
 	n, err := f.checkedBlob.ReadAt(p, offset)
 	if err != nil {
-		return n, f.engine.blobReadFailed(f.number, err)
+		return n, f.files.blobReadFailed(f.number, err)
 	}
 	return n, nil
 }
 
 // blobReadFailed reports a failed read, and returns the error for Pebble.
-func (e *pebbleEngine) blobReadFailed(file uint64, err error) error {
-	if calledBy("(*FileRewriter).CopyBlock") {
+func (f *Files) blobReadFailed(file uint64, err error) error {
+	if calledBy(blobRewrite) {
 		// A rewrite cannot be aborted. This is rare, because checkRewrite has just read the block successfully.
-		e.halt(fmt.Errorf("rewrite %s: %w", e.blobPath(file), err))
+		f.halt(fmt.Errorf("rewrite %s: %w", f.BlobPath(file), err))
 	}
 	if !IsDamage(err) {
 		return err
 	}
-	e.reportDamage(file, e.blobPath(file), err)
-	if calledBy("(*DB).compactAndWrite") {
-		e.sleep(retryPause)
+	f.reportDamage(file, f.BlobPath(file), err)
+	if calledBy(compaction) {
+		f.life.Sleep(retryPause)
 	}
-	return blobDamage{e.blobPath(file), err}
-}
-
-// reportDamage reports damage to locateLoop. If the store cannot survive damage, it stops
-// the store instead.
-func (e *pebbleEngine) reportDamage(file uint64, path string, cause error) {
-	if e.survivesDamage() {
-		e.damage.reports.add(file, cause, false /* inCompaction */)
-	} else {
-		e.stop.Fail(fmt.Errorf("stored data is damaged: %s: %w", path, cause))
-	}
-}
-
-// halt stops the store, and blocks a goroutine of Pebble that must not continue. See disk.Stop.
-func (e *pebbleEngine) halt(err error) {
-	e.stop.Fail(err)
-	select {}
+	return blobDamage{f.BlobPath(file), err}
 }
 
 // Create implements vfs.FS.
 func (fs blobFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if category == rewriteWrites {
-		if err := fs.engine.checkRewrite(); err != nil {
+		if err := fs.files.checkRewrite(); err != nil {
 			return nil, fmt.Errorf("%w: %w", errRewriteRefused, err)
 		}
 	}
 	f, err := fs.FS.Create(name, category)
-	if _, isBlob := blobNumberIn(fs, name); err != nil || !isBlob {
+	if _, isBlob := blobNumber(fs, name); err != nil || !isBlob {
 		return f, err
 	}
 	return &createdBlob{File: f, fs: fs, name: name}, nil
@@ -137,12 +118,12 @@ func (f *createdBlob) Write(p []byte) (writtenBytes int, err error) {
 		if _, isFull := errors.AsType[*disk.FullError](err); !isFull {
 			return writtenBytes, f.haltOn(err)
 		}
-		if !calledBy("(*fileBufferedWritable).Finish") {
+		if !calledBy(lastWrite) {
 			f.abandoned = true
 			return writtenBytes, err
 		}
-		f.fs.engine.stop.NoteFull()
-		if !f.fs.engine.sleep(lastWriteRetry) { // Give up if the store closes, so that Close does not wait for disk space.
+		f.fs.files.stop.NoteFull()
+		if !f.fs.files.life.Sleep(lastWriteRetry) { // Give up if the store closes, so that Close does not wait for disk space.
 			return writtenBytes, f.haltOn(err)
 		}
 	}
@@ -167,7 +148,7 @@ func (f *createdBlob) Close() error {
 // haltOn halts the store and blocks forever, unless err is nil or the file is abandoned. In those cases it returns nil.
 func (f *createdBlob) haltOn(err error) error {
 	if err != nil && !f.abandoned {
-		f.fs.engine.halt(fmt.Errorf("write %s: %w", f.name, err))
+		f.fs.files.halt(fmt.Errorf("write %s: %w", f.name, err))
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-package statestore
+package pebblefiles
 
 import (
 	"io"
@@ -7,16 +7,16 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
 )
 
-// exciseGate keeps Pebble's snapshots from being made or closed while an overlapping span is excised. An excise first
+// ExciseGate keeps Pebble's snapshots from being made or closed while an overlapping span is excised. An excise first
 // flushes the memtables that the open snapshots need, so that these depend only on files. Pebble 2.1.7 panics if it
 // later finds a snapshot that this step has missed, because it was made afterwards or was being closed.
-type exciseGate struct {
+type ExciseGate struct {
 	stop *disk.Stop
 
 	// held is a semaphore that guards the field below. It is held while a snapshot is made or closed, which may wait
 	// for a write of the manifest.
 	held chan struct{}
-	// running is the excise in progress, or nil. There is at most one, because each holds repairLock.
+	// running is the excise in progress, or nil. There is at most one, because the callers of Excise take turns.
 	running *runningExcise
 }
 
@@ -28,15 +28,16 @@ type runningExcise struct {
 	toClose []io.Closer
 }
 
-func newExciseGate(stop *disk.Stop) *exciseGate {
-	return &exciseGate{stop: stop, held: make(chan struct{}, 1)}
+// NewExciseGate returns a gate for one store.
+func NewExciseGate(stop *disk.Stop) *ExciseGate {
+	return &ExciseGate{stop: stop, held: make(chan struct{}, 1)}
 }
 
-func (g *exciseGate) lock()   { g.held <- struct{}{} }
-func (g *exciseGate) unlock() { <-g.held }
+func (g *ExciseGate) lock()   { g.held <- struct{}{} }
+func (g *ExciseGate) unlock() { <-g.held }
 
-// excise calls a function that excises the span s.
-func (g *exciseGate) excise(s span.Span, excise func() error) error {
+// Excise calls a function that excises the span s. Calls must not overlap.
+func (g *ExciseGate) Excise(s span.Span, excise func() error) error {
 	running := &runningExcise{Span: s, ended: make(chan struct{})}
 	g.lock()
 	g.running = running
@@ -52,9 +53,9 @@ func (g *exciseGate) excise(s span.Span, excise func() error) error {
 	return err
 }
 
-// open calls a function that makes a snapshot of the span s. It first waits until no part of s is being excised, and
+// Open calls a function that makes a snapshot of the span s. It first waits until no part of s is being excised, and
 // fails if the store stops meanwhile.
-func (g *exciseGate) open(s span.Span, open func()) error {
+func (g *ExciseGate) Open(s span.Span, open func()) error {
 	for {
 		g.lock()
 		running := g.running
@@ -72,9 +73,9 @@ func (g *exciseGate) open(s span.Span, open func()) error {
 	}
 }
 
-// close closes a snapshot of the span s. If a part of s is being excised, it leaves that to the end of the excise,
+// Close closes a snapshot of the span s. If a part of s is being excised, it leaves that to the end of the excise,
 // which may have to wait for the disk for a long time.
-func (g *exciseGate) close(s span.Span, snapshot io.Closer) error {
+func (g *ExciseGate) Close(s span.Span, snapshot io.Closer) error {
 	g.lock()
 	defer g.unlock()
 	if g.running != nil && g.running.Overlaps(s) {

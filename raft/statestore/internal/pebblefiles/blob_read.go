@@ -1,10 +1,11 @@
-package statestore
+package pebblefiles
 
 import (
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"os"
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -35,7 +36,7 @@ type checkedBlob struct {
 
 func openCheckedBlob(fs vfs.FS, path string, options ...vfs.OpenOption) (*checkedBlob, error) {
 	f, err := fs.Open(path, options...)
-	if isNotExist(err) || errors.Is(err, syscall.EIO) {
+	if errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.EIO) {
 		return nil, damageError{err}
 	}
 	if err != nil {
@@ -49,7 +50,7 @@ func openCheckedBlob(fs vfs.FS, path string, options ...vfs.OpenOption) (*checke
 		_ = f.Close()
 		return nil, err
 	}
-	number, _ := blobNumberIn(fs, path)
+	number, _ := blobNumber(fs, path)
 	return &checkedBlob{File: f, number: number, footerOffset: info.Size() - blobFooterBytes}, nil
 }
 
@@ -79,25 +80,26 @@ func (f *checkedBlob) checkFooter(footer []byte) error {
 	return nil
 }
 
-// blobReader reads a blob file without the block cache. It does not report damage.
-type blobReader struct {
+// BlobReader reads a blob file without the block cache. It does not report damage.
+type BlobReader struct {
 	file    *blob.FileReader
 	fetcher blob.ValueFetcher
+	footer  block.Handle
 }
 
-// openBlob opens a blob file. Its reads go through the file that the function wrap returns.
-func (e *pebbleEngine) openBlob(number uint64, wrap func(vfs.File) vfs.File) (*blobReader, error) {
-	f, err := openCheckedBlob(e.fs, e.blobPath(number))
+// OpenBlob opens a blob file. Its reads go through the file that the function wrap returns.
+func (f *Files) OpenBlob(number uint64, wrap func(vfs.File) vfs.File) (*BlobReader, error) {
+	blobFile, err := openCheckedBlob(f.fs, f.BlobPath(number))
 	if err != nil {
 		return nil, err
 	}
-	r := new(blobReader)
-	readable, err := sstable.NewSimpleReadable(wrap(f))
+	r := &BlobReader{footer: block.Handle{Offset: uint64(blobFile.footerOffset), Length: blobFooterBytes}}
+	readable, err := sstable.NewSimpleReadable(wrap(blobFile))
 	if err == nil {
 		r.file, err = blob.NewFileReader(context.Background(), readable, blob.FileReaderOptions{})
 	}
 	if err != nil {
-		_ = f.Close()
+		_ = blobFile.Close()
 		return nil, err
 	}
 	provider := newSoleBlob(r.file, pebble.BlobFileInfo{}.BlobFileID, pebble.BlobFileInfo{}.DiskFileNum)
@@ -105,22 +107,30 @@ func (e *pebbleEngine) openBlob(number uint64, wrap func(vfs.File) vfs.File) (*b
 	return r, nil
 }
 
-func (r *blobReader) close() {
+// Close closes the file.
+func (r *BlobReader) Close() {
 	_ = r.fetcher.Close() // Nothing was written.
 	_ = r.file.Close()
 }
 
 // checkBlock reads one block of values. The id is the one that tables use for the block.
-func (r *blobReader) checkBlock(id blob.BlockID) error {
+func (r *BlobReader) checkBlock(id blob.BlockID) error {
 	_, _, err := r.fetcher.Fetch(context.Background(), 0, id, 0)
 	return err
 }
 
-// blocks lists all blocks of values, including those to which no table refers any more.
-func (r *blobReader) blocks() ([]block.Handle, error) {
+// BlobLayout has the positions of the parts of a blob file.
+type BlobLayout struct {
+	// Values lists all blocks of values, including those to which no table refers any more.
+	Values        []block.Handle
+	Index, Footer block.Handle
+}
+
+// Layout reads the index of the file.
+func (r *BlobReader) Layout() (BlobLayout, error) {
 	content, err := r.file.ReadIndexBlock(context.Background(), block.NoReadEnv, nil)
 	if err != nil {
-		return nil, err
+		return BlobLayout{}, err
 	}
 	defer content.Release()
 	var index colblk.BlockDecoder
@@ -130,13 +140,13 @@ func (r *blobReader) blocks() ([]block.Handle, error) {
 	for i := range handles {
 		handles[i] = block.Handle{Offset: offsets.At(i), Length: offsets.At(i+1) - offsets.At(i) - block.TrailerLen}
 	}
-	return handles, nil
+	return BlobLayout{Values: handles, Index: r.file.IndexHandle(), Footer: r.footer}, nil
 }
 
-// checkAll reads the whole file.
-func (r *blobReader) checkAll() error {
-	handles, err := r.blocks()
-	for _, h := range handles {
+// CheckAll reads the whole file.
+func (r *BlobReader) CheckAll() error {
+	layout, err := r.Layout()
+	for _, h := range layout.Values {
 		content, err := r.file.ReadValueBlock(context.Background(), block.NoReadEnv, nil, h)
 		if err != nil {
 			return err
@@ -149,13 +159,13 @@ func (r *blobReader) checkAll() error {
 // eachSeparated reads a span of a table, and calls visit for each record whose value is in a blob
 // file. In the handle, BlobFileID is the position of that file among the table's
 // references. followsVisited is true if the preceding record was visited too.
-func (e *pebbleEngine) eachSeparated(t pebble.SSTableInfo, s span.Span, visit func(key []byte, value blob.Handle, followsVisited bool)) error {
-	s = s.Within(boundsOf(t))
+func (f *Files) eachSeparated(t pebble.SSTableInfo, s span.Span, visit func(key []byte, value blob.Handle, followsVisited bool)) error {
+	s = s.Within(Bounds(t))
 	if s.IsEmpty() {
 		return nil
 	}
-	return e.readTable(t, func(reader *sstable.Reader) error {
-		return iterate(reader, s.Lo, s.Hi, func(it sstable.Iterator) {
+	return f.ReadTable(t, func(reader Reader) error {
+		return iterate(reader.Reader, s.Lo, s.Hi, func(it sstable.Iterator) {
 			followsVisited := false
 			for kv := it.SeekGE(s.Lo, 0); kv != nil; kv = it.Next() {
 				if kv.V.IsBlobValueHandle() {
