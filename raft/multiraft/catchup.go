@@ -33,11 +33,29 @@ type catchUp struct {
 	sendTime time.Duration
 }
 
+// catchUps lists the followers of one replica that are catching up.
+type catchUps []catchUp
+
 // keepLogFor keeps the log for a member that has received a snapshot at index.
-func (r *replica) keepLogFor(follower raft.Member, index raft.Index, sendTime time.Duration) {
-	r.catchUps = slices.DeleteFunc(r.catchUps, func(c catchUp) bool { return c.follower.Replica == follower.Replica })
-	c := catchUp{follower: follower, index: index, minLag: math.MaxUint64, lastProgress: r.worker.h.now(), sendTime: sendTime}
-	r.catchUps = append(r.catchUps, c)
+func (cs *catchUps) keepLogFor(follower raft.Member, index raft.Index, now time.Time, sendTime time.Duration) {
+	*cs = slices.DeleteFunc(*cs, func(c catchUp) bool { return c.follower.Replica == follower.Replica })
+	*cs = append(*cs, catchUp{follower: follower, index: index, minLag: math.MaxUint64, lastProgress: now, sendTime: sendTime})
+}
+
+// firstNeeded returns the first entry that one of the followers needs, or the argument first if that is lower. It
+// forgets the followers for which the log is no longer kept.
+func (cs *catchUps) firstNeeded(first raft.Index, status *raft.Status, now time.Time, diskFull bool) raft.Index {
+	kept := (*cs)[:0]
+	for _, c := range *cs {
+		last, ok := c.lastIndex(status)
+		if !ok || !c.update(status.Last-last, now, diskFull) {
+			continue
+		}
+		kept = append(kept, c)
+		first = min(first, last+1)
+	}
+	*cs = kept
+	return first
 }
 
 // lastIndex returns the last entry that the follower has. It returns false if the follower is no longer a member, or if

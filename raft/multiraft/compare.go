@@ -122,7 +122,7 @@ func (r *replica) compare(
 		c.Bytes = reference.Piece.Bytes
 		c.addDifferences(ctx, readers, reference, keys)
 	} else {
-		c.Next, err = r.skipUnreadable(readings, keys)
+		c.Next, err = readers.skipUnreadable(keys)
 	}
 	for i, answer := range readings {
 		outcome := readings.Outcome(answer, verdicts[i].Finding, repair.UpTo(keys, c.Next))
@@ -140,27 +140,12 @@ func (c *Comparison) hasDifference() bool {
 	return slices.ContainsFunc(c.Replicas, func(v Verdict) bool { return v.Finding == Different || v.Finding == Disputed })
 }
 
-// skipUnreadable returns the key at which a comparison continues if no replica could complete its read.
-func (r *replica) skipUnreadable(readings repair.Readings, keys statestore.KeyRange) (next []byte, err error) {
-	i := readings.Local()
-	switch {
-	case i < 0:
-		return nil, &NotLeaderError{Group: r.key.Group}
-	case errors.Is(readings[i].Err, repair.ErrHalted):
-		return nil, fmt.Errorf("group %d: %w", r.key.Group, ErrDamaged)
-	case readings[i].Err != nil:
-		return nil, fmt.Errorf("group %d: %w: %w", r.key.Group, ErrNoQuorum, readings[i].Err)
-	}
-	next, ok := repair.SkipUnreadable(keys, readings[i].Piece.Next, r.state.Unreadable())
-	if !ok {
-		return nil, fmt.Errorf("group %d: %w", r.key.Group, ErrDamaged)
-	}
-	return next, nil
-}
-
 // readers does the reads of one comparison.
 type readers struct {
-	h *Host
+	h     *Host
+	group raft.GroupID
+	// localState is the state of the replica that runs the comparison.
+	localState *statestore.Replica
 	// sources and readings have an element for each member, in the same order.
 	sources  sources
 	readings repair.Readings
@@ -170,7 +155,7 @@ type readers struct {
 // at once, so that the comparison does not wait for it.
 func (r *replica) newReaders(index raft.Index, trusted raft.NodeID) *readers {
 	h := r.worker.h
-	rs := &readers{h: h}
+	rs := &readers{h: h, group: r.key.Group, localState: r.state}
 	r.worker.run(func() {
 		if r.phase == gone {
 			return
@@ -227,4 +212,23 @@ func (rs *readers) readAroundDamage(ctx context.Context, keys statestore.KeyRang
 			a.Contradicted = reference
 		}
 	}
+}
+
+// skipUnreadable returns the key at which a comparison continues if no replica could complete its read.
+func (rs *readers) skipUnreadable(keys statestore.KeyRange) (next []byte, err error) {
+	readings := rs.readings
+	i := readings.Local()
+	switch {
+	case i < 0:
+		return nil, &NotLeaderError{Group: rs.group}
+	case errors.Is(readings[i].Err, repair.ErrHalted):
+		return nil, fmt.Errorf("group %d: %w", rs.group, ErrDamaged)
+	case readings[i].Err != nil:
+		return nil, fmt.Errorf("group %d: %w: %w", rs.group, ErrNoQuorum, readings[i].Err)
+	}
+	next, ok := repair.SkipUnreadable(keys, readings[i].Piece.Next, rs.localState.Unreadable())
+	if !ok {
+		return nil, fmt.Errorf("group %d: %w", rs.group, ErrDamaged)
+	}
+	return next, nil
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// The voters of a group without a leader campaign one after another, in the order of replica.rank.
+// The voters of a group without a leader campaign one after another, in the order of candidacy.rank.
 const (
 	// startGap is the delay between consecutive ranks after a start, when all groups lack a leader.
 	startGap = 500 * time.Millisecond
@@ -25,6 +25,16 @@ const campaignPauseMax = 4 * time.Second
 // noQuorumSlowdown is the factor by which a replica's election timer slows down while no majority of its
 // group is alive.
 const noQuorumSlowdown = 8
+
+// candidacy decides when a replica without a leader stands for election. Only the worker uses it.
+type candidacy struct {
+	h    *Host
+	core *raft.Raft
+	key  raft.ReplicaKey
+	// preferred is ReplicaSpec.Preferred.
+	preferred raft.NodeID
+	campaign  campaign
+}
 
 // campaign is the host's schedule for a replica's election attempts. The core's own election timer is paused until the
 // first attempt.
@@ -61,7 +71,7 @@ func (w *worker) nodeDown(node raft.NodeID) {
 		if r.phase == frozen || r.view.Leader.Node != node || r.view.Role == raft.Leader {
 			continue
 		}
-		r.leaderLost()
+		r.candidacy.leaderLost()
 		w.touch(r)
 	}
 }
@@ -83,38 +93,51 @@ func (w *worker) nodeUp(node raft.NodeID) {
 	}
 }
 
-func (r *replica) leaderLost() {
-	r.core.LeaderLost()
-	r.scheduleCampaign(0, failoverGap)
+func (c *candidacy) leaderLost() {
+	c.core.LeaderLost()
+	c.scheduleCampaign(0, failoverGap)
 }
 
-// scheduleCampaign makes r campaign after a delay that depends on its rank.
-func (r *replica) scheduleCampaign(base, gap time.Duration) {
-	r.core.Wake()
-	r.campaign = campaign{scheduled: true, base: base, gap: gap}
+// leaderChanged is called when the replica's view of its leader, term or role has changed.
+func (c *candidacy) leaderChanged(previous, current raft.ReplicaID) {
+	if current != 0 {
+		c.campaign = campaign{}
+	} else if previous != 0 && !c.campaign.scheduled {
+		c.scheduleCampaign(electionBase, failoverGap)
+	}
+}
+
+// scheduleCampaign makes the replica campaign after a delay that depends on its rank.
+func (c *candidacy) scheduleCampaign(base, gap time.Duration) {
+	c.core.Wake()
+	c.campaign = campaign{scheduled: true, base: base, gap: gap}
 }
 
 // startCampaigns starts the campaigns that are due, the most overdue first. The argument limit is the number of new
 // campaigns that may start. Retrying a campaign in progress does not count against it, because the caller has already
 // subtracted those campaigns; see also countedAttemptsMax.
-func (w *worker) startCampaigns(due []*replica, limit int) {
-	slices.SortStableFunc(due, func(a, b *replica) int {
+func (w *worker) startCampaigns(due []*candidacy, limit int) {
+	slices.SortStableFunc(due, func(a, b *candidacy) int {
 		return cmp.Or(a.campaign.nextAttempt.Compare(b.campaign.nextAttempt), cmp.Compare(a.key.Group, b.key.Group))
 	})
-	for _, r := range due {
-		if !r.campaigning() {
+	for _, c := range due {
+		if !c.campaigning() {
 			if limit <= 0 {
 				continue
 			}
 			limit--
 		}
-		c := &r.campaign
-		pause := backoff.Backoff{First: 100 * time.Millisecond, Max: campaignPauseMax}.Delay(c.attempts)
-		c.attempts = min(c.attempts+1, 10)
-		c.nextAttempt = w.now.Add(pause + w.h.rand.duration(pause))
-		w.h.stats.campaigns.Add(1)
-		r.core.Campaign()
+		c.attempt(w.now)
 	}
+}
+
+// attempt stands for election, and schedules the next attempt.
+func (c *candidacy) attempt(now time.Time) {
+	pause := backoff.Backoff{First: 100 * time.Millisecond, Max: campaignPauseMax}.Delay(c.campaign.attempts)
+	c.campaign.attempts = min(c.campaign.attempts+1, 10)
+	c.campaign.nextAttempt = now.Add(pause + c.h.rand.duration(pause))
+	c.h.stats.campaigns.Add(1)
+	c.core.Campaign()
 }
 
 // countedAttemptsMax is the number of attempts after which a campaign no longer counts against
@@ -123,80 +146,75 @@ const countedAttemptsMax = 3
 
 // campaigning reports whether a campaign that the host has started is in progress and may soon end.
 // It is false without a live majority: the campaign then ends only when other nodes come back.
-func (r *replica) campaigning() bool {
-	role := r.core.Role()
+func (c *candidacy) campaigning() bool {
+	role := c.core.Role()
 	return (role == raft.Candidate || role == raft.PreCandidate) &&
-		r.campaign.attempts > 0 && r.campaign.attempts <= countedAttemptsMax && r.quorumAlive()
+		c.campaign.attempts > 0 && c.campaign.attempts <= countedAttemptsMax && c.quorumAlive()
 }
 
 // electionTimerPaused reports whether the core of a replica without a leader must skip this tick. It skips all ticks
-// until the first scheduled attempt. While no majority is alive, it gets only one in noQuorumSlowdown ticks. A group
-// with leases skips none.
-func (r *replica) electionTimerPaused(now time.Time) bool {
-	if r.view.Leader.Replica != 0 || r.spec.LeaseReads {
-		return false
+// until the first scheduled attempt. While no majority is alive, it gets only one in noQuorumSlowdown ticks. The
+// argument ticks counts all ticks that the replica has received.
+func (c *candidacy) electionTimerPaused(ticks int) bool {
+	if !c.quorumAlive() {
+		c.campaign.nextAttempt = time.Time{}
+		return ticks%noQuorumSlowdown != 0
 	}
-	c := &r.campaign
-	if !r.quorumAlive() {
-		c.nextAttempt = time.Time{}
-		return r.ticks%noQuorumSlowdown != 0
-	}
-	return c.scheduled && c.attempts == 0
+	return c.campaign.scheduled && c.campaign.attempts == 0
 }
 
-// campaignDue reports whether r has to stand for election now.
-func (r *replica) campaignDue(now time.Time) bool {
-	c := &r.campaign
-	if !c.scheduled || !r.quorumAlive() {
+// campaignDue reports whether the replica has to stand for election now.
+func (c *candidacy) campaignDue(now time.Time) bool {
+	if !c.campaign.scheduled || !c.quorumAlive() {
 		return false
 	}
-	if c.nextAttempt.IsZero() {
-		rank := r.rank()
+	if c.campaign.nextAttempt.IsZero() {
+		rank := c.rank()
 		// A negative rank means that the replica is not a voter.
 		if rank < 0 {
-			c.scheduled = false
+			c.campaign.scheduled = false
 			return false
 		}
-		c.nextAttempt = now.Add(c.base + time.Duration(rank)*c.gap + r.worker.h.rand.duration(c.gap/8))
+		c.campaign.nextAttempt = now.Add(c.campaign.base + time.Duration(rank)*c.campaign.gap + c.h.rand.duration(c.campaign.gap/8))
 	}
-	return !now.Before(c.nextAttempt)
+	return !now.Before(c.campaign.nextAttempt)
 }
 
 // rank returns the replica's position among the live voters. The replica on the preferred node is
 // first. The order of the others begins at a different voter in each group. A replica ranks behind all of them if it
 // is damaged, if its disk is slow, or if Options.CampaignsLast says so. The result is -1 if the replica is not a voter.
-func (r *replica) rank() int {
-	m := r.core.Membership()
-	if !m.IsVoter(r.key.Replica) {
+func (c *candidacy) rank() int {
+	m := c.core.Membership()
+	if !m.IsVoter(c.key.Replica) {
 		return -1
 	}
-	self := r.worker.h.opts.Self
-	if r.worker.h.SlowDisk() || r.core.Damage() != raft.Whole {
+	self := c.h.opts.Self
+	if c.h.SlowDisk() || c.core.Damage() != raft.Whole {
 		// Campaign after all other voters.
 		return len(m.Voters)
 	}
 	rank, n := 0, len(m.Voters)
-	if campaignsLast := r.worker.h.opts.CampaignsLast; campaignsLast != nil && campaignsLast() {
+	if campaignsLast := c.h.opts.CampaignsLast; campaignsLast != nil && campaignsLast() {
 		// Add an offset to the usual rank. If all nodes that campaign last had the same rank, they would split the
 		// vote.
 		rank = n
 	}
-	if r.spec.Preferred == self {
+	if c.preferred == self {
 		return rank
 	}
 	for i := range n {
-		v := m.Voters[(int(r.key.Group)+i)%n]
-		if v.Node == r.spec.Preferred && r.worker.h.alive(v.Node) {
+		v := m.Voters[(int(c.key.Group)+i)%n]
+		if v.Node == c.preferred && c.h.alive(v.Node) {
 			// The preferred node comes first, wherever it is in the list.
 			rank++
 		}
 	}
 	for i := range n {
-		v := m.Voters[(int(r.key.Group)+i)%n]
-		if v.Replica == r.key.Replica {
+		v := m.Voters[(int(c.key.Group)+i)%n]
+		if v.Replica == c.key.Replica {
 			break
 		}
-		if v.Node != r.spec.Preferred && r.worker.h.alive(v.Node) {
+		if v.Node != c.preferred && c.h.alive(v.Node) {
 			rank++
 		}
 	}
@@ -204,15 +222,15 @@ func (r *replica) rank() int {
 }
 
 // quorumAlive reports whether a majority of the voters is on live nodes.
-func (r *replica) quorumAlive() bool {
-	m := r.core.Membership()
-	return r.majorityAlive(m.Voters) && (len(m.Outgoing) == 0 || r.majorityAlive(m.Outgoing))
+func (c *candidacy) quorumAlive() bool {
+	m := c.core.Membership()
+	return c.majorityAlive(m.Voters) && (len(m.Outgoing) == 0 || c.majorityAlive(m.Outgoing))
 }
 
-func (r *replica) majorityAlive(voters []raft.Member) bool {
+func (c *candidacy) majorityAlive(voters []raft.Member) bool {
 	aliveCount := 0
 	for _, v := range voters {
-		if r.worker.h.alive(v.Node) {
+		if c.h.alive(v.Node) {
 			aliveCount++
 		}
 	}

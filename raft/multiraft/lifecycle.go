@@ -132,6 +132,7 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 	if err != nil {
 		return nil, err
 	}
+	r.candidacy = candidacy{h: h, core: r.core, key: key, preferred: spec.Preferred}
 	r.published.Store(&LeaderView{})
 	r.learnMembers()
 	r.machine = spec.NewStateMachine(state)
@@ -182,7 +183,7 @@ func (w *worker) add(r *replica) {
 	r.peers.counted = true
 	w.h.replacePartners(nil, r.peers.members)
 	r.updateDamage()
-	r.scheduleCampaign(0, startGap)
+	r.candidacy.scheduleCampaign(0, startGap)
 	w.touch(r)
 }
 

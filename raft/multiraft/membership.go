@@ -17,6 +17,9 @@ type jointChange struct {
 	done  func(error)
 }
 
+// jointChanges lists the changes of one replica that are in their joint phase.
+type jointChanges []jointChange
+
 // ChangeMembership replaces the voters and learners of a group, if its leader is on this node. It
 // goes through a joint phase if necessary. epoch is the epoch of the membership for which the
 // change was planned. If the group has a newer one, the error is an *EpochError. done is called
@@ -85,7 +88,7 @@ func (r *replica) membershipApplied(m raft.Membership) {
 		return
 	}
 	if !m.Joint() {
-		r.answerChanges(nil, func(c jointChange) bool { return m.Epoch > c.epoch })
+		r.changes.answer(nil, func(c jointChange) bool { return m.Epoch > c.epoch })
 	}
 	h := r.worker.h
 	_, isMember := m.Member(r.key.Replica)
@@ -100,19 +103,19 @@ func (r *replica) membershipApplied(m raft.Membership) {
 		"voters", len(m.Voters), "outgoing", len(m.Outgoing), "learners", len(m.Learners))
 }
 
-// answerChanges completes the changes for which the function match returns true, with the given error. Even if that is
+// answer completes the changes for which the function match returns true, with the given error. Even if that is
 // ErrUnknown, the group still leaves the joint phase when it can.
-func (r *replica) answerChanges(err error, match func(jointChange) bool) {
-	kept := r.changes[:0]
-	for _, c := range r.changes {
+func (cs *jointChanges) answer(err error, match func(jointChange) bool) {
+	kept := (*cs)[:0]
+	for _, c := range *cs {
 		if match(c) {
 			c.done(err)
 		} else {
 			kept = append(kept, c)
 		}
 	}
-	clear(r.changes[len(kept):])
-	r.changes = kept
+	clear((*cs)[len(kept):])
+	*cs = kept
 }
 
 // Recover makes the replica on this node the only voter of its group. The new membership gets the given epoch, and the

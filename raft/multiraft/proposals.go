@@ -83,7 +83,7 @@ func (r *replica) propose() {
 			r.core.Wake()
 			return
 		}
-		n := r.nextEntryCount()
+		n := nextEntryCount(r.queuedProposals, r.worker.h.opts.Limits.EntryBytes)
 		index, term, err := r.core.Propose(encodeCommands(stamp, r.queuedProposals[:n]))
 		switch {
 		case err == nil:
@@ -101,11 +101,11 @@ func (r *replica) propose() {
 }
 
 // nextEntryCount returns how many queued proposals fit in the next entry.
-func (r *replica) nextEntryCount() int {
+func nextEntryCount(queued []proposal, bytesMax int) int {
 	bytes, n := 0, 0
-	for n < len(r.queuedProposals) {
-		bytes += len(r.queuedProposals[n].command) + commandOverhead
-		if n > 0 && bytes > r.worker.h.opts.Limits.EntryBytes {
+	for n < len(queued) {
+		bytes += len(queued[n].command) + commandOverhead
+		if n > 0 && bytes > bytesMax {
 			break
 		}
 		n++

@@ -29,17 +29,12 @@ const (
 	leadTimeMin = 5 * time.Second
 )
 
-// watchDisk transfers the leadership if this node's disk holds the group back.
-func (r *replica) watchDisk(now time.Time) {
-	d := &r.slowDisk
-	if r.core.Role() != raft.Leader {
-		*d = slowDisk{}
-		return
-	}
+// step is called on each tick of a leader, and reports whether it should transfer its leadership. The argument lateness
+// is Options.Lateness.
+func (d *slowDisk) step(now time.Time, commit, durable raft.Index, lateness func() time.Duration) (isSlow bool) {
 	if d.leaderSince.IsZero() {
 		d.leaderSince = now
 	}
-	commit, durable := r.core.CommitIndex(), r.core.DurableIndex()
 	switch {
 	case durable >= d.index:
 		*d = slowDisk{leaderSince: d.leaderSince}
@@ -47,15 +42,25 @@ func (r *replica) watchDisk(now time.Time) {
 			d.index = commit
 			d.since = now
 		}
-	case now.Sub(d.since) >= slowSync+r.worker.h.opts.Lateness() && now.Sub(d.leaderSince) >= leadTimeMin:
+	case now.Sub(d.since) >= slowSync+lateness() && now.Sub(d.leaderSince) >= leadTimeMin:
 		// If the transfer fails, retry after another slowSync.
 		d.since = now
-		r.transferFromSlowDisk(now, commit, durable)
+		return true
 	}
+	return false
 }
 
-func (r *replica) transferFromSlowDisk(now time.Time, commit, durable raft.Index) {
+// watchDisk transfers the leadership if this node's disk holds the group back.
+func (r *replica) watchDisk(now time.Time) {
+	if r.core.Role() != raft.Leader {
+		r.slowDisk = slowDisk{}
+		return
+	}
 	h := r.worker.h
+	commit, durable := r.core.CommitIndex(), r.core.DurableIndex()
+	if !r.slowDisk.step(now, commit, durable, h.opts.Lateness) {
+		return
+	}
 	h.LetOthersLead()
 	to := r.successor()
 	if to == 0 || r.transfer(to) != nil {

@@ -231,7 +231,8 @@ func (s *snapshotSender) reportResult(req sendRequest, index raft.Index, ok bool
 			r.core.SnapshotDone(req.to.Replica, index, ok)
 			if ok {
 				r.repair.snapshotChecks.Forget(req.to.Replica)
-				r.keepLogFor(req.to, index, s.h.now().Sub(req.startedAt))
+				now := s.h.now()
+				r.catchUps.keepLogFor(req.to, index, now, now.Sub(req.startedAt))
 			} else {
 				r.keepAllUntil = s.h.now().Add(keepAfterRefusal)
 			}

@@ -133,7 +133,7 @@ func (r *replica) status() GroupStatus {
 		Unsettled:  coreStatus.MembershipIndex > coreStatus.Commit,
 		Asleep:     coreStatus.Asleep,
 		Suspect:    r.suspect,
-		HasQuorum:  r.quorumAlive(),
+		HasQuorum:  r.candidacy.quorumAlive(),
 		Waiting:    proposals + len(r.queuedProposals),
 		Installing: r.installing,
 		Damage:     r.core.Damage(),

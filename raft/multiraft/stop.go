@@ -78,6 +78,6 @@ func (r *replica) close() {
 	waiters, waitingReads := r.outcomes.drain()
 	h.failWaiters(waiters, ErrUnknown)
 	h.answerReads(append(reads, waitingReads...), 0, ErrStopped)
-	r.answerChanges(ErrUnknown, func(jointChange) bool { return true })
+	r.changes.answer(ErrUnknown, func(jointChange) bool { return true })
 	r.worker.setAwake(r, false)
 }

@@ -62,60 +62,62 @@ func (s *suspension) setInApply(inApply bool) {
 }
 
 // detachApplier detaches the applier with the given activity from the pool, if it is inside a call to Apply of this
-// replica. It reports whether it did so.
-func (r *replica) detachApplier(applier *activity) bool {
-	s := &r.suspension
+// replica. It reports whether it did so. The argument running counts the goroutines of the pool.
+func (s *suspension) detachApplier(applier *activity, running *sync.WaitGroup) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.inApply || s.detached || applier.replica.Load() != r {
+	current := applier.replica.Load()
+	appliesThisReplica := current != nil && &current.suspension == s
+	if !s.inApply || s.detached || !appliesThisReplica {
 		return false
 	}
 	s.detached = true
 	applier.markIdle()
 	// Count the applier that will replace this one. The detached applier stays counted too, so that Close waits for it.
-	r.worker.h.appliers.running.Add(1)
+	running.Add(1)
 	return true
 }
 
 // releaseApplier is called after each batch, and reports whether the applier was detached. If it was, and the replica
-// was suspended with ErrHanging, the suspension ends. If the applier was not detached, this method marks it as idle.
-func (r *replica) releaseApplier(applier *activity) (detached bool) {
-	s := &r.suspension
+// was suspended with ErrHanging, the suspension ends, and isResumed is true. If the applier was not detached, this
+// method marks it as idle.
+func (s *suspension) releaseApplier(applier *activity) (detached, isResumed bool) {
 	s.mu.Lock()
 	detached = s.detached
 	s.detached = false
 	s.mu.Unlock()
 	if !detached {
 		applier.markIdle()
-	} else if s.reason.CompareAndSwap(&ErrHanging, nil) {
-		r.worker.h.Damaged(r.key)
+		return false, false
 	}
-	return detached
+	return true, s.reason.CompareAndSwap(&ErrHanging, nil)
 }
 
 // checkDetached suspends the replica if its detached applier has been in one call for checksMax watchdog checks. It
-// returns true if the batch has ended.
-func (r *replica) checkDetached(checksMax int) (ended bool) {
-	s := &r.suspension
+// reports whether the batch has ended, and whether this call has suspended the replica.
+func (s *suspension) checkDetached(checksMax int) (ended, isHanging bool) {
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	s.checks++
 	ended = !s.detached
-	isHanging := !ended && s.checks >= checksMax && s.reason.CompareAndSwap(nil, &ErrHanging)
-	s.mu.Unlock()
-	if isHanging {
-		r.worker.h.Damaged(r.key)
-	}
-	return ended
+	isHanging = !ended && s.checks >= checksMax && s.reason.CompareAndSwap(nil, &ErrHanging)
+	return ended, isHanging
 }
 
 // replaceSlowAppliers replaces each applier that is blocked in a state machine, so that other groups can proceed. The
 // number of goroutines stays bounded, because a replica has only one applier at a time.
 func (wd *watchdog) replaceSlowAppliers(checksMax int) {
-	wd.detached = slices.DeleteFunc(wd.detached, func(r *replica) bool { return r.checkDetached(checksMax - detachAfter) })
+	wd.detached = slices.DeleteFunc(wd.detached, func(r *replica) bool {
+		ended, isHanging := r.suspension.checkDetached(checksMax - detachAfter)
+		if isHanging {
+			wd.h.Damaged(r.key)
+		}
+		return ended
+	})
 	a := wd.h.appliers
 	for i, part := range wd.parts[len(wd.parts)-len(a.activities):] { // The appliers are the last parts.
 		r := part.replica()
-		if r == nil || part.stalledChecks < detachAfter || !r.detachApplier(&a.activities[i]) {
+		if r == nil || part.stalledChecks < detachAfter || !r.suspension.detachApplier(&a.activities[i], &a.running) {
 			continue
 		}
 		wd.h.startPart(part.name, func() { a.loop(&a.activities[i]) })

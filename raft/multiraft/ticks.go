@@ -20,18 +20,18 @@ func (w *worker) tick() {
 	w.tickedThrough = w.tickedThrough.Add(time.Duration(n) * interval)
 	excusedCount := w.excusedTicks(n)
 	campaignCount := 0
-	var due []*replica
+	var due []*candidacy
 	for _, r := range w.awake {
 		if r.phase == frozen {
 			continue
 		}
 		w.touch(r)
 		r.tick(n, excusedCount, w.now)
-		if r.campaigning() {
+		if r.candidacy.campaigning() {
 			campaignCount++
 		}
-		if r.campaignDue(w.now) {
-			due = append(due, r)
+		if r.candidacy.campaignDue(w.now) {
+			due = append(due, &r.candidacy)
 		}
 	}
 	w.startCampaigns(due, w.h.opts.Limits.CampaignsMax-campaignCount)
@@ -59,7 +59,8 @@ func (r *replica) tick(n, excusedCount int, now time.Time) {
 	if !r.spec.LeaseReads {
 		n = min(n, maxTicksAtOnce)
 	}
-	if r.electionTimerPaused(now) {
+	// A group with leases skips no ticks.
+	if r.view.Leader.Replica == 0 && !r.spec.LeaseReads && r.candidacy.electionTimerPaused(r.ticks) {
 		n = 0
 	}
 	for i := range n {
@@ -86,7 +87,7 @@ func (r *replica) expire(now time.Time) {
 	h.failWaiters(waiters, ErrUnknown)
 	lateReads = append(lateReads, r.indexRequests.expire(now.Add(-h.opts.Timing.ReadTimeout))...)
 	h.answerReads(lateReads, 0, ErrNoQuorum)
-	r.answerChanges(ErrUnknown, func(c jointChange) bool { return c.since.Before(now.Add(-h.opts.Timing.ProposalTimeout)) })
+	r.changes.answer(ErrUnknown, func(c jointChange) bool { return c.since.Before(now.Add(-h.opts.Timing.ProposalTimeout)) })
 }
 
 // trySleep makes a leader without work fall asleep. Its followers then do the same.

@@ -298,17 +298,7 @@ func (r *replica) firstPinned(status *raft.Status) raft.Index {
 	if mark := r.worker.h.snapshotSender.lowestMark(r.key); mark != 0 {
 		first = mark + 1
 	}
-	now := r.worker.h.now()
-	kept := r.catchUps[:0]
-	for _, c := range r.catchUps {
-		last, ok := c.lastIndex(status)
-		if !ok || !c.update(status.Last-last, now, r.worker.h.trimmer.diskFull.Load()) {
-			continue
-		}
-		kept = append(kept, c)
-		first = min(first, last+1)
-	}
-	r.catchUps = kept
+	first = r.catchUps.firstNeeded(first, status, r.worker.h.now(), r.worker.h.trimmer.diskFull.Load())
 	if r.phase == running {
 		r.core.KeepFrom(first)
 	}
