@@ -118,7 +118,9 @@ func (q *applyQueue) noteApplied(index raft.Index) (idle bool) {
 func (q *applyQueue) finishBatch(ok bool) (schedule bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.closed = q.closed || !ok && !q.halted
+	if !ok && !q.halted {
+		q.closed = true
+	}
 	q.stage = notScheduled
 	q.idle.Broadcast()
 	return q.claim()

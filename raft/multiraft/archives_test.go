@@ -51,7 +51,9 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 			test.action(w)
 			for id, n := range w.nodes {
 				entries, _, err := n.host.Applied(group, lastStored, 0 /* term */, 1<<20 /* bytesMax */)
-				if lost := errors.Is(err, ErrCompacted); lost != test.wantLost || !lost && (err != nil || len(entries) < 20) {
+				lost := errors.Is(err, ErrCompacted)
+				isKept := err == nil && len(entries) >= 20
+				if lost != test.wantLost || (!lost && !isKept) {
 					t.Errorf("node %d: Applied returned %d entries and error %v; entries should be compacted: %v", id, len(entries), err, test.wantLost)
 				}
 			}

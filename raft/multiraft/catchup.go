@@ -77,7 +77,8 @@ func (c *catchUp) update(lag raft.Index, now time.Time, diskFull bool) bool {
 		c.lastProgress = now
 	}
 	waited := now.Sub(c.lastProgress)
-	return lag > 0 && (waited < catchUpTimeout || waited < c.sendTime && !diskFull)
+	isExtended := waited < c.sendTime && !diskFull
+	return lag > 0 && (waited < catchUpTimeout || isExtended)
 }
 
 // pinNow tells the core at once which entries a follower will need after the snapshot that is being sent. The other

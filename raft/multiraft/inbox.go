@@ -3,6 +3,7 @@ package multiraft
 import (
 	"sync"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -84,16 +85,8 @@ func add[T any](b *inbox, list *[]T, item T) bool {
 	}
 	*list = append(*list, item)
 	b.mu.Unlock()
-	signal(b.wake)
+	wakeup.Send(b.wake)
 	return true
-}
-
-// signal sends on the channel without blocking.
-func signal(wake chan struct{}) {
-	select {
-	case wake <- struct{}{}:
-	default:
-	}
 }
 
 func (b *inbox) propose(p proposal) bool { return add(b, &b.input.proposals, p) }
@@ -111,7 +104,7 @@ func (b *inbox) callOr(fn, ifStopped func()) {
 	b.input.calls = append(b.input.calls, fn)
 	b.input.ifStopped = append(b.input.ifStopped, ifStopped)
 	b.mu.Unlock()
-	signal(b.wake)
+	wakeup.Send(b.wake)
 }
 
 // addAcks tells the worker that writes are durable.
@@ -121,7 +114,7 @@ func (b *inbox) addAcks(acks []ack) {
 		b.input.acks = append(b.input.acks, acks...)
 	}
 	b.mu.Unlock()
-	signal(b.wake)
+	wakeup.Send(b.wake)
 }
 
 // addApplied tells the worker that the replica's applied index has changed. If the argument wake is false, the worker
@@ -133,7 +126,7 @@ func (b *inbox) addApplied(r *replica, wake bool) {
 	}
 	b.mu.Unlock()
 	if wake {
-		signal(b.wake)
+		wakeup.Send(b.wake)
 	}
 }
 
@@ -153,7 +146,7 @@ func (b *inbox) deliver(from raft.NodeID, ms []raft.Message) (dropped int) {
 		b.input.messages = append(b.input.messages, inboundMessage{from, ms[i]})
 	}
 	b.mu.Unlock()
-	signal(b.wake)
+	wakeup.Send(b.wake)
 	return dropped
 }
 

@@ -100,7 +100,8 @@ func (r *replica) successorAmong(isEligible func(raft.ProgressStatus) bool) raft
 		if !isEligible(p) {
 			continue
 		}
-		if best == 0 || p.Match > bestMatch || p.Match == bestMatch && p.Member.Node == r.spec.Preferred {
+		winsTie := p.Match == bestMatch && p.Member.Node == r.spec.Preferred
+		if best == 0 || p.Match > bestMatch || winsTie {
 			best = p.Member.Replica
 			bestMatch = p.Match
 		}

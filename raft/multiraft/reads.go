@@ -150,7 +150,11 @@ func (rs *indexRequests) drain() (reads []read) {
 // requestIndex handles the reads that have arrived since the last turn. It answers those that a lease covers. All others
 // share one request.
 func (r *replica) requestIndex() {
-	if len(r.queuedReads) == 0 || r.core.Role() != raft.Leader && r.indexRequests.hasRecentRequest(r.worker.now) || r.awaitsSuccessor() {
+	if len(r.queuedReads) == 0 {
+		return
+	}
+	sharesNextRequest := r.core.Role() != raft.Leader && r.indexRequests.hasRecentRequest(r.worker.now)
+	if sharesNextRequest || r.awaitsSuccessor() {
 		return
 	}
 	reads := r.queuedReads

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -58,7 +59,7 @@ func newTrimmer(h *Host) *trimmer {
 // Flushed must be called when the state store has made something durable. It does not block.
 func (h *Host) Flushed() {
 	h.trimmer.flushed.Store(true)
-	signal(h.trimmer.wake)
+	wakeup.Send(h.trimmer.wake)
 }
 
 // keepBytesFull replaces Limits.LogKeepBytes while the disk is nearly full.
@@ -80,7 +81,7 @@ func (t *trimmer) noteLogRepaired(key raft.ReplicaKey) {
 	t.mu.Lock()
 	t.caughtUp = append(t.caughtUp, key)
 	t.mu.Unlock()
-	signal(t.wake)
+	wakeup.Send(t.wake)
 }
 
 func (t *trimmer) start() { go t.loop() }
@@ -162,7 +163,9 @@ func totalBytes(sizes map[raft.ReplicaKey]int64) (sum int64) {
 // archive needs them.
 func retainsFlushedEntries(uses []logUse) bool {
 	for _, u := range uses {
-		if min(u.needed, u.pinned) <= u.durable || u.archive != 0 && u.archive <= u.durable {
+		forMember := min(u.needed, u.pinned) <= u.durable
+		forArchive := u.archive != 0 && u.archive <= u.durable
+		if forMember || forArchive {
 			return true
 		}
 	}

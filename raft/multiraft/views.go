@@ -55,7 +55,10 @@ func (vs *views) add(id transport.Checkpoint, now time.Time, openView func() *st
 	vs.mu.Unlock()
 
 	added.view = openView()
-	vs.drop(func(v *keptView) bool { return v == evicted || v == added && added.view == nil })
+	vs.drop(func(v *keptView) bool {
+		hasFailed := v == added && added.view == nil
+		return v == evicted || hasFailed
+	})
 	vs.release(added, now)
 }
 

@@ -69,7 +69,8 @@ type watchedPart struct {
 // full, and reads still work.
 func (p *watchedPart) check(checksMax int, diskFull bool) (changed bool) {
 	count, busy := p.progress()
-	if !busy || count != p.lastCount || diskFull && p.factor == diskFactor {
+	mayWaitForSpace := diskFull && p.factor == diskFactor
+	if !busy || count != p.lastCount || mayWaitForSpace {
 		p.lastCount = count
 		p.stalledChecks = 0
 	} else {

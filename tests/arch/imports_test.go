@@ -95,7 +95,7 @@ var allowedImports = map[string][]string{
 	"raft/peer":                    {"raft"},
 	"raft/logstore":                {"internal/base/tick", "internal/base/filecheck", "raft", "internal/base/disk", "internal/base/assert"},
 	"raft/transport":               {"internal/base/backoff", "internal/base/limits", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/tick", "internal/base/wire"},
-	"raft/multiraft":               {"raft/multiraft/internal/repair", "internal/base/tick", "internal/base/backoff", "internal/base/limits", "raft", "raft/logstore", "raft/statestore", "raft/transport", "internal/base/assert"},
+	"raft/multiraft":               {"raft/multiraft/internal/repair", "internal/base/wakeup", "internal/base/tick", "internal/base/backoff", "internal/base/limits", "raft", "raft/logstore", "raft/statestore", "raft/transport", "internal/base/assert"},
 	"raft/rsm":                     {"gossip", "raft", "raft/logstore", "raft/multiraft", "raft/statestore", "raft/transport", "internal/base/backoff", "internal/base/datadir", "internal/base/disk", "internal/base/filecheck", "internal/base/protocol", "internal/base/hosts", "internal/base/tick"},
 	"shardctrler/shardmap":         {"internal/base/hashslot", "internal/base/keyname", "raft"},
 	"shardctrler":                  {"internal/keys/catalog", "internal/base/clustername", "internal/base/concern", "internal/base/tick", "internal/base/keyname", "internal/keys/access", "internal/base/limits", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/keys/mapcodec", "internal/base/protocol", "internal/base/bytesize", "internal/base/orders", "shardctrler/internal/topology", "internal/base/backoff"},
