@@ -38,7 +38,7 @@ func (w *world) plantWrongRecord() {
 		r = voters[i]
 	}
 	// No real key begins with one of these bytes. The repeated one is drawn more often.
-	const unusedKinds = "bbbhmz"
+	const unusedKinds = "bbbjmz"
 	key := []byte{unusedKinds[w.rng.IntN(len(unusedKinds))]}
 	index, term, membership, err := r.state().Applied()
 	b := r.state().NewBatch()
