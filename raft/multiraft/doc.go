@@ -131,7 +131,7 @@
 // ReplicaSpec.HaltOnDamage. It campaigns after all other voters. If it leads, it hands over to a voter with less
 // damage.
 //
-// The replica first tries a patch, which replaces only its unreadable key ranges (patch.go). It asks the leader for a
+// The replica first tries a patch, which replaces only its unreadable key ranges (patcher.go). It asks the leader for a
 // checkpoint (see below) and stops applying there. It then fetches each range, in bounded pieces, from the views that
 // the other replicas keep at that checkpoint. Those replicas may be damaged too: if one of them cannot read further,
 // the next one supplies the rest. A range stays as it is if no replica can read it, or if two replicas disagree about
