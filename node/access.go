@@ -1,37 +1,20 @@
 package node
 
 import (
-	"context"
-	"errors"
-	"io/fs"
 	"net"
-	"os"
-	"path/filepath"
-	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/datadir"
-	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// clientsSaveEvery is how often datadir.ClientsFile is written while clients are active.
-const clientsSaveEvery = time.Minute
-
 // newGuard returns the guard that authenticates the callers of the gRPC port and of the web
 // page.
 func (n *Node) newGuard() *guard.Guard {
-	g := guard.New(guard.Options{Users: n.users, HasTLS: n.security.files != nil, Name: n.options.Name, MovedAddresses: n.gossipedAddresses, Cluster: n.ctrl,
+	g := guard.New(guard.Options{Users: n.users, HasTLS: n.security.Files != nil, Name: n.options.Name, MovedAddresses: n.gossipedAddresses, Cluster: n.ctrl,
 		RedisPasswords:  access.HashNodePasswords(n.options.RespPassword, n.options.RespPasswordTyped),
 		HasPagePassword: n.options.HTTPPassword != ""})
-	encoded, err := os.ReadFile(filepath.Join(n.options.DataDir, datadir.ClientsFile))
-	if err == nil {
-		err = g.DecodeClients(encoded)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		n.logger.Warn("the record of clients is unreadable and begins anew", "file", datadir.ClientsFile, "error", err)
-	}
+	g.LoadClients(n.options.DataDir, n.logger)
 	return g
 }
 
@@ -59,9 +42,6 @@ func (l delayedListener) Accept() (net.Conn, error) {
 	return l.Listener.Accept()
 }
 
-// delaysClients reports whether the node's ports still wait for the latest users.
-func (n *Node) delaysClients() bool { return !isClosed(n.users.Held()) }
-
 func isClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:
@@ -77,28 +57,8 @@ func (n *Node) gossipedAddresses(m *shardmap.Map) (addrs []string) {
 	if len(n.options.GossipKey) == 0 {
 		return nil
 	}
-	for _, member := range n.gossip.listedMembers(m) {
+	for _, member := range n.gossip.ListedMembers(m) {
 		addrs = append(addrs, member.Addr)
 	}
 	return addrs
-}
-
-// saveClients writes the record of clients from time to time, and when ctx ends.
-func (n *Node) saveClients(ctx context.Context) {
-	path := filepath.Join(n.options.DataDir, datadir.ClientsFile)
-	newPath := filepath.Join(n.options.DataDir, datadir.NewClientsFile)
-	for isStopping := false; !isStopping; {
-		isStopping = tick.Sleep(ctx, clientsSaveEvery) != nil
-		encoded := n.servers.guard.EncodeClients()
-		if encoded == nil {
-			continue
-		}
-		err := os.WriteFile(newPath, encoded, 0o600)
-		if err == nil {
-			err = os.Rename(newPath, path)
-		}
-		if err != nil {
-			n.logger.Warn("cannot save the record of clients", "error", err)
-		}
-	}
 }

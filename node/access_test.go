@@ -22,6 +22,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node/internal/readiness"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -202,7 +203,7 @@ func TestRevokedRightsApplyAtEveryPortOfEveryNode(t *testing.T) {
 			plain, blocked, subscriber, c := connect(), connect(), connect(), s.client(n, "app")
 			s.expect(plain, "SET app:1 1", "OK")
 			waitsForRefusal["Redis connection"+where] = func() bool {
-				return pollUntil(t.Context(), func() bool { return plain.do("GET app:1") != "1" }) == nil && strings.HasPrefix(plain.do("GET app:1"), "NOPERM")
+				return readiness.PollUntil(t.Context(), func() bool { return plain.do("GET app:1") != "1" }) == nil && strings.HasPrefix(plain.do("GET app:1"), "NOPERM")
 			}
 			blocked.send("BLPOP app:list 0")
 			localAdmin := s.redis(n.Addresses().RESP, s.certOf("admin"))
@@ -213,7 +214,7 @@ func TestRevokedRightsApplyAtEveryPortOfEveryNode(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*responseTimeout)
 			defer cancel()
 			waitsForRefusal["Go client"+where] = func() bool {
-				return pollUntil(ctx, func() bool { _, err := c.Get(ctx, "app:1"); return errors.Is(err, client.ErrDenied) }) == nil
+				return readiness.PollUntil(ctx, func() bool { _, err := c.Get(ctx, "app:1"); return errors.Is(err, client.ErrDenied) }) == nil
 			}
 			watch, err := c.Watch(ctx, "app:"+n.options.Name)
 			if err != nil {

@@ -203,7 +203,7 @@ func TestConcernOfADamagedFile(t *testing.T) {
 		n := cl.createSingleNode()
 		path := filepath.Join(n.dir(), "state", "FORMAT")
 		succeed(0, errors.Join(os.Remove(path), os.Mkdir(path, 0o700)))(t)
-		succeed(n.checkFiles(t.Context(), 0, nil))(t)
+		succeed(n.stores.checker.Check(t.Context(), 0, nil))(t)
 		cl.WaitForConcern(concern.FileDamaged, report.Problem)
 	})
 }

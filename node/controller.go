@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/node/internal/damagecheck"
 	"github.com/flotilla-kv/flotilla/node/internal/vitals"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
@@ -27,11 +28,11 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Requests:  n.servers.requests,
 		Syncs:     n.metrics.Syncs,
 		Damage:    n.damage.Counts,
-		TLS:       n.security.files,
+		TLS:       n.security.Files,
 
 		ConnectionRefusals: n.servers.refusedConnections,
-		SpaceRefusals:      n.stores.diskSpace.refusedWrites.Load,
-		ArchivesOverdue:    n.archives.overdue,
+		SpaceRefusals:      n.groupSpace.RefusedWrites,
+		ArchivesOverdue:    n.archives.Overdue,
 	})
 	return shardctrler.Options{
 		Before: identity.Before,
@@ -50,8 +51,8 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Users:  n.users,
 		Home:   n,
 		Shards: n.kv,
-		Peers:  peers{n.gossip.Gossip},
-		Meet:   n.meet,
+		Peers:  &n.gossip,
+		Meet:   n.gossip.FindOthers,
 		Silent: n.gossip.Silent,
 		Joining: func() (obstacle, ignored string) {
 			choice := n.gossip.Choice()
@@ -59,8 +60,8 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		},
 		ClusterName: n.options.ClusterName,
 
-		Dial:  n.conns.get,
-		Alive: func(id raft.NodeID) bool { return n.transport.Alive(id) || n.connector.HasRelayedConn(id) },
+		Dial:  n.connector.Calls.Get,
+		Alive: func(id raft.NodeID) bool { return n.transport.Alive(id) || n.connector.Relay.HasRelayedConn(id) },
 		Heard: func(id raft.NodeID) bool {
 			serves, current := n.transport.Serves(id)
 			isKnownToServe := serves && current
@@ -70,7 +71,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 			waiting := n.WaitingFor()
 			if host := n.host.Load(); host != nil && host.SlowDisk() {
 				reason := "its slow disk to recover; other nodes lead its groups meanwhile"
-				if n.stores.diskSpace.space.Level() != disk.SpaceAmple {
+				if n.stores.diskSpace.Level() != disk.SpaceAmple {
 					reason = "free space on its disk; other nodes lead its groups meanwhile"
 				}
 				waiting = append(waiting, reason)
@@ -78,13 +79,21 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 			if len(waiting) > 0 {
 				return false, waiting
 			}
-			return true, n.newReplicasWaitFor()
+			return true, n.readiness.NewReplicasWaitFor()
 		},
 		Concerns: n.concerns,
 		Vitals:   recorder.Measure,
-		Checker:  checker{n},
-		Failures: n.failures.report,
-		Disk:     n.stores.diskSpace.space.Size,
+		Checker: &damagecheck.Checker{
+			Self:     n.view.Self,
+			Host:     n.host.Load,
+			Groups:   n.kv,
+			States:   n.stores.states,
+			Files:    n.stores.checker,
+			Findings: n.damage,
+			Life:     n.life.ctx,
+		},
+		Failures: n.failures.Report,
+		Disk:     n.stores.diskSpace.Space().Size,
 		Reserve:  disk.ReserveBytes,
 		Cores:    cmp.Or(n.options.Cores, runtime.GOMAXPROCS(0)),
 		Requests: func(after int64) []*flotillav1.Requests { return n.servers.history.SamplesAfter(after) },

@@ -9,8 +9,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/node/internal/recovery"
 )
 
 // ownersText is the content of files that a node has not made.
@@ -74,7 +77,7 @@ func TestANewDataDirWithATakenNameIsRefused(t *testing.T) {
 			}
 			errs := map[string]error{"Start": startErr, "DeleteData": DeleteData(o.DataDir)}
 			if strings.HasPrefix(paths, "log") {
-				_, errs["openStoppedLog"] = openStoppedLog(o.DataDir)
+				_, errs["openStoppedLog"] = recovery.OpenStoppedLog(disk.Private(vfs.Default), o.DataDir)
 			}
 			for call, err := range errs {
 				if !errors.Is(err, disk.ErrForeign) || !strings.Contains(err.Error(), o.DataDir) {

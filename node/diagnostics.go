@@ -42,7 +42,7 @@ func (n *Node) publicOptions() map[string]any {
 		"machine_cores":     runtime.NumCPU(),
 		"millicores":        o.Millicores,
 		"open_files":        o.OpenFiles,
-		"has_tls":           n.security.files != nil,
+		"has_tls":           n.security.Files != nil,
 		"has_gossip_key":    len(o.GossipKey) > 0,
 		"has_resp_password": o.RespPassword != "",
 		"has_http_password": o.HTTPPassword != "",

@@ -22,21 +22,21 @@ func (n *Node) serveEtcd(maxClients int, sharedConns *semaphore.Weighted) error 
 	o := door.Options{
 		Listener: &openfiles.ConnLimiter{Listener: n.delayUntilUsersFetched(n.listeners.etcd), PortName: "etcd", ConnsMax: maxClients, Spare: sharedConns, Logger: n.logger,
 			Refusals: &n.servers.connectionRefusals},
-		Client:     n.servers.client,
+		Client:     n.servers.pool.First(),
 		Gate:       n.admission,
 		Users:      n.users,
 		Passwords:  access.HashNodePasswords(n.options.RespPassword, n.options.RespPasswordTyped),
 		TempDir:    filepath.Join(n.options.DataDir, datadir.StateDir),
 		RosterFile: filepath.Join(n.options.DataDir, datadir.EtcdRosterFile),
 		Nodes:      n.etcdAddresses,
-		Ready:      n.serves,
+		Ready:      n.readiness.Serves,
 		Refusal:    n.closures.Refusal,
 		HasQuorum:  func(id raft.GroupID) bool { return n.view.HasQuorum(id) && !n.view.IsMostlyDown(id) },
 		Observe:    n.metrics.ExportEtcdCalls(),
 		Logger:     n.logger,
 	}
-	if n.security.files != nil {
-		o.TLS = n.security.files.OptionalClientCertConfig(door.Protocols)
+	if n.security.Files != nil {
+		o.TLS = n.security.Files.OptionalClientCertConfig(door.Protocols)
 	}
 	n.servers.etcd = door.Serve(o)
 	n.metrics.ExportEtcd(n.servers.etcd.Stats)
@@ -52,7 +52,7 @@ func (n *Node) etcdAddress() string {
 // etcdAddresses returns the addresses of the etcd ports of this cluster's nodes, as gossip knows them.
 func (n *Node) etcdAddresses() (all []string) {
 	all = append(all, n.etcdAddress())
-	for _, m := range n.gossip.listedMembers(n.gossip.currentMap()) {
+	for _, m := range n.gossip.ListedMembers(n.gossip.CurrentMap()) {
 		if m.EtcdAddr != "" {
 			all = append(all, m.EtcdAddr)
 		}

@@ -84,7 +84,7 @@ func dialEtcd(t *testing.T, n testNode, host string, options ...grpc.DialOption)
 	conn := n.cl.ConnWithTLS(n.Addresses().Etcd, nil, append([]grpc.DialOption{grpc.WithAuthority(host), grpc.WithStaticStreamWindowSize(64 << 10)}, options...)...)
 	return &etcdClient{
 		KVClient: pb.NewKVClient(conn), LeaseClient: pb.NewLeaseClient(conn), MaintenanceClient: pb.NewMaintenanceClient(conn),
-		t: t, ctx: longContext(t), node: n, host: host, conn: conn, direct: virtual.Etcd{Cluster: n.servers.client, Name: strings.TrimSuffix(host, etcdDomain)},
+		t: t, ctx: longContext(t), node: n, host: host, conn: conn, direct: virtual.Etcd{Cluster: n.servers.pool.First(), Name: strings.TrimSuffix(host, etcdDomain)},
 	}
 }
 

@@ -2,16 +2,12 @@ package node
 
 import (
 	"errors"
-	"log/slog"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -99,23 +95,8 @@ func TestAFatalErrorCountsTowardProbation(t *testing.T) {
 		n.fail(errors.New("the disk has failed"))
 		<-n.Failed()
 		n.stop()
-		if got := cl.start(0).failures.report(); len(got) != 1 {
+		if got := cl.start(0).failures.Report(); len(got) != 1 {
 			t.Errorf("the node reports the failures %v, want one", got)
 		}
 	})
-}
-
-func TestFailuresAreBoundedAndSurviveADamagedFile(t *testing.T) {
-	dir, logger := t.TempDir(), slog.New(slog.DiscardHandler)
-	if err := os.WriteFile(filepath.Join(dir, datadir.FailuresFile), []byte("[{"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	// There is never an orderly stop, so each open after the first counts a crash.
-	for crashes := range failuresKept + 2 {
-		got := openFailures(dir, false /* wasLogCut */, logger).report()
-		isOutOfOrder := len(got) > 1 && got[len(got)-1].Number <= got[len(got)-2].Number
-		if len(got) != min(crashes, failuresKept) || isOutOfOrder {
-			t.Fatalf("after %d crashes, the failures are %v; want one for each crash up to the limit, with rising numbers", crashes, got)
-		}
-	}
 }

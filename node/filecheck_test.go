@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/node/internal/findings"
+	"github.com/flotilla-kv/flotilla/node/internal/probation"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -62,7 +63,7 @@ func TestALeaderMeetsDamageInItsLog(t *testing.T) {
 		cl.start(2)
 		cl.Settle()
 		wait.For(t, "the repair", func() bool { return slices.ContainsFunc(nodes, testNode.hasRepairedItsLog) })
-		if !nodes[0].lastFileCheck().Began.IsZero() {
+		if !nodes[0].stores.checker.LastPass().Began.IsZero() {
 			t.Error("the repair has waited for the background check")
 		}
 		nodes[0].stop()
@@ -96,15 +97,15 @@ func TestARunningNodeRepairsItsLog(t *testing.T) {
 		n = cl.start(0) // The entry is now neither in the log's memory nor in a table.
 		cl.Settle()
 		n.damageLog(t, value)
-		pass := succeed(n.checkFiles(t.Context(), 0 /* all groups */, nil))(t)
+		pass := succeed(n.stores.checker.Check(t.Context(), 0 /* all groups */, nil))(t)
 		if len(pass.Problems) != 1 || !pass.Problems[0].Repaired {
 			t.Fatalf("the check has found %+v, want one repaired problem", pass)
 		}
 		n.kill()
 		n = cl.start(0)
 		item := succeed(n.client().Get(t.Context(), "k"))(t)
-		if !bytes.Equal(item.Value, value) || n.stores.log.Cut() || !n.lastFileCheck().Ended.Equal(pass.Ended) {
-			t.Errorf("after a crash, the value is %q, log cut is %v, and the last check is %+v; want the old value, no cut, and the earlier check", item.Value, n.stores.log.Cut(), n.lastFileCheck())
+		if !bytes.Equal(item.Value, value) || n.stores.log.Cut() || !n.stores.checker.LastPass().Ended.Equal(pass.Ended) {
+			t.Errorf("after a crash, the value is %q, log cut is %v, and the last check is %+v; want the old value, no cut, and the earlier check", item.Value, n.stores.log.Cut(), n.stores.checker.LastPass())
 		}
 	})
 }
@@ -119,16 +120,17 @@ func TestADiskErrorIsRemembered(t *testing.T) {
 		n = n.restart().restart()
 		wait.For(t, "the probation and a check of all files", func() bool {
 			warnings := strings.Join(cl.Status().Warnings, "\n")
-			return strings.Contains(warnings, "it reported a disk error") && n.view.OnProbation(n.id()) && n.diskErrorWarnings() == nil
+			return strings.Contains(warnings, "it reported a disk error") && n.view.OnProbation(n.id()) && n.probation.DiskErrorWarnings() == nil
 		})
-		if lastCheck, diskFailure := n.lastFileCheck(), (*n.failures.latest.Load())[0]; lastCheck.Began.Sub(diskFailure.At).Abs() > 30*time.Second {
-			t.Errorf("the files were checked at %v, after %+v", lastCheck.Began, diskFailure)
+		failedAt := time.Now().Add(-time.Duration(n.failures.Report()[0].AgeMs) * time.Millisecond)
+		if lastCheck := n.stores.checker.LastPass(); lastCheck.Began.Sub(failedAt).Abs() > 30*time.Second {
+			t.Errorf("the files were checked at %v, after a failure at %v", lastCheck.Began, failedAt)
 		}
 		succeed(n.client().Put(t.Context(), "k", nil))(t)
 	})
 }
 
-// Damage in several replicas within one damageEpisode counts as a single failure.
+// Damage in several replicas within one probation.DamageEpisode counts as a single failure.
 func TestDamageCountsTowardProbation(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.add()
@@ -137,8 +139,8 @@ func TestDamageCountsTowardProbation(t *testing.T) {
 				n.replicaDamaged(raft.ReplicaKey{Group: 2 + group, Replica: 1})
 				time.Sleep(time.Second)
 			}
-			time.Sleep(damageEpisode)
-			if got := n.failures.report(); len(got) != want {
+			time.Sleep(probation.DamageEpisode)
+			if got := n.failures.Report(); len(got) != want {
 				t.Fatalf("the failures are %v, want %d", got, want)
 			}
 		}
@@ -151,10 +153,10 @@ func TestAFileBeyondRepairKeepsCounting(t *testing.T) {
 		n := cl.add()
 		path := filepath.Join(n.dir(), "state", "FORMAT")
 		succeed(0, errors.Join(os.Remove(path), os.Mkdir(path, 0o700)))(t)
-		succeed(n.checkFiles(t.Context(), 0 /* all groups */, nil))(t)
-		time.Sleep(3 * faultEvery)
-		if got := n.failures.report(); len(got) < 2 || !got[len(got)-1].Severe || len(n.fileProblems()) != 1 {
-			t.Errorf("the failures are %v, and the problems %v; want repeated severe failures and one problem", got, n.fileProblems())
+		succeed(n.stores.checker.Check(t.Context(), 0 /* all groups */, nil))(t)
+		time.Sleep(3 * probation.FaultEvery)
+		if got := n.failures.Report(); len(got) < 2 || !got[len(got)-1].Severe || len(n.stores.checker.Problems()) != 1 {
+			t.Errorf("the failures are %v, and the problems %v; want repeated severe failures and one problem", got, n.stores.checker.Problems())
 		}
 	})
 }

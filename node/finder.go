@@ -8,9 +8,9 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"time"
 
-	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/node/internal/readiness"
+	"github.com/flotilla-kv/flotilla/node/internal/redisbackend"
 	"github.com/flotilla-kv/flotilla/resp"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -20,9 +20,10 @@ import (
 // closes. Releases before 0.3.0 have no finder port, so another program may be using its number. The node
 // then runs without it, so that no upgrade fails.
 func (n *Node) serveFinder(ctx context.Context, hasRestarted bool) {
-	var peers resp.Peers = finderPeers{n}
+	base := redisbackend.Peers{View: n.view, Pings: n.transport, GossipKnows: n.gossip.Knows, IsStopping: n.life.stopping.Load}
+	var peers resp.Peers = base
 	if hasRestarted {
-		peers = restartedPeers{finderPeers{n}}
+		peers = redisbackend.RestartedPeers{Peers: base}
 	}
 	isRegistered := func() bool {
 		m := n.ctrl.Maps().Current()
@@ -30,7 +31,7 @@ func (n *Node) serveFinder(ctx context.Context, hasRestarted bool) {
 	}
 	// Open no finder port if the system has chosen the Redis port (port 0). The finder port's number follows from it, and
 	// may belong to another program.
-	if n.listeners.ports[respIndex].Opens.Port() == 0 || pollUntil(ctx, isRegistered) != nil {
+	if n.listeners.ports[respIndex].Opens.Port() == 0 || readiness.PollUntil(ctx, isRegistered) != nil {
 		n.servers.finderKnown.Store(true)
 		return
 	}
@@ -38,7 +39,7 @@ func (n *Node) serveFinder(ctx context.Context, hasRestarted bool) {
 	n.transport.TellFinder(err == nil)
 	n.servers.finderKnown.Store(true)
 	if err == nil {
-		err = n.servers.resp.ServeFinder(n.security.respListener(n.delayUntilUsersFetched(listener), n.options.RespPassword), peers)
+		err = n.servers.resp.ServeFinder(n.security.RespListener(n.delayUntilUsersFetched(listener), n.options.RespPassword), peers)
 		n.transport.TellFinder(false /* the port is closed again */)
 	}
 	if err != nil && ctx.Err() == nil {
@@ -62,39 +63,4 @@ func (l *listeners) listenFinder(ctx context.Context, m *shardmap.Map) (net.List
 		}
 	}
 	return l.listen(ctx, "tcp", port.listenAddr())
-}
-
-// finderPeers implements resp.Peers.
-type finderPeers struct{ node *Node }
-
-// Self implements resp.Peers.
-func (p finderPeers) Self() raft.NodeID {
-	id, _ := p.node.ctrl.Identity()
-	return id.Node
-}
-
-// Serves reports whether a node has an open finder port and takes clients. It implements resp.Peers.
-func (p finderPeers) Serves(id raft.NodeID) bool {
-	if id == p.Self() {
-		return !p.node.life.stopping.Load()
-	}
-	serves, isCurrent := p.node.transport.Serves(id)
-	return serves && (isCurrent || p.node.gossip.knows(id)) // If the transport's answer is stale, also ask gossip. It is slower, but needs no config group.
-}
-
-// Alone reports whether this node reaches no other node. It implements resp.Peers.
-func (p finderPeers) Alone() bool { return p.node.view.IsAlone() }
-
-// restartedPeers implements resp.Peers at a node that has run before.
-type restartedPeers struct{ finderPeers }
-
-// Uptime returns for how long a node has been running, or 0 if it sends this node no pings. Its boot number is the time of
-// its start by its own clock.
-func (p restartedPeers) Uptime(id raft.NodeID) time.Duration {
-	boot, hasBoot := p.node.transport.Boot(id)
-	nowMs, hasClock := p.node.transport.Clock(id)
-	if !hasBoot || !hasClock {
-		return 0
-	}
-	return time.UnixMilli(nowMs).Sub(time.Unix(0, int64(boot)))
 }

@@ -4,9 +4,13 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"path/filepath"
 	"sync"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"github.com/flotilla-kv/flotilla/gossip"
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -17,6 +21,26 @@ type identity struct {
 	log *logstore.Store
 	// mu is held from reading the identity until the change is durable.
 	mu sync.Mutex
+}
+
+// claimDataDir returns the node's identity, and creates one in a new data dir. It refuses a state directory that was
+// written with another log.
+func (i *identity) claimDataDir(fs vfs.FS, o Options) (logstore.Identity, error) {
+	dir := filepath.Join(o.DataDir, datadir.StateDir)
+	stored, _ := i.log.Identity()
+	hasOwner, err := datadir.CheckOwner(fs, dir, stored.RandomID)
+	if err != nil {
+		return stored, datadir.WrapError(o.DataDir, err)
+	}
+	identity, err := i.loadOrCreate(o)
+	if err != nil || hasOwner {
+		return identity, err
+	}
+	// A node must be able to start on a full disk. The next start tries again.
+	if err := datadir.MarkOwner(fs, dir, identity.RandomID); err != nil {
+		o.Logger.Warn("could not mark the state directory as this node's", "error", err)
+	}
+	return identity, nil
 }
 
 // loadOrCreate returns the identity in the data dir. In a new data dir it creates a random id and
@@ -66,23 +90,26 @@ func (i *identity) saveMap(encoded []byte) error {
 	return err
 }
 
+// saveArchives stores the archives that the function list returns. It calls list under the lock, so that an older result
+// cannot replace a newer one.
+func (i *identity) saveArchives(list func() []logstore.Archive) error {
+	_, err := i.modify(func(current *logstore.Identity) { current.Archives = list() })
+	return err
+}
+
 // Found creates a new cluster with this node as its first member; see shardctrler.Home. After a crash at any point, the
 // methods Found and Adopt may be called again.
-func (n *Node) Found(_ context.Context, id shardctrler.Identity) (shardctrler.Host, error) {
+func (n *Node) Found(ctx context.Context, id shardctrler.Identity) (shardctrler.Host, error) {
 	first := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: id.Node}}}
 	if err := n.stores.log.Create(raft.ReplicaKey{Group: raft.ConfigGroup, Replica: 1}, first); err != nil {
 		return nil, err
 	}
-	return n.adopt(id)
+	return n.Adopt(ctx, id)
 }
 
 // Adopt stores the identity that the controller gave the node, and opens the host of its
 // replicas.
 func (n *Node) Adopt(_ context.Context, id shardctrler.Identity) (shardctrler.Host, error) {
-	return n.adopt(id)
-}
-
-func (n *Node) adopt(id shardctrler.Identity) (shardctrler.Host, error) {
 	_, err := n.identity.modify(func(i *logstore.Identity) { i.ClusterID, i.Node = id.ClusterID, id.Node })
 	if err != nil {
 		return nil, err

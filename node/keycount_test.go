@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/node/internal/redisbackend"
 )
 
 // TestInfoCountsFewKeysExactly checks that INFO counts a small number of keys exactly, and
@@ -36,7 +38,7 @@ func TestInfoCountsFewKeysExactly(t *testing.T) {
 		succeed(r.Move(t.Context(), "key7", 5).Result())(t)
 		succeed(r.Persist(t.Context(), "key8").Result())(t)
 		cl.Unplug(2)
-		time.Sleep(3 * keyCountTTL)
+		time.Sleep(3 * redisbackend.KeyCountTTL)
 		check("db0:keys=99,expires=28,avg_ttl=0\r\ndb5:keys=1,expires=1,avg_ttl=0\r\n")
 	})
 }

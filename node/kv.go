@@ -2,10 +2,10 @@ package node
 
 import (
 	"context"
-	"errors"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/node/internal/pull"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -16,6 +16,15 @@ import (
 // kvOptions connects the server of the replica groups with the rest of the node. The controller
 // opens after it, so the functions must read n.ctrl when they are called.
 func (n *Node) kvOptions() shardkv.Options {
+	puller := pull.New(pull.Options{
+		View: n.view,
+		Host: n.host.Load,
+		Local: func(ctx context.Context, q *flotillav1.PullRequest) (*flotillav1.PullResponse, error) {
+			return n.kv.Pull(ctx, q)
+		},
+		Dial: n.connector.Calls.Get,
+		Go:   n.life.run,
+	})
 	return shardkv.Options{
 		ClusterID: func() string {
 			id, _ := n.ctrl.Identity()
@@ -32,14 +41,14 @@ func (n *Node) kvOptions() shardkv.Options {
 		Level:     n.level,
 		Address:   n.view.Address,
 		HasQuorum: n.view.HasQuorum,
-		Pull:      newPuller(n).pull,
+		Pull:      puller.Pull,
 		Compare:   n.compareForMove,
-		Send:      n.send,
+		Send:      n.servers.pool.Send,
 		Scripts:   n.scripts,
 		Gate:      n.admission,
 		Cores:     n.options.Cores,
 		WriteRate: n.stores.states.WriteRate,
-		FullDisks: n.fullDisks,
+		FullDisks: n.groupSpace.FullDisks,
 		Users:     n.users,
 		Publish:   func(messages []keyspace.Message, done func([]int)) { n.pubsub.PublishAll(messages, done) },
 		Receivers: func(messages []keyspace.Message, done func([]int)) {
@@ -56,18 +65,7 @@ func (n *Node) kvOptions() shardkv.Options {
 	}
 }
 
-// send sends a request from one replica group to another, through the node's client.
-func (n *Node) send(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
-	if c := n.servers.sharedClient.Load(); c != nil {
-		c.Submit(q, done)
-		return
-	}
-	done(nil, errStarting)
-}
-
 // compareForMove compares a range of keys among the replicas of a group. It implements shardkv.Options.Compare.
 func (n *Node) compareForMove(ctx context.Context, id raft.GroupID, keys statestore.KeyRange) (multiraft.Comparison, error) {
 	return n.host.Load().CompareRange(ctx, id, keys)
 }
-
-var errStarting = errors.New("the node is starting")

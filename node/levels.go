@@ -9,15 +9,13 @@ import (
 
 // openLevels finds out which feature level the stores are prepared for. If a crash has left only
 // one of them prepared for a level, it prepares the other one too.
-func (n *Node) openLevels() error {
-	s := &n.stores
+func (s *stores) openLevels() (*protocol.Levels, error) {
 	prepared := max(s.log.Level(), s.states.Level())
 	if err := s.prepare(prepared); err != nil {
-		return err
+		return nil, err
 	}
 	supported := protocol.OwnRange()
-	n.levels = protocol.NewLevels(supported.Current, max(supported.Oldest, prepared), s.prepare)
-	return nil
+	return protocol.NewLevels(supported.Current, max(supported.Oldest, prepared), s.prepare), nil
 }
 
 // prepare durably prepares the stores for a feature level. The log is first, because a node opens

@@ -126,7 +126,8 @@ func openTestLevels(t *testing.T, fs vfs.FS) *Node {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := n.openLevels(); err != nil {
+	n.levels, err = n.stores.openLevels()
+	if err != nil {
 		t.Fatal(err)
 	}
 	return n

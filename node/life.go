@@ -38,3 +38,6 @@ func (l *lifecycle) makeContext() {
 	l.failed = make(chan error, 1)
 	l.closeDone = make(chan struct{})
 }
+
+// run runs work in a goroutine that must end before the connections and stores close.
+func (l *lifecycle) run(work func(context.Context)) { l.running.Go(func() { work(l.ctx) }) }

@@ -11,6 +11,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node/internal/pull"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -112,10 +113,13 @@ func TestTheSourceOfAMoveIsFoundAgain(t *testing.T) {
 				if slices.ContainsFunc(group.Members, func(member shardmap.Member) bool { return member.Node == n.ID }) {
 					continue
 				}
-				p := newPuller(nodes[0].Node)
-				p.remember(group.ID, n.ID)
+				target := nodes[0]
+				p := pull.New(pull.Options{View: target.view, Host: target.host.Load, Local: target.kv.Pull, Dial: target.connector.Calls.Get, Go: target.life.run})
+				p.Remember(group.ID, n.ID)
 				q := &flotillav1.PullRequest{ClusterId: m.ClusterID, Group: uint64(group.ID), Migration: 77, Want: flotillav1.PullRequest_WANT_TOUCHED}
-				if r := p.ask(t.Context(), q); !r.GetEnded() {
+				responses := make(chan *flotillav1.PullResponse, 1)
+				p.Pull(q, func(r *flotillav1.PullResponse) { responses <- r })
+				if r := <-responses; !r.GetEnded() {
 					t.Errorf("group %d, which node %d led, was pulled from with the result %v %s, want its new leader to report that the move has ended", group.ID, n.ID, r.GetCode(), r.GetMessage())
 				}
 			}

@@ -161,7 +161,7 @@ func TestJoinWithTheWrongPort(t *testing.T) {
 		cl.adjust = func(_ int, o *Options) { o.Join = []string{first.Addresses().GRPC} }
 		n := cl.add()
 		wait.For(t, "the joining node reports the wrong port", func() bool {
-			return strings.Contains(n.joinTrouble(), "gRPC port, but --join needs its gossip port, "+first.Addresses().Gossip) && strings.Contains(n.joinTrouble(), "do not run init")
+			return strings.Contains(strings.Join(n.WaitingFor(), "\n"), "gRPC port, but --join needs its gossip port, "+first.Addresses().Gossip) && strings.Contains(strings.Join(n.WaitingFor(), "\n"), "do not run init")
 		})
 		id, _ := first.ctrl.Identity()
 		if err := n.Init(t.Context(), 16 /* shards */, 1 /* replicas */, 1 /* groups */); err == nil || !strings.Contains(err.Error(), id.ClusterID) {
@@ -182,8 +182,7 @@ func TestRestartedNodesFindEachOtherThroughSavedMaps(t *testing.T) {
 		cl.adjust = func(i int, o *Options) { o.GossipListen, o.Join = cl.Nodes[i].Host+":7001", []string{"10.9.9.9:1"} }
 		first := cl.start(0)
 		wait.For(t, "the first node reports that it finds no other", func() bool {
-			m := first.ctrl.Maps().Current()
-			return m != nil && strings.Contains(first.isolationReason(m, 1), "--join")
+			return strings.Contains(strings.Join(first.WaitingFor(), "\n"), "restart this node with --join")
 		})
 		cl.Start(1)
 		cl.Start(2)

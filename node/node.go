@@ -14,18 +14,34 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/sockets"
+	"github.com/flotilla-kv/flotilla/internal/base/version"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
+	"github.com/flotilla-kv/flotilla/node/internal/archives"
+	"github.com/flotilla-kv/flotilla/node/internal/assignments"
 	"github.com/flotilla-kv/flotilla/node/internal/clock"
+	"github.com/flotilla-kv/flotilla/node/internal/closure"
 	"github.com/flotilla-kv/flotilla/node/internal/clusterview"
+	"github.com/flotilla-kv/flotilla/node/internal/connpool"
+	"github.com/flotilla-kv/flotilla/node/internal/diskspace"
 	"github.com/flotilla-kv/flotilla/node/internal/findings"
+	"github.com/flotilla-kv/flotilla/node/internal/memory"
 	"github.com/flotilla-kv/flotilla/node/internal/metrics"
+	"github.com/flotilla-kv/flotilla/node/internal/neighbours"
 	"github.com/flotilla-kv/flotilla/node/internal/openfiles"
-	"github.com/flotilla-kv/flotilla/node/internal/relay"
+	"github.com/flotilla-kv/flotilla/node/internal/partners"
+	"github.com/flotilla-kv/flotilla/node/internal/probation"
+	"github.com/flotilla-kv/flotilla/node/internal/readiness"
+	"github.com/flotilla-kv/flotilla/node/internal/recovery"
+	"github.com/flotilla-kv/flotilla/node/internal/rejoin"
+	"github.com/flotilla-kv/flotilla/node/internal/restartcheck"
+	"github.com/flotilla-kv/flotilla/node/internal/security"
+	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -36,47 +52,50 @@ import (
 // Node is one running node. Its parts open in the order of the fields, and close roughly
 // in the opposite order; see open and closeAll.
 type Node struct {
-	options    Options
-	logger     *slog.Logger
-	recentLog  *bundle.Log
-	metrics    *metrics.Metrics
-	restart    restartCheck
-	env        environment
-	clock      *clock.Wall
-	clockWatch *clock.Watch
-	life       lifecycle
+	options   Options
+	logger    *slog.Logger
+	recentLog *bundle.Log
+	restart   restartcheck.Checker
+	env       environment
+	clock     *clock.Wall
+	life      lifecycle
 
-	memory    *memoryLimit
-	sockets   *sockets.Pool
-	admission *admit.Gate
-	listeners *listeners
-	security  security
-	users     *access.Users
+	memory     *memory.Limit
+	peerMemory memory.Peers
+	sockets    *sockets.Pool
+	admission  *admit.Gate
+	listeners  *listeners
+	metrics    *metrics.Metrics
+	security   security.TLS
+	users      *access.Users
+
 	stores    stores
+	damage    *findings.Reporter
 	levels    *protocol.Levels
 	identity  identity
-	failures  *failures
-	damage    *findings.Reporter
-	transport *transport.Transport
-	view      *clusterview.View
-	gossip    neighbours
-	connector connector
-	// conns holds the connections for calls between controllers.
-	conns  *conns
-	kv     *shardkv.Server
-	ctrl   *shardctrler.Controller
-	pubsub *pubsub.Hub
+	archives  *archives.Tracker
+	failures  *probation.Failures
+	probation *probation.Monitor
+
+	transport  *transport.Transport
+	view       *clusterview.View
+	clockWatch *clock.Watch
+	groupSpace *diskspace.Groups
+	gossip     neighbours.Neighbours
+	connector  *connpool.Connector
+
 	// scripts caches the scripts of Redis clients.
 	scripts     *script.Cache
-	keys        keyCount
-	host        replicaHost
-	assignments assignments
-	// partnersWake signals that followPartners may have work.
-	partnersWake chan struct{}
-	replays      replays
-	archives     archives
-	closures     *closures
-	servers      servers
+	kv          *shardkv.Server
+	ctrl        *shardctrler.Controller
+	assignments *assignments.Follower
+	partners    *partners.Follower
+	readiness   *readiness.Tracker
+	closures    *closure.Tracker
+	pubsub      *pubsub.Hub
+
+	host    replicaHost
+	servers servers
 }
 
 // Start opens the node's ports and stores and begins to serve what it can. It
@@ -92,28 +111,26 @@ func Start(options Options) (*Node, error) {
 	if err := datadir.OfNode().Check(vfs.Default, options.DataDir); err != nil {
 		return nil, err
 	}
-	if err := finishDeletion(options.DataDir); err != nil {
+	if err := rejoin.FinishDeletion(options.DataDir); err != nil {
 		return nil, err
 	}
-	n := &Node{options: options, logger: options.Logger, recentLog: recentLog, users: access.NewUsers(), replays: newReplays()}
-	n.assignments = newAssignments(n)
-	n.partnersWake = make(chan struct{}, 1)
-	n.closures = newClosures(n)
+	n := &Node{options: options, logger: options.Logger, recentLog: recentLog, users: access.NewUsers()}
 	n.users.Hold()
 	n.life.makeContext()
 	n.openAdmission()
 	if err := n.open(); err != nil {
 		closeErr := n.closeAll(context.Background())
 		if n.stores.states != nil && statestore.IsDamage(err) {
-			return nil, n.explainStoreError(err) // Closing would only report the same corruption again.
+			return nil, explainStoreError(err, n.options.DataDir) // Closing would only report the same corruption again.
 		}
 		return nil, errors.Join(err, closeErr)
 	}
-	n.life.running.Go(func() { n.clockWatch.Run(n.life.ctx) })
+	n.life.run(n.clockWatch.Run)
 	n.life.running.Go(func() {
-		n.memory.follow(n.life.ctx, n.admission, func() error { return n.identity.announce(n.gossip.Gossip, n.meta) })
+		n.memory.Follow(n.life.ctx, n.admission, func() error { return n.identity.announce(n.gossip.Gossip, n.meta) })
 	})
-	n.startProbation()
+	n.life.run(n.probation.CountFaults)
+	n.life.run(n.probation.CheckAfterDiskError)
 	n.logger.Info("node started", "version", release(), "data_dir", options.DataDir, "memory", bytesize.Text(n.admission.Budget().Bytes), "open_files_max", n.options.OpenFiles)
 	return n, nil
 }
@@ -142,57 +159,34 @@ func (n *Node) open() error {
 		return err
 	}
 	n.metrics = metrics.New()
-	if err := n.openSecurity(); err != nil {
-		return err
+	if n.options.TLS.Given() {
+		certificates, err := n.listeners.loadTLS(n.options)
+		if err != nil {
+			return err
+		}
+		n.security = security.New(certificates, n.options.RespPassword, n.logger)
 	}
 	if err := n.openStores(files.Stores); err != nil {
 		return err
 	}
 	n.identity.log = n.stores.log
-	identity, err := n.claimDataDir()
+	identity, err := n.identity.claimDataDir(disk.Private(n.env.disk()), n.options)
 	if err != nil {
 		return err
 	}
-	n.openArchives(identity)
+	n.archives = archives.New(identity.Archives, n.identity.saveArchives)
 	if lastMap, err := shardctrler.DecodeMap(identity.LastNodes); err == nil {
 		if err := n.levels.Prepare(lastMap.Level); err != nil {
 			return err
 		}
 	}
-	n.failures = openFailures(n.options.DataDir, n.stores.log.Cut(), n.logger)
+	n.failures = probation.OpenFailures(n.options.DataDir, n.stores.log.Cut(), n.logger)
 	n.openFileCheck()
-	n.transport, err = transport.New(transport.Options{
-		Logger:      n.logger,
-		Credentials: n.security.credentials(),
-		Clock:       n.env.clock,
-		Wall:        n.clock.Now,
-		Dial:        n.env.dial,
-		Levels:      n.levels,
-		Limits:      transport.Limits{AllQueuesBytes: sendQueuesBytes(n.admission.Budget())},
-		ReuseChunks: true,
-		OnTwin:      func(err error) { n.fail(fmt.Errorf("data dir %s: %w", n.options.DataDir, err)) },
-	})
-	if err != nil {
+	n.probation = &probation.Monitor{Failures: n.failures, Files: n.stores.checker, Damaged: n.damage.Found(), HasLostVotes: n.stores.log.Lost, Logger: n.logger}
+	if err := n.openNetwork(identity, files); err != nil {
 		return err
 	}
-	n.transport.SetPartners(nil) // followPartners sets them later.
-	n.view = &clusterview.View{  // The controller opens later, so the functions must read n.ctrl when they are called.
-		Identity: func() (shardctrler.Identity, bool) { return n.ctrl.Identity() },
-		Map:      func() *shardmap.Map { return n.ctrl.Maps().Current() },
-		Pings:    n.transport,
-	}
-	n.clockWatch = clock.NewWatch(n.clock, n.view.Self, n.transport, n.logger)
-	if err := n.openGossip(identity); err != nil {
-		return err
-	}
-	n.openConnector(files)
-	n.conns = newConns(n.security.credentials(), n.env.dialOptions(), func() *relay.Route { return n.connector.NewRoute(false /* ownerResends */) })
-	n.scripts = script.NewCache(n.admission.Share(script.CacheMemoryDivisor))
-	n.admission.FollowShare(script.CacheMemoryDivisor, n.scripts.Resize)
-	n.kv = shardkv.NewServer(n.kvOptions())
-	n.ctrl = shardctrler.New(n.controllerOptions(identity))
-	n.gossip.ctrl.Store(n.ctrl)
-	n.pubsub = n.newHub()
+	n.openServices(identity)
 	if identity.Node != 0 {
 		id := shardctrler.Identity{ClusterID: identity.ClusterID, Node: identity.Node}
 		host, err := n.openHost(id)
@@ -200,11 +194,84 @@ func (n *Node) open() error {
 			return err
 		}
 		n.ctrl.Attach(id, host)
-		if err := recoverConfig(n.host.Load(), identity); err != nil {
+		if err := recovery.Complete(n.host.Load(), identity); err != nil {
 			return err
 		}
 	}
 	return n.startServers(files.ClientLimits)
+}
+
+// openNetwork opens the parts that reach other nodes, and those that need only their pings.
+func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (err error) {
+	n.transport, err = transport.New(transport.Options{
+		Logger:      n.logger,
+		Credentials: n.security.Credentials(),
+		Clock:       n.env.clock,
+		Wall:        n.clock.Now,
+		Dial:        n.env.dial,
+		Levels:      n.levels,
+		Limits:      transport.Limits{AllQueuesBytes: memory.SendQueuesBytes(n.admission.Budget())},
+		ReuseChunks: true,
+		OnTwin:      func(err error) { n.fail(fmt.Errorf("data dir %s: %w", n.options.DataDir, err)) },
+	})
+	if err != nil {
+		return err
+	}
+	n.transport.SetPartners(nil) // n.partners sets them later.
+	// The controller opens later, so the functions must read n.ctrl when they are called.
+	n.view = &clusterview.View{
+		Identity: func() (shardctrler.Identity, bool) { return n.ctrl.Identity() },
+		Map:      func() *shardmap.Map { return n.ctrl.Maps().Current() },
+		Pings:    n.transport,
+	}
+	n.clockWatch = clock.NewWatch(n.clock, n.view.Self, n.transport, n.logger)
+	n.groupSpace = diskspace.NewGroups(diskspace.Options{
+		Disk:          n.stores.diskSpace,
+		View:          n.view,
+		Peers:         n.transport,
+		Clock:         n.env.clock,
+		ArchiveLogMax: func(free, total uint64) int64 { return archives.LogLimit(free, total, files.Archives) },
+		Logger:        n.logger,
+	})
+	if err := n.openGossip(identity); err != nil {
+		return err
+	}
+	n.connector = connpool.NewConnector(connpool.Options{
+		View:        n.view,
+		Pings:       n.transport,
+		Credentials: n.security.Credentials(),
+		DialOptions: n.env.dialOptions,
+		Dial:        n.env.connect,
+		RelayedMax:  files.Relayed,
+		Logger:      n.logger,
+	})
+	return nil
+}
+
+// openServices opens the server of the replica groups, the controller, and the parts that need them.
+func (n *Node) openServices(identity logstore.Identity) {
+	n.scripts = script.NewCache(n.admission.Share(script.CacheMemoryDivisor))
+	n.admission.FollowShare(script.CacheMemoryDivisor, n.scripts.Resize)
+	n.kv = shardkv.NewServer(n.kvOptions())
+	n.ctrl = shardctrler.New(n.controllerOptions(identity))
+	n.assignments = n.newAssignments()
+	n.gossip.Attach(neighbours.Parts{Controller: n.ctrl, Conns: n.connector.Calls, OnChange: n.assignments.Wake})
+	n.partners = partners.New(partners.Options{Self: n.view.Self, Maps: n.ctrl.Maps(), Host: n.host.Load, Pinger: n.transport})
+	n.readiness = n.newReadiness()
+	n.closures = closure.New(closure.Options{
+		View:     n.view,
+		Groups:   n.kv,
+		Dial:     n.connector.Calls.Get,
+		Archives: n.archives.Describe,
+		Allows:   func(ctx context.Context, method string) bool { return n.servers.guard.Allows(ctx, method) },
+	})
+	n.pubsub = pubsub.New(pubsub.Options{
+		Admission:     n.admission,
+		Identity:      n.view.IDs,
+		Map:           n.ctrl.Maps().Current,
+		Dial:          n.connector.Calls.Get,
+		RefusalReason: n.closures.Refusal,
+	})
 }
 
 // fail reports the first fatal error; see Failed.
@@ -213,9 +280,9 @@ func (n *Node) fail(err error) {
 		n.life.stopping.Store(true)
 		n.life.crashed.Store(true)
 		if errors.Is(err, syscall.EIO) || statestore.IsDamage(err) { // A replica may notice it before its store does.
-			n.markDiskError()
+			probation.MarkDiskError(n.options.DataDir, n.logger)
 		}
-		err = n.explainStoreError(err)
+		err = explainStoreError(err, n.options.DataDir)
 		n.logger.Error("node must stop because of a fatal error", "error", err)
 		n.life.failed <- err
 	})
@@ -279,7 +346,7 @@ func (n *Node) closeAll(ctx context.Context) error {
 	n.life.cancel()
 	n.admission.Close()
 	if n.failures != nil && !n.life.crashed.Load() {
-		n.failures.recordOrderlyStop()
+		n.failures.RecordOrderlyStop()
 	}
 	errs := []error{n.servers.closeToClients(ctx)}
 	if n.gossip.Gossip != nil {
@@ -300,12 +367,11 @@ func (n *Node) closeAll(ctx context.Context) error {
 	if n.transport != nil {
 		n.transport.Close()
 	}
-	n.restart.close()
+	n.restart.Close()
 	n.life.running.Wait()
-	if n.conns != nil {
-		n.conns.close()
+	if n.connector != nil {
+		n.connector.Close()
 	}
-	n.connector.close()
 	if host := n.host.Load(); host != nil {
 		host.Close()
 	}
@@ -314,4 +380,34 @@ func (n *Node) closeAll(ctx context.Context) error {
 		errs = append(errs, n.listeners.close())
 	}
 	return errors.Join(errs...)
+}
+
+// release returns the name of this build, as shown to other nodes, to clients and in the
+// log.
+func release() string { return version.Current().String() }
+
+// openAdmission decides how much memory the node has, and opens the gate that keeps clients within it.
+func (n *Node) openAdmission() {
+	n.memory = memory.NewLimit(memory.Options{
+		Configured:  n.options.Memory,
+		Machine:     n.options.machine,
+		IsSimulated: n.options.Network != nil,
+		Logger:      n.logger,
+	})
+	budget := n.memory.FirstBudget(n.options.SharedBy)
+	n.sockets = sockets.NewPool(budget.Sockets())
+	n.admission = admit.New(admit.Options{
+		Budget:       budget,
+		SocketExcess: n.sockets.Excess,
+		Cores:        n.options.Cores,
+		SmallestPeer: n.peerMemory.Smallest,
+		Logger:       n.logger,
+	})
+	n.admission.FollowBudget(func(b admit.Budget) { n.sockets.SetLimit(b.Sockets()) })
+}
+
+// beginStop makes the node permanently report that it is not ready.
+func (n *Node) beginStop() {
+	n.life.stopping.Store(true)
+	n.servers.health.Shutdown()
 }

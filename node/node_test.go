@@ -112,7 +112,7 @@ func TestAnOldMapRemovesNothing(t *testing.T) {
 		}
 		old := *n.ctrl.Maps().Current()
 		old.Groups = nil
-		if mustRetry := n.assignments.apply(t.Context(), &old); mustRetry {
+		if mustRetry := n.assignments.Apply(t.Context(), &old); mustRetry {
 			t.Error("the config group could not be asked")
 		}
 		if replicasAfter := len(host.Statuses()); replicasAfter != replicasBefore {

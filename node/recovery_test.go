@@ -3,7 +3,11 @@ package node
 import (
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node/internal/recovery"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
@@ -51,13 +55,13 @@ func TestARecoveryIsOver(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
 		nodes[2].stop()
-		log, err := openStoppedLog(nodes[2].dir())
+		log, err := recovery.OpenStoppedLog(disk.Private(vfs.Default), nodes[2].dir())
 		if err != nil {
 			t.Fatal(err)
 		}
 		identity, _ := log.Identity()
 		identity.Recovery = &logstore.Recovery{Epoch: 1 << 20, Floor: 1 << 20}
-		key, exists := configReplica(log)
+		key, exists := recovery.ConfigReplica(log)
 		if !exists {
 			t.Fatal("the node has no replica of the config group")
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/node/internal/rejoin"
 )
 
 // DeleteData may be interrupted at any point. The next start completes the deletion and
@@ -68,17 +69,14 @@ func TestDeleteDataOfARunningNode(t *testing.T) {
 		if err := os.WriteFile(mark, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := finishDeletion(dir); !errors.Is(err, disk.ErrInUse) {
-			t.Errorf("finishDeletion returns %v, want ErrInUse", err)
+		if err := rejoin.FinishDeletion(dir); !errors.Is(err, disk.ErrInUse) {
+			t.Errorf("FinishDeletion returns %v, want ErrInUse", err)
 		}
 		if err := os.Remove(mark); err != nil {
 			t.Fatal(err)
 		}
 		oldIdentity, _ := n.identity.log.Identity()
 		n.stop()
-		if err := whileUnused(dir, func() error { return deleteIfMarked(dir) }); err != nil {
-			t.Errorf("deleteIfMarked without a mark: %v", err)
-		}
 		n = cl.start(0)
 		if current, _ := n.identity.log.Identity(); current.RandomID != oldIdentity.RandomID {
 			t.Error("the node has lost its identity")

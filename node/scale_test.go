@@ -36,7 +36,7 @@ func (s *scaleCluster) fill(size int64) {
 	var next atomic.Int64
 	var writing sync.WaitGroup
 	for i := range writers {
-		c := s.nodes[i%len(s.nodes)].servers.client
+		c := s.nodes[i%len(s.nodes)].servers.pool.First()
 		writing.Go(func() {
 			value := bytes.Repeat([]byte{byte(i)}, valueBytes)
 			for n := next.Add(1); n <= size/valueBytes; n = next.Add(1) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"sync/atomic"
 
 	"golang.org/x/sync/semaphore"
@@ -11,17 +12,23 @@ import (
 	"google.golang.org/grpc/reflection"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/etcd/door"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/ops/console"
 	"github.com/flotilla-kv/flotilla/internal/ops/top"
 	"github.com/flotilla-kv/flotilla/node/internal/clock"
 	"github.com/flotilla-kv/flotilla/node/internal/findings"
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
+	"github.com/flotilla-kv/flotilla/node/internal/httpport"
 	"github.com/flotilla-kv/flotilla/node/internal/metrics"
 	"github.com/flotilla-kv/flotilla/node/internal/openfiles"
+	"github.com/flotilla-kv/flotilla/node/internal/ownclient"
+	"github.com/flotilla-kv/flotilla/node/internal/readiness"
+	"github.com/flotilla-kv/flotilla/node/internal/redisbackend"
 	"github.com/flotilla-kv/flotilla/node/internal/relay"
+	"github.com/flotilla-kv/flotilla/node/internal/security"
 	"github.com/flotilla-kv/flotilla/resp"
 )
 
@@ -29,15 +36,11 @@ import (
 type servers struct {
 	grpc   *admitrpc.Server
 	guard  *guard.Guard
-	health *healthService
-	// pool runs the commands of the Redis port. client is its first client, which also does all other work.
-	pool   clientPool
-	client *client.Client
-	// sharedClient is the same as client. It is atomic, because the replica groups' server may read
-	// it before it is set.
-	sharedClient atomic.Pointer[client.Client]
-	resp         *resp.Server
-	http         *httpServer
+	health *readiness.HealthService
+	// pool runs the commands of the Redis and etcd ports, and the requests between groups.
+	pool ownclient.Pool
+	resp *resp.Server
+	http *httpport.Server
 	// etcd is nil if the etcd port is closed.
 	etcd *door.Server
 
@@ -62,7 +65,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 		Refusals: &s.connectionRefusals}
 	s.guard = n.newGuard()
 	s.grpc = n.newGRPCServer(grpcLimiter)
-	s.health = newHealthService(n.serves)
+	s.health = readiness.NewHealthService(n.readiness.Serves)
 	n.transport.Register(s.grpc)
 	flotillav1.RegisterKVServer(s.grpc, n.kv)
 	flotillav1.RegisterClusterServer(s.grpc, n.ctrl)
@@ -77,20 +80,46 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	flotillav1.RegisterClosuresServer(s.grpc, n.closures)
 	n.kv.RegisterBackup(s.grpc, n.backupSource)
 	n.pubsub.RegisterWith(s.grpc)
-	n.connector.Register(s.grpc)
+	n.connector.Relay.Register(s.grpc)
 	flotillav1.RegisterTunnelsServer(s.grpc, &relay.Tunnels{Relay: n.connector.Relay, WindowBytes: n.clientWindowBytes(), Buffers: n.sockets,
 		TakeSocket: grpcLimiter.TakeSocket})
 	healthv1.RegisterHealthServer(s.grpc, s.health)
 	reflection.Register(s.grpc)
 
 	clusterClock := clock.NewClusterTime(n.clusterClock)
-	if err := n.openClients(clusterClock); err != nil {
+	err := s.pool.Open(ownclient.Options{
+		View:      n.view,
+		Maps:      n.ctrl.Maps(),
+		Host:      n.host.Load,
+		Submit:    n.kv.SubmitLocal,
+		Admission: n.admission,
+
+		Relay:       n.connector.Relay,
+		Credentials: n.security.Credentials,
+		DialOptions: n.env.dialOptions,
+		Lateness:    n.transport.Lateness,
+		Life:        n.life.ctx,
+
+		Cores:        n.options.Cores,
+		SharedBy:     n.options.SharedBy,
+		Zone:         n.options.Zone,
+		Clock:        n.env.clock,
+		ClusterClock: clusterClock.At,
+		Logger:       n.logger,
+	})
+	if err != nil {
 		return err
 	}
-	backend := newBackend(n)
-	var err error
+	backend := redisbackend.New(redisbackend.Options{
+		Name:      n.options.Name,
+		Identity:  n.ctrl.Identity,
+		Map:       n.ctrl.Maps().Current,
+		Host:      n.host.Load,
+		Clients:   &s.pool,
+		CountKeys: n.ctrl.CountKeyspace,
+	})
 	s.resp, err = resp.New(resp.Options{
-		Listener:         n.security.respListener(n.delayUntilUsersFetched(n.listeners.resp), n.options.RespPassword),
+		Listener:         n.security.RespListener(n.delayUntilUsersFetched(n.listeners.resp), n.options.RespPassword),
 		Backend:          backend,
 		Users:            n.users,
 		Access:           s.guard,
@@ -98,7 +127,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 		PasswordTyped:    n.options.RespPasswordTyped,
 		Admission:        n.admission,
 		MaxClients:       limits.RESP,
-		HandshakeTimeout: handshakeTimeout,
+		HandshakeTimeout: security.HandshakeTimeout,
 		ClusterClock:     clusterClock,
 		PubSub:           n.pubsub,
 		Scripts:          n.scripts,
@@ -115,8 +144,13 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	n.exportMetrics()
 	httpLimiter := &openfiles.ConnLimiter{Listener: n.listeners.http, PortName: "HTTP", ConnsMax: limits.HTTP, Logger: n.logger,
 		Refusals: &s.connectionRefusals}
-	s.http = serveHTTP(n.security.httpListener(httpLimiter), n.metrics.Handler(), n,
-		httpOptions{pages: n.newConsole(limits.HTTP), protect: n.protectPage, checkOpen: n.closures.checkOpen, pprof: n.options.Pprof}, n.logger)
+	pagePasswords := access.HashNodePasswords(n.options.HTTPPassword, n.options.HTTPPasswordTyped)
+	s.http = httpport.Serve(n.security.HTTPListener(httpLimiter), n.metrics.Handler(), n.readiness, httpport.Options{
+		Pages:     n.newConsole(limits.HTTP),
+		Protect:   func(next http.Handler) http.Handler { return s.guard.ProtectPage(pagePasswords, next) },
+		CheckOpen: n.closures.CheckOpen,
+		Pprof:     n.options.Pprof,
+	}, n.logger)
 	if err := n.serveEtcd(limits.Etcd, spare); err != nil {
 		return err
 	}
@@ -136,21 +170,23 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 		}
 	})
 	n.life.running.Go(func() { n.serveFinder(ctx, hasRestarted) })
-	if n.security.files != nil {
-		n.life.running.Go(func() { n.security.files.Watch(ctx) })
-		n.life.running.Go(func() { n.watchTrust(ctx) })
+	if n.security.Files != nil {
+		n.life.run(n.security.Files.Watch)
+		n.life.running.Go(func() {
+			n.security.WatchTrust(ctx, security.Peers{Map: n.view.Map, Alive: n.transport.Alive, DialOptions: n.env.dialOptions}, n.logger)
+		})
 	}
-	n.life.running.Go(func() { n.saveClients(ctx) })
-	n.life.running.Go(func() { n.assignments.follow(ctx) })
-	n.life.running.Go(func() { n.followPartners(ctx) })
-	n.life.running.Go(func() { s.history.Run(ctx) })
-	n.life.running.Go(func() { s.groupWatch.Run(ctx) })
-	n.life.running.Go(func() { s.health.follow(ctx) })
-	n.life.running.Go(func() { n.closures.follow(ctx) })
+	n.life.running.Go(func() { s.guard.SaveClients(ctx, n.options.DataDir, n.logger) })
+	n.life.run(n.assignments.Follow)
+	n.life.run(n.partners.Run)
+	n.life.run(s.history.Run)
+	n.life.run(s.groupWatch.Run)
+	n.life.run(s.health.Follow)
+	n.life.run(n.closures.Follow)
 	n.life.running.Go(func() {
 		n.damage.Run(ctx, findings.Recipient{Self: n.view.Self, Clock: n.clusterClock, Record: n.ctrl.RecordFindings})
 	})
-	n.life.running.Go(func() { n.damage.WatchDifferences(ctx) })
+	n.life.run(n.damage.WatchDifferences)
 	n.ctrl.Start()
 	return nil
 }
@@ -174,10 +210,25 @@ func (s *servers) closeToClients(ctx context.Context) error {
 		errs = append(errs, s.etcd.Close(ctx))
 	}
 	if s.http != nil {
-		s.http.stop()
+		s.http.Stop()
 	}
-	for _, c := range s.pool.clients {
-		errs = append(errs, c.Close())
-	}
+	errs = append(errs, s.pool.Close())
 	return errors.Join(errs...)
 }
+
+// newConsole returns the web page that shows the cluster. It may use half of the HTTP port's connections, so that
+// metrics and health checks have the rest.
+func (n *Node) newConsole(connections int) *console.Console {
+	return console.New(console.Options{
+		Cluster:         n.ctrl,
+		NewObserver:     func() console.Observer { return n.ctrl.Observe() },
+		Map:             n.ctrl.Maps().Current,
+		Name:            n.options.Name,
+		Version:         release(),
+		PagesMax:        connections / 2,
+		MayShowKeyNames: httpport.MayShowKeyNames,
+	})
+}
+
+// Console writes the web page that a browser shows at the HTTP port.
+func (n *Node) Console(w http.ResponseWriter, r *http.Request) { n.servers.http.ServePage(w, r) }

@@ -33,7 +33,7 @@ func TestANodeSaysThatItStandsStill(t *testing.T) {
 		// The worker runs this callback, so the worker hangs while the callback blocks.
 		stuck.host.Load().ReadIndex(group, multiraft.ReadOptions{}, func(raft.Index, error) { <-release })
 
-		wait.For(t, "the node notices the standstill", func() bool { return stuck.standstillReason() != "" })
+		wait.For(t, "the node notices the standstill", func() bool { return stuck.host.Load().Stuck() != "" })
 		wait.For(t, "another node leads the group", func() bool { id := leader(other); return id != 0 && id != stuck.id() })
 		status, body := stuck.get("/readyz")
 		if status != http.StatusServiceUnavailable || !strings.Contains(body, "to make progress") {
@@ -42,7 +42,7 @@ func TestANodeSaysThatItStandsStill(t *testing.T) {
 		if _, body := stuck.get("/metrics"); !strings.Contains(body, "flotilla_standstills_total 1") {
 			t.Errorf("no standstill in the metrics:\n%s", body)
 		}
-		ownDialer := &dialer{node: stuck.Node}
+		ownDialer := stuck.servers.pool.NewDialer()
 		if id := ownDialer.Self(); id != 0 {
 			t.Errorf("reads go to replicas of node %d, which stands still", id)
 		}

@@ -1,16 +1,25 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
+	"github.com/flotilla-kv/flotilla/node/internal/archives"
+	"github.com/flotilla-kv/flotilla/node/internal/connpool"
+	"github.com/flotilla-kv/flotilla/node/internal/diskspace"
 	"github.com/flotilla-kv/flotilla/node/internal/findings"
+	"github.com/flotilla-kv/flotilla/node/internal/memory"
+	"github.com/flotilla-kv/flotilla/node/internal/probation"
 	"github.com/flotilla-kv/flotilla/node/internal/recopy"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
@@ -20,7 +29,7 @@ import (
 // stores are the node's data on disk.
 type stores struct {
 	cache     *pebble.Cache
-	diskSpace *diskSpace
+	diskSpace *diskspace.Disk
 	// log stores the Raft logs of all groups and the node's identity.
 	log *logstore.Store
 	// states stores the data of all state machines.
@@ -40,14 +49,14 @@ func (n *Node) openStores(filesMax int) error {
 	s.cache = n.options.Cache
 	keyCacheSize := 0 // With a shared block cache, the key cache keeps the store's small default.
 	if s.cache == nil {
-		keyCacheSize = keyCacheBytes(n.admission.Budget())
-		s.cache = newBlockCache(n.admission)
+		keyCacheSize = memory.KeyCacheBytes(n.admission.Budget())
+		s.cache = memory.NewBlockCache(n.admission)
 	} else {
 		s.cache.Ref()
 	}
 	baseFS := n.env.disk()
-	s.diskSpace = openDiskSpace(baseFS, n.options.DataDir, n.logger)
-	fs := s.diskSpace.space.FS(baseFS)
+	s.diskSpace = diskspace.Open(baseFS, n.options.DataDir, n.logger)
+	fs := s.diskSpace.Space().FS(baseFS)
 	s.logDamaged = make(chan struct{}, 1)
 	var err error
 	s.log, err = logstore.Open(logstore.Options{
@@ -56,12 +65,12 @@ func (n *Node) openStores(filesMax int) error {
 		Logger:       n.logger,
 		OnFatal:      n.storeFailed,
 		Metrics:      n.metrics,
-		SegmentBytes: logSegmentBytes,
+		SegmentBytes: archives.LogSegmentBytes,
 		OnDamage:     s.alarmChecker,
 		Applied:      datadir.AppliedIndexReader(fs, n.options.DataDir),
 	})
 	if err != nil {
-		return n.explainOpenError(err)
+		return explainOpenError(err, n.options.DataDir, n.options.Name)
 	}
 	n.damage = findings.Open(n.options.DataDir, n.logger)
 	stateOptions := statestore.Options{
@@ -71,7 +80,7 @@ func (n *Node) openStores(filesMax int) error {
 		Logger:  n.logger,
 		OnFatal: n.storeFailed,
 
-		MemTableBytes: uint64(memTableBytes(n.admission.Budget())),
+		MemTableBytes: uint64(memory.MemTableBytes(n.admission.Budget())),
 		HotBytes:      keyCacheSize,
 		Cores:         n.options.Cores,
 		OpenFilesMax:  filesMax,
@@ -88,24 +97,31 @@ func (n *Node) openStores(filesMax int) error {
 			}
 		},
 	}
-	direct := newConns(n.security.credentials(), n.env.dialOptions(), nil /* no relays */)
-	s.states, err = recopy.Open(n.life.ctx, recopy.Options{States: stateOptions, Log: s.log, Dial: direct.get,
+	direct := connpool.New(n.security.Credentials(), n.env.dialOptions(), nil /* no relays */)
+	s.states, err = recopy.Open(n.life.ctx, recopy.Options{States: stateOptions, Log: s.log, Dial: direct.Get,
 		OnProblem: func(p filecheck.Problem) { n.damage.NoteFileProblem(p, true /* isNewDamage */) }})
-	direct.close()
+	direct.Close()
 	if err != nil {
-		return n.explainOpenError(err)
+		return explainOpenError(err, n.options.DataDir, n.options.Name)
 	}
 	if n.options.Cache == nil {
-		n.admission.FollowBudget(func(b admit.Budget) { s.states.SetHotBytes(keyCacheBytes(b)) })
+		n.admission.FollowBudget(func(b admit.Budget) { s.states.SetHotBytes(memory.KeyCacheBytes(b)) })
 	}
-	if err := n.openLevels(); err != nil {
-		return n.explainOpenError(err)
+	n.levels, err = s.openLevels()
+	if err != nil {
+		return explainOpenError(err, n.options.DataDir, n.options.Name)
 	}
 	n.damage.RecordMissed(s.states, datadir.Replicas(s.log))
 	n.damage.RecordLogRepair(s.log.Mended())
-	s.diskSpace.storesOpened()
-	n.life.running.Go(n.watchDiskSpace)
-	go s.reclaim(n.life.ctx, n.logger)
+	s.diskSpace.StoresOpened()
+	n.life.run(func(ctx context.Context) {
+		s.diskSpace.Watch(ctx, func(level disk.Level) {
+			if host := n.host.Load(); host != nil { // The host opens after n.groupSpace.
+				n.groupSpace.Update(host, level)
+			}
+		})
+	})
+	go s.diskSpace.Reclaim(n.life.ctx, s.log, s.states, n.logger)
 	return nil
 }
 
@@ -124,31 +140,6 @@ func (s *stores) close() error {
 	return errors.Join(errs...)
 }
 
-// explainOpenError adds the data dir to the error of a store that could not be opened. If
-// the store is damaged, it says what to do.
-func (n *Node) explainOpenError(err error) error {
-	if errors.Is(err, raft.ErrNewerVersion) {
-		return n.explainStoreError(err)
-	}
-	if errors.As(err, new(*logstore.DamagedError)) || errors.As(err, new(*statestore.DamagedError)) {
-		err = fmt.Errorf("%w. If other nodes have the data, run `flotilla node remove %s`, move the data directory away, "+
-			"and start the node with --join", err, n.options.Name)
-	}
-	return datadir.WrapError(n.options.DataDir, err)
-}
-
-// explainStoreError adds the data dir to an error about damaged data, because Pebble names only a
-// file number. If the data needs a newer version, it says what to do.
-func (n *Node) explainStoreError(err error) error {
-	switch {
-	case errors.Is(err, raft.ErrNewerVersion):
-		return fmt.Errorf("data dir %s needs a newer version of flotilla: start that version again, the data is intact: %w", n.options.DataDir, err)
-	case statestore.IsDamage(err):
-		return fmt.Errorf("data dir %s is damaged: %w", n.options.DataDir, err)
-	}
-	return err
-}
-
 // replicaDamaged is the state store's callback when it has marked a replica as damaged. A replica that
 // starts later finds the mark by itself.
 func (n *Node) replicaDamaged(key raft.ReplicaKey) {
@@ -157,4 +148,56 @@ func (n *Node) replicaDamaged(key raft.ReplicaKey) {
 	if host != nil {
 		host.Damaged(key)
 	}
+}
+
+// storeFailed is called when a store has stopped.
+func (n *Node) storeFailed(err error) {
+	if filecheck.IsDamage(err) {
+		probation.MarkDiskError(n.options.DataDir, n.logger)
+	}
+	n.fail(err)
+}
+
+// openFileCheck starts the background check, which is idle until it gets a period. The stores and the
+// record of failures must be open.
+func (n *Node) openFileCheck() {
+	n.stores.checker = filecheck.New(filecheck.Options{
+		FS:        disk.Private(vfs.Default),
+		Path:      filepath.Join(n.options.DataDir, datadir.CheckedFile),
+		Logger:    n.logger,
+		List:      datadir.FileLister(n.stores.log, n.stores.states),
+		Alarm:     n.stores.logDamaged,
+		OnProblem: n.damage.NoteFileProblem,
+	})
+	n.life.running.Go(func() { n.stores.checker.Run(n.life.ctx) })
+}
+
+// alarmChecker tells the file checker that the log store has found damage. It implements logstore.Options.OnDamage.
+func (s *stores) alarmChecker() {
+	wakeup.Send(s.logDamaged)
+}
+
+// explainOpenError adds the data dir to the error of a store that could not be opened. If
+// the store is damaged, it says what to do.
+func explainOpenError(err error, dataDir, nodeName string) error {
+	if errors.Is(err, raft.ErrNewerVersion) {
+		return explainStoreError(err, dataDir)
+	}
+	if errors.As(err, new(*logstore.DamagedError)) || errors.As(err, new(*statestore.DamagedError)) {
+		err = fmt.Errorf("%w. If other nodes have the data, run `flotilla node remove %s`, move the data directory away, "+
+			"and start the node with --join", err, nodeName)
+	}
+	return datadir.WrapError(dataDir, err)
+}
+
+// explainStoreError adds the data dir to an error about damaged data, because Pebble names only a
+// file number. If the data needs a newer version, it says what to do.
+func explainStoreError(err error, dataDir string) error {
+	switch {
+	case errors.Is(err, raft.ErrNewerVersion):
+		return fmt.Errorf("data dir %s needs a newer version of flotilla: start that version again, the data is intact: %w", dataDir, err)
+	case statestore.IsDamage(err):
+		return fmt.Errorf("data dir %s is damaged: %w", dataDir, err)
+	}
+	return err
 }

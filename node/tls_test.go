@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node/internal/security"
 )
 
 // tlsFiles writes the files of a node with a certificate for hosts.
@@ -125,7 +126,7 @@ func TestTLSPortsAcceptOnlyTheRightClients(t *testing.T) {
 				}
 			}
 		}
-		if got := n.security.files.Expires(); got.After(time.Now().Add(tlstest.Validity)) || got.Before(time.Now()) {
+		if got := n.security.Files.Expires(); got.After(time.Now().Add(tlstest.Validity)) || got.Before(time.Now()) {
 			t.Errorf("the certificate expires at %s", got)
 		}
 	})
@@ -162,7 +163,7 @@ func TestTLSHandshakeThatStalls(t *testing.T) {
 			}
 		}
 		for _, s := range all {
-			s.conn.SetReadDeadline(time.Now().Add(handshakeTimeout + time.Second))
+			s.conn.SetReadDeadline(time.Now().Add(security.HandshakeTimeout + time.Second))
 			// The HTTP port may send an error before it closes the connection.
 			if _, err := io.Copy(io.Discard, s.conn); err != nil {
 				if e, ok := err.(net.Error); ok && e.Timeout() {
@@ -198,7 +199,7 @@ func TestTLSCluster(t *testing.T) {
 		// Reach every leader through each node's internal client, as the RESP port does.
 		for i, n := range nodes {
 			for j := range 16 {
-				if _, err := n.servers.client.Put(t.Context(), fmt.Sprint("own-", j), nil); err != nil {
+				if _, err := n.servers.pool.First().Put(t.Context(), fmt.Sprint("own-", j), nil); err != nil {
 					t.Fatalf("own-%d through n%d: %v", j, i+1, err)
 				}
 			}

@@ -8,6 +8,7 @@ import (
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/node/internal/security"
 )
 
 func TestReplacingTheCAInTheWrongOrder(t *testing.T) {
@@ -23,7 +24,7 @@ func TestReplacingTheCAInTheWrongOrder(t *testing.T) {
 			for _, n := range changed {
 				tlstest.Files(n.options.TLS).Write(t, signer.Node(t, hostOf(n)), trusted...)
 			}
-			time.Sleep(3 * trustCheckEvery)
+			time.Sleep(3 * security.TrustCheckEvery)
 			warnings := succeed(nodes[0].ctrl.GetStatus(t.Context(), new(v1.GetStatusRequest)))(t).Warnings
 			if strings.Contains(strings.Join(warnings, " "), "new TLS connections") != wantWarning {
 				t.Errorf("%s: the warnings are %q, want one about TLS to be present: %v", what, warnings, wantWarning)

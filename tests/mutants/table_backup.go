@@ -170,8 +170,8 @@ func backupMutants() []*mutant {
 		{
 			name:    "restart-forgets-archives",
 			breaks:  "a restarted node still keeps the log for the archives that it knew",
-			changes: in("node/archives.go", "for _, a := range identity.Archives {", "for _, a := range identity.Archives[:0] {"),
-			killers: by("./node", "TestArchivesAreRemembered"),
+			changes: in("node/internal/archives/archives.go", "for _, stored := range known {", "for _, stored := range known[:0] {"),
+			killers: by("./node/internal/archives", "TestArchivesAreRemembered"),
 		},
 		{
 			name:    "records-accepted-under-wrong-name",

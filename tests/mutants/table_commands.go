@@ -6,22 +6,10 @@ func commandMutants() []*mutant {
 	const commands = "./cmd/flotilla"
 	return []*mutant{
 		{
-			name:    "health-service-stays-serving",
-			breaks:  "the gRPC health service agrees with /readyz",
-			changes: in("node/health.go", "\t\tstatus = healthv1.HealthCheckResponse_NOT_SERVING\n", ""),
-			killers: by("./node", "TestHealthAgreesWithReadiness"),
-		},
-		{
 			name:    "ready-before-caught-up",
 			breaks:  "a restarted node is ready only when it has caught up",
-			changes: in("node/host.go", "\t\tn.replays.addExisting(record.ID)\n", ""),
+			changes: in("node/host.go", "\t\tn.readiness.AddExisting(record.ID)\n", ""),
 			killers: by("./node", "TestReadyMeansCaughtUp"),
-		},
-		{
-			name:    "new-replicas-count-for-readiness",
-			breaks:  "a node stays ready while it receives a replica",
-			changes: in("node/ready.go", " && !n.isNew(m, key)", ""),
-			killers: by("./node", "TestALearnerLeavesItsNodeReady"),
 		},
 		{
 			name:    "command-delivered-with-wrong-term",

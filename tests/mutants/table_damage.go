@@ -126,7 +126,7 @@ func damageMutants() []*mutant {
 		{
 			name:    "loss-verify-blind",
 			breaks:  "verify names the values that lack a page",
-			changes: in("node/checker.go", "response.BrokenKeys = names", "_ = names"),
+			changes: in("node/internal/damagecheck/checker.go", "response.BrokenKeys = names", "_ = names"),
 			killers: by("./cmd/flotilla", "TestBrokenValuesAreNamedAndCanBeDeleted"),
 		},
 		{

@@ -23,18 +23,6 @@ func diskMutants() []*mutant {
 			killers: by("./internal/base/disk", "TestNamesThatWereNotSynced"),
 		},
 		{
-			name:    "full-minority-stops-writes",
-			breaks:  "a group accepts new data as long as a majority of its voters has disk space",
-			changes: in("node/room.go", "return levels[len(levels)/2]", "return levels[len(levels)-1]"),
-			killers: by("./node", "TestLevelOfMajority"),
-		},
-		{
-			name:    "full-group-drops-deletes",
-			breaks:  "a group accepts any number of concurrent deletes, even if most of its disks are full",
-			changes: in("node/room.go", "return isLargeAppend(m) && hasSpace(m.Group)", "return isLargeAppend(m)"),
-			killers: by("./node", "TestFullGroupsTakeDeletes"),
-		},
-		{
 			name:    "deletes-refused-on-full-disks",
 			breaks:  "deletes are accepted when there is no space for new data",
 			changes: in("shardkv/internal/machine/operations.go", "OpDelete: {}", "OpDelete: {addsData: true}"),

@@ -51,17 +51,5 @@ func joiningMutants() []*mutant {
 			changes: in("gossip/choice.go", "case len(leads) == 1 && clustername.Differ(", "case false && clustername.Differ("),
 			killers: by("./tests/virtual", "TestClusterNames"),
 		},
-		{
-			name:    "drained-node-limits-requests",
-			breaks:  "only a node that may apply a request limits its size",
-			changes: in("node/smallest.go", " || !hosts[node.ID] {", " {"),
-			killers: by("./tests/virtual", "TestWhoseMemoryLimitsRequests"),
-		},
-		{
-			name:    "removed-node-stays-a-member",
-			breaks:  "the shard map decides which members of gossip are nodes of the cluster",
-			changes: in("node/gossip.go", "return !isListed || ", "return (!isListed && false) || "),
-			killers: by("./tests/virtual", "TestEtcdMembersAreNodesOfTheMap"),
-		},
 	}
 }

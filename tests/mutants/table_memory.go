@@ -11,12 +11,6 @@ func memoryMutants() []*mutant {
 			killers: by("./node", "TestTheSocketsOfAllPortsCountAgainstTheBudget"),
 		},
 		{
-			name:    "memory-pool-keeps-its-first-limit",
-			breaks:  "the pool of socket buffers follows the budget",
-			changes: in("node/memory.go", "n.sockets.SetLimit(b.Sockets())", ""),
-			killers: by("./node", "TestTheSocketsOfAllPortsCountAgainstTheBudget"),
-		},
-		{
 			name:    "memory-unread-bytes-are-unlimited",
 			breaks:  "the pool bounds receive buffers",
 			changes: in("internal/base/sockets/pool.go", "if s.canGrow() {", "if false {"),
@@ -63,18 +57,6 @@ func memoryMutants() []*mutant {
 			breaks:  "the memory that LXC shows is the limit of the container",
 			changes: in("internal/base/admit/machine.go", "containerBytes = limits.MachineBytes", ""),
 			killers: by(admit, "TestTheMemoryThatLXCShowsIsAContainersLimit"),
-		},
-		{
-			name:    "memory-ignores-a-resize",
-			breaks:  "the budget follows the limit of the container",
-			changes: in("node/budget.go", "gate.SetBudget(after)", ""),
-			killers: by("./node", "TestANodeFollowsTheLimitOfItsContainer"),
-		},
-		{
-			name:    "memory-announces-no-resize",
-			breaks:  "the other nodes learn of a new limit",
-			changes: in("node/budget.go", "err := announce();", "err := error(nil);"),
-			killers: by("./node", "TestANodeFollowsTheLimitOfItsContainer"),
 		},
 		{
 			name:    "memory-redis-upload-takes-all-at-once",

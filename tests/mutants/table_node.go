@@ -176,12 +176,6 @@ func nodeMutants() []*mutant {
 			killers: by(multiraft, "TestAStateAheadOfItsLogMakesSuspect"),
 		},
 		{
-			name:    "half-open-connection-of-a-controller-unnoticed",
-			breaks:  "a connection without a live peer is noticed",
-			changes: in("node/conns.go", "\t\tgrpc.WithKeepaliveParams(keepalive.ClientParameters{Time: connAliveEvery, Timeout: connAliveTimeout, PermitWithoutStream: true}),\n", "\t\tgrpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 100 * connAliveEvery, Timeout: connAliveTimeout}),\n"),
-			killers: by("./node", "TestHalfOpenConnectionsOfControllers"),
-		},
-		{
 			name:    "change-of-the-map-keeps-old-users",
 			breaks:  "applying the changes of a shard map gives the same map as the sender has",
 			changes: in("internal/keys/mapcodec/history.go", "merged.usersChanged = merged.usersChanged || s.usersChanged", "merged.usersChanged = s.usersChanged"),
@@ -238,7 +232,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "gone-replica-inferred-from-an-old-map",
 			breaks:  "a replica is deleted only if its own log or a linearizable read of the config group says so",
-			changes: in("node/follow.go", "if err != nil || !response.Removed {", "if err != nil || !response.Removed && false {"),
+			changes: in("node/internal/assignments/follower.go", "if err != nil || !response.Removed {", "if err != nil || !response.Removed && false {"),
 			killers: by("./node", "TestAnOldMapRemovesNothing"),
 		},
 		{

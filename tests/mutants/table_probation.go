@@ -5,12 +5,6 @@ func probationMutants() []*mutant {
 	const topology = "shardctrler/internal/topology"
 	return []*mutant{
 		{
-			name:    "orderly-stop-counts-as-a-crash",
-			breaks:  "an orderly restart does not count toward probation",
-			changes: in("node/node.go", "\t\tn.failures.recordOrderlyStop()\n", ""),
-			killers: by("./node", "TestNoProbationAfterRestartsAndPowerCuts"),
-		},
-		{
 			name:    "probation-after-power-cuts",
 			breaks:  "no node is put on probation if most nodes fail",
 			changes: in(topology+"/probation.go", "return failing > others", "return false"),

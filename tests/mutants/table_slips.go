@@ -43,7 +43,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-rejoin-deletes-last-copy",
 			breaks:  "a removed node keeps its data while a group has no majority",
-			changes: in("node/rejoin.go", "aliveVoters <= voters/2", "aliveVoters < 0"),
+			changes: in("node/internal/rejoin/majorities.go", "aliveVoters <= voters/2", "aliveVoters < 0"),
 			killers: by(tool, "TestARemovedNodeKeepsWhatMayBeTheLastCopy"),
 		},
 		{
@@ -87,7 +87,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-node-follows-a-second-recovery",
 			breaks:  "a node that has run after one recovery does not follow a different recovery",
-			changes: in("node/recovery.go", "case !canLeaveRecovery(log, dataDir, oldCluster):", "case false:"),
+			changes: in("node/internal/recovery/recovery.go", "case !canLeaveRecovery(fs, log, dataDir, oldCluster):", "case false:"),
 			killers: by("./node", "TestAMistakenRecoveryIsCorrected"),
 		},
 	}

@@ -29,6 +29,12 @@ func (v *View) Self() raft.NodeID {
 	return id.Node
 }
 
+// IDs returns the IDs of the cluster and of this node. They are zero if the node is not registered yet.
+func (v *View) IDs() (cluster string, self raft.NodeID) {
+	id, _ := v.Identity()
+	return id.ClusterID, id.Node
+}
+
 // Address returns a node's gRPC address, or "" if it is unknown.
 func (v *View) Address(id raft.NodeID) string {
 	if m := v.Map(); m != nil {

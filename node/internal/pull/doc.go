@@ -1,0 +1,5 @@
+// Package pull carries the requests of shard moves from the target group to the leader of the source group.
+//
+// A [Puller] finds that leader, and gives each request a timeout that adapts to a slow link. It makes one round of the
+// likely leaders, and leaves retries and all decisions about the move to shardkv.
+package pull
