@@ -97,4 +97,3 @@ const PrefixBytes = 16
 
 // All returns the span that covers all replicas.
 func All() Span { return Of([]byte{0}, bytes.Repeat([]byte{0xff}, PrefixBytes)) }
-
