@@ -86,10 +86,12 @@ type PublishBatch struct {
 	Ask bool `protobuf:"varint,3,opt,name=ask,proto3" json:"ask,omitempty"`
 	// confirmed is the number of the last Interest that the sender has applied.
 	Confirmed uint64 `protobuf:"varint,4,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
-	// sent_at is the sender's time in nanoseconds since 1970. Releases up to 0.5.0 send 0.
+	// sent_at is a reading of the sender's monotonic clock, in nanoseconds. Releases up to 0.5.0 send 0.
 	SentAt int64 `protobuf:"fixed64,5,opt,name=sent_at,json=sentAt,proto3" json:"sent_at,omitempty"`
 	// abandoned is the number of messages at the front whose publishers no longer wait for the receiver.
-	Abandoned     uint32 `protobuf:"varint,6,opt,name=abandoned,proto3" json:"abandoned,omitempty"`
+	Abandoned uint32 `protobuf:"varint,6,opt,name=abandoned,proto3" json:"abandoned,omitempty"`
+	// awaited_until is when the other publishers stop waiting, by the same clock, unless a reply arrives before.
+	AwaitedUntil  int64 `protobuf:"fixed64,7,opt,name=awaited_until,json=awaitedUntil,proto3" json:"awaited_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -166,13 +168,20 @@ func (x *PublishBatch) GetAbandoned() uint32 {
 	return 0
 }
 
+func (x *PublishBatch) GetAwaitedUntil() int64 {
+	if x != nil {
+		return x.AwaitedUntil
+	}
+	return 0
+}
+
 type Publication struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// space is never PATTERNS.
 	Space   SubscriptionSpace `protobuf:"varint,1,opt,name=space,proto3,enum=flotilla.v1.SubscriptionSpace" json:"space,omitempty"`
 	Channel []byte            `protobuf:"bytes,2,opt,name=channel,proto3" json:"channel,omitempty"`
 	Payload []byte            `protobuf:"bytes,3,opt,name=payload,proto3" json:"payload,omitempty"`
-	// published_at is the sender's time in nanoseconds since 1970. Releases up to 0.5.0 send 0.
+	// published_at is a reading of the same clock as PublishBatch.sent_at.
 	PublishedAt int64 `protobuf:"fixed64,4,opt,name=published_at,json=publishedAt,proto3" json:"published_at,omitempty"`
 	// from_leader is true if a group's leader has published the message for a client. That client's other messages may
 	// come from other nodes.
@@ -751,14 +760,15 @@ var File_flotilla_v1_pubsub_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_pubsub_proto_rawDesc = "" +
 	"\n" +
-	"\x18flotilla/v1/pubsub.proto\x12\vflotilla.v1\x1a\x16flotilla/v1/raft.proto\"\xde\x01\n" +
+	"\x18flotilla/v1/pubsub.proto\x12\vflotilla.v1\x1a\x16flotilla/v1/raft.proto\"\x83\x02\n" +
 	"\fPublishBatch\x121\n" +
 	"\benvelope\x18\x01 \x01(\v2\x15.flotilla.v1.EnvelopeR\benvelope\x124\n" +
 	"\bmessages\x18\x02 \x03(\v2\x18.flotilla.v1.PublicationR\bmessages\x12\x10\n" +
 	"\x03ask\x18\x03 \x01(\bR\x03ask\x12\x1c\n" +
 	"\tconfirmed\x18\x04 \x01(\x04R\tconfirmed\x12\x17\n" +
 	"\asent_at\x18\x05 \x01(\x10R\x06sentAt\x12\x1c\n" +
-	"\tabandoned\x18\x06 \x01(\rR\tabandoned\"\xbb\x01\n" +
+	"\tabandoned\x18\x06 \x01(\rR\tabandoned\x12#\n" +
+	"\rawaited_until\x18\a \x01(\x10R\fawaitedUntil\"\xbb\x01\n" +
 	"\vPublication\x124\n" +
 	"\x05space\x18\x01 \x01(\x0e2\x1e.flotilla.v1.SubscriptionSpaceR\x05space\x12\x18\n" +
 	"\achannel\x18\x02 \x01(\fR\achannel\x12\x18\n" +

@@ -50,6 +50,12 @@ func (m *PublishBatch) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.AwaitedUntil != 0 {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.AwaitedUntil))
+		i--
+		dAtA[i] = 0x39
+	}
 	if m.Abandoned != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Abandoned))
 		i--
@@ -691,6 +697,9 @@ func (m *PublishBatch) SizeVT() (n int) {
 	if m.Abandoned != 0 {
 		n += 1 + protohelpers.SizeOfVarint(uint64(m.Abandoned))
 	}
+	if m.AwaitedUntil != 0 {
+		n += 9
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -1070,6 +1079,16 @@ func (m *PublishBatch) UnmarshalVTUnsafe(dAtA []byte) error {
 					break
 				}
 			}
+		case 7:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field AwaitedUntil", wireType)
+			}
+			m.AwaitedUntil = 0
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.AwaitedUntil = int64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

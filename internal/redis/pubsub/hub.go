@@ -53,6 +53,7 @@ type Hub struct {
 	onListener func(names [][]byte, canceled <-chan struct{}) (end func())
 	backlogs   backlogs
 
+	clock clock
 	// orderMu guards order. It is held while a client's message is delivered.
 	orderMu sync.Mutex
 	order   channelOrder
@@ -75,7 +76,7 @@ func New(o Options) *Hub {
 	if o.Identity == nil {
 		o.Identity = func() (string, raft.NodeID) { return "", 0 }
 	}
-	h := &Hub{options: o, handlers: make(map[string]func([]byte))}
+	h := &Hub{options: o, clock: newClock(), handlers: make(map[string]func([]byte))}
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	// The backlogs may use an eighth of the node's memory, but the largest possible message must fit.
 	o.Admission.FollowShare(8, h.backlogs.resize)
@@ -139,7 +140,7 @@ func (h *Hub) send(m *flotillav1.Publication, done func(receivers int)) (nodeCou
 	t := &tally{done: done}
 	t.pendingNodes.Store(int32(len(peers) + 1))
 	e := entry{message: newOutgoing(m), queuedAt: time.Now(), tally: t}
-	m.PublishedAt = e.queuedAt.UnixNano()
+	m.PublishedAt = h.clock.at(e.queuedAt)
 	for _, p := range peers {
 		p.push(e)
 	}

@@ -7,16 +7,25 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// All times in this file are nanoseconds since 1970. The clocks of two nodes need not agree, because a receiver
-// converts the sender's times to its own clock.
 const (
-	// stallMin is the sudden delay of a stream from which its publishers may have stopped waiting. It is less than
-	// responseTimeout, because the response needs time too.
-	stallMin = int64(responseTimeout * 4 / 5)
-	// offsetWindow is how long one measurement of the offset between two clocks lasts. A clock that was set is therefore
-	// forgotten after two windows.
-	offsetWindow = int64(10 * time.Second)
+	// stallMin is the pause of a stream from which the sender may have stopped waiting. It is less than
+	// responseTimeout, because the direction of the responses may have failed first.
+	stallMin = int64(responseTimeout / 2)
+	// offsetWindow is how long one measurement of the offset between two clocks lasts. After a longer pause, a sender
+	// waits for a round trip before it sends messages, so that the receiver can measure again.
+	offsetWindow = 10 * time.Second
 )
+
+// clock reads a node's monotonic clock. All times in this file are such readings, in nanoseconds. A receiver converts
+// the sender's readings to its own clock.
+type clock struct{ zero time.Time }
+
+// newClock returns a clock whose readings from now on are positive.
+func newClock() clock { return clock{time.Now().Add(-time.Second)} }
+
+func (c clock) at(t time.Time) int64 { return int64(t.Sub(c.zero)) }
+
+func (c clock) now() int64 { return c.at(time.Now()) }
 
 // arrival describes how a message has reached this node.
 type arrival struct {
@@ -32,34 +41,38 @@ type arrival struct {
 // the time of its sending, so it includes the difference between the two clocks.
 type transit struct {
 	sender raft.NodeID
-	// arrivedAt and offset describe the latest batch. arrivedAt is 0 before the first.
-	arrivedAt, offset int64
-	// least and leastBefore are the smallest offsets in the window that ends at windowEnd, and in the one before it.
+	// arrivedAt is when the latest batch arrived.
+	arrivedAt int64
+	// least and leastBefore are the smallest offsets in the window that ends at windowEnd by the sender's clock, and in
+	// the one before it.
 	least, leastBefore, windowEnd int64
-	// stalledUntil is when the sender will have learned that the last stall is over.
-	stalledUntil int64
+	// isStalled is true if the sender may have stopped waiting for the latest batch.
+	isStalled bool
 }
 
 // observe notes the arrival of a batch.
 func (t *transit) observe(batch *flotillav1.PublishBatch, now int64) {
 	offset := now - batch.SentAt
-	if t.arrivedAt == 0 {
-		t.offset = offset
+	isOutdated := t.windowEnd == 0 || batch.SentAt >= t.windowEnd+int64(offsetWindow)
+	if isOutdated {
 		t.least = offset
 	}
-	if now >= t.windowEnd {
+	if batch.SentAt >= t.windowEnd {
 		t.leastBefore = t.least
 		t.least = offset
-		t.windowEnd = now + offsetWindow
-	}
-	// A delay that grows step by step is no stall: the sender gets responses, so its publishers go on waiting.
-	if offset-t.offset >= stallMin {
-		t.stalledUntil = now + int64(responseTimeout)
+		t.windowEnd = batch.SentAt + int64(offsetWindow)
 	}
 	t.least = min(t.least, offset)
-	t.offset = offset
+	// An overdue batch in a stream that has not paused has only waited behind others. The sender got their responses,
+	// so its publishers still wait.
+	isOverdue := now > t.local(batch.AwaitedUntil)
+	hasPaused := t.isStalled || now-t.arrivedAt >= stallMin
+	t.isStalled = isOverdue && hasPaused
 	t.arrivedAt = now
 }
+
+// local returns when a batch that is sent at the given time arrives without any delay, by this node's clock.
+func (t *transit) local(sendersTime int64) int64 { return sendersTime + min(t.least, t.leastBefore) }
 
 // arrival describes message i of the batch that was observed last.
 func (t *transit) arrival(batch *flotillav1.PublishBatch, i int) arrival {
@@ -68,8 +81,8 @@ func (t *transit) arrival(batch *flotillav1.PublishBatch, i int) arrival {
 	}
 	return arrival{
 		sender:      t.sender,
-		publishedAt: batch.Messages[i].PublishedAt + min(t.least, t.leastBefore),
-		isLate:      uint32(i) < batch.Abandoned || t.arrivedAt < t.stalledUntil,
+		publishedAt: t.local(batch.Messages[i].PublishedAt),
+		isLate:      uint32(i) < batch.Abandoned || t.isStalled,
 	}
 }
 

@@ -38,6 +38,8 @@ type peer struct {
 	lease    lease
 	// lastProgress is when the node last responded, or when the queue became non-empty, whichever is later.
 	lastProgress time.Time
+	// lastResponse is when the node last responded.
+	lastResponse time.Time
 	// silent is true if the node is not responding, so that publishers do not wait for it.
 	silent bool
 	// queriesPausedUntil is when queries to the node resume after a timeout.

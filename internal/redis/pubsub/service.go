@@ -84,7 +84,7 @@ func (s service) Publish(stream flotillav1.PubSub_PublishServer) error {
 		return errNotForUs
 	}
 	in := &inbound{transit: transit{sender: raft.NodeID(envelope.GetFromNode())}}
-	in.transit.observe(firstBatch, time.Now().UnixNano())
+	in.transit.observe(firstBatch, s.hub.clock.now())
 	s.hub.senders.adopt(envelope.GetFromNode(), in)
 	defer s.hub.senders.remove(envelope.GetFromNode(), in)
 	g := newGrant()
@@ -144,7 +144,7 @@ func (h *Hub) receiveAll(in *inbound, batch *flotillav1.PublishBatch) (*flotilla
 	if in.replaced {
 		return nil, errReplaced
 	}
-	in.transit.observe(batch, time.Now().UnixNano())
+	in.transit.observe(batch, h.clock.now())
 	answer := &flotillav1.PublishReply{Receivers: make([]uint32, len(batch.Messages))}
 	for i, m := range batch.Messages {
 		answer.Receivers[i] = uint32(h.receive(m, in.transit.arrival(batch, i)))

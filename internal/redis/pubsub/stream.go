@@ -102,7 +102,7 @@ func (p *peer) open(ctx context.Context) (flotillav1.PubSub_PublishClient, *flot
 	p.mu.Lock()
 	p.lease = lease{requestTime: time.Now()}
 	p.mu.Unlock()
-	stream.Send(&flotillav1.PublishBatch{Envelope: envelope, Ask: true, SentAt: time.Now().UnixNano()})
+	stream.Send(&flotillav1.PublishBatch{Envelope: envelope, Ask: true, SentAt: p.hub.clock.now()})
 	// If Send has failed, Recv returns the error.
 	firstReply, err := stream.Recv()
 	return stream, firstReply, err
@@ -140,11 +140,13 @@ func (p *peer) nextBatch() *flotillav1.PublishBatch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	batch := &flotillav1.PublishBatch{SentAt: now.UnixNano()}
+	batch := &flotillav1.PublishBatch{SentAt: p.hub.clock.at(now), AwaitedUntil: p.hub.clock.at(p.lastProgress.Add(responseTimeout))}
 	p.expire(now)
+	// A node of release 0.3.0 has no interest, and would not respond to a batch without messages.
+	needsRoundTrip := p.lease.interest != nil && now.Sub(p.lastResponse) > offsetWindow
 	for size := 0; p.inFlight < len(p.queue); p.inFlight++ {
 		e := &p.queue[p.inFlight]
-		if !p.lease.allows(e.message) {
+		if needsRoundTrip || !p.lease.allows(e.message) {
 			p.lease.renew(now)
 			break
 		}
@@ -196,7 +198,8 @@ func (p *peer) handleResponse(r *flotillav1.PublishReply) bool {
 		unwanted = p.removeUnwanted()
 		p.wake()
 	}
-	p.lastProgress = time.Now()
+	p.lastResponse = time.Now()
+	p.lastProgress = p.lastResponse
 	if p.silent {
 		p.silent = false
 		p.unsupported = false

@@ -77,7 +77,7 @@ func statsSeries() []series {
 	gauge("pubsub_patterns", "Patterns with subscribers on this node.", func(s Stats) float64 { return float64(s.PubSub.Patterns) })
 	count("pubsub_published_total", "Messages that clients of this node have published.", func(s Stats) uint64 { return s.PubSub.Published })
 	count("pubsub_delivered_total", "Messages passed to clients of this node, counted for each subscription.", func(s Stats) uint64 { return s.PubSub.Delivered })
-	count("pubsub_dropped_total", "Published messages that did not reach another node, counted for each node.", func(s Stats) uint64 { return s.PubSub.Dropped })
+	count("pubsub_dropped_total", "Published messages that did not reach another node, counted for each node, or that reached this one too late to keep their order.", func(s Stats) uint64 { return s.PubSub.Dropped })
 	count("pubsub_slow_subscribers_total", "Clients disconnected because they read their messages too slowly.", func(s Stats) uint64 { return uint64(s.RESP.SlowSubscribers) + s.PubSub.SlowListeners })
 	gauge("apply_lag_entries", "Entries that are committed but not applied.", func(s Stats) float64 { return float64(s.ApplyLag) })
 	return all

@@ -9,13 +9,12 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
-
-	"github.com/flotilla-kv/flotilla/internal/base/sockets"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
+	"github.com/flotilla-kv/flotilla/internal/base/sockets"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
