@@ -46,7 +46,7 @@ var (
 // match the field's layout.
 func offsetOf[T any](name string, want reflect.Type) uintptr {
 	f, ok := reflect.TypeFor[T]().FieldByName(name)
-	hasOtherKind := want != nil && f.Type.Kind() != want.Kind()
+	hasOtherKind := ok && want != nil && f.Type.Kind() != want.Kind()
 	if !ok || hasOtherKind {
 		panic("script: gopher-lua has changed its field " + name)
 	}
