@@ -51,5 +51,11 @@ func joiningMutants() []*mutant {
 			changes: in("gossip/choice.go", "case len(leads) == 1 && clustername.Differ(", "case false && clustername.Differ("),
 			killers: by("./tests/virtual", "TestClusterNames"),
 		},
+		{
+			name:    "removed-node-stays-a-member",
+			breaks:  "only members of gossip that the shard map lists have the rights of a node",
+			changes: in("node/internal/neighbours/neighbours.go", "return !isListed || ", "return (!isListed && false) || "),
+			killers: by("./tests/virtual", "TestEtcdMembersAreNodesOfTheMap"),
+		},
 	}
 }
