@@ -53,7 +53,7 @@
 // # Checks for damage
 //
 // The leader of the config group also paces the comparison of each group's replicas, and records the progress in
-// the config group; see verifier_schedule.go. Each node paces the check of its own files. The Verifier service runs
+// the config group; see package shardctrler/internal/verifier. Each node paces the check of its own files. The Verifier service runs
 // both checks on demand.
 //
 // # What it refuses

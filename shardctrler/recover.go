@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/verifier"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -94,7 +95,7 @@ func planRecovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotil
 			recovery.Moving = append(recovery.Moving, uint64(m.Shard))
 		}
 	}
-	if err := checkRecoveryNeeded(recovery.Replicas, command, silentNodes); err != nil && (command.Node == 0 || !hasHalted(s.Map(), g.ID, reports)) {
+	if err := checkRecoveryNeeded(recovery.Replicas, command, silentNodes); err != nil && (command.Node == 0 || !verifier.HasHalted(s.Map(), g.ID, reports)) {
 		return nil, command, err
 	}
 	chosen, err := chooseReplica(recovery.Replicas, command)
@@ -157,18 +158,6 @@ func isBeyondRepair(remaining []*flotillav1.LocalReplica) bool {
 		hasLaterEpoch := func(o *flotillav1.LocalReplica) bool { return o.GetEpoch() > l.GetEpoch() }
 		return l.GetDamaged() && isOnlyVoter && !slices.ContainsFunc(remaining, hasLaterEpoch)
 	})
-}
-
-// hasHalted reports whether a group is beyond repair and all its voters, or all but one, have halted. The halted
-// voters may be a majority that can elect a leader, but they cannot serve clients.
-func hasHalted(m *shardmap.Map, group raft.GroupID, reports []*flotillav1.NodeReport) bool {
-	var damaged []*flotillav1.DamagedReplica
-	for _, r := range reports {
-		damaged = append(damaged, r.GetChecks().GetDamaged()...)
-	}
-	voters := votersIfAllDamaged(m, group, damaged)
-	reason, _ := lossOf(voters)
-	return reason != "" && len(notHalted(voters)) <= 1
 }
 
 // chooseReplica returns the replica on the node that the operator has named, or else the replica with the best log.

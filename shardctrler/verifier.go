@@ -1,6 +1,7 @@
 package shardctrler
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,9 +13,11 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/verifier"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -44,16 +47,19 @@ const (
 // progressEvery is the shortest time between two messages about the progress of a check of files.
 const progressEvery = 200 * time.Millisecond
 
+// rangeTimeout bounds the comparison of one key range at one node.
+const rangeTimeout = time.Minute
+
 type progressStream = grpc.ServerStreamingServer[flotillav1.CheckProgress]
 
-// verifier implements the Verifier service.
-type verifier struct {
+// verifierService implements the Verifier service.
+type verifierService struct {
 	flotillav1.UnimplementedVerifierServer
 	c *Controller
 }
 
 // Verifier returns the service that looks for damage. It needs Options.Checker.
-func (c *Controller) Verifier() flotillav1.VerifierServer { return verifier{c: c} }
+func (c *Controller) Verifier() flotillav1.VerifierServer { return verifierService{c: c} }
 
 // mapForChecks returns the shard map, or the reason why this node cannot check anything.
 func (c *Controller) mapForChecks() (*shardmap.Map, error) {
@@ -69,7 +75,7 @@ func (c *Controller) mapForChecks() (*shardmap.Map, error) {
 	return m, nil
 }
 
-func (v verifier) CheckFiles(r *flotillav1.CheckFilesRequest, stream progressStream) error {
+func (v verifierService) CheckFiles(r *flotillav1.CheckFilesRequest, stream progressStream) error {
 	m, err := v.c.mapForChecks()
 	if err != nil {
 		return err
@@ -104,7 +110,7 @@ func (v verifier) CheckFiles(r *flotillav1.CheckFilesRequest, stream progressStr
 	return stream.Send(result)
 }
 
-func (v verifier) checkFilesElsewhere(r *flotillav1.CheckFilesRequest, stream progressStream) error {
+func (v verifierService) checkFilesElsewhere(r *flotillav1.CheckFilesRequest, stream progressStream) error {
 	if hopsOf(stream.Context()) > 0 {
 		return status.Errorf(codes.Unavailable, "another node has the address of node %d", r.NodeId)
 	}
@@ -126,7 +132,7 @@ func (v verifier) checkFilesElsewhere(r *flotillav1.CheckFilesRequest, stream pr
 	return status.Error(codes.Aborted, "the node does not answer")
 }
 
-func (v verifier) CompareRange(ctx context.Context, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error) {
+func (v verifierService) CompareRange(ctx context.Context, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error) {
 	if _, err := v.c.mapForChecks(); err != nil {
 		return nil, err
 	}
@@ -142,6 +148,69 @@ func (v verifier) CompareRange(ctx context.Context, r *flotillav1.CompareRangeRe
 	return nil, status.Error(codes.Unavailable, err.Error())
 }
 
+func (v verifierService) CompareGroup(r *flotillav1.CompareGroupRequest, stream progressStream) error {
+	ctx := stream.Context()
+	return verifier.CompareGroup(ctx, v.c.compareRange, r, stream.Send, func(compared *flotillav1.ComparedGroup) {
+		v.c.recordComparison(ctx, &flotillav1.RecordChecksRequest{Compared: compared})
+	})
+}
+
+// compareRange compares one range at the group's leader, and records a dispute that needs an operator.
+// The error has the code Aborted if another attempt may succeed.
+func (c *Controller) compareRange(ctx context.Context, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error) {
+	m, err := c.mapForChecks()
+	if err != nil {
+		return nil, err
+	}
+	group := raft.GroupID(r.Group)
+	g, exists := m.Group(group)
+	if !exists {
+		return nil, status.Errorf(codes.NotFound, "there is no group %d", group)
+	}
+	c.mu.Lock()
+	hint := c.leaderHints[group]
+	c.mu.Unlock()
+	reason := "the group has no leader that answers"
+	for _, node := range g.LikelyLeaders(hint) {
+		response, err := c.compareRangeAt(ctx, node, r)
+		if err != nil {
+			if status.Code(err) != codes.Unavailable {
+				reason = status.Convert(err).Message()
+			}
+			continue
+		}
+		if verifier.NeedsOperator(response) {
+			c.recordComparison(ctx, &flotillav1.RecordChecksRequest{Disputed: &flotillav1.Loss{Group: uint64(group), Shards: response.DisputedShards}})
+		}
+		return response, nil
+	}
+	return nil, status.Error(codes.Aborted, reason)
+}
+
+func (c *Controller) compareRangeAt(ctx context.Context, node raft.NodeID, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, rangeTimeout)
+	defer cancel()
+	if node == c.self() {
+		return c.Verifier().CompareRange(ctx, r)
+	}
+	for _, conn := range c.Conns(node) {
+		if response, err := flotillav1.NewVerifierClient(conn).CompareRange(ctx, r); status.Code(err) != codes.Unavailable {
+			return response, err
+		}
+	}
+	return nil, status.Errorf(codes.Unavailable, "node %d does not lead the group, or does not answer", node)
+}
+
+// recordComparison stores the result of a comparison in the config group. It only logs a failure, because a
+// comparison is useful even while the config group is down.
+func (c *Controller) recordComparison(ctx context.Context, r *flotillav1.RecordChecksRequest) {
+	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if _, err := c.Verifier().RecordChecks(callCtx, r); err != nil && ctx.Err() == nil {
+		c.logger.Warn("could not record the result of a comparison", "error", err)
+	}
+}
+
 // RecordFindings records in the config group the damage that this node has found or repaired, and adds an event for
 // each finding. The call may be repeated, because findings that are already recorded are skipped. The times of the
 // findings must come from the cluster's clock.
@@ -150,7 +219,7 @@ func (c *Controller) RecordFindings(ctx context.Context, findings []*flotillav1.
 	return err
 }
 
-func (v verifier) RecordChecks(ctx context.Context, r *flotillav1.RecordChecksRequest) (*flotillav1.RecordChecksResponse, error) {
+func (v verifierService) RecordChecks(ctx context.Context, r *flotillav1.RecordChecksRequest) (*flotillav1.RecordChecksResponse, error) {
 	return forwardTo(ctx, v.c, func(ctx context.Context) (*flotillav1.RecordChecksResponse, error) {
 		lead, leads := v.c.currentLeadership()
 		if !leads {
@@ -160,7 +229,7 @@ func (v verifier) RecordChecks(ctx context.Context, r *flotillav1.RecordChecksRe
 			// Nodes of earlier releases would halt on these commands.
 			return nil, topology.ErrNoChecksYet
 		}
-		for _, command := range checkCommands(r, configClock(lead.host)) {
+		for _, command := range verifier.Commands(r, configClock(lead.host)) {
 			if _, err := v.c.propose(ctx, command); err != nil {
 				return nil, fmt.Errorf("record checks: %w", err)
 			}
@@ -171,25 +240,6 @@ func (v verifier) RecordChecks(ctx context.Context, r *flotillav1.RecordChecksRe
 	})
 }
 
-func checkCommands(r *flotillav1.RecordChecksRequest, now int64) (commands []topology.Command) {
-	if g := r.Compared; g != nil {
-		pass := topology.Pass{Group: raft.GroupID(g.Group), Began: now - g.TookMs, Bytes: g.Bytes}
-		commands = append(commands, topology.ReportPasses{Passes: []topology.Pass{pass}})
-	}
-	if d := r.Disputed; d != nil {
-		commands = append(commands, topology.ReportDispute{Group: raft.GroupID(d.Group), Shards: d.Shards})
-	}
-	if len(r.Findings) > 0 {
-		report := topology.ReportFindings{Node: raft.NodeID(r.NodeId)}
-		for _, f := range r.Findings {
-			report.Findings = append(report.Findings, topology.Finding{Number: f.Number, Time: f.TimeMs, Kind: f.Kind,
-				Node: raft.NodeID(f.NodeId), Group: raft.GroupID(f.Group), Text: f.Text})
-		}
-		commands = append(commands, report)
-	}
-	return commands
-}
-
 // configClock returns the time that a new entry of the config group would get, in Unix milliseconds. That time is
 // derived from the clocks of several members, so a single wrong clock does not change it. It is 0 while too few of
 // those clocks are known.
@@ -198,4 +248,72 @@ func configClock(host Host) int64 {
 		return h.host.GroupClock(raft.ConfigGroup)
 	}
 	return time.Now().UnixMilli()
+}
+
+// compareInBackground compares the replicas of all groups while this node leads the config group.
+func (c *Controller) compareInBackground(ctx context.Context) {
+	for startedAt := time.Now(); ctx.Err() == nil && c.options.Checker != nil; {
+		viewChanged, newMap := c.News(), c.maps.Changed()
+		if lead, leads := c.currentLeadership(); leads && lead.machine.State().Has(protocol.Level5) {
+			c.backgroundComparison(lead, startedAt).Run(ctx)
+			continue
+		}
+		select {
+		case <-ctx.Done():
+		case <-viewChanged:
+		case <-newMap:
+		}
+	}
+}
+
+// backgroundComparison returns the comparison for one leadership of the config group. startedAt is when the node
+// started.
+func (c *Controller) backgroundComparison(lead configLeadership, startedAt time.Time) *verifier.Background {
+	return &verifier.Background{
+		Leads: func() bool {
+			current, leads := c.currentLeadership()
+			return leads && current == lead
+		},
+		State:       lead.machine.State,
+		Changed:     c.maps.Changed,
+		Clock:       func() int64 { return configClock(lead.host) },
+		Propose:     c.propose,
+		LastSeen:    c.LastSeen,
+		Compare:     c.compareRange,
+		NoteLoss:    c.options.Checker.NoteLoss,
+		StartedAt:   startedAt,
+		SaveTimeout: callTimeout,
+		Logger:      c.logger,
+	}
+}
+
+// recordedChecks returns what the config group knows about checks, if this node leads it.
+func (c *Controller) recordedChecks() *flotillav1.RecordedChecks {
+	lead, leads := c.currentLeadership()
+	if !leads || !lead.machine.State().Has(protocol.Level5) {
+		return nil
+	}
+	return verifier.Recorded(lead.machine.State(), configClock(lead.host))
+}
+
+// addVerification adds the state of the checks to a status. The field Groups of the status must already be set.
+func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []nodeResponse) {
+	if m.Level < protocol.Level5 {
+		return
+	}
+	var recorded *flotillav1.RecordedChecks
+	var checks []verifier.NodeChecks
+	for _, r := range reports {
+		checks = append(checks, verifier.NodeChecks{Node: r.node, Checks: r.report.GetChecks()})
+		if isLeaderOf(r.node, s.Groups, uint64(raft.ConfigGroup)) {
+			recorded = r.report.GetRecordedChecks()
+		}
+	}
+	var warning string
+	if s.Verification, warning = verifier.Summarize(m, recorded, checks); warning != "" {
+		text := namesInMap(m).annotate(warning)
+		s.Warnings = append(s.Warnings, text)
+		s.Health = cmp.Or(s.Health, new(flotillav1.HealthFacts))
+		s.Health.Concerns = append(s.Health.Concerns, concern.VerificationOverdue.Warnings(text)...)
+	}
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 	"github.com/flotilla-kv/flotilla/internal/ops/importer"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -382,12 +383,12 @@ nothing is deleted, and the cluster serves them all.`,
 			if args[0] == importer.Name {
 				return importer.Abandon(c.Context(), nodes)
 			}
-			if backup.IsStandbyName(args[0]) {
+			if standby.IsStandbyName(args[0]) {
 				archiveLocation, err := location.locationOf(archive)
 				if err != nil {
 					return err
 				}
-				return backup.AbandonStandby(c.Context(), args[0], nodes, backup.AbandonOptions{Archive: archiveLocation, AcceptLoss: acceptLoss,
+				return standby.AbandonStandby(c.Context(), args[0], nodes, standby.AbandonOptions{Archive: archiveLocation, AcceptLoss: acceptLoss,
 					Warn: warnAndConfirm(c, "If the primary and its archive are lost, this deletes the only copy.")})
 			}
 			return backup.Abandon(c.Context(), args[0], nodes)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 )
 
 // followFlags holds the flags of commands that follow an archive.
@@ -25,9 +26,9 @@ func (f *followFlags) addFlags(c *cobra.Command) {
 		"`DIR` for temporary files, about as large as the data (default: the system's)")
 }
 
-// withFollower calls the function use with a backup.Follower that writes to the cluster in --server. It leaves the
+// withFollower calls the function use with a standby.Follower that writes to the cluster in --server. It leaves the
 // follower's field Repository unset, which is the location to read from.
-func (f *followFlags) withFollower(c *cobra.Command, g *globals, use func(*backup.Follower) error) error {
+func (f *followFlags) withFollower(c *cobra.Command, g *globals, use func(*standby.Follower) error) error {
 	nodes, err := g.cluster.ConnectNodes()
 	if err != nil {
 		return err
@@ -38,7 +39,7 @@ func (f *followFlags) withFollower(c *cobra.Command, g *globals, use func(*backu
 		return err
 	}
 	defer remove()
-	return use(&backup.Follower{Standby: nodes, Dir: dir, Logf: linePrinter(c.OutOrStdout()),
+	return use(&standby.Follower{Standby: nodes, Dir: dir, Logf: linePrinter(c.OutOrStdout()),
 		BeginStage: stagePrinter(c.ErrOrStderr())})
 }
 
@@ -90,10 +91,10 @@ the name that "flotilla status" shows.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			repo, err := f.location.open(c.Context(), args[0])
 			if err != nil {
-				return backup.WithTakeOverAdvice(err)
+				return standby.WithTakeOverAdvice(err)
 			}
 			defer repo.Close()
-			return f.withFollower(c, g, func(follower *backup.Follower) error {
+			return f.withFollower(c, g, func(follower *standby.Follower) error {
 				follower.Repository = repo
 				err := follower.Run(c.Context())
 				if errors.Is(err, context.Canceled) && c.Context().Err() != nil {

@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 )
 
 func newFreezeCommand(g *globals) *cobra.Command {
@@ -13,7 +13,7 @@ func newFreezeCommand(g *globals) *cobra.Command {
 		undo     bool
 		location locationFlags
 		archive  string
-		o        backup.ThawOptions
+		o        standby.ThawOptions
 	)
 	command := &cobra.Command{
 		Use:   "freeze",
@@ -35,7 +35,7 @@ the running archive, or reads the archive's location itself.`,
 			}
 			defer nodes.Close()
 			if !undo {
-				if err := backup.Freeze(c.Context(), nodes); err != nil {
+				if err := standby.Freeze(c.Context(), nodes); err != nil {
 					return err
 				}
 				fmt.Fprintln(c.OutOrStdout(), "The cluster is frozen")
@@ -45,7 +45,7 @@ the running archive, or reads the archive's location itself.`,
 				return err
 			}
 			o.Warn = warnAndConfirm(c, "If a standby has taken over, both clusters will take writes.")
-			if err := backup.Thaw(c.Context(), nodes, o); err != nil {
+			if err := standby.Thaw(c.Context(), nodes, o); err != nil {
 				return err
 			}
 			fmt.Fprintln(c.OutOrStdout(), "The cluster serves")

@@ -7,12 +7,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 )
 
 func newTakeOverCommand(g *globals) *cobra.Command {
 	var (
 		f followFlags
-		o backup.TakeOverOptions
+		o standby.TakeOverOptions
 	)
 	command := &cobra.Command{
 		Use:   "take-over [LOCATION]",
@@ -42,7 +43,7 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 			if o.Archive, err = f.location.locationOf(cmp.Or(args...)); err != nil {
 				return err
 			}
-			return f.withFollower(c, g, func(follower *backup.Follower) error {
+			return f.withFollower(c, g, func(follower *standby.Follower) error {
 				result, err := follower.TakeOver(c.Context(), o)
 				if err != nil {
 					return err

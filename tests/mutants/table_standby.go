@@ -9,6 +9,7 @@ func standbyMutants() []*mutant {
 		virtual  = "./tests/virtual"
 		closure  = "shardkv/internal/machine/closure.go"
 		backup   = "internal/ops/backup/"
+		standby  = "internal/ops/standby/"
 		exporter = "internal/ops/exporter/"
 	)
 	return []*mutant{
@@ -40,7 +41,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "take-over-keeps-partial-transactions",
 			breaks:  "a standby that takes over has whole transactions",
-			changes: in(backup+"standby.go", "err := s.mirror.Settle(s.mirror.Last.Shards)", "err := error(nil)"),
+			changes: in(standby+"syncer.go", "err := s.mirror.SettleAtCut()", "err := error(nil)"),
 			killers: by(virtual, "TestATakeOverAfterALossHasWholeTransactions"),
 		},
 		{
@@ -53,13 +54,13 @@ func standbyMutants() []*mutant {
 		{
 			name:    "old-freeze-allows-take-over",
 			breaks:  "a takeover waits for proof that the primary is still frozen",
-			changes: in(backup+"takeover.go", "if !f.takeOver.AcceptLoss {", "if !f.takeOver.AcceptLoss && !last.Frozen {"),
+			changes: in(standby+"takeover.go", "if !f.takeOver.AcceptLoss {", "if !f.takeOver.AcceptLoss && !last.Frozen {"),
 			killers: by(virtual, "TestATakeOverWaitsForTheFreeze"),
 		},
 		{
 			name:    "standby-never-repaired",
 			breaks:  "a part of a shard that differs from the archive is written again",
-			changes: in(backup+"standby.go", "s.dirtySlices[c.slice] = true", ""),
+			changes: in(standby+"syncer.go", "s.dirtySlices[c.slice] = true", ""),
 			killers: by(virtual, "TestAFollowerRepairsItsStandby"),
 		},
 		{
@@ -95,7 +96,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "delayed-record-counts-as-freeze",
 			breaks:  "an archive record that was already in flight does not prove a freeze",
-			changes: in(backup+"takeover.go", "if newRecords > 1 &&", "if newRecords > 0 &&"),
+			changes: in(standby+"takeover.go", "if newRecords > 1 &&", "if newRecords > 0 &&"),
 			killers: by(virtual, "TestADelayedRecordProvesNoFreeze"),
 		},
 		{
@@ -107,7 +108,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "loss-not-reported",
 			breaks:  "a takeover that loses writes reports the time to which it has gone back",
-			changes: in(backup+"takeover.go", "case claim.LostAfter != 0:", "case false:"),
+			changes: in(standby+"takeover.go", "case claim.LostAfter != 0:", "case false:"),
 			killers: by(virtual, "TestATakeOverGoesBackBeforeDamage"),
 		},
 		{
@@ -119,20 +120,20 @@ func standbyMutants() []*mutant {
 		{
 			name:    "frozen-backup-counts-as-proof-of-freeze",
 			breaks:  "only a record of the archive, and not a backup, proves a freeze",
-			changes: in(backup+"takeover.go", "if r.Archived && r.Cut > last.Cut {", "if r.Cut > last.Cut {"),
+			changes: in(standby+"takeover.go", "if r.Archived && r.Cut > last.Cut {", "if r.Cut > last.Cut {"),
 			killers: by(virtual, "TestABackupOfAFrozenClusterAllowsNoPlannedTakeOver"),
 		},
 		{
 			name:   "abandoned-standby-takes-over",
 			breaks: "an abandoned standby is not reported as taken over",
-			changes: in("internal/ops/backup/takeover.go",
+			changes: in(standby+"takeover.go",
 				"if err == nil && !complete {", "if err == nil && !complete && false {"),
 			killers: by(virtual, "TestAnAbandonedStandbyHasNotTakenOver"),
 		},
 		{
 			name:    "take-over-loses-writes-without-consent",
 			breaks:  "a takeover goes back to before damaged files only if it is allowed to lose writes",
-			changes: in(backup+"follow.go", "if f.takeOver.AcceptLoss && f.intactRecords == nil", "if f.intactRecords == nil"),
+			changes: in(standby+"follow.go", "if f.takeOver.AcceptLoss && f.intactRecords == nil", "if f.intactRecords == nil"),
 			killers: by(virtual, "TestATakeOverGoesBackBeforeDamage"),
 		},
 		{
@@ -145,7 +146,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "archive-needs-lock-before-freezing",
 			breaks:  "a replaced primary is frozen, even if its successor holds the lock of the backup location",
-			changes: in(backup+"owner.go", "return replacedError{ownership.ID}", "return ErrOtherCluster"),
+			changes: in(backup+"owner.go", "return ReplacedError{ownership.ID}", "return ErrOtherCluster"),
 			killers: by(virtual, "TestAReplacedPrimaryFreezesWhenItReturns"),
 		},
 		{
@@ -157,7 +158,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "undo-trusts-silent-archive",
 			breaks:  "if the backup location shows a freeze, the freeze is undone only after a check that no standby has taken over",
-			changes: in(backup+"thaw.go", "last.GetFrozen() || last.GetCut() == 0", "last.GetCut() == 0"),
+			changes: in(standby+"thaw.go", "last.GetFrozen() || last.GetCut() == 0", "last.GetCut() == 0"),
 			killers: by(virtual, "TestAFreezeIsNotUndoneAfterATakeOver"),
 		},
 		{
@@ -175,31 +176,31 @@ func standbyMutants() []*mutant {
 		{
 			name:    "last-copy-abandoned",
 			breaks:  "a standby with the only copy is not abandoned",
-			changes: in(backup+"lastcopy.go", "if !o.AcceptLoss {", "if false {"),
+			changes: in(standby+"lastcopy.go", "if !o.AcceptLoss {", "if false {"),
 			killers: by(virtual, "TestTheLastCopyOpens"),
 		},
 		{
 			name:    "follower-not-asked-to-finish",
 			breaks:  "the follow process completes the open transactions when the backup location is lost",
-			changes: in(backup+"lostarchive.go", "!complete && state.source != \"\" {", "false {"),
+			changes: in(standby+"lostarchive.go", "!complete && state.source != \"\" {", "false {"),
 			killers: by(virtual, "TestATakeOverWithoutTheLocationHasWholeTransactions"),
 		},
 		{
 			name:    "unfilled-standby-opens",
 			breaks:  "without the archive, a standby opens to clients only if it has a complete copy",
-			changes: in(backup+"closures.go", "GetUntil() > clockAtStart", "GetUntil() >= clockAtStart"),
+			changes: in(standby+"state.go", "GetUntil() > clockAtStart", "GetUntil() >= clockAtStart"),
 			killers: by(virtual, "TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive"),
 		},
 		{
 			name:    "take-over-discards-only-copy",
 			breaks:  "a takeover does not go far back without confirmation",
-			changes: in(backup+"follow.go", "&& !f.takeOver.AllowRollback {", "&& false {"),
+			changes: in(standby+"follow.go", "&& !f.takeOver.AllowRollback {", "&& false {"),
 			killers: by(virtual, "TestAStandbyKeepsWhatTheArchiveHasLost"),
 		},
 		{
 			name:    "take-over-reuses-revisions",
 			breaks:  "a takeover that loses writes raises the revisions of virtual etcds",
-			changes: in(backup+"finish.go", "if !lossless {", "if false {"),
+			changes: in(standby+"finish.go", "if !lossless {", "if false {"),
 			killers: by(virtual, "TestATakeOverWithALossRaisesRevisions"),
 		},
 		{

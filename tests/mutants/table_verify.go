@@ -6,14 +6,14 @@ func verifyMutants() []*mutant {
 		{
 			name:    "verify-counts-unchecked-replica",
 			breaks:  "a replica that was not checked does not count as verified",
-			changes: in("shardctrler/verifier_schedule.go", "case verdicts(r.result.GetVerdicts()).allEqual():", "case r.result != nil:"),
-			killers: by("./shardctrler", "TestAMissedReplicaIsNotVerifiedAndHidesNothing"),
+			changes: in("shardctrler/internal/verifier/schedule.go", "case verdicts(r.result.GetVerdicts()).allEqual():", "case r.result != nil:"),
+			killers: by("./shardctrler/internal/verifier", "TestAMissedReplicaIsNotVerifiedAndHidesNothing"),
 		},
 		{
 			name:    "verify-starts-over",
 			breaks:  "a new leader continues the comparisons of the old one",
-			changes: in("shardctrler/verifier_schedule.go", `active: record.Next != ""`, "active: false"),
-			killers: by("./shardctrler", "TestAPassOver100GiBSurvivesDailyRestarts"),
+			changes: in("shardctrler/internal/verifier/schedule.go", `active: record.Next != ""`, "active: false"),
+			killers: by("./shardctrler/internal/verifier", "TestAPassOver100GiBSurvivesDailyRestarts"),
 		},
 		{
 			name:    "verify-stalls-after-clocks-were-ahead",

@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -70,7 +71,7 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 		standbyLink := newProxy(t, primaryLink.upstream.DialContext) // the link from the standby's region
 		standbyLink.bucket = primaryLink.bucket
 		primary := bootstrapOneNode(t, cluster.Shape{Shards: 8, Groups: 3})
-		standby := bootstrapOneNode(t, cluster.Shape{Shards: 2, Groups: 2})
+		standbyNode := bootstrapOneNode(t, cluster.Shape{Shards: 2, Groups: 2})
 		startArchive := func() (stop func()) {
 			repo := createRepository(t, primaryLink, "")
 			a := &backup.Archive{Cluster: primary, Repository: repo, Interval: time.Second, OnStall: func(error, time.Duration) {},
@@ -81,8 +82,8 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			wait.For(t, "the archive has begun", func() bool { return backup.IsOwner(t.Context(), primary, repo) })
 			return stop
 		}
-		newFollower := func() *backup.Follower {
-			return &backup.Follower{Repository: createRepository(t, standbyLink, ""), Standby: standby, Dir: filepath.Join(t.TempDir(), "d"),
+		newFollower := func() *standby.Follower {
+			return &standby.Follower{Repository: createRepository(t, standbyLink, ""), Standby: standbyNode, Dir: filepath.Join(t.TempDir(), "d"),
 				Logf: t.Logf}
 		}
 		stopArchive := startArchive()
@@ -108,7 +109,7 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			p.set(func() { p.decide = func(*http.Request) fault { return faultDisconnect } })
 			began := time.Now().UnixMilli()
 			wait.For(t, "the follower reports that it lacks some records", func() bool {
-				closure, _ := backup.FirstClosure(t.Context(), standby)
+				closure, _ := backup.FirstClosure(t.Context(), standbyNode)
 				return closure.GetReported()-max(began, closure.GetReached()) > 3*time.Second.Milliseconds()
 			})
 			p.set(func() { p.decide = nil })
@@ -124,20 +125,20 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			injectFault()
 			healedAt := time.Now().UnixMilli()
 			wait.For(t, "the standby has caught up", func() bool {
-				closure, _ := backup.FirstClosure(t.Context(), standby)
+				closure, _ := backup.FirstClosure(t.Context(), standbyNode)
 				return closure.GetReached() > healedAt && closure.GetUntil() > 1
 			})
 		}
 		stopWriting()
-		if err := backup.Freeze(t.Context(), primary); err != nil {
+		if err := standby.Freeze(t.Context(), primary); err != nil {
 			t.Fatal(err)
 		}
 		archiveLocation := backup.Location{Name: location(standbyLink, standbyLink.bucket, ""), Options: repository.Options{Key: bytes.Repeat([]byte("k"), 32)}}
-		if r, err := newFollower().TakeOver(t.Context(), backup.TakeOverOptions{Archive: archiveLocation}); err != nil || !r.Last.Frozen {
+		if r, err := newFollower().TakeOver(t.Context(), standby.TakeOverOptions{Archive: archiveLocation}); err != nil || !r.Last.Frozen {
 			t.Fatalf("TakeOver returned %v and error %v, want it to end with the record of the frozen primary", r, err)
 		}
 		for i := range counters {
-			item, err := standby.c.Client().Get(t.Context(), fmt.Sprint("counter", i))
+			item, err := standbyNode.c.Client().Get(t.Context(), fmt.Sprint("counter", i))
 			if string(item.Value) != strconv.FormatInt(acknowledged.Load(), 10) {
 				t.Errorf("counter %d is %s, want %d: %v", i, item.Value, acknowledged.Load(), err)
 			}

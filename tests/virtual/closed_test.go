@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
@@ -125,7 +126,7 @@ func TestAFreezeEndsWatches(t *testing.T) {
 		if err != nil || r.GetCode() != flotillav1.Code_OK {
 			t.Fatalf("the watch began with %v (error %v), want OK", r, err)
 		}
-		mustSucceed(t, backup.Freeze(ctx, backupNodes{c}))
+		mustSucceed(t, standby.Freeze(ctx, backupNodes{c}))
 		for err == nil && r.GetCode() == flotillav1.Code_OK {
 			r, err = stream.Recv()
 		}

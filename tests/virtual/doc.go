@@ -45,7 +45,7 @@
 //   - The location is the directory that stores the primary's backups.
 //   - An archive is the process that keeps copying a cluster's logs to the location, and also the data that it has
 //     written. It adds a record every second, which describes one consistent state of the cluster.
-//   - The follow process (backup.Follower, not a Raft follower) applies those records to the standby.
+//   - The follow process (standby.Follower, not a Raft follower) applies those records to the standby.
 //   - A frozen cluster refuses reads and writes. A take-over turns the standby into the new primary. A planned
 //     take-over requires a frozen primary, and loses no writes.
 package virtual

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/exporter"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
@@ -58,13 +59,13 @@ func TestAnExportNoticesAnUndoneFreeze(t *testing.T) {
 				r.startArchive(r.primary)
 				countingBegan, thawed := make(chan struct{}), make(chan struct{})
 				export := r.startExport(server, func() { close(countingBegan); <-thawed })
-				mustSucceed(t, backup.Freeze(ctx, primary))
+				mustSucceed(t, standby.Freeze(ctx, primary))
 				<-countingBegan
-				mustSucceed(t, backup.Thaw(ctx, primary, backup.ThawOptions{}))
+				mustSucceed(t, standby.Thaw(ctx, primary, standby.ThawOptions{}))
 				mustRunCommand(t, r.primary.Client(), "SET", "later", "v")
 				close(thawed)
 				time.Sleep(servingTime)
-				mustSucceed(t, backup.Freeze(ctx, primary))
+				mustSucceed(t, standby.Freeze(ctx, primary))
 				mustSucceed(t, export.wait())
 				if keys := server.Do(t, "KEYS", "*"); keys != "*1\r\n$5\r\nlater\r\n" {
 					t.Errorf("the server has the keys %q, want only the key \"later\"", keys)
@@ -85,7 +86,7 @@ func TestAnExportKeepsTheKeysOfOthers(t *testing.T) {
 		time.Sleep(time.Second)
 		export.stop()
 		server.Do(t, "SET", "other", "v")
-		mustSucceed(t, backup.Freeze(t.Context(), backupNodes{r.primary}))
+		mustSucceed(t, standby.Freeze(t.Context(), backupNodes{r.primary}))
 		if err := r.startExport(server, func() {}).wait(); err == nil || server.Do(t, "EXISTS", "other") != ":1\r\n" {
 			t.Errorf("the export ended with %v, want an error and the other client's key kept", err)
 		}
@@ -122,13 +123,13 @@ func TestAFreezeIsNotUndoneAfterAnExport(t *testing.T) {
 				r.freeze()
 				mustSucceed(r.t, r.startExport(server, func() {}).wait())
 				for range 2 {
-					failsWith(r.t, r.undoFreeze(backup.ThawOptions{}), "an export of this cluster has finished")
+					failsWith(r.t, r.undoFreeze(standby.ThawOptions{}), "an export of this cluster has finished")
 				}
 				failsWith(r.t, r.takeOver(false /* acceptLoss */).wait(), "was exported")
-				mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{AcceptLoss: true}))
+				mustSucceed(r.t, r.undoFreeze(standby.ThawOptions{AcceptLoss: true}))
 				r.waitCaughtUp()
 				r.freeze()
-				mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{}))
+				mustSucceed(r.t, r.undoFreeze(standby.ThawOptions{}))
 			})
 		})
 	}

@@ -12,7 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/node"
@@ -79,7 +79,7 @@ func TestAFrozenClusterLetsNobodyWait(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 
-		mustSucceed(t, backup.Freeze(ctx, backupNodes{c}))
+		mustSucceed(t, standby.Freeze(ctx, backupNodes{c}))
 		checkProbes(http.StatusServiceUnavailable)
 		for n, client := range waitingClients {
 			var err error
@@ -102,7 +102,7 @@ func TestAFrozenClusterLetsNobodyWait(t *testing.T) {
 			failsWith(t, end(), "frozen")
 		}
 
-		mustSucceed(t, backup.Thaw(ctx, backupNodes{c}, backup.ThawOptions{}))
+		mustSucceed(t, standby.Thaw(ctx, backupNodes{c}, standby.ThawOptions{}))
 		checkProbes(http.StatusOK)
 		time.Sleep(3 * time.Second)
 		for i := range c.Nodes {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -41,8 +42,8 @@ func (r *regions) abandon(archive backup.Location, acceptLoss bool) error {
 	if err != nil || closure == nil {
 		return err
 	}
-	return backup.AbandonStandby(r.t.Context(), closure.GetName(), backupNodes{r.standby},
-		backup.AbandonOptions{Archive: archive, AcceptLoss: acceptLoss})
+	return standby.AbandonStandby(r.t.Context(), closure.GetName(), backupNodes{r.standby},
+		standby.AbandonOptions{Archive: archive, AcceptLoss: acceptLoss})
 }
 
 func (r *regions) wantKeyAtStandby(key string) {
@@ -75,7 +76,7 @@ func TestTheLastCopyOpens(t *testing.T) {
 				failsWith(t, r.abandon(backup.Location{}, false /* acceptLoss */), "only copy")
 				failsWith(t, r.takeOver(false /* acceptLoss */).wait(), "take-over --accept-loss")
 
-				result, err := r.newFollower().TakeOver(t.Context(), backup.TakeOverOptions{AcceptLoss: true})
+				result, err := r.newFollower().TakeOver(t.Context(), standby.TakeOverOptions{AcceptLoss: true})
 				mustSucceed(t, err)
 				r.wantKeyAtStandby("first")
 				warnings := strings.Join(result.Warnings, "; ")
@@ -102,11 +103,11 @@ func TestAWrongNameOrMissingKeyIsNotTreatedAsALostLocation(t *testing.T) {
 	inRegions(t, 1 /* nodes */, func(r *regions) {
 		r.key = locationKey
 		_, follower := r.startFollowing()
-		_, err := r.newFollower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: r.dir + "x"}, AcceptLoss: true})
+		_, err := r.newFollower().TakeOver(r.t.Context(), standby.TakeOverOptions{Archive: backup.Location{Name: r.dir + "x"}, AcceptLoss: true})
 		failsWith(r.t, err, "still receives new records")
 		follower.stop()
 		for name, want := range map[string]string{r.dir + "x": "This standby follows " + r.dir, r.dir: "no key was given"} {
-			_, err := r.newFollower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: name}, AcceptLoss: true})
+			_, err := r.newFollower().TakeOver(r.t.Context(), standby.TakeOverOptions{Archive: backup.Location{Name: name}, AcceptLoss: true})
 			failsWith(r.t, err, want)
 		}
 		mustSucceed(r.t, r.abandon(backup.Location{}, false /* acceptLoss */)) // allowed, because the follow process was healthy a moment ago

@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -56,11 +57,11 @@ func (r *regions) waitPrimaryRetired() {
 }
 
 // undoFreeze undoes a freeze of the primary.
-func (r *regions) undoFreeze(o backup.ThawOptions) error {
-	return backup.Thaw(r.t.Context(), backupNodes{r.primary}, o)
+func (r *regions) undoFreeze(o standby.ThawOptions) error {
+	return standby.Thaw(r.t.Context(), backupNodes{r.primary}, o)
 }
 
-func (r *regions) freeze() { mustSucceed(r.t, backup.Freeze(r.t.Context(), backupNodes{r.primary})) }
+func (r *regions) freeze() { mustSucceed(r.t, standby.Freeze(r.t.Context(), backupNodes{r.primary})) }
 
 func (r *regions) backUpPrimary(o backup.Options) error {
 	_, err := backup.Create(r.t.Context(), backupNodes{r.primary}, r.repo(), o)
@@ -109,7 +110,7 @@ func TestAReplacedPrimaryFreezesWhenItReturns(t *testing.T) {
 				comeBack(r)
 				r.waitPrimaryRetired()
 				r.freeze()
-				failsWith(r.t, r.undoFreeze(backup.ThawOptions{}), "has taken over")
+				failsWith(r.t, r.undoFreeze(standby.ThawOptions{}), "has taken over")
 				_, err := connTo(r.primary, 0).do("GET", "first")
 				failsWith(r.t, err, "has replaced it")
 			})
@@ -142,10 +143,10 @@ func TestAFreezeIsNotUndoneAfterATakeOver(t *testing.T) {
 		r.waitCaughtUp()
 		archive.stop()
 		mustSucceed(r.t, r.takeOver(true /* acceptLoss */).wait())
-		failsWith(r.t, r.undoFreeze(backup.ThawOptions{}), "cannot check")
-		failsWith(r.t, r.undoFreeze(backup.ThawOptions{Archive: r.location()}), "has taken over")
+		failsWith(r.t, r.undoFreeze(standby.ThawOptions{}), "cannot check")
+		failsWith(r.t, r.undoFreeze(standby.ThawOptions{Archive: r.location()}), "has taken over")
 		r.waitPrimaryRetired()
-		mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{AcceptLoss: true}))
+		mustSucceed(r.t, r.undoFreeze(standby.ThawOptions{AcceptLoss: true}))
 		if !acceptsWrites(r.t, r.primary) {
 			r.t.Error("the cluster is still frozen")
 		}
@@ -159,7 +160,7 @@ func TestAFreezeIsUndoneWithoutTheLocation(t *testing.T) {
 		r.key = locationKey
 		archive, _ := r.startFollowing()
 		warnings := 0
-		o := backup.ThawOptions{Warn: func(string) error {
+		o := standby.ThawOptions{Warn: func(string) error {
 			warnings++
 			return nil
 		}}
@@ -188,7 +189,7 @@ func TestAnUndoRevokesAClaimThatIsOnItsWay(t *testing.T) {
 				time.Sleep(2 * time.Second)
 				ownership, err := r.repo().Ownership(r.t.Context())
 				mustSucceed(r.t, err)
-				mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{}))
+				mustSucceed(r.t, r.undoFreeze(standby.ThawOptions{}))
 				claim := repository.Ownership{ID: "standby", Replaces: ownership.ID}
 				failsWith(r.t, r.repo().SwapOwnership(r.t.Context(), ownership, claim), "in use")
 			})
@@ -206,11 +207,11 @@ func TestThePrimaryGoesOnAfterItsStandbyWasAbandoned(t *testing.T) {
 		failsWith(r.t, archive.wait(), "frozen now")
 		takeOver.stop()
 		mustSucceed(r.t, r.abandon(backup.Location{}, false /* acceptLoss */))
-		failsWith(r.t, r.undoFreeze(backup.ThawOptions{}), "has taken over")
+		failsWith(r.t, r.undoFreeze(standby.ThawOptions{}), "has taken over")
 		failsWith(r.t, r.backUpPrimary(backup.Options{TakeOver: true}), "may have newer writes")
 		failsWith(r.t, r.takeOver(true /* acceptLoss */).wait(), "was abandoned")
 		mustSucceed(r.t, r.backUpPrimary(backup.Options{TakeOver: true}))
-		mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{}))
+		mustSucceed(r.t, r.undoFreeze(standby.ThawOptions{}))
 		if !acceptsWrites(r.t, r.primary) {
 			r.t.Error("the primary is still frozen")
 		}
@@ -298,7 +299,7 @@ func TestTakingTheLocationBackFreezesTheSuccessor(t *testing.T) {
 		r.waitPrimaryRetired()
 		successor := r.startArchive(r.standby)
 		mustSucceed(r.t, r.backUpPrimary(backup.Options{TakeOver: true, AcceptLoss: true}))
-		mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{}))
+		mustSucceed(r.t, r.undoFreeze(standby.ThawOptions{}))
 		failsWith(r.t, successor.wait(), "frozen now")
 		failsWith(r.t, r.takeOver(true /* acceptLoss */).wait(), "no standby")
 	})

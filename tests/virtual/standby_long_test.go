@@ -10,6 +10,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -130,7 +131,7 @@ func TestLongATakeOverGoesBackBehindTheHeldClock(t *testing.T) {
 		failsWith(t, r.takeOver(true /* acceptLoss */).wait(), "the only copy")
 		ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 		defer cancel()
-		_, err = r.newFollower().TakeOver(ctx, backup.TakeOverOptions{AcceptLoss: true, AllowRollback: true})
+		_, err = r.newFollower().TakeOver(ctx, standby.TakeOverOptions{AcceptLoss: true, AllowRollback: true})
 		mustSucceed(t, err)
 		if contents := dumpAll(t, r.standby); len(contents) != 1 || contents["stays"] == "" {
 			t.Errorf("the standby has %v, want only the key \"stays\"", contents)

@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
@@ -104,14 +105,14 @@ func (r *regions) startArchiveOf(c backup.Cluster, save func(context.Context, *b
 	return j
 }
 
-func (r *regions) newFollower() *backup.Follower {
+func (r *regions) newFollower() *standby.Follower {
 	say := func(format string, args ...any) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.output = append(r.output, fmt.Sprintf(format, args...))
 		r.t.Logf(format, args...)
 	}
-	return &backup.Follower{Standby: backupNodes{r.standby}, Dir: filepath.Join(r.t.TempDir(), "d"),
+	return &standby.Follower{Standby: backupNodes{r.standby}, Dir: filepath.Join(r.t.TempDir(), "d"),
 		Logf: say}
 }
 
@@ -126,8 +127,8 @@ func (r *regions) location() backup.Location {
 	return backup.Location{Name: r.dir, Options: repository.Options{Key: r.key}}
 }
 
-func (r *regions) takeOverOptions(acceptLoss bool) backup.TakeOverOptions {
-	return backup.TakeOverOptions{Archive: r.location(), AcceptLoss: acceptLoss}
+func (r *regions) takeOverOptions(acceptLoss bool) standby.TakeOverOptions {
+	return standby.TakeOverOptions{Archive: r.location(), AcceptLoss: acceptLoss}
 }
 
 // countPrinted counts how often follow processes have printed text.
@@ -160,7 +161,7 @@ func (r *regions) waitCaughtUp() {
 func (r *regions) switchOver() (pause time.Duration) {
 	r.t.Helper()
 	ctx, began := r.t.Context(), time.Now()
-	mustSucceed(r.t, backup.Freeze(ctx, backupNodes{r.primary}))
+	mustSucceed(r.t, standby.Freeze(ctx, backupNodes{r.primary}))
 	firstResult, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(false /* acceptLoss */))
 	mustSucceed(r.t, err)
 	pause = time.Since(began)
@@ -171,7 +172,7 @@ func (r *regions) switchOver() (pause time.Duration) {
 	}
 	// Let the old archive exit, so that it does not freeze the primary again.
 	time.Sleep(5 * time.Second)
-	mustSucceed(r.t, backup.Thaw(ctx, backupNodes{r.primary}, backup.ThawOptions{AcceptLoss: true}))
+	mustSucceed(r.t, standby.Thaw(ctx, backupNodes{r.primary}, standby.ThawOptions{AcceptLoss: true}))
 	lastRecord := firstResult.Last
 	if want, got := dumpAll(r.t, r.primary), dumpAll(r.t, r.standby); !lastRecord.Frozen || !maps.Equal(want, got) {
 		r.t.Errorf("the last record shows a freeze: %v; want that, and equal keys. The standby has\n%.60v\nand the primary had\n%.60v", lastRecord.Frozen, got, want)
@@ -440,13 +441,13 @@ func TestATakeOverWaitsForTheFreeze(t *testing.T) {
 		}
 		archive := r.startArchive(r.primary)
 		follower := r.startFollower()
-		mustSucceed(t, backup.Freeze(ctx, backupNodes{r.primary}))
+		mustSucceed(t, standby.Freeze(ctx, backupNodes{r.primary}))
 		r.waitCaughtUp()
 		archive.stop()
 		follower.stop()
-		mustSucceed(t, backup.Thaw(ctx, backupNodes{r.primary}, backup.ThawOptions{}))
+		mustSucceed(t, standby.Thaw(ctx, backupNodes{r.primary}, standby.ThawOptions{}))
 		mustRunCommand(t, r.primary.Client(), "SET", "later", "v")
-		if _, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(false /* acceptLoss */)); !errors.Is(err, backup.ErrNotFrozen) {
+		if _, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(false /* acceptLoss */)); !errors.Is(err, standby.ErrNotFrozen) {
 			t.Errorf("a take-over from a primary that still serves returned %v, want ErrNotFrozen", err)
 		}
 		r.startArchive(r.primary)

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -117,16 +118,16 @@ func (d *switchRun) runCommand(run func(context.Context) error) string {
 }
 
 func (d *switchRun) tryFreeze() {
-	d.runCommand(func(ctx context.Context) error { return backup.Freeze(ctx, backupNodes{d.primary}) })
+	d.runCommand(func(ctx context.Context) error { return standby.Freeze(ctx, backupNodes{d.primary}) })
 }
 
 func (d *switchRun) tryUndo() {
 	d.followAdvice(d.runCommand(func(ctx context.Context) error {
-		return backup.Thaw(ctx, backupNodes{d.primary}, backup.ThawOptions{})
+		return standby.Thaw(ctx, backupNodes{d.primary}, standby.ThawOptions{})
 	}))
 }
 
-func (d *switchRun) tryTakeOver(o backup.TakeOverOptions) {
+func (d *switchRun) tryTakeOver(o standby.TakeOverOptions) {
 	d.acceptedLoss = d.acceptedLoss || o.AcceptLoss
 	d.followAdvice(d.runCommand(func(ctx context.Context) error {
 		_, err := d.newFollower().TakeOver(ctx, o)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 )
 
 // takeOver runs a take-over in the background.
@@ -33,7 +34,7 @@ func TestABackupOfAFrozenClusterAllowsNoPlannedTakeOver(t *testing.T) {
 		r.waitCaughtUp()
 		archive.stop()
 		mustRunCommand(t, r.primary.Client(), "SET", "later", "v")
-		mustSucceed(t, backup.Freeze(ctx, backupNodes{r.primary}))
+		mustSucceed(t, standby.Freeze(ctx, backupNodes{r.primary}))
 		takeOver := r.takeOver(false /* acceptLoss */)
 		for range 2 {
 			time.Sleep(time.Second)
@@ -41,7 +42,7 @@ func TestABackupOfAFrozenClusterAllowsNoPlannedTakeOver(t *testing.T) {
 			mustSucceed(t, err)
 			mustSucceed(t, backup.Save(ctx, repo, record))
 		}
-		if err := takeOver.wait(); !errors.Is(err, backup.ErrNotFrozen) {
+		if err := takeOver.wait(); !errors.Is(err, standby.ErrNotFrozen) {
 			t.Errorf("the take-over ended with %v, want ErrNotFrozen", err)
 		}
 	})
@@ -133,11 +134,11 @@ func TestADelayedRecordProvesNoFreeze(t *testing.T) {
 		r.startFollower()
 		r.waitCaughtUp()
 		archive.stop()
-		mustSucceed(t, backup.Freeze(ctx, primary))
+		mustSucceed(t, standby.Freeze(ctx, primary))
 		r.startArchiveWith(r.primary, func(ctx context.Context, record *backup.Record) error {
 			return errors.Join(tick.Sleep(ctx, 3*time.Second), backup.Save(ctx, repo, record))
 		})
-		mustSucceed(t, backup.Thaw(ctx, primary, backup.ThawOptions{}))
+		mustSucceed(t, standby.Thaw(ctx, primary, standby.ThawOptions{}))
 		mustRunCommand(t, r.primary.Client(), "SET", "later", "v")
 		r.switchOver()
 	})

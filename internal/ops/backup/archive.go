@@ -42,7 +42,7 @@ type Archive struct {
 	// OnFull is called when the location is out of space. It should delete outdated backups.
 	OnFull func(context.Context)
 
-	stalls *stallReporter
+	stalls *StallReporter
 	keeper *logKeeper
 	// unlock releases archiveLock. It is nil until the lock is first acquired.
 	unlock func()
@@ -61,18 +61,18 @@ type Archive struct {
 //
 // If a standby has taken over, Run freezes the cluster, and returns an error that matches ErrOtherCluster.
 func (a *Archive) Run(ctx context.Context) error {
-	a.stalls = &stallReporter{report: a.OnStall}
+	a.stalls = &StallReporter{Report: a.OnStall}
 	err := a.runUntilReplaced(ctx)
-	replaced, ok := errors.AsType[replacedError](err)
+	replaced, ok := errors.AsType[ReplacedError](err)
 	if !ok {
 		return err
 	}
 	for {
-		err := retire(ctx, a.Cluster, a.shardMap.Load(), replaced.successor)
+		err := Retire(ctx, a.Cluster, a.shardMap.Load(), replaced.Successor)
 		if err == nil || IsPermanent(err) {
 			return replaced.afterRetiring(err)
 		}
-		a.stalls.markStalled(a, fmt.Errorf("%w, but not all groups are frozen yet: %w", replaced, err))
+		a.stalls.MarkStalled(a, fmt.Errorf("%w, but not all groups are frozen yet: %w", replaced, err))
 		if tick.Sleep(ctx, time.Second) != nil {
 			return replaced.afterRetiring(err)
 		}
@@ -98,11 +98,11 @@ func (a *Archive) runUntilReplaced(ctx context.Context) error {
 	return cmp.Or(replaced, err)
 }
 
-// awaitSuccessor waits until a standby has taken over, and returns a replacedError. It returns nil if ctx ends first.
+// awaitSuccessor waits until a standby has taken over, and returns a ReplacedError. It returns nil if ctx ends first.
 func (a *Archive) awaitSuccessor(ctx context.Context) error {
 	for tick.Sleep(ctx, successorCheckEvery) == nil {
 		if m := a.shardMap.Load(); m != nil {
-			if err := checkNotReplaced(ctx, a.Repository, m.ClusterID); errors.As(err, new(replacedError)) {
+			if err := checkNotReplaced(ctx, a.Repository, m.ClusterID); errors.As(err, new(ReplacedError)) {
 				return err
 			}
 		}
@@ -136,7 +136,7 @@ func (a *Archive) runAndRetry(ctx context.Context) error {
 		if isFatal || errors.Is(err, ErrOtherCluster) {
 			return err
 		}
-		a.stalls.markStalled(a, err)
+		a.stalls.MarkStalled(a, err)
 		if isFull {
 			a.OnFull(ctx)
 		}
@@ -210,7 +210,7 @@ func (a *Archive) run(ctx context.Context) error {
 		a.shardMap.Store(s.m)
 		unlock()
 		a.keeper.setRecord(r, s.m)
-		a.stalls.markResumed(a)
+		a.stalls.MarkResumed(a)
 		if err := a.AfterSave(ctx, r); err != nil {
 			return s.cause(err)
 		}
@@ -245,14 +245,14 @@ func (a *Archive) noteEarlierArchive(records []*Record) {
 }
 
 // followFreeze updates the location's ownership file on behalf of a Thaw that cannot reach the location. It runs
-// before the new record r is saved. If a freeze has ended since the previous record, it calls revokeFreeze, so that no
+// before the new record r is saved. If a freeze has ended since the previous record, it calls RevokeFreeze, so that no
 // take-over can still rely on that freeze. It also sets r.Exported if the file says that the cluster was exported to
 // Redis. The file keeps saying so until the cluster serves again.
 func (a *Archive) followFreeze(ctx context.Context, previous, r *Record) error {
 	switch {
 	case previous.Frozen && !r.Frozen, previous.isClosed() && !r.isClosed():
-		_, err := revokeFreeze(ctx, a.Repository, r.ClusterID, !r.isClosed() /* forgetExport */)
-		r.Exported = errors.Is(err, errExported)
+		_, err := RevokeFreeze(ctx, a.Repository, r.ClusterID, !r.isClosed() /* forgetExport */)
+		r.Exported = errors.Is(err, ErrExported)
 		if !r.Exported {
 			return err
 		}
@@ -281,7 +281,7 @@ func (r *freezeRights) refresh(ctx context.Context, cluster Cluster, m *shardmap
 	// Use a short timeout, so that a dead node does not hold up the next record.
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout/4)
 	defer cancel()
-	if responses, _ := describe(ctx, cluster, m); len(responses) > 0 {
+	if responses, _ := Describe(ctx, cluster, m); len(responses) > 0 {
 		r.areMissing = !responses[0].GetMayFreeze()
 	}
 }
@@ -294,10 +294,10 @@ func (a *Archive) lock(ctx context.Context) error {
 	if a.unlock != nil {
 		a.unlock()
 	}
-	unlock, err := a.Repository.LockAs(ctx, archiveLock, func(reason error) { a.stalls.markStalled(archiveLock, reason) })
+	unlock, err := a.Repository.LockAs(ctx, archiveLock, func(reason error) { a.stalls.MarkStalled(archiveLock, reason) })
 	if err == nil {
 		a.unlock = unlock
-		a.stalls.markResumed(archiveLock)
+		a.stalls.MarkResumed(archiveLock)
 	}
 	return err
 }
@@ -321,10 +321,10 @@ func EndArchive(ctx context.Context, cluster Cluster, location string) error {
 	}
 	// This is the last chance to notice a successor, because neither an archive nor Thaw will check this location
 	// again.
-	if repo, err := (Location{}).orDirectory(location).open(ctx); err == nil {
+	if repo, err := (Location{}).OrDirectory(location).Open(ctx); err == nil {
 		defer repo.Close()
-		if replaced, ok := errors.AsType[replacedError](checkNotReplaced(ctx, repo, m.ClusterID)); ok {
-			if err := retire(ctx, cluster, m, replaced.successor); err != nil && !IsPermanent(err) {
+		if replaced, ok := errors.AsType[ReplacedError](checkNotReplaced(ctx, repo, m.ClusterID)); ok {
+			if err := Retire(ctx, cluster, m, replaced.Successor); err != nil && !IsPermanent(err) {
 				return replaced.afterRetiring(err)
 			}
 		}

@@ -94,7 +94,7 @@ func TestAnArchiveNeverGivesUp(t *testing.T) {
 		if err := r.tryEach(t.Context(), callNode); err == nil || time.Now().After(availableAt) {
 			t.Errorf("a backup returned %v at %v, want it to give up before %v", err, time.Now(), availableAt)
 		}
-		r.stalls = &stallReporter{report: func(error, time.Duration) { reports++ }}
+		r.stalls = &StallReporter{Report: func(error, time.Duration) { reports++ }}
 		if err := r.tryEach(t.Context(), callNode); err != nil || reports < 20 || reports > 40 {
 			t.Errorf("the archive got the error %v and reported the stall %d times, want no error and 20 to 40 reports", err, reports)
 		}

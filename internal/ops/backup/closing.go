@@ -15,19 +15,19 @@ import (
 // earlier attempt had written everything and was interrupted while opening the cluster, CheckRestorable finishes
 // opening it and returns true.
 func CheckRestorable(ctx context.Context, name string, cluster Cluster) (restored bool, err error) {
-	l, m, err := newCloser(ctx, name, cluster)
+	l, m, err := NewCloser(ctx, name, cluster)
 	if err != nil {
 		return false, err
 	}
 	return l.check(ctx, m)
 }
 
-func (l *loader) check(ctx context.Context, m *shardmap.Map) (restored bool, err error) {
-	restored, err = l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
+func (l *Loader) check(ctx context.Context, m *shardmap.Map) (restored bool, err error) {
+	restored, err = l.StepAll(ctx, m, flotillav1.CloseRequest_CHECK)
 	switch {
 	case restored:
 		return true, wrapClosedError(l.openAll(ctx, m), l.closureName)
-	case errors.Is(err, errRefused):
+	case errors.Is(err, ErrRefused):
 		// An earlier attempt may have closed some groups, while clients wrote to the others.
 		return false, l.reopenAndRefuse(ctx, m, err)
 	}
@@ -35,15 +35,15 @@ func (l *loader) check(ctx context.Context, m *shardmap.Map) (restored bool, err
 }
 
 // reopenAndRefuse reopens the groups that have no keys, and returns the error for a cluster that is not empty.
-func (l *loader) reopenAndRefuse(ctx context.Context, m *shardmap.Map, cause error) error {
-	_, _ = l.stepAll(context.WithoutCancel(ctx), m, flotillav1.CloseRequest_OPEN_EMPTY)
+func (l *Loader) reopenAndRefuse(ctx context.Context, m *shardmap.Map, cause error) error {
+	_, _ = l.StepAll(context.WithoutCancel(ctx), m, flotillav1.CloseRequest_OPEN_EMPTY)
 	return fmt.Errorf("a backup can only be restored into a cluster without keys: %w", cause)
 }
 
 // CloseForRestore closes a cluster to all clients until a backup is restored. It refuses in the same cases as
 // CheckRestorable, and then closes nothing. The result restored also means the same as there.
 func CloseForRestore(ctx context.Context, name string, cluster Cluster) (restored bool, err error) {
-	l, m, err := newCloser(ctx, name, cluster)
+	l, m, err := NewCloser(ctx, name, cluster)
 	if err != nil {
 		return false, err
 	}
@@ -51,26 +51,26 @@ func CloseForRestore(ctx context.Context, name string, cluster Cluster) (restore
 	if restored || err != nil {
 		return restored, err
 	}
-	_, err = l.stepAll(ctx, m, flotillav1.CloseRequest_CLOSE)
-	if errors.Is(err, errRefused) {
+	_, err = l.StepAll(ctx, m, flotillav1.CloseRequest_CLOSE)
+	if errors.Is(err, ErrRefused) {
 		return false, l.reopenAndRefuse(ctx, m, err)
 	}
 	return false, wrapClosedError(err, name)
 }
 
-// newCloser returns a loader that only closes and opens groups under the given name, and the current shard map.
-func newCloser(ctx context.Context, name string, cluster Cluster) (*loader, *shardmap.Map, error) {
-	cluster = shareMaps(ctx, cluster)
+// NewCloser returns a loader that only closes and opens groups under the given name, and the current shard map.
+func NewCloser(ctx context.Context, name string, cluster Cluster) (*Loader, *shardmap.Map, error) {
+	cluster = ShareMaps(ctx, cluster)
 	m, err := cluster.Map(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	return closerOf(name, cluster, m), m, nil
+	return CloserOf(name, cluster, m), m, nil
 }
 
-// closerOf is newCloser for a caller that has a map.
-func closerOf(name string, cluster Cluster, m *shardmap.Map) *loader {
-	return &loader{cluster: cluster, m: m, clusterID: m.ClusterID, closureName: name, groups: make(map[raft.GroupID]*replicas)}
+// CloserOf is NewCloser for a caller that has a map.
+func CloserOf(name string, cluster Cluster, m *shardmap.Map) *Loader {
+	return &Loader{cluster: cluster, m: m, clusterID: m.ClusterID, closureName: name, groups: make(map[raft.GroupID]*replicas)}
 }
 
 // closedError is the error of a restore that leaves the cluster closed.
@@ -96,28 +96,28 @@ func wrapClosedError(err error, name string) error {
 
 // openAll opens all groups after a restore. Clients may change keys as soon as a group opens. So all groups first
 // record that the restore is complete, which keeps a retry from starting over.
-func (l *loader) openAll(ctx context.Context, m *shardmap.Map) error {
-	_, err := l.stepAll(ctx, m, flotillav1.CloseRequest_OPEN_SOON)
+func (l *Loader) openAll(ctx context.Context, m *shardmap.Map) error {
+	_, err := l.StepAll(ctx, m, flotillav1.CloseRequest_OPEN_SOON)
 	if err == nil {
-		_, err = l.stepAll(ctx, m, flotillav1.CloseRequest_OPEN_RESTORED)
+		_, err = l.StepAll(ctx, m, flotillav1.CloseRequest_OPEN_RESTORED)
 	}
 	return err
 }
 
-// stepAll sends a step to all data groups, one after another. It continues after a refusal, unless the step is CLOSE.
+// StepAll sends a step to all data groups, one after another. It continues after a refusal, unless the step is CLOSE.
 // restored is true if any group reports that the restore is complete.
-func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.CloseRequest_Step) (restored bool, firstErr error) {
+func (l *Loader) StepAll(ctx context.Context, m *shardmap.Map, step flotillav1.CloseRequest_Step) (restored bool, firstErr error) {
 	for _, g := range m.Groups {
 		if g.ID == raft.ConfigGroup {
 			continue
 		}
-		q := &flotillav1.CloseRequest{Step: step, Reason: l.reason, Until: l.clockLimit}
-		if step == flotillav1.CloseRequest_OPEN_SOON && l.reason == flotillav1.Closure_FOLLOW {
+		q := &flotillav1.CloseRequest{Step: step, Reason: l.Reason, Until: l.clockLimit}
+		if step == flotillav1.CloseRequest_OPEN_SOON && l.Reason == flotillav1.Closure_FOLLOW {
 			q.Round = l.round.last.Load()
 		}
-		response, err := l.step(ctx, g.ID, q)
+		response, err := l.Step(ctx, g.ID, q)
 		restored = restored || response.GetRestored()
-		if err != nil && (step == flotillav1.CloseRequest_CLOSE || !errors.Is(err, errRefused)) {
+		if err != nil && (step == flotillav1.CloseRequest_CLOSE || !errors.Is(err, ErrRefused)) {
 			return restored, err
 		}
 		if firstErr == nil {
@@ -127,30 +127,30 @@ func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.C
 	return restored, firstErr
 }
 
-// step sends a step to one group. A group that has been removed had no shards, and needs no step.
-func (l *loader) step(ctx context.Context, id raft.GroupID,
+// Step sends a step to one group. A group that has been removed had no shards, and needs no step.
+func (l *Loader) Step(ctx context.Context, id raft.GroupID,
 	q *flotillav1.CloseRequest) (response *flotillav1.LoadResponse, err error) {
 	q.ClusterId = l.clusterID
 	q.Group = uint64(id)
 	q.Backup = l.closureName
 	err = l.replicasOf(id).tryEach(ctx, func(leader flotillav1.BackupClient) error {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		ctx, cancel := context.WithTimeout(ctx, CallTimeout)
 		defer cancel()
 		response, err = leader.Close(ctx, q)
-		return responseError(response, err)
+		return ResponseError(response, err)
 	})
 	if errors.Is(err, errGroupGone) {
 		return nil, nil
 	}
 	isFreezeStep := q.GetReason() == flotillav1.Closure_FREEZE && q.GetStep() != flotillav1.CloseRequest_THAW
-	if isFreezeStep && errors.Is(err, errRefused) && response.GetClosure().GetReason() == flotillav1.Closure_FREEZE {
+	if isFreezeStep && errors.Is(err, ErrRefused) && response.GetClosure().GetReason() == flotillav1.Closure_FREEZE {
 		// The group is already frozen, and keeps the name of that freeze.
 		return response, nil
 	}
 	switch round := response.GetClosure().GetRound(); {
 	case q.GetStep() != flotillav1.CloseRequest_CLOSE:
 		// Adopt the group's round only when closing. Doing so later would let a fenced-off process continue.
-	case l.reason == flotillav1.Closure_FOLLOW:
+	case l.Reason == flotillav1.Closure_FOLLOW:
 		l.round.adoptGrant(round)
 	default:
 		l.round.raiseTo(round + roundsApart)
@@ -162,7 +162,7 @@ func (l *loader) step(ctx context.Context, id raft.GroupID,
 // written everything, some groups may already be serving. In that case Abandon deletes nothing, opens the remaining
 // groups, and returns an error.
 func Abandon(ctx context.Context, name string, cluster Cluster) error {
-	l, m, err := newCloser(ctx, name, cluster)
+	l, m, err := NewCloser(ctx, name, cluster)
 	if err != nil {
 		return err
 	}
@@ -178,10 +178,10 @@ func Abandon(ctx context.Context, name string, cluster Cluster) error {
 			return err
 		}
 		return fmt.Errorf("nothing was deleted: backup %s is completely restored, and the cluster serves it", name)
-	case err != nil && !errors.Is(err, errRefused):
+	case err != nil && !errors.Is(err, ErrRefused):
 		return err
 	}
-	if _, err := l.stepAll(ctx, m, flotillav1.CloseRequest_OPEN_CLEARED); err != nil {
+	if _, err := l.StepAll(ctx, m, flotillav1.CloseRequest_OPEN_CLEARED); err != nil {
 		return err
 	}
 	if err != nil {

@@ -23,7 +23,7 @@ import (
 
 // Timeouts and retries of calls to nodes.
 const (
-	callTimeout = 5 * time.Second
+	CallTimeout = 5 * time.Second
 	retryPause  = 100 * time.Millisecond
 	// silentReplicaWait is how long to wait for silent replicas when the others have compacted the required log.
 	silentReplicaWait = 30 * time.Second
@@ -52,7 +52,7 @@ type replicas struct {
 	cluster Cluster
 	id      raft.GroupID
 	// stalls reports stalls. It may be nil. groupTimeout applies unless it waits forever.
-	stalls *stallReporter
+	stalls *StallReporter
 
 	// mu guards the fields below.
 	mu       sync.Mutex
@@ -121,10 +121,10 @@ func (r *replicas) tryEach(ctx context.Context, do func(flotillav1.BackupClient)
 	var unreadySince, compactedSince, damagedSince time.Time
 	// Each call stalls by itself: the log of a group may be readable while its state is not.
 	call := new(int)
-	defer r.stalls.markResumed(call)
+	defer r.stalls.MarkResumed(call)
 	for began, refresh := time.Now(), false; r.stalls.waitsForever() || time.Since(began) < groupTimeout; refresh = true {
-		if time.Since(began) > stallReportAfter && damagedSince.IsZero() {
-			r.stalls.markStalled(call, fmt.Errorf("group %d does not answer: %w", r.id, lastErr))
+		if time.Since(began) > StallReportAfter && damagedSince.IsZero() {
+			r.stalls.MarkStalled(call, fmt.Errorf("group %d does not answer: %w", r.id, lastErr))
 		}
 		if err := ctx.Err(); err != nil {
 			return err
@@ -154,7 +154,7 @@ func (r *replicas) tryEach(ctx context.Context, do func(flotillav1.BackupClient)
 			if ctx.Err() != nil {
 				return lastErr
 			}
-			if time.Since(callStart) > 2*callTimeout && longCallCount < longCallsMax {
+			if time.Since(callStart) > 2*CallTimeout && longCallCount < longCallsMax {
 				// The call ran long enough to have made progress.
 				began = time.Now()
 				longCallCount++
@@ -180,7 +180,7 @@ func (r *replicas) tryEach(ctx context.Context, do func(flotillav1.BackupClient)
 			unreadySince = time.Time{}
 		} else if unreadySince.IsZero() {
 			unreadySince = time.Now()
-		} else if time.Since(unreadySince) > callTimeout {
+		} else if time.Since(unreadySince) > CallTimeout {
 			// This has lasted too long for nodes that are merely starting.
 			return lastErr
 		}
@@ -205,7 +205,7 @@ func (r *replicas) awaitRepair(ctx context.Context, call any, since time.Time, c
 	if !r.stalls.waitsForever() && time.Since(since) > repairTimeout {
 		return reason
 	}
-	r.stalls.markStalled(call, reason)
+	r.stalls.MarkStalled(call, reason)
 	return tick.Sleep(ctx, repairPause)
 }
 
@@ -215,7 +215,7 @@ func isFinal(err error) bool {
 	case codes.InvalidArgument, codes.Unimplemented, codes.PermissionDenied, codes.Unauthenticated:
 		return true
 	}
-	return errors.Is(err, errRefused)
+	return errors.Is(err, ErrRefused)
 }
 
 // finalError marks an error that retrying cannot fix.
@@ -223,6 +223,9 @@ type finalError struct{ error }
 
 // Unwrap returns the cause.
 func (e finalError) Unwrap() error { return e.error }
+
+// Final marks an error as one that retrying cannot fix; see IsPermanent.
+func Final(err error) error { return finalError{err} }
 
 // repositoryError marks an error of the repository, so that tryEach does not try another node.
 type repositoryError struct{ error }

@@ -45,7 +45,7 @@ func TestAStartingReplicaIsAskedAgain(t *testing.T) {
 		}
 		began := time.Now()
 		err := r.tryEach(t.Context(), func(flotillav1.BackupClient) error { return notReady })
-		if took := time.Since(began); err == nil || !strings.Contains(err.Error(), "not ready") || took > 2*callTimeout {
+		if took := time.Since(began); err == nil || !strings.Contains(err.Error(), "not ready") || took > 2*CallTimeout {
 			t.Errorf("no replica is ever ready: tryEach returned %v after %v, want that error within two call timeouts", err, took)
 		}
 	})

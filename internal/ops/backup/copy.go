@@ -187,7 +187,7 @@ func (c *copier) readLog(ctx context.Context, replica flotillav1.BackupClient, a
 		q.BytesMax = max(logPageBytes>>c.timeout, logPageBytesMin)
 	}
 	var r *flotillav1.ReadLogResponse
-	err := c.timeout.call(ctx, callTimeout, func(ctx context.Context) (err error) {
+	err := c.timeout.call(ctx, CallTimeout, func(ctx context.Context) (err error) {
 		r, err = replica.ReadLog(ctx, q)
 		return err
 	})

@@ -45,7 +45,7 @@ type Options struct {
 // Create copies the cluster into a repository, and returns the record. The caller must hold the repository's lock, and
 // must save the record.
 func Create(ctx context.Context, cluster Cluster, repo *repository.Repository, o Options) (*Record, error) {
-	stalls := &stallReporter{givesUp: true, report: func(reason error, _ time.Duration) {
+	stalls := &StallReporter{givesUp: true, Report: func(reason error, _ time.Duration) {
 		if reason != nil && o.OnWait != nil {
 			o.OnWait(reason)
 		}
@@ -56,8 +56,8 @@ func Create(ctx context.Context, cluster Cluster, repo *repository.Repository, o
 	}
 	defer s.stop()
 	if err := takeOwnership(ctx, cluster, s.m, repo, o); err != nil {
-		if replaced, ok := errors.AsType[replacedError](err); ok {
-			if retireErr := retire(ctx, cluster, s.m, replaced.successor); retireErr != nil || !o.TakeOver {
+		if replaced, ok := errors.AsType[ReplacedError](err); ok {
+			if retireErr := Retire(ctx, cluster, s.m, replaced.Successor); retireErr != nil || !o.TakeOver {
 				return nil, replaced.afterRetiring(retireErr)
 			}
 			return nil, fmt.Errorf("%w. Until then this cluster is frozen", err)
@@ -89,7 +89,7 @@ type series struct {
 	resumeFrom []*Record
 	isArchive  bool
 	// stalls reports stalls, and says whether the series retries forever.
-	stalls  *stallReporter
+	stalls  *StallReporter
 	pace    rateLimiter
 	options Options
 	// clocks is the reading of the nodes' clocks at the last cut.
@@ -102,8 +102,8 @@ type series struct {
 
 // startSeries starts a series. It continues from this cluster's last archive record or last backup, if the nodes still
 // have the log since then.
-func startSeries(ctx context.Context, cluster Cluster, repo *repository.Repository, records []*Record, stalls *stallReporter) (*series, error) {
-	cluster = shareMaps(ctx, cluster)
+func startSeries(ctx context.Context, cluster Cluster, repo *repository.Repository, records []*Record, stalls *StallReporter) (*series, error) {
+	cluster = ShareMaps(ctx, cluster)
 	m, err := cluster.Map(ctx)
 	if err != nil {
 		return nil, err
@@ -217,7 +217,7 @@ func (s *series) cut() (cut int64, statuses map[raft.GroupID]copyStatus, err err
 // refreshMap refreshes the shard map. As with any other group, a backup retries the config group for groupTimeout, and
 // an archive retries it forever.
 func (s *series) refreshMap() error {
-	defer s.stalls.markResumed(s)
+	defer s.stalls.MarkResumed(s)
 	for began := time.Now(); ; {
 		m, err := s.cluster.Map(s.ctx)
 		switch {
@@ -228,8 +228,8 @@ func (s *series) refreshMap() error {
 			return context.Cause(s.ctx)
 		case !s.stalls.waitsForever() && time.Since(began) > groupTimeout:
 			return err
-		case time.Since(began) > stallReportAfter:
-			s.stalls.markStalled(s, err)
+		case time.Since(began) > StallReportAfter:
+			s.stalls.MarkStalled(s, err)
 		}
 		if err := tick.Sleep(s.ctx, retryPause); err != nil {
 			return context.Cause(s.ctx)
@@ -378,7 +378,7 @@ func (c *copier) mark(ctx context.Context, cut int64) (answer *flotillav1.MarkRe
 
 // ReportSaved tells all groups that a record is saved, for the metric that shows the age of the last backup.
 func ReportSaved(ctx context.Context, cluster Cluster, r *Record) error {
-	cluster = shareMaps(ctx, cluster)
+	cluster = ShareMaps(ctx, cluster)
 	m, err := cluster.Map(ctx)
 	if err != nil {
 		return err
@@ -400,7 +400,7 @@ func ReportSaved(ctx context.Context, cluster Cluster, r *Record) error {
 
 func (r *replicas) mark(ctx context.Context, q *flotillav1.MarkRequest) (answer *flotillav1.MarkResponse, err error) {
 	err = r.tryEach(ctx, func(leader flotillav1.BackupClient) error {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		ctx, cancel := context.WithTimeout(ctx, CallTimeout)
 		defer cancel()
 		answer, err = leader.Mark(ctx, q)
 		if err == nil && answer.GetCode() != flotillav1.Code_OK {
@@ -411,8 +411,8 @@ func (r *replicas) mark(ctx context.Context, q *flotillav1.MarkRequest) (answer 
 	return answer, err
 }
 
-// errRefused means that a group has refused a request permanently.
-var errRefused = errors.New("refused")
+// ErrRefused means that a group has refused a request permanently.
+var ErrRefused = errors.New("refused")
 
 // refusal converts the code and message of a response to an error.
 func refusal(code flotillav1.Code, message string) error {
@@ -420,7 +420,7 @@ func refusal(code flotillav1.Code, message string) error {
 	case flotillav1.Code_NOT_LEADER:
 		return errors.New("it does not lead the group")
 	case flotillav1.Code_INVALID:
-		return fmt.Errorf("%w: %s", errRefused, message)
+		return fmt.Errorf("%w: %s", ErrRefused, message)
 	}
 	return fmt.Errorf("%v: %s", code, message)
 }

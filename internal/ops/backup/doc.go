@@ -1,4 +1,4 @@
-// Package backup copies a cluster into a repository, restores such a copy into another cluster, and runs standbys.
+// Package backup copies a cluster into a repository, and restores such a copy into another cluster.
 //
 // # Terms
 //
@@ -13,9 +13,8 @@
 //   - A cluster is closed during a restore or an import, as a standby, and while it is frozen. A closed cluster refuses
 //     clients, except that an import allows reads. A closure says why a group is closed, and under which name. A step
 //     is a request that checks or changes a closure. A load is a request that writes keys into a shard.
-//   - A primary is a cluster that archives, and a standby is a cluster that follows the archive. A take-over makes the
-//     standby replace the primary. It first claims the location, which means that it makes the standby the owner.
-//   - To freeze a cluster is to close it with its keys, so that a successor misses no write. To thaw is to undo that.
+//   - A primary is a cluster that archives, and a standby is a cluster that follows the archive.
+//   - To freeze a cluster is to close it with its keys, so that a successor misses no write.
 //   - To hold a clock is to keep a closed cluster's time from passing a limit, so that no key expires early.
 //   - To settle is to resolve the transactions and shard moves that were in progress at a cut.
 //   - A round is a fencing token. A closed group refuses loads from a lower round than the highest that it has seen.
@@ -52,21 +51,12 @@
 // which may have different nodes, groups and shards. It passes through the groups' logs in key order, and each replica
 // builds table files for its state store directly from it (docs/decisions/0022).
 //
-// # Follow
+// # What other packages build on
 //
-// A Mirror is a local reconstruction of a cluster that applies each new record of an archive. It is not settled, so it
-// may contain unfinished transactions. A Follower keeps a standby equal to a mirror (docs/decisions/0031):
+// Standbys (internal/ops/standby), imports and exports share these parts:
 //
-//  1. Close the standby and hold its clock (Target). Raise the versions of all shards, which fences off earlier
-//     followers.
-//  2. Compare each slice with the mirror, and rewrite those that differ.
-//  3. For each record, send the current values of the changed keys and pages. Then let the clock advance. In the
-//     background, compare one slice after another.
-//  4. TakeOver gives the location to the standby. The follower then applies the last records, settles the mirror, sends
-//     the resulting changes, marks all groups as complete, and opens them.
-//
-// The follower has no persistent state. After a crash or a gap it starts again at step 1.
-//
-// If the location is lost, TakeOver signals the follower through the standby's groups, or opens the standby as it is
-// (lostarchive.go). The location also keeps a replaced primary from serving again (thaw.go, docs/decisions/0032).
+//   - A [Mirror] is a local reconstruction of a cluster that applies each new record of an archive. It is not
+//     settled, so it may contain unfinished transactions.
+//   - A [Target] is a closed cluster that takes keys. Its [Loader] sends the steps and loads.
+//   - The location keeps a replaced primary from serving again (replaced.go, docs/decisions/0032).
 package backup

@@ -39,7 +39,7 @@ const (
 )
 
 // decider returns the shard of ImportKey, and its group.
-func (l *loader) decider() (shardmap.ShardID, raft.GroupID) {
+func (l *Loader) decider() (shardmap.ShardID, raft.GroupID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	shard := l.m.Sharding().Shard([]byte(ImportKey))
@@ -54,7 +54,7 @@ func (t *Target) ImportState(ctx context.Context) (ImportState, error) {
 
 // HasImported reports whether the last import into a cluster was completed.
 func HasImported(ctx context.Context, cluster Cluster, name string) (bool, error) {
-	l, _, err := newCloser(ctx, name, cluster)
+	l, _, err := NewCloser(ctx, name, cluster)
 	if err != nil {
 		return false, err
 	}
@@ -63,16 +63,16 @@ func HasImported(ctx context.Context, cluster Cluster, name string) (bool, error
 }
 
 // decision returns the state of the import. While that is undecided, it also returns the deciding group's round.
-func (l *loader) decision(ctx context.Context) (_ ImportState, round uint64, err error) {
+func (l *Loader) decision(ctx context.Context) (_ ImportState, round uint64, err error) {
 	_, group := l.decider()
-	response, err := l.step(ctx, group, importCheckRequest())
+	response, err := l.Step(ctx, group, importCheckRequest())
 	isClosed := l.isImport(response)
-	if !isClosed && (err == nil || errors.Is(err, errRefused)) {
+	if !isClosed && (err == nil || errors.Is(err, ErrRefused)) {
 		// An open group reports how its last import ended only when it refuses a HOLD.
-		response, err = l.step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: -1})
+		response, err = l.Step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: -1})
 	}
 	switch {
-	case err != nil && !errors.Is(err, errRefused):
+	case err != nil && !errors.Is(err, ErrRefused):
 		return ImportUndecided, 0, err
 	case response.GetRestored():
 		return ImportComplete, 0, nil
@@ -94,7 +94,7 @@ func (t *Target) CompleteImport(ctx context.Context, readIsComplete func() (bool
 	return t.stepEach(ctx, t.closedMap.Groups, flotillav1.CloseRequest_OPEN_SOON, 0 /* round */)
 }
 
-func (l *loader) decideComplete(ctx context.Context, readIsComplete func() (bool, error)) error {
+func (l *Loader) decideComplete(ctx context.Context, readIsComplete func() (bool, error)) error {
 	_, group := l.decider()
 	hasAllKeys := true
 	for range decideAttemptsMax {
@@ -113,8 +113,8 @@ func (l *loader) decideComplete(ctx context.Context, readIsComplete func() (bool
 		if !hasAllKeys {
 			continue
 		}
-		response, err := l.step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: round})
-		hasFailed := err != nil && !errors.Is(err, errRefused)
+		response, err := l.Step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: round})
+		hasFailed := err != nil && !errors.Is(err, ErrRefused)
 		if response.GetRestored() || hasFailed {
 			return err
 		}
@@ -143,7 +143,7 @@ func (t *Target) OpenImport(ctx context.Context) error {
 // ClearImport deletes all keys, before an import writes a copy. It fails if the import is complete.
 func (t *Target) ClearImport(ctx context.Context) error {
 	shard, _ := t.decider()
-	if err := t.clear(ctx, []shardmap.ShardID{shard}); err != nil {
+	if err := t.ClearShards(ctx, []shardmap.ShardID{shard}); err != nil {
 		return err
 	}
 	return t.Clear(ctx)
@@ -151,7 +151,7 @@ func (t *Target) ClearImport(ctx context.Context) error {
 
 // abandonImport deletes the keys of the groups that are closed for an import, and opens them. It returns false if there
 // are no such groups.
-func (l *loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool, err error) {
+func (l *Loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool, err error) {
 	for range decideAttemptsMax {
 		closedGroups, round, checkErr := l.closedForImport(ctx, m)
 		found = found || len(closedGroups) > 0
@@ -170,7 +170,7 @@ func (l *loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool
 		if err = l.clearImport(ctx, m, closedGroups, round); err == nil {
 			err = l.stepEach(ctx, closedGroups, flotillav1.CloseRequest_OPEN_CLEARED, round)
 		}
-		if !errors.Is(err, errRefused) {
+		if !errors.Is(err, ErrRefused) {
 			break
 		}
 	}
@@ -182,7 +182,7 @@ func (l *loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool
 
 // closedForImport returns the groups that are closed for an import, and a round above those that the import has used.
 // This round fences off the current importer, but not one that starts later; see Target.SetRank.
-func (l *loader) closedForImport(ctx context.Context, m *shardmap.Map) ([]shardmap.Group, uint64, error) {
+func (l *Loader) closedForImport(ctx context.Context, m *shardmap.Map) ([]shardmap.Group, uint64, error) {
 	var closedGroups []shardmap.Group
 	var round uint64
 	answers, err := l.checkEach(ctx, m.Groups)
@@ -197,13 +197,13 @@ func (l *loader) closedForImport(ctx context.Context, m *shardmap.Map) ([]shardm
 
 // clearImport deletes the keys of the given groups, without opening them. It deletes ImportKey first, so that a running
 // importer can no longer write, and a later one does not resume from incomplete data.
-func (l *loader) clearImport(ctx context.Context, m *shardmap.Map, groups []shardmap.Group, round uint64) error {
+func (l *Loader) clearImport(ctx context.Context, m *shardmap.Map, groups []shardmap.Group, round uint64) error {
 	firstShard, _ := l.decider()
 	for i := range m.Shards {
 		shard := (int(firstShard) + i) % len(m.Shards)
 		if slices.ContainsFunc(groups, func(g shardmap.Group) bool { return g.ID == m.Shards[shard].Group }) {
 			q := &flotillav1.LoadRequest{Changes: true, Clear: true, Round: round}
-			if err := l.load(ctx, shardmap.ShardID(shard), q); err != nil {
+			if err := l.Load(ctx, shardmap.ShardID(shard), q); err != nil {
 				return err
 			}
 		}

@@ -16,20 +16,20 @@ import (
 // FindImport returns the Target of an earlier CloseForImport, without changing anything. All groups with shards must be
 // closed under this name, or at least one if the import is complete. Otherwise FindImport returns nil.
 func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, error) {
-	l, m, err := newCloser(ctx, name, cluster)
+	l, m, err := NewCloser(ctx, name, cluster)
 	if err == nil {
-		err = checkLevel4(m)
+		err = CheckLevel4(m)
 	}
 	if err != nil {
 		return nil, err
 	}
 	l.sharding = m.Sharding()
-	l.reason = flotillav1.Closure_IMPORT
+	l.Reason = flotillav1.Closure_IMPORT
 	answers, err := l.checkEach(ctx, m.Groups)
 	if err != nil {
 		return nil, err
 	}
-	t := &Target{loader: l, closedMap: &shardmap.Map{}}
+	t := &Target{Loader: l, closedMap: &shardmap.Map{}}
 	allClosed := true
 	for i, g := range m.Groups {
 		if a := answers[i]; l.isImport(a) {
@@ -49,9 +49,9 @@ func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, err
 // CheckImport changes nothing, and returns an error if CloseForImport would refuse the cluster. If groups are already
 // closed under this name, heldUntil is the latest time that one of their clocks may show (unix ms). Otherwise it is 0.
 func CheckImport(ctx context.Context, cluster Cluster, name string) (heldUntil int64, err error) {
-	l, m, err := newCloser(ctx, name, cluster)
+	l, m, err := NewCloser(ctx, name, cluster)
 	if err == nil {
-		err = checkLevel4(m)
+		err = CheckLevel4(m)
 	}
 	if err != nil {
 		return 0, err
@@ -66,7 +66,7 @@ func CheckImport(ctx context.Context, cluster Cluster, name string) (heldUntil i
 			heldUntil = max(heldUntil, a.GetClosure().GetUntil())
 			complete = complete || a.GetRestored()
 		} else if a != nil && err == nil {
-			err = responseError(a, nil)
+			err = ResponseError(a, nil)
 		}
 	}
 	if err != nil && !complete {
@@ -79,8 +79,8 @@ func CheckImport(ctx context.Context, cluster Cluster, name string) (heldUntil i
 // of the source. Both are in Unix milliseconds, by the cluster's clocks.
 func (t *Target) LastReport(ctx context.Context) (reported, reached int64, err error) {
 	_, group := t.decider()
-	response, err := t.step(ctx, group, importCheckRequest())
-	if errors.Is(err, errRefused) {
+	response, err := t.Step(ctx, group, importCheckRequest())
+	if errors.Is(err, ErrRefused) {
 		// The group is open.
 		err = nil
 	}
@@ -92,16 +92,16 @@ func importCheckRequest() *flotillav1.CloseRequest {
 }
 
 // isImport reports whether a response comes from a group that is closed for this import.
-func (l *loader) isImport(response *flotillav1.LoadResponse) bool {
+func (l *Loader) isImport(response *flotillav1.LoadResponse) bool {
 	return response.GetClosure().GetName() == l.closureName && response.GetClosure().GetReason() == flotillav1.Closure_IMPORT
 }
 
 // checkEach sends importCheckRequest to each group, and returns the responses, including refusals. The response of the
 // config group is nil.
-func (l *loader) checkEach(ctx context.Context, groups []shardmap.Group) ([]*flotillav1.LoadResponse, error) {
+func (l *Loader) checkEach(ctx context.Context, groups []shardmap.Group) ([]*flotillav1.LoadResponse, error) {
 	answers := make([]*flotillav1.LoadResponse, len(groups))
 	return answers, eachGroup(groups, func(i int) (err error) {
-		if answers[i], err = l.step(ctx, groups[i].ID, importCheckRequest()); errors.Is(err, errRefused) {
+		if answers[i], err = l.Step(ctx, groups[i].ID, importCheckRequest()); errors.Is(err, ErrRefused) {
 			return nil
 		}
 		return err
@@ -109,10 +109,10 @@ func (l *loader) checkEach(ctx context.Context, groups []shardmap.Group) ([]*flo
 }
 
 // stepEach sends a step to the given groups concurrently.
-func (l *loader) stepEach(ctx context.Context, groups []shardmap.Group, step flotillav1.CloseRequest_Step,
+func (l *Loader) stepEach(ctx context.Context, groups []shardmap.Group, step flotillav1.CloseRequest_Step,
 	round uint64) error {
 	return eachGroup(groups, func(i int) error {
-		_, err := l.step(ctx, groups[i].ID, &flotillav1.CloseRequest{Step: step, Round: round})
+		_, err := l.Step(ctx, groups[i].ID, &flotillav1.CloseRequest{Step: step, Round: round})
 		return err
 	})
 }
@@ -157,10 +157,10 @@ func (t *Target) Fence(ctx context.Context) error {
 			}
 			// VersionsAfter is a no-op here. It is set because a request must not be empty.
 			q := &flotillav1.LoadRequest{Changes: true, Round: round, VersionsAfter: 1}
-			return t.load(ctx, shardmap.ShardID(shard), q)
+			return t.Load(ctx, shardmap.ShardID(shard), q)
 		})
 	}
-	if errors.Is(err, errRefused) {
+	if errors.Is(err, ErrRefused) {
 		return ErrOutranked
 	}
 	return err

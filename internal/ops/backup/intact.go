@@ -10,14 +10,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
-// isDamage reports whether an error says that a file is damaged or missing.
-func isDamage(err error) bool {
+// IsDamage reports whether an error says that a file is damaged or missing.
+func IsDamage(err error) bool {
 	return errors.Is(err, repository.ErrDamaged) || errors.Is(err, repository.ErrMissing)
 }
 
-// intactRecords returns the records of a cluster up to the latest cut that can be rebuilt without damaged files. It
+// IntactRecords returns the records of a cluster up to the latest cut that can be rebuilt without damaged files. It
 // calls onDamage for each damaged record that it skips. lost is true if the archive may have had later cuts.
-func intactRecords(ctx context.Context, repo *repository.Repository, cluster string,
+func IntactRecords(ctx context.Context, repo *repository.Repository, cluster string,
 	onDamage func(name string, cause error)) (intact []*Record, lost bool, err error) {
 	records, err := loadAllRecords(ctx, repo, func(name string, cause error) {
 		lost = true
@@ -31,13 +31,13 @@ func intactRecords(ctx context.Context, repo *repository.Repository, cluster str
 	for intact = slices.Clone(clusterRecords); ; {
 		spans := Spans(intact)
 		if len(spans) == 0 {
-			return nil, false, asGap(fmt.Errorf("%s has %w of cluster %s that is intact", repo, errNoArchive, cluster))
+			return nil, false, AsGap(fmt.Errorf("%s has %w of cluster %s that is intact", repo, ErrNoArchive, cluster))
 		}
 		cut := spans[len(spans)-1].To
 		intact = slices.DeleteFunc(intact, func(r *Record) bool { return r.Cut > cut })
 		p, err := PlanForMoment(intact, cut)
 		if err != nil {
-			return nil, false, asGap(err)
+			return nil, false, AsGap(err)
 		}
 		names := slices.DeleteFunc(p.recordsNeeded(intact), func(name string) bool { return verified[name] })
 		if len(names) == 0 {
@@ -45,7 +45,7 @@ func intactRecords(ctx context.Context, repo *repository.Repository, cluster str
 		}
 		for name, err := range repo.Verify(ctx, nil, names...) {
 			verified[name] = true
-			if isDamage(err) {
+			if IsDamage(err) {
 				onDamage(name, err)
 				intact = slices.DeleteFunc(intact, func(r *Record) bool { return r.Name == name })
 			} else if err != nil {

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	slicesAtOnce = 8
+	SlicesAtOnce = 8
 	// sendsAtOnce limits the concurrent load requests of one slice.
 	sendsAtOnce = 4
 	// compareTimeout is how long comparing a slice may take. Keys that expire within that time are not compared.
@@ -95,22 +95,22 @@ func (b *RebuiltCluster) loadAll(ctx context.Context, cluster Cluster, progress 
 
 // checkStillClosed returns an error if Abandon has emptied a group since its shards were compared. It sends each group
 // a load that changes nothing, and that only a closed group accepts.
-func (l *loader) checkStillClosed(ctx context.Context, m *shardmap.Map) error {
+func (l *Loader) checkStillClosed(ctx context.Context, m *shardmap.Map) error {
 	checked := make(map[raft.GroupID]bool)
 	for shard, assignment := range m.Shards {
 		if checked[assignment.Group] {
 			continue
 		}
 		checked[assignment.Group] = true
-		if err := l.load(ctx, shardmap.ShardID(shard), &flotillav1.LoadRequest{VersionsAfter: 1}); err != nil {
+		if err := l.Load(ctx, shardmap.ShardID(shard), &flotillav1.LoadRequest{VersionsAfter: 1}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// loader writes a backup into a cluster. It also sends the steps that close and open the cluster's groups.
-type loader struct {
+// Loader writes a backup into a cluster. It also sends the steps that close and open the cluster's groups.
+type Loader struct {
 	cluster   Cluster
 	clusterID string
 	// sharding is that of the target cluster. The source has the same hash.
@@ -121,9 +121,9 @@ type loader struct {
 	// selection selects the keys to restore. nil means all keys.
 	selection *KeySelection
 	// writeMeter tracks progress, with one part for each slice.
-	writeMeter meter
+	writeMeter Meter
 	scheduler  *sliceScheduler
-	reason     flotillav1.Closure_Reason
+	Reason     flotillav1.Closure_Reason
 	// clockLimit is the time at which the cluster's clock is held while it is closed.
 	clockLimit int64
 	round      rounds
@@ -136,8 +136,8 @@ type loader struct {
 	restored Contents
 }
 
-func (b *RebuiltCluster) loader(ctx context.Context, cluster Cluster, progress Progress) (*loader, error) {
-	cluster = shareMaps(ctx, cluster)
+func (b *RebuiltCluster) loader(ctx context.Context, cluster Cluster, progress Progress) (*Loader, error) {
+	cluster = ShareMaps(ctx, cluster)
 	m, err := cluster.Map(ctx)
 	if err != nil {
 		return nil, err
@@ -146,8 +146,8 @@ func (b *RebuiltCluster) loader(ctx context.Context, cluster Cluster, progress P
 	if err != nil {
 		return nil, err
 	}
-	l := &loader{cluster: cluster, clusterID: m.ClusterID, sharding: m.Sharding(), source: b, m: m, groups: make(map[raft.GroupID]*replicas),
-		writeMeter: meter{progress: progress, parts: min(b.Shards, len(m.Shards))}}
+	l := &Loader{cluster: cluster, clusterID: m.ClusterID, sharding: m.Sharding(), source: b, m: m, groups: make(map[raft.GroupID]*replicas),
+		writeMeter: Meter{progress: progress, parts: min(b.Shards, len(m.Shards))}}
 	owners := make([]raft.GroupID, l.writeMeter.parts)
 	for i := range owners {
 		owners[i] = m.Shards[l.targetShards(i)[0]].Group
@@ -157,9 +157,9 @@ func (b *RebuiltCluster) loader(ctx context.Context, cluster Cluster, progress P
 }
 
 // eachSlice calls the function do for all slices, several at once.
-func (l *loader) eachSlice(ctx context.Context, do func(context.Context, int) error) error {
+func (l *Loader) eachSlice(ctx context.Context, do func(context.Context, int) error) error {
 	tasks, ctx := errgroup.WithContext(ctx)
-	tasks.SetLimit(slicesAtOnce)
+	tasks.SetLimit(SlicesAtOnce)
 	for _, i := range l.scheduler.order() {
 		tasks.Go(func() error { return do(ctx, i) })
 	}
@@ -167,14 +167,14 @@ func (l *loader) eachSlice(ctx context.Context, do func(context.Context, int) er
 }
 
 // addRestored counts the contents of a completely restored slice.
-func (l *loader) addRestored(slice Contents) {
+func (l *Loader) addRestored(slice Contents) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.restored.addContents(slice)
 }
 
-// responseError returns err, or the error that the response reports, or nil.
-func responseError(response interface {
+// ResponseError returns err, or the error that the response reports, or nil.
+func ResponseError(response interface {
 	GetCode() flotillav1.Code
 	GetMessage() string
 }, err error) error {
@@ -186,7 +186,7 @@ func responseError(response interface {
 
 // restoreSlice restores and verifies one slice: a set of shards of the backup and of the cluster that cover the same
 // keys.
-func (l *loader) restoreSlice(ctx context.Context, i int) error {
+func (l *Loader) restoreSlice(ctx context.Context, i int) error {
 	expiryCutoff := time.Now().Add(compareTimeout).UnixMilli()
 	storedSums, err := l.sums(ctx, i, expiryCutoff)
 	if err != nil {
@@ -216,7 +216,7 @@ func (l *loader) restoreSlice(ctx context.Context, i int) error {
 	if err != nil {
 		return err
 	}
-	l.writeMeter.addPartSize(contents.Bytes)
+	l.writeMeter.AddPartSize(contents.Bytes)
 	expiryCutoff = time.Now().Add(compareTimeout).UnixMilli()
 	storedSums, err = l.sums(ctx, i, expiryCutoff)
 	if err != nil {
@@ -234,40 +234,40 @@ func (l *loader) restoreSlice(ctx context.Context, i int) error {
 
 // hasKeysExpiringSoon reports whether the comparison of a slice skipped keys because they expire soon. The argument
 // compared counts the keys that were compared.
-func (l *loader) hasKeysExpiringSoon(ctx context.Context, i int, compared Contents) (bool, error) {
+func (l *Loader) hasKeysExpiringSoon(ctx context.Context, i int, compared Contents) (bool, error) {
 	unexpired, err := l.visitRecords(ctx, i, time.Now().UnixMilli(), func(shardmap.ShardID, rebuild.Record) error { return nil })
 	return unexpired.Keys > compared.Keys, err
 }
 
-// versionMargin is how far a restore raises the versions of a shard. It allows for those that the shard has issued since
+// VersionMargin is how far a restore raises the versions of a shard. It allows for those that the shard has issued since
 // the backup. It must stay well below 1<<32: a shard that is recreated empty starts its versions 1<<32 higher for each
 // generation, and several consecutive restores together must not reach that start.
-const versionMargin = 1 << 31
+const VersionMargin = 1 << 31
 
 // raiseVersions raises the versions of a slice above any that clients may know from the backed-up cluster.
-func (l *loader) raiseVersions(ctx context.Context, i int) error {
+func (l *Loader) raiseVersions(ctx context.Context, i int) error {
 	highestVersion := uint64(0)
 	for _, shard := range l.sourceShards(i) {
 		highestVersion = max(highestVersion, l.source.cluster.Version(shard))
 	}
 	for _, shard := range l.targetShards(i) {
-		if err := l.load(ctx, shard, &flotillav1.LoadRequest{VersionsAfter: highestVersion + versionMargin}); err != nil {
+		if err := l.Load(ctx, shard, &flotillav1.LoadRequest{VersionsAfter: highestVersion + VersionMargin}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (l *loader) targetShards(i int) []shardmap.ShardID {
-	return shardsOfSlice(i, l.sharding.Shards, l.source.Shards)
+func (l *Loader) targetShards(i int) []shardmap.ShardID {
+	return ShardsOfSlice(i, l.sharding.Shards, l.source.Shards)
 }
-func (l *loader) sourceShards(i int) []shardmap.ShardID {
-	return shardsOfSlice(i, l.source.Shards, l.sharding.Shards)
+func (l *Loader) sourceShards(i int) []shardmap.ShardID {
+	return ShardsOfSlice(i, l.source.Shards, l.sharding.Shards)
 }
 
-// shardsOfSlice returns the shards of slice i in a cluster with n shards. otherShardCount is the number of shards on the
+// ShardsOfSlice returns the shards of slice i in a cluster with n shards. otherShardCount is the number of shards on the
 // other side of the copy.
-func shardsOfSlice(i, n, otherShardCount int) (shards []shardmap.ShardID) {
+func ShardsOfSlice(i, n, otherShardCount int) (shards []shardmap.ShardID) {
 	shardsPerSlice := n / min(n, otherShardCount)
 	for s := range shardsPerSlice {
 		shards = append(shards, shardmap.ShardID(i*shardsPerSlice+s))
@@ -277,10 +277,10 @@ func shardsOfSlice(i, n, otherShardCount int) (shards []shardmap.ShardID) {
 
 // sums returns the digests of the cluster's non-empty shards in a slice. They exclude keys that expire by the given
 // time.
-func (l *loader) sums(ctx context.Context, i int, expiryCutoff int64) (map[shardmap.ShardID]rebuild.Sum, error) {
+func (l *Loader) sums(ctx context.Context, i int, expiryCutoff int64) (map[shardmap.ShardID]rebuild.Sum, error) {
 	sums := make(map[shardmap.ShardID]rebuild.Sum)
 	for _, shard := range l.targetShards(i) {
-		s, err := l.sum(ctx, shard, expiryCutoff)
+		s, err := l.Sum(ctx, shard, expiryCutoff)
 		if err != nil {
 			return nil, err
 		}
@@ -293,7 +293,7 @@ func (l *loader) sums(ctx context.Context, i int, expiryCutoff int64) (map[shard
 
 // compare reports whether the cluster's digests of a slice match the backup. It also counts the slice's contents in the
 // backup.
-func (l *loader) compare(ctx context.Context, i int, storedSums map[shardmap.ShardID]rebuild.Sum, expiryCutoff int64) (contents Contents, equal bool, err error) {
+func (l *Loader) compare(ctx context.Context, i int, storedSums map[shardmap.ShardID]rebuild.Sum, expiryCutoff int64) (contents Contents, equal bool, err error) {
 	want := make(map[shardmap.ShardID]rebuild.Sum)
 	contents, err = l.visitRecords(ctx, i, expiryCutoff, func(shard shardmap.ShardID, r rebuild.Record) error {
 		s := want[shard]
@@ -305,7 +305,7 @@ func (l *loader) compare(ctx context.Context, i int, storedSums map[shardmap.Sha
 }
 
 // visitRecords visits the backup's records of a slice that are to be restored, and counts them.
-func (l *loader) visitRecords(ctx context.Context, i int, expiryCutoff int64, visit func(shardmap.ShardID, rebuild.Record) error) (contents Contents, err error) {
+func (l *Loader) visitRecords(ctx context.Context, i int, expiryCutoff int64, visit func(shardmap.ShardID, rebuild.Record) error) (contents Contents, err error) {
 	for _, pages := range []bool{true, false} {
 		kindContents, err := l.visitRecordsOfKind(ctx, i, expiryCutoff, pages, visit)
 		if err != nil {
@@ -318,7 +318,7 @@ func (l *loader) visitRecords(ctx context.Context, i int, expiryCutoff int64, vi
 
 // visitRecordsOfKind is like visitRecords, but visits either only the pages of large collections, or only the other
 // records.
-func (l *loader) visitRecordsOfKind(ctx context.Context, i int, expiryCutoff int64, wantPages bool, visit func(shardmap.ShardID, rebuild.Record) error) (contents Contents, err error) {
+func (l *Loader) visitRecordsOfKind(ctx context.Context, i int, expiryCutoff int64, wantPages bool, visit func(shardmap.ShardID, rebuild.Record) error) (contents Contents, err error) {
 	for _, shard := range l.sourceShards(i) {
 		err := l.source.cluster.Records(shard, expiryCutoff, wantPages, func(r rebuild.Record) error {
 			if err := ctx.Err(); err != nil || !l.selection.contains(r.Name) {
@@ -347,7 +347,7 @@ func (c *Contents) addRecord(r rebuild.Record, isPage bool) {
 }
 
 // write writes the records of a slice.
-func (l *loader) write(ctx context.Context, i int) (contents Contents, err error) {
+func (l *Loader) write(ctx context.Context, i int) (contents Contents, err error) {
 	release, err := l.scheduler.acquire(ctx, i)
 	if err != nil {
 		return contents, err
@@ -365,16 +365,16 @@ func (l *loader) write(ctx context.Context, i int) (contents Contents, err error
 }
 
 // writeKind writes the pages of a slice, or all other records.
-func (l *loader) writeKind(ctx context.Context, i int, wantPages bool) (contents Contents, err error) {
+func (l *Loader) writeKind(ctx context.Context, i int, wantPages bool) (contents Contents, err error) {
 	sends, ctx := errgroup.WithContext(ctx)
 	sends.SetLimit(sendsAtOnce)
 	out := outbox{batches: make(map[shardmap.ShardID]*batch)}
 	out.send = func(shard shardmap.ShardID, records []*flotillav1.LoadRecord) error {
-		sends.Go(func() error { return l.load(ctx, shard, &flotillav1.LoadRequest{Records: records}) })
+		sends.Go(func() error { return l.Load(ctx, shard, &flotillav1.LoadRequest{Records: records}) })
 		return ctx.Err()
 	}
 	contents, err = l.visitRecordsOfKind(ctx, i, time.Now().UnixMilli(), wantPages, func(shard shardmap.ShardID, r rebuild.Record) error {
-		l.writeMeter.add(len(r.Name) + len(r.Value))
+		l.writeMeter.Add(len(r.Name) + len(r.Value))
 		return out.add(shard, r)
 	})
 	if err == nil {
@@ -387,7 +387,7 @@ func (l *loader) writeKind(ctx context.Context, i int, wantPages bool) (contents
 	return contents, err
 }
 
-func (l *loader) replicasOf(id raft.GroupID) *replicas {
+func (l *Loader) replicasOf(id raft.GroupID) *replicas {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.groups[id] == nil {
@@ -396,24 +396,24 @@ func (l *loader) replicasOf(id raft.GroupID) *replicas {
 	return l.groups[id]
 }
 
-// load sends a request to the group of a shard.
-func (l *loader) load(ctx context.Context, shard shardmap.ShardID, q *flotillav1.LoadRequest) error {
-	return l.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
+// Load sends a request to the group of a shard.
+func (l *Loader) Load(ctx context.Context, shard shardmap.ShardID, q *flotillav1.LoadRequest) error {
+	return l.AskOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
 		q.ClusterId = l.clusterID
 		q.Group = group
 		q.Shard = uint32(shard)
 		q.Backup = l.closureName
 		response, err := leader.Load(ctx, q)
-		return response.GetCode(), responseError(response, err)
+		return response.GetCode(), ResponseError(response, err)
 	})
 }
 
-// sum asks for the digest of a shard.
-func (l *loader) sum(ctx context.Context, shard shardmap.ShardID, expiryCutoff int64) (s rebuild.Sum, err error) {
-	err = l.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
+// Sum asks for the digest of a shard.
+func (l *Loader) Sum(ctx context.Context, shard shardmap.ShardID, expiryCutoff int64) (s rebuild.Sum, err error) {
+	err = l.AskOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
 		response, err := leader.Sum(ctx, &flotillav1.SumRequest{ClusterId: l.clusterID, Group: group, Shard: uint32(shard), Time: expiryCutoff})
 		s = sumOf(response.GetSum())
-		return response.GetCode(), responseError(response, err)
+		return response.GetCode(), ResponseError(response, err)
 	})
 	return s, err
 }
@@ -422,8 +422,8 @@ func sumOf(d *flotillav1.CopyDigest) rebuild.Sum {
 	return rebuild.Sum{High: d.GetHigh(), Low: d.GetLow(), Count: d.GetCount(), Bytes: d.GetBytes()}
 }
 
-// askOwner calls the leader of the group that serves a shard. If the shard has moved, it refreshes the map and retries.
-func (l *loader) askOwner(ctx context.Context, shard shardmap.ShardID, do func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error)) error {
+// AskOwner calls the leader of the group that serves a shard. If the shard has moved, it refreshes the map and retries.
+func (l *Loader) AskOwner(ctx context.Context, shard shardmap.ShardID, do func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error)) error {
 	// Computing the digest of a large shard can take a long time.
 	var timeout adaptiveTimeout
 	for began := time.Now(); ; {

@@ -62,7 +62,7 @@ func (b *RebuiltCluster) LoadKeys(ctx context.Context, keys KeySelection, cluste
 
 // fill writes the keys of a slice, unless the cluster already has all of them. presentKeys is how many of them it had
 // at the first check.
-func (l *loader) fill(ctx context.Context, i int, presentKeys, expiryCutoff int64) error {
+func (l *Loader) fill(ctx context.Context, i int, presentKeys, expiryCutoff int64) error {
 	contents, err := l.visitRecords(ctx, i, expiryCutoff, func(shardmap.ShardID, rebuild.Record) error { return nil })
 	if err != nil {
 		return err
@@ -80,7 +80,7 @@ func (l *loader) fill(ctx context.Context, i int, presentKeys, expiryCutoff int6
 	if _, err := l.countPresentKeys(ctx, i, expiryCutoff); err != nil {
 		return fmt.Errorf("the restore has stopped, and may have written some keys: %w", err)
 	}
-	l.writeMeter.addPartSize(contents.Bytes)
+	l.writeMeter.AddPartSize(contents.Bytes)
 	contents, err = l.write(ctx, i)
 	if err == nil {
 		l.addRestored(contents)
@@ -90,7 +90,7 @@ func (l *loader) fill(ctx context.Context, i int, presentKeys, expiryCutoff int6
 
 // countPresentKeys counts the cluster's selected keys in a slice, except those that expire by the given time. It
 // returns an error if any key differs from the backup.
-func (l *loader) countPresentKeys(ctx context.Context, i int, expiryCutoff int64) (n int64, err error) {
+func (l *Loader) countPresentKeys(ctx context.Context, i int, expiryCutoff int64) (n int64, err error) {
 	for _, shard := range l.targetShards(i) {
 		for lastName, hasMore := []byte(nil), true; hasMore; {
 			page, err := l.list(ctx, shard, lastName)
@@ -116,7 +116,7 @@ func (l *loader) countPresentKeys(ctx context.Context, i int, expiryCutoff int64
 }
 
 // checkEqualsBackup returns an error if a key in the cluster differs from the backup.
-func (l *loader) checkEqualsBackup(k *flotillav1.KeyDigest) error {
+func (l *Loader) checkEqualsBackup(k *flotillav1.KeyDigest) error {
 	s, inBackup, err := l.source.cluster.KeySum(k.GetName())
 	if err != nil {
 		return err
@@ -135,11 +135,11 @@ func (l *loader) checkEqualsBackup(k *flotillav1.KeyDigest) error {
 }
 
 // list returns the batch of a shard's keys that follows the given key.
-func (l *loader) list(ctx context.Context, shard shardmap.ShardID, after []byte) (page *flotillav1.ListKeysResponse, err error) {
+func (l *Loader) list(ctx context.Context, shard shardmap.ShardID, after []byte) (page *flotillav1.ListKeysResponse, err error) {
 	prefix := keyname.InDatabase(l.selection.Database, []byte(l.selection.Prefix))
-	err = l.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
+	err = l.AskOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
 		page, err = leader.ListKeys(ctx, &flotillav1.ListKeysRequest{ClusterId: l.clusterID, Group: group, Shard: uint32(shard), Prefix: prefix, After: after})
-		return page.GetCode(), responseError(page, err)
+		return page.GetCode(), ResponseError(page, err)
 	})
 	return page, err
 }

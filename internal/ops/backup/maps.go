@@ -34,8 +34,8 @@ type mapResponse struct {
 	err  error
 }
 
-// shareMaps wraps c in a sharedMaps, which can be used until ctx ends.
-func shareMaps(ctx context.Context, c Cluster) Cluster {
+// ShareMaps wraps c in a sharedMaps, which can be used until ctx ends.
+func ShareMaps(ctx context.Context, c Cluster) Cluster {
 	return &sharedMaps{Cluster: c, ctx: ctx, semaphore: make(chan struct{}, 1)}
 }
 

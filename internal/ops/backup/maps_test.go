@@ -28,7 +28,7 @@ func (c *countedMaps) Map(ctx context.Context) (*shardmap.Map, error) {
 func TestCallersShareRequestsForTheMap(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		cluster := new(countedMaps)
-		shared := shareMaps(t.Context(), cluster)
+		shared := ShareMaps(t.Context(), cluster)
 		var callers sync.WaitGroup
 		for range 3 {
 			for range 1000 {

@@ -35,7 +35,7 @@ type Mirror struct {
 
 	repo *repository.Repository
 	dir  string
-	tail *tail
+	tail *Tail
 	// pending holds the records after Last, sorted by cut.
 	pending []*Record
 	logs    map[raft.GroupID]*mirroredLog
@@ -60,15 +60,15 @@ func OpenMirror(ctx context.Context, repo *repository.Repository, cluster, dir s
 	if err != nil {
 		return nil, err
 	}
-	return openMirror(ctx, repo, cluster, records, dir, progress)
+	return OpenMirrorFrom(ctx, repo, cluster, records, dir, progress)
 }
 
-// openMirror is like OpenMirror, but uses only the given records, which must be sorted by cut.
-func openMirror(ctx context.Context, repo *repository.Repository, cluster string, records []*Record, dir string,
+// OpenMirrorFrom is like OpenMirror, but uses only the given records, which must be sorted by cut.
+func OpenMirrorFrom(ctx context.Context, repo *repository.Repository, cluster string, records []*Record, dir string,
 	progress Progress) (*Mirror, error) {
 	clusterRecords := RecordsOf(cluster, records)
 	if len(clusterRecords) == 0 {
-		return nil, fmt.Errorf("%s has %w of cluster %s yet", repo, errNoArchive, cluster)
+		return nil, fmt.Errorf("%s has %w of cluster %s yet", repo, ErrNoArchive, cluster)
 	}
 	// Do not fall back to an earlier cut. The mirror would find no new records, and so appear to be up to date.
 	latest := clusterRecords[len(clusterRecords)-1]
@@ -85,7 +85,7 @@ func openMirror(ctx context.Context, repo *repository.Repository, cluster string
 	for _, r := range records {
 		names = append(names, r.Name)
 	}
-	m.tail = newTail(repo, cluster, names)
+	m.tail = NewTail(repo, cluster, names)
 	if m.Cluster, err = rebuild.Open(dir, p.Cut); err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
@@ -97,12 +97,24 @@ func openMirror(ctx context.Context, repo *repository.Repository, cluster string
 	return m, nil
 }
 
+// IsTorn reports whether a failure has left the groups at different cuts.
+func (m *Mirror) IsTorn() bool { return m.isTorn }
+
+// SettleAtCut resolves the transactions that were in progress at the cut of Last. A failure matches ErrGap.
+func (m *Mirror) SettleAtCut() error {
+	if err := m.Settle(m.Last.Shards); err != nil {
+		m.isTorn = true
+		return AsGap(fmt.Errorf("cannot end the transactions of record %s: %w", m.Last.Name, err))
+	}
+	return nil
+}
+
 // Close frees what the mirror has stored.
 func (m *Mirror) Close() error { return errors.Join(m.Cluster.Close(), os.RemoveAll(m.dir)) }
 
 func (m *Mirror) install(ctx context.Context, p *Plan, progress Progress) error {
-	b := &builder{repo: m.repo, cluster: m.Cluster, bytesRead: meter{progress: progress, parts: 1}}
-	b.bytesRead.addPartSize(p.Bytes)
+	b := &builder{repo: m.repo, cluster: m.Cluster, bytesRead: Meter{progress: progress, parts: 1}}
+	b.bytesRead.AddPartSize(p.Bytes)
 	tasks, ctx := errgroup.WithContext(ctx)
 	tasks.SetLimit(groupsAtOnce)
 	for i := range p.groups {
@@ -164,7 +176,7 @@ func (r *Record) isConcurrentBackup(last *Record) bool {
 
 // poll adds new records to m.pending.
 func (m *Mirror) poll(ctx context.Context, listAll bool) error {
-	records, err := m.tail.next(ctx, listAll)
+	records, err := m.tail.Next(ctx, listAll)
 	for _, r := range records {
 		if r.Cut > m.Last.Cut && !r.isConcurrentBackup(m.Last) {
 			m.pending = append(m.pending, r)
@@ -202,8 +214,8 @@ func (m *Mirror) isContinuedBy(r *Record) bool {
 // safe to repeat.
 func (m *Mirror) apply(ctx context.Context, r *Record) error {
 	logs, err := downloadLogs(ctx, m.repo, r, m.dir)
-	if isDamage(err) {
-		return asGap(err)
+	if IsDamage(err) {
+		return AsGap(err)
 	}
 	if err != nil {
 		return err
@@ -211,7 +223,7 @@ func (m *Mirror) apply(ctx context.Context, r *Record) error {
 	defer logs.close()
 	if err := m.applyDownload(r, logs); err != nil {
 		m.isTorn = true
-		return asGap(err)
+		return AsGap(err)
 	}
 	return nil
 }
@@ -224,7 +236,7 @@ func (m *Mirror) applyDownload(r *Record, logs *download) error {
 		groups[id] = &r.Groups[i]
 		if m.logs[id] == nil {
 			if err := m.Found(id); err != nil {
-				return asGap(err)
+				return AsGap(err)
 			}
 			m.logs[id] = new(mirroredLog)
 		}
@@ -238,8 +250,8 @@ func (m *Mirror) applyDownload(r *Record, logs *download) error {
 	return tasks.Wait()
 }
 
-// asGap wraps err in ErrGap, to show that the mirror can no longer be used.
-func asGap(err error) error {
+// AsGap wraps err in ErrGap, to show that the mirror can no longer be used.
+func AsGap(err error) error {
 	if errors.Is(err, ErrGap) {
 		return err
 	}
@@ -261,7 +273,7 @@ func (m *Mirror) applyLog(g *Group, log *mirroredLog, source entrySource) error 
 			return nil
 		}
 		if passedCut, err = m.Apply(id, log.unapplied); err != nil {
-			return asGap(err)
+			return AsGap(err)
 		}
 		applied := m.Applied(id)
 		log.unapplied = slices.DeleteFunc(log.unapplied, func(e raft.Entry) bool { return e.Index <= applied })
@@ -276,14 +288,14 @@ func (m *Mirror) applyLog(g *Group, log *mirroredLog, source entrySource) error 
 		log.ended = true
 	}
 	switch {
-	case isDamage(err):
-		return asGap(err)
+	case IsDamage(err):
+		return AsGap(err)
 	case err != nil, passedCut:
 		return err
 	case g.Ended:
 		return m.End(id)
 	}
-	return asGap(fmt.Errorf("the log of group %d ends before its record's time", id))
+	return AsGap(fmt.Errorf("the log of group %d ends before its record's time", id))
 }
 
 // An entrySource passes the entries of a log to an entryVisitor, some at a time.
@@ -317,4 +329,10 @@ func decodeEntries(log io.Reader, do entryVisitor) error {
 			return err
 		}
 	}
+}
+
+// IsPermanent reports whether an error of a Mirror or a Target is permanent.
+func IsPermanent(err error) bool {
+	return errors.As(err, new(finalError)) || errors.Is(err, ErrOtherCluster) ||
+		errors.Is(err, raft.ErrNewerVersion) || errors.Is(err, errNewerRecord)
 }

@@ -14,7 +14,7 @@ const (
 	loadRecordsMax = 4096
 	// outboxBytesMax limits the memory of one outbox. A restore has an outbox for each slice in progress. At the limit,
 	// batches are sent before they are full.
-	outboxBytesMax = 64 << 20 / slicesAtOnce
+	outboxBytesMax = 64 << 20 / SlicesAtOnce
 	// recordOverheadBytes is the approximate memory overhead of a record.
 	recordOverheadBytes = 256
 )

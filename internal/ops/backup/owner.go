@@ -40,18 +40,18 @@ func EnsureOwner(ctx context.Context, repo *repository.Repository, cluster strin
 // takeOwnership is EnsureOwner for a cluster that may have replaced the location's owner, or may have been replaced
 // itself.
 func takeOwnership(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *repository.Repository, o Options) error {
-	ownership, err := lastMention(ctx, repo, m.ClusterID)
+	ownership, err := LastMention(ctx, repo, m.ClusterID)
 	switch {
 	case err != nil:
 		return err
 	case ownership.ID == "":
-		if err := claimLate(ctx, cluster, m, repo, false /* anyLocation */); err != nil {
+		if err := ClaimLate(ctx, cluster, m, repo, false /* anyLocation */); err != nil {
 			return err
 		}
 	case ownership.Replaces == m.ClusterID && o.TakeOver:
 		return takeBack(ctx, repo, ownership, o.AcceptLoss)
 	case ownership.Replaces == m.ClusterID:
-		return replacedError{ownership.ID}
+		return ReplacedError{ownership.ID}
 	}
 	return EnsureOwner(ctx, repo, m.ClusterID, o.TakeOver)
 }
@@ -69,18 +69,21 @@ func takeBack(ctx context.Context, repo *repository.Repository, claim repository
 		return repo.SwapOwnership(ctx, current, repository.Ownership{ID: claim.Replaces, Replaces: current.ID, TakenBack: true})
 	}
 	return fmt.Errorf("%w, and may have newer writes. Taking %s back would freeze that cluster. "+
-		"If it is permanently lost or was abandoned, add --accept-loss", replacedError{claim.ID}, repo)
+		"If it is permanently lost or was abandoned, add --accept-loss", ReplacedError{claim.ID}, repo)
 }
 
-// claimLate claims a location for a former standby that took over while the location was lost. The location has since
+// A standby is closed under the name StandbyPrefix + the primary's cluster ID.
+const StandbyPrefix = "standby-of-"
+
+// ClaimLate claims a location for a former standby that took over while the location was lost. The location has since
 // come back or been recreated. The old primary's archive then sees the claim, and freezes the old primary. Unless
 // anyLocation is set, repo must be the location that the standby followed, so that a drill with a copy of the archive
-// cannot stop the primary. claimLate does nothing if the cluster was never a standby.
-func claimLate(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *repository.Repository, anyLocation bool) error {
+// cannot stop the primary. ClaimLate does nothing if the cluster was never a standby.
+func ClaimLate(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *repository.Repository, anyLocation bool) error {
 	// If no node responds, the caller fails in its next step.
-	responses, _ := describe(ctx, cluster, m)
+	responses, _ := Describe(ctx, cluster, m)
 	for _, r := range responses {
-		primary, wasStandby := strings.CutPrefix(r.GetRestored(), standbyPrefix)
+		primary, wasStandby := strings.CutPrefix(r.GetRestored(), StandbyPrefix)
 		if !wasStandby {
 			continue
 		}

@@ -12,8 +12,8 @@ func (p Progress) report(done, expected int64) {
 	}
 }
 
-// meter tracks progress over parts of roughly equal size. It extrapolates the total from the parts measured so far.
-type meter struct {
+// Meter tracks progress over parts of roughly equal size. It extrapolates the total from the parts measured so far.
+type Meter struct {
 	progress Progress
 	parts    int
 
@@ -27,8 +27,11 @@ type meter struct {
 	doneBytes     int64
 }
 
-// addPartSize notes the size of a part.
-func (m *meter) addPartSize(bytes int64) {
+// NewMeter returns a Meter for the given number of parts.
+func NewMeter(progress Progress, parts int) *Meter { return &Meter{progress: progress, parts: parts} }
+
+// AddPartSize notes the size of a part.
+func (m *Meter) AddPartSize(bytes int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.measuredParts++
@@ -36,14 +39,15 @@ func (m *meter) addPartSize(bytes int64) {
 }
 
 // skipPart removes an unmeasured part from the total.
-func (m *meter) skipPart() {
+func (m *Meter) skipPart() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.estimatedBytes -= m.estimatedBytes / int64(m.parts)
 	m.parts--
 }
 
-func (m *meter) add(bytes int) {
+// Add counts bytes as done, and reports the progress.
+func (m *Meter) Add(bytes int) {
 	m.mu.Lock()
 	m.doneBytes += int64(bytes)
 	done, expected := m.doneBytes, m.estimatedBytes
@@ -58,7 +62,7 @@ func (m *meter) add(bytes int) {
 }
 
 // Write counts what is read through an io.TeeReader.
-func (m *meter) Write(p []byte) (int, error) {
-	m.add(len(p))
+func (m *Meter) Write(p []byte) (int, error) {
+	m.Add(len(p))
 	return len(p), nil
 }

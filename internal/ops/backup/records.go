@@ -117,3 +117,38 @@ func loadRecords(ctx context.Context, repo *repository.Repository, names []strin
 // Time returns the nodes' wall-clock time at the cut. It is earlier than Cut for a while after the clocks were set
 // back.
 func (r *Record) Time() time.Time { return time.UnixMilli(r.clockSample(nil).Clock).UTC() }
+
+// ErrNoArchive means that a location has no records of a cluster.
+var ErrNoArchive = errors.New("no backup")
+
+// LastRecord returns the latest record of a cluster, judging by names. It loads only a few records, and skips damaged
+// ones.
+func LastRecord(ctx context.Context, repo *repository.Repository, cluster string) (last *Record, err error) {
+	names, err := repo.Names(ctx)
+	if err != nil {
+		return nil, err
+	}
+	firstLog, _ := slices.BinarySearch(names, logPrefix)
+	for _, namesOfKind := range [][]string{names[:firstLog], names[firstLog:]} {
+		for _, name := range slices.Backward(namesOfKind) {
+			records, _, err := loadRecords(ctx, repo, []string{name}, func(string, error) {})
+			if err != nil {
+				return nil, err
+			}
+			records = RecordsOf(cluster, records)
+			if len(records) == 0 {
+				continue
+			}
+			// The first pass finds the latest backup, and the second finds the archive's latest record. As in a Mirror,
+			// the archive's record wins unless the backup is much later.
+			if r := records[0]; last == nil || r.Cut > last.Cut || last.isConcurrentBackup(r) {
+				last = r
+			}
+			break
+		}
+	}
+	if last == nil {
+		return nil, fmt.Errorf("%s has %w of cluster %s", repo, ErrNoArchive, cluster)
+	}
+	return last, nil
+}

@@ -47,8 +47,8 @@ func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *P
 		return nil, err
 	}
 	c.SetHash(p.Hash)
-	b := &builder{repo: repo, cluster: c, bytesRead: meter{progress: progress, parts: 1}}
-	b.bytesRead.addPartSize(p.Bytes)
+	b := &builder{repo: repo, cluster: c, bytesRead: Meter{progress: progress, parts: 1}}
+	b.bytesRead.AddPartSize(p.Bytes)
 	tasks, ctx := errgroup.WithContext(ctx)
 	tasks.SetLimit(groupsAtOnce)
 	for i := range p.groups {
@@ -91,20 +91,20 @@ func (b *RebuiltCluster) Close() error { return b.cluster.Close() }
 
 // CountContents counts the keys and bytes in the backup.
 func (b *RebuiltCluster) CountContents(ctx context.Context, progress Progress) (contents Contents, err error) {
-	bytesRead := meter{progress: progress, parts: b.Shards}
+	bytesRead := Meter{progress: progress, parts: b.Shards}
 	for shard := range b.Shards {
 		bytesBefore := contents.Bytes
 		for _, isPage := range []bool{true, false} {
 			err := b.cluster.Records(shardmap.ShardID(shard), 0 /* timeMs */, isPage, func(r rebuild.Record) error {
 				contents.addRecord(r, isPage)
-				bytesRead.add(len(r.Name) + len(r.Value))
+				bytesRead.Add(len(r.Name) + len(r.Value))
 				return ctx.Err()
 			})
 			if err != nil {
 				return contents, err
 			}
 		}
-		bytesRead.addPartSize(contents.Bytes - bytesBefore)
+		bytesRead.AddPartSize(contents.Bytes - bytesBefore)
 	}
 	return contents, nil
 }
@@ -119,7 +119,7 @@ func (b *RebuiltCluster) BrokenKeys(ctx context.Context, selection *KeySelection
 type builder struct {
 	repo      *repository.Repository
 	cluster   *rebuild.Cluster
-	bytesRead meter
+	bytesRead Meter
 }
 
 // installStart gives a group the state from which its log continues. If the backup has no state, it creates an empty

@@ -19,7 +19,7 @@ const restoreRound = 1
 
 // markRestored tells the groups with shards that the restore is complete. It fails if Abandon has reached the deciding
 // group first.
-func (l *loader) markRestored(ctx context.Context, m *shardmap.Map) error {
+func (l *Loader) markRestored(ctx context.Context, m *shardmap.Map) error {
 	if m.Level < protocol.Level5 {
 		return nil
 	}
@@ -29,7 +29,7 @@ func (l *loader) markRestored(ctx context.Context, m *shardmap.Map) error {
 			continue
 		}
 		marked[assignment.Group] = true
-		response, err := l.step(ctx, assignment.Group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: restoreRound})
+		response, err := l.Step(ctx, assignment.Group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: restoreRound})
 		if err != nil {
 			return err
 		}
@@ -41,24 +41,24 @@ func (l *loader) markRestored(ctx context.Context, m *shardmap.Map) error {
 }
 
 // decideAbandon reports whether the restore is complete. If not, it clears the deciding group, so that the restore can
-// no longer complete. The error matches errRefused if a group has keys that are not from this restore.
-func (l *loader) decideAbandon(ctx context.Context, m *shardmap.Map) (restored bool, err error) {
+// no longer complete. The error matches ErrRefused if a group has keys that are not from this restore.
+func (l *Loader) decideAbandon(ctx context.Context, m *shardmap.Map) (restored bool, err error) {
 	if m.Level < protocol.Level5 || len(m.Shards) == 0 {
-		return l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
+		return l.StepAll(ctx, m, flotillav1.CloseRequest_CHECK)
 	}
 	decider := m.Shards[0].Group
-	checkResponse, err := l.step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
-	if err != nil && !errors.Is(err, errRefused) {
+	checkResponse, err := l.Step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
+	if err != nil && !errors.Is(err, ErrRefused) {
 		return false, err
 	}
 	closure := checkResponse.GetClosure()
 	isDeciderClosed := closure != nil && closure.GetName() == l.closureName && closure.GetReason() == flotillav1.Closure_RESTORE
-	restored, checkErr := l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
-	hasCheckFailed := checkErr != nil && !errors.Is(checkErr, errRefused)
+	restored, checkErr := l.StepAll(ctx, m, flotillav1.CloseRequest_CHECK)
+	hasCheckFailed := checkErr != nil && !errors.Is(checkErr, ErrRefused)
 	if restored || !isDeciderClosed || hasCheckFailed {
 		return restored, checkErr
 	}
-	response, err := l.step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_CLEARED, Round: restoreRound})
+	response, err := l.Step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_CLEARED, Round: restoreRound})
 	if err != nil {
 		return response.GetRestored(), err
 	}

@@ -20,8 +20,8 @@ const listAllAfter = 10 * time.Second
 // listAllEvery is how often all names are listed anyway, so that those of deleted records are forgotten.
 const listAllEvery = time.Hour
 
-// tail finds the records that a cluster adds to a location. It usually lists only the names after the last record.
-type tail struct {
+// Tail finds the records that a cluster adds to a location. It usually lists only the names after the last record.
+type Tail struct {
 	repo    *repository.Repository
 	cluster string
 	seen    map[string]bool
@@ -33,9 +33,9 @@ type tail struct {
 	listedAt time.Time
 }
 
-// newTail returns a tail that treats the given names as already seen.
-func newTail(repo *repository.Repository, cluster string, names []string) *tail {
-	t := &tail{repo: repo, cluster: cluster, seen: make(map[string]bool), lastLogName: logPrefix}
+// NewTail returns a tail that treats the given names as already seen.
+func NewTail(repo *repository.Repository, cluster string, names []string) *Tail {
+	t := &Tail{repo: repo, cluster: cluster, seen: make(map[string]bool), lastLogName: logPrefix}
 	t.activeAt = time.Now()
 	t.listedAt = time.Now()
 	for _, name := range names {
@@ -47,8 +47,8 @@ func newTail(repo *repository.Repository, cluster string, names []string) *tail 
 	return t
 }
 
-// next returns new records, sorted by cut. If listAll is true, it lists all names, and so misses no record.
-func (t *tail) next(ctx context.Context, listAll bool) ([]*Record, error) {
+// Next returns new records, sorted by cut. If listAll is true, it lists all names, and so misses no record.
+func (t *Tail) Next(ctx context.Context, listAll bool) ([]*Record, error) {
 	after := t.lastLogName
 	listAll = listAll || time.Since(t.activeAt) > listAllAfter || time.Since(t.listedAt) > listAllEvery
 	if listAll {

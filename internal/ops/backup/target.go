@@ -21,8 +21,8 @@ import (
 // ClockMargin is how far a held clock stays behind the source's time at the last applied write.
 const ClockMargin = time.Minute
 
-// changesAtOnce limits the requests that a Writer has in flight.
-const changesAtOnce = 32
+// ChangesAtOnce limits the requests that a Writer has in flight.
+const ChangesAtOnce = 32
 
 // importBytes is extra buffer memory for the Writer of an import. Its records are not sorted by shard, so with less
 // memory each request would carry only a few dozen of them.
@@ -32,7 +32,7 @@ const importBytes = 88 << 20
 // HoldClock allows, so that keys do not expire early. HoldClock may be called at any time. Calls of Clear and the
 // lifetimes of Writers must not overlap.
 type Target struct {
-	*loader
+	*Loader
 	// closedMap is a shard map with all groups that were closed.
 	closedMap *shardmap.Map
 	// IsComplete is true if an earlier attempt called MarkComplete. Some groups may be open, and only Open remains to be
@@ -46,7 +46,7 @@ type Target struct {
 // read, but only those created with ImportRand may write. The clock is held at clockLimit (Unix ms), unless it is
 // already held at a later time.
 func CloseForImport(ctx context.Context, cluster Cluster, name string, clockLimit int64) (*Target, error) {
-	return closeTarget(ctx, cluster, name, flotillav1.Closure_IMPORT, clockLimit)
+	return CloseTarget(ctx, cluster, name, flotillav1.Closure_IMPORT, clockLimit)
 }
 
 // ImportRand returns the client.Options.Rand for a client that may write during an import.
@@ -54,38 +54,40 @@ func ImportRand(name string) func() uint64 {
 	return func() uint64 { return protocol.ImportClient(name, rand.Uint64()) }
 }
 
-func closeTarget(ctx context.Context, cluster Cluster, name string, reason flotillav1.Closure_Reason,
+// CloseTarget closes a cluster for the given reason. See CloseForImport.
+func CloseTarget(ctx context.Context, cluster Cluster, name string, reason flotillav1.Closure_Reason,
 	clockLimit int64) (*Target, error) {
-	l, m, err := newCloser(ctx, name, cluster)
+	l, m, err := NewCloser(ctx, name, cluster)
 	if err == nil {
-		err = checkLevel4(m)
+		err = CheckLevel4(m)
 	}
 	if err != nil {
 		return nil, err
 	}
 	l.sharding = m.Sharding()
-	l.reason = reason
+	l.Reason = reason
 	l.clockLimit = max(clockLimit, 1)
-	t := &Target{loader: l, closedMap: m}
-	t.IsComplete, err = l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
+	t := &Target{Loader: l, closedMap: m}
+	err = t.UpdateIsComplete(ctx)
 	if t.IsComplete {
 		return t, nil
 	}
 	if err == nil {
-		t.closedMap, err = l.closeAll(ctx, m)
+		t.closedMap, err = l.CloseAll(ctx, m)
 	}
-	if errors.Is(err, errRefused) {
+	if errors.Is(err, ErrRefused) {
 		// Clients may have written to some groups after others were closed.
-		_, _ = l.stepAll(context.WithoutCancel(ctx), m, flotillav1.CloseRequest_OPEN_EMPTY)
+		_, _ = l.StepAll(context.WithoutCancel(ctx), m, flotillav1.CloseRequest_OPEN_EMPTY)
 		return nil, fmt.Errorf("the cluster must be open and have no keys: %w", err)
 	}
 	if err == nil {
-		err = t.HoldClock(ctx, clockLimit, unknownLag)
+		err = t.HoldClock(ctx, clockLimit, UnknownLag)
 	}
 	return t, err
 }
 
-func checkLevel4(m *shardmap.Map) error {
+// CheckLevel4 returns an error if the feature level is too low to import, follow or freeze.
+func CheckLevel4(m *shardmap.Map) error {
 	if m.Level < protocol.Level4 {
 		return fmt.Errorf("this needs feature level %d, and the cluster has %d: run flotilla upgrade finish first",
 			protocol.Level4, m.Level)
@@ -93,11 +95,11 @@ func checkLevel4(m *shardmap.Map) error {
 	return nil
 }
 
-// closeAll closes all groups, including any that are created meanwhile. It returns a shard map in which all data groups
+// CloseAll closes all groups, including any that are created meanwhile. It returns a shard map in which all data groups
 // are closed. Groups created later get no shards, because closed groups give none away.
-func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, error) {
+func (l *Loader) CloseAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, error) {
 	for {
-		if _, err := l.stepAll(ctx, m, flotillav1.CloseRequest_CLOSE); err != nil {
+		if _, err := l.StepAll(ctx, m, flotillav1.CloseRequest_CLOSE); err != nil {
 			return nil, err
 		}
 		next, err := l.cluster.Map(ctx)
@@ -122,20 +124,32 @@ func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, 
 // ShardCount is the number of shards of the cluster.
 func (t *Target) ShardCount() int { return t.sharding.Shards }
 
-// unknownLag is passed to HoldClock if the lag is not known. The cluster then keeps the last report. If there has been
+// Sharding returns how the cluster maps keys to shards.
+func (t *Target) Sharding() shardmap.Sharding { return t.sharding }
+
+// GroupOf returns the group that has a shard.
+func (t *Target) GroupOf(shard shardmap.ShardID) raft.GroupID { return t.closedMap.Shards[shard].Group }
+
+// NextToken returns a fencing token that is higher than all that the Target has used.
+func (t *Target) NextToken() uint64 { return t.round.next() }
+
+// LastToken returns the highest fencing token so far.
+func (t *Target) LastToken() uint64 { return t.round.last.Load() }
+
+// UnknownLag is passed to HoldClock if the lag is not known. The cluster then keeps the last report. If there has been
 // none, it measures the lag from now.
-const unknownLag = -time.Millisecond
+const UnknownLag = -time.Millisecond
 
 // HoldClock lets the cluster's clock advance up to the given time (Unix ms), and tells the cluster how far it lags behind
 // its source. The clock never goes back. HoldClock fails if the cluster is no longer closed under this name.
 func (t *Target) HoldClock(ctx context.Context, clockLimit int64, lag time.Duration) error {
-	_, err := t.holdClock(ctx, clockLimit, lag, nil)
+	_, err := t.HoldClockAndReport(ctx, clockLimit, lag, nil)
 	return err
 }
 
-// holdClock is like HoldClock, and also sends a follower's report. finishing is true if a take-over has asked the
+// HoldClockAndReport is like HoldClock, and also sends a follower's report. finishing is true if a take-over has asked the
 // follower to finish without the archive.
-func (t *Target) holdClock(ctx context.Context, clockLimit int64, lag time.Duration,
+func (t *Target) HoldClockAndReport(ctx context.Context, clockLimit int64, lag time.Duration,
 	report *flotillav1.StandbyReport) (finishing bool, err error) {
 	var isFinishRequested atomic.Bool
 	calls, ctx := errgroup.WithContext(ctx)
@@ -147,10 +161,10 @@ func (t *Target) holdClock(ctx context.Context, clockLimit int64, lag time.Durat
 		calls.Go(func() error {
 			q := &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, Until: clockLimit, LagMs: lag.Milliseconds(),
 				Standby: report}
-			if t.reason == flotillav1.Closure_FOLLOW {
+			if t.Reason == flotillav1.Closure_FOLLOW {
 				q.Round = t.round.last.Load()
 			}
-			response, err := t.step(ctx, g.ID, q)
+			response, err := t.Step(ctx, g.ID, q)
 			if err == nil {
 				t.damage.note(g.ID, response)
 			}
@@ -164,22 +178,45 @@ func (t *Target) holdClock(ctx context.Context, clockLimit int64, lag time.Durat
 	return isFinishRequested.Load(), err
 }
 
+// HeldUntil returns the latest time (Unix ms) that any group's clock may reach. After an error, the time covers only
+// some groups.
+func (t *Target) HeldUntil(ctx context.Context) (until int64, err error) {
+	for _, g := range t.closedMap.Groups {
+		if g.ID == raft.ConfigGroup {
+			continue
+		}
+		response, err := t.Step(ctx, g.ID, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: -1})
+		if err != nil {
+			return until, err
+		}
+		until = max(until, response.GetClosure().GetUntil())
+	}
+	return until, nil
+}
+
+// UpdateIsComplete asks the groups again whether an earlier attempt has called MarkComplete, and sets t.IsComplete.
+func (t *Target) UpdateIsComplete(ctx context.Context) (err error) {
+	t.IsComplete, err = t.StepAll(ctx, t.closedMap, flotillav1.CloseRequest_CHECK)
+	return err
+}
+
 // Clear deletes all keys of the cluster.
 func (t *Target) Clear(ctx context.Context) error {
 	shards := make([]shardmap.ShardID, t.sharding.Shards)
 	for i := range shards {
 		shards[i] = shardmap.ShardID(i)
 	}
-	return t.clear(ctx, shards)
+	return t.ClearShards(ctx, shards)
 }
 
-func (t *Target) clear(ctx context.Context, shards []shardmap.ShardID) error {
+// ClearShards deletes all keys of some shards.
+func (t *Target) ClearShards(ctx context.Context, shards []shardmap.ShardID) error {
 	loads, ctx := errgroup.WithContext(ctx)
-	loads.SetLimit(changesAtOnce)
+	loads.SetLimit(ChangesAtOnce)
 	round := t.round.next()
 	for _, shard := range shards {
 		loads.Go(func() error {
-			return t.load(ctx, shard, &flotillav1.LoadRequest{Changes: true, Clear: true, Round: round})
+			return t.Load(ctx, shard, &flotillav1.LoadRequest{Changes: true, Clear: true, Round: round})
 		})
 	}
 	return loads.Wait()
@@ -188,7 +225,7 @@ func (t *Target) clear(ctx context.Context, shards []shardmap.ShardID) error {
 // MarkComplete notes in all groups that the cluster has everything. From then on it cannot be abandoned, and a later
 // attempt finds IsComplete set. The cluster stays closed.
 func (t *Target) MarkComplete(ctx context.Context) error {
-	_, err := t.stepAll(ctx, t.closedMap, flotillav1.CloseRequest_OPEN_SOON)
+	_, err := t.StepAll(ctx, t.closedMap, flotillav1.CloseRequest_OPEN_SOON)
 	return err
 }
 
@@ -241,15 +278,15 @@ type Writer struct {
 // Writer begins to write records. The caller must call Close.
 func (t *Target) Writer(ctx context.Context) *Writer {
 	sends, ctx := errgroup.WithContext(ctx)
-	sends.SetLimit(changesAtOnce)
+	sends.SetLimit(ChangesAtOnce)
 	round := t.round.next()
 	w := &Writer{sends: sends, sharding: t.sharding, out: outbox{batches: make(map[shardmap.ShardID]*batch)}}
-	if t.reason == flotillav1.Closure_IMPORT {
+	if t.Reason == flotillav1.Closure_IMPORT {
 		w.out.extraBytesMax = importBytes
 	}
 	w.out.send = func(shard shardmap.ShardID, records []*flotillav1.LoadRecord) error {
 		sends.Go(func() error {
-			return t.load(ctx, shard, &flotillav1.LoadRequest{Records: records, Changes: true, Round: round})
+			return t.Load(ctx, shard, &flotillav1.LoadRequest{Records: records, Changes: true, Round: round})
 		})
 		return context.Cause(ctx)
 	}

@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -70,48 +69,20 @@ func (d *targetDamage) err() error {
 	defer d.mu.Unlock()
 	for _, id := range slices.Sorted(maps.Keys(d.groups)) {
 		if d.groups[id].isDamaged {
-			return standbyDamageError(id)
+			return StandbyDamageError(id)
 		}
 	}
 	return nil
 }
 
-func standbyDamageError(id raft.GroupID) error {
+// StandbyDamageError tells the operator what to do about a damaged group of a standby.
+func StandbyDamageError(id raft.GroupID) error {
 	return fmt.Errorf("group %d of the standby has unreadable records. If flotilla status says there that it cannot be repaired, "+
 		"recover that group: the follower then writes the deleted keys again", id)
 }
 
-// handleDamage warns of new damage in the standby, and makes the next send compare the slices of recovered groups.
-func (f *Follower) handleDamage() {
-	recovered, damaged := f.target.damage.takeNews()
-	for _, id := range damaged {
-		f.Logf("WARNING: %v", standbyDamageError(id))
-	}
-	if len(recovered) == 0 {
-		return
-	}
-	s := f.standby
-	for i := range s.sliceCount {
-		for _, shard := range s.targetShards(i) {
-			// The shards of a closed group do not move.
-			if slices.Contains(recovered, s.closedMap.Shards[shard].Group) {
-				s.dirtySlices[i] = true
-			}
-		}
-	}
-	for _, id := range recovered {
-		f.Logf("Group %d of the standby was recovered, so its shards are compared, and written again if they differ", id)
-	}
-}
+// TakeDamageNews returns the groups that were recovered, and those that have become damaged, since its last call.
+func (t *Target) TakeDamageNews() (recovered, damaged []raft.GroupID) { return t.damage.takeNews() }
 
-// checkStandby gets fresh reports before a take-over ends. If that must lose nothing, it fails while a group is damaged.
-func (f *Follower) checkStandby(ctx context.Context, lossless bool) error {
-	if err := f.target.HoldClock(ctx, 0 /* clockLimit */, unknownLag); err != nil {
-		return err
-	}
-	f.handleDamage()
-	if lossless {
-		return f.target.damage.err()
-	}
-	return nil
-}
+// CheckUndamaged returns an error if a group has reported damage when its clock was last held.
+func (t *Target) CheckUndamaged() error { return t.damage.err() }

@@ -6,17 +6,17 @@ import (
 )
 
 const (
-	// stallReportAfter is how long a stall must last before the user is told.
-	stallReportAfter = 15 * time.Second
+	// StallReportAfter is how long a stall must last before the user is told.
+	StallReportAfter = 15 * time.Second
 	// stallReportEvery is how often the message is repeated.
 	stallReportEvery = 10 * time.Minute
 )
 
-// stallReporter tells the user about stalls of a backup, an archive or a follower: when they start, periodically, and when they
+// StallReporter tells the user about stalls of a backup, an archive or a follower: when they start, periodically, and when they
 // end.
-type stallReporter struct {
-	// report is called with a nil reason when the stall ends.
-	report func(reason error, waited time.Duration)
+type StallReporter struct {
+	// Report is called with a nil reason when the stall ends.
+	Report func(reason error, waited time.Duration)
 	// givesUp is true if the waits still end at their usual limits, as those of a single backup do.
 	givesUp bool
 
@@ -29,10 +29,10 @@ type stallReporter struct {
 }
 
 // waitsForever reports whether waits have no limit. w may be nil.
-func (w *stallReporter) waitsForever() bool { return w != nil && !w.givesUp }
+func (w *StallReporter) waitsForever() bool { return w != nil && !w.givesUp }
 
-// markStalled records that a component is stalled, and why.
-func (w *stallReporter) markStalled(component any, reason error) {
+// MarkStalled records that a component is stalled, and why.
+func (w *StallReporter) MarkStalled(component any, reason error) {
 	if w == nil {
 		return
 	}
@@ -51,12 +51,12 @@ func (w *stallReporter) markStalled(component any, reason error) {
 	waited := now.Sub(w.startedAt)
 	w.mu.Unlock()
 	if due {
-		w.report(reason, waited)
+		w.Report(reason, waited)
 	}
 }
 
-// markResumed records that a component is no longer stalled.
-func (w *stallReporter) markResumed(component any) {
+// MarkResumed records that a component is no longer stalled.
+func (w *StallReporter) MarkResumed(component any) {
 	if w == nil {
 		return
 	}
@@ -67,6 +67,6 @@ func (w *stallReporter) markResumed(component any) {
 	startedAt := w.startedAt
 	w.mu.Unlock()
 	if wasLast {
-		w.report(nil, time.Since(startedAt))
+		w.Report(nil, time.Since(startedAt))
 	}
 }

@@ -231,7 +231,7 @@ func (e *Export) send(ctx context.Context, freezeWatch *backup.FreezeWatch) (err
 // finish ends the export if the cluster is still frozen. It first records in the repository that the cluster has been
 // exported, so that the freeze can no longer be undone by mistake.
 func (e *Export) finish(ctx context.Context, freezeWatch *backup.FreezeWatch) error {
-	// Read the ownership before verifying the freeze; see backup.Thaw.
+	// Read the ownership before verifying the freeze; see standby.Thaw.
 	oldOwnership, err := e.Repository.Ownership(ctx)
 	if err != nil {
 		return err

@@ -1,4 +1,4 @@
-package shardctrler
+package verifier
 
 import (
 	"context"
@@ -11,14 +11,13 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
-	"github.com/flotilla-kv/flotilla/raft"
 )
 
 const (
-	// rangeTimeout bounds the comparison of one key range at one node.
-	rangeTimeout = time.Minute
+
 	// A comparison that an operator has started retries a range for up to rangeRetryMax, which outlasts an
 	// election. It waits for rangePause between the attempts.
 	rangeRetryMax = 5 * time.Second
@@ -72,17 +71,24 @@ func (all verdicts) combine(next verdicts) (combined verdicts) {
 	return combined
 }
 
-func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progressStream) error {
-	ctx, began := stream.Context(), time.Now()
+// CompareFunc compares one key range at the leader of its group. Its error has the code Aborted if another attempt may
+// succeed.
+type CompareFunc func(context.Context, *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error)
+
+// CompareGroup compares all keys of a group for the caller in ctx. It passes the progress and then the result to the
+// function send. If all replicas were checked and are equal, it calls the function record before it sends the result.
+func CompareGroup(ctx context.Context, compare CompareFunc, r *flotillav1.CompareGroupRequest,
+	send func(*flotillav1.CheckProgress) error, record func(*flotillav1.ComparedGroup)) error {
+	began := time.Now()
 	result := new(flotillav1.CheckProgress)
 	broken := make(brokenKeys)
 	for from := []byte(nil); ; {
 		request := &flotillav1.CompareRangeRequest{Group: r.Group, From: from, TrustedNode: r.TrustedNode}
-		response, err := v.c.compareWithRetries(ctx, request, result.Verdicts)
+		response, err := compareWithRetries(ctx, compare, request, result.Verdicts)
 		if err != nil {
 			if slices.ContainsFunc(result.Verdicts, isDamage) {
 				// Send the damage found so far before returning the error.
-				_ = stream.Send(result)
+				_ = send(result)
 			}
 			return err
 		}
@@ -92,16 +98,15 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 		if from = response.Next; len(from) == 0 {
 			break
 		}
-		if err := stream.Send(&flotillav1.CheckProgress{BytesDone: result.BytesDone}); err != nil {
+		if err := send(&flotillav1.CheckProgress{BytesDone: result.BytesDone}); err != nil {
 			return err
 		}
 	}
 	if verdicts(result.Verdicts).allEqual() {
-		compared := &flotillav1.ComparedGroup{Group: r.Group, TookMs: time.Since(began).Milliseconds(), Bytes: result.BytesDone}
-		v.c.recordComparison(ctx, &flotillav1.RecordChecksRequest{Compared: compared})
+		record(&flotillav1.ComparedGroup{Group: r.Group, TookMs: time.Since(began).Milliseconds(), Bytes: result.BytesDone})
 	}
 	result.BrokenKeys = broken.visibleTo(access.CallerOf(ctx).User())
-	return stream.Send(result)
+	return send(result)
 }
 
 // brokenKeys collects the stored names of up to limits.BrokenKeysMax values that lack a page.
@@ -128,12 +133,12 @@ func (b brokenKeys) visibleTo(user *access.User) (names [][]byte) {
 
 // compareWithRetries compares a range. For up to rangeRetryMax, it retries while the group has no leader, or while a
 // replica that was equal so far cannot be checked. It does not retry the first range, or a range that shows damage.
-func (c *Controller) compareWithRetries(ctx context.Context, r *flotillav1.CompareRangeRequest, earlierVerdicts verdicts) (*flotillav1.CompareRangeResponse, error) {
+func compareWithRetries(ctx context.Context, compare CompareFunc, r *flotillav1.CompareRangeRequest, earlierVerdicts verdicts) (*flotillav1.CompareRangeResponse, error) {
 	isWorthWaitingFor := func(v *flotillav1.ReplicaVerdict) bool {
 		return v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && earlierVerdicts.forNode(v.NodeId).GetKind() == flotillav1.ReplicaVerdict_EQUAL
 	}
-	for deadline := (time.Time{}); ; sleep(ctx, rangePause) {
-		response, err := c.compareRange(ctx, r)
+	for deadline := (time.Time{}); ; _ = tick.Sleep(ctx, rangePause) {
+		response, err := compare(ctx, r)
 		if deadline.IsZero() {
 			deadline = time.Now().Add(rangeRetryMax)
 		}
@@ -146,67 +151,11 @@ func (c *Controller) compareWithRetries(ctx context.Context, r *flotillav1.Compa
 	}
 }
 
-// compareRange compares one range at the group's leader, and records a dispute that needs an operator.
-// The error has the code Aborted if another attempt may succeed.
-func (c *Controller) compareRange(ctx context.Context, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error) {
-	m, err := c.mapForChecks()
-	if err != nil {
-		return nil, err
-	}
-	group := raft.GroupID(r.Group)
-	g, exists := m.Group(group)
-	if !exists {
-		return nil, status.Errorf(codes.NotFound, "there is no group %d", group)
-	}
-	c.mu.Lock()
-	hint := c.leaderHints[group]
-	c.mu.Unlock()
-	reason := "the group has no leader that answers"
-	for _, node := range g.LikelyLeaders(hint) {
-		response, err := c.compareRangeAt(ctx, node, r)
-		if err != nil {
-			if status.Code(err) != codes.Unavailable {
-				reason = status.Convert(err).Message()
-			}
-			continue
-		}
-		if needsOperator(response) {
-			c.recordComparison(ctx, &flotillav1.RecordChecksRequest{Disputed: &flotillav1.Loss{Group: uint64(group), Shards: response.DisputedShards}})
-		}
-		return response, nil
-	}
-	return nil, status.Error(codes.Aborted, reason)
-}
-
-// needsOperator reports whether the comparison of a range has found a dispute that cannot wait. In a dispute,
+// NeedsOperator reports whether the comparison of a range has found a dispute that cannot wait. In a dispute,
 // replicas differ and no majority of them agrees. A dispute cannot wait if a replica needs a full copy, because it gets
 // none during a dispute. It also cannot wait if all replicas were checked, because then no further replica can break
 // the tie.
-func needsOperator(response *flotillav1.CompareRangeResponse) bool {
+func NeedsOperator(response *flotillav1.CompareRangeResponse) bool {
 	all := verdicts(response.Verdicts)
 	return all.has(flotillav1.ReplicaVerdict_DISPUTED) && (response.NeedsCopy || !all.has(flotillav1.ReplicaVerdict_NOT_CHECKED))
-}
-
-func (c *Controller) compareRangeAt(ctx context.Context, node raft.NodeID, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, rangeTimeout)
-	defer cancel()
-	if node == c.self() {
-		return c.Verifier().CompareRange(ctx, r)
-	}
-	for _, conn := range c.Conns(node) {
-		if response, err := flotillav1.NewVerifierClient(conn).CompareRange(ctx, r); status.Code(err) != codes.Unavailable {
-			return response, err
-		}
-	}
-	return nil, status.Errorf(codes.Unavailable, "node %d does not lead the group, or does not answer", node)
-}
-
-// recordComparison stores the result of a comparison in the config group. It only logs a failure, because a
-// comparison is useful even while the config group is down.
-func (c *Controller) recordComparison(ctx context.Context, r *flotillav1.RecordChecksRequest) {
-	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	if _, err := c.Verifier().RecordChecks(callCtx, r); err != nil && ctx.Err() == nil {
-		c.logger.Warn("could not record the result of a comparison", "error", err)
-	}
 }

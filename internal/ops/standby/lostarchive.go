@@ -1,4 +1,4 @@
-package backup
+package standby
 
 import (
 	"context"
@@ -7,13 +7,14 @@ import (
 	"path/filepath"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // meansArchiveLost reports whether an error may mean that the archive no longer exists.
 func meansArchiveLost(err error) bool {
-	return errors.Is(err, errNoArchive) || errors.Is(err, errNoLocation) || repository.IsUnreachable(err)
+	return errors.Is(err, backup.ErrNoArchive) || errors.Is(err, backup.ErrNoLocation) || repository.IsUnreachable(err)
 }
 
 // WithTakeOverAdvice adds advice on how to open a standby, if the error may mean that its archive is lost.
@@ -29,13 +30,13 @@ func WithTakeOverAdvice(err error) error {
 // take-over without the archive would then lose writes needlessly, and leave the old primary running.
 func (f *Follower) checkArchiveLost(ctx context.Context, state standbyState, failure error) error {
 	const advice = "To open the standby without the archive, add --ignore-archive"
-	if errors.Is(failure, ErrOtherCluster) {
+	if errors.Is(failure, backup.ErrOtherCluster) {
 		return failure
 	}
 	if !meansArchiveLost(failure) {
 		return fmt.Errorf("%w. %s", failure, advice)
 	}
-	if errors.Is(failure, errNoLocation) && state.source != "" {
+	if errors.Is(failure, backup.ErrNoLocation) && state.source != "" {
 		return fmt.Errorf("this standby follows %s: name that location, with its endpoint. %s", state.source, advice)
 	}
 	if state.reportedAt-state.reachedTime < followerDeadAfter.Milliseconds() {
@@ -51,7 +52,7 @@ func (f *Follower) checkArchiveLost(ctx context.Context, state standbyState, fai
 	if filepath.IsAbs(state.source) {
 		// Machines may mount the same directory under different names, so check whether the follower's path still
 		// exists.
-		repo, err := Location{Name: state.source, Options: f.takeOver.Archive.Options}.open(ctx)
+		repo, err := backup.Location{Name: state.source, Options: f.takeOver.Archive.Options}.Open(ctx)
 		if meansArchiveLost(err) {
 			return nil
 		}
@@ -78,7 +79,7 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 			"archive. If the follower is still writing, leave it running and try again")
 	}
 	if state.primary != "" {
-		r.Last = &Record{ClusterID: f.primaryID, Cut: state.time()}
+		r.Last = &backup.Record{ClusterID: f.primaryID, Cut: state.time()}
 	}
 	isOpen := state.primary == ""
 	// If state.source is empty, the groups or the follower are too old to understand a request to finish.
@@ -100,11 +101,11 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 	}
 	claimCtx, cancel := context.WithTimeout(ctx, lastTryTimeout)
 	defer cancel()
-	claimErr := errNoLocation
+	claimErr := backup.ErrNoLocation
 	if f.Repository != nil {
 		claimErr = f.tryToClaim(claimCtx)
 	}
-	if errors.Is(claimErr, ErrOtherCluster) {
+	if errors.Is(claimErr, backup.ErrOtherCluster) {
 		r.Warnings = append(r.Warnings, fmt.Sprintf("another successor may be taking writes, so switch it off (%v)", claimErr))
 	} else if claimErr != nil {
 		r.Warnings = append(r.Warnings, "without the archive's location, this command cannot stop the old primary. "+
@@ -115,14 +116,14 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 
 // askFollowerToFinish signals the follower through the standby's groups, and then calls awaitFollower.
 func (f *Follower) askFollowerToFinish(ctx context.Context) (isOpen bool, err error) {
-	l, m, err := newCloser(ctx, standbyPrefix+f.primaryID, f.Standby)
+	l, m, err := backup.NewCloser(ctx, backup.StandbyPrefix+f.primaryID, f.Standby)
 	if err != nil {
 		return false, err
 	}
-	err = eachDataGroup(m, func(id raft.GroupID) error {
-		_, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD,
-			LagMs: unknownLag.Milliseconds(), Standby: &flotillav1.StandbyReport{Finish: true}})
-		if errors.Is(err, errRefused) {
+	err = backup.EachDataGroup(m, func(id raft.GroupID) error {
+		_, err := l.Step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD,
+			LagMs: backup.UnknownLag.Milliseconds(), Standby: &flotillav1.StandbyReport{Finish: true}})
+		if errors.Is(err, backup.ErrRefused) {
 			// The group is new, or the follower has already opened it.
 			return nil
 		}

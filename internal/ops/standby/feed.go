@@ -1,8 +1,9 @@
-package backup
+package standby
 
 import (
 	"context"
 
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
@@ -10,7 +11,7 @@ import (
 // feed presents a mirror in shards that have the hash of a standby. If the primary has another hash, it keeps a copy of
 // the mirror for that.
 type feed struct {
-	mirror *Mirror
+	mirror *backup.Mirror
 	target shardmap.Sharding
 	// shards is the number of shards that the feed presents.
 	shards int
@@ -18,7 +19,7 @@ type feed struct {
 	resharded *rebuild.Resharded
 }
 
-func newFeed(m *Mirror, target shardmap.Sharding) *feed {
+func newFeed(m *backup.Mirror, target shardmap.Sharding) *feed {
 	f := &feed{mirror: m, target: target, shards: m.Last.Shards}
 	if m.Last.Hash != target.Hash {
 		f.shards = target.Shards

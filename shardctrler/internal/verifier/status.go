@@ -1,4 +1,4 @@
-package shardctrler
+package verifier
 
 import (
 	"cmp"
@@ -7,9 +7,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/concern"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -21,13 +20,29 @@ const (
 	overdueSlack   = time.Minute
 )
 
-// recordedChecks returns what the config group knows about checks, if this node leads it.
-func (c *Controller) recordedChecks() *flotillav1.RecordedChecks {
-	lead, leads := c.currentLeadership()
-	if !leads || !lead.machine.State().Has(protocol.Level5) {
-		return nil
+// Commands returns the commands that record the results of checks in the config group. now is that group's time in
+// Unix milliseconds.
+func Commands(r *flotillav1.RecordChecksRequest, now int64) (commands []topology.Command) {
+	if g := r.Compared; g != nil {
+		pass := topology.Pass{Group: raft.GroupID(g.Group), Began: now - g.TookMs, Bytes: g.Bytes}
+		commands = append(commands, topology.ReportPasses{Passes: []topology.Pass{pass}})
 	}
-	s := lead.machine.State()
+	if d := r.Disputed; d != nil {
+		commands = append(commands, topology.ReportDispute{Group: raft.GroupID(d.Group), Shards: d.Shards})
+	}
+	if len(r.Findings) > 0 {
+		report := topology.ReportFindings{Node: raft.NodeID(r.NodeId)}
+		for _, f := range r.Findings {
+			report.Findings = append(report.Findings, topology.Finding{Number: f.Number, Time: f.TimeMs, Kind: f.Kind,
+				Node: raft.NodeID(f.NodeId), Group: raft.GroupID(f.Group), Text: f.Text})
+		}
+		commands = append(commands, report)
+	}
+	return commands
+}
+
+// Recorded returns what the config group knows about checks. now is that group's time in Unix milliseconds.
+func Recorded(s *topology.State, now int64) *flotillav1.RecordedChecks {
 	summary := &flotillav1.Verification{VerifiedMs: s.Checks.Verified, Found: s.Checks.Found, Repaired: s.Checks.Repaired}
 	for _, f := range s.Checks.Findings {
 		summary.Findings = append(summary.Findings, &flotillav1.Finding{Number: f.Number, TimeMs: f.Time, Kind: f.Kind,
@@ -40,28 +55,28 @@ func (c *Controller) recordedChecks() *flotillav1.RecordedChecks {
 	}
 	oldest := s.OldestComparison()
 	return &flotillav1.RecordedChecks{Summary: summary, ComparedMs: oldest.Verified, OldestGroup: uint64(oldest.Group),
-		SinceMs: s.Checks.Since, NowMs: configClock(lead.host)}
+		SinceMs: s.Checks.Since, NowMs: now}
 }
 
-// addVerification adds the state of the checks to a status. The field Groups of the status must already be set.
-func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []nodeResponse) {
-	if m.Level < protocol.Level5 {
-		return
-	}
-	v := &flotillav1.Verification{EveryMs: m.VerifyEvery.Milliseconds()}
-	s.Verification = v
-	var recorded *flotillav1.RecordedChecks
+// NodeChecks is what a node has reported about its checks.
+type NodeChecks struct {
+	Node raft.NodeID
+	// Checks is nil if the node has not responded.
+	Checks *flotillav1.NodeChecks
+}
+
+// Summarize returns the state of the checks. recorded comes from the leader of the config group, and is nil if that
+// has not responded. warning is "" unless the checks are overdue.
+func Summarize(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports []NodeChecks) (v *flotillav1.Verification, warning string) {
+	v = &flotillav1.Verification{EveryMs: m.VerifyEvery.Milliseconds()}
 	for _, r := range reports {
-		v.Damaged = append(v.Damaged, r.report.GetChecks().GetDamaged()...)
-		if isLeaderOf(r.node, s.Groups, uint64(raft.ConfigGroup)) {
-			recorded = r.report.GetRecordedChecks()
-		}
+		v.Damaged = append(v.Damaged, r.Checks.GetDamaged()...)
 	}
 	summary := recorded.GetSummary()
 	v.Broken = brokenValues(reports)
 	v.Losses = losses(m, v.Damaged, summary.GetLosses())
 	if v.Partial = summary == nil; v.Partial {
-		return
+		return v, ""
 	}
 	v.Found = summary.Found
 	v.Repaired = summary.Repaired
@@ -71,18 +86,16 @@ func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []nod
 	uncheckedMs := recorded.NowMs - max(v.VerifiedMs, recorded.SinceMs)
 	v.Overdue = v.EveryMs > 0 && recorded.SinceMs > 0 && uncheckedMs > overduePeriods*v.EveryMs+overdueSlack.Milliseconds()
 	if v.Overdue {
-		text := namesInMap(m).annotate("the checks for damage are overdue, most of all for " + oldestItem + ": run flotilla verify to see why")
-		s.Warnings = append(s.Warnings, text)
-		s.Health = cmp.Or(s.Health, new(flotillav1.HealthFacts))
-		s.Health.Concerns = append(s.Health.Concerns, concern.VerificationOverdue.Warnings(text)...)
+		warning = "the checks for damage are overdue, most of all for " + oldestItem + ": run flotilla verify to see why"
 	}
+	return v, warning
 }
 
 // brokenValues returns the values that lack a page, sorted by group. Several replicas may know of the same ones, so the
 // highest count is used.
-func brokenValues(reports []nodeResponse) (all []*flotillav1.BrokenValues) {
+func brokenValues(reports []NodeChecks) (all []*flotillav1.BrokenValues) {
 	for _, r := range reports {
-		all = append(all, r.report.GetChecks().GetBroken()...)
+		all = append(all, r.Checks.GetBroken()...)
 	}
 	slices.SortStableFunc(all, func(a, b *flotillav1.BrokenValues) int {
 		return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(b.Count, a.Count))
@@ -92,7 +105,7 @@ func brokenValues(reports []nodeResponse) (all []*flotillav1.BrokenValues) {
 
 // oldestCheck returns the time since which everything has been checked, or 0. oldestItem describes the item that has
 // gone unchecked longest.
-func oldestCheck(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports []nodeResponse) (checkedAt int64, oldestItem string) {
+func oldestCheck(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports []NodeChecks) (checkedAt int64, oldestItem string) {
 	checkedAt, oldestItem = recorded.ComparedMs, fmt.Sprintf("the replicas of group %d", recorded.OldestGroup)
 	hasData := make(map[raft.NodeID]bool)
 	for _, g := range m.Groups {
@@ -102,11 +115,11 @@ func oldestCheck(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports [
 	}
 	for _, r := range reports {
 		filesReadAt := int64(0)
-		if checks := r.report.GetChecks(); checks != nil && checks.FilesAgeMs != nil {
+		if checks := r.Checks; checks != nil && checks.FilesAgeMs != nil {
 			filesReadAt = max(0, recorded.NowMs-checks.GetFilesAgeMs())
 		}
-		if hasData[r.node] && filesReadAt < checkedAt {
-			checkedAt, oldestItem = filesReadAt, fmt.Sprintf("the files of node %d", r.node)
+		if hasData[r.Node] && filesReadAt < checkedAt {
+			checkedAt, oldestItem = filesReadAt, fmt.Sprintf("the files of node %d", r.Node)
 		}
 	}
 	return checkedAt, oldestItem
@@ -139,6 +152,18 @@ func losses(m *shardmap.Map, damaged []*flotillav1.DamagedReplica, disputes []*f
 	}
 	slices.SortStableFunc(all, func(a, b *flotillav1.Loss) int { return cmp.Compare(a.Group, b.Group) })
 	return all
+}
+
+// HasHalted reports whether a group is beyond repair and all its voters, or all but one, have halted. The halted
+// voters may be a majority that can elect a leader, but they cannot serve clients.
+func HasHalted(m *shardmap.Map, group raft.GroupID, reports []*flotillav1.NodeReport) bool {
+	var damaged []*flotillav1.DamagedReplica
+	for _, r := range reports {
+		damaged = append(damaged, r.GetChecks().GetDamaged()...)
+	}
+	voters := votersIfAllDamaged(m, group, damaged)
+	reason, _ := lossOf(voters)
+	return reason != "" && len(notHalted(voters)) <= 1
 }
 
 // votersIfAllDamaged returns the voters of a group, or nil if any of them has reported no damage. That voter may

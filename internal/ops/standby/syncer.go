@@ -1,4 +1,4 @@
-package backup
+package standby
 
 import (
 	"context"
@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
@@ -27,10 +27,10 @@ const (
 // unsentNamesMax is how many names of changed records a follower keeps while it cannot send them.
 const unsentNamesMax = 1 << 20
 
-// standby keeps a Target equal to a Mirror. It works on slices: sets of shards on both sides that cover the same keys.
-type standby struct {
-	*Target
-	mirror     *Mirror
+// syncer keeps a Target equal to a Mirror. It works on slices: sets of shards on both sides that cover the same keys.
+type syncer struct {
+	*backup.Target
+	mirror     *backup.Mirror
 	feed       *feed
 	sliceCount int
 
@@ -67,9 +67,10 @@ type comparison struct {
 	err   error
 }
 
-func newStandby(t *Target, m *Mirror) *standby {
-	source := newFeed(m, t.sharding)
-	s := &standby{Target: t, mirror: m, feed: source, sliceCount: min(t.sharding.Shards, source.shards), dirtySlices: make(map[int]bool)}
+// newSyncer returns a syncer in which all slices are dirty. sharding is that of t.
+func newSyncer(t *backup.Target, sharding shardmap.Sharding, m *backup.Mirror) *syncer {
+	source := newFeed(m, sharding)
+	s := &syncer{Target: t, mirror: m, feed: source, sliceCount: min(sharding.Shards, source.shards), dirtySlices: make(map[int]bool)}
 	s.unsentNames = make(map[shardmap.ShardID]map[string]struct{})
 	for i := range s.sliceCount {
 		s.dirtySlices[i] = true
@@ -77,49 +78,40 @@ func newStandby(t *Target, m *Mirror) *standby {
 	return s
 }
 
-func (s *standby) sliceOf(sourceShard shardmap.ShardID) int {
+func (s *syncer) sliceOf(sourceShard shardmap.ShardID) int {
 	return int(sourceShard) / (s.feed.shards / s.sliceCount)
 }
 
-func (s *standby) sourceShards(i int) []shardmap.ShardID {
-	return shardsOfSlice(i, s.feed.shards, s.sharding.Shards)
+func (s *syncer) sourceShards(i int) []shardmap.ShardID {
+	return backup.ShardsOfSlice(i, s.feed.shards, s.ShardCount())
 }
-func (s *standby) targetShards(i int) []shardmap.ShardID {
-	return shardsOfSlice(i, s.sharding.Shards, s.feed.shards)
+func (s *syncer) targetShards(i int) []shardmap.ShardID {
+	return backup.ShardsOfSlice(i, s.ShardCount(), s.feed.shards)
 }
 
 // expiryCutoff returns the time up to which keys count as expired. A key that expires later must be copied, because a
 // write may still renew it. The cluster's clock is held well before this time.
-func (s *standby) expiryCutoff() int64 {
-	return max(s.mirrorTime-ClockMargin.Milliseconds()/2, s.clockReached)
+func (s *syncer) expiryCutoff() int64 {
+	return max(s.mirrorTime-backup.ClockMargin.Milliseconds()/2, s.clockReached)
 }
 
 // updateClockReached sets s.clockReached to the latest time that any group's clock may reach, and at least to
 // clockLimit. Keys that expire by then are no longer copied, so the mirror must be settled before it is sent.
-func (s *standby) updateClockReached(ctx context.Context, clockLimit int64) error {
-	s.clockReached = clockLimit
-	for _, g := range s.closedMap.Groups {
-		if g.ID == raft.ConfigGroup {
-			continue
-		}
-		response, err := s.step(ctx, g.ID, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: -1})
-		if err != nil {
-			return err
-		}
-		s.clockReached = max(s.clockReached, response.GetClosure().GetUntil())
-	}
-	return nil
+func (s *syncer) updateClockReached(ctx context.Context, clockLimit int64) error {
+	heldUntil, err := s.HeldUntil(ctx)
+	s.clockReached = max(clockLimit, heldUntil)
+	return err
 }
 
 // collectChanges moves the mirror's changes into s.unsentNames and s.dirtySlices.
-func (s *standby) collectChanges(ctx context.Context) error {
+func (s *syncer) collectChanges(ctx context.Context) error {
 	changes, err := s.feed.changes(ctx)
 	if errors.Is(err, context.Canceled) {
 		// The mirror is intact, and a take-over without the archive needs it.
 		return err
 	}
 	if err != nil {
-		return asGap(err)
+		return backup.AsGap(err)
 	}
 	s.mirrorTime = changes.Time
 	for shard := range changes.Whole {
@@ -131,7 +123,7 @@ func (s *standby) collectChanges(ctx context.Context) error {
 
 // addNames adds the names of changed records to s.unsentNames. If that already has more names than the limit, addNames
 // first drops them, and marks their slices as dirty.
-func (s *standby) addNames(changed map[shardmap.ShardID]map[string]struct{}, limit int) {
+func (s *syncer) addNames(changed map[shardmap.ShardID]map[string]struct{}, limit int) {
 	unsent := 0
 	for _, names := range s.unsentNames {
 		unsent += len(names)
@@ -152,7 +144,7 @@ func (s *standby) addNames(changed map[shardmap.ShardID]map[string]struct{}, lim
 }
 
 // send makes the cluster equal to the mirror, except for a slice that is being compared. It can be repeated.
-func (s *standby) send(ctx context.Context, progress Progress) error {
+func (s *syncer) send(ctx context.Context, progress backup.Progress) error {
 	if len(s.dirtySlices) > 0 {
 		s.endComparison()
 		if err := s.reload(ctx, slices.Sorted(maps.Keys(s.dirtySlices)), progress); err != nil {
@@ -181,7 +173,7 @@ func (s *standby) send(ctx context.Context, progress Progress) error {
 }
 
 // closeWriter closes w. It prefers the writer's error to err, which may only be a consequence of it.
-func closeWriter(w *Writer, err error) error {
+func closeWriter(w *backup.Writer, err error) error {
 	if closeErr := w.Close(); closeErr != nil {
 		return closeErr
 	}
@@ -189,17 +181,17 @@ func closeWriter(w *Writer, err error) error {
 }
 
 // sendNames sends the current values of the named records. So a key costs one write, however often it has changed.
-func (s *standby) sendNames(w *Writer, shard shardmap.ShardID, names map[string]struct{}) error {
+func (s *syncer) sendNames(w *backup.Writer, shard shardmap.ShardID, names map[string]struct{}) error {
 	view, err := s.feed.contents().View(shard)
 	if err != nil {
-		return asGap(err)
+		return backup.AsGap(err)
 	}
 	defer view.Close()
 	for name := range names {
 		r, found, err := view.Get([]byte(name))
 		switch {
 		case err != nil:
-			return asGap(err)
+			return backup.AsGap(err)
 		case found:
 			err = w.Put(r)
 		default:
@@ -213,7 +205,7 @@ func (s *standby) sendNames(w *Writer, shard shardmap.ShardID, names map[string]
 }
 
 // reload compares the given slices with the mirror. It rewrites and verifies those that differ.
-func (s *standby) reload(ctx context.Context, sliceIDs []int, progress Progress) error {
+func (s *syncer) reload(ctx context.Context, sliceIDs []int, progress backup.Progress) error {
 	sliceIDs, err := s.differingSlices(ctx, sliceIDs)
 	if err != nil || len(sliceIDs) == 0 {
 		return err
@@ -222,17 +214,17 @@ func (s *standby) reload(ctx context.Context, sliceIDs []int, progress Progress)
 	for _, i := range sliceIDs {
 		shards = append(shards, s.targetShards(i)...)
 	}
-	if err := s.clear(ctx, shards); err != nil {
+	if err := s.ClearShards(ctx, shards); err != nil {
 		return err
 	}
 	w := s.Writer(ctx)
-	written := meter{progress: progress, parts: len(sliceIDs)}
+	written := backup.NewMeter(progress, len(sliceIDs))
 	err = s.eachSlice(ctx, sliceIDs, func(ctx context.Context, _ int, views []*rebuild.View) error {
 		bytes := 0
-		defer func() { written.addPartSize(int64(bytes)) }()
+		defer func() { written.AddPartSize(int64(bytes)) }()
 		return eachRecord(ctx, views, s.expiryCutoff(), func(r rebuild.Record) error {
 			bytes += len(r.Name) + len(r.Value)
-			written.add(len(r.Name) + len(r.Value))
+			written.Add(len(r.Name) + len(r.Value))
 			return w.Put(r)
 		})
 	})
@@ -246,7 +238,7 @@ func (s *standby) reload(ctx context.Context, sliceIDs []int, progress Progress)
 }
 
 // differingSlices returns the subset of the given slices whose digests differ between the cluster and the mirror.
-func (s *standby) differingSlices(ctx context.Context, sliceIDs []int) (unequal []int, err error) {
+func (s *syncer) differingSlices(ctx context.Context, sliceIDs []int) (unequal []int, err error) {
 	// mu guards unequal.
 	var mu sync.Mutex
 	err = s.eachSlice(ctx, sliceIDs, func(ctx context.Context, i int, views []*rebuild.View) error {
@@ -263,10 +255,10 @@ func (s *standby) differingSlices(ctx context.Context, sliceIDs []int) (unequal 
 }
 
 // eachSlice calls the function do concurrently for the given slices, with the mirror's views of each.
-func (s *standby) eachSlice(ctx context.Context, sliceIDs []int,
+func (s *syncer) eachSlice(ctx context.Context, sliceIDs []int,
 	do func(context.Context, int, []*rebuild.View) error) error {
 	tasks, ctx := errgroup.WithContext(ctx)
-	tasks.SetLimit(slicesAtOnce)
+	tasks.SetLimit(backup.SlicesAtOnce)
 	for _, i := range sliceIDs {
 		tasks.Go(func() error {
 			views, err := s.views(i)
@@ -281,12 +273,12 @@ func (s *standby) eachSlice(ctx context.Context, sliceIDs []int,
 }
 
 // views returns a view of each of the mirror's shards in a slice.
-func (s *standby) views(i int) (views []*rebuild.View, err error) {
+func (s *syncer) views(i int) (views []*rebuild.View, err error) {
 	for _, shard := range s.sourceShards(i) {
 		v, err := s.feed.contents().View(shard)
 		if err != nil {
 			closeViews(views)
-			return nil, asGap(err)
+			return nil, backup.AsGap(err)
 		}
 		views = append(views, v)
 	}
@@ -318,11 +310,11 @@ func eachRecord(ctx context.Context, views []*rebuild.View, expiryCutoff int64, 
 }
 
 // isEqual reports whether the cluster's shards match the views, ignoring keys that expire by the given time.
-func (t *Target) isEqual(ctx context.Context, shards []shardmap.ShardID, views []*rebuild.View,
+func (s *syncer) isEqual(ctx context.Context, shards []shardmap.ShardID, views []*rebuild.View,
 	expiryCutoff int64) (bool, error) {
 	want := make(map[shardmap.ShardID]rebuild.Sum)
 	err := eachRecord(ctx, views, expiryCutoff, func(r rebuild.Record) error {
-		shard := t.sharding.Shard(r.Name)
+		shard := s.Sharding().Shard(r.Name)
 		sum := want[shard]
 		r.AddTo(&sum)
 		want[shard] = sum
@@ -331,7 +323,7 @@ func (t *Target) isEqual(ctx context.Context, shards []shardmap.ShardID, views [
 	for _, shard := range shards {
 		var got rebuild.Sum
 		if err == nil {
-			got, err = t.sum(ctx, shard, expiryCutoff)
+			got, err = s.Sum(ctx, shard, expiryCutoff)
 		}
 		if err != nil || got != want[shard] {
 			return false, err
@@ -342,7 +334,7 @@ func (t *Target) isEqual(ctx context.Context, shards []shardmap.ShardID, views [
 
 // compare collects the result of the running comparison, or starts the next one if it is due. It must be called after a
 // successful send. If a slice differs, compare returns its first shard, and the next send repairs it.
-func (s *standby) compare(ctx context.Context) (shard shardmap.ShardID, differs bool) {
+func (s *syncer) compare(ctx context.Context) (shard shardmap.ShardID, differs bool) {
 	if c := s.comparison; c != nil {
 		select {
 		case <-c.done:
@@ -375,7 +367,7 @@ func (s *standby) compare(ctx context.Context) (shard shardmap.ShardID, differs 
 }
 
 // endComparison stops any running comparison. If it has found a difference, its slice is marked as dirty.
-func (s *standby) endComparison() {
+func (s *syncer) endComparison() {
 	if c := s.comparison; c != nil {
 		c.stop()
 		<-c.done
@@ -390,18 +382,18 @@ func (s *standby) endComparison() {
 
 // raiseVersions raises the cluster's versions above any that clients may know from the primary. Because it writes to
 // every shard, it also fences off earlier followers.
-func (s *standby) raiseVersions(ctx context.Context) error {
+func (s *syncer) raiseVersions(ctx context.Context) error {
 	loads, ctx := errgroup.WithContext(ctx)
-	loads.SetLimit(changesAtOnce)
-	round := s.round.next()
+	loads.SetLimit(backup.ChangesAtOnce)
+	round := s.NextToken()
 	for i := range s.sliceCount {
 		highestVersion := uint64(0)
 		for _, shard := range s.sourceShards(i) {
 			highestVersion = max(highestVersion, s.feed.contents().Version(shard))
 		}
 		for _, shard := range s.targetShards(i) {
-			q := &flotillav1.LoadRequest{Changes: true, Round: round, VersionsAfter: highestVersion + versionMargin}
-			loads.Go(func() error { return s.load(ctx, shard, q) })
+			q := &flotillav1.LoadRequest{Changes: true, Round: round, VersionsAfter: highestVersion + backup.VersionMargin}
+			loads.Go(func() error { return s.Load(ctx, shard, q) })
 		}
 	}
 	if err := loads.Wait(); err != nil {
@@ -413,14 +405,13 @@ func (s *standby) raiseVersions(ctx context.Context) error {
 
 // settle resolves the transactions that were in progress at the mirror's cut. The next send delivers the results. It is
 // safe to repeat.
-func (s *standby) settle() error {
+func (s *syncer) settle() error {
 	s.endComparison()
 	if s.settled {
 		return nil
 	}
-	if err := s.mirror.Settle(s.mirror.Last.Shards); err != nil {
-		s.mirror.isTorn = true
-		return asGap(fmt.Errorf("cannot end the transactions of record %s: %w", s.mirror.Last.Name, err))
+	if err := s.mirror.SettleAtCut(); err != nil {
+		return err
 	}
 	s.settled = true
 	return nil

@@ -1,4 +1,4 @@
-package backup
+package standby
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
@@ -20,12 +21,12 @@ const newRecordTimeout = 15 * time.Second
 const recentReportAge = time.Minute
 
 // IsStandbyName reports whether a cluster that is closed under this name is a standby.
-func IsStandbyName(name string) bool { return strings.HasPrefix(name, standbyPrefix) }
+func IsStandbyName(name string) bool { return strings.HasPrefix(name, backup.StandbyPrefix) }
 
 // AbandonOptions are the options of AbandonStandby.
 type AbandonOptions struct {
 	// Archive is the location that the standby follows. The default is the directory that the follower has read.
-	Archive Location
+	Archive backup.Location
 	// AcceptLoss deletes the keys even if they may be the only copy.
 	AcceptLoss bool
 	// Warn, if not nil, is called if the archive probably exists, but cannot be checked. An error cancels the command.
@@ -34,13 +35,13 @@ type AbandonOptions struct {
 
 // AbandonStandby is Abandon for a standby. If the standby has a full copy, it first requires evidence that the primary
 // or its archive still exists. AbandonOptions.AcceptLoss skips that check.
-func AbandonStandby(ctx context.Context, name string, cluster Cluster, o AbandonOptions) error {
+func AbandonStandby(ctx context.Context, name string, cluster backup.Cluster, o AbandonOptions) error {
 	state, _, err := readStandby(ctx, cluster)
 	if err != nil {
 		return err
 	}
-	if state.primary != "" && name != standbyPrefix+state.primary {
-		return fmt.Errorf("nothing was deleted: this standby is named %s%s, not %.200q", standbyPrefix, state.primary, name)
+	if state.primary != "" && name != backup.StandbyPrefix+state.primary {
+		return fmt.Errorf("nothing was deleted: this standby is named %s%s, not %.200q", backup.StandbyPrefix, state.primary, name)
 	}
 	if state.hasFullCopy {
 		if !o.AcceptLoss {
@@ -51,27 +52,27 @@ func AbandonStandby(ctx context.Context, name string, cluster Cluster, o Abandon
 			}
 		}
 		// Fence off the follower, which could otherwise open some groups while others are being cleared.
-		if _, err := closeTarget(ctx, cluster, name, flotillav1.Closure_FOLLOW, clockAtStart); err != nil {
+		if _, err := backup.CloseTarget(ctx, cluster, name, flotillav1.Closure_FOLLOW, clockAtStart); err != nil {
 			return err
 		}
 	}
-	return Abandon(ctx, name, cluster)
+	return backup.Abandon(ctx, name, cluster)
 }
 
 // findOtherCopy returns nil if the primary still archives, or if its archive has all that the standby has.
-func findOtherCopy(ctx context.Context, cluster Cluster, state standbyState, o AbandonOptions) error {
+func findOtherCopy(ctx context.Context, cluster backup.Cluster, state standbyState, o AbandonOptions) error {
 	advances, followerRuns, err := awaitNewRecord(ctx, cluster, state, newRecordTimeout)
 	if advances || err != nil {
 		return err
 	}
-	repo, err := o.Archive.orDirectory(state.source).open(ctx)
+	repo, err := o.Archive.OrDirectory(state.source).Open(ctx)
 	if err == nil {
 		defer repo.Close()
 		return checkArchiveCovers(ctx, repo, state)
 	}
 	// If a healthy follower has just stopped, warn instead of refusing. Scripts stop the follower and then abandon the
 	// standby, without passing a bucket or key.
-	uncheckable := o.Archive.Name == "" && (errors.Is(err, errNoLocation) || !meansArchiveLost(err))
+	uncheckable := o.Archive.Name == "" && (errors.Is(err, backup.ErrNoLocation) || !meansArchiveLost(err))
 	wasHealthy := state.reportedAt-state.reachedTime < newRecordTimeout.Milliseconds()
 	if uncheckable && !followerRuns && wasHealthy && time.Since(time.UnixMilli(state.reportedAt)) < recentReportAge {
 		if o.Warn == nil {
@@ -83,13 +84,13 @@ func findOtherCopy(ctx context.Context, cluster Cluster, state standbyState, o A
 }
 
 // awaitNewRecord reports whether the standby receives a record that was made after the given state was read.
-func awaitNewRecord(ctx context.Context, cluster Cluster, oldState standbyState,
+func awaitNewRecord(ctx context.Context, cluster backup.Cluster, oldState standbyState,
 	timeout time.Duration) (advances, followerRuns bool, err error) {
 	// firstReportAt is the time of the follower's first new report, by the standby's clocks. It is 0 until that report
 	// arrives.
 	firstReportAt := int64(0)
 	for began := time.Now(); time.Since(began) < timeout; {
-		closure, err := FirstClosure(ctx, cluster)
+		closure, err := backup.FirstClosure(ctx, cluster)
 		switch {
 		case err != nil:
 			return false, false, err
@@ -100,7 +101,7 @@ func awaitNewRecord(ctx context.Context, cluster Cluster, oldState standbyState,
 		case firstReportAt == 0 && time.Since(began) > followerDeadAfter:
 			return false, false, nil
 		}
-		if err := tick.Sleep(ctx, PollInterval); err != nil {
+		if err := tick.Sleep(ctx, backup.PollInterval); err != nil {
 			return false, false, err
 		}
 	}
@@ -110,18 +111,18 @@ func awaitNewRecord(ctx context.Context, cluster Cluster, oldState standbyState,
 // checkArchiveCovers reads the files that a restore would need. It returns nil if they have all that the standby has.
 func checkArchiveCovers(ctx context.Context, repo *repository.Repository, state standbyState) error {
 	ignore := func(string, error) {}
-	intact, _, err := intactRecords(ctx, repo, state.primary, ignore)
-	if errors.Is(err, errNoArchive) {
+	intact, _, err := backup.IntactRecords(ctx, repo, state.primary, ignore)
+	if errors.Is(err, backup.ErrNoArchive) {
 		// The primary's successor may have deleted these records as outdated.
-		if mention, _ := lastMention(ctx, repo, state.primary); mention.Replaces == state.primary {
-			intact, _, err = intactRecords(ctx, repo, mention.ID, ignore)
+		if mention, _ := backup.LastMention(ctx, repo, state.primary); mention.Replaces == state.primary {
+			intact, _, err = backup.IntactRecords(ctx, repo, mention.ID, ignore)
 		}
 	}
 	if err != nil {
 		return err
 	}
 	if last := intact[len(intact)-1]; last.Cut < state.cut {
-		return fmt.Errorf("%s is intact only until %s", repo, TimeText(last.Time().UnixMilli()))
+		return fmt.Errorf("%s is intact only until %s", repo, backup.TimeText(last.Time().UnixMilli()))
 	}
 	return nil
 }

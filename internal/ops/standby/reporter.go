@@ -1,4 +1,4 @@
-package backup
+package standby
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 )
 
 // reportEvery is the maximum interval between a follower's reports to the standby.
@@ -27,7 +28,7 @@ type reporter struct {
 // sendProgress says what a follower has sent to the standby.
 type sendProgress struct {
 	// last is the latest record that was sent, or nil at first. A slice that is being compared may lack its changes.
-	last *Record
+	last *backup.Record
 	// cut is the cut of the latest record that the standby has in all slices.
 	cut int64
 	// clockLimit is how far the standby's clock may go.
@@ -56,15 +57,15 @@ func (r *reporter) current() sendProgress {
 
 // run reports until ctx ends, or the standby refuses. It calls onFinishRequest if a take-over has asked the follower to
 // finish without the archive.
-func (r *reporter) run(ctx context.Context, target *Target, onFinishRequest func()) error {
+func (r *reporter) run(ctx context.Context, target *backup.Target, onFinishRequest func()) error {
 	for {
 		s := r.current()
-		lag := unknownLag
+		lag := backup.UnknownLag
 		if s.last != nil {
 			lag = max(0, time.Since(s.last.Time()))
 		}
-		finishing, err := target.holdClock(ctx, s.clockLimit, lag, &flotillav1.StandbyReport{Source: r.source, Cut: s.cut, WrittenRound: s.round})
-		if IsPermanent(err) {
+		finishing, err := target.HoldClockAndReport(ctx, s.clockLimit, lag, &flotillav1.StandbyReport{Source: r.source, Cut: s.cut, WrittenRound: s.round})
+		if backup.IsPermanent(err) {
 			return err
 		}
 		if finishing {

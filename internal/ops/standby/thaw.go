@@ -1,4 +1,4 @@
-package backup
+package standby
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -22,19 +23,16 @@ import (
 //
 //  1. Thaw renames the freeze to protocol.Thawing. Records started after that show no freeze, so a later take-over
 //     cannot claim the location.
-//  2. Thaw rewrites the location's ownership unchanged (revokeFreeze). An earlier take-over has read the old version,
+//  2. Thaw rewrites the location's ownership unchanged (RevokeFreeze). An earlier take-over has read the old version,
 //     so its compare-and-swap fails. If Thaw cannot write to the location, it waits for the archive, which does the
 //     same before it saves its first record without the freeze.
 //  3. Thaw opens the groups.
-
-// errExported means that an export has finished during the current freeze.
-var errExported = errors.New("an export of this cluster has finished, so programs may be writing to the Redis")
 
 // ThawOptions are the options of Thaw.
 type ThawOptions struct {
 	// Archive is the location of the cluster's archive. It may be left out if the archive is running, or if the
 	// location is a directory on this machine.
-	Archive Location
+	Archive backup.Location
 	// AcceptLoss thaws the cluster even if another one may have replaced it.
 	AcceptLoss bool
 	// Warn, if not nil, is called if a take-over is unlikely, but cannot be ruled out. An error cancels the thaw.
@@ -42,15 +40,15 @@ type ThawOptions struct {
 }
 
 // Thaw makes a frozen cluster serve again, unless a standby or a Redis may have replaced it. It can be repeated.
-func Thaw(ctx context.Context, cluster Cluster, o ThawOptions) error {
-	closures, m, err := closuresOf(ctx, cluster)
+func Thaw(ctx context.Context, cluster backup.Cluster, o ThawOptions) error {
+	closures, m, err := backup.ClosuresOf(ctx, cluster)
 	if err == nil {
-		err = checkLevel4(m)
+		err = backup.CheckLevel4(m)
 	}
 	if err != nil || len(closures) == 0 {
 		return err
 	}
-	t := &thaw{ThawOptions: o, cluster: shareMaps(ctx, cluster), m: m, freezeNames: make(map[raft.GroupID]string)}
+	t := &thaw{ThawOptions: o, cluster: backup.ShareMaps(ctx, cluster), m: m, freezeNames: make(map[raft.GroupID]string)}
 	for id, c := range closures {
 		if c.GetReason() != flotillav1.Closure_FREEZE {
 			return fmt.Errorf("the cluster is not frozen, but closed for %s: see flotilla status", c.GetName())
@@ -70,7 +68,7 @@ func Thaw(ctx context.Context, cluster Cluster, o ThawOptions) error {
 // thaw is one run of Thaw.
 type thaw struct {
 	ThawOptions
-	cluster Cluster
+	cluster backup.Cluster
 	m       *shardmap.Map
 	// freezeNames has the name of each frozen group's freeze.
 	freezeNames map[raft.GroupID]string
@@ -85,10 +83,10 @@ type thaw struct {
 
 // stepFrozen sends a step to each frozen group, under the name of that group's freeze.
 func (t *thaw) stepFrozen(ctx context.Context, step flotillav1.CloseRequest_Step) error {
-	return eachDataGroup(t.m, func(id raft.GroupID) (err error) {
+	return backup.EachDataGroup(t.m, func(id raft.GroupID) (err error) {
 		if name, frozen := t.freezeNames[id]; frozen {
 			q := &flotillav1.CloseRequest{Step: step, Reason: flotillav1.Closure_FREEZE}
-			_, err = closerOf(name, t.cluster, t.m).step(ctx, id, q)
+			_, err = backup.CloserOf(name, t.cluster, t.m).Step(ctx, id, q)
 		}
 		return err
 	})
@@ -111,7 +109,7 @@ func (t *thaw) rename(ctx context.Context, newName string) error {
 func (t *thaw) excludeSuccessors(ctx context.Context) error {
 	for _, name := range t.freezeNames {
 		if name == protocol.Exported {
-			return errExported
+			return backup.ErrExported
 		}
 		if successor, replaced := protocol.Successor(name); replaced {
 			t.successor = successor
@@ -121,13 +119,13 @@ func (t *thaw) excludeSuccessors(ctx context.Context) error {
 		return err
 	}
 	err := t.checkArchives(ctx)
-	var replaced replacedError
+	var replaced backup.ReplacedError
 	switch {
 	case err == nil:
 		return nil
 	case errors.As(err, &replaced):
-		return errors.Join(err, retire(ctx, t.cluster, t.m, replaced.successor))
-	case errors.Is(err, errExported):
+		return errors.Join(err, backup.Retire(ctx, t.cluster, t.m, replaced.Successor))
+	case errors.Is(err, backup.ErrExported):
 		return errors.Join(err, t.rename(ctx, protocol.Exported))
 	}
 	return errors.Join(err, t.rename(ctx, protocol.Frozen))
@@ -140,7 +138,7 @@ func (t *thaw) checkArchives(ctx context.Context) error {
 		return err
 	}
 	if t.successor != "" {
-		return replacedError{t.successor}
+		return backup.ReplacedError{Successor: t.successor}
 	}
 	if t.hasOnlyOldNodes && t.Archive.Name == "" && t.Warn != nil {
 		return t.Warn("cannot check whether a standby has taken over: with nodes of release 0.4.0, that needs --archive")
@@ -174,7 +172,7 @@ func locationOf(archive string) string { return archive[:max(0, strings.LastInde
 
 // knownArchives returns the latest state of each archive that the nodes know, by name.
 func (t *thaw) knownArchives(ctx context.Context) (map[string]*flotillav1.KnownArchive, error) {
-	responses, err := describe(ctx, t.cluster, t.m)
+	responses, err := backup.Describe(ctx, t.cluster, t.m)
 	t.hasOnlyOldNodes = len(responses) == 0
 	known := make(map[string]*flotillav1.KnownArchive)
 	for _, r := range responses {
@@ -204,10 +202,10 @@ func (t *thaw) revokeEverywhere(ctx context.Context) (unreached map[string]*flot
 		forget(id)
 	}
 	for name := range unreached {
-		switch id, err := t.revokeAt(ctx, Location{Options: t.Archive.Options}.orDirectory(locationOf(name))); {
+		switch id, err := t.revokeAt(ctx, backup.Location{Options: t.Archive.Options}.OrDirectory(locationOf(name))); {
 		case err == nil:
 			forget(id)
-		case errors.Is(err, errExported), errors.As(err, new(replacedError)):
+		case errors.Is(err, backup.ErrExported), errors.As(err, new(backup.ReplacedError)):
 			return nil, err
 		}
 	}
@@ -215,13 +213,13 @@ func (t *thaw) revokeEverywhere(ctx context.Context) (unreached map[string]*flot
 }
 
 // revokeAt revokes the freeze at one location, and returns the location's ID.
-func (t *thaw) revokeAt(ctx context.Context, l Location) (id string, err error) {
-	repo, err := l.open(ctx)
+func (t *thaw) revokeAt(ctx context.Context, l backup.Location) (id string, err error) {
+	repo, err := l.Open(ctx)
 	if err != nil {
 		return "", err
 	}
 	defer repo.Close()
-	id, err = revokeFreeze(ctx, repo, t.m.ClusterID, t.AcceptLoss)
+	id, err = backup.RevokeFreeze(ctx, repo, t.m.ClusterID, t.AcceptLoss)
 	if err == nil {
 		t.revokedLocations = append(t.revokedLocations, repo.String())
 	}
@@ -235,43 +233,15 @@ func (t *thaw) revokeAt(ctx context.Context, l Location) (id string, err error) 
 	return id, err
 }
 
-// swapAttemptsMax limits how often a change of ownership is tried again after another process has changed it first.
-const swapAttemptsMax = 5
-
-// revokeFreeze makes the claims of all running take-overs fail, and returns the location's ID. It returns a
-// replacedError if a take-over has already claimed the location. If an export has finished, it returns errExported
-// unless forgetExport is set.
-func revokeFreeze(ctx context.Context, repo *repository.Repository, cluster string, forgetExport bool) (id string, err error) {
-	for attempt := 1; ; attempt++ {
-		current, err := lastMention(ctx, repo, cluster)
-		switch {
-		case err != nil:
-			return "", err
-		case current.Replaces == cluster:
-			return "", replacedError{current.ID}
-		case current.ID != cluster:
-			return "", fmt.Errorf("%s has no archive of this cluster", repo)
-		case current.ExportedTo != "" && !forgetExport:
-			return "", errExported
-		}
-		next := current
-		next.ExportedTo = ""
-		err = repo.SwapOwnership(ctx, current, next)
-		if !errors.Is(err, repository.ErrInUse) || attempt == swapAttemptsMax {
-			return current.RepositoryID, err
-		}
-	}
-}
-
 // awaitArchives waits for each of the given archives to save a new record without the freeze, and removes those that do
 // from the map.
 func (t *thaw) awaitArchives(ctx context.Context, unreached map[string]*flotillav1.KnownArchive) error {
 	var timeout time.Duration
 	for _, a := range unreached {
-		timeout = max(timeout, callTimeout+2*time.Duration(a.GetEvery())*time.Millisecond)
+		timeout = max(timeout, backup.CallTimeout+2*time.Duration(a.GetEvery())*time.Millisecond)
 	}
 	for began := time.Now(); len(unreached) > 0 && time.Since(began) < min(timeout, freezeTimeout); {
-		if err := tick.Sleep(ctx, 5*PollInterval); err != nil {
+		if err := tick.Sleep(ctx, 5*backup.PollInterval); err != nil {
 			return err
 		}
 		known, err := t.knownArchives(ctx)
@@ -285,7 +255,7 @@ func (t *thaw) awaitArchives(ctx context.Context, unreached map[string]*flotilla
 			switch newState := known[name]; {
 			case newState.GetCut() <= oldState.GetCut():
 			case newState.GetExported():
-				return errExported
+				return backup.ErrExported
 			case oldState.GetCut() == 0, newState.GetFrozen() && t.m.Level >= protocol.Level5:
 				// The record may have been started before the thaw, so wait for another.
 				unreached[name] = newState
@@ -300,9 +270,9 @@ func (t *thaw) awaitArchives(ctx context.Context, unreached map[string]*flotilla
 // checkStillThawing returns an error if the name of the freeze now shows a successor. An archive renames the freeze
 // when it finds that a standby has taken over.
 func (t *thaw) checkStillThawing(ctx context.Context) error {
-	closure, err := FirstClosure(ctx, t.cluster)
+	closure, err := backup.FirstClosure(ctx, t.cluster)
 	if successor, replaced := protocol.Successor(closure.GetName()); replaced {
-		return replacedError{successor}
+		return backup.ReplacedError{Successor: successor}
 	}
 	return err
 }

@@ -1,4 +1,4 @@
-package backup
+package standby
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
@@ -30,14 +31,14 @@ func (f *Follower) finishClaimed(ctx context.Context) error {
 		return err
 	}
 	if !f.isClaimed(claim) {
-		return asGap(errTakenBack)
+		return backup.AsGap(errTakenBack)
 	}
-	return f.finish(ctx, claim.FrozenAt != 0 && f.standby.mirror.Last.Cut >= claim.FrozenAt)
+	return f.finish(ctx, claim.FrozenAt != 0 && f.syncer.mirror.Last.Cut >= claim.FrozenAt)
 }
 
 // amendClaim updates the take-over's ownership file at the location.
 func (f *Follower) amendClaim(ctx context.Context, change func(*repository.Ownership)) error {
-	ctx, cancel := context.WithTimeout(ctx, locationTimeout)
+	ctx, cancel := context.WithTimeout(ctx, backup.LocationTimeout)
 	defer cancel()
 	current, err := f.Repository.Ownership(ctx)
 	if err != nil {
@@ -62,7 +63,7 @@ func (f *Follower) finishFromMirror(ctx context.Context) error {
 	defer cancel()
 	// If this fails, the take-over warns that the old primary may keep running.
 	_ = f.tryToClaim(attemptCtx)
-	s := f.standby
+	s := f.syncer
 	if s == nil {
 		return errCannotFinish
 	}
@@ -70,7 +71,7 @@ func (f *Follower) finishFromMirror(ctx context.Context) error {
 		// Errors are ignored, because the take-over has accepted the loss of unreadable records.
 		advanced, _ = s.mirror.CatchUp(attemptCtx, true /* listAll */)
 	}
-	if s.mirror.isTorn {
+	if s.mirror.IsTorn() {
 		return errCannotFinish
 	}
 	return f.finish(ctx, false /* lossless */)
@@ -88,7 +89,7 @@ func (f *Follower) tryToClaim(ctx context.Context) error {
 // finish resolves the transactions that were in progress at the last cut, and marks the standby as complete. lossless
 // is true if the primary accepted no write after that cut. finish is safe to repeat.
 func (f *Follower) finish(ctx context.Context, lossless bool) error {
-	s := f.standby
+	s := f.syncer
 	if err := f.checkStandby(ctx, lossless); err != nil {
 		return err
 	}
@@ -121,22 +122,22 @@ func (f *Follower) finish(ctx context.Context, lossless bool) error {
 func (f *Follower) raiseRevisions(ctx context.Context) error {
 	w := f.target.Writer(ctx)
 	tasks, ctx := errgroup.WithContext(ctx)
-	tasks.SetLimit(changesAtOnce)
-	for shard := range f.target.sharding.Shards {
+	tasks.SetLimit(backup.ChangesAtOnce)
+	for shard := range f.target.ShardCount() {
 		tasks.Go(func() error { return f.raiseRevisionsIn(ctx, shardmap.ShardID(shard), w) })
 	}
 	return closeWriter(w, tasks.Wait())
 }
 
-func (f *Follower) raiseRevisionsIn(ctx context.Context, shard shardmap.ShardID, w *Writer) error {
+func (f *Follower) raiseRevisionsIn(ctx context.Context, shard shardmap.ShardID, w *backup.Writer) error {
 	q := &flotillav1.ListKeysRequest{ClusterId: f.standbyID, Shard: uint32(shard), Prefix: []byte(store.KeyPrefix), WithRecords: true}
 	start := store.RestoreBase(time.Now().UnixMilli()) + store.RestoreIncrement
 	for {
 		var page *flotillav1.ListKeysResponse
-		err := f.target.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (_ flotillav1.Code, err error) {
+		err := f.target.AskOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (_ flotillav1.Code, err error) {
 			q.Group = group
 			page, err = leader.ListKeys(ctx, q)
-			return page.GetCode(), responseError(page, err)
+			return page.GetCode(), backup.ResponseError(page, err)
 		})
 		if err != nil {
 			return err

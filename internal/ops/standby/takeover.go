@@ -1,16 +1,16 @@
-package backup
+package standby
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -24,13 +24,10 @@ const followerDeadAfter = 3 * reportEvery
 // ErrNotFrozen means that a take-over could lose writes.
 var ErrNotFrozen = errors.New("the archive does not show that the primary is frozen")
 
-// errNoArchive means that a location has no records of a cluster.
-var errNoArchive = errors.New("no backup")
-
 // TakeOverOptions are the options of TakeOver.
 type TakeOverOptions struct {
 	// Archive is the location of the primary's archive. The default is the directory that the follower has read.
-	Archive Location
+	Archive backup.Location
 	// AcceptLoss takes over from a primary that is not frozen, even if the archive is damaged or lost.
 	AcceptLoss bool
 	// AllowRollback, with AcceptLoss, rolls back to before damaged files even if that discards many of the standby's writes.
@@ -44,7 +41,7 @@ type TakeOverResult struct {
 	// Last is the last record that the standby is known to have. Later writes are lost, unless Last.Frozen is true. If
 	// the record itself is not available, only ClusterID and Cut are set. Last is nil if an earlier take-over has
 	// opened the standby without the archive.
-	Last *Record
+	Last *backup.Record
 	// SawFreeze is true if the primary was still frozen when this run claimed the location.
 	SawFreeze bool
 	// Warnings are sentences for the operator.
@@ -60,7 +57,7 @@ func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverR
 	if err != nil {
 		return r, err
 	}
-	f.Repository, err = o.Archive.orDirectory(state.source).open(ctx)
+	f.Repository, err = o.Archive.OrDirectory(state.source).Open(ctx)
 	if err == nil {
 		defer f.Repository.Close()
 	}
@@ -72,7 +69,7 @@ func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverR
 	case o.AcceptLoss && o.IgnoreArchive:
 		return f.takeOverWithoutArchive(ctx)
 	case err == nil:
-		if r, err = f.takeOverFromArchive(ctx); !errors.Is(err, errNoArchive) && !errors.As(err, new(unreadableError)) {
+		if r, err = f.takeOverFromArchive(ctx); !errors.Is(err, backup.ErrNoArchive) && !errors.As(err, new(unreadableError)) {
 			return r, err
 		}
 	}
@@ -110,7 +107,7 @@ func (f *Follower) takeOverFromArchive(ctx context.Context) (TakeOverResult, err
 func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
 	m, err := f.Standby.Map(ctx)
 	if err == nil {
-		err = claimLate(ctx, f.Standby, m, f.Repository, f.takeOver.AcceptLoss)
+		err = backup.ClaimLate(ctx, f.Standby, m, f.Repository, f.takeOver.AcceptLoss)
 	}
 	if err != nil {
 		return TakeOverResult{}, err
@@ -128,11 +125,11 @@ func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
 
 // checkAndBuildResult checks a standby that has opened after a claim, and builds the result. lastBeforeClaim is the
 // last record before the claim, or nil if that is unknown.
-func (f *Follower) checkAndBuildResult(ctx context.Context, lastBeforeClaim *Record) (r TakeOverResult, err error) {
+func (f *Follower) checkAndBuildResult(ctx context.Context, lastBeforeClaim *backup.Record) (r TakeOverResult, err error) {
 	complete, err := wasCompleted(ctx, f.Standby, f.primaryID)
 	if err == nil && !complete {
 		// A cluster that has stored records of its own is in use, and must not be marked as abandoned.
-		if _, err := lastRecord(ctx, f.Repository, f.standbyID); errors.Is(err, errNoArchive) {
+		if _, err := backup.LastRecord(ctx, f.Repository, f.standbyID); errors.Is(err, backup.ErrNoArchive) {
 			// The error is ignored. If the flag Abandoned is not stored, taking the location back needs --accept-loss.
 			_ = f.amendClaim(ctx, func(o *repository.Ownership) { o.Abandoned = true })
 		}
@@ -159,15 +156,15 @@ var errAbandoned = errors.New("the standby was abandoned, so this cluster does n
 // lastRecordReached returns the last record that the standby is known to have. lastBeforeClaim is the last record
 // before the claim, or nil if it is unknown. It is preferred to the latest record, because the archive may have saved
 // another record after the follower finished.
-func (f *Follower) lastRecordReached(ctx context.Context, lastBeforeClaim *Record) (*Record, error) {
+func (f *Follower) lastRecordReached(ctx context.Context, lastBeforeClaim *backup.Record) (*backup.Record, error) {
 	claim, err := f.Repository.Ownership(ctx)
 	switch {
 	case err != nil || claim.SkippedArchiveEnd:
 		return nil, err
 	case claim.LostAfter != 0:
-		return &Record{ClusterID: f.primaryID, Cut: claim.LostAfter}, nil
+		return &backup.Record{ClusterID: f.primaryID, Cut: claim.LostAfter}, nil
 	}
-	last, err := lastRecord(ctx, f.Repository, f.primaryID)
+	last, err := backup.LastRecord(ctx, f.Repository, f.primaryID)
 	if err != nil || lastBeforeClaim == nil {
 		return last, err
 	}
@@ -177,7 +174,7 @@ func (f *Follower) lastRecordReached(ctx context.Context, lastBeforeClaim *Recor
 
 // withClaimAdvice adds advice to an error that occurred after the location was claimed.
 func (f *Follower) withClaimAdvice(err error) error {
-	if errors.Is(err, errTakenBack) || errors.Is(err, errNoArchive) {
+	if errors.Is(err, errTakenBack) || errors.Is(err, backup.ErrNoArchive) {
 		return err
 	}
 	return fmt.Errorf("%w. %s is claimed for the standby, which may open at any time: run flotilla take-over again",
@@ -185,20 +182,20 @@ func (f *Follower) withClaimAdvice(err error) error {
 }
 
 // wasCompleted reports whether a cluster was a standby of primary, and has been marked as complete.
-func wasCompleted(ctx context.Context, cluster Cluster, primary string) (bool, error) {
-	l, m, err := newCloser(ctx, standbyPrefix+primary, cluster)
+func wasCompleted(ctx context.Context, cluster backup.Cluster, primary string) (bool, error) {
+	l, m, err := backup.NewCloser(ctx, backup.StandbyPrefix+primary, cluster)
 	if err != nil || m.Level < protocol.Level4 {
 		return false, err
 	}
 	// Open groups refuse this step, but report whether they were restored. One such group is enough, because others may
 	// have been added since.
 	var complete atomic.Bool
-	err = eachDataGroup(m, func(id raft.GroupID) error {
-		response, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: unknownLag.Milliseconds()})
+	err = backup.EachDataGroup(m, func(id raft.GroupID) error {
+		response, err := l.Step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: backup.UnknownLag.Milliseconds()})
 		if response.GetRestored() {
 			complete.Store(true)
 		}
-		if errors.Is(err, errRefused) {
+		if errors.Is(err, backup.ErrRefused) {
 			return nil
 		}
 		return err
@@ -208,14 +205,14 @@ func wasCompleted(ctx context.Context, cluster Cluster, primary string) (bool, e
 
 // claim takes the location from the primary. That ends its archive, and tells the follower to finish. It returns the
 // last record before that, or nil if an earlier run has claimed the location.
-func (f *Follower) claim(ctx context.Context) (*Record, error) {
+func (f *Follower) claim(ctx context.Context) (*backup.Record, error) {
 	for attempt := 1; ; attempt++ {
 		// Read the ownership before verifying the freeze; see thaw.go.
 		current, err := f.ownership(ctx)
 		if err != nil {
 			return nil, unreadableError{err}
 		}
-		last, err := lastRecord(ctx, f.Repository, f.primaryID)
+		last, err := backup.LastRecord(ctx, f.Repository, f.primaryID)
 		if err != nil {
 			return nil, unreadableError{err}
 		}
@@ -245,7 +242,7 @@ func (f *Follower) claim(ctx context.Context) (*Record, error) {
 		switch err := f.Repository.SwapOwnership(ctx, current, claim); {
 		case err == nil:
 			return last, nil
-		case !errors.Is(err, repository.ErrInUse) || attempt == swapAttemptsMax:
+		case !errors.Is(err, repository.ErrInUse) || attempt == backup.SwapAttemptsMax:
 			return nil, fmt.Errorf("%w. The claim of %s may have succeeded: run flotilla take-over again. "+
 				"If nothing can be written there, add --accept-loss and --ignore-archive", err, f.Repository)
 		}
@@ -257,16 +254,16 @@ func (f *Follower) claim(ctx context.Context) (*Record, error) {
 //
 // Older records prove nothing, because the freeze may have been undone since. The first new record may also have been
 // started long ago, so awaitFreeze waits for the second. Separate backups do not count, because a Mirror may skip them.
-func awaitFreeze(ctx context.Context, repo *repository.Repository, last *Record) (*Record, error) {
+func awaitFreeze(ctx context.Context, repo *repository.Repository, last *backup.Record) (*backup.Record, error) {
 	names, err := repo.Names(ctx)
 	if err != nil {
 		return nil, err
 	}
-	recordTail := newTail(repo, last.ClusterID, names)
+	recordTail := backup.NewTail(repo, last.ClusterID, names)
 	reason := "it has stored nothing. Start flotilla backup archive at the primary"
 	newRecords := 0
 	for began := time.Now(); time.Since(began) < freezeTimeout; {
-		records, err := recordTail.next(ctx, false /* listAll */)
+		records, err := recordTail.Next(ctx, false /* listAll */)
 		if err != nil {
 			return nil, err
 		}
@@ -283,7 +280,7 @@ func awaitFreeze(ctx context.Context, repo *repository.Repository, last *Record)
 		} else if newRecords > 0 && !last.Frozen {
 			reason = "the primary still serves. Run flotilla freeze there"
 		}
-		if err := tick.Sleep(ctx, PollInterval); err != nil {
+		if err := tick.Sleep(ctx, backup.PollInterval); err != nil {
 			return nil, err
 		}
 	}
@@ -297,12 +294,12 @@ func (f *Follower) awaitFollower(ctx context.Context) (isOpen bool, err error) {
 	heardAt := time.Now()
 	hasWarned := false
 	for began := heardAt; ; {
-		if !hasWarned && time.Since(began) > stallReportAfter {
+		if !hasWarned && time.Since(began) > backup.StallReportAfter {
 			hasWarned = true
 			f.Logf("The take-over waits for the follower, which has not finished yet: see its output. " +
 				"If it fails and is restarted, stop it. If the archive has been lost meanwhile, run this command again")
 		}
-		closure, err := FirstClosure(ctx, f.Standby)
+		closure, err := backup.FirstClosure(ctx, f.Standby)
 		if err != nil || closure.GetReason() != flotillav1.Closure_FOLLOW {
 			return err == nil, err
 		}
@@ -316,7 +313,7 @@ func (f *Follower) awaitFollower(ctx context.Context) (isOpen bool, err error) {
 		if time.Since(heardAt) > followerDeadAfter {
 			return false, nil
 		}
-		if err := tick.Sleep(ctx, PollInterval); err != nil {
+		if err := tick.Sleep(ctx, backup.PollInterval); err != nil {
 			return false, err
 		}
 	}
@@ -340,41 +337,9 @@ func (f *Follower) awaitOpening(ctx context.Context) error {
 	err := f.Run(ctx)
 	// Run clears f.primaryID if the standby has just opened.
 	f.primaryID = primary
-	if closure, checkErr := FirstClosure(ctx, f.Standby); err != nil && checkErr == nil && closure == nil {
+	if closure, checkErr := backup.FirstClosure(ctx, f.Standby); err != nil && checkErr == nil && closure == nil {
 		// The follower was only slow, and has opened the standby.
 		return nil
 	}
 	return err
-}
-
-// lastRecord returns the latest record of a cluster, judging by names. It loads only a few records, and skips damaged
-// ones.
-func lastRecord(ctx context.Context, repo *repository.Repository, cluster string) (last *Record, err error) {
-	names, err := repo.Names(ctx)
-	if err != nil {
-		return nil, err
-	}
-	firstLog, _ := slices.BinarySearch(names, logPrefix)
-	for _, namesOfKind := range [][]string{names[:firstLog], names[firstLog:]} {
-		for _, name := range slices.Backward(namesOfKind) {
-			records, _, err := loadRecords(ctx, repo, []string{name}, func(string, error) {})
-			if err != nil {
-				return nil, err
-			}
-			records = RecordsOf(cluster, records)
-			if len(records) == 0 {
-				continue
-			}
-			// The first pass finds the latest backup, and the second finds the archive's latest record. As in a Mirror,
-			// the archive's record wins unless the backup is much later.
-			if r := records[0]; last == nil || r.Cut > last.Cut || last.isConcurrentBackup(r) {
-				last = r
-			}
-			break
-		}
-	}
-	if last == nil {
-		return nil, fmt.Errorf("%s has %w of cluster %s", repo, errNoArchive, cluster)
-	}
-	return last, nil
 }

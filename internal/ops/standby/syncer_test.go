@@ -1,16 +1,17 @@
-package backup
+package standby
 
 import (
 	"strconv"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // TestUnsentNamesAreBounded checks that too many unsent key names mark their
 // slice as dirty instead of piling up. Other slices must stay clean.
 func TestUnsentNamesAreBounded(t *testing.T) {
-	s := newStandby(&Target{loader: &loader{sharding: shardmap.Sharding{Shards: 2}}}, &Mirror{Last: &Record{Shards: 4}})
+	s := newSyncer(nil, shardmap.Sharding{Shards: 2}, &backup.Mirror{Last: &backup.Record{Shards: 4}})
 	clear(s.dirtySlices)
 	for i := range 20 {
 		// Shard 3 of the mirror belongs to slice 1.

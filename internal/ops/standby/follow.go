@@ -1,4 +1,4 @@
-package backup
+package standby
 
 import (
 	"context"
@@ -9,15 +9,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
-	"github.com/flotilla-kv/flotilla/raft"
 )
-
-// A standby is closed under the name standbyPrefix + the primary's cluster ID.
-const standbyPrefix = "standby-of-"
-
-// clockAtStart is the time (unix ms) at which a standby holds its clock until it has a complete copy.
-const clockAtStart = 1
 
 // raiseVersionsEvery is how often a follower raises the standby's shard versions, so that they stay above the
 // primary's, even if the standby has to take over without a follower.
@@ -29,23 +23,23 @@ const followPause = time.Second
 // Follower keeps a standby equal to the cluster that archives to a location, and opens the standby after TakeOver.
 type Follower struct {
 	Repository *repository.Repository
-	Standby    Cluster
+	Standby    backup.Cluster
 	// Dir is a directory for temporary files, about as large as the data. It must not exist yet.
 	Dir string
 	// Logf tells the user what happens. Several goroutines may call it.
 	Logf func(format string, args ...any)
 	// BeginStage, if not nil, is called when a long step begins. Its argument is "read" for reading the archive, and
 	// "written" for writing the standby. The returned function end is called after the step.
-	BeginStage func(what string) (progress Progress, end func())
+	BeginStage func(what string) (progress backup.Progress, end func())
 
 	// primaryID and standbyID are the cluster IDs of the primary and of the standby.
 	primaryID, standbyID string
-	target               *Target
-	// standby is nil while there is no mirror.
-	standby  *standby
-	stalls   *stallReporter
+	target               *backup.Target
+	// syncer is nil while there is no mirror.
+	syncer   *syncer
+	stalls   *backup.StallReporter
 	reporter *reporter
-	losses   LossWatch
+	losses   backup.LossWatch
 	// unusableCount counts how often the archive was unusable after a take-over. See isStuck.
 	unusableCount int
 	// takeOver holds the options of TakeOver, if TakeOver itself is running this follower.
@@ -53,7 +47,7 @@ type Follower struct {
 	// claimed is true after that TakeOver has claimed the location. It then fails if the location is taken back.
 	claimed bool
 	// intactRecords holds the usable records after a take-over has rolled back to an earlier cut. Otherwise it is nil.
-	intactRecords []*Record
+	intactRecords []*backup.Record
 	// warned is true once the user has been warned that the archive cannot freeze the primary.
 	warned bool
 }
@@ -103,7 +97,7 @@ func (f *Follower) begin(ctx context.Context) error {
 
 // closeStandby closes the standby, and fences off earlier followers.
 func (f *Follower) closeStandby(ctx context.Context) (err error) {
-	f.target, err = closeTarget(ctx, f.Standby, standbyPrefix+f.primaryID, flotillav1.Closure_FOLLOW, clockAtStart)
+	f.target, err = backup.CloseTarget(ctx, f.Standby, backup.StandbyPrefix+f.primaryID, flotillav1.Closure_FOLLOW, clockAtStart)
 	return err
 }
 
@@ -127,15 +121,15 @@ func (f *Follower) ownership(ctx context.Context) (repository.Ownership, error) 
 	if err != nil || o.ID == f.primaryID || o.ID == f.standbyID {
 		return o, err
 	}
-	mention, err := lastMention(ctx, f.Repository, f.primaryID)
+	mention, err := backup.LastMention(ctx, f.Repository, f.primaryID)
 	switch {
 	case err != nil:
 		return o, err
 	case mention.ID == "":
-		return o, fmt.Errorf("%s has %w of cluster %s", f.Repository, errNoArchive, f.primaryID)
+		return o, fmt.Errorf("%s has %w of cluster %s", f.Repository, backup.ErrNoArchive, f.primaryID)
 	}
 	return o, fmt.Errorf("%w: this standby follows cluster %s, but cluster %s has taken %s over. "+
-		"Only an empty cluster can follow that one", ErrOtherCluster, f.primaryID, o.ID, f.Repository)
+		"Only an empty cluster can follow that one", backup.ErrOtherCluster, f.primaryID, o.ID, f.Repository)
 }
 
 // isClaimed reports whether a take-over has given the location to the standby.
@@ -150,7 +144,7 @@ func (f *Follower) follow(ctx context.Context) error {
 	defer reporting.Wait()
 	defer stop(nil)
 	defer f.dropMirror()
-	f.stalls = &stallReporter{report: f.logStall}
+	f.stalls = &backup.StallReporter{Report: f.logStall}
 	readCtx, stopReading := context.WithCancel(ctx)
 	defer stopReading()
 	onFinishRequest := func() {
@@ -177,26 +171,26 @@ func (f *Follower) followArchive(ctx context.Context) error {
 				continue
 			}
 		}
-		if errors.Is(err, ErrGap) {
+		if errors.Is(err, backup.ErrGap) {
 			f.giveUpMirror(ctx)
 		}
-		pause := PollInterval
+		pause := backup.PollInterval
 		switch {
 		case complete:
 			return nil
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case IsPermanent(err), f.takeOver.AcceptLoss && errors.Is(err, errNoArchive):
+		case backup.IsPermanent(err), f.takeOver.AcceptLoss && errors.Is(err, backup.ErrNoArchive):
 			return err
 		case f.isStuck(ctx, err):
 			return fmt.Errorf("the primary's archive has ended, and cannot be used to its end: %w. "+
 				"With --accept-loss, flotilla take-over goes back to the last time before damaged files", err)
 		case err != nil:
-			f.stalls.markStalled(f, f.withAdvice(err))
+			f.stalls.MarkStalled(f, f.withAdvice(err))
 			pause = followPause
 		default:
-			f.stalls.markResumed(f)
-			if f.standby.mirror.IsBehind() {
+			f.stalls.MarkResumed(f)
+			if f.syncer.mirror.IsBehind() {
 				pause = 0
 			}
 		}
@@ -207,7 +201,7 @@ func (f *Follower) followArchive(ctx context.Context) error {
 }
 
 // isUnusable reports whether an error may mean that the archive is damaged.
-func isUnusable(err error) bool { return errors.Is(err, ErrGap) || isDamage(err) }
+func isUnusable(err error) bool { return errors.Is(err, backup.ErrGap) || backup.IsDamage(err) }
 
 // goBackMax is how much of the standby's own copy a take-over may discard because of damaged files, unless the operator
 // has set TakeOverOptions.AllowRollback.
@@ -217,7 +211,7 @@ const goBackMax = time.Minute
 // the location, so that a repeated take-over reports it too.
 func (f *Follower) goBack(ctx context.Context) error {
 	f.dropMirror()
-	intact, hasLostRecords, err := intactRecords(ctx, f.Repository, f.primaryID, func(name string, cause error) {
+	intact, hasLostRecords, err := backup.IntactRecords(ctx, f.Repository, f.primaryID, func(name string, cause error) {
 		f.Logf("WARNING: record %s cannot be used: %v", name, cause)
 	})
 	if err != nil {
@@ -229,16 +223,16 @@ func (f *Follower) goBack(ctx context.Context) error {
 	standbyLead := time.Duration(standbyCut-last.Cut) * time.Millisecond
 	isLeadUnexplained := standbyLead > 0 && !hasLostRecords
 	if (standbyLead > goBackMax || isLeadUnexplained) && !f.takeOver.AllowRollback {
-		return finalError{fmt.Errorf("the archive is intact only until %s, and the standby has the only copy of the "+
+		return backup.Final(fmt.Errorf("the archive is intact only until %s, and the standby has the only copy of the "+
 			"writes until %s. Add --ignore-archive to keep them, although the last transactions may be incomplete. "+
 			"The help describes the alternative",
-			TimeText(intactUntil), TimeText(standbyCut))}
+			backup.TimeText(intactUntil), backup.TimeText(standbyCut)))
 	}
 	if standbyLead > 0 {
 		f.Logf("WARNING: to have only complete transactions, the standby discards the writes of its last %v", standbyLead)
 	}
 	if hasLostRecords || standbyLead > 0 {
-		f.Logf("WARNING: the end of the archive is damaged, so the take-over goes back to %s", TimeText(intactUntil))
+		f.Logf("WARNING: the end of the archive is damaged, so the take-over goes back to %s", backup.TimeText(intactUntil))
 		if err := f.amendClaim(ctx, func(o *repository.Ownership) { o.LostAfter = intactUntil }); err != nil {
 			return err
 		}
@@ -259,15 +253,9 @@ func (f *Follower) isStuck(ctx context.Context, err error) bool {
 	return f.unusableCount > 1
 }
 
-// IsPermanent reports whether an error of a Mirror or a Target is permanent.
-func IsPermanent(err error) bool {
-	return errors.As(err, new(finalError)) || errors.Is(err, ErrOtherCluster) ||
-		errors.Is(err, raft.ErrNewerVersion) || errors.Is(err, errNewerRecord)
-}
-
 // withAdvice says what the operator can do about an error for which the follower waits.
 func (f *Follower) withAdvice(err error) error {
-	if errors.Is(err, errNoArchive) {
+	if errors.Is(err, backup.ErrNoArchive) {
 		err = fmt.Errorf("%w: check that flotilla backup archive runs at the primary", err)
 	}
 	return WithTakeOverAdvice(err)
@@ -284,7 +272,7 @@ func (f *Follower) logStall(reason error, waited time.Duration) {
 // giveUpMirror drops a mirror that cannot continue. It may be impossible to build another one, so giveUpMirror first
 // tries to complete the standby's transactions.
 func (f *Follower) giveUpMirror(ctx context.Context) {
-	if s := f.standby; s != nil && !s.mirror.isTorn && s.settle() == nil && s.collectChanges(ctx) == nil {
+	if s := f.syncer; s != nil && !s.mirror.IsTorn() && s.settle() == nil && s.collectChanges(ctx) == nil {
 		// A failure is harmless, because the next mirror compares all shards.
 		_ = s.send(ctx, nil)
 	}
@@ -292,14 +280,14 @@ func (f *Follower) giveUpMirror(ctx context.Context) {
 }
 
 func (f *Follower) dropMirror() {
-	if s := f.standby; s != nil {
+	if s := f.syncer; s != nil {
 		s.endComparison()
 		_ = s.mirror.Close()
-		f.standby = nil
+		f.syncer = nil
 	}
 }
 
-func (f *Follower) stage(name string) (Progress, func()) {
+func (f *Follower) stage(name string) (backup.Progress, func()) {
 	if f.BeginStage == nil {
 		return nil, func() {}
 	}
@@ -308,12 +296,12 @@ func (f *Follower) stage(name string) (Progress, func()) {
 
 // turn brings the standby up to date once. complete is true if the standby can be opened.
 func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
-	if f.standby == nil {
+	if f.syncer == nil {
 		if err := f.load(ctx); err != nil || f.target.IsComplete {
 			return err == nil, err
 		}
 	}
-	s := f.standby
+	s := f.syncer
 	f.handleDamage()
 	if f.intactRecords != nil || s.settled {
 		err := f.finishClaimed(ctx)
@@ -326,7 +314,7 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 	}
 	isClaimed := f.isClaimed(o)
 	if f.claimed && !isClaimed {
-		return false, finalError{errTakenBack}
+		return false, backup.Final(errTakenBack)
 	}
 	advanced, err := s.mirror.CatchUp(ctx, isClaimed)
 	if err != nil {
@@ -356,22 +344,22 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 }
 
 // rebuild returns a new mirror of the primary.
-func (f *Follower) rebuild(ctx context.Context) (*Mirror, error) {
+func (f *Follower) rebuild(ctx context.Context) (*backup.Mirror, error) {
 	progress, end := f.stage("read")
 	defer end()
 	if f.intactRecords != nil {
-		return openMirror(ctx, f.Repository, f.primaryID, f.intactRecords, f.Dir, progress)
+		return backup.OpenMirrorFrom(ctx, f.Repository, f.primaryID, f.intactRecords, f.Dir, progress)
 	}
-	records, err := LoadRecords(ctx, f.Repository)
+	records, err := backup.LoadRecords(ctx, f.Repository)
 	if err != nil {
 		return nil, err
 	}
 	// The location may have lost its last records, or may have been restored from an old copy.
-	if primaryRecords, standbyCut := RecordsOf(f.primaryID, records), f.reporter.current().cut; len(primaryRecords) > 0 && primaryRecords[len(primaryRecords)-1].Cut < standbyCut {
-		return nil, asGap(fmt.Errorf("it ends at %s, but the standby already has the writes until %s, and keeps them",
-			TimeText(primaryRecords[len(primaryRecords)-1].Cut), TimeText(standbyCut)))
+	if primaryRecords, standbyCut := backup.RecordsOf(f.primaryID, records), f.reporter.current().cut; len(primaryRecords) > 0 && primaryRecords[len(primaryRecords)-1].Cut < standbyCut {
+		return nil, backup.AsGap(fmt.Errorf("it ends at %s, but the standby already has the writes until %s, and keeps them",
+			backup.TimeText(primaryRecords[len(primaryRecords)-1].Cut), backup.TimeText(standbyCut)))
 	}
-	return openMirror(ctx, f.Repository, f.primaryID, records, f.Dir, progress)
+	return backup.OpenMirrorFrom(ctx, f.Repository, f.primaryID, records, f.Dir, progress)
 }
 
 // load rebuilds the primary, and writes the slices that the standby does not have. If goBack has rolled the follower
@@ -382,19 +370,19 @@ func (f *Follower) load(ctx context.Context) error {
 		return err
 	}
 	f.losses.Check(m, f.Logf)
-	f.standby = newStandby(f.target, m)
-	if err = f.standby.collectChanges(ctx); err == nil {
-		err = f.standby.raiseVersions(ctx)
+	f.syncer = newSyncer(f.target, f.target.Sharding(), m)
+	if err = f.syncer.collectChanges(ctx); err == nil {
+		err = f.syncer.raiseVersions(ctx)
 	}
 	if err == nil {
 		// An earlier follower may have completed the standby before it was fenced off.
-		f.target.IsComplete, err = f.target.stepAll(ctx, f.target.closedMap, flotillav1.CloseRequest_CHECK)
+		err = f.target.UpdateIsComplete(ctx)
 	}
 	if f.target.IsComplete {
 		return nil
 	}
 	if err == nil && f.intactRecords != nil {
-		err = f.standby.updateClockReached(ctx, f.reporter.current().clockLimit)
+		err = f.syncer.updateClockReached(ctx, f.reporter.current().clockLimit)
 	}
 	if err != nil {
 		f.dropMirror()
@@ -406,24 +394,24 @@ func (f *Follower) load(ctx context.Context) error {
 	err = f.send(ctx, progress)
 	end()
 	if err == nil {
-		f.Logf("The standby has cluster %s as of %s, and follows it", f.primaryID, TimeText(m.Last.Time().UnixMilli()))
+		f.Logf("The standby has cluster %s as of %s, and follows it", f.primaryID, backup.TimeText(m.Last.Time().UnixMilli()))
 	}
 	return err
 }
 
 // send sends the mirror's changes to the standby, and then lets the standby's clock advance. The clock stays where it
 // is while a comparison holds changes back.
-func (f *Follower) send(ctx context.Context, progress Progress) error {
-	s := f.standby
+func (f *Follower) send(ctx context.Context, progress backup.Progress) error {
+	s := f.syncer
 	if err := s.collectChanges(ctx); err != nil {
 		return err
 	}
 	if err := s.send(ctx, progress); err != nil {
 		return err
 	}
-	sentSoFar := sendProgress{last: s.mirror.Last, round: s.round.last.Load()}
+	sentSoFar := sendProgress{last: s.mirror.Last, round: s.LastToken()}
 	if s.comparison == nil {
-		sentSoFar.clockLimit = s.mirrorTime - ClockMargin.Milliseconds()
+		sentSoFar.clockLimit = s.mirrorTime - backup.ClockMargin.Milliseconds()
 	}
 	if len(s.unsentNames) == 0 {
 		sentSoFar.cut = s.mirror.Last.Cut
