@@ -10,7 +10,7 @@ import (
 
 // A command runs without consulting the admission gate (package admit) while its connection stays within its memory
 // allowance. Otherwise it needs a grant. If none is available immediately, the connection first finishes its earlier
-// commands, so that it holds no promised memory while it waits. That also brings a deep pipeline of small commands back
+// commands, so that it holds no reserved memory while it waits. That also brings a deep pipeline of small commands back
 // within the allowance: on a node that is short of memory it slows down, but does not fail.
 //
 // A command above admit.AllowanceMax gets its grant only when it is complete. Until then an admit.Upload covers it.
@@ -36,8 +36,8 @@ type uploadStep struct {
 	bytes, length int
 }
 
-// promiseBytes returns the size of the promise for a grant of the given weight.
-func (d demand) promiseBytes(weight int) int { return weight*admit.RequestCopies - d.uploaded }
+// reservationBytes returns the size of the reservation for a grant of the given weight.
+func (d demand) reservationBytes(weight int) int { return weight*admit.RequestCopies - d.uploaded }
 
 // gateRequest is a pending request for memory at the admission gate. It waits in its own goroutine, so that the connection can
 // react to its client meanwhile.
@@ -47,25 +47,25 @@ type gateRequest struct {
 	finished bool
 }
 
-// takeFunc is a method of admit.Owner that waits for a promise.
-type takeFunc func(ctx context.Context, bytes int) (*admit.Promise, error)
+// takeFunc is a method of admit.Owner that waits for a reservation.
+type takeFunc func(ctx context.Context, bytes int) (*admit.Reservation, error)
 
-// requestPromise requests a promise in the background. It calls the function done with p.mu held. It does not call done
-// at all if the pipe is abandoned or gateRequest.stop is called first.
-func (p *pipe) requestPromise(take takeFunc, bytes int, done func(*admit.Promise, error)) *gateRequest {
+// requestReservation requests a reservation in the background. It calls the function done with p.mu held. It does not
+// call done at all if the pipe is abandoned or gateRequest.stop is called first.
+func (p *pipe) requestReservation(take takeFunc, bytes int, done func(*admit.Reservation, error)) *gateRequest {
 	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
 	request := &gateRequest{cancel: cancel}
 	p.gateWaiters.Go(func() {
 		defer cancel()
-		promise, err := take(ctx, bytes)
+		reservation, err := take(ctx, bytes)
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if request.finished || p.abandoned() {
-			promise.End()
+			reservation.End()
 			return
 		}
 		request.finished = true
-		done(promise, err)
+		done(reservation, err)
 		p.reader.Signal()
 	})
 	return request
@@ -127,9 +127,9 @@ func (p *pipe) tryAdmit(d demand) bool {
 	if grants.grow(weight) {
 		return true
 	}
-	promise, ok := p.replies.owner.TryTake(d.promiseBytes(weight))
+	reservation, ok := p.replies.owner.TryTake(d.reservationBytes(weight))
 	if ok {
-		grants.add(promise, weight)
+		grants.add(reservation, weight)
 	}
 	return ok
 }
@@ -198,21 +198,21 @@ func (p *pipe) mustAsk(d demand) bool {
 // askForGrant requests a grant in the background. It pins the grant on success, and sets *fault on failure.
 func (p *pipe) askForGrant(d demand, fault *string) *gateRequest {
 	weight := p.grantSize(d)
-	return p.requestPromise(p.replies.owner.TakeEvenIfGone, d.promiseBytes(weight), func(promise *admit.Promise, err error) {
+	return p.requestReservation(p.replies.owner.TakeEvenIfGone, d.reservationBytes(weight), func(reservation *admit.Reservation, err error) {
 		if err != nil {
 			*fault = refusalText(err)
 			return
 		}
-		p.replies.grants.add(promise, weight)
+		p.replies.grants.add(reservation, weight)
 	})
 }
 
 // askForStep extends an upload in the background. It sets *fault on failure.
 func (p *pipe) askForStep(step uploadStep, fault *string) *gateRequest {
-	extend := func(ctx context.Context, bytes int) (*admit.Promise, error) {
+	extend := func(ctx context.Context, bytes int) (*admit.Reservation, error) {
 		return nil, step.upload.Extend(ctx, bytes, step.length)
 	}
-	return p.requestPromise(extend, step.bytes, func(_ *admit.Promise, err error) {
+	return p.requestReservation(extend, step.bytes, func(_ *admit.Reservation, err error) {
 		if err != nil {
 			*fault = refusalText(err)
 		}

@@ -50,7 +50,7 @@ func runOnSmallNode(t *testing.T, test func(*testing.T, *smallNode)) {
 			n.model.close()
 			n.gate.Close()
 			stats, pool := n.gate.Stats(), n.server.pool
-			if stats.Promised != 0 || stats.Awaited != 0 || stats.Standing != 0 || stats.Connections != 0 || stats.Heap != 0 {
+			if stats.Reserved != 0 || stats.Awaited != 0 || stats.Standing != 0 || stats.Connections != 0 || stats.Heap != 0 {
 				t.Errorf("in the end the gate has %+v, want no memory in use and no connections", stats)
 			}
 			if offered, messages := pool.offered.Load(), pool.messages.Load(); offered != 0 || messages != 0 {
@@ -93,16 +93,16 @@ func (n *smallNode) Submit(req *flotillav1.Request, done func(*flotillav1.Respon
 
 func (n *smallNode) dial() *rawClient { return dial(n.t, n.server.Addr().String()) }
 
-// fill promises all free memory to another owner, until the returned function is called.
+// fill reserves all free memory to another owner, until the returned function is called.
 func (n *smallNode) fill() (free func()) {
 	otherOwner := n.gate.Connect(admit.GRPC, "other", nil)
 	defer otherOwner.Close()
-	promise, ok := otherOwner.TryTake(n.gate.Stats().Free)
+	reservation, ok := otherOwner.TryTake(n.gate.Stats().Free)
 	if !ok {
-		n.t.Fatal("cannot get a promise for the memory that the gate reports as free")
+		n.t.Fatal("cannot get a reservation for the memory that the gate reports as free")
 	}
-	n.t.Cleanup(promise.End)
-	return promise.End
+	n.t.Cleanup(reservation.End)
+	return reservation.End
 }
 
 // holdAnswers delays the backend's responses until the returned function is called.
@@ -195,7 +195,7 @@ func TestADeepPipelineSlowsDownOnAFullNode(t *testing.T) {
 }
 
 // TestADroppedReadKeepsItsPlace drops the response to a read for lack of memory. The write behind the read must not
-// overtake it, and must hold no promise while it waits.
+// overtake it, and must hold no reservation while it waits.
 func TestADroppedReadKeepsItsPlace(t *testing.T) {
 	for _, oldLeader := range []bool{false, true} {
 		runOnSmallNode(t, func(t *testing.T, n *smallNode) {
@@ -205,12 +205,12 @@ func TestADroppedReadKeepsItsPlace(t *testing.T) {
 			release := n.holdAnswers()
 			c.send(array("GET", "k") + array("SET", "k", kib(100)) + array("STRLEN", "k"))
 			time.Sleep(time.Second)
-			otherPromised := n.gate.Stats().Free
+			otherReserved := n.gate.Stats().Free
 			free := n.fill()
 			release()
 			n.expectWaiters(1)
-			if promisedBytes := n.gate.Stats().Promised - otherPromised; promisedBytes != 0 {
-				t.Errorf("the connection waits with a promise of %d bytes", promisedBytes)
+			if reservedBytes := n.gate.Stats().Reserved - otherReserved; reservedBytes != 0 {
+				t.Errorf("the connection waits with a reservation of %d bytes", reservedBytes)
 			}
 			free()
 			c.expectReplies(bulkOf(kib(1000)), "+OK", ":102400")
@@ -308,12 +308,12 @@ func TestLastingMemoryIsReserved(t *testing.T) {
 	})
 }
 
-func TestABlockedCommandHoldsNoPromise(t *testing.T) {
+func TestABlockedCommandHoldsNoReservation(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		n.dial().send(array("BLPOP", kib(50), kib(51), "0"))
 		time.Sleep(time.Second)
-		if promised, blocked := n.gate.Stats().Promised, n.server.blocked.blockedCount(); promised != 0 || blocked != 1 {
-			t.Errorf("%d clients are blocked, and %d bytes are promised; want 1 and 0", blocked, promised)
+		if reserved, blocked := n.gate.Stats().Reserved, n.server.blocked.blockedCount(); reserved != 0 || blocked != 1 {
+			t.Errorf("%d clients are blocked, and %d bytes are reserved; want 1 and 0", blocked, reserved)
 		}
 	})
 }
@@ -382,14 +382,14 @@ func TestALargeWriteRunsAfterItsClientHasGone(t *testing.T) {
 	})
 }
 
-func TestAPausedWriteHoldsNoPromise(t *testing.T) {
+func TestAPausedWriteHoldsNoReservation(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		c := n.dial()
 		c.expect("+OK\r\n", "CLIENT", "PAUSE", "2000", "WRITE")
 		c.send(array("SET", "k", kib(200)))
 		time.Sleep(time.Second)
-		if promised := n.gate.Stats().Promised; promised != 0 {
-			t.Errorf("%d bytes are promised during the pause, want 0", promised)
+		if reserved := n.gate.Stats().Reserved; reserved != 0 {
+			t.Errorf("%d bytes are reserved during the pause, want 0", reserved)
 		}
 		c.expectReplies("+OK")
 	})
@@ -476,7 +476,7 @@ func mixedPipeline(random *rand.Rand, client int) (commands, replies string) {
 }
 
 // TestPipelinesWhileMemoryComesAndGoes lets another port ask for most of the node's memory again and again. The port
-// gets the memory only if the connections hold no promise while they wait.
+// gets the memory only if the connections hold no reservation while they wait.
 func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
 	seed := rand.Uint64()
 	t.Log("seed", seed)
@@ -502,12 +502,12 @@ func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), memoryWaitMax/2)
 		defer cancel()
 		for range 20 {
-			promise, err := otherOwner.Take(ctx, smallNodeBytes*5/8)
+			reservation, err := otherOwner.Take(ctx, smallNodeBytes*5/8)
 			if err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Duration(random.IntN(50)) * time.Millisecond)
-			promise.End()
+			reservation.End()
 		}
 	})
 }

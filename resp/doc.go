@@ -23,7 +23,7 @@
 //   - A review checks a connection against the current users and their rules.
 //   - The finder port is a second port, at which clients of Redis Cluster and Sentinel discover the nodes. Its roster
 //     lists the nodes and their hash slots.
-//   - A grant is a promise of memory for commands. "Memory" below explains gate, owner, allowance and promise.
+//   - A grant is a reservation of memory for commands. "Memory" below explains gate, owner, allowance and reservation.
 //
 // # Where to look
 //
@@ -57,7 +57,7 @@
 //	input     input.go                   When has a command arrived?
 //	          hangup.go                  Has the client gone?
 //	basics    memory.go, cluster.go      How much may a connection hold? How many shards are there?
-//	          grants.go                  Which memory was promised for its commands?
+//	          grants.go                  Which memory was reserved for its commands?
 //	          login.go                   Which user does a connection have?
 //	          rate.go                    How many commands and bytes are there per second?
 //	          ops.go, backend.go         How does an operation look? How does a request reach the cluster?
@@ -153,16 +153,16 @@
 // # Memory
 //
 // The node's admission gate (package admit) accounts for the memory of each connection, which it calls an owner. A
-// connection may use a small allowance freely. Beyond that it needs a promise, which is memory granted for a short time,
-// or a reservation. A server without [Options.Admission] has a private gate, which counts commands and replies against
-// [Options.HeldBytesMax].
+// connection may use a small allowance freely. Beyond that it needs a reservation, which is memory granted for a short
+// time, or a reservation. A server without [Options.Admission] has a private gate, which counts commands and replies
+// against [Options.HeldBytesMax].
 //
-//   - A large command gets a promise as soon as its header states its length. A deep pipeline gets promises of the size
-//     of an allowance, one after another.
-//   - A read whose response does not fit runs again with a promise. Replies to writes are always kept.
+//   - A large command gets a reservation as soon as its header states its length. A deep pipeline gets reservations of
+//     the size of an allowance, one after another.
+//   - A read whose response does not fit runs again with a reservation. Replies to writes are always kept.
 //   - Long-lived state needs a reservation: the connection, subscriptions, tracking, watched keys, a queued
 //     transaction and a blocked command.
-//   - A connection holds no promise while it waits at the gate.
+//   - A connection holds no reservation while it waits at the gate.
 //
 // # Differences from Redis
 //

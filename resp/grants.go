@@ -13,17 +13,17 @@ const argWeight = 64
 // argsBytes.
 func weigh(bytes, args int) int { return slotBytes + bytes + (argWeight-opBytes)*args }
 
-// grant is memory that the admission gate has promised for one large command, or for consecutive small ones. It is
+// grant is memory that the admission gate has reserved for one large command, or for consecutive small ones. It is
 // released when they complete.
 type grant struct {
-	promise *admit.Promise
+	reservation *admit.Reservation
 	// weightLeft is the weight of the commands that may still join.
 	weightLeft int
 	// refCount counts the commands that use the grant: those without a complete reply, and one that is still arriving.
 	refCount int
 }
 
-// grants are the promises of memory for the commands of a connection. The pipe's lock guards them.
+// grants are the reservations of memory for the commands of a connection. The pipe's lock guards them.
 type grants struct {
 	// open lists the grants that have not been released.
 	open []*grant
@@ -37,17 +37,17 @@ func (gs *grants) covers(weight int) bool {
 	return gs.current != nil && weight <= gs.current.weightLeft
 }
 
-// add makes a promise for the given weight the current grant, and pins it.
-func (gs *grants) add(promise *admit.Promise, weight int) {
+// add makes a reservation for the given weight the current grant, and pins it.
+func (gs *grants) add(reservation *admit.Reservation, weight int) {
 	gs.unpin()
-	gs.current = &grant{promise: promise, weightLeft: weight}
+	gs.current = &grant{reservation: reservation, weightLeft: weight}
 	gs.open = append(gs.open, gs.current)
 	gs.pin()
 }
 
 // grow enlarges the pinned grant so that it covers weight, and reports whether there was memory for that.
 func (gs *grants) grow(weight int) bool {
-	if !gs.pinned || !gs.current.promise.Grow((weight-gs.current.weightLeft)*admit.RequestCopies) {
+	if !gs.pinned || !gs.current.reservation.Grow((weight-gs.current.weightLeft)*admit.RequestCopies) {
 		return false
 	}
 	gs.current.weightLeft = weight
@@ -85,18 +85,18 @@ func (gs *grants) leave(g *grant) {
 	if g.refCount > 0 {
 		return
 	}
-	g.promise.End()
+	g.reservation.End()
 	gs.open = slices.DeleteFunc(gs.open, func(other *grant) bool { return other == g })
 	if gs.current == g {
 		gs.current = nil
 	}
 }
 
-// endAll releases all promises early, because the connection is about to wait. The gate still sees the memory of the
-// connection's commands as part of the heap.
+// endAll releases all reservations early, because the connection is about to wait. The gate still sees the memory of
+// the connection's commands as part of the heap.
 func (gs *grants) endAll() {
 	for _, g := range gs.open {
-		g.promise.End()
+		g.reservation.End()
 	}
 	*gs = grants{}
 }

@@ -129,7 +129,7 @@ func (in *input) endUpload() {
 	in.upload = nil
 }
 
-// reportAwaited tells the gate how much promised memory stays in use until the client sends the rest of its command.
+// reportAwaited tells the gate how much reserved memory stays in use until the client sends the rest of its command.
 func (in *input) reportAwaited(bytes int) {
 	if bytes != in.awaitedBytes {
 		in.owner.AddPending(bytes - in.awaitedBytes)

@@ -69,7 +69,7 @@ func (p *pool) holdMessage(bytes int) {
 // longer timeout, so the write would wait longer for a failed leader.
 const writeOfferMax = 512 << 10
 
-// offer returns the response size limit for a request that has no promised memory. Each request gets a fraction of the
+// offer returns the response size limit for a request that has no reserved memory. Each request gets a fraction of the
 // remaining budget. So a large read on an idle node runs only once, while many concurrent reads learn their sizes
 // without fetching the values. The caller must withdraw the offer when the response has arrived.
 func (p *pool) offer(isWrite bool) int {
@@ -135,13 +135,13 @@ func (m *memory) estimate(n int) {
 }
 
 // reservation is memory that a connection keeps for as long as its client wants, such as a queued transaction. The
-// short-term memory of an admit.Promise is unsuitable, because other connections would wait for it to be released. The
-// zero value reserves nothing.
+// short-term memory of an admit.Reservation is unsuitable, because other connections would wait for it to be released.
+// The zero value reserves nothing.
 type reservation struct{ bytes int }
 
 // resize grows or shrinks the reservation to the given size. If it returns an error line, nothing has changed.
 func (r *reservation) resize(o *admit.Owner, bytes int) (fault string) {
-	return r.resizeWith(o.Reserve, o, bytes)
+	return r.resizeWith(o.ReserveStanding, o, bytes)
 }
 
 func (r *reservation) resizeWith(reserve func(int) error, o *admit.Owner, bytes int) (fault string) {

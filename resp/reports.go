@@ -13,10 +13,10 @@ func withLargeReply(run func(*job)) func(*job) {
 		}
 		j.reply(reply.Reply{})
 		j.c.pipe.flush()
-		promise, fault := j.awaitReplyMemory(size)
+		reservation, fault := j.awaitReplyMemory(size)
 		if j.accepts(fault) {
 			run(j)
-			promise.End()
+			reservation.End()
 		}
 	}
 }

@@ -14,10 +14,10 @@ type request struct {
 	attempt attempt
 	// delay is the time from the first command's arrival to the submit.
 	delay time.Duration
-	// promise is the memory that the admission gate has promised for sending the request again, after its response
+	// reservation is the memory that the admission gate has reserved for sending the request again, after its response
 	// was dropped for lack of memory.
-	promise *admit.Promise
-	// offer is the response size limit from pool.offer, for a request without a promise.
+	reservation *admit.Reservation
+	// offer is the response size limit from pool.offer, for a request without a reservation.
 	offer int
 }
 

@@ -9,7 +9,7 @@ import (
 )
 
 // The size of a reply is not known before the read has run. If there is no memory for the response, the leader or this
-// node drops it, and the read is retried once the admission gate has promised the memory. The read keeps its position
+// node drops it, and the read is retried once the admission gate has reserved the memory. The read keeps its position
 // in the order, so no later write overtakes it. Writes are handled in the same way, except that only the leader can
 // drop the response, before the write takes effect.
 //
@@ -95,8 +95,8 @@ func (p *pipe) resume() {
 		isStalledWrite := r.IsWrite && p.output == outputStalled
 		allowed := p.hasShareFor(r.DroppedBytes) || p.blocksNextReply(r) || isStalledWrite
 		if allowed {
-			if promise, ok := p.replies.owner.TryTake(r.DroppedBytes * admit.ReplyCopies); ok {
-				p.reread(q.pop(), promise)
+			if reservation, ok := p.replies.owner.TryTake(r.DroppedBytes * admit.ReplyCopies); ok {
+				p.reread(q.pop(), reservation)
 				continue
 			}
 		}
@@ -133,10 +133,10 @@ func (p *pipe) askForReplyMemory(r *request) {
 	if r.IsWrite {
 		take = p.replies.owner.TakeEvenIfGone
 	}
-	p.requestPromise(take, r.DroppedBytes*admit.ReplyCopies, func(promise *admit.Promise, err error) {
+	p.requestReservation(take, r.DroppedBytes*admit.ReplyCopies, func(reservation *admit.Reservation, err error) {
 		q.waitsAtGate = false
 		if err == nil {
-			p.reread(r, promise)
+			p.reread(r, reservation)
 		} else {
 			p.failRead(r, refusalText(err))
 		}
@@ -147,20 +147,20 @@ func (p *pipe) askForReplyMemory(r *request) {
 	})
 }
 
-func (p *pipe) reread(r *request, promise *admit.Promise) {
-	r.promise = promise
+func (p *pipe) reread(r *request, reservation *admit.Reservation) {
+	r.reservation = reservation
 	p.rereads.inFlightBytes += r.DroppedBytes
 	p.toSubmit = append(p.toSubmit, r)
 	p.writer.Broadcast()
 }
 
-// releaseReplyMemory ends the offer or the promise of a request.
+// releaseReplyMemory ends the offer or the reservation of a request.
 func (p *pipe) releaseReplyMemory(r *request) {
 	p.replies.pool.withdraw(r.offer)
 	r.offer = 0
-	if r.promise != nil {
-		r.promise.End()
-		r.promise = nil
+	if r.reservation != nil {
+		r.reservation.End()
+		r.reservation = nil
 		p.rereads.inFlightBytes -= r.DroppedBytes
 	}
 }

@@ -74,11 +74,11 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 
 // reread waits for memory, and then retries a step whose response was dropped.
 func (j *job) reread(s *step) (fault string) {
-	promise, fault := j.awaitReplyMemory(s.droppedBytes)
+	reservation, fault := j.awaitReplyMemory(s.droppedBytes)
 	if fault != "" {
 		return fault
 	}
-	defer promise.End()
+	defer reservation.End()
 	s.start(replyLimitFor(s.droppedBytes))
 	select {
 	case <-s.done:
@@ -88,16 +88,16 @@ func (j *job) reread(s *step) (fault string) {
 	}
 }
 
-// awaitReplyMemory waits until the gate promises memory for a reply of the given size.
-func (j *job) awaitReplyMemory(size int) (_ *admit.Promise, fault string) {
+// awaitReplyMemory waits until the gate reserves memory for a reply of the given size.
+func (j *job) awaitReplyMemory(size int) (_ *admit.Reservation, fault string) {
 	j.c.pipe.endGrants()
 	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
 	defer cancel()
-	promise, err := j.c.owner.Take(ctx, size*admit.ReplyCopies)
+	reservation, err := j.c.owner.Take(ctx, size*admit.ReplyCopies)
 	if err != nil {
 		return nil, refusalText(err)
 	}
-	return promise, ""
+	return reservation, ""
 }
 
 // step is one request of runRequests.

@@ -189,8 +189,8 @@ func (c *queueCall) endAfter(size int) {
 	// Canceling queues.ctx ends this goroutine.
 	go func() {
 		// Ignore the error: the clients are served even if the gate refuses.
-		promise, _ := queues.gate.Anonymous().Take(queues.ctx, size*admit.ReplyCopies)
-		promise.End()
+		reservation, _ := queues.gate.Anonymous().Take(queues.ctx, size*admit.ReplyCopies)
+		reservation.End()
 		queues.update(c.end)
 	}()
 }

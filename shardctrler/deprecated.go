@@ -43,7 +43,7 @@ type (
 	ObservedGroup        = topology.ObservedGroup
 	ObservedMember       = topology.ObservedMember
 	ShardLoad            = topology.ShardLoad
-	Site                 = topology.Site
+	Site                 = topology.CandidateNode
 	WhatIf               = topology.WhatIf
 	Foresight            = topology.Foresight
 	ShardChange          = topology.ShardChange

@@ -40,7 +40,7 @@
 //   - An order is an instruction from the config group, which decides which group serves which shard.
 //   - The owner of a request (admit.Owner) is the client connection to which its memory and processor time
 //     are charged. The owner of a shard is the group that serves it.
-//   - Room is memory for a response, a promise is a reservation of memory, and a turn is the use of one of
+//   - Room is memory for a response, and a turn is the use of one of
 //     the node's processors. A group's window limits the total size of its large writes in progress.
 //   - A manual server has no goroutines. A simulation drives it with [Server.RunOnce].
 //

@@ -24,7 +24,7 @@ const (
 type watchRoom struct {
 	// owner is nil for the watch of a node, which never waits.
 	owner       *admit.Owner
-	reservation *admit.Promise
+	reservation *admit.Reservation
 	// reservedLength is the length of a message that the reservation covers.
 	reservedLength int
 	endTurn        func()

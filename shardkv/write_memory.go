@@ -208,7 +208,7 @@ func (c *call) takeRoom(needs writeNeeds) (err error) {
 	if needs.mustNotWait {
 		cancel()
 	}
-	var reservation *admit.Promise
+	var reservation *admit.Reservation
 	var leaveWindow func()
 	c.origin.addWaiting(1) // Keepalives continue until the response, which may take long too.
 	defer c.room.releaseFunc.Store(new(func() {

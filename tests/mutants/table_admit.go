@@ -12,25 +12,25 @@ func admitMutants() []*mutant {
 		{
 			name:    "admit-ignores-reserved-memory",
 			breaks:  "memory that is reserved for a request does not count as free",
-			changes: in("internal/base/admit/memory.go", " - g.memory.promised\n", "\n"),
-			killers: by("./internal/base/admit", "TestWorkWaitsForPromisesAndTheHeap"),
+			changes: in("internal/base/admit/memory.go", " - g.memory.reserved\n", "\n"),
+			killers: by("./internal/base/admit", "TestWorkWaitsForReservationsAndTheHeap"),
 		},
 		{
 			name:    "admit-lets-large-request-skip-the-queue",
 			breaks:  "a large request does not overtake waiting ones",
 			changes: in("internal/base/admit/memory.go", "g.memory.queue.length == 0 && bytes <= g.free()", "bytes <= g.free()"),
-			killers: by("./internal/base/admit", "TestWorkWaitsForPromisesAndTheHeap"),
+			killers: by("./internal/base/admit", "TestWorkWaitsForReservationsAndTheHeap"),
 		},
 		{
 			name:    "admit-runs-huge-request-with-others",
 			breaks:  "a request that needs more memory than the ceiling runs alone",
-			changes: in("internal/base/admit/relief.go", " && g.memory.promised == g.memory.modestPromised", ""),
+			changes: in("internal/base/admit/reclaimer.go", " && g.memory.reserved == g.memory.smallReserved", ""),
 			killers: by("./internal/base/admit", "TestAHugeRequestRunsAloneOrIsRefused"),
 		},
 		{
 			name:    "admit-disconnects-slow-reader",
 			breaks:  "a client that still reads is not disconnected",
-			changes: in("internal/base/admit/relief.go", " || transferred-lastProgress.bytes >= AllowanceMax", ""),
+			changes: in("internal/base/admit/reclaimer.go", " || transferred-lastProgress.bytes >= AllowanceMax", ""),
 			killers: by("./internal/base/admit", "TestOnlyAStalledClientIsDisconnected"),
 		},
 		{
@@ -60,7 +60,7 @@ func admitMutants() []*mutant {
 		{
 			name:    "admit-gives-one-connection-all-watch-memory",
 			breaks:  "one connection cannot take all the memory for watches",
-			changes: in("internal/base/admit/standing.go", "o.reserved+bytes <= freeBytes && ", ""),
+			changes: in("internal/base/admit/standing.go", "o.standingBytes+bytes <= freeBytes && ", ""),
 			killers: by("./internal/base/admit", "TestWatchesLeaveRoomForOthers"),
 		},
 	}

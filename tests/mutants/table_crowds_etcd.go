@@ -36,13 +36,13 @@ func etcdCrowdMutants() []*mutant {
 		{
 			name:    "crowd-etcd-reply-reserves-no-memory",
 			breaks:  "a large reply waits for memory",
-			changes: in("internal/etcd/door/reply.go", "if !m.promise.Grow((length - m.grantedBytes) * m.copies) {", "if false {"),
+			changes: in("internal/etcd/door/reply.go", "if !m.reservation.Grow((length - m.grantedBytes) * m.copies) {", "if false {"),
 			killers: by("./internal/etcd/door", "TestALargeReplyWaitsForMemory"),
 		},
 		{
 			name:    "crowd-etcd-range-holds-memory-while-waiting",
 			breaks:  "a range request holds no reserved memory while it waits",
-			changes: in("internal/etcd/door/reply.go", "\tm.release()\n\tm.promise, err", "\tdefer m.promise.End()\n\tm.promise, err"),
+			changes: in("internal/etcd/door/reply.go", "\tm.release()\n\tm.reservation, err", "\tdefer m.reservation.End()\n\tm.reservation, err"),
 			killers: by("./internal/etcd/door", "TestARangeThatOutgrowsItsMemoryStartsOver"),
 		},
 		{

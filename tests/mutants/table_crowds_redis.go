@@ -56,7 +56,7 @@ func redisCrowdMutants() []*mutant {
 			name:    "blocked-redis-command-keeps-its-memory",
 			breaks:  "a client cannot hold reserved memory indefinitely",
 			changes: in("resp/blocking.go", "j.c.pipe.endGrants()", ""),
-			killers: by(resp, "TestABlockedCommandHoldsNoPromise"),
+			killers: by(resp, "TestABlockedCommandHoldsNoReservation"),
 		},
 		{
 			name:    "gone-redis-client-does-not-stop-reads",

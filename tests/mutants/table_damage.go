@@ -192,13 +192,13 @@ func damageMutants() []*mutant {
 		{
 			name:    "follower-ignores-a-recovery",
 			breaks:  "a follower writes the keys again that a recovery of the standby has deleted",
-			changes: in("internal/ops/backup/targetdamage.go", "s.dirtySlices[i] = true", "_ = i"),
+			changes: in("internal/ops/standby/damage.go", "s.dirtySlices[i] = true", "_ = i"),
 			killers: by("./cmd/flotilla", "TestATakeOverWaitsForAStandbyWithAnUnreadableKey"),
 		},
 		{
 			name:    "take-over-ignores-damage",
 			breaks:  "a planned take-over waits while the standby has unreadable keys",
-			changes: in("internal/ops/backup/targetdamage.go", "if lossless {", "if false {"),
+			changes: in("internal/ops/standby/damage.go", "if lossless {", "if false {"),
 			killers: by("./cmd/flotilla", "TestATakeOverWaitsForAStandbyWithAnUnreadableKey"),
 		},
 	}

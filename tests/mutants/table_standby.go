@@ -41,7 +41,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "take-over-keeps-partial-transactions",
 			breaks:  "a standby that takes over has whole transactions",
-			changes: in(standby+"syncer.go", "err := s.mirror.SettleAtCut()", "err := error(nil)"),
+			changes: in(standby+"syncer.go", "err := s.replayed.SettleAtCut()", "err := error(nil)"),
 			killers: by(virtual, "TestATakeOverAfterALossHasWholeTransactions"),
 		},
 		{
@@ -102,7 +102,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "mirror-stops-at-a-gap",
 			breaks:  "a takeover notices that a record of the archive is missing",
-			changes: in(backup+"mirror.go", "PlanForMoment(clusterRecords, latest.Cut)", "PlanForMoment(clusterRecords, Spans(clusterRecords)[0].To)"),
+			changes: in(backup+"replayed.go", "PlanForMoment(clusterRecords, latest.Cut)", "PlanForMoment(clusterRecords, Spans(clusterRecords)[0].To)"),
 			killers: by(virtual, "TestATakeOverGoesBackBeforeDamage"),
 		},
 		{

@@ -22,6 +22,32 @@ const (
 	ReplyCopies = 3
 )
 
+// These thresholds are percentages of Budget.Bytes.
+const (
+	// ceilingPercent is the size of the heap up to which large work is admitted.
+	ceilingPercent = 60
+	// reservePercent is the memory above the ceiling for small requests.
+	reservePercent = 5
+	// softLimitPercent is the memory of the Go runtime and the block caches together.
+	softLimitPercent = 75
+)
+
+// These thresholds are percentages of Budget.Peak.
+const (
+	// A request that runs alone may begin while less than aloneStartPercent is in use, and may fill the memory up to
+	// aloneLimitPercent. A claim that runs alone may fill it up to claimAloneLimitPercent.
+	aloneStartPercent      = 65
+	aloneLimitPercent      = 95
+	claimAloneLimitPercent = 85
+	// shortPercent is the size of the heap above which a leader refuses large work; see Gate.Short.
+	shortPercent = 70
+	// exhaustedPercent is the size of the heap above which the gate refuses even new waiters and connections.
+	exhaustedPercent = 75
+	// largestClaimPercent and largestReservationPercent limit a single claim and a single reservation.
+	largestClaimPercent       = 70
+	largestReservationPercent = 80
+)
+
 // Budget is the memory of a process. The sizes of all caches and queues are derived from
 // it.
 type Budget struct {
@@ -61,20 +87,20 @@ func (b Budget) outsideHeap() int {
 // buffers, and garbage that is not collected yet.
 func (b Budget) RuntimeLimit() int { return b.softLimit() - b.outsideHeap() }
 
-func (b Budget) softLimit() int { return percent(b.Bytes, 75) }
+func (b Budget) softLimit() int { return percent(b.Bytes, softLimitPercent) }
 
 // ceiling returns the size of the heap up to which large work is admitted.
-func (b Budget) ceiling() int { return percent(b.Bytes, 60) }
+func (b Budget) ceiling() int { return percent(b.Bytes, ceilingPercent) }
 
-// reserve returns the memory above the ceiling for modest requests, which do not wait
+// reserve returns the memory above the ceiling for small requests, which do not wait
 // behind large ones.
-func (b Budget) reserve() int { return percent(b.Bytes, 5) }
+func (b Budget) reserve() int { return percent(b.Bytes, reservePercent) }
 
 func (b Budget) peak() int { return max(b.Peak, b.Bytes) }
 
 func (b Budget) nodes() int { return max(b.Nodes, 1) }
 
-// largestPromise returns the most that a process with the given memory can promise.
-func largestPromise(memory int) int { return percent(memory, 80) }
+// largestReservation returns the most that a process with the given memory can reserve.
+func largestReservation(memory int) int { return percent(memory, largestReservationPercent) }
 
 func percent(bytes, n int) int { return int(int64(bytes) * int64(n) / 100) }

@@ -19,8 +19,8 @@ const (
 // claims tracks the memory that claims hold or wait for.
 type claims struct {
 	queue queue
-	// promised is included in memory.promised.
-	promised int
+	// reserved is included in memory.reserved.
+	reserved int
 	// progressAt is when the queue became non-empty, or a claim was last granted or
 	// released.
 	progressAt time.Time
@@ -29,8 +29,8 @@ type claims struct {
 // Claim is the memory of work that learns its need only while it runs, such as a script at a leader. If Grant refuses,
 // the work ends without effect, calls Wait, and runs again.
 //
-// The port that received such work may already hold a promise for it, even on another node.
-// So a claim never waits for promises to end. If nothing is free, claims use the memory
+// The port that received such work may already hold a reservation for it, even on another node.
+// So a claim never waits for reservations to end. If nothing is free, claims use the memory
 // between the ceiling and the runtime's limit. That memory holds either one claim of any
 // size, or several small ones.
 //
@@ -94,7 +94,7 @@ func (c *Claim) Wait(ctx context.Context, tag Tag, need int) error {
 	g.claims.queue.push(w, o.Tag().user(), &o.claimFlow)
 	g.grantClaims()
 	if g.claims.queue.length > 0 {
-		g.startRelief()
+		g.startReclaimer()
 	}
 	g.mu.Unlock()
 	if err := g.await(ctx, &g.claims.queue, w); err != nil {
@@ -118,22 +118,22 @@ func (c *Claim) Release() {
 }
 
 func (g *Gate) addClaimed(bytes int) {
-	g.claims.promised += bytes
-	g.memory.promised += bytes
+	g.claims.reserved += bytes
+	g.memory.reserved += bytes
 	g.claims.progressAt = time.Now()
 }
 
-// largestClaim returns the limit of a claim. It is less than the largest promise, because
+// largestClaim returns the limit of a claim. It is less than the largest reservation, because
 // work that needs a claim, such as a script, leaves much garbage.
-func (g *Gate) largestClaim() int { return percent(g.Budget().peak(), 70) }
+func (g *Gate) largestClaim() int { return percent(g.Budget().peak(), largestClaimPercent) }
 
 // claimFits reports whether a claim that already has heldBytes can get extraBytes in addition.
 func (g *Gate) claimFits(heldBytes, extraBytes int) bool {
 	if g.memory.queue.length == 0 && extraBytes <= g.free() {
 		return true
 	}
-	budget, otherClaimBytes := g.Budget(), g.claims.promised-heldBytes
-	if otherClaimBytes > 0 && g.claims.promised+extraBytes > budget.Share(10) {
+	budget, otherClaimBytes := g.Budget(), g.claims.reserved-heldBytes
+	if otherClaimBytes > 0 && g.claims.reserved+extraBytes > budget.Share(10) {
 		return false
 	}
 	return extraBytes <= budget.RuntimeLimit()-g.options.Heap.Bytes()-g.uploads.awaitedBytes-otherClaimBytes
@@ -160,9 +160,9 @@ func (g *Gate) grantClaim(w *waiter) {
 // gives that claim all remaining memory, if this covers its known need. It refuses the claim if the queue has made no
 // progress for a long time.
 func (g *Gate) grantClaimAlone() {
-	for g.claims.queue.length > 0 && g.claims.promised == 0 {
+	for g.claims.queue.length > 0 && g.claims.reserved == 0 {
 		w := g.claims.queue.head()
-		remainingBytes := percent(g.Budget().peak(), 85) - g.options.Heap.Bytes() - g.uploads.awaitedBytes
+		remainingBytes := percent(g.Budget().peak(), claimAloneLimitPercent) - g.options.Heap.Bytes() - g.uploads.awaitedBytes
 		switch timeWithoutProgress := time.Since(g.claims.progressAt); {
 		case timeWithoutProgress >= settleTime && w.minCost <= remainingBytes:
 			w.cost = min(w.cost, remainingBytes)
@@ -177,7 +177,7 @@ func (g *Gate) grantClaimAlone() {
 }
 
 // Short reports whether the node is so short of memory that, as a leader, it should refuse large work that the port of
-// another node has admitted. It disregards promises and waiters, because two nodes whose ports are full must still
+// another node has admitted. It disregards reservations and waiters, because two nodes whose ports are full must still
 // serve each other.
 func (g *Gate) Short() bool {
 	if g == nil {
@@ -185,9 +185,9 @@ func (g *Gate) Short() bool {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	isShort := g.options.Heap.Bytes() > percent(g.Budget().peak(), 70)
+	isShort := g.options.Heap.Bytes() > percent(g.Budget().peak(), shortPercent)
 	if isShort {
-		g.startRelief()
+		g.startReclaimer()
 	}
 	return isShort
 }

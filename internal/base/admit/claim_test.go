@@ -9,7 +9,7 @@ import (
 
 func isGranted(c *Claim, need int) bool { return c.Grant(need) >= need }
 
-func TestClaimsDoNotWaitForPromises(t *testing.T) {
+func TestClaimsDoNotWaitForReservations(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		n.startTake(n.connect(""), 600*mib)
 		n.startTake(n.connect(""), 100*mib)
@@ -28,8 +28,8 @@ func TestClaimsDoNotWaitForPromises(t *testing.T) {
 			t.Errorf("after a's release, b must get the memory and a only claimFreeBytes: got error %v and %+v", err, n.Stats())
 		}
 		b.Release()
-		if synctest.Wait(); n.Stats().Promised != 600*mib {
-			t.Errorf("after all claims were released: got %+v, want 600 MiB promised", n.Stats())
+		if synctest.Wait(); n.Stats().Reserved != 600*mib {
+			t.Errorf("after all claims were released: got %+v, want 600 MiB reserved", n.Stats())
 		}
 	})
 }

@@ -40,15 +40,15 @@ type Gate struct {
 	budget    atomic.Pointer[Budget]
 	followers followers
 
-	ctx      context.Context
-	cancel   context.CancelFunc
-	reliever sync.WaitGroup
+	ctx       context.Context
+	cancel    context.CancelFunc
+	reclaimer sync.WaitGroup
 
 	allowance atomic.Int64
 	refusals  atomic.Uint64
 	evictions atomic.Uint64
 
-	// mu guards the fields below, and the marked fields of owners and promises.
+	// mu guards the fields below, and the marked fields of owners and reservations.
 	mu         sync.Mutex
 	memory     memory
 	claims     claims
@@ -91,7 +91,7 @@ func (g *Gate) Close() {
 	g.mu.Lock()
 	g.cancel()
 	g.mu.Unlock()
-	g.reliever.Wait()
+	g.reclaimer.Wait()
 }
 
 // bytesWithoutGate sizes the caches and queues of a server that has no gate.
@@ -148,10 +148,10 @@ func (e waitEnded) Unwrap() []error { return []error{ErrBusy, e.cause} }
 
 // Stats is a snapshot of a gate's state. Sizes are in bytes.
 type Stats struct {
-	Limit, Heap, Promised int
+	Limit, Heap, Reserved int
 	// Awaited is the memory for the parts of requests that clients may send now.
 	Awaited int
-	// Free is the memory that can be promised to large work now.
+	// Free is the memory that can be reserved to large work now.
 	Free int
 	// Standing is reserved for connections, watches and subscriptions, and cannot exceed StandingLimit.
 	Standing, StandingLimit int
@@ -168,7 +168,7 @@ func (g *Gate) Stats() Stats {
 	return Stats{
 		Limit:            g.Budget().Bytes,
 		Heap:             g.options.Heap.Bytes(),
-		Promised:         g.memory.promised,
+		Reserved:         g.memory.reserved,
 		Awaited:          g.uploads.awaitedBytes,
 		Free:             max(g.free(), 0),
 		Standing:         g.standing.total,

@@ -43,15 +43,15 @@ func (n *testNode) connect(user string) (o *Owner) {
 
 // pendingTake is a call of Take that runs in the background.
 type pendingTake struct {
-	done    atomic.Bool
-	promise *Promise
-	err     error
+	done        atomic.Bool
+	reservation *Reservation
+	err         error
 }
 
 func (n *testNode) startTake(o *Owner, bytes int) *pendingTake {
 	take := new(pendingTake)
 	go func() {
-		take.promise, take.err = o.Take(n.t.Context(), bytes)
+		take.reservation, take.err = o.Take(n.t.Context(), bytes)
 		take.done.Store(true)
 	}()
 	synctest.Wait()
@@ -63,7 +63,7 @@ func (take *pendingTake) granted() bool {
 	return take.done.Load() && take.err == nil
 }
 
-func TestWorkWaitsForPromisesAndTheHeap(t *testing.T) {
+func TestWorkWaitsForReservationsAndTheHeap(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		n.live.Store(100)
 		n.garbage.Store(450)
@@ -73,15 +73,15 @@ func TestWorkWaitsForPromisesAndTheHeap(t *testing.T) {
 			t.Fatalf("granted: %v and %v, want only the first", first.granted(), second.granted())
 		}
 		if o := n.connect(""); o.Fits(mib) || !o.Fits(AllowanceMax) {
-			t.Error("while others wait, a modest reply must fit, and a large one must not")
+			t.Error("while others wait, a small reply must fit, and a large one must not")
 		}
-		if !first.promise.Grow(200*mib) || first.promise.Grow(mib) {
-			t.Error("a promise must grow exactly to the ceiling")
+		if !first.reservation.Grow(200*mib) || first.reservation.Grow(mib) {
+			t.Error("a reservation must grow exactly to the ceiling")
 		}
-		first.promise.End()
-		first.promise.End()
-		if !second.granted() || n.Stats().Promised != 300*mib {
-			t.Errorf("after the first promise has ended: got %+v, want the second one granted", n.Stats())
+		first.reservation.End()
+		first.reservation.End()
+		if !second.granted() || n.Stats().Reserved != 300*mib {
+			t.Errorf("after the first reservation has ended: got %+v, want the second one granted", n.Stats())
 		}
 	})
 }
@@ -100,8 +100,8 @@ func TestAWaitEndsWithItsDeadlineOrConnection(t *testing.T) {
 		if take.granted() || !errors.Is(take.err, ErrBusy) || !n.ByTag(o.Tag()).Gone() {
 			t.Errorf("after the connection has closed: Take returned %v, want ErrBusy and a closed owner", take.err)
 		}
-		if s := n.Stats(); s.MemoryWaiters != 0 || s.Promised != 600*mib || s.Refusals != 2 {
-			t.Errorf("got %+v, want no waiters, 600 MiB promised and 2 refusals", s)
+		if s := n.Stats(); s.MemoryWaiters != 0 || s.Reserved != 600*mib || s.Refusals != 2 {
+			t.Errorf("got %+v, want no waiters, 600 MiB reserved and 2 refusals", s)
 		}
 	})
 }
@@ -118,12 +118,12 @@ func TestAHugeRequestRunsAloneOrIsRefused(t *testing.T) {
 		if huge.granted() {
 			t.Fatal("the huge request runs beside other large work")
 		}
-		other.promise.End()
+		other.reservation.End()
 		time.Sleep(time.Second)
 		if !huge.granted() {
 			t.Fatal("the huge request was not granted after the other work ended")
 		}
-		huge.promise.End()
+		huge.reservation.End()
 		n.live.Store(500)
 		if _, err := o.Take(t.Context(), 700*mib); !errors.Is(err, ErrBusy) {
 			t.Errorf("with a heap that does not shrink: got %v, want ErrBusy", err)
@@ -246,7 +246,7 @@ func TestWatchesLeaveRoomForOthers(t *testing.T) {
 		var crowd []*Owner
 		for i := range 20 {
 			o, reservedMiB := n.connect("greedy"), 0
-			for reservedMiB < 1000 && o.Reserve(mib) == nil {
+			for reservedMiB < 1000 && o.ReserveStanding(mib) == nil {
 				reservedMiB++
 			}
 			if i == 0 && reservedMiB != 125 {
@@ -254,7 +254,7 @@ func TestWatchesLeaveRoomForOthers(t *testing.T) {
 			}
 			crowd = append(crowd, o)
 		}
-		if err := errors.Join(n.connect("other").Reserve(5*mib), n.connect("greedy").ReserveConnection(5*mib)); err != nil {
+		if err := errors.Join(n.connect("other").ReserveStanding(5*mib), n.connect("greedy").ReserveConnection(5*mib)); err != nil {
 			t.Error(err)
 		}
 		for _, o := range crowd {
@@ -282,7 +282,7 @@ func TestAPeakOfTheHeapRefusesNoWatcher(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		n.live.Store(900)
 		o := n.connect("")
-		if tinyErr, largeErr := o.Reserve(500), o.Reserve(AllowanceMax); tinyErr != nil || !errors.Is(largeErr, ErrBusy) {
+		if tinyErr, largeErr := o.ReserveStanding(500), o.ReserveStanding(AllowanceMax); tinyErr != nil || !errors.Is(largeErr, ErrBusy) {
 			t.Errorf("a tiny reservation: got %v, want nil; a large one: got %v, want ErrBusy", tinyErr, largeErr)
 		}
 	})
@@ -294,7 +294,7 @@ func TestOneRequestAtATimeMayExceedItsShare(t *testing.T) {
 		if err := errors.Join(first.ReserveForRequest(100*mib), first.ReserveForRequest(150*mib)); err != nil {
 			t.Fatal(err)
 		}
-		if first.ReserveForRequest(50*mib) == nil || second.ReserveForRequest(100*mib) == nil || second.Reserve(mib) != nil {
+		if first.ReserveForRequest(50*mib) == nil || second.ReserveForRequest(100*mib) == nil || second.ReserveStanding(mib) != nil {
 			t.Error("the excess must be limited, belong to one connection, and leave room for watches")
 		}
 		first.Close()

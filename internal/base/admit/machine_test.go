@@ -65,7 +65,7 @@ func TestAdmissionFollowsTheBudget(t *testing.T) {
 		if n.SetBudget(Budget{Bytes: 1500 * mib}); !second.granted() || share != 150*mib {
 			t.Errorf("with more memory: granted is %v and the share is %d, want true and 150 MiB", second.granted(), share)
 		}
-		first.promise.End()
+		first.reservation.End()
 		n.SetBudget(Budget{Bytes: 500 * mib})
 		if o := n.connect(""); o.Fits(mib) || o.CheckRequest(100*mib) == nil || share != 50*mib {
 			t.Errorf("with less memory: got %+v and a share of %d, want nothing free and 50 MiB", n.Stats(), share)

@@ -9,34 +9,34 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 )
 
-// modestBytes is how much a connection may be promised without waiting behind others.
-const modestBytes = RequestCopies * AllowanceMax
+// smallBytes is how much a connection may be reserved without waiting behind others.
+const smallBytes = RequestCopies * AllowanceMax
 
 var errNoMemory = fmt.Errorf("%w: it has no free memory (see flotilla top, and start --memory)", ErrBusy)
 
-// memory holds a gate's promises and the waiters for promises.
+// memory holds a gate's reservations and the waiters for reservations.
 type memory struct {
 	queue    queue
-	promised int
-	// modestPromised is the part of the promised bytes that was granted from the reserve for small requests.
-	modestPromised int
-	// relieving is true while Gate.relieve runs in its goroutine.
-	relieving bool
+	reserved int
+	// smallReserved is the part of the reserved bytes that was granted from the reserve for small requests.
+	smallReserved int
+	// isReclaiming is true while Gate.reclaim runs in its goroutine.
+	isReclaiming bool
 	// wantsCollection is true if that goroutine should collect garbage in its next round.
 	wantsCollection bool
-	// progressAt is when the queue became non-empty, a promise was last granted from it, or
-	// a large promise last ended.
+	// progressAt is when the queue became non-empty, a reservation was last granted from it, or
+	// a large reservation last ended.
 	progressAt time.Time
 }
 
-// Promise is a reservation of memory that some work may allocate. Its methods accept a nil
+// Reservation is memory that some work may allocate. Its methods accept a nil
 // receiver.
-type Promise struct {
+type Reservation struct {
 	owner *Owner
 	// The gate's lock guards the following fields.
-	bytes    int
-	isModest bool
-	ended    bool
+	bytes   int
+	isSmall bool
+	ended   bool
 }
 
 // Allowance returns how many bytes of requests the connection may have in progress without asking, and likewise of
@@ -48,9 +48,9 @@ func (o *Owner) Allowance() int {
 	return int(o.gate.allowance.Load())
 }
 
-// Take waits until it can promise bytes of memory. The caller must end the promise, even if the connection closes.
+// Take waits until it can reserve bytes of memory. The caller must end the reservation, even if the connection closes.
 // The error is ErrTooLarge or ErrBusy. The wait ends with ctx or the connection.
-func (o *Owner) Take(ctx context.Context, bytes int) (*Promise, error) {
+func (o *Owner) Take(ctx context.Context, bytes int) (*Reservation, error) {
 	if o == nil {
 		return nil, nil
 	}
@@ -58,9 +58,9 @@ func (o *Owner) Take(ctx context.Context, bytes int) (*Promise, error) {
 }
 
 // take implements Take. It calls the function try with the gate's lock held, and waits if that returns nil.
-func (o *Owner) take(ctx context.Context, bytes int, try func(bytes int) *Promise) (*Promise, error) {
+func (o *Owner) take(ctx context.Context, bytes int, try func(bytes int) *Reservation) (*Reservation, error) {
 	g := o.gate
-	if bytes > largestPromise(g.Budget().peak()) {
+	if bytes > largestReservation(g.Budget().peak()) {
 		return nil, o.refuseSize(bytes)
 	}
 	g.mu.Lock()
@@ -69,7 +69,7 @@ func (o *Owner) take(ctx context.Context, bytes int, try func(bytes int) *Promis
 		return p, nil
 	}
 	if g.exhausted() { // Waiters take memory too.
-		g.startRelief()
+		g.startReclaimer()
 		g.mu.Unlock()
 		o.CountRefusal()
 		return nil, errNoMemory
@@ -80,22 +80,22 @@ func (o *Owner) take(ctx context.Context, bytes int, try func(bytes int) *Promis
 	w := newWaiter(o, bytes)
 	g.memory.queue.push(w, o.Tag().user(), &o.memoryFlow)
 	g.grantMemory()
-	g.startRelief()
+	g.startReclaimer()
 	g.mu.Unlock()
 	if err := g.await(ctx, &g.memory.queue, w); err != nil {
 		return nil, err
 	}
-	return &Promise{owner: o, bytes: bytes}, nil
+	return &Reservation{owner: o, bytes: bytes}, nil
 }
 
 // TakeEvenIfGone is like Take, but keeps waiting if the client disconnects. It is for a write that must still run,
 // because the writes that the client sent after it will run too.
-func (o *Owner) TakeEvenIfGone(ctx context.Context, bytes int) (*Promise, error) {
-	promise, err := o.Take(ctx, bytes)
+func (o *Owner) TakeEvenIfGone(ctx context.Context, bytes int) (*Reservation, error) {
+	reservation, err := o.Take(ctx, bytes)
 	if err != nil && ctx.Err() == nil && o.Gone() {
 		return o.gate.Anonymous().Take(ctx, bytes)
 	}
-	return promise, err
+	return reservation, err
 }
 
 // CheckRequest returns ErrTooLarge if a request of the given length is too large for some node of the cluster.
@@ -123,7 +123,7 @@ func (o *Owner) LargestRequest() int {
 }
 
 // LargestRequestFor returns the length of the largest request that a node with the given Budget.Peak can apply.
-func LargestRequestFor(peak int) int { return largestPromise(peak) / RequestCopies }
+func LargestRequestFor(peak int) int { return largestReservation(peak) / RequestCopies }
 
 // Peer is another node of the cluster.
 type Peer struct {
@@ -151,13 +151,13 @@ func (o *Owner) refuseSize(bytes int) error {
 }
 
 // TryTake is like Take, but does not wait. A request for zero bytes always succeeds, and the caller can then Grow that
-// promise.
-func (o *Owner) TryTake(bytes int) (*Promise, bool) {
+// reservation.
+func (o *Owner) TryTake(bytes int) (*Reservation, bool) {
 	if o == nil {
 		return nil, true
 	}
 	if bytes == 0 {
-		return &Promise{owner: o}, true
+		return &Reservation{owner: o}, true
 	}
 	o.gate.mu.Lock()
 	defer o.gate.mu.Unlock()
@@ -165,13 +165,13 @@ func (o *Owner) TryTake(bytes int) (*Promise, bool) {
 	return p, p != nil
 }
 
-func (o *Owner) tryTake(bytes int) *Promise {
-	fits, isModest := o.fits(bytes)
+func (o *Owner) tryTake(bytes int) *Reservation {
+	fits, isSmall := o.fits(bytes)
 	if !fits {
 		return nil
 	}
-	o.addPromised(bytes, isModest)
-	return &Promise{owner: o, bytes: bytes, isModest: isModest}
+	o.addReserved(bytes, isSmall)
+	return &Reservation{owner: o, bytes: bytes, isSmall: isSmall}
 }
 
 // Fits reports whether there is memory for a reply of the given length that a read has already produced. If not, the
@@ -186,48 +186,48 @@ func (o *Owner) Fits(length int) bool {
 	return fits
 }
 
-// fits reports whether the owner can have bytes without waiting. isModest is true if they fit
-// only into the reserve for modest requests.
-func (o *Owner) fits(bytes int) (fits, isModest bool) {
+// fits reports whether the owner can have bytes without waiting. isSmall is true if they fit
+// only into the reserve for small requests.
+func (o *Owner) fits(bytes int) (fits, isSmall bool) {
 	g := o.gate
 	if g.memory.queue.length == 0 && bytes <= g.free() {
 		return true, false
 	}
-	if bytes > modestBytes-o.promised-int(o.pending.Load()) {
+	if bytes > smallBytes-o.reserved-int(o.pending.Load()) {
 		return false, false
 	}
 	budget := g.Budget()
 	spare := budget.reserve() - max(g.options.Heap.Bytes()-budget.ceiling(), 0)
-	return g.memory.modestPromised+bytes <= spare, true
+	return g.memory.smallReserved+bytes <= spare, true
 }
 
-// Grow adds bytes to a promise if they are free, and reports whether it did. Work that
-// already has a large promise has priority over waiters, because it frees memory by
+// Grow adds bytes to a reservation if they are free, and reports whether it did. Work that
+// already has a large reservation has priority over waiters, because it frees memory by
 // finishing.
-func (p *Promise) Grow(bytes int) bool {
+func (p *Reservation) Grow(bytes int) bool {
 	if p == nil {
 		return true
 	}
 	g := p.owner.gate
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	fits, isModest := p.owner.fits(bytes)
-	if !fits && p.bytes > modestBytes {
+	fits, isSmall := p.owner.fits(bytes)
+	if !fits && p.bytes > smallBytes {
 		fits = bytes <= g.free()
-		isModest = false
+		isSmall = false
 	}
 	if !fits || p.ended {
 		return false
 	}
-	p.owner.addPromised(-p.bytes, p.isModest)
+	p.owner.addReserved(-p.bytes, p.isSmall)
 	p.bytes += bytes
-	p.isModest = isModest
-	p.owner.addPromised(p.bytes, p.isModest)
+	p.isSmall = isSmall
+	p.owner.addReserved(p.bytes, p.isSmall)
 	return true
 }
 
-// End gives the promise back. Further calls do nothing.
-func (p *Promise) End() {
+// End gives the reservation back. Further calls do nothing.
+func (p *Reservation) End() {
 	if p == nil {
 		return
 	}
@@ -238,33 +238,33 @@ func (p *Promise) End() {
 		return
 	}
 	p.ended = true
-	p.owner.addPromised(-p.bytes, p.isModest)
-	if g.memory.queue.length > 0 && p.bytes > modestBytes {
+	p.owner.addReserved(-p.bytes, p.isSmall)
+	if g.memory.queue.length > 0 && p.bytes > smallBytes {
 		g.memory.progressAt = time.Now()
 	}
 	g.grantMemory()
 }
 
-func (o *Owner) addPromised(bytes int, isModest bool) {
-	o.promised += bytes
-	o.gate.memory.promised += bytes
-	if isModest {
-		o.gate.memory.modestPromised += bytes
+func (o *Owner) addReserved(bytes int, isSmall bool) {
+	o.reserved += bytes
+	o.gate.memory.reserved += bytes
+	if isSmall {
+		o.gate.memory.smallReserved += bytes
 	}
 }
 
-// free returns how much can be promised. It may be negative.
+// free returns how much can be reserved. It may be negative.
 func (g *Gate) free() int {
 	budget := g.Budget()
-	return (budget.ceiling()-g.options.Heap.Bytes())/budget.nodes() - g.uploads.awaitedBytes - g.memory.promised
+	return (budget.ceiling()-g.options.Heap.Bytes())/budget.nodes() - g.uploads.awaitedBytes - g.memory.reserved
 }
 
 // exhausted reports whether the heap is so large that the gate refuses even new waiters and connections.
 func (g *Gate) exhausted() bool {
-	return g.options.Heap.Bytes() > percent(g.Budget().peak(), 75)
+	return g.options.Heap.Bytes() > percent(g.Budget().peak(), exhaustedPercent)
 }
 
-// grantMemory grants promises from the head of the queue while they fit.
+// grantMemory grants reservations from the head of the queue while they fit.
 func (g *Gate) grantMemory() {
 	g.grantClaims()
 	for g.memory.queue.length > 0 {
@@ -272,13 +272,13 @@ func (g *Gate) grantMemory() {
 		if w.cost > g.free() {
 			return
 		}
-		g.promiseTo(w)
+		g.reserveFor(w)
 	}
 }
 
-func (g *Gate) promiseTo(w *waiter) {
+func (g *Gate) reserveFor(w *waiter) {
 	g.memory.queue.serve(w)
 	g.memory.progressAt = time.Now()
-	w.owner.addPromised(w.cost, false /* isModest */)
+	w.owner.addReserved(w.cost, false /* isSmall */)
 	w.finishWait(nil)
 }

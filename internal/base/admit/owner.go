@@ -61,7 +61,7 @@ type Owner struct {
 // account is the part of an Owner that the gate's lock guards.
 type account struct {
 	name                                 string
-	promised, reserved                   int
+	reserved, standingBytes              int
 	memoryFlow, claimFlow, processorFlow flow
 }
 
@@ -110,7 +110,7 @@ func (g *Gate) Connect(port Port, address string, disconnect func()) *Owner {
 	return o
 }
 
-// updateAllowance sets the allowance so that all work that needs no promise stays within an
+// updateAllowance sets the allowance so that all work that needs no reservation stays within an
 // eighth of the memory.
 func (g *Gate) updateAllowance() {
 	bytesPerConnection := g.Share(8) / RequestCopies / max(len(g.owners.connected), 1)
@@ -144,9 +144,9 @@ func (s *owners) remember(o *Owner) {
 	s.remote[o.Tag()] = o
 }
 
-// Close ends the owner's waits, and frees what it has taken with Reserve. Its promises stay open until their holders
-// end them. For a while, Gate.ByTag then returns a closed placeholder for it. A placeholder may be closed too. Further
-// calls do nothing.
+// Close ends the owner's waits, and frees what it has taken with ReserveStanding. Its reservations stay open until their
+// holders end them. For a while, Gate.ByTag then returns a closed placeholder for it. A placeholder may be closed too.
+// Further calls do nothing.
 func (o *Owner) Close() {
 	if o == nil {
 		return
@@ -189,11 +189,11 @@ func (o *Owner) SetUser(user string) {
 	}
 	o.gate.mu.Lock()
 	defer o.gate.mu.Unlock()
-	reserved := o.reserved
-	o.addReserved(-reserved)
+	standingBytes := o.standingBytes
+	o.addStanding(-standingBytes)
 	o.user.Store(new(user))
 	o.tag.Store(uint64(newTag(user, o.Tag().connection())))
-	o.addReserved(reserved)
+	o.addStanding(standingBytes)
 }
 
 // AddPending counts bytes that stay in memory until the client acts: replies that it has

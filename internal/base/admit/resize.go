@@ -12,8 +12,8 @@ type followers struct {
 // Budget returns the present budget.
 func (g *Gate) Budget() Budget { return *g.budget.Load() }
 
-// SetBudget changes the budget. Promises and reservations that exceed a smaller one stay valid, and later work waits
-// until they have ended.
+// SetBudget changes the budget. Reservations and standing memory that exceed a smaller one stay valid, and later work
+// waits until they have ended.
 func (g *Gate) SetBudget(b Budget) {
 	g.followers.mu.Lock()
 	defer g.followers.mu.Unlock()

@@ -32,26 +32,26 @@ func (o *Owner) ReserveConnection(bytes int) error {
 	})
 }
 
-// Reserve reserves memory for a watch or a subscription until Release or Close, or returns ErrBusy.
+// ReserveStanding reserves memory for a watch or a subscription until Release or Close, or returns ErrBusy.
 //
 // A connection may hold at most as much as would remain free after the reservation, and a user 15 times as much.
 // So those who already hold the most are refused first, while there is still room for new connections.
-func (o *Owner) Reserve(bytes int) error {
+func (o *Owner) ReserveStanding(bytes int) error {
 	return o.reserve(bytes, func(freeBytes int) bool { return o.isWithinShare(bytes, freeBytes) })
 }
 
 func (o *Owner) isWithinShare(bytes, freeBytes int) bool {
-	return o.reserved+bytes <= freeBytes && (o.gate.standing.byUser[o.Tag().user()]+bytes)/15 <= freeBytes
+	return o.standingBytes+bytes <= freeBytes && (o.gate.standing.byUser[o.Tag().user()]+bytes)/15 <= freeBytes
 }
 
-// ReserveForRequest is like Reserve, for a request that grows over time, such as a queued
+// ReserveForRequest is like ReserveStanding, for a request that grows over time, such as a queued
 // transaction. One connection at a time may exceed its share. Its total is then limited to
 // the size of the largest reply that an otherwise idle node could hold.
 func (o *Owner) ReserveForRequest(bytes int) error {
 	if o == nil || o.reserveExcess(bytes) {
 		return nil
 	}
-	return o.Reserve(bytes)
+	return o.ReserveStanding(bytes)
 }
 
 func (o *Owner) reserveExcess(bytes int) bool {
@@ -61,7 +61,7 @@ func (o *Owner) reserveExcess(bytes int) bool {
 	switch {
 	case o.isWithinShare(bytes, g.standingLimit()-s.total-bytes):
 	case o.Gone(), s.excess > 0 && s.excessOwner != o:
-	case o.reserved+s.excess+bytes <= largestPromise(g.Budget().peak())/ReplyCopies && !g.exhausted():
+	case o.standingBytes+s.excess+bytes <= largestReservation(g.Budget().peak())/ReplyCopies && !g.exhausted():
 		s.excess += bytes
 		s.excessOwner = o
 		return true
@@ -81,7 +81,7 @@ func (o *Owner) reserve(bytes int, isAllowed func(freeBytes int) bool) error {
 		return waitEnded{o.ctx.Err()}
 	}
 	if bytes > tinyReservation && g.exhausted() {
-		g.startRelief()
+		g.startReclaimer()
 		o.CountRefusal()
 		return errNoMemory
 	}
@@ -89,11 +89,11 @@ func (o *Owner) reserve(bytes int, isAllowed func(freeBytes int) bool) error {
 		o.CountRefusal()
 		return errNoStandingRoom
 	}
-	o.addReserved(bytes)
+	o.addStanding(bytes)
 	return nil
 }
 
-// Release gives back memory from Reserve or ReserveForRequest. After Close it does nothing.
+// Release gives back memory from ReserveStanding or ReserveForRequest. After Close it does nothing.
 func (o *Owner) Release(bytes int) {
 	if o == nil {
 		return
@@ -112,12 +112,12 @@ func (o *Owner) release(bytes int) {
 			s.excessOwner = nil
 		}
 	}
-	o.addReserved(-min(bytes, o.reserved))
+	o.addStanding(-min(bytes, o.standingBytes))
 }
 
-func (o *Owner) addReserved(bytes int) {
+func (o *Owner) addStanding(bytes int) {
 	s, user := &o.gate.standing, o.Tag().user()
-	o.reserved += bytes
+	o.standingBytes += bytes
 	s.total += bytes
 	s.byUser[user] += bytes
 	if s.byUser[user] == 0 {

@@ -27,8 +27,8 @@ type Throttle struct {
 	armed bool
 }
 
-// Pass waits until the throttle lets a write through. The caller may hold a promise. The error is ErrBusy. The wait ends
-// with ctx, or if the connection closes meanwhile.
+// Pass waits until the throttle lets a write through. The caller may hold a reservation. The error is ErrBusy. The wait
+// ends with ctx, or if the connection closes meanwhile.
 func (o *Owner) Pass(ctx context.Context, t *Throttle, bytes int) error {
 	if o == nil {
 		return nil

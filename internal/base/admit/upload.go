@@ -20,7 +20,7 @@ const (
 	mediumUploadShare = 128
 )
 
-// uploads is the memory of all requests that have begun to arrive, and have no promise yet.
+// uploads is the memory of all requests that have begun to arrive, and have no reservation yet.
 type uploads struct {
 	// commonBytes is the memory of the uploads that are in no lane.
 	commonBytes int
@@ -79,7 +79,7 @@ func (l *lane) bytesFor(length int) int {
 
 // Upload is the memory of a request above AllowanceMax while it arrives. It covers only the request's own bytes, and
 // grows step by step. So a slow client takes no more than it has sent, and its next step. When the request is
-// complete, the caller calls Finish, waits for a promise, and then calls End.
+// complete, the caller calls Finish, waits for a reservation, and then calls End.
 //
 // Partial requests could fill the memory so that none of them can finish. Therefore they share only a small common
 // part of it. An upload that finds no room there waits in a lane for its whole length. It never waits for another
@@ -123,7 +123,7 @@ func (u *Upload) TryExtend(bytes, length int) bool {
 		return true
 	}
 	u.await(0)
-	if fits, isModest := u.owner.fits(bytes - u.bytes); !fits || isModest || !u.findPlace(bytes, length) {
+	if fits, isSmall := u.owner.fits(bytes - u.bytes); !fits || isSmall || !u.findPlace(bytes, length) {
 		return false
 	}
 	u.grow(bytes)
@@ -131,7 +131,7 @@ func (u *Upload) TryExtend(bytes, length int) bool {
 }
 
 // Extend waits until the given number of bytes of the request may be in memory. length is the length of the whole
-// request, or an estimate of it. The caller must hold no promise. The error is that of Take. The wait ends
+// request, or an estimate of it. The caller must hold no reservation. The error is that of Take. The wait ends
 // with ctx, but not with the connection, because a write must run even if its client has not waited for the reply.
 func (u *Upload) Extend(ctx context.Context, bytes, length int) error {
 	if u.TryExtend(bytes, length) {
@@ -147,10 +147,10 @@ func (u *Upload) Extend(ctx context.Context, bytes, length int) error {
 			return err
 		}
 	}
-	var step *Promise
+	var step *Reservation
 	err := u.waitEvenIfGone(ctx, func(o *Owner) (err error) {
-		// A step always queues, because a series of steps must not use up the reserve for modest requests.
-		step, err = o.take(ctx, stepBytes, func(int) *Promise { return nil })
+		// A step always queues, because a series of steps must not use up the reserve for small requests.
+		step, err = o.take(ctx, stepBytes, func(int) *Reservation { return nil })
 		return err
 	})
 	if err != nil {
@@ -290,7 +290,7 @@ func (u *Upload) setPending(bytes int) {
 }
 
 // Finish records that the request has arrived. It returns the bytes that the upload covers. The heap shows them, so
-// the promise for the request can be smaller by as much.
+// the reservation for the request can be smaller by as much.
 func (u *Upload) Finish() (bytes int) {
 	if u == nil {
 		return 0

@@ -29,10 +29,10 @@ func (n *testNode) upload(lengthMiB int, stepTime time.Duration, estimate func(r
 		n.live.Add(1)
 		o.CountReceived(mib)
 	}
-	promise, err := o.Take(ctx, lengthMiB*mib*RequestCopies-u.Finish())
+	reservation, err := o.Take(ctx, lengthMiB*mib*RequestCopies-u.Finish())
 	u.End()
 	time.Sleep(time.Millisecond)
-	promise.End()
+	reservation.End()
 	return err
 }
 
@@ -86,7 +86,7 @@ func TestPartialUploadsAllFinishWithinTheBudget(t *testing.T) {
 			peak := 0
 			for ; running.Load() > 0; time.Sleep(5 * time.Millisecond) {
 				s := n.Stats()
-				peak = max(peak, s.Heap+s.Awaited+s.Promised)
+				peak = max(peak, s.Heap+s.Awaited+s.Reserved)
 			}
 			if s := n.Stats(); peak > 950*mib || s.Awaited != 0 || n.uploads.commonBytes != 0 {
 				t.Errorf("seed %d: the peak was %d MiB, and in the end the gate has %+v", seed, peak/mib, s)

@@ -77,7 +77,7 @@ type Usage struct {
 
 	// Connections and Waiting are the values at the end of the sample.
 	Connections, Waiting int
-	// HeldBytes is the memory that is promised, reserved or pending at the end of the
+	// HeldBytes is the memory that is reserved, standing or pending at the end of the
 	// sample.
 	HeldBytes int64
 }
@@ -146,7 +146,7 @@ func (s *sample) add(o *Owner) {
 				sum.Waiting += f.waiters
 			}
 		}
-		sum.HeldBytes += int64(o.promised+o.reserved) + o.pending.Load()
+		sum.HeldBytes += int64(o.reserved+o.standingBytes) + o.pending.Load()
 	}
 	s.clients[client] = sum
 	delete(s.startUsage, o)

@@ -30,8 +30,8 @@ const WindowBytes = 4 << 20
 // WindowPartMax is the most that a request should take of a window, so that smaller ones can pass a huge one.
 const WindowPartMax = WindowBytes * 3 / 4
 
-// Enter waits until a write fits into the window, or the window is empty. The caller may hold a promise, but must not
-// wait for one before it calls the returned function. The error is ErrBusy. The wait ends with ctx, or if the
+// Enter waits until a write fits into the window, or the window is empty. The caller may hold a reservation, but must
+// not wait for one before it calls the returned function. The error is ErrBusy. The wait ends with ctx, or if the
 // connection closes meanwhile.
 func (o *Owner) Enter(ctx context.Context, window *Window, bytes int) (leave func(), err error) {
 	if o == nil {

@@ -20,7 +20,7 @@ const (
 	// testMemory is too small for trial reads (see trialBytes), so each large read must first learn the size of
 	// its response.
 	testMemory = 100 << 20
-	// fullHeap is a heap size that leaves room for waiters and connections, but not for a promise of memory.
+	// fullHeap is a heap size that leaves room for waiters and connections, but not for a reservation of memory.
 	fullHeap = 70 << 20
 
 	portAddr = "10.0.0.1:2379"
@@ -31,11 +31,11 @@ type fakeHeap struct{ atomic.Int64 }
 func (h *fakeHeap) Bytes() int { return int(h.Load()) }
 func (*fakeHeap) Collect()     {}
 
-// leaveFree takes a promise for another owner, so large that only the given number of bytes stays free.
-func (c *fakeCluster) leaveFree(bytes int) *admit.Promise {
-	promise, _ := c.gate.ByTag(1).TryTake(c.gate.Stats().Free - bytes)
-	c.Cleanup(promise.End)
-	return promise
+// leaveFree takes a reservation for another owner, so large that only the given number of bytes stays free.
+func (c *fakeCluster) leaveFree(bytes int) *admit.Reservation {
+	reservation, _ := c.gate.ByTag(1).TryTake(c.gate.Stats().Free - bytes)
+	c.Cleanup(reservation.End)
+	return reservation
 }
 
 // slowConn pauses before each read.

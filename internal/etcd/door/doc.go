@@ -8,9 +8,8 @@
 //   - A virtual etcd is one of the independent etcds that a cluster serves. At this port it is also called a tenant.
 //   - The gate is the node's memory budget, an admit.Gate.
 //   - An owner is the client connection to which the gate charges memory.
-//   - A promise is memory that the gate has granted to a call for a short time.
 //   - A reservation is memory that a stream or a watcher holds for its whole life.
-//   - The allowance is how much an owner may use without asking for a promise.
+//   - The allowance is how much an owner may use without asking for a reservation.
 //   - A turn is the right to have calls in flight to a group. virtual.Scheduler hands turns to the etcds.
 //   - A feed reads the new events of one virtual etcd for all its watchers at this node.
 //   - A lookup is a request for older events, for watchers that are behind the feed. An excerpt is its result.

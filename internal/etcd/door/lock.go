@@ -298,7 +298,7 @@ func (s *Server) follow(ctx context.Context, q *pb.WatchCreateRequest, visit fun
 		return err
 	}
 	defer release()
-	// Release the memory that was promised for the request, because the wait may take hours.
+	// Release the memory that was reserved for the request, because the wait may take hours.
 	admitrpc.KeepRequestMemory(ctx)()
 	// The watcher needs no reservation of its own, and sends nothing to the client.
 	ctx = admit.WithOwner(ctx, nil)

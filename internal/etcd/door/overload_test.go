@@ -88,7 +88,7 @@ func withPortOf(t *testing.T, memory int, test func(*fakeCluster)) {
 		t.Cleanup(func() {
 			c.calls.Wait()
 			c.server.Close(context.Background())
-			c.expectGate("in the end", 0 /* waiters */, 0 /* promisedBytes */)
+			c.expectGate("in the end", 0 /* waiters */, 0 /* reservedBytes */)
 			c.gate.Close()
 		})
 		test(c)

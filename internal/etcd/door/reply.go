@@ -14,9 +14,9 @@ import (
 )
 
 // The size of a reply is not known in advance, so a call sends the leader a size limit. If the leader's response is
-// larger, the call gets an admit.Promise for the memory and runs again. A reply that is joined from several responses
-// grows its promise as they arrive. If the promise cannot grow, the call discards the responses, waits for a larger
-// promise, and starts over.
+// larger, the call gets an admit.Reservation for the memory and runs again. A reply that is joined from several
+// responses grows its reservation as they arrive. If the reservation cannot grow, the call discards the responses,
+// waits for a larger reservation, and starts over.
 
 const (
 	// jsonCopies is the memory of a JSON reply as a multiple of its length in protobuf. It is higher than
@@ -25,8 +25,8 @@ const (
 	// tinyBytes is the size up to which a response never waits for memory, even if the client has unread replies.
 	tinyBytes = 1 << 10
 
-	// A trial read is a read whose size is not known yet. It may return up to trialBytes before it has a promise, so
-	// that a node with free memory reads each page only once. All trial reads together may use 1/trialShare of the
+	// A trial read is a read whose size is not known yet. It may return up to trialBytes before it has a reservation,
+	// so that a node with free memory reads each page only once. All trial reads together may use 1/trialShare of the
 	// node's memory.
 	trialBytes = 4 << 20
 	trialShare = 32
@@ -50,10 +50,10 @@ type replyMemory struct {
 	ctx    context.Context
 	owner  *admit.Owner
 	copies int
-	// take waits for a promise of the given number of bytes.
-	take func(context.Context, int) (*admit.Promise, error)
+	// take waits for a reservation of the given number of bytes.
+	take func(context.Context, int) (*admit.Reservation, error)
 
-	promise      *admit.Promise
+	reservation  *admit.Reservation
 	grantedBytes int
 	// isJoining is true while the reply is assembled from several responses, and keptBytes is their size so far.
 	isJoining bool
@@ -67,15 +67,15 @@ type replyMemory struct {
 
 // newReplyMemory returns the memory for the replies of a call. The caller must release it.
 func (s *Server) newReplyMemory(ctx context.Context) *replyMemory {
-	m := &replyMemory{server: s, ctx: ctx, owner: admit.OwnerOf(ctx), copies: admit.ReplyCopies, take: replaceRequestPromise}
+	m := &replyMemory{server: s, ctx: ctx, owner: admit.OwnerOf(ctx), copies: admit.ReplyCopies, take: replaceRequestReservation}
 	if ctx.Value(viaGateway{}) != nil {
 		m.copies = jsonCopies
 	}
 	return m
 }
 
-// replaceRequestPromise releases the promise of a call's request, and waits for a new one.
-func replaceRequestPromise(ctx context.Context, bytes int) (*admit.Promise, error) {
+// replaceRequestReservation releases the reservation of a call's request, and waits for a new one.
+func replaceRequestReservation(ctx context.Context, bytes int) (*admit.Reservation, error) {
 	admitrpc.KeepRequestMemory(ctx)()
 	return admitrpc.Take(ctx, bytes)
 }
@@ -130,20 +130,20 @@ func (m *replyMemory) tryEnsure(length int) bool {
 	if length <= m.grantedBytes || length <= m.owner.Allowance()-admitrpc.UnsentBytes(m.ctx) {
 		return true
 	}
-	if m.promise == nil {
-		m.promise, _ = m.owner.TryTake(0)
+	if m.reservation == nil {
+		m.reservation, _ = m.owner.TryTake(0)
 	}
-	if !m.promise.Grow((length - m.grantedBytes) * m.copies) {
+	if !m.reservation.Grow((length - m.grantedBytes) * m.copies) {
 		return false
 	}
 	m.grantedBytes = length
 	return true
 }
 
-// wait replaces the promise by one for a reply of the given length.
+// wait replaces the reservation by one for a reply of the given length.
 func (m *replyMemory) wait(length int) (err error) {
 	m.release()
-	m.promise, err = m.take(m.ctx, length*m.copies)
+	m.reservation, err = m.take(m.ctx, length*m.copies)
 	switch {
 	case errors.Is(err, admit.ErrTooLarge):
 		return errTooLarge
@@ -218,16 +218,16 @@ func (m *replyMemory) capEstimate(length int) int {
 	return min(length, m.server.options.Gate.Share(4)/m.copies)
 }
 
-// handOver passes the promise to the call, which releases it once the next reply is encoded. A promise must not be held
-// while the client reads.
+// handOver passes the reservation to the call, which releases it once the next reply is encoded. A reservation must not
+// be held while the client reads.
 func (m *replyMemory) handOver() {
-	if m.promise != nil {
-		admitrpc.HoldForReply(m.ctx, m.promise)
+	if m.reservation != nil {
+		admitrpc.HoldForReply(m.ctx, m.reservation)
 	}
-	m.promise, m.grantedBytes = nil, 0
+	m.reservation, m.grantedBytes = nil, 0
 }
 
 func (m *replyMemory) release() {
-	m.promise.End()
-	m.promise, m.grantedBytes = nil, 0
+	m.reservation.End()
+	m.reservation, m.grantedBytes = nil, 0
 }

@@ -59,11 +59,11 @@ func (c *fakeCluster) begin(ctx context.Context, method string, q proto.Message)
 	return s
 }
 
-func (c *fakeCluster) expectGate(stage string, waiters, promisedBytes int) {
+func (c *fakeCluster) expectGate(stage string, waiters, reservedBytes int) {
 	c.Helper()
 	synctest.Wait()
-	if s := c.gate.Stats(); s.MemoryWaiters != waiters || s.Promised != promisedBytes {
-		c.Errorf("%s: got %d waiters and %d promised bytes, want %d and %d", stage, s.MemoryWaiters, s.Promised, waiters, promisedBytes)
+	if s := c.gate.Stats(); s.MemoryWaiters != waiters || s.Reserved != reservedBytes {
+		c.Errorf("%s: got %d waiters and %d promised bytes, want %d and %d", stage, s.MemoryWaiters, s.Reserved, waiters, reservedBytes)
 	}
 }
 
@@ -90,10 +90,10 @@ func TestALargeReplyWaitsForMemory(t *testing.T) {
 				c.withLargeValues(2 /* pages */)
 				c.heap.Store(fullHeap)
 				s := c.begin(c.Context(), test.method, test.q)
-				c.expectGate(name+" at a full node", 1 /* waiters */, 0 /* promisedBytes */)
+				c.expectGate(name+" at a full node", 1 /* waiters */, 0 /* reservedBytes */)
 				c.heap.Store(0)
 				time.Sleep(time.Second)
-				c.expectGate(name+" before the client reads", 0 /* waiters */, 0 /* promisedBytes */)
+				c.expectGate(name+" before the client reads", 0 /* waiters */, 0 /* reservedBytes */)
 				if err := s.RecvMsg(test.reply); err != nil {
 					c.Errorf("%s: %v", name, err)
 				}
@@ -128,7 +128,7 @@ func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		time.Sleep(sizeWaitMax / 2)
-		c.expectGate("at a full node", 5 /* waiters */, 0 /* promisedBytes */)
+		c.expectGate("at a full node", 5 /* waiters */, 0 /* reservedBytes */)
 		if pageReads.Load() != 1 {
 			c.Errorf("%d pages were read, want 1", pageReads.Load())
 		}
@@ -138,11 +138,11 @@ func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
 func TestARangeThatOutgrowsItsMemoryStartsOver(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		c.withLargeValues(4 /* pages */)
-		otherPromise := c.leaveFree(8 * largeBytes)
-		promised := c.gate.Stats().Promised
+		otherReservation := c.leaveFree(8 * largeBytes)
+		reserved := c.gate.Stats().Reserved
 		s := c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.RangeAll(0))
-		c.expectGate("after two pages", 1 /* waiters */, promised)
-		otherPromise.End()
+		c.expectGate("after two pages", 1 /* waiters */, reserved)
+		otherReservation.End()
 		a := new(pb.RangeResponse)
 		if err := s.RecvMsg(a); err != nil || len(a.Kvs) != 4 || a.More {
 			c.Errorf("the range returned %d keys and the error %v, want all 4 keys", len(a.Kvs), err)
@@ -220,7 +220,7 @@ func TestOnlyStalledReadersAreDisconnected(t *testing.T) {
 			return err
 		})
 		time.Sleep(time.Second)
-		c.expectGate("while clients read", 0 /* waiters */, 0 /* promisedBytes */)
+		c.expectGate("while clients read", 0 /* waiters */, 0 /* reservedBytes */)
 		c.heap.Store(fullHeap)
 		c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.RangeAll(0))
 		time.Sleep(admit.StallTime)
@@ -244,10 +244,10 @@ func TestALargeRequestInJSONWaitsForMemory(t *testing.T) {
 			}
 		}
 		c.heap.Store(0)
-		otherPromise := c.leaveFree(0)
+		otherReservation := c.leaveFree(0)
 		ended := c.start(put)
 		time.Sleep(2 * bodyTimeout)
-		otherPromise.End()
+		otherReservation.End()
 		c.completeAll()
 		if err := <-ended; err != nil {
 			c.Errorf("a put that waited long for memory failed: %v", err)

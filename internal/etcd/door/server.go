@@ -98,7 +98,7 @@ type Server struct {
 
 	// replyLimit is the length of the largest reply.
 	replyLimit atomic.Int64
-	// trialReads counts the trial reads in progress. Such a read has no promise yet; see trialBytes.
+	// trialReads counts the trial reads in progress. Such a read has no reservation yet; see trialBytes.
 	trialReads atomic.Int64
 	spares     spares
 	sizes      rangeSizes

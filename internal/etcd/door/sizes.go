@@ -11,7 +11,7 @@ import (
 )
 
 // Hundreds of clients often list the same range at once. If each of them read a page only to learn its size, the leader
-// would be too busy to serve any. So one call learns the size, and the others get a promise for that much memory
+// would be too busy to serve any. So one call learns the size, and the others get a reservation for that much memory
 // before they read.
 
 const (

@@ -39,10 +39,10 @@ func TestLargeEventsWaitForMemory(t *testing.T) {
 			c.heap.Store(fullHeap)
 			s := c.begin(c.Context(), pb.Watch_Watch_FullMethodName,
 				createRequest(&pb.WatchCreateRequest{Key: []byte("k"), PrevKv: true, StartRevision: 2, Fragment: test.fragments}))
-			c.expectGate("at a full node", 1 /* waiters */, 0 /* promisedBytes */)
+			c.expectGate("at a full node", 1 /* waiters */, 0 /* reservedBytes */)
 			c.heap.Store(0)
 			time.Sleep(time.Second)
-			c.expectGate("before the client reads", 0 /* waiters */, 0 /* promisedBytes */)
+			c.expectGate("before the client reads", 0 /* waiters */, 0 /* reservedBytes */)
 			events := 0
 			for a := new(pb.WatchResponse); events == 0 || a.Fragment; events += len(a.Events) {
 				if err := s.RecvMsg(a); err != nil {

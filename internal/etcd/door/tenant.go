@@ -150,7 +150,7 @@ func (t *tenant) claimRefresh(now time.Time) bool {
 	return now.UnixMilli()-readAt > settingsTTL.Milliseconds() && t.readAt.CompareAndSwap(readAt, now.UnixMilli())
 }
 
-// call admits and runs an operation. The call keeps the promise for the response until the reply is encoded.
+// call admits and runs an operation. The call keeps the reservation for the response until the reply is encoded.
 func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
 	admittedCall, err := s.admit(ctx, rightsFor(op.IsRead()))
 	if err != nil {

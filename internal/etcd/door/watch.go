@@ -146,8 +146,8 @@ func (w *watchStream) receive(requests chan<- *pb.WatchRequest, receiveErrors ch
 			return
 		}
 		w.memory.owner.CountRequests(1)
-		// Release the memory that was promised for the request. The stream may be waiting for memory, and must not hold
-		// a promise meanwhile.
+		// Release the memory that was reserved for the request. The stream may be waiting for memory, and must not hold
+		// a reservation meanwhile.
 		admitrpc.KeepRequestMemory(w.ctx)()
 		select {
 		case requests <- q:
@@ -172,7 +172,7 @@ func weigh(q *pb.WatchCreateRequest) (count int64, bytes int) {
 // reserve accounts for a new watcher. If a limit is reached, it returns the reason for the refusal.
 func (w *watchStream) reserve(q *pb.WatchCreateRequest) (reason string) {
 	count, bytes := weigh(q)
-	if err := w.memory.owner.Reserve(bytes); err != nil {
+	if err := w.memory.owner.ReserveStanding(bytes); err != nil {
 		return err.Error()
 	}
 	if !w.feed.addWatchers(count, w.info.MaxWatches) {
@@ -205,11 +205,11 @@ func (w *watchStream) send(revision int64, r *pb.WatchResponse) error {
 	return w.stream.Send(r)
 }
 
-// takeForWatch waits for a promise for a response. Unlike replaceRequestPromise, it has no promise of a request
-// to release first, because the memory of a watch is reserved separately.
-func takeForWatch(ctx context.Context, bytes int) (*admit.Promise, error) {
-	promise, err := admit.OwnerOf(ctx).Take(ctx, bytes)
-	return promise, admitrpc.Refusal(err)
+// takeForWatch waits for a reservation for a response. Unlike replaceRequestReservation, it has no reservation of a
+// request to release first, because the memory of a watch is reserved separately.
+func takeForWatch(ctx context.Context, bytes int) (*admit.Reservation, error) {
+	reservation, err := admit.OwnerOf(ctx).Take(ctx, bytes)
+	return reservation, admitrpc.Refusal(err)
 }
 
 func (w *watchStream) handle(q *pb.WatchRequest) error {

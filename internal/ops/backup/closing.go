@@ -113,7 +113,7 @@ func (l *Loader) StepAll(ctx context.Context, m *shardmap.Map, step flotillav1.C
 		}
 		q := &flotillav1.CloseRequest{Step: step, Reason: l.Reason, Until: l.clockLimit}
 		if step == flotillav1.CloseRequest_OPEN_SOON && l.Reason == flotillav1.Closure_FOLLOW {
-			q.Round = l.round.last.Load()
+			q.Round = l.tokens.last.Load()
 		}
 		response, err := l.Step(ctx, g.ID, q)
 		restored = restored || response.GetRestored()
@@ -147,13 +147,13 @@ func (l *Loader) Step(ctx context.Context, id raft.GroupID,
 		// The group is already frozen, and keeps the name of that freeze.
 		return response, nil
 	}
-	switch round := response.GetClosure().GetRound(); {
+	switch token := response.GetClosure().GetRound(); {
 	case q.GetStep() != flotillav1.CloseRequest_CLOSE:
-		// Adopt the group's round only when closing. Doing so later would let a fenced-off process continue.
+		// Adopt the group's token only when closing. Doing so later would let a fenced-off process continue.
 	case l.Reason == flotillav1.Closure_FOLLOW:
-		l.round.adoptGrant(round)
+		l.tokens.adoptGrant(token)
 	default:
-		l.round.raiseTo(round + roundsApart)
+		l.tokens.raiseTo(token + tokensApart)
 	}
 	return response, err
 }

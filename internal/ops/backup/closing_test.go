@@ -98,15 +98,15 @@ func TestAnotherAttemptOpensTheOtherGroups(t *testing.T) {
 	}
 }
 
-// TestFollowersThatOvertakeEachOtherGetOtherRounds checks that two competing followers get different rounds, even if
+// TestFollowersThatOvertakeEachOtherGetOtherTokens checks that two competing followers get different tokens, even if
 // one of them is first at one group, and the other is first at the next.
-func TestFollowersThatOvertakeEachOtherGetOtherRounds(t *testing.T) {
-	var a, b rounds
-	a.adoptGrant(roundsPerGrant)
-	b.adoptGrant(2 * roundsPerGrant)
-	b.adoptGrant(roundsPerGrant)
-	a.adoptGrant(2 * roundsPerGrant)
-	if a, b := a.next(), b.next(); a < 2*roundsPerGrant || b < a+roundsApart {
+func TestFollowersThatOvertakeEachOtherGetOtherTokens(t *testing.T) {
+	var a, b fencingTokens
+	a.adoptGrant(tokensPerGrant)
+	b.adoptGrant(2 * tokensPerGrant)
+	b.adoptGrant(tokensPerGrant)
+	a.adoptGrant(2 * tokensPerGrant)
+	if a, b := a.next(), b.next(); a < 2*tokensPerGrant || b < a+tokensApart {
 		t.Errorf("the rounds are %d and %d, want both above the second grant, and at least roundsApart apart", a, b)
 	}
 }

@@ -17,8 +17,6 @@
 //   - To freeze a cluster is to close it with its keys, so that a successor misses no write.
 //   - To hold a clock is to keep a closed cluster's time from passing a limit, so that no key expires early.
 //   - To settle is to resolve the transactions and shard moves that were in progress at a cut.
-//   - A round is a fencing token. A closed group refuses loads from a lower round than the highest that it has seen.
-//     The process with the lower round is then fenced off.
 //   - The feature level, or level, is a cluster-wide number that says which formats and requests the nodes may use.
 //
 // # Create
@@ -55,7 +53,7 @@
 //
 // Standbys (internal/ops/standby), imports and exports share these parts:
 //
-//   - A [Mirror] is a local reconstruction of a cluster that applies each new record of an archive. It is not
+//   - A [ReplayedCluster] is a local reconstruction of a cluster that applies each new record of an archive. It is not
 //     settled, so it may contain unfinished transactions.
 //   - A [Target] is a closed cluster that takes keys. Its [Loader] sends the steps and loads.
 //   - The location keeps a replaced primary from serving again (replaced.go, docs/decisions/0032).

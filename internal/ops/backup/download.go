@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
-// download is a temporary file with the logs of one record. A Mirror applies a record only when it has all of it, so
-// that it stays consistent if the location is lost in between.
+// download is a temporary file with the logs of one record. A ReplayedCluster applies a record only when it has all of
+// it, so that it stays consistent if the location is lost in between.
 type download struct {
 	file *os.File
 	// logs has each group's part of the file, by the group's ID.

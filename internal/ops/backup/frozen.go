@@ -12,17 +12,17 @@ import (
 // ErrThawed means that the cluster may have accepted writes since it was found frozen.
 var ErrThawed = errors.New("the freeze was undone, or the archive has a gap")
 
-// FreezeWatch finds out how long a cluster stays frozen after the cut of a Mirror. Record.Frozen is not enough for
-// that, because a freeze may be undone and set again between two records. So it reads the logs.
+// FreezeWatch finds out how long a cluster stays frozen after the cut of a ReplayedCluster. Record.Frozen is not enough
+// for that, because a freeze may be undone and set again between two records. So it reads the logs.
 type FreezeWatch struct {
-	mirror *Mirror
+	replayed *ReplayedCluster
 	// lastReadIndex maps each group to the index of the last entry that was read.
 	lastReadIndex map[uint64]uint64
 }
 
-// WatchFreeze returns nil unless the cluster is known to be frozen at the mirror's cut.
-func (m *Mirror) WatchFreeze(ctx context.Context) (*FreezeWatch, error) {
-	w := &FreezeWatch{mirror: m, lastReadIndex: make(map[uint64]uint64)}
+// WatchFreeze returns nil unless the cluster is known to be frozen at the replayed cluster's cut.
+func (m *ReplayedCluster) WatchFreeze(ctx context.Context) (*FreezeWatch, error) {
+	w := &FreezeWatch{replayed: m, lastReadIndex: make(map[uint64]uint64)}
 	for _, g := range m.Last.Groups {
 		w.lastReadIndex[g.ID] = g.After
 	}
@@ -36,13 +36,13 @@ func (m *Mirror) WatchFreeze(ctx context.Context) (*FreezeWatch, error) {
 }
 
 // FrozenUntil returns the latest cut up to which the archive shows the freeze, or ErrThawed. It applies no records, so it
-// also works on a settled mirror.
+// also works on a settled replayed cluster.
 func (w *FreezeWatch) FrozenUntil(ctx context.Context) (cut int64, err error) {
-	if err := w.mirror.poll(ctx, false /* listAll */); err != nil {
+	if err := w.replayed.poll(ctx, false /* listAll */); err != nil {
 		return 0, err
 	}
-	cut = w.mirror.Last.Cut
-	for _, r := range w.mirror.pending {
+	cut = w.replayed.Last.Cut
+	for _, r := range w.replayed.pending {
 		if r.Archived {
 			if err := w.check(ctx, r); err != nil {
 				return 0, err
@@ -65,7 +65,7 @@ func (w *FreezeWatch) check(ctx context.Context, r *Record) error {
 			return ErrThawed
 		}
 		if g.Last > lastIndex {
-			source := w.mirror.storedEntries(ctx, &g, io.Discard)
+			source := w.replayed.storedEntries(ctx, &g, io.Discard)
 			err := source(func(entries []raft.Entry) error {
 				for _, e := range entries {
 					if uint64(e.Index) > lastIndex && rebuild.Thaws(e) {

@@ -12,9 +12,9 @@ import (
 )
 
 // An import is either completed or abandoned, and the group that stores ImportKey decides which. A process that deletes
-// keys starts with the shard of ImportKey, in a new round. A process that completes the import marks that group first,
-// and passes the round in which it read ImportKey. The group accepts only the first of these two requests. The other
-// groups refuse deletions from a round older than their data.
+// keys starts with the shard of ImportKey, with a new fencing token. A process that completes the import marks that
+// group first, and passes the token with which it read ImportKey. The group accepts only the first of these two
+// requests. The other groups refuse deletions with a token older than their data.
 
 // ImportKey is the key in database 0 that stores an import's position. Every write of an importer is conditional on it.
 const ImportKey = "flotilla:import"
@@ -22,7 +22,7 @@ const ImportKey = "flotilla:import"
 // ErrAbandoned means that keys of an import were deleted before it was complete.
 var ErrAbandoned = errors.New("the import was abandoned")
 
-// decideAttemptsMax limits the attempts of a command if other commands keep changing the round.
+// decideAttemptsMax limits the attempts of a command if other commands keep changing the token.
 const decideAttemptsMax = 5
 
 // ImportState says whether an import has ended, and how.
@@ -62,8 +62,8 @@ func HasImported(ctx context.Context, cluster Cluster, name string) (bool, error
 	return state == ImportComplete, err
 }
 
-// decision returns the state of the import. While that is undecided, it also returns the deciding group's round.
-func (l *Loader) decision(ctx context.Context) (_ ImportState, round uint64, err error) {
+// decision returns the state of the import. While that is undecided, it also returns the deciding group's token.
+func (l *Loader) decision(ctx context.Context) (_ ImportState, token uint64, err error) {
 	_, group := l.decider()
 	response, err := l.Step(ctx, group, importCheckRequest())
 	isClosed := l.isImport(response)
@@ -91,14 +91,14 @@ func (t *Target) CompleteImport(ctx context.Context, readIsComplete func() (bool
 			return err
 		}
 	}
-	return t.stepEach(ctx, t.closedMap.Groups, flotillav1.CloseRequest_OPEN_SOON, 0 /* round */)
+	return t.stepEach(ctx, t.closedMap.Groups, flotillav1.CloseRequest_OPEN_SOON, 0 /* token */)
 }
 
 func (l *Loader) decideComplete(ctx context.Context, readIsComplete func() (bool, error)) error {
 	_, group := l.decider()
 	hasAllKeys := true
 	for range decideAttemptsMax {
-		state, round, err := l.decision(ctx)
+		state, token, err := l.decision(ctx)
 		switch {
 		case err != nil || state == ImportComplete:
 			return err
@@ -113,7 +113,7 @@ func (l *Loader) decideComplete(ctx context.Context, readIsComplete func() (bool
 		if !hasAllKeys {
 			continue
 		}
-		response, err := l.Step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: round})
+		response, err := l.Step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: token})
 		hasFailed := err != nil && !errors.Is(err, ErrRefused)
 		if response.GetRestored() || hasFailed {
 			return err
@@ -134,10 +134,10 @@ func (t *Target) OpenImport(ctx context.Context) error {
 			otherGroups = append(otherGroups, g)
 		}
 	}
-	if err := t.stepEach(ctx, otherGroups, flotillav1.CloseRequest_OPEN_RESTORED, 0 /* round */); err != nil {
+	if err := t.stepEach(ctx, otherGroups, flotillav1.CloseRequest_OPEN_RESTORED, 0 /* token */); err != nil {
 		return err
 	}
-	return t.stepEach(ctx, decidingGroup, flotillav1.CloseRequest_OPEN_RESTORED, 0 /* round */)
+	return t.stepEach(ctx, decidingGroup, flotillav1.CloseRequest_OPEN_RESTORED, 0 /* token */)
 }
 
 // ClearImport deletes all keys, before an import writes a copy. It fails if the import is complete.
@@ -153,13 +153,13 @@ func (t *Target) ClearImport(ctx context.Context) error {
 // are no such groups.
 func (l *Loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool, err error) {
 	for range decideAttemptsMax {
-		closedGroups, round, checkErr := l.closedForImport(ctx, m)
+		closedGroups, token, checkErr := l.closedForImport(ctx, m)
 		found = found || len(closedGroups) > 0
 		if checkErr != nil || !found {
 			return found, checkErr
 		}
-		// Read the decision only after closedForImport has read the groups' rounds. If the deciding group is open,
-		// those rounds are then lower than any round of a later import.
+		// Read the decision only after closedForImport has read the groups' tokens. If the deciding group is open,
+		// those tokens are then lower than any token of a later import.
 		switch state, _, err := l.decision(ctx); {
 		case err != nil:
 			return true, err
@@ -167,8 +167,8 @@ func (l *Loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool
 			return true, errors.New("nothing was deleted, because the import has all keys: " +
 				"if the cluster is not open, run flotilla import finish again, or the import of the file")
 		}
-		if err = l.clearImport(ctx, m, closedGroups, round); err == nil {
-			err = l.stepEach(ctx, closedGroups, flotillav1.CloseRequest_OPEN_CLEARED, round)
+		if err = l.clearImport(ctx, m, closedGroups, token); err == nil {
+			err = l.stepEach(ctx, closedGroups, flotillav1.CloseRequest_OPEN_CLEARED, token)
 		}
 		if !errors.Is(err, ErrRefused) {
 			break
@@ -180,29 +180,29 @@ func (l *Loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool
 	return true, nil
 }
 
-// closedForImport returns the groups that are closed for an import, and a round above those that the import has used.
-// This round fences off the current importer, but not one that starts later; see Target.SetRank.
+// closedForImport returns the groups that are closed for an import, and a token above those that the import has used.
+// This token fences off the current importer, but not one that starts later; see Target.SetRank.
 func (l *Loader) closedForImport(ctx context.Context, m *shardmap.Map) ([]shardmap.Group, uint64, error) {
 	var closedGroups []shardmap.Group
-	var round uint64
+	var token uint64
 	answers, err := l.checkEach(ctx, m.Groups)
 	for i, a := range answers {
 		if l.isImport(a) {
 			closedGroups = append(closedGroups, m.Groups[i])
-			round = max(round, a.GetClosure().GetRound())
+			token = max(token, a.GetClosure().GetRound())
 		}
 	}
-	return closedGroups, max(1, (round+roundsPerRank-1)/roundsPerRank*roundsPerRank), err
+	return closedGroups, max(1, (token+tokensPerRank-1)/tokensPerRank*tokensPerRank), err
 }
 
 // clearImport deletes the keys of the given groups, without opening them. It deletes ImportKey first, so that a running
 // importer can no longer write, and a later one does not resume from incomplete data.
-func (l *Loader) clearImport(ctx context.Context, m *shardmap.Map, groups []shardmap.Group, round uint64) error {
+func (l *Loader) clearImport(ctx context.Context, m *shardmap.Map, groups []shardmap.Group, token uint64) error {
 	firstShard, _ := l.decider()
 	for i := range m.Shards {
 		shard := (int(firstShard) + i) % len(m.Shards)
 		if slices.ContainsFunc(groups, func(g shardmap.Group) bool { return g.ID == m.Shards[shard].Group }) {
-			q := &flotillav1.LoadRequest{Changes: true, Clear: true, Round: round}
+			q := &flotillav1.LoadRequest{Changes: true, Clear: true, Round: token}
 			if err := l.Load(ctx, shardmap.ShardID(shard), q); err != nil {
 				return err
 			}

@@ -110,9 +110,9 @@ func (l *Loader) checkEach(ctx context.Context, groups []shardmap.Group) ([]*flo
 
 // stepEach sends a step to the given groups concurrently.
 func (l *Loader) stepEach(ctx context.Context, groups []shardmap.Group, step flotillav1.CloseRequest_Step,
-	round uint64) error {
+	token uint64) error {
 	return eachGroup(groups, func(i int) error {
-		_, err := l.Step(ctx, groups[i].ID, &flotillav1.CloseRequest{Step: step, Round: round})
+		_, err := l.Step(ctx, groups[i].ID, &flotillav1.CloseRequest{Step: step, Round: token})
 		return err
 	})
 }
@@ -134,21 +134,21 @@ func shardOf(m *shardmap.Map, id raft.GroupID) int {
 	return slices.IndexFunc(m.Shards, func(s shardmap.Assignment) bool { return s.Group == id })
 }
 
-// roundsPerRank is how many rounds a process may use after calling SetRank. Each Fence and each Writer takes one, and
+// tokensPerRank is how many tokens a process may use after calling SetRank. Each Fence and each Writer takes one, and
 // ClearImport takes two.
-const roundsPerRank = 8
+const tokensPerRank = 8
 
-// SetRank sets this process's rank. Its next rounds are above those of all lower ranks, and below those of all higher
+// SetRank sets this process's rank. Its next tokens are above those of all lower ranks, and below those of all higher
 // ranks. Every process of an import must call it with a unique rank before writing.
-func (t *Target) SetRank(rank uint64) { t.round.last.Store(rank * roundsPerRank) }
+func (t *Target) SetRank(rank uint64) { t.tokens.last.Store(rank * tokensPerRank) }
 
 // ErrOutranked means that a process with a higher rank has called Fence, or that the cluster is no longer closed.
 var ErrOutranked = errors.New("another process has taken over")
 
-// Fence makes all groups refuse writes and deletions from earlier rounds of any process.
+// Fence makes all groups refuse writes and deletions with earlier fencing tokens of any process.
 func (t *Target) Fence(ctx context.Context) error {
 	m, err := t.cluster.Map(ctx)
-	round := t.round.next()
+	token := t.tokens.next()
 	if err == nil {
 		err = eachGroup(m.Groups, func(i int) error {
 			shard := shardOf(m, m.Groups[i].ID)
@@ -156,7 +156,7 @@ func (t *Target) Fence(ctx context.Context) error {
 				return nil
 			}
 			// VersionsAfter is a no-op here. It is set because a request must not be empty.
-			q := &flotillav1.LoadRequest{Changes: true, Round: round, VersionsAfter: 1}
+			q := &flotillav1.LoadRequest{Changes: true, Round: token, VersionsAfter: 1}
 			return t.Load(ctx, shardmap.ShardID(shard), q)
 		})
 	}

@@ -126,7 +126,7 @@ type Loader struct {
 	Reason     flotillav1.Closure_Reason
 	// clockLimit is the time at which the cluster's clock is held while it is closed.
 	clockLimit int64
-	round      rounds
+	tokens     fencingTokens
 
 	// mu guards the fields below.
 	mu     sync.Mutex

@@ -8,14 +8,14 @@ import (
 )
 
 // LossWatch notices that a recovery has deleted keys in the cluster that a series of mirrors follows. Such a recovery
-// always leaves a gap in the archive, so only a new mirror can show it.
+// always leaves a gap in the archive, so only a new replayed cluster can show it.
 type LossWatch struct {
-	// known has the losses of the previous mirror. It is nil before the first one.
+	// known has the losses of the previous replayed cluster. It is nil before the first one.
 	known map[raft.GroupID]raft.Index
 }
 
-// Check must be called with each new mirror. It warns of the losses that the previous one did not have.
-func (w *LossWatch) Check(m *Mirror, logf func(format string, args ...any)) {
+// Check must be called with each new replayed cluster. It warns of the losses that the previous one did not have.
+func (w *LossWatch) Check(m *ReplayedCluster, logf func(format string, args ...any)) {
 	losses := m.Losses()
 	for _, id := range slices.Sorted(maps.Keys(losses)) {
 		if w.known != nil && w.known[id] != losses[id] {

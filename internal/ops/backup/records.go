@@ -139,8 +139,8 @@ func LastRecord(ctx context.Context, repo *repository.Repository, cluster string
 			if len(records) == 0 {
 				continue
 			}
-			// The first pass finds the latest backup, and the second finds the archive's latest record. As in a Mirror,
-			// the archive's record wins unless the backup is much later.
+			// The first pass finds the latest backup, and the second finds the archive's latest record. As in a
+			// ReplayedCluster, the archive's record wins unless the backup is much later.
 			if r := records[0]; last == nil || r.Cut > last.Cut || last.isConcurrentBackup(r) {
 				last = r
 			}

@@ -13,9 +13,9 @@ import (
 // From feature level 5 on, the group of shard 0 decides whether a restore is completed or abandoned. Both commands go
 // to that group first, and it accepts only the one that arrives first.
 
-// restoreRound is the only round that a restore uses. If a step carries it, the group says in its response whether it
-// has the complete backup.
-const restoreRound = 1
+// restoreToken is the only fencing token that a restore uses. If a step carries it, the group says in its response
+// whether it has the complete backup.
+const restoreToken = 1
 
 // markRestored tells the groups with shards that the restore is complete. It fails if Abandon has reached the deciding
 // group first.
@@ -29,7 +29,7 @@ func (l *Loader) markRestored(ctx context.Context, m *shardmap.Map) error {
 			continue
 		}
 		marked[assignment.Group] = true
-		response, err := l.Step(ctx, assignment.Group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: restoreRound})
+		response, err := l.Step(ctx, assignment.Group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: restoreToken})
 		if err != nil {
 			return err
 		}
@@ -58,7 +58,7 @@ func (l *Loader) decideAbandon(ctx context.Context, m *shardmap.Map) (restored b
 	if restored || !isDeciderClosed || hasCheckFailed {
 		return restored, checkErr
 	}
-	response, err := l.Step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_CLEARED, Round: restoreRound})
+	response, err := l.Step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_CLEARED, Round: restoreToken})
 	if err != nil {
 		return response.GetRestored(), err
 	}

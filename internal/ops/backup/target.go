@@ -131,10 +131,10 @@ func (t *Target) Sharding() shardmap.Sharding { return t.sharding }
 func (t *Target) GroupOf(shard shardmap.ShardID) raft.GroupID { return t.closedMap.Shards[shard].Group }
 
 // NextToken returns a fencing token that is higher than all that the Target has used.
-func (t *Target) NextToken() uint64 { return t.round.next() }
+func (t *Target) NextToken() uint64 { return t.tokens.next() }
 
 // LastToken returns the highest fencing token so far.
-func (t *Target) LastToken() uint64 { return t.round.last.Load() }
+func (t *Target) LastToken() uint64 { return t.tokens.last.Load() }
 
 // UnknownLag is passed to HoldClock if the lag is not known. The cluster then keeps the last report. If there has been
 // none, it measures the lag from now.
@@ -162,7 +162,7 @@ func (t *Target) HoldClockAndReport(ctx context.Context, clockLimit int64, lag t
 			q := &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, Until: clockLimit, LagMs: lag.Milliseconds(),
 				Standby: report}
 			if t.Reason == flotillav1.Closure_FOLLOW {
-				q.Round = t.round.last.Load()
+				q.Round = t.tokens.last.Load()
 			}
 			response, err := t.Step(ctx, g.ID, q)
 			if err == nil {
@@ -213,10 +213,10 @@ func (t *Target) Clear(ctx context.Context) error {
 func (t *Target) ClearShards(ctx context.Context, shards []shardmap.ShardID) error {
 	loads, ctx := errgroup.WithContext(ctx)
 	loads.SetLimit(ChangesAtOnce)
-	round := t.round.next()
+	token := t.tokens.next()
 	for _, shard := range shards {
 		loads.Go(func() error {
-			return t.Load(ctx, shard, &flotillav1.LoadRequest{Changes: true, Clear: true, Round: round})
+			return t.Load(ctx, shard, &flotillav1.LoadRequest{Changes: true, Clear: true, Round: token})
 		})
 	}
 	return loads.Wait()
@@ -232,35 +232,36 @@ func (t *Target) MarkComplete(ctx context.Context) error {
 // Open marks the cluster as complete, releases its clock, and opens it to all clients.
 func (t *Target) Open(ctx context.Context) error { return t.openAll(ctx, t.closedMap) }
 
-// roundsApart is the gap between an import's first round and the rounds of an earlier import, which may still be
+// tokensApart is the gap between an import's first token and the tokens of an earlier import, which may still be
 // running.
-const roundsApart = 1 << 20
+const tokensApart = 1 << 20
 
-// rounds issues the fencing tokens for writes to a Target. See flotillav1.LoadRequest.
-type rounds struct{ last, firstGrant atomic.Uint64 }
+// fencingTokens issues the fencing tokens for writes to a Target. A closed group refuses loads with a lower token than
+// the highest that it has seen. Requests carry the token in their field Round; see flotillav1.LoadRequest.
+type fencingTokens struct{ last, firstGrant atomic.Uint64 }
 
-// A group's state machine grants each follower a range of roundsPerGrant rounds. The follower divides the range into
-// partsPerGrant parts, and uses one from the lower half, so that the next grant is far above its rounds.
+// A group's state machine grants each follower a range of tokensPerGrant tokens. The follower divides the range into
+// partsPerGrant parts, and uses one from the lower half, so that the next grant is far above its tokens.
 const (
-	roundsPerGrant = 1 << 36
+	tokensPerGrant = 1 << 36
 	partsPerGrant  = 256
 )
 
 // adoptGrant adopts a range that a group has granted, if it is the highest so far. Two racing followers may get the
 // same highest range from different groups. But the first group always grants them different ranges. So each follower
-// uses its first grant to choose a part of the highest range, and their rounds differ.
-func (r *rounds) adoptGrant(round uint64) {
-	r.firstGrant.CompareAndSwap(0, round)
-	part := r.firstGrant.Load() / roundsPerGrant % (partsPerGrant / 2)
-	r.raiseTo(round + part*(roundsPerGrant/partsPerGrant))
+// uses its first grant to choose a part of the highest range, and their tokens differ.
+func (f *fencingTokens) adoptGrant(token uint64) {
+	f.firstGrant.CompareAndSwap(0, token)
+	part := f.firstGrant.Load() / tokensPerGrant % (partsPerGrant / 2)
+	f.raiseTo(token + part*(tokensPerGrant/partsPerGrant))
 }
 
-func (r *rounds) next() uint64 { return r.last.Add(1) }
+func (f *fencingTokens) next() uint64 { return f.last.Add(1) }
 
-// raiseTo ensures that later rounds are higher than the given one.
-func (r *rounds) raiseTo(round uint64) {
-	for last := r.last.Load(); round > last && !r.last.CompareAndSwap(last, round); {
-		last = r.last.Load()
+// raiseTo ensures that later tokens are higher than the given one.
+func (f *fencingTokens) raiseTo(token uint64) {
+	for last := f.last.Load(); token > last && !f.last.CompareAndSwap(last, token); {
+		last = f.last.Load()
 	}
 }
 
@@ -279,14 +280,14 @@ type Writer struct {
 func (t *Target) Writer(ctx context.Context) *Writer {
 	sends, ctx := errgroup.WithContext(ctx)
 	sends.SetLimit(ChangesAtOnce)
-	round := t.round.next()
+	token := t.tokens.next()
 	w := &Writer{sends: sends, sharding: t.sharding, out: outbox{batches: make(map[shardmap.ShardID]*batch)}}
 	if t.Reason == flotillav1.Closure_IMPORT {
 		w.out.extraBytesMax = importBytes
 	}
 	w.out.send = func(shard shardmap.ShardID, records []*flotillav1.LoadRecord) error {
 		sends.Go(func() error {
-			return t.Load(ctx, shard, &flotillav1.LoadRequest{Records: records, Changes: true, Round: round})
+			return t.Load(ctx, shard, &flotillav1.LoadRequest{Records: records, Changes: true, Round: token})
 		})
 		return context.Cause(ctx)
 	}

@@ -25,11 +25,11 @@ const (
 	largeEvery = time.Minute
 )
 
-// copier sends the keys of a mirror to a server.
+// copier sends the keys of a replayed cluster to a server.
 type copier struct {
-	mirror *backup.Mirror
-	server *server
-	// now is the mirror's time. Keys that expire by then are skipped.
+	replayed *backup.ReplayedCluster
+	server   *server
+	// now is the replayed cluster's time. Keys that expire by then are skipped.
 	now           int64
 	onSkippedEtcd func(etcd []byte)
 
@@ -52,13 +52,13 @@ type largeKey struct {
 	changed bool
 }
 
-func newCopier(m *backup.Mirror, server *server, now int64, onSkippedEtcd func([]byte)) *copier {
-	return &copier{mirror: m, server: server, now: now, onSkippedEtcd: onSkippedEtcd, largeKeys: make(map[string]*largeKey)}
+func newCopier(m *backup.ReplayedCluster, server *server, now int64, onSkippedEtcd func([]byte)) *copier {
+	return &copier{replayed: m, server: server, now: now, onSkippedEtcd: onSkippedEtcd, largeKeys: make(map[string]*largeKey)}
 }
 
 // inShard calls the function do with a view of a shard.
 func (c *copier) inShard(shard shardmap.ShardID, do func(*rebuild.View) error) error {
-	view, err := c.mirror.View(shard)
+	view, err := c.replayed.View(shard)
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func (c *copier) inShard(shard shardmap.ShardID, do func(*rebuild.View) error) e
 
 // eachKey visits all keys that have not expired by expiryCutoff.
 func (c *copier) eachKey(ctx context.Context, expiryCutoff int64, visit func(*rebuild.View, rebuild.Record) error) error {
-	for shard := range c.mirror.Last.Shards {
+	for shard := range c.replayed.Last.Shards {
 		err := c.inShard(shardmap.ShardID(shard), func(view *rebuild.View) error {
 			return view.Records(expiryCutoff, false /* visitPages */, func(r rebuild.Record) error {
 				if err := ctx.Err(); err != nil {
@@ -222,7 +222,7 @@ func (c *copier) sendChanges(ctx context.Context, changes rebuild.Changes, inclu
 }
 
 func (c *copier) sendOne(ctx context.Context, name []byte) error {
-	shard := c.mirror.Last.Sharding().Shard(name)
+	shard := c.replayed.Last.Sharding().Shard(name)
 	return c.inShard(shard, func(view *rebuild.View) error { return c.send(ctx, view, name) })
 }
 
@@ -290,7 +290,7 @@ func (s *source) Load(name []byte) (stored keyspace.Stored, known bool, err erro
 	return stored, true, err
 }
 
-// compare checks the server's key count in each database against the mirror.
+// compare checks the server's key count in each database against the replayed cluster.
 func (c *copier) compare(ctx context.Context) error {
 	info, err := c.server.Info(ctx, "keyspace")
 	if err != nil {

@@ -1,5 +1,5 @@
 // Package exporter copies a cluster into a single Redis or Valkey, and keeps that up to date until the cluster is
-// frozen. It reads the cluster's archive, through a backup.Mirror.
+// frozen. It reads the cluster's archive, through a backup.ReplayedCluster.
 //
 //  1. Check that the server is an empty master of version 7.0 or later, and that it can store all keys.
 //  2. Send each key with RESTORE. A mark, the key flotilla:export, says that the server holds an unfinished export.

@@ -32,10 +32,11 @@ type Export struct {
 	BeginStage func(what string) (progress backup.Progress, end func())
 
 	clusterID string
-	// mirror is nil if it must be rebuilt.
-	mirror *backup.Mirror
-	losses backup.LossWatch
-	// firstCut is the cut (the point in time) of the archive's latest record when the first mirror was opened.
+	// replayed is nil if it must be rebuilt.
+	replayed *backup.ReplayedCluster
+	losses   backup.LossWatch
+	// firstCut is the cut (the point in time) of the archive's latest record when the first replayed cluster was
+	// opened.
 	firstCut int64
 	// server is nil while there is no connection.
 	server *server
@@ -71,7 +72,7 @@ func (e *Export) Run(ctx context.Context) (keys int64, err error) {
 	if e.server.mayEvict {
 		e.Logf("WARNING: %s evicts keys when it reaches its maxmemory. The export fails if that happens", e.Redis.Addr)
 	}
-	defer e.dropMirror()
+	defer e.dropReplayed()
 	defer e.disconnect()
 	for isWaiting := false; ; {
 		done, err := e.turn(ctx)
@@ -90,12 +91,12 @@ func (e *Export) Run(ctx context.Context) (keys int64, err error) {
 			isWaiting = true
 			pause = retryPause
 			if errors.Is(err, backup.ErrGap) {
-				e.dropMirror()
+				e.dropReplayed()
 			}
 		case isWaiting:
 			isWaiting = false
 			e.Logf("The export goes on")
-		case e.mirror.IsBehind():
+		case e.replayed.IsBehind():
 			pause = 0
 		}
 		if err := tick.Sleep(ctx, pause); err != nil {
@@ -104,11 +105,11 @@ func (e *Export) Run(ctx context.Context) (keys int64, err error) {
 	}
 }
 
-func (e *Export) dropMirror() {
-	if e.mirror != nil {
-		_ = e.mirror.Close()
+func (e *Export) dropReplayed() {
+	if e.replayed != nil {
+		_ = e.replayed.Close()
 	}
-	e.mirror, e.copier = nil, nil
+	e.replayed, e.copier = nil, nil
 }
 
 func (e *Export) disconnect() {
@@ -130,12 +131,12 @@ func (e *Export) turn(ctx context.Context) (done bool, err error) {
 	// Only records from after the start of the export count. An older one may show a freeze that was undone after
 	// archiving had stopped.
 	var freezeWatch *backup.FreezeWatch
-	if e.mirror.Last.Cut > e.firstCut && !e.mirror.IsBehind() {
-		freezeWatch, err = e.mirror.WatchFreeze(ctx)
+	if e.replayed.Last.Cut > e.firstCut && !e.replayed.IsBehind() {
+		freezeWatch, err = e.replayed.WatchFreeze(ctx)
 	}
 	isFinalPass := freezeWatch != nil
 	if isFinalPass {
-		err = e.mirror.Settle(e.mirror.Last.Shards)
+		err = e.replayed.Settle(e.replayed.Last.Shards)
 	}
 	if err == nil {
 		err = e.send(ctx, freezeWatch)
@@ -144,31 +145,31 @@ func (e *Export) turn(ctx context.Context) (done bool, err error) {
 		e.disconnect()
 		e.copier = nil
 		if isFinalPass {
-			// The mirror has resolved its unfinished transactions, and so accepts no more entries.
-			e.dropMirror()
+			// The replayed cluster has resolved its unfinished transactions, and so accepts no more entries.
+			e.dropReplayed()
 		}
 	}
 	return isFinalPass && err == nil, err
 }
 
-// catchUp applies new records to the mirror, and reports whether there were any.
+// catchUp applies new records to the replayed cluster, and reports whether there were any.
 func (e *Export) catchUp(ctx context.Context) (hasNewRecords bool, err error) {
-	if e.mirror == nil {
+	if e.replayed == nil {
 		progress, end := e.BeginStage("read")
-		e.mirror, err = backup.OpenMirror(ctx, e.Repository, e.clusterID, e.Dir, progress)
+		e.replayed, err = backup.OpenReplayedCluster(ctx, e.Repository, e.clusterID, e.Dir, progress)
 		end()
 		if err != nil {
 			return false, err
 		}
-		e.losses.Check(e.mirror, e.Logf)
+		e.losses.Check(e.replayed, e.Logf)
 		if e.firstCut == 0 {
-			e.firstCut = e.mirror.Last.Cut
+			e.firstCut = e.replayed.Last.Cut
 		}
 	}
 	if err := e.checkOwner(ctx); err != nil {
 		return false, err
 	}
-	return e.mirror.CatchUp(ctx, false /* listAll */)
+	return e.replayed.CatchUp(ctx, false /* listAll */)
 }
 
 func (e *Export) checkOwner(ctx context.Context) error {
@@ -206,11 +207,11 @@ func (e *Export) confirmFreeze(ctx context.Context, freezeWatch *backup.FreezeWa
 	}
 }
 
-// send sends the mirror's changes, or all keys if necessary. If freezeWatch is not nil, this is the final pass: send
-// includes the deferred large keys, checks the result, and finishes the export.
+// send sends the replayed cluster's changes, or all keys if necessary. If freezeWatch is not nil, this is the final
+// pass: send includes the deferred large keys, checks the result, and finishes the export.
 func (e *Export) send(ctx context.Context, freezeWatch *backup.FreezeWatch) (err error) {
 	isFinalPass := freezeWatch != nil
-	changes, err := e.mirror.Changes(e.mirror.Last.Shards)
+	changes, err := e.replayed.Changes(e.replayed.Last.Shards)
 	if err != nil {
 		return fmt.Errorf("%w: %w", backup.ErrGap, err)
 	}
@@ -270,7 +271,7 @@ func (e *Export) fill(ctx context.Context, now int64) (err error) {
 	if e.server, err = connect(ctx, e.Redis, e.clusterID); err != nil {
 		return err
 	}
-	e.copier = newCopier(e.mirror, e.server, now, e.warnOfSkippedEtcd)
+	e.copier = newCopier(e.replayed, e.server, now, e.warnOfSkippedEtcd)
 	if err := e.copier.checkAllKeys(ctx); err != nil {
 		return err
 	}
@@ -282,7 +283,7 @@ func (e *Export) fill(ctx context.Context, now int64) (err error) {
 	end()
 	if err == nil {
 		e.Logf("%s has cluster %s as of %s. The export goes on until flotilla freeze has run",
-			e.Redis.Addr, e.clusterID, backup.TimeText(e.mirror.Last.Time().UnixMilli()))
+			e.Redis.Addr, e.clusterID, backup.TimeText(e.replayed.Last.Time().UnixMilli()))
 	}
 	return err
 }

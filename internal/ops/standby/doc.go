@@ -10,15 +10,15 @@
 //
 // # Follow
 //
-// A Follower keeps a standby equal to a [backup.Mirror] (docs/decisions/0031):
+// A Follower keeps a standby equal to a [backup.ReplayedCluster] (docs/decisions/0031):
 //
 //  1. Close the standby and hold its clock ([backup.Target]). Raise the versions of all shards, which fences off earlier
 //     followers.
-//  2. Compare each slice with the mirror, and rewrite those that differ.
+//  2. Compare each slice with the replayed cluster, and rewrite those that differ.
 //  3. For each record, send the current values of the changed keys and pages. Then let the clock advance. In the
 //     background, compare one slice after another.
-//  4. TakeOver gives the location to the standby. The follower then applies the last records, settles the mirror, sends
-//     the resulting changes, marks all groups as complete, and opens them.
+//  4. TakeOver gives the location to the standby. The follower then applies the last records, settles the replayed
+//     cluster, sends the resulting changes, marks all groups as complete, and opens them.
 //
 // The follower has no persistent state. After a crash or a gap it starts again at step 1.
 //

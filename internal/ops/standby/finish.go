@@ -33,7 +33,7 @@ func (f *Follower) finishClaimed(ctx context.Context) error {
 	if !f.isClaimed(claim) {
 		return backup.AsGap(errTakenBack)
 	}
-	return f.finish(ctx, claim.FrozenAt != 0 && f.syncer.mirror.Last.Cut >= claim.FrozenAt)
+	return f.finish(ctx, claim.FrozenAt != 0 && f.syncer.replayed.Last.Cut >= claim.FrozenAt)
 }
 
 // amendClaim updates the take-over's ownership file at the location.
@@ -55,10 +55,10 @@ func (f *Follower) amendClaim(ctx context.Context, change func(*repository.Owner
 	return f.Repository.SwapOwnership(ctx, current, next)
 }
 
-// finishFromMirror completes the standby after a take-over has decided to continue without the archive. The location
-// may still work from this machine, so finishFromMirror first tries to claim the location, and to read the last
+// finishFromReplayed completes the standby after a take-over has decided to continue without the archive. The location
+// may still work from this machine, so finishFromReplayed first tries to claim the location, and to read the last
 // records.
-func (f *Follower) finishFromMirror(ctx context.Context) error {
+func (f *Follower) finishFromReplayed(ctx context.Context) error {
 	attemptCtx, cancel := context.WithTimeout(ctx, lastTryTimeout)
 	defer cancel()
 	// If this fails, the take-over warns that the old primary may keep running.
@@ -69,9 +69,9 @@ func (f *Follower) finishFromMirror(ctx context.Context) error {
 	}
 	for advanced := !s.settled; advanced; {
 		// Errors are ignored, because the take-over has accepted the loss of unreadable records.
-		advanced, _ = s.mirror.CatchUp(attemptCtx, true /* listAll */)
+		advanced, _ = s.replayed.CatchUp(attemptCtx, true /* listAll */)
 	}
-	if s.mirror.IsTorn() {
+	if s.replayed.IsTorn() {
 		return errCannotFinish
 	}
 	return f.finish(ctx, false /* lossless */)

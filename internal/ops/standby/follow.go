@@ -35,7 +35,7 @@ type Follower struct {
 	// primaryID and standbyID are the cluster IDs of the primary and of the standby.
 	primaryID, standbyID string
 	target               *backup.Target
-	// syncer is nil while there is no mirror.
+	// syncer is nil while there is no replayed cluster.
 	syncer   *syncer
 	stalls   *backup.StallReporter
 	reporter *reporter
@@ -143,7 +143,7 @@ func (f *Follower) follow(ctx context.Context) error {
 	var reporting sync.WaitGroup
 	defer reporting.Wait()
 	defer stop(nil)
-	defer f.dropMirror()
+	defer f.dropReplayed()
 	f.stalls = &backup.StallReporter{Report: f.logStall}
 	readCtx, stopReading := context.WithCancel(ctx)
 	defer stopReading()
@@ -157,7 +157,7 @@ func (f *Follower) follow(ctx context.Context) error {
 	reporting.Go(func() { stop(f.reporter.run(ctx, f.target, onFinishRequest)) })
 	err := f.followArchive(readCtx)
 	if err != nil && readCtx.Err() != nil && ctx.Err() == nil {
-		return f.finishFromMirror(ctx)
+		return f.finishFromReplayed(ctx)
 	}
 	return err
 }
@@ -172,7 +172,7 @@ func (f *Follower) followArchive(ctx context.Context) error {
 			}
 		}
 		if errors.Is(err, backup.ErrGap) {
-			f.giveUpMirror(ctx)
+			f.giveUpReplayed(ctx)
 		}
 		pause := backup.PollInterval
 		switch {
@@ -190,7 +190,7 @@ func (f *Follower) followArchive(ctx context.Context) error {
 			pause = followPause
 		default:
 			f.stalls.MarkResumed(f)
-			if f.syncer.mirror.IsBehind() {
+			if f.syncer.replayed.IsBehind() {
 				pause = 0
 			}
 		}
@@ -210,7 +210,7 @@ const goBackMax = time.Minute
 // goBack rolls back to the latest cut that needs no damaged file. If that loses writes, it first records the loss at
 // the location, so that a repeated take-over reports it too.
 func (f *Follower) goBack(ctx context.Context) error {
-	f.dropMirror()
+	f.dropReplayed()
 	intact, hasLostRecords, err := backup.IntactRecords(ctx, f.Repository, f.primaryID, func(name string, cause error) {
 		f.Logf("WARNING: record %s cannot be used: %v", name, cause)
 	})
@@ -241,8 +241,8 @@ func (f *Follower) goBack(ctx context.Context) error {
 	return nil
 }
 
-// isStuck reports whether the archive is unusable for the second time since the take-over. A new mirror may get past
-// the first failure. After the second, waiting is pointless, because no more records will arrive.
+// isStuck reports whether the archive is unusable for the second time since the take-over. A new replayed cluster may
+// get past the first failure. After the second, waiting is pointless, because no more records will arrive.
 func (f *Follower) isStuck(ctx context.Context, err error) bool {
 	if !isUnusable(err) {
 		return false
@@ -269,20 +269,20 @@ func (f *Follower) logStall(reason error, waited time.Duration) {
 	f.Logf("The follower waits, and goes on as soon as it can: %v", reason)
 }
 
-// giveUpMirror drops a mirror that cannot continue. It may be impossible to build another one, so giveUpMirror first
-// tries to complete the standby's transactions.
-func (f *Follower) giveUpMirror(ctx context.Context) {
-	if s := f.syncer; s != nil && !s.mirror.IsTorn() && s.settle() == nil && s.collectChanges(ctx) == nil {
-		// A failure is harmless, because the next mirror compares all shards.
+// giveUpReplayed drops a replayed cluster that cannot continue. It may be impossible to build another one, so
+// giveUpReplayed first tries to complete the standby's transactions.
+func (f *Follower) giveUpReplayed(ctx context.Context) {
+	if s := f.syncer; s != nil && !s.replayed.IsTorn() && s.settle() == nil && s.collectChanges(ctx) == nil {
+		// A failure is harmless, because the next replayed cluster compares all shards.
 		_ = s.send(ctx, nil)
 	}
-	f.dropMirror()
+	f.dropReplayed()
 }
 
-func (f *Follower) dropMirror() {
+func (f *Follower) dropReplayed() {
 	if s := f.syncer; s != nil {
 		s.endComparison()
-		_ = s.mirror.Close()
+		_ = s.replayed.Close()
 		f.syncer = nil
 	}
 }
@@ -316,15 +316,15 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 	if f.claimed && !isClaimed {
 		return false, backup.Final(errTakenBack)
 	}
-	advanced, err := s.mirror.CatchUp(ctx, isClaimed)
+	advanced, err := s.replayed.CatchUp(ctx, isClaimed)
 	if err != nil {
 		return false, err
 	}
-	if isClaimed && !s.mirror.IsBehind() {
+	if isClaimed && !s.replayed.IsBehind() {
 		err := f.finishClaimed(ctx)
 		return err == nil, err
 	}
-	if f.reporter.current().last != s.mirror.Last || advanced || len(s.unsentNames)+len(s.dirtySlices) > 0 {
+	if f.reporter.current().last != s.replayed.Last || advanced || len(s.unsentNames)+len(s.dirtySlices) > 0 {
 		if err := f.send(ctx, nil); err != nil {
 			return false, err
 		}
@@ -332,7 +332,7 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 	if shard, differs := s.compare(ctx); differs {
 		f.Logf("WARNING: shard %d of the standby differs from the archive, and is written again", shard)
 	}
-	if s.mirror.Last.CannotFreeze && !f.warned {
+	if s.replayed.Last.CannotFreeze && !f.warned {
 		f.warned = true
 		f.Logf("WARNING: after a take-over, the primary's archive could not freeze the primary. " +
 			"Give its user the rights of flotilla backup restore")
@@ -343,12 +343,12 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 	return false, nil
 }
 
-// rebuild returns a new mirror of the primary.
-func (f *Follower) rebuild(ctx context.Context) (*backup.Mirror, error) {
+// rebuild returns a new replayed cluster of the primary.
+func (f *Follower) rebuild(ctx context.Context) (*backup.ReplayedCluster, error) {
 	progress, end := f.stage("read")
 	defer end()
 	if f.intactRecords != nil {
-		return backup.OpenMirrorFrom(ctx, f.Repository, f.primaryID, f.intactRecords, f.Dir, progress)
+		return backup.OpenReplayedClusterFrom(ctx, f.Repository, f.primaryID, f.intactRecords, f.Dir, progress)
 	}
 	records, err := backup.LoadRecords(ctx, f.Repository)
 	if err != nil {
@@ -359,7 +359,7 @@ func (f *Follower) rebuild(ctx context.Context) (*backup.Mirror, error) {
 		return nil, backup.AsGap(fmt.Errorf("it ends at %s, but the standby already has the writes until %s, and keeps them",
 			backup.TimeText(primaryRecords[len(primaryRecords)-1].Cut), backup.TimeText(standbyCut)))
 	}
-	return backup.OpenMirrorFrom(ctx, f.Repository, f.primaryID, records, f.Dir, progress)
+	return backup.OpenReplayedClusterFrom(ctx, f.Repository, f.primaryID, records, f.Dir, progress)
 }
 
 // load rebuilds the primary, and writes the slices that the standby does not have. If goBack has rolled the follower
@@ -385,7 +385,7 @@ func (f *Follower) load(ctx context.Context) error {
 		err = f.syncer.updateClockReached(ctx, f.reporter.current().clockLimit)
 	}
 	if err != nil {
-		f.dropMirror()
+		f.dropReplayed()
 	}
 	if err != nil || f.intactRecords != nil {
 		return err
@@ -399,8 +399,8 @@ func (f *Follower) load(ctx context.Context) error {
 	return err
 }
 
-// send sends the mirror's changes to the standby, and then lets the standby's clock advance. The clock stays where it
-// is while a comparison holds changes back.
+// send sends the replayed cluster's changes to the standby, and then lets the standby's clock advance. The clock stays
+// where it is while a comparison holds changes back.
 func (f *Follower) send(ctx context.Context, progress backup.Progress) error {
 	s := f.syncer
 	if err := s.collectChanges(ctx); err != nil {
@@ -409,12 +409,12 @@ func (f *Follower) send(ctx context.Context, progress backup.Progress) error {
 	if err := s.send(ctx, progress); err != nil {
 		return err
 	}
-	sentSoFar := sendProgress{last: s.mirror.Last, round: s.LastToken()}
+	sentSoFar := sendProgress{last: s.replayed.Last, token: s.LastToken()}
 	if s.comparison == nil {
-		sentSoFar.clockLimit = s.mirrorTime - backup.ClockMargin.Milliseconds()
+		sentSoFar.clockLimit = s.replayedTime - backup.ClockMargin.Milliseconds()
 	}
 	if len(s.unsentNames) == 0 {
-		sentSoFar.cut = s.mirror.Last.Cut
+		sentSoFar.cut = s.replayed.Last.Cut
 	}
 	f.reporter.update(sentSoFar)
 	return nil

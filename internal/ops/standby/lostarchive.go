@@ -64,7 +64,7 @@ func (f *Follower) checkArchiveLost(ctx context.Context, state standbyState, fai
 }
 
 // takeOverWithoutArchive opens the standby with what it has. If the follower still runs, it completes the last
-// transactions from its mirror. f.Repository may be nil.
+// transactions from its replayed cluster. f.Repository may be nil.
 func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult, err error) {
 	state, _, err := readStandby(ctx, f.Standby)
 	if err != nil {
@@ -135,7 +135,7 @@ func (f *Follower) askFollowerToFinish(ctx context.Context) (isOpen bool, err er
 	return f.awaitFollower(ctx)
 }
 
-// openAsItIs opens the standby without a mirror, and says what may be wrong with its keys.
+// openAsItIs opens the standby without a replayed cluster, and says what may be wrong with its keys.
 func (f *Follower) openAsItIs(ctx context.Context) (warnings []string, err error) {
 	if err := f.closeStandby(ctx); err != nil {
 		return nil, err

@@ -33,8 +33,8 @@ type sendProgress struct {
 	cut int64
 	// clockLimit is how far the standby's clock may go.
 	clockLimit int64
-	// round is the last round that has been written completely.
-	round uint64
+	// token is the last fencing token whose writes are complete.
+	token uint64
 }
 
 // update records the progress of a send. The cut and the clock limit never decrease.
@@ -64,7 +64,7 @@ func (r *reporter) run(ctx context.Context, target *backup.Target, onFinishReque
 		if s.last != nil {
 			lag = max(0, time.Since(s.last.Time()))
 		}
-		finishing, err := target.HoldClockAndReport(ctx, s.clockLimit, lag, &flotillav1.StandbyReport{Source: r.source, Cut: s.cut, WrittenRound: s.round})
+		finishing, err := target.HoldClockAndReport(ctx, s.clockLimit, lag, &flotillav1.StandbyReport{Source: r.source, Cut: s.cut, WrittenRound: s.token})
 		if backup.IsPermanent(err) {
 			return err
 		}

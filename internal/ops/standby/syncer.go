@@ -27,21 +27,22 @@ const (
 // unsentNamesMax is how many names of changed records a follower keeps while it cannot send them.
 const unsentNamesMax = 1 << 20
 
-// syncer keeps a Target equal to a Mirror. It works on slices: sets of shards on both sides that cover the same keys.
+// syncer keeps a Target equal to a ReplayedCluster. It works on slices: sets of shards on both sides that cover the
+// same keys.
 type syncer struct {
 	*backup.Target
-	mirror     *backup.Mirror
+	replayed   *backup.ReplayedCluster
 	feed       *feed
 	sliceCount int
 
-	// unsentNames holds the names of changed records that have not been sent, by shard of the mirror.
+	// unsentNames holds the names of changed records that have not been sent, by shard of the replayed cluster.
 	unsentNames map[shardmap.ShardID]map[string]struct{}
 	// dirtySlices is the set of slices that may differ in unknown records, and must be compared in full.
 	dirtySlices map[int]bool
-	// mirrorTime is the mirror's time at the last call of Changes.
-	mirrorTime int64
+	// replayedTime is the replayed cluster's time at the last call of Changes.
+	replayedTime int64
 	// clockReached is the latest time that the cluster's clock may have reached. It is set only after a take-over has
-	// rolled the mirror back, because the clock may then be ahead of the mirror.
+	// rolled the replayed cluster back, because the clock may then be ahead of the replayed cluster.
 	clockReached int64
 
 	// comparison is the comparison in progress, or nil.
@@ -50,7 +51,7 @@ type syncer struct {
 	nextSlice int
 	nextAt    time.Time
 
-	// settled is true once the mirror has resolved its transactions. It then accepts no more records.
+	// settled is true once the replayed cluster has resolved its transactions. It then accepts no more records.
 	settled bool
 	// versionsRaisedAt is when raiseVersions last succeeded.
 	versionsRaisedAt time.Time
@@ -68,9 +69,9 @@ type comparison struct {
 }
 
 // newSyncer returns a syncer in which all slices are dirty. sharding is that of t.
-func newSyncer(t *backup.Target, sharding shardmap.Sharding, m *backup.Mirror) *syncer {
+func newSyncer(t *backup.Target, sharding shardmap.Sharding, m *backup.ReplayedCluster) *syncer {
 	source := newFeed(m, sharding)
-	s := &syncer{Target: t, mirror: m, feed: source, sliceCount: min(sharding.Shards, source.shards), dirtySlices: make(map[int]bool)}
+	s := &syncer{Target: t, replayed: m, feed: source, sliceCount: min(sharding.Shards, source.shards), dirtySlices: make(map[int]bool)}
 	s.unsentNames = make(map[shardmap.ShardID]map[string]struct{})
 	for i := range s.sliceCount {
 		s.dirtySlices[i] = true
@@ -92,28 +93,28 @@ func (s *syncer) targetShards(i int) []shardmap.ShardID {
 // expiryCutoff returns the time up to which keys count as expired. A key that expires later must be copied, because a
 // write may still renew it. The cluster's clock is held well before this time.
 func (s *syncer) expiryCutoff() int64 {
-	return max(s.mirrorTime-backup.ClockMargin.Milliseconds()/2, s.clockReached)
+	return max(s.replayedTime-backup.ClockMargin.Milliseconds()/2, s.clockReached)
 }
 
 // updateClockReached sets s.clockReached to the latest time that any group's clock may reach, and at least to
-// clockLimit. Keys that expire by then are no longer copied, so the mirror must be settled before it is sent.
+// clockLimit. Keys that expire by then are no longer copied, so the replayed cluster must be settled before it is sent.
 func (s *syncer) updateClockReached(ctx context.Context, clockLimit int64) error {
 	heldUntil, err := s.HeldUntil(ctx)
 	s.clockReached = max(clockLimit, heldUntil)
 	return err
 }
 
-// collectChanges moves the mirror's changes into s.unsentNames and s.dirtySlices.
+// collectChanges moves the replayed cluster's changes into s.unsentNames and s.dirtySlices.
 func (s *syncer) collectChanges(ctx context.Context) error {
 	changes, err := s.feed.changes(ctx)
 	if errors.Is(err, context.Canceled) {
-		// The mirror is intact, and a take-over without the archive needs it.
+		// The replayed cluster is intact, and a take-over without the archive needs it.
 		return err
 	}
 	if err != nil {
 		return backup.AsGap(err)
 	}
-	s.mirrorTime = changes.Time
+	s.replayedTime = changes.Time
 	for shard := range changes.Whole {
 		s.dirtySlices[s.sliceOf(shard)] = true
 	}
@@ -143,7 +144,7 @@ func (s *syncer) addNames(changed map[shardmap.ShardID]map[string]struct{}, limi
 	}
 }
 
-// send makes the cluster equal to the mirror, except for a slice that is being compared. It can be repeated.
+// send makes the cluster equal to the replayed cluster, except for a slice that is being compared. It can be repeated.
 func (s *syncer) send(ctx context.Context, progress backup.Progress) error {
 	if len(s.dirtySlices) > 0 {
 		s.endComparison()
@@ -204,7 +205,7 @@ func (s *syncer) sendNames(w *backup.Writer, shard shardmap.ShardID, names map[s
 	return nil
 }
 
-// reload compares the given slices with the mirror. It rewrites and verifies those that differ.
+// reload compares the given slices with the replayed cluster. It rewrites and verifies those that differ.
 func (s *syncer) reload(ctx context.Context, sliceIDs []int, progress backup.Progress) error {
 	sliceIDs, err := s.differingSlices(ctx, sliceIDs)
 	if err != nil || len(sliceIDs) == 0 {
@@ -237,7 +238,8 @@ func (s *syncer) reload(ctx context.Context, sliceIDs []int, progress backup.Pro
 	return err
 }
 
-// differingSlices returns the subset of the given slices whose digests differ between the cluster and the mirror.
+// differingSlices returns the subset of the given slices whose digests differ between the cluster and the replayed
+// cluster.
 func (s *syncer) differingSlices(ctx context.Context, sliceIDs []int) (unequal []int, err error) {
 	// mu guards unequal.
 	var mu sync.Mutex
@@ -254,7 +256,7 @@ func (s *syncer) differingSlices(ctx context.Context, sliceIDs []int) (unequal [
 	return unequal, err
 }
 
-// eachSlice calls the function do concurrently for the given slices, with the mirror's views of each.
+// eachSlice calls the function do concurrently for the given slices, with the replayed cluster's views of each.
 func (s *syncer) eachSlice(ctx context.Context, sliceIDs []int,
 	do func(context.Context, int, []*rebuild.View) error) error {
 	tasks, ctx := errgroup.WithContext(ctx)
@@ -272,7 +274,7 @@ func (s *syncer) eachSlice(ctx context.Context, sliceIDs []int,
 	return tasks.Wait()
 }
 
-// views returns a view of each of the mirror's shards in a slice.
+// views returns a view of each of the replayed cluster's shards in a slice.
 func (s *syncer) views(i int) (views []*rebuild.View, err error) {
 	for _, shard := range s.sourceShards(i) {
 		v, err := s.feed.contents().View(shard)
@@ -385,14 +387,14 @@ func (s *syncer) endComparison() {
 func (s *syncer) raiseVersions(ctx context.Context) error {
 	loads, ctx := errgroup.WithContext(ctx)
 	loads.SetLimit(backup.ChangesAtOnce)
-	round := s.NextToken()
+	token := s.NextToken()
 	for i := range s.sliceCount {
 		highestVersion := uint64(0)
 		for _, shard := range s.sourceShards(i) {
 			highestVersion = max(highestVersion, s.feed.contents().Version(shard))
 		}
 		for _, shard := range s.targetShards(i) {
-			q := &flotillav1.LoadRequest{Changes: true, Round: round, VersionsAfter: highestVersion + backup.VersionMargin}
+			q := &flotillav1.LoadRequest{Changes: true, Round: token, VersionsAfter: highestVersion + backup.VersionMargin}
 			loads.Go(func() error { return s.Load(ctx, shard, q) })
 		}
 	}
@@ -403,14 +405,14 @@ func (s *syncer) raiseVersions(ctx context.Context) error {
 	return nil
 }
 
-// settle resolves the transactions that were in progress at the mirror's cut. The next send delivers the results. It is
-// safe to repeat.
+// settle resolves the transactions that were in progress at the replayed cluster's cut. The next send delivers the
+// results. It is safe to repeat.
 func (s *syncer) settle() error {
 	s.endComparison()
 	if s.settled {
 		return nil
 	}
-	if err := s.mirror.SettleAtCut(); err != nil {
+	if err := s.replayed.SettleAtCut(); err != nil {
 		return err
 	}
 	s.settled = true

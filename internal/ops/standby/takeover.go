@@ -253,7 +253,8 @@ func (f *Follower) claim(ctx context.Context) (*backup.Record, error) {
 // record at the time of the call.
 //
 // Older records prove nothing, because the freeze may have been undone since. The first new record may also have been
-// started long ago, so awaitFreeze waits for the second. Separate backups do not count, because a Mirror may skip them.
+// started long ago, so awaitFreeze waits for the second. Separate backups do not count, because a ReplayedCluster may
+// skip them.
 func awaitFreeze(ctx context.Context, repo *repository.Repository, last *backup.Record) (*backup.Record, error) {
 	names, err := repo.Names(ctx)
 	if err != nil {

@@ -69,7 +69,7 @@ func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotill
 		return err
 	}
 	owner := admit.OwnerOf(stream.Context())
-	if owner.Reserve(memoryBytes) != nil {
+	if owner.ReserveStanding(memoryBytes) != nil {
 		return errNoRoom
 	}
 	defer owner.Release(memoryBytes)

@@ -136,23 +136,23 @@ func (p *planner) missingBytes() (missing int64) {
 		if g.Leaving {
 			continue
 		}
-		var occupied []Site
+		var occupied []CandidateNode
 		for _, m := range g.Members {
 			if p.keepsReplicas(m.Node) {
-				occupied = append(occupied, Site{ID: m.Node, Zone: p.nodeUse(m.Node).zone})
+				occupied = append(occupied, CandidateNode{ID: m.Node, Zone: p.nodeUse(m.Node).zone})
 			}
 		}
 		bytes := p.bytesOf(g.ID)
 		for range p.missingReplicas(g) {
-			candidates := slices.DeleteFunc(slices.Clone(p.liveSites), func(s Site) bool { return isAmong(occupied, s.ID) })
+			candidates := slices.DeleteFunc(slices.Clone(p.liveCandidates), func(s CandidateNode) bool { return isAmong(occupied, s.ID) })
 			if len(candidates) == 0 {
 				// The group lacks nodes, not disk space.
 				break
 			}
-			to := slices.MaxFunc(candidates, func(a, b Site) int { return cmp.Compare(p.nodeUse(a.ID).room(), p.nodeUse(b.ID).room()) })
-			withRoom := slices.DeleteFunc(candidates, func(s Site) bool { return p.nodeUse(s.ID).room() < bytes })
+			to := slices.MaxFunc(candidates, func(a, b CandidateNode) int { return cmp.Compare(p.nodeUse(a.ID).room(), p.nodeUse(b.ID).room()) })
+			withRoom := slices.DeleteFunc(candidates, func(s CandidateNode) bool { return p.nodeUse(s.ID).room() < bytes })
 			if len(withRoom) > 0 {
-				to = p.zoning.pickSites(withRoom, occupied, 1, func(a, b Site, _ []Site) int { return p.compareFullnessWithReplica(a, b) })[0]
+				to = p.zoning.pickCandidates(withRoom, occupied, 1, func(a, b CandidateNode, _ []CandidateNode) int { return p.compareFullnessWithReplica(a, b) })[0]
 			}
 			missing += max(0, bytes-max(0, p.nodeUse(to.ID).room()))
 			p.addLearner(g.ID, to.ID)

@@ -38,7 +38,6 @@
 //   - A hot group has had far more load than the others for some time.
 //   - A node that keeps failing is on probation: the planner avoids it. If it keeps failing for long, it is unfit,
 //     and its replicas move to other nodes.
-//   - A site is a node with its zone, as a candidate for a replica.
 //   - A pass is one comparison of a group's replicas over all keys. A finding is damage that was found or repaired.
 //     In a dispute, replicas differ and no majority of them agrees.
 //   - After a recovery, a group is in doubt until a Settle operation has compared its shards with the shard table.

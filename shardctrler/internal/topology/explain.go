@@ -353,11 +353,11 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 	case n.State == shardmap.NodeDown && len(replicaGroups) > 0:
 		x.addFact("its replicas are being replaced on other nodes, if there are enough")
 	}
-	for _, site := range p.liveSites {
-		c := Candidate{ID: uint64(site.ID), Chosen: site.ID == id}
-		other, _ := s.node(site.ID)
+	for _, candidate := range p.liveCandidates {
+		c := Candidate{ID: uint64(candidate.ID), Chosen: candidate.ID == id}
+		other, _ := s.node(candidate.ID)
 		c.Name = other.Name
-		c.pro("it has %s, not counting the config group", p.holdingsText(site.ID))
+		c.pro("it has %s, not counting the config group", p.holdingsText(candidate.ID))
 		x.Candidates = append(x.Candidates, c)
 	}
 	x.addEvents(s)

@@ -257,7 +257,7 @@ func (f *fleet) checkEven(when string) {
 	f.t.Helper()
 	stored, led := f.largestDeviation(f.storedBytes()), f.largestDeviation(f.ledBytes())
 	limit := 0.15
-	live := newPlanner(f.state, f.observe()).liveSites
+	live := newPlanner(f.state, f.observe()).liveCandidates
 	if zones := slices.Collect(maps.Values(countByZone(live))); len(zones) == 3 {
 		limit = max(limit, float64(len(live))/float64(3*slices.Min(zones))-1+0.09)
 	}

@@ -136,8 +136,8 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 // unless the given config number is still the latest. The config number 0 skips that check.
 func AddGroupsCommand(s *State, observed Observed, n int, config shardmap.ConfigNum) (Command, error) {
 	p := newPlanner(s, observed)
-	if want := int(s.Policy.Replicas); len(p.liveSites) < want {
-		return nil, Stalef("%d nodes are up, and a group needs %d: add nodes first", len(p.liveSites), want)
+	if want := int(s.Policy.Replicas); len(p.liveCandidates) < want {
+		return nil, Stalef("%d nodes are up, and a group needs %d: add nodes first", len(p.liveCandidates), want)
 	}
 	if n <= 0 || n > groupsAddedMax {
 		return nil, Invalidf("%d groups: want 1 to %d at once", n, groupsAddedMax)

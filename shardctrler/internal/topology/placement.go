@@ -8,30 +8,31 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Site is a node as placement sees it.
-type Site struct {
+// CandidateNode is a node as placement sees it: a candidate for a replica.
+type CandidateNode struct {
 	ID   raft.NodeID
 	Zone string
 	// Load is the number of replicas on the node.
 	Load int
 }
 
-func isAmong(sites []Site, id raft.NodeID) bool {
-	return slices.ContainsFunc(sites, func(s Site) bool { return s.ID == id })
+func isAmong(candidates []CandidateNode, id raft.NodeID) bool {
+	return slices.ContainsFunc(candidates, func(s CandidateNode) bool { return s.ID == id })
 }
 
-// pickSites chooses n different nodes for a group that already has replicas on the occupied sites. It prefers the zone
-// with the fewest replicas of the group, then the node that the function compare sorts first, then the lowest ID. That
-// function also receives the sites that were chosen so far. The result is shorter if there are too few sites.
-func (z zoning) pickSites(sites, occupied []Site, n int, compare func(a, b Site, chosen []Site) int) []Site {
+// pickCandidates chooses n different nodes for a group that already has replicas on the occupied nodes. It prefers the
+// zone with the fewest replicas of the group, then the node that the function compare sorts first, then the lowest ID.
+// That function also receives the candidates that were chosen so far. The result is shorter if there are too few
+// candidates.
+func (z zoning) pickCandidates(candidates, occupied []CandidateNode, n int, compare func(a, b CandidateNode, chosen []CandidateNode) int) []CandidateNode {
 	chosen := slices.Clone(occupied)
-	remaining := slices.Clone(sites)
+	remaining := slices.Clone(candidates)
 	for range n {
-		remaining = slices.DeleteFunc(remaining, func(s Site) bool { return isAmong(chosen, s.ID) })
+		remaining = slices.DeleteFunc(remaining, func(s CandidateNode) bool { return isAmong(chosen, s.ID) })
 		if len(remaining) == 0 {
 			break
 		}
-		best := slices.MinFunc(remaining, func(a, b Site) int {
+		best := slices.MinFunc(remaining, func(a, b CandidateNode) int {
 			if order := cmp.Compare(z.crowding(a.Zone, chosen), z.crowding(b.Zone, chosen)); order != 0 {
 				return order
 			}
@@ -44,7 +45,7 @@ func (z zoning) pickSites(sites, occupied []Site, n int, compare func(a, b Site,
 
 // compareFullnessWithReplica compares two nodes by how full they would be with another replica. The emptier one sorts
 // first.
-func (l *layout) compareFullnessWithReplica(a, b Site) int {
+func (l *layout) compareFullnessWithReplica(a, b CandidateNode) int {
 	first, second := l.nodeUse(a.ID), l.nodeUse(b.ID)
 	return cmp.Or(falseFirst(first.isOverfull(), second.isOverfull()), cmp.Compare(first.fullness(1), second.fullness(1)))
 }
@@ -59,15 +60,15 @@ func (p *planner) placeGroups(n int) []NewGroup {
 			balancer.ledCounts[g.Preferred]++
 		}
 	}
-	compare := func(a, b Site, chosen []Site) int {
+	compare := func(a, b CandidateNode, chosen []CandidateNode) int {
 		if order := p.compareFullnessWithReplica(a, b); order != 0 {
 			return order
 		}
 		return cmp.Compare(partners.cost(a.ID, chosen), partners.cost(b.ID, chosen))
 	}
-	groups, sites := make([]NewGroup, n), p.trustedSites(p.liveSites, int(p.state.Policy.Replicas))
+	groups, candidates := make([]NewGroup, n), p.trustedCandidates(p.liveCandidates, int(p.state.Policy.Replicas))
 	for i := range groups {
-		for _, s := range p.zoning.pickSites(sites, nil, int(p.state.Policy.Replicas), compare) {
+		for _, s := range p.zoning.pickCandidates(candidates, nil, int(p.state.Policy.Replicas), compare) {
 			groups[i].Nodes = append(groups[i].Nodes, s.ID)
 			p.nodeUse(s.ID).add(1 /* weight */, 1 /* replicas */)
 		}
@@ -102,10 +103,10 @@ func (p partnerSets) add(group []raft.NodeID) {
 	}
 }
 
-// cost counts the sites that a node should not share a new group with. While both nodes have fewer than partnersWanted
-// partners, a site counts if it is already a partner. Once either has enough, a site counts if it is not a partner yet.
-func (p partnerSets) cost(id raft.NodeID, sites []Site) (cost int) {
-	for _, s := range sites {
+// cost counts the nodes that a node should not share a new group with. While both nodes have fewer than partnersWanted
+// partners, a node counts if it is already a partner. Once either has enough, a node counts if it is not a partner yet.
+func (p partnerSets) cost(id raft.NodeID, candidates []CandidateNode) (cost int) {
+	for _, s := range candidates {
 		if wantMore := max(len(p[id]), len(p[s.ID])) < partnersWanted; p[id][s.ID] == wantMore {
 			cost++
 		}

@@ -53,13 +53,13 @@ func (p *planner) balanceBytes() {
 	if !slices.ContainsFunc(before, func(deviation float64) bool { return math.Abs(deviation) > deadBand }) {
 		return
 	}
-	d := p.newDealer()
+	d := p.newShardBalancer()
 	for i, share := range sharesFor(nodes, len(groups)) {
 		d.serving[i].target = share * d.totalWeight / float64(len(groups))
 	}
 	p.limitLoads(d)
 	p.keepLastShards(d)
-	moved := d.deal(len(s.Shards))
+	moved := d.balance(len(s.Shards))
 	for i, group := range d.serving {
 		weights[i] = group.weight
 	}
@@ -84,9 +84,9 @@ func (p *planner) isWorthwhile(moved []Reassigned) bool {
 	return p.state.Policy.AutoGroups || len(moved) >= worthwhileShards || bytes >= worthwhileBytes
 }
 
-// limitLoads limits the load that the dealer may give to a group. Otherwise balanceLoad would move the group's new
-// shards away again.
-func (p *planner) limitLoads(d *dealer) {
+// limitLoads limits the load that the shardBalancer may give to a group. Otherwise balanceLoad would move the group's
+// new shards away again.
+func (p *planner) limitLoads(d *shardBalancer) {
 	d.loads = make(map[shardmap.ShardID]uint64)
 	overloaded, sum := OverloadedGroups(p.state, p.observed), uint64(0)
 	for _, group := range d.serving {
@@ -192,7 +192,7 @@ func (p *planner) nodeGauges(groups []raft.GroupID) []gauge {
 // gaugesOf returns a gauge for each node that has groups. Their targets are proportional to the results of capacityOf.
 func (p *planner) gaugesOf(format string, groupsByNode map[raft.NodeID][]int, capacityOf func(*nodeUse) float64) (gauges []gauge) {
 	groups, totalCapacity := 0, 0.0
-	for _, s := range p.liveSites {
+	for _, s := range p.liveCandidates {
 		if len(groupsByNode[s.ID]) > 0 {
 			gauges = append(gauges, gauge{format: format, id: uint64(s.ID), groups: groupsByNode[s.ID], target: capacityOf(p.nodeUse(s.ID)), tolerance: deadBand})
 			groups += len(groupsByNode[s.ID])

@@ -79,7 +79,7 @@ func (p *planner) keepsVoter(observed ObservedGroup, m ObservedMember) bool {
 		return true
 	}
 	_, learners := splitMembers(observed.Members)
-	return len(learners) == 0 && len(p.sitesWithRoom(observed.ID, observed.Members)) == 0
+	return len(learners) == 0 && len(p.candidatesWithRoom(observed.ID, observed.Members)) == 0
 }
 
 // addDamage adds the damaged replicas of a group, and what the planner does about them.

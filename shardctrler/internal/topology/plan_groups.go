@@ -29,7 +29,7 @@ func (p *planner) planFirstGroups() {
 	if len(s.dataGroups()) > 0 || len(s.Configs) > 0 {
 		return
 	}
-	if uint64(len(p.liveSites)) < s.Policy.Replicas {
+	if uint64(len(p.liveCandidates)) < s.Policy.Replicas {
 		return
 	}
 	groups := p.placeGroups(int(s.Policy.Groups))
@@ -39,7 +39,7 @@ func (p *planner) planFirstGroups() {
 	}
 	p.add(CreateGroups{Groups: groups, Owners: spread(len(s.Shards), len(groups))},
 		"enough nodes are up (%d): create %d groups of %d replicas for %d shards",
-		len(p.liveSites), len(groups), s.Policy.Replicas, len(s.Shards))
+		len(p.liveCandidates), len(groups), s.Policy.Replicas, len(s.Shards))
 }
 
 // firstOwners spreads shards evenly over n groups, which it names by their index.

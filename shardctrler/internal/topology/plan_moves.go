@@ -100,7 +100,7 @@ func (p *planner) isLeavingDrainedNode(g Group) bool {
 		return false
 	}
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Learner }) ||
-		slices.ContainsFunc(p.liveSites, func(s Site) bool { return !hasMember(g, s.ID) && p.hasRoom(s.ID, g.ID) })
+		slices.ContainsFunc(p.liveCandidates, func(s CandidateNode) bool { return !hasMember(g, s.ID) && p.hasRoom(s.ID, g.ID) })
 }
 
 // isDraining reports whether a node is up and being drained.

@@ -21,11 +21,11 @@ func (p *planner) isTrusted(id raft.NodeID) bool {
 	return !onProbation
 }
 
-// trustedSites returns the sites that are not on probation. If those are fewer than the needed number, it adds sites on
-// probation until there are enough.
-func (p *planner) trustedSites(sites []Site, needed int) []Site {
-	chosen := slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return !p.isTrusted(s.ID) })
-	for _, s := range sites {
+// trustedCandidates returns the candidates that are not on probation. If those are fewer than the needed number, it
+// adds candidates on probation until there are enough.
+func (p *planner) trustedCandidates(candidates []CandidateNode, needed int) []CandidateNode {
+	chosen := slices.DeleteFunc(slices.Clone(candidates), func(s CandidateNode) bool { return !p.isTrusted(s.ID) })
+	for _, s := range candidates {
 		if len(chosen) < needed && !p.isTrusted(s.ID) {
 			chosen = append(chosen, s)
 		}

@@ -59,7 +59,7 @@ func (d demand) belowLevel6() demand {
 
 // demand collects the inputs that determine the number of groups.
 func (p *planner) demand() demand {
-	d := demand{nodes: len(p.liveSites), shards: len(p.state.Shards), bytes: p.bytes, isBelowLevel6: !p.state.Has(protocol.Level6)}
+	d := demand{nodes: len(p.liveCandidates), shards: len(p.state.Shards), bytes: p.bytes, isBelowLevel6: !p.state.Has(protocol.Level6)}
 	d.cores, _ = p.liveCores()
 	for _, n := range p.state.Nodes {
 		if n.State != shardmap.NodeRemoved && !n.Drain && !p.isLive(n.ID) {
@@ -74,13 +74,13 @@ func (p *planner) demand() demand {
 // largest has, so that one large machine does not make data move.
 func (p *planner) liveCores() (counted, all float64) {
 	largest, second := 0.0, 0.0
-	for _, s := range p.liveSites {
+	for _, s := range p.liveCandidates {
 		cores := p.nodeUse(s.ID).cores
 		all += cores
 		second = max(second, min(largest, cores))
 		largest = max(largest, cores)
 	}
-	if !p.state.Has(protocol.Level5) || len(p.liveSites) < 2 {
+	if !p.state.Has(protocol.Level5) || len(p.liveCandidates) < 2 {
 		return all, all
 	}
 	return all - (largest - second), all
@@ -236,9 +236,9 @@ func (p *planner) allHaveLeaders() bool {
 // addGroups creates n groups on the emptiest nodes, and gives them their share of the shards.
 func (p *planner) addGroups(n int, reason string) {
 	b := Rebalance{Config: p.state.Config().Num, Add: p.placeGroups(n)}
-	d := p.newDealer()
+	d := p.newShardBalancer()
 	for i, g := range b.Add {
-		d.serving = append(d.serving, &dealerGroup{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
+		d.serving = append(d.serving, &balancedGroup{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
 	}
 	share := d.totalWeight / float64(len(d.serving))
 	for _, group := range d.serving[len(d.serving)-n:] {
@@ -248,7 +248,7 @@ func (p *planner) addGroups(n int, reason string) {
 		// Shrink the old groups proportionally, so that no shard moves between them.
 		group.target = group.weight * float64(len(d.serving)-n) / float64(len(d.serving))
 	}
-	b.Shards = p.gatherNeighbours(d.deal(len(p.state.Shards)))
+	b.Shards = p.gatherNeighbours(d.balance(len(p.state.Shards)))
 	p.add(b, "%s: %d are added, and get %s", reason, n, p.shardsText(b.Shards))
 }
 
@@ -258,7 +258,7 @@ func (p *planner) removeGroups(groups []raft.GroupID, reason string) bool {
 	if len(groups) == 0 {
 		return false
 	}
-	d := p.newDealer()
+	d := p.newShardBalancer()
 	freedWeight := 0.0
 	for _, group := range d.serving {
 		if _, group.isLeaving = slices.BinarySearch(groups, group.id); group.isLeaving {
@@ -268,14 +268,14 @@ func (p *planner) removeGroups(groups []raft.GroupID, reason string) bool {
 	for _, group := range d.serving {
 		group.target = group.weight + freedWeight/float64(len(d.serving)-len(groups))
 		if group.isLeaving {
-			// With a negative target weight, the group always has the largest surplus, so the dealer takes all its
-			// shards.
+			// With a negative target weight, the group always has the largest surplus, so the shardBalancer takes all
+			// its shards.
 			group.target, group.isFull = -d.totalWeight, true
 		}
 	}
-	b := Rebalance{Config: p.state.Config().Num, Remove: groups, Shards: p.gatherNeighbours(d.deal(len(p.state.Shards)))}
-	if slices.ContainsFunc(d.serving, func(group *dealerGroup) bool { return group.isLeaving && len(group.shards) > 0 }) {
-		// Undo the dealer's assignments.
+	b := Rebalance{Config: p.state.Config().Num, Remove: groups, Shards: p.gatherNeighbours(d.balance(len(p.state.Shards)))}
+	if slices.ContainsFunc(d.serving, func(group *balancedGroup) bool { return group.isLeaving && len(group.shards) > 0 }) {
+		// Undo the shardBalancer's assignments.
 		p.layout = layoutOf(p.state, p.observed)
 		return false
 	}

@@ -186,7 +186,7 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 	if g.ID != raft.ConfigGroup {
 		return int(p.state.Policy.Replicas)
 	}
-	candidates := p.trustedSites(p.liveSites, ConfigReplicasMin)
+	candidates := p.trustedCandidates(p.liveCandidates, ConfigReplicasMin)
 	if size := nextConfigSize(len(voters), len(candidates)); size > 0 && !p.weakensZones(len(voters), size) {
 		return size
 	}
@@ -199,7 +199,7 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 			keptVoters++
 		}
 	}
-	for _, s := range p.liveSites {
+	for _, s := range p.liveCandidates {
 		if !slices.ContainsFunc(voters, func(m ObservedMember) bool { return m.Node == s.ID }) {
 			freeNodes++
 		}
@@ -221,12 +221,12 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 // should have size voters.
 func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usable []ObservedMember, size int) {
 	missing := size - len(kept) - len(usable)
-	candidates := p.trustedSites(p.sitesWithRoom(g.ID, observed.Members), missing)
+	candidates := p.trustedCandidates(p.candidatesWithRoom(g.ID, observed.Members), missing)
 	// Balancing waits for repairs, but not for those that cannot be done.
 	if g.ID != raft.ConfigGroup && len(usable)+len(candidates) > 0 {
 		p.repairing = true
 	}
-	if missing > 0 && len(candidates) == 0 && p.allReported && len(p.liveSites) >= len(observed.Members)+missing-(len(voters)-len(kept)) {
+	if missing > 0 && len(candidates) == 0 && p.allReported && len(p.liveCandidates) >= len(observed.Members)+missing-(len(voters)-len(kept)) {
 		p.groupsWithoutRoom = append(p.groupsWithoutRoom, g.ID)
 	}
 	if missing > 0 && p.pendingChanges < changesMax {
@@ -234,7 +234,7 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 		if g.ID == raft.ConfigGroup || p.hasLostVoter(voters) {
 			candidates = slices.DeleteFunc(candidates, p.isBusy)
 		}
-		picked := p.pickIdleSites(candidates, p.sitesOf(append(slices.Clone(kept), usable...)), missing)
+		picked := p.pickIdleCandidates(candidates, p.candidatesOf(append(slices.Clone(kept), usable...)), missing)
 		if g.ID == raft.ConfigGroup && len(kept) == len(voters) && len(picked) < missing {
 			// The config group grows by two voters at once, or not at all.
 			return
@@ -274,8 +274,8 @@ func (p *planner) unavailability(id raft.NodeID) int {
 	return 2
 }
 
-// addLearners plans a membership with the given voters and learners, plus a new learner on each picked site.
-func (p *planner) addLearners(g Group, voters, learners []ObservedMember, picked []Site, format string, args ...any) {
+// addLearners plans a membership with the given voters and learners, plus a new learner on each picked candidate.
+func (p *planner) addLearners(g Group, voters, learners []ObservedMember, picked []CandidateNode, format string, args ...any) {
 	if p.pendingChanges >= changesMax {
 		return
 	}
@@ -355,24 +355,26 @@ func (p *planner) successor(voters []ObservedMember) (raft.NodeID, bool) {
 	return goodNodesOrAll(candidates, p.isTrusted)[0], true
 }
 
-// sitesWithRoom returns the nodes that have room for a replica of a group, and are not among its members.
-func (p *planner) sitesWithRoom(id raft.GroupID, members []ObservedMember) []Site {
-	return slices.DeleteFunc(slices.Clone(p.liveSites), func(s Site) bool {
+// candidatesWithRoom returns the nodes that have room for a replica of a group, and are not among its members.
+func (p *planner) candidatesWithRoom(id raft.GroupID, members []ObservedMember) []CandidateNode {
+	return slices.DeleteFunc(slices.Clone(p.liveCandidates), func(s CandidateNode) bool {
 		return !p.hasRoom(s.ID, id) || slices.ContainsFunc(members, func(m ObservedMember) bool { return m.Node == s.ID })
 	})
 }
 
-// pickIdleSites is like pickSites, for replicas that must be copied. If the best nodes are busy with other copies, it
-// picks fewer, because a replica on a worse node would have to move again.
-func (p *planner) pickIdleSites(candidates, occupied []Site, n int) []Site {
-	picked := p.zoning.pickSites(candidates, occupied, n, func(a, b Site, _ []Site) int {
+// pickIdleCandidates is like pickCandidates, for replicas that must be copied. If the best nodes are busy with other
+// copies, it picks fewer, because a replica on a worse node would have to move again.
+func (p *planner) pickIdleCandidates(candidates, occupied []CandidateNode, n int) []CandidateNode {
+	picked := p.zoning.pickCandidates(candidates, occupied, n, func(a, b CandidateNode, _ []CandidateNode) int {
 		return cmp.Or(p.compareFullnessWithReplica(a, b), falseFirst(p.isBusy(a), p.isBusy(b)))
 	})
 	return slices.DeleteFunc(picked, p.isBusy)
 }
 
 // isBusy reports whether a node is already receiving incomingMax replicas.
-func (p *planner) isBusy(s Site) bool { return p.nodeUse(s.ID).incomingReplicas >= incomingMax }
+func (p *planner) isBusy(s CandidateNode) bool {
+	return p.nodeUse(s.ID).incomingReplicas >= incomingMax
+}
 
 // mayVote reports whether all these learners can become voters now.
 func (p *planner) mayVote(learners ...ObservedMember) bool {

@@ -43,8 +43,8 @@ func (p *planner) separateShards(d demand) bool {
 		return false
 	}
 	meanRoom := int64(0)
-	for _, s := range p.liveSites {
-		meanRoom += p.nodeUse(s.ID).roomAfterMoves() / int64(len(p.liveSites))
+	for _, s := range p.liveCandidates {
+		meanRoom += p.nodeUse(s.ID).roomAfterMoves() / int64(len(p.liveCandidates))
 	}
 	// This check saves a full cluster from computing the placement in every plan.
 	if meanRoom >= p.sizes.usualBytes {
@@ -66,15 +66,15 @@ func (p *planner) overfills(g NewGroup) bool {
 // placeGroupPerShard places the new groups, and counts their shards in the layout. Each existing group keeps its pinned
 // shards, or, if it has none, the shard that would cost most to move.
 func (p *planner) placeGroupPerShard() Rebalance {
-	d := p.newDealer()
+	d := p.newShardBalancer()
 	b := Rebalance{Config: p.state.Config().Num, Add: p.placeGroups(len(p.state.Shards) - len(d.serving))}
 	shardCounts := make(map[raft.GroupID]int)
 	for _, owner := range p.state.Config().Owners {
 		shardCounts[owner]++
 	}
-	emptyGroups := slices.DeleteFunc(slices.Clone(d.serving), func(group *dealerGroup) bool { return shardCounts[group.id] > 0 })
+	emptyGroups := slices.DeleteFunc(slices.Clone(d.serving), func(group *balancedGroup) bool { return shardCounts[group.id] > 0 })
 	for i, g := range b.Add {
-		emptyGroups = append(emptyGroups, &dealerGroup{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
+		emptyGroups = append(emptyGroups, &balancedGroup{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
 	}
 	for _, group := range d.serving {
 		isPresent := func(shard shardmap.ShardID) bool { return p.state.Shards[shard].Group == group.id }
@@ -87,9 +87,9 @@ func (p *planner) placeGroupPerShard() Rebalance {
 	return b
 }
 
-// keepLastShards applies if each shard has its own group. It then stops the dealer from taking a group's only shard.
-// The dealer redistributes shards among groups.
-func (p *planner) keepLastShards(d *dealer) {
+// keepLastShards applies if each shard has its own group. It then stops the shardBalancer from taking a group's only
+// shard. The shardBalancer redistributes shards among groups.
+func (p *planner) keepLastShards(d *shardBalancer) {
 	if !p.state.Has(protocol.Level5) || len(d.serving) < len(p.state.Shards) {
 		return
 	}

@@ -19,10 +19,10 @@ func (p *planner) spreadReplicas() {
 			groupsByNode[m.Node] = append(groupsByNode[m.Node], stable)
 		}
 	}
-	sites := slices.Clone(p.liveSites)
+	candidates := slices.Clone(p.liveCandidates)
 	for p.pendingChanges < changesMax {
-		slices.SortFunc(sites, func(a, b Site) int { return cmp.Or(p.compareFullness(b.ID, a.ID), cmp.Compare(a.ID, b.ID)) })
-		if !slices.ContainsFunc(sites, func(from Site) bool { return p.moveReplicaAway(from, groupsByNode[from.ID], sites) }) {
+		slices.SortFunc(candidates, func(a, b CandidateNode) int { return cmp.Or(p.compareFullness(b.ID, a.ID), cmp.Compare(a.ID, b.ID)) })
+		if !slices.ContainsFunc(candidates, func(from CandidateNode) bool { return p.moveReplicaAway(from, groupsByNode[from.ID], candidates) }) {
 			return
 		}
 	}
@@ -33,9 +33,9 @@ func (l *layout) compareFullness(a, b raft.NodeID) int {
 	return cmp.Or(falseFirst(l.nodeUse(a).isOverfull(), l.nodeUse(b).isOverfull()), cmp.Compare(l.nodeUse(a).fullness(0), l.nodeUse(b).fullness(0)))
 }
 
-// moveReplicaAway plans to move a replica of one of the groups from a node to one of the sites, and reports whether it
-// found such a move. The sites must be sorted fullest first.
-func (p *planner) moveReplicaAway(from Site, groups []stableGroup, sites []Site) bool {
+// moveReplicaAway plans to move a replica of one of the groups from a node to one of the candidates, and reports
+// whether it found such a move. The candidates must be sorted fullest first.
+func (p *planner) moveReplicaAway(from CandidateNode, groups []stableGroup, candidates []CandidateNode) bool {
 	source := p.nodeUse(from.ID)
 	urgent := source.isOverfull()
 	if !urgent && (p.repairing || p.regrouping) {
@@ -43,7 +43,7 @@ func (p *planner) moveReplicaAway(from Site, groups []stableGroup, sites []Site)
 	}
 	// groupsByZone caches, for each zone, the groups whose replica may move into that zone.
 	groupsByZone := make(map[string][]stableGroup)
-	for _, to := range slices.Backward(sites) {
+	for _, to := range slices.Backward(candidates) {
 		target := p.nodeUse(to.ID)
 		if !urgent && source.fullness(0) <= (1+deadBand)*target.fullness(0) {
 			break
@@ -65,7 +65,7 @@ func (p *planner) moveReplicaAway(from Site, groups []stableGroup, sites []Site)
 			if fits && !hasMember(stable.group, to.ID) && (urgent || makesMoreEven(source, target, p.groupUse(id).replicaWeight)) {
 				reason := fmt.Sprintf("node %d has %s, and node %d has %s", from.ID, p.holdingsText(from.ID), to.ID, p.holdingsText(to.ID))
 				p.release(id, from.ID)
-				p.addLearners(stable.group, stable.voters, nil, []Site{to}, "%s: move one of group %d%s", reason, id, p.sizeText(id))
+				p.addLearners(stable.group, stable.voters, nil, []CandidateNode{to}, "%s: move one of group %d%s", reason, id, p.sizeText(id))
 				return true
 			}
 		}

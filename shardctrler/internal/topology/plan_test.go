@@ -13,21 +13,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// drawSites draws nodes in zones, sorted by ID.
-func drawSites(t *rapid.T, nodesMin int) []Site {
+// drawCandidates draws nodes in zones, sorted by ID.
+func drawCandidates(t *rapid.T, nodesMin int) []CandidateNode {
 	zones := rapid.IntRange(1, 4).Draw(t, "zones")
-	var sites []Site
+	var candidates []CandidateNode
 	for i := range rapid.IntRange(nodesMin, 12).Draw(t, "nodes") {
-		sites = append(sites, Site{ID: raft.NodeID(i + 1), Zone: fmt.Sprint("z", rapid.IntRange(1, zones).Draw(t, "zone"))})
+		candidates = append(candidates, CandidateNode{ID: raft.NodeID(i + 1), Zone: fmt.Sprint("z", rapid.IntRange(1, zones).Draw(t, "zone"))})
 	}
-	return sites
+	return candidates
 }
 
 // newTestPlanner returns the planner of a cluster without groups.
-func newTestPlanner(sites []Site, replicas int) *planner {
+func newTestPlanner(candidates []CandidateNode, replicas int) *planner {
 	s := &State{Policy: Policy{Replicas: uint64(replicas)}}
-	for _, site := range sites {
-		s.Nodes = append(s.Nodes, Node{ID: site.ID, Registration: Registration{Zone: site.Zone}})
+	for _, candidate := range candidates {
+		s.Nodes = append(s.Nodes, Node{ID: candidate.ID, Registration: Registration{Zone: candidate.Zone}})
 	}
 	return newPlanner(s, allUp(s))
 }
@@ -46,15 +46,15 @@ func balancedLeaders(groups [][]raft.NodeID, leaders []raft.NodeID) []raft.NodeI
 func TestGroupsArePlacedWell(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		replicas := rapid.IntRange(1, 5).Draw(t, "replicas")
-		sites := drawSites(t, replicas)
+		candidates := drawCandidates(t, replicas)
 		n := rapid.IntRange(1, 40).Draw(t, "groups")
-		groups := newTestPlanner(sites, replicas).placeGroups(n)
-		if again := newTestPlanner(sites, replicas).placeGroups(n); !reflect.DeepEqual(groups, again) {
+		groups := newTestPlanner(candidates, replicas).placeGroups(n)
+		if again := newTestPlanner(candidates, replicas).placeGroups(n); !reflect.DeepEqual(groups, again) {
 			t.Fatal("the same input gave two different results")
 		}
 		zone := make(map[raft.NodeID]string)
 		perZone := make(map[string]int)
-		for _, s := range sites {
+		for _, s := range candidates {
 			zone[s.ID] = s.Zone
 			perZone[s.Zone]++
 		}
@@ -70,7 +70,7 @@ func TestGroupsArePlacedWell(t *testing.T) {
 		}
 		for z := range perZone {
 			least, most := 1<<30, 0
-			for _, s := range sites {
+			for _, s := range candidates {
 				if s.Zone == z {
 					least, most = min(least, replicaCounts[s.ID]), max(most, replicaCounts[s.ID])
 				}
@@ -80,14 +80,14 @@ func TestGroupsArePlacedWell(t *testing.T) {
 			}
 		}
 		checkLeaders(t, members, leaders)
-		if replicas == len(sites) {
+		if replicas == len(candidates) {
 			led := make(map[raft.NodeID]int)
 			for _, l := range leaders {
 				led[l]++
 			}
-			for _, s := range sites {
-				if c := led[s.ID]; c != n/len(sites) && c != n/len(sites)+1 {
-					t.Fatalf("node %d leads %d of %d groups on %d nodes", s.ID, c, n, len(sites))
+			for _, s := range candidates {
+				if c := led[s.ID]; c != n/len(candidates) && c != n/len(candidates)+1 {
+					t.Fatalf("node %d leads %d of %d groups on %d nodes", s.ID, c, n, len(candidates))
 				}
 			}
 		}

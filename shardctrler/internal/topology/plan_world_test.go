@@ -326,7 +326,7 @@ func (w *planWorld) check() {
 		}
 		voters, kept := 0, 0
 		for _, m := range g.Members {
-			if m.Learner && len(p.liveSites) > 0 && !p.tooManyDown {
+			if m.Learner && len(p.liveCandidates) > 0 && !p.tooManyDown {
 				w.Fatalf("group %d still has a learner: %s", g.ID, membersText(g.Members))
 			}
 			voters++
@@ -341,12 +341,12 @@ func (w *planWorld) check() {
 		if g.ID == raft.ConfigGroup {
 			want = voters
 		}
-		if liveNodes := len(p.liveSites); kept < want && kept < liveNodes && !(g.ID == raft.ConfigGroup) {
-			hasFreeNode := slices.ContainsFunc(p.liveSites, func(site Site) bool {
-				return !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == site.ID })
+		if liveNodes := len(p.liveCandidates); kept < want && kept < liveNodes && !(g.ID == raft.ConfigGroup) {
+			hasFreeNode := slices.ContainsFunc(p.liveCandidates, func(candidate CandidateNode) bool {
+				return !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == candidate.ID })
 			})
 			if hasFreeNode {
-				w.Fatalf("group %d has %d of %d good replicas: %s; live %v", g.ID, kept, want, membersText(g.Members), p.liveSites)
+				w.Fatalf("group %d has %d of %d good replicas: %s; live %v", g.ID, kept, want, membersText(g.Members), p.liveCandidates)
 			}
 		}
 		if kept < want {
@@ -376,8 +376,8 @@ func (w *planWorld) check() {
 		return
 	}
 	least, most := 1<<30, 0
-	for _, site := range p.liveSites {
-		least, most = min(least, replicaCounts[site.ID]), max(most, replicaCounts[site.ID])
+	for _, candidate := range p.liveCandidates {
+		least, most = min(least, replicaCounts[candidate.ID]), max(most, replicaCounts[candidate.ID])
 	}
 	if most-least > 1 && len(s.dataGroups()) > 0 {
 		w.Fatalf("the nodes have %v replicas, want numbers that differ by at most one", slices.Collect(maps.Values(replicaCounts)))
@@ -392,10 +392,10 @@ func (w *planWorld) checkZones(p *planner, g Group) {
 		inZone[n.Zone]++
 		isMember[m.Node] = true
 	}
-	for _, site := range p.liveSites {
+	for _, candidate := range p.liveCandidates {
 		for zone, n := range inZone {
-			if !isMember[site.ID] && n >= inZone[site.Zone]+2 {
-				w.Fatalf("group %d has %d replicas in zone %q and %d in zone %q, where node %d has none: %s", g.ID, n, zone, inZone[site.Zone], site.Zone, site.ID, membersText(g.Members))
+			if !isMember[candidate.ID] && n >= inZone[candidate.Zone]+2 {
+				w.Fatalf("group %d has %d replicas in zone %q and %d in zone %q, where node %d has none: %s", g.ID, n, zone, inZone[candidate.Zone], candidate.Zone, candidate.ID, membersText(g.Members))
 			}
 		}
 	}

@@ -17,7 +17,7 @@ func (p *planner) evenOutZones() {
 	if p.repairing || p.regrouping {
 		return
 	}
-	nodesByZone := countByZone(p.liveSites)
+	nodesByZone := countByZone(p.liveCandidates)
 	for _, stable := range p.stableGroups {
 		if p.pendingChanges >= changesMax {
 			return
@@ -36,7 +36,7 @@ func (p *planner) evenOutZones() {
 
 // hasWeakZone reports whether a named zone has at least half of the voters, so that its loss would stop the group.
 func (p *planner) hasWeakZone(voters []ObservedMember) bool {
-	for zone, n := range countByZone(p.sitesOf(voters)) {
+	for zone, n := range countByZone(p.candidatesOf(voters)) {
 		if zone != "" && 2*n >= len(voters) {
 			return true
 		}
@@ -65,12 +65,12 @@ func (p *planner) keepsZonesEven(voters []ObservedMember, from raft.NodeID, zone
 	return p.zoneGain(voters, from, zone) >= 0
 }
 
-func (p *planner) addLearnerInZone(stable stableGroup, from, to Site) {
+func (p *planner) addLearnerInZone(stable stableGroup, from, to CandidateNode) {
 	reason := fmt.Sprintf("zone %q has at least two more replicas of group %d than zone %q: move one", from.Zone, stable.group.ID, to.Zone)
 	if p.zoning.isUnknown(from.Zone) {
 		reason = fmt.Sprintf("node %d has no zone: move its replica of group %d to zone %q", from.ID, stable.group.ID, to.Zone)
 	}
-	p.addLearners(stable.group, stable.voters, nil, []Site{to}, "%s", reason)
+	p.addLearners(stable.group, stable.voters, nil, []CandidateNode{to}, "%s", reason)
 }
 
 // evenOutConfigZones is like evenOutZones, for the config group. That group is small and all others depend on it, so it
@@ -79,7 +79,7 @@ func (p *planner) evenOutConfigZones(g Group, observed ObservedGroup, voters []O
 	stable := stableGroup{g, voters, observed.Leader}
 	isUrgent := p.zoning.incomplete && !p.zoning.repairsWait && p.hasWeakZone(voters)
 	mayShrink := !p.zoning.incomplete || isUrgent
-	survivesWithFewer := p.allRespond(g) && mayShrink && p.zoning.survivesAnyZone(ConfigReplicasMin, countByZone(p.sitesOf(voters)))
+	survivesWithFewer := p.allRespond(g) && mayShrink && p.zoning.survivesAnyZone(ConfigReplicasMin, countByZone(p.candidatesOf(voters)))
 	if from, to, ok := p.findZoneMove(stable); ok && (!p.zoning.incomplete || p.zoning.avoided) {
 		p.addLearnerInZone(stable, from, to)
 	} else if survivesWithFewer && p.weakensZones(ConfigReplicasMin, len(voters)) {
@@ -133,22 +133,22 @@ func (p *planner) swapConfig(g Group, observed ObservedGroup, kept []ObservedMem
 
 // findZoneMove finds the replica of a group that should move to another zone, and the
 // emptiest node there.
-func (p *planner) findZoneMove(stable stableGroup) (from, to Site, ok bool) {
-	candidates := slices.DeleteFunc(p.sitesWithRoom(stable.group.ID, stable.voters), func(s Site) bool { return p.zoning.isUnknown(s.Zone) })
-	picked := p.pickIdleSites(p.trustedSites(candidates, 0), p.sitesOf(stable.voters), 1)
+func (p *planner) findZoneMove(stable stableGroup) (from, to CandidateNode, ok bool) {
+	candidates := slices.DeleteFunc(p.candidatesWithRoom(stable.group.ID, stable.voters), func(s CandidateNode) bool { return p.zoning.isUnknown(s.Zone) })
+	picked := p.pickIdleCandidates(p.trustedCandidates(candidates, 0), p.candidatesOf(stable.voters), 1)
 	if len(picked) == 0 || len(stable.voters) == 0 {
-		return Site{}, Site{}, false
+		return CandidateNode{}, CandidateNode{}, false
 	}
 	outgoing := slices.MaxFunc(stable.voters, func(a, b ObservedMember) int {
 		return cmp.Or(cmp.Compare(p.crowdingOf(a, stable.voters), p.crowdingOf(b, stable.voters)), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 	})
-	return Site{ID: outgoing.Node, Zone: p.zoneOf(outgoing)}, picked[0], p.zoneGain(stable.voters, outgoing.Node, picked[0].Zone) > 0
+	return CandidateNode{ID: outgoing.Node, Zone: p.zoneOf(outgoing)}, picked[0], p.zoneGain(stable.voters, outgoing.Node, picked[0].Zone) > 0
 }
 
-// countByZone counts the sites of each zone.
-func countByZone(sites []Site) map[string]int {
+// countByZone counts the nodes of each zone.
+func countByZone(candidates []CandidateNode) map[string]int {
 	inZone := make(map[string]int)
-	for _, s := range sites {
+	for _, s := range candidates {
 		inZone[s.Zone]++
 	}
 	return inZone

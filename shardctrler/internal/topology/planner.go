@@ -15,8 +15,8 @@ type planner struct {
 	state    *State
 	observed Observed
 	layout
-	// liveSites has the nodes that are up, respond and do not keep failing (see the field unfit), sorted by ID.
-	liveSites []Site
+	// liveCandidates has the nodes that are up, respond and do not keep failing (see the field unfit), sorted by ID.
+	liveCandidates []CandidateNode
 	// unfit has the nodes that lose their replicas because they keep failing.
 	unfit map[raft.NodeID]bool
 	// allReported is true if all live nodes have reported their disks and cores, or if the feature level has no such
@@ -62,7 +62,7 @@ func newPlanner(s *State, o Observed) *planner {
 	p.restarting = p.findRestarting()
 	for _, n := range s.Nodes {
 		if n.State == shardmap.NodeUp && p.observedNode(n.ID).Alive && !p.unfit[n.ID] {
-			p.liveSites = append(p.liveSites, Site{ID: n.ID, Zone: n.Zone, Load: p.nodeUse(n.ID).replicaCount})
+			p.liveCandidates = append(p.liveCandidates, CandidateNode{ID: n.ID, Zone: n.Zone, Load: p.nodeUse(n.ID).replicaCount})
 			p.allReported = p.allReported && p.hasReported(n.ID)
 		}
 	}
@@ -119,20 +119,20 @@ func (p *planner) observedNode(id raft.NodeID) ObservedNode { return p.observed.
 
 func (p *planner) observedGroup(id raft.GroupID) (ObservedGroup, bool) { return p.observed.group(id) }
 
-// sitesOf returns the sites of members.
-func (p *planner) sitesOf(members []ObservedMember) []Site {
-	sites := make([]Site, 0, len(members))
+// candidatesOf returns the nodes of members.
+func (p *planner) candidatesOf(members []ObservedMember) []CandidateNode {
+	candidates := make([]CandidateNode, 0, len(members))
 	for _, m := range members {
-		sites = append(sites, Site{ID: m.Node, Zone: p.zoneOf(m)})
+		candidates = append(candidates, CandidateNode{ID: m.Node, Zone: p.zoneOf(m)})
 	}
-	return sites
+	return candidates
 }
 
 func (p *planner) zoneOf(m ObservedMember) string { return p.nodeUse(m.Node).zone }
 
 // isLive reports whether a node is up, responds and is not unfit.
 func (p *planner) isLive(id raft.NodeID) bool {
-	_, found := slices.BinarySearchFunc(p.liveSites, id, func(s Site, id raft.NodeID) int { return cmp.Compare(s.ID, id) })
+	_, found := slices.BinarySearchFunc(p.liveCandidates, id, func(s CandidateNode, id raft.NodeID) int { return cmp.Compare(s.ID, id) })
 	return found
 }
 

@@ -76,7 +76,7 @@ func (z zoning) isUnknown(zone string) bool { return z.mixed && zone == "" }
 // crowding ranks a zone as the location of a replica: the lower, the safer. It is the number of the group's other
 // replicas in that zone. An unknown zone normally ranks like the zone with the most of them. But if nodes without a
 // zone are avoided, it ranks after the zones that can take another replica safely, and before the rest.
-func (z zoning) crowding(zone string, others []Site) float64 {
+func (z zoning) crowding(zone string, others []CandidateNode) float64 {
 	if !z.isUnknown(zone) {
 		return float64(countIn(others, zone))
 	}
@@ -92,8 +92,8 @@ func (z zoning) crowding(zone string, others []Site) float64 {
 	return float64(fullest)
 }
 
-func countIn(sites []Site, zone string) (n int) {
-	for _, s := range sites {
+func countIn(candidates []CandidateNode, zone string) (n int) {
+	for _, s := range candidates {
 		if s.Zone == zone {
 			n++
 		}
@@ -103,7 +103,7 @@ func countIn(sites []Site, zone string) (n int) {
 
 // crowdingOf is the crowding of one of the voters of a group.
 func (p *planner) crowdingOf(m ObservedMember, voters []ObservedMember) float64 {
-	return p.zoning.crowding(p.zoneOf(m), p.sitesExcept(voters, m.Node))
+	return p.zoning.crowding(p.zoneOf(m), p.candidatesExcept(voters, m.Node))
 }
 
 // zoneGain returns by how much the crowding of a voter decreases if it moves from its node into a zone.
@@ -111,13 +111,13 @@ func (p *planner) zoneGain(voters []ObservedMember, from raft.NodeID, zone strin
 	if p.nodeUse(from).zone == zone {
 		return 0
 	}
-	others := p.sitesExcept(voters, from)
+	others := p.candidatesExcept(voters, from)
 	return p.zoning.crowding(p.nodeUse(from).zone, others) - p.zoning.crowding(zone, others)
 }
 
-// sitesExcept returns the sites of the members, except the given node.
-func (p *planner) sitesExcept(members []ObservedMember, node raft.NodeID) []Site {
-	return slices.DeleteFunc(p.sitesOf(members), func(s Site) bool { return s.ID == node })
+// candidatesExcept returns the nodes of the members, except the given node.
+func (p *planner) candidatesExcept(members []ObservedMember, node raft.NodeID) []CandidateNode {
+	return slices.DeleteFunc(p.candidatesOf(members), func(s CandidateNode) bool { return s.ID == node })
 }
 
 // survivesAnyZone reports whether the voters can be placed so that the loss of any one zone leaves a majority. A voter

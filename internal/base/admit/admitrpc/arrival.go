@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
-// Arrival is the memory of a request above admit.AllowanceMax, from its first byte until it has a promise. Its errors
-// are Refusals. It must not be used concurrently.
+// Arrival is the memory of a request above admit.AllowanceMax, from its first byte until it has a reservation. Its
+// errors are Refusals. It must not be used concurrently.
 type Arrival struct {
 	call   *Call
 	upload *admit.Upload
@@ -42,14 +42,14 @@ func (a *Arrival) Extend(bytes int) error {
 	})
 }
 
-// Admit waits for the promise of the request, which has arrived with the given length. The call then holds it.
+// Admit waits for the reservation of the request, which has arrived with the given length. The call then holds it.
 func (a *Arrival) Admit(length int) error {
 	c := a.call
 	bytes := (length+unaryOverheadBytes)*admit.RequestCopies - min(a.upload.Finish(), length)
 	ctx, cancel := c.limitWait(length, a.waited)
 	defer cancel()
-	promise, err := take(ctx, c.conn.owner, bytes, c.bufferedBytes(0))
-	c.hold(grant{promise: promise})
+	reservation, err := take(ctx, c.conn.owner, bytes, c.bufferedBytes(0))
+	c.hold(grant{reservation: reservation})
 	return err
 }
 

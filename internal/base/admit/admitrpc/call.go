@@ -33,24 +33,24 @@ type Call struct {
 	uncountedBytes int
 
 	// mu guards the following fields. A goroutine that receives may outlive the handler.
-	mu           sync.Mutex
-	requestGrant grant
-	replyPromise *admit.Promise
-	ended        bool
+	mu               sync.Mutex
+	requestGrant     grant
+	replyReservation *admit.Reservation
+	ended            bool
 }
 
 // grant is the memory of a request. It is either a part of the connection's allowance, or a
-// promise.
+// reservation.
 type grant struct {
-	allowance int
-	promise   *admit.Promise
+	allowance   int
+	reservation *admit.Reservation
 }
 
 func (c *Conn) endGrant(g grant) {
 	if g.allowance > 0 {
 		c.allowanceUsed.Add(-int64(g.allowance))
 	}
-	g.promise.End()
+	g.reservation.End()
 }
 
 // BeginCall returns a Call for a client, or nil for a node. The caller must end the Call. The server calls BeginCall
@@ -114,8 +114,8 @@ func IsWaiting(ctx context.Context) bool {
 }
 
 // Admit waits until there is memory for an unread request of the given length. It first releases the memory of the
-// previous request. tookPromise is false if the request fits into the connection's allowance.
-func (c *Call) Admit(length int) (tookPromise bool, err error) {
+// previous request. tookReservation is false if the request fits into the connection's allowance.
+func (c *Call) Admit(length int) (tookReservation bool, err error) {
 	c.Release()
 	if c.urgent && length <= urgentBytesMax {
 		return false, nil
@@ -131,7 +131,7 @@ func (c *Call) Admit(length int) (tookPromise bool, err error) {
 		}
 		c.conn.allowanceUsed.Add(-int64(length))
 	}
-	return true, c.takePromise(length, 0 /* decodedBytes */, bufferedBytes)
+	return true, c.takeReservation(length, 0 /* decodedBytes */, bufferedBytes)
 }
 
 // bufferedBytes returns how much the client can send while the call waits, if unreadBytes of its request are left.
@@ -142,9 +142,9 @@ func (c *Call) bufferedBytes(unreadBytes int) int {
 	return c.conn.windowBytes
 }
 
-// takePromise replaces the call's memory with a promise for a request and for the decodedBytes that its decoded form
-// takes. bufferedBytes is how much of the request may be in memory during the wait.
-func (c *Call) takePromise(length, decodedBytes, bufferedBytes int) error {
+// takeReservation replaces the call's memory with a reservation for a request and for the decodedBytes that its decoded
+// form takes. bufferedBytes is how much of the request may be in memory during the wait.
+func (c *Call) takeReservation(length, decodedBytes, bufferedBytes int) error {
 	c.Release()
 	if err := c.conn.owner.CheckRequest(length); err != nil {
 		return Refusal(err)
@@ -152,8 +152,8 @@ func (c *Call) takePromise(length, decodedBytes, bufferedBytes int) error {
 	c.waiting.Store(true)
 	ctx, cancel := c.limitWait(length, 0 /* waited */)
 	defer cancel()
-	promise, err := take(ctx, c.conn.owner, length*admit.RequestCopies+decodedBytes, bufferedBytes)
-	c.hold(grant{promise: promise})
+	reservation, err := take(ctx, c.conn.owner, length*admit.RequestCopies+decodedBytes, bufferedBytes)
+	c.hold(grant{reservation: reservation})
 	return err
 }
 
@@ -174,13 +174,13 @@ func (c *Call) limitWait(length int, waited time.Duration) (context.Context, con
 	}
 }
 
-// grow adds bytes to the call's promise, if it has one and the bytes are available without
+// grow adds bytes to the call's reservation, if it has one and the bytes are available without
 // waiting.
 func (c *Call) grow(bytes int) bool {
 	c.mu.Lock()
-	promise := c.requestGrant.promise
+	reservation := c.requestGrant.reservation
 	c.mu.Unlock()
-	return promise != nil && promise.Grow(bytes)
+	return reservation != nil && reservation.Grow(bytes)
 }
 
 // Release gives back the memory of the latest request.
@@ -198,26 +198,26 @@ func (c *Call) End() {
 	c.ReleaseReply()
 }
 
-// HoldForReply keeps a promise until the call has encoded its next reply, or has ended. It
-// ends the promise of an earlier HoldForReply at once.
-func HoldForReply(ctx context.Context, promise *admit.Promise) {
+// HoldForReply keeps a reservation until the call has encoded its next reply, or has ended. It
+// ends the reservation of an earlier HoldForReply at once.
+func HoldForReply(ctx context.Context, reservation *admit.Reservation) {
 	if c := callOf(ctx); c != nil {
-		promise = c.swapReply(promise)
+		reservation = c.swapReply(reservation)
 	}
-	promise.End()
+	reservation.End()
 }
 
-// ReleaseReply ends the promise of HoldForReply.
+// ReleaseReply ends the reservation of HoldForReply.
 func (c *Call) ReleaseReply() { c.swapReply(nil).End() }
 
-// swapReply stores a promise, and returns the one that the call no longer holds.
-func (c *Call) swapReply(promise *admit.Promise) *admit.Promise {
+// swapReply stores a reservation, and returns the one that the call no longer holds.
+func (c *Call) swapReply(reservation *admit.Reservation) *admit.Reservation {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.ended || promise == nil {
-		c.replyPromise, promise = promise, c.replyPromise
+	if !c.ended || reservation == nil {
+		c.replyReservation, reservation = reservation, c.replyReservation
 	}
-	return promise
+	return reservation
 }
 
 func (c *Call) hold(g grant) { c.conn.endGrant(c.swap(g)) }

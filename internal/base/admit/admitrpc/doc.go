@@ -8,9 +8,9 @@
 //
 // The server reads the length of a message first. A connection may have some bytes of requests in progress without
 // asking the gate: its allowance. If the message exceeds what is left of that, it waits for a reservation of memory
-// (an [admit.Promise]) before the body is read. A message above [admit.AllowanceMax] is read first, in steps that
-// follow the client's rate, and waits for its promise when it is complete; see [Arrival]. The memory of a request is
-// held
+// (an [admit.Reservation]) before the body is read. A message above [admit.AllowanceMax] is read first, in steps that
+// follow the client's rate, and waits for its reservation when it is complete; see [Arrival]. The memory of a request
+// is held
 //
 //   - in a unary call, until the reply is encoded;
 //   - in a stream of requests, until the next RecvMsg;

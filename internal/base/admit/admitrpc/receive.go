@@ -94,15 +94,15 @@ func (c *Call) readBody(source transportStream, length int) (mem.BufferSlice, er
 	if length > admit.AllowanceMax {
 		return c.readInSteps(source, length)
 	}
-	tookPromise, err := c.Admit(length)
+	tookReservation, err := c.Admit(length)
 	if err != nil {
 		return nil, err
 	}
-	if tookPromise {
+	if tookReservation {
 		c.conn.owner.AddPending(length + unaryOverheadBytes)
 		defer c.conn.owner.AddPending(-length - unaryOverheadBytes)
 	}
-	if !tookPromise || length < uploadBytesMin {
+	if !tookReservation || length < uploadBytesMin {
 		return readMessage(source, length, c.isSingleRequest, c.header[:])
 	}
 	return c.conn.uploads.read(func() (mem.BufferSlice, error) {
@@ -114,8 +114,8 @@ func (c *Call) readBody(source transportStream, length int) (mem.BufferSlice, er
 // window anew, which may cost a round trip.
 const stepTime = 8 * time.Second
 
-// readInSteps reads a large message, and then waits for its promise. The first step needs no larger window, and shows
-// how fast the client is. So a fast client may send all the rest in the second step.
+// readInSteps reads a large message, and then waits for its reservation. The first step needs no larger window, and
+// shows how fast the client is. So a fast client may send all the rest in the second step.
 func (c *Call) readInSteps(source transportStream, length int) (body mem.BufferSlice, err error) {
 	arrival, err := c.BeginArrival(length)
 	if err != nil {
@@ -198,7 +198,7 @@ func (c *Call) decodeGzip(body mem.BufferSlice, m any) error {
 	case length <= admit.AllowanceMax:
 		_, err = c.Admit(int(length))
 	case !c.grow(max(int(length)-body.Len(), 0) * admit.RequestCopies):
-		err = c.takeLargerPromise(int(length), 0 /* decodedBytes */, body)
+		err = c.takeLargerReservation(int(length), 0 /* decodedBytes */, body)
 	}
 	if err != nil {
 		return err
@@ -227,13 +227,13 @@ func gunzip(body mem.BufferSlice, read func(io.Reader) error) error {
 	return nil
 }
 
-// decode decodes a message. The promise for a request already covers a decoded form that is as large as the request
+// decode decodes a message. The reservation for a request already covers a decoded form that is as large as the request
 // itself. A larger one needs more memory.
 func (c *Call) decode(body mem.BufferSlice, m any) error {
 	var admissionErr error
 	err := c.conn.server.codec.UnmarshalIfAllowed(body, m, func(decodedBytes int) error {
 		if decodedBytes > body.Len() && !c.grow(decodedBytes) {
-			admissionErr = c.takeLargerPromise(body.Len(), decodedBytes, body)
+			admissionErr = c.takeLargerReservation(body.Len(), decodedBytes, body)
 		}
 		return admissionErr
 	})
@@ -243,9 +243,9 @@ func (c *Call) decode(body mem.BufferSlice, m any) error {
 	return admissionErr
 }
 
-// takeLargerPromise waits for the memory of a request that has turned out to need more. While it
+// takeLargerReservation waits for the memory of a request that has turned out to need more. While it
 // waits, it reserves only a part of a huge body. Otherwise the reservation would fail, and
 // the request could never run.
-func (c *Call) takeLargerPromise(length, decodedBytes int, body mem.BufferSlice) error {
-	return c.takePromise(length, decodedBytes, min(body.Len(), c.conn.server.options.Gate.Share(16)))
+func (c *Call) takeLargerReservation(length, decodedBytes int, body mem.BufferSlice) error {
+	return c.takeReservation(length, decodedBytes, min(body.Len(), c.conn.server.options.Gate.Share(16)))
 }

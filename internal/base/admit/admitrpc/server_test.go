@@ -40,8 +40,8 @@ func TestTheFallbackAsksAfterReading(t *testing.T) {
 		w.must(err)
 		defer call.End()
 		w.must(call.receive(request(largeBytes), func(any) error { return nil }))
-		if promised := w.gate.Stats().Promised; promised < admit.RequestCopies*largeBytes {
-			w.Errorf("%d bytes are promised after a large request, want at least RequestCopies times its size", promised)
+		if reserved := w.gate.Stats().Reserved; reserved < admit.RequestCopies*largeBytes {
+			w.Errorf("%d bytes are promised after a large request, want at least RequestCopies times its size", reserved)
 		}
 	})
 }
@@ -99,21 +99,21 @@ func TestStreamsShareTheAllowance(t *testing.T) {
 	})
 }
 
-func TestAPromiseLastsUntilTheNextMessageUnlessItIsKept(t *testing.T) {
+func TestAReservationLastsUntilTheNextMessageUnlessItIsKept(t *testing.T) {
 	for _, keepsMemory := range []bool{false, true} {
 		withServer(t, func(w *world) {
 			clientEnd, serverEnd := w.open(w.dial())
 			w.must(clientEnd.Send(batch(largeBytes)))
 			w.must(<-startReceiving(serverEnd))
-			if w.gate.Stats().Promised < (admit.RequestCopies-1)*largeBytes || IsWaiting(serverEnd.Context()) {
+			if w.gate.Stats().Reserved < (admit.RequestCopies-1)*largeBytes || IsWaiting(serverEnd.Context()) {
 				w.Errorf("after a large message: got %+v, want a promise for it and no waiting", w.gate.Stats())
 			}
 			if keepsMemory {
 				defer KeepRequestMemory(serverEnd.Context())()
 			}
 			startReceiving(serverEnd)
-			if promised := w.gate.Stats().Promised; (promised > 0) != keepsMemory {
-				w.Errorf("memory kept: %v, but %d bytes are promised during the next receive", keepsMemory, promised)
+			if reserved := w.gate.Stats().Reserved; (reserved > 0) != keepsMemory {
+				w.Errorf("memory kept: %v, but %d bytes are promised during the next receive", keepsMemory, reserved)
 			}
 		})
 	}
@@ -122,7 +122,7 @@ func TestAPromiseLastsUntilTheNextMessageUnlessItIsKept(t *testing.T) {
 func TestWaitersAreBounded(t *testing.T) {
 	withServer(t, func(w *world) {
 		clientEnd, serverEnd := w.open(w.dial())
-		for admit.OwnerOf(serverEnd.Context()).Reserve(admit.AllowanceMax) == nil {
+		for admit.OwnerOf(serverEnd.Context()).ReserveStanding(admit.AllowanceMax) == nil {
 		}
 		w.heap.Store(fullHeap)
 		w.must(clientEnd.Send(batch(largeBytes)))
@@ -146,14 +146,14 @@ func TestARequestIsChargedItsDecodedSize(t *testing.T) {
 	} {
 		withServer(t, func(w *world) {
 			clientEnd, serverEnd := w.open(w.dial(test.option))
-			otherPromise, _ := admit.OwnerOf(serverEnd.Context()).TryTake(w.gate.Stats().Free - largeBytes)
+			otherReservation, _ := admit.OwnerOf(serverEnd.Context()).TryTake(w.gate.Stats().Free - largeBytes)
 			w.must(clientEnd.Send(test.message))
 			got := new(flotillav1.BatchRequest)
 			received := start(func() error { return serverEnd.RecvMsg(got) })
 			if len(received) > 0 {
 				w.Errorf("%s: the request has not waited", name)
 			}
-			otherPromise.End()
+			otherReservation.End()
 			if err := <-received; err != nil || got.SizeVT() != test.message.SizeVT() {
 				w.Errorf("%s: %d bytes have arrived: %v", name, got.SizeVT(), err)
 			}
@@ -300,7 +300,7 @@ func TestASlowClientDoesNotHoldUpOthers(t *testing.T) {
 		w.network.SetRateLimit(slowIP, serverIP, rate)
 		w.network.SetRateLimit(serverIP, slowIP, rate)
 		slow := startCall(w.Context(), w.dial(grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(2*length))), request(length))
-		if s := w.gate.Stats(); s.Awaited+s.Promised > 10*rate {
+		if s := w.gate.Stats(); s.Awaited+s.Reserved > 10*rate {
 			w.Errorf("at the start of the upload: got %+v, want memory for some seconds only", s)
 		}
 		for len(slow) == 0 { // The reply is as long as the request.

@@ -15,28 +15,28 @@ import (
 const callBytes = 12 << 10
 
 // Take calls admit.Owner.Take for the owner of a call. The error is a Refusal. The caller
-// must hold no promise, not even that of its request; see KeepRequestMemory.
-func Take(ctx context.Context, bytes int) (*admit.Promise, error) {
+// must hold no reservation, not even that of its request; see KeepRequestMemory.
+func Take(ctx context.Context, bytes int) (*admit.Reservation, error) {
 	return take(ctx, admit.OwnerOf(ctx), bytes, 0 /* bufferedBytes */)
 }
 
-// take waits for a promise.
-func take(ctx context.Context, owner *admit.Owner, bytes, bufferedBytes int) (*admit.Promise, error) {
-	promise, granted := owner.TryTake(bytes)
+// take waits for a reservation.
+func take(ctx context.Context, owner *admit.Owner, bytes, bufferedBytes int) (*admit.Reservation, error) {
+	reservation, granted := owner.TryTake(bytes)
 	if granted {
-		return promise, nil
+		return reservation, nil
 	}
 	err := waitReserved(ctx, owner, bytes/admit.RequestCopies, bufferedBytes, func(ctx context.Context) (err error) {
-		promise, err = owner.Take(ctx, bytes)
+		reservation, err = owner.Take(ctx, bytes)
 		return err
 	})
-	return promise, err
+	return reservation, err
 }
 
 // waitReserved runs a wait for a request of the given length. Meanwhile it reserves the memory that the waiting call
 // occupies, so that waiters cannot fill the heap. The error is a Refusal.
 func waitReserved(ctx context.Context, owner *admit.Owner, length, bufferedBytes int, wait func(context.Context) error) error {
-	if err := owner.Reserve(callBytes + bufferedBytes); err != nil {
+	if err := owner.ReserveStanding(callBytes + bufferedBytes); err != nil {
 		return Refusal(errTooManyWaiters)
 	}
 	defer owner.Release(callBytes + bufferedBytes)

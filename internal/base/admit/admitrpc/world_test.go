@@ -21,7 +21,7 @@ import (
 
 const (
 	budgetBytes = 100 << 20
-	// fullHeap leaves room for waiters and connections, but for no promise.
+	// fullHeap leaves room for waiters and connections, but for no reservation.
 	fullHeap   = 70 << 20
 	largeBytes = 1 << 20
 
@@ -99,8 +99,8 @@ func withServerOf(t *testing.T, newServer func(*admit.Gate) anyServer, test func
 		t.Cleanup(func() {
 			server.Stop()
 			settle()
-			if s := w.gate.Stats(); s.Promised != 0 || s.Awaited != 0 || s.Standing != 0 || s.Connections != 0 {
-				t.Errorf("after the server has stopped: got %+v, want no promises, reservations or connections", s)
+			if s := w.gate.Stats(); s.Reserved != 0 || s.Awaited != 0 || s.Standing != 0 || s.Connections != 0 {
+				t.Errorf("after the server has stopped: got %+v, want no reservations, standing memory or connections", s)
 			}
 			w.gate.Close()
 		})

@@ -9,14 +9,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// dealer redistributes shards, as a card dealer does with cards. It reassigns them from groups above their target
+// shardBalancer redistributes shards. It reassigns them from groups above their target
 // weight to groups below it. A shard's weight measures its size; see the type sizes. Each move lowers the sum of the
 // squared differences between the groups' weights and their targets, so the process terminates. A group either gives or
 // takes shards, never both.
-type dealer struct {
+type shardBalancer struct {
 	*layout
 	// serving holds the serving groups, sorted by ID.
-	serving []*dealerGroup
+	serving []*balancedGroup
 	// totalWeight is the total weight of all shards.
 	totalWeight float64
 	// loads holds the load of each shard. A group takes shards only up to a load of loadMax. If loads is nil, there
@@ -25,8 +25,8 @@ type dealer struct {
 	loadMax uint64
 }
 
-// dealerGroup is the dealer's view of a serving group.
-type dealerGroup struct {
+// balancedGroup is the shardBalancer's view of a serving group.
+type balancedGroup struct {
 	id raft.GroupID
 	// nodes are the nodes that need room for the group's shards.
 	nodes []raft.NodeID
@@ -43,14 +43,14 @@ type dealerGroup struct {
 }
 
 // surplus returns how far the group is above its target weight. It is negative if the group is below.
-func (group *dealerGroup) surplus() float64 { return group.weight - group.target }
+func (group *balancedGroup) surplus() float64 { return group.weight - group.target }
 
-// newDealer returns a dealer with the shards as the config assigns them. The caller sets the targets.
-func (p *planner) newDealer() *dealer {
-	d, config := &dealer{layout: &p.layout}, p.state.Config()
-	groups := make(map[raft.GroupID]*dealerGroup)
+// newShardBalancer returns a shardBalancer with the shards as the config assigns them. The caller sets the targets.
+func (p *planner) newShardBalancer() *shardBalancer {
+	d, config := &shardBalancer{layout: &p.layout}, p.state.Config()
+	groups := make(map[raft.GroupID]*balancedGroup)
 	for _, id := range p.state.servingGroups() {
-		group := &dealerGroup{id: id, nodes: slices.DeleteFunc(slices.Clone(p.groupUse(id).nodes), p.isDraining), weight: p.groupUse(id).weight}
+		group := &balancedGroup{id: id, nodes: slices.DeleteFunc(slices.Clone(p.groupUse(id).nodes), p.isDraining), weight: p.groupUse(id).weight}
 		groups[id] = group
 		d.serving = append(d.serving, group)
 		d.totalWeight += group.weight
@@ -82,9 +82,9 @@ func falseFirst(a, b bool) int {
 	return 1
 }
 
-// deal reassigns at most movesLimit shards, and returns them with their new groups, sorted by shard.
-func (d *dealer) deal(movesLimit int) (moved []Reassigned) {
-	bySurplus := func(a, b *dealerGroup) int {
+// balance reassigns at most movesLimit shards, and returns them with their new groups, sorted by shard.
+func (d *shardBalancer) balance(movesLimit int) (moved []Reassigned) {
+	bySurplus := func(a, b *balancedGroup) int {
 		return cmp.Or(cmp.Compare(a.surplus(), b.surplus()), cmp.Compare(a.id, b.id))
 	}
 	remaining := slices.SortedFunc(slices.Values(d.serving), bySurplus)
@@ -102,7 +102,7 @@ func (d *dealer) deal(movesLimit int) (moved []Reassigned) {
 		}
 		moved = append(moved, d.move(from, to, i))
 		remaining = remaining[:len(remaining)-1]
-		for _, group := range []*dealerGroup{from, to} {
+		for _, group := range []*balancedGroup{from, to} {
 			position, _ := slices.BinarySearchFunc(remaining, group, bySurplus)
 			remaining = slices.Insert(remaining, position, group)
 		}
@@ -116,19 +116,19 @@ const gainMin = 0.1
 
 // countWorthMoving returns how many shards of the source group are light enough that moving one would make the two
 // groups more even.
-func (d *dealer) countWorthMoving(from, to *dealerGroup) int {
+func (d *shardBalancer) countWorthMoving(from, to *balancedGroup) int {
 	return d.countLighter(from, (1-gainMin/2)*(from.surplus()-to.surplus()))
 }
 
 // countLighter returns how many of a group's shards weigh at most weightMax.
-func (d *dealer) countLighter(group *dealerGroup, weightMax float64) int {
+func (d *shardBalancer) countLighter(group *balancedGroup, weightMax float64) int {
 	return sort.Search(len(group.shards), func(i int) bool { return d.sizes.weight(group.shards[i]) > weightMax })
 }
 
 // choose returns the index of the shard to move, among the first n shards of the source group. It picks the
 // heaviest shard with which neither group overshoots its target weight, or else one of the lightest. It returns -1 if
 // the receiving group can take none of them.
-func (d *dealer) choose(from, to *dealerGroup, n int) int {
+func (d *shardBalancer) choose(from, to *balancedGroup, n int) int {
 	if !from.isLeaving {
 		n = min(n, d.countLighter(from, max(d.sizes.weight(from.shards[0]), min(from.surplus(), -to.surplus()))))
 	}
@@ -141,7 +141,7 @@ func (d *dealer) choose(from, to *dealerGroup, n int) int {
 }
 
 // move reassigns the shard at index i of one group to another group.
-func (d *dealer) move(from, to *dealerGroup, i int) Reassigned {
+func (d *shardBalancer) move(from, to *balancedGroup, i int) Reassigned {
 	shard := from.shards[i]
 	from.shards = slices.Delete(from.shards, i, i+1)
 	from.weight -= d.sizes.weight(shard)

@@ -7,11 +7,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestWhichRecordsContinueAMirror checks that a record continues a mirror only if
+// TestWhichRecordsContinueAReplayedCluster checks that a record continues a replayed cluster only if
 // it skips no entry of any group.
-func TestWhichRecordsContinueAMirror(t *testing.T) {
-	m := &Mirror{Last: &Record{Shards: 4},
-		logs: map[raft.GroupID]*mirroredLog{2: {lastIndex: 10}, 3: {lastIndex: 5, ended: true}}}
+func TestWhichRecordsContinueAReplayedCluster(t *testing.T) {
+	m := &ReplayedCluster{Last: &Record{Shards: 4},
+		logs: map[raft.GroupID]*replayedLog{2: {lastIndex: 10}, 3: {lastIndex: 5, ended: true}}}
 	next := Group{ID: 2, After: 10, Last: 12}
 	for _, c := range []struct {
 		name   string

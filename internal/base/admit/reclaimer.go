@@ -17,23 +17,23 @@ const (
 	StallTime = 5 * time.Second
 )
 
-// startRelief starts the goroutine that frees memory, unless it is already running. The gate's lock must be held.
-func (g *Gate) startRelief() {
+// startReclaimer starts the goroutine that frees memory, unless it is already running. The gate's lock must be held.
+func (g *Gate) startReclaimer() {
 	g.memory.wantsCollection = true
 	g.startWatching()
 }
 
-// startWatching is like startRelief for a wait that garbage collections cannot end, but evictions can.
+// startWatching is like startReclaimer for a wait that garbage collections cannot end, but evictions can.
 func (g *Gate) startWatching() {
-	if !g.memory.relieving && g.ctx.Err() == nil {
-		g.memory.relieving = true
-		g.reliever.Go(g.relieve)
+	if !g.memory.isReclaiming && g.ctx.Err() == nil {
+		g.memory.isReclaiming = true
+		g.reclaimer.Go(g.reclaim)
 	}
 }
 
-// relieve frees memory until nobody waits. It spends about a fifth of its time collecting
-// garbage.
-func (g *Gate) relieve() {
+// reclaim frees memory until nobody waits: it collects garbage and disconnects stalled clients. It spends about a fifth
+// of its time collecting garbage.
+func (g *Gate) reclaim() {
 	// holders are the connections that hold much memory which only their client can free.
 	var holders map[*Owner]progress
 	for {
@@ -59,13 +59,13 @@ func (g *Gate) relieve() {
 		case <-g.ctx.Done():
 			return
 		}
-		if g.finishRelief() {
+		if g.finishReclaimer() {
 			return
 		}
 	}
 }
 
-// takeCollectionWish reports whether this round of relief should collect garbage.
+// takeCollectionWish reports whether this round of reclaiming should collect garbage.
 func (g *Gate) takeCollectionWish() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -74,11 +74,11 @@ func (g *Gate) takeCollectionWish() bool {
 	return isWanted
 }
 
-func (g *Gate) finishRelief() bool {
+func (g *Gate) finishReclaimer() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.memory.relieving = g.memory.queue.length+g.claims.queue.length+g.uploads.waiters() > 0
-	return !g.memory.relieving
+	g.memory.isReclaiming = g.memory.queue.length+g.claims.queue.length+g.uploads.waiters() > 0
+	return !g.memory.isReclaiming
 }
 
 // grantAlone handles a waiter at the head of the queue that does not fit although no large
@@ -93,21 +93,21 @@ func (g *Gate) grantAlone(holders map[*Owner]progress) {
 			unmoved += int(o.pending.Load())
 		}
 	}
-	for g.memory.queue.length > 0 && g.memory.promised == g.memory.modestPromised+g.claims.promised {
+	for g.memory.queue.length > 0 && g.memory.reserved == g.memory.smallReserved+g.claims.reserved {
 		w := g.memory.queue.head()
-		usedBytes := g.options.Heap.Bytes() + g.claims.promised + g.uploads.awaitedBytes
+		usedBytes := g.options.Heap.Bytes() + g.claims.reserved + g.uploads.awaitedBytes
 		timeWithoutProgress := time.Since(g.memory.progressAt)
 		// A huge request does not wait for clients that are merely slow, because others would queue behind it.
 		isHuge := w.cost > budget.ceiling()/2
 		waitsForClients := unmoved > budget.reserve() || (pending > budget.reserve() && !isHuge)
 		switch {
 		case usedBytes < budget.ceiling() && w.cost <= budget.softLimit()-usedBytes:
-			g.promiseTo(w)
+			g.reserveFor(w)
 		case waitsForClients || timeWithoutProgress < settleTime:
 			return
-		case usedBytes < percent(budget.peak(), 65) && w.cost <= percent(budget.peak(), 95)-usedBytes:
-			g.promiseTo(w)
-		case timeWithoutProgress < StallTime || pending > 0 || g.claims.promised > 0:
+		case usedBytes < percent(budget.peak(), aloneStartPercent) && w.cost <= percent(budget.peak(), aloneLimitPercent)-usedBytes:
+			g.reserveFor(w)
+		case timeWithoutProgress < StallTime || pending > 0 || g.claims.reserved > 0:
 			return
 		default:
 			g.memory.queue.cancel(w)
@@ -164,7 +164,7 @@ func (g *Gate) pickStalled(holders map[*Owner]progress) []*Owner {
 			return stalled[:i]
 		}
 		delete(holders, o)
-		missingBytes -= max(int(o.pending.Load()), o.promised)
+		missingBytes -= max(int(o.pending.Load()), o.reserved)
 	}
 	return stalled
 }

@@ -17,20 +17,23 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// ErrGap means that the archive does not continue from a Mirror's position. A new Mirror may get past the gap.
+// ErrGap means that the archive does not continue from a ReplayedCluster's position. A new ReplayedCluster may get past
+// the gap.
 var ErrGap = errors.New("the archive has a gap")
 
-// catchUpBytes is how much log a Mirror applies at once, so that the changes fit into memory. A record may exceed it.
+// catchUpBytes is how much log a ReplayedCluster applies at once, so that the changes fit into memory. A record may
+// exceed it.
 const catchUpBytes = 32 << 20
 
-// backupAheadMin is how many milliseconds a whole backup must be ahead of a Mirror to justify rebuilding the Mirror.
+// backupAheadMin is how many milliseconds a whole backup must be ahead of a ReplayedCluster to justify rebuilding the
+// ReplayedCluster.
 const backupAheadMin = 10_000
 
-// Mirror is a local reconstruction of a cluster that keeps up with an archive. It is not settled, so it may contain
-// incomplete transactions.
-type Mirror struct {
+// ReplayedCluster is a local reconstruction of a cluster that keeps up with an archive. It is not settled, so it may
+// contain incomplete transactions.
+type ReplayedCluster struct {
 	*rebuild.Cluster
-	// Last is the record whose cut the mirror has reached.
+	// Last is the record whose cut the replayed cluster has reached.
 	Last *Record
 
 	repo *repository.Repository
@@ -38,13 +41,13 @@ type Mirror struct {
 	tail *Tail
 	// pending holds the records after Last, sorted by cut.
 	pending []*Record
-	logs    map[raft.GroupID]*mirroredLog
+	logs    map[raft.GroupID]*replayedLog
 	// isTorn is true if applying a record has failed, so that the groups are at different cuts.
 	isTorn bool
 }
 
-// mirroredLog is a Mirror's position in the log of a group.
-type mirroredLog struct {
+// replayedLog is a ReplayedCluster's position in the log of a group.
+type replayedLog struct {
 	// unapplied holds the entries that were read, but come after the cut.
 	unapplied []raft.Entry
 	// lastIndex is the index of the last entry that was read.
@@ -53,30 +56,32 @@ type mirroredLog struct {
 	ended bool
 }
 
-// OpenMirror rebuilds a cluster as of its latest record, or returns ErrGap. It makes dir, and Close removes it.
-func OpenMirror(ctx context.Context, repo *repository.Repository, cluster, dir string,
-	progress Progress) (*Mirror, error) {
+// OpenReplayedCluster rebuilds a cluster as of its latest record, or returns ErrGap. It makes dir, and Close removes
+// it.
+func OpenReplayedCluster(ctx context.Context, repo *repository.Repository, cluster, dir string,
+	progress Progress) (*ReplayedCluster, error) {
 	records, err := LoadRecords(ctx, repo)
 	if err != nil {
 		return nil, err
 	}
-	return OpenMirrorFrom(ctx, repo, cluster, records, dir, progress)
+	return OpenReplayedClusterFrom(ctx, repo, cluster, records, dir, progress)
 }
 
-// OpenMirrorFrom is like OpenMirror, but uses only the given records, which must be sorted by cut.
-func OpenMirrorFrom(ctx context.Context, repo *repository.Repository, cluster string, records []*Record, dir string,
-	progress Progress) (*Mirror, error) {
+// OpenReplayedClusterFrom is like OpenReplayedCluster, but uses only the given records, which must be sorted by cut.
+func OpenReplayedClusterFrom(ctx context.Context, repo *repository.Repository, cluster string, records []*Record, dir string,
+	progress Progress) (*ReplayedCluster, error) {
 	clusterRecords := RecordsOf(cluster, records)
 	if len(clusterRecords) == 0 {
 		return nil, fmt.Errorf("%s has %w of cluster %s yet", repo, ErrNoArchive, cluster)
 	}
-	// Do not fall back to an earlier cut. The mirror would find no new records, and so appear to be up to date.
+	// Do not fall back to an earlier cut. The replayed cluster would find no new records, and so appear to be up to
+	// date.
 	latest := clusterRecords[len(clusterRecords)-1]
 	p, err := PlanForMoment(clusterRecords, latest.Cut)
 	if err != nil {
 		return nil, fmt.Errorf("%w before record %s, which only a new backup can close", ErrGap, latest.Name)
 	}
-	m := &Mirror{repo: repo, dir: dir, logs: make(map[raft.GroupID]*mirroredLog)}
+	m := &ReplayedCluster{repo: repo, dir: dir, logs: make(map[raft.GroupID]*replayedLog)}
 	m.Last = clusterRecords[slices.IndexFunc(clusterRecords, func(r *Record) bool { return r.Cut >= p.Cut })]
 	if n := m.Last.Shards; n == 0 || n&(n-1) != 0 {
 		return nil, fmt.Errorf("backup %s has %d shards: %w", m.Last.Name, n, repository.ErrDamaged)
@@ -98,10 +103,10 @@ func OpenMirrorFrom(ctx context.Context, repo *repository.Repository, cluster st
 }
 
 // IsTorn reports whether a failure has left the groups at different cuts.
-func (m *Mirror) IsTorn() bool { return m.isTorn }
+func (m *ReplayedCluster) IsTorn() bool { return m.isTorn }
 
 // SettleAtCut resolves the transactions that were in progress at the cut of Last. A failure matches ErrGap.
-func (m *Mirror) SettleAtCut() error {
+func (m *ReplayedCluster) SettleAtCut() error {
 	if err := m.Settle(m.Last.Shards); err != nil {
 		m.isTorn = true
 		return AsGap(fmt.Errorf("cannot end the transactions of record %s: %w", m.Last.Name, err))
@@ -109,17 +114,17 @@ func (m *Mirror) SettleAtCut() error {
 	return nil
 }
 
-// Close frees what the mirror has stored.
-func (m *Mirror) Close() error { return errors.Join(m.Cluster.Close(), os.RemoveAll(m.dir)) }
+// Close frees what the replayed cluster has stored.
+func (m *ReplayedCluster) Close() error { return errors.Join(m.Cluster.Close(), os.RemoveAll(m.dir)) }
 
-func (m *Mirror) install(ctx context.Context, p *Plan, progress Progress) error {
+func (m *ReplayedCluster) install(ctx context.Context, p *Plan, progress Progress) error {
 	b := &builder{repo: m.repo, cluster: m.Cluster, bytesRead: Meter{progress: progress, parts: 1}}
 	b.bytesRead.AddPartSize(p.Bytes)
 	tasks, ctx := errgroup.WithContext(ctx)
 	tasks.SetLimit(groupsAtOnce)
 	for i := range p.groups {
 		g := &p.groups[i]
-		log := new(mirroredLog)
+		log := new(replayedLog)
 		m.logs[raft.GroupID(g.ID)] = log
 		tasks.Go(func() error {
 			if err := b.installStart(ctx, g); err != nil {
@@ -134,8 +139,8 @@ func (m *Mirror) install(ctx context.Context, p *Plan, progress Progress) error 
 // CatchUp applies new records, and reports whether there were any. It may leave some for the next call. If listAll is
 // true, it lists every record, and returns false only if the location has nothing newer.
 //
-// If the location fails, the mirror stays at the cut of Last. After ErrGap no further call will succeed.
-func (m *Mirror) CatchUp(ctx context.Context, listAll bool) (bool, error) {
+// If the location fails, the replayed cluster stays at the cut of Last. After ErrGap no further call will succeed.
+func (m *ReplayedCluster) CatchUp(ctx context.Context, listAll bool) (bool, error) {
 	if err := m.poll(ctx, listAll); err != nil {
 		return false, err
 	}
@@ -166,7 +171,7 @@ func (m *Mirror) CatchUp(ctx context.Context, listAll bool) (bool, error) {
 }
 
 // IsBehind reports whether CatchUp has left records for its next call.
-func (m *Mirror) IsBehind() bool { return len(m.pending) > 0 }
+func (m *ReplayedCluster) IsBehind() bool { return len(m.pending) > 0 }
 
 // isConcurrentBackup reports whether r is a backup rather than an archive's record, and its cut is less than
 // backupAheadMin after last.Cut.
@@ -175,7 +180,7 @@ func (r *Record) isConcurrentBackup(last *Record) bool {
 }
 
 // poll adds new records to m.pending.
-func (m *Mirror) poll(ctx context.Context, listAll bool) error {
+func (m *ReplayedCluster) poll(ctx context.Context, listAll bool) error {
 	records, err := m.tail.Next(ctx, listAll)
 	for _, r := range records {
 		if r.Cut > m.Last.Cut && !r.isConcurrentBackup(m.Last) {
@@ -186,8 +191,8 @@ func (m *Mirror) poll(ctx context.Context, listAll bool) error {
 	return err
 }
 
-// isContinuedBy reports whether a record continues the log of every group from the mirror's position.
-func (m *Mirror) isContinuedBy(r *Record) bool {
+// isContinuedBy reports whether a record continues the log of every group from the replayed cluster's position.
+func (m *ReplayedCluster) isContinuedBy(r *Record) bool {
 	// unmatchedGroups becomes 0 if the record has every group whose log has not ended.
 	unmatchedGroups := 0
 	for i := range r.Groups {
@@ -210,9 +215,9 @@ func (m *Mirror) isContinuedBy(r *Record) bool {
 	return unmatchedGroups == 0 && r.Shards == m.Last.Shards
 }
 
-// apply advances all groups to the cut of r, which must continue the mirror's logs (see Mirror.isContinuedBy). It is
-// safe to repeat.
-func (m *Mirror) apply(ctx context.Context, r *Record) error {
+// apply advances all groups to the cut of r, which must continue the replayed cluster's logs (see
+// ReplayedCluster.isContinuedBy). It is safe to repeat.
+func (m *ReplayedCluster) apply(ctx context.Context, r *Record) error {
 	logs, err := downloadLogs(ctx, m.repo, r, m.dir)
 	if IsDamage(err) {
 		return AsGap(err)
@@ -228,7 +233,7 @@ func (m *Mirror) apply(ctx context.Context, r *Record) error {
 	return nil
 }
 
-func (m *Mirror) applyDownload(r *Record, logs *download) error {
+func (m *ReplayedCluster) applyDownload(r *Record, logs *download) error {
 	m.Advance(r.Cut)
 	groups := make(map[raft.GroupID]*Group)
 	for i := range r.Groups {
@@ -238,7 +243,7 @@ func (m *Mirror) applyDownload(r *Record, logs *download) error {
 			if err := m.Found(id); err != nil {
 				return AsGap(err)
 			}
-			m.logs[id] = new(mirroredLog)
+			m.logs[id] = new(replayedLog)
 		}
 	}
 	var tasks errgroup.Group
@@ -250,7 +255,7 @@ func (m *Mirror) applyDownload(r *Record, logs *download) error {
 	return tasks.Wait()
 }
 
-// AsGap wraps err in ErrGap, to show that the mirror can no longer be used.
+// AsGap wraps err in ErrGap, to show that the replayed cluster can no longer be used.
 func AsGap(err error) error {
 	if errors.Is(err, ErrGap) {
 		return err
@@ -259,7 +264,7 @@ func AsGap(err error) error {
 }
 
 // applyLog applies the log of a group up to the cut, and keeps the entries after it.
-func (m *Mirror) applyLog(g *Group, log *mirroredLog, source entrySource) error {
+func (m *ReplayedCluster) applyLog(g *Group, log *replayedLog, source entrySource) error {
 	id := raft.GroupID(g.ID)
 	passedCut := false
 	apply := func(entries []raft.Entry) (err error) {
@@ -305,7 +310,7 @@ type (
 )
 
 // storedEntries reads the log of a group from the location. All bytes are also written to progress, which counts them.
-func (m *Mirror) storedEntries(ctx context.Context, g *Group, progress io.Writer) entrySource {
+func (m *ReplayedCluster) storedEntries(ctx context.Context, g *Group, progress io.Writer) entrySource {
 	return func(do entryVisitor) error {
 		for _, part := range g.Log {
 			stream := m.repo.Read(ctx, part)
@@ -331,7 +336,7 @@ func decodeEntries(log io.Reader, do entryVisitor) error {
 	}
 }
 
-// IsPermanent reports whether an error of a Mirror or a Target is permanent.
+// IsPermanent reports whether an error of a ReplayedCluster or a Target is permanent.
 func IsPermanent(err error) bool {
 	return errors.As(err, new(finalError)) || errors.Is(err, ErrOtherCluster) ||
 		errors.Is(err, raft.ErrNewerVersion) || errors.Is(err, errNewerRecord)
