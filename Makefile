@@ -60,6 +60,7 @@ comma := ,
 
 lint: export GOGC := 200
 lint: fmt-check size-check generated ## formatting, vet, staticcheck (of all build tags), sizes of files, generated code
+	$(call timed,conditions,$(GO) run ./tests/conditions)
 	$(call timed,vet,$(GO) vet -tags $(TAGS) ./... && $(GO) vet $(UNTAGGED))
 	$(call timed,staticcheck,$(GO) tool staticcheck -tags $(TAGS) ./... && $(GO) tool staticcheck $(UNTAGGED))
 	$(call timed,variants,(for tag in $(VARIANTS); do packages=$$(git grep -l "^//go:build $$tag\$$" -- '*.go' | $(PACKAGES)); \
