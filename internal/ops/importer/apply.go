@@ -111,7 +111,7 @@ func (a *applier) announce(ctx context.Context) error {
 	next.HasPending = true
 	a.hasAnnounced = true
 	// If this fails, announce runs again after the next attempt.
-	_ = a.im.commit(ctx, a.index, a.position.version, next, nil)
+	_ = a.im.positions.commit(ctx, a.index, a.position.version, next, nil)
 	err := a.reload(ctx)
 	if a.position.Offset != next.Offset {
 		// An earlier attempt to commit steps has succeeded after all.
@@ -151,7 +151,7 @@ func (a *applier) tryCommit(ctx context.Context, steps []step) error {
 		}
 	}
 	began := time.Now()
-	failure := a.im.commit(ctx, a.index, oldVersion, next, steps)
+	failure := a.im.positions.commit(ctx, a.index, oldVersion, next, steps)
 	a.resize(len(steps), time.Since(began))
 	if err := a.reload(ctx); err != nil {
 		return err
@@ -182,10 +182,10 @@ func (a *applier) resize(steps int, took time.Duration) {
 
 // reload reads the position, and forgets the steps before it.
 func (a *applier) reload(ctx context.Context) (err error) {
-	if a.position, err = a.im.readPosition(ctx, a.index); err != nil {
+	if a.position, err = a.im.positions.read(ctx, a.index); err != nil {
 		return err
 	}
-	if a.position.RunID != a.im.runID || a.position.sealed {
+	if a.position.RunID != a.im.positions.runID || a.position.sealed {
 		return errOtherImporter
 	}
 	a.im.commands.Add(a.queue.drop(a.position.Offset))

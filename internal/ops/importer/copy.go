@@ -125,13 +125,13 @@ func sizeOf(dumps []*dump) (bytes int64) {
 // unchanged since it cleared the cluster.
 func (im *Import) replace(ctx context.Context, positions []position, dumps []*dump) (_ []position, counts Counts, err error) {
 	im.begin(Writing, sizeOf(dumps))
-	positions, err = im.swap(ctx, positions, make([]position, len(positions)))
+	positions, err = im.positions.swap(ctx, positions, make([]position, len(positions)))
 	if err != nil {
 		return nil, counts, err
 	}
 	if current, err := backup.FindImport(ctx, im.options.Nodes, Name); err != nil || current == nil || current.IsComplete {
 		// The import has already ended, which is why the position key was absent. Remove it again.
-		return nil, counts, cmp.Or(err, im.deletePositions(ctx), errOtherImporter)
+		return nil, counts, cmp.Or(err, im.positions.deleteAll(ctx), errOtherImporter)
 	}
 	rank := positions[0].version
 	im.target.SetRank(rank)
@@ -158,14 +158,14 @@ func (im *Import) replace(ctx context.Context, positions []position, dumps []*du
 // rank wins, because the other is fenced off.
 func (im *Import) reclaim(ctx context.Context, rank uint64) (positions []position, err error) {
 	for range claimTries {
-		old, err := im.readPosition(ctx, 0)
+		old, err := im.positions.read(ctx, 0)
 		if err != nil {
 			return nil, err
 		}
 		if !old.isCopying() || old.Rank > rank {
 			break
 		}
-		if positions, err = im.swap(ctx, []position{old}, []position{{Rank: rank}}); !errors.Is(err, errOtherImporter) {
+		if positions, err = im.positions.swap(ctx, []position{old}, []position{{Rank: rank}}); !errors.Is(err, errOtherImporter) {
 			return positions, err
 		}
 	}

@@ -63,13 +63,13 @@ func (im *Import) findTarget(ctx context.Context) error {
 		}
 	}
 	// Check that the user has the right to access keys.
-	_, err = im.readPosition(ctx, 0)
+	_, err = im.positions.read(ctx, 0)
 	return err
 }
 
 // checkContinues fails if the cluster has a complete copy that cannot be continued from these masters.
 func (im *Import) checkContinues(ctx context.Context, masters []*master) error {
-	positions, err := im.readPositions(ctx)
+	positions, err := im.positions.readAll(ctx)
 	if err != nil || positions[0].isCopying() {
 		return err
 	}

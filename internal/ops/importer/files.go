@@ -88,7 +88,7 @@ func (v *inventory) id() (string, error) {
 // checkEarlierImport reads the positions of a closed cluster, and fails if the files must not replace its keys. If an
 // earlier run has written all keys of the files, isStored is true.
 func (v *inventory) checkEarlierImport(ctx context.Context, id string) (positions []position, isStored bool, err error) {
-	positions, err = v.im.readPositions(ctx)
+	positions, err = v.im.positions.readAll(ctx)
 	switch {
 	case err != nil:
 		return nil, false, err
@@ -143,7 +143,7 @@ func (im *Import) loadFiles(ctx context.Context, v *inventory, positions []posit
 		err = v.checkUnchanged()
 	}
 	if err == nil {
-		_, err = im.swap(ctx, positions, []position{{ID: id, sealed: true}})
+		_, err = im.positions.swap(ctx, positions, []position{{ID: id, sealed: true}})
 	}
 	return counts, err
 }

@@ -32,7 +32,7 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 	if im.target == nil {
 		return im.noImportError(ctx)
 	}
-	positions, err := im.readPositions(ctx)
+	positions, err := im.positions.readAll(ctx)
 	switch {
 	case err != nil:
 		return err
@@ -241,7 +241,7 @@ func (im *Import) awaitCaughtUp(ctx context.Context, masters []*master, lagAllow
 	for i := 0; i < len(masters); {
 		// Check the time before the read, which may be slow.
 		isLate := time.Since(began) > timeout
-		p, err := im.readPosition(ctx, masters[i].index)
+		p, err := im.positions.read(ctx, masters[i].index)
 		switch m := masters[i]; {
 		case err != nil:
 			return err

@@ -73,7 +73,7 @@ func withForkAdvice(fork error, positions []position) error {
 // files may have the only copy of those commands, and claiming the positions would end that import. The masters must
 // have passed checkResume.
 func (im *Import) awaitOldImport(ctx context.Context, masters []*master) error {
-	positions, err := im.readPositions(ctx)
+	positions, err := im.positions.readAll(ctx)
 	if err != nil || im.options.AcceptLoss || positions[0].isCopying() || positions[0].sealed {
 		return err
 	}

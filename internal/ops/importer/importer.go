@@ -50,9 +50,8 @@ type Options struct {
 
 // Import is one run of an import. Call one of FromFiles, FromServer, Finish, CheckFiles and CheckLive, once.
 type Import struct {
-	options Options
-	// runID identifies this process in positions.
-	runID string
+	options   Options
+	positions positionStore
 	// target is nil until the cluster is closed.
 	target *backup.Target
 	// source is the server that was given to FromServer.
@@ -73,7 +72,9 @@ type Import struct {
 }
 
 // New returns an import that has not begun.
-func New(o Options) *Import { return &Import{options: o, runID: rand.Text()} }
+func New(o Options) *Import {
+	return &Import{options: o, positions: positionStore{client: o.Client, runID: rand.Text()}}
+}
 
 // Stage is a phase of an import.
 type Stage int
@@ -184,7 +185,7 @@ func (im *Import) hasPosition(ctx context.Context) bool {
 // once. It returns backup.ErrAbandoned if keys were deleted before the groups were marked as complete.
 func (im *Import) open(ctx context.Context) error {
 	err := im.target.CompleteImport(ctx, func() (bool, error) {
-		p, err := im.readPosition(ctx, 0)
+		p, err := im.positions.read(ctx, 0)
 		return p.sealed, err
 	})
 	if errors.Is(err, backup.ErrAbandoned) {
@@ -207,21 +208,21 @@ const filePositionTTL = time.Minute
 // A file import keeps its position until all groups are open, because nothing else tells a later run which files were
 // imported. The key cannot expire earlier, because its group's clock is held, and that group opens last.
 func (im *Import) openComplete(ctx context.Context) error {
-	p, err := im.readPosition(ctx, 0)
+	p, err := im.positions.read(ctx, 0)
 	switch {
 	case err != nil:
 	case p.isFromFiles():
 		expiresAt := time.Now().Add(filePositionTTL).UnixMilli()
-		err = im.runOnPosition(ctx, p, "PEXPIREAT", strconv.FormatInt(expiresAt, 10))
+		err = im.positions.runOnFirst(ctx, p, "PEXPIREAT", strconv.FormatInt(expiresAt, 10))
 	default:
-		err = im.deletePositions(ctx)
+		err = im.positions.deleteAll(ctx)
 	}
 	if err == nil {
 		err = im.target.OpenImport(ctx)
 	}
 	if err == nil && p.isFromFiles() {
-		if current, _ := im.readPosition(ctx, 0); current.RunID == p.RunID {
-			_ = im.runOnPosition(ctx, current, "DEL") // If this fails, the key expires.
+		if current, _ := im.positions.read(ctx, 0); current.RunID == p.RunID {
+			_ = im.positions.runOnFirst(ctx, current, "DEL") // If this fails, the key expires.
 		}
 	}
 	return err
@@ -248,7 +249,7 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 	ctx, cancel := context.WithTimeout(ctx, cleanUpTimeout)
 	defer cancel()
 	// Read the positions first, because they are deleted only after the groups are marked as complete.
-	positions, readErr := im.readPositions(ctx)
+	positions, readErr := im.positions.readAll(ctx)
 	target, err := backup.FindImport(ctx, im.options.Nodes, Name)
 	switch {
 	case err != nil || readErr != nil:
@@ -260,19 +261,19 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 			return err
 		}
 		return errEnded
-	case errors.Is(cause, errOtherImporter), positions[0].RunID != im.runID && positions[0].RunID != "":
+	case errors.Is(cause, errOtherImporter), positions[0].RunID != im.positions.runID && positions[0].RunID != "":
 		return errOtherImporter
 	}
 	if keepErr := im.adviseToKeep(ctx, cause, positions); keepErr != nil {
 		return keepErr
 	}
 	switch {
-	case positions[0].RunID == im.runID && (positions[0].isCopying() || errors.Is(cause, errDamaged)):
+	case positions[0].RunID == im.positions.runID && (positions[0].isCopying() || errors.Is(cause, errDamaged)):
 		if backup.Abandon(ctx, Name, im.options.Nodes) == nil {
 			return fmt.Errorf("%w. The cluster is open, and has no keys", cause)
 		}
 	case errors.As(cause, new(stuckError)):
-		if positions[0].RunID == im.runID {
+		if positions[0].RunID == im.positions.runID {
 			im.markEnded(ctx, positions, false /* onlyCopy */)
 		}
 		return fmt.Errorf("%w. %s", cause, startOverAdvice)
@@ -282,9 +283,9 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 
 // howEnded returns how another command has ended the import. It is called when groups turn out to be open.
 func (im *Import) howEnded(ctx context.Context, first position) error {
-	if first.RunID == im.runID && first.isCopying() {
+	if first.RunID == im.positions.runID && first.isCopying() {
 		// This process wrote the position after the import had ended.
-		if err := im.deletePositions(ctx); err != nil {
+		if err := im.positions.deleteAll(ctx); err != nil {
 			return err
 		}
 	}

@@ -50,7 +50,7 @@ func (im *Import) CheckAbandon(ctx context.Context, credentials remote.Server, w
 	if im.target, err = backup.FindImport(ctx, im.options.Nodes, Name); err != nil || im.target == nil || im.target.IsComplete {
 		return err
 	}
-	positions, err := im.readPositions(ctx)
+	positions, err := im.positions.readAll(ctx)
 	if errors.As(err, new(stuckError)) {
 		// The position key was not written by an import.
 		return nil
@@ -170,7 +170,7 @@ func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []pos
 	} else {
 		return nil
 	}
-	if positions[0].RunID == im.runID || !slices.ContainsFunc(positions, func(p position) bool { return p.HasPending }) {
+	if positions[0].RunID == im.positions.runID || !slices.ContainsFunc(positions, func(p position) bool { return p.HasPending }) {
 		im.markEnded(ctx, positions, true /* onlyCopy */)
 	}
 	return cause
@@ -180,10 +180,10 @@ func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []pos
 func (im *Import) markEnded(ctx context.Context, positions []position, onlyCopy bool) {
 	marked := slices.Clone(positions)
 	for i := range marked {
-		marked[i].EndedRunID = im.runID
+		marked[i].EndedRunID = im.positions.runID
 		marked[i].MayBeOnlyCopy = marked[i].MayBeOnlyCopy || onlyCopy
 	}
-	_, _ = im.swap(ctx, positions, marked) // The advice holds even if this fails.
+	_, _ = im.positions.swap(ctx, positions, marked) // The advice holds even if this fails.
 }
 
 // markLost reports whether one of the masters has lost data, and sets MayBeOnlyCopy in its position. CheckAbandon needs
@@ -196,7 +196,7 @@ func (im *Import) markLost(ctx context.Context, masters []*master, positions []p
 			lost = true
 			if !p.MayBeOnlyCopy {
 				p.MayBeOnlyCopy = true
-				_ = im.commit(ctx, m.index, p.version, p, nil) // Without the mark, CheckAbandon still warns.
+				_ = im.positions.commit(ctx, m.index, p.version, p, nil) // Without the mark, CheckAbandon still warns.
 			}
 		}
 	}

@@ -65,7 +65,7 @@ func (im *Import) FromServer(ctx context.Context, source remote.Server) error {
 // checkResume fails if the cluster has a copy from other masters. It comes before the positions are claimed, so that a
 // wrong address does not end a running import, which may still have writes to apply.
 func (im *Import) checkResume(ctx context.Context, masters []*master) error {
-	positions, err := im.readPositions(ctx)
+	positions, err := im.positions.readAll(ctx)
 	if err != nil || positions[0].isCopying() {
 		return err
 	}
@@ -105,7 +105,7 @@ func earliest(masters []*master) int64 {
 
 // follow keeps the cluster in step with the source until something fails. It copies again if that may help.
 func (im *Import) follow(ctx context.Context, source remote.Server, masters []*master) error {
-	positions, err := im.claim(ctx)
+	positions, err := im.positions.claim(ctx)
 	if err != nil {
 		return err
 	}
@@ -138,7 +138,7 @@ func (im *Import) follow(ctx context.Context, source remote.Server, masters []*m
 
 // checkReplace returns an error if new copies from these masters must not replace the cluster's complete copy.
 func (im *Import) checkReplace(ctx context.Context, masters []*master) error {
-	positions, err := im.readPositions(ctx)
+	positions, err := im.positions.readAll(ctx)
 	if err != nil || positions[0].isCopying() {
 		return err
 	}
@@ -250,7 +250,7 @@ func (im *Import) advanceClock(ctx context.Context, streams []*stream) error {
 func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*master,
 	streams []*stream) ([]position, error) {
 	began := time.Now()
-	positions, err := im.readPositions(ctx)
+	positions, err := im.positions.readAll(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -285,7 +285,7 @@ func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*ma
 	for i := range next {
 		next[i].Database = dumps[i].database
 	}
-	if positions, err = im.swap(ctx, positions, next); err == nil {
+	if positions, err = im.positions.swap(ctx, positions, next); err == nil {
 		im.note("Copied %v in %v", counts, time.Since(began).Round(100*time.Millisecond))
 		removeSpares(im.sparesOf(masters))
 		im.warnOfSpares()
@@ -318,11 +318,11 @@ func (im *Import) fetchAll(ctx context.Context, loops *errgroup.Group, masters [
 // if a second copy may lack keys of the first, because a master has evicted them while it prepared the copy.
 func (im *Import) prepareReplace(ctx context.Context, masters []*master, streams []*stream,
 	next []position) ([]position, error) {
-	current, err := im.readPositions(ctx)
+	current, err := im.positions.readAll(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if slices.ContainsFunc(current, func(p position) bool { return p.RunID != im.runID }) {
+	if slices.ContainsFunc(current, func(p position) bool { return p.RunID != im.positions.runID }) {
 		return nil, errOtherImporter
 	}
 	for i := 0; i < len(masters) && err == nil; i++ {

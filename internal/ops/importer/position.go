@@ -160,11 +160,18 @@ func withRetries(ctx context.Context, request func(context.Context) error) error
 	}
 }
 
-// readPosition returns the zero position if the key does not exist.
-func (im *Import) readPosition(ctx context.Context, master int) (p position, err error) {
+// positionStore reads and changes the positions in the cluster, on behalf of one process.
+type positionStore struct {
+	client *client.Client
+	// runID identifies this process in positions.
+	runID string
+}
+
+// read returns the zero position if the key does not exist.
+func (ps *positionStore) read(ctx context.Context, master int) (p position, err error) {
 	var item client.Item
 	err = withRetries(ctx, func(ctx context.Context) (err error) {
-		if item, err = im.options.Client.Get(ctx, positionKey(master)); errors.Is(err, client.ErrNotFound) {
+		if item, err = ps.client.Get(ctx, positionKey(master)); errors.Is(err, client.ErrNotFound) {
 			return nil
 		}
 		return err
@@ -184,10 +191,10 @@ func (im *Import) readPosition(ctx context.Context, master int) (p position, err
 	return p, nil
 }
 
-// readPositions returns at least one position.
-func (im *Import) readPositions(ctx context.Context) (positions []position, err error) {
+// readAll returns at least one position.
+func (ps *positionStore) readAll(ctx context.Context) (positions []position, err error) {
 	for i := 0; i == 0 || i < positions[0].Masters; i++ {
-		p, err := im.readPosition(ctx, i)
+		p, err := ps.read(ctx, i)
 		if err != nil {
 			return nil, err
 		}
@@ -198,14 +205,14 @@ func (im *Import) readPositions(ctx context.Context) (positions []position, err 
 
 // swap replaces the positions atomically, and returns the new ones with their versions. It returns errOtherImporter if
 // an old position has changed or is sealed. The slice next must be at least as long as the slice old.
-func (im *Import) swap(ctx context.Context, old, next []position) (stored []position, err error) {
+func (ps *positionStore) swap(ctx context.Context, old, next []position) (stored []position, err error) {
 	if old[0].sealed {
 		return nil, errOtherImporter
 	}
 	err = withRetries(ctx, func(ctx context.Context) error {
-		txn := im.options.Client.Txn()
+		txn := ps.client.Txn()
 		for i := range next {
-			next[i].RunID = im.runID
+			next[i].RunID = ps.runID
 			next[i].Masters = len(next)
 			if i < len(old) {
 				txn.If(client.VersionIs(positionKey(i), old[i].version))
@@ -217,7 +224,7 @@ func (im *Import) swap(ctx context.Context, old, next []position) (stored []posi
 	})
 	if err == nil {
 		// Read the result back, because the compare also fails if an earlier attempt has succeeded.
-		stored, err = im.readPositions(ctx)
+		stored, err = ps.readAll(ctx)
 	}
 	isSame := func(a, b position) bool { return bytes.Equal(a.encode(), b.encode()) }
 	if err == nil && !slices.EqualFunc(stored, next, isSame) {
@@ -230,17 +237,78 @@ func (im *Import) swap(ctx context.Context, old, next []position) (stored []posi
 const claimTries = 3
 
 // claim writes this process's ID into the positions, which stops any other importer.
-func (im *Import) claim(ctx context.Context) (claimed []position, err error) {
+func (ps *positionStore) claim(ctx context.Context) (claimed []position, err error) {
 	for range claimTries {
 		var old []position
-		if old, err = im.readPositions(ctx); err != nil {
+		if old, err = ps.readAll(ctx); err != nil {
 			return nil, err
 		}
-		if claimed, err = im.swap(ctx, old, slices.Clone(old)); !errors.Is(err, errOtherImporter) {
+		if claimed, err = ps.swap(ctx, old, slices.Clone(old)); !errors.Is(err, errOtherImporter) {
 			break
 		}
 	}
 	return claimed, err
+}
+
+func (ps *positionStore) deleteAll(ctx context.Context) error {
+	positions, err := ps.readAll(ctx)
+	if err != nil || positions[0].version == 0 {
+		return err
+	}
+	return withRetries(ctx, func(ctx context.Context) error {
+		txn := ps.client.Txn()
+		for i := range positions {
+			txn.Then(client.DeleteOp(positionKey(i)))
+		}
+		_, err := txn.Commit(ctx)
+		return err
+	})
+}
+
+// commit makes one attempt to run commands and update a position in one transaction. It cannot use the client's typed
+// methods, because the commands may use several databases.
+func (ps *positionStore) commit(ctx context.Context, master int, version uint64, next position, steps []step) error {
+	key := []byte(positionKey(master))
+	q := &flotillav1.Request{
+		Compares: []*flotillav1.Compare{{Target: flotillav1.Compare_VERSION, Key: key, Version: version}},
+	}
+	add := func(run *flotillav1.Run) { q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}) }
+	for _, s := range steps {
+		if s.run != nil {
+			add(s.run)
+		}
+	}
+	// Set the position last, because a FLUSHDB among the steps would delete it.
+	add(&flotillav1.Run{Args: [][]byte{[]byte("SET"), key, next.encode()}, Keys: []uint32{1}})
+	q.TimeoutMs = uint32((requestTimeout + limits.ExtraTime(bytesOf(steps))).Milliseconds())
+	return ps.submit(ctx, q)
+}
+
+// runOnFirst runs a Redis command on the key of the first position, unless the key has changed since p was read.
+func (ps *positionStore) runOnFirst(ctx context.Context, p position, command string, args ...string) error {
+	key := []byte(firstKey)
+	run := &flotillav1.Run{Args: [][]byte{[]byte(command), key}, Keys: []uint32{1}}
+	for _, arg := range args {
+		run.Args = append(run.Args, []byte(arg))
+	}
+	return withRetries(ctx, func(ctx context.Context) error {
+		return ps.submit(ctx, &flotillav1.Request{
+			Compares:  []*flotillav1.Compare{{Target: flotillav1.Compare_VERSION, Key: key, Version: p.version}},
+			Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
+			TimeoutMs: uint32(requestTimeout.Milliseconds()),
+		})
+	})
+}
+
+func (ps *positionStore) submit(ctx context.Context, q *flotillav1.Request) error {
+	answer := make(chan error, 1)
+	ps.client.Submit(q, func(_ *flotillav1.Response, err error) { answer <- err })
+	select {
+	case err := <-answer:
+		return err
+	case <-ctx.Done():
+		return fmt.Errorf("a transaction is under way: %w", ctx.Err())
+	}
 }
 
 // errNoCopy means that the cluster cannot be opened yet.
@@ -270,7 +338,7 @@ func (im *Import) seal(ctx context.Context) error {
 // state returns the state of the import. A sealed import counts as complete, although it can still be abandoned.
 func (im *Import) state(ctx context.Context) (backup.ImportState, error) {
 	// Read the position first, because it is deleted only after the groups are marked as complete.
-	p, err := im.readPosition(ctx, 0)
+	p, err := im.positions.read(ctx, 0)
 	switch {
 	case err != nil:
 		return backup.ImportUndecided, err
@@ -278,65 +346,4 @@ func (im *Import) state(ctx context.Context) (backup.ImportState, error) {
 		return backup.ImportComplete, nil
 	}
 	return im.target.ImportState(ctx)
-}
-
-func (im *Import) deletePositions(ctx context.Context) error {
-	positions, err := im.readPositions(ctx)
-	if err != nil || positions[0].version == 0 {
-		return err
-	}
-	return withRetries(ctx, func(ctx context.Context) error {
-		txn := im.options.Client.Txn()
-		for i := range positions {
-			txn.Then(client.DeleteOp(positionKey(i)))
-		}
-		_, err := txn.Commit(ctx)
-		return err
-	})
-}
-
-// commit makes one attempt to run commands and update a position in one transaction. It cannot use the client's typed
-// methods, because the commands may use several databases.
-func (im *Import) commit(ctx context.Context, master int, version uint64, next position, steps []step) error {
-	key := []byte(positionKey(master))
-	q := &flotillav1.Request{
-		Compares: []*flotillav1.Compare{{Target: flotillav1.Compare_VERSION, Key: key, Version: version}},
-	}
-	add := func(run *flotillav1.Run) { q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}) }
-	for _, s := range steps {
-		if s.run != nil {
-			add(s.run)
-		}
-	}
-	// Set the position last, because a FLUSHDB among the steps would delete it.
-	add(&flotillav1.Run{Args: [][]byte{[]byte("SET"), key, next.encode()}, Keys: []uint32{1}})
-	q.TimeoutMs = uint32((requestTimeout + limits.ExtraTime(bytesOf(steps))).Milliseconds())
-	return im.submit(ctx, q)
-}
-
-// runOnPosition runs a Redis command on the key of the first position, unless the key has changed since p was read.
-func (im *Import) runOnPosition(ctx context.Context, p position, command string, args ...string) error {
-	key := []byte(firstKey)
-	run := &flotillav1.Run{Args: [][]byte{[]byte(command), key}, Keys: []uint32{1}}
-	for _, arg := range args {
-		run.Args = append(run.Args, []byte(arg))
-	}
-	return withRetries(ctx, func(ctx context.Context) error {
-		return im.submit(ctx, &flotillav1.Request{
-			Compares:  []*flotillav1.Compare{{Target: flotillav1.Compare_VERSION, Key: key, Version: p.version}},
-			Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
-			TimeoutMs: uint32(requestTimeout.Milliseconds()),
-		})
-	})
-}
-
-func (im *Import) submit(ctx context.Context, q *flotillav1.Request) error {
-	answer := make(chan error, 1)
-	im.options.Client.Submit(q, func(_ *flotillav1.Response, err error) { answer <- err })
-	select {
-	case err := <-answer:
-		return err
-	case <-ctx.Done():
-		return fmt.Errorf("a transaction is under way: %w", ctx.Err())
-	}
 }

@@ -109,7 +109,7 @@ func (im *Import) awaitLost(ctx context.Context, source remote.Server, positions
 // checkRemainingServers surveys the source. It returns the addresses of the masters that the import can still follow,
 // by the index of their positions. It fails if any other server may have writes that the cluster lacks.
 func (im *Import) checkRemainingServers(ctx context.Context, source remote.Server) (survivors map[int]string, err error) {
-	positions, err := im.readPositions(ctx)
+	positions, err := im.positions.readAll(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +157,7 @@ var errStillApplies = errors.New("flotilla import still applies commands: stop t
 // stopped reporting its lag. The positions of surviving masters are ignored, because they advance with each ping.
 func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) error {
 	readLostPositions := func() (lost []position, err error) {
-		positions, err := im.readPositions(ctx)
+		positions, err := im.positions.readAll(ctx)
 		for i, p := range positions {
 			if survivors[i] == "" {
 				lost = append(lost, p)
