@@ -256,7 +256,7 @@ func (b *backup) finish(shards int) {
 		w.fail("Backup", "cut %d: %v", b.cut, err)
 		return
 	}
-	o := w.readAll()
+	o := w.txnBuilder.readAll()
 	o.conditionsHeld = true
 	o.backup = true
 	o.then = slices.DeleteFunc(o.then, func(read *op) bool {

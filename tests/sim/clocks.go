@@ -53,7 +53,7 @@ func (w *world) jumpClocksAhead() {
 	w.clocksAhead = w.clocks.jumpAhead
 	w.counts.Jumps++
 	w.note("ahead", 0, uint64(w.clocksAhead), 0, w.clocksAhead.String)
-	w.clockFaults = append(w.clockFaults, clockFault{w.now, never})
+	w.clockLog.faults = append(w.clockLog.faults, clockFault{w.now, never})
 	w.after(w.between(100*time.Millisecond, 3*time.Second), w.resetClocks)
 }
 
@@ -73,16 +73,23 @@ type clockFault struct{ from, to time.Duration }
 // have learned of the correction. At feature level 1 a group's time may stay ahead, so a jump of all clocks never
 // counts as ended.
 func (w *world) endClockFaults() {
-	for i := range w.clockFaults {
+	for i := range w.clockLog.faults {
 		if w.clocks.jumpAhead == 0 || w.rollout.level > 1 {
-			w.clockFaults[i].to = min(w.clockFaults[i].to, w.now+clockSpreadDelay)
+			w.clockLog.faults[i].to = min(w.clockLog.faults[i].to, w.now+clockSpreadDelay)
 		}
 	}
 }
 
+// clockLog records what has happened to the clocks, so that checks can allow for it.
+type clockLog struct {
+	faults []clockFault
+	// leaps lists the times at which the true time has jumped.
+	leaps []time.Duration
+}
+
 // clocksCorrect reports whether all clocks were correct during an interval.
-func (w *world) clocksCorrect(from, to time.Duration) bool {
-	return !slices.ContainsFunc(w.clockFaults, func(f clockFault) bool { return f.from < to && from < f.to })
+func (l *clockLog) clocksCorrect(from, to time.Duration) bool {
+	return !slices.ContainsFunc(l.faults, func(f clockFault) bool { return f.from < to && from < f.to })
 }
 
 // leapBy is the size of a leap, a jump of the true time that all clocks follow. It exceeds the age at which sessions
@@ -92,15 +99,15 @@ const leapBy = 61 * time.Minute
 // leapForward advances the true time by leapBy.
 func (w *world) leapForward() {
 	w.leap += leapBy
-	w.leaps = append(w.leaps, w.now)
-	w.clockFaults = append(w.clockFaults, clockFault{w.now, w.now + clockSpreadDelay})
+	w.clockLog.leaps = append(w.clockLog.leaps, w.now)
+	w.clockLog.faults = append(w.clockLog.faults, clockFault{w.now, w.now + clockSpreadDelay})
 	w.counts.Jumps++
 }
 
 // elapsed returns the true time between two simulation times, including leaps.
-func (w *world) elapsed(from, to time.Duration) time.Duration {
+func (l *clockLog) elapsed(from, to time.Duration) time.Duration {
 	d := to - from
-	for _, at := range w.leaps {
+	for _, at := range l.leaps {
 		if from < at && at < to {
 			d += leapBy
 		}

@@ -23,7 +23,7 @@ func TestWritesAfterClocksWereAhead(t *testing.T) {
 		writes := 0
 		for _, o := range w.history.ops {
 			isRefusedTxn := w.rollout.level < 2 && (o.kind == opTxn || o.inTxn)
-			if !o.writes() || !w.clocksCorrect(o.begin, o.begin) || isRefusedTxn {
+			if !o.writes() || !w.clockLog.clocksCorrect(o.begin, o.begin) || isRefusedTxn {
 				// At feature level 1, a cluster refuses transactions on several shards.
 				continue
 			}

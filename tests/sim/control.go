@@ -217,7 +217,7 @@ func (n *node) saveIdentity(id raft.NodeID) {
 func (n *node) learnMap() {
 	if m := n.control.machine; m != nil && m.State().Initialised() && !n.w.chance(5) {
 		if s, ok := n.host.Status(raft.ConfigGroup); ok && s.Leader.Node != 0 && s.Applied >= s.Commit && !s.Suspect {
-			n.mergeMap(m.Map())
+			n.control.mergeMap(m.Map())
 			return
 		}
 	}
@@ -230,15 +230,15 @@ func (n *node) learnMap() {
 		m := peer.control.shardMap
 		peer.send(n, func() {
 			if n.process == proc {
-				n.mergeMap(m)
+				n.control.mergeMap(m)
 			}
 		})
 	})
 }
 
-func (n *node) mergeMap(m *shardmap.Map) {
+func (ctl *control) mergeMap(m *shardmap.Map) {
 	if m != nil {
-		n.control.shardMap = shardmap.Merge(n.control.shardMap, m)
+		ctl.shardMap = shardmap.Merge(ctl.shardMap, m)
 	}
 }
 
@@ -367,7 +367,7 @@ func (n *node) reconcile() {
 	n.completeUpgrade(leadership, state)
 	out := leadership.reconciler.Turn(shardctrler.TurnInput{
 		Now: n.clock(), State: state, Self: n.id, Config: status, Alive: n.Alive,
-		Reports: leadership.reports, Results: leadership.results, Hints: n.takeHints(state),
+		Reports: leadership.reports, Results: leadership.results, Hints: n.control.takeHints(state),
 	})
 	leadership.results = nil
 	for _, s := range out.Sends {
@@ -379,18 +379,18 @@ func (n *node) reconcile() {
 	}
 }
 
-func (n *node) takeHints(s *shardctrler.State) (hints []shardctrler.LeaderHint) {
-	groupIDs := make([]raft.GroupID, 0, len(n.control.leaderHints))
-	for g := range n.control.leaderHints {
+func (ctl *control) takeHints(s *shardctrler.State) (hints []shardctrler.LeaderHint) {
+	groupIDs := make([]raft.GroupID, 0, len(ctl.leaderHints))
+	for g := range ctl.leaderHints {
 		groupIDs = append(groupIDs, g)
 	}
 	slices.Sort(groupIDs)
 	for _, g := range groupIDs {
-		if node := n.control.leaderHints[g]; node != 0 {
+		if node := ctl.leaderHints[g]; node != 0 {
 			hints = append(hints, shardctrler.LeaderHint{Group: g, Node: node})
 		}
 	}
-	clear(n.control.leaderHints)
+	clear(ctl.leaderHints)
 	return hints
 }
 

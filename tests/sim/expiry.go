@@ -18,7 +18,7 @@ func (o *op) ttl() time.Duration {
 // its expiry, and one when it must have expired.
 func (c *client) scheduleExpiryReads(put *op) {
 	w := c.w
-	afterExpiry := put.ttl() + w.expirySlack(w.now) + w.upTo(time.Second)
+	afterExpiry := put.ttl() + w.profile.expirySlack(w.now) + w.upTo(time.Second)
 	for _, delay := range []time.Duration{w.upTo(2 * put.ttl()), afterExpiry} {
 		w.after(delay, func() {
 			if w.history.finalReads == 0 && c.openCalls < maxCalls/2 {
@@ -32,34 +32,34 @@ func (c *client) scheduleExpiryReads(put *op) {
 // expirySlack returns how far a group's time may be from the true time when no clock has jumped. The slack has two
 // causes. Clocks run at different rates. And right after an outage, a leader knows the clocks of too few other nodes
 // to confirm its own clock, so it expires nothing.
-func (w *world) expirySlack(now time.Duration) time.Duration {
+func (p *profile) expirySlack(now time.Duration) time.Duration {
 	slack := 5 * time.Second
-	if w.profile.quiet {
+	if p.quiet {
 		slack = time.Second
 	}
-	return slack + 2*now*time.Duration(w.profile.drift)/1000
+	return slack + 2*now*time.Duration(p.drift)/1000
 }
 
 // overdueBy returns how long the value of the operation put had outlived its TTL when the operation read began, less
 // the slack. A leap of all clocks just before the read does not count, because the leader may not have learned of it
 // yet.
-func (w *world) overdueBy(put, read *op) time.Duration {
-	observedUntil := max(put.end, read.begin-w.expirySlack(read.end))
-	return w.elapsed(put.end, observedUntil) - put.ttl()
+func (hc *historyChecker) overdueBy(put, read *op) time.Duration {
+	observedUntil := max(put.end, read.begin-hc.profile.expirySlack(read.end))
+	return hc.clockLog.elapsed(put.end, observedUntil) - put.ttl()
 }
 
 // maxLateness returns how late a key may expire if it existed during the given interval. A wrong
 // clock can delay the expiry by the size of its error.
-func (w *world) maxLateness(from, to time.Duration) time.Duration {
-	if w.clocksCorrect(from, to) {
+func (hc *historyChecker) maxLateness(from, to time.Duration) time.Duration {
+	if hc.clockLog.clocksCorrect(from, to) {
 		return 0
 	}
-	return w.clocks.jumpAhead + max(maxSkew, leapBy)
+	return hc.clocks.jumpAhead + max(maxSkew, leapBy)
 }
 
 // checkExpiry checks the property Expiry: a key lives as long as its TTL says, and a value never
 // reappears after a read has missed it.
-func (w *world) checkExpiry(key string, ops []*op) {
+func (hc *historyChecker) checkExpiry(key string, ops []*op) {
 	for _, put := range ops {
 		if put.kind != opTTL || put.outcome == outcomeFailed {
 			continue
@@ -78,7 +78,7 @@ func (w *world) checkExpiry(key string, ops []*op) {
 		for _, read := range ops {
 			if read.kind == opGet && read.outcome == outcomeOK && !read.present && read.begin > writtenAt {
 				goneAt = min(goneAt, read.end)
-				w.checkEarly(put, read, ops)
+				hc.checkEarly(put, read, ops)
 			}
 		}
 		for _, read := range ops {
@@ -86,11 +86,11 @@ func (w *world) checkExpiry(key string, ops []*op) {
 				continue
 			}
 			if read.begin > goneAt {
-				w.fail("Expiry", "operation %d reads %q of %s again, which had expired at %d ms", read.id, put.value, key, goneAt.Milliseconds())
+				hc.fail("Expiry", "operation %d reads %q of %s again, which had expired at %d ms", read.id, put.value, key, goneAt.Milliseconds())
 			}
-			overdue := w.overdueBy(put, read)
-			if put.outcome == outcomeOK && overdue > w.maxLateness(put.begin, read.end) {
-				w.fail("Expiry", "operation %d reads %q of %s %v after it should have expired", read.id, put.value, key, overdue)
+			overdue := hc.overdueBy(put, read)
+			if put.outcome == outcomeOK && overdue > hc.maxLateness(put.begin, read.end) {
+				hc.fail("Expiry", "operation %d reads %q of %s %v after it should have expired", read.id, put.value, key, overdue)
 			}
 		}
 	}
@@ -98,9 +98,9 @@ func (w *world) checkExpiry(key string, ops []*op) {
 
 // checkEarly checks that a read did not miss the key before its TTL ran out. It skips the check
 // if another write may have replaced the value.
-func (w *world) checkEarly(put, read *op, ops []*op) {
+func (hc *historyChecker) checkEarly(put, read *op, ops []*op) {
 	timeLeft := put.ttl() - (read.end - put.begin)
-	if put.outcome != outcomeOK || timeLeft <= w.expirySlack(read.end) || !w.clocksCorrect(put.begin, read.end) {
+	if put.outcome != outcomeOK || timeLeft <= hc.profile.expirySlack(read.end) || !hc.clockLog.clocksCorrect(put.begin, read.end) {
 		return
 	}
 	for _, other := range ops {
@@ -109,7 +109,7 @@ func (w *world) checkEarly(put, read *op, ops []*op) {
 			return
 		}
 	}
-	w.fail("Expiry", "operation %d does not find %q of %s, which should exist for another %v", read.id, put.value, put.key, timeLeft)
+	hc.fail("Expiry", "operation %d does not find %q of %s, which should exist for another %v", read.id, put.value, put.key, timeLeft)
 }
 
 // sees reports whether the operation o has read the value that the operation put wrote.

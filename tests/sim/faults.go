@@ -253,7 +253,7 @@ func (w *world) jumpClock(n *node) {
 	n.skew = 0
 	if wrongClocks == 0 && w.chance(70) {
 		n.skew = time.Duration(w.rng.Int64N(2*int64(maxSkew)) - int64(maxSkew))
-		w.clockFaults = append(w.clockFaults, clockFault{w.now, never})
+		w.clockLog.faults = append(w.clockLog.faults, clockFault{w.now, never})
 	}
 	w.counts.Jumps++
 	w.note("jump", n.num, uint64(n.skew), 0, n.skew.String)

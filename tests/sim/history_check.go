@@ -8,54 +8,66 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// checkHistory checks the whole history.
-func (w *world) checkHistory() {
-	h := &w.history
+// historyChecker checks the operations of the clients when a run has ended. It sees no node.
+type historyChecker struct {
+	history  *history
+	profile  *profile
+	txns     *txnProfile
+	clocks   *clockProfile
+	clockLog *clockLog
+	counts   *Counts
+	// fail reports that a property is violated.
+	fail func(property, format string, args ...any)
+}
+
+// check checks the whole history.
+func (hc *historyChecker) check() {
+	h := hc.history
 	byKey := make(map[string][]*op)
 	var keys []string
 	for _, o := range h.ops {
-		w.countOutcome(o)
+		hc.countOutcome(o)
 		if byKey[o.key] == nil {
 			keys = append(keys, o.key)
 		}
 		byKey[o.key] = append(byKey[o.key], o)
 	}
 	slices.Sort(keys)
-	w.checkVersions()
-	w.checkLanes()
-	w.checkOneMoment()
-	w.checkCycles()
+	hc.checkVersions()
+	hc.checkLanes()
+	hc.checkOneMoment()
+	hc.checkCycles()
 	for _, key := range keys {
 		if !usedOutsideTxns(key) {
 			continue
 		}
 		switch key[0] {
 		case 't':
-			w.checkExpiry(key, byKey[key])
+			hc.checkExpiry(key, byKey[key])
 			continue
 		case 'l':
-			w.checkList(key, byKey[key])
+			hc.checkList(key, byKey[key])
 		case 'c':
-			w.checkCounter(key, byKey[key])
+			hc.checkCounter(key, byKey[key])
 		}
-		w.checkLinearizable(key, byKey[key])
-		w.checkStale(key, byKey[key])
+		hc.checkLinearizable(key, byKey[key])
+		hc.checkStale(key, byKey[key])
 	}
 }
 
-func (w *world) countOutcome(o *op) {
+func (hc *historyChecker) countOutcome(o *op) {
 	if o.inTxn {
 		return
 	}
 	if o.kind == opTxn {
-		w.counts.Txns++
+		hc.counts.Txns++
 	}
-	w.counts.Operations++
+	hc.counts.Operations++
 	switch o.outcome {
 	case outcomeUnknown, outcomeOpen:
-		w.counts.Unknown++
+		hc.counts.Unknown++
 	case outcomeFailed:
-		w.counts.Failed++
+		hc.counts.Failed++
 	}
 }
 
@@ -71,7 +83,7 @@ func lastRead(ops []*op) (last *op) {
 
 // checkList checks that an acknowledged token appears exactly once, a failed one
 // never, and any other at most once.
-func (w *world) checkList(key string, ops []*op) {
+func (hc *historyChecker) checkList(key string, ops []*op) {
 	finalRead := lastRead(ops)
 	if finalRead == nil {
 		return
@@ -88,18 +100,18 @@ func (w *world) checkList(key string, ops []*op) {
 		acked := o.outcome == outcomeOK || o.outcome == outcomeApplied
 		switch {
 		case n > 1:
-			w.fail("Exactly Once", "token %s is %[3]d times in %[2]s: %[4]s", o.value, key, n, finalRead.result)
+			hc.fail("Exactly Once", "token %s is %[3]d times in %[2]s: %[4]s", o.value, key, n, finalRead.result)
 		case acked && n == 0 && o.end < finalRead.begin:
-			w.fail("Acknowledged Writes", "token %s was acknowledged, but is not in %s: %s", o.value, key, finalRead.result)
+			hc.fail("Acknowledged Writes", "token %s was acknowledged, but is not in %s: %s", o.value, key, finalRead.result)
 		case o.outcome == outcomeFailed && n != 0:
-			w.fail("Exactly Once", "the write of token %s certainly failed, but it is in %s: %s", o.value, key, finalRead.result)
+			hc.fail("Exactly Once", "the write of token %s certainly failed, but it is in %s: %s", o.value, key, finalRead.result)
 		}
 	}
 }
 
 // checkCounter checks that the counter lies between the number of acknowledged
 // increments and the number of increments that may have taken effect.
-func (w *world) checkCounter(key string, ops []*op) {
+func (hc *historyChecker) checkCounter(key string, ops []*op) {
 	finalRead := lastRead(ops)
 	if finalRead == nil {
 		return
@@ -116,13 +128,13 @@ func (w *world) checkCounter(key string, ops []*op) {
 		}
 	}
 	if n < countMin || n > countMax {
-		w.fail("Exactly Once", "counter %s is %d, but %d increments were acknowledged and at most %d can have happened", key, n, countMin, countMax)
+		hc.fail("Exactly Once", "counter %s is %d, but %d increments were acknowledged and at most %d can have happened", key, n, countMin, countMax)
 	}
 }
 
 // checkLanes checks that the writes of a lane (see op.inLane) take effect in the order in which
 // they were sent, within each shard. Later reads in the lane must see them.
-func (w *world) checkLanes() {
+func (hc *historyChecker) checkLanes() {
 	type lane struct {
 		client int
 		shard  shardmap.ShardID
@@ -134,40 +146,40 @@ func (w *world) checkLanes() {
 	lastInLane := make(map[lane]*op)
 	lastOfKey := make(map[laneKey]*op)
 	// The history is sorted by start time.
-	for _, o := range w.history.ops {
+	for _, o := range hc.history.ops {
 		if !o.inLane || o.outcome != outcomeOK {
 			continue
 		}
-		opLane := lane{o.client, shardmap.Shard([]byte(o.key), w.profile.shards)}
+		opLane := lane{o.client, shardmap.Shard([]byte(o.key), hc.profile.shards)}
 		key := laneKey{opLane, o.key}
 		switch {
 		case o.createdVersion() && o.version != 0:
 			if previous := lastInLane[opLane]; previous != nil && previous.version >= o.version {
-				w.fail("Lanes", "operation %d of client %d in shard %d has version %d, but operation %d before it in the lane has version %d", o.id, -o.client, opLane.shard, o.version, previous.id, previous.version)
+				hc.fail("Lanes", "operation %d of client %d in shard %d has version %d, but operation %d before it in the lane has version %d", o.id, -o.client, opLane.shard, o.version, previous.id, previous.version)
 			}
 			lastInLane[opLane], lastOfKey[key] = o, o
 		case o.kind == opGet && o.present:
 			if previous := lastOfKey[key]; previous != nil && previous.version > o.version {
-				w.fail("Lanes", "operation %d of client %d reads version %d of %s, but operation %d before it in the lane has written version %d", o.id, -o.client, o.version, o.key, previous.id, previous.version)
+				hc.fail("Lanes", "operation %d of client %d reads version %d of %s, but operation %d before it in the lane has written version %d", o.id, -o.client, o.version, o.key, previous.id, previous.version)
 			}
 		}
 	}
 }
 
 // checkVersions checks that no two writes to a shard have the same version.
-func (w *world) checkVersions() {
+func (hc *historyChecker) checkVersions() {
 	type shardVersion struct {
 		shard   shardmap.ShardID
 		version uint64
 	}
 	writers := make(map[shardVersion]*op)
-	for _, o := range w.history.ops {
+	for _, o := range hc.history.ops {
 		if o.outcome != outcomeOK || !o.createdVersion() || o.version == 0 {
 			continue
 		}
-		key := shardVersion{shardmap.Shard([]byte(o.key), w.profile.shards), o.version}
+		key := shardVersion{shardmap.Shard([]byte(o.key), hc.profile.shards), o.version}
 		if other := writers[key]; other != nil {
-			w.fail("Versions", "operations %d and %d of shard %d both have version %d", other.id, o.id, key.shard, key.version)
+			hc.fail("Versions", "operations %d and %d of shard %d both have version %d", other.id, o.id, key.shard, key.version)
 		}
 		writers[key] = o
 	}

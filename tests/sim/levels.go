@@ -84,19 +84,19 @@ func (n *node) openLevels(proc *process) error {
 }
 
 // groupsLevel is the feature level to which the node raises the groups that it leads.
-func (n *node) groupsLevel() uint32 {
-	if n.levels.Highest() == oldRelease || n.control.shardMap == nil {
+func (proc *process) groupsLevel() uint32 {
+	if proc.levels.Highest() == oldRelease || proc.control.shardMap == nil {
 		return oldRelease
 	}
-	return min(max(n.control.shardMap.Level, oldRelease), n.levels.Prepared())
+	return min(max(proc.control.shardMap.Level, oldRelease), proc.levels.Prepared())
 }
 
 // followLevel prepares the node for the feature level in a shard map. The old release ignores
 // that field.
-func (n *node) followLevel(m *shardmap.Map) {
-	if n.levels.Highest() > oldRelease {
-		if err := n.levels.Prepare(m.Level); err != nil {
-			n.fatalErr = err
+func (proc *process) followLevel(m *shardmap.Map) {
+	if proc.levels.Highest() > oldRelease {
+		if err := proc.levels.Prepare(m.Level); err != nil {
+			proc.fatalErr = err
 		}
 	}
 }

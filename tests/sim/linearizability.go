@@ -124,7 +124,7 @@ func model(stepsLeft *int) porcupine.Model {
 const searchSteps = 1_000_000
 
 // checkLinearizable checks that the operations on a key are linearizable.
-func (w *world) checkLinearizable(key string, ops []*op) {
+func (hc *historyChecker) checkLinearizable(key string, ops []*op) {
 	var operations []porcupine.Operation
 	for _, o := range ops {
 		if o.kind == opStale || o.outcome == outcomeFailed {
@@ -144,12 +144,12 @@ func (w *world) checkLinearizable(key string, ops []*op) {
 	case porcupine.CheckOperations(model(&stepsLeft), operations):
 		return
 	case stepsLeft < 0:
-		w.counts.Unchecked++
+		hc.counts.Unchecked++
 		return
 	}
 	var lines []string
 	for _, o := range ops {
 		lines = append(lines, fmt.Sprintf("  %8d .. %-8d c%d %d  %s", o.begin.Milliseconds(), o.end.Milliseconds(), -o.client, o.id, o))
 	}
-	w.fail("Linearizability", "no order of the operations explains the answers for key %s:\n%s", key, strings.Join(lines, "\n"))
+	hc.fail("Linearizability", "no order of the operations explains the answers for key %s:\n%s", key, strings.Join(lines, "\n"))
 }

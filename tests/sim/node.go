@@ -158,9 +158,9 @@ func (n *node) start() {
 	n.kv = shardkv.NewServer(shardkv.Options{
 		ClusterID: func() string { return clusterID },
 		Self:      func() raft.NodeID { return n.id },
-		Shards:    n.shardCount,
+		Shards:    n.control.shardCount,
 		Level:     n.groupsLevel,
-		Address:   n.addressOf,
+		Address:   n.control.addressOf,
 		HasQuorum: n.hasQuorum,
 		Pull:      n.pull,
 		Compare: func(ctx context.Context, id raft.GroupID, keys statestore.KeyRange) (multiraft.Comparison, error) {
@@ -168,7 +168,7 @@ func (n *node) start() {
 		},
 		Go:     func(f func()) { w.startTask(f, n.runUntilIdleFunc(proc)) },
 		Send:   n.request,
-		Owner:  n.ownerOf,
+		Owner:  n.control.ownerOf,
 		Logger: n.logger(),
 		Random: rand.New(rand.NewPCG(w.options.Seed, uint64(n.num)<<32|n.boot)).Uint64,
 		Manual: true,
@@ -248,23 +248,23 @@ func (n *node) startReplica(key raft.ReplicaKey, firstMembership raft.Membership
 	}
 }
 
-func (n *node) shardCount() int {
-	if n.control.shardMap == nil {
+func (ctl *control) shardCount() int {
+	if ctl.shardMap == nil {
 		return 0
 	}
-	return len(n.control.shardMap.Shards)
+	return len(ctl.shardMap.Shards)
 }
 
-func (n *node) ownerOf(shard shardmap.ShardID) raft.GroupID {
-	if n.control.shardMap == nil {
+func (ctl *control) ownerOf(shard shardmap.ShardID) raft.GroupID {
+	if ctl.shardMap == nil {
 		return 0
 	}
-	return n.control.shardMap.Shards[shard].Group
+	return ctl.shardMap.Shards[shard].Group
 }
 
-func (n *node) addressOf(id raft.NodeID) string {
-	if n.control.shardMap != nil {
-		if node, ok := n.control.shardMap.Node(id); ok {
+func (ctl *control) addressOf(id raft.NodeID) string {
+	if ctl.shardMap != nil {
+		if node, ok := ctl.shardMap.Node(id); ok {
 			return node.Addr
 		}
 	}
@@ -550,6 +550,6 @@ func (n *node) logger() *slog.Logger {
 type logWriter struct{ n *node }
 
 func (o logWriter) Write(line []byte) (int, error) {
-	o.n.w.print(o.n.num, "log", "", "", strings.TrimSpace(string(line)))
+	o.n.w.trace.print(o.n.w.now, o.n.num, "log", "", "", strings.TrimSpace(string(line)))
 	return len(line), nil
 }

@@ -284,10 +284,10 @@ func (w *world) pendingReplica(n *node, g raft.GroupID) string {
 func (w *world) finish() {
 	h := &w.history
 	if h.finalReads == 0 {
-		h.finalReadAll = w.readAll()
+		h.finalReadAll = w.txnBuilder.readAll()
 		w.clients[0].begin(h.finalReadAll)
 		for _, letter := range "rclajn" {
-			for keyIndex := range w.keyCount(letter) {
+			for keyIndex := range w.txnBuilder.keyCount(letter) {
 				read := h.new()
 				read.kind = opGet
 				read.key = fmt.Sprint(string(letter), keyIndex)
@@ -326,7 +326,7 @@ func (w *world) finish() {
 		// Each move raises the generation of a shard by one.
 		w.counts.Moved += int(owned.generation) - 1
 	}
-	w.checkHistory()
+	w.historyChecker.check()
 	w.checkRaces()
 	w.note("done", 0, uint64(w.counts.Operations), uint64(w.counts.Unknown), nil)
 	w.done = true

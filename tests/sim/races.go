@@ -192,7 +192,7 @@ func (w *world) lagTurn() {
 	if w.phase != phaseFaulty || n == nil || n.control.shardMap == nil {
 		return
 	}
-	group := n.ownerOf(shardmap.Shard([]byte("x0"), w.profile.shards))
+	group := n.control.ownerOf(shardmap.Shard([]byte("x0"), w.profile.shards))
 	if w.leader(group) != n {
 		w.note("lag", n.num, uint64(group), 0, nil)
 		w.isolate(n, w.between(maxLag/2, maxLag))

@@ -87,7 +87,7 @@ func (w *world) endIfStuck() {
 		w.states.compare(n)
 	}
 	w.wrong.check()
-	w.checkHistory()
+	w.historyChecker.check()
 	w.note("stuck", 0, 0, 0, w.describe)
 	w.done = true
 }

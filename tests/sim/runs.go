@@ -23,10 +23,10 @@ func (o *op) fitsRedis() bool {
 
 // mirrorToRedisLists mirrors each append and get on an account's list (key j0, j1, ...) to the matching Redis list (key
 // p0, p1, ...).
-func (w *world) mirrorToRedisLists(o *op) {
+func (b *txnBuilder) mirrorToRedisLists(o *op) {
 	for _, part := range o.then {
 		if part.key[0] == 'j' && (part.kind == opAppend || part.kind == opGet) {
-			w.addOp(o, part.kind, "p"+part.key[1:]).delta = part.delta
+			b.addOp(o, part.kind, "p"+part.key[1:]).delta = part.delta
 		}
 	}
 }

@@ -15,7 +15,7 @@ const (
 
 // checkStale checks that stale reads return only values that had been written by
 // then.
-func (w *world) checkStale(key string, ops []*op) {
+func (hc *historyChecker) checkStale(key string, ops []*op) {
 	// Each value or token is unique, so it identifies its write.
 	writes := make(map[string]*op)
 	for _, o := range ops {
@@ -31,7 +31,7 @@ func (w *world) checkStale(key string, ops []*op) {
 		values := []string{o.result}
 		if key[0] == 'l' {
 			values = strings.SplitAfter(o.result, ",")
-			w.checkStaleList(o, finalRead, ops)
+			hc.checkStaleList(o, finalRead, ops)
 		}
 		for _, value := range values {
 			if value == "" {
@@ -39,13 +39,13 @@ func (w *world) checkStale(key string, ops []*op) {
 			}
 			switch write := writes[value]; {
 			case write == nil:
-				w.fail("Stale Reads", "operation %d reads %q of %s, which nobody wrote", o.id, value, key)
+				hc.fail("Stale Reads", "operation %d reads %q of %s, which nobody wrote", o.id, value, key)
 			case write.begin > o.end:
-				w.fail("Stale Reads", "operation %d reads %q of %s before it was written", o.id, value, key)
+				hc.fail("Stale Reads", "operation %d reads %q of %s before it was written", o.id, value, key)
 			case write.outcome == outcomeFailed:
-				w.fail("Stale Reads", "operation %d reads %q of %s, although its write certainly failed", o.id, value, key)
+				hc.fail("Stale Reads", "operation %d reads %q of %s, although its write certainly failed", o.id, value, key)
 			case key[0] == 'r' && write.outcome == outcomeOK && write.version != 0 && write.version != o.version:
-				w.fail("Stale Reads", "operation %d reads %q of %s with version %d, but it was written with version %d", o.id, value, key, o.version, write.version)
+				hc.fail("Stale Reads", "operation %d reads %q of %s with version %d, but it was written with version %d", o.id, value, key, o.version, write.version)
 			}
 		}
 	}
@@ -53,14 +53,14 @@ func (w *world) checkStale(key string, ops []*op) {
 
 // checkStaleList checks a stale read of a list. Lists only grow, so the result
 // must be a prefix of the final value, and may lack only recent tokens.
-func (w *world) checkStaleList(o, finalRead *op, ops []*op) {
+func (hc *historyChecker) checkStaleList(o, finalRead *op, ops []*op) {
 	if finalRead != nil && finalRead.begin > o.end && !strings.HasPrefix(finalRead.result, o.result) {
-		w.fail("Stale Reads", "operation %d reads %s as %q, which is not a prefix of the final value %q", o.id, o.key, o.result, finalRead.result)
+		hc.fail("Stale Reads", "operation %d reads %s as %q, which is not a prefix of the final value %q", o.id, o.key, o.result, finalRead.result)
 	}
 	for _, write := range ops {
 		isOldEnough := write.kind == opAppend && write.outcome == outcomeOK && write.end+maxStaleness < o.begin
 		if isOldEnough && !strings.Contains(","+o.result, ","+write.value) {
-			w.fail("Stale Reads", "operation %d reads %s as %q without %q, which was acknowledged %v earlier", o.id, o.key, o.result, write.value, o.begin-write.end)
+			hc.fail("Stale Reads", "operation %d reads %s as %q without %q, which was acknowledged %v earlier", o.id, o.key, o.result, write.value, o.begin-write.end)
 		}
 	}
 }

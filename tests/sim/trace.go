@@ -39,12 +39,12 @@ func (w *world) note(event string, num int, a, b uint64, detail func() string) {
 	if detail != nil {
 		text = detail()
 	}
-	w.print(num, event, formatColumn(a), formatColumn(b), text)
+	t.print(w.now, num, event, formatColumn(a), formatColumn(b), text)
 }
 
 // print writes a line of the timeline.
-func (w *world) print(num int, event, a, b, text string) {
-	w.trace.printLine(fmt.Sprintf("%10.3f  %-5s  %-12s %9s %9s  %s", float64(w.now)/float64(time.Millisecond), endpointName(num), event, a, b, text))
+func (t *trace) print(now time.Duration, num int, event, a, b, text string) {
+	t.printLine(fmt.Sprintf("%10.3f  %-5s  %-12s %9s %9s  %s", float64(now)/float64(time.Millisecond), endpointName(num), event, a, b, text))
 }
 
 // formatColumn formats a number to fit its column. Large numbers are hashes or sums.

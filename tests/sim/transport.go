@@ -17,11 +17,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-func (n *node) livenessOf(peerID raft.NodeID) *transport.Liveness {
-	l := n.liveness[peerID]
+func (proc *process) livenessOf(peerID raft.NodeID) *transport.Liveness {
+	l := proc.liveness[peerID]
 	if l == nil {
-		l = transport.NewLiveness(n.boot)
-		n.liveness[peerID] = l
+		l = transport.NewLiveness(proc.boot)
+		proc.liveness[peerID] = l
 	}
 	return l
 }

@@ -103,28 +103,36 @@ func (c *client) chooseTxn() *op {
 	o.txn = new(txn)
 	switch n := w.rng.IntN(100); {
 	case n < 30:
-		w.transferMoney(o, w.between64(1, 9))
+		w.txnBuilder.transferMoney(o, w.txnBuilder.between64(1, 9))
 	case n < 45:
-		w.transferIf(o)
+		w.txnBuilder.transferIf(o)
 	case n < 70:
-		w.readTogether(o)
+		w.txnBuilder.readTogether(o)
 	case n < 82:
-		w.createTogether(o)
+		w.txnBuilder.createTogether(o)
 	default:
 		c.addMixedOps(o)
 	}
 	o.asRedis = w.rollout.level > 1 && o.id%2 == 0 && o.fitsRedis()
 	if o.asRedis {
-		w.mirrorToRedisLists(o)
+		w.txnBuilder.mirrorToRedisLists(o)
 	}
 	return o
 }
 
-func (w *world) between64(lo, hi int64) int64 { return lo + w.rng.Int64N(hi-lo+1) }
+// txnBuilder draws the operations of transactions, and gives each its ID in the history.
+type txnBuilder struct {
+	rng     *rand.Rand
+	history *history
+	profile *profile
+	txns    *txnProfile
+}
+
+func (b *txnBuilder) between64(lo, hi int64) int64 { return lo + b.rng.Int64N(hi-lo+1) }
 
 // addOp adds an operation to a transaction.
-func (w *world) addOp(o *op, k kind, key string) *op {
-	part := w.history.new()
+func (b *txnBuilder) addOp(o *op, k kind, key string) *op {
+	part := b.history.new()
 	part.kind = k
 	part.key = key
 	if k == opAppend {
@@ -135,37 +143,37 @@ func (w *world) addOp(o *op, k kind, key string) *op {
 }
 
 // transferMoney moves an amount from one account to another. Both lists get a token.
-func (w *world) transferMoney(o *op, amount int64) (from, to int) {
-	from = w.rng.IntN(w.txns.accounts)
-	to = (from + 1 + w.rng.IntN(w.txns.accounts-1)) % w.txns.accounts
+func (b *txnBuilder) transferMoney(o *op, amount int64) (from, to int) {
+	from = b.rng.IntN(b.txns.accounts)
+	to = (from + 1 + b.rng.IntN(b.txns.accounts-1)) % b.txns.accounts
 	for _, side := range []struct {
 		account int
 		delta   int64
 	}{{from, -amount}, {to, amount}} {
-		w.addOp(o, opIncr, fmt.Sprint("a", side.account)).delta = side.delta
-		w.addOp(o, opAppend, fmt.Sprint("j", side.account)).delta = side.delta
+		b.addOp(o, opIncr, fmt.Sprint("a", side.account)).delta = side.delta
+		b.addOp(o, opAppend, fmt.Sprint("j", side.account)).delta = side.delta
 	}
 	return from, to
 }
 
 // transferIf moves money if both accounts have the expected balances, and reads them otherwise.
-func (w *world) transferIf(o *op) {
-	from, to := w.transferMoney(o, w.between64(1, 9))
+func (b *txnBuilder) transferIf(o *op) {
+	from, to := b.transferMoney(o, b.between64(1, 9))
 	for _, account := range []int{from, to} {
 		expected := compare{key: fmt.Sprint("a", account)}
-		if lastRead := w.history.lastReads[expected.key]; lastRead != nil {
+		if lastRead := b.history.lastReads[expected.key]; lastRead != nil {
 			expected.exists = lastRead.present
 			expected.value = lastRead.result
 		}
 		o.compares = append(o.compares, expected)
 	}
-	w.readCompared(o)
+	b.readCompared(o)
 }
 
 // readCompared makes the transaction read all compared keys if a condition fails.
-func (w *world) readCompared(o *op) {
+func (b *txnBuilder) readCompared(o *op) {
 	for _, c := range o.compares {
-		read := w.history.new()
+		read := b.history.new()
 		read.kind = opGet
 		read.key = c.key
 		o.otherwise = append(o.otherwise, read)
@@ -174,14 +182,14 @@ func (w *world) readCompared(o *op) {
 
 // readTogether makes the transaction read many keys atomically. It draws a set of letters, and reads all keys that
 // begin with one of them.
-func (w *world) readTogether(o *op) {
-	letters := []string{"a", "aj", "ajn", "jl", "rcl", "an"}[w.rng.IntN(6)]
+func (b *txnBuilder) readTogether(o *op) {
+	letters := []string{"a", "aj", "ajn", "jl", "rcl", "an"}[b.rng.IntN(6)]
 	for _, letter := range letters {
-		for keyIndex := range w.keyCount(letter) {
-			w.addOp(o, opGet, fmt.Sprint(string(letter), keyIndex))
+		for keyIndex := range b.keyCount(letter) {
+			b.addOp(o, opGet, fmt.Sprint(string(letter), keyIndex))
 		}
 	}
-	switch w.rng.IntN(5) {
+	switch b.rng.IntN(5) {
 	case 0:
 		o.allowFollower = true
 	case 1:
@@ -194,40 +202,40 @@ func (w *world) readTogether(o *op) {
 func usedOutsideTxns(key string) bool { return key != "" && strings.ContainsRune("rclt", rune(key[0])) }
 
 // readAll returns a transaction that reads all keys, except for the Redis lists and the keys with a TTL.
-func (w *world) readAll() *op {
-	o := w.history.new()
+func (b *txnBuilder) readAll() *op {
+	o := b.history.new()
 	o.kind = opTxn
 	o.txn = new(txn)
 	for _, letter := range "rclajn" {
-		for keyIndex := range w.keyCount(letter) {
-			w.addOp(o, opGet, fmt.Sprint(string(letter), keyIndex))
+		for keyIndex := range b.keyCount(letter) {
+			b.addOp(o, opGet, fmt.Sprint(string(letter), keyIndex))
 		}
 	}
 	return o
 }
 
 // keyCount returns the number of keys whose names begin with letter.
-func (w *world) keyCount(letter rune) int {
+func (b *txnBuilder) keyCount(letter rune) int {
 	if strings.ContainsRune("ajn", letter) {
-		return w.txns.accounts
+		return b.txns.accounts
 	}
-	return w.profile.keys
+	return b.profile.keys
 }
 
 // createTogether makes the transaction either delete all of the keys n0, n1 and so on, or create them all if none
 // exists. If one exists, it reads them instead.
-func (w *world) createTogether(o *op) {
-	deletes := w.chance(40)
-	for keyIndex := range w.txns.accounts {
+func (b *txnBuilder) createTogether(o *op) {
+	deletes := b.rng.IntN(100) < 40
+	for keyIndex := range b.txns.accounts {
 		key := fmt.Sprint("n", keyIndex)
 		if deletes {
-			w.addOp(o, opDelete, key)
+			b.addOp(o, opDelete, key)
 			continue
 		}
-		w.addOp(o, opPut, key).value = fmt.Sprint(o.id)
+		b.addOp(o, opPut, key).value = fmt.Sprint(o.id)
 		o.compares = append(o.compares, compare{key: key})
 	}
-	w.readCompared(o)
+	b.readCompared(o)
 }
 
 // addMixedOps fills the transaction with operations on keys that clients also use outside transactions.
@@ -249,7 +257,7 @@ func (c *client) addMixedOps(o *op) {
 		o.then = append(o.then, part)
 	}
 	if len(o.then) == 0 {
-		w.addOp(o, opPut, "r0").value = fmt.Sprint(o.id)
+		w.txnBuilder.addOp(o, opPut, "r0").value = fmt.Sprint(o.id)
 	}
 	o.blind = putsOnly && w.chance(70)
 }

@@ -11,15 +11,15 @@ import (
 )
 
 // checkOneMoment checks the property One Moment: all reads of a transaction see the same point in time.
-func (w *world) checkOneMoment() {
+func (hc *historyChecker) checkOneMoment() {
 	// amounts maps each token to the amount of its transfer.
 	amounts := make(map[string]int64)
-	for _, o := range w.history.ops {
+	for _, o := range hc.history.ops {
 		if o.kind == opAppend {
 			amounts[o.value] = o.delta
 		}
 	}
-	for _, o := range w.history.ops {
+	for _, o := range hc.history.ops {
 		if o.kind != opTxn || o.outcome != outcomeOK {
 			continue
 		}
@@ -30,20 +30,20 @@ func (w *world) checkOneMoment() {
 				reads[part.key] = part
 			}
 		}
-		w.checkCompares(o, reads)
+		hc.checkCompares(o, reads)
 		if len(reads) == len(ran) {
-			w.checkSum(o, reads)
-			w.checkBalances(o, reads, amounts)
-			w.checkCreated(o, reads)
+			hc.checkSum(o, reads)
+			hc.checkBalances(o, reads, amounts)
+			hc.checkCreated(o, reads)
 		}
 	}
 }
 
 // checkCompares checks that the transaction took the right branch.
-func (w *world) checkCompares(o *op, reads map[string]*op) {
+func (hc *historyChecker) checkCompares(o *op, reads map[string]*op) {
 	if len(o.compares) == 0 {
 		if !o.conditionsHeld {
-			w.fail("One Moment", "operation %d has no conditions, but they did not hold", o.id)
+			hc.fail("One Moment", "operation %d has no conditions, but they did not hold", o.id)
 		}
 		return
 	}
@@ -53,23 +53,23 @@ func (w *world) checkCompares(o *op, reads map[string]*op) {
 				return
 			}
 		}
-		w.fail("One Moment", "operation %d was refused although all its conditions held: %s", o.id, o)
+		hc.fail("One Moment", "operation %d was refused although all its conditions held: %s", o.id, o)
 		return
 	}
 	for _, c := range o.compares {
 		for _, part := range o.then {
 			before, _ := strconv.ParseInt(c.value, 10, 64)
 			if part.kind == opIncr && part.key == c.key && part.result != strconv.FormatInt(before+part.delta, 10) {
-				w.fail("One Moment", "operation %d changed %s to %s, but it was to run only if the value before was %q", o.id, c.key, part.result, c.value)
+				hc.fail("One Moment", "operation %d changed %s to %s, but it was to run only if the value before was %q", o.id, c.key, part.result, c.value)
 			}
 		}
 	}
 }
 
 // checkSum checks that the balances of all accounts add up to 0.
-func (w *world) checkSum(o *op, reads map[string]*op) {
+func (hc *historyChecker) checkSum(o *op, reads map[string]*op) {
 	sum := int64(0)
-	for account := range w.txns.accounts {
+	for account := range hc.txns.accounts {
 		read := reads[fmt.Sprint("a", account)]
 		if read == nil {
 			return
@@ -77,13 +77,13 @@ func (w *world) checkSum(o *op, reads map[string]*op) {
 		sum += read.balance()
 	}
 	if sum != 0 {
-		w.fail("One Moment", "operation %d reads accounts whose sum is %d: %s", o.id, sum, o)
+		hc.fail("One Moment", "operation %d reads accounts whose sum is %d: %s", o.id, sum, o)
 	}
 }
 
 // checkBalances checks that each balance equals the sum of the transfers in the account's list.
-func (w *world) checkBalances(o *op, reads map[string]*op, amounts map[string]int64) {
-	for account := range w.txns.accounts {
+func (hc *historyChecker) checkBalances(o *op, reads map[string]*op, amounts map[string]int64) {
+	for account := range hc.txns.accounts {
 		balance, list := reads[fmt.Sprint("a", account)], reads[fmt.Sprint("j", account)]
 		if balance == nil || list == nil {
 			continue
@@ -93,15 +93,15 @@ func (w *world) checkBalances(o *op, reads map[string]*op, amounts map[string]in
 			sum += amounts[token]
 		}
 		if sum != balance.balance() {
-			w.fail("One Moment", "operation %d reads balance %s of account %d, but the sum of its transfers is %d: %s", o.id, balance.result, account, sum, o)
+			hc.fail("One Moment", "operation %d reads balance %s of account %d, but the sum of its transfers is %d: %s", o.id, balance.result, account, sum, o)
 		}
 	}
 }
 
 // checkCreated checks that the keys n0, n1 and so on appear and disappear together.
-func (w *world) checkCreated(o *op, reads map[string]*op) {
+func (hc *historyChecker) checkCreated(o *op, reads map[string]*op) {
 	var first *op
-	for keyIndex := range w.txns.accounts {
+	for keyIndex := range hc.txns.accounts {
 		read := reads[fmt.Sprint("n", keyIndex)]
 		if read == nil {
 			return
@@ -110,7 +110,7 @@ func (w *world) checkCreated(o *op, reads map[string]*op) {
 			first = read
 		}
 		if read.present != first.present || read.result != first.result {
-			w.fail("One Moment", "operation %d reads %s as %q and %s as %q, which are written and deleted together", o.id, first.key, first.result, read.key, read.result)
+			hc.fail("One Moment", "operation %d reads %s as %q and %s as %q, which are written and deleted together", o.id, first.key, first.result, read.key, read.result)
 		}
 	}
 }
@@ -120,21 +120,21 @@ func (w *world) checkCreated(o *op, reads map[string]*op) {
 // If the run has backups, it then checks the property Backup, which treats each backup as one more read. That property
 // is weaker, because each group reaches a backup's cut by its own clock. The order of the transactions must respect
 // each client's own order, but it need not respect real time.
-func (w *world) checkCycles() {
-	if anomaly := cycles.Check(w.cycleTxns(false /* withBackups */)); anomaly != nil {
-		w.fail("Strict Serializability", "%v", anomaly)
+func (hc *historyChecker) checkCycles() {
+	if anomaly := cycles.Check(hc.cycleTxns(false /* withBackups */)); anomaly != nil {
+		hc.fail("Strict Serializability", "%v", anomaly)
 	}
-	if w.counts.Backups == 0 {
+	if hc.counts.Backups == 0 {
 		return
 	}
-	if anomaly := cycles.Check(w.cycleTxns(true /* withBackups */)); anomaly != nil {
-		w.fail("Backup", "%v", anomaly)
+	if anomaly := cycles.Check(hc.cycleTxns(true /* withBackups */)); anomaly != nil {
+		hc.fail("Backup", "%v", anomaly)
 	}
 }
 
 // cycleTxns converts the history for the cycle checker, with or without backups.
-func (w *world) cycleTxns(withBackups bool) (txns []cycles.Txn) {
-	for _, o := range w.history.ops {
+func (hc *historyChecker) cycleTxns(withBackups bool) (txns []cycles.Txn) {
+	for _, o := range hc.history.ops {
 		isExcludedBackup := o.backup && !withBackups
 		isFailedRead := !o.writes() && o.outcome != outcomeOK
 		if o.inTxn || isExcludedBackup || o.kind == opStale || isFailedRead {
@@ -212,8 +212,8 @@ const (
 
 // pendingTxn describes transaction state that a replica still stores, or returns "". Keys stay locked while a
 // participant stores their pending writes (intents).
-func (n *node) pendingTxn(key raft.ReplicaKey) string {
-	view, err := n.stateStore.Replica(key).View()
+func (proc *process) pendingTxn(key raft.ReplicaKey) string {
+	view, err := proc.stateStore.Replica(key).View()
 	if err != nil {
 		return err.Error()
 	}
@@ -232,8 +232,8 @@ func (n *node) pendingTxn(key raft.ReplicaKey) string {
 }
 
 // pendingCleanup describes a deleted collection whose pages a replica has not removed yet, or returns "".
-func (n *node) pendingCleanup(key raft.ReplicaKey) string {
-	view, err := n.stateStore.Replica(key).View()
+func (proc *process) pendingCleanup(key raft.ReplicaKey) string {
+	view, err := proc.stateStore.Replica(key).View()
 	if err != nil {
 		return err.Error()
 	}

@@ -163,7 +163,7 @@ func (s *txnScenario) inject(n *node) {
 		n.crash()
 		w.after(faultDuration, n.restartIfDown)
 	}
-	s.probe = w.readAll()
+	s.probe = w.txnBuilder.readAll()
 	s.probe.longDeadline = true
 	w.clients[0].begin(s.probe)
 }

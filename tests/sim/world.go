@@ -234,19 +234,20 @@ type world struct {
 	clients []*client
 	// leap is how far the true time has jumped in total.
 	leap time.Duration
-	// leaps lists the times of these jumps.
-	leaps []time.Duration
+
 	// clocksAhead is how far the clocks of all nodes are currently ahead of the true
 	// time.
 	clocksAhead time.Duration
-	clockFaults []clockFault
+	clockLog    clockLog
 
-	raft    raftChecker
-	states  stateChecker
-	levels  levelChecker
-	history history
-	racers  []*racer
-	watcher *watcher
+	raft           raftChecker
+	states         stateChecker
+	levels         levelChecker
+	history        history
+	txnBuilder     txnBuilder
+	historyChecker historyChecker
+	racers         []*racer
+	watcher        *watcher
 	// standby is nil without Options.Standby.
 	standby *standbyWriter
 
@@ -289,6 +290,9 @@ func newWorld(o Options) *world {
 	w.raft = newRaftChecker(w)
 	w.states = newStateChecker(w)
 	w.levels = newLevelChecker(w)
+	w.txnBuilder = txnBuilder{rng: rng, history: &w.history, profile: &w.profile, txns: &w.txns}
+	w.historyChecker = historyChecker{history: &w.history, profile: &w.profile, txns: &w.txns, clocks: &w.clocks,
+		clockLog: &w.clockLog, counts: &w.counts, fail: w.fail}
 	return w
 }
 
