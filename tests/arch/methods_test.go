@@ -27,12 +27,11 @@ var largeTypes = map[string]largeType{
 	"raft.Raft":              {155, "it is public, and all rules of Raft share the state of one replica"},
 	"client/routing.Router":  {135, "it is public, and one step decides about routes, retries and transactions together"},
 
-	"shardkv/internal/machine.Machine":      {165, "each kind of log entry has its methods, and all change the state of one group"},
-	"shardkv/internal/leader.Group":         {100, "one step decides about all requests of a group, which wait in the same lock tables"},
-	"shardctrler/internal/topology.State":   {85, "it is public as shardctrler.State, and its methods are queries"},
-	"shardctrler/internal/topology.draft":   {115, "each command of the config group has its methods, and all change one State"},
-	"shardctrler/internal/topology.planner": {110, "each step of a plan must see what the earlier steps have planned"},
-	"internal/redis/commands.Call":          {145, "its methods parse the arguments and build the replies of all Redis commands"},
+	"shardkv/internal/machine.Machine":    {165, "each kind of log entry has its methods, and all change the state of one group"},
+	"shardkv/internal/leader.Group":       {100, "one step decides about all requests of a group, which wait in the same lock tables"},
+	"shardctrler/internal/topology.State": {85, "it is public as shardctrler.State, and its methods are queries"},
+	"shardctrler/internal/topology.draft": {115, "each command of the config group has its methods, and all change one State"},
+	"internal/redis/commands.Call":        {145, "its methods parse the arguments and build the replies of all Redis commands"},
 }
 
 func TestNoTypeHasTooManyMethods(t *testing.T) {

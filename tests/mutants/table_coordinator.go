@@ -103,7 +103,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "copies-ignore-free-disk-space",
 			breaks:  "no copy fills a disk beyond the limit",
-			changes: in("shardctrler/internal/topology/planner.go", "p.nodeUse(node).roomNow() >= p.bytesOf(group)", "true"),
+			changes: in("shardctrler/internal/topology/planner.go", "view.nodeUse(node).roomNow() >= view.bytesOf(group)", "true"),
 			killers: by("./shardctrler/internal/topology", "TestAZoneIsAway"),
 		},
 		{

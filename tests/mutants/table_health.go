@@ -24,7 +24,7 @@ func healthMutants() []*mutant {
 		{
 			name:    "zones-move-data-during-rolling-restart",
 			breaks:  "no data moves while a rolling restart gives the nodes their zones",
-			changes: in("shardctrler/internal/topology/zoning.go", "p.observed.ZonesArriving || !z.avoided", "!z.avoided"),
+			changes: in("shardctrler/internal/topology/zoning.go", "view.observed.ZonesArriving || !z.avoided", "!z.avoided"),
 			killers: by("./shardctrler/internal/topology", "TestZonesArriveByARollingRestart"),
 		},
 		{

@@ -116,7 +116,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "goes-to-voters-whose-majority-may-be-down",
 			breaks:  "a group changes to a new set of voters only if a majority of them is up and has caught up",
-			changes: in("shardctrler/internal/topology/plan_replicas.go", "p.observedNode(m.Node).Alive && m.Lag >= 0 && m.Lag <= lagMax", "p.observedNode(m.Node).Alive && lagMax > 0"),
+			changes: in("shardctrler/internal/topology/plan_replicas.go", "view.observedNode(m.Node).Alive && m.Lag >= 0 && m.Lag <= lagMax", "view.observedNode(m.Node).Alive && lagMax > 0"),
 			killers: by(topology, "TestANewMembershipNeedsACaughtUpMajority"),
 		},
 		{
@@ -299,14 +299,14 @@ func moveMutants() []*mutant {
 		{
 			name:    "learners-not-waited-for",
 			breaks:  "a replica becomes a voter only when it has the log",
-			changes: in("shardctrler/internal/topology/plan_replicas.go", "return !m.caughtUp() || m.Damaged || !p.isLive(m.Node) })", "return false })"),
+			changes: in("shardctrler/internal/topology/plan_replicas.go", "return !m.caughtUp() || m.Damaged || !view.isLive(m.Node) })", "return false })"),
 			killers: by(topology, "TestConfigGroupGrowsLearnersFirst"),
 		},
 		{
 			name:   "silent-learner-given-up",
 			breaks: "the copy to a learner is not abandoned just because the learner's node is silent for a while",
 			changes: in("shardctrler/internal/topology/plan_replicas.go",
-				"p.keepsReplicas(m.Node) && canStall", "false && canStall"),
+				"view.keepsReplicas(m.Node) && canStall", "false && canStall"),
 			killers: by("./shardctrler/internal/topology", "TestACopyOutlastsASilenceOfItsNode"),
 		},
 		{
@@ -327,7 +327,7 @@ func moveMutants() []*mutant {
 			name:   "silent-zone-lets-the-config-group-grow",
 			breaks: "one zone does not get the majority of the config group just because other nodes are silent for a short time",
 			changes: in("shardctrler/internal/topology/plan_zones.go",
-				"if p.keepsReplicas(n.ID) {", "if p.isLive(n.ID) {"),
+				"if view.keepsReplicas(n.ID) {", "if view.isLive(n.ID) {"),
 			killers: by("./shardctrler/internal/topology", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),
 		},
 		{

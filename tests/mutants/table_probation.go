@@ -13,7 +13,7 @@ func probationMutants() []*mutant {
 		{
 			name:    "leads-groups-while-on-probation",
 			breaks:  "a node on probation (one that keeps failing) leads no group that another node can lead",
-			changes: in(topology+"/plan_probation.go", "return to, ok && p.isTrusted(to)", "return to, ok && false"),
+			changes: in(topology+"/plan_probation.go", "return to, ok && view.isTrusted(to)", "return to, ok && false"),
 			killers: by("./"+topology, "TestProbationMovesLeadersButNoData"),
 		},
 		{

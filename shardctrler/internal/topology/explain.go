@@ -249,7 +249,7 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 
 // explainNode lists the reasons for and against placing a replica of the group on a node. The argument isPicked is
 // true if the next plan places one there.
-func (p *planner) explainNode(g Group, n Node, replicasByZone map[string]int, isPicked bool) Candidate {
+func (view *clusterView) explainNode(g Group, n Node, replicasByZone map[string]int, isPicked bool) Candidate {
 	c := Candidate{ID: uint64(n.ID), Name: n.Name}
 	i := slices.IndexFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID })
 	c.Chosen = i >= 0
@@ -257,18 +257,18 @@ func (p *planner) explainNode(g Group, n Node, replicasByZone map[string]int, is
 	case n.State == shardmap.NodeDraining:
 		c.con("it is being drained")
 	case n.State == shardmap.NodeDown:
-		c.con("it is down; its replicas are replaced when it has been silent for %v", p.state.allowedSilence(n))
-	case !p.observedNode(n.ID).Alive:
+		c.con("it is down; its replicas are replaced when it has been silent for %v", view.state.allowedSilence(n))
+	case !view.observedNode(n.ID).Alive:
 		c.con("it does not respond")
 	}
-	if r, onProbation := p.state.probation(n.ID); onProbation {
+	if r, onProbation := view.state.probation(n.ID); onProbation {
 		c.con("it is %s", r.text())
 	}
-	if n.State == shardmap.NodeDown && p.tooManyDown {
+	if n.State == shardmap.NodeDown && view.tooManyDown {
 		c.pro("more than a third of the nodes are down, so nothing is replaced")
 	}
 	switch zoneReplicas := replicasByZone[n.Zone]; {
-	case p.zoning.isUnknown(n.Zone):
+	case view.zoning.isUnknown(n.Zone):
 		c.con("it has no zone, so it may fail together with any zone: restart it with --zone")
 	case n.Zone == "" && zoneReplicas == len(g.Members):
 		// The cluster has no zones.
@@ -281,9 +281,9 @@ func (p *planner) explainNode(g Group, n Node, replicasByZone map[string]int, is
 	default:
 		c.pro("zone %q has no replica of the group", n.Zone)
 	}
-	holdings := p.holdingsText(n.ID)
+	holdings := view.holdingsText(n.ID)
 	const placementRule = "zones with the fewest replicas of the group come first, then nodes with the fewest replicas for the size of their disks"
-	fullest := slices.MaxFunc(g.Members, func(a, b shardmap.Member) int { return p.compareFullness(a.Node, b.Node) }).Node
+	fullest := slices.MaxFunc(g.Members, func(a, b shardmap.Member) int { return view.compareFullness(a.Node, b.Node) }).Node
 	switch {
 	case c.Chosen:
 		c.pro("it has a replica of the group, and %s in all; replicas move only to nodes that are clearly emptier", holdings)
@@ -292,15 +292,15 @@ func (p *planner) explainNode(g Group, n Node, replicasByZone map[string]int, is
 		}
 	case isPicked:
 		c.pro("it gets the next replica: %s; this node has %s", placementRule, holdings)
-	case p.isLive(n.ID) && p.hasReported(n.ID) && !p.hasRoom(n.ID, g.ID):
+	case view.isLive(n.ID) && view.hasReported(n.ID) && !view.hasRoom(n.ID, g.ID):
 		c.con("the group needs %s, and the disk has room for %s until it is %.0f %% full",
-			bytesize.Text(p.bytesOf(g.ID)), bytesize.Text(max(0, p.nodeUse(n.ID).room())), 100*fillMax)
-	case p.missingReplicas(g) > 0:
+			bytesize.Text(view.bytesOf(g.ID)), bytesize.Text(max(0, view.nodeUse(n.ID).room())), 100*fillMax)
+	case view.missingReplicas(g) > 0:
 		c.con("another node gets the next replica: %s; this node has %s", placementRule, holdings)
-	case makesMoreEven(p.nodeUse(fullest), p.nodeUse(n.ID), max(1, p.groupUse(g.ID).replicaWeight)):
-		c.pro("it has %s, and a node of the group has %s", holdings, p.holdingsText(fullest))
+	case makesMoreEven(view.nodeUse(fullest), view.nodeUse(n.ID), max(1, view.groupUse(g.ID).replicaWeight)):
+		c.pro("it has %s, and a node of the group has %s", holdings, view.holdingsText(fullest))
 	default:
-		c.con("it has %s; replicas move only from nodes that are clearly fuller, and the fullest of the group has %s", holdings, p.holdingsText(fullest))
+		c.con("it has %s; replicas move only from nodes that are clearly fuller, and the fullest of the group has %s", holdings, view.holdingsText(fullest))
 	}
 	return c
 }

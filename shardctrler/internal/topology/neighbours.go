@@ -21,14 +21,14 @@ func neighbouringOwners(shards, n int) []uint64 {
 
 // gatherNeighbours swaps the targets of moved shards of the usual size, so that each target gets neighbours. Each group
 // gives and gets the same weight as before, and about as many bytes. The list must be sorted by shard, and no target may be a source.
-func (p *planner) gatherNeighbours(moved []Reassigned) []Reassigned {
-	if p.state.Policy.Hash != shardmap.Slots {
+func (view *clusterView) gatherNeighbours(moved []Reassigned) []Reassigned {
+	if view.state.Policy.Hash != shardmap.Slots {
 		return moved
 	}
 	var indexes []int
 	var targets []raft.GroupID
 	for i, m := range moved {
-		if p.sizes.isNearlyUsual(m.Shard) {
+		if view.sizes.isNearlyUsual(m.Shard) {
 			indexes = append(indexes, i)
 			targets = append(targets, m.To)
 		}

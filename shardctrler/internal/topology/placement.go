@@ -52,28 +52,28 @@ func (l *layout) compareFullnessWithReplica(a, b CandidateNode) int {
 
 // placeGroups chooses the nodes of n new groups, and counts their replicas in the layout. There must be at
 // least as many live nodes as replicas.
-func (p *planner) placeGroups(n int) []NewGroup {
-	partners, balancer := make(partnerSets), p.newLeaderBalancer()
-	for _, g := range p.state.dataGroups() {
+func (view *clusterView) placeGroups(n int) []NewGroup {
+	partners, balancer := make(partnerSets), view.newLeaderBalancer()
+	for _, g := range view.state.dataGroups() {
 		if !g.Leaving {
-			partners.add(p.groupUse(g.ID).nodes)
+			partners.add(view.groupUse(g.ID).nodes)
 			balancer.ledCounts[g.Preferred]++
 		}
 	}
 	compare := func(a, b CandidateNode, chosen []CandidateNode) int {
-		if order := p.compareFullnessWithReplica(a, b); order != 0 {
+		if order := view.compareFullnessWithReplica(a, b); order != 0 {
 			return order
 		}
 		return cmp.Compare(partners.cost(a.ID, chosen), partners.cost(b.ID, chosen))
 	}
-	groups, candidates := make([]NewGroup, n), p.trustedCandidates(p.liveCandidates, int(p.state.Policy.Replicas))
+	groups, candidates := make([]NewGroup, n), view.trustedCandidates(view.liveCandidates, int(view.state.Policy.Replicas))
 	for i := range groups {
-		for _, s := range p.zoning.pickCandidates(candidates, nil, int(p.state.Policy.Replicas), compare) {
+		for _, s := range view.zoning.pickCandidates(candidates, nil, int(view.state.Policy.Replicas), compare) {
 			groups[i].Nodes = append(groups[i].Nodes, s.ID)
-			p.nodeUse(s.ID).add(1 /* weight */, 1 /* replicas */)
+			view.nodeUse(s.ID).add(1 /* weight */, 1 /* replicas */)
 		}
 		partners.add(groups[i].Nodes)
-		balancer.add(p.bestLeaders(groups[i].Nodes), 0 /* no leader yet */)
+		balancer.add(view.bestLeaders(groups[i].Nodes), 0 /* no leader yet */)
 	}
 	balancer.assignLeaderless()
 	balancer.balance()

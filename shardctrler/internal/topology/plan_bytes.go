@@ -76,22 +76,22 @@ func (p *planner) balanceBytes() {
 	}
 }
 
-func (p *planner) isWorthwhile(moved []Reassigned) bool {
+func (view *clusterView) isWorthwhile(moved []Reassigned) bool {
 	bytes := int64(0)
 	for _, m := range moved {
-		bytes += p.sizes.bytes[m.Shard]
+		bytes += view.sizes.bytes[m.Shard]
 	}
-	return p.state.Policy.AutoGroups || len(moved) >= worthwhileShards || bytes >= worthwhileBytes
+	return view.state.Policy.AutoGroups || len(moved) >= worthwhileShards || bytes >= worthwhileBytes
 }
 
 // limitLoads limits the load that the shardBalancer may give to a group. Otherwise balanceLoad would move the group's
 // new shards away again.
-func (p *planner) limitLoads(d *shardBalancer) {
+func (view *clusterView) limitLoads(d *shardBalancer) {
 	d.loads = make(map[shardmap.ShardID]uint64)
-	overloaded, sum := OverloadedGroups(p.state, p.observed), uint64(0)
+	overloaded, sum := OverloadedGroups(view.state, view.observed), uint64(0)
 	for _, group := range d.serving {
-		observed, _ := p.observedGroup(group.id)
-		for _, l := range servedShardLoads(p.state.Shards, group.id, observed.Loads) {
+		observed, _ := view.observedGroup(group.id)
+		for _, l := range servedShardLoads(view.state.Shards, group.id, observed.Loads) {
 			d.loads[l.Shard] = l.total()
 			group.load += l.total()
 		}
@@ -153,14 +153,14 @@ func normalise(values []float64) {
 
 // gauges returns two lists. The first has the gauges of the nodes, which decide the shares of the groups. The second
 // also has a gauge for each group.
-func (p *planner) gauges(groups []raft.GroupID) (nodes, all []gauge) {
+func (view *clusterView) gauges(groups []raft.GroupID) (nodes, all []gauge) {
 	band := deadBand
-	if p.state.Policy.AutoGroups {
+	if view.state.Policy.AutoGroups {
 		band += shareTolerance
 		// While a node is down or on probation, other nodes have its replicas and leaderships. That may last only
 		// minutes, so it must not change the sizes of groups.
-		if p.demand().downNodes == 0 && !slices.ContainsFunc(p.state.Failures, FailureRecord.onProbation) {
-			nodes = p.nodeGauges(groups)
+		if view.demand().downNodes == 0 && !slices.ContainsFunc(view.state.Failures, FailureRecord.onProbation) {
+			nodes = view.nodeGauges(groups)
 		}
 	}
 	all = slices.Clone(nodes)
@@ -170,33 +170,33 @@ func (p *planner) gauges(groups []raft.GroupID) (nodes, all []gauge) {
 	return nodes, all
 }
 
-func (p *planner) nodeGauges(groups []raft.GroupID) []gauge {
+func (view *clusterView) nodeGauges(groups []raft.GroupID) []gauge {
 	storedGroups, ledGroups := make(map[raft.NodeID][]int), make(map[raft.NodeID][]int)
 	for i, id := range groups {
-		g, _ := p.state.Group(id)
+		g, _ := view.state.Group(id)
 		ledGroups[g.Preferred] = append(ledGroups[g.Preferred], i)
 		for _, m := range g.Members {
 			storedGroups[m.Node] = append(storedGroups[m.Node], i)
 		}
 	}
-	if counted, all := p.liveCores(); counted < all {
+	if counted, all := view.liveCores(); counted < all {
 		// One node has more cores than any other. Ignore who leads, because a single large machine must not cause data
 		// to move.
 		ledGroups = nil
 	}
 	return slices.Concat(
-		p.gaugesOf("node %d stores", storedGroups, func(n *nodeUse) float64 { return n.relativeSize }),
-		p.gaugesOf("node %d leads", ledGroups, func(n *nodeUse) float64 { return n.cores }))
+		view.gaugesOf("node %d stores", storedGroups, func(n *nodeUse) float64 { return n.relativeSize }),
+		view.gaugesOf("node %d leads", ledGroups, func(n *nodeUse) float64 { return n.cores }))
 }
 
 // gaugesOf returns a gauge for each node that has groups. Their targets are proportional to the results of capacityOf.
-func (p *planner) gaugesOf(format string, groupsByNode map[raft.NodeID][]int, capacityOf func(*nodeUse) float64) (gauges []gauge) {
+func (view *clusterView) gaugesOf(format string, groupsByNode map[raft.NodeID][]int, capacityOf func(*nodeUse) float64) (gauges []gauge) {
 	groups, totalCapacity := 0, 0.0
-	for _, s := range p.liveCandidates {
+	for _, s := range view.liveCandidates {
 		if len(groupsByNode[s.ID]) > 0 {
-			gauges = append(gauges, gauge{format: format, id: uint64(s.ID), groups: groupsByNode[s.ID], target: capacityOf(p.nodeUse(s.ID)), tolerance: deadBand})
+			gauges = append(gauges, gauge{format: format, id: uint64(s.ID), groups: groupsByNode[s.ID], target: capacityOf(view.nodeUse(s.ID)), tolerance: deadBand})
 			groups += len(groupsByNode[s.ID])
-			totalCapacity += capacityOf(p.nodeUse(s.ID))
+			totalCapacity += capacityOf(view.nodeUse(s.ID))
 		}
 	}
 	for i := range gauges {

@@ -29,21 +29,21 @@ func (g ObservedGroup) withoutDamage() ObservedGroup {
 
 // isIntact reports whether a member is known to have all data. It is not enough that no damage is reported, because
 // a new leader knows nothing about a member that has not responded to it.
-func (p *planner) isIntact(m ObservedMember) bool {
-	return !m.Damaged && m.caughtUp() && p.observedNode(m.Node).Alive
+func (view *clusterView) isIntact(m ObservedMember) bool {
+	return !m.Damaged && m.caughtUp() && view.observedNode(m.Node).Alive
 }
 
 // lacksIntact reports whether a group has damaged members, and none that is known to be intact.
-func (p *planner) lacksIntact(id raft.GroupID) bool {
-	observed, _ := p.observedGroup(id)
-	return observed.hasDamage() && !slices.ContainsFunc(observed.Members, p.isIntact)
+func (view *clusterView) lacksIntact(id raft.GroupID) bool {
+	observed, _ := view.observedGroup(id)
+	return observed.hasDamage() && !slices.ContainsFunc(observed.Members, view.isIntact)
 }
 
 // risksData reports whether a change would remove a replica that may have the last readable copy of a record. If no
 // intact replica stays, any replica may have that copy, even one that is damaged or down.
-func (p *planner) risksData(observed ObservedGroup, staying []ObservedMember) bool {
+func (view *clusterView) risksData(observed ObservedGroup, staying []ObservedMember) bool {
 	leavesWithData := func(m ObservedMember) bool { return !slices.Contains(staying, m) && (!m.Learner || m.caughtUp()) }
-	return observed.hasDamage() && !slices.ContainsFunc(staying, p.isIntact) && slices.ContainsFunc(observed.Members, leavesWithData)
+	return observed.hasDamage() && !slices.ContainsFunc(staying, view.isIntact) && slices.ContainsFunc(observed.Members, leavesWithData)
 }
 
 // CheckLastIntactCopy refuses to remove a node that is down if all other voters of one of its groups are damaged or down.
@@ -66,20 +66,20 @@ func CheckLastIntactCopy(s *State, o Observed, node raft.NodeID) error {
 
 // isRepairOverdue reports whether a member has been damaged for as long as the duration of the setting replace-after,
 // without a repair.
-func (p *planner) isRepairOverdue(m ObservedMember) bool {
-	return m.Damaged && m.Unrepaired >= p.state.Policy.replaceAfter()
+func (view *clusterView) isRepairOverdue(m ObservedMember) bool {
+	return m.Damaged && m.Unrepaired >= view.state.Policy.replaceAfter()
 }
 
 // keepsVoter reports whether a voter stays. A voter whose repair is overdue leaves if another node can take over.
-func (p *planner) keepsVoter(observed ObservedGroup, m ObservedMember) bool {
-	if !p.keepsReplicas(m.Node) {
+func (view *clusterView) keepsVoter(observed ObservedGroup, m ObservedMember) bool {
+	if !view.keepsReplicas(m.Node) {
 		return false
 	}
-	if !p.isRepairOverdue(m) || p.lacksIntact(observed.ID) {
+	if !view.isRepairOverdue(m) || view.lacksIntact(observed.ID) {
 		return true
 	}
 	_, learners := splitMembers(observed.Members)
-	return len(learners) == 0 && len(p.candidatesWithRoom(observed.ID, observed.Members)) == 0
+	return len(learners) == 0 && len(view.candidatesWithRoom(observed.ID, observed.Members)) == 0
 }
 
 // addDamage adds the damaged replicas of a group, and what the planner does about them.

@@ -40,14 +40,14 @@ func (p *planner) planLeaderTransfers() {
 }
 
 // shouldTransfer reports whether the leadership of a group can safely be transferred to the given node now.
-func (p *planner) shouldTransfer(g Group, observed ObservedGroup, to raft.NodeID) bool {
+func (view *clusterView) shouldTransfer(g Group, observed ObservedGroup, to raft.NodeID) bool {
 	if to == 0 || observed.Leader == 0 || observed.Leader == to || observed.Joint || observed.Hold || observed.Epoch != g.Epoch {
 		return false
 	}
-	if !p.isLive(to) || !p.observedNode(to).Ready {
+	if !view.isLive(to) || !view.observedNode(to).Ready {
 		return false
 	}
-	if !p.isTrusted(to) && p.isTrusted(observed.Leader) {
+	if !view.isTrusted(to) && view.isTrusted(observed.Leader) {
 		return false
 	}
 	isBeingCopied := func(m ObservedMember) bool { return m.Learner && !m.caughtUp() && !m.Stalled }
@@ -95,35 +95,35 @@ func (p *planner) planPreferredLeaders() {
 	}
 }
 
-func (p *planner) preferenceReason(g Group) string {
-	if !p.isTrusted(g.Preferred) {
+func (view *clusterView) preferenceReason(g Group) string {
+	if !view.isTrusted(g.Preferred) {
 		return "avoid leaders that are on probation"
 	}
-	if zone := p.state.Policy.LeaderZone; zone != "" {
+	if zone := view.state.Policy.LeaderZone; zone != "" {
 		return fmt.Sprintf("spread leaders evenly over the nodes that are up, in zone %q if possible", zone)
 	}
 	return "spread leaders evenly over the nodes that are up"
 }
 
-func (p *planner) newLeaderBalancer() *leaderBalancer {
-	return newLeaderBalancer(func(id raft.NodeID) float64 { return p.nodeUse(id).cores })
+func (view *clusterView) newLeaderBalancer() *leaderBalancer {
+	return newLeaderBalancer(func(id raft.NodeID) float64 { return view.nodeUse(id).cores })
 }
 
 // leaderCandidates returns the nodes among which the preferred leader of a group is chosen.
-func (p *planner) leaderCandidates(g Group) (candidates []raft.NodeID) {
+func (view *clusterView) leaderCandidates(g Group) (candidates []raft.NodeID) {
 	for _, m := range g.Members {
-		if n, ok := p.state.node(m.Node); !m.Learner && ok && n.State == shardmap.NodeUp && !p.restarting[n.ID] {
+		if n, ok := view.state.node(m.Node); !m.Learner && ok && n.State == shardmap.NodeUp && !view.restarting[n.ID] {
 			candidates = append(candidates, m.Node)
 		}
 	}
-	return p.bestLeaders(candidates)
+	return view.bestLeaders(candidates)
 }
 
 // bestLeaders narrows nodes down to those that are not on probation, and then to those in the zone for leaders. It
 // skips a step that would leave no node.
-func (p *planner) bestLeaders(nodes []raft.NodeID) []raft.NodeID {
-	zone := p.state.Policy.LeaderZone
-	return goodNodesOrAll(goodNodesOrAll(nodes, p.isTrusted), func(id raft.NodeID) bool { return zone == "" || p.nodeUse(id).zone == zone })
+func (view *clusterView) bestLeaders(nodes []raft.NodeID) []raft.NodeID {
+	zone := view.state.Policy.LeaderZone
+	return goodNodesOrAll(goodNodesOrAll(nodes, view.isTrusted), func(id raft.NodeID) bool { return zone == "" || view.nodeUse(id).zone == zone })
 }
 
 // goodNodesOrAll returns the nodes for which isGood is true, or all nodes if it is true for none.
@@ -137,13 +137,13 @@ func goodNodesOrAll(nodes []raft.NodeID, isGood func(raft.NodeID) bool) []raft.N
 
 // hotGroups returns the hot groups, each with its load as a multiple of the mean load of the other groups. A node that
 // leads a hot group is given fewer other groups to lead.
-func (p *planner) hotGroups() map[raft.GroupID]float64 {
-	if !p.state.Has(protocol.Level4) || !slices.ContainsFunc(p.observed.Groups, ObservedGroup.Hot) {
+func (view *clusterView) hotGroups() map[raft.GroupID]float64 {
+	if !view.state.Has(protocol.Level4) || !slices.ContainsFunc(view.observed.Groups, ObservedGroup.Hot) {
 		return nil
 	}
 	hot, otherGroups, sum := make(map[raft.GroupID]float64), 0, 0.0
-	for _, g := range p.observed.Groups {
-		if load := float64(servedLoad(p.state, g)); g.Hot() {
+	for _, g := range view.observed.Groups {
+		if load := float64(servedLoad(view.state, g)); g.Hot() {
 			hot[g.ID] = load
 		} else if g.ID != raft.ConfigGroup {
 			otherGroups++

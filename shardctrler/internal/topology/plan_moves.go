@@ -95,21 +95,21 @@ func (p *planner) startMoves(due []dueMove, limit int) {
 // isLeavingDrainedNode reports whether a group has a replica on a node that is being drained, and another node can take
 // that replica. Shards that are to move into the group wait until the replica has moved, because they would otherwise
 // be copied twice.
-func (p *planner) isLeavingDrainedNode(g Group) bool {
-	if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return p.isDraining(m.Node) }) {
+func (view *clusterView) isLeavingDrainedNode(g Group) bool {
+	if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return view.isDraining(m.Node) }) {
 		return false
 	}
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Learner }) ||
-		slices.ContainsFunc(p.liveCandidates, func(s CandidateNode) bool { return !hasMember(g, s.ID) && p.hasRoom(s.ID, g.ID) })
+		slices.ContainsFunc(view.liveCandidates, func(s CandidateNode) bool { return !hasMember(g, s.ID) && view.hasRoom(s.ID, g.ID) })
 }
 
 // isDraining reports whether a node is up and being drained.
-func (p *planner) isDraining(id raft.NodeID) bool {
-	n, _ := p.state.node(id)
+func (view *clusterView) isDraining(id raft.NodeID) bool {
+	n, _ := view.state.node(id)
 	return n.State == shardmap.NodeDraining
 }
 
 // allRespond reports whether all nodes of a group respond.
-func (p *planner) allRespond(g Group) bool {
-	return !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return !p.observedNode(m.Node).Alive })
+func (view *clusterView) allRespond(g Group) bool {
+	return !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return !view.observedNode(m.Node).Alive })
 }

@@ -16,17 +16,17 @@ import (
 const shortUptime = time.Minute
 
 // isTrusted reports whether a node is not on probation.
-func (p *planner) isTrusted(id raft.NodeID) bool {
-	_, onProbation := p.state.probation(id)
+func (view *clusterView) isTrusted(id raft.NodeID) bool {
+	_, onProbation := view.state.probation(id)
 	return !onProbation
 }
 
 // trustedCandidates returns the candidates that are not on probation. If those are fewer than the needed number, it
 // adds candidates on probation until there are enough.
-func (p *planner) trustedCandidates(candidates []CandidateNode, needed int) []CandidateNode {
-	chosen := slices.DeleteFunc(slices.Clone(candidates), func(s CandidateNode) bool { return !p.isTrusted(s.ID) })
+func (view *clusterView) trustedCandidates(candidates []CandidateNode, needed int) []CandidateNode {
+	chosen := slices.DeleteFunc(slices.Clone(candidates), func(s CandidateNode) bool { return !view.isTrusted(s.ID) })
 	for _, s := range candidates {
-		if len(chosen) < needed && !p.isTrusted(s.ID) {
+		if len(chosen) < needed && !view.isTrusted(s.ID) {
 			chosen = append(chosen, s)
 		}
 	}
@@ -36,17 +36,17 @@ func (p *planner) trustedCandidates(candidates []CandidateNode, needed int) []Ca
 // findUnfit returns the nodes on probation that have kept failing for as long as the setting replace-after. Their
 // replicas are replaced even while they run. It returns none if the other nodes are too few to hold all replicas
 // of a group.
-func (p *planner) findUnfit() map[raft.NodeID]bool {
+func (view *clusterView) findUnfit() map[raft.NodeID]bool {
 	unfit, reliableNodes := make(map[raft.NodeID]bool), uint64(0)
-	for _, n := range p.state.Nodes {
-		switch record, onProbation := p.state.probation(n.ID); {
-		case !onProbation && p.keepsReplicas(n.ID):
+	for _, n := range view.state.Nodes {
+		switch record, onProbation := view.state.probation(n.ID); {
+		case !onProbation && view.keepsReplicas(n.ID):
 			reliableNodes++
-		case onProbation && record.lastFailureAt()-record.Since >= p.state.Policy.replaceAfter().Milliseconds():
+		case onProbation && record.lastFailureAt()-record.Since >= view.state.Policy.replaceAfter().Milliseconds():
 			unfit[n.ID] = true
 		}
 	}
-	if p.tooManyDown || reliableNodes < p.state.Policy.Replicas {
+	if view.tooManyDown || reliableNodes < view.state.Policy.Replicas {
 		return nil
 	}
 	return unfit
@@ -65,12 +65,12 @@ func (s *State) allowedSilence(n Node) time.Duration {
 }
 
 // replacementLeader returns the node that should take over a group now, because its leader is on probation.
-func (p *planner) replacementLeader(g Group, observed ObservedGroup) (raft.NodeID, bool) {
-	if p.isTrusted(observed.Leader) || observed.Joint || observed.Hold || observed.Epoch != g.Epoch {
+func (view *clusterView) replacementLeader(g Group, observed ObservedGroup) (raft.NodeID, bool) {
+	if view.isTrusted(observed.Leader) || observed.Joint || observed.Hold || observed.Epoch != g.Epoch {
 		return 0, false
 	}
-	to, ok := p.successor(observed.Members)
-	return to, ok && p.isTrusted(to)
+	to, ok := view.successor(observed.Members)
+	return to, ok && view.isTrusted(to)
 }
 
 // warnOfProbations lists the nodes on probation for the status.

@@ -58,11 +58,11 @@ func (d demand) belowLevel6() demand {
 }
 
 // demand collects the inputs that determine the number of groups.
-func (p *planner) demand() demand {
-	d := demand{nodes: len(p.liveCandidates), shards: len(p.state.Shards), bytes: p.bytes, isBelowLevel6: !p.state.Has(protocol.Level6)}
-	d.cores, _ = p.liveCores()
-	for _, n := range p.state.Nodes {
-		if n.State != shardmap.NodeRemoved && !n.Drain && !p.isLive(n.ID) {
+func (view *clusterView) demand() demand {
+	d := demand{nodes: len(view.liveCandidates), shards: len(view.state.Shards), bytes: view.bytes, isBelowLevel6: !view.state.Has(protocol.Level6)}
+	d.cores, _ = view.liveCores()
+	for _, n := range view.state.Nodes {
+		if n.State != shardmap.NodeRemoved && !n.Drain && !view.isLive(n.ID) {
 			d.downNodes++
 		}
 	}
@@ -72,15 +72,15 @@ func (p *planner) demand() demand {
 // liveCores sums the cores of the live nodes. The result all is the plain sum. The result counted determines the number
 // and sizes of groups. From feature level 5 on, it credits the largest node with only as many cores as the second
 // largest has, so that one large machine does not make data move.
-func (p *planner) liveCores() (counted, all float64) {
+func (view *clusterView) liveCores() (counted, all float64) {
 	largest, second := 0.0, 0.0
-	for _, s := range p.liveCandidates {
-		cores := p.nodeUse(s.ID).cores
+	for _, s := range view.liveCandidates {
+		cores := view.nodeUse(s.ID).cores
 		all += cores
 		second = max(second, min(largest, cores))
 		largest = max(largest, cores)
 	}
-	if !p.state.Has(protocol.Level5) || len(p.liveCandidates) < 2 {
+	if !view.state.Has(protocol.Level5) || len(view.liveCandidates) < 2 {
 		return all, all
 	}
 	return all - (largest - second), all
@@ -210,11 +210,11 @@ func (p *planner) adviseOnGroups(d demand, current, want int) {
 }
 
 // lostNewGroups returns the new groups that lost their nodes before they had a leader, and so will never have one.
-func (p *planner) lostNewGroups() (groups []raft.GroupID) {
-	for _, g := range p.state.dataGroups() {
+func (view *clusterView) lostNewGroups() (groups []raft.GroupID) {
+	for _, g := range view.state.dataGroups() {
 		lost := 0
 		for _, m := range g.Members {
-			if !p.keepsReplicas(m.Node) && !p.isDraining(m.Node) {
+			if !view.keepsReplicas(m.Node) && !view.isDraining(m.Node) {
 				lost++
 			}
 		}
@@ -226,9 +226,9 @@ func (p *planner) lostNewGroups() (groups []raft.GroupID) {
 }
 
 // allHaveLeaders reports whether each group has a leader.
-func (p *planner) allHaveLeaders() bool {
-	return !slices.ContainsFunc(p.state.Groups, func(g Group) bool {
-		observed, _ := p.observedGroup(g.ID)
+func (view *clusterView) allHaveLeaders() bool {
+	return !slices.ContainsFunc(view.state.Groups, func(g Group) bool {
+		observed, _ := view.observedGroup(g.ID)
 		return observed.Leader == 0
 	})
 }
@@ -285,22 +285,22 @@ func (p *planner) removeGroups(groups []raft.GroupID, reason string) bool {
 
 // groupsToRemove returns up to n groups to remove, sorted by ID. It prefers those that lack replicas, because removing
 // them saves the copies for the repair, and then those on the fullest nodes. Groups with pinned shards stay.
-func (p *planner) groupsToRemove(n int) (groups []raft.GroupID) {
+func (view *clusterView) groupsToRemove(n int) (groups []raft.GroupID) {
 	type candidate struct {
 		id              raft.GroupID
 		missingReplicas int
 		nodes           []*nodeUse
 	}
-	config, pinned := p.state.Config(), make(map[raft.GroupID]bool)
+	config, pinned := view.state.Config(), make(map[raft.GroupID]bool)
 	for _, shard := range config.Pinned {
 		pinned[config.Owners[shard]] = true
 	}
 	var remaining []candidate
-	for _, g := range p.state.dataGroups() {
-		c := candidate{id: g.ID, missingReplicas: p.missingReplicas(g)}
+	for _, g := range view.state.dataGroups() {
+		c := candidate{id: g.ID, missingReplicas: view.missingReplicas(g)}
 		for _, m := range g.Members {
-			if p.keepsReplicas(m.Node) {
-				c.nodes = append(c.nodes, p.nodeUse(m.Node))
+			if view.keepsReplicas(m.Node) {
+				c.nodes = append(c.nodes, view.nodeUse(m.Node))
 			}
 		}
 		if !g.Leaving && !pinned[g.ID] {
@@ -322,7 +322,7 @@ func (p *planner) groupsToRemove(n int) (groups []raft.GroupID) {
 			return cmp.Or(cmp.Compare(fullness(a), fullness(b)), cmp.Compare(a.id, b.id))
 		})
 		for _, n := range best.nodes {
-			removedWeight[n] += p.groupUse(best.id).replicaWeight
+			removedWeight[n] += view.groupUse(best.id).replicaWeight
 		}
 		groups = append(groups, best.id)
 		remaining = slices.DeleteFunc(remaining, func(c candidate) bool { return c.id == best.id })
@@ -332,10 +332,10 @@ func (p *planner) groupsToRemove(n int) (groups []raft.GroupID) {
 }
 
 // shardsText formats the number and the size of the moved shards.
-func (p *planner) shardsText(moved []Reassigned) string {
+func (view *clusterView) shardsText(moved []Reassigned) string {
 	bytes := int64(0)
 	for _, m := range moved {
-		bytes += p.sizes.bytes[m.Shard]
+		bytes += view.sizes.bytes[m.Shard]
 	}
 	return fmt.Sprintf("%d shards with %s", len(moved), bytesize.Text(bytes))
 }

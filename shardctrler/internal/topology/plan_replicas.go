@@ -70,13 +70,13 @@ func (p *planner) expectSwap(g Group) {
 }
 
 // missingReplicas returns how many more healthy replicas a group should have, counting learners.
-func (p *planner) missingReplicas(g Group) int {
-	want := int(p.state.Policy.Replicas)
+func (view *clusterView) missingReplicas(g Group) int {
+	want := int(view.state.Policy.Replicas)
 	if g.ID == raft.ConfigGroup {
 		want = len(g.Members)
 	}
 	for _, m := range g.Members {
-		if p.keepsReplicas(m.Node) {
+		if view.keepsReplicas(m.Node) {
 			want--
 		}
 	}
@@ -84,13 +84,13 @@ func (p *planner) missingReplicas(g Group) int {
 }
 
 // keepsReplicas reports whether a node keeps the replicas that it has.
-func (p *planner) keepsReplicas(id raft.NodeID) bool {
-	n, ok := p.state.node(id)
+func (view *clusterView) keepsReplicas(id raft.NodeID) bool {
+	n, ok := view.state.node(id)
 	switch {
-	case !ok || n.State == shardmap.NodeRemoved || n.Drain || p.unfit[id]:
+	case !ok || n.State == shardmap.NodeRemoved || n.Drain || view.unfit[id]:
 		return false
 	case n.State == shardmap.NodeDown:
-		return p.tooManyDown || p.observedNode(id).Silent < p.state.allowedSilence(n)
+		return view.tooManyDown || view.observedNode(id).Silent < view.state.allowedSilence(n)
 	}
 	return true
 }
@@ -132,17 +132,17 @@ func (p *planner) planGroupReplicas(g Group) {
 
 // staysLearner reports whether a learner may yet become a voter. A copy can take hours, so a learner on a silent
 // node is kept until it has stalled.
-func (p *planner) staysLearner(g Group, m ObservedMember) bool {
+func (view *clusterView) staysLearner(g Group, m ObservedMember) bool {
 	switch {
-	case m.Stalled || p.isRepairOverdue(m) || g.isGone(m.Replica):
+	case m.Stalled || view.isRepairOverdue(m) || g.isGone(m.Replica):
 		return false
-	case p.isLive(m.Node):
+	case view.isLive(m.Node):
 		return true
 	}
 	// A learner that has caught up is never marked as stalled. It is given up when its node has been silent for
 	// StalledAfter.
-	canStall := !m.caughtUp() || p.observedNode(m.Node).Silent < StalledAfter
-	return g.ID != raft.ConfigGroup && p.keepsReplicas(m.Node) && canStall
+	canStall := !m.caughtUp() || view.observedNode(m.Node).Silent < StalledAfter
+	return g.ID != raft.ConfigGroup && view.keepsReplicas(m.Node) && canStall
 }
 
 // mayBeRemovedFirst reports whether a group should not get new replicas yet, because the whole group may soon be
@@ -153,8 +153,8 @@ func (p *planner) mayBeRemovedFirst(g Group, voters []ObservedMember, size int) 
 }
 
 // hasLostVoter reports whether one of the voters is on a node that is lost.
-func (p *planner) hasLostVoter(voters []ObservedMember) bool {
-	return slices.ContainsFunc(voters, func(m ObservedMember) bool { return !p.keepsReplicas(m.Node) && !p.isDraining(m.Node) })
+func (view *clusterView) hasLostVoter(voters []ObservedMember) bool {
+	return slices.ContainsFunc(voters, func(m ObservedMember) bool { return !view.keepsReplicas(m.Node) && !view.isDraining(m.Node) })
 }
 
 // shrink removes a group's surplus voters. It picks voters that are not live first, then damaged ones, then those in
@@ -182,12 +182,12 @@ func (p *planner) shrink(g Group, observed ObservedGroup, kept []ObservedMember,
 }
 
 // wantedSize returns how many voters a group should have.
-func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
+func (view *clusterView) wantedSize(g Group, voters []ObservedMember) int {
 	if g.ID != raft.ConfigGroup {
-		return int(p.state.Policy.Replicas)
+		return int(view.state.Policy.Replicas)
 	}
-	candidates := p.trustedCandidates(p.liveCandidates, ConfigReplicasMin)
-	if size := nextConfigSize(len(voters), len(candidates)); size > 0 && !p.weakensZones(len(voters), size) {
+	candidates := view.trustedCandidates(view.liveCandidates, ConfigReplicasMin)
+	if size := nextConfigSize(len(voters), len(candidates)); size > 0 && !view.weakensZones(len(voters), size) {
 		return size
 	}
 	// The config group shrinks here only if an operator drains or removes nodes, and no other nodes can take their
@@ -195,11 +195,11 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 	// down may come back with its log.
 	keptVoters, freeNodes := 0, 0
 	for _, m := range voters {
-		if n, ok := p.state.node(m.Node); ok && n.State != shardmap.NodeRemoved && !n.Drain {
+		if n, ok := view.state.node(m.Node); ok && n.State != shardmap.NodeRemoved && !n.Drain {
 			keptVoters++
 		}
 	}
-	for _, s := range p.liveCandidates {
+	for _, s := range view.liveCandidates {
 		if !slices.ContainsFunc(voters, func(m ObservedMember) bool { return m.Node == s.ID }) {
 			freeNodes++
 		}
@@ -263,8 +263,8 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 
 // unavailability ranks a node whose replica is leaving: 0 if the node runs, 1 if it is down, and 2 if it was removed.
 // If some such replicas must stay, those with the lowest rank do.
-func (p *planner) unavailability(id raft.NodeID) int {
-	n, _ := p.state.node(id)
+func (view *clusterView) unavailability(id raft.NodeID) int {
+	n, _ := view.state.node(id)
 	switch n.State {
 	case shardmap.NodeDraining, shardmap.NodeUp:
 		return 0
@@ -328,13 +328,13 @@ func (p *planner) replaceVoters(g Group, observed ObservedGroup, staying, promot
 // After the config group has got a new leader, all nodes count as alive at first. A failed node can be recognised by
 // its lag, however, because it lacks the latest entries. In the config group, even a lag of one entry counts, because
 // that entry may be the operation that led to this change.
-func (p *planner) countPresent(g Group, voters []ObservedMember) (present int) {
+func (view *clusterView) countPresent(g Group, voters []ObservedMember) (present int) {
 	lagMax := int64(LearnerLagMax)
 	if g.ID == raft.ConfigGroup {
 		lagMax = 0
 	}
 	for _, m := range voters {
-		if p.observedNode(m.Node).Alive && m.Lag >= 0 && m.Lag <= lagMax {
+		if view.observedNode(m.Node).Alive && m.Lag >= 0 && m.Lag <= lagMax {
 			present++
 		}
 	}
@@ -342,43 +342,43 @@ func (p *planner) countPresent(g Group, voters []ObservedMember) (present int) {
 }
 
 // successor returns a voter that could lead at once, if possible one that is not on probation.
-func (p *planner) successor(voters []ObservedMember) (raft.NodeID, bool) {
+func (view *clusterView) successor(voters []ObservedMember) (raft.NodeID, bool) {
 	var candidates []raft.NodeID
 	for _, m := range voters {
-		if !m.Learner && !m.Damaged && m.Lag >= 0 && m.Lag <= transferLagMax && p.isLive(m.Node) && p.observedNode(m.Node).Ready {
+		if !m.Learner && !m.Damaged && m.Lag >= 0 && m.Lag <= transferLagMax && view.isLive(m.Node) && view.observedNode(m.Node).Ready {
 			candidates = append(candidates, m.Node)
 		}
 	}
 	if len(candidates) == 0 {
 		return 0, false
 	}
-	return goodNodesOrAll(candidates, p.isTrusted)[0], true
+	return goodNodesOrAll(candidates, view.isTrusted)[0], true
 }
 
 // candidatesWithRoom returns the nodes that have room for a replica of a group, and are not among its members.
-func (p *planner) candidatesWithRoom(id raft.GroupID, members []ObservedMember) []CandidateNode {
-	return slices.DeleteFunc(slices.Clone(p.liveCandidates), func(s CandidateNode) bool {
-		return !p.hasRoom(s.ID, id) || slices.ContainsFunc(members, func(m ObservedMember) bool { return m.Node == s.ID })
+func (view *clusterView) candidatesWithRoom(id raft.GroupID, members []ObservedMember) []CandidateNode {
+	return slices.DeleteFunc(slices.Clone(view.liveCandidates), func(s CandidateNode) bool {
+		return !view.hasRoom(s.ID, id) || slices.ContainsFunc(members, func(m ObservedMember) bool { return m.Node == s.ID })
 	})
 }
 
 // pickIdleCandidates is like pickCandidates, for replicas that must be copied. If the best nodes are busy with other
 // copies, it picks fewer, because a replica on a worse node would have to move again.
-func (p *planner) pickIdleCandidates(candidates, occupied []CandidateNode, n int) []CandidateNode {
-	picked := p.zoning.pickCandidates(candidates, occupied, n, func(a, b CandidateNode, _ []CandidateNode) int {
-		return cmp.Or(p.compareFullnessWithReplica(a, b), falseFirst(p.isBusy(a), p.isBusy(b)))
+func (view *clusterView) pickIdleCandidates(candidates, occupied []CandidateNode, n int) []CandidateNode {
+	picked := view.zoning.pickCandidates(candidates, occupied, n, func(a, b CandidateNode, _ []CandidateNode) int {
+		return cmp.Or(view.compareFullnessWithReplica(a, b), falseFirst(view.isBusy(a), view.isBusy(b)))
 	})
-	return slices.DeleteFunc(picked, p.isBusy)
+	return slices.DeleteFunc(picked, view.isBusy)
 }
 
 // isBusy reports whether a node is already receiving incomingMax replicas.
-func (p *planner) isBusy(s CandidateNode) bool {
-	return p.nodeUse(s.ID).incomingReplicas >= incomingMax
+func (view *clusterView) isBusy(s CandidateNode) bool {
+	return view.nodeUse(s.ID).incomingReplicas >= incomingMax
 }
 
 // mayVote reports whether all these learners can become voters now.
-func (p *planner) mayVote(learners ...ObservedMember) bool {
-	return !slices.ContainsFunc(learners, func(m ObservedMember) bool { return !m.caughtUp() || m.Damaged || !p.isLive(m.Node) })
+func (view *clusterView) mayVote(learners ...ObservedMember) bool {
+	return !slices.ContainsFunc(learners, func(m ObservedMember) bool { return !m.caughtUp() || m.Damaged || !view.isLive(m.Node) })
 }
 
 func (m ObservedMember) caughtUp() bool { return m.Lag >= 0 && m.Lag <= LearnerLagMax }

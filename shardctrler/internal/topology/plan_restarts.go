@@ -15,15 +15,15 @@ import (
 const restartMax = 30 * time.Minute
 
 // findRestarting returns the nodes with data that are silent, but are expected to return soon.
-func (p *planner) findRestarting() map[raft.NodeID]bool {
-	if !p.state.Has(protocol.Level5) {
+func (view *clusterView) findRestarting() map[raft.NodeID]bool {
+	if !view.state.Has(protocol.Level5) {
 		return nil
 	}
 	restarting := make(map[raft.NodeID]bool)
-	for _, n := range p.state.Nodes {
-		observed := p.observedNode(n.ID)
+	for _, n := range view.state.Nodes {
+		observed := view.observedNode(n.ID)
 		isAway := !observed.Alive || n.State == shardmap.NodeDown
-		if isAway && observed.Silent < restartMax && p.keepsReplicas(n.ID) && p.isTrusted(n.ID) && p.nodeUse(n.ID).replicaCount > 0 {
+		if isAway && observed.Silent < restartMax && view.keepsReplicas(n.ID) && view.isTrusted(n.ID) && view.nodeUse(n.ID).replicaCount > 0 {
 			restarting[n.ID] = true
 		}
 	}

@@ -18,9 +18,9 @@ func (d demand) outgrowsShards() bool { return 2*d.neededGroups() > float64(d.sh
 
 // needsGroupPerShard reports whether each shard should have its own group. The argument current is the number of groups
 // now.
-func (p *planner) needsGroupPerShard(d demand, current int) bool {
+func (view *clusterView) needsGroupPerShard(d demand, current int) bool {
 	switch {
-	case !p.state.Has(protocol.Level5) || d.shards > groupsMax/2:
+	case !view.state.Has(protocol.Level5) || d.shards > groupsMax/2:
 		return false
 	case d.outgrowsShards():
 		return true
@@ -31,7 +31,7 @@ func (p *planner) needsGroupPerShard(d demand, current int) bool {
 	}
 	// The shards have their own groups already. Merging the groups would move most shards again, so it must not happen
 	// merely because nodes are down or have not reported their sizes, or because of an upgrade.
-	anySizeKnown := slices.ContainsFunc(p.observed.Groups, func(g ObservedGroup) bool { return g.Size.Known })
+	anySizeKnown := slices.ContainsFunc(view.observed.Groups, func(g ObservedGroup) bool { return g.Size.Known })
 	return shardsPerGroup*d.belowLevel6().neededGroups() > float64(d.shards) || d.downNodes > 0 || !anySizeKnown
 }
 
@@ -59,25 +59,25 @@ func (p *planner) separateShards(d demand) bool {
 }
 
 // overfills reports whether a node of a new group would lack room for another shard when all moves have ended.
-func (p *planner) overfills(g NewGroup) bool {
-	return slices.ContainsFunc(g.Nodes, func(id raft.NodeID) bool { return p.nodeUse(id).roomAfterMoves() < p.sizes.usualBytes })
+func (view *clusterView) overfills(g NewGroup) bool {
+	return slices.ContainsFunc(g.Nodes, func(id raft.NodeID) bool { return view.nodeUse(id).roomAfterMoves() < view.sizes.usualBytes })
 }
 
 // placeGroupPerShard places the new groups, and counts their shards in the layout. Each existing group keeps its pinned
 // shards, or, if it has none, the shard that would cost most to move.
-func (p *planner) placeGroupPerShard() Rebalance {
-	d := p.newShardBalancer()
-	b := Rebalance{Config: p.state.Config().Num, Add: p.placeGroups(len(p.state.Shards) - len(d.serving))}
+func (view *clusterView) placeGroupPerShard() Rebalance {
+	d := view.newShardBalancer()
+	b := Rebalance{Config: view.state.Config().Num, Add: view.placeGroups(len(view.state.Shards) - len(d.serving))}
 	shardCounts := make(map[raft.GroupID]int)
-	for _, owner := range p.state.Config().Owners {
+	for _, owner := range view.state.Config().Owners {
 		shardCounts[owner]++
 	}
 	emptyGroups := slices.DeleteFunc(slices.Clone(d.serving), func(group *balancedGroup) bool { return shardCounts[group.id] > 0 })
 	for i, g := range b.Add {
-		emptyGroups = append(emptyGroups, &balancedGroup{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
+		emptyGroups = append(emptyGroups, &balancedGroup{id: view.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
 	}
 	for _, group := range d.serving {
-		isPresent := func(shard shardmap.ShardID) bool { return p.state.Shards[shard].Group == group.id }
+		isPresent := func(shard shardmap.ShardID) bool { return view.state.Shards[shard].Group == group.id }
 		slices.SortStableFunc(group.shards, func(a, b shardmap.ShardID) int { return falseFirst(isPresent(a), isPresent(b)) })
 		for range min(len(group.shards), shardCounts[group.id]-1) {
 			b.Shards = append(b.Shards, d.move(group, emptyGroups[len(b.Shards)], 0))
@@ -89,12 +89,12 @@ func (p *planner) placeGroupPerShard() Rebalance {
 
 // keepLastShards applies if each shard has its own group. It then stops the shardBalancer from taking a group's only
 // shard. The shardBalancer redistributes shards among groups.
-func (p *planner) keepLastShards(d *shardBalancer) {
-	if !p.state.Has(protocol.Level5) || len(d.serving) < len(p.state.Shards) {
+func (view *clusterView) keepLastShards(d *shardBalancer) {
+	if !view.state.Has(protocol.Level5) || len(d.serving) < len(view.state.Shards) {
 		return
 	}
 	for _, group := range d.serving {
-		if p.groupUse(group.id).shardCount == 1 {
+		if view.groupUse(group.id).shardCount == 1 {
 			group.shards = nil
 		}
 	}

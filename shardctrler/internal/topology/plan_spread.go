@@ -126,15 +126,15 @@ func (p *planner) swap(g Group, observed ObservedGroup, kept []ObservedMember, l
 // voterToReplace returns the voter that a learner replaces, or the zero value if there is none. It prefers a
 // damaged voter, then one in a crowded zone, then the one on the fullest node. The second result reports whether
 // the zones become more even.
-func (p *planner) voterToReplace(learner ObservedMember, kept []ObservedMember) (outgoing ObservedMember, evensZones bool) {
-	zone := p.zoneOf(learner)
-	candidates := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return !p.keepsZonesEven(kept, m.Node, zone) })
+func (view *clusterView) voterToReplace(learner ObservedMember, kept []ObservedMember) (outgoing ObservedMember, evensZones bool) {
+	zone := view.zoneOf(learner)
+	candidates := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return !view.keepsZonesEven(kept, m.Node, zone) })
 	if len(candidates) == 0 {
 		return ObservedMember{}, false
 	}
-	isCrowded := func(m ObservedMember) bool { return p.zoneGain(kept, m.Node, zone) > 0 }
+	isCrowded := func(m ObservedMember) bool { return view.zoneGain(kept, m.Node, zone) > 0 }
 	outgoing = slices.MaxFunc(candidates, func(a, b ObservedMember) int {
-		return cmp.Or(falseFirst(a.Damaged, b.Damaged), falseFirst(isCrowded(a), isCrowded(b)), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
+		return cmp.Or(falseFirst(a.Damaged, b.Damaged), falseFirst(isCrowded(a), isCrowded(b)), view.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 	})
 	return outgoing, isCrowded(outgoing)
 }

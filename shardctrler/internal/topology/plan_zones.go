@@ -35,8 +35,8 @@ func (p *planner) evenOutZones() {
 }
 
 // hasWeakZone reports whether a named zone has at least half of the voters, so that its loss would stop the group.
-func (p *planner) hasWeakZone(voters []ObservedMember) bool {
-	for zone, n := range countByZone(p.candidatesOf(voters)) {
+func (view *clusterView) hasWeakZone(voters []ObservedMember) bool {
+	for zone, n := range countByZone(view.candidatesOf(voters)) {
 		if zone != "" && 2*n >= len(voters) {
 			return true
 		}
@@ -45,13 +45,13 @@ func (p *planner) hasWeakZone(voters []ObservedMember) bool {
 }
 
 // hasUnevenZones reports whether some voter could move to a zone that has fewer other replicas of its group.
-func (p *planner) hasUnevenZones(voters []ObservedMember, nodesByZone map[string]int) bool {
+func (view *clusterView) hasUnevenZones(voters []ObservedMember, nodesByZone map[string]int) bool {
 	for _, m := range voters {
-		if p.crowdingOf(m, voters) == 0 {
+		if view.crowdingOf(m, voters) == 0 {
 			continue
 		}
 		for zone := range nodesByZone {
-			if p.zoneGain(voters, m.Node, zone) > 0 {
+			if view.zoneGain(voters, m.Node, zone) > 0 {
 				return true
 			}
 		}
@@ -61,8 +61,8 @@ func (p *planner) hasUnevenZones(voters []ObservedMember, nodesByZone map[string
 
 // keepsZonesEven reports whether a replica could move from a node into a zone without making the zones of its
 // group less even.
-func (p *planner) keepsZonesEven(voters []ObservedMember, from raft.NodeID, zone string) bool {
-	return p.zoneGain(voters, from, zone) >= 0
+func (view *clusterView) keepsZonesEven(voters []ObservedMember, from raft.NodeID, zone string) bool {
+	return view.zoneGain(voters, from, zone) >= 0
 }
 
 func (p *planner) addLearnerInZone(stable stableGroup, from, to CandidateNode) {
@@ -90,22 +90,22 @@ func (p *planner) evenOutConfigZones(g Group, observed ObservedGroup, voters []O
 // weakensZones reports whether the config group could survive the loss of any one zone with the smaller number of
 // voters, but not with the larger one. It returns false if data groups have at least the larger number of replicas,
 // because they would not survive either. A node that has been silent only briefly still counts.
-func (p *planner) weakensZones(voters, moreVoters int) bool {
+func (view *clusterView) weakensZones(voters, moreVoters int) bool {
 	nodesByZone := make(map[string]int)
-	for _, n := range p.state.Nodes {
-		if p.keepsReplicas(n.ID) {
+	for _, n := range view.state.Nodes {
+		if view.keepsReplicas(n.ID) {
 			nodesByZone[n.Zone]++
 		}
 	}
-	return int(p.state.Policy.Replicas) < moreVoters && p.zoning.survivesAnyZone(voters, nodesByZone) && !p.zoning.survivesAnyZone(moreVoters, nodesByZone)
+	return int(view.state.Policy.Replicas) < moreVoters && view.zoning.survivesAnyZone(voters, nodesByZone) && !view.zoning.survivesAnyZone(moreVoters, nodesByZone)
 }
 
 // configVoterToReplace returns the voter that a learner of the config group replaces. It picks the most crowded zone,
 // the one with the most voters. Within that zone it prefers a voter that is not live, and then one that does not lead.
-func (p *planner) configVoterToReplace(voters []ObservedMember, leader raft.NodeID) ObservedMember {
+func (view *clusterView) configVoterToReplace(voters []ObservedMember, leader raft.NodeID) ObservedMember {
 	usefulness := func(m ObservedMember) int {
 		switch {
-		case !p.isLive(m.Node):
+		case !view.isLive(m.Node):
 			return 0
 		case m.Node != leader:
 			return 1
@@ -113,13 +113,13 @@ func (p *planner) configVoterToReplace(voters []ObservedMember, leader raft.Node
 		return 2
 	}
 	return slices.MaxFunc(voters, func(a, b ObservedMember) int {
-		return cmp.Or(cmp.Compare(p.crowdingOf(a, voters), p.crowdingOf(b, voters)), cmp.Compare(usefulness(b), usefulness(a)), cmp.Compare(a.Node, b.Node))
+		return cmp.Or(cmp.Compare(view.crowdingOf(a, voters), view.crowdingOf(b, voters)), cmp.Compare(usefulness(b), usefulness(a)), cmp.Compare(a.Node, b.Node))
 	})
 }
 
 // evensZones reports whether the zone of a learner is less crowded than that of the voter it would replace.
-func (p *planner) evensZones(learner ObservedMember, voters []ObservedMember) bool {
-	return p.zoneGain(voters, p.configVoterToReplace(voters, 0).Node, p.zoneOf(learner)) > 0
+func (view *clusterView) evensZones(learner ObservedMember, voters []ObservedMember) bool {
+	return view.zoneGain(voters, view.configVoterToReplace(voters, 0).Node, view.zoneOf(learner)) > 0
 }
 
 // swapConfig completes what evenOutConfigZones began.
@@ -133,16 +133,16 @@ func (p *planner) swapConfig(g Group, observed ObservedGroup, kept []ObservedMem
 
 // findZoneMove finds the replica of a group that should move to another zone, and the
 // emptiest node there.
-func (p *planner) findZoneMove(stable stableGroup) (from, to CandidateNode, ok bool) {
-	candidates := slices.DeleteFunc(p.candidatesWithRoom(stable.group.ID, stable.voters), func(s CandidateNode) bool { return p.zoning.isUnknown(s.Zone) })
-	picked := p.pickIdleCandidates(p.trustedCandidates(candidates, 0), p.candidatesOf(stable.voters), 1)
+func (view *clusterView) findZoneMove(stable stableGroup) (from, to CandidateNode, ok bool) {
+	candidates := slices.DeleteFunc(view.candidatesWithRoom(stable.group.ID, stable.voters), func(s CandidateNode) bool { return view.zoning.isUnknown(s.Zone) })
+	picked := view.pickIdleCandidates(view.trustedCandidates(candidates, 0), view.candidatesOf(stable.voters), 1)
 	if len(picked) == 0 || len(stable.voters) == 0 {
 		return CandidateNode{}, CandidateNode{}, false
 	}
 	outgoing := slices.MaxFunc(stable.voters, func(a, b ObservedMember) int {
-		return cmp.Or(cmp.Compare(p.crowdingOf(a, stable.voters), p.crowdingOf(b, stable.voters)), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
+		return cmp.Or(cmp.Compare(view.crowdingOf(a, stable.voters), view.crowdingOf(b, stable.voters)), view.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 	})
-	return CandidateNode{ID: outgoing.Node, Zone: p.zoneOf(outgoing)}, picked[0], p.zoneGain(stable.voters, outgoing.Node, picked[0].Zone) > 0
+	return CandidateNode{ID: outgoing.Node, Zone: view.zoneOf(outgoing)}, picked[0], view.zoneGain(stable.voters, outgoing.Node, picked[0].Zone) > 0
 }
 
 // countByZone counts the nodes of each zone.

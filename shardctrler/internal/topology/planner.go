@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// planner collects the operations of one plan.
-type planner struct {
+// clusterView answers the questions of a plan about nodes and groups. Its methods add nothing to the plan. Its layout
+// includes the changes that have been planned so far.
+type clusterView struct {
 	state    *State
 	observed Observed
 	layout
@@ -27,6 +28,11 @@ type planner struct {
 	zoning      zoning
 	// restarting has the nodes with data that are silent, but may return soon. It is empty below feature level 5.
 	restarting map[raft.NodeID]bool
+}
+
+// planner collects the operations of one plan.
+type planner struct {
+	clusterView
 
 	operations []Operation
 	notes      Notes
@@ -55,7 +61,8 @@ type stepResults struct {
 
 func newPlanner(s *State, o Observed) *planner {
 	o = o.atLevel(s)
-	p := &planner{state: s, observed: o, layout: layoutOf(s, o), allReported: true, tooManyDown: s.tooManyDown()}
+	p := new(planner)
+	p.clusterView = clusterView{state: s, observed: o, layout: layoutOf(s, o), allReported: true, tooManyDown: s.tooManyDown()}
 	p.stepResults = stepResults{pending: s.groupsWithPending(), losesShards: make(map[raft.GroupID]bool), newPreferred: make(map[raft.GroupID]bool)}
 	p.unfit = p.findUnfit()
 	p.zoning = p.findZoning()
@@ -82,20 +89,20 @@ func newPlanner(s *State, o Observed) *planner {
 }
 
 // hasReported reports whether a node has sent everything that the planner needs to know about it.
-func (p *planner) hasReported(id raft.NodeID) bool {
-	return !p.state.Has(protocol.Level4) || p.observedNode(id).Cores > 0
+func (view *clusterView) hasReported(id raft.NodeID) bool {
+	return !view.state.Has(protocol.Level4) || view.observedNode(id).Cores > 0
 }
 
 // mayBalance reports whether the plan may balance the cluster, in addition to repairing it.
-func (p *planner) mayBalance() bool { return p.allReported && !p.state.Policy.Paused }
+func (view *clusterView) mayBalance() bool { return view.allReported && !view.state.Policy.Paused }
 
 // hasRoom reports whether a node can take a replica of a group. A replica of the config group always fits, because
 // it is small and everything else needs it. Replicas take precedence over shards that have not begun to move.
-func (p *planner) hasRoom(node raft.NodeID, group raft.GroupID) bool {
+func (view *clusterView) hasRoom(node raft.NodeID, group raft.GroupID) bool {
 	if group == raft.ConfigGroup {
 		return true
 	}
-	return p.hasReported(node) && p.nodeUse(node).roomNow() >= p.bytesOf(group)
+	return view.hasReported(node) && view.nodeUse(node).roomNow() >= view.bytesOf(group)
 }
 
 func (p *planner) warn(format string, args ...any) {
@@ -115,24 +122,26 @@ func (p *planner) add(b Body, format string, args ...any) {
 }
 
 // observedNode returns what is observed of a node.
-func (p *planner) observedNode(id raft.NodeID) ObservedNode { return p.observed.node(id) }
+func (view *clusterView) observedNode(id raft.NodeID) ObservedNode { return view.observed.node(id) }
 
-func (p *planner) observedGroup(id raft.GroupID) (ObservedGroup, bool) { return p.observed.group(id) }
+func (view *clusterView) observedGroup(id raft.GroupID) (ObservedGroup, bool) {
+	return view.observed.group(id)
+}
 
 // candidatesOf returns the nodes of members.
-func (p *planner) candidatesOf(members []ObservedMember) []CandidateNode {
+func (view *clusterView) candidatesOf(members []ObservedMember) []CandidateNode {
 	candidates := make([]CandidateNode, 0, len(members))
 	for _, m := range members {
-		candidates = append(candidates, CandidateNode{ID: m.Node, Zone: p.zoneOf(m)})
+		candidates = append(candidates, CandidateNode{ID: m.Node, Zone: view.zoneOf(m)})
 	}
 	return candidates
 }
 
-func (p *planner) zoneOf(m ObservedMember) string { return p.nodeUse(m.Node).zone }
+func (view *clusterView) zoneOf(m ObservedMember) string { return view.nodeUse(m.Node).zone }
 
 // isLive reports whether a node is up, responds and is not unfit.
-func (p *planner) isLive(id raft.NodeID) bool {
-	_, found := slices.BinarySearchFunc(p.liveCandidates, id, func(s CandidateNode, id raft.NodeID) int { return cmp.Compare(s.ID, id) })
+func (view *clusterView) isLive(id raft.NodeID) bool {
+	_, found := slices.BinarySearchFunc(view.liveCandidates, id, func(s CandidateNode, id raft.NodeID) int { return cmp.Compare(s.ID, id) })
 	return found
 }
 

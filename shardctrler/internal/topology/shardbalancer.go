@@ -46,11 +46,11 @@ type balancedGroup struct {
 func (group *balancedGroup) surplus() float64 { return group.weight - group.target }
 
 // newShardBalancer returns a shardBalancer with the shards as the config assigns them. The caller sets the targets.
-func (p *planner) newShardBalancer() *shardBalancer {
-	d, config := &shardBalancer{layout: &p.layout}, p.state.Config()
+func (view *clusterView) newShardBalancer() *shardBalancer {
+	d, config := &shardBalancer{layout: &view.layout}, view.state.Config()
 	groups := make(map[raft.GroupID]*balancedGroup)
-	for _, id := range p.state.servingGroups() {
-		group := &balancedGroup{id: id, nodes: slices.DeleteFunc(slices.Clone(p.groupUse(id).nodes), p.isDraining), weight: p.groupUse(id).weight}
+	for _, id := range view.state.servingGroups() {
+		group := &balancedGroup{id: id, nodes: slices.DeleteFunc(slices.Clone(view.groupUse(id).nodes), view.isDraining), weight: view.groupUse(id).weight}
 		groups[id] = group
 		d.serving = append(d.serving, group)
 		d.totalWeight += group.weight
@@ -64,8 +64,8 @@ func (p *planner) newShardBalancer() *shardBalancer {
 		slices.SortFunc(group.shards, func(a, b shardmap.ShardID) int {
 			// Among shards of equal weight, one that has not arrived yet leaves first, because reassigning it before it
 			// is copied saves a move.
-			isAbsent := func(s shardmap.ShardID) bool { return p.state.Shards[s].Group != group.id }
-			return cmp.Or(cmp.Compare(p.sizes.weight(a), p.sizes.weight(b)), falseFirst(isAbsent(a), isAbsent(b)), cmp.Compare(a, b))
+			isAbsent := func(s shardmap.ShardID) bool { return view.state.Shards[s].Group != group.id }
+			return cmp.Or(cmp.Compare(view.sizes.weight(a), view.sizes.weight(b)), falseFirst(isAbsent(a), isAbsent(b)), cmp.Compare(a, b))
 		})
 	}
 	return d

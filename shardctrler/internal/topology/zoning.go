@@ -48,25 +48,25 @@ func (s *State) ZonesArriving(now time.Time) bool {
 	return false
 }
 
-func (p *planner) findZoning() zoning {
+func (view *clusterView) findZoning() zoning {
 	nodesByZone := make(map[string]int)
 	withZone, withoutZone, unzonedReplicas := 0, 0, 0
-	for _, n := range p.state.Nodes {
+	for _, n := range view.state.Nodes {
 		switch {
-		case !p.keepsReplicas(n.ID):
+		case !view.keepsReplicas(n.ID):
 		case n.Zone == "":
 			withoutZone++
-			unzonedReplicas += p.nodeUse(n.ID).replicaCount
+			unzonedReplicas += view.nodeUse(n.ID).replicaCount
 		default:
 			withZone++
 			nodesByZone[n.Zone]++
 		}
 	}
-	if !p.state.Has(protocol.Level5) || withZone == 0 || withoutZone == 0 {
+	if !view.state.Has(protocol.Level5) || withZone == 0 || withoutZone == 0 {
 		return zoning{}
 	}
-	z := zoning{mixed: true, avoided: withZone > withoutZone && zones.CanSurviveZoneLoss(int(p.state.Policy.Replicas), nodesByZone), incomplete: unzonedReplicas > 0}
-	z.repairsWait = z.incomplete && (p.observed.ZonesArriving || !z.avoided)
+	z := zoning{mixed: true, avoided: withZone > withoutZone && zones.CanSurviveZoneLoss(int(view.state.Policy.Replicas), nodesByZone), incomplete: unzonedReplicas > 0}
+	z.repairsWait = z.incomplete && (view.observed.ZonesArriving || !z.avoided)
 	return z
 }
 
@@ -102,22 +102,22 @@ func countIn(candidates []CandidateNode, zone string) (n int) {
 }
 
 // crowdingOf is the crowding of one of the voters of a group.
-func (p *planner) crowdingOf(m ObservedMember, voters []ObservedMember) float64 {
-	return p.zoning.crowding(p.zoneOf(m), p.candidatesExcept(voters, m.Node))
+func (view *clusterView) crowdingOf(m ObservedMember, voters []ObservedMember) float64 {
+	return view.zoning.crowding(view.zoneOf(m), view.candidatesExcept(voters, m.Node))
 }
 
 // zoneGain returns by how much the crowding of a voter decreases if it moves from its node into a zone.
-func (p *planner) zoneGain(voters []ObservedMember, from raft.NodeID, zone string) float64 {
-	if p.nodeUse(from).zone == zone {
+func (view *clusterView) zoneGain(voters []ObservedMember, from raft.NodeID, zone string) float64 {
+	if view.nodeUse(from).zone == zone {
 		return 0
 	}
-	others := p.candidatesExcept(voters, from)
-	return p.zoning.crowding(p.nodeUse(from).zone, others) - p.zoning.crowding(zone, others)
+	others := view.candidatesExcept(voters, from)
+	return view.zoning.crowding(view.nodeUse(from).zone, others) - view.zoning.crowding(zone, others)
 }
 
 // candidatesExcept returns the nodes of the members, except the given node.
-func (p *planner) candidatesExcept(members []ObservedMember, node raft.NodeID) []CandidateNode {
-	return slices.DeleteFunc(p.candidatesOf(members), func(s CandidateNode) bool { return s.ID == node })
+func (view *clusterView) candidatesExcept(members []ObservedMember, node raft.NodeID) []CandidateNode {
+	return slices.DeleteFunc(view.candidatesOf(members), func(s CandidateNode) bool { return s.ID == node })
 }
 
 // survivesAnyZone reports whether the voters can be placed so that the loss of any one zone leaves a majority. A voter
