@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // evidenceWriter updates the evidence file, which records how far the log was
@@ -39,10 +40,7 @@ func (w *evidenceWriter) update(e evidence) {
 	w.mu.Lock()
 	w.latest = e
 	w.mu.Unlock()
-	select {
-	case w.dirty <- struct{}{}:
-	default:
-	}
+	wakeup.Send(w.dirty)
 }
 
 // loop waits for an update, and writes the evidence w.delay later. It does no
