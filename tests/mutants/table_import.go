@@ -71,7 +71,7 @@ func importMutants() []*mutant {
 		{
 			name:    "finish-sends-no-fencing-token",
 			breaks:  "an import cannot be completed after the abandon command has deleted keys",
-			changes: in(end, "CloseRequest_OPEN_SOON, Round: token}", "CloseRequest_OPEN_SOON, Round: round & 0}"),
+			changes: in(end, "CloseRequest_OPEN_SOON, Round: token}", "CloseRequest_OPEN_SOON, Round: token & 0}"),
 			killers: by(virtual, "TestAnAbandonDuringFinish"),
 		},
 		{
@@ -83,7 +83,7 @@ func importMutants() []*mutant {
 		{
 			name:    "late-abandon-affects-next-import",
 			breaks:  "a late abandon command does not delete the keys of the next import",
-			changes: in(end, "CloseRequest_OPEN_CLEARED, token)", "CloseRequest_OPEN_CLEARED, round<<20)"),
+			changes: in(end, "CloseRequest_OPEN_CLEARED, token)", "CloseRequest_OPEN_CLEARED, token<<20)"),
 			killers: by(virtual, "TestALateAbandonLeavesTheNextImportAlone"),
 		},
 		{

@@ -163,9 +163,9 @@ func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
 	})
 }
 
-// TestAMirrorAppliesARecordCompletelyOrNotAtAll checks that a mirror applies each record atomically. That keeps it
-// consistent if the location is lost in the middle of a record.
-func TestAMirrorAppliesARecordCompletelyOrNotAtAll(t *testing.T) {
+// TestARecordIsReplayedCompletelyOrNotAtAll checks that a replayed cluster applies each record atomically.
+// That keeps it consistent if the location is lost in the middle of a record.
+func TestARecordIsReplayedCompletelyOrNotAtAll(t *testing.T) {
 	inRegions(t, 1 /* nodes */, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
 		r.startArchive(r.primary).stop()
