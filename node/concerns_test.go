@@ -178,7 +178,7 @@ func TestConcernOfShortMemory(t *testing.T) {
 		for i := range 100 {
 			client := n.admission.Connect(admit.Redis, fmt.Sprint("client:", i), func() {})
 			defer client.Close()
-			if client.ReserveStanding(n.admission.Budget().Bytes) == nil {
+			if client.Reserve(n.admission.Budget().Bytes) == nil {
 				t.Fatal("a client got all memory")
 			}
 		}

@@ -50,7 +50,7 @@ func runOnSmallNode(t *testing.T, test func(*testing.T, *smallNode)) {
 			n.model.close()
 			n.gate.Close()
 			stats, pool := n.gate.Stats(), n.server.pool
-			if stats.Reserved != 0 || stats.Awaited != 0 || stats.Standing != 0 || stats.Connections != 0 || stats.Heap != 0 {
+			if stats.Promised != 0 || stats.Awaited != 0 || stats.Standing != 0 || stats.Connections != 0 || stats.Heap != 0 {
 				t.Errorf("in the end the gate has %+v, want no memory in use and no connections", stats)
 			}
 			if offered, messages := pool.offered.Load(), pool.messages.Load(); offered != 0 || messages != 0 {
@@ -209,7 +209,7 @@ func TestADroppedReadKeepsItsPlace(t *testing.T) {
 			free := n.fill()
 			release()
 			n.expectWaiters(1)
-			if reservedBytes := n.gate.Stats().Reserved - otherReserved; reservedBytes != 0 {
+			if reservedBytes := n.gate.Stats().Promised - otherReserved; reservedBytes != 0 {
 				t.Errorf("the connection waits with a reservation of %d bytes", reservedBytes)
 			}
 			free()
@@ -312,7 +312,7 @@ func TestABlockedCommandHoldsNoReservation(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		n.dial().send(array("BLPOP", kib(50), kib(51), "0"))
 		time.Sleep(time.Second)
-		if reserved, blocked := n.gate.Stats().Reserved, n.server.blocked.blockedCount(); reserved != 0 || blocked != 1 {
+		if reserved, blocked := n.gate.Stats().Promised, n.server.blocked.blockedCount(); reserved != 0 || blocked != 1 {
 			t.Errorf("%d clients are blocked, and %d bytes are reserved; want 1 and 0", blocked, reserved)
 		}
 	})
@@ -388,7 +388,7 @@ func TestAPausedWriteHoldsNoReservation(t *testing.T) {
 		c.expect("+OK\r\n", "CLIENT", "PAUSE", "2000", "WRITE")
 		c.send(array("SET", "k", kib(200)))
 		time.Sleep(time.Second)
-		if reserved := n.gate.Stats().Reserved; reserved != 0 {
+		if reserved := n.gate.Stats().Promised; reserved != 0 {
 			t.Errorf("%d bytes are reserved during the pause, want 0", reserved)
 		}
 		c.expectReplies("+OK")

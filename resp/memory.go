@@ -141,7 +141,7 @@ type reservation struct{ bytes int }
 
 // resize grows or shrinks the reservation to the given size. If it returns an error line, nothing has changed.
 func (r *reservation) resize(o *admit.Owner, bytes int) (fault string) {
-	return r.resizeWith(o.ReserveStanding, o, bytes)
+	return r.resizeWith(o.Reserve, o, bytes)
 }
 
 func (r *reservation) resizeWith(reserve func(int) error, o *admit.Owner, bytes int) (fault string) {

@@ -142,7 +142,7 @@ func TestLargeCommandsTakeTurns(t *testing.T) {
 		if got != ":1\r\n+OK\r\n+QUEUED\r\n*1\r\n:0\r\n" {
 			t.Errorf("the replies are %q, want both large commands to succeed", got)
 		}
-		if s.pool.gate.Stats().Reserved != 0 {
+		if s.pool.gate.Stats().Promised != 0 {
 			t.Error("a reservation was not given back")
 		}
 	})

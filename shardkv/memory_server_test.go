@@ -57,7 +57,7 @@ func serveWithMemoryLimit(t *testing.T, test func(t *testing.T, b *memoryTestSer
 		t.Cleanup(func() {
 			b.server.Close()
 			time.Sleep(time.Second)
-			if s := b.gate.Stats(); s.Reserved != 0 || s.Standing != 0 {
+			if s := b.gate.Stats(); s.Promised != 0 || s.Standing != 0 {
 				t.Errorf("memory is still reserved after the test: %+v", s)
 			}
 			b.gate.Close()

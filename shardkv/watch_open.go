@@ -44,7 +44,7 @@ func (s *openWatches) add(w *watch) *flotillav1.WatchResponse {
 	if s.closed {
 		return watchRefusal(stopping())
 	}
-	if err := w.room.owner.ReserveStanding(watchBytes + w.Bytes()); err != nil {
+	if err := w.room.owner.Reserve(watchBytes + w.Bytes()); err != nil {
 		return watchRefusal(busy("%v", err))
 	}
 	watches := s.forGroup(w.group)

@@ -15,7 +15,7 @@ func TestWatchesReserveMemory(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		owner := b.connect()
 		b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_NOW, 0 /* version */, 0)).expect("0 BEGIN @0")
-		for owner.ReserveStanding(watchBytes) == nil {
+		for owner.Reserve(watchBytes) == nil {
 		}
 		b.watchFor(owner, watchRequest(flotillav1.WatchFrom_NOW, 0 /* version */, 0)).expect("BUSY 0")
 		owner.Close()

@@ -28,7 +28,7 @@ func TestClaimsDoNotWaitForReservations(t *testing.T) {
 			t.Errorf("after a's release, b must get the memory and a only claimFreeBytes: got error %v and %+v", err, n.Stats())
 		}
 		b.Release()
-		if synctest.Wait(); n.Stats().Reserved != 600*mib {
+		if synctest.Wait(); n.Stats().Promised != 600*mib {
 			t.Errorf("after all claims were released: got %+v, want 600 MiB reserved", n.Stats())
 		}
 	})

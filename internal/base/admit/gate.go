@@ -148,7 +148,9 @@ func (e waitEnded) Unwrap() []error { return []error{ErrBusy, e.cause} }
 
 // Stats is a snapshot of a gate's state. Sizes are in bytes.
 type Stats struct {
-	Limit, Heap, Reserved int
+	Limit, Heap int
+	// Promised is the memory of all open reservations.
+	Promised int
 	// Awaited is the memory for the parts of requests that clients may send now.
 	Awaited int
 	// Free is the memory that can be reserved to large work now.
@@ -168,7 +170,7 @@ func (g *Gate) Stats() Stats {
 	return Stats{
 		Limit:            g.Budget().Bytes,
 		Heap:             g.options.Heap.Bytes(),
-		Reserved:         g.memory.reserved,
+		Promised:         g.memory.reserved,
 		Awaited:          g.uploads.awaitedBytes,
 		Free:             max(g.free(), 0),
 		Standing:         g.standing.total,

@@ -80,7 +80,7 @@ func TestWorkWaitsForReservationsAndTheHeap(t *testing.T) {
 		}
 		first.reservation.End()
 		first.reservation.End()
-		if !second.granted() || n.Stats().Reserved != 300*mib {
+		if !second.granted() || n.Stats().Promised != 300*mib {
 			t.Errorf("after the first reservation has ended: got %+v, want the second one granted", n.Stats())
 		}
 	})
@@ -100,7 +100,7 @@ func TestAWaitEndsWithItsDeadlineOrConnection(t *testing.T) {
 		if take.granted() || !errors.Is(take.err, ErrBusy) || !n.ByTag(o.Tag()).Gone() {
 			t.Errorf("after the connection has closed: Take returned %v, want ErrBusy and a closed owner", take.err)
 		}
-		if s := n.Stats(); s.MemoryWaiters != 0 || s.Reserved != 600*mib || s.Refusals != 2 {
+		if s := n.Stats(); s.MemoryWaiters != 0 || s.Promised != 600*mib || s.Refusals != 2 {
 			t.Errorf("got %+v, want no waiters, 600 MiB reserved and 2 refusals", s)
 		}
 	})
@@ -246,7 +246,7 @@ func TestWatchesLeaveRoomForOthers(t *testing.T) {
 		var crowd []*Owner
 		for i := range 20 {
 			o, reservedMiB := n.connect("greedy"), 0
-			for reservedMiB < 1000 && o.ReserveStanding(mib) == nil {
+			for reservedMiB < 1000 && o.Reserve(mib) == nil {
 				reservedMiB++
 			}
 			if i == 0 && reservedMiB != 125 {
@@ -254,7 +254,7 @@ func TestWatchesLeaveRoomForOthers(t *testing.T) {
 			}
 			crowd = append(crowd, o)
 		}
-		if err := errors.Join(n.connect("other").ReserveStanding(5*mib), n.connect("greedy").ReserveConnection(5*mib)); err != nil {
+		if err := errors.Join(n.connect("other").Reserve(5*mib), n.connect("greedy").ReserveConnection(5*mib)); err != nil {
 			t.Error(err)
 		}
 		for _, o := range crowd {
@@ -282,7 +282,7 @@ func TestAPeakOfTheHeapRefusesNoWatcher(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		n.live.Store(900)
 		o := n.connect("")
-		if tinyErr, largeErr := o.ReserveStanding(500), o.ReserveStanding(AllowanceMax); tinyErr != nil || !errors.Is(largeErr, ErrBusy) {
+		if tinyErr, largeErr := o.Reserve(500), o.Reserve(AllowanceMax); tinyErr != nil || !errors.Is(largeErr, ErrBusy) {
 			t.Errorf("a tiny reservation: got %v, want nil; a large one: got %v, want ErrBusy", tinyErr, largeErr)
 		}
 	})
@@ -294,7 +294,7 @@ func TestOneRequestAtATimeMayExceedItsShare(t *testing.T) {
 		if err := errors.Join(first.ReserveForRequest(100*mib), first.ReserveForRequest(150*mib)); err != nil {
 			t.Fatal(err)
 		}
-		if first.ReserveForRequest(50*mib) == nil || second.ReserveForRequest(100*mib) == nil || second.ReserveStanding(mib) != nil {
+		if first.ReserveForRequest(50*mib) == nil || second.ReserveForRequest(100*mib) == nil || second.Reserve(mib) != nil {
 			t.Error("the excess must be limited, belong to one connection, and leave room for watches")
 		}
 		first.Close()

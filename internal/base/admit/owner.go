@@ -144,7 +144,7 @@ func (s *owners) remember(o *Owner) {
 	s.remote[o.Tag()] = o
 }
 
-// Close ends the owner's waits, and frees what it has taken with ReserveStanding. Its reservations stay open until their
+// Close ends the owner's waits, and frees what it has taken with Reserve. Its reservations stay open until their
 // holders end them. For a while, Gate.ByTag then returns a closed placeholder for it. A placeholder may be closed too.
 // Further calls do nothing.
 func (o *Owner) Close() {

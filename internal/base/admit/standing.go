@@ -32,11 +32,11 @@ func (o *Owner) ReserveConnection(bytes int) error {
 	})
 }
 
-// ReserveStanding reserves memory for a watch or a subscription until Release or Close, or returns ErrBusy.
+// Reserve takes standing memory for a watch or a subscription until Release or Close, or returns ErrBusy.
 //
 // A connection may hold at most as much as would remain free after the reservation, and a user 15 times as much.
 // So those who already hold the most are refused first, while there is still room for new connections.
-func (o *Owner) ReserveStanding(bytes int) error {
+func (o *Owner) Reserve(bytes int) error {
 	return o.reserve(bytes, func(freeBytes int) bool { return o.isWithinShare(bytes, freeBytes) })
 }
 
@@ -44,14 +44,14 @@ func (o *Owner) isWithinShare(bytes, freeBytes int) bool {
 	return o.standingBytes+bytes <= freeBytes && (o.gate.standing.byUser[o.Tag().user()]+bytes)/15 <= freeBytes
 }
 
-// ReserveForRequest is like ReserveStanding, for a request that grows over time, such as a queued
+// ReserveForRequest is like Reserve, for a request that grows over time, such as a queued
 // transaction. One connection at a time may exceed its share. Its total is then limited to
 // the size of the largest reply that an otherwise idle node could hold.
 func (o *Owner) ReserveForRequest(bytes int) error {
 	if o == nil || o.reserveExcess(bytes) {
 		return nil
 	}
-	return o.ReserveStanding(bytes)
+	return o.Reserve(bytes)
 }
 
 func (o *Owner) reserveExcess(bytes int) bool {
@@ -93,7 +93,7 @@ func (o *Owner) reserve(bytes int, isAllowed func(freeBytes int) bool) error {
 	return nil
 }
 
-// Release gives back memory from ReserveStanding or ReserveForRequest. After Close it does nothing.
+// Release gives back memory from Reserve or ReserveForRequest. After Close it does nothing.
 func (o *Owner) Release(bytes int) {
 	if o == nil {
 		return

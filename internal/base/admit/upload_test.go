@@ -86,7 +86,7 @@ func TestPartialUploadsAllFinishWithinTheBudget(t *testing.T) {
 			peak := 0
 			for ; running.Load() > 0; time.Sleep(5 * time.Millisecond) {
 				s := n.Stats()
-				peak = max(peak, s.Heap+s.Awaited+s.Reserved)
+				peak = max(peak, s.Heap+s.Awaited+s.Promised)
 			}
 			if s := n.Stats(); peak > 950*mib || s.Awaited != 0 || n.uploads.commonBytes != 0 {
 				t.Errorf("seed %d: the peak was %d MiB, and in the end the gate has %+v", seed, peak/mib, s)

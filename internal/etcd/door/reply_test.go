@@ -62,8 +62,8 @@ func (c *fakeCluster) begin(ctx context.Context, method string, q proto.Message)
 func (c *fakeCluster) expectGate(stage string, waiters, reservedBytes int) {
 	c.Helper()
 	synctest.Wait()
-	if s := c.gate.Stats(); s.MemoryWaiters != waiters || s.Reserved != reservedBytes {
-		c.Errorf("%s: got %d waiters and %d promised bytes, want %d and %d", stage, s.MemoryWaiters, s.Reserved, waiters, reservedBytes)
+	if s := c.gate.Stats(); s.MemoryWaiters != waiters || s.Promised != reservedBytes {
+		c.Errorf("%s: got %d waiters and %d reserved bytes, want %d and %d", stage, s.MemoryWaiters, s.Promised, waiters, reservedBytes)
 	}
 }
 
@@ -139,7 +139,7 @@ func TestARangeThatOutgrowsItsMemoryStartsOver(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		c.withLargeValues(4 /* pages */)
 		otherReservation := c.leaveFree(8 * largeBytes)
-		reserved := c.gate.Stats().Reserved
+		reserved := c.gate.Stats().Promised
 		s := c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.RangeAll(0))
 		c.expectGate("after two pages", 1 /* waiters */, reserved)
 		otherReservation.End()

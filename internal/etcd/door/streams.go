@@ -20,7 +20,7 @@ const (
 // reserveStream reserves the memory of a stream until release is called.
 func reserveStream(ctx context.Context) (release func(), err error) {
 	owner := admit.OwnerOf(ctx)
-	if err := owner.ReserveStanding(streamBytes); err != nil {
+	if err := owner.Reserve(streamBytes); err != nil {
 		return nil, admitrpc.Refusal(err)
 	}
 	return func() { owner.Release(streamBytes) }, nil

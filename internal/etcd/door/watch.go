@@ -172,7 +172,7 @@ func weigh(q *pb.WatchCreateRequest) (count int64, bytes int) {
 // reserve accounts for a new watcher. If a limit is reached, it returns the reason for the refusal.
 func (w *watchStream) reserve(q *pb.WatchCreateRequest) (reason string) {
 	count, bytes := weigh(q)
-	if err := w.memory.owner.ReserveStanding(bytes); err != nil {
+	if err := w.memory.owner.Reserve(bytes); err != nil {
 		return err.Error()
 	}
 	if !w.feed.addWatchers(count, w.info.MaxWatches) {

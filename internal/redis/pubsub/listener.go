@@ -69,7 +69,7 @@ func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotill
 		return err
 	}
 	owner := admit.OwnerOf(stream.Context())
-	if owner.ReserveStanding(memoryBytes) != nil {
+	if owner.Reserve(memoryBytes) != nil {
 		return errNoRoom
 	}
 	defer owner.Release(memoryBytes)

@@ -55,7 +55,7 @@ func (t *Tunnels) Open(s flotillav1.Tunnels_OpenServer) error {
 		return err
 	}
 	owner := admit.OwnerOf(s.Context())
-	if err := owner.ReserveStanding(tunnelBytes); err != nil {
+	if err := owner.Reserve(tunnelBytes); err != nil {
 		return status.Error(codes.Unavailable, err.Error())
 	}
 	defer owner.Release(tunnelBytes)
@@ -119,7 +119,7 @@ func (w reservingWriter) Write(b []byte) (int, error) {
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
 		return n, err
 	}
-	if err := w.owner.ReserveStanding(w.windowBytes); err != nil {
+	if err := w.owner.Reserve(w.windowBytes); err != nil {
 		return n, err
 	}
 	defer w.owner.Release(w.windowBytes)

@@ -68,7 +68,7 @@ func TestTunnelsLeadOnlyToMembersAndWithinLimits(t *testing.T) {
 		hasSocket = false
 		expect("without a socket", peer, codes.Unavailable)
 		hasSocket = true
-		for owner.ReserveStanding(tunnelBytes) == nil {
+		for owner.Reserve(tunnelBytes) == nil {
 		}
 		expect("without memory", peer, codes.Unavailable)
 

@@ -40,7 +40,7 @@ func TestTheFallbackAsksAfterReading(t *testing.T) {
 		w.must(err)
 		defer call.End()
 		w.must(call.receive(request(largeBytes), func(any) error { return nil }))
-		if reserved := w.gate.Stats().Reserved; reserved < admit.RequestCopies*largeBytes {
+		if reserved := w.gate.Stats().Promised; reserved < admit.RequestCopies*largeBytes {
 			w.Errorf("%d bytes are promised after a large request, want at least RequestCopies times its size", reserved)
 		}
 	})
@@ -105,14 +105,14 @@ func TestAReservationLastsUntilTheNextMessageUnlessItIsKept(t *testing.T) {
 			clientEnd, serverEnd := w.open(w.dial())
 			w.must(clientEnd.Send(batch(largeBytes)))
 			w.must(<-startReceiving(serverEnd))
-			if w.gate.Stats().Reserved < (admit.RequestCopies-1)*largeBytes || IsWaiting(serverEnd.Context()) {
+			if w.gate.Stats().Promised < (admit.RequestCopies-1)*largeBytes || IsWaiting(serverEnd.Context()) {
 				w.Errorf("after a large message: got %+v, want a promise for it and no waiting", w.gate.Stats())
 			}
 			if keepsMemory {
 				defer KeepRequestMemory(serverEnd.Context())()
 			}
 			startReceiving(serverEnd)
-			if reserved := w.gate.Stats().Reserved; (reserved > 0) != keepsMemory {
+			if reserved := w.gate.Stats().Promised; (reserved > 0) != keepsMemory {
 				w.Errorf("memory kept: %v, but %d bytes are promised during the next receive", keepsMemory, reserved)
 			}
 		})
@@ -122,7 +122,7 @@ func TestAReservationLastsUntilTheNextMessageUnlessItIsKept(t *testing.T) {
 func TestWaitersAreBounded(t *testing.T) {
 	withServer(t, func(w *world) {
 		clientEnd, serverEnd := w.open(w.dial())
-		for admit.OwnerOf(serverEnd.Context()).ReserveStanding(admit.AllowanceMax) == nil {
+		for admit.OwnerOf(serverEnd.Context()).Reserve(admit.AllowanceMax) == nil {
 		}
 		w.heap.Store(fullHeap)
 		w.must(clientEnd.Send(batch(largeBytes)))
@@ -300,7 +300,7 @@ func TestASlowClientDoesNotHoldUpOthers(t *testing.T) {
 		w.network.SetRateLimit(slowIP, serverIP, rate)
 		w.network.SetRateLimit(serverIP, slowIP, rate)
 		slow := startCall(w.Context(), w.dial(grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(2*length))), request(length))
-		if s := w.gate.Stats(); s.Awaited+s.Reserved > 10*rate {
+		if s := w.gate.Stats(); s.Awaited+s.Promised > 10*rate {
 			w.Errorf("at the start of the upload: got %+v, want memory for some seconds only", s)
 		}
 		for len(slow) == 0 { // The reply is as long as the request.

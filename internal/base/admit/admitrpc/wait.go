@@ -36,7 +36,7 @@ func take(ctx context.Context, owner *admit.Owner, bytes, bufferedBytes int) (*a
 // waitReserved runs a wait for a request of the given length. Meanwhile it reserves the memory that the waiting call
 // occupies, so that waiters cannot fill the heap. The error is a Refusal.
 func waitReserved(ctx context.Context, owner *admit.Owner, length, bufferedBytes int, wait func(context.Context) error) error {
-	if err := owner.ReserveStanding(callBytes + bufferedBytes); err != nil {
+	if err := owner.Reserve(callBytes + bufferedBytes); err != nil {
 		return Refusal(errTooManyWaiters)
 	}
 	defer owner.Release(callBytes + bufferedBytes)

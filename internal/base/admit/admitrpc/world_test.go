@@ -99,7 +99,7 @@ func withServerOf(t *testing.T, newServer func(*admit.Gate) anyServer, test func
 		t.Cleanup(func() {
 			server.Stop()
 			settle()
-			if s := w.gate.Stats(); s.Reserved != 0 || s.Awaited != 0 || s.Standing != 0 || s.Connections != 0 {
+			if s := w.gate.Stats(); s.Promised != 0 || s.Awaited != 0 || s.Standing != 0 || s.Connections != 0 {
 				t.Errorf("after the server has stopped: got %+v, want no reservations, standing memory or connections", s)
 			}
 			w.gate.Close()
