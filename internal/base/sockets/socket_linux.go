@@ -26,7 +26,7 @@ func (s socket) tryWriter() TryWrite {
 	var data []byte
 	var written int
 	writeOnce := func(fd uintptr) (isDone bool) {
-		written, _ = unix.Write(int(fd), data)
+		written, _ = syscall.Write(int(fd), data) // Unlike with unix.Write, the race detector sees that it precedes the read.
 		return true
 	}
 	return func(b []byte) int {
