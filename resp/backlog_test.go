@@ -96,8 +96,7 @@ func TestAMultiThatWasRefused(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	client := dial(t, s.Addr().String())
 	client.expect("$-1\r\n", "GET", "k")
-	// The test may use the connection, because its reader is waiting for input.
-	c := s.conns.all()[0]
+	c := idleConn(t, s)
 	c.refuseUnread([][]byte{[]byte("MULTI")})
 	c.pipe.flush()
 	if got := client.reply(); got != "-"+errUnread+"\r\n" {
@@ -108,14 +107,22 @@ func TestAMultiThatWasRefused(t *testing.T) {
 	client.expect("$-1\r\n", "GET", "k")
 }
 
+// idleConn returns the server's only connection, once its reader has finished the first command. The reply can arrive
+// earlier. The test may then use the reader's fields.
+func idleConn(t *testing.T, s *Server) *conn {
+	t.Helper()
+	c := s.conns.all()[0]
+	wait.For(t, "the reader has finished its command", func() bool { return c.profile.get().command != nil })
+	return c
+}
+
 // TestARefusalAfterReplySkip checks that CLIENT REPLY SKIP suppresses only one refusal. Otherwise the client would
 // match later replies to the wrong commands.
 func TestARefusalAfterReplySkip(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	client := dial(t, s.Addr().String())
 	client.expect("$-1\r\n", "GET", "k")
-	// The test may use the connection, because its reader is waiting for input.
-	c := s.conns.all()[0]
+	c := idleConn(t, s)
 	c.session.mute = muteNext
 	for range 3 {
 		c.refuseUnread([][]byte{[]byte("GET"), []byte("k")})
