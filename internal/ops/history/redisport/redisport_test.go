@@ -24,7 +24,8 @@ const (
 	staySilent = ""
 )
 
-// fakePort is the Redis port of node 1. It gives the same reply to all commands but INFO.
+// fakePort is the Redis port of node 1. It gives the same reply to all commands but INFO. A client picks GET or MGET at
+// random, so MGET gets a value as an array of one.
 type fakePort struct {
 	clusterID, reply string
 	isClosed         bool
@@ -53,6 +54,8 @@ func (f *fakePort) serve(conn net.Conn) {
 			fmt.Fprintf(conn, "$%d\r\n%s\r\n", len(info), info)
 		case f.reply == hangUp:
 			return
+		case string(args[0]) == "MGET" && strings.HasPrefix(f.reply, "$"):
+			fmt.Fprint(conn, "*1\r\n"+f.reply+"\r\n")
 		case f.reply != staySilent:
 			fmt.Fprint(conn, f.reply+"\r\n")
 		}
