@@ -41,6 +41,8 @@ type Reconciler struct {
 	steadiness nodeSetAge
 	// notes are the warnings and advice of the last plan.
 	notes topology.Notes
+	// observed is what the last turn has observed. It is not modified afterwards.
+	observed topology.Observed
 
 	damaged map[raft.ReplicaKey]damageRecord
 	// silentSince records when each node that is down fell silent. The entry stays until the node reports again.
@@ -113,6 +115,7 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 		r.retryAt(in, h)
 	}
 	observed := r.observe(in)
+	r.observed = observed
 	out.Commands = append(out.Commands, topology.MembershipCommands(in.State, observed)...)
 	out.Commands = append(out.Commands, probationCommands(in)...)
 	out.Commands = append(out.Commands, r.absenceCommands(in)...)
@@ -124,6 +127,12 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 	}
 	r.send(in, observed, &out)
 	return out
+}
+
+// Outlook tells whether the planner has anything left to do in the given state, and what blocks it. It uses what the
+// last turn has observed.
+func (r *Reconciler) Outlook(s *topology.State) topology.Outlook {
+	return topology.LookAhead(s, r.observed)
 }
 
 func (r *Reconciler) forgetEnded(in TurnInput) {

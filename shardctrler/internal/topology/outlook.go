@@ -1,0 +1,297 @@
+package topology
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// This file tells whether the planner has anything left to do. An empty plan does not prove that it has not: the planner
+// may lack a report, or wait for one of its timers. The result is only shown, and no decision depends on it.
+
+// ObstacleKind says what it takes for an obstacle to end.
+type ObstacleKind uint8
+
+const (
+	// ObstacleBusy ends by itself. Work is under way, or the planner waits for a report or a timer.
+	ObstacleBusy ObstacleKind = iota
+	// ObstacleBlocked may last until a node returns or an operator acts.
+	ObstacleBlocked
+	// ObstacleHeld is a pause or a cancellation that holds work back.
+	ObstacleHeld
+)
+
+// Obstacle is one reason why the cluster is not balanced yet.
+type Obstacle struct {
+	Kind ObstacleKind
+	// Cause names the rule that has found the obstacle. It stays the same while the numbers in the text change.
+	Cause string
+	Text  string
+}
+
+// Outlook lists what is left to do, and what blocks it.
+type Outlook struct {
+	Obstacles []Obstacle
+}
+
+// IsBalanced reports whether the planner has nothing left to do. It then plans nothing until something changes, such as
+// the nodes, the settings, the data or the load.
+func (o Outlook) IsBalanced() bool { return len(o.Obstacles) == 0 }
+
+// Has reports whether there is an obstacle of the given kind.
+func (o Outlook) Has(kind ObstacleKind) bool {
+	return slices.ContainsFunc(o.Obstacles, func(obstacle Obstacle) bool { return obstacle.Kind == kind })
+}
+
+// LookAhead returns the outlook of a cluster. It makes a few plans, but only if no work is under way.
+func LookAhead(s *State, o Observed) Outlook {
+	if !s.Initialised() || len(s.Configs) == 0 {
+		return Outlook{[]Obstacle{{ObstacleBlocked, "no-groups", "the cluster has no groups yet: they are created when enough nodes are up"}}}
+	}
+	l := lookout{view: &newPlanner(s, o).clusterView}
+	l.checkNodes()
+	l.checkGroups()
+	l.checkWork()
+	if !l.Has(ObstacleBusy) {
+		l.checkLaterPlans()
+	}
+	if !l.Has(ObstacleBusy) && !l.Has(ObstacleHeld) {
+		l.checkGoals()
+	}
+	return l.Outlook
+}
+
+// lookout collects the obstacles of a cluster.
+type lookout struct {
+	view *clusterView
+	Outlook
+}
+
+func (l *lookout) add(kind ObstacleKind, cause, format string, args ...any) {
+	l.Obstacles = append(l.Obstacles, Obstacle{kind, cause, fmt.Sprintf(format, args...)})
+}
+
+// checkNodes finds the nodes that the planner knows too little about, and those whose replicas it may yet replace.
+func (l *lookout) checkNodes() {
+	var unheard, down []raft.NodeID
+	for _, n := range l.view.state.Nodes {
+		switch isAlive := l.view.observedNode(n.ID).Alive; {
+		case n.State == shardmap.NodeRemoved:
+		case n.State == shardmap.NodeDown && !isAlive:
+			if l.view.nodeUse(n.ID).replicaCount > 0 && l.view.keepsReplicas(n.ID) {
+				down = append(down, n.ID)
+			}
+		case !isAlive || !l.view.hasReported(n.ID):
+			unheard = append(unheard, n.ID)
+		}
+	}
+	if len(unheard) > 0 {
+		l.add(ObstacleBusy, "reports", "the planner has not heard from %s yet", idsSubject("node", unheard))
+	}
+	if len(down) > 0 && l.view.tooManyDown {
+		l.add(ObstacleBlocked, "too-many-down", "no response from %s: more than a third of the nodes are down, so no replica is replaced",
+			idsSubject("node", down))
+	} else if len(down) > 0 {
+		l.add(ObstacleBlocked, "down", "no response from %s: replicas are rebuilt elsewhere after %v (replace-after)",
+			idsSubject("node", down), l.view.state.Policy.replaceAfter())
+	}
+}
+
+// checkGroups finds the groups that the planner knows too little about.
+func (l *lookout) checkGroups() {
+	var leaderless, changing, unmeasured []raft.GroupID
+	anyMeasured := slices.ContainsFunc(l.view.observed.Groups, func(g ObservedGroup) bool { return g.Measured > 0 })
+	for _, g := range l.view.state.Groups {
+		switch observed, _ := l.view.observedGroup(g.ID); {
+		case observed.Leader == 0:
+			leaderless = append(leaderless, g.ID)
+		case observed.Joint || observed.Epoch != g.Epoch:
+			changing = append(changing, g.ID)
+		case g.ID != raft.ConfigGroup && anyMeasured && observed.Measured == 0:
+			unmeasured = append(unmeasured, g.ID)
+		}
+	}
+	if len(leaderless) > 0 {
+		l.add(ObstacleBusy, "leaders", "no leader has reported for %s", idsSubject("group", leaderless))
+	}
+	if len(changing) > 0 {
+		l.add(ObstacleBusy, "members", "the members of %s are changing", idsSubject("group", changing))
+	}
+	if len(unmeasured) > 0 {
+		l.add(ObstacleBusy, "loads", "the load of %s is not measured yet", idsSubject("group", unmeasured))
+	}
+}
+
+// checkWork finds the work that is under way.
+func (l *lookout) checkWork() {
+	s := l.view.state
+	if n := len(s.MovingShards()); n > 0 {
+		l.add(ObstacleBusy, "moves", "moves of shards that have not ended: %d", n)
+	}
+	var learning, damaged []raft.GroupID
+	for _, g := range s.Groups {
+		if slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Learner }) {
+			learning = append(learning, g.ID)
+		}
+		if observed, _ := l.view.observedGroup(g.ID); observed.hasDamage() {
+			damaged = append(damaged, g.ID)
+		}
+	}
+	if len(learning) > 0 {
+		l.add(ObstacleBusy, "replicas", "new replicas of %s are not complete", idsSubject("group", learning))
+	}
+	if len(damaged) > 0 {
+		l.add(ObstacleBlocked, "damage", "damaged replicas of %s are not repaired yet", idsSubject("group", damaged))
+	}
+	if len(s.Operations) > 0 {
+		l.add(ObstacleBusy, "operations", "pending operations: %d; the first is %s", len(s.Operations), OperationText(s.Operations[0]))
+	}
+}
+
+// checkLaterPlans makes the next plan, and then the plans that would follow as the planner's waits end one by one. The
+// first of them that is not empty tells which wait holds up work.
+func (l *lookout) checkLaterPlans() {
+	f := newFuture(l.view.state, l.view.observed)
+	steps := []func() (Obstacle, bool){f.now, f.settleReplicas, f.endJoinWait, f.endLoadWait, f.endZoneWait, f.endProbations}
+	for _, step := range steps {
+		obstacle, isDifferent := step()
+		if !isDifferent {
+			continue
+		}
+		if planned := Plan(&f.state, f.observed); len(planned) > 0 {
+			l.add(obstacle.Kind, obstacle.Cause, "%s: %s", obstacle.Text, planned[0].Reason)
+			return
+		}
+	}
+}
+
+// checkGoals finds work that is due, but for which the planner has no plan.
+func (l *lookout) checkGoals() {
+	s := l.view.state
+	var lacking []raft.GroupID
+	for _, g := range s.Groups {
+		if l.view.missingReplicas(g) > 0 {
+			lacking = append(lacking, g.ID)
+		}
+	}
+	if len(lacking) > 0 {
+		l.add(ObstacleBlocked, "no-node", "no node can take a new replica of %s: add nodes, or free space on their disks", idsSubject("group", lacking))
+	}
+	if n := s.MovesToPlan(); n > 0 {
+		l.add(ObstacleBlocked, "no-move", "shards that are due to move, but cannot: %d; flotilla status says why", n)
+	}
+}
+
+// future is a copy of the planner's inputs, in which its waits can be ended. Each method ends one wait. It returns the
+// obstacle that the wait is if it holds up work, and whether the inputs have changed.
+type future struct {
+	state    State
+	observed Observed
+}
+
+func newFuture(s *State, o Observed) *future {
+	f := &future{state: *s, observed: o}
+	f.observed.Nodes = slices.Clone(o.Nodes)
+	f.observed.Groups = slices.Clone(o.Groups)
+	// A plan that notes the effect of a config does nothing else, and would hide the plan after it.
+	f.state.Configs = slices.Clone(s.Configs)
+	f.state.Configs[len(s.Configs)-1].Noted = true
+	return f
+}
+
+func (f *future) now() (Obstacle, bool) {
+	return Obstacle{ObstacleBusy, "plan", "the planner is about to act"}, true
+}
+
+// settleReplicas lets all nodes that respond become ready, their replicas catch up, and new leaders settle.
+func (f *future) settleReplicas() (Obstacle, bool) {
+	isDifferent := false
+	for i := range f.observed.Nodes {
+		if n := &f.observed.Nodes[i]; n.Alive && !n.Ready {
+			n.Ready, isDifferent = true, true
+		}
+	}
+	for i := range f.observed.Groups {
+		g := &f.observed.Groups[i]
+		if g.Hold {
+			g.Hold, isDifferent = false, true
+		}
+		g.Members = slices.Clone(g.Members)
+		for j := range g.Members {
+			if m := &g.Members[j]; m.Lag != 0 && f.observed.node(m.Node).Alive {
+				m.Lag, isDifferent = 0, true
+			}
+		}
+	}
+	return Obstacle{ObstacleBusy, "settling", "the planner waits for a new leader, or for a replica to catch up"}, isDifferent
+}
+
+func (f *future) endJoinWait() (Obstacle, bool) {
+	left := joinWait - f.observed.Steady
+	f.observed.Steady = max(f.observed.Steady, joinWait)
+	text := fmt.Sprintf("the planner waits %v in case more nodes join or leave", wholeSeconds(left))
+	return Obstacle{ObstacleBusy, "join-wait", text}, left > 0
+}
+
+// endLoadWait assumes that the present loads last.
+func (f *future) endLoadWait() (Obstacle, bool) {
+	left := loadSettleTime - f.observed.Quiet
+	f.observed.Quiet = max(f.observed.Quiet, loadSettleTime)
+	overloaded := OverloadedGroups(&f.state, f.observed)
+	for i := range f.observed.Groups {
+		g := &f.observed.Groups[i]
+		if g.ID != raft.ConfigGroup {
+			left = max(left, loadSettleTime-g.Measured)
+			g.Measured = max(g.Measured, loadSettleTime)
+		}
+		if overloaded[g.ID] {
+			left = max(left, loadSettleTime-g.Over)
+			g.Over = max(g.Over, loadSettleTime)
+		} else if g.Cooling {
+			left = max(left, CoolDownTime)
+		}
+		g.Cooling = overloaded[g.ID]
+	}
+	text := fmt.Sprintf("the planner measures sizes and loads for up to %v", wholeSeconds(left))
+	return Obstacle{ObstacleBusy, "load-wait", text}, left > 0
+}
+
+func (f *future) endZoneWait() (Obstacle, bool) {
+	wasWaiting := f.observed.ZonesArriving
+	f.observed.ZonesArriving = false
+	return Obstacle{ObstacleBlocked, "zone-wait", "the planner waits up to an hour for the other nodes to get a zone"}, wasWaiting
+}
+
+func (f *future) endProbations() (Obstacle, bool) {
+	var nodes []raft.NodeID
+	endsAt := int64(0)
+	for _, record := range f.state.Failures {
+		if record.onProbation() {
+			nodes = append(nodes, record.Node)
+			endsAt = max(endsAt, record.endsAt())
+		}
+	}
+	f.state.Failures = nil
+	text := fmt.Sprintf("the planner waits until the probation of %s ends at %s", idsSubject("node", nodes), TimeText(endsAt/1000*1000))
+	return Obstacle{ObstacleBlocked, "probation", text}, len(nodes) > 0
+}
+
+// wholeSeconds rounds up, so that a wait never shows as 0s.
+func wholeSeconds(d time.Duration) time.Duration { return (d + time.Second - 1).Truncate(time.Second) }
+
+// idsShownMax limits the nodes or groups that an obstacle names.
+const idsShownMax = 12
+
+// idsSubject formats ascending IDs as "node 4" or "nodes 4 7-9".
+func idsSubject[T ~uint64](noun string, ids []T) string {
+	switch {
+	case len(ids) == 1:
+		return noun + " " + IDsText(ids)
+	case len(ids) > idsShownMax:
+		return fmt.Sprintf("%ss %s and %d more", noun, IDsText(ids[:idsShownMax]), len(ids)-idsShownMax)
+	}
+	return noun + "s " + IDsText(ids)
+}

@@ -1,0 +1,164 @@
+package topology
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// newBalancedFleet returns six nodes in three zones, with 60 GiB of data.
+func newBalancedFleet(t *testing.T) *fleet {
+	initCmd := autoGroups(256)
+	initCmd.Level = protocol.Highest
+	return newFleet(t, initCmd, 60*gb, machines(6, "abc", 4, 200*gb))
+}
+
+func (f *fleet) outlook() Outlook { return LookAhead(f.state, f.plannerInput()) }
+
+// checkObstacle checks that the outlook has an obstacle with the given kind and cause, whose text contains the given one.
+func (f *fleet) checkObstacle(kind ObstacleKind, cause, text string) {
+	f.t.Helper()
+	outlook := f.outlook()
+	if !slices.ContainsFunc(outlook.Obstacles, func(o Obstacle) bool { return o.Kind == kind && o.Cause == cause && strings.Contains(o.Text, text) }) {
+		f.t.Errorf("the obstacles are %+v, want one of kind %d with the cause %q and the text %q", outlook.Obstacles, kind, cause, text)
+	}
+}
+
+func (f *fleet) checkBalanced() {
+	f.t.Helper()
+	if outlook := f.outlook(); !outlook.IsBalanced() {
+		f.t.Errorf("the obstacles are %+v, want none", outlook.Obstacles)
+	}
+}
+
+// TestOutlookSeesWorkBehindAnEmptyPlan covers the cases in which the planner is idle now, but will not stay so.
+func TestOutlookSeesWorkBehindAnEmptyPlan(t *testing.T) {
+	tests := map[string]struct {
+		change      func(*fleet)
+		distort     func(*Observed)
+		kind        ObstacleKind
+		cause, text string
+	}{
+		"a new node has not reported": {
+			change:  func(f *fleet) { f.join(machine{"a", 4, 200 * gb}) },
+			distort: func(o *Observed) { o.Nodes[6].Cores = 0 },
+			cause:   "reports", text: "node 7",
+		},
+		"nodes have just joined": {
+			change:  func(f *fleet) { f.join(machines(6, "abc", 4, 200*gb)...) },
+			distort: func(o *Observed) { o.Steady = 2500 * time.Millisecond },
+			cause:   "join-wait", text: "waits 8s in case more nodes join or leave: 12 nodes",
+		},
+		"the leader of the config group is new": {
+			distort: func(o *Observed) { o.Groups = o.Groups[:1] },
+			cause:   "leaders", text: "groups ",
+		},
+		"the load of a group is unknown": {
+			distort: func(o *Observed) { o.Groups[1].Measured = 0 },
+			cause:   "loads", text: "group ",
+		},
+		"a group has just become overloaded": {
+			change: func(f *fleet) {
+				hot := make(map[shardmap.ShardID]uint64)
+				for _, shard := range f.state.ShardsOf(f.state.Shards[0].Group) {
+					hot[shard] = 1000
+				}
+				f.setLoads(10, hot)
+			},
+			distort: func(o *Observed) {
+				for i := range o.Groups {
+					o.Groups[i].Over = min(o.Groups[i].Over, time.Second)
+				}
+			},
+			cause: "load-wait", text: "up to 29s",
+		},
+		"a group is too large, and a shard has just moved": {
+			change: func(f *fleet) {
+				for _, shard := range f.state.ShardsOf(f.state.Shards[0].Group)[:8] {
+					f.shardBytes[shard] *= 4
+				}
+			},
+			distort: func(o *Observed) { o.Quiet = 10 * time.Second },
+			cause:   "load-wait", text: "up to 20s",
+		},
+		"a new leader is not the preferred one": {
+			distort: func(o *Observed) {
+				g := &o.Groups[1]
+				other := slices.IndexFunc(g.Members, func(m ObservedMember) bool { return m.Node != g.Leader })
+				g.Leader, g.Hold = g.Members[other].Node, true
+			},
+			cause: "settling", text: "is preferred",
+		},
+		"a node is down": {
+			change: func(f *fleet) { f.silence(time.Minute, isNode(6)) },
+			kind:   ObstacleBlocked, cause: "down", text: "node 6",
+		},
+		"a zone is lost, and its replicas fit nowhere": {
+			change: func(f *fleet) {
+				f.silence(time.Hour, isNode(6))
+				for i := range f.observed.Nodes {
+					f.observed.Nodes[i].Disk.Free = uint64(f.storedBytes()[f.observed.Nodes[i].ID]) + gb
+				}
+			},
+			kind: ObstacleBlocked, cause: "no-node", text: "no node can take a new replica",
+		},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			f := newBalancedFleet(t)
+			f.checkBalanced()
+			if test.change != nil {
+				test.change(f)
+			}
+			if test.distort != nil {
+				f.distort = test.distort
+			}
+			f.settle()
+			f.checkObstacle(test.kind, test.cause, test.text)
+		})
+	}
+}
+
+// TestOutlookDoesNotWaitForTimersWithoutWork checks that a balanced cluster is so at once after a change of leaders.
+func TestOutlookDoesNotWaitForTimersWithoutWork(t *testing.T) {
+	f := newBalancedFleet(t)
+	f.distort = func(o *Observed) {
+		o.Steady, o.Quiet = 0, 0
+		for i := range o.Groups {
+			o.Groups[i].Hold, o.Groups[i].Measured = true, time.Second
+		}
+	}
+	f.checkBalanced()
+}
+
+// TestOutlookIsBalancedExactlyAtTheEnd follows growth, a drain and the loss of a node plan by plan.
+func TestOutlookIsBalancedExactlyAtTheEnd(t *testing.T) {
+	f := newBalancedFleet(t)
+	changes := []func(){
+		func() { f.join(machines(4, "abc", 4, 200*gb)...) },
+		func() { f.mustOrder(DrainNode{Node: 2}) },
+		func() { f.silence(time.Hour, isNode(7)) },
+	}
+	for i, change := range changes {
+		change()
+		for hasWorked := true; hasWorked; {
+			outlook := f.outlook()
+			if hasWorked = f.step(); hasWorked == outlook.IsBalanced() {
+				t.Fatalf("change %d: the obstacles are %+v, and the planner has worked: %v", i, outlook.Obstacles, hasWorked)
+			}
+		}
+	}
+}
+
+func TestOutlookOfWorkUnderWay(t *testing.T) {
+	f := newBalancedFleet(t)
+	f.mustOrder(OrderMove{Shard: 0, To: f.state.Shards[1].Group})
+	f.checkObstacle(ObstacleBusy, "moves", "1")
+	if LookAhead(new(State), Observed{}).IsBalanced() {
+		t.Error("a cluster without groups is balanced")
+	}
+}
