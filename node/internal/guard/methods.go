@@ -59,6 +59,7 @@ var methods = map[string]permission{
 	v1.Cluster_Explain_FullMethodName:       needStatus,
 	v1.Clients_SampleClients_FullMethodName: needStatus,
 	v1.Settings_GetSettings_FullMethodName:  needStatus,
+	v1.Copies_ListCopies_FullMethodName:     needStatus,
 
 	v1.Cluster_Init_FullMethodName:          needChange,
 	v1.Cluster_MoveShard_FullMethodName:     needChange,
