@@ -25,6 +25,7 @@ type Map struct {
 	// Level is the feature level of the cluster. 0 and 1 are the same.
 	Level  uint32
 	Access Access
+	Holds  Holds
 
 	// The following fields are the cluster settings that nodes need. They are zero below feature level 4.
 

@@ -715,8 +715,10 @@ type ShardMap struct {
 	// verify_every_ms is the setting verify-every. It is 0 if that is off, and below feature level 5.
 	VerifyEveryMs uint64 `protobuf:"varint,16,opt,name=verify_every_ms,json=verifyEveryMs,proto3" json:"verify_every_ms,omitempty"`
 	// cluster_name is the setting cluster-name. It is empty if the cluster has no name, and below feature level 6.
-	ClusterName   string  `protobuf:"bytes,17,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
-	Hash          KeyHash `protobuf:"varint,18,opt,name=hash,proto3,enum=flotilla.v1.KeyHash" json:"hash,omitempty"`
+	ClusterName string  `protobuf:"bytes,17,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	Hash        KeyHash `protobuf:"varint,18,opt,name=hash,proto3,enum=flotilla.v1.KeyHash" json:"hash,omitempty"`
+	// holds is only sent to nodes. It is absent if nothing is paused, cancelled or held.
+	Holds         *CopyHolds `protobuf:"bytes,110,opt,name=holds,proto3" json:"holds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -868,6 +870,13 @@ func (x *ShardMap) GetHash() KeyHash {
 		return x.Hash
 	}
 	return KeyHash_XXHASH
+}
+
+func (x *ShardMap) GetHolds() *CopyHolds {
+	if x != nil {
+		return x.Holds
+	}
+	return nil
 }
 
 // MapChange marks a ShardMap as a change of another map, its base. Its shards, groups and nodes then have only the
@@ -1483,8 +1492,10 @@ type ClusterStatus struct {
 	Health   *HealthFacts  `protobuf:"bytes,20,opt,name=health,proto3" json:"health,omitempty"`
 	Progress *CopyProgress `protobuf:"bytes,21,opt,name=progress,proto3" json:"progress,omitempty"`
 	// cluster_name is empty if the cluster has no name.
-	ClusterName   string  `protobuf:"bytes,22,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
-	Hash          KeyHash `protobuf:"varint,23,opt,name=hash,proto3,enum=flotilla.v1.KeyHash" json:"hash,omitempty"`
+	ClusterName string  `protobuf:"bytes,22,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
+	Hash        KeyHash `protobuf:"varint,23,opt,name=hash,proto3,enum=flotilla.v1.KeyHash" json:"hash,omitempty"`
+	// holds is absent if nothing is paused, cancelled or held.
+	Holds         *CopyHolds `protobuf:"bytes,110,opt,name=holds,proto3" json:"holds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1664,6 +1675,13 @@ func (x *ClusterStatus) GetHash() KeyHash {
 		return x.Hash
 	}
 	return KeyHash_XXHASH
+}
+
+func (x *ClusterStatus) GetHolds() *CopyHolds {
+	if x != nil {
+		return x.Holds
+	}
+	return nil
 }
 
 // TxnWait summarizes the transactions that have waited in one group for another group for at least a second.
@@ -2568,7 +2586,9 @@ type NodeReport struct {
 	// Only the leader of the config group reports its oversight.
 	Oversight *Oversight `protobuf:"bytes,52,opt,name=oversight,proto3" json:"oversight,omitempty"`
 	// The leader of the config group reports the progress, and for some seconds so does its predecessor.
-	Progress      *CopyProgress `protobuf:"bytes,53,opt,name=progress,proto3" json:"progress,omitempty"`
+	Progress *CopyProgress `protobuf:"bytes,53,opt,name=progress,proto3" json:"progress,omitempty"`
+	// map_revision is the revision of the shard map that the node obeys. Releases up to 0.5.0 report 0.
+	MapRevision   uint64 `protobuf:"varint,110,opt,name=map_revision,json=mapRevision,proto3" json:"map_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2881,6 +2901,13 @@ func (x *NodeReport) GetProgress() *CopyProgress {
 		return x.Progress
 	}
 	return nil
+}
+
+func (x *NodeReport) GetMapRevision() uint64 {
+	if x != nil {
+		return x.MapRevision
+	}
+	return 0
 }
 
 // NodeFailure is a crash of a node, or another failure that counts toward its probation.
@@ -4442,7 +4469,9 @@ type MoveReport struct {
 	CancelRefused bool   `protobuf:"varint,8,opt,name=cancel_refused,json=cancelRefused,proto3" json:"cancel_refused,omitempty"`
 	Attempt       uint64 `protobuf:"varint,9,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// comparing is true while the source is comparing its replicas and making progress.
-	Comparing     bool `protobuf:"varint,10,opt,name=comparing,proto3" json:"comparing,omitempty"`
+	Comparing bool `protobuf:"varint,10,opt,name=comparing,proto3" json:"comparing,omitempty"`
+	// held is true while the move copies nothing, because the config group holds it.
+	Held          bool `protobuf:"varint,110,opt,name=held,proto3" json:"held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4543,6 +4572,13 @@ func (x *MoveReport) GetAttempt() uint64 {
 func (x *MoveReport) GetComparing() bool {
 	if x != nil {
 		return x.Comparing
+	}
+	return false
+}
+
+func (x *MoveReport) GetHeld() bool {
+	if x != nil {
+		return x.Held
 	}
 	return false
 }
@@ -6772,7 +6808,7 @@ var File_flotilla_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x18flotilla/v1/health.proto\x1a\x18flotilla/v1/verify.proto\"\xe8\x01\n" +
+	"\x19flotilla/v1/cluster.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x18flotilla/v1/health.proto\x1a\x17flotilla/v1/holds.proto\x1a\x18flotilla/v1/verify.proto\"\xe8\x01\n" +
 	"\vInitRequest\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\rR\x06shards\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\rR\breplicas\x12\x16\n" +
@@ -6828,7 +6864,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"only_fresh\x18\x05 \x01(\bR\tonlyFresh\x12\x19\n" +
 	"\bany_hash\x18\x06 \x01(\bR\aanyHashB\x10\n" +
-	"\x0e_changes_since\"\xed\x04\n" +
+	"\x0e_changes_since\"\x9b\x05\n" +
 	"\bShardMap\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1a\n" +
@@ -6850,7 +6886,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06change\x18\x0f \x01(\v2\x16.flotilla.v1.MapChangeR\x06change\x12&\n" +
 	"\x0fverify_every_ms\x18\x10 \x01(\x04R\rverifyEveryMs\x12!\n" +
 	"\fcluster_name\x18\x11 \x01(\tR\vclusterName\x12(\n" +
-	"\x04hash\x18\x12 \x01(\x0e2\x14.flotilla.v1.KeyHashR\x04hash\"\xa2\x01\n" +
+	"\x04hash\x18\x12 \x01(\x0e2\x14.flotilla.v1.KeyHashR\x04hash\x12,\n" +
+	"\x05holds\x18n \x01(\v2\x16.flotilla.v1.CopyHoldsR\x05holds\"\xa2\x01\n" +
 	"\tMapChange\x12\x12\n" +
 	"\x04base\x18\x01 \x01(\x06R\x04base\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\rR\x06shards\x12%\n" +
@@ -6898,7 +6935,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06shards\x18\x01 \x01(\bR\x06shards\x12\x14\n" +
 	"\x05loads\x18\x02 \x01(\bR\x05loads\x12*\n" +
 	"\x11requests_after_ms\x18\x03 \x01(\x03R\x0frequestsAfterMs\x12\x12\n" +
-	"\x04slow\x18\x04 \x01(\bR\x04slow\"\xea\x06\n" +
+	"\x04slow\x18\x04 \x01(\bR\x04slow\"\x98\a\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
@@ -6924,7 +6961,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06health\x18\x14 \x01(\v2\x18.flotilla.v1.HealthFactsR\x06health\x125\n" +
 	"\bprogress\x18\x15 \x01(\v2\x19.flotilla.v1.CopyProgressR\bprogress\x12!\n" +
 	"\fcluster_name\x18\x16 \x01(\tR\vclusterName\x12(\n" +
-	"\x04hash\x18\x17 \x01(\x0e2\x14.flotilla.v1.KeyHashR\x04hash\"\x9f\x01\n" +
+	"\x04hash\x18\x17 \x01(\x0e2\x14.flotilla.v1.KeyHashR\x04hash\x12,\n" +
+	"\x05holds\x18n \x01(\v2\x16.flotilla.v1.CopyHoldsR\x05holds\"\x9f\x01\n" +
 	"\aTxnWait\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1b\n" +
 	"\tfor_group\x18\x02 \x01(\x04R\bforGroup\x12\x18\n" +
@@ -7007,7 +7045,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
 	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
 	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeysB\x0f\n" +
-	"\r_groups_after\"\xc4\f\n" +
+	"\r_groups_after\"\xe7\f\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -7054,7 +7092,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\bconcerns\x182 \x03(\v2\x14.flotilla.v1.ConcernR\bconcerns\x12+\n" +
 	"\x06vitals\x183 \x01(\v2\x13.flotilla.v1.VitalsR\x06vitals\x124\n" +
 	"\toversight\x184 \x01(\v2\x16.flotilla.v1.OversightR\toversight\x125\n" +
-	"\bprogress\x185 \x01(\v2\x19.flotilla.v1.CopyProgressR\bprogress\"j\n" +
+	"\bprogress\x185 \x01(\v2\x19.flotilla.v1.CopyProgressR\bprogress\x12!\n" +
+	"\fmap_revision\x18n \x01(\x04R\vmapRevision\"j\n" +
 	"\vNodeFailure\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x15\n" +
 	"\x06age_ms\x18\x02 \x01(\x03R\x05ageMs\x12\x14\n" +
@@ -7179,7 +7218,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06cancel\x18\x04 \x01(\bR\x06cancel\x12\x1f\n" +
 	"\vsource_lost\x18\x05 \x01(\bR\n" +
 	"sourceLost\x12\x16\n" +
-	"\x06forced\x18\x06 \x01(\bR\x06forced\"\xa3\x02\n" +
+	"\x06forced\x18\x06 \x01(\bR\x06forced\"\xb7\x02\n" +
 	"\n" +
 	"MoveReport\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
@@ -7195,7 +7234,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x0ecancel_refused\x18\b \x01(\bR\rcancelRefused\x12\x18\n" +
 	"\aattempt\x18\t \x01(\x04R\aattempt\x12\x1c\n" +
 	"\tcomparing\x18\n" +
-	" \x01(\bR\tcomparing\")\n" +
+	" \x01(\bR\tcomparing\x12\x12\n" +
+	"\x04held\x18n \x01(\bR\x04held\")\n" +
 	"\x0eTransferLeader\x12\x17\n" +
 	"\ato_node\x18\x01 \x01(\x04R\x06toNode\"F\n" +
 	"\x10ChangeMembership\x122\n" +
@@ -7497,15 +7537,16 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*ExplainRequest)(nil),        // 73: flotilla.v1.ExplainRequest
 	(*Explanation)(nil),           // 74: flotilla.v1.Explanation
 	(*Candidate)(nil),             // 75: flotilla.v1.Candidate
-	(*Verification)(nil),          // 76: flotilla.v1.Verification
-	(*HealthFacts)(nil),           // 77: flotilla.v1.HealthFacts
-	(*CopyProgress)(nil),          // 78: flotilla.v1.CopyProgress
-	(*Vitals)(nil),                // 79: flotilla.v1.Vitals
-	(*Closure)(nil),               // 80: flotilla.v1.Closure
-	(*NodeChecks)(nil),            // 81: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 82: flotilla.v1.RecordedChecks
-	(*Concern)(nil),               // 83: flotilla.v1.Concern
-	(*Oversight)(nil),             // 84: flotilla.v1.Oversight
+	(*CopyHolds)(nil),             // 76: flotilla.v1.CopyHolds
+	(*Verification)(nil),          // 77: flotilla.v1.Verification
+	(*HealthFacts)(nil),           // 78: flotilla.v1.HealthFacts
+	(*CopyProgress)(nil),          // 79: flotilla.v1.CopyProgress
+	(*Vitals)(nil),                // 80: flotilla.v1.Vitals
+	(*Closure)(nil),               // 81: flotilla.v1.Closure
+	(*NodeChecks)(nil),            // 82: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 83: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 84: flotilla.v1.Concern
+	(*Oversight)(nil),             // 85: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	9,  // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
@@ -7515,110 +7556,112 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	11, // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
 	10, // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
 	0,  // 6: flotilla.v1.ShardMap.hash:type_name -> flotilla.v1.KeyHash
-	12, // 7: flotilla.v1.Users.users:type_name -> flotilla.v1.User
-	15, // 8: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
-	20, // 9: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
-	21, // 10: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
-	25, // 11: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
-	60, // 12: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
-	35, // 13: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
-	19, // 14: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
-	33, // 15: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
-	34, // 16: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	76, // 17: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
-	77, // 18: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
-	78, // 19: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
-	0,  // 20: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
-	16, // 21: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	79, // 22: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
-	24, // 23: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
-	22, // 24: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	80, // 25: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
-	24, // 26: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
-	23, // 27: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
-	21, // 28: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	25, // 29: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	47, // 30: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	35, // 31: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	35, // 32: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	67, // 33: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	19, // 34: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	32, // 35: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	33, // 36: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	34, // 37: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	31, // 38: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	28, // 39: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	29, // 40: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	81, // 41: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	82, // 42: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	83, // 43: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	79, // 44: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	84, // 45: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	78, // 46: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	30, // 47: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	36, // 48: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	37, // 49: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	14, // 50: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	42, // 51: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	48, // 52: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	49, // 53: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	50, // 54: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	46, // 55: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	45, // 56: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	44, // 57: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	15, // 58: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	47, // 59: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	25, // 60: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	60, // 61: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	62, // 62: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	54, // 63: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	64, // 64: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	68, // 65: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	66, // 66: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	65, // 67: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	67, // 68: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	70, // 69: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	71, // 70: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	72, // 71: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	69, // 72: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	75, // 73: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	42, // 74: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	74, // 75: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	1,  // 76: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	5,  // 77: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	7,  // 78: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	8,  // 79: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	17, // 80: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	26, // 81: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	38, // 82: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	40, // 83: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	43, // 84: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	52, // 85: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	54, // 86: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	56, // 87: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	58, // 88: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	61, // 89: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	73, // 90: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	2,  // 91: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	6,  // 92: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	9,  // 93: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	9,  // 94: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	18, // 95: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	27, // 96: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	39, // 97: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	41, // 98: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	51, // 99: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	53, // 100: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	55, // 101: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	57, // 102: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	59, // 103: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	63, // 104: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	74, // 105: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	91, // [91:106] is the sub-list for method output_type
-	76, // [76:91] is the sub-list for method input_type
-	76, // [76:76] is the sub-list for extension type_name
-	76, // [76:76] is the sub-list for extension extendee
-	0,  // [0:76] is the sub-list for field type_name
+	76, // 7: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
+	12, // 8: flotilla.v1.Users.users:type_name -> flotilla.v1.User
+	15, // 9: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
+	20, // 10: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
+	21, // 11: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
+	25, // 12: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
+	60, // 13: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
+	35, // 14: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
+	19, // 15: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
+	33, // 16: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
+	34, // 17: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
+	77, // 18: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
+	78, // 19: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
+	79, // 20: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
+	0,  // 21: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
+	76, // 22: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
+	16, // 23: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
+	80, // 24: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	24, // 25: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	22, // 26: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
+	81, // 27: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	24, // 28: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
+	23, // 29: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	21, // 30: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	25, // 31: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	47, // 32: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	35, // 33: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	35, // 34: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
+	67, // 35: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	19, // 36: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	32, // 37: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	33, // 38: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	34, // 39: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	31, // 40: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	28, // 41: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	29, // 42: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	82, // 43: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	83, // 44: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	84, // 45: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	80, // 46: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	85, // 47: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	79, // 48: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	30, // 49: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	36, // 50: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	37, // 51: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	14, // 52: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	42, // 53: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	48, // 54: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	49, // 55: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	50, // 56: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	46, // 57: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	45, // 58: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	44, // 59: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	15, // 60: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	47, // 61: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	25, // 62: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	60, // 63: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	62, // 64: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	54, // 65: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	64, // 66: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	68, // 67: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	66, // 68: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	65, // 69: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	67, // 70: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	70, // 71: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	71, // 72: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	72, // 73: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	69, // 74: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	75, // 75: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	42, // 76: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	74, // 77: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	1,  // 78: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	5,  // 79: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	7,  // 80: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	8,  // 81: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	17, // 82: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	26, // 83: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	38, // 84: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	40, // 85: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	43, // 86: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	52, // 87: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	54, // 88: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	56, // 89: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	58, // 90: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	61, // 91: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	73, // 92: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	2,  // 93: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	6,  // 94: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	9,  // 95: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	9,  // 96: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	18, // 97: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	27, // 98: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	39, // 99: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	41, // 100: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	51, // 101: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	53, // 102: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	55, // 103: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	57, // 104: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	59, // 105: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	63, // 106: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	74, // 107: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	93, // [93:108] is the sub-list for method output_type
+	78, // [78:93] is the sub-list for method input_type
+	78, // [78:78] is the sub-list for extension type_name
+	78, // [78:78] is the sub-list for extension extendee
+	0,  // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -7628,6 +7671,7 @@ func file_flotilla_v1_cluster_proto_init() {
 	}
 	file_flotilla_v1_closure_proto_init()
 	file_flotilla_v1_health_proto_init()
+	file_flotilla_v1_holds_proto_init()
 	file_flotilla_v1_verify_proto_init()
 	file_flotilla_v1_cluster_proto_msgTypes[6].OneofWrappers = []any{}
 	file_flotilla_v1_cluster_proto_msgTypes[7].OneofWrappers = []any{}

@@ -36,6 +36,8 @@ const (
 	PullRequest_WANT_TAKE_BACK PullRequest_Want = 4
 	// WANT_DELETE makes the source delete its copy, because the target has verified its own.
 	PullRequest_WANT_DELETE PullRequest_Want = 5
+	// WANT_BACKLOG asks only for backlog_bytes, while the move is held. It needs feature level 6.
+	PullRequest_WANT_BACKLOG PullRequest_Want = 6
 )
 
 // Enum value maps for PullRequest_Want.
@@ -47,6 +49,7 @@ var (
 		3: "WANT_CANCEL",
 		4: "WANT_TAKE_BACK",
 		5: "WANT_DELETE",
+		6: "WANT_BACKLOG",
 	}
 	PullRequest_Want_value = map[string]int32{
 		"WANT_SCAN":      0,
@@ -55,6 +58,7 @@ var (
 		"WANT_CANCEL":    3,
 		"WANT_TAKE_BACK": 4,
 		"WANT_DELETE":    5,
+		"WANT_BACKLOG":   6,
 	}
 )
 
@@ -322,7 +326,9 @@ type PullResponse struct {
 	Moment    int64                  `protobuf:"varint,16,opt,name=moment,proto3" json:"moment,omitempty"`
 	Agreement PullResponse_Agreement `protobuf:"varint,17,opt,name=agreement,proto3,enum=flotilla.v1.PullResponse_Agreement" json:"agreement,omitempty"`
 	// compared_us is how long the source has compared its replicas for this request.
-	ComparedUs    int64 `protobuf:"varint,18,opt,name=compared_us,json=comparedUs,proto3" json:"compared_us,omitempty"`
+	ComparedUs int64 `protobuf:"varint,18,opt,name=compared_us,json=comparedUs,proto3" json:"compared_us,omitempty"`
+	// backlog_bytes estimates the size of the source's record of the changes since the move began.
+	BacklogBytes  int64 `protobuf:"varint,110,opt,name=backlog_bytes,json=backlogBytes,proto3" json:"backlog_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -479,6 +485,13 @@ func (x *PullResponse) GetAgreement() PullResponse_Agreement {
 func (x *PullResponse) GetComparedUs() int64 {
 	if x != nil {
 		return x.ComparedUs
+	}
+	return 0
+}
+
+func (x *PullResponse) GetBacklogBytes() int64 {
+	if x != nil {
+		return x.BacklogBytes
 	}
 	return 0
 }
@@ -790,7 +803,7 @@ var File_flotilla_v1_migration_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\"\xfd\x03\n" +
+	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\"\x90\x04\n" +
 	"\vPullRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -808,14 +821,15 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	" \x01(\x03R\x06moment\x12\x14\n" +
 	"\x05round\x18\v \x01(\x04R\x05round\x12.\n" +
 	"\x06served\x18\f \x01(\v2\x16.flotilla.v1.HandedOffR\x06served\x12\x16\n" +
-	"\x06forced\x18\r \x01(\bR\x06forced\"p\n" +
+	"\x06forced\x18\r \x01(\bR\x06forced\"\x82\x01\n" +
 	"\x04Want\x12\r\n" +
 	"\tWANT_SCAN\x10\x00\x12\x10\n" +
 	"\fWANT_TOUCHED\x10\x01\x12\x11\n" +
 	"\rWANT_HAND_OFF\x10\x02\x12\x0f\n" +
 	"\vWANT_CANCEL\x10\x03\x12\x12\n" +
 	"\x0eWANT_TAKE_BACK\x10\x04\x12\x0f\n" +
-	"\vWANT_DELETE\x10\x05\"\x98\x05\n" +
+	"\vWANT_DELETE\x10\x05\x12\x10\n" +
+	"\fWANT_BACKLOG\x10\x06\"\xbd\x05\n" +
 	"\fPullResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
@@ -837,7 +851,8 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\x06moment\x18\x10 \x01(\x03R\x06moment\x12A\n" +
 	"\tagreement\x18\x11 \x01(\x0e2#.flotilla.v1.PullResponse.AgreementR\tagreement\x12\x1f\n" +
 	"\vcompared_us\x18\x12 \x01(\x03R\n" +
-	"comparedUs\"q\n" +
+	"comparedUs\x12#\n" +
+	"\rbacklog_bytes\x18n \x01(\x03R\fbacklogBytes\"q\n" +
 	"\tAgreement\x12\x19\n" +
 	"\x15AGREEMENT_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11AGREEMENT_PARTIAL\x10\x01\x12\x15\n" +

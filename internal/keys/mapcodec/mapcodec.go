@@ -12,9 +12,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// EncodeForNodes is like Encode, but includes the users. The result must not be sent to clients.
+// EncodeForNodes is like Encode, but includes the users and the holds. The result must not be sent to clients.
 func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 	message := Encode(m)
+	message.Holds = EncodeHolds(m.Holds)
 	if a := &m.Access; a.Revision != 0 {
 		message.Users = &flotillav1.Users{Revision: a.Revision, Enforced: a.Enforced}
 		for _, u := range a.Users {
@@ -24,7 +25,7 @@ func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 	return message
 }
 
-// Encode returns m as a protobuf message, without the users.
+// Encode returns m as a protobuf message, without the users and the holds.
 func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	message := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level,
 		Replicas: m.GroupReplicas, CopyRate: m.CopyRate, VerifyEveryMs: uint64(m.VerifyEvery.Milliseconds()),
@@ -81,6 +82,7 @@ func decode(message *flotillav1.ShardMap) *shardmap.Map {
 		Hash:      DecodeHash(message.GetHash()),
 		Level:     message.GetLevel(),
 		Access:    shardmap.Access{Revision: message.GetUsers().GetRevision(), Enforced: message.GetUsers().GetEnforced()},
+		Holds:     decodeHolds(message.GetHolds()),
 
 		GroupReplicas: message.GetReplicas(),
 		CopyRate:      message.GetCopyRate(),

@@ -20,6 +20,7 @@ func apply(s *State, index raft.Index, stamp int64, commands []Command) (next *S
 		d.beginMoves()
 		d.deleteOldMoves()
 	}
+	editHolds(d).tidy()
 	next, changed = d.finish()
 	return next, answers, changed
 }
@@ -84,6 +85,10 @@ func (d *draft) apply(c Command) any {
 		return d.applyOrder(c, func() any { return errorOrNil(d.finishMove(c)) })
 	case CancelMove:
 		return d.applyOrder(c, func() any { return errorOrNil(d.cancelMove(c)) })
+	case PauseMoves, ResumeMoves, CancelAllMoves:
+		return d.applyOrder(c, func() any { return errorOrNil(editHolds(d).apply(c)) })
+	case ExpireHolds:
+		return errorOrNil(editHolds(d).apply(c))
 	case AddGroups:
 		return d.applyOrder(c, func() any { return valueOrError(d.addGroups(c)) })
 	case RemoveGroup:
@@ -186,6 +191,8 @@ func (d *draft) commitOne(o Operation) error {
 		return d.reassign(o, body)
 	case Rebalance:
 		return d.commitRebalance(o, body)
+	case HoldCopies:
+		return editHolds(d).commit(o, body)
 	case NoteEffect:
 		return d.noteEffect(o, body)
 	case Settle:

@@ -59,6 +59,17 @@ const (
 	tagRemakeShards
 )
 
+// The commands that pause and cancel copies need feature level 6 too.
+const (
+	tagPauseMoves byte = 42 + iota
+	tagResumeMoves
+	tagCancelAllMoves
+	tagExpireHolds
+)
+
+// tagHoldCopies identifies the body of an operation. It needs feature level 6.
+const tagHoldCopies byte = 17
+
 // These tags identify the body of an operation.
 const (
 	tagCreateGroups byte = iota + 1
@@ -174,6 +185,14 @@ func (c *codec) command(tag byte, v Command) Command {
 		return codeFields(v, func(v *RemakeShard) { c.fields(&v.Shard) })
 	case tagRemakeShards:
 		return codeFields(v, func(v *RemakeShards) { c.fields(&v.Shards) })
+	case tagPauseMoves:
+		return codeFields(v, func(v *PauseMoves) { c.fields(&v.For) })
+	case tagResumeMoves:
+		return ResumeMoves{}
+	case tagCancelAllMoves:
+		return codeFields(v, func(v *CancelAllMoves) { c.fields(&v.For) })
+	case tagExpireHolds:
+		return codeFields(v, func(v *ExpireHolds) { c.fields(&v.Now) })
 	case tagStallMove:
 		return codeFields(v, func(v *StallMove) { c.fields(&v.Move, &v.Stalled) })
 	case tagRaiseLevel:
@@ -316,6 +335,11 @@ func (c *codec) body(tag byte, v Body) Body {
 		return codeFields(v, func(v *NoteEffect) { c.fields(&v.Config, &v.Has, &v.Others) })
 	case tagRecover:
 		return codeFields(v, func(v *Recover) { c.fields(&v.Group, &v.Node, &v.Replica, &v.Epoch, &v.Floor) })
+	case tagHoldCopies:
+		return codeFields(v, func(v *HoldCopies) {
+			c.fields(&v.Held)
+			c.heldCopies(&v.Moves, &v.Replicas)
+		})
 	case tagSettle:
 		return codeFields(v, func(v *Settle) { c.fields(&v.Group) })
 	case tagRebalance:

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"reflect"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -49,6 +50,11 @@ func everyCommand() []Command {
 		ReportFindings{Node: 300, Findings: []Finding{{Number: 1 << 40, Time: 5, Kind: "damage-found", Node: 2, Group: 3, Text: "text"}}},
 		RemakeShard{Shard: 300},
 		RemakeShards{Shards: []shardmap.ShardID{0, 300}},
+		PauseMoves{For: time.Hour},
+		ResumeMoves{},
+		CancelAllMoves{For: time.Minute},
+		ExpireHolds{Now: 1 << 40},
+		Commit{Operations: []Operation{{Body: HoldCopies{Held: true, Moves: []OperationID{7}, Replicas: []raft.ReplicaKey{{Group: 2, Replica: 4}}}}}},
 		ReportAbsence{Node: 300},
 		ReportFailures{Node: 300, Failures: []Failure{{Number: 1 << 40, Age: 1 << 35, Cause: "a crash"}, {Number: 2, Severe: true}}},
 		EndProbation{Node: 300, Number: 1 << 40},

@@ -130,6 +130,7 @@ func (d *draft) applyOrder(c Command, applyCommand func() any) any {
 		return answer
 	}
 	d.beginMoves()
+	editHolds(d).tidy()
 	decision.Digest = digestOf(&d.State)
 	if sceneBefore == nil {
 		sceneBefore = encodeScene(d.base, Observed{})

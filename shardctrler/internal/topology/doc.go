@@ -138,6 +138,10 @@
 //	35 ReportDispute group u, shard u*; likewise
 //	36 ReportFindings node u, finding*; likewise
 //	37 RemakeShards shard u*; from level 6 on
+//	42 PauseMoves   nanoseconds i; likewise
+//	43 ResumeMoves  no fields; likewise
+//	44 CancelAllMoves nanoseconds i; likewise
+//	45 ExpireHolds  now i; likewise
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	pass          group u, began i, next t, bytes i
@@ -157,6 +161,7 @@
 //	  11 Recover          group u, node u, replica u, epoch u, floor u
 //	  12 Settle           group u
 //	  13 Rebalance        config u, (node u*, preferred u)*, removed group u*, (shard u, group u)*; from level 4 on
+//	  17 HoldCopies       held b, move u*, (group u, replica u)*; from level 6 on
 //
 // The key of a record is its kind (1 byte) and an id (8 bytes, big-endian). The host
 // stores the applied index in the same batch.
@@ -166,7 +171,8 @@
 //	'n' node       id u, registration, state b, drain b, since i
 //	'g' group      id u, member*, epoch u, preferred u, last replica u, initial b, born b, leaving b
 //	's' page       (group u, generation u)*, 256 shards a page
-//	'c' config     num u, created i, reason t, (group u, node u*)*, owner u*, pinned shard u*, expected group u and weight u, noted b
+//	'c' config     num u, created i, reason t, (group u, node u*)*, owner u*, pinned shard u*, expected group u and weight u,
+//	               flags b (1 noted, 2 balancing)
 //	'o' operation  as above
 //	'v' move       id u, shard u, from u, to u, generation u, state b, reason t, decision u, started i, ended i,
 //	               flags b (1 begun, 2 stalled, 4 turn, 8 pinned, 16 forced), cancel b, pause i, bytes i, turn i if its flag is set
@@ -184,4 +190,6 @@
 //	'k' 0          checks: since i, verified i, found u, repaired u, finding*; from level 5 on
 //	'q' group      comparison: pass, verified i, size i, disputed i, shard u*; likewise
 //	'j' node       journal: id u, number u, since i, events u; likewise
+//	'h' 0          holds: pause since i and until i, cancellation since i and until i, node u*, (shard u, until i)*,
+//	               move u*, (group u, replica u)*, user of the pause t and of the cancellation t; from level 6 on
 package topology

@@ -65,6 +65,7 @@ func (d *draft) setTime(stamp int64) {
 	}
 	d.setFailuresBack()
 	d.setChecksBack(aheadMs)
+	editHolds(d).clocksSetBack(aheadMs)
 	d.addEvent("clocks-set-back", "cluster", fmt.Sprintf("the clocks were ahead by %v and are right again: the times of events before this one may be too late by that",
 		time.Duration(aheadMs)*time.Millisecond))
 }
@@ -191,6 +192,7 @@ func (d *draft) addConfig(reason string, owners []raft.GroupID, pinned []shardma
 		d.addEvent(NoteEffect{}.Kind(), "cluster", fmt.Sprintf("config %d was replaced before it was known what it brought", previous.Num))
 	}
 	c := Config{Num: d.Config().Num + 1, Created: d.Time, Reason: clip(reason), Owners: owners, Pinned: pinned}
+	c.Balancing = d.Config().Balancing
 	for _, g := range d.dataGroups() {
 		cg := ConfigGroup{ID: g.ID}
 		for _, m := range g.Members {

@@ -100,6 +100,12 @@ func orderText(order []byte) string {
 		return fmt.Sprintf("move finish %d", c.Move)
 	case CancelMove:
 		return fmt.Sprintf("move cancel %d", c.Move)
+	case PauseMoves:
+		return holdOrderText("move pause", c.For)
+	case ResumeMoves:
+		return "move resume"
+	case CancelAllMoves:
+		return holdOrderText("move cancel --all", c.For)
 	case AddGroups:
 		return fmt.Sprintf("group add %d", len(c.Groups))
 	case RemoveGroup:

@@ -178,6 +178,7 @@ func (d *draft) rebalanceFrom(owners []raft.GroupID, reason string) {
 		return !slices.Contains(groups, owners[s])
 	})
 	d.addConfig(reason, balanceShards(owners, pinned, groups), pinned)
+	d.Configs[len(d.Configs)-1].Balancing = false
 }
 
 // destroyGroup deletes a group.

@@ -40,7 +40,7 @@ func (r *testCluster) restored(t testing.TB) *State {
 }
 
 func recordKeysOf(s *State) []recordKey {
-	keys := []recordKey{{kind: recordMeta}, {kind: recordLost}, {kind: recordLevel}}
+	keys := []recordKey{{kind: recordMeta}, {kind: recordLost}, {kind: recordLevel}, {kind: recordHolds}}
 	for _, n := range s.Nodes {
 		keys = append(keys, recordKey{recordNode, uint64(n.ID)})
 	}
@@ -325,7 +325,7 @@ func TestNewerIsNotDamaged(t *testing.T) {
 	withTag := func(tag byte) []byte { return []byte{commandVersion, tag, 1, 2, 3} }
 	operation := EncodeCommand(Commit{Operations: []Operation{{Body: Settle{Group: 1}}}})
 	operation[lastIndexOf(operation, tagSettle)] = 200
-	for what, b := range map[string][]byte{"a command": withTag(tagRemakeShards + 1), "the last tag": withTag(255), "a version": {commandVersion + 1, 1}, "an operation": operation} {
+	for what, b := range map[string][]byte{"a command": withTag(100), "the last tag": withTag(255), "a version": {commandVersion + 1, 1}, "an operation": operation} {
 		_, err := DecodeCommand(b)
 		if !errors.Is(err, raft.ErrNewerVersion) || strings.Contains(fmt.Sprint(err), "malformed") {
 			t.Errorf("decoding %s of a newer release returned %v, want ErrNewerVersion", what, err)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -57,6 +58,7 @@ func (d *draft) reassign(o Operation, r Reassign) error {
 		return err
 	}
 	d.addConfig(o.Reason, owners, config.Pinned)
+	d.Configs[len(d.Configs)-1].Balancing = d.Has(protocol.Level6)
 	d.Configs[len(d.Configs)-1].Expected = r.Expected
 	d.addOperationEvent(d.withID(o), r.Kind(), "cluster", fmt.Sprintf("config %d: %s", d.Config().Num, o.Reason))
 	return nil

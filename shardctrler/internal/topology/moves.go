@@ -246,6 +246,7 @@ func (d *draft) cancelMove(c CancelMove) error {
 		pinned = withoutShard(pinned, m.Shard)
 	}
 	d.addConfig(reason, owners, pinned)
+	editHolds(d).spareShard(m.Shard)
 	d.addEvent("cancel-move", subjectShard(m.Shard), reason)
 	return nil
 }

@@ -191,6 +191,7 @@ func (d *draft) drainNode(c DrainNode) error {
 		return Invalidf("node %d is not being drained: it is %v", c.Node, n.State)
 	case !c.Back && n.Drain:
 		// This is a retry. The first response may have been lost.
+		editHolds(d).renewDrain(n.ID)
 		return nil
 	case !c.Back && n.State == shardmap.NodeDown:
 		return Stalef("node %d is down and cannot be drained. If it is lost for good, remove it with `flotilla node remove %s`", c.Node, n.Name)

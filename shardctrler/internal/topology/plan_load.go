@@ -52,12 +52,13 @@ func (p *planner) balanceLoad() {
 		return
 	}
 	config, groups := s.Config(), s.servingGroups()
+	fixed := s.Holds.fixedShards(config.Pinned)
 	b := &loadBalance{loads: make(map[raft.GroupID]uint64), hottest: make(map[raft.GroupID]placedShard)}
 	for _, id := range groups {
 		observed, _ := p.observedGroup(id)
 		for _, l := range servedShardLoads(s.Shards, id, observed.Loads) {
 			b.loads[id] += l.total()
-			if _, pinned := slices.BinarySearch(config.Pinned, l.Shard); !pinned {
+			if _, isFixed := slices.BinarySearch(fixed, l.Shard); !isFixed {
 				b.shards = append(b.shards, placedShard{l.Shard, id, l.total()})
 			}
 			if b.hottest[id].load < l.total() {

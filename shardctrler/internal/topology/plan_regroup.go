@@ -292,7 +292,7 @@ func (view *clusterView) groupsToRemove(n int) (groups []raft.GroupID) {
 		nodes           []*nodeUse
 	}
 	config, pinned := view.state.Config(), make(map[raft.GroupID]bool)
-	for _, shard := range config.Pinned {
+	for _, shard := range view.state.Holds.fixedShards(config.Pinned) {
 		pinned[config.Owners[shard]] = true
 	}
 	var remaining []candidate

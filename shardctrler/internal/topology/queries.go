@@ -291,6 +291,7 @@ func (s *State) Map() *shardmap.Map {
 		Nodes:     make([]shardmap.Node, 0, len(s.Nodes)),
 		Level:     s.Level,
 		Access:    s.access(),
+		Holds:     s.Holds.forMap(),
 	}
 	if s.Has(protocol.Level4) {
 		m.GroupReplicas, m.CopyRate = uint32(s.Policy.Replicas), s.Policy.CopyRate

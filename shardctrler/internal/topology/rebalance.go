@@ -52,6 +52,7 @@ func (d *draft) commitRebalance(o Operation, b Rebalance) error {
 		d.addOperationEvent(o, "remove-group", subjectGroup(id), "its shards go to others")
 	}
 	d.addConfig(o.Reason, owners, d.Config().Pinned)
+	d.Configs[len(d.Configs)-1].Balancing = d.Has(protocol.Level6)
 	d.addOperationEvent(o, b.Kind(), "cluster", fmt.Sprintf("config %d: %s", d.Config().Num, o.Reason))
 	return nil
 }
@@ -94,7 +95,7 @@ func (s *State) checkRebalance(b Rebalance) ([]raft.GroupID, error) {
 // ownersAfter returns the owners of the current config with the given shards reassigned. Their new groups must
 // be among the serving groups, whose list must be sorted.
 func (s *State) ownersAfter(shards []Reassigned, serving []raft.GroupID) ([]raft.GroupID, error) {
-	owners, pinned := slices.Clone(s.ownersForNewConfig()), s.Config().Pinned
+	owners, pinned := slices.Clone(s.ownersForNewConfig()), s.Holds.fixedShards(s.Config().Pinned)
 	for _, r := range shards {
 		if _, serves := slices.BinarySearch(serving, r.To); uint64(r.Shard) >= uint64(len(owners)) || !serves {
 			return nil, Stalef("shard %d cannot go to group %d", r.Shard, r.To)

@@ -36,12 +36,13 @@ func Rebuild(w RecordWriter, m *shardmap.Map, index raft.Index, now int64) error
 		CopyRate: m.CopyRate, RightsTimeout: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName,
 		VerifyEvery: cmp.Or(m.VerifyEvery.Milliseconds(), -1), ClusterName: m.ClusterName, Hash: m.Hash,
 	}
+	d.Holds = Holds{Pause: m.Holds.Pause, Cancellation: m.Holds.Cancellation}
 	d.LastOperation = OperationID(now * operationsPerMs)
 	d.Lost = Lost{Nodes: Span{Through: uint64(d.LastNode)}, Moves: Span{Through: uint64(d.LastOperation)}}
 	const reason = "the config group was unreadable, and was rebuilt from a shard map"
 	put(d, &d.Configs, Config{Num: m.Config, Created: now, Reason: reason, Owners: d.owners()})
 	d.addEvent("rebuild-config", "cluster", reason)
-	for _, kind := range []recordKind{recordSettings, recordLost, recordAccess} {
+	for _, kind := range []recordKind{recordSettings, recordLost, recordAccess, recordHolds} {
 		d.touched[recordKey{kind: kind}] = true
 	}
 	for key := range d.touched {

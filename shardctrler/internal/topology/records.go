@@ -42,6 +42,8 @@ const (
 	recordChecks     recordKind = 'k'
 	recordComparison recordKind = 'q'
 	recordJournal    recordKind = 'j'
+	// The following kind needs feature level 6.
+	recordHolds recordKind = 'h'
 )
 
 // shardsPerPage keeps a page at about a kilobyte. Each move of a shard rewrites the whole page.
@@ -168,6 +170,10 @@ func (c *codec) record(s *State, k recordKey) bool {
 		return codeElement(c, &s.Comparisons, k, c.comparison)
 	case recordJournal:
 		return codeElement(c, &s.Journals, k, func(j *Journal) { c.fields(&j.Node, &j.Number, &j.Since, &j.Events) })
+	case recordHolds:
+		c.holds(&s.Holds)
+		c.fields(&s.Holds.Pause.User, &s.Holds.Cancellation.User)
+		return !s.Holds.isZero()
 	case recordSettings:
 		c.settings(&s.Policy)
 		// The fields of later levels are left out while they are unused, so that earlier releases write the same bytes.
@@ -290,7 +296,8 @@ func (c *codec) shards(shards *[]shardmap.Assignment) {
 func (c *codec) config(v *Config) {
 	c.fields(&v.Num, &v.Created, &v.Reason)
 	codeList(c, &v.Groups, func(g *ConfigGroup) { c.fields(&g.ID, &g.Nodes) })
-	c.fields(&v.Owners, &v.Pinned, &v.Expected.Group, &v.Expected.Weight, &v.Noted)
+	c.fields(&v.Owners, &v.Pinned, &v.Expected.Group, &v.Expected.Weight)
+	c.flags(&v.Noted, &v.Balancing)
 }
 
 func (c *codec) move(m *Move) {

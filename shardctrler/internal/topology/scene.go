@@ -67,6 +67,7 @@ func (c *codec) scene(s *State, o *Observed) {
 		}
 		if s.Has(protocol.Level6) {
 			c.fields(&s.Policy.Hash)
+			c.holds(&s.Holds)
 		}
 		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)

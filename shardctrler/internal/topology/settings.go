@@ -268,6 +268,9 @@ func (d *draft) applySet(c Set) error {
 		d.changeChecks().Since = d.Time
 	}
 	d.setPolicy(next, c.Name, "an operator")
+	if c.Name == SettingBalancing && next.Paused {
+		editHolds(d).withdrawBalancing()
+	}
 	return nil
 }
 

@@ -55,8 +55,9 @@ func (view *clusterView) newShardBalancer() *shardBalancer {
 		d.serving = append(d.serving, group)
 		d.totalWeight += group.weight
 	}
+	fixed := view.state.Holds.fixedShards(config.Pinned)
 	for i, owner := range config.Owners {
-		if _, pinned := slices.BinarySearch(config.Pinned, shardmap.ShardID(i)); !pinned && groups[owner] != nil {
+		if _, isFixed := slices.BinarySearch(fixed, shardmap.ShardID(i)); !isFixed && groups[owner] != nil {
 			groups[owner].shards = append(groups[owner].shards, shardmap.ShardID(i))
 		}
 	}

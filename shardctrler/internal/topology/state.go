@@ -91,6 +91,8 @@ type State struct {
 	Comparisons []Comparison
 	// Journals has a record for each node that has reported a finding and is not removed, sorted by node.
 	Journals []Journal
+	// Holds says which copies are paused, cancelled or held.
+	Holds Holds
 
 	// The following fields are the highest IDs assigned so far.
 	LastNode      raft.NodeID
@@ -171,6 +173,9 @@ type Config struct {
 	// with. The field Noted is true once a NoteEffect has recorded the load that was then measured.
 	Expected Expectation
 	Noted    bool
+	// Balancing is true if the planner was the last to distribute the shards that are not pinned, and false if an order
+	// to add or remove groups was. It is false below feature level 6.
+	Balancing bool
 }
 
 // owner returns the group that the config assigns a shard to, or 0 if it has no owners.

@@ -68,6 +68,8 @@ func IsOrder(c Command) bool {
 	case Prefer, RemakeShard, OrderMove, CancelMove, AddGroups, RemoveGroup, DrainNode, RemoveNode, RaiseLevel, RecoverGroup, Set,
 		PutUser, DeleteUsers, SetEnforced, NoteRestore, FinishMove, RemakeShards:
 		return true
+	case PauseMoves, ResumeMoves, CancelAllMoves:
+		return true
 	}
 	return false
 }

@@ -1,0 +1,273 @@
+package topology
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// The commands in this file need feature level 6. The result of each is nil.
+
+// PauseMoves pauses all copies except repairs, on an operator's request. If they are already paused, it replaces the
+// end of the pause.
+type PauseMoves struct {
+	// For is how long the pause lasts. Zero means until ResumeMoves.
+	For time.Duration
+}
+
+// ResumeMoves ends the pause and all cancellations, on an operator's request.
+type ResumeMoves struct{}
+
+// CancelAllMoves cancels every move of a shard that has not been handed off, on an operator's request. It makes at most
+// one config. The planner then removes the learners that repair nothing. It plans none of this work again for a while.
+type CancelAllMoves struct {
+	// For is how long the work stays cancelled. Zero means CancelledFor.
+	For time.Duration
+}
+
+// ExpireHolds ends the pause and the cancellations whose time is up. The leader of the config group proposes it.
+type ExpireHolds struct {
+	// Now is the leader's time, in Unix milliseconds.
+	Now int64
+}
+
+func (PauseMoves) tag() byte     { return tagPauseMoves }
+func (ResumeMoves) tag() byte    { return tagResumeMoves }
+func (CancelAllMoves) tag() byte { return tagCancelAllMoves }
+func (ExpireHolds) tag() byte    { return tagExpireHolds }
+
+// ErrNoHoldsYet refuses the commands in this file below feature level 6. The leader must not propose them there,
+// because nodes of earlier releases would halt on them.
+var ErrNoHoldsYet = Stalef("pausing moves and cancelling all of them need feature level 6: " +
+	"upgrade all nodes to release 0.6.0 or later, and run flotilla upgrade finish")
+
+// Limits of the time that an operator may name for a pause or a cancellation.
+const (
+	holdTimeMin = time.Second
+	holdTimeMax = 365 * day
+)
+
+func checkHoldTime(d time.Duration) error {
+	if d != 0 && (d < holdTimeMin || d > holdTimeMax) {
+		return Invalidf("a time of %v: want %v to %s", d, holdTimeMin, periodText(holdTimeMax))
+	}
+	return nil
+}
+
+// holdsDraft is the Holds of a draft while one command changes them. The method save stores them in the draft.
+type holdsDraft struct {
+	Holds
+	d *draft
+}
+
+func editHolds(d *draft) *holdsDraft { return &holdsDraft{d.Holds, d} }
+
+func (h *holdsDraft) save() {
+	h.d.Holds = h.Holds
+	h.d.touched[recordKey{kind: recordHolds}] = true
+	h.d.mapChanged()
+}
+
+// apply applies one of the commands in this file.
+func (h *holdsDraft) apply(c Command) (err error) {
+	if !h.d.Has(protocol.Level6) {
+		return ErrNoHoldsYet
+	}
+	switch c := c.(type) {
+	case PauseMoves:
+		err = h.pause(c)
+	case ResumeMoves:
+		h.resume()
+	case CancelAllMoves:
+		err = h.cancelAll(c)
+	case ExpireHolds:
+		h.expire(c.Now)
+	}
+	return err
+}
+
+// extended returns a period that ends after the given time from now, or never if that time is 0. It keeps the beginning
+// of the period p if that is on.
+func (h *holdsDraft) extended(p shardmap.Period, length time.Duration) shardmap.Period {
+	next := shardmap.Period{Since: cmp.Or(p.Since, h.d.Time, 1), User: h.d.author}
+	if length != 0 {
+		next.Until = h.d.Time + length.Milliseconds()
+	}
+	return next
+}
+
+func (h *holdsDraft) pause(c PauseMoves) error {
+	if err := checkHoldTime(c.For); err != nil {
+		return err
+	}
+	next := h.extended(h.Pause, c.For)
+	if h.Pause.IsOn() && next.Until == h.Pause.Until {
+		return nil
+	}
+	h.Pause = next
+	h.save()
+	h.d.addEvent("pause-moves", "cluster", "an operator pauses all copies except repairs, until "+
+		cmp.Or(TimeText(next.Until), "`flotilla move resume`"))
+	return nil
+}
+
+func (h *holdsDraft) resume() {
+	if !h.Pause.IsOn() && !h.Cancellation.IsOn() && len(h.Spared) == 0 {
+		return
+	}
+	h.Holds = Holds{Moves: h.Moves, Replicas: h.Replicas}
+	h.save()
+	h.d.addEvent("resume-moves", "cluster", "an operator lets all copies run again")
+}
+
+func (h *holdsDraft) expire(now int64) {
+	isOver := func(until int64) bool { return until != 0 && until <= now }
+	if !isOver(h.NextExpiry()) {
+		return
+	}
+	if isOver(h.Pause.Until) {
+		h.Pause = shardmap.Period{}
+		h.d.addEvent("resume-moves", "cluster", "the time of the pause is up")
+	}
+	if isOver(h.Cancellation.Until) {
+		h.Cancellation, h.Drains = shardmap.Period{}, nil
+		h.d.addEvent("resume-moves", "cluster", "the time of the cancellation is up: the planner may order its copies again")
+	}
+	h.Spared = without(h.Spared, func(s SparedShard) bool { return isOver(s.Until) })
+	h.save()
+}
+
+func (h *holdsDraft) cancelAll(c CancelAllMoves) error {
+	if err := checkHoldTime(c.For); err != nil {
+		return err
+	}
+	h.Cancellation, h.Drains = h.extended(h.Cancellation, cmp.Or(c.For, CancelledFor)), nil
+	for _, n := range h.d.Nodes {
+		if n.Drain && n.State != shardmap.NodeRemoved {
+			h.Drains = append(h.Drains, n.ID)
+		}
+	}
+	h.save()
+	const reason = "an operator cancels all copies except repairs"
+	shards := h.withdrawMoves(reason, func(shardmap.ShardID, Move) bool { return true })
+	h.d.addEvent("cancel-moves", "cluster", fmt.Sprintf("%s, until %s: %d shards stay where they are",
+		reason, TimeText(h.Cancellation.Until), shards))
+	return nil
+}
+
+// withdrawBalancing cancels the planner's moves that have not begun, when an operator turns balancing off.
+func (h *holdsDraft) withdrawBalancing() {
+	config := h.d.Config()
+	if !config.Balancing {
+		return
+	}
+	const reason = "an operator turns balancing off"
+	shards := h.withdrawMoves(reason, func(shard shardmap.ShardID, m Move) bool {
+		_, isPinned := slices.BinarySearch(config.Pinned, shard)
+		return !isPinned && !m.Begun
+	})
+	if shards > 0 {
+		h.d.addEvent("cancel-moves", "cluster", fmt.Sprintf("%s: %d shards whose moves have not begun stay where they are", reason, shards))
+	}
+}
+
+// withdrawMoves makes a config that leaves shards in the groups that serve them, cancels their moves, and returns their
+// number. The function isChosen selects among the shards that are assigned to another group. Its Move is zero if none
+// is planned yet. A group that keeps a shard is no longer removed.
+func (h *holdsDraft) withdrawMoves(reason string, isChosen func(shardmap.ShardID, Move) bool) (count int) {
+	d := h.d
+	owners, moving, missing := slices.Clone(d.owners()), d.MovingShards(), d.missingShards()
+	losesPin := make(map[shardmap.ShardID]bool)
+	for i, assignment := range d.Shards {
+		shard := shardmap.ShardID(i)
+		m, isMoving := moving[shard]
+		source, exists := d.Group(assignment.Group)
+		if owners[i] == assignment.Group || !exists || missing[shard] || !isChosen(shard, m) {
+			continue
+		}
+		count++
+		owners[i] = source.ID
+		losesPin[shard] = !m.Pinned
+		h.keepGroup(source, reason)
+		if isMoving && m.State == MoveOrdered {
+			// The new config ends the moves that have not begun.
+			m.Cancel = true
+			d.putMove(m)
+		}
+	}
+	if count > 0 {
+		d.addConfig(reason, owners, without(d.Config().Pinned, func(s shardmap.ShardID) bool { return losesPin[s] }))
+	}
+	return count
+}
+
+// keepGroup ends the removal of a group, if it is being removed.
+func (h *holdsDraft) keepGroup(g Group, reason string) {
+	if g.Leaving {
+		g.Leaving = false
+		h.d.putGroup(g)
+		h.d.addEvent("keep-group", subjectGroup(g.ID), reason+": the group is no longer removed")
+	}
+}
+
+// spareShard keeps the planner from ordering a cancelled move again.
+func (h *holdsDraft) spareShard(shard shardmap.ShardID) {
+	if h.d.Has(protocol.Level6) {
+		h.spare(shard, h.d.Time+CancelledFor.Milliseconds())
+		h.save()
+	}
+}
+
+// renewDrain lets the copies of a cancelled drain run, because an operator has ordered that drain again.
+func (h *holdsDraft) renewDrain(node raft.NodeID) {
+	if h.CancelsDrain(node) {
+		h.Drains = without(h.Drains, func(id raft.NodeID) bool { return id == node })
+		h.save()
+		h.d.addEvent("resume-moves", subjectNode(node), "an operator orders the cancelled drain again")
+	}
+}
+
+// commit applies a HoldCopies.
+func (h *holdsDraft) commit(o Operation, b HoldCopies) error {
+	if !h.d.Has(protocol.Level6) {
+		return Invalidf("%s needs feature level %d", b.Kind(), protocol.Level6)
+	}
+	changed := b.applyTo(&h.Holds, &h.d.State)
+	if len(changed) == 0 {
+		return Stalef("the copies have ended, or already have these marks")
+	}
+	h.save()
+	o = h.d.withID(o)
+	for _, e := range changed {
+		h.d.addOperationEvent(o, b.Kind(), e.Subject, e.Reason+": "+o.Reason)
+	}
+	return nil
+}
+
+// tidy forgets the copies and drains that the entry has ended.
+func (h *holdsDraft) tidy() {
+	if h.dropEnded(&h.d.State) {
+		h.save()
+	}
+}
+
+// clocksSetBack adjusts the times after the clocks were corrected by the given amount.
+func (h *holdsDraft) clocksSetBack(aheadMs int64) {
+	if !h.isZero() {
+		h.setBack(h.d.Time, aheadMs)
+		h.save()
+	}
+}
+
+// holdOrderText formats a PauseMoves or a CancelAllMoves as the command line that gives it.
+func holdOrderText(command string, length time.Duration) string {
+	if length == 0 {
+		return command
+	}
+	return fmt.Sprintf("%s --for %v", command, length)
+}
