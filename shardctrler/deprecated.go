@@ -37,7 +37,6 @@ type (
 	DestroyGroup         = topology.DestroyGroup
 	SetPreferred         = topology.SetPreferred
 	Reassign             = topology.Reassign
-	Reassigned           = topology.Reassigned
 	Expectation          = topology.Expectation
 	NoteEffect           = topology.NoteEffect
 	ObservedGroup        = topology.ObservedGroup

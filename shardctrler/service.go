@@ -319,7 +319,9 @@ func (c *Controller) GetConfig(ctx context.Context, r *flotillav1.GetConfigReque
 		if err != nil {
 			return nil, err
 		}
-		return configToWire(config), nil
+		w := configToWire(config)
+		w.Pins = pinsToWire(s, config)
+		return w, nil
 	})
 }
 

@@ -76,7 +76,7 @@ func (c *Controller) changeCluster(ctx context.Context, r *flotillav1.ChangeClus
 	if err != nil {
 		return nil, err
 	}
-	w := &flotillav1.ChangeClusterResponse{ConfigNum: uint64(outcome.Config), GroupsFixed: outcome.GroupsFixed}
+	w := &flotillav1.ChangeClusterResponse{ConfigNum: uint64(outcome.Config), GroupsFixed: outcome.GroupsFixed, MoveId: uint64(outcome.Move)}
 	for _, g := range outcome.Groups {
 		w.Groups = append(w.Groups, uint64(g))
 	}
@@ -129,7 +129,7 @@ func changeFromWire(s *topology.State, observed topology.Observed, r *flotillav1
 	case *flotillav1.ChangeClusterRequest_MoveShard:
 		return orderFromWire(change.MoveShard), nil
 	}
-	return nil, nil
+	return goalFromWire(s, r)
 }
 
 // addedNodesMax limits the nodes that one dry run can add.

@@ -3760,7 +3760,9 @@ type Config struct {
 	Reason  string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	Groups  []*Group               `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
 	// shards has the owning group of each shard, indexed by shard.
-	Shards        []uint64 `protobuf:"varint,5,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	Shards []uint64 `protobuf:"varint,5,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	// Releases up to 0.5.0 report no pins.
+	Pins          *Pins `protobuf:"bytes,120,opt,name=pins,proto3" json:"pins,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3826,6 +3828,13 @@ func (x *Config) GetGroups() []*Group {
 func (x *Config) GetShards() []uint64 {
 	if x != nil {
 		return x.Shards
+	}
+	return nil
+}
+
+func (x *Config) GetPins() *Pins {
+	if x != nil {
+		return x.Pins
 	}
 	return nil
 }
@@ -5389,6 +5398,10 @@ type ChangeClusterRequest struct {
 	//	*ChangeClusterRequest_MoveShard
 	//	*ChangeClusterRequest_FinishMove
 	//	*ChangeClusterRequest_RemakeShards
+	//	*ChangeClusterRequest_MoveShards
+	//	*ChangeClusterRequest_DrainNodes
+	//	*ChangeClusterRequest_MoveReplica
+	//	*ChangeClusterRequest_UnpinReplicas
 	Change isChangeClusterRequest_Change `protobuf_oneof:"change"`
 	// dry_run changes nothing, and reports what would move.
 	DryRun bool `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
@@ -5531,6 +5544,42 @@ func (x *ChangeClusterRequest) GetRemakeShards() *RemakeShards {
 	return nil
 }
 
+func (x *ChangeClusterRequest) GetMoveShards() *MoveShards {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeClusterRequest_MoveShards); ok {
+			return x.MoveShards
+		}
+	}
+	return nil
+}
+
+func (x *ChangeClusterRequest) GetDrainNodes() *DrainNodes {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeClusterRequest_DrainNodes); ok {
+			return x.DrainNodes
+		}
+	}
+	return nil
+}
+
+func (x *ChangeClusterRequest) GetMoveReplica() *MoveReplica {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeClusterRequest_MoveReplica); ok {
+			return x.MoveReplica
+		}
+	}
+	return nil
+}
+
+func (x *ChangeClusterRequest) GetUnpinReplicas() uint64 {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeClusterRequest_UnpinReplicas); ok {
+			return x.UnpinReplicas
+		}
+	}
+	return 0
+}
+
 func (x *ChangeClusterRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
@@ -5614,6 +5663,24 @@ type ChangeClusterRequest_RemakeShards struct {
 	RemakeShards *RemakeShards `protobuf:"bytes,16,opt,name=remake_shards,json=remakeShards,proto3,oneof"`
 }
 
+type ChangeClusterRequest_MoveShards struct {
+	// The following orders need feature level 6. Each is checked and carried out as a whole, and may be repeated.
+	MoveShards *MoveShards `protobuf:"bytes,120,opt,name=move_shards,json=moveShards,proto3,oneof"`
+}
+
+type ChangeClusterRequest_DrainNodes struct {
+	DrainNodes *DrainNodes `protobuf:"bytes,121,opt,name=drain_nodes,json=drainNodes,proto3,oneof"`
+}
+
+type ChangeClusterRequest_MoveReplica struct {
+	MoveReplica *MoveReplica `protobuf:"bytes,122,opt,name=move_replica,json=moveReplica,proto3,oneof"`
+}
+
+type ChangeClusterRequest_UnpinReplicas struct {
+	// unpin_replicas is a group whose replicas the planner may move again.
+	UnpinReplicas uint64 `protobuf:"varint,123,opt,name=unpin_replicas,json=unpinReplicas,proto3,oneof"`
+}
+
 func (*ChangeClusterRequest_AddGroups) isChangeClusterRequest_Change() {}
 
 func (*ChangeClusterRequest_RemoveGroup) isChangeClusterRequest_Change() {}
@@ -5633,6 +5700,14 @@ func (*ChangeClusterRequest_MoveShard) isChangeClusterRequest_Change() {}
 func (*ChangeClusterRequest_FinishMove) isChangeClusterRequest_Change() {}
 
 func (*ChangeClusterRequest_RemakeShards) isChangeClusterRequest_Change() {}
+
+func (*ChangeClusterRequest_MoveShards) isChangeClusterRequest_Change() {}
+
+func (*ChangeClusterRequest_DrainNodes) isChangeClusterRequest_Change() {}
+
+func (*ChangeClusterRequest_MoveReplica) isChangeClusterRequest_Change() {}
+
+func (*ChangeClusterRequest_UnpinReplicas) isChangeClusterRequest_Change() {}
 
 // RecoverGroup makes a group that has permanently lost its majority continue from one replica.
 type RecoverGroup struct {
@@ -5701,7 +5776,9 @@ type ChangeClusterResponse struct {
 	// groups_fixed is true if the order has changed the setting "groups" from auto to fixed.
 	GroupsFixed bool `protobuf:"varint,5,opt,name=groups_fixed,json=groupsFixed,proto3" json:"groups_fixed,omitempty"`
 	// remake is the result of a dry run of remake_shards. Releases up to 0.5.0 do not set it.
-	Remake        *RemakePlan `protobuf:"bytes,6,opt,name=remake,proto3" json:"remake,omitempty"`
+	Remake *RemakePlan `protobuf:"bytes,6,opt,name=remake,proto3" json:"remake,omitempty"`
+	// move_id is the move of a move_shards with one shard. It is 0 if the shard needs none, or must wait for another.
+	MoveId        uint64 `protobuf:"varint,120,opt,name=move_id,json=moveId,proto3" json:"move_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5778,6 +5855,237 @@ func (x *ChangeClusterResponse) GetRemake() *RemakePlan {
 	return nil
 }
 
+func (x *ChangeClusterResponse) GetMoveId() uint64 {
+	if x != nil {
+		return x.MoveId
+	}
+	return 0
+}
+
+// MoveShards assigns shards to groups, and pins them there.
+type MoveShards struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Shards        []*MoveShardRequest    `protobuf:"bytes,1,rep,name=shards,proto3" json:"shards,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MoveShards) Reset() {
+	*x = MoveShards{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MoveShards) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MoveShards) ProtoMessage() {}
+
+func (x *MoveShards) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MoveShards.ProtoReflect.Descriptor instead.
+func (*MoveShards) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
+}
+
+func (x *MoveShards) GetShards() []*MoveShardRequest {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+// DrainNodes moves all replicas off some nodes.
+type DrainNodes struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Nodes []uint64               `protobuf:"varint,1,rep,packed,name=nodes,proto3" json:"nodes,omitempty"`
+	// back ends their drains instead, and the copies that these have begun.
+	Back          bool `protobuf:"varint,2,opt,name=back,proto3" json:"back,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DrainNodes) Reset() {
+	*x = DrainNodes{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DrainNodes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DrainNodes) ProtoMessage() {}
+
+func (x *DrainNodes) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DrainNodes.ProtoReflect.Descriptor instead.
+func (*DrainNodes) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
+}
+
+func (x *DrainNodes) GetNodes() []uint64 {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *DrainNodes) GetBack() bool {
+	if x != nil {
+		return x.Back
+	}
+	return false
+}
+
+// MoveReplica moves the replica of a group from one node to another, and pins it there.
+type MoveReplica struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	FromNode      uint64                 `protobuf:"varint,2,opt,name=from_node,json=fromNode,proto3" json:"from_node,omitempty"`
+	ToNode        uint64                 `protobuf:"varint,3,opt,name=to_node,json=toNode,proto3" json:"to_node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MoveReplica) Reset() {
+	*x = MoveReplica{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MoveReplica) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MoveReplica) ProtoMessage() {}
+
+func (x *MoveReplica) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MoveReplica.ProtoReflect.Descriptor instead.
+func (*MoveReplica) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *MoveReplica) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *MoveReplica) GetFromNode() uint64 {
+	if x != nil {
+		return x.FromNode
+	}
+	return 0
+}
+
+func (x *MoveReplica) GetToNode() uint64 {
+	if x != nil {
+		return x.ToNode
+	}
+	return 0
+}
+
+// Pins lists what operators have placed, and the planner leaves alone.
+type Pins struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// shards is sorted.
+	Shards []uint64 `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	// moving lists the orders for replicas that are being carried out, and placed those that have been. Both are sorted by
+	// group, and are only set for the latest config.
+	Moving        []*MoveReplica `protobuf:"bytes,2,rep,name=moving,proto3" json:"moving,omitempty"`
+	Placed        []*MoveReplica `protobuf:"bytes,3,rep,name=placed,proto3" json:"placed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Pins) Reset() {
+	*x = Pins{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Pins) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Pins) ProtoMessage() {}
+
+func (x *Pins) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Pins.ProtoReflect.Descriptor instead.
+func (*Pins) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *Pins) GetShards() []uint64 {
+	if x != nil {
+		return x.Shards
+	}
+	return nil
+}
+
+func (x *Pins) GetMoving() []*MoveReplica {
+	if x != nil {
+		return x.Moving
+	}
+	return nil
+}
+
+func (x *Pins) GetPlaced() []*MoveReplica {
+	if x != nil {
+		return x.Placed
+	}
+	return nil
+}
+
 // RemakeShards selects lost shards with exactly one of its fields. It is checked and carried out as a whole.
 type RemakeShards struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5793,7 +6101,7 @@ type RemakeShards struct {
 
 func (x *RemakeShards) Reset() {
 	*x = RemakeShards{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5805,7 +6113,7 @@ func (x *RemakeShards) String() string {
 func (*RemakeShards) ProtoMessage() {}
 
 func (x *RemakeShards) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5818,7 +6126,7 @@ func (x *RemakeShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemakeShards.ProtoReflect.Descriptor instead.
 func (*RemakeShards) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RemakeShards) GetShards() []uint64 {
@@ -5859,7 +6167,7 @@ type RemakePlan struct {
 
 func (x *RemakePlan) Reset() {
 	*x = RemakePlan{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5871,7 +6179,7 @@ func (x *RemakePlan) String() string {
 func (*RemakePlan) ProtoMessage() {}
 
 func (x *RemakePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5884,7 +6192,7 @@ func (x *RemakePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemakePlan.ProtoReflect.Descriptor instead.
 func (*RemakePlan) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RemakePlan) GetLost() []uint64 {
@@ -5933,7 +6241,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5945,7 +6253,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5958,7 +6266,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Recovery) GetGroup() uint64 {
@@ -6027,7 +6335,7 @@ type LocalReplica struct {
 
 func (x *LocalReplica) Reset() {
 	*x = LocalReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6039,7 +6347,7 @@ func (x *LocalReplica) String() string {
 func (*LocalReplica) ProtoMessage() {}
 
 func (x *LocalReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6052,7 +6360,7 @@ func (x *LocalReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalReplica.ProtoReflect.Descriptor instead.
 func (*LocalReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *LocalReplica) GetGroup() uint64 {
@@ -6181,7 +6489,7 @@ type Foresight struct {
 
 func (x *Foresight) Reset() {
 	*x = Foresight{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6193,7 +6501,7 @@ func (x *Foresight) String() string {
 func (*Foresight) ProtoMessage() {}
 
 func (x *Foresight) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6206,7 +6514,7 @@ func (x *Foresight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Foresight.ProtoReflect.Descriptor instead.
 func (*Foresight) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Foresight) GetShards() []*ShardChange {
@@ -6272,7 +6580,7 @@ type NodeChange struct {
 
 func (x *NodeChange) Reset() {
 	*x = NodeChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6284,7 +6592,7 @@ func (x *NodeChange) String() string {
 func (*NodeChange) ProtoMessage() {}
 
 func (x *NodeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6297,7 +6605,7 @@ func (x *NodeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeChange.ProtoReflect.Descriptor instead.
 func (*NodeChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *NodeChange) GetNodeId() uint64 {
@@ -6348,7 +6656,7 @@ type ShardChange struct {
 
 func (x *ShardChange) Reset() {
 	*x = ShardChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6360,7 +6668,7 @@ func (x *ShardChange) String() string {
 func (*ShardChange) ProtoMessage() {}
 
 func (x *ShardChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6373,7 +6681,7 @@ func (x *ShardChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardChange.ProtoReflect.Descriptor instead.
 func (*ShardChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ShardChange) GetShard() uint64 {
@@ -6418,7 +6726,7 @@ type ReplicaChange struct {
 
 func (x *ReplicaChange) Reset() {
 	*x = ReplicaChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6430,7 +6738,7 @@ func (x *ReplicaChange) String() string {
 func (*ReplicaChange) ProtoMessage() {}
 
 func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6443,7 +6751,7 @@ func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaChange.ProtoReflect.Descriptor instead.
 func (*ReplicaChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ReplicaChange) GetGroup() uint64 {
@@ -6486,7 +6794,7 @@ type LeaderChange struct {
 
 func (x *LeaderChange) Reset() {
 	*x = LeaderChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6498,7 +6806,7 @@ func (x *LeaderChange) String() string {
 func (*LeaderChange) ProtoMessage() {}
 
 func (x *LeaderChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6511,7 +6819,7 @@ func (x *LeaderChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderChange.ProtoReflect.Descriptor instead.
 func (*LeaderChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *LeaderChange) GetGroup() uint64 {
@@ -6550,7 +6858,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6562,7 +6870,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6575,7 +6883,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ExplainRequest) GetWhat() isExplainRequest_What {
@@ -6664,7 +6972,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6676,7 +6984,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6689,7 +6997,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{73}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Explanation) GetSubject() string {
@@ -6741,7 +7049,7 @@ type Candidate struct {
 
 func (x *Candidate) Reset() {
 	*x = Candidate{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6753,7 +7061,7 @@ func (x *Candidate) String() string {
 func (*Candidate) ProtoMessage() {}
 
 func (x *Candidate) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6766,7 +7074,7 @@ func (x *Candidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Candidate.ProtoReflect.Descriptor instead.
 func (*Candidate) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{74}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Candidate) GetId() uint64 {
@@ -7161,13 +7469,14 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04type\x18\x03 \x01(\tR\x04type\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\x04R\x04size\"$\n" +
 	"\x10GetConfigRequest\x12\x10\n" +
-	"\x03num\x18\x01 \x01(\x04R\x03num\"\x90\x01\n" +
+	"\x03num\x18\x01 \x01(\x04R\x03num\"\xb7\x01\n" +
 	"\x06Config\x12\x10\n" +
 	"\x03num\x18\x01 \x01(\x04R\x03num\x12\x18\n" +
 	"\acreated\x18\x02 \x01(\tR\acreated\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12*\n" +
 	"\x06groups\x18\x04 \x03(\v2\x12.flotilla.v1.GroupR\x06groups\x12\x16\n" +
-	"\x06shards\x18\x05 \x03(\x04R\x06shards\"?\n" +
+	"\x06shards\x18\x05 \x03(\x04R\x06shards\x12%\n" +
+	"\x04pins\x18x \x01(\v2\x11.flotilla.v1.PinsR\x04pins\"?\n" +
 	"\x11ListEventsRequest\x12\x14\n" +
 	"\x05after\x18\x01 \x01(\x04R\x05after\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"@\n" +
@@ -7297,7 +7606,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x0e \x01(\x04R\n" +
 	"generation\x12\x14\n" +
-	"\x05begun\x18\x0f \x01(\tR\x05begun\"\xe9\x04\n" +
+	"\x05begun\x18\x0f \x01(\tR\x05begun\"\xc9\x06\n" +
 	"\x14ChangeClusterRequest\x12\x1f\n" +
 	"\n" +
 	"add_groups\x18\x01 \x01(\rH\x00R\taddGroups\x12#\n" +
@@ -7314,7 +7623,13 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"move_shard\x18\f \x01(\v2\x1d.flotilla.v1.MoveShardRequestH\x00R\tmoveShard\x12!\n" +
 	"\vfinish_move\x18\r \x01(\x04H\x00R\n" +
 	"finishMove\x12@\n" +
-	"\rremake_shards\x18\x10 \x01(\v2\x19.flotilla.v1.RemakeShardsH\x00R\fremakeShards\x12\x17\n" +
+	"\rremake_shards\x18\x10 \x01(\v2\x19.flotilla.v1.RemakeShardsH\x00R\fremakeShards\x12:\n" +
+	"\vmove_shards\x18x \x01(\v2\x17.flotilla.v1.MoveShardsH\x00R\n" +
+	"moveShards\x12:\n" +
+	"\vdrain_nodes\x18y \x01(\v2\x17.flotilla.v1.DrainNodesH\x00R\n" +
+	"drainNodes\x12=\n" +
+	"\fmove_replica\x18z \x01(\v2\x18.flotilla.v1.MoveReplicaH\x00R\vmoveReplica\x12'\n" +
+	"\x0eunpin_replicas\x18{ \x01(\x04H\x00R\runpinReplicas\x12\x17\n" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x12\x1b\n" +
 	"\tadd_nodes\x18\a \x03(\tR\baddNodes\x12\x1d\n" +
 	"\n" +
@@ -7325,7 +7640,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06change\"8\n" +
 	"\fRecoverGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\x04R\x04node\"\x8b\x02\n" +
+	"\x04node\x18\x02 \x01(\x04R\x04node\"\xa4\x02\n" +
 	"\x15ChangeClusterResponse\x12\x1d\n" +
 	"\n" +
 	"config_num\x18\x01 \x01(\x04R\tconfigNum\x12\x16\n" +
@@ -7333,7 +7648,23 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\tforesight\x18\x03 \x01(\v2\x16.flotilla.v1.ForesightR\tforesight\x121\n" +
 	"\brecovery\x18\x04 \x01(\v2\x15.flotilla.v1.RecoveryR\brecovery\x12!\n" +
 	"\fgroups_fixed\x18\x05 \x01(\bR\vgroupsFixed\x12/\n" +
-	"\x06remake\x18\x06 \x01(\v2\x17.flotilla.v1.RemakePlanR\x06remake\"N\n" +
+	"\x06remake\x18\x06 \x01(\v2\x17.flotilla.v1.RemakePlanR\x06remake\x12\x17\n" +
+	"\amove_id\x18x \x01(\x04R\x06moveId\"C\n" +
+	"\n" +
+	"MoveShards\x125\n" +
+	"\x06shards\x18\x01 \x03(\v2\x1d.flotilla.v1.MoveShardRequestR\x06shards\"6\n" +
+	"\n" +
+	"DrainNodes\x12\x14\n" +
+	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\x12\x12\n" +
+	"\x04back\x18\x02 \x01(\bR\x04back\"Y\n" +
+	"\vMoveReplica\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1b\n" +
+	"\tfrom_node\x18\x02 \x01(\x04R\bfromNode\x12\x17\n" +
+	"\ato_node\x18\x03 \x01(\x04R\x06toNode\"\x82\x01\n" +
+	"\x04Pins\x12\x16\n" +
+	"\x06shards\x18\x01 \x03(\x04R\x06shards\x120\n" +
+	"\x06moving\x18\x02 \x03(\v2\x18.flotilla.v1.MoveReplicaR\x06moving\x120\n" +
+	"\x06placed\x18\x03 \x03(\v2\x18.flotilla.v1.MoveReplicaR\x06placed\"N\n" +
 	"\fRemakeShards\x12\x16\n" +
 	"\x06shards\x18\x01 \x03(\x04R\x06shards\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x10\n" +
@@ -7459,7 +7790,7 @@ func file_flotilla_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
 var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(KeyHash)(0),                  // 0: flotilla.v1.KeyHash
 	(*InitRequest)(nil),           // 1: flotilla.v1.InitRequest
@@ -7525,143 +7856,154 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*ChangeClusterRequest)(nil),  // 61: flotilla.v1.ChangeClusterRequest
 	(*RecoverGroup)(nil),          // 62: flotilla.v1.RecoverGroup
 	(*ChangeClusterResponse)(nil), // 63: flotilla.v1.ChangeClusterResponse
-	(*RemakeShards)(nil),          // 64: flotilla.v1.RemakeShards
-	(*RemakePlan)(nil),            // 65: flotilla.v1.RemakePlan
-	(*Recovery)(nil),              // 66: flotilla.v1.Recovery
-	(*LocalReplica)(nil),          // 67: flotilla.v1.LocalReplica
-	(*Foresight)(nil),             // 68: flotilla.v1.Foresight
-	(*NodeChange)(nil),            // 69: flotilla.v1.NodeChange
-	(*ShardChange)(nil),           // 70: flotilla.v1.ShardChange
-	(*ReplicaChange)(nil),         // 71: flotilla.v1.ReplicaChange
-	(*LeaderChange)(nil),          // 72: flotilla.v1.LeaderChange
-	(*ExplainRequest)(nil),        // 73: flotilla.v1.ExplainRequest
-	(*Explanation)(nil),           // 74: flotilla.v1.Explanation
-	(*Candidate)(nil),             // 75: flotilla.v1.Candidate
-	(*CopyHolds)(nil),             // 76: flotilla.v1.CopyHolds
-	(*Verification)(nil),          // 77: flotilla.v1.Verification
-	(*HealthFacts)(nil),           // 78: flotilla.v1.HealthFacts
-	(*CopyProgress)(nil),          // 79: flotilla.v1.CopyProgress
-	(*Vitals)(nil),                // 80: flotilla.v1.Vitals
-	(*Closure)(nil),               // 81: flotilla.v1.Closure
-	(*NodeChecks)(nil),            // 82: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 83: flotilla.v1.RecordedChecks
-	(*Concern)(nil),               // 84: flotilla.v1.Concern
-	(*Oversight)(nil),             // 85: flotilla.v1.Oversight
+	(*MoveShards)(nil),            // 64: flotilla.v1.MoveShards
+	(*DrainNodes)(nil),            // 65: flotilla.v1.DrainNodes
+	(*MoveReplica)(nil),           // 66: flotilla.v1.MoveReplica
+	(*Pins)(nil),                  // 67: flotilla.v1.Pins
+	(*RemakeShards)(nil),          // 68: flotilla.v1.RemakeShards
+	(*RemakePlan)(nil),            // 69: flotilla.v1.RemakePlan
+	(*Recovery)(nil),              // 70: flotilla.v1.Recovery
+	(*LocalReplica)(nil),          // 71: flotilla.v1.LocalReplica
+	(*Foresight)(nil),             // 72: flotilla.v1.Foresight
+	(*NodeChange)(nil),            // 73: flotilla.v1.NodeChange
+	(*ShardChange)(nil),           // 74: flotilla.v1.ShardChange
+	(*ReplicaChange)(nil),         // 75: flotilla.v1.ReplicaChange
+	(*LeaderChange)(nil),          // 76: flotilla.v1.LeaderChange
+	(*ExplainRequest)(nil),        // 77: flotilla.v1.ExplainRequest
+	(*Explanation)(nil),           // 78: flotilla.v1.Explanation
+	(*Candidate)(nil),             // 79: flotilla.v1.Candidate
+	(*CopyHolds)(nil),             // 80: flotilla.v1.CopyHolds
+	(*Verification)(nil),          // 81: flotilla.v1.Verification
+	(*HealthFacts)(nil),           // 82: flotilla.v1.HealthFacts
+	(*CopyProgress)(nil),          // 83: flotilla.v1.CopyProgress
+	(*Vitals)(nil),                // 84: flotilla.v1.Vitals
+	(*Closure)(nil),               // 85: flotilla.v1.Closure
+	(*NodeChecks)(nil),            // 86: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 87: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 88: flotilla.v1.Concern
+	(*Oversight)(nil),             // 89: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
-	9,  // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
-	13, // 1: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
-	14, // 2: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
-	16, // 3: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
-	11, // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
-	10, // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
-	0,  // 6: flotilla.v1.ShardMap.hash:type_name -> flotilla.v1.KeyHash
-	76, // 7: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
-	12, // 8: flotilla.v1.Users.users:type_name -> flotilla.v1.User
-	15, // 9: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
-	20, // 10: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
-	21, // 11: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
-	25, // 12: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
-	60, // 13: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
-	35, // 14: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
-	19, // 15: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
-	33, // 16: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
-	34, // 17: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	77, // 18: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
-	78, // 19: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
-	79, // 20: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
-	0,  // 21: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
-	76, // 22: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
-	16, // 23: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	80, // 24: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
-	24, // 25: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
-	22, // 26: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	81, // 27: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
-	24, // 28: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
-	23, // 29: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
-	21, // 30: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	25, // 31: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	47, // 32: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	35, // 33: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	35, // 34: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	67, // 35: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	19, // 36: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	32, // 37: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	33, // 38: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	34, // 39: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	31, // 40: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	28, // 41: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	29, // 42: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	82, // 43: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	83, // 44: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	84, // 45: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	80, // 46: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	85, // 47: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	79, // 48: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	30, // 49: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	36, // 50: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	37, // 51: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	14, // 52: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	42, // 53: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	48, // 54: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	49, // 55: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	50, // 56: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	46, // 57: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	45, // 58: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	44, // 59: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	15, // 60: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	47, // 61: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	25, // 62: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	60, // 63: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	62, // 64: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	54, // 65: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	64, // 66: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	68, // 67: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	66, // 68: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	65, // 69: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	67, // 70: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	70, // 71: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	71, // 72: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	72, // 73: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	69, // 74: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	75, // 75: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	42, // 76: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	74, // 77: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	1,  // 78: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	5,  // 79: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	7,  // 80: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	8,  // 81: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	17, // 82: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	26, // 83: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	38, // 84: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	40, // 85: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	43, // 86: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	52, // 87: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	54, // 88: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	56, // 89: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	58, // 90: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	61, // 91: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	73, // 92: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	2,  // 93: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	6,  // 94: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	9,  // 95: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	9,  // 96: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	18, // 97: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	27, // 98: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	39, // 99: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	41, // 100: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	51, // 101: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	53, // 102: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	55, // 103: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	57, // 104: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	59, // 105: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	63, // 106: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	74, // 107: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	93, // [93:108] is the sub-list for method output_type
-	78, // [78:93] is the sub-list for method input_type
-	78, // [78:78] is the sub-list for extension type_name
-	78, // [78:78] is the sub-list for extension extendee
-	0,  // [0:78] is the sub-list for field type_name
+	9,   // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
+	13,  // 1: flotilla.v1.ShardMap.shards:type_name -> flotilla.v1.Assignment
+	14,  // 2: flotilla.v1.ShardMap.groups:type_name -> flotilla.v1.Group
+	16,  // 3: flotilla.v1.ShardMap.nodes:type_name -> flotilla.v1.Node
+	11,  // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
+	10,  // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
+	0,   // 6: flotilla.v1.ShardMap.hash:type_name -> flotilla.v1.KeyHash
+	80,  // 7: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
+	12,  // 8: flotilla.v1.Users.users:type_name -> flotilla.v1.User
+	15,  // 9: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
+	20,  // 10: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
+	21,  // 11: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
+	25,  // 12: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
+	60,  // 13: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
+	35,  // 14: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
+	19,  // 15: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
+	33,  // 16: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
+	34,  // 17: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
+	81,  // 18: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
+	82,  // 19: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
+	83,  // 20: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
+	0,   // 21: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
+	80,  // 22: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
+	16,  // 23: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
+	84,  // 24: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	24,  // 25: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	22,  // 26: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
+	85,  // 27: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	24,  // 28: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
+	23,  // 29: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	21,  // 30: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	25,  // 31: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	47,  // 32: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	35,  // 33: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	35,  // 34: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
+	71,  // 35: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	19,  // 36: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	32,  // 37: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	33,  // 38: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	34,  // 39: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	31,  // 40: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	28,  // 41: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	29,  // 42: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	86,  // 43: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	87,  // 44: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	88,  // 45: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	84,  // 46: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	89,  // 47: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	83,  // 48: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	30,  // 49: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	36,  // 50: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	37,  // 51: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	14,  // 52: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	67,  // 53: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
+	42,  // 54: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	48,  // 55: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	49,  // 56: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	50,  // 57: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	46,  // 58: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	45,  // 59: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	44,  // 60: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	15,  // 61: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	47,  // 62: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	25,  // 63: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	60,  // 64: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	62,  // 65: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	54,  // 66: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	68,  // 67: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	64,  // 68: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
+	65,  // 69: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
+	66,  // 70: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
+	72,  // 71: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	70,  // 72: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	69,  // 73: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	54,  // 74: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
+	66,  // 75: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
+	66,  // 76: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
+	71,  // 77: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	74,  // 78: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	75,  // 79: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	76,  // 80: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	73,  // 81: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	79,  // 82: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	42,  // 83: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	78,  // 84: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	1,   // 85: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	5,   // 86: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	7,   // 87: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	8,   // 88: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	17,  // 89: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	26,  // 90: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	38,  // 91: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	40,  // 92: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	43,  // 93: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	52,  // 94: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	54,  // 95: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	56,  // 96: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	58,  // 97: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	61,  // 98: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	77,  // 99: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	2,   // 100: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	6,   // 101: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	9,   // 102: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	9,   // 103: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	18,  // 104: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	27,  // 105: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	39,  // 106: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	41,  // 107: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	51,  // 108: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	53,  // 109: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	55,  // 110: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	57,  // 111: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	59,  // 112: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	63,  // 113: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	78,  // 114: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	100, // [100:115] is the sub-list for method output_type
+	85,  // [85:100] is the sub-list for method input_type
+	85,  // [85:85] is the sub-list for extension type_name
+	85,  // [85:85] is the sub-list for extension extendee
+	0,   // [0:85] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -7696,8 +8038,12 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ChangeClusterRequest_MoveShard)(nil),
 		(*ChangeClusterRequest_FinishMove)(nil),
 		(*ChangeClusterRequest_RemakeShards)(nil),
+		(*ChangeClusterRequest_MoveShards)(nil),
+		(*ChangeClusterRequest_DrainNodes)(nil),
+		(*ChangeClusterRequest_MoveReplica)(nil),
+		(*ChangeClusterRequest_UnpinReplicas)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[72].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[76].OneofWrappers = []any{
 		(*ExplainRequest_Shard)(nil),
 		(*ExplainRequest_Group)(nil),
 		(*ExplainRequest_Node)(nil),
@@ -7709,7 +8055,7 @@ func file_flotilla_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_cluster_proto_rawDesc), len(file_flotilla_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   75,
+			NumMessages:   79,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

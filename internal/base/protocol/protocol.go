@@ -47,6 +47,8 @@ const (
 	Level5 = 5
 	// Level6 brings
 	//   - the name of the cluster
+	//   - orders for many shards or nodes and for single replicas, and drains whose end also ends their copies
+	//   - a replica of each group in the zone for leaders
 	//   - one order that remakes many shards, and reports of groups that cannot undo such an order
 	//   - new clusters whose shards are ranges of Redis Cluster's slots
 	//   - a planner that counts eight cores for each group

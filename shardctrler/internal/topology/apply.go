@@ -79,6 +79,11 @@ func (d *draft) apply(c Command) any {
 			return ErrRemakeOneByOne
 		}
 		return d.applyOrder(c, func() any { return errorOrNil(d.remakeShards(c.Shards)) })
+	case goalOrder:
+		if !d.Has(protocol.Level6) {
+			return ErrGoalsNeedLevel6
+		}
+		return d.applyOrder(c, func() any { return c.applyTo(d) })
 	case OrderMove:
 		return d.applyOrder(c, func() any { return valueOrError(d.orderMove(c)) })
 	case FinishMove:
@@ -234,7 +239,9 @@ func (d *draft) applyCommit(c Commit) Committed {
 	accepted := false
 	for i, o := range c.Operations {
 		lastOperation := d.LastOperation
-		refusals[i] = d.commitOne(o)
+		if refusals[i] = c.checkPlacement(&d.State, o); refusals[i] == nil {
+			refusals[i] = d.commitOne(o)
+		}
 		if refusals[i] == nil {
 			accepted = true
 			if d.LastOperation > lastOperation {

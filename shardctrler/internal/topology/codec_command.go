@@ -70,6 +70,14 @@ const (
 // tagHoldCopies identifies the body of an operation. It needs feature level 6.
 const tagHoldCopies byte = 17
 
+// The orders that state a goal need feature level 6.
+const (
+	tagMoveShards byte = 48 + iota
+	tagDrainNodes
+	tagMoveReplica
+	tagUnpinReplicas
+)
+
 // These tags identify the body of an operation.
 const (
 	tagCreateGroups byte = iota + 1
@@ -153,6 +161,14 @@ func (c *codec) command(tag byte, v Command) Command {
 		return codeFields(v, func(v *Prefer) { c.fields(&v.Group, &v.Node) })
 	case tagOrderMove:
 		return codeFields(v, func(v *OrderMove) { c.fields(&v.Shard, &v.To) })
+	case tagMoveShards:
+		return codeFields(v, func(v *MoveShards) { codeList(c, &v.Shards, c.reassigned) })
+	case tagDrainNodes:
+		return codeFields(v, func(v *DrainNodes) { c.fields(&v.Nodes, &v.Back) })
+	case tagMoveReplica:
+		return codeFields(v, func(v *MoveReplica) { c.fields(&v.Group, &v.From, &v.To) })
+	case tagUnpinReplicas:
+		return codeFields(v, func(v *UnpinReplicas) { c.fields(&v.Group) })
 	case tagCancelMove:
 		return codeFields(v, func(v *CancelMove) { c.fields(&v.Move) })
 	case tagFinishMove:

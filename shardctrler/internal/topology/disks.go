@@ -94,6 +94,18 @@ func CheckRoom(s *State, o Observed, order Command) error {
 			return nil
 		}
 		subject = "the replicas of " + subjectNode(c.Node)
+	case MoveShards:
+		return c.checkRoom(s, o)
+	case MoveReplica:
+		return c.checkRoom(s, o)
+	case DrainNodes:
+		if rest, err := c.withoutFulfilled(s); err != nil || c.Back || len(rest.Nodes) == 0 {
+			return nil
+		}
+		subject = "the replicas of these nodes"
+		if len(c.Nodes) == 1 {
+			subject = "the replicas of " + subjectNode(c.Nodes[0])
+		}
 	case Set:
 		if c.Name != SettingReplicas || c.Number <= s.Policy.Replicas {
 			return nil
@@ -119,15 +131,7 @@ func checkRoomForMove(s *State, o Observed, c OrderMove) error {
 	}
 	l := layoutOf(s, o.atLevel(s))
 	l.countsTwice = true // Plans count a second copy only from level 5 on, so that old ones replay. This check is never replayed.
-	bytes := l.sizes.bytes[c.Shard]
-	room, node := l.roomForMove(l.groupUse(s.Shards[c.Shard].Group).nodes, l.groupUse(c.To).nodes)
-	if bytes <= max(0, room) {
-		return nil
-	}
-	n, _ := s.node(node)
-	return Stalef("there is no room for shard %d in group %d: it has %s, and node %d (%s) has room for %s. "+
-		"A node in both groups holds the shard twice until the move ends. Wait for other copies, enlarge the disk or delete data first",
-		c.Shard, c.To, bytesize.Text(bytes), node, n.Name, bytesize.Text(max(0, room)))
+	return Reassigned{Shard: c.Shard, To: c.To}.checkRoom(s, &l)
 }
 
 // missingBytes places each replica that a group lacks as a plan would, and returns how many bytes do not fit.

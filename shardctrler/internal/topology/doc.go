@@ -34,7 +34,7 @@
 //   - A draft is a State while a log entry is changing it.
 //   - The Birth of a new group gives it its first shards. The group is then born.
 //   - The epoch of a group numbers its memberships. The generation of a shard grows whenever another group serves it.
-//   - A pinned shard stays in the group to which an operator has moved it.
+//   - A pinned shard stays in the group to which an operator has moved it, and a pinned replica on its node.
 //   - A hot group has had far more load than the others for some time.
 //   - A node that keeps failing is on probation: the planner avoids it. If it keeps failing for long, it is unfit,
 //     and its replicas move to other nodes.
@@ -76,6 +76,8 @@
 //	plan_moves.go     which moves of shards start
 //	plan_replicas.go  which replicas a group lacks, or has too many
 //	plan_zones.go     which replicas move to another zone
+//	plan_orders.go    which replicas move, or stay, because an operator has said so
+//	plan_leaderzone.go which replicas move into the zone for leaders
 //	plan_spread.go    which replicas move to an emptier disk
 //	plan_leaders.go   which nodes lead
 //	plan_load.go      which shards leave a busy group
@@ -142,6 +144,10 @@
 //	43 ResumeMoves  no fields; likewise
 //	44 CancelAllMoves nanoseconds i; likewise
 //	45 ExpireHolds  now i; likewise
+//	48 MoveShards   (shard u, group u)*; from level 6 on
+//	49 DrainNodes   node u*, back b; likewise
+//	50 MoveReplica  group u, from u, to u; likewise
+//	51 UnpinReplicas group u; likewise
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	pass          group u, began i, next t, bytes i
@@ -170,6 +176,7 @@
 //	               node u, group u, operation u, event u, decision u
 //	'n' node       id u, registration, state b, drain b, since i
 //	'g' group      id u, member*, epoch u, preferred u, last replica u, initial b, born b, leaving b
+//	'w' group      placement: id u, abandoned u, (node u, from u, pending b)*, changed u; from level 6 on
 //	's' page       (group u, generation u)*, 256 shards a page
 //	'c' config     num u, created i, reason t, (group u, node u*)*, owner u*, pinned shard u*, expected group u and weight u,
 //	               flags b (1 noted, 2 balancing)

@@ -166,6 +166,7 @@ func (d *draft) putGroup(g Group) {
 func (d *draft) deleteGroup(id raft.GroupID) {
 	remove(d, &d.Groups, id)
 	removeIfPresent(d, &d.Comparisons, id)
+	removeIfPresent(d, &d.Placements, id)
 	d.mapChanged()
 }
 

@@ -218,6 +218,7 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 		x.addFact("node %d leads it; node %d is preferred, and takes over when it is up and has caught up", observed.Leader, g.Preferred)
 	}
 	x.addDamage(p, observed)
+	x.addPins(s.placement(id))
 	if op, pending := s.PendingFor(id); pending {
 		x.addFact("operation %d (%s) has been under way since %s: %s", op.ID, op.Body.Kind(), TimeText(op.At), op.Reason)
 	}

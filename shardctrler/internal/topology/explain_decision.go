@@ -91,6 +91,8 @@ func orderText(order []byte) string {
 		return err.Error()
 	}
 	switch c := c.(type) {
+	case goalOrder:
+		return c.text()
 	case OrderMove:
 		if c.To == 0 {
 			return fmt.Sprintf("shard unpin %d", c.Shard)
@@ -245,17 +247,23 @@ func (x *Explanation) addEffect(s *State, inputs scene, d *Decision) {
 	if err != nil {
 		return
 	}
-	node := raft.NodeID(0)
+	var emptied []raft.NodeID
 	switch c := order.(type) {
 	case DrainNode:
 		if !c.Back {
-			node = c.Node
+			emptied = append(emptied, c.Node)
+		}
+	case DrainNodes:
+		if !c.Back {
+			emptied = c.Nodes
 		}
 	case RemoveNode:
-		node = c.Node
+		emptied = append(emptied, c.Node)
 	}
-	if replicas := inputs.state.replicasAt(node); replicas > 0 {
-		x.addFact("expected: the %d replicas of node %d move to other nodes; %d are left", replicas, node, s.replicasAt(node))
+	for _, node := range emptied {
+		if replicas := inputs.state.replicasAt(node); replicas > 0 {
+			x.addFact("expected: the %d replicas of node %d move to other nodes; %d are left", replicas, node, s.replicasAt(node))
+		}
 	}
 	stateAfter, _, _ := apply(inputs.state, inputs.state.Applied+1, d.Time, []Command{order})
 	oldOwners, newOwners := inputs.state.owners(), stateAfter.owners()
@@ -354,6 +362,12 @@ func (x *Explanation) addParts(inputs scene, d *Decision) {
 	switch order, _ := DecodeCommand(d.Order); order := order.(type) {
 	case OrderMove:
 		add(ExplainShard(inputs.state, inputs.observed, order.Shard))
+	case MoveShards:
+		for _, r := range order.Shards[:min(len(order.Shards), explainedParts)] {
+			add(ExplainShard(inputs.state, inputs.observed, r.Shard))
+		}
+	case MoveReplica:
+		add(ExplainGroup(inputs.state, inputs.observed, order.Group))
 	case AddGroups:
 		add(explainPlacement(inputs.state, order), nil)
 	}

@@ -153,6 +153,10 @@ func (h *holdsDraft) cancelAll(c CancelAllMoves) error {
 		}
 	}
 	h.save()
+	for _, p := range h.d.Placements {
+		g, _ := h.d.Group(p.Group)
+		p.withoutPins(g, func(pin ReplicaPin) bool { return pin.Pending }).store(h.d, p)
+	}
 	const reason = "an operator cancels all copies except repairs"
 	shards := h.withdrawMoves(reason, func(shardmap.ShardID, Move) bool { return true })
 	h.d.addEvent("cancel-moves", "cluster", fmt.Sprintf("%s, until %s: %d shards stay where they are",

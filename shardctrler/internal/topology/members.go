@@ -30,6 +30,8 @@ func (d *draft) observe(c Observe) error {
 	}
 	d.addUnknownNodes(g.Members)
 	d.putGroup(g)
+	placement := d.placement(g.ID)
+	placement.withMembers(g).store(d, placement)
 	o, pending := d.PendingFor(g.ID)
 	if b, isRecover := o.Body.(Recover); pending && isRecover && c.Epoch >= b.Epoch {
 		d.putDoubt(Doubt{Group: g.ID})

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -105,6 +106,9 @@ func (d *draft) orderMove(c OrderMove) (Ordered, error) {
 	}
 	reason := fmt.Sprintf("an operator wants shard %d at group %d", c.Shard, c.To)
 	config := d.Config()
+	if _, pinned := slices.BinarySearch(config.Pinned, c.Shard); pinned && config.Owners[c.Shard] == c.To && d.Shards[c.Shard].Group == c.To {
+		return Ordered{Config: config.Num}, nil
+	}
 	owners := slices.Clone(d.owners())
 	owners[c.Shard] = c.To
 	d.addConfig(reason, owners, withShard(config.Pinned, c.Shard))
@@ -140,16 +144,8 @@ func (d *draft) checkOrderedMove(c OrderMove) error {
 	if uint64(c.Shard) >= uint64(len(d.Shards)) {
 		return Invalidf("there is no shard %d: the shards are 0 to %d", c.Shard, len(d.Shards)-1)
 	}
-	if err := d.checkTarget(c.To); err != nil {
+	if err := (Reassigned{Shard: c.Shard, To: c.To}).checkMovable(&d.State, d.missingShards()); err != nil {
 		return err
-	}
-	for _, id := range [...]raft.GroupID{d.Shards[c.Shard].Group, c.To} {
-		if d.Unsettled(id) {
-			return Stalef("the shards of group %d are still being checked after a recovery: try again in a moment", id)
-		}
-	}
-	if d.missingShards()[c.Shard] {
-		return Stalef("shard %d is lost: `flotilla shard remake %d` creates it again without keys", c.Shard, c.Shard)
 	}
 	if m, moving := d.moveOf(c.Shard); moving {
 		if m.State == MoveServed {
@@ -158,7 +154,7 @@ func (d *draft) checkOrderedMove(c OrderMove) error {
 		return Stalef("shard %d is moving from group %d to group %d: wait with `flotilla move wait %d`, or cancel with `flotilla move cancel %d`",
 			c.Shard, m.From, m.To, m.ID, m.ID)
 	}
-	if d.Shards[c.Shard].Group == c.To && d.owners()[c.Shard] == c.To {
+	if d.Shards[c.Shard].Group == c.To && d.owners()[c.Shard] == c.To && !d.Has(protocol.Level6) {
 		return Invalidf("shard %d is already in group %d; the other groups are %s", c.Shard, c.To, d.otherTargetsText(c.To))
 	}
 	active := 0
@@ -169,23 +165,6 @@ func (d *draft) checkOrderedMove(c OrderMove) error {
 	}
 	if active >= activeMovesMax {
 		return Stalef("%d moves are under way, which is the limit: wait for some with `flotilla move wait`", active)
-	}
-	return nil
-}
-
-// checkTarget refuses a group that cannot take shards.
-func (d *draft) checkTarget(id raft.GroupID) error {
-	if id == raft.ConfigGroup {
-		return Invalidf("group %d is the config group, which takes no shards", id)
-	}
-	g, ok := d.Group(id)
-	switch {
-	case !ok:
-		return Invalidf("there is no group %d; the groups are %s", id, groupsText(d.dataGroups()))
-	case g.Leaving:
-		return Stalef("group %d is being removed; the other groups are %s", id, d.otherTargetsText(id))
-	case !g.Born:
-		return Stalef("group %d is being created: try again when it has a leader", id)
 	}
 	return nil
 }
@@ -336,6 +315,9 @@ func (d *draft) recordHandOff(m Move) {
 func (d *draft) keepAt(m Move, group raft.GroupID, reason string) {
 	config := d.Config()
 	if g, ok := d.Group(group); !ok || g.Leaving || d.owners()[m.Shard] == group {
+		return
+	}
+	if d.Has(protocol.Level6) && m.isOverruled(config) {
 		return
 	}
 	owners := slices.Clone(d.owners())

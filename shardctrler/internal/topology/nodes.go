@@ -183,6 +183,11 @@ func (d *draft) setNodeState(o Operation, c SetNodeState) error {
 }
 
 func (d *draft) drainNode(c DrainNode) error {
+	asMany := DrainNodes{Nodes: []raft.NodeID{c.Node}, Back: c.Back}
+	if d.Has(protocol.Level6) {
+		err, _ := asMany.applyTo(d).(error)
+		return err
+	}
 	n, ok := d.node(c.Node)
 	switch {
 	case !ok || n.State == shardmap.NodeRemoved:
@@ -191,45 +196,32 @@ func (d *draft) drainNode(c DrainNode) error {
 		return Invalidf("node %d is not being drained: it is %v", c.Node, n.State)
 	case !c.Back && n.Drain:
 		// This is a retry. The first response may have been lost.
-		editHolds(d).renewDrain(n.ID)
 		return nil
 	case !c.Back && n.State == shardmap.NodeDown:
 		return Stalef("node %d is down and cannot be drained. If it is lost for good, remove it with `flotilla node remove %s`", c.Node, n.Name)
 	}
 	if !c.Back {
-		if err := d.checkDrain(n); err != nil {
+		if err := asMany.checkOthers(&d.State); err != nil {
 			return err
 		}
 	}
-	description := "drained: its replicas go to other nodes"
-	n.Drain = !c.Back
-	if c.Back {
-		description = "back: it takes part again"
-	}
-	if n.State != shardmap.NodeDown {
-		n.State, n.Since = shardmap.NodeDraining, d.Time
-		if c.Back {
-			n.State = shardmap.NodeUp
-		}
-	}
-	d.putNode(n)
-	d.addEvent("drain-node", subjectNode(n.ID), "an operator wants it "+description)
+	d.setDrain(n, !c.Back)
 	return nil
 }
 
-// checkDrain refuses to drain a node if the other nodes could not hold all replicas.
-func (d *draft) checkDrain(n Node) error {
-	nodesUp := uint64(0)
-	for _, other := range d.Nodes {
-		if other.ID != n.ID && other.State == shardmap.NodeUp {
-			nodesUp++
-		}
+// setDrain begins or ends the drain of a node.
+func (d *draft) setDrain(n Node, drain bool) {
+	state, description := shardmap.NodeUp, "back: it takes part again"
+	if drain {
+		state, description = shardmap.NodeDraining, "drained: its replicas go to other nodes"
+		n.dropPins(d)
 	}
-	replicas := d.replicasAt(n.ID)
-	if replicas > 0 && len(d.dataGroups()) > 0 && nodesUp < d.Policy.Replicas {
-		return Stalef("node %d has %d replicas. Without it %d nodes are up, and a group needs %d: add a node first", n.ID, replicas, nodesUp, d.Policy.Replicas)
+	n.Drain = drain
+	if n.State != shardmap.NodeDown {
+		n.State, n.Since = state, d.Time
 	}
-	return nil
+	d.putNode(n)
+	d.addEvent("drain-node", subjectNode(n.ID), "an operator wants it "+description)
 }
 
 // replicasAt counts the replicas that a node has or should create.
@@ -265,6 +257,7 @@ func (d *draft) removeNode(c RemoveNode) error {
 	}
 	n.State, n.Since = shardmap.NodeRemoved, d.Time
 	d.putNode(n)
+	n.dropPins(d)
 	removeIfPresent(d, &d.Failures, n.ID)
 	removeIfPresent(d, &d.Journals, n.ID)
 	d.addEvent("remove-node", subjectNode(n.ID), fmt.Sprintf("an operator removes %q; its %d replicas are made anew elsewhere", n.Name, replicas))

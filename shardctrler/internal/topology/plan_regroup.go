@@ -284,7 +284,8 @@ func (p *planner) removeGroups(groups []raft.GroupID, reason string) bool {
 }
 
 // groupsToRemove returns up to n groups to remove, sorted by ID. It prefers those that lack replicas, because removing
-// them saves the copies for the repair, and then those on the fullest nodes. Groups with pinned shards stay.
+// them saves the copies for the repair, and then those on the fullest nodes. Groups with pinned shards or
+// replicas stay.
 func (view *clusterView) groupsToRemove(n int) (groups []raft.GroupID) {
 	type candidate struct {
 		id              raft.GroupID
@@ -303,7 +304,7 @@ func (view *clusterView) groupsToRemove(n int) (groups []raft.GroupID) {
 				c.nodes = append(c.nodes, view.nodeUse(m.Node))
 			}
 		}
-		if !g.Leaving && !pinned[g.ID] {
+		if !g.Leaving && !pinned[g.ID] && len(view.state.placement(g.ID).Pins) == 0 {
 			remaining = append(remaining, c)
 		}
 	}

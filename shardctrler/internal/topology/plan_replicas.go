@@ -46,6 +46,7 @@ func (p *planner) planReplicas() {
 	if p.allReported {
 		// Moving replicas between zones is a repair, so it runs even while balancing is off.
 		p.evenOutZones()
+		p.fillLeaderZone()
 	}
 	if p.mayBalance() {
 		p.spreadReplicas()
@@ -64,7 +65,7 @@ func (p *planner) expectSwap(g Group) {
 		}
 	}
 	if len(incoming) > 0 && len(kept) >= int(p.state.Policy.Replicas) {
-		outgoing, _ := p.voterToReplace(incoming[0], kept)
+		outgoing, _ := p.voterToReplace(g.ID, incoming[0], kept)
 		p.release(g.ID, outgoing.Node)
 	}
 }
@@ -110,6 +111,7 @@ func (p *planner) planGroupReplicas(g Group) {
 		return
 	}
 	switch missingVoters := size - len(kept); {
+	case p.followPlacement(replicaSet{g, observed, voters, kept, usable, size}):
 	case missingVoters > 0 && len(learners) == 0 && !observed.hasDamage() && p.mayBeRemovedFirst(g, voters, size):
 	case missingVoters > 0:
 		p.planRepair(g, observed, voters, kept, usable[:min(len(usable), missingVoters)], size)
@@ -158,7 +160,7 @@ func (view *clusterView) hasLostVoter(voters []ObservedMember) bool {
 }
 
 // shrink removes a group's surplus voters. It picks voters that are not live first, then damaged ones, then those in
-// the most crowded zone, and then those on probation. Among equals it keeps the preferred leader, or the current
+// the most crowded zone, those that are not pinned, and those on probation. Among equals it keeps the preferred leader, or the current
 // leader if the preferred one cannot lead, and picks the voters on the fullest nodes.
 func (p *planner) shrink(g Group, observed ObservedGroup, kept []ObservedMember, size int, reason string) {
 	p.repairing = true
@@ -169,10 +171,12 @@ func (p *planner) shrink(g Group, observed ObservedGroup, kept []ObservedMember,
 	if _, canLead := p.successor(slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return m.Node != g.Preferred })); canLead {
 		leader = g.Preferred
 	}
+	placement := p.state.placement(g.ID)
 	for len(kept) > size {
 		outgoing := slices.MaxFunc(kept, func(a, b ObservedMember) int {
 			return cmp.Or(falseFirst(!p.isLive(a.Node), !p.isLive(b.Node)), falseFirst(a.Damaged, b.Damaged),
-				cmp.Compare(p.crowdingOf(a, kept), p.crowdingOf(b, kept)), falseFirst(!p.isTrusted(a.Node), !p.isTrusted(b.Node)),
+				cmp.Compare(p.crowdingOf(a, kept), p.crowdingOf(b, kept)), falseFirst(!placement.isPinned(a.Node), !placement.isPinned(b.Node)),
+				falseFirst(!p.isTrusted(a.Node), !p.isTrusted(b.Node)),
 				falseFirst(a.Node != leader, b.Node != leader), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 		})
 		p.release(g.ID, outgoing.Node)

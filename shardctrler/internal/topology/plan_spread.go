@@ -62,7 +62,8 @@ func (p *planner) moveReplicaAway(from CandidateNode, groups []stableGroup, cand
 		for _, stable := range groupsByZone[to.Zone] {
 			id := stable.group.ID
 			fits := p.isTrusted(to.ID) && target.incomingReplicas < incomingMax && target.roomForBalance() >= p.bytesOf(id)
-			if fits && !hasMember(stable.group, to.ID) && (urgent || makesMoreEven(source, target, p.groupUse(id).replicaWeight)) {
+			isAllowed := !hasMember(stable.group, to.ID) && p.state.placement(id).allowsBalancing(from.ID, to.ID)
+			if fits && isAllowed && (urgent || makesMoreEven(source, target, p.groupUse(id).replicaWeight)) {
 				reason := fmt.Sprintf("node %d has %s, and node %d has %s", from.ID, p.holdingsText(from.ID), to.ID, p.holdingsText(to.ID))
 				p.release(id, from.ID)
 				p.addLearners(stable.group, stable.voters, nil, []CandidateNode{to}, "%s: move one of group %d%s", reason, id, p.sizeText(id))
@@ -109,7 +110,7 @@ func (p *planner) swap(g Group, observed ObservedGroup, kept []ObservedMember, l
 		p.replaceVoters(g, observed, kept, nil, "the learner's node is on probation")
 		return
 	}
-	outgoing, evensZones := p.voterToReplace(learner, kept)
+	outgoing, evensZones := p.voterToReplace(g.ID, learner, kept)
 	isPointless := outgoing.Node != 0 && !evensZones && !outgoing.Damaged && !p.nodeUse(outgoing.Node).isOverfull() &&
 		p.nodeUse(outgoing.Node).fullness(0) < p.nodeUse(learner.Node).fullness(0)
 	if outgoing.Node == 0 || isPointless {
@@ -123,20 +124,28 @@ func (p *planner) swap(g Group, observed ObservedGroup, kept []ObservedMember, l
 	}
 }
 
-// voterToReplace returns the voter that a learner replaces, or the zero value if there is none. It prefers a
-// damaged voter, then one in a crowded zone, then the one on the fullest node. The second result reports whether
-// the zones become more even.
-func (view *clusterView) voterToReplace(learner ObservedMember, kept []ObservedMember) (outgoing ObservedMember, evensZones bool) {
-	zone := view.zoneOf(learner)
-	candidates := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return !view.keepsZonesEven(kept, m.Node, zone) })
+// voterToReplace returns the voter that a learner of a group replaces, or the zero value if there is none. That is the
+// one that an operator has named. Otherwise it prefers a damaged voter, then one in a crowded zone, then the one on the
+// fullest node. A pinned voter leaves only for the first two reasons. The second result reports whether the zones improve.
+func (view *clusterView) voterToReplace(id raft.GroupID, learner ObservedMember, kept []ObservedMember) (outgoing ObservedMember, evensZones bool) {
+	zone, placement := view.zoneOf(learner), view.state.placement(id)
+	pin, _ := placement.Pending()
+	if i := slices.IndexFunc(kept, func(m ObservedMember) bool { return m.Node == pin.From }); i >= 0 && pin.Node == learner.Node {
+		return kept[i], false
+	}
+	isCrowded := func(m ObservedMember) bool { return view.zoneGain(kept, m.Node, zone) > leaderZoneBonus }
+	candidates := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool {
+		staysPinned := placement.isPinned(m.Node) && !m.Damaged && !isCrowded(m)
+		return staysPinned || !view.keepsZonesEven(kept, m.Node, zone)
+	})
 	if len(candidates) == 0 {
 		return ObservedMember{}, false
 	}
-	isCrowded := func(m ObservedMember) bool { return view.zoneGain(kept, m.Node, zone) > 0 }
 	outgoing = slices.MaxFunc(candidates, func(a, b ObservedMember) int {
-		return cmp.Or(falseFirst(a.Damaged, b.Damaged), falseFirst(isCrowded(a), isCrowded(b)), view.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
+		return cmp.Or(falseFirst(a.Damaged, b.Damaged), falseFirst(isCrowded(a), isCrowded(b)), falseFirst(!placement.isPinned(a.Node), !placement.isPinned(b.Node)),
+			view.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 	})
-	return outgoing, isCrowded(outgoing)
+	return outgoing, view.zoneGain(kept, outgoing.Node, zone) > 0
 }
 
 // withoutMember returns a copy of a list of members without the given member.

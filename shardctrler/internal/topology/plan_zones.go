@@ -47,11 +47,11 @@ func (view *clusterView) hasWeakZone(voters []ObservedMember) bool {
 // hasUnevenZones reports whether some voter could move to a zone that has fewer other replicas of its group.
 func (view *clusterView) hasUnevenZones(voters []ObservedMember, nodesByZone map[string]int) bool {
 	for _, m := range voters {
-		if view.crowdingOf(m, voters) == 0 {
+		if view.crowdingOf(m, voters) <= 0 {
 			continue
 		}
 		for zone := range nodesByZone {
-			if view.zoneGain(voters, m.Node, zone) > 0 {
+			if view.zoneGain(voters, m.Node, zone) > leaderZoneBonus {
 				return true
 			}
 		}
@@ -60,14 +60,17 @@ func (view *clusterView) hasUnevenZones(voters []ObservedMember, nodesByZone map
 }
 
 // keepsZonesEven reports whether a replica could move from a node into a zone without making the zones of its
-// group less even.
+// group less even. The last replica in the leader-zone may leave it only if its disk is too full.
 func (view *clusterView) keepsZonesEven(voters []ObservedMember, from raft.NodeID, zone string) bool {
-	return view.zoneGain(voters, from, zone) >= 0
+	gain := view.zoneGain(voters, from, zone)
+	return gain >= 0 || (gain == -leaderZoneBonus && view.nodeUse(from).isOverfull())
 }
 
 func (p *planner) addLearnerInZone(stable stableGroup, from, to CandidateNode) {
 	reason := fmt.Sprintf("zone %q has at least two more replicas of group %d than zone %q: move one", from.Zone, stable.group.ID, to.Zone)
-	if p.zoning.isUnknown(from.Zone) {
+	if p.zoneGain(stable.voters, from.ID, to.Zone) == leaderZoneBonus {
+		reason = fmt.Sprintf("group %d has no replica in the leader-zone %q: move one there", stable.group.ID, to.Zone)
+	} else if p.zoning.isUnknown(from.Zone) {
 		reason = fmt.Sprintf("node %d has no zone: move its replica of group %d to zone %q", from.ID, stable.group.ID, to.Zone)
 	}
 	p.addLearners(stable.group, stable.voters, nil, []CandidateNode{to}, "%s", reason)

@@ -66,6 +66,9 @@ func newPlanner(s *State, o Observed) *planner {
 	p.stepResults = stepResults{pending: s.groupsWithPending(), losesShards: make(map[raft.GroupID]bool), newPreferred: make(map[raft.GroupID]bool)}
 	p.unfit = p.findUnfit()
 	p.zoning = p.findZoning()
+	if s.Has(protocol.Level6) {
+		p.zoning.leaderZone = s.Policy.LeaderZone
+	}
 	p.restarting = p.findRestarting()
 	for _, n := range s.Nodes {
 		if n.State == shardmap.NodeUp && p.observedNode(n.ID).Alive && !p.unfit[n.ID] {

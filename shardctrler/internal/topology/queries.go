@@ -49,6 +49,13 @@ func (s *State) Group(id raft.GroupID) (Group, bool) {
 	return find(s.Groups, id)
 }
 
+// placement returns what operators have decided about the replicas of a group.
+func (s *State) placement(id raft.GroupID) Placement {
+	p, _ := find(s.Placements, id)
+	p.Group = id
+	return p
+}
+
 // dataGroups returns all groups except the config group.
 func (s *State) dataGroups() []Group {
 	if len(s.Groups) > 0 && s.Groups[0].ID == raft.ConfigGroup {

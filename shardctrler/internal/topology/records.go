@@ -42,8 +42,9 @@ const (
 	recordChecks     recordKind = 'k'
 	recordComparison recordKind = 'q'
 	recordJournal    recordKind = 'j'
-	// The following kind needs feature level 6.
-	recordHolds recordKind = 'h'
+	// The following kinds need feature level 6.
+	recordHolds     recordKind = 'h'
+	recordPlacement recordKind = 'w'
 )
 
 // shardsPerPage keeps a page at about a kilobyte. Each move of a shard rewrites the whole page.
@@ -134,6 +135,11 @@ func (c *codec) record(s *State, k recordKey) bool {
 		return codeElement(c, &s.Nodes, k, c.node)
 	case recordGroup:
 		return codeElement(c, &s.Groups, k, c.group)
+	case recordPlacement:
+		return codeElement(c, &s.Placements, k, func(p *Placement) {
+			c.placement(p)
+			c.fields(&p.Changed)
+		})
 	case recordShards:
 		return c.page(&s.Shards, k.id)
 	case recordConfig:
@@ -284,6 +290,12 @@ func (c *codec) pass(p *Pass) { c.fields(&p.Group, &p.Began, &p.Next, &p.Bytes) 
 
 func (c *codec) group(g *Group) {
 	c.fields(&g.ID, &g.Members, &g.Epoch, &g.Preferred, &g.LastReplica, &g.Initial, &g.Born, &g.Leaving)
+}
+
+// placement writes or reads the fields of a Placement that the planner uses.
+func (c *codec) placement(p *Placement) {
+	c.fields(&p.Group, &p.Abandoned)
+	codeList(c, &p.Pins, func(pin *ReplicaPin) { c.fields(&pin.Node, &pin.From, &pin.Pending) })
 }
 
 func (c *codec) shards(shards *[]shardmap.Assignment) {

@@ -66,6 +66,7 @@ func (c *codec) scene(s *State, o *Observed) {
 			c.fields(&o.Nodes[i].Millicores)
 		}
 		if s.Has(protocol.Level6) {
+			codeList(c, &s.Placements, c.placement)
 			c.fields(&s.Policy.Hash)
 			c.holds(&s.Holds)
 		}

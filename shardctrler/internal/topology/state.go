@@ -64,6 +64,8 @@ type State struct {
 	Groups []Group
 	// Shards holds the group that serves each shard. It is indexed by ShardID.
 	Shards []shardmap.Assignment
+	// Placements has a record for each group about whose replicas an operator has decided, sorted by group.
+	Placements []Placement
 	// Configs is sorted by Num, without gaps. The last is the current config.
 	Configs []Config
 	// Operations holds the pending operations, sorted by ID.

@@ -66,7 +66,7 @@ var ErrUserChanged = errors.New("the user has just been changed by another call"
 func IsOrder(c Command) bool {
 	switch c.(type) {
 	case Prefer, RemakeShard, OrderMove, CancelMove, AddGroups, RemoveGroup, DrainNode, RemoveNode, RaiseLevel, RecoverGroup, Set,
-		PutUser, DeleteUsers, SetEnforced, NoteRestore, FinishMove, RemakeShards:
+		PutUser, DeleteUsers, SetEnforced, NoteRestore, FinishMove, RemakeShards, goalOrder:
 		return true
 	case PauseMoves, ResumeMoves, CancelAllMoves:
 		return true

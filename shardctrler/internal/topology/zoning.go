@@ -26,6 +26,9 @@ type zoning struct {
 	// true if the field incomplete is true, and either nodes are still getting their zones, or the field avoided is
 	// false.
 	repairsWait bool
+	// leaderZone is the zone in which each group should have a replica. It is empty if there is none, and below feature
+	// level 6.
+	leaderZone string
 }
 
 // zonePauseMax is the longest pause between two nodes of a rolling restart that introduces zones.
@@ -75,8 +78,12 @@ func (z zoning) isUnknown(zone string) bool { return z.mixed && zone == "" }
 
 // crowding ranks a zone as the location of a replica: the lower, the safer. It is the number of the group's other
 // replicas in that zone. An unknown zone normally ranks like the zone with the most of them. But if nodes without a
-// zone are avoided, it ranks after the zones that can take another replica safely, and before the rest.
+// zone are avoided, it ranks after the zones that can take another replica safely, and before the rest. The
+// leader-zone ranks first if it has none of the other replicas.
 func (z zoning) crowding(zone string, others []CandidateNode) float64 {
+	if zone != "" && zone == z.leaderZone && countIn(others, zone) == 0 {
+		return -leaderZoneBonus
+	}
 	if !z.isUnknown(zone) {
 		return float64(countIn(others, zone))
 	}

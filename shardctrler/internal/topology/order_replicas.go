@@ -1,0 +1,243 @@
+package topology
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Placement is what operators have decided about the replicas of a group. It exists from feature level 6 on.
+type Placement struct {
+	Group raft.GroupID
+	// Pins has at most one pin for each node, and at most one that is pending.
+	Pins []ReplicaPin
+	// Abandoned is the highest ID of a learner whose drain or order was undone. A learner up to this ID becomes a
+	// voter only if the group lacks one, or if a new order asks for it.
+	Abandoned raft.ReplicaID
+	// Changed is the index of the entry that last changed the record. A change of the group's members that was planned
+	// earlier is refused. The planner does not read it, and scenes leave it out.
+	Changed raft.Index
+}
+
+// ReplicaPin is the goal of a MoveReplica. Balancing neither takes the replica from its node, nor gives the group a
+// new one on the node From. The pin ends when its node is drained or loses the replica.
+type ReplicaPin struct {
+	Node, From raft.NodeID
+	// Pending is true until the replica has moved.
+	Pending bool
+}
+
+func (p Placement) key() recordKey { return recordKey{recordPlacement, uint64(p.Group)} }
+
+// Pending returns the pin whose replica has yet to move.
+func (p Placement) Pending() (ReplicaPin, bool) {
+	i := slices.IndexFunc(p.Pins, func(pin ReplicaPin) bool { return pin.Pending })
+	if i < 0 {
+		return ReplicaPin{}, false
+	}
+	return p.Pins[i], true
+}
+
+// isPinned reports whether the replica on a node is pinned.
+func (p Placement) isPinned(node raft.NodeID) bool {
+	return slices.ContainsFunc(p.Pins, func(pin ReplicaPin) bool { return pin.Node == node })
+}
+
+// allowsBalancing reports whether the planner may move a replica between two nodes of its own accord.
+func (p Placement) allowsBalancing(from, to raft.NodeID) bool {
+	return !slices.ContainsFunc(p.Pins, func(pin ReplicaPin) bool { return pin.Pending || pin.Node == from || pin.From == to })
+}
+
+// abandoningLearners returns the placement in which the present learners of the group replace nobody.
+func (p Placement) abandoningLearners(g Group) Placement {
+	p.Abandoned = g.LastReplica
+	return p
+}
+
+// withoutPins returns the placement without the selected pins. It abandons the copy of a pending one.
+func (p Placement) withoutPins(g Group, isSelected func(ReplicaPin) bool) Placement {
+	if pin, isPending := p.Pending(); isPending && isSelected(pin) {
+		p = p.abandoningLearners(g)
+	}
+	p.Pins = slices.DeleteFunc(slices.Clone(p.Pins), isSelected)
+	if len(p.Pins) == 0 {
+		p.Pins = nil
+	}
+	return p
+}
+
+// withMembers returns the placement after the members of the group have changed. A pending order ends as soon as one of
+// its two nodes has changed, even if a repair has made that change.
+func (p Placement) withMembers(g Group) Placement {
+	p = p.withoutPins(g, func(pin ReplicaPin) bool {
+		mayYetMove := pin.Pending && hasVoter(g, pin.From)
+		return !hasVoter(g, pin.Node) && !mayYetMove
+	})
+	for i, pin := range p.Pins {
+		p.Pins[i].Pending = !hasVoter(g, pin.Node)
+	}
+	return p
+}
+
+// store writes the placement into the draft if it differs from the earlier one, and reports whether it does.
+func (p Placement) store(d *draft, earlier Placement) bool {
+	if p.Abandoned == earlier.Abandoned && slices.Equal(p.Pins, earlier.Pins) {
+		return false
+	}
+	p.Changed = d.Applied
+	put(d, &d.Placements, p)
+	return true
+}
+
+// dropPins ends the pins on a node that is being drained or removed.
+func (n Node) dropPins(d *draft) {
+	for _, p := range d.Placements {
+		g, _ := d.Group(p.Group)
+		p.withoutPins(g, func(pin ReplicaPin) bool { return pin.Node == n.ID }).store(d, p)
+	}
+}
+
+func hasVoter(g Group, node raft.NodeID) bool {
+	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == node && !m.Learner })
+}
+
+// checkPlacement refuses a change of members that was planned without knowing the latest orders on its group.
+func (c Commit) checkPlacement(s *State, o Operation) error {
+	change, isChange := o.Body.(ChangeMembership)
+	if isChange && c.Applied != 0 && s.placement(change.Group).Changed > c.Applied {
+		return Stalef("an order on the replicas of group %d is newer than the plan", change.Group)
+	}
+	return nil
+}
+
+// MoveReplica moves the replica of a group from one node to another, and pins it there. If the group has a voter on the
+// node To and none on the node From, it only pins that voter. Its result is nil.
+type MoveReplica struct {
+	Group    raft.GroupID
+	From, To raft.NodeID
+}
+
+func (MoveReplica) tag() byte { return tagMoveReplica }
+
+func (c MoveReplica) text() string {
+	return fmt.Sprintf("group move-replica %d %d %d", c.Group, c.From, c.To)
+}
+
+func (c MoveReplica) check(s *State) error {
+	g, exists := s.Group(c.Group)
+	to, isKnown := s.node(c.To)
+	pending, isPending := s.placement(c.Group).Pending()
+	switch {
+	case !exists:
+		return Invalidf("there is no group %d; the groups are %s", c.Group, groupsText(s.Groups))
+	case !isKnown || to.State == shardmap.NodeRemoved:
+		return Invalidf("there is no node %d", c.To)
+	case c.From == c.To:
+		return Invalidf("node %d is both the source and the target", c.To)
+	case g.Leaving:
+		return Stalef("group %d is being removed", g.ID)
+	case !g.Born:
+		return Stalef("group %d is being created: try again when it has a leader", g.ID)
+	case to.Drain:
+		return Stalef("node %d is being drained, and takes no replicas", c.To)
+	case hasVoter(g, c.To) && hasVoter(g, c.From):
+		return Stalef("node %d has a replica of group %d already; the members (replica@node) are %s", c.To, g.ID, membersText(g.Members))
+	case hasVoter(g, c.To), isPending && pending.From == c.From && pending.Node == c.To:
+		return nil
+	case !hasVoter(g, c.From):
+		return Stalef("node %d has no voting replica of group %d; the members (replica@node) are %s", c.From, g.ID, membersText(g.Members))
+	case to.State != shardmap.NodeUp:
+		return Stalef("node %d takes no replicas: it is %v", c.To, to.State)
+	case isPending && pending.From != c.From:
+		return Stalef("a replica of group %d is still moving from node %d to node %d: wait for it, or run `flotilla group unpin %d`",
+			g.ID, pending.From, pending.Node, g.ID)
+	}
+	return c.checkZones(newPlanner(s, Observed{}), g)
+}
+
+// checkZones refuses a move that the planner would have to undo for the sake of the zones.
+func (c MoveReplica) checkZones(p *planner, g Group) error {
+	var voters []ObservedMember
+	for _, m := range g.Members {
+		if !m.Learner {
+			voters = append(voters, ObservedMember{Member: m})
+		}
+	}
+	from, to := p.nodeUse(c.From).zone, p.nodeUse(c.To).zone
+	switch gain := p.zoneGain(voters, c.From, to); {
+	case gain >= 0:
+		return nil
+	case gain == -leaderZoneBonus:
+		return Stalef("node %d has the only replica of group %d in the leader-zone %q: choose a target in that zone", c.From, g.ID, from)
+	}
+	return Stalef("group %d would be spread over fewer zones, because node %d is in zone %q: choose a target in zone %q, "+
+		"or in one without a replica of the group", g.ID, c.To, to, from)
+}
+
+func (c MoveReplica) applyTo(d *draft) any {
+	if err := c.check(&d.State); err != nil {
+		return err
+	}
+	g, _ := d.Group(c.Group)
+	before, pin := d.placement(g.ID), ReplicaPin{Node: c.To, From: c.From, Pending: !hasVoter(g, c.To)}
+	if slices.Contains(before.Pins, pin) {
+		return nil
+	}
+	after := before.withoutPins(g, func(old ReplicaPin) bool {
+		isReplaced := pin.Pending && (old.Pending || old.Node == c.From)
+		return old.Node == c.To || isReplaced
+	})
+	after.Pins = append(after.Pins, pin)
+	after.store(d, before)
+	d.addEvent("move-replica", subjectGroup(g.ID), fmt.Sprintf("an operator wants its replica on node %d instead of node %d", c.To, c.From))
+	return nil
+}
+
+// checkRoom refuses the order if the replica does not fit on the node To.
+func (c MoveReplica) checkRoom(s *State, o Observed) error {
+	g, _ := s.Group(c.Group)
+	if c.check(s) != nil || hasMember(g, c.To) || g.ID == raft.ConfigGroup {
+		return nil
+	}
+	l := layoutOf(s, o.atLevel(s))
+	if bytes, room := l.bytesOf(g.ID), max(0, l.nodeUse(c.To).roomNow()); bytes > room {
+		return Stalef("there is no room for a replica of group %d: it has %s, and node %d has room for %s",
+			g.ID, bytesize.Text(bytes), c.To, bytesize.Text(room))
+	}
+	return nil
+}
+
+// UnpinReplicas leaves the replicas of a group to the planner again. It ends the copy of a replica that has not moved
+// yet. Its result is nil.
+type UnpinReplicas struct{ Group raft.GroupID }
+
+func (UnpinReplicas) tag() byte { return tagUnpinReplicas }
+
+func (c UnpinReplicas) text() string { return fmt.Sprintf("group unpin %d", c.Group) }
+
+func (c UnpinReplicas) applyTo(d *draft) any {
+	g, exists := d.Group(c.Group)
+	if !exists {
+		return Invalidf("there is no group %d; the groups are %s", c.Group, groupsText(d.Groups))
+	}
+	before := d.placement(g.ID)
+	if before.withoutPins(g, func(ReplicaPin) bool { return true }).store(d, before) {
+		d.addEvent("unpin", subjectGroup(g.ID), "an operator wants its replicas pinned no more")
+	}
+	return nil
+}
+
+// addPins adds the pinned replicas of a group.
+func (x *Explanation) addPins(p Placement) {
+	for _, pin := range p.Pins {
+		if pin.Pending {
+			x.addFact("an operator wants its replica on node %d to move to node %d", pin.From, pin.Node)
+		} else {
+			x.addFact("an operator moved its replica from node %d to node %d: balancing leaves it there until `flotilla group unpin %d`",
+				pin.From, pin.Node, p.Group)
+		}
+	}
+}

@@ -1,0 +1,250 @@
+package topology
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// ErrGoalsNeedLevel6 refuses the orders that state a goal, below feature level 6.
+var ErrGoalsNeedLevel6 = Stalef("orders for several shards or nodes, and for replicas, need feature level 6: " +
+	"upgrade all nodes, and run `flotilla upgrade finish`")
+
+// goalOrder is an order that states a goal. It is checked and applied as a whole, and has no effect if the cluster
+// already pursues that goal. Such orders need feature level 6.
+type goalOrder interface {
+	Command
+	// applyTo carries out the order, and returns its result. If that is an error, nothing has changed.
+	applyTo(d *draft) any
+	// text returns the command line that gives the order.
+	text() string
+}
+
+// MoveShards assigns shards to groups and pins them there. It makes at most one config. Its result is an Ordered.
+//
+// The move of a single shard is created at once. The planner creates those of a larger order as the disks have room.
+// A move that leads elsewhere is cancelled. If it is too late for that, the shard moves on afterwards.
+type MoveShards struct {
+	// Shards is sorted by shard, and has no shard twice. The group 0 unpins a shard.
+	Shards []Reassigned
+}
+
+func (MoveShards) tag() byte { return tagMoveShards }
+
+func (c MoveShards) text() string {
+	if to, isSame := c.target(); isSame && to == 0 {
+		return "shard unpin " + clip(IDsText(c.shardIDs()))
+	} else if isSame {
+		return fmt.Sprintf("shard move %s %d", clip(IDsText(c.shardIDs())), to)
+	}
+	return "shard move --file with the shards " + clip(IDsText(c.shardIDs()))
+}
+
+func (c MoveShards) shardIDs() []shardmap.ShardID {
+	ids := make([]shardmap.ShardID, len(c.Shards))
+	for i, r := range c.Shards {
+		ids[i] = r.Shard
+	}
+	return ids
+}
+
+// target returns the group of the first shard, and reports whether all shards have that group.
+func (c MoveShards) target() (raft.GroupID, bool) {
+	if len(c.Shards) == 0 {
+		return 0, false
+	}
+	to := c.Shards[0].To
+	return to, !slices.ContainsFunc(c.Shards, func(r Reassigned) bool { return r.To != to })
+}
+
+// describe returns the subject and the reason for the event and the config of the order.
+func (c MoveShards) describe() (subject, reason string) {
+	subject, shards := "cluster", fmt.Sprintf("%d shards (%.200s)", len(c.Shards), IDsText(c.shardIDs()))
+	if len(c.Shards) == 1 {
+		subject = subjectShard(c.Shards[0].Shard)
+		shards = subject
+	}
+	switch to, isSame := c.target(); {
+	case !isSame:
+		return subject, fmt.Sprintf("an operator wants %s at the groups of a plan", shards)
+	case to == 0:
+		return subject, fmt.Sprintf("an operator wants %s pinned no more", shards)
+	default:
+		return subject, fmt.Sprintf("an operator wants %s at group %d", shards, to)
+	}
+}
+
+func (c MoveShards) check(s *State) error {
+	if len(c.Shards) == 0 {
+		return Invalidf("the order names no shard")
+	}
+	if len(s.Configs) == 0 {
+		return Stalef("the cluster has no groups yet: they are created when enough nodes are up")
+	}
+	missing := s.missingShards()
+	for i, r := range c.Shards {
+		switch {
+		case uint64(r.Shard) >= uint64(len(s.Shards)):
+			return Invalidf("there is no shard %d: the shards are 0 to %d", r.Shard, len(s.Shards)-1)
+		case i > 0 && r.Shard <= c.Shards[i-1].Shard:
+			return Invalidf("shard %d is named twice, or out of order", r.Shard)
+		case r.To == 0:
+			continue
+		}
+		if err := r.checkMovable(s, missing); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkMovable refuses to move a shard that is lost or in doubt, or to a group that cannot take it.
+func (r Reassigned) checkMovable(s *State, missing map[shardmap.ShardID]bool) error {
+	g, ok := s.Group(r.To)
+	switch {
+	case r.To == raft.ConfigGroup:
+		return Invalidf("group %d is the config group, which takes no shards", r.To)
+	case !ok:
+		return Invalidf("there is no group %d; the groups are %s", r.To, groupsText(s.dataGroups()))
+	case g.Leaving:
+		return Stalef("group %d is being removed; the other groups are %s", r.To, s.otherTargetsText(r.To))
+	case !g.Born:
+		return Stalef("group %d is being created: try again when it has a leader", r.To)
+	}
+	for _, id := range [...]raft.GroupID{s.Shards[r.Shard].Group, r.To} {
+		if s.Unsettled(id) {
+			return Stalef("the shards of group %d are still being checked after a recovery: try again in a moment", id)
+		}
+	}
+	if missing[r.Shard] {
+		return Stalef("shard %d is lost: `flotilla shard remake %d` creates it again without keys", r.Shard, r.Shard)
+	}
+	return nil
+}
+
+// assignment returns the owners and the pinned shards after the order.
+func (c MoveShards) assignment(s *State) (owners []raft.GroupID, pinned []shardmap.ShardID) {
+	owners, isPinned := slices.Clone(s.owners()), make([]bool, len(s.Shards))
+	for _, shard := range s.Config().Pinned {
+		isPinned[shard] = true
+	}
+	for _, r := range c.Shards {
+		isPinned[r.Shard] = r.To != 0
+		if r.To != 0 {
+			owners[r.Shard] = r.To
+		}
+	}
+	for shard := range isPinned {
+		if isPinned[shard] {
+			pinned = append(pinned, shardmap.ShardID(shard))
+		}
+	}
+	return owners, pinned
+}
+
+func (c MoveShards) applyTo(d *draft) any {
+	if err := c.check(&d.State); err != nil {
+		return err
+	}
+	before := d.Config()
+	subject, reason := c.describe()
+	owners, pinned := c.assignment(&d.State)
+	isNew := !slices.Equal(owners, before.Owners) || !slices.Equal(pinned, before.Pinned)
+	if isNew {
+		d.addConfig(reason, owners, pinned)
+	}
+	moving := d.MovingShards()
+	for _, r := range c.Shards {
+		if m, isMoving := moving[r.Shard]; isMoving && r.To != 0 {
+			r.overrule(d, m)
+		}
+	}
+	ordered, kind := Ordered{Config: d.Config().Num}, "move"
+	if r := c.Shards[0]; r.To == 0 {
+		kind = "unpin"
+	} else if len(c.Shards) == 1 {
+		m, isMoving := moving[r.Shard]
+		switch current := d.Shards[r.Shard]; {
+		case isMoving && m.To == r.To && !m.Cancel:
+			ordered.Move = m.ID
+		case !isMoving && current.Group != r.To && len(moving) < activeMovesMax:
+			_, wasPinned := slices.BinarySearch(before.Pinned, r.Shard)
+			ordered.Move = d.startMove(StartMove{Shard: r.Shard, From: current.Group, To: r.To, Generation: current.Generation}, reason, wasPinned)
+			return ordered
+		}
+	}
+	if isNew {
+		d.addEvent(kind, subject, reason)
+	}
+	return ordered
+}
+
+// overrule cancels a move that does not take its shard to the group r.To, unless the target serves the shard already.
+func (r Reassigned) overrule(d *draft, m Move) {
+	leadsThere := m.To == r.To && !m.Cancel
+	isOverruled := m.Cancel && !m.Pinned
+	if m.State != MoveOrdered || leadsThere || isOverruled {
+		return
+	}
+	m.Cancel, m.Pinned = true, false
+	d.putMove(m)
+	d.addMoveEvent(m, "cancel-move", fmt.Sprintf("shard %d is now wanted at group %d", r.Shard, r.To))
+}
+
+// isOverruled reports whether an operator has ordered the shard to a group since its move was cancelled. That order
+// holds however the move ends. A cancellation removes the pin unless the field Pinned is true, so any other pin is newer.
+func (m *Move) isOverruled(current Config) bool {
+	_, isPinned := slices.BinarySearch(current.Pinned, m.Shard)
+	return m.Cancel && isPinned && !m.Pinned
+}
+
+// checkRoom refuses the order if a shard cannot start to move, or if a disk would be too full after all moves.
+func (c MoveShards) checkRoom(s *State, o Observed) error {
+	if c.check(s) != nil {
+		return nil
+	}
+	before, moving := layoutOf(s, o.atLevel(s)), s.MovingShards()
+	growth := make(map[raft.NodeID]int64)
+	for _, r := range c.Shards {
+		from, owner := s.Shards[r.Shard].Group, s.owners()[r.Shard]
+		if r.To == 0 || r.To == owner {
+			continue
+		}
+		for _, node := range before.groupUse(r.To).nodes {
+			growth[node] += before.sizes.bytes[r.Shard]
+		}
+		for _, node := range before.groupUse(owner).nodes {
+			growth[node] -= before.sizes.bytes[r.Shard]
+		}
+		if m, isMoving := moving[r.Shard]; r.To == from || (isMoving && m.To == r.To) {
+			continue
+		}
+		if err := r.checkRoom(s, &before); err != nil {
+			return err
+		}
+	}
+	for _, n := range s.Nodes {
+		use := before.nodeUse(n.ID)
+		if room := max(0, use.room()+use.releasedBytes); growth[n.ID] > room {
+			return Stalef("there is no room for these shards: node %d (%s) would get %s more, and has room for %s. "+
+				"Move fewer shards, enlarge the disk or delete data first", n.ID, n.Name, bytesize.Text(growth[n.ID]), bytesize.Text(room))
+		}
+	}
+	return nil
+}
+
+// checkRoom refuses to move a shard that does not fit on a node of the group r.To.
+func (r Reassigned) checkRoom(s *State, l *layout) error {
+	bytes := l.sizes.bytes[r.Shard]
+	room, node := l.roomForMove(l.groupUse(s.Shards[r.Shard].Group).nodes, l.groupUse(r.To).nodes)
+	if bytes <= max(0, room) {
+		return nil
+	}
+	n, _ := s.node(node)
+	return Stalef("there is no room for shard %d in group %d: it has %s, and node %d (%s) has room for %s. "+
+		"A node in both groups holds the shard twice until the move ends. Wait for other copies, enlarge the disk or delete data first",
+		r.Shard, r.To, bytesize.Text(bytes), node, n.Name, bytesize.Text(max(0, room)))
+}

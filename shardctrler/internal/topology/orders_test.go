@@ -1,0 +1,427 @@
+package topology
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// newOrdersFleet returns a fleet of level 6 with 64 shards in 8 groups.
+func newOrdersFleet(t *testing.T, nodes int, zones string) *fleet {
+	return newFleet(t, Init{Shards: 64, Replicas: 3, Groups: 8, Level: protocol.Level6}, 64*gb, machines(nodes, zones, 4, 200*gb))
+}
+
+func moveRange(first, last shardmap.ShardID, to raft.GroupID) (c MoveShards) {
+	for shard := first; shard <= last; shard++ {
+		c.Shards = append(c.Shards, Reassigned{Shard: shard, To: to})
+	}
+	return c
+}
+
+// mustRefuse checks that an order is refused with a text, and changes nothing.
+func (f *fleet) mustRefuse(c Command, text string) {
+	f.t.Helper()
+	before := digestOf(f.state)
+	if err := f.order(c); err == nil || !strings.Contains(err.Error(), text) || digestOf(f.state) != before {
+		f.t.Errorf("%+v: got %v, want a refusal with %q and no change", c, err, text)
+	}
+}
+
+// mustOrderTwice checks that an order replays and is stored, and that repeating it changes nothing.
+func (f *fleet) mustOrderTwice(c Command) {
+	f.t.Helper()
+	f.mustOrder(c)
+	if difference, err := f.state.Decisions[len(f.state.Decisions)-1].Replay(); difference != "" || err != nil {
+		f.t.Errorf("%+v replays differently: %s, %v", c, difference, err)
+	}
+	f.mustBeIdle(c)
+}
+
+// mustBeIdle checks that an order succeeds without effect.
+func (f *fleet) mustBeIdle(c Command) {
+	f.t.Helper()
+	digest, event := digestOf(f.state), f.state.LastEvent
+	f.mustOrder(c)
+	if digestOf(f.state) != digest || f.state.LastEvent != event {
+		f.t.Errorf("repeating %+v has changed the state", c)
+	}
+}
+
+func (f *fleet) groupNodes(id raft.GroupID) []raft.NodeID {
+	g, _ := f.state.Group(id)
+	return nodesOf(g.Members)
+}
+
+// slowLearners keeps all learners from catching up.
+func slowLearners(o *Observed) {
+	for _, g := range o.Groups {
+		for i := range g.Members {
+			if g.Members[i].Learner {
+				g.Members[i].Lag = 10 * LearnerLagMax
+			}
+		}
+	}
+}
+
+func (f *fleet) learnerCount() (n int) {
+	for _, g := range f.state.Groups {
+		for _, m := range g.Members {
+			if m.Learner {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+func TestGoalsNeedLevel6(t *testing.T) {
+	f := newFleet(t, fixedGroups(4), gb, machines(4, "a", 4, 100*gb))
+	for _, c := range []Command{moveRange(0, 3, 2), DrainNodes{Nodes: []raft.NodeID{4}}, MoveReplica{2, 1, 4}, UnpinReplicas{2}} {
+		if err := f.order(c); !errors.Is(err, ErrGoalsNeedLevel6) {
+			t.Errorf("%+v: got %v, want a refusal for the level", c, err)
+		}
+	}
+	f.mustRefuse(OrderMove{Shard: 0, To: f.state.Shards[0].Group}, "already in group")
+}
+
+func TestMoveShardsIsOneOrder(t *testing.T) {
+	f := newOrdersFleet(t, 6, "abc")
+	f.mustRefuse(moveRange(60, 64, 5), "there is no shard 64")
+	f.mustRefuse(MoveShards{Shards: []Reassigned{{0, 5}, {1, 77}}}, "there is no group 77")
+	f.mustRefuse(MoveShards{Shards: []Reassigned{{0, 5}, {0, 6}}}, "named twice")
+	f.mustRefuse(MoveShards{}, "names no shard")
+
+	config, order := f.state.Config().Num, moveRange(0, 15, 5)
+	f.mustOrderTwice(order)
+	if f.state.Config().Num != config+1 {
+		t.Errorf("the order has made %d configs, want one", f.state.Config().Num-config)
+	}
+	f.settle()
+	f.mustBeIdle(order)
+	f.mustBeIdle(OrderMove{Shard: 3, To: 5})
+	if got := f.state.ShardsOf(5); !slices.Equal(got[:16], order.shardIDs()) || !slices.Equal(f.state.Config().Pinned, order.shardIDs()) {
+		t.Errorf("group 5 has the shards %v, and %v are pinned; want 0-15", got, f.state.Config().Pinned)
+	}
+	f.mustOrderTwice(moveRange(1, 15, 0))
+	f.mustOrderTwice(OrderMove{Shard: 40, To: f.state.Shards[40].Group})
+	if got := f.state.Config().Pinned; !slices.Equal(got, []shardmap.ShardID{0, 40}) {
+		t.Errorf("the shards %v are pinned, want 0 and 40", got)
+	}
+}
+
+// Each shard fits, but all together do not.
+func TestMoveShardsChecksTheRoomOfAll(t *testing.T) {
+	f := newFleet(t, Init{Shards: 64, Replicas: 3, Groups: 8, Level: protocol.Level6}, 64*gb, machines(6, "abc", 4, 60*gb))
+	f.mustRefuse(moveRange(0, 63, 5), "no room for these shards")
+	f.mustOrder(moveRange(0, 7, 5))
+}
+
+// A shard reaches the group of the latest order, however its earlier move ends.
+func TestALaterOrderOverrulesAMove(t *testing.T) {
+	for _, end := range []MoveState{MoveCancelled, MoveDone, MoveFailed} {
+		for _, wasPinned := range []bool{false, true} {
+			f := newOrdersFleet(t, 6, "abc")
+			shard := f.state.ShardsOf(2)[0]
+			if wasPinned {
+				f.mustOrder(moveRange(shard, shard, 2))
+			}
+			f.mustOrder(moveRange(shard, shard, 3))
+			if err := f.apply(Commit{Operations: Plan(f.state, f.observe())}); err != nil {
+				t.Fatal(err)
+			}
+			f.mustOrderTwice(moveRange(shard, shard, 4))
+			m, _ := f.state.moveOf(shard)
+			if !m.Cancel || m.To != 3 {
+				t.Fatalf("the first move is %+v, want it cancelled", m)
+			}
+			f.mustOrder(ReportMove{Move: m.ID, State: end, Bytes: -1})
+			f.settle()
+			if got := f.state.Shards[shard].Group; got != 4 {
+				t.Errorf("after the first move was %v, the shard is in group %d, want 4", end, got)
+			}
+		}
+	}
+}
+
+func TestDrainNodesIsOneOrder(t *testing.T) {
+	f := newOrdersFleet(t, 6, "a")
+	f.mustRefuse(DrainNodes{Nodes: []raft.NodeID{1, 2, 3, 4}}, "2 nodes are up, and a group needs 3")
+	f.mustRefuse(DrainNodes{Nodes: []raft.NodeID{1, 9}}, "there is no node 9")
+	f.mustOrderTwice(DrainNodes{Nodes: []raft.NodeID{5, 6}})
+	f.settle()
+	if left := f.state.replicasAt(5) + f.state.replicasAt(6); left > 0 {
+		t.Errorf("%d replicas are left on the drained nodes", left)
+	}
+	f.mustOrderTwice(DrainNodes{Nodes: []raft.NodeID{4, 5, 6}, Back: true})
+
+	tight := newFleet(t, Init{Shards: 64, Replicas: 3, Groups: 8, Level: protocol.Level6}, 64*gb, machines(6, "a", 4, 50*gb))
+	tight.mustRefuse(DrainNodes{Nodes: []raft.NodeID{4, 5, 6}}, "no room for the replicas of these nodes")
+}
+
+func TestTheEndOfADrainEndsItsCopies(t *testing.T) {
+	for _, back := range []Command{DrainNode{Node: 6, Back: true}, DrainNodes{Nodes: []raft.NodeID{6}, Back: true}} {
+		f := newOrdersFleet(t, 6, "a")
+		// The new node is so empty that a learner on it would be welcome to replace any voter.
+		f.mustOrder(Set{Name: SettingBalancing})
+		f.join(machine{"a", 4, 200 * gb})
+		before := f.state
+		f.distort = slowLearners
+		f.mustOrder(DrainNode{Node: 6})
+		observed := f.plannerInput()
+		latePlan := CommitPlan(f.state, observed, Plan(f.state, observed))
+		f.mustOrder(back)
+		f.mustOrder(latePlan)
+		if f.learnerCount() > 0 {
+			t.Fatal("a plan from before the end of the drain has added learners")
+		}
+
+		f.mustOrder(DrainNode{Node: 6})
+		f.settle()
+		if f.learnerCount() == 0 {
+			t.Fatal("the drain copies nothing")
+		}
+		f.mustOrder(back)
+		f.distort = func(*Observed) {}
+		f.settle()
+		for _, g := range before.Groups {
+			if got := f.groupNodes(g.ID); !slices.Equal(got, nodesOf(g.Members)) {
+				t.Errorf("group %d is on the nodes %v, want %v", g.ID, got, nodesOf(g.Members))
+			}
+		}
+	}
+}
+
+func TestTheEndOfOneDrainKeepsTheCopiesOfAnother(t *testing.T) {
+	f := newOrdersFleet(t, 7, "a")
+	f.mustOrder(Set{Name: SettingBalancing})
+	both := f.groupNodes(2)[:2]
+	f.distort = slowLearners
+	f.mustOrder(DrainNodes{Nodes: both})
+	f.settle()
+	if got := f.groupNodes(2); len(got) != 5 {
+		t.Fatalf("group 2 is on the nodes %v, want two learners", got)
+	}
+	f.mustOrder(DrainNodes{Nodes: both[:1], Back: true})
+	f.settle()
+	if got := f.groupNodes(2); len(got) != 4 {
+		t.Errorf("group 2 is on the nodes %v, want one learner", got)
+	}
+	f.distort = func(*Observed) {}
+	f.settle()
+	if got := f.groupNodes(2); !slices.Contains(got, both[0]) || slices.Contains(got, both[1]) {
+		t.Errorf("group 2 is on the nodes %v, want %d and not %d", got, both[0], both[1])
+	}
+}
+
+func TestTheEndOfADrainKeepsItsGroups(t *testing.T) {
+	f := newFleet(t, Init{Shards: 256, Replicas: 3, Groups: 4, AutoGroups: true, Level: protocol.Level6}, 64*gb, machines(6, "a", 4, 200*gb))
+	before := f.state
+	f.mustOrder(DrainNode{Node: 6})
+	for range 2 {
+		f.mustOrder(Commit{Operations: slices.DeleteFunc(Plan(f.state, f.observe()), func(o Operation) bool {
+			_, onGroup := o.Group()
+			return onGroup
+		})})
+	}
+	if len(f.state.MovingShards()) == 0 {
+		t.Fatal("the drain moves no shards")
+	}
+	f.mustOrderTwice(DrainNode{Node: 6, Back: true})
+	f.settle()
+	if f.copiedBytes > 0 || !slices.Equal(f.state.servingGroups(), before.servingGroups()) {
+		t.Errorf("%d bytes were copied, and the groups are %v; want none, and %v", f.copiedBytes, f.state.servingGroups(), before.servingGroups())
+	}
+}
+
+// replicaOrder returns an order for a group, whose target is in the same zone as its source or in another one.
+func (f *fleet) replicaOrder(id raft.GroupID, sameZone bool) MoveReplica {
+	nodes := f.groupNodes(id)
+	from, _ := f.state.node(nodes[0])
+	i := slices.IndexFunc(f.state.Nodes, func(n Node) bool { return !slices.Contains(nodes, n.ID) && (n.Zone == from.Zone) == sameZone })
+	return MoveReplica{Group: id, From: from.ID, To: f.state.Nodes[i].ID}
+}
+
+func TestAMovedReplicaStays(t *testing.T) {
+	f := newOrdersFleet(t, 6, "a")
+	// Node 6 gets a replica of every group, which balancing would never allow.
+	var orders []MoveReplica
+	for _, g := range f.state.Groups {
+		order := MoveReplica{Group: g.ID, From: f.groupNodes(g.ID)[0], To: 6}
+		if hasMember(g, 6) {
+			order.From = subtractNodes([]raft.NodeID{1, 2, 3, 4, 5}, f.groupNodes(g.ID))[0]
+		}
+		orders = append(orders, order)
+		f.mustOrderTwice(order)
+	}
+	f.settle()
+	for _, order := range orders {
+		if got := f.groupNodes(order.Group); !slices.Contains(got, 6) || slices.Contains(got, order.From) {
+			t.Errorf("after %+v, the group is on the nodes %v", order, got)
+		}
+		f.mustBeIdle(order)
+	}
+	for _, order := range orders {
+		f.mustOrderTwice(UnpinReplicas{Group: order.Group})
+	}
+	f.settle()
+	if n := f.state.replicasAt(6); n > 6 {
+		t.Errorf("node 6 still has %d replicas without the pins", n)
+	}
+}
+
+func TestMoveReplicaRefusals(t *testing.T) {
+	f := newOrdersFleet(t, 9, "abc")
+	order, nodes := f.replicaOrder(2, true), f.groupNodes(2)
+	f.mustRefuse(f.replicaOrder(2, false), "spread over fewer zones")
+	f.mustRefuse(MoveReplica{77, 1, 2}, "there is no group 77")
+	f.mustRefuse(MoveReplica{2, nodes[0], 77}, "there is no node 77")
+	f.mustRefuse(MoveReplica{2, nodes[0], nodes[1]}, "already")
+	f.mustRefuse(MoveReplica{2, f.replicaOrder(2, false).To, order.To}, "has no voting replica")
+	f.observed.Nodes[order.To-1].Disk.Free = gb
+	f.mustRefuse(order, "no room for a replica")
+}
+
+func TestAnUndoneReplicaOrderReplacesNobody(t *testing.T) {
+	for _, undo := range []func(MoveReplica) Command{
+		func(c MoveReplica) Command { return UnpinReplicas{Group: c.Group} },
+		func(c MoveReplica) Command { return DrainNode{Node: c.To} },
+		func(MoveReplica) Command { return CancelAllMoves{} },
+	} {
+		f := newOrdersFleet(t, 6, "a")
+		f.mustOrder(Set{Name: SettingBalancing})
+		f.join(machine{"a", 4, 200 * gb})
+		before := f.groupNodes(2)
+		order := MoveReplica{Group: 2, From: before[0], To: 7}
+		f.distort = slowLearners
+		f.mustOrder(order)
+		f.settle()
+		if !slices.Contains(f.groupNodes(2), 7) {
+			t.Fatal("the order copies nothing while balancing is off")
+		}
+		f.mustOrder(undo(order))
+		f.distort = func(*Observed) {}
+		f.settle()
+		if got := f.groupNodes(2); !slices.Equal(got, before) || f.state.placement(2).Pins != nil {
+			t.Errorf("after %+v, the group is on the nodes %v with the pins %v; want %v and none", undo(order), got, f.state.placement(2).Pins, before)
+		}
+	}
+}
+
+// An order whose target is down delays no repair, and is carried out when the target is back.
+func TestAReplicaOrderWaitsForItsTarget(t *testing.T) {
+	f := newOrdersFleet(t, 9, "a")
+	order, lost := f.replicaOrder(2, true), f.groupNodes(2)[2]
+	f.mustOrder(order)
+	f.silence(DownAfter, func(n Node) bool { return n.ID == order.To })
+	f.silence(24*time.Hour, func(n Node) bool { return n.ID == lost })
+	f.settle()
+	if got := f.groupNodes(2); slices.Contains(got, lost) || !slices.Contains(got, order.From) || len(got) != 3 {
+		t.Fatalf("the group is on the nodes %v, want three with %d and without %d", got, order.From, lost)
+	}
+	f.silence(0, func(n Node) bool { return n.ID == order.To })
+	f.settle()
+	if got := f.groupNodes(2); !slices.Contains(got, order.To) || slices.Contains(got, order.From) {
+		t.Errorf("after %+v, the group is on the nodes %v", order, got)
+	}
+}
+
+func TestPlacementsAreStored(t *testing.T) {
+	f := newOrdersFleet(t, 6, "a")
+	f.mustOrder(f.replicaOrder(2, true))
+	key, loaded := recordKey{recordPlacement, 2}, new(State)
+	value, _ := f.state.record(key)
+	if err := loaded.load(key.encode(), value); err != nil {
+		t.Fatal(err)
+	}
+	if got, want := loaded.placement(2), f.state.placement(2); !slices.Equal(got.Pins, want.Pins) || got.Changed != want.Changed || len(got.Pins) != 1 {
+		t.Errorf("loaded %+v, want %+v", got, want)
+	}
+}
+
+// groupsOutside returns the data groups that have no replica in a zone.
+func (f *fleet) groupsOutside(zone string) (groups []raft.GroupID) {
+	for _, g := range f.state.dataGroups() {
+		if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return f.state.Nodes[m.Node-1].Zone == zone }) {
+			groups = append(groups, g.ID)
+		}
+	}
+	return groups
+}
+
+func (f *fleet) mustWarn(text string) {
+	f.t.Helper()
+	f.settle()
+	if got := strings.Join(f.notes.Warnings, "\n"); !strings.Contains(got, "no replica in the leader-zone") || !strings.Contains(got, text) {
+		f.t.Errorf("got the warnings %q, want one about the leader-zone with %q", got, text)
+	}
+}
+
+func TestEachGroupHasAReplicaInTheLeaderZone(t *testing.T) {
+	f := newOrdersFleet(t, 8, "abcd")
+	lacking := len(f.groupsOutside("d"))
+	f.mustOrder(Set{Name: SettingBalancing})
+	f.mustOrder(Set{Name: SettingLeaderZone, Text: "d"})
+	f.mustWarn("balancing is off")
+	f.mustOrder(Set{Name: SettingBalancing, Number: 1})
+	check := func(when string) {
+		t.Helper()
+		f.settle()
+		f.checkZones(when)
+		for _, g := range f.state.dataGroups() {
+			if zone := f.state.Nodes[g.Preferred-1].Zone; zone != "d" || len(f.notes.Warnings) > 0 {
+				t.Fatalf("%s: group %d is led in zone %s, with the warnings %q", when, g.ID, zone, f.notes.Warnings)
+			}
+		}
+	}
+	check("after the setting")
+	if copies := int(f.copiedBytes / (8 * gb)); copies > 2*lacking {
+		t.Errorf("%d replicas were copied for %d groups", copies, lacking)
+	}
+	f.join(machines(6, "abe", 4, 200*gb)...)
+	check("after growth elsewhere")
+	add, _ := AddGroupsCommand(f.state, f.observe(), 8, 0)
+	f.mustOrder(add)
+	if groups := f.groupsOutside("d"); len(groups) > 0 {
+		t.Errorf("the new groups %v have no replica in the zone", groups)
+	}
+	f.mustOrder(DrainNode{Node: 4})
+	check("after a drain in the zone")
+	f.mustRefuse(MoveReplica{Group: 2, From: 8, To: f.nodeInUnusedZone(2)}, "only replica of group 2 in the leader-zone")
+	f.mustOrder(DrainNode{Node: 8})
+	f.mustWarn("no node of that zone")
+}
+
+func (f *fleet) nodeInUnusedZone(id raft.GroupID) raft.NodeID {
+	i := slices.IndexFunc(f.state.Nodes, func(n Node) bool { return slices.Contains(f.groupsOutside(n.Zone), id) })
+	return f.state.Nodes[i].ID
+}
+
+func TestTheLeaderZoneYieldsToFullDisks(t *testing.T) {
+	nodes := append(machines(6, "abc", 4, 400*gb), machine{"d", 4, 100 * gb})
+	f := newFleet(t, Init{Shards: 64, Replicas: 3, Groups: 8, Level: protocol.Level6}, 64*gb, nodes)
+	f.mustOrder(Set{Name: SettingLeaderZone, Text: "d"})
+	f.settle()
+	if groups := f.groupsOutside("d"); len(groups) > 0 {
+		t.Fatalf("the groups %v have no replica in the zone", groups)
+	}
+	f.resize(96 * gb)
+	f.mustWarn("too full")
+	if stored := f.storedBytes()[7]; stored > 85*gb {
+		t.Errorf("the node of the zone still stores %d GiB", stored/gb)
+	}
+}
+
+func TestTheLeaderZoneMovesNothingBelowLevel6(t *testing.T) {
+	f := newFleet(t, fixedGroups(8), 64*gb, machines(8, "abcd", 4, 200*gb))
+	f.mustOrder(Set{Name: SettingLeaderZone, Text: "d"})
+	f.mustWarn("upgrade finish")
+	if f.copiedBytes > 0 {
+		t.Errorf("%d bytes were copied", f.copiedBytes)
+	}
+}

@@ -1,0 +1,80 @@
+package topology
+
+import (
+	"cmp"
+	"slices"
+)
+
+// This file carries out what operators have decided about the replicas of a group; see Placement.
+
+// replicaSet holds the members of a group by what becomes of them.
+type replicaSet struct {
+	group    Group
+	observed ObservedGroup
+	// kept has those of the voters that are healthy, and usable has the learners that may become voters.
+	voters, kept, usable []ObservedMember
+	// size is the number of voters that the group should have.
+	size int
+}
+
+// followPlacement plans the next step of a group whose replicas an operator has decided about. It returns false if the
+// usual rules apply.
+func (p *planner) followPlacement(r replicaSet) bool {
+	placement := p.state.placement(r.group.ID)
+	if pin, isPending := placement.Pending(); isPending && r.moveReplica(p, pin) {
+		return true
+	}
+	return r.dropAbandoned(p, placement)
+}
+
+// moveReplica plans the next step of an ordered move. It returns false if the group needs a repair first, or if the
+// target cannot take the replica now.
+func (r replicaSet) moveReplica(p *planner, pin ReplicaPin) bool {
+	staying := slices.DeleteFunc(slices.Clone(r.kept), func(m ObservedMember) bool { return m.Node == pin.From })
+	if len(staying) != r.size-1 || len(r.voters) != r.size || p.hasLostVoter(r.voters) {
+		return false
+	}
+	if i := slices.IndexFunc(r.usable, func(m ObservedMember) bool { return m.Node == pin.Node }); i >= 0 {
+		p.release(r.group.ID, pin.From)
+		if p.mayVote(r.usable[i]) {
+			p.replaceVoters(r.group, r.observed, staying, r.usable[i:i+1], "the learner that an operator has asked for has caught up")
+		}
+		return true
+	}
+	if r.observed.hasDamage() || hasMember(r.group, pin.Node) || !p.isLive(pin.Node) {
+		return false
+	}
+	if !p.hasRoom(pin.Node, r.group.ID) {
+		p.warn("the replica of group %d cannot move to node %d, because its disk would be more than %.0f %% full: "+
+			"enlarge the disk, delete data or run `flotilla group unpin %d`", r.group.ID, pin.Node, 100*fillMax, r.group.ID)
+		return false
+	}
+	if target := (CandidateNode{ID: pin.Node}); !p.isBusy(target) {
+		p.addLearners(r.group, r.voters, nil, []CandidateNode{target}, "an operator moves the replica of group %d%s from node %d to node %d",
+			r.group.ID, p.sizeText(r.group.ID), pin.From, pin.Node)
+	}
+	return true
+}
+
+// dropAbandoned removes the learners of an undone drain or order, as far as the group does not need them. It reports
+// whether there are any.
+func (r replicaSet) dropAbandoned(p *planner, placement Placement) bool {
+	needed := max(0, r.size-len(r.kept))
+	isAbandoned := func(m ObservedMember) bool { return m.Replica <= placement.Abandoned }
+	if len(r.usable) <= needed || !slices.ContainsFunc(r.usable, isAbandoned) {
+		return false
+	}
+	const reason = "a drain or an order was undone, so its learner is not needed"
+	if needed == 0 {
+		p.replaceVoters(r.group, r.observed, r.kept, nil, reason)
+		return true
+	}
+	if r.observed.hasDamage() {
+		return false
+	}
+	best := slices.SortedStableFunc(slices.Values(r.usable), func(a, b ObservedMember) int {
+		return cmp.Compare(p.crowdingOf(a, r.kept), p.crowdingOf(b, r.kept))
+	})
+	p.addLearners(r.group, r.voters, best[:needed], nil, reason)
+	return true
+}

@@ -1,0 +1,75 @@
+package shardctrler
+
+import (
+	"cmp"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// These are the orders that state a goal, and their parts. They need feature level 6.
+type (
+	MoveShards    = topology.MoveShards
+	Reassigned    = topology.Reassigned
+	DrainNodes    = topology.DrainNodes
+	MoveReplica   = topology.MoveReplica
+	UnpinReplicas = topology.UnpinReplicas
+)
+
+// goalFromWire converts a request to an order that states a goal. It returns nil if the request has no such order.
+func goalFromWire(s *topology.State, r *flotillav1.ChangeClusterRequest) (topology.Command, error) {
+	var command topology.Command
+	switch change := r.Change.(type) {
+	case *flotillav1.ChangeClusterRequest_MoveShards:
+		var order MoveShards
+		for _, move := range change.MoveShards.GetShards() {
+			order.Shards = append(order.Shards, Reassigned{Shard: shardmap.ShardID(move.GetShard()), To: raft.GroupID(move.GetToGroup())})
+		}
+		slices.SortFunc(order.Shards, func(a, b Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
+		order.Shards = slices.Compact(order.Shards)
+		if len(order.Shards) > shardmap.ShardsMax {
+			return nil, topology.Invalidf("%d shards: want at most %d", len(order.Shards), shardmap.ShardsMax)
+		}
+		command = order
+	case *flotillav1.ChangeClusterRequest_DrainNodes:
+		nodes := convertIDs[raft.NodeID](change.DrainNodes.GetNodes())
+		slices.Sort(nodes)
+		if nodes = slices.Compact(nodes); len(nodes) > len(s.Nodes) {
+			return nil, topology.Invalidf("the order names %d nodes, and the cluster has %d", len(nodes), len(s.Nodes))
+		}
+		command = DrainNodes{Nodes: nodes, Back: change.DrainNodes.GetBack()}
+	case *flotillav1.ChangeClusterRequest_MoveReplica:
+		move := change.MoveReplica
+		command = MoveReplica{Group: raft.GroupID(move.GetGroup()), From: raft.NodeID(move.GetFromNode()), To: raft.NodeID(move.GetToNode())}
+	case *flotillav1.ChangeClusterRequest_UnpinReplicas:
+		command = UnpinReplicas{Group: raft.GroupID(change.UnpinReplicas)}
+	default:
+		return nil, nil
+	}
+	if !s.Has(protocol.Level6) {
+		return nil, topology.ErrGoalsNeedLevel6 // Nodes of earlier releases would halt on the command.
+	}
+	return command, nil
+}
+
+func pinsToWire(s *topology.State, config topology.Config) *flotillav1.Pins {
+	w := &flotillav1.Pins{Shards: convertIDs[uint64](config.Pinned)}
+	if config.Num != s.Config().Num {
+		return w
+	}
+	for _, placement := range s.Placements {
+		for _, pin := range placement.Pins {
+			move := &flotillav1.MoveReplica{Group: uint64(placement.Group), FromNode: uint64(pin.From), ToNode: uint64(pin.Node)}
+			if pin.Pending {
+				w.Moving = append(w.Moving, move)
+			} else {
+				w.Placed = append(w.Placed, move)
+			}
+		}
+	}
+	return w
+}
