@@ -1,9 +1,39 @@
 package node
 
-import "github.com/flotilla-kv/flotilla/node/internal/recovery"
+import (
+	"github.com/flotilla-kv/flotilla/node/internal/recovery"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler"
+)
 
 // Remains describes what is left of the config group in a stopped node's data dir.
-type Remains recovery.Remains
+type Remains struct {
+	Name      string
+	Node      raft.NodeID
+	ClusterID string
+	// Replica is the node's replica of the config group. If it is 0, there is none, and the fields
+	// below are not set.
+	Replica raft.ReplicaID
+	// Last is the index of the last entry in the replica's log.
+	Last raft.Index
+	// LastTerm is the term of that entry.
+	LastTerm raft.Term
+	// Cut is true if the log has lost entries.
+	Cut    bool
+	Voters []raft.Member
+	// State is the replica's state at its last flush. The next start applies the later entries of
+	// the log.
+	State *shardctrler.State
+	// Follow is the text to pass to FollowConfig at the other nodes, so that they join the recovered cluster. It is set
+	// only if the config group was recovered from this data dir.
+	Follow string
+	// Damaged is true if the replica's state is unreadable, or was found to differ from the other replicas.
+	Damaged bool
+	// Unreadable is true if the damage prevents reading the state. State is then empty.
+	Unreadable bool
+	// Replayable is true if the log begins with its first entry, so that the state can be computed again.
+	Replayable bool
+}
 
 // InspectConfig reports what is left of the config group in a stopped node's data dir.
 func InspectConfig(dataDir string) (*Remains, error) {
@@ -11,8 +41,15 @@ func InspectConfig(dataDir string) (*Remains, error) {
 	if err != nil {
 		return nil, err
 	}
-	remains, err := recovery.Inspect(env.disk(), dataDir)
-	return (*Remains)(remains), err
+	r, err := recovery.Inspect(env.disk(), dataDir)
+	if r == nil {
+		return nil, err
+	}
+	return &Remains{
+		Name: r.Name, Node: r.Node, ClusterID: r.ClusterID, Follow: r.Follow,
+		Replica: r.Replica, Last: r.Last, LastTerm: r.LastTerm, Cut: r.Cut, Voters: r.Voters, State: r.State,
+		Damaged: r.Damaged, Unreadable: r.Unreadable, Replayable: r.Replayable,
+	}, err
 }
 
 // RecoverConfig makes the replica in a stopped node's data dir the only member of the config group,

@@ -19,32 +19,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// Remains describes what is left of the config group in a stopped node's data dir.
+// Remains describes what is left of the config group in a stopped node's data dir. node.Remains explains the exported
+// fields.
 type Remains struct {
-	Name      string
-	Node      raft.NodeID
-	ClusterID string
-	// Replica is the node's replica of the config group. If it is 0, there is none, and the fields
-	// below are not set.
-	Replica raft.ReplicaID
-	// Last is the index of the last entry in the replica's log.
-	Last raft.Index
-	// LastTerm is the term of that entry.
-	LastTerm raft.Term
-	// Cut is true if the log has lost entries.
-	Cut    bool
-	Voters []raft.Member
-	// State is the replica's state at its last flush. The next start applies the later entries of
-	// the log.
-	State *shardctrler.State
-	// Follow is the text to pass to FollowConfig at the other nodes, so that they join the recovered cluster. It is set
-	// only if the config group was recovered from this data dir.
-	Follow string
-	// Damaged is true if the replica's state is unreadable, or was found to differ from the other replicas.
-	Damaged bool
-	// Unreadable is true if the damage prevents reading the state. State is then empty.
+	Name       string
+	Node       raft.NodeID
+	ClusterID  string
+	Replica    raft.ReplicaID
+	Last       raft.Index
+	LastTerm   raft.Term
+	Cut        bool
+	Voters     []raft.Member
+	State      *shardctrler.State
+	Follow     string
+	Damaged    bool
 	Unreadable bool
-	// Replayable is true if the log begins with its first entry, so that the state can be computed again.
 	Replayable bool
 
 	// membership is the latest membership of the config group.
