@@ -92,10 +92,19 @@ func TestNodesJoinAnEnforcedCluster(t *testing.T) {
 // TestARemovedNodeLosesItsRights checks that a removed node loses its rights, but still learns
 // that it was removed.
 func TestARemovedNodeLosesItsRights(t *testing.T) {
-	for _, isRunning := range []bool{true, false} {
-		t.Run(fmt.Sprint("runs=", isRunning), func(t *testing.T) {
+	for name, c := range map[string]struct {
+		isRunning bool
+		gossipKey []byte
+	}{
+		"running": {isRunning: true},
+		"stopped": {},
+		// With a key, an address that gossip announces gives the rights of a node.
+		"running with a gossip key": {isRunning: true, gossipKey: []byte("0123456789abcdef")},
+	} {
+		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(t *testing.T, cl *world) {
 				s := newSecured(t, cl)
+				s.adjust = func(o *Options) { o.GossipKey = c.gossipKey }
 				s.createCluster(1 /* nodes */, 1 /* replicas */, 1 /* groups */)
 				s.change(enforce(true))
 				first, leaver := s.nodes[0], s.add()
@@ -109,7 +118,7 @@ func TestARemovedNodeLosesItsRights(t *testing.T) {
 					t.Fatal(err)
 				}
 				wait.For(t, "the node is empty", func() bool { return len(slices.Collect(first.ctrl.Maps().Current().Replicas(raft.NodeID(id)))) == 0 })
-				if !isRunning {
+				if !c.isRunning {
 					leaver.stop()
 				}
 				wait.For(t, "the node is removed", func() bool {
@@ -120,7 +129,7 @@ func TestARemovedNodeLosesItsRights(t *testing.T) {
 					_, err := asLeaver.ReplicaState(t.Context(), new(v1.ReplicaStateRequest))
 					return status.Code(err) == codes.PermissionDenied
 				})
-				if !isRunning {
+				if !c.isRunning {
 					leaver = s.restart(1)
 				}
 				wait.For(t, "the node learns that it was removed", func() bool { return len(leaver.Failed()) > 0 })
