@@ -20,10 +20,10 @@ const countRatioMin = 4
 // SeparatedSize is the size of a table's separated values.
 type SeparatedSize struct{ StoredBytes, uncompressedBytes float64 }
 
-// EstimateByBlocks estimates the disk space of a span by the blocks that it touches. It reads only indexes.
+// EstimateByBlocks estimates the disk space of a span by the blocks that it touches. It reads only indexes. Pebble
+// counts a table whose index is unreadable as empty, so an estimate never reveals damage.
 func (f *Files) EstimateByBlocks(s span.Span) (int64, error) {
 	n, err := f.db.EstimateDiskUsage(s.Lo, s.Hi)
-	f.reportError(err)
 	return int64(n), err
 }
 

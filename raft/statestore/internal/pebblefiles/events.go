@@ -66,7 +66,7 @@ func (f *Files) listenForDamage(l *pebble.EventListener) {
 	}
 }
 
-// reportError reports damage that Pebble has found while estimating a size. Pebble sends no
+// reportError reports damage that Pebble has found while collecting the statistics of a table. Pebble sends no
 // event in that case.
 func (f *Files) reportError(err error) {
 	if !IsDamage(err) || !f.damage.SurvivesDamage() {
