@@ -329,7 +329,9 @@ func (w *planWorld) check() {
 			if m.Learner && len(p.liveCandidates) > 0 && !p.tooManyDown {
 				w.Fatalf("group %d still has a learner: %s", g.ID, membersText(g.Members))
 			}
-			voters++
+			if !m.Learner {
+				voters++
+			}
 			if p.keepsReplicas(m.Node) {
 				kept++
 			}
@@ -363,7 +365,7 @@ func (w *planWorld) check() {
 			w.Fatalf("the config group has %d voters on nodes that are drained or removed: %s", leavingVoters, membersText(g.Members))
 		}
 		if g.ID != raft.ConfigGroup && voters > want {
-			w.Fatalf("group %d has %d voters, which is more than the policy asks for", g.ID, voters)
+			w.Fatalf("group %d has %d voters, which is more than the policy asks for: %s", g.ID, voters, membersText(g.Members))
 		}
 	}
 	if !allComplete || p.tooManyDown {
