@@ -2,7 +2,7 @@ package topology
 
 import (
 	"fmt"
-	"maps"
+	"math"
 	"reflect"
 	"slices"
 	"testing"
@@ -317,7 +317,6 @@ func (w *planWorld) check() {
 	if w.lastExplained, err = CheckExplained(w.state, w.observe(), w.lastExplained); err != nil {
 		w.Fatal(err)
 	}
-	replicaCounts := make(map[raft.NodeID]int)
 	allComplete := true
 	for _, g := range s.Groups {
 		isUnborn := !g.Born && g.ID != raft.ConfigGroup
@@ -334,9 +333,6 @@ func (w *planWorld) check() {
 			}
 			if p.keepsReplicas(m.Node) {
 				kept++
-			}
-			if g.ID != raft.ConfigGroup {
-				replicaCounts[m.Node]++
 			}
 		}
 		want := int(s.Policy.Replicas)
@@ -374,15 +370,30 @@ func (w *planWorld) check() {
 	for _, g := range s.Groups {
 		w.checkZones(p, g)
 	}
-	if w.zones > 1 {
-		return
+	if w.zones == 1 && len(s.dataGroups()) > 0 {
+		w.checkSpread(p)
 	}
-	least, most := 1<<30, 0
+}
+
+// checkSpread checks that the nodes hold about the same. A replica weighs 1, or more if its group has more shards than
+// the average. With equal groups, the numbers of replicas differ by at most one.
+func (w *planWorld) checkSpread(p *planner) {
+	held := make(map[raft.NodeID]float64)
+	heaviest := 0.0
+	for _, g := range w.state.Groups {
+		weight := p.groupUse(g.ID).replicaWeight
+		heaviest = max(heaviest, weight)
+		for _, m := range g.Members {
+			held[m.Node] += weight
+		}
+	}
+	least, most := math.Inf(1), 0.0
 	for _, candidate := range p.liveCandidates {
-		least, most = min(least, replicaCounts[candidate.ID]), max(most, replicaCounts[candidate.ID])
+		least = min(least, held[candidate.ID])
+		most = max(most, held[candidate.ID])
 	}
-	if most-least > 1 && len(s.dataGroups()) > 0 {
-		w.Fatalf("the nodes have %v replicas, want numbers that differ by at most one", slices.Collect(maps.Values(replicaCounts)))
+	if most-least >= 1.5*heaviest && most > (1+deadBand)*least {
+		w.Fatalf("the replicas of the nodes weigh %v, although none weighs more than %v", held, heaviest)
 	}
 }
 
