@@ -47,6 +47,13 @@ type (
 	Set         = topology.Set
 )
 
+// These commands pause, resume and cancel the copies of shards and replicas. They need feature level 6.
+type (
+	PauseMoves     = topology.PauseMoves
+	ResumeMoves    = topology.ResumeMoves
+	CancelAllMoves = topology.CancelAllMoves
+)
+
 // Operation is a step that the planner decides on. The other types are its possible bodies,
 // with their parts.
 type (
@@ -68,6 +75,16 @@ type (
 	Observed     = topology.Observed
 	ObservedNode = topology.ObservedNode
 	Disk         = topology.Disk
+)
+
+// Outlook is the result of [Reconciler.Outlook].
+type Outlook = topology.Outlook
+
+// The kinds of obstacles in an Outlook.
+const (
+	ObstacleBusy    = topology.ObstacleBusy
+	ObstacleBlocked = topology.ObstacleBlocked
+	ObstacleHeld    = topology.ObstacleHeld
 )
 
 // Explanation says why something is where it is.

@@ -78,6 +78,8 @@ type TurnInput struct {
 	// turn.
 	Results []SendResult
 	Hints   []LeaderHint
+	// CopiesMax limits the copies that run in the cluster, apart from repairs. 0 selects the default.
+	CopiesMax uint64
 }
 
 // LeaderHint says that a node has become the leader of a group.

@@ -57,18 +57,21 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 	}
 	o.Quiet, o.Steady = in.Now.Sub(r.lastMoved), r.steadiness.update(in.Now, in.State)
 	o.ZonesArriving = in.State.ZonesArriving(in.Now)
+	o.CopiesMax, o.Ending = in.CopiesMax, endingMoves(in.State, in.Reports, r.attempts)
 	r.capacities.addTo(in.State, in.Reports, &o)
 	return o
 }
 
 // recordLiveness records which nodes respond, and reports whether all of them do. A node that has never responded
-// counts as silent from when the reconciler first saw it.
+// counts as silent from when the reconciler first saw it, unless it was down already; see assumedLastHeard.
 func (r *Reconciler) recordLiveness(in TurnInput) (allRespond bool) {
 	allRespond = true
 	for _, n := range in.State.Nodes {
 		responds := n.ID == in.Self || in.Alive(n.ID)
-		if _, known := r.heardAt[n.ID]; responds || !known {
+		if _, known := r.heardAt[n.ID]; responds {
 			r.heardAt[n.ID] = in.Now
+		} else if !known {
+			r.heardAt[n.ID] = assumedLastHeard(in.State, n, in.Now)
 		}
 		allRespond = allRespond && (responds || n.State == shardmap.NodeRemoved)
 	}

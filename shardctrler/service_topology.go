@@ -228,6 +228,7 @@ func (c *Controller) observeReports(s *topology.State, reports []*flotillav1.Nod
 	o := c.observeLiveness(s)
 	o.Groups = observedGroups(s, reports)
 	o.ZonesArriving = s.ZonesArriving(time.Now())
+	o.Ending = endingMoves(s, reports, nil)
 	new(capacities).addTo(s, reports, &o)
 	return o
 }

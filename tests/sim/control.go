@@ -365,10 +365,14 @@ func (n *node) reconcile() {
 	}
 	n.askReports(leadership)
 	n.completeUpgrade(leadership, state)
-	out := leadership.reconciler.Turn(shardctrler.TurnInput{
+	in := shardctrler.TurnInput{
 		Now: n.clock(), State: state, Self: n.id, Config: status, Alive: n.Alive,
 		Reports: leadership.reports, Results: leadership.results, Hints: n.control.takeHints(state),
-	})
+	}
+	if n.w.hardware != nil {
+		in.CopiesMax = n.w.hardware.copiesMax
+	}
+	out := leadership.reconciler.Turn(in)
 	leadership.results = nil
 	for _, s := range out.Sends {
 		n.execute(leadership, s)

@@ -17,6 +17,13 @@ type fakeHardware struct {
 	loads    map[shardmap.ShardID]uint64
 	baseLoad uint64
 
+	// copiesMax is the number of copies that the reconciler is told to run, or 0 for the default.
+	copiesMax uint64
+	// editReport and dropsPull may be nil. They make copies slow, by changing what the nodes report about learners, and
+	// by losing the requests of moves.
+	editReport func(*flotillav1.NodeReport)
+	dropsPull  func(*flotillav1.PullRequest) bool
+
 	partners map[*node]partnerCache
 }
 
@@ -38,6 +45,9 @@ func (m *fakeHardware) storedBytes(n *node) (bytes uint64) {
 
 // fillReport writes the invented figures into a node's report.
 func (m *fakeHardware) fillReport(n *node, r *flotillav1.NodeReport) {
+	if m.editReport != nil {
+		m.editReport(r)
+	}
 	r.Cores = 2
 	r.DiskTotal = m.diskBytes[n]
 	r.DiskFree = r.DiskTotal - min(r.DiskTotal, m.storedBytes(n))

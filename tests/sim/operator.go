@@ -2,7 +2,10 @@ package sim
 
 import (
 	"fmt"
+	"math/rand/v2"
+	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -41,7 +44,7 @@ func (w *world) operate() {
 			w.counts.Joins++
 		case shardctrler.RemoveGroup:
 			w.counts.Leaves++
-		default:
+		case shardctrler.DrainNode:
 			w.counts.Drains++
 		}
 		w.note("ordered", leader.num, 0, 0, nil)
@@ -52,6 +55,9 @@ func (w *world) operate() {
 // drawCommand draws an operator command. It may return nil.
 func (w *world) drawCommand(leader *node) shardctrler.Command {
 	state := leader.control.machine.State()
+	if state.Has(protocol.Level6) && w.chance(20) {
+		return drawHold(w.rng)
+	}
 	group := state.Groups[w.rng.IntN(len(state.Groups))].ID
 	switch roll := w.rng.IntN(100); {
 	case roll < 60 || w.profile.replicas > 3:
@@ -75,4 +81,12 @@ func (w *world) drawCommand(leader *node) shardctrler.Command {
 		return shardctrler.DrainNode{Node: state.Nodes[w.rng.IntN(len(state.Nodes))].ID, Back: w.chance(60)}
 	}
 	return nil
+}
+
+// drawHold draws a command that pauses, resumes or cancels the copies. A pause and a cancellation end by themselves
+// soon after the faults.
+func drawHold(rng *rand.Rand) shardctrler.Command {
+	length := time.Duration(1+rng.IntN(3)) * time.Second
+	commands := []shardctrler.Command{shardctrler.PauseMoves{For: length}, shardctrler.ResumeMoves{}, shardctrler.CancelAllMoves{For: length}}
+	return commands[drawIndex(rng, []int{2, 2, 1})]
 }

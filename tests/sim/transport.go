@@ -267,6 +267,9 @@ func (n *node) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullRespons
 		n.runUntilIdle()
 	}
 	w.after(askTimeout, func() { finish(nil) })
+	if w.hardware != nil && w.hardware.dropsPull != nil && w.hardware.dropsPull(q) {
+		return
+	}
 	source := w.find(n.sourceLeaders[group])
 	if source == nil {
 		source = n.anyMember(group)

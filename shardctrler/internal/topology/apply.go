@@ -17,7 +17,7 @@ func apply(s *State, index raft.Index, stamp int64, commands []Command) (next *S
 		answers[i] = d.apply(c)
 	}
 	if d.copied[recordMove] {
-		d.beginMoves()
+		d.beginOldestMoves()
 		d.deleteOldMoves()
 	}
 	editHolds(d).tidy()
@@ -188,6 +188,8 @@ func (d *draft) commitOne(o Operation) error {
 		return d.commitChange(o, body)
 	case StartMove:
 		return d.commitMove(o, body)
+	case BeginMoves:
+		return body.commit(d)
 	case DestroyGroup:
 		return d.destroyGroup(o, body)
 	case SetPreferred:

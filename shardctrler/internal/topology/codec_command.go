@@ -94,6 +94,8 @@ const (
 	tagSettle
 	// tagRebalance needs feature level 4.
 	tagRebalance
+	// tagBeginMoves needs feature level 6.
+	tagBeginMoves
 )
 
 // EncodeCommand encodes a command for the log.
@@ -337,6 +339,8 @@ func (c *codec) body(tag byte, v Body) Body {
 		})
 	case tagStartMove:
 		return codeFields(v, func(v *StartMove) { c.fields(&v.Shard, &v.From, &v.To, &v.Generation) })
+	case tagBeginMoves:
+		return codeFields(v, func(v *BeginMoves) { codeNumbers(c, &v.Moves) })
 	case tagDestroyGroup:
 		return codeFields(v, func(v *DestroyGroup) { c.fields(&v.Group) })
 	case tagSetPreferred:

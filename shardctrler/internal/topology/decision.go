@@ -129,7 +129,7 @@ func (d *draft) applyOrder(c Command, applyCommand func() any) any {
 		// The order had no effect.
 		return answer
 	}
-	d.beginMoves()
+	d.beginOldestMoves()
 	editHolds(d).tidy()
 	decision.Digest = digestOf(&d.State)
 	if sceneBefore == nil {

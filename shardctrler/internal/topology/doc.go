@@ -73,8 +73,8 @@
 //
 //	plan_regroup.go   how many groups there are
 //	plan_separate.go  whether each shard gets its own group
-//	plan_moves.go     which moves of shards start
-//	plan_replicas.go  which replicas a group lacks, or has too many
+//	plan_replicas.go  which learners become voters, and which replicas a group has too many
+//	queue.go          which copies of shards and replicas run; below feature level 6, see plan_moves_level5.go
 //	plan_zones.go     which replicas move to another zone
 //	plan_orders.go    which replicas move, or stay, because an operator has said so
 //	plan_leaderzone.go which replicas move into the zone for leaders
@@ -167,6 +167,7 @@
 //	  11 Recover          group u, node u, replica u, epoch u, floor u
 //	  12 Settle           group u
 //	  13 Rebalance        config u, (node u*, preferred u)*, removed group u*, (shard u, group u)*; from level 4 on
+//	  14 BeginMoves       move u*; from level 6 on
 //	  17 HoldCopies       held b, move u*, (group u, replica u)*; from level 6 on
 //
 // The key of a record is its kind (1 byte) and an id (8 bytes, big-endian). The host

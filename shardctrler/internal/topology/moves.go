@@ -25,21 +25,6 @@ const (
 	MovesAtOnce = 32
 )
 
-// beginMoves begins the oldest waiting moves, as far as the limits allow.
-func (d *draft) beginMoves() {
-	running := moveCounts{groups: make(map[moveEnd]int), nodes: make(map[moveEnd]int)}
-	for _, m := range d.MovesUnderWay() {
-		running.add(&d.State, m)
-	}
-	for _, m := range d.Moves {
-		if m.Active() && !m.Begun && running.hasRoom(&d.State, m) {
-			m.Begun, m.Turn = true, d.Time
-			running.add(&d.State, m)
-			d.putMove(m)
-		}
-	}
-}
-
 // moveEnd is one side of a move. It identifies a group or node as the source or the target of moves.
 type moveEnd struct {
 	id       uint64
@@ -50,6 +35,10 @@ type moveEnd struct {
 type moveCounts struct {
 	total         int
 	groups, nodes map[moveEnd]int
+}
+
+func newMoveCounts() moveCounts {
+	return moveCounts{groups: make(map[moveEnd]int), nodes: make(map[moveEnd]int)}
 }
 
 // add counts a running move at its source (isTarget is false) and at its target (isTarget is true).
@@ -63,11 +52,22 @@ func (l *moveCounts) add(s *State, m Move) {
 	}
 }
 
-// hasRoom reports whether the limits allow m to begin.
-func (l *moveCounts) hasRoom(s *State, m Move) bool {
-	nodeHasRoom := func(end moveEnd) bool { return end.id == 0 || l.nodes[end] < MovesPerNode }
-	return l.total < MovesAtOnce && l.groups[moveEnd{uint64(m.From), false}] < MovesPerGroup && l.groups[moveEnd{uint64(m.To), true}] < MovesPerGroup &&
-		nodeHasRoom(s.leaderEnd(m.From, false)) && nodeHasRoom(s.leaderEnd(m.To, true))
+// limitFor returns the limit that keeps a move between two groups from beginning.
+func (l *moveCounts) limitFor(s *State, from, to raft.GroupID) blocker {
+	for _, end := range [...]moveEnd{{uint64(from), false}, {uint64(to), true}} {
+		if l.groups[end] >= MovesPerGroup {
+			return blocker{wait: WaitsForGroupLimit, group: raft.GroupID(end.id)}
+		}
+	}
+	for _, end := range [...]moveEnd{s.leaderEnd(from, false), s.leaderEnd(to, true)} {
+		if end.id != 0 && l.nodes[end] >= MovesPerNode {
+			return blocker{wait: WaitsForNodeLimit, node: raft.NodeID(end.id)}
+		}
+	}
+	if l.total >= MovesAtOnce {
+		return blocker{wait: WaitsForClusterLimit}
+	}
+	return blocker{}
 }
 
 // leaderEnd returns the key under which the moves of a group's preferred leader are counted. Its id is 0 if the group

@@ -159,7 +159,7 @@ func TestMovesAtANode(t *testing.T) {
 	for i := range 4 * MovesPerGroup {
 		d.putMove(Move{ID: OperationID(1_000 + i), Shard: shardmap.ShardID(i), From: groups[i%4].ID, To: raft.GroupID(100 + i)})
 	}
-	d.beginMoves()
+	d.beginOldestMoves()
 	if n := len(d.MovesUnderWay()); n != MovesPerNode {
 		t.Errorf("%d moves leave one node at once", n)
 	}
@@ -291,7 +291,7 @@ func TestAStalledMoveHoldsUpOnlyItsGroups(t *testing.T) {
 		from := raft.GroupID(100 + 2*i)
 		d.putMove(Move{ID: OperationID(1_000 + i), Shard: shardmap.ShardID(i), From: from, To: from + 1})
 	}
-	d.beginMoves()
+	d.beginOldestMoves()
 	underWay := d.MovesUnderWay()
 	if len(underWay) != MovesAtOnce {
 		t.Fatalf("%d moves are under way at once", len(underWay))
@@ -301,7 +301,7 @@ func TestAStalledMoveHoldsUpOnlyItsGroups(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	d.beginMoves()
+	d.beginOldestMoves()
 	if n := len(d.MovesUnderWay()); n != MovesAtOnce+8 {
 		t.Errorf("%d moves are under way, %d of them stalled", n, len(underWay))
 	}

@@ -25,6 +25,11 @@ type Observed struct {
 	// from the events. The planner cannot call that method itself, because the stored inputs of a decision omit the
 	// events.
 	ZonesArriving bool
+	// CopiesMax limits the copies that run in the cluster, from feature level 6 on. Repairs count, but never wait for it.
+	// If it is 0, the limit follows from the number of nodes.
+	CopiesMax uint64
+	// Ending holds the moves that are catching up or handing off, sorted. It is used from feature level 6 on.
+	Ending []OperationID
 }
 
 // node returns what is observed of a node. A node that is not observed counts as neither alive nor silent.

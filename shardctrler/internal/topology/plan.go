@@ -34,8 +34,7 @@ func PlanWithNotes(s *State, o Observed) ([]Operation, Notes) {
 	p.planBirths()
 	// All further steps depend on the set of groups, so they wait if it changes.
 	if !p.regroup() {
-		p.planMoves()
-		p.planReplicas()
+		p.planCopies()
 		p.planPreferredLeaders()
 		p.planLeaderTransfers()
 		p.planDestroyGroups()

@@ -56,11 +56,12 @@ func (z leaderZoneStep) moveReplica(stable stableGroup) {
 	p, id := z.plan, stable.group.ID
 	placement := p.state.placement(id)
 	targets := slices.DeleteFunc(z.targets(id), func(n CandidateNode) bool { return !placement.allowsBalancing(0, n.ID) })
-	picked := p.pickIdleCandidates(targets, p.candidatesOf(stable.voters), 1)
+	picked := p.pickIdleCandidates(id, targets, p.candidatesOf(stable.voters), 1)
 	if len(picked) == 0 {
 		return
 	}
-	if outgoing, _ := p.voterToReplace(id, ObservedMember{Member: shardmap.Member{Node: picked[0].ID}}, stable.voters); outgoing.Node != 0 {
+	outgoing, _ := p.voterToReplace(id, ObservedMember{Member: shardmap.Member{Node: picked[0].ID}}, stable.voters)
+	if outgoing.Node != 0 && p.queue.admitsBalancing(id, picked[0].ID) {
 		p.release(id, outgoing.Node)
 		p.addLearners(stable.group, stable.voters, nil, picked, "group %d%s has no replica in the leader-zone %q: move one there", id, p.sizeText(id), z.zone)
 	}

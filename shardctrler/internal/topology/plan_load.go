@@ -36,7 +36,7 @@ const (
 func (p *planner) isAtRest() bool {
 	s := p.state
 	anyMoves := len(p.routes) > 0 || len(s.MovingShards()) > 0
-	if len(s.Config().Owners) == 0 || p.observed.Quiet < loadSettleTime || anyMoves || len(p.operations) > 0 || !p.mayBalance() {
+	if len(s.Config().Owners) == 0 || p.observed.Quiet < loadSettleTime || anyMoves || len(p.operations) > 0 || !p.mayBalanceData() {
 		return false
 	}
 	return !slices.ContainsFunc(s.dataGroups(), func(g Group) bool {

@@ -1,94 +1,47 @@
 package topology
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// planMoves starts moves for the shards that one group serves and that the config assigns to another.
-func (p *planner) planMoves() {
-	s := p.state
-	if len(s.Configs) == 0 {
-		return
+// planCopies plans which shards and replicas are copied.
+func (p *planner) planCopies() {
+	if p.state.Has(protocol.Level6) {
+		p.queue = newCopyQueue(p)
+		p.queue.moves.collect()
+	} else {
+		p.planMovesByShard()
 	}
-	moving, missing, stalled := s.MovingShards(), s.missingShards(), s.stalledGroups()
-	inFlight := 0
-	for _, m := range moving {
-		if !stalled[m.From] && !stalled[m.To] {
-			inFlight++
-		}
+	p.planReplicas()
+	if p.queue != nil {
+		p.queue.schedule()
 	}
-	var due []dueMove
-	heldShards := 0
-	for _, r := range p.routes {
-		to, exists := s.Group(r.to)
-		if r.from == 0 || !exists || s.Unsettled(r.from) || s.Unsettled(r.to) || stalled[r.from] || stalled[r.to] {
-			continue
-		}
-		if p.lacksIntact(r.from) || p.lacksIntact(r.to) {
-			heldShards += len(r.shards)
-			continue
-		}
-		if !to.Born || p.isLeavingDrainedNode(to) {
-			p.losesShards[r.from] = p.losesShards[r.from] || p.allRespond(to)
-			continue
-		}
-		for _, shard := range r.shards {
-			if _, ok := moving[shard]; ok {
-				p.losesShards[r.from] = true
-			} else if !missing[shard] {
-				due = append(due, dueMove{shard, r})
-			}
-		}
-	}
-	if heldShards > 0 {
-		p.warn("%d shards cannot move, because their old or new group has no whole replica", heldShards)
-	}
-	if inFlight > movesMax/2 {
-		// Start nothing until half of the moves have ended, so that each plan starts many moves rather than a few.
-		inFlight = movesMax
-	}
-	p.startMoves(due, movesMax-inFlight)
+	p.balanceReplicas()
 }
 
-// dueMove is a move that can start, provided that the disks have room for the shard.
-type dueMove struct {
-	shard shardmap.ShardID
-	*route
-}
-
-// startMoves starts up to the given number of moves, as far as the disks have room.
-func (p *planner) startMoves(due []dueMove, limit int) {
-	slices.SortFunc(due, func(a, b dueMove) int { return cmp.Compare(a.shard, b.shard) })
+// startMove plans to record the move of a shard.
+func (p *planner) startMove(shard shardmap.ShardID, from, to raft.GroupID) {
 	config := p.state.Config()
-	blockedShards, blockedBytes := 0, int64(0)
-	// A move frees space soon after it has ended. So there is no warning about shards that lack room while other shards
-	// are moving or have just moved.
-	isProgressing := p.observed.Quiet < loadSettleTime
-	for _, m := range due {
-		bytes := p.sizes.bytes[m.shard]
-		if room, _ := p.roomForMove(p.groupUse(m.from).nodes, p.groupUse(m.to).nodes); room < bytes {
-			blockedShards++
-			blockedBytes += bytes
-			continue
-		}
-		p.losesShards[m.from] = true
-		if limit == 0 {
-			continue
-		}
-		limit--
-		p.addMove(m.from, m.to, bytes)
-		isProgressing = true
-		p.add(StartMove{Shard: m.shard, From: m.from, To: m.to, Generation: p.state.Shards[m.shard].Generation},
-			"config %d: %s", config.Num, config.Reason)
+	p.add(StartMove{Shard: shard, From: from, To: to, Generation: p.state.Shards[shard].Generation}, "config %d: %s", config.Num, config.Reason)
+}
+
+func (p *planner) warnOfDamagedShards(shards int) {
+	if shards > 0 {
+		p.warn("%d shards cannot move, because their old or new group has no whole replica", shards)
 	}
-	if blockedShards > 0 && !isProgressing {
+}
+
+// warnOfFullDisks warns of shards that lack room. A move frees space soon after it has ended, so there is no warning
+// while other shards are moving or have just moved.
+func (p *planner) warnOfFullDisks(shards int, bytes int64) {
+	if shards > 0 && p.observed.Quiet >= loadSettleTime {
 		p.warn("%d shards with %s cannot move, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
-			blockedShards, bytesize.Text(blockedBytes), 100*fillMax)
+			shards, bytesize.Text(bytes), 100*fillMax)
 	}
 }
 

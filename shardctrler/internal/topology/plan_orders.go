@@ -3,6 +3,8 @@ package topology
 import (
 	"cmp"
 	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // This file carries out what operators have decided about the replicas of a group; see Placement.
@@ -27,33 +29,52 @@ func (p *planner) followPlacement(r replicaSet) bool {
 	return r.dropAbandoned(p, placement)
 }
 
-// moveReplica plans the next step of an ordered move. It returns false if the group needs a repair first, or if the
-// target cannot take the replica now.
+// moveReplica plans the next step of an ordered move, once the queue has added its learner. It returns false if the
+// group needs a repair first, or if the target cannot take the replica now.
 func (r replicaSet) moveReplica(p *planner, pin ReplicaPin) bool {
-	staying := slices.DeleteFunc(slices.Clone(r.kept), func(m ObservedMember) bool { return m.Node == pin.From })
-	if len(staying) != r.size-1 || len(r.voters) != r.size || p.hasLostVoter(r.voters) {
-		return false
-	}
-	if i := slices.IndexFunc(r.usable, func(m ObservedMember) bool { return m.Node == pin.Node }); i >= 0 {
-		p.release(r.group.ID, pin.From)
-		if p.mayVote(r.usable[i]) {
-			p.replaceVoters(r.group, r.observed, staying, r.usable[i:i+1], "the learner that an operator has asked for has caught up")
-		}
-		return true
-	}
-	if r.observed.hasDamage() || hasMember(r.group, pin.Node) || !p.isLive(pin.Node) {
-		return false
-	}
-	if !p.hasRoom(pin.Node, r.group.ID) {
+	b := r.blockerOf(&p.clusterView, pin)
+	if b.wait == WaitsForDisk {
 		p.warn("the replica of group %d cannot move to node %d, because its disk would be more than %.0f %% full: "+
 			"enlarge the disk, delete data or run `flotilla group unpin %d`", r.group.ID, pin.Node, 100*fillMax, r.group.ID)
-		return false
 	}
-	if target := (CandidateNode{ID: pin.Node}); !p.isBusy(target) {
-		p.addLearners(r.group, r.voters, nil, []CandidateNode{target}, "an operator moves the replica of group %d%s from node %d to node %d",
-			r.group.ID, p.sizeText(r.group.ID), pin.From, pin.Node)
+	if i := r.learnerOn(pin.Node); i >= 0 && b.wait == Runs {
+		p.release(r.group.ID, pin.From)
+		if p.mayVote(r.usable[i]) {
+			p.replaceVoters(r.group, r.observed, r.keptWithout(pin.From), r.usable[i:i+1], "the learner that an operator has asked for has caught up")
+		}
+	} else if b.wait == Runs && r.group.ID == raft.ConfigGroup {
+		// The config group bypasses the queue.
+		p.addLearners(r.group, r.voters, nil, []CandidateNode{{ID: pin.Node}}, "an operator moves the replica of group %d from node %d to node %d",
+			r.group.ID, pin.From, pin.Node)
 	}
-	return true
+	return b.wait == Runs
+}
+
+// blockerOf returns what keeps an ordered move from going on, apart from the other copies in the queue.
+func (r replicaSet) blockerOf(view *clusterView, pin ReplicaPin) blocker {
+	switch {
+	case len(r.keptWithout(pin.From)) != r.size-1 || len(r.voters) != r.size || view.hasLostVoter(r.voters):
+		return blocker{wait: WaitsForChange, group: r.group.ID}
+	case r.learnerOn(pin.Node) >= 0:
+	case r.observed.hasDamage():
+		return blocker{wait: WaitsForRecovery, group: r.group.ID}
+	case hasMember(r.group, pin.Node):
+		return blocker{wait: WaitsForChange, group: r.group.ID}
+	case !view.isLive(pin.Node):
+		return blocker{wait: WaitsForNode, node: pin.Node}
+	case !view.hasRoom(pin.Node, r.group.ID):
+		return blocker{wait: WaitsForDisk, node: pin.Node}
+	}
+	return blocker{}
+}
+
+func (r replicaSet) keptWithout(node raft.NodeID) []ObservedMember {
+	return slices.DeleteFunc(slices.Clone(r.kept), func(m ObservedMember) bool { return m.Node == node })
+}
+
+// learnerOn returns the index of the usable learner on a node, or -1.
+func (r replicaSet) learnerOn(node raft.NodeID) int {
+	return slices.IndexFunc(r.usable, func(m ObservedMember) bool { return m.Node == node })
 }
 
 // dropAbandoned removes the learners of an undone drain or order, as far as the group does not need them. It reports

@@ -165,7 +165,7 @@ func (p *planner) regroup() bool {
 		return p.removeGroups(lostNewGroups, "the nodes of new groups were lost before these had a leader")
 	}
 	switch {
-	case want == current || !p.mayBalance():
+	case want == current || !p.mayBalanceData():
 		return false
 	case p.observed.Steady < joinWait:
 		p.regrouping = true

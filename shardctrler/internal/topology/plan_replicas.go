@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -29,7 +30,8 @@ type stableGroup struct {
 	leader raft.NodeID
 }
 
-// planReplicas gives each group the replicas that it should have, and then evens out the zones and the disks.
+// planReplicas gives each group the replicas that it should have. From feature level 6 on, it leaves it to the queue to
+// add the learners of data groups.
 func (p *planner) planReplicas() {
 	for _, g := range p.state.dataGroups() {
 		if p.pending[g.ID] {
@@ -43,12 +45,16 @@ func (p *planner) planReplicas() {
 		p.warn("groups %s lack replicas, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
 			IDsText(p.groupsWithoutRoom), 100*fillMax)
 	}
+}
+
+// balanceReplicas evens out the zones and the disks.
+func (p *planner) balanceReplicas() {
 	if p.allReported {
-		// Moving replicas between zones is a repair, so it runs even while balancing is off.
+		// Uneven zones are a danger, so this step runs even while balancing is off.
 		p.evenOutZones()
 		p.fillLeaderZone()
 	}
-	if p.mayBalance() {
+	if p.mayBalanceData() {
 		p.spreadReplicas()
 	}
 }
@@ -233,12 +239,13 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 	if missing > 0 && len(candidates) == 0 && p.allReported && len(p.liveCandidates) >= len(observed.Members)+missing-(len(voters)-len(kept)) {
 		p.groupsWithoutRoom = append(p.groupsWithoutRoom, g.ID)
 	}
-	if missing > 0 && p.pendingChanges < changesMax {
+	isQueued := p.queue != nil && g.ID != raft.ConfigGroup
+	if missing > 0 && p.pendingChanges < changesMax && !isQueued {
 		// An urgent repair must not wait until the best node is free.
 		if g.ID == raft.ConfigGroup || p.hasLostVoter(voters) {
-			candidates = slices.DeleteFunc(candidates, p.isBusy)
+			candidates = slices.DeleteFunc(candidates, p.isBusyFor(g.ID))
 		}
-		picked := p.pickIdleCandidates(candidates, p.candidatesOf(append(slices.Clone(kept), usable...)), missing)
+		picked := p.pickIdleCandidates(g.ID, candidates, p.candidatesOf(append(slices.Clone(kept), usable...)), missing)
 		if g.ID == raft.ConfigGroup && len(kept) == len(voters) && len(picked) < missing {
 			// The config group grows by two voters at once, or not at all.
 			return
@@ -253,6 +260,14 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 		p.addLearners(g, voters, nil, nil, "the learners of group %d are lost or make no progress: remove them", g.ID)
 		return
 	}
+	// A repair must not wait for another learner of its group that is held. That one stays a learner.
+	var held []ObservedMember
+	for _, m := range usable {
+		if !m.caughtUp() && p.state.Holds.HasReplica(raft.ReplicaKey{Group: g.ID, Replica: m.Replica}) {
+			held, usable = append(held, m), withoutMember(usable, m)
+			missing++
+		}
+	}
 	if len(usable) == 0 || !p.mayVote(usable...) {
 		return
 	}
@@ -261,7 +276,7 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 	slices.SortStableFunc(unhealthy, func(a, b ObservedMember) int {
 		return cmp.Or(cmp.Compare(p.unavailability(a.Node), p.unavailability(b.Node)), falseFirst(a.Damaged, b.Damaged))
 	})
-	staying := append(slices.Clone(kept), unhealthy[:min(len(unhealthy), max(0, missing))]...)
+	staying := slices.Concat(kept, unhealthy[:min(len(unhealthy), max(0, missing))], held)
 	p.replaceVoters(g, observed, staying, usable, "the learners have caught up")
 }
 
@@ -292,8 +307,8 @@ func (p *planner) addLearners(g Group, voters, learners []ObservedMember, picked
 	p.add(ChangeMembership{Group: g.ID, Epoch: g.Epoch, Members: members}, format, args...)
 }
 
-// replaceVoters gives a group its new voters: those that stay and the promoted learners. If
-// the leader does not stay, it transfers leadership first, if possible.
+// replaceVoters gives a group its new voters: those that stay and the promoted learners. A learner among those that
+// stay remains a learner. If the leader does not stay, it transfers leadership first, if possible.
 func (p *planner) replaceVoters(g Group, observed ObservedGroup, staying, promoted []ObservedMember, reason string) {
 	if p.pendingChanges >= changesMax || len(staying)+len(promoted) == 0 {
 		return
@@ -317,7 +332,8 @@ func (p *planner) replaceVoters(g Group, observed ObservedGroup, staying, promot
 		m.Learner = false
 		members = append(members, m)
 	}
-	if present := p.countPresent(g, append(slices.Clone(staying), promoted...)); present <= len(members)/2 {
+	stayingVoters, _ := splitMembers(staying)
+	if voters := append(stayingVoters, promoted...); p.countPresent(g, voters) <= len(voters)/2 {
 		// The new membership would have no majority.
 		return
 	}
@@ -368,16 +384,26 @@ func (view *clusterView) candidatesWithRoom(id raft.GroupID, members []ObservedM
 
 // pickIdleCandidates is like pickCandidates, for replicas that must be copied. If the best nodes are busy with other
 // copies, it picks fewer, because a replica on a worse node would have to move again.
-func (view *clusterView) pickIdleCandidates(candidates, occupied []CandidateNode, n int) []CandidateNode {
-	picked := view.zoning.pickCandidates(candidates, occupied, n, func(a, b CandidateNode, _ []CandidateNode) int {
-		return cmp.Or(view.compareFullnessWithReplica(a, b), falseFirst(view.isBusy(a), view.isBusy(b)))
-	})
-	return slices.DeleteFunc(picked, view.isBusy)
+func (view *clusterView) pickIdleCandidates(group raft.GroupID, candidates, occupied []CandidateNode, n int) []CandidateNode {
+	isBusy := view.isBusyFor(group)
+	return slices.DeleteFunc(view.pickTargets(candidates, occupied, n, isBusy), isBusy)
 }
 
-// isBusy reports whether a node is already receiving incomingMax replicas.
-func (view *clusterView) isBusy(s CandidateNode) bool {
-	return view.nodeUse(s.ID).incomingReplicas >= incomingMax
+// pickTargets picks the n best nodes for new replicas. Among equally good nodes it prefers those that are not busy.
+func (view *clusterView) pickTargets(candidates, occupied []CandidateNode, n int, isBusy func(CandidateNode) bool) []CandidateNode {
+	return view.zoning.pickCandidates(candidates, occupied, n, func(a, b CandidateNode, _ []CandidateNode) int {
+		if order := view.compareFullnessWithReplica(a, b); order != 0 {
+			return order
+		}
+		return falseFirst(isBusy(a), isBusy(b))
+	})
+}
+
+// isBusyFor returns a function that reports whether a node receives too many replicas to get one of the group. From
+// feature level 6 on, the config group waits for no other copy.
+func (view *clusterView) isBusyFor(group raft.GroupID) func(CandidateNode) bool {
+	neverWaits := group == raft.ConfigGroup && view.state.Has(protocol.Level6)
+	return func(s CandidateNode) bool { return !neverWaits && view.nodeUse(s.ID).incomingReplicas >= incomingMax }
 }
 
 // mayVote reports whether all these learners can become voters now.

@@ -63,7 +63,7 @@ func (p *planner) moveReplicaAway(from CandidateNode, groups []stableGroup, cand
 			id := stable.group.ID
 			fits := p.isTrusted(to.ID) && target.incomingReplicas < incomingMax && target.roomForBalance() >= p.bytesOf(id)
 			isAllowed := !hasMember(stable.group, to.ID) && p.state.placement(id).allowsBalancing(from.ID, to.ID)
-			if fits && isAllowed && (urgent || makesMoreEven(source, target, p.groupUse(id).replicaWeight)) {
+			if fits && isAllowed && (urgent || makesMoreEven(source, target, p.groupUse(id).replicaWeight)) && p.queue.admitsBalancing(id, to.ID) {
 				reason := fmt.Sprintf("node %d has %s, and node %d has %s", from.ID, p.holdingsText(from.ID), to.ID, p.holdingsText(to.ID))
 				p.release(id, from.ID)
 				p.addLearners(stable.group, stable.voters, nil, []CandidateNode{to}, "%s: move one of group %d%s", reason, id, p.sizeText(id))

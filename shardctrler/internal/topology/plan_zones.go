@@ -27,7 +27,8 @@ func (p *planner) evenOutZones() {
 		}
 		from, to, ok := p.findZoneMove(stable)
 		urgent := !p.zoning.repairsWait && p.hasWeakZone(stable.voters)
-		if ok && (!p.zoning.incomplete || urgent || makesMoreEven(p.nodeUse(from.ID), p.nodeUse(to.ID), p.groupUse(stable.group.ID).replicaWeight)) {
+		isWorthwhile := ok && (!p.zoning.incomplete || urgent || makesMoreEven(p.nodeUse(from.ID), p.nodeUse(to.ID), p.groupUse(stable.group.ID).replicaWeight))
+		if isWorthwhile && p.queue.admitsBalancing(stable.group.ID, to.ID) {
 			p.release(stable.group.ID, from.ID)
 			p.addLearnerInZone(stable, from, to)
 		}
@@ -138,7 +139,7 @@ func (p *planner) swapConfig(g Group, observed ObservedGroup, kept []ObservedMem
 // emptiest node there.
 func (view *clusterView) findZoneMove(stable stableGroup) (from, to CandidateNode, ok bool) {
 	candidates := slices.DeleteFunc(view.candidatesWithRoom(stable.group.ID, stable.voters), func(s CandidateNode) bool { return view.zoning.isUnknown(s.Zone) })
-	picked := view.pickIdleCandidates(view.trustedCandidates(candidates, 0), view.candidatesOf(stable.voters), 1)
+	picked := view.pickIdleCandidates(stable.group.ID, view.trustedCandidates(candidates, 0), view.candidatesOf(stable.voters), 1)
 	if len(picked) == 0 || len(stable.voters) == 0 {
 		return CandidateNode{}, CandidateNode{}, false
 	}

@@ -36,6 +36,8 @@ type planner struct {
 
 	operations []Operation
 	notes      Notes
+	// queue is nil below feature level 6.
+	queue *copyQueue
 	stepResults
 }
 
@@ -98,6 +100,14 @@ func (view *clusterView) hasReported(id raft.NodeID) bool {
 
 // mayBalance reports whether the plan may balance the cluster, in addition to repairing it.
 func (view *clusterView) mayBalance() bool { return view.allReported && !view.state.Policy.Paused }
+
+// isHeldBack reports whether an operator has paused or cancelled the copies.
+func (view *clusterView) isHeldBack() bool {
+	return view.state.Holds.Pause.IsOn() || view.state.Holds.Cancellation.IsOn()
+}
+
+// mayBalanceData is like mayBalance, for steps that copy data.
+func (view *clusterView) mayBalanceData() bool { return view.mayBalance() && !view.isHeldBack() }
 
 // hasRoom reports whether a node can take a replica of a group. A replica of the config group always fits, because
 // it is small and everything else needs it. Replicas take precedence over shards that have not begun to move.

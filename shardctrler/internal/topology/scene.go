@@ -67,7 +67,8 @@ func (c *codec) scene(s *State, o *Observed) {
 		}
 		if s.Has(protocol.Level6) {
 			codeList(c, &s.Placements, c.placement)
-			c.fields(&s.Policy.Hash)
+			c.fields(&s.Policy.Hash, &o.CopiesMax)
+			codeNumbers(c, &o.Ending)
 			c.holds(&s.Holds)
 		}
 		if hasMore(o.ZonesArriving) {

@@ -110,12 +110,6 @@ const (
 // Setting returns the value of a setting as an operator writes it. It is stored in events, so it must not
 // change.
 func (p Policy) Setting(name string) string {
-	choose := func(isFirst bool, a, b string) string {
-		if isFirst {
-			return a
-		}
-		return b
-	}
 	switch name {
 	case SettingReplicas:
 		return fmt.Sprint(p.Replicas)

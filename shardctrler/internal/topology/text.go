@@ -85,3 +85,11 @@ func clip(reason string) string {
 	}
 	return reason
 }
+
+// choose returns a if isFirst is true, and otherwise b.
+func choose(isFirst bool, a, b string) string {
+	if isFirst {
+		return a
+	}
+	return b
+}

@@ -1,0 +1,238 @@
+package topology
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// moveQueue is the part of the queue that deals with shards. A shard that is not in its assigned group goes through
+// two steps: StartMove records its move, and BeginMoves lets the move begin when it is its turn.
+type moveQueue struct {
+	*copyQueue
+	// recorded counts, for each urgency, the recorded moves that run or wait for their turn.
+	recorded [UrgencyBalancing + 1]int
+	// starting counts, for each urgency, the moves that this plan records.
+	starting [UrgencyBalancing + 1]int
+	// toRecord and toBegin are the moves that this plan records and begins.
+	toRecord []*Copy
+	toBegin  []OperationID
+}
+
+// moveUrgency returns the urgency of a shard's move. An order pins its shard, and the planner moves no pinned shard.
+func moveUrgency(s *State, shard shardmap.ShardID, from, to raft.GroupID) Urgency {
+	config := s.Config()
+	if _, pinned := slices.BinarySearch(config.Pinned, shard); pinned && config.owner(shard) == to {
+		return UrgencyOrder
+	}
+	source, _ := s.Group(from)
+	isOnDrainedNode := func(m shardmap.Member) bool { n, _ := s.node(m.Node); return n.Drain }
+	// Only an operator removes groups while their number is fixed.
+	if source.Leaving && (!s.Policy.AutoGroups || slices.ContainsFunc(source.Members, isOnDrainedNode)) {
+		return UrgencyDrain
+	}
+	return UrgencyBalancing
+}
+
+// collect adds the active moves to the queue, and the shards that need one.
+func (q *moveQueue) collect() {
+	s := q.state
+	if len(s.Configs) == 0 {
+		return
+	}
+	stalled := make(map[raft.GroupID]bool)
+	for _, m := range s.Moves {
+		if !m.Active() {
+			continue
+		}
+		c := q.copyOf(m.Shard, m.From, m.To)
+		c.Move, c.Started, c.Held = m.ID, m.Begun, s.Holds.HasMove(m.ID)
+		// The verification of a served move reads the whole shard again, so a pause holds it. Nothing displaces it, because
+		// its end frees the disks of the source.
+		c.Ending = m.Cancel || slices.Contains(q.observed.Ending, m.ID)
+		if m.State == MoveServed {
+			c.Ending = !s.Holds.Pause.IsOn()
+		}
+		if m.State == MoveOrdered && !m.Begun {
+			// The move gets its room on the disks in the order of the queue.
+			q.addMove(m.From, m.To, -c.Bytes)
+		}
+		if m.Begun && !c.Ending {
+			c.waitFor(q.fullDiskOf(m))
+		}
+		if m.Stalled && c.Wait == Runs && !c.Held {
+			stalled[m.From], stalled[m.To] = true, true
+		}
+		q.copies = append(q.copies, c)
+	}
+	q.collectUnrecorded(stalled)
+}
+
+// collectUnrecorded adds the shards that are not in their assigned groups, and have no move yet.
+func (q *moveQueue) collectUnrecorded(stalled map[raft.GroupID]bool) {
+	moving, missing := q.state.MovingShards(), q.state.missingShards()
+	damagedShards := 0
+	for _, r := range q.routes {
+		to, exists := q.state.Group(r.to)
+		if r.from == 0 || !exists {
+			continue
+		}
+		blocked := cmp.Or(q.troubleOf(r.from, stalled), q.troubleOf(r.to, stalled))
+		if q.lacksIntact(r.from) || q.lacksIntact(r.to) {
+			damagedShards += len(r.shards)
+		}
+		room, _ := q.roomForMove(q.groupUse(r.from).nodes, q.groupUse(r.to).nodes)
+		isBeingDrained := q.isLeavingDrainedNode(to)
+		for _, shard := range r.shards {
+			_, isMoving := moving[shard]
+			c := q.copyOf(shard, r.from, r.to)
+			switch {
+			case missing[shard]:
+				continue
+			case blocked.wait != Runs:
+				c.waitFor(blocked)
+			case !to.Born || (isBeingDrained && c.Urgency != UrgencyOrder):
+				c.waitFor(blocker{wait: WaitsForChange, group: r.to})
+				q.losesShards[r.from] = q.losesShards[r.from] || q.allRespond(to)
+			case isMoving || c.Bytes <= room:
+				q.losesShards[r.from] = true
+			}
+			if !isMoving {
+				q.copies = append(q.copies, c)
+			}
+		}
+	}
+	q.warnOfDamagedShards(damagedShards)
+}
+
+func (q *moveQueue) copyOf(shard shardmap.ShardID, from, to raft.GroupID) Copy {
+	return Copy{Kind: ShardCopy, Urgency: moveUrgency(q.state, shard, from, to), Bytes: q.sizes.bytes[shard], Shard: shard, From: from, Group: to}
+}
+
+// troubleOf returns what keeps a group from taking part in further moves.
+func (q *moveQueue) troubleOf(id raft.GroupID, stalled map[raft.GroupID]bool) blocker {
+	switch {
+	case q.state.Unsettled(id) || q.lacksIntact(id):
+		return blocker{wait: WaitsForRecovery, group: id}
+	case stalled[id]:
+		return blocker{wait: WaitsForStalledMove, group: id}
+	}
+	return blocker{}
+}
+
+// fullDiskOf returns the disk for which a begun move waits. A node accepts data again only when it is well above its
+// reserve, so a stalled move is also attributed to a disk that is fuller than the planner allows.
+func (q *moveQueue) fullDiskOf(m Move) blocker {
+	for _, id := range q.groupUse(m.To).nodes {
+		if q.isFull(id) || (m.Stalled && q.nodeUse(id).spareBytes < 0) {
+			return blocker{wait: WaitsForDisk, node: id}
+		}
+	}
+	return blocker{}
+}
+
+// admit lets a move run if the copies before it have left enough resources, and otherwise notes why it waits.
+func (q *moveQueue) admit(c *Copy) {
+	from, to := q.groupUse(c.From).nodes, q.groupUse(c.Group).nodes
+	if !c.Started {
+		if room, tightest := q.roomForMove(from, to); room < c.Bytes {
+			c.waitFor(blocker{wait: WaitsForDisk, node: tightest})
+			return
+		}
+	}
+	c.waitFor(cmp.Or(q.slots.repairAt(from...), q.slots.repairAt(to...), q.slots.moves.limitFor(q.state, c.From, c.Group), q.slots.clusterLimit()))
+	switch {
+	case c.Move != 0:
+		q.recorded[c.Urgency]++
+	case q.mayRecord(c.Urgency):
+		q.starting[c.Urgency]++
+		q.toRecord = append(q.toRecord, c)
+	default:
+		c.Wait = cmp.Or(c.Wait, WaitsForClusterLimit)
+		return
+	}
+	if !c.Started {
+		q.addMove(c.From, c.Group, c.Bytes)
+	}
+	if c.Wait != Runs {
+		return
+	}
+	q.takeSlots(c)
+	if !c.Started && c.Move != 0 {
+		q.toBegin = append(q.toBegin, c.Move)
+	}
+}
+
+// mayRecord reports whether another move may be recorded. Each urgency has its own limit, so that balancing never keeps
+// an order from being recorded. Nothing is recorded until half of the moves have ended, so that each plan records many
+// moves rather than a few.
+func (q *moveQueue) mayRecord(u Urgency) bool {
+	return q.recorded[u] <= movesMax/2 && q.recorded[u]+q.starting[u] < movesMax
+}
+
+func (q *moveQueue) takeSlots(c *Copy) {
+	m, _ := q.state.Move(c.Move)
+	q.slots.moves.add(q.state, Move{From: c.From, To: c.Group, Stalled: m.Stalled})
+	if !m.Stalled {
+		q.slots.running++
+	}
+}
+
+// planStarts plans the operations for the moves that the method admit has chosen.
+func (q *moveQueue) planStarts() {
+	if len(q.toBegin) > 0 {
+		q.add(BeginMoves{Moves: q.toBegin}, "they are next in the queue")
+	}
+	for _, c := range q.toRecord {
+		q.startMove(c.Shard, c.From, c.Group)
+	}
+	blockedShards, blockedBytes := 0, int64(0)
+	for _, c := range q.copies {
+		if c.Kind == ShardCopy && c.Wait == WaitsForDisk && !c.Started {
+			blockedShards++
+			blockedBytes += c.Bytes
+		}
+	}
+	if len(q.toRecord) == 0 {
+		q.warnOfFullDisks(blockedShards, blockedBytes)
+	}
+}
+
+// BeginMoves lets recorded moves begin, so that the reconciler sends them to their groups. It takes effect when it is
+// committed, and exists from feature level 6 on.
+type BeginMoves struct{ Moves []OperationID }
+
+func (BeginMoves) Kind() string                  { return "begin-moves" }
+func (BeginMoves) tag() byte                     { return tagBeginMoves }
+func (BeginMoves) onGroup() (raft.GroupID, bool) { return 0, false }
+
+func (b BeginMoves) String() string {
+	return fmt.Sprintf("beginning of the moves %s", IDsText(slices.Sorted(slices.Values(b.Moves))))
+}
+
+// commit begins those of the moves that still wait. A move may have been cancelled since the plan was made.
+func (b BeginMoves) commit(d *draft) error {
+	switch {
+	case !d.Has(protocol.Level6):
+		return Invalidf("%s needs feature level %d", b.Kind(), protocol.Level6)
+	case d.Holds.Pause.IsOn():
+		return Stalef("the moves are paused")
+	}
+	hasBegun := false
+	for _, id := range b.Moves {
+		if m, exists := d.Move(id); exists && m.Active() && !m.Begun {
+			m.Begun, m.Turn = true, d.Time
+			d.putMove(m)
+			hasBegun = true
+		}
+	}
+	if !hasBegun {
+		return Stalef("none of the moves waits any more")
+	}
+	d.nextOperation()
+	return nil
+}

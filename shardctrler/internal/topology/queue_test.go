@@ -1,0 +1,465 @@
+package topology
+
+import (
+	"cmp"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// slowFleet is a fleet of feature level 6 in which no copy ends until the test says so.
+type slowFleet struct {
+	*fleet
+	caughtUp  map[raft.ReplicaKey]bool
+	ending    []OperationID
+	copiesMax uint64
+}
+
+func newSlowFleet(t *testing.T, nodes int, replicas, groups uint64) *slowFleet {
+	initCmd := Init{Shards: 1024, Replicas: replicas, Groups: groups, Level: protocol.Level6}
+	return &slowFleet{fleet: newFleet(t, initCmd, 10*gb, machines(nodes, "a", 4, 100*gb)), caughtUp: make(map[raft.ReplicaKey]bool)}
+}
+
+func (f *slowFleet) input() Observed {
+	o := f.plannerInput()
+	o.CopiesMax, o.Ending = f.copiesMax, f.ending
+	for _, g := range o.Groups {
+		for i, m := range g.Members {
+			if m.Learner && g.ID != raft.ConfigGroup && !f.caughtUp[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}] {
+				g.Members[i].Lag = -1
+			}
+		}
+	}
+	return o
+}
+
+// rest commits plans and carries out their operations until the planner waits for the copies. It returns the queue.
+func (f *slowFleet) rest() []Copy {
+	f.t.Helper()
+	for round := range 200 {
+		o := f.input()
+		planned := Plan(f.state, o)
+		if len(planned) == 0 {
+			return f.checkedQueue(o)
+		}
+		f.index++
+		next, answers, _ := apply(f.state, f.index, f.state.Time, []Command{CommitPlan(f.state, o, planned)})
+		if err := cmp.Or(answers[0].(Committed).Refused...); err != nil {
+			f.t.Fatalf("round %d: an operation of %+v is refused: %v", round, planned, err)
+		}
+		if difference, err := next.Decisions[len(next.Decisions)-1].Replay(); difference != "" || err != nil {
+			f.t.Fatalf("the replay differs: %s, %v", difference, err)
+		}
+		f.state = next
+		f.carryOutOperations()
+	}
+	f.t.Fatalf("planning does not rest: %+v", f.state.Events[len(f.state.Events)-10:])
+	return nil
+}
+
+func (f *slowFleet) carryOutOperations() {
+	for _, o := range slices.Clone(f.state.Operations) {
+		var outcome Command = Finish{Operation: o.ID, Done: true}
+		switch b := o.Body.(type) {
+		case ChangeMembership:
+			f.dryRun.members[b.Group] = slices.Clone(b.Members)
+			outcome = Observe{Group: b.Group, Epoch: b.Epoch + 1, Members: b.Members}
+		case TransferLeader:
+			f.leaders[b.Group] = b.To
+		}
+		f.mustOrder(outcome)
+	}
+}
+
+// checkedQueue returns the queue of a planner at rest, in which exactly those copies run that the queue says.
+func (f *slowFleet) checkedQueue(o Observed) []Copy {
+	f.t.Helper()
+	queue := Queue(f.state, o)
+	for i, c := range queue {
+		if c.Wait == Runs && (!c.Started || c.Held) {
+			f.t.Fatalf("%+v should run, but nothing starts it", c)
+		}
+		if c.Started && c.Wait.holds() && !c.Held {
+			f.t.Fatalf("%+v should wait, but nothing holds it", c)
+		}
+		if (c.Wait == Runs) != (c.WaitText() == "") || (i > 0 && c.Urgency < queue[i-1].Urgency) {
+			f.t.Fatalf("%+v is out of order, or waits for %q", c, c.WaitText())
+		}
+	}
+	return queue
+}
+
+func (f *slowFleet) lose(ids ...raft.NodeID) {
+	f.silence(time.Hour, func(n Node) bool { return slices.Contains(ids, n.ID) })
+}
+
+// finish lets copies end.
+func (f *slowFleet) finish(copies ...Copy) {
+	for _, c := range copies {
+		if c.Kind == ShardCopy {
+			f.mustOrder(ReportMove{Move: c.Move, State: MoveDone, Bytes: -1})
+		} else {
+			f.caughtUp[raft.ReplicaKey{Group: c.Group, Replica: c.Replica}] = true
+		}
+	}
+}
+
+// finishAll lets the running copies end until none is left, and calls check with each queue on the way.
+func (f *slowFleet) finishAll(check func(queue []Copy)) {
+	f.t.Helper()
+	for queue := f.rest(); len(queue) > 0; queue = f.rest() {
+		check(queue)
+		running := copiesWhere(queue, runs)
+		if len(running) == 0 {
+			f.t.Fatalf("nothing runs in the queue %+v", queue)
+		}
+		f.finish(running...)
+	}
+}
+
+func (f *slowFleet) addGroups(n int) {
+	c, err := AddGroupsCommand(f.state, f.input(), n, 0)
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	f.mustOrder(c)
+}
+
+// orderBeside orders a shard that is not due to move to take the same route as the copy c.
+func (f *slowFleet) orderBeside(c Copy) shardmap.ShardID {
+	shards := f.state.ShardsOf(c.From)
+	shard := shards[slices.IndexFunc(shards, func(s shardmap.ShardID) bool { return f.state.owners()[s] == c.From })]
+	f.mustOrder(OrderMove{Shard: shard, To: c.Group})
+	return shard
+}
+
+// fill makes the disk of a node report no free space.
+func (f *slowFleet) fill(id raft.NodeID) { f.observed.Nodes[id-1].Disk.Free = 0 }
+
+func runs(c Copy) bool   { return c.Wait == Runs }
+func isHeld(c Copy) bool { return c.Held }
+func isFor(u Urgency) func(Copy) bool {
+	return func(c Copy) bool { return c.Urgency == u }
+}
+
+func copiesWhere(queue []Copy, conditions ...func(Copy) bool) []Copy {
+	return slices.DeleteFunc(slices.Clone(queue), func(c Copy) bool {
+		return slices.ContainsFunc(conditions, func(holds func(Copy) bool) bool { return !holds(c) })
+	})
+}
+
+// nodesOfCopy returns the nodes that a running copy uses.
+func (f *slowFleet) nodesOfCopy(c Copy) []raft.NodeID {
+	if c.Kind == ReplicaCopy {
+		return []raft.NodeID{f.leader(c.Group), c.Node}
+	}
+	return slices.Concat(nodesOf(f.members(c.From)), nodesOf(f.members(c.Group)))
+}
+
+// checkRepairsFirst checks that no repair waits for less urgent work, or shares a node with it.
+func (f *slowFleet) checkRepairsFirst(queue []Copy) {
+	f.t.Helper()
+	incoming := make(map[raft.NodeID]int)
+	for _, repair := range copiesWhere(queue, isFor(UrgencyRepair), runs) {
+		incoming[repair.Node]++
+		for _, c := range copiesWhere(queue, runs) {
+			if nodes := f.nodesOfCopy(c); c.Urgency != UrgencyRepair && len(subtractNodes(nodes, f.nodesOfCopy(repair))) < len(nodes) {
+				f.t.Fatalf("%+v shares a node with the repair %+v", c, repair)
+			}
+		}
+	}
+	for _, c := range copiesWhere(queue, isFor(UrgencyRepair)) {
+		if incoming[c.Node] > incomingMax || (c.Wait != Runs && incoming[c.WaitNode] < incomingMax) {
+			f.t.Fatalf("the repair %+v waits for %q, and the nodes receive %v repairs", c, c.WaitText(), incoming)
+		}
+	}
+}
+
+func TestRepairsDisplaceADrain(t *testing.T) {
+	f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 24 /* groups */)
+	f.mustOrder(DrainNode{Node: 6})
+	if drains := copiesWhere(f.rest(), isFor(UrgencyDrain), runs); len(drains) < 4 {
+		t.Fatalf("only %+v run", drains)
+	}
+	f.lose(5)
+	queue := f.rest()
+	if repairs := copiesWhere(queue, isFor(UrgencyRepair)); len(repairs) != f.groupsOn(5) || repairs[0].CopiesLeft != 2 {
+		t.Errorf("node 5 had %d replicas, and the repairs are %+v", f.groupsOn(5), repairs)
+	}
+	if len(copiesWhere(queue, isFor(UrgencyDrain), isHeld)) == 0 {
+		t.Errorf("no copy of the drain is held in %+v", queue)
+	}
+	f.finishAll(f.checkRepairsFirst)
+	if left := f.groupsOn(5) + f.groupsOn(6); left > 0 {
+		t.Errorf("%d replicas are left on the lost and the drained node", left)
+	}
+}
+
+// groupsOn counts the data groups that have a replica on a node.
+func (f *slowFleet) groupsOn(node raft.NodeID) int {
+	return len(slices.DeleteFunc(slices.Clone(f.state.dataGroups()), func(g Group) bool { return !hasMember(g, node) }))
+}
+
+func TestRepairsDisplaceShardMoves(t *testing.T) {
+	f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 6 /* groups */)
+	f.addGroups(1)
+	f.rest()
+	f.lose(6)
+	queue := f.rest()
+	f.checkRepairsFirst(queue)
+	if len(copiesWhere(queue, isHeld)) == 0 {
+		t.Errorf("no move is held in %+v", queue[:10])
+	}
+}
+
+func TestTheFewestCopiesAreRepairedFirst(t *testing.T) {
+	f := newSlowFleet(t, 7 /* nodes */, 5 /* replicas */, 28 /* groups */)
+	f.lose(7)
+	f.rest()
+	f.lose(6)
+	f.finishAll(func(queue []Copy) {
+		for _, waiting := range copiesWhere(queue, isFor(UrgencyRepair), func(c Copy) bool { return !runs(c) }) {
+			for _, c := range copiesWhere(queue, runs) {
+				if c.Node == waiting.WaitNode && c.CopiesLeft > waiting.CopiesLeft {
+					t.Fatalf("%+v waits for %+v", waiting, c)
+				}
+			}
+		}
+	})
+}
+
+// A group needs no second learner for a repair if it has one for a drain, even if that one is held.
+func TestARepairTakesOverTheHeldCopyOfItsGroup(t *testing.T) {
+	f := newSlowFleet(t, 5 /* nodes */, 3 /* replicas */, 1 /* groups */)
+	voters := nodesOf(f.members(2))
+	f.mustOrder(DrainNode{Node: voters[0]})
+	f.rest()
+	f.mustOrder(PauseMoves{})
+	drain := f.rest()[0]
+	f.lose(voters[1])
+	queue := f.rest()
+	if len(queue) != 2 || !drain.Held || queue[0].Urgency != UrgencyRepair || queue[0].Replica != drain.Replica || !runs(queue[0]) || queue[1].Wait != WaitsForResume {
+		t.Fatalf("the drain was %+v, and the queue is %+v", drain, queue)
+	}
+	f.finish(queue[0])
+	f.rest()
+	if got, want := nodesOf(f.members(2)), slices.Sorted(slices.Values([]raft.NodeID{voters[0], voters[2], drain.Node})); !slices.Equal(got, want) {
+		t.Errorf("the group is on %v, want %v", got, want)
+	}
+}
+
+func TestARepairEndsBesideAHeldCopyOfItsGroup(t *testing.T) {
+	f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 1 /* groups */)
+	voters := nodesOf(f.members(2))
+	f.mustOrder(DrainNode{Node: voters[0]})
+	f.mustOrder(DrainNode{Node: voters[1]})
+	f.rest()
+	f.mustOrder(PauseMoves{})
+	f.lose(voters[1])
+	before := f.rest()
+	f.finish(before[0])
+	after := f.rest()
+	if len(after) != 1 || after[0].Replica != before[1].Replica || !after[0].Held || slices.Contains(nodesOf(f.members(2)), voters[1]) {
+		t.Errorf("the queue was %+v and is %+v, and the members are %s", before, after, membersText(f.members(2)))
+	}
+}
+
+func TestAnOrderDisplacesBalancing(t *testing.T) {
+	f := newSlowFleet(t, 3 /* nodes */, 3 /* replicas */, 1 /* groups */)
+	f.addGroups(1)
+	running := copiesWhere(f.rest(), runs)
+	if len(running) != MovesPerGroup || len(f.state.MovingShards()) != movesMax {
+		t.Fatalf("%d of %d moves run", len(running), len(f.state.MovingShards()))
+	}
+	shard := f.orderBeside(running[0])
+	queue := f.rest()
+	held := copiesWhere(queue, isHeld)
+	if queue[0].Shard != shard || !runs(queue[0]) || len(held) != 1 || held[0].Move != running[1].Move || held[0].Wait != WaitsForGroupLimit {
+		t.Fatalf("after the order for shard %d, the queue begins with %+v", shard, queue[:4])
+	}
+	f.finish(queue[0])
+	if again := copiesWhere(f.rest(), runs); !slices.Equal(again, running) {
+		t.Errorf("after the order, %+v run, want %+v again", again, running)
+	}
+}
+
+func TestAnOrderedReplicaDisplacesADrain(t *testing.T) {
+	f := newSlowFleet(t, 4 /* nodes */, 3 /* replicas */, 8 /* groups */)
+	f.join(machine{"a", 4, 100 * gb})
+	f.mustOrder(DrainNode{Node: 4})
+	onNewNode := func(c Copy) bool { return c.Node == 5 }
+	if drains := copiesWhere(f.rest(), onNewNode, runs); len(drains) != incomingMax {
+		t.Fatalf("the new node receives %+v", drains)
+	}
+	g := f.state.Groups[slices.IndexFunc(f.state.Groups, func(g Group) bool { return g.ID != raft.ConfigGroup && !hasMember(g, 4) })]
+	f.mustOrder(MoveReplica{Group: g.ID, From: g.Members[0].Node, To: 5})
+	queue := copiesWhere(f.rest(), onNewNode)
+	if len(queue) != 3 || queue[0].Group != g.ID || queue[0].Urgency != UrgencyOrder || !runs(queue[0]) || !runs(queue[1]) || !queue[2].Held {
+		t.Fatalf("after the order for group %d, the new node has the copies %+v", g.ID, queue)
+	}
+	f.mustOrder(PauseMoves{})
+	if order := f.rest()[0]; !order.Held {
+		t.Errorf("during the pause, the order is %+v", order)
+	}
+}
+
+func TestNothingHoldsAMoveThatIsEnding(t *testing.T) {
+	f := newSlowFleet(t, 4 /* nodes */, 3 /* replicas */, 1 /* groups */)
+	f.addGroups(1)
+	running := copiesWhere(f.rest(), runs, func(c Copy) bool { return c.Kind == ShardCopy })
+	f.ending = []OperationID{running[0].Move}
+	f.mustOrder(ReportMove{Move: running[1].Move, State: MoveServed, Bytes: -1})
+	f.orderBeside(running[0])
+	if order := f.rest()[0]; order.Wait != WaitsForGroupLimit {
+		t.Errorf("the order is %+v, want it to wait for the two moves", order)
+	}
+	f.lose(nodesOf(f.members(2))[2])
+	if f.rest(); len(f.state.Holds.Moves) > 0 {
+		t.Errorf("a repair holds the moves %v", f.state.Holds.Moves)
+	}
+	f.mustOrder(PauseMoves{})
+	if f.rest(); !slices.Equal(f.state.Holds.Moves, []OperationID{running[1].Move}) {
+		t.Errorf("a pause holds the moves %v, want only the one that is being verified", f.state.Holds.Moves)
+	}
+}
+
+func TestAFullDiskHoldsUpNoOtherMove(t *testing.T) {
+	f := newSlowFleet(t, 3 /* nodes */, 1 /* replicas */, 3 /* groups */)
+	shards := f.state.ShardsOf(2)
+	for _, shard := range shards[:MovesPerGroup+1] {
+		f.mustOrder(OrderMove{Shard: shard, To: 3})
+	}
+	stuck := copiesWhere(f.rest(), runs)
+	f.fill(f.members(3)[0].Node)
+	for _, c := range stuck {
+		f.mustOrder(StallMove{Move: c.Move, Stalled: true})
+	}
+	f.mustOrder(Commit{Operations: []Operation{{Body: Reassign{Config: f.state.Config().Num, Shards: []Reassigned{{shards[9], 4}}}}}})
+	for _, c := range f.rest() {
+		if want := map[raft.GroupID]Wait{3: WaitsForDisk, 4: Runs}[c.Group]; c.Kind == ShardCopy && c.Wait != want {
+			t.Errorf("%+v waits for %q", c, c.WaitText())
+		}
+	}
+}
+
+func TestARepairLeavesAFullDisk(t *testing.T) {
+	f := newSlowFleet(t, 5 /* nodes */, 3 /* replicas */, 1 /* groups */)
+	f.lose(nodesOf(f.members(2))[2])
+	first := f.rest()[0]
+	f.fill(first.Node)
+	if second := f.rest()[0]; second.Node == first.Node || !runs(second) {
+		t.Errorf("the repair was %+v, and is %+v", first, second)
+	}
+}
+
+func TestARepairTakesTheRoomOfADrain(t *testing.T) {
+	f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 2 /* groups */)
+	// Only the new node has room, and only for one of the groups.
+	f.join(machine{"a", 4, 8 * gb})
+	f.mustOrder(DrainNode{Node: nodesOf(f.members(2))[0]})
+	for id := range raft.NodeID(6) {
+		f.observed.Nodes[id].Disk.Free = 2 * gb
+	}
+	if drain := f.rest()[0]; drain.Group != 2 || drain.Node != 7 {
+		t.Fatalf("the drain is %+v", drain)
+	}
+	f.lose(nodesOf(f.members(3))[0])
+	if queue := f.rest(); queue[0].Group != 3 || queue[0].Node != 7 || !runs(queue[0]) || queue[1].Wait != WaitsForDisk || queue[1].Started {
+		t.Errorf("the queue is %+v", queue)
+	}
+}
+
+func TestTheNumberOfCopiesIsAnInput(t *testing.T) {
+	f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 12 /* groups */)
+	f.mustOrder(DrainNode{Node: 6})
+	f.addGroups(4)
+	for _, f.copiesMax = range []uint64{3, 9, 1} {
+		running := copiesWhere(f.rest(), runs)
+		if len(running) != int(f.copiesMax) || running[0].Urgency != UrgencyDrain {
+			t.Errorf("with a limit of %d, %+v run", f.copiesMax, running)
+		}
+	}
+	f.lose(5)
+	queue := f.rest()
+	f.checkRepairsFirst(queue)
+	if running := copiesWhere(queue, runs); len(running) < 2 || len(copiesWhere(running, isFor(UrgencyRepair))) < len(running) {
+		t.Errorf("%+v run, want several repairs and nothing else", running)
+	}
+}
+
+func TestAPauseHoldsAllButRepairs(t *testing.T) {
+	f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 6 /* groups */)
+	f.mustOrder(DrainNode{Node: 6})
+	f.addGroups(1)
+	before := copiesWhere(f.rest(), runs)
+	f.mustOrder(PauseMoves{})
+	f.join(machines(2, "a", 4, 100*gb)...)
+	if queue := f.rest(); len(copiesWhere(queue, runs)) > 0 || len(copiesWhere(queue, func(c Copy) bool { return c.Started })) != len(before) {
+		t.Fatalf("during the pause, the queue begins with %+v", queue[:10])
+	}
+	f.mustOrder(ResumeMoves{})
+	if after := copiesWhere(f.rest(), runs); len(copiesWhere(before, func(c Copy) bool { return !slices.Contains(after, c) })) > 0 {
+		t.Fatalf("%+v ran before the pause, and %+v after it", before, after)
+	}
+	f.mustOrder(PauseMoves{})
+	f.lose(5)
+	if running := copiesWhere(f.rest(), runs); len(running) == 0 || len(copiesWhere(running, isFor(UrgencyRepair))) < len(running) {
+		t.Errorf("%+v run, want repairs and nothing else", running)
+	}
+}
+
+func TestCancelledCopiesStayCancelled(t *testing.T) {
+	f := newSlowFleet(t, 4 /* nodes */, 3 /* replicas */, 8 /* groups */)
+	f.join(machines(2, "a", 4, 100*gb)...)
+	f.rest()
+	f.mustOrder(DrainNode{Node: 4})
+	f.mustOrder(Set{Name: SettingGroups, Number: 1})
+	f.rest()
+	f.mustOrder(CancelAllMoves{})
+	for _, m := range f.state.MovingShards() {
+		f.mustOrder(ReportMove{Move: m.ID, State: MoveCancelled, Bytes: -1})
+	}
+	config, queue := f.state.Config().Num, f.rest()
+	isCancelled := func(c Copy) bool { return c.Wait == WaitsForCancellation && !c.Started }
+	if len(queue) == 0 || len(copiesWhere(queue, isCancelled)) < len(queue) || f.state.MembershipsChanging() || f.state.Config().Num != config {
+		t.Fatalf("after the cancellation, the queue is %+v", queue)
+	}
+	f.mustOrder(OrderMove{Shard: f.state.ShardsOf(2)[0], To: 3})
+	f.mustOrder(DrainNode{Node: 4})
+	if queue = f.rest(); !runs(queue[0]) || len(copiesWhere(queue, isFor(UrgencyDrain), runs)) == 0 {
+		t.Errorf("after new orders, the queue is %+v", queue)
+	}
+}
+
+// A new leader of the config group has no reports at first. It must not release or start anything because of that.
+func TestMissingReportsChangeNoCopy(t *testing.T) {
+	f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 24 /* groups */)
+	f.mustOrder(DrainNode{Node: 6})
+	f.addGroups(1)
+	f.rest()
+	f.lose(5)
+	f.rest()
+	o := f.input()
+	o.Groups = o.Groups[:1]
+	if planned := Plan(f.state, o); len(planned) > 0 {
+		t.Errorf("without reports, the plan is %+v", planned)
+	}
+}
+
+// The moves that wait when the feature level rises are begun by the queue.
+func TestTheQueueTakesOverAfterAnUpgrade(t *testing.T) {
+	f := &slowFleet{fleet: newFleet(t, Init{Shards: 16, Replicas: 3, Groups: 1}, gb, machines(3, "a", 4, 100*gb))}
+	f.addGroups(1)
+	if queue := f.rest(); queue != nil || len(f.state.MovesUnderWay()) != MovesPerGroup {
+		t.Fatalf("at level 5, the queue is %+v, and %d moves run", queue, len(f.state.MovesUnderWay()))
+	}
+	f.mustOrder(RaiseLevel{Level: protocol.Level6, Nodes: []raft.NodeID{1, 2, 3}})
+	f.finishAll(func([]Copy) {})
+	if shards := f.state.ShardsOf(3); len(shards) != 8 {
+		t.Errorf("the new group has the shards %v, want 8", shards)
+	}
+}
