@@ -60,6 +60,7 @@ func (n *Node) kvOptions() shardkv.Options {
 			}
 			return 0
 		},
+		IsMoveHeld: n.view.IsMoveHeld,
 		MovePaused: n.metrics.MovePaused,
 		Logger:     n.logger,
 	}

@@ -41,7 +41,9 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/rejoin"
 	"github.com/flotilla-kv/flotilla/node/internal/restartcheck"
 	"github.com/flotilla-kv/flotilla/node/internal/security"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/raft/transport"
 	"github.com/flotilla-kv/flotilla/shardctrler"
@@ -203,6 +205,9 @@ func (n *Node) open() error {
 
 // openNetwork opens the parts that reach other nodes, and those that need only their pings.
 func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (err error) {
+	// The host limits the snapshots that it sends. The transport must also admit those that the host keeps open while
+	// they are held.
+	limits := transport.Limits{AllQueuesBytes: memory.SendQueuesBytes(n.admission.Budget()), SnapshotSendsMax: 2 * multiraft.ParkedSnapshotsMax}
 	n.transport, err = transport.New(transport.Options{
 		Logger:      n.logger,
 		Credentials: n.security.Credentials(),
@@ -210,9 +215,11 @@ func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (
 		Wall:        n.clock.Now,
 		Dial:        n.env.dial,
 		Levels:      n.levels,
-		Limits:      transport.Limits{AllQueuesBytes: memory.SendQueuesBytes(n.admission.Budget())},
+		Limits:      limits,
 		ReuseChunks: true,
 		OnTwin:      func(err error) { n.fail(fmt.Errorf("data dir %s: %w", n.options.DataDir, err)) },
+
+		IsSnapshotHeld: func(key raft.ReplicaKey) bool { return n.view.IsReplicaHeld(key) },
 	})
 	if err != nil {
 		return err

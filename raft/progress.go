@@ -45,6 +45,8 @@ type progress struct {
 	probeAge int
 	// snapshotRequested is true in state Snapshot once the driver has been asked to send a snapshot.
 	snapshotRequested bool
+	// skipsLog is true for a learner that gets a snapshot because of Options.SnapshotLearners.
+	skipsLog bool
 	// window tracks the messages in flight in state Replicate.
 	window window
 
@@ -81,6 +83,9 @@ func (p *progress) probe(next Index) {
 	p.snapshotRequested = false
 	p.window.clear()
 }
+
+// awaitsFirstSnapshot reports whether the follower needs a snapshot although the log may have all its entries.
+func (p *progress) awaitsFirstSnapshot() bool { return p.skipsLog && p.match == 0 }
 
 // mayAppend reports whether entries may be sent now.
 func (p *progress) mayAppend(o *Options) bool {

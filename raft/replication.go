@@ -229,6 +229,12 @@ func (r *Raft) sendEntries(p *progress) bool {
 	if err == nil {
 		var es []Entry
 		es, err = r.log.entries(p.next, r.log.last+1, r.options.MaxAppendBytes)
+		isLongLog := err == nil && p.next == 1 && Index(len(es)) < r.log.last
+		if isLongLog && r.options.SnapshotLearners && !r.memberships.current().IsVoter(p.member.Replica) {
+			p.skipsLog = true
+			r.requestSnapshot(p)
+			return false
+		}
 		if err == nil && len(es) > 0 {
 			r.sendAppend(p, p.next-1, prevTerm, es)
 			bytes := 0

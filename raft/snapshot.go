@@ -36,7 +36,7 @@ func (r *Raft) SnapshotDone(to ReplicaID, index Index, ok bool) {
 // maybeEndSnapshot moves a follower from state Snapshot to Replicate once our log
 // has its next entry. It does not matter how the follower has caught up.
 func (r *Raft) maybeEndSnapshot(p *progress) {
-	if p.state == Snapshot && p.match+1 >= r.log.firstIndex() {
+	if p.state == Snapshot && p.match+1 >= r.log.firstIndex() && !p.awaitsFirstSnapshot() {
 		p.probe(p.match + 1)
 		p.state = Replicate
 	}

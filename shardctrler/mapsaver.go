@@ -3,6 +3,7 @@ package shardctrler
 import (
 	"context"
 	"log/slog"
+	"reflect"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -67,13 +68,16 @@ func (s *mapSaver) maybeSave(now time.Time, m *shardmap.Map, self raft.NodeID) (
 
 // isUrgent reports whether the change from the old map to m must be saved at once. That is so if it changes something
 // that a restarted node needs before it can fetch a newer map: the cluster ID, the feature level, the users, the
-// settings, the addresses of nodes, or the members of the config group and of the node's own groups.
+// settings, a pause, the addresses of nodes, or the members of the config group and of the node's own groups.
 func isUrgent(old, m *shardmap.Map, self raft.NodeID) bool {
 	sameNode := func(a, b shardmap.Node) bool {
 		a.State = b.State
 		return a == b
 	}
 	sameMembers := func(a, b shardmap.Group) bool { return a.ID == b.ID && slices.Equal(a.Members, b.Members) }
+	if m.Holds.Pause.IsOn() && !reflect.DeepEqual(old.Holds, m.Holds) {
+		return true
+	}
 	return old.ClusterID != m.ClusterID || old.Access.Revision != m.Access.Revision || old.Level != m.Level || old.ClusterName != m.ClusterName ||
 		old.RightsTimeout != m.RightsTimeout || old.MasterName != m.MasterName || old.VerifyEvery != m.VerifyEvery ||
 		old.Access.Enforced != m.Access.Enforced || !slices.Equal(old.Access.Users, m.Access.Users) ||

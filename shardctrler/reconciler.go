@@ -121,6 +121,7 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 	out.Commands = append(out.Commands, topology.MembershipCommands(in.State, observed)...)
 	out.Commands = append(out.Commands, probationCommands(in)...)
 	out.Commands = append(out.Commands, r.absenceCommands(in)...)
+	expireHolds(in, &out)
 	if len(out.Commands) == 0 {
 		var planned []topology.Operation
 		if planned, r.notes = topology.PlanWithNotes(in.State, observed); len(planned) > 0 {

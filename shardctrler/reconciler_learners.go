@@ -58,8 +58,9 @@ func (l learnerProgress) isStalled(now time.Time) bool {
 	return now.Sub(l.progressAt) >= min(max(learnerTimeout, l.progressAt.Sub(l.began)/10), learnerTimeoutMax)
 }
 
-// markStalled marks the learners that have made no progress for a long time.
-func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup, reports []*flotillav1.NodeReport) {
+// markStalled marks the learners that have made no progress for a long time. The record of a held learner begins
+// anew, because its snapshot may have to start over.
+func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup, reports []*flotillav1.NodeReport, holds *topology.Holds) {
 	copies := reportedCopies(reports)
 	current := make(map[raft.ReplicaKey]learnerProgress)
 	for _, g := range groups {
@@ -70,7 +71,10 @@ func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup,
 			key := raft.ReplicaKey{Group: g.ID, Replica: m.Replica}
 			l, known := r.learners[key]
 			if !known {
-				l = learnerProgress{lag: m.Lag, began: now, progressAt: now}
+				l.began = now
+			}
+			if !known || holds.HasReplica(key) {
+				l = learnerProgress{lag: m.Lag, began: l.began, progressAt: now}
 			}
 			current[key] = l.withReport(now, m.Lag, copies[key])
 			g.Members[i].Stalled = current[key].isStalled(now)

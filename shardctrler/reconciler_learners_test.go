@@ -47,7 +47,7 @@ func TestALearnerStallsOnlyWithoutProgress(t *testing.T) {
 				report.Snapshots = append(report.Snapshots, p)
 			}
 			groups := []topology.ObservedGroup{{ID: 2, Members: []topology.ObservedMember{{Member: shardmap.Member{Replica: 4, Learner: true}, Lag: lag}}}}
-			r.markStalled(time.Unix(s, 0), groups, []*flotillav1.NodeReport{nil, report})
+			r.markStalled(time.Unix(s, 0), groups, []*flotillav1.NodeReport{nil, report}, new(topology.Holds))
 			if groups[0].Members[0].Stalled {
 				stallsAt = s
 			}
@@ -65,5 +65,22 @@ func TestEntriesInFlightDoNotCountAsLag(t *testing.T) {
 	report := groupReport(st, true /* born */)
 	if shownLag, plannerLag := report.Replicas[1].MatchLag, observedGroup(report).Members[1].Lag; shownLag != 500 || plannerLag != 20 {
 		t.Errorf("a status shows a lag of %d, and the planner sees %d", shownLag, plannerLag)
+	}
+}
+
+// A held snapshot may be given up, so its next attempt counts from the beginning.
+func TestAHeldLearnerDoesNotStall(t *testing.T) {
+	var r Reconciler
+	for s := int64(0); s < 10_000; s++ {
+		holds, received := new(topology.Holds), s%1000
+		if received >= 200 {
+			holds.Replicas, received = []raft.ReplicaKey{{Group: 2, Replica: 4}}, 0
+		}
+		report := &flotillav1.NodeReport{Snapshots: []*flotillav1.SnapshotProgress{{Group: 2, ReplicaId: 4, ReceivedBytes: received}}}
+		groups := []topology.ObservedGroup{{ID: 2, Members: []topology.ObservedMember{{Member: shardmap.Member{Replica: 4, Learner: true}, Lag: 1000 + s}}}}
+		r.markStalled(time.Unix(s, 0), groups, []*flotillav1.NodeReport{report}, holds)
+		if groups[0].Members[0].Stalled {
+			t.Fatalf("stalled after %d s", s)
+		}
 	}
 }

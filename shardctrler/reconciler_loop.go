@@ -209,7 +209,7 @@ func pollInterval(in TurnInput) time.Duration {
 	if _, pending := in.State.PendingFor(raft.ConfigGroup); pending || len(in.Config.Membership.Learners) > 0 {
 		return configPollEvery
 	}
-	if in.State.MembershipsChanging() {
+	if needsQuickReports(in.State) {
 		return observeEveryChanging
 	}
 	return turnEvery
@@ -262,7 +262,7 @@ func (l *reconcilerLoop) send(ctx context.Context, s Send) {
 // askReports asks all nodes for reports in the background, if it is time.
 func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *topology.State) {
 	interval := observeEvery + l.calmDelay(now, state)
-	if state.MembershipsChanging() {
+	if needsQuickReports(state) {
 		interval = observeEveryChanging + time.Duration(len(state.Groups))*calmDelayPerGroup/40
 	}
 	if l.awaitsReport(now, state) {

@@ -49,7 +49,7 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 		_, held := r.heldUntil[g.ID]
 		g.Hold = held || in.Now.Sub(r.ledSince(in.Now, g)) < newLeaderGrace
 	}
-	r.markStalled(in.Now, o.Groups, in.Reports)
+	r.markStalled(in.Now, o.Groups, in.Reports, &in.State.Holds)
 	r.markUnrepaired(in, o.Groups)
 	r.measureOverload(in, o)
 	if configNum := in.State.Config().Num; configNum != r.config || r.lastMoved.IsZero() || len(in.State.MovingShards()) > 0 {

@@ -75,8 +75,12 @@ func (l *reconcilerLoop) measureProgress(ctx context.Context, reports []*flotill
 		w.lastRunning = time.Time{}
 		w.forecast = topology.Foresight{}
 	}
+	isHeld := isEverythingHeld(s)
+	if isHeld {
+		w.meter.grewAt, w.meter.advancedAt = now, now // Held copies are not stalled.
+	}
 	p := w.meter.update(now, copies.openCopies, copies.hasArrived, copies.work)
-	p.Paused = !isRunning
+	p.Paused = !isRunning || isHeld
 	l.c.setProgress(l.term, p)
 }
 

@@ -81,6 +81,9 @@ func (r *Reconciler) send(in TurnInput, observed topology.Observed, out *TurnOut
 	slices.SortStableFunc(moves, func(a, b topology.Move) int { return cmp.Compare(sendLimit(b), sendLimit(a)) })
 	for _, m := range moves {
 		a := r.sendStateOf(in.Now, m.ID)
+		if in.State.Holds.HasMove(m.ID) {
+			a.progress.advancedAt = in.Now // A held move is not stalled.
+		}
 		if running < sendLimit(m) && a.isDue(in.Now) {
 			running++
 			out.Sends = append(out.Sends, a.begin(in.Now, a.nextNode(in.State, observed, m.To), importRequest(in.State, m)))

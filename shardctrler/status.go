@@ -51,6 +51,9 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	if c.options.Warnings != nil {
 		report.Warnings = c.options.Warnings()
 	}
+	if m := c.maps.Current(); m != nil {
+		report.MapRevision = m.Revision
+	}
 	report.UptimeMs = time.Since(c.started).Milliseconds()
 	c.addOwnHealth(report)
 	if c.options.Failures != nil {
@@ -230,6 +233,7 @@ func StatusOf(m *shardmap.Map, answers []*flotillav1.NodeReport) *flotillav1.Clu
 // reconciler is waiting for.
 func combineReports(m *shardmap.Map, reports []nodeResponse, groups []*flotillav1.GroupStatus, waits []string) *flotillav1.ClusterStatus {
 	s := &flotillav1.ClusterStatus{Level: max(protocol.Lowest, m.Level), ClusterId: m.ClusterID, ConfigNum: uint64(m.Config), ShardsTotal: uint64(len(m.Shards)), Groups: groups}
+	s.Holds = mapcodec.EncodeHolds(m.Holds)
 	s.ClusterName, s.Hash = m.ClusterName, flotillav1.KeyHash(m.Hash)
 	for i, n := range m.Nodes {
 		s.Nodes = append(s.Nodes, nodeStatus(n, reports[i].report))

@@ -84,6 +84,8 @@ func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func
 		p.propose(machine.MoveTakeBack, respondOK)
 	case flotillav1.PullRequest_WANT_DELETE:
 		p.deleteCopy()
+	case flotillav1.PullRequest_WANT_BACKLOG:
+		p.answer(p.readBacklog())
 	case flotillav1.PullRequest_WANT_SCAN, flotillav1.PullRequest_WANT_TOUCHED, flotillav1.PullRequest_WANT_HAND_OFF:
 		p.servePage()
 	default:
@@ -120,6 +122,15 @@ func (p *pullRequest) servePage() {
 func (p *pullRequest) export() (machine.ExportStatus, bool) {
 	x, exporting := p.group.machine.currentMoves().FindExport(shardmap.ShardID(p.GetShard()))
 	return x, exporting && x.Record.Migration == machine.MigrationID(p.GetMigration())
+}
+
+// readBacklog estimates how much this group has recorded about the changes since the move began.
+func (p *pullRequest) readBacklog() (r *flotillav1.PullResponse, err error) {
+	r = new(flotillav1.PullResponse)
+	if export, known := p.export(); known {
+		r.BacklogBytes, err = machine.EstimateTouches(p.group.replica, &export)
+	}
+	return r, err
 }
 
 // whenCurrent calls the function proceed when this replica has applied all committed entries. A new leader

@@ -138,6 +138,7 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, status *mac
 	if s.options.FullDisks != nil {
 		target.FullDisks = s.options.FullDisks(g.id)
 	}
+	target.IsHeld = s.options.IsMoveHeld != nil && s.options.IsMoveHeld(uint64(id.Move))
 	s.drivers.mu.Lock()
 	importer := s.drivers.importers.Importer(id, s.options.Limits.ComparedPages)
 	action := importer.Next(now, target)

@@ -83,7 +83,10 @@ type Options struct {
 	// FullDisks names the nodes of a group that have no disk space for new data, or returns "". Moves into such a group
 	// pause. It must not block, and may be nil.
 	FullDisks func(raft.GroupID) string
-	Logger    *slog.Logger
+	// IsMoveHeld reports whether the move with the given ID must wait. The move then copies nothing, unless it is
+	// catching up or handing off. It must not block, and may be nil.
+	IsMoveHeld func(move uint64) bool
+	Logger     *slog.Logger
 	// Random returns random numbers. It may be called concurrently. If it is nil, they are those of math/rand.
 	Random func() uint64
 	// Manual is true for a server that has no goroutines. The caller drives it with RunOnce.

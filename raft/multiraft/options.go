@@ -67,6 +67,14 @@ type Options struct {
 	Lateness func() time.Duration
 	// CampaignsLast, if set, reports whether the replicas of other nodes should stand for election first. It must not block.
 	CampaignsLast func() bool
+	// IsHeld, if set, reports whether the snapshot for a learner must wait. It must not block. A running transfer then
+	// sends no data, and later continues where it stopped; holds.go has the limits. Only snapshots can be held, so with
+	// this option a new learner gets a snapshot instead of a long log, except in the config group. With Manual, IsHeld
+	// also requires the options Go and Sleep.
+	IsHeld func(learner raft.ReplicaKey) bool
+	// OnCatchUp, if set, receives the size of the entries that are sent to a learner after its snapshot, until it has
+	// caught up. It must not block.
+	OnCatchUp func(bytes int)
 	// OnFatal is called once with the reason if the host stops by itself. It runs in a goroutine of
 	// its own, except with Manual.
 	OnFatal func(error)

@@ -68,8 +68,7 @@ func (s *snapshotSender) queued() (result []SnapshotProgress) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, request := range slices.Concat(s.waiting, s.comparing) {
-		voters := request.r.voters.Load()
-		if isVoter := voters != nil && slices.Contains(*voters, request.to.Node); !isVoter && !request.failed && s.h.alive(request.to.Node) {
+		if !request.isForVoter() && !request.failed && s.h.alive(request.to.Node) {
 			result = append(result, SnapshotProgress{For: raft.ReplicaKey{Group: request.r.key.Group, Replica: request.to.Replica}, Queued: true})
 		}
 	}

@@ -1,6 +1,7 @@
 package multiraft
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -54,6 +55,8 @@ type snapshotSender struct {
 	closed bool
 	// comparing lists the sends that wait while the leader compares its state with other replicas; see mayOverwrite.
 	comparing []sendRequest
+	// parked lists the transfers that are held. They do not count as running.
+	parked []*learnerTransfer
 }
 
 // sendMarks maps each follower to the index of the snapshot that is being sent to it, or to 0 if the transfer has not
@@ -99,7 +102,7 @@ func (s *snapshotSender) startDue() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := range s.waiting {
-		if s.running == s.runningMax || s.closed {
+		if s.running >= s.runningMax || s.closed {
 			return
 		}
 		if s.canBegin(&s.waiting[i], now) {
@@ -110,9 +113,9 @@ func (s *snapshotSender) startDue() {
 	}
 }
 
-// canBegin reports whether a send is due and its receiver is alive.
+// canBegin reports whether a send is due and not held, and its receiver is alive.
 func (s *snapshotSender) canBegin(req *sendRequest, now time.Time) bool {
-	return !now.Before(req.notBefore) && s.h.alive(req.to.Node)
+	return !now.Before(req.notBefore) && s.h.alive(req.to.Node) && !req.isHeld()
 }
 
 // loop streams snapshots until no send can begin.
@@ -163,6 +166,9 @@ func (s *snapshotSender) sendNext() bool {
 		s.h.stats.snapshotsSent.Add(1)
 		s.h.log.Info("snapshot sent", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "index", index)
 		s.reportResult(req, index, true /* ok */)
+	case errors.Is(err, errGivenUp):
+		s.h.log.Info("snapshot given up", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
+		s.retryLater(req)
 	case errors.Is(err, transport.ErrSnapshotRefused):
 		s.h.log.Info("snapshot refused by follower", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
 		s.reportResult(req, index, false /* ok */)
@@ -179,7 +185,7 @@ func (s *snapshotSender) nextDue() (sendRequest, bool) {
 	now := s.h.now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed {
+	if s.closed || s.running > s.runningMax {
 		return sendRequest{}, false
 	}
 	for i, req := range s.waiting {
@@ -207,7 +213,13 @@ func (s *snapshotSender) stream(req sendRequest, isWitnessed bool) (raft.Index, 
 		Term: req.r.published.Load().Term, Mark: snapshot.Mark, Unconfirmed: req.r.state.Unconfirmed(), Witnessed: isWitnessed,
 	}
 	s.h.log.Info("sending snapshot", "group", header.Group, "to", header.To, "peer", req.to.Node, "index", snapshot.Mark.Index)
-	return snapshot.Mark.Index, s.h.opts.Transport.SendSnapshot(s.ctx, req.to.Node, header, snapshot.Next)
+	if s.h.opts.IsHeld == nil || req.isForVoter() {
+		return snapshot.Mark.Index, s.h.opts.Transport.SendSnapshot(s.ctx, req.to.Node, header, snapshot.Next)
+	}
+	transfer := &learnerTransfer{sender: s, request: req, snapshot: snapshot}
+	defer transfer.unpark()
+	err = s.h.opts.Transport.SendSnapshot(s.ctx, req.to.Node, header, transfer.next)
+	return snapshot.Mark.Index, cmp.Or(transfer.endReason, err)
 }
 
 // retryLater schedules another attempt after a failure.

@@ -133,6 +133,7 @@ func (t *trimmer) trim() {
 	defer func() { t.scanPause = min(scanPauseFactor*t.h.now().Sub(now), scanPauseMax) }()
 	sizes := t.h.opts.Log.Sizes()
 	t.h.limitHaltedLogs(sizes)
+	t.h.snapshotSender.limitParkedLogs(sizes, t.diskFull.Load())
 	keepBytes := t.h.opts.Limits.LogKeepBytes
 	archiveBytes := t.archiveMax.Load()
 	if t.diskFull.Load() {

@@ -17,7 +17,7 @@ func (r *replica) mayOverwrite(ctx context.Context, request sendRequest) (isAllo
 		return true, false
 	}
 	defer h.snapshotSender.noteComparing(request)()
-	for ctx.Err() == nil {
+	for ctx.Err() == nil && !request.isHeld() {
 		var check repair.SnapshotCheck
 		action := repair.Refuse
 		r.worker.run(func() {

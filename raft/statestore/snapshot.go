@@ -111,6 +111,15 @@ func (s *Snapshot) fill() error {
 	return s.closeIter()
 }
 
+// Idle releases the memory that the snapshot pins in the store, until the next call of Next. Call it before a long
+// pause.
+func (s *Snapshot) Idle() {
+	if s.iter != nil && s.err == nil {
+		s.resumeKey = append(s.resumeKey[:0], s.iter.Key()...)
+		s.err = s.closeIter()
+	}
+}
+
 func (s *Snapshot) closeIter() (err error) {
 	if s.iter != nil {
 		err = s.iter.Close()

@@ -49,12 +49,30 @@ func (b *bucket) take(now time.Time, n int) (time.Duration, <-chan struct{}) {
 	if b.rate <= 0 {
 		return 0, nil
 	}
+	b.refill(now)
+	b.tokens -= float64(n)
+	return time.Duration(max(0, -b.tokens) / b.rate * float64(time.Second)), b.changed
+}
+
+// chargedDebtMax limits the debt that the method charge causes, to the amount that accrues in this time.
+const chargedDebtMax = 5 * time.Second
+
+// charge takes n bytes for a caller that does not wait.
+func (b *bucket) charge(now time.Time, n int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.rate > 0 {
+		b.refill(now)
+		b.tokens = min(b.tokens, max(b.tokens-float64(n), -b.rate*chargedDebtMax.Seconds()))
+	}
+}
+
+// refill adds the tokens that have accrued. The caller holds mu.
+func (b *bucket) refill(now time.Time) {
 	if !b.lastRefill.IsZero() {
 		b.tokens = min(b.rate*burstTime.Seconds(), b.tokens+max(0, now.Sub(b.lastRefill).Seconds())*b.rate)
 	}
 	b.lastRefill = now
-	b.tokens -= float64(n)
-	return time.Duration(max(0, -b.tokens) / b.rate * float64(time.Second)), b.changed
 }
 
 // wait returns when n bytes may be sent, or with the error of ctx.

@@ -70,6 +70,9 @@ type Options struct {
 	// ReuseChunks makes a chunk of an incoming snapshot valid only until the handler asks for the next chunk or
 	// returns. Set it if the handler keeps no chunks: it saves an allocation for each.
 	ReuseChunks bool
+	// IsSnapshotHeld, if set, reports whether the sender holds the snapshot for a replica of this node. Such a transfer
+	// does not count against Limits.SnapshotReceivesMax. It must not block.
+	IsSnapshotHeld func(raft.ReplicaKey) bool
 
 	// allQueues enforces Limits.AllQueuesBytes. withDefaults sets it.
 	allQueues *allQueues

@@ -204,7 +204,7 @@ func (r *snapshotReceiver) beginLocked(key transferKey, header SnapshotHeader, f
 		return nil, snapshotReply{refusal: refusalUnknown, message: "the receiver does not know this transfer, it may have expired"}
 	}
 	r.cancelReplacedLocked(header)
-	if r.active >= r.t.opts.Limits.SnapshotReceivesMax {
+	if r.active-r.countHeldLocked() >= r.t.opts.Limits.SnapshotReceivesMax {
 		r.cancelOneDetachedLocked()
 		return nil, snapshotReply{refusal: refusalBusy, message: "the receiver is busy with other snapshots"}
 	}
@@ -220,6 +220,17 @@ func (r *snapshotReceiver) beginLocked(key transferKey, header SnapshotHeader, f
 	r.t.counters.snapshotsReceiving.Add(1)
 	go r.install(tr)
 	return tr, snapshotReply{}
+}
+
+// countHeldLocked counts the active transfers that their senders hold.
+func (r *snapshotReceiver) countHeldLocked() (n int) {
+	isHeld := r.t.opts.IsSnapshotHeld
+	for _, tr := range r.transfers {
+		if isHeld != nil && !tr.isDone() && isHeld(raft.ReplicaKey{Group: tr.header.Group, Replica: tr.header.To}) {
+			n++
+		}
+	}
+	return n
 }
 
 // cancelReplacedLocked is called when a sender begins a transfer with the

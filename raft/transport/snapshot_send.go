@@ -59,6 +59,12 @@ func (t *Transport) SetSnapshotRate(bytesPerSecond int) {
 	t.snapshotsOut.bucket.setRate(cmp.Or(bytesPerSecond, t.opts.Limits.SnapshotBytesPerSecond))
 }
 
+// CountAgainstSnapshots counts bytes that were sent without waiting, such as the entries that follow a snapshot.
+// Snapshots wait in their place, but for a few seconds at most.
+func (t *Transport) CountAgainstSnapshots(bytes int) {
+	t.snapshotsOut.bucket.charge(t.opts.Clock(), bytes)
+}
+
 // SendSnapshot streams a snapshot to a node. It returns nil when the node has installed it. The function nextChunk
 // returns the chunks and then io.EOF. A chunk has at most SnapshotChunkBytesMax and must stay valid until the next
 // call. While SnapshotSendsMax transfers are in progress, SendSnapshot waits. If the stream breaks, it tries to resume
@@ -236,16 +242,18 @@ func (s *outgoingTransfer) sendChunks(ctx context.Context, stream snapshotClient
 
 type snapshotClient = grpc.BidiStreamingClient[flotillav1.SnapshotChunk, flotillav1.SnapshotReply]
 
+// sendChunk sends a chunk, and then waits as long as the rate demands. If it waited first, a chunk could still leave long
+// after the snapshot was held.
 func (s *outgoingTransfer) sendChunk(ctx context.Context, stream snapshotClient, c chunk) error {
-	if s.t.snapshotsOut.bucket.wait(ctx, s.t.opts.Clock(), len(c.data)) != nil {
-		// ctx is done, which the caller's loop will notice.
-		return nil
-	}
 	// After io.EOF, the caller gets the stream's actual error from the replies.
 	if err := stream.Send(c.encode()); err != nil && !errors.Is(err, io.EOF) {
 		return streamError(err)
 	}
 	s.t.counters.snapshotBytesSent.Add(uint64(len(c.data)))
+	if len(c.data) > 0 {
+		// The only error is that of ctx, which the caller's loop will notice.
+		_ = s.t.snapshotsOut.bucket.wait(ctx, s.t.opts.Clock(), len(c.data))
+	}
 	return nil
 }
 

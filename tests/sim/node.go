@@ -173,6 +173,8 @@ func (n *node) start() {
 		Random: rand.New(rand.NewPCG(w.options.Seed, uint64(n.num)<<32|n.boot)).Uint64,
 		Manual: true,
 		Limits: w.profile.shardLimits(),
+
+		IsMoveHeld: n.control.isMoveHeld,
 	})
 	w.note("start", n.num, n.boot, uint64(n.id), nil)
 	w.raft.restarted(n)
@@ -211,6 +213,7 @@ func (n *node) openHost() {
 		OnRepair:     n.onRepaired,
 		OnFatal:      func(err error) { proc.fatalErr = err },
 		Lateness:     n.lateness,
+		IsHeld:       n.control.isReplicaHeld,
 		Limits:       w.profile.multiraftLimits(),
 		Timing:       w.profile.timing(),
 	})
@@ -253,6 +256,14 @@ func (ctl *control) shardCount() int {
 		return 0
 	}
 	return len(ctl.shardMap.Shards)
+}
+
+func (ctl *control) isMoveHeld(id uint64) bool {
+	return ctl.shardMap != nil && ctl.shardMap.Holds.HasMove(id)
+}
+
+func (ctl *control) isReplicaHeld(key raft.ReplicaKey) bool {
+	return ctl.shardMap != nil && ctl.shardMap.Holds.HasReplica(key)
 }
 
 func (ctl *control) ownerOf(shard shardmap.ShardID) raft.GroupID {

@@ -111,3 +111,15 @@ func (v *View) OnProbation(self raft.NodeID) bool {
 	node, known := m.Node(self)
 	return known && node.OnProbation
 }
+
+// IsMoveHeld reports whether the map holds the move with the given ID.
+func (v *View) IsMoveHeld(id uint64) bool {
+	m := v.Map()
+	return m != nil && m.Holds.HasMove(id)
+}
+
+// IsReplicaHeld reports whether the map holds the snapshot for a learner.
+func (v *View) IsReplicaHeld(key raft.ReplicaKey) bool {
+	m := v.Map()
+	return m != nil && m.Holds.HasReplica(key)
+}

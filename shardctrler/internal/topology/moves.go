@@ -283,7 +283,11 @@ func (d *draft) reportMove(c ReportMove) error {
 		m.Ended = d.Time
 	}
 	d.putMove(m)
-	d.addMoveEvent(m, "move-"+m.State.String(), fmt.Sprintf("pause %d us, %d bytes", m.Pause, m.Bytes))
+	text := fmt.Sprintf("pause %d us, %d bytes", m.Pause, m.Bytes)
+	if m.State == MoveCancelled && !m.Cancel && d.Holds.HasMove(m.ID) {
+		text = "clients have changed too much while it was held; the planner orders it again"
+	}
+	d.addMoveEvent(m, "move-"+m.State.String(), text)
 	return nil
 }
 

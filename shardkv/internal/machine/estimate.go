@@ -46,6 +46,12 @@ func EstimateCopy(replica *statestore.Replica, c Copy) (int64, error) {
 	return replica.EstimateBytes(space, successor(space))
 }
 
+// EstimateTouches returns the size of an export's record of changes in the store's files.
+func EstimateTouches(replica *statestore.Replica, x *ExportStatus) (int64, error) {
+	space := appendSpace(nil, kindTouch, x.Shard, x.Record.Incarnation)
+	return replica.EstimateBytes(space, successor(space))
+}
+
 // ReadCostBytes is the number of bytes that take about as long to read as one small key.
 const ReadCostBytes = 1 << 10
 

@@ -91,6 +91,7 @@ type Importer struct {
 	// cancelRefused is true if the source had handed the shard off before it was asked to cancel.
 	cancelRefused bool
 	mismatch      mismatchState
+	hold          holdState
 
 	handOff struct {
 		// appliedAt is when the source applied HandOff, or zero if unknown.
@@ -150,10 +151,15 @@ type Target struct {
 	IsTimeAhead bool
 	// FullDisks names the nodes of the group that have no room for new data, or is "".
 	FullDisks string
+	// IsHeld is true if the config group wants the move to wait.
+	IsHeld bool
 }
 
 // Next decides what to do next.
 func (v *Importer) Next(now time.Time, target Target) Action {
+	if !v.mustWait(target) {
+		v.endHold()
+	}
 	switch {
 	case v.inFlight > 0:
 		return Action{}
@@ -172,7 +178,7 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 		return v.propose(target.NewEntry(machine.MoveDropImport))
 	case progress.Refused:
 		return v.ask(target, flotillav1.PullRequest_WANT_TAKE_BACK, nil)
-	case progress.Cancelled && !v.cancelRefused:
+	case (progress.Cancelled || v.hold.hasGivenUp) && !v.cancelRefused:
 		return v.ask(target, flotillav1.PullRequest_WANT_CANCEL, nil)
 	case progress.Unequal && progress.Attempt < attemptsMax:
 		nextAttempt := target.NewEntry(machine.MoveBeginImport)
@@ -192,6 +198,8 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 		}
 	}
 	switch {
+	case v.mustWait(target):
+		return v.waitWhileHeld(now, target)
 	case !progress.HasAllChunks && progress.Attempt == 1 && target.FullDisks != "":
 		// Only the first copy pauses. At any later step the source may have stopped serving the shard.
 		v.tryLater(now, "free disk space on %s", target.FullDisks)
@@ -244,6 +252,8 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 		c := target.NewEntry(machine.MoveCompared)
 		c.To = v.comparison.position
 		return v.propose(c)
+	case v.phase == comparingPages && v.mustWait(target):
+		return v.waitWhileHeld(now, target)
 	case v.phase == comparingPages:
 		return v.askForCopy(now, target, v.comparison.position)
 	case v.phase == comparingDigest:
@@ -287,6 +297,8 @@ func (v *Importer) OnResponse(now time.Time, q *flotillav1.PullRequest, r *floti
 	ok := r.GetCode() == flotillav1.Code_OK
 	hasSourceLostCopy := r.GetEnded() && v.sourceLost
 	switch want := q.GetWant(); {
+	case want == flotillav1.PullRequest_WANT_BACKLOG:
+		v.hold.backlogBytes = r.GetBacklogBytes() // After a failure it is 0 until the next check.
 	case r == nil:
 		v.tryLater(now, "group %d to answer", q.GetGroup())
 	case r.GetLevel() > protocol.Highest:
@@ -344,6 +356,9 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 	}
 	if r.GetHanded() != nil {
 		v.handOff.appliedAt = now.Add(-time.Duration(r.GetHanded().GetAgoUs()) * time.Microsecond)
+	}
+	if q.GetWant() != flotillav1.PullRequest_WANT_SCAN {
+		v.pace().countChanges(now, PageBytes(r))
 	}
 	switch {
 	case q.GetWant() == flotillav1.PullRequest_WANT_SCAN:

@@ -1,0 +1,158 @@
+package multiraft
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+)
+
+// A snapshot for a learner can be held; see Options.IsHeld. If it has not begun, it stays in the queue. Otherwise its
+// transfer is parked: it stays open and sends only empty chunks, so that it can continue where it stopped.
+//
+// A parked transfer does not count against Limits.SnapshotSendsMax. But it keeps the files of the snapshot, and the log
+// that follows it. So it is given up at the limits below, and begins again when the hold has ended.
+
+const (
+	// ParkedSnapshotsMax is how many held snapshots a host keeps open, in addition to Limits.SnapshotSendsMax. The
+	// transport must allow that many more.
+	ParkedSnapshotsMax = 8
+	// parkedTimeMax is how long a transfer stays parked.
+	parkedTimeMax = 6 * time.Hour
+	// parkedLogDivisor limits the logs of all groups with parked transfers to a part of Limits.LogKeepBytes.
+	parkedLogDivisor = 2
+	// parkedPause is the time between two empty chunks. They let the transport notice and mend a broken stream.
+	parkedPause = 250 * time.Millisecond
+)
+
+// errGivenUp is wrapped by each reason for which a transfer to a learner is given up.
+var errGivenUp = errors.New("given up")
+
+var (
+	errLearnerLeft   = fmt.Errorf("%w: the learner has left the group", errGivenUp)
+	errTooManyParked = fmt.Errorf("%w: too many snapshots are held", errGivenUp)
+	errParkedTooLong = fmt.Errorf("%w: the snapshot has been held for too long", errGivenUp)
+	errParkedLog     = fmt.Errorf("%w: the log that is kept for the held snapshot has no room", errGivenUp)
+)
+
+// learnerTransfer supplies the chunks of a snapshot for a learner.
+type learnerTransfer struct {
+	sender   *snapshotSender
+	request  sendRequest
+	snapshot *statestore.Snapshot
+	// parkedAt is when the transfer was parked. It is zero while the transfer runs.
+	parkedAt time.Time
+	// endReason is why the method next has given the transfer up, or nil.
+	endReason error
+	// lacksRoom is true once the trimmer wants the transfer given up. snapshotSender.mu guards it.
+	lacksRoom bool
+}
+
+// isForVoter reports whether the receiver of a snapshot votes.
+func (req *sendRequest) isForVoter() bool {
+	voters := req.r.voters.Load()
+	return voters != nil && slices.Contains(*voters, req.to.Node)
+}
+
+// isHeld reports whether a snapshot must wait. One for a voter never does, whatever an outdated hold says.
+func (req *sendRequest) isHeld() bool {
+	isHeld := req.r.worker.h.opts.IsHeld
+	return isHeld != nil && isHeld(raft.ReplicaKey{Group: req.r.key.Group, Replica: req.to.Replica}) && !req.isForVoter()
+}
+
+// next returns the next chunk, which is empty while the snapshot is held.
+func (t *learnerTransfer) next() ([]byte, error) {
+	if members := t.request.r.members.Load(); members != nil && !slices.Contains(*members, t.request.to) {
+		t.endReason = errLearnerLeft
+		return nil, t.endReason
+	}
+	if !t.request.isHeld() {
+		t.unpark()
+		return t.snapshot.Next()
+	}
+	if t.endReason = t.park(); t.endReason != nil {
+		return nil, t.endReason
+	}
+	return nil, t.sender.h.opts.Sleep(t.sender.ctx, parkedPause)
+}
+
+// park lets another snapshot run in place of this one. It returns an error if the transfer cannot be kept.
+func (t *learnerTransfer) park() error {
+	s := t.sender
+	if !t.parkedAt.IsZero() {
+		return t.checkLimits()
+	}
+	s.mu.Lock()
+	hasRoom := len(s.parked) < ParkedSnapshotsMax
+	if hasRoom {
+		s.parked = append(s.parked, t)
+		s.running--
+	}
+	s.mu.Unlock()
+	if !hasRoom {
+		return errTooManyParked
+	}
+	t.parkedAt = s.h.now()
+	t.snapshot.Idle()
+	s.h.log.Info("snapshot held", "group", t.request.r.key.Group, "to", t.request.to.Replica, "peer", t.request.to.Node)
+	s.startDue()
+	return nil
+}
+
+func (t *learnerTransfer) checkLimits() error {
+	if t.sender.h.now().Sub(t.parkedAt) >= parkedTimeMax {
+		return errParkedTooLong
+	}
+	t.sender.mu.Lock()
+	defer t.sender.mu.Unlock()
+	if t.lacksRoom {
+		return errParkedLog
+	}
+	return nil
+}
+
+// unpark counts the transfer as running again, if it is parked. It does not wait for other snapshots, so more than
+// Limits.SnapshotSendsMax may run for a while.
+func (t *learnerTransfer) unpark() {
+	if t.parkedAt.IsZero() {
+		return
+	}
+	t.parkedAt = time.Time{}
+	s := t.sender
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.parked = slices.DeleteFunc(s.parked, func(other *learnerTransfer) bool { return other == t })
+	s.running++
+	t.lacksRoom = false
+}
+
+// limitParkedLogs gives up the parked transfers whose logs exceed the budget, those with the largest logs first. If the
+// disk is nearly full, it gives up all of them.
+func (s *snapshotSender) limitParkedLogs(sizes map[raft.ReplicaKey]int64, isDiskFull bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	slices.SortStableFunc(s.parked, func(a, b *learnerTransfer) int {
+		return cmp.Compare(sizes[a.request.r.key], sizes[b.request.r.key])
+	})
+	budget := s.h.opts.Limits.LogKeepBytes / parkedLogDivisor
+	for _, t := range s.parked {
+		budget -= sizes[t.request.r.key]
+		t.lacksRoom = t.lacksRoom || isDiskFull || budget < 0
+	}
+}
+
+// noteCatchUp passes the size of a message to Options.OnCatchUp, if its entries follow the snapshot of a learner.
+func (r *replica) noteCatchUp(m *raft.Message, node raft.NodeID) {
+	onCatchUp := r.worker.h.opts.OnCatchUp
+	a, isAppend := m.Body.(*raft.AppendEntries)
+	if onCatchUp == nil || !isAppend || slices.Contains(*r.voters.Load(), node) {
+		return
+	}
+	if slices.ContainsFunc(r.catchUps, func(c catchUp) bool { return c.follower.Replica == m.To }) {
+		onCatchUp(int(entriesBytes(a.Entries)))
+	}
+}

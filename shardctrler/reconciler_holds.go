@@ -1,0 +1,48 @@
+package shardctrler
+
+import (
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// expireHolds adds the command that ends the pause and the cancellations whose time is up, or else asks for a turn at
+// that time.
+func expireHolds(in TurnInput, out *TurnOutput) {
+	switch expiry := in.State.Holds.NextExpiry(); {
+	case expiry == 0:
+	case expiry <= in.Now.UnixMilli():
+		out.Commands = append(out.Commands, topology.ExpireHolds{Now: in.Now.UnixMilli()})
+	default:
+		out.Next = earliest(out.Next, time.UnixMilli(expiry))
+	}
+}
+
+// needsQuickReports reports whether a membership may change at any moment. A held learner does not count, because it
+// may wait for hours.
+func needsQuickReports(s *topology.State) bool {
+	if len(s.Holds.Replicas) == 0 || len(s.Operations) > 0 {
+		return s.MembershipsChanging()
+	}
+	return hasUnheldLearner(s)
+}
+
+func hasUnheldLearner(s *topology.State) bool {
+	return slices.ContainsFunc(s.Groups, func(g topology.Group) bool {
+		return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool {
+			return m.Learner && !s.Holds.HasReplica(raft.ReplicaKey{Group: g.ID, Replica: m.Replica})
+		})
+	})
+}
+
+// isEverythingHeld reports whether copies wait for a pause or a hold, and no other copy runs.
+func isEverythingHeld(s *topology.State) bool {
+	h := &s.Holds
+	if !h.Pause.IsOn() && len(h.Moves)+len(h.Replicas) == 0 {
+		return false
+	}
+	return len(s.MovesUnderWay()) == len(h.Moves) && !hasUnheldLearner(s)
+}
