@@ -30,6 +30,7 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/relay"
 	"github.com/flotilla-kv/flotilla/node/internal/security"
 	"github.com/flotilla-kv/flotilla/resp"
+	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 // servers are the node's servers: gRPC for nodes and clients, RESP, HTTP and etcd.
@@ -72,6 +73,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	flotillav1.RegisterFoundingServer(s.grpc, n.ctrl.Founding())
 	flotillav1.RegisterUpgradesServer(s.grpc, n.ctrl.Upgrades())
 	flotillav1.RegisterSettingsServer(s.grpc, n.ctrl.Settings())
+	flotillav1.RegisterHoldsServer(s.grpc, shardctrler.NewHoldsServer(n.ctrl))
 	flotillav1.RegisterVerifierServer(s.grpc, n.ctrl.Verifier())
 	flotillav1.RegisterClientsServer(s.grpc, top.NewServer(n.admission))
 	flotillav1.RegisterDiagnosticsServer(s.grpc, n.newDiagnostics())

@@ -78,6 +78,7 @@
 //	flotillav1.RegisterFoundingServer(grpcServer, ctrl.Founding())
 //	flotillav1.RegisterUpgradesServer(grpcServer, ctrl.Upgrades())
 //	flotillav1.RegisterSettingsServer(grpcServer, ctrl.Settings())
+//	flotillav1.RegisterHoldsServer(grpcServer, shardctrler.NewHoldsServer(ctrl))
 //	flotillav1.RegisterVerifierServer(grpcServer, ctrl.Verifier())
 //	if there is an identity in the log store {
 //		host := multiraft.Open(...); start the recorded replicas

@@ -44,6 +44,9 @@ type statusJSON struct {
 	Health       report.Health        `json:"health"`
 	// Progress is null if nothing is being copied.
 	Progress *report.Progress `json:"progress"`
+	// Pause is null unless copies are paused, and Cancellation is null unless all copies are cancelled.
+	Pause        *report.Hold `json:"pause"`
+	Cancellation *report.Hold `json:"cancellation"`
 }
 
 // closedJSON says why a cluster does not serve as usual.
@@ -211,6 +214,8 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 		FailuresSurvived: health.Survival.Failures,
 		FailuresPlanned:  health.Survival.PlannedFailures,
 		Health:           health,
+		Pause:            report.PauseOf(s.Holds, time.Now()),
+		Cancellation:     report.CancellationOf(s.Holds, time.Now()),
 		Progress:         report.ProgressOf(s),
 	}
 }

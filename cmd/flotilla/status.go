@@ -60,6 +60,7 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 	if survivalText := health.Survival.Text(s); survivalText != "" {
 		fmt.Fprintln(out, survivalText)
 	}
+	printHolds(out, s.Holds)
 	if p := report.ProgressOf(s); p != nil {
 		fmt.Fprintln(out, p.Text)
 	}
@@ -98,6 +99,15 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 		fmt.Fprintf(out, "\n%s\n", advice)
 	}
 	return nil
+}
+
+// printHolds prints a line for the pause and one for the cancellation, if they are in force.
+func printHolds(out io.Writer, holds *flotillav1.CopyHolds) {
+	for _, h := range []*report.Hold{report.PauseOf(holds, time.Now()), report.CancellationOf(holds, time.Now())} {
+		if h != nil {
+			fmt.Fprintln(out, h.Text)
+		}
+	}
 }
 
 // printConcerns prints the problems and warnings, and what else the cluster waits for.

@@ -34,7 +34,7 @@ type Progress struct {
 
 // ProgressOf returns nil if nothing is being copied or repaired.
 func ProgressOf(s *flotillav1.ClusterStatus) *Progress {
-	p, repairs := copyProgress(s.GetProgress()), repairsLeft(s)
+	p, repairs := copyProgress(s.GetProgress(), s.GetHolds().GetPause() != nil), repairsLeft(s)
 	if repairs == 0 {
 		return p
 	}
@@ -59,7 +59,7 @@ func repairsLeft(s *flotillav1.ClusterStatus) (n int) {
 }
 
 // copyProgress returns nil if nothing is being copied.
-func copyProgress(reported *flotillav1.CopyProgress) *Progress {
+func copyProgress(reported *flotillav1.CopyProgress, isPaused bool) *Progress {
 	var parts []string
 	if reported.GetReplicasLeft() > 0 {
 		parts = append(parts, CountWithNoun(int(reported.ReplicasLeft), "replica"))
@@ -77,6 +77,8 @@ func copyProgress(reported *flotillav1.CopyProgress) *Progress {
 	}
 	p.Text = fmt.Sprintf("copying %s: %s done, %s left", joinNames(parts), bytesize.Text(p.DoneBytes), left)
 	switch idle := milliseconds(reported.IdleMs); {
+	case isPaused && reported.Paused:
+		p.Text += ", paused"
 	case reported.Activity == flotillav1.CopyProgress_ACTIVITY_CATCHING_UP:
 		p.Text += ", catching up with recent writes"
 	case reported.Activity == flotillav1.CopyProgress_ACTIVITY_COMPARING:

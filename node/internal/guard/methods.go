@@ -68,6 +68,11 @@ var methods = map[string]permission{
 	v1.Upgrades_Upgrade_FullMethodName:      needChange,
 	v1.Settings_SetSetting_FullMethodName:   needChange,
 
+	v1.Holds_GetHolds_FullMethodName:       needStatus,
+	v1.Holds_PauseMoves_FullMethodName:     needChange,
+	v1.Holds_ResumeMoves_FullMethodName:    needChange,
+	v1.Holds_CancelAllMoves_FullMethodName: needChange,
+
 	v1.Diagnostics_GetDiagnostic_FullMethodName: needChange,
 
 	v1.Verifier_CheckFiles_FullMethodName:   needChange,
