@@ -75,6 +75,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	flotillav1.RegisterSettingsServer(s.grpc, n.ctrl.Settings())
 	flotillav1.RegisterHoldsServer(s.grpc, shardctrler.NewHoldsServer(n.ctrl))
 	flotillav1.RegisterVerifierServer(s.grpc, n.ctrl.Verifier())
+	flotillav1.RegisterCopiesServer(s.grpc, shardctrler.NewCopiesServer(n.ctrl))
 	flotillav1.RegisterClientsServer(s.grpc, top.NewServer(n.admission))
 	flotillav1.RegisterDiagnosticsServer(s.grpc, n.newDiagnostics())
 	flotillav1.RegisterAccessServer(s.grpc, s.guard)
@@ -223,6 +224,7 @@ func (s *servers) closeToClients(ctx context.Context) error {
 func (n *Node) newConsole(connections int) *console.Console {
 	return console.New(console.Options{
 		Cluster:         n.ctrl,
+		Copies:          shardctrler.NewCopiesServer(n.ctrl),
 		NewObserver:     func() console.Observer { return n.ctrl.Observe() },
 		Map:             n.ctrl.Maps().Current,
 		Name:            n.options.Name,

@@ -125,6 +125,8 @@ type Controller struct {
 	loggedRefusals protocol.Refusals
 	revisions      revisionTracker
 	orders         orderQueue
+	// lastTurn is nil unless this node runs the reconciler, and that has made a turn.
+	lastTurn atomic.Pointer[publishedTurn]
 
 	stop context.CancelFunc
 	// ctx is cancelled by Close.

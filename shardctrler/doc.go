@@ -80,6 +80,7 @@
 //	flotillav1.RegisterSettingsServer(grpcServer, ctrl.Settings())
 //	flotillav1.RegisterHoldsServer(grpcServer, shardctrler.NewHoldsServer(ctrl))
 //	flotillav1.RegisterVerifierServer(grpcServer, ctrl.Verifier())
+//	flotillav1.RegisterCopiesServer(grpcServer, shardctrler.NewCopiesServer(ctrl))
 //	if there is an identity in the log store {
 //		host := multiraft.Open(...); start the recorded replicas
 //		ctrl.Attach(identity, shardctrler.OverMultiraft(host))

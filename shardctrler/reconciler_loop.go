@@ -45,7 +45,7 @@ func (c *Controller) reconcile(ctx context.Context) {
 			sleep(ctx, turnEvery, viewChanged)
 			continue
 		}
-		l := &reconcilerLoop{configLeadership: lead, c: c, reconciler: NewReconciler()}
+		l := &reconcilerLoop{configLeadership: lead, c: c, reconciler: NewReconciler(), forecasts: newForecaster()}
 		l.run(ctx)
 	}
 }
@@ -71,8 +71,9 @@ type reconcilerLoop struct {
 	// upgradeTriedAt is when the loop last tried to complete an upgrade.
 	upgradeTriedAt time.Time
 	// calls tracks the goroutines that call other nodes.
-	calls    sync.WaitGroup
-	progress progressWatch
+	calls     sync.WaitGroup
+	progress  progressWatch
+	forecasts *forecaster
 
 	responded signal
 	// mu guards the fields below.
@@ -90,6 +91,7 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer l.c.setLastSeen(nil, nil)
 	defer l.c.setAwaited(nil)
+	defer l.c.lastTurn.Store(nil)
 	defer l.calls.Wait()
 	defer cancel()
 	if err := l.catchUp(ctx); err != nil {
@@ -97,6 +99,7 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 		return
 	}
 	l.c.logger.Info("leading the config group", "term", l.term)
+	l.calls.Go(func() { l.forecasts.run(ctx) })
 	for ctx.Err() == nil {
 		changed, viewChanged, answered := l.machine.Changed(), l.c.News(), l.responded.wait()
 		configStatus, hasReplica := l.host.Status(raft.ConfigGroup)
@@ -155,6 +158,7 @@ func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, c
 	}
 	out := l.reconciler.Turn(in)
 	l.state = state
+	l.publishTurn(in)
 	l.nextTurnAt = earliest(out.Next, now.Add(turnEvery+l.calmDelay(now, state)))
 	l.c.setWaits(l.reconciler.Waits(state, now), l.reconciler.notes, l.reconciler.oversee(state, now))
 	for _, s := range out.Sends {

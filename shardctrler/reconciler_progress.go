@@ -15,11 +15,6 @@ const (
 	// progressRetention is how long a former leader reports its progress, so that the next leader can continue from
 	// there.
 	progressRetention = 10 * time.Second
-	// The time between two forecasts is forecastEvery plus forecastPauseFactor times the duration of the last forecast.
-	// In a large cluster, a forecast takes seconds.
-	forecastEvery       = 5 * time.Second
-	forecastPauseFactor = 20
-	forecastTimeout     = 20 * time.Second
 	// forecastRetention is how long forecast copies still count as remaining work while no copy is running. It is
 	// longer than the planner's pauses between copies.
 	forecastRetention = 45 * time.Second
@@ -41,7 +36,7 @@ type progressWatch struct {
 	// sizes has the last reported size of each group. It is nil before the first measurement.
 	sizes    map[raft.GroupID]*flotillav1.GroupSize
 	forecast topology.Foresight
-	// forecastDue is when to make the next forecast.
+	// forecastDue is when to ask for the next forecast.
 	forecastDue time.Time
 	// lastRunning is when a copy was last seen to run.
 	lastRunning time.Time
@@ -67,7 +62,8 @@ func (l *reconcilerLoop) measureProgress(ctx context.Context, reports []*flotill
 	}
 	if now.Sub(w.lastRunning) < forecastRetention && len(s.Doubts) == 0 {
 		if !now.Before(w.forecastDue) {
-			w.foresee(ctx, s, l.c.observeReports(s, reports))
+			w.forecast, _ = l.forecasts.get(ctx, s, l.c.observeReports(s, reports))
+			w.forecastDue = now.Add(forecastEvery)
 		}
 		copies.addForecast(w.forecast)
 	}
@@ -107,16 +103,6 @@ func (w *progressWatch) inherit(now time.Time, copies copySet, reports []*flotil
 			w.lastRunning = now
 		}
 	}
-}
-
-// foresee makes a new forecast. If that fails, only the running copies count.
-func (w *progressWatch) foresee(ctx context.Context, s *topology.State, observed topology.Observed) {
-	ctx, cancel := context.WithTimeout(ctx, forecastTimeout)
-	defer cancel()
-	began := time.Now()
-	foresight, _ := Foresee(ctx, s, observed, topology.WhatIf{})
-	w.forecast = topology.Foresight{Shards: foresight.Shards, Replicas: foresight.Replicas}
-	w.forecastDue = began.Add(forecastEvery + forecastPauseFactor*time.Since(began))
 }
 
 func (c *Controller) setProgress(term raft.Term, p *flotillav1.CopyProgress) {

@@ -82,6 +82,25 @@ func (c *Controller) ListMoves(ctx context.Context, r *flotillav1.ListMovesReque
 		if m := s.Map(); !r.Brief && len(s.MovingShards()) > 0 {
 			reports = c.collect(ctx, m, new(flotillav1.GetNodeReportRequest))
 		}
-		return &flotillav1.ListMovesResponse{Moves: movesToWire(s, reports, r.Active), Planned: uint64(s.MovesToPlan())}, nil
+		moves := movesToWire(s, reports, r.Active)
+		if len(reports) > 0 {
+			addWaitReasons(moves, topology.Queue(s, c.observeReports(s, receivedReports(reports))), namesIn(s))
+		}
+		return &flotillav1.ListMovesResponse{Moves: moves, Planned: uint64(s.MovesToPlan())}, nil
 	})
+}
+
+// addWaitReasons gives the moves that have not begun the reason for which they wait in the queue.
+func addWaitReasons(moves []*flotillav1.Move, queue []topology.Copy, names nodeNamer) {
+	waiting := make(map[uint64]topology.Copy)
+	for _, c := range queue {
+		if c.Wait != topology.Runs && !c.Started {
+			waiting[uint64(c.Move)] = c
+		}
+	}
+	for _, m := range moves {
+		if c, isWaiting := waiting[m.Id]; isWaiting {
+			m.WaitingFor = names.annotate(c.WaitText())
+		}
+	}
 }

@@ -148,7 +148,11 @@ func movesToWire(s *topology.State, reports []nodeResponse, activeOnly bool) []*
 		if !m.Active() && activeOnly {
 			continue
 		}
-		moves = append(moves, moveToWire(m, reported[m.ID], underWay[m.ID]))
+		w := moveToWire(m, reported[m.ID], underWay[m.ID])
+		if m.Active() && !m.Begun && s.Holds.Pause.IsOn() {
+			w.WaitingFor = topology.Copy{Wait: topology.WaitsForResume}.WaitText()
+		}
+		moves = append(moves, w)
 	}
 	return moves
 }

@@ -164,5 +164,8 @@ func withMoves() *console.State {
 		{Level: "warning", Text: "The move of shard 31 to group 2 has been under way for 6 min and waits for room on the disk of n2", Command: "flotilla explain shard 31", Move: 15}}}
 	s.Moves[14] = console.Move{Shard: 40, From: 2, To: 5, Phase: "importing", Percent: 42, Bytes: 1200 << 20, Reason: "group 5 was added", Started: nowMs - 8*second}
 	s.Moves[15] = console.Move{Shard: 31, From: 5, To: 2, Phase: "importing", Percent: 3, Bytes: 800 << 20, Waiting: "room on the disk of n2", Reason: "an operator ordered it", Started: nowMs - 6*minute}
+	s.Queue = console.Queue{Text: "2 shards: 2 running", Shards: console.StageCounts{Running: 2}, Copies: []console.Copy{
+		{Stage: "running", Urgency: "balancing", Shard: new(uint64(40)), From: 2, Group: 5, Move: 14},
+		{Stage: "running", Urgency: "order", Shard: new(uint64(31)), From: 5, Group: 2, Move: 15}}}
 	return s
 }

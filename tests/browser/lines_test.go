@@ -38,6 +38,8 @@ func withLongNames() *console.State {
 		s.Groups[id] = g
 	}
 	s.Moves = maps.Clone(withMoves().Moves)
+	s.Queue = withMoves().Queue
+	s.Queue.Pause = console.Hold{Since: nowMs, User: "operator-on-call"}
 	stuck := s.Moves[15]
 	stuck.Waiting, stuck.Reason = "room on the disk of "+hostName(2), "group 5 had 2.4 times the load of group 2, and "+hostName(5)+" has a slow disk"
 	s.Moves[15] = stuck
@@ -73,7 +75,7 @@ func TestLinesAreWhole(t *testing.T) {
 				}
 			}
 			checkNotCut("the page")
-			for _, part := range []string{"health", "map", "hot", "nodes", "moves", "groups", "events"} {
+			for _, part := range []string{"health", "map", "hot", "replicas", "nodes", "moves", "groups", "events"} {
 				js[any](p, fmt.Sprintf("document.querySelector('#%s').scrollIntoView() ?? 0", part))
 				p.screenshot(fmt.Sprintf("lines-%d-%s", size[0], part))
 			}

@@ -73,9 +73,10 @@ func TestMoves(t *testing.T) {
 	move := moved.Moves[14]
 	move.Phase, move.Percent, move.Pause, move.Verified, move.Ended = "done", 100, 1900, true, nowMs
 	moved.Moves[14] = move
+	moved.Queue.Text, moved.Queue.Shards.Running, moved.Queue.Copies = "1 shard: 1 running", 1, moved.Queue.Copies[1:]
 	s.set(moved)
 	p.waitText("#map-says", "1 moving")
-	p.waitText("#moves li:nth-child(2)", "shard 40", "just now", "moved, paused 1.9 ms, both copies had the same digest")
+	p.waitText("#moves .ended li", "shard 40", "just now", "moved, paused 1.9 ms, both copies had the same digest")
 	p.waitText("#groups tbody tr:nth-child(6)", "5", "63")
 }
 
@@ -128,7 +129,7 @@ func TestPatches(t *testing.T) {
 	s := newSite(t, healthy())
 	patchedPage := s.tab(1440, 1000)
 	patchedPage.waitText("#feed", "Live")
-	for i, next := range []*console.State{withMoves(), withoutQuorum(), healthyOfSize(3 /* nodes */, 7 /* groups */, 64 /* shards */), withDeadNode()} {
+	for i, next := range []*console.State{withMoves(), withQueue(), withoutQuorum(), healthyOfSize(3 /* nodes */, 7 /* groups */, 64 /* shards */), withDeadNode()} {
 		s.set(next)
 		patchedPage.waitText("#summary", next.Health.Summary)
 		freshPage := s.tab(1440, 1000)

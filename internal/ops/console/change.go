@@ -35,6 +35,9 @@ func changeOf(before, after *State, timeDue bool) map[string]any {
 	if !reflect.DeepEqual(before.Health, after.Health) {
 		patch["health"] = patchOf(toJSONValue(before.Health), toJSONValue(after.Health))
 	}
+	if !reflect.DeepEqual(before.Queue, after.Queue) {
+		patch["queue"] = patchOf(toJSONValue(before.Queue), toJSONValue(after.Queue))
+	}
 	addMap(patch, "nodes", before.Nodes, after.Nodes, isEqual[Node])
 	addMap(patch, "groups", before.Groups, after.Groups, Group.equal)
 	addMap(patch, "loads", before.Loads, after.Loads, Load.equal)

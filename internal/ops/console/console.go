@@ -22,6 +22,11 @@ type Cluster interface {
 	Explain(context.Context, *flotillav1.ExplainRequest) (*flotillav1.Explanation, error)
 }
 
+// Copies provides the queue of copies. *shardctrler.CopiesServer implements it.
+type Copies interface {
+	ListCopies(context.Context, *flotillav1.ListCopiesRequest) (*flotillav1.ListCopiesResponse, error)
+}
+
 // Observer polls the status of the cluster. *shardctrler.Observer implements it, and documents which parts of a
 // status it reuses between calls.
 type Observer interface {
@@ -31,6 +36,7 @@ type Observer interface {
 // Options configures a Console. All fields are required.
 type Options struct {
 	Cluster Cluster
+	Copies  Copies
 	// NewObserver is called whenever polling starts, that is, when a page is opened while no other page is open.
 	NewObserver func() Observer
 	// Map returns the node's latest shard map, or nil if it has none.

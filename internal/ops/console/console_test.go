@@ -74,6 +74,10 @@ func (f *fakeCluster) ListMoves(context.Context, *flotillav1.ListMovesRequest) (
 	return new(flotillav1.ListMovesResponse), f.failure()
 }
 
+func (f *fakeCluster) ListCopies(context.Context, *flotillav1.ListCopiesRequest) (*flotillav1.ListCopiesResponse, error) {
+	return new(flotillav1.ListCopiesResponse), f.failure()
+}
+
 func (f *fakeCluster) ListEvents(context.Context, *flotillav1.ListEventsRequest) (*flotillav1.ListEventsResponse, error) {
 	return new(flotillav1.ListEventsResponse), f.failure()
 }
@@ -86,7 +90,7 @@ func (f *fakeCluster) Explain(_ context.Context, r *flotillav1.ExplainRequest) (
 }
 
 func serve(t *testing.T, cluster *fakeCluster, keyNames bool) (*Console, string) {
-	c := New(Options{Cluster: cluster, NewObserver: func() Observer { return cluster }, Map: func() *shardmap.Map { return &shardmap.Map{Shards: make([]shardmap.Assignment, 4)} }, Name: "n1", PagesMax: 10,
+	c := New(Options{Cluster: cluster, Copies: cluster, NewObserver: func() Observer { return cluster }, Map: func() *shardmap.Map { return &shardmap.Map{Shards: make([]shardmap.Assignment, 4)} }, Name: "n1", PagesMax: 10,
 		MayShowKeyNames: func(*http.Request) bool { return keyNames }})
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /{$}", c.ServePage)

@@ -31,6 +31,7 @@ const (
 type observer struct {
 	options Options
 	cluster Observer
+	copies  queueSource
 	// loadsFetched is when loads were last fetched.
 	loadsFetched time.Time
 
@@ -40,7 +41,9 @@ type observer struct {
 	groups     []*flotillav1.GroupStatus
 }
 
-func newObserver(o Options) *observer { return &observer{options: o, cluster: o.NewObserver()} }
+func newObserver(o Options) *observer {
+	return &observer{options: o, cluster: o.NewObserver(), copies: queueSource{copies: o.Copies}}
+}
 
 // responses holds the results of one poll.
 type responses struct {
@@ -60,7 +63,8 @@ func (o *observer) poll(ctx context.Context, previous *State) *State {
 	now := time.Now()
 	fetched := o.fetch(ctx, previous)
 	s := &State{Cluster: previous.Cluster, Config: previous.Config, NodeName: o.options.Name, Version: o.options.Version, Now: now.UnixMilli(),
-		Nodes: previous.Nodes, Groups: previous.Groups, Shards: previous.Shards, Loads: previous.Loads, Moves: previous.Moves, Events: previous.Events, History: previous.History}
+		Nodes: previous.Nodes, Groups: previous.Groups, Shards: previous.Shards, Loads: previous.Loads, Moves: previous.Moves, Queue: previous.Queue,
+		Events: previous.Events, History: previous.History}
 	if m := o.options.Map(); m != nil && m != o.shardMap {
 		o.shardMap = m
 		s.Shards = make(ShardTable, len(m.Shards))
@@ -81,13 +85,15 @@ func (o *observer) poll(ctx context.Context, previous *State) *State {
 		s.Loads = loadsOf(fetched.status, previous.Loads)
 	}
 	s.Moves = movesOf(fetched, previous.Moves)
+	s.Queue = o.copies.queue(fetched.status)
+	o.copies.alignProgress(fetched.status)
 	s.Events = eventsOf(fetched.events, previous.Events)
 	s.History = historyOf(fetched.status.Requests, previous.History, now)
 	s.Health = healthOf(fetched.status, fetched.health, now)
 	return s
 }
 
-// fetch requests the status, the events and the moves concurrently. If the config group does not respond, the result
+// fetch requests the status, the events, the moves and the queue concurrently. If the config group does not respond, the result
 // has no events and no moves.
 func (o *observer) fetch(ctx context.Context, before *State) (fetched responses) {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
@@ -121,6 +127,7 @@ func (o *observer) fetch(ctx context.Context, before *State) (fetched responses)
 			fetched.moves = moves.Moves
 		}
 	})
+	requests.Go(func() { o.copies.fetch(ctx) })
 	requests.Wait()
 	return fetched
 }

@@ -28,6 +28,7 @@ type State struct {
 	Loads map[uint64]Load `json:"loads"`
 	// Moves has the latest running and finished moves, at most 200.
 	Moves map[uint64]Move `json:"moves"`
+	Queue Queue           `json:"queue"`
 	// Events has the latest decisions of the planner and commands of operators, at most 200.
 	Events map[uint64]Event `json:"events"`
 	// History has one sample for every ten seconds of the last hour, keyed by time.

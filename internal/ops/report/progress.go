@@ -60,14 +60,8 @@ func repairsLeft(s *flotillav1.ClusterStatus) (n int) {
 
 // copyProgress returns nil if nothing is being copied.
 func copyProgress(reported *flotillav1.CopyProgress, isPaused bool) *Progress {
-	var parts []string
-	if reported.GetReplicasLeft() > 0 {
-		parts = append(parts, CountWithNoun(int(reported.ReplicasLeft), "replica"))
-	}
-	if reported.GetShardsLeft() > 0 {
-		parts = append(parts, CountWithNoun(int(reported.ShardsLeft), "shard"))
-	}
-	if len(parts) == 0 {
+	subject := copiesText(reported.GetReplicasLeft(), reported.GetShardsLeft())
+	if subject == "" {
 		return nil
 	}
 	p := &Progress{DoneBytes: reported.DoneBytes, LeftBytes: reported.LeftBytes, BytesPerS: reported.BytesPerS, LeftMs: -1, ShardsLeft: reported.ShardsLeft, ReplicasLeft: reported.ReplicasLeft}
@@ -75,7 +69,7 @@ func copyProgress(reported *flotillav1.CopyProgress, isPaused bool) *Progress {
 	if reported.Underestimated {
 		left = "at least " + left
 	}
-	p.Text = fmt.Sprintf("copying %s: %s done, %s left", joinNames(parts), bytesize.Text(p.DoneBytes), left)
+	p.Text = fmt.Sprintf("copying %s: %s done, %s left", subject, bytesize.Text(p.DoneBytes), left)
 	switch idle := milliseconds(reported.IdleMs); {
 	case isPaused && reported.Paused:
 		p.Text += ", paused"

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -34,6 +35,9 @@ type Obstacle struct {
 
 // Outlook lists what is left to do, and what blocks it.
 type Outlook struct {
+	// Copies is the result of Queue. Below feature level 6 it has the moves, the shards that are due to move and the
+	// learners, without their urgency and without the true reason for a wait.
+	Copies    []Copy
 	Obstacles []Obstacle
 }
 
@@ -49,17 +53,22 @@ func (o Outlook) Has(kind ObstacleKind) bool {
 // LookAhead returns the outlook of a cluster. It makes a few plans, but only if no work is under way.
 func LookAhead(s *State, o Observed) Outlook {
 	if !s.Initialised() || len(s.Configs) == 0 {
-		return Outlook{[]Obstacle{{ObstacleBlocked, "no-groups", "the cluster has no groups yet: they are created when enough nodes are up"}}}
+		return Outlook{Obstacles: []Obstacle{{ObstacleBlocked, "no-groups", "the cluster has no groups yet: they are created when enough nodes are up"}}}
 	}
 	l := lookout{view: &newPlanner(s, o).clusterView}
+	l.Copies = Queue(s, o)
+	if !s.Has(protocol.Level6) {
+		l.Copies = l.copiesBelowLevel6()
+	}
 	l.checkNodes()
+	l.checkCopies()
 	l.checkGroups()
-	l.checkWork()
-	if !l.Has(ObstacleBusy) {
+	l.checkOperations()
+	if !l.Has(ObstacleBusy) && !l.Has(ObstacleHeld) {
 		l.checkLaterPlans()
 	}
-	if !l.Has(ObstacleBusy) && !l.Has(ObstacleHeld) {
-		l.checkGoals()
+	if l.IsBalanced() {
+		l.checkReplicaCounts()
 	}
 	return l.Outlook
 }
@@ -102,7 +111,7 @@ func (l *lookout) checkNodes() {
 
 // checkGroups finds the groups that the planner knows too little about.
 func (l *lookout) checkGroups() {
-	var leaderless, changing, unmeasured []raft.GroupID
+	var leaderless, changing, unmeasured, damaged []raft.GroupID
 	anyMeasured := slices.ContainsFunc(l.view.observed.Groups, func(g ObservedGroup) bool { return g.Measured > 0 })
 	for _, g := range l.view.state.Groups {
 		switch observed, _ := l.view.observedGroup(g.ID); {
@@ -110,6 +119,11 @@ func (l *lookout) checkGroups() {
 			leaderless = append(leaderless, g.ID)
 		case observed.Joint || observed.Epoch != g.Epoch:
 			changing = append(changing, g.ID)
+		case g.ID == raft.ConfigGroup && slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Learner }):
+			// The queue omits the learners of the config group.
+			changing = append(changing, g.ID)
+		case observed.hasDamage():
+			damaged = append(damaged, g.ID)
 		case g.ID != raft.ConfigGroup && anyMeasured && observed.Measured == 0:
 			unmeasured = append(unmeasured, g.ID)
 		}
@@ -120,34 +134,87 @@ func (l *lookout) checkGroups() {
 	if len(changing) > 0 {
 		l.add(ObstacleBusy, "members", "the members of %s are changing", idsSubject("group", changing))
 	}
+	if len(damaged) > 0 {
+		l.add(ObstacleBlocked, "damage", "damaged replicas of %s are not repaired yet", idsSubject("group", damaged))
+	}
 	if len(unmeasured) > 0 {
 		l.add(ObstacleBusy, "loads", "the load of %s is not measured yet", idsSubject("group", unmeasured))
 	}
 }
 
-// checkWork finds the work that is under way.
-func (l *lookout) checkWork() {
+// copiesBelowLevel6 lists the copies of a cluster that has no queue.
+func (l *lookout) copiesBelowLevel6() (copies []Copy) {
 	s := l.view.state
-	if n := len(s.MovingShards()); n > 0 {
-		l.add(ObstacleBusy, "moves", "moves of shards that have not ended: %d", n)
-	}
-	var learning, damaged []raft.GroupID
-	for _, g := range s.Groups {
-		if slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Learner }) {
-			learning = append(learning, g.ID)
-		}
-		if observed, _ := l.view.observedGroup(g.ID); observed.hasDamage() {
-			damaged = append(damaged, g.ID)
+	for _, g := range s.dataGroups() {
+		for _, m := range g.Members {
+			if m.Learner {
+				copies = append(copies, Copy{Kind: ReplicaCopy, Group: g.ID, Replica: m.Replica, Node: m.Node, Bytes: l.view.bytesOf(g.ID)})
+			}
 		}
 	}
-	if len(learning) > 0 {
-		l.add(ObstacleBusy, "replicas", "new replicas of %s are not complete", idsSubject("group", learning))
+	moving := s.MovingShards()
+	for i, owner := range s.owners() {
+		c := Copy{Kind: ShardCopy, Shard: shardmap.ShardID(i), From: s.Shards[i].Group, Group: owner, Bytes: l.view.sizes.bytes[i]}
+		m, hasMove := moving[c.Shard]
+		if hasMove {
+			c.Move, c.From, c.Group = m.ID, m.From, m.To
+		}
+		if !m.Begun {
+			c.Wait = WaitsForClusterLimit
+		}
+		if hasMove || c.From != owner {
+			copies = append(copies, c)
+		}
 	}
-	if len(damaged) > 0 {
-		l.add(ObstacleBlocked, "damage", "damaged replicas of %s are not repaired yet", idsSubject("group", damaged))
+	return copies
+}
+
+// checkCopies adds an obstacle for the copies that are on their way, and one for each other reason why copies wait.
+func (l *lookout) checkCopies() {
+	var firstForReason []Copy
+	counts := make(map[Wait]int)
+	running, inLine := 0, 0
+	for _, c := range l.Copies {
+		switch {
+		case c.Wait == Runs:
+			running++
+		case c.Wait.IsForTurn():
+			inLine++
+		case counts[c.Wait] == 0:
+			firstForReason = append(firstForReason, c)
+		}
+		counts[c.Wait]++
 	}
-	if len(s.Operations) > 0 {
-		l.add(ObstacleBusy, "operations", "pending operations: %d; the first is %s", len(s.Operations), OperationText(s.Operations[0]))
+	if running+inLine > 0 {
+		l.add(ObstacleBusy, "copies", "copies: %d running, %d waiting for their turn", running, inLine)
+	}
+	for _, c := range firstForReason {
+		switch holds := l.view.state.Holds; c.Wait {
+		case WaitsForResume:
+			l.Obstacles = append(l.Obstacles, pauseObstacle(holds.Pause))
+		case WaitsForCancellation:
+			l.Obstacles = append(l.Obstacles, cancellationObstacle(holds.Cancellation))
+		case WaitsForChange, WaitsForRegrouping:
+			l.addWaiting(ObstacleBusy, c, counts[c.Wait])
+		default:
+			l.addWaiting(ObstacleBlocked, c, counts[c.Wait])
+		}
+	}
+}
+
+// addWaiting adds the obstacle of n copies that wait for the same kind of thing as the given one.
+func (l *lookout) addWaiting(kind ObstacleKind, first Copy, n int) {
+	cause := fmt.Sprint("wait-", int(first.Wait))
+	if n == 1 {
+		l.add(kind, cause, "a copy waits for %s", first.WaitText())
+	} else {
+		l.add(kind, cause, "%d copies wait, the first for %s", n, first.WaitText())
+	}
+}
+
+func (l *lookout) checkOperations() {
+	if pending := l.view.state.Operations; len(pending) > 0 {
+		l.add(ObstacleBusy, "operations", "the planner waits for the operation %s", OperationText(pending[0]))
 	}
 }
 
@@ -155,33 +222,30 @@ func (l *lookout) checkWork() {
 // first of them that is not empty tells which wait holds up work.
 func (l *lookout) checkLaterPlans() {
 	f := newFuture(l.view.state, l.view.observed)
-	steps := []func() (Obstacle, bool){f.now, f.settleReplicas, f.endJoinWait, f.endLoadWait, f.endZoneWait, f.endProbations}
+	steps := []func() (Obstacle, bool){f.now, f.settleReplicas, f.endJoinWait, f.endLoadWait, f.endZoneWait, f.endProbations,
+		f.endPause, f.endCancellation, f.endSparing}
 	for _, step := range steps {
 		obstacle, isDifferent := step()
 		if !isDifferent {
 			continue
 		}
 		if planned := Plan(&f.state, f.observed); len(planned) > 0 {
-			l.add(obstacle.Kind, obstacle.Cause, "%s: %s", obstacle.Text, planned[0].Reason)
+			l.add(obstacle.Kind, obstacle.Cause, "%s (next: %s)", obstacle.Text, planned[0].Reason)
 			return
 		}
 	}
 }
 
-// checkGoals finds work that is due, but for which the planner has no plan.
-func (l *lookout) checkGoals() {
-	s := l.view.state
+// checkReplicaCounts finds the groups that lack a replica, although the planner has no plan and no copy for them.
+func (l *lookout) checkReplicaCounts() {
 	var lacking []raft.GroupID
-	for _, g := range s.Groups {
+	for _, g := range l.view.state.Groups {
 		if l.view.missingReplicas(g) > 0 {
 			lacking = append(lacking, g.ID)
 		}
 	}
 	if len(lacking) > 0 {
 		l.add(ObstacleBlocked, "no-node", "no node can take a new replica of %s: add nodes, or free space on their disks", idsSubject("group", lacking))
-	}
-	if n := s.MovesToPlan(); n > 0 {
-		l.add(ObstacleBlocked, "no-move", "shards that are due to move, but cannot: %d; flotilla status says why", n)
 	}
 }
 
@@ -277,6 +341,40 @@ func (f *future) endProbations() (Obstacle, bool) {
 	f.state.Failures = nil
 	text := fmt.Sprintf("the planner waits until the probation of %s ends at %s", idsSubject("node", nodes), TimeText(endsAt/1000*1000))
 	return Obstacle{ObstacleBlocked, "probation", text}, len(nodes) > 0
+}
+
+func (f *future) endPause() (Obstacle, bool) {
+	pause := f.state.Holds.Pause
+	f.state.Holds.Pause = shardmap.Period{}
+	return pauseObstacle(pause), pause.IsOn()
+}
+
+func (f *future) endCancellation() (Obstacle, bool) {
+	cancellation := f.state.Holds.Cancellation
+	f.state.Holds.Cancellation, f.state.Holds.Drains = shardmap.Period{}, nil
+	return cancellationObstacle(cancellation), cancellation.IsOn()
+}
+
+// endSparing ends the cancellations of single moves.
+func (f *future) endSparing() (Obstacle, bool) {
+	var last shardmap.Period
+	for _, spared := range f.state.Holds.Spared {
+		last.Until = max(last.Until, spared.Until)
+	}
+	f.state.Holds.Spared = nil
+	return cancellationObstacle(last), last.Until != 0
+}
+
+func pauseObstacle(p shardmap.Period) Obstacle { return heldObstacle("pause", p) }
+
+func cancellationObstacle(p shardmap.Period) Obstacle { return heldObstacle("cancellation", p) }
+
+func heldObstacle(cause string, p shardmap.Period) Obstacle {
+	until := ""
+	if p.Until != 0 {
+		until = TimeText(p.Until/1000*1000) + " or "
+	}
+	return Obstacle{ObstacleHeld, cause, fmt.Sprintf("a %s holds work back until %s`flotilla move resume`", cause, until)}
 }
 
 // wholeSeconds rounds up, so that a wait never shows as 0s.

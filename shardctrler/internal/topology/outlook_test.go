@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -51,7 +52,7 @@ func TestOutlookSeesWorkBehindAnEmptyPlan(t *testing.T) {
 		"nodes have just joined": {
 			change:  func(f *fleet) { f.join(machines(6, "abc", 4, 200*gb)...) },
 			distort: func(o *Observed) { o.Steady = 2500 * time.Millisecond },
-			cause:   "join-wait", text: "waits 8s in case more nodes join or leave: 12 nodes",
+			cause:   "join-wait", text: "waits 8s in case more nodes join or leave (next: 12 nodes",
 		},
 		"the leader of the config group is new": {
 			distort: func(o *Observed) { o.Groups = o.Groups[:1] },
@@ -97,14 +98,14 @@ func TestOutlookSeesWorkBehindAnEmptyPlan(t *testing.T) {
 			change: func(f *fleet) { f.silence(time.Minute, isNode(6)) },
 			kind:   ObstacleBlocked, cause: "down", text: "node 6",
 		},
-		"a zone is lost, and its replicas fit nowhere": {
+		"a node is lost, and its replicas fit nowhere": {
 			change: func(f *fleet) {
 				f.silence(time.Hour, isNode(6))
 				for i := range f.observed.Nodes {
 					f.observed.Nodes[i].Disk.Free = uint64(f.storedBytes()[f.observed.Nodes[i].ID]) + gb
 				}
 			},
-			kind: ObstacleBlocked, cause: "no-node", text: "no node can take a new replica",
+			kind: ObstacleBlocked, cause: fmt.Sprint("wait-", int(WaitsForDisk)), text: "free disk space",
 		},
 	}
 	for name, test := range tests {
@@ -154,10 +155,51 @@ func TestOutlookIsBalancedExactlyAtTheEnd(t *testing.T) {
 	}
 }
 
+// TestOutlookOfHeldWork checks that a pause or a cancellation is an obstacle exactly if it holds work back.
+func TestOutlookOfHeldWork(t *testing.T) {
+	for cause, hold := range map[string]Command{"pause": PauseMoves{}, "cancellation": CancelAllMoves{}} {
+		for name, change := range map[string]func(*fleet){
+			"growth":  func(f *fleet) { f.join(machines(3, "abc", 4, 200*gb)...) },
+			"a drain": func(f *fleet) { f.mustOrder(DrainNode{Node: 2}) },
+		} {
+			t.Run(cause+" of "+name, func(t *testing.T) {
+				f := newBalancedFleet(t)
+				f.mustOrder(hold)
+				f.checkBalanced()
+				change(f)
+				f.mustOrder(hold)
+				f.settle()
+				f.checkObstacle(ObstacleHeld, cause, "flotilla move resume")
+				f.mustOrder(ResumeMoves{})
+				f.settle()
+				f.checkBalanced()
+			})
+		}
+	}
+}
+
+func TestAForecastLooksPastAPause(t *testing.T) {
+	f := newBalancedFleet(t)
+	f.mustOrder(PauseMoves{})
+	forecast, err := Foresee(t.Context().Err, f.state, f.observe(), WhatIf{Command: DrainNode{Node: 2}})
+	if err != nil || len(forecast.Replicas) < 2 || !f.state.Holds.Pause.IsOn() {
+		t.Errorf("the forecast has the replicas %+v and the error %v, want the copies of the drain, and the pause untouched", forecast.Replicas, err)
+	}
+}
+
+func TestOutlookBelowLevel6(t *testing.T) {
+	f := newFleet(t, fixedGroups(4), gb, machines(3, "abc", 4, 200*gb))
+	f.checkBalanced()
+	for _, shard := range f.state.ShardsOf(2)[:MovesPerGroup+1] {
+		f.mustOrder(OrderMove{Shard: shard, To: 3})
+	}
+	f.checkObstacle(ObstacleBusy, "copies", "2 running, 1 waiting")
+}
+
 func TestOutlookOfWorkUnderWay(t *testing.T) {
 	f := newBalancedFleet(t)
 	f.mustOrder(OrderMove{Shard: 0, To: f.state.Shards[1].Group})
-	f.checkObstacle(ObstacleBusy, "moves", "1")
+	f.checkObstacle(ObstacleBusy, "copies", "1 running")
 	if LookAhead(new(State), Observed{}).IsBalanced() {
 		t.Error("a cluster without groups is balanced")
 	}

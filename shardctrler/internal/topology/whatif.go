@@ -82,6 +82,10 @@ const foreseeRounds = 2_000
 // checkCanceled between two plans, and returns that function's error if there is one.
 func Foresee(checkCanceled func() error, s *State, o Observed, w WhatIf) (Foresight, error) {
 	f := newDryRun(s, o)
+	// A pause only delays copies, so the forecast shows what follows it.
+	resumed := *s
+	resumed.Holds.Pause = shardmap.Period{}
+	f.state = &resumed
 	for i, zone := range w.Add {
 		name := fmt.Sprintf("new-%d", i+1)
 		reg := Registration{RandomID: "what-if-" + name, Name: name, Zone: zone, Addr: name + ":0"}

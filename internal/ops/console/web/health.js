@@ -1,13 +1,13 @@
 // The top of the page: how the cluster is, in words, and whether the page still hears from it.
 
 import {h, show} from './dom.js';
-import {ago, many, time} from './format.js';
-import {all, shardCount, underWay} from './state.js';
+import {ago, many, moment, span, time} from './format.js';
+import {all, shardCount} from './state.js';
 import {command} from './copy.js';
 import {deed, named} from './events.js';
 import {sign} from './signs.js';
 
-export const shows = ['via', 'version', 'health', 'nodes', 'groups', 'shards', 'moves', 'events', 'now'];
+export const shows = ['via', 'version', 'health', 'nodes', 'groups', 'shards', 'moves', 'queue', 'events', 'now'];
 
 let level = 'ok', latest;
 
@@ -21,7 +21,8 @@ export function draw(state) {
   show(document.querySelector('#summary'), sign(level), h('span', {}, health.summary));
   const problems = health.problems ?? [];
   show(document.querySelector('#problems'),
-    health.progress && progressView(health.progress),
+    holds(state),
+    (health.progress || state.queue.text) && progressView(state),
     problems.length ? h('ul', {'data-key': 'problems'}, problems.map(problem => problemView(state, problem))) : h('p', {}, inventory(state)),
     health.verified && h('p', {'data-key': 'verified'}, health.verified),
     h('ul', {'data-key': 'lately', class: 'lately'}, lately(state)));
@@ -29,8 +30,22 @@ export function draw(state) {
 
 const titles = {ok: 'Flotilla: healthy', warning: 'Flotilla: warning', problem: 'Flotilla: problem'};
 
-const progressView = ({text, percent}) => h('div', {'data-key': 'progress', id: 'progress'},
-  h('p', {}, sign('moving'), text), h('progress', {max: 100, value: percent, 'aria-label': 'Copied so far'}));
+// progressView shows the line of progress. Before anything is copied, it shows only what the queue has.
+function progressView({health: {progress}, queue}) {
+  return h('div', {'data-key': 'progress', id: 'progress'},
+    h('p', {}, sign(queue.pause ? 'paused' : 'moving'), progress?.text ?? `To copy ${queue.text}`),
+    progress && h('progress', {max: 100, value: progress.percent, 'aria-label': 'Copied so far'}));
+}
+
+// holds says that an operator has paused or cancelled the copies, and until when.
+function holds({queue: {pause, cancellation}, now}) {
+  const view = (verb, {since, until, user}) => h('div', {'data-key': verb, class: 'hold'},
+    h('p', {}, sign('paused'), h('b', {}, `Moves are ${verb}`),
+      until ? ` for another ${span(until - now)}.` : ' until an operator resumes them.',
+      ` Since ${moment(since, now)}${user ? `, by ${user}` : ''}. Repairs continue.`),
+    command('flotilla move resume'));
+  return [pause && view('paused', pause), cancellation && view('cancelled', cancellation)];
+}
 
 function problemView(state, problem) {
   const why = subject(state, problem);
@@ -59,10 +74,9 @@ function inventory(state) {
   const nodes = all(state.nodes).filter(node => node.state !== 'removed');
   const zones = new Set(nodes.map(node => node.zone).filter(Boolean)).size;
   const groups = Object.keys(state.groups).length - 1; // the config group does not count
-  const moving = all(state.moves).filter(underWay).length;
   return [
     many(nodes.length, 'node'), zones > 1 && ` in ${many(zones, 'zone')}`, ', ', many(groups, 'group'), ', ',
-    many(shardCount(state), 'shard'), moving ? `, ${many(moving, 'move')} under way.` : state.health.progress ? '.' : '. Nothing is moving.',
+    many(shardCount(state), 'shard'), state.queue.text || state.health.progress ? '.' : '. Nothing is moving.',
   ].filter(Boolean).join('');
 }
 

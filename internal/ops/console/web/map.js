@@ -1,15 +1,15 @@
 // The shards as a picture: one cell each, in a block for each group.
 
 import {h, show} from './dom.js';
-import {brief, many} from './format.js';
-import {all, hottest, nodeName, trouble, underWay} from './state.js';
+import {brief, count, many} from './format.js';
+import {all, hottest, nodeName, trouble} from './state.js';
 import {onSchemeChange} from './colours.js';
 import {keyView, rates} from './hot.js';
 import {layout} from './layout.js';
 import {legend} from './legend.js';
 import {clear, isBroken, paint} from './paint.js';
 
-export const shows = ['shards', 'groups', 'loads', 'moves', 'nodes'];
+export const shows = ['shards', 'groups', 'loads', 'queue', 'nodes'];
 
 const movesMax = 100; // moves shown in the map
 
@@ -80,25 +80,25 @@ function place() {
 
 // label names the blocks, and marks the shards that move.
 function label() {
-  const moving = all(state.moves).filter(move => underWay(move) && places.has(move.shard));
+  const moving = (state.queue.copies ?? []).filter(copy => copy.stage === 'running' && places.has(copy.shard));
   const named = blocks.filter(block => block.group);
   show(names,
     named.map(block => h('p', {'data-key': `group ${block.group}`, class: isBroken(state.groups[block.group]) ? 'broken' : ''},
       h('b', {}, `group ${block.group}`), ' ', caption(block, moving))),
-    moving.slice(0, movesMax).map(move => h('i', {'data-key': `move ${move.id}`, class: 'mover'})));
+    moving.slice(0, movesMax).map(move => h('i', {'data-key': `move ${move.shard}`, class: 'mover'})));
   const [labels, movers] = [names.querySelectorAll('p'), names.querySelectorAll('i')];
   for (const [i, {x, y, width}] of named.entries()) put(labels[i], {x, y: y - 21}, width);
   for (const [i, node] of movers.entries()) cover(node, places.get(moving[i].shard));
   const [top] = hottest(state, 1);
   show(document.querySelector('#map-says'),
-    places.size ? `${many(places.size, 'shard')} in ${many(groupsPlaced - 1, 'group')}` : 'none yet', moving.length > 0 && `, ${moving.length} moving`,
+    places.size ? `${many(places.size, 'shard')} in ${many(groupsPlaced - 1, 'group')}` : 'none yet', state.queue.shards?.running > 0 && `, ${count(state.queue.shards.running)} moving`,
     top && [', the hottest is ', h('button', {type: 'button', class: 'subject', 'data-why': `shard=${top.id}`}, `shard ${top.id}`)]);
 }
 
 function caption({group, shards}, moving) {
   if (isBroken(state.groups[group])) return trouble(state.groups[group]).text;
   const requests = shards.reduce((sum, shard) => sum + (state.loads[shard]?.reads ?? 0) + (state.loads[shard]?.writes ?? 0), 0);
-  const coming = moving.filter(move => move.to === group && state.shards[move.shard] !== group).map(move => move.shard);
+  const coming = moving.filter(move => move.group === group && state.shards[move.shard] !== group).map(move => move.shard);
   return [requests ? `${brief(requests)}/s` : shards.length ? 'idle' : 'no shards yet', coming.length > 0 && h('span', {class: 'coming'}, ` ← ${coming.slice(0, 5).join(', ')}`)];
 }
 

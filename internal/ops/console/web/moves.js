@@ -1,43 +1,69 @@
-// Moves of shards: those under way with their progress, and the last ones that ended.
+// The queue of all copies, of shards and of replicas, and the last moves that ended.
 
 import {h, show} from './dom.js';
-import {ago, bytes, micros, span} from './format.js';
-import {all, problemOf, underWay} from './state.js';
+import {ago, bytes, count, micros, span} from './format.js';
+import {all, inStage, nodeName, problemOf, underWay} from './state.js';
 import {command} from './copy.js';
 import {sign} from './signs.js';
 
-export const shows = ['moves', 'health', 'now'];
+export const shows = ['moves', 'queue', 'nodes', 'health', 'now'];
 
-const shown = 50;
+const endedMax = 50;
+
+const titles = {running: 'Running', waiting: 'Waiting', forecast: 'Forecast'};
 
 export function draw(state) {
-  const moves = all(state.moves).map(move => ({...move, problem: problemOf(state, 'move', move.id)}));
-  moves.sort((a, b) => rank(b) - rank(a) || b.id - a.id);
-  const going = moves.filter(underWay).length;
-  show(document.querySelector('#moves-say'), going ? `${going} under way` : 'none under way');
-  show(document.querySelector('#moves .body'), moves.length
-    ? h('ol', {}, moves.slice(0, shown).map(move => view(state, move)))
-    : h('p', {class: 'calm'}, 'Shards move when groups are added or removed, or when one has far more load than the others.'));
+  const {queue} = state, copies = (queue.copies ?? []).map(copy => ({...copy, problem: copy.move && problemOf(state, 'move', copy.move)}));
+  const queued = new Set(copies.map(copy => copy.move));
+  const ended = all(state.moves).filter(move => !underWay(move) && !queued.has(move.id)).map(move => ({...move, problem: problemOf(state, 'move', move.id)}));
+  ended.sort((a, b) => troubleFirst(a, b) || b.id - a.id);
+  show(document.querySelector('#moves-say'), queue.pause && h('b', {}, 'paused, '), queue.text ?? 'none under way');
+  show(document.querySelector('#moves .body'),
+    (queue.waits ?? []).map(text => h('p', {class: 'calm'}, text)),
+    Object.keys(titles).map(stage => stageView(state, stage, copies.filter(copy => copy.stage === stage).sort(troubleFirst))),
+    ended.length > 0 && part('ended', 'Ended', ended.slice(0, endedMax).map(move => endedView(state, move))),
+    !queue.text && !ended.length && h('p', {class: 'calm'}, 'Shards and replicas move when nodes join or leave, or when a group has far more load than the others.'));
 }
 
-const rank = move => move.problem ? 2 : underWay(move) ? 1 : 0;
+const troubleFirst = (a, b) => Boolean(b.problem) - Boolean(a.problem);
 
-function view(state, move) {
+const part = (key, title, items) => h('div', {'data-key': key, class: key}, h('h3', {}, title), h('ol', {}, items));
+
+function stageView(state, stage, copies) {
+  const total = inStage(state, stage), hidden = total - copies.length;
+  return total > 0 && part(stage, [titles[stage], ' ', h('span', {class: 'calm'}, count(total), stage === 'forecast' && ', if nothing changes')], [
+    copies.map((copy, i) => copyView(state, copy, i)),
+    hidden > 0 && h('li', {'data-key': 'more'}, h('p', {class: 'calm'}, `And ${count(hidden)} more`), command('flotilla move list'))]);
+}
+
+const subject = (kind, id) => h('button', {type: 'button', class: 'subject', 'data-why': `${kind}=${id}`}, `${kind} ${id}`);
+
+// copyView shows a copy in the queue. The argument position tells apart the replicas of a group that have no node yet.
+function copyView(state, copy, position) {
+  const isShard = 'shard' in copy, isRunning = copy.stage === 'running', move = isRunning && state.moves[copy.move];
+  const level = copy.problem?.level ?? (isRunning ? 'moving' : copy.stage);
+  const facts = [copy.urgency, move ? span(state.now - move.started) : copy.bytes && bytes(copy.bytes)].filter(Boolean);
+  const percent = move ? move.percent : copy.received && copy.bytes ? Math.min(99, Math.floor(100 * copy.received / copy.bytes)) : -1;
+  return h('li', {'data-key': isShard ? `shard ${copy.shard}` : `group ${copy.group} ${copy.node ?? `#${position}`}`},
+    h('p', {}, sign(level),
+      isShard
+        ? [subject('shard', copy.shard), ' ', h('span', {}, `group ${copy.from} → ${copy.group}`)]
+        : [subject('group', copy.group), ' ', h('span', {}, 'new replica', copy.node && ` → ${nodeName(state, copy.node)}`)],
+      ' ', h('span', {class: 'when'}, facts.join(', '))),
+    isRunning && h('progress', {max: 100, value: percent < 0 ? undefined : percent, 'aria-label': 'Copied so far'}),
+    copy.waiting && h('p', {class: 'outcome'}, `waits for ${copy.waiting}`),
+    move ? h('p', {class: 'outcome'}, outcome({...move, problem: copy.problem})) : copy.received && h('p', {class: 'outcome'}, `${bytes(copy.received)} copied`),
+    copy.problem?.command && command(copy.problem.command),
+    move && h('p', {class: 'reason'}, move.reason));
+}
+
+function endedView(state, move) {
   return h('li', {'data-key': move.id, class: move.phase},
-    h('p', {}, sign(level(move)),
-      h('button', {type: 'button', class: 'subject', 'data-why': `shard=${move.shard}`}, `shard ${move.shard}`), ' ',
-      h('span', {}, `group ${move.from} → ${move.to}`), ' ',
-      h('span', {class: 'when'}, underWay(move) ? span(state.now - move.started) : ago(move.ended, state.now))),
-    underWay(move) && h('progress', {max: 100, value: move.percent < 0 ? undefined : move.percent, 'aria-label': `shard ${move.shard} copied`}),
+    h('p', {}, sign(move.problem?.level ?? (move.phase === 'failed' ? 'warning' : 'ok')),
+      subject('shard', move.shard), ' ', h('span', {}, `group ${move.from} → ${move.to}`), ' ', h('span', {class: 'when'}, ago(move.ended, state.now))),
     h('p', {class: 'outcome'}, outcome(move)),
     move.problem?.command && command(move.problem.command),
     h('p', {class: 'reason'}, move.reason));
-}
-
-function level(move) {
-  if (move.problem) return move.problem.level;
-  if (underWay(move)) return 'moving';
-  return move.phase === 'failed' ? 'warning' : 'ok';
 }
 
 // outcome says how far a move is, or how it ended.

@@ -5,6 +5,7 @@ import {parts as charts} from './traffic.js';
 import * as health from './health.js';
 import * as map from './map.js';
 import * as hot from './hot.js';
+import * as replicas from './replicas.js';
 import * as nodes from './nodes.js';
 import * as moves from './moves.js';
 import * as groups from './groups.js';
@@ -14,7 +15,7 @@ import * as find from './find.js';
 import {copy} from './copy.js';
 
 // Each part names the fields of the state that it shows.
-const parts = [health, ...charts, map, hot, nodes, moves, groups, events, why];
+const parts = [health, ...charts, map, hot, replicas, nodes, moves, groups, events, why];
 
 let state;
 let changed = new Set(); // fields since the page was drawn last; "size" stands for the window

@@ -18,6 +18,7 @@ export function update(state, patch) {
   if ('shards' in patch) counted = undefined;
   const next = merge(state, patch);
   for (const name of maps) next[name] ??= Object.create(null);
+  next.queue ??= Object.create(null);
   return next;
 }
 
@@ -76,6 +77,9 @@ const lagging = 1000;
 
 const ended = new Set(['done', 'cancelled', 'failed']);
 export const underWay = move => !ended.has(move.phase);
+
+// inStage counts the copies of shards and replicas that are running, waiting or forecast.
+export const inStage = ({queue}, stage) => (queue.shards?.[stage] ?? 0) + (queue.replicas?.[stage] ?? 0);
 
 // problemOf finds the first problem about a node, group or move.
 export const problemOf = (state, kind, id) => state.health.problems?.find(problem => problem[kind] === id);

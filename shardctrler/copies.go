@@ -1,0 +1,235 @@
+package shardctrler
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// forecastWaitMax limits how long a call waits for a forecast. It is shorter than forwardTimeout.
+const forecastWaitMax = time.Second
+
+// CopiesServer implements the Copies service, which shows the queue of copies.
+type CopiesServer struct {
+	flotillav1.UnimplementedCopiesServer
+	c *Controller
+}
+
+// NewCopiesServer returns the Copies service of a controller.
+func NewCopiesServer(c *Controller) *CopiesServer { return &CopiesServer{c: c} }
+
+// publishedTurn is what the reconciler knew at its last turn. It is never modified.
+type publishedTurn struct {
+	term      raft.Term
+	state     *topology.State
+	observed  topology.Observed
+	reports   []*flotillav1.NodeReport
+	forecasts *forecaster
+	// outlook returns the outlook of the field state. It is computed once, and only on demand.
+	outlook func() topology.Outlook
+}
+
+func (l *reconcilerLoop) publishTurn(in TurnInput) {
+	observed := l.reconciler.observed
+	l.c.lastTurn.Store(&publishedTurn{term: l.term, state: in.State, observed: observed, reports: in.Reports, forecasts: l.forecasts,
+		outlook: sync.OnceValue(func() topology.Outlook { return topology.LookAhead(in.State, observed) })})
+}
+
+// ListCopies lists the copies that run or wait, and tells whether the planner has anything left to do.
+func (server *CopiesServer) ListCopies(ctx context.Context, r *flotillav1.ListCopiesRequest) (*flotillav1.ListCopiesResponse, error) {
+	local := func(ctx context.Context) (*flotillav1.ListCopiesResponse, error) { return server.list(ctx, r) }
+	return forwardTo(ctx, server.c, local, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ListCopiesResponse, error) {
+		return flotillav1.NewCopiesClient(conn).ListCopies(ctx, r)
+	})
+}
+
+// list runs on the leader of the config group.
+func (server *CopiesServer) list(ctx context.Context, r *flotillav1.ListCopiesRequest) (*flotillav1.ListCopiesResponse, error) {
+	lead, leads := server.c.currentLeadership()
+	turn := server.c.lastTurn.Load()
+	if !leads || turn == nil || turn.term != lead.term {
+		return nil, errElsewhere
+	}
+	// The latest state includes all orders that were acknowledged before the call, even if no turn has seen them yet.
+	s, err := server.c.latestState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var outlook topology.Outlook
+	if s == turn.state {
+		outlook = turn.outlook()
+	} else {
+		outlook = topology.LookAhead(s, turn.observed)
+	}
+	if outlook.IsBalanced() && r.Confirm {
+		if outlook, s, err = server.confirm(ctx, s, turn); err != nil {
+			return nil, err
+		}
+	}
+	list := newCopyList(s, int(r.Limit))
+	list.addOutlook(outlook, reportedCopies(turn.reports))
+	if r.Forecast && !outlook.IsBalanced() && len(s.Doubts) == 0 {
+		ctx, cancel := forecastContext(ctx)
+		defer cancel()
+		forecast, isPending := turn.forecasts.get(ctx, s, turn.observed)
+		list.addForecast(forecast)
+		list.response.ForecastPending = isPending
+	}
+	return list.response, nil
+}
+
+// confirm returns the outlook with new reports, and the state that it is of. The reconciler's reports can be several
+// seconds old, so they may miss the end of an import, or a node that has just stopped.
+func (server *CopiesServer) confirm(ctx context.Context, s *topology.State, turn *publishedTurn) (topology.Outlook, *topology.State, error) {
+	reports := receivedReports(server.c.collect(ctx, s.Map(), new(flotillav1.GetNodeReportRequest)))
+	s, err := server.c.latestState(ctx)
+	if err != nil {
+		return topology.Outlook{}, nil, err
+	}
+	observed := server.c.observeReports(s, reports)
+	observed.Quiet, observed.Steady = turn.observed.Quiet, turn.observed.Steady
+	return topology.LookAhead(s, observed), s, nil
+}
+
+// forecastContext limits the wait for a forecast, so that the call still responds in time without it.
+func forecastContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	limit := forecastWaitMax
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/2)
+	}
+	return context.WithTimeout(ctx, limit)
+}
+
+// copyList builds the response of ListCopies. Copies must be added stage by stage.
+type copyList struct {
+	state    *topology.State
+	names    nodeNamer
+	response *flotillav1.ListCopiesResponse
+	// limit is the most copies that are listed for each stage, or 0. perStage counts those that were added.
+	limit    int
+	perStage map[flotillav1.QueuedCopy_Stage]int
+	// isQueued has the copies in the queue. The key of a shard has no group, because a shard has one move at a time.
+	isQueued map[copyKey]bool
+	// unplaced counts for each group the waiting replicas that have no node yet.
+	unplaced map[raft.GroupID]int
+}
+
+func newCopyList(s *topology.State, limit int) *copyList {
+	return &copyList{state: s, names: namesIn(s), limit: limit,
+		perStage: make(map[flotillav1.QueuedCopy_Stage]int), isQueued: make(map[copyKey]bool), unplaced: make(map[raft.GroupID]int),
+		response: &flotillav1.ListCopiesResponse{Shards: new(flotillav1.CopyCounts), Replicas: new(flotillav1.CopyCounts),
+			ExpectedReplicas: make(map[uint64]uint64)}}
+}
+
+var obstacleKinds = [...]flotillav1.BalanceObstacle_Kind{
+	topology.ObstacleBusy:    flotillav1.BalanceObstacle_KIND_BUSY,
+	topology.ObstacleBlocked: flotillav1.BalanceObstacle_KIND_BLOCKED,
+	topology.ObstacleHeld:    flotillav1.BalanceObstacle_KIND_HELD,
+}
+
+// addOutlook adds the obstacles, the running copies and the waiting ones.
+func (l *copyList) addOutlook(outlook topology.Outlook, snapshots map[raft.ReplicaKey]snapshotReport) {
+	l.response.Balanced = outlook.IsBalanced()
+	for _, o := range outlook.Obstacles {
+		l.response.Obstacles = append(l.response.Obstacles,
+			&flotillav1.BalanceObstacle{Kind: obstacleKinds[o.Kind], Cause: o.Cause, Text: l.names.annotate(o.Text)})
+	}
+	for _, isRunning := range [...]bool{true, false} {
+		for _, c := range outlook.Copies {
+			if (c.Wait == topology.Runs) == isRunning {
+				l.addQueued(c, snapshots[raft.ReplicaKey{Group: c.Group, Replica: c.Replica}].received)
+			}
+		}
+	}
+}
+
+func (l *copyList) addQueued(c topology.Copy, receivedBytes int64) {
+	w := &flotillav1.QueuedCopy{Stage: flotillav1.QueuedCopy_STAGE_RUNNING, Group: uint64(c.Group), BytesTotal: uint64(c.Bytes)}
+	if c.Wait != topology.Runs {
+		w.Stage, w.WaitingFor = flotillav1.QueuedCopy_STAGE_WAITING, "its turn"
+	}
+	// Below that level, the copies have no urgency, and the reason for a wait is not known.
+	if l.state.Has(protocol.Level6) {
+		w.Urgency, w.WaitingFor = c.Urgency.String(), c.WaitText()
+	}
+	switch {
+	case c.Kind == topology.ShardCopy:
+		w.Shard, w.FromGroup, w.Move = new(uint64(c.Shard)), uint64(c.From), uint64(c.Move)
+		l.isQueued[copyKey{shard: c.Shard}] = true
+	case c.Node == 0:
+		l.unplaced[c.Group]++
+	default:
+		w.NodeId, w.BytesDone = uint64(c.Node), uint64(max(0, receivedBytes))
+		l.isQueued[copyKey{group: c.Group, node: c.Node}] = true
+		if c.Replica == 0 {
+			l.response.ExpectedReplicas[w.NodeId]++
+		}
+	}
+	l.add(w)
+}
+
+// addForecast adds the copies of a forecast that are not in the queue. The forecast may be older than the state, so it
+// also skips those that are complete.
+func (l *copyList) addForecast(f topology.Foresight) {
+	for _, change := range f.Replicas {
+		if g, exists := l.state.Group(change.Group); exists && !change.Created && g.ID != raft.ConfigGroup {
+			l.addForecastReplicas(g, change)
+		}
+	}
+	for _, change := range f.Shards {
+		if !l.isQueued[copyKey{shard: change.Shard}] && l.state.Shards[change.Shard].Group == change.From {
+			l.add(&flotillav1.QueuedCopy{Stage: flotillav1.QueuedCopy_STAGE_FORECAST, Shard: new(uint64(change.Shard)),
+				FromGroup: uint64(change.From), Group: uint64(change.To), BytesTotal: change.Bytes})
+		}
+	}
+}
+
+func (l *copyList) addForecastReplicas(g topology.Group, change topology.ReplicaChange) {
+	for _, node := range change.After {
+		isMember := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == node })
+		if isMember || slices.Contains(change.Before, node) || l.isQueued[copyKey{group: g.ID, node: node}] {
+			continue
+		}
+		l.response.ExpectedReplicas[uint64(node)]++
+		if l.unplaced[g.ID] > 0 {
+			// The queue has this copy already, and the forecast only adds its node.
+			l.unplaced[g.ID]--
+			continue
+		}
+		l.add(&flotillav1.QueuedCopy{Stage: flotillav1.QueuedCopy_STAGE_FORECAST, Group: uint64(g.ID), NodeId: uint64(node), BytesTotal: change.Bytes})
+	}
+}
+
+// add counts a copy, and lists it unless its stage has reached the limit.
+func (l *copyList) add(w *flotillav1.QueuedCopy) {
+	counts := l.response.Replicas
+	if w.Shard != nil {
+		counts = l.response.Shards
+	}
+	switch w.Stage {
+	case flotillav1.QueuedCopy_STAGE_RUNNING:
+		counts.Running++
+	case flotillav1.QueuedCopy_STAGE_WAITING:
+		counts.Waiting++
+	default:
+		counts.Forecast++
+	}
+	l.perStage[w.Stage]++
+	if l.limit > 0 && l.perStage[w.Stage] > l.limit {
+		return
+	}
+	w.WaitingFor = l.names.annotate(w.WaitingFor)
+	if w.NodeId != 0 {
+		w.NodeName = l.names(raft.NodeID(w.NodeId))
+	}
+	l.response.Copies = append(l.response.Copies, w)
+}
