@@ -82,6 +82,7 @@ func TestJSONCompat(t *testing.T) {
 		"get":                  itemJSON{},
 		"group list":           []groupJSON{},
 		"move list":            []moveJSON{},
+		"move list --queue":    []copyJSON{},
 		"node list":            []nodeJSON{},
 		"plan":                 foresightJSON{},
 		"scan":                 itemJSON{},

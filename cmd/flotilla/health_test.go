@@ -37,6 +37,7 @@ func (c testCluster) statusCheck() (result statusCheckJSON) {
 func (c testCluster) pageState() (state struct {
 	Health console.Health
 	Nodes  map[uint64]console.Node
+	Queue  console.Queue
 }) {
 	c.t.Helper()
 	scheme := "http://"

@@ -99,21 +99,6 @@ starts a move.`,
 		newMoveListCommand(g), newMoveWaitCommand(g), newMoveCancelCommand(g), newMoveFinishCommand(g))
 }
 
-func newMoveListCommand(g *globals) *cobra.Command {
-	return withOutput(g, &cobra.Command{
-		Use:   "list",
-		Short: "List current and recent moves, newest last",
-		Long: `List the moves that are in progress and the latest that have ended, newest
-last.
-
-PAUSE is how long no group served the shard. VERIFIED is true after the copy
-was compared with the original. WAITING FOR says what holds a move up.`,
-	}, func(ctx context.Context, g *globals, _ []string) ([]*flotillav1.Move, error) {
-		moves, _, err := g.cluster.Moves(ctx, false /* brief */)
-		return moves, err
-	}, func(moves []*flotillav1.Move) []moveJSON { return report.ConvertAll(moves, toMoveJSON) }, printMoves)
-}
-
 func printMoves(out io.Writer, moves []*flotillav1.Move) error {
 	t := newTable(out, "move", "shard", "from", "to", "phase", "bytes", "pause", "verified", "waiting for")
 	for _, m := range moves {
@@ -164,15 +149,26 @@ const pollInterval = 200 * time.Millisecond
 
 func newMoveWaitCommand(g *globals) *cobra.Command {
 	var timeout time.Duration
+	var balanced bool
 	wait := &cobra.Command{
 		Use:   "wait [ID...]",
-		Short: "Wait until moves are complete and verified",
+		Short: "Wait until moves are complete, or until the cluster is balanced",
 		Long: `Wait until the moves with these IDs are complete and their copies are verified.
 Without IDs, wait until no move is in progress or planned.
 
 The exit code is 1 if a move was cancelled or failed. Without IDs, a cancelled
-move is ignored if it had not started or if its shard has moved since.`,
+move is ignored if it had not started or if its shard has moved since.
+
+With --balanced, wait until the planner has nothing left to do. That includes
+new replicas, changes of leaders, and the work for nodes that have just joined.
+The command shows the progress and what blocks it. The exit code is 1 if a
+pause or a cancellation holds work back.`,
+		Example: `  flotilla move wait 12
+  flotilla move wait --balanced --timeout 2h`,
 		RunE: func(c *cobra.Command, args []string) error {
+			if balanced && len(args) > 0 {
+				return usagef("--balanced waits for all moves, and takes no IDs")
+			}
 			var ids []uint64
 			for _, arg := range args {
 				id, err := parseNumber("ID", arg)
@@ -190,10 +186,14 @@ move is ignored if it had not started or if its shard has moved since.`,
 				ctx, cancel = context.WithTimeout(ctx, timeout)
 				defer cancel()
 			}
+			if balanced {
+				return waitBalanced(ctx, g, c.OutOrStdout(), newWaitView(c.ErrOrStderr()))
+			}
 			return waitMoves(ctx, g, ids, newWaitView(c.ErrOrStderr()))
 		},
 	}
 	wait.Flags().DurationVar(&timeout, "timeout", 0, "give up after this time (0 means never)")
+	wait.Flags().BoolVar(&balanced, "balanced", false, "wait until the planner has nothing left to do")
 	return wait
 }
 

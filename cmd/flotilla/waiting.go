@@ -57,15 +57,27 @@ func (v *waitView) refresh(ctx context.Context, g *globals) {
 // update records the progress in a new status, and prints new concerns.
 func (v *waitView) update(s *flotillav1.ClusterStatus) {
 	v.progress = report.ProgressOf(s)
-	if v.progress != nil && v.progress.DoneBytes+v.progress.RepairsLeft > 0 && v.out == nil && time.Since(v.printedAt) >= progressLineEvery {
-		v.printedAt = time.Now()
-		v.printLine(v.progress.Text)
+	if v.hasProgressLine() {
+		v.printIfDue(v.progress.Text)
 	}
 	for _, c := range report.Judge(s, time.Now()).ConcernsOfKind(concern.Stalled, concern.MoveHeld, concern.CannotPlace) {
 		if key := (report.Concern{Kind: c.Kind, Node: c.Node, Move: c.Move}); !v.printed[key] {
 			v.printed[key] = true
 			v.printLine(c.Text)
 		}
+	}
+}
+
+// hasProgressLine reports whether there is progress that is worth a line.
+func (v *waitView) hasProgressLine() bool {
+	return v.progress != nil && v.progress.DoneBytes+v.progress.RepairsLeft > 0
+}
+
+// printIfDue prints a line of progress at most once in progressLineEvery, unless the output is a terminal.
+func (v *waitView) printIfDue(text string) {
+	if v.out == nil && time.Since(v.printedAt) >= progressLineEvery {
+		v.printedAt = time.Now()
+		v.printLine(text)
 	}
 }
 

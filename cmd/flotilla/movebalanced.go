@@ -1,0 +1,99 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+)
+
+const balancedText = "the cluster is balanced: the planner has nothing left to do"
+
+// outageMax is how long move wait --balanced keeps asking a cluster that has stopped responding. It is long enough for
+// the restart of a node and for several elections.
+const outageMax = 2 * time.Minute
+
+// waitBalanced waits until the planner has nothing left to do. It fails if a pause or a cancellation holds work back.
+func waitBalanced(ctx context.Context, g *globals, out io.Writer, view *waitView) error {
+	defer view.clear()
+	// last is the last response, which arrived at respondedAt.
+	var last *flotillav1.ListCopiesResponse
+	var respondedAt time.Time
+	shown := obstacleLines{view: view, isPrinted: make(map[string]bool)}
+	for {
+		// Only the counts of the copies are needed.
+		q, err := g.cluster.Copies(ctx, &flotillav1.ListCopiesRequest{Confirm: true, Limit: 1})
+		switch {
+		case err == nil && q.Balanced:
+			view.clear()
+			fmt.Fprintln(out, balancedText)
+			return nil
+		case err == nil:
+			if held := obstacleTexts(q, flotillav1.BalanceObstacle_KIND_HELD); len(held) > 0 {
+				return errors.New("the cluster is not balanced: " + strings.Join(held, "; "))
+			}
+			last, respondedAt = q, time.Now()
+			view.refresh(ctx, g)
+			shown.update(q)
+		case last == nil || admin.IsDenied(err):
+			return explainNoQueue(err)
+		case ctx.Err() == nil && time.Since(respondedAt) >= outageMax:
+			return fmt.Errorf("stopped waiting after %v without a response: %w", outageMax, explainNoQueue(err))
+		default:
+			view.draw(err.Error())
+		}
+		if tick.Sleep(ctx, statusEvery) != nil {
+			return errors.New("stopped waiting: the cluster is not balanced: " + strings.Join(waitLines(last), "; "))
+		}
+	}
+}
+
+func obstacleTexts(q *flotillav1.ListCopiesResponse, kind flotillav1.BalanceObstacle_Kind) (texts []string) {
+	for _, o := range q.Obstacles {
+		if o.Kind == kind {
+			texts = append(texts, o.Text)
+		}
+	}
+	return texts
+}
+
+// waitLines says what is left to do. The obstacles that may need an operator come first.
+func waitLines(q *flotillav1.ListCopiesResponse) []string {
+	return append(obstacleTexts(q, flotillav1.BalanceObstacle_KIND_BLOCKED), obstacleTexts(q, flotillav1.BalanceObstacle_KIND_BUSY)...)
+}
+
+// obstacleLines shows the obstacles in a waitView.
+type obstacleLines struct {
+	view *waitView
+	// isPrinted has the causes of the blocking obstacles that were printed, and have lasted since.
+	isPrinted map[string]bool
+}
+
+// update draws all obstacles on a terminal. Elsewhere it prints each blocking obstacle once, and one of the others
+// whenever a line of progress is due and the view has none.
+func (l *obstacleLines) update(q *flotillav1.ListCopiesResponse) {
+	if l.view.out != nil {
+		l.view.draw(waitLines(q)...)
+		return
+	}
+	isBlocking := make(map[string]bool)
+	for _, o := range q.Obstacles {
+		if o.Kind != flotillav1.BalanceObstacle_KIND_BLOCKED {
+			continue
+		}
+		isBlocking[o.Cause] = true
+		if !l.isPrinted[o.Cause] {
+			l.view.printLine(o.Text)
+		}
+	}
+	l.isPrinted = isBlocking
+	if busy := obstacleTexts(q, flotillav1.BalanceObstacle_KIND_BUSY); len(busy) > 0 && !l.view.hasProgressLine() {
+		l.view.printIfDue(busy[0])
+	}
+}

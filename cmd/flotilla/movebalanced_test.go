@@ -1,0 +1,93 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// createForGrowth creates a balanced cluster of three nodes that chooses its number of groups.
+func (c testCluster) createForGrowth() {
+	c.Bootstrap(3, cluster.Shape{Shards: 32, Groups: 3})
+	c.mustRun("settings set groups auto")
+	c.fill(30)
+	c.expect("move wait --balanced", exitOK, balancedText)
+}
+
+// joinTwo starts two nodes, and returns as soon as they have registered.
+func (c testCluster) joinTwo() {
+	c.Start(c.AddNode())
+	c.Start(c.AddNode())
+	wait.For(c.t, "the registration of the new nodes", func() bool { return len(c.Map().Nodes) == len(c.Nodes) })
+}
+
+// expectRest checks that the shard map does not change for longer than any of the planner's usual waits.
+func (c testCluster) expectRest() {
+	c.t.Helper()
+	before := c.Map().Revision
+	time.Sleep(45 * time.Second)
+	if c.Map().Revision != before {
+		c.t.Errorf("the cluster has changed after it was balanced:\n%s", c.expect("events", exitOK, ""))
+	}
+}
+
+func (c testCluster) listQueue(flag string) (copies []copyJSON) {
+	c.t.Helper()
+	c.noError(json.Unmarshal([]byte(c.expect("move list -o json "+flag, exitOK, "")), &copies))
+	return copies
+}
+
+func hasCopy(copies []copyJSON, kind, stage string) bool {
+	return slices.ContainsFunc(copies, func(c copyJSON) bool { return c.Kind == kind && c.Stage == stage })
+}
+
+func TestBalancedCountsNodesThatHaveJustJoined(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.createForGrowth()
+		c.joinTwo()
+		c.expect("move wait", exitOK, "")
+		c.await("move list", "in case more nodes join", true /* wantPresent */)
+		c.expect("move list", exitOK, "forecast")
+		if copies := c.listQueue("--forecast"); !hasCopy(copies, "shard", "forecast") {
+			t.Errorf("--forecast lists %+v, want shards in the forecast", copies)
+		}
+		if copies := c.listQueue("--queue"); len(copies) > 0 {
+			t.Errorf("--queue lists %+v, want nothing before the planner has acted", copies)
+		}
+		c.expect("move list -o json", exitOK, "[]")
+		c.expect("move wait --balanced --timeout 1s", exitFailed, "in case more nodes join")
+
+		// The next leader of the config group knows nothing, and its timers start again.
+		waiting, leader := c.startJob("move wait --balanced"), c.Leader(1)
+		waiting.await("in case more nodes join")
+		c.Kill(leader)
+		c.Start(leader)
+		if code := waiting.exitCode(); code != exitOK {
+			t.Fatalf("exit %d, want 0", code)
+		}
+		if groups := len(c.Map().Groups) - 1; groups < len(c.Nodes) {
+			t.Errorf("there are %d groups, want at least one for each node", groups)
+		}
+		c.expectRest()
+		c.expect("move list", exitOK, balancedText)
+	})
+}
+
+func TestBalancedSaysWhatBlocksIt(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(3, smallShape)
+		c.Kill(2)
+		waiting := c.startJob("move wait --balanced")
+		waiting.await(fmt.Sprintf("no response from node %d (%s)", c.ID(2), c.Nodes[2].Name))
+		c.Start(2)
+		if code := waiting.exitCode(); code != exitOK || strings.Count(waiting.printed(), "no response from") != 1 {
+			t.Errorf("exit %d, want 0 and the obstacle once", code)
+		}
+	})
+}
