@@ -8,6 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
 // NewStateMachine creates the state machine for this node's replica of the config
@@ -164,7 +165,10 @@ func statusFromMultiraft(s multiraft.GroupStatus) GroupStatus {
 	}
 	st.Lag = make(map[raft.ReplicaID]int64, len(s.Members))
 	for _, m := range s.Members {
-		if m.MatchKnown {
+		// A few entries can hold much data. So the lag of an empty learner stays unknown while it would look caught up.
+		// Otherwise it would become a voter before its copy has arrived.
+		looksCaughtUp := m.Learner && m.Match == 0 && s.Last <= topology.LearnerLagMax
+		if m.MatchKnown && !looksCaughtUp {
 			st.Lag[m.Replica] = max(0, int64(s.Last)-int64(m.Match))
 		}
 		if m.UnderWay > 0 {

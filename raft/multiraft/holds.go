@@ -30,7 +30,7 @@ const (
 )
 
 // errGivenUp is wrapped by each reason for which a transfer to a learner is given up.
-var errGivenUp = errors.New("given up")
+var errGivenUp = errors.New("the sender has ended it")
 
 var (
 	errLearnerLeft   = fmt.Errorf("%w: the learner has left the group", errGivenUp)

@@ -111,6 +111,9 @@ func setUpOrders(c *nodetest.Cluster) []orderKind {
 		{name: "drain a node", first: drain, followUp: undrain},
 		{name: "drain it again", first: drain, followUp: unrelated},
 		{name: "end a drain", first: undrain, followUp: unrelated},
+		{name: "pause moves", first: pauseMoves(0), followUp: resumeMoves()},
+		{name: "resume moves", first: resumeMoves(), followUp: pauseMoves(0)},
+		{name: "cancel all moves", first: cancelAllMoves(0), followUp: resumeMoves()},
 		{name: "cancel a move", first: cancelMove, followUp: unrelated, isRefused: true},
 		{name: "remove a node", first: removeNode, followUp: unrelated, isRefused: true},
 		{name: "recover a group", first: changeCluster(&change{Change: recovery}), followUp: unrelated, isRefused: true},
@@ -203,7 +206,7 @@ func TestALateRegistrationBringsNoOldAddressBack(t *testing.T) {
 // sameOutcome compares two responses, and ignores the parts that describe the current state.
 func sameOutcome(a, b proto.Message) bool {
 	switch a := a.(type) {
-	case *v1.ClusterSettings:
+	case *v1.ClusterSettings, *v1.HoldsResponse:
 		return true
 	case *v1.ChangeAccessResponse:
 		return a.Deleted == b.(*v1.ChangeAccessResponse).Deleted
