@@ -417,6 +417,19 @@ func TestTheLeaderZoneYieldsToFullDisks(t *testing.T) {
 	}
 }
 
+func TestAClusterGrowsWhileItsLeaderZoneIsFull(t *testing.T) {
+	nodes := append(machines(3, "abc", 4, 400*gb), machine{"d", 4, 10 * gb})
+	f := newFleet(t, Init{Shards: 256, Replicas: 3, Groups: 4, AutoGroups: true, Level: protocol.Level6}, 128*gb, nodes)
+	f.mustOrder(Set{Name: SettingLeaderZone, Text: "d"})
+	f.join(machines(6, "abc", 4, 400*gb)...)
+	f.mustWarn("too full")
+	for _, g := range f.state.dataGroups() {
+		if n := len(f.state.ShardsOf(g.ID)); n < 256/len(f.state.dataGroups())/2 {
+			t.Errorf("group %d of %d has only %d shards", g.ID, len(f.state.dataGroups()), n)
+		}
+	}
+}
+
 func TestTheLeaderZoneMovesNothingBelowLevel6(t *testing.T) {
 	f := newFleet(t, fixedGroups(8), 64*gb, machines(8, "abcd", 4, 200*gb))
 	f.mustOrder(Set{Name: SettingLeaderZone, Text: "d"})

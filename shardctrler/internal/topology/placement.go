@@ -67,8 +67,12 @@ func (view *clusterView) placeGroups(n int) []NewGroup {
 		return cmp.Compare(partners.cost(a.ID, chosen), partners.cost(b.ID, chosen))
 	}
 	groups, candidates := make([]NewGroup, n), view.trustedCandidates(view.liveCandidates, int(view.state.Policy.Replicas))
+	zones, fitting := view.zoning, view.zoning.groupsThatFit(&view.layout, candidates, len(view.state.servingGroups()), n)
 	for i := range groups {
-		for _, s := range view.zoning.pickCandidates(candidates, nil, int(view.state.Policy.Replicas), compare) {
+		if i == fitting {
+			zones.leaderZone = ""
+		}
+		for _, s := range zones.pickCandidates(candidates, nil, int(view.state.Policy.Replicas), compare) {
 			groups[i].Nodes = append(groups[i].Nodes, s.ID)
 			view.nodeUse(s.ID).add(1 /* weight */, 1 /* replicas */)
 		}

@@ -15,6 +15,19 @@ import (
 // than any real difference in crowding, so it never makes a group less safe.
 const leaderZoneBonus = 0.25
 
+// groupsThatFit returns for how many of the added groups the leader-zone has room, once they have their share of the
+// data. A new group on a full disk would never get its shards.
+func (z zoning) groupsThatFit(l *layout, candidates []CandidateNode, existing, added int) int {
+	share, room := float64(l.bytes)/float64(existing+added), 0.0
+	for _, n := range candidates {
+		if use := l.nodeUse(n.ID); n.Zone == z.leaderZone {
+			freed := float64(use.storedBytes) * float64(added) / float64(existing+added)
+			room += max(0, float64(use.room())+freed)
+		}
+	}
+	return int(min(float64(added), room/max(1, share)))
+}
+
 // leaderZoneStep is the planner's step for the leader-zone.
 type leaderZoneStep struct {
 	plan *planner
