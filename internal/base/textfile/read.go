@@ -17,9 +17,14 @@ func Read(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer file.Close()
+	return ReadAll(file, path)
+}
+
+// ReadAll is like [Read], for a file that is already open. Its errors use the given name.
+func ReadAll(file io.Reader, name string) ([]byte, error) {
 	content, err := io.ReadAll(io.LimitReader(file, bytesMax+1))
 	if len(content) > bytesMax {
-		return nil, fmt.Errorf("%s has more than %d MiB: is it the right file?", path, bytesMax>>20)
+		return nil, fmt.Errorf("%s has more than %d MiB: is it the right file?", name, bytesMax>>20)
 	}
 	return content, err
 }

@@ -1,0 +1,101 @@
+package planfile
+
+import (
+	"maps"
+	"strings"
+	"testing"
+)
+
+// forms holds files that all mean the same plan.
+var forms = map[string]string{
+	"commas":            "1,5\n2,5\n3,5\n100,6",
+	"spaces":            "  1-3   5\n\n100 6  \n",
+	"a list":            "1,2, 3 5\n100\t6\n",
+	"comments":          "# for Friday, 2 \"big ones\n1-3, 5 # hot\n100,6\n",
+	"arrows":            "1 – 3 → 5\n100 -> 6\n",
+	"colons":            "1-3: 5\n100 = 6\n",
+	"words":             "shards 1-3 to group 5\nShard 100 group 6\n",
+	"repeated":          "1-3 5\n2 5\n100 6\n",
+	"Excel":             "\ufeffShard,Group,,\r\n\"1,2,3\",5,,\r\n100,6,,\r\n,,,\r\n",
+	"Excel in Germany":  "sep=;\r\nShard;Group;Note\r\n1-3;5;gro\xdf, sehr\r\n100;6;\r\n",
+	"old Mac":           "1-3,5\r100,6\r",
+	"UTF-16":            "\xff\xfe1\x00-\x003\x00\t\x005\x00\r\x00\n\x001\x000\x000\x00\t\x006\x00",
+	"all quoted":        "\"shard\",\"group\"\n\"# note, long\",\"\"\n\"1-3\",\"5\"\n\"100\",\"6\"\n",
+	"quoted list":       "\"1, 2, 3\",5\n100,6\n",
+	"swapped":           "group,shard\n5,1-3\n6,100\n",
+	"decimals":          ",shard,group\n0,1.0,5.0\n1,2.0,5.0\n2,3.0,5.00\n3,100.0,6.0\n",
+	"a note of lines":   "shard,note,group\n1-3,\"first\n7,7 #2\",5\n100,,6\n",
+	"a target column":   "Shard\tGroup\tNew group\n0\t2\t\n1-3\t2\t5\n100\t3\t6\n",
+	"Markdown":          "| shard | from | to |\n|---|:--|---|\n| 1-3 | 2 | 5 |\n| 100 | 2 | 6 |\n",
+	"shard list":        "SHARD  GROUP  GENERATION  STATE    KEYS  BYTES  PINNED\n1-3    5      1           serving  -     -      no\n100    6      2  serving  4     9  yes\n",
+	"objects":           `[{"shard": "1-3", "group": 5, "keys": 7}, {"shard": 100, "group": "6"}]`,
+	"lists in objects":  `[{"shards": [1, 2, 3], "group": 5}, {"shards": [100], "to": 6}]`,
+	"pairs":             "\ufeff [[1,5],[2,5],[3,5],[100,6]]",
+	"keys":              `{"1-3": 5, "100": 6}`,
+	"lines of JSON":     "{\"shard\":\"1-3\",\"group\":5}\n{\"shard\":100,\"group\":6}\n",
+	"a dry run of plan": `{"shards": [{"shard": "1-3", "from": 2, "to": 5}, {"shard": 100, "from": 2, "to": 6}], "replicas": []}`,
+}
+
+func TestForms(t *testing.T) {
+	want := Plan{1: 5, 2: 5, 3: 5, 100: 6}
+	for name, content := range forms {
+		if got, err := Parse([]byte(content)); err != nil || !maps.Equal(got, want) {
+			t.Errorf("%s: got %v, %v; want %v", name, got, err, want)
+		}
+	}
+	if got, err := Parse([]byte(`{"num": 4, "shards": [3, 2]}`)); err != nil || !maps.Equal(got, Plan{0: 3, 1: 2}) {
+		t.Errorf("a config: got %v, %v", got, err)
+	}
+}
+
+func TestMistakes(t *testing.T) {
+	for content, want := range map[string]string{
+		"":                          "names no shard",
+		"shard,group\n":             "names no shard",
+		"[]":                        "names no shard",
+		"1,5\n0-3,6\n":              "line 2: shard 1 is given to group 6, but line 1 gives it to group 5",
+		`{"1": 5, "1": 6}`:          "entry 2: shard 1 is given to group 6",
+		"1,2,5\n":                   "line 1: \"1,2,5\": want a shard and a group",
+		"1 2 5\n":                   "want a shard and a group",
+		"1\n":                       "want a shard and a group",
+		"shard,group\n1,2,5\n":      "line 2: it has more cells than the header",
+		"shard,group\n1,\n":         "line 2: it lacks a shard or a group",
+		"Gruppe;Teil\n5;1\n":        `want one "shard" and one "group"`,
+		"\"1,024\",5\n":             "one number or two shards",
+		"7,0;5\n":                   "one number or two shards",
+		"1.000;5\n":                 "want a number",
+		"3-Jan,5\n":                 "looks like a date",
+		"01.03.2027;5\n":            "looks like a date",
+		"1,0\n":                     `group "0"`,
+		"1,n3\n":                    `group "n3"`,
+		"-1,5\n":                    "want a number",
+		"9-3,5\n":                   "lower number first",
+		"99999999,5\n":              "no shard 99999999",
+		"1,5\n\"2,5\n3,5\n":         "quotation mark is not closed",
+		"PK\x03\x04\x14\x00":        "save it as CSV",
+		"{\\rtf1 1,5}":              "RTF",
+		"\x00\x01\x02\x00\x00":      "not UTF-8",
+		"[\n[1,5],\n]":              "line 3: it is not valid JSON",
+		`[[1,5]`:                    "not valid JSON",
+		`[1,5]`:                     "want an object",
+		`{"shards": [1, 2]}`:        "want an object",
+		`[{"shard":1}]`:             `want one "shard" and one "group"`,
+		`[{"shard":null,"to":3}]`:   "want a number",
+		`[{"shard":1,"group":2.5}]`: `group "2.5"`,
+	} {
+		if got, err := Parse([]byte(content)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, %v; want an error with %q", content, got, err, want)
+		}
+	}
+}
+
+func FuzzParse(f *testing.F) {
+	for _, content := range forms {
+		f.Add([]byte(content))
+	}
+	f.Fuzz(func(t *testing.T, content []byte) {
+		if plan, err := Parse(content); (err == nil) == (len(plan) == 0) {
+			t.Errorf("got %v and %v, want either a plan or an error", plan, err)
+		}
+	})
+}
