@@ -32,7 +32,7 @@ and all refusals that the nodes remember.`,
 	return newParentCommand("access", "Check and enforce the rights of clients",
 		`The rules of a user apply as soon as it exists. Until rights are enforced, a
 certificate without a user may still do everything.`,
-		status, newEnforceCommand(g))
+		status, asOrder(g, newEnforceCommand(g), untilConfirmed))
 }
 
 type accessJSON struct {

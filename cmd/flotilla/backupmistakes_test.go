@@ -130,7 +130,7 @@ func TestABackupWithLostShardsIsRefused(t *testing.T) {
 		c.Kill(nodes[1])
 		c.Start(nodes[2])
 		time.Sleep(20 * time.Second)
-		c.mustRun("group recover --all --accept-loss")
+		c.mustRun("group recover --all --accept-loss --wait")
 		time.Sleep(20 * time.Second)
 		for _, i := range c.RunningNodes() {
 			c.expect("status --check --server "+c.GRPC(i), exitFailed, "are lost")

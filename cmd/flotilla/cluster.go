@@ -30,18 +30,6 @@ func getVersions(ctx context.Context, g *globals, _ []string) (*flotillav1.Clust
 	return g.cluster.StatusWithVersions(ctx)
 }
 
-func getShards(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
-	return g.cluster.Status(ctx, true /* shards */)
-}
-
-func printShards(out io.Writer, s *flotillav1.ClusterStatus) error {
-	t := newTable(out, "shard", "group", "generation", "state", "keys", "bytes")
-	for _, s := range s.Shards {
-		t.row(s.Shard, idText(s.Group), s.Generation, s.State, countText(s.Keys), countText(s.Bytes))
-	}
-	return t.flush()
-}
-
 func newNodeCommand(g *globals) *cobra.Command {
 	list := newListCommand(g, "List the nodes with their addresses, replicas and versions", getVersions,
 		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Nodes, toNodeJSON) },
@@ -64,13 +52,12 @@ func newGroupCommand(g *globals) *cobra.Command {
 		`A group is a set of replicas on several nodes that hold the same shards. Group
 1 is the config group: it holds no data, and decides which group serves which
 shard.`,
-		list, newAddGroupCommand(g), newRemoveGroupCommand(g), newTransferCommand(g), newRecoverCommand(g))
+		list, newAddGroupCommand(g), newRemoveGroupCommand(g), newMoveReplicaCommand(g), newUnpinReplicasCommand(g),
+		newTransferCommand(g), newRecoverCommand(g))
 }
 
 func newShardCommand(g *globals) *cobra.Command {
-	list := newListCommand(g, "List the shards with their group and approximate size", getShards,
-		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Shards, toShardJSON) },
-		printShards)
+	list := newShardListCommand(g)
 	addHotFlag(g, list)
 	var keys keySyntax
 	locate := &cobra.Command{

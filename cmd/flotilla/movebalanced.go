@@ -11,13 +11,13 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 )
 
 const balancedText = "the cluster is balanced: the planner has nothing left to do"
 
-// outageMax is how long move wait --balanced keeps asking a cluster that has stopped responding. It is long enough for
-// the restart of a node and for several elections.
-const outageMax = 2 * time.Minute
+// outageMax is how long move wait --balanced keeps asking a cluster that has stopped responding.
+const outageMax = goal.OutageMax
 
 // waitBalanced waits until the planner has nothing left to do. It fails if a pause or a cancellation holds work back.
 func waitBalanced(ctx context.Context, g *globals, out io.Writer, view *waitView) error {

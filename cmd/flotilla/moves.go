@@ -13,76 +13,9 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
-
-func newShardMoveCommand(g *globals) *cobra.Command {
-	move := &cobra.Command{
-		Use:   "move SHARD GROUP",
-		Short: "Move a shard to another group and pin it there",
-		Long: `Move SHARD to GROUP. Clients are served during the move; the shard pauses for a
-few milliseconds when it is handed over.
-
-The command prints the number of the move and does not wait for it;
-"flotilla move wait" does.
-
-The shard is pinned: the planner leaves it in the group. The pin ends if you
-run "flotilla shard unpin", move the shard again, or remove the group.`,
-		Example: `  flotilla shard move 7 3
-  flotilla move wait`,
-		Args: checkArgs,
-	}
-	dryRun := dryRunFlag(move)
-	move.RunE = func(c *cobra.Command, args []string) error {
-		shard, err := parseNumber("SHARD", args[0])
-		if err != nil {
-			return err
-		}
-		group, err := parseNumber("GROUP", args[1])
-		if err != nil {
-			return err
-		}
-		if group == 0 {
-			return usagef("GROUP 0 does not exist; to let the planner place the shard, use flotilla shard unpin")
-		}
-		request := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: group}
-		if *dryRun {
-			return changeCluster(c, g, &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_MoveShard{MoveShard: request}, DryRun: true}, nil)
-		}
-		response, err := g.cluster.MoveShard(c.Context(), request)
-		if err != nil {
-			return err
-		}
-		if response.MoveId == 0 {
-			fmt.Fprintf(c.OutOrStdout(), "shard %d is already in group %d and is now pinned there (config %d)\n", shard, group, response.ConfigNum)
-			return nil
-		}
-		fmt.Fprintf(c.OutOrStdout(), "move %d (config %d)\n", response.MoveId, response.ConfigNum)
-		return nil
-	}
-	return move
-}
-
-func newUnpinCommand(g *globals) *cobra.Command {
-	return &cobra.Command{
-		Use:   "unpin SHARD",
-		Short: "Unpin a shard, so that the planner may move it",
-		Long: `Unpin a shard that "flotilla shard move" has pinned to a group. The shard stays
-where it is until the planner has a reason to move it.`,
-		Args: checkArgs,
-		RunE: func(c *cobra.Command, args []string) error {
-			shard, err := parseNumber("SHARD", args[0])
-			if err != nil {
-				return err
-			}
-			_, err = g.cluster.MoveShard(c.Context(), &flotillav1.MoveShardRequest{Shard: shard})
-			if err == nil {
-				fmt.Fprintf(c.OutOrStdout(), "shard %d is unpinned: the planner may move it\n", shard)
-			}
-			return err
-		},
-	}
-}
 
 func parseNumber(argName, text string) (uint64, error) {
 	n, err := strconv.ParseUint(text, 10, 64)
@@ -96,7 +29,7 @@ func newMoveCommand(g *globals) *cobra.Command {
 	return newParentCommand("move", "List, await and cancel moves of shards",
 		`List, await and cancel moves of shards between groups. "flotilla shard move"
 starts a move.`,
-		newMoveListCommand(g), newMoveWaitCommand(g), newMoveCancelCommand(g), newMoveFinishCommand(g))
+		newMoveListCommand(g), newMoveWaitCommand(g), asOrder(g, newMoveCancelCommand(g), alwaysWaits), newMoveFinishCommand(g))
 }
 
 func printMoves(out io.Writer, moves []*flotillav1.Move) error {
@@ -299,6 +232,7 @@ command fails; use "flotilla shard move" to move the shard back.`,
 				return err
 			}
 			fmt.Fprintf(c.OutOrStdout(), "move %d is cancelled\n", id)
+			g.order.Move = id
 			return nil
 		},
 	}
@@ -334,7 +268,9 @@ backup. Then run this command, which deletes the old copies for good.`,
 			return err
 		}
 		fmt.Fprintf(c.OutOrStdout(), "move %d deletes its old copies; flotilla move wait %d waits for that\n", id, id)
+		g.order.Move = id
+		g.pursue(goal.MoveEnded(id))
 		return nil
 	}
-	return command
+	return asOrder(g, command, "the old copies are deleted")
 }

@@ -116,6 +116,6 @@ func TestMoveFinishEndsAMoveWhoseCopiesDiffer(t *testing.T) {
 			t.Errorf("a forced move counts as verified: %v", m)
 		}
 		c.expect("get {row}", exitOK, "original")
-		c.mustRun(finish+" --accept-loss", "verify")
+		c.mustRun(finish+" --accept-loss --wait", "verify")
 	})
 }

@@ -46,7 +46,7 @@ and with one of --drain, --add-groups and --remove-group.`,
 	flags.Uint8Var(&f.addNodes, "add-nodes", 0, "assume that this many nodes join")
 	flags.StringSliceVar(&f.zones, "zone", nil, "zones of the nodes in --add-nodes, in order; the last one applies to the rest")
 	flags.StringSliceVar(&f.lose, "lose", nil, "assume that these nodes (ids or names) fail for good")
-	flags.StringSliceVar(&f.drain, "drain", nil, "assume that this `NODE` (id or name) is drained")
+	flags.StringSliceVar(&f.drain, "drain", nil, "assume that each `NODE` (id or name) of this list is drained")
 	flags.Uint16Var(&f.addGroups, "add-groups", 0, "assume that this many groups are added")
 	flags.Uint64Var(&f.removeGroup, "remove-group", 0, "assume that this `GROUP` is removed")
 	steps := flags.Bool("steps", false, "also print each step of the planner with its reason")
@@ -79,7 +79,7 @@ and with one of --drain, --add-groups and --remove-group.`,
 
 // request returns the dry run that the flags describe. It resolves node names through the cluster.
 func (f *planFlags) request(ctx context.Context, g *globals) (*flotillav1.ChangeClusterRequest, error) {
-	changes := len(f.drain)
+	changes := min(1, len(f.drain))
 	if f.addGroups > 0 {
 		changes++
 	}
@@ -87,7 +87,7 @@ func (f *planFlags) request(ctx context.Context, g *globals) (*flotillav1.Change
 		changes++
 	}
 	if changes > 1 {
-		return nil, usagef("want only one of --drain, --add-groups and --remove-group, and only one node to drain")
+		return nil, usagef("want only one of --drain, --add-groups and --remove-group")
 	}
 	if changes == 0 && len(f.lose) == 0 && f.addNodes == 0 {
 		return nil, usagef("--what-if needs a change: --add-nodes, --lose, --drain, --add-groups or --remove-group")
@@ -99,11 +99,19 @@ func (f *planFlags) request(ctx context.Context, g *globals) (*flotillav1.Change
 	case f.removeGroup > 0:
 		r.Change = &flotillav1.ChangeClusterRequest_RemoveGroup{RemoveGroup: f.removeGroup}
 	case len(f.drain) > 0:
-		node, err := g.cluster.Node(ctx, f.drain[0])
+		m, err := g.cluster.Map(ctx)
 		if err != nil {
 			return nil, err
 		}
-		r.Change = &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: node.GetId()}
+		nodes, err := selectNodes(m, f.drain, nil)
+		if err != nil {
+			return nil, err
+		}
+		drain, err := drainRequest(m, report.ConvertAll(nodes, (*flotillav1.Node).GetId), false /* back */)
+		if err != nil {
+			return nil, err
+		}
+		r.Change = drain.Change
 	}
 	for _, name := range f.lose {
 		node, err := g.cluster.Node(ctx, name)

@@ -13,6 +13,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 )
 
 func newRecoverCommand(g *globals) *cobra.Command {
@@ -76,9 +77,11 @@ first with "flotilla config recover".`,
 		if !*acceptLoss {
 			return nothingChanged(recoveries)
 		}
+		g.order.Groups = r.groups
+		g.pursue(goal.Recovered(recoveries))
 		return r.recover(c.Context(), recoveries)
 	}
-	return command
+	return asOrder(g, command, "the groups have leaders again")
 }
 
 // groupRecovery runs flotilla group recover.

@@ -10,6 +10,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/shardlist"
+	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 )
 
 func newRemakeShardCommand(g *globals) *cobra.Command {
@@ -51,11 +52,16 @@ first. A group that is being removed counts as lost while all its nodes are down
 			return err
 		}
 		if len(selection.Shards) == 1 && !*dryRun {
+			g.order.Shards = selection.Shards
+			g.pursue(goal.Served(selection.Shards))
 			return remakeOneShard(c, g, selection)
 		}
 		plan, err := g.cluster.PlanRemake(c.Context(), selection)
 		if err != nil {
 			return err
+		}
+		if g.order.Shards = slices.Sorted(slices.Values(slices.Concat(plan.Lost, plan.Pending))); len(g.order.Shards) > 0 {
+			g.pursue(goal.Served(g.order.Shards))
 		}
 		if len(plan.Lost) == 0 || *dryRun {
 			printRemakePlan(c.OutOrStdout(), plan)
@@ -70,7 +76,7 @@ first. A group that is being removed counts as lost while all its nodes are down
 		printRemade(c.OutOrStdout(), plan)
 		return nil
 	}
-	return command
+	return asOrder(g, command, "the shards are served again")
 }
 
 // remakeOneShard gives the order without a check in advance, which earlier releases do not offer.

@@ -81,7 +81,7 @@ func TestOneCommandRemakesTheShardsOfALostGroup(t *testing.T) {
 		c.expect(byList, exitOK, "100 shards (")
 		single := fmt.Sprint("shard remake ", lost.shards[100])
 		c.expect(single, exitOK, fmt.Sprintf("shard %d is being recreated; flotilla explain shard %[1]d shows the progress\n", lost.shards[100]))
-		c.expect(byGroup, exitOK, "155 shards (")
+		c.expect(byGroup+" --wait", exitOK, "155 shards (")
 		c.awaitRemoval(lost)
 
 		c.expect(byList, exitOK, "no longer lost, and left unchanged: 100 shards")

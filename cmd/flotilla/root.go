@@ -71,10 +71,12 @@ func execute(ctx context.Context, root *cobra.Command, args []string, stdin io.R
 	return exitFailed
 }
 
-// globals holds the flags that commands share: those for connecting to the cluster, and --output.
+// globals holds the flags that commands share: those for connecting to the cluster, and --output. It also holds the
+// outcome of an order.
 type globals struct {
 	cluster admin.Client
 	output  string
+	order   orderOutcome
 }
 
 // serverDefault is the default of --server: FLOTILLA_SERVER, or the first node of

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -43,6 +44,12 @@ Nodes that you add need no such step: start them with --join.`,
 		if count == 0 {
 			return usagef("COUNT 0: want at least 1")
 		}
+		emptied := func(node uint64) goal.Goal {
+			if *finish {
+				return goal.Replaced(node)
+			}
+			return goal.Drained(node)
+		}
 		s := admin.Scaler{
 			Cluster:   &g.cluster,
 			Name:      args[0],
@@ -50,7 +57,7 @@ Nodes that you add need no such step: start them with --join.`,
 			Out:       c.OutOrStdout(),
 			Stderr:    c.ErrOrStderr(),
 			Confirm:   func(o report.Order) error { return confirmIfRisky(c, g, o) },
-			WaitEmpty: func(ctx context.Context, node uint64) error { return waitEmpty(ctx, g, node, c.ErrOrStderr()) },
+			WaitEmpty: func(ctx context.Context, node uint64) error { return awaitGoal(ctx, g, emptied(node), c.ErrOrStderr()) },
 		}
 		if *finish {
 			return s.Finish(c.Context())
@@ -63,5 +70,5 @@ Nodes that you add need no such step: start them with --join.`,
 		}
 		return s.Prepare(c.Context())
 	}
-	return scale
+	return asOrder(g, scale, alwaysWaits)
 }

@@ -12,6 +12,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 )
@@ -37,7 +38,7 @@ func newSetCommand(g *globals) *cobra.Command {
 		Use:   "set NAME VALUE",
 		Short: "Change a setting of the cluster",
 		Long: `Change a setting of the cluster. The command returns when the change is recorded,
-and does not wait for the copies that follow from it.
+and does not wait for the copies that follow from it, unless you use --wait.
 
   replicas       An odd number up to 7. Groups get or lose replicas. It is
                  refused if there are too few nodes, or too little room.
@@ -50,7 +51,8 @@ and does not wait for the copies that follow from it.
                  other nodes, such as 30m.
   balancing      off: shards, replicas and leaders move only for repairs and for
                  your commands. Copies that are already planned continue.
-  leader-zone    The preferred zone for the leaders of groups, or any.
+  leader-zone    The zone for the leaders of groups, or any. Each group gets a
+                 replica there.
   rights-timeout A node that has not reached the config group for this long, such
                  as 1m, refuses all users who may not do everything. off: it
                  serves them by the rules that it knows.
@@ -75,11 +77,27 @@ and does not wait for the copies that follow from it.
 				return err
 			}
 			fmt.Fprintf(c.OutOrStdout(), "%s is %s\n", r.Name, plainText(toSettingsJSON(settings)[r.Name]))
+			pursueSetting(g, r.Name, toSettingsJSON(settings)[r.Name])
 			return nil
 		},
 	}
 	addYesFlag(command)
-	return command
+	return asOrder(g, command, "replicas, leaders and groups follow the setting")
+}
+
+// pursueSetting makes --wait wait for the work that follows from the new value of a setting.
+func pursueSetting(g *globals, name, value string) {
+	switch {
+	case name == "replicas":
+		replicas, _ := strconv.Atoi(value)
+		g.pursue(goal.Replicas(replicas))
+	case name == "leader-zone" && value != "any":
+		g.pursue(goal.LeaderZone(value))
+	case name == "leader-zone", name == "groups" && value == "auto", name == "balancing" && value == "on":
+		g.order.await = func(ctx context.Context, stderr io.Writer) error {
+			return waitBalanced(ctx, g, stderr, newWaitView(stderr))
+		}
+	}
 }
 
 // confirmSetting asks for confirmation if a setting reduces the number of replicas.

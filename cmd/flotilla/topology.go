@@ -2,15 +2,14 @@ package main
 
 import (
 	"cmp"
-	"context"
+	"errors"
 	"fmt"
-	"io"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
@@ -18,19 +17,20 @@ import (
 // changeCluster sends a change, and prints the text that describe returns for the response. If r.DryRun is set,
 // nothing changes, and it prints what would move.
 func changeCluster(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequest, describe func(*flotillav1.ChangeClusterResponse) string) error {
-	if node := cmp.Or(r.GetDrainNode(), r.GetRemoveNode()); node != 0 {
-		if err := confirmIfRisky(c, g, report.Order{LeavingNodes: []uint64{node}}); err != nil {
-			return err
-		}
-	}
 	response, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ChangeCluster, r)
 	if err != nil {
 		return err
 	}
 	if r.DryRun {
-		response.GetForesight().Steps = nil
+		if response.Foresight == nil {
+			return errors.New("this node's version does not support --dry-run: ask an upgraded node with --server")
+		}
+		response.Foresight.Steps = nil
+		forecast := toForesightJSON(response.Foresight)
+		g.order.Forecast = &forecast
 		return printForesight(c.OutOrStdout(), response.Foresight)
 	}
+	g.order.Config, g.order.Move = response.ConfigNum, response.MoveId
 	fmt.Fprintln(c.OutOrStdout(), describe(response))
 	if response.GroupsFixed {
 		fmt.Fprintln(c.ErrOrStderr(), `flotilla: the number of groups is now fixed; "flotilla settings set groups auto" hands it back to the cluster`)
@@ -49,13 +49,13 @@ func newAddGroupCommand(g *globals) *cobra.Command {
 		Long: `Add N groups, by default one. The planner places their replicas and moves
 shards to them from the other groups. Clients are served during the moves.
 
-The command does not wait for the moves; "flotilla move wait" does. More groups
+The command does not wait for the moves, unless you use --wait. More groups
 spread the load over more cores and disks.
 
 A cluster whose setting "groups" is auto adds groups by itself. This command and
 "flotilla group remove" change that setting to fixed.`,
 		Example: `  flotilla group add --dry-run
-  flotilla group add 2 && flotilla move wait`,
+  flotilla group add 2 --wait`,
 		Args: checkArgs,
 	}
 	dryRun := dryRunFlag(add)
@@ -77,10 +77,12 @@ A cluster whose setting "groups" is auto adds groups by itself. This command and
 		}
 		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: uint32(n)}, DryRun: *dryRun, Config: m.ConfigNum}
 		return changeCluster(c, g, r, func(response *flotillav1.ChangeClusterResponse) string {
+			g.order.Groups = response.Groups
+			g.pursue(goal.GroupsFilled(response.Groups))
 			return fmt.Sprintf("added %s: %s (config %d); flotilla move list shows the moves", report.CountWithNoun(len(response.Groups), "group"), idsText(response.Groups), response.ConfigNum)
 		})
 	}
-	return add
+	return asOrder(g, add, "the new groups have their shards")
 }
 
 func newRemoveGroupCommand(g *globals) *cobra.Command {
@@ -91,8 +93,8 @@ func newRemoveGroupCommand(g *globals) *cobra.Command {
 and clients are served during the moves. The number of the group is never used
 again.
 
-The command does not wait for the moves; "flotilla move wait" does. A removal
-cannot be cancelled, but "flotilla group add" makes a new group.
+The command does not wait for the moves, unless you use --wait. Only
+"flotilla move cancel --all" ends a removal.
 
 If all replicas of the group are lost, its shards cannot move. Then recreate
 them without their keys, with "flotilla shard remake --group GROUP".`,
@@ -105,15 +107,17 @@ them without their keys, with "flotilla shard remake --group GROUP".`,
 			return err
 		}
 		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveGroup{RemoveGroup: id}, DryRun: *dryRun}
+		g.order.Groups = []uint64{id}
+		g.pursue(goal.GroupRemoved(id))
 		return changeCluster(c, g, r, func(response *flotillav1.ChangeClusterResponse) string {
 			return fmt.Sprintf("group %d is being removed (config %d); flotilla move list shows the moves", id, response.ConfigNum)
 		})
 	}
-	return remove
+	return asOrder(g, remove, "the group is deleted")
 }
 
 func newTransferCommand(g *globals) *cobra.Command {
-	return &cobra.Command{
+	return asOrder(g, &cobra.Command{
 		Use:   "transfer-leader GROUP NODE",
 		Short: "Make a node the leader of a group",
 		Long: `Make NODE (id or name) the leader of GROUP. The node must have a voting replica
@@ -136,54 +140,11 @@ may choose another leader later.`,
 				return err
 			}
 			fmt.Fprintf(c.OutOrStdout(), "node %d will lead group %d\n", node.GetId(), group)
+			g.order.Groups, g.order.Nodes = []uint64{group}, []uint64{node.GetId()}
+			g.pursue(goal.Leader(group, node.GetId()))
 			return nil
 		},
-	}
-}
-
-func newDrainCommand(g *globals) *cobra.Command {
-	drain := &cobra.Command{
-		Use:   "drain NODE",
-		Short: "Move all replicas off a node, so that you can stop it",
-		Long: `Move all replicas and leaderships of NODE (id or name) to other nodes. The node
-keeps serving until they have moved, and no request fails. Enough other nodes
-must be up to hold the replicas, and their disks must have room.
-
-The command does not wait for the replicas to move, unless you use --wait.
-"flotilla node list" shows how many are left. When there are none, stop the node
-and remove it with "flotilla node remove", or keep it and end the drain with
---back.
-
-You do not need a drain for an upgrade or a short maintenance: just restart the
-node.`,
-		Example: `  flotilla node drain n3 --wait
-  flotilla node drain n3 --back`,
-		Args: checkArgs,
-	}
-	dryRun, wait := dryRunFlag(drain), waitFlag(drain)
-	addYesFlag(drain)
-	undrain := drain.Flags().Bool("back", false, "end the drain, so that the node gets replicas again")
-	drain.RunE = func(c *cobra.Command, args []string) error {
-		node, err := g.cluster.Node(c.Context(), args[0])
-		if err != nil {
-			return err
-		}
-		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: node.GetId()}, DryRun: *dryRun}
-		if *undrain {
-			r.Change = &flotillav1.ChangeClusterRequest_UndrainNode{UndrainNode: node.GetId()}
-		}
-		err = changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
-			if *undrain {
-				return fmt.Sprintf("node %d (%s) is no longer being drained", node.GetId(), node.GetName())
-			}
-			return fmt.Sprintf("node %d (%s) is being drained", node.GetId(), node.GetName())
-		})
-		if err != nil || !*wait || *dryRun || *undrain {
-			return err
-		}
-		return waitEmpty(c.Context(), g, node.GetId(), c.ErrOrStderr())
-	}
-	return drain
+	}, "the node leads the group")
 }
 
 func newRemoveNodeCommand(g *globals) *cobra.Command {
@@ -207,7 +168,7 @@ and start it as a new node; it may have the same name.`,
 		Example: "  flotilla node remove n3 --wait",
 		Args:    checkArgs,
 	}
-	dryRun, wait := dryRunFlag(remove), waitFlag(remove)
+	dryRun := dryRunFlag(remove)
 	addYesFlag(remove)
 	acceptLoss := remove.Flags().Bool("accept-loss", false, "remove the node even if it may have the last readable copy of some data")
 	remove.RunE = func(c *cobra.Command, args []string) error {
@@ -218,57 +179,16 @@ and start it as a new node; it may have the same name.`,
 		r := &flotillav1.ChangeClusterRequest{
 			Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: node.GetId()}, DryRun: *dryRun, AcceptLoss: *acceptLoss,
 		}
-		err = changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
+		g.order.Nodes = []uint64{node.GetId()}
+		g.pursue(goal.Replaced(node.GetId()))
+		if err := confirmIfRisky(c, g, report.Order{LeavingNodes: g.order.Nodes}); err != nil {
+			return err
+		}
+		return changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
 			return fmt.Sprintf("node %d (%s) is removed", node.GetId(), node.GetName())
 		})
-		if err != nil || !*wait || *dryRun {
-			return err
-		}
-		return waitEmpty(c.Context(), g, node.GetId(), c.ErrOrStderr())
 	}
-	return remove
-}
-
-func waitFlag(c *cobra.Command) *bool {
-	return c.Flags().Bool("wait", false, "return only when all replicas of the node are on other nodes")
-}
-
-// stuckAfter is how long a replica must have had no node to move to before a command warns. A short time is normal,
-// because a group has one replica too many while it replaces one.
-const stuckAfter = 3 * time.Second
-
-// waitEmpty waits until no group has a replica on a node. It shows the progress on stderr.
-func waitEmpty(ctx context.Context, g *globals, node uint64, stderr io.Writer) error {
-	view := newWaitView(stderr)
-	defer view.clear()
-	// movableAt is the last time at which all replicas on the node were able to move.
-	var movableAt time.Time
-	for total, warned := 0, false; ; {
-		m, err := g.cluster.Map(ctx)
-		if err != nil {
-			return err
-		}
-		remaining, stuck := admin.ReplicasOn(m, node)
-		if len(remaining) == 0 {
-			view.printLine(fmt.Sprintf("node %d has no replicas left", node))
-			return nil
-		}
-		if len(stuck) == 0 || movableAt.IsZero() {
-			movableAt = time.Now()
-		}
-		if time.Since(movableAt) > stuckAfter && !warned {
-			view.printLine(fmt.Sprintf("no other node can take the replicas of groups %s: add a node", idsText(stuck)))
-			warned = true
-		}
-		total = max(total, len(remaining))
-		view.refresh(ctx, g)
-		view.draw(fmt.Sprintf("node %d %s %d of %d replicas left to move, of groups %s", node, barText(int64(total-len(remaining)), int64(total)), len(remaining), total, idsText(remaining)))
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("node %d still has replicas of groups %s", node, idsText(remaining))
-		case <-time.After(pollInterval):
-		}
-	}
+	return asOrder(g, remove, "all replicas of the node are on other nodes")
 }
 
 func idsText(ids []uint64) string { return cmp.Or(shardctrler.IDsText(ids), "-") }

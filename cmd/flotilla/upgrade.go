@@ -21,7 +21,7 @@ func newUpgradeCommand(g *globals) *cobra.Command {
 The cluster keeps serving, and you can go back to the earlier release in the
 same way. When all nodes run the new release and you will not go back, run
 "flotilla upgrade finish". Only then does the cluster use new log and file formats.`,
-		newUpgradeStatusCommand(g), newUpgradeFinishCommand(g))
+		newUpgradeStatusCommand(g), asOrder(g, newUpgradeFinishCommand(g), alwaysWaits))
 }
 
 func newUpgradeStatusCommand(g *globals) *cobra.Command {

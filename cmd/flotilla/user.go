@@ -25,7 +25,8 @@ clients, Go clients, these commands and the web page.
 Your own user is the common name of the certificate in --tls-cert. Without TLS
 it is the user default. If you have locked yourself out, use a node's certificate;
 without TLS, use --rescue.`,
-		newUserSetCommand(g), newUserGetCommand(g), newUserListCommand(g), newUserDeleteCommand(g))
+		asOrder(g, newUserSetCommand(g), untilConfirmed), newUserGetCommand(g), newUserListCommand(g),
+		asOrder(g, newUserDeleteCommand(g), untilConfirmed))
 	command.PersistentFlags().BoolVar(&g.cluster.Rescue, "rescue", false, "ignore the rules of the user default, if they lock you out; only without TLS")
 	command.PersistentPreRunE = func(*cobra.Command, []string) error {
 		if g.cluster.Rescue && g.cluster.TLS.Given() {
@@ -152,11 +153,19 @@ func deleteUsers(ctx context.Context, g *globals, out, stderr io.Writer, names [
 
 func bytesOf(text string) []byte { return []byte(text) }
 
+// untilConfirmed is what --wait requires of an order on users.
+const untilConfirmed = "all nodes have confirmed the change"
+
 // changeAccess changes the users. An error may quote a rule, so its text is escaped.
 func changeAccess(ctx context.Context, g *globals, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
 	response, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.ChangeAccess, r)
 	if err != nil && !report.IsPrintable(err.Error(), "\n") {
 		err = errors.New(strings.Trim(report.Printable(err.Error()), `"`))
+	}
+	if nodes := response.GetUnconfirmedNodes(); len(nodes) > 0 {
+		g.order.await = func(context.Context, io.Writer) error {
+			return fmt.Errorf("the change is recorded, but %s did not confirm it", report.CountWithNoun(len(nodes), "node"))
+		}
 	}
 	return response, err
 }

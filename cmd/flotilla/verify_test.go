@@ -212,7 +212,7 @@ func TestTheAdviceLetsASingleReplicaContinue(t *testing.T) {
 		c.expect("group list", exitOK, "1:leader,0,damaged")
 		c.awaitConcern(concern.DamageNotRepaired, report.Problem)
 		c.expect("group recover 2 --from 1", exitFailed, "add --accept-loss")
-		c.mustRun("group recover 2 --from 1 --accept-loss")
+		c.mustRun("group recover 2 --from 1 --accept-loss --wait -o json")
 		c.await("group list", "damaged", false /* wantPresent */)
 		c.expect("get "+victimKey, exitFailed, "no such key")
 		c.mustRun("get {row}9", "verify")

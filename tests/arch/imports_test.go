@@ -162,6 +162,8 @@ var allowedImports = map[string][]string{
 	"internal/ops/admin":     {"internal/redis/remote", "internal/base/clustername", "api/flotilla/v1", "client", "internal/base/limits", "internal/base/orders", "internal/base/protocol", "internal/base/reach", "internal/base/textfile", "internal/base/tick", "internal/base/tlsfiles", "internal/base/wire", "internal/keys/access", "internal/keys/mapcodec", "internal/ops/report", "raft", "shardctrler", "shardctrler/shardmap"},
 	"internal/ops/backupjob": {"internal/ops/report", "api/flotilla/v1", "internal/base/bytesize", "internal/base/version", "internal/ops/admin", "internal/ops/backup", "internal/ops/backup/repository", "raft"},
 	"internal/ops/bench":     {"api/flotilla/v1", "client", "internal/base/limits", "internal/base/tick", "internal/ops/admin", "shardctrler/shardmap"},
+	"internal/ops/goal":      {"api/flotilla/v1", "internal/base/concern", "internal/base/tick", "internal/ops/admin", "internal/ops/report", "raft", "shardctrler"},
+	"internal/ops/planfile":  {"internal/base/shardlist", "internal/base/textfile", "shardctrler/shardmap"},
 	"internal/ops/logqueue":  {},
 	"internal/ops/standby":   {"api/flotilla/v1", "internal/base/protocol", "internal/base/tick", "internal/etcd/store", "internal/ops/backup", "internal/ops/backup/repository", "raft", "shardctrler/shardmap", "shardkv/rebuild"},
 	"internal/ops/userfile":  {"internal/base/bytesize", "internal/base/limits", "internal/base/textfile", "internal/keys/access", "internal/ops/report"},

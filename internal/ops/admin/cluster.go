@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // Status returns the cluster's status. If shards is true, it includes each shard.
@@ -45,38 +44,14 @@ func (c *Client) StatusPreferringHealth(ctx context.Context) (*flotillav1.Cluste
 	return s, nil
 }
 
-// ReplicasOn returns the groups that have a replica on a node. stuck lists the groups whose replica has no other
-// node to move to. The config group is never stuck, because it can shrink.
-func ReplicasOn(m *flotillav1.ShardMap, node uint64) (groups, stuck []uint64) {
+// groupsOn returns the groups that have a replica on a node.
+func groupsOn(m *flotillav1.ShardMap, node uint64) (groups []uint64) {
 	for _, group := range m.Groups {
-		hasReplicaOn := func(node uint64) bool {
-			return slices.ContainsFunc(group.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == node })
-		}
-		if !hasReplicaOn(node) {
-			continue
-		}
-		groups = append(groups, group.Id)
-		if group.Id != uint64(raft.ConfigGroup) && !canLeave(m, group, node) {
-			stuck = append(stuck, group.Id)
+		if slices.ContainsFunc(group.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == node }) {
+			groups = append(groups, group.Id)
 		}
 	}
-	return groups, stuck
-}
-
-// canLeave reports whether a group can do without a node, because another node can become a voter or there are
-// enough voters already.
-func canLeave(m *flotillav1.ShardMap, group *flotillav1.Group, node uint64) bool {
-	voters := uint32(0)
-	for _, n := range m.Nodes {
-		if n.State != "up" || n.Id == node {
-			continue
-		}
-		if !slices.ContainsFunc(group.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == n.Id && !m.Learner }) {
-			return true
-		}
-		voters++
-	}
-	return m.Replicas > 0 && voters >= m.Replicas
+	return groups
 }
 
 // Map reads the current shard map from the config group.

@@ -13,31 +13,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// TestReplicasOn checks that a replica can only move to a node that is up and is not yet a voter of the same group.
-func TestReplicasOn(t *testing.T) {
-	// group returns the group with the given ID, and a voter on each of the nodes.
-	group := func(id uint64, nodes ...uint64) *flotillav1.Group {
-		g := &flotillav1.Group{Id: id}
-		for _, n := range nodes {
-			g.Members = append(g.Members, &flotillav1.GroupMember{NodeId: n})
-		}
-		return g
-	}
-	m := &flotillav1.ShardMap{
-		Nodes:  []*flotillav1.Node{{Id: 1, State: "up"}, {Id: 2, State: "up"}, {Id: 3, State: "removed"}, {Id: 4, State: "down"}},
-		Groups: []*flotillav1.Group{group(1, 1, 2, 3), group(2, 1, 2, 3), group(3, 1, 3, 4), group(4, 1, 2, 4)},
-	}
-	groups, stuck := ReplicasOn(m, 3)
-	if !slices.Equal(groups, []uint64{1, 2, 3}) || !slices.Equal(stuck, []uint64{2}) {
-		t.Errorf("got groups %v and stuck %v, want [1 2 3] and [2]", groups, stuck)
-	}
-	m.Nodes[3].State = "up"
-	m.Groups[1].Members = append(m.Groups[1].Members, &flotillav1.GroupMember{NodeId: 4, Learner: true})
-	if _, stuck := ReplicasOn(m, 3); len(stuck) > 0 {
-		t.Errorf("groups %v are stuck while their replicas are being copied", stuck)
-	}
-}
-
 // statusServer always responds with the same status.
 type statusServer struct {
 	flotillav1.UnimplementedClusterServer

@@ -98,7 +98,7 @@ func (s *Scaler) Prepare(ctx context.Context) error {
 		return err
 	}
 	for _, n := range others {
-		if groups, _ := ReplicasOn(m, n.Id); n.State == "down" && len(groups) > 0 {
+		if groups := groupsOn(m, n.Id); n.State == "down" && len(groups) > 0 {
 			return fmt.Errorf("node %s is down and still has replicas of groups %s: start it again, or run flotilla node remove %s if it is lost", n.Name, shardctrler.IDsText(groups), n.Name)
 		}
 	}

@@ -1,0 +1,89 @@
+package main
+
+import (
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/goal"
+)
+
+func newMoveReplicaCommand(g *globals) *cobra.Command {
+	move := &cobra.Command{
+		Use:   "move-replica GROUP FROM TO",
+		Short: "Move one replica of a group to another node and pin it there",
+		Long: `Move the replica of GROUP from the node FROM to the node TO (ids or names). The
+group keeps all its replicas until the new one is complete, and no request
+fails. The order is refused if TO lacks room, if the group would be spread over
+fewer zones, or if it would leave the leader-zone. You can repeat it.
+
+The replica is pinned: balancing leaves it on TO, and gives the group no new
+replica on FROM. It may move replicas of other groups instead. The pin ends if
+you run "flotilla group unpin", or if TO is drained or lost.
+"flotilla explain group GROUP" shows it.`,
+		Example: "  flotilla group move-replica 3 n2 n5 --wait",
+		Args:    checkArgs,
+	}
+	dryRun := dryRunFlag(move)
+	move.RunE = func(c *cobra.Command, args []string) error {
+		group, m, err := groupForReplicaOrder(c, g, args[0])
+		if err != nil {
+			return err
+		}
+		from, err := admin.FindNode(m.Nodes, args[1])
+		if err != nil {
+			return err
+		}
+		to, err := admin.FindNode(m.Nodes, args[2])
+		if err != nil {
+			return err
+		}
+		g.order.Nodes = []uint64{from.Id, to.Id}
+		g.pursue(goal.Replica(group, from.Id, to.Id))
+		change := &flotillav1.ChangeClusterRequest_MoveReplica{MoveReplica: &flotillav1.MoveReplica{Group: group, FromNode: from.Id, ToNode: to.Id}}
+		return changeCluster(c, g, &flotillav1.ChangeClusterRequest{Change: change, DryRun: *dryRun}, func(*flotillav1.ChangeClusterResponse) string {
+			return fmt.Sprintf("a replica of group %d is pinned to node %d (%s) instead of node %d (%s)", group, to.Id, to.Name, from.Id, from.Name)
+		})
+	}
+	return asOrder(g, move, "the replica has moved")
+}
+
+func newUnpinReplicasCommand(g *globals) *cobra.Command {
+	unpin := &cobra.Command{
+		Use:   "unpin GROUP",
+		Short: "Unpin the replicas of a group, so that the planner may move them",
+		Long: `Unpin the replicas that "flotilla group move-replica" has pinned. If one of them
+has not moved yet, its copy ends, and the replica stays where it is.`,
+		Args: checkArgs,
+	}
+	dryRun := dryRunFlag(unpin)
+	unpin.RunE = func(c *cobra.Command, args []string) error {
+		group, _, err := groupForReplicaOrder(c, g, args[0])
+		if err != nil {
+			return err
+		}
+		g.pursueEndOfCopies(func(other *flotillav1.Group) bool { return other.Id == group })
+		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_UnpinReplicas{UnpinReplicas: group}, DryRun: *dryRun}
+		return changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
+			return fmt.Sprintf("the replicas of group %d are unpinned: the planner may move them", group)
+		})
+	}
+	return asOrder(g, unpin, "the copy of a replica that had not moved yet has ended")
+}
+
+// groupForReplicaOrder parses the group of an order for replicas, and returns the map if the cluster takes such orders.
+func groupForReplicaOrder(c *cobra.Command, g *globals, arg string) (uint64, *flotillav1.ShardMap, error) {
+	group, err := parseNumber("GROUP", arg)
+	if err != nil {
+		return 0, nil, err
+	}
+	m, err := g.cluster.Map(c.Context())
+	if err == nil && m.Level < levels.Level6 {
+		err = needsLevel6("an order for replicas", m)
+	}
+	g.order.Groups = []uint64{group}
+	return group, m, err
+}

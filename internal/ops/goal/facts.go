@@ -1,0 +1,137 @@
+package goal
+
+import (
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+)
+
+// Facts are what one poll has learned. Config, Map and Moves are read in this order. So if the config shows that work
+// has ended, the map shows its result, and if the map shows a hand-off, Moves shows whether it is verified.
+type Facts struct {
+	Config *flotillav1.Config
+	Map    *flotillav1.ShardMap
+	// Moves has the moves that have not ended.
+	Moves []*flotillav1.Move
+	// Status is nil if the user may not see it.
+	Status *flotillav1.ClusterStatus
+	// IsCancelled is true if an operator has cancelled all copies since the wait began.
+	IsCancelled bool
+}
+
+func (f Facts) group(id uint64) *flotillav1.Group {
+	if i := slices.IndexFunc(f.Map.GetGroups(), func(g *flotillav1.Group) bool { return g.Id == id }); i >= 0 {
+		return f.Map.Groups[i]
+	}
+	return nil
+}
+
+func (f Facts) node(id uint64) *flotillav1.Node {
+	if i := slices.IndexFunc(f.Map.GetNodes(), func(n *flotillav1.Node) bool { return n.Id == id }); i >= 0 {
+		return f.Map.Nodes[i]
+	}
+	return nil
+}
+
+// owner returns the group to which the config assigns a shard, or 0.
+func (f Facts) owner(shard uint64) uint64 {
+	if shard >= uint64(len(f.Config.GetShards())) {
+		return 0
+	}
+	return f.Config.Shards[shard]
+}
+
+// server returns the group that serves a shard, or 0.
+func (f Facts) server(shard uint64) uint64 {
+	if shard >= uint64(len(f.Map.GetShards())) {
+		return 0
+	}
+	return f.Map.Shards[shard].GetGroup()
+}
+
+func (f Facts) groupsWhere(isSelected func(*flotillav1.Group) bool) (ids []uint64) {
+	for _, g := range f.Map.GetGroups() {
+		if isSelected(g) {
+			ids = append(ids, g.Id)
+		}
+	}
+	return ids
+}
+
+// leaders maps groups to the nodes that lead them.
+func (f Facts) leaders() map[uint64]uint64 {
+	leaders := make(map[uint64]uint64)
+	for _, g := range f.Status.GetGroups() {
+		leaders[g.Id] = g.LeaderNode
+	}
+	return leaders
+}
+
+func (f Facts) withoutLeader(groups []uint64) []uint64 {
+	leaders := f.leaders()
+	return slices.DeleteFunc(slices.Clone(groups), func(id uint64) bool { return leaders[id] != 0 })
+}
+
+func hasVoter(g *flotillav1.Group, node uint64) bool {
+	return slices.ContainsFunc(g.GetMembers(), func(m *flotillav1.GroupMember) bool { return m.NodeId == node && !m.Learner })
+}
+
+// shardsLeft returns the progress of shards toward the groups that the config assigns them to.
+func (f Facts) shardsLeft(shards []uint64, reached string) Progress {
+	moving := make(map[uint64]bool)
+	for _, m := range f.Moves {
+		moving[m.Shard] = true
+	}
+	var left, groups []uint64
+	for _, shard := range shards {
+		if moving[shard] || f.server(shard) != f.owner(shard) {
+			left, groups = append(left, shard), append(groups, f.server(shard), f.owner(shard))
+		}
+	}
+	if len(left) == 0 {
+		return Progress{Text: reached}
+	}
+	return Progress{Left: len(left), Text: fmt.Sprintf("%s left to move: %s", report.CountWithNoun(len(left), "shard"), listText("shard", left)),
+		groups: groups, shards: left}
+}
+
+// after returns the facts as they would be at the end of a dry run.
+func (f Facts) after(forecast *flotillav1.Foresight) Facts {
+	end := Facts{Config: f.Config, Map: proto.CloneOf(f.Map), Status: new(flotillav1.ClusterStatus)}
+	for _, change := range forecast.Shards {
+		if change.Shard < uint64(len(end.Map.Shards)) {
+			end.Map.Shards[change.Shard].Group = change.To
+		}
+	}
+	// The planner may also assign shards anew, and a dry run ends when all are where it wants them.
+	if f.Config != nil {
+		end.Config = proto.CloneOf(f.Config)
+		for _, change := range forecast.Shards {
+			if change.Shard < uint64(len(end.Config.Shards)) {
+				end.Config.Shards[change.Shard] = change.To
+			}
+		}
+	}
+	for _, change := range forecast.Replicas {
+		if g := end.group(change.Group); g != nil {
+			g.Members = report.ConvertAll(change.After, func(node uint64) *flotillav1.GroupMember { return &flotillav1.GroupMember{NodeId: node} })
+		}
+	}
+	for _, change := range forecast.Leaders {
+		if g := end.group(change.Group); g != nil {
+			g.PreferredNode = change.To
+		}
+	}
+	end.Map.Groups = slices.DeleteFunc(end.Map.Groups, func(g *flotillav1.Group) bool { return len(g.Members) == 0 })
+	for _, g := range end.Map.Groups {
+		for _, m := range g.Members {
+			m.Learner = false
+		}
+		end.Status.Groups = append(end.Status.Groups, &flotillav1.GroupStatus{Id: g.Id, LeaderNode: g.PreferredNode})
+	}
+	return end
+}

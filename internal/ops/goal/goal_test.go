@@ -1,0 +1,112 @@
+package goal
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+)
+
+// someFacts describes a cluster with the groups 2 and 3 on the nodes 1 and 2. Node 1 is being drained, and shard 0 is
+// moving from group 2 to group 3.
+func someFacts() Facts {
+	group := func(id, node uint64) *flotillav1.Group {
+		return &flotillav1.Group{Id: id, PreferredNode: node, Members: []*flotillav1.GroupMember{{ReplicaId: 1, NodeId: node}}}
+	}
+	return Facts{
+		Config: &flotillav1.Config{Shards: []uint64{3, 3}},
+		Map: &flotillav1.ShardMap{
+			Shards: []*flotillav1.Assignment{{Group: 2}, {Group: 3}},
+			Groups: []*flotillav1.Group{group(2, 1), group(3, 2)},
+			Nodes:  []*flotillav1.Node{{Id: 1, State: "draining"}, {Id: 2, State: "up"}},
+		},
+		Moves: []*flotillav1.Move{{Id: 9, Shard: 0, From: 2, To: 3}},
+		Status: &flotillav1.ClusterStatus{
+			Groups: []*flotillav1.GroupStatus{{Id: 2, LeaderNode: 1}, {Id: 3, LeaderNode: 2}},
+			Health: &flotillav1.HealthFacts{NowMs: 1000},
+		},
+	}
+}
+
+func TestAShardCountsUntilItIsVerified(t *testing.T) {
+	f, g := someFacts(), Shards(map[uint64]uint64{0: 3, 1: 3})
+	f.Map.Shards[0].Group = 3
+	if p := g.check(f); p.Left != 1 {
+		t.Errorf("got %+v after the hand-off, want one shard left", p)
+	}
+	f.Moves = nil
+	if p := g.check(f); p.Left != 0 || p.Undone != "" {
+		t.Errorf("got %+v after the move, want the goal reached", p)
+	}
+}
+
+func TestUndoneGoals(t *testing.T) {
+	cancelled := someFacts()
+	cancelled.IsCancelled = true
+	for name, p := range map[string]Progress{
+		"another target":     Shards(map[uint64]uint64{0: 2}).check(someFacts()),
+		"the node is back":   Drained(1, 2).check(someFacts()),
+		"a cancelled drain":  Drained(1).check(cancelled),
+		"the group stays":    GroupRemoved(3).check(someFacts()),
+		"the group is gone":  GroupsFilled([]uint64{4}).check(someFacts()),
+		"no pin":             Replica(2, 1, 2).check(someFacts()),
+		"another preference": Leader(2, 2).check(someFacts()),
+		"another setting":    Replicas(5).check(someFacts()),
+	} {
+		if p.Undone == "" {
+			t.Errorf("%s: got %+v, want the goal undone", name, p)
+		}
+	}
+	if p := Replaced(1).check(cancelled); p.Undone != "" || p.Left != 1 {
+		t.Errorf("got %+v, want a repair to outlast a cancellation", p)
+	}
+}
+
+func TestADryRunFindsDeadEnds(t *testing.T) {
+	shardMoves := []*flotillav1.ShardChange{{Shard: 0, From: 2, To: 3}}
+	for name, c := range map[string]struct {
+		goal    Goal
+		reaches *flotillav1.Foresight
+	}{
+		"shards":  {Shards(map[uint64]uint64{0: 3}), &flotillav1.Foresight{Shards: shardMoves}},
+		"a drain": {Drained(1), &flotillav1.Foresight{Replicas: []*flotillav1.ReplicaChange{{Group: 2, After: []uint64{2}}}}},
+		"a group": {GroupRemoved(2), &flotillav1.Foresight{Shards: shardMoves, Replicas: []*flotillav1.ReplicaChange{{Group: 2}}}},
+	} {
+		if got := c.goal.deadEnd(someFacts(), c.reaches); got != "" {
+			t.Errorf("%s: got %q for a dry run that reaches the goal", name, got)
+		}
+		if got := c.goal.deadEnd(someFacts(), &flotillav1.Foresight{WaitingFor: []string{"no room"}}); !strings.Contains(got, "no room") {
+			t.Errorf("%s: got %q for a dry run that changes nothing", name, got)
+		}
+	}
+}
+
+func TestHindrances(t *testing.T) {
+	type status = *flotillav1.ClusterStatus
+	for _, c := range []struct {
+		change       func(status)
+		text         string
+		endsByItself bool
+	}{
+		{func(status) {}, "", false},
+		{func(s status) { s.Holds = &flotillav1.CopyHolds{Pause: &flotillav1.HoldPeriod{}} }, "paused until somebody", false},
+		{func(s status) { s.Holds = &flotillav1.CopyHolds{Pause: &flotillav1.HoldPeriod{UntilMs: 2000}} }, "paused until 1970", true},
+		{func(s status) { s.Groups[0].LeaderNode = 0 }, "no leader in group 2", false},
+		{func(s status) {
+			s.Groups[0].LeaderNode = 0
+			s.Nodes = []*flotillav1.NodeStatus{{Node: &flotillav1.Node{Name: "n1"}, ReplacedAtMs: 2000}}
+		}, "node n1 is down", true},
+		{func(s status) { s.Progress = &flotillav1.CopyProgress{IdleMs: time.Hour.Milliseconds()} }, "no copy has made progress", false},
+		{func(s status) {
+			s.Health.Concerns = []*flotillav1.Concern{{Kind: string(concern.MoveHeld), Move: 9, Text: "it keeps the old copies"}}
+		}, "it keeps the old copies", false},
+	} {
+		f, g := someFacts(), Shards(map[uint64]uint64{0: 3})
+		c.change(f.Status)
+		if got := g.hindrance(f, g.check(f), ""); !strings.Contains(got.text, c.text) || (got.text == "") != (c.text == "") || got.endsByItself != c.endsByItself {
+			t.Errorf("got %+v, want %q and endsByItself = %t", got, c.text, c.endsByItself)
+		}
+	}
+}

@@ -1,0 +1,106 @@
+package goal
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+)
+
+// standstillMax is how long all copies may make no progress before that counts as an obstacle.
+const standstillMax = 10 * time.Minute
+
+// hindrance is something that keeps a goal from being reached.
+type hindrance struct {
+	// text is empty if nothing does.
+	text string
+	// endsByItself is false for an obstacle.
+	endsByItself bool
+}
+
+// paused returns the pause or the cancellation that holds the work for the goal.
+func (g Goal) paused(f Facts) hindrance {
+	timed := func(what string, period *flotillav1.HoldPeriod) hindrance {
+		until := time.UnixMilli(period.UntilMs).UTC().Format(time.RFC3339)
+		return hindrance{text: fmt.Sprintf("moves are %s until %s; flotilla move resume ends that earlier", what, until), endsByItself: true}
+	}
+	switch pause, cancellation := f.Status.GetHolds().GetPause(), f.Status.GetHolds().GetCancellation(); {
+	case g.work == noCopies || g.work == repairs:
+	case pause != nil && pause.UntilMs == 0:
+		return hindrance{text: "moves are paused until somebody runs flotilla move resume"}
+	case pause != nil:
+		return timed("paused", pause)
+	case cancellation != nil && g.work == balancing:
+		return timed("cancelled", cancellation)
+	}
+	return hindrance{}
+}
+
+// hindrance returns what keeps the goal from being reached. The argument deadEnd is the result of the method deadEnd.
+func (g Goal) hindrance(f Facts, p Progress, deadEnd string) hindrance {
+	if pause := g.paused(f); pause.text != "" {
+		return pause
+	}
+	text := cmp.Or(f.leaderless(p), deadEnd, g.standstill(f, p))
+	if text == "" {
+		return hindrance{}
+	}
+	for _, n := range f.Status.GetNodes() {
+		if n.ReplacedAtMs > f.Status.GetHealth().GetNowMs() {
+			return hindrance{text: fmt.Sprintf("%s; node %s is down, and the cluster waits for it until %s", text, n.Node.GetName(),
+				time.UnixMilli(n.ReplacedAtMs).UTC().Format(time.RFC3339)), endsByItself: f.Status.Health != nil}
+		}
+	}
+	return hindrance{text: text}
+}
+
+func (f Facts) leaderless(p Progress) string {
+	if groups := f.withoutLeader(p.groups); f.Status != nil && len(groups) > 0 {
+		return "there is no leader in " + listText("group", groups)
+	}
+	return ""
+}
+
+// standstill describes copies that the planner expects to end, but that do not.
+func (g Goal) standstill(f Facts, p Progress) string {
+	if g.work == noCopies || f.Status == nil {
+		return ""
+	}
+	for _, c := range report.Judge(f.Status, time.UnixMilli(f.Status.GetHealth().GetNowMs())).ConcernsOfKind(concern.MoveHeld) {
+		if slices.ContainsFunc(f.Moves, func(m *flotillav1.Move) bool { return m.Id == c.Move && slices.Contains(p.shards, m.Shard) }) {
+			return c.Text
+		}
+	}
+	if f.Status.GetProgress().GetIdleMs() >= standstillMax.Milliseconds() {
+		return fmt.Sprintf("no copy has made progress for %v; see flotilla move list", standstillMax)
+	}
+	return ""
+}
+
+// deadEnd says why a dry run of the planner does not reach the goal, or returns "" if it does.
+func (g Goal) deadEnd(f Facts, forecast *flotillav1.Foresight) string {
+	isCutShort := slices.ContainsFunc(forecast.GetWaitingFor(), func(text string) bool { return strings.HasPrefix(text, "planning stopped") })
+	if forecast == nil || isCutShort || g.check(f.after(forecast)).Left == 0 {
+		return ""
+	}
+	const reasonsMax = 3
+	reasons := slices.Clone(forecast.WaitingFor[:min(len(forecast.WaitingFor), reasonsMax)])
+	var down []uint64
+	for _, n := range f.Map.GetNodes() {
+		if n.State == "down" {
+			down = append(down, n.Id)
+		}
+	}
+	if len(down) > 0 {
+		reasons = append(reasons, "there is no response from "+listText("node", down))
+	}
+	if len(reasons) == 0 {
+		reasons = append(reasons, "no node can take the data")
+	}
+	return "the planner finds no way (" + strings.Join(reasons, "; ") + "): start or add nodes, or make room"
+}
