@@ -12,28 +12,56 @@ import (
 )
 
 func TestASlowCopyEndsAtItsFirstAttempt(t *testing.T) {
-	copySlowly(t, 100 /* seconds */, true /* bySnapshot */)
+	copySlowly(t, 100 /* seconds */, true /* isLogCut */)
 }
 
-// The entries share their connection with the pings, and each entry takes seconds to send.
+// The leader still has all entries, but copy-rate would not limit them.
+func TestANewReplicaGetsASnapshotInsteadOfALongLog(t *testing.T) {
+	copySlowly(t, 20 /* seconds */, false /* isLogCut */)
+}
+
+// A follower catches up over a slow link. The entries share their connection with the pings, and each entry takes
+// seconds to send.
 func TestASlowCopyFromTheLogEnds(t *testing.T) {
-	copySlowly(t, 20 /* seconds */, false /* bySnapshot */)
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.createClusterAs(3, cluster.Shape{Groups: 1})
+		leader := nodes[cl.Leader(2)]
+		follower := nodes[(leader.index+1)%3]
+		cl.Net.SetRateLimit(cl.Nodes[leader.index].Host, cl.Nodes[follower.index].Host, 50_000)
+		countDowns := func() uint64 { return leader.transport.Stats().PeerDowns + follower.transport.Stats().PeerDowns }
+		began, downsBefore := time.Now(), countDowns()
+		cl.fillShard(10)
+		written, _ := leader.host.Load().Status(2)
+		wait.Within(t, 40*time.Second, func() error {
+			time.Sleep(time.Second)
+			if s, _ := follower.host.Load().Status(2); s.Last < written.Last {
+				return fmt.Errorf("the follower has %d of %d entries", s.Last, written.Last)
+			}
+			return nil
+		})
+		if downs := countDowns() - downsBefore; downs > 0 {
+			t.Errorf("the nodes considered each other down %d times", downs)
+		}
+		if took := time.Since(began); took < 15*time.Second || follower.host.Load().Stats().SnapshotsInstalled > 0 {
+			t.Errorf("the copy took only %v, or was a snapshot", took)
+		}
+	})
 }
 
 // copySlowly moves a group to another node while clients write to it. The link is so slow
 // that the copy takes the given number of seconds.
-func copySlowly(t *testing.T, seconds time.Duration, bySnapshot bool) {
+func copySlowly(t *testing.T, seconds time.Duration, isLogCut bool) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		first := cl.createClusterAs(1, cluster.Shape{Groups: 1})[0]
 		kv := cl.Client()
 		fill := func() { cl.fillShard(int(seconds) / 2) }
-		if bySnapshot {
+		if isLogCut {
 			fill()
 			first.cutLogs()
 		}
 		second := cl.add()
 		cl.Settle()
-		if !bySnapshot {
+		if !isLogCut {
 			fill()
 		}
 		cl.Net.SetRateLimit(cl.Nodes[0].Host, cl.Nodes[1].Host, 50_000)
@@ -57,8 +85,8 @@ func copySlowly(t *testing.T, seconds time.Duration, bySnapshot bool) {
 		if downs := first.transport.Stats().PeerDowns + second.transport.Stats().PeerDowns; downs > 0 {
 			t.Errorf("the nodes considered each other down %d times", downs)
 		}
-		if got := second.host.Load().Stats().SnapshotsInstalled > 0; got != bySnapshot {
-			t.Errorf("a snapshot was installed: %t, want %t", got, bySnapshot)
+		if second.host.Load().Stats().SnapshotsInstalled == 0 {
+			t.Error("no snapshot was installed")
 		}
 		if took := time.Since(began); took < seconds*time.Second {
 			t.Errorf("the copy took only %v, which is too fast for this test", took)

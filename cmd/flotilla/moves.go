@@ -26,10 +26,11 @@ func parseNumber(argName, text string) (uint64, error) {
 }
 
 func newMoveCommand(g *globals) *cobra.Command {
-	return newParentCommand("move", "List, await and cancel moves of shards",
-		`List, await and cancel moves of shards between groups. "flotilla shard move"
-starts a move.`,
-		newMoveListCommand(g), newMoveWaitCommand(g), asOrder(g, newMoveCancelCommand(g), alwaysWaits), newMoveFinishCommand(g))
+	return newParentCommand("move", "List, await, pause and cancel moves",
+		`List, await, pause and cancel the moves of shards and the copies of replicas.
+"flotilla shard move" starts a move.`,
+		newMoveListCommand(g), newMoveWaitCommand(g), newMovePauseCommand(g), newMoveResumeCommand(g),
+		newMoveCancelCommand(g), newMoveFinishCommand(g))
 }
 
 func printMoves(out io.Writer, moves []*flotillav1.Move) error {
@@ -211,31 +212,6 @@ func describeMove(m *flotillav1.Move) string {
 		text += ", waiting for " + m.WaitingFor
 	}
 	return text
-}
-
-func newMoveCancelCommand(g *globals) *cobra.Command {
-	return &cobra.Command{
-		Use:   "cancel ID",
-		Short: "Cancel a move; the shard stays in its group",
-		Long: `Cancel the move with this ID. The shard stays in the group that serves it.
-
-A move can be cancelled until the shard has been handed over. After that the
-command fails; use "flotilla shard move" to move the shard back.`,
-		Args: checkArgs,
-		RunE: func(c *cobra.Command, args []string) error {
-			id, err := parseNumber("ID", args[0])
-			if err != nil {
-				return err
-			}
-			_, err = admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.CancelMove, &flotillav1.CancelMoveRequest{MoveId: id})
-			if err != nil {
-				return err
-			}
-			fmt.Fprintf(c.OutOrStdout(), "move %d is cancelled\n", id)
-			g.order.Move = id
-			return nil
-		},
-	}
 }
 
 func newMoveFinishCommand(g *globals) *cobra.Command {

@@ -48,6 +48,7 @@ const (
 	// Level6 brings
 	//   - the name of the cluster
 	//   - orders for many shards or nodes and for single replicas, and drains whose end also ends their copies
+	//   - held copies, orders that pause and cancel all copies, and cancelled moves that the planner does not repeat
 	//   - a replica of each group in the zone for leaders
 	//   - one order that remakes many shards, and reports of groups that cannot undo such an order
 	//   - new clusters whose shards are ranges of Redis Cluster's slots

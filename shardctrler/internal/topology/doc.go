@@ -35,6 +35,8 @@
 //   - The Birth of a new group gives it its first shards. The group is then born.
 //   - The epoch of a group numbers its memberships. The generation of a shard grows whenever another group serves it.
 //   - A pinned shard stays in the group to which an operator has moved it, and a pinned replica on its node.
+//   - A held copy is a move or a new replica that has begun, and must wait; see [Holds]. A spared shard stays in its
+//     group for a while, because an operator has cancelled its move.
 //   - A hot group has had far more load than the others for some time.
 //   - A node that keeps failing is on probation: the planner avoids it. If it keeps failing for long, it is unfit,
 //     and its replicas move to other nodes.

@@ -158,7 +158,7 @@ func (h *holdsDraft) cancelAll(c CancelAllMoves) error {
 		p.withoutPins(g, func(pin ReplicaPin) bool { return pin.Pending }).store(h.d, p)
 	}
 	const reason = "an operator cancels all copies except repairs"
-	shards := h.withdrawMoves(reason, func(shardmap.ShardID, Move) bool { return true })
+	shards := h.withdrawMoves(reason, func(shard shardmap.ShardID, _ Move) raft.GroupID { return h.d.Shards[shard].Group })
 	h.d.addEvent("cancel-moves", "cluster", fmt.Sprintf("%s, until %s: %d shards stay where they are",
 		reason, TimeText(h.Cancellation.Until), shards))
 	return nil
@@ -171,34 +171,41 @@ func (h *holdsDraft) withdrawBalancing() {
 		return
 	}
 	const reason = "an operator turns balancing off"
-	shards := h.withdrawMoves(reason, func(shard shardmap.ShardID, m Move) bool {
-		_, isPinned := slices.BinarySearch(config.Pinned, shard)
-		return !isPinned && !m.Begun
+	shards := h.withdrawMoves(reason, func(shard shardmap.ShardID, m Move) raft.GroupID {
+		switch _, isPinned := slices.BinarySearch(config.Pinned, shard); {
+		case isPinned || m.Cancel:
+			return 0
+		case m.Begun:
+			return m.To
+		}
+		return h.d.Shards[shard].Group
 	})
 	if shards > 0 {
 		h.d.addEvent("cancel-moves", "cluster", fmt.Sprintf("%s: %d shards whose moves have not begun stay where they are", reason, shards))
 	}
 }
 
-// withdrawMoves makes a config that leaves shards in the groups that serve them, cancels their moves, and returns their
-// number. The function isChosen selects among the shards that are assigned to another group. Its Move is zero if none
-// is planned yet. A group that keeps a shard is no longer removed.
-func (h *holdsDraft) withdrawMoves(reason string, isChosen func(shardmap.ShardID, Move) bool) (count int) {
+// withdrawMoves makes a config that assigns each shard to the group that the function destination returns, and cancels
+// the moves that lead elsewhere. It returns the number of shards that this changes. That function gets the shard's
+// active move, or the zero value, and returns 0 to leave the shard alone. A group that keeps a shard is no longer
+// removed.
+func (h *holdsDraft) withdrawMoves(reason string, destination func(shardmap.ShardID, Move) raft.GroupID) (count int) {
 	d := h.d
 	owners, moving, missing := slices.Clone(d.owners()), d.MovingShards(), d.missingShards()
 	losesPin := make(map[shardmap.ShardID]bool)
-	for i, assignment := range d.Shards {
+	for i := range owners {
 		shard := shardmap.ShardID(i)
 		m, isMoving := moving[shard]
-		source, exists := d.Group(assignment.Group)
-		if owners[i] == assignment.Group || !exists || missing[shard] || !isChosen(shard, m) {
+		g, exists := d.Group(destination(shard, m))
+		leadsElsewhere := isMoving && m.State == MoveOrdered && !m.Cancel && m.To != g.ID
+		if !exists || missing[shard] || (owners[i] == g.ID && !leadsElsewhere) {
 			continue
 		}
 		count++
-		owners[i] = source.ID
-		losesPin[shard] = !m.Pinned
-		h.keepGroup(source, reason)
-		if isMoving && m.State == MoveOrdered {
+		losesPin[shard] = owners[i] != g.ID && !m.Pinned
+		owners[i] = g.ID
+		h.keepGroup(g, reason)
+		if leadsElsewhere {
 			// The new config ends the moves that have not begun.
 			m.Cancel = true
 			d.putMove(m)

@@ -172,6 +172,17 @@ func TestCancelAllLeavesEveryShardWhereItIs(t *testing.T) {
 	}
 }
 
+// A later config may want a shard back in the group that it is still leaving.
+func TestCancelAllEndsAMoveThatIsNoLongerWanted(t *testing.T) {
+	r := atLevel6(t)
+	id := r.beginMove(t, 3)
+	r.state.Config().Owners[3] = r.state.Shards[3].Group
+	r.mustApply(t, CancelAllMoves{})
+	if m, _ := r.state.Move(id); !m.Cancel {
+		t.Errorf("got %+v, want it cancelled", m)
+	}
+}
+
 // regroupingFleet returns a cluster whose planner has just planned the moves into new groups.
 func regroupingFleet(t *testing.T) *fleet {
 	initCmd := autoGroups(64)
