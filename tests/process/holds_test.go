@@ -151,7 +151,8 @@ func TestPauseOfCopies(t *testing.T) {
 }
 
 func hasVoterOn(m *flotillav1.ShardMap, group, node uint64) bool {
-	return slices.ContainsFunc(dataGroupsOn(m, node), func(g *flotillav1.Group) bool { return g.Id == group })
+	isVoter := func(m *flotillav1.GroupMember) bool { return m.NodeId == node && !m.Learner }
+	return slices.ContainsFunc(m.Groups, func(g *flotillav1.Group) bool { return g.Id == group && slices.ContainsFunc(g.Members, isVoter) })
 }
 
 // TestPlannedMovesAreStopped stops the moves of a growing cluster in three ways.
