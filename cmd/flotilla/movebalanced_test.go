@@ -91,3 +91,40 @@ func TestBalancedSaysWhatBlocksIt(t *testing.T) {
 		}
 	})
 }
+
+func TestBalancedFailsIfWorkIsHeldBack(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.createForGrowth()
+		c.mustRun("move pause")
+		c.expect("move wait --balanced", exitOK, balancedText)
+		c.joinTwo()
+		c.expect("move wait --balanced", exitFailed, "a pause holds work back until `flotilla move resume`")
+		if queue := c.pageState().Queue; queue.Pause.Since == 0 || queue.Shards.Forecast+queue.Shards.Waiting == 0 {
+			t.Errorf("the page has the queue %+v, want the pause and the shards that follow it", queue)
+		}
+		c.mustRun("move resume", "move cancel --all")
+		c.expect("move wait --balanced", exitFailed, "a cancellation holds work back until 20")
+		c.mustRun("move resume")
+		c.expect("move wait --balanced", exitOK, balancedText)
+		c.expect("move wait --balanced 7", exitUsage, "takes no IDs")
+	})
+}
+
+func TestMoveListShowsShardsAndReplicas(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(4, cluster.Shape{Shards: 8, Groups: 8})
+		c.expect("move wait --balanced", exitOK, balancedText)
+		shard, group := c.Locate("key")
+		c.mustRun("move pause", "node drain "+c.Nodes[3].Name, fmt.Sprint("shard move ", shard, " ", 2+(group-1)%8))
+		copies := c.listQueue("--queue")
+		if !hasCopy(copies, "replica", "waiting") || copies[0].Kind != "shard" || copies[0].Urgency != "order" || copies[0].WaitingFor != "the end of the pause" {
+			t.Errorf("the queue is %+v, want the order first, and then the replicas", copies)
+		}
+		c.expect("move list", exitOK, fmt.Sprintf("and 1 shard: %d waiting", len(copies)))
+		var moves []moveJSON
+		c.noError(json.Unmarshal([]byte(c.expect("move list -o json", exitOK, "")), &moves))
+		if slices.ContainsFunc(moves, func(m moveJSON) bool { return m.ID == 0 }) {
+			t.Errorf("the JSON without a flag is %+v, want only moves of shards", moves)
+		}
+	})
+}
