@@ -34,7 +34,9 @@ export function draw(state) {
       h('ul', {}, members.map(node => nodeView(node, label(node.name), scale, rows)))))));
 }
 
-// blocks lists the nodes, each with the IDs of its groups by kind of cell.
+const byName = new Intl.Collator('en', {numeric: true});
+
+// blocks lists the nodes by name, each with the IDs of its groups by kind of cell.
 function blocks(state) {
   const nodes = new Map(all(state.nodes).filter(node => node.state !== 'removed').map(node =>
     [node.id, {...node, groups: Object.fromEntries(Object.keys(kinds).map(kind => [kind, []])), held: 0}]));
@@ -50,7 +52,7 @@ function blocks(state) {
     node.groups.expected = Array(state.queue.expected?.[node.id] ?? 0).fill('');
     node.total = Object.values(node.groups).reduce((sum, ids) => sum + ids.length, 0);
   }
-  return [...nodes.values()];
+  return [...nodes.values()].sort((a, b) => byName.compare(a.name, b.name));
 }
 
 function kindOf(node, group, replica) {
