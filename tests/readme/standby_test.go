@@ -17,7 +17,7 @@ func TestASecondRegion(t *testing.T) {
 	followSteps(t, consoleCommands(t, filepath.Join(root, "docs/standby.md")), nil)
 }
 
-// followSteps runs a page's commands with free ports and a temporary backup location. afterCommand, if not nil, is
+// followSteps runs a page's commands with free ports and temporary directories. afterCommand, if not nil, is
 // called after each command that does not keep running.
 func followSteps(t *testing.T, commands []command, afterCommand func(command)) {
 	if len(commands) < 7 {
@@ -29,9 +29,10 @@ func followSteps(t *testing.T, commands []command, afterCommand func(command)) {
 	}
 	term := ports.terminal(dir)
 	term.env = append(term.env, "PATH="+dir+":"+os.Getenv("PATH"), "TMPDIR="+dir)
+	paths := strings.NewReplacer("/tmp/flotilla-archive", filepath.Join(dir, "place"), "/tmp/flotilla-node4", filepath.Join(dir, "node4"))
 	for _, c := range commands {
-		c = ports.translate(c).withEdit(strings.NewReplacer("/tmp/flotilla-archive", filepath.Join(dir, "place")).Replace)
-		if strings.HasPrefix(c.text, "flotilla dev") || c.isJob() {
+		c = ports.translate(c).withEdit(paths.Replace)
+		if strings.HasPrefix(c.text, "flotilla dev") || strings.HasPrefix(c.text, "flotilla start ") || c.isJob() {
 			defer startServer(t, term, c)()
 			continue
 		}
