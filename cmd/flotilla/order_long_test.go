@@ -149,3 +149,24 @@ func TestLongAWaitFailsIfItsTargetIsLost(t *testing.T) {
 		}
 	})
 }
+
+func TestLongAWaitNamesAPauseAndACancellation(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.startSlowCopies()
+		from, to := c.replicaOrder()
+		drain := fmt.Sprint("node drain --wait ", from)
+		c.mustRun("move pause --wait -o json")
+		c.endsAs(c.startOrder(drain), orderFailed, "moves are paused until somebody runs flotilla move resume")
+		c.mustRun("move resume --wait -o json")
+		waiting := []<-chan orderResult{
+			c.startOrder(drain), c.startOrder(fmt.Sprint("group move-replica --wait 2 ", from, to)), c.startOrder("group remove 3 --wait"),
+		}
+		time.Sleep(5 * time.Second)
+		c.mustRun("move cancel --all --wait -o json")
+		for _, done := range waiting {
+			c.endsAs(done, orderFailed, "the order was undone")
+		}
+		c.mustRun("settings set copy-rate default", "move pause --for 50s")
+		c.endsAs(c.startOrder(drain), orderDone, "flotilla move resume ends that earlier")
+	})
+}
