@@ -63,7 +63,9 @@ type wait struct {
 	view    View
 
 	respondedAt time.Time
-	progress    Progress
+	// progress is that of the last poll. Its field Left last changed at advancedAt.
+	progress   Progress
+	advancedAt time.Time
 	// isStatusDenied and isDryRunDenied are true once the user was refused these calls, which are then not repeated.
 	isStatusDenied, isDryRunDenied bool
 	// firstStatus is the first status of the wait.
@@ -115,7 +117,7 @@ func (w *wait) judge(ctx context.Context, f Facts) (isReached bool, err error) {
 		return false, fmt.Errorf("the order was undone: %s", p.Undone)
 	}
 	if p.Left != w.progress.Left {
-		w.deadEnd, w.checkedAt, w.blockedAt = "", time.Now(), time.Now()
+		w.deadEnd, w.checkedAt, w.blockedAt, w.advancedAt = "", time.Now(), time.Now(), time.Now()
 	}
 	if w.progress = p; p.Left == 0 {
 		return true, nil
@@ -136,7 +138,8 @@ func (w *wait) judge(ctx context.Context, f Facts) (isReached bool, err error) {
 	return false, nil
 }
 
-// lookAhead renews the field deadEnd if a dry run is due. A dry run that fails proves nothing.
+// lookAhead renews the field deadEnd if a dry run is due. A dry run that fails proves nothing. Work that copies nothing
+// has no dry run, and a time limit instead.
 func (w *wait) lookAhead(ctx context.Context, f Facts) {
 	copying := f.Status.GetProgress()
 	isBusy := copying != nil && !copying.Paused && copying.IdleMs < dryRunIdle.Milliseconds()
@@ -144,7 +147,13 @@ func (w *wait) lookAhead(ctx context.Context, f Facts) {
 	if isBusy && w.deadEnd == "" {
 		every = dryRunBusy
 	}
-	if w.goal.work == noCopies || w.goal.paused(f).text != "" {
+	if w.goal.work == noCopies {
+		if time.Since(w.advancedAt) >= standstillMax {
+			w.deadEnd = fmt.Sprintf("nothing has changed for %v; see flotilla status", standstillMax)
+		}
+		return
+	}
+	if w.goal.paused(f).text != "" {
 		w.deadEnd = ""
 		return
 	}

@@ -42,6 +42,14 @@ func TestAShardCountsUntilItIsVerified(t *testing.T) {
 	}
 }
 
+func TestAShardIsServedOnceALeaderReportsIt(t *testing.T) {
+	f := someFacts()
+	f.Status.Shards = []*flotillav1.ShardStatus{{Shard: 0, State: "owned", Keys: -1}, {Shard: 1, State: "owned"}}
+	if p := Served([]uint64{0, 1}).check(f); p.Left != 1 {
+		t.Errorf("got %+v, want one shard left", p)
+	}
+}
+
 func TestUndoneGoals(t *testing.T) {
 	cancelled := someFacts()
 	cancelled.IsCancelled = true

@@ -271,7 +271,8 @@ func Served(shards []uint64) Goal {
 	return Goal{reads: reads{status: true, shards: true}, check: func(f Facts) Progress {
 		serving := make(map[uint64]bool)
 		for _, s := range f.Status.GetShards() {
-			serving[s.Shard] = s.State == "serving"
+			// A shard that no leader has reported counts as owned, but has no number of keys.
+			serving[s.Shard] = s.Keys >= 0 && (s.State == "owned" || s.State == "exporting")
 		}
 		left := slices.DeleteFunc(slices.Clone(shards), func(shard uint64) bool { return serving[shard] })
 		if len(left) == 0 {

@@ -27,7 +27,7 @@ var forms = map[string]string{
 	"a note of lines":   "shard,note,group\n1-3,\"first\n7,7 #2\",5\n100,,6\n",
 	"a target column":   "Shard\tGroup\tNew group\n0\t2\t\n1-3\t2\t5\n100\t3\t6\n",
 	"Markdown":          "| shard | from | to |\n|---|:--|---|\n| 1-3 | 2 | 5 |\n| 100 | 2 | 6 |\n",
-	"shard list":        "SHARD  GROUP  GENERATION  STATE    KEYS  BYTES  PINNED\n1-3    5      1           serving  -     -      no\n100    6      2  serving  4     9  yes\n",
+	"shard list":        "SHARD  GROUP  GENERATION  STATE    KEYS  BYTES  PINNED\n1-3    5      1           owned  -     -      -\n100    6      2  owned  4     9  6\n",
 	"objects":           `[{"shard": "1-3", "group": 5, "keys": 7}, {"shard": 100, "group": "6"}]`,
 	"lists in objects":  `[{"shards": [1, 2, 3], "group": 5}, {"shards": [100], "to": 6}]`,
 	"pairs":             "\ufeff [[1,5],[2,5],[3,5],[100,6]]",
