@@ -131,7 +131,7 @@ func checkRoomForMove(s *State, o Observed, c OrderMove) error {
 	}
 	l := layoutOf(s, o.atLevel(s))
 	l.countsTwice = true // Plans count a second copy only from level 5 on, so that old ones replay. This check is never replayed.
-	return Reassigned{Shard: c.Shard, To: c.To}.checkRoom(s, &l)
+	return Reassigned(c).checkRoom(s, &l)
 }
 
 // missingBytes places each replica that a group lacks as a plan would, and returns how many bytes do not fit.

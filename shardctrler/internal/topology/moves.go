@@ -144,7 +144,7 @@ func (d *draft) checkOrderedMove(c OrderMove) error {
 	if uint64(c.Shard) >= uint64(len(d.Shards)) {
 		return Invalidf("there is no shard %d: the shards are 0 to %d", c.Shard, len(d.Shards)-1)
 	}
-	if err := (Reassigned{Shard: c.Shard, To: c.To}).checkMovable(&d.State, d.missingShards()); err != nil {
+	if err := Reassigned(c).checkMovable(&d.State, d.missingShards()); err != nil {
 		return err
 	}
 	if m, moving := d.moveOf(c.Shard); moving {
