@@ -90,7 +90,7 @@ func (l *lookout) checkNodes() {
 		switch isAlive := l.view.observedNode(n.ID).Alive; {
 		case n.State == shardmap.NodeRemoved:
 		case n.State == shardmap.NodeDown && !isAlive:
-			if l.view.nodeUse(n.ID).replicaCount > 0 && l.view.keepsReplicas(n.ID) {
+			if l.view.state.replicasAt(n.ID) > 0 && l.view.keepsReplicas(n.ID) {
 				down = append(down, n.ID)
 			}
 		case !isAlive || !l.view.hasReported(n.ID):

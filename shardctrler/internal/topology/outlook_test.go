@@ -178,6 +178,17 @@ func TestOutlookOfHeldWork(t *testing.T) {
 	}
 }
 
+func TestOutlookWaitsForADownNodeThatHasOnlyAConfigReplica(t *testing.T) {
+	initCmd := fixedGroups(1)
+	initCmd.Level = protocol.Highest
+	f := newFleet(t, initCmd, gb, machines(6, "abc", 4, 200*gb))
+	config, data := f.state.Groups[0], f.state.Groups[1]
+	i := slices.IndexFunc(config.Members, func(m shardmap.Member) bool { return !hasMember(data, m.Node) })
+	f.silence(time.Minute, isNode(config.Members[i].Node))
+	f.settle()
+	f.checkObstacle(ObstacleBlocked, "down", fmt.Sprint("node ", config.Members[i].Node))
+}
+
 func TestAForecastLooksPastAPause(t *testing.T) {
 	f := newBalancedFleet(t)
 	f.mustOrder(PauseMoves{})
