@@ -34,6 +34,8 @@
 //   - A draft is a State while a log entry is changing it.
 //   - The Birth of a new group gives it its first shards. The group is then born.
 //   - The epoch of a group numbers its memberships. The generation of a shard grows whenever another group serves it.
+//   - A copy is the move of a shard, or a new replica. A copy is held while its nodes are told to stop it, and to keep
+//     what they have copied.
 //   - A pinned shard stays in the group to which an operator has moved it, and a pinned replica on its node.
 //   - A held copy is a move or a new replica that has begun, and must wait; see [Holds]. A spared shard stays in its
 //     group for a while, because an operator has cancelled its move.

@@ -202,6 +202,13 @@ func (l *layout) release(group raft.GroupID, node raft.NodeID) {
 	n.releasedBytes += l.groupUse(group).assignedBytes
 }
 
+// undoRelease reverses the method release.
+func (l *layout) undoRelease(group raft.GroupID, node raft.NodeID) {
+	n := l.nodeUse(node)
+	n.add(l.groupUse(group).replicaWeight, 1)
+	n.releasedBytes -= l.groupUse(group).assignedBytes
+}
+
 // sameSizeTolerance is the fraction of the median disk by which disks may differ and still count as equal.
 const sameSizeTolerance = 0.05
 

@@ -34,7 +34,9 @@ type stableGroup struct {
 // add the learners of data groups.
 func (p *planner) planReplicas() {
 	for _, g := range p.state.dataGroups() {
-		if p.pending[g.ID] {
+		// From feature level 6 on, all swaps count before any is judged. Otherwise the node of a new learner could look
+		// too full to the plan that follows, which would remove the learner and add it again forever.
+		if p.pending[g.ID] || p.queue != nil {
 			p.expectSwap(g)
 		}
 	}
@@ -73,6 +75,7 @@ func (p *planner) expectSwap(g Group) {
 	if len(incoming) > 0 && len(kept) >= int(p.state.Policy.Replicas) {
 		outgoing, _ := p.voterToReplace(g.ID, incoming[0], kept)
 		p.release(g.ID, outgoing.Node)
+		p.expectedToLeave[g.ID] = outgoing.Node
 	}
 }
 
@@ -107,6 +110,10 @@ func (p *planner) planGroupReplicas(g Group) {
 	observed, known := p.observedGroup(g.ID)
 	if !known || observed.Joint || observed.Epoch != g.Epoch || p.pending[g.ID] || !g.Born {
 		return
+	}
+	if node, isExpected := p.expectedToLeave[g.ID]; isExpected {
+		// The following steps decide anew which replica leaves.
+		p.undoRelease(g.ID, node)
 	}
 	voters, learners := splitMembers(observed.Members)
 	kept := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return !p.keepsVoter(observed, m) })

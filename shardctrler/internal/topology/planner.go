@@ -49,6 +49,8 @@ type stepResults struct {
 	losesShards map[raft.GroupID]bool
 	// newPreferred has the groups whose preferred leader this plan changes.
 	newPreferred map[raft.GroupID]bool
+	// expectedToLeave has, for each group, the node whose replica expectSwap has released.
+	expectedToLeave map[raft.GroupID]raft.NodeID
 	// regrouping is true if groups are about to be added or removed.
 	regrouping bool
 	// repairing is true if a group is being repaired.
@@ -66,6 +68,7 @@ func newPlanner(s *State, o Observed) *planner {
 	p := new(planner)
 	p.clusterView = clusterView{state: s, observed: o, layout: layoutOf(s, o), allReported: true, tooManyDown: s.tooManyDown()}
 	p.stepResults = stepResults{pending: s.groupsWithPending(), losesShards: make(map[raft.GroupID]bool), newPreferred: make(map[raft.GroupID]bool)}
+	p.expectedToLeave = make(map[raft.GroupID]raft.NodeID)
 	p.unfit = p.findUnfit()
 	p.zoning = p.findZoning()
 	if s.Has(protocol.Level6) {

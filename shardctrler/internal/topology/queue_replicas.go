@@ -228,14 +228,25 @@ func (q *replicaQueue) hasMajority(g *queuedGroup) bool {
 
 // limitFor returns the limit that keeps the copy of a replica from going to a node now.
 func (q *replicaQueue) limitFor(c *Copy, to raft.NodeID) blocker {
-	var atNode blocker
-	if q.slots.incoming[to] >= incomingMax {
-		atNode = blocker{wait: WaitsForNodeLimit, node: to}
-	}
+	return cmp.Or(q.limitAtSender(c), q.limitAtReceiver(c, to))
+}
+
+// limitAtSender returns the limit that keeps the copy of a replica from going to any node.
+func (q *replicaQueue) limitAtSender(c *Copy) blocker {
 	if c.Urgency == UrgencyRepair {
-		return atNode
+		return blocker{}
 	}
-	return cmp.Or(q.slots.repairAt(q.leaderOf(c.Group), to), atNode, q.slots.clusterLimit())
+	return cmp.Or(q.slots.repairAt(q.leaderOf(c.Group)), q.slots.clusterLimit())
+}
+
+func (q *replicaQueue) limitAtReceiver(c *Copy, to raft.NodeID) blocker {
+	switch {
+	case c.Urgency != UrgencyRepair && q.slots.forRepairs[to]:
+		return blocker{wait: WaitsForRepair, node: to}
+	case q.slots.incoming[to] >= incomingMax:
+		return blocker{wait: WaitsForNodeLimit, node: to}
+	}
+	return blocker{}
 }
 
 func (q *replicaQueue) takeSlots(c *Copy) {
@@ -250,10 +261,12 @@ func (q *replicaQueue) takeSlots(c *Copy) {
 
 // place gives a group a learner for the copy c, or notes why that waits.
 func (q *replicaQueue) place(g *queuedGroup, c *Copy) {
-	to, reason := c.Node, fmt.Sprintf("an operator moves a replica of group %d%s to node %d", g.ID, q.sizeText(g.ID), c.Node)
+	if c.waitFor(q.limitAtSender(c)); c.Wait != Runs {
+		return
+	}
+	to := c.Node
 	if to == 0 {
 		to = q.bestTarget(g, c)
-		reason = fmt.Sprintf("group %d%s has %d of %d healthy replicas: add learners", g.ID, q.sizeText(g.ID), len(g.kept), q.state.Policy.Replicas)
 	}
 	switch {
 	case to == 0:
@@ -261,13 +274,18 @@ func (q *replicaQueue) place(g *queuedGroup, c *Copy) {
 	case !q.hasRoom(to, g.ID):
 		c.waitFor(blocker{wait: WaitsForDisk, node: to})
 	default:
-		c.waitFor(q.limitFor(c, to))
+		c.waitFor(q.limitAtReceiver(c, to))
 	}
-	if c.Wait == Runs {
-		c.Node, g.reason = to, reason
-		q.addLearner(g.ID, to)
-		g.learners = append(g.learners, ObservedMember{Member: shardmap.Member{Node: to, Learner: true}})
+	if c.Wait != Runs {
+		return
 	}
+	g.reason = fmt.Sprintf("group %d%s has %d of %d healthy replicas: add learners", g.ID, q.sizeText(g.ID), len(g.kept), q.state.Policy.Replicas)
+	if c.Node != 0 {
+		g.reason = fmt.Sprintf("an operator moves a replica of group %d%s to node %d", g.ID, q.sizeText(g.ID), to)
+	}
+	c.Node = to
+	q.addLearner(g.ID, to)
+	g.learners = append(g.learners, ObservedMember{Member: shardmap.Member{Node: to, Learner: true}})
 }
 
 // bestTarget chooses the node for a replica that a group lacks, or returns 0 if there is none. A repair takes any node
@@ -277,7 +295,7 @@ func (q *replicaQueue) bestTarget(g *queuedGroup, c *Copy) raft.NodeID {
 	if len(candidates) == 0 {
 		return 0
 	}
-	isBusy := func(s CandidateNode) bool { return q.limitFor(c, s.ID).wait != Runs }
+	isBusy := func(s CandidateNode) bool { return q.limitAtReceiver(c, s.ID).wait != Runs }
 	if c.Urgency == UrgencyRepair && slices.ContainsFunc(candidates, func(s CandidateNode) bool { return !isBusy(s) }) {
 		candidates = slices.DeleteFunc(candidates, isBusy)
 	}

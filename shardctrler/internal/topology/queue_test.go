@@ -2,6 +2,8 @@ package topology
 
 import (
 	"cmp"
+	"fmt"
+	"math/rand/v2"
 	"slices"
 	"testing"
 	"time"
@@ -100,10 +102,13 @@ func (f *slowFleet) lose(ids ...raft.NodeID) {
 // finish lets copies end.
 func (f *slowFleet) finish(copies ...Copy) {
 	for _, c := range copies {
-		if c.Kind == ShardCopy {
-			f.mustOrder(ReportMove{Move: c.Move, State: MoveDone, Bytes: -1})
-		} else {
+		switch m, _ := f.state.Move(c.Move); {
+		case c.Kind == ReplicaCopy:
 			f.caughtUp[raft.ReplicaKey{Group: c.Group, Replica: c.Replica}] = true
+		case m.Cancel:
+			f.mustOrder(ReportMove{Move: c.Move, State: MoveCancelled, Bytes: -1})
+		default:
+			f.mustOrder(ReportMove{Move: c.Move, State: MoveDone, Bytes: -1})
 		}
 	}
 }
@@ -167,13 +172,13 @@ func (f *slowFleet) checkRepairsFirst(queue []Copy) {
 	for _, repair := range copiesWhere(queue, isFor(UrgencyRepair), runs) {
 		incoming[repair.Node]++
 		for _, c := range copiesWhere(queue, runs) {
-			if nodes := f.nodesOfCopy(c); c.Urgency != UrgencyRepair && len(subtractNodes(nodes, f.nodesOfCopy(repair))) < len(nodes) {
+			if nodes := f.nodesOfCopy(c); c.Urgency != UrgencyRepair && !c.Ending && len(subtractNodes(nodes, f.nodesOfCopy(repair))) < len(nodes) {
 				f.t.Fatalf("%+v shares a node with the repair %+v", c, repair)
 			}
 		}
 	}
 	for _, c := range copiesWhere(queue, isFor(UrgencyRepair)) {
-		if incoming[c.Node] > incomingMax || (c.Wait != Runs && incoming[c.WaitNode] < incomingMax) {
+		if incoming[c.Node] > incomingMax || (c.Wait.holds() && incoming[c.WaitNode] < incomingMax) {
 			f.t.Fatalf("the repair %+v waits for %q, and the nodes receive %v repairs", c, c.WaitText(), incoming)
 		}
 	}
@@ -461,5 +466,61 @@ func TestTheQueueTakesOverAfterAnUpgrade(t *testing.T) {
 	f.finishAll(func([]Copy) {})
 	if shards := f.state.ShardsOf(3); len(shards) != 8 {
 		t.Errorf("the new group has the shards %v, want 8", shards)
+	}
+}
+
+func TestTheQueueInAnyHistory(t *testing.T) { queueInHistories(t, 0, 5) }
+
+// In this history, a node gets a learner while several of its other replicas are about to leave.
+func TestALearnerIsNotAddedAndRemovedForever(t *testing.T) { queueInHistories(t, 58, 1) }
+
+// queueInHistories checks that after any events the planner comes to rest with the repairs first, and that all copies
+// end once nothing holds them back.
+func queueInHistories(t *testing.T, firstSeed, histories uint64) {
+	for seed := firstSeed; seed < firstSeed+histories; seed++ {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			rng := rand.New(rand.NewPCG(seed, 0))
+			initCmd := Init{Shards: 64, Replicas: 3, Groups: 8, AutoGroups: seed%2 == 0, Level: protocol.Level6}
+			zones := []string{"a", "ab", "abc"}[seed%3]
+			f := &slowFleet{fleet: newFleet(t, initCmd, 10*gb, machines(6, zones, 4, 100*gb)), caughtUp: make(map[raft.ReplicaKey]bool)}
+			lost := raft.NodeID(1 + rng.IntN(6))
+			for i, lossAt := 0, rng.IntN(20); i < 30; i++ {
+				if i == lossAt {
+					f.lose(lost)
+				}
+				f.drawEvent(rng, zones)
+				f.checkRepairsFirst(f.rest())
+			}
+			f.join(machines(3, zones, 4, 100*gb)...)
+			f.mustOrder(ResumeMoves{})
+			f.mustOrder(RemoveNode{Node: lost})
+			f.finishAll(f.checkRepairsFirst)
+			for _, n := range f.state.Nodes {
+				if n.State != shardmap.NodeUp && f.groupsOn(n.ID) > 0 {
+					t.Errorf("node %d is %v, and still has replicas", n.ID, n.State)
+				}
+			}
+		})
+	}
+}
+
+// drawEvent lets some copies end, or gives an order, which may be refused.
+func (f *slowFleet) drawEvent(rng *rand.Rand, zones string) {
+	node := func() raft.NodeID { return raft.NodeID(1 + rng.IntN(len(f.state.Nodes))) }
+	g := f.state.Groups[1+rng.IntN(len(f.state.Groups)-1)]
+	orders := []Command{
+		DrainNode{Node: node()}, DrainNode{Node: node(), Back: true}, PauseMoves{}, ResumeMoves{}, ResumeMoves{}, CancelAllMoves{},
+		OrderMove{Shard: shardmap.ShardID(rng.IntN(len(f.state.Shards))), To: g.ID},
+		MoveReplica{Group: g.ID, From: g.Members[0].Node, To: node()},
+	}
+	switch roll := rng.IntN(len(orders) + 6); {
+	case roll < len(orders):
+		_ = f.order(orders[roll])
+	case roll == len(orders):
+		f.join(machine{string(zones[rng.IntN(len(zones))]), 4, 100 * gb})
+	case roll == len(orders)+1:
+		f.copiesMax = uint64(rng.IntN(6))
+	default:
+		f.finish(copiesWhere(f.rest(), runs, func(Copy) bool { return rng.IntN(2) == 0 })...)
 	}
 }
