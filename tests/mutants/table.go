@@ -14,7 +14,7 @@ func allMutants() []*mutant {
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), libraryMutants(), promiseMutants(), rsmMutants(), rsmGuardMutants(),
-		standbyMutants(), healthMutants(), historyMutants(),
+		standbyMutants(), healthMutants(), historyMutants(), queueMutants(),
 	)
 }
 

@@ -55,7 +55,7 @@ func fileMutants() []*mutant {
 		{
 			name:    "planner-moves-without-an-undamaged-replica",
 			breaks:  "no shard begins to move from or to a group without an undamaged replica",
-			changes: in(topology+"/plan_moves.go", "p.lacksIntact(r.from) || p.lacksIntact(r.to)", "false"),
+			changes: in(topology+"/plan_moves_level5.go", "p.lacksIntact(r.from) || p.lacksIntact(r.to)", "false"),
 			killers: by("./"+topology, "TestNoMoveWithoutAWholeReplica"),
 		},
 		{

@@ -104,7 +104,7 @@
 //     wrong by up to weeks.
 //   - Transactions: a leader fails when it has just applied a step of one, and clients die or
 //     pause between two steps. See aimed.go.
-//   - An operator keeps requesting shard moves, new groups and drains.
+//   - An operator keeps requesting shard moves, new groups and drains, and pauses or cancels them.
 //   - Releases: in three of ten runs the cluster stays at feature level 1, and in three it begins
 //     at the newest level. In the others all nodes begin with an old release. They get the new one, and
 //     sometimes the old one again, and an operator tries to finish the upgrade. See levels.go.
@@ -171,6 +171,10 @@
 //	Feature Levels         never decrease, and no data of a level reaches a node whose files are not prepared
 //	                       for it (levels.go)
 //	Progress               after the faults the cluster recovers in time (progress.go)
+//	Queue                  repairs and orders wait for nothing less urgent, and pauses and cancellations are
+//	                       obeyed (queue_long_test.go)
+//	Balanced               after the cluster is reported as balanced, nothing moves unless something changes
+//	                       (queue_long_test.go)
 //	Bounded                queues stay within their limits (progress.go)
 //	Assertion              no code panics (world.go)
 package sim

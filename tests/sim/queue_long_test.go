@@ -127,7 +127,13 @@ func (b *badDay) act() {
 	s := b.state()
 	group := s.Groups[b.rng.IntN(len(s.Groups))].ID
 	switch roll := b.rng.IntN(100); {
-	case roll < 20:
+	case roll < 7:
+		first := shardmap.ShardID(b.rng.IntN(len(s.Shards) - 2))
+		b.order(shardctrler.MoveShards{Shards: []shardctrler.Reassigned{{Shard: first, To: group}, {Shard: first + 1, To: group}, {Shard: first + 2, To: group}}})
+	case roll < 14:
+		g, _ := s.Group(group)
+		b.order(shardctrler.MoveReplica{Group: group, From: g.Members[0].Node, To: b.anyUp().id})
+	case roll < 22:
 		b.order(shardctrler.OrderMove{Shard: shardmap.ShardID(b.rng.IntN(len(s.Shards))), To: group})
 	case roll < 40:
 		b.order(shardctrler.DrainNode{Node: b.anyUp().id})
@@ -251,6 +257,10 @@ func (b *badDay) copies(s *shardctrler.State) (copies []simCopy, anyEnding bool)
 				c.nodes = append(c.nodes, leader.id)
 			}
 			c.isRepair, c.isHeld = b.lacksVoter(g), s.Holds.HasReplica(c.replica)
+			for _, placement := range s.Placements {
+				pin, isPending := placement.Pending()
+				c.isOrder = c.isOrder || (placement.Group == g.ID && isPending && pin.Node == m.Node)
+			}
 			copies = append(copies, c)
 		}
 	}

@@ -1,0 +1,64 @@
+package shardctrler
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+func TestANewLeaderContinuesRepairs(t *testing.T) {
+	r := settledCluster(t)
+	r.apply(t, topology.RaiseLevel{Level: protocol.Level6, Nodes: []raft.NodeID{1, 2, 3, 4}})
+	r.apply(t, topology.Commit{Operations: []topology.Operation{{Body: topology.SetNodeState{Node: 4, State: shardmap.NodeDown}}}})
+	// Each index is a second, so the node has now been down for longer than replace-after.
+	r.index += 600
+	r.apply(t, topology.PauseMoves{})
+	// firstPlanOfATerm returns the queue and the plan of a reconciler that remembers nothing.
+	firstPlanOfATerm := func() ([]topology.Copy, []topology.Operation) {
+		in := r.input(NewReconciler(), time.Unix(1, 0), allUp(r.state))
+		in.Alive = func(id raft.NodeID) bool { return id != 4 }
+		for _, report := range in.Reports {
+			report.Cores = 1
+		}
+		o := NewReconciler().observe(in)
+		return topology.Queue(r.state, o), topology.Plan(r.state, o)
+	}
+	comesUp := func(o topology.Operation) bool { _, is := o.Body.(topology.SetNodeState); return is }
+	if queue, planned := firstPlanOfATerm(); len(queue) > 0 || slices.ContainsFunc(planned, comesUp) {
+		t.Fatalf("before any repair, the queue is %+v and the plan is %+v; want the node to stay down, and to get its time anew", queue, planned)
+	}
+
+	lost := allUp(r.state)
+	for i := range lost.Nodes {
+		lost.Nodes[i].Cores = 1
+	}
+	lost.Nodes[3] = topology.ObservedNode{ID: 4, Silent: time.Hour}
+	r.apply(t, topology.Commit{Operations: topology.Plan(r.state, lost)})
+	queue, _ := firstPlanOfATerm()
+	isNoRepair := func(c topology.Copy) bool { return c.Urgency != topology.UrgencyRepair || c.Wait != topology.Runs }
+	if len(queue) != 3 || slices.ContainsFunc(queue, isNoRepair) {
+		t.Errorf("the new leader has the queue %+v, want three repairs that run", queue)
+	}
+}
+
+func TestEndingMovesComeFromTheNewestPhase(t *testing.T) {
+	s, report := new(topology.State), new(flotillav1.NodeReport)
+	for i, phase := range []string{phaseImporting, phaseCatchingUp, phaseHandingOff, phaseImporting, phaseCatchingUp} {
+		s.Moves = append(s.Moves, topology.Move{ID: topology.OperationID(i + 1), Begun: true})
+		report.Moves = append(report.Moves, &flotillav1.MoveReport{Id: uint64(i + 1), Phase: phase})
+	}
+	polled := map[topology.OperationID]*sendState{
+		2: {},
+		4: {progress: moveProgress{hasReport: true, phase: phaseCatchingUp}},
+		5: {progress: moveProgress{hasReport: true, phase: phaseImporting}},
+	}
+	if got, want := endingMoves(s, []*flotillav1.NodeReport{report}, polled), []topology.OperationID{2, 3, 4}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
