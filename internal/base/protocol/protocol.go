@@ -53,6 +53,7 @@ const (
 	//   - one order that remakes many shards, and reports of groups that cannot undo such an order
 	//   - new clusters whose shards are ranges of Redis Cluster's slots
 	//   - a planner that counts eight cores for each group
+	//   - one queue for all copies of shards and replicas, from which the planner begins and holds them
 	Level6 = 6
 )
 
