@@ -98,7 +98,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "two-groups-take-replicas-from-the-same-node",
 			breaks:  "groups that give replicas to a new node at the same time take them from different nodes",
-			changes: in("shardctrler/internal/topology/plan_replicas.go", "if p.pending[g.ID] {", "if false {"),
+			changes: in("shardctrler/internal/topology/plan_replicas.go", "if p.pending[g.ID] || p.queue != nil {", "if false {"),
 			killers: by(topology, "TestAddingANodeCopiesNothingTwice"),
 		},
 		{
