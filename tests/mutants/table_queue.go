@@ -49,7 +49,7 @@ func queueMutants() []*mutant {
 		{
 			name:    "queue-repair-waits-for-a-held-learner",
 			breaks:  "a repair ends although another learner of its group is held",
-			changes: in(dir+"/plan_replicas.go", "!m.caughtUp() && p.state.Holds.HasReplica(", "false && p.state.Holds.HasReplica("),
+			changes: in(dir+"/plan_replicas.go", "!m.caughtUp() && (isUrgent ||", "false && (isUrgent ||"),
 			killers: by("./"+dir, "TestARepairEndsBesideAHeldCopyOfItsGroup"),
 		},
 		{

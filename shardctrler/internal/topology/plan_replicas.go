@@ -267,11 +267,13 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 		p.addLearners(g, voters, nil, nil, "the learners of group %d are lost or make no progress: remove them", g.ID)
 		return
 	}
-	// A repair must not wait for another learner of its group that is held. That one stays a learner.
-	var held []ObservedMember
+	// A learner that has caught up waits for no other learner that is held, and a repair waits for none at all. The
+	// others stay learners.
+	isUrgent := isQueued && p.hasLostVoter(voters)
+	var behind []ObservedMember
 	for _, m := range usable {
-		if !m.caughtUp() && p.state.Holds.HasReplica(raft.ReplicaKey{Group: g.ID, Replica: m.Replica}) {
-			held, usable = append(held, m), withoutMember(usable, m)
+		if !m.caughtUp() && (isUrgent || p.state.Holds.HasReplica(raft.ReplicaKey{Group: g.ID, Replica: m.Replica})) {
+			behind, usable = append(behind, m), withoutMember(usable, m)
 			missing++
 		}
 	}
@@ -283,7 +285,7 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 	slices.SortStableFunc(unhealthy, func(a, b ObservedMember) int {
 		return cmp.Or(cmp.Compare(p.unavailability(a.Node), p.unavailability(b.Node)), falseFirst(a.Damaged, b.Damaged))
 	})
-	staying := slices.Concat(kept, unhealthy[:min(len(unhealthy), max(0, missing))], held)
+	staying := slices.Concat(kept, unhealthy[:min(len(unhealthy), max(0, missing))], behind)
 	p.replaceVoters(g, observed, staying, usable, "the learners have caught up")
 }
 

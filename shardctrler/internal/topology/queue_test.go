@@ -273,6 +273,21 @@ func TestARepairEndsBesideAHeldCopyOfItsGroup(t *testing.T) {
 	}
 }
 
+func TestARepairEndsBesideARunningCopyOfItsGroup(t *testing.T) {
+	f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 1 /* groups */)
+	voters := nodesOf(f.members(2))
+	f.mustOrder(DrainNode{Node: voters[0]})
+	f.mustOrder(DrainNode{Node: voters[1]})
+	f.rest()
+	f.lose(voters[1])
+	f.finish(f.rest()[0])
+	// The queue releases the drain when the repair has caught up. That can happen before the repair becomes a voter.
+	f.mustOrder(Commit{Operations: []Operation{{Body: HoldCopies{Replicas: f.state.Holds.Replicas}}}})
+	if f.rest(); slices.Contains(nodesOf(f.members(2)), voters[1]) {
+		t.Errorf("the members are %s, want the lost one to be replaced", membersText(f.members(2)))
+	}
+}
+
 func TestAnOrderDisplacesBalancing(t *testing.T) {
 	f := newSlowFleet(t, 3 /* nodes */, 3 /* replicas */, 1 /* groups */)
 	f.addGroups(1)
