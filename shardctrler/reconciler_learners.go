@@ -58,8 +58,8 @@ func (l learnerProgress) isStalled(now time.Time) bool {
 	return now.Sub(l.progressAt) >= min(max(learnerTimeout, l.progressAt.Sub(l.began)/10), learnerTimeoutMax)
 }
 
-// markStalled marks the learners that have made no progress for a long time. The record of a held learner begins
-// anew, because its snapshot may have to start over.
+// markStalled notes how much each learner has received, and marks those that have made no progress for a long time. The
+// record of a held learner begins anew, because its snapshot may have to start over.
 func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup, reports []*flotillav1.NodeReport, holds *topology.Holds) {
 	copies := reportedCopies(reports)
 	current := make(map[raft.ReplicaKey]learnerProgress)
@@ -78,6 +78,7 @@ func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup,
 			}
 			current[key] = l.withReport(now, m.Lag, copies[key])
 			g.Members[i].Stalled = current[key].isStalled(now)
+			g.Members[i].ReceivedBytes = max(0, current[key].received)
 		}
 	}
 	r.learners = current

@@ -82,5 +82,8 @@ func TestAHeldLearnerDoesNotStall(t *testing.T) {
 		if groups[0].Members[0].Stalled {
 			t.Fatalf("stalled after %d s", s)
 		}
+		if got := groups[0].Members[0].ReceivedBytes; got != received {
+			t.Fatalf("after %d s the planner sees %d received bytes, want %d", s, got, received)
+		}
 	}
 }

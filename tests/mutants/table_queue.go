@@ -49,7 +49,7 @@ func queueMutants() []*mutant {
 		{
 			name:    "queue-repair-waits-for-a-held-learner",
 			breaks:  "a repair ends although another learner of its group is held",
-			changes: in(dir+"/plan_replicas.go", "!m.caughtUp() && (isUrgent ||", "false && (isUrgent ||"),
+			changes: in(dir+"/plan_replicas.go", "isHeld || (isRepair && !p.mayVote(m))", "isHeld && isRepair && false"),
 			killers: by("./"+dir, "TestARepairEndsBesideAHeldCopyOfItsGroup"),
 		},
 		{

@@ -22,6 +22,9 @@ type Holds struct {
 	// balancing, and the drains of the nodes in the field Drains, which is sorted.
 	Cancellation shardmap.Period
 	Drains       []raft.NodeID
+	// CancelsMoreReplicas is true if the cancellation also covers the copies for a raised setting "replicas". That lasts
+	// until an operator orders the setting again.
+	CancelsMoreReplicas bool
 	// Spared has the shards whose moves were cancelled one by one, sorted by shard.
 	Spared []SparedShard
 
@@ -56,6 +59,13 @@ func (h *Holds) HasReplica(key raft.ReplicaKey) bool {
 
 // CancelsDrain reports whether the copies for the drain of a node are cancelled.
 func (h *Holds) CancelsDrain(node raft.NodeID) bool { return slices.Contains(h.Drains, node) }
+
+// endCancellation ends what CancelAllMoves has begun.
+func (h *Holds) endCancellation() {
+	h.Cancellation = shardmap.Period{}
+	h.Drains = nil
+	h.CancelsMoreReplicas = false
+}
 
 // NextExpiry returns the earliest time at which a pause or a cancellation ends by itself, in Unix milliseconds. It
 // returns 0 if none does.
@@ -220,7 +230,7 @@ func (b HoldCopies) applyTo(h *Holds, s *State) (changed []Event) {
 
 // holds writes or reads the holds, without the names of users. No decision depends on those.
 func (c *codec) holds(h *Holds) {
-	c.fields(&h.Pause.Since, &h.Pause.Until, &h.Cancellation.Since, &h.Cancellation.Until, &h.Drains)
+	c.fields(&h.Pause.Since, &h.Pause.Until, &h.Cancellation.Since, &h.Cancellation.Until, &h.Drains, &h.CancelsMoreReplicas)
 	codeList(c, &h.Spared, func(s *SparedShard) { c.fields(&s.Shard, &s.Until) })
 	c.heldCopies(&h.Moves, &h.Replicas)
 }

@@ -135,7 +135,7 @@ func (h *holdsDraft) expire(now int64) {
 		h.d.addEvent("resume-moves", "cluster", "the time of the pause is up")
 	}
 	if isOver(h.Cancellation.Until) {
-		h.Cancellation, h.Drains = shardmap.Period{}, nil
+		h.endCancellation()
 		h.d.addEvent("resume-moves", "cluster", "the time of the cancellation is up: the planner may order its copies again")
 	}
 	h.Spared = without(h.Spared, func(s SparedShard) bool { return isOver(s.Until) })
@@ -147,6 +147,7 @@ func (h *holdsDraft) cancelAll(c CancelAllMoves) error {
 		return err
 	}
 	h.Cancellation, h.Drains = h.extended(h.Cancellation, cmp.Or(c.For, CancelledFor)), nil
+	h.CancelsMoreReplicas = true
 	for _, n := range h.d.Nodes {
 		if n.Drain && n.State != shardmap.NodeRemoved {
 			h.Drains = append(h.Drains, n.ID)
@@ -240,6 +241,16 @@ func (h *holdsDraft) renewDrain(node raft.NodeID) {
 		h.Drains = without(h.Drains, func(id raft.NodeID) bool { return id == node })
 		h.save()
 		h.d.addEvent("resume-moves", subjectNode(node), "an operator orders the cancelled drain again")
+	}
+}
+
+// renewReplicas lets groups get the replicas that they lack, because an operator has ordered their number after the
+// cancellation.
+func (h *holdsDraft) renewReplicas() {
+	if h.CancelsMoreReplicas {
+		h.CancelsMoreReplicas = false
+		h.save()
+		h.d.addEvent("resume-moves", "cluster", "an operator sets the number of replicas, so its copies may run")
 	}
 }
 

@@ -12,7 +12,8 @@ import (
 const (
 	// movesKept is how many ended moves stay in the state. The oldest is deleted first.
 	movesKept = 1_000
-	// movesMax limits the active moves of the planner. It plans more when some have ended.
+	// movesMax limits the active moves of the planner. It plans more when some have ended. From feature level 6 on, it
+	// also plans any move that can begin at once.
 	movesMax = 256
 	// activeMovesMax limits all active moves, including those of operators. Further orders are refused.
 	activeMovesMax = 4_096

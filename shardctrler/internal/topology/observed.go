@@ -99,6 +99,8 @@ type ObservedMember struct {
 	Lag int64
 	// Stalled is true for a learner that has made no progress for a long time.
 	Stalled bool
+	// ReceivedBytes is how much of its snapshot a learner has received. Only plans from feature level 6 on may use it.
+	ReceivedBytes int64
 	// Damaged is true if a part of the member's data is unreadable or wrong.
 	Damaged bool
 	// The field Unrepaired is how long the member has been damaged. It is 0 while a repair makes progress.

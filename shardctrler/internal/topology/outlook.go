@@ -351,7 +351,7 @@ func (f *future) endPause() (Obstacle, bool) {
 
 func (f *future) endCancellation() (Obstacle, bool) {
 	cancellation := f.state.Holds.Cancellation
-	f.state.Holds.Cancellation, f.state.Holds.Drains = shardmap.Period{}, nil
+	f.state.Holds.endCancellation()
 	return cancellationObstacle(cancellation), cancellation.IsOn()
 }
 

@@ -127,6 +127,10 @@ func (p *planner) planGroupReplicas(g Group) {
 	case p.followPlacement(replicaSet{g, observed, voters, kept, usable, size}):
 	case missingVoters > 0 && len(learners) == 0 && !observed.hasDamage() && p.mayBeRemovedFirst(g, voters, size):
 	case missingVoters > 0:
+		if p.isQueuedRepair(g, voters, kept) {
+			// If the group has more learners than it needs, it keeps those that are ready.
+			slices.SortStableFunc(usable, func(a, b ObservedMember) int { return falseFirst(!p.mayVote(a), !p.mayVote(b)) })
+		}
 		p.planRepair(g, observed, voters, kept, usable[:min(len(usable), missingVoters)], size)
 	case missingVoters < 0 && g.ID != raft.ConfigGroup:
 		p.shrink(g, observed, kept, size, fmt.Sprintf("groups should have %d replicas", size))
@@ -170,6 +174,13 @@ func (p *planner) mayBeRemovedFirst(g Group, voters []ObservedMember, size int) 
 // hasLostVoter reports whether one of the voters is on a node that is lost.
 func (view *clusterView) hasLostVoter(voters []ObservedMember) bool {
 	return slices.ContainsFunc(voters, func(m ObservedMember) bool { return !view.keepsReplicas(m.Node) && !view.isDraining(m.Node) })
+}
+
+// isQueuedRepair reports whether the queue copies the replicas of a group, and one of its voters is lost or must be
+// replaced because of damage.
+func (view *clusterView) isQueuedRepair(g Group, voters, kept []ObservedMember) bool {
+	isOverdue := func(m ObservedMember) bool { return view.isRepairOverdue(m) && !slices.Contains(kept, m) }
+	return view.state.Has(protocol.Level6) && g.ID != raft.ConfigGroup && (view.hasLostVoter(voters) || slices.ContainsFunc(voters, isOverdue))
 }
 
 // shrink removes a group's surplus voters. It picks voters that are not live first, then damaged ones, then those in
@@ -267,13 +278,15 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 		p.addLearners(g, voters, nil, nil, "the learners of group %d are lost or make no progress: remove them", g.ID)
 		return
 	}
-	// A learner that has caught up waits for no other learner that is held, and a repair waits for none at all. The
-	// others stay learners.
-	isUrgent := isQueued && p.hasLostVoter(voters)
-	var behind []ObservedMember
+	// Learners usually become voters together. But none waits for a held one, and a repair waits for no other learner at
+	// all. Those that are not ready stay learners.
+	var later []ObservedMember
+	isRepair := p.isQueuedRepair(g, voters, kept)
 	for _, m := range usable {
-		if !m.caughtUp() && (isUrgent || p.state.Holds.HasReplica(raft.ReplicaKey{Group: g.ID, Replica: m.Replica})) {
-			behind, usable = append(behind, m), withoutMember(usable, m)
+		isHeld := !m.caughtUp() && p.state.Holds.HasReplica(raft.ReplicaKey{Group: g.ID, Replica: m.Replica})
+		if isHeld || (isRepair && !p.mayVote(m)) {
+			later = append(later, m)
+			usable = withoutMember(usable, m)
 			missing++
 		}
 	}
@@ -285,7 +298,7 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 	slices.SortStableFunc(unhealthy, func(a, b ObservedMember) int {
 		return cmp.Or(cmp.Compare(p.unavailability(a.Node), p.unavailability(b.Node)), falseFirst(a.Damaged, b.Damaged))
 	})
-	staying := slices.Concat(kept, unhealthy[:min(len(unhealthy), max(0, missing))], behind)
+	staying := slices.Concat(kept, unhealthy[:min(len(unhealthy), max(0, missing))], later)
 	p.replaceVoters(g, observed, staying, usable, "the learners have caught up")
 }
 

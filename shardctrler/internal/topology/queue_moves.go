@@ -14,7 +14,10 @@ import (
 // two steps: StartMove records its move, and BeginMoves lets the move begin when it is its turn.
 type moveQueue struct {
 	*copyQueue
-	// recorded counts, for each urgency, the recorded moves that run or wait for their turn.
+	// stalled has the sources and targets of stalled moves, each with the urgency of its most urgent one.
+	stalled map[raft.GroupID]Urgency
+	// recorded counts, for each urgency, the recorded moves that run or wait for their turn. It omits those that a
+	// stalled move blocks, because they may wait forever.
 	recorded [UrgencyBalancing + 1]int
 	// starting counts, for each urgency, the moves that this plan records.
 	starting [UrgencyBalancing + 1]int
@@ -44,7 +47,7 @@ func (q *moveQueue) collect() {
 	if len(s.Configs) == 0 {
 		return
 	}
-	stalled := make(map[raft.GroupID]bool)
+	q.stalled = make(map[raft.GroupID]Urgency)
 	for _, m := range s.Moves {
 		if !m.Active() {
 			continue
@@ -65,15 +68,34 @@ func (q *moveQueue) collect() {
 			c.waitFor(q.fullDiskOf(m))
 		}
 		if m.Stalled && c.Wait == Runs && !c.Held {
-			stalled[m.From], stalled[m.To] = true, true
+			q.noteStalled(&c)
 		}
 		q.copies = append(q.copies, c)
 	}
-	q.collectUnrecorded(stalled)
+	q.collectUnrecorded()
+}
+
+func (q *moveQueue) noteStalled(c *Copy) {
+	for _, id := range [...]raft.GroupID{c.From, c.Group} {
+		if known, isStalled := q.stalled[id]; !isStalled || c.Urgency < known {
+			q.stalled[id] = c.Urgency
+		}
+	}
+}
+
+// stallOf returns the group of a move that has a stalled move, as a blocker. A stalled move blocks no move that is more
+// urgent than itself.
+func (q *moveQueue) stallOf(c *Copy) blocker {
+	for _, id := range [...]raft.GroupID{c.From, c.Group} {
+		if urgency, isStalled := q.stalled[id]; isStalled && urgency <= c.Urgency {
+			return blocker{wait: WaitsForStalledMove, group: id}
+		}
+	}
+	return blocker{}
 }
 
 // collectUnrecorded adds the shards that are not in their assigned groups, and have no move yet.
-func (q *moveQueue) collectUnrecorded(stalled map[raft.GroupID]bool) {
+func (q *moveQueue) collectUnrecorded() {
 	moving, missing := q.state.MovingShards(), q.state.missingShards()
 	damagedShards := 0
 	for _, r := range q.routes {
@@ -81,7 +103,7 @@ func (q *moveQueue) collectUnrecorded(stalled map[raft.GroupID]bool) {
 		if r.from == 0 || !exists {
 			continue
 		}
-		blocked := cmp.Or(q.troubleOf(r.from, stalled), q.troubleOf(r.to, stalled))
+		recovery := cmp.Or(q.recoveryOf(r.from), q.recoveryOf(r.to))
 		if q.lacksIntact(r.from) || q.lacksIntact(r.to) {
 			damagedShards += len(r.shards)
 		}
@@ -90,7 +112,7 @@ func (q *moveQueue) collectUnrecorded(stalled map[raft.GroupID]bool) {
 		for _, shard := range r.shards {
 			_, isMoving := moving[shard]
 			c := q.copyOf(shard, r.from, r.to)
-			switch {
+			switch blocked := cmp.Or(recovery, q.stallOf(&c)); {
 			case missing[shard]:
 				continue
 			case blocked.wait != Runs:
@@ -113,13 +135,10 @@ func (q *moveQueue) copyOf(shard shardmap.ShardID, from, to raft.GroupID) Copy {
 	return Copy{Kind: ShardCopy, Urgency: moveUrgency(q.state, shard, from, to), Bytes: q.sizes.bytes[shard], Shard: shard, From: from, Group: to}
 }
 
-// troubleOf returns what keeps a group from taking part in further moves.
-func (q *moveQueue) troubleOf(id raft.GroupID, stalled map[raft.GroupID]bool) blocker {
-	switch {
-	case q.state.Unsettled(id) || q.lacksIntact(id):
+// recoveryOf returns a blocker if a group must be recovered or repaired before it takes part in further moves.
+func (q *moveQueue) recoveryOf(id raft.GroupID) blocker {
+	if q.state.Unsettled(id) || q.lacksIntact(id) {
 		return blocker{wait: WaitsForRecovery, group: id}
-	case stalled[id]:
-		return blocker{wait: WaitsForStalledMove, group: id}
 	}
 	return blocker{}
 }
@@ -147,12 +166,13 @@ func (q *moveQueue) admit(c *Copy) {
 	c.waitFor(cmp.Or(q.slots.repairAt(from...), q.slots.repairAt(to...), q.slots.moves.limitFor(q.state, c.From, c.Group), q.slots.clusterLimit()))
 	switch {
 	case c.Move != 0:
-		q.recorded[c.Urgency]++
-	case q.mayRecord(c.Urgency):
+		if q.stallOf(c).wait == Runs {
+			q.recorded[c.Urgency]++
+		}
+	case c.Wait == Runs || q.mayRecord(c.Urgency):
 		q.starting[c.Urgency]++
 		q.toRecord = append(q.toRecord, c)
 	default:
-		c.Wait = cmp.Or(c.Wait, WaitsForClusterLimit)
 		return
 	}
 	if !c.Started {
@@ -167,9 +187,9 @@ func (q *moveQueue) admit(c *Copy) {
 	}
 }
 
-// mayRecord reports whether another move may be recorded. Each urgency has its own limit, so that balancing never keeps
-// an order from being recorded. Nothing is recorded until half of the moves have ended, so that each plan records many
-// moves rather than a few.
+// mayRecord reports whether a move may be recorded although it must wait for its turn. Each urgency has its own limit,
+// so that balancing never keeps an order from being recorded. No such move is recorded until half of the moves have
+// ended, so that each plan records many moves rather than a few.
 func (q *moveQueue) mayRecord(u Urgency) bool {
 	return q.recorded[u] <= movesMax/2 && q.recorded[u]+q.starting[u] < movesMax
 }

@@ -14,7 +14,7 @@ import (
 type replicaQueue struct {
 	*copyQueue
 	byGroup map[raft.GroupID]*queuedGroup
-	// reclaimable is, for each node, the room that is set aside for learners other than repairs.
+	// reclaimable is, for each node, the room that it gains if its learners other than repairs leave.
 	reclaimable map[raft.NodeID]int64
 	// evicting has the nodes whose learners must leave, because a repair needs their room.
 	evicting map[raft.NodeID]bool
@@ -58,7 +58,7 @@ func (q *replicaQueue) collectGroup(g Group) {
 		return
 	}
 	q.byGroup[g.ID] = group
-	if isOrdered && q.collectOrder(group, observed, learners, pin) {
+	if isOrdered && q.collectOrder(group, observed, learners, pin, needs) {
 		return
 	}
 	for _, m := range learners {
@@ -90,7 +90,7 @@ func (q *replicaQueue) collectGroup(g Group) {
 
 // collectOrder adds the move of a replica that an operator has ordered. It reports whether nothing blocks that move. The
 // group then needs no other learner.
-func (q *replicaQueue) collectOrder(g *queuedGroup, observed ObservedGroup, learners []ObservedMember, pin ReplicaPin) bool {
+func (q *replicaQueue) collectOrder(g *queuedGroup, observed ObservedGroup, learners []ObservedMember, pin ReplicaPin, needs []Copy) bool {
 	usable := slices.DeleteFunc(slices.Clone(learners), func(m ObservedMember) bool { return !q.staysLearner(g.Group, m) })
 	set := replicaSet{g.Group, observed, g.voters, g.kept, usable, int(q.state.Policy.Replicas)}
 	c := Copy{Urgency: UrgencyOrder, Group: g.ID, Bytes: q.groupUse(g.ID).servedBytes, Node: pin.Node}
@@ -103,6 +103,13 @@ func (q *replicaQueue) collectOrder(g *queuedGroup, observed ObservedGroup, lear
 		return false
 	}
 	if i >= 0 {
+		if len(needs) > 0 && needs[0].Urgency == UrgencyRepair {
+			// The replica that is to leave is damaged, so the learner is its repair.
+			c = needs[0]
+			if q.reasonToRemove(g.Group, observed, usable[i], c) != "" {
+				return false
+			}
+		}
 		q.collectLearner(g, usable[i], c)
 	}
 	if len(g.learners) < len(learners) && !observed.hasDamage() {
@@ -153,7 +160,7 @@ func (q *replicaQueue) needsOf(g *queuedGroup) (needs []Copy) {
 	shortage := Copy{Urgency: UrgencyRepair, CopiesLeft: working}
 	if hasLostNone := len(g.kept)+len(drains) == len(g.voters); hasLostNone && len(g.voters) >= safeReplicas {
 		// An operator has raised the number of replicas.
-		shortage = Copy{Urgency: UrgencyOrder, Wait: cancelledIf(q.state.Holds.Cancellation.IsOn())}
+		shortage = Copy{Urgency: UrgencyOrder, Wait: cancelledIf(q.state.Holds.CancelsMoreReplicas)}
 	}
 	return append(slices.Repeat([]Copy{shortage}, missing-len(drains)), drains...)
 }
@@ -191,7 +198,8 @@ func (q *replicaQueue) collectLearner(g *queuedGroup, m ObservedMember, c Copy) 
 	c.Held = q.state.Holds.HasReplica(raft.ReplicaKey{Group: g.ID, Replica: m.Replica})
 	c.Wait = Runs
 	if c.Urgency != UrgencyRepair && !c.Ending {
-		q.reclaimable[m.Node] += c.Bytes
+		// The layout sets the learner's whole size aside, and the disk's free space also lacks what it has received.
+		q.reclaimable[m.Node] += c.Bytes + min(m.ReceivedBytes, c.Bytes)
 	}
 	q.copies = append(q.copies, c)
 }

@@ -16,8 +16,10 @@ import (
 // slowFleet is a fleet of feature level 6 in which no copy ends until the test says so.
 type slowFleet struct {
 	*fleet
-	caughtUp  map[raft.ReplicaKey]bool
-	ending    []OperationID
+	caughtUp map[raft.ReplicaKey]bool
+	ending   []OperationID
+	// received is how much each learner has written to its disk.
+	received  map[raft.ReplicaKey]int64
 	copiesMax uint64
 }
 
@@ -33,6 +35,8 @@ func (f *slowFleet) input() Observed {
 		for i, m := range g.Members {
 			if m.Learner && g.ID != raft.ConfigGroup && !f.caughtUp[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}] {
 				g.Members[i].Lag = -1
+				g.Members[i].ReceivedBytes = f.received[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}]
+				o.Nodes[m.Node-1].Disk.Free -= uint64(g.Members[i].ReceivedBytes)
 			}
 		}
 	}
@@ -390,6 +394,125 @@ func TestARepairTakesTheRoomOfADrain(t *testing.T) {
 	f.lose(nodesOf(f.members(3))[0])
 	if queue := f.rest(); queue[0].Group != 3 || queue[0].Node != 7 || !runs(queue[0]) || queue[1].Wait != WaitsForDisk || queue[1].Started {
 		t.Errorf("the queue is %+v", queue)
+	}
+}
+
+func TestARepairTakesTheRoomThatADrainHasFilled(t *testing.T) {
+	f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 2 /* groups */)
+	f.join(machine{"a", 4, 8 * gb})
+	f.mustOrder(DrainNode{Node: nodesOf(f.members(2))[0]})
+	for id := range raft.NodeID(6) {
+		f.observed.Nodes[id].Disk.Free = 2 * gb
+	}
+	drain := f.rest()[0]
+	f.received = map[raft.ReplicaKey]int64{{Group: drain.Group, Replica: drain.Replica}: 4 * gb}
+	f.mustOrder(PauseMoves{})
+	f.lose(nodesOf(f.members(3))[0])
+	// If the repair does not fit even without the drain's learner, that learner stays.
+	f.observed.Nodes[6].Disk.Free -= 3 * gb
+	if queue := f.rest(); queue[0].Wait != WaitsForDisk || queue[1].Replica != drain.Replica {
+		t.Fatalf("with too small a disk, the queue is %+v", queue)
+	}
+	f.observed.Nodes[6].Disk.Free += 3 * gb
+	if queue := f.rest(); queue[0].Group != 3 || queue[0].Node != 7 || !runs(queue[0]) || queue[1].Started {
+		t.Errorf("the queue is %+v", queue)
+	}
+}
+
+func TestARepairWaitsForNoOtherLearner(t *testing.T) {
+	for name, fail := range map[string]func(*slowFleet, shardmap.Member){
+		"lost":    func(f *slowFleet, m shardmap.Member) { f.lose(m.Node) },
+		"damaged": func(f *slowFleet, m shardmap.Member) { f.damage(2, replaceAfterDefault, m) },
+	} {
+		for ready := range 2 {
+			f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 1 /* groups */)
+			voters := f.members(2)
+			f.mustOrder(DrainNodes{Nodes: nodesOf(voters[:2])})
+			before := f.rest()
+			f.finish(before[ready])
+			f.rest()
+			fail(f, voters[0])
+			after := f.rest()
+			if len(after) != 1 || after[0].Replica != before[1-ready].Replica || slices.Contains(f.members(2), voters[0]) {
+				t.Errorf("%s voter: the queue was %+v and is %+v, and the members are %s", name, before, after, membersText(f.members(2)))
+			}
+		}
+	}
+}
+
+func TestAnOrderedReplicaBecomesTheRepairOfADamagedOne(t *testing.T) {
+	f := newSlowFleet(t, 5 /* nodes */, 3 /* replicas */, 1 /* groups */)
+	from, free := f.members(2)[0], subtractNodes([]raft.NodeID{1, 2, 3, 4, 5}, nodesOf(f.members(2)))
+	f.mustOrder(MoveReplica{Group: 2, From: from.Node, To: free[0]})
+	order := f.rest()[0]
+	f.mustOrder(PauseMoves{})
+	f.rest()
+	f.damage(2, replaceAfterDefault, from)
+	if c := f.rest()[0]; c.Urgency != UrgencyRepair || c.CopiesLeft != 2 || c.Replica != order.Replica || !runs(c) {
+		t.Fatalf("the order was %+v, and is %+v", order, c)
+	}
+	f.fill(free[0])
+	if c := f.rest()[0]; c.Urgency != UrgencyRepair || c.Node != free[1] || !runs(c) {
+		t.Errorf("with a full disk on node %d, the repair is %+v", free[0], c)
+	}
+}
+
+// orderShards orders the shards to move to a group.
+func (f *slowFleet) orderShards(shards []shardmap.ShardID, to raft.GroupID) {
+	var order MoveShards
+	for _, shard := range shards {
+		order.Shards = append(order.Shards, Reassigned{shard, to})
+	}
+	f.mustOrder(order)
+}
+
+// stall marks the running moves as stalled.
+func (f *slowFleet) stall() {
+	for _, c := range copiesWhere(f.rest(), runs) {
+		f.mustOrder(StallMove{Move: c.Move, Stalled: true})
+	}
+}
+
+func TestALongOrderHoldsUpNoOtherGroups(t *testing.T) {
+	for _, isStalled := range []bool{false, true} {
+		f := newSlowFleet(t, 3 /* nodes */, 3 /* replicas */, 4 /* groups */)
+		f.mustOrder(Set{Name: SettingBalancing})
+		f.orderShards(f.state.ShardsOf(2)[:200], 3)
+		if f.rest(); isStalled {
+			f.stall()
+		}
+		f.orderShards(f.state.ShardsOf(4)[:10], 5)
+		later := copiesWhere(f.rest(), func(c Copy) bool { return c.Group == 5 && c.Move != 0 })
+		if len(copiesWhere(later, runs)) != MovesPerGroup || (isStalled && len(later) != 10) {
+			t.Errorf("stalled: %v; the later order has the moves %+v", isStalled, later)
+		}
+	}
+}
+
+func TestAnOrderDisplacesStalledBalancing(t *testing.T) {
+	f := newSlowFleet(t, 3 /* nodes */, 3 /* replicas */, 2 /* groups */)
+	f.addGroups(1)
+	f.stall()
+	from := f.rest()[0].From
+	staying := slices.DeleteFunc(f.state.ShardsOf(from), func(s shardmap.ShardID) bool { return f.state.owners()[s] != from })
+	f.orderShards(staying[:2], 2+3-from)
+	if queue := f.rest(); len(copiesWhere(queue, isFor(UrgencyOrder), runs)) != 2 {
+		t.Errorf("the queue begins with %+v", queue[:4])
+	}
+}
+
+func TestReplicasThatAreOrderedAfterACancellationAreCopied(t *testing.T) {
+	f := newSlowFleet(t, 5 /* nodes */, 3 /* replicas */, 1 /* groups */)
+	// The second time, the order repeats the setting's value.
+	for range 2 {
+		f.mustOrder(CancelAllMoves{})
+		if running := copiesWhere(f.rest(), runs); len(running) > 0 {
+			t.Fatalf("after the cancellation, %+v run", running)
+		}
+		f.mustOrder(Set{Name: SettingReplicas, Number: 5})
+		if queue := f.rest(); len(copiesWhere(queue, isFor(UrgencyOrder), runs)) != 2 {
+			t.Fatalf("after the order, the queue is %+v", queue)
+		}
 	}
 }
 

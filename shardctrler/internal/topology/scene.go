@@ -70,6 +70,7 @@ func (c *codec) scene(s *State, o *Observed) {
 			c.fields(&s.Policy.Hash, &o.CopiesMax)
 			codeNumbers(c, &o.Ending)
 			c.holds(&s.Holds)
+			c.receivedBytes(o)
 		}
 		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)
@@ -170,6 +171,17 @@ func (c *codec) damage(o *Observed) {
 	for _, g := range o.Groups {
 		for i := range g.Members {
 			c.fields(&g.Members[i].Damaged, &g.Members[i].Unrepaired)
+		}
+	}
+}
+
+// receivedBytes writes or reads the progress of the learners, which feature level 6 adds.
+func (c *codec) receivedBytes(o *Observed) {
+	for _, g := range o.Groups {
+		for i := range g.Members {
+			if g.Members[i].Learner {
+				c.fields(&g.Members[i].ReceivedBytes)
+			}
 		}
 	}
 }

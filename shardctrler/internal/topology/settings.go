@@ -240,9 +240,10 @@ func (d *draft) applySet(c Set) error {
 		return err
 	}
 	next, err := d.Policy.withSetting(c)
-	if err != nil || next == d.Policy {
+	if err != nil {
 		return err
 	}
+	isNew := next != d.Policy
 	nodesUp, zoneHasNode := uint64(0), false
 	for _, n := range d.Nodes {
 		if n.State == shardmap.NodeUp {
@@ -255,8 +256,14 @@ func (d *draft) applySet(c Set) error {
 	switch {
 	case next.Replicas > d.Policy.Replicas && nodesUp < next.Replicas:
 		return Stalef("%d nodes are up, and a group would need %d: add nodes first", nodesUp, next.Replicas)
-	case c.Name == SettingLeaderZone && next.LeaderZone != "" && !zoneHasNode:
+	case isNew && c.Name == SettingLeaderZone && next.LeaderZone != "" && !zoneHasNode:
 		return Stalef("no node is in zone %.64q: see `flotilla node list`", next.LeaderZone)
+	}
+	if c.Name == SettingReplicas {
+		editHolds(d).renewReplicas()
+	}
+	if !isNew {
+		return nil
 	}
 	if c.Name == SettingVerifyEvery {
 		d.changeChecks().Since = d.Time
