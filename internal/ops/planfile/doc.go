@@ -9,5 +9,6 @@
 // JSON is a list of objects with the fields shard and group, a list of pairs, or an object whose keys are shards. Such a
 // list may also be the field shards of an object, as in the output of flotilla plan and flotilla config show.
 //
-// The package refuses whatever could mean two things, such as 1,024 or a shard with two groups, and names the line.
+// The package refuses whatever could mean two things, and names the line. Examples are 1,024, a shard with two groups, and
+// a number in an unknown column, which may be the new group.
 package planfile

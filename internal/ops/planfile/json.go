@@ -75,11 +75,18 @@ func (b *builder) readList(value json.RawMessage, isIndexed bool) error {
 // readEntry reads an object with a shard and a group, or a pair of them.
 func (b *builder) readEntry(entry json.RawMessage) error {
 	if names, values, isObject := fieldsOf(entry); isObject {
+		cells := make([]string, len(values))
+		for i, value := range values {
+			cells[i] = cellOf(value)
+		}
 		c, err := findColumns(names)
+		if err == nil {
+			err = c.checkOthers(cells)
+		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", b.nextPlace(), err)
 		}
-		return b.add(b.nextPlace(), cellOf(values[c.shard]), cellOf(values[c.group]))
+		return b.add(b.nextPlace(), cells[c.shard], cells[c.group])
 	}
 	var pair []json.RawMessage
 	if json.Unmarshal(entry, &pair) != nil || len(pair) != 2 {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -54,7 +53,7 @@ func decode(content []byte) (string, error) {
 		return "", fmt.Errorf("it is %w", err)
 	}
 	// Word processors replace these characters while one types.
-	return strings.NewReplacer("\u00a0", " ", "–", "-", "“", `"`, "”", `"`, "→", "->").Replace(text), nil
+	return strings.NewReplacer("\u00a0", " ", "\u202f", " ", "\u2009", " ", "–", "-", "“", `"`, "”", `"`, "→", "->").Replace(text), nil
 }
 
 // builder collects the assignments of a plan.
@@ -96,8 +95,14 @@ func parseNumber(text string) (uint64, bool) {
 }
 
 var (
-	// numberWithComma matches a list of two shards that may be one number with a thousands separator or decimals.
-	numberWithComma = regexp.MustCompile(`^([1-9]\d?,\d{3}|\d+,00?)$`)
+	// splitNumber matches a list in which a comma or a space may belong to a number.
+	splitNumber = regexp.MustCompile(strings.Join([]string{
+		`^[1-9]\d?[, ]\d{3}$`,      // 1,500
+		`^\d+,00?$`,                // 7,0
+		`^[\d, ]+-[1-9][, ]\d{3}$`, // 0-1,500
+		`^[1-9][, ]\d{3}-\d+$`,     // 1,500-1600
+		`\d[, ]0\d`,                // 7,1,023
+	}, "|"))
 	// date matches what spreadsheets make of a range such as 1-3.
 	date = regexp.MustCompile(`^(\d+[-. ]+\pL{3,4}\.?|\pL{3,4}[-. ]+\d+|\d+[-./]\d+[-./]\d+)$`)
 )
@@ -107,8 +112,8 @@ func parseShards(text string) ([]shardmap.ShardID, error) {
 	switch shard, isNumber := parseNumber(text); {
 	case isNumber && shard < shardmap.ShardsMax:
 		return []shardmap.ShardID{shardmap.ShardID(shard)}, nil
-	case numberWithComma.MatchString(text):
-		return nil, fmt.Errorf("shard %q may be one number or two shards: write the number without a comma, or each shard in its own row", text)
+	case splitNumber.MatchString(spacedDash.ReplaceAllString(text, "-")):
+		return nil, fmt.Errorf("shard %.40q may be one number or two shards: write numbers without separators, or each shard in its own row", text)
 	case date.MatchString(text):
 		return nil, fmt.Errorf("shard %.40q looks like a date, which a spreadsheet makes of a range: format the column as text", text)
 	}
@@ -120,34 +125,3 @@ func parseShards(text string) ([]shardmap.ShardID, error) {
 }
 
 var spacedDash = regexp.MustCompile(` *- *`)
-
-// columns holds the positions of the shard and the group among the names of a header or of an object's fields.
-type columns struct {
-	shard, group int
-	// hasCurrent is true if another column has the present group. A row may then leave the new one empty.
-	hasCurrent bool
-}
-
-// findColumns finds the columns by their names. If one is named for the target, the column "group" is the present group.
-func findColumns(names []string) (columns, error) {
-	var shard, group, target, source []int
-	for i, name := range names {
-		switch strings.NewReplacer(" ", "", "_", "", "-", "").Replace(strings.ToLower(name)) {
-		case "shard", "shards", "shardid":
-			shard = append(shard, i)
-		case "group", "groupid":
-			group = append(group, i)
-		case "to", "togroup", "target", "targetgroup", "newgroup", "destination":
-			target = append(target, i)
-		case "from", "fromgroup", "source", "oldgroup", "currentgroup":
-			source = append(source, i)
-		}
-	}
-	if len(target) > 0 {
-		source, group = slices.Concat(source, group), target
-	}
-	if len(shard) != 1 || len(group) != 1 {
-		return columns{}, fmt.Errorf(`got the names %.100q, want one "shard" and one "group" among them`, strings.Join(names, ", "))
-	}
-	return columns{shard: shard[0], group: group[0], hasCurrent: len(source) > 0}, nil
-}

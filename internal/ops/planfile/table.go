@@ -16,8 +16,6 @@ type table struct {
 	separator rune
 	// header is nil if the table has none.
 	header *columns
-	// width is the number of cells in the header.
-	width int
 }
 
 func (b *builder) readTable(text string) error {
@@ -26,13 +24,13 @@ func (b *builder) readTable(text string) error {
 	for line := range strings.SplitSeq(text, "\n") {
 		number++
 		// A quoted cell may have several lines.
-		row, isOpen := withoutComment(pending + line)
+		row, comment, isOpen := cutComment(pending + line)
 		if pending = ""; isOpen && len(row) < rowBytesMax {
 			pending = row + " "
 			continue
 		}
 		place := fmt.Sprint("line ", number)
-		shards, group, err := t.readRow(row, b.rows == 0)
+		shards, group, err := t.readLine(row, comment, b.rows == 0)
 		if err != nil {
 			return fmt.Errorf("%s: %w", place, err)
 		}
@@ -52,18 +50,18 @@ func (b *builder) readTable(text string) error {
 // rowBytesMax limits a row that spans several lines.
 const rowBytesMax = 4096
 
-// withoutComment cuts a line at a # that begins a word outside quotation marks. It reports whether one of those is
-// still open.
-func withoutComment(line string) (row string, isOpen bool) {
+// cutComment cuts a line at a # that begins a word outside quotation marks. It reports whether one of those is still
+// open.
+func cutComment(line string) (row, comment string, isOpen bool) {
 	for i, r := range line {
 		beginsWord := i == 0 || line[i-1] == ' '
 		if r == '"' {
 			isOpen = !isOpen
 		} else if r == '#' && beginsWord && !isOpen {
-			return line[:i], false
+			return line[:i], line[i:], false
 		}
 	}
-	return line, isOpen
+	return line, "", isOpen
 }
 
 var (
@@ -73,7 +71,53 @@ var (
 	sentence = regexp.MustCompile(`(?i)^ *(?:shards? +)?([-\d, ]+?) *(?:(?:to|->|:) +group|to|group) +(\d+) *$`)
 	// spacedComma matches a comma with the spaces around it.
 	spacedComma = regexp.MustCompile(` *, *`)
+	// formulaError matches a cell in which a spreadsheet reports a failed formula, such as #N/A or #REF!.
+	formulaError = regexp.MustCompile(`^(#(?:N/[AD]|NV|[\p{Lu}¡¿/0_]+[!?]))"?(?: *$| *[\t,;|]| +\d+ *$)`)
 )
+
+// readLine is like readRow, but makes sure that the line's comment hides neither an assignment nor a header.
+func (t *table) readLine(row, comment string, isFirst bool) (shards, group string, err error) {
+	const indent = " \t\""
+	if strings.HasPrefix(strings.TrimLeft(row, indent), "#") {
+		// A spreadsheet puts a comment into quotation marks.
+		row, comment = "", row+comment
+	}
+	shards, group, err = t.readRow(row, isFirst)
+	if err != nil || shards != "" || group != "" || comment == "" {
+		return shards, group, err
+	}
+	text := strings.TrimLeft(comment, indent)
+	if cell := formulaError.FindStringSubmatch(text); cell != nil {
+		return "", "", fmt.Errorf("%.40q is the error of a formula in a spreadsheet: correct that cell", cell[1])
+	}
+	if t.header == nil && isFirst {
+		t.readCommentedHeader(strings.TrimLeft(text, "# "))
+	} else if t.header != nil && !strings.HasPrefix(text, "# ") && t.isAssignment(row+comment) {
+		return "", "", fmt.Errorf("%.40q may be a comment or a cell: put a space after the # of a comment, and remove the # from a cell", text)
+	}
+	return "", "", nil
+}
+
+// readCommentedHeader takes a comment for the header if it names the group and then the shard. No other comment needs
+// that, because rows without a header must have a shard and then a group.
+func (t *table) readCommentedHeader(text string) {
+	separator := separatorOf(text, true /* isHeader */)
+	cells, _ := split(text, separator)
+	if header, err := findColumns(cells); err == nil && len(cells) == 2 && header.group == 0 {
+		t.header, t.separator = &header, separator
+	}
+}
+
+// isAssignment reports whether a line has shards and a group in the columns that the header names.
+func (t *table) isAssignment(line string) bool {
+	cells, err := split(line, t.separator)
+	if err != nil || len(cells) <= max(t.header.shard, t.header.group) {
+		return false
+	}
+	_, err = parseShards(cells[t.header.shard])
+	_, isGroup := parseNumber(cells[t.header.group])
+	return err == nil && isGroup
+}
 
 // readRow returns the shards and the group of a row. Both are empty if the row assigns nothing.
 func (t *table) readRow(row string, isFirst bool) (shards, group string, err error) {
@@ -90,11 +134,9 @@ func (t *table) readRow(row string, isFirst bool) (shards, group string, err err
 	switch {
 	case err != nil:
 		return "", "", err
-	case strings.HasPrefix(cells[0], "#"): // A spreadsheet puts a comment into quotation marks.
-		return "", "", nil
 	case isHeader:
 		header, err := findColumns(cells)
-		t.header, t.separator, t.width = &header, separator, len(cells)
+		t.header, t.separator = &header, separator
 		return "", "", err
 	case t.header != nil:
 		return t.byHeader(cells)
@@ -107,18 +149,22 @@ func (t *table) readRow(row string, isFirst bool) (shards, group string, err err
 }
 
 func (t *table) byHeader(cells []string) (shards, group string, err error) {
-	if len(cells) > t.width && strings.Join(cells[t.width:], "") != "" {
+	width := len(t.header.names)
+	if len(cells) > width && strings.Join(cells[width:], "") != "" {
 		return "", "", errors.New("it has more cells than the header: put a list of shards into quotation marks")
 	}
-	cells = append(cells, make([]string, t.width)...)
+	if t.separator == ' ' && t.header.hasCurrent && len(cells) <= max(t.header.shard, t.header.group) {
+		return "", "", errors.New("it lacks a cell, and spaces do not show which: write - in an empty cell")
+	}
+	cells = append(cells, make([]string, width)...)
 	shards, group = cells[t.header.shard], cells[t.header.group]
 	switch {
-	case group == "" && t.header.hasCurrent:
-		return "", "", nil
+	case (group == "" || group == "-") && t.header.hasCurrent:
+		return "", "", t.header.checkOthers(cells)
 	case shards == "" || group == "":
 		return "", "", errors.New("it lacks a shard or a group")
 	}
-	return shards, group, nil
+	return shards, group, t.header.checkOthers(cells)
 }
 
 // separatorOf guesses the separator of a row. In "0-63,100 5" it is the space, and in "7, 3" the comma.

@@ -1,0 +1,75 @@
+package planfile
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// columns holds the positions of the shard and the group among the names of a header or of an object's fields.
+type columns struct {
+	names        []string
+	shard, group int
+	// hasCurrent is true if another column has the present group. A row may then leave the new one empty.
+	hasCurrent bool
+	// pins has the columns with the pins of flotilla shard list, and unknown those whose names mean nothing here. The
+	// author may have put the new group there. Both are empty if a column is named for the target.
+	pins, unknown []int
+}
+
+var (
+	// targetName and sourceName match the names of the new and of the present group, without spaces and in lower case.
+	targetName = regexp.MustCompile(`^(group)?(to|moveto|target|new|dest|destination)(group)?(id)?$`)
+	sourceName = regexp.MustCompile(`^(group)?(from|movefrom|source|old|current)(group)?(id)?$`)
+	// otherNames lists columns that never have the new group. The first four are those of flotilla shard list.
+	otherNames = []string{"generation", "state", "keys", "bytes", "size", "note", "notes", "comment", "reason", "ticket"}
+	// groupCell matches a cell that may name a group.
+	groupCell = regexp.MustCompile(`(?i)^(g|group)? *[1-9]\d*([.,]00?)?$`)
+)
+
+// findColumns finds the columns by their names. If one is named for the target, the column "group" is the present group.
+func findColumns(names []string) (columns, error) {
+	var shard, group, target, source, pins, unknown []int
+	for i, name := range names {
+		switch name = strings.NewReplacer(" ", "", "_", "", "-", "").Replace(strings.ToLower(name)); {
+		case name == "shard" || name == "shards" || name == "shardid":
+			shard = append(shard, i)
+		case name == "group" || name == "groupid":
+			group = append(group, i)
+		case targetName.MatchString(name):
+			target = append(target, i)
+		case sourceName.MatchString(name):
+			source = append(source, i)
+		case name == "pinned" || name == "pinnedto":
+			pins = append(pins, i)
+		case name == "" && i == 0: // Programs such as pandas number the rows there.
+		case !slices.Contains(otherNames, name):
+			unknown = append(unknown, i)
+		}
+	}
+	if len(target) > 0 {
+		source, group = slices.Concat(source, group), target
+		pins, unknown = nil, nil
+	}
+	if len(shard) != 1 || len(group) != 1 {
+		return columns{}, fmt.Errorf(`got the names %.100q, want one "shard" and one "group" among them`, strings.Join(names, ", "))
+	}
+	return columns{names: names, shard: shard[0], group: group[0], hasCurrent: len(source) > 0, pins: pins, unknown: unknown}, nil
+}
+
+// checkOthers refuses a row whose new group may stand in another column. The row must have a cell for each name.
+func (c columns) checkOthers(cells []string) error {
+	group, _ := parseNumber(cells[c.group])
+	for _, i := range slices.Concat(c.pins, c.unknown) {
+		switch other, _ := parseNumber(cells[i]); {
+		case other == group || !groupCell.MatchString(cells[i]):
+		case slices.Contains(c.pins, i):
+			return fmt.Errorf("the group is %.40q, but the column %q has %.40q: write the new group into both, or remove that column",
+				cells[c.group], c.names[i], cells[i])
+		default:
+			return fmt.Errorf(`the column %.40q has %.40q, which may be a group: name the column with the new group "to"`, c.names[i], cells[i])
+		}
+	}
+	return nil
+}
