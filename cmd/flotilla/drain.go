@@ -63,9 +63,10 @@ node.`,
 		state := "is being drained"
 		if *back {
 			state = "is no longer being drained"
-			g.pursueEndOfCopies(func(group *flotillav1.Group) bool {
-				return slices.ContainsFunc(group.Members, func(m *flotillav1.GroupMember) bool { return slices.Contains(ids, m.NodeId) })
-			})
+			// Below feature level 6 the copies go on, so there is nothing to wait for.
+			if m.Level >= levels.Level6 {
+				g.pursueEndOfCopies(copiesOfDrain(nodes))
+			}
 		} else {
 			g.pursue(goal.Drained(ids...))
 			if err := confirmIfRisky(c, g, report.Order{LeavingNodes: ids}); err != nil {
@@ -79,8 +80,19 @@ node.`,
 	return asOrder(g, drain, "all replicas of the nodes are on other nodes")
 }
 
-// pursueEndOfCopies makes --wait wait for the learners that the selected groups have right after the order.
-func (g *globals) pursueEndOfCopies(isSelected func(*flotillav1.Group) bool) {
+// copiesOfDrain selects the learners that the end of a drain abandons. The nodes must be from before that order.
+func copiesOfDrain(nodes []*flotillav1.Node) func(*flotillav1.Group, *flotillav1.GroupMember) bool {
+	isDrained := make(map[uint64]bool)
+	for _, n := range nodes {
+		isDrained[n.Id] = n.State == "draining"
+	}
+	return func(group *flotillav1.Group, _ *flotillav1.GroupMember) bool {
+		return slices.ContainsFunc(group.Members, func(m *flotillav1.GroupMember) bool { return !m.Learner && isDrained[m.NodeId] })
+	}
+}
+
+// pursueEndOfCopies makes --wait wait for the selected learners among those that exist right after the order.
+func (g *globals) pursueEndOfCopies(isSelected func(*flotillav1.Group, *flotillav1.GroupMember) bool) {
 	g.order.await = func(ctx context.Context, stderr io.Writer) error {
 		m, err := g.cluster.Map(ctx)
 		if err != nil {

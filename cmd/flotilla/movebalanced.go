@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 )
 
-const balancedText = "the cluster is balanced: the planner has nothing left to do"
+const balancedText = goal.BalancedText
 
 // outageMax is how long move wait --balanced keeps asking a cluster that has stopped responding.
 const outageMax = goal.OutageMax
@@ -35,7 +35,7 @@ func waitBalanced(ctx context.Context, g *globals, out io.Writer, view *waitView
 			fmt.Fprintln(out, balancedText)
 			return nil
 		case err == nil:
-			if held := obstacleTexts(q, flotillav1.BalanceObstacle_KIND_HELD); len(held) > 0 {
+			if held := goal.ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_HELD); len(held) > 0 {
 				return errors.New("the cluster is not balanced: " + strings.Join(held, "; "))
 			}
 			last, respondedAt = q, time.Now()
@@ -54,18 +54,9 @@ func waitBalanced(ctx context.Context, g *globals, out io.Writer, view *waitView
 	}
 }
 
-func obstacleTexts(q *flotillav1.ListCopiesResponse, kind flotillav1.BalanceObstacle_Kind) (texts []string) {
-	for _, o := range q.Obstacles {
-		if o.Kind == kind {
-			texts = append(texts, o.Text)
-		}
-	}
-	return texts
-}
-
 // waitLines says what is left to do. The obstacles that may need an operator come first.
 func waitLines(q *flotillav1.ListCopiesResponse) []string {
-	return append(obstacleTexts(q, flotillav1.BalanceObstacle_KIND_BLOCKED), obstacleTexts(q, flotillav1.BalanceObstacle_KIND_BUSY)...)
+	return append(goal.ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BLOCKED), goal.ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BUSY)...)
 }
 
 // obstacleLines shows the obstacles in a waitView.
@@ -93,7 +84,7 @@ func (l *obstacleLines) update(q *flotillav1.ListCopiesResponse) {
 		}
 	}
 	l.isPrinted = isBlocking
-	if busy := obstacleTexts(q, flotillav1.BalanceObstacle_KIND_BUSY); len(busy) > 0 && !l.view.hasProgressLine() {
+	if busy := goal.ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BUSY); len(busy) > 0 && !l.view.hasProgressLine() {
 		l.view.printIfDue(busy[0])
 	}
 }

@@ -170,3 +170,37 @@ func TestLongAWaitNamesAPauseAndACancellation(t *testing.T) {
 		c.endsAs(c.startOrder(drain), orderDone, "flotilla move resume ends that earlier")
 	})
 }
+
+// The drain needs all other nodes, so none can replace the one that restarts.
+func TestLongADrainOutlastsARestart(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.startSlowCopies()
+		from, to := c.replicaOrder()
+		waiting := c.startOrder(fmt.Sprint("node drain --wait ", from))
+		c.awaitLearner()
+		target := slices.IndexFunc(c.Nodes, func(n *cluster.Node) bool { return n.Name == c.Map().Nodes[to-1].Name })
+		c.Kill(target)
+		time.Sleep(4 * goal.Patience)
+		c.Start(target)
+		c.mustRun("settings set copy-rate default")
+		c.endsAs(waiting, orderDone, "may return within 5m0s")
+	})
+}
+
+func TestLongScalingCanBeRunAgain(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		for i := range 4 {
+			c.Nodes[c.AddNode()].Name = fmt.Sprint("f-", i)
+		}
+		c.Bootstrap(4, cluster.Shape{Shards: 4, Groups: 4})
+		c.mustRun("move pause", "node drain f-3", "move cancel --all", "move pause --for 1s")
+		c.reach("node scale f 3")
+		c.Kill(3)
+		c.reach("node scale f 3 --finish")
+		// No node can take the replicas of f-2. The second run must not go on to f-1.
+		c.Kill(2)
+		for range 2 {
+			c.expect("node scale f 1 --finish --yes", exitFailed, "the planner finds no way")
+		}
+	})
+}

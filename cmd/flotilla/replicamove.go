@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -65,7 +66,11 @@ has not moved yet, its copy ends, and the replica stays where it is.`,
 		if err != nil {
 			return err
 		}
-		g.pursueEndOfCopies(func(other *flotillav1.Group) bool { return other.Id == group })
+		config, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.GetConfig, new(flotillav1.GetConfigRequest))
+		if err != nil {
+			return err
+		}
+		g.pursueEndOfCopies(copyOfPin(config.Pins, group))
 		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_UnpinReplicas{UnpinReplicas: group}, DryRun: *dryRun}
 		return changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
 			return fmt.Sprintf("the replicas of group %d are unpinned: the planner may move them", group)
@@ -86,4 +91,12 @@ func groupForReplicaOrder(c *cobra.Command, g *globals, arg string) (uint64, *fl
 	}
 	g.order.Groups = []uint64{group}
 	return group, m, err
+}
+
+// copyOfPin selects the learner that an order for a replica of the group has added.
+func copyOfPin(pins *flotillav1.Pins, group uint64) func(*flotillav1.Group, *flotillav1.GroupMember) bool {
+	return func(g *flotillav1.Group, learner *flotillav1.GroupMember) bool {
+		isItsOrder := func(m *flotillav1.MoveReplica) bool { return m.Group == group && m.ToNode == learner.NodeId }
+		return g.Id == group && slices.ContainsFunc(pins.GetMoving(), isItsOrder)
+	}
 }

@@ -94,9 +94,7 @@ func pursueSetting(g *globals, name, value string) {
 	case name == "leader-zone" && value != "any":
 		g.pursue(goal.LeaderZone(value))
 	case name == "leader-zone", name == "groups" && value == "auto", name == "balancing" && value == "on":
-		g.order.await = func(ctx context.Context, stderr io.Writer) error {
-			return waitBalanced(ctx, g, stderr, newWaitView(stderr))
-		}
+		g.pursue(goal.Balanced(name, value))
 	}
 }
 

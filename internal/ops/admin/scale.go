@@ -107,7 +107,8 @@ func (s *Scaler) Prepare(ctx context.Context) error {
 	}
 	var draining []*flotillav1.Node
 	for _, n := range others {
-		if n.State != "up" {
+		// A drain that has begun is ordered again, because that resumes it after a cancellation.
+		if n.State == "down" {
 			continue
 		}
 		if err := s.drain(ctx, n, false /* undo */); err != nil {
@@ -118,7 +119,9 @@ func (s *Scaler) Prepare(ctx context.Context) error {
 			}
 			return fmt.Errorf("cannot keep only %s: %w", report.CountWithNoun(int(s.KeepCount), "node"), err)
 		}
-		draining = append(draining, n)
+		if n.State == "up" {
+			draining = append(draining, n)
+		}
 	}
 	for _, n := range others {
 		if n.State == "up" {
@@ -135,12 +138,20 @@ func (s *Scaler) Prepare(ctx context.Context) error {
 // Finish waits for each node that is not kept to stop, and removes it. If a node was stopped without a drain, its
 // replicas are rebuilt elsewhere before the next node is removed.
 func (s *Scaler) Finish(ctx context.Context) error {
-	others, _, err := s.undrainKept(ctx)
+	others, m, err := s.undrainKept(ctx)
 	if err != nil {
 		return err
 	}
 	if err := s.Confirm(orderWithout(others)); err != nil {
 		return err
+	}
+	// An earlier run may have ended before the replicas of a node that it removed were rebuilt.
+	if len(others) > 0 {
+		for _, id := range removedMembers(m) {
+			if err := s.WaitEmpty(ctx, id); err != nil {
+				return err
+			}
+		}
 	}
 	for _, n := range others {
 		if err := s.waitStopped(ctx, n); err != nil {
@@ -156,6 +167,23 @@ func (s *Scaler) Finish(ctx context.Context) error {
 		fmt.Fprintf(s.Out, "node %s is removed\n", n.Name)
 	}
 	return nil
+}
+
+// removedMembers returns the removed nodes that are still members of a group. A map does not list removed nodes.
+func removedMembers(m *flotillav1.ShardMap) (nodes []uint64) {
+	isKnown := make(map[uint64]bool)
+	for _, n := range m.Nodes {
+		isKnown[n.Id] = true
+	}
+	for _, g := range m.Groups {
+		for _, member := range g.Members {
+			if !isKnown[member.NodeId] {
+				isKnown[member.NodeId] = true
+				nodes = append(nodes, member.NodeId)
+			}
+		}
+	}
+	return nodes
 }
 
 // orderWithout describes the departure of the given nodes, for Scaler.Confirm.

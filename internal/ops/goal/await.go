@@ -1,7 +1,9 @@
 package goal
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -19,10 +21,8 @@ const (
 	// node and for several elections.
 	OutageMax = 2 * time.Minute
 	pollEvery = 250 * time.Millisecond
-	// A dry run can take seconds of the leader's time. So a wait asks for one only after a time without progress:
-	// dryRunIdle if nothing is being copied, and otherwise dryRunBusy.
-	dryRunIdle = 5 * time.Second
-	dryRunBusy = time.Minute
+	// queuePollEvery applies to goals that read the queue, for which the leader makes several plans.
+	queuePollEvery = time.Second
 )
 
 // View shows how a wait goes.
@@ -35,22 +35,31 @@ type View interface {
 
 // Await waits until the goal is reached, and returns a text that says so. Otherwise its error says why not.
 func Await(ctx context.Context, cluster *admin.Client, goal Goal, view View) (string, error) {
-	w := wait{cluster: cluster, goal: goal, view: view, respondedAt: time.Now(), checkedAt: time.Now()}
+	w := wait{cluster: cluster, goal: goal, view: view, respondedAt: time.Now()}
 	w.progress.Text = "the cluster has not responded"
+	interval := pollEvery
+	if goal.reads.queue {
+		interval = queuePollEvery
+	}
 	for {
 		f, err := w.read(ctx)
 		switch {
 		case err == nil:
-			w.respondedAt = time.Now()
 			if isReached, err := w.judge(ctx, f); isReached || err != nil {
 				return w.progress.Text, err
 			}
+			w.respondedAt = time.Now()
 		case admin.IsDenied(err):
 			return "", fmt.Errorf("the order is recorded, but waiting for it is not allowed: %w", err)
+		case goal.reads.queue && errors.Is(err, admin.ErrUnknownCall):
+			return "", fmt.Errorf("the order is recorded, but waiting for it needs release 0.6.0 or later on all nodes: %w", err)
 		case time.Since(w.respondedAt) >= OutageMax:
 			return "", fmt.Errorf("stopped waiting after %v without a response, but the order stands: %w", OutageMax, err)
+		default:
+			// Nothing shows that an obstacle lasts during an outage.
+			w.blockedAt = time.Now()
 		}
-		if tick.Sleep(ctx, pollEvery) != nil {
+		if tick.Sleep(ctx, interval) != nil {
 			return "", fmt.Errorf("stopped waiting, but the order stands: %s", w.describe())
 		}
 	}
@@ -63,16 +72,15 @@ type wait struct {
 	view    View
 
 	respondedAt time.Time
-	// progress is that of the last poll. Its field Left last changed at advancedAt.
+	// progress is that of the last poll. At advancedAt its field Left last changed, or the wait was for a copy or a node.
 	progress   Progress
 	advancedAt time.Time
-	// isStatusDenied and isDryRunDenied are true once the user was refused these calls, which are then not repeated.
-	isStatusDenied, isDryRunDenied bool
+	// isStatusDenied is true once the user was refused that call, which is then not repeated.
+	isStatusDenied bool
 	// firstStatus is the first status of the wait.
 	firstStatus *flotillav1.ClusterStatus
-	// deadEnd is the result of the last dry run. checkedAt is the time of that run, or of the last progress.
-	deadEnd   string
-	checkedAt time.Time
+	absences    absences
+	scout       scout
 	// hindrance is the present one. If it is an obstacle, there has been one at each poll since blockedAt.
 	hindrance hindrance
 	blockedAt time.Time
@@ -94,80 +102,88 @@ func (w *wait) read(ctx context.Context) (f Facts, err error) {
 		}
 		f.Moves = list.Moves
 	}
-	if w.isStatusDenied {
-		return f, nil
+	if w.goal.reads.queue {
+		// Only the counts of the copies are needed.
+		if f.Queue, err = w.cluster.Copies(ctx, &flotillav1.ListCopiesRequest{Confirm: true, Limit: 1}); err != nil {
+			return f, err
+		}
 	}
-	f.Status, err = w.cluster.Status(ctx, w.goal.reads.shards)
-	if admin.IsDenied(err) && !w.goal.reads.status {
-		w.isStatusDenied = true
-		return f, nil
+	// The settings come after the queue, which also looks balanced once balancing has been turned off.
+	if w.goal.reads.settings {
+		if f.Settings, err = w.readSettings(ctx); err != nil {
+			return f, err
+		}
 	}
-	if w.firstStatus == nil {
-		w.firstStatus = f.Status
+	if !w.isStatusDenied {
+		f.Status, err = w.cluster.Status(ctx, w.goal.reads.shards)
+		w.isStatusDenied = admin.IsDenied(err) && !w.goal.reads.status
+		if err != nil && !w.isStatusDenied {
+			return f, err
+		}
 	}
+	w.firstStatus = cmp.Or(w.firstStatus, f.Status)
 	cancellation := f.Status.GetHolds().GetCancellation()
 	f.IsCancelled = cancellation != nil && !proto.Equal(cancellation, w.firstStatus.GetHolds().GetCancellation())
-	return f, err
+	f.Awaited = w.absences.update(f, time.Now())
+	if len(w.absences.since) > 0 && w.absences.replaceAfter == 0 && !w.isStatusDenied {
+		// If this call fails, the default applies until the next poll.
+		settings, _ := w.readSettings(ctx)
+		w.absences.replaceAfter, _ = time.ParseDuration(settingValue(settings, "replace-after"))
+		f.Awaited = w.absences.update(f, time.Now())
+	}
+	return f, nil
+}
+
+func (w *wait) readSettings(ctx context.Context) (*flotillav1.ClusterSettings, error) {
+	return admin.CallSettings(ctx, w.cluster, flotillav1.SettingsClient.GetSettings, new(flotillav1.GetSettingsRequest))
 }
 
 // judge reports whether the goal is reached. It returns an error if the wait must fail.
 func (w *wait) judge(ctx context.Context, f Facts) (isReached bool, err error) {
-	p := w.goal.check(f)
+	now, p := time.Now(), w.goal.check(f)
 	if p.Undone != "" {
 		return false, fmt.Errorf("the order was undone: %s", p.Undone)
 	}
 	if p.Left != w.progress.Left {
-		w.deadEnd, w.checkedAt, w.blockedAt, w.advancedAt = "", time.Now(), time.Now(), time.Now()
+		w.scout.reset(now)
+		w.blockedAt, w.advancedAt = now, now
 	}
 	if w.progress = p; p.Left == 0 {
 		return true, nil
 	}
 	w.view.Update(p, f.Status)
-	w.lookAhead(ctx, f)
-	next := w.goal.hindrance(f, p, w.deadEnd)
+	next := w.goal.hindrance(f, p, w.deadEnd(ctx, f, now))
 	if w.hindrance.text == "" || w.hindrance.endsByItself {
-		w.blockedAt = time.Now()
+		w.blockedAt = now
 	}
 	if next.text != "" && next.text != w.hindrance.text {
 		w.view.Note(next.text)
 	}
 	w.hindrance = next
-	if next.text != "" && !next.endsByItself && time.Since(w.blockedAt) >= Patience {
+	if next.text != "" && !next.endsByItself && now.Sub(w.blockedAt) >= Patience {
 		return false, fmt.Errorf("the goal cannot be reached now, but the order stands: %s", w.describe())
 	}
 	return false, nil
 }
 
-// lookAhead renews the field deadEnd if a dry run is due. A dry run that fails proves nothing. Work that copies nothing
-// has no dry run, and a time limit instead.
-func (w *wait) lookAhead(ctx context.Context, f Facts) {
-	copying := f.Status.GetProgress()
-	isBusy := copying != nil && !copying.Paused && copying.IdleMs < dryRunIdle.Milliseconds()
-	every := dryRunIdle
-	if isBusy && w.deadEnd == "" {
-		every = dryRunBusy
+// deadEnd says why the planner will not reach the goal, or returns "" if nothing shows that. Work that copies nothing has
+// no dry run, and a time limit instead.
+func (w *wait) deadEnd(ctx context.Context, f Facts, now time.Time) string {
+	kind := w.goal.workFor(w.progress)
+	if kind != noCopies || f.Awaited != "" {
+		w.advancedAt = now
 	}
-	if w.goal.work == noCopies {
-		if time.Since(w.advancedAt) >= standstillMax {
-			w.deadEnd = fmt.Sprintf("nothing has changed for %v; see flotilla status", standstillMax)
-		}
-		return
+	switch {
+	case now.Sub(w.advancedAt) >= standstillMax:
+		return fmt.Sprintf("nothing has changed for %v; see flotilla status", standstillMax)
+	case w.goal.reads.queue:
+		return blockedQueue(f.Queue)
+	case kind == noCopies || w.goal.paused(f, w.progress).text != "":
+		w.scout.reset(now)
+	case w.scout.isDue(f, now):
+		w.scout.check(ctx, w.cluster, w.goal, f)
 	}
-	if w.goal.paused(f).text != "" {
-		w.deadEnd = ""
-		return
-	}
-	if w.isDryRunDenied || time.Since(w.checkedAt) < every {
-		return
-	}
-	response, err := admin.Call(ctx, w.cluster, flotillav1.ClusterClient.ChangeCluster, &flotillav1.ChangeClusterRequest{DryRun: true})
-	w.isDryRunDenied, w.checkedAt = admin.IsDenied(err), time.Now()
-	// The forecast lists differences from the state at its time. If that is newer than the facts, it cannot be added to them.
-	if m, err := w.cluster.Map(ctx); err == nil && m.Revision == f.Map.Revision {
-		w.deadEnd = w.goal.deadEnd(f, response.GetForesight())
-	} else {
-		w.deadEnd = ""
-	}
+	return w.scout.deadEnd
 }
 
 // describe says what is left, and what holds it up.

@@ -19,6 +19,12 @@ type Facts struct {
 	Moves []*flotillav1.Move
 	// Status is nil if the user may not see it.
 	Status *flotillav1.ClusterStatus
+	// Queue and Settings are nil unless the goal needs them.
+	Queue    *flotillav1.ListCopiesResponse
+	Settings *flotillav1.ClusterSettings
+	// Awaited describes a node that does not respond, but may still return within the time of replace-after. It is
+	// empty if there is none.
+	Awaited string
 	// IsCancelled is true if an operator has cancelled all copies since the wait began.
 	IsCancelled bool
 }
@@ -80,6 +86,38 @@ func hasVoter(g *flotillav1.Group, node uint64) bool {
 	return slices.ContainsFunc(g.GetMembers(), func(m *flotillav1.GroupMember) bool { return m.NodeId == node && !m.Learner })
 }
 
+func countVoters(g *flotillav1.Group) (count int) {
+	for _, m := range g.GetMembers() {
+		if !m.Learner {
+			count++
+		}
+	}
+	return count
+}
+
+// learnerWork returns the kind of work that it takes for the learners of the groups to catch up.
+func (f Facts) learnerWork(groups []uint64) work {
+	hasLearner := func(id uint64) bool { return countVoters(f.group(id)) < len(f.group(id).GetMembers()) }
+	isHeld := func(r *flotillav1.HeldReplica) bool { return slices.Contains(groups, r.Group) }
+	switch {
+	case slices.ContainsFunc(f.Status.GetHolds().GetReplicas(), isHeld):
+		return copies
+	case slices.ContainsFunc(groups, hasLearner):
+		return repairs
+	}
+	return noCopies
+}
+
+// settingValue returns the value of a setting, or "" if it is unknown.
+func settingValue(settings *flotillav1.ClusterSettings, name string) string {
+	for _, s := range settings.GetSettings() {
+		if s.Name == name {
+			return s.Value
+		}
+	}
+	return ""
+}
+
 // shardsLeft returns the progress of shards toward the groups that the config assigns them to.
 func (f Facts) shardsLeft(shards []uint64, reached string) Progress {
 	moving := make(map[uint64]bool)
@@ -101,7 +139,7 @@ func (f Facts) shardsLeft(shards []uint64, reached string) Progress {
 
 // after returns the facts as they would be at the end of a dry run.
 func (f Facts) after(forecast *flotillav1.Foresight) Facts {
-	end := Facts{Config: f.Config, Map: proto.CloneOf(f.Map), Status: new(flotillav1.ClusterStatus)}
+	end := Facts{Config: f.Config, Settings: f.Settings, Map: proto.CloneOf(f.Map), Status: new(flotillav1.ClusterStatus)}
 	for _, change := range forecast.Shards {
 		if change.Shard < uint64(len(end.Map.Shards)) {
 			end.Map.Shards[change.Shard].Group = change.To

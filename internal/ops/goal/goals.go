@@ -16,13 +16,14 @@ type Goal struct {
 	check func(Facts) Progress
 	// reads selects the facts that the function check needs, besides the map.
 	reads reads
-	// work is the kind of work that leads to the goal.
+	// work is the kind of work that leads to the goal. A Progress may raise it.
 	work work
 }
 
 // reads selects optional facts.
-type reads struct{ config, status, shards bool }
+type reads struct{ config, status, shards, queue, settings bool }
 
+// work is a kind of work. Whatever holds one kind also holds the later ones.
 type work int
 
 const (
@@ -48,7 +49,12 @@ type Progress struct {
 	groups []uint64
 	// shards lists the shards that have yet to move.
 	shards []uint64
+	// work is the kind of work that is left, if more can hold it than the goal's usual kind.
+	work work
 }
+
+// workFor returns the kind of work that is left.
+func (g Goal) workFor(p Progress) work { return max(g.work, p.work) }
 
 // listText names up to a few dozen IDs after a noun, as in "shards 0-63 100".
 func listText(noun string, ids []uint64) string {
@@ -116,6 +122,9 @@ func GroupsFilled(groups []uint64) Goal {
 		}
 		if f.IsCancelled {
 			return Progress{Undone: cancelled}
+		}
+		if i := slices.IndexFunc(groups, func(id uint64) bool { return !slices.Contains(f.Config.GetShards(), id) }); i >= 0 {
+			return Progress{Undone: fmt.Sprintf("group %d gets no shard: it is being removed, its moves were cancelled, or the shards are pinned", groups[i])}
 		}
 		return f.shardsLeft(shards, fmt.Sprintf("%s: %s in place", listText("group", groups), report.CountWithNoun(len(shards), "shard")))
 	}}
@@ -195,24 +204,30 @@ func Replica(group, from, to uint64) Goal {
 	}}
 }
 
-// CopiesEnded is the goal that the present learners of the selected groups are gone, or have become voters. It leaves out
-// the groups that need their learners, because one of their voters is not up.
-func CopiesEnded(m *flotillav1.ShardMap, isSelected func(*flotillav1.Group) bool) Goal {
-	lastLearner, before := make(map[uint64]uint64), Facts{Map: m}
+// CopiesEnded is the goal that the selected learners of a map are gone, or have become voters. It leaves out the groups
+// that need their learners, because they lack a voter, or one of them is not up.
+func CopiesEnded(m *flotillav1.ShardMap, isSelected func(*flotillav1.Group, *flotillav1.GroupMember) bool) Goal {
+	learners, before := make(map[uint64][]uint64), Facts{Map: m}
+	isAway := func(m *flotillav1.GroupMember) bool { return !m.Learner && before.node(m.NodeId).GetState() != "up" }
 	for _, g := range m.GetGroups() {
-		isWhole := !slices.ContainsFunc(g.Members, func(m *flotillav1.GroupMember) bool { return before.node(m.NodeId).GetState() != "up" })
+		isWhole := !slices.ContainsFunc(g.Members, isAway) && countVoters(g) >= int(m.Replicas)
 		for _, member := range g.Members {
-			if member.Learner && isWhole && isSelected(g) {
-				lastLearner[g.Id] = max(lastLearner[g.Id], member.ReplicaId)
+			if member.Learner && isWhole && isSelected(g, member) {
+				learners[g.Id] = append(learners[g.Id], member.ReplicaId)
 			}
 		}
 	}
 	return Goal{check: func(f Facts) Progress {
-		return groupsLeft(f.groupsWhere(func(g *flotillav1.Group) bool {
-			return slices.ContainsFunc(g.Members, func(m *flotillav1.GroupMember) bool { return m.Learner && m.ReplicaId <= lastLearner[g.Id] })
+		p := groupsLeft(f.groupsWhere(func(g *flotillav1.Group) bool {
+			return slices.ContainsFunc(g.Members, func(m *flotillav1.GroupMember) bool { return m.Learner && slices.Contains(learners[g.Id], m.ReplicaId) })
 		}), "the copies of %s have yet to end", "the copies have ended")
+		p.work = f.learnerWork(p.groups)
+		return p
 	}}
 }
+
+// safeReplicas is the number of voters from which the planner no longer treats a further one as a repair.
+const safeReplicas = 3
 
 // Replicas is the goal that each data group has a number of voters.
 func Replicas(n int) Goal {
@@ -220,33 +235,71 @@ func Replicas(n int) Goal {
 		if int(f.Map.GetReplicas()) != n {
 			return Progress{Undone: fmt.Sprintf("the setting replicas is now %d", f.Map.GetReplicas())}
 		}
-		return groupsLeft(f.groupsWhere(func(g *flotillav1.Group) bool {
-			learners := slices.DeleteFunc(slices.Clone(g.Members), func(m *flotillav1.GroupMember) bool { return !m.Learner })
-			return g.Id != uint64(raft.ConfigGroup) && len(g.Members)-len(learners) != n
-		}), "the number of replicas has yet to change in %s", "all groups have "+report.CountWithNoun(n, "replica"))
+		isData := func(g *flotillav1.Group) bool { return g.Id != uint64(raft.ConfigGroup) }
+		p := groupsLeft(f.groupsWhere(func(g *flotillav1.Group) bool { return isData(g) && countVoters(g) != n }),
+			"the number of replicas has yet to change in %s", "all groups have "+report.CountWithNoun(n, "replica"))
+		growsByOrder := func(g *flotillav1.Group) bool {
+			return isData(g) && countVoters(g) >= safeReplicas && countVoters(g) < n
+		}
+		if slices.ContainsFunc(f.Map.GetGroups(), growsByOrder) {
+			p.work = balancing
+		}
+		return p
 	}}
 }
 
 // LeaderZone is the goal that each data group is led in a zone.
 func LeaderZone(zone string) Goal {
-	return Goal{reads: reads{status: true}, work: balancing, check: func(f Facts) Progress {
+	return whileSet("leader-zone", zone, Goal{reads: reads{status: true}, work: balancing, check: func(f Facts) Progress {
 		leaders := f.leaders()
 		return groupsLeft(f.groupsWhere(func(g *flotillav1.Group) bool {
 			return g.Id != uint64(raft.ConfigGroup) && f.node(leaders[g.Id]).GetZone() != zone
 		}), "the leadership of %s has yet to move into the zone", fmt.Sprintf("all groups are led in zone %q", zone))
-	}}
+	}})
+}
+
+// BalancedText reports that the cluster is balanced.
+const BalancedText = "the cluster is balanced: the planner has nothing left to do"
+
+// Balanced is the goal that the planner has nothing left to do after a setting has got a value.
+func Balanced(setting, value string) Goal {
+	return whileSet(setting, value, Goal{reads: reads{queue: true}, work: balancing, check: func(f Facts) Progress {
+		if f.Queue.GetBalanced() {
+			return Progress{Text: BalancedText}
+		}
+		shards, replicas := f.Queue.GetShards(), f.Queue.GetReplicas()
+		queued := shards.GetRunning() + shards.GetWaiting() + replicas.GetRunning() + replicas.GetWaiting()
+		return Progress{Left: 1 + int(queued), Text: "the cluster is not balanced yet", groups: report.ConvertAll(f.Map.GetGroups(), (*flotillav1.Group).GetId)}
+	}})
+}
+
+// whileSet returns a goal that is undone when a setting gets another value.
+func whileSet(setting, value string, g Goal) Goal {
+	check := g.check
+	g.reads.settings = true
+	g.check = func(f Facts) Progress {
+		if now := settingValue(f.Settings, setting); now != value {
+			return Progress{Undone: fmt.Sprintf("the setting %s is now %q", setting, now)}
+		}
+		return check(f)
+	}
+	return g
 }
 
 // Leader is the goal that a node leads a group.
 func Leader(group, node uint64) Goal {
 	return Goal{reads: reads{status: true}, check: func(f Facts) Progress {
-		switch preferred := f.group(group).GetPreferredNode(); {
+		switch state := f.node(node).GetState(); {
 		case f.leaders()[group] == node:
 			return Progress{Text: fmt.Sprintf("node %d leads group %d", node, group)}
-		case preferred != node || f.node(node).GetState() != "up":
+		case f.group(group).GetPreferredNode() != node || (state != "up" && state != "down"):
 			return Progress{Undone: fmt.Sprintf("node %d is no longer the preferred leader of group %d; see flotilla explain group %[2]d", node, group)}
 		}
-		return Progress{Left: 1, Text: fmt.Sprintf("node %d has yet to take over group %d", node, group), groups: []uint64{group}}
+		p := Progress{Left: 1, Text: fmt.Sprintf("node %d has yet to take over group %d", node, group), groups: []uint64{group}}
+		if p.work = f.learnerWork(p.groups); p.work != noCopies {
+			p.Text += " after the copy of its new replica"
+		}
+		return p
 	}}
 }
 

@@ -24,18 +24,18 @@ type hindrance struct {
 }
 
 // paused returns the pause or the cancellation that holds the work for the goal.
-func (g Goal) paused(f Facts) hindrance {
+func (g Goal) paused(f Facts, p Progress) hindrance {
 	timed := func(what string, period *flotillav1.HoldPeriod) hindrance {
 		until := time.UnixMilli(period.UntilMs).UTC().Format(time.RFC3339)
 		return hindrance{text: fmt.Sprintf("moves are %s until %s; flotilla move resume ends that earlier", what, until), endsByItself: true}
 	}
 	switch pause, cancellation := f.Status.GetHolds().GetPause(), f.Status.GetHolds().GetCancellation(); {
-	case g.work == noCopies || g.work == repairs:
+	case g.workFor(p) <= repairs:
 	case pause != nil && pause.UntilMs == 0:
 		return hindrance{text: "moves are paused until somebody runs flotilla move resume"}
 	case pause != nil:
 		return timed("paused", pause)
-	case cancellation != nil && g.work == balancing:
+	case cancellation != nil && g.workFor(p) == balancing:
 		return timed("cancelled", cancellation)
 	}
 	return hindrance{}
@@ -43,20 +43,44 @@ func (g Goal) paused(f Facts) hindrance {
 
 // hindrance returns what keeps the goal from being reached. The argument deadEnd is the result of the method deadEnd.
 func (g Goal) hindrance(f Facts, p Progress, deadEnd string) hindrance {
-	if pause := g.paused(f); pause.text != "" {
+	if pause := g.paused(f, p); pause.text != "" {
 		return pause
 	}
 	text := cmp.Or(f.leaderless(p), deadEnd, g.standstill(f, p))
-	if text == "" {
+	isOnProbation := func(n *flotillav1.Node) bool { return n.OnProbation && n.State == "up" }
+	switch held := ObstacleTexts(f.Queue, flotillav1.BalanceObstacle_KIND_HELD); {
+	case text == "" && len(held) > 0:
+		// These are the cancellations of single moves, which last for an hour.
+		return hindrance{text: strings.Join(held, "; "), endsByItself: true}
+	case text == "":
 		return hindrance{}
-	}
-	for _, n := range f.Status.GetNodes() {
-		if n.ReplacedAtMs > f.Status.GetHealth().GetNowMs() {
-			return hindrance{text: fmt.Sprintf("%s; node %s is down, and the cluster waits for it until %s", text, n.Node.GetName(),
-				time.UnixMilli(n.ReplacedAtMs).UTC().Format(time.RFC3339)), endsByItself: f.Status.Health != nil}
-		}
+	case f.Awaited != "":
+		return hindrance{text: text + "; " + f.Awaited, endsByItself: true}
+	case text == deadEnd && g.work == balancing && slices.ContainsFunc(f.Map.GetNodes(), isOnProbation):
+		return hindrance{text: text + "; balancing avoids a node until its probation ends", endsByItself: true}
 	}
 	return hindrance{text: text}
+}
+
+// ObstacleTexts returns the texts of the obstacles of one kind.
+func ObstacleTexts(q *flotillav1.ListCopiesResponse, kind flotillav1.BalanceObstacle_Kind) (texts []string) {
+	for _, o := range q.GetObstacles() {
+		if o.Kind == kind {
+			texts = append(texts, o.Text)
+		}
+	}
+	return texts
+}
+
+// blockedQueue says what blocks the planner, or returns "" if it has work that goes on or begins by itself.
+func blockedQueue(q *flotillav1.ListCopiesResponse) string {
+	passes := func(o *flotillav1.BalanceObstacle) bool {
+		return o.Kind != flotillav1.BalanceObstacle_KIND_BLOCKED || o.Cause == "probation" || o.Cause == "zone-wait"
+	}
+	if slices.ContainsFunc(q.GetObstacles(), passes) {
+		return ""
+	}
+	return strings.Join(ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BLOCKED), "; ")
 }
 
 func (f Facts) leaderless(p Progress) string {
@@ -68,7 +92,7 @@ func (f Facts) leaderless(p Progress) string {
 
 // standstill describes copies that the planner expects to end, but that do not.
 func (g Goal) standstill(f Facts, p Progress) string {
-	if g.work == noCopies || f.Status == nil {
+	if g.workFor(p) == noCopies || f.Status == nil {
 		return ""
 	}
 	for _, c := range report.Judge(f.Status, time.UnixMilli(f.Status.GetHealth().GetNowMs())).ConcernsOfKind(concern.MoveHeld) {
