@@ -124,11 +124,12 @@ func (p *pullRequest) export() (machine.ExportStatus, bool) {
 	return x, exporting && x.Record.Migration == machine.MigrationID(p.GetMigration())
 }
 
-// readBacklog estimates how much this group has recorded about the changes since the move began.
+// readBacklog estimates the size of the changes since the move began, and says whether the shard was handed off.
 func (p *pullRequest) readBacklog() (r *flotillav1.PullResponse, err error) {
 	r = new(flotillav1.PullResponse)
 	if export, known := p.export(); known {
-		r.BacklogBytes, err = machine.EstimateTouches(p.group.replica, &export)
+		r.Frozen = export.Record.State == machine.ShardHandedOff
+		r.BacklogBytes, err = machine.EstimateBacklog(p.group.replica, &export)
 	}
 	return r, err
 }

@@ -83,6 +83,9 @@ func (t *changeTracker) noteKey(b *statestore.Batch, sh *Shard, storeKey, key []
 		}
 	}
 	t.touch(b, sh, kindValue, key)
+	if sh.export != nil {
+		sh.export.writtenBytes += int64(bytesOf(nil, record))
+	}
 	if sh.Unverified && record == nil {
 		b.Set(append(appendSpace(nil, kindTombstone, sh.ID, sh.Incarnation), key...), nil)
 	}

@@ -46,10 +46,13 @@ func EstimateCopy(replica *statestore.Replica, c Copy) (int64, error) {
 	return replica.EstimateBytes(space, successor(space))
 }
 
-// EstimateTouches returns the size of an export's record of changes in the store's files.
-func EstimateTouches(replica *statestore.Replica, x *ExportStatus) (int64, error) {
+// EstimateBacklog returns how much the target of an export must fetch to catch up with all changes. The record of
+// changes has only the names of the keys, so the written values are added. A key that is written often counts each
+// time, although the target may fetch it less often.
+func EstimateBacklog(replica *statestore.Replica, x *ExportStatus) (int64, error) {
 	space := appendSpace(nil, kindTouch, x.Shard, x.Record.Incarnation)
-	return replica.EstimateBytes(space, successor(space))
+	touchBytes, err := replica.EstimateBytes(space, successor(space))
+	return touchBytes + x.Export.writtenBytes, err
 }
 
 // ReadCostBytes is the number of bytes that take about as long to read as one small key.

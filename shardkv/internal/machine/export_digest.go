@@ -21,6 +21,9 @@ type Export struct {
 	// HandOffTerm is the term in which HandOff was proposed. It is 0 if the replica was restored
 	// after HandOff.
 	HandOffTerm raft.Term
+	// writtenBytes is the total size of the values that were written during the export. It is not stored, so it counts
+	// only what this replica has applied since it was restored.
+	writtenBytes int64
 }
 
 // Failed reports whether the DigestScan could not read the copy, or its digest was discarded. A new scan starts when the
@@ -85,7 +88,7 @@ func (m *Machine) newScans() (scans []*DigestScan, err error) {
 func (m *Machine) retryScans() {
 	for _, sh := range m.possiblyMovingShards() {
 		if sh.export != nil && sh.export.scan != nil && sh.export.scan.failed.Load() && !HasUnreadableKeys(m.replica, sh.ID) {
-			sh.export = &Export{HandOffTerm: sh.export.HandOffTerm}
+			sh.export = &Export{HandOffTerm: sh.export.HandOffTerm, writtenBytes: sh.export.writtenBytes}
 			m.needsDigestScan = true
 		}
 	}

@@ -46,7 +46,7 @@
 //	no response, or a damaged page              the target asks again after 10 ms to 1 s
 //	the target gets another leader              it continues from the log
 //	a disk of the target is nearly full         the first copy pauses until there is room
-//	the config group holds the move             the first copy or the comparison waits; at too large a backlog the move is cancelled
+//	the config group holds the move             the first copy or the comparison waits, within the limits in hold.go
 //	clients write faster than the copy is made  the source slows them down; see pace.go in package leader
 //	the digests differ at Activate              the copy is made again; after the third time the source takes the shard back
 //	the stored copy differs later               both groups compare their replicas; if that does not help, the move waits for an operator
@@ -54,7 +54,7 @@
 //	an operator cancels the move                the source's log decides; after HandOff it is too late
 //	the source has lost its copy in a recovery  the target finishes without comparing the rest
 //
-// A move never times out.
+// A move that is not held never times out.
 //
 // # Costs that grow with the shard
 //

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
@@ -77,21 +79,112 @@ func TestAHeldMoveIsGivenUpAtTooLargeABacklog(t *testing.T) {
 	}
 }
 
+// The changes from before the hold count only against the whole size of the copy.
+func TestTheBacklogIsComparedWithWhatWasCopied(t *testing.T) {
+	const copied = 100 << 30
+	for name, test := range map[string]struct {
+		backlogs []int64
+		want     flotillav1.PullRequest_Want
+	}{
+		"a short hold of a busy shard":    {[]int64{30 << 30, 31 << 30}, flotillav1.PullRequest_WANT_BACKLOG},
+		"a long hold":                     {[]int64{0, 11 << 30}, flotillav1.PullRequest_WANT_CANCEL},
+		"a long hold, and a restart":      {[]int64{30 << 30, 0, 11 << 30}, flotillav1.PullRequest_WANT_CANCEL},
+		"a backlog larger than the shard": {[]int64{copied + 1}, flotillav1.PullRequest_WANT_CANCEL},
+	} {
+		var importer Importer
+		progress := machine.Import{Attempt: 1, Digest: machine.CopyDigest{Keys: machine.Sum{Bytes: copied}}}
+		target, now := Target{ImportStatus: importing(progress), IsHeld: true}, time.Unix(1000, 0)
+		for _, bytes := range test.backlogs {
+			importer.OnResponse(now, importer.Next(now, target).Request, &flotillav1.PullResponse{BacklogBytes: bytes})
+			now = now.Add(backlogCheckEvery)
+		}
+		if q := importer.Next(now, target).Request; q.GetWant() != test.want {
+			t.Errorf("%s: it asks for %v, want %v", name, q, test.want)
+		}
+	}
+}
+
+func TestAHoldHasATimeLimit(t *testing.T) {
+	served := &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, CopiedBytes: 1 << 30}}
+	for want, status := range map[flotillav1.PullRequest_Want]*machine.ImportStatus{
+		flotillav1.PullRequest_WANT_CANCEL: importing(machine.Import{Attempt: 1}),
+		flotillav1.PullRequest_WANT_SCAN:   served,
+	} {
+		var importer Importer
+		target, start := Target{ImportStatus: status, IsHeld: true}, time.Unix(1000, 0)
+		for _, elapsed := range []time.Duration{0, holdMax - time.Second, holdMax, holdMax + time.Minute} {
+			q := importer.Next(start.Add(elapsed), target).Request
+			if isOver := q != nil && q.Want == want; isOver != (elapsed >= holdMax) {
+				t.Fatalf("after %v it asks for %v, want %v only after %v", elapsed, q, want, holdMax)
+			}
+			if q != nil {
+				importer.OnResponse(start.Add(elapsed), q, nil)
+			}
+		}
+	}
+}
+
+// catchingUp is a move that fetches pages of changes, on a node whose rate allows one page a second.
+type catchingUp struct {
+	*Importers
+	now   time.Time
+	level uint32
+}
+
+func newCatchingUp(level uint32) *catchingUp {
+	c := &catchingUp{Importers: NewImporters(), now: time.Unix(1000, 0), level: level}
+	c.SetRate(1 << 10)
+	return c
+}
+
+// fetch gives the move of a shard a page if it asks for one. Otherwise it returns how long that move waits.
+func (c *catchingUp) fetch(shard shardmap.ShardID, progress machine.Import) time.Duration {
+	importer := c.Importer(ImportID{Shard: shard}, 0)
+	action := importer.Next(c.now, Target{ImportStatus: importing(progress), Level: c.level})
+	if action.Request != nil {
+		items := []*flotillav1.MoveItem{{Kind: 'k', Name: []byte("k"), Stored: make([]byte, 1<<10-1)}}
+		importer.OnResponse(c.now, action.Request, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), Level: c.level})
+		importer.page = nil
+	}
+	return action.Delay
+}
+
+func (c *catchingUp) fetchChanges(t *testing.T) {
+	t.Helper()
+	if delay := c.fetch(1, machine.Import{HasAllChunks: true}); delay != 0 {
+		t.Fatalf("a page of changes has to wait %v", delay)
+	}
+}
+
 func TestChangesNeverWaitButCountAgainstTheRate(t *testing.T) {
-	const pageBytes = 1 << 20
-	importers, now := NewImporters(), time.Unix(1000, 0)
-	importers.SetRate(pageBytes)
-	catchingUp, other := importers.Importer(ImportID{Shard: 1}, 0), importers.Importer(ImportID{Shard: 2}, 0)
-	items := []*flotillav1.MoveItem{{Kind: 'k', Name: []byte("k"), Stored: make([]byte, pageBytes-1)}}
-	for page := 1; page <= 10; page++ {
-		q := catchingUp.Next(now, Target{ImportStatus: importing(machine.Import{HasAllChunks: true})}).Request
-		if q == nil {
-			t.Fatalf("page %d of the changes has to wait", page)
+	for _, level := range []uint32{protocol.Level5, protocol.Level6} {
+		c := newCatchingUp(level)
+		c.fetch(2, machine.Import{})
+		for page := 1; page <= 10; page++ {
+			c.fetchChanges(t)
+			want := time.Second
+			if level >= protocol.Level6 {
+				want = min(time.Duration(1+page)*time.Second, changesDebtMax)
+			}
+			if got := c.fetch(2, machine.Import{}); got != want {
+				t.Fatalf("level %d: after %d pages of changes, another copy waits %v, want %v", level, page, got, want)
+			}
 		}
-		catchingUp.OnResponse(now, q, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items)})
-		got := other.Next(now, Target{ImportStatus: importing(machine.Import{})}).Delay
-		if want := min(time.Duration(page)*time.Second, changesDebtMax); got != want {
-			t.Fatalf("after %d pages of changes, another copy waits %v, want %v", page, got, want)
+	}
+}
+
+func TestChangesLeaveOtherCopiesAShareOfTheRate(t *testing.T) {
+	const seconds = 100
+	c, pages := newCatchingUp(protocol.Level6), 0
+	for range seconds {
+		c.fetchChanges(t)
+		c.fetchChanges(t)
+		if c.fetch(2, machine.Import{}) == 0 {
+			pages++
 		}
+		c.now = c.now.Add(time.Second)
+	}
+	if want := seconds / copyShareDivisor; pages != want {
+		t.Errorf("the other copy got %d pages, want %d", pages, want)
 	}
 }

@@ -157,9 +157,7 @@ type Target struct {
 
 // Next decides what to do next.
 func (v *Importer) Next(now time.Time, target Target) Action {
-	if !v.mustWait(target) {
-		v.endHold()
-	}
+	v.reviewHold(now, target)
 	switch {
 	case v.inFlight > 0:
 		return Action{}
@@ -280,7 +278,7 @@ func (v *Importer) ask(target Target, want flotillav1.PullRequest_Want, position
 
 // askForCopy asks for the next page of the source's copy, unless that would exceed the rate.
 func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Action {
-	if next := v.pace().nextPageAt; now.Before(next) {
+	if next := v.pace().nextPageAt(); now.Before(next) {
 		return Action{Delay: next.Sub(now)}
 	}
 	return v.ask(target, flotillav1.PullRequest_WANT_SCAN, position)
@@ -298,7 +296,7 @@ func (v *Importer) OnResponse(now time.Time, q *flotillav1.PullRequest, r *floti
 	hasSourceLostCopy := r.GetEnded() && v.sourceLost
 	switch want := q.GetWant(); {
 	case want == flotillav1.PullRequest_WANT_BACKLOG:
-		v.hold.backlogBytes = r.GetBacklogBytes() // After a failure it is 0 until the next check.
+		v.hold.onBacklog(r)
 	case r == nil:
 		v.tryLater(now, "group %d to answer", q.GetGroup())
 	case r.GetLevel() > protocol.Highest:
@@ -357,7 +355,7 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 	if r.GetHanded() != nil {
 		v.handOff.appliedAt = now.Add(-time.Duration(r.GetHanded().GetAgoUs()) * time.Microsecond)
 	}
-	if q.GetWant() != flotillav1.PullRequest_WANT_SCAN {
+	if q.GetWant() != flotillav1.PullRequest_WANT_SCAN && r.GetLevel() >= protocol.Level6 {
 		v.pace().countChanges(now, PageBytes(r))
 	}
 	switch {

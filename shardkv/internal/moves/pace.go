@@ -14,29 +14,52 @@ const copyBytesPerSecond = 64 << 20
 // one busy shard would stop the other moves for long after it has caught up.
 const changesDebtMax = 5 * time.Second
 
+// The pages of copies always get the rate divided by copyShareDivisor, however many changes are fetched. Otherwise one
+// busy shard would stop the other moves until it has caught up.
+const copyShareDivisor = 10
+
 // pace is a rate limiter for the pages of a copy.
 type pace struct {
 	// rate is in bytes per second. 0 means copyBytesPerSecond.
-	rate       int64
-	nextPageAt time.Time
+	rate int64
+	// allPaidAt is when the rate has covered all pages that were counted, and copiesPaidAt is when it has covered those of
+	// copies alone.
+	allPaidAt, copiesPaidAt time.Time
+	// shareDueAt is when the guaranteed share has covered the pages of copies.
+	shareDueAt time.Time
 }
 
-// countPage counts a page that has arrived.
-func (p *pace) countPage(now time.Time, bytes int) {
-	if p.nextPageAt.Before(now) {
-		p.nextPageAt = now
+// nextPageAt returns the earliest time at which a copy may ask for a page.
+func (p *pace) nextPageAt() time.Time {
+	if p.shareDueAt.Before(p.allPaidAt) {
+		return p.shareDueAt
 	}
-	p.nextPageAt = p.nextPageAt.Add(time.Duration(bytes) * time.Second / time.Duration(cmp.Or(p.rate, copyBytesPerSecond)))
+	return p.allPaidAt
+}
+
+// countPage counts a page of a copy that has arrived.
+func (p *pace) countPage(now time.Time, bytes int) {
+	p.allPaidAt = p.extended(p.allPaidAt, now, bytes)
+	p.copiesPaidAt = p.extended(p.copiesPaidAt, now, bytes)
+	p.shareDueAt = now.Add(copyShareDivisor * p.copiesPaidAt.Sub(now))
 }
 
 // countChanges counts a page of changes, which has not waited for its turn. The pages of copies wait in its place.
 func (p *pace) countChanges(now time.Time, bytes int) {
-	if limit := now.Add(changesDebtMax); p.nextPageAt.Before(limit) {
-		p.countPage(now, bytes)
-		if p.nextPageAt.After(limit) {
-			p.nextPageAt = limit
+	if limit := now.Add(changesDebtMax); p.allPaidAt.Before(limit) {
+		p.allPaidAt = p.extended(p.allPaidAt, now, bytes)
+		if p.allPaidAt.After(limit) {
+			p.allPaidAt = limit
 		}
 	}
+}
+
+// extended adds the time that the bytes take at the rate to paidAt, or to now if that is later.
+func (p *pace) extended(paidAt, now time.Time, bytes int) time.Time {
+	if paidAt.Before(now) {
+		paidAt = now
+	}
+	return paidAt.Add(time.Duration(bytes) * time.Second / time.Duration(cmp.Or(p.rate, copyBytesPerSecond)))
 }
 
 func (v *Importer) pace() *pace {

@@ -63,7 +63,7 @@ func (m *Importers) Report(group raft.GroupID, status *machine.ImportStatus, now
 		r.PauseUs = v.handOff.pause.Microseconds()
 	}
 	r.CancelRefused = v.cancelRefused
-	r.Held = v.hold.isWaiting
+	r.Held = v.hold.wait.isOn()
 	r.Comparing = v.report.isSourceComparing
 	if waitingFor := v.report.waitingFor; waitingFor != "" {
 		r.WaitingFor = fmt.Sprintf("%s, for %v", waitingFor, now.Sub(v.report.waitingSince).Round(100*time.Millisecond))
