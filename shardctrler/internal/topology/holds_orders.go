@@ -271,8 +271,24 @@ func (h *holdsDraft) commit(o Operation, b HoldCopies) error {
 	return nil
 }
 
-// tidy forgets the copies and drains that the entry has ended.
+// cancelMovesInDoubt cancels the moves of unsettled groups that have not begun. A recovered group stays in doubt until
+// its moves have ended, so those would keep it in doubt for a whole pause. The planner orders them again later.
+func (h *holdsDraft) cancelMovesInDoubt() {
+	d := h.d
+	for _, m := range d.Moves {
+		if m.Active() && !m.Begun && (d.Unsettled(m.From) || d.Unsettled(m.To)) {
+			m.State, m.Ended = MoveCancelled, d.Time
+			d.putMove(m)
+			d.addMoveEvent(m, "move-cancelled", "one of its groups must settle after a recovery; the planner orders it again")
+		}
+	}
+}
+
+// tidy cancels the paused moves that delay a recovery, and forgets the copies and drains that the entry has ended.
 func (h *holdsDraft) tidy() {
+	if h.Pause.IsOn() && len(h.d.Doubts) > 0 {
+		h.cancelMovesInDoubt()
+	}
 	if h.dropEnded(&h.d.State) {
 		h.save()
 	}

@@ -262,3 +262,28 @@ func TestBalancingOffWithdrawsMovesThatHaveNotBegun(t *testing.T) {
 		t.Errorf("group %d was not removed", leaving)
 	}
 }
+
+func TestAPauseDoesNotKeepARecoveredGroupInDoubt(t *testing.T) {
+	for _, side := range []string{"source", "target"} {
+		f := newSlowFleet(t, 3 /* nodes */, 3 /* replicas */, 1 /* groups */)
+		f.addGroups(1)
+		running := copiesWhere(f.rest(), runs)
+		f.mustOrder(PauseMoves{})
+		if held := copiesWhere(f.rest(), isHeld); len(held) != len(running) || len(f.state.MovingShards()) <= len(held) {
+			t.Fatalf("%d of %d moves are held, want %d", len(held), len(f.state.MovingShards()), len(running))
+		}
+
+		g, _ := f.state.Group(map[string]raft.GroupID{"source": running[0].From, "target": running[0].Group}[side])
+		survivor := g.Members[0]
+		f.mustOrder(RecoverGroup{Group: g.ID, Node: survivor.Node, Replica: survivor.Replica})
+		f.mustOrder(Observe{Group: g.ID, Epoch: g.Epoch + RecoverEpochs, Members: g.Members})
+		f.mustOrder(Commit{Operations: Plan(f.state, f.input())})
+		if held := f.state.Holds.Moves; len(held) > 0 {
+			t.Fatalf("the moves %v stay held after the recovery of their %s", held, side)
+		}
+		f.finish(running...)
+		if left := len(f.state.MovingShards()); left > 0 {
+			t.Errorf("%d moves keep their recovered %s in doubt", left, side)
+		}
+	}
+}

@@ -286,7 +286,7 @@ func (d *draft) reportMove(c ReportMove) error {
 	d.putMove(m)
 	text := fmt.Sprintf("pause %d us, %d bytes", m.Pause, m.Bytes)
 	if m.State == MoveCancelled && !m.Cancel && d.Holds.HasMove(m.ID) {
-		text = "clients have changed too much while it was held; the planner orders it again"
+		text = "it was held too long, or clients have changed too much meanwhile; the planner orders it again"
 	}
 	d.addMoveEvent(m, "move-"+m.State.String(), text)
 	return nil

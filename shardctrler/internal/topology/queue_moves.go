@@ -60,6 +60,10 @@ func (q *moveQueue) collect() {
 		if m.State == MoveServed {
 			c.Ending = !s.Holds.Pause.IsOn()
 		}
+		if m.Begun && (s.Unsettled(m.From) || s.Unsettled(m.To)) {
+			// A recovered group stays in doubt until its moves have ended, and the shard may be unserved meanwhile.
+			c.Ending = true
+		}
 		if m.State == MoveOrdered && !m.Begun {
 			// The move gets its room on the disks in the order of the queue.
 			q.addMove(m.From, m.To, -c.Bytes)
