@@ -45,10 +45,6 @@ type Options struct {
 	// entries, at the next tick, or when it forwards a read, and so applies entries a little later.
 	LateCommits bool
 
-	// SnapshotLearners makes a leader send a snapshot to a learner with an empty log, even if its own log has all
-	// entries, unless these fit into one message. The driver can then limit and pause all large copies in one place.
-	SnapshotLearners bool
-
 	// LeaseReads makes LeaseRead available at the leader. In return, every replica
 	// promises to grant no vote for ElectionTicks after it last heard from its
 	// leader, or after it started. This promise delays the election if the leader

@@ -45,7 +45,7 @@ type progress struct {
 	probeAge int
 	// snapshotRequested is true in state Snapshot once the driver has been asked to send a snapshot.
 	snapshotRequested bool
-	// skipsLog is true for a learner that gets a snapshot because of Options.SnapshotLearners.
+	// skipsLog is true for a learner that gets a snapshot because of SetSnapshotLearners.
 	skipsLog bool
 	// window tracks the messages in flight in state Replicate.
 	window window

@@ -61,6 +61,8 @@ type Raft struct {
 	// holding is true while HoldEntries pauses the delivery of committed entries.
 	holding bool
 	asleep  bool
+	// snapshotLearners is the value that SetSnapshotLearners has set.
+	snapshotLearners bool
 	// neededFrom is the last AppendEntries.NeededFrom received from a leader.
 	neededFrom Index
 	// readFailed is true if committed entries could not be read from the log. The next tick retries the read.

@@ -230,7 +230,7 @@ func (r *Raft) sendEntries(p *progress) bool {
 		var es []Entry
 		es, err = r.log.entries(p.next, r.log.last+1, r.options.MaxAppendBytes)
 		isLongLog := err == nil && p.next == 1 && Index(len(es)) < r.log.last
-		if isLongLog && r.options.SnapshotLearners && !r.memberships.current().IsVoter(p.member.Replica) {
+		if isLongLog && r.prefersSnapshots() && !r.memberships.current().IsVoter(p.member.Replica) {
 			p.skipsLog = true
 			r.requestSnapshot(p)
 			return false

@@ -9,6 +9,14 @@ func (r *Raft) requestSnapshot(p *progress) {
 	r.out.snapshots = append(r.out.snapshots, p.member)
 }
 
+// SetSnapshotLearners says whether a leader sends a snapshot to a learner with an empty log, even if its own log has all
+// entries, unless these fit into one message. The driver can then limit and pause all large copies in one place. It
+// is off at the start. A damaged leader sends its log in any case, because its state may yield no snapshot.
+func (r *Raft) SetSnapshotLearners(on bool) { r.snapshotLearners = on }
+
+// prefersSnapshots reports whether a new learner gets a snapshot instead of a long log.
+func (r *Raft) prefersSnapshots() bool { return r.snapshotLearners && r.damage == Whole }
+
 // SnapshotDone reports the end of a stream that Ready.Snapshots asked for. If ok
 // is true, the follower has installed the snapshot at index, and replication
 // continues after it. Otherwise the core asks for another stream at the next
@@ -36,7 +44,8 @@ func (r *Raft) SnapshotDone(to ReplicaID, index Index, ok bool) {
 // maybeEndSnapshot moves a follower from state Snapshot to Replicate once our log
 // has its next entry. It does not matter how the follower has caught up.
 func (r *Raft) maybeEndSnapshot(p *progress) {
-	if p.state == Snapshot && p.match+1 >= r.log.firstIndex() && !p.awaitsFirstSnapshot() {
+	skipsLog := p.awaitsFirstSnapshot() && r.prefersSnapshots()
+	if p.state == Snapshot && p.match+1 >= r.log.firstIndex() && !skipsLog {
 		p.probe(p.match + 1)
 		p.state = Replicate
 	}

@@ -150,8 +150,9 @@ func observedGroup(g *flotillav1.GroupStatus) topology.ObservedGroup {
 		if lag > 0 {
 			lag -= min(max(0, m.UnderWay), lag)
 		}
-		o.Members = append(o.Members, topology.ObservedMember{Lag: lag, Damaged: m.Damaged, Member: shardmap.Member{
-			Replica: raft.ReplicaID(m.ReplicaId), Node: raft.NodeID(m.NodeId), Learner: m.Role == "learner"}})
+		member := shardmap.Member{Replica: raft.ReplicaID(m.ReplicaId), Node: raft.NodeID(m.NodeId), Learner: m.Role == "learner"}
+		o.Members = append(o.Members, topology.ObservedMember{Member: member, Lag: lag, Damaged: m.Damaged,
+			CatchingUp: member.Learner && m.UnderWay > 0})
 	}
 	return o
 }

@@ -114,7 +114,9 @@ func describeHolds(s *topology.State, queue []topology.Copy, reports []*flotilla
 			continue
 		}
 		name := fmt.Sprintf("the copy of group %d to node %d", c.Group, c.Node)
-		runs, isCancelled := !c.Held && !c.Ending, c.Wait == topology.WaitsForCancellation
+		// The mark of a hold stops a snapshot, but not the entries that follow it.
+		isMoving := !c.Held || c.CatchingUp
+		runs, isCancelled := isMoving && !c.Ending, c.Wait == topology.WaitsForCancellation
 		if c.Kind == topology.ShardCopy {
 			m, _ := s.Move(c.Move)
 			name = fmt.Sprintf("move %d of shard %d", m.ID, m.Shard)

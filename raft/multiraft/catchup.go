@@ -29,7 +29,7 @@ type catchUp struct {
 	minLag raft.Index
 	// lastProgress is when minLag last decreased.
 	lastProgress time.Time
-	// sendTime is how long it took to send the snapshot.
+	// sendTime is how long it took to send the snapshot, without the time for which it was held.
 	sendTime time.Duration
 }
 

@@ -14,8 +14,9 @@ import (
 // A snapshot for a learner can be held; see Options.IsHeld. If it has not begun, it stays in the queue. Otherwise its
 // transfer is parked: it stays open and sends only empty chunks, so that it can continue where it stopped.
 //
-// A parked transfer does not count against Limits.SnapshotSendsMax. But it keeps the files of the snapshot, and the log
-// that follows it. So it is given up at the limits below, and begins again when the hold has ended.
+// A parked transfer does not count against Limits.SnapshotSendsMax. But it keeps the log that follows the snapshot, and
+// all files that the state store had when it began, also those of other groups. So it is given up at the limits below
+// and at Options.PinsTooMuch, and begins again when the hold has ended.
 
 const (
 	// ParkedSnapshotsMax is how many held snapshots a host keeps open, in addition to Limits.SnapshotSendsMax. The
@@ -25,6 +26,11 @@ const (
 	parkedTimeMax = 6 * time.Hour
 	// parkedLogDivisor limits the logs of all groups with parked transfers to a part of Limits.LogKeepBytes.
 	parkedLogDivisor = 2
+	// The backlog of a transfer is the log that has gathered while it was parked. No rate limits the entries after a
+	// snapshot, because a learner could otherwise never catch up. So a new snapshot takes the place of a backlog that
+	// exceeds both backlogBytesFree and the bytes sent so far, divided by backlogDivisor.
+	backlogBytesFree = 32 << 20
+	backlogDivisor   = 10
 	// parkedPause is the time between two empty chunks. They let the transport notice and mend a broken stream.
 	parkedPause = 250 * time.Millisecond
 )
@@ -33,23 +39,39 @@ const (
 var errGivenUp = errors.New("the sender has ended it")
 
 var (
-	errLearnerLeft   = fmt.Errorf("%w: the learner has left the group", errGivenUp)
+	errLearnerLeft   = fmt.Errorf("%w: the learner or the sender has left the group", errGivenUp)
 	errTooManyParked = fmt.Errorf("%w: too many snapshots are held", errGivenUp)
 	errParkedTooLong = fmt.Errorf("%w: the snapshot has been held for too long", errGivenUp)
 	errParkedLog     = fmt.Errorf("%w: the log that is kept for the held snapshot has no room", errGivenUp)
+	errBacklog       = fmt.Errorf("%w: too much has been written while the snapshot was held", errGivenUp)
+	errPinnedFiles   = fmt.Errorf("%w: the files that are kept for the held snapshot take too much of the disk", errGivenUp)
 )
 
 // learnerTransfer supplies the chunks of a snapshot for a learner.
 type learnerTransfer struct {
 	sender   *snapshotSender
-	request  sendRequest
+	request  *sendRequest
 	snapshot *statestore.Snapshot
 	// parkedAt is when the transfer was parked. It is zero while the transfer runs.
 	parkedAt time.Time
 	// endReason is why the method next has given the transfer up, or nil.
 	endReason error
-	// lacksRoom is true once the trimmer wants the transfer given up. snapshotSender.mu guards it.
+	// sentBytes is the size of the chunks so far.
+	sentBytes int64
+
+	// snapshotSender.mu guards the fields below.
+
+	// lacksRoom is true once the trimmer wants the transfer given up.
 	lacksRoom bool
+	// backlogBytes is how much the group's log has grown in all holds of the transfer.
+	backlogBytes int64
+	// logBytes is the size of the group's log when it was last measured.
+	logBytes int64
+}
+
+// snapshotsLearners reports whether the new learners of a group get a snapshot instead of a long log.
+func (o *Options) snapshotsLearners(g raft.GroupID) bool {
+	return o.SnapshotLearners != nil && g != raft.ConfigGroup && o.SnapshotLearners()
 }
 
 // isForVoter reports whether the receiver of a snapshot votes.
@@ -72,7 +94,9 @@ func (t *learnerTransfer) next() ([]byte, error) {
 	}
 	if !t.request.isHeld() {
 		t.unpark()
-		return t.snapshot.Next()
+		chunk, err := t.snapshot.Next()
+		t.sentBytes += int64(len(chunk))
+		return chunk, err
 	}
 	if t.endReason = t.park(); t.endReason != nil {
 		return nil, t.endReason
@@ -86,7 +110,9 @@ func (t *learnerTransfer) park() error {
 	if !t.parkedAt.IsZero() {
 		return t.checkLimits()
 	}
+	logBytes := s.h.opts.Log.Sizes()[t.request.r.key]
 	s.mu.Lock()
+	t.logBytes = logBytes
 	hasRoom := len(s.parked) < ParkedSnapshotsMax
 	if hasRoom {
 		s.parked = append(s.parked, t)
@@ -107,10 +133,16 @@ func (t *learnerTransfer) checkLimits() error {
 	if t.sender.h.now().Sub(t.parkedAt) >= parkedTimeMax {
 		return errParkedTooLong
 	}
+	if pinsTooMuch := t.sender.h.opts.PinsTooMuch; pinsTooMuch != nil && pinsTooMuch() {
+		return errPinnedFiles
+	}
 	t.sender.mu.Lock()
 	defer t.sender.mu.Unlock()
 	if t.lacksRoom {
 		return errParkedLog
+	}
+	if t.backlogBytes > max(backlogBytesFree, t.sentBytes/backlogDivisor) {
+		return errBacklog
 	}
 	return nil
 }
@@ -121,8 +153,9 @@ func (t *learnerTransfer) unpark() {
 	if t.parkedAt.IsZero() {
 		return
 	}
-	t.parkedAt = time.Time{}
 	s := t.sender
+	t.request.parkedFor += s.h.now().Sub(t.parkedAt)
+	t.parkedAt = time.Time{}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.parked = slices.DeleteFunc(s.parked, func(other *learnerTransfer) bool { return other == t })
@@ -131,7 +164,7 @@ func (t *learnerTransfer) unpark() {
 }
 
 // limitParkedLogs gives up the parked transfers whose logs exceed the budget, those with the largest logs first. If the
-// disk is nearly full, it gives up all of them.
+// disk is nearly full, it gives up all of them. It also measures their backlogs.
 func (s *snapshotSender) limitParkedLogs(sizes map[raft.ReplicaKey]int64, isDiskFull bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -140,7 +173,11 @@ func (s *snapshotSender) limitParkedLogs(sizes map[raft.ReplicaKey]int64, isDisk
 	})
 	budget := s.h.opts.Limits.LogKeepBytes / parkedLogDivisor
 	for _, t := range s.parked {
-		budget -= sizes[t.request.r.key]
+		size := sizes[t.request.r.key]
+		// A log shrinks when the entries before the snapshot are compacted. That does not reduce the backlog.
+		t.backlogBytes += max(0, size-t.logBytes)
+		t.logBytes = size
+		budget -= size
 		t.lacksRoom = t.lacksRoom || isDiskFull || budget < 0
 	}
 }

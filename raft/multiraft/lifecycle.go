@@ -174,8 +174,6 @@ func (h *Host) coreOptions(spec ReplicaSpec) raft.Options {
 		// The config group does not delay the news of a commit, because every node must learn of it at once. With Lazy,
 		// group 1 is an ordinary group; see ReplicaSpec.Lazy.
 		LateCommits: spec.Lazy || spec.Group != raft.ConfigGroup,
-
-		SnapshotLearners: h.opts.IsHeld != nil && spec.Group != raft.ConfigGroup,
 	}
 }
 

@@ -68,10 +68,15 @@ type Options struct {
 	// CampaignsLast, if set, reports whether the replicas of other nodes should stand for election first. It must not block.
 	CampaignsLast func() bool
 	// IsHeld, if set, reports whether the snapshot for a learner must wait. It must not block. A running transfer then
-	// sends no data, and later continues where it stopped; holds.go has the limits. Only snapshots can be held, so with
-	// this option a new learner gets a snapshot instead of a long log, except in the config group. With Manual, IsHeld
-	// also requires the options Go and Sleep.
+	// sends no data, and later continues where it stopped; holds.go has the limits. With Manual, IsHeld also requires
+	// the options Go and Sleep.
 	IsHeld func(learner raft.ReplicaKey) bool
+	// SnapshotLearners, if set, reports whether a new learner gets a snapshot instead of a long log, except in the config
+	// group. Only a snapshot can be held. It is called in every turn of a replica, so it must be cheap and not block.
+	SnapshotLearners func() bool
+	// PinsTooMuch, if set, reports whether the files that only snapshots keep take too much of the disk. Held snapshots
+	// are then given up. It must not block.
+	PinsTooMuch func() bool
 	// OnCatchUp, if set, receives the size of the entries that are sent to a learner after its snapshot, until it has
 	// caught up. It must not block.
 	OnCatchUp func(bytes int)

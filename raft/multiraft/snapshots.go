@@ -27,8 +27,9 @@ type sendRequest struct {
 	r         *replica
 	to        raft.Member
 	notBefore time.Time
-	// startedAt is when the last attempt started.
+	// startedAt is when the last attempt started, and parkedFor is how long that attempt was parked.
 	startedAt time.Time
+	parkedFor time.Duration
 	// failed is true if the last attempt failed for a reason other than a busy receiver.
 	failed bool
 	// forRepair is true if the follower needs the snapshot only because it is damaged.
@@ -159,13 +160,16 @@ func (s *snapshotSender) sendNext() bool {
 		s.reportResult(req, 0, false /* ok */)
 		return true
 	}
-	req.startedAt = s.h.now()
-	index, err := s.stream(req, isWitnessed)
+	req.startedAt, req.parkedFor = s.h.now(), 0
+	index, err := s.stream(&req, isWitnessed)
 	switch {
 	case err == nil:
 		s.h.stats.snapshotsSent.Add(1)
 		s.h.log.Info("snapshot sent", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "index", index)
 		s.reportResult(req, index, true /* ok */)
+	case errors.Is(err, errLearnerLeft):
+		s.h.log.Info("snapshot no longer needed", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
+		s.reportResult(req, index, false /* ok */)
 	case errors.Is(err, errGivenUp):
 		s.h.log.Info("snapshot given up", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
 		s.retryLater(req)
@@ -198,7 +202,7 @@ func (s *snapshotSender) nextDue() (sendRequest, bool) {
 }
 
 // stream sends the current state of the replica.
-func (s *snapshotSender) stream(req sendRequest, isWitnessed bool) (raft.Index, error) {
+func (s *snapshotSender) stream(req *sendRequest, isWitnessed bool) (raft.Index, error) {
 	snapshot, err := req.r.state.Snapshot()
 	if err != nil {
 		return 0, err
@@ -244,7 +248,7 @@ func (s *snapshotSender) reportResult(req sendRequest, index raft.Index, ok bool
 			if ok {
 				r.repair.snapshotChecks.Forget(req.to.Replica)
 				now := s.h.now()
-				r.catchUps.keepLogFor(req.to, index, now, now.Sub(req.startedAt))
+				r.catchUps.keepLogFor(req.to, index, now, now.Sub(req.startedAt)-req.parkedFor)
 			} else {
 				r.keepAllUntil = s.h.now().Add(keepAfterRefusal)
 			}

@@ -1,6 +1,10 @@
 package multiraft
 
-import "errors"
+import (
+	"errors"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
 
 // fail stops the host because it cannot continue safely: a store has failed, or a state machine has
 // met an entry that it must not skip. It does not wait.
@@ -72,6 +76,8 @@ func (w *worker) failPendingRequests() {
 func (r *replica) close() {
 	h := r.worker.h
 	r.phase = gone
+	// Without members, the replica's transfers to learners end.
+	r.members.Store(new([]raft.Member))
 	r.refuseQueued(ErrStopped)
 	reads := append(r.queuedReads, r.indexRequests.drain()...)
 	r.queuedReads = nil

@@ -18,6 +18,10 @@ type heldWorld struct {
 	heldAt map[raft.GroupID]int64
 	// catchUpBytes counts the bytes of the entries that followed snapshots.
 	catchUpBytes int
+	// sendTime is how long the last snapshot of group 2 has taken, according to its sender.
+	sendTime time.Duration
+	// sendsLogs and pinsTooMuch control the options SnapshotLearners and PinsTooMuch.
+	sendsLogs, pinsTooMuch bool
 }
 
 // heldCommands is the number of commands in each group of a heldWorld. They fill three chunks of a snapshot.
@@ -29,12 +33,20 @@ func newHeldWorld(t *testing.T, logKeepBytes int64) *heldWorld {
 		inner := o.Transport.(*worldNode).w
 		o.Go, o.Sleep = inner.tasks.start, inner.sleep
 		o.Limits.SnapshotSendsMax, o.Limits.LogKeepBytes = 1, logKeepBytes
-		o.OnCatchUp = func(bytes int) { w.catchUpBytes += bytes }
+		o.SnapshotLearners = func() bool { return !w.sendsLogs }
+		o.PinsTooMuch = func() bool { return w.pinsTooMuch }
+		o.OnCatchUp = func(bytes int) {
+			w.catchUpBytes += bytes
+			if r, _ := w.nodes[1].host.find(2); len(r.catchUps) > 0 {
+				w.sendTime = r.catchUps[0].sendTime
+			}
+		}
 		o.IsHeld = func(key raft.ReplicaKey) bool {
 			bytes, isHeld := w.heldAt[key.Group]
 			return isHeld && w.received(key.Group) >= bytes
 		}
 	})
+	w.haltOnDamage = true
 	for _, g := range []raft.GroupID{2, 3} {
 		w.group(g, 1 /* preferred */, 1, 3)
 		w.write(g, heldCommands)
@@ -51,6 +63,7 @@ func (w *heldWorld) write(g raft.GroupID, commands int) {
 func (w *heldWorld) setLearners(g raft.GroupID, learners ...raft.Member) {
 	leader := w.nodes[1].host
 	s, _ := leader.Status(g)
+	leader = w.nodes[s.Leader.Node].host
 	leader.ChangeMembership(g, s.Membership.Epoch, s.Membership.Voters, learners, func(err error) {
 		if err != nil {
 			w.t.Error(err)
@@ -62,6 +75,12 @@ func (w *heldWorld) setLearners(g raft.GroupID, learners ...raft.Member) {
 func (w *heldWorld) addLearner(g raft.GroupID) {
 	w.startOn(2, ReplicaSpec{Group: g, Replica: 2})
 	w.setLearners(g, raft.Member{Replica: 2, Node: 2})
+}
+
+// damageVoters damages both voters of group 2. They lose the same key, so that neither can repair the other.
+func (w *heldWorld) damageVoters() {
+	w.damage("unused", 1, 3)
+	w.idle(5 * time.Second)
 }
 
 // received returns the bytes of the snapshot that the learner of a group is receiving.
@@ -107,14 +126,18 @@ func TestAHeldSnapshotMakesWayAndContinues(t *testing.T) {
 	if w.catchUpBytes < 2*statestore.ChunkBytes/5 {
 		t.Errorf("%d bytes have followed the snapshot, want the two commands that were written during the hold", w.catchUpBytes)
 	}
+	if w.sendTime < 0 || w.sendTime > time.Second {
+		t.Errorf("the snapshot has taken %v, want the time without the hold", w.sendTime)
+	}
 }
 
 func TestAHeldSnapshotIsGivenUp(t *testing.T) {
 	const logKeepBytes = 8 << 20
 	for name, cause := range map[string]func(*heldWorld){
-		"long log":  func(w *heldWorld) { w.write(2, 5*logKeepBytes/statestore.ChunkBytes/2) },
-		"full disk": func(w *heldWorld) { w.nodes[1].host.SpareRoom(true) },
-		"long time": func(w *heldWorld) { w.now = w.now.Add(parkedTimeMax) },
+		"long log":     func(w *heldWorld) { w.write(2, 5*logKeepBytes/statestore.ChunkBytes/2) },
+		"full disk":    func(w *heldWorld) { w.nodes[1].host.SpareRoom(true) },
+		"pinned files": func(w *heldWorld) { w.pinsTooMuch = true },
+		"long time":    func(w *heldWorld) { w.now = w.now.Add(parkedTimeMax) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newHeldWorld(t, logKeepBytes)
@@ -142,4 +165,66 @@ func TestASnapshotEndsWhenItsLearnerLeaves(t *testing.T) {
 	delete(w.heldAt, 2)
 	w.idle(3 * time.Second)
 	w.wantLearner(2, 0, 0)
+}
+
+func TestAHeldSnapshotIsGivenUpForItsBacklog(t *testing.T) {
+	const commandsPerHold = backlogBytesFree / (statestore.ChunkBytes / 5) * 6 / 10
+	w := newHeldWorld(t, 0 /* logKeepBytes */)
+	w.heldAt[2] = 1
+	w.addLearner(2)
+	w.write(2, commandsPerHold)
+	w.idle(3 * time.Second)
+	w.wantLearner(2, statestore.ChunkBytes, 0)
+
+	w.heldAt[2] = statestore.ChunkBytes + 1
+	w.idle(time.Second)
+	w.wantLearner(2, 2*statestore.ChunkBytes, 0)
+	w.heldAt[2] = 0
+	w.write(2, commandsPerHold)
+	w.idle(3 * time.Second)
+	w.wantLearner(2, 0, 0)
+}
+
+func TestAHeldSnapshotEndsWithItsSender(t *testing.T) {
+	w := newHeldWorld(t, 0 /* logKeepBytes */)
+	w.heldAt[2] = 1
+	w.addLearner(2)
+	w.heldAt[2] = 0
+	host := w.nodes[1].host
+	if err := host.Remove(raft.ReplicaKey{Group: 2, Replica: 1}); err != nil {
+		t.Fatal(err)
+	}
+	w.idle(3 * time.Second)
+	w.wantLearner(2, 0, 0)
+	if s := host.snapshotSender; len(s.parked)+len(s.waiting)+len(s.marks) > 0 {
+		t.Errorf("%d snapshots are parked, %d wait, and %d replicas keep their logs", len(s.parked), len(s.waiting), len(s.marks))
+	}
+}
+
+func TestALearnerGetsTheLogInsteadOfASnapshot(t *testing.T) {
+	for name, cause := range map[string]func(*heldWorld){
+		"option is off":      func(w *heldWorld) { w.sendsLogs = true },
+		"voters are damaged": (*heldWorld).damageVoters,
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newHeldWorld(t, 0 /* logKeepBytes */)
+			// No snapshot can begin, so only the log can bring the commands.
+			w.heldAt[2] = 0
+			cause(w)
+			w.addLearner(2)
+			w.wantLearner(2, 0, heldCommands)
+
+			w.sendsLogs, w.heldAt[3] = false, 0
+			w.addLearner(3)
+			w.wantLearner(3, 0, 0)
+		})
+	}
+}
+
+func TestALearnerGetsTheLogIfItsLeaderIsDamagedLater(t *testing.T) {
+	w := newHeldWorld(t, 0 /* logKeepBytes */)
+	w.heldAt[2] = 0
+	w.addLearner(2)
+	w.damageVoters()
+	w.wantLearner(2, 0, heldCommands)
 }

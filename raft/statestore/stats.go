@@ -20,6 +20,9 @@ type Stats struct {
 	DebtBytes uint64
 	// BlobBytes is the size of the files with large values, and GarbageBytes the part of it that is no longer needed.
 	BlobBytes, GarbageBytes uint64
+	// PinnedBytes is the size of the files that compactions have replaced, but that a snapshot or an iterator still
+	// keeps. A snapshot of one replica keeps the files of all replicas.
+	PinnedBytes uint64
 	// Stalls counts how often Pebble has blocked all writes, and Stalled is the total time for which it has done so.
 	Stalls  uint64
 	Stalled time.Duration
@@ -108,6 +111,8 @@ func (g *gauges) current() Stats {
 func (g *gauges) listener() pebble.EventListener {
 	l := onTablesChanged(func() { wakeup.Send(g.changed) })
 	l.BlobFileRewriteEnd = func(pebble.BlobFileRewriteInfo) { wakeup.Send(g.changed) }
+	l.TableDeleted = func(pebble.TableDeleteInfo) { wakeup.Send(g.changed) }
+	l.BlobFileDeleted = func(pebble.BlobFileDeleteInfo) { wakeup.Send(g.changed) }
 	l.WriteStallBegin = func(pebble.WriteStallBeginInfo) { g.setStalled(true) }
 	l.WriteStallEnd = func() { g.setStalled(false) }
 	return l
@@ -145,6 +150,7 @@ func (g *gauges) update(m *pebble.Metrics) {
 	g.stats.DebtBytes = m.Compact.EstimatedDebt
 	g.stats.BlobBytes = m.BlobFiles.LiveSize
 	g.stats.GarbageBytes = uint64(garbageShare(m) * float64(m.BlobFiles.LiveSize))
+	g.stats.PinnedBytes = m.Table.ZombieSize + m.BlobFiles.ZombieSize
 	g.writeRate.Store(writeRateAt(g.stats.Depth, g.cores))
 }
 

@@ -131,7 +131,7 @@ var allowedImports = map[string][]string{
 	"node/internal/assignments":  {"api/flotilla/v1", "gossip", "internal/base/tick", "internal/base/wakeup", "raft", "raft/logstore", "raft/multiraft", "raft/transport", "shardctrler", "shardctrler/shardmap"},
 	"node/internal/clock":        {"internal/base/tick", "raft", "raft/transport"},
 	"node/internal/closure":      {"api/flotilla/v1", "internal/base/protocol", "internal/base/tick", "internal/base/wakeup", "internal/ops/report", "node/internal/clusterview", "raft", "shardctrler/shardmap"},
-	"node/internal/clusterview":  {"raft", "shardctrler", "shardctrler/shardmap"},
+	"node/internal/clusterview":  {"internal/base/protocol", "raft", "shardctrler", "shardctrler/shardmap"},
 	"node/internal/connpool":     {"internal/base/wire", "node/internal/clusterview", "node/internal/relay", "raft", "raft/transport"},
 	"node/internal/damagecheck":  {"api/flotilla/v1", "internal/base/filecheck", "node/internal/findings", "raft", "raft/multiraft", "raft/statestore", "shardctrler", "shardctrler/shardmap", "shardkv"},
 	"node/internal/diskspace":    {"internal/base/datadir", "internal/base/disk", "internal/base/tick", "node/internal/clusterview", "raft", "raft/logstore", "raft/multiraft", "raft/statestore", "raft/transport", "shardctrler/shardmap"},

@@ -216,6 +216,8 @@ func (n *node) openHost() {
 		IsHeld:       n.control.isReplicaHeld,
 		Limits:       w.profile.multiraftLimits(),
 		Timing:       w.profile.timing(),
+
+		SnapshotLearners: n.control.canHoldReplicas,
 	})
 	if err != nil {
 		w.fail("Assertion", "node %d: cannot open the host: %v", n.num, err)
@@ -260,6 +262,10 @@ func (ctl *control) shardCount() int {
 
 func (ctl *control) isMoveHeld(id uint64) bool {
 	return ctl.shardMap != nil && ctl.shardMap.Holds.HasMove(id)
+}
+
+func (ctl *control) canHoldReplicas() bool {
+	return ctl.shardMap != nil && ctl.shardMap.Level >= protocol.Level6
 }
 
 func (ctl *control) isReplicaHeld(key raft.ReplicaKey) bool {

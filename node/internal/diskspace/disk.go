@@ -52,6 +52,16 @@ func (d *Disk) Space() *disk.Space { return d.space }
 // Level returns how full the disk is.
 func (d *Disk) Level() disk.Level { return d.space.Level() }
 
+// pinnedDivisor limits the files that held snapshots keep to a part of the free space.
+const pinnedDivisor = 4
+
+// PinsTooMuch reports whether the files that only snapshots keep take too much of the disk. That is so long before the
+// disk is full. It is false if the free space is unknown.
+func (d *Disk) PinsTooMuch(states *statestore.Store) bool {
+	free, total := d.space.Size()
+	return total > 0 && states.Stats().PinnedBytes > free/pinnedDivisor
+}
+
 // StoresOpened is called when the stores are open. It refills the ballast for the next start, as
 // far as there is space.
 func (d *Disk) StoresOpened() {

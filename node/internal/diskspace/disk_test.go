@@ -85,6 +85,50 @@ func TestReclaimWhileTheLogWaits(t *testing.T) {
 	})
 }
 
+func TestASnapshotPinsTheFilesOfOtherGroups(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		must := func(err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		fs, quiet := vfs.NewMem(), slog.New(slog.DiscardHandler)
+		states, err := statestore.Open(statestore.Options{Dir: "state", FS: fs, Logger: quiet, OnFatal: func(err error) { t.Error(err) }})
+		must(err)
+		defer func() { must(states.Close()) }()
+		value := make([]byte, 1<<20)
+		rand.NewChaCha8([32]byte{}).Read(value)
+		sent, other := states.Replica(raft.ReplicaKey{Group: 2, Replica: 1}), states.Replica(raft.ReplicaKey{Group: 3, Replica: 1})
+		write := func(r *statestore.Replica, index raft.Index) {
+			b := r.NewBatch()
+			b.Set([]byte("k"), value)
+			b.SetApplied(index, 1, raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}}})
+			must(b.Commit())
+			must(states.Flush())
+		}
+		want := func(free uint64, isTooMuch bool) {
+			t.Helper()
+			time.Sleep(time.Minute)
+			d := &Disk{space: disk.NewSpace(&fixedSpaceFS{fs, free}, "", quiet)}
+			if d.PinsTooMuch(states) != isTooMuch {
+				t.Errorf("with %d bytes pinned and %d free, want PinsTooMuch to be %v", states.Stats().PinnedBytes, free, isTooMuch)
+			}
+		}
+		write(sent, 1)
+		write(other, 1)
+		snapshot, err := sent.Snapshot()
+		must(err)
+		for i := range raft.Index(16) {
+			write(other, i+2)
+		}
+		want(2<<20, true)
+		want(1<<30, false)
+		must(snapshot.Close())
+		want(2<<20, false)
+	})
+}
+
 // tableBytes returns the total size of the state store's tables and blob files.
 func tableBytes(t *testing.T, fs vfs.FS) (bytes int64) {
 	t.Helper()

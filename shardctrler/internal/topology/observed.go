@@ -101,6 +101,9 @@ type ObservedMember struct {
 	Stalled bool
 	// ReceivedBytes is how much of its snapshot a learner has received. Only plans from feature level 6 on may use it.
 	ReceivedBytes int64
+	// CatchingUp is true for a learner to which the leader is sending log entries, so it needs no snapshot. It is used
+	// from feature level 6 on.
+	CatchingUp bool
 	// Damaged is true if a part of the member's data is unreadable or wrong.
 	Damaged bool
 	// The field Unrepaired is how long the member has been damaged. It is 0 while a repair makes progress.

@@ -57,6 +57,9 @@ type Copy struct {
 	// Ending is true for a move that is past its first copy or is being cancelled, and for a learner that has caught up.
 	// Nothing holds such a copy. During a pause, a move that is being verified does not count as ending.
 	Ending bool
+	// CatchingUp is true for a learner that gets log entries instead of a snapshot. Nothing can hold it, but it counts
+	// toward the limits.
+	CatchingUp bool
 
 	// Wait is the reason why the copy does not run. It is Runs if the copy runs, or is about to.
 	Wait Wait
@@ -195,7 +198,7 @@ func compareCopies(a, b *Copy) int {
 // stage ranks how far a copy has come.
 func (c *Copy) stage() int {
 	switch {
-	case c.Ending:
+	case c.Ending, c.CatchingUp:
 		return 4
 	case c.Started && !c.Held:
 		return 3

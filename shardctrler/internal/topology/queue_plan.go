@@ -74,7 +74,7 @@ func (q *copyQueue) schedule() {
 	for i := range q.copies {
 		switch c := &q.copies[i]; {
 		case c.Ending:
-		case c.Urgency != UrgencyRepair && q.state.Holds.Pause.IsOn() && c.Wait != WaitsForCancellation:
+		case c.Urgency != UrgencyRepair && q.state.Holds.Pause.IsOn() && c.Wait != WaitsForCancellation && !c.CatchingUp:
 			c.waitFor(blocker{wait: WaitsForResume})
 		case c.Wait != Runs:
 		case c.Kind == ShardCopy:

@@ -194,7 +194,7 @@ func (q *replicaQueue) reasonToRemove(g Group, observed ObservedGroup, m Observe
 func (q *replicaQueue) collectLearner(g *queuedGroup, m ObservedMember, c Copy) {
 	g.learners = append(g.learners, m)
 	c.Group, c.Bytes, c.Replica, c.Node = g.ID, q.groupUse(g.ID).servedBytes, m.Replica, m.Node
-	c.Started, c.Ending = true, m.caughtUp()
+	c.Started, c.Ending, c.CatchingUp = true, m.caughtUp(), m.CatchingUp
 	c.Held = q.state.Holds.HasReplica(raft.ReplicaKey{Group: g.ID, Replica: m.Replica})
 	c.Wait = Runs
 	if c.Urgency != UrgencyRepair && !c.Ending {
@@ -216,7 +216,7 @@ func (q *replicaQueue) admit(c *Copy) {
 		c.waitFor(blocker{wait: WaitsForNode, node: c.Node})
 	case q.isFull(c.Node):
 		c.waitFor(blocker{wait: WaitsForDisk, node: c.Node})
-	default:
+	case !c.CatchingUp:
 		c.waitFor(q.limitFor(c, c.Node))
 	}
 	if c.Wait == Runs {

@@ -19,8 +19,9 @@ type slowFleet struct {
 	caughtUp map[raft.ReplicaKey]bool
 	ending   []OperationID
 	// received is how much each learner has written to its disk.
-	received  map[raft.ReplicaKey]int64
-	copiesMax uint64
+	received   map[raft.ReplicaKey]int64
+	copiesMax  uint64
+	catchingUp raft.ReplicaKey
 }
 
 func newSlowFleet(t *testing.T, nodes int, replicas, groups uint64) *slowFleet {
@@ -37,6 +38,7 @@ func (f *slowFleet) input() Observed {
 				g.Members[i].Lag = -1
 				g.Members[i].ReceivedBytes = f.received[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}]
 				o.Nodes[m.Node-1].Disk.Free -= uint64(g.Members[i].ReceivedBytes)
+				g.Members[i].CatchingUp = f.catchingUp == raft.ReplicaKey{Group: g.ID, Replica: m.Replica}
 			}
 		}
 	}
@@ -552,6 +554,22 @@ func TestAPauseHoldsAllButRepairs(t *testing.T) {
 	f.lose(5)
 	if running := copiesWhere(f.rest(), runs); len(running) == 0 || len(copiesWhere(running, isFor(UrgencyRepair))) < len(running) {
 		t.Errorf("%+v run, want repairs and nothing else", running)
+	}
+}
+
+func TestALearnerThatIsCatchingUpRunsDuringAPause(t *testing.T) {
+	f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 6 /* groups */)
+	f.mustOrder(DrainNode{Node: 6})
+	learner := copiesWhere(f.rest(), runs)[0]
+	f.mustOrder(PauseMoves{})
+	f.rest()
+	f.catchingUp = raft.ReplicaKey{Group: learner.Group, Replica: learner.Replica}
+	if running := copiesWhere(f.rest(), runs); len(running) != 1 || running[0].Group != learner.Group {
+		t.Fatalf("%+v run, want only the learner of group %d", running, learner.Group)
+	}
+	f.catchingUp = raft.ReplicaKey{}
+	if running := copiesWhere(f.rest(), runs); len(running) > 0 {
+		t.Errorf("%+v run, although the learner needs a snapshot again", running)
 	}
 }
 

@@ -70,7 +70,7 @@ func (c *codec) scene(s *State, o *Observed) {
 			c.fields(&s.Policy.Hash, &o.CopiesMax)
 			codeNumbers(c, &o.Ending)
 			c.holds(&s.Holds)
-			c.receivedBytes(o)
+			c.learnerProgress(o)
 		}
 		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)
@@ -175,12 +175,12 @@ func (c *codec) damage(o *Observed) {
 	}
 }
 
-// receivedBytes writes or reads the progress of the learners, which feature level 6 adds.
-func (c *codec) receivedBytes(o *Observed) {
+// learnerProgress writes or reads the progress of the learners, which feature level 6 adds.
+func (c *codec) learnerProgress(o *Observed) {
 	for _, g := range o.Groups {
 		for i := range g.Members {
 			if g.Members[i].Learner {
-				c.fields(&g.Members[i].ReceivedBytes)
+				c.fields(&g.Members[i].ReceivedBytes, &g.Members[i].CatchingUp)
 			}
 		}
 	}
