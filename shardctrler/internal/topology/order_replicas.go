@@ -114,7 +114,8 @@ func (c Commit) checkPlacement(s *State, o Operation) error {
 }
 
 // MoveReplica moves the replica of a group from one node to another, and pins it there. If the group has a voter on the
-// node To and none on the node From, it only pins that voter. Its result is nil.
+// node To and none on the node From, it only pins that voter. It ends an earlier order that wants the opposite, so
+// swapping From and To undoes a move that has not ended. Its result is nil.
 type MoveReplica struct {
 	Group    raft.GroupID
 	From, To raft.NodeID
@@ -145,6 +146,8 @@ func (c MoveReplica) check(s *State) error {
 		return Stalef("node %d is being drained, and takes no replicas", c.To)
 	case hasVoter(g, c.To) && hasVoter(g, c.From):
 		return Stalef("node %d has a replica of group %d already; the members (replica@node) are %s", c.To, g.ID, membersText(g.Members))
+	case hasVoter(g, c.To) && c.isTargetLeaving(s):
+		return Stalef("node %d is just giving up its replica of group %d: try again in a few seconds", c.To, g.ID)
 	case hasVoter(g, c.To), isPending && pending.From == c.From && pending.Node == c.To:
 		return nil
 	case !hasVoter(g, c.From):
@@ -156,6 +159,13 @@ func (c MoveReplica) check(s *State) error {
 			g.ID, pending.From, pending.Node, g.ID)
 	}
 	return c.checkZones(newPlanner(s, Observed{}), g)
+}
+
+// isTargetLeaving reports whether a pending operation removes the replica on the node To. Nothing can stop that anymore.
+func (c MoveReplica) isTargetLeaving(s *State) bool {
+	pending, _ := s.PendingFor(c.Group)
+	change, isChange := pending.Body.(ChangeMembership)
+	return isChange && !hasVoter(Group{Members: change.Members}, c.To)
 }
 
 // checkZones refuses a move that the planner would have to undo for the sake of the zones.
@@ -187,8 +197,9 @@ func (c MoveReplica) applyTo(d *draft) any {
 		return nil
 	}
 	after := before.withoutPins(g, func(old ReplicaPin) bool {
-		isReplaced := pin.Pending && (old.Pending || old.Node == c.From)
-		return old.Node == c.To || isReplaced
+		isReplaced := pin.Pending && old.Pending
+		isContradicted := old.Node == c.From || (old.Pending && old.From == c.To)
+		return old.Node == c.To || isReplaced || isContradicted
 	})
 	after.Pins = append(after.Pins, pin)
 	after.store(d, before)
@@ -236,8 +247,8 @@ func (x *Explanation) addPins(p Placement) {
 		if pin.Pending {
 			x.addFact("an operator wants its replica on node %d to move to node %d", pin.From, pin.Node)
 		} else {
-			x.addFact("an operator moved its replica from node %d to node %d: balancing leaves it there until `flotilla group unpin %d`",
-				pin.From, pin.Node, p.Group)
+			x.addFact("an operator wants its replica on node %d instead of node %d: balancing leaves it there until `flotilla group unpin %d`",
+				pin.Node, pin.From, p.Group)
 		}
 	}
 }

@@ -313,6 +313,30 @@ func TestAnUndoneReplicaOrderReplacesNobody(t *testing.T) {
 	}
 }
 
+func TestAReversedReplicaOrderEndsTheMove(t *testing.T) {
+	f := newOrdersFleet(t, 6, "a")
+	order, before := f.replicaOrder(2, true), f.groupNodes(2)
+	f.distort = slowLearners
+	f.mustOrder(order)
+	f.settle()
+	f.mustOrderTwice(MoveReplica{Group: 2, From: order.To, To: order.From})
+	f.distort = func(*Observed) {}
+	f.settle()
+	want := []ReplicaPin{{Node: order.From, From: order.To}}
+	if got, pins := f.groupNodes(2), f.state.placement(2).Pins; !slices.Equal(got, before) || !slices.Equal(pins, want) {
+		t.Errorf("the group is on the nodes %v with the pins %+v; want %v and %+v", got, pins, before, want)
+	}
+}
+
+func TestAReplicaThatIsLeavingCannotBePinned(t *testing.T) {
+	f := newOrdersFleet(t, 6, "a")
+	order := f.replicaOrder(2, true)
+	g, _ := f.state.Group(2)
+	staying := slices.DeleteFunc(slices.Clone(g.Members), func(m shardmap.Member) bool { return m.Node == order.From })
+	f.apply(Commit{Operations: []Operation{{Body: ChangeMembership{Group: 2, Epoch: g.Epoch, Members: staying}}}})
+	f.mustRefuse(MoveReplica{Group: 2, From: order.To, To: order.From}, "just giving up its replica")
+}
+
 // An order whose target is down delays no repair, and is carried out when the target is back.
 func TestAReplicaOrderWaitsForItsTarget(t *testing.T) {
 	f := newOrdersFleet(t, 9, "a")
