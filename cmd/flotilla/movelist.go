@@ -178,6 +178,9 @@ func (c listedCopy) route() (subject, from, to string) {
 
 func (c listedCopy) bytesText() string {
 	if m := c.move; m != nil && (m.BytesDone >= 0 || m.BytesTotal >= 0) {
+		if c.Stage == flotillav1.QueuedCopy_STAGE_WAITING {
+			return moveProgress(m)
+		}
 		return moveProgress(m) + rateText(m, time.Now())
 	}
 	switch {

@@ -46,10 +46,19 @@ you run "flotilla group unpin", or if TO is drained or lost.
 		g.pursue(goal.Replica(group, from.Id, to.Id))
 		change := &flotillav1.ChangeClusterRequest_MoveReplica{MoveReplica: &flotillav1.MoveReplica{Group: group, FromNode: from.Id, ToNode: to.Id}}
 		return changeCluster(c, g, &flotillav1.ChangeClusterRequest{Change: change, DryRun: *dryRun}, func(*flotillav1.ChangeClusterResponse) string {
+			if hasVotingReplica(m, group, to.Id) {
+				return fmt.Sprintf("nothing moves: group %d has a replica on node %d (%s), which is pinned there, and none on node %d (%s)",
+					group, to.Id, to.Name, from.Id, from.Name)
+			}
 			return fmt.Sprintf("a replica of group %d is pinned to node %d (%s) instead of node %d (%s)", group, to.Id, to.Name, from.Id, from.Name)
 		})
 	}
 	return asOrder(g, move, "the replica has moved")
+}
+
+// hasVotingReplica reports whether a group has a voter on a node.
+func hasVotingReplica(m *flotillav1.ShardMap, group, node uint64) bool {
+	return slices.ContainsFunc(m.Groups, func(g *flotillav1.Group) bool { return g.Id == group && goal.HasVoter(g, node) })
 }
 
 func newUnpinReplicasCommand(g *globals) *cobra.Command {

@@ -63,7 +63,7 @@ func TestTheQueue(t *testing.T) {
 	paused := withQueue()
 	paused.Queue.Pause = console.Hold{Since: nowMs - 5*minute, Until: nowMs + 55*minute, User: hostileName}
 	s.set(paused)
-	p.waitText("#problems", "Moves are paused for another 55 min", "by "+hostileName, "flotilla move resume")
+	p.waitText("#problems", "Moves are paused for another 55 min", "by the user "+hostileName, "flotilla move resume")
 	p.waitText("#moves-say", "paused, ")
 	p.useDarkMode()
 	p.screenshot("queue-paused-dark")

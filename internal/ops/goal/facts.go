@@ -82,7 +82,8 @@ func (f Facts) withoutLeader(groups []uint64) []uint64 {
 	return slices.DeleteFunc(slices.Clone(groups), func(id uint64) bool { return leaders[id] != 0 })
 }
 
-func hasVoter(g *flotillav1.Group, node uint64) bool {
+// HasVoter reports whether a group has a voter on a node.
+func HasVoter(g *flotillav1.Group, node uint64) bool {
 	return slices.ContainsFunc(g.GetMembers(), func(m *flotillav1.GroupMember) bool { return m.NodeId == node && !m.Learner })
 }
 

@@ -194,7 +194,7 @@ func Replica(group, from, to uint64) Goal {
 		g := f.group(group)
 		isOrdered := func(m *flotillav1.MoveReplica) bool { return m.Group == group && m.FromNode == from && m.ToNode == to }
 		switch {
-		case hasVoter(g, to) && !hasVoter(g, from):
+		case HasVoter(g, to) && !HasVoter(g, from):
 			return Progress{Text: fmt.Sprintf("the replica of group %d is on node %d", group, to)}
 		case !slices.ContainsFunc(f.Config.GetPins().GetMoving(), isOrdered):
 			return Progress{Undone: fmt.Sprintf("the replica of group %d no longer moves from node %d to node %d: "+

@@ -33,7 +33,7 @@ func holdOf(p *flotillav1.HoldPeriod, now time.Time, state, effect string) *Hold
 	}
 	h := &Hold{Since: time.UnixMilli(p.SinceMs).UTC().Format(time.RFC3339), User: p.User}
 	if p.User != "" {
-		state += " by " + Printable(p.User)
+		state += " by the user " + Printable(p.User)
 	}
 	if p.UntilMs == 0 {
 		h.Text = state + " since " + h.Since + ": " + effect + " until flotilla move resume"

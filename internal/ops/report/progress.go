@@ -80,7 +80,7 @@ func copyProgress(reported *flotillav1.CopyProgress, isPaused bool) *Progress {
 	case reported.Activity == flotillav1.CopyProgress_ACTIVITY_REPEATING:
 		p.Text += ", repeating a copy that has failed"
 	case reported.Paused && idle >= pauseShownAfter:
-		p.Text += ", which the planner begins after a pause"
+		p.Text += ", which the planner begins after a short wait"
 	case idle >= idleShownAfter:
 		p.Text += ", nothing copied for " + RoughDuration(idle)
 	case p.BytesPerS > 0 && reported.Underestimated:

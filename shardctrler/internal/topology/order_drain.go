@@ -48,7 +48,7 @@ func (c DrainNodes) withoutFulfilled(s *State) (DrainNodes, error) {
 			return rest, Invalidf("node %d is named twice, or out of order", id)
 		case n.Drain != c.Back:
 		case !c.Back && n.State == shardmap.NodeDown:
-			return rest, Stalef("node %d is down and cannot be drained. If it is lost for good, remove it with `flotilla node remove %s`", id, n.Name)
+			return rest, Stalef("node %d is down and cannot be drained. Start it, or if it is lost for good, remove it with `flotilla node remove %s`", id, n.Name)
 		default:
 			rest.Nodes = append(rest.Nodes, id)
 		}

@@ -290,7 +290,7 @@ func (f *future) settleReplicas() (Obstacle, bool) {
 			}
 		}
 	}
-	return Obstacle{ObstacleBusy, "settling", "the planner waits for a new leader, or for a replica to catch up"}, isDifferent
+	return Obstacle{ObstacleBusy, "settling", "the planner lets new leaders and replicas settle"}, isDifferent
 }
 
 func (f *future) endJoinWait() (Obstacle, bool) {

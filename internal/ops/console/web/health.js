@@ -42,7 +42,7 @@ function holds({queue: {pause, cancellation}, now}) {
   const view = (verb, {since, until, user}) => h('div', {'data-key': verb, class: 'hold'},
     h('p', {}, sign('paused'), h('b', {}, `Moves are ${verb}`),
       until ? ` for another ${span(until - now)}.` : ' until an operator resumes them.',
-      ` Since ${moment(since, now)}${user ? `, by ${user}` : ''}. Repairs continue.`),
+      ` Since ${moment(since, now)}${user ? `, by the user ${user}` : ''}. Repairs continue.`),
     command('flotilla move resume'));
   return [pause && view('paused', pause), cancellation && view('cancelled', cancellation)];
 }
