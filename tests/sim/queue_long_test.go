@@ -400,7 +400,9 @@ func (b *badDay) checkLasting(broken map[string]string) {
 	for _, rule := range slices.Sorted(maps.Keys(since)) {
 		if b.now-max(since[rule], b.changedAt) > reactWithin {
 			s := b.state()
-			b.fail("Queue", "%s: %s\nlast events: %+v", rule, broken[rule], s.Events[max(0, len(s.Events)-10):])
+			outlook, _ := b.outlook()
+			b.fail("Queue", "%s: %s\ngroups: %+v\npending: %+v\noutlook: %+v\nlast events: %+v",
+				rule, broken[rule], s.Groups, s.Operations, outlook, s.Events[max(0, len(s.Events)-25):])
 		}
 	}
 }
