@@ -92,7 +92,7 @@ func runBadDay(t *testing.T, seed uint64) (heldChecks, repairChecks int) {
 	b := &badDay{growth: newGrowth(t, seed, 32 /* shards */), ranFor: make(map[copyID]time.Duration), brokenSince: make(map[string]time.Duration)}
 	b.join(3)
 	b.waitBalanced()
-	b.hardware.editReport, b.hardware.dropsPull = b.addLag, b.dropsPull
+	b.hardware.editReport, b.hardware.dropsPull = b.editReport, b.dropsPull
 	b.every(func() time.Duration { return queueCheckEvery }, b.check)
 	for range 2 {
 		b.hardware.copiesMax = []uint64{0, 0, 2, 5}[b.rng.IntN(4)]
@@ -156,15 +156,14 @@ func (b *badDay) act() {
 	}
 }
 
-// changeConfigLeader lets the leader of the config group crash, or hand over. No node crashes often enough to be put on
-// probation, which would make the planner wait for minutes.
+// changeConfigLeader lets the leader of the config group crash, or hand over.
 func (b *badDay) changeConfigLeader() {
 	leader := b.leader(raft.ConfigGroup)
 	if leader == nil {
 		return
 	}
 	b.changed()
-	if len(leader.crashes) == 0 && b.chance(50) {
+	if b.chance(30) {
 		leader.crash()
 		b.advance(time.Second)
 		leader.restartIfDown()
@@ -225,6 +224,13 @@ func (b *badDay) outlook() (shardctrler.Outlook, bool) {
 		return shardctrler.Outlook{}, false
 	}
 	return leader.control.leaderTerm.reconciler.Outlook(leader.control.machine.State()), true
+}
+
+// editReport hides the crashes from the planner. Otherwise it would put nodes on probation, wait for minutes, and repair
+// the groups of nodes that still run.
+func (b *badDay) editReport(r *flotillav1.NodeReport) {
+	r.Failures = nil
+	b.addLag(r)
 }
 
 // addLag makes each learner lag until its copy has run for long enough. The lag shrinks while the copy runs.
