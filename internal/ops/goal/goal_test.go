@@ -217,3 +217,20 @@ func TestFailingDryRunsBecomeRare(t *testing.T) {
 		t.Errorf("got %d dry runs in an hour, want a few", count)
 	}
 }
+
+func TestAStandstillTakesLongerWithMoreData(t *testing.T) {
+	for _, c := range []struct {
+		idle      time.Duration
+		leftBytes uint64
+		want      bool
+	}{
+		{9 * time.Minute, 1 << 20, false},
+		{10 * time.Minute, 1 << 20, true},
+		{time.Hour, 100 << 30, false},
+		{3 * time.Hour, 100 << 30, true},
+	} {
+		if got := isStandstill(&flotillav1.CopyProgress{IdleMs: c.idle.Milliseconds(), LeftBytes: c.leftBytes}); got != c.want {
+			t.Errorf("after %v with %d bytes left, got %v, want %v", c.idle, c.leftBytes, got, c.want)
+		}
+	}
+}

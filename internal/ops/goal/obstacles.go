@@ -15,6 +15,16 @@ import (
 // standstillMax is how long all copies may make no progress before that counts as an obstacle.
 const standstillMax = 10 * time.Minute
 
+// rereadBytesPerSecond is a low estimate of how fast a node compares data, or sends it again after a copy was given up.
+const rereadBytesPerSecond = 10 << 20
+
+// isStandstill reports whether the copies have made no progress for too long. Comparing a group before its copy shows no
+// progress, and neither does repeating a copy. Both take longer with more data.
+func isStandstill(p *flotillav1.CopyProgress) bool {
+	rereadSeconds := int64((p.GetDoneBytes() + p.GetLeftBytes()) / rereadBytesPerSecond)
+	return p.GetIdleMs() >= max(standstillMax.Milliseconds(), 1000*rereadSeconds)
+}
+
 // hindrance is something that keeps a goal from being reached.
 type hindrance struct {
 	// text is empty if nothing does.
@@ -100,8 +110,8 @@ func (g Goal) standstill(f Facts, p Progress) string {
 			return c.Text
 		}
 	}
-	if f.Status.GetProgress().GetIdleMs() >= standstillMax.Milliseconds() {
-		return fmt.Sprintf("no copy has made progress for %v; see flotilla move list", standstillMax)
+	if isStandstill(f.Status.GetProgress()) {
+		return fmt.Sprintf("no copy has made progress for at least %v; see flotilla move list", standstillMax)
 	}
 	return ""
 }
