@@ -443,7 +443,9 @@ func (n *node) askReports(leadership *leaderTerm) {
 			}
 			report := shardctrler.Report(peer.id, shardctrler.OverMultiraft(peer.host), peer.kv, new(flotillav1.GetNodeReportRequest))
 			report.Ready = true
-			report.Failures = peer.failures()
+			if w.hardware == nil || !w.hardware.hidesCrashes {
+				report.Failures = peer.failures()
+			}
 			if w.hardware != nil && peer.control.shardMap != nil {
 				w.hardware.fillReport(peer, report)
 			}

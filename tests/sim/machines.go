@@ -19,6 +19,8 @@ type fakeHardware struct {
 
 	// copiesMax is the number of copies that the reconciler is told to run, or 0 for the default.
 	copiesMax uint64
+	// hidesCrashes is true if the nodes do not report their crashes.
+	hidesCrashes bool
 	// editReport and dropsPull may be nil. They make copies slow, by changing what the nodes report about learners, and
 	// by losing the requests of moves.
 	editReport func(*flotillav1.NodeReport)

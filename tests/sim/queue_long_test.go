@@ -92,7 +92,9 @@ func runBadDay(t *testing.T, seed uint64) (heldChecks, repairChecks int) {
 	b := &badDay{growth: newGrowth(t, seed, 32 /* shards */), ranFor: make(map[copyID]time.Duration), brokenSince: make(map[string]time.Duration)}
 	b.join(3)
 	b.waitBalanced()
-	b.hardware.editReport, b.hardware.dropsPull = b.editReport, b.dropsPull
+	b.hardware.editReport, b.hardware.dropsPull = b.addLag, b.dropsPull
+	// Otherwise the planner would put nodes on probation, wait for minutes, and repair the groups of nodes that still run.
+	b.hardware.hidesCrashes = true
 	b.every(func() time.Duration { return queueCheckEvery }, b.check)
 	for range 2 {
 		b.hardware.copiesMax = []uint64{0, 0, 2, 5}[b.rng.IntN(4)]
@@ -224,13 +226,6 @@ func (b *badDay) outlook() (shardctrler.Outlook, bool) {
 		return shardctrler.Outlook{}, false
 	}
 	return leader.control.leaderTerm.reconciler.Outlook(leader.control.machine.State()), true
-}
-
-// editReport hides the crashes from the planner. Otherwise it would put nodes on probation, wait for minutes, and repair
-// the groups of nodes that still run.
-func (b *badDay) editReport(r *flotillav1.NodeReport) {
-	r.Failures = nil
-	b.addLag(r)
 }
 
 // addLag makes each learner lag until its copy has run for long enough. The lag shrinks while the copy runs.
