@@ -188,6 +188,7 @@ func (b *badDay) loseNode() {
 
 // endDay checks that every wait ends: first with the orders that stand, and then when nothing holds the copies back.
 func (b *badDay) endDay() {
+	defer b.spareLeaders()()
 	b.waitUntil("the planner has finished, or says what holds it up", func() bool {
 		outlook, isKnown := b.outlook()
 		return isKnown && (outlook.Has(shardctrler.ObstacleHeld) || !outlook.Has(shardctrler.ObstacleBusy))
@@ -211,7 +212,15 @@ func (b *badDay) endDay() {
 	b.advance(stillFor)
 }
 
+// spareLeaders suspends the faults that are aimed at leaders, because the planner is not done while leaders keep changing.
+func (b *badDay) spareLeaders() (resume func()) {
+	rate := b.txns.leaderFaultRate
+	b.txns.leaderFaultRate = 0
+	return func() { b.txns.leaderFaultRate = rate }
+}
+
 func (b *badDay) waitBalanced() {
+	defer b.spareLeaders()()
 	b.advance(reactWithin)
 	b.waitUntil("the cluster is balanced", func() bool {
 		outlook, isKnown := b.outlook()
