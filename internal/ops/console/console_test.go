@@ -199,7 +199,7 @@ func TestKeyNames(t *testing.T) {
 // TestReload checks that a reloaded page gets the loads at once, although not every poll requests them.
 func TestReload(t *testing.T) {
 	cluster := new(fakeCluster)
-	options := Options{Cluster: cluster, NewObserver: func() Observer { return cluster }, Map: func() *shardmap.Map { return nil }}
+	options := Options{Cluster: cluster, Copies: cluster, NewObserver: func() Observer { return cluster }, Map: func() *shardmap.Map { return nil }}
 	for range 2 {
 		if s := newObserver(options).poll(t.Context(), new(State)); len(s.Loads) != 1 {
 			t.Errorf("got the loads %v, want one", s.Loads)
