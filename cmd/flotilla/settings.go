@@ -50,7 +50,8 @@ and does not wait for the copies that follow from it, unless you use --wait.
   replace-after  How long a node must be down before its replicas are rebuilt on
                  other nodes, such as 30m.
   balancing      off: shards, replicas and leaders move only for repairs and for
-                 your commands. Copies that are already planned continue.
+                 your commands. Running copies continue, and the planner's
+                 moves that have not begun are withdrawn.
   leader-zone    The zone for the leaders of groups, or any. Each group gets a
                  replica there.
   rights-timeout A node that has not reached the config group for this long, such
