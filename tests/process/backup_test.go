@@ -109,7 +109,7 @@ func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, writers []*
 	archive.Terminate(wait.Deadline)
 	stop()
 	running.Wait()
-	t.Logf("%d kills, %d moves; written: %v", kills, finishMoves(c), writers)
+	t.Logf("%d kills, %d moves; written: %v", kills, finishMoves(t, c), writers)
 	return names
 }
 

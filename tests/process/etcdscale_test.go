@@ -270,7 +270,7 @@ func disturbEtcds(t *testing.T, c *processes.Cluster, movedTenants []*tenant, be
 			moves++
 		}
 	}
-	c.MustRun("move", "wait")
+	finishMoves(t, c)
 	return memoryBytesMax
 }
 

@@ -114,7 +114,7 @@ func TestIncrementsThroughEverything(t *testing.T) {
 	if sum != ackedCount.Load() || sum < total {
 		t.Errorf("%d increments were made, the counters hold %d", ackedCount.Load(), sum)
 	}
-	moves := finishMoves(c)
+	moves := finishMoves(t, c)
 	t.Logf("%d increments in %v: %d connections cut, %d kills, %d moves", sum, took.Round(time.Second), connCutter.cuts.Load(), kills, moves)
 	if moves < movesMin || kills == 0 || connCutter.cuts.Load() < cutsMin {
 		t.Error("too few moves, kills or cut connections for a meaningful test")

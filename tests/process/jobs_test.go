@@ -100,7 +100,7 @@ func TestJobs(t *testing.T) {
 			r.run(q, stop)
 			disturbing.Wait()
 			r.check(q)
-			if moves := finishMoves(c); moves == 0 && *moveEvery > 0 {
+			if moves := finishMoves(t, c); moves == 0 && *moveEvery > 0 {
 				t.Error("no shard has moved")
 			}
 		})

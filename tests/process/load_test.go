@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -26,8 +27,8 @@ func killAndRestart(ctx context.Context, c *processes.Cluster) {
 }
 
 // moveRandomly keeps moving the shard of key(i), for a random i below shards, to one of the groups 2 to 5, until ctx
-// ends. shards is the cluster's number of shards. It ignores refusals, which occur if a move is in progress or a group
-// has no leader.
+// ends. shards is the cluster's number of shards. It ignores refusals, which occur if a group has no leader. An order
+// cancels a move of its shard that is still in progress.
 func moveRandomly(ctx context.Context, c *processes.Cluster, interval time.Duration, shards int, key func(int) string) {
 	for pause(ctx, interval) {
 		shard := shardmap.Shard([]byte(key(rand.IntN(shards))), shards)
@@ -36,7 +37,11 @@ func moveRandomly(ctx context.Context, c *processes.Cluster, interval time.Durat
 }
 
 // finishMoves waits for all shard moves to finish, and returns the number of verified moves.
-func finishMoves(c *processes.Cluster) int {
+func finishMoves(t *testing.T, c *processes.Cluster) int {
+	// The wait fails if it meets a move that a later order has cancelled. The move for that order then follows.
+	if _, stderr, code := c.Run("move", "wait"); code != 0 && !strings.Contains(stderr, "it is cancelled") {
+		t.Fatalf("flotilla move wait: exit %d: %s", code, stderr)
+	}
 	c.MustRun("move", "wait")
 	return verifiedMoves(c)
 }

@@ -85,7 +85,7 @@ func TestOnceThroughEverything(t *testing.T) {
 	took := time.Since(began)
 	stop()
 	disturbing.Wait()
-	moves := finishMoves(c)
+	moves := finishMoves(t, c)
 	sum, rdb := int64(0), c.Redis(0)
 	for i := range counters {
 		n, err := rdb.Get(t.Context(), counterKey(i)).Int64()
