@@ -123,7 +123,7 @@ func (s *checkpointService) Read(ctx context.Context, req *flotillav1.ReadCheckp
 		}
 		// Count at most the size of one snapshot chunk against the rate limit.
 		// Otherwise a huge record at a low rate would make the caller time out.
-		return s.t.snapshotsOut.bucket.wait(ctx, s.t.opts.Clock(), int(min(piece.Bytes, SnapshotChunkBytesMax)))
+		return s.t.snapshotsOut.rate.wait(ctx, s.t.opts.Clock(), int(min(piece.Bytes, SnapshotChunkBytesMax)))
 	})
 	resp := &flotillav1.CheckpointPiece{
 		Status: uint32(piece.Status), Next: piece.Next, Digest: piece.Digest, Bytes: piece.Bytes,

@@ -45,15 +45,20 @@ func TestAHeldSnapshotLeavesItsSlotToAnother(t *testing.T) {
 	})
 }
 
-func TestChargedBytesDelaySnapshotsOnlyForAWhile(t *testing.T) {
-	b, now := newBucket(1000), time.Unix(1000, 0)
-	for _, test := range []struct {
-		bytes int
-		want  time.Duration
-	}{{2100, 2 * time.Second}, {1 << 30, chargedDebtMax}} {
-		b.charge(now, test.bytes)
-		if got, _ := b.take(now, 0); got != test.want {
-			t.Errorf("after %d bytes a snapshot waits %v, want %v", test.bytes, got, test.want)
+func TestASnapshotKeepsItsShareBesideACatchUp(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		a := startNode(t, nodeSpec{id: 1, editOptions: func(o *Options) { o.Limits.SnapshotBytesPerSecond = 1 << 20 }})
+		b := startNode(t, nodeSpec{id: 2})
+		introduce(t, a, b)
+		b.acceptSnapshots()
+		next, _ := chunkSource(4 /* count */, 64<<10 /* size */)
+		start := time.Now()
+		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
+			a.CountAgainstSnapshots(1 << 30)
+			return next()
+		})
+		if took := time.Since(start); err != nil || took < 2500*time.Millisecond || took > 3*time.Second {
+			t.Errorf("256 KiB at a tenth of 1 MiB/s took %v, want 2.5 s; the error is %v", took, err)
 		}
-	}
+	})
 }

@@ -40,29 +40,29 @@ type SnapshotHeader struct {
 // snapshotSender holds the state that all outgoing snapshots share.
 type snapshotSender struct {
 	// slots is a semaphore that limits the concurrent transfers.
-	slots  chan struct{}
-	bucket *bucket
+	slots chan struct{}
+	rate  *snapshotRate
 	// lastTransferID is the ID of the latest transfer.
 	lastTransferID atomic.Uint64
 }
 
 func newSnapshotSender(t *Transport) *snapshotSender {
 	return &snapshotSender{
-		slots:  make(chan struct{}, t.opts.Limits.SnapshotSendsMax),
-		bucket: newBucket(t.opts.Limits.SnapshotBytesPerSecond),
+		slots: make(chan struct{}, t.opts.Limits.SnapshotSendsMax),
+		rate:  newSnapshotRate(t.opts.Limits.SnapshotBytesPerSecond),
 	}
 }
 
 // SetSnapshotRate overrides Limits.SnapshotBytesPerSecond, including for snapshots in progress. 0 restores the
 // configured limit.
 func (t *Transport) SetSnapshotRate(bytesPerSecond int) {
-	t.snapshotsOut.bucket.setRate(cmp.Or(bytesPerSecond, t.opts.Limits.SnapshotBytesPerSecond))
+	t.snapshotsOut.rate.set(cmp.Or(bytesPerSecond, t.opts.Limits.SnapshotBytesPerSecond))
 }
 
 // CountAgainstSnapshots counts bytes that were sent without waiting, such as the entries that follow a snapshot.
-// Snapshots wait in their place, but for a few seconds at most.
+// Snapshots wait in their place, but keep at least a tenth of the rate.
 func (t *Transport) CountAgainstSnapshots(bytes int) {
-	t.snapshotsOut.bucket.charge(t.opts.Clock(), bytes)
+	t.snapshotsOut.rate.charge(t.opts.Clock(), bytes)
 }
 
 // SendSnapshot streams a snapshot to a node. It returns nil when the node has installed it. The function nextChunk
@@ -252,7 +252,7 @@ func (s *outgoingTransfer) sendChunk(ctx context.Context, stream snapshotClient,
 	s.t.counters.snapshotBytesSent.Add(uint64(len(c.data)))
 	if len(c.data) > 0 {
 		// The only error is that of ctx, which the caller's loop will notice.
-		_ = s.t.snapshotsOut.bucket.wait(ctx, s.t.opts.Clock(), len(c.data))
+		_ = s.t.snapshotsOut.rate.wait(ctx, s.t.opts.Clock(), len(c.data))
 	}
 	return nil
 }

@@ -470,31 +470,6 @@ func TestSnapshotHelloRefused(t *testing.T) {
 	})
 }
 
-func TestBucketHoldsTheRate(t *testing.T) {
-	b := newBucket(1000 /* bytesPerSecond */)
-	now := time.Unix(1000, 0)
-	var total time.Duration
-	for range 50 {
-		wait, _ := b.take(now, 100)
-		total += wait
-		now = now.Add(wait)
-	}
-	// 5,000 bytes at 1,000 per second take 5 s, minus the initial burst.
-	if total < 4800*time.Millisecond || total > 5*time.Second {
-		t.Errorf("5,000 bytes at 1,000/s took %v, want about 5 s", total)
-	}
-	now = now.Add(time.Hour)
-	if wait, _ := b.take(now, 100); wait != 0 {
-		t.Errorf("after an idle hour the wait is %v, want none", wait)
-	}
-	if wait, _ := b.take(now, 1000); wait < 900*time.Millisecond {
-		t.Errorf("the bucket has saved up more than its burst: the wait is only %v", wait)
-	}
-	if wait, _ := newBucket(-1).take(now, 1<<30); wait != 0 {
-		t.Errorf("without a limit the wait is %v, want none", wait)
-	}
-}
-
 func TestSnapshotRate(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		a := startNode(t, nodeSpec{id: 1, editOptions: func(o *Options) { o.Limits.SnapshotBytesPerSecond = 1 << 20 }})

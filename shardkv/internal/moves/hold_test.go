@@ -5,6 +5,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/copyrate"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -164,7 +165,7 @@ func TestChangesNeverWaitButCountAgainstTheRate(t *testing.T) {
 			c.fetchChanges(t)
 			want := time.Second
 			if level >= protocol.Level6 {
-				want = min(time.Duration(1+page)*time.Second, changesDebtMax)
+				want = min(time.Duration(1+page)*time.Second, copyrate.DebtMax)
 			}
 			if got := c.fetch(2, machine.Import{}); got != want {
 				t.Fatalf("level %d: after %d pages of changes, another copy waits %v, want %v", level, page, got, want)
@@ -184,7 +185,7 @@ func TestChangesLeaveOtherCopiesAShareOfTheRate(t *testing.T) {
 		}
 		c.now = c.now.Add(time.Second)
 	}
-	if want := seconds / copyShareDivisor; pages != want {
+	if want := seconds / copyrate.ShareDivisor; pages != want {
 		t.Errorf("the other copy got %d pages, want %d", pages, want)
 	}
 }

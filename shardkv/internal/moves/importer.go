@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/copyrate"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -76,9 +77,9 @@ type Importer struct {
 	retryAt time.Time
 
 	// ownPace limits the copy rate of this import.
-	ownPace pace
+	ownPace copyrate.Limiter
 	// sharedPace limits all imports of the node together. It replaces ownPace if it is not nil and has a rate.
-	sharedPace *pace
+	sharedPace *copyrate.Limiter
 
 	// firstPageAt is when the first page arrived, or zero before that. The cooldown is computed from it. It is moved
 	// forward by the time that the source spends comparing its replicas, so that this time does not count.
@@ -221,7 +222,7 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 		v.phase = comparingPages
 		v.comparison.position = target.Import.ComparePosition
 		v.page = nil
-		v.ownPace = pace{}
+		v.ownPace = copyrate.Limiter{}
 		v.cancelRefused = false
 	}
 	page := v.page
@@ -278,7 +279,7 @@ func (v *Importer) ask(target Target, want flotillav1.PullRequest_Want, position
 
 // askForCopy asks for the next page of the source's copy, unless that would exceed the rate.
 func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Action {
-	if next := v.pace().nextPageAt(); now.Before(next) {
+	if next := v.pace().NextAt(); now.Before(next) {
 		return Action{Delay: next.Sub(now)}
 	}
 	return v.ask(target, flotillav1.PullRequest_WANT_SCAN, position)
@@ -356,11 +357,11 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 		v.handOff.appliedAt = now.Add(-time.Duration(r.GetHanded().GetAgoUs()) * time.Microsecond)
 	}
 	if q.GetWant() != flotillav1.PullRequest_WANT_SCAN && r.GetLevel() >= protocol.Level6 {
-		v.pace().countChanges(now, PageBytes(r))
+		v.pace().CountChanges(now, PageBytes(r))
 	}
 	switch {
 	case q.GetWant() == flotillav1.PullRequest_WANT_SCAN:
-		v.pace().countPage(now, PageBytes(r))
+		v.pace().CountData(now, PageBytes(r))
 		if !v.phase.isServed() {
 			v.phase = copying
 		}

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/copyrate"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -29,7 +30,7 @@ type ImportID struct {
 type Importers struct {
 	byID          map[ImportID]*Importer
 	cooldownUntil map[raft.GroupID]time.Time
-	pace          pace
+	pace          copyrate.Limiter
 }
 
 // NewImporters returns an empty set of importers.

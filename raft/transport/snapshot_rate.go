@@ -1,0 +1,64 @@
+package transport
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/copyrate"
+)
+
+// burstTime limits what idle snapshots save up to the bytes of this time.
+const burstTime = 100 * time.Millisecond
+
+// snapshotRate limits the bytes per second of all snapshots that a node sends.
+type snapshotRate struct {
+	// mu guards the fields below.
+	mu      sync.Mutex
+	limiter copyrate.Limiter
+	// changed is closed and replaced when the rate changes.
+	changed chan struct{}
+}
+
+func newSnapshotRate(bytesPerSecond int) *snapshotRate {
+	r := &snapshotRate{changed: make(chan struct{})}
+	r.set(bytesPerSecond)
+	return r
+}
+
+// set changes the rate; zero or less means no limit. No caller keeps waiting for a time that was computed from the old
+// rate.
+func (r *snapshotRate) set(bytesPerSecond int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if int64(bytesPerSecond) != r.limiter.BytesPerSecond {
+		r.limiter = copyrate.Limiter{BytesPerSecond: int64(bytesPerSecond), Burst: burstTime}
+		close(r.changed)
+		r.changed = make(chan struct{})
+	}
+}
+
+// charge counts bytes whose sender does not wait.
+func (r *snapshotRate) charge(now time.Time, bytes int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.limiter.CountChanges(now, bytes)
+}
+
+// wait counts bytes, and returns when the rate has covered them, or with the error of ctx.
+func (r *snapshotRate) wait(ctx context.Context, now time.Time, bytes int) error {
+	r.mu.Lock()
+	r.limiter.CountData(now, bytes)
+	delay, changed := r.limiter.NextAt().Sub(now), r.changed
+	r.mu.Unlock()
+	if delay > 0 {
+		timer := time.NewTimer(delay)
+		defer timer.Stop()
+		select {
+		case <-timer.C:
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err()
+}
