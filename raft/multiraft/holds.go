@@ -69,9 +69,11 @@ type learnerTransfer struct {
 	logBytes int64
 }
 
-// snapshotsLearners reports whether the new learners of a group get a snapshot instead of a long log.
-func (o *Options) snapshotsLearners(g raft.GroupID) bool {
-	return o.SnapshotLearners != nil && g != raft.ConfigGroup && o.SnapshotLearners()
+// snapshotsLearners reports whether the group's new learners get a snapshot instead of a long log. If the leader's state
+// may be wrong, it sends no snapshot. A learner that applies the log is then the only way to get another copy.
+func (r *replica) snapshotsLearners() bool {
+	isOn := r.worker.h.opts.SnapshotLearners
+	return isOn != nil && r.key.Group != raft.ConfigGroup && isOn() && !r.repair.snapshotChecks.IsLeaderUnfit(r.worker.now)
 }
 
 // isForVoter reports whether the receiver of a snapshot votes.
@@ -182,14 +184,15 @@ func (s *snapshotSender) limitParkedLogs(sizes map[raft.ReplicaKey]int64, isDisk
 	}
 }
 
-// noteCatchUp passes the size of a message to Options.OnCatchUp, if its entries follow the snapshot of a learner.
+// noteCatchUp passes the size of a message to Options.OnCatchUp, if it brings a learner entries that are already
+// committed. These follow its snapshot, or take its place. A learner that has caught up gets new entries instead.
 func (r *replica) noteCatchUp(m *raft.Message, node raft.NodeID) {
 	onCatchUp := r.worker.h.opts.OnCatchUp
 	a, isAppend := m.Body.(*raft.AppendEntries)
-	if onCatchUp == nil || !isAppend || slices.Contains(*r.voters.Load(), node) {
+	if onCatchUp == nil || !isAppend || len(a.Entries) == 0 || a.Entries[0].Index > a.LeaderCommit {
 		return
 	}
-	if slices.ContainsFunc(r.catchUps, func(c catchUp) bool { return c.follower.Replica == m.To }) {
+	if voters := r.voters.Load(); voters != nil && !slices.Contains(*voters, node) {
 		onCatchUp(int(entriesBytes(a.Entries)))
 	}
 }

@@ -77,8 +77,8 @@ type Options struct {
 	// PinsTooMuch, if set, reports whether the files that only snapshots keep take too much of the disk. Held snapshots
 	// are then given up. It must not block.
 	PinsTooMuch func() bool
-	// OnCatchUp, if set, receives the size of the entries that are sent to a learner after its snapshot, until it has
-	// caught up. It must not block.
+	// OnCatchUp, if set, receives the size of the entries that are sent to a learner, after its snapshot or in place of
+	// one, until it has caught up. It must not block.
 	OnCatchUp func(bytes int)
 	// OnFatal is called once with the reason if the host stops by itself. It runs in a goroutine of
 	// its own, except with Manual.

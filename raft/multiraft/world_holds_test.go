@@ -16,7 +16,7 @@ type heldWorld struct {
 	*world
 	// heldAt maps each held group to the number of bytes that its learner may receive before the hold begins.
 	heldAt map[raft.GroupID]int64
-	// catchUpBytes counts the bytes of the entries that followed snapshots.
+	// catchUpBytes counts the bytes of the entries with which learners have caught up.
 	catchUpBytes int
 	// sendTime is how long the last snapshot of group 2 has taken, according to its sender.
 	sendTime time.Duration
@@ -213,6 +213,14 @@ func TestALearnerGetsTheLogInsteadOfASnapshot(t *testing.T) {
 			cause(w)
 			w.addLearner(2)
 			w.wantLearner(2, 0, heldCommands)
+			if want := heldCommands * (statestore.ChunkBytes / 5); w.catchUpBytes < want {
+				t.Errorf("%d bytes of the log were counted, want at least %d", w.catchUpBytes, want)
+			}
+			w.catchUpBytes = 0
+			w.write(2, 1)
+			if w.catchUpBytes > 0 {
+				t.Errorf("%d bytes were counted after the learner had caught up", w.catchUpBytes)
+			}
 
 			w.sendsLogs, w.heldAt[3] = false, 0
 			w.addLearner(3)

@@ -2,6 +2,7 @@ package multiraft
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -228,7 +229,7 @@ func (w *world) moveToNode4(oldNode raft.NodeID) {
 		})
 		w.idle(repair.WitnessTimeout + 5*time.Second)
 	}
-	voters, newMember := slices.Clone(w.statusOf(oldNode).Membership.Voters), raft.Member{Replica: 4, Node: 4}
+	voters, newMember := slices.Clone(w.statusOf(w.leader(2)).Membership.Voters), raft.Member{Replica: 4, Node: 4}
 	w.startOn(4, ReplicaSpec{Group: 2, Replica: 4})
 	change(slices.Clone(voters), []raft.Member{newMember})
 	change(append(slices.DeleteFunc(voters, func(m raft.Member) bool { return m.Node == oldNode }), newMember), nil)
@@ -266,4 +267,23 @@ func TestAnUnconfirmedCopyConfirmsNoRepair(t *testing.T) {
 	w.damageRange(2, "k2", "k3")
 	w.idle(2 * repair.WitnessTimeout)
 	w.wantValues("k25", "w", "", "w")
+}
+
+func TestALearnerGetsTheLogOfALeaderInDispute(t *testing.T) {
+	w := newWorld(t, 4, func(o *Options) {
+		withPeers(o)
+		o.SnapshotLearners = func() bool { return true }
+	})
+	w.group(2, 1 /* preferred */, 1, 2, 3)
+	w.mustPropose(2, "9=v")
+	// The log must not fit into one message.
+	for range heldCommands {
+		w.mustPropose(2, "0="+strings.Repeat("x", statestore.ChunkBytes/5))
+	}
+	w.corrupt(1, "k9", []byte("w"))
+	w.crash(3)
+	w.moveToNode4(3)
+	if value, _, err := w.stateOf(4).Get([]byte("k9")); string(value) != "v" {
+		t.Errorf("the new replica has k9=%q (%v), want v", value, err)
+	}
 }

@@ -73,6 +73,16 @@ func (cs *SnapshotChecks) Put(follower raft.ReplicaID, check SnapshotCheck) {
 // Forget drops the check of a follower that has installed its snapshot.
 func (cs *SnapshotChecks) Forget(follower raft.ReplicaID) { delete(cs.byFollower, follower) }
 
+// IsLeaderUnfit reports whether a recent comparison has shown that the leader's state is unfit for a snapshot.
+func (cs *SnapshotChecks) IsLeaderUnfit(now time.Time) bool {
+	for _, check := range cs.byFollower {
+		if check.IsBlocked() && now.Sub(check.lastUsed) < DisputePause {
+			return true
+		}
+	}
+	return false
+}
+
 // SnapshotCheck tracks the comparison that precedes a snapshot for one follower.
 type SnapshotCheck struct {
 	term     raft.Term

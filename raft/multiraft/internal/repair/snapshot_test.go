@@ -80,6 +80,19 @@ func TestADisputeIsComparedRarely(t *testing.T) {
 	})
 }
 
+func TestALeaderIsUnfitUntilTheNextComparisonIsDue(t *testing.T) {
+	isUnfit := func(after time.Duration, members ...member) string {
+		var checks SnapshotChecks
+		stepOnce(&checks, start, 0, "", members...)
+		return fmt.Sprint(checks.IsLeaderUnfit(start.Add(after)))
+	}
+	checkRows(t, []row{
+		{"in a dispute", isUnfit(DisputePause-1, wrong, right, halted), "true"},
+		{"long after a dispute", isUnfit(DisputePause, wrong, right, halted), "false"},
+		{"without a witness", isUnfit(0, right, down, halted), "false"},
+	})
+}
+
 func TestBothMajoritiesOfAJointMembershipCount(t *testing.T) {
 	group := groupOf(right, right, right, down, behind)
 	group.Status.Membership.Outgoing = []raft.Member{memberAt(0), memberAt(3), memberAt(4)}
