@@ -190,6 +190,8 @@ func (d *draft) commitOne(o Operation) error {
 		return d.commitMove(o, body)
 	case BeginMoves:
 		return body.commit(d)
+	case YieldMoves:
+		return body.commit(d)
 	case DestroyGroup:
 		return d.destroyGroup(o, body)
 	case SetPreferred:

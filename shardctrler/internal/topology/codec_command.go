@@ -94,8 +94,9 @@ const (
 	tagSettle
 	// tagRebalance needs feature level 4.
 	tagRebalance
-	// tagBeginMoves needs feature level 6.
+	// tagBeginMoves and tagYieldMoves need feature level 6.
 	tagBeginMoves
+	tagYieldMoves
 )
 
 // EncodeCommand encodes a command for the log.
@@ -341,6 +342,8 @@ func (c *codec) body(tag byte, v Body) Body {
 		return codeFields(v, func(v *StartMove) { c.fields(&v.Shard, &v.From, &v.To, &v.Generation) })
 	case tagBeginMoves:
 		return codeFields(v, func(v *BeginMoves) { codeNumbers(c, &v.Moves) })
+	case tagYieldMoves:
+		return codeFields(v, func(v *YieldMoves) { codeNumbers(c, &v.Moves) })
 	case tagDestroyGroup:
 		return codeFields(v, func(v *DestroyGroup) { c.fields(&v.Group) })
 	case tagSetPreferred:

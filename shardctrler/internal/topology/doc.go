@@ -172,6 +172,7 @@
 //	  12 Settle           group u
 //	  13 Rebalance        config u, (node u*, preferred u)*, removed group u*, (shard u, group u)*; from level 4 on
 //	  14 BeginMoves       move u*; from level 6 on
+//	  15 YieldMoves       move u*; from level 6 on
 //	  17 HoldCopies       held b, move u*, (group u, replica u)*; from level 6 on
 //
 // The key of a record is its kind (1 byte) and an id (8 bytes, big-endian). The host

@@ -178,6 +178,8 @@ func OperationText(o Operation) string {
 		text = fmt.Sprintf("move of shard %d from group %d to group %d", b.Shard, b.From, b.To)
 	case BeginMoves:
 		text = b.String()
+	case YieldMoves:
+		text = b.String()
 	case SetNodeState:
 		text = fmt.Sprintf("node %d is %v", b.Node, b.State)
 	case SetPreferred:

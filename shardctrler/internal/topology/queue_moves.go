@@ -71,6 +71,11 @@ func (q *moveQueue) collect() {
 		if m.Begun && !c.Ending {
 			c.waitFor(q.fullDiskOf(m))
 		}
+		if m.Begun && (!c.Ending || m.Cancel) && m.State == MoveOrdered {
+			for _, id := range q.groupUse(m.To).nodes {
+				q.room.ofMoves[id] += c.Bytes
+			}
+		}
 		if m.Stalled && c.Wait == Runs && !c.Held {
 			q.noteStalled(&c)
 		}

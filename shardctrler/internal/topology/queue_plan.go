@@ -18,6 +18,7 @@ type copyQueue struct {
 	// copies is sorted by compareCopies once the method schedule has run.
 	copies   []Copy
 	slots    copySlots
+	room     reclaimableRoom
 	moves    moveQueue
 	replicas replicaQueue
 }
@@ -36,7 +37,7 @@ type copySlots struct {
 }
 
 func newCopyQueue(p *planner) *copyQueue {
-	q := &copyQueue{planner: p}
+	q := &copyQueue{planner: p, room: newReclaimableRoom()}
 	q.slots = copySlots{moves: newMoveCounts(), incoming: make(map[raft.NodeID]int), forRepairs: make(map[raft.NodeID]bool)}
 	q.slots.copiesMax = int(min(p.observed.CopiesMax, activeMovesMax))
 	if q.slots.copiesMax == 0 {
@@ -85,6 +86,7 @@ func (q *copyQueue) schedule() {
 	}
 	q.planMarks()
 	q.replicas.planChanges()
+	q.moves.planYields()
 	q.moves.planStarts()
 }
 

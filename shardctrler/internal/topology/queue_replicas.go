@@ -14,10 +14,6 @@ import (
 type replicaQueue struct {
 	*copyQueue
 	byGroup map[raft.GroupID]*queuedGroup
-	// reclaimable is, for each node, the room that it gains if its learners other than repairs leave.
-	reclaimable map[raft.NodeID]int64
-	// evicting has the nodes whose learners must leave, because a repair needs their room.
-	evicting map[raft.NodeID]bool
 }
 
 // queuedGroup is a group that has learners or needs some.
@@ -37,7 +33,6 @@ type queuedGroup struct {
 // collect adds the learners to the queue, and the replicas that groups lack.
 func (q *replicaQueue) collect() {
 	q.byGroup = make(map[raft.GroupID]*queuedGroup)
-	q.reclaimable, q.evicting = make(map[raft.NodeID]int64), make(map[raft.NodeID]bool)
 	for _, g := range q.state.dataGroups() {
 		if g.Born {
 			q.collectGroup(g)
@@ -199,7 +194,7 @@ func (q *replicaQueue) collectLearner(g *queuedGroup, m ObservedMember, c Copy) 
 	c.Wait = Runs
 	if c.Urgency != UrgencyRepair && !c.Ending {
 		// The layout sets the learner's whole size aside, and the disk's free space also lacks what it has received.
-		q.reclaimable[m.Node] += c.Bytes + min(m.ReceivedBytes, c.Bytes)
+		q.room.ofLearners[m.Node] += c.Bytes + min(m.ReceivedBytes, c.Bytes)
 	}
 	q.copies = append(q.copies, c)
 }
@@ -317,8 +312,8 @@ func (q *replicaQueue) targetsFor(g *queuedGroup) []CandidateNode {
 	return q.trustedCandidates(slices.DeleteFunc(candidates, func(s CandidateNode) bool { return hasMember(g.Group, s.ID) }), 1)
 }
 
-// lackOfTargets says why no node can take a replica. If a repair lacks only the room that less urgent learners have
-// taken, these are removed.
+// lackOfTargets says why no node can take a replica. If a repair lacks only the room that less urgent copies have
+// taken, these are ended.
 func (q *replicaQueue) lackOfTargets(g *queuedGroup, c *Copy) blocker {
 	lack := blocker{wait: WaitsForNode}
 	for _, s := range q.liveCandidates {
@@ -327,8 +322,8 @@ func (q *replicaQueue) lackOfTargets(g *queuedGroup, c *Copy) blocker {
 			continue
 		}
 		lack.wait = WaitsForDisk
-		if c.Urgency == UrgencyRepair && q.nodeUse(s.ID).roomNow()+q.reclaimable[s.ID] >= q.bytesOf(g.ID) {
-			q.evicting[s.ID], q.slots.forRepairs[s.ID] = true, true
+		if c.Urgency == UrgencyRepair && q.room.claim(s.ID, q.bytesOf(g.ID)-q.nodeUse(s.ID).roomNow()) {
+			q.slots.forRepairs[s.ID] = true
 			return blocker{wait: WaitsForDisk, node: s.ID}
 		}
 	}
@@ -339,7 +334,7 @@ func (q *replicaQueue) lackOfTargets(g *queuedGroup, c *Copy) blocker {
 // its resources, so that nothing less urgent starts in the meantime.
 func (q *replicaQueue) planChanges() {
 	for _, c := range q.copies {
-		if c.Kind == ReplicaCopy && c.Started && !c.Ending && c.Urgency != UrgencyRepair && q.evicting[c.Node] {
+		if c.Kind == ReplicaCopy && c.Started && !c.Ending && c.Urgency != UrgencyRepair && q.room.evictsLearners[c.Node] {
 			g := q.byGroup[c.Group]
 			g.learners = slices.DeleteFunc(g.learners, func(m ObservedMember) bool { return m.Replica == c.Replica })
 			g.reason = fmt.Sprintf("a repair needs the room on node %d: remove the learner of group %d", c.Node, g.ID)

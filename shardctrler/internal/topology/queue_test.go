@@ -421,6 +421,42 @@ func TestARepairTakesTheRoomThatADrainHasFilled(t *testing.T) {
 	}
 }
 
+func TestARepairTakesTheRoomOfAMove(t *testing.T) {
+	for name, test := range map[string]struct {
+		// missing is how many bytes the repair lacks on the only node that could take it, if no shard moved there.
+		missing int64
+		yields  bool
+	}{"the repair fits without the move": {0, true}, "it never fits": {gb, false}} {
+		f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 2 /* groups */)
+		shard, target := f.state.ShardsOf(2)[0], nodesOf(f.members(3))[0]
+		f.mustOrder(OrderMove{Shard: shard, To: 3})
+		move := f.rest()[0]
+		for id := range raft.NodeID(6) {
+			f.observed.Nodes[id].Disk.Free = 2 * gb
+		}
+		disk := &f.observed.Nodes[target-1].Disk
+		for l := layoutOf(f.state, f.input()); l.nodeUse(target).spareBytes < l.bytesOf(2)-test.missing; l = layoutOf(f.state, f.input()) {
+			disk.Free += uint64(l.bytesOf(2) - test.missing - l.nodeUse(target).spareBytes)
+		}
+		f.lose(nodesOf(f.members(2))[0])
+		f.rest()
+		if m, _ := f.state.Move(move.Move); m.Cancel != test.yields {
+			t.Fatalf("%s: the move is %+v", name, m)
+		}
+		if !test.yields {
+			continue
+		}
+		f.finish(move)
+		queue := f.rest()
+		if repair := queue[0]; repair.Urgency != UrgencyRepair || repair.Node != target || !runs(repair) {
+			t.Errorf("%s: the repair is %+v", name, repair)
+		}
+		if order := queue[1]; order.Shard != shard || order.Urgency != UrgencyOrder || order.Wait != WaitsForDisk {
+			t.Errorf("%s: the order is %+v", name, order)
+		}
+	}
+}
+
 func TestARepairWaitsForNoOtherLearner(t *testing.T) {
 	for name, fail := range map[string]func(*slowFleet, shardmap.Member){
 		"lost":    func(f *slowFleet, m shardmap.Member) { f.lose(m.Node) },
