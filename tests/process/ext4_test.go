@@ -55,7 +55,10 @@ func TestFullDisks(t *testing.T) {
 	c.Bootstrap(len(c.Nodes), cluster.Shape{})
 	client, ctx := c.Redis(0), context.Background()
 	key := func(i int) string { return fmt.Sprintf("key-%d", i) }
-	value := strings.Repeat("v", valueBytes)
+	// The value must not compress, or deleting it would free no space.
+	randomBytes := make([]byte, valueBytes)
+	fillRandom(randomBytes, 0)
+	value := string(randomBytes)
 	pipeline := func(from, to int, command func(redis.Pipeliner, string)) {
 		t.Helper()
 		for ; from < to; from += 100 {
@@ -110,11 +113,17 @@ func TestFullDisks(t *testing.T) {
 	}
 
 	// Leave less free space than a node keeps in reserve. Deletes alone must then free enough space for new writes.
-	for _, disk := range disks {
-		fillDisk(t, disk, 110<<20)
-	}
+	// The nodes also free space by themselves when they trim their logs, so each attempt fills the disks again.
+	wait.NoError(t, func() error {
+		for _, disk := range disks {
+			fillDisk(t, disk, 110<<20)
+		}
+		if status, _, _ := c.Run("status", "--server", c.GRPC(0)); !strings.Contains(status, "refuse new data") {
+			return fmt.Errorf("the status does not say that writes are refused:\n%s", status)
+		}
+		return nil
+	})
 	wantWriteRefused("below the reserve")
-	waitWarning(t, c, "refuse new data")
 	wantRead("below the reserve")
 	deleteKeys(0, keys-1000)
 	wantWriteAccepted("after deletes")
@@ -125,6 +134,7 @@ func TestFullDisks(t *testing.T) {
 		ballasts = append(ballasts, fillDisk(t, disk, 0))
 	}
 	wantWriteRefused("on full disks")
+	waitWarning(t, c, "refuse new data")
 	wantRead("on full disks")
 	if _, err := client.Pipelined(ctx, func(p redis.Pipeliner) error {
 		// Together, these deletes are far larger than the largest write of new data that a full disk accepts.
