@@ -97,6 +97,8 @@ test("retries", async () => {
   await until(() => good.isCompleted());
   const hopeless = await queue.add("hopeless", {}, retry);
   await until(() => hopeless.isFailed());
+  // The worker emits the event only after it has stored the job's state.
+  await until(() => failures.length >= 3);
   assert.deepEqual(failures, ["good: busy", "good: busy", "hopeless: no such account"]);
   assert.equal((await queue.getJob(good.id)).returnvalue, "paid");
   assert.equal((await queue.getFailed())[0].failedReason, "no such account");
