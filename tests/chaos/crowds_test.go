@@ -74,7 +74,8 @@ func (q *crowdQueue) wait() {
 // runCrowds is the main function of the child process. addrs has the Redis and etcd addresses of one node, and then the
 // gRPC addresses of all.
 func runCrowds(p port, addrs []string) (exitCode int) {
-	site, err := crowd.Open(context.Background(), crowd.Target{RESP: addrs[0], OtherRESP: addrs[0], Etcd: addrs[1], Servers: addrs[2:]})
+	target := crowd.Target{RESP: addrs[0], OtherRESP: addrs[0], Etcd: addrs[1], Servers: addrs[2:], Patience: time.Minute}
+	site, err := crowd.Open(context.Background(), target)
 	for _, c := range crowd.At(string(p)) {
 		if c.Size = crowdSizes[p][c.Name]; c.Size > 0 && err == nil {
 			err = sendCrowd(site, c, string(p)+"/"+c.Name)

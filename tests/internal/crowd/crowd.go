@@ -57,6 +57,8 @@ type Target struct {
 	Servers []string
 	// RESP and Etcd are the addresses that all Redis and etcd clients use.
 	RESP, Etcd string
+	// Patience is how long the steps before and after a visit are repeated if they fail, as they may during faults.
+	Patience time.Duration
 	// OtherRESP is the Redis port at which messages are published to the crowd.
 	OtherRESP string
 	// OldBinary returns the path of the binary of release 0.4.0. Only the crowd "released" calls it.
@@ -88,6 +90,17 @@ func Open(ctx context.Context, target Target) (*Site, error) {
 // Close closes the clients of the site.
 func (s *Site) Close() error { return errors.Join(s.kv.Close(), s.etcdConn.Close()) }
 
+// persist calls step until it succeeds, or until Patience has passed. A step must be harmless to repeat.
+func (s *Site) persist(step func() error) error {
+	deadline := time.Now().Add(s.Patience)
+	for {
+		if err := step(); err == nil || !time.Now().Before(deadline) {
+			return err
+		}
+		time.Sleep(time.Second)
+	}
+}
+
 // member is one client of a crowd.
 type member struct {
 	*Site
@@ -105,7 +118,7 @@ func (c Crowd) Prepare(s *Site) error {
 	if c.prepare == nil {
 		return nil
 	}
-	return c.prepare(s)
+	return s.persist(func() error { return c.prepare(s) })
 }
 
 // Visit runs all members, and returns their outcomes for Judge.
@@ -170,7 +183,12 @@ func (c Crowd) Judge(s *Site, outcomes []error) (v Verdict) {
 		if c.keyExists == nil {
 			continue
 		}
-		if exists, err := c.keyExists(s, memberKey(i)); err != nil || exists != (outcome == nil) {
+		var exists bool
+		err := s.persist(func() (err error) {
+			exists, err = c.keyExists(s, memberKey(i))
+			return err
+		})
+		if err != nil || exists != (outcome == nil) {
 			v.Wrong = append(v.Wrong, fmt.Errorf("the write of %s ended with %v, but the key exists: %v (%v)", memberKey(i), outcome, exists, err))
 		}
 	}
@@ -185,7 +203,9 @@ func (c Crowd) CleanUp(s *Site) error {
 			keys = append(keys, client.DeleteOp(memberKey(i)))
 		}
 	}
-	return errors.Join(errorOf(s.kv.Txn().Then(keys...).Commit(s.ctx)), deleteEtcdKeys(s))
+	return s.persist(func() error {
+		return errors.Join(errorOf(s.kv.Txn().Then(keys...).Commit(s.ctx)), deleteEtcdKeys(s))
+	})
 }
 
 // repeat calls f for stayTime, or until it fails.
