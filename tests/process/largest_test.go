@@ -36,13 +36,11 @@ import (
 
 var (
 	largestNodes    = flag.Int("largest-nodes", 3, "nodes in TestLargestNumbers")
+	largestClients  = flag.Int("largest-clients", 8, "clients in TestLargestNumbers")
 	largestElements = flag.Int("largest-elements", 200_000, "elements of each collection in TestLargestNumbers")
 )
 
-const (
-	largestClients = 8
-	memoryCap      = 2 << 30
-)
+const memoryCap = 2 << 30
 
 // largestCalls lists commands that ask for all the data there is, or more. It uses this notation:
 //
@@ -148,7 +146,7 @@ rpush {t}list# v^67108864
 lpop {t}list#
 rpush {t}list# x*1000000`, "MAX", strconv.Itoa(math.MaxInt64)), "\n")
 
-// TestLargestNumbers sends every command with the largest possible numbers, from eight clients at once. A command may
+// TestLargestNumbers sends every command with the largest possible numbers, from several clients at once. A command may
 // be refused, but no node may ever use more than its --memory of 2 GiB.
 func TestLargestNumbers(t *testing.T) {
 	t.Setenv("GOGC", "") // run the nodes with their default GC settings
@@ -159,7 +157,7 @@ func TestLargestNumbers(t *testing.T) {
 	monitor := watchMemory(t, c)
 	runCase := func(name string, call func(t *testing.T, client int) string) {
 		t.Run(name[:min(len(name), 60)], func(t *testing.T) {
-			began, outcomes := time.Now(), make([]string, largestClients)
+			began, outcomes := time.Now(), make([]string, *largestClients)
 			var clients sync.WaitGroup
 			for i := range outcomes {
 				clients.Go(func() { outcomes[i] = call(t, i) })
