@@ -265,7 +265,8 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 // weakZone is a zone whose loss may stop a group.
 type weakZone struct {
 	name string
-	// certain is true if the loss of the zone alone stops the group. Otherwise nodes without a zone must fail too.
+	// certain is true if the loss of the zone alone stops the group. Otherwise nodes without a zone must fail too, or
+	// the group must first gain a voter.
 	certain bool
 }
 
@@ -297,7 +298,31 @@ func (c *statusIndex) tolerance(g *flotillav1.GroupStatus, n replicaCounts) (tol
 		toleratedFailures = min(toleratedFailures, max(0, shrunkSpare))
 		weak = append(weak, shrunkWeak...)
 	}
+	if grown := c.grownGroup(g, n); grown != nil {
+		_, grownWeak := c.tolerance(grown, c.countReplicas(grown))
+		for _, z := range grownWeak {
+			weak = append(weak, weakZone{name: z.name})
+		}
+	}
 	return toleratedFailures, weak
+}
+
+// grownGroup returns a data group with its learners as further voters, which they can become at any moment if it has
+// too few. A fourth voter can give one zone half of the votes. For any other group it returns nil.
+func (c *statusIndex) grownGroup(g *flotillav1.GroupStatus, n replicaCounts) *flotillav1.GroupStatus {
+	if g.Id == uint64(raft.ConfigGroup) || n.voters >= n.wanted || n.voters == len(g.Replicas) {
+		return nil
+	}
+	grown := &flotillav1.GroupStatus{Id: g.Id, LeaderNode: g.LeaderNode, Shards: g.Shards}
+	for _, r := range g.Replicas {
+		switch {
+		case r.Role != "learner":
+			grown.Replicas = append(grown.Replicas, r)
+		case IsServing(c.nodes[r.NodeId]):
+			grown.Replicas = append(grown.Replicas, &flotillav1.ReplicaStatus{NodeId: r.NodeId, Role: "follower"})
+		}
+	}
+	return grown
 }
 
 // shrunkConfigGroup returns the config group without its replicas on draining nodes, if there may be no nodes to take

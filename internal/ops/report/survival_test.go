@@ -111,6 +111,30 @@ func TestSurvival(t *testing.T) {
 	}
 }
 
+func TestALearnerMayWeakenItsZone(t *testing.T) {
+	for _, test := range []struct {
+		replicas uint32
+		learners []string
+		want     []string
+	}{
+		{5, []string{"up a"}, []string{"a"}},
+		{5, []string{"up d"}, nil},
+		{5, []string{"up a", "up b"}, nil},
+		// This learner replaces a voter.
+		{3, []string{"up a"}, nil},
+	} {
+		s := clusterOf(test.replicas, append([]string{"up a", "up b", "up c"}, test.learners...)...)
+		for _, g := range s.Groups {
+			for _, r := range g.Replicas[3:] {
+				r.Role = "learner"
+			}
+		}
+		if v := SurvivalOf(s); !slices.Equal(v.WeakZones, test.want) || v.Failures != 1 {
+			t.Errorf("%+v: the weak zones are %q, and %d failures are survived", test, v.WeakZones, v.Failures)
+		}
+	}
+}
+
 func TestAWeakZoneIsAProblemIfThePlannerCanRepairIt(t *testing.T) {
 	s := clusterOf(5, "up a", "up a", "up a", "up b", "up c")
 	s.Level = 4
