@@ -293,6 +293,11 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 	if len(usable) == 0 || !p.mayVote(usable...) {
 		return
 	}
+	onlyGrows, expectsMore := isQueued && len(kept) == len(voters), missing > 0 && len(later)+len(candidates) > 0
+	if onlyGrows && expectsMore && !p.hasWeakZone(voters) && p.hasWeakZone(slices.Concat(voters, usable)) {
+		// A fourth voter would give its zone half of the votes for as long as the fifth waits in the queue.
+		return
+	}
 	// While there are too few healthy voters, some unhealthy ones stay.
 	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return slices.Contains(kept, m) })
 	slices.SortStableFunc(unhealthy, func(a, b ObservedMember) int {

@@ -457,6 +457,28 @@ func TestARepairTakesTheRoomOfAMove(t *testing.T) {
 	}
 }
 
+func TestMoreReplicasWeakenNoZone(t *testing.T) {
+	initCmd := Init{Shards: 1024, Replicas: 3, Groups: 1, Level: protocol.Level6}
+	f := &slowFleet{fleet: newFleet(t, initCmd, gb, machinesInZones("abcabc")), caughtUp: make(map[raft.ReplicaKey]bool), copiesMax: 1}
+	f.mustOrder(Set{Name: SettingReplicas, Number: 5})
+	first := f.rest()[0]
+	// The pause keeps the second learner from being added.
+	f.mustOrder(PauseMoves{})
+	f.finish(first)
+	f.rest()
+	voters := func() int {
+		return len(slices.DeleteFunc(slices.Clone(f.members(2)), func(m shardmap.Member) bool { return m.Learner }))
+	}
+	if voters() != 3 {
+		t.Fatalf("during the pause the members are %s", membersText(f.members(2)))
+	}
+	f.mustOrder(ResumeMoves{})
+	f.finishAll(func([]Copy) {})
+	if voters() != 5 {
+		t.Errorf("in the end the members are %s", membersText(f.members(2)))
+	}
+}
+
 func TestARepairWaitsForNoOtherLearner(t *testing.T) {
 	for name, fail := range map[string]func(*slowFleet, shardmap.Member){
 		"lost":    func(f *slowFleet, m shardmap.Member) { f.lose(m.Node) },
