@@ -58,6 +58,7 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 	o.Quiet, o.Steady = in.Now.Sub(r.lastMoved), r.steadiness.update(in.Now, in.State)
 	o.ZonesArriving = in.State.ZonesArriving(in.Now)
 	o.CopiesMax, o.Ending = in.CopiesMax, endingMoves(in.State, in.Reports, r.attempts)
+	o.Imports = observedImports(in.State, in.Reports)
 	r.capacities.addTo(in.State, in.Reports, &o)
 	return o
 }

@@ -33,6 +33,23 @@ func endingMoves(s *topology.State, reports []*flotillav1.NodeReport, polled map
 	return ending
 }
 
+// observedImports returns how much the running moves have copied.
+func observedImports(s *topology.State, reports []*flotillav1.NodeReport) (imports []topology.ObservedImport) {
+	received := make(map[topology.OperationID]int64)
+	for _, report := range reports {
+		for _, m := range report.GetMoves() {
+			id := topology.OperationID(m.GetId())
+			received[id] = max(received[id], m.GetBytesDone())
+		}
+	}
+	for _, m := range s.MovesUnderWay() {
+		if received[m.ID] > 0 {
+			imports = append(imports, topology.ObservedImport{Move: m.ID, ReceivedBytes: received[m.ID]})
+		}
+	}
+	return imports
+}
+
 // assumedLastHeard returns when a silent node is assumed to have responded last, at the start of a term.
 //
 // A new leader usually gives each node the benefit of the doubt, because the whole cluster may have just started. A node

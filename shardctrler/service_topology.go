@@ -229,6 +229,7 @@ func (c *Controller) observeReports(s *topology.State, reports []*flotillav1.Nod
 	o.Groups = observedGroups(s, reports)
 	o.ZonesArriving = s.ZonesArriving(time.Now())
 	o.Ending = endingMoves(s, reports, nil)
+	o.Imports = observedImports(s, reports)
 	new(capacities).addTo(s, reports, &o)
 	return o
 }

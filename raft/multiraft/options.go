@@ -72,7 +72,8 @@ type Options struct {
 	// the options Go and Sleep.
 	IsHeld func(learner raft.ReplicaKey) bool
 	// SnapshotLearners, if set, reports whether a new learner gets a snapshot instead of a long log, except in the config
-	// group. Only a snapshot can be held. It is called in every turn of a replica, so it must be cheap and not block.
+	// group and from a leader that is damaged or in dispute. Only a snapshot can be held. It is called in every turn of
+	// a replica, so it must be cheap and not block.
 	SnapshotLearners func() bool
 	// PinsTooMuch, if set, reports whether the files that only snapshots keep take too much of the disk. Held snapshots
 	// are then given up. It must not block.

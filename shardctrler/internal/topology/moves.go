@@ -199,11 +199,14 @@ func (d *draft) commitMove(o Operation, s StartMove) error {
 
 func (d *draft) cancelMove(c CancelMove) error {
 	m, ok := d.Move(c.Move)
+	// The shard of a move that has yielded to a repair is still assigned to the target; see YieldMoves.
+	hasYielded := ok && d.Has(protocol.Level6) && m.Active() && m.Cancel && d.owners()[m.Shard] == m.To
 	switch {
 	case !ok:
 		return Invalidf("there is no move %d, or it ended long ago and is no longer stored", c.Move)
 	case m.State == MoveServed:
 		return Stalef("it is too late to cancel move %d: shard %d is already served by group %d. To move it back, wait until it is verified, then run `flotilla shard move %d %d`", m.ID, m.Shard, m.To, m.Shard, m.From)
+	case hasYielded:
 	case m.State == MoveCancelled || m.Cancel:
 		return nil
 	case !m.Active():

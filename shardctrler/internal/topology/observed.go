@@ -30,6 +30,23 @@ type Observed struct {
 	CopiesMax uint64
 	// Ending holds the moves that are catching up or handing off, sorted. It is used from feature level 6 on.
 	Ending []OperationID
+	// Imports holds the running moves that have copied something, sorted by ID. It is used from feature level 6 on.
+	Imports []ObservedImport
+}
+
+// ObservedImport is how much of its shard the target of a move has received.
+type ObservedImport struct {
+	Move          OperationID
+	ReceivedBytes int64
+}
+
+// receivedBytes returns how much the target of a move has received, or 0 if that is unknown.
+func (o *Observed) receivedBytes(id OperationID) int64 {
+	i, ok := slices.BinarySearchFunc(o.Imports, id, func(m ObservedImport, id OperationID) int { return cmp.Compare(m.Move, id) })
+	if !ok {
+		return 0
+	}
+	return o.Imports[i].ReceivedBytes
 }
 
 // node returns what is observed of a node. A node that is not observed counts as neither alive nor silent.

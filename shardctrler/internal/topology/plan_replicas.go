@@ -278,8 +278,8 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 		p.addLearners(g, voters, nil, nil, "the learners of group %d are lost or make no progress: remove them", g.ID)
 		return
 	}
-	// Learners usually become voters together. But none waits for a held one, and a repair waits for no other learner at
-	// all. Those that are not ready stay learners.
+	// Learners usually become voters together. But they do not wait for a held one, except as below, and a repair waits
+	// for no other learner at all. Those that are not ready stay learners.
 	var later []ObservedMember
 	isRepair := p.isQueuedRepair(g, voters, kept)
 	for _, m := range usable {
@@ -293,18 +293,21 @@ func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usab
 	if len(usable) == 0 || !p.mayVote(usable...) {
 		return
 	}
-	onlyGrows, expectsMore := isQueued && len(kept) == len(voters), missing > 0 && len(later)+len(candidates) > 0
-	if onlyGrows && expectsMore && !p.hasWeakZone(voters) && p.hasWeakZone(slices.Concat(voters, usable)) {
-		// A fourth voter would give its zone half of the votes for as long as the fifth waits in the queue.
-		return
-	}
 	// While there are too few healthy voters, some unhealthy ones stay.
 	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return slices.Contains(kept, m) })
 	slices.SortStableFunc(unhealthy, func(a, b ObservedMember) int {
 		return cmp.Or(cmp.Compare(p.unavailability(a.Node), p.unavailability(b.Node)), falseFirst(a.Damaged, b.Damaged))
 	})
-	staying := slices.Concat(kept, unhealthy[:min(len(unhealthy), max(0, missing))], later)
-	p.replaceVoters(g, observed, staying, usable, "the learners have caught up")
+	staying := slices.Concat(kept, unhealthy[:min(len(unhealthy), max(0, missing))])
+	// A fourth voter can give its zone half of the votes, so it waits for a fifth that is in the queue.
+	grown, expectsMore := slices.Concat(staying, usable), missing > 0 && len(later)+len(candidates) > 0
+	weakensZone := len(grown) > len(voters) && !p.hasWeakZone(voters) && p.hasWeakZone(grown)
+	switch mustWait := isQueued && !isRepair && expectsMore && weakensZone; {
+	case !mustWait:
+		p.replaceVoters(g, observed, slices.Concat(staying, later), usable, "the learners have caught up")
+	case p.state.Holds.CancelsMoreReplicas && len(kept) == len(voters):
+		p.addLearners(g, voters, nil, nil, "an operator has cancelled the further replicas of group %d: remove the learners", g.ID)
+	}
 }
 
 // unavailability ranks a node whose replica is leaving: 0 if the node runs, 1 if it is down, and 2 if it was removed.

@@ -72,9 +72,7 @@ func (q *moveQueue) collect() {
 			c.waitFor(q.fullDiskOf(m))
 		}
 		if m.Begun && (!c.Ending || m.Cancel) && m.State == MoveOrdered {
-			for _, id := range q.groupUse(m.To).nodes {
-				q.room.ofMoves[id] += c.Bytes
-			}
+			q.noteReclaimable(&c)
 		}
 		if m.Stalled && c.Wait == Runs && !c.Held {
 			q.noteStalled(&c)

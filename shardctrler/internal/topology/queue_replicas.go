@@ -315,17 +315,23 @@ func (q *replicaQueue) targetsFor(g *queuedGroup) []CandidateNode {
 // lackOfTargets says why no node can take a replica. If a repair lacks only the room that less urgent copies have
 // taken, these are ended.
 func (q *replicaQueue) lackOfTargets(g *queuedGroup, c *Copy) blocker {
-	lack := blocker{wait: WaitsForNode}
+	var shortfalls []shortfall
 	for _, s := range q.liveCandidates {
 		isOnNode := func(m ObservedMember) bool { return m.Node == s.ID }
 		if hasMember(g.Group, s.ID) || slices.ContainsFunc(g.learners, isOnNode) || !q.hasReported(s.ID) {
 			continue
 		}
-		lack.wait = WaitsForDisk
-		if c.Urgency == UrgencyRepair && q.room.claim(s.ID, q.bytesOf(g.ID)-q.nodeUse(s.ID).roomNow()) {
-			q.slots.forRepairs[s.ID] = true
-			return blocker{wait: WaitsForDisk, node: s.ID}
-		}
+		shortfalls = append(shortfalls, shortfall{s.ID, q.bytesOf(g.ID) - q.nodeUse(s.ID).roomNow()})
+	}
+	if len(shortfalls) == 0 {
+		return blocker{wait: WaitsForNode}
+	}
+	lack := blocker{wait: WaitsForDisk}
+	if c.Urgency == UrgencyRepair {
+		lack.node = q.room.claim(shortfalls)
+	}
+	if lack.node != 0 {
+		q.slots.forRepairs[lack.node] = true
 	}
 	return lack
 }

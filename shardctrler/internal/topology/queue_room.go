@@ -24,16 +24,41 @@ func newReclaimableRoom() reclaimableRoom {
 	}
 }
 
-// claim reports whether a node can gain so many bytes. If so, it notes which copies must end.
-func (r reclaimableRoom) claim(node raft.NodeID, bytes int64) bool {
-	if bytes > r.ofLearners[node]+r.ofMoves[node] {
-		return false
+// shortfall is how many bytes a node lacks for a repair.
+type shortfall struct {
+	node  raft.NodeID
+	bytes int64
+}
+
+// claim picks a node that can gain what it lacks, and notes which copies must end. It returns 0 if there is none.
+func (r reclaimableRoom) claim(shortfalls []shortfall) raft.NodeID {
+	for _, s := range shortfalls {
+		if s.bytes <= r.ofLearners[s.node] {
+			r.evictsLearners[s.node] = true
+			return s.node
+		}
 	}
-	r.evictsLearners[node] = true
-	if bytes > r.ofLearners[node] {
-		r.evictsMoves[node] = true
+	for _, s := range shortfalls {
+		if s.bytes <= r.ofLearners[s.node]+r.ofMoves[s.node] {
+			r.evictsLearners[s.node], r.evictsMoves[s.node] = true, true
+			return s.node
+		}
 	}
-	return true
+	return 0
+}
+
+// noteReclaimable counts the room that the nodes of a move's target gain if it is cancelled. That needs a leader in
+// both groups.
+func (q *moveQueue) noteReclaimable(c *Copy) {
+	source, _ := q.observedGroup(c.From)
+	target, _ := q.observedGroup(c.Group)
+	if source.Leader == 0 || target.Leader == 0 {
+		return
+	}
+	for _, id := range q.groupUse(c.Group).nodes {
+		// The layout sets the shard's whole size aside, and the disk's free space also lacks what it has received.
+		q.room.ofMoves[id] += c.Bytes + min(q.observed.receivedBytes(c.Move), c.Bytes)
+	}
 }
 
 // planYields ends the moves whose room a repair has claimed.

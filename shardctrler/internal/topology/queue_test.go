@@ -18,6 +18,7 @@ type slowFleet struct {
 	*fleet
 	caughtUp map[raft.ReplicaKey]bool
 	ending   []OperationID
+	imports  []ObservedImport
 	// received is how much each learner has written to its disk.
 	received   map[raft.ReplicaKey]int64
 	copiesMax  uint64
@@ -31,7 +32,7 @@ func newSlowFleet(t *testing.T, nodes int, replicas, groups uint64) *slowFleet {
 
 func (f *slowFleet) input() Observed {
 	o := f.plannerInput()
-	o.CopiesMax, o.Ending = f.copiesMax, f.ending
+	o.CopiesMax, o.Ending, o.Imports = f.copiesMax, f.ending, f.imports
 	for _, g := range o.Groups {
 		for i, m := range g.Members {
 			if m.Learner && g.ID != raft.ConfigGroup && !f.caughtUp[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}] {
@@ -425,12 +426,21 @@ func TestARepairTakesTheRoomOfAMove(t *testing.T) {
 	for name, test := range map[string]struct {
 		// missing is how many bytes the repair lacks on the only node that could take it, if no shard moved there.
 		missing int64
-		yields  bool
-	}{"the repair fits without the move": {0, true}, "it never fits": {gb, false}} {
+		// received is how much of that the move has already written.
+		received int64
+		// isCancelled is true if an operator cancels the move while it yields.
+		yields, isCancelled bool
+	}{
+		"the repair fits without the move": {yields: true},
+		"it fits without what was copied":  {missing: 1 << 20, received: 1 << 20, yields: true},
+		"it never fits":                    {missing: 1 << 20},
+		"the move is also cancelled":       {yields: true, isCancelled: true},
+	} {
 		f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 2 /* groups */)
 		shard, target := f.state.ShardsOf(2)[0], nodesOf(f.members(3))[0]
 		f.mustOrder(OrderMove{Shard: shard, To: 3})
 		move := f.rest()[0]
+		f.imports = []ObservedImport{{Move: move.Move, ReceivedBytes: test.received}}
 		for id := range raft.NodeID(6) {
 			f.observed.Nodes[id].Disk.Free = 2 * gb
 		}
@@ -446,13 +456,18 @@ func TestARepairTakesTheRoomOfAMove(t *testing.T) {
 		if !test.yields {
 			continue
 		}
+		if test.isCancelled {
+			f.mustOrder(CancelMove{Move: move.Move})
+		}
 		f.finish(move)
+		disk.Free += 2 * uint64(test.received)
 		queue := f.rest()
 		if repair := queue[0]; repair.Urgency != UrgencyRepair || repair.Node != target || !runs(repair) {
 			t.Errorf("%s: the repair is %+v", name, repair)
 		}
-		if order := queue[1]; order.Shard != shard || order.Urgency != UrgencyOrder || order.Wait != WaitsForDisk {
-			t.Errorf("%s: the order is %+v", name, order)
+		isOrder := func(c Copy) bool { return c.Shard == shard && c.Urgency == UrgencyOrder && !runs(c) }
+		if slices.ContainsFunc(queue, isOrder) == test.isCancelled {
+			t.Errorf("%s: the queue is %+v", name, queue)
 		}
 	}
 }
@@ -471,6 +486,10 @@ func TestMoreReplicasWeakenNoZone(t *testing.T) {
 	}
 	if voters() != 3 {
 		t.Fatalf("during the pause the members are %s", membersText(f.members(2)))
+	}
+	f.mustOrder(CancelAllMoves{})
+	if f.rest(); len(f.members(2)) != 3 {
+		t.Fatalf("after a cancellation the members are %s", membersText(f.members(2)))
 	}
 	f.mustOrder(ResumeMoves{})
 	f.finishAll(func([]Copy) {})
