@@ -29,13 +29,19 @@ func TestLongCrashReplayAndSnapshot(t *testing.T)        { TestCrashReplayAndSna
 
 func TestLongAYearOf200Nodes(t *testing.T) {
 	for seed := range uint64(3) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { simulateYear(t, seed, 200, 16384) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			simulateYear(t, seed, 200, 16384)
+		})
 	}
 }
 
 func TestLongYearsOfSmallClusters(t *testing.T) {
 	for seed := range uint64(40) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) { simulateYear(t, 100+seed, 8+int(seed), 1024) })
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
+			simulateYear(t, 100+seed, 8+int(seed), 1024)
+		})
 	}
 }
 
