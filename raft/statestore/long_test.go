@@ -29,3 +29,21 @@ func TestLongModelAgreesWithPebble(t *testing.T) { TestModelAgreesWithPebble(t) 
 func TestLongScrubOfEachBlock(t *testing.T) { TestScrubOfEachBlock(t) }
 
 func TestLongDamageOfEachBlock(t *testing.T) { TestDamageOfEachBlock(t) }
+
+// With this seed, a repair often replaces the damaged values just after Pebble has chosen to rewrite their file.
+func TestLongARepairOvertakesARewrite(t *testing.T) {
+	const seed = 44
+	for range 150 {
+		blobSweepTest(t, seed, func(w *sweepRig) {
+			blocks := w.blocks()
+			w.close()
+			w.damage(blocks[seed%len(blocks)])
+			w.open()
+			if w.rng.IntN(2) == 0 {
+				w.step(w.ids.list())
+			}
+			w.check(false /* isLocated */)
+			w.heal()
+		})
+	}
+}

@@ -64,6 +64,8 @@ type Files struct {
 	mirror  *mirrorFS
 	// rewritingFile is the number of the file that is being rewritten, or 0. Pebble rewrites one at a time.
 	rewritingFile atomic.Uint64
+	// fileWithUnneededDamage is the last blob file in which checkBlocks found damage that no table refers to.
+	fileWithUnneededDamage atomic.Uint64
 
 	// Open sets options and db.
 	options *pebble.Options

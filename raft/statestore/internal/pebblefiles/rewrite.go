@@ -17,6 +17,7 @@ import (
 var (
 	errRewriteRefused = errors.New("the blob file cannot be rewritten now")
 	errCutTable       = errors.New("a range was cut out of a table that refers to it")
+	errMayNeedDamage  = errors.New("it has a damaged block that may have been needed when the rewrite was chosen")
 )
 
 // listenForRewrites adds the events of rewrites to a listener. Pebble does not pass their errors to BackgroundError.
@@ -101,16 +102,28 @@ func readValueList(reader *sstable.Reader, visit func(*colblk.ReferenceLivenessB
 	return nil
 }
 
-func (f *Files) checkBlocks(blobFile Blob, blocks []blob.BlockID) error {
+// checkBlocks returns an error unless the rewrite can read all blocks that it may need. The argument needed has those
+// that tables refer to now.
+//
+// A rewrite copies the blocks that were needed when Pebble chose it, and a repair may have replaced a damaged one since.
+// So the first rewrite that finds damage only in other blocks is refused. The next one is chosen later, and no block is
+// ever needed again.
+func (f *Files) checkBlocks(blobFile Blob, needed []blob.BlockID) error {
 	reader, err := f.OpenBlob(blobFile.Number, func(file vfs.File) vfs.File { return file })
 	if err != nil {
 		return err
 	}
 	defer reader.Close()
-	for _, id := range blocks {
+	if err := reader.CheckAll(); !IsDamage(err) {
+		return err
+	}
+	for _, id := range needed {
 		if err := reader.checkBlock(id); err != nil {
 			return err
 		}
+	}
+	if f.fileWithUnneededDamage.Swap(blobFile.Number) != blobFile.Number {
+		return errMayNeedDamage
 	}
 	return nil
 }
