@@ -154,7 +154,7 @@ func (c *containment) examine(files ...uint64) error {
 			changedSpans = changedSpans.With(d.Spans...)
 		}
 		if !oldFiles[file].Exists() {
-			c.log.Error("a file is damaged", "file", c.files.DamagedPath(file, d), "unreadable_ranges", len(d.Spans), "err", d.Cause.Error())
+			c.log.Error("a file is damaged", "file", c.files.DamagedPath(file, d), "unreadable_ranges", len(d.Spans), "err", fmt.Sprint(d.Cause))
 			wakeup.Send(c.damageFound)
 		}
 	}

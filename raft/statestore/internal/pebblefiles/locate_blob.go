@@ -3,6 +3,7 @@ package pebblefiles
 import (
 	"bytes"
 	"cmp"
+	"errors"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/sstable/blob"
@@ -42,6 +43,9 @@ func (f *Files) locateInBlob(blobFile Blob) (Damage, error) {
 		}
 		return nil
 	})
+	if len(finder.damage.Spans) > 0 && finder.damage.Cause == nil {
+		finder.damage.Cause = damageError{errors.New("a table that refers to its values cannot be read")}
+	}
 	finder.damage.InBlob = true
 	return finder.damage, cmp.Or(f.life.ClosedErr(), err, finder.err)
 }
@@ -69,7 +73,10 @@ func (f *Files) lostKeys(t pebble.SSTableInfo, blobFile Blob, isLost func(blob.B
 	if err != nil {
 		return nil, err
 	}
-	f.damage.Report(FileNumber(t), tableDamage.Cause)
+	// The table has no damage if it has been replaced meanwhile.
+	if tableDamage.Cause != nil {
+		f.damage.Report(FileNumber(t), tableDamage.Cause)
+	}
 	readable := span.Set{Bounds(t)}
 	for _, s := range tableDamage.Spans {
 		readable = readable.Without(s)
