@@ -38,6 +38,9 @@ const (
 	PullRequest_WANT_DELETE PullRequest_Want = 5
 	// WANT_BACKLOG asks only for backlog_bytes, while the move is held. It needs feature level 6.
 	PullRequest_WANT_BACKLOG PullRequest_Want = 6
+	// WANT_BALLOT asks a replica of the source for the digest that its copy had at a log index. The source's leader
+	// sends it to each voter. It needs feature level 6.
+	PullRequest_WANT_BALLOT PullRequest_Want = 7
 )
 
 // Enum value maps for PullRequest_Want.
@@ -50,6 +53,7 @@ var (
 		4: "WANT_TAKE_BACK",
 		5: "WANT_DELETE",
 		6: "WANT_BACKLOG",
+		7: "WANT_BALLOT",
 	}
 	PullRequest_Want_value = map[string]int32{
 		"WANT_SCAN":      0,
@@ -59,6 +63,7 @@ var (
 		"WANT_TAKE_BACK": 4,
 		"WANT_DELETE":    5,
 		"WANT_BACKLOG":   6,
+		"WANT_BALLOT":    7,
 	}
 )
 
@@ -145,6 +150,62 @@ func (PullResponse_Agreement) EnumDescriptor() ([]byte, []int) {
 	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{1, 0}
 }
 
+type Ballot_Kind int32
+
+const (
+	// The replica takes no part, for example because it has not applied the entry.
+	Ballot_KIND_UNSPECIFIED Ballot_Kind = 0
+	// The fields keys and answers have the digest.
+	Ballot_KIND_DIGEST Ballot_Kind = 1
+	// The replica is still computing its digest, or has begun to compute it after the entry. It can vote on a later one.
+	Ballot_KIND_PENDING Ballot_Kind = 2
+	// The replica cannot read all of its copy.
+	Ballot_KIND_UNREADABLE Ballot_Kind = 3
+)
+
+// Enum value maps for Ballot_Kind.
+var (
+	Ballot_Kind_name = map[int32]string{
+		0: "KIND_UNSPECIFIED",
+		1: "KIND_DIGEST",
+		2: "KIND_PENDING",
+		3: "KIND_UNREADABLE",
+	}
+	Ballot_Kind_value = map[string]int32{
+		"KIND_UNSPECIFIED": 0,
+		"KIND_DIGEST":      1,
+		"KIND_PENDING":     2,
+		"KIND_UNREADABLE":  3,
+	}
+)
+
+func (x Ballot_Kind) Enum() *Ballot_Kind {
+	p := new(Ballot_Kind)
+	*p = x
+	return p
+}
+
+func (x Ballot_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Ballot_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_flotilla_v1_migration_proto_enumTypes[2].Descriptor()
+}
+
+func (Ballot_Kind) Type() protoreflect.EnumType {
+	return &file_flotilla_v1_migration_proto_enumTypes[2]
+}
+
+func (x Ballot_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Ballot_Kind.Descriptor instead.
+func (Ballot_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{2, 0}
+}
+
 type PullRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -167,7 +228,10 @@ type PullRequest struct {
 	// 5.
 	Served *HandedOff `protobuf:"bytes,12,opt,name=served,proto3" json:"served,omitempty"`
 	// forced is true if an operator has allowed WANT_DELETE without a comparison.
-	Forced        bool `protobuf:"varint,13,opt,name=forced,proto3" json:"forced,omitempty"`
+	Forced bool `protobuf:"varint,13,opt,name=forced,proto3" json:"forced,omitempty"`
+	// For WANT_BALLOT, replica is the voter that is asked, and index is the entry on which it votes.
+	Replica       uint64 `protobuf:"varint,14,opt,name=replica,proto3" json:"replica,omitempty"`
+	Index         uint64 `protobuf:"varint,15,opt,name=index,proto3" json:"index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -293,6 +357,20 @@ func (x *PullRequest) GetForced() bool {
 	return false
 }
 
+func (x *PullRequest) GetReplica() uint64 {
+	if x != nil {
+		return x.Replica
+	}
+	return 0
+}
+
+func (x *PullRequest) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
 type PullResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Code       Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=flotilla.v1.Code" json:"code,omitempty"` // OK, NOT_LEADER, UNAVAILABLE, UNKNOWN, BUSY, or INVALID
@@ -311,7 +389,7 @@ type PullResponse struct {
 	Summed bool `protobuf:"varint,9,opt,name=summed,proto3" json:"summed,omitempty"`
 	// handed is set once the source has applied HandOff.
 	Handed *HandedOff `protobuf:"bytes,10,opt,name=handed,proto3" json:"handed,omitempty"`
-	// checksum is the xxhash64 of the items, in order.
+	// checksum is the xxhash64 of the items, in order, or of packed.
 	Checksum uint64 `protobuf:"varint,11,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	// ended is true if the source's log has decided that it will never serve this request. No other refusal may end a
 	// move, because the shard could already be handed off.
@@ -328,7 +406,14 @@ type PullResponse struct {
 	// compared_us is how long the source has compared its replicas for this request.
 	ComparedUs int64 `protobuf:"varint,18,opt,name=compared_us,json=comparedUs,proto3" json:"compared_us,omitempty"`
 	// backlog_bytes estimates the size of the source's record of the changes since the move began.
-	BacklogBytes  int64 `protobuf:"varint,110,opt,name=backlog_bytes,json=backlogBytes,proto3" json:"backlog_bytes,omitempty"`
+	BacklogBytes int64 `protobuf:"varint,110,opt,name=backlog_bytes,json=backlogBytes,proto3" json:"backlog_bytes,omitempty"`
+	// by_digests is true if the move began at feature level 6 or later. Its digests then use XXH3, its pages are packed,
+	// and its target verifies the copy without fetching it again.
+	ByDigests bool `protobuf:"varint,19,opt,name=by_digests,json=byDigests,proto3" json:"by_digests,omitempty"`
+	// packed replaces items if by_digests is true. It has the items one after the other, encoded as in a log entry.
+	Packed []byte `protobuf:"bytes,20,opt,name=packed,proto3" json:"packed,omitempty"`
+	// ballot is the response to WANT_BALLOT.
+	Ballot        *Ballot `protobuf:"bytes,21,opt,name=ballot,proto3" json:"ballot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -496,6 +581,97 @@ func (x *PullResponse) GetBacklogBytes() int64 {
 	return 0
 }
 
+func (x *PullResponse) GetByDigests() bool {
+	if x != nil {
+		return x.ByDigests
+	}
+	return false
+}
+
+func (x *PullResponse) GetPacked() []byte {
+	if x != nil {
+		return x.Packed
+	}
+	return nil
+}
+
+func (x *PullResponse) GetBallot() *Ballot {
+	if x != nil {
+		return x.Ballot
+	}
+	return nil
+}
+
+// Ballot is what a replica of a move's source says about its copy of the shard at one log index.
+type Ballot struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Kind    Ballot_Kind            `protobuf:"varint,1,opt,name=kind,proto3,enum=flotilla.v1.Ballot_Kind" json:"kind,omitempty"`
+	Keys    *CopyDigest            `protobuf:"bytes,2,opt,name=keys,proto3" json:"keys,omitempty"`
+	Answers *CopyDigest            `protobuf:"bytes,3,opt,name=answers,proto3" json:"answers,omitempty"`
+	// unconfirmed is true if a repair has copied records from or to this replica that no third replica has confirmed.
+	Unconfirmed   bool `protobuf:"varint,4,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Ballot) Reset() {
+	*x = Ballot{}
+	mi := &file_flotilla_v1_migration_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Ballot) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Ballot) ProtoMessage() {}
+
+func (x *Ballot) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_migration_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Ballot.ProtoReflect.Descriptor instead.
+func (*Ballot) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Ballot) GetKind() Ballot_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return Ballot_KIND_UNSPECIFIED
+}
+
+func (x *Ballot) GetKeys() *CopyDigest {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *Ballot) GetAnswers() *CopyDigest {
+	if x != nil {
+		return x.Answers
+	}
+	return nil
+}
+
+func (x *Ballot) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
+}
+
 // HandedOff is the shard as it was at HandOff.
 type HandedOff struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -517,7 +693,7 @@ type HandedOff struct {
 
 func (x *HandedOff) Reset() {
 	*x = HandedOff{}
-	mi := &file_flotilla_v1_migration_proto_msgTypes[2]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -529,7 +705,7 @@ func (x *HandedOff) String() string {
 func (*HandedOff) ProtoMessage() {}
 
 func (x *HandedOff) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_migration_proto_msgTypes[2]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -542,7 +718,7 @@ func (x *HandedOff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandedOff.ProtoReflect.Descriptor instead.
 func (*HandedOff) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{2}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *HandedOff) GetIndex() uint64 {
@@ -613,7 +789,7 @@ type TxnDecision struct {
 
 func (x *TxnDecision) Reset() {
 	*x = TxnDecision{}
-	mi := &file_flotilla_v1_migration_proto_msgTypes[3]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -625,7 +801,7 @@ func (x *TxnDecision) String() string {
 func (*TxnDecision) ProtoMessage() {}
 
 func (x *TxnDecision) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_migration_proto_msgTypes[3]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -638,7 +814,7 @@ func (x *TxnDecision) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnDecision.ProtoReflect.Descriptor instead.
 func (*TxnDecision) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{3}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *TxnDecision) GetHome() *TxnNumber {
@@ -674,7 +850,7 @@ type CopyDigest struct {
 
 func (x *CopyDigest) Reset() {
 	*x = CopyDigest{}
-	mi := &file_flotilla_v1_migration_proto_msgTypes[4]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -686,7 +862,7 @@ func (x *CopyDigest) String() string {
 func (*CopyDigest) ProtoMessage() {}
 
 func (x *CopyDigest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_migration_proto_msgTypes[4]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -699,7 +875,7 @@ func (x *CopyDigest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyDigest.ProtoReflect.Descriptor instead.
 func (*CopyDigest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{4}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CopyDigest) GetHigh() uint64 {
@@ -743,7 +919,7 @@ type MoveItem struct {
 
 func (x *MoveItem) Reset() {
 	*x = MoveItem{}
-	mi := &file_flotilla_v1_migration_proto_msgTypes[5]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -755,7 +931,7 @@ func (x *MoveItem) String() string {
 func (*MoveItem) ProtoMessage() {}
 
 func (x *MoveItem) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_migration_proto_msgTypes[5]
+	mi := &file_flotilla_v1_migration_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -768,7 +944,7 @@ func (x *MoveItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveItem.ProtoReflect.Descriptor instead.
 func (*MoveItem) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{5}
+	return file_flotilla_v1_migration_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MoveItem) GetKind() uint32 {
@@ -803,7 +979,7 @@ var File_flotilla_v1_migration_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\"\x90\x04\n" +
+	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\"\xd1\x04\n" +
 	"\vPullRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -821,7 +997,9 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	" \x01(\x03R\x06moment\x12\x14\n" +
 	"\x05round\x18\v \x01(\x04R\x05round\x12.\n" +
 	"\x06served\x18\f \x01(\v2\x16.flotilla.v1.HandedOffR\x06served\x12\x16\n" +
-	"\x06forced\x18\r \x01(\bR\x06forced\"\x82\x01\n" +
+	"\x06forced\x18\r \x01(\bR\x06forced\x12\x18\n" +
+	"\areplica\x18\x0e \x01(\x04R\areplica\x12\x14\n" +
+	"\x05index\x18\x0f \x01(\x04R\x05index\"\x93\x01\n" +
 	"\x04Want\x12\r\n" +
 	"\tWANT_SCAN\x10\x00\x12\x10\n" +
 	"\fWANT_TOUCHED\x10\x01\x12\x11\n" +
@@ -829,7 +1007,8 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\vWANT_CANCEL\x10\x03\x12\x12\n" +
 	"\x0eWANT_TAKE_BACK\x10\x04\x12\x0f\n" +
 	"\vWANT_DELETE\x10\x05\x12\x10\n" +
-	"\fWANT_BACKLOG\x10\x06\"\xbd\x05\n" +
+	"\fWANT_BACKLOG\x10\x06\x12\x0f\n" +
+	"\vWANT_BALLOT\x10\a\"\xa1\x06\n" +
 	"\fPullResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
@@ -852,12 +1031,26 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\tagreement\x18\x11 \x01(\x0e2#.flotilla.v1.PullResponse.AgreementR\tagreement\x12\x1f\n" +
 	"\vcompared_us\x18\x12 \x01(\x03R\n" +
 	"comparedUs\x12#\n" +
-	"\rbacklog_bytes\x18n \x01(\x03R\fbacklogBytes\"q\n" +
+	"\rbacklog_bytes\x18n \x01(\x03R\fbacklogBytes\x12\x1d\n" +
+	"\n" +
+	"by_digests\x18\x13 \x01(\bR\tbyDigests\x12\x16\n" +
+	"\x06packed\x18\x14 \x01(\fR\x06packed\x12+\n" +
+	"\x06ballot\x18\x15 \x01(\v2\x13.flotilla.v1.BallotR\x06ballot\"q\n" +
 	"\tAgreement\x12\x19\n" +
 	"\x15AGREEMENT_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11AGREEMENT_PARTIAL\x10\x01\x12\x15\n" +
 	"\x11AGREEMENT_MISSING\x10\x02\x12\x1b\n" +
-	"\x17AGREEMENT_ON_OTHER_COPY\x10\x03\"\x92\x02\n" +
+	"\x17AGREEMENT_ON_OTHER_COPY\x10\x03\"\x8e\x02\n" +
+	"\x06Ballot\x12,\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x18.flotilla.v1.Ballot.KindR\x04kind\x12+\n" +
+	"\x04keys\x18\x02 \x01(\v2\x17.flotilla.v1.CopyDigestR\x04keys\x121\n" +
+	"\aanswers\x18\x03 \x01(\v2\x17.flotilla.v1.CopyDigestR\aanswers\x12 \n" +
+	"\vunconfirmed\x18\x04 \x01(\bR\vunconfirmed\"T\n" +
+	"\x04Kind\x12\x14\n" +
+	"\x10KIND_UNSPECIFIED\x10\x00\x12\x0f\n" +
+	"\vKIND_DIGEST\x10\x01\x12\x10\n" +
+	"\fKIND_PENDING\x10\x02\x12\x13\n" +
+	"\x0fKIND_UNREADABLE\x10\x03\"\x92\x02\n" +
 	"\tHandedOff\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04time\x18\x02 \x01(\x03R\x04time\x12\x16\n" +
@@ -897,41 +1090,47 @@ func file_flotilla_v1_migration_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_migration_proto_rawDescData
 }
 
-var file_flotilla_v1_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_flotilla_v1_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_flotilla_v1_migration_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_flotilla_v1_migration_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_flotilla_v1_migration_proto_goTypes = []any{
 	(PullRequest_Want)(0),       // 0: flotilla.v1.PullRequest.Want
 	(PullResponse_Agreement)(0), // 1: flotilla.v1.PullResponse.Agreement
-	(*PullRequest)(nil),         // 2: flotilla.v1.PullRequest
-	(*PullResponse)(nil),        // 3: flotilla.v1.PullResponse
-	(*HandedOff)(nil),           // 4: flotilla.v1.HandedOff
-	(*TxnDecision)(nil),         // 5: flotilla.v1.TxnDecision
-	(*CopyDigest)(nil),          // 6: flotilla.v1.CopyDigest
-	(*MoveItem)(nil),            // 7: flotilla.v1.MoveItem
-	(Code)(0),                   // 8: flotilla.v1.Code
-	(*TxnNumber)(nil),           // 9: flotilla.v1.TxnNumber
-	(Txn_Verdict)(0),            // 10: flotilla.v1.Txn.Verdict
+	(Ballot_Kind)(0),            // 2: flotilla.v1.Ballot.Kind
+	(*PullRequest)(nil),         // 3: flotilla.v1.PullRequest
+	(*PullResponse)(nil),        // 4: flotilla.v1.PullResponse
+	(*Ballot)(nil),              // 5: flotilla.v1.Ballot
+	(*HandedOff)(nil),           // 6: flotilla.v1.HandedOff
+	(*TxnDecision)(nil),         // 7: flotilla.v1.TxnDecision
+	(*CopyDigest)(nil),          // 8: flotilla.v1.CopyDigest
+	(*MoveItem)(nil),            // 9: flotilla.v1.MoveItem
+	(Code)(0),                   // 10: flotilla.v1.Code
+	(*TxnNumber)(nil),           // 11: flotilla.v1.TxnNumber
+	(Txn_Verdict)(0),            // 12: flotilla.v1.Txn.Verdict
 }
 var file_flotilla_v1_migration_proto_depIdxs = []int32{
 	0,  // 0: flotilla.v1.PullRequest.want:type_name -> flotilla.v1.PullRequest.Want
-	4,  // 1: flotilla.v1.PullRequest.served:type_name -> flotilla.v1.HandedOff
-	8,  // 2: flotilla.v1.PullResponse.code:type_name -> flotilla.v1.Code
-	7,  // 3: flotilla.v1.PullResponse.items:type_name -> flotilla.v1.MoveItem
-	4,  // 4: flotilla.v1.PullResponse.handed:type_name -> flotilla.v1.HandedOff
+	6,  // 1: flotilla.v1.PullRequest.served:type_name -> flotilla.v1.HandedOff
+	10, // 2: flotilla.v1.PullResponse.code:type_name -> flotilla.v1.Code
+	9,  // 3: flotilla.v1.PullResponse.items:type_name -> flotilla.v1.MoveItem
+	6,  // 4: flotilla.v1.PullResponse.handed:type_name -> flotilla.v1.HandedOff
 	1,  // 5: flotilla.v1.PullResponse.agreement:type_name -> flotilla.v1.PullResponse.Agreement
-	6,  // 6: flotilla.v1.HandedOff.keys:type_name -> flotilla.v1.CopyDigest
-	6,  // 7: flotilla.v1.HandedOff.answers:type_name -> flotilla.v1.CopyDigest
-	5,  // 8: flotilla.v1.HandedOff.decisions:type_name -> flotilla.v1.TxnDecision
-	9,  // 9: flotilla.v1.TxnDecision.home:type_name -> flotilla.v1.TxnNumber
-	10, // 10: flotilla.v1.TxnDecision.verdict:type_name -> flotilla.v1.Txn.Verdict
-	9,  // 11: flotilla.v1.TxnDecision.participants:type_name -> flotilla.v1.TxnNumber
-	2,  // 12: flotilla.v1.Migration.Pull:input_type -> flotilla.v1.PullRequest
-	3,  // 13: flotilla.v1.Migration.Pull:output_type -> flotilla.v1.PullResponse
-	13, // [13:14] is the sub-list for method output_type
-	12, // [12:13] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	5,  // 6: flotilla.v1.PullResponse.ballot:type_name -> flotilla.v1.Ballot
+	2,  // 7: flotilla.v1.Ballot.kind:type_name -> flotilla.v1.Ballot.Kind
+	8,  // 8: flotilla.v1.Ballot.keys:type_name -> flotilla.v1.CopyDigest
+	8,  // 9: flotilla.v1.Ballot.answers:type_name -> flotilla.v1.CopyDigest
+	8,  // 10: flotilla.v1.HandedOff.keys:type_name -> flotilla.v1.CopyDigest
+	8,  // 11: flotilla.v1.HandedOff.answers:type_name -> flotilla.v1.CopyDigest
+	7,  // 12: flotilla.v1.HandedOff.decisions:type_name -> flotilla.v1.TxnDecision
+	11, // 13: flotilla.v1.TxnDecision.home:type_name -> flotilla.v1.TxnNumber
+	12, // 14: flotilla.v1.TxnDecision.verdict:type_name -> flotilla.v1.Txn.Verdict
+	11, // 15: flotilla.v1.TxnDecision.participants:type_name -> flotilla.v1.TxnNumber
+	3,  // 16: flotilla.v1.Migration.Pull:input_type -> flotilla.v1.PullRequest
+	4,  // 17: flotilla.v1.Migration.Pull:output_type -> flotilla.v1.PullResponse
+	17, // [17:18] is the sub-list for method output_type
+	16, // [16:17] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_migration_proto_init() }
@@ -945,8 +1144,8 @@ func file_flotilla_v1_migration_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_migration_proto_rawDesc), len(file_flotilla_v1_migration_proto_rawDesc)),
-			NumEnums:      2,
-			NumMessages:   6,
+			NumEnums:      3,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
