@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
@@ -75,6 +76,9 @@ type Options struct {
 	// Gate shares the memory and the processors of the node between clients. Nil admits everything. A Manual server
 	// must have none.
 	Gate *admit.Gate
+	// Pacer holds the node's budget for background work. If it is nil, such work never pauses. A Manual server must have
+	// none.
+	Pacer *pace.Pacer
 	// Cores decides how many goroutines answer reads. Zero means GOMAXPROCS.
 	Cores int
 	// WriteRate returns how many bytes a second the state store can take, or 0 for no limit. If it or Gate is

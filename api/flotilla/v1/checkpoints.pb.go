@@ -195,8 +195,10 @@ type ReadCheckpointRequest struct {
 	Lo []byte `protobuf:"bytes,3,opt,name=lo,proto3" json:"lo,omitempty"`
 	Hi []byte `protobuf:"bytes,4,opt,name=hi,proto3" json:"hi,omitempty"`
 	// The piece ends with the record that brings it to bytes_max.
-	BytesMax      int64 `protobuf:"varint,5,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"`
-	DigestOnly    bool  `protobuf:"varint,6,opt,name=digest_only,json=digestOnly,proto3" json:"digest_only,omitempty"`
+	BytesMax   int64 `protobuf:"varint,5,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"`
+	DigestOnly bool  `protobuf:"varint,6,opt,name=digest_only,json=digestOnly,proto3" json:"digest_only,omitempty"`
+	// paced is true if the read is background work, which may pause for clients. Releases up to 0.5.0 ignore it.
+	Paced         bool `protobuf:"varint,7,opt,name=paced,proto3" json:"paced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -269,6 +271,13 @@ func (x *ReadCheckpointRequest) GetBytesMax() int64 {
 func (x *ReadCheckpointRequest) GetDigestOnly() bool {
 	if x != nil {
 		return x.DigestOnly
+	}
+	return false
+}
+
+func (x *ReadCheckpointRequest) GetPaced() bool {
+	if x != nil {
+		return x.Paced
 	}
 	return false
 }
@@ -563,7 +572,7 @@ const file_flotilla_v1_checkpoints_proto_rawDesc = "" +
 	"Checkpoint\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x14\n" +
-	"\x05index\x18\x03 \x01(\x04R\x05index\"\xe1\x01\n" +
+	"\x05index\x18\x03 \x01(\x04R\x05index\"\xf7\x01\n" +
 	"\x15ReadCheckpointRequest\x121\n" +
 	"\benvelope\x18\x01 \x01(\v2\x15.flotilla.v1.EnvelopeR\benvelope\x127\n" +
 	"\n" +
@@ -573,7 +582,8 @@ const file_flotilla_v1_checkpoints_proto_rawDesc = "" +
 	"\x02hi\x18\x04 \x01(\fR\x02hi\x12\x1b\n" +
 	"\tbytes_max\x18\x05 \x01(\x03R\bbytesMax\x12\x1f\n" +
 	"\vdigest_only\x18\x06 \x01(\bR\n" +
-	"digestOnly\"\xf8\x01\n" +
+	"digestOnly\x12\x14\n" +
+	"\x05paced\x18\a \x01(\bR\x05paced\"\xf8\x01\n" +
 	"\x0fCheckpointPiece\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\rR\x06status\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\fR\x04next\x12\x16\n" +

@@ -2588,9 +2588,14 @@ type NodeReport struct {
 	// The leader of the config group reports the progress, and for some seconds so does its predecessor.
 	Progress *CopyProgress `protobuf:"bytes,53,opt,name=progress,proto3" json:"progress,omitempty"`
 	// map_revision is the revision of the shard map that the node obeys. Releases up to 0.5.0 report 0.
-	MapRevision   uint64 `protobuf:"varint,110,opt,name=map_revision,json=mapRevision,proto3" json:"map_revision,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	MapRevision uint64 `protobuf:"varint,110,opt,name=map_revision,json=mapRevision,proto3" json:"map_revision,omitempty"`
+	// background_limit is the rate of the background work that the node accepts now. Its unit is the work of reading one
+	// byte a second. Zero means no limit, or a release up to 0.5.0.
+	BackgroundLimit int64 `protobuf:"varint,111,opt,name=background_limit,json=backgroundLimit,proto3" json:"background_limit,omitempty"`
+	// background_slowed is true if background work on the node has paused for clients in the last seconds.
+	BackgroundSlowed bool `protobuf:"varint,112,opt,name=background_slowed,json=backgroundSlowed,proto3" json:"background_slowed,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
@@ -2908,6 +2913,20 @@ func (x *NodeReport) GetMapRevision() uint64 {
 		return x.MapRevision
 	}
 	return 0
+}
+
+func (x *NodeReport) GetBackgroundLimit() int64 {
+	if x != nil {
+		return x.BackgroundLimit
+	}
+	return 0
+}
+
+func (x *NodeReport) GetBackgroundSlowed() bool {
+	if x != nil {
+		return x.BackgroundSlowed
+	}
+	return false
 }
 
 // NodeFailure is a crash of a node, or another failure that counts toward its probation.
@@ -7353,7 +7372,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
 	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
 	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeysB\x0f\n" +
-	"\r_groups_after\"\xe7\f\n" +
+	"\r_groups_after\"\xbf\r\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -7401,7 +7420,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06vitals\x183 \x01(\v2\x13.flotilla.v1.VitalsR\x06vitals\x124\n" +
 	"\toversight\x184 \x01(\v2\x16.flotilla.v1.OversightR\toversight\x125\n" +
 	"\bprogress\x185 \x01(\v2\x19.flotilla.v1.CopyProgressR\bprogress\x12!\n" +
-	"\fmap_revision\x18n \x01(\x04R\vmapRevision\"j\n" +
+	"\fmap_revision\x18n \x01(\x04R\vmapRevision\x12)\n" +
+	"\x10background_limit\x18o \x01(\x03R\x0fbackgroundLimit\x12+\n" +
+	"\x11background_slowed\x18p \x01(\bR\x10backgroundSlowed\"j\n" +
 	"\vNodeFailure\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x15\n" +
 	"\x06age_ms\x18\x02 \x01(\x03R\x05ageMs\x12\x14\n" +

@@ -547,7 +547,9 @@ type CopyProgress struct {
 	// underestimated is true if a copy is far larger than expected, so that left_bytes is only a lower bound.
 	Underestimated bool `protobuf:"varint,8,opt,name=underestimated,proto3" json:"underestimated,omitempty"`
 	// activity is only set if done_bytes has not grown for some seconds.
-	Activity      CopyProgress_Activity `protobuf:"varint,9,opt,name=activity,proto3,enum=flotilla.v1.CopyProgress_Activity" json:"activity,omitempty"`
+	Activity CopyProgress_Activity `protobuf:"varint,9,opt,name=activity,proto3,enum=flotilla.v1.CopyProgress_Activity" json:"activity,omitempty"`
+	// slowed_nodes lists the nodes on which background work has paused for clients in the last seconds.
+	SlowedNodes   []uint64 `protobuf:"varint,10,rep,packed,name=slowed_nodes,json=slowedNodes,proto3" json:"slowed_nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -643,6 +645,13 @@ func (x *CopyProgress) GetActivity() CopyProgress_Activity {
 		return x.Activity
 	}
 	return CopyProgress_ACTIVITY_UNSPECIFIED
+}
+
+func (x *CopyProgress) GetSlowedNodes() []uint64 {
+	if x != nil {
+		return x.SlowedNodes
+	}
+	return nil
 }
 
 // Oversight is what only the leader of the config group knows about the health of the cluster.
@@ -833,7 +842,7 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	" \x01(\x04R\rspaceRefusals\x12(\n" +
 	"\x10store_stalled_ms\x18\r \x01(\x04R\x0estoreStalledMs\x12 \n" +
 	"\vstandstills\x18\v \x01(\x04R\vstandstills\x12'\n" +
-	"\x0fdamage_findings\x18\f \x01(\x04R\x0edamageFindings\"\xbb\x03\n" +
+	"\x0fdamage_findings\x18\f \x01(\x04R\x0edamageFindings\"\xde\x03\n" +
 	"\fCopyProgress\x12\x1d\n" +
 	"\n" +
 	"done_bytes\x18\x01 \x01(\x04R\tdoneBytes\x12\x1d\n" +
@@ -846,7 +855,9 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	"\aidle_ms\x18\x06 \x01(\x03R\x06idleMs\x12\x16\n" +
 	"\x06paused\x18\a \x01(\bR\x06paused\x12&\n" +
 	"\x0eunderestimated\x18\b \x01(\bR\x0eunderestimated\x12>\n" +
-	"\bactivity\x18\t \x01(\x0e2\".flotilla.v1.CopyProgress.ActivityR\bactivity\"n\n" +
+	"\bactivity\x18\t \x01(\x0e2\".flotilla.v1.CopyProgress.ActivityR\bactivity\x12!\n" +
+	"\fslowed_nodes\x18\n" +
+	" \x03(\x04R\vslowedNodes\"n\n" +
 	"\bActivity\x12\x18\n" +
 	"\x14ACTIVITY_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ACTIVITY_CATCHING_UP\x10\x01\x12\x16\n" +

@@ -1086,9 +1086,17 @@ type LivenessPing struct {
 	// nodes.
 	Silent []uint64 `protobuf:"varint,14,rep,packed,name=silent,proto3" json:"silent,omitempty"`
 	// A node that monitors all nodes sends roster in a stream's first ping, and after each change.
-	Roster        *LivenessRoster `protobuf:"bytes,15,opt,name=roster,proto3" json:"roster,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Roster *LivenessRoster `protobuf:"bytes,15,opt,name=roster,proto3" json:"roster,omitempty"`
+	// has_clients is true if the sender has recently served a request. Releases up to 0.5.0 send neither this field nor
+	// the next two.
+	HasClients bool `protobuf:"varint,16,opt,name=has_clients,json=hasClients,proto3" json:"has_clients,omitempty"`
+	// background_load is the rate of the background work that the sender causes at the receiver. Its unit is the work of
+	// reading one byte a second.
+	BackgroundLoad int64 `protobuf:"varint,17,opt,name=background_load,json=backgroundLoad,proto3" json:"background_load,omitempty"`
+	// background_limit is the rate of the background work that the receiver may cause at the sender. Zero means no limit.
+	BackgroundLimit int64 `protobuf:"varint,18,opt,name=background_limit,json=backgroundLimit,proto3" json:"background_limit,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *LivenessPing) Reset() {
@@ -1224,6 +1232,27 @@ func (x *LivenessPing) GetRoster() *LivenessRoster {
 		return x.Roster
 	}
 	return nil
+}
+
+func (x *LivenessPing) GetHasClients() bool {
+	if x != nil {
+		return x.HasClients
+	}
+	return false
+}
+
+func (x *LivenessPing) GetBackgroundLoad() int64 {
+	if x != nil {
+		return x.BackgroundLoad
+	}
+	return 0
+}
+
+func (x *LivenessPing) GetBackgroundLimit() int64 {
+	if x != nil {
+		return x.BackgroundLimit
+	}
+	return 0
 }
 
 type LivenessRoster struct {
@@ -1638,7 +1667,7 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\"6\n" +
 	"\x0eReadIndexReply\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\xc9\x03\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xbe\x04\n" +
 	"\fLivenessPing\x121\n" +
 	"\benvelope\x18\x01 \x01(\v2\x15.flotilla.v1.EnvelopeR\benvelope\x12\x10\n" +
 	"\x03seq\x18\x02 \x01(\x04R\x03seq\x12\x19\n" +
@@ -1655,7 +1684,11 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\treceiving\x18\f \x01(\bR\treceiving\x12\x18\n" +
 	"\awatches\x18\r \x01(\bR\awatches\x12\x16\n" +
 	"\x06silent\x18\x0e \x03(\x04R\x06silent\x123\n" +
-	"\x06roster\x18\x0f \x01(\v2\x1b.flotilla.v1.LivenessRosterR\x06roster\"*\n" +
+	"\x06roster\x18\x0f \x01(\v2\x1b.flotilla.v1.LivenessRosterR\x06roster\x12\x1f\n" +
+	"\vhas_clients\x18\x10 \x01(\bR\n" +
+	"hasClients\x12'\n" +
+	"\x0fbackground_load\x18\x11 \x01(\x03R\x0ebackgroundLoad\x12)\n" +
+	"\x10background_limit\x18\x12 \x01(\x03R\x0fbackgroundLimit\"*\n" +
 	"\x0eLivenessRoster\x12\x18\n" +
 	"\aserving\x18\x01 \x03(\x04R\aserving\"\x87\x02\n" +
 	"\rSnapshotChunk\x121\n" +

@@ -1010,6 +1010,32 @@ func (m *LivenessPing) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.BackgroundLimit != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.BackgroundLimit))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x90
+	}
+	if m.BackgroundLoad != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.BackgroundLoad))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x88
+	}
+	if m.HasClients {
+		i--
+		if m.HasClients {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0x80
+	}
 	if m.Roster != nil {
 		size, err := m.Roster.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
@@ -2014,6 +2040,15 @@ func (m *LivenessPing) SizeVT() (n int) {
 	if m.Roster != nil {
 		l = m.Roster.SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.HasClients {
+		n += 3
+	}
+	if m.BackgroundLoad != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.BackgroundLoad))
+	}
+	if m.BackgroundLimit != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.BackgroundLimit))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -4602,6 +4637,64 @@ func (m *LivenessPing) UnmarshalVTUnsafe(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 16:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field HasClients", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.HasClients = bool(v != 0)
+		case 17:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field BackgroundLoad", wireType)
+			}
+			m.BackgroundLoad = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.BackgroundLoad |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 18:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field BackgroundLimit", wireType)
+			}
+			m.BackgroundLimit = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.BackgroundLimit |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

@@ -1,0 +1,90 @@
+package pace
+
+import "time"
+
+const (
+	// stepInterval is the time between two steps of the controller.
+	stepInterval = 100 * time.Millisecond
+	// startRate is the rate when work or clients have just appeared, so that nothing is known yet.
+	startRate = 4 * Floor
+
+	// The processors count as scarce if wake-ups were overdue for more than 1/latePart of the time.
+	latePart = 10
+	// The disk counts as overloaded if a sync takes slowSyncFactor times as long as usual, plus syncSlack. The slack
+	// keeps the noise of a fast disk from counting.
+	slowSyncFactor = 2
+	syncSlack      = 3 * time.Millisecond
+	// usualSyncWeight is the number of measurements over which the usual time of a sync is averaged.
+	usualSyncWeight = 16
+
+	// Each step without harm raises the rate by 1/risePart.
+	risePart = 10
+	// The rate rises to at most headroom times what is used. A rate far above that has never been tried.
+	headroom = 2
+)
+
+// sample is what a node has measured since the last step.
+type sample struct {
+	elapsed    time.Duration
+	hasClients bool
+	// used is the rate at which background work has recently run, including the work that other nodes cause here.
+	used Rate
+	// late is the total time by which wake-ups were overdue.
+	late time.Duration
+	// syncTime is the mean duration of the log's syncs, or 0 if there were none.
+	syncTime time.Duration
+}
+
+// controller decides the rate of a node. It is pure.
+type controller struct {
+	// rate is the limit while there are clients. It is at least Floor.
+	rate Rate
+	// usualSync is how long a sync takes without background work, or 0 if that is unknown. Syncs are compared with it, so
+	// a disk that is always slow does not count as overloaded.
+	usualSync time.Duration
+}
+
+func newController() controller { return controller{rate: startRate} }
+
+// step adjusts the rate.
+func (c *controller) step(s sample) {
+	if !s.hasClients {
+		c.rate = startRate
+		return
+	}
+	// An unused part of the rate has caused no harm, so a cut begins at what was used.
+	tried := min(c.rate, max(s.used, c.rate/headroom))
+	switch strain := max(s.processorStrain(), c.diskStrain(s)); {
+	case strain > 3:
+		c.rate = max(tried/2, Floor)
+	case strain > 1:
+		c.rate = max(tried-tried/4, Floor)
+	default:
+		c.rate = min(c.rate+c.rate/risePart, max(c.rate, headroom*s.used, startRate))
+	}
+	// Syncs that are slow even at the floor have another cause, so they become the usual ones.
+	if s.syncTime > 0 && (c.usualSync == 0 || s.syncTime < c.usualSync || c.rate == Floor) {
+		c.learnSync(s.syncTime)
+	}
+}
+
+// processorStrain returns the lateness as a multiple of what is tolerated.
+func (s sample) processorStrain() float64 {
+	return float64(s.late*latePart) / float64(max(s.elapsed, 1))
+}
+
+// diskStrain returns the time of syncs as a multiple of what is tolerated.
+func (c *controller) diskStrain(s sample) float64 {
+	if c.usualSync == 0 {
+		return 0
+	}
+	return float64(s.syncTime) / float64(slowSyncFactor*c.usualSync+syncSlack)
+}
+
+// learnSync takes the duration of a sync that background work has not delayed.
+func (c *controller) learnSync(took time.Duration) {
+	if c.usualSync == 0 {
+		c.usualSync = took
+	}
+	c.usualSync += (took - c.usualSync) / usualSyncWeight
+}

@@ -1,0 +1,27 @@
+// Package pace gives the background work of a node one budget, which follows what its clients experience.
+//
+// Background work is whatever can wait: the first copy of a move, snapshots for new replicas, digests, comparisons,
+// checks of files, and backups. Each job states the [Cost] of its next step to the node's [Pacer], which lets it go on
+// when the budget allows. All jobs draw on the same budget, so ten of them hurt no more than one.
+//
+// Work that clients wait for must not use the Pacer. That includes repairs, the catch-up of a move or a replica, and
+// everything that a move does while no group serves its shard.
+//
+// # The rate
+//
+// Without clients, there is no limit. With clients, a pure step sets the rate ten times a second; see controller. It
+// lowers the rate if goroutines wake up late, or if the syncs of the log take much longer than usual. Otherwise it raises
+// the rate. Late wake-ups reveal every shortage of processors: the node's own load, other processes on the machine, and
+// a container's quota. The rate never falls below [Floor], so all work ends.
+//
+// # Work for other nodes
+//
+// A follower cannot delay the entries of a move, because the writes of clients are in the same log. So its leader waits
+// in its place. Nodes exchange a [Signal] with their pings. It says whether the sender has clients, how much work it
+// causes at the receiver, and how much it accepts from the receiver. A node divides its rate among those that cause work
+// on it, including itself.
+//
+// # Cost when idle
+//
+// A Pacer has a timer only while background work runs on its node. It measures wake-ups only if there are clients too.
+package pace
