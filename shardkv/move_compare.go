@@ -29,7 +29,6 @@ func (g *group) compareReplicas(agreement *moves.Agreement, done func(complete b
 		done(true /* complete */, "")
 		return
 	}
-	startedAt := s.now()
 	s.startTask(func() {
 		comparison, err := s.options.Compare(s.ctx, g.id, keys)
 		if s.ctx.Err() != nil {
@@ -42,7 +41,7 @@ func (g *group) compareReplicas(agreement *moves.Agreement, done func(complete b
 			done(false /* complete */, fmt.Sprintf("a majority of group %d to agree on the shard (%v)", g.id, err))
 			return
 		}
-		agreement.Confirm(keys, comparison.Next, s.now().Sub(startedAt))
+		agreement.Confirm(keys, comparison.Next)
 		if comparison.Next != nil {
 			done(false /* complete */, "")
 			return
@@ -98,9 +97,7 @@ func (p *pullRequest) whenConfirmed(proceed func()) {
 		// value. Discard it, so that the next entry computes it from scratch.
 		export.Export.DiscardDigest()
 	}
-	spentBefore := progress.TimeSpent()
 	p.group.compareReplicas(progress, func(complete bool, waitingFor string) {
-		p.compareTime += progress.TimeSpent() - spentBefore
 		if complete {
 			p.runSlow(proceed)
 			return

@@ -53,8 +53,6 @@ type pullRequest struct {
 	// runSlow runs a function that may take long.
 	runSlow func(func())
 	done    func(*flotillav1.PullResponse)
-	// compareTime is the time that this request has spent on comparing the group's replicas.
-	compareTime time.Duration
 }
 
 func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func(*flotillav1.PullResponse)) {
@@ -71,11 +69,7 @@ func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_NOT_LEADER, LeaderNode: uint64(leader.Node)})
 		return
 	}
-	p := &pullRequest{PullRequest: q, server: s, host: *host, group: g, runSlow: runSlow}
-	p.done = func(r *flotillav1.PullResponse) {
-		r.ComparedUs = p.compareTime.Microseconds()
-		done(r)
-	}
+	p := &pullRequest{PullRequest: q, server: s, host: *host, group: g, runSlow: runSlow, done: done}
 	respondOK := func() { done(&flotillav1.PullResponse{}) }
 	switch q.GetWant() {
 	case flotillav1.PullRequest_WANT_CANCEL:
@@ -105,8 +99,6 @@ func (p *pullRequest) servePage() {
 		p.refuseUnreadable()
 	case !known && p.GetWant() != flotillav1.PullRequest_WANT_SCAN:
 		p.whenCurrent(sendPage)
-	case !known && p.isCoolingDown():
-		p.busy("the group has just moved another shard, and pauses before the next move")
 	case !known, export.Export.Failed():
 		// If the export has begun but its DigestScan has failed, this entry changes no state and only starts another
 		// scan.
@@ -177,27 +169,12 @@ func (p *pullRequest) deleteIfDigestMatches() {
 	}
 }
 
-// commitDelete commits DeleteCopy, and starts the group's cool-down before its next move.
-// Time spent on comparisons does not lengthen the cool-down.
+// commitDelete commits DeleteCopy.
 func (p *pullRequest) commitDelete() {
-	s, g, shard := p.server, p.group, shardmap.ShardID(p.GetShard())
-	begunAt := g.machine.currentMoves().times[shard].begunAt
 	p.propose(machine.MoveDeleteCopy, func() {
-		if spent := g.machine.agreements.Forget(shard); !begunAt.IsZero() {
-			s.drivers.mu.Lock()
-			s.drivers.importers.StartCooldown(g.id, begunAt.Add(spent), s.now())
-			s.drivers.mu.Unlock()
-		}
+		p.group.machine.agreements.Forget(shardmap.ShardID(p.GetShard()))
 		p.done(new(flotillav1.PullResponse))
 	})
-}
-
-// isCoolingDown reports whether the group is still pausing after its last move.
-func (p *pullRequest) isCoolingDown() bool {
-	d := p.server.drivers
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.importers.IsCoolingDown(p.group.id, p.server.now())
 }
 
 func (p *pullRequest) busy(why string) {

@@ -119,7 +119,7 @@ func (s *Server) driveOnce(now time.Time) (wait time.Duration) {
 	}
 	s.drivers.mu.Lock()
 	defer s.drivers.mu.Unlock()
-	s.drivers.importers.RetainOnly(ledImports, now)
+	s.drivers.importers.RetainOnly(ledImports)
 	return wait
 }
 
@@ -185,7 +185,7 @@ func (s *Server) updateImporter(update func(now time.Time)) {
 }
 
 // SetCopyRate limits the combined copy rate of all moves into the groups that this node
-// leads, including running moves. With 0, each move copies up to 64 MiB a second.
+// leads, including running moves. 0 means no limit.
 func (s *Server) SetCopyRate(bytesPerSecond int64) {
 	s.updateImporter(func(time.Time) { s.drivers.importers.SetRate(bytesPerSecond) })
 }

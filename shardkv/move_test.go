@@ -591,29 +591,6 @@ func TestAnOldStateSendsNoClientAway(t *testing.T) {
 	})
 }
 
-// TestTheSourcePausesBeforeItsNextMove checks that a group that has just handed off a shard under load pauses before
-// its next move.
-func TestTheSourcePausesBeforeItsNextMove(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *testServer) {
-		// This is the pause that follows a move of 40 ms.
-		const pause = 600 * time.Millisecond
-		a.server.drivers.mu.Lock()
-		a.server.drivers.importers.StartCooldown(testGroup, time.Now().Add(-40*time.Millisecond), time.Now())
-		a.server.drivers.mu.Unlock()
-		startedAt := time.Now()
-		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
-		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
-		if elapsed := time.Since(startedAt); elapsed < pause {
-			t.Errorf("the shard moved after only %v, want at least %v", elapsed, pause)
-		}
-		b.server.drivers.mu.Lock()
-		defer b.server.drivers.mu.Unlock()
-		if b.server.drivers.importers.IsCoolingDown(otherGroup, time.Now().Add(pause)) {
-			t.Error("the target pauses too long: it counts the source's pause as part of the move")
-		}
-	})
-}
-
 // TestWhatIsStoredIsReadBack damages the target's copy in the store. The damage must be found
 // before the source deletes its copy.
 func TestWhatIsStoredIsReadBack(t *testing.T) {

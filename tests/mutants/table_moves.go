@@ -192,18 +192,6 @@ func moveMutants() []*mutant {
 			killers: by(shardkv, "TestALateWatchGetsAllEventsOfAShardThatLeft"),
 		},
 		{
-			name:    "moves-without-pause-at-the-target",
-			breaks:  "a busy group pauses between incoming shards",
-			changes: in("shardkv/internal/moves/importers.go", "retryAt: m.cooldownUntil[id.Group]", ""),
-			killers: by(moves, "TestAGroupRestsBetweenMoves"),
-		},
-		{
-			name:    "moves-without-pause-at-the-source",
-			breaks:  "a busy group pauses between outgoing shards",
-			changes: in("shardkv/move_source.go", "case !known && p.isCoolingDown():", "case !known && p.isCoolingDown() && false:"),
-			killers: by(shardkv, "TestTheSourcePausesBeforeItsNextMove"),
-		},
-		{
 			name:    "writes-wait-for-activate",
 			breaks:  "waiting writes directly follow Activate in the log",
 			changes: in("shardkv/internal/leader/moves.go", "g.lockTable.SetReleasing(&a.holder, a.isActivating)", "nil"),

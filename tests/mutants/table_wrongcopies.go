@@ -26,7 +26,7 @@ func wrongCopyMutants() []*mutant {
 		{
 			name:    "copy-compared-only-in-part",
 			breaks:  "a move compares all of a large shard",
-			changes: in(compare, "agreement.Confirm(keys, comparison.Next,", "agreement.Confirm(keys, nil,"),
+			changes: in(compare, "agreement.Confirm(keys, comparison.Next)", "agreement.Confirm(keys, nil)"),
 			killers: by("./shardkv", "TestAMoveComparesBeforeAndAfterItsPause"),
 		},
 		{

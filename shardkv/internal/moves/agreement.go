@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -27,14 +26,6 @@ type Agreement struct {
 	// mu guards the fields below.
 	mu          sync.Mutex
 	unconfirmed []statestore.KeyRange
-	timeSpent   time.Duration
-}
-
-// TimeSpent returns the total time of all comparisons for this move so far.
-func (a *Agreement) TimeSpent() time.Duration {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.timeSpent
 }
 
 // NextRange returns the next range to compare. It returns false if the whole copy is confirmed.
@@ -49,10 +40,9 @@ func (a *Agreement) NextRange() (statestore.KeyRange, bool) {
 
 // Confirm records that a majority agrees on a range that NextRange has returned, up to endKey. A nil endKey stands for
 // the whole range. A call for a range that is no longer the next one confirms nothing.
-func (a *Agreement) Confirm(keyRange statestore.KeyRange, endKey []byte, elapsed time.Duration) {
+func (a *Agreement) Confirm(keyRange statestore.KeyRange, endKey []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.timeSpent += elapsed
 	switch {
 	case len(a.unconfirmed) == 0 || !bytes.Equal(a.unconfirmed[0].Lo, keyRange.Lo):
 	case endKey == nil:
@@ -82,22 +72,15 @@ func (s *Agreements) GetOrCreate(shard shardmap.ShardID, record *machine.ShardRe
 		s.byShard = make(map[shardmap.ShardID]*Agreement)
 	}
 	a = &Agreement{id: id, unconfirmed: machine.MovedRanges(shard, record)}
-	if previous != nil && previous.id.move == id.move {
-		a.timeSpent = previous.TimeSpent()
-	}
 	s.byShard[shard] = a
 	return a, true
 }
 
-// Forget forgets the agreement on a shard, and returns how long the comparisons of its move have taken.
-func (s *Agreements) Forget(shard shardmap.ShardID) (timeSpent time.Duration) {
+// Forget forgets the agreement on a shard.
+func (s *Agreements) Forget(shard shardmap.ShardID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if a := s.byShard[shard]; a != nil {
-		timeSpent = a.TimeSpent()
-	}
 	delete(s.byShard, shard)
-	return timeSpent
 }
 
 // Reset forgets all agreements. It must be called when the replica's state was replaced.

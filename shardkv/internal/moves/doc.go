@@ -38,7 +38,7 @@
 //	who serves the shard                    HandOff in the source's log, which pullRequest.handOff in package shardkv proposes
 //	whether the copy may be served          Activate, which compares digests; see package machine
 //	whether the source may delete its copy  Importer.nextWhileServing, and pullRequest.deleteCopy in package shardkv
-//	when a group may begin another move     Importers.StartCooldown
+//	how fast a shard is copied              package pace, and Importers.SetRate
 //	who serves a shard after a recovery     Holdings.AdoptTable
 //
 // # Failures

@@ -76,14 +76,9 @@ type Importer struct {
 	// retryAt is the earliest time of the next action.
 	retryAt time.Time
 
-	// ownPace limits the copy rate of this import.
-	ownPace copyrate.Limiter
-	// sharedPace limits all imports of the node together. It replaces ownPace if it is not nil and has a rate.
-	sharedPace *copyrate.Limiter
+	// rate limits all imports of the node together.
+	rate *copyrate.Limiter
 
-	// firstPageAt is when the first page arrived, or zero before that. The cooldown is computed from it. It is moved
-	// forward by the time that the source spends comparing its replicas, so that this time does not count.
-	firstPageAt time.Time
 	// sourceLevel is the source's feature level when it sent its last page. Nothing from the source
 	// is committed before the target has that level.
 	sourceLevel uint32
@@ -222,7 +217,6 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 		v.phase = comparingPages
 		v.comparison.position = target.Import.ComparePosition
 		v.page = nil
-		v.ownPace = copyrate.Limiter{}
 		v.cancelRefused = false
 	}
 	page := v.page
@@ -288,10 +282,6 @@ func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Act
 // OnResponse handles the source's response r to the request q. r is nil if the request has failed.
 func (v *Importer) OnResponse(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	v.inFlight = 0
-	if !v.firstPageAt.IsZero() {
-		// Exclude the time of comparisons from the move's duration, which determines the cooldown.
-		v.firstPageAt = v.firstPageAt.Add(time.Duration(r.GetComparedUs()) * time.Microsecond)
-	}
 	v.report.isSourceComparing = r.GetAgreement() == flotillav1.PullResponse_AGREEMENT_PARTIAL
 	ok := r.GetCode() == flotillav1.Code_OK
 	hasSourceLostCopy := r.GetEnded() && v.sourceLost
@@ -350,9 +340,6 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 	v.page = &Page{startPosition: q.GetFrom(), requestKind: q.GetWant(), PullResponse: r}
 	v.sourceLevel = r.GetLevel()
 	v.report.totalBytes = r.GetTotal()
-	if v.firstPageAt.IsZero() {
-		v.firstPageAt = now
-	}
 	if r.GetHanded() != nil {
 		v.handOff.appliedAt = now.Add(-time.Duration(r.GetHanded().GetAgoUs()) * time.Microsecond)
 	}

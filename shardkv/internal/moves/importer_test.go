@@ -7,8 +7,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
@@ -124,7 +122,10 @@ func TestAMalformedPageIsNotCommitted(t *testing.T) {
 // TestCopiesAreThrottled checks that a shard is copied at the limit, and not much slower.
 func TestCopiesAreThrottled(t *testing.T) {
 	items := []*flotillav1.MoveItem{{Kind: 'k', Name: []byte("k"), Stored: make([]byte, 1<<20)}}
-	importer, target, now := new(Importer), Target{ImportStatus: new(machine.ImportStatus)}, time.Unix(1000, 0)
+	const copyBytesPerSecond = 64 << 20
+	importers := NewImporters()
+	importers.SetRate(copyBytesPerSecond)
+	importer, target, now := importers.Importer(ImportID{}, 0), Target{ImportStatus: new(machine.ImportStatus)}, time.Unix(1000, 0)
 	target.Record.State = machine.ShardImporting
 	const duration = 2 * time.Second
 	copiedBytes := 0
@@ -146,47 +147,6 @@ func TestCopiesAreThrottled(t *testing.T) {
 	}
 	if rate := float64(copiedBytes) / duration.Seconds() / copyBytesPerSecond; rate > 1.02 || rate < 0.9 {
 		t.Errorf("the rate is %.2f times the limit, want 0.9 to 1.02", rate)
-	}
-}
-
-// TestAGroupRestsBetweenMoves checks that the pause after a move depends on how long the move took.
-func TestAGroupRestsBetweenMoves(t *testing.T) {
-	now := time.Unix(1000, 0)
-	m := NewImporters()
-	cooldown := func(group raft.GroupID) time.Duration { return max(0, m.cooldownUntil[group].Sub(now)) }
-	move := func(shard shardmap.ShardID, duration time.Duration) (waited time.Duration) {
-		importer := m.Importer(ImportID{Group: 2, Shard: shard, Move: 1}, 0)
-		waited = max(0, importer.retryAt.Sub(now))
-		if waited != cooldown(2) || m.IsCoolingDown(2, now) != (waited > 0) {
-			t.Errorf("exports pause for %v and imports for %v, want the same", cooldown(2), waited)
-		}
-		now = now.Add(waited)
-		if duration > 0 {
-			importer.OnResponse(now, new(flotillav1.PullRequest), &flotillav1.PullResponse{Checksum: wireform.ItemsChecksum(nil)})
-		}
-		now = now.Add(duration)
-		m.RetainOnly(nil, now)
-		return waited
-	}
-	// The moves run one after another. Each waits for the cooldown that the duration of the previous one has caused.
-	for i, c := range []struct{ duration, wantWait time.Duration }{
-		{cooldownThreshold, 0},
-		{cooldownThreshold + 30*time.Millisecond, 0},
-		{time.Minute, cooldownFactor * 30 * time.Millisecond},
-		{cooldownThreshold, cooldownMax},
-		{0, 0}, // The source never responded.
-		{cooldownThreshold, 0},
-	} {
-		if got := move(shardmap.ShardID(i), c.duration); got != c.wantWait {
-			t.Errorf("move %d waited %v, want %v", i, got, c.wantWait)
-		}
-	}
-	m.StartCooldown(2, now.Add(-cooldownThreshold-30*time.Millisecond), now)
-	if got := cooldown(2); got != cooldownFactor*30*time.Millisecond {
-		t.Errorf("a group that gave a shard away pauses for %v, want 600 ms", got)
-	}
-	if m.Importer(ImportID{Group: 3}, 0).retryAt.After(now) || m.IsCoolingDown(3, now) {
-		t.Error("a group without a move has a cooldown")
 	}
 }
 
