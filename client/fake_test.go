@@ -469,6 +469,9 @@ func (h *fakeShard) scan(s *flotillav1.Scan) *flotillav1.Result {
 		}
 	}
 	slices.Sort(keys)
+	if s.GetReverse() {
+		slices.Reverse(keys)
+	}
 	limit := int(s.GetLimit())
 	if limit == 0 {
 		limit = 10

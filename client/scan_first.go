@@ -36,10 +36,10 @@ func (s *scanMerger) readFirstPages(ctx context.Context, m *shardmap.Map, shards
 	return nil
 }
 
-// narrow lowers the end of the range if the cursors have enough keys for the limit. No request may be in progress.
+// narrow shortens the range if the cursors have enough keys for the limit. No request may be in progress.
 func (s *scanMerger) narrow() {
 	var keys []string
-	for _, cur := range s.heap {
+	for _, cur := range s.heap.cursors {
 		for _, item := range cur.items {
 			keys = append(keys, item.Key)
 		}
@@ -48,10 +48,13 @@ func (s *scanMerger) narrow() {
 		return
 	}
 	slices.Sort(keys)
+	if s.spec.reverse {
+		slices.Reverse(keys)
+	}
 	lastKey := keys[s.spec.limit-1]
-	s.spec.end = []byte(lastKey) // The end is exclusive, but a cursor has this key already.
-	for _, cur := range s.heap {
-		if string(cur.nextStart) >= lastKey {
+	s.spec.stopBefore(lastKey) // A cursor has this key already.
+	for _, cur := range s.heap.cursors {
+		if !s.spec.precedes(string(cur.nextStart), lastKey) {
 			cur.nextStart = nil
 		}
 	}
@@ -85,7 +88,7 @@ func (s *scanMerger) readWave(ctx context.Context, m *shardmap.Map, shards []uin
 				return err
 			}
 			if len(cur.items) > 0 {
-				s.heap = append(s.heap, cur)
+				s.heap.cursors = append(s.heap.cursors, cur)
 			}
 		}
 	}
@@ -102,7 +105,7 @@ type firstPages struct {
 // readGroupShards reads the first pages of some shards of a group.
 func (s *scanMerger) readGroupShards(ctx context.Context, groupShards []uint32, pageSize int) (firstRead firstPages) {
 	for len(groupShards) > 0 {
-		q := shardscan.AddRun(s.spec.request(0 /* shard */, s.spec.start, pageSize), groupShards, 0 /* keysMax */)
+		q := shardscan.AddRun(s.spec.request(0 /* shard */, nil /* from */, pageSize), groupShards, 0 /* keysMax */)
 		response, err := s.client.do(ctx, q)
 		pages, shardsDone, err := pagesOf(groupShards, answer{response, err})
 		if err != nil {

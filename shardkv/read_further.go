@@ -50,7 +50,8 @@ func (r *read) scanFurther(
 			return err
 		}
 		response.FurtherDone++
-		if len(result.Pairs) == 0 && len(result.Next) == 0 {
+		needsOwnCount := r.furtherShards.ByShard && result.Count > 0
+		if len(result.Pairs) == 0 && len(result.Next) == 0 && !needsOwnCount {
 			response.Results[0].Count += result.Count
 			continue
 		}

@@ -41,6 +41,12 @@ func (c *call) authorize(u *access.User, q *flotillav1.Request) bool {
 		return c.deny(r)
 	}
 	if requests.NeedsFilter(u, q) {
+		if q.Ops[0].GetScan().ByShard {
+			// The caller would take a shard with only unreadable keys for an empty one. This is no denial for the
+			// access log, because the Go client asks on its own initiative, and then does without.
+			c.answer(invalid("a count by shard cannot omit keys, but the user may read only some of its range"))
+			return false
+		}
 		f := &filteredScan{server: c.server, call: c, user: u, request: proto.CloneOf(q)}
 		f.deadline = c.server.now().Add(serverTimeout(q.TimeoutMs))
 		f.begin()
@@ -115,9 +121,8 @@ func (f *filteredScan) onResponse(r *flotillav1.Response) {
 		next = result.Pairs[0].Key
 	}
 	if len(next) > 0 && !f.mayRead(next) {
-		db, name := keyname.Split(next)
-		if start, ok := f.user.NextReadable(db, name); ok {
-			f.continueFrom(keyname.InDatabase(db, start))
+		if f.skipPast(next) {
+			f.findNext()
 			return
 		}
 		next = nil
@@ -127,14 +132,28 @@ func (f *filteredScan) onResponse(r *flotillav1.Response) {
 	f.call.answer(f.page)
 }
 
-// continueFrom looks for the first readable key at or after the given start.
-func (f *filteredScan) continueFrom(start []byte) {
+// skipPast narrows the range of the scan to what the user may read beyond an unreadable key. It returns false if the
+// user may read nothing there.
+func (f *filteredScan) skipPast(key []byte) (ok bool) {
+	scan := f.request.Ops[0].GetScan()
+	db, name := keyname.Split(key)
+	if scan.Reverse {
+		name, ok = f.user.ReadableEnd(db, name)
+		scan.End = keyname.InDatabase(db, name)
+		return ok
+	}
+	name, ok = f.user.NextReadable(db, name)
+	scan.Start = keyname.InDatabase(db, name)
+	return ok
+}
+
+// findNext looks for the first readable key in the rest of the range.
+func (f *filteredScan) findNext() {
 	if f.server.now().After(f.deadline) {
 		f.call.answer(busy("the range has too many keys that the user may not read: give a longer prefix"))
 		return
 	}
 	scan := f.request.Ops[0].GetScan()
-	scan.Start = start
 	scan.KeysOnly = true
 	scan.Limit = 0
 	f.step()

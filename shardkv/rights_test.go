@@ -251,7 +251,7 @@ func TestRandomRequestsKeepToTheirRights(t *testing.T) {
 // as the start of the next one. It returns the refusal of the first page, if there is one.
 func (w *tenantFixture) pageThrough(shard shardmap.ShardID, scan *flotillav1.Scan) (pairs []*flotillav1.KeyValue, count int, refusal *flotillav1.Response) {
 	w.Helper()
-	for scan, isFirstPage := proto.CloneOf(scan), true; isFirstPage || len(scan.Start) > 0; isFirstPage = false {
+	for scan, isFirstPage := proto.CloneOf(scan), true; ; isFirstPage = false {
 		r := w.asUser(inShard(shard, scanOp(scan)))
 		if isFirstPage && isNoPerm(r) {
 			return nil, 0, r
@@ -260,16 +260,26 @@ func (w *tenantFixture) pageThrough(shard shardmap.ShardID, scan *flotillav1.Sca
 			w.Fatalf("with the rules %q, the scan %v got %v, want OK", w.grants.rules(), scan, r)
 		}
 		page := r.Results[0]
-		hasBadNext := len(page.Next) > 0 && (!w.grants.allows("R", page.Next) || bytes.Compare(page.Next, scan.Start) <= 0)
+		advances := bytes.Compare(page.Next, scan.Start) > 0
+		if scan.Reverse {
+			advances = len(scan.End) == 0 || string(page.Next)+"\x00" < string(scan.End)
+		}
+		hasBadNext := len(page.Next) > 0 && (!w.grants.allows("R", page.Next) || !advances)
 		exceedsLimit := scan.Limit > 0 && page.Count > uint64(scan.Limit)
 		if hasBadNext || exceedsLimit {
 			w.Fatalf("with the rules %q, the scan %v got %v; want a page within the limit whose next key is readable and after the start", w.grants.rules(), scan, r)
 		}
 		pairs = append(pairs, page.Pairs...)
 		count += int(page.Count)
-		scan.Start = page.Next
+		switch {
+		case len(page.Next) == 0:
+			return pairs, count, nil
+		case scan.Reverse:
+			scan.End = slices.Concat(page.Next, []byte{0})
+		default:
+			scan.Start = page.Next
+		}
 	}
-	return pairs, count, nil
 }
 
 // checkScan compares a scan by the user with an unrestricted scan from which the unreadable keys are removed. It
@@ -279,6 +289,9 @@ func (w *tenantFixture) checkScan(shard shardmap.ShardID, scan *flotillav1.Scan,
 	unrestricted := &flotillav1.Scan{Start: scan.Start, End: scan.End, Prefix: scan.Prefix, KeysOnly: scan.KeysOnly, Limit: 10_000}
 	want := w.wantCode(w.do(inShard(shard, scanOp(unrestricted))), flotillav1.Code_OK).Results[0].Pairs
 	want = slices.DeleteFunc(want, func(p *flotillav1.KeyValue) bool { return !w.grants.allows("R", p.Key) })
+	if scan.Reverse {
+		slices.Reverse(want)
+	}
 	got, count, refusal := w.pageThrough(shard, scan)
 	if refusal != nil && mayBeRefused {
 		return false
@@ -304,6 +317,7 @@ func TestAScanHasExactlyTheReadableKeys(t *testing.T) {
 			}
 			start, end, prefix, isUnusual := w.randomRange()
 			scan := &flotillav1.Scan{Start: start, End: end, Prefix: prefix, Limit: w.Uint32N(4), KeysOnly: w.IntN(3) == 0, CountOnly: w.IntN(4) == 0}
+			scan.Reverse = w.IntN(2) == 0
 			if w.checkScan(shardmap.ShardID(w.IntN(4)), scan, isUnusual) {
 				allowedCount++
 			}
@@ -328,7 +342,7 @@ func TestAScanPassesManyUnreadableKeys(t *testing.T) {
 		w.wantCode(w.do(q), flotillav1.Code_OK)
 		for _, w.grants = range []grants{{{nil, "R", "*!"}}, {{nil, "R", "a:*"}, {nil, "R", "c:*"}}, {{nil, "R", "b:002*"}, {nil, "R", "b:004*"}}} {
 			w.setUser(w.grants.rules()...)
-			for _, scan := range []*flotillav1.Scan{{}, {Limit: 1}, {CountOnly: true}} {
+			for _, scan := range []*flotillav1.Scan{{}, {Limit: 1}, {CountOnly: true}, {Reverse: true}, {Reverse: true, Limit: 1}} {
 				w.checkScan(0, scan, false /* mayBeRefused */)
 			}
 		}

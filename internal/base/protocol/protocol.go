@@ -54,8 +54,13 @@ const (
 	//   - new clusters whose shards are ranges of Redis Cluster's slots
 	//   - a planner that counts eight cores for each group
 	//   - one queue for all copies of shards and replicas, from which the planner begins and holds them
+	//   - scans in descending order, and counts that say which shards have keys
 	Level6 = 6
 )
+
+// ReverseScanRefusal is the message with which clients and nodes refuse a scan in descending order below Level6. Nodes
+// of earlier releases ignore the direction, so they would return the lowest keys instead of the highest.
+const ReverseScanRefusal = "a scan in reverse needs feature level 6: upgrade all nodes, and then run flotilla upgrade finish"
 
 // Highest and Lowest are the levels that this build supports.
 const (

@@ -122,6 +122,33 @@ func (u *User) NextReadable(db int, startName []byte) (next []byte, found bool) 
 	return next, found
 }
 
+// ReadableEnd is the counterpart of NextReadable for descending order. It returns the lowest exclusive bound of the
+// names below endName that the user might be allowed to read. It returns false if the database has no such name.
+func (u *User) ReadableEnd(db int, endName []byte) (end []byte, found bool) {
+	for i := range u.Selectors {
+		for _, p := range u.Selectors[i].keys {
+			switch {
+			case p.use&catalog.Read == 0 || !u.Selectors[i].allowsDatabase(db), bytes.Compare(p.prefix, endName) >= 0:
+			case bytes.HasPrefix(endName, p.prefix):
+				return endName, true
+			case bytes.Compare(endOfPrefix(p.prefix), end) > 0:
+				end = endOfPrefix(p.prefix)
+			}
+		}
+	}
+	return end, end != nil
+}
+
+// endOfPrefix returns the lowest name above all names with the prefix, which must have a byte other than 0xff.
+func endOfPrefix(prefix []byte) []byte {
+	for prefix[len(prefix)-1] == 0xff {
+		prefix = prefix[:len(prefix)-1]
+	}
+	end := bytes.Clone(prefix)
+	end[len(end)-1]++
+	return end
+}
+
 // OnlyKey returns the one key with the prefix that the user may read in database 0 with the given command. It returns
 // "" if the rules name no such key or several, or if a wildcard pattern could match such keys.
 func (u *User) OnlyKey(command *catalog.Entry, prefix string) (onlyKey string) {

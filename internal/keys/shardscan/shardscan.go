@@ -68,8 +68,8 @@ type Page struct {
 var errMismatch = errors.New("the response does not fit the scan")
 
 // SplitResponse returns the pages of a response in the order of the run, and the number of shards that were scanned. Only the
-// first shard is guaranteed to have a page. If the scan counts keys, a page's count need not be that of its own shard:
-// only the sum over all pages is meaningful.
+// first shard is guaranteed to have a page. If the scan counts keys without Scan.ByShard, a page's count need not be that
+// of its own shard: only the sum over all pages is meaningful.
 func SplitResponse(run []uint32, r *flotillav1.Response) (pages []Page, scannedShards int, err error) {
 	if len(r.GetResults()) != 1 || uint64(r.GetFurtherDone()) >= uint64(len(run)) {
 		return nil, 0, errMismatch

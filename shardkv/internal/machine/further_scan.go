@@ -63,7 +63,11 @@ func (f *MultiShardScan) Full() bool {
 func (f *MultiShardScan) Scan(shardCopy Copy) (Result, error) {
 	f.view.shard = shardCopy.Shard
 	f.view.inc = shardCopy.Incarnation
-	p := page{view: &f.view, span: f.span, limit: min(f.span.pageKeys(), f.keysLeft)}
+	limit := min(f.span.pageKeys(), f.keysLeft)
+	if f.span.Reverse {
+		return f.scanBackwards(limit)
+	}
+	p := page{view: &f.view, span: f.span, limit: limit}
 	for _, nameRange := range f.ranges {
 		f.seekKey = AppendValueKey(f.seekKey[:0], shardCopy.Shard, shardCopy.Incarnation, nameRange.lo)
 		isBehind := f.hasSought && f.iter.Valid() && bytes.Compare(f.iter.Key(), f.seekKey) < 0
@@ -87,13 +91,28 @@ func (f *MultiShardScan) Scan(shardCopy Copy) (Result, error) {
 			return Result{}, err
 		}
 	}
-	f.keysLeft -= p.Count
-	f.resultBytes += p.bytes + len(p.Next)
 	f.view.bytesRead += p.bytesRead
-	if p.earliestExpiry != 0 && (f.EarliestExpiry == 0 || p.earliestExpiry < f.EarliestExpiry) {
-		f.EarliestExpiry = p.earliestExpiry
-	}
+	f.notePage(&p.Result, p.bytes+len(p.Next), p.earliestExpiry)
 	return p.Result, nil
+}
+
+// scanBackwards reads a page of the current shard with an iterator of its own. The shared one would have to sort the
+// buffered writes of all shards before it could move backwards.
+func (f *MultiShardScan) scanBackwards(limit uint64) (Result, error) {
+	s := f.span
+	s.Limit = limit
+	result, earliestExpiry, err := f.view.scan(s)
+	f.notePage(&result, result.size()+len(result.Next), earliestExpiry)
+	return result, err
+}
+
+// notePage counts a shard's page against the limits of the scan.
+func (f *MultiShardScan) notePage(result *Result, resultBytes int, earliestExpiry int64) {
+	f.keysLeft -= result.Count
+	f.resultBytes += resultBytes
+	if earliestExpiry != 0 && (f.EarliestExpiry == 0 || earliestExpiry < f.EarliestExpiry) {
+		f.EarliestExpiry = earliestExpiry
+	}
 }
 
 // Close ends the scan.

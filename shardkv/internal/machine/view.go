@@ -121,9 +121,15 @@ func (s *Span) pageKeys() uint64 {
 // expires.
 func (v *shardView) scan(s Span) (res Result, earliestExpiry int64, err error) {
 	p := page{view: v, span: s, limit: s.pageKeys()}
-	for _, keyRange := range v.visibleRanges(s) {
+	ranges := v.visibleRanges(s)
+	first, next := (*statestore.Iter).First, (*statestore.Iter).Next
+	if s.Reverse {
+		slices.Reverse(ranges)
+		first, next = (*statestore.Iter).Last, (*statestore.Iter).Prev
+	}
+	for _, keyRange := range ranges {
 		it := v.iter(keyRange.lo, keyRange.hi)
-		for ok := it.First(); ok && !p.full; ok = it.Next() {
+		for ok := first(it); ok && !p.full; ok = next(it) {
 			if err := p.add(it.Key()[spaceBytes:], it.Value()); err != nil {
 				it.Close()
 				return Result{}, 0, err
@@ -154,7 +160,7 @@ type page struct {
 	full      bool
 }
 
-// add adds the next key. If the page is full, the key becomes the start of the next page.
+// add adds the next key. If the page is full, the key becomes the first key of the next page.
 func (p *page) add(key, stored []byte) error {
 	r, err := decodeRecord(stored)
 	if err != nil {

@@ -17,6 +17,8 @@ type FurtherShards struct {
 	Shards []uint32
 	// KeysMax limits the total number of keys in all results. 0 means the default.
 	KeysMax uint64
+	// ByShard is true if each shard with keys must get a result of its own, even if that is only a count.
+	ByShard bool
 }
 
 // decodeFurther returns nil if the request names no further shards. The result shares no memory with q.
@@ -36,7 +38,11 @@ func decodeFurther(q *flotillav1.Request, shardCount int) (*FurtherShards, error
 		}
 		previous = uint64(shard)
 	}
-	return &FurtherShards{Shards: slices.Clone(shards[:min(len(shards), furtherShardsMax)]), KeysMax: uint64(q.Further.Keys)}, nil
+	return &FurtherShards{
+		Shards:  slices.Clone(shards[:min(len(shards), furtherShardsMax)]),
+		KeysMax: uint64(q.Further.Keys),
+		ByShard: q.Ops[0].GetScan().ByShard,
+	}, nil
 }
 
 // EncodeFurtherResult returns the result of a further shard as a part of a response.

@@ -31,6 +31,8 @@ type Request struct {
 	Spread Spread
 	// FurtherShards is set if Read is a scan that continues in further shards.
 	FurtherShards *FurtherShards
+	// ScansBackwards is true if Read has a scan in descending order.
+	ScansBackwards bool
 	// Bytes is the size of the keys and values.
 	Bytes int
 	// Nearby is true for a linearizable read that a follower may answer, if it can do so soon.
@@ -84,7 +86,11 @@ func Decode(q *flotillav1.Request, sharding shardmap.Sharding, u *access.User) (
 	r.Bytes = c.totalBytes
 	if !c.hasWrites {
 		r.Read = machine.Query{Compares: compares, Ops: ops, Otherwise: otherwise}
+		r.ScansBackwards = c.scansBackwards
 		return r, nil
+	}
+	if c.scansBackwards {
+		return Request{}, fmt.Errorf("a request that writes must not scan backwards")
 	}
 	r.Write = &machine.Write{Shard: r.Shard, Compares: compares, Ops: ops, Otherwise: otherwise}
 	if s := q.Session; namesSession(s) {
@@ -133,7 +139,9 @@ type checker struct {
 	sharding   shardmap.Sharding
 	totalBytes int
 	hasWrites  bool
-	err        error
+	// scansBackwards is true if an operation is a scan with Reverse.
+	scansBackwards bool
+	err            error
 }
 
 func (c *checker) fail(format string, args ...any) {
@@ -232,9 +240,7 @@ func (c *checker) op(encoded *flotillav1.Op) machine.Op {
 	case *flotillav1.Op_Get:
 		return machine.Op{Kind: machine.OpGet, Key: c.key(w.Get.GetKey()), NoValue: w.Get.GetNoValue(), AnyType: w.Get.GetAnyType()}
 	case *flotillav1.Op_Scan:
-		s := w.Scan
-		c.bounds(s.GetStart(), s.GetEnd(), s.GetPrefix())
-		return machine.Op{Kind: machine.OpScan, Span: machine.Span{Start: s.GetStart(), End: s.GetEnd(), Prefix: s.GetPrefix(), Limit: uint64(s.GetLimit()), KeysOnly: s.GetKeysOnly(), CountOnly: s.GetCountOnly()}}
+		return c.scan(w.Scan)
 	case *flotillav1.Op_Put:
 		return c.put(w.Put)
 	case *flotillav1.Op_Delete:
@@ -256,6 +262,15 @@ func (c *checker) op(encoded *flotillav1.Op) machine.Op {
 	}
 	c.fail("unknown operation")
 	return machine.Op{}
+}
+
+func (c *checker) scan(s *flotillav1.Scan) machine.Op {
+	c.bounds(s.GetStart(), s.GetEnd(), s.GetPrefix())
+	c.scansBackwards = c.scansBackwards || s.GetReverse()
+	return machine.Op{Kind: machine.OpScan, Span: machine.Span{
+		Start: s.GetStart(), End: s.GetEnd(), Prefix: s.GetPrefix(),
+		Limit: uint64(s.GetLimit()), KeysOnly: s.GetKeysOnly(), CountOnly: s.GetCountOnly(), Reverse: s.GetReverse(),
+	}}
 }
 
 func conditionsOf(e *flotillav1.Expire) (conditions machine.ExpireIf) {

@@ -1,0 +1,103 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// Clear deletes all keys that Prefix, Range and InShard select. It is atomic within a shard, but not over several shards.
+// It ignores Limit, KeysOnly and the options of reads, and fails with ErrInvalid for Reverse and After. From feature level
+// 4 on, a Clear of all keys does not delete keys of TypeEtcd.
+//
+// It returns how many of these keys existed just before the deletion. The number is 0 if the user may not read them, or
+// if counting them takes more than half of the call's time.
+//
+// From feature level 6 on, a Clear of a prefix or a range writes only to the shards that have such keys, if the user may
+// read them all. Watchers get no EventClear from the other shards, and receipts of ONCE stay there until they expire.
+func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, error) {
+	n, err := c.clear(ctx, newScanSpec(options))
+	if err != nil {
+		return 0, fmt.Errorf("clear: %w", err)
+	}
+	return n, nil
+}
+
+func (c *Client) clear(ctx context.Context, spec scanSpec) (uint64, error) {
+	if spec.reverse || spec.after != "" {
+		return 0, fmt.Errorf("%w: Reverse and After are for scans: select the keys with Prefix or Range", ErrInvalid)
+	}
+	spec.readOptions = nil // A stale read could take a shard with keys for an empty one.
+	ctx, cancel := c.withDefaultTimeout(ctx)
+	defer cancel()
+	s, err := c.newSweep(ctx, spec)
+	if err != nil {
+		return 0, err
+	}
+	deadline, _ := ctx.Deadline()
+	countCtx, stop := context.WithTimeout(ctx, time.Until(deadline)/2)
+	// Count separately, because a shard deletes a range without looking at its keys.
+	n := s.countForClear(countCtx)
+	stop()
+	return n, s.run(ctx, s.clearRequest, func(uint32, *flotillav1.Result) {})
+}
+
+// countForClear returns the number of keys, or 0 if the count fails. If it can prove that shards have none, it removes
+// them from the sweep. In such a shard the clear takes effect at the time of the count, when it has nothing to delete.
+func (s *sweep) countForClear(ctx context.Context) uint64 {
+	// A clear of a whole database must also remove the receipts in shards without keys, as FLUSHDB does.
+	if s.shardMap.Level >= protocol.Level6 && !s.spec.isUnbounded() {
+		n, err := s.dropEmptyShards(ctx)
+		if !errors.Is(err, ErrInvalid) {
+			return n
+		}
+	}
+	n, err := s.count(ctx)
+	if err != nil {
+		return 0
+	}
+	return n
+}
+
+// dropEmptyShards counts the keys, and removes the shards without any from the sweep. If it fails, it removes none. It
+// fails with ErrInvalid if the user may read only some keys of the range.
+func (s *sweep) dropEmptyShards(ctx context.Context) (total uint64, err error) {
+	newRequest := func(start []byte) *flotillav1.Request {
+		q := s.countRequest(start)
+		q.Ops[0].GetScan().ByShard = true
+		return q
+	}
+	hasKeys := make(map[uint32]bool)
+	err = s.run(ctx, newRequest, func(shard uint32, r *flotillav1.Result) {
+		total += r.GetCount()
+		// Several pages are no snapshot of the shard, so they cannot prove that it was ever empty.
+		if r.GetCount() > 0 || len(r.GetNext()) > 0 {
+			hasKeys[shard] = true
+		}
+	})
+	switch {
+	case err != nil:
+		return 0, err
+	case len(hasKeys) == 0:
+		// Keep one shard, so that the clear still fails if the user may not write, or if the cluster is frozen.
+		s.shards = s.shards[:1]
+	default:
+		s.shards = slices.Sorted(maps.Keys(hasKeys))
+	}
+	return total, nil
+}
+
+func (s *sweep) clearRequest(start []byte) *flotillav1.Request {
+	if s.client.database == 0 && len(start) == 0 && s.client.Map().Level >= protocol.Level2 {
+		// A clear without bounds would affect all databases, so start at the smallest possible key.
+		start = []byte{0}
+	}
+	clearOp := &flotillav1.Clear{Start: start, End: s.spec.end, Prefix: s.spec.prefix}
+	return writeRequest(&flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: clearOp}})
+}

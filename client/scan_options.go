@@ -1,0 +1,154 @@
+package client
+
+import (
+	"bytes"
+	"fmt"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// ScanOption selects the keys of a Scan, Count or Clear. Every ReadOption is a ScanOption too.
+type ScanOption interface{ applyScan(*scanSpec) }
+
+type scanOption func(*scanSpec)
+
+func (o scanOption) applyScan(s *scanSpec) { o(s) }
+
+func (o readOption) applyScan(s *scanSpec) { s.readOptions = append(s.readOptions, o) }
+
+// scanSpec holds the options of a scan.
+type scanSpec struct {
+	start, end, prefix []byte
+	limit              int
+	keysOnly           bool
+	// reverse is true if the keys come in descending order.
+	reverse bool
+	// after is the argument of After. newScanSpec has already narrowed start or end by it.
+	after string
+	// onlyShard is the only shard to scan, or allShards.
+	onlyShard   int
+	readOptions []ReadOption
+	// placeBefore is set only when a waiter scans the queue of a lock. It is a fencing token: the scan looks for the
+	// last entry with a lower token. See flotillav1.Scan.PlaceBefore.
+	placeBefore uint64
+}
+
+// Prefix selects keys that begin with prefix. A prefix that contains a whole tag in braces, such as
+// "user:{7}", is quick: all such keys are in one shard.
+func Prefix(prefix string) ScanOption {
+	return scanOption(func(s *scanSpec) { s.prefix = []byte(prefix) })
+}
+
+// Range selects keys from start up to but not including end. An empty end means no upper limit.
+func Range(start, end string) ScanOption {
+	return scanOption(func(s *scanSpec) { s.start, s.end = []byte(start), []byte(end) })
+}
+
+// Limit ends the scan after the given number of keys.
+func Limit(keys int) ScanOption {
+	return scanOption(func(s *scanSpec) { s.limit = keys })
+}
+
+// Reverse returns the keys in descending order, so that Limit keeps the highest ones. It does not change which keys Prefix
+// and Range select: the start of a Range is still its lower bound. Below feature level 6, the scan fails with ErrInvalid.
+func Reverse() ScanOption {
+	return scanOption(func(s *scanSpec) { s.reverse = true })
+}
+
+// After continues a scan behind the given key: with higher keys, or with lower ones if the scan has Reverse. To get the
+// next page, repeat the options of the scan, and add After with the last key that it returned. That key need not exist any
+// more. After("") starts at the beginning, in both directions.
+func After(key string) ScanOption {
+	return scanOption(func(s *scanSpec) { s.after = key })
+}
+
+// KeysOnly omits the values.
+func KeysOnly() ScanOption {
+	return scanOption(func(s *scanSpec) { s.keysOnly = true })
+}
+
+// InShard selects the keys of one shard.
+func InShard(shard int) ScanOption {
+	return scanOption(func(s *scanSpec) {
+		s.onlyShard = shard
+		if shard < 0 {
+			// scanSpec.shards rejects this value.
+			s.onlyShard = allShards - 1
+		}
+	})
+}
+
+const allShards = -1
+
+func newScanSpec(options []ScanOption) scanSpec {
+	spec := scanSpec{onlyShard: allShards}
+	for _, o := range options {
+		o.applyScan(&spec)
+	}
+	if spec.after != "" {
+		spec.skipThrough(spec.after)
+	}
+	return spec
+}
+
+// isUnbounded reports whether the range has all keys of the database.
+func (s *scanSpec) isUnbounded() bool {
+	return len(s.prefix)+len(s.end) == 0 && string(s.start) <= "\x00"
+}
+
+// precedes reports whether the scan returns key a before key b.
+func (s *scanSpec) precedes(a, b string) bool {
+	if s.reverse {
+		return a > b
+	}
+	return a < b
+}
+
+// skipThrough narrows the range to the keys that the scan returns after the given one.
+func (s *scanSpec) skipThrough(key string) {
+	if s.reverse {
+		s.keepBelow(key)
+	} else {
+		s.keepAbove(key)
+	}
+}
+
+// stopBefore narrows the range to the keys that the scan returns before the given one.
+func (s *scanSpec) stopBefore(key string) {
+	if s.reverse {
+		s.keepAbove(key)
+	} else {
+		s.keepBelow(key)
+	}
+}
+
+func (s *scanSpec) keepAbove(key string) {
+	s.start = []byte(max(string(s.start), key+"\x00"))
+}
+
+func (s *scanSpec) keepBelow(key string) {
+	if len(s.end) == 0 || key < string(s.end) {
+		s.end = []byte(key)
+	}
+}
+
+// shards returns the shards that may have keys of the scan. Shards of the same group are adjacent.
+func (s *scanSpec) shards(m *shardmap.Map) ([]uint32, error) {
+	switch {
+	case s.onlyShard >= len(m.Shards) || s.onlyShard < allShards:
+		return nil, fmt.Errorf("%w: no shard %d: the cluster has %d, from 0", ErrInvalid, s.onlyShard, len(m.Shards))
+	case s.onlyShard >= 0:
+		return []uint32{uint32(s.onlyShard)}, nil
+	case hasCompleteTag(s.prefix):
+		return []uint32{uint32(m.Sharding().Shard(s.prefix))}, nil
+	}
+	return shardscan.SortByGroup(m, 0, len(m.Shards)), nil
+}
+
+// hasCompleteTag reports whether the prefix contains a whole tag in braces. All keys with the
+// prefix are then in one shard.
+func hasCompleteTag(prefix []byte) bool {
+	braceIndex := bytes.IndexByte(prefix, '{')
+	return braceIndex >= 0 && bytes.IndexByte(prefix[braceIndex+1:], '}') > 0
+}
