@@ -47,6 +47,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 			HTTPAddr:   n.listeners.addresses.HTTP,
 			Version:    release(),
 		},
+		Pacer:  n.pacer,
 		Levels: n.levels,
 		Users:  n.users,
 		Home:   n,

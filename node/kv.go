@@ -60,6 +60,8 @@ func (n *Node) kvOptions() shardkv.Options {
 			}
 			return 0
 		},
+		Pacer:      n.pacer,
+		OtherNodes: n.view.OtherNodes,
 		IsMoveHeld: n.view.IsMoveHeld,
 		MovePaused: n.metrics.MovePaused,
 		Logger:     n.logger,

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/sockets"
 	"github.com/flotilla-kv/flotilla/internal/base/version"
@@ -66,6 +67,7 @@ type Node struct {
 	peerMemory memory.Peers
 	sockets    *sockets.Pool
 	admission  *admit.Gate
+	pacer      *pace.Pacer
 	listeners  *listeners
 	metrics    *metrics.Metrics
 	security   security.TLS
@@ -116,7 +118,7 @@ func Start(options Options) (*Node, error) {
 	if err := rejoin.FinishDeletion(options.DataDir); err != nil {
 		return nil, err
 	}
-	n := &Node{options: options, logger: options.Logger, recentLog: recentLog, users: access.NewUsers()}
+	n := &Node{options: options, logger: options.Logger, recentLog: recentLog, users: access.NewUsers(), pacer: pace.New()}
 	n.users.Hold()
 	n.life.makeContext()
 	n.openAdmission()
@@ -128,6 +130,7 @@ func Start(options Options) (*Node, error) {
 		return nil, errors.Join(err, closeErr)
 	}
 	n.life.run(n.clockWatch.Run)
+	n.life.run(n.pacer.Run)
 	n.life.running.Go(func() {
 		n.memory.Follow(n.life.ctx, n.admission, func() error { return n.identity.announce(n.gossip.Gossip, n.meta) })
 	})
@@ -217,6 +220,7 @@ func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (
 		Levels:      n.levels,
 		Limits:      limits,
 		ReuseChunks: true,
+		Pacer:       n.pacer,
 		OnTwin:      func(err error) { n.fail(fmt.Errorf("data dir %s: %w", n.options.DataDir, err)) },
 
 		IsSnapshotHeld: func(key raft.ReplicaKey) bool { return n.view.IsReplicaHeld(key) },

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -13,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/node/internal/archives"
 	"github.com/flotilla-kv/flotilla/node/internal/connpool"
@@ -64,7 +66,7 @@ func (n *Node) openStores(filesMax int) error {
 		FS:           fs,
 		Logger:       n.logger,
 		OnFatal:      n.storeFailed,
-		Metrics:      n.metrics,
+		Metrics:      syncObservers{n.metrics, n.pacer},
 		SegmentBytes: archives.LogSegmentBytes,
 		OnDamage:     s.alarmChecker,
 		Applied:      datadir.AppliedIndexReader(fs, n.options.DataDir),
@@ -168,8 +170,21 @@ func (n *Node) openFileCheck() {
 		List:      datadir.FileLister(n.stores.log, n.stores.states),
 		Alarm:     n.stores.logDamaged,
 		OnProblem: n.damage.NoteFileProblem,
+		Pacer:     n.pacer,
 	})
 	n.life.running.Go(func() { n.stores.checker.Run(n.life.ctx) })
+}
+
+// syncObservers passes the syncs of the log to the metrics and to the pacer.
+type syncObservers struct {
+	metrics logstore.Metrics
+	pacer   *pace.Pacer
+}
+
+// Synced implements logstore.Metrics.
+func (o syncObservers) Synced(requests, bytes int, took time.Duration) {
+	o.metrics.Synced(requests, bytes, took)
+	o.pacer.NoteSync(took)
 }
 
 // alarmChecker tells the file checker that the log store has found damage. It implements logstore.Options.OnDamage.

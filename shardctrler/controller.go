@@ -10,6 +10,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -59,6 +60,8 @@ type Options struct {
 	// Vitals measures the node's use of CPU and memory, and similar figures. It is called for each node report. It may
 	// be nil.
 	Vitals func() *flotillav1.Vitals
+	// Pacer holds the node's budget for background work. It may be nil.
+	Pacer *pace.Pacer
 	// Failures lists the latest failures of this node, the oldest first. A node that keeps failing is put
 	// on probation. It is called for each node report, and may be nil.
 	Failures func() []*flotillav1.NodeFailure

@@ -3,6 +3,7 @@ package shardctrler
 import (
 	"context"
 	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -77,7 +78,21 @@ func (l *reconcilerLoop) measureProgress(ctx context.Context, reports []*flotill
 	}
 	p := w.meter.update(now, copies.openCopies, copies.hasArrived, copies.work)
 	p.Paused = !isRunning || isHeld
+	if !p.Paused {
+		p.SlowedNodes = slowedNodes(reports)
+	}
 	l.c.setProgress(l.term, p)
+}
+
+// slowedNodes returns the sorted IDs of the nodes whose background work pauses for clients.
+func slowedNodes(reports []*flotillav1.NodeReport) (nodes []uint64) {
+	for _, r := range reports {
+		if r.BackgroundSlowed {
+			nodes = append(nodes, r.NodeId)
+		}
+	}
+	slices.Sort(nodes)
+	return nodes
 }
 
 func (w *progressWatch) recordSizes(s *topology.State, reports []*flotillav1.NodeReport) {

@@ -25,6 +25,10 @@ func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
 	if c.options.Vitals != nil {
 		r.Vitals = c.options.Vitals()
 	}
+	if c.options.Pacer != nil {
+		stats := c.options.Pacer.Stats()
+		r.BackgroundLimit, r.BackgroundSlowed = int64(stats.Limit), stats.IsSlowed
+	}
 	if r.Vitals != nil {
 		r.Vitals.UptimeMs = r.UptimeMs
 	}

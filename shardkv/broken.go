@@ -49,6 +49,7 @@ func (v ValueChecks) Check(ctx context.Context, id raft.GroupID, keys statestore
 	if err != nil {
 		return nil, nil, err
 	}
+	checker.OnRead = v.server.options.Pacer.NewScan(ctx).Read
 	next, err = checker.Check(ctx, keys, checkWorkBytes)
 	g.broken.suspect(checker.Broken...)
 	return checker.Broken, next, err

@@ -35,6 +35,7 @@ func (s *Server) Pull(ctx context.Context, q *flotillav1.PullRequest) (*flotilla
 			return &flotillav1.PullResponse{Code: flotillav1.Code_UNAVAILABLE, Message: "the node is stopping"}, nil
 		}
 	}
+	s.movePace.beforeSending(ctx, q, answer)
 	return answer, nil
 }
 

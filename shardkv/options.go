@@ -41,7 +41,7 @@ type Options struct {
 	HasQuorum func(raft.GroupID) bool
 	// Pull sends a request of a move to the leader of the source group, on any node. It
 	// calls done once, from any goroutine, with nil if there was no response. If Pull is
-	// nil, the groups of this node cannot import shards.
+	// nil, the groups of this node cannot import shards. With a Pacer, done may block.
 	Pull func(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse))
 	// Compare compares a range of keys among the replicas of a group, like multiraft.Host.CompareRange. Unlike
 	// the other functions, it blocks. If it is nil, moves trust the leader's replica.
@@ -79,6 +79,8 @@ type Options struct {
 	// Pacer holds the node's budget for background work. If it is nil, such work never pauses. A Manual server must have
 	// none.
 	Pacer *pace.Pacer
+	// OtherNodes returns the other nodes that have a replica of a group. It must be set if Pacer is.
+	OtherNodes func(raft.GroupID) []raft.NodeID
 	// Cores decides how many goroutines answer reads. Zero means GOMAXPROCS.
 	Cores int
 	// WriteRate returns how many bytes a second the state store can take, or 0 for no limit. If it or Gate is

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -116,7 +117,7 @@ func (h *Host) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req t
 	switch {
 	case kept != nil:
 		defer func() { h.views.release(kept, h.now()) }()
-		return readPiece(ctx, r.state, kept.view, req)
+		return readPiece(ctx, r.state, kept.view, req, newPieceScan(ctx, &h.opts, req))
 	case exists:
 		return transport.Piece{Status: transport.PiecePending}, nil
 	case halted:
@@ -152,7 +153,7 @@ func (h *Host) ReleaseCheckpoint(_ context.Context, c transport.Checkpoint, outc
 
 // readPiece reads up to req.BytesMax from the start of the requested range. It uses an iterator, which bypasses the
 // state store's cache of hot keys.
-func readPiece(ctx context.Context, state *statestore.Replica, view *statestore.View, req transport.PieceRequest) (piece transport.Piece, err error) {
+func readPiece(ctx context.Context, state *statestore.Replica, view *statestore.View, req transport.PieceRequest, scan *pace.Scan) (piece transport.Piece, err error) {
 	sum := repair.NewPieceSum()
 	if req.Hi != nil && bytes.Compare(req.Lo, req.Hi) >= 0 {
 		return transport.Piece{Digest: sum.Digest()}, nil
@@ -169,6 +170,7 @@ func readPiece(ctx context.Context, state *statestore.Replica, view *statestore.
 			break
 		}
 		sum.Add(key, value)
+		scan.Read(len(key) + len(value))
 		if !req.DigestOnly {
 			piece.Records = append(piece.Records, transport.Record{Key: bytes.Clone(key), Value: bytes.Clone(value)})
 		}

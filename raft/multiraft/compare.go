@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -76,7 +77,7 @@ func (h *Host) Compare(ctx context.Context, group raft.GroupID, from []byte) (Co
 
 // CompareRange compares the first Limits.CompareBytes of a range at all replicas of a group that this node leads. It
 // marks replicas that differ from the majority, which starts their repair. It fails if no replica could be read, and the
-// caller should then try again.
+// caller should then try again. With Options.Pacer, it may compare less.
 func (h *Host) CompareRange(ctx context.Context, group raft.GroupID, keys statestore.KeyRange) (Comparison, error) {
 	return h.CompareTrusting(ctx, group, keys, 0 /* trusted */)
 }
@@ -91,14 +92,14 @@ func (h *Host) CompareTrusting(ctx context.Context, group raft.GroupID, keys sta
 	case h.opts.Peers == nil:
 		return Comparison{}, errNoPeers
 	}
-	c, basis := r.compare(ctx, keys, checkpointWait, trusted)
+	c, basis := r.compare(ctx, keys, checkpointWait, trusted, !pace.IsUrgent(ctx))
 	return c, basis.Err
 }
 
 // compare implements CompareTrusting. It also returns the basis of the verdicts, which has the replicas' answers and the
 // error. The argument grace limits how long it waits for the other replicas once a majority agrees.
 func (r *replica) compare(
-	ctx context.Context, keys statestore.KeyRange, grace time.Duration, trusted raft.NodeID,
+	ctx context.Context, keys statestore.KeyRange, grace time.Duration, trusted raft.NodeID, isPaced bool,
 ) (c Comparison, basis repair.Comparison) {
 	h, group := r.worker.h, r.key.Group
 	index, err := h.TakeCheckpoint(ctx, group, 0 /* holder */)
@@ -106,7 +107,7 @@ func (r *replica) compare(
 		return Comparison{}, repair.Comparison{Err: err}
 	}
 	readers := r.newReaders(index, trusted)
-	readers.readAll(ctx, keys, grace)
+	readers.readAll(ctx, keys, grace, isPaced)
 	readers.readAroundDamage(ctx, keys)
 	if ctx.Err() != nil {
 		return Comparison{}, repair.Comparison{Err: ctx.Err()}
@@ -179,9 +180,13 @@ func (r *replica) newReaders(index raft.Index, trusted raft.NodeID) *readers {
 }
 
 // readAll reads from all replicas concurrently, and retries those that have not reached the checkpoint yet.
-func (rs *readers) readAll(ctx context.Context, keys statestore.KeyRange, grace time.Duration) {
+func (rs *readers) readAll(ctx context.Context, keys statestore.KeyRange, grace time.Duration, isPaced bool) {
 	h := rs.h
 	req := transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: h.opts.Limits.CompareBytes, DigestOnly: true}
+	if isPaced && h.opts.Pacer != nil {
+		req.Paced = true
+		req.BytesMax = h.pacedPieceBytes(rs.sources)
+	}
 	pending := slices.DeleteFunc(slices.Clone(rs.readings), func(a *repair.Reading) bool { return a.Err != nil })
 	patience := repair.Patience{Grace: grace}
 	err := h.poll(ctx, checkpointWait, func() (done bool, err error) {

@@ -58,6 +58,7 @@ type learnerTransfer struct {
 	endReason error
 	// sentBytes is the size of the chunks so far.
 	sentBytes int64
+	pace      transferPace
 
 	// snapshotSender.mu guards the fields below.
 
@@ -98,7 +99,7 @@ func (t *learnerTransfer) next() ([]byte, error) {
 		t.unpark()
 		chunk, err := t.snapshot.Next()
 		t.sentBytes += int64(len(chunk))
-		return chunk, err
+		return chunk, cmp.Or(err, t.pace.spend(t.sender.ctx, len(chunk), t.sentBytes))
 	}
 	if t.endReason = t.park(); t.endReason != nil {
 		return nil, t.endReason

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/transport"
@@ -81,6 +82,11 @@ type Options struct {
 	// OnCatchUp, if set, receives the size of the entries that are sent to a learner, after its snapshot or in place of
 	// one, until it has caught up. It must not block.
 	OnCatchUp func(bytes int)
+	// Pacer, if set, makes comparisons and the snapshots for learners pause for clients, unless they serve a repair.
+	// Snapshots pause only if IsHeld is set too. With Manual, Pacer must be nil.
+	Pacer *pace.Pacer
+	// VotersWanted, if set, returns how many voters a group should have. The default is 3. It must not block.
+	VotersWanted func() int
 	// OnFatal is called once with the reason if the host stops by itself. It runs in a goroutine of
 	// its own, except with Manual.
 	OnFatal func(error)

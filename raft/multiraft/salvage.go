@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -80,7 +81,7 @@ func (s *salvage) run(ctx context.Context) (err error) {
 // read visits the readable records of a range, and returns the gaps between them.
 func (s *salvage) read(ctx context.Context, keys statestore.KeyRange, visit func(transport.Record) error) (gaps []statestore.KeyRange, err error) {
 	for {
-		piece, err := readPiece(ctx, s.r.state, s.view, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
+		piece, err := readPiece(ctx, s.r.state, s.view, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes}, new(pace.Scan))
 		if err != nil {
 			return nil, err
 		}

@@ -220,7 +220,7 @@ func (s *snapshotSender) stream(req *sendRequest, isWitnessed bool) (raft.Index,
 	if s.h.opts.IsHeld == nil || req.isForVoter() {
 		return snapshot.Mark.Index, s.h.opts.Transport.SendSnapshot(s.ctx, req.to.Node, header, snapshot.Next)
 	}
-	transfer := &learnerTransfer{sender: s, request: req, snapshot: snapshot}
+	transfer := &learnerTransfer{sender: s, request: req, snapshot: snapshot, pace: transferPace{request: req}}
 	defer transfer.unpark()
 	err = s.h.opts.Transport.SendSnapshot(s.ctx, req.to.Node, header, transfer.next)
 	return snapshot.Mark.Index, cmp.Or(transfer.endReason, err)

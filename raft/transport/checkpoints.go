@@ -45,6 +45,8 @@ type PieceRequest struct {
 	BytesMax int64
 	// DigestOnly leaves Piece.Records empty.
 	DigestOnly bool
+	// Paced is true if the read is background work, which may pause for clients.
+	Paced bool
 }
 
 // Piece holds the first records of a range. Undamaged replicas with equal states return equal pieces.

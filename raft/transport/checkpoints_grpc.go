@@ -46,7 +46,7 @@ func (p peerCheckpoints) ReadCheckpoint(ctx context.Context, c Checkpoint, req P
 	}
 	resp, err := client.Read(ctx, &flotillav1.ReadCheckpointRequest{
 		Envelope: p.t.envelopeTo(p.node), Checkpoint: c.encode(),
-		Lo: req.Lo, Hi: req.Hi, BytesMax: req.BytesMax, DigestOnly: req.DigestOnly,
+		Lo: req.Lo, Hi: req.Hi, BytesMax: req.BytesMax, DigestOnly: req.DigestOnly, Paced: req.Paced,
 	})
 	if err != nil {
 		return Piece{}, err
@@ -117,7 +117,7 @@ func (s *checkpointService) Read(ctx context.Context, req *flotillav1.ReadCheckp
 	var piece Piece
 	err := s.handle(ctx, req.Envelope, func(ctx context.Context, h Checkpoints) (err error) {
 		piece, err = h.ReadCheckpoint(ctx, decodeCheckpoint(req.Checkpoint),
-			PieceRequest{Lo: nilIfEmpty(req.Lo), Hi: nilIfEmpty(req.Hi), BytesMax: req.BytesMax, DigestOnly: req.DigestOnly})
+			PieceRequest{Lo: nilIfEmpty(req.Lo), Hi: nilIfEmpty(req.Hi), BytesMax: req.BytesMax, DigestOnly: req.DigestOnly, Paced: req.Paced})
 		if err != nil || len(piece.Records) == 0 {
 			return err
 		}

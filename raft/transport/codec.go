@@ -11,6 +11,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	background "github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -371,6 +372,7 @@ func encodePing(envelope *flotillav1.Envelope, p ping) *flotillav1.LivenessPing 
 		RttUs:   -1,
 		Leaving: p.leaving, DiskFull: p.diskFull, Finder: p.finderOpen,
 		Pace: uint32(p.requestedPace), Receiving: p.receiving, Watches: p.isWatcher,
+		HasClients: p.work.HasClients, BackgroundLoad: int64(p.work.Load), BackgroundLimit: int64(p.work.Limit),
 	}
 	if p.silentPeers != nil {
 		out.Silent = convertIDs[uint64](*p.silentPeers)
@@ -392,6 +394,7 @@ func decodePing(boot uint64, p *flotillav1.LivenessPing) ping {
 		echoBoot: p.GetEchoBoot(), echoSeq: p.GetEchoSeq(), echoDelay: -1, rtt: -1,
 		leaving: p.GetLeaving(), diskFull: p.GetDiskFull(), finderOpen: p.GetFinder(),
 		requestedPace: min(pace(p.GetPace()), paceQuick), receiving: p.GetReceiving(), isWatcher: p.GetWatches(),
+		work: background.Signal{HasClients: p.GetHasClients(), Load: background.Rate(p.GetBackgroundLoad()), Limit: background.Rate(p.GetBackgroundLimit())},
 	}
 	if silent := p.GetSilent(); len(silent) > 0 {
 		out.silentPeers = new(convertIDs[raft.NodeID](silent))

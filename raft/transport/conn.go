@@ -438,6 +438,7 @@ func (pc *peerConn) sendPings(<-chan struct{}) error {
 			next, state = pc.p.nextPing(pc.t.opts.Clock(), pc.t.opts.Wall())
 			next.leaving = pc.t.leaving.Load()
 			next.finderOpen = pc.t.finderOpen.Load()
+			next.work = pc.t.opts.Pacer.SignalFor(pc.p.id)
 			sentRoster = pc.t.policy.annotate(&next, state, sentRoster)
 			if stream.Send(encodePing(envelope, next)) != nil {
 				return out.end()

@@ -3,6 +3,7 @@ package transport
 import (
 	"time"
 
+	background "github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -44,6 +45,8 @@ type ping struct {
 	// roster lists the nodes that serve clients. Only the watcher sets it, and
 	// only if it differs from the last one sent on this stream.
 	roster *roster
+	// work is what the sender says about background work.
+	work background.Signal
 }
 
 // sendTimesMax is the number of recent pings whose send times are remembered. The echo of an older ping yields no round-trip

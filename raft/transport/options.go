@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	background "github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -73,6 +74,8 @@ type Options struct {
 	// IsSnapshotHeld, if set, reports whether the sender holds the snapshot for a replica of this node. Such a transfer
 	// does not count against Limits.SnapshotReceivesMax. It must not block.
 	IsSnapshotHeld func(raft.ReplicaKey) bool
+	// Pacer, if set, exchanges the signals about background work with its peers, by way of the pings.
+	Pacer *background.Pacer
 
 	// allQueues enforces Limits.AllQueuesBytes. withDefaults sets it.
 	allQueues *allQueues

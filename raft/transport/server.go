@@ -265,6 +265,7 @@ func (t *Transport) handlePing(sender envelope, p ping, sock *socket) {
 	if senderPeer.handlePing(now, p, timing.SuspectAfter) {
 		t.signalChange()
 	}
+	t.opts.Pacer.Hear(sender.from, p.work)
 	if p.silentPeers != nil {
 		t.pingReportedSilent(*p.silentPeers)
 	}

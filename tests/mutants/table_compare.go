@@ -71,7 +71,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "compare-at-different-indexes",
 			breaks:  "replicas are compared at one index",
-			changes: in("raft/multiraft/checkpoints.go", "return readPiece(ctx, r.state, kept.view, req)", "now, _ := r.state.View(); return readPiece(ctx, r.state, now, req)"),
+			changes: in("raft/multiraft/checkpoints.go", "return readPiece(ctx, r.state, kept.view, req,", "now, _ := r.state.View(); return readPiece(ctx, r.state, now, req,"),
 			killers: []killer{sim},
 		},
 		{

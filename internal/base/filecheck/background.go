@@ -3,6 +3,7 @@ package filecheck
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"sync"
 	"time"
@@ -18,7 +19,7 @@ const (
 	passShare = 0.5
 	// pauseMax limits the pause after a file, so that the pass over a small store ends sooner.
 	pauseMax = time.Hour
-	// bytesPerSecond is the speed at which a file is read. A pass reads faster if it would otherwise not end in time.
+	// bytesPerSecond is the speed at which a file is read without a Pacer.
 	bytesPerSecond = 20 << 20
 	// A file with a problem is checked again after retryMin. The pause doubles up to retryMax.
 	retryMin = 10 * time.Second
@@ -138,9 +139,16 @@ func timeFor(bytes, passBytes int64, period time.Duration) time.Duration {
 	return time.Duration(passShare * float64(period) * min(1, float64(bytes)/float64(passBytes)))
 }
 
-// readTime returns how long it takes to read bytes at bytesPerSecond.
-func readTime(bytes int64) time.Duration {
-	return time.Duration(bytes) * (time.Second / bytesPerSecond)
+// pause is called after each step of reading a file. It does not pause once the time for the bytes read so far is up,
+// so that a pass ends in time.
+func (c *Checker) pause(ctx context.Context, elapsed time.Duration, bytesRead int64, allotted time.Duration) error {
+	switch {
+	case elapsed >= allotted:
+		return ctx.Err()
+	case c.options.Pacer != nil:
+		return c.options.Pacer.Spend(ctx, stepBytes)
+	}
+	return tick.Sleep(ctx, min(time.Duration(bytesRead)*(time.Second/bytesPerSecond), allotted)-elapsed)
 }
 
 // checkSlowly checks a file as part of a pass over total bytes.
@@ -151,7 +159,7 @@ func (c *Checker) checkSlowly(ctx context.Context, f File, total int64) (Finding
 		if period <= 0 {
 			return errTurnedOff
 		}
-		return tick.Sleep(ctx, min(readTime(bytesRead), timeFor(bytesRead, total, period))-time.Since(began))
+		return c.pause(ctx, time.Since(began), bytesRead, timeFor(bytesRead, total, period))
 	})
 	if err == nil {
 		c.recordFinding(f, finding)
@@ -188,7 +196,7 @@ func (c *Checker) retry(ctx context.Context) {
 			continue
 		}
 		began := time.Now()
-		finding, err := c.check(ctx, f, func(bytesRead int64) error { return tick.Sleep(ctx, readTime(bytesRead)-time.Since(began)) })
+		finding, err := c.check(ctx, f, func(bytesRead int64) error { return c.pause(ctx, time.Since(began), bytesRead, math.MaxInt64) })
 		if err == nil {
 			c.recordFinding(f, finding)
 		}

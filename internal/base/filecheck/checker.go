@@ -12,6 +12,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -78,6 +79,8 @@ type Options struct {
 	// OnProblem is called when a problem is first found, and when it is repaired. If both happen at once, there is
 	// one call. newDamage is true for the first call, unless the file may be intact; see IsDamage.
 	OnProblem func(p Problem, newDamage bool)
+	// Pacer makes all checks pause for clients. If it is nil, the background work reads at a fixed speed instead.
+	Pacer *pace.Pacer
 }
 
 // Checker checks the files of a node. Its methods are safe for concurrent use.
@@ -140,7 +143,7 @@ func (c *Checker) Check(ctx context.Context, group raft.GroupID, progress func(d
 	for _, f := range files {
 		finding, err := c.check(ctx, f, func(bytesRead int64) error {
 			progress(pass.Bytes+min(bytesRead, f.Bytes), total)
-			return nil
+			return c.options.Pacer.Spend(ctx, stepBytes)
 		})
 		if err != nil {
 			return pass, err

@@ -15,15 +15,19 @@ const (
 
 	// recordCost is the cost of reading a record, apart from its bytes.
 	recordCost = 128
-	// writeFactor is how much more it costs to receive and store a record than to read it.
-	writeFactor = 4
+	// streamFactor and writeFactor are the costs of a byte that is sent or stored, for records of a usual size.
+	streamFactor = 2
+	writeFactor  = 4
 )
 
 // Read returns the cost of reading records that have the given size in total.
 func Read(records, bytes int) Cost { return Cost(records)*recordCost + Cost(bytes) }
 
-// Write returns the cost of receiving and storing records that have the given size in total.
-func Write(records, bytes int) Cost { return writeFactor * Read(records, bytes) }
+// Stream returns the cost of reading data and sending it, or of receiving data and writing it straight to a file.
+func Stream(bytes int) Cost { return streamFactor * Cost(bytes) }
+
+// Write returns the cost of storing data by way of the log.
+func Write(bytes int) Cost { return writeFactor * Cost(bytes) }
 
 // timeFor returns how long some work takes at the rate, which must not be zero. The result is at most waitMax.
 func (r Rate) timeFor(c Cost) time.Duration {

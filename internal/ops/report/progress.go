@@ -28,6 +28,8 @@ type Progress struct {
 	// RepairsLeft counts the damaged replicas that can be repaired. Those that receive a full copy are also among
 	// ReplicasLeft. The others fetch only their unreadable records, whose size is unknown.
 	RepairsLeft uint64 `json:"repairs_left"`
+	// SlowedNodes lists the nodes on which copies have paused for clients in the last seconds.
+	SlowedNodes []uint64 `json:"slowed_nodes,omitempty"`
 	// Text describes the progress in one human-readable line.
 	Text string `json:"text"`
 }
@@ -90,6 +92,9 @@ func copyProgress(reported *flotillav1.CopyProgress, isPaused bool) *Progress {
 		const secondsMax = 1 << 30
 		p.LeftMs = 1000 * int64(min(p.LeftBytes/p.BytesPerS, secondsMax))
 		p.Text += fmt.Sprintf(", %s/s, %s to go", bytesize.Text(p.BytesPerS), timeLeft(milliseconds(p.LeftMs)))
+	}
+	if p.SlowedNodes = reported.SlowedNodes; len(p.SlowedNodes) > 0 {
+		p.Text += "; slowed for clients on " + CountWithNoun(len(p.SlowedNodes), "node")
 	}
 	return p
 }

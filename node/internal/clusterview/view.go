@@ -130,3 +130,26 @@ func (v *View) IsReplicaHeld(key raft.ReplicaKey) bool {
 	m := v.Map()
 	return m != nil && m.Holds.HasReplica(key)
 }
+
+// VotersWanted returns how many voters a group of data should have, or 0 before there is a map.
+func (v *View) VotersWanted() int {
+	if m := v.Map(); m != nil {
+		return int(m.GroupReplicas)
+	}
+	return 0
+}
+
+// OtherNodes returns the nodes with a replica of a group, except this one.
+func (v *View) OtherNodes(id raft.GroupID) (nodes []raft.NodeID) {
+	m, self := v.Map(), v.Self()
+	if m == nil {
+		return nil
+	}
+	group, _ := m.Group(id)
+	for _, member := range group.Members {
+		if member.Node != self {
+			nodes = append(nodes, member.Node)
+		}
+	}
+	return nodes
+}

@@ -23,6 +23,8 @@ type Checker struct {
 	// Broken has the stored names of the broken values that were found so far. It stops growing at
 	// limits.BrokenKeysMax.
 	Broken [][]byte
+	// OnRead, if set, is called with the size of each record that is read. It may block.
+	OnRead func(bytes int)
 
 	// copies lists the served shards that may have pages.
 	copies []shardCopy
@@ -78,6 +80,9 @@ func (c *Checker) checkPart(ctx context.Context, s *shardCopy, keys statestore.K
 	defer pages.Close()
 	return s.scan(ctx, keys, func(name []byte, record keyspace.Stored) (bool, error) {
 		c.workLeft -= int64(len(name) + len(record.Body))
+		if c.OnRead != nil {
+			c.OnRead(len(name) + len(record.Body))
+		}
 		refs := record.References()
 		if len(refs) == 0 {
 			return c.workLeft >= 0, nil

@@ -1,0 +1,110 @@
+package multiraft
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
+	"github.com/flotilla-kv/flotilla/raft/transport"
+)
+
+// Comparisons, and snapshots that repair nothing, are background work; see Options.Pacer.
+
+const (
+	// A paced comparison takes a range that the slowest replica can read in 1/pacedPiecesPerSecond of a second, but at
+	// least pacedPieceBytesMin. A replica that took much longer than the others would not count as checked.
+	pacedPiecesPerSecond = 4
+	pacedPieceBytesMin   = 1 << 20
+	// piecePausesMax is the time after which the read of a piece no longer pauses.
+	piecePausesMax = time.Second
+
+	// safeVoters is the number of voters with which a group survives the loss of a node.
+	safeVoters = 3
+	// urgencyCheckInterval is how often a transfer checks whether it may still pause.
+	urgencyCheckInterval = time.Second
+	// A transfer stops pausing while the log that has gathered behind it exceeds both backlogBytesFree and the bytes
+	// sent so far, divided by hurryDivisor. That log takes disk space, and cannot be paced when the learner catches up.
+	hurryDivisor = 2
+)
+
+// pacedPieceBytes returns how much each of some replicas reads in one step of a paced comparison.
+func (h *Host) pacedPieceBytes(replicas sources) int64 {
+	var others []raft.NodeID
+	for _, s := range replicas {
+		if s.Member.Node != h.opts.Self {
+			others = append(others, s.Member.Node)
+		}
+	}
+	limit := int64(h.opts.Pacer.Limit(others...))
+	if limit == 0 {
+		return h.opts.Limits.CompareBytes
+	}
+	return min(max(limit/pacedPiecesPerSecond, pacedPieceBytesMin), h.opts.Limits.CompareBytes)
+}
+
+// newPieceScan returns what paces the read of a piece.
+func newPieceScan(ctx context.Context, o *Options, req transport.PieceRequest) *pace.Scan {
+	if !req.Paced || o.Pacer == nil {
+		return new(pace.Scan)
+	}
+	scan, deadline := o.Pacer.NewScan(ctx), o.Clock().Add(piecePausesMax)
+	scan.IsUrgent = func() bool { return o.Clock().After(deadline) }
+	return scan
+}
+
+// isPaced reports whether a snapshot, and the comparison before it, may pause for clients. A worker must not call it.
+func (req *sendRequest) isPaced() (isPaced bool) {
+	r, o := req.r, &req.r.worker.h.opts
+	if o.Pacer == nil || req.forRepair || req.isForVoter() || r.key.Group == raft.ConfigGroup {
+		return false
+	}
+	votersWanted := safeVoters
+	if o.VotersWanted != nil {
+		votersWanted = o.VotersWanted()
+	}
+	r.worker.run(func() { isPaced = r.phase == running && !needsRepair(r.group(), votersWanted) })
+	return isPaced
+}
+
+// needsRepair reports whether a group has lost a copy, so that a learner is its repair.
+func needsRepair(g repair.Group, votersWanted int) bool {
+	voters := g.Status.Membership.Voters
+	isDown := func(m raft.Member) bool { return !g.Alive[m.Node] }
+	isDamaged := func(p raft.ProgressStatus) bool { return p.Damage != raft.Whole }
+	return len(voters) < min(votersWanted, safeVoters) || slices.ContainsFunc(voters, isDown) ||
+		g.Damage != raft.Whole || slices.ContainsFunc(g.Status.Progress, isDamaged)
+}
+
+// transferPace makes the snapshot for a learner pause for the clients of its sender and of its receiver.
+type transferPace struct {
+	request *sendRequest
+	// mayPause is the result of the check at checkedAt.
+	mayPause  bool
+	checkedAt time.Time
+	// logBytes is the size of the group's log at checkedAt, and backlogBytes is how much it has grown since the first
+	// check.
+	logBytes, backlogBytes int64
+}
+
+// spend books a chunk, and may pause. The argument sentBytes is the size of all chunks so far.
+func (p *transferPace) spend(ctx context.Context, chunkBytes int, sentBytes int64) error {
+	h := p.request.r.worker.h
+	if h.opts.Pacer == nil {
+		return nil
+	}
+	if now := h.now(); now.Sub(p.checkedAt) >= urgencyCheckInterval {
+		logBytes := h.opts.Log.Sizes()[p.request.r.key]
+		if !p.checkedAt.IsZero() {
+			p.backlogBytes += max(0, logBytes-p.logBytes)
+		}
+		p.logBytes, p.checkedAt = logBytes, now
+		p.mayPause = p.backlogBytes <= max(backlogBytesFree, sentBytes/hurryDivisor) && p.request.isPaced()
+	}
+	if !p.mayPause {
+		return nil
+	}
+	return h.opts.Pacer.Spend(ctx, pace.Stream(chunkBytes), p.request.to.Node)
+}

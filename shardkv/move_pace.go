@@ -1,0 +1,71 @@
+package shardkv
+
+import (
+	"context"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
+)
+
+// moveCost is the work that a move causes at a node apart from its pages: its log entries, its range deletions, and the
+// new shard map. It is what paces the moves of small shards.
+const moveCost pace.Cost = 1 << 20
+
+// movePace makes the pages of moves pause for clients. It holds a page back at the source's leader, and again at the
+// target's leader, which also waits for its followers.
+type movePace struct {
+	pacer *pace.Pacer
+	// followers is Options.OtherNodes.
+	followers func(raft.GroupID) []raft.NodeID
+}
+
+// isPaced reports whether a response is background work. The changes that follow the first copy are not: the source
+// throttles the shard's clients to the target's rate, so the two would slow each other down. Neither is a copy that is
+// made again, because no group may serve the shard meanwhile.
+func (m movePace) isPaced(q *flotillav1.PullRequest, r *flotillav1.PullResponse) bool {
+	isPage := r != nil && r.GetCode() == flotillav1.Code_OK && q.GetWant() == flotillav1.PullRequest_WANT_SCAN
+	return m.pacer != nil && isPage && q.GetRound() == 0
+}
+
+// fixedCost returns moveCost for the first page of a move, and otherwise 0.
+func fixedCost(q *flotillav1.PullRequest, r *flotillav1.PullResponse) pace.Cost {
+	if len(q.GetFrom()) > 0 || r.GetFrozen() {
+		return 0
+	}
+	return moveCost
+}
+
+// beforeSending returns when the source may send a response, or when ctx ends.
+func (m movePace) beforeSending(ctx context.Context, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+	if m.isPaced(q, r) {
+		_ = m.pacer.Spend(ctx, pace.Stream(moves.PageBytes(r))+fixedCost(q, r))
+	}
+}
+
+// afterReceiving returns when the target may use a response, or when ctx ends.
+func (m movePace) afterReceiving(ctx context.Context, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+	switch {
+	case !m.isPaced(q, r):
+	case r.GetFrozen(): // The page is only compared with the stored copy.
+		_ = m.pacer.Spend(ctx, pace.Stream(moves.PageBytes(r)))
+	default:
+		_ = m.pacer.Spend(ctx, pace.Write(moves.PageBytes(r))+fixedCost(q, r), m.followers(raft.GroupID(q.GetToGroup()))...)
+	}
+}
+
+type pullFunc = func(*flotillav1.PullRequest, func(*flotillav1.PullResponse))
+
+// wrap returns a function like Options.Pull, whose responses wait for the method afterReceiving.
+func (m movePace) wrap(ctx context.Context, pull pullFunc) pullFunc {
+	if m.pacer == nil || pull == nil {
+		return pull
+	}
+	return func(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
+		pull(q, func(r *flotillav1.PullResponse) {
+			m.afterReceiving(ctx, q, r)
+			done(r)
+		})
+	}
+}
