@@ -36,7 +36,7 @@ test-build generated $(GATE): export GOMEMLIMIT := 1500MiB
 MAKEFLAGS += --no-print-directory
 
 .PHONY: help build test-build $(GATE) test lint fmt-check size-check generated check gate api ci run sim soak chaos unattended mutants
-.PHONY: bench bench-peers bench-sides reference profile release
+.PHONY: bench bench-peers bench-sides bench-moves reference profile release
 
 help:
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 13
@@ -120,6 +120,9 @@ bench-peers: build ## ours beside etcd, hashicorp/raft, NATS and Redis
 
 bench-sides: test-build ## the CPU for a request: this build beside 0.5.0, and 12 nodes beside 4 clusters of 3
 	cd tests/peers && $(GO) run . side-by-side $(BENCH_FLAGS)
+
+bench-moves: test-build ## moving data: this build beside 0.5.0, Redis, Valkey and a bare stream
+	cd tests/peers && $(GO) run . moves $(BENCH_FLAGS)
 
 reference: ## docs/commands.md and docs/metrics.md
 	UPDATE_REFERENCE=1 $(GO) test -count=1 ./cmd/flotilla ./tests/compat -run '^(TestCommandReference|TestMetricsCompat)$$'

@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"strconv"
@@ -31,11 +30,7 @@ func (p servers) sampleUsage() (usage, error) {
 	s := usage{clientCPU: ownCPU()}
 	for _, server := range p {
 		dir := fmt.Sprintf("/proc/%d/", server.Cmd.Process.Pid)
-		stat, err := os.ReadFile(dir + "stat")
-		if err != nil {
-			return s, fmt.Errorf("a server has ended: %w", err)
-		}
-		cpu, err := cpuOf(stat)
+		cpu, err := cpuOfServer(server)
 		if err != nil {
 			return s, err
 		}
@@ -85,17 +80,32 @@ func (p servers) awaitIdle(ctx context.Context) (stillBusy bool) {
 // kernel's internal tick.
 const tick = 10 * time.Millisecond
 
-// cpuOf returns the sum of user and system time from the text of /proc/PID/stat.
+func cpuOfServer(server *processes.Process) (time.Duration, error) {
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", server.Cmd.Process.Pid))
+	if err != nil {
+		return 0, fmt.Errorf("a server has ended: %w", err)
+	}
+	return cpuOf(stat)
+}
+
+// cpuOf returns the sum of user and system time from the text of /proc/PID/stat. It includes children that have ended,
+// because Redis forks to send its data.
 func cpuOf(stat []byte) (time.Duration, error) {
 	// Skip the program's name in parentheses, which may contain any character.
 	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
-	if len(fields) < 13 {
+	if len(fields) < 15 {
 		return 0, fmt.Errorf("/proc/PID/stat says %q", stat)
 	}
-	// These are the fields utime and stime of proc(5).
-	user, err1 := strconv.ParseInt(string(fields[11]), 10, 64)
-	system, err2 := strconv.ParseInt(string(fields[12]), 10, 64)
-	return time.Duration(user+system) * tick, errors.Join(err1, err2)
+	var sum time.Duration
+	// These are the fields utime, stime, cutime and cstime of proc(5).
+	for _, field := range fields[11:15] {
+		ticks, err := strconv.ParseInt(string(field), 10, 64)
+		if err != nil {
+			return 0, err
+		}
+		sum += time.Duration(ticks) * tick
+	}
+	return sum, nil
 }
 
 // peakOf returns the peak resident memory from the text of /proc/PID/status.

@@ -48,6 +48,27 @@
 // Build both binaries with PGO or both without. The time of a failover is measured by a test that takes any binary:
 //
 //	FLOTILLA_BIN=BINARY go test -tags process ./tests/process -run KillLeaderUnderLoad -v -count 20
+//
+// # Moves
+//
+// The sub-command moves measures how fast data moves, what that costs, and what clients notice. The sides run in turn.
+//
+//	make bench-moves
+//	go run . moves -cases same -values 1000 -sides new -rates 200 -mb 300 -profiles DIR
+//
+// The cases are:
+//
+//   - same and different: one shard moves between two groups on the same three nodes, or on six nodes. With a second
+//     rate, it moves back. Redis, Valkey and the bare stream run in the case different.
+//   - growth: three nodes join a cluster of three with 1,024 shards.
+//   - drain and drain-one: three nodes or one node of six are drained. The second moves only replicas.
+//   - replica: a follower of the only group is replaced by a new replica on a fourth node.
+//   - hot: like same, with 64 callers that send to the moving shard as fast as they can.
+//
+// A move lasts until the old copy is deleted. The results count only the time in which a copy runs or is queued, and not
+// the planner's fixed delays. Rates refer to all keys and values of the cluster, even if only a part of them moves. The
+// CPU time includes that for the clients' requests. A latency counts from when its request was due. A failed request, a
+// wrong record, or an increment that was lost or repeated fails the run.
 package main
 
 import (
@@ -98,6 +119,8 @@ func main() {
 		exit(runSlowDisk(ctx, os.Args[2:]))
 	case "side-by-side":
 		exit(runSideBySide(ctx, os.Args[2:]))
+	case "moves":
+		exit(runMoves(ctx, os.Args[2:]))
 	case "charts":
 		exit(runCharts(os.Args[2:]))
 	}

@@ -125,13 +125,18 @@ func (b *testbed) saveProfiles(ctx context.Context, rowName string, c *testClust
 	}
 	seconds := cmp.Or(o.rounds*int(o.duration)/int(time.Second), 1)
 	return inParallel(len(c.nodes.Nodes), func(i int) error {
-		profile, err := download(ctx, fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", c.nodes.HTTP(i), seconds))
-		if err != nil {
-			return err
-		}
 		name := fmt.Sprintf("%s-%s.pprof", rowName, c.nodes.Nodes[i].Name)
-		return os.WriteFile(filepath.Join(o.profileDir, name), profile, 0o644)
+		return saveProfile(ctx, c.nodes.HTTP(i), seconds, filepath.Join(o.profileDir, name))
 	})
+}
+
+// saveProfile records a CPU profile of the node with the given HTTP address.
+func saveProfile(ctx context.Context, addr string, seconds int, path string) error {
+	profile, err := download(ctx, fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", addr, seconds))
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, profile, 0o644)
 }
 
 func download(ctx context.Context, url string) ([]byte, error) {

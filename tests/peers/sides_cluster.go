@@ -158,7 +158,12 @@ func (c *testCluster) checkPlannerAtRest(ctx context.Context) error {
 	if len(leaders) < c.setup.nodes {
 		return fmt.Errorf("only %d nodes lead groups", len(leaders))
 	}
-	response, err := c.nodes.ClusterClient(0).ChangeCluster(ctx, &flotillav1.ChangeClusterRequest{DryRun: true})
+	return checkNoStepsLeft(ctx, c.nodes)
+}
+
+// checkNoStepsLeft returns an error if the planner foresees a further step.
+func checkNoStepsLeft(ctx context.Context, nodes *processes.Cluster) error {
+	response, err := nodes.ClusterClient(0).ChangeCluster(ctx, &flotillav1.ChangeClusterRequest{DryRun: true})
 	if steps := response.GetForesight().GetSteps(); len(steps) > 0 {
 		return fmt.Errorf("%d steps are left, such as %s", len(steps), steps[0])
 	}

@@ -2,25 +2,16 @@ package main
 
 import (
 	"context"
-	"debug/buildinfo"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime/debug"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
-
-	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
-	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
-
-// baselineVersion is the release that the goals refer to.
-const baselineVersion = "0.5.0"
 
 // testbed starts and stops the clusters of the rows.
 type testbed struct {
@@ -41,23 +32,6 @@ type testbed struct {
 	starting sync.Mutex
 }
 
-// build is a binary of Flotilla.
-type build struct {
-	path, version string
-}
-
-// isBaselineRelease reports whether the build lacks slots, and plans a group for every two cores.
-func (b build) isBaselineRelease() bool { return strings.Contains(b.version, baselineVersion) }
-
-func (b build) String() string {
-	pgo := "without PGO"
-	info, err := buildinfo.ReadFile(b.path)
-	if err == nil && slices.ContainsFunc(info.Settings, func(s debug.BuildSetting) bool { return s.Key == "-pgo" }) {
-		pgo = "with PGO"
-	}
-	return b.version + ", " + pgo
-}
-
 // newTestbed finds the programs that the rows need.
 func newTestbed(o sideOptions, rows []sideRow) (b *testbed, err error) {
 	b = &testbed{options: o, builds: make(map[product]build), running: make(map[setup][]*testCluster)}
@@ -68,9 +42,7 @@ func newTestbed(o sideOptions, rows []sideRow) (b *testbed, err error) {
 			}
 		}
 	}
-	// Values that were meant for the compiler would turn off the nodes' own tuning.
-	os.Unsetenv("GOGC")
-	os.Unsetenv("GOMEMLIMIT")
+	unsetCollectorOptions()
 	if o.pins {
 		if b.cores, err = allowedCores(); err != nil {
 			return nil, fmt.Errorf("-pin: %w", err)
@@ -89,23 +61,12 @@ func (b *testbed) findProgram(p product) error {
 	case p == redisCluster:
 		_, err := exec.LookPath("redis-server")
 		return err
-	case p == baselineBuild && b.options.baseline != "":
-		path = b.options.baseline
 	case p == baselineBuild:
-		i := slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == baselineVersion })
-		path = releases.All[i].Binary(new(cluster.Standalone))
+		path = b.options.baseline
 	}
-	path, err := filepath.Abs(path)
-	if err != nil {
-		return err
-	}
-	out, err := exec.Command(path, "version").Output()
-	if err != nil {
-		return fmt.Errorf("%s version: %w", path, err)
-	}
-	version, _, _ := strings.Cut(string(out), "\n")
-	b.builds[p] = build{path: path, version: version}
-	return nil
+	found, err := findBuild(path)
+	b.builds[p] = found
+	return err
 }
 
 // describe writes what the results depend on.

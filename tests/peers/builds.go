@@ -1,0 +1,89 @@
+package main
+
+import (
+	"debug/buildinfo"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime/debug"
+	"slices"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/tests/internal/releases"
+)
+
+// baselineVersion is the release that the goals refer to.
+const baselineVersion = "0.5.0"
+
+func baselineRelease() releases.Release {
+	return releases.All[slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == baselineVersion })]
+}
+
+// build is a binary of Flotilla.
+type build struct {
+	path, version string
+}
+
+// findBuild asks the binary at path for its version. If path is empty, it builds the baseline release.
+func findBuild(path string) (build, error) {
+	if path == "" {
+		path = baselineRelease().Binary(new(cluster.Standalone))
+	}
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return build{}, err
+	}
+	out, err := exec.Command(path, "version").Output()
+	if err != nil {
+		return build{}, fmt.Errorf("%s version: %w", path, err)
+	}
+	version, _, _ := strings.Cut(string(out), "\n")
+	return build{path: path, version: version}, nil
+}
+
+// findBuilds returns the builds of those sides that are Flotilla. It also prepares the environment for their nodes.
+func findBuilds(sides []string, binary, baseline string) (builds map[string]build, err error) {
+	builds = make(map[string]build)
+	for side, path := range map[string]string{sideBefore: baseline, sideNew: binary} {
+		if !slices.Contains(sides, side) {
+			continue
+		}
+		if builds[side], err = findBuild(path); err != nil {
+			return nil, err
+		}
+	}
+	unsetCollectorOptions()
+	return builds, nil
+}
+
+// unsetCollectorOptions removes values that were meant for the compiler, and would turn off the nodes' own tuning.
+func unsetCollectorOptions() {
+	os.Unsetenv("GOGC")
+	os.Unsetenv("GOMEMLIMIT")
+}
+
+// describeBuilds writes what the results depend on.
+func describeBuilds(out io.Writer, builds map[string]build) {
+	h := thisHost()
+	fmt.Fprintf(out, "%s, %d cores, Linux %s, %s\n", h.CPU, h.Cores, h.Kernel, h.Go)
+	for _, side := range []string{sideBefore, sideNew} {
+		if b, isUsed := builds[side]; isUsed {
+			fmt.Fprintf(out, "%s: %v\n", side, b)
+		}
+	}
+}
+
+// isBaselineRelease reports whether the build lacks slots, and plans a group for every two cores.
+func (b build) isBaselineRelease() bool { return strings.Contains(b.version, baselineVersion) }
+
+func (b build) String() string {
+	pgo := "without PGO"
+	info, err := buildinfo.ReadFile(b.path)
+	if err == nil && slices.ContainsFunc(info.Settings, func(s debug.BuildSetting) bool { return s.Key == "-pgo" }) {
+		pgo = "with PGO"
+	}
+	return b.version + ", " + pgo
+}
