@@ -69,6 +69,18 @@
 // the planner's fixed delays. Rates refer to all keys and values of the cluster, even if only a part of them moves. The
 // CPU time includes that for the clients' requests. A latency counts from when its request was due. A failed request, a
 // wrong record, or an increment that was lost or repeated fails the run.
+//
+// # Scans
+//
+// The sub-command scans compares the CPU time that the servers of release 0.5.0 and of this build use for a scan. Each
+// side has the Go client of its own version, which is built from source. scans_rows.go lists the rows and their goals.
+//
+//	make bench-scans
+//	go run . scans -setups one -rows 'prefix,cold-*' -sides new -keys 200000 -profiles DIR
+//
+// The clusters have 1,024 shards in 4 groups. The setups one and three have that many nodes, and a million keys with
+// values of 100 bytes. Their scans have one caller. The setup ycsb is workload E of the sub-command ycsb. A call that
+// fails or finds a wrong number of keys ends its setup.
 package main
 
 import (
@@ -121,6 +133,8 @@ func main() {
 		exit(runSideBySide(ctx, os.Args[2:]))
 	case "moves":
 		exit(runMoves(ctx, os.Args[2:]))
+	case "scans":
+		exit(runScans(ctx, os.Args[2:]))
 	case "charts":
 		exit(runCharts(os.Args[2:]))
 	}

@@ -36,8 +36,10 @@ var ycsbWorkloads = []ycsbWorkload{
 	{name: "C", firstPercent: 100, first: (*ycsbRun).readPopular},
 	{name: "F", firstPercent: 50, first: (*ycsbRun).readPopular, second: (*ycsbRun).readAndUpdate},
 	{name: "D", firstPercent: 95, first: (*ycsbRun).readLatest, second: (*ycsbRun).insert},
-	{name: "E", firstPercent: 95, first: (*ycsbRun).shortScan, second: (*ycsbRun).insert, usesScan: true},
+	ycsbWorkloadE,
 }
+
+var ycsbWorkloadE = ycsbWorkload{name: "E", firstPercent: 95, first: (*ycsbRun).shortScan, second: (*ycsbRun).insert, usesScan: true}
 
 // runYCSB prints a table of all workloads on single servers.
 func runYCSB(ctx context.Context, args []string) error {
@@ -48,8 +50,13 @@ func runYCSB(ctx context.Context, args []string) error {
 	withEtcd := flags.Bool("etcd", true, "measure etcd too")
 	records := flags.Int("records", 8*cacheMiB<<20/ycsbRecordBytes, "the number of records; the default fills the caches eight times")
 	duration := flags.Duration("duration", time.Minute, "the time for each workload")
+	names := flags.String("workloads", "*", "the workloads to run, separated by commas")
 	if err := flags.Parse(args); err != nil {
 		return err
+	}
+	selected, err := pick(ycsbWorkloads, func(w ycsbWorkload) string { return w.name }, *names)
+	if err != nil {
+		return fmt.Errorf("-workloads: %w", err)
 	}
 	if *records < 1 || *duration <= 0 {
 		return errors.New("records and duration must be positive")
@@ -62,14 +69,14 @@ func runYCSB(ctx context.Context, args []string) error {
 		peersToMeasure = append(peersToMeasure, singlePeer{"etcd", startSingleEtcd})
 	}
 	fmt.Print("| operations/s (p99) | load |")
-	for _, w := range ycsbWorkloads {
+	for _, w := range selected {
 		fmt.Printf(" %s |", w.name)
 	}
-	fmt.Printf("\n|%s\n", strings.Repeat("---|", 2+len(ycsbWorkloads)))
+	fmt.Printf("\n|%s\n", strings.Repeat("---|", 2+len(selected)))
 	var errs []error
 	for _, p := range peersToMeasure {
 		fmt.Printf("| %s |", p.name)
-		errs = append(errs, p.withServer(ctx, func(s *singleServer) error { return newYCSBRun(s, *records).printRow(ctx, *duration) }))
+		errs = append(errs, p.withServer(ctx, func(s *singleServer) error { return newYCSBRun(s, *records).printRow(ctx, selected, *duration) }))
 		fmt.Println()
 	}
 	return errors.Join(errs...)
@@ -92,7 +99,7 @@ func newYCSBRun(s *singleServer, records int) *ycsbRun {
 	return &ycsbRun{singleServer: s, ranks: newZipfian(records)}
 }
 
-func (r *ycsbRun) printRow(ctx context.Context, duration time.Duration) error {
+func (r *ycsbRun) printRow(ctx context.Context, selected []ycsbWorkload, duration time.Duration) error {
 	took, err := r.load(ctx, len(r.ranks), ycsbRecordBytes)
 	if err != nil {
 		return err
@@ -101,7 +108,7 @@ func (r *ycsbRun) printRow(ctx context.Context, duration time.Duration) error {
 	if r.servers.awaitIdle(ctx) {
 		fmt.Fprintln(os.Stderr, "the server is still busy after the load")
 	}
-	for _, w := range ycsbWorkloads {
+	for _, w := range selected {
 		if w.usesScan && r.scan == nil {
 			fmt.Print(" |")
 			continue
