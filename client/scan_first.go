@@ -5,10 +5,13 @@ import (
 	"context"
 	"slices"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// This file reads the shards that get no merged page.
+//
 // Any shard may have the first key of a scan, so all must be asked. If there are many shards, a scan with a small limit
 // of n keys asks them in three waves. Once it has n keys, no key after the nth can be in the result. So the nth key
 // becomes the end of the range for the next wave, and most shards return nothing. The price is two more round trips.
@@ -16,19 +19,19 @@ import (
 // waveShardsMin is the number of shards below which waves are not worth their round trips.
 const waveShardsMin = 64
 
-// readFirstPages reads the first page of every shard. Only shards with keys get a cursor.
-func (s *scanMerger) readFirstPages(ctx context.Context, m *shardmap.Map, shards []uint32) error {
+// readFirstPages reads the first page of each given shard. Only shards with keys get a cursor.
+func (s *scanMerger) readFirstPages(ctx context.Context, shards []uint32) error {
 	n := len(shards)
 	limit := s.spec.limit
 	if n == 1 {
-		return s.readWave(ctx, m, shards, s.clampPageSize(scanPageMax))
+		return s.readWave(ctx, shards, nil /* from */, s.clampPageSize(scanPageMax))
 	}
 	pageSize := s.clampPageSize(scanFirstPageKeys)
 	if n < waveShardsMin || limit <= 0 || limit > n/4*pageSize {
-		return s.readWave(ctx, m, shards, pageSize)
+		return s.readWave(ctx, shards, nil /* from */, pageSize)
 	}
 	for _, wave := range [][]uint32{shards[:n/16], shards[n/16 : n/4], shards[n/4:]} {
-		if err := s.readWave(ctx, m, wave, min(pageSize, 2+limit/len(wave))); err != nil {
+		if err := s.readWave(ctx, wave, nil /* from */, min(pageSize, 2+limit/len(wave))); err != nil {
 			return err
 		}
 		s.narrow()
@@ -60,69 +63,101 @@ func (s *scanMerger) narrow() {
 	}
 }
 
-// readWave reads first pages of at most pageSize keys from some shards, and adds their cursors to the heap.
-func (s *scanMerger) readWave(ctx context.Context, m *shardmap.Map, shards []uint32, pageSize int) error {
-	var pendingReads []chan firstPages
-	for len(shards) > 0 {
-		groupShards, rest := shardscan.CutRun(m, shards)
-		result := make(chan firstPages, 1)
-		pendingReads = append(pendingReads, result)
-		shards = rest
+// readWave reads pages of at most pageSize keys from some shards, and adds their cursors to the heap. from is as in
+// scanSpec.request.
+func (s *scanMerger) readWave(ctx context.Context, shards []uint32, from []byte, pageSize int) error {
+	pages := s.readRuns(ctx, shardscan.Runs(s.shardMap, shards), func(run []uint32) firstPages {
+		return s.readGroupShards(ctx, run, from, pageSize)
+	})
+	return s.addCursors(ctx, pages)
+}
+
+// readRuns calls the function read for all runs concurrently, and joins the results.
+func (s *scanMerger) readRuns(ctx context.Context, runs [][]uint32, read func(run []uint32) firstPages) (all firstPages) {
+	pendingReads := make([]chan firstPages, len(runs))
+	for i, run := range runs {
+		pendingReads[i] = make(chan firstPages, 1)
 		s.fetches.Go(func() {
 			select {
 			case s.slots <- struct{}{}:
 				defer func() { <-s.slots }()
-				result <- s.readGroupShards(ctx, groupShards, pageSize)
+				pendingReads[i] <- read(run)
 			case <-ctx.Done():
-				result <- firstPages{err: ctx.Err()}
+				pendingReads[i] <- firstPages{err: ctx.Err()}
 			}
 		})
 	}
 	for _, result := range pendingReads {
 		pages := <-result
 		if pages.err != nil {
-			return pages.err
+			return pages
 		}
-		for _, cur := range pages.cursors {
+		all.cursors = append(all.cursors, pages.cursors...)
+		all.unread = append(all.unread, pages.unread...)
+	}
+	return all
+}
+
+// addCursors adds the cursors that may have keys to the heap.
+func (s *scanMerger) addCursors(ctx context.Context, pages firstPages) error {
+	for _, cur := range pages.cursors {
+		if cur.mergedShards == nil {
 			if err := s.fill(ctx, cur); err != nil {
 				return err
 			}
-			if len(cur.items) > 0 {
-				s.heap.cursors = append(s.heap.cursors, cur)
-			}
+		}
+		if len(cur.items) > 0 || cur.nextStart != nil {
+			heap.Push(&s.heap, cur)
 		}
 	}
-	heap.Init(&s.heap)
-	return nil
+	return pages.err
 }
 
-// firstPages is the result of readGroupShards. It has a cursor for each shard that may have keys.
+// firstPages is the result of reading from several shards. It has a cursor for each shard that may have keys.
 type firstPages struct {
 	cursors []*cursor
-	err     error
+	// unread lists the shards that the nodes have left out.
+	unread []uint32
+	err    error
 }
 
-// readGroupShards reads the first pages of some shards of a group.
-func (s *scanMerger) readGroupShards(ctx context.Context, groupShards []uint32, pageSize int) (firstRead firstPages) {
+// readGroupShards reads a page of each of some shards of a group.
+func (s *scanMerger) readGroupShards(ctx context.Context, groupShards []uint32, from []byte, pageSize int) (all firstPages) {
 	for len(groupShards) > 0 {
-		q := shardscan.AddRun(s.spec.request(0 /* shard */, nil /* from */, pageSize), groupShards, 0 /* keysMax */)
-		response, err := s.client.do(ctx, q)
-		pages, shardsDone, err := pagesOf(groupShards, answer{response, err})
-		if err != nil {
-			return firstPages{err: err}
+		pages := s.readRun(ctx, shardscan.AddRun(s.spec.request(0 /* shard */, from, pageSize), groupShards, 0 /* keysMax */), groupShards)
+		if pages.err != nil {
+			return pages
 		}
-		for _, result := range pages {
-			p := s.client.completePage(ctx, q, result.Result)
-			if p.err != nil {
-				return firstPages{err: p.err}
-			}
-			if len(p.items) > 0 || p.nextStart != nil {
-				shard := shardmap.ShardID(groupShards[result.Index])
-				nextSize := s.clampPageSize(min(pageSize*4, scanPageMax))
-				firstRead.cursors = append(firstRead.cursors, &cursor{shard: shard, items: p.items, nextStart: p.nextStart, pageSize: nextSize})
-			}
-		}
-		groupShards = groupShards[shardsDone:]
+		all.cursors = append(all.cursors, pages.cursors...)
+		groupShards = pages.unread
 	}
-	return firstRead
+	return all
+}
+
+// readRun sends a request for the given shards.
+func (s *scanMerger) readRun(ctx context.Context, q *flotillav1.Request, run []uint32) firstPages {
+	response, err := s.client.do(ctx, q)
+	pages, shardsDone, err := pagesOf(run, answer{response, err})
+	if err != nil {
+		return firstPages{err: err}
+	}
+	read := firstPages{unread: run[shardsDone:]}
+	for _, result := range pages {
+		p := s.client.completePage(ctx, q, result.Result)
+		if p.err != nil {
+			return firstPages{err: p.err}
+		}
+		if len(p.items) == 0 && p.nextStart == nil {
+			continue
+		}
+		cur := &cursor{shard: shardmap.ShardID(run[result.Index]), items: p.items, nextStart: p.nextStart}
+		if response.FurtherMerged {
+			cur.mergedShards = run[:shardsDone]
+			cur.pageSize = 2 * int(q.GetFurther().GetKeys())
+		} else {
+			cur.pageSize = s.clampPageSize(min(4*int(q.Ops[0].GetScan().Limit), scanPageMax))
+		}
+		read.cursors = append(read.cursors, cur)
+	}
+	return read
 }

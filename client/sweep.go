@@ -55,7 +55,7 @@ func (s *sweep) countRequest(start []byte) *flotillav1.Request {
 }
 
 // run sends a request to each shard, and passes the results to the function visit. A shard may stop before its last
-// key. run then continues from there.
+// key. run then continues from there. A count may get one result for all shards of a group, unless it is by shard.
 func (s *sweep) run(
 	ctx context.Context, newRequest func(start []byte) *flotillav1.Request, visit func(shard uint32, r *flotillav1.Result),
 ) error {
@@ -66,14 +66,23 @@ func (s *sweep) run(
 		shardLists = append(shardLists, groupShards)
 		requests = append(requests, shardscan.AddRun(newRequest(start), groupShards, 0 /* keysMax */))
 	}
-	isScan := newRequest(nil).Ops[0].GetScan() != nil
-	for shards := s.shards; len(shards) > 0; {
-		groupShards := shards[:1]
-		if isScan {
-			groupShards, _ = shardscan.CutRun(s.shardMap, shards)
+	addRuns := func(shards []uint32) {
+		for _, run := range shardscan.Runs(s.shardMap, shards) {
+			addRequest(run, s.spec.start)
 		}
-		addRequest(groupShards, s.spec.start)
-		shards = shards[len(groupShards):]
+	}
+	if isScan := newRequest(nil).Ops[0].GetScan() != nil; isScan {
+		mergedRuns, others := shardscan.SplitByGroup(s.shardMap, s.shards)
+		for _, run := range mergedRuns {
+			q := shardscan.AddMergedRun(newRequest(s.spec.start), run, flotillav1.FurtherShards_MERGE_IF_ALL_FIT, shardscan.FewKeys(run))
+			shardLists = append(shardLists, run)
+			requests = append(requests, q)
+		}
+		addRuns(others)
+	} else {
+		for i := range s.shards {
+			addRequest(s.shards[i:i+1], s.spec.start)
+		}
 	}
 	for len(requests) > 0 {
 		sentLists := shardLists
@@ -90,9 +99,7 @@ func (s *sweep) run(
 					addRequest(groupShards[page.Index:][:1], next)
 				}
 			}
-			if shardsDone < len(groupShards) {
-				addRequest(groupShards[shardsDone:], s.spec.start)
-			}
+			addRuns(groupShards[shardsDone:])
 		}
 	}
 	return nil

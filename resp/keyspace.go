@@ -30,6 +30,9 @@ const (
 	keyOverheadBytes = 32
 	// randomKeyCandidates is the number of keys among which RANDOMKEY chooses.
 	randomKeyCandidates = 100
+	// SCAN may exceed its COUNT to return all matches of a group at once: up to one key for every shardsPerSurplusKey
+	// shards. Going through the shards for so few keys would cost much more.
+	shardsPerSurplusKey = 4
 )
 
 const errCursor = "ERR unknown cursor: it has expired, or its node does not answer; start again with cursor 0"
@@ -71,23 +74,39 @@ func (s *keyScan) step(j *job, requestsMax, limit int, visit func(keys [][]byte)
 	var shardBatches [][]uint32
 	var requests []*flotillav1.Request
 	m := j.c.server.backend.Map()
-	for rest := s.pos.order.shards[s.pos.next:]; len(rest) > 0 && len(shardBatches) < requestsMax; {
+	mayMerge := j.mayMerge(s.db, s.prefix)
+	for shards, next := s.pos.order.shards, s.pos.next; next < len(shards) && len(shardBatches) < requestsMax; {
 		scan := &flotillav1.Scan{Prefix: keyname.InDatabase(s.db, s.prefix), Limit: uint32(limit), KeysOnly: true}
-		batch, _ := shardscan.CutRun(m, rest)
-		if len(shardBatches) == 0 && len(s.pos.start) > 0 {
-			scan.Start = keyname.InDatabase(s.db, s.pos.start)
-			batch = batch[:1]
-		}
 		request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
+		var batch []uint32
+		merges := false
+		// Ask each group only once for a merged page. If it declines, it has many keys.
+		if mayMerge && (next == 0 || m.Shards[shards[next-1]].Group != m.Shards[shards[next]].Group) {
+			batch, _, merges = shardscan.CutGroup(m, shards[next:])
+		}
+		switch {
+		case len(shardBatches) == 0 && len(s.pos.start) > 0:
+			scan.Start = keyname.InDatabase(s.db, s.pos.start)
+			batch = shards[next : next+1]
+			shardscan.AddRun(request, batch, limit)
+		case merges:
+			shardscan.AddMergedRun(request, batch, flotillav1.FurtherShards_MERGE_IF_ALL_FIT, max(limit, len(batch)/shardsPerSurplusKey))
+		default:
+			batch, _ = shardscan.CutRun(m, shards[next:])
+			shardscan.AddRun(request, batch, limit)
+		}
 		shardBatches = append(shardBatches, batch)
-		requests = append(requests, shardscan.AddRun(request, batch, limit))
-		rest = rest[len(batch):]
+		requests = append(requests, request)
+		next += len(batch)
 	}
 	responses, ok := j.runRequests(requests)
 	for i, resp := range responses {
 		pages, shardsDone, err := shardscan.SplitResponse(shardBatches[i], resp)
 		if err != nil {
 			return j.failed(errBadResponse)
+		}
+		if resp.FurtherMerged {
+			pages[0].Index = shardsDone - 1 // The scan continues after all shards of the page.
 		}
 		if s.visitPages(j, pages, shardsDone, visit) || shardsDone < len(shardBatches[i]) {
 			break
@@ -116,6 +135,13 @@ func (s *keyScan) visitPages(j *job, pages []shardscan.Page, shardsDone int, vis
 	}
 	s.pos.next = first + shardsDone
 	return false
+}
+
+// mayMerge reports whether a scan of a prefix may ask each group for one merged page. A group declines if it has many
+// keys, which shows in the order of the reply. So the client must be allowed to read them all.
+func (j *job) mayMerge(db int, prefix []byte) bool {
+	u := j.c.mailbox.login.restrictedUser()
+	return len(prefix) > 0 && (u == nil || u.ReadsPrefix(db, prefix))
 }
 
 // skipHidden skips the names that the client certainly may not read. It returns the first name at or after name that
@@ -408,6 +434,8 @@ type shardTask struct {
 	shards []uint32
 	// start is the key at which to resume. If it is set, shards has one element.
 	start []byte
+	// merges is true if the scan asks for one page with all keys of the shards.
+	merges bool
 }
 
 // eachShard runs an operation on every shard that c covers, several at a time. If an operation stops before the last
@@ -422,7 +450,15 @@ func (j *job) eachShard(c coverage, newOp func(start []byte) *flotillav1.Op, vis
 	m := j.c.server.backend.Map()
 	isScan := newOp(nil).GetScan() != nil
 	var tasks []shardTask
-	for rest := order.shards; ok && len(rest)+len(tasks) > 0; {
+	rest := order.shards
+	if isScan && j.mayMerge(keyname.Split(newOp(nil).GetScan().GetPrefix())) {
+		var mergedRuns [][]uint32
+		mergedRuns, rest = shardscan.SplitByGroup(m, rest)
+		for _, run := range mergedRuns {
+			tasks = append(tasks, shardTask{shards: run, merges: true})
+		}
+	}
+	for ok && len(rest)+len(tasks) > 0 {
 		for len(rest) > 0 && len(tasks) < requestsAtOnce {
 			batch := rest[:1]
 			if isScan {
@@ -448,7 +484,11 @@ func (j *job) runTasks(
 	requests := make([]*flotillav1.Request, len(tasks))
 	for i, t := range tasks {
 		request := &flotillav1.Request{Ops: []*flotillav1.Op{newOp(t.start)}}
-		requests[i] = shardscan.AddRun(request, t.shards, int(request.Ops[0].GetScan().GetLimit()))
+		if t.merges {
+			requests[i] = shardscan.AddMergedRun(request, t.shards, flotillav1.FurtherShards_MERGE_IF_ALL_FIT, shardscan.FewKeys(t.shards))
+		} else {
+			requests[i] = shardscan.AddRun(request, t.shards, int(request.Ops[0].GetScan().GetLimit()))
+		}
 	}
 	responses, ok := j.runRequests(requests)
 	for i, resp := range responses {
@@ -462,11 +502,11 @@ func (j *job) runTasks(
 				return nil, false
 			}
 			if db, next := keyname.Split(page.GetNext()); len(next) > 0 && j.skipHidden(next) != nil {
-				unfinished = append(unfinished, shardTask{batch[page.Index:][:1], keyname.InDatabase(db, j.skipHidden(next))})
+				unfinished = append(unfinished, shardTask{shards: batch[page.Index:][:1], start: keyname.InDatabase(db, j.skipHidden(next))})
 			}
 		}
-		if shardsDone < len(batch) {
-			unfinished = append(unfinished, shardTask{shards: batch[shardsDone:]})
+		for _, run := range shardscan.Runs(j.c.server.backend.Map(), batch[shardsDone:]) {
+			unfinished = append(unfinished, shardTask{shards: run})
 		}
 	}
 	return unfinished, ok

@@ -80,7 +80,9 @@
 //
 // A read of a key that a transaction has locked may have to wait; package leader decides
 // that. read_frame.go has frames of reads, read_parts.go reads of several shards, and
-// read_further.go scans that continue in further shards.
+// read_further.go scans that continue in further shards. read_merged.go answers such a scan
+// with one page for all its shards, from the replica's cache of names; see package names.
+// filtered_scan.go omits the keys that a user may not read.
 //
 // If a group does not answer, the keys that its transactions have locked in other groups
 // stay locked. [Server.TxnWaits] reports which groups wait for which.

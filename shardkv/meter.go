@@ -46,6 +46,8 @@ const (
 // without requests has no meter.
 type meter struct {
 	blocks atomic.Pointer[[]atomic.Pointer[meterBlock]]
+	// scans counts the requests for merged pages.
+	scans atomic.Uint64
 
 	mu  sync.Mutex // mu guards the fields below and the averages.
 	all []*shardMeter
@@ -135,6 +137,10 @@ func (m *meter) count(r *requests.Request, sharding shardmap.Sharding) {
 		}
 	case r.Write != nil:
 		m.add(r.Shard, shardCount, kind, r.Write.Ops, r.Bytes)
+	case r.FurtherShards != nil && r.FurtherShards.Merge != flotillav1.FurtherShards_MERGE_NEVER:
+		// The request's own shard is always the lowest one, and would look hot. So the further shards take turns.
+		shards := r.FurtherShards.Shards
+		m.add(shardmap.ShardID(shards[scramble(m.scans.Add(1))%uint64(len(shards))]), shardCount, kind, r.Read.Ops, r.Bytes)
 	default:
 		m.add(r.Shard, shardCount, kind, r.Read.Ops, r.Bytes)
 	}
@@ -184,6 +190,14 @@ func (m *meter) countTxn(t *requests.TxnStep, shardCount int, kind measure) {
 	}
 	for i := range t.Reads {
 		m.add(t.Reads[i].Shard, shardCount, kind, t.Reads[i].Query.Ops, 0)
+	}
+}
+
+// countMergedPage counts each key of a merged page as an operation in its shard, because each takes a look-up.
+func (m *meter) countMergedPage(pairs []machine.Pair, sharding shardmap.Sharding, kind measure) {
+	for i := range pairs {
+		p := &pairs[i]
+		m.add(sharding.Shard(p.Key), sharding.Shards, kind, nil /* ops */, len(p.Key)+len(p.Value))
 	}
 }
 

@@ -118,6 +118,9 @@ type Limits struct {
 	SessionsOver time.Duration
 	// A command larger than PieceBytes enters the log in pieces of that size.
 	PieceBytes int
+	// NameCacheBytes is the memory for the names of scanned ranges. The default is a share of the Gate's budget.
+	// NameLoadBytes is how much of each shard the smallest load of such names reads.
+	NameCacheBytes, NameLoadBytes int
 }
 
 // sharding returns how keys are assigned to shards. It is zero before that is known.

@@ -25,6 +25,7 @@ func (r *read) finishFurther(
 		r.call.answer(r.group.readFailed(r.shard, err))
 		return
 	}
+	r.group.server.scans.shardsScanned.Add(1 + uint64(response.FurtherDone))
 	if !r.waitsForTimeCommit(earliestExpiry) && !r.waitsForTimeCommit(scan.EarliestExpiry) {
 		r.reply(response)
 	}

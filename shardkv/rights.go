@@ -4,11 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"slices"
-	"time"
 
 	"google.golang.org/grpc/codes"
 	grpcstatus "google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -47,9 +45,7 @@ func (c *call) authorize(u *access.User, q *flotillav1.Request) bool {
 			c.answer(invalid("a count by shard cannot omit keys, but the user may read only some of its range"))
 			return false
 		}
-		f := &filteredScan{server: c.server, call: c, user: u, request: proto.CloneOf(q)}
-		f.deadline = c.server.now().Add(serverTimeout(q.TimeoutMs))
-		f.begin()
+		startFilteredScan(c, u, q)
 		return false
 	}
 	return true
@@ -60,103 +56,6 @@ func (c *call) deny(r *access.Refusal) bool {
 	c.caller.RecordRefusal(r)
 	c.answer(invalid("%v", r))
 	return false
-}
-
-// filteredScan reads a page of keys and omits those that a user may not read. A page also
-// names the first key of the next page, so the scan continues until it finds a key that the
-// user may read.
-type filteredScan struct {
-	server *Server
-	call   *call
-	user   *access.User
-	// request is the request for the next step, which is one unfiltered scan.
-	request  *flotillav1.Request
-	deadline time.Time
-
-	isCountOnly bool
-	placeFilter requests.PredecessorFilter
-	// page is the response for the caller. It is nil until the first step is answered.
-	page *flotillav1.Response
-}
-
-func (f *filteredScan) begin() {
-	scan := f.request.Ops[0].GetScan()
-	// The point at which a scan of further shards stops would reveal keys that the user may
-	// not read.
-	f.request.Further = nil
-	f.call.releaseMessage() // A step may wait for memory.
-	f.placeFilter = requests.PredecessorFilterOf(f.request)
-	// PlaceBefore asks for the previous key in the queue of a named lock. Keys that the user may not read must not
-	// affect that result, so placeFilter computes it from the filtered page.
-	scan.PlaceBefore = 0
-	f.isCountOnly = scan.CountOnly
-	scan.KeysOnly = scan.KeysOnly || f.isCountOnly
-	scan.CountOnly = false
-	f.step()
-}
-
-func (f *filteredScan) step() {
-	c := &call{server: f.server, arrivedAt: f.server.now(), origin: f.call.origin, owner: f.call.owner, done: f.onResponse}
-	c.submit(f.request)
-}
-
-func (f *filteredScan) mayRead(key []byte) bool { return f.user.MayStored(catalog.Read, key) }
-
-func (f *filteredScan) onResponse(r *flotillav1.Response) {
-	if r.Code != flotillav1.Code_OK {
-		f.call.answer(r)
-		return
-	}
-	result := r.Results[0]
-	result.Pairs = slices.DeleteFunc(result.Pairs, func(p *flotillav1.KeyValue) bool { return !f.mayRead(p.Key) })
-	next := result.Next
-	switch {
-	case f.page == nil:
-		f.page = r
-		result.Count = uint64(len(result.Pairs))
-		if f.isCountOnly {
-			result.Pairs = nil
-		}
-	case len(result.Pairs) > 0:
-		next = result.Pairs[0].Key
-	}
-	if len(next) > 0 && !f.mayRead(next) {
-		if f.skipPast(next) {
-			f.findNext()
-			return
-		}
-		next = nil
-	}
-	f.page.Results[0].Next = next
-	f.placeFilter.Apply(f.page)
-	f.call.answer(f.page)
-}
-
-// skipPast narrows the range of the scan to what the user may read beyond an unreadable key. It returns false if the
-// user may read nothing there.
-func (f *filteredScan) skipPast(key []byte) (ok bool) {
-	scan := f.request.Ops[0].GetScan()
-	db, name := keyname.Split(key)
-	if scan.Reverse {
-		name, ok = f.user.ReadableEnd(db, name)
-		scan.End = keyname.InDatabase(db, name)
-		return ok
-	}
-	name, ok = f.user.NextReadable(db, name)
-	scan.Start = keyname.InDatabase(db, name)
-	return ok
-}
-
-// findNext looks for the first readable key in the rest of the range.
-func (f *filteredScan) findNext() {
-	if f.server.now().After(f.deadline) {
-		f.call.answer(busy("the range has too many keys that the user may not read: give a longer prefix"))
-		return
-	}
-	scan := f.request.Ops[0].GetScan()
-	scan.KeysOnly = true
-	scan.Limit = 0
-	f.step()
 }
 
 // guardWatch wraps the function send so that it passes on only what the caller of a watch may see. If the caller

@@ -41,6 +41,8 @@ type Stats struct {
 	// LockWaiting is the number of requests that wait for a locked key now.
 	LockWaiting int
 
+	Scans ScanStats
+
 	// BackedUp is the time of the last complete backup in Unix milliseconds. If the groups on this
 	// node differ, it is the oldest of their times. It is 0 if none of them has a backup.
 	BackedUp int64
@@ -66,6 +68,7 @@ func (s *Server) Stats() Stats {
 		TxnsCommitted:    s.stats.txnsCommitted.Load(),
 		TxnsAborted:      s.stats.txnsAborted.Load(),
 		LockWaits:        s.stats.lockWaits.Load(),
+		Scans:            s.scans.stats(),
 	}
 	oldestBackupAt := int64(math.MaxInt64)
 	s.groups.Range(func(_, g any) bool {

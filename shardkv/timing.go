@@ -107,6 +107,7 @@ func (s *Server) checkDueOnce(now time.Time) {
 		s.endSessions(*host, g, now)
 	}
 	s.raiseLevels(*host, now)
+	s.scans.dropIdleNames(now)
 }
 
 // nextCheckDelay returns how long to wait before the next check of a group whose clock has not reached the

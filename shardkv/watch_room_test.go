@@ -83,9 +83,13 @@ func TestAWatchOfManyShardsBeginsWithAllKeys(t *testing.T) {
 				version = 2
 			}
 			if id%5 == 1 {
-				b.commit(plainWrite(id, putOp("config/a", "v")))
+				key := "config/"
+				for n := 0; shardmap.Shard([]byte(key), len(shards)) != id; n++ {
+					key = fmt.Sprint("config/", n)
+				}
+				b.commit(plainWrite(id, putOp(key, "v")))
 				version++
-				keys = fmt.Sprint(" PUT config/a=v@", version)
+				keys = fmt.Sprintf(" PUT %s=v@%d", key, version)
 			}
 			want = append(want, fmt.Sprintf("%d BEGIN @%d", id, version), fmt.Sprintf("%d STATE_END @%d%s", id, version, keys))
 		}

@@ -19,6 +19,8 @@ type Iter struct {
 	err error
 	// batch is the batch that the iterator reads, or nil.
 	batch *Batch
+	// skipsValues is true if moves do not read the value.
+	skipsValues bool
 }
 
 func newIter(r *Replica, lo, hi []byte, open func(lo, hi []byte) (rawIter, error)) *Iter {
@@ -54,7 +56,7 @@ func (i *Iter) SeekLT(key []byte) bool {
 // finishMove reads the value after a move, and records a failure. It reports whether there is a current key.
 func (i *Iter) finishMove(found bool) bool {
 	i.value = nil
-	if found {
+	if found && !i.skipsValues {
 		i.value = i.raw.Value()
 	}
 	if found && (i.value != nil || i.raw.Error() == nil) {

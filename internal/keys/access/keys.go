@@ -31,8 +31,11 @@ func (u *User) MayStored(use catalog.Use, storedName []byte) bool {
 }
 
 // ReadsDatabase reports whether the user may read all keys of a database.
-func (u *User) ReadsDatabase(db int) bool {
-	return slices.ContainsFunc(u.Selectors, func(s Selector) bool { return s.allowsDatabase(db) && s.allowsPrefix(nil, catalog.Read) })
+func (u *User) ReadsDatabase(db int) bool { return u.ReadsPrefix(db, nil) }
+
+// ReadsPrefix reports whether the user may read all keys of a database that have a prefix.
+func (u *User) ReadsPrefix(db int, prefix []byte) bool {
+	return slices.ContainsFunc(u.Selectors, func(s Selector) bool { return s.allowsDatabase(db) && s.allowsPrefix(prefix, catalog.Read) })
 }
 
 // ReadsAll reports whether the user may read all keys.

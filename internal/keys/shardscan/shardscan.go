@@ -14,6 +14,13 @@ import (
 // runsMin limits a run to 1/runsMin of all shards, so that a large scan has enough requests to keep the nodes busy.
 const runsMin = 64
 
+const (
+	// mergedShardsMin is the number of shards in a group below which seeking in each costs too little to be avoided.
+	mergedShardsMin = 8
+	// mergedShardsMax is the number of shards that a node scans for one request.
+	mergedShardsMax = 1025
+)
+
 // SortByGroup returns the shards in [from, to), sorted by group and then by number. Below feature level 4, they are sorted
 // only by number.
 func SortByGroup(m *shardmap.Map, from, to int) []uint32 {
@@ -37,15 +44,61 @@ func SortByGroup(m *shardmap.Map, from, to int) []uint32 {
 
 // CutRun splits shards into the longest prefix that may share a request, and the rest. shards must not be empty.
 func CutRun(m *shardmap.Map, shards []uint32) (run, rest []uint32) {
+	if m.Level < protocol.Level4 {
+		return shards[:1:1], shards[1:]
+	}
+	return cut(m, shards, len(m.Shards)/runsMin)
+}
+
+// Runs splits shards into runs, as CutRun does.
+func Runs(m *shardmap.Map, shards []uint32) (runs [][]uint32) {
+	for len(shards) > 0 {
+		var run []uint32
+		run, shards = CutRun(m, shards)
+		runs = append(runs, run)
+	}
+	return runs
+}
+
+// CutGroup is like CutRun, but returns all shards of a group for which one merged page can be requested. If that is not
+// possible or not worth it, merges is false.
+func CutGroup(m *shardmap.Map, shards []uint32) (run, rest []uint32, merges bool) {
+	run, rest = cut(m, shards, mergedShardsMax)
+	return run, rest, m.Level >= protocol.Level6 && len(run) >= mergedShardsMin
+}
+
+// SplitByGroup returns the runs for which CutGroup allows a merged page, and all other shards.
+func SplitByGroup(m *shardmap.Map, shards []uint32) (mergedRuns [][]uint32, others []uint32) {
+	for len(shards) > 0 {
+		run, rest, merges := CutGroup(m, shards)
+		if merges {
+			mergedRuns = append(mergedRuns, run)
+		} else {
+			others = append(others, run...)
+		}
+		shards = rest
+	}
+	return mergedRuns, others
+}
+
+func cut(m *shardmap.Map, shards []uint32, runShardsMax int) (run, rest []uint32) {
 	n := 1
 	group := m.Shards[shards[0]].Group
-	if m.Level >= protocol.Level4 {
-		runShardsMax := min(len(shards), len(m.Shards)/runsMin)
-		for n < runShardsMax && shards[n] > shards[n-1] && m.Shards[shards[n]].Group == group {
-			n++
-		}
+	for n < min(len(shards), runShardsMax) && shards[n] > shards[n-1] && m.Shards[shards[n]].Group == group {
+		n++
 	}
 	return shards[:n:n], shards[n:]
+}
+
+// FewKeys returns the number of keys in a run up to which a merged page is cheaper than a seek in each shard.
+func FewKeys(run []uint32) int { return 2 * len(run) }
+
+// AddMergedRun is like AddRun, and asks for a merged page of up to keysMax keys.
+func AddMergedRun(request *flotillav1.Request, run []uint32, merge flotillav1.FurtherShards_Merge, keysMax int) *flotillav1.Request {
+	if AddRun(request, run, keysMax).Further != nil {
+		request.Further.Merge = merge
+	}
+	return request
 }
 
 // AddRun extends a request that has a single scan to all shards of a run, and returns the request. The node stops once it
@@ -70,6 +123,7 @@ var errMismatch = errors.New("the response does not fit the scan")
 // SplitResponse returns the pages of a response in the order of the run, and the number of shards that were scanned. Only the
 // first shard is guaranteed to have a page. If the scan counts keys without Scan.ByShard, a page's count need not be that
 // of its own shard: only the sum over all pages is meaningful.
+// A merged response has one page, with the keys of all scanned shards.
 func SplitResponse(run []uint32, r *flotillav1.Response) (pages []Page, scannedShards int, err error) {
 	if len(r.GetResults()) != 1 || uint64(r.GetFurtherDone()) >= uint64(len(run)) {
 		return nil, 0, errMismatch

@@ -60,6 +60,7 @@
 //	moves_view.go                                               the group's moves as the drivers see them
 //	history.go, events.go, ring.go, selection.go                recent changes, for watches
 //	query.go, view.go, further_scan.go, read_state.go           reads from a view of the state
+//	merged_scan.go, name_cache.go, name_reader.go               one page for several shards, from the cache of names
 //	count_keys.go, count_expiring.go                            estimates of the number of keys
 //	loss.go, loss_backlog.go                                    keys that a recovery has deleted, and the entries after that
 //	restore.go                                                  rebuilds the memory after a start or a snapshot

@@ -29,6 +29,7 @@ func (m *Machine) Reload(r *statestore.Replica) (Update, error) {
 	}
 	m.movesChanged = true
 	applied, _, _, err := view.Applied()
+	m.Names.cache.Reset(uint64(applied))
 	m.lastWrites = lastWrites{lastUnknownChange: applied}
 	if applied == m.loss.index && applied > 0 {
 		// The next entry may rest on keys that the leader has read at this index, before they were deleted.

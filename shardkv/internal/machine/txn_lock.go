@@ -225,7 +225,7 @@ func (q *Query) LockedKey(view *statestore.View, shard shardmap.ShardID, inc Inc
 				}
 				continue
 			}
-			key, locked, err = findLockedKey(view, shard, inc, &ops[i].Span)
+			key, locked, err = FindLockedKey(view, Copy{shard, inc}, ops[i].Span.Contains)
 			if locked || err != nil {
 				return key, locked, err
 			}
@@ -234,13 +234,13 @@ func (q *Query) LockedKey(view *statestore.View, shard shardmap.ShardID, inc Inc
 	return nil, false, err
 }
 
-// findLockedKey finds a locked key in a span.
-func findLockedKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation, s *Span) (key []byte, locked bool, err error) {
-	lo := appendSpace(nil, kindLock, shard, inc)
+// FindLockedKey finds a locked key of a copy for which the given function returns true.
+func FindLockedKey(view *statestore.View, c Copy, matters func(key []byte) bool) (key []byte, locked bool, err error) {
+	lo := appendSpace(nil, kindLock, c.Shard, c.Incarnation)
 	it := view.NewIter(lo, successor(lo))
 	for ok := it.First(); ok && !locked; ok = it.Next() {
 		key = it.Key()[spaceBytes:]
-		if s.Contains(key) {
+		if matters(key) {
 			key = bytes.Clone(key)
 			locked = true
 		}

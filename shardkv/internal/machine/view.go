@@ -117,6 +117,13 @@ func (s *Span) pageKeys() uint64 {
 	return min(cmp.Or(s.Limit, scanKeysDefault), scanKeysMax)
 }
 
+// PageLimits returns how many keys, and how many bytes of keys and values, a page may have if a scan asks for the given
+// number of keys. The first pair may exceed the bytes.
+func PageLimits(keysAsked uint32) (keys, bytes int) {
+	s := Span{Limit: uint64(keysAsked)}
+	return int(s.pageKeys()), scanBytesMax
+}
+
 // scan reads one page. earliestExpiry is the earliest expiry among the keys that it counted, 0 if none
 // expires.
 func (v *shardView) scan(s Span) (res Result, earliestExpiry int64, err error) {

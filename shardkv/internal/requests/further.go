@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// furtherShardsMax limits the further shards that one request scans. The caller asks again for the others.
-const furtherShardsMax = 1024
+// FurtherShardsMax limits the further shards that one request scans. The caller asks again for the others.
+const FurtherShardsMax = 1024
 
 // FurtherShards lists the additional shards in which a request's scan is repeated.
 type FurtherShards struct {
@@ -19,6 +19,8 @@ type FurtherShards struct {
 	KeysMax uint64
 	// ByShard is true if each shard with keys must get a result of its own, even if that is only a count.
 	ByShard bool
+	// Merge says when one page for all shards is wanted. KeysMax then limits that page.
+	Merge flotillav1.FurtherShards_Merge
 }
 
 // decodeFurther returns nil if the request names no further shards. The result shares no memory with q.
@@ -38,11 +40,28 @@ func decodeFurther(q *flotillav1.Request, shardCount int) (*FurtherShards, error
 		}
 		previous = uint64(shard)
 	}
+	merge, byShard := MergeOf(q), q.Ops[0].GetScan().ByShard
+	if byShard && merge == flotillav1.FurtherShards_MERGE_FIRST_KEYS {
+		return nil, errors.New("a count by shard cannot ask for the first keys of all shards")
+	}
 	return &FurtherShards{
-		Shards:  slices.Clone(shards[:min(len(shards), furtherShardsMax)]),
+		Shards:  slices.Clone(shards[:min(len(shards), FurtherShardsMax)]),
 		KeysMax: uint64(q.Further.Keys),
-		ByShard: q.Ops[0].GetScan().ByShard,
+		ByShard: byShard,
+		Merge:   merge,
 	}, nil
+}
+
+// MergeOf returns the kind of merged page that a request asks for. It ignores kinds of later releases, because a node may
+// always decline.
+func MergeOf(q *flotillav1.Request) flotillav1.FurtherShards_Merge {
+	switch merge := q.GetFurther().GetMerge(); merge {
+	case flotillav1.FurtherShards_MERGE_FIRST_KEYS, flotillav1.FurtherShards_MERGE_IF_ALL_FIT:
+		if len(q.Further.Shards) > 0 && !PredecessorFilterOf(q).IsActive() {
+			return merge
+		}
+	}
+	return flotillav1.FurtherShards_MERGE_NEVER
 }
 
 // EncodeFurtherResult returns the result of a further shard as a part of a response.

@@ -20,6 +20,8 @@ type Source struct {
 	Group   raft.GroupID
 	Replica *statestore.Replica
 	History *machine.History
+	// Names is the replica's cache of names. It may be nil.
+	Names *machine.NameCache
 	// Moment is the replica's hybrid logical clock.
 	Moment *atomic.Int64
 	Clock  func() time.Time
@@ -42,6 +44,7 @@ type Counts struct {
 // Watch reports the changes of some shards. Only one goroutine may use it.
 type Watch struct {
 	source    Source
+	sharding  shardmap.Sharding
 	selection machine.Selection
 	send      func(*flotillav1.WatchResponse) error
 	createdAt time.Time
@@ -91,6 +94,7 @@ func New(q *flotillav1.WatchRequest, sharding shardmap.Sharding, source Source, 
 	}
 	w := &Watch{
 		source:     source,
+		sharding:   sharding,
 		selection:  machine.Selection{Key: q.GetKey(), Prefix: q.GetPrefix(), AllDatabases: q.GetNames()},
 		send:       send,
 		createdAt:  source.Clock(),
