@@ -51,7 +51,7 @@
 // A collection of more than 8 KiB is stored as a tree; see tree.go. The root is in the collection's key. The other
 // nodes are pages: separate keys that the source and the caller treat like any other key. Whenever a page changes, the
 // collection's key changes too. So if the key and its pages were read from the same replica, only the key's version
-// must be checked.
+// must be checked. A node has up to 2 KiB, and less in a hash, set or sorted set with many elements; see nodesize.go.
 //
 // The Kind of the collection's key has [FlagLarge] set, and its body is:
 //

@@ -21,14 +21,6 @@ type tree struct {
 	hasScatteredWrites bool
 }
 
-// splitBytes returns the size above which n is split.
-func (t *tree) splitBytes(n *node) int {
-	if t.hasScatteredWrites && !n.isInner() {
-		return nodeBytesMax / 2
-	}
-	return nodeBytesMax
-}
-
 func newTree(p *pages) *tree { return &tree{pages: p, root: new(node)} }
 
 func (t *tree) encode(dst []byte) []byte {
@@ -197,7 +189,7 @@ func (t *tree) replace(path treePath, value []byte) {
 	addedBytes := e.bytes() - oldBytes
 	leaf.node.bytes += addedBytes
 	t.bytes += addedBytes
-	if leaf.node.needsSplit(t.splitBytes(leaf.node)) {
+	if leaf.node.needsSplit(t.splitBytesAt(*leaf)) {
 		t.markWritten(path)
 		t.split(path)
 	}
@@ -237,7 +229,7 @@ func (t *tree) addCounts(path treePath, count, bytes int) {
 
 // split splits the nodes on a path that have become too large, from the leaf up.
 func (t *tree) split(path treePath) {
-	for d := len(path) - 1; d >= 0 && path[d].node.needsSplit(t.splitBytes(path[d].node)) && t.pages.id != 0; d-- {
+	for d := len(path) - 1; d >= 0 && path[d].node.needsSplit(t.splitBytesAt(path[d])) && t.pages.id != 0; d-- {
 		// To split the root, first move its contents to a new page.
 		if d == 0 {
 			path = treePath{{t.root, 0}, {t.deepen(), path[0].i}}
