@@ -28,16 +28,21 @@ func addYesFlag(c *cobra.Command) {
 // and the standard error are terminals, and neither --yes nor --accept-loss is set. Otherwise it prints nothing and
 // returns nil, so that scripts keep working.
 func confirm(c *cobra.Command, warning string) error {
-	for _, name := range []string{"yes", "accept-loss"} {
-		if isSet, _ := c.Flags().GetBool(name); isSet { // A flag that the command lacks counts as not set.
-			return nil
-		}
-	}
-	if !isTerminal(c.InOrStdin()) || !isTerminal(c.ErrOrStderr()) {
+	if !asks(c) {
 		return nil
 	}
 	fmt.Fprintf(c.ErrOrStderr(), "%s\nContinue? [y/N] ", warning)
 	return awaitYes(c.Context(), c.InOrStdin())
+}
+
+// asks reports whether confirm would ask.
+func asks(c *cobra.Command) bool {
+	for _, name := range []string{"yes", "accept-loss"} {
+		if isSet, _ := c.Flags().GetBool(name); isSet { // A flag that the command lacks counts as not set.
+			return false
+		}
+	}
+	return isTerminal(c.InOrStdin()) && isTerminal(c.ErrOrStderr())
 }
 
 // awaitYes reads a line, and returns errNotConfirmed unless it says yes. If ctx ends first, the read continues until

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"bufio"
 	"fmt"
 	"os"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -11,6 +13,12 @@ import (
 
 // terminalWith returns a new pseudo-terminal that has a line of input waiting.
 func terminalWith(t *testing.T, line string) *os.File {
+	terminal, _ := terminalAndScreen(t, line)
+	return terminal
+}
+
+// terminalAndScreen is like terminalWith. It also returns the other end, which has what is written to the terminal.
+func terminalAndScreen(t *testing.T, line string) (terminal, screen *os.File) {
 	keyboard, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
 		t.Skip("there are no pseudo-terminals:", err)
@@ -23,13 +31,48 @@ func terminalWith(t *testing.T, line string) *os.File {
 	if err != nil {
 		t.Fatal(err)
 	}
-	terminal, err := os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|syscall.O_NOCTTY, 0)
+	terminal, err = os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { terminal.Close() })
 	fmt.Fprintln(keyboard, line)
-	return terminal
+	if _, err := bufio.NewReader(keyboard).ReadString('\n'); err != nil { // The terminal echoes the line.
+		t.Fatal(err)
+	}
+	return terminal, keyboard
+}
+
+// TestDelOfAPrefixAsks also checks the hint that a scan prints only on a terminal.
+func TestDelOfAPrefixAsks(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(1, smallShape)
+		c.mustRun("put a/1 v", "put a/2 v", "put a/3 v", "put a/4 v", "put b v")
+		for _, x := range []struct {
+			line, typed string
+			wantCode    int
+			wantShown   string
+			wantLeft    string
+		}{
+			{"scan a/ --reverse --limit 2 --keys-only", "", exitOK, "a/4 a/3 More keys follow. To list them, add --after a/3", "a/1 a/2 a/3 a/4 b"},
+			{"scan a/ --limit 4 --keys-only", "", exitOK, "a/1 a/2 a/3 a/4", "a/1 a/2 a/3 a/4 b"},
+			{"del --prefix a/", "no", exitFailed, `All keys that begin with "a/" will be deleted. Found 4 keys. ` +
+				"The list begins with: a/1 a/2 a/3 Continue? [y/N] flotilla: " + errNotConfirmed.Error(), "a/1 a/2 a/3 a/4 b"},
+			{"del --prefix a/4 --yes", "no", exitOK, "1", "a/1 a/2 a/3 b"},
+			{"del a/3", "no", exitOK, "1", "a/1 a/2 b"},
+			{"del --prefix a/", "y", exitOK, `All keys that begin with "a/" will be deleted. Found 2 keys. ` +
+				"The list begins with: a/1 a/2 Continue? [y/N] 2", "b"},
+		} {
+			terminal, screen := terminalAndScreen(t, x.typed)
+			code := c.run(t.Context(), x.line, terminal, terminal)
+			fmt.Fprint(terminal, "\x00")
+			shown, err := bufio.NewReader(screen).ReadString(0)
+			shown = strings.Join(strings.Fields(strings.TrimSuffix(shown, "\x00")), " ")
+			if left := c.keys("scan"); err != nil || code != x.wantCode || shown != x.wantShown || left != x.wantLeft {
+				t.Fatalf("%s, answered with %q: exit %d, shown %q (%v), left %s; want %+v", x.line, x.typed, code, shown, err, left, x)
+			}
+		}
+	})
 }
 
 func TestQuestionsOnATerminal(t *testing.T) {

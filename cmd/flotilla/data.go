@@ -34,25 +34,30 @@ func (d *dataFlags) add(command *cobra.Command, run func(ctx context.Context, c 
 	d.keys.add(command.Flags())
 	command.Flags().DurationVar(&d.timeout, "timeout", dataTimeoutDefault, "give up after this time; by default, large transfers get longer")
 	command.RunE = func(cmd *cobra.Command, args []string) error {
-		if d.timeout <= 0 {
-			return usagef("--timeout %s: want more than 0", d.timeout)
-		}
-		c, err := d.cluster.NewKV(client.Options{Timeout: d.timeout})
-		if err != nil {
-			return err
-		}
-		defer c.Close()
-		hasTimeout := cmd.Flags().Changed("timeout")
-		return d.cluster.WhileReachable(cmd.Context(), c, hasTimeout, func(ctx context.Context) error {
-			if hasTimeout { // Otherwise the client's timeout applies, which allows for large values.
-				var cancel context.CancelFunc
-				ctx, cancel = context.WithTimeout(ctx, d.timeout)
-				defer cancel()
-			}
-			return run(ctx, c, cmd.OutOrStdout(), args)
-		})
+		return d.withClient(cmd, func(ctx context.Context, c *client.Client) error { return run(ctx, c, cmd.OutOrStdout(), args) })
 	}
 	return command
+}
+
+// withClient calls the function work with a new client, within --timeout.
+func (d *dataFlags) withClient(cmd *cobra.Command, work func(context.Context, *client.Client) error) error {
+	if d.timeout <= 0 {
+		return usagef("--timeout %s: want more than 0", d.timeout)
+	}
+	c, err := d.cluster.NewKV(client.Options{Timeout: d.timeout})
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	hasTimeout := cmd.Flags().Changed("timeout")
+	return d.cluster.WhileReachable(cmd.Context(), c, hasTimeout, func(ctx context.Context) error {
+		if hasTimeout { // Otherwise the client's timeout applies, which allows for large values.
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, d.timeout)
+			defer cancel()
+		}
+		return work(ctx, c)
+	})
 }
 
 func newDataCommands(g *globals) []*cobra.Command {
@@ -248,34 +253,6 @@ func readValueArg(ctx context.Context, arg string, stdin io.Reader) ([]byte, err
 	}
 }
 
-func newDelCommand(g *globals) *cobra.Command {
-	d := &dataFlags{globals: g}
-	return d.add(&cobra.Command{
-		Use:   "del KEY...",
-		Short: "Delete keys",
-		Long:  "Delete one or more keys, and print how many of them existed.",
-		Args:  checkArgs,
-	}, func(ctx context.Context, c *client.Client, out io.Writer, args []string) error {
-		existedCount := 0
-		for i := range args { // Check all keys before deleting any.
-			if err := d.keys.decodeAll(&args[i]); err != nil {
-				return err
-			}
-		}
-		for _, key := range args {
-			result, err := c.Delete(ctx, key)
-			if err != nil {
-				return err
-			}
-			if result.Existed {
-				existedCount++
-			}
-		}
-		_, err := fmt.Fprintln(out, existedCount)
-		return err
-	})
-}
-
 func newCasCommand(g *globals) *cobra.Command {
 	d := &dataFlags{globals: g}
 	return d.add(&cobra.Command{
@@ -328,74 +305,4 @@ does not exist counts as 0. Write -- before a negative number.`,
 		_, err = fmt.Fprintln(out, value)
 		return err
 	})
-}
-
-func newScanCommand(g *globals) *cobra.Command {
-	d := &dataFlags{globals: g}
-	var (
-		prefix, start, end string
-		limit              int
-		keysOnly           bool
-	)
-	command := d.add(&cobra.Command{
-		Use:   "scan",
-		Short: "List keys and values in key order",
-		Long: `List the keys of all shards in order, one line for each: the key, a tab, and
-the value. Keys and values that are not plain text are quoted. With -o json,
-each line is an object.
-
-Without flags it lists the whole store. The list is not a snapshot: keys that are
-added or deleted while it runs may be missing or included.`,
-		Example: `  flotilla scan --prefix user: --limit 20
-  flotilla scan --start a --end c --keys-only`,
-		Args: checkArgs,
-	}, func(ctx context.Context, c *client.Client, out io.Writer, _ []string) error {
-		if err := d.keys.decodeAll(&prefix, &start, &end); err != nil {
-			return err
-		}
-		options := []client.ScanOption{client.Prefix(prefix), client.Limit(limit)}
-		if start != "" || end != "" {
-			options = append(options, client.Range(start, end))
-		}
-		if keysOnly {
-			options = append(options, client.KeysOnly())
-		}
-		printLine := printItem
-		switch {
-		case g.output == "json":
-			printLine = printItemJSON
-		case keysOnly:
-			printLine = printKey
-		}
-		for item, err := range c.Scan(ctx, options...) {
-			if err != nil {
-				return err
-			}
-			if err := printLine(out, item); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	command.Flags().StringVar(&prefix, "prefix", "", "list only keys that start with this text")
-	command.Flags().StringVar(&start, "start", "", "first key to list")
-	command.Flags().StringVar(&end, "end", "", "stop before this key")
-	command.Flags().IntVar(&limit, "limit", 0, "list at most this many keys (0 means all)")
-	command.Flags().BoolVar(&keysOnly, "keys-only", false, "print only the keys")
-	g.addOutputFlag(command)
-	return command
-}
-
-func printItem(out io.Writer, item client.Item) error {
-	_, err := fmt.Fprintf(out, "%s\t%s\n", report.PrintableKey(item.Key), shownValue(item.Value))
-	return err
-}
-
-func printKey(out io.Writer, item client.Item) error {
-	_, err := fmt.Fprintln(out, report.PrintableKey(item.Key))
-	return err
-}
-
-func printItemJSON(out io.Writer, item client.Item) error {
-	return writeJSONLine(out, toItemJSON(item))
 }

@@ -131,10 +131,14 @@ once.`,
 // addOutputFlag adds --output to a command that prints a result.
 func (g *globals) addOutputFlag(command *cobra.Command) {
 	command.Flags().StringVarP(&g.output, "output", "o", "table", "output format: `table|json`")
-	command.PreRunE = func(*cobra.Command, []string) error {
+	prepare := command.PreRunE
+	command.PreRunE = func(c *cobra.Command, args []string) error {
 		if g.output != "table" && g.output != "json" {
 			return usagef("-o %q: want table or json", g.output)
 		}
-		return nil
+		if prepare == nil {
+			return nil
+		}
+		return prepare(c, args)
 	}
 }

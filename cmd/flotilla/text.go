@@ -69,6 +69,18 @@ func (k keySyntax) decode(arg string) (string, error) {
 	return "", usagef("--keys %q: want plain, quoted or base64", string(k))
 }
 
+// flagFor returns a flag with a key as its value, to be added to a command line in this syntax.
+func (k keySyntax) flagFor(flag, key string) string {
+	switch shown := report.PrintableKey(key); {
+	case k == keysBase64:
+		return flag + " " + base64.StdEncoding.EncodeToString([]byte(key))
+	case k == keysPlain && shown != key:
+		return "--keys quoted " + flag + " " + shellQuote(shown)
+	default:
+		return flag + " " + shellQuote(shown)
+	}
+}
+
 // decodeAll decodes each argument in place.
 func (k keySyntax) decodeAll(args ...*string) error {
 	for _, arg := range args {

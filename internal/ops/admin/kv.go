@@ -1,9 +1,11 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
@@ -24,6 +26,8 @@ func (c *Client) NewKV(options client.Options) (*client.Client, error) {
 		return nil, err
 	}
 	options.Dialer = &client.GRPCDialer{Credentials: options.Credentials, Options: c.Dial.options()}
+	// The client's warnings name Go options, which mean nothing to the user of a command.
+	options.Logger = cmp.Or(options.Logger, slog.New(slog.DiscardHandler))
 	return client.New(options)
 }
 
