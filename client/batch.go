@@ -28,6 +28,7 @@ import (
 // If some requests fail, their keys have the error in their results, and MultiGet returns an error
 // as well.
 func (c *Client) MultiGet(ctx context.Context, keys []string, options ...ReadOption) ([]OpResult, error) {
+	c.mistakeLog.warn("MultiGet", readMistakes(options)...)
 	ops := make([]Op, len(keys))
 	for i, key := range keys {
 		ops[i] = GetOp(key)
@@ -43,6 +44,7 @@ func (c *Client) MultiGet(ctx context.Context, keys []string, options ...ReadOpt
 // and Batch returns an error as well. The other operations have taken effect. For an atomic
 // change, use Txn.
 func (c *Client) Batch(ctx context.Context, ops ...Op) ([]OpResult, error) {
+	c.mistakeLog.warnOfOps("Batch", ops)
 	return c.batch(ctx, "batch", ops, nil)
 }
 

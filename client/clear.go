@@ -22,7 +22,7 @@ import (
 // From feature level 6 on, a Clear of a prefix or a range writes only to the shards that have such keys, if the user may
 // read them all. Watchers get no EventClear from the other shards, and receipts of ONCE stay there until they expire.
 func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, error) {
-	n, err := c.clear(ctx, newScanSpec(options))
+	n, err := c.clear(ctx, newScanSpec(&c.mistakeLog, "Clear", options))
 	if err != nil {
 		return 0, fmt.Errorf("clear: %w", err)
 	}
@@ -30,9 +30,10 @@ func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, erro
 }
 
 func (c *Client) clear(ctx context.Context, spec scanSpec) (uint64, error) {
-	if spec.reverse || spec.after != "" {
+	if spec.reverse || spec.given&afterOption != 0 {
 		return 0, fmt.Errorf("%w: Reverse and After are for scans: select the keys with Prefix or Range", ErrInvalid)
 	}
+	c.mistakeLog.warn("Clear", spec.clearMistakes()...)
 	spec.readOptions = nil // A stale read could take a shard with keys for an empty one.
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
@@ -46,6 +47,15 @@ func (c *Client) clear(ctx context.Context, spec scanSpec) (uint64, error) {
 	n := s.countForClear(countCtx)
 	stop()
 	return n, s.run(ctx, s.clearRequest, func(uint32, *flotillav1.Result) {})
+}
+
+func (s *scanSpec) clearMistakes() (ms mistakes) {
+	ms.addIf(s.limit > 0, "Clear ignores Limit, and deletes all keys of the range")
+	ms.addIf(s.keysOnly, "Clear ignores KeysOnly")
+	ms.addIf(len(s.readOptions) > 0, "Clear ignores the options of reads")
+	ms.addIf(s.given&(prefixOption|rangeOption) != 0 && s.isUnbounded(),
+		"the Prefix or Range is empty, so Clear deletes all keys: if that is meant, omit the option")
+	return ms
 }
 
 // countForClear returns the number of keys, or 0 if the count fails. If it can prove that shards have none, it removes

@@ -13,6 +13,12 @@ type collection struct {
 	readOptions []ReadOption
 }
 
+// newCollection is for the method of Client with the given name.
+func newCollection(c *Client, call, key string, options []ReadOption) collection {
+	c.mistakeLog.warn(call, readMistakes(options)...)
+	return collection{c, key, options}
+}
+
 func (c collection) do(ctx context.Context, name string, args ...any) (Reply, error) {
 	return c.client.command(ctx, CommandOp(name, args...), c.readOptions)
 }

@@ -35,7 +35,7 @@ func TestALargeValueGetsTheSameTimeOnEveryPath(t *testing.T) {
 		putTimeout := timeoutOf(c.Put(t.Context(), "k", value))
 		batchTimeout := timeoutOf(c.Batch(t.Context(), PutOp("k", value)))
 		done := make(chan error, 1)
-		c.Submit(writeRequest(putOp("k", value, nil)), func(_ *flotillav1.Response, err error) { done <- err })
+		c.Submit(writeRequest(PutOp("k", value).wire), func(_ *flotillav1.Response, err error) { done <- err })
 		submitTimeout := timeoutOf(nil, <-done)
 		if putTimeout != want || batchTimeout != want || submitTimeout != want {
 			t.Errorf("the attempts of Put, Batch and Submit got %v, %v and %v, want %v", putTimeout, batchTimeout, submitTimeout, want)

@@ -16,6 +16,7 @@
 //
 //   - One key: [Client.Get], [Client.Put], [Client.Incr].
 //   - Several keys, all or nothing: [Client.Update].
+//   - Keys in order, or page by page: [Client.Scan], with [Reverse] and [After].
 //   - Locks and elections: [Client.Lock], [Client.Holder].
 //   - An up-to-date copy of keys in memory: [Client.Mirror].
 //   - Publish and subscribe: [Client.Publish], [Client.Subscribe].
@@ -76,6 +77,13 @@
 // hour. ExampleClient_Outcome shows how.
 //
 // If a write or transaction fails with any other error, it had no effect.
+//
+// # Mistakes
+//
+// Some arguments are accepted, but probably do not mean what the caller thinks: a [Range] whose start is above its end,
+// [Limit] in a [Client.Clear], a prefix with a *, TTL(30), or an option that a later one replaces. The call then works
+// as documented, and the client logs a warning with the caller's file and line. It does so once for each kind of call
+// and mistake, to [Options].Logger or else to [log/slog.Default].
 //
 // # Watches
 //

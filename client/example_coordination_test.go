@@ -43,6 +43,17 @@ func configure(ctx context.Context, c *client.Client, apply func([]client.Item) 
 	return m.Err()
 }
 
+// newestOrders returns a page of orders, newest first. after is the last key of the previous page, or empty.
+func newestOrders(ctx context.Context, c *client.Client, after string) (page []client.Item, err error) {
+	for item, err := range c.Scan(ctx, client.Prefix("orders/"), client.Reverse(), client.Limit(20), client.After(after)) {
+		if err != nil {
+			return nil, err
+		}
+		page = append(page, item)
+	}
+	return page, nil
+}
+
 // transfer moves an amount between two accounts, or changes nothing.
 func transfer(ctx context.Context, c *client.Client, from, to string, amount int) error {
 	add := func(tx *client.Tx, key string, amount int) error {
@@ -112,6 +123,30 @@ func ExampleClient_Mirror() {
 	}))
 	// Output:
 	// config/colour blue
+	// <nil>
+}
+
+// List the newest orders, page by page.
+func ExampleReverse() {
+	var orders []client.Op
+	for i := range 45 {
+		orders = append(orders, client.PutOp(fmt.Sprintf("orders/%06d", i), nil))
+	}
+	c := exampleClient(orders...)
+	defer c.Close()
+	for last := ""; ; {
+		page, err := newestOrders(context.Background(), c, last)
+		if err != nil || len(page) == 0 {
+			fmt.Println(err)
+			return
+		}
+		last = page[len(page)-1].Key
+		fmt.Println(page[0].Key, "to", last)
+	}
+	// Output:
+	// orders/000044 to orders/000025
+	// orders/000024 to orders/000005
+	// orders/000004 to orders/000000
 	// <nil>
 }
 

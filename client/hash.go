@@ -8,7 +8,7 @@ type Hash struct{ collection }
 // Hash returns the hash in a key. Nothing is sent. If the key does not exist, the hash is empty, and the
 // first write creates it. The options are for reads.
 func (c *Client) Hash(key string, options ...ReadOption) Hash {
-	return Hash{collection{c, key, options}}
+	return Hash{newCollection(c, "Hash", key, options)}
 }
 
 // Get returns the value of a field. If the field does not exist, the error matches ErrNotFound.

@@ -86,8 +86,8 @@ func TestOnlySentWritesHaveAnUnknownOutcome(t *testing.T) {
 }
 
 func TestAMessageIsBounded(t *testing.T) {
-	small := &flotillav1.Request{Ops: []*flotillav1.Op{putOp("k", nil, nil)}}
-	large := &flotillav1.Request{Ops: []*flotillav1.Op{putOp("k", make([]byte, ValueBytesMax), nil)}}
+	small := &flotillav1.Request{Ops: []*flotillav1.Op{PutOp("k", nil).wire}}
+	large := &flotillav1.Request{Ops: []*flotillav1.Op{PutOp("k", make([]byte, ValueBytesMax)).wire}}
 	for name, test := range map[string]struct {
 		batch []*flotillav1.Request
 		want  int

@@ -10,7 +10,7 @@ type List struct{ collection }
 // List returns the list in a key. Nothing is sent. If the key does not exist, the list is empty, and the
 // first push creates it. The options are for reads.
 func (c *Client) List(key string, options ...ReadOption) List {
-	return List{collection{c, key, options}}
+	return List{newCollection(c, "List", key, options)}
 }
 
 // PushLeft adds elements at the beginning and returns the new length. The last argument becomes the first element of
@@ -69,6 +69,7 @@ func poppedElement(r Reply) ([]byte, error) {
 
 // Range returns the elements from position first to position last, inclusive. Range(ctx, 0, -1) returns all.
 func (l List) Range(ctx context.Context, first, last int64) ([][]byte, error) {
+	l.client.mistakeLog.warnIf(arePositionsReversed(first, last), "List.Range", reversedPositions)
 	return runAndConvert(ctx, l.collection, Reply.bytes, "LRANGE", l.key, first, last)
 }
 
@@ -79,6 +80,7 @@ func (l List) Len(ctx context.Context) (int64, error) {
 
 // Trim removes all elements except those that Range would return.
 func (l List) Trim(ctx context.Context, first, last int64) error {
+	l.client.mistakeLog.warnIf(arePositionsReversed(first, last), "List.Trim", reversedPositions+", and all elements are removed")
 	_, err := l.do(ctx, "LTRIM", l.key, first, last)
 	return err
 }

@@ -21,6 +21,8 @@ type lockSpec struct {
 	ttl        time.Duration
 	value      []byte
 	shouldWait bool
+	// hasTTL is true if ttl comes from an option.
+	hasTTL bool
 }
 
 const (
@@ -42,7 +44,9 @@ var lockPauses = backoff.Backoff{First: 10 * time.Millisecond, Max: 250 * time.M
 // The client renews a lock after a quarter of its TTL. It gives the lock up if four fifths of the TTL pass without a
 // successful renewal. So a lock outlasts an outage of half its TTL. With a TTL below 5 s, the lock may be lost when a
 // node fails.
-func LockTTL(ttl time.Duration) LockOption { return func(s *lockSpec) { s.ttl = ttl } }
+func LockTTL(ttl time.Duration) LockOption {
+	return func(s *lockSpec) { s.ttl, s.hasTTL = ttl, true }
+}
 
 // LockValue sets what Client.Holder tells others about the holder, such as its address. The limit is 4 KiB.
 func LockValue(value []byte) LockOption { return func(s *lockSpec) { s.value = value } }
@@ -116,10 +120,7 @@ func (c *Client) TryLock(ctx context.Context, name string, options ...LockOption
 }
 
 func (c *Client) lock(ctx context.Context, spec lockSpec, options []LockOption) (*Lock, error) {
-	spec.ttl = lockTTLDefault
-	for _, o := range options {
-		o(&spec)
-	}
+	c.mistakeLog.warn("Lock", spec.apply(options)...)
 	err := spec.check()
 	if err == nil {
 		_, err = c.WaitMap(ctx)
@@ -139,6 +140,22 @@ func (c *Client) lock(ctx context.Context, spec lockSpec, options []LockOption) 
 		err = unknown.Cause
 	}
 	return nil, fmt.Errorf("lock %q: %w", clip(spec.name), err)
+}
+
+// apply sets the defaults, and then the options.
+func (s *lockSpec) apply(options []LockOption) (ms mistakes) {
+	s.ttl = lockTTLDefault
+	for _, o := range options {
+		if o == nil {
+			ms = append(ms, nilOption)
+			continue
+		}
+		old := *s
+		o(s)
+		ms.addIf(old.hasTTL && s.ttl != old.ttl, "LockTTL"+isRepeated)
+		ms.addIf(old.value != nil && string(s.value) != string(old.value), "LockValue"+isRepeated)
+	}
+	return ms
 }
 
 func (s *lockSpec) check() error {

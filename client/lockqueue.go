@@ -39,6 +39,11 @@ func queuePrefix(name string) (string, error) {
 	return prefix, nil
 }
 
+// queueBefore makes a scan one of a lock's queue; see scanSpec.placeBefore.
+func queueBefore(token uint64) ScanOption {
+	return scanOption(func(s *scanSpec) { s.isOfLock, s.placeBefore = true, token })
+}
+
 // placeBefore reads the last place in the queue whose fencing token is lower than the given one. If there is none, it
 // reads the first place. The result's Token is 0 if the queue is empty. The scan is not a snapshot, but it sees every
 // place that exists for its whole duration.
@@ -50,7 +55,7 @@ func (c *Client) placeBefore(ctx context.Context, name string, token uint64) (ke
 	// Current nodes return at most one place for each page of the scan. Nodes of release 0.4.0 return all places, so
 	// filter here too.
 	search := lockqueue.Search{PrefixBytes: len(prefix), BeforeToken: token}
-	for item, err := range c.Scan(ctx, Prefix(prefix), scanOption(func(s *scanSpec) { s.placeBefore = token })) {
+	for item, err := range c.Scan(ctx, Prefix(prefix), queueBefore(token)) {
 		if err != nil {
 			return "", p, err
 		}
@@ -164,7 +169,7 @@ func (l *Lock) claim(ctx context.Context) error {
 // that is unknown.
 func (l *Lock) writePlace(ctx context.Context, claimed bool, condition PutOption) (version uint64, err error) {
 	place := lockqueue.Place{Token: l.token, Claimed: claimed, Value: l.spec.value}
-	call := newPut(l.key, place.Encode(), []PutOption{condition, TTL(l.spec.ttl)})
+	call, _ := newPut(l.key, place.Encode(), []PutOption{condition, TTL(l.spec.ttl)})
 	defer call.release()
 	call.call.Urgent = true
 	result, err := call.run(ctx, l.client, "put", l.key)

@@ -62,6 +62,7 @@ type shardItems map[string]Item
 //
 // ctx limits only the loading. If it has no deadline, Mirror fails when nothing has arrived for Options.Timeout.
 func (c *Client) Mirror(ctx context.Context, prefix string) (*Mirror, error) {
+	c.mistakeLog.warnIf(isPattern(prefix), "Mirror", patternPrefix)
 	m, err := c.mirror(ctx, prefix, isOrdinary)
 	if err != nil {
 		return nil, fmt.Errorf("mirror %q: %w", clip(prefix), err)

@@ -15,30 +15,63 @@ type ReadOption interface {
 	applyRead(*flotillav1.Request)
 }
 
-type readOption func(*flotillav1.Request)
+// readOption is the only kind of ReadOption. It sets either follower, or a consistency other than the default.
+type readOption struct {
+	follower    bool
+	consistency flotillav1.Consistency
+	// staleness is the bound of Stale.
+	staleness time.Duration
+}
 
-func (o readOption) applyRead(q *flotillav1.Request) { o(q) }
+func (o readOption) applyRead(q *flotillav1.Request) {
+	if o.follower {
+		q.Follower = true
+		return
+	}
+	q.Consistency = o.consistency
+	q.StalenessMs = uint32(min(millis(o.staleness), math.MaxUint32))
+}
+
+func applyRead(q *flotillav1.Request, options []ReadOption) {
+	for _, o := range options {
+		if o != nil {
+			o.applyRead(q)
+		}
+	}
+}
+
+func readMistakes(options []ReadOption) (ms mistakes) {
+	var last readOption
+	for _, option := range options {
+		ms.addIf(option == nil, nilOption)
+		if o, ok := option.(readOption); ok && !o.follower {
+			ms.addIf(last != readOption{} && last != o, "Lease or Stale"+isRepeated)
+			ms.addIf(o.staleness < 0, "the bound of Stale is negative, and counts as 0")
+			// A bound of a whole millisecond is of use to a program that reads often.
+			ms.addIf(o.staleness > 0 && o.staleness < time.Millisecond, "the bound of Stale"+isUnitless)
+			last = o
+		}
+	}
+	return ms
+}
 
 // Lease asks the leader to serve a read under its lease, without asking its followers. Only test builds of a node do
 // that. Release builds ignore the option: the read is linearizable, and costs as much as a default read.
 func Lease() ReadOption {
-	return readOption(func(q *flotillav1.Request) { q.Consistency = flotillav1.Consistency_LEASE })
+	return readOption{consistency: flotillav1.Consistency_LEASE}
 }
 
 // Follower lets any replica answer. The read is still linearizable, because the replica first
 // asks the leader up to which entry it must have applied the log. This takes load off leaders.
 func Follower() ReadOption {
-	return readOption(func(q *flotillav1.Request) { q.Follower = true })
+	return readOption{follower: true}
 }
 
 // Stale lets any replica respond immediately if its data is no older than the given bound. Otherwise the read works as
 // with Follower. The result may miss writes that are more recent than the bound. The bound is rounded up to
 // milliseconds.
 func Stale(bound time.Duration) ReadOption {
-	return readOption(func(q *flotillav1.Request) {
-		q.Consistency = flotillav1.Consistency_STALE
-		q.StalenessMs = uint32(min(millis(bound), math.MaxUint32))
-	})
+	return readOption{consistency: flotillav1.Consistency_STALE, staleness: bound}
 }
 
 // PutOption sets a condition or an expiry, or asks for the previous value. A Put takes at most
@@ -107,16 +140,30 @@ func ExpireAt(t time.Time) PutOption {
 // longAgo is the earliest expiry time, in unix milliseconds. It is not 0, because 0 means no expiry.
 const longAgo = 1
 
+// firstYearMs is the end of 1970 in unix milliseconds. Today's time in seconds is earlier if it is taken for milliseconds.
+const firstYearMs = 365 * 24 * 3600 * 1000
+
 // applyPut applies the options of a put. Nodes refuse a negative TTL, so it becomes an expiry in the
 // past.
-func applyPut(p *flotillav1.Put, options []PutOption) {
+func applyPut(p *flotillav1.Put, options []PutOption) (ms mistakes) {
 	for _, o := range options {
+		if o == nil {
+			ms = append(ms, nilOption)
+			continue
+		}
+		ttlMs, expireAtMs := p.TtlMs, p.ExpireAtMs
 		o(p)
+		ms.addIf(ttlMs != 0 && p.TtlMs != ttlMs, "TTL"+isRepeated)
+		ms.addIf(expireAtMs != 0 && p.ExpireAtMs != expireAtMs, "ExpireAt"+isRepeated)
 	}
+	ms.addIf(p.TtlMs == 1, "the TTL"+isUnitless)
+	ms.addIf(p.ExpireAtMs > 0 && p.ExpireAtMs < firstYearMs,
+		"the time of ExpireAt is before 1971, so the key expires at once: check its unit, or pass time.Time{} for no expiry")
 	if p.TtlMs < 0 && p.ExpireAtMs == 0 {
 		p.TtlMs = 0
 		p.ExpireAtMs = longAgo
 	}
+	return ms
 }
 
 // KeepTTL keeps the key's expiry. By default a Put removes it.
@@ -132,6 +179,19 @@ func Previous() PutOption {
 
 // DeleteOption sets a condition or asks for the previous value.
 type DeleteOption func(*flotillav1.Delete)
+
+func applyDelete(d *flotillav1.Delete, options []DeleteOption) (ms mistakes) {
+	for _, o := range options {
+		if o == nil {
+			ms = append(ms, nilOption)
+			continue
+		}
+		version := d.Version
+		o(d)
+		ms.addIf(version != 0 && d.Version != version, "DeleteVersion"+isRepeated)
+	}
+	return ms
+}
 
 // DeletePrevious returns the deleted value in DeleteResult.Previous.
 func DeletePrevious() DeleteOption {

@@ -69,20 +69,17 @@ func newGet(key string, options []ReadOption) *keyCall {
 	k.get.Key = append(k.key[:0], key...)
 	k.asGet.Get = &k.get
 	k.op.Op = &k.asGet
-	for _, o := range options {
-		o.applyRead(&k.request)
-	}
+	applyRead(&k.request, options)
 	return k
 }
 
-func newPut(key string, value []byte, options []PutOption) *keyCall {
+func newPut(key string, value []byte, options []PutOption) (*keyCall, mistakes) {
 	k := newKeyCall()
 	k.put.Key = append(k.key[:0], key...)
 	k.put.Value = value
 	k.asPut.Put = &k.put
 	k.op.Op = &k.asPut
-	applyPut(&k.put, options)
-	return k
+	return k, applyPut(&k.put, options)
 }
 
 // run is like Client.doChecked. The Result is valid only until k.release is called, but the bytes of its Value stay

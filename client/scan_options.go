@@ -3,6 +3,7 @@ package client
 import (
 	"bytes"
 	"fmt"
+	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -32,22 +33,59 @@ type scanSpec struct {
 	// placeBefore is set only when a waiter scans the queue of a lock. It is a fencing token: the scan looks for the
 	// last entry with a lower token. See flotillav1.Scan.PlaceBefore.
 	placeBefore uint64
+	// isOfLock is true if the prefix comes from the name of a lock, so that a * in it is no mistake.
+	isOfLock bool
+
+	// given is the set of options that were passed.
+	given scanOptionSet
+	// mistakes are those that the options have in any call.
+	mistakes mistakes
+	// err is set if the options must be refused.
+	err error
+}
+
+// scanOptionSet is a set of the options that have a value.
+type scanOptionSet uint8
+
+const (
+	prefixOption scanOptionSet = 1 << iota
+	rangeOption
+	limitOption
+	shardOption
+	afterOption
+)
+
+// give notes an option. It reports whether the option was given before.
+func (s *scanSpec) give(option scanOptionSet) (isRepeat bool) {
+	isRepeat = s.given&option != 0
+	s.given |= option
+	return isRepeat
 }
 
 // Prefix selects keys that begin with prefix. A prefix that contains a whole tag in braces, such as
 // "user:{7}", is quick: all such keys are in one shard.
 func Prefix(prefix string) ScanOption {
-	return scanOption(func(s *scanSpec) { s.prefix = []byte(prefix) })
+	return scanOption(func(s *scanSpec) {
+		s.mistakes.addIf(s.give(prefixOption) && prefix != string(s.prefix), "Prefix"+isRepeated)
+		s.prefix = []byte(prefix)
+	})
 }
 
 // Range selects keys from start up to but not including end. An empty end means no upper limit.
 func Range(start, end string) ScanOption {
-	return scanOption(func(s *scanSpec) { s.start, s.end = []byte(start), []byte(end) })
+	return scanOption(func(s *scanSpec) {
+		isSame := start == string(s.start) && end == string(s.end)
+		s.mistakes.addIf(s.give(rangeOption) && !isSame, "Range"+isRepeated)
+		s.start, s.end = []byte(start), []byte(end)
+	})
 }
 
-// Limit ends the scan after the given number of keys.
+// Limit ends the scan after the given number of keys. 0 means no limit. Count and Clear ignore it.
 func Limit(keys int) ScanOption {
-	return scanOption(func(s *scanSpec) { s.limit = keys })
+	return scanOption(func(s *scanSpec) {
+		s.mistakes.addIf(s.give(limitOption) && keys != s.limit, "Limit"+isRepeated)
+		s.limit = keys
+	})
 }
 
 // Reverse returns the keys in descending order, so that Limit keeps the highest ones. It does not change which keys Prefix
@@ -58,9 +96,14 @@ func Reverse() ScanOption {
 
 // After continues a scan behind the given key: with higher keys, or with lower ones if the scan has Reverse. To get the
 // next page, repeat the options of the scan, and add After with the last key that it returned. That key need not exist any
-// more. After("") starts at the beginning, in both directions.
+// more. After("") starts at the beginning, in both directions. Any other key must have the scan's Prefix.
 func After(key string) ScanOption {
-	return scanOption(func(s *scanSpec) { s.after = key })
+	return scanOption(func(s *scanSpec) {
+		if s.give(afterOption) && key != s.after {
+			s.err = fmt.Errorf("%w: After is given twice", ErrInvalid)
+		}
+		s.after = key
+	})
 }
 
 // KeysOnly omits the values.
@@ -71,25 +114,49 @@ func KeysOnly() ScanOption {
 // InShard selects the keys of one shard.
 func InShard(shard int) ScanOption {
 	return scanOption(func(s *scanSpec) {
+		s.mistakes.addIf(s.give(shardOption) && shard != s.onlyShard, "InShard"+isRepeated)
 		s.onlyShard = shard
-		if shard < 0 {
-			// scanSpec.shards rejects this value.
-			s.onlyShard = allShards - 1
-		}
 	})
 }
 
 const allShards = -1
 
-func newScanSpec(options []ScanOption) scanSpec {
+// newScanSpec applies the options of a call, and warns of their mistakes.
+func newScanSpec(log *mistakeLog, call string, options []ScanOption) scanSpec {
 	spec := scanSpec{onlyShard: allShards}
 	for _, o := range options {
-		o.applyScan(&spec)
+		spec.mistakes.addIf(o == nil, nilOption)
+		if o != nil {
+			o.applyScan(&spec)
+		}
+	}
+	spec.check()
+	if spec.err == nil {
+		log.warn(call, spec.mistakes...)
 	}
 	if spec.after != "" {
 		spec.skipThrough(spec.after)
 	}
 	return spec
+}
+
+// check looks for mistakes in the options. It must run before After narrows the range, which may then well be empty.
+func (s *scanSpec) check() {
+	start, end, prefix := string(s.start), string(s.end), string(s.prefix)
+	isEmpty := end != "" && start >= end
+	endsBeforePrefix := end != "" && end <= prefix
+	startsBehindPrefix := start > prefix && !strings.HasPrefix(start, prefix)
+	s.mistakes = append(s.mistakes, readMistakes(s.readOptions)...)
+	s.mistakes.addIf(isEmpty, "the Range is empty, because its start is not below its end: the end is excluded, and Reverse gives descending order")
+	s.mistakes.addIf(endsBeforePrefix || startsBehindPrefix, "no key has the Prefix and is in the Range: the bounds are whole keys, including the prefix")
+	s.mistakes.addIf(isPattern(prefix) && !s.isOfLock, patternPrefix)
+	s.mistakes.addIf(s.limit < 0, "the Limit is negative, which means no limit")
+	switch {
+	case s.reverse && isEmpty && start != end:
+		s.err = fmt.Errorf("%w: the start of the Range is above its end: the lower bound comes first even with Reverse", ErrInvalid)
+	case s.after != "" && !strings.HasPrefix(s.after, prefix):
+		s.err = fmt.Errorf("%w: the key of After, %q, lacks the prefix %q", ErrInvalid, clip(s.after), clip(prefix))
+	}
 }
 
 // isUnbounded reports whether the range has all keys of the database.
@@ -136,7 +203,9 @@ func (s *scanSpec) keepBelow(key string) {
 // shards returns the shards that may have keys of the scan. Shards of the same group are adjacent.
 func (s *scanSpec) shards(m *shardmap.Map) ([]uint32, error) {
 	switch {
-	case s.onlyShard >= len(m.Shards) || s.onlyShard < allShards:
+	case s.err != nil:
+		return nil, s.err
+	case s.given&shardOption != 0 && (s.onlyShard >= len(m.Shards) || s.onlyShard < 0):
 		return nil, fmt.Errorf("%w: no shard %d: the cluster has %d, from 0", ErrInvalid, s.onlyShard, len(m.Shards))
 	case s.onlyShard >= 0:
 		return []uint32{uint32(s.onlyShard)}, nil

@@ -8,7 +8,7 @@ type Set struct{ collection }
 // Set returns the set in a key. Nothing is sent. If the key does not exist, the set is empty, and the first
 // Add creates it. The options are for reads.
 func (c *Client) Set(key string, options ...ReadOption) Set {
-	return Set{collection{c, key, options}}
+	return Set{newCollection(c, "Set", key, options)}
 }
 
 // Add adds members and returns how many of them are new.

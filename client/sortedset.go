@@ -18,7 +18,7 @@ type ScoredMember struct {
 // SortedSet returns the sorted set in a key. Nothing is sent. If the key does not exist, the set is empty, and
 // the first write creates it. The options are for reads.
 func (c *Client) SortedSet(key string, options ...ReadOption) SortedSet {
-	return SortedSet{collection: collection{c, key, options}}
+	return SortedSet{collection: newCollection(c, "SortedSet", key, options)}
 }
 
 // Descending returns the same set for reads that begin with the highest score. It changes what Rank, Range and
@@ -61,6 +61,7 @@ func (z SortedSet) Rank(ctx context.Context, member string) (int64, error) {
 // Range returns the members from position first to position last, inclusive. Positions count from 0, and
 // negative ones from the end: Range(ctx, 0, -1) returns all.
 func (z SortedSet) Range(ctx context.Context, first, last int64) ([]ScoredMember, error) {
+	z.client.mistakeLog.warnIf(arePositionsReversed(first, last), "SortedSet.Range", reversedPositions)
 	name := "ZRANGE"
 	if z.descending {
 		name = "ZREVRANGE"
@@ -71,6 +72,7 @@ func (z SortedSet) Range(ctx context.Context, first, last int64) ([]ScoredMember
 // RangeByScore returns the members whose scores are in the closed interval [low, high]. If limit is positive, it
 // returns at most that many.
 func (z SortedSet) RangeByScore(ctx context.Context, low, high float64, limit int) ([]ScoredMember, error) {
+	z.client.mistakeLog.warnIf(low > high, "SortedSet.RangeByScore", "low is above high, so the range is empty: low comes first even with Descending")
 	name, from, to := "ZRANGEBYSCORE", low, high
 	if z.descending {
 		name, from, to = "ZREVRANGEBYSCORE", high, low

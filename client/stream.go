@@ -21,7 +21,7 @@ type StreamEntry struct {
 // Stream returns the stream in a key. Nothing is sent. If the key does not exist, the stream is empty, and the
 // first Add creates it. The options are for Range and Len.
 func (c *Client) Stream(key string, options ...ReadOption) Stream {
-	return Stream{collection{c, key, options}}
+	return Stream{newCollection(c, "Stream", key, options)}
 }
 
 // Add adds an entry at the end and returns its ID.
@@ -32,6 +32,7 @@ func (s Stream) Add(ctx context.Context, fields map[string][]byte) (id string, e
 // Range returns the entries whose IDs are in the closed interval [first, last]. If limit is positive, it returns at
 // most that many. To continue after an ID, put "(" in front of it.
 func (s Stream) Range(ctx context.Context, first, last string, limit int) ([]StreamEntry, error) {
+	s.client.mistakeLog.warnIf(areIDsReversed(first, last), "Stream.Range", "the first ID is above the last one, so the range is empty")
 	args := []any{s.key, first, last}
 	if limit > 0 {
 		args = append(args, "COUNT", limit)
@@ -99,6 +100,8 @@ func (g StreamGroup) Ack(ctx context.Context, ids ...string) (int64, error) {
 // duration idle, for example because that consumer has crashed. From now on they belong to the given consumer. Claim
 // returns at most limit entries, or 100 if limit is not positive.
 func (g StreamGroup) Claim(ctx context.Context, consumer string, idle time.Duration, limit int) ([]StreamEntry, error) {
+	g.client.mistakeLog.warnIf(lacksUnit(idle), "StreamGroup.Claim", "idle"+isUnitless)
+	g.client.mistakeLog.warnIf(idle < 0, "StreamGroup.Claim", "idle is negative, so entries are taken from consumers that have just got them")
 	if limit <= 0 {
 		limit = claimDefault
 	}

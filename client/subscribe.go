@@ -75,6 +75,7 @@ type delivery struct {
 //
 // ctx limits only this call. The subscription lasts until it or the client is closed.
 func (c *Client) Subscribe(ctx context.Context, channels ...string) (*Subscription, error) {
+	c.mistakeLog.warnIf(slices.ContainsFunc(channels, isPattern), "Subscribe", "a channel has a *, which stands only for itself: use SubscribePatterns")
 	return c.subscribe(ctx, channels, nil)
 }
 

@@ -13,7 +13,9 @@ import (
 func (c *Client) Count(ctx context.Context, options ...ScanOption) (uint64, error) {
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
-	s, err := c.newSweep(ctx, newScanSpec(options))
+	spec := newScanSpec(&c.mistakeLog, "Count", options)
+	c.mistakeLog.warnIf(spec.limit > 0, "Count", "Count ignores Limit, and counts all keys of the range")
+	s, err := c.newSweep(ctx, spec)
 	var n uint64
 	if err == nil {
 		n, err = s.count(ctx)

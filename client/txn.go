@@ -19,6 +19,8 @@ type Op struct {
 	wire *flotillav1.Op
 	// err is set if the operation is invalid and cannot be sent.
 	err error
+	// mistakes are those of the operation's options. The client that runs it logs them.
+	mistakes mistakes
 }
 
 // GetOp reads a key.
@@ -27,16 +29,16 @@ func GetOp(key string) Op { return Op{key: key, wire: getOp([]byte(key))} }
 // PutOp writes a key. If a condition in its options is not met, only this operation fails, and
 // the others take effect. To make all depend on a condition, use Txn.If or Txn.AllOrNothing.
 func PutOp(key string, value []byte, options ...PutOption) Op {
-	return Op{key: key, wire: putOp(key, value, options)}
+	p := &flotillav1.Put{Key: []byte(key), Value: value}
+	ms := applyPut(p, options)
+	return Op{key: key, wire: &flotillav1.Op{Op: &flotillav1.Op_Put{Put: p}}, mistakes: ms}
 }
 
 // DeleteOp deletes a key.
 func DeleteOp(key string, options ...DeleteOption) Op {
 	d := &flotillav1.Delete{Key: []byte(key)}
-	for _, o := range options {
-		o(d)
-	}
-	return Op{key: key, wire: &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: d}}}
+	ms := applyDelete(d, options)
+	return Op{key: key, wire: &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: d}}, mistakes: ms}
 }
 
 // AppendOp adds value to the end of the key's value.
@@ -65,6 +67,14 @@ type OpResult struct {
 
 // Compare is a condition of a transaction. Make it with Exists, Absent, VersionIs or ValueIs.
 type Compare struct{ wire *flotillav1.Compare }
+
+// orEmpty returns the condition for a request. The zero Compare has an empty key, for which the request is refused.
+func (c Compare) orEmpty() *flotillav1.Compare {
+	if c.wire == nil {
+		return new(flotillav1.Compare)
+	}
+	return c.wire
+}
 
 // Exists is true if the key exists.
 func Exists(key string) Compare {
@@ -123,7 +133,7 @@ func (c *Client) Txn() *Txn { return &Txn{client: c} }
 // If adds conditions.
 func (t *Txn) If(compares ...Compare) *Txn {
 	for _, cmp := range compares {
-		t.compares = append(t.compares, cmp.wire)
+		t.compares = append(t.compares, cmp.orEmpty())
 	}
 	return t
 }
@@ -164,6 +174,10 @@ type TxnResult struct {
 // ErrUnknownOutcome. A false condition is not an error. Nor is an operation that fails, unless
 // AllOrNothing was called: see TxnResult.Err.
 func (t *Txn) Commit(ctx context.Context) (TxnResult, error) {
+	log := &t.client.mistakeLog
+	log.warnOfOps("Txn.Commit", t.thenOps)
+	log.warnOfOps("Txn.Commit", t.elseOps)
+	log.warnIf(len(t.elseOps) > 0 && len(t.compares) == 0, "Txn.Commit", "the operations of Else never run, because there is no If")
 	commit := t.commit
 	if t.readsFirst() {
 		commit = t.commitAfterReading

@@ -69,6 +69,13 @@ type Tx struct {
 	conditions []*flotillav1.Compare
 	// err is why the attempt must not commit. It stays set even if the application's function ignores the error.
 	err error
+	// hasReturned is true once the application's function has returned.
+	hasReturned bool
+}
+
+// warnIfLate warns of a call that comes too late to be part of the transaction.
+func (tx *Tx) warnIfLate(call string) {
+	tx.client.mistakeLog.warnIf(tx.hasReturned, call, "the call has no effect, because the function of Update has returned")
 }
 
 // txKey is what an attempt knows of a key.
@@ -182,6 +189,8 @@ func (tx *Tx) read(newKeys []string) error {
 func (tx *Tx) Put(key string, value []byte, options ...PutOption) {
 	value = nonNil(bytes.Clone(value))
 	op := PutOp(key, value, options...)
+	tx.client.mistakeLog.warn("Tx.Put", op.mistakes...)
+	tx.warnIfLate("Tx.Put")
 	if tx.err == nil && mayFail(op.wire) {
 		tx.err = fmt.Errorf("put %q: %w", clip(key), errTxOptions)
 	}
@@ -191,6 +200,7 @@ func (tx *Tx) Put(key string, value []byte, options ...PutOption) {
 
 // Delete deletes a key of any type when the transaction commits. It is not an error if the key does not exist.
 func (tx *Tx) Delete(key string) {
+	tx.warnIfLate("Tx.Delete")
 	tx.writes = append(tx.writes, DeleteOp(key))
 	tx.keyState(key).lastWrite = &Item{Key: key}
 }
@@ -199,14 +209,16 @@ func (tx *Tx) Delete(key string) {
 // writes take effect. If one is false, nothing is written, and Update fails with a *ConditionError instead of trying
 // again.
 func (tx *Tx) Require(conditions ...Compare) {
+	tx.warnIfLate("Tx.Require")
 	for _, c := range conditions {
-		tx.conditions = append(tx.conditions, c.wire)
+		tx.conditions = append(tx.conditions, c.orEmpty())
 	}
 }
 
 // run calls f and commits its writes. If the attempt has hit a conflict, tx.err matches errConflict afterwards.
 func (tx *Tx) run(f func(*Tx) error) error {
 	err := f(tx)
+	tx.hasReturned = true
 	if err != nil {
 		return err
 	}

@@ -102,6 +102,25 @@ func WithState() WatchOption {
 	return func(s *watchSpec) { s.start = flotillav1.WatchFrom_STATE }
 }
 
+func watchMistakes(options []WatchOption, isPrefix bool) (ms mistakes) {
+	starts := 0
+	for _, o := range options {
+		if o == nil {
+			ms = append(ms, nilOption)
+			continue
+		}
+		s := watchSpec{start: flotillav1.WatchFrom_NOW}
+		o(&s)
+		isFromVersion := s.start == flotillav1.WatchFrom_AFTER
+		if s.hasToken || s.start != flotillav1.WatchFrom_NOW {
+			starts++
+		}
+		ms.addIf(isPrefix && isFromVersion && s.version == 0, "FromVersion is for a single key: with 0, a prefix is watched from its first change ever")
+	}
+	ms.addIf(starts > 1, "only one of FromToken, FromVersion and WithState counts: FromToken, or else the last one")
+	return ms
+}
+
 const (
 	// watchQueueMax limits the messages that are buffered for Next. Each has at most 256 KiB plus one value.
 	watchQueueMax = 16
@@ -186,6 +205,7 @@ type watchItem struct {
 // such a write. To ensure this, the watch first waits for transactions that are writing its keys, as a read does. A node
 // of release 0.4.0 does not wait, so it may report an acknowledged transaction over several groups as a change.
 func (c *Client) Watch(ctx context.Context, key string, options ...WatchOption) (*Watcher, error) {
+	c.mistakeLog.warn("Watch", watchMistakes(options, false /* isPrefix */)...)
 	w, err := c.newWatcher(ctx, watchSpec{key: []byte(key), start: flotillav1.WatchFrom_NOW}, options)
 	if err != nil {
 		return nil, fmt.Errorf("watch %q: %w", clip(key), err)
@@ -197,6 +217,8 @@ func (c *Client) Watch(ctx context.Context, key string, options ...WatchOption) 
 // events of a shard come in order, but there is no order between shards. Keys with the same
 // text between braces, such as "a{7}" and "b{7}", are in the same shard.
 func (c *Client) WatchPrefix(ctx context.Context, prefix string, options ...WatchOption) (*Watcher, error) {
+	c.mistakeLog.warn("WatchPrefix", watchMistakes(options, true /* isPrefix */)...)
+	c.mistakeLog.warnIf(isPattern(prefix), "WatchPrefix", patternPrefix)
 	w, err := c.newWatcher(ctx, watchSpec{prefix: []byte(prefix), start: flotillav1.WatchFrom_NOW}, options)
 	if err != nil {
 		return nil, fmt.Errorf("watch prefix %q: %w", clip(prefix), err)
@@ -206,7 +228,9 @@ func (c *Client) WatchPrefix(ctx context.Context, prefix string, options ...Watc
 
 func (c *Client) newWatcher(ctx context.Context, spec watchSpec, options []WatchOption) (*Watcher, error) {
 	for _, o := range options {
-		o(&spec)
+		if o != nil {
+			o(&spec)
+		}
 	}
 	mapper := keyMapper{database: c.database}
 	mapper.mapKey(&spec.key)

@@ -22,6 +22,8 @@ func (c *Client) WatchNames(ctx context.Context) (*Watcher, error) {
 // WatchNamesWithPrefix is like WatchNames, but only for the keys of database 0 that have the prefix. An empty prefix
 // means all keys of all databases.
 func (c *Client) WatchNamesWithPrefix(ctx context.Context, prefix string) (*Watcher, error) {
+	c.mistakeLog.warnIf(isPattern(prefix), "WatchNamesWithPrefix", patternPrefix)
+	c.mistakeLog.warnIf(prefix != "" && c.database != 0, "WatchNamesWithPrefix", "the prefix selects keys of database 0, not of the client's database")
 	m, err := c.WaitMap(ctx)
 	if err == nil && m.Level < protocol.Level3 {
 		err = fmt.Errorf("%w: the upgrade of the cluster is not finished: run flotilla upgrade finish", ErrInvalid)
