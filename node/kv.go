@@ -43,6 +43,7 @@ func (n *Node) kvOptions() shardkv.Options {
 		HasQuorum: n.view.HasQuorum,
 		Pull:      puller.Pull,
 		Compare:   n.compareForMove,
+		AskVoters: puller.AskVoters,
 		Send:      n.servers.pool.Send,
 		Scripts:   n.scripts,
 		Gate:      n.admission,

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
@@ -48,12 +49,17 @@ func FuzzPullAnswers(f *testing.F) {
 	emptyPage := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, To: machine.TouchPosition(1, 0)})
 	handOffPage := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, Frozen: true, Summed: true, To: machine.TouchPosition(1, 0), Handed: &flotillav1.HandedOff{Index: 3, Time: startTimeMs, Writes: 1}})
 	f.Add(append(append(scan, emptyPage...), handOffPage...))
+	packed := machine.PackItems([]machine.MoveItem{{Kind: 'k', Name: item.Name, Stored: item.Stored}})
+	for _, b := range [][]byte{packed, packed[:len(packed)-1]} {
+		f.Add(encodeFuzzMessage(f, 1, &flotillav1.PullResponse{ByDigests: true, Packed: b, To: []byte{'k'}}))
+	}
 	f.Add(append(scan, encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Ended: true, Code: flotillav1.Code_INVALID})...))
 	f.Add(encodeFuzzMessage(f, 0, &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{{Kind: 99}}}))
 	f.Add(encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{{Kind: 'a', Name: make([]byte, 24), There: true}}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := newReplica(t)
 		r.assignShards(0)
+		r.apply(startTimeMs, &machine.RaiseLevel{Level: protocol.Highest})
 		r.apply(startTimeMs, &machine.MoveEntry{Kind: machine.MoveBeginImport, Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup})
 		var importer moves.Importer
 		now := time.Unix(0, 0)
@@ -64,7 +70,7 @@ func FuzzPullAnswers(f *testing.F) {
 			}
 			// Correct the checksum, because a fuzzer cannot guess it.
 			if message.flag&1 != 0 {
-				answer.Checksum = wireform.ItemsChecksum(answer.Items)
+				answer.Checksum = wireform.PageChecksum(answer)
 			}
 			now = now.Add(time.Minute)
 			status, importing := r.machine.currentMoves().FindImport(movedShard)
@@ -76,6 +82,13 @@ func FuzzPullAnswers(f *testing.F) {
 				importer.OnResponse(now, action.Request, answer)
 				action = importer.Next(now.Add(time.Hour), moves.Target{ImportStatus: &status})
 			}
+			if chunk := action.Chunk; chunk != nil {
+				c, err := machine.DecodeCommand(chunk.TakeCommand(), nil)
+				if err != nil {
+					t.Fatal(err)
+				}
+				importer.OnChunkApplied(now, chunk, r.apply(startTimeMs, c)[0].Refused == machine.CodeOK)
+			}
 			for _, c := range action.Entries {
 				mustRoundTrip(t, c)
 				a := r.apply(startTimeMs, c)[0]
@@ -85,7 +98,7 @@ func FuzzPullAnswers(f *testing.F) {
 				importer.OnApplied(now, true /* ok */)
 			}
 			if action.PageToCompare != nil || action.CheckDigest {
-				importer.OnCompared(now, action.PageToCompare, "", nil)
+				importer.OnCompared(now, action.PageToCompare, machine.Difference{}, nil)
 			}
 		}
 	})
@@ -103,6 +116,7 @@ func FuzzPullRequests(f *testing.F) {
 	scan := encodeRequest(&flotillav1.PullRequest{Migration: 1, Generation: 1})
 	handOff := encodeRequest(&flotillav1.PullRequest{Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_HAND_OFF, From: machine.TouchPosition(1, 0)})
 	f.Add(append(scan, handOff...))
+	f.Add(append(scan, encodeRequest(&flotillav1.PullRequest{Migration: 1, Want: flotillav1.PullRequest_WANT_BALLOT, Replica: 1, Index: 1 << 63})...))
 	f.Add(append(append(scan, handOff...), encodeRequest(&flotillav1.PullRequest{Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_DELETE})...))
 	f.Add(append(scan, encodeRequest(&flotillav1.PullRequest{Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_CANCEL})...))
 	f.Add(encodeRequest(&flotillav1.PullRequest{Shard: 1 << 63, Migration: 1 << 63, Generation: 1 << 63, Want: 77, BytesMax: 1 << 31}))

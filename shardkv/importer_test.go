@@ -79,18 +79,26 @@ func TestNothingIsHandedOffWhileMuchIsLeft(t *testing.T) {
 }
 
 // TestAnInterruptedReadBackDoesNotCountAsPassed stops the server before the target verifies its stored copy of a shard.
-// The interrupted check must return an error, so that it does not count as passed.
+// The interrupted check must be repeated, and must neither pass nor find a difference.
 func TestAnInterruptedReadBackDoesNotCountAsPassed(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
-		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+		a.wantCode(a.do(newRequest(wirePut(keyIn(0), strings.Repeat("v", moves.PageBytesDefault)))), flotillav1.Code_OK)
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 			return b.shard(0).State == machine.ShardOwned
 		})
 		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 		b.server.stop()
-		if difference, err := b.server.compareCopy(b.server.group(b.id), moves.ImportID{Group: b.id, Move: 1}, nil); err == nil || difference != "" {
-			t.Errorf("the interrupted comparison returned the difference %q and the error %v, want only an error", difference, err)
+		var importer moves.Importer
+		status, _ := b.host.replica.machine.currentMoves().FindImport(0)
+		status.Record.Verification = machine.ByDigests
+		next := func() moves.Action {
+			return importer.Next(time.Now().Add(time.Minute), moves.Target{ImportStatus: &status})
+		}
+		next()
+		verifier{b.server.group(b.id), moves.ImportID{Group: b.id, Move: 1}, &importer}.checkDigest()
+		if action := next(); !action.CheckDigest {
+			t.Errorf("after the interrupted check the next action is %+v, want the check again", action)
 		}
 		if wait := b.server.driveOnce(time.Now()); wait != 0 {
 			t.Error("a stopping server still drives moves")
@@ -108,11 +116,21 @@ func TestAClearBetweenCommitAndPublishIsNotTreatedAsDamage(t *testing.T) {
 		})
 		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
-		page := &moves.Page{PullResponse: &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{
-			{Kind: 'k', Name: []byte(keyIn(0)), There: true, Stored: encodeRecord(1, "v")},
-		}}}
+		var importer moves.Importer
+		status, _ := b.host.replica.machine.currentMoves().FindImport(0)
+		next := func() moves.Action { return importer.Next(time.Now(), moves.Target{ImportStatus: &status}) }
+		r := &flotillav1.PullResponse{Frozen: true}
+		wireform.SetItems(r, []machine.MoveItem{{Kind: 'k', Name: []byte(keyIn(0)), Stored: encodeRecord(1, "v")}})
+		importer.OnResponse(time.Now(), next().Request, r)
+		page := next().PageToCompare
 		compare := func() (string, error) {
-			return b.server.compareCopy(b.server.group(b.id), moves.ImportID{Group: b.id, Move: 1}, page)
+			view, err := b.host.replica.replica.View()
+			if err != nil {
+				return "", err
+			}
+			defer view.Close()
+			difference, err := moves.ComparePage(view, b.host.replica.machine.currentMoves().Moves, moves.ImportID{Group: b.id, Move: 1}, page)
+			return difference.What, err
 		}
 		b.host.withLock(func() {
 			if difference, err := compare(); difference != "" || err != nil {

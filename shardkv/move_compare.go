@@ -6,6 +6,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -30,7 +31,11 @@ func (g *group) compareReplicas(agreement *moves.Agreement, done func(complete b
 		return
 	}
 	s.startTask(func() {
-		comparison, err := s.options.Compare(s.ctx, g.id, keys)
+		ctx := s.ctx
+		if agreement.FollowsDifference() {
+			ctx = pace.Urgent(ctx)
+		}
+		comparison, err := s.options.Compare(ctx, g.id, keys)
 		if s.ctx.Err() != nil {
 			return
 		}
@@ -38,7 +43,7 @@ func (g *group) compareReplicas(agreement *moves.Agreement, done func(complete b
 			err = checkConfirmed(comparison, g.replica.ID().Replica)
 		}
 		if err != nil {
-			done(false /* complete */, fmt.Sprintf("a majority of group %d to agree on the shard (%v)", g.id, err))
+			done(false /* complete */, majorityOf(g.id, err))
 			return
 		}
 		agreement.Confirm(keys, comparison.Next)
@@ -97,19 +102,42 @@ func (p *pullRequest) whenConfirmed(proceed func()) {
 		// value. Discard it, so that the next entry computes it from scratch.
 		export.Export.DiscardDigest()
 	}
+	mayVote := export.Record.Verification == machine.ByDigests && p.server.options.AskVoters != nil
+	switch {
+	case !mayVote || progress.NeedsComparison():
+		p.compare(progress, handedOff, proceed)
+	case progress.IsConfirmedByVote(&export.Export):
+		p.runSlow(proceed)
+	default:
+		v := &vote{request: p, agreement: progress, handedOff: handedOff, proceed: proceed}
+		p.afterDigest(v.begin)
+	}
+}
+
+// compare continues the comparison of the stored records, and calls the function proceed if it is complete.
+func (p *pullRequest) compare(progress *moves.Agreement, handedOff bool, proceed func()) {
 	p.group.compareReplicas(progress, func(complete bool, waitingFor string) {
 		if complete {
 			p.runSlow(proceed)
 			return
 		}
-		agreement := flotillav1.PullResponse_AGREEMENT_PARTIAL
-		if waitingFor != "" {
-			agreement = flotillav1.PullResponse_AGREEMENT_MISSING
-		}
-		p.done(&flotillav1.PullResponse{
-			Code: flotillav1.Code_BUSY, Agreement: agreement, Message: waitingFor, Frozen: handedOff,
-		})
+		p.done(notConfirmed(waitingFor, handedOff))
 	})
+}
+
+// notConfirmed is the response while no majority has confirmed the leader's copy. waitingFor is "" if the next request
+// gets further.
+func notConfirmed(waitingFor string, handedOff bool) *flotillav1.PullResponse {
+	agreement := flotillav1.PullResponse_AGREEMENT_PARTIAL
+	if waitingFor != "" {
+		agreement = flotillav1.PullResponse_AGREEMENT_MISSING
+	}
+	return &flotillav1.PullResponse{Code: flotillav1.Code_BUSY, Agreement: agreement, Message: waitingFor, Frozen: handedOff}
+}
+
+// majorityOf is what a move waits for if its replicas do not agree.
+func majorityOf(group raft.GroupID, reason error) string {
+	return fmt.Sprintf("a majority of group %d to agree on the shard (%v)", group, reason)
 }
 
 // recheckImport compares the target group's replicas of an imported shard, and reports the result to the importer.

@@ -45,7 +45,7 @@ func (s *Server) PullDirectly(q *flotillav1.PullRequest, done func(*flotillav1.P
 	s.pull(q, func(f func()) { f() }, done)
 }
 
-// pullRequest is a request from the target of a move that is being served.
+// pullRequest is a request that is being served. It comes from the target of a move, or asks for a ballot.
 type pullRequest struct {
 	*flotillav1.PullRequest
 	server *Server
@@ -65,7 +65,7 @@ func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func
 	case host == nil || g == nil:
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_UNAVAILABLE, Message: s.noReplica(q.GetGroup()).Message})
 		return
-	case !g.leads():
+	case !g.leads() && q.GetWant() != flotillav1.PullRequest_WANT_BALLOT:
 		leader, _, _ := (*host).Leader(g.id)
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_NOT_LEADER, LeaderNode: uint64(leader.Node)})
 		return
@@ -79,6 +79,8 @@ func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func
 		p.propose(machine.MoveTakeBack, respondOK)
 	case flotillav1.PullRequest_WANT_DELETE:
 		p.deleteCopy()
+	case flotillav1.PullRequest_WANT_BALLOT:
+		p.castBallot()
 	case flotillav1.PullRequest_WANT_BACKLOG:
 		p.answer(p.readBacklog())
 	case flotillav1.PullRequest_WANT_SCAN, flotillav1.PullRequest_WANT_TOUCHED, flotillav1.PullRequest_WANT_HAND_OFF:
@@ -213,7 +215,7 @@ func (p *pullRequest) handOff() {
 			p.group.leaving.Store(shard, true)
 			p.propose(machine.MoveHandOff, func() { p.runSlow(func() { p.readRest(r) }) }, func() { p.group.leaving.Delete(shard) }, endDrain)
 		}
-		if len(r.GetItems()) == 0 || p.server.options.Manual {
+		if moves.PageBytes(r) == 0 || p.server.options.Manual {
 			handOff()
 			return
 		}
@@ -318,15 +320,30 @@ func (p *pullRequest) timeSinceHandOff(x *machine.ExportStatus, handedOffAt time
 	return 0
 }
 
+// startScan runs a function that reads a whole shard. A simulation decides when it runs.
+func (s *Server) startScan(scan func()) {
+	if s.options.Manual && s.options.Go != nil {
+		s.options.Go(scan)
+	} else {
+		s.digests.run(scan)
+	}
+}
+
 // runDigestScan computes the digest of a shard that is being exported.
-func (s *Server) runDigestScan(scan *machine.DigestScan) {
-	s.digests.run(func() {
+func (s *Server) runDigestScan(g *group, scan *machine.DigestScan) {
+	s.startScan(func() {
 		if s.ctx.Err() != nil {
 			scan.Stop()
 		}
 		stop := context.AfterFunc(s.ctx, scan.Stop)
 		defer stop()
-		if err := scan.Run(); err != nil {
+		pace := s.options.Pacer.NewScan(s.ctx)
+		pace.IsUrgent = func() bool {
+			// After the hand-off, no group may be serving the shard until the digest is known.
+			export, _ := g.machine.currentMoves().FindExport(scan.Shard)
+			return export.Record.State == machine.ShardHandedOff
+		}
+		if err := scan.Run(pace.Read); err != nil {
 			s.logger.Error("cannot compute the digest of a moving shard; the move will try again", "shard", scan.Shard, "error", err)
 		}
 		wakeup.Send(s.drivers.wake)

@@ -114,7 +114,7 @@ func (s *Server) driveOnce(now time.Time) (wait time.Duration) {
 		for i := range imports {
 			id := moves.ImportID{Group: g.id, Shard: imports[i].Shard, Move: imports[i].Record.Migration}
 			ledImports[id] = true
-			wait = sooner(wait, s.driveImport(*host, g, id, &imports[i], now))
+			wait = sooner(wait, s.driveImport(*host, g, id, now))
 		}
 	}
 	s.drivers.mu.Lock()
@@ -133,13 +133,20 @@ func sooner(a, b time.Duration) time.Duration {
 
 // driveImport carries out the importer's next action. It returns the time until the next
 // call, or 0 if no call is needed before the next event.
-func (s *Server) driveImport(host Host, g *group, id moves.ImportID, status *machine.ImportStatus, now time.Time) (wait time.Duration) {
-	target := moves.Target{ImportStatus: status, Level: g.machine.level.Load(), IsTimeAhead: g.machine.isExpiringAheadOfClock(host.GroupClock(g.id))}
+func (s *Server) driveImport(host Host, g *group, id moves.ImportID, now time.Time) (wait time.Duration) {
+	target := moves.Target{Level: g.machine.level.Load(), IsTimeAhead: g.machine.isExpiringAheadOfClock(host.GroupClock(g.id))}
 	if s.options.FullDisks != nil {
 		target.FullDisks = s.options.FullDisks(g.id)
 	}
 	target.IsHeld = s.options.IsMoveHeld != nil && s.options.IsMoveHeld(uint64(id.Move))
 	s.drivers.mu.Lock()
+	// Read the state under the lock, so that it includes each entry whose result the importer has seen.
+	status, isImporting := g.machine.currentMoves().FindImport(id.Shard)
+	if !isImporting || status.Record.Migration != id.Move {
+		s.drivers.mu.Unlock()
+		return 0
+	}
+	target.ImportStatus = &status
 	importer := s.drivers.importers.Importer(id, s.options.Limits.ComparedPages)
 	action := importer.Next(now, target)
 	s.drivers.mu.Unlock()
@@ -156,22 +163,20 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, status *mac
 		s.options.Pull(action.Request, func(r *flotillav1.PullResponse) {
 			s.updateImporter(func(now time.Time) { importer.OnResponse(now, action.Request, r) })
 		})
+	case action.Chunk != nil:
+		chunk := action.Chunk
+		host.ProposeUrgent(g.id, chunk.TakeCommand(), func(res multiraft.Result) {
+			s.updateImporter(func(now time.Time) { importer.OnChunkApplied(now, chunk, tookEffect(res)) })
+		})
+		return s.driveImport(host, g, id, now)
 	case action.Entries != nil:
 		s.proposeImport(host, g, importer, action.Entries)
 	case action.ReplicaComparisonRound > 0:
-		g.recheckImport(importer, status, action.ReplicaComparisonRound)
-	case action.PageToCompare != nil || action.CheckDigest:
-		queue := &s.background
-		if action.CheckDigest {
-			queue = &s.digests
-		}
-		queue.run(func() {
-			difference, err := s.compareCopy(g, id, action.PageToCompare)
-			if difference != "" {
-				s.logger.Error("a moved shard differs from what its source handed off; both copies are kept", "group", g.id, "shard", id.Shard, "migration", id.Move, "differs", difference)
-			}
-			s.updateImporter(func(now time.Time) { importer.OnCompared(now, action.PageToCompare, difference, err) })
-		})
+		g.recheckImport(importer, &status, action.ReplicaComparisonRound)
+	case action.PageToCompare != nil:
+		s.background.run(func() { verifier{g, id, importer}.comparePage(action.PageToCompare) })
+	case action.CheckDigest:
+		s.startScan(verifier{g, id, importer}.checkDigest)
 	}
 	return action.Delay
 }
@@ -202,9 +207,8 @@ func (s *Server) proposeImport(host Host, g *group, importer *moves.Importer, en
 			if c.Kind == machine.MoveActivate {
 				g.step(leader.Activation{Shard: c.Shard, Stage: leader.ActivateDecided})
 			}
-			a, ok := res.Value.(*machine.Answer)
 			s.updateImporter(func(now time.Time) {
-				pause, activated := importer.OnApplied(now, res.Err == nil && ok && a.Refused == machine.CodeOK)
+				pause, activated := importer.OnApplied(now, tookEffect(res))
 				if activated {
 					s.recordMovedShard(pause)
 				}
@@ -216,15 +220,10 @@ func (s *Server) proposeImport(host Host, g *group, importer *moves.Importer, en
 	}
 }
 
-// compareCopy compares the stored copy with a page of the source's copy, or with the
-// expected digest if page is nil. It returns a description of the difference, or "".
-func (s *Server) compareCopy(g *group, id moves.ImportID, page *moves.Page) (difference string, err error) {
-	view, err := g.replica.View()
-	if err != nil {
-		return "", err
-	}
-	defer view.Close()
-	return moves.CompareCopy(s.ctx, view, g.machine.currentMoves().Moves, id, page)
+// tookEffect reports whether an entry was committed and not refused.
+func tookEffect(res multiraft.Result) bool {
+	a, ok := res.Value.(*machine.Answer)
+	return res.Err == nil && ok && a.Refused == machine.CodeOK
 }
 
 // Import makes a group take over a shard, or cancels the move if the order asks for that

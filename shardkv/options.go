@@ -46,7 +46,12 @@ type Options struct {
 	// Compare compares a range of keys among the replicas of a group, like multiraft.Host.CompareRange. Unlike
 	// the other functions, it blocks. If it is nil, moves trust the leader's replica.
 	Compare func(context.Context, raft.GroupID, statestore.KeyRange) (multiraft.Comparison, error)
-	// Go starts a task that may block, in place of a go statement. Only a Manual server with Compare needs it.
+	// AskVoters sends a request to each voter of the request's group, which has a replica on this node. It sets the field
+	// Replica for each. It calls done once, from any goroutine, with an element for each voter, which is nil if there was
+	// no response within about a second. If it is nil, moves use only Compare.
+	AskVoters func(q *flotillav1.PullRequest, done func([]*flotillav1.PullResponse))
+	// Go starts a task that may block or take long, in place of a go statement. Only a Manual server uses it, and needs it
+	// if it has Compare.
 	Go func(task func())
 	// Send lets the node's client carry out a request, on any node. It calls done once, from
 	// any goroutine. If Send is nil, transactions on several shards are refused.

@@ -28,6 +28,10 @@ func (r *Replica) NewPrefetcher() Prefetcher {
 	return Prefetcher{replica: r}
 }
 
+// NewPrefetcher returns a Prefetcher for the keys of the view's replica. It loads their latest values, so it helps only
+// if the view is recent.
+func (v *View) NewPrefetcher() Prefetcher { return v.replica.NewPrefetcher() }
+
 // Add names a key that will be read soon. The key is loaded no later than the next Flush. Add does not retain
 // the slice.
 func (p *Prefetcher) Add(key []byte) {

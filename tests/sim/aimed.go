@@ -27,6 +27,14 @@ func (s txnStep) String() string {
 	return [...]string{"prepare", "decide", "resolve", "ask", "forget"}[s-txnPrepare]
 }
 
+// moveEntry is the command kind of an entry of a move, in the same byte.
+type moveEntry byte
+
+const (
+	firstMoveEntry moveEntry = 5
+	lastMoveEntry  moveEntry = 21
+)
+
 // onEntryApplied counts the transaction steps in an entry that a leader applies, and may inject a
 // fault after each.
 func (w *world) onEntryApplied(n *node, key raft.ReplicaKey, e multiraft.Applied) {
@@ -34,6 +42,9 @@ func (w *world) onEntryApplied(n *node, key raft.ReplicaKey, e multiraft.Applied
 		return
 	}
 	for _, command := range e.Commands {
+		if kind := moveEntry(command[1]); w.onMoveEntry != nil && firstMoveEntry <= kind && kind <= lastMoveEntry {
+			w.onMoveEntry(n, key.Group, kind)
+		}
 		step := txnStep(command[1])
 		if step < txnPrepare || step > txnForget {
 			continue

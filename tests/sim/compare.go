@@ -109,6 +109,15 @@ func (w *world) comparedAll() bool {
 // snapshots make. It checks the property No False Alarm.
 func (w *world) foundDifference(g raft.GroupID, c multiraft.Comparison) {
 	for _, v := range c.Replicas {
+		isTampered := func(v multiraft.Verdict) bool {
+			return w.tampered[raft.ReplicaKey{Group: g, Replica: v.Member.Replica}]
+		}
+		if isTampered(v) && v.Finding == multiraft.Different {
+			w.outvoted[raft.ReplicaKey{Group: g, Replica: v.Member.Replica}] = true
+		}
+		if isTampered(v) || (v.Finding == multiraft.Disputed && slices.ContainsFunc(c.Replicas, isTampered)) {
+			continue
+		}
 		if (v.Finding == multiraft.Different || v.Finding == multiraft.Disputed) && !w.wrong.explains(g, v) {
 			w.fail("No False Alarm", "group %d at index %d: replica %d is %v: %s", g, c.Index, v.Member.Replica, v.Finding, differencesOf(c))
 		}

@@ -97,8 +97,9 @@ func TestEachStepOfAMove(t *testing.T) {
 	}
 }
 
-func (s *moveScenario) run(seed uint64) {
-	w := newWorld(Options{Seed: seed})
+// newWorld returns a cluster with two groups, and without faults.
+func (s *moveScenario) newWorld(o Options) *world {
+	w := newWorld(o)
 	p := &w.profile
 	p.nodes = 5
 	p.replicas = 3
@@ -113,6 +114,11 @@ func (s *moveScenario) run(seed uint64) {
 	w.clocks.jumpAhead = 0
 	p.opEvery = 5 * time.Millisecond
 	p.duration = 4 * time.Second
+	return w
+}
+
+func (s *moveScenario) run(seed uint64) {
+	w := s.newWorld(Options{Seed: seed})
 	s.w = w
 	w.afterEvent = s.poll
 	r := w.run()

@@ -166,7 +166,7 @@ func (n *node) start() {
 		Compare: func(ctx context.Context, id raft.GroupID, keys statestore.KeyRange) (multiraft.Comparison, error) {
 			return proc.host.CompareRange(ctx, id, keys)
 		},
-		Go:     func(f func()) { w.startTask(f, n.runUntilIdleFunc(proc)) },
+		Go:     n.startSlowTask,
 		Send:   n.request,
 		Owner:  n.control.ownerOf,
 		Logger: n.logger(),
@@ -174,6 +174,7 @@ func (n *node) start() {
 		Manual: true,
 		Limits: w.profile.shardLimits(),
 
+		AskVoters:  n.askVoters,
 		IsMoveHeld: n.control.isMoveHeld,
 	})
 	w.note("start", n.num, n.boot, uint64(n.id), nil)

@@ -57,6 +57,9 @@ type profile struct {
 	compareBytes int64
 	compareEvery time.Duration
 
+	// scanTime is the longest delay before the digest of a shard is computed, or a step of a move's comparison begins.
+	scanTime time.Duration
+
 	// drift is the largest error of a clock's rate, in thousandths.
 	drift int
 	// leases lets the leaders of data groups serve reads from their lease.
@@ -156,6 +159,7 @@ func drawProfile(rng *rand.Rand) profile {
 	}
 	p.compareBytes = int64(pick(1<<10, 4<<10, 64<<10))
 	p.compareEvery = ms(100, 300, 1000)
+	p.scanTime = ms(1, 10, 100)
 	return p
 }
 

@@ -73,7 +73,7 @@ func (c *stateChecker) compareState(n *node, key raft.ReplicaKey) {
 		c.w.fail("Assertion", "node %d: the state of group %d cannot be read: %v", n.num, key.Group, err)
 		return
 	}
-	if index == 0 {
+	if index == 0 || c.w.tampered[key] {
 		return
 	}
 	byIndex := c.digests[key.Group]

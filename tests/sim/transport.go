@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -291,6 +292,66 @@ func (n *node) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullRespons
 	})
 }
 
+// askVoters sends a request of a vote to each voter of a group that has a replica on this node.
+func (n *node) askVoters(q *flotillav1.PullRequest, done func([]*flotillav1.PullResponse)) {
+	// Use a new event, because the caller may be a callback of the host.
+	n.schedule(0, func() {
+		status, _ := n.host.Status(raft.GroupID(q.GetGroup()))
+		responses := make([]*flotillav1.PullResponse, len(status.Membership.Voters))
+		isOver := false
+		finish := func() {
+			if !isOver {
+				isOver = true
+				done(slices.Clone(responses))
+				n.runUntilIdle()
+			}
+		}
+		n.schedule(askTimeout/2, finish)
+		for i, member := range status.Membership.Voters {
+			request := proto.CloneOf(q)
+			request.Replica = uint64(member.Replica)
+			n.askVoter(n.w.find(member.Node), request, func(r *flotillav1.PullResponse) {
+				responses[i] = r
+				if !slices.Contains(responses, nil) {
+					finish()
+				}
+			})
+		}
+	})
+}
+
+// askVoter calls done with each copy of the voter's response that arrives. The voter may be nil.
+func (n *node) askVoter(voter *node, q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
+	if voter == nil {
+		return
+	}
+	proc := n.process
+	n.send(voter, func() {
+		if voter.host == nil {
+			return
+		}
+		voter.kv.PullDirectly(q, func(r *flotillav1.PullResponse) {
+			n.w.note("ballot", voter.num, q.GetShard(), q.GetIndex(), r.GetBallot().GetKind().String)
+			if n.w.onBallot != nil {
+				n.w.onBallot(voter, r.GetBallot())
+			}
+			if voter.up() {
+				voter.send(n, func() {
+					if n.process == proc {
+						done(r)
+					}
+				})
+			}
+		})
+	})
+}
+
+// startSlowTask starts a scan or a comparison of a moving shard, after a delay that stands for its duration.
+func (n *node) startSlowTask(task func()) {
+	w, proc := n.w, n.process
+	n.schedule(w.between(w.profile.scanTime/2, w.profile.scanTime), func() { w.startTask(task, n.runUntilIdleFunc(proc)) })
+}
+
 // anyMember returns some member of a group, according to this node's map.
 func (n *node) anyMember(id raft.GroupID) *node {
 	if n.control.shardMap == nil {
@@ -305,11 +366,16 @@ func (n *node) anyMember(id raft.GroupID) *node {
 
 // maybeCorrupt returns the response, sometimes with one bit flipped.
 func (w *world) maybeCorrupt(r *flotillav1.PullResponse) *flotillav1.PullResponse {
-	if len(r.GetItems()) == 0 || len(r.Items[0].Stored) == 0 || w.network.isCalm || w.rng.IntN(1000) >= w.profile.damagedChunkRate {
+	hasData := len(r.GetPacked()) > 0 || (len(r.GetItems()) > 0 && len(r.Items[0].Stored) > 0)
+	if !hasData || w.network.isCalm || w.rng.IntN(1000) >= w.profile.damagedChunkRate {
 		return r
 	}
 	r = proto.Clone(r).(*flotillav1.PullResponse)
-	r.Items[0].Stored = withFlippedBit(w.rng, r.Items[0].Stored)
+	if r.ByDigests {
+		r.Packed = withFlippedBit(w.rng, r.Packed)
+	} else {
+		r.Items[0].Stored = withFlippedBit(w.rng, r.Items[0].Stored)
+	}
 	return r
 }
 

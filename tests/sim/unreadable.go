@@ -17,6 +17,9 @@ type plantedDamage struct {
 	// damageBounds has both bounds of each range that was ever damaged.
 	damageBounds []string
 	wrong        *wrongRecord
+	// tampered has the replicas in which a test has changed the keys of a shard. They may differ from their groups.
+	// outvoted has those of them that a comparison has found to be different.
+	tampered, outvoted map[raft.ReplicaKey]bool
 	// unconfirmedByEnded is the sum of multiraft.Stats.UnconfirmedCopies over all processes that have ended.
 	unconfirmedByEnded uint64
 	// repairableAt is the last time at which no group was beyond repair.

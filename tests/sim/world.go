@@ -6,6 +6,7 @@ import (
 	"runtime/debug"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/assert"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -259,6 +260,10 @@ type world struct {
 	// onStep, if set, is called when a leader has applied a step of a
 	// transaction.
 	onStep func(*node, raft.GroupID, txnStep)
+	// onMoveEntry and onBallot, if set, are called when a leader has applied an entry of a move, and when a voter has
+	// answered in a vote.
+	onMoveEntry func(*node, raft.GroupID, moveEntry)
+	onBallot    func(*node, *flotillav1.Ballot)
 	// tasks lists the waiting tasks, which must be stopped when the simulation
 	// ends.
 	tasks       []*task

@@ -12,7 +12,7 @@ import (
 //
 // At the source it records a "touch" for each changed item (a key, an answer, a session or a span), so that the target
 // can copy the item again. It also tracks how the copy's digest has changed since the DigestScan began. At the target
-// it maintains the copy's digest and writes tombstones for deleted keys, until the move is verified.
+// it maintains the copy's digest until the move is verified, and writes tombstones if the move needs them.
 type changeTracker struct {
 	// index is the index of the entry that is being applied.
 	index raft.Index
@@ -30,6 +30,9 @@ func (t *changeTracker) beginEntry(index raft.Index) {
 // isTracked reports whether changes of the shard must be recorded.
 func (sh *Shard) isTracked() bool { return sh.State == ShardExporting || sh.Unverified }
 
+// needsTombstones reports whether deleted keys must be recorded, so that a comparison of pages does not take them for lost.
+func (r *ShardRecord) needsTombstones() bool { return r.Unverified && r.Verification == ByPages }
+
 // runningDigest returns the digest to update with each change of the shard, or nil if there is none.
 func (sh *Shard) runningDigest() *CopyDigest {
 	switch {
@@ -46,6 +49,7 @@ func (t *changeTracker) touch(b *statestore.Batch, sh *Shard, kind byte, name []
 	if sh.State != ShardExporting {
 		return
 	}
+	sh.export.noteChange()
 	t.ordinal++
 	b.SetJoined(append(appendSpace(nil, kindTouch, sh.ID, sh.Incarnation), TouchPosition(t.index, t.ordinal)...), []byte{kind}, name)
 }
@@ -76,17 +80,17 @@ func (t *changeTracker) noteKey(b *statestore.Batch, sh *Shard, storeKey, key []
 			return err
 		}
 		if ok {
-			d.Keys.sub(kindValue, key, old)
+			d.Keys.sub(sh.Verification, kindValue, key, old)
 		}
 		if record != nil {
-			d.Keys.add(kindValue, key, record...)
+			d.Keys.add(sh.Verification, kindValue, key, record...)
 		}
 	}
 	t.touch(b, sh, kindValue, key)
 	if sh.export != nil {
 		sh.export.writtenBytes += int64(bytesOf(nil, record))
 	}
-	if sh.Unverified && record == nil {
+	if sh.needsTombstones() && record == nil {
 		b.Set(append(appendSpace(nil, kindTombstone, sh.ID, sh.Incarnation), key...), nil)
 	}
 	t.markImportDirty(sh)
@@ -101,7 +105,7 @@ func (t *changeTracker) noteAnswer(b *statestore.Batch, sh *Shard, id SessionID,
 	}
 	name := answerName(id, seq)
 	if d := sh.runningDigest(); d != nil {
-		d.Answers.add(kindAnswer, name, content)
+		d.Answers.add(sh.Verification, kindAnswer, name, content)
 	}
 	t.touch(b, sh, kindAnswer, name)
 	t.markImportDirty(sh)
@@ -112,6 +116,8 @@ func (t *changeTracker) noteAnswer(b *statestore.Batch, sh *Shard, id SessionID,
 func (t *changeTracker) noteDropped(b *statestore.Batch, sh *Shard, id SessionID, answers []keptAnswer) error {
 	d := sh.runningDigest()
 	if d == nil {
+		// The scan of the export has not taken its view yet.
+		sh.export.noteChange()
 		return nil
 	}
 	for _, k := range answers {
@@ -119,7 +125,7 @@ func (t *changeTracker) noteDropped(b *statestore.Batch, sh *Shard, id SessionID
 		if err != nil {
 			return err
 		}
-		d.Answers.sub(kindAnswer, answerName(id, k.seq), content)
+		d.Answers.sub(sh.Verification, kindAnswer, answerName(id, k.seq), content)
 	}
 	t.markImportDirty(sh)
 	return nil
@@ -163,8 +169,8 @@ func (t *changeTracker) noteClearedKeys(b *statestore.Batch, sh *Shard, d *CopyD
 	var deletedKeys [][]byte
 	it := b.Iter(keyRange.lo, keyRange.hi)
 	for ok := it.First(); ok; ok = it.Next() {
-		d.Keys.sub(kindValue, it.Key()[spaceBytes:], it.Value())
-		if sh.Unverified {
+		d.Keys.sub(sh.Verification, kindValue, it.Key()[spaceBytes:], it.Value())
+		if sh.needsTombstones() {
 			deletedKeys = append(deletedKeys, bytes.Clone(it.Key()[spaceBytes:]))
 		}
 	}

@@ -166,7 +166,8 @@ func viewShard(r *statestore.Replica, shard shardmap.ShardID, read func(*statest
 // AddContent adds a record without its version.
 func (s *Sum) AddContent(name []byte, r Record) {
 	r.Version = 0
-	s.add(kindValue, name, r.appendHead(nil), r.Value)
+	s.addHash(digestOf(kindValue, name, r.appendHead(nil), r.Value))
+	s.Bytes += uint64(len(name) + recordHeadBytes + len(r.Value))
 }
 
 // contentsReader reads the live records of one copy for VisitContents.

@@ -8,17 +8,20 @@ import (
 // Sum is a sum of hashes modulo 2^128. Count is the number of hashed items, and Bytes is their total size.
 type Sum struct{ High, Low, Count, Bytes uint64 }
 
-func (s *Sum) add(kind byte, name []byte, stored ...[]byte) {
-	high, low := digestOf(kind, name, stored...)
+func (s *Sum) add(v Verification, kind byte, name []byte, stored ...[]byte) {
+	s.addHash(v.hash(kind, name, stored))
+	s.Bytes += bytesOf(name, stored)
+}
+
+func (s *Sum) addHash(high, low uint64) {
 	var carry uint64
 	s.Low, carry = bits.Add64(s.Low, low, 0)
 	s.High, _ = bits.Add64(s.High, high, carry)
 	s.Count++
-	s.Bytes += bytesOf(name, stored)
 }
 
-func (s *Sum) sub(kind byte, name []byte, stored ...[]byte) {
-	high, low := digestOf(kind, name, stored...)
+func (s *Sum) sub(v Verification, kind byte, name []byte, stored ...[]byte) {
+	high, low := v.hash(kind, name, stored)
 	var borrow uint64
 	s.Low, borrow = bits.Sub64(s.Low, low, 0)
 	s.High, _ = bits.Sub64(s.High, high, borrow)

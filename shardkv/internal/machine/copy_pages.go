@@ -136,21 +136,45 @@ func ScanCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, fr
 	return p, nil
 }
 
-func (p *CopyPage) scanKeys(r *copyReader, from []byte) error {
-	lo := appendSpace(nil, kindValue, r.shard, r.inc)
-	hi := successor(lo)
-	if len(from) > 0 {
-		lo = append(append(lo, from[1:]...), 0)
+// keyRangeAfter returns the stored range of a copy's keys that follow a position of ScanCopy.
+func keyRangeAfter(shard shardmap.ShardID, inc Incarnation, position []byte) (lo, hi []byte) {
+	lo = appendSpace(nil, kindValue, shard, inc)
+	hi = successor(lo)
+	if len(position) > 0 {
+		lo = append(append(lo, position[1:]...), 0)
 	}
-	it := r.view.NewIter(lo, hi)
+	return lo, hi
+}
+
+func (p *CopyPage) scanKeys(r *copyReader, from []byte) error {
+	it := r.view.NewIter(keyRangeAfter(r.shard, r.inc, from))
 	ok := it.First()
+	var memory arena
 	for ; ok && !p.isFull(); ok = it.Next() {
-		key := bytes.Clone(it.Key()[spaceBytes:])
-		p.add(MoveItem{Kind: kindValue, Name: key, Stored: bytes.Clone(it.Value())})
-		p.NextPosition = append([]byte{kindValue}, key...)
+		p.add(MoveItem{Kind: kindValue, Name: memory.clone(it.Key()[spaceBytes:]), Stored: memory.clone(it.Value())})
+	}
+	if n := len(p.Items); n > 0 {
+		p.NextPosition = append([]byte{kindValue}, p.Items[n-1].Name...)
 	}
 	p.Done = !ok
 	return it.Close()
+}
+
+// arena copies small slices into shared blocks, which saves an allocation for each.
+type arena struct{ free []byte }
+
+const arenaBlockBytes = 16 << 10
+
+func (a *arena) clone(b []byte) []byte {
+	if len(b) == 0 || len(b) > arenaBlockBytes/8 {
+		return bytes.Clone(b)
+	}
+	if len(b) > len(a.free) {
+		a.free = make([]byte, arenaBlockBytes)
+	}
+	clone := a.free[:len(b):len(b)]
+	a.free = a.free[copy(clone, b):]
+	return clone
 }
 
 // scanAnswers reads the answers that clients still wait for, session by session.
@@ -252,6 +276,9 @@ func (p *CopyPage) takeTouched(r *copyReader, touches []touchRecord, lastTouch m
 		if p.isFull() {
 			return len(touches) - n, nil
 		}
+		if n%touchesAhead == 0 {
+			r.prefetch(touches[n:min(n+touchesAhead, len(touches))])
+		}
 		p.ExaminedCount++
 		p.NextPosition = []byte(t.position)
 		if lastTouch[t.item] != n {
@@ -266,6 +293,22 @@ func (p *CopyPage) takeTouched(r *copyReader, touches []touchRecord, lastTouch m
 		}
 	}
 	return 0, nil
+}
+
+// touchesAhead is how many touched keys are loaded together. More would often be loaded in vain, because the page is full.
+const touchesAhead = 64
+
+// prefetch tells the store which keys currentState will read.
+func (r *copyReader) prefetch(touches []touchRecord) {
+	prefetcher := r.view.NewPrefetcher()
+	key := appendSpace(nil, kindValue, r.shard, r.inc)
+	for _, t := range touches {
+		if t.item[0] == kindValue {
+			key = append(key[:spaceBytes], t.item[1:]...)
+			prefetcher.Add(key)
+		}
+	}
+	prefetcher.Flush()
 }
 
 // currentState returns the current state of a touched item. It returns false if the target does not need the item.

@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"errors"
 	"fmt"
 	"sync/atomic"
 
@@ -18,6 +19,10 @@ type Export struct {
 	// cleared is true if all keys were cleared after the scan took its view, so that the scan's sum of keys is
 	// obsolete.
 	cleared bool
+	// MarkIndex is the index of the last BeginExport, first or repeated. It is 0 if the scan took its view after that entry,
+	// and may have seen later changes. The field mark is the export as it was at that entry.
+	MarkIndex raft.Index
+	mark      *Export
 	// HandOffTerm is the term in which HandOff was proposed. It is 0 if the replica was restored
 	// after HandOff.
 	HandOffTerm raft.Term
@@ -54,13 +59,44 @@ func (x *Export) Digest() (CopyDigest, bool) {
 	return d.plus(x.delta), true
 }
 
+// Scan returns the scan on which the digest rests, or nil if none could be created.
+func (x *Export) Scan() *DigestScan { return x.scan }
+
+// setMark keeps the digest as it is at the given entry. The scan need not have ended.
+func (x *Export) setMark(index raft.Index) {
+	x.mark = &Export{scan: x.scan, delta: x.delta, cleared: x.cleared}
+	x.MarkIndex = index
+}
+
+// noteChange must be called with each change of the copy.
+func (x *Export) noteChange() {
+	if x.scan == nil {
+		x.MarkIndex = 0
+	}
+}
+
+// DigestAt returns the digest that the copy had at an index, which must be that of the last mark or of HandOff. Replicas
+// with equal data return the same digest. It returns false for any other index, until a DigestScan has succeeded, and if
+// the copy changed between the mark and the start of that scan.
+func (x *ExportStatus) DigestAt(index raft.Index) (CopyDigest, bool) {
+	switch {
+	case x.Record.State == ShardHandedOff && index == x.Record.HandOffIndex:
+		return x.Export.Digest()
+	case index == x.Export.MarkIndex && index != 0:
+		return x.Export.mark.Digest()
+	}
+	return CopyDigest{}, false
+}
+
 // DigestScan computes the digest of a shard's copy from a view. It may run while entries are
 // applied.
 type DigestScan struct {
 	view   *statestore.View
 	Shard  shardmap.ShardID
-	inc    Incarnation
+	record ShardRecord
 	result atomic.Pointer[CopyDigest]
+	// ended is closed when Run returns.
+	ended chan struct{}
 	// stopped asks Run to stop early.
 	stopped atomic.Bool
 	// failed is true if the view could not be read, or if the result was discarded.
@@ -77,7 +113,9 @@ func (m *Machine) newScans() (scans []*DigestScan, err error) {
 		if err != nil {
 			return scans, err
 		}
-		sh.export.scan = &DigestScan{view: view, Shard: sh.ID, inc: sh.Incarnation}
+		sh.export.scan = &DigestScan{view: view, Shard: sh.ID, record: sh.ShardRecord, ended: make(chan struct{})}
+		// If the mark is still valid, the view has the copy as it was there.
+		sh.export.setMark(sh.export.MarkIndex)
 		scans = append(scans, sh.export.scan)
 	}
 	return scans, nil
@@ -104,17 +142,32 @@ func (sh *Shard) endScan() {
 // Stop makes Run return soon, without a result.
 func (s *DigestScan) Stop() { s.stopped.Store(true) }
 
-// Run computes the digest and closes the view.
-func (s *DigestScan) Run() error {
+// Ended returns a channel that is closed when Run has returned.
+func (s *DigestScan) Ended() <-chan struct{} { return s.ended }
+
+var errScanStopped = errors.New("the scan was stopped")
+
+// Run computes the digest and closes the view. It must be called once. It passes the size of each record to the function
+// onRead, which may sleep to slow the scan down, and may be nil.
+func (s *DigestScan) Run(onRead func(bytes int)) error {
+	defer close(s.ended)
 	defer s.view.Close()
-	d, err := DigestCopy(s.view, s.Shard, s.inc, s.stopped.Load)
-	if err != nil {
+	d, err := DigestCopy(s.view, s.Shard, &s.record, func(bytes int) error {
+		if s.stopped.Load() {
+			return errScanStopped
+		}
+		if onRead != nil {
+			onRead(bytes)
+		}
+		return nil
+	})
+	switch {
+	case s.stopped.Load():
+	case err != nil:
 		s.failed.Store(true)
 		return fmt.Errorf("shard %d: %w", s.Shard, err)
+	default:
+		s.result.Store(&d)
 	}
-	if s.stopped.Load() {
-		return nil
-	}
-	s.result.Store(&d)
 	return nil
 }

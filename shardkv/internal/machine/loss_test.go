@@ -142,7 +142,7 @@ func TestADigestScanWaitsForTheRepair(t *testing.T) {
 	r.applyOne(t, epoch, plain(0, put("key", "value")))
 	unreadable := r.makeUnreadable(t, []byte("key"))
 	var scanErrs []error
-	r.runScan = func(s *DigestScan) { scanErrs = append(scanErrs, s.Run()) }
+	r.runScan = func(s *DigestScan) { scanErrs = append(scanErrs, s.Run(nil)) }
 	r.applyOne(t, epoch, &MoveEntry{Kind: MoveBeginExport, Shard: 0, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup})
 	for range 10 {
 		r.applyOne(t, epoch, plain(0, put("other", "value")))

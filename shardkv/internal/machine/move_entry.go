@@ -1,6 +1,8 @@
 package machine
 
 import (
+	"slices"
+
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -64,6 +66,8 @@ type MoveEntry struct {
 	// recreated empty.
 	Done  bool
 	Items []MoveItem
+	// Verification is set for MoveChunk. Only that of the first chunk counts.
+	Verification Verification
 
 	// Time, Writes, Digest and Ended are set for MoveActivate. They describe the shard at the hand-off; see
 	// ShardRecord.
@@ -79,6 +83,12 @@ type MoveEntry struct {
 	// Decisions is set for MoveActivate. It has the transaction decisions of the shard, and needs level 2.
 	Decisions []*Decision
 }
+
+// The flags in the encoding of MoveChunk and MoveChanges.
+const (
+	pageIsLast    = 1
+	pageByDigests = 2
+)
 
 func (*MoveEntry) isCommand() {}
 
@@ -101,7 +111,7 @@ func (c *MoveEntry) encode(e *encoder) {
 		e.bytes(c.From)
 		e.bytes(c.To)
 		e.bytes(c.ChangesStart)
-		e.bool(c.Done)
+		e.byte(bitIf(c.Done, pageIsLast) | bitIf(c.Verification == ByDigests, pageByDigests))
 		e.uint(uint64(len(c.Items)))
 		for i := range c.Items {
 			c.Items[i].encode(e)
@@ -138,8 +148,14 @@ func decodeMove(d *decoder, kind MoveKind) *MoveEntry {
 		c.From = d.bytes()
 		c.To = d.bytes()
 		c.ChangesStart = d.bytes()
-		c.Done = d.bool()
-		for range d.count() {
+		flags := d.byte()
+		c.Done = flags&pageIsLast != 0
+		if flags&pageByDigests != 0 {
+			c.Verification = ByDigests
+		}
+		count := d.count()
+		c.Items = slices.Grow(c.Items, min(count, len(d.b)/itemBytesMin))
+		for range count {
 			c.Items = append(c.Items, decodeItem(d))
 		}
 	case MoveActivate:

@@ -31,6 +31,7 @@ func (m *Machine) beginImport(b *statestore.Batch, c *MoveEntry, sh *Shard) *Ans
 	sh.Migration = c.ID
 	sh.Peer = c.Peer
 	sh.Incarnation = m.state.lastIncarnation
+	sh.Verification = ByPages
 	sh.sessions = newSessions(new(tally))
 	sh.importState = &Import{Generation: c.Generation, Attempt: c.Attempt}
 	m.save(sh)
@@ -59,6 +60,21 @@ func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answ
 	if importState.Refused || importState.HasAllChunks != (c.Kind == MoveChanges) || !bytes.Equal(*position, c.From) {
 		return refuseInvalid("shard %d stands elsewhere", sh.ID), nil
 	}
+	if c.Verification == ByDigests && m.state.Level < protocol.Level6 {
+		return refuseInvalid("the page of shard %d needs feature level %d", sh.ID, protocol.Level6), nil
+	}
+	isFirstChunk := c.Kind == MoveChunk && len(c.From) == 0
+	if isFirstChunk && c.Verification != sh.Verification {
+		sh.Verification = c.Verification
+		m.save(sh)
+	}
+	switch {
+	case c.Kind == MoveChanges:
+		prefetchItems(m.replica, sh, c.Items)
+	case !isFirstChunk || !c.Done:
+		// A copy that fits into one chunk is too small for files of its own.
+		b.Bulk()
+	}
 	for i := range c.Items {
 		if err := m.importItem(b, sh, &c.Items[i]); err != nil {
 			return nil, err
@@ -66,7 +82,7 @@ func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answ
 	}
 	*position = bytes.Clone(c.To)
 	if c.Kind == MoveChunk {
-		if len(c.From) == 0 {
+		if isFirstChunk {
 			importState.ChangesPosition = bytes.Clone(c.ChangesStart)
 		}
 		importState.HasAllChunks = c.Done
@@ -98,7 +114,8 @@ func (m *Machine) importItem(b *statestore.Batch, sh *Shard, item *MoveItem) err
 }
 
 func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []byte) error {
-	storeKey := valueKey(sh.ID, sh.Incarnation, key)
+	m.scratch.key = AppendValueKey(m.scratch.key[:0], sh.ID, sh.Incarnation, key)
+	storeKey := m.scratch.key
 	if sh.importState.HasAllChunks {
 		// Only a page of changes can overwrite a key. The initial scan delivers each key once.
 		old, ok, err := b.Get(storeKey)
@@ -106,7 +123,7 @@ func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []by
 			return err
 		}
 		if ok {
-			sh.importState.Digest.Keys.sub(kindValue, key, old)
+			sh.importState.Digest.Keys.sub(sh.Verification, kindValue, key, old)
 		}
 	}
 	if stored == nil {
@@ -125,7 +142,7 @@ func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []by
 		sh.HasHadPages = true
 		m.save(sh)
 	}
-	sh.importState.Digest.Keys.add(kindValue, key, stored)
+	sh.importState.Digest.Keys.add(sh.Verification, kindValue, key, stored)
 	b.Set(storeKey, stored)
 	if expires := m.indexExpiry(b, sh, key, &r); expires != 0 {
 		sh.nextExpiry = min(sh.nextExpiry, expires)
@@ -162,7 +179,7 @@ func (m *Machine) importAnswer(b *statestore.Batch, sh *Shard, name, content []b
 	e.uint(seq)
 	e.b = append(e.b, content...)
 	sh.sessions.add(s, keptAnswer{seq: seq, size: len(e.b), slot: location.slot})
-	sh.importState.Digest.Answers.add(kindAnswer, name, content)
+	sh.importState.Digest.Answers.add(sh.Verification, kindAnswer, name, content)
 	b.Set(location.append(nil), e.b)
 	return nil
 }
@@ -183,7 +200,7 @@ func (m *Machine) dropAnswer(b *statestore.Batch, sh *Shard, id SessionID, answe
 	if err != nil {
 		return err
 	}
-	sh.importState.Digest.Answers.sub(kindAnswer, answerName(id, answer.seq), content)
+	sh.importState.Digest.Answers.sub(sh.Verification, kindAnswer, answerName(id, answer.seq), content)
 	b.Delete(storeKey)
 	return nil
 }
@@ -229,7 +246,7 @@ func (m *Machine) clearImported(b *statestore.Batch, sh *Shard, s Span) error {
 	for _, keyRange := range v.rangesToClear(s, sh.HasHadPages) {
 		it := b.Iter(keyRange.lo, keyRange.hi)
 		for ok := it.First(); ok; ok = it.Next() {
-			sh.importState.Digest.Keys.sub(kindValue, it.Key()[spaceBytes:], it.Value())
+			sh.importState.Digest.Keys.sub(sh.Verification, kindValue, it.Key()[spaceBytes:], it.Value())
 		}
 		if err := it.Close(); err != nil {
 			return err
@@ -314,12 +331,14 @@ func (m *Machine) applyVerification(b *statestore.Batch, c *MoveEntry, sh *Shard
 		if sh.importState.Unequal && m.state.Level < protocol.Level5 {
 			return refuseInvalid("shard %d is stored otherwise than it was handed off", sh.ID)
 		}
+		if sh.Verification == ByPages {
+			b.DeleteRange(spaceOf(kindTombstone, sh))
+		}
 		sh.Unverified = false
 		sh.importState.Verified = true
 		if c.PauseMicros != 0 {
 			sh.PauseMicros = c.PauseMicros
 		}
-		b.DeleteRange(spaceOf(kindTombstone, sh))
 		m.save(sh)
 		m.saveImport(sh)
 	default:

@@ -61,6 +61,40 @@ func (i *MoveItem) encode(e *encoder) {
 	}
 }
 
+// itemBytesMin is the size of an encoded item without a name and without stored bytes.
+const itemBytesMin = 3
+
+// PackItems encodes items one after the other, so that two results can be concatenated.
+func PackItems(items []MoveItem) []byte {
+	size := 0
+	for i := range items {
+		size += items[i].size()
+	}
+	e := encoder{b: make([]byte, 0, size)}
+	for i := range items {
+		items[i].encode(&e)
+	}
+	return e.b
+}
+
+// UnpackItems is the reverse of PackItems. The items share the memory of packed. It returns false if packed is malformed.
+func UnpackItems(packed []byte) (items []MoveItem, ok bool) {
+	count := 0
+	d := decoder{b: packed}
+	for ; len(d.b) > 0; count++ {
+		decodeItem(&d)
+	}
+	if d.err != nil {
+		return nil, false
+	}
+	items = make([]MoveItem, count)
+	d = decoder{b: packed}
+	for i := range items {
+		items[i] = decodeItem(&d)
+	}
+	return items, true
+}
+
 func decodeItem(d *decoder) MoveItem {
 	i := MoveItem{Kind: d.byte(), Name: d.bytes()}
 	if d.bool() {

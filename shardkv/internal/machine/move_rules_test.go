@@ -184,7 +184,7 @@ func TestACopyThatCannotBeReadIsAddedUpAgain(t *testing.T) {
 			s.failed.Store(true)
 			return
 		}
-		if err := s.Run(); err != nil {
+		if err := s.Run(nil); err != nil {
 			t.Error(err)
 		}
 	}
@@ -195,7 +195,7 @@ func TestACopyThatCannotBeReadIsAddedUpAgain(t *testing.T) {
 	r.applyOne(t, epoch, plain(0, put("k", "x")))
 	got, hasDigest := r.machine.shards[0].export.Digest()
 	r.view(t, func(view *statestore.View) error {
-		want, err := DigestCopy(view, 0, r.machine.shards[0].Incarnation, func() bool { return false })
+		want, err := DigestCopy(view, 0, &r.machine.shards[0].ShardRecord, func(int) error { return nil })
 		if !hasDigest || got != want || scanCount != 2 {
 			t.Errorf("after %d scans (want 2), hasDigest is %v and the digest is %+v, want %+v", scanCount, hasDigest, got, want)
 		}

@@ -79,6 +79,9 @@ func (x *migration) copyPage(t fataler, bytesMax int) (done bool) {
 		c.To = p.NextPosition
 		c.Done = p.Done && kind == MoveChunk
 		c.Items = p.Items
+		if kind == MoveChunk {
+			c.Verification = source.Verification
+		}
 		c.ChangesStart = TouchPosition(source.ExportIndex, 0)
 	}
 	digestBefore := importState.Digest
@@ -326,6 +329,16 @@ func (r *rig) expireAll(t fataler, stamp int64) {
 	})
 }
 
+// digestOfCopy reads the rig's copy of the moved shard.
+func (r *rig) digestOfCopy(t fataler) (d CopyDigest) {
+	t.Helper()
+	r.view(t, func(view *statestore.View) (err error) {
+		d, err = DigestCopy(view, movedShard, &r.machine.shards[movedShard].ShardRecord, func(int) error { return nil })
+		return err
+	})
+	return d
+}
+
 // finish completes a move whose target already serves the shard, and checks that the move leaves nothing behind.
 func (x *migration) finish(t fataler) {
 	t.Helper()
@@ -333,8 +346,15 @@ func (x *migration) finish(t fataler) {
 	storedDigest, err := Digest(x.target.replica, movedShard)
 	d := sh.importState.Digest
 	total := d.Keys.plus(d.Answers)
+	if sh.Verification == ByDigests {
+		// Digest has another hash.
+		total.High, total.Low = storedDigest.High, storedDigest.Low
+	}
 	if err != nil || storedDigest != (ShardDigest{High: total.High, Low: total.Low, Keys: d.Keys.Count, Answers: d.Answers.Count, Writes: sh.Writes}) {
 		t.Fatalf("the target stores %+v (%v), but its running digest is %+v with %d writes", storedDigest, err, d, sh.Writes)
+	}
+	if stored := x.target.digestOfCopy(t); stored != d {
+		t.Fatalf("the target stores %v, but its running digest is %v", stored, d)
 	}
 	x.mustApplyStep(x.target, t, MoveVerified, nil)
 	x.mustApplyStep(x.source, t, MoveDeleteCopy, nil)

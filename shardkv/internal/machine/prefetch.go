@@ -49,3 +49,19 @@ func (m *Machine) prefetchPart(prefetcher *statestore.Prefetcher, part *TxnPart)
 		}
 	}
 }
+
+// prefetchItems tells the store which keys a page of changes will overwrite. The target of a move must read each old
+// record, to take it out of the digest.
+func prefetchItems(replica *statestore.Replica, sh *Shard, items []MoveItem) {
+	if !replica.WaitsForDisk() {
+		return
+	}
+	prefetcher := replica.NewPrefetcher()
+	var keyBuf [512]byte // Few keys are longer.
+	for i := range items {
+		if items[i].Kind == kindValue {
+			prefetcher.Add(AppendValueKey(keyBuf[:0], sh.ID, sh.Incarnation, items[i].Name))
+		}
+	}
+	prefetcher.Flush()
+}

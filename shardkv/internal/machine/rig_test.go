@@ -100,7 +100,7 @@ func (r *rig) handleUpdate(t fataler, update Update) {
 	for _, s := range update.Scans {
 		if r.runScan != nil {
 			r.runScan(s)
-		} else if err := s.Run(); err != nil {
+		} else if err := s.Run(nil); err != nil {
 			t.Fatalf("scan: %v", err)
 		}
 	}

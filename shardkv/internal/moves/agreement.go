@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -26,6 +27,52 @@ type Agreement struct {
 	// mu guards the fields below.
 	mu          sync.Mutex
 	unconfirmed []statestore.KeyRange
+	// votedScan is the scan whose digest a vote has confirmed, or nil. A later scan may have read other records.
+	votedScan *machine.DigestScan
+	// votedIndex is the entry of the last vote.
+	votedIndex raft.Index
+	// needsComparison is true once a vote has shown that digests cannot decide.
+	needsComparison bool
+}
+
+// NoteVote records the result of a vote at an index, on the digest that rests on the given scan.
+func (a *Agreement) NoteVote(index raft.Index, scan *machine.DigestScan, result VoteResult) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.votedIndex = index
+	switch result {
+	case VoteConfirms:
+		a.votedScan = scan
+	case VoteNeedsComparison:
+		a.needsComparison = true
+	}
+}
+
+// NeedsMark reports whether the next vote on an exporting shard needs a new entry. An entry serves only once, because a
+// replica that has restarted since cannot vote on it.
+func (a *Agreement) NeedsMark(export *machine.Export) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return export.MarkIndex <= a.votedIndex
+}
+
+// IsConfirmedByVote reports whether a vote has confirmed the export's digest.
+func (a *Agreement) IsConfirmedByVote(export *machine.Export) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.votedScan != nil && a.votedScan == export.Scan()
+}
+
+// FollowsDifference reports whether the target has found a difference. Then either no group serves the shard, or clients may
+// be reading a wrong record.
+func (a *Agreement) FollowsDifference() bool { return a.id.round > 0 }
+
+// NeedsComparison reports whether only the stored records can confirm the copy. That is so after the target or a vote has
+// found a difference, because a running digest does not show what has happened to a record since it was read.
+func (a *Agreement) NeedsComparison() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.FollowsDifference() || a.needsComparison
 }
 
 // NextRange returns the next range to compare. It returns false if the whole copy is confirmed.

@@ -163,9 +163,9 @@ func TestChangesNeverWaitButCountAgainstTheRate(t *testing.T) {
 		c.fetch(2, machine.Import{})
 		for page := 1; page <= 10; page++ {
 			c.fetchChanges(t)
-			want := time.Second
+			want := time.Second - rateBurst
 			if level >= protocol.Level6 {
-				want = min(time.Duration(1+page)*time.Second, copyrate.DebtMax)
+				want = min(time.Duration(1+page)*time.Second-rateBurst, copyrate.DebtMax)
 			}
 			if got := c.fetch(2, machine.Import{}); got != want {
 				t.Fatalf("level %d: after %d pages of changes, another copy waits %v, want %v", level, page, got, want)

@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/copyrate"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
 
 // attemptsMax is how many copies may fail the digest check before the target refuses the shard.
@@ -41,9 +42,10 @@ const (
 
 	// In the remaining phases the target already serves the shard.
 
-	// comparingPages compares the stored copy with the source's, page by page.
+	// comparingPages compares the stored copy with the source's, page by page. A move that is verified by digests
+	// does that only to name what differs.
 	comparingPages
-	// comparingDigest checks the digest of the stored copy, after all pages have matched.
+	// comparingDigest checks the digest of the stored copy.
 	comparingDigest
 	// comparisonDone means that nothing is left to compare.
 	comparisonDone
@@ -66,8 +68,13 @@ type Importer struct {
 	phase phase
 	// page is a page from the source that has not been proposed or compared yet.
 	page *Page
-	// inFlight counts the requests, comparisons and proposals in flight.
+	// inFlight counts the requests, comparisons and proposals in flight, apart from the chunks in the window.
 	inFlight int
+	window   window
+	// isByDigests is true if the move is known to have machine.ByDigests.
+	isByDigests bool
+	// askedAt is when the last page of the copy was requested.
+	askedAt time.Time
 	// hasFailedEntry is true if one of the most recently proposed entries had no effect.
 	hasFailedEntry bool
 
@@ -130,6 +137,8 @@ type Action struct {
 	Request *flotillav1.PullRequest
 	// Entries are to be proposed in the target's log, in order.
 	Entries []*machine.MoveEntry
+	// Chunk is to be proposed in the target's log. The caller must call Next again without waiting for the result.
+	Chunk *Chunk
 	// PageToCompare is a page to compare with the stored copy.
 	PageToCompare *Page
 	// CheckDigest asks to check the digest of the stored copy.
@@ -163,6 +172,9 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 		v.inFlight = 1
 		return Action{RaiseToLevel: v.sourceLevel}
 	}
+	if v.window.chunks > 0 {
+		return v.nextInWindow(now, target)
+	}
 	if target.Record.State != machine.ShardImporting {
 		return v.nextWhileServing(now, target)
 	}
@@ -184,6 +196,9 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 	if page := v.page; page != nil {
 		v.page = nil
 		if entries := page.entries(target.ImportStatus); entries != nil {
+			if page.isChunk() {
+				return v.proposeChunk(page, entries[0])
+			}
 			if c := entries[len(entries)-1]; c.Kind == machine.MoveActivate {
 				v.handOff.isActivating = true
 				c.PauseMicros = v.timeSinceHandOff(now).Microseconds()
@@ -210,11 +225,12 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 	return v.ask(target, flotillav1.PullRequest_WANT_TOUCHED, progress.ChangesPosition)
 }
 
-// nextWhileServing compares the served copy with the source's. Then it asks the source to delete its copy.
+// nextWhileServing verifies the served copy. Then it asks the source to delete its copy.
 func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 	if !v.phase.isServed() {
 		v.resetFailures()
-		v.phase = comparingPages
+		v.isByDigests = target.Record.Verification == machine.ByDigests
+		v.beginVerification()
 		v.comparison.position = target.Import.ComparePosition
 		v.page = nil
 		v.cancelRefused = false
@@ -231,16 +247,19 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 	case target.Import.Unequal:
 		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and both copies are kept")
 		return Action{}
+	case v.phase == differing && v.mismatch.rechecks == rechecksMax && v.isByDigests && !v.mismatch.hasSearched:
+		v.beginSearch()
+		return v.nextWhileServing(now, target)
 	case v.phase == differing && (target.Level < protocol.Level5 || v.mismatch.rechecks == rechecksMax):
 		return v.propose(target.NewEntry(machine.MoveDiffers))
 	case v.phase == differing || v.phase == rechecking:
 		return v.recheck()
-	case target.Import.Verified:
+	case target.Import.Verified && !v.isSearching():
 		return v.askToDelete(target)
 	case page != nil:
 		v.inFlight = 1
 		return Action{PageToCompare: page}
-	case v.comparison.pages >= cmp.Or(v.comparison.pagesMax, comparedPagesDefault):
+	case !v.isByDigests && v.comparison.pages >= cmp.Or(v.comparison.pagesMax, comparedPagesDefault):
 		v.comparison.pages = 0
 		c := target.NewEntry(machine.MoveCompared)
 		c.To = v.comparison.position
@@ -249,6 +268,8 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 		return v.waitWhileHeld(now, target)
 	case v.phase == comparingPages:
 		return v.askForCopy(now, target, v.comparison.position)
+	case v.phase == comparingDigest && v.isByDigests && v.mustWait(target):
+		return v.waitWhileHeld(now, target)
 	case v.phase == comparingDigest:
 		v.inFlight = 1
 		return Action{CheckDigest: true}
@@ -256,6 +277,15 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 	c := target.NewEntry(machine.MoveVerified)
 	c.PauseMicros = v.handOff.pause.Microseconds()
 	return v.propose(c)
+}
+
+// beginVerification begins or resumes the check of the served copy.
+func (v *Importer) beginVerification() {
+	v.phase = comparingPages
+	if v.isByDigests {
+		v.phase = comparingDigest
+		v.comparison.bytes = 0
+	}
 }
 
 func (v *Importer) propose(entries ...*machine.MoveEntry) Action {
@@ -276,6 +306,7 @@ func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Act
 	if next := v.pace().NextAt(); now.Before(next) {
 		return Action{Delay: next.Sub(now)}
 	}
+	v.askedAt = now
 	return v.ask(target, flotillav1.PullRequest_WANT_SCAN, position)
 }
 
@@ -313,8 +344,10 @@ func (v *Importer) onPageResponse(now time.Time, q *flotillav1.PullRequest, r *f
 	ok := r.GetCode() == flotillav1.Code_OK
 	isServed := v.phase.isServed()
 	isUnfrozen := ok && !r.GetFrozen()
+	// Every replica must be able to apply what is committed.
+	items, isWellFormed := wireform.DecodeItems(r)
 	switch {
-	case ok && !isWellFormed(r):
+	case ok && !isWellFormed:
 		v.tryLater(now, "an undamaged page from group %d", q.GetGroup())
 	case isServed && v.sourceLost && (r.GetEnded() || isUnfrozen):
 		// The source has lost the copy that it handed off, so there is nothing to compare with.
@@ -327,7 +360,7 @@ func (v *Importer) onPageResponse(now time.Time, q *flotillav1.PullRequest, r *f
 	case isServed && !r.GetFrozen():
 		v.tryLater(now, "the leader of group %d to apply the hand-off", q.GetGroup())
 	default:
-		v.keepPage(now, q, r)
+		v.keepPage(now, q, r, items)
 	}
 }
 
@@ -335,9 +368,12 @@ func (v *Importer) noteRefusal(now time.Time, q *flotillav1.PullRequest, r *flot
 	v.tryLater(now, "group %d: %s", q.GetGroup(), cmp.Or(r.GetMessage(), r.GetCode().String()))
 }
 
-func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse, items []machine.MoveItem) {
 	v.resetFailures()
-	v.page = &Page{startPosition: q.GetFrom(), requestKind: q.GetWant(), PullResponse: r}
+	v.page = &Page{startPosition: q.GetFrom(), requestKind: q.GetWant(), items: items, PullResponse: r}
+	if !v.phase.isServed() {
+		v.isByDigests = r.GetByDigests()
+	}
 	v.sourceLevel = r.GetLevel()
 	v.report.totalBytes = r.GetTotal()
 	if r.GetHanded() != nil {
@@ -348,7 +384,8 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 	}
 	switch {
 	case q.GetWant() == flotillav1.PullRequest_WANT_SCAN:
-		v.pace().CountData(now, PageBytes(r))
+		// The time of the request counts towards the pause after it. Otherwise the rate would never be reached.
+		v.pace().CountData(v.askedAt, PageBytes(r))
 		if !v.phase.isServed() {
 			v.phase = copying
 		}
@@ -363,27 +400,44 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 	}
 }
 
-// OnCompared handles the result of Action.PageToCompare, or of Action.CheckDigest if page is nil. mismatch names the first
-// difference, or is "". If err is not nil, the comparison is retried.
-func (v *Importer) OnCompared(now time.Time, page *Page, mismatch string, err error) {
+// OnCompared handles the result of Action.PageToCompare, or of Action.CheckDigest if page is nil. If err is not nil, the
+// comparison is retried. It returns what the log should name as different, or "".
+func (v *Importer) OnCompared(now time.Time, page *Page, difference machine.Difference, err error) (differs string) {
 	v.inFlight = 0
 	if err != nil {
+		if page == nil && v.isByDigests {
+			v.comparison.bytes = 0
+		}
 		v.tryLater(now, "%v", err)
-		return
+		return ""
 	}
 	v.resetFailures()
 	switch {
-	case mismatch != "":
+	case difference.What != "" && !difference.MayBeDeleted:
 		v.phase = differing
+		return difference.What
 	case page == nil:
 		v.phase = comparisonDone
+		return ""
+	}
+	v.mismatch.firstMissing = cmp.Or(v.mismatch.firstMissing, difference.What)
+	v.comparison.position = page.GetTo()
+	v.comparison.bytes += uint64(PageBytes(page.PullResponse))
+	v.comparison.pages++
+	switch {
+	case !page.GetDone():
+	case v.isByDigests:
+		return v.endSearch()
 	default:
-		v.comparison.position = page.GetTo()
-		v.comparison.bytes += uint64(PageBytes(page.PullResponse))
-		v.comparison.pages++
-		if page.GetDone() {
-			v.phase = comparingDigest
-		}
+		v.phase = comparingDigest
+	}
+	return ""
+}
+
+// OnDigestRead notes the progress of Action.CheckDigest.
+func (v *Importer) OnDigestRead(bytes int) {
+	if v.isByDigests {
+		v.comparison.bytes += uint64(bytes)
 	}
 }
 

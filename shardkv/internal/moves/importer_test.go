@@ -48,7 +48,7 @@ func TestTheReadBackGoesOnWhereItWas(t *testing.T) {
 		}
 		cursor = []byte{'k', byte(page)}
 		importer.OnResponse(now, action.Request, &flotillav1.PullResponse{Frozen: true, To: cursor, Checksum: wireform.ItemsChecksum(nil)})
-		importer.OnCompared(now, importer.Next(now, target).PageToCompare, "", nil)
+		importer.OnCompared(now, importer.Next(now, target).PageToCompare, machine.Difference{}, nil)
 	}
 	action := importer.Next(now, target)
 	if len(action.Entries) != 1 || action.Entries[0].Kind != machine.MoveCompared || !bytes.Equal(action.Entries[0].To, cursor) {
@@ -113,7 +113,7 @@ func TestAMalformedPageIsNotCommitted(t *testing.T) {
 		action := importer.Next(now, target)
 		importer.OnResponse(now, action.Request, page)
 		action = importer.Next(now.Add(time.Minute), target)
-		if action.Entries != nil {
+		if action.Chunk != nil {
 			t.Errorf("%s: the malformed page was proposed", name)
 		}
 	}
@@ -121,7 +121,7 @@ func TestAMalformedPageIsNotCommitted(t *testing.T) {
 
 // TestCopiesAreThrottled checks that a shard is copied at the limit, and not much slower.
 func TestCopiesAreThrottled(t *testing.T) {
-	items := []*flotillav1.MoveItem{{Kind: 'k', Name: []byte("k"), Stored: make([]byte, 1<<20)}}
+	items := []*flotillav1.MoveItem{{Kind: 'k', Name: []byte("k"), There: true, Stored: make([]byte, 1<<20)}}
 	const copyBytesPerSecond = 64 << 20
 	importers := NewImporters()
 	importers.SetRate(copyBytesPerSecond)
@@ -134,10 +134,11 @@ func TestCopiesAreThrottled(t *testing.T) {
 		case action.Request != nil:
 			copiedBytes += len(items[0].Stored)
 			position := fmt.Appendf(nil, "%09d", copiedBytes)
+			now = now.Add(10 * time.Millisecond) // The request takes most of the time that the rate allows.
 			importer.OnResponse(now, action.Request, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), To: position})
-		case action.Entries != nil:
-			target.Import.ChunkPosition = action.Entries[0].To
-			importer.OnApplied(now, true /* ok */)
+		case action.Chunk != nil:
+			target.Import.ChunkPosition = action.Chunk.entry.To
+			importer.OnChunkApplied(now, action.Chunk, true /* ok */)
 		default:
 			if action.Delay <= 0 {
 				t.Fatal("the importer has no action and no time to wait")

@@ -20,6 +20,8 @@ type ImportID struct {
 type Importers struct {
 	byID map[ImportID]*Importer
 	pace copyrate.Limiter
+	// windowBytes is the size of all chunks that are proposed and not applied yet.
+	windowBytes int
 }
 
 // NewImporters returns an empty set of importers.
@@ -34,6 +36,7 @@ func (m *Importers) Importer(id ImportID, comparedPages int) *Importer {
 	if v == nil {
 		v = &Importer{rate: &m.pace}
 		v.comparison.pagesMax = comparedPages
+		v.window.nodeBytes = &m.windowBytes
 		m.byID[id] = v
 	}
 	return v

@@ -28,6 +28,31 @@ type mismatchState struct {
 	failedComparisons int
 	// isForced is true if an operator wants the old copies deleted in any case.
 	isForced bool
+	// hasSearched is true once the search for the item that differs has begun.
+	hasSearched bool
+	// firstMissing is the first key that this search has found to be either lost or deleted, or "".
+	firstMissing string
+}
+
+// beginSearch fetches the source's copy again, after the digests have shown a difference that no repair has removed.
+// The pages only serve to name an item in the log. They cannot acquit the copy, because a client may have overwritten what
+// was wrong.
+func (v *Importer) beginSearch() {
+	v.mismatch.hasSearched = true
+	v.phase = comparingPages
+	v.comparison.position = nil
+	v.comparison.bytes = 0
+}
+
+func (v *Importer) isSearching() bool { return v.isByDigests && v.phase == comparingPages }
+
+// endSearch ends a search that has found no certain difference, and returns what the log can say instead.
+func (v *Importer) endSearch() string {
+	v.phase = differing
+	if key := v.mismatch.firstMissing; key != "" {
+		return key + " is the first key that is missing, but a client may have deleted it"
+	}
+	return "a record that a client has overwritten since"
 }
 
 // askToDelete asks the source to delete its copy. The request carries the digest of the activated copy, if known, so
@@ -85,7 +110,7 @@ func (v *Importer) OnReplicasCompared(now time.Time, isComplete bool, waitingFor
 	}
 	v.resetFailures()
 	if isComplete {
-		v.phase = comparingPages
+		v.beginVerification()
 	}
 }
 

@@ -1,6 +1,13 @@
 package moves
 
-import "github.com/flotilla-kv/flotilla/internal/base/copyrate"
+import (
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/copyrate"
+)
+
+// rateBurst makes up for timers that fire late. At a high rate a page is due every few milliseconds.
+const rateBurst = 10 * time.Millisecond
 
 // pace returns the limiter for the pages of this import. An importer that belongs to no Importers has no limit.
 func (v *Importer) pace() *copyrate.Limiter {
@@ -13,6 +20,6 @@ func (v *Importer) pace() *copyrate.Limiter {
 // SetRate limits the total copy rate of all imports, including running ones. 0 means no limit.
 func (m *Importers) SetRate(bytesPerSecond int64) {
 	if bytesPerSecond != m.pace.BytesPerSecond {
-		m.pace = copyrate.Limiter{BytesPerSecond: bytesPerSecond}
+		m.pace = copyrate.Limiter{BytesPerSecond: bytesPerSecond, Burst: rateBurst}
 	}
 }

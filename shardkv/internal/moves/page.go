@@ -2,9 +2,7 @@ package moves
 
 import (
 	"bytes"
-	"context"
 	"errors"
-	"math"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -16,8 +14,12 @@ import (
 type Page struct {
 	startPosition []byte
 	requestKind   flotillav1.PullRequest_Want
+	// items are the decoded items of the response.
+	items []machine.MoveItem
 	*flotillav1.PullResponse
 }
+
+func (p *Page) isChunk() bool { return p.requestKind == flotillav1.PullRequest_WANT_SCAN }
 
 // entries turns a page into log entries. It returns nil if the page does not continue the
 // import, or has nothing new.
@@ -28,15 +30,18 @@ func (p *Page) entries(status *machine.ImportStatus) (entries []*machine.MoveEnt
 		c.From = p.startPosition
 		c.To = p.GetTo()
 		c.ChangesStart = p.GetBegun()
-		c.Items = wireform.DecodeItems(p.GetItems())
+		c.Items = p.items
 		return c
 	}
-	if p.requestKind == flotillav1.PullRequest_WANT_SCAN {
+	if p.isChunk() {
 		if progress.HasAllChunks || !bytes.Equal(progress.ChunkPosition, p.startPosition) {
 			return nil
 		}
 		c := pageEntry(machine.MoveChunk)
 		c.Done = p.GetDone()
+		if p.GetByDigests() {
+			c.Verification = machine.ByDigests
+		}
 		return []*machine.MoveEntry{c}
 	}
 	if !progress.HasAllChunks || !bytes.Equal(progress.ChangesPosition, p.startPosition) {
@@ -69,49 +74,51 @@ func PageBytes(r *flotillav1.PullResponse) (sum int) {
 	for _, item := range r.GetItems() {
 		sum += len(item.GetName()) + len(item.GetStored())
 	}
-	return sum
-}
-
-// isWellFormed reports whether a page may be proposed. Every replica must be able to apply what is
-// committed.
-func isWellFormed(r *flotillav1.PullResponse) bool {
-	for _, wireItem := range r.GetItems() {
-		item := machine.MoveItem{Kind: byte(wireItem.GetKind()), Name: wireItem.GetName(), Stored: wireItem.GetStored()}
-		if wireItem.GetKind() > math.MaxUint8 || !item.WellFormed(wireItem.GetThere()) {
-			return false
-		}
-	}
-	return r.GetChecksum() == wireform.ItemsChecksum(r.GetItems())
+	return sum + len(r.GetPacked())
 }
 
 // ErrChanged means that the state changed while it was read.
 var ErrChanged = errors.New("the group's state changed while it was read: try again")
 
-// CompareCopy compares a page of the source's copy with the target's stored copy. If page is nil, it checks the digest of
-// the stored copy instead. It returns the name of the first mismatch, or "". The argument moves must have been read
+// ComparePage compares a page of the source's copy with the target's stored copy. The argument moves must have been read
 // after the view was created.
-func CompareCopy(ctx context.Context, view *statestore.View, moves *machine.Moves, id ImportID, page *Page) (mismatch string, err error) {
+func ComparePage(view *statestore.View, moves *machine.Moves, id ImportID, page *Page) (machine.Difference, error) {
 	viewIndex, err := view.Index()
 	if err != nil {
-		return "", err
+		return machine.Difference{}, err
 	}
 	status, importing := moves.FindImport(id.Shard)
 	switch {
 	case !importing || status.Record.Migration != id.Move:
-		return "", ErrChanged
+		return machine.Difference{}, ErrChanged
 	case viewIndex > moves.Applied:
 		// The view may include a clear that the snapshot of the moves does not show yet, so that the cleared keys would
 		// look lost.
-		return "", ErrChanged
-	case page != nil:
-		return machine.FirstDifference(view, &status, wireform.DecodeItems(page.GetItems()))
-	case viewIndex < moves.Applied:
-		return "", ErrChanged
+		return machine.Difference{}, ErrChanged
 	}
-	d, err := machine.DigestCopy(view, id.Shard, status.Record.Incarnation, func() bool { return ctx.Err() != nil })
-	err = errors.Join(err, ctx.Err())
-	if err == nil && d != status.Import.Digest {
-		mismatch = "the digest"
+	return machine.FirstDifference(view, &status, page.startPosition, &machine.CopyPage{Items: page.items, NextPosition: page.GetTo(), Done: page.GetDone()})
+}
+
+// CheckDigest reads the target's stored copy, and compares its digest with the running digest in the same view. The
+// function onRead is that of machine.DigestCopy.
+//
+// The running digest began as the one that was handed off. Each write has added its new record, and has subtracted the
+// record that the store really had. So a record that was lost or changed shows even after a client has overwritten it.
+func CheckDigest(view *statestore.View, id ImportID, onRead func(bytes int) error) (machine.Difference, error) {
+	record, err := machine.ReadShard(view, id.Shard)
+	if err != nil {
+		return machine.Difference{}, err
 	}
-	return mismatch, err
+	progress, err := machine.ReadImport(view, id.Shard)
+	if err != nil {
+		return machine.Difference{}, err
+	}
+	if progress == nil || record.Migration != id.Move || !record.Unverified {
+		return machine.Difference{}, ErrChanged
+	}
+	stored, err := machine.DigestCopy(view, id.Shard, &record, onRead)
+	if err != nil || stored == progress.Digest {
+		return machine.Difference{}, err
+	}
+	return machine.Difference{What: "the digest"}, nil
 }

@@ -54,8 +54,9 @@ func (s *Source) ReadPage(q *flotillav1.PullRequest, position []byte) (r *flotil
 	if err != nil {
 		return nil, 0, err
 	}
-	r = &flotillav1.PullResponse{To: page.NextPosition, Done: page.Done, Begun: machine.TouchPosition(record.ExportIndex, 0), Frozen: record.State == machine.ShardHandedOff, Level: group.Level, Moment: group.Moment, Items: wireform.EncodeItems(page.Items)}
-	r.Checksum = wireform.ItemsChecksum(r.Items)
+	r = &flotillav1.PullResponse{To: page.NextPosition, Done: page.Done, Begun: machine.TouchPosition(record.ExportIndex, 0), Frozen: record.State == machine.ShardHandedOff, Level: group.Level, Moment: group.Moment}
+	r.ByDigests = record.Verification == machine.ByDigests
+	wireform.SetItems(r, page.Items)
 	return r, page.ExaminedCount, s.describeCopy(r)
 }
 
@@ -92,5 +93,6 @@ func (s *Source) describeCopy(r *flotillav1.PullResponse) (err error) {
 // PrependItems prepends the items of the previous page to r.
 func PrependItems(previous, r *flotillav1.PullResponse) {
 	r.Items = append(previous.GetItems(), r.GetItems()...)
-	r.Checksum = wireform.ItemsChecksum(r.GetItems())
+	r.Packed = append(previous.GetPacked(), r.GetPacked()...)
+	r.Checksum = wireform.PageChecksum(r)
 }

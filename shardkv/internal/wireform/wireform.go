@@ -4,6 +4,7 @@ package wireform
 
 import (
 	"encoding/binary"
+	"math"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -56,26 +57,62 @@ func DecodeSum(w *flotillav1.CopyDigest) machine.Sum {
 	return machine.Sum{High: w.GetHigh(), Low: w.GetLow(), Count: w.GetCount(), Bytes: w.GetBytes()}
 }
 
-// EncodeItems encodes the items of a moving shard, which are its keys and recorded answers. The result shares memory
-// with items.
-func EncodeItems(items []machine.MoveItem) []*flotillav1.MoveItem {
-	encoded := make([]*flotillav1.MoveItem, len(items))
-	for i, item := range items {
-		encoded[i] = &flotillav1.MoveItem{Kind: uint32(item.Kind), Name: item.Name, There: item.Stored != nil, Stored: item.Stored}
-	}
-	return encoded
-}
-
-// DecodeItems is the reverse of EncodeItems.
-func DecodeItems(items []*flotillav1.MoveItem) []machine.MoveItem {
-	decoded := make([]machine.MoveItem, len(items))
-	for i, w := range items {
-		decoded[i] = machine.MoveItem{Kind: byte(w.GetKind()), Name: w.GetName()}
-		if w.GetThere() {
-			decoded[i].Stored = append([]byte{}, w.GetStored()...)
+// SetItems puts the items of a moving shard, which are its keys and recorded answers, into a page. It packs them if
+// r.ByDigests is true. Otherwise the page shares memory with them.
+func SetItems(r *flotillav1.PullResponse, items []machine.MoveItem) {
+	if r.GetByDigests() {
+		r.Packed = machine.PackItems(items)
+	} else {
+		r.Items = make([]*flotillav1.MoveItem, len(items))
+		for i, item := range items {
+			r.Items[i] = &flotillav1.MoveItem{Kind: uint32(item.Kind), Name: item.Name, There: item.Stored != nil, Stored: item.Stored}
 		}
 	}
-	return decoded
+	r.Checksum = PageChecksum(r)
+}
+
+// DecodeItems returns the items of a page, which share its memory. It returns false if the page is damaged, or has an
+// item that a replica could not apply.
+func DecodeItems(r *flotillav1.PullResponse) (items []machine.MoveItem, ok bool) {
+	if r.GetChecksum() != PageChecksum(r) {
+		return nil, false
+	}
+	if r.GetByDigests() {
+		items, ok = machine.UnpackItems(r.GetPacked())
+	} else {
+		items, ok = decodeItemList(r.GetItems())
+	}
+	for i := range items {
+		if item := &items[i]; !item.WellFormed(item.Stored != nil) {
+			return nil, false
+		}
+	}
+	return items, ok
+}
+
+func decodeItemList(encoded []*flotillav1.MoveItem) (items []machine.MoveItem, ok bool) {
+	items = make([]machine.MoveItem, len(encoded))
+	for i, w := range encoded {
+		if w.GetKind() > math.MaxUint8 {
+			return nil, false
+		}
+		items[i] = machine.MoveItem{Kind: byte(w.GetKind()), Name: w.GetName()}
+		if w.GetThere() {
+			items[i].Stored = w.GetStored()
+		}
+		if w.GetThere() && items[i].Stored == nil {
+			items[i].Stored = []byte{}
+		}
+	}
+	return items, true
+}
+
+// PageChecksum returns the checksum of a page's items, packed or not.
+func PageChecksum(r *flotillav1.PullResponse) uint64 {
+	if r.GetByDigests() {
+		return xxhash.Sum64(r.GetPacked())
+	}
+	return ItemsChecksum(r.GetItems())
 }
 
 // ItemsChecksum returns a checksum that detects corruption of items in transit.

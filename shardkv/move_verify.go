@@ -1,0 +1,71 @@
+package shardkv
+
+import (
+	"errors"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
+)
+
+// verifier reads the stored copy of a shard that has moved into a group, and reports the result to the move's importer.
+type verifier struct {
+	group    *group
+	id       moves.ImportID
+	importer *moves.Importer
+}
+
+// comparePage carries out moves.Action.PageToCompare.
+func (v verifier) comparePage(page *moves.Page) {
+	v.run(page, func(view *statestore.View) (machine.Difference, error) {
+		return moves.ComparePage(view, v.group.machine.currentMoves().Moves, v.id, page)
+	})
+}
+
+// checkDigest carries out moves.Action.CheckDigest.
+func (v verifier) checkDigest() {
+	s := v.group.server
+	pace := s.options.Pacer.NewScan(s.ctx)
+	unreportedBytes := 0
+	onRead := func(bytes int) (err error) {
+		pace.Read(bytes)
+		if unreportedBytes += bytes; unreportedBytes >= moves.PageBytesDefault {
+			err = v.reportProgress(unreportedBytes)
+			unreportedBytes = 0
+		}
+		return err
+	}
+	v.run(nil, func(view *statestore.View) (machine.Difference, error) { return moves.CheckDigest(view, v.id, onRead) })
+}
+
+var errNoLongerLeader = errors.New("this replica no longer leads its group")
+
+// reportProgress returns an error if nobody needs the result of the scan any more.
+func (v verifier) reportProgress(bytes int) error {
+	s := v.group.server
+	s.drivers.mu.Lock()
+	v.importer.OnDigestRead(bytes)
+	s.drivers.mu.Unlock()
+	if !v.group.leads() {
+		return errNoLongerLeader
+	}
+	return s.ctx.Err()
+}
+
+// run calls the function compare with a new view. page is nil for a check of the digest.
+func (v verifier) run(page *moves.Page, compare func(*statestore.View) (machine.Difference, error)) {
+	s := v.group.server
+	var difference machine.Difference
+	view, err := v.group.replica.View()
+	if err == nil {
+		difference, err = compare(view)
+		view.Close()
+	}
+	var differs string
+	s.updateImporter(func(now time.Time) { differs = v.importer.OnCompared(now, page, difference, err) })
+	if differs != "" {
+		s.logger.Error("a moved shard differs from what its source handed off; both copies are kept",
+			"group", v.id.Group, "shard", v.id.Shard, "migration", v.id.Move, "differs", differs)
+	}
+}
