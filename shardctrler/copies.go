@@ -2,7 +2,9 @@ package shardctrler
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -77,6 +79,7 @@ func (server *CopiesServer) list(ctx context.Context, r *flotillav1.ListCopiesRe
 	}
 	list := newCopyList(s, int(r.Limit))
 	list.addOutlook(outlook, reportedCopies(turn.reports))
+	list.addSlowed(slowedNodes(turn.reports))
 	if r.Forecast && !outlook.IsBalanced() && len(s.Doubts) == 0 {
 		ctx, cancel := forecastContext(ctx)
 		defer cancel()
@@ -150,6 +153,24 @@ func (l *copyList) addOutlook(outlook topology.Outlook, snapshots map[raft.Repli
 			}
 		}
 	}
+}
+
+// addSlowed adds an obstacle if copies run, and some nodes slow them for clients.
+func (l *copyList) addSlowed(nodes []uint64) {
+	const namedMax = 8
+	if len(nodes) == 0 || l.response.Shards.Running+l.response.Replicas.Running == 0 {
+		return
+	}
+	var names []string
+	for _, id := range nodes[:min(len(nodes), namedMax)] {
+		names = append(names, fmt.Sprintf("node %d", id))
+	}
+	text := "copies are slowed for clients on " + strings.Join(names, ", ")
+	if len(nodes) > namedMax {
+		text += fmt.Sprintf(" and %d more", len(nodes)-namedMax)
+	}
+	l.response.Obstacles = append(l.response.Obstacles,
+		&flotillav1.BalanceObstacle{Kind: flotillav1.BalanceObstacle_KIND_BUSY, Cause: "pace", Text: l.names.annotate(text)})
 }
 
 func (l *copyList) addQueued(c topology.Copy, receivedBytes int64) {

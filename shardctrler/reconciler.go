@@ -21,6 +21,8 @@ import (
 type Reconciler struct {
 	// attempts tracks the attempts to send each pending operation and move.
 	attempts map[topology.OperationID]*sendState
+	// hasManyMoves is true if more than fewMovesMax moves were running at the last turn.
+	hasManyMoves bool
 	// heardAt records when each node last responded.
 	heardAt map[raft.NodeID]time.Time
 	leaders map[raft.GroupID]observedLeader

@@ -23,6 +23,8 @@ const (
 	turnEvery = time.Second
 	// turnPauseMax limits the pause after a turn, however long the turn took.
 	turnPauseMax = 200 * time.Millisecond
+	// responsesPause is the shortest pause after a turn that has sent many requests.
+	responsesPause = 10 * time.Millisecond
 	// After calmAfter without events, turns become less frequent.
 	calmAfter = 10 * time.Second
 	// calmDelayPerGroup is then added to the interval once for each group, because a turn over thousands of groups is
@@ -166,7 +168,11 @@ func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, c
 	}
 	// Pause for as long as the turn took. Responses of many groups can then accumulate, and a single turn handles them
 	// all.
-	sleep(ctx, min(time.Since(now), turnPauseMax))
+	pause := min(time.Since(now), turnPauseMax)
+	if len(out.Sends) > fewMovesMax {
+		pause = max(pause, responsesPause)
+	}
+	sleep(ctx, pause)
 	if len(out.Commands) > 0 {
 		if l.propose(ctx, out.Commands) {
 			return 0

@@ -33,6 +33,10 @@ const (
 	movePollMax = time.Second
 	// Between those bounds, the interval is the move's age divided by movePollDivisor.
 	movePollDivisor = 8
+	// If more than fewMovesMax moves run, they are polled together, at multiples of moveRound. Their results then share a
+	// turn, a log entry and a shard map, and one decision begins their successors.
+	fewMovesMax = 4
+	moveRound   = 50 * time.Millisecond
 )
 
 // SendResult is the outcome of an attempt.
@@ -77,7 +81,11 @@ func (r *Reconciler) recordResult(in TurnInput, result SendResult) topology.Comm
 	}
 	a.failures = 0
 	if isMove {
-		return a.recordMove(in.Now, m, result)
+		command := a.recordMove(in.Now, m, result)
+		if r.hasManyMoves {
+			a.notBefore = nextRound(in.Now, a.notBefore)
+		}
+		return command
 	}
 	a.notBefore = in.Now.Add(resendAfter)
 	switch o.Body.(type) {
@@ -90,6 +98,12 @@ func (r *Reconciler) recordResult(in TurnInput, result SendResult) topology.Comm
 		r.holdLeader(in.Now, o)
 	}
 	return topology.Finish{Operation: o.ID, Done: true, Detail: result.Detail}
+}
+
+// nextRound returns the first round of polls that begins after now. It skips rounds that end before the poll is due.
+func nextRound(now, due time.Time) time.Time {
+	next := now.Add(moveRound - time.Duration(now.UnixNano())%moveRound)
+	return next.Add(max(due.Sub(next), 0).Truncate(moveRound))
 }
 
 // fail schedules the retry of a failed attempt. The first retry is immediate if the response names the leader.

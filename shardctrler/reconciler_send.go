@@ -78,6 +78,7 @@ func (r *Reconciler) send(in TurnInput, observed topology.Observed, out *TurnOut
 		}
 	}
 	moves := in.State.MovesUnderWay()
+	r.hasManyMoves = len(moves) > fewMovesMax
 	slices.SortStableFunc(moves, func(a, b topology.Move) int { return cmp.Compare(sendLimit(b), sendLimit(a)) })
 	for _, m := range moves {
 		a := r.sendStateOf(in.Now, m.ID)

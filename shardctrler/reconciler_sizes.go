@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -22,6 +23,7 @@ type capacities struct {
 type hardware struct {
 	cores, millicores uint64
 	disk              topology.Disk
+	movesMax          uint64
 }
 
 func (c *capacities) knows(node raft.NodeID) bool {
@@ -29,20 +31,20 @@ func (c *capacities) knows(node raft.NodeID) bool {
 	return known
 }
 
-// addTo adds the cores, disks and sizes to an observation.
+// addTo adds the cores, disks, paces and sizes to an observation.
 func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, o *topology.Observed) {
 	if c.nodes == nil {
 		c.nodes = make(map[raft.NodeID]hardware)
 	}
 	for _, r := range reports {
-		c.nodes[raft.NodeID(r.NodeId)] = hardware{uint64(r.Cores), uint64(r.Millicores), topology.Disk{Free: r.DiskFree, Total: r.DiskTotal, Reserve: r.DiskReserve}}
+		c.nodes[raft.NodeID(r.NodeId)] = hardware{uint64(r.Cores), uint64(r.Millicores), topology.Disk{Free: r.DiskFree, Total: r.DiskTotal, Reserve: r.DiskReserve}, movesMaxOf(r)}
 	}
 	nodesOnHost := nodesOnHosts(s)
 	for i := range o.Nodes {
 		n := &o.Nodes[i]
 		if h := c.nodes[n.ID]; h.cores > 0 {
 			n.Cores, n.Disk = max(1, h.cores/max(1, nodesOnHost[n.ID])), h.disk
-			n.Millicores = h.millicores
+			n.Millicores, n.MovesMax = h.millicores, h.movesMax
 		}
 	}
 	sizes := make(map[raft.GroupID]topology.GroupSize, len(o.Groups))
@@ -54,6 +56,17 @@ func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, 
 		sizes[g.ID] = g.Size
 	}
 	c.groups = sizes
+}
+
+// movesAtFloor is how many moves a node takes part in, in each direction, when its pace is at the floor.
+const movesAtFloor = 2
+
+// movesMaxOf returns how many moves a node's pace allows in each direction.
+func movesMaxOf(r *flotillav1.NodeReport) uint64 {
+	if r.BackgroundLimit <= 0 {
+		return topology.MovesPerNodeMax
+	}
+	return uint64(min(max(r.BackgroundLimit/int64(pace.Floor/movesAtFloor), movesAtFloor), topology.MovesPerNodeMax))
 }
 
 // nodesOnHosts returns for each node the number of nodes on the same machine, because they share its cores.

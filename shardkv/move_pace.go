@@ -6,12 +6,13 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
 
 // moveCost is the work that a move causes at a node apart from its pages: its log entries, its range deletions, and the
 // new shard map. It is what paces the moves of small shards.
-const moveCost pace.Cost = 1 << 20
+const moveCost pace.Cost = 2 << 20
 
 // movePace makes the pages of moves pause for clients. It holds a page back at the source's leader, and again at the
 // target's leader, which also waits for its followers.
@@ -19,6 +20,8 @@ type movePace struct {
 	pacer *pace.Pacer
 	// followers is Options.OtherNodes.
 	followers func(raft.GroupID) []raft.NodeID
+	// group is Server.group.
+	group func(raft.GroupID) *group
 }
 
 // isPaced reports whether a response is background work. The changes that follow the first copy are not: the source
@@ -30,17 +33,18 @@ func (m movePace) isPaced(q *flotillav1.PullRequest, r *flotillav1.PullResponse)
 }
 
 // fixedCost returns moveCost for the first page of a move, and otherwise 0.
-func fixedCost(q *flotillav1.PullRequest, r *flotillav1.PullResponse) pace.Cost {
-	if len(q.GetFrom()) > 0 || r.GetFrozen() {
+func fixedCost(q *flotillav1.PullRequest) pace.Cost {
+	if len(q.GetFrom()) > 0 {
 		return 0
 	}
 	return moveCost
 }
 
-// beforeSending returns when the source may send a response, or when ctx ends.
+// beforeSending returns when the source may send a response, or when ctx ends. After the hand-off, only the target knows
+// whether clients wait for the page.
 func (m movePace) beforeSending(ctx context.Context, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
-	if m.isPaced(q, r) {
-		_ = m.pacer.Spend(ctx, pace.Stream(moves.PageBytes(r))+fixedCost(q, r))
+	if m.isPaced(q, r) && !r.GetFrozen() {
+		_ = m.pacer.Spend(ctx, pace.Stream(moves.PageBytes(r))+fixedCost(q))
 	}
 }
 
@@ -48,11 +52,21 @@ func (m movePace) beforeSending(ctx context.Context, q *flotillav1.PullRequest, 
 func (m movePace) afterReceiving(ctx context.Context, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	switch {
 	case !m.isPaced(q, r):
-	case r.GetFrozen(): // The page is only compared with the stored copy.
+	case !r.GetFrozen():
+		_ = m.pacer.Spend(ctx, pace.Write(moves.PageBytes(r))+fixedCost(q), m.followers(raft.GroupID(q.GetToGroup()))...)
+	case m.isServed(q): // The page is only compared with the stored copy.
 		_ = m.pacer.Spend(ctx, pace.Stream(moves.PageBytes(r)))
-	default:
-		_ = m.pacer.Spend(ctx, pace.Write(moves.PageBytes(r))+fixedCost(q, r), m.followers(raft.GroupID(q.GetToGroup()))...)
 	}
+}
+
+// isServed reports whether the target of a move serves its shard.
+func (m movePace) isServed(q *flotillav1.PullRequest) bool {
+	g := m.group(raft.GroupID(q.GetToGroup()))
+	if g == nil {
+		return false
+	}
+	status, exists := g.machine.currentMoves().FindImport(shardmap.ShardID(q.GetShard()))
+	return exists && status.Record.State.Serves()
 }
 
 type pullFunc = func(*flotillav1.PullRequest, func(*flotillav1.PullResponse))

@@ -150,7 +150,7 @@ func (f *moveListFlags) print(out io.Writer, l moveListing) error {
 }
 
 // printQueueSummary prints the counts, and what holds up the queue. Work under way needs no mention, because the table
-// shows it.
+// shows it, but it does not show that the pace slows copies.
 func printQueueSummary(out io.Writer, q *flotillav1.ListCopiesResponse) {
 	if q.Balanced {
 		fmt.Fprintln(out, balancedText)
@@ -162,7 +162,7 @@ func printQueueSummary(out io.Writer, q *flotillav1.ListCopiesResponse) {
 	}
 	isRunning := q.Shards.GetRunning()+q.Replicas.GetRunning() > 0
 	for _, o := range q.Obstacles {
-		if o.Kind != flotillav1.BalanceObstacle_KIND_BUSY || !isRunning {
+		if o.Kind != flotillav1.BalanceObstacle_KIND_BUSY || !isRunning || o.Cause == "pace" {
 			fmt.Fprintln(out, report.Printable(o.Text))
 		}
 	}

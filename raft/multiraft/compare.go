@@ -185,7 +185,7 @@ func (rs *readers) readAll(ctx context.Context, keys statestore.KeyRange, grace 
 	req := transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: h.opts.Limits.CompareBytes, DigestOnly: true}
 	if isPaced && h.opts.Pacer != nil {
 		req.Paced = true
-		req.BytesMax = h.pacedPieceBytes(rs.sources)
+		req.BytesMax = rs.pacedPieceBytes()
 	}
 	pending := slices.DeleteFunc(slices.Clone(rs.readings), func(a *repair.Reading) bool { return a.Err != nil })
 	patience := repair.Patience{Grace: grace}

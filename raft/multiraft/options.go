@@ -83,7 +83,7 @@ type Options struct {
 	// one, until it has caught up. It must not block.
 	OnCatchUp func(bytes int)
 	// Pacer, if set, makes comparisons and the snapshots for learners pause for clients, unless they serve a repair.
-	// Snapshots pause only if IsHeld is set too. With Manual, Pacer must be nil.
+	// Snapshots pause only if IsHeld is set too. It uses the real clock, so a simulation has none.
 	Pacer *pace.Pacer
 	// VotersWanted, if set, returns how many voters a group should have. The default is 3. It must not block.
 	VotersWanted func() int

@@ -30,10 +30,11 @@ const (
 	hurryDivisor = 2
 )
 
-// pacedPieceBytes returns how much each of some replicas reads in one step of a paced comparison.
-func (h *Host) pacedPieceBytes(replicas sources) int64 {
+// pacedPieceBytes returns how much each replica reads in one step of a paced comparison.
+func (rs *readers) pacedPieceBytes() int64 {
+	h := rs.h
 	var others []raft.NodeID
-	for _, s := range replicas {
+	for _, s := range rs.sources {
 		if s.Member.Node != h.opts.Self {
 			others = append(others, s.Member.Node)
 		}

@@ -27,7 +27,7 @@ type heldWorld struct {
 // heldCommands is the number of commands in each group of a heldWorld. They fill three chunks of a snapshot.
 const heldCommands = 12
 
-func newHeldWorld(t *testing.T, logKeepBytes int64) *heldWorld {
+func newHeldWorld(t *testing.T, logKeepBytes int64, changes ...func(*Options)) *heldWorld {
 	w := &heldWorld{heldAt: make(map[raft.GroupID]int64)}
 	w.world = newWorld(t, 3, func(o *Options) {
 		inner := o.Transport.(*worldNode).w
@@ -44,6 +44,9 @@ func newHeldWorld(t *testing.T, logKeepBytes int64) *heldWorld {
 		o.IsHeld = func(key raft.ReplicaKey) bool {
 			bytes, isHeld := w.heldAt[key.Group]
 			return isHeld && w.received(key.Group) >= bytes
+		}
+		for _, change := range changes {
+			change(o)
 		}
 	})
 	w.haltOnDamage = true

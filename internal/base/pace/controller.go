@@ -6,19 +6,19 @@ const (
 	// stepInterval is the time between two steps of the controller.
 	stepInterval = 100 * time.Millisecond
 	// startRate is the rate when work or clients have just appeared, so that nothing is known yet.
-	startRate = 4 * Floor
+	startRate = 8 * Floor
 
 	// The processors count as scarce if wake-ups were overdue for more than 1/latePart of the time.
-	latePart = 10
+	latePart = 6
 	// The disk counts as overloaded if a sync takes slowSyncFactor times as long as usual, plus syncSlack. The slack
 	// keeps the noise of a fast disk from counting.
 	slowSyncFactor = 2
-	syncSlack      = 3 * time.Millisecond
+	syncSlack      = 8 * time.Millisecond
 	// usualSyncWeight is the number of measurements over which the usual time of a sync is averaged.
 	usualSyncWeight = 16
 
 	// Each step without harm raises the rate by 1/risePart.
-	risePart = 10
+	risePart = 8
 	// The rate rises to at most headroom times what is used. A rate far above that has never been tried.
 	headroom = 2
 )
@@ -42,6 +42,8 @@ type controller struct {
 	// usualSync is how long a sync takes without background work, or 0 if that is unknown. Syncs are compared with it, so
 	// a disk that is always slow does not count as overloaded.
 	usualSync time.Duration
+	// hasCut is true if the last step has lowered the rate.
+	hasCut bool
 }
 
 func newController() controller { return controller{rate: startRate} }
@@ -52,9 +54,12 @@ func (c *controller) step(s sample) {
 		c.rate = startRate
 		return
 	}
-	// An unused part of the rate has caused no harm, so a cut begins at what was used.
-	tried := min(c.rate, max(s.used, c.rate/headroom))
+	before := c.rate
+	// A rate that is far above its use has caused no harm, and a cut of it would change nothing.
+	tried := min(c.rate, max(headroom*s.used, c.rate/2))
 	switch strain := max(s.processorStrain(), c.diskStrain(s)); {
+	case strain > 1 && c.hasCut:
+		// Other nodes learn of a cut with the next ping, and the work that has begun takes some time to end.
 	case strain > 3:
 		c.rate = max(tried/2, Floor)
 	case strain > 1:
@@ -62,6 +67,7 @@ func (c *controller) step(s sample) {
 	default:
 		c.rate = min(c.rate+c.rate/risePart, max(c.rate, headroom*s.used, startRate))
 	}
+	c.hasCut = c.rate < before
 	// Syncs that are slow even at the floor have another cause, so they become the usual ones.
 	if s.syncTime > 0 && (c.usualSync == 0 || s.syncTime < c.usualSync || c.rate == Floor) {
 		c.learnSync(s.syncTime)

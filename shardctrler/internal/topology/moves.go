@@ -17,12 +17,14 @@ const (
 	movesMax = 256
 	// activeMovesMax limits all active moves, including those of operators. Further orders are refused.
 	activeMovesMax = 4_096
-	// MovesPerGroup limits the running moves out of a group, and separately those into it.
+	// MovesPerGroup limits the running moves out of a group, and separately those into it. From feature level 6 on, it
+	// does not count the moves of small shards.
 	MovesPerGroup = 2
 	// MovesPerNode is like MovesPerGroup, but counts together all groups that have the same preferred leader. Stalled
-	// moves do not count.
+	// moves do not count. From feature level 6 on, ObservedNode.MovesMax replaces it.
 	MovesPerNode = 6
-	// MovesAtOnce limits the running moves in the whole cluster. Stalled moves do not count.
+	// MovesAtOnce limits the running moves in the whole cluster. Stalled moves do not count. From feature level 6 on,
+	// it is the lowest default of Observed.CopiesMax.
 	MovesAtOnce = 32
 )
 
@@ -30,45 +32,6 @@ const (
 type moveEnd struct {
 	id       uint64
 	isTarget bool
-}
-
-// moveCounts counts the moves that are running.
-type moveCounts struct {
-	total         int
-	groups, nodes map[moveEnd]int
-}
-
-func newMoveCounts() moveCounts {
-	return moveCounts{groups: make(map[moveEnd]int), nodes: make(map[moveEnd]int)}
-}
-
-// add counts a running move at its source (isTarget is false) and at its target (isTarget is true).
-func (l *moveCounts) add(s *State, m Move) {
-	l.groups[moveEnd{uint64(m.From), false}]++
-	l.groups[moveEnd{uint64(m.To), true}]++
-	if !m.Stalled {
-		l.total++
-		l.nodes[s.leaderEnd(m.From, false)]++
-		l.nodes[s.leaderEnd(m.To, true)]++
-	}
-}
-
-// limitFor returns the limit that keeps a move between two groups from beginning.
-func (l *moveCounts) limitFor(s *State, from, to raft.GroupID) blocker {
-	for _, end := range [...]moveEnd{{uint64(from), false}, {uint64(to), true}} {
-		if l.groups[end] >= MovesPerGroup {
-			return blocker{wait: WaitsForGroupLimit, group: raft.GroupID(end.id)}
-		}
-	}
-	for _, end := range [...]moveEnd{s.leaderEnd(from, false), s.leaderEnd(to, true)} {
-		if end.id != 0 && l.nodes[end] >= MovesPerNode {
-			return blocker{wait: WaitsForNodeLimit, node: raft.NodeID(end.id)}
-		}
-	}
-	if l.total >= MovesAtOnce {
-		return blocker{wait: WaitsForClusterLimit}
-	}
-	return blocker{}
 }
 
 // leaderEnd returns the key under which the moves of a group's preferred leader are counted. Its id is 0 if the group
@@ -199,14 +162,16 @@ func (d *draft) commitMove(o Operation, s StartMove) error {
 
 func (d *draft) cancelMove(c CancelMove) error {
 	m, ok := d.Move(c.Move)
-	// The shard of a move that has yielded to a repair is still assigned to the target; see YieldMoves.
-	hasYielded := ok && d.Has(protocol.Level6) && m.Active() && m.Cancel && d.owners()[m.Shard] == m.To
 	switch {
 	case !ok:
 		return Invalidf("there is no move %d, or it ended long ago and is no longer stored", c.Move)
 	case m.State == MoveServed:
 		return Stalef("it is too late to cancel move %d: shard %d is already served by group %d. To move it back, wait until it is verified, then run `flotilla shard move %d %d`", m.ID, m.Shard, m.To, m.Shard, m.From)
-	case hasYielded:
+	case m.Yielded && d.owners()[m.Shard] == m.To:
+		// The shard is still assigned to the target, so the planner would move it again; see YieldMoves.
+		if err := m.checkNotRepeated(&d.State); err != nil {
+			return err
+		}
 	case m.State == MoveCancelled || m.Cancel:
 		return nil
 	case !m.Active():
@@ -215,7 +180,7 @@ func (d *draft) cancelMove(c CancelMove) error {
 	if g, ok := d.Group(m.From); !ok || g.Leaving {
 		return Stalef("group %d is being removed: shard %d cannot stay there", m.From, m.Shard)
 	}
-	m.Cancel = true
+	m.Cancel, m.Yielded = true, false
 	if !m.Begun {
 		// The groups do not know of the move yet, so it can end at once.
 		m.State, m.Ended = MoveCancelled, d.Time
@@ -231,6 +196,17 @@ func (d *draft) cancelMove(c CancelMove) error {
 	d.addConfig(reason, owners, pinned)
 	editHolds(d).spareShard(m.Shard)
 	d.addEvent("cancel-move", subjectShard(m.Shard), reason)
+	return nil
+}
+
+// checkNotRepeated refuses the cancellation of a move that has yielded, if another move has taken its place.
+func (m Move) checkNotRepeated(s *State) error {
+	if next, moving := s.moveOf(m.Shard); moving && next.ID != m.ID {
+		return Stalef("move %d has made way for a repair, and move %d has taken its place: run `flotilla move cancel %[2]d`", m.ID, next.ID)
+	}
+	if now := s.Shards[m.Shard]; now.Group != m.From || now.Generation != m.Generation {
+		return Stalef("move %d has ended, and shard %d has moved since. To move it back, run `flotilla shard move %[2]d %d`", m.ID, m.Shard, m.From)
+	}
 	return nil
 }
 

@@ -80,6 +80,9 @@ type ObservedNode struct {
 	// Millicores limits Cores, in thousandths of a core. It is 0 if there is no limit.
 	Millicores uint64
 	Disk       Disk
+	// MovesMax is how many moves the node's pace allows out of the groups that it leads, and separately into them. It is 0
+	// if the node has not reported yet. It is used from feature level 6 on.
+	MovesMax uint64
 }
 
 // ObservedGroup is a group as its leader reports it.

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -103,4 +104,43 @@ func (d *draft) beginOldestMoves() {
 			d.putMove(m)
 		}
 	}
+}
+
+// moveCounts counts the moves that are running, below feature level 6.
+type moveCounts struct {
+	total         int
+	groups, nodes map[moveEnd]int
+}
+
+func newMoveCounts() moveCounts {
+	return moveCounts{groups: make(map[moveEnd]int), nodes: make(map[moveEnd]int)}
+}
+
+// add counts a running move at its source (isTarget is false) and at its target (isTarget is true).
+func (l *moveCounts) add(s *State, m Move) {
+	l.groups[moveEnd{uint64(m.From), false}]++
+	l.groups[moveEnd{uint64(m.To), true}]++
+	if !m.Stalled {
+		l.total++
+		l.nodes[s.leaderEnd(m.From, false)]++
+		l.nodes[s.leaderEnd(m.To, true)]++
+	}
+}
+
+// limitFor returns the limit that keeps a move between two groups from beginning.
+func (l *moveCounts) limitFor(s *State, from, to raft.GroupID) blocker {
+	for _, end := range [...]moveEnd{{uint64(from), false}, {uint64(to), true}} {
+		if l.groups[end] >= MovesPerGroup {
+			return blocker{wait: WaitsForGroupLimit, group: raft.GroupID(end.id)}
+		}
+	}
+	for _, end := range [...]moveEnd{s.leaderEnd(from, false), s.leaderEnd(to, true)} {
+		if end.id != 0 && l.nodes[end] >= MovesPerNode {
+			return blocker{wait: WaitsForNodeLimit, node: raft.NodeID(end.id)}
+		}
+	}
+	if l.total >= MovesAtOnce {
+		return blocker{wait: WaitsForClusterLimit}
+	}
+	return blocker{}
 }

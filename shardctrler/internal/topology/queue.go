@@ -151,7 +151,7 @@ func (c Copy) WaitText() string {
 		return fmt.Sprintf("a repair that uses node %d", c.WaitNode)
 	case WaitsForNodeLimit:
 		if c.Kind == ShardCopy {
-			return fmt.Sprintf("its turn: the groups of node %d have %d moves in this direction", c.WaitNode, MovesPerNode)
+			return fmt.Sprintf("its turn: the groups of node %d have as many moves in this direction as its pace allows", c.WaitNode)
 		}
 		return fmt.Sprintf("its turn: node %d receives %d replicas", c.WaitNode, incomingMax)
 	case WaitsForGroupLimit:

@@ -170,7 +170,7 @@ func (q *moveQueue) admit(c *Copy) {
 			return
 		}
 	}
-	c.waitFor(cmp.Or(q.slots.repairAt(from...), q.slots.repairAt(to...), q.slots.moves.limitFor(q.state, c.From, c.Group), q.slots.clusterLimit()))
+	c.waitFor(cmp.Or(q.slots.repairAt(from...), q.slots.repairAt(to...), q.slots.moves.limitFor(c), q.slots.clusterLimit()))
 	switch {
 	case c.Move != 0:
 		if q.stallOf(c).wait == Runs {
@@ -203,7 +203,7 @@ func (q *moveQueue) mayRecord(u Urgency) bool {
 
 func (q *moveQueue) takeSlots(c *Copy) {
 	m, _ := q.state.Move(c.Move)
-	q.slots.moves.add(q.state, Move{From: c.From, To: c.Group, Stalled: m.Stalled})
+	q.slots.moves.take(c, m.Stalled)
 	if !m.Stalled {
 		q.slots.running++
 	}

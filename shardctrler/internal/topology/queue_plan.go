@@ -28,7 +28,7 @@ type copySlots struct {
 	// copiesMax limits the copies that run in the cluster. Repairs count, but never wait for it.
 	copiesMax int
 	running   int
-	moves     moveCounts
+	moves     moveSlots
 	// incoming counts the replicas that each node receives.
 	incoming map[raft.NodeID]int
 	// forRepairs has the nodes that send or receive a repair. They take part in no other copy, because all copies of a
@@ -38,7 +38,7 @@ type copySlots struct {
 
 func newCopyQueue(p *planner) *copyQueue {
 	q := &copyQueue{planner: p, room: newReclaimableRoom()}
-	q.slots = copySlots{moves: newMoveCounts(), incoming: make(map[raft.NodeID]int), forRepairs: make(map[raft.NodeID]bool)}
+	q.slots = copySlots{moves: newMoveSlots(&p.clusterView), incoming: make(map[raft.NodeID]int), forRepairs: make(map[raft.NodeID]bool)}
 	q.slots.copiesMax = int(min(p.observed.CopiesMax, activeMovesMax))
 	if q.slots.copiesMax == 0 {
 		q.slots.copiesMax = max(MovesAtOnce, incomingMax*len(p.liveCandidates))

@@ -2,6 +2,7 @@ package topology
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -13,14 +14,19 @@ import (
 type reclaimableRoom struct {
 	// ofLearners and ofMoves have the bytes that each node gains if these copies end.
 	ofLearners, ofMoves map[raft.NodeID]int64
-	// evictsLearners and evictsMoves have the nodes on which these copies must end.
-	evictsLearners, evictsMoves map[raft.NodeID]bool
+	// byMove has the bytes that each node of a move's target gains if the move ends.
+	byMove map[OperationID]int64
+	// evictsLearners has the nodes on which all these learners must end.
+	evictsLearners map[raft.NodeID]bool
+	// claimedOfMoves has the bytes that moves must give back on each node.
+	claimedOfMoves map[raft.NodeID]int64
 }
 
 func newReclaimableRoom() reclaimableRoom {
 	return reclaimableRoom{
 		ofLearners: make(map[raft.NodeID]int64), ofMoves: make(map[raft.NodeID]int64),
-		evictsLearners: make(map[raft.NodeID]bool), evictsMoves: make(map[raft.NodeID]bool),
+		byMove:         make(map[OperationID]int64),
+		evictsLearners: make(map[raft.NodeID]bool), claimedOfMoves: make(map[raft.NodeID]int64),
 	}
 }
 
@@ -40,7 +46,8 @@ func (r reclaimableRoom) claim(shortfalls []shortfall) raft.NodeID {
 	}
 	for _, s := range shortfalls {
 		if s.bytes <= r.ofLearners[s.node]+r.ofMoves[s.node] {
-			r.evictsLearners[s.node], r.evictsMoves[s.node] = true, true
+			r.evictsLearners[s.node] = true
+			r.claimedOfMoves[s.node] = max(r.claimedOfMoves[s.node], s.bytes-r.ofLearners[s.node])
 			return s.node
 		}
 	}
@@ -55,23 +62,36 @@ func (q *moveQueue) noteReclaimable(c *Copy) {
 	if source.Leader == 0 || target.Leader == 0 {
 		return
 	}
+	// The layout sets the shard's whole size aside, and the disk's free space also lacks what it has received.
+	q.room.byMove[c.Move] = c.Bytes + min(q.observed.receivedBytes(c.Move), c.Bytes)
 	for _, id := range q.groupUse(c.Group).nodes {
-		// The layout sets the shard's whole size aside, and the disk's free space also lacks what it has received.
-		q.room.ofMoves[id] += c.Bytes + min(q.observed.receivedBytes(c.Move), c.Bytes)
+		q.room.ofMoves[id] += q.room.byMove[c.Move]
 	}
 }
 
-// planYields ends the moves whose room a repair has claimed.
+// planYields ends as many moves as it takes to free the room that repairs have claimed, the least urgent first.
 func (q *moveQueue) planYields() {
-	if len(q.room.evictsMoves) == 0 {
+	if len(q.room.claimedOfMoves) == 0 {
 		return
 	}
-	isClaimed := func(id raft.NodeID) bool { return q.room.evictsMoves[id] }
-	var moves []OperationID
+	lacking := maps.Clone(q.room.claimedOfMoves)
+	giveBack := func(c Copy) {
+		for _, id := range q.groupUse(c.Group).nodes {
+			lacking[id] -= q.room.byMove[c.Move]
+		}
+	}
 	for _, c := range q.copies {
+		if m, _ := q.state.Move(c.Move); m.Cancel {
+			giveBack(c)
+		}
+	}
+	lacksRoom := func(id raft.NodeID) bool { return lacking[id] > 0 }
+	var moves []OperationID
+	for _, c := range slices.Backward(q.copies) {
 		m, _ := q.state.Move(c.Move)
-		if m.mayYield() && !c.Ending && slices.ContainsFunc(q.groupUse(c.Group).nodes, isClaimed) {
+		if m.mayYield() && q.room.byMove[c.Move] > 0 && slices.ContainsFunc(q.groupUse(c.Group).nodes, lacksRoom) {
 			moves = append(moves, c.Move)
+			giveBack(c)
 		}
 	}
 	if len(moves) > 0 {
@@ -102,7 +122,7 @@ func (y YieldMoves) commit(d *draft) error {
 	hasYielded := false
 	for _, id := range y.Moves {
 		if m, _ := d.Move(id); m.mayYield() {
-			m.Cancel = true
+			m.Cancel, m.Yielded = true, true
 			d.putMove(m)
 			d.addMoveEvent(m, "cancel-move", "a repair needs its room on the disks; the planner orders it again")
 			hasYielded = true

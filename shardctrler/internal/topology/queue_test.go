@@ -23,6 +23,8 @@ type slowFleet struct {
 	received   map[raft.ReplicaKey]int64
 	copiesMax  uint64
 	catchingUp raft.ReplicaKey
+	// movesMax is what the pace of each node allows.
+	movesMax uint64
 }
 
 func newSlowFleet(t *testing.T, nodes int, replicas, groups uint64) *slowFleet {
@@ -33,6 +35,9 @@ func newSlowFleet(t *testing.T, nodes int, replicas, groups uint64) *slowFleet {
 func (f *slowFleet) input() Observed {
 	o := f.plannerInput()
 	o.CopiesMax, o.Ending, o.Imports = f.copiesMax, f.ending, f.imports
+	for i := range o.Nodes {
+		o.Nodes[i].MovesMax = f.movesMax
+	}
 	for _, g := range o.Groups {
 		for i, m := range g.Members {
 			if m.Learner && g.ID != raft.ConfigGroup && !f.caughtUp[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}] {

@@ -315,7 +315,7 @@ func (c *codec) config(v *Config) {
 func (c *codec) move(m *Move) {
 	c.fields(&m.ID, &m.Shard, &m.From, &m.To, &m.Generation, &m.State, &m.Reason, &m.Decision, &m.Started, &m.Ended)
 	hasTurn := m.Turn != 0
-	c.flags(&m.Begun, &m.Stalled, &hasTurn, &m.Pinned, &m.Forced)
+	c.flags(&m.Begun, &m.Stalled, &hasTurn, &m.Pinned, &m.Forced, &m.Yielded)
 	c.fields(&m.Cancel, &m.Pause, &m.Bytes)
 	if hasTurn {
 		c.fields(&m.Turn)

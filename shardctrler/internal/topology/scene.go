@@ -72,6 +72,9 @@ func (c *codec) scene(s *State, o *Observed) {
 			codeList(c, &o.Imports, func(m *ObservedImport) { c.fields(&m.Move, &m.ReceivedBytes) })
 			c.holds(&s.Holds)
 			c.learnerProgress(o)
+			for i := range o.Nodes {
+				c.fields(&o.Nodes[i].MovesMax)
+			}
 		}
 		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)

@@ -228,6 +228,8 @@ type Move struct {
 	Pinned bool
 	// Cancel is true if an operator wants the move to end before the hand-off.
 	Cancel bool
+	// Yielded is true if a repair has set Cancel, and no operator has cancelled the move since.
+	Yielded bool
 	// Forced is true if an operator has allowed the old copies to be deleted without a comparison.
 	Forced bool
 	// Pause is how long no group served the shard, in microseconds, or 0 if that is unknown.

@@ -1,0 +1,102 @@
+package topology
+
+import "github.com/flotilla-kv/flotilla/raft"
+
+// From feature level 6 on, the pace of each node says how many moves the groups that it leads take part in; see
+// ObservedNode.MovesMax. All moves of a node share one budget, so their number does not decide how much is copied. But
+// many small moves at once hide each other's round trips, and share syncs and decisions of the config group.
+
+const (
+	// MovesPerNodeMax is the highest value of ObservedNode.MovesMax.
+	MovesPerNodeMax = 16
+	// smallShardBytes is the size up to which the move of a shard consists mostly of round trips. Larger moves gain
+	// nothing from running together, and each would take longer, so MovesPerGroup limits them.
+	smallShardBytes = 8 << 20
+)
+
+// moveSlots counts the moves that run in one plan. The queue offers them in the order of their urgency.
+type moveSlots struct {
+	view *clusterView
+	// large counts the moves of each group, except for small ones.
+	large map[moveEnd]int
+	// nodes counts the moves of all groups that have the same preferred leader, except for stalled ones.
+	nodes map[moveEnd]nodeMoves
+}
+
+// nodeMoves describes the moves out of a node's groups, or those into them.
+type nodeMoves struct {
+	count int
+	// urgency is that of the most urgent move.
+	urgency Urgency
+}
+
+func newMoveSlots(view *clusterView) moveSlots {
+	return moveSlots{view: view, large: make(map[moveEnd]int), nodes: make(map[moveEnd]nodeMoves)}
+}
+
+func groupEnds(c *Copy) [2]moveEnd {
+	return [...]moveEnd{{uint64(c.From), false}, {uint64(c.Group), true}}
+}
+
+func (s *moveSlots) nodeEnds(c *Copy) [2]moveEnd {
+	return [...]moveEnd{s.view.state.leaderEnd(c.From, false), s.view.state.leaderEnd(c.Group, true)}
+}
+
+// isSmall reports whether only the pace of its two nodes limits a move.
+func (s *moveSlots) isSmall(c *Copy) bool {
+	for _, end := range s.nodeEnds(c) {
+		if s.view.observedNode(raft.NodeID(end.id)).MovesMax == 0 {
+			return false
+		}
+	}
+	source, _ := s.view.observedGroup(c.From)
+	return source.Size.Known && c.Bytes <= smallShardBytes
+}
+
+// take counts a move that runs.
+func (s *moveSlots) take(c *Copy, isStalled bool) {
+	if isStalled || !s.isSmall(c) {
+		for _, end := range groupEnds(c) {
+			s.large[end]++
+		}
+	}
+	if isStalled {
+		return
+	}
+	for _, end := range s.nodeEnds(c) {
+		moves, exists := s.nodes[end]
+		if !exists || c.Urgency < moves.urgency {
+			moves.urgency = c.Urgency
+		}
+		moves.count++
+		s.nodes[end] = moves
+	}
+}
+
+// limitFor returns the limit that keeps a move from running.
+func (s *moveSlots) limitFor(c *Copy) blocker {
+	for _, end := range groupEnds(c) {
+		if s.large[end] >= MovesPerGroup && !s.isSmall(c) {
+			return blocker{wait: WaitsForGroupLimit, group: raft.GroupID(end.id)}
+		}
+	}
+	for _, end := range s.nodeEnds(c) {
+		if end.id != 0 && s.nodes[end].count >= s.nodeLimit(c, end) {
+			return blocker{wait: WaitsForNodeLimit, node: raft.NodeID(end.id)}
+		}
+	}
+	return blocker{}
+}
+
+// nodeLimit returns the number of moves at a node from which a move has to wait. A pace that falls holds no running move,
+// except to make way for a more urgent one. Holding it would save no work, and each hold is a decision and a new map.
+func (s *moveSlots) nodeLimit(c *Copy, end moveEnd) int {
+	paced := s.view.observedNode(raft.NodeID(end.id)).MovesMax
+	switch isRunning := c.Started && !c.Held; {
+	case paced == 0:
+		return MovesPerNode
+	case isRunning && c.Urgency <= s.nodes[end].urgency:
+		return MovesPerNodeMax
+	}
+	return int(min(paced, MovesPerNodeMax))
+}
