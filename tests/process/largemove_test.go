@@ -53,8 +53,26 @@ func (s largeShard) check(ctx context.Context, kv *client.Client, i int) error {
 	return err
 }
 
-// load reads and overwrites random keys until stop is called. stop returns the sorted latencies.
-func (s largeShard) load(t *testing.T, kv *client.Client) (stop func() []time.Duration) {
+func storeLargeShard(t *testing.T, c *processes.Cluster, mebibytes int) largeShard {
+	s := make(largeShard, mebibytes<<20/movedValueBytes)
+	replicaContent{count: len(s), key: movedKey, value: func(i int) string { return string(s.value(i)) }}.load(t, c)
+	return s
+}
+
+// checkAll checks the keys that have been overwritten, and one in stride of the others.
+func (s largeShard) checkAll(t *testing.T, kv *client.Client, stride int) {
+	for i, writes := range s {
+		if writes == 0 && i%stride != 0 {
+			continue
+		}
+		if err := s.check(t.Context(), kv, i); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// load lets each client read and overwrite a random key per interval, until stop is called. stop returns the sorted latencies.
+func (s largeShard) load(t *testing.T, kv *client.Client, interval time.Duration) (stop func() []time.Duration) {
 	loadCtx, cancel := context.WithCancel(t.Context())
 	ctx := context.WithoutCancel(loadCtx)
 	var workers sync.WaitGroup
@@ -69,7 +87,7 @@ func (s largeShard) load(t *testing.T, kv *client.Client) (stop func() []time.Du
 			latencies[m] = append(latencies[m], time.Since(began))
 		}
 		workers.Go(func() {
-			for ticks := time.Tick(moveClientInterval); loadCtx.Err() == nil; <-ticks {
+			for ticks := time.Tick(interval); loadCtx.Err() == nil; <-ticks {
 				i := rand.IntN(len(s)/moveClients)*moveClients + m
 				timeRequest(func() error { return s.check(ctx, kv, i) })
 				s[i]++
@@ -89,7 +107,8 @@ func (s largeShard) load(t *testing.T, kv *client.Client) (stop func() []time.Du
 }
 
 // TestALargeShardMovesUnderLoad checks that no request fails during a move, that memory usage stays flat, and that the
-// pause is short. All requests go to the moving shard, whose values do not compress.
+// pause is short. All requests go to the moving shard, whose values do not compress. Both groups change their leader
+// during the copy.
 func TestALargeShardMovesUnderLoad(t *testing.T) {
 	if *moveMiB <= 0 {
 		t.Skip("SKIPPED: make run NAME=large-move runs it")
@@ -100,8 +119,8 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 	c.Adjust = func(_ int, line []string) []string { return append(line, "--memory", fmt.Sprint(moveMemoryMiB, "MiB")) }
 	c.Bootstrap(*moveReplicas, cluster.Shape{Shards: 16, Groups: 2, Replicas: *moveReplicas})
 	c.SetSetting("balancing", "off")
-	s, began := make(largeShard, *moveMiB<<20/movedValueBytes), time.Now()
-	replicaContent{count: len(s), key: movedKey, value: func(i int) string { return string(s.value(i)) }}.load(t, c)
+	began := time.Now()
+	s := storeLargeShard(t, c, *moveMiB)
 	t.Logf("%d keys written in %v", len(s), time.Since(began).Round(time.Second))
 	// Restart the nodes, so that memory left over from loading cannot hide growth during the move.
 	for i := range c.Nodes {
@@ -111,7 +130,7 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 	}
 
 	kv := c.Client()
-	stop := s.load(t, kv)
+	stop := s.load(t, kv, moveClientInterval)
 	began = time.Now()
 	move, memorySamples := followLargeMove(t, c)
 	moveTime, latencies := time.Since(began), stop()
@@ -132,35 +151,45 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 	if peak > moveMemoryMiB || hasGrown {
 		t.Error("the memory grows during the move")
 	}
-	for i, writes := range s {
-		if writes == 0 && i%100 != 0 {
-			continue
-		}
-		if err := s.check(t.Context(), kv, i); err != nil {
-			t.Fatal(err)
-		}
-	}
+	s.checkAll(t, kv, 100 /* stride */)
 }
 
-// followLargeMove moves the large shard. It returns the finished move, and samples of the highest resident memory of
-// any node.
+// followLargeMove moves the large shard. It gives the target another leader after a quarter of the copy, and the source after
+// half of it. It returns the finished move, and samples of the highest resident memory of any node.
 func followLargeMove(t *testing.T, c *processes.Cluster) (move *flotillav1.Move, memorySamples []int64) {
-	shard, sourceGroup := c.Locate(movedKey(0))
-	c.MustRun("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+3-sourceGroup)) // the other one of groups 2 and 3
+	if len(c.Nodes) > 1 {
+		// A group keeps its leader for half a minute after the restarts, so the copy must take longer than that.
+		c.SetSetting("copy-rate", fmt.Sprint(max(*moveMiB<<10/64, 64), "KiB"))
+	}
+	m := processes.StartMove(c, movedKey(0))
+	// groupsToChange lists the groups that have yet to change their leader.
+	var groupsToChange []uint64
+	if len(c.Nodes) > 1 {
+		groupsToChange = []uint64{m.Target, m.Source}
+	}
+	changeAtBytes := int64(*moveMiB) << 20 / 4
 	for began := time.Now(); move.GetEnded() == ""; pause(t.Context(), 250*time.Millisecond) {
-		response, err := c.ClusterClient(0).ListMoves(t.Context(), new(flotillav1.ListMovesRequest))
-		if err != nil || len(response.Moves) != 1 {
-			t.Fatalf("the moves are %v (error %v), want exactly one", response, err)
+		previous := move
+		if move = m.Progress(); move.Phase != previous.GetPhase() {
+			t.Logf("after %v: %s", time.Since(began).Round(time.Second), move.Phase)
 		}
-		if phase := response.Moves[0].Phase; phase != move.GetPhase() {
-			t.Logf("after %v: %s", time.Since(began).Round(time.Second), phase)
+		if len(groupsToChange) > 0 && move.Phase == "importing" && move.BytesDone >= changeAtBytes {
+			group := groupsToChange[0]
+			processes.TransferLeader(c, group, (c.Leader(group)+1)%len(c.Nodes))
+			t.Logf("after %v and %d MiB: group %d has another leader", time.Since(began).Round(time.Second), move.BytesDone>>20, group)
+			groupsToChange, changeAtBytes = groupsToChange[1:], 2*changeAtBytes
+			if len(groupsToChange) == 0 {
+				c.SetSetting("copy-rate", "default")
+			}
 		}
-		move = response.Moves[0]
 		largest := int64(0)
 		for _, p := range processesOf(c) {
 			largest = max(largest, rssOf(t, p))
 		}
 		memorySamples = append(memorySamples, largest)
+	}
+	if len(groupsToChange) > 0 {
+		t.Errorf("the copy has ended before the groups %v got other leaders", groupsToChange)
 	}
 	if strings.Contains(c.MustRun("events"), "move-stalled") {
 		t.Error("the cluster reported the move as stalled")

@@ -4,7 +4,6 @@ package upgrade
 
 import (
 	"fmt"
-	"os/exec"
 	"path/filepath"
 	"testing"
 
@@ -21,11 +20,7 @@ func TestReleasesShareALock(t *testing.T) {
 		if r.Level < 4 {
 			t.Skip("the release has no locks")
 		}
-		dir, currentProgram := filepath.Join(releases.Root(t), "tests/upgrade/testdata/locks"), filepath.Join(t.TempDir(), "locks")
-		if out, err := exec.Command("go", "build", "-o", currentProgram, dir).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
-		programs := []string{r.BuildProgram(t, dir), currentProgram}
+		programs := []string{r.BuildProgram(t, filepath.Join(releases.Root(t), "tests/upgrade/testdata/locks")), currentProgram(t, "locks")}
 		for _, b := range []build{releasedBuild(t, r), currentBuild(t)} {
 			t.Run(b.name, func(t *testing.T) { shareALock(t, b, programs) })
 		}

@@ -30,7 +30,7 @@ var readCommands = [][]string{
 func TestMixed(t *testing.T) {
 	forEachRelease(t, func(t *testing.T, r releases.Release) {
 		old, current := releasedBuild(t, r), currentBuild(t)
-		programs := []string{loadProgram(t, r), currentLoadProgram(t)}
+		programs := []string{loadProgram(t, r), currentProgram(t, "load")}
 		mixtures := [][]build{{current, old, old}, {old, current, current}, {old, current, old}, {current, old, current}}
 		if !*allMixtures {
 			mixtures = mixtures[:1]
@@ -72,11 +72,11 @@ func runMixedCluster(t *testing.T, programs []string, builds []build, old, curre
 	c.finishAndVerify()
 }
 
-// currentLoadProgram builds testdata/load with the current client.
-func currentLoadProgram(t testing.TB) string {
+// currentProgram builds a program of testdata with the current client, and with the build tag "present".
+func currentProgram(t testing.TB, name string) string {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "load-present")
-	if out, err := exec.Command("go", "build", "-o", path, "./testdata/load").CombinedOutput(); err != nil {
+	path := filepath.Join(t.TempDir(), name+"-present")
+	if out, err := exec.Command("go", "build", "-tags", "present", "-o", path, "./testdata/"+name).CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
 	return path

@@ -1,0 +1,7 @@
+//go:build present
+
+package main
+
+import "github.com/flotilla-kv/flotilla/client"
+
+func reverseOption() client.ScanOption { return client.Reverse() }
