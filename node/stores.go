@@ -79,6 +79,7 @@ func (n *Node) openStores(filesMax int) error {
 		Dir:     filepath.Join(n.options.DataDir, datadir.StateDir),
 		FS:      fs,
 		Cache:   s.cache,
+		Pacer:   n.pacer,
 		Logger:  n.logger,
 		OnFatal: n.storeFailed,
 
