@@ -46,7 +46,8 @@ and does not wait for the copies that follow from it, unless you use --wait.
                  come and go. fixed: only "flotilla group" does.
   copy-rate      Bytes a second, such as 50MiB, with which a node sends replicas
                  and with which it takes in shards. default: 256MiB for
-                 replicas, and 64MiB for each move of a shard.
+                 replicas, and no limit for shards. Copies also slow down by
+                 themselves for clients.
   replace-after  How long a node must be down before its replicas are rebuilt on
                  other nodes, such as 30m.
   balancing      off: shards, replicas and leaders move only for repairs and for

@@ -13,7 +13,7 @@ func allMutants() []*mutant {
 		lineMutants(), collectionMutants(), fieldMutants(), probationMutants(), joiningMutants(), fileMutants(), wrongCopyMutants(),
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),
-		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), libraryMutants(), promiseMutants(), rsmMutants(), rsmGuardMutants(),
+		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), promiseMutants(), rsmMutants(), rsmGuardMutants(),
 		standbyMutants(), healthMutants(), historyMutants(), queueMutants(),
 	)
 }

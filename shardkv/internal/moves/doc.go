@@ -58,7 +58,7 @@
 //
 // # Costs that grow with the shard
 //
-//   - Each replica of the source computes a digest at full speed, and a node computes one at a time. If a replica
+//   - Each replica of the source computes a digest, and a node computes one at a time. If a replica
 //     becomes the leader just after HandOff and has not finished its digest, no group serves the shard until it has.
 //   - Changes are copied only after the whole shard. Clients that write faster than half the target's rate are slowed
 //     down for a time that grows with that backlog.
