@@ -53,7 +53,7 @@ const (
 	//   - one order that remakes many shards, and reports of groups that cannot undo such an order
 	//   - new clusters whose shards are ranges of Redis Cluster's slots
 	//   - a planner that counts eight cores for each group
-	//   - one queue for all copies of shards and replicas, from which the planner begins and holds them
+	//   - one queue for all copies of shards and replicas, from which the planner begins and holds them as the pace allows
 	//   - scans in descending order, and counts that say which shards have keys
 	Level6 = 6
 )
