@@ -1,14 +1,15 @@
 package statestore
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"sort"
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -62,10 +63,11 @@ func (in *ingester) ingest(prefix []byte, t *memtable.Table, sorted []memtable.R
 		return false, err
 	}
 	var files []string
+	buffer := bufio.NewWriterSize(nil, installWriteBytes)
 	for _, part := range parts {
 		name := in.staging.fs.PathJoin(in.staging.dir, fmt.Sprintf("bulk-%d.sst", in.staging.lastNumber.Add(1)))
 		files = append(files, name)
-		if err := in.writeFile(name, prefix, t, part); err != nil {
+		if err := in.writeFile(name, buffer, prefix, t, part); err != nil {
 			return false, in.abortIngest(files, err)
 		}
 	}
@@ -99,13 +101,14 @@ func (in *ingester) splitAtRuns(prefix []byte, t *memtable.Table, sorted []memta
 		if err := storedKeys.Error(); err != nil {
 			return nil, err
 		}
+		end = len(sorted)
+		if hasNextStored {
+			nextStored := storedKeys.Key()[prefixBytes:]
+			end = start + sort.Search(end-start, func(i int) bool { return bytes.Compare(t.RefKey(sorted[start+i]), nextStored) >= 0 })
+		}
 		runBytes := 0
-		for end = start; end < len(sorted); end++ {
-			entry := t.Entry(sorted[end])
-			if hasNextStored && bytes.Compare(t.Key(entry), storedKeys.Key()[prefixBytes:]) >= 0 {
-				break
-			}
-			runBytes += entry.Bytes()
+		for i := start; i < end && runBytes < in.runBytes; i++ {
+			runBytes += t.Entry(sorted[i]).Bytes()
 		}
 		if runBytes < in.runBytes {
 			continue
@@ -129,7 +132,7 @@ func (in *ingester) splitAtRuns(prefix []byte, t *memtable.Table, sorted []memta
 }
 
 // writeFile writes some sorted entries of a memtable to a new file, and syncs it.
-func (in *ingester) writeFile(name string, prefix []byte, t *memtable.Table, sorted []memtable.Ref) error {
+func (in *ingester) writeFile(name string, buffer *bufio.Writer, prefix []byte, t *memtable.Table, sorted []memtable.Ref) error {
 	file, err := in.staging.fs.Create(name, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
@@ -137,7 +140,8 @@ func (in *ingester) writeFile(name string, prefix []byte, t *memtable.Table, sor
 	file = vfs.NewSyncingFile(file, vfs.SyncingFileOptions{BytesPerSync: in.staging.options.BytesPerSync})
 	options := in.staging.options.MakeWriterOptions(len(in.staging.options.Levels)-1, in.db.TableFormat())
 	options.WritingToLowestLevel = false // Otherwise readers would skip deletions and find the old values.
-	writer := sstable.NewWriter(objstorageprovider.NewFileWritable(file), options)
+	buffer.Reset(file)
+	writer := sstable.NewWriter(tableFile{file, buffer}, options)
 	fullKey := bytes.Clone(prefix)
 	spread := in.newSpread()
 	for _, r := range sorted {
