@@ -35,16 +35,17 @@ func endingMoves(s *topology.State, reports []*flotillav1.NodeReport, polled map
 
 // observedImports returns how much the running moves have copied.
 func observedImports(s *topology.State, reports []*flotillav1.NodeReport) (imports []topology.ObservedImport) {
-	received := make(map[topology.OperationID]int64)
+	received, total := make(map[topology.OperationID]int64), make(map[topology.OperationID]int64)
 	for _, report := range reports {
 		for _, m := range report.GetMoves() {
 			id := topology.OperationID(m.GetId())
 			received[id] = max(received[id], m.GetBytesDone())
+			total[id] = max(total[id], m.GetBytesTotal())
 		}
 	}
 	for _, m := range s.MovesUnderWay() {
 		if received[m.ID] > 0 {
-			imports = append(imports, topology.ObservedImport{Move: m.ID, ReceivedBytes: received[m.ID]})
+			imports = append(imports, topology.ObservedImport{Move: m.ID, ReceivedBytes: received[m.ID], TotalBytes: total[m.ID]})
 		}
 	}
 	return imports

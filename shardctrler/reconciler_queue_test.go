@@ -66,10 +66,10 @@ func TestEndingMovesComeFromTheNewestPhase(t *testing.T) {
 func TestOnlyMovesThatHaveCopiedAreObserved(t *testing.T) {
 	s := &topology.State{Moves: []topology.Move{{ID: 1, Begun: true}, {ID: 2, Begun: true}}}
 	reports := []*flotillav1.NodeReport{
-		{Moves: []*flotillav1.MoveReport{{Id: 2, BytesDone: 70}, {Id: 9, BytesDone: 5}}},
-		{Moves: []*flotillav1.MoveReport{{Id: 1}, {Id: 2}}},
+		{Moves: []*flotillav1.MoveReport{{Id: 2, BytesDone: 70, BytesTotal: 90}, {Id: 9, BytesDone: 5}}},
+		{Moves: []*flotillav1.MoveReport{{Id: 1}, {Id: 2, BytesTotal: -1}}},
 	}
-	if got, want := observedImports(s, reports), []topology.ObservedImport{{Move: 2, ReceivedBytes: 70}}; !slices.Equal(got, want) {
+	if got, want := observedImports(s, reports), []topology.ObservedImport{{Move: 2, ReceivedBytes: 70, TotalBytes: 90}}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

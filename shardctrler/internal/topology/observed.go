@@ -36,17 +36,20 @@ type Observed struct {
 
 // ObservedImport is how much of its shard the target of a move has received.
 type ObservedImport struct {
-	Move          OperationID
-	ReceivedBytes int64
+	Move OperationID
+	// ReceivedBytes and TotalBytes count keys and values before compression. TotalBytes is 0 if it is unknown.
+	ReceivedBytes, TotalBytes int64
 }
 
-// receivedBytes returns how much the target of a move has received, or 0 if that is unknown.
-func (o *Observed) receivedBytes(id OperationID) int64 {
+// writtenBytes estimates how much disk space the target of a move has used so far, given the size of the shard on the
+// source's disks. It returns 0 if that is unknown.
+func (o *Observed) writtenBytes(id OperationID, storedBytes int64) int64 {
 	i, ok := slices.BinarySearchFunc(o.Imports, id, func(m ObservedImport, id OperationID) int { return cmp.Compare(m.Move, id) })
-	if !ok {
+	if !ok || o.Imports[i].TotalBytes <= 0 {
 		return 0
 	}
-	return o.Imports[i].ReceivedBytes
+	share := float64(o.Imports[i].ReceivedBytes) / float64(o.Imports[i].TotalBytes)
+	return int64(min(share, 1) * float64(storedBytes))
 }
 
 // node returns what is observed of a node. A node that is not observed counts as neither alive nor silent.

@@ -63,7 +63,7 @@ func (q *moveQueue) noteReclaimable(c *Copy) {
 		return
 	}
 	// The layout sets the shard's whole size aside, and the disk's free space also lacks what it has received.
-	q.room.byMove[c.Move] = c.Bytes + min(q.observed.receivedBytes(c.Move), c.Bytes)
+	q.room.byMove[c.Move] = c.Bytes + q.observed.writtenBytes(c.Move, c.Bytes)
 	for _, id := range q.groupUse(c.Group).nodes {
 		q.room.ofMoves[id] += q.room.byMove[c.Move]
 	}

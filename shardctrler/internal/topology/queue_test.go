@@ -431,13 +431,14 @@ func TestARepairTakesTheRoomOfAMove(t *testing.T) {
 	for name, test := range map[string]struct {
 		// missing is how many bytes the repair lacks on the only node that could take it, if no shard moved there.
 		missing int64
-		// received is how much of that the move has already written.
-		received int64
+		// received is how much the move has fetched, of total bytes before compression.
+		received, total int64
 		// isCancelled is true if an operator cancels the move while it yields.
 		yields, isCancelled bool
 	}{
 		"the repair fits without the move": {yields: true},
-		"it fits without what was copied":  {missing: 1 << 20, received: 1 << 20, yields: true},
+		"it fits without what was copied":  {missing: 1 << 20, received: 1 << 30, total: 1 << 30, yields: true},
+		"what was copied is compressed":    {missing: 1 << 20, received: 1 << 20, total: 1 << 50},
 		"it never fits":                    {missing: 1 << 20},
 		"the move is also cancelled":       {yields: true, isCancelled: true},
 	} {
@@ -445,7 +446,7 @@ func TestARepairTakesTheRoomOfAMove(t *testing.T) {
 		shard, target := f.state.ShardsOf(2)[0], nodesOf(f.members(3))[0]
 		f.mustOrder(OrderMove{Shard: shard, To: 3})
 		move := f.rest()[0]
-		f.imports = []ObservedImport{{Move: move.Move, ReceivedBytes: test.received}}
+		f.imports = []ObservedImport{{Move: move.Move, ReceivedBytes: test.received, TotalBytes: test.total}}
 		for id := range raft.NodeID(6) {
 			f.observed.Nodes[id].Disk.Free = 2 * gb
 		}

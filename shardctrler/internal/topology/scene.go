@@ -69,7 +69,7 @@ func (c *codec) scene(s *State, o *Observed) {
 			codeList(c, &s.Placements, c.placement)
 			c.fields(&s.Policy.Hash, &o.CopiesMax)
 			codeNumbers(c, &o.Ending)
-			codeList(c, &o.Imports, func(m *ObservedImport) { c.fields(&m.Move, &m.ReceivedBytes) })
+			codeList(c, &o.Imports, func(m *ObservedImport) { c.fields(&m.Move, &m.ReceivedBytes, &m.TotalBytes) })
 			c.holds(&s.Holds)
 			c.learnerProgress(o)
 			for i := range o.Nodes {
