@@ -3,6 +3,7 @@ package shardkv
 import (
 	"context"
 	"encoding/binary"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -49,7 +50,7 @@ func FuzzPullAnswers(f *testing.F) {
 	emptyPage := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, To: machine.TouchPosition(1, 0)})
 	handOffPage := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, Frozen: true, Summed: true, To: machine.TouchPosition(1, 0), Handed: &flotillav1.HandedOff{Index: 3, Time: startTimeMs, Writes: 1}})
 	f.Add(append(append(scan, emptyPage...), handOffPage...))
-	packed := machine.PackItems([]machine.MoveItem{{Kind: 'k', Name: item.Name, Stored: item.Stored}})
+	packed := slices.Concat([]byte{'k', byte(len(item.Name))}, item.Name, []byte{1, byte(len(item.Stored))}, item.Stored)
 	for _, b := range [][]byte{packed, packed[:len(packed)-1]} {
 		f.Add(encodeFuzzMessage(f, 1, &flotillav1.PullResponse{ByDigests: true, Packed: b, To: []byte{'k'}}))
 	}

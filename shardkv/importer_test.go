@@ -119,8 +119,8 @@ func TestAClearBetweenCommitAndPublishIsNotTreatedAsDamage(t *testing.T) {
 		var importer moves.Importer
 		status, _ := b.host.replica.machine.currentMoves().FindImport(0)
 		next := func() moves.Action { return importer.Next(time.Now(), moves.Target{ImportStatus: &status}) }
-		r := &flotillav1.PullResponse{Frozen: true}
-		wireform.SetItems(r, []machine.MoveItem{{Kind: 'k', Name: []byte(keyIn(0)), Stored: encodeRecord(1, "v")}})
+		items := []*flotillav1.MoveItem{{Kind: 'k', Name: []byte(keyIn(0)), There: true, Stored: encodeRecord(1, "v")}}
+		r := &flotillav1.PullResponse{Frozen: true, Items: items, Checksum: wireform.ItemsChecksum(items)}
 		importer.OnResponse(time.Now(), next().Request, r)
 		page := next().PageToCompare
 		compare := func() (string, error) {

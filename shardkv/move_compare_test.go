@@ -34,7 +34,7 @@ type comparedMove struct {
 	steps []string
 }
 
-func serveComparedMove(t *testing.T, level uint32, test func(m *comparedMove)) {
+func serveComparedMove(t *testing.T, level uint32, test func(m *comparedMove), optionChanges ...func(*Options)) {
 	m := new(comparedMove)
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		m.twoGroups = w
@@ -46,7 +46,7 @@ func serveComparedMove(t *testing.T, level uint32, test func(m *comparedMove)) {
 		}
 		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "right"))), flotillav1.Code_OK)
 		test(m)
-	}, func(o *Options) { o.Compare = m.compare })
+	}, append(optionChanges, func(o *Options) { o.Compare = m.compare })...)
 }
 
 // compare fakes Options.Compare. It takes two steps for the source's keys, and one step for any other range.

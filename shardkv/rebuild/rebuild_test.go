@@ -165,6 +165,25 @@ func TestAShardOnItsWay(t *testing.T) {
 	}
 }
 
+// TestAMoveByDigestsIsReplayed rebuilds a cluster from the logs of a move at feature level 6. The target's log is
+// replayed without the source, and its Activate succeeds only if the replay uses the hash of the move.
+func TestAMoveByDigestsIsReplayed(t *testing.T) {
+	move := func(kind machine.MoveKind) *machine.MoveEntry {
+		return &machine.MoveEntry{Kind: kind, Shard: 0, ID: 5, Generation: 1, Attempt: 1, Peer: 2}
+	}
+	chunk, activate := move(machine.MoveChunk), move(machine.MoveActivate)
+	chunk.Verification = machine.ByDigests
+	chunk.Items = []machine.MoveItem{{Kind: 'k', Name: []byte("a"), Stored: append(make([]byte, 16), '1')}}
+	chunk.Done = true
+	// This digest is part of the format of level 6.
+	activate.Digest.Keys = machine.Sum{High: 0xb11d01ea81f0aef5, Low: 0xd451f0e3f98382ac, Count: 1, Bytes: 18}
+	target := newGroupLog(1)
+	target.add(&machine.RaiseLevel{Level: protocol.Level6}, move(machine.MoveBeginImport), chunk, activate, move(machine.MoveVerified), move(machine.MoveDone))
+	if values, err := keysAt(t, startTimeMs+100, target); err != nil || values["a"] != "1" {
+		t.Errorf("got the keys %v and the error %v, want the key a", values, err)
+	}
+}
+
 // TestAGroupFromItsBeginningToItsEnd replays a group's log from its founding to its removal. Rebuilding must fail
 // unless another group has taken over its shard.
 func TestAGroupFromItsBeginningToItsEnd(t *testing.T) {

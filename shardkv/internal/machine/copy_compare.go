@@ -18,19 +18,19 @@ type Difference struct {
 	MayBeDeleted bool
 }
 
-// FirstDifference compares a page of the copy that the source has handed off with the target's copy in view. The argument
-// from is the position at which the page begins. It ignores items that the target has changed since it began to serve the
+// FirstDifference compares a page of the copy that the source has handed off with the target's copy in view. The page
+// lies between the positions from and to, and to is nil for the last page. It ignores items that the target has changed since it began to serve the
 // copy (MoveActivate). It returns a key that may be deleted only if it finds no other difference. What cannot be read is
 // an error, and no difference.
-func FirstDifference(view *statestore.View, status *ImportStatus, from []byte, page *CopyPage) (Difference, error) {
+func FirstDifference(view *statestore.View, status *ImportStatus, items []MoveItem, from, to []byte) (Difference, error) {
 	state, err := ReadGroup(view)
 	if err != nil {
 		return Difference{}, err
 	}
 	c := comparison{copyReader: newCopyReader(view, status.Shard, status.Record.Incarnation), status: status, time: state.Time}
-	name, err := c.firstChanged(page.Items)
+	name, err := c.firstChanged(items)
 	if name == nil && err == nil && status.Record.Verification == ByDigests {
-		name, err = c.firstSurplus(from, page)
+		name, err = c.firstSurplus(items, from, to)
 	}
 	switch err = errors.Join(err, c.close()); {
 	case err != nil:
@@ -74,19 +74,19 @@ func (c *comparison) firstChanged(items []MoveItem) (name []byte, err error) {
 
 // firstSurplus returns the first stored key in the range of a page that was neither handed off nor written since, or nil.
 // The range ends with the page's last key, or with all keys if no key follows it at the source.
-func (c *comparison) firstSurplus(from []byte, page *CopyPage) (name []byte, err error) {
+func (c *comparison) firstSurplus(items []MoveItem, from, to []byte) (name []byte, err error) {
 	if len(from) > 0 && from[0] != kindValue {
 		return nil, nil
 	}
-	isHandedOff := make(map[string]bool, len(page.Items))
-	for i := range page.Items {
-		if item := &page.Items[i]; item.Kind == kindValue {
+	isHandedOff := make(map[string]bool, len(items))
+	for i := range items {
+		if item := &items[i]; item.Kind == kindValue {
 			isHandedOff[string(item.Name)] = true
 		}
 	}
 	lo, hi := keyRangeAfter(c.shard, c.inc, from)
-	if end := page.NextPosition; !page.Done && len(end) > 0 && end[0] == kindValue {
-		hi, _ = keyRangeAfter(c.shard, c.inc, end)
+	if len(to) > 0 && to[0] == kindValue {
+		hi, _ = keyRangeAfter(c.shard, c.inc, to)
 	}
 	it := c.view.NewIter(lo, hi)
 	for ok := it.First(); ok && name == nil; ok = it.Next() {

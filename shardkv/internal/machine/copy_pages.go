@@ -3,6 +3,7 @@ package machine
 import (
 	"bytes"
 	"errors"
+	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -16,7 +17,8 @@ const pageExaminedMax = 65_536
 
 // CopyPage is a page of items. NextPosition is where the next page continues.
 type CopyPage struct {
-	Items        []MoveItem
+	// Packed has the encoded items one after the other, so the contents of two pages can be concatenated.
+	Packed       []byte
 	NextPosition []byte
 	// Done is true if this is the last page in the view.
 	Done bool
@@ -27,9 +29,18 @@ type CopyPage struct {
 	ExaminedCount int
 }
 
+// add copies an item into the page.
 func (p *CopyPage) add(item MoveItem) {
 	p.bytesLeft -= item.size()
-	p.Items = append(p.Items, item)
+	e := encoder{b: slices.Grow(p.Packed, item.size())}
+	item.encode(&e)
+	p.Packed = e.b
+}
+
+// Items returns the items of the page, which share its memory.
+func (p *CopyPage) Items() []MoveItem {
+	items, _ := UnpackItems(p.Packed) // The method add has written them.
+	return items
 }
 
 // isFull reports whether the page takes no more items.
@@ -121,6 +132,10 @@ func (r *copyReader) content(id SessionID, seq uint64) ([]byte, error) {
 // and slot.
 func ScanCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, from []byte, bytesMax int) (p CopyPage, err error) {
 	p.bytesLeft = bytesMax
+	if len(from) > 0 {
+		// A copy with several pages will probably fill this one, and its last item usually exceeds the size.
+		p.Packed = make([]byte, 0, bytesMax+bytesMax/8)
+	}
 	r := newCopyReader(view, shard, inc)
 	defer func() { err = errors.Join(err, r.close()) }()
 	if len(from) == 0 || from[0] == kindValue {
@@ -149,32 +164,13 @@ func keyRangeAfter(shard shardmap.ShardID, inc Incarnation, position []byte) (lo
 func (p *CopyPage) scanKeys(r *copyReader, from []byte) error {
 	it := r.view.NewIter(keyRangeAfter(r.shard, r.inc, from))
 	ok := it.First()
-	var memory arena
 	for ; ok && !p.isFull(); ok = it.Next() {
-		p.add(MoveItem{Kind: kindValue, Name: memory.clone(it.Key()[spaceBytes:]), Stored: memory.clone(it.Value())})
-	}
-	if n := len(p.Items); n > 0 {
-		p.NextPosition = append([]byte{kindValue}, p.Items[n-1].Name...)
+		key := it.Key()[spaceBytes:]
+		p.add(MoveItem{Kind: kindValue, Name: key, Stored: it.Value()})
+		p.NextPosition = append(append(p.NextPosition[:0], kindValue), key...)
 	}
 	p.Done = !ok
 	return it.Close()
-}
-
-// arena copies small slices into shared blocks, which saves an allocation for each.
-type arena struct{ free []byte }
-
-const arenaBlockBytes = 16 << 10
-
-func (a *arena) clone(b []byte) []byte {
-	if len(b) == 0 || len(b) > arenaBlockBytes/8 {
-		return bytes.Clone(b)
-	}
-	if len(b) > len(a.free) {
-		a.free = make([]byte, arenaBlockBytes)
-	}
-	clone := a.free[:len(b):len(b)]
-	a.free = a.free[copy(clone, b):]
-	return clone
 }
 
 // scanAnswers reads the answers that clients still wait for, session by session.
@@ -212,7 +208,7 @@ func (p *CopyPage) scanAnswers(r *copyReader, from []byte) error {
 		}
 		p.ExaminedCount++
 		if head.seq >= index.lowest {
-			p.add(MoveItem{Kind: kindAnswer, Name: answerName(location.id, head.seq), Stored: bytes.Clone(content)})
+			p.add(MoveItem{Kind: kindAnswer, Name: answerName(location.id, head.seq), Stored: content})
 		}
 		p.NextPosition = append([]byte{kindAnswer}, it.Key()[spaceBytes:]...)
 	}

@@ -64,20 +64,7 @@ func (i *MoveItem) encode(e *encoder) {
 // itemBytesMin is the size of an encoded item without a name and without stored bytes.
 const itemBytesMin = 3
 
-// PackItems encodes items one after the other, so that two results can be concatenated.
-func PackItems(items []MoveItem) []byte {
-	size := 0
-	for i := range items {
-		size += items[i].size()
-	}
-	e := encoder{b: make([]byte, 0, size)}
-	for i := range items {
-		items[i].encode(&e)
-	}
-	return e.b
-}
-
-// UnpackItems is the reverse of PackItems. The items share the memory of packed. It returns false if packed is malformed.
+// UnpackItems decodes CopyPage.Packed. The items share its memory. It returns false if the bytes are malformed.
 func UnpackItems(packed []byte) (items []MoveItem, ok bool) {
 	count := 0
 	d := decoder{b: packed}

@@ -56,8 +56,8 @@ func TestARewrittenKeyAppearsOnceInAPage(t *testing.T) {
 	r.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: Span{Prefix: []byte("h")}}, put("hot", "again")))
 	r.view(t, func(view *statestore.View) error {
 		p, err := TouchedSince(view, 0, r.machine.shards[0].Incarnation, TouchPosition(0, 0), 1<<20)
-		if err != nil || !p.Done || len(p.Items) != 2 || p.Items[0].Kind != itemSpan || p.Items[1].Kind != kindValue {
-			t.Errorf("the page has %d items, Done is %v, the error is %v; want a last page with the span and then the key", len(p.Items), p.Done, err)
+		if err != nil || !p.Done || len(p.Items()) != 2 || p.Items()[0].Kind != itemSpan || p.Items()[1].Kind != kindValue {
+			t.Errorf("the page has %d items, Done is %v, the error is %v; want a last page with the span and then the key", len(p.Items()), p.Done, err)
 		}
 		return nil
 	})
@@ -81,7 +81,7 @@ func TestAPageEndsWithinASession(t *testing.T) {
 				t.Fatalf("page %d: %v", pageCount, err)
 			}
 			size := 0
-			for _, item := range p.Items {
+			for _, item := range p.Items() {
 				size += item.size()
 				if seen[string(item.Name)] {
 					t.Fatalf("%q comes twice", item.Name)

@@ -78,7 +78,7 @@ func (x *migration) copyPage(t fataler, bytesMax int) (done bool) {
 		c.From = bytes.Clone(position)
 		c.To = p.NextPosition
 		c.Done = p.Done && kind == MoveChunk
-		c.Items = p.Items
+		c.Items = p.Items()
 		if kind == MoveChunk {
 			c.Verification = source.Verification
 		}

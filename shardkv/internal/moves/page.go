@@ -96,7 +96,11 @@ func ComparePage(view *statestore.View, moves *machine.Moves, id ImportID, page 
 		// look lost.
 		return machine.Difference{}, ErrChanged
 	}
-	return machine.FirstDifference(view, &status, page.startPosition, &machine.CopyPage{Items: page.items, NextPosition: page.GetTo(), Done: page.GetDone()})
+	end := page.GetTo()
+	if page.GetDone() {
+		end = nil
+	}
+	return machine.FirstDifference(view, &status, page.items, page.startPosition, end)
 }
 
 // CheckDigest reads the target's stored copy, and compares its digest with the running digest in the same view. The

@@ -56,7 +56,7 @@ func (s *Source) ReadPage(q *flotillav1.PullRequest, position []byte) (r *flotil
 	}
 	r = &flotillav1.PullResponse{To: page.NextPosition, Done: page.Done, Begun: machine.TouchPosition(record.ExportIndex, 0), Frozen: record.State == machine.ShardHandedOff, Level: group.Level, Moment: group.Moment}
 	r.ByDigests = record.Verification == machine.ByDigests
-	wireform.SetItems(r, page.Items)
+	wireform.SetItems(r, &page)
 	return r, page.ExaminedCount, s.describeCopy(r)
 }
 

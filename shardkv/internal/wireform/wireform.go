@@ -57,12 +57,13 @@ func DecodeSum(w *flotillav1.CopyDigest) machine.Sum {
 	return machine.Sum{High: w.GetHigh(), Low: w.GetLow(), Count: w.GetCount(), Bytes: w.GetBytes()}
 }
 
-// SetItems puts the items of a moving shard, which are its keys and recorded answers, into a page. It packs them if
-// r.ByDigests is true. Otherwise the page shares memory with them.
-func SetItems(r *flotillav1.PullResponse, items []machine.MoveItem) {
+// SetItems puts the items of a moving shard, which are its keys and recorded answers, into a response. They stay
+// packed if r.ByDigests is true. The response shares memory with the page.
+func SetItems(r *flotillav1.PullResponse, page *machine.CopyPage) {
 	if r.GetByDigests() {
-		r.Packed = machine.PackItems(items)
+		r.Packed = page.Packed
 	} else {
+		items := page.Items()
 		r.Items = make([]*flotillav1.MoveItem, len(items))
 		for i, item := range items {
 			r.Items[i] = &flotillav1.MoveItem{Kind: uint32(item.Kind), Name: item.Name, There: item.Stored != nil, Stored: item.Stored}

@@ -1,0 +1,289 @@
+package shardkv
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// votedMove is a comparedMove whose source has two further voters. They vote like the leader, unless the test says otherwise.
+type votedMove struct {
+	*comparedMove
+	// followers, if set, is the ballot of both followers.
+	followers atomic.Pointer[flotillav1.Ballot]
+	votes     atomic.Int32
+	// pages counts the pages of the copy that the source has sent.
+	pages atomic.Int32
+
+	logMu sync.Mutex // logMu guards log.
+	log   bytes.Buffer
+}
+
+func serveVotedMove(t *testing.T, level uint32, test func(m *votedMove)) {
+	m := new(votedMove)
+	serveComparedMove(t, level, func(c *comparedMove) {
+		m.comparedMove = c
+		test(m)
+	}, func(o *Options) {
+		o.AskVoters = m.askVoters
+		o.Logger = slog.New(slog.NewTextHandler(m, nil))
+		o.Limits.PageBytes = 1
+	})
+}
+
+func (m *votedMove) Write(line []byte) (int, error) {
+	m.logMu.Lock()
+	defer m.logMu.Unlock()
+	return m.log.Write(line)
+}
+
+func (m *votedMove) askVoters(q *flotillav1.PullRequest, done func([]*flotillav1.PullResponse)) {
+	m.pulls.Go(func() {
+		m.votes.Add(1)
+		own := m.ballotOf(1, q)
+		other := own
+		if b := m.followers.Load(); b != nil {
+			other = &flotillav1.PullResponse{Ballot: b}
+		}
+		done([]*flotillav1.PullResponse{own, other, other})
+	})
+}
+
+func (m *votedMove) ballotOf(replica uint64, q *flotillav1.PullRequest) *flotillav1.PullResponse {
+	q = proto.CloneOf(q)
+	q.Replica = replica
+	r, _ := m.source.server.Pull(context.Background(), q)
+	return r
+}
+
+// start is like comparedMove.start, and counts the pages.
+func (m *votedMove) start(tamper func(*flotillav1.PullRequest, *flotillav1.PullResponse)) {
+	m.comparedMove.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+		if q.Want == flotillav1.PullRequest_WANT_SCAN && r.Code == flotillav1.Code_OK {
+			m.pages.Add(1)
+		}
+		if tamper != nil {
+			tamper(q, r)
+		}
+	})
+}
+
+// putKeys adds the keys with the given suffixes to the source's shard.
+func (m *votedMove) putKeys(suffixes ...string) {
+	for _, suffix := range suffixes {
+		m.source.wantCode(m.source.do(newRequest(wirePut(taggedKey(suffix), "right"))), flotillav1.Code_OK)
+	}
+}
+
+func taggedKey(suffix string) string { return "{" + keyIn(0) + "}" + suffix }
+
+// setStored changes a record of shard 0 behind the back of the state machine. A nil record deletes it.
+func (b *testServer) setStored(key string, record []byte) {
+	b.host.withLock(func() {
+		r := b.host.replica
+		storeKey := machine.AppendValueKey(nil, 0, r.shard(0).Incarnation, []byte(key))
+		batch := r.replica.NewBatch()
+		if record == nil {
+			batch.Delete(storeKey)
+		} else {
+			batch.Set(storeKey, record)
+		}
+		batch.SetApplied(r.index, 1, raft.Membership{})
+		if err := batch.Commit(); err != nil {
+			b.Error(err)
+		}
+	})
+}
+
+func TestAMoveByDigestsSendsEachPageOnceAndComparesNoRecords(t *testing.T) {
+	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		m.putKeys("a", "b")
+		m.start(nil)
+		m.waitDone()
+		m.wantSteps(0, m.source, "")
+		if pages, votes := m.pages.Load(), m.votes.Load(); pages != 3 || votes != 2 {
+			t.Errorf("a move of 3 pages has sent %d, and has voted %d times; want 3 and 2", pages, votes)
+		}
+	})
+}
+
+func TestNoPageIsSentBeforeTheVoteConfirms(t *testing.T) {
+	for name, test := range map[string]struct {
+		ballot    *flotillav1.Ballot
+		wantSteps bool
+	}{
+		"the voters still compute": {ballot: &flotillav1.Ballot{Kind: flotillav1.Ballot_KIND_PENDING}},
+		"the voters are down":      {ballot: new(flotillav1.Ballot)},
+		"the voters differ":        {ballot: &flotillav1.Ballot{Kind: flotillav1.Ballot_KIND_DIGEST}, wantSteps: true},
+	} {
+		serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+			m.followers.Store(test.ballot)
+			m.isDisputed.Store(true)
+			m.start(nil)
+			time.Sleep(100 * time.Millisecond)
+			m.stepsMu.Lock()
+			if pages := m.pages.Load(); pages > 0 || (len(m.steps) > 0) != test.wantSteps {
+				t.Errorf("%s: the source has sent %d pages, after the comparisons %v", name, pages, m.steps)
+			}
+			m.stepsMu.Unlock()
+			m.followers.Store(nil)
+			m.isDisputed.Store(false)
+			m.waitDone()
+		})
+	}
+}
+
+func TestTheSourceVotesAgainBeforeItDeletes(t *testing.T) {
+	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+			if r.Handed != nil {
+				m.followers.Store(new(flotillav1.Ballot))
+			}
+		})
+		m.waitHeld(machine.ShardHandedOff, "move finish")
+		m.followers.Store(nil)
+		m.waitDone()
+	})
+}
+
+// TestANewDigestNeedsANewVote makes the leader compute its digest again after the vote. It may have read other records.
+func TestANewDigestNeedsANewVote(t *testing.T) {
+	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		m.putKeys("a", "b")
+		m.start(func(*flotillav1.PullRequest, *flotillav1.PullResponse) {
+			if export, _ := m.source.host.replica.machine.currentMoves().FindExport(0); m.pages.Load() == 1 && m.followers.Load() == nil {
+				m.followers.Store(new(flotillav1.Ballot))
+				export.Export.DiscardDigest()
+			}
+		})
+		m.waitHeld(machine.ShardExporting, "move cancel")
+		if pages := m.pages.Load(); pages != 1 {
+			t.Errorf("the source has sent %d pages, want only the one before the new digest", pages)
+		}
+	})
+}
+
+// TestAWrongCopyNeedsAComparison corrupts a record of the source's leader after the vote. Its running digest does not show
+// that, so the second attempt must not rely on a vote.
+func TestAWrongCopyNeedsAComparison(t *testing.T) {
+	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		m.putKeys("a")
+		corrupt := sync.OnceFunc(func() { m.source.setStored(taggedKey("a"), encodeRecord(2, "wrong")) })
+		m.isDisputed.Store(true)
+		m.start(func(*flotillav1.PullRequest, *flotillav1.PullResponse) {
+			if m.pages.Load() > 0 {
+				corrupt()
+			}
+		})
+		m.waitUntil("the source serves again", func() bool { return m.source.shard(0).Generation == 3 })
+	})
+}
+
+func TestABallotDescribesItsReplica(t *testing.T) {
+	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		res, _ := m.source.host.commit(machine.EncodeCommand(&machine.MoveEntry{Kind: machine.MoveBeginExport, ID: 1, Generation: 1}))
+		q := &flotillav1.PullRequest{ClusterId: "cluster", Group: uint64(m.source.id), Migration: 1, Want: flotillav1.PullRequest_WANT_BALLOT, Index: uint64(res.Index)}
+		m.source.host.withLock(func() { m.source.host.leader = selfNode + 1 })
+		for _, isMarked := range []bool{false, true} {
+			if err := m.source.host.replica.replica.SetUnconfirmed(isMarked); err != nil {
+				t.Fatal(err)
+			}
+			if b := m.ballotOf(1, q).GetBallot(); b.GetKeys().GetCount() != 1 || b.GetUnconfirmed() != isMarked {
+				t.Errorf("the ballot of a follower is %v, want one key and the mark %t", b, isMarked)
+			}
+		}
+		if b := m.ballotOf(2, q).GetBallot(); b != nil {
+			t.Errorf("a replica has voted in the name of another: %v", b)
+		}
+	})
+}
+
+// TestADifferenceAtTheTargetIsFoundAndNamed changes the target's stored copy before it is verified. The source must keep
+// its copy, and the log must say what differs. A client has deleted the first key, which is no difference.
+func TestADifferenceAtTheTargetIsFoundAndNamed(t *testing.T) {
+	wrong := encodeRecord(1, "wrong")
+	for name, test := range map[string]struct {
+		suffix string
+		record []byte
+		write  *flotillav1.Op
+		want   string
+	}{
+		"a changed key":      {suffix: "b", record: wrong, write: wireDeleteKey(taggedKey("a")), want: `}b\""`},
+		"a surplus key":      {suffix: "bb", record: wrong, write: wirePut(taggedKey("aa"), "new"), want: `}bb\""`},
+		"a last surplus key": {suffix: "z", record: wrong, write: wirePut(taggedKey("aa"), "new"), want: `}z\""`},
+		"a lost key":         {suffix: "b", write: wirePut(taggedKey("a"), "new"), want: `}b\" is the first key that is missing`},
+		"an overwritten key": {suffix: "b", record: wrong, write: wirePut(taggedKey("b"), "new"), want: "overwritten"},
+		"a deleted key":      {suffix: "b", record: wrong, write: wireDeleteKey(taggedKey("b")), want: `}b\" is the first key that is missing`},
+	} {
+		serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+			m.putKeys("a", "b", "c")
+			tampered := make(chan struct{})
+			m.target.server.digests.runAndWait(time.Millisecond, func() { <-tampered })
+			m.start(nil)
+			m.waitUntil("the target serves the shard", func() bool { return m.target.shard(0).State == machine.ShardOwned })
+			m.target.setStored(taggedKey(test.suffix), test.record)
+			q := newRequest(test.write)
+			q.Group = uint64(m.target.id)
+			m.target.wantCode(m.target.do(q), flotillav1.Code_OK)
+			close(tampered)
+			m.waitHeld(machine.ShardHandedOff, "has received other data")
+			m.logMu.Lock()
+			defer m.logMu.Unlock()
+			if !strings.Contains(m.log.String(), test.want) {
+				t.Errorf("%s: the log lacks %s:\n%s", name, test.want, &m.log)
+			}
+		})
+	}
+}
+
+func wireDeleteKey(key string) *flotillav1.Op {
+	return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: []byte(key)}}}
+}
+
+// TestAMoveEndsWhileTheLevelRises raises the level of one group or both at each response of the source.
+func TestAMoveEndsWhileTheLevelRises(t *testing.T) {
+	for _, raised := range []string{"source", "target", "both"} {
+		for at, responses := int32(0), int32(1); at <= responses; at++ {
+			serveVotedMove(t, protocol.Level5, func(m *votedMove) {
+				m.putKeys("a", "b")
+				raise := func() {
+					for name, group := range map[string]*testServer{"source": m.source, "target": m.target} {
+						if raised == name || raised == "both" {
+							group.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: protocol.Level6}))
+						}
+					}
+				}
+				if at == 0 {
+					raise()
+				}
+				var count atomic.Int32
+				m.start(func(*flotillav1.PullRequest, *flotillav1.PullResponse) {
+					if count.Add(1) == at {
+						raise()
+					}
+				})
+				m.waitDone()
+				responses = count.Load()
+				wantPages := int32(2 * 3)
+				if at == 0 && raised != "target" {
+					wantPages = 3
+				}
+				if got := m.pages.Load(); got != wantPages {
+					t.Errorf("%s raised at response %d: the source has sent %d pages, want %d", raised, at, got, wantPages)
+				}
+			})
+		}
+	}
+}
