@@ -11,6 +11,7 @@ func allMutants() []*mutant {
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), blobMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), collectionMutants(), fieldMutants(), probationMutants(), joiningMutants(), fileMutants(), wrongCopyMutants(),
+		voteMutants(), verificationMutants(),
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), promiseMutants(), rsmMutants(), rsmGuardMutants(),

@@ -13,7 +13,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "source-deleted-unverified",
 			breaks:  "the source deletes its copy only after the target has read back what it stored",
-			changes: in("shardkv/internal/moves/importer.go", "case target.Import.Verified:", "case true:"),
+			changes: in("shardkv/internal/moves/importer.go", "case target.Import.Verified && !v.isSearching():", "case true:"),
 			killers: by(shardkv, "TestWhatIsStoredIsReadBack"),
 		},
 		{

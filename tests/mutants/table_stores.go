@@ -83,7 +83,7 @@ func storeMutants() []*mutant {
 		{
 			name:    "bulk-data-in-one-file-is-rewritten",
 			breaks:  "bulk data is written only once",
-			changes: in("raft/statestore/bulk.go", "if hasNextStored && bytes", "if false && hasNextStored && bytes"),
+			changes: in("raft/statestore/bulk.go", "if hasNextStored {", "if hasNextStored && false {"),
 			killers: by(statestore, "TestBulkDataIsWrittenOnce"),
 		},
 		{

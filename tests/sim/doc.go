@@ -129,6 +129,9 @@
 //
 // A run with a stuck group ends early. No replica may have lost a record, and all responses so far must be correct.
 //
+// The scenarios in moves_digests_test.go give wrong records to the replicas of a moving shard, and kill a leader at each
+// entry of its move.
+//
 // # Checked properties
 //
 //	Election Safety, Log Matching, Leader Append-Only, Leader Completeness,

@@ -56,7 +56,7 @@
 //	copy_pages.go, copy_compare.go                              pages of a shard's copy, and comparing them
 //	contents.go, served.go, load.go                             what a shard holds, and restoring that from a backup
 //	closure.go, standby.go                                      closing a group to clients, and holding its clock back
-//	digest.go, copy_digest.go                                   digests of copies
+//	digest.go, copy_digest.go, verification.go                  digests of copies
 //	moves_view.go                                               the group's moves as the drivers see them
 //	history.go, events.go, ring.go, selection.go                recent changes, for watches
 //	query.go, view.go, further_scan.go, read_state.go           reads from a view of the state
@@ -265,9 +265,12 @@
 // is the point of decision: the source stops serving the shard. With Activate the target begins
 // to serve the copy, if the digests are equal. "Time" above says what happens to the target's time.
 //
-// Until the move is verified, the target stores a tombstone for each deleted key, so that it
-// can compare its copy with the source's. While a shard moves, a clear of more than 10,000
-// keys is answered BUSY, unless it clears all keys.
+// Each BeginExport, also a repeated one, is a mark: the replica keeps in memory what its digest was at that entry, so
+// that the replicas of the source can compare their digests while clients write.
+//
+// Until the move is verified, the target updates its digest with each write. If the move began below level 6, it also
+// stores a tombstone for each deleted key, so that it can compare its copy with the source's; see [Verification]. While a
+// shard moves, a clear of more than 10,000 keys is answered BUSY, unless it clears all keys.
 //
 // If a group, or the config group, was recovered from an earlier state, the group's shards may
 // disagree with the shard table. Settle entries make them agree; see settle.go.
@@ -326,7 +329,8 @@
 //	         10 beginImport, 14 refuse, 15 dropImport, 17 cancelImport, 18 done, 19 differs: nothing
 //	         16 verified: pause v | 20 compared: to bytes
 //	         21 settle: may recreate the shard empty 1
-//	         11 chunk, 12 changes: from bytes | to bytes | changes begin at bytes | last 1 | items
+//	         11 chunk, 12 changes: from bytes | to bytes | changes begin at bytes
+//	         | flags 1 (1 last; from level 6 on, 2 verified by digests) | items
 //	         13 activate: to bytes | time v | writes uv | digest | pause v | ended v
 //	         from level 2 on also: moment v | decisions, a uv count followed by that many of
 //	         number | verdict 1 | participants numbers
@@ -377,13 +381,14 @@
 //	                                                  | writes uv (the shard's slots may hold a larger count)
 //	                                                  | migration uv | other group uv | beginExport at uv | handOff at uv
 //	                                                  | time of handOff v (0 from level 2 on) | not verified 1 | pause v | copied uv | ended v
-//	                                                  | 1 if the shard has had a collection with pages, or a receipt
+//	                                                  | 1 if the shard has had a collection with pages, or a receipt; may be left out if 0
+//	                                                  | from level 6 on: 1 if its last move is verified by digests; left out if 0
 //	'i' shard 4                                       an import until it is verified: generation uv | attempt uv
 //	                                                  | scan bytes | position bytes | flags 1 (1 scanned, 2 unequal, 4 cleared, 8 refused,
 //	                                                  | 16 to be cancelled, 32 verified) | writes at HandOff uv | compared bytes | digest
 //	                                                  | from level 5 on, after activate: digest at HandOff
 //	'u' shard 4 | incarnation 8 | index 8 | ordinal 4 touched by that entry: kind of item 1 | name
-//	'd' shard 4 | incarnation 8 | key                 (empty) deleted since Activate
+//	'd' shard 4 | incarnation 8 | key                 (empty) deleted since Activate, in a move that began below level 6
 //	'k' shard 4 | incarnation 8 | key                 a key: version 8 | expiry 8 (unix ms, 0 never) | value
 //	                                                  | (from level 2 on the first byte of the version is the type of the value)
 //	'e' shard 4 | incarnation 8 | expiry 8 | key      (empty) check that key when the group's time gets there

@@ -1,7 +1,7 @@
 // Package moves decides how a shard gets from one group to another.
 //
 // The leader of the target group drives the move, with one [Importer] for each import. [Importer.Next] looks at the
-// applied state and decides the next step: a request to the source, log entries, or a comparison. Package shardkv
+// applied state and decides the next step: a request to the source, log entries, or a verification. Package shardkv
 // carries the step out and returns the result to the Importer.
 //
 // A copy is what one group stores of the shard, and a page is a part of it that is sent in one response. The hand-off
@@ -17,20 +17,37 @@
 //	SCAN      commits BeginExport, and sends a page of its copy        Chunk
 //	TOUCHED   sends what clients have changed since the export began   Changes
 //	HAND_OFF  commits HandOff if one page has everything that is left  Changes and Activate: now it serves the shard
-//	SCAN      sends a page of the copy that it handed off              Compared, and Verified at the end
+//	          (the target reads its stored copy back)                  Verified
 //	DELETE    commits DeleteCopy                                       Done
+//
+// The target fetches the next page of the first copy while up to four chunks are in its log; see window.go.
 //
 // # Replicas that differ
 //
-// From feature level 5 on, the source's leader sends no page until a majority of the voters has confirmed its copy of
-// the shard; see [Agreement]. A leader that differs is marked and replaced, so nothing is copied from it. Only the last
-// changes after HandOff are sent without this check, because clients are waiting.
+// The source's leader sends no page until a majority of the voters has confirmed its copy of the shard; see [Agreement].
+// Only the last changes after HandOff are sent without this check, because clients are waiting.
 //
-// The leader's digest is taken before that comparison. So if its store is corrupted afterwards, the copy does not match
-// the digest, and Activate fails. The target then discards its copy, and the source compares its replicas again.
+// Each replica of the source reads its copy once for a digest, and then follows each write. So the voters can confirm the
+// copy without reading it again: the leader asks for their digests at one entry; see [CountVotes]. If a voter has another
+// digest, the replicas compare their stored records. A replica that differs is then marked and repaired, and a leader that
+// differs is replaced, so nothing is copied from it.
 //
-// When the target serves the shard, the source compares its replicas a second time. It commits DeleteCopy only if a
-// majority agrees with its leader, and if the leader's digest is the one that the target has activated.
+// If the leader's store is corrupted after its digest was taken, the copy does not match the digest, and Activate fails.
+// The target then discards its copy, and the source compares the stored records of its replicas.
+//
+// When the target serves the shard, its leader checks the stored copy against the running digest; see [CheckDigest]. If
+// they differ, the target's replicas are compared. If that does not help, the leader fetches the shard again to name a
+// key in its log, and both copies are kept.
+//
+// At last the source's voters vote a second time. The source commits DeleteCopy only if they confirm its leader, and if the
+// leader's digest is the one that the target has activated.
+//
+// # Moves that began below feature level 6
+//
+// A leader of an earlier release may take over such a move, so it keeps that release's steps to its end; see
+// machine.Verification. It has one chunk in the log at a time. Each confirmation compares the stored records, and below
+// level 5 there is none. Before the target checks its digest, it fetches the copy that was handed off with SCAN and
+// compares each page. It commits its progress with the entry Compared.
 //
 // # Where decisions are made
 //
@@ -46,7 +63,7 @@
 //	no response, or a damaged page              the target asks again after 10 ms to 1 s
 //	the target gets another leader              it continues from the log
 //	a disk of the target is nearly full         the first copy pauses until there is room
-//	the config group holds the move             the first copy or the comparison waits, within the limits in hold.go
+//	the config group holds the move             the first copy or the verification waits, within the limits in hold.go
 //	clients write faster than the copy is made  the source slows them down; see pace.go in package leader
 //	the digests differ at Activate              the copy is made again; after the third time the source takes the shard back
 //	the stored copy differs later               both groups compare their replicas; if that does not help, the move waits for an operator
@@ -62,5 +79,6 @@
 //     becomes the leader just after HandOff and has not finished its digest, no group serves the shard until it has.
 //   - Changes are copied only after the whole shard. Clients that write faster than half the target's rate are slowed
 //     down for a time that grows with that backlog.
-//   - A new leader of the source compares its replicas from the beginning.
+//   - A replica of the source that restarts computes its digest again, and the next vote waits for it.
+//   - A new leader of the target reads its copy back from the beginning.
 package moves
