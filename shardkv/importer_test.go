@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -180,15 +181,23 @@ func TestARequestWaitingAtAFollowerIsRedirected(t *testing.T) {
 	})
 }
 
+// blockScans starts scans that last until the returned function is called.
+func (b *testServer) blockScans(count int) (unblock func()) {
+	blocked := make(chan struct{})
+	for range count {
+		b.server.digests.run(func() { <-blocked })
+	}
+	synctest.Wait()
+	return sync.OnceFunc(func() { close(blocked) })
+}
+
 // TestALongDigestHoldsUpOnlyDigests blocks the computation of digests, which takes minutes for a large shard. A move
 // that waits for a digest must not count as stalled, and its source must continue with other work.
 func TestALongDigestHoldsUpOnlyDigests(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-		blocked := make(chan struct{})
-		unblock := sync.OnceFunc(func() { close(blocked) })
+		unblock := a.blockScans(scansMax)
 		defer unblock()
-		a.server.digests.runAndWait(time.Millisecond, func() { <-blocked })
 		w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
 		w.waitUntil("the wait for the digest counts as progress", func() bool {
 			r := b.server.MoveReports(b.id)

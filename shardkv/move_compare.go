@@ -22,8 +22,9 @@ func (g *group) comparesReplicas() bool {
 
 // compareReplicas continues to compare this replica's copy of a moving shard with those of the other replicas.
 // It calls done when the whole copy is confirmed, or after a bounded part of a large copy. If no majority has
-// confirmed that part, waitingFor gives the reason. It does not call done if the server closes.
-func (g *group) compareReplicas(agreement *moves.Agreement, done func(complete bool, waitingFor string)) {
+// confirmed that part, waitingFor gives the reason. It does not call done if the server closes. An urgent comparison is
+// not paced.
+func (g *group) compareReplicas(agreement *moves.Agreement, isUrgent bool, done func(complete bool, waitingFor string)) {
 	s := g.server
 	keys, hasMore := agreement.NextRange()
 	if !hasMore || s.options.Compare == nil {
@@ -32,7 +33,7 @@ func (g *group) compareReplicas(agreement *moves.Agreement, done func(complete b
 	}
 	s.startTask(func() {
 		ctx := s.ctx
-		if agreement.FollowsDifference() {
+		if isUrgent {
 			ctx = pace.Urgent(ctx)
 		}
 		comparison, err := s.options.Compare(ctx, g.id, keys)
@@ -51,7 +52,7 @@ func (g *group) compareReplicas(agreement *moves.Agreement, done func(complete b
 			done(false /* complete */, "")
 			return
 		}
-		g.compareReplicas(agreement, done)
+		g.compareReplicas(agreement, isUrgent, done)
 	})
 }
 
@@ -83,6 +84,12 @@ var (
 	errTooFewReplicas = errors.New("too few replicas could be read")
 )
 
+// wantsChanges reports whether the request belongs to the catch-up. Clients are slowed down for as long as that is behind,
+// so nothing that it waits for is paced.
+func (p *pullRequest) wantsChanges() bool {
+	return p.GetWant() == flotillav1.PullRequest_WANT_TOUCHED || p.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF
+}
+
 // whenConfirmed calls the function proceed, which may take long, once a majority of the voters has confirmed
 // this replica's copy of the shard. Until then it responds with BUSY. It skips the comparison if the target asks for the
 // last changes after the hand-off, because no group serves the shard meanwhile. It also skips it if this replica knows
@@ -90,7 +97,7 @@ var (
 func (p *pullRequest) whenConfirmed(proceed func()) {
 	export, known := p.export()
 	handedOff := export.Record.State == machine.ShardHandedOff
-	wantsChanges := p.GetWant() == flotillav1.PullRequest_WANT_TOUCHED || p.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF
+	wantsChanges := p.wantsChanges()
 	isClientWaiting := handedOff && wantsChanges
 	if !known || isClientWaiting || !p.group.comparesReplicas() {
 		p.runSlow(proceed)
@@ -101,6 +108,9 @@ func (p *pullRequest) whenConfirmed(proceed func()) {
 		// The digest is updated with each write, so an error in it remains even after a client has overwritten the wrong
 		// value. Discard it, so that the next entry computes it from scratch.
 		export.Export.DiscardDigest()
+	}
+	if scan := export.Export.Scan(); wantsChanges && scan != nil {
+		scan.IsAwaited.Store(true)
 	}
 	mayVote := export.Record.Verification == machine.ByDigests && p.server.options.AskVoters != nil
 	switch {
@@ -116,7 +126,7 @@ func (p *pullRequest) whenConfirmed(proceed func()) {
 
 // compare continues the comparison of the stored records, and calls the function proceed if it is complete.
 func (p *pullRequest) compare(progress *moves.Agreement, handedOff bool, proceed func()) {
-	p.group.compareReplicas(progress, func(complete bool, waitingFor string) {
+	p.group.compareReplicas(progress, progress.FollowsDifference() || p.wantsChanges(), func(complete bool, waitingFor string) {
 		if complete {
 			p.runSlow(proceed)
 			return
@@ -143,7 +153,7 @@ func majorityOf(group raft.GroupID, reason error) string {
 // recheckImport compares the target group's replicas of an imported shard, and reports the result to the importer.
 func (g *group) recheckImport(importer *moves.Importer, status *machine.ImportStatus, round uint64) {
 	progress, _ := g.machine.agreements.GetOrCreate(status.Shard, &status.Record, round)
-	g.compareReplicas(progress, func(complete bool, waitingFor string) {
+	g.compareReplicas(progress, true /* isUrgent */, func(complete bool, waitingFor string) {
 		if complete {
 			g.machine.agreements.Forget(status.Shard)
 		}

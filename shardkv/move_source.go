@@ -341,7 +341,7 @@ func (s *Server) runDigestScan(g *group, scan *machine.DigestScan) {
 		pace.IsUrgent = func() bool {
 			// After the hand-off, no group may be serving the shard until the digest is known.
 			export, _ := g.machine.currentMoves().FindExport(scan.Shard)
-			return export.Record.State == machine.ShardHandedOff
+			return export.Record.State == machine.ShardHandedOff || scan.IsAwaited.Load()
 		}
 		if err := scan.Run(pace.Read); err != nil {
 			s.logger.Error("cannot compute the digest of a moving shard; the move will try again", "shard", scan.Shard, "error", err)

@@ -39,16 +39,16 @@ func (v verifier) checkDigest() {
 	v.run(nil, func(view *statestore.View) (machine.Difference, error) { return moves.CheckDigest(view, v.id, onRead) })
 }
 
-var errNoLongerLeader = errors.New("this replica no longer leads its group")
+var errScanNotNeeded = errors.New("the end of a scan that is no longer needed")
 
 // reportProgress returns an error if nobody needs the result of the scan any more.
 func (v verifier) reportProgress(bytes int) error {
 	s := v.group.server
 	s.drivers.mu.Lock()
-	v.importer.OnDigestRead(bytes)
+	isNeeded := v.importer.OnDigestRead(bytes)
 	s.drivers.mu.Unlock()
-	if !v.group.leads() {
-		return errNoLongerLeader
+	if !isNeeded || !v.group.leads() {
+		return errScanNotNeeded
 	}
 	return s.ctx.Err()
 }

@@ -67,11 +67,15 @@ func (v *vote) collect(export *machine.ExportStatus, index raft.Index) {
 		for i, r := range responses {
 			ballots[i] = r.GetBallot()
 		}
-		result := moves.CountVotes(own, ballots)
+		result := moves.CountVotes(own, ballots, p.wantsChanges())
 		v.agreement.NoteVote(index, export.Export.Scan(), result)
 		switch result {
 		case moves.VoteConfirms:
 			p.runSlow(v.proceed)
+		case moves.VoteNeedsComparison:
+			// The leader's digest may be what is wrong, even if all stored records are equal. Activate would fail with it.
+			export.Export.DiscardDigest()
+			v.askAgain()
 		case moves.VoteLacksVoters:
 			p.done(notConfirmed(majorityOf(p.group.id, errTooFewReplicas), v.handedOff))
 		default:

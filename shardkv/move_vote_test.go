@@ -23,7 +23,9 @@ type votedMove struct {
 	*comparedMove
 	// followers, if set, is the ballot of both followers.
 	followers atomic.Pointer[flotillav1.Ballot]
-	votes     atomic.Int32
+	// isLastPending is true while the last voter computes its digest.
+	isLastPending atomic.Bool
+	votes         atomic.Int32
 	// pages counts the pages of the copy that the source has sent.
 	pages atomic.Int32
 
@@ -57,7 +59,11 @@ func (m *votedMove) askVoters(q *flotillav1.PullRequest, done func([]*flotillav1
 		if b := m.followers.Load(); b != nil {
 			other = &flotillav1.PullResponse{Ballot: b}
 		}
-		done([]*flotillav1.PullResponse{own, other, other})
+		last := other
+		if m.isLastPending.Load() {
+			last = &flotillav1.PullResponse{Ballot: &flotillav1.Ballot{Kind: flotillav1.Ballot_KIND_PENDING}}
+		}
+		done([]*flotillav1.PullResponse{own, other, last})
 	})
 }
 
@@ -191,6 +197,49 @@ func TestAWrongCopyNeedsAComparison(t *testing.T) {
 	})
 }
 
+func TestOtherScansDoNotHoldUpASmallMove(t *testing.T) {
+	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		defer m.source.blockScans(2)()
+		defer m.target.blockScans(2)()
+		m.start(nil)
+		m.waitDone()
+	})
+}
+
+// TestTheCatchUpDoesNotWaitForAllVoters gives the source a new leader after the first copy, while a voter computes its
+// digest. The other two are a majority.
+func TestTheCatchUpDoesNotWaitForAllVoters(t *testing.T) {
+	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+			if q.Want == flotillav1.PullRequest_WANT_SCAN && r.Done {
+				m.isLastPending.Store(true)
+				m.source.host.withLock(func() { m.source.host.replica.restart(m) })
+			}
+		})
+		m.waitUntil("the target serves the shard", func() bool { return m.target.shard(0).State == machine.ShardOwned })
+		m.isLastPending.Store(false)
+		m.waitDone()
+	})
+}
+
+// TestAnOutvotedDigestIsComputedAgain has a client overwrite a record that became wrong after the leader's scan. All
+// stored records are then right, but Activate would fail with that digest.
+func TestAnOutvotedDigestIsComputedAgain(t *testing.T) {
+	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		m.putKeys("a")
+		m.source.host.commit(machine.EncodeCommand(&machine.MoveEntry{Kind: machine.MoveBeginExport, ID: 1, Generation: 1, Peer: m.target.id}))
+		m.source.setStored(taggedKey("a"), encodeRecord(2, "wrong"))
+		m.putKeys("a")
+		m.followers.Store(&flotillav1.Ballot{Kind: flotillav1.Ballot_KIND_DIGEST})
+		m.start(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) {
+			if q.Round > 0 {
+				t.Error("the shard is copied a second time")
+			}
+		})
+		m.waitDone()
+	})
+}
+
 func TestABallotDescribesItsReplica(t *testing.T) {
 	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
 		res, _ := m.source.host.commit(machine.EncodeCommand(&machine.MoveEntry{Kind: machine.MoveBeginExport, ID: 1, Generation: 1}))
@@ -229,15 +278,15 @@ func TestADifferenceAtTheTargetIsFoundAndNamed(t *testing.T) {
 	} {
 		serveVotedMove(t, protocol.Level6, func(m *votedMove) {
 			m.putKeys("a", "b", "c")
-			tampered := make(chan struct{})
-			m.target.server.digests.runAndWait(time.Millisecond, func() { <-tampered })
+			unblock := m.target.blockScans(scansMax)
+			defer unblock()
 			m.start(nil)
 			m.waitUntil("the target serves the shard", func() bool { return m.target.shard(0).State == machine.ShardOwned })
 			m.target.setStored(taggedKey(test.suffix), test.record)
 			q := newRequest(test.write)
 			q.Group = uint64(m.target.id)
 			m.target.wantCode(m.target.do(q), flotillav1.Code_OK)
-			close(tampered)
+			unblock()
 			m.waitHeld(machine.ShardHandedOff, "has received other data")
 			m.logMu.Lock()
 			defer m.logMu.Unlock()

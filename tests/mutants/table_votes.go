@@ -35,7 +35,7 @@ func voteMutants() []*mutant {
 		{
 			name:    "vote-does-not-wait",
 			breaks:  "a vote waits for a replica that computes its digest",
-			changes: in(count, "case pending > 0:", "case false:"),
+			changes: in(count, "case pending > 0 &&", "case false &&"),
 			killers: append(by(moves, "TestCountVotes"), by(sim, "TestAVoteWaitsForARestartedReplica")...),
 		},
 		{
@@ -49,6 +49,18 @@ func voteMutants() []*mutant {
 			breaks:  "the records are compared if too few replicas can read all of a shard",
 			changes: in(count, "case unreadable > 0:", "case false:"),
 			killers: by(moves, "TestCountVotes"),
+		},
+		{
+			name:    "vote-holds-up-the-catch-up",
+			breaks:  "the catch-up goes on as soon as a majority has confirmed a new leader",
+			changes: in(vote, "ballots, p.wantsChanges())", "ballots, false)"),
+			killers: by(shardkv, "TestTheCatchUpDoesNotWaitForAllVoters"),
+		},
+		{
+			name:    "vote-keeps-an-outvoted-digest",
+			breaks:  "a leader whose digest may be wrong computes it again before it sends a page",
+			changes: in(vote, "\t\t\texport.Export.DiscardDigest()\n", ""),
+			killers: by(shardkv, "TestAnOutvotedDigestIsComputedAgain"),
 		},
 		{
 			name:    "vote-hides-the-unconfirmed-mark",

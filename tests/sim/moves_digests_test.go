@@ -60,7 +60,7 @@ func newDigestScenario(t *testing.T, seed uint64) *digestScenario {
 	w.profile.compareEvery = time.Hour
 	w.profile.scanTime = 100 * time.Millisecond
 	w.profile.opEvery = 40 * time.Millisecond
-	w.profile.duration = 30 * time.Second
+	w.profile.duration = 20 * time.Second
 	s.shard = shardmap.Shard([]byte(probeKey), w.profile.shards)
 	w.afterEvent = s.afterEvent
 	return s

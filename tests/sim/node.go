@@ -174,7 +174,7 @@ func (n *node) start() {
 		Manual: true,
 		Limits: w.profile.shardLimits(),
 
-		AskVoters:  n.askVoters,
+		AskVoters:  ballotCarrier{n}.askVoters,
 		IsMoveHeld: n.control.isMoveHeld,
 	})
 	w.note("start", n.num, n.boot, uint64(n.id), nil)

@@ -95,6 +95,8 @@ type DigestScan struct {
 	Shard  shardmap.ShardID
 	record ShardRecord
 	result atomic.Pointer[CopyDigest]
+	// IsAwaited tells the goroutine that runs the scan that the catch-up of the move needs the result.
+	IsAwaited atomic.Bool
 	// ended is closed when Run returns.
 	ended chan struct{}
 	// stopped asks Run to stop early.

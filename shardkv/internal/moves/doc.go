@@ -63,7 +63,7 @@
 //	no response, or a damaged page              the target asks again after 10 ms to 1 s
 //	the target gets another leader              it continues from the log
 //	a disk of the target is nearly full         the first copy pauses until there is room
-//	the config group holds the move             the first copy or the verification waits, within the limits in hold.go
+//	the config group holds the move             the first copy waits, or the verification does not begin, within the limits in hold.go
 //	clients write faster than the copy is made  the source slows them down; see pace.go in package leader
 //	the digests differ at Activate              the copy is made again; after the third time the source takes the shard back
 //	the stored copy differs later               both groups compare their replicas; if that does not help, the move waits for an operator
@@ -75,10 +75,10 @@
 //
 // # Costs that grow with the shard
 //
-//   - Each replica of the source computes a digest, and a node computes one at a time. If a replica
+//   - Each replica of the source reads the whole shard for its digest. If a replica
 //     becomes the leader just after HandOff and has not finished its digest, no group serves the shard until it has.
 //   - Changes are copied only after the whole shard. Clients that write faster than half the target's rate are slowed
 //     down for a time that grows with that backlog.
-//   - A replica of the source that restarts computes its digest again, and the next vote waits for it.
+//   - A replica of the source that restarts computes its digest again, and a vote waits for it, except during the catch-up.
 //   - A new leader of the target reads its copy back from the beginning.
 package moves

@@ -73,7 +73,7 @@ func (h *holdState) onBacklog(r *flotillav1.PullResponse) {
 }
 
 // mustWait reports whether the move is held at a step at which it can wait. That is so during the first copy while the
-// source serves the shard, and while the served copy is compared, unless only a page is left. At any other step the
+// source serves the shard, and before each step of the verification, unless only a page is left. At any other step the
 // source may be slowing down the shard's clients, or may have stopped serving the shard.
 func (v *Importer) mustWait(target Target) bool {
 	if !target.IsHeld {

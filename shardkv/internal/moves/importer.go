@@ -434,11 +434,13 @@ func (v *Importer) OnCompared(now time.Time, page *Page, difference machine.Diff
 	return ""
 }
 
-// OnDigestRead notes the progress of Action.CheckDigest.
-func (v *Importer) OnDigestRead(bytes int) {
+// OnDigestRead notes the progress of Action.CheckDigest. It returns false if the result is no longer needed. A hold does
+// not end the scan, which would have to begin anew.
+func (v *Importer) OnDigestRead(bytes int) (isNeeded bool) {
 	if v.isByDigests {
 		v.comparison.bytes += uint64(bytes)
 	}
+	return !v.mismatch.isForced
 }
 
 // OnApplied handles the result of a proposed entry. ok is true if the entry took effect. hasActivated is true if the target

@@ -39,8 +39,8 @@ func CastBallot(export *machine.ExportStatus, index raft.Index, isUnconfirmed bo
 }
 
 // CountVotes compares the leader's digest with the ballots. There must be a ballot for each voter, which is nil if the
-// voter has not taken part.
-func CountVotes(leader machine.CopyDigest, ballots []*flotillav1.Ballot) VoteResult {
+// voter has not taken part. If isUrgent is true, a majority does not wait for voters that still compute their digests.
+func CountVotes(leader machine.CopyDigest, ballots []*flotillav1.Ballot, isUrgent bool) VoteResult {
 	var equal, different, pending, unreadable, unconfirmed int
 	for _, b := range ballots {
 		digest := machine.CopyDigest{Keys: wireform.DecodeSum(b.GetKeys()), Answers: wireform.DecodeSum(b.GetAnswers())}
@@ -62,7 +62,7 @@ func CountVotes(leader machine.CopyDigest, ballots []*flotillav1.Ballot) VoteRes
 	switch isMajority := equal > len(ballots)/2; {
 	case different > 0:
 		return VoteNeedsComparison
-	case pending > 0:
+	case pending > 0 && !(isUrgent && isMajority && unconfirmed == 0):
 		return VoteIsPending
 	case unconfirmed > 0 && equal < len(ballots):
 		// The replicas that agree may have copied a wrong record from each other. A comparison also consults the readable

@@ -30,8 +30,16 @@ func TestCountVotes(t *testing.T) {
 			for _, r := range vote {
 				ballots = append(ballots, ballotOf[r])
 			}
-			if got := CountVotes(machine.CopyDigest{Keys: machine.Sum{Low: 1}}, ballots); got != want {
+			leader := machine.CopyDigest{Keys: machine.Sum{Low: 1}}
+			if got := CountVotes(leader, ballots, false /* isUrgent */); got != want {
 				t.Errorf("the vote %q has the result %d, want %d", vote, got, want)
+			}
+			wantIfUrgent := want
+			if vote == "==p" {
+				wantIfUrgent = VoteConfirms
+			}
+			if got := CountVotes(leader, ballots, true /* isUrgent */); got != wantIfUrgent {
+				t.Errorf("the urgent vote %q has the result %d, want %d", vote, got, wantIfUrgent)
 			}
 		}
 	}
