@@ -80,6 +80,11 @@ func (s *digestScenario) afterEvent() {
 	if s.storedProbes < probeKeys {
 		return
 	}
+	// The planner may still be placing the replicas of the new groups.
+	isChanging := func(r replica) bool { return r.Membership.Joint() || len(r.Membership.All()) != w.profile.replicas }
+	if s.orderedAt == 0 && slices.ContainsFunc(w.replicas(), func(r replica) bool { return r.Key.Group != raft.ConfigGroup && isChanging(r) }) {
+		return
+	}
 	if s.watch != nil {
 		s.watch()
 	}
@@ -335,7 +340,7 @@ func TestAWrongRecordAtTheSourceDoesNotSpread(t *testing.T) {
 				var victim raft.ReplicaKey
 				isDue := when.entry == 0
 				m.watch = func() {
-					if !isDue || len(w.tampered) > 0 || m.sourceGroup == 0 {
+					if !isDue || len(w.tampered) > 0 || m.sourceGroup == 0 || len(w.runningVoters(m.sourceGroup)) < 3 {
 						return
 					}
 					r := m.follower(m.sourceGroup)
