@@ -88,7 +88,7 @@ func (c *Client) mirror(ctx context.Context, prefix string, shouldKeep func(Even
 	}
 	m := &Mirror{
 		watcher: w, database: c.database, shouldKeep: shouldKeep, loading: make(map[int]shardItems), ended: make(chan struct{}),
-		shards: make(map[int]shardItems), freshness: make(map[int]*shardSet), changed: make(chan struct{}),
+		shards: make(map[int]shardItems, len(w.positions)), freshness: make(map[int]*shardSet, len(w.positions)), changed: make(chan struct{}),
 	}
 	for shard := range w.positions {
 		m.freshness[int(shard)] = initialSet
@@ -140,7 +140,7 @@ func (m *Mirror) advance(ctx context.Context) error {
 		case item.confirmation != nil:
 			m.confirm(item.confirmation)
 		default:
-			m.applyAll(item.events)
+			m.applyAll(&item)
 			return nil
 		}
 	}
@@ -157,11 +157,16 @@ func (m *Mirror) confirm(c *confirmation) {
 	c.shards.confirmedAt = c.time
 }
 
-func (m *Mirror) applyAll(events []Event) {
+func (m *Mirror) applyAll(item *watchItem) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	changed := false
-	for _, e := range events {
+	for _, id := range item.emptyShards {
+		changed = changed || len(m.shards[int(id)]) > 0
+		m.shards[int(id)] = nil
+		delete(m.loading, int(id))
+	}
+	for _, e := range item.events {
 		changed = m.apply(e) || changed
 	}
 	if changed {

@@ -12,7 +12,7 @@ import (
 // A scan begins with one request for each group, whose node merges the keys of its shards. That costs a look-up for each
 // key instead of a seek for each shard, so it pays only while there are few keys:
 //
-//   - With a limit of up to one key for each shard, a group returns its first keys. Its cursor stays in the heap when
+//   - With a limit of up to two keys for each shard, a group returns its first keys. Its cursor stays in the heap when
 //     these are used up, and reads a further page only if it comes first again.
 //   - Otherwise a group returns all its keys if they are few, and else declines.
 //
@@ -35,7 +35,7 @@ func (s *scanMerger) begin(ctx context.Context, shards []uint32) error {
 // readMerged asks for a merged page of some shards of a group. from is as in scanSpec.request.
 func (s *scanMerger) readMerged(ctx context.Context, run []uint32, from []byte, keysMin int) firstPages {
 	merge, keys := flotillav1.FurtherShards_MERGE_IF_ALL_FIT, shardscan.FewKeys(run)
-	if shardCount := len(s.shardMap.Shards); s.spec.limit > 0 && s.spec.limit <= shardCount {
+	if shardCount := len(s.shardMap.Shards); s.spec.limit > 0 && s.spec.limit <= 2*shardCount {
 		keysLeft := s.spec.limit - s.yielded
 		merge = flotillav1.FurtherShards_MERGE_FIRST_KEYS
 		keys = min(keysLeft, max(keysMin, shareOf(keysLeft, len(run), shardCount)))

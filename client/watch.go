@@ -195,6 +195,8 @@ type watchItem struct {
 	isLoading bool
 	// confirmation is set only in the watch of a Mirror. The other fields are then zero.
 	confirmation *confirmation
+	// emptyShards lists shards that a mirror has loaded, and that have no keys. Such an item has nothing else.
+	emptyShards []shardmap.ShardID
 }
 
 // Watch watches a key. It returns when the watch has begun. ctx is for the whole watch, not

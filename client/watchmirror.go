@@ -4,10 +4,11 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The watch of a Mirror differs from others in two ways. Its items contain only complete transactions, and additional
-// items (confirmations) say how up to date the shards are.
+// The watch of a Mirror differs from others in three ways. Its items contain only complete transactions, additional
+// items (confirmations) say how up to date the shards are, and the shards that begin without keys share an item.
 
 // confirmPeriod is the shortest time between two confirmations of a stream.
 const confirmPeriod = 100 * time.Millisecond
@@ -25,6 +26,43 @@ type shardSet struct {
 	ids []int
 	// confirmedAt is the time in the latest confirmation that the mirror has processed, or zero. Mirror.mu guards it.
 	confirmedAt time.Time
+}
+
+// loadsEmptyShard reports whether the first two parts of a message begin a mirror's shard that has no keys.
+func (s *watchStream) loadsEmptyShard(parts []*flotillav1.WatchPart) bool {
+	if !s.watcher.spec.forMirror || len(parts) < 2 {
+		return false
+	}
+	begin, end := parts[0], parts[1]
+	isPair := begin.GetKind() == flotillav1.WatchPart_BEGIN && end.GetKind() == flotillav1.WatchPart_STATE_END
+	if !isPair || begin.Shard != end.Shard || begin.Version != end.Version || len(end.Events) > 0 {
+		return false
+	}
+	sh := s.shards[shardmap.ShardID(begin.Shard)]
+	return sh != nil && !sh.hasBegun && sh.start == flotillav1.WatchFrom_STATE
+}
+
+// loadEmptyShards queues one item for all such shards at the beginning of parts, and returns the other parts. Most
+// shards have no key with a given prefix, and three items for each would be most of the cost of a small mirror.
+func (s *watchStream) loadEmptyShards(target Target, parts []*flotillav1.WatchPart) (rest []*flotillav1.WatchPart, err error) {
+	var ids []shardmap.ShardID
+	for now := time.Now(); s.loadsEmptyShard(parts); parts = parts[2:] {
+		sh := s.shards[shardmap.ShardID(parts[0].Shard)]
+		s.noteBegun(target, sh, now)
+		sh.version = parts[0].Version
+		sh.held = nil
+		ids = append(ids, sh.id)
+	}
+	s.confirmedShards = nil
+	if err := s.queue(watchItem{emptyShards: ids}); err != nil {
+		return nil, err
+	}
+	for _, id := range ids {
+		sh := s.shards[id]
+		sh.start = flotillav1.WatchFrom_AFTER
+		sh.tries = 0
+	}
+	return parts, nil
 }
 
 // holdEvents keeps events back until a message says that their transactions are complete.

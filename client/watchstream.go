@@ -354,10 +354,8 @@ func (s *watchStream) receive(conn *watchConn, target Target) (lastMessage *flot
 			s.watcher.client.step(func(r *routing.Router, _ time.Time) { r.Learn(response.GetMoment()) })
 		}
 		upToDateAt := time.Now().Add(-time.Duration(response.GetLagMs()) * time.Millisecond)
-		for _, part := range response.GetParts() {
-			if err := s.handlePart(target, part); err != nil {
-				return nil, err
-			}
+		if err := s.handleParts(target, response.GetParts()); err != nil {
+			return nil, err
 		}
 		if s.watcher.spec.forMirror && !response.GetUnfinished() {
 			err = s.releaseEvents(upToDateAt)
@@ -387,6 +385,17 @@ func (s *watchStream) request(target Target) *flotillav1.WatchRequest {
 		q.Shards = append(q.Shards, from)
 	}
 	return q
+}
+
+func (s *watchStream) handleParts(target Target, parts []*flotillav1.WatchPart) (err error) {
+	for len(parts) > 0 && err == nil {
+		if s.loadsEmptyShard(parts) {
+			parts, err = s.loadEmptyShards(target, parts)
+		} else {
+			parts, err = parts[1:], s.handlePart(target, parts[0])
+		}
+	}
+	return err
 }
 
 // handlePart processes the part of a message about one shard.
@@ -441,10 +450,8 @@ func (s *watchStream) giveBack(sh *watchShard, needsBackoff bool) {
 	}
 }
 
-func (s *watchStream) startShard(target Target, sh *watchShard, version uint64) error {
-	if sh.hasBegun {
-		return s.gapError(sh, version)
-	}
+// noteBegun records that the node has begun to serve a shard.
+func (s *watchStream) noteBegun(target Target, sh *watchShard, now time.Time) {
 	if !s.served {
 		s.served = true
 		s.watcher.client.step(func(r *routing.Router, _ time.Time) {
@@ -452,7 +459,14 @@ func (s *watchStream) startShard(target Target, sh *watchShard, version uint64) 
 		})
 	}
 	sh.hasBegun = true
-	sh.begunAt = time.Now()
+	sh.begunAt = now
+}
+
+func (s *watchStream) startShard(target Target, sh *watchShard, version uint64) error {
+	if sh.hasBegun {
+		return s.gapError(sh, version)
+	}
+	s.noteBegun(target, sh, time.Now())
 	switch sh.start {
 	case flotillav1.WatchFrom_NOW:
 		sh.start, sh.version = flotillav1.WatchFrom_AFTER, version

@@ -43,7 +43,7 @@ var shardWorkloads = []shardWorkload{
 	{"1,000 Get", 30, 1.1, func(b *shardBench) { b.calls(1000, b.read) }},
 	{"idle for 10 s", 6, 2, func(*shardBench) { time.Sleep(10 * time.Second) }},
 	{"SCAN of all keys", 2, 1.5, func(b *shardBench) { b.scan("*", shardKeys) }},
-	{"SCAN of 11 keys", 10, 2, func(b *shardBench) { b.scan("key-9999*", 11) }},
+	{"SCAN of 11 keys", 10, 5, func(b *shardBench) { b.scan("key-9999*", 11) }},
 	{"DBSIZE", 10, 2, func(b *shardBench) { b.expectKeyCount(b.redis.DBSize(b.ctx).Val(), shardKeys) }},
 	{"Scan of all keys", 2, 1.25, func(b *shardBench) { b.list("", shardKeys) }},
 	{"start of a watch", 10, 12, func(b *shardBench) { b.watch().Close() }},

@@ -80,8 +80,8 @@ func (s *keyScan) step(j *job, requestsMax, limit int, visit func(keys [][]byte)
 		request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
 		var batch []uint32
 		merges := false
-		// Ask each group only once for a merged page. If it declines, it has many keys.
-		if mayMerge && (next == 0 || m.Shards[shards[next-1]].Group != m.Shards[shards[next]].Group) {
+		// Ask only once for a merged page of the same shards. If their group declines, it has many keys.
+		if mayMerge && shardscan.BeginsGroupRun(m, shards, next) {
 			batch, _, merges = shardscan.CutGroup(m, shards[next:])
 		}
 		switch {

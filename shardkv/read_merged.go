@@ -142,10 +142,16 @@ func (r *read) measure() measure {
 // mergedCopies returns the copies that a merged page covers. Like scanFurther, it stops before a shard that the group
 // does not serve, or in which a key of the range is locked.
 func (r *read) mergedCopies(view *statestore.View, applied raft.Index, first machine.Incarnation) ([]machine.Copy, error) {
-	copies := append(make([]machine.Copy, 0, 1+len(r.furtherShards.Shards)), machine.Copy{Shard: r.shard, Incarnation: first})
-	for _, id := range r.furtherShards.Shards {
-		record, isUnlocked, err := r.shardRecord(view, applied, shardmap.ShardID(id))
-		c := machine.Copy{Shard: shardmap.ShardID(id), Incarnation: record.Incarnation}
+	further := r.furtherShards.Shards
+	copies := append(make([]machine.Copy, 0, 1+len(further)), machine.Copy{Shard: r.shard, Incarnation: first})
+	for len(copies) <= len(further) {
+		copies = r.group.machine.owned.appendUnlocked(copies, applied, further[len(copies)-1:])
+		if len(copies) > len(further) {
+			break
+		}
+		shard := shardmap.ShardID(further[len(copies)-1])
+		record, isUnlocked, err := r.shardRecord(view, applied, shard)
+		c := machine.Copy{Shard: shard, Incarnation: record.Incarnation}
 		isLocked := false
 		if err == nil && !isUnlocked {
 			_, isLocked, err = machine.FindLockedKey(view, c, r.returnsKey)

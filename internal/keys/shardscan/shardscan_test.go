@@ -62,3 +62,30 @@ func TestSplitResponse(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyLargeGroupsMerge(t *testing.T) {
+	m := &shardmap.Map{Shards: make([]shardmap.Assignment, mergedShardsMax+100)}
+	for i := range m.Shards {
+		m.Shards[i].Group = 2
+		if i < mergedShardsMin-1 {
+			m.Shards[i].Group = 3
+		}
+	}
+	m.Level = protocol.Level6
+	for i, want := range map[int]bool{0: true, 1: false, 1024: false, 1025: true, 1118: true, 1119: false} {
+		if got := BeginsGroupRun(m, SortByGroup(m, 0, len(m.Shards)), i); got != want {
+			t.Errorf("a run begins at %d: %v, want %v", i, got, want)
+		}
+	}
+	for level, want := range map[uint32]string{protocol.Level5: "[] 1125", protocol.Level6: "[1025 93] 7"} {
+		m.Level = level
+		runs, others := SplitByGroup(m, SortByGroup(m, 0, len(m.Shards)))
+		var sizes []int
+		for _, run := range runs {
+			sizes = append(sizes, len(run))
+		}
+		if got := fmt.Sprint(sizes, len(others)); got != want {
+			t.Errorf("at level %d the merged runs and the other shards number %s, want %s", level, got, want)
+		}
+	}
+}

@@ -157,8 +157,8 @@ func (c *NameCache) load(open func() (*statestore.View, error), need nameLoad) (
 	}
 	zone, _ := zoneOf(need.wanted)
 	unitBytes := cmp.Or(c.shared.UnitBytes, loadUnitBytes)
-	// A large load must fit the budget, even if its names share nothing.
-	bytesMax := min(loadBytesMax, max(int(c.shared.Budget.Stats().BytesMax)/2, unitBytes*len(copies)))
+	// A load of several units may fill a quarter of the budget at most, even if its names share nothing.
+	bytesMax := min(loadBytesMax, max(int(c.shared.Budget.Stats().BytesMax)/4*nameCostFactor, unitBytes*len(copies)))
 	r := nameReader{
 		part: l.Gap.Within(zone), wanted: need.wanted, namesMin: need.namesMin, onlyIfSparse: need.onlyIfSparse,
 		bytesPerCopy: min(l.Units*unitBytes, bytesMax/len(copies)),

@@ -15,6 +15,8 @@ import (
 const (
 	// nameCostBytes is the least that a name counts as. It stands for the work of sorting and encoding it.
 	nameCostBytes = 512
+	// A name counts as at least nameCostFactor times its length, which bounds the memory of a load.
+	nameCostFactor = 8
 	// A range is dense if the first sampledCopies copies have more names in it than that.
 	sampledCopies = 16
 	// nameChunkBytes is the size of the allocations that names share.
@@ -102,7 +104,7 @@ func (r *nameReader) readCopy(it *copyIter, c Copy) {
 			}
 		}
 		r.found = append(r.found, name)
-		r.allowance -= max(it.iter.TableBytes(), nameCostBytes)
+		r.allowance -= max(it.iter.TableBytes(), nameCostBytes, nameCostFactor*len(name))
 		lacking--
 		it.step()
 	}
