@@ -15,7 +15,7 @@ func allMutants() []*mutant {
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), promiseMutants(), rsmMutants(), rsmGuardMutants(),
-		standbyMutants(), healthMutants(), historyMutants(), queueMutants(),
+		standbyMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
 	)
 }
 

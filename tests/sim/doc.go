@@ -9,6 +9,7 @@
 //	make sim SEED=7                   replay seed 7 and print its timeline
 //	make sim ONLY=transactions        small clusters that run mostly transactions
 //	make sim ONLY=races               small clusters in which programs and plain writes use the same keys
+//	make sim ONLY=scans               replicas serve merged pages from tiny caches of names
 //	make sim ONLY=unreadable          parts of the states become unreadable or wrong, and must be repaired
 //	make soak DURATION=1h             new seeds until the time is over
 //	make soak LIMITS=tight            the same with very low limits in the code
@@ -159,6 +160,7 @@
 //	Stale Reads            return a value that the key had, with its version, within the requested age
 //	                       (stale.go)
 //	Watches                report every change once and in order, or say that they cannot (watch.go)
+//	Merged Pages           equal a scan of each shard in the same view; reported as Assertion (scans.go)
 //	Versions               no two writes of a shard have the same version (history_check.go)
 //	Lanes                  operations that a client orders take effect in that order (history_check.go)
 //	Strict Serializability some order of all operations and transactions explains all responses, and

@@ -22,4 +22,13 @@ func TestLongAWrongLeaderOfTheTargetIsOutvoted(t *testing.T) {
 }
 func TestLongTheLastGoodCopiesAreKept(t *testing.T) { TestTheLastGoodCopiesAreKept(t) }
 
+func TestLongMergedPages(t *testing.T)            { TestMergedPages(t) }
 func TestLongEachStepOfATransaction(t *testing.T) { TestEachStepOfATransaction(t) }
+
+// TestLongMergedPagesWithDamage serves merged pages while parts of the states become unreadable and are patched.
+func TestLongMergedPagesWithDamage(t *testing.T) {
+	total := runSeeds(t, Options{Scans: true, Unreadable: true}, "make sim ONLY='scans -unreadable'")
+	if total.Merged == 0 || total.Patched == 0 || total.Replaced == 0 {
+		t.Errorf("want merged pages, and repairs by patches and by snapshots: %+v", total)
+	}
+}

@@ -85,6 +85,8 @@ type profile struct {
 	damage   damage
 	opEvery  time.Duration
 	duration time.Duration
+	// nameCacheBytes is the memory of a node's cache of names, or 0 for the default.
+	nameCacheBytes int
 	// quiet is true if the run has only clock faults.
 	quiet bool
 }
@@ -242,6 +244,10 @@ func (p profile) shardLimits() shardkv.Limits {
 		l.PageBytes = 1
 		l.ComparedPages = 2
 		l.PieceBytes = 64
+	}
+	if p.nameCacheBytes > 0 {
+		l.NameCacheBytes = p.nameCacheBytes
+		l.NameLoadBytes = 64
 	}
 	return l
 }

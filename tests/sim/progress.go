@@ -87,9 +87,12 @@ func (w *world) isReady() bool {
 func (w *world) beginFaults() {
 	w.phase = phaseFaulty
 	w.note("faults begin", 0, 0, 0, nil)
-	if w.options.Standby {
+	switch {
+	case w.options.Standby:
 		w.beginStandby()
-	} else {
+	case w.options.Scans:
+		scanner{w}.begin()
+	default:
 		w.newWatcher()
 		w.beginBackups()
 		w.beginFreezes()
@@ -283,7 +286,7 @@ func (w *world) pendingReplica(n *node, g raft.GroupID) string {
 // completed.
 func (w *world) finish() {
 	h := &w.history
-	if h.finalReads == 0 {
+	if h.finalReads == 0 && len(w.clients) > 0 {
 		h.finalReadAll = w.txnBuilder.readAll()
 		w.clients[0].begin(h.finalReadAll)
 		for _, letter := range "rclajn" {
@@ -297,7 +300,7 @@ func (w *world) finish() {
 		}
 		return
 	}
-	if h.finalReadAll.outcome != outcomeOK && w.clients[0].router.Map().Level >= newRelease {
+	if h.finalReads > 0 && h.finalReadAll.outcome != outcomeOK && w.clients[0].router.Map().Level >= newRelease {
 		w.fail("Progress", "nobody can read all keys together, although the cluster has the feature level for that")
 	}
 	for _, o := range h.ops[len(h.ops)-h.finalReads:] {

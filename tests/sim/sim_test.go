@@ -48,6 +48,14 @@ func TestRaces(t *testing.T) {
 	}
 }
 
+// TestMergedPages is like TestSeeds, with runs that serve merged pages of scans.
+func TestMergedPages(t *testing.T) {
+	total := runSeeds(t, Options{Scans: true}, "make sim ONLY=scans")
+	if total.Merged < 100 || total.MergedKeys < total.Merged || total.Moved == 0 || total.Snapshots == 0 {
+		t.Errorf("want many merged pages with keys, and some moves and snapshots: %+v", total)
+	}
+}
+
 // TestUnreadable is like TestSeeds, with runs in which parts of the states become
 // unreadable.
 func TestUnreadable(t *testing.T) {

@@ -26,6 +26,8 @@ type Options struct {
 	// Standby runs the cluster as a standby, with a held clock and without
 	// clients. See standby.go.
 	Standby bool
+	// Scans replaces the clients by a scanner, which asks for merged pages. See scans.go.
+	Scans bool
 	// Unreadable adds damage to the states of replicas; see unreadable.go.
 	Unreadable bool
 	// Timeline, if set, receives one line per event.
@@ -87,6 +89,8 @@ type Counts struct {
 	Framed, RefusedInFrames int
 	// Raced counts the operations of races.go that got a response.
 	Raced int
+	// Merged counts the merged pages of scans, and MergedKeys their keys.
+	Merged, MergedKeys int
 	// Backups counts completed backups.
 	Backups int
 	// Thaws counts the requests to thaw a frozen group.
@@ -166,6 +170,8 @@ func (c *Counts) Add(o Counts) {
 	c.Framed += o.Framed
 	c.RefusedInFrames += o.RefusedInFrames
 	c.Raced += o.Raced
+	c.Merged += o.Merged
+	c.MergedKeys += o.MergedKeys
 	c.Unreadable += o.Unreadable
 	c.Halts += o.Halts
 	c.Unchecked += o.Unchecked
@@ -287,6 +293,11 @@ func newWorld(o Options) *world {
 	}
 	if o.Unreadable {
 		w.addUnreadable()
+	}
+	if o.Scans {
+		w.profile.onlyScans(rng.IntN)
+		w.rollout = rollout{release: newRelease, level: newRelease}
+		w.txns = txnProfile{}
 	}
 	w.clocks = drawClocks(o.Seed, w.rollout, w.profile.sessionsMax)
 	w.comparisons = make(comparisons)

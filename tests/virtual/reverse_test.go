@@ -150,27 +150,30 @@ func TestAScanBackwardsSkipsNoDamagedKey(t *testing.T) {
 	})
 }
 
-// clearCounter counts the clears that a client sends.
-type clearCounter struct {
+// requestCounter counts the requests of a client whose first operation has the type Op.
+type requestCounter[Op any] struct {
 	grpc.ClientStream
-	clears *atomic.Int64
+	count *atomic.Int64
 }
 
-func (s clearCounter) SendMsg(m any) error {
+func (s requestCounter[Op]) SendMsg(m any) error {
 	batch, _ := m.(*flotillav1.BatchRequest)
 	for _, q := range batch.GetRequests() {
-		if len(q.Ops) > 0 && q.Ops[0].GetClear() != nil {
-			s.clears.Add(1)
+		if len(q.Ops) == 0 {
+			continue
+		}
+		if _, ok := any(q.Ops[0].Op).(Op); ok {
+			s.count.Add(1)
 		}
 	}
 	return s.ClientStream.SendMsg(m)
 }
 
-func countClears(clears *atomic.Int64) grpc.DialOption {
+func countRequests[Op any](count *atomic.Int64) grpc.DialOption {
 	return grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string,
 		open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
 		s, err := open(ctx, d, cc, method, options...)
-		return clearCounter{s, clears}, err
+		return requestCounter[Op]{s, count}, err
 	})
 }
 
@@ -182,7 +185,7 @@ func TestAClearWritesOnlyToShardsWithKeys(t *testing.T) {
 		var clears atomic.Int64
 		admin := c.Client()
 		for db := range 2 {
-			kv := clientAt(t, c, fmt.Sprint("10.2.0.", 1+db), client.Options{}, countClears(&clears)).Database(db)
+			kv := clientAt(t, c, fmt.Sprint("10.2.0.", 1+db), client.Options{}, countRequests[*flotillav1.Op_Clear](&clears)).Database(db)
 			mustRunCommand(t, kv, "MSET", "old/1{a}", 1, "old/2{a}", 1, "old/3{b}", 1, "other", 1)
 			putLargeHash(t, kv, "old/4{c}")
 			for _, x := range []struct {

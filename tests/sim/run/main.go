@@ -5,6 +5,7 @@
 //	run -for 2h               run seeds until the time is over or it is interrupted
 //	run -transactions ...     small clusters that run mostly transactions
 //	run -races ...            small clusters in which Redis scripts and plain writes use the same keys
+//	run -scans ...            clusters that serve merged pages of scans
 //	run -unreadable ...       parts of the states become unreadable
 //
 // Each violation is printed as "seed <n>: violation: <name>: <detail>", with the
@@ -42,6 +43,7 @@ func main() {
 	flag.Uint64Var(&o.seed, "seed", 0, "replay this `seed` and print its timeline")
 	flag.BoolVar(&o.transactions, "transactions", false, "run small clusters that run mostly transactions")
 	flag.BoolVar(&o.races, "races", false, "run small clusters in which Redis scripts and plain writes use the same keys")
+	flag.BoolVar(&o.scans, "scans", false, "run clusters that serve merged pages of scans instead of clients")
 	flag.BoolVar(&o.unreadable, "unreadable", false, "let parts of the states become unreadable")
 	flag.BoolVar(&o.logs, "logs", false, "with -seed: include the nodes' log lines in the timeline")
 	flag.Uint64Var(&o.first, "first", 1, "the first `seed`")
@@ -70,6 +72,7 @@ type options struct {
 	transactions  bool
 	races         bool
 	unreadable    bool
+	scans         bool
 	first         uint64
 	seeds         uint64
 	duration      time.Duration
@@ -80,7 +83,7 @@ type options struct {
 
 // simOptions returns the simulation options for a seed.
 func (o *options) simOptions(seed uint64) sim.Options {
-	return sim.Options{Seed: seed, Transactions: o.transactions, Races: o.races, Unreadable: o.unreadable}
+	return sim.Options{Seed: seed, Transactions: o.transactions, Races: o.races, Unreadable: o.unreadable, Scans: o.scans}
 }
 
 // replay runs a seed and prints its timeline.
@@ -199,6 +202,9 @@ func (t *tally) add(r sim.Result, seed uint64) {
 		replayCommand := t.options.replayCommand
 		if t.options.transactions {
 			replayCommand += " ONLY=transactions"
+		}
+		if t.options.scans {
+			replayCommand += " ONLY=scans"
 		}
 		if t.options.unreadable {
 			replayCommand += " ONLY=unreadable"

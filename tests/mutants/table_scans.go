@@ -1,0 +1,148 @@
+package main
+
+import "slices"
+
+// scanMutants returns bugs in merged pages and in the cache of names.
+func scanMutants() []*mutant {
+	const (
+		names   = "./shardkv/internal/names"
+		machine = "./shardkv/internal/machine"
+		shardkv = "./shardkv"
+		virtual = "./tests/virtual"
+
+		cache    = "shardkv/internal/names/cache.go"
+		load     = "shardkv/internal/names/load.go"
+		adapter  = "shardkv/internal/machine/name_cache.go"
+		merged   = "shardkv/internal/machine/merged_scan.go"
+		filtered = "shardkv/filtered_scan.go"
+	)
+	simulation := by("./tests/sim", "TestMergedPages")
+	return []*mutant{
+		{
+			name:    "stored-key-bypasses-the-names",
+			breaks:  "each key that a batch stores enters the cache of names",
+			changes: in("raft/statestore/batch.go", "if b.onSet != nil {", "if b.onSet != nil && head != nil {"),
+			killers: slices.Concat(by(machine, "TestEveryStoredKeyReachesTheCache"), simulation),
+		},
+		{
+			name:    "names-omit-a-shard-in-import",
+			breaks:  "a load reads the names of all copies, even of those that are not served yet",
+			changes: in(adapter, "if record.State != ShardAbsent {", "if record.State.Serves() {"),
+			killers: by(machine, "TestEveryStoredKeyReachesTheCache"),
+		},
+		{
+			name:    "names-outlive-a-snapshot",
+			breaks:  "a snapshot or a patch empties the cache of names",
+			changes: in("shardkv/internal/machine/restore.go", "m.Names.cache.Reset(uint64(applied))", "m.Names.cache.Committed(uint64(applied))"),
+			killers: slices.Concat(by(machine, "TestEveryStoredKeyReachesTheCache"), simulation),
+		},
+		{
+			name:    "load-misses-later-batches",
+			breaks:  "a load gets the names that are stored after its view was opened",
+			changes: in(load, "c.insertAll(l.missed)", "c.insertAll(nil)"),
+			killers: by(machine, "TestAMergedScanIsLikeSingleScans"),
+		},
+		{
+			name:    "load-misses-an-uncommitted-batch",
+			breaks:  "a load gets the names of a batch that has ended but is not committed",
+			changes: in(load, "if c.batch == batchEnded {", "if false {"),
+			killers: by(names, "TestTheCacheIsLikeTheStore"),
+		},
+		{
+			name:    "load-during-an-ignored-batch",
+			breaks:  "no load begins while a batch does not report its names",
+			changes: in(load, "if c.batch == batchIgnored {", "if false {"),
+			killers: by(names, "TestOnlyAScannedReplicaNotesNames"),
+		},
+		{
+			name:    "new-names-serve-an-old-view",
+			breaks:  "a segment serves no view that is older than its load",
+			changes: in(cache, "(index < s.since || index > c.index)", "index > c.index"),
+			killers: by(machine, "TestAMergedScanIsLikeSingleScans"),
+		},
+		{
+			name:    "old-names-serve-a-snapshot",
+			breaks:  "the cache serves no view that is newer than the last batch that it knows",
+			changes: in(cache, "(index < s.since || index > c.index)", "index < s.since"),
+			killers: by(names, "TestASegmentServesOnlyViewsThatItKnows"),
+		},
+		{
+			name:    "load-ignores-damage",
+			breaks:  "names that could not be read completely are not used",
+			changes: in("shardkv/internal/machine/name_reader.go", "if err := cmp.Or(err, it.close()); err != nil {", "if err := cmp.Or(err, it.close()); err == errDense {"),
+			killers: by(machine, "TestAMergedScanSkipsNoDamagedKey"),
+		},
+		{
+			name:    "load-reads-values",
+			breaks:  "an iterator for keys reads no blob file",
+			changes: in("raft/statestore/iter.go", "if found && !i.skipsValues {", "if found {"),
+			killers: by("./raft/statestore", "TestAKeyIterReadsNoBlobFile"),
+		},
+		{
+			name:    "long-scan-fills-the-names",
+			breaks:  "a scan of a large range loads no names",
+			changes: in(merged, "need.onlyIfSparse = true", "need.onlyIfSparse = false"),
+			killers: by(machine, "TestWhatAMergedScanCosts"),
+		},
+		{
+			name:    "deleted-names-stay",
+			breaks:  "the names of many deleted keys cost look-ups only once",
+			changes: in(merged, "if staleLeft <= 0 {", "if false {"),
+			killers: by(machine, "TestWhatAMergedScanCosts"),
+		},
+		{
+			name:    "merged-page-ignores-a-lock",
+			breaks:  "a merged page does not cover a shard in which a transaction will create a key of the range",
+			changes: in("shardkv/machine.go", " || o.served[i].isLocked || ", " || "),
+			killers: by(shardkv, "TestAMergedScanWaitsForAPreparedKey"),
+		},
+		{
+			name:    "merged-page-reads-a-shard-that-has-left",
+			breaks:  "a merged page does not cover a shard that was handed off",
+			changes: in("shardkv/read_merged.go", "if err != nil || isLocked || !record.State.Serves() {", "if err != nil || isLocked {"),
+			killers: by(shardkv, "TestAMergedScanStopsBeforeAShardThatHasLeft"),
+		},
+		{
+			name:    "merged-page-has-an-expired-key",
+			breaks:  "a leader commits the time before it returns a key that has expired by the clock",
+			changes: in("shardkv/read_merged.go", "if !r.waitsForTimeCommit(page.EarliestExpiry) {", "if true {"),
+			killers: by(shardkv, "TestAKeyExpiresInAMergedPage"),
+		},
+		{
+			name:    "hidden-lock-ends-a-page",
+			breaks:  "the shards that a page covers do not depend on the locks of unreadable keys",
+			changes: in("shardkv/read_merged.go", " && (r.call.filter == nil || r.call.filter.mayRead(key))", ""),
+			killers: by(shardkv, "TestUnreadableKeysChangeNoPage"),
+		},
+		{
+			name:    "hidden-key-shortens-a-page",
+			breaks:  "the size of a page does not depend on unreadable keys",
+			changes: in(filtered, "(isUnfiltered || f.page.isFull())", "(isUnfiltered || true)"),
+			killers: by(shardkv, "TestUnreadableKeysChangeNoPage"),
+		},
+		{
+			name:    "hidden-key-begins-the-next-page",
+			breaks:  "the next page begins at a key that the user may read",
+			changes: in(filtered, "case !f.merges() && f.mayRead(result.Next) && ", "case !f.merges() && "),
+			killers: by(shardkv, "TestUnreadableKeysChangeNoPage"),
+		},
+		{
+			name:    "client-drops-a-used-up-group",
+			breaks:  "a group whose merged page is used up gets a further request when its next key comes first",
+			changes: in("client/scan.go", "if len(cur.items) == 0 && cur.nextStart == nil {", "if len(cur.items) == 0 {"),
+			killers: by(virtual, "TestWhatAScanCosts"),
+		},
+		{
+			name:    "scan-cursor-repeats-a-merged-page",
+			breaks:  "SCAN continues behind all shards of a merged page",
+			changes: in("resp/keyspace.go", "if resp.FurtherMerged {", "if false {"),
+			killers: by(virtual, "TestWhatAScanCosts"),
+		},
+		{
+			name:    "merged-pages-before-the-upgrade",
+			breaks:  "clients ask for merged pages only from feature level 6 on",
+			changes: in("internal/keys/shardscan/shardscan.go", "m.Level >= protocol.Level6 && ", ""),
+			killers: by("./internal/keys/shardscan", "TestOnlyLargeGroupsMerge"),
+		},
+	}
+}
