@@ -54,7 +54,7 @@ const (
 	//   - new clusters whose shards are ranges of Redis Cluster's slots
 	//   - a planner that counts eight cores for each group
 	//   - one queue for all copies of shards and replicas, from which the planner begins and holds them as the pace allows
-	//   - scans in descending order, and counts that say which shards have keys
+	//   - scans in descending order, counts that say which shards have keys, and requests for merged pages
 	//   - moves that hash with XXH3, let the digests of the source's replicas vote, and fetch their shard only once
 	Level6 = 6
 )
