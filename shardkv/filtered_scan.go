@@ -73,6 +73,8 @@ func (f *filteredScan) begin(merge flotillav1.FurtherShards_Merge) {
 	f.merge = merge
 	f.fillUntil = time.Time{}
 	f.nextStep = proto.CloneOf(f.request)
+	// A refusal would name the size of the unfiltered page, so finish checks this limit.
+	f.nextStep.ReplyBytes = 0
 	scan := f.nextStep.Ops[0].GetScan()
 	// PlaceBefore asks for the previous key in the queue of a named lock. Keys that the user may not read must not
 	// affect that result, so finish computes it from the filtered page.
@@ -115,8 +117,7 @@ func (f *filteredScan) onResponse(r *flotillav1.Response) {
 		f.begin(flotillav1.FurtherShards_MERGE_NEVER)
 		return
 	}
-	isFirstStep := f.fillUntil.IsZero()
-	if isFirstStep {
+	if f.fillUntil.IsZero() {
 		f.fillUntil = f.call.server.now().Add(fillTimeMax)
 	}
 	result := r.Results[0]
@@ -126,12 +127,11 @@ func (f *filteredScan) onResponse(r *flotillav1.Response) {
 			return
 		}
 	}
-	// A merged page may name a deleted key as the next one, so that key does not count until a step has returned it.
-	isUnfiltered := isFirstStep && !f.merges() && len(f.page.pairs) == len(result.Pairs)
 	switch {
 	case len(result.Next) == 0:
 		f.finish(r, nil)
-	case !f.merges() && f.mayRead(result.Next) && (isUnfiltered || f.page.isFull()):
+	case !f.merges() && f.mayRead(result.Next) && f.page.isFull():
+		// This is not safe for a merged page, whose next key may have been deleted.
 		f.finish(r, result.Next)
 	case !f.skipTo(result.Next):
 		f.finish(r, nil)
@@ -208,5 +208,8 @@ func (f *filteredScan) finish(r *flotillav1.Response, next []byte) {
 	}
 	r.FurtherMerged = f.merges()
 	requests.PredecessorFilterOf(f.request).Apply(r)
+	if limit, length := f.request.ReplyBytes, responseSize(r); limit > 0 && uint64(length) > limit {
+		r = refuseOversizedReply(length)
+	}
 	f.call.answer(r)
 }

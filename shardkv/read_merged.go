@@ -1,6 +1,7 @@
 package shardkv
 
 import (
+	"errors"
 	"maps"
 	"slices"
 	"sync/atomic"
@@ -26,6 +27,8 @@ type ScanStats struct {
 	Merged, Declined uint64
 	// Seeks counts the shards in which scans of several shards and loads of the cache had to seek.
 	Seeks uint64
+	// NamesRead counts the names that were read from the store because they were not cached.
+	NamesRead uint64
 	// CacheBytes is the memory of the cache, CacheBytesMax its limit, and CachedNames the number of its names.
 	CacheBytes, CacheBytesMax, CachedNames int64
 	// Loads and Drops count the ranges that have entered and left the cache.
@@ -44,6 +47,7 @@ func (s *scanState) stats() ScanStats {
 	cache := s.names.Budget.Stats()
 	return ScanStats{
 		Merged: s.merged.Load(), Declined: s.declined.Load(), Seeks: s.shardsScanned.Load() + s.names.Seeks.Load(),
+		NamesRead:  s.names.NamesRead.Load(),
 		CacheBytes: cache.Bytes, CacheBytesMax: cache.BytesMax, CachedNames: cache.Names, Loads: cache.Loads, Drops: cache.Drops,
 	}
 }
@@ -84,9 +88,12 @@ func (r *read) declineMerge() {
 // isShortMerge reports whether a scan of several shards costs no more than a short scan of one.
 func (r *read) isShortMerge() bool { return r.merged != nil && r.merged.IsShort(shortScanKeys) }
 
-// loadNames fills the cache for a merged scan. A short one does not, because it runs among the reads of other clients.
+// sharesReader reports whether the read runs among those of other clients, so that it must not take long.
+func (r *read) sharesReader() bool { return !r.detached.isLong && !r.group.server.options.Manual }
+
+// loadNames fills the cache for a merged scan.
 func (r *read) loadNames() {
-	if r.merged == nil || !(r.detached.isLong || r.group.server.options.Manual) {
+	if r.merged == nil || r.sharesReader() {
 		return
 	}
 	shardsScanned := 1 + len(r.furtherShards.Shards)
@@ -110,12 +117,19 @@ func (r *read) answerMerged(view *statestore.View, groupTime int64, applied raft
 		Replica: r.group.replica, View: view, Index: applied, Time: groupTime,
 		Copies: copies, Sharding: s.options.sharding(), ShardsAsked: 1 + len(r.furtherShards.Shards),
 	}
+	if r.sharesReader() {
+		source.LookUpsMax = 2 * shortScanKeys
+	}
 	page, ok, err := r.merged.Run(source)
-	if err != nil {
+	switch {
+	case err != nil && !errors.Is(err, machine.ErrNotShort):
 		r.fail(r.shard, err)
 		return true
-	}
-	if !ok {
+	case !ok && r.sharesReader():
+		r.detached.isLong = true
+		r.detach(memoryNeeds{})
+		return true
+	case !ok:
 		return false
 	}
 	if s.options.Manual {

@@ -61,6 +61,20 @@ func TestAMergedScanStopsBeforeAShardThatHasLeft(t *testing.T) {
 	})
 }
 
+// TestAShortScanMayTurnOutLong has more deleted names than a scan may look up among the reads of other clients.
+func TestAShortScanMayTurnOutLong(t *testing.T) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
+		q := inShard(1, wirePut(keyIn(1), "b"))
+		for i := range 3 * shortScanKeys {
+			q.Ops = append(q.Ops, wirePut(fmt.Sprintf("!{%s}%d", keyIn(1), i), ""))
+		}
+		w.wantCode(w.do(q), flotillav1.Code_OK)
+		w.do(mergedScanRequest(new(flotillav1.Scan), firstKeys, 1000, 0, 1))
+		w.wantCode(w.do(inShard(1, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Prefix: []byte("!")}}})), flotillav1.Code_OK)
+		w.wantMerged("[b] 2")
+	})
+}
+
 func TestAKeyExpiresInAMergedPage(t *testing.T) {
 	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		put := wirePut(keyIn(1), "b")
@@ -102,7 +116,7 @@ func TestCachedNamesAreReleased(t *testing.T) {
 }
 
 // TestUnreadableKeysChangeNoPage sends the same scans before and after keys are added that the user may not read. Neither
-// the keys, the count, the next key nor the shards covered may differ.
+// the keys, the count, the next key, the shards covered nor the size in a refusal may differ.
 func TestUnreadableKeysChangeNoPage(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenantFixture) {
 		w.setUser(grants{{nil, "R", "d:*5"}, {nil, "R", "e:*"}}.rules()...)
@@ -137,6 +151,9 @@ func TestUnreadableKeysChangeNoPage(t *testing.T) {
 			for _, q := range requests {
 				r := w.wantCode(w.asUser(proto.CloneOf(q)), flotillav1.Code_OK)
 				w.checkMergedPage(q, r, readable[20:])
+				tight := proto.CloneOf(q)
+				tight.ReplyBytes = 1
+				responses = append(responses, &flotillav1.Response{NeedBytes: w.wantCode(w.asUser(tight), flotillav1.Code_BUSY).NeedBytes})
 				responses = append(responses, &flotillav1.Response{Results: r.Results, Parts: r.Parts, FurtherDone: r.FurtherDone, FurtherMerged: r.FurtherMerged})
 			}
 			return responses
@@ -150,7 +167,7 @@ func TestUnreadableKeysChangeNoPage(t *testing.T) {
 		w.wantCode(w.do(prepare), flotillav1.Code_OK)
 		for i, got := range scanAll() {
 			if !proto.Equal(got, want[i]) {
-				t.Fatalf("%v returns\n%v\nbut without unreadable keys\n%v", requests[i], got, want[i])
+				t.Fatalf("%v returns\n%v\nbut without unreadable keys\n%v", requests[i/2], got, want[i])
 			}
 		}
 	})

@@ -31,8 +31,9 @@ func newDelCommand(g *globals) *cobra.Command {
 
 With --prefix, delete all keys that begin with PREFIX. On a terminal, it first
 shows some of them, and asks. PREFIX is plain text, not a pattern. It must not
-be empty, and must not cover a virtual etcd. To delete keys with a prefix that
-contains * or begins with --, quote it: --keys quoted --prefix '"a*"'.
+be empty, and must not cover a virtual etcd. If you may read only some virtual
+etcds, only those are protected. To delete keys with a prefix that contains * or
+begins with --, quote it: --keys quoted --prefix '"a*"'.
 
 The keys of a prefix are not deleted in one step. After a failure, run the
 command again. It prints 0 if it may not read the keys, or cannot count them in
@@ -140,7 +141,8 @@ func (d *delCommand) checkNoEtcd(ctx context.Context, c *client.Client) error {
 	for item, err := range c.Scan(ctx, client.Prefix(longerPrefix), client.KeysOnly()) {
 		switch {
 		case errors.Is(err, client.ErrDenied):
-			return nil
+			return fmt.Errorf("the prefix may cover a virtual etcd, and you may not check that, so nothing was deleted: "+
+				"give a prefix that cannot match %s: %w", keyname.EtcdPrefix, err)
 		case err != nil:
 			return err
 		case item.Type == client.TypeEtcd:

@@ -85,5 +85,8 @@ func TestDelOfAPrefixInAScript(t *testing.T) {
 		if left := c.keys("scan o"); left != "o" {
 			t.Errorf("left %q, want o", left)
 		}
+		c.mustRun("user set default -scan")
+		c.expect("del --prefix e", exitFailed, "may cover a virtual etcd")
+		c.expect("del --prefix e1", exitOK, "0")
 	})
 }

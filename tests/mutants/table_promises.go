@@ -55,7 +55,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-reads-ignore-intents",
 			breaks:  "a scan sees an acknowledged transaction",
-			changes: in("shardkv/internal/machine/txn_lock.go", "if s.Contains(key) {", "if false {"),
+			changes: in("shardkv/internal/machine/txn_lock.go", "if matters(key) {", "if false {"),
 			killers: by("./tests/virtual", "TestEveryReaderSeesAnAcknowledgedTransaction"),
 		},
 		{

@@ -459,19 +459,19 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-scan-unfiltered",
 			breaks:  "a page of a scan has only readable keys",
-			changes: in(server, "bool { return !f.mayRead(p.Key) }", "bool { return false }"),
+			changes: in("shardkv/filtered_scan.go", "if f.mayRead(pair.Key) && ", "if "),
 			killers: scans,
 		},
 		{
 			name:    "rights-scan-counts-unreadable-keys",
 			breaks:  "a page of a scan counts only readable keys",
-			changes: in(server, "result.Count = uint64(len(result.Pairs))", ""),
+			changes: in("shardkv/filtered_scan.go", "result.Count = uint64(len(f.page.pairs))", ""),
 			killers: scans,
 		},
 		{
 			name:    "rights-scan-reveals-next-key",
 			breaks:  "a page of a scan names only a readable key as the next key",
-			changes: in(server, "len(next) > 0 && !f.mayRead(next)", "false"),
+			changes: in("shardkv/filtered_scan.go", "case !f.merges() && f.mayRead(result.Next) && ", "case !f.merges() && "),
 			killers: scans,
 		},
 		{

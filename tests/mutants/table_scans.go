@@ -117,13 +117,13 @@ func scanMutants() []*mutant {
 		{
 			name:    "hidden-key-shortens-a-page",
 			breaks:  "the size of a page does not depend on unreadable keys",
-			changes: in(filtered, "(isUnfiltered || f.page.isFull())", "(isUnfiltered || true)"),
+			changes: in(filtered, "f.mayRead(result.Next) && f.page.isFull():", "f.mayRead(result.Next):"),
 			killers: by(shardkv, "TestUnreadableKeysChangeNoPage"),
 		},
 		{
-			name:    "hidden-key-begins-the-next-page",
-			breaks:  "the next page begins at a key that the user may read",
-			changes: in(filtered, "case !f.merges() && f.mayRead(result.Next) && ", "case !f.merges() && "),
+			name:    "hidden-keys-count-for-the-reply-limit",
+			breaks:  "the size that a refusal names does not depend on unreadable keys",
+			changes: in(filtered, "f.nextStep.ReplyBytes = 0", "_ = f.nextStep"),
 			killers: by(shardkv, "TestUnreadableKeysChangeNoPage"),
 		},
 		{

@@ -160,7 +160,6 @@ func TestAMergedScanMeetsDamage(t *testing.T) {
 				r.restart(i)
 			}
 			r.flipBit(c.LeaderOf("cold15"), "cold15")
-			// The first scan caches all names. It reads only its own values.
 			for _, prefix := range []string{"cold0", "cold1", "cold2"} {
 				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 				found, lastErr := 0, error(nil)

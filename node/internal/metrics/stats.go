@@ -64,6 +64,7 @@ func statsSeries() []series {
 	count("scans_declined_total", "Requests for such a page that got a page for each shard, usually because the range has many keys.", func(s Stats) uint64 { return s.Keys.Scans.Declined })
 	count("scan_seeks_total", "Shards in which scans of several shards had to seek, including loads of the cache of names.", func(s Stats) uint64 { return s.Keys.Scans.Seeks })
 	count("name_cache_loads_total", "Ranges that were loaded into the cache of names.", func(s Stats) uint64 { return s.Keys.Scans.Loads })
+	count("name_cache_names_read_total", "Names that were read from the store because they were not cached.", func(s Stats) uint64 { return s.Keys.Scans.NamesRead })
 	count("name_cache_drops_total", "Ranges that have left the cache of names, because they were unused or outdated, or for lack of memory.", func(s Stats) uint64 { return s.Keys.Scans.Drops })
 	gauge("name_cache_names", "Names in the cache of names.", func(s Stats) float64 { return float64(s.Keys.Scans.CachedNames) })
 	gauge("name_cache_bytes", "The memory of the cache of names.", func(s Stats) float64 { return float64(s.Keys.Scans.CacheBytes) })

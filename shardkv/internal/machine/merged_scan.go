@@ -2,6 +2,7 @@ package machine
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -54,7 +55,8 @@ func (s *MergedScan) namesNeeded() int { return int(s.span.Limit) + 1 }
 // IsShort reports whether the page probably needs no seeks, and at most the given number of look-ups.
 func (s *MergedScan) IsShort(lookUpsMax int) bool {
 	found, gap := s.names.list(names.Latest, s.ranges, min(s.namesNeeded(), lookUpsMax+2))
-	return gap.IsEmpty() && len(found) <= lookUpsMax+1
+	declines := s.onlyIfAllFit && len(found) == s.namesNeeded()
+	return gap.IsEmpty() && len(found) <= lookUpsMax+1 && !declines
 }
 
 // Load tries to cache the names that the page needs. It must be called before the view of the page is opened. A load
@@ -114,7 +116,12 @@ type MergeSource struct {
 	// ShardsAsked is the number of shards for which the limit of the page was meant. If there are fewer copies, the
 	// first keys are fewer too.
 	ShardsAsked int
+	// If LookUpsMax is not 0, Run fails with ErrNotShort instead of making more look-ups than that, or any seek.
+	LookUpsMax int
 }
+
+// ErrNotShort means that a merged page needs more work than MergeSource.LookUpsMax allows.
+var ErrNotShort = errors.New("the scan is not short")
 
 // MergedPage is the result of a MergedScan. Its Next need not be a key that exists.
 type MergedPage struct {
@@ -166,6 +173,7 @@ type merger struct {
 	stale     int
 	lastStale string
 
+	lookUps      int
 	hasReadStore bool
 	// name and stored are reused for each look-up.
 	name, stored []byte
@@ -198,8 +206,11 @@ func (m *merger) nextNames(r names.Range, limit int) (found []string, rest names
 			return found, r, nil
 		}
 	}
+	if m.LookUpsMax > 0 {
+		return nil, r, ErrNotShort
+	}
 	reader := nameReader{part: r, wanted: r, namesMin: limit}
-	found, err = reader.read(m.View, m.Copies, &m.names.shared.Seeks)
+	found, err = reader.read(m.View, m.Copies, m.names.shared)
 	m.hasReadStore = true
 	if r.Reverse {
 		slices.Reverse(found)
@@ -252,6 +263,10 @@ func (m *merger) addName(name string) error {
 	if !isInCopies {
 		m.skipped++
 		return nil
+	}
+	m.lookUps++
+	if m.LookUpsMax > 0 && m.lookUps > m.LookUpsMax {
+		return ErrNotShort
 	}
 	stored, exists, err := m.View.GetInto(m.copy.storeKey(m.name), m.stored)
 	if err != nil {

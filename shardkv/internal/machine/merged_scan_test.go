@@ -2,6 +2,7 @@ package machine
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -282,6 +283,48 @@ func TestWhatAMergedScanCosts(t *testing.T) {
 			t.Errorf("a scan without a load found %d keys with %d seeks", page.Count, s.caches.Seeks.Load()-before)
 		}
 	}
+}
+
+// TestALargePageReadsFewNames checks that the shards do not each give a whole page of names.
+func TestALargePageReadsFewNames(t *testing.T) {
+	const shards, limit = 64, 200
+	s := newScanRig(t, newRig(t), shards, 1<<20)
+	s.fill(shards * limit)
+	for _, reverse := range []bool{false, true} {
+		for _, loads := range []bool{false, true} {
+			s.machine.Names.Release()
+			before := s.caches.NamesRead.Load()
+			scan := NewMergedScan(&s.machine.Names, Span{Prefix: []byte("orders/"), Limit: limit, Reverse: reverse}, false /* onlyIfAllFit */)
+			if loads {
+				scan.Load(s.replica.View, shards)
+			}
+			if page, _ := s.run(scan, s.source()); page.Count != limit || s.caches.NamesRead.Load()-before > 10*limit {
+				t.Errorf("found %d keys, and read %d names", page.Count, s.caches.NamesRead.Load()-before)
+			}
+		}
+	}
+}
+
+func TestAShortScanDoesNoLongWork(t *testing.T) {
+	s := newScanRig(t, newRig(t), 8, 1<<20)
+	s.fill(100)
+	span := Span{Prefix: []byte("orders/"), Limit: 10}
+	scan := NewMergedScan(&s.machine.Names, span, false /* onlyIfAllFit */)
+	check := func(what string, want error) {
+		source := s.source()
+		source.LookUpsMax = 12
+		if _, _, err := scan.Run(source); !errors.Is(err, want) {
+			t.Errorf("%s: got the error %v, want %v", what, err, want)
+		}
+	}
+	check("without cached names", ErrNotShort)
+	s.cacheAll()
+	check("with cached names", nil)
+	if !scan.IsShort(12) || NewMergedScan(&s.machine.Names, span, true /* onlyIfAllFit */).IsShort(12) {
+		t.Error("want the first keys to be short, and a scan that will be declined not to be")
+	}
+	s.write(del(orderKey(0)), del(orderKey(1)), del(orderKey(2)))
+	check("with deleted keys", ErrNotShort)
 }
 
 // TestALoadIsBoundedByAnyKeys puts all keys into one shard, before and after the start of a scan.

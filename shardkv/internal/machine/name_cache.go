@@ -26,8 +26,8 @@ type NameCaches struct {
 	Budget names.Budget
 	// UnitBytes is the size of the smallest load in each copy. Zero selects the default.
 	UnitBytes int
-	// Seeks counts the seeks of loads, and of merged scans whose names were not cached.
-	Seeks atomic.Uint64
+	// Seeks and NamesRead count the work of loads, and of merged scans whose names were not cached.
+	Seeks, NamesRead atomic.Uint64
 }
 
 // NameCache connects a replica to its cache of names; see package names. It has no effect on the state.
@@ -163,7 +163,7 @@ func (c *NameCache) load(open func() (*statestore.View, error), need nameLoad) (
 		part: l.Gap.Within(zone), wanted: need.wanted, namesMin: need.namesMin, onlyIfSparse: need.onlyIfSparse,
 		bytesPerCopy: min(l.Units*unitBytes, bytesMax/len(copies)),
 	}
-	found, err := r.read(view, copies, &c.shared.Seeks)
+	found, err := r.read(view, copies, c.shared)
 	if err != nil {
 		return false
 	}

@@ -3,10 +3,10 @@ package machine
 import (
 	"bytes"
 	"cmp"
+	"container/heap"
 	"errors"
 	"slices"
 	"strings"
-	"sync/atomic"
 
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/names"
@@ -34,7 +34,8 @@ var errDense = errors.New("the range has many names")
 type nameReader struct {
 	// part is the range to read. It may begin before wanted. Its beginning is given up if that takes too much.
 	part names.Range
-	// wanted is the range of the scan. part keeps namesMin names from its beginning on, and namesMin is at least 1.
+	// wanted is the range of the scan. part keeps namesMin names from its beginning on, unless fewer fill a page.
+	// namesMin is at least 1.
 	wanted   names.Range
 	namesMin int
 	// bytesPerCopy is what each copy adds to the allowance.
@@ -43,6 +44,8 @@ type nameReader struct {
 	onlyIfSparse bool
 
 	allowance int
+	first     firstNames
+	namesRead int
 	// isShortened is true once the end of part has moved.
 	isShortened bool
 	// found may still have names that part has lost. trimmedLen is its length when these were last removed.
@@ -51,10 +54,11 @@ type nameReader struct {
 	chunk      strings.Builder
 }
 
-// read returns the names of part in ascending order. The copies must be sorted by shard. It adds its seeks to the
-// given counter.
-func (r *nameReader) read(view *statestore.View, copies []Copy, seeks *atomic.Uint64) ([]string, error) {
+// read returns the names of part in ascending order. The copies must be sorted by shard. It adds its work to the
+// counters of shared.
+func (r *nameReader) read(view *statestore.View, copies []Copy, shared *NameCaches) ([]string, error) {
 	it := copyIter{view: view}
+	r.first = firstNames{countMin: r.namesMin, isReverse: r.wanted.Reverse}
 	var err error
 	for i := 0; i < len(copies) && err == nil; i++ {
 		r.readCopy(&it, copies[i])
@@ -66,7 +70,8 @@ func (r *nameReader) read(view *statestore.View, copies []Copy, seeks *atomic.Ui
 			r.trim()
 		}
 	}
-	seeks.Add(it.seeks)
+	shared.Seeks.Add(it.seeks)
+	shared.NamesRead.Add(uint64(r.namesRead))
 	if err := cmp.Or(err, it.close()); err != nil {
 		return nil, err
 	}
@@ -82,8 +87,6 @@ func (r *nameReader) readCopy(it *copyIter, c Copy) {
 		r.allowance += r.bytesPerCopy / 2
 	}
 	onward := r.wanted.Onward()
-	// lacking is how many names the copy must still give, whatever the allowance.
-	lacking := 0
 	for it.seek(c, r.part); it.isInCopy(); {
 		name := r.keep(it.name())
 		if !r.part.Contains(name) {
@@ -95,17 +98,17 @@ func (r *nameReader) readCopy(it *copyIter, c Copy) {
 			it.seek(c, r.part)
 			continue
 		}
-		if r.allowance <= 0 && lacking <= 0 {
-			lacking = r.namesMin - r.countIn(onward.Before(name), r.namesMin)
-			if lacking == 0 {
-				r.part = r.part.Before(name)
-				r.isShortened = true
-				return
-			}
+		if r.allowance <= 0 && r.first.allPrecede(name) {
+			r.part = r.part.Before(name)
+			r.isShortened = true
+			return
+		}
+		if onward.Contains(name) {
+			r.first.add(name)
 		}
 		r.found = append(r.found, name)
 		r.allowance -= max(it.iter.TableBytes(), nameCostBytes, nameCostFactor*len(name))
-		lacking--
+		r.namesRead++
 		it.step()
 	}
 }
@@ -133,6 +136,53 @@ func (r *nameReader) countIn(within names.Range, limit int) (n int) {
 func (r *nameReader) trim() {
 	r.found = slices.DeleteFunc(r.found, func(name string) bool { return !r.part.Contains(name) })
 	r.trimmedLen = len(r.found)
+}
+
+// firstNames keeps the earliest names that a scan needs, in a heap whose root is the last of them.
+type firstNames struct {
+	countMin  int
+	isReverse bool
+	names     []string
+	bytes     int
+}
+
+func (f *firstNames) precedes(a, b string) bool { return a != b && (a < b) != f.isReverse }
+
+func (f *firstNames) suffice(count, bytes int) bool {
+	return count >= f.countMin || bytes >= scanBytesMax
+}
+
+// allPrecede reports whether there are enough names before the given one.
+func (f *firstNames) allPrecede(name string) bool {
+	return f.suffice(len(f.names), f.bytes) && f.precedes(f.names[0], name)
+}
+
+func (f *firstNames) add(name string) {
+	if f.allPrecede(name) {
+		return
+	}
+	heap.Push(f, name)
+	for f.suffice(len(f.names)-1, f.bytes-len(f.names[0])) {
+		heap.Pop(f)
+	}
+}
+
+func (f *firstNames) Len() int           { return len(f.names) }
+func (f *firstNames) Less(i, j int) bool { return f.precedes(f.names[j], f.names[i]) }
+func (f *firstNames) Swap(i, j int)      { f.names[i], f.names[j] = f.names[j], f.names[i] }
+
+// Push implements heap.Interface.
+func (f *firstNames) Push(name any) {
+	f.names = append(f.names, name.(string))
+	f.bytes += len(name.(string))
+}
+
+// Pop implements heap.Interface.
+func (f *firstNames) Pop() any {
+	last := len(f.names) - 1
+	f.bytes -= len(f.names[last])
+	f.names = f.names[:last]
+	return nil
 }
 
 // copyIter visits the names of copies in ascending order of shards. Within a copy it moves in either direction.

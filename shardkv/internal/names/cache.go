@@ -9,12 +9,8 @@ import (
 	"sync/atomic"
 )
 
-const (
-	// segmentBlocksMax is the number of blocks above which a segment that grows is split in two.
-	segmentBlocksMax = 2048
-	// keptBufferBytes is the size up to which a buffer is kept for the next batch.
-	keptBufferBytes = 64 << 10
-)
+// keptBufferBytes is the size up to which a buffer is kept for the next batch.
+const keptBufferBytes = 64 << 10
 
 // Latest is the index for a caller of Cache.List that has not opened its view yet.
 const Latest = math.MaxUint64
@@ -141,23 +137,14 @@ func (c *Cache) insertAll(list []byte) {
 		c.scratch = s.insert(name, c.scratch)
 		growth.bytes += s.size.bytes - before.bytes
 		growth.names += s.size.names - before.names
-		if len(s.blocks) > segmentBlocksMax {
-			c.split(i)
+		if s.size.names > s.namesMax {
+			c.remove(i, i+1)
 		}
 	}
 	c.Budget.charge(growth)
 	if cap(c.scratch) > keptBufferBytes {
 		c.scratch = nil
 	}
-}
-
-// split replaces a segment by its halves, so that inserts stay cheap, and an unused half can be dropped.
-func (c *Cache) split(i int) {
-	left, right := c.segments[i].halves()
-	c.Budget.remove(c.segments[i])
-	c.Budget.add(left)
-	c.Budget.add(right)
-	c.segments = slices.Replace(c.segments, i, i+1, left, right)
 }
 
 // remove drops the segments at the positions [from, to).

@@ -19,8 +19,8 @@
 // # Memory
 //
 // A [Cache] belongs to one replica, and all caches of a node share a [Budget]. A cached range is a segment, which is the
-// unit of eviction. A segment is also dropped if it has not been used for some minutes, or if its deleted names have
-// caused too many look-ups.
+// unit of eviction. A segment is also dropped if it has not been used for some minutes, if its deleted names have
+// caused too many look-ups, or if it has grown too much.
 //
 // A segment keeps its names in blocks of about 256 bytes. Each name is encoded as:
 //

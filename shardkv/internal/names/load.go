@@ -7,6 +7,12 @@ const (
 	loadsMax = 8
 	// missedBytesMax limits the names that a load collects from batches. Beyond that the load is void.
 	missedBytesMax = 4 << 20
+	// exactSegments is the number of segments below which a load covers no more than the range of its scan. So a few
+	// fixed prefixes do not make the writes of their neighbours update the cache.
+	exactSegments = 4
+	// insertsPerLookUp is about how many inserts cost as much as a look-up. A segment is dropped once it has doubled, and
+	// its inserts have cost as much as a load. Nobody may scan the new names, and a new load covers fewer of them.
+	insertsPerLookUp = 16
 )
 
 // A load of one unit costs little more than a scan without the cache. Larger loads are paid with a part of what earlier
@@ -20,7 +26,7 @@ const (
 
 // Load fills a gap between cached ranges. Its owner opens a view after BeginLoad, and must call Finish or Cancel.
 type Load struct {
-	// Gap is the whole uncached range in which the wanted range begins.
+	// Gap is the uncached range that the owner may load. The wanted range begins in it.
 	Gap Range
 	// Units says how much the owner may read, from 1 to UnitsMax.
 	Units int
@@ -59,6 +65,9 @@ func (c *Cache) BeginLoad(wanted Range) *Load {
 	}
 	l := &Load{Gap: c.gapBefore(i), Units: 1 + int(min(max(c.credit.Load(), 0), UnitsMax-1)), cache: c, wanted: wanted}
 	l.Gap.Reverse = wanted.Reverse
+	if len(c.segments) < exactSegments {
+		l.Gap = l.Gap.Within(wanted)
+	}
 	if c.batch == batchEnded {
 		l.collect(c.noted)
 	}
@@ -137,6 +146,7 @@ func (l *Load) install(s *segment) {
 	// The scan that has caused the load will report a hit, although it has saved nothing.
 	c.credit.Store(max(c.credit.Load()-int64(l.Units-1), 0) - unitsPerHit)
 	s.cost = int64(l.Cost)
+	s.namesMax = s.size.names + max(s.size.names, insertsPerLookUp*l.Cost)
 	s.usedIn.Store(c.Budget.period.Load())
 	c.segments = slices.Insert(c.segments, i, s)
 	c.Budget.add(s)

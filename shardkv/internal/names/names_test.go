@@ -63,7 +63,7 @@ func (r *replica) beginLoad(part Range) (finish func()) {
 	if l == nil {
 		return noPause
 	}
-	l.Cost = 10
+	l.Cost = 100
 	names, index := r.namesIn(Range{Lo: part.Lo, Hi: part.Hi}), r.index
 	return func() { l.Finish(part, names, index) }
 }
@@ -156,19 +156,34 @@ func numbered(prefix string, n int) (names []string) {
 	return names
 }
 
-func TestAGrowingSegmentIsSplit(t *testing.T) {
+func TestAGrowingSegmentIsDropped(t *testing.T) {
 	budget := newBudget(1 << 30)
 	r := newReplica(budget)
+	want := numbered("orders/", 20_001)
+	r.write(noPause, want[:10_000]...)
 	r.load("", End)
-	want := numbered("orders/", 200_000)
-	r.write(noPause, want...)
-	got, _ := r.List(r.index, Range{Hi: End}, 1<<30)
-	if !slices.Equal(got, want) || len(r.segments) < 2 {
-		t.Errorf("the cache has %d names in %d segments, want %d in several", len(got), len(r.segments), len(want))
+	r.write(noPause, want[10_000:20_000]...)
+	if got, _ := r.List(r.index, Range{Hi: End}, 1<<30); !slices.Equal(got, want[:20_000]) {
+		t.Errorf("the cache has %d names, want 20,000", len(got))
 	}
-	checkSize(t, budget, r)
-	if bytes := budget.Stats().Bytes / int64(len(want)); bytes > 5 {
-		t.Errorf("a name that was appended takes %d bytes, want at most 5", bytes)
+	if bytes := budget.Stats().Bytes / 20_000; bytes > 5 {
+		t.Errorf("a name takes %d bytes, want at most 5", bytes)
+	}
+	r.write(noPause, want[20_000:]...)
+	if checkSize(t, budget, r); r.isCached("", End) {
+		t.Error("the segment has more than doubled, and is still cached")
+	}
+}
+
+func TestTheFirstLoadsCoverOnlyTheirScans(t *testing.T) {
+	r := newReplica(newBudget(1 << 20))
+	for i, name := range numbered("", exactSegments+1) {
+		wanted := Range{Lo: name, Hi: name + "z"}
+		l := r.BeginLoad(wanted)
+		if isExact := l.Gap == wanted; isExact != (i < exactSegments) {
+			t.Errorf("load %d of %+v may cover %.20q to %.20q", i, wanted, l.Gap.Lo, l.Gap.Hi)
+		}
+		l.Finish(wanted, nil, 0)
 	}
 }
 
@@ -283,7 +298,7 @@ func TestWasteDropsASegment(t *testing.T) {
 	r := newReplica(newBudget(1 << 20))
 	r.load("a", "b")
 	for _, want := range []bool{true, false} {
-		r.Waste("ab", 6)
+		r.Waste("ab", 60)
 		if r.isCached("a", "b") != want {
 			t.Errorf("the range is cached: %v, want %v", !want, want)
 		}

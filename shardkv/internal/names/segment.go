@@ -25,6 +25,8 @@ type segment struct {
 	since uint64
 	// cost is Load.Cost of the load that has made the segment.
 	cost int64
+	// namesMax is the size above which the segment is dropped.
+	namesMax int
 
 	// blocks has at least one element. Only the first block may be empty.
 	blocks []block
@@ -178,19 +180,6 @@ func (s *segment) splitBlock(i int, data block, position int) {
 		// The segment has doubled, so its old prefix may no longer tell blocks apart.
 		s.computeHeads()
 	}
-}
-
-// halves returns two segments that together have the names of s.
-func (s *segment) halves() (left, right *segment) {
-	n := len(s.blocks) / 2
-	middle := string(s.blocks[n].first())
-	left = segmentOf(s.cache, Range{Lo: s.bounds.Lo, Hi: middle}, s.since, s.blocks[:n])
-	right = segmentOf(s.cache, Range{Lo: middle, Hi: s.bounds.Hi}, s.since, s.blocks[n:])
-	for _, half := range []*segment{left, right} {
-		half.cost = s.cost
-		half.usedIn.Store(s.usedIn.Load())
-	}
-	return left, right
 }
 
 // appendNames appends the first names of a range, until there are at least limit.
