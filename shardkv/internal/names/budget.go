@@ -63,6 +63,9 @@ func (b *Budget) EndPeriod() {
 	}
 }
 
+// isFull reports whether a load would probably evict something.
+func (b *Budget) isFull() bool { return b.bytes.Load() > b.bytesMax.Load()/16*15 }
+
 func (b *Budget) charge(s size) {
 	b.bytes.Add(int64(s.bytes))
 	b.names.Add(int64(s.names))

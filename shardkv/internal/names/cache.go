@@ -35,6 +35,7 @@ type Cache struct {
 	batch batchState
 	// expectsLoadUntil is the first period of the budget in which an empty cache ignores batches again.
 	expectsLoadUntil int64
+	missesWhileFull  uint
 	scratch          block
 }
 

@@ -22,6 +22,8 @@ const (
 	UnitsMax    = 8
 	unitsPerHit = 2
 	creditMax   = 4 * UnitsMax
+	// While the budget is full, a load only replaces other names. One in missesPerLoad misses then loads one unit.
+	missesPerLoad = 8
 )
 
 // Load fills a gap between cached ranges. Its owner opens a view after BeginLoad, and must call Finish or Cancel.
@@ -62,6 +64,13 @@ func (c *Cache) BeginLoad(wanted Range) *Load {
 	isUnderway := slices.ContainsFunc(c.loads, func(l *Load) bool { return l.wanted == wanted })
 	if isCached || isUnderway || len(c.loads) >= loadsMax {
 		return nil
+	}
+	if c.Budget.isFull() {
+		c.credit.Store(0)
+		c.missesWhileFull++
+		if c.missesWhileFull%missesPerLoad != 0 {
+			return nil
+		}
 	}
 	l := &Load{Gap: c.gapBefore(i), Units: 1 + int(min(max(c.credit.Load(), 0), UnitsMax-1)), cache: c, wanted: wanted}
 	l.Gap.Reverse = wanted.Reverse

@@ -264,7 +264,7 @@ func TestEvictionCrossesReplicasAndSparesWhatIsUsed(t *testing.T) {
 	idle, hot, busy := newReplica(budget), newReplica(budget), newReplica(budget)
 	hot.load("a", "b")
 	idle.load("a", "b")
-	for _, name := range numbered("", 50) {
+	for _, name := range numbered("", 50*missesPerLoad) {
 		if !hot.isCached("a", "b") {
 			t.Fatal("a range that is scanned all the time was evicted")
 		}
@@ -276,6 +276,24 @@ func TestEvictionCrossesReplicasAndSparesWhatIsUsed(t *testing.T) {
 	}
 	budget.Resize(0)
 	checkSize(t, budget, idle, hot, busy)
+}
+
+func TestAFullBudgetLoadsLittle(t *testing.T) {
+	budget := newBudget(1 << 20)
+	r := newReplica(budget)
+	r.load("a", "b")
+	budget.Resize(int(budget.Stats().Bytes))
+	units := 0
+	for range 2 * missesPerLoad {
+		r.NoteHit()
+		if l := r.BeginLoad(Range{Lo: "b", Hi: "c"}); l != nil {
+			units += l.Units
+			l.Cancel()
+		}
+	}
+	if units != 2 {
+		t.Errorf("%d misses may load %d units, want 2", 2*missesPerLoad, units)
+	}
 }
 
 func TestHitsPayForLargeLoads(t *testing.T) {
