@@ -119,13 +119,13 @@ func TestCachedNamesAreReleased(t *testing.T) {
 // the keys, the count, the next key, the shards covered nor the size in a refusal may differ.
 func TestUnreadableKeysChangeNoPage(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenantFixture) {
-		w.setUser(grants{{nil, "R", "d:*5"}, {nil, "R", "e:*"}}.rules()...)
+		w.setUser(grants{{nil, "R", "d:*[13579]"}, {nil, "R", "e:*"}}.rules()...)
 		write := func(op *flotillav1.Op, key string) {
 			w.wantCode(w.do(inShard(shardOf([]byte(key)), op)), flotillav1.Code_OK)
 		}
 		var readable, unreadable []string
 		for i := range 300 {
-			if key := fmt.Sprintf("d:%03d", i); i%10 == 5 {
+			if key := fmt.Sprintf("d:%03d", i); i%2 == 1 {
 				readable = append(readable, key, fmt.Sprintf("e:%03d", i))
 			} else {
 				unreadable = append(unreadable, key, fmt.Sprintf("d;%03d", i))
@@ -162,7 +162,7 @@ func TestUnreadableKeysChangeNoPage(t *testing.T) {
 		for _, key := range unreadable {
 			write(wirePut(key, key), key)
 		}
-		locked := unreadable[slices.IndexFunc(unreadable[300:], func(key string) bool { return shardOf([]byte(key)) == 1 })+300]
+		locked := unreadable[slices.IndexFunc(unreadable[150:], func(key string) bool { return shardOf([]byte(key)) == 1 })+150]
 		prepare, _ := w.txnRequests(txnPart(1, wirePut(locked, "")), txnPart(3, wirePut(keyIn(3), "")))
 		w.wantCode(w.do(prepare), flotillav1.Code_OK)
 		for i, got := range scanAll() {
