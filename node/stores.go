@@ -79,7 +79,6 @@ func (n *Node) openStores(filesMax int) error {
 		Dir:     filepath.Join(n.options.DataDir, datadir.StateDir),
 		FS:      fs,
 		Cache:   s.cache,
-		Pacer:   n.pacer,
 		Logger:  n.logger,
 		OnFatal: n.storeFailed,
 

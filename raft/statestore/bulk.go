@@ -14,7 +14,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
-	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/memtable"
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
 )
@@ -35,8 +34,6 @@ type ingester struct {
 	onDurable func()
 	// runBytes is runBytesMin, or less in tests.
 	runBytes int
-	// newSpread returns what paces the writing of a file. It does not pause while anything waits for a drain.
-	newSpread func() *pace.Spread
 }
 
 // ingest writes the sorted content of a memtable as finished files, and adds them to Pebble
@@ -143,10 +140,8 @@ func (in *ingester) writeFile(name string, buffer *bufio.Writer, prefix []byte, 
 	buffer.Reset(file)
 	writer := sstable.NewWriter(tableFile{file, buffer}, options)
 	fullKey := bytes.Clone(prefix)
-	spread := in.newSpread()
 	for _, r := range sorted {
 		entry := t.Entry(r)
-		spread.Wrote(entry.Bytes())
 		fullKey = append(fullKey[:prefixBytes], t.Key(entry)...)
 		if entry.IsDeleted() {
 			err = writer.Delete(fullKey)

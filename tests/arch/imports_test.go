@@ -156,7 +156,7 @@ var allowedImports = map[string][]string{
 	"node/internal/security":     {"internal/base/tick", "internal/base/tlsfiles", "raft", "shardctrler/shardmap"},
 	"node/internal/vitals":       {"api/flotilla/v1", "internal/base/admit", "internal/base/bytesize", "internal/base/concern", "internal/base/process", "internal/base/requests", "internal/base/tlsfiles", "raft/multiraft", "raft/statestore"},
 
-	"raft/statestore":                      {"internal/base/pace", "internal/base/filecheck", "raft", "internal/base/protocol", "internal/base/disk", "internal/base/assert", "internal/base/limits", "internal/base/wakeup", "raft/statestore/internal/memtable", "raft/statestore/internal/pebblefiles", "raft/statestore/internal/span"},
+	"raft/statestore":                      {"internal/base/filecheck", "raft", "internal/base/protocol", "internal/base/disk", "internal/base/assert", "internal/base/limits", "internal/base/wakeup", "raft/statestore/internal/memtable", "raft/statestore/internal/pebblefiles", "raft/statestore/internal/span"},
 	"raft/statestore/internal/pebblefiles": {"internal/base/disk", "internal/base/filecheck", "raft/statestore/internal/span"},
 	"raft/statestore/internal/span":        {},
 	"raft/statestore/internal/memtable":    {},

@@ -103,25 +103,3 @@ func TestNoPeerStopsTheWork(t *testing.T) {
 		}
 	})
 }
-
-func TestAFileIsSpreadOutOnlyForClients(t *testing.T) {
-	withPacer(t, func(_ context.Context, t *testing.T, p *Pacer) {
-		timeToWrite := func(isUrgent bool) time.Duration {
-			began, spread := time.Now(), p.NewSpread(func() bool { return isUrgent })
-			for range 16 {
-				spread.Wrote(sliceCost)
-			}
-			return time.Since(began)
-		}
-		if took := timeToWrite(false /* isUrgent */); took != 0 {
-			t.Errorf("without clients the file takes %v", took)
-		}
-		p.NoteRequest()
-		if took, arrival := timeToWrite(false /* isUrgent */), startRate.timeFor(Write(16*sliceCost)); took == 0 || took > arrival/2 {
-			t.Errorf("the file takes %v, and its data arrives in %v", took, arrival)
-		}
-		if took := timeToWrite(true /* isUrgent */); took != 0 {
-			t.Errorf("an urgent file takes %v", took)
-		}
-	})
-}

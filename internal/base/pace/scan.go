@@ -42,26 +42,3 @@ func (s *Scan) pause(wait time.Duration) {
 	}
 	_ = tick.Sleep(s.ctx, wait) // The caller notices by itself that the context has ended.
 }
-
-// Spread paces one goroutine that writes a file with data whose cost is already booked. Without it, data that has arrived
-// slowly would be written in a burst. It writes faster than the data can arrive. The zero value never waits.
-type Spread struct {
-	pacer    *Pacer
-	isUrgent func() bool
-	// unpaused is the work since the last pause.
-	unpaused Cost
-}
-
-// NewSpread returns a Spread that does not pause while the function isUrgent returns true.
-func (p *Pacer) NewSpread(isUrgent func() bool) *Spread { return &Spread{pacer: p, isUrgent: isUrgent} }
-
-// Wrote counts a record with the given size of key and value, and may pause for some milliseconds.
-func (s *Spread) Wrote(bytes int) {
-	if s.unpaused += Read(1, bytes); s.unpaused < sliceCost || s.pacer == nil {
-		return
-	}
-	s.unpaused = 0
-	if limit := s.pacer.Stats().Limit; limit > 0 && !s.isUrgent() {
-		time.Sleep(limit.timeFor(Stream(sliceCost)))
-	}
-}
