@@ -36,13 +36,19 @@ func confirm(c *cobra.Command, warning string) error {
 }
 
 // asks reports whether confirm would ask.
-func asks(c *cobra.Command) bool {
+func asks(c *cobra.Command) bool { return wantsQuestion(c) && isTerminal(c.ErrOrStderr()) }
+
+// cannotAsk reports whether a person could reply to a question, but would not see it.
+func cannotAsk(c *cobra.Command) bool { return wantsQuestion(c) && !isTerminal(c.ErrOrStderr()) }
+
+// wantsQuestion reports whether the command runs at a terminal, and no flag has confirmed it.
+func wantsQuestion(c *cobra.Command) bool {
 	for _, name := range []string{"yes", "accept-loss"} {
 		if isSet, _ := c.Flags().GetBool(name); isSet { // A flag that the command lacks counts as not set.
 			return false
 		}
 	}
-	return isTerminal(c.InOrStdin()) && isTerminal(c.ErrOrStderr())
+	return isTerminal(c.InOrStdin())
 }
 
 // awaitYes reads a line, and returns errNotConfirmed unless it says yes. If ctx ends first, the read continues until

@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 	"syscall"
@@ -71,6 +72,21 @@ func TestDelOfAPrefixAsks(t *testing.T) {
 			if left := c.keys("scan"); err != nil || code != x.wantCode || shown != x.wantShown || left != x.wantLeft {
 				t.Fatalf("%s, answered with %q: exit %d, shown %q (%v), left %s; want %+v", x.line, x.typed, code, shown, err, left, x)
 			}
+		}
+	})
+}
+
+func TestDelOfAPrefixFailsIfNobodyWouldSeeItsQuestion(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(1, smallShape)
+		c.mustRun("put o/1 v")
+		code := c.run(t.Context(), "del --prefix o/", terminalWith(t, "y"), io.Discard)
+		if left := c.keys("scan"); code != exitUsage || left != "o/1" {
+			t.Errorf("exit %d, and the keys %q are left", code, left)
+		}
+		code = c.run(t.Context(), "del --prefix o/ --yes", terminalWith(t, "n"), io.Discard)
+		if left := c.keys("scan"); code != exitOK || left != "" {
+			t.Errorf("with --yes: exit %d, and the keys %q are left", code, left)
 		}
 	})
 }

@@ -76,12 +76,17 @@ type itemJSON struct {
 	Encoding  string `json:"encoding"`
 	Version   uint64 `json:"version"`
 	ExpiresAt string `json:"expires_at"`
+	// Type is empty for a string. The Value of any other type is empty.
+	Type string `json:"type,omitempty"`
 }
 
 func toItemJSON(item client.Item) itemJSON {
 	j := itemJSON{Key: item.Key, KeyBase64: base64IfBinary(item.Key), Value: string(item.Value), Encoding: "utf-8", Version: item.Version}
 	if !utf8.Valid(item.Value) {
 		j.Value, j.Encoding = base64.StdEncoding.EncodeToString(item.Value), "base64"
+	}
+	if item.Type != client.TypeString {
+		j.Type = item.Type.String()
 	}
 	if !item.Expires.IsZero() {
 		j.ExpiresAt = item.Expires.UTC().Format(time.RFC3339Nano)

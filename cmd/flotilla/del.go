@@ -17,7 +17,9 @@ import (
 // delCommand holds the command line of flotilla del.
 type delCommand struct {
 	dataFlags
-	// prefix is empty if the command names keys. After prepare, it is decoded.
+	// prefixes has the value of each --prefix.
+	prefixes []string
+	// prefix is the only one of them, decoded by prepare. It is empty if the command names keys.
 	prefix string
 	stderr io.Writer
 }
@@ -30,10 +32,13 @@ func newDelCommand(g *globals) *cobra.Command {
 		Long: `Delete one or more keys, and print how many of them existed.
 
 With --prefix, delete all keys that begin with PREFIX. On a terminal, it first
-shows some of them, and asks. PREFIX is plain text, not a pattern. It must not
-be empty, and must not cover a virtual etcd. If you may read only some virtual
-etcds, only those are protected. To delete keys with a prefix that contains * or
-begins with --, quote it: --keys quoted --prefix '"a*"'.
+shows some of them, and asks. If the standard input is no terminal, it deletes
+them at once.
+
+PREFIX is plain text, not a pattern. It must not be empty, and must not cover a
+virtual etcd. If you may read only some virtual etcds, only those are protected.
+To delete keys with a prefix that contains * or begins with --, quote it:
+--keys quoted --prefix '"a*"'.
 
 The keys of a prefix are not deleted in one step. After a failure, run the
 command again. It prints 0 if it may not read the keys, or cannot count them in
@@ -43,7 +48,7 @@ half of --timeout.`,
 		Args:    checkDelArgs,
 		PreRunE: d.prepare,
 	}, d.run)
-	command.Flags().StringVar(&d.prefix, "prefix", "", "delete all keys that begin with this `PREFIX`")
+	command.Flags().StringArrayVar(&d.prefixes, "prefix", nil, "delete all keys that begin with this `PREFIX`")
 	addYesFlag(command)
 	return command
 }
@@ -67,6 +72,9 @@ func (d *delCommand) prepare(cmd *cobra.Command, args []string) error {
 	if err := d.decodePrefix(); err != nil {
 		return err
 	}
+	if cannotAsk(cmd) {
+		return usagef("cannot ask, because the standard error is redirected: add --yes to delete the keys without a question")
+	}
 	if !asks(cmd) {
 		return nil
 	}
@@ -82,7 +90,11 @@ func (d *delCommand) prepare(cmd *cobra.Command, args []string) error {
 }
 
 func (d *delCommand) decodePrefix() error {
-	arg := d.prefix
+	if len(d.prefixes) > 1 {
+		return usagef("--prefix is given %d times: run the command once for each prefix", len(d.prefixes))
+	}
+	arg := d.prefixes[0]
+	d.prefix = arg
 	if err := d.keys.decodeAll(&d.prefix); err != nil {
 		return err
 	}

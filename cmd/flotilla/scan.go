@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -30,12 +31,14 @@ func newScanCommand(g *globals) *cobra.Command {
 tab, and the value. Keys and values that are not plain text are quoted. With
 -o json, each line is an object. PREFIX is plain text, not a pattern.
 
-Without PREFIX or flags it lists the whole store. The list is not a snapshot:
-keys that are added or deleted while it runs may be missing or included.
+A collection, such as a hash, is listed with an empty value. -o json has its type.
+
+Without PREFIX or flags it lists all keys of database 0. The list is not a
+snapshot: keys that are added or deleted meanwhile may be missing or included.
 
 To get the next page of a list with --limit, repeat the command with --after
-and the last key. That works in both directions. --reverse needs feature
-level 6.`,
+and the last key. Add --keys quoted if that key was printed in quotes. That
+works in both directions. --reverse needs feature level 6.`,
 		Example: `  flotilla scan user: --limit 20
   flotilla scan orders/ --reverse --limit 20
   flotilla scan orders/ --reverse --limit 20 --after orders/4711
@@ -62,6 +65,9 @@ func (s *scanCommand) prepare(c *cobra.Command, args []string) error {
 	if len(args) > 0 {
 		s.prefix = args[0]
 	}
+	if s.keys == keysPlain && isListedForm(s.after) {
+		return usagef("--after %s looks like a quoted key of a list: add --keys quoted", s.after)
+	}
 	if err := s.keys.decodeAll(&s.prefix, &s.start, &s.end, &s.after); err != nil {
 		return err
 	}
@@ -74,6 +80,12 @@ func (s *scanCommand) prepare(c *cobra.Command, args []string) error {
 		fmt.Fprintf(s.stderr, "flotilla: warning: --limit %d is negative, so all keys are listed\n", s.limit)
 	}
 	return nil
+}
+
+// isListedForm reports whether an argument is the quoted form in which lists show some other key.
+func isListedForm(arg string) bool {
+	key, err := strconv.Unquote(arg)
+	return err == nil && report.PrintableKey(key) == arg
 }
 
 func (s *scanCommand) run(ctx context.Context, c *client.Client, out io.Writer, _ []string) error {

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/node"
 )
 
@@ -40,8 +41,17 @@ func TestScanListsPagesInBothDirections(t *testing.T) {
 		c.expect("scan a b", exitUsage, `unexpected argument "b"; usage: flotilla scan [PREFIX]`)
 		c.expect("scan a --prefix b", exitUsage, "PREFIX and --prefix cannot be used together")
 		c.expect("scan --reverse --start z --end a", exitUsage, "--start is the lower bound even with --reverse")
+		c.expect(`scan --after "\xff"`, exitUsage, "add --keys quoted")
 		c.expect("scan o/ --after 2", exitUsage, "--after 2: want a whole key, which begins with o/")
 	})
+}
+
+func TestTheJSONOfAnItemNamesAnyTypeButString(t *testing.T) {
+	for itemType, want := range map[client.Type]string{client.TypeString: "", client.TypeHash: "hash"} {
+		if got := toItemJSON(client.Item{Type: itemType}).Type; got != want {
+			t.Errorf("got the type %q, want %q", got, want)
+		}
+	}
 }
 
 func TestTheHintForTheNextPageKeepsTheKey(t *testing.T) {
@@ -71,6 +81,7 @@ func TestDelOfAPrefixInAScript(t *testing.T) {
 		c.expect("del --prefix --yes", exitUsage, "--prefix needs a value before --yes")
 		c.expect("del --prefix o/*", exitUsage, "a prefix is not a pattern")
 		c.expect("del --prefix o/1 o/2", exitUsage, `unexpected argument "o/2"`)
+		c.expect("del --prefix o/1 --prefix o/2", exitUsage, "--prefix is given 2 times")
 		c.expect("del o/*", exitOK, "a key is not a pattern")
 		c.expect("del --prefix e", exitFailed, "holds a virtual etcd")
 		c.expect("del --prefix etcd:{team", exitFailed, "holds a virtual etcd")
