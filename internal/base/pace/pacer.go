@@ -16,8 +16,10 @@ const (
 	probeInterval = 10 * time.Millisecond
 	// lateSlack is the lateness that an idle machine has too.
 	lateSlack = time.Millisecond
-	// slowedLinger is how long a node reports that it is slowed after some work has waited.
+	// A node reports for slowedLinger that it is slowed, if its work has waited for slowedWait within that time. Work that
+	// something else limits, such as copy-rate, also waits briefly now and then.
 	slowedLinger = 3 * time.Second
+	slowedWait   = 200 * time.Millisecond
 )
 
 // Pacer holds the budget of one node. All methods may be called concurrently. A nil *Pacer never waits.
@@ -37,6 +39,9 @@ type Pacer struct {
 	// waited is the time in which any work has waited. It includes waits up to waitsEndAt, which may be in the future.
 	waited     time.Duration
 	waitsEndAt time.Time
+	// recentWait is the part of waited since recentFrom, and slowedAt is when it last exceeded slowedWait.
+	recentWait           time.Duration
+	recentFrom, slowedAt time.Time
 }
 
 // New returns a Pacer. The caller must run its method Run.
@@ -71,10 +76,23 @@ func (p *Pacer) book(cost Cost, others []raft.NodeID) time.Duration {
 	p.activateLocked()
 	wait := p.budget.spend(now, cost, others)
 	if end := now.Add(wait); wait > 0 && end.After(p.waitsEndAt) {
-		p.waited += min(wait, end.Sub(p.waitsEndAt))
-		p.waitsEndAt = end
+		p.noteWaitLocked(min(wait, end.Sub(p.waitsEndAt)), end)
 	}
 	return wait
+}
+
+// noteWaitLocked counts a time in which no other work waits.
+func (p *Pacer) noteWaitLocked(wait time.Duration, end time.Time) {
+	p.waited += wait
+	p.waitsEndAt = end
+	if end.Sub(p.recentFrom) >= slowedLinger {
+		p.recentFrom = end
+		p.recentWait = 0
+	}
+	p.recentWait += wait
+	if p.recentWait >= slowedWait {
+		p.slowedAt = end
+	}
 }
 
 func (p *Pacer) activateLocked() {
@@ -142,7 +160,7 @@ type Stats struct {
 	Limit, Used Rate
 	// Waited is the total time in which any work has waited for the budget of this node or of another.
 	Waited time.Duration
-	// IsSlowed is true if work has waited in the last seconds.
+	// IsSlowed is true if work has waited for a noticeable part of the last seconds.
 	IsSlowed bool
 }
 
@@ -150,7 +168,7 @@ type Stats struct {
 func (p *Pacer) Stats() Stats {
 	now := p.lock()
 	defer p.mu.Unlock()
-	s := Stats{Used: p.budget.used(), Waited: p.waited, IsSlowed: now.Sub(p.waitsEndAt) < slowedLinger}
+	s := Stats{Used: p.budget.used(), Waited: p.waited, IsSlowed: now.Sub(p.slowedAt) < slowedLinger}
 	if p.budget.hasClients(now) {
 		s.Limit = p.budget.controller.rate
 	}

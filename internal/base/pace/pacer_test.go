@@ -32,6 +32,21 @@ func timeOfScan(s *Scan, megabytes int, onRecord func()) time.Duration {
 	return time.Since(began)
 }
 
+func TestBriefWaitsDoNotCountAsSlowed(t *testing.T) {
+	withPacer(t, func(ctx context.Context, t *testing.T, p *Pacer) {
+		for range 100 {
+			timeOfScan(p.NewScan(ctx), 2, p.NoteRequest)
+			if s := p.Stats(); s.IsSlowed {
+				t.Fatalf("the stats are %+v", s)
+			}
+			time.Sleep(time.Second)
+		}
+		if waited := p.Stats().Waited; waited < slowedWait {
+			t.Errorf("the scans have waited for only %v in all", waited)
+		}
+	})
+}
+
 func TestAScanPausesOnlyForClients(t *testing.T) {
 	withPacer(t, func(ctx context.Context, t *testing.T, p *Pacer) {
 		if took := timeOfScan(p.NewScan(ctx), 64, func() {}); took != 0 || p.Stats().IsSlowed {
