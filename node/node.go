@@ -209,8 +209,13 @@ func (n *Node) open() error {
 // openNetwork opens the parts that reach other nodes, and those that need only their pings.
 func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (err error) {
 	// The host limits the snapshots that it sends. The transport must also admit those that the host keeps open while
-	// they are held.
-	limits := transport.Limits{AllQueuesBytes: memory.SendQueuesBytes(n.admission.Budget()), SnapshotSendsMax: 2 * multiraft.ParkedSnapshotsMax}
+	// they are held. The planner gives a node two new replicas at a time, whose snapshots may pause for hours. A third
+	// place is left for the snapshot of a voter.
+	limits := transport.Limits{
+		AllQueuesBytes:      memory.SendQueuesBytes(n.admission.Budget()),
+		SnapshotSendsMax:    2 * multiraft.ParkedSnapshotsMax,
+		SnapshotReceivesMax: 3,
+	}
 	n.transport, err = transport.New(transport.Options{
 		Logger:      n.logger,
 		Credentials: n.security.Credentials(),

@@ -56,10 +56,23 @@ func newPieceScan(ctx context.Context, o *Options, req transport.PieceRequest) *
 	return scan
 }
 
+// isUrgent reports whether a snapshot never pauses, whatever state its group is in.
+func (req *sendRequest) isUrgent() bool {
+	return req.forRepair || req.isForVoter() || req.r.key.Group == raft.ConfigGroup
+}
+
+// isUrgentWaiting reports whether an urgent snapshot waits for the end of another one.
+func (s *snapshotSender) isUrgentWaiting() bool {
+	now := s.h.now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.waiting, func(req sendRequest) bool { return req.isUrgent() && s.canBegin(&req, now) })
+}
+
 // isPaced reports whether a snapshot, and the comparison before it, may pause for clients. A worker must not call it.
 func (req *sendRequest) isPaced() (isPaced bool) {
 	r, o := req.r, &req.r.worker.h.opts
-	if o.Pacer == nil || req.forRepair || req.isForVoter() || r.key.Group == raft.ConfigGroup {
+	if o.Pacer == nil || req.isUrgent() || r.worker.h.snapshotSender.isUrgentWaiting() {
 		return false
 	}
 	votersWanted := safeVoters
@@ -102,10 +115,21 @@ func (p *transferPace) spend(ctx context.Context, chunkBytes int, sentBytes int6
 			p.backlogBytes += max(0, logBytes-p.logBytes)
 		}
 		p.logBytes, p.checkedAt = logBytes, now
-		p.mayPause = p.backlogBytes <= max(backlogBytesFree, sentBytes/hurryDivisor) && p.request.isPaced()
+		p.mayPause = p.hasRoom(sentBytes) && p.request.isPaced()
 	}
 	if !p.mayPause {
 		return nil
 	}
 	return h.opts.Pacer.Spend(ctx, pace.Stream(chunkBytes), p.request.to.Node)
+}
+
+// hasRoom reports whether the sender can afford what the transfer keeps on its disk: the log behind the snapshot, and the
+// files that the state store had when it began.
+func (p *transferPace) hasRoom(sentBytes int64) bool {
+	h := p.request.r.worker.h
+	if h.trimmer.diskFull.Load() || (h.opts.PinsTooMuch != nil && h.opts.PinsTooMuch()) {
+		return false
+	}
+	backlogBytesMax := min(max(backlogBytesFree, sentBytes/hurryDivisor), h.opts.Limits.LogKeepBytes/parkedLogDivisor)
+	return p.backlogBytes <= backlogBytesMax
 }

@@ -53,3 +53,42 @@ func TestASnapshotPausesForItsReceiverUnlessItIsARepair(t *testing.T) {
 		})
 	}
 }
+
+func TestASnapshotDoesNotPauseIfItsSenderLacksRoom(t *testing.T) {
+	for name, fill := range map[string]func(*heldWorld){
+		"files are pinned": func(w *heldWorld) { w.pinsTooMuch = true },
+		"the disk is full": func(w *heldWorld) { w.nodes[1].host.SpareRoom(true) },
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			pacer := pace.New()
+			w := newHeldWorld(t, 0 /* logKeepBytes */, func(o *Options) {
+				o.Pacer, o.VotersWanted = pacer, func() int { return 2 }
+			})
+			fill(w)
+			pacer.Hear(2, pace.Signal{Limit: pace.Floor})
+			w.addLearner(2)
+			w.waitForAgreement(2, heldCommands)
+			if waited := pacer.Stats().Waited; waited > 0 {
+				t.Errorf("%s: the snapshot has paused for %v", name, waited)
+			}
+		})
+	}
+}
+
+func TestASnapshotDoesNotPauseWhileOneForAVoterWaits(t *testing.T) {
+	w := newHeldWorld(t, 0 /* logKeepBytes */, func(o *Options) {
+		o.Pacer, o.VotersWanted = pace.New(), func() int { return 2 }
+	})
+	host := w.nodes[1].host
+	r, _ := host.find(2)
+	forLearner := sendRequest{r: r, to: raft.Member{Replica: 2, Node: 2}}
+	forVoter := sendRequest{r: r, to: raft.Member{Replica: 3, Node: 3}}
+	host.snapshotSender.waiting = []sendRequest{forLearner}
+	if !forLearner.isPaced() {
+		t.Error("the snapshot does not pause, although only one for a learner waits")
+	}
+	host.snapshotSender.waiting = []sendRequest{forLearner, forVoter}
+	if forLearner.isPaced() {
+		t.Error("the snapshot pauses, although one for a voter waits")
+	}
+}
