@@ -247,6 +247,7 @@ func TestAShardThatWentChangesNothing(t *testing.T) {
 		}
 	}
 	r.machine.shards[0].State = ShardExporting
+	r.machine.shards[0].export = new(Export)
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 1, put("k", "w"))), CodeOK)
 }
 
