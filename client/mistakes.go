@@ -62,6 +62,12 @@ func (l *mistakeLog) warn(call string, ms ...mistake) {
 	}
 }
 
+func (l *mistakeLog) warnOfOp(call string, op *Op) {
+	if op.mistakes != nil {
+		l.warn(call, *op.mistakes...)
+	}
+}
+
 func (l *mistakeLog) warnIf(isMade bool, call string, m mistake) {
 	if isMade {
 		l.warn(call, m)
@@ -71,7 +77,7 @@ func (l *mistakeLog) warnIf(isMade bool, call string, m mistake) {
 // warnOfOps logs the mistakes that were made when operations were built.
 func (l *mistakeLog) warnOfOps(call string, ops []Op) {
 	for i := range ops {
-		l.warn(call, ops[i].mistakes...)
+		l.warnOfOp(call, &ops[i])
 	}
 }
 

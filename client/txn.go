@@ -19,8 +19,17 @@ type Op struct {
 	wire *flotillav1.Op
 	// err is set if the operation is invalid and cannot be sent.
 	err error
-	// mistakes are those of the operation's options. The client that runs it logs them.
-	mistakes mistakes
+	// mistakes are those of the operation's options, or nil. The client that runs it logs them. The pointer keeps Op
+	// comparable.
+	mistakes *mistakes
+}
+
+// withMistakes returns the operation with the mistakes of its options. It allocates only if there are any.
+func (o Op) withMistakes(ms mistakes) Op {
+	if len(ms) > 0 {
+		o.mistakes = new(ms)
+	}
+	return o
 }
 
 // GetOp reads a key.
@@ -31,14 +40,14 @@ func GetOp(key string) Op { return Op{key: key, wire: getOp([]byte(key))} }
 func PutOp(key string, value []byte, options ...PutOption) Op {
 	p := &flotillav1.Put{Key: []byte(key), Value: value}
 	ms := applyPut(p, options)
-	return Op{key: key, wire: &flotillav1.Op{Op: &flotillav1.Op_Put{Put: p}}, mistakes: ms}
+	return Op{key: key, wire: &flotillav1.Op{Op: &flotillav1.Op_Put{Put: p}}}.withMistakes(ms)
 }
 
 // DeleteOp deletes a key.
 func DeleteOp(key string, options ...DeleteOption) Op {
 	d := &flotillav1.Delete{Key: []byte(key)}
 	ms := applyDelete(d, options)
-	return Op{key: key, wire: &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: d}}, mistakes: ms}
+	return Op{key: key, wire: &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: d}}}.withMistakes(ms)
 }
 
 // AppendOp adds value to the end of the key's value.

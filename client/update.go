@@ -189,7 +189,7 @@ func (tx *Tx) read(newKeys []string) error {
 func (tx *Tx) Put(key string, value []byte, options ...PutOption) {
 	value = nonNil(bytes.Clone(value))
 	op := PutOp(key, value, options...)
-	tx.client.mistakeLog.warn("Tx.Put", op.mistakes...)
+	tx.client.mistakeLog.warnOfOp("Tx.Put", &op)
 	tx.warnIfLate("Tx.Put")
 	if tx.err == nil && mayFail(op.wire) {
 		tx.err = fmt.Errorf("put %q: %w", clip(key), errTxOptions)
