@@ -3,6 +3,7 @@
 // All of them begin with the same 8 bytes, and the server refuses such names from clients:
 //
 //	prefix 'd' database name                 a key in one of the databases 1 to 15
+//	prefix 'o' ...                           a record for keys that end with a client; see package ownership
 //	prefix 'p' owner end collection number   a page of a large collection, or a receipt; see package keyspace
 //	prefix 'r' owner end collection          a remnant: the pages of a deleted collection are to be removed
 //
@@ -26,9 +27,10 @@ const (
 	// afterPrefix is the lowest name above all names with the prefix.
 	afterPrefix = "\xff\xfeflot\x01"
 
-	kindDatabase = 'd'
-	kindPage     = 'p'
-	kindRemnant  = 'r'
+	kindDatabase  = 'd'
+	kindOwnership = 'o'
+	kindPage      = 'p'
+	kindRemnant   = 'r'
 
 	kindPrefixBytes = len(prefix) + 1
 	collectionBytes = 8
@@ -78,6 +80,16 @@ func IsHidden(name []byte) bool {
 	}
 	return IsReserved(name)
 }
+
+// OwnershipPrefix returns the common prefix of the records of package ownership.
+func OwnershipPrefix() []byte { return kindPrefix(kindOwnership, 0) }
+
+// IsOwnership reports whether a name is that of a record of package ownership. Such a record is hidden, but is otherwise
+// treated like a key: it has versions, may have pages, and is a part of backups.
+func IsOwnership(name []byte) bool { return hasKind(name, kindOwnership) }
+
+// IsAncillary reports whether a stored name is hidden, and is not treated like a key. That is so for pages and remnants.
+func IsAncillary(name []byte) bool { return IsHidden(name) && !IsOwnership(name) }
 
 // Page is the name of a page.
 func Page(owner []byte, collection uint64, number uint32) []byte {

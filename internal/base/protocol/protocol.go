@@ -56,6 +56,7 @@ const (
 	//   - one queue for all copies of shards and replicas, from which the planner begins and holds them as the pace allows
 	//   - scans in descending order, counts that say which shards have keys, and requests for merged pages
 	//   - moves that hash with XXH3, let the digests of the source's replicas vote, and fetch their shard only once
+	//   - keys that end with their owner
 	Level6 = 6
 )
 

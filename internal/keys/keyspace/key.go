@@ -1,6 +1,9 @@
 package keyspace
 
-import "github.com/flotilla-kv/flotilla/internal/base/keyname"
+import (
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
+)
 
 // Key is the in-memory state of a key in a Space. Callers must not modify the slices that its methods return.
 type Key struct {
@@ -13,7 +16,7 @@ type Key struct {
 	isLoaded bool
 	// wasRead is true if a result depends on the key's stored state.
 	wasRead bool
-	// wasPeeked is true if a result depends on whether the key exists, but not on its value; see peekExists.
+	// wasPeeked is true if a result depends on whether the key exists, but not on its value; see IsPresent.
 	wasPeeked bool
 	// isMissing is true if the current program needed the key, but could not load it.
 	isMissing bool
@@ -103,6 +106,8 @@ func (k *Key) collection() pagedValue {
 		return k.ZSet()
 	case KindEtcd:
 		return k.Tables()
+	case KindOwnership:
+		return k.Roster()
 	}
 	return k.Stream()
 }
@@ -161,9 +166,9 @@ func (k *Key) Exists() bool {
 	return k.exists && (k.value == nil || !k.value.isGone())
 }
 
-// peekExists is like Exists, for commands that depend only on the key's existence. Their results stay valid if another
+// IsPresent is like Exists, for commands that depend only on the key's existence. Their results stay valid if another
 // client changes the value in the meantime.
-func (k *Key) peekExists() bool {
+func (k *Key) IsPresent() bool {
 	wasRead := k.wasRead
 	exists := k.Exists()
 	if k.wasRead && !wasRead && k.owner == nil && !k.allFieldsExpired {
@@ -189,6 +194,14 @@ func (k *Key) Is(kind Kind) bool { return !k.Exists() || k.kind == kind }
 func (k *Key) HasVersion(version uint64) bool {
 	k.load()
 	return !k.changedEarlier && k.changeKind == unchanged && k.version == version
+}
+
+// Version returns the key's version. It is 0 if the key is absent, or if a program in this space has changed it.
+func (k *Key) Version() uint64 {
+	if k.load(); !k.HasVersion(k.version) {
+		return 0
+	}
+	return k.version
 }
 
 // Expires returns the key's expiry in unix ms, or 0 if it has none.
@@ -241,7 +254,7 @@ func (k *Key) SetBytes(value []byte, expires int64) {
 
 // Delete deletes the key. It reports whether the key existed.
 func (k *Key) Delete() bool {
-	if !k.peekExists() {
+	if !k.IsPresent() {
 		return false
 	}
 	k.remove()
@@ -273,26 +286,30 @@ func (k *Key) removeIfExpired() {
 }
 
 // CopyTo copies the value and expiry of k, which must exist, to another key. If k has expiring fields, the other key
-// must support them; see FieldsMayExpire.
+// must support them; see FieldsMayExpire. The copy of an owned key has no expiry, because it is in no owner's roster.
 func (k *Key) CopyTo(dst *Key) {
 	k.load()
 	if k.pagesID != 0 && dst == k {
 		return
 	}
+	expires := k.expires
+	if dst != k && ownership.IsMark(expires) {
+		expires = 0
+	}
 	if k.pagesID != 0 {
 		dst.remove()
 		k.collection().copyTo(dst)
-		dst.expires = k.expires
+		dst.expires = expires
 		return
 	}
 	if k.Kind() == KindString {
-		dst.SetBytes(k.Bytes(), k.expires)
+		dst.SetBytes(k.Bytes(), expires)
 		return
 	}
 	// Size brings k.body up to date.
 	k.Size()
 	dst.markChanged(written)
-	dst.state = state{exists: true, kind: k.kind, expires: k.expires, body: k.body}
+	dst.state = state{exists: true, kind: k.kind, expires: expires, body: k.body}
 	dst.value = nil
 	dst.space.workBytes += len(k.body)
 }

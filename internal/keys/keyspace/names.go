@@ -63,7 +63,7 @@ func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key
 		}
 		k := s.Stored(name)
 		seen[k] = struct{}{}
-		if k.peekExists() {
+		if k.IsPresent() {
 			keys = append(keys, k)
 		}
 		if s.Exhausted() {
@@ -73,7 +73,7 @@ func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key
 	// Add the keys that programs have created in this space.
 	for _, k := range s.keysInOrder {
 		isMatch := k.isLoaded && bytes.HasPrefix(k.name, prefix) && keyname.IsReserved(k.name) == keyname.IsReserved(prefix) && matches(k.Name())
-		if _, isListed := seen[k]; !isListed && isMatch && k.peekExists() {
+		if _, isListed := seen[k]; !isListed && isMatch && k.IsPresent() {
 			keys = append(keys, k)
 		}
 	}

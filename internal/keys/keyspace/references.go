@@ -58,7 +58,7 @@ func (k *Key) trees() (trees []*tree) {
 	switch k.kind {
 	case KindHash:
 		large = decodeHash(k, k.body).large
-	case KindEtcd:
+	case KindEtcd, KindOwnership:
 		large = decodeTables(k, k.body).large
 	case KindStream:
 		stream := decodeStream(k, k.body)

@@ -19,11 +19,13 @@ const (
 	KindStream
 	// KindEtcd is a virtual etcd; see Tables.
 	KindEtcd
+	// KindOwnership is the lease or the roster of an owner; see package ownership. Clients never see it.
+	KindOwnership
 	// KindCount is the number of kinds.
 	KindCount
 )
 
-var kindNames = [KindCount]string{"string", "hash", "list", "set", "zset", "stream", "etcd"}
+var kindNames = [KindCount]string{"string", "hash", "list", "set", "zset", "stream", "etcd", "owner"}
 
 // String returns the name that TYPE replies.
 func (k Kind) String() string {

@@ -4,7 +4,7 @@ import "encoding/binary"
 
 // Tables is the value of a key of KindEtcd, which holds the data of one emulated etcd cluster. It consists of two
 // ordered maps and a small header, the head. It always has pages, and exists even if it is empty. It is opaque to Redis
-// commands.
+// commands. The roster of an owner has the same form.
 type Tables struct {
 	key       *Key
 	large     *largeValue
@@ -14,6 +14,16 @@ type Tables struct {
 
 // Tables returns the value of a key of KindEtcd. If the key does not exist, SetHead creates it.
 func (k *Key) Tables() *Tables { return open(k, KindEtcd, decodeTables) }
+
+// Roster is like Tables, for the list of an owner's keys; see package ownership.
+func (k *Key) Roster() *Tables { return open(k, KindOwnership, decodeTables) }
+
+// SetLease makes the key an owner's lease, which has only an expiry; see package ownership.
+func (k *Key) SetLease(expiry int64) {
+	k.markChanged(written)
+	k.state = state{exists: true, kind: KindOwnership, expires: expiry}
+	k.value = nil
+}
 
 func decodeTables(k *Key, body []byte) *Tables {
 	if !k.exists {
@@ -56,6 +66,9 @@ func (t *Tables) Bytes() int { return t.size() }
 
 // Head returns what SetHead has stored.
 func (t *Tables) Head() []byte { return t.head }
+
+// SweepTime returns the time that SetHead has stored.
+func (t *Tables) SweepTime() int64 { return t.sweepTime }
 
 // SetHead stores the head. sweepTime is when the leader should next remove expired data from the key, in unix ms, or 0
 // for never.
@@ -111,6 +124,11 @@ func (t Table) Rank(key []byte) int {
 
 // Each visits the keys in [from, to) until visit returns false. visit must not change the table.
 func (t Table) Each(from, to []byte, visit func(key, value []byte) bool) {
+	t.EachFrom(from, func(key, value []byte) bool { return string(key) < string(to) && visit(key, value) })
+}
+
+// EachFrom is like Each, without an upper bound.
+func (t Table) EachFrom(from []byte, visit func(key, value []byte) bool) {
 	pos, _ := t.tree.find(from)
-	t.tree.each(pos, false /* backwards */, func(e element) bool { return string(e.key) < string(to) && visit(e.key, e.value) })
+	t.tree.each(pos, false /* backwards */, func(e element) bool { return visit(e.key, e.value) })
 }

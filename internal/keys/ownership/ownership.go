@@ -1,0 +1,152 @@
+package ownership
+
+import (
+	"crypto/rand"
+	"encoding/hex"
+	"hash/fnv"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+)
+
+// LevelRefusal is the message with which clients and nodes refuse owners below feature level 6. Nodes of earlier
+// releases would never remove their keys.
+const LevelRefusal = "keys that end with their owner need feature level 6: upgrade all nodes, and then run flotilla upgrade finish"
+
+// ID identifies an owner.
+type ID string
+
+const (
+	randomBytes = 16
+	// tagBytes is the length of an ID without its user.
+	tagBytes = 2*randomBytes + len("{}")
+
+	leaseLetter  = 'l'
+	rosterLetter = 'r'
+)
+
+// NewID returns a random ID without a user.
+func NewID() ID {
+	var random [randomBytes]byte
+	rand.Read(random[:])
+	return ID("{" + hex.EncodeToString(random[:]) + "}")
+}
+
+func parseID(b []byte) (id ID, ok bool) {
+	if len(b) < tagBytes || b[0] != '{' || b[tagBytes-1] != '}' {
+		return "", false
+	}
+	_, err := hex.DecodeString(string(b[1 : tagBytes-1]))
+	return ID(b), err == nil
+}
+
+// User returns the name of the user who has opened the owner.
+func (id ID) User() string { return string(id[tagBytes:]) }
+
+// WithUser returns the ID with another user.
+func (id ID) WithUser(name string) ID { return id[:tagBytes] + ID(name) }
+
+// Lease returns the stored name of the owner's lease.
+func (id ID) Lease() []byte { return append(append(keyname.OwnershipPrefix(), leaseLetter), id...) }
+
+// Roster returns the stored name of the owner's roster.
+func (id ID) Roster() []byte { return append(append(keyname.OwnershipPrefix(), rosterLetter), id...) }
+
+// OfLease is the inverse of ID.Lease. ok is false for any other name.
+func OfLease(name []byte) (id ID, ok bool) { return ofRecord(name, leaseLetter) }
+
+// OfRoster is the inverse of ID.Roster. ok is false for any other name.
+func OfRoster(name []byte) (id ID, ok bool) { return ofRecord(name, rosterLetter) }
+
+func ofRecord(name []byte, letter byte) (id ID, ok bool) {
+	if !keyname.IsOwnership(name) {
+		return "", false
+	}
+	rest := name[len(keyname.OwnershipPrefix()):]
+	id, ok = parseID(rest[1:])
+	return id, ok && rest[0] == letter
+}
+
+// Marks are the times from firstMark on, in Unix milliseconds. They lie between the years 8102 and 8659, so that JSON and
+// JavaScript can represent them, and so that they exclude the dates that programs use for "never".
+const (
+	markBits  = 44
+	firstMark = 0xb << markBits
+)
+
+// Mark returns the expiry of the owner's keys. If two owners have the same mark, that matters only for keys that both
+// have written.
+func (id ID) Mark() int64 {
+	h := fnv.New64a()
+	h.Write([]byte(id))
+	return firstMark | int64(h.Sum64()%(1<<markBits))
+}
+
+// IsMark reports whether an expiry in Unix milliseconds is that of an owned key.
+func IsMark(expiry int64) bool { return expiry>>markBits == firstMark>>markBits }
+
+// Op is the operation of a command.
+type Op string
+
+// Clients send these operations.
+const (
+	// Open creates an owner. The ID has no user yet, and the operand is the TTL in milliseconds, in decimal. The reply is
+	// the whole ID.
+	Open Op = "open"
+	// Put writes a key, and enters it in the roster. The operand is a flotillav1.Put with the key's stored name. The reply
+	// is a flotillav1.Result, or null if the owner has ended.
+	Put Op = "put"
+	// End removes the lease, and has the nodes remove the keys. The reply is 1 until they have finished, and then 0.
+	End Op = "end"
+)
+
+// Only nodes send these operations.
+const (
+	// Sweep checks an owner whose roster is due. The reply says what else there is to do.
+	Sweep Op = "sweep"
+	// List reads the entries of the roster from the name in the operand on. The reply has names and stamps, alternating.
+	List Op = "list"
+	// Remove deletes those of the keys in its operands that have the owner's mark.
+	Remove Op = "remove"
+	// Forget removes entries from the roster, unless their stamps have changed. The operands are like the reply to List.
+	Forget Op = "forget"
+)
+
+// Command is a decoded command.
+type Command struct {
+	Op       Op
+	ID       ID
+	Operands [][]byte
+}
+
+const commandName = "owner"
+
+// IsCommand reports whether args claims to be a command of this package.
+func IsCommand(args [][]byte) bool { return len(args) > 0 && string(args[0]) == commandName }
+
+// Args encodes the command.
+func (c Command) Args() [][]byte {
+	return append([][]byte{[]byte(commandName), []byte(c.Op), []byte(c.ID)}, c.Operands...)
+}
+
+// Decode is the inverse of Command.Args. ok is false if the operation is unknown, or has the wrong number of operands.
+func Decode(args [][]byte) (c Command, ok bool) {
+	if !IsCommand(args) || len(args) < 3 {
+		return Command{}, false
+	}
+	c = Command{Op: Op(args[1]), Operands: args[3:]}
+	if c.ID, ok = parseID(args[2]); !ok {
+		return Command{}, false
+	}
+	switch c.Op {
+	case End, Sweep:
+		return c, len(c.Operands) == 0
+	case Open, Put, List:
+		return c, len(c.Operands) == 1
+	case Forget:
+		return c, len(c.Operands)%2 == 0
+	}
+	return c, c.Op == Remove
+}
+
+// IsForClients reports whether clients may send the operation.
+func (op Op) IsForClients() bool { return op == Open || op == Put || op == End }
