@@ -25,7 +25,7 @@ var allowedImports = map[string][]string{
 	"internal/base/sockets":        {},
 	"internal/base/admit":          {"internal/base/bytesize", "internal/base/cgroup", "internal/base/limits"},
 	"internal/base/backoff":        {},
-	"internal/base/copyrate":       {},
+	"internal/base/copyrate":       {"internal/base/pace"},
 	"internal/base/pace":           {"internal/base/tick", "raft"},
 	"internal/base/localread":      {"internal/base/backoff"},
 	"internal/base/shardlist":      {"shardctrler/shardmap"},

@@ -2594,8 +2594,10 @@ type NodeReport struct {
 	BackgroundLimit int64 `protobuf:"varint,111,opt,name=background_limit,json=backgroundLimit,proto3" json:"background_limit,omitempty"`
 	// background_slowed is true if background work on the node has paused for clients in the last seconds.
 	BackgroundSlowed bool `protobuf:"varint,112,opt,name=background_slowed,json=backgroundSlowed,proto3" json:"background_slowed,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// rate_limited is true if the node's copies have waited for the setting copy-rate in the last seconds.
+	RateLimited   bool `protobuf:"varint,113,opt,name=rate_limited,json=rateLimited,proto3" json:"rate_limited,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
@@ -2929,6 +2931,13 @@ func (x *NodeReport) GetBackgroundSlowed() bool {
 	return false
 }
 
+func (x *NodeReport) GetRateLimited() bool {
+	if x != nil {
+		return x.RateLimited
+	}
+	return false
+}
+
 // NodeFailure is a crash of a node, or another failure that counts toward its probation.
 type NodeFailure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3120,7 +3129,9 @@ type SnapshotProgress struct {
 	// received_bytes counts only the current attempt.
 	ReceivedBytes int64 `protobuf:"varint,3,opt,name=received_bytes,json=receivedBytes,proto3" json:"received_bytes,omitempty"`
 	// queued is true while the snapshot waits for others to finish.
-	Queued        bool `protobuf:"varint,4,opt,name=queued,proto3" json:"queued,omitempty"`
+	Queued bool `protobuf:"varint,4,opt,name=queued,proto3" json:"queued,omitempty"`
+	// written_bytes is the disk space that the received bytes take. Releases up to 0.5.0 report 0.
+	WrittenBytes  int64 `protobuf:"varint,5,opt,name=written_bytes,json=writtenBytes,proto3" json:"written_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3181,6 +3192,13 @@ func (x *SnapshotProgress) GetQueued() bool {
 		return x.Queued
 	}
 	return false
+}
+
+func (x *SnapshotProgress) GetWrittenBytes() int64 {
+	if x != nil {
+		return x.WrittenBytes
+	}
+	return 0
 }
 
 // Absence is a node that is down.
@@ -7372,7 +7390,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
 	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
 	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeysB\x0f\n" +
-	"\r_groups_after\"\xbf\r\n" +
+	"\r_groups_after\"\xe2\r\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -7422,7 +7440,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\bprogress\x185 \x01(\v2\x19.flotilla.v1.CopyProgressR\bprogress\x12!\n" +
 	"\fmap_revision\x18n \x01(\x04R\vmapRevision\x12)\n" +
 	"\x10background_limit\x18o \x01(\x03R\x0fbackgroundLimit\x12+\n" +
-	"\x11background_slowed\x18p \x01(\bR\x10backgroundSlowed\"j\n" +
+	"\x11background_slowed\x18p \x01(\bR\x10backgroundSlowed\x12!\n" +
+	"\frate_limited\x18q \x01(\bR\vrateLimited\"j\n" +
 	"\vNodeFailure\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x15\n" +
 	"\x06age_ms\x18\x02 \x01(\x03R\x05ageMs\x12\x14\n" +
@@ -7433,13 +7452,14 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\tGroupKeys\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1c\n" +
 	"\tdatabases\x18\x02 \x03(\x03R\tdatabases\x12\x1a\n" +
-	"\bexpiring\x18\x03 \x03(\x03R\bexpiring\"\x86\x01\n" +
+	"\bexpiring\x18\x03 \x03(\x03R\bexpiring\"\xab\x01\n" +
 	"\x10SnapshotProgress\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1d\n" +
 	"\n" +
 	"replica_id\x18\x02 \x01(\x04R\treplicaId\x12%\n" +
 	"\x0ereceived_bytes\x18\x03 \x01(\x03R\rreceivedBytes\x12\x16\n" +
-	"\x06queued\x18\x04 \x01(\bR\x06queued\"c\n" +
+	"\x06queued\x18\x04 \x01(\bR\x06queued\x12#\n" +
+	"\rwritten_bytes\x18\x05 \x01(\x03R\fwrittenBytes\"c\n" +
 	"\aAbsence\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x19\n" +
 	"\bsince_ms\x18\x02 \x01(\x03R\asinceMs\x12$\n" +

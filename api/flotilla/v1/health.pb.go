@@ -549,9 +549,11 @@ type CopyProgress struct {
 	// activity is only set if done_bytes has not grown for some seconds.
 	Activity CopyProgress_Activity `protobuf:"varint,9,opt,name=activity,proto3,enum=flotilla.v1.CopyProgress_Activity" json:"activity,omitempty"`
 	// slowed_nodes lists the nodes on which background work has paused for clients in the last seconds.
-	SlowedNodes   []uint64 `protobuf:"varint,10,rep,packed,name=slowed_nodes,json=slowedNodes,proto3" json:"slowed_nodes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SlowedNodes []uint64 `protobuf:"varint,10,rep,packed,name=slowed_nodes,json=slowedNodes,proto3" json:"slowed_nodes,omitempty"`
+	// rate_limited_nodes lists the nodes whose copies have waited for the setting copy-rate in the last seconds.
+	RateLimitedNodes []uint64 `protobuf:"varint,11,rep,packed,name=rate_limited_nodes,json=rateLimitedNodes,proto3" json:"rate_limited_nodes,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *CopyProgress) Reset() {
@@ -650,6 +652,13 @@ func (x *CopyProgress) GetActivity() CopyProgress_Activity {
 func (x *CopyProgress) GetSlowedNodes() []uint64 {
 	if x != nil {
 		return x.SlowedNodes
+	}
+	return nil
+}
+
+func (x *CopyProgress) GetRateLimitedNodes() []uint64 {
+	if x != nil {
+		return x.RateLimitedNodes
 	}
 	return nil
 }
@@ -842,7 +851,7 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	" \x01(\x04R\rspaceRefusals\x12(\n" +
 	"\x10store_stalled_ms\x18\r \x01(\x04R\x0estoreStalledMs\x12 \n" +
 	"\vstandstills\x18\v \x01(\x04R\vstandstills\x12'\n" +
-	"\x0fdamage_findings\x18\f \x01(\x04R\x0edamageFindings\"\xde\x03\n" +
+	"\x0fdamage_findings\x18\f \x01(\x04R\x0edamageFindings\"\x8c\x04\n" +
 	"\fCopyProgress\x12\x1d\n" +
 	"\n" +
 	"done_bytes\x18\x01 \x01(\x04R\tdoneBytes\x12\x1d\n" +
@@ -857,7 +866,8 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	"\x0eunderestimated\x18\b \x01(\bR\x0eunderestimated\x12>\n" +
 	"\bactivity\x18\t \x01(\x0e2\".flotilla.v1.CopyProgress.ActivityR\bactivity\x12!\n" +
 	"\fslowed_nodes\x18\n" +
-	" \x03(\x04R\vslowedNodes\"n\n" +
+	" \x03(\x04R\vslowedNodes\x12,\n" +
+	"\x12rate_limited_nodes\x18\v \x03(\x04R\x10rateLimitedNodes\"n\n" +
 	"\bActivity\x12\x18\n" +
 	"\x14ACTIVITY_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ACTIVITY_CATCHING_UP\x10\x01\x12\x16\n" +

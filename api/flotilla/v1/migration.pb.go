@@ -230,8 +230,10 @@ type PullRequest struct {
 	// forced is true if an operator has allowed WANT_DELETE without a comparison.
 	Forced bool `protobuf:"varint,13,opt,name=forced,proto3" json:"forced,omitempty"`
 	// For WANT_BALLOT, replica is the voter that is asked, and index is the entry on which it votes.
-	Replica       uint64 `protobuf:"varint,14,opt,name=replica,proto3" json:"replica,omitempty"`
-	Index         uint64 `protobuf:"varint,15,opt,name=index,proto3" json:"index,omitempty"`
+	Replica uint64 `protobuf:"varint,14,opt,name=replica,proto3" json:"replica,omitempty"`
+	Index   uint64 `protobuf:"varint,15,opt,name=index,proto3" json:"index,omitempty"`
+	// For WANT_BALLOT, urgent is true if the catch-up waits for the vote. The voter then computes its digest without pauses.
+	Urgent        bool `protobuf:"varint,16,opt,name=urgent,proto3" json:"urgent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -369,6 +371,13 @@ func (x *PullRequest) GetIndex() uint64 {
 		return x.Index
 	}
 	return 0
+}
+
+func (x *PullRequest) GetUrgent() bool {
+	if x != nil {
+		return x.Urgent
+	}
+	return false
 }
 
 type PullResponse struct {
@@ -979,7 +988,7 @@ var File_flotilla_v1_migration_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\"\xd1\x04\n" +
+	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\"\xe9\x04\n" +
 	"\vPullRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -999,7 +1008,8 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\x06served\x18\f \x01(\v2\x16.flotilla.v1.HandedOffR\x06served\x12\x16\n" +
 	"\x06forced\x18\r \x01(\bR\x06forced\x12\x18\n" +
 	"\areplica\x18\x0e \x01(\x04R\areplica\x12\x14\n" +
-	"\x05index\x18\x0f \x01(\x04R\x05index\"\x93\x01\n" +
+	"\x05index\x18\x0f \x01(\x04R\x05index\x12\x16\n" +
+	"\x06urgent\x18\x10 \x01(\bR\x06urgent\"\x93\x01\n" +
 	"\x04Want\x12\r\n" +
 	"\tWANT_SCAN\x10\x00\x12\x10\n" +
 	"\fWANT_TOUCHED\x10\x01\x12\x11\n" +

@@ -5,7 +5,11 @@
 // copies waits in their place.
 package copyrate
 
-import "time"
+import (
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
+)
 
 // DebtMax limits how long data waits for the changes that were counted before it. Without it, one busy copy would slow
 // the others down for long after it has caught up.
@@ -28,6 +32,7 @@ type Limiter struct {
 	allPaidAt, dataPaidAt time.Time
 	// shareDueAt is when the guaranteed share has covered the data.
 	shareDueAt time.Time
+	waits      pace.Waits
 }
 
 // NextAt returns the earliest time at which more data may be transferred.
@@ -37,6 +42,16 @@ func (l *Limiter) NextAt() time.Time {
 	}
 	return l.allPaidAt
 }
+
+// Delay returns how long a copy must wait for NextAt, and notes that it does so.
+func (l *Limiter) Delay(now time.Time) time.Duration {
+	delay := max(l.NextAt().Sub(now), 0)
+	l.waits.Note(now, delay)
+	return delay
+}
+
+// IsLimiting reports whether copies have waited for a noticeable part of the last seconds.
+func (l *Limiter) IsLimiting(now time.Time) bool { return l.waits.AreNoticeable(now) }
 
 // CountData counts bytes that have waited for NextAt.
 func (l *Limiter) CountData(now time.Time, bytes int) {

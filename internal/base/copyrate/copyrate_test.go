@@ -79,3 +79,20 @@ func TestNoLimit(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyARateThatCopiesWaitForIsLimiting(t *testing.T) {
+	for fetchTime, want := range map[time.Duration]bool{50 * time.Millisecond: true, 150 * time.Millisecond: false} {
+		l, now := Limiter{BytesPerSecond: 1000}, time.Unix(1000, 0)
+		for range 20 {
+			now = now.Add(l.Delay(now))
+			l.CountData(now, 100)
+			now = now.Add(fetchTime)
+		}
+		if got := l.IsLimiting(now); got != want {
+			t.Errorf("if a page takes %v, IsLimiting is %t", fetchTime, got)
+		}
+		if l.IsLimiting(now.Add(5 * time.Second)) {
+			t.Errorf("if a page takes %v, the rate still counts as limiting after the end of the copy", fetchTime)
+		}
+	}
+}

@@ -16,10 +16,6 @@ const (
 	probeInterval = 10 * time.Millisecond
 	// lateSlack is the lateness that an idle machine has too.
 	lateSlack = time.Millisecond
-	// A node reports for slowedLinger that it is slowed, if its work has waited for slowedWait within that time. Work that
-	// something else limits, such as copy-rate, also waits briefly now and then.
-	slowedLinger = 3 * time.Second
-	slowedWait   = 200 * time.Millisecond
 )
 
 // Pacer holds the budget of one node. All methods may be called concurrently. A nil *Pacer never waits.
@@ -36,12 +32,7 @@ type Pacer struct {
 	// syncs counts the syncs of the log since the last step, and syncTime is their total duration.
 	syncs    int
 	syncTime time.Duration
-	// waited is the time in which any work has waited. It includes waits up to waitsEndAt, which may be in the future.
-	waited     time.Duration
-	waitsEndAt time.Time
-	// recentWait is the part of waited since recentFrom, and slowedAt is when it last exceeded slowedWait.
-	recentWait           time.Duration
-	recentFrom, slowedAt time.Time
+	waits    Waits
 }
 
 // New returns a Pacer. The caller must run its method Run.
@@ -75,24 +66,8 @@ func (p *Pacer) book(cost Cost, others []raft.NodeID) time.Duration {
 	defer p.mu.Unlock()
 	p.activateLocked()
 	wait := p.budget.spend(now, cost, others)
-	if end := now.Add(wait); wait > 0 && end.After(p.waitsEndAt) {
-		p.noteWaitLocked(min(wait, end.Sub(p.waitsEndAt)), end)
-	}
+	p.waits.Note(now, wait)
 	return wait
-}
-
-// noteWaitLocked counts a time in which no other work waits.
-func (p *Pacer) noteWaitLocked(wait time.Duration, end time.Time) {
-	p.waited += wait
-	p.waitsEndAt = end
-	if end.Sub(p.recentFrom) >= slowedLinger {
-		p.recentFrom = end
-		p.recentWait = 0
-	}
-	p.recentWait += wait
-	if p.recentWait >= slowedWait {
-		p.slowedAt = end
-	}
 }
 
 func (p *Pacer) activateLocked() {
@@ -168,7 +143,7 @@ type Stats struct {
 func (p *Pacer) Stats() Stats {
 	now := p.lock()
 	defer p.mu.Unlock()
-	s := Stats{Used: p.budget.used(), Waited: p.waited, IsSlowed: now.Sub(p.slowedAt) < slowedLinger}
+	s := Stats{Used: p.budget.used(), Waited: p.waits.total, IsSlowed: p.waits.AreNoticeable(now)}
 	if p.budget.hasClients(now) {
 		s.Limit = p.budget.controller.rate
 	}
