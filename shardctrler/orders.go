@@ -92,6 +92,11 @@ func (c *Controller) decideOrder(ctx context.Context, o order) (topology.Outcome
 	if errors.As(err, &overtaken) {
 		err = orders.OvertakenError(overtaken.Latest)
 	}
+	if err == nil {
+		// The map source follows the replica in the background. Without this, a status that is requested right after the
+		// response could still lack the order.
+		c.maps.offer(lead.machine.Map())
+	}
 	return outcome, lead.machine.State(), err
 }
 

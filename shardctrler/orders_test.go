@@ -132,3 +132,21 @@ func TestAnAbandonedQueueSlotBrieflyDelaysOnlyItsSubject(t *testing.T) {
 		}
 	})
 }
+
+func TestTheLeadersMapHasAnOrderWhenItResponds(t *testing.T) {
+	runAtLeader(t, func(t *testing.T, c *Controller) {
+		for i := range 20 {
+			name := fmt.Sprint("app", i)
+			state, err := sendOrder(t.Context(), func(ctx context.Context) (*topology.State, error) {
+				_, state, err := c.decideOrder(ctx, plainOrder(subjectUsers, topology.PutUser{Name: name}))
+				return state, err
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := c.maps.Current().Access.Users; len(got) != len(state.Map().Access.Users) {
+				t.Fatalf("after the order for %s, the map has the users %v", name, got)
+			}
+		}
+	})
+}
