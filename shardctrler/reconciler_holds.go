@@ -10,12 +10,14 @@ import (
 )
 
 // expireHolds adds the command that ends the pause and the cancellations whose time is up, or else asks for a turn at
-// that time.
+// that time. It also adds the command if the clocks were set back. Only a new entry corrects the times in the state, and
+// a paused cluster may write no other.
 func expireHolds(in TurnInput, out *TurnOutput) {
+	now := in.Now.UnixMilli()
 	switch expiry := in.State.Holds.NextExpiry(); {
 	case expiry == 0:
-	case expiry <= in.Now.UnixMilli():
-		out.Commands = append(out.Commands, topology.ExpireHolds{Now: in.Now.UnixMilli()})
+	case expiry <= now, topology.ClocksWereSetBack(in.State.Time, now):
+		out.Commands = append(out.Commands, topology.ExpireHolds{Now: now})
 	default:
 		out.Next = earliest(out.Next, time.UnixMilli(expiry))
 	}

@@ -73,3 +73,22 @@ func TestOnlyMovesThatHaveCopiedAreObserved(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
+
+func TestAPauseKeepsItsLengthWhenTheClocksAreSetBack(t *testing.T) {
+	r := settledCluster(t)
+	r.apply(t, topology.RaiseLevel{Level: protocol.Level6, Nodes: []raft.NodeID{1, 2, 3, 4}})
+	// Each index is a second, so the pause is ordered while the clocks are an hour ahead.
+	r.index += 3600
+	r.apply(t, topology.PauseMoves{For: time.Minute})
+	commandsAt := func(nowMs int64) []topology.Command {
+		var out TurnOutput
+		expireHolds(TurnInput{State: r.state, Now: time.UnixMilli(nowMs)}, &out)
+		return out.Commands
+	}
+	if got := commandsAt(r.state.Time - 500); len(got) > 0 {
+		t.Errorf("a leader whose clock is a little behind proposes %v", got)
+	}
+	if got := commandsAt(r.state.Time - time.Hour.Milliseconds()); len(got) != 1 {
+		t.Errorf("after the clocks were set back, the leader proposes %v; want an entry that corrects the times", got)
+	}
+}

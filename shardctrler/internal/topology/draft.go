@@ -40,7 +40,7 @@ func newDraft(s *State, index raft.Index, stamp int64) *draft {
 // set back too, so that nothing appears to have begun in the future.
 func (d *draft) setTime(stamp int64) {
 	aheadMs := d.Time - stamp
-	if !d.Has(protocol.Level2) || aheadMs <= clockSlack {
+	if !d.Has(protocol.Level2) || !ClocksWereSetBack(d.Time, stamp) {
 		d.Time = max(d.Time, stamp)
 		return
 	}
@@ -73,6 +73,10 @@ func (d *draft) setTime(stamp int64) {
 // clockSlack is how far a stamp may be behind State.Time before the clocks count as corrected. The clocks of two
 // leaders always differ a little.
 const clockSlack = int64(time.Second / time.Millisecond)
+
+// ClocksWereSetBack reports whether the time now is so far behind State.Time that the clocks count as corrected. Both
+// times are in Unix milliseconds.
+func ClocksWereSetBack(stateTime, now int64) bool { return stateTime-now > clockSlack }
 
 // finish returns the new state and the sorted keys of the records to store. The state is a copy:
 // a pointer into the draft would keep the draft in memory, and with it all earlier
