@@ -56,7 +56,7 @@ func (c *Controller) confirmOnce(ctx context.Context) bool {
 	changed := previous != c.unconfirmed
 	c.mu.Unlock()
 	if changed {
-		c.changed.fire()
+		c.changed.Fire()
 		c.logger.Info("checked whether this replica of the config group is up to date", "confirmed", err == nil, "error", err)
 	}
 	return err == nil

@@ -12,6 +12,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -115,7 +116,7 @@ type Controller struct {
 	maps    *MapSource
 	saver   mapSaver
 	// changed fires when the peers, the leaders or the identity change.
-	changed signal
+	changed wakeup.Broadcast
 	// identitySem is a semaphore that a goroutine holds while it may change the identity.
 	identitySem chan struct{}
 	// candidacy is this node's attempt to create a cluster.
@@ -206,7 +207,7 @@ func (c *Controller) Attach(id Identity, host Host) {
 	} else if len(c.options.LastMap) > 0 {
 		c.logger.Warn("stored shard map is unreadable and ignored", "error", err)
 	}
-	c.changed.fire()
+	c.changed.Fire()
 }
 
 // Start starts the background work: registering the node, following the map, and reconciling.
@@ -224,7 +225,7 @@ func (c *Controller) saveMaps(ctx context.Context) { c.saver.run(ctx, c.maps) }
 // leadership back.
 func (c *Controller) BeginStop() {
 	c.stopping.Store(true)
-	c.changed.fire()
+	c.changed.Fire()
 }
 
 // Close stops everything that Start began, ends the watches, and waits for both.

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -20,7 +21,7 @@ type Machine struct {
 	applied *topology.State
 	// published is the state that readers see. It lags behind the field applied until the batch is committed.
 	published atomic.Pointer[publication]
-	changed   signal
+	changed   wakeup.Broadcast
 	// halted is true while the state is outdated or wrong and the replica is waiting for a repair.
 	halted atomic.Bool
 }
@@ -89,7 +90,7 @@ func (m *Machine) publish() {
 
 func (m *Machine) setPublished(p *publication) {
 	m.published.Store(p)
-	m.changed.fire()
+	m.changed.Fire()
 }
 
 // State returns the latest published state. It is never modified.
@@ -105,4 +106,4 @@ func (m *Machine) Map() *shardmap.Map {
 }
 
 // Changed returns a channel that is closed when a later state is published.
-func (m *Machine) Changed() <-chan struct{} { return m.changed.wait() }
+func (m *Machine) Changed() <-chan struct{} { return m.changed.Wait() }

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -28,7 +29,7 @@ type mapSaver struct {
 	// even if saving failed.
 	usersRevision atomic.Uint64
 	// saved fires after each attempt to save.
-	saved signal
+	saved wakeup.Broadcast
 
 	lastSaved *shardmap.Map
 	// nextSaveAt is the earliest time at which a change that is not urgent is saved.
@@ -62,7 +63,7 @@ func (s *mapSaver) maybeSave(now time.Time, m *shardmap.Map, self raft.NodeID) (
 	s.lastSaved = m
 	s.nextSaveAt = now.Add(max(saveEvery, time.Duration(len(b))*time.Second/saveBytesPerSecond))
 	s.usersRevision.Store(m.Access.Revision)
-	s.saved.fire()
+	s.saved.Fire()
 	return time.Hour
 }
 

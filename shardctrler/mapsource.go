@@ -44,7 +44,7 @@ type MapSource struct {
 	view    nodeView
 	users   *access.Users
 	logger  *slog.Logger
-	changed signal
+	changed wakeup.Broadcast
 	// wakeWatcher is signalled by Refresh, and wakes the watcher.
 	wakeWatcher chan struct{}
 	// wakeConfirmer is signalled by Refresh, and wakes Controller.confirmReplica.
@@ -110,7 +110,7 @@ func (s *MapSource) encode(receiverDigest *uint64, withUsers bool) (*shardmap.Ma
 
 // Changed returns a channel that is closed when there is a newer map. Call it before the method Current, so that no
 // change is missed.
-func (s *MapSource) Changed() <-chan struct{} { return s.changed.wait() }
+func (s *MapSource) Changed() <-chan struct{} { return s.changed.Wait() }
 
 // Refresh asks for a map with a higher revision than the given one. It does not wait for that map. Use the method
 // Changed to wait.
@@ -150,7 +150,7 @@ func (s *MapSource) offer(m *shardmap.Map) bool {
 	if m == nil || !s.merge(m) {
 		return false
 	}
-	s.changed.fire()
+	s.changed.Fire()
 	return true
 }
 

@@ -29,7 +29,7 @@ func (s *MapSource) distrust() {
 	s.mu.Lock()
 	s.trust = trustState{isLost: true, distrustCount: s.trust.distrustCount + 1}
 	s.mu.Unlock()
-	s.changed.fire()
+	s.changed.Fire()
 }
 
 // offerFresh merges m into the map, like the method offer. If the current map is distrusted, m replaces it instead.
@@ -40,7 +40,7 @@ func (s *MapSource) offerFresh(m *shardmap.Map, trustAtRequest trustState) bool 
 		return s.offer(m)
 	}
 	s.logger.Info("replaced a shard map that came from a damaged replica of the config group", "revision", m.Revision)
-	s.changed.fire()
+	s.changed.Fire()
 	return true
 }
 

@@ -30,7 +30,7 @@ func (m hostedMachine) SetDamage(d raft.Damage) {
 	if m.replica.Different() {
 		m.controller.maps.distrust()
 	}
-	m.controller.changed.fire()
+	m.controller.changed.Fire()
 }
 
 // Apply implements multiraft.StateMachine.

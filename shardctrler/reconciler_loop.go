@@ -9,6 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -77,7 +78,7 @@ type reconcilerLoop struct {
 	progress  progressWatch
 	forecasts *forecaster
 
-	responded signal
+	responded wakeup.Broadcast
 	// mu guards the fields below.
 	mu      sync.Mutex
 	results []SendResult
@@ -103,7 +104,7 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 	l.c.logger.Info("leading the config group", "term", l.term)
 	l.calls.Go(func() { l.forecasts.run(ctx) })
 	for ctx.Err() == nil {
-		changed, viewChanged, answered := l.machine.Changed(), l.c.News(), l.responded.wait()
+		changed, viewChanged, answered := l.machine.Changed(), l.c.News(), l.responded.Wait()
 		configStatus, hasReplica := l.host.Status(raft.ConfigGroup)
 		if lead, leads := l.c.currentLeadership(); !leads || lead != l.configLeadership || !hasReplica || l.c.stopping.Load() {
 			return
@@ -265,7 +266,7 @@ func (l *reconcilerLoop) send(ctx context.Context, s Send) {
 		l.mu.Lock()
 		l.results = append(l.results, result)
 		l.mu.Unlock()
-		l.responded.fire()
+		l.responded.Fire()
 	})
 }
 
@@ -291,7 +292,7 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 		l.mu.Lock()
 		l.reports, l.isCollecting, l.hasNewReports = reports, false, true
 		l.mu.Unlock()
-		l.responded.fire()
+		l.responded.Fire()
 		l.measureProgress(ctx, receivedReports(reports))
 	})
 }

@@ -53,7 +53,7 @@ func (c *Controller) awaitUsers(ctx context.Context, revision uint64, currentRev
 	ctx, cancel := context.WithTimeout(ctx, mapWaitMax)
 	defer cancel()
 	for began := time.Now(); ; {
-		changed, saved := c.maps.Changed(), c.saver.saved.wait()
+		changed, saved := c.maps.Changed(), c.saver.saved.Wait()
 		if reachedRevision := currentRevision(); reachedRevision >= revision || ctx.Err() != nil || c.ctx.Err() != nil {
 			return reachedRevision
 		}

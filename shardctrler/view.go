@@ -48,7 +48,7 @@ func (c *Controller) newMachine() *Machine {
 	c.mu.Lock()
 	c.machine = m
 	c.mu.Unlock()
-	c.changed.fire()
+	c.changed.Fire()
 	return m
 }
 
@@ -181,10 +181,10 @@ func SaysNoCluster(message string) bool {
 
 // News returns a channel that is closed when the identity, the peers or a leader may
 // have changed.
-func (c *Controller) News() <-chan struct{} { return c.changed.wait() }
+func (c *Controller) News() <-chan struct{} { return c.changed.Wait() }
 
 // PeersChanged must be called when the result of Options.Peers has changed.
-func (c *Controller) PeersChanged() { c.changed.fire() }
+func (c *Controller) PeersChanged() { c.changed.Fire() }
 
 // LeaderChanged must be called when this node learns which node leads a group, from its
 // own replica or from a hint. Node 0 means that there is no leader.
@@ -194,7 +194,7 @@ func (c *Controller) LeaderChanged(group raft.GroupID, node raft.NodeID) {
 		c.leaderHints[group] = node
 	}
 	c.mu.Unlock()
-	c.changed.fire()
+	c.changed.Fire()
 }
 
 // hintsMax limits the leader hints. Further ones are dropped, which only causes more retries.
