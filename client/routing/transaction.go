@@ -95,6 +95,9 @@ func (r *Router) admitTransaction(now time.Time, c *Call) {
 	case len(parts) == 0 || c.kind == kindOutcome:
 		r.refuse(now, c, ReasonInvalid, noShardMessage(c.Request.GetShard(), len(r.routes.owners)))
 		return
+	case c.KeepsSession:
+		r.refuse(now, c, ReasonCrossShard, "a transaction on several shards cannot keep the session of its caller")
+		return
 	case !ok:
 		r.refuse(now, c, ReasonCrossShard, "a scan or clear cannot be part of a transaction on several shards")
 		return

@@ -57,12 +57,18 @@ const (
 	//   - scans in descending order, counts that say which shards have keys, and requests for merged pages
 	//   - moves that hash with XXH3, let the digests of the source's replicas vote, and fetch their shard only once
 	//   - keys that end with their owner
+	//   - Redis commands that undo their request after an error or an unexpected reply, and dry runs of commands
 	Level6 = 6
 )
 
 // ReverseScanRefusal is the message with which clients and nodes refuse a scan in descending order below Level6. Nodes
 // of earlier releases ignore the direction, so they would return the lowest keys instead of the highest.
 const ReverseScanRefusal = "a scan in reverse needs feature level 6: upgrade all nodes, and then run flotilla upgrade finish"
+
+// CheckedCommandRefusal is the message with which clients and nodes refuse must_succeed, reply_digest and dry_run below
+// Level6. Nodes of earlier releases ignore these fields, so they would keep changes that have to be undone.
+const CheckedCommandRefusal = "collections in Update, and commands with must_succeed, reply_digest or dry_run, need feature level 6: " +
+	"upgrade all nodes, and then run flotilla upgrade finish"
 
 // Highest and Lowest are the levels that this build supports.
 const (

@@ -16,7 +16,7 @@ func FitsFrame(ops ...*flotillav1.Op) bool {
 		return false
 	}
 	if run := ops[0].GetRun(); run != nil {
-		isSimple := run.Quick && len(run.Keys) > 0 && len(run.Others) == 0
+		isSimple := run.Quick && len(run.Keys) > 0 && len(run.Others) == 0 && !IsCheckedCommand(ops[0])
 		return isSimple && len(ops) == 1 && run.SizeVT() <= frame.CommandBytesMax
 	}
 	size := 0

@@ -53,7 +53,7 @@ func OpFields(op *flotillav1.Op) (kind *Kind, key, value []byte, otherBytes int)
 		for _, arg := range o.Run.GetArgs() {
 			otherBytes += len(arg)
 		}
-		if o.Run.GetReads() {
+		if o.Run.GetReads() || o.Run.GetDryRun() {
 			return &opRunRead, nil, nil, otherBytes
 		}
 		return &opRun, nil, nil, otherBytes
@@ -80,4 +80,11 @@ func OpBytes(op *flotillav1.Op) int {
 func IsWrite(op *flotillav1.Op) bool {
 	kind, _, _, _ := OpFields(op)
 	return kind.Writes
+}
+
+// IsCheckedCommand reports whether an operation is a Redis command that may undo its request: one with must_succeed,
+// reply_digest or dry_run.
+func IsCheckedCommand(op *flotillav1.Op) bool {
+	run := op.GetRun()
+	return run.GetMustSucceed() || run.GetDryRun() || len(run.GetReplyDigest()) > 0
 }

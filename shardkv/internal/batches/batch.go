@@ -1,6 +1,8 @@
 package batches
 
 import (
+	"slices"
+
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
@@ -194,7 +196,9 @@ func (b *Batch) prepare(env *Env, keys Keys) {
 	if env.Level >= protocol.Level3 {
 		env.Space.AllowLargeStrings()
 	}
-	if b.IsImport {
+	// The transactions of the Go client use few elements, which may be anywhere in a large collection.
+	areAllChecked := !slices.ContainsFunc(b.Programs, func(p *Program) bool { return !p.HasCheckedCommands })
+	if b.IsImport || areAllChecked {
 		env.Space.ExpectScattered()
 	}
 }

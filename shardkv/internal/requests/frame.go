@@ -162,6 +162,9 @@ func addPart(p *batches.Program, i int, run *flotillav1.Run, sharding shardmap.S
 	if len(run.Args) == 0 || len(run.Keys) == 0 || len(run.Others) > 0 || run.Database >= keyname.DatabaseCount {
 		return
 	}
+	if run.MustSucceed || run.DryRun || len(run.ReplyDigest) > 0 {
+		return
+	}
 	traits := batches.TraitsOf(run.Args)
 	part := &p.Parts[i]
 	if !traits.Quick || traits.NamesScript {

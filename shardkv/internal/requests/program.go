@@ -1,6 +1,7 @@
 package requests
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -22,6 +24,7 @@ func hasRedisCommands(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.O
 func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Request, error) {
 	p := &batches.Program{Shard: r.Shard, Spread: q.Spread}
 	p.IsReadOnly = true
+	p.IsDryRun = q.Ops[0].GetRun().GetDryRun()
 	p.Commands = make([]batches.Command, 0, len(q.Ops))
 	if len(q.Otherwise) > 0 {
 		return Request{}, fmt.Errorf("a request with Redis commands must not have operations for the case that a compare does not hold")
@@ -78,7 +81,15 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 				return Request{}, err
 			}
 		}
-		command := batches.Command{Args: args, Database: int(run.GetDatabase())}
+		command := batches.Command{Args: args, Database: int(run.GetDatabase()), MustSucceed: run.MustSucceed}
+		if err := checkUndoing(run, traits, p.IsDryRun); err != nil {
+			return Request{}, err
+		}
+		if len(run.ReplyDigest) > 0 {
+			command.ReplyDigest = new([sha256.Size]byte(run.ReplyDigest))
+			size += sha256.Size
+		}
+		p.HasCheckedCommands = p.HasCheckedCommands || wire.IsCheckedCommand(op)
 		if run.User != user {
 			user = strings.Clone(run.User)
 		}
@@ -110,7 +121,8 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 		}
 		p.Commands = append(p.Commands, command)
 		p.Bytes += size
-		p.IsReadOnly = p.IsReadOnly && run.GetReads() && command.Once == nil && !traits.Writes
+		onlyReads := run.GetReads() && command.Once == nil && !traits.Writes
+		p.IsReadOnly = p.IsReadOnly && (onlyReads || p.IsDryRun)
 		p.HasSlowCommand = p.HasSlowCommand || traits.Slow
 		p.MayPublish = p.MayPublish || traits.MayPublish
 	}
@@ -129,6 +141,21 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 	r.Program = p
 	r.Bytes = p.Bytes
 	return r, nil
+}
+
+// checkUndoing validates the fields with which a command can undo its request.
+func checkUndoing(run *flotillav1.Run, traits batches.Traits, isDryRun bool) error {
+	switch n := len(run.ReplyDigest); {
+	case n != 0 && n != sha256.Size:
+		return fmt.Errorf("reply_digest has %d bytes: want a SHA-256 of %d", n, sha256.Size)
+	case run.DryRun != isDryRun:
+		return errors.New("either all commands of a request have dry_run, or none")
+	case isDryRun && (traits.MayPublish || run.Once != nil):
+		return errors.New("a dry run cannot have a script, PUBLISH or ONCE")
+	case n != 0 && traits.MayPublish && !traits.Script:
+		return errors.New("PUBLISH cannot have reply_digest, because its reply is known only after the commit")
+	}
+	return nil
 }
 
 func decodeOnce(o *flotillav1.Once) (*batches.Once, error) {
