@@ -50,6 +50,7 @@ func OpFields(op *flotillav1.Op) (kind *Kind, key, value []byte, otherBytes int)
 	case *flotillav1.Op_Clear:
 		return &opClear, o.Clear.GetStart(), nil, len(o.Clear.GetEnd()) + len(o.Clear.GetPrefix())
 	case *flotillav1.Op_Run:
+		otherBytes = len(o.Run.GetReplyDigest())
 		for _, arg := range o.Run.GetArgs() {
 			otherBytes += len(arg)
 		}
