@@ -20,6 +20,7 @@
 //   - Locks and elections: [Client.Lock], [Client.Holder].
 //   - An up-to-date copy of keys in memory: [Client.Mirror].
 //   - Publish and subscribe: [Client.Publish], [Client.Subscribe].
+//   - Keys spread over your own workers: package [github.com/flotilla-kv/flotilla/client/partition].
 //   - A cluster for a test: package [github.com/flotilla-kv/flotilla/node/flotillatest].
 //
 // Applications can ignore [Client.Submit], [Lane], [MapSource], [Target], and the types whose names

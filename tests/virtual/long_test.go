@@ -57,3 +57,5 @@ func TestLongTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
 }
 
 func TestLongSpaceReturnsOnAnIdleNode(t *testing.T) { TestSpaceReturnsOnAnIdleNode(t) }
+
+func TestLongPartitionsHaveOneWriter(t *testing.T) { TestPartitionsHaveOneWriter(t) }
