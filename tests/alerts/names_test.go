@@ -25,7 +25,11 @@ const rareMetrics = "flotilla_transactions_wait_seconds flotilla_tls_expiry_time
 // TestMetricsExist checks that a node exports every metric that the rules, the dashboard and the docs name.
 func TestMetricsExist(t *testing.T) {
 	exported := exportedMetrics(t) + read(t, releasedMetricsFile) + rareMetrics
-	for _, file := range []string{rulesFile, dashboardFile, manualFile, "../../docs/damage.md", "../../docs/operations.md", "../../docs/sizing.md"} {
+	files := []string{rulesFile, dashboardFile, manualFile}
+	for _, page := range []string{"damage", "operations", "sizing", "troubleshooting"} {
+		files = append(files, "../../docs/"+page+".md")
+	}
+	for _, file := range files {
 		names := metricsIn(t, file)
 		if len(names) == 0 && file != "../../docs/sizing.md" {
 			t.Errorf("%s names no metrics", file)
