@@ -33,7 +33,7 @@ Each stores only what the others do not have.`,
 type locationFlags struct{ keyFile string }
 
 func (p *locationFlags) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&p.keyFile, "key-file", "", "encrypt the backups with the content of this `FILE`, which has at least 32 bytes. Without that file nobody can read them")
+	c.Flags().StringVar(&p.keyFile, "key-file", "", "`FILE` with the key of encrypted backups, at least 32 bytes. What is written with a key cannot be read without it")
 }
 
 func (p *locationFlags) options() (o repository.Options, err error) {

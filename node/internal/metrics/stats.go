@@ -43,7 +43,7 @@ func statsSeries() []series {
 	count("worker_turns_total", "Turns of all workers.", func(s Stats) uint64 { return s.Turns })
 	count("log_appends_total", "Writes passed to the log, at most one for each turn.", func(s Stats) uint64 { return s.Appends })
 	count("entries_proposed_total", "Entries proposed by leaders on this node.", func(s Stats) uint64 { return s.EntriesProposed })
-	count("commands_proposed_total", "Commands in those entries.", func(s Stats) uint64 { return s.CommandsProposed })
+	count("commands_proposed_total", "Commands in the entries that leaders on this node have proposed.", func(s Stats) uint64 { return s.CommandsProposed })
 	count("entries_applied_total", "Entries applied by replicas on this node.", func(s Stats) uint64 { return s.EntriesApplied })
 	count("proposals_busy_total", "Proposals and reads refused because of load.", func(s Stats) uint64 { return s.Busy })
 	count("leader_changes_total", "Changes of leaders, as seen by the replicas on this node.", func(s Stats) uint64 { return s.LeaderChanges })
