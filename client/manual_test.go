@@ -57,3 +57,16 @@ func TestTheManualHasEveryCode(t *testing.T) {
 		}
 	}
 }
+
+func TestTheRecipesQuoteTheirExamples(t *testing.T) {
+	examples := fileText(t, "example_recipes_test.go")
+	blocks := strings.Split(fileText(t, "../docs/recipes.md"), "```go\n")[1:]
+	if len(blocks) == 0 {
+		t.Fatal("docs/recipes.md has no Go code")
+	}
+	for _, block := range blocks {
+		if code, _, _ := strings.Cut(block, "```"); !strings.Contains(examples, code) {
+			t.Errorf("docs/recipes.md has code that the examples do not have:\n%s", code)
+		}
+	}
+}

@@ -1,0 +1,144 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"strconv"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+)
+
+// The functions in this file are the recipes of docs/recipes.md.
+
+// countView counts a view of a page, and returns the new number of its views.
+func countView(ctx context.Context, c *client.Client, page string) (int64, error) {
+	return c.Incr(ctx, "views/"+page, 1)
+}
+
+// Count the views of a page.
+func Example_counter() {
+	c := exampleClient()
+	defer c.Close()
+	for _, page := range []string{"home", "help", "home"} {
+		fmt.Println(countView(context.Background(), c, page))
+	}
+	// Output:
+	// 1 <nil>
+	// 1 <nil>
+	// 2 <nil>
+}
+
+// allow reports whether a user may make another call. A window begins with the user's first call.
+func allow(ctx context.Context, c *client.Client, user string, limit int64, window time.Duration) (bool, error) {
+	key := "rate/" + user
+	begin, count := client.PutOp(key, []byte("0"), client.TTL(window)), client.IncrOp(key, 1)
+	result, err := c.Txn().If(client.Absent(key)).Then(begin, count).Else(count).Commit(ctx)
+	if err = errors.Join(err, result.Err()); err != nil {
+		return false, err
+	}
+	return result.Results[len(result.Results)-1].Number <= limit, nil
+}
+
+// Allow each user two calls an hour.
+func Example_rateLimit() {
+	c, ctx := exampleClient(), context.Background()
+	defer c.Close()
+	for _, user := range []string{"ann", "ann", "ann", "bob"} {
+		fmt.Println(allow(ctx, c, user, 2, time.Hour))
+	}
+	item, err := c.Get(ctx, "rate/ann")
+	fmt.Println("expires:", !item.Expires.IsZero(), err)
+	// Output:
+	// true <nil>
+	// true <nil>
+	// false <nil>
+	// true <nil>
+	// expires: true <nil>
+}
+
+// addJob adds a job to the queue.
+func addJob(ctx context.Context, c *client.Client, task string) error {
+	_, err := c.Stream("queue").Add(ctx, map[string][]byte{"task": []byte(task)})
+	return err
+}
+
+// takeJob returns a job that another worker has had for longer than the timeout. If there is none, it waits for a new one.
+func takeJob(ctx context.Context, c *client.Client, worker string, timeout time.Duration) (client.StreamEntry, error) {
+	workers := c.Stream("queue").Group("workers")
+	jobs, err := workers.Claim(ctx, worker, timeout, 1)
+	if err == nil && len(jobs) == 0 {
+		jobs, err = workers.Read(ctx, worker, 1)
+	}
+	if err != nil {
+		return client.StreamEntry{}, err
+	}
+	return jobs[0], nil
+}
+
+// finishJob removes a job from the queue.
+func finishJob(ctx context.Context, c *client.Client, job client.StreamEntry) error {
+	_, err := c.Do(ctx, "XACKDEL", "queue", "workers", "IDS", 1, job.ID)
+	return err
+}
+
+// Give a job to another worker if the first one has crashed.
+func Example_queue() {
+	c, ctx := exampleClient(), context.Background()
+	defer c.Close()
+	if err := errors.Join(c.Stream("queue").Group("workers").Create(ctx, "0"), addJob(ctx, c, "mail Ann")); err != nil {
+		log.Fatal(err)
+	}
+	job, err := takeJob(ctx, c, "worker 1", time.Minute)
+	fmt.Println(string(job.Fields["task"]), err)
+
+	// Suppose that worker 1 has crashed. With a timeout of 0, this example does not have to wait.
+	job, err = takeJob(ctx, c, "worker 2", 0)
+	fmt.Println(string(job.Fields["task"]), err)
+	fmt.Println(finishJob(ctx, c, job))
+	fmt.Println(c.Stream("queue").Len(ctx))
+	// Output:
+	// mail Ann <nil>
+	// mail Ann <nil>
+	// <nil>
+	// 0 <nil>
+}
+
+// setPoolSize changes two settings in one step.
+func setPoolSize(ctx context.Context, c *client.Client, low, high int) error {
+	_, err := c.Txn().Then(
+		client.PutOp("config{app}/pool-min", []byte(strconv.Itoa(low))),
+		client.PutOp("config{app}/pool-max", []byte(strconv.Itoa(high))),
+	).Commit(ctx)
+	return err
+}
+
+// currentSettings returns all settings as of one moment. It sends no request.
+func currentSettings(m *client.Mirror) map[string]string {
+	settings := make(map[string]string)
+	for _, item := range m.Items() {
+		settings[item.Key] = string(item.Value)
+	}
+	return settings
+}
+
+// Change settings that all instances of a program keep in memory.
+func Example_configuration() {
+	c, ctx := exampleClient(), context.Background()
+	defer c.Close()
+	m, err := c.Mirror(ctx, "config{app}/")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer m.Close()
+	if err := setPoolSize(ctx, c, 2, 8); err != nil {
+		log.Fatal(err)
+	}
+	for changed := m.Changed(); len(m.Items()) == 0 && m.Err() == nil; changed = m.Changed() {
+		<-changed
+	}
+	fmt.Println(currentSettings(m))
+	// Output: map[config{app}/pool-max:8 config{app}/pool-min:2]
+}
