@@ -53,6 +53,19 @@ func TestLinks(t *testing.T) {
 	}
 }
 
+// TestTheIndexListsEveryPage checks that a reader can reach each page of the manual from docs/README.md. Plans of
+// unfinished work are no part of the manual.
+func TestTheIndexListsEveryPage(t *testing.T) {
+	index := read(t, "docs/README.md")
+	for path := range readFiles(t, ".md") {
+		name := filepath.Base(path)
+		isPage := filepath.Dir(path) == "docs" && name != "README.md" && !strings.HasPrefix(name, "plan-")
+		if isPage && !strings.Contains(index, "]("+name+")") {
+			t.Errorf("docs/README.md does not list %s", path)
+		}
+	}
+}
+
 // TestPagesInComments checks that the pages that Go files mention exist. A prefix of the file name is enough, so
 // that a design decision can be cited by its number alone.
 func TestPagesInComments(t *testing.T) {
