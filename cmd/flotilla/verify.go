@@ -39,7 +39,8 @@ cluster keeps serving, and repairs the damage that is found. The command waits
 for the repairs, and checks these replicas again.
 
 The exit code is 1 if damage was found, even if it was repaired, or if something
-could not be checked. Ctrl-C stops the checks, but not the repairs.
+could not be checked. A new replica that does not vote yet is skipped until it
+has its copy. Ctrl-C stops the checks, but not the repairs.
 
 If the replicas of a group differ and no majority agrees, nothing is repaired.
 With --trust, the replica on that node then replaces those that differ from it.
@@ -184,6 +185,7 @@ func printVerified(out io.Writer, format string, r *verify.Result) error {
 		bytesize.Text(r.ComparedBytes), report.CountWithNoun(r.Groups, "group"), time.Duration(r.TookMs)*time.Millisecond)
 	printTruncated(out, r.Damage)
 	printTruncated(out, r.NotChecked)
+	printTruncated(out, r.Skipped)
 	printTruncated(out, r.Broken)
 	printLosses(out, r.Lost)
 	_, err := fmt.Fprintln(out, r.Summary())

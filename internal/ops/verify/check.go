@@ -30,6 +30,9 @@ type check struct {
 	// missedNodes lists the nodes that the latest attempt could not check. noteReplica clears it, so that skipIfFutile
 	// does not skip a check that has to prove a repair.
 	missedNodes []uint64
+	// newNodes lists the nodes whose replicas the latest attempt could not check, and did not have to. They were no voters
+	// when it began.
+	newNodes []uint64
 	// took is the duration of the latest attempt.
 	took time.Duration
 	// missCount counts the attempts that could not check something, and findCount counts those that found damage.

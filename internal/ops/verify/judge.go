@@ -24,6 +24,12 @@ type damageKey struct {
 func (r *run) judge(c *check) {
 	c.isDue = false
 	c.missedNodes = nil
+	c.newNodes = nil
+	for _, v := range c.lastProgress.GetVerdicts() {
+		if v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && r.isNew(target{v.NodeId, v.Group}) {
+			c.newNodes = append(c.newNodes, v.NodeId)
+		}
+	}
 	for _, u := range r.uncheckedBy(c) {
 		c.missedNodes = append(c.missedNodes, u.Node)
 	}
@@ -50,6 +56,14 @@ func (r *run) judge(c *check) {
 		c.findCount++
 		c.isDue = c.isDue && c.findCount < damageFindsMax
 	}
+}
+
+// isNew reports whether a replica was no voter before the latest checks. Such a replica may have no copy yet, and the group
+// does not depend on it. A replica that is being repaired is not new, because a check must prove its repair.
+func (r *run) isNew(replica target) bool {
+	replicas := r.group(replica.group).GetReplicas()
+	isVoter := slices.ContainsFunc(replicas, func(s *flotillav1.ReplicaStatus) bool { return s.NodeId == replica.node && s.Role != "learner" })
+	return len(replicas) > 0 && !isVoter && r.damage[damageKey{target: replica}] == nil
 }
 
 // skipIfFutile reports whether a retry is pointless because all missed nodes are still down. The skipped attempt counts
@@ -104,7 +118,8 @@ func (r *run) uncheckedBy(c *check) (unchecked []Unchecked) {
 		return []Unchecked{{r.subject(c.target), status.Convert(c.err).Message()}}
 	}
 	for _, v := range c.lastProgress.GetVerdicts() {
-		if v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && (r.Node == 0 || r.Node == v.NodeId) {
+		isWanted := (r.Node == 0 || r.Node == v.NodeId) && !slices.Contains(c.newNodes, v.NodeId)
+		if v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && isWanted {
 			unchecked = append(unchecked, Unchecked{r.subject(target{v.NodeId, v.Group}), v.Reason})
 		}
 	}
@@ -133,10 +148,13 @@ func (r *run) isRepaired(key damageKey) bool {
 }
 
 func (r *run) result() *Result {
-	result := &Result{Damage: []Damage{}, NotChecked: []Unchecked{}, Broken: []report.BrokenKey{}}
+	result := &Result{Damage: []Damage{}, NotChecked: []Unchecked{}, Skipped: []Skipped{}, Broken: []report.BrokenKey{}}
 	result.Lost = slices.DeleteFunc(report.Losses(r.status), func(l report.Loss) bool { return !r.covers(l.Group) })
 	for _, c := range r.sortedChecks() {
 		result.NotChecked = append(result.NotChecked, r.uncheckedBy(c)...)
+		for _, node := range c.newNodes {
+			result.Skipped = append(result.Skipped, Skipped{r.subject(target{node, c.group})})
+		}
 		switch {
 		case c.err != nil:
 		case c.node == 0:

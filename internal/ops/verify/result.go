@@ -27,6 +27,8 @@ type Result struct {
 	Lost       []report.Loss `json:"lost"`
 	// Broken lists the large values that lack a part in all replicas.
 	Broken []report.BrokenKey `json:"broken_keys"`
+	// Skipped lists the replicas that were too new to be checked. They do not count against OK.
+	Skipped []Skipped `json:"skipped"`
 }
 
 // Subject is a replica. If Node is 0, it is a whole group. If Group is 0, it is the files of a node.
@@ -92,6 +94,13 @@ type Unchecked struct {
 }
 
 func (u Unchecked) String() string { return fmt.Sprintf("not checked: %v: %s", u.Subject, u.Reason) }
+
+// Skipped is a replica that could not be checked, and was no voter yet.
+type Skipped struct{ Subject }
+
+func (s Skipped) String() string {
+	return fmt.Sprintf("skipped: %v: it is a new replica, whose copy is not complete", s.Subject)
+}
 
 // Summary is the result in one line.
 func (r *Result) Summary() string {

@@ -118,6 +118,35 @@ func TestOnlyALaterCheckProvesARepair(t *testing.T) {
 	}
 }
 
+// The replica is not checked, and becomes a voter during the comparison.
+func TestOnlyAnUncheckedVoterFails(t *testing.T) {
+	for name, test := range map[string]struct {
+		before        *v1.ReplicaStatus
+		isDamaged, ok bool
+	}{
+		"a voter":           {before: &v1.ReplicaStatus{NodeId: 1, Role: "follower"}},
+		"a learner":         {before: &v1.ReplicaStatus{NodeId: 1, Role: "learner"}, ok: true},
+		"no member yet":     {before: &v1.ReplicaStatus{NodeId: 2, Role: "leader"}, ok: true},
+		"a damaged learner": {before: &v1.ReplicaStatus{NodeId: 1, Role: "learner"}, isDamaged: true},
+	} {
+		bubble.Test(t, func(t *testing.T) {
+			c := newFakeCluster(1)
+			c.status.Groups[0].Replicas[0] = test.before
+			if test.isDamaged {
+				c.status.Verification.Damaged = []*v1.DamagedReplica{{Group: 1, NodeId: 1}}
+			}
+			c.compare = func(uint64, int) (v1.ReplicaVerdict_Kind, error) {
+				c.status.Groups[0].Replicas[0] = &v1.ReplicaStatus{NodeId: 1, Role: "follower"}
+				return v1.ReplicaVerdict_NOT_CHECKED, nil
+			}
+			r, err := Run(t.Context(), Options{}, c)
+			if err != nil || r.OK != test.ok || (len(r.Skipped) == 1) != test.ok || (len(r.NotChecked) == 0) != test.ok {
+				t.Errorf("%s: got %+v and the error %v, want ok = %v", name, r, err, test.ok)
+			}
+		})
+	}
+}
+
 func TestTheWaitForARepairIsBounded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newFakeCluster(1)
