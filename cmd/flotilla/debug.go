@@ -8,6 +8,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,6 +16,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
+	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 func newDebugCommand(g *globals) *cobra.Command {
@@ -30,7 +32,7 @@ The bundle has no values, key names, passwords or private keys. It does have
 the names and addresses of nodes and users, and paths of files.
 
 The command needs no quorum. It needs the rights +flotilla|status and
-+flotilla|change.`,
++flotilla|change. To include a node that cannot join, name it in --server.`,
 		Example: `  flotilla debug bundle report.tar.gz`,
 		Args:    checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
@@ -81,15 +83,27 @@ func writeNewFile(name string, stdout io.Writer, write func(io.Writer) error) er
 }
 
 func writeBundle(ctx context.Context, g *globals, w io.Writer, cpu time.Duration) (bundle.Result, error) {
-	m, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
-	if err != nil {
-		return bundle.Result{}, err
-	}
+	m, mapErr := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
 	conns, err := g.cluster.ConnectNodes()
 	if err != nil {
 		return bundle.Result{}, err
 	}
 	defer conns.Close()
-	conns.AddMembers(m.ClusterId, m.Nodes...)
-	return bundle.Write(ctx, w, bundle.Options{Map: m, Conn: conns.Conn, CPU: cpu, Version: versionLine()})
+	conns.AddMembers(m.GetClusterId(), m.GetNodes()...)
+	outsiders, _ := g.cluster.Servers() // ConnectNodes has validated the servers.
+	if mapErr == nil {
+		outsiders = slices.DeleteFunc(outsiders, func(server string) bool { return !hasNoCluster(ctx, g.cluster, server) })
+	}
+	result, err := bundle.Write(ctx, w, bundle.Options{Map: m, Outsiders: outsiders, Conn: conns.Conn, CPU: cpu, Version: versionLine()})
+	if mapErr != nil && err != nil && !admin.IsDenied(err) {
+		return result, mapErr // This error says what is wrong with the address.
+	}
+	return result, err
+}
+
+// hasNoCluster reports whether a server is a node that has not joined a cluster.
+func hasNoCluster(ctx context.Context, cluster admin.Client, server string) bool {
+	cluster.Server = server
+	_, err := admin.Call(ctx, &cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
+	return err != nil && shardctrler.SaysNoCluster(err.Error())
 }

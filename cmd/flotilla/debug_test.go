@@ -6,8 +6,10 @@ import (
 	"encoding/base64"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,10 +18,10 @@ import (
 )
 
 // writeBundle writes a debug bundle, checks that the output contains wantOutput, and returns the bundle's files.
-func (c testCluster) writeBundle(wantOutput string) map[string]string {
+func (c testCluster) writeBundle(wantOutput string, flags ...string) map[string]string {
 	c.t.Helper()
 	name := filepath.Join(c.t.TempDir(), "bundle.tar.gz")
-	c.expect("debug bundle --cpu-profile 0 "+name, exitOK, wantOutput) // The profiler would stop virtual time.
+	c.expect("debug bundle --cpu-profile 0 "+name+" "+strings.Join(flags, " "), exitOK, wantOutput) // The profiler would stop virtual time.
 	c.expect("debug bundle "+name, exitFailed, "exists")
 	file, err := os.Open(name)
 	c.noError(err)
@@ -79,6 +81,22 @@ func TestADebugBundle(t *testing.T) {
 		}
 		c.Start(0)
 		check(c.writeBundle("Missing: node " + c.Nodes[2].Name + ": no answer"))
+	})
+}
+
+func TestADebugBundleOfANodeThatCannotJoin(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(1, smallShape)
+		c.Adjust = func(_ int, o *node.Options) { o.Join = []string{closedPort} }
+		outsider := c.AddNode()
+		c.Start(outsider)
+		dir := "nodes/unjoined-" + strings.ReplaceAll(c.GRPC(outsider), ":", "-") + "/"
+		for servers, answers := range map[string]string{c.GRPC(outsider): "1", c.GRPC(0) + "," + c.GRPC(outsider): "2"} {
+			files := c.writeBundle("answered: "+answers, "--server", servers)
+			if !strings.Contains(files[dir+"log.txt"], "node started") || files[dir+"join.txt"] == "" || (files["status.json"] != "") != (answers == "2") {
+				t.Errorf("with --server %s, the bundle has %q", servers, slices.Sorted(maps.Keys(files)))
+			}
+		}
 	})
 }
 

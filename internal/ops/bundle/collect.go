@@ -32,8 +32,10 @@ const (
 
 // Options say what goes into a bundle.
 type Options struct {
-	// Map lists the nodes.
+	// Map lists the nodes. It may be nil if there are Outsiders.
 	Map *flotillav1.ShardMap
+	// Outsiders has the addresses of nodes that have not joined a cluster.
+	Outsiders []string
 	// Conn returns the connection to the node at an address.
 	Conn func(addr string) (grpc.ClientConnInterface, error)
 	// CPU is how long the CPU profiles sample. If it is zero, the bundle has no CPU profiles.
@@ -58,7 +60,9 @@ type collector struct {
 
 	mu      sync.Mutex // mu guards the fields below.
 	missing []string
-	// respondingNodes has the nodes that have given a file, the quickest first.
+	// answerCount counts the nodes that have given a file.
+	answerCount int
+	// respondingNodes has the cluster's nodes that have given a file, the quickest first.
 	respondingNodes []grpc.ClientConnInterface
 	// configFiles has the most recent events and settings, by the name of their file.
 	configFiles map[string]*flotillav1.Diagnostic
@@ -67,10 +71,14 @@ type collector struct {
 // Write writes the bundle of a cluster. It fails if no node gives a file, for example because the caller lacks rights.
 func Write(ctx context.Context, w io.Writer, o Options) (Result, error) {
 	c := &collector{Options: o, archive: newArchive(w), redactor: newRedactor(o.Map), configFiles: make(map[string]*flotillav1.Diagnostic)}
-	errs := make([]error, len(o.Map.GetNodes()))
+	all := slices.Clone(o.Map.GetNodes())
+	for _, addr := range o.Outsiders {
+		all = append(all, &flotillav1.Node{Name: addr, Addr: addr})
+	}
+	errs := make([]error, len(all))
 	var nodes errgroup.Group
 	nodes.SetLimit(nodesAtOnce)
-	for i, n := range o.Map.GetNodes() {
+	for i, n := range all {
 		nodes.Go(func() error {
 			if errs[i] = c.addNode(ctx, n); errs[i] != nil {
 				c.recordMissing("node "+n.Name, errs[i])
@@ -81,17 +89,21 @@ func Write(ctx context.Context, w io.Writer, o Options) (Result, error) {
 	if err := nodes.Wait(); err != nil {
 		return Result{}, err
 	}
-	if len(c.respondingNodes) == 0 {
+	if c.answerCount == 0 {
 		if i := slices.IndexFunc(errs, func(err error) bool { return !isNoResponse(err) }); i >= 0 {
 			return Result{}, errors.New(status.Convert(errs[i]).Message())
 		}
 		return Result{}, errors.New("no node answers at its advertised address")
 	}
-	c.addCluster(ctx)
+	if len(c.respondingNodes) > 0 {
+		c.addCluster(ctx)
+	} else {
+		c.missing = append(c.missing, "the cluster's status, events and settings: no node that answers has joined a cluster")
+	}
 	slices.Sort(c.missing)
 	c.archive.add("summary.txt", fmt.Appendf(nil, "Made at %s by %s.\n%d of %d nodes have answered.\n\nMissing:\n%s\n",
-		time.Now().UTC().Format(time.RFC3339), o.Version, len(c.respondingNodes), len(errs), cmp.Or(strings.Join(c.missing, "\n"), "nothing")))
-	return Result{Nodes: len(c.respondingNodes), Missing: c.missing}, cmp.Or(ctx.Err(), c.archive.close())
+		time.Now().UTC().Format(time.RFC3339), o.Version, c.answerCount, len(errs), cmp.Or(strings.Join(c.missing, "\n"), "nothing")))
+	return Result{Nodes: c.answerCount, Missing: c.missing}, cmp.Or(ctx.Err(), c.archive.close())
 }
 
 func isNoResponse(err error) bool {
@@ -115,7 +127,14 @@ func (c *collector) addNode(ctx context.Context, n *flotillav1.Node) error {
 		return err
 	}
 	dir := fmt.Sprintf("nodes/%d-%s/", n.Id, url.QueryEscape(n.Name))
+	isOutsider := n.Id == 0
+	if isOutsider {
+		dir = "nodes/unjoined-" + strings.ReplaceAll(url.QueryEscape(n.Addr), "%3A", "-") + "/"
+	}
 	addReport := func() error {
+		if isOutsider {
+			return c.addJoinProblem(ctx, conn, dir)
+		}
 		return c.addResponse(ctx, dir+"report.json", conn, func(ctx context.Context, conn grpc.ClientConnInterface) (proto.Message, error) {
 			return flotillav1.NewClusterClient(conn).GetNodeReport(ctx, new(flotillav1.GetNodeReportRequest))
 		})
@@ -131,6 +150,9 @@ func (c *collector) addNode(ctx context.Context, n *flotillav1.Node) error {
 			c.recordMissing(dir+"report.json", err)
 		}
 	case codes.Unimplemented:
+		if isOutsider {
+			return err
+		}
 		if err := addReport(); err != nil {
 			return err
 		}
@@ -140,8 +162,21 @@ func (c *collector) addNode(ctx context.Context, n *flotillav1.Node) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.respondingNodes = append(c.respondingNodes, conn)
+	c.answerCount++
+	if !isOutsider {
+		c.respondingNodes = append(c.respondingNodes, conn)
+	}
 	return nil
+}
+
+// addJoinProblem adds what a node says about why it has no cluster.
+func (c *collector) addJoinProblem(ctx context.Context, conn grpc.ClientConnInterface, dir string) error {
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
+	defer cancel()
+	if _, err := flotillav1.NewClusterClient(conn).GetMap(ctx, &flotillav1.GetMapRequest{AnyHash: true}); err != nil {
+		c.archive.add(dir+"join.txt", []byte(c.redactor.text(status.Convert(err).Message())+"\n"))
+	}
+	return ctx.Err()
 }
 
 func (c *collector) addFile(ctx context.Context, conn grpc.ClientConnInterface, dir, name string) error {

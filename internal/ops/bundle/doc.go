@@ -8,6 +8,7 @@
 //	  status.json, map.json       the cluster
 //	  events.json, settings.json  from the most up-to-date replica of the config group
 //	  nodes/ID-NAME/              report.json, options.json, log.txt, metrics.txt, goroutines.txt, heap.pprof, cpu.pprof
+//	  nodes/unjoined-HOST-PORT/   the same for a node without a cluster, with its reason in join.txt instead of report.json
 //
 // # What stays out
 //

@@ -152,7 +152,8 @@ func needOf(method string, request any) permission {
 func requiresKnownUsers(method string, request any) bool {
 	switch needOf(method, request) {
 	case needStatus, needChange, needSetUser, needDelUser:
-		return method != v1.Cluster_Init_FullMethodName && method != v1.Cluster_GetNodeReport_FullMethodName
+		isAnsweredLocally := method == v1.Cluster_GetNodeReport_FullMethodName || method == v1.Diagnostics_GetDiagnostic_FullMethodName
+		return method != v1.Cluster_Init_FullMethodName && !isAnsweredLocally
 	}
 	return method == v1.Cluster_Register_FullMethodName
 }
