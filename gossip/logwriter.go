@@ -17,9 +17,18 @@ const (
 	keyWarningsMax = 64
 )
 
+// A node warns of blocked UDP if udpFailuresMin probes within udpWindow were answered only over TCP. It probes once a
+// second, and a few late answers are normal on a busy machine.
+const (
+	udpFailuresMin = 20
+	udpWindow      = time.Minute
+	// udpFailureText is a part of memberlist's line about such a probe.
+	udpFailureText = "over TCP but UDP probes failed"
+)
+
 // logWriter forwards memberlist's log lines to slog. Gossip is only advisory, so it logs errors at info level and
 // everything else at debug level. It rate-limits errors about invalid packets, so that a port scan does not flood the
-// log, but warns about each node that has a different key.
+// log, but warns about each node that has a different key, and about blocked UDP.
 type logWriter struct {
 	logger *slog.Logger
 	now    func() time.Time
@@ -34,6 +43,9 @@ type logWriter struct {
 	suppressedCount int
 	// keyWarnedAt maps a host to the time of the last warning about its key.
 	keyWarnedAt map[string]time.Time
+	// udpFailures counts the probes since udpWindowBegan that were answered only over TCP.
+	udpFailures                 int
+	udpWindowBegan, udpWarnedAt time.Time
 }
 
 // Write implements io.Writer.
@@ -46,6 +58,9 @@ func (w *logWriter) Write(line []byte) (int, error) {
 	rest = strings.TrimPrefix(rest, "memberlist: ")
 	message, sender, hasSender := cutLast(rest, " from=")
 	switch {
+	case strings.Contains(rest, udpFailureText) && w.countUDPFailure():
+		w.logger.Warn("other nodes answer at their gossip ports over TCP, but not over UDP, so news of nodes and leaders spreads slowly: "+
+			"allow UDP on the gossip ports in both directions", "error", rest)
 	case level != "[ERR", strings.Contains(rest, refusedText):
 		w.logger.Debug("gossip: " + rest)
 	case hasSender:
@@ -54,6 +69,23 @@ func (w *logWriter) Write(line []byte) (int, error) {
 		w.logger.Info("gossip: " + rest)
 	}
 	return len(line), nil
+}
+
+// countUDPFailure counts a probe that was answered only over TCP, and reports whether a warning is due.
+func (w *logWriter) countUDPFailure() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	now := w.now()
+	if now.Sub(w.udpWindowBegan) > udpWindow {
+		w.udpWindowBegan = now
+		w.udpFailures = 0
+	}
+	w.udpFailures++
+	if w.udpFailures < udpFailuresMin || now.Sub(w.udpWarnedAt) < logInterval {
+		return false
+	}
+	w.udpWarnedAt = now
+	return true
 }
 
 // logInvalidPacket logs an invalid packet, unless too many were logged recently.
