@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -85,6 +86,20 @@ func dialEtcd(t *testing.T, n testNode, host string, options ...grpc.DialOption)
 	return &etcdClient{
 		KVClient: pb.NewKVClient(conn), LeaseClient: pb.NewLeaseClient(conn), MaintenanceClient: pb.NewMaintenanceClient(conn),
 		t: t, ctx: longContext(t), node: n, host: host, conn: conn, direct: virtual.Etcd{Cluster: n.servers.pool.First(), Name: strings.TrimSuffix(host, etcdDomain)},
+	}
+}
+
+func TestTheGRPCPortSendsEtcdClientsOn(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		n := cl.etcdCluster(1, nil)[0]
+		_, err := pb.NewKVClient(cl.ConnWithTLS(n.Addresses().GRPC, nil)).Range(t.Context(), new(pb.RangeRequest))
+		if status.Code(err) != codes.Unimplemented || !strings.Contains(err.Error(), n.Addresses().Etcd) {
+			t.Errorf("got %v, want the address of the etcd port", err)
+		}
+	})
+	_, err := redirectEtcdClients("")(t.Context(), &tap.Info{FullMethodName: pb.Watch_Watch_FullMethodName})
+	if !strings.Contains(fmt.Sprint(err), "start the node with --etcd-listen") {
+		t.Errorf("without an etcd port: got %v, want the flag", err)
 	}
 }
 

@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/tls"
@@ -252,6 +253,9 @@ func (c *conn) dispatch(j *job) {
 	originalArgs := j.args
 	cmd, fault := c.commands.lookup(originalArgs)
 	j.cmd = cmd
+	if cmd == nil && c.finder == nil && bytes.EqualFold(originalArgs[0], []byte("sentinel")) {
+		fault += c.server.finderAdvice("Sentinel")
+	}
 	if fault == "" && cmd.is(isPrefix) && c.authenticated() {
 		fault = j.unwrap()
 	}

@@ -1,6 +1,8 @@
 package resp
 
 import (
+	"strings"
+
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
@@ -8,15 +10,28 @@ import (
 
 const errDebug = `ERR DEBUG command not allowed. If the enable-debug-command option is set to "local", you can run it from a local connection, otherwise you need to set this option in the configuration file, and then restart the server.`
 
+// errNoCluster has the words of Redis, which client libraries look for.
+const errNoCluster = "ERR This instance has cluster support disabled"
+
+// finderAdvice returns the end of an error, which sends this kind of client to the finder port. It returns "" if that port
+// is closed.
+func (s *Server) finderAdvice(kind string) string {
+	f := s.finder.Load()
+	if f == nil {
+		return ""
+	}
+	return "(" + kind + " clients need the finder port, " + f.Roster().OwnAddr() + ")"
+}
+
 // serverCommands are the commands about the server, most of them for the tools of operators.
 func serverCommands() []*command {
 	const singleNodeSummary = "Refused: to clients this is a single node"
-	noCluster := always(reply.Error("ERR This instance has cluster support disabled"))
+	noCluster := always(reply.Error(errNoCluster))
 	return []*command{
 		newCommand("info", "Describe the server", 0, runInfo),
 		newCommand("time", "The time by which keys expire", 0, runTime),
 		newCommand("debug", "Refused", notInMulti, always(reply.Error(errDebug))),
-		newCommand("cluster", singleNodeSummary, 0, noCluster),
+		newCommand("cluster", singleNodeSummary, 0, func(j *job) { j.fail(strings.TrimSpace(errNoCluster + " " + j.c.server.finderAdvice("Cluster"))) }),
 		newCommand("readonly", singleNodeSummary, 0, noCluster),
 		newCommand("readwrite", singleNodeSummary, 0, noCluster),
 		newCommand("asking", singleNodeSummary, 0, noCluster),

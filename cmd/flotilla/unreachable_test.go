@@ -95,6 +95,24 @@ func TestAServerWithAnInvalidHostName(t *testing.T) {
 	}
 }
 
+// A starting node closes the connections to its gRPC port, until it has opened its stores.
+func TestAStartingNodeIsNotTakenForTheGossipPort(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		listener := loopback.Listen(t, loopback.AnyPort)
+		go func() {
+			for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+				conn.Close()
+			}
+		}()
+		for _, command := range [][]string{{"status"}, {"config", "show"}, {"get", "k"}} {
+			code, _, stderr := runCommand(t, append(command, "--server", listener.Addr().String())...)
+			if code != exitFailed || !strings.Contains(stderr, "still starting") || strings.Contains(stderr, "gossip") {
+				t.Errorf("%s: exit %d, %q; want a failure that says that the node is starting", command[0], code, stderr)
+			}
+		}
+	})
+}
+
 // TestSilentServer imitates a suspended process: the kernel accepts its connections, but it never responds.
 func TestSilentServer(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {

@@ -30,6 +30,8 @@ func portAdvice(addr string, p probeResult, withTLS bool) string {
 		return dialAdvice(addr, p.err)
 	case portProtocol == protocolNone:
 		return "accepts connections but does not answer: the node is still starting, or its process is suspended or hangs"
+	case portProtocol == protocolTurnedAway:
+		return "closes connections at once: the node is still starting, or it has too many connections, or the port is forwarded to no node; try again, or see the node's log"
 	case portProtocol == protocolRedis:
 		return "this is the port for Redis clients; " + grpcPortAdvice(addr, redisProtocolOffset(addr))
 	case portProtocol == protocolHTTP:
@@ -37,7 +39,7 @@ func portAdvice(addr string, p probeResult, withTLS bool) string {
 	case p.tls && portProtocol == protocolClosed: // The port requires a client certificate, so it is not the HTTP port.
 		return "this port speaks TLS but not gRPC, so it is probably the port for Redis clients; " + grpcPortAdvice(addr, redisProtocolOffset(addr))
 	case portProtocol == protocolClosed:
-		return "this is probably the gossip port, because it closes connections at once; " + grpcPortAdvice(addr, gossipOffset)
+		return "this is probably the gossip port, because it closes the connection without an answer; " + grpcPortAdvice(addr, gossipOffset)
 	case portProtocol == protocolOther && !p.tls:
 		return "another program listens on this port; this command needs the gRPC port of a node"
 	case p.tls && !withTLS:

@@ -136,7 +136,7 @@ func awaitNoQuorum(ctx context.Context, cluster flotillav1.ClusterClient) bool {
 }
 
 // ErrUnknownCall means that the server does not implement the RPC.
-var ErrUnknownCall = errors.New("this is a node whose version does not support this command, or another program")
+var ErrUnknownCall = errors.New("this is a node whose version does not support this command, a port for etcd clients, or another program")
 
 // isUnavailable reports whether err means that the server could not respond, so that another one is worth trying.
 func isUnavailable(err error) bool {

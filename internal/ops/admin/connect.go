@@ -83,10 +83,10 @@ func (u *unreachableError) Error() string { return u.server + ": " + u.reason }
 // whyUnreachable probes a server to explain why a connection failed. message is the error text from gRPC.
 func (c *Client) whyUnreachable(ctx context.Context, server, message string) *unreachableError {
 	p := probe(ctx, c.Dial, server)
-	isSilent := p.err == nil && p.plain == protocolNone
+	isSilent := p.err == nil && (p.plain == protocolNone || p.plain == protocolTurnedAway)
 	u := &unreachableError{server: server, refused: p.isRefused(), transient: isTimeout(p.err) || isSilent}
 	u.reason = portAdvice(server, p, c.TLS.Given())
-	if u.reason == "" {
+	if u.reason == "" && c.TLS.Given() {
 		u.reason = certificateAdvice(message)
 	}
 	if u.reason == "" {

@@ -18,8 +18,10 @@ type protocol int
 const (
 	// protocolNone means that the port accepts connections but sends nothing.
 	protocolNone protocol = iota
-	// protocolClosed means that the port closes the connection without a response.
+	// protocolClosed means that the port closes the connection without a response, once it has read something.
 	protocolClosed
+	// protocolTurnedAway means that the port closes the connection before it has read anything, as a starting node does.
+	protocolTurnedAway
 	protocolGRPC
 	protocolHTTP
 	protocolRedis
@@ -44,11 +46,34 @@ const (
 	portResponseTimeout = 2 * time.Second
 )
 
+// turnAwayTime is how long a port gets to close a connection on which nothing is sent, in addition to the time that it
+// has needed to close the earlier ones. The gossip port waits for two seconds.
+const turnAwayTime = 300 * time.Millisecond
+
 // http2Opening is the client's preface and an empty SETTINGS frame (RFC 9113, section 3.4).
 const http2Opening = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
 
 // probe finds out what listens at an address, to explain why a command failed. It sends no user data.
 func probe(ctx context.Context, dial DialFunc, addr string) probeResult {
+	began := time.Now()
+	p := probeProtocols(ctx, dial, addr)
+	if p.err != nil || p.tls || p.plain != protocolClosed {
+		return p
+	}
+	conn, hangUp, err := dialPort(ctx, dial, addr)
+	if err != nil {
+		return probeResult{err: err}
+	}
+	defer hangUp()
+	conn.SetDeadline(time.Now().Add(min(turnAwayTime+time.Since(began), portResponseTimeout/2)))
+	if _, err := conn.Read(make([]byte, 1)); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+		return probeResult{plain: protocolTurnedAway}
+	}
+	return probeProtocols(ctx, dial, addr) // A node may have finished its start meanwhile.
+}
+
+// probeProtocols tries plain text, and then TLS.
+func probeProtocols(ctx context.Context, dial DialFunc, addr string) probeResult {
 	conn, hangUp, err := dialPort(ctx, dial, addr)
 	if err != nil {
 		return probeResult{err: err}
