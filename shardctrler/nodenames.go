@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/flotilla-kv/flotilla/internal/base/plural"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -38,7 +39,8 @@ func namesInMap(m *shardmap.Map) nodeNamer {
 // nodeReferences finds "node 2", and "4@2", which is replica 4 at node 2.
 var nodeReferences = regexp.MustCompile(`\b([Nn]ode |\d+@)(\d+)\b`)
 
-// annotate adds the names of nodes to a text: "node 2" becomes "node 2 (n3)", and "4@2" becomes "4@n3".
+// annotate adds the names of nodes to a text: "node 2" becomes "node 2 (n3)", and "4@2" becomes "4@n3". It also
+// corrects plurals such as "1 replicas".
 func (namer nodeNamer) annotate(text string) string {
 	var b strings.Builder
 	end := 0
@@ -56,7 +58,7 @@ func (namer nodeNamer) annotate(text string) string {
 		}
 		end = match[1]
 	}
-	return b.String() + text[end:]
+	return plural.Mend(b.String() + text[end:])
 }
 
 func (namer nodeNamer) annotateAll(texts []string) []string {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/plural"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -252,7 +253,9 @@ func combineReports(m *shardmap.Map, reports []nodeResponse, groups []*flotillav
 		if isLeaderOf(r.node, groups, uint64(raft.ConfigGroup)) {
 			lost, warnings := splitLostShards(r.report.GetPlannerWarnings())
 			s.WaitingFor = append(lost, s.WaitingFor...)
-			s.Warnings = append(s.Warnings, warnings...)
+			for _, warning := range warnings {
+				s.Warnings = append(s.Warnings, plural.Mend(warning))
+			}
 			s.Advice = r.report.GetPlannerAdvice()
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/plural"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -42,7 +43,7 @@ func registrationToWire(id Identity, r topology.Registration, supported protocol
 }
 
 func configToWire(c topology.Config) *flotillav1.Config {
-	w := &flotillav1.Config{Num: uint64(c.Num), Created: topology.TimeText(c.Created), Reason: c.Reason, Shards: make([]uint64, len(c.Owners))}
+	w := &flotillav1.Config{Num: uint64(c.Num), Created: topology.TimeText(c.Created), Reason: plural.Mend(c.Reason), Shards: make([]uint64, len(c.Owners))}
 	for i, owner := range c.Owners {
 		w.Shards[i] = uint64(owner)
 	}
@@ -160,7 +161,7 @@ func movesToWire(s *topology.State, reports []nodeResponse, activeOnly bool) []*
 func moveToWire(m topology.Move, r *flotillav1.MoveReport, underWay bool) *flotillav1.Move {
 	orderedAt := time.UnixMilli(m.Started)
 	w := &flotillav1.Move{Id: uint64(m.ID), Shard: uint64(m.Shard), From: uint64(m.From), To: uint64(m.To), Generation: uint64(m.Generation),
-		BytesDone: -1, BytesTotal: m.Bytes, PauseUs: m.Pause, Started: topology.TimeText(m.Started), Ended: topology.TimeText(m.Ended), Reason: m.Reason, Begun: topology.TimeText(m.Turn)}
+		BytesDone: -1, BytesTotal: m.Bytes, PauseUs: m.Pause, Started: topology.TimeText(m.Started), Ended: topology.TimeText(m.Ended), Reason: plural.Mend(m.Reason), Begun: topology.TimeText(m.Turn)}
 	switch m.State {
 	case topology.MoveOrdered:
 		w.Phase = phaseImporting

@@ -11,7 +11,8 @@ license: Apache-2.0
 description: |-
   linearizable, horizontally scalable key-value store
   Flotilla splits the keys into shards and replicates each shard with Raft.
-  Go programs can use it, and so can Redis clients that need only strings.
+  It adds groups and moves shards as the cluster grows, while it keeps serving.
+  Programs use it through its Go client, or through Redis and etcd clients.
 depends:
   - adduser
 contents:

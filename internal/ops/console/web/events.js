@@ -26,7 +26,7 @@ function view(state, event) {
 export const named = ({subject, name}) => name ? `${subject} (${name})` : subject;
 
 // by names the user who gave an order.
-const by = ({user}) => user ? ` by ${user}` : '';
+const by = ({user}) => user ? `, ordered by the user ${user}` : '';
 
 // deed says in words what was done, if the kind of the event does not.
 export const deed = kind => deeds[kind] ?? kind.replaceAll('-', ' ');

@@ -95,7 +95,7 @@ function explanation(state, x) {
     x.facts?.length > 0 && h('ul', {class: 'facts'}, x.facts.map(fact => h('li', {}, fact))),
     x.candidates?.length > 0 && h('ul', {class: 'candidates'}, x.candidates.map(candidate)),
     x.events?.length > 0 && h('details', {}, h('summary', {}, `History (${count(x.events.length)})`),
-      h('ol', {}, x.events.toReversed().map(event => h('li', {}, h('time', {}, moment(Date.parse(event.time), state.now)), ' ', event.reason, event.user ? ` (by ${event.user})` : '')))),
+      h('ol', {}, x.events.toReversed().map(event => h('li', {}, h('time', {}, moment(Date.parse(event.time), state.now)), ' ', event.reason, event.user ? ` (ordered by the user ${event.user})` : '')))),
     (x.parts ?? []).map(part => h('details', {}, h('summary', {}, `At that time, ${part.subject}`), explanation(state, part))),
   ];
 }
