@@ -407,7 +407,7 @@ func (n *Node) openAdmission() {
 	n.memory = memory.NewLimit(memory.Options{
 		Configured:  n.options.Memory,
 		Machine:     n.options.machine,
-		IsSimulated: n.options.Network != nil,
+		IsSimulated: n.options.isSimulated(),
 		Logger:      n.logger,
 	})
 	budget := n.memory.FirstBudget(n.options.SharedBy)

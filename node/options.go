@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/gossip"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
+	"github.com/flotilla-kv/flotilla/internal/base/plug"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/node/internal/openfiles"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -126,6 +127,12 @@ type Options struct {
 	machine fs.FS
 	// ports is the last result of Ports.
 	ports []Port
+}
+
+// isSimulated reports whether the node has nothing to do with the machine's network.
+func (o *Options) isSimulated() bool {
+	_, isPlug := o.Network.(*plug.Plug)
+	return o.Network != nil && !isPlug
 }
 
 // CacheBytesDefault is a reasonable size for NewCache. If Options.Cache is nil, the caches follow Options.Memory instead.

@@ -40,7 +40,7 @@ func newNodeCommand(g *globals) *cobra.Command {
 LEVEL is the one that its files are prepared for; see "flotilla upgrade".`
 	return newParentCommand("node", "List, drain and remove nodes",
 		`List nodes, move all data off a node, and remove a node. To add a node, run
-"flotilla start" with --join.`,
+"flotilla start" with --join, or "flotilla dev add" in a development cluster.`,
 		list, newCanStopCommand(g), newDrainCommand(g), newRemoveNodeCommand(g), newScaleCommand(g))
 }
 

@@ -40,8 +40,10 @@ func addCommand(offers compat.Offers, c *cobra.Command) {
 	for _, alias := range c.Aliases {
 		offers[path+" alias "+alias] = "alias"
 	}
+	// A command that only groups others lets all arguments pass, and refuses them when it runs.
+	onlyGroups := c.HasSubCommands() && c.Use == c.Name() && c.ValidateArgs([]string{""}) == nil
 	for n := range argumentsMax + 1 {
-		if c.Runnable() && (!c.HasSubCommands() || c.Use != c.Name()) && c.ValidateArgs(make([]string, n)) == nil {
+		if c.Runnable() && !onlyGroups && c.ValidateArgs(make([]string, n)) == nil {
 			offers[fmt.Sprintf("%s with %d arguments", path, n)] = "accepted"
 		}
 	}

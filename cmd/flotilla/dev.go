@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -19,7 +20,7 @@ type devOptions struct {
 	log      logFlags
 }
 
-func newDevCommand() *cobra.Command {
+func newDevCommand(g *globals) *cobra.Command {
 	var o devOptions
 	command := &cobra.Command{
 		Use:   "dev",
@@ -34,9 +35,19 @@ unless --etcd-listen is given.
 
 The command prints "flotilla: ready" when all nodes serve. Stop it with Ctrl-C.
 Without --data-dir the data is then deleted. With --data-dir it is kept, and
-the same command continues with it. After an upgrade of Flotilla, earlier
-releases can no longer open it.`,
+the same command continues with it, including the nodes that were added. After
+an upgrade of Flotilla, earlier releases can no longer open it.
+
+While it runs, "flotilla dev add", "flotilla dev kill" and "flotilla dev start"
+change its nodes from another terminal. With --auto-groups, the cluster adds
+groups for new nodes 10 seconds after the last has joined. With
+--replace-after 10s, it soon rebuilds the replicas of a killed node, if it has
+a node to spare. Both flags change settings of the cluster, which it keeps.
+
+--load writes the keys sample:user:0 to sample:user:9999, and then reads and
+writes them 200 times a second. It prints the results every 10 seconds.`,
 		Example: `  flotilla dev
+  flotilla dev --load --auto-groups --replace-after 10s
   flotilla dev --nodes 5 --data-dir ./data`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -45,6 +56,7 @@ releases can no longer open it.`,
 				return err
 			}
 			warnOfServerSettings(logger, c.Flags())
+			o.IsFlagSet = c.Flags().Changed
 			if err := o.check(); err != nil {
 				return usageError{err}
 			}
@@ -54,8 +66,7 @@ releases can no longer open it.`,
 			if err := refuseTLSFlags(c.Flags()); err != nil {
 				return err
 			}
-			tuneRuntime(c.Context(), o.Memory)
-			o.IsFlagSet = c.Flags().Changed
+			o.CPU = tuneRuntime(c.Context(), o.Memory).cpuWithin(0 /* configured */)
 			return devcluster.Run(c.Context(), c.OutOrStdout(), logger, o.Options)
 		},
 	}
@@ -65,11 +76,15 @@ releases can no longer open it.`,
 	flags.IntVar(&o.Shards, "shards", 256, "number of shards, a power of two")
 	flags.StringVar(&o.hashName, "hash", shardmap.XXHash.String(), "how keys are assigned to shards: xxhash or slots; see flotilla init")
 	flags.StringVar(&o.DataDir, "data-dir", "", "keep the data in this `DIR` (default: a temporary one, deleted at the end)")
-	flags.IntVar(&o.BasePort, "base-port", 7000, "gRPC port of the first node")
+	flags.IntVar(&o.BasePort, "base-port", devcluster.BasePortDefault, "gRPC port of the first node")
 	flags.StringVar(&o.EtcdListen, "etcd-listen", "", "loopback `HOST:PORT` at which the first node serves etcd clients (default: closed)")
 	flags.BoolVar(&o.Pprof, "pprof", false, "serve Go profiles at /debug/pprof on the HTTP ports")
+	flags.BoolVar(&o.Load, "load", false, "write sample data, and keep a light load on it")
+	flags.BoolVar(&o.AutoGroups, "auto-groups", false, "let the cluster add and remove groups as nodes come and go")
+	flags.DurationVar(&o.ReplaceAfter, "replace-after", 0, "rebuild the replicas of a node on other nodes after it was down for this long (default: 5m)")
 	addMemoryFlag(flags, &o.Memory)
 	o.log.add(flags, "warn")
+	command.AddCommand(newDevAddCommand(g), newDevKillCommand(g), newDevStartCommand(g))
 	return command
 }
 
@@ -90,7 +105,10 @@ func (o *devOptions) check() error {
 		return fmt.Errorf("--groups %d: want a number from 1 to the number of shards (%d)", o.Groups, o.Shards)
 	}
 	if last := o.BasePort + devcluster.PortsPerNode*o.Nodes; o.BasePort < 1 || last > 65_535 {
-		return fmt.Errorf("--base-port %d: want 1 to %d, so that %d nodes have their ports", o.BasePort, 65_535-devcluster.PortsPerNode*o.Nodes, o.Nodes)
+		return fmt.Errorf("--base-port %d: want 1 to %d, so that all nodes have their ports", o.BasePort, 65_535-devcluster.PortsPerNode*o.Nodes)
+	}
+	if o.IsFlagSet("replace-after") && o.ReplaceAfter < time.Second {
+		return fmt.Errorf("--replace-after %v: want at least 1s", o.ReplaceAfter)
 	}
 	return nil
 }

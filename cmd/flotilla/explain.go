@@ -49,16 +49,18 @@ func explainRequest(ctx context.Context, g *globals, kind, id string) (*flotilla
 	}
 	n, err := parseNumber("ID", id)
 	switch {
+	case kind != "shard" && kind != "group" && kind != "decision":
+		return nil, usagef("unknown subject %q: want shard, group, node, decision or access", kind)
+	case err != nil && kind == "shard":
+		return nil, usagef(`%v; "flotilla shard locate KEY" shows the shard of a key`, err)
 	case err != nil:
 		return nil, err
 	case kind == "shard":
 		return &flotillav1.ExplainRequest{What: &flotillav1.ExplainRequest_Shard{Shard: n}}, nil
 	case kind == "group":
 		return &flotillav1.ExplainRequest{What: &flotillav1.ExplainRequest_Group{Group: n}}, nil
-	case kind == "decision":
-		return &flotillav1.ExplainRequest{What: &flotillav1.ExplainRequest_Decision{Decision: n}}, nil
 	}
-	return nil, usagef("unknown subject %q: want shard, group, node, decision or access", kind)
+	return &flotillav1.ExplainRequest{What: &flotillav1.ExplainRequest_Decision{Decision: n}}, nil
 }
 
 func printExplanation(out io.Writer, x *flotillav1.Explanation) error {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/internal/base/plural"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
 
@@ -61,13 +63,14 @@ func execute(ctx context.Context, root *cobra.Command, args []string, stdin io.R
 	}
 	text, isUsage := cobraUsage(err)
 	if isUsage || errors.As(err, new(usageError)) || errors.As(err, new(admin.FlagError)) {
+		text = cmp.Or(adviseOnCommand(root, args), text)
 		fmt.Fprintf(stderr, "flotilla: %s (see %s --help)\n", text, command.CommandPath())
 		return exitUsage
 	}
 	if admin.IsDenied(err) {
 		text += " (" + deniedAdvice(root.Flag("tls-cert").Value.String() != "") + ")"
 	}
-	fmt.Fprintf(stderr, "flotilla: %s\n", text)
+	fmt.Fprintf(stderr, "flotilla: %s\n", plural.Mend(text))
 	return exitFailed
 }
 
@@ -114,7 +117,7 @@ once.`,
 		}
 		root.AddCommand(commands...)
 	}
-	add("run", "Run a cluster:", newDevCommand(), newStartCommand(g), newInitCommand(g))
+	add("run", "Run a cluster:", newDevCommand(g), newStartCommand(g), newInitCommand(g))
 	add("data", "Read and write keys:", newDataCommands(g)...)
 	add("inspect", "Inspect the cluster:", newStatusCommand(g), newEventsCommand(g), newExplainCommand(g), newPlanCommand(g), newSlowCommand(g), newTopCommand(g), newDebugCommand(g))
 	add("manage", "Manage and repair the cluster:", newNodeCommand(g), newGroupCommand(g), newShardCommand(g), newMoveCommand(g), newSettingsCommand(g), newConfigCommand(g), newBackupCommand(g), newUpgradeCommand(g), newEtcdCommand(g))

@@ -68,6 +68,9 @@ and does not wait for the copies that follow from it, unless you use --wait.
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			r := &flotillav1.SetSettingRequest{Name: textfile.ToUTF8(args[0]), Value: textfile.ToUTF8(args[1])}
+			if _, err := strconv.Atoi(r.Value); err == nil && r.Name == "groups" {
+				return fmt.Errorf(`groups %q: want auto or fixed; "flotilla group add" and "flotilla group remove" change the number`, r.Value)
+			}
 			if err := confirmSetting(c, g, r); err != nil {
 				return err
 			}

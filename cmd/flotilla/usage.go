@@ -38,8 +38,10 @@ func checkArgs(c *cobra.Command, args []string) error {
 	switch {
 	case len(args) < required:
 		return usagef("missing %s; %s", joinWords(names[len(args):required], "and"), usage)
+	case len(args) > 0 && len(names) == 0 && c.HasSubCommands():
+		return withArgumentAdvice(c, needSubcommand(c, args))
 	case len(args) > len(names) && !repeated:
-		return usagef("unexpected argument %q; %s", args[len(names)], usage)
+		return withArgumentAdvice(c, usagef("unexpected argument %q; %s", args[len(names)], usage))
 	}
 	return nil
 }
@@ -84,6 +86,11 @@ func flagError(c *cobra.Command, err error) error {
 		return usagef("--%s %q: want %s", invalid.GetFlag().Name, invalid.GetValue(), wantedValue(invalid.GetFlag().Value.Type()))
 	case errors.As(err, &missing):
 		return usagef("--%s needs a value", missing.GetFlag().Name)
+	}
+	if name, isUnknown := strings.CutPrefix(err.Error(), "unknown flag: --"); isUnknown {
+		if meant := guessFlags(c, name); len(meant) > 0 {
+			return usagef("%v: did you mean %s?", err, joinWords(meant, "or"))
+		}
 	}
 	if match := negativeNumberError.FindStringSubmatch(err.Error()); match != nil {
 		return usagef("%s was read as a flag: write -- before a negative number, such as -- %[1]s", match[1])

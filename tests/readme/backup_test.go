@@ -26,7 +26,7 @@ func TestBackupDrill(t *testing.T) {
 	paths := strings.NewReplacer("/tmp/flotilla-drill", filepath.Join(dir, "drill"))
 	for _, c := range commands {
 		c = ports.translate(c).withEdit(paths.Replace)
-		if strings.HasPrefix(c.text, "flotilla dev") {
+		if c.isDev() {
 			defer startServer(t, term, c)()
 			continue
 		}

@@ -36,9 +36,14 @@ func (p ports) terminal(dir string) terminal {
 
 var fourDigits = regexp.MustCompile(`\b\d{4}\b`)
 
+var devCommand = regexp.MustCompile(`flotilla dev($| -)`)
+
+// isDev reports whether a command runs a development cluster. Subcommands such as dev add do not.
+func (c command) isDev() bool { return devCommand.MatchString(c.text) }
+
 // translate replaces the ports in a command and in its output.
 func (p ports) translate(c command) command {
-	if strings.Contains(c.text, "flotilla dev") && !strings.Contains(c.text, "--base-port") {
+	if c.isDev() && !strings.Contains(c.text, "--base-port") {
 		c.text += fmt.Sprint(" --base-port ", devPort)
 	}
 	return c.withEdit(func(text string) string { return fourDigits.ReplaceAllStringFunc(text, p.translatePort) })

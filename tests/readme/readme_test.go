@@ -29,9 +29,9 @@ type command struct {
 	shownOutput []string
 }
 
-// serverCommands lists the README's commands that keep running. Both start the same cluster, so the test stops one before it
+// serverCommands lists the README's commands that keep running. Both use the same ports, so the test stops one before it
 // starts the next. The other commands run against the server that was started last.
-var serverCommands = []string{"bin/flotilla dev", "CGO_ENABLED=0 go run ./cmd/flotilla dev"}
+var serverCommands = []string{"bin/flotilla dev --load", "CGO_ENABLED=0 go run ./cmd/flotilla dev"}
 
 func TestCommandsOfTheReadme(t *testing.T) {
 	commands := consoleCommands(t, filepath.Join(root, "README.md"))
@@ -184,6 +184,7 @@ func runCommand(t *testing.T, term terminal, c command) {
 			}
 		})
 	case strings.HasSuffix(c.text, "flotilla status"), // the page shows a cluster that has settled
+		strings.HasSuffix(c.text, "flotilla node list"),
 		strings.HasPrefix(c.text, "flotilla import finish "): // this command is refused while the lag is high
 		wait.NoError(t, func() error { return c.runAndCompare(t.Context(), term) })
 	default:

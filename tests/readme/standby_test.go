@@ -32,7 +32,7 @@ func followSteps(t *testing.T, commands []command, afterCommand func(command)) {
 	paths := strings.NewReplacer("/tmp/flotilla-archive", filepath.Join(dir, "place"), "/tmp/flotilla-node4", filepath.Join(dir, "node4"))
 	for _, c := range commands {
 		c = ports.translate(c).withEdit(paths.Replace)
-		if strings.HasPrefix(c.text, "flotilla dev") || strings.HasPrefix(c.text, "flotilla start ") || c.isJob() {
+		if c.isDev() || strings.HasPrefix(c.text, "flotilla start ") || c.isJob() {
 			defer startServer(t, term, c)()
 			continue
 		}

@@ -37,6 +37,9 @@ type Workload struct {
 	Txn int
 	// Hot makes one key part of every transaction.
 	Hot bool
+	// Item returns the name and the value of a key. If it is nil, keys are named bench-NUMBER, and have random values of
+	// ValueSize bytes. It cannot be combined with Skip or Txn.
+	Item func(key int) (name, value []byte)
 
 	keysByShard *keysByShard
 }
@@ -104,7 +107,7 @@ func Prepare(ctx context.Context, s Store, w Workload) error {
 	sent, inFlight := 0, 0
 	for sent < keys || inFlight > 0 {
 		if sent < keys && inFlight < windowMax && ctx.Err() == nil {
-			s.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{putOp(sent, values.next())}}, func(p *flotillav1.Response, err error) { responses <- responseError(p, err) })
+			s.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{w.writeOp(sent, values)}}, func(p *flotillav1.Response, err error) { responses <- responseError(p, err) })
 			sent++
 			inFlight++
 			continue
@@ -220,9 +223,9 @@ func (c *sender) request() *flotillav1.Request {
 	request := &flotillav1.Request{Ops: make([]*flotillav1.Op, len(keys))}
 	for i, key := range keys {
 		if isRead {
-			request.Ops[i] = getOp(key)
+			request.Ops[i] = c.workload.readOp(key)
 		} else {
-			request.Ops[i] = putOp(key, c.values.next())
+			request.Ops[i] = c.workload.writeOp(key, c.values)
 		}
 	}
 	return request
@@ -255,12 +258,27 @@ func responseError(p *flotillav1.Response, err error) error {
 
 func keyName(i int) []byte { return fmt.Appendf(nil, "%s%08d", keyPrefix, i) }
 
-func getOp(key int) *flotillav1.Op {
-	return &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: keyName(key)}}}
+func (w *Workload) readOp(key int) *flotillav1.Op {
+	if w.Item == nil {
+		return getOp(keyName(key))
+	}
+	name, _ := w.Item(key)
+	return getOp(name)
 }
 
-func putOp(key int, value []byte) *flotillav1.Op {
-	return &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: keyName(key), Value: value}}}
+func (w *Workload) writeOp(key int, values *values) *flotillav1.Op {
+	if w.Item == nil {
+		return putOp(keyName(key), values.next())
+	}
+	return putOp(w.Item(key))
+}
+
+func getOp(name []byte) *flotillav1.Op {
+	return &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: name}}}
+}
+
+func putOp(name, value []byte) *flotillav1.Op {
+	return &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: name, Value: value}}}
 }
 
 // values generates incompressible values as slices of one random buffer.

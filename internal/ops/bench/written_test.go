@@ -39,7 +39,7 @@ func TestWhatWasWrittenIsDeleted(t *testing.T) {
 		w := NewWrittenKeys(keys)
 		store := w.Wrap(&deleter{})
 		for key := 0; key < keys; key += 3 {
-			store.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{getOp(key + 1), putOp(key, nil)}}, nil)
+			store.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{getOp(keyName(key + 1)), putOp(keyName(key), nil)}}, nil)
 		}
 		const written = 334
 		if n := w.Count(); n != written {

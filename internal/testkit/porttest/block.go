@@ -12,13 +12,13 @@ import (
 const BlockPorts = 7
 
 // DevPorts is the number of ports in a block for flotilla dev, whose nodes lie ten ports apart.
-const DevPorts = 39
+const DevPorts = 69
 
 // Blocks lie below the ports that systems hand out for ":0" and for outgoing connections.
 const (
 	blockFirst    = 20_000
 	blockCount    = 1_500
-	devFirst      = 16_000
+	devFirst      = 13_000
 	devBlockCount = 100
 )
 
@@ -31,7 +31,7 @@ func ReserveBlock(t testing.TB) int {
 	return reserve(t, blockFirst, blockCount, BlockPorts)
 }
 
-// ReserveDevBlock is like ReserveBlock with DevPorts ports. The result is a --base-port for up to four nodes.
+// ReserveDevBlock is like ReserveBlock with DevPorts ports. The result is a --base-port for up to seven nodes.
 func ReserveDevBlock(t testing.TB) int {
 	t.Helper()
 	return reserve(t, devFirst, devBlockCount, DevPorts)

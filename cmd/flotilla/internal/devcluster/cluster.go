@@ -8,152 +8,128 @@ import (
 	"log/slog"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
-	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
-
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
-	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/devcontrol"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/node"
 	"github.com/flotilla-kv/flotilla/shardctrler"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// These are the limits of a development cluster.
-const (
-	// NodesMax is the largest number of nodes.
-	NodesMax = 99
-	// PortsPerNode is the distance between the first ports of two consecutive nodes.
-	PortsPerNode     = 10
-	readyTimeoutBase = 60 * time.Second
-	// readyTimeoutPerGroup is added to readyTimeoutBase for each group. Starting 10,000 groups takes a minute on two slow cores.
-	readyTimeoutPerGroup = 20 * time.Millisecond
-)
+// cluster is a running development cluster. Only the goroutine of Run uses its record and its slots.
+type cluster struct {
+	options Options
+	dir     string
+	out     io.Writer
+	logger  *slog.Logger
 
-// Shape is the size and the hash of a development cluster. It is fixed when the cluster is created.
-type Shape struct {
-	Nodes  int `json:"nodes"`
-	Groups int `json:"groups"`
-	Shards int `json:"shards"`
+	record record
+	// slots has an entry for each node that the record counts.
+	slots []slot
 
-	Hash shardmap.Hash `json:"hash,omitempty"`
+	failures chan *member
+	changes  chan change
 }
 
-// Options configures a development cluster.
-type Options struct {
-	Shape
-	// DataDir keeps the data. If it is empty, a temporary directory is used and deleted at the end.
-	DataDir string
-	// BasePort is the gRPC port of the first node.
-	BasePort int
-	// Memory is the limit in bytes for all nodes together. Zero means the default.
-	Memory int64
-	Pprof  bool
-	// EtcdListen is the address at which the first node serves etcd clients. It may be empty.
-	EtcdListen string
-	// IsFlagSet reports whether the user has set "nodes", "groups", "shards" or "hash". Such a value must match an
-	// existing cluster.
-	IsFlagSet func(name string) bool
+// slot is the place of a node, with its name, its ports and its directory.
+type slot struct {
+	// member is nil unless the node is running.
+	member *member
+	// isRemoved is true once the node has learned that it was removed from the cluster.
+	isRemoved bool
 }
 
-// Run runs the cluster until ctx ends or a node fails.
+// Run runs the cluster until ctx ends or a node fails. Several goroutines write to out.
 func Run(ctx context.Context, out io.Writer, logger *slog.Logger, o Options) error {
+	control, err := devcontrol.Listen(ctx, o.BasePort)
+	switch {
+	case errors.Is(err, devcontrol.ErrRunning):
+		return fmt.Errorf("port %d is already in use by another flotilla dev: stop it, or choose another --base-port", o.BasePort)
+	case err != nil:
+		logger.Warn("flotilla dev add, kill and start cannot reach this cluster", "error", err)
+	default:
+		defer control.Close()
+	}
 	dir, remove, err := makeDataDir(o.DataDir)
 	if err != nil {
 		return err
 	}
 	defer remove()
-	isNew, err := loadShape(dir, &o.Shape, o.IsFlagSet)
+	stored, isNew, err := loadRecord(dir, o.Shape, o.IsFlagSet)
 	if err != nil {
 		return err
 	}
-	if err := checkNodeDirs(dir, o.Nodes); err != nil {
+	if err := checkNodeDirs(dir, stored.nodeCount()); err != nil {
 		return err
 	}
-	nodes, err := startNodes(ctx, logger, dir, o, isNew)
-	if err != nil {
-		return errors.Join(err, stopNodes(nodes))
+	o.Shape = stored.Shape
+	c := &cluster{
+		options: o, dir: dir, out: out, logger: logger,
+		record: stored, slots: make([]slot, stored.nodeCount()),
+		failures: make(chan *member), changes: make(chan change),
 	}
-	for _, n := range nodes {
-		serve.CountDroppedLines(out, n)
-		serve.PrintAddresses(out, n)
-	}
-	nodes, err = bringUp(ctx, out, o.Shape, nodes)
+	err = c.bringUp(ctx, isNew)
 	if err == nil {
-		finishUpgrade(ctx, out, nodes)
-		fmt.Fprintln(out, "flotilla: ready")
-		nodes, err = waitForEnd(ctx, out, nodes)
+		err = c.serve(ctx, control)
 	}
-	stopErr := stopNodes(nodes)
-	if err != nil && !errors.Is(err, context.Canceled) {
+	stopErr := c.stopAll()
+	if err != nil && ctx.Err() == nil {
 		return err // Any stopErr is a consequence of err.
 	}
 	return stopErr
 }
 
-// startNodes starts all nodes. The nodes of an existing cluster start in parallel, because
-// each has a log to read. Those of a new cluster start one after the other, so that node1
-// gets id 1. On an error it still returns the nodes that were started.
-func startNodes(ctx context.Context, logger *slog.Logger, dir string, o Options, isNew bool) ([]*node.Node, error) {
-	ctx, cancel := o.withReadyTimeout(ctx)
+// serve runs the load and carries out commands, until ctx ends or a node fails. control may be nil.
+func (c *cluster) serve(ctx context.Context, control *devcontrol.Server) error {
+	var background sync.WaitGroup
+	defer background.Wait()
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	nodes := make([]*node.Node, o.Nodes)
-	errs := make([]error, o.Nodes)
-	start := func(i int) { nodes[i], errs[i] = node.Start(o.nodeOptions(i, dir, logger)) }
-	if isNew {
-		for i := range o.Nodes {
-			start(i)
-			if errs[i] == nil {
-				errs[i] = joinNewCluster(ctx, nodes[i], i, o, dir)
-			}
-			if errs[i] != nil {
-				break
-			}
+	var sample *load
+	if c.options.Load {
+		var err error
+		if sample, err = newLoad(ctx, c.adminClient()); err != nil {
+			return fmt.Errorf("--load: %w", err)
 		}
-	} else {
-		var starts sync.WaitGroup
-		for i := range o.Nodes {
-			starts.Go(func() { start(i) })
+	}
+	fmt.Fprintln(c.out, "flotilla: ready")
+	printWelcome(c.out, c.options, c.runningIndexes())
+	if sample != nil {
+		background.Go(func() { sample.run(ctx, c.out) })
+	}
+	if control != nil {
+		background.Go(func() { control.Serve(ctx, c.handle) })
+	}
+	for slices.ContainsFunc(c.slots, func(s slot) bool { return !s.isRemoved }) {
+		select {
+		case <-ctx.Done():
+			return nil
+		case next := <-c.changes:
+			next.done <- c.apply(next.request)
+		case m := <-c.failures:
+			if err := context.Cause(m.life); !errors.Is(err, shardctrler.ErrNodeRemoved) {
+				return fmt.Errorf("%s: %w", m.name, err)
+			}
+			c.retire(m)
 		}
-		starts.Wait()
 	}
-	firstFailed := slices.IndexFunc(errs, func(err error) bool { return err != nil })
-	nodes = slices.DeleteFunc(nodes, func(n *node.Node) bool { return n == nil })
-	if firstFailed >= 0 {
-		return nodes, fmt.Errorf("%s: %w", nodeName(firstFailed), withPortAdvice(errs[firstFailed])) // The other errors are usually the same.
-	}
-	return nodes, nil
+	return nil
 }
 
-// withPortAdvice names the flag to change if err says that a port is in use. It matches the text, because the gossip
-// library does not wrap its errors.
-func withPortAdvice(err error) error {
-	switch text := err.Error(); {
-	case !strings.Contains(text, "already in use"):
-		return err
-	case strings.Contains(text, "etcd port"):
-		return fmt.Errorf("%w (see --etcd-listen)", err)
-	}
-	return fmt.Errorf("%w (--base-port moves the ports of all nodes)", err)
+// launch starts node i, counted from 0.
+func (c *cluster) launch(i int) (err error) {
+	c.slots[i].member, err = startMember(c.nodeOptions(i), c.out, c.failures)
+	return err
 }
 
-func nodeName(i int) string { return "node" + strconv.Itoa(i+1) }
-
-// nodeOptions returns the options of node i, counted from 0.
-func (o Options) nodeOptions(i int, dir string, logger *slog.Logger) node.Options {
-	addrOf := func(i, offset int) string {
-		return "127.0.0.1:" + strconv.Itoa(o.BasePort+PortsPerNode*i+offset)
-	}
+// nodeOptions returns the options of node i. Its shares of memory and files follow from the present number of nodes.
+func (c *cluster) nodeOptions(i int) node.Options {
+	o := c.options
 	var join []string
-	for other := range o.Nodes {
-		if other != i {
-			join = append(join, addrOf(other, 1 /* gossip port */))
+	for other, s := range c.slots {
+		if other != i && !s.isRemoved {
+			join = append(join, o.addr(other, gossipOffset))
 		}
 	}
 	name := nodeName(i)
@@ -163,196 +139,64 @@ func (o Options) nodeOptions(i int, dir string, logger *slog.Logger) node.Option
 	}
 	return node.Options{
 		Name:         name,
-		DataDir:      filepath.Join(dir, name),
-		Listen:       addrOf(i, 0),
-		GossipListen: addrOf(i, 1),
-		RespListen:   addrOf(i, 2),
-		HTTPListen:   addrOf(i, 3),
+		DataDir:      filepath.Join(c.dir, name),
+		Listen:       o.addr(i, grpcOffset),
+		GossipListen: o.addr(i, gossipOffset),
+		RespListen:   o.addr(i, respOffset),
+		HTTPListen:   o.addr(i, httpOffset),
 		EtcdListen:   etcd,
 		Join:         join,
 		Memory:       o.Memory,
-		SharedBy:     o.Nodes,
-		OpenFiles:    node.OpenFilesLimit() / o.Nodes,
+		SharedBy:     len(c.slots),
+		OpenFiles:    node.OpenFilesLimit() / len(c.slots),
+		CPU:          o.CPU,
 		Pprof:        o.Pprof,
-		Logger:       logger.With("node", name),
+		Logger:       c.logger.With("node", name),
 	}
 }
 
-// withReadyTimeout limits the time that the cluster may take to start.
-func (s Shape) withReadyTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	limit := (readyTimeoutBase + time.Duration(s.Groups)*readyTimeoutPerGroup).Round(time.Second)
-	return context.WithTimeoutCause(ctx, limit, fmt.Errorf("the cluster was not ready within %s", limit))
+// retire stops a node that was removed from the cluster.
+func (c *cluster) retire(m *member) {
+	fmt.Fprintf(c.out, "flotilla: %s was removed from the cluster and stops; the other nodes keep running\n", m.name)
+	if err := m.stop(); err != nil && !errors.Is(err, shardctrler.ErrNodeRemoved) {
+		fmt.Fprintf(c.out, "flotilla: %s: %v\n", m.name, err)
+	}
+	c.slots[slices.Index(c.slots, slot{member: m})] = slot{isRemoved: true}
 }
 
-// joinNewCluster initializes the cluster if i is the first node. Otherwise it waits until the node is registered.
-func joinNewCluster(ctx context.Context, n *node.Node, i int, o Options, dir string) error {
-	if i == 0 {
-		return makeCluster(ctx, n, o, dir)
-	}
-	return n.WaitRegistered(ctx)
-}
-
-// bringUp waits until every node is ready and the config group has all its replicas. It
-// stops nodes that were removed from the cluster, and returns the others.
-func bringUp(ctx context.Context, out io.Writer, shape Shape, nodes []*node.Node) (running []*node.Node, err error) {
-	ctx, cancel := shape.withReadyTimeout(ctx)
-	defer cancel()
-	var waitReasons sync.Map
-	for i, n := range nodes {
-		removed, err := waitReady(ctx, n, func(what string) { waitReasons.Store(i, what) })
-		switch {
-		case removed:
-			stopRemoved(out, n)
-		case err != nil:
-			return append(running, nodes[i:]...), readyError(ctx, n, &waitReasons, i, err)
-		default:
-			running = append(running, n)
-		}
-	}
-	if len(running) == 0 {
-		return nil, errors.New("all nodes in --data-dir were removed from the cluster: use another --data-dir")
-	}
-	return running, running[0].WaitConfigReplicas(ctx, replicasFor(len(running)))
-}
-
-// upgradeTimeout limits how long the start waits for an upgrade.
-const upgradeTimeout = 10 * time.Second
-
-// finishUpgrade raises the feature level of data that an earlier release created. All nodes run this build, so there
-// is no release to roll back to. If it fails, the cluster keeps working at the old level.
-func finishUpgrade(ctx context.Context, out io.Writer, nodes []*node.Node) {
-	var servers []string
-	for _, n := range nodes {
-		servers = append(servers, n.Addresses().GRPC)
-	}
-	cluster := &admin.Client{Server: strings.Join(servers, ",")}
-	before, err := cluster.UpgradeStatus(ctx)
-	if err == nil && before.Level >= before.Next {
-		return
-	}
-	if err == nil {
-		_, err = cluster.FinishUpgrade(ctx, upgradeTimeout, func([]string) {})
-	}
-	switch {
-	case ctx.Err() != nil:
-	case err != nil:
-		fmt.Fprintf(out, "flotilla: warning: the upgrade of the data is not finished: %s\n", admin.OneLine(err))
-	default:
-		fmt.Fprintf(out, "flotilla: upgraded the data to feature level %d: releases before %s can no longer open it\n", before.Next, levels.Release(before.Next))
-	}
-}
-
-// replicasFor returns the number of replicas per group. Two nodes get one replica, because a group with two would
-// stop if either node failed.
-func replicasFor(nodes int) int {
-	if nodes < 3 {
-		return 1
-	}
-	return 3
-}
-
-// waitReady waits until a node is ready or learns that it was removed.
-func waitReady(ctx context.Context, n *node.Node, report func(string)) (removed bool, err error) {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	ready := make(chan error, 1)
-	go func() { ready <- n.WaitReady(ctx, report) }()
-	select {
-	case err = <-ready:
-	case err = <-n.Failed():
-		cancel(err)
-		<-ready
-	}
-	return errors.Is(err, shardctrler.ErrNodeRemoved), err
-}
-
-// stopRemoved stops a node that was removed from the cluster.
-func stopRemoved(out io.Writer, n *node.Node) {
-	a := n.Addresses()
-	fmt.Fprintf(out, "flotilla: %s was removed from the cluster and stops; the other nodes keep running\n", a.Name)
-	if err := serve.StopNode(n, serve.StopTimeout, false /* handOver */); err != nil && !errors.Is(err, shardctrler.ErrNodeRemoved) {
-		fmt.Fprintf(out, "flotilla: %s: %v\n", a.Name, err)
-	}
-}
-
-// makeCluster initializes the cluster on the first node. After a crash between Init and writeShape the cluster
-// already exists, and only the file is written.
-func makeCluster(ctx context.Context, first *node.Node, o Options, dir string) error {
-	if !first.Initialized() {
-		if err := initialize(ctx, first, o.Shape); err != nil {
-			return fmt.Errorf("init: %w", err)
-		}
-	}
-	return writeShape(dir, o.Shape)
-}
-
-func initialize(ctx context.Context, first *node.Node, s Shape) error {
-	if s.Hash == shardmap.XXHash {
-		return first.Init(ctx, s.Shards, replicasFor(s.Nodes), s.Groups)
-	}
-	conn, err := grpc.NewClient(first.Addresses().GRPC, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	request := &flotillav1.InitRequest{SlotShards: uint32(s.Shards), Replicas: uint32(replicasFor(s.Nodes)), Groups: uint32(s.Groups)}
-	_, err = flotillav1.NewClusterClient(conn).Init(ctx, request, grpc.WaitForReady(true))
-	return err
-}
-
-// readyError adds to a timeout what node i was waiting for. waitReasons holds that by the index of the node.
-func readyError(ctx context.Context, n *node.Node, waitReasons *sync.Map, i int, err error) error {
-	if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, context.Canceled) {
-		reason, _ := waitReasons.Load(i)
-		return fmt.Errorf("%w: %s is waiting for %v", cause, n.Addresses().Name, reason)
-	}
-	return err
-}
-
-// waitForEnd blocks until ctx ends, which is not an error, or until a node fails. A node that is removed from the
-// cluster is stopped without an error. It returns the nodes that are still running.
-func waitForEnd(ctx context.Context, out io.Writer, nodes []*node.Node) (running []*node.Node, err error) {
-	type failure struct {
-		node *node.Node
-		err  error
-	}
-	failed := make(chan failure, len(nodes))
-	done := make(chan struct{})
-	var watchers sync.WaitGroup
-	for _, n := range nodes {
-		watchers.Go(func() {
-			select {
-			case err := <-n.Failed():
-				failed <- failure{n, err}
-			case <-done:
-			}
-		})
-	}
-	defer watchers.Wait()
-	defer close(done)
-	for len(nodes) > 0 {
-		select {
-		case <-ctx.Done():
-			return nodes, nil
-		case f := <-failed:
-			if !errors.Is(f.err, shardctrler.ErrNodeRemoved) {
-				return nodes, fmt.Errorf("%s: %w", f.node.Addresses().Name, f.err)
-			}
-			stopRemoved(out, f.node)
-			nodes = slices.DeleteFunc(nodes, func(n *node.Node) bool { return n == f.node })
-		}
-	}
-	return nil, nil
-}
-
-// stopNodes stops all nodes in parallel. It does not transfer leaderships, because no node would be left to take
-// them.
-func stopNodes(nodes []*node.Node) error {
-	errs := make([]error, len(nodes))
+// stopAll stops all nodes in parallel.
+func (c *cluster) stopAll() error {
+	running := c.running()
+	errs := make([]error, len(running))
 	var stops sync.WaitGroup
-	for i, n := range nodes {
-		stops.Go(func() { errs[i] = serve.StopNode(n, serve.StopTimeout, false /* handOver */) })
+	for i, m := range running {
+		stops.Go(func() { errs[i] = m.stop() })
 	}
 	stops.Wait()
 	return errors.Join(errs...)
+}
+
+func (c *cluster) runningIndexes() (indexes []int) {
+	for i, s := range c.slots {
+		if s.member != nil {
+			indexes = append(indexes, i)
+		}
+	}
+	return indexes
+}
+
+func (c *cluster) running() (members []*member) {
+	for _, i := range c.runningIndexes() {
+		members = append(members, c.slots[i].member)
+	}
+	return members
+}
+
+// adminClient returns a client for the nodes that are running now.
+func (c *cluster) adminClient() *admin.Client {
+	var servers []string
+	for _, i := range c.runningIndexes() {
+		servers = append(servers, c.options.addr(i, grpcOffset))
+	}
+	return &admin.Client{Server: strings.Join(servers, ",")}
 }

@@ -6,60 +6,128 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/privatedir"
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+)
+
+const (
+	temporaryPrefix = "flotilla-dev-"
+	// temporaryMark is an empty file in a data directory that must be deleted when its process has ended. The process
+	// holds the lock of that directory.
+	temporaryMark = "dev.temporary"
 )
 
 // makeDataDir creates the data directory. The returned function deletes the directory if it is temporary.
 func makeDataDir(dir string) (path string, remove func(), err error) {
 	if dir == "" {
-		dir, err = os.MkdirTemp("", "flotilla-dev-")
-		return dir, func() { os.RemoveAll(dir) }, err
+		return makeTemporaryDir()
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return "", nil, fmt.Errorf("--data-dir: %w", err)
+	}
+	// A user who names the directory of a killed process wants to keep it.
+	if err := os.Remove(filepath.Join(dir, temporaryMark)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", nil, fmt.Errorf("--data-dir: %w", err)
 	}
 	return dir, func() {}, nil
 }
 
-// shapeFile is the file in the data directory that stores the Shape. It is written after the cluster has been
-// initialized.
-const shapeFile = "dev.json"
+func makeTemporaryDir() (path string, remove func(), err error) {
+	removeAbandonedDirs()
+	path, err = os.MkdirTemp("", temporaryPrefix)
+	if err != nil {
+		return "", nil, err
+	}
+	dir, err := privatedir.Lock(path)
+	if err != nil { // Without a lock the directory gets no mark, and no other process deletes it.
+		return path, func() { os.RemoveAll(path) }, nil
+	}
+	remove = func() {
+		os.RemoveAll(path)
+		dir.Close()
+	}
+	if err := os.WriteFile(filepath.Join(path, temporaryMark), nil, 0o600); err != nil {
+		remove()
+		return "", nil, err
+	}
+	return path, remove, nil
+}
 
-// loadShape replaces shape with that of the existing cluster, and refuses flags that contradict it. It returns true
-// if there is no cluster yet.
-func loadShape(dir string, shape *Shape, isFlagSet func(flag string) bool) (isNew bool, err error) {
-	content, err := os.ReadFile(filepath.Join(dir, shapeFile))
+// removeAbandonedDirs deletes the temporary data directories that this user's killed processes have left behind. What it
+// cannot delete does no harm.
+func removeAbandonedDirs() {
+	entries, _ := os.ReadDir(os.TempDir())
+	for _, entry := range entries {
+		path := filepath.Join(os.TempDir(), entry.Name())
+		if !strings.HasPrefix(entry.Name(), temporaryPrefix) {
+			continue
+		}
+		if _, err := os.Lstat(filepath.Join(path, temporaryMark)); err != nil {
+			continue
+		}
+		if dir, err := privatedir.Lock(path); err == nil {
+			os.RemoveAll(path)
+			dir.Close()
+		}
+	}
+}
+
+// recordFile is the file in the data directory that stores the record. It is first written after the cluster has been
+// initialized.
+const recordFile = "dev.json"
+
+// record is what a restart needs to know about a cluster.
+type record struct {
+	Shape
+	// Added counts the nodes that were added after the creation.
+	Added int `json:"added,omitempty"`
+}
+
+// nodeCount returns the number of nodes, including those that were removed.
+func (r record) nodeCount() int { return r.Nodes + r.Added }
+
+// loadRecord returns the record of the existing cluster, and refuses flags that contradict it. If there is no cluster yet,
+// it returns the record for a new one.
+func loadRecord(dir string, shape Shape, isFlagSet func(flag string) bool) (_ record, isNew bool, err error) {
+	content, err := os.ReadFile(filepath.Join(dir, recordFile))
 	if errors.Is(err, os.ErrNotExist) {
-		return true, nil
+		return record{Shape: shape}, true, nil
 	}
 	if err != nil {
-		return false, err
+		return record{}, false, err
 	}
-	var stored Shape
+	var stored record
 	if err := json.Unmarshal(content, &stored); err != nil || !stored.isValid() {
-		return false, fmt.Errorf("%s is damaged, or belongs to another program: use another --data-dir", filepath.Join(dir, shapeFile))
+		return record{}, false, fmt.Errorf("%s is damaged, or belongs to another program: use another --data-dir", filepath.Join(dir, recordFile))
+	}
+	if shape.Nodes == stored.nodeCount() { // Both the first and the present number describe this cluster.
+		shape.Nodes = stored.Nodes
 	}
 	for _, c := range []struct {
 		flag              string
 		requested, stored any
+		remedy            string
 	}{
-		{"nodes", shape.Nodes, stored.Nodes}, {"groups", shape.Groups, stored.Groups},
-		{"shards", shape.Shards, stored.Shards}, {"hash", shape.Hash, stored.Hash},
+		{"nodes", shape.Nodes, stored.Nodes, " and run flotilla dev add for more nodes"},
+		{"groups", shape.Groups, stored.Groups, " and run flotilla group add for more groups"},
+		{"shards", shape.Shards, stored.Shards, ""},
+		{"hash", shape.Hash, stored.Hash, ""},
 	} {
 		if isFlagSet(c.flag) && c.requested != c.stored {
-			return false, fmt.Errorf("--%s %v: the cluster in %s was created with %v: omit the flag, or use another --data-dir", c.flag, c.requested, dir, c.stored)
+			return record{}, false, fmt.Errorf("--%s %v: the cluster in %s was created with %v: omit the flag%s, or use another --data-dir",
+				c.flag, c.requested, dir, c.stored, c.remedy)
 		}
 	}
-	*shape = stored
-	return false, nil
+	return stored, false, nil
 }
 
-func (s Shape) isValid() bool {
-	return s.Nodes >= 1 && s.Nodes <= NodesMax && s.Groups >= 1 && s.Shards >= s.Groups
+func (r record) isValid() bool {
+	return r.Nodes >= 1 && r.Added >= 0 && r.Added <= NodesMax-r.Nodes && r.Groups >= 1 && r.Shards >= r.Groups
 }
 
 // checkNodeDirs refuses a data directory in which any node would take over other files. So a new cluster is not left
@@ -73,10 +141,10 @@ func checkNodeDirs(dir string, nodes int) error {
 	return nil
 }
 
-func writeShape(dir string, shape Shape) error {
-	content, err := json.Marshal(shape)
+func (r record) write(dir string) error {
+	content, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
-	return disk.WriteFile(vfs.Default, filepath.Join(dir, shapeFile), append(content, '\n'))
+	return disk.WriteFile(vfs.Default, filepath.Join(dir, recordFile), append(content, '\n'))
 }

@@ -127,13 +127,16 @@ func StopNode(n *node.Node, timeout time.Duration, handOver bool) error {
 }
 
 // PrintAddresses prints the name and the addresses of a node on one line.
-func PrintAddresses(out io.Writer, n *node.Node) {
+func PrintAddresses(out io.Writer, n *node.Node) { fmt.Fprintln(out, AddressLine(n)) }
+
+// AddressLine returns the line that PrintAddresses prints.
+func AddressLine(n *node.Node) string {
 	a := n.Addresses()
 	line := fmt.Sprintf("%s: grpc %s  gossip %s  resp %s  http %s", a.Name, a.GRPC, a.Gossip, a.RESP, a.HTTP)
 	if a.Etcd != "" {
 		line += "  etcd " + a.Etcd
 	}
-	fmt.Fprintln(out, line)
+	return line
 }
 
 // CountDroppedLines adds the number of lines that out has dropped to the node's metrics, if out is a logqueue
