@@ -264,6 +264,21 @@ var mistakeEntries = []mistakeEntry{
 	{"Tx.Put", "has returned", afterUpdate(func(tx *client.Tx) { tx.Put("k1", nil) })},
 	{"Tx.Delete", "has returned", afterUpdate(func(tx *client.Tx) { tx.Delete("k1") })},
 	{"Tx.Require", "has returned", afterUpdate(func(tx *client.Tx) { tx.Require(client.Exists("k1")) })},
+	{"TxHash.Put", "has returned", afterUpdate(func(tx *client.Tx) { tx.Hash("h").Put("f", nil) })},
+	{"TxHash.MultiPut", "has returned", afterUpdate(func(tx *client.Tx) { tx.Hash("h").MultiPut(map[string][]byte{"f": nil}) })},
+	{"TxHash.Incr", "has returned", afterUpdate(func(tx *client.Tx) { tx.Hash("h").Incr("f", 1) })},
+	{"TxHash.Delete", "has returned", afterUpdate(func(tx *client.Tx) { tx.Hash("h").Delete("f") })},
+	{"TxList.PushLeft", "has returned", afterUpdate(func(tx *client.Tx) { tx.List("l").PushLeft([]byte("e")) })},
+	{"TxList.PushRight", "has returned", afterUpdate(func(tx *client.Tx) { tx.List("l").PushRight([]byte("e")) })},
+	{"TxSet.Add", "has returned", afterUpdate(func(tx *client.Tx) { tx.Set("s").Add("m") })},
+	{"TxSet.Remove", "has returned", afterUpdate(func(tx *client.Tx) { tx.Set("s").Remove("m") })},
+	{"TxSortedSet.Add", "has returned", afterUpdate(func(tx *client.Tx) { tx.SortedSet("z").Add("m", 1) })},
+	{"TxSortedSet.Incr", "has returned", afterUpdate(func(tx *client.Tx) { tx.SortedSet("z").Incr("m", 1) })},
+	{"TxSortedSet.Remove", "has returned", afterUpdate(func(tx *client.Tx) { tx.SortedSet("z").Remove("m") })},
+	{"TxList.Range", "range is empty", inUpdate(func(tx *client.Tx) { tx.List("l").Range(-1, -5) })},
+	{"TxList.Trim", "all elements are removed", inUpdate(func(tx *client.Tx) { tx.List("l").Trim(5, 0) })},
+	{"TxSortedSet.Range", "range is empty", inUpdate(func(tx *client.Tx) { tx.SortedSet("z").Range(5, 0) })},
+	{"TxSortedSet.RangeByScore", "range is empty", inUpdate(func(tx *client.Tx) { tx.SortedSet("z").RangeByScore(9, 1, 0) })},
 	{"List.Range", "range is empty", func(ctx ctxT, c clientT) (any, error) { return c.List("l").Range(ctx, -1, -5) }},
 	{"List.Range", "", func(ctx ctxT, c clientT) (any, error) { return c.List("l").Range(ctx, 3, -1) }},
 	{"List.Trim", "all elements are removed", func(ctx ctxT, c clientT) (any, error) { return nil, c.List("l").Trim(ctx, 5, 0) }},
@@ -273,6 +288,15 @@ var mistakeEntries = []mistakeEntry{
 	{"Stream.Range", "", func(ctx ctxT, c clientT) (any, error) { return c.Stream("s").Range(ctx, "(9-1", "10", 0) }},
 	{"StreamGroup.Claim", "multiply it by a unit", func(ctx ctxT, c clientT) (any, error) { return claim(ctx, c, 30) }},
 	{"StreamGroup.Claim", "negative", func(ctx ctxT, c clientT) (any, error) { return claim(ctx, c, -time.Second) }},
+}
+
+func inUpdate(call func(*client.Tx)) func(ctxT, clientT) (any, error) {
+	return func(ctx ctxT, c clientT) (any, error) {
+		return nil, c.Update(ctx, func(tx *client.Tx) error {
+			call(tx)
+			return nil
+		})
+	}
 }
 
 func claim(ctx context.Context, c *client.Client, idle time.Duration) (any, error) {
@@ -304,6 +328,7 @@ var exactArguments = strings.Fields(`
 	Client.Holder Client.WatchHolder Mirror.Get Client.Publish Client.SubscribePatterns
 	Hash.Get Hash.MultiGet Hash.Put Hash.MultiPut Hash.Incr Hash.Delete List.PushLeft List.PushRight
 	Set.Add Set.Remove Set.Has SortedSet.Add SortedSet.Incr SortedSet.Remove SortedSet.Score SortedSet.Rank
+	Tx.Hash Tx.List Tx.Set Tx.SortedSet TxHash.Get TxHash.MultiGet TxSet.Has TxSortedSet.Score TxSortedSet.Rank
 	Stream.Add Stream.Read Stream.Trim Stream.Group StreamGroup.Create StreamGroup.Read StreamGroup.Ack`)
 
 // publicAPI describes the exported functions, methods and fields of Options that take arguments.

@@ -11,22 +11,31 @@ type collection struct {
 	client      *Client
 	key         string
 	readOptions []ReadOption
+	// tx is the transaction in which the commands run, or nil.
+	tx *Tx
 }
 
 // newCollection is for the method of Client with the given name.
 func newCollection(c *Client, call, key string, options []ReadOption) collection {
 	c.mistakeLog.warn(call, readMistakes(options)...)
-	return collection{c, key, options}
+	return collection{client: c, key: key, readOptions: options}
 }
 
 func (c collection) do(ctx context.Context, name string, args ...any) (Reply, error) {
-	return c.client.command(ctx, CommandOp(name, args...), c.readOptions)
+	return c.run(ctx, CommandOp(name, args...))
+}
+
+func (c collection) run(ctx context.Context, op Op) (Reply, error) {
+	if c.tx != nil {
+		return c.tx.observe(op)
+	}
+	return c.client.command(ctx, op, c.readOptions)
 }
 
 // runAndConvert runs a command and converts its reply.
 func runAndConvert[T any](ctx context.Context, c collection, convert func(Reply) (T, error), name string, args ...any) (T, error) {
 	op := CommandOp(name, args...)
-	r, err := c.client.command(ctx, op, c.readOptions)
+	r, err := c.run(ctx, op)
 	if err != nil {
 		var none T
 		return none, err

@@ -15,7 +15,7 @@
 // # Where to start
 //
 //   - One key: [Client.Get], [Client.Put], [Client.Incr].
-//   - Several keys, all or nothing: [Client.Update].
+//   - Several keys, all or nothing: [Client.Update]. It also takes collections; see [Tx.Hash].
 //   - Keys in order, or page by page: [Client.Scan], with [Reverse] and [After].
 //   - Locks and elections: [Client.Lock], [Client.Holder].
 //   - An up-to-date copy of keys in memory: [Client.Mirror].

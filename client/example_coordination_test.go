@@ -71,6 +71,49 @@ func transfer(ctx context.Context, c *client.Client, from, to string, amount int
 	return c.Update(ctx, func(tx *client.Tx) error { return errors.Join(add(tx, from, -amount), add(tx, to, amount)) })
 }
 
+// setScore stores a player's score in a string, and keeps the index of all scores in step with it.
+func setScore(ctx context.Context, c *client.Client, player string, change func(old int) int) error {
+	return c.Update(ctx, func(tx *client.Tx) error {
+		item, err := tx.Get("score/" + player)
+		if err != nil && !errors.Is(err, client.ErrNotFound) {
+			return err
+		}
+		old, _ := strconv.Atoi(string(item.Value))
+		score := change(old)
+		tx.Put("score/"+player, []byte(strconv.Itoa(score)))
+		tx.SortedSet("ranking").Add(player, float64(score))
+		return nil
+	})
+}
+
+// Keep an index in a sorted set beside the strings, and read both from one snapshot.
+func ExampleTx_SortedSet() {
+	c, err := client.New(client.Options{Servers: []string{os.Getenv("FLOTILLA_SERVER")}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.Close()
+	ctx := context.Background()
+
+	for _, player := range []string{"ann", "bob", "bob"} {
+		if err := setScore(ctx, c, player, func(old int) int { return old + 10 }); err != nil {
+			log.Fatal(err)
+		}
+	}
+	var best client.Item
+	err = c.Update(ctx, func(tx *client.Tx) error {
+		top, err := tx.SortedSet("ranking").Descending().Range(0, 0)
+		if err != nil || len(top) == 0 {
+			return err
+		}
+		best, err = tx.Get("score/" + top[0].Member)
+		return err
+	})
+	fmt.Printf("%s %s %v\n", best.Key, best.Value, err)
+	// Output:
+	// score/bob 20 <nil>
+}
+
 // listen calls the function handle with each message on a channel, until handle returns false.
 func listen(ctx context.Context, s *client.Subscription, handle func(client.Message) bool) error {
 	defer s.Close()

@@ -80,7 +80,7 @@ func (l List) Len(ctx context.Context) (int64, error) {
 
 // Trim removes all elements except those that Range would return.
 func (l List) Trim(ctx context.Context, first, last int64) error {
-	l.client.mistakeLog.warnIf(arePositionsReversed(first, last), "List.Trim", reversedPositions+", and all elements are removed")
+	l.client.mistakeLog.warnIf(arePositionsReversed(first, last), "List.Trim", reversedTrim)
 	_, err := l.do(ctx, "LTRIM", l.key, first, last)
 	return err
 }

@@ -122,6 +122,8 @@ func (o *Options) mistakesIn(m *shardmap.Map) (ms mistakes) {
 
 const reversedPositions mistake = "the first position is behind the last one, so the range is empty"
 
+const reversedTrim = reversedPositions + ", and all elements are removed"
+
 // arePositionsReversed reports whether a range of a list or sorted set is empty, whatever the length is.
 func arePositionsReversed(first, last int64) bool { return first > last && (first < 0) == (last < 0) }
 

@@ -21,6 +21,8 @@ import (
 // sets. Update fails with ErrBusy if conflicts continue until ctx ends, or for Options.Timeout if ctx has no deadline.
 // For a key that many clients change at once, Incr or Eval is faster.
 //
+// Besides strings, f can use hashes, lists, sets and sorted sets; see [Tx.Hash].
+//
 // If the response to the commit is lost, Update queries the outcome for up to Options.Timeout, even if ctx has ended.
 // So nil means that the writes took effect once, and an error means that they did not. The only exception is
 // ErrUnknownOutcome, which means that the query failed too.
@@ -64,9 +66,14 @@ type Tx struct {
 	// prefetchKeys lists the keys that the previous attempt read. The first read prefetches them.
 	prefetchKeys []string
 	// keys holds all keys that were read or written.
-	keys       map[string]*txKey
-	writes     []Op
-	conditions []*flotillav1.Compare
+	keys map[string]*txKey
+	// steps holds all writes, and the reads of collections, in the order of the calls.
+	steps []txStep
+	// hasWrites is true if a step may change something.
+	hasWrites bool
+	// hasCommands is true if a step is a Redis command; see update_commands.go.
+	hasCommands bool
+	conditions  []*flotillav1.Compare
 	// err is why the attempt must not commit. It stays set even if the application's function ignores the error.
 	err error
 	// hasReturned is true once the application's function has returned.
@@ -84,8 +91,12 @@ type txKey struct {
 	readResult *flotillav1.Result
 	// isUsed is true if the application's function has seen the result, so that the commit depends on it.
 	isUsed bool
-	// lastWrite is the last write, or nil if there is none. Its Value is nil after a delete.
+	// lastWrite is the last Put or Delete, or nil if there is none. Its Value is nil after a delete.
 	lastWrite *Item
+	// isChangedByCommand is true if a Redis command may have written the key since then.
+	isChangedByCommand bool
+	// isObserved is true if the application's function has seen the reply of a Redis command on the key.
+	isObserved bool
 }
 
 func (tx *Tx) keyState(name string) *txKey {
@@ -100,6 +111,9 @@ func (tx *Tx) keyState(name string) *txKey {
 //
 // Get sees the earlier writes of the transaction. Such an item has no Version and no Expires yet.
 func (tx *Tx) Get(key string) (Item, error) {
+	if k := tx.keys[key]; k != nil && k.isChangedByCommand {
+		return tx.getAfterCommand(key)
+	}
 	if err := tx.Prefetch(key); err != nil {
 		return Item{}, err
 	}
@@ -136,6 +150,10 @@ func (tx *Tx) Prefetch(keys ...string) error {
 	if errors.Is(err, ErrInvalid) && len(prefetchKeys) > 0 {
 		// With the prefetched keys, the response may have been too large.
 		err = tx.read(missing)
+	}
+	if err == nil {
+		// The new keys belong to the snapshot only if the collections still give the same replies.
+		_, err = tx.rehearse(nil)
 	}
 	if err != nil {
 		tx.err = fmt.Errorf("get %q: %w", clip(missing[0]), err)
@@ -194,20 +212,27 @@ func (tx *Tx) Put(key string, value []byte, options ...PutOption) {
 	if tx.err == nil && mayFail(op.wire) {
 		tx.err = fmt.Errorf("put %q: %w", clip(key), errTxOptions)
 	}
-	tx.writes = append(tx.writes, op)
-	tx.keyState(key).lastWrite = &Item{Key: key, Value: value}
+	tx.overwrite(op, value)
+}
+
+// overwrite adds a Put, or a Delete if value is nil.
+func (tx *Tx) overwrite(op Op, value []byte) {
+	tx.steps = append(tx.steps, txStep{op: op})
+	tx.hasWrites = true
+	k := tx.keyState(op.key)
+	k.lastWrite = &Item{Key: op.key, Value: value}
+	k.isChangedByCommand = false
 }
 
 // Delete deletes a key of any type when the transaction commits. It is not an error if the key does not exist.
 func (tx *Tx) Delete(key string) {
 	tx.warnIfLate("Tx.Delete")
-	tx.writes = append(tx.writes, DeleteOp(key))
-	tx.keyState(key).lastWrite = &Item{Key: key}
+	tx.overwrite(DeleteOp(key), nil)
 }
 
 // Require adds conditions, such as Lock.Held, that must hold when the transaction commits. They are checked before its
 // writes take effect. If one is false, nothing is written, and Update fails with a *ConditionError instead of trying
-// again.
+// again. If the transaction uses collections, a concurrent write to a condition's key counts as a conflict.
 func (tx *Tx) Require(conditions ...Compare) {
 	tx.warnIfLate("Tx.Require")
 	for _, c := range conditions {
@@ -239,11 +264,17 @@ func (tx *Tx) commit() error {
 			versionChecks = append(versionChecks, VersionIs(name, k.readResult.GetVersion()).wire)
 		}
 	}
-	if len(tx.writes) == 0 {
+	if tx.hasCommands {
+		return tx.commitCommands(versionChecks)
+	}
+	if !tx.hasWrites {
 		// The reads were consistent at the time of the last one, so only the conditions remain to be checked.
 		return tx.checkConditions(versionChecks)
 	}
-	txn := &Txn{client: tx.client, compares: slices.Concat(tx.conditions, versionChecks), thenOps: tx.writes}
+	txn := &Txn{client: tx.client, compares: slices.Concat(tx.conditions, versionChecks)}
+	for _, step := range tx.steps {
+		txn.Then(step.op)
+	}
 	result, err := txn.SkipVersions().commit(tx.ctx)
 	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
 		result.Succeeded, err = tx.client.tookEffect(tx.ctx, unknown)

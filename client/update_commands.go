@@ -1,0 +1,202 @@
+package client
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+// Collections change only through Redis commands, which run at a leader. So a transaction that uses one keeps its calls
+// as a list of steps, and commits all of them as the commands of one request:
+//
+//   - A write must succeed, or the leader undoes the request.
+//   - A read must give the reply that the application has seen, or the leader undoes the request. So a concurrent write
+//     to the collection is a conflict only if it changes that reply.
+//   - The strings that were read must still have their versions.
+//
+// A read is a dry run of such a request, with the new command at its end. It therefore sees the earlier writes, and
+// proves that all earlier reads are still current.
+
+// txStep is a write of a transaction, or a read of a collection.
+type txStep struct {
+	op Op
+	// replyDigest is the SHA-256 of the reply that the application has seen, or nil if it has seen none.
+	replyDigest []byte
+	// awaitsReply is true until the first dry run of a read has returned its reply.
+	awaitsReply bool
+}
+
+// command returns the step as a Redis command that undoes its request if it does not go as expected.
+func (s txStep) command(isDryRun bool) (*flotillav1.Op, error) {
+	op := s.op
+	if err := checkOp(op.wire); err != nil {
+		return nil, err
+	}
+	switch {
+	case op.wire.GetPut() != nil:
+		op = setCommand(op.wire.GetPut())
+	case op.wire.GetDelete() != nil:
+		op = CommandOp("DEL", op.key)
+	}
+	run := op.wire.GetRun()
+	return &flotillav1.Op{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{
+		Args:        run.Args,
+		Keys:        run.Keys,
+		MustSucceed: s.replyDigest == nil && !s.awaitsReply,
+		ReplyDigest: s.replyDigest,
+		DryRun:      isDryRun,
+	}}}, nil
+}
+
+// setCommand returns the SET that has the effect of a Put without a condition.
+func setCommand(put *flotillav1.Put) Op {
+	switch {
+	case put.TtlMs != 0:
+		return CommandOp("SET", put.Key, put.Value, "PX", put.TtlMs)
+	case put.ExpireAtMs != 0:
+		return CommandOp("SET", put.Key, put.Value, "PXAT", put.ExpireAtMs)
+	case put.KeepTtl:
+		return CommandOp("SET", put.Key, put.Value, "KEEPTTL")
+	}
+	return CommandOp("SET", put.Key, put.Value)
+}
+
+// queue adds a command that writes when the transaction commits. It copies the arguments, and does nothing if there are
+// none. call is the name of the public method.
+func (tx *Tx) queue(call, name, key string, args ...any) {
+	tx.warnIfLate(call)
+	if len(args) == 0 {
+		return
+	}
+	op := CommandOp(name, append([]any{key}, args...)...)
+	for i, arg := range op.wire.GetRun().Args {
+		op.wire.GetRun().Args[i] = bytes.Clone(arg)
+	}
+	tx.steps = append(tx.steps, txStep{op: op})
+	tx.hasCommands = true
+	tx.hasWrites = true
+	tx.keyState(key).isChangedByCommand = true
+}
+
+// observe returns the reply that a command has at this point of the transaction, and makes the commit depend on it. The
+// command may write. An error reply does not fail the attempt, but any other error does.
+func (tx *Tx) observe(op Op) (Reply, error) {
+	if tx.hasReturned && tx.err == nil {
+		tx.err = errTxEnded
+	}
+	if tx.err != nil {
+		return Reply{}, tx.err
+	}
+	k := tx.keyState(op.key)
+	k.isObserved = true
+	result, err := tx.rehearse(&txStep{op: op, awaitsReply: true})
+	if err != nil {
+		tx.err = op.wrapError(err)
+		return Reply{}, tx.err
+	}
+	digest := sha256.Sum256(result.GetValue())
+	tx.steps = append(tx.steps, txStep{op: op, replyDigest: digest[:]})
+	tx.hasCommands = true
+	r, err := replyOf(result)
+	if err != nil {
+		return Reply{}, op.wrapError(err)
+	}
+	if !op.wire.GetRun().Reads && !r.IsNull() {
+		tx.hasWrites = true
+		k.isChangedByCommand = true
+	}
+	return r, nil
+}
+
+// getAfterCommand is Get for a key that a command may have turned into a collection, or removed.
+func (tx *Tx) getAfterCommand(key string) (Item, error) {
+	value, err := runAndConvert(tx.ctx, tx.collection(key), Reply.Bytes, "GET", key)
+	if err != nil {
+		return Item{}, err
+	}
+	return Item{Key: key, Value: value}, nil
+}
+
+// rehearse checks with a dry run that all reads so far are still current, and that further compares hold. If next is not
+// nil, it runs last, and rehearse returns its result. Nothing is sent if no collection was read.
+func (tx *Tx) rehearse(next *txStep, compares ...*flotillav1.Compare) (*flotillav1.Result, error) {
+	// Each command has one key, so the writes of other keys cannot affect a reply.
+	steps := slices.DeleteFunc(slices.Clone(tx.steps), func(s txStep) bool { return !tx.keys[s.op.key].isObserved })
+	if next != nil {
+		steps = append(steps, *next)
+	}
+	if len(steps) == 0 {
+		return nil, nil
+	}
+	// Prefetched keys count too, because the application may still use them.
+	for _, name := range tx.keysRead() {
+		compares = append(compares, VersionIs(name, tx.keys[name].readResult.GetVersion()).wire)
+	}
+	results, err := tx.runSteps(steps, compares, true /* isDryRun */)
+	if err != nil {
+		return nil, err
+	}
+	return results[len(results)-1], nil
+}
+
+// commitCommands is commit for a transaction that uses collections.
+func (tx *Tx) commitCommands(versionChecks []*flotillav1.Compare) error {
+	// A request with commands can compare only versions. So evaluate the conditions here, and require that their keys
+	// do not change.
+	keys, conditionChecks, err := (&Txn{client: tx.client, compares: tx.conditions}).readKeys(tx.ctx)
+	if err != nil {
+		return err
+	}
+	if k := firstUnmet(tx.conditions, keys); k != nil {
+		return &ConditionError{Found: k.item, Present: k.exists}
+	}
+	switch {
+	case tx.hasWrites:
+		_, err = tx.runSteps(tx.steps, slices.Concat(conditionChecks, versionChecks), false /* isDryRun */)
+	case len(conditionChecks) > 0:
+		_, err = tx.rehearse(nil, conditionChecks...)
+	}
+	unknown, isUnknown := errors.AsType[*UnknownOutcomeError](err)
+	if !isUnknown {
+		return err
+	}
+	hasCommitted, err := tx.client.tookEffect(tx.ctx, unknown)
+	if err != nil || hasCommitted {
+		return err
+	}
+	// If a write has failed, the next attempt finds out why.
+	return errConflict
+}
+
+// runSteps runs steps in one request, and returns a result for each. If a read is no longer current, the error is
+// errConflict. If a write fails, the error is that of its command.
+func (tx *Tx) runSteps(steps []txStep, compares []*flotillav1.Compare, isDryRun bool) ([]*flotillav1.Result, error) {
+	q := &flotillav1.Request{Compares: compares, Ops: make([]*flotillav1.Op, len(steps))}
+	for i, step := range steps {
+		var err error
+		if q.Ops[i], err = step.command(isDryRun); err != nil {
+			return nil, err
+		}
+	}
+	response, err := tx.client.do(tx.ctx, q)
+	if err != nil {
+		return nil, err
+	}
+	results := response.GetResults()
+	switch n := len(results); {
+	case response.GetCompared() && n == len(steps):
+		return results, nil
+	case response.GetCompared() || n > len(steps):
+	case n == 0:
+		return nil, errConflict
+	default:
+		if _, err := replyOf(results[n-1]); err != nil {
+			return nil, Op{key: steps[n-1].op.key, wire: q.Ops[n-1]}.wrapError(err)
+		}
+	}
+	return nil, fmt.Errorf("%w: the %d results do not fit the %d commands", ErrInternal, len(results), len(steps))
+}
