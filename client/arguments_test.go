@@ -321,7 +321,7 @@ var optionsMistakes = map[string]func(*client.Options){
 var exactArguments = strings.Fields(`
 	Options.ClusterName Options.User Options.Password Options.CallsMax Options.BytesMax Options.Logger Options.Tracer
 	Options.Dialer Options.Maps Options.Clock Options.ClusterClock Options.Rand
-	New CheckServer GRPCDialer.Dial GRPCDialer.DialWatches Client.Submit Lane.Submit Client.Outcome
+	New CheckServer GRPCDialer.Dial GRPCDialer.DialWatches Client.Submit Client.Forward Lane.Submit Client.Outcome
 	ConditionError.Is CommandError.Is UnknownOutcomeError.Is
 	Client.Append Client.Incr Client.Persist Client.Batch Client.Eval Client.Update Tx.Get Tx.Prefetch
 	GetOp AppendOp IncrOp CommandOp Exists Absent VersionIs ValueIs

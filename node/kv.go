@@ -45,6 +45,7 @@ func (n *Node) kvOptions() shardkv.Options {
 		Compare:   n.compareForMove,
 		AskVoters: puller.AskVoters,
 		Send:      n.servers.pool.Send,
+		Forward:   n.servers.pool.Forward,
 		Scripts:   n.scripts,
 		Gate:      n.admission,
 		Cores:     n.options.Cores,

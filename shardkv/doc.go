@@ -47,6 +47,7 @@
 // # The path of a request
 //
 //	submit.go      checks the request, and describes it to the group's leader.Group
+//	forward.go     passes a request of KV.Do that names no group to the node's client instead
 //	step.go        steps the leader.Group, and performs the effects that it returns
 //	batch_run.go   runs a batch of programs; batch_fetch.go and batch_across.go handle keys of other groups
 //	pieces.go      divides a large command into several log entries

@@ -46,12 +46,19 @@ type filteredPage struct {
 	keysMax int
 	// bytesMax limits the keys and values. The first pair may exceed it.
 	bytesMax int
+	// countsAll is true if the page keeps no pairs, and is never full. It then only counts them, in counted.
+	countsAll bool
+	counted   int
 }
 
 func (p *filteredPage) isFull() bool { return len(p.pairs) >= p.keysMax || p.bytes >= p.bytesMax }
 
 // add returns false if the pair does not fit.
 func (p *filteredPage) add(pair *flotillav1.KeyValue) bool {
+	if p.countsAll {
+		p.counted++
+		return true
+	}
 	size := len(pair.Key) + len(pair.Value)
 	if p.isFull() || (len(p.pairs) > 0 && p.bytes+size > p.bytesMax) {
 		return false
@@ -80,8 +87,9 @@ func (f *filteredScan) begin(merge flotillav1.FurtherShards_Merge) {
 	// affect that result, so finish computes it from the filtered page.
 	scan.PlaceBefore = 0
 	scan.KeysOnly = scan.KeysOnly || scan.CountOnly
+	// A count without a group covers the whole range, as it does for a user without restrictions.
+	f.page = filteredPage{countsAll: scan.CountOnly && f.request.Group == 0}
 	scan.CountOnly = false
-	f.page = filteredPage{}
 	if !f.merges() {
 		// The shard before which a scan of further shards stops would depend on unreadable keys.
 		f.nextStep.Further = nil
@@ -201,7 +209,7 @@ func (f *filteredScan) finish(r *flotillav1.Response, next []byte) {
 	}
 	result := r.Results[0]
 	result.Pairs = f.page.pairs
-	result.Count = uint64(len(f.page.pairs))
+	result.Count = uint64(len(f.page.pairs) + f.page.counted)
 	result.Next = next
 	if f.request.Ops[0].GetScan().CountOnly {
 		result.Pairs = nil

@@ -103,8 +103,8 @@ func (m fixedMap) Current() *shardmap.Map { return m.Map }
 func (fixedMap) Changed() <-chan struct{} { return nil }
 func (fixedMap) Refresh(uint64)           {}
 
-// goClient opens the gRPC port and returns a client that is connected to it.
-func (b *memoryTestServer) goClient(options client.Options) *client.Client {
+// openPort opens the gRPC port, and returns the option with which clients reach it.
+func (b *memoryTestServer) openPort() grpc.DialOption {
 	server := admitrpc.NewServer(admitrpc.Options{
 		Gate: b.gate, Port: admit.GRPC, Credentials: insecure.NewCredentials(),
 		MessageBytesMax: memoryLimit, PartsBytesMax: wire.PartsBytesMax, WindowBytes: 64 << 10, ReadBufferBytes: 8 << 10,
@@ -115,7 +115,12 @@ func (b *memoryTestServer) goClient(options client.Options) *client.Client {
 	b.must(err)
 	go server.Serve(listener)
 	b.Cleanup(server.Stop)
+	host := b.network.Host(clientIP)
+	return grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) })
+}
 
+// goClient opens the gRPC port and returns a client that is connected to it.
+func (b *memoryTestServer) goClient(options client.Options) *client.Client {
 	m := &shardmap.Map{
 		ClusterID: "cluster", Revision: 1, Level: protocol.Highest,
 		Nodes:  []shardmap.Node{{ID: selfNode, Addr: nodeIP + ":1"}},
@@ -124,10 +129,8 @@ func (b *memoryTestServer) goClient(options client.Options) *client.Client {
 	for range 4 {
 		m.Shards = append(m.Shards, shardmap.Assignment{Group: testGroup, Generation: 1})
 	}
-	host := b.network.Host(clientIP)
-	dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
 	options.Maps = fixedMap{m}
-	options.Dialer = &client.GRPCDialer{Options: []grpc.DialOption{grpc.WithContextDialer(dial)}}
+	options.Dialer = &client.GRPCDialer{Options: []grpc.DialOption{b.openPort()}}
 	kv, err := client.New(options)
 	b.must(err)
 	b.Cleanup(func() { kv.Close() })

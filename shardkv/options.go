@@ -56,6 +56,9 @@ type Options struct {
 	// Send lets the node's client carry out a request, on any node. It calls done once, from
 	// any goroutine. If Send is nil, transactions on several shards are refused.
 	Send func(q *flotillav1.Request, done func(*flotillav1.Response, error))
+	// Forward carries out a request that names no group, with the rights of a node; see client.Client.Forward. Unlike
+	// the other functions, it blocks. If it is nil, such requests are refused. A Manual server must have none.
+	Forward func(context.Context, *flotillav1.Request) *flotillav1.Response
 	// Owner returns the group that serves a shard according to the shard map, or 0 if that
 	// is not known. The server uses it to choose the group that runs a program with keys of
 	// several groups, to find the groups of those keys, and in messages and reports. If it is

@@ -14,6 +14,8 @@ type origin struct {
 	ctx context.Context
 	// client is the connection of a client. It is nil if the caller is a node.
 	client *admit.Owner
+	// isUnary is true for KV.Do, whose request needs no group.
+	isUnary bool
 	// queuedBytes is the size of the responses that a stream has not passed to gRPC yet.
 	queuedBytes atomic.Int64
 	// waitingRequests is the number of requests that wait for memory or a processor, or run after such a wait.

@@ -227,12 +227,16 @@ func (c *call) takeRoom(needs writeNeeds) (err error) {
 	}
 	if needs.mustReserve {
 		c.releaseMessage() // A call must not hold one reservation while it waits for another.
-		bytes := min(c.Bytes+length*admit.ReplyCopies/admit.RequestCopies, owner.LargestRequest()) * admit.RequestCopies
-		reservation, err = admitrpc.Take(admit.WithOwner(ctx, owner), bytes)
+		reservation, err = admitrpc.Take(admit.WithOwner(ctx, owner), reservationBytes(owner, c.Bytes, length))
 		c.room.reservedBytes = length + length/4 // The values may grow.
 	}
 	if err == nil && needs.windowBytes > 0 {
 		leaveWindow, err = owner.Enter(ctx, &c.group.largeWrites, needs.windowBytes)
 	}
 	return err
+}
+
+// reservationBytes returns the memory to reserve for a request and its response.
+func reservationBytes(owner *admit.Owner, requestBytes, responseBytes int) int {
+	return min(requestBytes+responseBytes*admit.ReplyCopies/admit.RequestCopies, owner.LargestRequest()) * admit.RequestCopies
 }

@@ -128,6 +128,16 @@ func (p *Pool) Send(q *flotillav1.Request, done func(*flotillav1.Response, error
 	done(nil, errStarting)
 }
 
+// Forward carries out the request of a gRPC client that names no group; see client.Client.Forward.
+func (p *Pool) Forward(ctx context.Context, q *flotillav1.Request) *flotillav1.Response {
+	if p.first.Load() == nil {
+		return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: errStarting.Error()}
+	}
+	r := p.Next().Forward(ctx, q)
+	r.Moment = max(r.Moment, p.moment.Load()) // A page of several shards has no moment of its own.
+	return r
+}
+
 var errStarting = errors.New("the node is starting")
 
 // Close closes the clients.

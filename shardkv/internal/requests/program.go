@@ -57,7 +57,7 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 	for _, op := range q.Ops {
 		run := op.GetRun()
 		if run == nil || len(run.GetArgs()) == 0 {
-			return Request{}, fmt.Errorf("a request has either Redis commands or other operations")
+			return Request{}, errMixedOps
 		}
 		borrowedArg := -1
 		traits := batches.TraitsOf(run.GetArgs())
