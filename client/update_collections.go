@@ -16,7 +16,7 @@ type TxHash struct {
 // Writes take effect when the transaction commits, and never cause a conflict. If one fails, for example with
 // ErrWrongType, Update returns its error and changes nothing. Writes copy their arguments.
 //
-// A read takes one request, and sees the earlier writes of the transaction. Another client's write is a conflict only if
+// A read takes one or two requests, and sees the earlier writes of the transaction. Another client's write is a conflict only if
 // it changes the result. Each read, and the commit, repeats the earlier reads of collections, so keep them few and small.
 // After an error other than ErrNotFound and ErrWrongType the attempt has failed, and the function should return that
 // error.

@@ -2,12 +2,15 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // Collections change only through Redis commands, which run at a leader. So a transaction that uses one keeps its calls
@@ -20,6 +23,10 @@ import (
 //
 // A read is a dry run of such a request, with the new command at its end. It therefore sees the earlier writes, and
 // proves that all earlier reads are still current.
+
+// stepsGraceMs is the Request.GraceMs of steps. With it, the router lets a live leader finish, instead of starting again
+// after two seconds. Over slow links, the leader can need longer than that to fetch the pages of other groups.
+const stepsGraceMs = 500
 
 // txStep is a write of a transaction, or a read of a collection.
 type txStep struct {
@@ -136,11 +143,43 @@ func (tx *Tx) rehearse(next *txStep, compares ...*flotillav1.Compare) (*flotilla
 	for _, name := range tx.keysRead() {
 		compares = append(compares, VersionIs(name, tx.keys[name].readResult.GetVersion()).wire)
 	}
-	results, err := tx.runSteps(steps, compares, true /* isDryRun */)
+	during, afterwards := tx.splitChecks(steps[0].op.key, compares)
+	results, err := tx.runSteps(steps, during, true /* isDryRun */)
+	if _, hasFailedWrite := errors.AsType[*CommandError](err); err == nil || hasFailedWrite {
+		err = cmp.Or(tx.checkVersions(afterwards), err)
+	}
 	if err != nil {
 		return nil, err
 	}
 	return results[len(results)-1], nil
+}
+
+// splitChecks decides which versions are compared in the dry run of a collection, and which after it. A dry run on
+// several groups may have to lock its keys, so keys of other groups are checked afterwards. That is enough, because no
+// version ever returns: a key that has it before and after the dry run has it all the time. The exception is the version 0
+// of an absent key.
+func (tx *Tx) splitChecks(collectionKey string, checks []*flotillav1.Compare) (during, afterwards []*flotillav1.Compare) {
+	m := tx.client.Map()
+	groupOf := func(key []byte) raft.GroupID {
+		return m.Shards[m.Sharding().Shard(keyname.InDatabase(tx.client.database, key))].Group
+	}
+	for _, check := range checks { // The client has read these keys, so it has a map.
+		if check.Version != 0 && groupOf(check.Key) != groupOf([]byte(collectionKey)) {
+			afterwards = append(afterwards, check)
+		} else {
+			during = append(during, check)
+		}
+	}
+	return during, afterwards
+}
+
+// checkVersions returns errConflict if a key does not have the version of its check.
+func (tx *Tx) checkVersions(checks []*flotillav1.Compare) error {
+	keys, _, err := (&Txn{client: tx.client, compares: checks}).readKeys(tx.ctx)
+	if err == nil && firstUnmet(checks, keys) != nil {
+		return errConflict
+	}
+	return err
 }
 
 // commitCommands is commit for a transaction that uses collections.
@@ -175,7 +214,7 @@ func (tx *Tx) commitCommands(versionChecks []*flotillav1.Compare) error {
 // runSteps runs steps in one request, and returns a result for each. If a read is no longer current, the error is
 // errConflict. If a write fails, the error is that of its command.
 func (tx *Tx) runSteps(steps []txStep, compares []*flotillav1.Compare, isDryRun bool) ([]*flotillav1.Result, error) {
-	q := &flotillav1.Request{Compares: compares, Ops: make([]*flotillav1.Op, len(steps))}
+	q := &flotillav1.Request{Compares: compares, Ops: make([]*flotillav1.Op, len(steps)), GraceMs: stepsGraceMs}
 	for i, step := range steps {
 		var err error
 		if q.Ops[i], err = step.command(isDryRun); err != nil {

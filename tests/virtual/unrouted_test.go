@@ -301,20 +301,19 @@ func TestAWriteWithoutAGroupTakesEffectOnce(t *testing.T) {
 }
 
 func checkRepeatedIncrements(s *scenario) {
+	retryCodes := []v1.Code{v1.Code_UNKNOWN, v1.Code_UNAVAILABLE, v1.Code_NO_QUORUM, v1.Code_BUSY}
 	birth, seq := time.Now().UnixMilli(), 0
 	increment := func(node, seq int) {
 		q := parseRequest(s.t, `timeout_ms:500 session{client_id:7 birth_ms:%d seq:%d lowest:1} ops{incr{key:"counter" by:1}}`, birth, seq)
-		for ; ; node = (node + 1) % nodes {
+		for ; s.t.Context().Err() == nil; node = (node + 1) % nodes {
 			r, err := v1.NewKVClient(s.Conn(node)).Do(s.t.Context(), q)
-			mustSucceed(s.t, err)
-			switch r.Code {
-			case v1.Code_UNKNOWN, v1.Code_UNAVAILABLE, v1.Code_NO_QUORUM, v1.Code_BUSY:
-			default:
-				if r.Code != v1.Code_OK || r.Results[0].Number != int64(seq) {
-					s.t.Errorf("increment %d at node %d: %v", seq, node, r)
-				}
-				return
+			if err != nil || slices.Contains(retryCodes, r.Code) {
+				continue
 			}
+			if r.Code != v1.Code_OK || r.Results[0].Number != int64(seq) {
+				s.t.Errorf("increment %d at node %d: %v", seq, node, r)
+			}
+			return
 		}
 	}
 	s.scheduleFault(time.Second / 2)

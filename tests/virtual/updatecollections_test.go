@@ -295,10 +295,21 @@ func (b collectionBench) checkCost() {
 		b.is("9999")(z.Rank(member(8)))
 	})
 
+	// If the strings exist, a read stays in the group of its collection.
+	before := sentBytes()
+	mustSucceed(b.t, b.update(func(tx *client.Tx) {
+		b.is("")(tx.Get(b.high + "new"))
+		top, err := tx.SortedSet(index).Range(0, 9)
+		b.is("10")(len(top), err)
+	}))
+	if cost := sentBytes() - before; cost > 30<<10 {
+		b.t.Errorf("reading a string and ten members has moved %d bytes", cost)
+	}
+
 	// Reading all members must not take a round trip for each page.
 	began := time.Now()
 	mustSucceed(b.t, b.update(func(tx *client.Tx) {
-		b.is("")(tx.Get(b.high + "new"))
+		b.is("not found")(tx.Get(b.high + "absent"))
 		all, err := tx.SortedSet(index).Range(0, -1)
 		b.is("10000")(len(all), err)
 	}))
