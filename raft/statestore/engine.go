@@ -31,6 +31,8 @@ type engine interface {
 	newView(lo, hi []byte) (rawView, error)
 	// newReader is like newView, but its get may also show later commits.
 	newReader(lo, hi []byte) (rawView, error)
+	// newScanView is like newView; see Replica.ScanView.
+	newScanView(lo, hi []byte) (rawView, error)
 	// newSnapshot is like newView, but may be kept for a long time.
 	newSnapshot(lo, hi []byte) (rawView, error)
 	// newInstall starts to replace all of [lo, hi), including the applied record.
@@ -126,6 +128,8 @@ type rawView interface {
 // visible before finish.
 type rawInstall interface {
 	add(key, value []byte) error
+	// writtenBytes estimates the disk space that the added records take.
+	writtenBytes() int64
 	// finish durably replaces the range by what was added.
 	finish() error
 	// abort discards what was added. It may be called after finish has failed.

@@ -37,6 +37,10 @@ func (in *Install) Add(chunk []byte) error {
 	return in.failure()
 }
 
+// WrittenBytes estimates the disk space that the chunks so far take. It can be far less than their size, because the
+// files are compressed.
+func (in *Install) WrittenBytes() int64 { return in.raw.writtenBytes() }
+
 func (in *Install) addRecord(key, value []byte) error {
 	in.fullKey = append(append(in.fullKey[:0], in.replica.prefix...), key...)
 	return in.raw.add(in.fullKey, value)

@@ -235,6 +235,8 @@ func (e modelEngine) newView([]byte, []byte) (rawView, error) {
 
 func (e modelEngine) newReader(lo, hi []byte) (rawView, error) { return e.newView(lo, hi) }
 
+func (e modelEngine) newScanView(lo, hi []byte) (rawView, error) { return e.newView(lo, hi) }
+
 func (e modelEngine) newSnapshot([]byte, []byte) (rawView, error) {
 	return modelView{e, e.model.cloneNewest()}, nil
 }
@@ -378,9 +380,13 @@ type modelInstall struct {
 	engine modelEngine
 	lo, hi []byte
 	pairs  []modelPair
+	bytes  int64
 }
 
+func (in *modelInstall) writtenBytes() int64 { return in.bytes }
+
 func (in *modelInstall) add(key, value []byte) error {
+	in.bytes += int64(len(key) + len(value))
 	in.pairs = append(in.pairs, modelPair{key: append([]byte{}, key...), value: append([]byte{}, value...)})
 	return nil
 }

@@ -67,8 +67,15 @@ func (r *Replica) BufferedBytes() int64 { return int64(r.engine.bufferedBytes(r.
 
 // View returns the current state. Only one goroutine may use it at a time. It
 // must be closed soon, because it keeps memory and files in use.
-func (r *Replica) View() (*View, error) {
-	raw, err := r.engine.newView(r.prefix, r.end)
+func (r *Replica) View() (*View, error) { return r.openView(r.engine.newView) }
+
+// ScanView is View for background work that reads much data once, such as a copy or a comparison. The store compacts
+// files that are read often, and a single pass through a View is enough for that. Reads through a ScanView usually do not
+// count. It costs more to open, so it is not meant for requests.
+func (r *Replica) ScanView() (*View, error) { return r.openView(r.engine.newScanView) }
+
+func (r *Replica) openView(open func(lo, hi []byte) (rawView, error)) (*View, error) {
+	raw, err := open(r.prefix, r.end)
 	if err != nil {
 		return nil, fmt.Errorf("view of group %d: %w", r.id.Group, err)
 	}

@@ -56,6 +56,8 @@ type stagedFiles struct {
 	writer *sstable.Writer
 	// lastFileBytes is the total size of the keys and values in the last file.
 	lastFileBytes int
+	// closedBytes is the size of the complete files.
+	closedBytes int64
 	// buffer is reused for all files.
 	buffer *bufio.Writer
 
@@ -176,7 +178,17 @@ func (f *stagedFiles) closeFile() error {
 	if err := writer.Close(); err != nil {
 		return f.fail(fmt.Errorf("write incoming snapshot: %w", err))
 	}
+	if table, err := writer.Metadata(); err == nil {
+		f.closedBytes += int64(table.Size)
+	}
 	return nil
+}
+
+func (f *stagedFiles) writtenBytes() int64 {
+	if f.writer == nil {
+		return f.closedBytes
+	}
+	return f.closedBytes + int64(f.writer.Raw().EstimatedSize())
 }
 
 func (f *stagedFiles) abort() error {

@@ -73,6 +73,22 @@ func (g *ExciseGate) Open(s span.Span, open func()) error {
 	}
 }
 
+// TryUse calls a function that makes a snapshot of the span s, and closes it again. It does not wait: it returns false
+// instead if the gate is busy, or if a part of s is being excised.
+func (g *ExciseGate) TryUse(s span.Span, use func()) bool {
+	select {
+	case g.held <- struct{}{}:
+	default:
+		return false
+	}
+	defer g.unlock()
+	if g.running != nil && g.running.Overlaps(s) {
+		return false
+	}
+	use()
+	return true
+}
+
 // Close closes a snapshot of the span s. If a part of s is being excised, it leaves that to the end of the excise,
 // which may have to wait for the disk for a long time.
 func (g *ExciseGate) Close(s span.Span, snapshot io.Closer) error {
