@@ -48,6 +48,8 @@ type Archive struct {
 	unlock func()
 	// hasSavedRecord is true once this archive or an earlier one has saved a record.
 	hasSavedRecord bool
+	// needsLock is true if the last attempt has failed because a copy took too long without the backup lock.
+	needsLock bool
 	// shardMap is the cluster's map as of the last record or attempt. It is nil until the cluster has answered.
 	shardMap atomic.Pointer[shardmap.Map]
 }
@@ -132,7 +134,8 @@ func (a *Archive) runAndRetry(ctx context.Context) error {
 			return ctx.Err()
 		}
 		isFull := a.OnFull != nil && repository.IsFull(err) && IsOwner(ctx, a.Cluster, a.Repository)
-		isFatal := !a.hasSavedRecord && !isFull && !(a.unlock != nil && errors.Is(err, repository.ErrUnavailable))
+		a.needsLock = errors.Is(err, repository.ErrNeedsLock)
+		isFatal := !a.hasSavedRecord && !isFull && !a.needsLock && !(a.unlock != nil && errors.Is(err, repository.ErrUnavailable))
 		if isFatal || errors.Is(err, ErrOtherCluster) {
 			return err
 		}
@@ -155,15 +158,11 @@ func (a *Archive) run(ctx context.Context) error {
 	if err := a.lock(ctx); err != nil {
 		return cmp.Or(a.checkOwner(ctx), err)
 	}
-	// The backup lock lets a new backup reuse existing pieces. If another process holds it, continue without reuse.
-	unlock, err := a.Repository.Lock(ctx)
-	switch {
-	case errors.Is(err, repository.ErrInUse):
-		unlock = func() {}
-	case err != nil:
+	lock := newStateLock(a.Repository)
+	if err := a.takeFirst(ctx, lock); err != nil {
 		return err
 	}
-	defer func() { unlock() }()
+	defer func() { lock.release(lock.begunCopies()) }()
 	records, err := LoadRecords(ctx, a.Repository)
 	if err != nil {
 		return err
@@ -182,6 +181,7 @@ func (a *Archive) run(ctx context.Context) error {
 	s.pace.bytesPerSecond = a.Options.BytesPerSecond
 	s.options = a.Options
 	s.isArchive = true
+	s.lock = lock
 	if len(s.resumeFrom) > 0 && s.resumeFrom[0].Archived {
 		a.keeper.setRecord(s.resumeFrom[0], s.m)
 	}
@@ -208,7 +208,7 @@ func (a *Archive) run(ctx context.Context) error {
 		a.hasSavedRecord = true
 		previous = r
 		a.shardMap.Store(s.m)
-		unlock()
+		lock.release(s.recordedCopies)
 		a.keeper.setRecord(r, s.m)
 		a.stalls.MarkResumed(a)
 		if err := a.AfterSave(ctx, r); err != nil {
@@ -222,6 +222,18 @@ func (a *Archive) run(ctx context.Context) error {
 			return s.cause(err)
 		}
 	}
+}
+
+// takeFirst acquires the backup lock at the beginning of an attempt. It waits for another process only if the last attempt
+// has failed without the lock.
+func (a *Archive) takeFirst(ctx context.Context, lock *stateLock) error {
+	isHeld, err := lock.try(ctx)
+	if isHeld || err != nil || !a.needsLock {
+		return err
+	}
+	defer a.stalls.MarkResumed(lock)
+	a.stalls.MarkStalled(lock, errors.New("a running backup has the lock that the archive needs for a long copy"))
+	return lock.await(ctx)
 }
 
 // checkOwner makes sure that the location belongs to the cluster. An archive never takes it back from another one.

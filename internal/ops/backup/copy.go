@@ -31,6 +31,7 @@ type copier struct {
 	replicas
 	clusterID string
 	repo      *repository.Repository
+	lock      *stateLock
 
 	// resumePoints lists log positions from which the copy can continue without a new state. They are tried in order.
 	resumePoints []logEnd
@@ -165,7 +166,9 @@ func (c *copier) copy(ctx context.Context) error {
 	tasks, ctx := errgroup.WithContext(ctx)
 	tasks.Go(func() error { return c.follow(ctx, startIndex, 0 /* term */) })
 	tasks.Go(func() error {
-		return c.tryEach(ctx, func(replica flotillav1.BackupClient) error { return c.copyState(ctx, replica, startIndex) })
+		return c.lock.during(ctx, func() error {
+			return c.tryEach(ctx, func(replica flotillav1.BackupClient) error { return c.copyState(ctx, replica, startIndex) })
+		})
 	})
 	return tasks.Wait()
 }

@@ -20,8 +20,11 @@ import (
 )
 
 const (
-	// statusPollEvery is how often a series checks the progress of its copiers.
-	statusPollEvery = 20 * time.Millisecond
+	// statusPollEvery is how often a series checks the progress of its copiers. In a long wait, the interval grows to
+	// the time so far divided by statusPollDivisor, up to statusPollMax.
+	statusPollEvery   = 20 * time.Millisecond
+	statusPollDivisor = 100
+	statusPollMax     = time.Second
 	// groupCallsAtOnce limits how many groups are called or processed concurrently.
 	groupCallsAtOnce = 64
 )
@@ -88,6 +91,10 @@ type series struct {
 	// resumeFrom lists the records that the series may continue from, in order of preference.
 	resumeFrom []*Record
 	isArchive  bool
+	// lock is nil unless the series is an archive. recordedCopies is how many of its copies had begun when the last record
+	// was complete.
+	lock           *stateLock
+	recordedCopies int64
 	// stalls reports stalls, and says whether the series retries forever.
 	stalls  *StallReporter
 	pace    rateLimiter
@@ -142,6 +149,8 @@ func (s *series) next() (*Record, error) {
 	if err != nil {
 		return nil, err
 	}
+	// If one of these copies has begun after the cut, takeSealed fails.
+	s.recordedCopies = s.lock.begunCopies()
 	r.Cut = cut
 	r.Ended = time.Now()
 	r.Frozen = s.frozen
@@ -252,6 +261,7 @@ func (s *series) startCopies() {
 			c := newCopier(s.cluster, s.clusterID, g.ID, s.repo)
 			c.pace = &s.pace
 			c.isArchive = s.isArchive
+			c.lock = s.lock
 			c.shardMap = s.m
 			c.markReplicas.shardMap = s.m
 			c.stalls = s.stalls
@@ -274,9 +284,11 @@ func (s *series) startCopies() {
 
 // await waits until the function ready has returned true for each copier.
 func (s *series) await(ready func(*copier) bool) error {
+	began := time.Now()
 	for _, c := range s.copiers {
 		for !ready(c) {
-			if err := tick.Sleep(s.ctx, statusPollEvery); err != nil {
+			interval := min(max(statusPollEvery, time.Since(began)/statusPollDivisor), statusPollMax)
+			if err := tick.Sleep(s.ctx, interval); err != nil {
 				return context.Cause(s.ctx)
 			}
 			s.report()

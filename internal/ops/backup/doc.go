@@ -42,6 +42,7 @@
 //   - The nodes retain a removed group until the archive has the end of its log. The log counts as complete only if
 //     the group has no shards at its end, because the replica that was read last may have been cut off.
 //   - If part of a log is lost anyway, Spans has a gap until the next record with a state of that group.
+//   - The archive holds the repository's backup lock only while it copies states; see stateLock.
 //
 // # Restore
 //

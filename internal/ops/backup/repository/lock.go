@@ -49,6 +49,8 @@ type lock struct {
 	path     string
 	data     []byte
 	lifetime time.Duration
+	// acquiredAt is when this process knew that no other one holds the lock.
+	acquiredAt time.Time
 	// refreshedAt is the Unix time at which the last successful refresh started. It uses the wall clock, because the
 	// monotonic clock stops while a machine is suspended.
 	refreshedAt atomic.Int64
@@ -178,6 +180,7 @@ func (r *Repository) tryLock(ctx context.Context, purpose string) (*lock, error)
 		r.removeLockFile(ctx, l)
 		return nil, err
 	}
+	l.acquiredAt = time.Now()
 	var refreshCtx context.Context
 	refreshCtx, l.stopRefreshing = context.WithCancel(context.WithoutCancel(ctx))
 	go r.refresh(refreshCtx, l)

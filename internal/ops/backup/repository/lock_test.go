@@ -262,3 +262,18 @@ func TestTheLockOfADeadProcess(t *testing.T) {
 		}
 	}
 }
+
+func TestALongStreamNeedsTheLockInTime(t *testing.T) {
+	for lockAfter, want := range map[time.Duration]error{unlockedStreamTimeMax - time.Minute: nil, unlockedStreamTimeMax + time.Minute: ErrNeedsLock} {
+		bubble.Test(t, func(t *testing.T) {
+			r := openMemory(t, newMemory(), nil)
+			w := r.NewStream(t.Context())
+			time.Sleep(lockAfter)
+			mustLock(t, r)
+			time.Sleep(2 * time.Minute)
+			if _, err := w.Close(); !errors.Is(err, want) {
+				t.Errorf("with the lock after %v, Close returned %v, want %v", lockAfter, err, want)
+			}
+		})
+	}
+}

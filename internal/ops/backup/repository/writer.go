@@ -3,6 +3,7 @@ package repository
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -28,6 +29,9 @@ const (
 // unlockedStreamTimeMax is how long a stream can take if the repository is not locked. Sweep spares its pieces
 // for sweepAfter.
 const unlockedStreamTimeMax = sweepAfter / 2
+
+// ErrNeedsLock means that a stream has taken too long without the backup lock, so that Sweep might remove its pieces.
+var ErrNeedsLock = errors.New("that is only possible with the lock")
 
 // StreamWriter stores a stream. It keeps up to 8 MiB in memory, besides the pieces that are being
 // stored. One goroutine at a time may use it.
@@ -86,6 +90,10 @@ func (w *StreamWriter) Write(p []byte) (written int, err error) {
 
 // endPiece starts storing the current piece in the background.
 func (w *StreamWriter) endPiece() error {
+	if err := w.checkUnlockedTime(); err != nil {
+		w.cancel(err)
+		return err
+	}
 	select {
 	case w.r.slots <- struct{}{}:
 	case <-w.ctx.Done():
@@ -124,10 +132,22 @@ func (w *StreamWriter) Close() (Stream, error) {
 	if err != nil {
 		return Stream{}, err
 	}
-	if took := time.Since(w.began); took > unlockedStreamTimeMax && w.r.heldLock(backupPurpose) == nil {
-		return Stream{}, errors.New("the stream took " + took.Round(time.Second).String() + ", which is only possible with the lock")
+	if err := w.checkUnlockedTime(); err != nil {
+		return Stream{}, err
 	}
 	return s, nil
+}
+
+// checkUnlockedTime returns ErrNeedsLock unless the stream is young, or the lock was acquired while it was.
+func (w *StreamWriter) checkUnlockedTime() error {
+	unlockedUntil := time.Now()
+	if l := w.r.heldLock(backupPurpose); l != nil {
+		unlockedUntil = l.acquiredAt
+	}
+	if took := unlockedUntil.Sub(w.began); took > unlockedStreamTimeMax {
+		return fmt.Errorf("the stream took %v: %w", took.Round(time.Second), ErrNeedsLock)
+	}
+	return nil
 }
 
 func (w *StreamWriter) stream() (Stream, error) {
