@@ -200,7 +200,7 @@ func (c *Copy) stage() int {
 	switch {
 	case c.Ending, c.CatchingUp:
 		return 4
-	case c.Started && !c.Held:
+	case c.isRunning():
 		return 3
 	case c.Started:
 		return 2

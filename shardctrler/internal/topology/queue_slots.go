@@ -26,9 +26,17 @@ type moveSlots struct {
 // nodeMoves describes the moves out of a node's groups, or those into them.
 type nodeMoves struct {
 	count int
-	// urgency is that of the most urgent move.
-	urgency Urgency
+	// isStarting is true if one of the moves begins or resumes with this plan. urgency is that of the most urgent one of
+	// those.
+	isStarting bool
+	urgency    Urgency
 }
+
+// startsBefore reports whether a move that is more urgent than c begins or resumes.
+func (m nodeMoves) startsBefore(c *Copy) bool { return m.isStarting && m.urgency < c.Urgency }
+
+// isRunning reports whether a copy runs already, before the plan takes effect.
+func (c *Copy) isRunning() bool { return c.Started && !c.Held }
 
 func newMoveSlots(view *clusterView) moveSlots {
 	return moveSlots{view: view, large: make(map[moveEnd]int), nodes: make(map[moveEnd]nodeMoves)}
@@ -64,8 +72,9 @@ func (s *moveSlots) take(c *Copy, isStalled bool) {
 		return
 	}
 	for _, end := range s.nodeEnds(c) {
-		moves, exists := s.nodes[end]
-		if !exists || c.Urgency < moves.urgency {
+		moves := s.nodes[end]
+		if !c.isRunning() && !moves.startsBefore(c) {
+			moves.isStarting = true
 			moves.urgency = c.Urgency
 		}
 		moves.count++
@@ -88,14 +97,15 @@ func (s *moveSlots) limitFor(c *Copy) blocker {
 	return blocker{}
 }
 
-// nodeLimit returns the number of moves at a node from which a move has to wait. A pace that falls holds no running move,
-// except to make way for a more urgent one. Holding it would save no work, and each hold is a decision and a new map.
+// nodeLimit returns the number of moves at a node from which a move has to wait. A pace that falls holds no running move.
+// That would save no work, and each hold is a decision and a new map. A move makes way only at the moment when a more
+// urgent one starts. Otherwise a pace that rises and falls would release and hold it again and again.
 func (s *moveSlots) nodeLimit(c *Copy, end moveEnd) int {
 	paced := s.view.observedNode(raft.NodeID(end.id)).MovesMax
-	switch isRunning := c.Started && !c.Held; {
+	switch {
 	case paced == 0:
 		return MovesPerNode
-	case isRunning && c.Urgency <= s.nodes[end].urgency:
+	case c.isRunning() && !s.nodes[end].startsBefore(c):
 		return MovesPerNodeMax
 	}
 	return int(min(paced, MovesPerNodeMax))

@@ -52,6 +52,20 @@ func TestAFallingPaceHoldsMovesOnlyForMoreUrgentOnes(t *testing.T) {
 	}
 }
 
+func TestAPaceThatRisesAndFallsHoldsNoMoveAgain(t *testing.T) {
+	f := newSplittingFleet(t, smallShardBytes/2, 6)
+	f.orderBeside(copiesWhere(f.rest(), runs)[0])
+	for _, step := range []struct {
+		movesMax uint64
+		want     int
+	}{{3, 3}, {6, 6}, {2, 6}, {8, 8}, {3, 8}} {
+		f.movesMax = step.movesMax
+		if got := copiesWhere(f.rest(), runs); len(got) != step.want || got[0].Urgency != UrgencyOrder {
+			t.Fatalf("%+v: these %d moves run: %+v", step, len(got), got)
+		}
+	}
+}
+
 // newYieldingFleet returns a fleet in which a repair needs the room of one of two moves, and the move that has yielded.
 func newYieldingFleet(t *testing.T) (*slowFleet, Copy) {
 	f := newSlowFleet(t, 6 /* nodes */, 3 /* replicas */, 2 /* groups */)
