@@ -63,6 +63,7 @@ func (n *Node) kvOptions() shardkv.Options {
 			return 0
 		},
 		Pacer:      n.pacer,
+		LacksRoom:  func() bool { return n.stores.diskSpace.LacksRoom(n.stores.states) },
 		OtherNodes: n.view.OtherNodes,
 		IsMoveHeld: n.view.IsMoveHeld,
 		MovePaused: n.metrics.MovePaused,

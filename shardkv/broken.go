@@ -90,7 +90,7 @@ type trailingCheck struct {
 
 // newTrailingCheck begins a check. The caller must close its view.
 func newTrailingCheck(g *group) (*trailingCheck, error) {
-	view, err := g.view()
+	view, err := g.scanView()
 	if err != nil {
 		return nil, err
 	}

@@ -71,6 +71,14 @@ func (g *group) view() (*statestore.View, error) {
 	return g.replica.View()
 }
 
+// scanView is like view, for work that reads much data once.
+func (g *group) scanView() (*statestore.View, error) {
+	if g.machine.halted() {
+		return nil, multiraft.ErrDamaged
+	}
+	return g.replica.ScanView()
+}
+
 // noReplica returns the response to a request for which Server.group has returned nil.
 func (s *Server) noReplica(id uint64) *flotillav1.Response {
 	if s.Halted(raft.GroupID(id)) {

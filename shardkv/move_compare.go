@@ -114,6 +114,8 @@ func (p *pullRequest) whenConfirmed(proceed func()) {
 	}
 	mayVote := export.Record.Verification == machine.ByDigests && p.server.options.AskVoters != nil
 	switch {
+	case p.isScanStalled(&export):
+		p.done(notConfirmed(fmt.Sprintf("node %d to read the shard (its scan makes no progress)", p.server.options.Self()), handedOff))
 	case !mayVote || progress.NeedsComparison():
 		p.compare(progress, handedOff, proceed)
 	case progress.IsConfirmedByVote(&export.Export):

@@ -290,7 +290,11 @@ func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 	shard := shardmap.ShardID(p.GetShard())
 	// Read the moves before taking the view, so that the view is at least as new.
 	groupMoves := p.group.machine.currentMoves()
-	view, err := p.group.view()
+	openView := p.group.scanView
+	if p.wantsChanges() {
+		openView = p.group.view
+	}
+	view, err := openView()
 	if err != nil {
 		return nil, err
 	}
@@ -341,7 +345,7 @@ func (s *Server) runDigestScan(g *group, scan *machine.DigestScan) {
 		pace.IsUrgent = func() bool {
 			// After the hand-off, no group may be serving the shard until the digest is known.
 			export, _ := g.machine.currentMoves().FindExport(scan.Shard)
-			return export.Record.State == machine.ShardHandedOff || scan.IsAwaited.Load()
+			return export.Record.State == machine.ShardHandedOff || scan.IsAwaited.Load() || s.options.lacksRoom()
 		}
 		if err := scan.Run(pace.Read); err != nil {
 			s.logger.Error("cannot compute the digest of a moving shard; the move will try again", "shard", scan.Shard, "error", err)

@@ -195,6 +195,14 @@ func (s *Server) SetCopyRate(bytesPerSecond int64) {
 	s.updateImporter(func(time.Time) { s.drivers.importers.SetRate(bytesPerSecond) })
 }
 
+// IsCopyRateLimiting reports whether moves have waited for the rate of SetCopyRate for a noticeable part of the last
+// seconds.
+func (s *Server) IsCopyRateLimiting() bool {
+	s.drivers.mu.Lock()
+	defer s.drivers.mu.Unlock()
+	return s.drivers.importers.IsRateLimiting(s.now())
+}
+
 // proposeImport proposes entries of an import in order. If the last one is Activate, the writes that wait for the shard
 // are proposed right after it.
 func (s *Server) proposeImport(host Host, g *group, importer *moves.Importer, entries []*machine.MoveEntry) {

@@ -27,6 +27,7 @@ func (v verifier) comparePage(page *moves.Page) {
 func (v verifier) checkDigest() {
 	s := v.group.server
 	pace := s.options.Pacer.NewScan(s.ctx)
+	pace.IsUrgent = s.options.lacksRoom
 	unreportedBytes := 0
 	onRead := func(bytes int) (err error) {
 		pace.Read(bytes)
@@ -45,7 +46,7 @@ var errScanNotNeeded = errors.New("the end of a scan that is no longer needed")
 func (v verifier) reportProgress(bytes int) error {
 	s := v.group.server
 	s.drivers.mu.Lock()
-	isNeeded := v.importer.OnDigestRead(bytes)
+	isNeeded := v.importer.OnDigestRead(s.now(), bytes)
 	s.drivers.mu.Unlock()
 	if !isNeeded || !v.group.leads() {
 		return errScanNotNeeded
@@ -57,7 +58,7 @@ func (v verifier) reportProgress(bytes int) error {
 func (v verifier) run(page *moves.Page, compare func(*statestore.View) (machine.Difference, error)) {
 	s := v.group.server
 	var difference machine.Difference
-	view, err := v.group.replica.View()
+	view, err := v.group.replica.ScanView()
 	if err == nil {
 		difference, err = compare(view)
 		view.Close()

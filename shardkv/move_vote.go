@@ -60,7 +60,7 @@ func (v *vote) collect(export *machine.ExportStatus, index raft.Index) {
 	}
 	q := &flotillav1.PullRequest{
 		ClusterId: p.GetClusterId(), Group: p.GetGroup(), Shard: p.GetShard(), Migration: p.GetMigration(),
-		Want: flotillav1.PullRequest_WANT_BALLOT, Index: uint64(index),
+		Want: flotillav1.PullRequest_WANT_BALLOT, Index: uint64(index), Urgent: p.wantsChanges(),
 	}
 	p.server.options.AskVoters(q, func(responses []*flotillav1.PullResponse) {
 		ballots := make([]*flotillav1.Ballot, len(responses))
@@ -91,7 +91,11 @@ func (p *pullRequest) afterDigest(proceed func()) {
 	s := p.server
 	export, _ := p.export()
 	_, hasDigest := export.Export.Digest()
-	switch scan := export.Export.Scan(); {
+	scan := export.Export.Scan()
+	if scan != nil && p.GetUrgent() {
+		scan.IsAwaited.Store(true)
+	}
+	switch {
 	case hasDigest || scan == nil:
 		p.runSlow(proceed)
 	case s.options.Manual:
@@ -108,6 +112,20 @@ func (p *pullRequest) afterDigest(proceed func()) {
 	}
 }
 
+// isScanStalled reports whether this replica's scan for the digest has read nothing for moves.ScanIdleMax. A follower then
+// abstains, so that a majority goes on without it. A leader says why the move waits.
+func (p *pullRequest) isScanStalled(export *machine.ExportStatus) bool {
+	scan := export.Export.Scan()
+	if scan == nil || export.Record.Verification != machine.ByDigests || scan.IdleTime(p.server.now()) < moves.ScanIdleMax {
+		return false
+	}
+	if !scan.IsReportedStalled.Swap(true) {
+		p.server.logger.Warn("the scan for the digest of a moving shard makes no progress; check the disk",
+			"group", p.group.id, "shard", export.Shard, "idle", moves.ScanIdleMax)
+	}
+	return true
+}
+
 // castBallot answers the leader of this replica's group. It first waits until the replica has applied the entry of the
 // vote, because a follower learns later than its leader that an entry is committed.
 func (p *pullRequest) castBallot() {
@@ -115,7 +133,7 @@ func (p *pullRequest) castBallot() {
 	abstain := func() { p.done(new(flotillav1.PullResponse)) }
 	cast := func() {
 		export, known := p.export()
-		if !known || p.group.machine.halted() {
+		if !known || p.group.machine.halted() || p.isScanStalled(&export) {
 			abstain()
 			return
 		}

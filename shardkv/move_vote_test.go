@@ -24,8 +24,8 @@ type votedMove struct {
 	// followers, if set, is the ballot of both followers.
 	followers atomic.Pointer[flotillav1.Ballot]
 	// isLastPending is true while the last voter computes its digest.
-	isLastPending atomic.Bool
-	votes         atomic.Int32
+	isLastPending      atomic.Bool
+	votes, urgentVotes atomic.Int32
 	// pages counts the pages of the copy that the source has sent.
 	pages atomic.Int32
 
@@ -33,16 +33,16 @@ type votedMove struct {
 	log   bytes.Buffer
 }
 
-func serveVotedMove(t *testing.T, level uint32, test func(m *votedMove)) {
+func serveVotedMove(t *testing.T, level uint32, test func(m *votedMove), optionChanges ...func(*Options)) {
 	m := new(votedMove)
 	serveComparedMove(t, level, func(c *comparedMove) {
 		m.comparedMove = c
 		test(m)
-	}, func(o *Options) {
+	}, append(optionChanges, func(o *Options) {
 		o.AskVoters = m.askVoters
 		o.Logger = slog.New(slog.NewTextHandler(m, nil))
 		o.Limits.PageBytes = 1
-	})
+	})...)
 }
 
 func (m *votedMove) Write(line []byte) (int, error) {
@@ -54,6 +54,9 @@ func (m *votedMove) Write(line []byte) (int, error) {
 func (m *votedMove) askVoters(q *flotillav1.PullRequest, done func([]*flotillav1.PullResponse)) {
 	m.pulls.Go(func() {
 		m.votes.Add(1)
+		if q.Urgent {
+			m.urgentVotes.Add(1)
+		}
 		own := m.ballotOf(1, q)
 		other := own
 		if b := m.followers.Load(); b != nil {
@@ -242,8 +245,7 @@ func TestAnOutvotedDigestIsComputedAgain(t *testing.T) {
 
 func TestABallotDescribesItsReplica(t *testing.T) {
 	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
-		res, _ := m.source.host.commit(machine.EncodeCommand(&machine.MoveEntry{Kind: machine.MoveBeginExport, ID: 1, Generation: 1}))
-		q := &flotillav1.PullRequest{ClusterId: "cluster", Group: uint64(m.source.id), Migration: 1, Want: flotillav1.PullRequest_WANT_BALLOT, Index: uint64(res.Index)}
+		q := m.beginExport()
 		m.source.host.withLock(func() { m.source.host.leader = selfNode + 1 })
 		for _, isMarked := range []bool{false, true} {
 			if err := m.source.host.replica.replica.SetUnconfirmed(isMarked); err != nil {

@@ -85,7 +85,7 @@ func (r *replica) keepViewIfCheckpoint(e *raft.Entry) {
 func (r *replica) keepView(index raft.Index) {
 	h := r.worker.h
 	h.views.add(transport.Checkpoint{Replica: r.key, Index: index}, h.now(), func() *statestore.View {
-		view, err := r.state.View()
+		view, err := r.state.ScanView()
 		if err != nil {
 			return nil
 		}

@@ -37,8 +37,32 @@ func paceMutants() []*mutant {
 		{
 			name:    "falling-pace-holds-moves",
 			breaks:  "a running move is held only for a more urgent one",
-			changes: in("shardctrler/internal/topology/queue_slots.go", "isRunning && c.Urgency <=", "isRunning && c.Urgency <"),
+			changes: in("shardctrler/internal/topology/queue_slots.go", "c.isRunning() && !s.nodes[end].startsBefore(c)", "false"),
 			killers: by(topology, "TestAFallingPaceHoldsMovesOnlyForMoreUrgentOnes"),
+		},
+		{
+			name:    "changing-pace-holds-moves-again",
+			breaks:  "a running move makes way only when a more urgent one starts",
+			changes: in("shardctrler/internal/topology/queue_slots.go", "!c.isRunning() && !moves.startsBefore(c)", "!moves.startsBefore(c)"),
+			killers: by(topology, "TestAPaceThatRisesAndFallsHoldsNoMoveAgain"),
+		},
+		{
+			name:    "catch-up-waits-for-a-paced-voter",
+			breaks:  "a voter computes its digest without pauses if the catch-up needs it",
+			changes: in("shardkv/move_vote.go", "scan != nil && p.GetUrgent()", "false"),
+			killers: by("./shardkv", "TestAVoterHurriesForTheCatchUpAndForRoom"),
+		},
+		{
+			name:    "paced-backup-fills-the-disk",
+			breaks:  "a backup does not pause while the files that it keeps take too much room",
+			changes: in("shardkv/backup.go", " && !b.server.options.lacksRoom()", ""),
+			killers: by("./shardkv", "TestABackupHurriesIfTheDiskLacksRoom"),
+		},
+		{
+			name:    "stalled-voter-holds-up-a-move",
+			breaks:  "a voter whose scan hangs abstains",
+			changes: in("shardkv/move_vote.go", " || p.isScanStalled(&export)", ""),
+			killers: by("./shardkv", "TestAVoterWhoseScanHangsAbstains"),
 		},
 	}
 }

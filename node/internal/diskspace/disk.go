@@ -62,6 +62,11 @@ func (d *Disk) PinsTooMuch(states *statestore.Store) bool {
 	return total > 0 && states.Stats().PinnedBytes > free/pinnedDivisor
 }
 
+// LacksRoom reports whether work that keeps old files of the state store should end as soon as it can.
+func (d *Disk) LacksRoom(states *statestore.Store) bool {
+	return d.Level() != disk.SpaceAmple || d.PinsTooMuch(states)
+}
+
 // StoresOpened is called when the stores are open. It refills the ballast for the next start, as
 // far as there is space.
 func (d *Disk) StoresOpened() {

@@ -3,7 +3,9 @@ package machine
 import (
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -97,12 +99,21 @@ type DigestScan struct {
 	result atomic.Pointer[CopyDigest]
 	// IsAwaited tells the goroutine that runs the scan that the catch-up of the move needs the result.
 	IsAwaited atomic.Bool
+	// IsReportedStalled is set by whoever has logged that the scan makes no progress.
+	IsReportedStalled atomic.Bool
+	// records counts the records that Run has read.
+	records atomic.Int64
 	// ended is closed when Run returns.
 	ended chan struct{}
 	// stopped asks Run to stop early.
 	stopped atomic.Bool
 	// failed is true if the view could not be read, or if the result was discarded.
 	failed atomic.Bool
+
+	mu sync.Mutex // mu guards the fields below.
+	// seenRecords is the value of records at the last call of IdleTime, and seenAt is when a call first saw that value.
+	seenRecords int64
+	seenAt      time.Time
 }
 
 // newScans creates a DigestScan for each export that has none.
@@ -111,7 +122,7 @@ func (m *Machine) newScans() (scans []*DigestScan, err error) {
 		if sh.export == nil || sh.export.scan != nil {
 			continue
 		}
-		view, err := m.replica.View()
+		view, err := m.replica.ScanView()
 		if err != nil {
 			return scans, err
 		}
@@ -147,6 +158,23 @@ func (s *DigestScan) Stop() { s.stopped.Store(true) }
 // Ended returns a channel that is closed when Run has returned.
 func (s *DigestScan) Ended() <-chan struct{} { return s.ended }
 
+// IdleTime returns for how long the scan has read nothing, as far as the calls of this method have shown. It returns 0
+// once Run has returned.
+func (s *DigestScan) IdleTime(now time.Time) time.Duration {
+	select {
+	case <-s.ended:
+		return 0
+	default:
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if records := s.records.Load(); records != s.seenRecords || s.seenAt.IsZero() {
+		s.seenRecords = records
+		s.seenAt = now
+	}
+	return now.Sub(s.seenAt)
+}
+
 var errScanStopped = errors.New("the scan was stopped")
 
 // Run computes the digest and closes the view. It must be called once. It passes the size of each record to the function
@@ -158,6 +186,7 @@ func (s *DigestScan) Run(onRead func(bytes int)) error {
 		if s.stopped.Load() {
 			return errScanStopped
 		}
+		s.records.Add(1)
 		if onRead != nil {
 			onRead(bytes)
 		}

@@ -68,6 +68,7 @@
 //	the digests differ at Activate              the copy is made again; after the third time the source takes the shard back
 //	the stored copy differs later               both groups compare their replicas; if that does not help, the move waits for an operator
 //	no majority confirms the source's leader    the move waits; if nobody serves the shard, the source takes it back
+//	a scan reads nothing for ScanIdleMax        a follower abstains from votes; at a leader, the move reports that it waits
 //	an operator cancels the move                the source's log decides; after HandOff it is too late
 //	the source has lost its copy in a recovery  the target finishes without comparing the rest
 //
@@ -79,6 +80,7 @@
 //     becomes the leader just after HandOff and has not finished its digest, no group serves the shard until it has.
 //   - Changes are copied only after the whole shard. Clients that write faster than half the target's rate are slowed
 //     down for a time that grows with that backlog.
-//   - A replica of the source that restarts computes its digest again, and a vote waits for it, except during the catch-up.
+//   - A replica of the source that restarts computes its digest again, and a vote waits for it. The catch-up waits only
+//     if it lacks a majority without that replica, whose scan is then no longer paced.
 //   - A new leader of the target reads its copy back from the beginning.
 package moves

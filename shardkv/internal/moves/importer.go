@@ -112,6 +112,8 @@ type Importer struct {
 		// pagesMax.
 		pages    int
 		pagesMax int
+		// readAt is when Action.CheckDigest began or last made progress. It is zero while no such check runs.
+		readAt time.Time
 	}
 	// report is used only for status reports.
 	report struct {
@@ -272,6 +274,7 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 		return v.waitWhileHeld(now, target)
 	case v.phase == comparingDigest:
 		v.inFlight = 1
+		v.comparison.readAt = now
 		return Action{CheckDigest: true}
 	}
 	c := target.NewEntry(machine.MoveVerified)
@@ -303,8 +306,8 @@ func (v *Importer) ask(target Target, want flotillav1.PullRequest_Want, position
 
 // askForCopy asks for the next page of the source's copy, unless that would exceed the rate.
 func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Action {
-	if next := v.pace().NextAt(); now.Before(next) {
-		return Action{Delay: next.Sub(now)}
+	if delay := v.pace().Delay(now); delay > 0 {
+		return Action{Delay: delay}
 	}
 	v.askedAt = now
 	return v.ask(target, flotillav1.PullRequest_WANT_SCAN, position)
@@ -404,6 +407,7 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 // comparison is retried. It returns what the log should name as different, or "".
 func (v *Importer) OnCompared(now time.Time, page *Page, difference machine.Difference, err error) (differs string) {
 	v.inFlight = 0
+	v.comparison.readAt = time.Time{}
 	if err != nil {
 		if page == nil && v.isByDigests {
 			v.comparison.bytes = 0
@@ -436,7 +440,8 @@ func (v *Importer) OnCompared(now time.Time, page *Page, difference machine.Diff
 
 // OnDigestRead notes the progress of Action.CheckDigest. It returns false if the result is no longer needed. A hold does
 // not end the scan, which would have to begin anew.
-func (v *Importer) OnDigestRead(bytes int) (isNeeded bool) {
+func (v *Importer) OnDigestRead(now time.Time, bytes int) (isNeeded bool) {
+	v.comparison.readAt = now
 	if v.isByDigests {
 		v.comparison.bytes += uint64(bytes)
 	}

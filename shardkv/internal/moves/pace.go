@@ -23,3 +23,6 @@ func (m *Importers) SetRate(bytesPerSecond int64) {
 		m.pace = copyrate.Limiter{BytesPerSecond: bytesPerSecond, Burst: rateBurst}
 	}
 }
+
+// IsRateLimiting reports whether imports have waited for the rate for a noticeable part of the last seconds.
+func (m *Importers) IsRateLimiting(now time.Time) bool { return m.pace.IsLimiting(now) }

@@ -65,8 +65,14 @@ func (m *Importers) Report(group raft.GroupID, status *machine.ImportStatus, now
 	r.CancelRefused = v.cancelRefused
 	r.Held = v.hold.wait.isOn()
 	r.Comparing = v.report.isSourceComparing
-	if waitingFor := v.report.waitingFor; waitingFor != "" {
-		r.WaitingFor = fmt.Sprintf("%s, for %v", waitingFor, now.Sub(v.report.waitingSince).Round(100*time.Millisecond))
+	waitingFor, since := v.report.waitingFor, v.report.waitingSince
+	if readAt := v.comparison.readAt; v.isByDigests && !readAt.IsZero() && now.Sub(readAt) >= ScanIdleMax {
+		waitingFor = fmt.Sprintf("the leader of group %d to read the shard (its scan makes no progress)", group)
+		since = readAt
+		r.Comparing = false
+	}
+	if waitingFor != "" {
+		r.WaitingFor = fmt.Sprintf("%s, for %v", waitingFor, now.Sub(since).Round(100*time.Millisecond))
 	}
 	return r
 }

@@ -1,11 +1,17 @@
 package moves
 
 import (
+	"time"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
+
+// ScanIdleMax is how long the scan of a copy may read nothing before it counts as stalled. The pace pauses a scan for
+// two seconds at most.
+const ScanIdleMax = 20 * time.Second
 
 // VoteResult says what follows from the ballots of the source's voters.
 type VoteResult int
