@@ -82,6 +82,8 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 			}
 			return true, n.readiness.NewReplicasWaitFor()
 		},
+		IsRateLimited: func() bool { return n.transport.IsSnapshotRateLimiting() || n.kv.IsCopyRateLimiting() },
+
 		Concerns: n.concerns,
 		Vitals:   recorder.Measure,
 		Checker: &damagecheck.Checker{

@@ -3,10 +3,13 @@ package node
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -35,6 +38,20 @@ func (cl *world) drain(i int) {
 	succeed(cl.ClusterClient(i).ChangeCluster(cl.t.Context(), &flotillav1.ChangeClusterRequest{Change: change}))(cl.t)
 }
 
+// awaitLimitedByRate waits until the status and the queue say that the rate limits the copies of the first node.
+func (cl *world) awaitLimitedByRate() {
+	wait.For(cl.t, "the status names the rate", func() bool {
+		p := report.ProgressOf(cl.Status())
+		return p != nil && slices.Equal(p.RateLimitedNodes, []uint64{cl.ID(0)}) && strings.HasSuffix(p.Text, "limited by copy-rate on 1 node")
+	})
+	wait.For(cl.t, "the queue names the rate", func() bool {
+		queue, _ := flotillav1.NewCopiesClient(cl.Conn(0)).ListCopies(cl.t.Context(), new(flotillav1.ListCopiesRequest))
+		return slices.ContainsFunc(queue.GetObstacles(), func(o *flotillav1.BalanceObstacle) bool {
+			return strings.HasPrefix(o.Text, "copies are limited by copy-rate on node 1")
+		})
+	})
+}
+
 func TestTheCopyRateChangesForAMoveUnderWay(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.createClusterAs(1, cluster.Shape{Groups: 2})[0]
@@ -47,6 +64,7 @@ func TestTheCopyRateChangesForAMoveUnderWay(t *testing.T) {
 		if cl.Map().Shards[shard].Group != sourceGroup {
 			t.Fatal("the shard has moved faster than the rate allows")
 		}
+		cl.awaitLimitedByRate()
 		n.setCopyRate(0) // Restore the default rate.
 		began := time.Now()
 		if m := cl.WaitMove(response.MoveId); m.Phase != "done" || time.Since(began) > 2*time.Second {
@@ -69,10 +87,34 @@ func TestTheCopyRateChangesForASnapshotUnderWay(t *testing.T) {
 		if hasArrived() {
 			t.Fatal("the snapshot has arrived faster than the rate allows")
 		}
+		cl.awaitLimitedByRate()
 		first.setCopyRate(0) // Restore the default rate.
 		time.Sleep(time.Second)
 		if !hasArrived() {
 			t.Error("the snapshot has not arrived a second after the rate was lifted")
+		}
+	})
+}
+
+func TestASnapshotReportsItsSizeOnTheDisk(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		first := cl.createClusterAs(1, cluster.Shape{Groups: 1})[0]
+		kv := cl.Client()
+		for i := range 30 {
+			succeed(kv.Put(t.Context(), fmt.Sprint("key", i), make([]byte, 100_000)))(t)
+		}
+		first.cutLogs()
+		cl.add()
+		cl.Settle()
+		first.setCopyRate(100_000)
+		cl.drain(0)
+		var snapshots []*flotillav1.SnapshotProgress
+		wait.For(t, "a part of the snapshot has arrived", func() bool {
+			snapshots = succeed(cl.ClusterClient(1).GetNodeReport(t.Context(), new(flotillav1.GetNodeReportRequest)))(t).Snapshots
+			return len(snapshots) == 1 && snapshots[0].ReceivedBytes > 1_000_000
+		})
+		if s := snapshots[0]; s.WrittenBytes == 0 || s.WrittenBytes > s.ReceivedBytes/4 {
+			t.Errorf("%d bytes of zeros take %d bytes on the disk", s.ReceivedBytes, s.WrittenBytes)
 		}
 	})
 }

@@ -63,6 +63,8 @@ type Options struct {
 	Vitals func() *flotillav1.Vitals
 	// Pacer holds the node's budget for background work. It may be nil.
 	Pacer *pace.Pacer
+	// IsRateLimited, if set, reports whether the node's copies have waited for the setting copy-rate in the last seconds.
+	IsRateLimited func() bool
 	// Failures lists the latest failures of this node, the oldest first. A node that keeps failing is put
 	// on probation. It is called for each node report, and may be nil.
 	Failures func() []*flotillav1.NodeFailure

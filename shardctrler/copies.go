@@ -79,7 +79,8 @@ func (server *CopiesServer) list(ctx context.Context, r *flotillav1.ListCopiesRe
 	}
 	list := newCopyList(s, int(r.Limit))
 	list.addOutlook(outlook, reportedCopies(turn.reports))
-	list.addSlowed(slowedNodes(turn.reports))
+	list.addSlowed("slowed for clients", nodesWhere(turn.reports, (*flotillav1.NodeReport).GetBackgroundSlowed))
+	list.addSlowed("limited by copy-rate", nodesWhere(turn.reports, (*flotillav1.NodeReport).GetRateLimited))
 	if r.Forecast && !outlook.IsBalanced() && len(s.Doubts) == 0 {
 		ctx, cancel := forecastContext(ctx)
 		defer cancel()
@@ -155,8 +156,8 @@ func (l *copyList) addOutlook(outlook topology.Outlook, snapshots map[raft.Repli
 	}
 }
 
-// addSlowed adds an obstacle if copies run, and some nodes slow them for clients.
-func (l *copyList) addSlowed(nodes []uint64) {
+// addSlowed adds an obstacle if copies run, and some nodes slow them down. The argument how follows "copies are".
+func (l *copyList) addSlowed(how string, nodes []uint64) {
 	const namedMax = 8
 	if len(nodes) == 0 || l.response.Shards.Running+l.response.Replicas.Running == 0 {
 		return
@@ -165,7 +166,7 @@ func (l *copyList) addSlowed(nodes []uint64) {
 	for _, id := range nodes[:min(len(nodes), namedMax)] {
 		names = append(names, fmt.Sprintf("node %d", id))
 	}
-	text := "copies are slowed for clients on " + strings.Join(names, ", ")
+	text := fmt.Sprintf("copies are %s on %s", how, strings.Join(names, ", "))
 	if len(nodes) > namedMax {
 		text += fmt.Sprintf(" and %d more", len(nodes)-namedMax)
 	}

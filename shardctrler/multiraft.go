@@ -188,7 +188,8 @@ func statusFromMultiraft(s multiraft.GroupStatus) GroupStatus {
 func (m multiraftHost) snapshots() (all []*flotillav1.SnapshotProgress) {
 	for _, s := range m.host.Snapshots() {
 		all = append(all, &flotillav1.SnapshotProgress{
-			Group: uint64(s.For.Group), ReplicaId: uint64(s.For.Replica), ReceivedBytes: s.Received, Queued: s.Queued,
+			Group: uint64(s.For.Group), ReplicaId: uint64(s.For.Replica), ReceivedBytes: s.Received, WrittenBytes: s.Written,
+			Queued: s.Queued,
 		})
 	}
 	return all

@@ -26,6 +26,8 @@ type learnerProgress struct {
 	lag int64
 	// received is the most bytes that the current attempt of the snapshot has delivered.
 	received int64
+	// written is the disk space that the snapshot took when it was last reported.
+	written int64
 	// restarts counts how many times the snapshot has started over.
 	restarts int
 	// began is when the learner was first seen.
@@ -36,8 +38,8 @@ type learnerProgress struct {
 
 // snapshotReport is what the nodes report about the snapshot for a learner.
 type snapshotReport struct {
-	received int64
-	queued   bool
+	received, written int64
+	queued            bool
 }
 
 // withReport returns the progress after a report. A snapshot that is queued behind other copies counts as making
@@ -46,6 +48,9 @@ func (l learnerProgress) withReport(now time.Time, lag int64, c snapshotReport) 
 	if c.received > 0 && c.received < l.received && l.restarts < restartsMax {
 		l.received = 0
 		l.restarts++
+	}
+	if c.received > 0 {
+		l.written = c.written
 	}
 	lagHasImproved := lag >= 0 && (lag < l.lag || l.lag < 0 || lag <= topology.LearnerLagMax)
 	if lagHasImproved || c.queued || c.received > l.received {
@@ -58,7 +63,7 @@ func (l learnerProgress) isStalled(now time.Time) bool {
 	return now.Sub(l.progressAt) >= min(max(learnerTimeout, l.progressAt.Sub(l.began)/10), learnerTimeoutMax)
 }
 
-// markStalled notes how much each learner has received, and marks those that have made no progress for a long time. The
+// markStalled notes how much each learner has written, and marks those that have made no progress for a long time. The
 // record of a held learner begins anew, because its snapshot may have to start over.
 func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup, reports []*flotillav1.NodeReport, holds *topology.Holds) {
 	copies := reportedCopies(reports)
@@ -78,7 +83,10 @@ func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup,
 			}
 			current[key] = l.withReport(now, m.Lag, copies[key])
 			g.Members[i].Stalled = current[key].isStalled(now)
-			g.Members[i].ReceivedBytes = max(0, current[key].received)
+			// A snapshot that is no longer reported was either installed or deleted.
+			if copies[key].received > 0 || m.CatchingUp {
+				g.Members[i].WrittenBytes = current[key].written
+			}
 		}
 	}
 	r.learners = current
@@ -92,7 +100,11 @@ func reportedCopies(reports []*flotillav1.NodeReport) map[raft.ReplicaKey]snapsh
 		for _, s := range report.GetSnapshots() {
 			key := raft.ReplicaKey{Group: raft.GroupID(s.GetGroup()), Replica: raft.ReplicaID(s.GetReplicaId())}
 			c := copies[key]
-			copies[key] = snapshotReport{received: max(c.received, s.GetReceivedBytes()), queued: c.queued || s.GetQueued()}
+			copies[key] = snapshotReport{
+				received: max(c.received, s.GetReceivedBytes()),
+				written:  max(c.written, s.GetWrittenBytes()),
+				queued:   c.queued || s.GetQueued(),
+			}
 		}
 	}
 	return copies

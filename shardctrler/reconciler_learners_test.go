@@ -82,8 +82,28 @@ func TestAHeldLearnerDoesNotStall(t *testing.T) {
 		if groups[0].Members[0].Stalled {
 			t.Fatalf("stalled after %d s", s)
 		}
-		if got := groups[0].Members[0].ReceivedBytes; got != received {
-			t.Fatalf("after %d s the planner sees %d received bytes, want %d", s, got, received)
+	}
+}
+
+func TestThePlannerSeesTheDiskSpaceOfALearner(t *testing.T) {
+	var r Reconciler
+	for _, step := range []struct {
+		name              string
+		received, written int64
+		isCatchingUp      bool
+		want              int64
+	}{
+		{name: "a compressed snapshot", received: 1000, written: 100, want: 100},
+		{name: "it has failed"},
+		{name: "the next attempt", received: 500, written: 50, want: 50},
+		{name: "it is installed", isCatchingUp: true, want: 50},
+	} {
+		snapshot := &flotillav1.SnapshotProgress{Group: 2, ReplicaId: 4, ReceivedBytes: step.received, WrittenBytes: step.written}
+		learner := topology.ObservedMember{Member: shardmap.Member{Replica: 4, Learner: true}, CatchingUp: step.isCatchingUp}
+		groups := []topology.ObservedGroup{{ID: 2, Members: []topology.ObservedMember{learner}}}
+		r.markStalled(time.Unix(0, 0), groups, []*flotillav1.NodeReport{{Snapshots: []*flotillav1.SnapshotProgress{snapshot}}}, new(topology.Holds))
+		if got := groups[0].Members[0].WrittenBytes; got != step.want {
+			t.Errorf("%s: the planner sees %d bytes, want %d", step.name, got, step.want)
 		}
 	}
 }

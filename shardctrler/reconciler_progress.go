@@ -79,15 +79,16 @@ func (l *reconcilerLoop) measureProgress(ctx context.Context, reports []*flotill
 	p := w.meter.update(now, copies.openCopies, copies.hasArrived, copies.work)
 	p.Paused = !isRunning || isHeld
 	if !p.Paused {
-		p.SlowedNodes = slowedNodes(reports)
+		p.SlowedNodes = nodesWhere(reports, (*flotillav1.NodeReport).GetBackgroundSlowed)
+		p.RateLimitedNodes = nodesWhere(reports, (*flotillav1.NodeReport).GetRateLimited)
 	}
 	l.c.setProgress(l.term, p)
 }
 
-// slowedNodes returns the sorted IDs of the nodes whose background work pauses for clients.
-func slowedNodes(reports []*flotillav1.NodeReport) (nodes []uint64) {
+// nodesWhere returns the sorted IDs of the nodes whose reports meet a condition.
+func nodesWhere(reports []*flotillav1.NodeReport, condition func(*flotillav1.NodeReport) bool) (nodes []uint64) {
 	for _, r := range reports {
-		if r.BackgroundSlowed {
+		if condition(r) {
 			nodes = append(nodes, r.NodeId)
 		}
 	}

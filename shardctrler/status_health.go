@@ -29,6 +29,7 @@ func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
 		stats := c.options.Pacer.Stats()
 		r.BackgroundLimit, r.BackgroundSlowed = int64(stats.Limit), stats.IsSlowed
 	}
+	r.RateLimited = c.options.IsRateLimited != nil && c.options.IsRateLimited()
 	if r.Vitals != nil {
 		r.Vitals.UptimeMs = r.UptimeMs
 	}

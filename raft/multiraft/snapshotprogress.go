@@ -1,10 +1,12 @@
 package multiraft
 
 import (
+	"maps"
 	"slices"
 	"sync"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // SnapshotProgress reports the progress of a snapshot for a replica. The replica's log lag does not show this progress,
@@ -14,6 +16,8 @@ type SnapshotProgress struct {
 	For raft.ReplicaKey
 	// Received is the number of bytes received so far, if the replica is on this node. Each attempt starts at 0.
 	Received int64
+	// Written estimates the disk space that these bytes take.
+	Written int64
 	// Queued is true if this node is waiting to send the snapshot to a learner, until other snapshots or a comparison
 	// of the replicas have finished.
 	Queued bool
@@ -27,22 +31,25 @@ func (h *Host) Snapshots() []SnapshotProgress {
 
 // arrivals counts the bytes of the snapshots that are being received.
 type arrivals struct {
-	// mu guards bytes.
-	mu    sync.Mutex
-	bytes map[raft.ReplicaKey]int64
+	// mu guards progress.
+	mu       sync.Mutex
+	progress map[raft.ReplicaKey]SnapshotProgress
 }
 
 // count wraps the function nextChunk so that it counts the bytes of each chunk. The count is kept until the method end
 // is called. A replica receives one snapshot at a time.
-func (a *arrivals) count(key raft.ReplicaKey, nextChunk func() ([]byte, error)) func() ([]byte, error) {
+func (a *arrivals) count(key raft.ReplicaKey, install *statestore.Install, nextChunk func() ([]byte, error)) func() ([]byte, error) {
+	progress := SnapshotProgress{For: key}
 	return func() ([]byte, error) {
 		chunk, err := nextChunk()
+		progress.Received += int64(len(chunk))
+		progress.Written = install.WrittenBytes()
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		if a.bytes == nil {
-			a.bytes = make(map[raft.ReplicaKey]int64)
+		if a.progress == nil {
+			a.progress = make(map[raft.ReplicaKey]SnapshotProgress)
 		}
-		a.bytes[key] += int64(len(chunk))
+		a.progress[key] = progress
 		return chunk, err
 	}
 }
@@ -50,16 +57,13 @@ func (a *arrivals) count(key raft.ReplicaKey, nextChunk func() ([]byte, error)) 
 func (a *arrivals) end(key raft.ReplicaKey) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	delete(a.bytes, key)
+	delete(a.progress, key)
 }
 
-func (a *arrivals) list() (result []SnapshotProgress) {
+func (a *arrivals) list() []SnapshotProgress {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for key, bytes := range a.bytes {
-		result = append(result, SnapshotProgress{For: key, Received: bytes})
-	}
-	return result
+	return slices.Collect(maps.Values(a.progress))
 }
 
 // queued lists the snapshots for learners that are waiting only because this node or the receiver is busy. It omits

@@ -388,7 +388,7 @@ func (r *replica) receiveSnapshot(ctx context.Context, header transport.Snapshot
 	// Abort does nothing after Finish.
 	defer install.Abort()
 	arrivals := &r.worker.h.arrivals
-	err := addAll(ctx, install, arrivals.count(r.key, nextChunk))
+	err := addAll(ctx, install, arrivals.count(r.key, install, nextChunk))
 	if err == nil {
 		err = r.whilePaused(func() error { return r.replaceState(header, install) })
 	}

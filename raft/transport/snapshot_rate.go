@@ -45,11 +45,17 @@ func (r *snapshotRate) charge(now time.Time, bytes int) {
 	r.limiter.CountChanges(now, bytes)
 }
 
+func (r *snapshotRate) isLimiting(now time.Time) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.limiter.IsLimiting(now)
+}
+
 // wait counts bytes, and returns when the rate has covered them, or with the error of ctx.
 func (r *snapshotRate) wait(ctx context.Context, now time.Time, bytes int) error {
 	r.mu.Lock()
 	r.limiter.CountData(now, bytes)
-	delay, changed := r.limiter.NextAt().Sub(now), r.changed
+	delay, changed := r.limiter.Delay(now), r.changed
 	r.mu.Unlock()
 	if delay > 0 {
 		timer := time.NewTimer(delay)

@@ -59,6 +59,11 @@ func (t *Transport) SetSnapshotRate(bytesPerSecond int) {
 	t.snapshotsOut.rate.set(cmp.Or(bytesPerSecond, t.opts.Limits.SnapshotBytesPerSecond))
 }
 
+// IsSnapshotRateLimiting reports whether snapshots have waited for their rate for a noticeable part of the last seconds.
+func (t *Transport) IsSnapshotRateLimiting() bool {
+	return t.snapshotsOut.rate.isLimiting(t.opts.Clock())
+}
+
 // CountAgainstSnapshots counts bytes that were sent without waiting, such as the entries that follow a snapshot.
 // Snapshots wait in their place, but keep at least a tenth of the rate.
 func (t *Transport) CountAgainstSnapshots(bytes int) {

@@ -30,6 +30,8 @@ type Progress struct {
 	RepairsLeft uint64 `json:"repairs_left"`
 	// SlowedNodes lists the nodes on which copies have paused for clients in the last seconds.
 	SlowedNodes []uint64 `json:"slowed_nodes,omitempty"`
+	// RateLimitedNodes lists the nodes on which copies have waited for the setting copy-rate in the last seconds.
+	RateLimitedNodes []uint64 `json:"rate_limited_nodes,omitempty"`
 	// Text describes the progress in one human-readable line.
 	Text string `json:"text"`
 }
@@ -95,6 +97,9 @@ func copyProgress(reported *flotillav1.CopyProgress, isPaused bool) *Progress {
 	}
 	if p.SlowedNodes = reported.SlowedNodes; len(p.SlowedNodes) > 0 {
 		p.Text += "; slowed for clients on " + CountWithNoun(len(p.SlowedNodes), "node")
+	}
+	if p.RateLimitedNodes = reported.RateLimitedNodes; len(p.RateLimitedNodes) > 0 {
+		p.Text += "; limited by copy-rate on " + CountWithNoun(len(p.RateLimitedNodes), "node")
 	}
 	return p
 }

@@ -122,8 +122,9 @@ type ObservedMember struct {
 	Lag int64
 	// Stalled is true for a learner that has made no progress for a long time.
 	Stalled bool
-	// ReceivedBytes is how much of its snapshot a learner has received. Only plans from feature level 6 on may use it.
-	ReceivedBytes int64
+	// WrittenBytes is the disk space that a learner's snapshot has taken so far. Only plans from feature level 6 on may use
+	// it.
+	WrittenBytes int64
 	// CatchingUp is true for a learner to which the leader is sending log entries, so it needs no snapshot. It is used
 	// from feature level 6 on.
 	CatchingUp bool

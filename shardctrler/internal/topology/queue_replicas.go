@@ -193,8 +193,8 @@ func (q *replicaQueue) collectLearner(g *queuedGroup, m ObservedMember, c Copy) 
 	c.Held = q.state.Holds.HasReplica(raft.ReplicaKey{Group: g.ID, Replica: m.Replica})
 	c.Wait = Runs
 	if c.Urgency != UrgencyRepair && !c.Ending {
-		// The layout sets the learner's whole size aside, and the disk's free space also lacks what it has received.
-		q.room.ofLearners[m.Node] += c.Bytes + min(m.ReceivedBytes, c.Bytes)
+		// The layout sets the learner's whole size aside, and the disk's free space also lacks what it has written.
+		q.room.ofLearners[m.Node] += c.Bytes + m.WrittenBytes
 	}
 	q.copies = append(q.copies, c)
 }

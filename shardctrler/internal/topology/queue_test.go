@@ -42,8 +42,8 @@ func (f *slowFleet) input() Observed {
 		for i, m := range g.Members {
 			if m.Learner && g.ID != raft.ConfigGroup && !f.caughtUp[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}] {
 				g.Members[i].Lag = -1
-				g.Members[i].ReceivedBytes = f.received[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}]
-				o.Nodes[m.Node-1].Disk.Free -= uint64(g.Members[i].ReceivedBytes)
+				g.Members[i].WrittenBytes = f.received[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}]
+				o.Nodes[m.Node-1].Disk.Free -= uint64(g.Members[i].WrittenBytes)
 				g.Members[i].CatchingUp = f.catchingUp == raft.ReplicaKey{Group: g.ID, Replica: m.Replica}
 			}
 		}

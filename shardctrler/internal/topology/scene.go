@@ -184,7 +184,7 @@ func (c *codec) learnerProgress(o *Observed) {
 	for _, g := range o.Groups {
 		for i := range g.Members {
 			if g.Members[i].Learner {
-				c.fields(&g.Members[i].ReceivedBytes, &g.Members[i].CatchingUp)
+				c.fields(&g.Members[i].WrittenBytes, &g.Members[i].CatchingUp)
 			}
 		}
 	}
