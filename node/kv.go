@@ -62,6 +62,8 @@ func (n *Node) kvOptions() shardkv.Options {
 			}
 			return 0
 		},
+		ShardArrived: func(shard shardmap.ShardID, owner shardmap.Assignment) { n.announcer.ShardArrived(shard, owner) },
+
 		Pacer:      n.pacer,
 		LacksRoom:  func() bool { return n.stores.diskSpace.LacksRoom(n.stores.states) },
 		OtherNodes: n.view.OtherNodes,

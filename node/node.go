@@ -23,6 +23,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
+	"github.com/flotilla-kv/flotilla/node/internal/announcer"
 	"github.com/flotilla-kv/flotilla/node/internal/archives"
 	"github.com/flotilla-kv/flotilla/node/internal/assignments"
 	"github.com/flotilla-kv/flotilla/node/internal/clock"
@@ -97,6 +98,7 @@ type Node struct {
 	readiness   *readiness.Tracker
 	closures    *closure.Tracker
 	pubsub      *pubsub.Hub
+	announcer   *announcer.Server
 
 	host    replicaHost
 	servers servers
@@ -271,6 +273,7 @@ func (n *Node) openServices(identity logstore.Identity) {
 	n.kv = shardkv.NewServer(n.kvOptions())
 	n.ctrl = shardctrler.New(n.controllerOptions(identity))
 	n.assignments = n.newAssignments()
+	n.announcer = announcer.New(announcer.Options{Identity: n.view.IDs, Maps: n.ctrl.Maps(), Leader: n.host.leader, Dial: n.connector.Calls.Get})
 	n.gossip.Attach(neighbours.Parts{Controller: n.ctrl, Conns: n.connector.Calls, OnChange: n.assignments.Wake})
 	n.partners = partners.New(partners.Options{Self: n.view.Self, Maps: n.ctrl.Maps(), Host: n.host.Load, Pinger: n.transport})
 	n.readiness = n.newReadiness()

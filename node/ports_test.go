@@ -91,6 +91,7 @@ func rpcs(n testNode) []rpc {
 		{"Cluster/WatchMap", nil, everybody},
 		{"Cluster/WatchMap", &v1.WatchMapRequest{Origin: true}, everybody},
 		{"Cluster/WatchMap", &v1.WatchMapRequest{Users: true}, onlyNodes},
+		{"Leaders/WatchLeaders", nil, everybody},
 		{"Cluster/GetStatus", nil, viewers},
 		{"Cluster/GetNodeReport", nil, viewers},
 		{"Clients/SampleClients", nil, viewers},

@@ -214,6 +214,9 @@ func (s *Server) proposeImport(host Host, g *group, importer *moves.Importer, en
 		host.ProposeUrgent(g.id, machine.EncodeCommand(c), func(res multiraft.Result) {
 			if c.Kind == machine.MoveActivate {
 				g.step(leader.Activation{Shard: c.Shard, Stage: leader.ActivateDecided})
+				if arrived := s.options.ShardArrived; arrived != nil && tookEffect(res) {
+					arrived(c.Shard, shardmap.Assignment{Group: g.id, Generation: shardmap.Generation(c.Generation + 1)})
+				}
 			}
 			s.updateImporter(func(now time.Time) {
 				pause, activated := importer.OnApplied(now, tookEffect(res))

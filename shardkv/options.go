@@ -59,6 +59,9 @@ type Options struct {
 	// Forward carries out a request that names no group, with the rights of a node; see client.Client.Forward. Unlike
 	// the other functions, it blocks. If it is nil, such requests are refused. A Manual server must have none.
 	Forward func(context.Context, *flotillav1.Request) *flotillav1.Response
+	// ShardArrived is called at the leader of a move's target group when that begins to serve the shard. It must not
+	// block, and may be nil.
+	ShardArrived func(shardmap.ShardID, shardmap.Assignment)
 	// Owner returns the group that serves a shard according to the shard map, or 0 if that
 	// is not known. The server uses it to choose the group that runs a program with keys of
 	// several groups, to find the groups of those keys, and in messages and reports. If it is

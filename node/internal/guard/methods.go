@@ -46,6 +46,8 @@ var methods = map[string]permission{
 	// The map is public, so that even a client without rights can reach the right node and learn why it is refused.
 	v1.Cluster_GetMap_FullMethodName:   needNothing,
 	v1.Cluster_WatchMap_FullMethodName: needNothing,
+	// The leaders complete the map.
+	v1.Leaders_WatchLeaders_FullMethodName: needNothing,
 
 	// The node at the far end of a tunnel checks the caller's certificate, password and rights itself.
 	v1.Tunnels_Identify_FullMethodName: needNothing,

@@ -1,0 +1,17 @@
+// Package leaders merges announcements of elections and hand-offs, which the service Leaders carries.
+//
+//	replicas ──▶ their node ──▶ each node that has listeners ──▶ clients
+//
+// Each replica knows the leader of its group, and its node announces that. A [Table] holds the announcements of several
+// sources. Nodes and clients use the same one: a node listens to all others, and a client to a few nodes. So any one
+// replica and any one of those nodes suffice, and no stream needs heartbeats (docs/decisions/0059).
+//
+// # Rules
+//
+//   - For a group, the announcement with the highest term counts.
+//   - An announcement lasts until its source withdraws it, its stream ends, or one with a higher term arrives. A table
+//     does not remember terms beyond that, because a recovery can lower the term of a group.
+//   - For a shard, the highest generation counts. The announcement lasts until the shard map has that generation.
+//
+// Announcements are hints. They guide requests, and never decide about data.
+package leaders

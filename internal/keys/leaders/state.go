@@ -1,0 +1,85 @@
+package leaders
+
+import (
+	"cmp"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Leader says that a node leads a group in a term.
+type Leader struct {
+	Group raft.GroupID
+	Node  raft.NodeID
+	Term  raft.Term
+}
+
+// Owner says that a group serves a shard.
+type Owner struct {
+	Shard shardmap.ShardID
+	shardmap.Assignment
+}
+
+// State is what is announced at one time. Its slices are never modified. The zero value announces nothing.
+type State struct {
+	// Leaders is sorted by group. It leaves out the groups without a known leader.
+	Leaders []Leader
+	// Owners is sorted by shard.
+	Owners []Owner
+}
+
+// Leader returns the leader of a group. Its Node is 0 if none is announced.
+func (s State) Leader(group raft.GroupID) Leader {
+	i, found := slices.BinarySearchFunc(s.Leaders, group, func(l Leader, g raft.GroupID) int { return cmp.Compare(l.Group, g) })
+	if !found {
+		return Leader{Group: group}
+	}
+	return s.Leaders[i]
+}
+
+// Since returns the message for a receiver that knows the state old. It returns nil if there is nothing to say. Each
+// stream calls it for each change, so it takes only one pass over both states.
+func (s State) Since(old State) *flotillav1.LeadersUpdate {
+	update := &flotillav1.LeadersUpdate{Leaders: changedLeaders(old.Leaders, s.Leaders), Owners: newOwners(old.Owners, s.Owners)}
+	if len(update.Leaders)+len(update.Owners) == 0 {
+		return nil
+	}
+	return update
+}
+
+func changedLeaders(old, current []Leader) (changes []*flotillav1.GroupLeader) {
+	add := func(l Leader) {
+		changes = append(changes, &flotillav1.GroupLeader{Group: uint64(l.Group), Node: uint64(l.Node), Term: uint64(l.Term)})
+	}
+	for _, l := range current {
+		for len(old) > 0 && old[0].Group < l.Group {
+			add(Leader{Group: old[0].Group})
+			old = old[1:]
+		}
+		if len(old) == 0 || old[0] != l {
+			add(l)
+		}
+		if len(old) > 0 && old[0].Group == l.Group {
+			old = old[1:]
+		}
+	}
+	for _, l := range old {
+		add(Leader{Group: l.Group})
+	}
+	return changes
+}
+
+// newOwners leaves out the owners that have vanished, because the receiver's shard map will replace them.
+func newOwners(old, current []Owner) (changes []*flotillav1.ShardOwner) {
+	for _, o := range current {
+		for len(old) > 0 && old[0].Shard < o.Shard {
+			old = old[1:]
+		}
+		if len(old) == 0 || old[0] != o {
+			changes = append(changes, &flotillav1.ShardOwner{Shard: uint64(o.Shard), Group: uint64(o.Group), Generation: uint64(o.Generation)})
+		}
+	}
+	return changes
+}
