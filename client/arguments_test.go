@@ -325,6 +325,7 @@ var exactArguments = strings.Fields(`
 	ConditionError.Is CommandError.Is UnknownOutcomeError.Is
 	Client.Append Client.Incr Client.Persist Client.Batch Client.Eval Client.Update Tx.Get Tx.Prefetch
 	GetOp AppendOp IncrOp CommandOp Exists Absent VersionIs ValueIs
+	Client.Locate Client.GroupByNode
 	Client.Holder Client.WatchHolder Mirror.Get Client.Publish Client.SubscribePatterns
 	Hash.Get Hash.MultiGet Hash.Put Hash.MultiPut Hash.Incr Hash.Delete List.PushLeft List.PushRight
 	Set.Add Set.Remove Set.Has SortedSet.Add SortedSet.Incr SortedSet.Remove SortedSet.Score SortedSet.Rank

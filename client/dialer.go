@@ -31,7 +31,10 @@ func newClusterDialer(o Options, receiving func(addr string)) *clusterDialer {
 		d = &GRPCDialer{Credentials: o.Credentials}
 	}
 	options := reach.Options{Servers: o.Servers, Credentials: d.credentials(), DialOptions: d.dialOptions(), ConnectWait: dialWait}
-	options.ResumableMethods = []string{flotillav1.KV_Batch_FullMethodName, flotillav1.KV_Watch_FullMethodName, flotillav1.Cluster_WatchMap_FullMethodName}
+	options.ResumableMethods = []string{
+		flotillav1.KV_Batch_FullMethodName, flotillav1.KV_Watch_FullMethodName,
+		flotillav1.Cluster_WatchMap_FullMethodName, flotillav1.Leaders_WatchLeaders_FullMethodName,
+	}
 	return &clusterDialer{connector: reach.New(options), receiving: receiving}
 }
 

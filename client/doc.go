@@ -21,6 +21,7 @@
 //   - An up-to-date copy of keys in memory: [Client.Mirror].
 //   - Publish and subscribe: [Client.Publish], [Client.Subscribe].
 //   - Keys spread over your own workers: package [github.com/flotilla-kv/flotilla/client/partition].
+//   - Which node serves a key: [Client.Locate], [Client.Routes], [Client.GroupByNode]. Counters: [Client.Stats].
 //   - A cluster for a test: package [github.com/flotilla-kv/flotilla/node/flotillatest].
 //
 // Applications can ignore [Client.Submit], [Lane], [MapSource], [Target], and the types whose names
@@ -99,7 +100,7 @@
 // pure state machine. This package calls it under a lock, and sends and receives afterwards.
 // There is one connection to each node. Requests that are queued while a message is being sent
 // go into the next message together. Large requests get a second connection, and urgent ones a third
-// if the first is congested. Watches share another connection with the stream of shard maps.
+// if the first is congested. Watches share another connection with the streams of shard maps and of announcements.
 //
 // # Terms in the source
 //
@@ -108,6 +109,8 @@
 //   - Lane: the requests of one caller. Those for the same shard take effect in order.
 //   - Link: the client's connections to one node.
 //   - Router: the state machine of package routing.
+//   - Announcement: a node's message that a group has a new leader, or a shard a new group.
+//   - Probe: an empty read, which makes the router find the leader of a shard's group.
 //   - Moment: a reading of a group's hybrid logical clock.
 //   - Place: the key of one holder or waiter in the queue of a [Lock].
 //   - Claim: the write with which the first waiter of a [Lock] marks its place as the holder.

@@ -2,6 +2,7 @@ package client
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -17,11 +18,19 @@ func fileText(t *testing.T, path string) string {
 }
 
 func TestTheManualQuotesTheExamples(t *testing.T) {
-	examples := fileText(t, "example_coordination_test.go")
-	for _, block := range strings.Split(fileText(t, "../docs/client.md"), "```go\n")[1:] {
-		code, _, _ := strings.Cut(block, "```")
-		if strings.HasPrefix(code, "func ") && !strings.Contains(examples, code) {
-			t.Errorf("docs/client.md has a function that the examples do not have:\n%s", code)
+	var examples strings.Builder
+	for _, pattern := range []string{"example*_test.go", "partition/example*_test.go", "../examples/*/*.go"} {
+		paths, _ := filepath.Glob(pattern)
+		for _, path := range paths {
+			examples.WriteString(fileText(t, path))
+		}
+	}
+	for _, page := range []string{"../docs/client.md", "../docs/routing.md"} {
+		for _, block := range strings.Split(fileText(t, page), "```go\n")[1:] {
+			code, _, _ := strings.Cut(block, "```")
+			if strings.HasPrefix(code, "func ") && !strings.Contains(examples.String(), code) {
+				t.Errorf("%s has a function that the examples do not have:\n%s", page, code)
+			}
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
@@ -40,7 +41,10 @@ const (
 // mapWatch is a MapSource that watches the map at one node. If that map turns out to be out of
 // date, it asks another node.
 type mapWatch struct {
+	// servers is Options.Servers, shuffled so that clients spread over them.
 	servers []string
+	// firstNode is a random position in the map's list of nodes, for the same purpose.
+	firstNode int
 	// clusterName is Options.ClusterName.
 	clusterName string
 	dialer      *clusterDialer
@@ -75,7 +79,8 @@ type mapWatch struct {
 
 func newMapWatch(options Options, dialer *clusterDialer) *mapWatch {
 	return &mapWatch{
-		servers:        options.Servers,
+		servers:        shuffledSeeds(options.Servers),
+		firstNode:      int(rand.Int32N(1 << 20)),
 		clusterName:    options.ClusterName,
 		misnamed:       make(map[string]error),
 		dialer:         dialer,
@@ -165,64 +170,101 @@ func (w *mapWatch) run(ctx context.Context) {
 	refresher.Go(func() { w.refreshLoop(ctx) })
 	defer refresher.Wait()
 	pauses := backoff.Backoff{First: mapRetryMin, Max: mapRetryMax}
-	retries := 0
-	for attempt := 0; ctx.Err() == nil; attempt++ {
-		addr := pickServer(w.knownAddrs(), attempt)
-		began := time.Now()
-		gotMap, err := w.watch(ctx, addr)
-		w.firstTimeout.recordAttempt(gotMap, time.Since(began))
-		if ctx.Err() != nil {
-			return
-		}
-		w.recordFailure(addr, err)
-		if gotMap {
-			retries = 0
-			w.logger.Info("shard map watch ended", slog.String("addr", addr), slog.Any("error", err))
+	lastAddr := ""
+	for retries := 0; ; retries++ {
+		addrs := w.addrsAfter(lastAddr)
+		lastAddr = addrs[len(addrs)-1]
+		if stream := w.openAny(ctx, addrs); stream != nil {
+			lastAddr = stream.addr
+			if w.watch(ctx, stream) {
+				retries = 0
+			}
 		}
 		if tick.Sleep(ctx, pauses.Delay(retries)) != nil {
 			return
 		}
-		retries++
 	}
 }
 
-// watch watches the map at one node until the stream ends. gotMap says whether a map arrived.
-func (w *mapWatch) watch(ctx context.Context, addr string) (gotMap bool, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	conn, err := w.conns.acquire(w.dialer, w.target(addr))
+// openAny opens a stream at the address that responds first. It returns nil if none does.
+func (w *mapWatch) openAny(ctx context.Context, addrs []string) *watchedStream {
+	began := time.Now()
+	timeout := w.firstTimeout.timeout()
+	open := func(ctx context.Context, s *watchedStream) error { return w.open(ctx, s, timeout) }
+	stream := raceSeeds(ctx, addrs, open, w.recordFailure)
+	w.firstTimeout.recordAttempt(stream != nil, time.Since(began))
+	return stream
+}
+
+// open connects to s.addr, and opens the stream. If the client has no map, it also waits for the first one. Otherwise the
+// stream sends only newer maps, so it may rightly stay silent.
+func (w *mapWatch) open(ctx context.Context, s *watchedStream, timeout time.Duration) error {
+	conn, err := w.conns.acquire(w.dialer, w.target(s.addr))
 	if err != nil {
-		return false, err
+		return err
 	}
-	defer w.conns.release(conn, true /* isUnusable */) // The next attempt gets a new connection.
-	cc := conn.WatchConn.(grpcWatchConn).cc
-	base := w.version()
-	request := &flotillav1.WatchMapRequest{ChangesSince: new(base.Digest), AnyHash: true}
-	if base.Map != nil {
-		request.AfterRevision = base.Map.Revision
+	s.release = func() { w.conns.release(conn, true /* isUnusable */) } // The next attempt gets a new connection.
+	timer := time.AfterFunc(timeout, s.cancel)
+	defer timer.Stop()
+	s.mapStream, err = w.subscribe(ctx, conn.WatchConn.(grpcWatchConn).cc)
+	if err != nil || s.base.Map != nil {
+		return err
 	}
-	firstMapTimer := time.AfterFunc(w.firstTimeout.timeout(), cancel)
-	defer firstMapTimer.Stop()
-	if request.AfterRevision > 0 {
-		// The client already has a map. The stream sends only newer ones, so it may rightly stay silent.
-		firstMapTimer.Stop()
+	return s.receive()
+}
+
+// watch takes the maps of a stream until it ends, and closes it. It reports whether a map has arrived.
+func (w *mapWatch) watch(ctx context.Context, s *watchedStream) (gotMap bool) {
+	defer s.close()
+	w.setWatched(s.addr)
+	err := s.receiveAll()
+	if ctx.Err() != nil {
+		return s.gotMap
 	}
-	stream, err := flotillav1.NewClusterClient(cc).WatchMap(ctx, request)
+	w.recordFailure(s.addr, err)
+	if s.gotMap {
+		w.logger.Info("shard map watch ended", slog.String("addr", s.addr), slog.Any("error", err))
+	}
+	return s.gotMap
+}
+
+// mapStream passes the maps of one node to a mapWatch.
+type mapStream struct {
+	watch  *mapWatch
+	stream grpc.ServerStreamingClient[flotillav1.ShardMap]
+	// base is the map that the next message may refer to.
+	base   mapcodec.Version
+	gotMap bool
+}
+
+// subscribe asks a node for all maps that are newer than the current one. The stream ends with ctx.
+func (w *mapWatch) subscribe(ctx context.Context, cc channel) (s mapStream, err error) {
+	s = mapStream{watch: w, base: w.version()}
+	request := &flotillav1.WatchMapRequest{ChangesSince: new(s.base.Digest), AnyHash: true}
+	if s.base.Map != nil {
+		request.AfterRevision = s.base.Map.Revision
+	}
+	s.stream, err = flotillav1.NewClusterClient(cc).WatchMap(ctx, request)
+	return s, err
+}
+
+// receive waits for the next map.
+func (s *mapStream) receive() error {
+	m, err := s.stream.Recv()
 	if err != nil {
-		return false, err
+		return err
 	}
-	w.setWatched(addr)
+	s.base, err = s.watch.update(s.base, m)
+	s.gotMap = s.gotMap || err == nil
+	return err
+}
+
+// receiveAll takes maps until the stream fails.
+func (s *mapStream) receiveAll() error {
 	for {
-		m, err := stream.Recv()
-		if err != nil {
-			return gotMap, err
+		if err := s.receive(); err != nil {
+			return err
 		}
-		base, err = w.update(base, m)
-		if err != nil {
-			return gotMap, err
-		}
-		gotMap = true
-		firstMapTimer.Stop()
 	}
 }
 
@@ -352,15 +394,14 @@ func (w *mapWatch) setWatched(addr string) {
 	w.watchedAddr = addr
 }
 
-// knownAddrs returns the addresses in Options.Servers and those in the map.
-func (w *mapWatch) knownAddrs() []string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	addrs := slices.Clone(w.servers)
-	if w.current == nil {
-		return addrs
+// nodeAddrs returns the addresses in the map, in an order that differs from client to client.
+func (w *mapWatch) nodeAddrs() (addrs []string) {
+	m := w.Current()
+	if m == nil {
+		return nil
 	}
-	for _, n := range w.current.Nodes {
+	for i := range m.Nodes {
+		n := m.Nodes[(w.firstNode+i)%len(m.Nodes)]
 		if n.Addr != "" && n.State != shardmap.NodeRemoved && !slices.Contains(addrs, n.Addr) {
 			addrs = append(addrs, n.Addr)
 		}
@@ -368,8 +409,20 @@ func (w *mapWatch) knownAddrs() []string {
 	return addrs
 }
 
-// target returns the node that the client expects at an address from knownAddrs. For an address in Options.Servers it
-// accepts any node.
+// addrsAfter returns the addresses to try next. Those in Options.Servers and those in the map form a ring, and the result
+// begins behind the given one. A client that has a map is in no hurry, so it gets only a few.
+func (w *mapWatch) addrsAfter(lastAddr string) []string {
+	isServer := func(addr string) bool { return slices.Contains(w.servers, addr) }
+	ring := slices.Concat(w.servers, slices.DeleteFunc(w.nodeAddrs(), isServer))
+	next := slices.Index(ring, lastAddr) + 1
+	addrs := slices.Concat(ring[next:], ring[:next])
+	if w.Current() != nil {
+		return addrs[:min(len(addrs), 1+seedWave)]
+	}
+	return addrs
+}
+
+// target returns the node that the client expects at an address. For an address in Options.Servers it accepts any node.
 func (w *mapWatch) target(addr string) Target {
 	target := Target{Addr: addr}
 	m := w.Current()
@@ -385,15 +438,18 @@ func (w *mapWatch) target(addr string) Target {
 	return target
 }
 
-// otherAddrs returns the known addresses without that of the watched node, unless it is the only one.
+// otherAddrs returns the addresses at which to ask for a newer map. It leaves out that of the watched node, unless it is
+// the only one. It prefers those in the map, because Options.Servers may have addresses that never respond.
 func (w *mapWatch) otherAddrs() []string {
-	addrs := w.knownAddrs()
+	nodeAddrs := w.nodeAddrs()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(addrs) == 1 {
-		return addrs
+	for _, addrs := range [][]string{nodeAddrs, slices.Clone(w.servers)} {
+		if addrs = slices.DeleteFunc(addrs, func(a string) bool { return a == w.watchedAddr }); len(addrs) > 0 {
+			return addrs
+		}
 	}
-	return slices.DeleteFunc(addrs, func(a string) bool { return a == w.watchedAddr })
+	return w.servers
 }
 
 func pickServer(addrs []string, attempt int) string { return addrs[attempt%len(addrs)] }

@@ -19,6 +19,8 @@ type link struct {
 	state  linkState
 	// waitingCalls lists the calls that wait for the connection to be established.
 	waitingCalls []*Call
+	// requests and failures are the counters of LinkCounters.
+	requests, failures uint64
 
 	// delay is the current reconnect backoff. A response resets it to 0.
 	delay time.Duration

@@ -35,6 +35,8 @@ const (
 type history struct {
 	// attempts counts the requests that were sent.
 	attempts int
+	// hasFailed is true if an attempt has failed, even before it was sent.
+	hasFailed bool
 	// message and lastCause describe why the last attempt failed.
 	message   string
 	lastCause Cause
@@ -72,6 +74,8 @@ type history struct {
 
 // handleFailure decides what follows a failed attempt.
 func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, message string) {
+	c.attempt.link.countFailure(cause)
+	c.history.hasFailed = true
 	c.history.delayed = c.wasDelayed()
 	r.untrack(c)
 	c.state = stateWaiting

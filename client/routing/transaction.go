@@ -361,6 +361,7 @@ func (r *Router) retryTxn(now time.Time, t *transaction, cause Cause, message st
 	renewalLimit := renewalsMax * len(t.parties)
 	isRerouted := slices.ContainsFunc(t.parts, func(p *part) bool { return r.routes.owner(p.shard()) != p.group })
 	r.abortAttempt(now, t)
+	r.counters.Retries++
 	h.lastCause = cause
 	h.message = message
 	t.isSequential = t.isSequential || rule.busy

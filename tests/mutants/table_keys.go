@@ -169,7 +169,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "sent-to-removed-group-forever",
 			breaks:  "a client that was sent to a removed group returns to the owner in the map",
-			changes: in("client/routing/routes.go", "{ delete(r.hints, shard) }", "{}"),
+			changes: in("client/routing/routes.go", "\tdelete(r.hints, shard)\n", ""),
 			killers: by(routing, "TestMovedToADeletedGroup"),
 		},
 		{
