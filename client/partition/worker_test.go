@@ -457,7 +457,7 @@ func TestALateClaimDoesNotFenceTheNextOwner(t *testing.T) {
 func TestAnIdleWorkerOnlyRenewsItsLease(t *testing.T) {
 	withSet(t, size.Choose(t, 128, 1024), func(t *testing.T, f *fixture) {
 		var messages atomic.Int64
-		names, began := make([]string, size.Choose(t, 4, 60)), time.Now()
+		names, began := make([]string, size.Choose(t, 4, 200)), time.Now()
 		var joins sync.WaitGroup
 		for i := range names {
 			names[i] = fmt.Sprint("w", i)

@@ -46,8 +46,8 @@ type crew struct {
 	owners  [crewPartitions]string
 	// acknowledged has the entries of the journals whose writes have succeeded.
 	acknowledged map[string][]string
-	// refused counts the writes that the fence has stopped.
-	refused int
+	// lateWrites counts the writes that were sent after a later holder had opened the partition, and were answered.
+	lateWrites int
 }
 
 type crewWorker struct {
@@ -81,12 +81,16 @@ func (k *crew) run(rounds int) {
 	for range 3 {
 		k.join()
 	}
-	k.awaitOwners(time.Second, k.workers)
+	k.awaitOwners(recoveryMax, k.workers)
 	// One pause comes alone, so that each run has late writes, and shows how long the partitions have no owner.
 	k.pause(k.workers[0])
 	time.Sleep(crewTTL)
 	k.awaitOwners(crewTTL*3/4, k.workers[1:])
-	time.Sleep(crewOutage)
+	wait.For(k.t, "the paused worker writes again", func() bool {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		return k.lateWrites > 0
+	})
 	for range rounds {
 		faults := []func(*crewWorker){k.pause, k.cut, k.kill, k.restart, k.leave, k.disturbCluster}
 		for _, i := range k.rand.Perm(len(faults)) {
@@ -144,7 +148,9 @@ func (k *crew) opened(w *crewWorker, p *partition.Partition) {
 	k.tasks.Add(1)
 	p.Go(func() {
 		defer k.tasks.Done()
-		for n := 0; p.Err() == nil; n++ {
+		// The last write begins after the context has ended, like one that saves the state.
+		for n, isLast := 0, false; !isLast; n++ {
+			isLast = p.Err() != nil
 			k.write(w, p, n)
 		}
 	})
@@ -162,13 +168,17 @@ func (k *crew) write(w *crewWorker, p *partition.Partition, n int) {
 	if p.ID()%2 == 0 {
 		journal = p.Prefix() + "journal"
 	}
+	k.mu.Lock()
+	isLate := k.holders[p.ID()] != p
+	k.mu.Unlock()
 	_, err := p.Commit(context.Background(), client.AppendOp(journal, []byte(entry+" ")))
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if err == nil {
 		k.acknowledged[journal] = append(k.acknowledged[journal], entry)
-	} else if errors.Is(err, client.ErrNotHeld) {
-		k.refused++
+	}
+	if isLate && (err == nil || errors.Is(err, client.ErrNotHeld)) {
+		k.lateWrites++
 	}
 }
 
@@ -254,8 +264,8 @@ func (k *crew) stop() {
 }
 
 func (k *crew) checkJournals() {
-	if len(k.acknowledged) != crewPartitions || k.refused == 0 {
-		k.t.Errorf("%d partitions were written, and %d writes were fenced off; want all, and some", len(k.acknowledged), k.refused)
+	if len(k.acknowledged) != crewPartitions {
+		k.t.Errorf("only %d partitions were written", len(k.acknowledged))
 	}
 	c := k.cluster.Client()
 	for journal, acknowledged := range k.acknowledged {
