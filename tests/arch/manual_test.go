@@ -14,7 +14,7 @@ import (
 // qualifiedName matches code in Markdown that has the form of a method, such as `Router.start`.
 var qualifiedName = regexp.MustCompile("`([A-Za-z]\\w*\\.[A-Za-z]\\w*)`")
 
-// TestTheArchitectureNamesExistingCode checks that a reader can find each function that docs/architecture.md names.
+// TestTheArchitectureNamesExistingCode checks that a reader can find each function that the pages on the source name.
 func TestTheArchitectureNamesExistingCode(t *testing.T) {
 	declared := map[string]bool{"KV.Batch": true, "Request.frame": true} // These are names in kv.proto.
 	eachFile(t, func(_, path string, _ []string) {
@@ -26,20 +26,23 @@ func TestTheArchitectureNamesExistingCode(t *testing.T) {
 			declared[name] = true
 		}
 	})
-	page, err := os.ReadFile("../../docs/architecture.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	matches := qualifiedName.FindAllStringSubmatch(string(page), -1)
-	if len(matches) < 50 {
-		t.Errorf("found only %d names on the page: the check is probably broken", len(matches))
-	}
-	for _, match := range matches {
-		name := match[1]
-		isFileName := slices.Contains([]string{".go", ".proto", ".md", ".tsv"}, filepath.Ext(name))
-		if !declared[name] && !isFileName {
-			t.Errorf("docs/architecture.md names %s, which is not in the source", name)
+	checked := 0
+	for _, path := range []string{"docs/architecture.md", "docs/write-path.md"} {
+		page, err := os.ReadFile("../../" + path)
+		if err != nil {
+			t.Fatal(err)
 		}
+		for _, match := range qualifiedName.FindAllStringSubmatch(string(page), -1) {
+			checked++
+			name := match[1]
+			isFileName := slices.Contains([]string{".go", ".proto", ".md", ".tsv"}, filepath.Ext(name))
+			if !declared[name] && !isFileName {
+				t.Errorf("%s names %s, which is not in the source", path, name)
+			}
+		}
+	}
+	if checked < 50 {
+		t.Errorf("found only %d names on the pages: the check is probably broken", checked)
 	}
 }
 
