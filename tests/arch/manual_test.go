@@ -16,7 +16,7 @@ var qualifiedName = regexp.MustCompile("`([A-Za-z]\\w*\\.[A-Za-z]\\w*)`")
 
 // TestTheArchitectureNamesExistingCode checks that a reader can find each function that the pages on the source name.
 func TestTheArchitectureNamesExistingCode(t *testing.T) {
-	declared := map[string]bool{"KV.Batch": true, "Request.frame": true} // These are names in kv.proto.
+	declared := map[string]bool{"KV.Batch": true, "KV.Do": true, "Request.frame": true} // These are names in kv.proto.
 	eachFile(t, func(_, path string, _ []string) {
 		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join("../..", path), nil, parser.SkipObjectResolution)
 		if err != nil {
