@@ -109,14 +109,32 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-update-ignores-conflicts",
 			breaks:  "Updates are serializable",
-			changes: in("client/update.go", "slices.Concat(tx.conditions, versionChecks), then", "tx.conditions, then"),
+			changes: in("client/update.go", "slices.Concat(tx.conditions, versionChecks)}\n\tfor", "tx.conditions}\n\tfor"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
 			name:    "promise-update-ignores-conditions",
 			breaks:  "a former holder of a lock cannot write under the condition that it holds the lock",
-			changes: in("client/update.go", "slices.Concat(tx.conditions, versionChecks), then", "versionChecks, then"),
+			changes: in("client/update.go", "slices.Concat(tx.conditions, versionChecks)}\n\tfor", "versionChecks}\n\tfor"),
 			killers: by("./tests/virtual", "TestPromises"),
+		},
+		{
+			name:    "promise-update-keeps-writes-before-a-failure",
+			breaks:  "a transaction whose write fails changes nothing",
+			changes: in("shardkv/internal/batches/program.go", "(p.IsDryRun || !p.Answer.Compared)", "p.IsDryRun"),
+			killers: by("./tests/virtual", "TestCollectionsInsideUpdate"),
+		},
+		{
+			name:    "promise-update-ignores-changed-replies",
+			breaks:  "reads of collections in Updates are serializable",
+			changes: in("shardkv/internal/batches/program.go", "sha256.Sum256(encoded) == *c.ReplyDigest", "sha256.Size > 0"),
+			killers: by("./tests/virtual", "TestCollectionsInsideUpdate"),
+		},
+		{
+			name:    "promise-forward-drops-the-session",
+			breaks:  "a write that is repeated at another node takes effect once",
+			changes: in("client/forward.go", "KeepsSession: keepsSession", "KeepsSession: false"),
+			killers: by("./tests/virtual", "TestAWriteWithoutAGroupTakesEffectOnce"),
 		},
 		{
 			name:    "promise-messages-come-twice",

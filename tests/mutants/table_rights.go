@@ -465,8 +465,14 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-scan-counts-unreadable-keys",
 			breaks:  "a page of a scan counts only readable keys",
-			changes: in("shardkv/filtered_scan.go", "result.Count = uint64(len(f.page.pairs))", ""),
+			changes: in("shardkv/filtered_scan.go", "result.Count = uint64(len(f.page.pairs) + f.page.counted)", ""),
 			killers: scans,
+		},
+		{
+			name:    "rights-unrouted-request-is-not-checked",
+			breaks:  "the node that forwards a request checks its caller's rights",
+			changes: in("shardkv/submit.go", "if !c.authorize(user, q) {", "if !isUnrouted && !c.authorize(user, q) {"),
+			killers: by("./tests/virtual", "TestRequestsWithoutAGroupHaveOnlyTheRightsOfTheirUser"),
 		},
 		{
 			name:    "rights-scan-reveals-next-key",
