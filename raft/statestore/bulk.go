@@ -22,6 +22,9 @@ import (
 // A file costs a sync, so shorter runs share one with their neighbors.
 const runBytesMin = 256 << 10
 
+// outliersDivisor limits the keys that are cut off a run to a part of it; see outliersOf.
+const outliersDivisor = 8
+
 // ingester writes bulk data to Pebble as finished files.
 type ingester struct {
 	db      *pebble.DB
@@ -110,6 +113,9 @@ func (in *ingester) splitAtRuns(prefix []byte, t *memtable.Table, sorted []memta
 		if runBytes < in.runBytes {
 			continue
 		}
+		head, tail := outliersOf(t, sorted[start:end])
+		start += head
+		end -= tail
 		if firstUnassigned < start {
 			parts = append(parts, sorted[firstUnassigned:start])
 		}
@@ -126,6 +132,23 @@ func (in *ingester) splitAtRuns(prefix []byte, t *memtable.Table, sorted []memta
 		}
 	}
 	return parts, nil
+}
+
+// outliersOf returns how many keys at the beginning and at the end of a run differ in their first byte from nearly all
+// others. In a new replica these are the state machine's own records, which each commit changes. If the run's file had
+// them, it would overlap all later files, and their first compaction would write all bulk data again.
+func outliersOf(t *memtable.Table, run []memtable.Ref) (head, tail int) {
+	firstByte := func(i int) []byte {
+		key := t.RefKey(run[i])
+		return key[:min(len(key), 1)]
+	}
+	usual := firstByte(len(run) / 2)
+	head = sort.Search(len(run), func(i int) bool { return bytes.Compare(firstByte(i), usual) >= 0 })
+	tail = len(run) - sort.Search(len(run), func(i int) bool { return bytes.Compare(firstByte(i), usual) > 0 })
+	if head+tail > len(run)/outliersDivisor {
+		return 0, 0
+	}
+	return head, tail
 }
 
 // writeFile writes some sorted entries of a memtable to a new file, and syncs it.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -104,6 +105,29 @@ func TestBulkDataIsWrittenOnce(t *testing.T) {
 	levels := s.engine.(*pebbleEngine).db.Metrics().Levels
 	if got, wantBytes := levels[len(levels)-1].TableBytesIngested, uint64(len(order)*bulkKeys*bulkValueBytes); got < wantBytes {
 		t.Errorf("%d of %d bytes went straight to the last level", got, wantBytes)
+	}
+}
+
+// TestTheBulkDataOfANewReplicaIsNotCompacted loads parts until Pebble has compacted the small files with the keys that
+// each commit changes.
+func TestTheBulkDataOfANewReplicaIsNotCompacted(t *testing.T) {
+	o := testOptions(t, vfs.NewMem())
+	o.MemTableBytes = memTableBytesDefault
+	s := openTest(t, o)
+	defer closeTest(t, s)
+	r, db := s.Replica(key(2, 1)), s.engine.(*pebbleEngine).db
+	const parts = 6
+	for part := range parts {
+		mustLoad(t, r, raft.Index(1+part), part)
+		mustDrain(t, s)
+	}
+	wait.For(t, "the small files are compacted", func() bool {
+		m := db.Metrics()
+		return m.Compact.Count > 0 && m.Compact.NumInProgress == 0
+	})
+	wantLoaded(t, r, parts, parts)
+	if bytes := db.Metrics().Total().TableBytesCompacted; bytes >= bulkKeys*bulkValueBytes {
+		t.Errorf("compactions have written %d bytes", bytes)
 	}
 }
 
