@@ -95,6 +95,17 @@ func TestAServerWithAnInvalidHostName(t *testing.T) {
 	}
 }
 
+func TestAnotherGRPCServerIsNotTakenForAWaitingCluster(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T) {
+		listener, server := loopback.Listen(t, loopback.AnyPort), grpc.NewServer()
+		go server.Serve(listener)
+		defer server.Stop()
+		if code, _, stderr := runCommand(t, "get", "k", "--server", listener.Addr().String()); code != exitFailed || !strings.Contains(stderr, "a port for etcd clients") {
+			t.Errorf("exit %d, %q; want a failure that suspects the etcd port", code, stderr)
+		}
+	})
+}
+
 // A starting node closes the connections to its gRPC port, until it has opened its stores.
 func TestAStartingNodeIsNotTakenForTheGossipPort(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -129,7 +130,9 @@ func (c *Client) Explain(ctx context.Context, err error) error {
 	if !errors.Is(err, client.ErrUnavailable) || errors.Is(err, client.ErrDamaged) {
 		return err
 	}
-	if _, statusErr := c.Status(ctx, false /* shards */); statusErr != nil && !errors.Is(statusErr, ErrUnknownCall) && !IsDenied(statusErr) {
+	_, statusErr := c.Status(ctx, false /* shards */)
+	lacksOnlyStatus := errors.Is(statusErr, ErrUnknownCall) && !strings.Contains(statusErr.Error(), "unknown service")
+	if statusErr != nil && !lacksOnlyStatus && !IsDenied(statusErr) {
 		return statusErr // This error says why no node responds.
 	}
 	return fmt.Errorf("%v; flotilla status shows what the cluster is waiting for", err)
