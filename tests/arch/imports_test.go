@@ -20,6 +20,7 @@ var allowedImports = map[string][]string{
 	"examples/bank":                {"raft", "raft/rsm"},
 	"examples/counter":             {"client", "client/partition"},
 	"examples/hello":               {"client"},
+	"examples/locate":              {"client"},
 	"examples/jobs":                {},
 	"api/flotilla/v1":              {},
 	"internal/base/cgroup":         {},

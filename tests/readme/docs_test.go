@@ -91,18 +91,24 @@ func TestNamedTestsExist(t *testing.T) {
 	}
 }
 
-// TestTheGoOfTheReadmeIsItsExample checks that the README's Go snippet is part of examples/hello, and that one of the
+// TestTheGoOfTheReadmeIsItsExample checks that each Go snippet of the README is part of an example, and that one of the
 // README's commands runs that program.
 func TestTheGoOfTheReadmeIsItsExample(t *testing.T) {
 	page := read(t, "README.md")
-	_, block, _ := strings.Cut(page, "```go\n")
-	block, _, _ = strings.Cut(block, "```")
-	program := strings.ReplaceAll(read(t, "examples/hello/main.go"), "\n\t", "\n")
-	if block == "" || !strings.Contains(program, block) {
-		t.Errorf("examples/hello/main.go does not have the README's lines:\n%s", block)
+	rest := page
+	for _, example := range []string{"examples/hello", "examples/locate"} {
+		_, rest, _ = strings.Cut(rest, "```go\n")
+		block, _, _ := strings.Cut(rest, "```")
+		program := strings.ReplaceAll(read(t, example+"/main.go"), "\n\t", "\n")
+		if block == "" || !strings.Contains(program, block) {
+			t.Errorf("%s/main.go does not have the README's lines:\n%s", example, block)
+		}
+		if !strings.Contains(page, "$ CGO_ENABLED=0 go run ./"+example+" ") {
+			t.Errorf("no command of the README runs %s", example)
+		}
 	}
-	if !strings.Contains(page, "$ CGO_ENABLED=0 go run ./examples/hello ") {
-		t.Error("no command of the README runs examples/hello")
+	if strings.Contains(rest, "```go\n") {
+		t.Error("the README has a Go snippet without an example")
 	}
 }
 
