@@ -27,6 +27,8 @@ type command struct {
 	line        int
 	text        string
 	shownOutput []string
+	// mustSucceed is true if the command must exit with 0. An ellipsis would also match its error.
+	mustSucceed bool
 }
 
 // serverCommands lists the README's commands that keep running. Both use the same ports, so the test stops one before it
@@ -51,6 +53,7 @@ func TestCommandsOfTheReadme(t *testing.T) {
 			startedServers++
 		case strings.HasPrefix(c.text, "make "), strings.HasPrefix(c.text, "git "): // make test is what runs this test
 		default:
+			c.mustSucceed = strings.Contains(c.text, "wait")
 			runCommand(t, term, ports.translate(c))
 		}
 	}
@@ -198,7 +201,7 @@ func (c command) runAndCompare(ctx context.Context, term terminal) error {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout())
 	defer cancel()
 	out, err := term.shell(ctx, c.text).CombinedOutput()
-	if err != nil && (ctx.Err() != nil || !errors.As(err, new(*exec.ExitError))) {
+	if err != nil && (c.mustSucceed || ctx.Err() != nil || !errors.As(err, new(*exec.ExitError))) {
 		return fmt.Errorf("%s:%d: %s: %w\n%s", c.page, c.line, c.text, errors.Join(err, ctx.Err()), out)
 	}
 	got, want := strings.TrimRight(string(out), "\n"), strings.TrimRight(strings.Join(c.shownOutput, "\n"), "\n")
