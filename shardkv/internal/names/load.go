@@ -19,7 +19,7 @@ const (
 // hits have saved. So a cache that is new, or too small, does not make scans slower.
 const (
 	// UnitsMax is the size of the largest load.
-	UnitsMax    = 8
+	UnitsMax    = 4
 	unitsPerHit = 2
 	creditMax   = 4 * UnitsMax
 	// While the budget is full, a load only replaces other names. One in missesPerLoad misses then loads one unit.
