@@ -22,7 +22,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -71,6 +73,8 @@ var optionEntries = map[string]optionEntry{
 
 	"LockTTL":   {client.LockTTL(4711 * time.Millisecond), client.LockTTL(time.Hour), "ttl_ms:4711"},
 	"LockValue": {client.LockValue([]byte("holder")), client.LockValue(nil), "holder"},
+
+	"OwnerTTL": {client.OwnerTTL(4711 * time.Millisecond), client.OwnerTTL(time.Hour), `"4711"`},
 }
 
 // outcome is what a call does with an option.
@@ -96,6 +100,8 @@ var exceptions = map[string]outcome{
 
 	"Tx.Put IfAbsent": isRefused, "Tx.Put IfPresent": isRefused, "Tx.Put IfVersion": isRefused, "Tx.Put IfValue": isRefused,
 	"Tx.Put Previous": isRefused,
+
+	"Owner.Put TTL": isRefused, "Owner.Put ExpireAt": isRefused, "Owner.Put KeepTTL": isRefused, "Owner.Put Previous": isRefused,
 
 	"Client.Watch FromToken": isRefused, "Client.WatchPrefix FromToken": isRefused, "Client.WatchPrefix FromVersion": isRefused,
 }
@@ -174,6 +180,11 @@ var optionCalls = map[string]optionCall{
 	"Client.TryLock": with(func(ctx ctxT, c clientT, o ...client.LockOption) (any, error) {
 		return unlocked(c.TryLock(ctx, "l*", o...))
 	}),
+
+	"Client.NewOwner": with(func(ctx ctxT, c clientT, o ...client.OwnerOption) (any, error) { return only(c.NewOwner(ctx, o...)) }),
+	"Owner.Put": with(func(ctx ctxT, c clientT, o ...client.PutOption) (any, error) {
+		return nil, must(c.NewOwner(ctx)).Put(ctx, "k1", nil, o...)
+	}),
 }
 
 // only drops the result of a call.
@@ -248,6 +259,7 @@ var mistakeEntries = []mistakeEntry{
 	optionMistake("Client.Put", "", client.TTL(-time.Second)),
 	optionMistake("Client.Put", "refused", client.TTL(time.Hour), client.KeepTTL()),
 	optionMistake("Client.Put", "refused", client.TTL(time.Hour), client.ExpireAt(time.UnixMilli(4e12))),
+	optionMistake("Client.NewOwner", "refused", client.OwnerTTL(30)),
 	optionMistake("Client.Watch", "only one of", client.FromVersion(1), client.WithState()),
 	optionMistake("Client.WatchPrefix", "for a single key", client.FromVersion(0)),
 	{"Client.WatchPrefix", "not a pattern", func(ctx ctxT, c clientT) (any, error) { return c.WatchPrefix(ctx, "k*") }},
@@ -431,6 +443,13 @@ type recordedStream struct {
 
 func (s recordedStream) SendMsg(m any) error {
 	fmt.Fprint(s.sent, m)
+	if batch, ok := m.(*flotillav1.BatchRequest); ok && len(batch.Requests) > 0 && len(batch.Requests[0].Ops) > 0 {
+		// The put of an owner is encoded in an argument.
+		if c, _ := ownership.Decode(batch.Requests[0].Ops[0].GetRun().GetArgs()); c.Op == ownership.Put {
+			put := new(flotillav1.Put)
+			fmt.Fprint(s.sent, put.UnmarshalVT(c.Operands[0]), put)
+		}
+	}
 	return s.ClientStream.SendMsg(m)
 }
 

@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 )
 
 // Databases is the number of databases in a cluster. Redis clients see the same databases.
@@ -62,9 +63,10 @@ func (m *keyMapper) err() error {
 	return nil
 }
 
-// mapKey rewrites a key, or a bound of a range. An empty one stays empty.
+// mapKey rewrites a key, or a bound of a range. An empty one stays empty. So does the lease of an Owner,
+// which is in no database.
 func (m *keyMapper) mapKey(name *[]byte) {
-	if len(*name) > 0 {
+	if _, isLease := ownership.OfLease(*name); len(*name) > 0 && !isLease {
 		m.mapPrefix(name)
 	}
 }

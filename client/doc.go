@@ -18,6 +18,7 @@
 //   - Several keys, all or nothing: [Client.Update]. It also takes collections; see [Tx.Hash].
 //   - Keys in order, or page by page: [Client.Scan], with [Reverse] and [After].
 //   - Locks and elections: [Client.Lock], [Client.Holder].
+//   - Keys that vanish when their program dies: [Client.NewOwner].
 //   - An up-to-date copy of keys in memory: [Client.Mirror].
 //   - Publish and subscribe: [Client.Publish], [Client.Subscribe].
 //   - Keys spread over your own workers: package [github.com/flotilla-kv/flotilla/client/partition].
@@ -114,6 +115,7 @@
 //   - Moment: a reading of a group's hybrid logical clock.
 //   - Place: the key of one holder or waiter in the queue of a [Lock].
 //   - Claim: the write with which the first waiter of a [Lock] marks its place as the holder.
+//   - Tenure: the time in which a [Lock] or an [Owner] is held, with its renewals.
 //   - Gate: the semaphore that enforces [Options].CallsMax and [Options].BytesMax.
 //   - Frame: one request with small commands of many callers. The router packs calls into frames. A node's Redis port
 //     submits commands that it has already encoded in this format (Request.Frame).

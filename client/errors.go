@@ -73,7 +73,7 @@ var (
 	ErrClosed = errors.New("client closed")
 	// ErrLocked means that TryLock has found that another caller holds the lock or waits for it.
 	ErrLocked = errors.New("the lock is taken")
-	// ErrNotHeld means that a Lock has ended: it was lost or unlocked.
+	// ErrNotHeld means that a Lock or an Owner has ended: it was lost, unlocked or closed.
 	ErrNotHeld = errors.New("the lock is not held")
 	// ErrMissed means that a Subscription was interrupted and has resumed. Messages may have been lost. Messages from
 	// just before the interruption may be delivered twice, if they reach the new node late.

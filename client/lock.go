@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -26,8 +25,6 @@ type lockSpec struct {
 }
 
 const (
-	lockTTLDefault = 10 * time.Second
-	lockTTLMin     = 100 * time.Millisecond
 	// lockValueBytesMax limits LockValue. It keeps the lock's queue small, which matters because the node reads the
 	// queue for each waiter.
 	lockValueBytesMax = 4 << 10
@@ -58,14 +55,11 @@ func LockValue(value []byte) LockOption { return func(s *lockSpec) { s.value = v
 // another process has acquired the lock. Only a check at the receiver protects a write: use Held for keys of the
 // cluster, and Token for anything else.
 type Lock struct {
-	client *Client
-	spec   lockSpec
+	tenure
+	spec lockSpec
 	// key is the unique key of this lock's place, which is its entry in the queue.
 	key   string
 	token uint64
-	// ctx is cancelled when the lock ends, with a cause that matches ErrNotHeld.
-	ctx context.Context
-	end context.CancelCauseFunc
 
 	// version is the latest known version of the entry's key. Only the method renew changes it.
 	version uint64
@@ -76,11 +70,6 @@ type Lock struct {
 	unlockCalls atomic.Int64
 	// keyWasMissing is true if the first call of Unlock found the key missing.
 	keyWasMissing atomic.Bool
-
-	// mu guards renewedAt.
-	mu sync.Mutex
-	// renewedAt is when the last successful write of key was sent. The TTL starts later, so this errs on the safe side.
-	renewedAt time.Time
 }
 
 var (
@@ -144,7 +133,7 @@ func (c *Client) lock(ctx context.Context, spec lockSpec, options []LockOption) 
 
 // apply sets the defaults, and then the options.
 func (s *lockSpec) apply(options []LockOption) (ms mistakes) {
-	s.ttl = lockTTLDefault
+	s.ttl = tenureTTLDefault
 	for _, o := range options {
 		if o == nil {
 			ms = append(ms, nilOption)
@@ -159,10 +148,10 @@ func (s *lockSpec) apply(options []LockOption) (ms mistakes) {
 }
 
 func (s *lockSpec) check() error {
-	switch {
-	case s.ttl < lockTTLMin:
-		return fmt.Errorf("%w: the TTL is %v, the minimum is %v", ErrInvalid, s.ttl, lockTTLMin)
-	case len(s.value) > lockValueBytesMax:
+	if err := checkTenureTTL(s.ttl); err != nil {
+		return err
+	}
+	if len(s.value) > lockValueBytesMax {
 		return fmt.Errorf("%w: the value has %d bytes, the limit is %d", ErrInvalid, len(s.value), lockValueBytesMax)
 	}
 	_, err := queuePrefix(s.name)
@@ -199,76 +188,11 @@ func (l *Lock) Held() Compare { return Exists(l.key) }
 //
 // The context's methods Err and Done check the clock. So a process that was paused learns at once that it has lost the
 // lock. A context that is derived from this one ends slightly later.
-func (l *Lock) Context() context.Context { return lockContext{l.ctx, l} }
-
-type lockContext struct {
-	context.Context
-	lock *Lock
-}
-
-// Done implements context.Context.
-func (c lockContext) Done() <-chan struct{} {
-	c.lock.checkExpiry()
-	return c.Context.Done()
-}
-
-// Err implements context.Context.
-func (c lockContext) Err() error {
-	c.lock.checkExpiry()
-	return c.Context.Err()
-}
+func (l *Lock) Context() context.Context { return tenureContext{l.ctx, &l.tenure} }
 
 // Err returns nil while the lock is held, which it checks against the clock. Afterwards the error matches ErrNotHeld
 // and gives the reason. A lock that has ended is never held again.
-func (l *Lock) Err() error {
-	l.checkExpiry()
-	return context.Cause(l.ctx)
-}
-
-// checkExpiry returns how long the lock lasts without a renewal. It ends the lock if that time is up.
-func (l *Lock) checkExpiry() time.Duration {
-	now := l.client.options.Clock()
-	l.mu.Lock()
-	// The monotonic clock may stop while the machine sleeps, and the wall clock may be set back.
-	age := max(now.Sub(l.renewedAt), now.Round(0).Sub(l.renewedAt))
-	l.mu.Unlock()
-	remaining := l.spec.ttl - l.spec.ttl/5 - age
-	switch {
-	case l.client.ctx.Err() != nil:
-		l.end(errLockClosed)
-	case remaining <= 0:
-		l.end(errLockLapsed)
-	}
-	return remaining
-}
-
-// keepAlive renews the lock until it ends.
-func (l *Lock) keepAlive() {
-	stopWatchingClose := context.AfterFunc(l.client.ctx, func() { l.end(errLockClosed) })
-	defer stopWatchingClose()
-	expiryTimer := time.AfterFunc(l.checkExpiry(), func() { l.end(errLockLapsed) })
-	defer expiryTimer.Stop()
-	period := l.spec.ttl / 4
-	for sentAt, failures := l.renewedAt, 0; ; {
-		pause := period - l.client.options.Clock().Sub(sentAt)
-		if failures > 0 {
-			pause = min(period, lockPauses.Jittered(failures-1, l.client.options.Rand()))
-		}
-		if tick.Sleep(l.ctx, min(pause, period)) != nil || l.Err() != nil {
-			return
-		}
-		sentAt = l.client.options.Clock()
-		if l.renew() != nil {
-			failures++
-			continue
-		}
-		failures = 0
-		l.mu.Lock()
-		l.renewedAt = sentAt
-		l.mu.Unlock()
-		expiryTimer.Reset(l.checkExpiry())
-	}
-}
+func (l *Lock) Err() error { return l.cause() }
 
 // renew extends the TTL of the lock's key.
 func (l *Lock) renew() error {

@@ -73,7 +73,11 @@ func (c *Client) acquire(ctx context.Context, spec lockSpec) (*Lock, error) {
 		return nil, err
 	}
 	spec.value = bytes.Clone(spec.value)
-	l := &Lock{client: c, spec: spec, key: lockqueue.NewKey(prefix), renewedAt: c.options.Clock()}
+	l := &Lock{
+		tenure: tenure{client: c, ttl: spec.ttl, errLapsed: errLockLapsed, errClosed: errLockClosed, renewedAt: c.options.Clock()},
+		spec:   spec,
+		key:    lockqueue.NewKey(prefix),
+	}
 	putResult, err := c.Put(ctx, l.key, lockqueue.Place{Value: spec.value}.Encode(), TTL(spec.ttl))
 	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
 		l.abandon(ctx, unknown.Write)
@@ -83,10 +87,7 @@ func (c *Client) acquire(ctx context.Context, spec lockSpec) (*Lock, error) {
 	}
 	l.token = putResult.Version
 	l.version = putResult.Version
-	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
-	if !c.goBackground(l.keepAlive) {
-		l.end(errLockClosed)
-	}
+	l.begin(ctx, l.renew)
 	if err := l.awaitTurn(ctx); err != nil {
 		l.end(errUnlocked)
 		// If this fails, the place expires.

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
@@ -31,6 +32,10 @@ func (c *call) authorize(u *access.User, q *flotillav1.Request) bool {
 				// Only nodes may name a user.
 				run.User = ""
 				run.UserRevision = 0
+				if ownership.IsCommand(run.Args) {
+					// An owner records its user, so that it survives if the user gets fewer rights.
+					run.User = u.Name
+				}
 			}
 		}
 		return true

@@ -3,6 +3,7 @@ package shardkv
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -15,14 +16,18 @@ const (
 )
 
 // sweep removes the expired fields of hashes, and the expired leases of virtual etcds (etcd stores that
-// Flotilla emulates in its keys), if this node leads their group. A sweep may fail or be skipped, because
-// the state machine reports the key again.
+// Flotilla emulates in its keys), if this node leads their group. It passes the rosters of owners to the reaper. A
+// sweep may fail or be skipped, because the state machine reports the key again.
 func (s *Server) sweep(g *group, keys [][]byte) {
 	host := s.host.Load()
 	if host == nil || s.options.Send == nil || !g.leads() {
 		return
 	}
 	for _, key := range keys {
+		if id, isRoster := ownership.OfRoster(key); isRoster {
+			s.reaper.OnDue(id)
+			continue
+		}
 		if s.sweeps.Add(1) > sweepsMax {
 			s.sweeps.Add(-1)
 			return

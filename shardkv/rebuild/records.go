@@ -27,6 +27,14 @@ func (r Record) Level() uint32 {
 	return machine.LevelOf([]machine.Op{{Kind: machine.OpPut, Type: r.Type, Value: r.Value}})
 }
 
+// Level returns the highest feature level of the groups. No record needs a higher one.
+func (c *Cluster) Level() (level uint32) {
+	for _, g := range c.sortedGroups() {
+		level = max(level, g.machine.Level())
+	}
+	return level
+}
+
 // RaiseRevisions sets the amount by which the revisions of virtual etcds (key spaces that are served through etcd's
 // API) are raised. The default is 10,000,000,000. Call it before Records and KeySum.
 func (c *Cluster) RaiseRevisions(increment int64) { c.revisionIncrement = increment }
@@ -89,6 +97,17 @@ func (c *Cluster) KeySum(key []byte) (s Sum, exists bool, err error) {
 		s, err = machine.KeySum(view, shard, o.record.Incarnation, key, r)
 	}
 	return s, exists, c.failure(err)
+}
+
+// Expiry returns the expiry of a key in Unix milliseconds, or 0 if it has none or does not exist.
+func (c *Cluster) Expiry(key []byte) (int64, error) {
+	v, err := c.View(c.shardOf(key))
+	if err != nil {
+		return 0, err
+	}
+	defer v.Close()
+	r, _, err := v.Get(key)
+	return r.Expires, c.failure(err)
 }
 
 // BrokenKeys returns the stored names of the large values that lack a page, up to 100 for each group. It must be called

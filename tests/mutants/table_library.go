@@ -6,7 +6,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "lock-outlives-its-key",
 			breaks:  "the context of a lock ends before another caller can acquire the lock",
-			changes: in("client/lock.go", "l.spec.ttl - l.spec.ttl/5 - age", "2*l.spec.ttl - age"),
+			changes: in("client/tenure.go", "t.ttl - t.ttl/5 - age", "2*t.ttl - age"),
 			killers: by("./tests/virtual", "TestLocksUpdatesAndMirrors"),
 		},
 		{
@@ -24,7 +24,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "lock-context-trusts-its-timer",
 			breaks:  "a holder that was paused learns at once that it has lost the lock",
-			changes: in("client/lock.go", "\tc.lock.checkExpiry()\n\treturn c.Context.Err()", "\treturn c.Context.Err()"),
+			changes: in("client/tenure.go", "\tc.tenure.checkExpiry()\n\treturn c.Context.Err()", "\treturn c.Context.Err()"),
 			killers: by("./tests/virtual", "TestAPausedHolder"),
 		},
 		{

@@ -175,7 +175,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-context-ends-late",
 			breaks:  "Context ends a fifth of the TTL before the lock expires",
-			changes: in("client/lock.go", "l.spec.ttl - l.spec.ttl/5 - age", "l.spec.ttl - age"),
+			changes: in("client/tenure.go", "t.ttl - t.ttl/5 - age", "t.ttl - age"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{

@@ -1,7 +1,6 @@
 package ownership
 
 import (
-	"crypto/rand"
 	"encoding/hex"
 	"hash/fnv"
 
@@ -16,20 +15,17 @@ const LevelRefusal = "keys that end with their owner need feature level 6: upgra
 type ID string
 
 const (
-	randomBytes = 16
+	// RandomBytes is the length of the random part of an ID.
+	RandomBytes = 16
 	// tagBytes is the length of an ID without its user.
-	tagBytes = 2*randomBytes + len("{}")
+	tagBytes = 2*RandomBytes + len("{}")
 
 	leaseLetter  = 'l'
 	rosterLetter = 'r'
 )
 
-// NewID returns a random ID without a user.
-func NewID() ID {
-	var random [randomBytes]byte
-	rand.Read(random[:])
-	return ID("{" + hex.EncodeToString(random[:]) + "}")
-}
+// NewID returns an ID without a user. The caller draws the bytes at random.
+func NewID(random [RandomBytes]byte) ID { return ID("{" + hex.EncodeToString(random[:]) + "}") }
 
 func parseID(b []byte) (id ID, ok bool) {
 	if len(b) < tagBytes || b[0] != '{' || b[tagBytes-1] != '}' {

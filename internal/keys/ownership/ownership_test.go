@@ -9,7 +9,7 @@ import (
 )
 
 func TestNames(t *testing.T) {
-	id := NewID().WithUser("a}{\x00")
+	id := NewID([RandomBytes]byte{1}).WithUser("a}{\x00")
 	for _, c := range []struct {
 		name      []byte
 		of, other func([]byte) (ID, bool)

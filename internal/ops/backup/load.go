@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -45,13 +47,17 @@ func (b *RebuiltCluster) Load(ctx context.Context, cluster Cluster, progress Pro
 	return contents, wrapClosedError(err, b.Name)
 }
 
-// checkLevel returns an error if some keys need a higher feature level than the cluster has. Its nodes may run release
-// 0.2.0, which would accept such keys and misread them.
+// checkLevel returns an error if some keys need a higher feature level than the cluster has. Its nodes may run an earlier
+// release, which would accept such keys and misread them.
 func (b *RebuiltCluster) checkLevel(ctx context.Context, cluster Cluster, selection *KeySelection) error {
 	m, err := cluster.Map(ctx)
-	// No key needs a level above 3.
-	if err != nil || m.Level >= protocol.Level3 {
+	if err != nil {
 		return err
+	}
+	// Above level 3, only the records of owners need a level. A selection has none of them.
+	mayHaveOwners := selection == nil && b.cluster.Level() >= protocol.Level6
+	if m.Level >= protocol.Level6 || (m.Level >= protocol.Level3 && !mayHaveOwners) {
+		return nil
 	}
 	check := func(r rebuild.Record) error {
 		if level := r.Level(); level > m.Level && selection.contains(r.Name) {
@@ -127,6 +133,8 @@ type Loader struct {
 	// clockLimit is the time at which the cluster's clock is held while it is closed.
 	clockLimit int64
 	tokens     fencingTokens
+	// supportsOwners is true once the cluster is known to have feature level 6.
+	supportsOwners atomic.Bool
 
 	// mu guards the fields below.
 	mu     sync.Mutex
@@ -319,10 +327,16 @@ func (l *Loader) visitRecords(ctx context.Context, i int, expiryCutoff int64, vi
 // visitRecordsOfKind is like visitRecords, but visits either only the pages of large collections, or only the other
 // records.
 func (l *Loader) visitRecordsOfKind(ctx context.Context, i int, expiryCutoff int64, wantPages bool, visit func(shardmap.ShardID, rebuild.Record) error) (contents Contents, err error) {
+	owned := ownedKeys{backup: l.source.cluster}
 	for _, shard := range l.sourceShards(i) {
 		err := l.source.cluster.Records(shard, expiryCutoff, wantPages, func(r rebuild.Record) error {
 			if err := ctx.Err(); err != nil || !l.selection.contains(r.Name) {
 				return err
+			}
+			if l.selection != nil {
+				if isOwned, err := owned.contains(r); err != nil || isOwned {
+					return err
+				}
 			}
 			contents.addRecord(r, wantPages)
 			return visit(l.sharding.Shard(r.Name), r)
@@ -341,7 +355,7 @@ func (c *Contents) addContents(other Contents) {
 
 func (c *Contents) addRecord(r rebuild.Record, isPage bool) {
 	c.Bytes += int64(len(r.Name) + len(r.Value))
-	if !isPage {
+	if !isPage && !keyname.IsOwnership(r.Name) {
 		c.Keys++
 	}
 }
@@ -398,6 +412,9 @@ func (l *Loader) replicasOf(id raft.GroupID) *replicas {
 
 // Load sends a request to the group of a shard.
 func (l *Loader) Load(ctx context.Context, shard shardmap.ShardID, q *flotillav1.LoadRequest) error {
+	if err := l.checkLevelForOwners(ctx, q.GetRecords()); err != nil {
+		return err
+	}
 	return l.AskOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
 		q.ClusterId = l.clusterID
 		q.Group = group

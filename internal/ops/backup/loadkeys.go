@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
@@ -32,12 +33,12 @@ func (k *KeySelection) contains(name []byte) bool {
 		return true
 	}
 	database, key := keyname.Split(keyname.Owner(name))
-	return database == k.Database && bytes.HasPrefix(key, []byte(k.Prefix))
+	return !keyname.IsOwnership(key) && database == k.Database && bytes.HasPrefix(key, []byte(k.Prefix))
 }
 
 // LoadKeys writes the selected keys of a backup into a cluster that is serving clients. It writes nothing if a selected
 // key in the cluster differs from the backup. Identical keys are allowed, so an interrupted call can be repeated, and
-// resumes.
+// resumes. It ignores the keys that end with their owner, in the backup and in the cluster.
 func (b *RebuiltCluster) LoadKeys(ctx context.Context, keys KeySelection, cluster Cluster, progress Progress) (Contents, error) {
 	if err := b.checkLevel(ctx, cluster, &keys); err != nil {
 		return Contents{}, err
@@ -99,7 +100,7 @@ func (l *Loader) countPresentKeys(ctx context.Context, i int, expiryCutoff int64
 			}
 			for _, k := range page.GetKeys() {
 				lastName = k.GetName()
-				if !l.selection.contains(lastName) {
+				if !l.selection.contains(lastName) || ownership.IsMark(k.GetExpireAt()) {
 					continue
 				}
 				if err := l.checkEqualsBackup(k); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
@@ -86,6 +87,11 @@ func (c *copier) eachKey(ctx context.Context, expiryCutoff int64, visit func(*re
 
 func isEtcd(r rebuild.Record) bool { return keyspace.Kind(r.Type).Plain() == keyspace.KindEtcd }
 
+// isOwned reports whether a record is that of an owner, or a key that ends with one. The server would keep it forever.
+func isOwned(r rebuild.Record) bool {
+	return keyname.IsOwnership(r.Name) || ownership.IsMark(r.Expires)
+}
+
 func hasTimedFields(r rebuild.Record) bool {
 	kind := keyspace.Kind(r.Type)
 	return kind.Plain() == keyspace.KindHash && kind&keyspace.FlagTimed != 0
@@ -112,7 +118,7 @@ const readLimitFactor = 4
 func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encodedKey, err error) {
 	db, key := keyname.Split(r.Name)
 	switch {
-	case r.Expires != 0 && r.Expires <= c.now:
+	case r.Expires != 0 && r.Expires <= c.now, isOwned(r):
 		return e, nil
 	case isEtcd(r):
 		c.onSkippedEtcd(key)
@@ -229,6 +235,9 @@ func (c *copier) sendOne(ctx context.Context, name []byte) error {
 // send replaces or deletes a key at the server to match the view. It keeps a reference to the argument name, so the
 // caller must not reuse those bytes.
 func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) error {
+	if keyname.IsOwnership(name) {
+		return nil
+	}
 	db, key := keyname.Split(name)
 	r, exists, err := view.Get(name)
 	var e encodedKey
@@ -305,7 +314,7 @@ func (c *copier) compare(ctx context.Context) error {
 	expectedMin := map[int]int64{0: 1}
 	expectedMax := map[int]int64{0: 1}
 	err = c.eachKey(ctx, 0 /* expiryCutoff */, func(_ *rebuild.View, r rebuild.Record) error {
-		if db, _ := keyname.Split(r.Name); !isEtcd(r) && string(r.Name) != markKey {
+		if db, _ := keyname.Split(r.Name); !isEtcd(r) && !isOwned(r) && string(r.Name) != markKey {
 			expectedMax[db]++
 			if !hasTimedFields(r) && (r.Expires == 0 || r.Expires > max(c.now, countedAt.UnixMilli()+1)) {
 				expectedMin[db]++

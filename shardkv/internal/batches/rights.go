@@ -11,6 +11,9 @@ import (
 
 // runAsUser runs a command with the current rights of its user. It appends any denied accesses to *denials.
 func (x *Interpreter) runAsUser(env *Env, c *Command, denials *[]access.RefusalInContext) (r reply.Reply, mustUndo bool) {
+	if r, ok := runForOwner(env, c); ok {
+		return r, false
+	}
 	if c.User == "" {
 		return x.runWithReceipt(env, c)
 	}

@@ -205,7 +205,7 @@ func (c *contentsReader) read(from, to []byte, visit func([]byte, Record) error)
 }
 
 func (c *contentsReader) visitKey(name []byte, r Record) error {
-	if keyname.IsHidden(name) || !r.liveAt(c.time) {
+	if keyname.IsAncillary(name) || !r.liveAt(c.time) {
 		return nil
 	}
 	return c.visit(name, r)

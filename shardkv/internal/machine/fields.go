@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
@@ -11,7 +12,7 @@ import (
 // sweep. The state machine only keeps the earliest expiry of a hash's fields in the expiry index. When that time is
 // reached, it lists the key in Update.Sweeps. It repeats this until the key has been swept, so a leader failure does no
 // harm. Virtual etcds (key spaces that are served through etcd's API) use the same mechanism to end leases and to
-// remove compacted history.
+// remove compacted history, and so do owners to end their keys.
 
 // typeExpiringFields is set in the type of a hash with fields that expire: its value ends with the earliest expiry (8
 // bytes).
@@ -39,7 +40,12 @@ func (m *Machine) nextFieldExpiry(r *Record) int64 {
 
 // indexExpiry adds a key to the expiry index. It returns the earliest time that it has added, 0 for none.
 func (m *Machine) indexExpiry(b *statestore.Batch, sh *Shard, key []byte, r *Record) (earliestExpiry int64) {
-	for _, expires := range [...]int64{r.Expires, m.nextFieldExpiry(r)} {
+	keyExpiry := r.Expires
+	if ownership.IsMark(keyExpiry) && m.state.Level >= protocol.Level6 {
+		// An index entry is removed only when it is due, so that of an owned key would stay forever.
+		keyExpiry = 0
+	}
+	for _, expires := range [...]int64{keyExpiry, m.nextFieldExpiry(r)} {
 		if expires != 0 {
 			b.Set(expiryKey(sh.ID, sh.Incarnation, expires, key), nil)
 			earliestExpiry = EarlierExpiry(earliestExpiry, expires)

@@ -57,6 +57,9 @@ func (o *Op) AddsData() bool {
 
 // level is the feature level that the operation needs.
 func (o *Op) level() uint32 {
+	if o.Type&^(typeLarge|typeExpiringFields) == typeOwnership {
+		return protocol.Level6
+	}
 	if o.Shrinks {
 		return protocol.Level4
 	}

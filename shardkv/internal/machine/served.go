@@ -22,7 +22,7 @@ func (m *Machine) ServedName(storeKey []byte, isRange bool) (shard shardmap.Shar
 	if sh == nil || !sh.State.Serves() {
 		return 0, nil, false
 	}
-	if !isRange && keyname.IsHidden(name) && !keyname.IsPage(name) {
+	if !isRange && keyname.IsAncillary(name) && !keyname.IsPage(name) {
 		return 0, nil, false
 	}
 	var space [spaceBytes]byte

@@ -17,7 +17,7 @@ func VisitStored(view *statestore.View, shard shardmap.ShardID, inc Incarnation,
 	var remnant string
 	var isDeleted bool
 	return c.read(nil, nil, func(name []byte, r Record) (err error) {
-		if !keyname.IsPage(name) && keyname.IsHidden(name) {
+		if !keyname.IsPage(name) && keyname.IsAncillary(name) {
 			return nil
 		}
 		if !keyname.IsPage(name) || r.Type == typeReceipt {

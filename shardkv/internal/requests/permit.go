@@ -5,6 +5,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 )
 
 // For access control, each operation is treated as the equivalent Redis command.
@@ -61,6 +62,9 @@ func NeedsFilter(u *access.User, q *flotillav1.Request) bool {
 
 func permitAll(u *access.User, compares []*flotillav1.Compare, branches ...[]*flotillav1.Op) *access.Refusal {
 	for _, c := range compares {
+		if isOwnLease(u, c.GetKey()) {
+			continue
+		}
 		neededAccess := catalog.Read
 		if t := c.GetTarget(); t == flotillav1.Compare_EXISTS || t == flotillav1.Compare_ABSENT || t == flotillav1.Compare_VERSION {
 			neededAccess = 0
@@ -88,6 +92,9 @@ func accessForWrite(returnsValue bool) catalog.Use {
 }
 
 func permitOp(u *access.User, op *flotillav1.Op) *access.Refusal {
+	if usesOwnLease(u, op) {
+		return nil
+	}
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
 		if o.Get.GetNoValue() && u.PermitKey(existsCommand, 0, o.Get.GetKey()) == nil {
@@ -148,6 +155,9 @@ func permitRun(u *access.User, run *flotillav1.Run) *access.Refusal {
 	}
 	run.User = u.Name
 	run.UserRevision = 0
+	if ownership.IsCommand(run.Args) {
+		return permitOwnerCommand(u, run)
+	}
 	if _, r := u.PermitArgs(int(run.Database), run.Args); r != nil {
 		return r
 	}

@@ -37,7 +37,7 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 		if !batches.IsKey(key) {
 			return fmt.Errorf("a key has 1 to %d bytes", limits.KeyBytesMax)
 		}
-		if keyname.IsHidden(key) {
+		if keyname.IsAncillary(key) {
 			return errors.New(batches.ReservedNameMessage)
 		}
 		p.AddKey(key)
@@ -125,6 +125,7 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 		p.IsReadOnly = p.IsReadOnly && (onlyReads || p.IsDryRun)
 		p.HasSlowCommand = p.HasSlowCommand || traits.Slow
 		p.MayPublish = p.MayPublish || traits.MayPublish
+		p.UsesOwner = p.UsesOwner || traits.UsesOwner
 	}
 	if p.Bytes > limits.RequestBytesMax {
 		return Request{}, fmt.Errorf("the request has %d bytes: the limit is %d", p.Bytes, limits.RequestBytesMax)

@@ -1,0 +1,117 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+)
+
+const (
+	tenureTTLDefault = 10 * time.Second
+	tenureTTLMin     = 100 * time.Millisecond
+)
+
+func checkTenureTTL(ttl time.Duration) error {
+	if ttl < tenureTTLMin {
+		return fmt.Errorf("%w: the TTL is %v, the minimum is %v", ErrInvalid, ttl, tenureTTLMin)
+	}
+	return nil
+}
+
+// tenure is the time in which a Lock or an Owner is held. It renews a record with a TTL in the cluster, and ends before
+// that record can expire.
+type tenure struct {
+	client *Client
+	ttl    time.Duration
+	// errLapsed and errClosed are the causes for a missed renewal and for Client.Close.
+	errLapsed, errClosed error
+	// ctx is cancelled when the tenure ends, with a cause that matches ErrNotHeld.
+	ctx context.Context
+	end context.CancelCauseFunc
+
+	// mu guards renewedAt.
+	mu sync.Mutex
+	// renewedAt is when the last successful write of the record was sent. The TTL starts later, so this errs on the safe
+	// side.
+	renewedAt time.Time
+}
+
+// begin starts the renewals, after the record has been written. The tenure's context has the values of ctx.
+func (t *tenure) begin(ctx context.Context, renew func() error) {
+	t.ctx, t.end = context.WithCancelCause(context.WithoutCancel(ctx))
+	if !t.client.goBackground(func() { t.keepAlive(renew) }) {
+		t.end(t.errClosed)
+	}
+}
+
+// tenureContext is the context of a tenure. It checks the clock, because timers are late after the process was paused.
+type tenureContext struct {
+	context.Context
+	tenure *tenure
+}
+
+// Done implements context.Context.
+func (c tenureContext) Done() <-chan struct{} {
+	c.tenure.checkExpiry()
+	return c.Context.Done()
+}
+
+// Err implements context.Context.
+func (c tenureContext) Err() error {
+	c.tenure.checkExpiry()
+	return c.Context.Err()
+}
+
+// cause returns why the tenure has ended, or nil.
+func (t *tenure) cause() error {
+	t.checkExpiry()
+	return context.Cause(t.ctx)
+}
+
+// checkExpiry returns how long the tenure lasts without a renewal. It ends the tenure if that time is up.
+func (t *tenure) checkExpiry() time.Duration {
+	now := t.client.options.Clock()
+	t.mu.Lock()
+	// The monotonic clock may stop while the machine sleeps, and the wall clock may be set back.
+	age := max(now.Sub(t.renewedAt), now.Round(0).Sub(t.renewedAt))
+	t.mu.Unlock()
+	remaining := t.ttl - t.ttl/5 - age
+	switch {
+	case t.client.ctx.Err() != nil:
+		t.end(t.errClosed)
+	case remaining <= 0:
+		t.end(t.errLapsed)
+	}
+	return remaining
+}
+
+// keepAlive renews the record until the tenure ends.
+func (t *tenure) keepAlive(renew func() error) {
+	stopWatchingClose := context.AfterFunc(t.client.ctx, func() { t.end(t.errClosed) })
+	defer stopWatchingClose()
+	expiryTimer := time.AfterFunc(t.checkExpiry(), func() { t.end(t.errLapsed) })
+	defer expiryTimer.Stop()
+	period := t.ttl / 4
+	for sentAt, failures := t.renewedAt, 0; ; {
+		pause := period - t.client.options.Clock().Sub(sentAt)
+		if failures > 0 {
+			pause = min(period, lockPauses.Jittered(failures-1, t.client.options.Rand()))
+		}
+		if tick.Sleep(t.ctx, min(pause, period)) != nil || t.cause() != nil {
+			return
+		}
+		sentAt = t.client.options.Clock()
+		if renew() != nil {
+			failures++
+			continue
+		}
+		failures = 0
+		t.mu.Lock()
+		t.renewedAt = sentAt
+		t.mu.Unlock()
+		expiryTimer.Reset(t.checkExpiry())
+	}
+}

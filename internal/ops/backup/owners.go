@@ -1,0 +1,54 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
+	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
+)
+
+// A whole restore and a standby copy the records of owners along with their keys, so these keys end in the new cluster
+// too. A restore of selected keys copies no owners, and therefore must not copy their keys.
+
+// ownedKeys finds the keys of a backup that end with their owner, and their pages.
+type ownedKeys struct {
+	backup *rebuild.Cluster
+	// lastKey is the key of the last page, and lastExpiry is its expiry.
+	lastKey    []byte
+	lastExpiry int64
+}
+
+func (o *ownedKeys) contains(r rebuild.Record) (isOwned bool, err error) {
+	// Of the records that are named like pages, only receipts expire. They do not end with their key.
+	if !keyname.IsPage(r.Name) || r.Expires != 0 {
+		return ownership.IsMark(r.Expires), nil
+	}
+	if key := keyname.Owner(r.Name); !bytes.Equal(key, o.lastKey) {
+		o.lastKey = bytes.Clone(key)
+		o.lastExpiry, err = o.backup.Expiry(key)
+	}
+	return ownership.IsMark(o.lastExpiry), err
+}
+
+// checkLevelForOwners returns an error if one of the records is that of an owner, and the cluster would never end it.
+func (l *Loader) checkLevelForOwners(ctx context.Context, records []*flotillav1.LoadRecord) error {
+	isOwnership := func(r *flotillav1.LoadRecord) bool { return keyname.IsOwnership(r.GetName()) }
+	if l.supportsOwners.Load() || !slices.ContainsFunc(records, isOwnership) {
+		return nil
+	}
+	m, err := l.cluster.Map(ctx)
+	if err != nil {
+		return err
+	}
+	if m.Level < protocol.Level6 {
+		return errors.New(ownership.LevelRefusal)
+	}
+	l.supportsOwners.Store(true)
+	return nil
+}

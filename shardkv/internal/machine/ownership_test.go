@@ -1,0 +1,37 @@
+package machine
+
+import (
+	"math"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
+)
+
+// TestOwnersAtBothLevels checks what level 6 changes for the records and keys of owners, and that level 5 is unchanged.
+func TestOwnersAtBothLevels(t *testing.T) {
+	id := ownership.NewID([ownership.RandomBytes]byte{1})
+	for level, supportsOwners := range map[uint32]bool{protocol.Level5: false, protocol.Level6: true} {
+		r := newRig(t)
+		r.assignShards(t, epoch, 1)
+		r.applyOne(t, epoch, &RaiseLevel{Level: level})
+		putRoster := Op{Kind: OpPut, Key: id.Roster(), Type: typeOwnership}
+		versions := r.applyOne(t, epoch, plain(0, putRoster, putRoster)).Results
+		if differ := versions[0].Version != versions[1].Version; differ != supportsOwners {
+			t.Errorf("at level %d, two writes of a roster have different versions: %v", level, differ)
+		}
+		r.applyOne(t, epoch, plain(0, Op{Kind: OpPut, Key: []byte("owned"), ExpireAt: id.Mark()}))
+		if isIndexed := r.machine.nextExpiry != math.MaxInt64; isIndexed == supportsOwners {
+			t.Errorf("at level %d, an owned key is in the expiry index: %v", level, isIndexed)
+		}
+		for _, flush := range []Span{{Start: []byte{0}}, {}} {
+			found := r.applyOne(t, epoch, plain(0, putRoster, put("key", ""), Op{Kind: OpClear, Span: flush}, get(string(id.Roster())), get("key"))).Results[3:]
+			if found[0].Existed != supportsOwners || found[1].Existed {
+				t.Errorf("at level %d, a flush keeps the roster: %v, and a key: %v", level, found[0].Existed, found[1].Existed)
+			}
+		}
+		if got := LevelOf([]Op{putRoster}); got != protocol.Level6 {
+			t.Errorf("a roster needs level %d, want 6", got)
+		}
+	}
+}

@@ -1,0 +1,293 @@
+package owners
+
+import (
+	"bytes"
+	"encoding/binary"
+	"math"
+	"slices"
+	"strconv"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+)
+
+const (
+	// pruneSlack is how many entries a roster may have beyond twice its length after the last pruning.
+	pruneSlack = 1024
+	// A page of List ends when it has reached one of these limits.
+	pageEntriesMax = 4096
+	pageBytesMax   = 256 << 10
+	// backdateMs makes a sweep due at once. The state machine rounds its time down to 100 ms when it looks for due keys.
+	backdateMs = 100
+)
+
+// chore is the reply to Sweep.
+type chore int64
+
+const (
+	noChore chore = iota
+	removeKeys
+	pruneRoster
+)
+
+var malformed = reply.Error("ERR the command for an owner is malformed")
+
+// Run runs a command. user is the name of the sender, or "" for a node. The sender's rights must have been checked when
+// the request arrived. If the reply is an error, nothing has changed.
+func Run(space *keyspace.Space, user string, args [][]byte) reply.Reply {
+	c, ok := ownership.Decode(args)
+	if !ok || (user != "" && !c.Op.IsForClients()) {
+		return malformed
+	}
+	if c.Op == ownership.Open {
+		c.ID = c.ID.WithUser(user)
+	}
+	o := owner{id: c.ID, space: space, lease: space.Stored(c.ID.Lease())}
+	switch c.Op {
+	case ownership.Open:
+		return o.open(c.Operands[0])
+	case ownership.Put:
+		return o.put(c.Operands[0])
+	case ownership.End:
+		return reply.Bool(o.end())
+	case ownership.Sweep:
+		return reply.Int(int64(o.sweep()))
+	case ownership.List:
+		return reply.Bulks(o.list(c.Operands[0]))
+	case ownership.Remove:
+		o.remove(c.Operands)
+	case ownership.Forget:
+		o.forget(c.Operands)
+	}
+	return reply.OK()
+}
+
+// Writes reports whether a command may change anything.
+func Writes(args [][]byte) bool {
+	c, _ := ownership.Decode(args)
+	return c.Op != ownership.List
+}
+
+// RunsOnFullDisk reports whether args is a command that helps to end an owner. It must run even if disks are nearly full.
+func RunsOnFullDisk(args [][]byte) bool {
+	c, ok := ownership.Decode(args)
+	return ok && c.Op != ownership.Open && c.Op != ownership.Put
+}
+
+// DecodePut decodes the operand of Put. ok is false if it asks for more than a string under a condition.
+func DecodePut(operand []byte) (p *flotillav1.Put, ok bool) {
+	p = new(flotillav1.Put)
+	if p.UnmarshalVT(operand) != nil {
+		return nil, false
+	}
+	hasOptions := p.TtlMs != 0 || p.ExpireAtMs != 0 || p.KeepTtl || p.Previous || p.Type != 0
+	knowsCondition := p.Condition >= flotillav1.Put_ALWAYS && p.Condition <= flotillav1.Put_IF_VALUE
+	return p, !hasOptions && knowsCondition && !keyname.IsHidden(p.Key) && len(p.Value) <= limits.StringBytesMax
+}
+
+// owner gives a command access to an owner's records.
+type owner struct {
+	id    ownership.ID
+	space *keyspace.Space
+	lease *keyspace.Key
+}
+
+// roster is a decoded roster.
+type roster struct {
+	key    *keyspace.Key
+	tables *keyspace.Tables
+	// entries maps the stored names of keys to their stamps.
+	entries   keyspace.Table
+	lastStamp uint64
+	// pruneAt is the number of entries at which the roster is pruned.
+	pruneAt uint64
+}
+
+// roster returns the owner's roster. If there is none, exists is false, and roster.save creates it.
+func (o owner) roster() (r *roster, exists bool) {
+	key := o.space.Stored(o.id.Roster())
+	exists = key.Exists()
+	r = &roster{key: key, tables: key.Roster()}
+	r.entries, _ = r.tables.Maps()
+	head := bytes.NewReader(r.tables.Head())
+	// A roster that does not exist has no head, and both numbers are then 0.
+	r.lastStamp, _ = binary.ReadUvarint(head)
+	r.pruneAt, _ = binary.ReadUvarint(head)
+	return r, exists
+}
+
+func (r *roster) save(sweepTime int64) {
+	r.tables.SetHead(binary.AppendUvarint(binary.AppendUvarint(nil, r.lastStamp), r.pruneAt), sweepTime)
+}
+
+func (r *roster) needsPruning() bool { return uint64(r.entries.Len()) >= r.pruneAt }
+
+func (r *roster) nextPruneAt() uint64 { return 2*uint64(r.entries.Len()) + pruneSlack }
+
+// sweepNow returns a sweep time that is due, and not later than the roster's.
+func (o owner) sweepNow(r *roster) int64 {
+	return min(r.tables.SweepTime(), max(o.space.Now()-backdateMs, 1))
+}
+
+func (o owner) open(operand []byte) reply.Reply {
+	ttl, err := strconv.ParseInt(string(operand), 10, 64)
+	if err != nil || ttl < 1 || ttl > math.MaxInt64-o.space.Now() {
+		return malformed
+	}
+	r, exists := o.roster()
+	if exists {
+		return reply.Error("ERR the owner exists already")
+	}
+	expiry := o.space.Now() + ttl
+	o.lease.SetLease(expiry)
+	r.pruneAt = r.nextPruneAt()
+	r.save(expiry)
+	return reply.Bulk([]byte(o.id))
+}
+
+func (o owner) put(operand []byte) reply.Reply {
+	p, ok := DecodePut(operand)
+	if !ok {
+		return malformed
+	}
+	r, exists := o.roster()
+	// Depend only on the presence of the lease, so that a renewal causes no conflict.
+	if !o.lease.IsPresent() || !exists {
+		return reply.Null()
+	}
+	key := o.space.Stored(p.Key)
+	result := new(flotillav1.Result)
+	if meetsCondition(key, p) {
+		key.SetBytes(p.Value, o.id.Mark())
+		r.lastStamp++
+		r.entries.Put(p.Key, binary.AppendUvarint(nil, r.lastStamp))
+		sweepTime := r.tables.SweepTime()
+		if r.needsPruning() {
+			sweepTime = o.sweepNow(r)
+		}
+		r.save(sweepTime)
+	} else {
+		result = conditionFailed(key, p)
+	}
+	encoded, err := result.MarshalVT()
+	if err != nil {
+		return reply.Error("ERR " + err.Error())
+	}
+	return reply.Bulk(encoded)
+}
+
+func meetsCondition(key *keyspace.Key, p *flotillav1.Put) bool {
+	switch p.Condition {
+	case flotillav1.Put_IF_ABSENT:
+		return !key.Exists()
+	case flotillav1.Put_IF_PRESENT:
+		return key.Exists()
+	case flotillav1.Put_IF_VERSION:
+		if p.Version == 0 {
+			return !key.Exists()
+		}
+		return key.HasVersion(p.Version)
+	case flotillav1.Put_IF_VALUE:
+		return key.Exists() && key.Kind() == keyspace.KindString && key.Size() == len(p.Expected) && bytes.Equal(key.Bytes(), p.Expected)
+	}
+	return true
+}
+
+// conditionFailed describes the key that a put has found. Like a plain put, it reveals the value only for the conditions
+// that need the right to read it.
+func conditionFailed(key *keyspace.Key, p *flotillav1.Put) *flotillav1.Result {
+	result := &flotillav1.Result{Status: flotillav1.Result_CONDITION_FAILED}
+	if !key.Exists() {
+		return result
+	}
+	result.Existed = true
+	result.Version = key.Version()
+	result.ExpireAtMs = key.Expires()
+	result.Type = uint32(key.Kind())
+	switch {
+	case p.Condition < flotillav1.Put_IF_VERSION || key.Kind() != keyspace.KindString:
+	case key.Size() > limits.EntryResultBytesMax:
+		result.Type |= uint32(keyspace.FlagLarge)
+	default:
+		result.Value = key.Bytes()
+	}
+	return result
+}
+
+// end reports whether the owner may still have keys.
+func (o owner) end() (hasKeys bool) {
+	o.lease.Delete()
+	r, exists := o.roster()
+	if !exists || r.deleteIfEmpty() {
+		return false
+	}
+	if sweepTime := o.sweepNow(r); sweepTime < r.tables.SweepTime() {
+		r.save(sweepTime)
+	}
+	return true
+}
+
+// deleteIfEmpty must be called only after the owner has ended.
+func (r *roster) deleteIfEmpty() (isDeleted bool) { return r.entries.Len() == 0 && r.key.Delete() }
+
+func (o owner) sweep() chore {
+	r, exists := o.roster()
+	switch {
+	case !exists:
+		return noChore
+	case !o.lease.Exists():
+		// The sweep time stays, so that the state machine keeps reporting the roster until it is gone.
+		if r.deleteIfEmpty() {
+			return noChore
+		}
+		return removeKeys
+	}
+	next := noChore
+	if r.needsPruning() {
+		// Forget lowers this again. If the pruning fails, the next one begins when the roster has doubled.
+		r.pruneAt = r.nextPruneAt()
+		next = pruneRoster
+	}
+	r.save(o.lease.Expires())
+	return next
+}
+
+func (o owner) list(from []byte) (entries [][]byte) {
+	r, _ := o.roster()
+	size := 0
+	r.entries.EachFrom(from, func(name, stamp []byte) bool {
+		entries = append(entries, name, stamp)
+		size += len(name)
+		return len(entries) < 2*pageEntriesMax && size < pageBytesMax
+	})
+	return entries
+}
+
+func (o owner) remove(names [][]byte) {
+	for _, name := range names {
+		if key := o.space.Stored(name); key.Expires() == o.id.Mark() {
+			key.Delete()
+		}
+	}
+}
+
+func (o owner) forget(entries [][]byte) {
+	r, exists := o.roster()
+	if !exists {
+		return
+	}
+	for entry := range slices.Chunk(entries, 2) {
+		if stamp, _ := r.entries.Get(entry[0]); bytes.Equal(stamp, entry[1]) {
+			r.entries.Delete(entry[0])
+		}
+	}
+	if !o.lease.IsPresent() && r.deleteIfEmpty() {
+		return
+	}
+	r.pruneAt = min(r.pruneAt, r.nextPruneAt())
+	r.save(r.tables.SweepTime())
+}

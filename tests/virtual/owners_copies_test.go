@@ -1,0 +1,95 @@
+package virtual
+
+import (
+	"bytes"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// copiedOwnerTTL is the TTL of owners whose cluster is copied.
+const copiedOwnerTTL = 6 * time.Second
+
+// fillWithOwnedKeys writes the ordinary key "first", and owned keys. Both the roster and one key have pages.
+func (r *regions) fillWithOwnedKeys() (ownedKeys uint64) {
+	kv := r.primary.Client()
+	mustRunCommand(r.t, kv, "SET", "first", "v")
+	o := mustOwn(r.t, kv, copiedOwnerTTL)
+	putOwned(r.t, o, "owned/"+string(bytes.Repeat([]byte("k"), 200)), 40)
+	mustSucceed(r.t, o.Put(r.t.Context(), "owned/large", bytes.Repeat([]byte("v"), 300<<10)))
+	return 41
+}
+
+func TestOwnedKeysEndAfterARestore(t *testing.T) {
+	for _, isWhole := range []bool{true, false} {
+		t.Run(map[bool]string{true: "whole", false: "some keys"}[isWhole], func(t *testing.T) {
+			inRegionsWith(t, 1 /* nodes */, "xxhash", "slots", func(r *regions) {
+				t, ctx, kv := r.t, r.t.Context(), r.standby.Client()
+				ownedKeys := r.fillWithOwnedKeys()
+				r.startArchive(r.primary).stop()
+				records, err := backup.LoadRecords(ctx, r.repo())
+				mustSucceed(t, err)
+				last := records[len(records)-1]
+				plan, err := backup.PlanForMoment(records, last.Cut)
+				mustSucceed(t, err)
+				rebuilt, err := backup.Rebuild(ctx, r.repo(), last.Name, plan, t.TempDir(), nil)
+				mustSucceed(t, err)
+				defer rebuilt.Close()
+				if isWhole {
+					contents, err := rebuilt.Load(ctx, backupNodes{r.standby}, nil)
+					if uint64(contents.Keys) != ownedKeys+1 || err != nil {
+						t.Fatalf("restored %d keys (%v), want %d", contents.Keys, err, ownedKeys+1)
+					}
+					wait.Within(t, copiedOwnerTTL+sweepAgainMax+ownerEndMax, hasKeys(t, kv, "first"))
+					return
+				}
+				// The keys of the cluster's own owners are no obstacle.
+				mustSucceed(t, mustOwn(t, kv, time.Minute).Put(ctx, "live", nil))
+				contents, err := rebuilt.LoadKeys(ctx, backup.KeySelection{}, backupNodes{r.standby}, nil)
+				if want := (backup.Contents{Keys: 1, Bytes: int64(len("first") + len("v"))}); contents != want || err != nil {
+					t.Errorf("restored %+v (%v), want %+v", contents, err, want)
+				}
+				mustSucceed(t, hasKeys(t, kv, "first", "live")())
+			})
+		})
+	}
+}
+
+func TestOwnedKeysEndAfterATakeOver(t *testing.T) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
+		t, kv := r.t, r.standby.Client()
+		r.startFollowing()
+		ownedKeys := r.fillWithOwnedKeys()
+		ended := mustOwn(t, r.primary.Client(), copiedOwnerTTL)
+		putOwned(t, ended, "ended/", 8)
+		r.waitCaughtUp()
+		mustSucceed(t, ended.Close(t.Context()))
+		r.waitCaughtUp()
+		frozenAt := time.Now()
+		r.freeze()
+		mustSucceed(t, r.takeOver(false /* acceptLoss */).wait())
+		n, err := kv.Count(t.Context())
+		mustSucceed(t, err)
+		t.Logf("%v after the freeze, the new cluster has %d keys", time.Since(frozenAt), n)
+		if mustLast := time.Since(frozenAt) < copiedOwnerTTL/2; n > ownedKeys+1 || (mustLast && n <= ownedKeys) {
+			t.Errorf("want %d keys", ownedKeys+1)
+		}
+		wait.Within(t, copiedOwnerTTL+sweepAgainMax+ownerEndMax, hasKeys(t, kv, "first"))
+	})
+}
+
+func TestAnExportOmitsOwnedKeys(t *testing.T) {
+	server := redistest.Start(t)
+	inRegions(t, 1 /* nodes */, func(r *regions) {
+		r.fillWithOwnedKeys()
+		r.startArchive(r.primary)
+		r.freeze()
+		mustSucceed(r.t, r.startExport(server, func() {}).wait())
+		if keys := server.Do(r.t, "KEYS", "*"); keys != "*1\r\n$5\r\nfirst\r\n" {
+			r.t.Errorf("the server has the keys %.200q, want only the key \"first\"", keys)
+		}
+	})
+}

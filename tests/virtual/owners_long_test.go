@@ -1,0 +1,7 @@
+//go:build long
+
+package virtual
+
+import "testing"
+
+func TestLongOwnersUnderFaults(t *testing.T) { forEachFault(t, "{owners}", checkOwners) }
