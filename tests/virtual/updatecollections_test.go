@@ -43,6 +43,7 @@ func TestCollectionsInsideUpdate(t *testing.T) {
 			b.checkConflicts(pair[0], pair[1])
 		}
 		b.checkStringsAndConditions()
+		b.checkOwnersCondition()
 		b.checkCost()
 	})
 }
@@ -400,4 +401,25 @@ func checkIndex(s *scenario) {
 	if total, err := readTotal(); err != nil || total != int(raises.Load()) || total < writers {
 		s.t.Errorf("the scores add up to %d (%v) after %d acknowledged raises", total, err, raises.Load())
 	}
+}
+
+// checkOwnersCondition fences reads and writes of collections with an owner, whose condition names a hidden key.
+func (b collectionBench) checkOwnersCondition() {
+	owner, err := b.kv.NewOwner(b.ctx)
+	mustSucceed(b.t, err)
+	write := func(tx *client.Tx) {
+		tx.Require(owner.Held())
+		tx.List("fenced").PushRight([]byte("e"))
+	}
+	read := func(tx *client.Tx) {
+		tx.Require(owner.Held())
+		b.is("1")(tx.List("fenced").Len())
+	}
+	mustSucceed(b.t, errors.Join(b.update(write), b.update(read), owner.Close(b.ctx)))
+	for _, f := range []func(*client.Tx){write, read} {
+		if err := b.update(f); !errors.Is(err, client.ErrConditionFailed) {
+			b.t.Errorf("a transaction that requires an owner that has ended: got %v, want ErrConditionFailed", err)
+		}
+	}
+	b.is("1")(b.kv.List("fenced").Len(b.ctx))
 }
