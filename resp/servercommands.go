@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"bytes"
 	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -23,6 +24,16 @@ func (s *Server) finderAdvice(kind string) string {
 	return "(" + kind + " clients need the finder port, " + f.Roster().OwnAddr() + ")"
 }
 
+// refuseCluster answers CLUSTER at the Redis port. Some client libraries send INFO or SLOTS, and treat the server as a
+// single node only if the whole error equals that of Redis. So these two get no advice.
+func refuseCluster(j *job) {
+	if len(j.args) > 1 && (bytes.EqualFold(j.args[1], []byte("info")) || bytes.EqualFold(j.args[1], []byte("slots"))) {
+		j.fail(errNoCluster)
+		return
+	}
+	j.fail(strings.TrimSpace(errNoCluster + " " + j.c.server.finderAdvice("Cluster")))
+}
+
 // serverCommands are the commands about the server, most of them for the tools of operators.
 func serverCommands() []*command {
 	const singleNodeSummary = "Refused: to clients this is a single node"
@@ -31,7 +42,7 @@ func serverCommands() []*command {
 		newCommand("info", "Describe the server", 0, runInfo),
 		newCommand("time", "The time by which keys expire", 0, runTime),
 		newCommand("debug", "Refused", notInMulti, always(reply.Error(errDebug))),
-		newCommand("cluster", singleNodeSummary, 0, func(j *job) { j.fail(strings.TrimSpace(errNoCluster + " " + j.c.server.finderAdvice("Cluster"))) }),
+		newCommand("cluster", singleNodeSummary, 0, refuseCluster),
 		newCommand("readonly", singleNodeSummary, 0, noCluster),
 		newCommand("readwrite", singleNodeSummary, 0, noCluster),
 		newCommand("asking", singleNodeSummary, 0, noCluster),
