@@ -64,7 +64,8 @@ func removeAbandonedDirs() {
 	entries, _ := os.ReadDir(os.TempDir())
 	for _, entry := range entries {
 		path := filepath.Join(os.TempDir(), entry.Name())
-		if !strings.HasPrefix(entry.Name(), temporaryPrefix) {
+		// os.MkdirTemp appends only digits. A directory with another name is a copy that the user wants to keep.
+		if suffix, ok := strings.CutPrefix(entry.Name(), temporaryPrefix); !ok || strings.Trim(suffix, "0123456789") != "" {
 			continue
 		}
 		if _, err := os.Lstat(filepath.Join(path, temporaryMark)); err != nil {

@@ -28,12 +28,16 @@ func TestOnlyAbandonedTemporaryDirsAreDeleted(t *testing.T) {
 		return path
 	}
 	inUse := open("")
-	abandoned := leave(temporaryPrefix+"1", temporaryMark)
+	abandoned, err := os.MkdirTemp("", temporaryPrefix)
+	if err := errors.Join(err, os.WriteFile(filepath.Join(abandoned, temporaryMark), nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
 	adopted := open(leave(temporaryPrefix+"2", temporaryMark))
 	unmarked := leave(temporaryPrefix+"3", recordFile)
 	copied := leave("saved", temporaryMark)
+	renamed := leave(temporaryPrefix+"1.saved", temporaryMark)
 	open("")
-	for path, wantKept := range map[string]bool{inUse: true, abandoned: false, adopted: true, unmarked: true, copied: true} {
+	for path, wantKept := range map[string]bool{inUse: true, abandoned: false, adopted: true, unmarked: true, copied: true, renamed: true} {
 		if _, err := os.Stat(path); (err == nil) != wantKept {
 			t.Errorf("%s: %v; want it kept: %v", path, err, wantKept)
 		}
