@@ -75,7 +75,7 @@ func (hs *holdings) hold(ctx context.Context, lease *client.Lock, id int, h *hol
 		hs.mu.Lock()
 		h.state = nil
 		hs.mu.Unlock()
-		p.work.wait()
+		hs.awaitWork(ctx, p)
 		if time.Since(openedAt) > openPauseMax {
 			failures = 0
 		}
@@ -83,6 +83,18 @@ func (hs *holdings) hold(ctx context.Context, lease *client.Lock, id int, h *hol
 			return
 		}
 	}
+}
+
+// awaitWork waits until the work on a partition has ended. If the worker keeps the partition, nobody serves it meanwhile, so
+// awaitWork warns after a TTL. The method markOverdue does that for a partition that is given up.
+func (hs *holdings) awaitWork(ctx context.Context, p *Partition) {
+	warning := time.AfterFunc(hs.options.TTL, func() {
+		if ctx.Err() == nil {
+			hs.options.Logger.Warn("cannot open a partition again, because the work on it has not ended within the TTL", "partition", p.id)
+		}
+	})
+	defer warning.Stop()
+	p.work.wait()
 }
 
 // openOnce claims and opens a partition. If that fails, it ends the partition's context.

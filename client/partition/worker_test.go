@@ -385,6 +385,32 @@ func TestAnUnknownOutcomeReopensThePartition(t *testing.T) {
 	})
 }
 
+// logLines passes on each line of a log.
+type logLines chan string
+
+func (l logLines) Write(line []byte) (int, error) {
+	l <- string(line)
+	return len(line), nil
+}
+
+func TestWorkThatDelaysAReopeningIsReported(t *testing.T) {
+	withSet(t, 1, func(t *testing.T, f *fixture) {
+		lines, o := make(logLines, 100), f.options("a")
+		o.Logger = slog.New(slog.NewTextHandler(lines, nil))
+		w, err := f.tryJoin(f.client, o)
+		check(t, err)
+		check(t, w.Do(t.Context(), "key", func(p *partition.Partition, _ string) error {
+			p.Reopen()
+			wait.For(t, "the worker warns", func() bool { return len(lines) > 0 })
+			return nil
+		}))
+		if line := <-lines; !strings.Contains(line, "cannot open a partition again") {
+			t.Errorf("got %q, want a warning that the partition stays closed", line)
+		}
+		check(t, f.partitionOf(w, "key").Err())
+	})
+}
+
 func TestAFailedOpenIsReportedAndRepeated(t *testing.T) {
 	withSet(t, 1, func(t *testing.T, f *fixture) {
 		errBroken := errors.New("broken")
