@@ -111,7 +111,12 @@ func (f *filteredScan) step(keys int) {
 	}
 	s := f.call.server
 	c := &call{server: s, arrivedAt: s.now(), origin: f.call.origin, owner: f.call.owner, filter: f, done: f.onResponse}
-	c.submit(f.nextStep)
+	q := f.nextStep
+	if q.Group == 0 {
+		// A connection may still hold an earlier attempt of a forwarded step when the next step changes the scan.
+		q = proto.CloneOf(q)
+	}
+	c.submit(q)
 }
 
 func (f *filteredScan) mayRead(key []byte) bool { return f.user.MayStored(catalog.Read, key) }

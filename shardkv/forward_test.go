@@ -9,10 +9,14 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // forwardWith makes the server forward requests to a function. The result starts a call of KV.Do without a group.
@@ -84,6 +88,46 @@ func TestLargeForwardedWritesKeepTheirMemoryAndTakeTurns(t *testing.T) {
 		close(proceed)
 		b.wantCode(<-first, flotillav1.Code_OK)
 		b.wantCode(<-second, flotillav1.Code_OK)
+	})
+}
+
+// TestACommandRunsInAShardThatTheMapShowsElsewhere matters for a forwarded write, whose session cannot follow ELSEWHERE.
+func TestACommandRunsInAShardThatTheMapShowsElsewhere(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		b := newTestServer(t, testGroup, nil, func(o *Options) {
+			o.Owner = func(shardmap.ShardID) raft.GroupID { return testGroup + 1 }
+		})
+		defer b.server.Close()
+		b.assignShards(0, 1)
+		b.level.Store(protocol.Highest)
+		time.Sleep(time.Second)
+		q := newRequest(wireRun("rpush", keyIn(0), "x"))
+		q.Session = &flotillav1.Session{ClientId: 1, BirthMs: time.Now().UnixMilli(), Seq: 1}
+		b.wantCode(b.do(q), flotillav1.Code_OK)
+	})
+}
+
+// TestAFilteredScanDoesNotChangeItsForwardedSteps matters because a connection may still be encoding an earlier attempt.
+func TestAFilteredScanDoesNotChangeItsForwardedSteps(t *testing.T) {
+	withTenants(t, func(t *testing.T, w *tenantFixture) {
+		w.setUser("on", "+@all", "~{t}*x")
+		var sent, copies []*flotillav1.Op
+		w.home.server.options.Forward = func(_ context.Context, q *flotillav1.Request) *flotillav1.Response {
+			sent = append(sent, q.Ops[0])
+			copies = append(copies, proto.CloneOf(q.Ops[0]))
+			result := new(flotillav1.Result)
+			if len(sent) == 1 {
+				result.Next = []byte("{t}m")
+			}
+			return &flotillav1.Response{Results: []*flotillav1.Result{result}}
+		}
+		q := &flotillav1.Request{Ops: []*flotillav1.Op{scanOp(&flotillav1.Scan{Prefix: []byte("{t}")})}}
+		if r, err := w.home.server.Do(w.callerContext(), q); err != nil || r.Code != flotillav1.Code_OK || len(sent) != 2 {
+			t.Fatalf("got %v, %v after %d steps, want OK after 2", r, err, len(sent))
+		}
+		if !proto.Equal(sent[0], copies[0]) {
+			t.Errorf("the first step has changed from %v to %v", copies[0], sent[0])
+		}
 	})
 }
 

@@ -174,7 +174,8 @@ func (g *Group) onInterrupted(b *Batch, unfinished []UnfinishedProgram) {
 		case r.state == answered:
 		case u.Reason == Suspended:
 			r.state = waiting
-		case u.Reason == ShardNotServed:
+		case u.Reason == ShardNotServed, u.Reason == UsesOtherGroups && !g.servesShard(r.Shard):
+			// If the program's own shard has left, its sequence number must stay open for the shard's next group.
 			g.requestReadIndex(r, false /* lease */)
 		case u.Reason == NextBatch || g.becomeHome(r):
 			b.Retries = append(b.Retries, u.Program)

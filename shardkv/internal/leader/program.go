@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/locks"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -144,13 +145,12 @@ func (g *Group) endProgram(p *Program) {
 // schedule adds a program to a batch or queues it, if this group can run it.
 func (g *Group) schedule(r *Request) {
 	r.state = waiting
-	state, _ := g.replica.State(r.Shard)
 	switch {
 	case !g.now.IsLeader:
 		g.fail(r, notLeader())
 	case g.closeErr != nil:
 		g.fail(r, g.closeErr)
-	case !state.Serves():
+	case !g.servesShard(r.Shard):
 		g.requestReadIndex(r, false /* lease */)
 	case r.Program.IsFrame() || !g.markIfCrossesGroups(r.Program) || g.becomeHome(r):
 		g.queueProgram(r, false /* isRetry */)
@@ -181,10 +181,17 @@ func (g *Group) markIfCrossesGroups(p *Program) bool {
 		return false
 	}
 	p.CrossesGroups = slices.ContainsFunc(p.Keys, func(key []byte) bool {
-		owner := g.replica.Owner(g.replica.ShardOf(key))
-		return owner != 0 && owner != g.id
+		shard := g.replica.ShardOf(key)
+		owner := g.replica.Owner(shard)
+		// The shard map may not show yet that the shard has arrived here.
+		return owner != 0 && owner != g.id && !g.servesShard(shard)
 	})
 	return p.CrossesGroups
+}
+
+func (g *Group) servesShard(shard shardmap.ShardID) bool {
+	state, _ := g.replica.State(shard)
+	return state.Serves()
 }
 
 // becomeHome reports whether this group can commit a program that uses keys of several groups. If not, it refuses the

@@ -43,6 +43,8 @@ type world struct {
 	clients []*client
 	// lastBatchByKey maps each key to the last batch that ran on it.
 	lastBatchByKey map[string]*Batch
+	// handedOffTo is the group to which State says that the shard has moved, or 0.
+	handedOffTo raft.GroupID
 }
 
 // client is the sender of one request. If the request takes effect, it creates a key with the client's name.
@@ -78,6 +80,9 @@ func (w *world) Owner(shardmap.ShardID) raft.GroupID { return ownGroup }
 func (w *world) ShardOf([]byte) shardmap.ShardID     { return 0 }
 
 func (w *world) State(shardmap.ShardID) (machine.ShardState, raft.GroupID) {
+	if w.handedOffTo != 0 {
+		return machine.ShardHandedOff, w.handedOffTo
+	}
 	return machine.ShardOwned, 0
 }
 
