@@ -4,7 +4,9 @@ import (
 	"context"
 	"math"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	etcd "github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/integrity"
@@ -28,11 +30,17 @@ func (r Record) Level() uint32 {
 }
 
 // Level returns the highest feature level of the groups. No record needs a higher one.
-func (c *Cluster) Level() (level uint32) {
-	for _, g := range c.sortedGroups() {
+func (c *Cluster) Level() uint32 {
+	level := c.sourceLevel
+	for _, g := range c.groups {
 		level = max(level, g.machine.Level())
 	}
 	return level
+}
+
+// IsOwned reports whether a key with the given expiry ends with its owner. Below feature level 6 no key does.
+func (c *Cluster) IsOwned(expiry int64) bool {
+	return ownership.IsMark(expiry) && c.Level() >= protocol.Level6
 }
 
 // RaiseRevisions sets the amount by which the revisions of virtual etcds (key spaces that are served through etcd's
@@ -99,15 +107,15 @@ func (c *Cluster) KeySum(key []byte) (s Sum, exists bool, err error) {
 	return s, exists, c.failure(err)
 }
 
-// Expiry returns the expiry of a key in Unix milliseconds, or 0 if it has none or does not exist.
-func (c *Cluster) Expiry(key []byte) (int64, error) {
+// Expiry returns the expiry of a key in Unix milliseconds, or 0 if it has none.
+func (c *Cluster) Expiry(key []byte) (expiry int64, exists bool, err error) {
 	v, err := c.View(c.shardOf(key))
 	if err != nil {
-		return 0, err
+		return 0, false, err
 	}
 	defer v.Close()
-	r, _, err := v.Get(key)
-	return r.Expires, c.failure(err)
+	r, exists, err := v.Get(key)
+	return r.Expires, exists, c.failure(err)
 }
 
 // BrokenKeys returns the stored names of the large values that lack a page, up to 100 for each group. It must be called

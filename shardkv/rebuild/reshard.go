@@ -38,6 +38,7 @@ func (c *Cluster) Reshard(ctx context.Context, to shardmap.Sharding) (*Resharded
 	// No real group has such a high ID.
 	g := &group{replica: c.store.Replica(raft.ReplicaKey{Group: math.MaxUint32, Replica: c.copies})}
 	contents := &Cluster{revisionIncrement: c.revisionIncrement, revisionMin: c.revisionMin, hash: to.Hash, owners: make([]owner, to.Shards)}
+	contents.sourceLevel = c.Level()
 	for shard := range contents.owners {
 		contents.owners[shard] = owner{group: g, record: machine.ShardRecord{Incarnation: copyIncarnation}}
 	}
@@ -54,7 +55,7 @@ func (c *Cluster) Reshard(ctx context.Context, to shardmap.Sharding) (*Resharded
 	return r, c.failure(r.finish())
 }
 
-// Contents returns the copy. Only its methods Records, View, Version and KeySum may be called.
+// Contents returns the copy. Only its methods Records, View, Version, KeySum, Expiry and IsOwned may be called.
 func (r *Resharded) Contents() *Cluster { return r.contents }
 
 // Update applies the result of the source's method Changes to the copy, and returns the same changes by the shards of the

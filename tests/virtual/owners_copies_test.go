@@ -2,6 +2,8 @@ package virtual
 
 import (
 	"bytes"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -47,7 +49,15 @@ func TestOwnedKeysEndAfterARestore(t *testing.T) {
 					return
 				}
 				// The keys of the cluster's own owners are no obstacle.
-				mustSucceed(t, mustOwn(t, kv, time.Minute).Put(ctx, "live", nil))
+				o := mustOwn(t, kv, time.Minute)
+				mustSucceed(t, o.Put(ctx, "live", nil))
+				// But one that the restore would replace stops it before it has written anything.
+				mustSucceed(t, o.Put(ctx, "first", nil))
+				_, err = rebuilt.LoadKeys(ctx, backup.KeySelection{}, backupNodes{r.standby}, nil)
+				if message := fmt.Sprint(err); !strings.Contains(message, "(it differs)") || strings.Contains(message, "may have written") {
+					t.Errorf("a restore over an owned key returned %v, want a refusal before any write", err)
+				}
+				mustRunCommand(t, kv, "DEL", "first")
 				contents, err := rebuilt.LoadKeys(ctx, backup.KeySelection{}, backupNodes{r.standby}, nil)
 				if want := (backup.Contents{Keys: 1, Bytes: int64(len("first") + len("v"))}); contents != want || err != nil {
 					t.Errorf("restored %+v (%v), want %+v", contents, err, want)

@@ -293,7 +293,7 @@ func (k *Key) CopyTo(dst *Key) {
 		return
 	}
 	expires := k.expires
-	if dst != k && ownership.IsMark(expires) {
+	if dst != k && k.space.expectsOwnedKeys && ownership.IsMark(expires) {
 		expires = 0
 	}
 	if k.pagesID != 0 {

@@ -8,7 +8,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
@@ -38,7 +37,7 @@ func (k *KeySelection) contains(name []byte) bool {
 
 // LoadKeys writes the selected keys of a backup into a cluster that is serving clients. It writes nothing if a selected
 // key in the cluster differs from the backup. Identical keys are allowed, so an interrupted call can be repeated, and
-// resumes. It ignores the keys that end with their owner, in the backup and in the cluster.
+// resumes. It omits the keys that end with their owner. Such a key in the cluster matters only if it would be replaced.
 func (b *RebuiltCluster) LoadKeys(ctx context.Context, keys KeySelection, cluster Cluster, progress Progress) (Contents, error) {
 	if err := b.checkLevel(ctx, cluster, &keys); err != nil {
 		return Contents{}, err
@@ -92,6 +91,7 @@ func (l *Loader) fill(ctx context.Context, i int, presentKeys, expiryCutoff int6
 // countPresentKeys counts the cluster's selected keys in a slice, except those that expire by the given time. It
 // returns an error if any key differs from the backup.
 func (l *Loader) countPresentKeys(ctx context.Context, i int, expiryCutoff int64) (n int64, err error) {
+	owned := ownedKeys{backup: l.source.cluster}
 	for _, shard := range l.targetShards(i) {
 		for lastName, hasMore := []byte(nil), true; hasMore; {
 			page, err := l.list(ctx, shard, lastName)
@@ -100,7 +100,14 @@ func (l *Loader) countPresentKeys(ctx context.Context, i int, expiryCutoff int64
 			}
 			for _, k := range page.GetKeys() {
 				lastName = k.GetName()
-				if !l.selection.contains(lastName) || ownership.IsMark(k.GetExpireAt()) {
+				if !l.selection.contains(lastName) {
+					continue
+				}
+				mayIgnore, err := owned.mayIgnore(k)
+				if err != nil {
+					return 0, err
+				}
+				if mayIgnore {
 					continue
 				}
 				if err := l.checkEqualsBackup(k); err != nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -27,13 +28,23 @@ type ownedKeys struct {
 func (o *ownedKeys) contains(r rebuild.Record) (isOwned bool, err error) {
 	// Of the records that are named like pages, only receipts expire. They do not end with their key.
 	if !keyname.IsPage(r.Name) || r.Expires != 0 {
-		return ownership.IsMark(r.Expires), nil
+		return o.backup.IsOwned(r.Expires), nil
 	}
 	if key := keyname.Owner(r.Name); !bytes.Equal(key, o.lastKey) {
 		o.lastKey = bytes.Clone(key)
-		o.lastExpiry, err = o.backup.Expiry(key)
+		o.lastExpiry, _, err = o.backup.Expiry(key)
 	}
-	return ownership.IsMark(o.lastExpiry), err
+	return o.backup.IsOwned(o.lastExpiry), err
+}
+
+// mayIgnore reports whether a key of the cluster is owned, and a restore of selected keys writes no key of that name.
+func (o *ownedKeys) mayIgnore(k *flotillav1.KeyDigest) (bool, error) {
+	if !ownership.IsMark(k.GetExpireAt()) {
+		return false, nil
+	}
+	expiry, exists, err := o.backup.Expiry(k.GetName())
+	hasExpired := expiry != 0 && expiry <= time.Now().UnixMilli()
+	return !exists || hasExpired || o.backup.IsOwned(expiry), err
 }
 
 // checkLevelForOwners returns an error if one of the records is that of an owner, and the cluster would never end it.

@@ -12,7 +12,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
-	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
@@ -88,8 +87,8 @@ func (c *copier) eachKey(ctx context.Context, expiryCutoff int64, visit func(*re
 func isEtcd(r rebuild.Record) bool { return keyspace.Kind(r.Type).Plain() == keyspace.KindEtcd }
 
 // isOwned reports whether a record is that of an owner, or a key that ends with one. The server would keep it forever.
-func isOwned(r rebuild.Record) bool {
-	return keyname.IsOwnership(r.Name) || ownership.IsMark(r.Expires)
+func (c *copier) isOwned(r rebuild.Record) bool {
+	return keyname.IsOwnership(r.Name) || c.replayed.IsOwned(r.Expires)
 }
 
 func hasTimedFields(r rebuild.Record) bool {
@@ -118,7 +117,7 @@ const readLimitFactor = 4
 func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encodedKey, err error) {
 	db, key := keyname.Split(r.Name)
 	switch {
-	case r.Expires != 0 && r.Expires <= c.now, isOwned(r):
+	case r.Expires != 0 && r.Expires <= c.now, c.isOwned(r):
 		return e, nil
 	case isEtcd(r):
 		c.onSkippedEtcd(key)
@@ -314,7 +313,7 @@ func (c *copier) compare(ctx context.Context) error {
 	expectedMin := map[int]int64{0: 1}
 	expectedMax := map[int]int64{0: 1}
 	err = c.eachKey(ctx, 0 /* expiryCutoff */, func(_ *rebuild.View, r rebuild.Record) error {
-		if db, _ := keyname.Split(r.Name); !isEtcd(r) && !isOwned(r) && string(r.Name) != markKey {
+		if db, _ := keyname.Split(r.Name); !isEtcd(r) && !c.isOwned(r) && string(r.Name) != markKey {
 			expectedMax[db]++
 			if !hasTimedFields(r) && (r.Expires == 0 || r.Expires > max(c.now, countedAt.UnixMilli()+1)) {
 				expectedMin[db]++

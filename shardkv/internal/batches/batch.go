@@ -196,6 +196,9 @@ func (b *Batch) prepare(env *Env, keys Keys) {
 	if env.Level >= protocol.Level3 {
 		env.Space.AllowLargeStrings()
 	}
+	if env.Level >= protocol.Level6 {
+		env.Space.ExpectOwnedKeys()
+	}
 	// The transactions of the Go client use few elements, which may be anywhere in a large collection.
 	areAllChecked := !slices.ContainsFunc(b.Programs, func(p *Program) bool { return !p.HasCheckedCommands })
 	if b.IsImport || areAllChecked {

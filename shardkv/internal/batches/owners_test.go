@@ -1,0 +1,46 @@
+package batches
+
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+var someOwner = ownership.NewID([ownership.RandomBytes]byte{1})
+
+// A script can compute names that the request does not declare, so only the check of its changes sees them.
+func TestOnlyTheCommandsOfOwnersChangeTheirRecords(t *testing.T) {
+	for _, name := range [][]byte{someOwner.Lease(), someOwner.Roster()} {
+		for usesOwner, want := range map[bool]string{false: ReservedNameMessage, true: ""} {
+			p := &Program{UsesOwner: usesOwner, changes: []keyspace.Change{{Key: name}}}
+			p.Answer = new(machine.Answer)
+			if got := p.checkChanges(protocol.Highest); got != want {
+				t.Errorf("a change of %q with UsesOwner %v has the refusal %q, want %q", name, usesOwner, got, want)
+			}
+		}
+	}
+}
+
+// keysAtLevel is a group that has only a feature level.
+type keysAtLevel struct {
+	Keys
+	level uint32
+}
+
+func (k keysAtLevel) Level() uint32 { return k.level }
+
+func TestRenameKeepsEveryExpiryBelowLevel6(t *testing.T) {
+	for level, want := range map[uint32]int64{protocol.Level5: someOwner.Mark(), protocol.Level6: 0} {
+		env := envOf(keyspace.EmptySource{}, worldTime, 0 /* seed */)
+		new(Batch).prepare(env, keysAtLevel{level: level})
+		env.Space.Key([]byte("old")).SetBytes([]byte("v"), someOwner.Mark())
+		r := commands.Run(env, argsOf("rename", "old", "new"))
+		if got := env.Space.Key([]byte("new")).Expires(); got != want || r.IsError() {
+			t.Errorf("at level %d, the new key has the expiry %d (reply %q), want %d", level, got, r.Text, want)
+		}
+	}
+}
