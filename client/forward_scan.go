@@ -23,6 +23,9 @@ const (
 	forwardedBytesMax = 1 << 20
 )
 
+// forwardedReadsMax limits the concurrent reads for one page. All callers of a node share its client.
+const forwardedReadsMax = 256
+
 // scanSpec returns the options of the request's only operation, which is a scan. They leave out the values.
 func (f forwarding) scanSpec() scanSpec {
 	q := f.request
@@ -91,28 +94,46 @@ type valuePage struct {
 // fill reads the values, and ends the page before the first one that does not fit. As in the page of a single shard, only
 // strings have a value, and large ones have a type that tells the caller to read them separately.
 func (p valuePage) fill(ctx context.Context) error {
-	sizes, err := p.read(ctx, p.result.Pairs, true /* noValue */)
-	if err != nil {
-		return err
-	}
-	var wanted []*flotillav1.KeyValue
-	totalBytes := int64(0)
-	for i, pair := range p.result.Pairs {
-		if pair.Type != uint32(TypeString) || sizes[i] == 0 {
-			continue
+	filledCount, valueBytes := 0, int64(0)
+	for batch := range slices.Chunk(p.result.Pairs, forwardedReadsMax) {
+		n, err := p.fillBatch(ctx, batch, valueBytes)
+		if err != nil {
+			return err
 		}
-		totalBytes += sizes[i]
-		if totalBytes > forwardedBytesMax && len(wanted) > 0 {
-			p.result.Next = pair.Key
-			p.result.Pairs = p.result.Pairs[:i]
+		filledCount += n
+		if n < len(batch) {
+			p.result.Next = batch[n].Key
 			break
 		}
-		wanted = append(wanted, pair)
+		for _, pair := range batch {
+			valueBytes += int64(len(pair.Value))
+		}
+	}
+	isDeleted := func(pair *flotillav1.KeyValue) bool { return pair.Version == 0 }
+	p.result.Pairs = slices.DeleteFunc(p.result.Pairs[:filledCount], isDeleted)
+	return nil
+}
+
+// fillBatch reads the values of the first pairs, as far as they fit a page that already has valueBytes. It returns the
+// number of these pairs. The first value of a page always fits.
+func (p valuePage) fillBatch(ctx context.Context, pairs []*flotillav1.KeyValue, valueBytes int64) (n int, err error) {
+	sizes, err := p.read(ctx, pairs, true /* noValue */)
+	if err != nil {
+		return 0, err
+	}
+	var wanted []*flotillav1.KeyValue
+	for ; n < len(pairs); n++ {
+		if pairs[n].Type != uint32(TypeString) || sizes[n] == 0 {
+			continue
+		}
+		if valueBytes > 0 && valueBytes+sizes[n] > forwardedBytesMax {
+			break
+		}
+		valueBytes += sizes[n]
+		wanted = append(wanted, pairs[n])
 	}
 	_, err = p.read(ctx, wanted, false /* noValue */)
-	isDeleted := func(pair *flotillav1.KeyValue) bool { return pair.Version == 0 }
-	p.result.Pairs = slices.DeleteFunc(p.result.Pairs, isDeleted)
-	return err
+	return n, err
 }
 
 // read brings pairs up to date. With noValue, it returns the sizes of their values instead of reading them.

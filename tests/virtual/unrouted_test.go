@@ -176,7 +176,7 @@ func TestAnyNodeServesRequestsWithoutAGroup(t *testing.T) {
 			u.want(withKeys(step[0]), step[1])
 		}
 
-		keys = u.putNames("k/%03d", 150)
+		keys = u.putNames("k/%03d", 300) // The values of a page of this size are read in two batches.
 		u.wantKeys(`prefix:"k/"`, keys)
 		u.wantKeys(`prefix:"k/" limit:40`, keys)
 		u.wantKeys(`start:"k/010" end:"k/020" limit:5`, keys[10:20])
