@@ -113,7 +113,7 @@ func TestCallsFollowTheirKeys(t *testing.T) {
 		doomed.Close()
 		time.Sleep(10 * time.Millisecond) // A call that is sent before the caller sees the connection end would fail.
 		calls.Go(func() { f.callAll(conn, ttl+time.Second) })
-		b = f.serve(f.client, "10.5.0.2")
+		f.serve(f.client, "10.5.0.2")
 		f.callAll(conn, handOverMax)
 		calls.Wait()
 
