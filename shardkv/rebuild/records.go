@@ -4,9 +4,7 @@ import (
 	"context"
 	"math"
 
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	etcd "github.com/flotilla-kv/flotilla/internal/etcd/store"
-	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/integrity"
@@ -30,17 +28,11 @@ func (r Record) Level() uint32 {
 }
 
 // Level returns the highest feature level of the groups. No record needs a higher one.
-func (c *Cluster) Level() uint32 {
-	level := c.sourceLevel
-	for _, g := range c.groups {
+func (c *Cluster) Level() (level uint32) {
+	for _, g := range c.sortedGroups() {
 		level = max(level, g.machine.Level())
 	}
 	return level
-}
-
-// IsOwned reports whether a key with the given expiry ends with its owner. Below feature level 6 no key does.
-func (c *Cluster) IsOwned(expiry int64) bool {
-	return ownership.IsMark(expiry) && c.Level() >= protocol.Level6
 }
 
 // RaiseRevisions sets the amount by which the revisions of virtual etcds (key spaces that are served through etcd's

@@ -38,7 +38,6 @@ func (c *Cluster) Reshard(ctx context.Context, to shardmap.Sharding) (*Resharded
 	// No real group has such a high ID.
 	g := &group{replica: c.store.Replica(raft.ReplicaKey{Group: math.MaxUint32, Replica: c.copies})}
 	contents := &Cluster{revisionIncrement: c.revisionIncrement, revisionMin: c.revisionMin, hash: to.Hash, owners: make([]owner, to.Shards)}
-	contents.sourceLevel = c.Level()
 	for shard := range contents.owners {
 		contents.owners[shard] = owner{group: g, record: machine.ShardRecord{Incarnation: copyIncarnation}}
 	}
@@ -83,6 +82,7 @@ func (r *Resharded) Update(ctx context.Context, changes Changes) (Changes, error
 	}
 	clear(r.pending.Names)
 	clear(r.pending.Whole)
+	r.contents.markCache.reset()
 	translated := r.contents.tracker.take()
 	translated.Time = changes.Time
 	return translated, nil

@@ -18,7 +18,8 @@ const copiedOwnerTTL = 6 * time.Second
 // fillWithOwnedKeys writes the ordinary key "first", and owned keys. Both the roster and one key have pages.
 func (r *regions) fillWithOwnedKeys() (ownedKeys uint64) {
 	kv := r.primary.Client()
-	mustRunCommand(r.t, kv, "SET", "first", "v")
+	// The expiry of the ordinary key looks like the mark of an owner.
+	mustRunCommand(r.t, kv, "SET", "first", "v", "EXAT", "200000000000")
 	o := mustOwn(r.t, kv, copiedOwnerTTL)
 	putOwned(r.t, o, "owned/"+string(bytes.Repeat([]byte("k"), 200)), 40)
 	mustSucceed(r.t, o.Put(r.t.Context(), "owned/large", bytes.Repeat([]byte("v"), 300<<10)))

@@ -28,13 +28,15 @@ type ownedKeys struct {
 func (o *ownedKeys) contains(r rebuild.Record) (isOwned bool, err error) {
 	// Of the records that are named like pages, only receipts expire. They do not end with their key.
 	if !keyname.IsPage(r.Name) || r.Expires != 0 {
-		return o.backup.IsOwned(r.Expires), nil
+		return o.backup.IsOwned(r.Expires)
 	}
 	if key := keyname.Owner(r.Name); !bytes.Equal(key, o.lastKey) {
 		o.lastKey = bytes.Clone(key)
-		o.lastExpiry, _, err = o.backup.Expiry(key)
+		if o.lastExpiry, _, err = o.backup.Expiry(key); err != nil {
+			return false, err
+		}
 	}
-	return o.backup.IsOwned(o.lastExpiry), err
+	return o.backup.IsOwned(o.lastExpiry)
 }
 
 // mayIgnore reports whether a key of the cluster is owned, and a restore of selected keys writes no key of that name.
@@ -44,7 +46,10 @@ func (o *ownedKeys) mayIgnore(k *flotillav1.KeyDigest) (bool, error) {
 	}
 	expiry, exists, err := o.backup.Expiry(k.GetName())
 	hasExpired := expiry != 0 && expiry <= time.Now().UnixMilli()
-	return !exists || hasExpired || o.backup.IsOwned(expiry), err
+	if err != nil || !exists || hasExpired {
+		return err == nil, err
+	}
+	return o.backup.IsOwned(expiry)
 }
 
 // checkLevelForOwners returns an error if one of the records is that of an owner, and the cluster would never end it.

@@ -87,8 +87,11 @@ func (c *copier) eachKey(ctx context.Context, expiryCutoff int64, visit func(*re
 func isEtcd(r rebuild.Record) bool { return keyspace.Kind(r.Type).Plain() == keyspace.KindEtcd }
 
 // isOwned reports whether a record is that of an owner, or a key that ends with one. The server would keep it forever.
-func (c *copier) isOwned(r rebuild.Record) bool {
-	return keyname.IsOwnership(r.Name) || c.replayed.IsOwned(r.Expires)
+func (c *copier) isOwned(r rebuild.Record) (bool, error) {
+	if keyname.IsOwnership(r.Name) {
+		return true, nil
+	}
+	return c.replayed.IsOwned(r.Expires)
 }
 
 func hasTimedFields(r rebuild.Record) bool {
@@ -116,8 +119,11 @@ const readLimitFactor = 4
 // encode reads a key. It returns a permanentError if the server cannot store it.
 func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encodedKey, err error) {
 	db, key := keyname.Split(r.Name)
+	isOwned, err := c.isOwned(r)
 	switch {
-	case r.Expires != 0 && r.Expires <= c.now, c.isOwned(r):
+	case err != nil:
+		return e, err
+	case r.Expires != 0 && r.Expires <= c.now, isOwned:
 		return e, nil
 	case isEtcd(r):
 		c.onSkippedEtcd(key)
@@ -313,7 +319,11 @@ func (c *copier) compare(ctx context.Context) error {
 	expectedMin := map[int]int64{0: 1}
 	expectedMax := map[int]int64{0: 1}
 	err = c.eachKey(ctx, 0 /* expiryCutoff */, func(_ *rebuild.View, r rebuild.Record) error {
-		if db, _ := keyname.Split(r.Name); !isEtcd(r) && !c.isOwned(r) && string(r.Name) != markKey {
+		isOwned, err := c.isOwned(r)
+		if err != nil {
+			return err
+		}
+		if db, _ := keyname.Split(r.Name); !isEtcd(r) && !isOwned && string(r.Name) != markKey {
 			expectedMax[db]++
 			if !hasTimedFields(r) && (r.Expires == 0 || r.Expires > max(c.now, countedAt.UnixMilli()+1)) {
 				expectedMin[db]++
