@@ -19,6 +19,7 @@ import (
 // Its own state may be lost at any time, because operations and moves are in the replicated state and every request is
 // idempotent.
 type Reconciler struct {
+	holdTimer holdTimer
 	// attempts tracks the attempts to send each pending operation and move.
 	attempts map[topology.OperationID]*sendState
 	// hasManyMoves is true if more than fewMovesMax moves were running at the last turn.
@@ -123,7 +124,7 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 	out.Commands = append(out.Commands, topology.MembershipCommands(in.State, observed)...)
 	out.Commands = append(out.Commands, probationCommands(in)...)
 	out.Commands = append(out.Commands, r.absenceCommands(in)...)
-	expireHolds(in, &out)
+	r.holdTimer.expire(in, &out)
 	if len(out.Commands) == 0 {
 		var planned []topology.Operation
 		if planned, r.notes = topology.PlanWithNotes(in.State, observed); len(planned) > 0 {

@@ -9,14 +9,27 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// expireHolds adds the command that ends the pause and the cancellations whose time is up, or else asks for a turn at
-// that time. It also adds the command if the clocks were set back. Only a new entry corrects the times in the state, and
-// a paused cluster may write no other.
-func expireHolds(in TurnInput, out *TurnOutput) {
+// timeCorrectionEvery limits the entries that are proposed only to correct the state's times. They have no effect if
+// entries are stamped by a clock that is ahead of the leader's.
+const timeCorrectionEvery = 10 * time.Second
+
+// holdTimer ends the pause and the cancellations on time.
+type holdTimer struct {
+	// correctedAt is when the last entry for a correction was proposed.
+	correctedAt time.Time
+}
+
+// expire adds the command that ends the holds whose time is up, or else asks for a turn at that time. It also adds the
+// command if the clocks were set back. Only a new entry corrects the times in the state, and a paused cluster may write
+// no other.
+func (t *holdTimer) expire(in TurnInput, out *TurnOutput) {
 	now := in.Now.UnixMilli()
 	switch expiry := in.State.Holds.NextExpiry(); {
 	case expiry == 0:
-	case expiry <= now, topology.ClocksWereSetBack(in.State.Time, now):
+	case expiry <= now:
+		out.Commands = append(out.Commands, topology.ExpireHolds{Now: now})
+	case topology.ClocksWereSetBack(in.State.Time, now) && in.Now.Sub(t.correctedAt).Abs() >= timeCorrectionEvery:
+		t.correctedAt = in.Now
 		out.Commands = append(out.Commands, topology.ExpireHolds{Now: now})
 	default:
 		out.Next = earliest(out.Next, time.UnixMilli(expiry))

@@ -80,9 +80,10 @@ func TestAPauseKeepsItsLengthWhenTheClocksAreSetBack(t *testing.T) {
 	// Each index is a second, so the pause is ordered while the clocks are an hour ahead.
 	r.index += 3600
 	r.apply(t, topology.PauseMoves{For: time.Minute})
+	var timer holdTimer
 	commandsAt := func(nowMs int64) []topology.Command {
 		var out TurnOutput
-		expireHolds(TurnInput{State: r.state, Now: time.UnixMilli(nowMs)}, &out)
+		timer.expire(TurnInput{State: r.state, Now: time.UnixMilli(nowMs)}, &out)
 		return out.Commands
 	}
 	if got := commandsAt(r.state.Time - 500); len(got) > 0 {
@@ -90,5 +91,8 @@ func TestAPauseKeepsItsLengthWhenTheClocksAreSetBack(t *testing.T) {
 	}
 	if got := commandsAt(r.state.Time - time.Hour.Milliseconds()); len(got) != 1 {
 		t.Errorf("after the clocks were set back, the leader proposes %v; want an entry that corrects the times", got)
+	}
+	if got := commandsAt(r.state.Time - time.Hour.Milliseconds() + 1); len(got) > 0 {
+		t.Errorf("after an entry that has corrected nothing, the leader at once proposes %v", got)
 	}
 }
