@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client/routing"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 )
 
 // Errors that a caller can act on. Match them with errors.Is.
@@ -92,14 +93,24 @@ type ConditionError struct {
 
 // Error names the key and its version. It omits the value, which may be large or secret.
 func (e *ConditionError) Error() string {
+	if e.isOfEndedOwner() {
+		return fmt.Sprintf("%v: the owner has ended", ErrConditionFailed)
+	}
 	if !e.Present {
 		return fmt.Sprintf("%v: key %q does not exist", ErrConditionFailed, clip(e.Found.Key))
 	}
 	return fmt.Sprintf("%v: key %q is at version %d", ErrConditionFailed, clip(e.Found.Key), e.Found.Version)
 }
 
-// Is makes the error match ErrConditionFailed.
-func (e *ConditionError) Is(target error) bool { return target == ErrConditionFailed }
+// Is makes the error match ErrConditionFailed. If the condition was Owner.Held, it also matches ErrNotHeld.
+func (e *ConditionError) Is(target error) bool {
+	return target == ErrConditionFailed || (target == ErrNotHeld && e.isOfEndedOwner())
+}
+
+func (e *ConditionError) isOfEndedOwner() bool {
+	_, isLease := ownership.OfLease([]byte(e.Found.Key))
+	return isLease && !e.Present
+}
 
 // CommandError is the error reply of a Redis command. The command changed nothing, except that a script keeps the
 // changes that it made before the error.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -50,6 +51,7 @@ func (o Options) withDefaults() Options {
 func (o Options) check() error {
 	host, _, err := net.SplitHostPort(o.Address)
 	isWildcard := err == nil && (host == "" || net.ParseIP(host).IsUnspecified())
+	isOnlyPort := o.Address != "" && strings.Trim(o.Address, "0123456789") == ""
 	switch {
 	case o.Partitions < 1 || o.Partitions > partitionsMax:
 		return fmt.Errorf("%w: Partitions is %d, want 1 to %d", client.ErrInvalid, o.Partitions, partitionsMax)
@@ -57,7 +59,7 @@ func (o Options) check() error {
 		return fmt.Errorf("%w: the TTL is %v, the minimum is %v", client.ErrInvalid, o.TTL, ttlMin)
 	case max(len(o.Name), len(o.Address)) > nameBytesMax || !utf8.ValidString(o.Name) || !utf8.ValidString(o.Address):
 		return fmt.Errorf("%w: Name and Address must be UTF-8 of at most %d bytes", client.ErrInvalid, nameBytesMax)
-	case isWildcard:
+	case isWildcard, isOnlyPort:
 		return fmt.Errorf("%w: callers cannot reach the address %q: give this machine's name or IP address", client.ErrInvalid, o.Address)
 	}
 	return nil

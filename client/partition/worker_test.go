@@ -296,6 +296,7 @@ func TestJoinRefusesMistakes(t *testing.T) {
 			"the TTL is 30ns":         func(o *partition.Options) { o.TTL = 30 },
 			"UTF-8":                   func(o *partition.Options) { o.Name = "\xff" },
 			`the address ":80"`:       func(o *partition.Options) { o.Address = ":80" },
+			`the address "80"`:        func(o *partition.Options) { o.Address = "80" },
 			`the address "[::]:8080"`: func(o *partition.Options) { o.Address = "[::]:8080" },
 		} {
 			o := f.options("b")
@@ -320,7 +321,7 @@ func TestOnlyOneOfTwoFoundersDecidesThePartitions(t *testing.T) {
 	withSet(t, 4, func(t *testing.T, f *fixture) {
 		errs := make(chan error)
 		for _, partitions := range []int{4, 8} {
-			o := f.options(fmt.Sprint(partitions))
+			o := f.options(fmt.Sprint("founder", partitions))
 			o.Partitions = partitions
 			go func() {
 				_, err := f.tryJoin(f.client, o)

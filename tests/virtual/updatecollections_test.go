@@ -417,8 +417,8 @@ func (b collectionBench) checkOwnersCondition() {
 	}
 	mustSucceed(b.t, errors.Join(b.update(write), b.update(read), owner.Close(b.ctx)))
 	for _, f := range []func(*client.Tx){write, read} {
-		if err := b.update(f); !errors.Is(err, client.ErrConditionFailed) {
-			b.t.Errorf("a transaction that requires an owner that has ended: got %v, want ErrConditionFailed", err)
+		if err := b.update(f); !errors.Is(err, client.ErrConditionFailed) || !errors.Is(err, client.ErrNotHeld) {
+			b.t.Errorf("a transaction that requires an owner that has ended: got %v, want ErrConditionFailed and ErrNotHeld", err)
 		}
 	}
 	b.is("1")(b.kv.List("fenced").Len(b.ctx))
