@@ -9,8 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// timeCorrectionEvery limits the entries that are proposed only to correct the state's times. They have no effect if
-// entries are stamped by a clock that is ahead of the leader's.
+// timeCorrectionEvery is the interval between entries while the state's time is ahead of the leader's clock. If the
+// clocks were set back, the first entry corrects the state. If only the leader's clock is behind, the entries end each
+// hold by their time stamps.
 const timeCorrectionEvery = 10 * time.Second
 
 // holdTimer ends the pause and the cancellations on time.

@@ -32,7 +32,7 @@ type CancelAllMoves struct {
 
 // ExpireHolds ends the pause and the cancellations whose time is up. The leader of the config group proposes it.
 type ExpireHolds struct {
-	// Now is the leader's time, in Unix milliseconds.
+	// Now is the leader's time, in Unix milliseconds. The entry's time stamp counts instead if it is later.
 	Now int64
 }
 
@@ -86,7 +86,7 @@ func (h *holdsDraft) apply(c Command) (err error) {
 	case CancelAllMoves:
 		err = h.cancelAll(c)
 	case ExpireHolds:
-		h.expire(c.Now)
+		h.expire(max(c.Now, h.d.Time))
 	}
 	return err
 }

@@ -93,6 +93,15 @@ func TestPauseKeepsItsLengthWhenClocksAreSetBack(t *testing.T) {
 	}
 }
 
+func TestPauseEndsAlthoughTheLeadersClockIsBehind(t *testing.T) {
+	r := atLevel6(t)
+	r.applyAt(100*day, PauseMoves{For: time.Hour})
+	r.applyAt(100*day+time.Hour, ExpireHolds{Now: day.Milliseconds()})
+	if r.state.Holds.Pause.IsOn() {
+		t.Errorf("the pause %+v lasts beyond the time of the entry", r.state.Holds.Pause)
+	}
+}
+
 func TestMarksEndWithTheirCopies(t *testing.T) {
 	r := atLevel6(t)
 	commit := func(b Body) error { return r.apply(Commit{Operations: []Operation{{Body: b}}}).(Committed).Refused[0] }
