@@ -417,6 +417,7 @@ func (n *Node) openAdmission() {
 	n.sockets = sockets.NewPool(budget.Sockets())
 	n.admission = admit.New(admit.Options{
 		Budget:       budget,
+		Node:         n.options.Name,
 		SocketExcess: n.sockets.Excess,
 		Cores:        n.options.Cores,
 		SmallestPeer: n.peerMemory.Smallest,

@@ -22,6 +22,8 @@ var (
 type Options struct {
 	// Budget is the budget until SetBudget is called.
 	Budget Budget
+	// Node is the name of this node. A client does not know which node its request went to, so a refusal names it.
+	Node string
 	// Cores is the number of long reads that run at the same time. Zero means GOMAXPROCS.
 	Cores int
 	// Heap is the gauge of the memory in use. Nil means the heap of this process.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -136,6 +137,16 @@ func TestTheSmallestNodeLimitsRequests(t *testing.T) {
 	o := g.Connect(GRPC, "host:1", nil)
 	if smallErr, largeErr := o.CheckRequest(10*mib), o.CheckRequest(60*mib); smallErr != nil || !errors.Is(largeErr, ErrTooLarge) {
 		t.Errorf("a request of 10 MiB: got %v, want nil; of 60 MiB: got %v, want ErrTooLarge", smallErr, largeErr)
+	}
+}
+
+// A client whose map is out of date can send its request to the smallest node itself.
+func TestARefusalNamesTheSmallestNode(t *testing.T) {
+	for peerPeak, want := range map[int]string{100 * mib: "node n2 with 100", 1000 * mib: "node n1 with"} {
+		g := New(Options{Node: "n1", Budget: Budget{Bytes: 200 * mib}, SmallestPeer: func() Peer { return Peer{Name: "n2", Peak: peerPeak} }})
+		if err := g.Connect(GRPC, "host:1", nil).CheckRequest(60 * mib); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("beside a node with %d bytes: got %v, want an error with %q", peerPeak, err, want)
+		}
 	}
 }
 

@@ -132,10 +132,10 @@ type Peer struct {
 	Peak int
 }
 
-// smallestNode returns the node that limits the size of requests. It has no name if it is this node.
+// smallestNode returns the node that limits the size of requests.
 func (g *Gate) smallestNode() Peer {
 	options := &g.options
-	smallest := Peer{Peak: g.Budget().peak()}
+	smallest := Peer{Name: options.Node, Peak: g.Budget().peak()}
 	if options.SmallestPeer != nil {
 		if peer := options.SmallestPeer(); peer.Peak > 0 && peer.Peak < smallest.Peak {
 			smallest = peer
