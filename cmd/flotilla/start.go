@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/devcluster"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
 	"github.com/flotilla-kv/flotilla/internal/base/hosts"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
@@ -153,6 +154,9 @@ key. On a network that you trust, --insecure allows it.`,
 				return err
 			}
 			if err := checkExposure(c.Context(), &options, insecure); err != nil {
+				return err
+			}
+			if err := devcluster.KeepDataDir(options.DataDir); err != nil {
 				return err
 			}
 			tuneRuntime(c.Context(), options.Memory).describeCPU(&options)

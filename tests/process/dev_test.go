@@ -3,8 +3,11 @@
 package process
 
 import (
+	"errors"
 	"fmt"
 	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -63,4 +66,22 @@ func TestDevGrowsAndIsKilled(t *testing.T) {
 	d.WaitReady(0)
 	expect("dev start node2", 0, "node2 is running already")
 	expect(fmt.Sprint("get key --server 127.0.0.1:", base+20), 0, "value")
+}
+
+// TestStartKeepsTheDirectoryOfAKilledDev starts a node in a temporary directory, as a killed flotilla dev leaves it behind.
+// The next dev deletes that directory only if it still has its mark.
+func TestStartKeepsTheDirectoryOfAKilledDev(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "flotilla-dev-123")
+	mark := filepath.Join(dir, "dev.temporary")
+	if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(mark, nil, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	c := processes.New(t, 1)
+	c.Nodes[0].DataDir = filepath.Join(dir, "node1")
+	c.Start(0)
+	c.Process(0).WaitLine("flotilla: waiting for init", wait.Deadline)
+	if _, err := os.Stat(mark); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the directory is still marked as temporary (error: %v)", err)
+	}
 }

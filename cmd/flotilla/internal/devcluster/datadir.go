@@ -18,7 +18,7 @@ import (
 const (
 	temporaryPrefix = "flotilla-dev-"
 	// temporaryMark is an empty file in a data directory that must be deleted when its process has ended. The process
-	// holds the lock of that directory.
+	// holds the lock of that directory. KeepDataDir removes the mark.
 	temporaryMark = "dev.temporary"
 )
 
@@ -30,11 +30,42 @@ func makeDataDir(dir string) (path string, remove func(), err error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", nil, fmt.Errorf("--data-dir: %w", err)
 	}
-	// A user who names the directory of a killed process wants to keep it.
-	if err := os.Remove(filepath.Join(dir, temporaryMark)); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return "", nil, fmt.Errorf("--data-dir: %w", err)
+	if err := KeepDataDir(dir); err != nil {
+		return "", nil, err
 	}
 	return dir, func() {}, nil
+}
+
+// KeepDataDir is called with the value of --data-dir, which need not exist. If that is a temporary directory of flotilla
+// dev, or lies in one, the user wants to keep it. No process deletes that temporary directory afterwards.
+func KeepDataDir(dir string) error {
+	// A path that cannot be resolved leads to no temporary directory. The caller reports it when it uses the path.
+	path, err := filepath.Abs(dir)
+	if err != nil {
+		return nil
+	}
+	for ; path != filepath.Dir(path); path = filepath.Dir(path) {
+		if resolved, err := filepath.EvalSymlinks(path); err == nil {
+			path = resolved
+		}
+		if !isTemporaryDir(path) {
+			continue
+		}
+		if err := os.Remove(filepath.Join(path, temporaryMark)); err != nil && !errors.Is(err, os.ErrNotExist) {
+			return fmt.Errorf("--data-dir: flotilla dev would delete this temporary directory: %w", err)
+		}
+	}
+	return nil
+}
+
+// isTemporaryDir reports whether a directory is to be deleted when its process has ended.
+func isTemporaryDir(path string) bool {
+	// os.MkdirTemp appends only digits. A directory with another name is a copy that the user wants to keep.
+	if suffix, ok := strings.CutPrefix(filepath.Base(path), temporaryPrefix); !ok || strings.Trim(suffix, "0123456789") != "" {
+		return false
+	}
+	_, err := os.Lstat(filepath.Join(path, temporaryMark))
+	return err == nil
 }
 
 func makeTemporaryDir() (path string, remove func(), err error) {
@@ -47,15 +78,15 @@ func makeTemporaryDir() (path string, remove func(), err error) {
 	if err != nil { // Without a lock the directory gets no mark, and no other process deletes it.
 		return path, func() { os.RemoveAll(path) }, nil
 	}
-	remove = func() {
-		os.RemoveAll(path)
-		dir.Close()
-	}
 	if err := os.WriteFile(filepath.Join(path, temporaryMark), nil, 0o600); err != nil {
-		remove()
-		return "", nil, err
+		return "", nil, errors.Join(err, os.RemoveAll(path), dir.Close())
 	}
-	return path, remove, nil
+	return path, func() {
+		if isTemporaryDir(path) {
+			os.RemoveAll(path)
+		}
+		dir.Close()
+	}, nil
 }
 
 // removeAbandonedDirs deletes the temporary data directories that this user's killed processes have left behind. What it
@@ -64,11 +95,7 @@ func removeAbandonedDirs() {
 	entries, _ := os.ReadDir(os.TempDir())
 	for _, entry := range entries {
 		path := filepath.Join(os.TempDir(), entry.Name())
-		// os.MkdirTemp appends only digits. A directory with another name is a copy that the user wants to keep.
-		if suffix, ok := strings.CutPrefix(entry.Name(), temporaryPrefix); !ok || strings.Trim(suffix, "0123456789") != "" {
-			continue
-		}
-		if _, err := os.Lstat(filepath.Join(path, temporaryMark)); err != nil {
+		if !isTemporaryDir(path) {
 			continue
 		}
 		if dir, err := privatedir.Lock(path); err == nil {

@@ -43,3 +43,36 @@ func TestOnlyAbandonedTemporaryDirsAreDeleted(t *testing.T) {
 		}
 	}
 }
+
+func TestATemporaryDirIsKeptOnceAUserHasNamedAPathInIt(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir())
+	link := filepath.Join(t.TempDir(), "link")
+	for name, test := range map[string]struct {
+		dataDir  func(temporary string) string
+		wantKept bool
+	}{
+		"a node's directory": {func(dir string) string { return filepath.Join(dir, "node1") }, true},
+		"a new directory":    {func(dir string) string { return filepath.Join(dir, "more", "node4") }, true},
+		"a relative path":    {func(dir string) string { t.Chdir(dir); return "node1" }, true},
+		"a symbolic link": {func(dir string) string {
+			if err := os.Symlink(filepath.Join(dir, "node1"), link); err != nil {
+				t.Fatal(err)
+			}
+			return link
+		}, true},
+		"a directory beside it": {func(dir string) string { return dir + "0" }, false},
+	} {
+		dir, remove, err := makeDataDir("")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(os.Mkdir(filepath.Join(dir, "node1"), 0o700), KeepDataDir(test.dataDir(dir))); err != nil {
+			t.Fatal(err)
+		}
+		remove()
+		removeAbandonedDirs()
+		if _, err := os.Stat(dir); (err == nil) != test.wantKept {
+			t.Errorf("%s: %v; want the temporary directory kept: %v", name, err, test.wantKept)
+		}
+	}
+}
