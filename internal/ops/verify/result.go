@@ -119,5 +119,8 @@ func (r *Result) Summary() string {
 	if len(r.NotChecked) > 0 {
 		parts = append(parts, "not everything could be checked")
 	}
+	if len(r.Skipped) > 0 {
+		parts = append(parts, report.CountWithNoun(len(r.Skipped), "new replica")+" skipped")
+	}
 	return strings.Join(parts, "; ")
 }

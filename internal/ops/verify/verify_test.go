@@ -24,7 +24,9 @@ type fakeCluster struct {
 	status *v1.ClusterStatus
 	// compare returns the verdict for a group, and may change the status. attempt starts at
 	// 1.
-	compare             func(group uint64, attempt int) (v1.ReplicaVerdict_Kind, error)
+	compare func(group uint64, attempt int) (v1.ReplicaVerdict_Kind, error)
+	// filesErr is the result of each check of files.
+	filesErr            error
 	attempts            map[uint64]int
 	running, maxRunning int
 }
@@ -77,7 +79,7 @@ func (s *fakeStream) RecvMsg(m any) error {
 	r, isComparison := s.request.(*v1.CompareGroupRequest)
 	s.request = nil
 	if !isComparison {
-		return nil
+		return s.cluster.filesErr
 	}
 	c := s.cluster
 	c.mu.Lock()
@@ -142,6 +144,24 @@ func TestOnlyAnUncheckedVoterFails(t *testing.T) {
 			r, err := Run(t.Context(), Options{}, c)
 			if err != nil || r.OK != test.ok || (len(r.Skipped) == 1) != test.ok || (len(r.NotChecked) == 0) != test.ok {
 				t.Errorf("%s: got %+v and the error %v, want ok = %v", name, r, err, test.ok)
+			}
+		})
+	}
+}
+
+func TestANodeWithOnlyLearnersMustRespond(t *testing.T) {
+	for _, o := range []Options{{}, {Node: 1}, {Group: 1}, {Node: 1, Group: 1}} {
+		bubble.Test(t, func(t *testing.T) {
+			c := newFakeCluster(1)
+			c.status.Groups[0].Replicas[0].Role = "learner"
+			c.compare = func(uint64, int) (v1.ReplicaVerdict_Kind, error) { return v1.ReplicaVerdict_NOT_CHECKED, nil }
+			if r, err := Run(t.Context(), o, c); err != nil || !r.OK || r.Summary() != "no damage found; 1 new replica skipped" {
+				t.Errorf("with %+v: got %+v and the error %v, want a success that mentions the skipped replica", o, r, err)
+			}
+			c.status.Nodes[0] = &v1.NodeStatus{Node: &v1.Node{Id: 1, State: "down"}, Replicas: -1}
+			c.filesErr = status.Error(codes.Aborted, "the node does not answer")
+			if r, err := Run(t.Context(), o, c); err != nil || r.OK || len(r.NotChecked) != 1 {
+				t.Errorf("with %+v, and the node down: got %+v and the error %v, want its files unchecked", o, r, err)
 			}
 		})
 	}
