@@ -1,4 +1,5 @@
-// Package svg has the common parts of the manual's charts: the frame, the fonts and colours, and the axes.
+// Package svg has the common parts of the manual's charts: the frame, the fonts and colours, the axes, and
+// the layout of a run on a time line.
 package svg
 
 import (
