@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"testing"
-	"time"
 
 	"github.com/chromedp/chromedp"
 
@@ -51,7 +50,7 @@ func TestThePointerFollowsTheSpan(t *testing.T) {
 	p.waitText("#rates", "reads 777")
 }
 
-// TestTheTour opens the page of flotilla dev, as the walkthrough in the README does. The README shows this test's screenshot.
+// TestTheTour opens the page of flotilla dev, as the walkthrough in the README does.
 func TestTheTour(t *testing.T) {
 	needBrowser(t)
 	c := processes.BootstrapDev(t, 3, cluster.Shape{})
@@ -61,9 +60,6 @@ func TestTheTour(t *testing.T) {
 	p.waitText("#moves", "shard 7", "moved")
 	c.StartCommand("bench", "--duration", "10m", "--rate", "1000", "--reads", "80", "--keys", "300") // killed when the test ends
 	wait.NoError(t, p.checkChartsFilled)
-	if *screenshots != "" {
-		time.Sleep(time.Minute) // collect more samples for the screenshot
-	}
 	p.screenshot("tour")
 }
 
