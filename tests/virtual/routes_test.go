@@ -94,14 +94,14 @@ type routeAudit struct {
 	// unplugged lists the nodes that cannot be asked.
 	unplugged []int
 	real      []realRoute
-	// since is, for each shard, the last time before its real route was first seen.
-	since    []time.Time
-	lookedAt time.Time
+	// since is, for each shard, one truthInterval before its real route was first seen. The time of the previous look would
+	// not do: if the test has waited for something else meanwhile, a change of a moment ago would count as old.
+	since []time.Time
 }
 
 func newRouteAudit(t *testing.T, c *nodetest.Cluster, followers ...*followedRoutes) *routeAudit {
 	sharding := cluster.ShardingOf(c.Map())
-	a := &routeAudit{Cluster: c, t: t, followers: followers, keys: make([]string, sharding.Shards), lookedAt: time.Now(),
+	a := &routeAudit{Cluster: c, t: t, followers: followers, keys: make([]string, sharding.Shards),
 		real: make([]realRoute, sharding.Shards), since: make([]time.Time, sharding.Shards)}
 	for i := 0; slices.Contains(a.keys, ""); i++ {
 		key := fmt.Sprint("key", i)
@@ -136,10 +136,9 @@ func (a *routeAudit) look() {
 	}
 	for shard, r := range routes {
 		if r != a.real[shard] {
-			a.real[shard], a.since[shard] = r, a.lookedAt
+			a.real[shard], a.since[shard] = r, began.Add(-truthInterval)
 		}
 	}
-	a.lookedAt = began
 }
 
 // check fails the test if a follower lacks a real route that is old enough. It reports whether all routes were.
