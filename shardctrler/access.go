@@ -34,7 +34,7 @@ func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAcces
 		return nil, toStatus(errNoUsersYet)
 	}
 	if err == nil && hopsOf(ctx) == 0 {
-		c.awaitUsers(ctx, answer.Revision, c.activeUsersRevision)
+		c.awaitRevision(ctx, answer.Revision, c.activeUsersRevision)
 	}
 	return answer, err
 }

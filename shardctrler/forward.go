@@ -78,9 +78,14 @@ type clusterMethod[Q, A any] = func(flotillav1.ClusterClient, context.Context, Q
 // forward sends the call to another node.
 func forward[Q, A any](ctx context.Context, c *Controller, method clusterMethod[Q, A],
 	r Q, local func(context.Context) (A, error)) (A, error) {
-	return forwardTo(ctx, c, local, func(ctx context.Context, conn grpc.ClientConnInterface) (A, error) {
+	return forwardTo(ctx, c, local, remoteCluster(method, r))
+}
+
+// remoteCluster returns a function that makes a call of the Cluster service at another node.
+func remoteCluster[Q, A any](method clusterMethod[Q, A], r Q) func(context.Context, grpc.ClientConnInterface) (A, error) {
+	return func(ctx context.Context, conn grpc.ClientConnInterface) (A, error) {
 		return method(flotillav1.NewClusterClient(conn), ctx, r)
-	})
+	}
 }
 
 // readState is like forward, for a call that only reads the latest state.

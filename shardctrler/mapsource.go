@@ -88,6 +88,14 @@ func newMapSource(v nodeView, logger *slog.Logger) *MapSource {
 // Current returns the latest map, or nil if there is none yet. The map is never modified.
 func (s *MapSource) Current() *shardmap.Map { return s.current.Load() }
 
+// revision returns the revision of the latest map, or 0 if there is none yet.
+func (s *MapSource) revision() uint64 {
+	if m := s.Current(); m != nil {
+		return m.Revision
+	}
+	return 0
+}
+
 // version returns the latest map with its digest.
 func (s *MapSource) version() mapcodec.Version {
 	s.mu.Lock()

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 
+	"google.golang.org/grpc"
+
 	"github.com/flotilla-kv/flotilla/internal/base/orders"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -24,8 +26,29 @@ func sendOrder[A any](ctx context.Context, attempt func(context.Context) (A, err
 	return orders.Send(ctx, orders.New(), attempt)
 }
 
-// forwardOrder is like forward, for an order.
+// forwardOrder is like forward, for an order. It also waits briefly until this node's map has the order.
 func forwardOrder[Q, A any](ctx context.Context, c *Controller, method clusterMethod[Q, A], r Q,
+	local func(context.Context) (A, error)) (A, error) {
+	return forwardOrderTo(ctx, c, local, remoteCluster(method, r))
+}
+
+// forwardOrderTo is like forwardOrder, for a call of any service.
+func forwardOrderTo[A any](ctx context.Context, c *Controller, local func(context.Context) (A, error),
+	remote func(context.Context, grpc.ClientConnInterface) (A, error)) (A, error) {
+	var revision orderRevision
+	answer, err := sendOrder(ctx, func(ctx context.Context) (A, error) {
+		return forwardTo(ctx, c, local, func(ctx context.Context, conn grpc.ClientConnInterface) (A, error) {
+			return remote(ctx, revision.readFrom(conn))
+		})
+	})
+	if err == nil {
+		c.followOrder(ctx, revision.value())
+	}
+	return answer, err
+}
+
+// forwardOrderWithoutWait is like forwardOrder, but does not wait for the map.
+func forwardOrderWithoutWait[Q, A any](ctx context.Context, c *Controller, method clusterMethod[Q, A], r Q,
 	local func(context.Context) (A, error)) (A, error) {
 	return sendOrder(ctx, func(ctx context.Context) (A, error) { return forward(ctx, c, method, r, local) })
 }

@@ -169,7 +169,8 @@ func (c *Controller) Register(ctx context.Context, r *flotillav1.RegisterRequest
 	local := func(ctx context.Context) (*flotillav1.RegisterResponse, error) {
 		return c.registerHere(ctx, command, protocol.ReportedRange(r.Protocol, r.OldestProtocol).Current, r.ClusterName)
 	}
-	return forwardOrder(ctx, c, flotillav1.ClusterClient.Register, r, local)
+	// The response has the map.
+	return forwardOrderWithoutWait(ctx, c, flotillav1.ClusterClient.Register, r, local)
 }
 
 // checkProtocol refuses a node with an incompatible release. It does not log a repeated refusal of the same node again.

@@ -77,9 +77,7 @@ func (s holdsServer) order(ctx context.Context, command topology.Command, remote
 		}
 		return describeHolds(state, nil /* queue */, nil /* reports */), nil
 	}
-	return explainOldLeader(sendOrder(ctx, func(ctx context.Context) (*flotillav1.HoldsResponse, error) {
-		return forwardTo(ctx, s.controller, local, remote)
-	}))
+	return explainOldLeader(forwardOrderTo(ctx, s.controller, local, remote))
 }
 
 // explainOldLeader replaces the error of a leader that runs a release without the Holds service.

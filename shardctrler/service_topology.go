@@ -28,6 +28,10 @@ func (c *Controller) ChangeCluster(ctx context.Context, r *flotillav1.ChangeClus
 		}
 		return c.changeCluster(ctx, r)
 	}
+	if raft.NodeID(r.GetRemoveNode()) == c.self() {
+		// A node stops as soon as its map shows its removal, so it must respond before that.
+		return forwardOrderWithoutWait(ctx, c, flotillav1.ClusterClient.ChangeCluster, r, local)
+	}
 	return forwardOrder(ctx, c, flotillav1.ClusterClient.ChangeCluster, r, local)
 }
 

@@ -180,12 +180,10 @@ func (s settingsServer) SetSetting(ctx context.Context, r *flotillav1.SetSetting
 	if err != nil {
 		return nil, toStatus(err)
 	}
-	answer, err := sendOrder(ctx, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
-		return forwardTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
-			return s.controller.set(ctx, command)
-		}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ClusterSettings, error) {
-			return flotillav1.NewSettingsClient(conn).SetSetting(ctx, r)
-		})
+	answer, err := forwardOrderTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
+		return s.controller.set(ctx, command)
+	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ClusterSettings, error) {
+		return flotillav1.NewSettingsClient(conn).SetSetting(ctx, r)
 	})
 	if status.Code(err) == codes.Unimplemented {
 		// The leader of the config group runs an earlier release.

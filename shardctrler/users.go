@@ -27,7 +27,7 @@ const (
 // AwaitRevision, and returns the saved revision.
 func (c *Controller) UsersRevision(ctx context.Context, r *flotillav1.GetUsersRequest) (*flotillav1.Users, error) {
 	if !r.Latest {
-		return &flotillav1.Users{Revision: c.awaitUsers(ctx, r.AwaitRevision, c.saver.usersRevision.Load)}, nil
+		return &flotillav1.Users{Revision: c.awaitRevision(ctx, r.AwaitRevision, c.saver.usersRevision.Load)}, nil
 	}
 	return forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.Users, error) {
 		s, err := c.latestState(ctx)
@@ -41,15 +41,14 @@ func (c *Controller) UsersRevision(ctx context.Context, r *flotillav1.GetUsersRe
 }
 
 const (
-	// The users arrive with the shard map. So the method awaitUsers asks for a newer map after mapWait. It gives up
-	// after mapWaitMax.
+	// The method awaitRevision asks for a newer map after mapWait. It gives up after mapWaitMax.
 	mapWait    = 100 * time.Millisecond
 	mapWaitMax = 2 * time.Second
 )
 
-// awaitUsers waits until currentRevision returns at least the given revision of the users, or for mapWaitMax. It
-// returns the last result of currentRevision.
-func (c *Controller) awaitUsers(ctx context.Context, revision uint64, currentRevision func() uint64) uint64 {
+// awaitRevision waits until currentRevision returns at least the given revision, or for mapWaitMax. The revision is that
+// of the map, or of the users, which arrive with the map. It returns the last result of currentRevision.
+func (c *Controller) awaitRevision(ctx context.Context, revision uint64, currentRevision func() uint64) uint64 {
 	ctx, cancel := context.WithTimeout(ctx, mapWaitMax)
 	defer cancel()
 	for began := time.Now(); ; {
@@ -78,7 +77,7 @@ func (c *Controller) checkUsers(ctx context.Context, limit time.Duration) bool {
 		if status.Code(err) == codes.Unimplemented {
 			return true
 		}
-		if err == nil && c.awaitUsers(ctx, latest.Revision, c.activeUsersRevision) >= latest.Revision {
+		if err == nil && c.awaitRevision(ctx, latest.Revision, c.activeUsersRevision) >= latest.Revision {
 			return true
 		}
 		sleep(ctx, forwardBackoffMax)
