@@ -27,8 +27,8 @@ type command struct {
 	line        int
 	text        string
 	shownOutput []string
-	// mustSucceed is true if the command must exit with 0. An ellipsis would also match its error.
-	mustSucceed bool
+	// isWait is true if the command must exit with 0, and only its standard output is compared; see withoutProgress.
+	isWait bool
 }
 
 // serverCommands lists the README's commands that keep running. Both use the same ports, so the test stops one before it
@@ -36,7 +36,7 @@ type command struct {
 var serverCommands = []string{"bin/flotilla dev --load", "CGO_ENABLED=0 go run ./cmd/flotilla dev"}
 
 func TestCommandsOfTheReadme(t *testing.T) {
-	commands := consoleCommands(t, filepath.Join(root, "README.md"))
+	commands := withoutProgress(consoleCommands(t, filepath.Join(root, "README.md")))
 	if len(commands) < 8 {
 		t.Fatalf("found only %d commands in the README", len(commands))
 	}
@@ -53,7 +53,6 @@ func TestCommandsOfTheReadme(t *testing.T) {
 			startedServers++
 		case strings.HasPrefix(c.text, "make "), strings.HasPrefix(c.text, "git "): // make test is what runs this test
 		default:
-			c.mustSucceed = strings.Contains(c.text, "wait")
 			runCommand(t, term, ports.translate(c))
 		}
 	}
@@ -107,6 +106,16 @@ func consoleCommands(t *testing.T, path string) []command {
 			last := &commands[len(commands)-1]
 			last.shownOutput = append(last.shownOutput, line)
 		}
+	}
+	return commands
+}
+
+// withoutProgress marks the commands that wait, unless the page shows that they fail. Their lines of progress depend on the
+// speed of the machine, so they are not compared. The exit code is checked instead, because an ellipsis would match an error.
+func withoutProgress(commands []command) []command {
+	for i, c := range commands {
+		showsError := len(c.shownOutput) > 0 && strings.HasPrefix(c.shownOutput[0], "flotilla: ")
+		commands[i].isWait = strings.Contains(c.text, "wait") && !showsError
 	}
 	return commands
 }
@@ -200,11 +209,17 @@ func runCommand(t *testing.T, term terminal, c command) {
 func (c command) runAndCompare(ctx context.Context, term terminal) error {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout())
 	defer cancel()
-	out, err := term.shell(ctx, c.text).CombinedOutput()
-	if err != nil && (c.mustSucceed || ctx.Err() != nil || !errors.As(err, new(*exec.ExitError))) {
-		return fmt.Errorf("%s:%d: %s: %w\n%s", c.page, c.line, c.text, errors.Join(err, ctx.Err()), out)
+	var out, progress strings.Builder
+	cmd := term.shell(ctx, c.text)
+	cmd.Stdout, cmd.Stderr = &out, &out
+	if c.isWait {
+		cmd.Stderr = &progress
 	}
-	got, want := strings.TrimRight(string(out), "\n"), strings.TrimRight(strings.Join(c.shownOutput, "\n"), "\n")
+	err := cmd.Run()
+	if err != nil && (c.isWait || ctx.Err() != nil || !errors.As(err, new(*exec.ExitError))) {
+		return fmt.Errorf("%s:%d: %s: %w\n%s%s", c.page, c.line, c.text, errors.Join(err, ctx.Err()), &out, &progress)
+	}
+	got, want := strings.TrimRight(out.String(), "\n"), strings.TrimRight(strings.Join(c.shownOutput, "\n"), "\n")
 	if !matchesAll(strings.Split(want, "\n"), strings.Split(got, "\n")) {
 		return fmt.Errorf("%s:%d: %s printed\n%s\nthe page shows\n%s", c.page, c.line, c.text, got, want)
 	}
