@@ -82,10 +82,12 @@ func (c testCluster) awaitConcern(kind concern.Kind, level report.Level) {
 	})
 }
 
-// isCalm reports whether neither --check nor the page has a concern. It ignores warnings about free space, which
-// depend on the disk of the machine that runs the test.
+// isOfCluster is false for a warning about free space, which depends on the disk of the machine that runs the test.
+func isOfCluster(c report.Concern) bool { return c.Kind != concern.DiskSpaceLow }
+
+// isCalm reports whether neither --check nor the page has a concern, other than a warning about free space.
 func isCalm(concerns []report.Concern, page console.Health) bool {
-	return !slices.ContainsFunc(concerns, func(c report.Concern) bool { return c.Kind != concern.DiskSpaceLow }) &&
+	return !slices.ContainsFunc(concerns, isOfCluster) &&
 		!slices.ContainsFunc(page.Problems, func(p console.Problem) bool { return p.Kind != concern.DiskSpaceLow }) &&
 		(page.Level == "ok" || len(page.Problems) > 0)
 }
@@ -269,7 +271,7 @@ func TestHealthOfASlowMoveAndAStuckOne(t *testing.T) {
 		targetGroup := 2 + (sourceGroup-1)%2
 		c.mustRun(fmt.Sprint("shard move 0 ", targetGroup))
 		c.expect("move wait --timeout 15s", exitFailed, "flotilla: copying 1 shard: ")
-		if all := c.statusCheck().Concerns; len(all) > 0 {
+		if all := c.statusCheck().Concerns; slices.ContainsFunc(all, isOfCluster) {
 			t.Errorf("got %v while the move makes progress, want no concerns", all)
 		}
 		if p := report.ProgressOf(c.Status()); p == nil || p.BytesPerS < 40<<10 || p.BytesPerS > 100<<10 || p.LeftMs < 10_000 || p.LeftMs > 60_000 {
