@@ -256,7 +256,6 @@ var mistakeEntries = []mistakeEntry{
 	optionMistake("Client.Clear", "refused", client.After("")),
 	optionMistake("Client.Put", "multiply it by a unit", client.TTL(30)),
 	optionMistake("Client.Put", "before 1971", client.ExpireAt(time.Unix(0, 0))),
-	optionMistake("Client.Put", "use Owner.Put", client.ExpireAt(time.Unix(2e11, 0))),
 	optionMistake("Client.Put", "", client.TTL(-time.Second)),
 	optionMistake("Client.Put", "refused", client.TTL(time.Hour), client.KeepTTL()),
 	optionMistake("Client.Put", "refused", client.TTL(time.Hour), client.ExpireAt(time.UnixMilli(4e12))),

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 )
 
 // ReadOption sets who may answer a read, and how fresh the answer must be. By default a read
@@ -160,8 +159,6 @@ func applyPut(p *flotillav1.Put, options []PutOption) (ms mistakes) {
 	ms.addIf(p.TtlMs == 1, "the TTL"+isUnitless)
 	ms.addIf(p.ExpireAtMs > 0 && p.ExpireAtMs < firstYearMs,
 		"the time of ExpireAt is before 1971, so the key expires at once: check its unit, or pass time.Time{} for no expiry")
-	ms.addIf(ownership.IsMark(p.ExpireAtMs),
-		"the time of ExpireAt looks like that of an owned key, but does not make the key end with an owner: use Owner.Put for that")
 	if p.TtlMs < 0 && p.ExpireAtMs == 0 {
 		p.TtlMs = 0
 		p.ExpireAtMs = longAgo

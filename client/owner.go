@@ -78,6 +78,9 @@ var (
 	errOwnerExpired      error = &ownerEndedError{errors.New("it has expired in the cluster")}
 	errOwnerClientClosed error = &ownerEndedError{ErrClosed}
 
+	// errOwnerNumberTaken makes NewOwner draw another ID.
+	errOwnerNumberTaken = errors.New("another owner has the same number")
+
 	errOwnerPutOptions = fmt.Errorf("%w: Owner.Put takes a condition, but no TTL, ExpireAt, KeepTTL or Previous", ErrInvalid)
 )
 
@@ -93,6 +96,9 @@ func (c *Client) NewOwner(ctx context.Context, options ...OwnerOption) (*Owner, 
 	for {
 		o := &Owner{tenure: tenure{client: c, ttl: spec.ttl, errLapsed: errOwnerLapsed, errClosed: errOwnerClientClosed}}
 		err := o.open(ctx)
+		if errors.Is(err, errOwnerNumberTaken) {
+			continue
+		}
 		if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
 			// The caller need not resolve the outcome: if the owner was created, it expires.
 			err = unknown.Cause
@@ -125,6 +131,9 @@ func (o *Owner) open(ctx context.Context) error {
 	r, err := o.run(ctx, ownership.Open, [][]byte{strconv.AppendInt(nil, millis(o.ttl), 10)})
 	if err != nil {
 		return err
+	}
+	if r.IsNull() {
+		return errOwnerNumberTaken
 	}
 	// The node has added the user's name, which the client may not know.
 	o.id = ownership.ID(r.Data)
@@ -269,6 +278,6 @@ func (o *Owner) removeKeys(ctx context.Context) error {
 	}
 }
 
-// Owned reports whether the key ends with an Owner. Expires is then thousands of years ahead, and differs from owner to
-// owner.
-func (i Item) Owned() bool { return ownership.IsMark(i.Expires.UnixMilli()) }
+// Owned reports whether the key ends with an Owner. Expires is then thousands of years ahead, and is computed from the
+// owner and the key's name. Giving that time to another key does not make it owned.
+func (i Item) Owned() bool { return ownership.IsMark([]byte(i.Key), i.Expires.UnixMilli()) }

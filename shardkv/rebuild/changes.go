@@ -174,7 +174,6 @@ func (c *Cluster) Changes(shardCount int) (Changes, error) {
 			return Changes{}, err
 		}
 	}
-	c.markCache.reset()
 	changes := c.tracker.take()
 	changes.Time = math.MaxInt64
 	for _, o := range c.owners {

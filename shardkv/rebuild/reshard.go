@@ -82,7 +82,6 @@ func (r *Resharded) Update(ctx context.Context, changes Changes) (Changes, error
 	}
 	clear(r.pending.Names)
 	clear(r.pending.Whole)
-	r.contents.markCache.reset()
 	translated := r.contents.tracker.take()
 	translated.Time = changes.Time
 	return translated, nil

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -18,9 +19,13 @@ const copiedOwnerTTL = 6 * time.Second
 // fillWithOwnedKeys writes the ordinary key "first", and owned keys. Both the roster and one key have pages.
 func (r *regions) fillWithOwnedKeys() (ownedKeys uint64) {
 	kv := r.primary.Client()
-	// The expiry of the ordinary key looks like the mark of an owner.
-	mustRunCommand(r.t, kv, "SET", "first", "v", "EXAT", "200000000000")
 	o := mustOwn(r.t, kv, copiedOwnerTTL)
+	mustSucceed(r.t, o.Put(r.t.Context(), "first", nil))
+	first, err := kv.Get(r.t.Context(), "first")
+	mustSucceed(r.t, err)
+	// The expiry of the ordinary key is the mark of an owner that does not exist.
+	number, _ := ownership.OfMark([]byte("first"), first.Expires.UnixMilli())
+	mustRunCommand(r.t, kv, "SET", "first", "v", "PXAT", (number ^ 1).Mark([]byte("first")))
 	putOwned(r.t, o, "owned/"+string(bytes.Repeat([]byte("k"), 200)), 40)
 	mustSucceed(r.t, o.Put(r.t.Context(), "owned/large", bytes.Repeat([]byte("v"), 300<<10)))
 	return 41
@@ -58,7 +63,13 @@ func TestOwnedKeysEndAfterARestore(t *testing.T) {
 				if message := fmt.Sprint(err); !strings.Contains(message, "(it differs)") || strings.Contains(message, "may have written") {
 					t.Errorf("a restore over an owned key returned %v, want a refusal before any write", err)
 				}
-				mustRunCommand(t, kv, "DEL", "first")
+				// So does an ordinary key that is not in the backup, whatever its expiry.
+				mustRunCommand(t, kv, "RENAME", "first", "far")
+				mustRunCommand(t, kv, "PEXPIREAT", "far", year8500)
+				if _, err = rebuilt.LoadKeys(ctx, backup.KeySelection{}, backupNodes{r.standby}, nil); !strings.Contains(fmt.Sprint(err), `"far"`) {
+					t.Errorf("a restore beside a key that expires in the year 8500 returned %v, want a refusal", err)
+				}
+				mustRunCommand(t, kv, "DEL", "far")
 				contents, err := rebuilt.LoadKeys(ctx, backup.KeySelection{}, backupNodes{r.standby}, nil)
 				if want := (backup.Contents{Keys: 1, Bytes: int64(len("first") + len("v"))}); contents != want || err != nil {
 					t.Errorf("restored %+v (%v), want %+v", contents, err, want)

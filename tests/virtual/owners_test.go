@@ -248,6 +248,80 @@ func TestWhatOtherWritesDoToOwnedKeys(t *testing.T) {
 	})
 }
 
+// year8500 is a time in the years of the marks, in Unix milliseconds.
+const year8500 = 206_067_542_400_000
+
+// copyCommands copy or move the key {k}a to a key in database db.
+var copyCommands = []struct {
+	text, key string
+	db        int
+}{{"RENAME {k}a {k}b", "{k}b", 0}, {"RENAMENX {k}a c", "c", 0}, {"COPY {k}a {k}d", "{k}d", 0}, {"COPY {k}a {k}a DB 1", "{k}a", 1}, {"MOVE {k}a 2", "{k}a", 2}}
+
+// TestCopiesKeepEveryOrdinaryExpiry includes expiries that are marks by chance.
+func TestCopiesKeepEveryOrdinaryExpiry(t *testing.T) {
+	onTwoGroups(t, func(t *testing.T, c *nodetest.Cluster) {
+		ctx, kv, redis := t.Context(), c.Client(), connTo(c, 0)
+		defer redis.close()
+		expiries := []int64{year8500, year8500 + 1}
+		for n := range ownership.Number(8) {
+			expiries = append(expiries, n.Mark([]byte("{k}a")))
+		}
+		for _, expiry := range expiries {
+			for _, command := range copyCommands {
+				for _, text := range []string{"FLUSHALL", fmt.Sprint("SET {k}a 1 PXAT ", expiry), command.text} {
+					_, err := redis.do(text)
+					mustSucceed(t, err)
+				}
+				item, err := kv.Database(command.db).Get(ctx, command.key)
+				isMark := ownership.IsMark([]byte(command.key), expiry)
+				if err != nil || item.Expires.UnixMilli() != expiry || (item.Owned() && !isMark) {
+					t.Errorf("after %s, the key is %+v (%v), want the expiry %d and no owner", command.text, item, err, expiry)
+				}
+			}
+		}
+	})
+}
+
+// TestCopiesOfOwnedKeysHaveNoOwner sends the commands in a pipeline, for an owner in each group.
+func TestCopiesOfOwnedKeysHaveNoOwner(t *testing.T) {
+	onTwoGroups(t, func(t *testing.T, c *nodetest.Cluster) {
+		ctx, kv, redis := t.Context(), ownerClientAt(t, c, "10.2.0.1", client.Options{}), connTo(c, 0)
+		defer redis.close()
+		for seenGroups := make(map[uint64]bool); len(seenGroups) < 2; {
+			o := mustOwn(t, kv.Client, time.Minute)
+			_, group := c.Locate(string(kv.id().Lease()))
+			if seenGroups[group] {
+				mustSucceed(t, o.Close(ctx))
+				continue
+			}
+			seenGroups[group] = true
+			for _, command := range copyCommands {
+				mustRunCommand(t, kv.Client, "FLUSHALL")
+				mustSucceed(t, o.Put(ctx, "{k}a", nil))
+				mustSucceed(t, redis.send(fmt.Sprintf("%s\nSELECT %d\nPTTL %s\nSELECT 0", command.text, command.db, command.key)))
+				var replies [4]any
+				for i := range replies {
+					var err error
+					replies[i], err = redis.receive(readTimeout)
+					mustSucceed(t, err)
+				}
+				if replies[2] != -1 {
+					t.Errorf("with an owner in group %d, the replies to %s and PTTL are %v, want no expiry", group, command.text, replies)
+				}
+			}
+			// The key "second" is in the roster, but gets the expiry of another key.
+			mustSucceed(t, errors.Join(o.Put(ctx, "first", nil), o.Put(ctx, "second", nil)))
+			first, err := kv.Get(ctx, "first")
+			mustSucceed(t, err)
+			_, err = kv.Put(ctx, "second", nil, client.ExpireAt(first.Expires))
+			mustSucceed(t, errors.Join(err, o.Close(ctx)))
+			if second, err := kv.Get(ctx, "second"); err != nil || second.Owned() {
+				t.Errorf("a key with a copied expiry is %+v (%v), want it to stay, and to have no owner", second, err)
+			}
+		}
+	})
+}
+
 // TestWritesThatRaceWithTheEndOfAnOwner overwrites each key with the same value, a millisecond after the previous one.
 func TestWritesThatRaceWithTheEndOfAnOwner(t *testing.T) {
 	onTwoGroups(t, func(t *testing.T, c *nodetest.Cluster) {

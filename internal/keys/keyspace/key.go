@@ -293,7 +293,7 @@ func (k *Key) CopyTo(dst *Key) {
 		return
 	}
 	expires := k.expires
-	if dst != k && k.space.expectsOwnedKeys && ownership.IsMark(expires) {
+	if dst != k && k.isOwned() {
 		expires = 0
 	}
 	if k.pagesID != 0 {
@@ -312,6 +312,19 @@ func (k *Key) CopyTo(dst *Key) {
 	dst.state = state{exists: true, kind: k.kind, expires: expires, body: k.body}
 	dst.value = nil
 	dst.space.workBytes += len(k.body)
+}
+
+// isOwned reports whether a key, which must be loaded, ends with its owner. A program may have chosen an expiry that is
+// a mark by chance, so the owner must exist.
+func (k *Key) isOwned() bool {
+	s := k.space
+	number, isMark := ownership.OfMark(k.name, k.expires)
+	if !isMark || !s.expectsOwnedKeys {
+		return false
+	}
+	// The reservation may be in any shard, and a confined program must not read it.
+	s.TakesLong()
+	return s.denial == nil && s.Stored(number.Reservation()).IsPresent()
 }
 
 // markChanged records that the program is about to change the key.

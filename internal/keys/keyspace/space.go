@@ -19,7 +19,7 @@ const (
 	KindStream
 	// KindEtcd is a virtual etcd; see Tables.
 	KindEtcd
-	// KindOwnership is the lease or the roster of an owner; see package ownership. Clients never see it.
+	// KindOwnership is a record of an owner; see package ownership. Clients never see it.
 	KindOwnership
 	// KindCount is the number of kinds.
 	KindCount

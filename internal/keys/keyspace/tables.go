@@ -18,8 +18,8 @@ func (k *Key) Tables() *Tables { return open(k, KindEtcd, decodeTables) }
 // Roster is like Tables, for the list of an owner's keys; see package ownership.
 func (k *Key) Roster() *Tables { return open(k, KindOwnership, decodeTables) }
 
-// SetLease makes the key an owner's lease, which has only an expiry; see package ownership.
-func (k *Key) SetLease(expiry int64) {
+// SetOwnerRecord makes the key an owner's lease or reservation, which have no value; see package ownership.
+func (k *Key) SetOwnerRecord(expiry int64) {
 	k.markChanged(written)
 	k.state = state{exists: true, kind: KindOwnership, expires: expiry}
 	k.value = nil

@@ -1,8 +1,9 @@
 package ownership
 
 import (
-	"encoding/hex"
-	"hash/fnv"
+	"fmt"
+	"strconv"
+	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 )
@@ -17,29 +18,43 @@ type ID string
 const (
 	// RandomBytes is the length of the random part of an ID.
 	RandomBytes = 16
-	// tagBytes is the length of an ID without its user.
-	tagBytes = 2*RandomBytes + len("{}")
+	// tagBytes is the length of the hash tag with which an ID begins.
+	tagBytes = len("{}") + numberBits/4
+	// userOffset is the length of an ID without its user.
+	userOffset = 2*RandomBytes + len("{}")
 
-	leaseLetter  = 'l'
-	rosterLetter = 'r'
+	leaseLetter       = 'l'
+	reservationLetter = 'n'
+	rosterLetter      = 'r'
 )
 
 // NewID returns an ID without a user. The caller draws the bytes at random.
-func NewID(random [RandomBytes]byte) ID { return ID("{" + hex.EncodeToString(random[:]) + "}") }
+func NewID(random [RandomBytes]byte) ID {
+	const numberBytes = numberBits / 8
+	return ID(fmt.Sprintf("{%x}%x", random[:numberBytes], random[numberBytes:]))
+}
 
 func parseID(b []byte) (id ID, ok bool) {
-	if len(b) < tagBytes || b[0] != '{' || b[tagBytes-1] != '}' {
+	if len(b) < userOffset || b[0] != '{' || b[tagBytes-1] != '}' {
 		return "", false
 	}
-	_, err := hex.DecodeString(string(b[1 : tagBytes-1]))
-	return ID(b), err == nil
+	// Upper-case digits would give the same number another hash tag.
+	digits := string(b[1:tagBytes-1]) + string(b[tagBytes:userOffset])
+	return ID(b), strings.Trim(digits, "0123456789abcdef") == ""
 }
 
 // User returns the name of the user who has opened the owner.
-func (id ID) User() string { return string(id[tagBytes:]) }
+func (id ID) User() string { return string(id[userOffset:]) }
 
 // WithUser returns the ID with another user.
-func (id ID) WithUser(name string) ID { return id[:tagBytes] + ID(name) }
+func (id ID) WithUser(name string) ID { return id[:userOffset] + ID(name) }
+
+// Number returns the owner's number.
+func (id ID) Number() Number {
+	// Every ID has valid digits.
+	n, _ := strconv.ParseUint(string(id[1:tagBytes-1]), 16, numberBits)
+	return Number(n)
+}
 
 // Lease returns the stored name of the owner's lease.
 func (id ID) Lease() []byte { return append(append(keyname.OwnershipPrefix(), leaseLetter), id...) }
@@ -62,31 +77,13 @@ func ofRecord(name []byte, letter byte) (id ID, ok bool) {
 	return id, ok && rest[0] == letter
 }
 
-// Marks are the times from firstMark on, in Unix milliseconds. They lie between the years 8102 and 8659, so that JSON and
-// JavaScript can represent them, and so that they exclude the dates that programs use for "never".
-const (
-	markBits  = 44
-	firstMark = 0xb << markBits
-)
-
-// Mark returns the expiry of the owner's keys. If two owners have the same mark, that matters only for keys that both
-// have written.
-func (id ID) Mark() int64 {
-	h := fnv.New64a()
-	h.Write([]byte(id))
-	return firstMark | int64(h.Sum64()%(1<<markBits))
-}
-
-// IsMark reports whether an expiry in Unix milliseconds is that of an owned key.
-func IsMark(expiry int64) bool { return expiry>>markBits == firstMark>>markBits }
-
 // Op is the operation of a command.
 type Op string
 
 // Clients send these operations.
 const (
 	// Open creates an owner. The ID has no user yet, and the operand is the TTL in milliseconds, in decimal. The reply is
-	// the whole ID.
+	// the whole ID, or null if another owner has its number.
 	Open Op = "open"
 	// Put writes a key, and enters it in the roster. The operand is a flotillav1.Put with the key's stored name. The reply
 	// is a flotillav1.Result, or null if the owner has ended.

@@ -1,6 +1,8 @@
 package ownership
 
 import (
+	"bytes"
+	"fmt"
 	"math"
 	"testing"
 	"time"
@@ -27,19 +29,39 @@ func TestNames(t *testing.T) {
 			}
 		}
 	}
+	if name := id.Number().Reservation(); !keyname.IsOwnership(name) || !bytes.HasSuffix(name, []byte(id[:tagBytes])) {
+		t.Errorf("the reservation %q must be a record with the hash tag of %q", name, id)
+	}
+	if _, ok := parseID([]byte("{A" + id[2:])); ok {
+		t.Error("an ID may have upper-case digits")
+	}
 }
 
 func TestMarks(t *testing.T) {
-	// Stored keys have marks, so the mark of an ID must never change.
-	if mark := ID("{0123456789abcdef0123456789abcdef}default").Mark(); mark != 206746174867038 || !IsMark(mark) {
-		t.Errorf("the mark is %d", mark)
+	id, name := ID("{012345}6789abcdef0123456789abcdefdefault"), []byte("key")
+	// Stored keys have marks, so the mark of an owner and a name must never change.
+	mark := id.Number().Mark(name)
+	if n, ok := OfMark(keyname.InDatabase(3, name), mark); mark != 177449447343865 || n != 0x012345 || !ok {
+		t.Errorf("the mark is %d, and has the number %x (%v)", mark, n, ok)
 	}
-	for _, year := range []int{1, 1970, 2100, 8000, 8101, 8660, 9000, 9999} {
-		if IsMark(time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()) {
-			t.Errorf("the year %d counts as a mark", year)
+	for _, n := range []Number{0, 1<<numberBits - 1} {
+		if got, ok := OfMark(name, n.Mark(name)); got != n || !ok {
+			t.Errorf("the mark of number %x has the number %x (%v)", n, got, ok)
 		}
 	}
-	if IsMark(math.MaxInt64) {
-		t.Error("the highest expiry counts as a mark")
+	year8500 := time.Date(8500, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()
+	for i := range int64(10_000) {
+		other := fmt.Append(nil, "key", i)
+		if IsMark(other, mark) || IsMark(name, year8500+i) {
+			t.Fatalf("the mark is valid for %s, or %d is a mark", other, year8500+i)
+		}
+		if m := id.Number().Mark(other); m%1000 == 0 {
+			t.Fatalf("the mark of %s is %d, a whole second", other, m)
+		}
+	}
+	for _, expiry := range []int64{0, mark - 1<<markBits, mark + 1<<markBits, time.Time{}.UnixMilli(), math.MaxInt64} {
+		if IsMark(name, expiry) {
+			t.Errorf("%d counts as a mark", expiry)
+		}
 	}
 }

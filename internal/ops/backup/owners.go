@@ -28,7 +28,7 @@ type ownedKeys struct {
 func (o *ownedKeys) contains(r rebuild.Record) (isOwned bool, err error) {
 	// Of the records that are named like pages, only receipts expire. They do not end with their key.
 	if !keyname.IsPage(r.Name) || r.Expires != 0 {
-		return o.backup.IsOwned(r.Expires)
+		return o.backup.IsOwned(r.Name, r.Expires)
 	}
 	if key := keyname.Owner(r.Name); !bytes.Equal(key, o.lastKey) {
 		o.lastKey = bytes.Clone(key)
@@ -36,12 +36,12 @@ func (o *ownedKeys) contains(r rebuild.Record) (isOwned bool, err error) {
 			return false, err
 		}
 	}
-	return o.backup.IsOwned(o.lastExpiry)
+	return o.backup.IsOwned(o.lastKey, o.lastExpiry)
 }
 
 // mayIgnore reports whether a key of the cluster is owned, and a restore of selected keys writes no key of that name.
 func (o *ownedKeys) mayIgnore(k *flotillav1.KeyDigest) (bool, error) {
-	if !ownership.IsMark(k.GetExpireAt()) {
+	if !ownership.IsMark(k.GetName(), k.GetExpireAt()) {
 		return false, nil
 	}
 	expiry, exists, err := o.backup.Expiry(k.GetName())
@@ -49,7 +49,7 @@ func (o *ownedKeys) mayIgnore(k *flotillav1.KeyDigest) (bool, error) {
 	if err != nil || !exists || hasExpired {
 		return err == nil, err
 	}
-	return o.backup.IsOwned(expiry)
+	return o.backup.IsOwned(k.GetName(), expiry)
 }
 
 // checkLevelForOwners returns an error if one of the records is that of an owner, and the cluster would never end it.

@@ -91,7 +91,7 @@ func (c *copier) isOwned(r rebuild.Record) (bool, error) {
 	if keyname.IsOwnership(r.Name) {
 		return true, nil
 	}
-	return c.replayed.IsOwned(r.Expires)
+	return c.replayed.IsOwned(r.Name, r.Expires)
 }
 
 func hasTimedFields(r rebuild.Record) bool {

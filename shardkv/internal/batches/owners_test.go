@@ -33,14 +33,28 @@ type keysAtLevel struct {
 
 func (k keysAtLevel) Level() uint32 { return k.level }
 
-func TestRenameKeepsEveryExpiryBelowLevel6(t *testing.T) {
-	for level, want := range map[uint32]int64{protocol.Level5: someOwner.Mark(), protocol.Level6: 0} {
+func TestRenameDropsOnlyTheMarkOfAnOwner(t *testing.T) {
+	const year8500 = 206_067_542_400_000
+	mark := someOwner.Number().Mark([]byte("old"))
+	for _, c := range []struct {
+		level        uint32
+		hasOwner     bool
+		expiry, want int64
+	}{
+		{protocol.Level6, true, mark, 0},
+		{protocol.Level6, true, year8500, year8500},
+		{protocol.Level6, false, mark, mark},
+		{protocol.Level5, true, mark, mark},
+	} {
 		env := envOf(keyspace.EmptySource{}, worldTime, 0 /* seed */)
-		new(Batch).prepare(env, keysAtLevel{level: level})
-		env.Space.Key([]byte("old")).SetBytes([]byte("v"), someOwner.Mark())
+		new(Batch).prepare(env, keysAtLevel{level: c.level})
+		if c.hasOwner {
+			env.Space.Stored(someOwner.Number().Reservation()).SetOwnerRecord(0)
+		}
+		env.Space.Key([]byte("old")).SetBytes([]byte("v"), c.expiry)
 		r := commands.Run(env, argsOf("rename", "old", "new"))
-		if got := env.Space.Key([]byte("new")).Expires(); got != want || r.IsError() {
-			t.Errorf("at level %d, the new key has the expiry %d (reply %q), want %d", level, got, r.Text, want)
+		if got := env.Space.Key([]byte("new")).Expires(); got != c.want || r.IsError() {
+			t.Errorf("%+v: the new key has the expiry %d (reply %q)", c, got, r.Text)
 		}
 	}
 }

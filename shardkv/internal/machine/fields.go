@@ -41,7 +41,7 @@ func (m *Machine) nextFieldExpiry(r *Record) int64 {
 // indexExpiry adds a key to the expiry index. It returns the earliest time that it has added, 0 for none.
 func (m *Machine) indexExpiry(b *statestore.Batch, sh *Shard, key []byte, r *Record) (earliestExpiry int64) {
 	keyExpiry := r.Expires
-	if ownership.IsMark(keyExpiry) && m.state.Level >= protocol.Level6 {
+	if ownership.IsMark(key, keyExpiry) && m.state.Level >= protocol.Level6 {
 		// An index entry is removed only when it is due, so that of an owned key would stay forever.
 		keyExpiry = 0
 	}

@@ -16,7 +16,7 @@ import (
 // typeEtcd is the type of a virtual etcd, without typeLarge and typeExpiringFields.
 const typeEtcd byte = 6
 
-// typeOwnership is the type of an owner's lease, and that of its roster without the same flags; see package ownership.
+// typeOwnership is the type of an owner's records, without the same flags; see package ownership.
 const typeOwnership byte = 7
 
 // spansOf returns the spans that a clear deletes.

@@ -20,9 +20,14 @@ func TestOwnersAtBothLevels(t *testing.T) {
 		if differ := versions[0].Version != versions[1].Version; differ != supportsOwners {
 			t.Errorf("at level %d, two writes of a roster have different versions: %v", level, differ)
 		}
-		r.applyOne(t, epoch, plain(0, Op{Kind: OpPut, Key: []byte("owned"), ExpireAt: id.Mark()}))
+		r.applyOne(t, epoch, plain(0, Op{Kind: OpPut, Key: []byte("owned"), ExpireAt: id.Number().Mark([]byte("owned"))}))
 		if isIndexed := r.machine.nextExpiry != math.MaxInt64; isIndexed == supportsOwners {
 			t.Errorf("at level %d, an owned key is in the expiry index: %v", level, isIndexed)
+		}
+		const year8500 = 206_067_542_400_000
+		r.applyOne(t, epoch, plain(0, Op{Kind: OpPut, Key: []byte("ordinary"), ExpireAt: year8500}))
+		if r.machine.nextExpiry > year8500 {
+			t.Errorf("at level %d, an ordinary key that expires in the year 8500 is not in the expiry index", level)
 		}
 		for _, flush := range []Span{{Start: []byte{0}}, {}} {
 			found := r.applyOne(t, epoch, plain(0, putRoster, put("key", ""), Op{Kind: OpClear, Span: flush}, get(string(id.Roster())), get("key"))).Results[3:]

@@ -86,13 +86,3 @@ func EachPageName(view *statestore.View, shard shardmap.ShardID, inc Incarnation
 		return nil
 	})
 }
-
-// EachName visits the names that begin with a prefix, even if their records have expired. The prefix must have a byte
-// other than 0xff.
-func EachName(view *statestore.View, shard shardmap.ShardID, inc Incarnation, prefix []byte, visit func(name []byte)) error {
-	c := contentsReader{view: view, shard: shard, inc: inc}
-	return c.read(prefix, successor(prefix), func(name []byte, _ Record) error {
-		visit(name)
-		return nil
-	})
-}

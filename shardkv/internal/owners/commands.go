@@ -96,6 +96,8 @@ type owner struct {
 	lease *keyspace.Key
 }
 
+func (o owner) reservation() *keyspace.Key { return o.space.Stored(o.id.Number().Reservation()) }
+
 // roster is a decoded roster.
 type roster struct {
 	key    *keyspace.Key
@@ -138,12 +140,13 @@ func (o owner) open(operand []byte) reply.Reply {
 	if err != nil || ttl < 1 || ttl > math.MaxInt64-o.space.Now() {
 		return malformed
 	}
-	r, exists := o.roster()
-	if exists {
-		return reply.Error("ERR the owner exists already")
+	if o.reservation().IsPresent() {
+		return reply.Null()
 	}
+	o.reservation().SetOwnerRecord(0)
 	expiry := o.space.Now() + ttl
-	o.lease.SetLease(expiry)
+	o.lease.SetOwnerRecord(expiry)
+	r, _ := o.roster()
 	r.pruneAt = r.nextPruneAt()
 	r.save(expiry)
 	return reply.Bulk([]byte(o.id))
@@ -162,7 +165,7 @@ func (o owner) put(operand []byte) reply.Reply {
 	key := o.space.Stored(p.Key)
 	result := new(flotillav1.Result)
 	if meetsCondition(key, p) {
-		key.SetBytes(p.Value, o.id.Mark())
+		key.SetBytes(p.Value, o.id.Number().Mark(p.Key))
 		r.lastStamp++
 		r.entries.Put(p.Key, binary.AppendUvarint(nil, r.lastStamp))
 		sweepTime := r.tables.SweepTime()
@@ -222,7 +225,7 @@ func conditionFailed(key *keyspace.Key, p *flotillav1.Put) *flotillav1.Result {
 func (o owner) end() (hasKeys bool) {
 	o.lease.Delete()
 	r, exists := o.roster()
-	if !exists || r.deleteIfEmpty() {
+	if !exists || o.deleteIfEmpty(r) {
 		return false
 	}
 	if sweepTime := o.sweepNow(r); sweepTime < r.tables.SweepTime() {
@@ -231,8 +234,14 @@ func (o owner) end() (hasKeys bool) {
 	return true
 }
 
-// deleteIfEmpty must be called only after the owner has ended.
-func (r *roster) deleteIfEmpty() (isDeleted bool) { return r.entries.Len() == 0 && r.key.Delete() }
+// deleteIfEmpty deletes an empty roster, and frees the owner's number. It must be called only after the owner has ended.
+func (o owner) deleteIfEmpty(r *roster) (isDeleted bool) {
+	if r.entries.Len() > 0 {
+		return false
+	}
+	o.reservation().Delete()
+	return r.key.Delete()
+}
 
 func (o owner) sweep() chore {
 	r, exists := o.roster()
@@ -241,7 +250,7 @@ func (o owner) sweep() chore {
 		return noChore
 	case !o.lease.Exists():
 		// The sweep time stays, so that the state machine keeps reporting the roster until it is gone.
-		if r.deleteIfEmpty() {
+		if o.deleteIfEmpty(r) {
 			return noChore
 		}
 		return removeKeys
@@ -269,7 +278,7 @@ func (o owner) list(from []byte) (entries [][]byte) {
 
 func (o owner) remove(names [][]byte) {
 	for _, name := range names {
-		if key := o.space.Stored(name); key.Expires() == o.id.Mark() {
+		if key := o.space.Stored(name); key.Expires() == o.id.Number().Mark(name) {
 			key.Delete()
 		}
 	}
@@ -285,7 +294,7 @@ func (o owner) forget(entries [][]byte) {
 			r.entries.Delete(entry[0])
 		}
 	}
-	if !o.lease.IsPresent() && r.deleteIfEmpty() {
+	if !o.lease.IsPresent() && o.deleteIfEmpty(r) {
 		return
 	}
 	r.pruneAt = min(r.pruneAt, r.nextPruneAt())

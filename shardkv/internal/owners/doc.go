@@ -14,7 +14,7 @@
 //  2. List reads a page of the roster.
 //  3. Remove deletes the page's keys, if they still have the owner's mark. Each request goes to one group, so a group
 //     that is down delays only its own keys.
-//  4. Forget removes these keys from the roster, and deletes the roster with its last entry.
+//  4. Forget removes these keys from the roster, and deletes the roster and the reservation with its last entry.
 //
 // Every step can be repeated, also by two nodes at once. Steps 2 to 4 need no transaction: Put requires the lease, and a
 // lease never returns, so the roster of an ended owner does not grow.

@@ -38,9 +38,19 @@ func groupOf(key []byte) raft.GroupID { return raft.GroupID(key[0]) }
 
 func newWorld(t *testing.T) *world {
 	w := &world{t: t, id: ownership.NewID([ownership.RandomBytes]byte{1}), now: 1e12, records: make(map[string]keyspace.Stored)}
-	w.reaper = NewReaper(t.Context(), Node{Send: w.send, GroupOf: groupOf, Go: func(task func()) bool { task(); return true }})
-	w.run(ownership.Open, fmt.Append(nil, ttlMs))
+	w.reaper = w.newReaper(w.send)
+	w.id = w.open(w.id)
 	return w
+}
+
+// newReaper returns a reaper whose OnDue returns when the sweep has ended.
+func (w *world) newReaper(send func(*flotillav1.Request, func(*flotillav1.Response, error))) *Reaper {
+	return NewReaper(w.t.Context(), Node{Send: send, GroupOf: groupOf, Go: func(task func()) bool { task(); return true }})
+}
+
+// open returns the whole ID, or "" if the owner was not created.
+func (w *world) open(id ownership.ID) ownership.ID {
+	return ownership.ID(w.runArgs("", ownership.Command{Op: ownership.Open, ID: id, Operands: [][]byte{fmt.Append(nil, ttlMs)}}.Args()).Data)
 }
 
 // Load implements keyspace.Source.
@@ -221,8 +231,82 @@ func TestBadCommandsChangeNothing(t *testing.T) {
 			t.Errorf("command %d returned %+v, want an error and no change", i, r)
 		}
 	}
+}
+
+// Two owners with the same number would have the same marks, and could delete each other's keys.
+func TestANumberIsReservedUntilTheLastKeyIsGone(t *testing.T) {
+	w := newWorld(t)
+	w.put("key")
 	w.now += ttlMs
-	if r := w.run(ownership.Open, []byte("1")); !r.IsError() {
-		t.Error("an owner was opened again while it still had keys")
+	twin := ownership.NewID([ownership.RandomBytes]byte{0: 1, ownership.RandomBytes - 1: 1})
+	if w.open(w.id) != "" || w.open(twin) != "" {
+		t.Error("an owner got the number of one that still has keys")
+	}
+	w.runArgs("", ownership.Command{Op: ownership.End, ID: twin}.Args())
+	if w.open(twin) != "" {
+		t.Error("the end of an owner that does not exist has freed the number")
+	}
+	if w.reaper.OnDue(w.id); w.open(twin) == "" {
+		t.Error("the number is not free after the last key")
+	}
+}
+
+func TestAPutNeedsTheLease(t *testing.T) {
+	w := newWorld(t)
+	w.put("early")
+	// The roster outlasts the lease.
+	w.now += ttlMs
+	operand, _ := (&flotillav1.Put{Key: []byte("late")}).MarshalVT()
+	if r := w.run(ownership.Put, operand); !r.IsNull() || w.keyCount() != 1 {
+		t.Errorf("a put after the end returned %+v, and there are %d keys; want null and 1", r, w.keyCount())
+	}
+}
+
+func TestOnlyKeysWithTheOwnersMarkAreRemoved(t *testing.T) {
+	w := newWorld(t)
+	expiries := map[string]int64{
+		"persisted": 0,
+		"expiring":  w.now + 2*ttlMs,
+		"taken":     (w.id.Number() + 1).Mark([]byte("taken")),
+		"copied":    w.id.Number().Mark([]byte("owned")),
+	}
+	w.put("owned")
+	for key, expiry := range expiries {
+		w.put(key)
+		w.records[key] = keyspace.Stored{Version: 1, Expires: expiry}
+	}
+	w.now += ttlMs
+	w.reaper.OnDue(w.id)
+	if _, exists := w.records["owned"]; exists || w.keyCount() != len(expiries) {
+		t.Errorf("%d keys are left, want %d; the owned key exists: %v", w.keyCount(), len(expiries), exists)
+	}
+}
+
+// TestARemovalContinuesAtANewLeader lets the leader fail before each of its requests in turn. The new one has only the
+// records, and hears of the roster only while it is due.
+func TestARemovalContinuesAtANewLeader(t *testing.T) {
+	for requests, hasFailed := 0, true; hasFailed; requests++ {
+		w := newWorld(t)
+		for i := range 300 {
+			w.put(fmt.Sprint("a", i, strings.Repeat("k", 1000)))
+		}
+		w.now += ttlMs
+		hasFailed = false
+		requestsLeft := requests
+		w.newReaper(func(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+			if requestsLeft == 0 {
+				hasFailed = true
+				done(nil, errors.New("the node has failed"))
+				return
+			}
+			requestsLeft--
+			w.send(q, done)
+		}).OnDue(w.id)
+		if _, sweepTime := w.roster(); sweepTime != 0 && sweepTime <= w.now {
+			w.reaper.OnDue(w.id)
+		}
+		if w.keyCount() != 0 {
+			t.Fatalf("%d keys are left after a leader has failed at request %d", w.keyCount(), requests)
+		}
 	}
 }

@@ -215,7 +215,7 @@ func (w *walk) findDisowned(entries []entry) (obsolete []entry, err error) {
 	}
 	results, err := w.reaper.send(gets...)
 	for i, result := range results {
-		if result.GetExpireAtMs() != w.id.Mark() {
+		if result.GetExpireAtMs() != w.id.Number().Mark(entries[i].name) {
 			obsolete = append(obsolete, entries[i])
 		}
 	}
