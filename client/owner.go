@@ -135,7 +135,7 @@ func (o *Owner) open(ctx context.Context) error {
 	if r.IsNull() {
 		return errOwnerNumberTaken
 	}
-	// The node has added the user's name, which the client may not know.
+	// The node has added the TTL, and the user's name, which the client may not know.
 	o.id = ownership.ID(r.Data)
 	o.begin(ctx, o.renew)
 	return nil

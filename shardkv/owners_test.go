@@ -22,3 +22,16 @@ func TestAnOwnerNeedsAGroupAtLevel6(t *testing.T) {
 		b.wantCode(b.do(newRequest(op)), flotillav1.Code_BUSY)
 	})
 }
+
+// The client has no user, as with a certificate that belongs to none.
+func TestOnlyNodesChangeALease(t *testing.T) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
+		lease := ownership.NewID([ownership.RandomBytes]byte{1}).Lease()
+		persist := newRequest(&flotillav1.Op{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: lease}}})
+		persist.Shard = uint64(b.server.shardOf(lease))
+		if r := b.wantCode(<-b.submit(b.connect(), persist), flotillav1.Code_INVALID); !strings.Contains(r.Message, "only for nodes") {
+			t.Errorf("the refusal is %q, want it to say who may do that", r.Message)
+		}
+		b.wantCode(<-b.submit(nil /* owner */, persist), flotillav1.Code_OK)
+	})
+}

@@ -21,7 +21,8 @@ import (
 // frame are checked when it is decoded.
 func (c *call) authorize(u *access.User, q *flotillav1.Request) bool {
 	if u == nil {
-		return true
+		// A client has no user if its certificate belongs to none, and rights are not enforced.
+		return !c.origin.isClient() || c.authorizeUnrestricted("" /* user */, q)
 	}
 	if !u.On {
 		return c.deny(u.RefuseOff("request"))
@@ -38,7 +39,7 @@ func (c *call) authorize(u *access.User, q *flotillav1.Request) bool {
 				}
 			}
 		}
-		return true
+		return c.authorizeUnrestricted(u.Name, q)
 	}
 	if r := requests.Permit(u, q); r != nil {
 		return c.deny(r)
@@ -52,6 +53,15 @@ func (c *call) authorize(u *access.User, q *flotillav1.Request) bool {
 		}
 		startFilteredScan(c, u, q)
 		return false
+	}
+	return true
+}
+
+// authorizeUnrestricted is authorize for a client that may use all keys.
+func (c *call) authorizeUnrestricted(user string, q *flotillav1.Request) bool {
+	if r := requests.PermitUnrestricted(user, q); r != nil {
+		r.User = c.caller.Name()
+		return c.deny(r)
 	}
 	return true
 }

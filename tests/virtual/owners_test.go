@@ -459,6 +459,23 @@ func checkOwners(s *scenario) {
 	mustSucceed(t, hasKeys(t, kv.Client)())
 }
 
+func TestAUserWithoutRestrictionsCannotKeepAnOwner(t *testing.T) {
+	onTwoGroups(t, func(t *testing.T, c *nodetest.Cluster) {
+		const ttl = time.Second
+		ctx, admin, kv := t.Context(), c.Client(), ownerClientAt(t, c, "10.2.0.1", client.Options{})
+		putOwned(t, mustOwn(t, kv.Client, ttl), "key/", 4)
+		lease := string(kv.id().Lease())
+		kv.Close()
+		_, deleteErr := admin.Delete(ctx, lease)
+		for name, err := range map[string]error{"Delete": deleteErr, "Expire": admin.Expire(ctx, lease, time.Hour), "Persist": admin.Persist(ctx, lease)} {
+			if !errors.Is(err, client.ErrDenied) {
+				t.Errorf("%s of a lease returned %v, want ErrDenied", name, err)
+			}
+		}
+		wait.Within(t, ttl+ownerEndMax, hasKeys(t, admin))
+	})
+}
+
 func TestOwnersStayWithinTheRightsOfTheirUser(t *testing.T) {
 	onTwoGroups(t, func(t *testing.T, c *nodetest.Cluster) {
 		ctx, admin := t.Context(), c.Client()

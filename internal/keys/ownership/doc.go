@@ -23,10 +23,11 @@
 //
 //	lease, roster   keyname.OwnershipPrefix | 'l' or 'r' | ID
 //	reservation     keyname.OwnershipPrefix | 'n' | tag
-//	ID              tag | 26 hexadecimal digits, chosen at random | the name of the user who has opened the owner
+//	ID              tag | 26 random hexadecimal digits | the TTL in milliseconds, in 16 such digits | the user's name
 //	tag             '{' | the number, in 6 hexadecimal digits, chosen at random | '}'
 //
-// The braces make a hash tag, so the shard depends only on the number.
+// The braces make a hash tag, so the shard depends only on the number. The TTL and the user are those with which the
+// owner was opened. They are in the name, so that a node can check a renewal without reading anything.
 //
 // # Commands
 //

@@ -20,18 +20,20 @@ const (
 	RandomBytes = 16
 	// tagBytes is the length of the hash tag with which an ID begins.
 	tagBytes = len("{}") + numberBits/4
-	// userOffset is the length of an ID without its user.
-	userOffset = 2*RandomBytes + len("{}")
+	// An ID has its TTL and its user at these offsets.
+	ttlOffset  = 2*RandomBytes + len("{}")
+	userOffset = ttlOffset + ttlDigits
+	ttlDigits  = 16
 
 	leaseLetter       = 'l'
 	reservationLetter = 'n'
 	rosterLetter      = 'r'
 )
 
-// NewID returns an ID without a user. The caller draws the bytes at random.
+// NewID returns an ID without a TTL and a user. The caller draws the bytes at random.
 func NewID(random [RandomBytes]byte) ID {
 	const numberBytes = numberBits / 8
-	return ID(fmt.Sprintf("{%x}%x", random[:numberBytes], random[numberBytes:]))
+	return ID(fmt.Sprintf("{%x}%x%0*x", random[:numberBytes], random[numberBytes:], ttlDigits, 0))
 }
 
 func parseID(b []byte) (id ID, ok bool) {
@@ -46,8 +48,13 @@ func parseID(b []byte) (id ID, ok bool) {
 // User returns the name of the user who has opened the owner.
 func (id ID) User() string { return string(id[userOffset:]) }
 
-// WithUser returns the ID with another user.
-func (id ID) WithUser(name string) ID { return id[:userOffset] + ID(name) }
+// HasTTL reports whether the owner was opened with a TTL of ttlMs milliseconds.
+func (id ID) HasTTL(ttlMs int64) bool { return id == id.Complete(ttlMs, id.User()) }
+
+// Complete returns the ID with a TTL in milliseconds, which must be positive, and with a user.
+func (id ID) Complete(ttlMs int64, user string) ID {
+	return id[:ttlOffset] + ID(fmt.Sprintf("%0*x%s", ttlDigits, ttlMs, user))
+}
 
 // Number returns the owner's number.
 func (id ID) Number() Number {
@@ -82,7 +89,7 @@ type Op string
 
 // Clients send these operations.
 const (
-	// Open creates an owner. The ID has no user yet, and the operand is the TTL in milliseconds, in decimal. The reply is
+	// Open creates an owner. The ID is not complete yet, and the operand is the TTL in milliseconds, in decimal. The reply is
 	// the whole ID, or null if another owner has its number.
 	Open Op = "open"
 	// Put writes a key, and enters it in the roster. The operand is a flotillav1.Put with the key's stored name. The reply

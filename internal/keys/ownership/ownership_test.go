@@ -11,7 +11,7 @@ import (
 )
 
 func TestNames(t *testing.T) {
-	id := NewID([RandomBytes]byte{1}).WithUser("a}{\x00")
+	id := NewID([RandomBytes]byte{1}).Complete(1000, "a}{\x00")
 	for _, c := range []struct {
 		name      []byte
 		of, other func([]byte) (ID, bool)
@@ -38,7 +38,7 @@ func TestNames(t *testing.T) {
 }
 
 func TestMarks(t *testing.T) {
-	id, name := ID("{012345}6789abcdef0123456789abcdefdefault"), []byte("key")
+	id, name := ID("{012345}6789abcdef0123456789abcdef00000000000003e8default"), []byte("key")
 	// Stored keys have marks, so the mark of an owner and a name must never change.
 	mark := id.Number().Mark(name)
 	if n, ok := OfMark(keyname.InDatabase(3, name), mark); mark != 177449447343865 || n != 0x012345 || !ok {

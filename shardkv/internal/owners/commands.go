@@ -44,12 +44,14 @@ func Run(space *keyspace.Space, user string, args [][]byte) reply.Reply {
 		return malformed
 	}
 	if c.Op == ownership.Open {
-		c.ID = c.ID.WithUser(user)
+		ttlMs, err := strconv.ParseInt(string(c.Operands[0]), 10, 64)
+		if err != nil || ttlMs < 1 || ttlMs > math.MaxInt64-space.Now() {
+			return malformed
+		}
+		return ownerIn(space, c.ID.Complete(ttlMs, user)).open(ttlMs)
 	}
-	o := owner{id: c.ID, space: space, lease: space.Stored(c.ID.Lease())}
+	o := ownerIn(space, c.ID)
 	switch c.Op {
-	case ownership.Open:
-		return o.open(c.Operands[0])
 	case ownership.Put:
 		return o.put(c.Operands[0])
 	case ownership.End:
@@ -96,6 +98,10 @@ type owner struct {
 	lease *keyspace.Key
 }
 
+func ownerIn(space *keyspace.Space, id ownership.ID) owner {
+	return owner{id: id, space: space, lease: space.Stored(id.Lease())}
+}
+
 func (o owner) reservation() *keyspace.Key { return o.space.Stored(o.id.Number().Reservation()) }
 
 // roster is a decoded roster.
@@ -135,16 +141,12 @@ func (o owner) sweepNow(r *roster) int64 {
 	return min(r.tables.SweepTime(), max(o.space.Now()-backdateMs, 1))
 }
 
-func (o owner) open(operand []byte) reply.Reply {
-	ttl, err := strconv.ParseInt(string(operand), 10, 64)
-	if err != nil || ttl < 1 || ttl > math.MaxInt64-o.space.Now() {
-		return malformed
-	}
+func (o owner) open(ttlMs int64) reply.Reply {
 	if o.reservation().IsPresent() {
 		return reply.Null()
 	}
 	o.reservation().SetOwnerRecord(0)
-	expiry := o.space.Now() + ttl
+	expiry := o.space.Now() + ttlMs
 	o.lease.SetOwnerRecord(expiry)
 	r, _ := o.roster()
 	r.pruneAt = r.nextPruneAt()

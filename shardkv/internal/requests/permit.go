@@ -62,7 +62,7 @@ func NeedsFilter(u *access.User, q *flotillav1.Request) bool {
 
 func permitAll(u *access.User, compares []*flotillav1.Compare, branches ...[]*flotillav1.Op) *access.Refusal {
 	for _, c := range compares {
-		if isOwnLease(u, c.GetKey()) {
+		if isOwnLease(u.Name, c.GetKey()) {
 			continue
 		}
 		neededAccess := catalog.Read
@@ -92,7 +92,7 @@ func accessForWrite(returnsValue bool) catalog.Use {
 }
 
 func permitOp(u *access.User, op *flotillav1.Op) *access.Refusal {
-	if usesOwnLease(u, op) {
+	if isOwnLease(u.Name, op.GetGet().GetKey()) || renewsOwnLease(u.Name, op) {
 		return nil
 	}
 	switch o := op.GetOp().(type) {

@@ -1,7 +1,11 @@
 package requests
 
 import (
+	"bytes"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/owners"
@@ -11,27 +15,78 @@ import (
 // owner. A key joins an owner only if that user may write it, and so could also let it expire.
 
 // isOwnLease reports whether a stored name is the lease of one of the user's owners.
-func isOwnLease(u *access.User, name []byte) bool {
+func isOwnLease(user string, name []byte) bool {
 	id, ok := ownership.OfLease(name)
-	return ok && id.User() == u.Name
+	return ok && id.User() == user
 }
 
-// usesOwnLease reports whether an operation checks or renews the lease of one of the user's owners.
-func usesOwnLease(u *access.User, op *flotillav1.Op) bool {
-	if e := op.GetExpire(); e != nil {
-		return e.TtlMs > 0 && e.ExpireAtMs == 0 && isOwnLease(u, e.Key)
+// renewsOwnLease reports whether an operation renews the lease of one of the user's owners. Any other TTL than the
+// owner's would keep its keys too long, or end them while the program still relies on them.
+func renewsOwnLease(user string, op *flotillav1.Op) bool {
+	e := op.GetExpire()
+	id, ok := ownership.OfLease(e.GetKey())
+	return ok && id.User() == user && e.TtlMs > 0 && id.HasTTL(e.TtlMs) && e.ExpireAtMs == 0
+}
+
+// PermitUnrestricted is Permit for a client that may use all keys. Even it must not change the records of owners, except
+// as the Go client does for the user's own. user is "" for a certificate that belongs to no user.
+func PermitUnrestricted(user string, q *flotillav1.Request) *access.Refusal {
+	for _, p := range q.GetTxn().GetParts() {
+		if r := protectOwners(user, p.GetOps(), p.GetOtherwise()); r != nil {
+			return r
+		}
 	}
-	return isOwnLease(u, op.GetGet().GetKey())
+	return protectOwners(user, q.Ops, q.Otherwise)
+}
+
+func protectOwners(user string, branches ...[]*flotillav1.Op) *access.Refusal {
+	for _, ops := range branches {
+		for _, op := range ops {
+			if args := op.GetRun().GetArgs(); ownership.IsCommand(args) {
+				if _, r := decodeOwnCommand(user, args); r != nil {
+					return r
+				}
+			}
+			if mayChangeOwner(op) && !renewsOwnLease(user, op) {
+				return access.RefuseNodeOnly(user, "this change to the records of an owner")
+			}
+		}
+	}
+	return nil
+}
+
+// mayChangeOwner reports whether a plain operation may change a record of an owner, or a page of one.
+func mayChangeOwner(op *flotillav1.Op) bool {
+	if c := op.GetClear(); c != nil {
+		// Only a clear that begins among the reserved names includes any but those of the databases, which come first.
+		beginsInReservedNames := keyname.IsReserved(c.Start) || keyname.IsReserved(c.Prefix)
+		endsBeforeOwners := len(c.End) > 0 && bytes.Compare(c.End, keyname.OwnershipPrefix()) <= 0
+		return beginsInReservedNames && !endsBeforeOwners && !bytes.HasPrefix(c.Prefix, keyname.OtherDatabasesPrefix())
+	}
+	kind, key, _, _ := wire.OpFields(op)
+	return kind.Writes && keyname.IsOwnership(keyname.Owner(key))
+}
+
+// decodeOwnCommand decodes a command of package ownership. It refuses those of nodes, and those for other users' owners.
+func decodeOwnCommand(user string, args [][]byte) (ownership.Command, *access.Refusal) {
+	c, ok := ownership.Decode(args)
+	if !ok || !c.Op.IsForClients() {
+		return c, access.RefuseNodeOnly(user, "this operation")
+	}
+	if c.Op != ownership.Open && c.ID.User() != user {
+		return c, access.RefuseNodeOnly(user, "the owner of another user")
+	}
+	return c, nil
 }
 
 // permitOwnerCommand is the only check of such a command, because the leader does not repeat it.
 func permitOwnerCommand(u *access.User, run *flotillav1.Run) *access.Refusal {
-	c, ok := ownership.Decode(run.Args)
-	if !ok || !c.Op.IsForClients() || len(run.Keys) > 0 || run.Once != nil {
+	if len(run.Keys) > 0 || run.Once != nil {
 		return access.RefuseNodeOnly(u.Name, "this operation")
 	}
-	if c.Op != ownership.Open && c.ID.User() != u.Name {
-		return access.RefuseNodeOnly(u.Name, "the owner of another user")
+	c, refusal := decodeOwnCommand(u.Name, run.Args)
+	if refusal != nil {
+		return refusal
 	}
 	// The declared keys are locked and fetched even if the command does not use them.
 	for _, name := range run.Others {

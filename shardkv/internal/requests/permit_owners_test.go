@@ -1,0 +1,65 @@
+package requests
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/encoding/prototext"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
+)
+
+// TestClientsCannotAlterAnOwner checks each request for a user with restrictions, and for one without.
+func TestClientsCannotAlterAnOwner(t *testing.T) {
+	id := ownership.NewID([ownership.RandomBytes]byte{1})
+	own, foreign := id.Complete(1000, "app"), id.Complete(1000, "other")
+	quote := func(name []byte) string { return fmt.Sprintf("%+q", name) }
+	names := strings.NewReplacer(
+		"OWN_LEASE", quote(own.Lease()), "FOREIGN_LEASE", quote(foreign.Lease()), "ROSTER", quote(own.Roster()),
+		"RESERVATION", quote(own.Number().Reservation()), "PAGE", quote(keyname.Page(own.Roster(), 1, 1)),
+		"OWN_ID", quote([]byte(own)), "FOREIGN_ID", quote([]byte(foreign)), "DB1", reservedText+`d\x01`, "RESERVED", reservedText,
+	)
+	for text, want := range map[string]bool{
+		`ops {expire {key: OWN_LEASE ttl_ms: 1000}}`: true,
+		`ops {get {key: OWN_LEASE}}`:                 true,
+		`ops {run {args: ["owner", "end", OWN_ID]}}`: true,
+		`ops {clear {}}`:                             true,
+		`ops {clear {start: "\x00"}}`:                true,
+		`ops {clear {start: "DB1a" prefix: "DB1"}}`:  true,
+		`ops {clear {start: "DB1a" end: "DB1b"}}`:    true,
+
+		`ops {expire {key: FOREIGN_LEASE ttl_ms: 1000}}`:                         false,
+		`ops {expire {key: OWN_LEASE}}`:                                          false,
+		`ops {expire {key: OWN_LEASE ttl_ms: 999}}`:                              false,
+		`ops {expire {key: OWN_LEASE ttl_ms: 9000000000000}}`:                    false,
+		`ops {expire {key: OWN_LEASE ttl_ms: 1000 expire_at_ms: 9000000000000}}`: false,
+		`ops {expire {key: ROSTER ttl_ms: 1000}}`:                                false,
+		`ops {put {key: OWN_LEASE type: 7}}`:                                     false,
+		`ops {splice {key: ROSTER type: 7}}`:                                     false,
+		`ops {delete {key: RESERVATION}}`:                                        false,
+		`ops {delete {key: PAGE}}`:                                               false,
+		`otherwise {delete {key: ROSTER}}`:                                       false,
+		`txn {step: PREPARE parts {ops {delete {key: ROSTER}}}}`:                 false,
+		`txn {step: DECIDE parts {otherwise {expire {key: OWN_LEASE}}}}`:         false,
+		`ops {clear {prefix: ROSTER}}`:                                           false,
+		`ops {clear {prefix: "RESERVED"}}`:                                       false,
+		`ops {clear {start: "DB1"}}`:                                             false,
+		`ops {run {args: ["owner", "end", FOREIGN_ID]}}`:                         false,
+		`ops {run {args: ["owner", "forget", OWN_ID]}}`:                          false,
+	} {
+		q := new(flotillav1.Request)
+		if err := prototext.Unmarshal([]byte(names.Replace(text)), q); err != nil {
+			t.Fatalf("%s: %v", text, err)
+		}
+		if r := PermitUnrestricted("app", q); (r == nil) != want {
+			t.Errorf("%s: without restrictions, the refusal is %v; want it to be permitted: %v", text, r, want)
+		}
+		// The rules of a user decide about a clear.
+		if r := Permit(userWith(t, "+@all", "~*"), q); (r == nil) != want && !strings.Contains(text, "clear") {
+			t.Errorf("%s: with restrictions, the refusal is %v; want it to be permitted: %v", text, r, want)
+		}
+	}
+}
