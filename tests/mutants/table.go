@@ -14,7 +14,7 @@ func allMutants() []*mutant {
 		voteMutants(), verificationMutants(),
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),
-		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), promiseMutants(), partitionMutants(), rsmMutants(), rsmGuardMutants(),
+		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), promiseMutants(), partitionMutants(), ownerMutants(), rsmMutants(), rsmGuardMutants(),
 		standbyMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
 	)
 }
