@@ -154,6 +154,10 @@ func TestMain(m *testing.M) {
 		fmt.Println(transactUntilKilled(strings.Split(os.Args[2], ","), os.Args[3:]))
 		os.Exit(1)
 	}
+	if len(os.Args) == 3 && os.Args[1] == owningClient {
+		fmt.Println(ownUntilKilled(strings.Split(os.Args[2], ",")))
+		os.Exit(1)
+	}
 	m.Run()
 }
 
