@@ -32,11 +32,8 @@ func (s *bufferScan) begin(startKey []byte) []memtable.Item {
 
 // take returns the next window.
 func (s *bufferScan) take() []memtable.Item {
-	v := s.view
-	v.buffer.mu.RLock()
-	defer v.buffer.mu.RUnlock()
-	olderItems, olderEnd := v.older.Scan(s.next, s.hi, v.commit, s.size)
-	newerItems, newerEnd := v.memtable.Scan(s.next, s.hi, v.commit, s.size)
+	olderItems, olderEnd := s.windowOf(s.view.older)
+	newerItems, newerEnd := s.windowOf(s.view.memtable)
 	s.size = min(4*s.size, windowMax)
 	s.next = olderEnd
 	newerEndsFirst := newerEnd != nil && string(newerEnd) < string(olderEnd)
@@ -48,6 +45,17 @@ func (s *bufferScan) take() []memtable.Item {
 		newerItems = memtable.ItemsBefore(newerItems, s.next)
 	}
 	return memtable.MergeItems(olderItems, newerItems)
+}
+
+// windowOf returns the next window of one memtable. If that has to be sorted first, commits run between the steps.
+func (s *bufferScan) windowOf(t *memtable.Table) (items []memtable.Item, end []byte) {
+	mu := &s.view.buffer.mu
+	for isReady := false; !isReady; {
+		mu.RLock()
+		items, end, isReady = t.Scan(s.next, s.hi, s.view.commit, s.size)
+		mu.RUnlock()
+	}
+	return items, end
 }
 
 // all returns all items of the range, including those of earlier windows, and ends the scan.

@@ -29,6 +29,10 @@ const (
 	recentPart = 16
 )
 
+// sortStep is how many entries one call of Scan sorts. The caller blocks commits meanwhile, and a full table of small
+// records would block them for more than 100 ms.
+const sortStep = 4096
+
 const (
 	// filteredPerSorted is roughly how many keys can be tested against a range in the time
 	// that it takes to sort one.
@@ -38,7 +42,7 @@ const (
 )
 
 // prefersFiltering reports whether a scan should filter all entries for the keys in [lo,
-// hi) instead of using the order. Sorting a full table blocks commits for tens of
+// hi) instead of using the order. Sorting a full table takes tens of
 // milliseconds, which is too much for a rare scan of a few keys. So scans filter until they
 // have spent half of what sorting would cost.
 func (t *Table) prefersFiltering(lo, hi []byte) bool {
@@ -60,22 +64,23 @@ func (t *Table) prefersFiltering(lo, hi []byte) bool {
 	return true
 }
 
-// sorted returns the entry numbers of all keys, in two sorted lists.
-func (t *Table) sorted() (settled, recent []int32) {
+// sortSome adds up to sortStep entries to the order. If none is left, it returns the entry numbers of all keys in two
+// sorted lists, and true.
+func (t *Table) sortSome() (settled, recent []int32, isComplete bool) {
 	o := &t.order
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.sortedCount == t.entries.len {
-		return o.settled, o.recent
+		return o.settled, o.recent, true
 	}
+	last := min(o.sortedCount+sortStep, t.entries.len)
 	var added []Ref
-	for n := int32(o.sortedCount) + 1; int(n) <= t.entries.len; n++ {
+	for n := int32(o.sortedCount) + 1; int(n) <= last; n++ {
 		if !t.entry(n).isSuperseded {
 			added = append(added, Ref{entry: n})
 		}
 	}
-	o.sortedCount = t.entries.len
-	o.filterCost = 0
+	o.sortedCount = last
 	t.sort(added, 0)
 	numbers := make([]int32, len(added))
 	for i, r := range added {
@@ -86,7 +91,11 @@ func (t *Table) sorted() (settled, recent []int32) {
 		o.settled = t.mergeOrders(o.settled, o.recent)
 		o.recent = nil
 	}
-	return o.settled, o.recent
+	if last < t.entries.len {
+		return nil, nil, false
+	}
+	o.filterCost = 0
+	return o.settled, o.recent, true
 }
 
 func (t *Table) numberedKey(n int32) []byte { return t.Key(t.entry(n)) }
@@ -102,8 +111,9 @@ func (t *Table) mergeOrders(a, b []int32) []int32 {
 		return b
 	}
 	all := make([]int32, 0, len(a)+len(b))
+	gap := len(a)/max(len(b), 1) + 1
 	for _, n := range b {
-		i := t.search(a, t.numberedKey(n))
+		i := t.searchNear(a, t.numberedKey(n), gap)
 		all = append(append(all, a[:i]...), n)
 		a = a[i:]
 	}
@@ -116,13 +126,26 @@ func (t *Table) search(numbers []int32, key []byte) int {
 	return sort.Search(len(numbers), func(i int) bool { return string(t.numberedKey(numbers[i])) >= string(key) })
 }
 
-// window returns the first items in [lo, hi) as of a commit, and looks at no more than keysMax keys. If there may be
-// more items, the result end is the key to continue from. Otherwise it is nil.
-func (t *Table) window(lo, hi []byte, commit uint64, keysMax int) (items []Item, end []byte) {
-	if t == nil || t.keyCount == 0 {
-		return nil, nil
+// searchNear is like search, but compares fewer keys if the result is about gap.
+func (t *Table) searchNear(numbers []int32, key []byte, gap int) int {
+	start := 0
+	for start+gap < len(numbers) && string(t.numberedKey(numbers[start+gap-1])) < string(key) {
+		start += gap
+		gap *= 2
 	}
-	settled, recent := t.sorted()
+	return start + t.search(numbers[start:min(start+gap, len(numbers))], key)
+}
+
+// window returns the first items in [lo, hi) as of a commit, and looks at no more than keysMax keys. If there may be
+// more items, the result end is the key to continue from. Otherwise it is nil. The result isReady is that of Scan.
+func (t *Table) window(lo, hi []byte, commit uint64, keysMax int) (items []Item, end []byte, isReady bool) {
+	if t == nil || t.keyCount == 0 {
+		return nil, nil, true
+	}
+	settled, recent, isComplete := t.sortSome()
+	if !isComplete {
+		return nil, nil, false
+	}
 	settled = settled[t.search(settled, lo):]
 	recent = recent[t.search(recent, lo):]
 	for len(settled)+len(recent) > 0 {
@@ -138,21 +161,23 @@ func (t *Table) window(lo, hi []byte, commit uint64, keysMax int) (items []Item,
 		}
 		keysMax--
 		if keysMax < 0 {
-			return items, key
+			return items, key, true
 		}
 		if e := t.versionAt(number, commit); e != nil {
 			items = append(items, Item{Key: key, Value: t.Value(e), Deleted: e.deleted})
 		}
 	}
-	return items, nil
+	return items, nil, true
 }
 
 // Scan returns the first items in [lo, hi) as of a commit. It looks at no more than keysMax keys, unless filtering is
 // cheaper, in which case it returns all items. If there may be more items, the result end is the key to continue from.
 // Otherwise it is nil. t may be nil.
-func (t *Table) Scan(lo, hi []byte, commit uint64, keysMax int) (items []Item, end []byte) {
+//
+// If isReady is false, Scan has only sorted a part of the table. The caller should let commits run, and call it again.
+func (t *Table) Scan(lo, hi []byte, commit uint64, keysMax int) (items []Item, end []byte, isReady bool) {
 	if t != nil && t.prefersFiltering(lo, hi) {
-		return t.Collect(lo, hi, commit), nil
+		return t.Collect(lo, hi, commit), nil, true
 	}
 	return t.window(lo, hi, commit, keysMax)
 }

@@ -31,7 +31,7 @@ func TestAWindowedScanReturnsTheContentAsOfItsStart(t *testing.T) {
 		var got []Item
 		for next := lo; next != nil; {
 			var items []Item
-			items, next = table.window(next, hi, scanCommit, windowSize)
+			items, next, _ = table.window(next, hi, scanCommit, windowSize)
 			if len(items) > windowSize {
 				t.Fatalf("a window of at most %d keys has %d", windowSize, len(items))
 			}
@@ -41,6 +41,35 @@ func TestAWindowedScanReturnsTheContentAsOfItsStart(t *testing.T) {
 		if fmt.Sprint(got) != want {
 			t.Fatalf("the scan at commit %d from %s to %s:\n got %v\nwant %v", scanCommit, lo, hi, got, want)
 		}
+	}
+}
+
+// TestALargeTableIsSortedInSteps checks that no call sorts more than a step, because commits wait for it, and that commits
+// between the steps do not change the result.
+func TestALargeTableIsSortedInSteps(t *testing.T) {
+	rng := rand.New(rand.NewPCG(3, 4))
+	table := new(Table)
+	write := func(n int, commit uint64) {
+		for range n {
+			key := fmt.Append(nil, "key", rng.IntN(20*sortStep))
+			table.Set(Hash(key), key, nil, fmt.Append(nil, commit), commit, commit-1)
+		}
+	}
+	write(10*sortStep, 1 /* commit */)
+	want := fmt.Sprint(table.Collect(nil, nil, 1 /* commit */))
+	for commit := uint64(2); ; commit++ {
+		sortedBefore := table.order.sortedCount
+		items, _, isReady := table.Scan(nil, nil, 1 /* commit */, 20*sortStep)
+		if sorted := table.order.sortedCount - sortedBefore; sorted == 0 || sorted > sortStep {
+			t.Fatalf("one call has sorted %d entries, want 1 to %d", sorted, sortStep)
+		}
+		if isReady {
+			if fmt.Sprint(items) != want {
+				t.Error("the scan differs from the content at its commit")
+			}
+			return
+		}
+		write(100, commit)
 	}
 }
 
@@ -66,9 +95,10 @@ func TestOnlyLargeOrFrequentScansSortATable(t *testing.T) {
 		for range c.scans {
 			var items []Item
 			for next := []byte(c.lo); next != nil; {
-				var window []Item
-				window, next = table.Scan(next, []byte(c.hi), 1 /* commit */, 64 /* keysMax */)
-				items = append(items, window...)
+				if window, end, isReady := table.Scan(next, []byte(c.hi), 1 /* commit */, 64 /* keysMax */); isReady {
+					items = append(items, window...)
+					next = end
+				}
 			}
 			if len(items) != c.wantKeys {
 				t.Fatalf("%+v: a scan has the wrong number of keys, %d", c, len(items))
