@@ -9,7 +9,7 @@ const (
 	startRate = 8 * Floor
 
 	// The processors count as scarce if wake-ups were overdue for more than 1/latePart of the time.
-	latePart = 6
+	latePart = 10
 	// The disk counts as overloaded if a sync takes slowSyncFactor times as long as usual, plus syncSlack. The slack
 	// keeps the noise of a fast disk from counting.
 	slowSyncFactor = 2
