@@ -245,9 +245,10 @@ func (k *crew) awaitOwners(limit time.Duration, workers []*crewWorker) {
 			}
 		}
 		for _, w := range workers {
-			if extra := shares[w.name] - crewPartitions/len(workers); extra == 0 || extra == 1 {
-				sum += shares[w.name]
+			if extra := shares[w.name] - crewPartitions/len(workers); extra < 0 || extra > 1 {
+				return fmt.Errorf("%d workers have the unequal shares %v", len(workers), shares)
 			}
+			sum += shares[w.name]
 		}
 		if sum != crewPartitions {
 			return fmt.Errorf("not every partition has its owner: %d workers have the shares %v", len(workers), shares)
