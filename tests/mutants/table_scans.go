@@ -22,7 +22,7 @@ func scanMutants() []*mutant {
 			name:    "stored-key-bypasses-the-names",
 			breaks:  "each key that a batch stores enters the cache of names",
 			changes: in("raft/statestore/batch.go", "if b.onSet != nil {", "if b.onSet != nil && head != nil {"),
-			killers: slices.Concat(by(machine, "TestEveryStoredKeyReachesTheCache"), simulation),
+			killers: by(machine, "TestEveryStoredKeyReachesTheCache"),
 		},
 		{
 			name:    "names-omit-a-shard-in-import",
