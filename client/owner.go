@@ -279,5 +279,5 @@ func (o *Owner) removeKeys(ctx context.Context) error {
 }
 
 // Owned reports whether the key ends with an Owner. Expires is then thousands of years ahead, and is computed from the
-// owner and the key's name. Giving that time to another key does not make it owned.
+// owner and the key's name. Giving that time to a key of another name does not make it owned.
 func (i Item) Owned() bool { return ownership.IsMark([]byte(i.Key), i.Expires.UnixMilli()) }

@@ -22,7 +22,7 @@ import (
 func (c *call) authorize(u *access.User, q *flotillav1.Request) bool {
 	if u == nil {
 		// A client has no user if its certificate belongs to none, and rights are not enforced.
-		return !c.origin.isClient() || c.authorizeUnrestricted("" /* user */, q)
+		return !c.origin.isClient() || c.authorizeUnrestricted(c.caller.Name(), q)
 	}
 	if !u.On {
 		return c.deny(u.RefuseOff("request"))

@@ -29,8 +29,19 @@ func renewsOwnLease(user string, op *flotillav1.Op) bool {
 }
 
 // PermitUnrestricted is Permit for a client that may use all keys. Even it must not change the records of owners, except
-// as the Go client does for the user's own. user is "" for a certificate that belongs to no user.
+// as the Go client does for the user's own. user is the name in the client's certificate if that belongs to no user.
+//
+// Owners that were opened without a user are open to all such clients. So a program keeps its owners if a user is created
+// for its certificate.
 func PermitUnrestricted(user string, q *flotillav1.Request) *access.Refusal {
+	r := protectOwnersIn(user, q)
+	if r != nil && protectOwnersIn("" /* user */, q) == nil {
+		return nil
+	}
+	return r
+}
+
+func protectOwnersIn(user string, q *flotillav1.Request) *access.Refusal {
 	for _, p := range q.GetTxn().GetParts() {
 		if r := protectOwners(user, p.GetOps(), p.GetOtherwise()); r != nil {
 			return r

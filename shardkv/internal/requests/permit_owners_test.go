@@ -63,3 +63,17 @@ func TestClientsCannotAlterAnOwner(t *testing.T) {
 		}
 	}
 }
+
+func TestAnOwnerOutlastsTheCreationOfItsUser(t *testing.T) {
+	id := ownership.NewID([ownership.RandomBytes]byte{1}).Complete(1000, "" /* user */)
+	q := new(flotillav1.Request)
+	if err := prototext.Unmarshal(fmt.Appendf(nil, `ops {expire {key: %+q ttl_ms: 1000}}`, id.Lease()), q); err != nil {
+		t.Fatal(err)
+	}
+	if r := PermitUnrestricted("app", q); r != nil {
+		t.Errorf("a user without restrictions cannot renew an owner that was opened without a user: %v", r)
+	}
+	if Permit(userWith(t, "+@all", "~mine/*"), q) == nil {
+		t.Error("a user with restrictions can renew an owner that is not its own")
+	}
+}
