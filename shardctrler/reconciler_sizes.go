@@ -37,7 +37,7 @@ func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, 
 		c.nodes = make(map[raft.NodeID]hardware)
 	}
 	for _, r := range reports {
-		c.nodes[raft.NodeID(r.NodeId)] = hardware{uint64(r.Cores), uint64(r.Millicores), topology.Disk{Free: r.DiskFree, Total: r.DiskTotal, Reserve: r.DiskReserve}, movesMaxOf(r)}
+		c.nodes[raft.NodeID(r.NodeId)] = hardware{uint64(r.Cores), uint64(r.Millicores), topology.Disk{Free: r.DiskFree, Total: r.DiskTotal, Reserve: r.DiskReserve}, movesMaxOf(r, s.Policy.CopyRate)}
 	}
 	nodesOnHost := nodesOnHosts(s)
 	for i := range o.Nodes {
@@ -61,12 +61,19 @@ func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, 
 // movesAtFloor is how many moves a node takes part in, in each direction, when its pace is at the floor.
 const movesAtFloor = 2
 
-// movesMaxOf returns how many moves a node's pace allows in each direction.
-func movesMaxOf(r *flotillav1.NodeReport) uint64 {
-	if r.BackgroundLimit <= 0 {
-		return topology.MovesPerNodeMax
+// movesMaxOf returns how many moves a node's pace and the setting copy-rate allow in each direction. Running moves share
+// the rate equally, so at a low rate an urgent move would take as long as all of them together.
+func movesMaxOf(r *flotillav1.NodeReport, copyRate uint64) uint64 {
+	const ratePerMove = pace.Floor / movesAtFloor
+	moves := uint64(topology.MovesPerNodeMax)
+	if r.BackgroundLimit > 0 {
+		moves = min(moves, uint64(r.BackgroundLimit)/uint64(ratePerMove))
 	}
-	return uint64(min(max(r.BackgroundLimit/int64(pace.Floor/movesAtFloor), movesAtFloor), topology.MovesPerNodeMax))
+	if copyRate > 0 {
+		bytesPerMove := uint64(ratePerMove) / uint64(pace.Write(1))
+		moves = min(moves, copyRate/bytesPerMove)
+	}
+	return max(moves, movesAtFloor)
 }
 
 // nodesOnHosts returns for each node the number of nodes on the same machine, because they share its cores.

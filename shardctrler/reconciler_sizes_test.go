@@ -1,0 +1,27 @@
+package shardctrler
+
+import (
+	"math"
+	"testing"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
+)
+
+func TestThePaceAndTheCopyRateLimitConcurrentMoves(t *testing.T) {
+	for _, c := range []struct {
+		limit          pace.Rate
+		copyRate, want uint64
+	}{
+		{want: 16},
+		{limit: pace.Floor, want: 2},
+		{limit: 3 * pace.Floor, want: 6},
+		{limit: 3 * pace.Floor, copyRate: math.MaxUint64, want: 6},
+		{limit: 3 * pace.Floor, copyRate: 8 << 20, want: 4},
+		{copyRate: 256 << 10, want: 2},
+	} {
+		if got := movesMaxOf(&flotillav1.NodeReport{BackgroundLimit: int64(c.limit)}, c.copyRate); got != c.want {
+			t.Errorf("%+v: got %d moves", c, got)
+		}
+	}
+}
