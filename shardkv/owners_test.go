@@ -5,7 +5,9 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 )
 
@@ -33,5 +35,21 @@ func TestOnlyNodesChangeALease(t *testing.T) {
 			t.Errorf("the refusal is %q, want it to say who may do that", r.Message)
 		}
 		b.wantCode(<-b.submit(nil /* owner */, persist), flotillav1.Code_OK)
+	})
+}
+
+// The client's certificate has the name "app", and no such user exists any more.
+func TestAnOwnerOutlastsTheDeletionOfItsUser(t *testing.T) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
+		const ttlMs = 1000
+		ctx := access.WithCaller(admit.WithOwner(t.Context(), b.connect()), access.OnBehalfOf("app"))
+		for user, want := range map[string]flotillav1.Code{"app": flotillav1.Code_OK, "other": flotillav1.Code_INVALID} {
+			lease := ownership.NewID([ownership.RandomBytes]byte{1}).Complete(ttlMs, user).Lease()
+			renewal := newRequest(&flotillav1.Op{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: lease, TtlMs: ttlMs}}})
+			renewal.Shard = uint64(b.server.shardOf(lease))
+			r, err := b.server.Do(ctx, renewal)
+			b.must(err)
+			b.wantCode(r, want)
+		}
 	})
 }

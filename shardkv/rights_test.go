@@ -11,10 +11,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -345,6 +347,31 @@ func TestAScanPassesManyUnreadableKeys(t *testing.T) {
 			for _, scan := range []*flotillav1.Scan{{}, {Limit: 1}, {CountOnly: true}, {Reverse: true}, {Reverse: true, Limit: 1}} {
 				w.checkScan(0, scan, false /* mayBeRefused */)
 			}
+		}
+	})
+}
+
+// TestAFilteredScanOnAClientsConnection sends a scan whose steps are charged to a connection, but have no caller.
+func TestAFilteredScanOnAClientsConnection(t *testing.T) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
+		shard := shardOf([]byte("{t}"))
+		puts := newRequest(wirePut("a{t}", "v"), wirePut("b{t}", "v"))
+		puts.Shard = uint64(shard)
+		b.wantCode(b.do(puts), flotillav1.Code_OK)
+
+		rules, err := access.Edit("app", "", []string{"on", "+@all", "~b*"})
+		b.must(err)
+		users := b.server.interpreter.Users
+		users.Follow(&shardmap.Map{Access: shardmap.Access{Revision: 1, Users: []shardmap.User{{Name: "app", Rules: rules, Revision: 1}}}})
+		var caller testCaller
+		caller.user.Store(users.Table().User("app"))
+
+		scan := newRequest(&flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: new(flotillav1.Scan)}})
+		scan.Shard = uint64(shard)
+		r, err := b.server.Do(access.WithCaller(admit.WithOwner(t.Context(), b.connect()), &caller), scan)
+		b.must(err)
+		if keys := b.wantCode(r, flotillav1.Code_OK).Results[0].Pairs; len(keys) != 1 || string(keys[0].Key) != "b{t}" {
+			t.Errorf("the scan returned %v, want only b{t}", keys)
 		}
 	})
 }
