@@ -13,9 +13,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Forward carries out a request of another program that names no group, and returns the response for that program. It is
-// meant for nodes and proxies: a node uses it for such a request to KV.Do. It has the rights of this client, so check the
-// program's rights first. Failures are responses too. They never ask for routing, as NOT_LEADER and MOVED would.
+// Forward carries out a request of another program that names no group, and returns the response for that program. A
+// node uses it for such a request to KV.Do. It has the rights of this client, so the caller must check the program's
+// rights first, and set the Keys of each Run. Failures are responses too. They never ask for routing, as NOT_LEADER and
+// MOVED would.
 //
 // Unlike Submit, Forward keeps the Session of a write, so the write takes effect once even if the program repeats it
 // through another client. It covers all shards that the request concerns, or responds with INVALID:
@@ -54,6 +55,8 @@ var (
 		"and succeed in others: use flotilla del --prefix, or the Go client", ErrInvalid)
 	errForwardedScan = fmt.Errorf("%w: a scan of all shards must be the only operation of its request, without compares", ErrInvalid)
 	errSessionShards = fmt.Errorf("%w: a session protects only a write to one shard: %s, or omit the session", ErrInvalid, tagAdvice)
+	errSessionGroups = fmt.Errorf("%w: a session protects only a write to one shard, but the command also needs other keys, "+
+		"or the records of a key's owner: omit the session", ErrInvalid)
 )
 
 func (f forwarding) run(ctx context.Context) (*flotillav1.Response, error) {
@@ -92,8 +95,8 @@ func (f forwarding) run(ctx context.Context) (*flotillav1.Response, error) {
 	routed.Shard = uint64(e.shard)
 	response, err := f.client.await(ctx, &pendingCall{call: routing.Call{Request: routed, KeepsSession: keepsSession}})
 	if response.GetCode() == flotillav1.Code_ELSEWHERE {
-		// A script has used keys that it does not name. Another shard could run it, but a retry would not look there.
-		return nil, errSessionShards
+		// The command has used keys that it does not name. Another shard could run it, but a retry would not look there.
+		return nil, errSessionGroups
 	}
 	return response, err
 }
