@@ -14,7 +14,7 @@ const (
 type bufferScan struct {
 	view   bufferView
 	lo, hi []byte
-	// next is the key at which to continue, or nil at the end.
+	// next is the key at which to continue, or nil at the end. A scan backward continues before that key.
 	next []byte
 	// size is the size of the next window.
 	size int
@@ -32,8 +32,8 @@ func (s *bufferScan) begin(startKey []byte) []memtable.Item {
 
 // take returns the next window.
 func (s *bufferScan) take() []memtable.Item {
-	olderItems, olderEnd := s.windowOf(s.view.older)
-	newerItems, newerEnd := s.windowOf(s.view.memtable)
+	olderItems, olderEnd := s.read(s.view.older.Scan, s.next, s.hi)
+	newerItems, newerEnd := s.read(s.view.memtable.Scan, s.next, s.hi)
 	s.size = min(4*s.size, windowMax)
 	s.next = olderEnd
 	newerEndsFirst := newerEnd != nil && string(newerEnd) < string(olderEnd)
@@ -47,19 +47,39 @@ func (s *bufferScan) take() []memtable.Item {
 	return memtable.MergeItems(olderItems, newerItems)
 }
 
-// windowOf returns the next window of one memtable. If that has to be sorted first, commits run between the steps.
-func (s *bufferScan) windowOf(t *memtable.Table) (items []memtable.Item, end []byte) {
+// beginBackward returns the window of the last keys that are less than endKey. If that is nil, all keys count.
+func (s *bufferScan) beginBackward(endKey []byte) []memtable.Item {
+	s.next = endKey
+	s.size = windowFirst
+	isPastRange := s.hi != nil && string(endKey) > string(s.hi)
+	if endKey == nil || isPastRange {
+		s.next = s.hi
+	}
+	return s.takeBackward()
+}
+
+// takeBackward returns the window before the previous one.
+func (s *bufferScan) takeBackward() []memtable.Item {
+	olderItems, olderStart := s.read(s.view.older.ScanBackward, s.lo, s.next)
+	newerItems, newerStart := s.read(s.view.memtable.ScanBackward, s.lo, s.next)
+	s.size = min(4*s.size, windowMax)
+	s.next = olderStart
+	if string(newerStart) > string(olderStart) {
+		s.next = newerStart
+	}
+	return memtable.MergeItems(memtable.ItemsFrom(olderItems, s.next), memtable.ItemsFrom(newerItems, s.next))
+}
+
+// scanFunc is the method Scan or ScanBackward of a memtable.
+type scanFunc func(lo, hi []byte, commit uint64, keysMax int) (items []memtable.Item, next []byte, isReady bool)
+
+// read returns a window of one memtable. If that has to be sorted first, commits run between the steps.
+func (s *bufferScan) read(scan scanFunc, lo, hi []byte) (items []memtable.Item, next []byte) {
 	mu := &s.view.buffer.mu
 	for isReady := false; !isReady; {
 		mu.RLock()
-		items, end, isReady = t.Scan(s.next, s.hi, s.view.commit, s.size)
+		items, next, isReady = scan(lo, hi, s.view.commit, s.size)
 		mu.RUnlock()
 	}
-	return items, end
-}
-
-// all returns all items of the range, including those of earlier windows, and ends the scan.
-func (s *bufferScan) all() []memtable.Item {
-	s.next = nil
-	return s.view.collect(s.lo, s.hi)
+	return items, next
 }

@@ -2,12 +2,12 @@ package statestore
 
 import (
 	"bytes"
-	"sort"
 
 	"github.com/flotilla-kv/flotilla/raft/statestore/internal/memtable"
 )
 
-// mergedIter iterates over the items of a memtable on top of Pebble's content.
+// mergedIter iterates over the items of a memtable on top of Pebble's content. The key of a seek must have the
+// replica's prefix.
 type mergedIter struct {
 	base rawIter
 	// prefix is the replica's prefix.
@@ -57,7 +57,9 @@ func (m *mergedIter) First() bool {
 
 func (m *mergedIter) Last() bool {
 	m.base.Last()
-	m.loadAll()
+	if m.scan != nil {
+		m.items = m.scan.beginBackward(nil)
+	}
 	m.position = len(m.items) - 1
 	m.isBackward = true
 	return m.choose()
@@ -65,43 +67,24 @@ func (m *mergedIter) Last() bool {
 
 func (m *mergedIter) SeekGE(key []byte) bool {
 	m.base.SeekGE(key)
-	if m.scan != nil && len(key) >= prefixBytes && string(key[:prefixBytes]) == string(m.prefix) {
-		m.items = m.scan.begin(key[prefixBytes:])
-	} else {
-		m.loadAll() // The key is outside the replica's range, so all items are on one side of it.
+	bareKey := key[prefixBytes:]
+	if m.scan != nil {
+		m.items = m.scan.begin(bareKey)
 	}
-	m.position = m.lowerBound(key)
+	m.position = len(memtable.ItemsBefore(m.items, bareKey))
 	m.isBackward = false
 	return m.choose()
 }
 
-// loadAll loads all items. Moving backward needs the items before the current one, which the scan does not keep.
-func (m *mergedIter) loadAll() {
-	if m.scan != nil {
-		m.items = m.scan.all()
-		m.scan = nil
-	}
-}
-
 func (m *mergedIter) SeekLT(key []byte) bool {
 	m.base.SeekLT(key)
-	m.loadAll()
-	m.position = m.lowerBound(key) - 1
+	bareKey := key[prefixBytes:]
+	if m.scan != nil {
+		m.items = m.scan.beginBackward(bareKey)
+	}
+	m.position = len(memtable.ItemsBefore(m.items, bareKey)) - 1
 	m.isBackward = true
 	return m.choose()
-}
-
-// lowerBound returns the position of the first item whose key, with its prefix,
-// is not less than key.
-func (m *mergedIter) lowerBound(key []byte) int {
-	if len(key) < prefixBytes || string(key[:prefixBytes]) < string(m.prefix) {
-		return 0
-	}
-	if string(key[:prefixBytes]) > string(m.prefix) {
-		return len(m.items)
-	}
-	key = key[prefixBytes:]
-	return sort.Search(len(m.items), func(i int) bool { return string(m.items[i].Key) >= string(key) })
 }
 
 func (m *mergedIter) Next() bool {
@@ -162,12 +145,11 @@ func (m *mergedIter) choose() bool {
 		direction = -1
 	}
 	for {
-		if !m.isBackward && m.position == len(m.items) && m.scan != nil && m.scan.next != nil {
-			m.items = m.scan.take()
-			m.position = 0
+		hasItem := m.position >= 0 && m.position < len(m.items)
+		if !hasItem && m.scan != nil && m.scan.next != nil {
+			m.takeWindow()
 			continue
 		}
-		hasItem := m.position >= 0 && m.position < len(m.items)
 		hasBaseKey := m.base.Valid()
 		if !hasBaseKey && m.base.Error() != nil {
 			m.valid = false
@@ -192,6 +174,17 @@ func (m *mergedIter) choose() bool {
 			return true
 		}
 		m.step(direction)
+	}
+}
+
+// takeWindow replaces m.items with the next window in the current direction.
+func (m *mergedIter) takeWindow() {
+	if m.isBackward {
+		m.items = m.scan.takeBackward()
+		m.position = len(m.items) - 1
+	} else {
+		m.items = m.scan.take()
+		m.position = 0
 	}
 }
 

@@ -45,3 +45,6 @@ func ItemsBefore(items []Item, end []byte) []Item {
 	})
 	return items[:i]
 }
+
+// ItemsFrom returns the items whose keys are not less than start.
+func ItemsFrom(items []Item, start []byte) []Item { return items[len(ItemsBefore(items, start)):] }

@@ -181,3 +181,35 @@ func (t *Table) Scan(lo, hi []byte, commit uint64, keysMax int) (items []Item, e
 	}
 	return t.window(lo, hi, commit, keysMax)
 }
+
+// ScanBackward is like Scan, but returns the last items in [lo, hi). They are still in ascending order. If there may be
+// more items, the result start is the value of hi with which to continue. Otherwise it is nil.
+func (t *Table) ScanBackward(lo, hi []byte, commit uint64, keysMax int) (items []Item, start []byte, isReady bool) {
+	if t == nil || t.keyCount == 0 {
+		return nil, nil, true
+	}
+	if t.prefersFiltering(lo, hi) {
+		return t.Collect(lo, hi, commit), nil, true
+	}
+	settled, recent, isComplete := t.sortSome()
+	if !isComplete {
+		return nil, nil, false
+	}
+	// One further key shows whether the range goes on.
+	last := t.mergeOrders(t.lastIn(settled, lo, hi, keysMax+1), t.lastIn(recent, lo, hi, keysMax+1))
+	if len(last) > keysMax {
+		start = t.numberedKey(last[len(last)-keysMax])
+		lo = start
+	}
+	items, _, _ = t.window(lo, hi, commit, keysMax)
+	return items, start, true
+}
+
+// lastIn returns the last entries of a sorted list whose keys are in [lo, hi), and at most count of them.
+func (t *Table) lastIn(numbers []int32, lo, hi []byte, count int) []int32 {
+	if hi != nil {
+		numbers = numbers[:t.search(numbers, hi)]
+	}
+	numbers = numbers[max(len(numbers)-count, 0):]
+	return numbers[t.search(numbers, lo):]
+}
