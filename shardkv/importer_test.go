@@ -185,7 +185,7 @@ func TestARequestWaitingAtAFollowerIsRedirected(t *testing.T) {
 func (b *testServer) blockScans(count int) (unblock func()) {
 	blocked := make(chan struct{})
 	for range count {
-		b.server.digests.run(func() { <-blocked })
+		b.server.digests.run(func() { <-blocked }, neverUrgent)
 	}
 	synctest.Wait()
 	return sync.OnceFunc(func() { close(blocked) })

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -57,9 +58,11 @@ func TestAVoterHurriesForTheCatchUpAndForRoom(t *testing.T) {
 			defer unblock()
 			q := m.beginExport()
 			q.Urgent = test.isUrgent
-			m.ballotOf(1, q)
 			hasPaused := m.source.hasPaused(func() {
-				unblock()
+				go func() {
+					synctest.Wait() // The request must arrive before the scan begins.
+					unblock()
+				}()
 				if b := m.ballotOf(1, q).GetBallot(); b.GetKind() != flotillav1.Ballot_KIND_DIGEST {
 					t.Errorf("%+v: the ballot is %v", test, b)
 				}
@@ -69,6 +72,20 @@ func TestAVoterHurriesForTheCatchUpAndForRoom(t *testing.T) {
 			}
 		}, withPacer, func(o *Options) { o.LacksRoom = func() bool { return test.lacksRoom } })
 	}
+}
+
+func TestAnUrgentDigestNeedsNoPlace(t *testing.T) {
+	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		defer m.source.blockScans(scansMax)()
+		q := m.beginExport()
+		for _, q.Urgent = range []bool{false, true} {
+			m.ballotOf(1, q)
+			time.Sleep(2 * urgencyInterval)
+			if b := m.ballotOf(1, q).GetBallot(); (b.GetKind() == flotillav1.Ballot_KIND_DIGEST) != q.Urgent {
+				t.Errorf("the request is urgent: %t; the ballot is %v", q.Urgent, b)
+			}
+		}
+	})
 }
 
 // TestOnlyTheVoteOfTheCatchUpIsUrgent restarts the source's leader after the first copy, so that the catch-up needs a vote.

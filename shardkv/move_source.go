@@ -325,16 +325,21 @@ func (p *pullRequest) timeSinceHandOff(x *machine.ExportStatus, handedOffAt time
 }
 
 // startScan runs a function that reads a whole shard. A simulation decides when it runs.
-func (s *Server) startScan(scan func()) {
+func (s *Server) startScan(scan func(), isUrgent func() bool) {
 	if s.options.Manual && s.options.Go != nil {
 		s.options.Go(scan)
 	} else {
-		s.digests.run(scan)
+		s.digests.run(scan, isUrgent)
 	}
 }
 
 // runDigestScan computes the digest of a shard that is being exported.
 func (s *Server) runDigestScan(g *group, scan *machine.DigestScan) {
+	isUrgent := func() bool {
+		// After the hand-off, no group may be serving the shard until the digest is known.
+		export, _ := g.machine.currentMoves().FindExport(scan.Shard)
+		return export.Record.State == machine.ShardHandedOff || scan.IsAwaited.Load()
+	}
 	s.startScan(func() {
 		if s.ctx.Err() != nil {
 			scan.Stop()
@@ -342,16 +347,12 @@ func (s *Server) runDigestScan(g *group, scan *machine.DigestScan) {
 		stop := context.AfterFunc(s.ctx, scan.Stop)
 		defer stop()
 		pace := s.options.Pacer.NewScan(s.ctx)
-		pace.IsUrgent = func() bool {
-			// After the hand-off, no group may be serving the shard until the digest is known.
-			export, _ := g.machine.currentMoves().FindExport(scan.Shard)
-			return export.Record.State == machine.ShardHandedOff || scan.IsAwaited.Load() || s.options.lacksRoom()
-		}
+		pace.IsUrgent = func() bool { return isUrgent() || s.options.lacksRoom() }
 		if err := scan.Run(pace.Read); err != nil {
 			s.logger.Error("cannot compute the digest of a moving shard; the move will try again", "shard", scan.Shard, "error", err)
 		}
 		wakeup.Send(s.drivers.wake)
-	})
+	}, isUrgent)
 }
 
 // drainTimeout limits how long a hand-off blocks new transactions while it waits for older ones

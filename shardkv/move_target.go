@@ -176,7 +176,7 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, now time.Ti
 	case action.PageToCompare != nil:
 		s.background.run(func() { verifier{g, id, importer}.comparePage(action.PageToCompare) })
 	case action.CheckDigest:
-		s.startScan(verifier{g, id, importer}.checkDigest)
+		s.startScan(verifier{g, id, importer}.checkDigest, neverUrgent)
 	}
 	return action.Delay
 }

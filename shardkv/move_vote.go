@@ -99,7 +99,7 @@ func (p *pullRequest) afterDigest(proceed func()) {
 	case hasDigest || scan == nil:
 		p.runSlow(proceed)
 	case s.options.Manual:
-		s.startScan(proceed) // The simulation lets the time of a scan pass.
+		s.startScan(proceed, neverUrgent) // The simulation lets the time of a scan pass.
 	default:
 		p.runSlow(func() {
 			select {
