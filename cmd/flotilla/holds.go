@@ -29,7 +29,8 @@ meanwhile are recorded, and wait.
 
 A copy later continues where it stopped. A move begins anew if clients have
 changed too much of its shard meanwhile. A replica begins anew after 6 hours,
-after 1 GiB of writes, or if one of its two nodes has restarted.`,
+if clients have written too much to its group, or if one of its two nodes has
+restarted.`,
 		Example: `  flotilla move pause --for 2h
   flotilla move resume`,
 		Args: checkArgs,
