@@ -155,6 +155,8 @@ func TestAnyNodeServesRequestsWithoutAGroup(t *testing.T) {
 			{sessionText(3) + `ops{run{args:["RPUSH","list","x"]}}`, `OK \[DONE "\\x02\\x02"`},
 			{`session{client_id:8 birth_ms:9000000000000000 seq:1} ops{delete{key:"$a"}}`, `SESSION_EXPIRED`},
 			{`session{client_id:8 seq:1} ops{delete{key:"$a"}}`, `INVALID .*birth_ms`},
+			{`session{birth_ms:1 seq:1} ops{delete{key:"$a"}}`, `INVALID .*needs client_id`},
+			{`session{client_id:8 birth_ms:1} ops{delete{key:"$a"}}`, `INVALID .*needs seq`},
 			{`ops{run{args:["RENAME","$a","$b"]}} ops{run{args:["GET","$b"]}}`, `OK \[DONE ".*OK" 0\] \[DONE ".*2"`},
 			{`ops{run{args:["DBSIZE"]}}`, `OK \[DONE "\\x02\\x04"`},
 			{`ops{run{args:["SUBSCRIBE","x"]}}`, `INVALID .*needs a Redis connection`},

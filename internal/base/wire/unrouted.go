@@ -39,8 +39,21 @@ func CheckUnrouted(q *flotillav1.Request) (err error) {
 		return err
 	case slices.ContainsFunc(q.GetOps(), isForOneShard), slices.ContainsFunc(q.GetOtherwise(), isForOneShard):
 		return errors.New("a scan without a group cannot have by_shard or place_before")
-	case q.GetSession() != nil && q.GetSession().GetBirthMs() <= 0:
+	case q.GetSession() != nil:
+		return checkSession(q.GetSession())
+	}
+	return nil
+}
+
+// checkSession refuses a session that lacks a field. Its write could be taken for the repetition of another.
+func checkSession(s *flotillav1.Session) error {
+	switch {
+	case s.ClientId == 0:
+		return errors.New("the session needs client_id, a random number other than 0")
+	case s.BirthMs <= 0:
 		return errors.New("the session needs birth_ms, its start in Unix milliseconds")
+	case s.Seq == 0:
+		return errors.New("the session needs seq, which is 1 for its first write and ascends")
 	}
 	return nil
 }
