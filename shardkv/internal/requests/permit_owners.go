@@ -99,6 +99,9 @@ func permitOwnerCommand(u *access.User, run *flotillav1.Run) *access.Refusal {
 	if refusal != nil {
 		return refusal
 	}
+	if r := permitEffect(u, c); r != nil {
+		return r
+	}
 	// The declared keys are locked and fetched even if the command does not use them.
 	for _, name := range run.Others {
 		isOwnRecord := string(name) == string(c.ID.Lease()) || string(name) == string(c.ID.Roster())
@@ -109,6 +112,11 @@ func permitOwnerCommand(u *access.User, run *flotillav1.Run) *access.Refusal {
 			return r
 		}
 	}
+	return nil
+}
+
+// permitEffect checks the rights for what a command of an owner writes.
+func permitEffect(u *access.User, c ownership.Command) *access.Refusal {
 	switch c.Op {
 	case ownership.Open:
 		return u.PermitCommand(setCommand)

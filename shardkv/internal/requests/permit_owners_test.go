@@ -77,3 +77,19 @@ func TestAnOwnerOutlastsTheCreationOfItsUser(t *testing.T) {
 		t.Error("a user with restrictions can renew an owner that is not its own")
 	}
 }
+
+func TestARefusedPutOfAnOwnerNamesTheRuleForWriting(t *testing.T) {
+	key := []byte("b")
+	put, err := (&flotillav1.Put{Key: key}).MarshalVT()
+	if err != nil {
+		t.Fatal(err)
+	}
+	command := ownership.Command{Op: ownership.Put, ID: ownership.NewID([ownership.RandomBytes]byte{1}).Complete(1000, "app"), Operands: [][]byte{put}}
+	run := &flotillav1.Run{Args: command.Args(), Others: [][]byte{key}}
+	if r := permitOwnerCommand(userWith(t, "+@all", "~mine/*"), run); !strings.Contains(fmt.Sprint(r), "%W~b") {
+		t.Errorf("the refusal is %v, want it to name the rule %%W~b", r)
+	}
+	if r := permitOwnerCommand(userWith(t, "+@all", "%W~b"), run); r != nil {
+		t.Errorf("that rule is not enough: %v", r)
+	}
+}
