@@ -139,6 +139,7 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, now time.Ti
 		target.FullDisks = s.options.FullDisks(g.id)
 	}
 	target.IsHeld = s.options.IsMoveHeld != nil && s.options.IsMoveHeld(uint64(id.Move))
+	target.HasClients = s.options.Pacer.Limit() > 0
 	s.drivers.mu.Lock()
 	// Read the state under the lock, so that it includes each entry whose result the importer has seen.
 	status, isImporting := g.machine.currentMoves().FindImport(id.Shard)

@@ -243,6 +243,12 @@ func verificationMutants() []*mutant {
 			killers: by(moves, "TestTheWindowIsBounded"),
 		},
 		{
+			name:    "window-ignores-clients",
+			breaks:  "a client's write waits behind one chunk at most",
+			changes: in(window, "yields := target.HasClients && ", "yields := false && "),
+			killers: by(moves, "TestClientsWaitBehindOneChunk"),
+		},
+		{
 			name:    "window-without-a-limit-in-bytes",
 			breaks:  "large chunks fill the window sooner",
 			changes: in(window, " && w.bytes < windowBytesMax", ""),

@@ -72,16 +72,24 @@ func bootstrapApart(t *testing.T) (c *processes.Cluster, nodesOf map[uint64][]in
 	return c, map[uint64][]int{2: {0, 1, 2}, 3: {3, 4, 5}}
 }
 
-// TestLeadersOfAMoveAreKilled kills the leader of the target and that of the source with -9, while the target's log holds
-// several chunks that are not committed, and after the hand-off. Clients write to the shard meanwhile. Each move must end
-// verified, and each write must count once.
+// TestLeadersOfAMoveAreKilled kills the leader of the target and that of the source with -9: while the target's log holds
+// several chunks that are not committed, during a copy beside clients, and after the hand-off. Clients write to the shard
+// through each kill. Each move must end verified, and each write must count once.
 func TestLeadersOfAMoveAreKilled(t *testing.T) {
 	const shardMiB = 16
 	c, nodesOf := bootstrapApart(t)
 	s := storeLargeShard(t, c, shardMiB)
 	kv := c.Client()
-	stopOverwrites := s.load(t, kv, 4*moveClientInterval)
-	stopIncrements := startIncrements(t, kv, numberedKeys("{large}counter", 4), 50*time.Millisecond)
+	loads := 0
+	startClients := func() (stop func()) {
+		loads++
+		stopOverwrites := s.load(t, kv, 4*moveClientInterval)
+		stopIncrements := startIncrements(t, kv, numberedKeys(fmt.Sprintf("{large}counter%d-", loads), 4), 50*time.Millisecond)
+		return func() {
+			stopOverwrites()
+			t.Logf("the longest increment took %v", stopIncrements())
+		}
+	}
 	for _, killsTarget := range []bool{true, false} {
 		victimOf := func(m *processes.Move) int {
 			if killsTarget {
@@ -98,6 +106,8 @@ func TestLeadersOfAMoveAreKilled(t *testing.T) {
 		wait.For(t, "a kill with a full window", func() bool {
 			var loggedBefore []float64
 			for i := range c.Nodes {
+				// Beside clients, the window has only one chunk.
+				wait.For(t, "the node has no clients", func() bool { return c.Metric(i, "flotilla_background_limit_bytes_per_second") == 0 })
 				loggedBefore = append(loggedBefore, c.Metric(i, loggedBytesMetric))
 			}
 			m := processes.StartMove(c, movedKey(0))
@@ -105,23 +115,29 @@ func TestLeadersOfAMoveAreKilled(t *testing.T) {
 			m.WaitUntil("the first page", func(s *flotillav1.Move) bool { return s.BytesDone > 0 || s.Ended != "" })
 			resume := pauseFollowers(c, nodesOf[m.Target], leader)
 			isFull := waitWindowFull(t, c, leader, loggedBefore[leader])
+			defer startClients()()
 			c.Kill(victim)
 			resume()
 			recoverFrom(m, victim)
 			return isFull
 		})
-		wait.For(t, "a kill during the verification", func() bool {
-			m := processes.StartMove(c, movedKey(0))
-			victim := victimOf(m)
-			state := m.WaitUntil("the hand-off", func(s *flotillav1.Move) bool { return s.Phase == "verifying" || s.Ended != "" })
-			c.Kill(victim)
-			t.Logf("%s was killed in the phase %s", c.Nodes[victim].Name, state.Phase)
-			recoverFrom(m, victim)
-			return state.Ended == ""
-		})
+		stopClients := startClients()
+		for _, phase := range []string{"importing", "verifying"} {
+			wait.For(t, "a kill in the phase "+phase, func() bool {
+				m := processes.StartMove(c, movedKey(0))
+				victim := victimOf(m)
+				state := m.WaitUntil("the phase "+phase, func(s *flotillav1.Move) bool {
+					hasCopied := s.BytesDone > 0 || s.Phase == "verifying"
+					return (s.Phase == phase && hasCopied) || s.Ended != ""
+				})
+				c.Kill(victim)
+				t.Logf("%s was killed in the phase %s", c.Nodes[victim].Name, state.Phase)
+				recoverFrom(m, victim)
+				return state.Ended == ""
+			})
+		}
+		stopClients()
 	}
-	stopOverwrites()
-	t.Logf("the longest increment took %v", stopIncrements())
 	s.checkAll(t, kv, 1 /* stride */)
 	c.MustVerify()
 }

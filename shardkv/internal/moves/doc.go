@@ -20,7 +20,8 @@
 //	          (the target reads its stored copy back)                  Verified
 //	DELETE    commits DeleteCopy                                       Done
 //
-// The target fetches the next page of the first copy while up to four chunks are in its log; see window.go.
+// If there are no clients, the target fetches the next page of the first copy while up to four chunks are in its log; see
+// window.go.
 //
 // # Replicas that differ
 //

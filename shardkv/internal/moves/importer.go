@@ -160,6 +160,8 @@ type Target struct {
 	FullDisks string
 	// IsHeld is true if the config group wants the move to wait.
 	IsHeld bool
+	// HasClients is true if the node's background work has to yield to clients.
+	HasClients bool
 }
 
 // Next decides what to do next.

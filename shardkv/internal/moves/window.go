@@ -76,7 +76,10 @@ func (v *Importer) proposeChunk(page *Page, c *machine.MoveEntry) Action {
 // because it depends on the applied state.
 func (v *Importer) nextInWindow(now time.Time, target Target) Action {
 	isInterrupted := v.phase != copying || target.Import.Cancelled || target.FullDisks != "" || v.mustWait(target)
-	if !v.window.hasRoom() || isInterrupted {
+	// A client's write waits behind all chunks in the log, so there is only one. During a later attempt no group may be
+	// serving the shard, and speed matters more.
+	yields := target.HasClients && target.Import.Attempt == 1
+	if !v.window.hasRoom() || isInterrupted || yields {
 		return Action{}
 	}
 	page := v.page

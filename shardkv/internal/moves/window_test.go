@@ -71,6 +71,22 @@ func TestTheWindowIsBounded(t *testing.T) {
 	}
 }
 
+func TestClientsWaitBehindOneChunk(t *testing.T) {
+	p := newPipe(NewImporters(), 0, 100)
+	p.target.HasClients = true
+	for range 3 {
+		chunks := p.fill()
+		if len(chunks) != 1 {
+			t.Fatalf("%d chunks are in the log, want 1", len(chunks))
+		}
+		p.apply(chunks[0])
+	}
+	p.target.Import.Attempt = 2
+	if n := len(p.fill()); n != windowChunksMax {
+		t.Errorf("a second attempt has %d chunks in the log, want %d", n, windowChunksMax)
+	}
+}
+
 // TestTheWindowsOfANodeAreBounded checks that many imports get one chunk each beyond the node's limit, and that the limit
 // is free again when their chunks are applied.
 func TestTheWindowsOfANodeAreBounded(t *testing.T) {
