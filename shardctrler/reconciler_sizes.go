@@ -58,20 +58,25 @@ func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, 
 	c.groups = sizes
 }
 
-// movesAtFloor is how many moves a node takes part in, in each direction, when its pace is at the floor.
-const movesAtFloor = 2
+const (
+	// movesAtFloor is how many moves a node takes part in, in each direction, when its pace is at the floor.
+	movesAtFloor = 2
+	// pacePerMove is about what moves of small shards use if they run one after the other. More moves at the same pace would
+	// take their steps in bursts, which clients notice.
+	pacePerMove = 2 * pace.Floor
+	// copyRatePerMove is the part of the setting copy-rate that each running move should get, in bytes a second.
+	copyRatePerMove = 2 << 20
+)
 
 // movesMaxOf returns how many moves a node's pace and the setting copy-rate allow in each direction. Running moves share
 // the rate equally, so at a low rate an urgent move would take as long as all of them together.
 func movesMaxOf(r *flotillav1.NodeReport, copyRate uint64) uint64 {
-	const ratePerMove = pace.Floor / movesAtFloor
 	moves := uint64(topology.MovesPerNodeMax)
 	if r.BackgroundLimit > 0 {
-		moves = min(moves, uint64(r.BackgroundLimit)/uint64(ratePerMove))
+		moves = min(moves, uint64(r.BackgroundLimit)/uint64(pacePerMove))
 	}
 	if copyRate > 0 {
-		bytesPerMove := uint64(ratePerMove) / uint64(pace.Write(1))
-		moves = min(moves, copyRate/bytesPerMove)
+		moves = min(moves, copyRate/copyRatePerMove)
 	}
 	return max(moves, movesAtFloor)
 }

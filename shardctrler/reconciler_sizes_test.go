@@ -15,9 +15,9 @@ func TestThePaceAndTheCopyRateLimitConcurrentMoves(t *testing.T) {
 	}{
 		{want: 16},
 		{limit: pace.Floor, want: 2},
-		{limit: 3 * pace.Floor, want: 6},
-		{limit: 3 * pace.Floor, copyRate: math.MaxUint64, want: 6},
-		{limit: 3 * pace.Floor, copyRate: 8 << 20, want: 4},
+		{limit: 12 * pace.Floor, want: 6},
+		{limit: 12 * pace.Floor, copyRate: math.MaxUint64, want: 6},
+		{limit: 12 * pace.Floor, copyRate: 8 << 20, want: 4},
 		{copyRate: 256 << 10, want: 2},
 	} {
 		if got := movesMaxOf(&flotillav1.NodeReport{BackgroundLimit: int64(c.limit)}, c.copyRate); got != c.want {
