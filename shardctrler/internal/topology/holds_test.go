@@ -296,3 +296,17 @@ func TestAPauseDoesNotKeepARecoveredGroupInDoubt(t *testing.T) {
 		}
 	}
 }
+
+func TestAMoveThatHasGivenUpCanBeCancelled(t *testing.T) {
+	for _, level := range []uint32{protocol.Level5, protocol.Level6} {
+		r := atLevel6(t)
+		r.state.Level = level
+		from := r.state.Shards[3].Group
+		id := r.beginMove(t, 3)
+		r.mustApply(t, ReportMove{Move: id, State: MoveCancelled})
+		r.mustApply(t, CancelMove{Move: id})
+		if stays := r.state.owners()[3] == from; stays != (level == protocol.Level6) {
+			t.Errorf("level %d: the shard is assigned to its source again: %t", level, stays)
+		}
+	}
+}

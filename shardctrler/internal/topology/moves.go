@@ -167,8 +167,8 @@ func (d *draft) cancelMove(c CancelMove) error {
 		return Invalidf("there is no move %d, or it ended long ago and is no longer stored", c.Move)
 	case m.State == MoveServed:
 		return Stalef("it is too late to cancel move %d: shard %d is already served by group %d. To move it back, wait until it is verified, then run `flotilla shard move %d %d`", m.ID, m.Shard, m.To, m.Shard, m.From)
-	case m.Yielded && d.owners()[m.Shard] == m.To:
-		// The shard is still assigned to the target, so the planner would move it again; see YieldMoves.
+	case m.isInterrupted(&d.State) && d.owners()[m.Shard] == m.To:
+		// The shard is still assigned to the target, so the planner would move it again.
 		if err := m.checkNotRepeated(&d.State); err != nil {
 			return err
 		}
@@ -199,10 +199,17 @@ func (d *draft) cancelMove(c CancelMove) error {
 	return nil
 }
 
-// checkNotRepeated refuses the cancellation of a move that has yielded, if another move has taken its place.
+// isInterrupted reports whether the cluster has cancelled a move by itself, such as for a repair, after a long hold, or
+// in a recovery. Releases before level 6 ignore the cancellation of such a move.
+func (m Move) isInterrupted(s *State) bool {
+	hasEndedUnasked := m.State == MoveCancelled && !m.Cancel
+	return m.Yielded || (hasEndedUnasked && s.Has(protocol.Level6))
+}
+
+// checkNotRepeated refuses the cancellation of an interrupted move, if another move has taken its place.
 func (m Move) checkNotRepeated(s *State) error {
 	if next, moving := s.moveOf(m.Shard); moving && next.ID != m.ID {
-		return Stalef("move %d has made way for a repair, and move %d has taken its place: run `flotilla move cancel %[2]d`", m.ID, next.ID)
+		return Stalef("move %d was interrupted, and move %d has taken its place: run `flotilla move cancel %[2]d`", m.ID, next.ID)
 	}
 	if now := s.Shards[m.Shard]; now.Group != m.From || now.Generation != m.Generation {
 		return Stalef("move %d has ended, and shard %d has moved since. To move it back, run `flotilla shard move %[2]d %d`", m.ID, m.Shard, m.From)
