@@ -349,12 +349,16 @@ func (v *Importer) onPageResponse(now time.Time, q *flotillav1.PullRequest, r *f
 	ok := r.GetCode() == flotillav1.Code_OK
 	isServed := v.phase.isServed()
 	isUnfrozen := ok && !r.GetFrozen()
+	hasSourceLostCopy := isServed && v.sourceLost && (r.GetEnded() || isUnfrozen)
 	// Every replica must be able to apply what is committed.
 	items, isWellFormed := wireform.DecodeItems(r)
 	switch {
 	case ok && !isWellFormed:
 		v.tryLater(now, "an undamaged page from group %d", q.GetGroup())
-	case isServed && v.sourceLost && (r.GetEnded() || isUnfrozen):
+	case hasSourceLostCopy && v.isSearching():
+		// The digests have already shown a difference. Only the name of the item stays unknown.
+		v.phase = differing
+	case hasSourceLostCopy:
 		// The source has lost the copy that it handed off, so there is nothing to compare with.
 		v.phase = comparisonDone
 	case r.GetEnded() && !isServed:

@@ -169,3 +169,22 @@ func TestOnlyTheFirstCopyWaitsForDiskSpace(t *testing.T) {
 		}
 	}
 }
+
+func TestALostSourceDoesNotAcquitACopyThatDiffers(t *testing.T) {
+	target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, Unverified: true}}}
+	for name, response := range map[string]*flotillav1.PullResponse{
+		"the source knows no such move": {Code: flotillav1.Code_INVALID, Ended: true},
+		"the source is not frozen":      {Checksum: wireform.ItemsChecksum(nil)},
+	} {
+		importer := Importer{phase: differing, isByDigests: true, sourceLost: true, mismatch: mismatchState{rechecks: rechecksMax}}
+		now := time.Now()
+		search := importer.Next(now, target).Request
+		if search.GetWant() != flotillav1.PullRequest_WANT_SCAN {
+			t.Fatalf("the importer asks for %v, want a page", search)
+		}
+		importer.OnResponse(now, search, response)
+		if action := importer.Next(now, target); len(action.Entries) != 1 || action.Entries[0].Kind != machine.MoveDiffers {
+			t.Errorf("%s: the next action is %+v, want an entry that records the difference", name, action)
+		}
+	}
+}
