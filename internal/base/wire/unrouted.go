@@ -45,12 +45,15 @@ func CheckUnrouted(q *flotillav1.Request) (err error) {
 	return nil
 }
 
+// birthMsMin tells Unix milliseconds from Unix seconds. It lies in the year 1973 or 5138, respectively.
+const birthMsMin = 100_000_000_000
+
 // checkSession refuses a session that lacks a field. Its write could be taken for the repetition of another.
 func checkSession(s *flotillav1.Session) error {
 	switch {
 	case s.ClientId == 0:
 		return errors.New("the session needs client_id, a random number other than 0")
-	case s.BirthMs <= 0:
+	case s.BirthMs < birthMsMin:
 		return errors.New("the session needs birth_ms, its start in Unix milliseconds")
 	case s.Seq == 0:
 		return errors.New("the session needs seq, which is 1 for its first write and ascends")
