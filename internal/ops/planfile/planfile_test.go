@@ -85,6 +85,7 @@ func TestMistakes(t *testing.T) {
 		"ticket,shard,to\n#12,7,3\n":  "a comment or a cell",
 		"shard,from,x,to\n7,2,a #1,5": "a comment or a cell",
 		"shard from to\n7       5\n":  "line 2: it lacks a cell",
+		"shard from to keys\n7 3   2": "line 2: it lacks a cell",
 		"0-1,500;5\n":                 "one number or two shards",
 		"1.000;5\n":                   "want a number",
 		"3-Jan,5\n":                   "looks like a date",

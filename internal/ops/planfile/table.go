@@ -153,7 +153,7 @@ func (t *table) byHeader(cells []string) (shards, group string, err error) {
 	if len(cells) > width && strings.Join(cells[width:], "") != "" {
 		return "", "", errors.New("it has more cells than the header: put a list of shards into quotation marks")
 	}
-	if t.separator == ' ' && t.header.hasCurrent && len(cells) <= max(t.header.shard, t.header.group) {
+	if t.separator == ' ' && t.header.hasCurrent && len(cells) < width {
 		return "", "", errors.New("it lacks a cell, and spaces do not show which: write - in an empty cell")
 	}
 	cells = append(cells, make([]string, width)...)
