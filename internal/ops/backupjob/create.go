@@ -61,7 +61,7 @@ func (b *Creation) Run(ctx context.Context) error {
 	WarnOfRisks(ctx, b.Stderr, b.Repository)
 	b.Options.Sizes = groupSizes(ctx, b.Cluster)
 	r, err := b.copy(ctx)
-	if repository.IsFull(err) && b.mayMakeRoom() {
+	if repository.IsFull(err) && b.mayPrune() {
 		r, err = b.pruneAndRetry(ctx, err)
 	}
 	if err != nil {
@@ -76,14 +76,14 @@ func (b *Creation) Run(ctx context.Context) error {
 		PrintBrokenKeys(b.Stderr, names)
 		return errors.Join(err, b.brokenError(r.Name, len(names)))
 	}
-	if b.Retention > 0 {
+	if b.mayPrune() {
 		err = errors.Join(err, pruneAndPrint(ctx, b.Out, b.Repository, b.Retention))
 	}
 	return err
 }
 
-// mayMakeRoom reports whether outdated backups may be deleted before the new one is checked.
-func (b *Creation) mayMakeRoom() bool { return b.Retention > 0 && !b.mustKeepAll }
+// mayPrune reports whether outdated backups may be deleted.
+func (b *Creation) mayPrune() bool { return b.Retention > 0 && !b.mustKeepAll }
 
 // brokenError describes a saved backup with values that lack a page.
 func (b *Creation) brokenError(name string, count int) error {
@@ -99,7 +99,7 @@ func (b *Creation) brokenError(name string, count int) error {
 // deletes outdated records, unless the location belongs to another cluster.
 func (b *Creation) lock(ctx context.Context) (err error) {
 	b.unlock, err = b.Repository.Lock(ctx)
-	if !repository.IsFull(err) || !b.mayMakeRoom() || !backup.IsOwner(ctx, b.nodes, b.Repository) {
+	if !repository.IsFull(err) || !b.mayPrune() || !backup.IsOwner(ctx, b.nodes, b.Repository) {
 		return err
 	}
 	deleted, errDelete := deleteOutdated(ctx, b.Repository, b.Retention)
