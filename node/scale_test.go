@@ -74,15 +74,16 @@ func (s *scaleCluster) countReplicas(nodes []testNode) (lowestCount, highestCoun
 	return lowestCount, highestCount, replicasMade
 }
 
-// waitBalanced waits until all replicas are spread evenly over the given nodes. Meanwhile it
-// checks each second whether the status reports progress.
+// waitBalanced waits until all replicas are spread evenly over the given nodes. From the first new replica on, it
+// checks each second whether the status reports progress. Before that, the cluster may still wait for a dead node.
 func (s *scaleCluster) waitBalanced(step string, nodes []testNode) {
 	s.Helper()
 	began, checkedAt := time.Now(), time.Now()
 	// checks counts the status calls. reports counts those that showed progress.
 	checks, reports := 0, 0
 	wait.Within(s, 10*time.Minute, func() error {
-		if time.Since(checkedAt) > time.Second {
+		minCount, maxCount, replicasMade := s.countReplicas(nodes)
+		if replicasMade > s.replicasMade && time.Since(checkedAt) > time.Second {
 			checkedAt = time.Now()
 			status, err := s.cl.StatusAt(1)
 			if err != nil {
@@ -93,7 +94,7 @@ func (s *scaleCluster) waitBalanced(step string, nodes []testNode) {
 				reports++
 			}
 		}
-		if minCount, maxCount, _ := s.countReplicas(nodes); maxCount-minCount > 1 {
+		if maxCount-minCount > 1 {
 			return fmt.Errorf("%s: %d to %d replicas a node", step, minCount, maxCount)
 		}
 		return checkPlacement(s.nodes[1], nodes...)
