@@ -310,3 +310,10 @@ func TestAMoveThatHasGivenUpCanBeCancelled(t *testing.T) {
 		}
 	}
 }
+
+func TestAForgottenMoveIsNotCancelledBeforeItsGroupsReport(t *testing.T) {
+	r := atLevel6(t)
+	id := r.beginMove(t, 3)
+	r.mustApply(t, TakeOver{From: r.state.ClusterID, ClusterID: "recovered"})
+	r.wantRefusal(t, CancelMove{Move: id}, "after a recovery")
+}

@@ -169,6 +169,10 @@ func (d *draft) cancelMove(c CancelMove) error {
 		return Stalef("it is too late to cancel move %d: shard %d is already served by group %d. To move it back, wait until it is verified, then run `flotilla shard move %d %d`", m.ID, m.Shard, m.To, m.Shard, m.From)
 	case m.isInterrupted(&d.State) && d.owners()[m.Shard] == m.To:
 		// The shard is still assigned to the target, so the planner would move it again.
+		if !m.Active() && (d.Unsettled(m.From) || d.Unsettled(m.To)) {
+			// The groups may have finished a move that the config group has forgotten.
+			return Stalef("the groups of move %d are still being checked after a recovery: try again in a moment", m.ID)
+		}
 		if err := m.checkNotRepeated(&d.State); err != nil {
 			return err
 		}
@@ -181,7 +185,7 @@ func (d *draft) cancelMove(c CancelMove) error {
 		return Stalef("group %d is being removed: shard %d cannot stay there", m.From, m.Shard)
 	}
 	m.Cancel, m.Yielded = true, false
-	if !m.Begun {
+	if m.Active() && !m.Begun {
 		// The groups do not know of the move yet, so it can end at once.
 		m.State, m.Ended = MoveCancelled, d.Time
 	}
