@@ -292,7 +292,7 @@ func TestKey(t *testing.T) {
 	}
 	a := start(t, "1", withKey("0123456789abcdef"))
 	friend := start(t, "2", withKey("0123456789abcdef", a))
-	wait.For(t, "the same key meets", func() bool { return len(friend.Members()) == 1 })
+	wait.For(t, "the same key meets", func() bool { return len(a.Members()) == 1 && len(friend.Members()) == 1 })
 	for _, key := range []string{"fedcba9876543210", ""} {
 		stranger := start(t, "3", withKey(key, a))
 		if _, err := stranger.list.Join([]string{a.Addr()}); err == nil {
