@@ -38,7 +38,10 @@ func TestPagesCost(t *testing.T) {
 		measurePagesCost(t, c.Redis(0), []string{c.HTTP(0), c.HTTP(1), c.HTTP(2)}, processesOf(c)...)
 	})
 	t.Run("10,000 groups and 65,536 shards", func(t *testing.T) {
-		d := processes.BootstrapDev(t, 3, cluster.Shape{Shards: 65536, Groups: 10000})
+		d := processes.NewDev(t, 3, cluster.Shape{Shards: 65536, Groups: 10000})
+		d.StartAll()
+		d.WaitReady(0) // The start alone takes over a minute, so it has its own deadline.
+		d.Settle()
 		pause(t.Context(), time.Minute) // let the leaders balance and the idle groups go to sleep
 		measurePagesCost(t, d.Redis(0), []string{d.HTTP(0), d.HTTP(1), d.HTTP(2)}, d.Process(0))
 	})

@@ -42,9 +42,10 @@ type sizes struct {
 const noiseBytes = 256 << 20
 
 // groupNoiseBytes is by how much each group's estimate may be wrong, because a store counts whole blocks of its files.
-// An error of up to half this value (four blocks) changes no weight. With thousands of groups, the sum of these errors
-// exceeds noiseBytes, and sizesOf uses the sum instead.
-const groupNoiseBytes = 128 << 10
+// Even an empty group touches a block in each level, and in each flushed file that awaits its compaction. An error of up
+// to half this value (32 blocks) changes no weight. With hundreds of groups, the sum of these errors exceeds noiseBytes,
+// and sizesOf uses the sum instead.
+const groupNoiseBytes = 1 << 20
 
 // shardBytesMax limits a reported size, so that no sum overflows.
 const shardBytesMax = 1 << 42

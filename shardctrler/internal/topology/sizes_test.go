@@ -8,7 +8,7 @@ import (
 )
 
 // A store counts whole blocks, so the estimates of nearly empty groups differ by large factors. That must not
-// change their weights.
+// change their weights. A busy store has dozens of overlapping files, and counts a block of each.
 func TestAFewBlocksMakeNoGroupHeavy(t *testing.T) {
 	const groups, shardsOfGroup, block = 8192, 8, 16 << 10
 	s := &State{Groups: make([]Group, groups)}
@@ -19,10 +19,10 @@ func TestAFewBlocksMakeNoGroupHeavy(t *testing.T) {
 			s.Shards = append(s.Shards, shardmap.Assignment{Group: id})
 		}
 	}
-	o.Groups[0].Size.Usual = 3 * block / shardsOfGroup
-	o.Groups[1].Size.Usual = 32 * block / shardsOfGroup
+	o.Groups[0].Size.Usual = 30 * block / shardsOfGroup
+	o.Groups[1].Size.Usual = 128 * block / shardsOfGroup
 	z := sizesOf(s, o)
 	if few, many := z.weight(0), z.weight(shardsOfGroup); few != 1 || many < 2 {
-		t.Errorf("a shard weighs %.1f in a group of 3 blocks, and %.1f in one of 32", few, many)
+		t.Errorf("a shard weighs %.1f in a group of 30 blocks, and %.1f in one of 128", few, many)
 	}
 }
