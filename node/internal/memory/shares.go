@@ -1,8 +1,6 @@
 package memory
 
 import (
-	"runtime"
-
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
@@ -19,13 +17,24 @@ const (
 	// raftQueueBytesMin lets a Raft queue hold twice the appends that a leader may have in
 	// flight.
 	raftQueueBytesMin = 8 << 20
+	// raftQueuesMin is the number of inboxes, and of send queues, that even the smallest node has room for.
+	raftQueuesMin = 2
 )
 
-// HostLimits returns the limits of Raft that follow from the node's memory.
-func HostLimits(b admit.Budget) multiraft.Limits {
+// HostWorkers returns the number of Raft's workers. There is one for each core, as far as their inboxes fit into the
+// node's memory.
+func HostWorkers(b admit.Budget, cores int) int {
+	return min(cores, inboxesBytes(b)/raftQueueBytesMin)
+}
+
+// inboxesBytes returns the size of the inboxes of all workers together.
+func inboxesBytes(b admit.Budget) int { return max(b.Share(16), raftQueuesMin*raftQueueBytesMin) }
+
+// HostLimits returns the limits of Raft that follow from the node's memory and the result of [HostWorkers].
+func HostLimits(b admit.Budget, workers int) multiraft.Limits {
 	return multiraft.Limits{
 		NodeBytes:   int64(max(b.Share(8), raftQueueBytesMin)),
-		InboxBytes:  int64(max(b.Share(16)/runtime.NumCPU(), raftQueueBytesMin)),
+		InboxBytes:  int64(inboxesBytes(b) / workers),
 		EffectBytes: MemTableBytes(b),
 	}
 }
@@ -37,7 +46,7 @@ func MemTableBytes(b admit.Budget) int { return min(b.Share(32), memTableBytesMa
 func KeyCacheBytes(b admit.Budget) int { return int(min(int64(b.Share(16)), keyCacheBytesMax)) }
 
 // SendQueuesBytes returns the size of all queues of the transport together.
-func SendQueuesBytes(b admit.Budget) int { return max(b.Share(16), 2*raftQueueBytesMin) }
+func SendQueuesBytes(b admit.Budget) int { return max(b.Share(16), raftQueuesMin*raftQueueBytesMin) }
 
 // NewBlockCache returns a block cache whose size follows the gate's budget.
 func NewBlockCache(gate *admit.Gate) *pebble.Cache {

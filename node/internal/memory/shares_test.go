@@ -45,3 +45,20 @@ func TestTheBlockCacheFollowsTheBudget(t *testing.T) {
 		}
 	}
 }
+
+// A small container may run on a machine with many cores.
+func TestTheInboxesOfAllWorkersFitTheBudget(t *testing.T) {
+	for _, c := range []struct{ memoryMiB, cores, workers, inboxMiB int }{
+		{memoryMiB: 128, cores: 1, workers: 1, inboxMiB: 16},
+		{memoryMiB: 128, cores: 128, workers: 2, inboxMiB: 8},
+		{memoryMiB: 512, cores: 128, workers: 4, inboxMiB: 8},
+		{memoryMiB: 1024, cores: 2, workers: 2, inboxMiB: 32},
+	} {
+		budget := admit.Budget{Bytes: c.memoryMiB << 20}
+		workers := HostWorkers(budget, c.cores)
+		inboxMiB := int(HostLimits(budget, workers).InboxBytes >> 20)
+		if workers != c.workers || inboxMiB != c.inboxMiB {
+			t.Errorf("got %d workers with %d MiB each, want %+v", workers, inboxMiB, c)
+		}
+	}
+}
