@@ -28,6 +28,10 @@ const (
 	soakLogBytesMax = 2 << 30
 )
 
+// soakMemory is the nodes' --memory. Their caches must be full after the warm-up, because a cache that is still filling
+// looks like a leak. Yet the nodes must stay far below their limit, which would hide a leak.
+const soakMemory = "1GiB"
+
 // soakExpiryMax is the longest TTL that TestSoak gives a key.
 const soakExpiryMax = time.Minute
 
@@ -38,7 +42,9 @@ func TestSoak(t *testing.T) {
 	if *soak == 0 {
 		t.Skip("SKIPPED: make run NAME=load/soak runs it")
 	}
-	c := processes.Bootstrap(t, 3, cluster.Shape{})
+	c := processes.New(t, 3)
+	c.Adjust = func(_ int, line []string) []string { return append(line, "--memory", soakMemory) }
+	c.Bootstrap(3, cluster.Shape{})
 	duration, warmUp := *soak, *soak/5 // the first fifth is the warm-up
 	bench := c.StartCommand("bench", "--duration", duration.String(), "-o", "json",
 		"--clients", "64", "--reads", "50", "--keys", "100000", "--value-size", "256", "--keep")
