@@ -26,6 +26,8 @@ type scaleCluster struct {
 	nodes []testNode
 	// replicasMade is the number of replicas ever created, as of the last call of waitBalanced.
 	replicasMade int
+	// progressReports counts the status calls that showed progress.
+	progressReports int
 }
 
 func (s *scaleCluster) add() { s.nodes = append(s.nodes, s.cl.add()) }
@@ -74,8 +76,15 @@ func (s *scaleCluster) countReplicas(nodes []testNode) (lowestCount, highestCoun
 	return lowestCount, highestCount, replicasMade
 }
 
+const (
+	// progressInterval is the pause between two status calls of waitBalanced.
+	progressInterval = 100 * time.Millisecond
+	// silentChecksMax is the number of status calls that a short step may end within, without showing progress.
+	silentChecksMax = 20
+)
+
 // waitBalanced waits until all replicas are spread evenly over the given nodes. From the first new replica on, it
-// checks each second whether the status reports progress. Before that, the cluster may still wait for a dead node.
+// keeps checking whether the status reports progress. Before that, the cluster may still wait for a dead node.
 func (s *scaleCluster) waitBalanced(step string, nodes []testNode) {
 	s.Helper()
 	began, checkedAt := time.Now(), time.Now()
@@ -83,7 +92,7 @@ func (s *scaleCluster) waitBalanced(step string, nodes []testNode) {
 	checks, reports := 0, 0
 	wait.Within(s, 10*time.Minute, func() error {
 		minCount, maxCount, replicasMade := s.countReplicas(nodes)
-		if replicasMade > s.replicasMade && time.Since(checkedAt) > time.Second {
+		if replicasMade > s.replicasMade && time.Since(checkedAt) > progressInterval {
 			checkedAt = time.Now()
 			status, err := s.cl.StatusAt(1)
 			if err != nil {
@@ -105,7 +114,8 @@ func (s *scaleCluster) waitBalanced(step string, nodes []testNode) {
 		s.Errorf("%s: %d replicas were made, %d would do", step, moved, maxCount)
 	}
 	s.replicasMade = replicasMade
-	if checks > 2 && reports == 0 {
+	s.progressReports += reports
+	if checks > silentChecksMax && reports == 0 {
 		s.Errorf("%s: none of %d status calls showed progress", step, checks)
 	}
 }
@@ -149,6 +159,9 @@ func TestLongTenNodes(t *testing.T) {
 	dead.stop()
 	s.waitBalanced("a node is dead", withoutNode(rest, dead))
 	writers.stop()
+	if s.progressReports == 0 {
+		t.Error("the status showed no progress in any step")
+	}
 }
 
 func withoutNode(nodes []testNode, n testNode) (rest []testNode) {
