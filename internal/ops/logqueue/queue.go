@@ -130,12 +130,13 @@ func (q *queue) next() (notice []byte, l outputLine, reported uint64, ok bool) {
 func (q *queue) run() {
 	defer close(q.done)
 	for {
+		isFinishing := q.isFinishing() // If it is true, next sees every line that was added before finish.
 		notice, l, reported, ok := q.next()
 		if ok {
 			q.write(notice, l, reported)
 			continue
 		}
-		if q.isFinishing() {
+		if isFinishing {
 			return
 		}
 		<-q.wake

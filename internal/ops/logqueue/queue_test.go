@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -148,5 +149,32 @@ func TestAQueueOutlivesItsReader(t *testing.T) {
 	q.finish(wait.Deadline)
 	if n := q.dropped.Load(); n != 10 {
 		t.Errorf("%d lines were dropped, want 10", n)
+	}
+}
+
+// The last line often says why a process ends. It must be written even if it arrives just after the queue's goroutine
+// has found the queue empty.
+func TestTheLineBeforeTheEndIsWritten(t *testing.T) {
+	// A mutex is handed over in the order of arrival, once a goroutine that has waited this long fails to get it.
+	const starvation = 5 * time.Millisecond
+	q := newQueue(new(atomic.Uint64))
+	time.Sleep(starvation)
+	q.mu.Lock()
+	wakeup.Send(q.wake)
+	time.Sleep(starvation)
+	go func() { // This takes its turn right after the queue's goroutine.
+		q.mu.Lock()
+		q.lines = append(q.lines, outputLine{text: []byte("line")}) // It has no file, so writing it counts as a drop.
+		q.finishing = true
+		q.mu.Unlock()
+		wakeup.Send(q.wake)
+	}()
+	time.Sleep(starvation)
+	q.mu.Unlock()
+	q.mu.Lock()
+	time.Sleep(starvation)
+	q.mu.Unlock()
+	if !q.doneWithin(wait.Deadline) || q.dropped.Load() != 1 {
+		t.Error("the queue did not try to write its last line")
 	}
 }
