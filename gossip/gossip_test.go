@@ -262,18 +262,19 @@ func TestHintsAndHighWater(t *testing.T) {
 	a.SetHighWater(41)
 	// A lower revision is not broadcast.
 	a.SetHighWater(40)
-	for receivedCount := 0; receivedCount < 2; {
+	var hasHint, hasRevision bool // A hint may arrive more than once.
+	for !hasHint || !hasRevision {
 		select {
 		case h := <-hints:
 			if h != want {
 				t.Errorf("hint %+v, want %+v", h, want)
 			}
-			receivedCount++
+			hasHint = true
 		case r := <-revisions:
 			if r != 41 {
 				t.Errorf("revision %d, want 41", r)
 			}
-			receivedCount++
+			hasRevision = true
 		case <-time.After(wait.Deadline):
 			t.Fatal("hint or revision did not arrive")
 		}

@@ -98,8 +98,12 @@ func goRedisStrings(t *testing.T, c *redis.Client) {
 
 func goRedisExpiry(t *testing.T, c *redis.Client) {
 	ctx := t.Context()
+	began := time.Now()
 	must[string](t)(c.Set(ctx, "e", "v", 100*time.Second).Result())
-	expectEqual(t, "TTL", must[time.Duration](t)(c.TTL(ctx, "e").Result()), 100*time.Second)
+	ttl := must[time.Duration](t)(c.TTL(ctx, "e").Result())
+	if elapsed := time.Since(began).Round(time.Second); ttl > 100*time.Second || ttl < 100*time.Second-elapsed {
+		t.Errorf("TTL is %v after %v, want the rest of 100 s", ttl, elapsed)
+	}
 	expectEqual(t, "PERSIST", must[bool](t)(c.Persist(ctx, "e").Result()), true)
 	expectEqual(t, "TTL", must[time.Duration](t)(c.TTL(ctx, "e").Result()), -1)
 	expectEqual(t, "TTL", must[time.Duration](t)(c.TTL(ctx, "none").Result()), -2)

@@ -287,9 +287,7 @@ func TestSubscriptionLimits(t *testing.T) {
 	}
 	c.nc.Close()
 	wait.For(t, "the subscriptions end with the connection", func() bool { return s.pubsub.Stats() == pubsub.Stats{} })
-	if held := s.pool.held.Load(); held != 0 {
-		t.Errorf("%d bytes are still counted", held)
-	}
+	wait.For(t, "its bytes no longer count", func() bool { return s.pool.held.Load() == 0 })
 }
 
 // TestInboxSoftLimit checks that an inbox may exceed the soft limit for a short time.

@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
+	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -46,32 +47,34 @@ func TestCommandStats(t *testing.T) {
 }
 
 func TestSlowLog(t *testing.T) {
-	s, m := startModel(t, 16, nil)
-	c := dial(t, s.Addr().String())
-	c.expect("+OK\r\n", "CLIENT", "SETNAME", "me")
-	m.mu.Lock()
-	m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) {
-		time.Sleep(2 * requests.SlowTime)
-		return nil, nil
-	}
-	m.mu.Unlock()
-	c.do("SET", "k", "v", "EX", "100")
-	c.do("GET", strings.Repeat("k", 200))
-	var got string
-	wait.For(t, "both commands are in the log", func() bool {
-		got = c.do("SLOWLOG", "GET")
-		return strings.HasPrefix(got, "*2\r\n")
-	})
-	for _, want := range []string{
-		"*2\r\n$3\r\nget\r\n$147\r\n" + strings.Repeat("k", 128) + "... (72 more bytes)\r\n",
-		"*3\r\n$3\r\nset\r\n$1\r\nk\r\n$22\r\n... (3 more arguments)\r\n", "$2\r\nme\r\n", c.nc.LocalAddr().String(),
-	} {
-		if !strings.Contains(got, want) {
-			t.Errorf("SLOWLOG GET returned %q, want it to contain %q", got, want)
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 16, nil)
+		c := dial(t, s.Addr().String())
+		c.expect("+OK\r\n", "CLIENT", "SETNAME", "me")
+		m.mu.Lock()
+		m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) {
+			time.Sleep(2 * requests.SlowTime)
+			return nil, nil
 		}
-	}
-	c.expect("+OK\r\n", "SLOWLOG", "RESET")
-	c.expect("*0\r\n", "SLOWLOG", "GET", "-1")
+		m.mu.Unlock()
+		c.do("SET", "k", "v", "EX", "100")
+		c.do("GET", strings.Repeat("k", 200))
+		var got string
+		wait.For(t, "both commands are in the log", func() bool {
+			got = c.do("SLOWLOG", "GET")
+			return strings.HasPrefix(got, "*2\r\n")
+		})
+		for _, want := range []string{
+			"*2\r\n$3\r\nget\r\n$147\r\n" + strings.Repeat("k", 128) + "... (72 more bytes)\r\n",
+			"*3\r\n$3\r\nset\r\n$1\r\nk\r\n$22\r\n... (3 more arguments)\r\n", "$2\r\nme\r\n", c.nc.LocalAddr().String(),
+		} {
+			if !strings.Contains(got, want) {
+				t.Errorf("SLOWLOG GET returned %q, want it to contain %q", got, want)
+			}
+		}
+		c.expect("+OK\r\n", "SLOWLOG", "RESET")
+		c.expect("*0\r\n", "SLOWLOG", "GET", "-1")
+	})
 }
 
 func TestClientKill(t *testing.T) {

@@ -64,25 +64,27 @@ func (s *stub) Submit(q *flotillav1.Request, done func(*flotillav1.Response, err
 }
 
 func TestTheWorkloadIsWhatWasAskedFor(t *testing.T) {
-	s := &stub{delay: func(int64) time.Duration { return time.Millisecond }}
-	w := Workload{Clients: 3, Pipeline: 4, ValueSize: 100, Keys: 7, Reads: 30, Duration: 300 * time.Millisecond}
-	r, err := Run(t.Context(), s, w, NewMeter(w.Clients))
-	s.wait.Wait()
-	if err != nil || r.Ops != s.requestCount || r.Failed != 0 {
-		t.Fatalf("got %+v for %d requests, %v; want all to succeed", r, s.requestCount, err)
-	}
-	if s.maxInFlight != 12 {
-		t.Errorf("%d requests under way at most, want 12", s.maxInFlight)
-	}
-	if share := 100 * s.reads / int(s.requestCount); share < 15 || share > 45 {
-		t.Errorf("got %d %% reads among %d requests, want about 30 %%", share, s.requestCount)
-	}
-	if len(s.keys) != 7 || len(s.valueSizes) != 1 || !s.valueSizes[100] {
-		t.Errorf("got %d keys and the value sizes %v, want 7 keys with 100 bytes", len(s.keys), s.valueSizes)
-	}
-	if r.P50us < 1000 || r.P99us < r.P50us || r.MaxUs < r.P99us || r.Seconds < 0.29 || r.OpsPerS < 1 {
-		t.Errorf("got %+v, want latencies of at least 1 ms over 0.3 s", r)
-	}
+	bubble.Test(t, func(t *testing.T) {
+		s := &stub{delay: func(int64) time.Duration { return time.Millisecond }}
+		w := Workload{Clients: 3, Pipeline: 4, ValueSize: 100, Keys: 7, Reads: 30, Duration: 300 * time.Millisecond}
+		r, err := Run(t.Context(), s, w, NewMeter(w.Clients))
+		s.wait.Wait()
+		if err != nil || r.Ops != s.requestCount || r.Failed != 0 {
+			t.Fatalf("got %+v for %d requests, %v; want all to succeed", r, s.requestCount, err)
+		}
+		if s.maxInFlight != 12 {
+			t.Errorf("%d requests under way at most, want 12", s.maxInFlight)
+		}
+		if share := 100 * s.reads / int(s.requestCount); share < 15 || share > 45 {
+			t.Errorf("got %d %% reads among %d requests, want about 30 %%", share, s.requestCount)
+		}
+		if len(s.keys) != 7 || len(s.valueSizes) != 1 || !s.valueSizes[100] {
+			t.Errorf("got %d keys and the value sizes %v, want 7 keys with 100 bytes", len(s.keys), s.valueSizes)
+		}
+		if r.P50us < 1000 || r.P99us < r.P50us || r.MaxUs < r.P99us || r.Seconds < 0.29 || r.OpsPerS < 1 {
+			t.Errorf("got %+v, want latencies of at least 1 ms over 0.3 s", r)
+		}
+	})
 }
 
 // runInBubble runs a workload in virtual time. delay returns the latency of request n.
@@ -133,28 +135,30 @@ func TestOneSlowAnswerHoldsUpNothingElse(t *testing.T) {
 }
 
 func TestFailuresAreCountedSeparately(t *testing.T) {
-	broken := errors.New("broken")
-	s := &stub{
-		delay: func(int64) time.Duration { return time.Millisecond },
-		fail: func(n int64) error {
-			if n%2 == 0 {
-				return broken
-			}
-			return nil
-		},
-	}
-	w := Workload{Clients: 1, Pipeline: 1, Keys: 1, Duration: 100 * time.Millisecond}
-	m := NewMeter(1)
-	r, err := Run(t.Context(), s, w, m)
-	if !errors.Is(err, broken) || r.Failed != s.requestCount/2 || r.Ops != s.requestCount-s.requestCount/2 {
-		t.Fatalf("got %+v for %d requests, %v; want half of them to fail", r, s.requestCount, err)
-	}
-	if recent := m.Recent(1); recent.Ops != r.Ops || recent.Failed != r.Failed {
-		t.Errorf("got %+v from Recent, want the counts of %+v", recent, r)
-	}
-	if again := m.Recent(1); again.Ops != 0 || again.Failed != 0 || again.P50us != -1 {
-		t.Errorf("got %+v from the second Recent, want an empty result", again)
-	}
+	bubble.Test(t, func(t *testing.T) {
+		broken := errors.New("broken")
+		s := &stub{
+			delay: func(int64) time.Duration { return time.Millisecond },
+			fail: func(n int64) error {
+				if n%2 == 0 {
+					return broken
+				}
+				return nil
+			},
+		}
+		w := Workload{Clients: 1, Pipeline: 1, Keys: 1, Duration: 100 * time.Millisecond}
+		m := NewMeter(1)
+		r, err := Run(t.Context(), s, w, m)
+		if !errors.Is(err, broken) || r.Failed != s.requestCount/2 || r.Ops != s.requestCount-s.requestCount/2 {
+			t.Fatalf("got %+v for %d requests, %v; want half of them to fail", r, s.requestCount, err)
+		}
+		if recent := m.Recent(1); recent.Ops != r.Ops || recent.Failed != r.Failed {
+			t.Errorf("got %+v from Recent, want the counts of %+v", recent, r)
+		}
+		if again := m.Recent(1); again.Ops != 0 || again.Failed != 0 || again.P50us != -1 {
+			t.Errorf("got %+v from the second Recent, want an empty result", again)
+		}
+	})
 }
 
 func TestRunEndsWithItsContext(t *testing.T) {
@@ -225,42 +229,44 @@ func TestWorkloadsAreChecked(t *testing.T) {
 // TestTransactionsSpreadOverShards checks that each transaction has the requested number of keys, all in different
 // shards, and includes the hot key.
 func TestTransactionsSpreadOverShards(t *testing.T) {
-	const shards = 16
-	for _, w := range []Workload{
-		{Txn: 2, Keys: 1000, Reads: 50},
-		{Txn: 8, Keys: 1000, Hot: true},
-		{Txn: shards, Keys: 1000},
-		{Txn: shards, Keys: 1000, Hot: true},
-	} {
-		w.Clients, w.Pipeline, w.Duration, w.ValueSize = 2, 1, 50*time.Millisecond, 3
-		if err := errors.Join(w.Check(), w.SpreadOver(shardmap.Sharding{Shards: shards})); err != nil {
-			t.Fatal(err)
-		}
-		s := &keyStub{}
-		if r, err := Run(t.Context(), s, w, NewMeter(w.Clients)); err != nil || r.Ops < 10 {
-			t.Fatalf("%+v: got %+v, %v; want at least 10 requests", w, r, err)
-		}
-		used := make(map[string]bool)
-		for _, q := range s.requests {
-			seen := make(map[shardmap.ShardID]bool)
-			hot := false
-			for _, op := range q.GetOps() {
-				if (op.GetGet() != nil) != (q.GetOps()[0].GetGet() != nil) {
-					t.Fatalf("one request reads and writes: %v", q)
+	bubble.Test(t, func(t *testing.T) {
+		const shards = 16
+		for _, w := range []Workload{
+			{Txn: 2, Keys: 1000, Reads: 50},
+			{Txn: 8, Keys: 1000, Hot: true},
+			{Txn: shards, Keys: 1000},
+			{Txn: shards, Keys: 1000, Hot: true},
+		} {
+			w.Clients, w.Pipeline, w.Duration, w.ValueSize = 2, 1, 50*time.Millisecond, 3
+			if err := errors.Join(w.Check(), w.SpreadOver(shardmap.Sharding{Shards: shards})); err != nil {
+				t.Fatal(err)
+			}
+			s := &keyStub{}
+			if r, err := Run(t.Context(), s, w, NewMeter(w.Clients)); err != nil || r.Ops < 10 {
+				t.Fatalf("%+v: got %+v, %v; want at least 10 requests", w, r, err)
+			}
+			used := make(map[string]bool)
+			for _, q := range s.requests {
+				seen := make(map[shardmap.ShardID]bool)
+				hot := false
+				for _, op := range q.GetOps() {
+					if (op.GetGet() != nil) != (q.GetOps()[0].GetGet() != nil) {
+						t.Fatalf("one request reads and writes: %v", q)
+					}
+					key := cmp.Or(string(op.GetGet().GetKey()), string(op.GetPut().GetKey()))
+					seen[shardmap.Shard([]byte(key), shards)] = true
+					hot = hot || key == "bench-00000000"
+					used[key] = true
 				}
-				key := cmp.Or(string(op.GetGet().GetKey()), string(op.GetPut().GetKey()))
-				seen[shardmap.Shard([]byte(key), shards)] = true
-				hot = hot || key == "bench-00000000"
-				used[key] = true
+				if len(seen) != w.Txn || len(q.GetOps()) != w.Txn || (w.Hot && !hot) {
+					t.Fatalf("%d shards, %d operations, hot key %v; want %+v", len(seen), len(q.GetOps()), hot, w)
+				}
 			}
-			if len(seen) != w.Txn || len(q.GetOps()) != w.Txn || (w.Hot && !hot) {
-				t.Fatalf("%d shards, %d operations, hot key %v; want %+v", len(seen), len(q.GetOps()), hot, w)
+			if len(used) < 10*w.Txn/2 {
+				t.Errorf("%+v: only %d keys are used", w, len(used))
 			}
 		}
-		if len(used) < 10*w.Txn/2 {
-			t.Errorf("%+v: only %d keys are used", w, len(used))
-		}
-	}
+	})
 }
 
 func TestTransactionsNeedEnoughShards(t *testing.T) {
