@@ -41,9 +41,9 @@ func main() {
 	if !signal.Ignored(syscall.SIGHUP) { // Under nohup, SIGHUP must stay ignored.
 		stopSignals = append(stopSignals, syscall.SIGHUP)
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), stopSignals...)
+	// The signals stay caught until the exit, so that a second one cannot cut the log short.
+	ctx, _ := signal.NotifyContext(context.Background(), stopSignals...)
 	code := run(ctx, os.Args[1:], os.Stdin, stdout, stderr)
-	stop()
 	finish()
 	os.Exit(exitStatus(code))
 }
