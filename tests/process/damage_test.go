@@ -223,9 +223,10 @@ func TestTwoCopiesRun(t *testing.T) {
 	for _, copyIsBehind := range []bool{false, true} {
 		secondNode := c.AddNode()
 		c.Nodes[secondNode].Name = c.Nodes[copiedNode].Name
-		if err := os.CopyFS(c.Nodes[secondNode].DataDir, os.DirFS(c.Nodes[copiedNode].DataDir)); err != nil {
-			t.Fatal(err)
-		}
+		wait.NoError(t, func() error { // The running node may rename a file during the copy.
+			dir := c.Nodes[secondNode].DataDir
+			return errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(c.Nodes[copiedNode].DataDir)))
+		})
 		if copyIsBehind {
 			r.seed++
 			r.load(t, c.RESP(0))

@@ -131,8 +131,8 @@ func TestTLS(t *testing.T) {
 	if got := c.MustRun("status"); strings.Count(got, "127.0.0.1") < 9 {
 		t.Errorf("status does not show three nodes with their addresses:\n%s", got)
 	}
-	c.MustRun("bench", "--duration", "300ms", "--keys", "100", "--clients", "8")
-	c.MustRun("check", "--duration", "300ms", "--clients", "4")
+	c.MustRun("bench", "--duration", "1s", "--keys", "100", "--clients", "8")
+	c.MustRun("check", "--duration", "1s", "--clients", "4")
 	c.tryWithoutTLS()
 
 	client := c.Redis(0)
