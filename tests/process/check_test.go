@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
@@ -85,7 +87,11 @@ func readAtPausedLeader(t *testing.T, c *processes.Cluster, key string) string {
 		t.Fatalf("GET %s at its leader: %q", key, got)
 	}
 	c.Process(leader).Signal(syscall.SIGSTOP)
+	// After earlier pauses, nodes wait up to 4.5 s longer for each other, which exceeds the timeout of a command.
 	err := otherNode.Set(ctx, key, "new", 0).Err()
+	for redis.HasErrorPrefix(err, "UNKNOWN") || redis.HasErrorPrefix(err, "NOTAPPLIED") {
+		err = otherNode.Set(ctx, key, "new", 0).Err()
+	}
 	leaderConn.send("GET", key) // the kernel buffers the request
 	c.Process(leader).Signal(syscall.SIGCONT)
 	if err != nil {
