@@ -58,6 +58,25 @@ func findColumns(names []string) (columns, error) {
 	return columns{names: names, shard: shard[0], group: group[0], hasCurrent: len(source) > 0, pins: pins, unknown: unknown}, nil
 }
 
+// joinNames restores names such as "new group" in a header that was split at its spaces. If no column is named for the
+// target, "from group" stays two columns, because "group" is then the new group.
+func joinNames(words []string) (names []string) {
+	isTarget := func(word string) bool { return targetName.MatchString(strings.ToLower(word)) }
+	if !slices.ContainsFunc(words, isTarget) {
+		return words
+	}
+	for i := 0; i < len(words); i++ {
+		name := words[i]
+		namesGroup := isTarget(name) || sourceName.MatchString(strings.ToLower(name))
+		if namesGroup && i+1 < len(words) && strings.EqualFold(words[i+1], "group") {
+			i++
+			name += " " + words[i]
+		}
+		names = append(names, name)
+	}
+	return names
+}
+
 // checkOthers refuses a row whose new group may stand in another column. The row must have a cell for each name.
 func (c columns) checkOthers(cells []string) error {
 	group, _ := parseNumber(cells[c.group])

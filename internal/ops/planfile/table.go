@@ -135,6 +135,9 @@ func (t *table) readRow(row string, isFirst bool) (shards, group string, err err
 	case err != nil:
 		return "", "", err
 	case isHeader:
+		if separator == ' ' {
+			cells = joinNames(cells)
+		}
 		header, err := findColumns(cells)
 		t.header, t.separator = &header, separator
 		return "", "", err
