@@ -248,6 +248,9 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 		return v.askToDelete(target)
 	case v.mismatch.isForced:
 		return v.propose(target.NewEntry(machine.MoveVerified))
+	case target.Import.Unequal && v.sourceLost:
+		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and the recovered source may have lost its copy")
+		return Action{}
 	case target.Import.Unequal:
 		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and both copies are kept")
 		return Action{}

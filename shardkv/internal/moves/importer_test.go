@@ -3,6 +3,7 @@ package moves
 import (
 	"bytes"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -187,4 +188,27 @@ func TestALostSourceDoesNotAcquitACopyThatDiffers(t *testing.T) {
 			t.Errorf("%s: the next action is %+v, want an entry that records the difference", name, action)
 		}
 	}
+}
+
+func TestAdviceDoesNotPromiseTheCopiesOfARecoveredSource(t *testing.T) {
+	status := &machine.ImportStatus{
+		Shard:  7,
+		Record: machine.ShardRecord{State: machine.ShardOwned, Unverified: true, Migration: 9, Peer: 2},
+		Import: machine.Import{Unequal: true},
+	}
+	importers, id := NewImporters(), ImportID{Group: 3, Shard: 7, Move: 9}
+	importer := importers.Importer(id, 0 /* comparedPages */)
+	expect := func(wantAdvice, wantWait string) {
+		t.Helper()
+		importer.Next(time.Now(), Target{ImportStatus: status})
+		if got := importers.AdviceIfStuck(id.Group, status); !strings.Contains(got, wantAdvice) {
+			t.Errorf("the advice is %q, want %q in it", got, wantAdvice)
+		}
+		if got := importer.report.waitingFor; !strings.Contains(got, wantWait) {
+			t.Errorf("the move waits for %q, want %q in it", got, wantWait)
+		}
+	}
+	expect("keeps the old copies of shard 7 in group 2", "both copies are kept")
+	importers.MarkSourceLost(id)
+	expect("holds up the recovery of group 2, which may have lost its old copies of shard 7", "may have lost its copy")
 }

@@ -129,6 +129,9 @@ func (m *Importers) AdviceIfStuck(group raft.GroupID, status *machine.ImportStat
 	switch isServed := status.Record.State != machine.ShardImporting; {
 	case v == nil || v.mismatch.isForced:
 		return ""
+	case isServed && status.Import.Unequal && v.sourceLost:
+		return fmt.Sprintf("move %d holds up the recovery of group %d, which may have lost its old copies of shard %d, "+
+			"and group %d has received other data: see `flotilla move finish --help`", id, status.Source(), status.Shard, group)
 	case isServed && status.Import.Unequal:
 		return fmt.Sprintf("move %d keeps the old copies of shard %d in group %d, because group %d has received other data: "+
 			"see `flotilla move finish --help`", id, status.Shard, status.Source(), group)
