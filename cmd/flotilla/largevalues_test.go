@@ -336,6 +336,46 @@ func TestBrokenValuesAreNamedAndCanBeDeleted(t *testing.T) {
 	})
 }
 
+// TestKeepDeletesNothingAfterSayingSo deletes a broken value while backup create runs, so that only the status
+// reports it, and the new backup does not.
+func TestKeepDeletesNothingAfterSayingSo(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(1, smallShape)
+		hash := largeValuesWithPrefix("{row}")[0]
+		c.writeLarge(hash)
+		location := t.TempDir()
+		outdated := strings.TrimSuffix(strings.Fields(c.expect("backup create "+location, exitOK, "backup "))[1], ":")
+		time.Sleep(5 * time.Second)
+		c.mustRun("backup create " + location)
+		c.editGroup(func(storeKey, value []byte) bool {
+			return bytes.Contains(storeKey, keyname.PagesWithPrefix(nil)) && bytes.Contains(value, middleOf(hash.key))
+		})
+		c.expect("verify", exitFailed, "a part is missing")
+		c.await("status", "a part is missing", true /* wantPresent */)
+		time.Sleep(time.Minute)
+
+		out := &triggerWriter{text: "--keep deletes nothing", run: func() { c.expectReply("1", "DEL", hash.key) }}
+		if code := c.run(t.Context(), "backup create --keep 1s "+location, strings.NewReader(""), out); code != exitOK {
+			t.Fatalf("backup create exits with %d, want a backup without the value", code)
+		}
+		c.mustRun("backup restore --prefix {row} --backup " + outdated + " " + location)
+		c.expectWhole(hash)
+	})
+}
+
+// triggerWriter calls a function when a write contains a text, and returns only afterwards. It discards the output.
+type triggerWriter struct {
+	text string
+	run  func()
+}
+
+func (w *triggerWriter) Write(p []byte) (int, error) {
+	if bytes.Contains(p, []byte(w.text)) {
+		w.run()
+	}
+	return len(p), nil
+}
+
 // TestAnEtcdWatchEndsAtALostPage loses the previous value of a key, which the node reads for the watchers of the key.
 func TestAnEtcdWatchEndsAtALostPage(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {

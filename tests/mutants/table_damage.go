@@ -136,6 +136,12 @@ func damageMutants() []*mutant {
 			killers: by("./cmd/flotilla", "TestBrokenValuesAreNamedAndCanBeDeleted"),
 		},
 		{
+			name:    "loss-keep-ignores-status",
+			breaks:  "backup create --keep deletes nothing while the status reports a value that lacks a page",
+			changes: in("internal/ops/backupjob/create.go", "b.Retention > 0 && !b.mustKeepAll", "b.Retention > 0"),
+			killers: by("./cmd/flotilla", "TestKeepDeletesNothingAfterSayingSo"),
+		},
+		{
 			name:    "loss-read-retries",
 			breaks:  "a read that needs a lost page fails at once",
 			changes: in("shardkv/program_read.go", "case env.Space.Torn() && ", "case false && "),
