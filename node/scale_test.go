@@ -15,6 +15,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 var scaleBytes = flag.Int64("scale-bytes", 0, "run TestLongTenNodes with values of this total size in bytes")
@@ -26,8 +27,6 @@ type scaleCluster struct {
 	nodes []testNode
 	// replicasMade is the number of replicas ever created, as of the last call of waitBalanced.
 	replicasMade int
-	// progressReports counts the status calls that showed progress.
-	progressReports int
 }
 
 func (s *scaleCluster) add() { s.nodes = append(s.nodes, s.cl.add()) }
@@ -114,9 +113,30 @@ func (s *scaleCluster) waitBalanced(step string, nodes []testNode) {
 		s.Errorf("%s: %d replicas were made, %d would do", step, moved, maxCount)
 	}
 	s.replicasMade = replicasMade
-	s.progressReports += reports
 	if checks > silentChecksMax && reports == 0 {
 		s.Errorf("%s: none of %d status calls showed progress", step, checks)
+	}
+}
+
+// drain begins to drain a node, and checks that the status counts the work that is left. Copies are paused meanwhile,
+// because a small drain could end between two status calls.
+func (s *scaleCluster) drain(ctx context.Context, n testNode) {
+	s.Helper()
+	controller := s.nodes[1].ctrl
+	holds := shardctrler.NewHoldsServer(controller)
+	if _, err := holds.PauseMoves(ctx, &flotillav1.PauseMovesRequest{}); err != nil {
+		s.Fatal(err)
+	}
+	order := &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: uint64(n.id())}
+	if _, err := controller.ChangeCluster(ctx, &flotillav1.ChangeClusterRequest{Change: order}); err != nil {
+		s.Fatal(err)
+	}
+	wait.For(s, "the status to count the replicas of the drain", func() bool {
+		status, err := s.cl.StatusAt(1)
+		return err == nil && status.GetProgress().GetReplicasLeft() > 0
+	})
+	if _, err := holds.ResumeMoves(ctx, &flotillav1.ResumeMovesRequest{}); err != nil {
+		s.Fatal(err)
 	}
 }
 
@@ -151,17 +171,12 @@ func TestLongTenNodes(t *testing.T) {
 	s.cl.WaitReady(len(s.nodes) - 1)
 	s.waitBalanced("a node is added", s.nodes)
 	drained, dead := s.nodes[4], s.nodes[7]
-	if _, err := s.nodes[1].ctrl.ChangeCluster(ctx, &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: uint64(drained.id())}}); err != nil {
-		t.Fatal(err)
-	}
+	s.drain(ctx, drained)
 	rest := withoutNode(s.nodes, drained)
 	s.waitBalanced("a node is drained", rest)
 	dead.stop()
 	s.waitBalanced("a node is dead", withoutNode(rest, dead))
 	writers.stop()
-	if s.progressReports == 0 {
-		t.Error("the status showed no progress in any step")
-	}
 }
 
 func withoutNode(nodes []testNode, n testNode) (rest []testNode) {
