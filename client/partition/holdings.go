@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // holdings opens and closes the partitions of a worker. It outlasts the worker's leases, so that the work on a partition
@@ -125,7 +126,7 @@ func (hs *holdings) remove(id int, h *holding) {
 		h.deadline.Stop()
 	}
 	delete(hs.byID, id)
-	hs.signalStopped()
+	wakeup.Send(hs.stopped)
 }
 
 func (hs *holdings) markOverdue(id int, h *holding) {
@@ -133,14 +134,7 @@ func (hs *holdings) markOverdue(id int, h *holding) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
 	h.isOverdue = true
-	hs.signalStopped()
-}
-
-func (hs *holdings) signalStopped() {
-	select {
-	case hs.stopped <- struct{}{}:
-	default:
-	}
+	wakeup.Send(hs.stopped)
 }
 
 // stoppedAmong returns those of the given partitions that may be handed over.
