@@ -107,6 +107,6 @@ func TestFollowersThatOvertakeEachOtherGetOtherTokens(t *testing.T) {
 	b.adoptGrant(tokensPerGrant)
 	a.adoptGrant(2 * tokensPerGrant)
 	if a, b := a.next(), b.next(); a < 2*tokensPerGrant || b < a+tokensApart {
-		t.Errorf("the rounds are %d and %d, want both above the second grant, and at least roundsApart apart", a, b)
+		t.Errorf("the tokens are %d and %d, want both above the second grant, and at least tokensApart apart", a, b)
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// LossWatch notices that a recovery has deleted keys in the cluster that a series of mirrors follows. Such a recovery
-// always leaves a gap in the archive, so only a new replayed cluster can show it.
+// LossWatch notices that a recovery has deleted keys in the cluster that a series of replayed clusters follows. Such a
+// recovery always leaves a gap in the archive, so only a new replayed cluster can show it.
 type LossWatch struct {
 	// known has the losses of the previous replayed cluster. It is nil before the first one.
 	known map[raft.GroupID]raft.Index

@@ -1,6 +1,7 @@
 // Package standby keeps a second cluster equal to a primary, and switches over to it. It does the work of the commands
 // follow, take-over and freeze. Package internal/ops/backup reads the archive and writes the keys, and its "Terms"
-// apply here too.
+// apply here too. This package uses those types directly, without an interface of its own, because a standby is a restore
+// that does not end, and needs most of what a restore does.
 //
 // # Terms
 //
