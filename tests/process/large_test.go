@@ -4,7 +4,6 @@ package process
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"strings"
 	"testing"
@@ -19,10 +18,11 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-var (
-	largeCommands = flag.Int("large-commands", 30_000, "commands of each transaction in TestLargeTransactions")
-	largeBytes    = flag.Int("large-bytes", 12_000_000, "total bytes of the values of each transaction in TestLargeTransactions")
-	largeRounds   = flag.Int("large-rounds", 6, "transactions in TestLargeTransactions")
+// TestLargeTransactions runs largeRounds transactions. Each has largeCommands commands, whose values add up to largeBytes.
+const (
+	largeCommands = 30_000
+	largeBytes    = 12_000_000
+	largeRounds   = 6
 )
 
 // TestLargeTransactions checks that a MULTI much larger than a log entry is atomic, even if a node is killed
@@ -45,11 +45,11 @@ func TestLargeTransactions(t *testing.T) {
 		}
 		longestWaitResult <- longest
 	}()
-	padding := strings.Repeat("x", *largeBytes / *largeCommands)
+	padding := strings.Repeat("x", largeBytes/largeCommands)
 	lastValues := map[string]string{} // the last committed value, by key prefix
-	for round := range *largeRounds {
+	for round := range largeRounds {
 		prefix := []string{"key:", "{one}key:"}[round%2]
-		keys := make([]string, *largeCommands)
+		keys := make([]string, largeCommands)
 		for i := range keys {
 			keys[i] = fmt.Sprint(prefix, i)
 		}
@@ -103,7 +103,7 @@ func TestLargeTransactions(t *testing.T) {
 // acknowledged the reply. A retry of the request must return the same job.
 func TestALargeReplyIsKept(t *testing.T) {
 	c := processes.Bootstrap(t, 3, cluster.Shape{})
-	job := strings.Repeat("job ", *largeBytes/2)
+	job := strings.Repeat("job ", largeBytes/2)
 	producer := c.Redis(0)
 	if err := producer.RPush(t.Context(), "jobs", job, "next").Err(); err != nil {
 		t.Fatal(err)
