@@ -52,7 +52,8 @@ func exportedMetrics(t *testing.T) (metricsText string) {
 	return metricsText
 }
 
-// TestRunbooks checks that every alert leads to a section of the manual that names it.
+// TestRunbooks checks that every alert leads to a section of the manual that names it. The rules of earlier releases
+// link to the same URLs, so these sections must keep their pages and titles.
 func TestRunbooks(t *testing.T) {
 	sections := make(map[string]string) // by URL
 	for _, page := range []string{"docs/monitoring.md", "docs/damage.md"} {
