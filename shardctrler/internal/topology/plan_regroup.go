@@ -86,7 +86,12 @@ func (view *clusterView) liveCores() (counted, all float64) {
 	return all - (largest - second), all
 }
 
+// String describes the demand in advice and in stored reasons, which must stay the same below level 6.
 func (d demand) String() string {
+	// Nodes that share a small machine count as one core each, which may be more than it has. So few cores decide nothing.
+	if !d.isBelowLevel6 && d.cores <= float64(d.nodes) {
+		return fmt.Sprintf("%d nodes with %s of data", d.nodes, bytesize.Text(d.bytes))
+	}
 	return fmt.Sprintf("%d nodes with %g cores and %s of data", d.nodes, math.Round(10*d.cores)/10, bytesize.Text(d.bytes))
 }
 
