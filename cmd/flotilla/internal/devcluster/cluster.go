@@ -51,11 +51,11 @@ func Run(ctx context.Context, out io.Writer, logger *slog.Logger, o Options) err
 	default:
 		defer control.Close()
 	}
-	dir, remove, err := makeDataDir(o.DataDir)
+	dir, release, err := makeDataDir(o.DataDir)
 	if err != nil {
 		return err
 	}
-	defer remove()
+	defer release()
 	stored, isNew, err := loadRecord(dir, o.Shape, o.IsFlagSet)
 	if err != nil {
 		return err
@@ -66,7 +66,7 @@ func Run(ctx context.Context, out io.Writer, logger *slog.Logger, o Options) err
 	o.Shape = stored.Shape
 	c := &cluster{
 		options: o, dir: dir, out: out, logger: logger,
-		record: stored, slots: make([]slot, stored.nodeCount()),
+		record: stored, slots: stored.slots(),
 		failures: make(chan *member), changes: make(chan change),
 	}
 	err = c.bringUp(ctx, isNew)
@@ -155,8 +155,12 @@ func (c *cluster) nodeOptions(i int) node.Options {
 	}
 }
 
-// retire stops a node that was removed from the cluster.
+// retire stops a node that was removed from the cluster, and records that.
 func (c *cluster) retire(m *member) {
+	c.record.Removed = append(c.record.Removed, m.name)
+	if err := c.record.write(c.dir); err != nil {
+		c.logger.Warn("the next start will try a removed node again", "node", m.name, "error", err)
+	}
 	fmt.Fprintf(c.out, "flotilla: %s was removed from the cluster and stops; the other nodes keep running\n", m.name)
 	if err := m.stop(); err != nil && !errors.Is(err, shardctrler.ErrNodeRemoved) {
 		fmt.Fprintf(c.out, "flotilla: %s: %v\n", m.name, err)

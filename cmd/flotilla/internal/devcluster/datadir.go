@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -22,8 +24,8 @@ const (
 	temporaryMark = "dev.temporary"
 )
 
-// makeDataDir creates the data directory. The returned function deletes the directory if it is temporary.
-func makeDataDir(dir string) (path string, remove func(), err error) {
+// makeDataDir creates and locks the data directory. The returned function unlocks it, and deletes it if it is temporary.
+func makeDataDir(dir string) (path string, release func(), err error) {
 	if dir == "" {
 		return makeTemporaryDir()
 	}
@@ -33,7 +35,15 @@ func makeDataDir(dir string) (path string, remove func(), err error) {
 	if err := KeepDataDir(dir); err != nil {
 		return "", nil, err
 	}
-	return dir, func() {}, nil
+	// The nodes' own locks are not enough: a second process would start the killed nodes of the first at other ports.
+	lock, err := privatedir.LockAny(dir)
+	switch {
+	case errors.Is(err, syscall.EWOULDBLOCK):
+		return "", nil, fmt.Errorf("--data-dir %s is in use by another flotilla dev: stop it, or choose another --data-dir", dir)
+	case err != nil: // Some file systems cannot lock a directory.
+		return dir, func() {}, nil
+	}
+	return dir, func() { lock.Close() }, nil
 }
 
 // KeepDataDir is called with the value of --data-dir, which need not exist. If that is a temporary directory of flotilla
@@ -114,10 +124,21 @@ type record struct {
 	Shape
 	// Added counts the nodes that were added after the creation.
 	Added int `json:"added,omitempty"`
+	// Removed names the nodes that have learned of their removal from the cluster. A restart skips them.
+	Removed []string `json:"removed,omitempty"`
 }
 
 // nodeCount returns the number of nodes, including those that were removed.
 func (r record) nodeCount() int { return r.Nodes + r.Added }
+
+// slots returns a slot without a member for each node.
+func (r record) slots() []slot {
+	slots := make([]slot, r.nodeCount())
+	for i := range slots {
+		slots[i].isRemoved = slices.Contains(r.Removed, nodeName(i))
+	}
+	return slots
+}
 
 // loadRecord returns the record of the existing cluster, and refuses flags that contradict it. If there is no cluster yet,
 // it returns the record for a new one.

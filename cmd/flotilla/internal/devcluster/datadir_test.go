@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -75,4 +76,20 @@ func TestATemporaryDirIsKeptOnceAUserHasNamedAPathInIt(t *testing.T) {
 			t.Errorf("%s: %v; want the temporary directory kept: %v", name, err, test.wantKept)
 		}
 	}
+}
+
+func TestADataDirServesOneClusterAtATime(t *testing.T) {
+	dir := t.TempDir()
+	_, release, err := makeDataDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := makeDataDir(dir); err == nil || !strings.Contains(err.Error(), "in use by another flotilla dev") {
+		t.Errorf("got %v, want a refusal of the second cluster", err)
+	}
+	release()
+	if _, release, err = makeDataDir(dir); err != nil {
+		t.Fatalf("after the end of the first cluster: %v", err)
+	}
+	release()
 }

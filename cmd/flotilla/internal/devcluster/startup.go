@@ -83,7 +83,11 @@ func (c *cluster) restartNodes(context.Context) error {
 	members := make([]*member, len(c.slots))
 	errs := make([]error, len(c.slots))
 	var starts sync.WaitGroup
-	for i := range c.slots {
+	for i, s := range c.slots {
+		if s.isRemoved {
+			fmt.Fprintf(c.out, "flotilla: %s was removed from the cluster, and does not start\n", nodeName(i))
+			continue
+		}
 		options := c.nodeOptions(i)
 		starts.Go(func() { members[i], errs[i] = startMember(options, c.out, c.failures) })
 	}

@@ -33,6 +33,11 @@ func Lock(path string) (*os.File, error) {
 	if err := Check(path); err != nil {
 		return nil, err
 	}
+	return LockAny(path)
+}
+
+// LockAny is like Lock, but the directory need not be private.
+func LockAny(path string) (*os.File, error) {
 	dir, err := os.Open(path)
 	if err != nil {
 		return nil, err
