@@ -68,6 +68,8 @@ var adviceOnArguments = map[string]string{
 	"flotilla group list": `"flotilla explain group GROUP" shows one group`,
 	"flotilla shard list": `"flotilla explain shard SHARD" shows one shard`,
 	"flotilla verify":     "--node and --group limit the checks",
+	"flotilla move pause": "--for sets the time",
+	"flotilla shard move": `separate several shards with commas, as in "flotilla shard move 7,9 3"`,
 	"flotilla bench":      "--duration sets the time",
 	"flotilla check":      "--duration sets the time",
 	"flotilla settings":   `without arguments, "flotilla settings" shows all settings`,

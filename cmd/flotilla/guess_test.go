@@ -34,6 +34,8 @@ func TestAGuessedCommandLeadsToTheRightOne(t *testing.T) {
 		"config set replicas 5":        `did you mean "flotilla settings set replicas 5"?`,
 		"hset h f v":                   "redis-cli",
 		"start node2":                  `"flotilla dev start NODE"`,
+		"move pause 2h":                "--for sets the time",
+		"shard move 7 to 3":            `as in "flotilla shard move 7,9 3"`,
 		"verify node1":                 "--node and --group",
 		"settings set replicas":        "missing VALUE",
 		"status --json":                "did you mean -o json?",
