@@ -31,7 +31,10 @@ func TestVerifySpeed(t *testing.T) {
 		t.Skip("SKIPPED: make run NAME=verify-speed runs it")
 	}
 	const group = 2
-	c := processes.Bootstrap(t, 3, cluster.Shape{Groups: 1})
+	c := processes.New(t, 3)
+	// With more memory, the caches would hold the whole group.
+	c.Adjust = func(_ int, line []string) []string { return append(line, "--memory", "512MiB") }
+	c.Bootstrap(3, cluster.Shape{Groups: 1})
 	c.SetSetting("verify-every", "off")
 	c.SetSetting("balancing", "off")
 	count := *verifyMiB << 20 / (len(rowKey(0)) + *verifyValueBytes)
