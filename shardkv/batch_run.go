@@ -3,7 +3,6 @@ package shardkv
 import (
 	"slices"
 	"sync"
-	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -197,9 +196,6 @@ func (b *batchRun) end(finished []*batches.Program, ran leader.BatchRan) {
 	b.leaderBatch.DonePrograms = b.leaderBatch.Programs[:0] // Reuse the list, which is no longer needed.
 	for _, p := range finished {
 		p.HasMessages = ran.Err == nil && !p.IsRefused() && len(p.PublishedMessages) > 0 && b.group.server.options.Publish != nil
-		if p.HasMessages {
-			b.leaderBatch.RanAt = b.group.server.now()
-		}
 		b.leaderBatch.DonePrograms = append(b.leaderBatch.DonePrograms, &p.Program)
 	}
 	b.group.step(ran)
@@ -211,28 +207,13 @@ func (b *batchRun) end(finished []*batches.Program, ran leader.BatchRan) {
 func (g *group) publish(b *leader.Batch) {
 	for _, p := range b.DonePrograms {
 		if p := programOf(p); p.HasMessages {
-			done := func(receivers []int) {
+			g.server.options.Publish(p.PublishedMessages, func(receivers []int) {
 				p.SetPublishReplies(receivers)
 				g.step(leader.PubSubDelivered{Request: p.Request})
-			}
-			if g.mayBeOvertaken(b) {
-				done(make([]int, len(p.PublishedMessages)))
-			} else {
-				g.server.options.Publish(p.PublishedMessages, done)
-			}
+			})
 		}
 	}
 	g.step(leader.PubSubSent{Batch: b})
-}
-
-// formerLeaderDelayMax is how long after a batch has run a former leader may still publish its messages. A planned
-// change of leader takes far less time, and loses none.
-const formerLeaderDelayMax = 500 * time.Millisecond
-
-// mayBeOvertaken reports whether this node has learned of a batch's commit late, and from another leader. That leader
-// may have answered a client's retry, and published its next messages. The batch's messages are then dropped, to keep the order.
-func (g *group) mayBeOvertaken(b *leader.Batch) bool {
-	return g.server.now().Sub(b.RanAt) > formerLeaderDelayMax && !g.leads()
 }
 
 // resume lets a program run again.

@@ -2,7 +2,6 @@ package leader
 
 import (
 	"slices"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
@@ -61,9 +60,6 @@ type Batch struct {
 	urgentRetry []byte
 	// checksInFlight counts the batch's unfinished duplicateChecks.
 	checksInFlight int
-
-	// RanAt is when the programs have run. The caller sets it if they have published messages.
-	RanAt time.Time
 }
 
 func newBatch() *Batch {
