@@ -22,6 +22,8 @@ type batchRun struct {
 	batches.Batch
 	group       *group
 	leaderBatch *leader.Batch
+	// began is the time and the term at which the batch first ran.
+	began leader.Now
 }
 
 // start runs the batch in a goroutine of its own, because a script may take long.
@@ -59,6 +61,9 @@ func (b *batchRun) lock(key []byte) bool {
 
 func (b *batchRun) run() {
 	g := b.group
+	if b.began.Time.IsZero() {
+		b.began = g.now()
+	}
 	b.takePrograms()
 	if err := b.awaitMemory(); err != nil {
 		b.fail(g.server.notAdmitted(err))
@@ -199,21 +204,6 @@ func (b *batchRun) end(finished []*batches.Program, ran leader.BatchRan) {
 		b.leaderBatch.DonePrograms = append(b.leaderBatch.DonePrograms, &p.Program)
 	}
 	b.group.step(ran)
-}
-
-// publish sends the Pub/Sub messages of a batch that has taken effect. A program is answered only
-// after its messages are delivered, so that its client's next messages cannot overtake
-// them.
-func (g *group) publish(b *leader.Batch) {
-	for _, p := range b.DonePrograms {
-		if p := programOf(p); p.HasMessages {
-			g.server.options.Publish(p.PublishedMessages, func(receivers []int) {
-				p.SetPublishReplies(receivers)
-				g.step(leader.PubSubDelivered{Request: p.Request})
-			})
-		}
-	}
-	g.step(leader.PubSubSent{Batch: b})
 }
 
 // resume lets a program run again.

@@ -26,6 +26,9 @@ func newOrigin(ctx context.Context) *origin { return &origin{ctx: ctx, client: a
 
 func (o *origin) isClient() bool { return o != nil && o.client != nil }
 
+// hasEnded reports whether the gRPC call has ended, so that no response can reach the caller.
+func (o *origin) hasEnded() bool { return o != nil && o.ctx.Err() != nil }
+
 func (o *origin) addWaiting(requests int) {
 	if o != nil {
 		o.waitingRequests.Add(int64(requests))

@@ -78,7 +78,7 @@ func (g *group) carryOut(out *leader.Output) {
 		g.propose(p)
 	}
 	for _, b := range out.BatchesToPublish {
-		g.publish(b)
+		b.Caller.(*batchRun).publish()
 	}
 	for i := range out.Answers {
 		c := callOf(out.Answers[i].Request)

@@ -64,6 +64,24 @@ func libraryMutants() []*mutant {
 			killers: by("./internal/redis/pubsub", "TestAStalledListenerEnds"),
 		},
 		{
+			name:    "former-leader-publishes-as-usual",
+			breaks:  "one client's messages stay in order when a leader comes back",
+			changes: in("shardkv/batch_publish.go", "if !b.mayHaveBeenRetried() {", "if true {"),
+			killers: by("./tests/virtual", "TestAFormerLeaderKeepsTheOrderOfMessages"),
+		},
+		{
+			name:    "late-message-has-a-new-time",
+			breaks:  "a former leader's message counts as older than those that have overtaken it",
+			changes: in("internal/redis/pubsub/hub.go", "if !m.FromFormerLeader {", "if true {"),
+			killers: by("./tests/virtual", "TestAFormerLeaderKeepsTheOrderOfMessages"),
+		},
+		{
+			name:    "slow-leader-counts-as-former",
+			breaks:  "a slow commit loses no message",
+			changes: in("shardkv/batch_publish.go", "err != nil || now.Term != b.began.Term", "true"),
+			killers: by("./tests/virtual", "TestASlowCommitLosesNoMessage"),
+		},
+		{
 			name:    "first-denial-is-final",
 			breaks:  "a node with outdated users does not end a subscription",
 			changes: in("client/subscribe.go", "denial = err", "s.end(err)"),

@@ -185,9 +185,12 @@ type Publication struct {
 	PublishedAt int64 `protobuf:"fixed64,4,opt,name=published_at,json=publishedAt,proto3" json:"published_at,omitempty"`
 	// from_leader is true if a group's leader has published the message for a client. That client's other messages may
 	// come from other nodes.
-	FromLeader    bool `protobuf:"varint,5,opt,name=from_leader,json=fromLeader,proto3" json:"from_leader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	FromLeader bool `protobuf:"varint,5,opt,name=from_leader,json=fromLeader,proto3" json:"from_leader,omitempty"`
+	// from_former_leader is true if the next leader may have answered the client already. from_leader is then set too,
+	// and published_at is when the client's commands ran.
+	FromFormerLeader bool `protobuf:"varint,6,opt,name=from_former_leader,json=fromFormerLeader,proto3" json:"from_former_leader,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Publication) Reset() {
@@ -251,6 +254,13 @@ func (x *Publication) GetPublishedAt() int64 {
 func (x *Publication) GetFromLeader() bool {
 	if x != nil {
 		return x.FromLeader
+	}
+	return false
+}
+
+func (x *Publication) GetFromFormerLeader() bool {
+	if x != nil {
+		return x.FromFormerLeader
 	}
 	return false
 }
@@ -768,14 +778,15 @@ const file_flotilla_v1_pubsub_proto_rawDesc = "" +
 	"\tconfirmed\x18\x04 \x01(\x04R\tconfirmed\x12\x17\n" +
 	"\asent_at\x18\x05 \x01(\x10R\x06sentAt\x12\x1c\n" +
 	"\tabandoned\x18\x06 \x01(\rR\tabandoned\x12#\n" +
-	"\rawaited_until\x18\a \x01(\x10R\fawaitedUntil\"\xbb\x01\n" +
+	"\rawaited_until\x18\a \x01(\x10R\fawaitedUntil\"\xe9\x01\n" +
 	"\vPublication\x124\n" +
 	"\x05space\x18\x01 \x01(\x0e2\x1e.flotilla.v1.SubscriptionSpaceR\x05space\x12\x18\n" +
 	"\achannel\x18\x02 \x01(\fR\achannel\x12\x18\n" +
 	"\apayload\x18\x03 \x01(\fR\apayload\x12!\n" +
 	"\fpublished_at\x18\x04 \x01(\x10R\vpublishedAt\x12\x1f\n" +
 	"\vfrom_leader\x18\x05 \x01(\bR\n" +
-	"fromLeader\"_\n" +
+	"fromLeader\x12,\n" +
+	"\x12from_former_leader\x18\x06 \x01(\bR\x10fromFormerLeader\"_\n" +
 	"\fPublishReply\x12\x1c\n" +
 	"\treceivers\x18\x01 \x03(\rR\treceivers\x121\n" +
 	"\binterest\x18\x02 \x01(\v2\x15.flotilla.v1.InterestR\binterest\"R\n" +

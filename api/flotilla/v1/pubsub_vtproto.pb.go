@@ -137,6 +137,16 @@ func (m *Publication) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.FromFormerLeader {
+		i--
+		if m.FromFormerLeader {
+			dAtA[i] = 1
+		} else {
+			dAtA[i] = 0
+		}
+		i--
+		dAtA[i] = 0x30
+	}
 	if m.FromLeader {
 		i--
 		if m.FromLeader {
@@ -727,6 +737,9 @@ func (m *Publication) SizeVT() (n int) {
 	if m.FromLeader {
 		n += 2
 	}
+	if m.FromFormerLeader {
+		n += 2
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -1251,6 +1264,26 @@ func (m *Publication) UnmarshalVTUnsafe(dAtA []byte) error {
 				}
 			}
 			m.FromLeader = bool(v != 0)
+		case 6:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field FromFormerLeader", wireType)
+			}
+			var v int
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				v |= int(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+			m.FromFormerLeader = bool(v != 0)
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

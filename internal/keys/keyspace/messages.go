@@ -1,10 +1,15 @@
 package keyspace
 
+import "time"
+
 // Message is a message that a program has published.
 type Message struct {
 	Channel, Payload []byte
 	// Shard is true if the message was sent with SPUBLISH.
 	Shard bool
+	// LateBy is 0 unless another leader may have answered the program's client before the message is sent. It is then
+	// the time since the program ran.
+	LateBy time.Duration
 }
 
 // messageBytes estimates the memory of a message, excluding its channel and payload.

@@ -52,6 +52,10 @@
 // if it has delivered a newer one on that channel from another node, and a leader has published either of them; see
 // order.go.
 //
+// A message can also be late before it is sent. A leader that was cut off or paused learns of a commit after the next
+// leader has answered the client's retry. It then marks the message as late, with the time at which the program ran.
+// The receiver drops it if it has delivered any newer message on that channel.
+//
 // # Control messages
 //
 // [Hub.Broadcast] runs a function at all nodes. It uses the same streams, so it has the same guarantees as a message.

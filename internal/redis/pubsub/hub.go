@@ -140,7 +140,9 @@ func (h *Hub) send(m *flotillav1.Publication, done func(receivers int)) (nodeCou
 	t := &tally{done: done}
 	t.pendingNodes.Store(int32(len(peers) + 1))
 	e := entry{message: newOutgoing(m), queuedAt: time.Now(), tally: t}
-	m.PublishedAt = h.clock.at(e.queuedAt)
+	if !m.FromFormerLeader {
+		m.PublishedAt = h.clock.at(e.queuedAt)
+	}
 	for _, p := range peers {
 		p.push(e)
 	}

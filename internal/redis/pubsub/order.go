@@ -95,15 +95,21 @@ type channelOrder struct {
 // newestArrivals holds the newest of all messages, and the newest that a leader has published.
 type newestArrivals struct {
 	ofAll, fromLeader arrival
+	// isFromFormerLeader is true if a former leader has published the newest of all messages.
+	isFromFormerLeader bool
 }
 
 // isOvertaken reports whether a later message of the same client may have been delivered already. Without a leader, a
 // client publishes only through its own node, whose stream keeps the order.
 func (o *channelOrder) isOvertaken(m *flotillav1.Publication, a arrival) bool {
-	if !a.isLate {
+	if !a.isLate && !m.FromFormerLeader {
 		return false
 	}
 	newest := o.byBit[bitOf(Space(m.Space), m.Channel)]
+	if m.FromFormerLeader && !newest.isFromFormerLeader {
+		// The stream does not keep the order here: the client may have published through the former leader's own node.
+		return newest.ofAll.publishedAt > a.publishedAt
+	}
 	rival := newest.fromLeader
 	if m.FromLeader {
 		rival = newest.ofAll
@@ -120,6 +126,7 @@ func (o *channelOrder) record(m *flotillav1.Publication, a arrival) {
 	newest := o.byBit[bit]
 	if a.publishedAt >= newest.ofAll.publishedAt {
 		newest.ofAll = a
+		newest.isFromFormerLeader = m.FromFormerLeader
 	}
 	if m.FromLeader && a.publishedAt >= newest.fromLeader.publishedAt {
 		newest.fromLeader = a

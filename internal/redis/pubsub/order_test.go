@@ -19,6 +19,7 @@ type journey struct {
 	// progress is when the sender's timeout began, if that was before the message was sent.
 	progress              int64
 	fromLeader, abandoned bool
+	fromFormerLeader      bool
 	channel               string
 	dropped               bool
 }
@@ -57,6 +58,18 @@ func TestALateMessageIsDroppedOnlyIfItWasOvertaken(t *testing.T) {
 		"an older message does not hide the newest": {
 			newer, {sender: 1, published: 900, sent: 900, arrived: 1004, fromLeader: true},
 			{sender: 1, published: 901, sent: 1400, arrived: 1401, abandoned: true, dropped: true}},
+		"a former leader has learned of the commit late": {
+			newerPlain, {sender: 1, published: 500, sent: 1100, arrived: 1101, fromFormerLeader: true, dropped: true}},
+		"the newer one came through the former leader's node": {
+			{sender: 1, published: 1002, sent: 1002, arrived: 1003},
+			{sender: 1, published: 500, sent: 1100, arrived: 1101, fromFormerLeader: true, dropped: true}},
+		"nothing has overtaken the messages of a former leader": {
+			{sender: 2, published: 400, sent: 400, arrived: 401},
+			{sender: 1, published: 501, sent: 1100, arrived: 1101, fromFormerLeader: true},
+			{sender: 1, published: 500, sent: 1100, arrived: 1101, fromFormerLeader: true}},
+		"two former leaders follow each other": {
+			{sender: 2, published: 1002, sent: 2000, arrived: 2001, fromFormerLeader: true},
+			{sender: 1, published: 500, sent: 2100, arrived: 2101, fromFormerLeader: true, dropped: true}},
 		"neither is from a leader":       {newerPlain, {sender: 1, published: 500, sent: 500, arrived: 1100}},
 		"the channels differ":            {newer, {sender: 1, published: 500, sent: 500, arrived: 1100, channel: "other"}},
 		"the late one is the newer":      {newer, {sender: 1, published: 1004, sent: 1004, arrived: 1900}},
@@ -96,7 +109,9 @@ func dropsOf(journeys []journey, skew time.Duration) (dropped []bool) {
 	}
 	var order channelOrder
 	for _, j := range journeys {
-		m := &flotillav1.Publication{Channel: []byte(j.channel), PublishedAt: clock(j.sender, j.published), FromLeader: j.fromLeader}
+		m := &flotillav1.Publication{Channel: []byte(j.channel), PublishedAt: clock(j.sender, j.published)}
+		m.FromLeader = j.fromLeader || j.fromFormerLeader
+		m.FromFormerLeader = j.fromFormerLeader
 		batch := &flotillav1.PublishBatch{Messages: []*flotillav1.Publication{m}, SentAt: clock(j.sender, j.sent)}
 		batch.AwaitedUntil = clock(j.sender, cmp.Or(j.progress, j.sent)) + int64(responseTimeout)
 		if j.abandoned {

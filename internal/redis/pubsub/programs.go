@@ -3,6 +3,7 @@ package pubsub
 import (
 	"sync"
 	"sync/atomic"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
@@ -21,6 +22,8 @@ type programQueue struct {
 type programMessages struct {
 	messages []keyspace.Message
 	done     func(receivers []int)
+	// queuedAt is the time of the call of PublishAll.
+	queuedAt time.Time
 }
 
 // PublishAll publishes the messages of a committed program, after those of earlier calls. It does not block. When all
@@ -30,7 +33,7 @@ func (h *Hub) PublishAll(messages []keyspace.Message, done func(receivers []int)
 	p := &h.committedMessages
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.waiting = append(p.waiting, programMessages{messages, done})
+	p.waiting = append(p.waiting, programMessages{messages, done, time.Now()})
 	if !p.running {
 		p.running = true
 		go h.publishPrograms()
@@ -61,7 +64,12 @@ func (h *Hub) publishProgram(p programMessages) {
 	receivers := make([]int, len(p.messages))
 	for i, m := range p.messages {
 		space := flotillav1.SubscriptionSpace(spaceOf(&m))
-		h.publish(&flotillav1.Publication{Space: space, Channel: m.Channel, Payload: m.Payload, FromLeader: true}, func(n int) {
+		publication := &flotillav1.Publication{Space: space, Channel: m.Channel, Payload: m.Payload, FromLeader: true}
+		if m.LateBy > 0 {
+			publication.FromFormerLeader = true
+			publication.PublishedAt = h.clock.at(p.queuedAt.Add(-m.LateBy))
+		}
+		h.publish(publication, func(n int) {
 			receivers[i] = n
 			if remaining.Add(-1) == 0 {
 				p.done(receivers)
