@@ -40,7 +40,7 @@ func TestDevGoesOnWithoutARemovedNode(t *testing.T) {
 	d.Stop(0)
 	d.Start(0)
 	d.WaitReady(0)
-	d.Process(0).WaitLine("node1 was removed from the cluster, and does not start", wait.Deadline)
+	d.Process(0).WaitLine(removedMessage, wait.Deadline)
 	checkServes()
 	if d.Process(0).HasPrinted("fatal error") {
 		t.Error("the restart has logged a fatal error")

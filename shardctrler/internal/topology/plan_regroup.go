@@ -88,7 +88,8 @@ func (view *clusterView) liveCores() (counted, all float64) {
 
 // String describes the demand in advice and in stored reasons, which must stay the same below level 6.
 func (d demand) String() string {
-	// Nodes that share a small machine count as one core each, which may be more than it has. So few cores decide nothing.
+	// Each node counts as at least one core, even if several share a smaller machine. With only that minimum, the number
+	// could be wrong and does not affect the advice, so it is left out.
 	if !d.isBelowLevel6 && d.cores <= float64(d.nodes) {
 		return fmt.Sprintf("%d nodes with %s of data", d.nodes, bytesize.Text(d.bytes))
 	}

@@ -155,13 +155,18 @@ func (c *cluster) nodeOptions(i int) node.Options {
 	}
 }
 
+// reportRemoval prints the line for a removed node. Scripts may wait for it, also after a restart.
+func (c *cluster) reportRemoval(name string) {
+	fmt.Fprintf(c.out, "flotilla: %s was removed from the cluster and stops; the other nodes keep running\n", name)
+}
+
 // retire stops a node that was removed from the cluster, and records that.
 func (c *cluster) retire(m *member) {
 	c.record.Removed = append(c.record.Removed, m.name)
 	if err := c.record.write(c.dir); err != nil {
 		c.logger.Warn("the next start will try a removed node again", "node", m.name, "error", err)
 	}
-	fmt.Fprintf(c.out, "flotilla: %s was removed from the cluster and stops; the other nodes keep running\n", m.name)
+	c.reportRemoval(m.name)
 	if err := m.stop(); err != nil && !errors.Is(err, shardctrler.ErrNodeRemoved) {
 		fmt.Fprintf(c.out, "flotilla: %s: %v\n", m.name, err)
 	}

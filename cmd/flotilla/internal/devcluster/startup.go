@@ -85,7 +85,7 @@ func (c *cluster) restartNodes(context.Context) error {
 	var starts sync.WaitGroup
 	for i, s := range c.slots {
 		if s.isRemoved {
-			fmt.Fprintf(c.out, "flotilla: %s was removed from the cluster, and does not start\n", nodeName(i))
+			c.reportRemoval(nodeName(i))
 			continue
 		}
 		options := c.nodeOptions(i)
