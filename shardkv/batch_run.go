@@ -22,8 +22,8 @@ type batchRun struct {
 	batches.Batch
 	group       *group
 	leaderBatch *leader.Batch
-	// began is the time and the term at which the batch first ran.
-	began leader.Now
+	// commitBegan is the time and the term at which the batch's entry or transaction was handed on.
+	commitBegan leader.Now
 }
 
 // start runs the batch in a goroutine of its own, because a script may take long.
@@ -61,9 +61,6 @@ func (b *batchRun) lock(key []byte) bool {
 
 func (b *batchRun) run() {
 	g := b.group
-	if b.began.Time.IsZero() {
-		b.began = g.now()
-	}
 	b.takePrograms()
 	if err := b.awaitMemory(); err != nil {
 		b.fail(g.server.notAdmitted(err))
@@ -171,6 +168,7 @@ func (b *batchRun) interrupt(unfinished []batches.UnfinishedProgram) {
 // commitLocally commits a batch that concerns only this group. It proposes no log entry if there is nothing to record:
 // no key to compare or write, and no result of a program.
 func (b *batchRun) commitLocally(entry *machine.ProgramBatch, finished []*batches.Program) {
+	b.commitBegan = b.group.now()
 	ran := leader.BatchRan{Entry: entry}
 	if len(finished) > 0 && len(entry.Parts)+len(entry.Programs) > 0 {
 		ran.Command = machine.EncodeCommand(entry)

@@ -38,6 +38,7 @@ type group struct {
 	meter           meter
 	size            measuredSize
 	broken          brokenValues
+	publisher       publisher
 	// leaving holds the shardmap.ShardID of each shard whose HandOff is being committed.
 	leaving sync.Map
 	// leaderTerm records the current term, and when this node ran its first batch in it; see firstBatchTime.

@@ -78,11 +78,10 @@ func (g *group) carryOut(out *leader.Output) {
 		g.propose(p)
 	}
 	for _, b := range out.BatchesToPublish {
-		b.Caller.(*batchRun).publish()
+		g.publisher.publish(b.Caller.(*batchRun))
 	}
 	for i := range out.Answers {
-		c := callOf(out.Answers[i].Request)
-		c.deliver(c.response(&out.Answers[i]))
+		g.answer(&out.Answers[i])
 	}
 	for _, r := range out.ReadyRequests {
 		callOf(r).proceed()
@@ -110,6 +109,17 @@ func (g *group) carryOut(out *leader.Output) {
 		g.server.drivers.add(g)
 	}
 	g.server.stats.add(out.Counts)
+}
+
+// answer delivers the leader's answer to a request.
+func (g *group) answer(a *leader.Answer) {
+	c := callOf(a.Request)
+	response := c.response(a)
+	if isRecordedReply := a.Err == nil && !a.IsFromRun; isRecordedReply && c.program != nil && c.program.MayPublish {
+		g.publisher.afterMessages(c.Program, func() { c.deliver(response) })
+		return
+	}
+	c.deliver(response)
 }
 
 func (g *group) propose(p leader.Proposal) {

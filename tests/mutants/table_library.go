@@ -66,20 +66,26 @@ func libraryMutants() []*mutant {
 		{
 			name:    "former-leader-publishes-as-usual",
 			breaks:  "one client's messages stay in order when a leader comes back",
-			changes: in("shardkv/batch_publish.go", "if !b.mayHaveBeenRetried() {", "if true {"),
+			changes: in("shardkv/batch_publish.go", "b.isDeposed && slices", "false && slices"),
 			killers: by("./tests/virtual", "TestAFormerLeaderKeepsTheOrderOfMessages"),
 		},
 		{
 			name:    "late-message-has-a-new-time",
 			breaks:  "a former leader's message counts as older than those that have overtaken it",
-			changes: in("internal/redis/pubsub/hub.go", "if !m.FromFormerLeader {", "if true {"),
+			changes: in("internal/redis/pubsub/hub.go", "if !m.FromLeader {", "if true {"),
 			killers: by("./tests/virtual", "TestAFormerLeaderKeepsTheOrderOfMessages"),
 		},
 		{
 			name:    "slow-leader-counts-as-former",
 			breaks:  "a slow commit loses no message",
-			changes: in("shardkv/batch_publish.go", "err != nil || now.Term != b.began.Term", "true"),
-			killers: by("./tests/virtual", "TestASlowCommitLosesNoMessage"),
+			changes: in("shardkv/batch_publish.go", "err != nil || term != run.commitBegan.Term", "term != 0"),
+			killers: by("./shardkv", "TestAMessageIsLateOnlyIfAnotherLeaderMayHaveAnswered"),
+		},
+		{
+			name:    "retry-overtakes-its-messages",
+			breaks:  "a retry is answered after the messages of its first attempt",
+			changes: in("shardkv/step.go", "isRecordedReply && c.program != nil", "isRecordedReply && false"),
+			killers: by("./shardkv", "TestARetryWaitsForTheMessagesOfTheFirstAttempt"),
 		},
 		{
 			name:    "first-denial-is-final",

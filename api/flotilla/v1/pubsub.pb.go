@@ -187,7 +187,7 @@ type Publication struct {
 	// come from other nodes.
 	FromLeader bool `protobuf:"varint,5,opt,name=from_leader,json=fromLeader,proto3" json:"from_leader,omitempty"`
 	// from_former_leader is true if the next leader may have answered the client already. from_leader is then set too,
-	// and published_at is when the client's commands ran.
+	// and published_at is when the commit of the client's commands began.
 	FromFormerLeader bool `protobuf:"varint,6,opt,name=from_former_leader,json=fromFormerLeader,proto3" json:"from_former_leader,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache

@@ -8,7 +8,7 @@ type Message struct {
 	// Shard is true if the message was sent with SPUBLISH.
 	Shard bool
 	// LateBy is 0 unless another leader may have answered the program's client before the message is sent. It is then
-	// the time since the program ran.
+	// the time since the program's commit began.
 	LateBy time.Duration
 }
 

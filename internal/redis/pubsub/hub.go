@@ -140,7 +140,7 @@ func (h *Hub) send(m *flotillav1.Publication, done func(receivers int)) (nodeCou
 	t := &tally{done: done}
 	t.pendingNodes.Store(int32(len(peers) + 1))
 	e := entry{message: newOutgoing(m), queuedAt: time.Now(), tally: t}
-	if !m.FromFormerLeader {
+	if !m.FromLeader { // A leader's message has its time already.
 		m.PublishedAt = h.clock.at(e.queuedAt)
 	}
 	for _, p := range peers {

@@ -92,11 +92,10 @@ type channelOrder struct {
 	byBit map[uint32]newestArrivals
 }
 
-// newestArrivals holds the newest of all messages, and the newest that a leader has published.
+// newestArrivals holds the newest of all messages, the newest that a leader has published, and the newest that does
+// not come from a former leader.
 type newestArrivals struct {
-	ofAll, fromLeader arrival
-	// isFromFormerLeader is true if a former leader has published the newest of all messages.
-	isFromFormerLeader bool
+	ofAll, fromLeader, ordinary arrival
 }
 
 // isOvertaken reports whether a later message of the same client may have been delivered already. Without a leader, a
@@ -106,9 +105,9 @@ func (o *channelOrder) isOvertaken(m *flotillav1.Publication, a arrival) bool {
 		return false
 	}
 	newest := o.byBit[bitOf(Space(m.Space), m.Channel)]
-	if m.FromFormerLeader && !newest.isFromFormerLeader {
-		// The stream does not keep the order here: the client may have published through the former leader's own node.
-		return newest.ofAll.publishedAt > a.publishedAt
+	if m.FromFormerLeader && newest.ordinary.publishedAt > a.publishedAt {
+		// This holds even for the same sender, because the client may have published through the former leader's node.
+		return true
 	}
 	rival := newest.fromLeader
 	if m.FromLeader {
@@ -126,7 +125,9 @@ func (o *channelOrder) record(m *flotillav1.Publication, a arrival) {
 	newest := o.byBit[bit]
 	if a.publishedAt >= newest.ofAll.publishedAt {
 		newest.ofAll = a
-		newest.isFromFormerLeader = m.FromFormerLeader
+	}
+	if !m.FromFormerLeader && a.publishedAt >= newest.ordinary.publishedAt {
+		newest.ordinary = a
 	}
 	if m.FromLeader && a.publishedAt >= newest.fromLeader.publishedAt {
 		newest.fromLeader = a

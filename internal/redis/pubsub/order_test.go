@@ -67,6 +67,9 @@ func TestALateMessageIsDroppedOnlyIfItWasOvertaken(t *testing.T) {
 			{sender: 2, published: 400, sent: 400, arrived: 401},
 			{sender: 1, published: 501, sent: 1100, arrived: 1101, fromFormerLeader: true},
 			{sender: 1, published: 500, sent: 1100, arrived: 1101, fromFormerLeader: true}},
+		"a late message does not hide the one that has overtaken": {
+			newerPlain, {sender: 1, published: 1050, sent: 2000, arrived: 2001, fromFormerLeader: true},
+			{sender: 1, published: 500, sent: 2000, arrived: 2001, fromFormerLeader: true, dropped: true}},
 		"two former leaders follow each other": {
 			{sender: 2, published: 1002, sent: 2000, arrived: 2001, fromFormerLeader: true},
 			{sender: 1, published: 500, sent: 2100, arrived: 2101, fromFormerLeader: true, dropped: true}},

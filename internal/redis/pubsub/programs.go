@@ -64,10 +64,9 @@ func (h *Hub) publishProgram(p programMessages) {
 	receivers := make([]int, len(p.messages))
 	for i, m := range p.messages {
 		space := flotillav1.SubscriptionSpace(spaceOf(&m))
-		publication := &flotillav1.Publication{Space: space, Channel: m.Channel, Payload: m.Payload, FromLeader: true}
-		if m.LateBy > 0 {
-			publication.FromFormerLeader = true
-			publication.PublishedAt = h.clock.at(p.queuedAt.Add(-m.LateBy))
+		publication := &flotillav1.Publication{
+			Space: space, Channel: m.Channel, Payload: m.Payload,
+			PublishedAt: h.clock.at(p.queuedAt.Add(-m.LateBy)), FromLeader: true, FromFormerLeader: m.LateBy > 0,
 		}
 		h.publish(publication, func(n int) {
 			receivers[i] = n
