@@ -43,8 +43,8 @@ func (c *Client) Publish(ctx context.Context, channel string, payload []byte) (r
 // While the subscription is not interrupted, messages arrive at most once, and those of one publisher on one channel
 // arrive in order. They are not stored. If the node fails, or the application falls too far behind (about 32 MiB, or a
 // minute), the client subscribes again, and Next returns ErrMissed once. Messages from just before the interruption may
-// then be repeated. Messages are also lost silently while the publisher's node cannot reach the subscriber's node. If
-// every message counts, use a Stream or a Watcher.
+// then be repeated. Messages are also lost silently while the publisher's node cannot reach the subscriber's node, or
+// if a leader fails. If every message counts, use a Stream or a Watcher.
 type Subscription struct {
 	client             *Client
 	channels, patterns [][]byte

@@ -7,6 +7,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -25,7 +26,7 @@ type publisher struct {
 	mu sync.Mutex
 	// queue holds the batches whose messages are not sent yet.
 	queue []*unsentBatch
-	// isSending is true while a goroutine takes batches from the queue.
+	// isSending is true while sendQueued runs, or waits for a check. Only that run uses the queued batches.
 	isSending bool
 	// retries has an entry for each program with a session whose messages are not delivered yet. It holds the functions
 	// that answer the program's retries.
@@ -34,88 +35,100 @@ type publisher struct {
 
 // programID is the same for all attempts of a program.
 type programID struct {
+	shard   shardmap.ShardID
 	session machine.SessionID
 	seq     uint64
 }
 
 func idOf(p *leader.Program) programID {
-	session := programOf(p).Session
-	return programID{session: session.ID, seq: session.Seq}
+	return programID{shard: p.Request.Shard, session: p.Session.ID, seq: p.Session.Seq}
 }
 
 // unsentBatch is a batch that has taken effect, and whose messages are not sent yet.
 type unsentBatch struct {
 	*batchRun
-	// abandoned lists the programs with messages whose clients may have stopped waiting for this node.
-	abandoned []*leader.Program
-	// isChecking is true while the node finds out whether it is still the leader. The publisher's lock guards it.
-	isChecking bool
-	// isDeposed is true if that check has failed. The publisher's lock guards it.
+	// isChecked is true once the node has asked its followers whether it has led the group since the commit began.
+	isChecked bool
+	// isDeposed is true if they have not confirmed that.
 	isDeposed bool
 }
 
-// takeoverTimeMin is less than the shortest election timeout. A group that replaces its leader faster has either closed
-// the old leader's connections, or is in a planned change, during which clients keep waiting.
+// takeoverTimeMin is the age of a commit from which another leader may have answered its clients. It is less than the
+// shortest election timeout. A group that replaces its leader faster has either lost its connections to the old leader,
+// or is in a planned change, during which clients keep waiting.
 const takeoverTimeMin = 400 * time.Millisecond
+
+// mayBeAbandoned reports whether a program of the batch has messages, and its client may have stopped waiting for this
+// node.
+func (b *unsentBatch) mayBeAbandoned(p *leader.Program) bool {
+	c := callOf(p.Request)
+	return p.HasMessages && (b.age() >= takeoverTimeMin || c.answered.Load() || c.origin.hasEnded())
+}
+
+// age returns the time since the batch's commit began.
+func (b *unsentBatch) age() time.Duration { return b.group.server.now().Sub(b.commitBegan.Time) }
 
 // publish sends the messages of a batch that has taken effect.
 func (p *publisher) publish(run *batchRun) {
-	g := run.group
-	b := &unsentBatch{batchRun: run}
-	isSlow := g.server.now().Sub(run.commitBegan.Time) >= takeoverTimeMin
-	for _, program := range run.leaderBatch.DonePrograms {
-		if c := callOf(program.Request); program.HasMessages && (isSlow || c.answered.Load() || c.origin.hasEnded()) {
-			b.abandoned = append(b.abandoned, program)
-		}
-	}
-	b.isChecking = len(b.abandoned) > 0
-	p.enqueue(b)
-	if len(b.abandoned) == 0 {
-		p.sendQueued()
-		return
-	}
-	// A node that was paused or cut off may still believe that it leads, so it asks its followers.
-	g.host().ReadIndex(g.id, multiraft.ReadOptions{}, func(_ raft.Index, err error) {
-		term, _ := g.leadership()
-		p.mu.Lock()
-		b.isChecking = false
-		b.isDeposed = err != nil || term != run.commitBegan.Term
-		p.mu.Unlock()
-		p.sendQueued()
-	})
-}
-
-func (p *publisher) enqueue(b *unsentBatch) {
 	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.queue = append(p.queue, b)
+	p.queue = append(p.queue, &unsentBatch{batchRun: run})
 	if p.retries == nil {
 		p.retries = make(map[programID][]func())
 	}
-	for _, program := range b.leaderBatch.DonePrograms {
-		if id := idOf(program); program.HasMessages && id.seq != 0 {
+	for _, program := range run.leaderBatch.DonePrograms {
+		id := idOf(program)
+		if _, isKnown := p.retries[id]; !isKnown && program.HasMessages && id.seq != 0 {
 			p.retries[id] = nil
 		}
 	}
+	wasSending := p.isSending
+	p.isSending = true
+	p.mu.Unlock()
+	if !wasSending {
+		p.sendQueued()
+	}
 }
 
-// sendQueued sends the messages of the queued batches, up to the first batch whose check has not ended.
+// sendQueued sends the messages of the queued batches. If a batch needs a check, it starts one and returns.
 func (p *publisher) sendQueued() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.isSending {
-		return
-	}
-	p.isSending = true
-	for len(p.queue) > 0 && !p.queue[0].isChecking {
-		b := p.queue[0]
+	for b := p.first(); b != nil; b = p.first() {
+		if !b.isChecked && slices.ContainsFunc(b.leaderBatch.DonePrograms, b.mayBeAbandoned) {
+			p.checkLeadership(b.group)
+			return
+		}
+		p.mu.Lock()
 		p.queue[0] = nil
 		p.queue = p.queue[1:]
 		p.mu.Unlock()
 		p.send(b)
-		p.mu.Lock()
 	}
-	p.isSending = false
+}
+
+// first returns the oldest queued batch. If there is none, it returns nil and ends the sending.
+func (p *publisher) first() *unsentBatch {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.queue) == 0 {
+		p.isSending = false
+		return nil
+	}
+	return p.queue[0]
+}
+
+// checkLeadership finds out for all queued batches whether this node still leads, and then continues the sending. It
+// asks the followers, because a node that was paused or cut off may not know of the next leader yet.
+func (p *publisher) checkLeadership(g *group) {
+	p.mu.Lock()
+	queued := slices.Clone(p.queue)
+	p.mu.Unlock()
+	g.host().ReadIndex(g.id, multiraft.ReadOptions{}, func(_ raft.Index, err error) {
+		term, _ := g.leadership()
+		for _, b := range queued {
+			b.isChecked = true
+			b.isDeposed = err != nil || term != b.commitBegan.Term
+		}
+		p.sendQueued()
+	})
 }
 
 // send passes the messages of a batch to Options.Publish.
@@ -126,8 +139,8 @@ func (p *publisher) send(b *unsentBatch) {
 		if !program.HasMessages {
 			continue
 		}
-		if b.isDeposed && slices.Contains(b.abandoned, done) {
-			lateBy := max(g.server.now().Sub(b.commitBegan.Time), time.Nanosecond)
+		if b.isDeposed && b.mayBeAbandoned(done) {
+			lateBy := max(b.age(), time.Nanosecond)
 			for i := range program.PublishedMessages {
 				program.PublishedMessages[i].LateBy = lateBy
 			}

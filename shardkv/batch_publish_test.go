@@ -159,13 +159,33 @@ func TestMessagesKeepTheOrderOfCommitsWhileTheLeaderIsChecked(t *testing.T) {
 	})
 }
 
+func TestAMessageBecomesLateWhileItWaitsForTheCheckOfAnother(t *testing.T) {
+	withPublishingGroup(t, func(t *testing.T, g *publishingGroup) {
+		g.submit(t.Context(), 1, time.Minute)
+		time.Sleep(takeoverTimeMin)
+		g.submit(t.Context(), 2, time.Minute)
+		g.submit(t.Context(), 3, time.Minute)
+		for range 3 {
+			(<-g.commits)()
+		}
+		time.Sleep(takeoverTimeMin)
+		(<-g.checks)(0, multiraft.ErrNotLeader)
+		g.wantSent("[1 late]")
+		(<-g.checks)(0, multiraft.ErrNotLeader) // One check serves both batches.
+		g.wantSent("[1 late 2 late 3 late]")
+	})
+}
+
 func TestARetryWaitsForTheMessagesOfTheFirstAttempt(t *testing.T) {
 	withPublishingGroup(t, func(t *testing.T, g *publishingGroup) {
 		first := g.submit(t.Context(), 1, time.Minute)
 		retry := g.submit(t.Context(), 1, time.Minute)
-		(<-g.commits)()
-		(<-g.commits)()
+		impatient := g.submit(t.Context(), 1, time.Second)
+		for range 3 {
+			(<-g.commits)()
+		}
 		g.wantSent("[1]")
+		g.test.wantCode(<-impatient, flotillav1.Code_UNKNOWN)
 		if len(first)+len(retry) > 0 {
 			t.Fatal("an attempt was answered before its message was delivered")
 		}

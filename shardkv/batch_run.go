@@ -22,7 +22,7 @@ type batchRun struct {
 	batches.Batch
 	group       *group
 	leaderBatch *leader.Batch
-	// commitBegan is the time and the term at which the batch's entry or transaction was handed on.
+	// commitBegan is the time and the term at which the batch's entry was proposed, or its transaction was sent.
 	commitBegan leader.Now
 }
 

@@ -73,7 +73,8 @@ type Options struct {
 	// Publish delivers what Redis commands have published, after they were committed, in the
 	// order of the calls. It must not block. It calls done from any goroutine when the
 	// messages were delivered, with the number of receivers of each. If it is nil, the
-	// messages are dropped.
+	// messages are dropped. To keep the order, it must drop a message with LateBy set if a
+	// newer one has overtaken it.
 	Publish func(messages []keyspace.Message, done func(receivers []int))
 	// Receivers counts the subscribers that would get messages now. It must not block. It
 	// calls done from any goroutine. If it is nil, nobody is subscribed.

@@ -116,6 +116,7 @@ func (g *group) answer(a *leader.Answer) {
 	c := callOf(a.Request)
 	response := c.response(a)
 	if isRecordedReply := a.Err == nil && !a.IsFromRun; isRecordedReply && c.program != nil && c.program.MayPublish {
+		c.awaitsMessages.Store(true)
 		g.publisher.afterMessages(c.Program, func() { c.deliver(response) })
 		return
 	}

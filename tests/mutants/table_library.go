@@ -66,7 +66,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "former-leader-publishes-as-usual",
 			breaks:  "one client's messages stay in order when a leader comes back",
-			changes: in("shardkv/batch_publish.go", "b.isDeposed && slices", "false && slices"),
+			changes: in("shardkv/batch_publish.go", "b.isDeposed && b.may", "false && b.may"),
 			killers: by("./tests/virtual", "TestAFormerLeaderKeepsTheOrderOfMessages"),
 		},
 		{
@@ -78,7 +78,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "slow-leader-counts-as-former",
 			breaks:  "a slow commit loses no message",
-			changes: in("shardkv/batch_publish.go", "err != nil || term != run.commitBegan.Term", "term != 0"),
+			changes: in("shardkv/batch_publish.go", "err != nil || term != b.commitBegan.Term", "term != 0"),
 			killers: by("./shardkv", "TestAMessageIsLateOnlyIfAnotherLeaderMayHaveAnswered"),
 		},
 		{
