@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -35,8 +36,19 @@ decisions.`,
 		}
 		return admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.Explain, r)
 	}, report.ToExplanation, printExplanation)
+	command.Args = checkExplainArgs
 	command.AddCommand(newExplainAccessCommand(g))
 	return command
+}
+
+// explainSubjects lists the words that may stand before the ID.
+var explainSubjects = []string{"shard", "group", "node", "decision"}
+
+func checkExplainArgs(c *cobra.Command, args []string) error {
+	if len(args) == 1 && !slices.Contains(explainSubjects, args[0]) {
+		return usagef("missing %s before %q", joinWords(explainSubjects, "or"), args[0])
+	}
+	return checkArgs(c, args)
 }
 
 func explainRequest(ctx context.Context, g *globals, kind, id string) (*flotillav1.ExplainRequest, error) {
@@ -49,7 +61,7 @@ func explainRequest(ctx context.Context, g *globals, kind, id string) (*flotilla
 	}
 	n, err := parseNumber("ID", id)
 	switch {
-	case kind != "shard" && kind != "group" && kind != "decision":
+	case !slices.Contains(explainSubjects, kind):
 		return nil, usagef("unknown subject %q: want shard, group, node, decision or access", kind)
 	case err != nil && kind == "shard":
 		return nil, usagef(`%v; "flotilla shard locate KEY" shows the shard of a key`, err)

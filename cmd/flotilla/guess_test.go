@@ -20,6 +20,8 @@ func TestAGuessedCommandLeadsToTheRightOne(t *testing.T) {
 		"explain key $HOME":            `did you mean "flotilla shard locate"?`,
 		"explain shard apples":         `"flotilla shard locate KEY"`,
 		"explain move 8":               `"flotilla move list" shows the shard of a move`,
+		"explain 7":                    `missing shard, group, node or decision before "7"`,
+		"explain shard":                "missing ID",
 		"explain nonsense x":           `unknown subject "nonsense"`,
 		"nodes":                        `did you mean "flotilla node list"?`,
 		"list groups":                  `did you mean "flotilla group list"?`,
