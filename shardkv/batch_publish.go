@@ -24,7 +24,8 @@ import (
 type publisher struct {
 	// mu guards the fields below.
 	mu sync.Mutex
-	// queue holds the batches whose messages are not sent yet.
+	// queue holds the batches whose messages are not sent yet. They keep their reserved memory meanwhile, and wait only
+	// for checks of the leadership, which time out.
 	queue []*unsentBatch
 	// isSending is true while sendQueued runs, or waits for a check. Only that run uses the queued batches.
 	isSending bool
@@ -53,16 +54,16 @@ type unsentBatch struct {
 	isDeposed bool
 }
 
-// takeoverTimeMin is the age of a commit from which another leader may have answered its clients. It is less than the
+// abandonedAgeMin is the age of a commit from which another leader may have answered its clients. It is less than the
 // shortest election timeout. A group that replaces its leader faster has either lost its connections to the old leader,
 // or is in a planned change, during which clients keep waiting.
-const takeoverTimeMin = 400 * time.Millisecond
+const abandonedAgeMin = 400 * time.Millisecond
 
 // mayBeAbandoned reports whether a program of the batch has messages, and its client may have stopped waiting for this
 // node.
 func (b *unsentBatch) mayBeAbandoned(p *leader.Program) bool {
 	c := callOf(p.Request)
-	return p.HasMessages && (b.age() >= takeoverTimeMin || c.answered.Load() || c.origin.hasEnded())
+	return p.HasMessages && (b.age() >= abandonedAgeMin || c.answered.Load() || c.origin.hasEnded())
 }
 
 // age returns the time since the batch's commit began.

@@ -101,7 +101,7 @@ func (g *publishingGroup) wantSent(want string) {
 }
 
 func TestAMessageIsLateOnlyIfAnotherLeaderMayHaveAnswered(t *testing.T) {
-	const slow, quick = takeoverTimeMin, takeoverTimeMin / 2
+	const slow, quick = abandonedAgeMin, abandonedAgeMin / 2
 	for name, c := range map[string]struct {
 		commitTime                    time.Duration
 		timesOut, disconnects, isLate bool
@@ -149,7 +149,7 @@ func TestAMessageIsLateOnlyIfAnotherLeaderMayHaveAnswered(t *testing.T) {
 func TestMessagesKeepTheOrderOfCommitsWhileTheLeaderIsChecked(t *testing.T) {
 	withPublishingGroup(t, func(t *testing.T, g *publishingGroup) {
 		g.submit(t.Context(), 1, time.Minute)
-		time.Sleep(takeoverTimeMin)
+		time.Sleep(abandonedAgeMin)
 		g.submit(t.Context(), 2, time.Minute)
 		(<-g.commits)()
 		(<-g.commits)()
@@ -162,13 +162,13 @@ func TestMessagesKeepTheOrderOfCommitsWhileTheLeaderIsChecked(t *testing.T) {
 func TestAMessageBecomesLateWhileItWaitsForTheCheckOfAnother(t *testing.T) {
 	withPublishingGroup(t, func(t *testing.T, g *publishingGroup) {
 		g.submit(t.Context(), 1, time.Minute)
-		time.Sleep(takeoverTimeMin)
+		time.Sleep(abandonedAgeMin)
 		g.submit(t.Context(), 2, time.Minute)
 		g.submit(t.Context(), 3, time.Minute)
 		for range 3 {
 			(<-g.commits)()
 		}
-		time.Sleep(takeoverTimeMin)
+		time.Sleep(abandonedAgeMin)
 		(<-g.checks)(0, multiraft.ErrNotLeader)
 		g.wantSent("[1 late]")
 		(<-g.checks)(0, multiraft.ErrNotLeader) // One check serves both batches.
