@@ -2,4 +2,4 @@
 
 package protocol
 
-const highest = Level6
+const highest = Level7

@@ -59,6 +59,8 @@ const (
 	//   - keys that end with their owner
 	//   - Redis commands that undo their request after an error or an unexpected reply, and dry runs of commands
 	Level6 = 6
+	// Level7 brings
+	Level7 = 7
 )
 
 // ReverseScanRefusal is the message with which clients and nodes refuse a scan in descending order below Level6. Nodes
@@ -77,7 +79,7 @@ const (
 )
 
 // releases maps each level to the first release that supports it.
-var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0", Level5: "0.5.0", Level6: "0.6.0"}
+var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0", Level5: "0.5.0", Level6: "0.6.0", Level7: "0.7.0"}
 
 // Release returns the first release that supports a level, or "" if this build does not
 // know the level.

@@ -23,7 +23,8 @@ var releasedSums = map[uint32][]uint64{
 	3: {0x3fdce1cd68645e37, 0x80055b58a7c83d31, 0xa32f4048fd78dec1}, // 0.3.0
 	4: {0x2d505d21d6318d66, 0xfa3cd3411cc9a813, 0xca496c9bb670acdd}, // 0.4.0
 	5: {0x143deb8532cc7207, 0x7e6b3154773c3ef4, 0xa31b397af431ef53}, // 0.5.0
-	6: {0x409a8397c6c3bcba, 0xdc8a39e7a62100f9, 0x8f4fe24259c0b317}, // 0.6.0; these may change until it is released
+	6: {0x409a8397c6c3bcba, 0xdc8a39e7a62100f9, 0x8f4fe24259c0b317}, // 0.6.0
+	7: {0x409a8397c6c3bcba, 0xdc8a39e7a62100f9, 0x8f4fe24259c0b317}, // 0.7.0; these may change until it is released
 }
 
 // Nodes of different releases form one config group, so the same log must store the same records in every release,

@@ -77,6 +77,17 @@ var releasedBytes = map[uint32]map[string]string{
 		"pieces":   "1284a68bd88f8d9fd70e36099d8863dc",
 		"strings":  "75efa29b4c8abca5192f1b1e8cbb6a57",
 	},
+	7: {
+		"writes":   "b7f4e1dc8a5c69747937b01302ccc720",
+		"sessions": "f7803003642176e21186cdc50ddb893a",
+		"refusals": "620138a63426bef90b0b7e04ea3ad1b5",
+		"moves":    "0b3d0100264ace4f7b028cd70ba24561",
+		"settled":  "5c508e1f179bb71e378d1c54157baab4",
+		"clocks":   "b1dd35d27988fc5199e337dc12b06ecc",
+		"txns":     "dba404ea165582087e7feeb1b40c10d9",
+		"pieces":   "1284a68bd88f8d9fd70e36099d8863dc",
+		"strings":  "75efa29b4c8abca5192f1b1e8cbb6a57",
+	},
 }
 
 // TestReleasedBytes applies a fixed sequence of commands at each level, and compares all stored
