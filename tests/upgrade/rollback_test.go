@@ -19,6 +19,16 @@ func forEachRelease(t *testing.T, test func(t *testing.T, r releases.Release)) {
 	}
 }
 
+// forRecentReleases runs a subtest for the newest release, and for 0.5.0. That is the last one with other protocols for
+// moves, scans and routes, and its clusters can still be upgraded directly.
+func forRecentReleases(t *testing.T, test func(t *testing.T, r releases.Release)) {
+	for i, r := range releases.All {
+		if r.Version == "0.5.0" || i == len(releases.All)-1 {
+			t.Run(r.Version, func(t *testing.T) { test(t, r) })
+		}
+	}
+}
+
 // TestRollThereAndBack is like TestRoll, but runs for each release and has more steps. It rolls back and upgrades
 // again before it finishes the upgrade, and then restarts each node once more.
 func TestRollThereAndBack(t *testing.T) {

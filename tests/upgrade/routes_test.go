@@ -17,7 +17,11 @@ import (
 // TestRoutesThroughAnUpgrade follows a shard with a client that sends no requests, while only old nodes, some, and
 // none run.
 func TestRoutesThroughAnUpgrade(t *testing.T) {
-	old := releasedBuild(t, releases.All[len(releases.All)-1])
+	forRecentReleases(t, testRoutesThroughAnUpgrade)
+}
+
+func testRoutesThroughAnUpgrade(t *testing.T, release releases.Release) {
+	old := releasedBuild(t, release)
 	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: 4, Groups: 2})
 	kv := c.Client()
 	first, err := kv.Locate(t.Context(), "key")

@@ -18,12 +18,15 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// TestScansThroughAnUpgrade runs testdata/scans with the client of the newest release and with the current one. They scan
+// TestScansThroughAnUpgrade runs testdata/scans with the client of a recent release and with the current one. They scan
 // old nodes, mixed nodes, and new nodes before and after the upgrade is finished. Shards move throughout, and nodes are killed
 // with -9. No scan may fail or return a wrong result.
 func TestScansThroughAnUpgrade(t *testing.T) {
+	forRecentReleases(t, testScansThroughAnUpgrade)
+}
+
+func testScansThroughAnUpgrade(t *testing.T, release releases.Release) {
 	const shards = 64
-	release := releases.All[len(releases.All)-1]
 	old, current := releasedBuild(t, release), currentBuild(t)
 	oldProgram, newProgram := release.BuildProgram(t, filepath.Join(releases.Root(t), "tests/upgrade/testdata/scans")), currentProgram(t, "scans")
 	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: shards, Groups: 4})

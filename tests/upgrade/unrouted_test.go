@@ -22,8 +22,12 @@ import (
 
 // TestANewNodeForwardsRequestsToOldLeaders sends requests without a group to the only new node of a cluster.
 func TestANewNodeForwardsRequestsToOldLeaders(t *testing.T) {
+	forRecentReleases(t, testANewNodeForwardsRequestsToOldLeaders)
+}
+
+func testANewNodeForwardsRequestsToOldLeaders(t *testing.T, release releases.Release) {
 	const keys = 24
-	old := releasedBuild(t, releases.All[len(releases.All)-1])
+	old := releasedBuild(t, release)
 	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: 16, Groups: 3, Replicas: 1})
 	c.restart(0, currentBuild(t))
 	c.waitHealthy()
