@@ -38,7 +38,7 @@ func memoryMutants() []*mutant {
 			name:    "memory-ignores-memory-high",
 			breaks:  "memory.high is a limit",
 			changes: in("internal/base/cgroup/cgroup.go", `"memory.high"`, `"absent"`),
-			killers: append(by(cgroup, "TestLimitsAreFound"), by(cgroup, "TestLimitsAreFoundInUnusualPlaces")...),
+			killers: append(by(admit, "TestMemoryHighNeverRaisesTheBudget"), by(cgroup, "TestLimitsAreFoundInUnusualPlaces")...),
 		},
 		{
 			name:    "memory-ignores-hidden-parents",

@@ -2,6 +2,7 @@ package admit
 
 import (
 	"testing"
+	"testing/fstest"
 
 	"github.com/flotilla-kv/flotilla/internal/base/cgroup"
 )
@@ -43,6 +44,25 @@ func TestASharedLimitNeverRaisesTheBudget(t *testing.T) {
 		limits := cgroup.Limits{MemoryBytes: c.ownMiB * mib, SharedMemoryBytes: c.sharedMiB * mib}
 		if got := budgetWithin(c.configuredMiB*mib, limits, 2000*mib); int64(got.Bytes) != c.wantMiB*mib || int64(got.Peak) > c.sharedMiB*mib {
 			t.Errorf("%+v: got the budget %+v", c, got)
+		}
+	}
+}
+
+// Kubernetes can set memory.high of each container without a limit to 90 % of the machine.
+func TestMemoryHighNeverRaisesTheBudget(t *testing.T) {
+	for _, c := range []struct {
+		hard, high string
+		want       int
+	}{
+		{"max", "1800", 1000}, {"max", "512", 512}, {"4000", "1800", 1000}, {"1500", "1350", 1350},
+	} {
+		limits, err := cgroup.Read(fstest.MapFS{
+			"proc/self/cgroup":          {Data: []byte("0::/")},
+			"sys/fs/cgroup/memory.max":  {Data: []byte(c.hard)},
+			"sys/fs/cgroup/memory.high": {Data: []byte(c.high)},
+		})
+		if got := budgetWithin(0, limits, 2000); err != nil || got.Bytes != c.want {
+			t.Errorf("%+v: got the budget %+v and %v", c, got, err)
 		}
 	}
 }

@@ -14,10 +14,10 @@ import (
 
 // Limits are the resources of a process. Zero means that there is no limit, or that it is unknown.
 type Limits struct {
-	// MemoryBytes is the memory above which the kernel kills the process or throttles it.
+	// MemoryBytes is the memory above which the kernel kills the process.
 	MemoryBytes int64
-	// SharedMemoryBytes is like MemoryBytes, for limits that may apply to many programs together: memory.high of an
-	// ancestor, and the limits of hidden ancestors, such as that of all pods on a machine.
+	// SharedMemoryBytes is a limit on memory that other programs may need too. The limit of a hidden ancestor may be
+	// that of all pods on a machine, and Kubernetes can set memory.high of each container to most of the machine.
 	SharedMemoryBytes int64
 	// MachineBytes is the size of the machine's memory according to /proc/meminfo. LXC shows the limit of the container
 	// there, even if the cgroup that sets it is hidden.
@@ -91,11 +91,7 @@ func (r *reader) text(dirAndName ...string) string {
 // memoryBytes returns what a cgroup contributes to Limits.MemoryBytes and to Limits.SharedMemoryBytes.
 func (r *reader) memoryBytes(dir directory) (own, shared int64) {
 	if !dir.isVersion1 {
-		hard, soft := number(r.text(dir.path, "memory.max")), number(r.text(dir.path, "memory.high"))
-		if dir.isOwn {
-			return lowest(hard, soft), 0
-		}
-		return hard, soft
+		return number(r.text(dir.path, "memory.max")), number(r.text(dir.path, "memory.high"))
 	}
 	if dir.isOwn { // This value includes the ancestors that a container cannot see.
 		shared = number(field(r.text(dir.path, "memory.stat"), "hierarchical_memory_limit"))

@@ -28,7 +28,6 @@ func TestLimitsAreFound(t *testing.T) {
 		{"0::/a/b\n", map[string]string{"a/memory.max": "1024", "a/b/memory.max": "2048"}, 1024, 0},
 		{"5:cpu:/\n4:memory:/docker/a\n", map[string]string{"memory/memory.limit_in_bytes": "2048"}, 2048, 0},
 		{"4:memory:/\n", map[string]string{"memory/memory.limit_in_bytes": "9223372036854771712"}, 0, 0},
-		{"0::/\n", map[string]string{"memory.max": "max", "memory.high": "1024"}, 1024, 0},
 		{"4:memory:/\n", map[string]string{"memory/memory.stat": "hierarchical_memory_limit 9223372036854771712"}, 0, 0},
 		{"0::/\n", map[string]string{"cpu.max": "max 100000"}, 0, 0},
 		{"0::/a/b\n", map[string]string{"a/cpu.max": "50000 100000", "a/b/cpu.max": "400000 100000"}, 0, 500},
@@ -64,6 +63,9 @@ func TestLimitsAreFoundInUnusualPlaces(t *testing.T) {
 		"memory.high of a slice": {map[string]string{
 			"proc/self/cgroup": "0::/a/b", "sys/fs/cgroup/a/memory.high": "1024", "sys/fs/cgroup/a/b/memory.max": "2048", "sys/fs/cgroup/a/b/memory.high": "max",
 		}, Limits{MemoryBytes: 2048, SharedMemoryBytes: 1024}},
+		"memory.high of a container": {map[string]string{
+			"proc/self/cgroup": "0::/", "sys/fs/cgroup/memory.max": "max", "sys/fs/cgroup/memory.high": "1024",
+		}, Limits{SharedMemoryBytes: 1024}},
 		"a hidden parent": {map[string]string{
 			"proc/self/cgroup": "4:memory:/docker/a", "sys/fs/cgroup/memory/memory.limit_in_bytes": "9223372036854771712",
 			"sys/fs/cgroup/memory/memory.stat": "rss 1\nhierarchical_memory_limit 1024\nhierarchical_memsw_limit 4096",
