@@ -24,6 +24,8 @@ var (
 	sourceName = regexp.MustCompile(`^(group)?(from|movefrom|source|old|current)(group)?(id)?$`)
 	// otherNames lists columns that never have the new group. The first four are those of flotilla shard list.
 	otherNames = []string{"generation", "state", "keys", "bytes", "size", "note", "notes", "comment", "reason", "ticket"}
+	// percentileName matches names such as p99 and p99.9(ms), whose columns have measurements.
+	percentileName = regexp.MustCompile(`^(latency)?p\d\d`)
 	// groupCell matches a cell that may name a group.
 	groupCell = regexp.MustCompile(`(?i)^(g|group)? *[1-9]\d*([.,]00?)?$`)
 )
@@ -44,7 +46,7 @@ func findColumns(names []string) (columns, error) {
 		case name == "pinned" || name == "pinnedto":
 			pins = append(pins, i)
 		case name == "" && i == 0: // Programs such as pandas number the rows there.
-		case !slices.Contains(otherNames, name):
+		case !slices.Contains(otherNames, name) && !percentileName.MatchString(name):
 			unknown = append(unknown, i)
 		}
 	}
@@ -75,6 +77,11 @@ func joinNames(words []string) (names []string) {
 		names = append(names, name)
 	}
 	return names
+}
+
+// lastWithGroup returns the last column in which the new group may stand.
+func (c columns) lastWithGroup() int {
+	return slices.Max(slices.Concat([]int{c.group}, c.pins, c.unknown))
 }
 
 // checkOthers refuses a row whose new group may stand in another column. The row must have a cell for each name.

@@ -4,7 +4,7 @@
 //
 // A table has one row for each assignment. Commas, semicolons, tabs, bars, arrows, colons or spaces separate its cells,
 // and # begins a comment. Without a header, a row has a shard and then a group. A header names the columns, which may then
-// have any order and number. So the output of flotilla shard list is a plan.
+// have any order and number. So the output of flotilla shard list is a plan. Titles above a header are skipped.
 //
 // JSON is a list of objects with the fields shard and group, a list of pairs, or an object whose keys are shards. Such a
 // list may also be the field shards of an object, as in the output of flotilla plan and flotilla config show.

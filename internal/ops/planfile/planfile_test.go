@@ -38,6 +38,14 @@ var forms = map[string]string{
 	"aligned old group": "shard old group new group\n1-3 2 5\n100 2 6\n",
 	"aligned to group":  "shard to group\n1-3 5\n100 6\n",
 	"aligned from":      "shard from group\n1-3 2 5\n100 2 6\n",
+	"a title":           "Moves for week 12,,\nExported,2027-01-02,\n,,\nshard,group,note\n1-3,5,\n100,6,\n",
+	"a title of names":  "Move each shard to its group\n\ngroup shard\n5 1-3\n6 100\n",
+	"percentiles":       "shard,group,p99,P99.9 (ms)\n1-3,5,12,40\n100,6,3,9\n",
+	"digits in names":   "shard;to;2026;Q1\n1-3;5;7;8\n100;6;7;8\n",
+	"a # in a name":     "shard,group,ticket #,to\n1-3,2,12,5\n100,2,13,6\n",
+	"a # within a name": "shard,group,ticket # (old),to\n1-3,2,12,5\n100,2,13,6\n",
+	"a quoted #":        "shard,group,note,to\n1-3,2,\"ticket # 12\",5\n100,2,,6\n",
+	"comments at ends":  "shard,from,to # shard, from, to\n0,2 # stays, for now\n4,2, # 5, 6\n1-3,2,5 # 12,3\n100,2,6\n",
 	"objects":           `[{"shard": "1-3", "group": 5, "keys": 7}, {"shard": 100, "group": "6"}]`,
 	"lists in objects":  `[{"shards": [1, 2, 3], "group": 5}, {"shards": [100], "to": 6}]`,
 	"pairs":             "\ufeff [[1,5],[2,5],[3,5],[100,6]]",
@@ -112,6 +120,27 @@ func TestMistakes(t *testing.T) {
 		`[{"shard":1}]`:               `want one "shard" and one "group"`,
 		`[{"shard":null,"to":3}]`:     "want a number",
 		`[{"shard":1,"group":2.5}]`:   `group "2.5"`,
+	} {
+		if got, err := Parse([]byte(content)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, %v; want an error with %q", content, got, err, want)
+		}
+	}
+}
+
+func TestNoRowIsDroppedSilently(t *testing.T) {
+	for content, want := range map[string]string{
+		"shard,group,note,to\n0,2,ticket # 12,3\n1,2,,3": `line 2: "# 12,3" may be a comment or a cell`,
+		"shard;group;note;to\n0;2; # 12;g3\n1;2;;3":      "a comment or a cell",
+		"shard,group,note,neu\n0,2,ticket # 12,3":        "a comment or a cell",
+		"note,shard,to\n\"# 12\",0,3\n,1,3":              "a comment or a cell",
+		"x\tnote\tshard\tto\n\t# 12\t0\t3\n\t\t1\t3":     "a comment or a cell",
+		"hot,0,3\nnote,shard,to\nwarm,1,3":               "line 1: it is a row above the header",
+		"0,1,3\nshard,group\n2,3":                        "line 1",
+		"note,shard,to\na,0,3\nnote,to,shard\nb,3,1":     "line 3",
+		"Group 3 shard 7\n1,3":                           "line 1",
+		"Gruppe und Teil\n3,1":                           "line 1",
+		"shard,group,group2\n0,2,3":                      "may be a group",
+		"shard,from,to\n0 # hot,2,3\n1,2,3":              "a comment or a cell",
 	} {
 		if got, err := Parse([]byte(content)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, %v; want an error with %q", content, got, err, want)

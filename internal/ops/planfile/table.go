@@ -5,6 +5,7 @@ import (
 	"encoding/csv"
 	"errors"
 	"fmt"
+	"iter"
 	"regexp"
 	"slices"
 	"strings"
@@ -19,18 +20,18 @@ type table struct {
 }
 
 func (b *builder) readTable(text string) error {
-	var t table
-	number, pending := 0, ""
-	for line := range strings.SplitSeq(text, "\n") {
-		number++
-		// A quoted cell may have several lines.
-		row, comment, isOpen := cutComment(pending + line)
-		if pending = ""; isOpen && len(row) < rowBytesMax {
-			pending = row + " "
+	t, headerLine := findHeader(text)
+	for l := range linesOf(text) {
+		place := fmt.Sprint("line ", l.number)
+		switch {
+		case l.isOpen:
+			return fmt.Errorf("a quotation mark is not closed in %.40q", l.row)
+		case l.number < headerLine && t.isAssignment(l.row):
+			return fmt.Errorf("%s: it is a row above the header: move the header to the top", place)
+		case l.number <= headerLine:
 			continue
 		}
-		place := fmt.Sprint("line ", number)
-		shards, group, err := t.readLine(row, comment, b.rows == 0)
+		shards, group, err := t.readLine(l, b.rows == 0)
 		if err != nil {
 			return fmt.Errorf("%s: %w", place, err)
 		}
@@ -41,10 +42,42 @@ func (b *builder) readTable(text string) error {
 			return err
 		}
 	}
-	if pending != "" {
-		return fmt.Errorf("a quotation mark is not closed in %.40q", pending)
-	}
 	return nil
+}
+
+// line is a line of a table, or several if a quoted cell spans them.
+type line struct {
+	// number is that of the last line.
+	number       int
+	row, comment string
+	// isOpen is true if the file ends within quotation marks.
+	isOpen bool
+}
+
+// indent has the characters that may precede a comment that fills its line. A spreadsheet puts it into quotation marks.
+const indent = " \t\""
+
+func linesOf(text string) iter.Seq[line] {
+	return func(yield func(line) bool) {
+		number, pending := 0, ""
+		for part := range strings.SplitSeq(text, "\n") {
+			number++
+			row, comment, isOpen := cutComment(pending + part)
+			if pending = ""; isOpen && len(row) < rowBytesMax {
+				pending = row + " "
+				continue
+			}
+			if strings.HasPrefix(strings.TrimLeft(row, indent), "#") {
+				row, comment = "", row+comment
+			}
+			if !yield(line{number: number, row: row, comment: comment}) {
+				return
+			}
+		}
+		if pending != "" {
+			yield(line{number: number, row: pending, isOpen: true})
+		}
+	}
 }
 
 // rowBytesMax limits a row that spans several lines.
@@ -76,36 +109,42 @@ var (
 )
 
 // readLine is like readRow, but makes sure that the line's comment hides neither an assignment nor a header.
-func (t *table) readLine(row, comment string, isFirst bool) (shards, group string, err error) {
-	const indent = " \t\""
-	if strings.HasPrefix(strings.TrimLeft(row, indent), "#") {
-		// A spreadsheet puts a comment into quotation marks.
-		row, comment = "", row+comment
+func (t *table) readLine(l line, isFirst bool) (shards, group string, err error) {
+	text := strings.TrimLeft(l.comment, indent)
+	if t.mayHideCells(l) {
+		return "", "", fmt.Errorf(`%.40q may be a comment or a cell: remove the # from a cell, or give a comment its own line that begins with "# "`, text)
 	}
-	shards, group, err = t.readRow(row, isFirst)
-	if err != nil || shards != "" || group != "" || comment == "" {
+	shards, group, err = t.readRow(l.row, isFirst)
+	if err != nil || shards != "" || group != "" || l.comment == "" {
 		return shards, group, err
 	}
-	text := strings.TrimLeft(comment, indent)
 	if cell := formulaError.FindStringSubmatch(text); cell != nil {
 		return "", "", fmt.Errorf("%.40q is the error of a formula in a spreadsheet: correct that cell", cell[1])
 	}
 	if t.header == nil && isFirst {
 		t.readCommentedHeader(strings.TrimLeft(text, "# "))
-	} else if t.header != nil && !strings.HasPrefix(text, "# ") && t.isAssignment(row+comment) {
-		return "", "", fmt.Errorf("%.40q may be a comment or a cell: put a space after the # of a comment, and remove the # from a cell", text)
 	}
 	return "", "", nil
 }
 
-// readCommentedHeader takes a comment for the header if it names the group and then the shard. No other comment needs
-// that, because rows without a header must have a shard and then a group.
-func (t *table) readCommentedHeader(text string) {
-	separator := separatorOf(text, true /* isHeader */)
-	cells, _ := split(text, separator)
-	if header, err := findColumns(cells); err == nil && len(cells) == 2 && header.group == 0 {
-		t.header, t.separator = &header, separator
+// mayHideCells reports whether the # of a line may belong to a cell of text, with the new group in a later cell.
+func (t *table) mayHideCells(l line) bool {
+	if t.header == nil || l.comment == "" {
+		return false
 	}
+	whole := l.row + l.comment
+	if strings.TrimSpace(l.row) == "" {
+		// A tab that separates cells is no indentation.
+		text := strings.TrimLeftFunc(whole, func(r rune) bool { return r == ' ' || (r == '\t' && t.separator != r) })
+		return !strings.HasPrefix(text, "# ") && t.isAssignment(whole)
+	}
+	visible, _ := split(l.row, t.separator)
+	cells, _ := split(whole, t.separator)
+	last := len(visible) - 1
+	if len(cells) <= len(visible) || last == max(t.header.shard, t.header.group) {
+		return false
+	}
+	return last < t.header.lastWithGroup() && slices.ContainsFunc(cells[last+1:], groupCell.MatchString)
 }
 
 // isAssignment reports whether a line has shards and a group in the columns that the header names.
@@ -127,19 +166,14 @@ func (t *table) readRow(row string, isFirst bool) (shards, group string, err err
 	if strings.Trim(row, " \t,;|-:\"") == "" || hint.MatchString(row) {
 		return "", "", nil
 	}
-	row = strings.NewReplacer("->", ":", "=>", ":").Replace(row)
-	isHeader := isFirst && t.header == nil && !strings.ContainsAny(row, "0123456789")
-	separator := cmp.Or(t.separator, separatorOf(row, isHeader))
-	cells, err := split(row, separator)
+	if isFirst && t.header == nil && !hasDigit(row) {
+		*t, err = parseHeader(row) // The error says why this is no header.
+		return "", "", err
+	}
+	row = withoutArrows(row)
+	cells, err := split(row, cmp.Or(t.separator, separatorOf(row, false /* isHeader */)))
 	switch {
 	case err != nil:
-		return "", "", err
-	case isHeader:
-		if separator == ' ' {
-			cells = joinNames(cells)
-		}
-		header, err := findColumns(cells)
-		t.header, t.separator = &header, separator
 		return "", "", err
 	case t.header != nil:
 		return t.byHeader(cells)
@@ -149,6 +183,12 @@ func (t *table) readRow(row string, isFirst bool) (shards, group string, err err
 		return "", "", fmt.Errorf(`%.60q: want a shard and a group, or a first line that names the columns, such as "shard,group,note"`, row)
 	}
 	return cells[0], cells[1], nil
+}
+
+func hasDigit(text string) bool { return strings.ContainsAny(text, "0123456789") }
+
+func withoutArrows(row string) string {
+	return strings.ReplaceAll(strings.ReplaceAll(row, "->", ":"), "=>", ":")
 }
 
 func (t *table) byHeader(cells []string) (shards, group string, err error) {
