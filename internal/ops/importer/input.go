@@ -150,11 +150,15 @@ func findManifest(path string) (string, error) {
 
 // readManifest returns the paths of the files that a manifest lists.
 func readManifest(path string) ([]string, error) {
-	text, err := textfile.Read(path)
+	content, err := textfile.Read(path)
 	if err != nil {
 		return nil, err
 	}
-	paths, err := aof.ParseManifest(string(text))
+	text, err := textfile.Decode(content)
+	if err != nil {
+		return nil, fmt.Errorf("%s is %w", path, err)
+	}
+	paths, err := aof.ParseManifest(text)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile/saved"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
@@ -113,6 +114,16 @@ func TestWholeDataSetsAreAccepted(t *testing.T) {
 	}
 }
 
+func TestAManifestIsReadHoweverItWasSaved(t *testing.T) {
+	files := aofOf(rdbOf("aof-base=1", "a"), logOf("set b 1"))
+	for name, content := range saved.Variants(files["a.manifest"]) {
+		output, err := files.withFile("a.manifest", string(content)).inspect(t, ".", false /* acceptLoss */)
+		if want := "1 keys, 1 commands"; err != nil || !strings.HasPrefix(output, want) {
+			t.Errorf("%s: got %s, want %s", name, output, want)
+		}
+	}
+}
+
 func TestPartsOfDataSetsNeedAcceptLoss(t *testing.T) {
 	base, setB := rdbOf("aof-base=1", "a"), logOf("set b 1")
 	upgraded := directory{"a": setB, "i": setB, "a.manifest": "file a seq 1 type b\nfile i seq 1 type i\n"}
@@ -124,6 +135,10 @@ func TestPartsOfDataSetsNeedAcceptLoss(t *testing.T) {
 		{directory{"-": gzipped(base)}, "-", "only a part of an AOF"},
 		{directory{"a.3.base.aof": setB}, "a.3.base.aof", "only a part of an AOF"},
 		{aofOf(base, setB).withFile("a.2.incr.aof", setB), ".", "does not list the newer file"},
+		{aofOf(base, setB).withFile("a.manifest", "file a.1.incr.aof seq 1 type i\n"), ".", "does not list the base file"},
+		{directory{"a.1.incr.aof": setB, "a.2.incr.aof": setB, "a.3.incr.aof": setB,
+			"a.manifest": "file a.1.incr.aof seq 1 type i\nfile a.3.incr.aof seq 3 type i\n"}, ".", "file a.2.incr.aof"},
+		{directory{"a": setB, "a.manifest": "file a seq"}, "a", "may be only a part of an AOF"},
 		{aofOf(base, setB+setB[:9]), ".", "ends with 9 bytes"},
 		{aofOf(base, setB+logOf("multi", "flushall")), ".", "1 keys, 1 commands"},
 		{directory{"f": rdbOf("df-ver=1", "shard-count=2")}, "f", "Dragonfly"},
@@ -154,6 +169,9 @@ func TestBadFilesAreRefusedDespiteAcceptLoss(t *testing.T) {
 		{directory{"f": strings.TrimRight(gzipped(setA), "\x00")}, "f", "damaged or cut off"},
 		{directory{"f": rdbWithA}, ".", "has 0 AOF manifests"},
 		{directory{"a.manifest": "file gone seq 1 type i\n"}, ".", "open gone"},
+		{aofOf(rdbWithA, strings.ReplaceAll("#TS:1\r\n"+setA, "\r\n", "\r")+"\n"), ".", "line ends"},
+		{aofOf(rdbWithA, strings.ReplaceAll(setA, "\r\n", "\r")), ".", "line ends"},
+		{aofOf(rdbWithA, strings.ReplaceAll(setA, "\r\n", "\n")), ".", "line ends"},
 		{aofOf("", setA), ".", "is empty"},
 		{aofOf(setA[:9], setA), ".", "not the last file"},
 		{aofOf(rdbWithA, setA+"x"+setA), ".", "damaged at byte 27"},

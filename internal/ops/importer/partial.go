@@ -41,6 +41,8 @@ func (in *input) missingFiles() error {
 		return fmt.Errorf("%s is only a part of an AOF: import %s instead", in.name, manifest)
 	case err != nil && (isPart || origin == rdb.OriginAOFBase):
 		return fmt.Errorf("%s is only a part of an AOF: import the whole AOF directory instead", in.name)
+	case err != nil && fileExists(manifest):
+		return fmt.Errorf("%s may be only a part of an AOF, whose manifest cannot be read: %w", in.name, err)
 	}
 	return nil
 }
@@ -50,16 +52,30 @@ func isEmptyFile(path string) bool {
 	return err == nil && info.Size() == 0
 }
 
-// unlistedFiles looks for writes that are newer than the manifest. A directory has them if it was copied during a
-// rewrite, or if the manifest was cut off.
+func fileExists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}
+
+// unlistedFiles looks for data that the manifest leaves out. A directory has such data if it was copied during a
+// rewrite, or if the manifest has lost a line. Files that a rewrite has replaced do not count.
 func (in *input) unlistedFiles() error {
-	last, _ := aof.ParseName(filepath.Base(in.files[len(in.files)-1].name))
+	var incrementals []uint64
+	for _, f := range in.files {
+		if part, _ := aof.ParseName(filepath.Base(f.name)); part.IsIncremental {
+			incrementals = append(incrementals, part.Seq)
+		}
+	}
+	hasBase := len(incrementals) < len(in.files)
 	dir := filepath.Dir(in.manifest)
 	entries, _ := os.ReadDir(dir) // The listed files may be readable although the directory is not.
 	for _, e := range entries {
-		part, _ := aof.ParseName(e.Name())
-		isNewer := part.IsIncremental && (!last.IsIncremental || part.Seq > last.Seq)
-		if isNewer && part.Manifest == filepath.Base(in.manifest) && !isEmptyFile(filepath.Join(dir, e.Name())) {
+		switch part, _ := aof.ParseName(e.Name()); {
+		case part.Manifest != filepath.Base(in.manifest), isEmptyFile(filepath.Join(dir, e.Name())):
+		case !part.IsIncremental && !hasBase:
+			return fmt.Errorf("%s does not list the base file %s: %s", in.manifest, e.Name(), stopServerAdvice)
+		case !part.IsIncremental, slices.Contains(incrementals, part.Seq):
+		case len(incrementals) == 0, part.Seq > incrementals[0]:
 			return fmt.Errorf("%s does not list the newer file %s: %s", in.manifest, e.Name(), stopServerAdvice)
 		}
 	}

@@ -29,6 +29,7 @@ func TestManifests(t *testing.T) {
 		"file a seq 1 type b\nfile b seq 2 type b": "wrong type",
 		"file a seq 2 type i\nfile b seq 1 type i": "sequence number",
 		"file a seq 1 type i\nfile a seq 2 type i": "twice",
+		"file a seq 1 type b file b seq 1 type i":  "malformed",
 	} {
 		if got := fmt.Sprint(ParseManifest(text)); !strings.Contains(got, want) {
 			t.Errorf("%q: got %s, want %s", text, got, want)

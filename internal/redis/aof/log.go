@@ -2,7 +2,9 @@ package aof
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"regexp"
 	"strconv"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
@@ -73,7 +75,22 @@ func Walk(data []byte, start int, visit func(*Command) error) (completeEnd int, 
 // incomplete.
 func parseNext(b []byte) (args [][]byte, size int, err error) {
 	if b[0] == '#' {
+		line, _, _ := bytes.Cut(b, []byte("\n"))
+		if bytes.Contains(line, []byte("\r*")) {
+			return nil, 0, errLineEnds // The annotation would hide commands.
+		}
 		return nil, bytes.IndexByte(b, '\n') + 1, nil
 	}
-	return remote.ParseCommand(b)
+	args, size, err = remote.ParseCommand(b)
+	if err != nil && convertedCommand.Match(b) {
+		err = errLineEnds
+	}
+	return args, size, err
 }
+
+var (
+	// convertedCommand matches the beginning of a command whose lines no longer end with CR LF.
+	convertedCommand = regexp.MustCompile(`^\*\d+(\r|\n|\r\r\n)\$`)
+	// Such a log cannot be repaired, because the conversion has changed its values too.
+	errLineEnds = errors.New("its line ends were converted: copy the file again, as binary data")
+)

@@ -51,11 +51,12 @@ func ParseManifest(text string) ([]string, error) {
 	return append(base, incrementals...), nil
 }
 
-// parseFields reads a line of names and values. It returns nil if the last name has no value.
+// parseFields reads a line of names and values. It returns nil if the last name has no value, or if a name occurs
+// twice, as in two lines that were joined.
 func parseFields(line string) map[string]string {
 	fields := make(map[string]string)
 	for pair := range slices.Chunk(manifestWord.FindAllString(line, -1), 2) {
-		if len(pair) < 2 {
+		if _, isRepeated := fields[pair[0]]; isRepeated || len(pair) < 2 {
 			return nil
 		}
 		fields[pair[0]] = pair[1]
