@@ -58,7 +58,7 @@ func (f *redisFlags) withCredentials(s remote.Server) (_ remote.Server, err erro
 		}
 	}
 	if f.ca != "" {
-		pem, err := textfile.Read(f.ca)
+		pem, err := textfile.ReadPEM(f.ca)
 		if err != nil {
 			return s, fmt.Errorf("--redis-ca: %w", err)
 		}
@@ -74,11 +74,11 @@ func (f *redisFlags) withCredentials(s remote.Server) (_ remote.Server, err erro
 }
 
 func (f *redisFlags) addCertificate(config *tls.Config) error {
-	cert, err := textfile.Read(f.cert)
+	cert, err := textfile.ReadPEM(f.cert)
 	if err != nil {
 		return fmt.Errorf("--redis-cert: %w", err)
 	}
-	key, err := textfile.Read(f.key)
+	key, err := textfile.ReadPEM(f.key)
 	if err != nil {
 		return fmt.Errorf("--redis-key: %w", err)
 	}

@@ -86,26 +86,13 @@ func readSet(options Options, now time.Time) (*fileSet, error) {
 	return s, nil
 }
 
-// readPEM reads a file, and removes what editors add to PEM text. A file that is not text remains as it is: it may
-// have a certificate in another format.
+// readPEM reads a file, and removes what editors add to PEM text.
 func readPEM(path string) ([]byte, error) {
 	content, err := readFile(path)
 	if err != nil {
 		return nil, err
 	}
-	text, err := textfile.Decode(content)
-	switch {
-	case errors.Is(err, textfile.ErrRTF):
-		return nil, fmt.Errorf("the file is %w", err)
-	case err != nil:
-		return content, nil
-	}
-	var plain bytes.Buffer
-	for line := range strings.Lines(text) {
-		// PEM does not allow spaces before its BEGIN and END lines.
-		plain.WriteString(strings.TrimSpace(line) + "\n")
-	}
-	return plain.Bytes(), nil
+	return textfile.PlainPEM(content)
 }
 
 // readFile reads a regular file. It refuses pipes, which cannot be read again, and devices, which

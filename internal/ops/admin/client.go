@@ -112,9 +112,8 @@ func (c *Client) UserName() string {
 	if !c.TLS.Given() {
 		return access.Default
 	}
-	content, _ := textfile.Read(c.TLS.Cert) // Connecting reports any error.
-	text, _ := textfile.Decode(content)
-	for block, rest := pem.Decode([]byte(text)); block != nil; block, rest = pem.Decode(rest) {
+	content, _ := textfile.ReadPEM(c.TLS.Cert) // Connecting reports any error.
+	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
 		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
 			return c.Subject.CommonName
 		}
