@@ -229,15 +229,30 @@ func (v verifierService) RecordChecks(ctx context.Context, r *flotillav1.RecordC
 			// Nodes of earlier releases would halt on these commands.
 			return nil, topology.ErrNoChecksYet
 		}
+		before := lead.machine.State()
 		for _, command := range verifier.Commands(r, configClock(lead.host)) {
 			if _, err := v.c.propose(ctx, command); err != nil {
 				return nil, fmt.Errorf("record checks: %w", err)
+			}
+		}
+		if verifier.CompletesRun(before, lead.machine.State()) {
+			if err := v.recordVerified(ctx, lead.machine.Map()); err != nil {
+				return nil, fmt.Errorf("record the time of the verification: %w", err)
 			}
 		}
 		return new(flotillav1.RecordChecksResponse), nil
 	}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.RecordChecksResponse, error) {
 		return flotillav1.NewVerifierClient(conn).RecordChecks(ctx, r)
 	})
+}
+
+// recordVerified stores the time since which everything has been verified. The nodes' reports show that time only until
+// a node joins or stops, or a group is added.
+func (v verifierService) recordVerified(ctx context.Context, m *shardmap.Map) error {
+	reports := v.c.collect(ctx, m, new(flotillav1.GetNodeReportRequest))
+	verified := StatusOf(m, receivedReports(reports)).GetVerification().GetVerifiedMs()
+	_, err := v.c.propose(ctx, topology.ReportPasses{Verified: verified})
+	return err
 }
 
 // configClock returns the time that a new entry of the config group would get, in Unix milliseconds. That time is

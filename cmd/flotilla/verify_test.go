@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -131,6 +132,27 @@ func TestVerifySaysWhatWasRepairedAndWhatWasNotChecked(t *testing.T) {
 		if r := c.verifyJSON("", exitFailed); r.IsIntact || r.Nodes != 2 || r.Groups != 2 || len(r.NotChecked) != 3 || len(r.Damage) > 0 {
 			t.Errorf("with a dead node: got %+v, want 2 nodes, 2 groups, 3 skipped checks and no damage", r)
 		}
+	})
+}
+
+func TestLastVerifiedOutlastsChangesOfNodes(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(3, cluster.Shape{Shards: 4, Groups: 3})
+		verifyBefore := func(what string, change func()) {
+			c.Settle()
+			time.Sleep(10 * time.Second)
+			began := time.Now().Add(-time.Second) // The time is derived from an age, so it is not exact.
+			c.mustRun("verify")
+			change()
+			if got := time.UnixMilli(c.Status().Verification.VerifiedMs); got.Before(began) {
+				t.Errorf("after %s: last verified at %v, want %v or later", what, got, began)
+			}
+		}
+		verifyBefore("a join", func() {
+			c.joinTwo()
+			c.mustRun("move wait --balanced")
+		})
+		verifyBefore("a kill", func() { c.Kill((c.Leader(1) + 1) % len(c.Nodes)) })
 	})
 }
 

@@ -41,6 +41,13 @@ func Commands(r *flotillav1.RecordChecksRequest, now int64) (commands []topology
 	return commands
 }
 
+// CompletesRun reports whether a change of the state seems to end a comparison of all groups, because it has more than
+// halved the age of the oldest comparison. That happens only a few times in a run, however many groups there are.
+func CompletesRun(before, after *topology.State) bool {
+	age := func(s *topology.State) int64 { return after.Time - s.OldestComparison().Verified }
+	return 2*age(after) < age(before)
+}
+
 // Recorded returns what the config group knows about checks. now is that group's time in Unix milliseconds.
 func Recorded(s *topology.State, now int64) *flotillav1.RecordedChecks {
 	summary := &flotillav1.Verification{VerifiedMs: s.Checks.Verified, Found: s.Checks.Found, Repaired: s.Checks.Repaired}
