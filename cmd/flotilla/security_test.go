@@ -5,8 +5,10 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/textfile/saved"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
@@ -128,6 +130,60 @@ func TestPasswordFiles(t *testing.T) {
 			t.Errorf("%q: got %v, want an error that the file is empty", content, err)
 		}
 	}
+}
+
+func TestRedisTLSFilesAreReadHoweverTheyWereSaved(t *testing.T) {
+	ca := tlstest.NewCA(t, "ca")
+	files := tlstest.FilesIn(t.TempDir())
+	files.Write(t, ca.Client(t), ca)
+	flags := redisFlags{ca: files.CA, cert: files.Cert, key: files.Key}
+	for _, path := range []string{files.CA, files.Cert, files.Key} {
+		plain, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for name, content := range saved.Variants(string(plain)) {
+			tlstest.Replace(t, path, content)
+			if _, err := flags.server("rediss://localhost"); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+		tlstest.Replace(t, path, plain)
+	}
+}
+
+func TestStatusNamesANodeWithAnotherGossipKey(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		key := "the old key 0123"
+		c.Adjust = func(_ int, o *node.Options) { o.GossipKey = []byte(key) }
+		c.Bootstrap(3, smallShape)
+		expectNamed := func(want ...uint64) {
+			t.Helper()
+			time.Sleep(45 * time.Second)
+			var named []uint64
+			for _, concern := range c.Status().Health.Concerns {
+				if strings.Contains(concern.Text, "--gossip-key-file") {
+					named = append(named, concern.NodeId)
+				}
+			}
+			if !slices.Equal(named, want) {
+				t.Errorf("the status names the nodes %v, want %v", named, want)
+			}
+		}
+		key = "the new key 0123"
+		c.restartAround(0, func() {})
+		c.restartAround(1, func() {})
+		expectNamed(c.ID(2))
+		c.expect("status --check", exitOK, "its gossip reaches only 0 of 2 other nodes")
+		c.restartAround(2, func() {})
+		expectNamed()
+
+		// Nodes that are down say nothing about the key.
+		c.Kill(1)
+		c.Kill(2)
+		expectNamed()
+		expectNamed()
+	})
 }
 
 func TestGossipKeyFiles(t *testing.T) {

@@ -21,6 +21,8 @@ type Neighbours struct {
 	// changes counts the changes of the member list.
 	changes atomic.Uint64
 	cached  atomic.Pointer[knownNodes]
+
+	split splitWatch
 }
 
 // Controller is the part of shardctrler.Controller that learns from gossip.
