@@ -127,7 +127,7 @@ func TestMistakes(t *testing.T) {
 	}
 }
 
-func TestNoRowIsDroppedSilently(t *testing.T) {
+func TestNoRowIsMisreadSilently(t *testing.T) {
 	for content, want := range map[string]string{
 		"shard,group,note,to\n0,2,ticket # 12,3\n1,2,,3": `line 2: "# 12,3" may be a comment or a cell`,
 		"shard;group;note;to\n0;2; # 12;g3\n1;2;;3":      "a comment or a cell",
@@ -139,6 +139,7 @@ func TestNoRowIsDroppedSilently(t *testing.T) {
 		"note,shard,to\na,0,3\nnote,to,shard\nb,3,1":     "line 3",
 		"Group 3 shard 7\n1,3":                           "line 1",
 		"Gruppe und Teil\n3,1":                           "line 1",
+		"note,shard,to\na,1,2\nb,2,3\nTotal,3,5":         "a row of sums",
 		"shard,group,group2\n0,2,3":                      "may be a group",
 		"shard,from,to\n0 # hot,2,3\n1,2,3":              "a comment or a cell",
 	} {

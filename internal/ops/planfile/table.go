@@ -102,6 +102,8 @@ var (
 	hint = regexp.MustCompile(`^"?sep=.?"?$`)
 	// sentence matches a row in words, such as "shard 7 to group 3".
 	sentence = regexp.MustCompile(`(?i)^ *(?:shards? +)?([-\d, ]+?) *(?:(?:to|->|:) +group|to|group) +(\d+) *$`)
+	// totalLabel matches the first cell of the row in which a spreadsheet adds up its columns.
+	totalLabel = regexp.MustCompile(`(?i)^((grand |sub)?totals?|sum):?$`)
 	// spacedComma matches a comma with the spaces around it.
 	spacedComma = regexp.MustCompile(` *, *`)
 	// formulaError matches a cell in which a spreadsheet reports a failed formula, such as #N/A or #REF!.
@@ -206,6 +208,8 @@ func (t *table) byHeader(cells []string) (shards, group string, err error) {
 		return "", "", t.header.checkOthers(cells)
 	case shards == "" || group == "":
 		return "", "", errors.New("it lacks a shard or a group")
+	case totalLabel.MatchString(cells[0]):
+		return "", "", fmt.Errorf("%q seems to begin a row of sums: remove that row", cells[0])
 	}
 	return shards, group, t.header.checkOthers(cells)
 }
