@@ -106,9 +106,25 @@ func planRecovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotil
 		return nil, command, topology.Stalef("the replica on node %d cannot read the membership of group %d, "+
 			"so the group cannot continue from it: see \"flotilla group recover --help\"", chosen.GetNodeId(), command.Group)
 	}
+	if lacksOwnRecords(chosen, reports) {
+		return nil, command, topology.Stalef("the replica on node %d cannot read the group's own records, so group %d cannot continue "+
+			"from it: start a node with another replica, or see \"flotilla group recover --help\"", chosen.GetNodeId(), command.Group)
+	}
 	command.Node, command.Replica = raft.NodeID(chosen.GetNodeId()), raft.ReplicaID(chosen.GetReplicaId())
 	recovery.Node = chosen.GetNodeId()
 	return recovery, command, nil
+}
+
+// lacksOwnRecords reports whether a replica has damage that a recovery cannot remove, as while its state is copied anew.
+func lacksOwnRecords(replica *flotillav1.LocalReplica, reports []*flotillav1.NodeReport) bool {
+	for _, r := range reports {
+		for _, d := range r.GetChecks().GetDamaged() {
+			if d.Group == replica.Group && d.NodeId == replica.NodeId {
+				return d.OwnRecords
+			}
+		}
+	}
+	return false
 }
 
 // checkRecoveryNeeded refuses a recovery that is unnecessary, or that could miss a better replica. silentNodes lists

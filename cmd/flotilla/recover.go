@@ -42,8 +42,8 @@ keeps its wrong values, and deletes the keys that it cannot read entirely. The
 file lost-keys in the node's data directory names them: restore them from a
 backup. This also works for a group with a majority, if all its replicas are
 damaged beyond repair and at most one of them still applies writes. If the
-group's own records are unreadable, it stays damaged. Then stop the node, keep a
-copy of its data directory, and continue as if no replica were left.
+group's own records are unreadable, the command fails. Then stop the node, keep
+a copy of its data directory, and continue as if no replica were left.
 
 If no replica of a group is left, its keys are lost: see
 "flotilla group remove --help".

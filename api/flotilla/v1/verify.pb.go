@@ -938,7 +938,10 @@ type DamagedReplica struct {
 	Shards []uint64 `protobuf:"varint,6,rep,packed,name=shards,proto3" json:"shards,omitempty"`
 	// halted_at names the background work that the replica could not do, such as "the expiry of a key in shard 3". It is
 	// empty if the replica has not halted, or has halted for another reason.
-	HaltedAt      string `protobuf:"bytes,7,opt,name=halted_at,json=haltedAt,proto3" json:"halted_at,omitempty"`
+	HaltedAt string `protobuf:"bytes,7,opt,name=halted_at,json=haltedAt,proto3" json:"halted_at,omitempty"`
+	// If own_records is set, the group's own records are among the unreadable ones, so no recovery can use the replica.
+	// Releases up to 0.6.0 do not set it.
+	OwnRecords    bool `protobuf:"varint,8,opt,name=own_records,json=ownRecords,proto3" json:"own_records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1020,6 +1023,13 @@ func (x *DamagedReplica) GetHaltedAt() string {
 		return x.HaltedAt
 	}
 	return ""
+}
+
+func (x *DamagedReplica) GetOwnRecords() bool {
+	if x != nil {
+		return x.OwnRecords
+	}
+	return false
 }
 
 // Loss is damage that the cluster cannot repair.
@@ -1380,7 +1390,7 @@ const file_flotilla_v1_verify_proto_rawDesc = "" +
 	"\fBrokenValues\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\x04R\x06shards\x12\x14\n" +
-	"\x05count\x18\x03 \x01(\x04R\x05count\"\xbe\x01\n" +
+	"\x05count\x18\x03 \x01(\x04R\x05count\"\xdf\x01\n" +
 	"\x0eDamagedReplica\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\x04R\x06nodeId\x12\x16\n" +
@@ -1388,7 +1398,9 @@ const file_flotilla_v1_verify_proto_rawDesc = "" +
 	"\tdifferent\x18\x04 \x01(\bR\tdifferent\x12\x12\n" +
 	"\x04lost\x18\x05 \x01(\bR\x04lost\x12\x16\n" +
 	"\x06shards\x18\x06 \x03(\x04R\x06shards\x12\x1b\n" +
-	"\thalted_at\x18\a \x01(\tR\bhaltedAt\"\x85\x01\n" +
+	"\thalted_at\x18\a \x01(\tR\bhaltedAt\x12\x1f\n" +
+	"\vown_records\x18\b \x01(\bR\n" +
+	"ownRecords\"\x85\x01\n" +
 	"\x04Loss\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x16\n" +
 	"\x06shards\x18\x02 \x03(\x04R\x06shards\x12\x16\n" +

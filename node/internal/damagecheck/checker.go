@@ -188,6 +188,8 @@ func (c *Checker) Checks() *flotillav1.NodeChecks {
 			ranges = state.Unreadable()
 		}
 		d.Shards = c.shardsIn(key.Group, ranges)
+		isEssential := func(r statestore.KeyRange) bool { return key.Group == raft.ConfigGroup || !shardkv.Dispensable(r) }
+		d.OwnRecords = slices.ContainsFunc(state.Unreadable(), isEssential)
 		status, _ := host.Status(key.Group)
 		d.Halted = status.Damage == raft.Halted
 		d.HaltedAt = shardkv.HaltedAt(status.HaltErr)
