@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 )
 
 // LockOption sets the TTL or the value of a lock.
@@ -24,14 +25,9 @@ type lockSpec struct {
 	hasTTL bool
 }
 
-const (
-	// lockValueBytesMax limits LockValue. It keeps the lock's queue small, which matters because the node reads the
-	// queue for each waiter.
-	lockValueBytesMax = 4 << 10
-	// unlockGrace is how long Unlock continues after its context has ended. It also applies to a claim, the write with
-	// which the first waiter in the queue marks itself as the holder.
-	unlockGrace = time.Second
-)
+// unlockGrace is how long Unlock continues after its context has ended. It also applies to a claim, the write with
+// which the first waiter in the queue marks itself as the holder.
+const unlockGrace = time.Second
 
 // lockPauses is the backoff after a failed request for a lock.
 var lockPauses = backoff.Backoff{First: 10 * time.Millisecond, Max: 250 * time.Millisecond}
@@ -89,6 +85,8 @@ var (
 // If ctx ends just as the caller's turn comes, Lock may still succeed up to a second later. So look at the error, not at
 // ctx, to decide whether to call Unlock. A failure may come up to two seconds after ctx has ended, because Lock first
 // tries to leave the queue.
+//
+// If the disks are full, Lock fails with ErrNoSpace. Holders and waiters keep their places, and the lock still passes on.
 //
 // To elect a leader, let all candidates call Lock. The holder leads, and the others find it with Client.Holder.
 //
@@ -151,8 +149,8 @@ func (s *lockSpec) check() error {
 	if err := checkTenureTTL(s.ttl); err != nil {
 		return err
 	}
-	if len(s.value) > lockValueBytesMax {
-		return fmt.Errorf("%w: the value has %d bytes, the limit is %d", ErrInvalid, len(s.value), lockValueBytesMax)
+	if len(s.value) > lockqueue.ValueBytesMax {
+		return fmt.Errorf("%w: the value has %d bytes, the limit is %d", ErrInvalid, len(s.value), lockqueue.ValueBytesMax)
 	}
 	_, err := queuePrefix(s.name)
 	return err

@@ -32,11 +32,13 @@ type tenure struct {
 	ctx context.Context
 	end context.CancelCauseFunc
 
-	// mu guards renewedAt.
+	// mu guards the fields below.
 	mu sync.Mutex
 	// renewedAt is when the last successful write of the record was sent. The TTL starts later, so this errs on the safe
 	// side.
 	renewedAt time.Time
+	// renewErr is the error of the last renewal, or nil.
+	renewErr error
 }
 
 // begin starts the renewals, after the record has been written. The tenure's context has the values of ctx.
@@ -83,16 +85,39 @@ func (t *tenure) checkExpiry() time.Duration {
 	case t.client.ctx.Err() != nil:
 		t.end(t.errClosed)
 	case remaining <= 0:
-		t.end(t.errLapsed)
+		t.lapse()
 	}
 	return remaining
+}
+
+// lapse ends the tenure because it was not renewed in time.
+func (t *tenure) lapse() {
+	t.mu.Lock()
+	renewErr := t.renewErr
+	t.mu.Unlock()
+	if renewErr == nil {
+		t.end(t.errLapsed)
+		return
+	}
+	// Do not wrap renewErr. A caller would take an error such as ErrUnknownOutcome for that of its own write.
+	t.end(fmt.Errorf("%w: %v", t.errLapsed, renewErr))
+}
+
+// recordRenewal records the result of a renewal that was sent at the given time.
+func (t *tenure) recordRenewal(sentAt time.Time, err error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.renewErr = err
+	if err == nil {
+		t.renewedAt = sentAt
+	}
 }
 
 // keepAlive renews the record until the tenure ends.
 func (t *tenure) keepAlive(renew func() error) {
 	stopWatchingClose := context.AfterFunc(t.client.ctx, func() { t.end(t.errClosed) })
 	defer stopWatchingClose()
-	expiryTimer := time.AfterFunc(t.checkExpiry(), func() { t.end(t.errLapsed) })
+	expiryTimer := time.AfterFunc(t.checkExpiry(), t.lapse)
 	defer expiryTimer.Stop()
 	period := t.ttl / 4
 	for sentAt, failures := t.renewedAt, 0; ; {
@@ -104,14 +129,13 @@ func (t *tenure) keepAlive(renew func() error) {
 			return
 		}
 		sentAt = t.client.options.Clock()
-		if renew() != nil {
+		err := renew()
+		t.recordRenewal(sentAt, err)
+		if err != nil {
 			failures++
 			continue
 		}
 		failures = 0
-		t.mu.Lock()
-		t.renewedAt = sentAt
-		t.mu.Unlock()
 		expiryTimer.Reset(t.checkExpiry())
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -24,7 +25,10 @@ func (h *acceptingHost) Propose(_ raft.GroupID, _ []byte, done func(multiraft.Re
 // TestWithoutRoom checks that a node with a full disk refuses writes that add data, and accepts all other writes.
 // The refusal has a code that clients do not retry.
 func TestWithoutRoom(t *testing.T) {
-	key := []byte("k")
+	key, place := []byte("k"), []byte(lockqueue.NewKey("{a}/lock/"))
+	putIf := func(condition flotillav1.Put_Condition, key []byte, valueBytes int) machine.Command {
+		return &machine.Write{Ops: []machine.Op{{Kind: machine.OpPut, Key: key, Value: make([]byte, valueBytes), TTL: 1, Condition: machine.Condition(condition)}}}
+	}
 	for _, c := range []struct {
 		name         string
 		write        machine.Command
@@ -36,6 +40,11 @@ func TestWithoutRoom(t *testing.T) {
 		{"delete", &machine.Write{Ops: []machine.Op{{Kind: machine.OpDelete, Key: key}}}, true},
 		{"clear", &machine.Write{Ops: []machine.Op{{Kind: machine.OpClear}}}, true},
 		{"expire", &machine.Write{Ops: []machine.Op{{Kind: machine.OpExpire, Key: key, TTL: 1}}}, true},
+		{"renew a lock", putIf(flotillav1.Put_IF_PRESENT, place, lockqueue.EncodedBytesMax), true},
+		{"too large for a lock", putIf(flotillav1.Put_IF_PRESENT, place, lockqueue.EncodedBytesMax+1), false},
+		{"a new lock", putIf(flotillav1.Put_ALWAYS, place, 0), false},
+		{"a new lock, by the version 0", putIf(flotillav1.Put_IF_VERSION, place, 0), false},
+		{"overwrite another key", putIf(flotillav1.Put_IF_PRESENT, key, 0), false},
 		{"delete and put", &machine.Write{Ops: []machine.Op{{Kind: machine.OpDelete, Key: key}, {Kind: machine.OpPut, Key: key}}}, false},
 		{"a put in the other branch", &machine.Write{Compares: []machine.Compare{{Key: key}}, Ops: []machine.Op{{Kind: machine.OpDelete, Key: key}}, Otherwise: []machine.Op{{Kind: machine.OpPut, Key: key}}}, false},
 		{"restore a key", &machine.Load{Write: machine.Write{Ops: []machine.Op{{Kind: machine.OpPut, Key: key}}}}, false},

@@ -25,6 +25,8 @@ type membership struct {
 	watches      sync.WaitGroup
 	// deaths carries the leases whose end a watch has seen.
 	deaths chan uint64
+	// isFailing is true if the last request to change the table has failed.
+	isFailing bool
 }
 
 // run keeps the worker's partitions and the table in line with each other. It returns nil when the worker has left the
@@ -98,6 +100,10 @@ var errConflict = errors.New("the table has changed, or the lease has ended")
 func (m *membership) write(ctx context.Context, v *view, ops []client.Op) error {
 	isUnchanged := client.VersionIs(m.directory.set.headKey(), v.version)
 	result, err := m.client.Txn().If(isUnchanged, m.lease.Held()).Then(ops...).Commit(ctx)
+	if err != nil && ctx.Err() == nil && !m.isFailing {
+		m.options.Logger.Warn("cannot change the set's table, so no partition can move", "error", err)
+	}
+	m.isFailing = err != nil
 	if err != nil {
 		return err
 	}

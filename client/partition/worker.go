@@ -193,6 +193,9 @@ func (w *Worker[S]) serve(ctx context.Context) error {
 			if err = w.takeLease(w.leaving); isPermanent(err) {
 				return err
 			}
+			if err != nil && failures == 0 && w.leaving.Err() == nil {
+				w.options.Logger.Warn("cannot get a new lease; trying again", "error", err)
+			}
 		}
 	}
 }

@@ -16,6 +16,7 @@
 // Clients of release 0.4.0 parse the mark as a leading zero of the token. They never write the mark, so their places
 // count as claimed.
 //
-// Clients of different releases share locks, so this format must not change. Nodes use it only to shorten the response
-// to a scan, and clients do not depend on that.
+// Clients of different releases share locks, so this format must not change. Nodes use it to shorten the response to a
+// scan, to accept renewals and claims on full disks, and to remove expired places before other keys. Mutual exclusion
+// depends on none of that.
 package lockqueue

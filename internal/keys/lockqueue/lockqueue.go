@@ -17,6 +17,14 @@ const (
 	untaggedSuffix = ".lock/"
 )
 
+const (
+	// ValueBytesMax limits Place.Value. It keeps a lock's queue small, which matters because the node reads the queue for
+	// each waiter.
+	ValueBytesMax = 4 << 10
+	// EncodedBytesMax limits the result of Place.Encode.
+	EncodedBytesMax = len("018446744073709551615 ") + ValueBytesMax
+)
+
 // Prefix returns the common prefix of a lock's keys. It returns false if braces in the name prevent a valid hash tag.
 func Prefix(name string) (prefix string, valid bool) {
 	if hasTag(name) {
@@ -36,7 +44,20 @@ func NewKey(prefix string) string { return prefix + rand.Text()[:idBytes] }
 
 // IsPlace reports whether a key and its value look like a place in the queue of some lock.
 func IsPlace(key string, value []byte) bool {
-	prefix := key[:max(len(key)-idBytes, 0)]
+	if !IsKey(key) {
+		return false
+	}
+	_, valid := decode(value)
+	return valid
+}
+
+// IsKey reports whether NewKey can have returned a key. State machines depend on the result, so it must not change.
+func IsKey[K string | []byte](key K) bool {
+	prefixBytes := len(key) - idBytes
+	if prefixBytes <= 0 || key[prefixBytes-1] != '/' {
+		return false
+	}
+	prefix := string(key[:prefixBytes])
 	name, found := strings.CutSuffix(prefix, taggedSuffix)
 	if !found {
 		name, found = strings.CutSuffix(prefix, "}"+untaggedSuffix)
@@ -46,8 +67,7 @@ func IsPlace(key string, value []byte) bool {
 		name = name[:len(name)/2]
 	}
 	wantPrefix, valid := Prefix(name)
-	_, isValidValue := decode(value)
-	return valid && isValidValue && wantPrefix == prefix && strings.Trim(key[len(prefix):], idAlphabet) == ""
+	return valid && wantPrefix == prefix && strings.Trim(string(key[prefixBytes:]), idAlphabet) == ""
 }
 
 // Place is one entry in a lock's queue. Its owner is a client that holds the lock or waits for it.

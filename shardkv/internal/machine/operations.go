@@ -1,8 +1,10 @@
 package machine
 
 import (
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 )
 
 // opKind is the kind of an operation.
@@ -52,7 +54,23 @@ func (o *Op) HasSpan() bool { return operations[o.Kind].usesSpan }
 
 // AddsData reports whether the operation may add data. Such an operation is refused if the disk is full.
 func (o *Op) AddsData() bool {
-	return operations[o.Kind].addsData && !o.Shrinks && (o.Kind != OpSplice || uint64(len(o.Value)) > o.CutBytes)
+	if o.Shrinks || o.rewritesPlace() {
+		return false
+	}
+	return operations[o.Kind].addsData && (o.Kind != OpSplice || uint64(len(o.Value)) > o.CutBytes)
+}
+
+// rewritesPlace reports whether the operation renews or claims an existing place in the queue of a named lock. OpExpire
+// cannot do that: it would change the version, which is a new place's token, without storing the token.
+func (o *Op) rewritesPlace() bool {
+	needsKey := o.Condition == putIfPresent || (o.Condition == putIfVersion && o.Version != 0)
+	return o.Kind == OpPut && needsKey && o.TTL > 0 && len(o.Value) <= lockqueue.EncodedBytesMax && isPlace(o.Key)
+}
+
+// isPlace reports whether a stored name is that of a place in the queue of a named lock.
+func isPlace(name []byte) bool {
+	_, nameInDatabase := keyname.Split(name)
+	return lockqueue.IsKey(nameInDatabase)
 }
 
 // level is the feature level that the operation needs.
