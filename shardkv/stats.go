@@ -49,6 +49,8 @@ type Stats struct {
 	// SourceLag is how far the groups on this node are behind the source that they copy, as a standby cluster
 	// or in an import. It is 0 if they copy none.
 	SourceLag time.Duration
+	// ExpiryLag is how long the oldest expired key on this node has waited for its removal. It is 0 if removal keeps up.
+	ExpiryLag time.Duration
 }
 
 // stats are the counters behind Stats.
@@ -78,6 +80,7 @@ func (s *Server) Stats() Stats {
 		if copiedUpTo := g.(*group).machine.closure().CompleteUntil; copiedUpTo != 0 {
 			stats.SourceLag = max(stats.SourceLag, time.Millisecond, s.now().Sub(time.UnixMilli(copiedUpTo)))
 		}
+		stats.ExpiryLag = max(stats.ExpiryLag, time.Duration(g.(*group).machine.expiryLag.Load()))
 		g.(*group).addToStats(&stats)
 		return true
 	})

@@ -11,8 +11,10 @@ import (
 
 const (
 	// sweepsMax limits the sweeps in progress on a node.
-	sweepsMax      = 1024
-	sweepTimeoutMs = 2_000
+	sweepsMax = 1024
+	// leaseSweepsReserve is how many more may run for virtual etcds, so that hashes cannot crowd them out.
+	leaseSweepsReserve = 256
+	sweepTimeoutMs     = 2_000
 )
 
 // sweep removes the expired fields of hashes, and the expired leases of virtual etcds (etcd stores that
@@ -28,9 +30,13 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 			s.reaper.OnDue(id)
 			continue
 		}
-		if s.sweeps.Add(1) > sweepsMax {
+		limit := int64(sweepsMax)
+		if machine.HoldsLease(key) {
+			limit += leaseSweepsReserve
+		}
+		if s.sweeps.Add(1) > limit {
 			s.sweeps.Add(-1)
-			return
+			continue
 		}
 		db, name := keyname.Split(key)
 		run := &flotillav1.Run{Args: batches.SweepCommand(name), Keys: []uint32{1}, Database: uint32(db)}

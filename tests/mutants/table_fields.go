@@ -10,13 +10,13 @@ func fieldMutants() []*mutant {
 		{
 			name:    "fields-sweep-not-retried",
 			breaks:  "a failed sweep (removal of expired fields) is retried",
-			changes: in("shardkv/internal/machine/fields.go", "	b.Set(expiryKey(d.shard.ID, d.shard.Incarnation, retryTime, key), nil)\n", ""),
+			changes: in("shardkv/internal/machine/fields.go", "	m.scheduleExpiry(b, d.shard, key, retryTime)\n", "\t_ = retryTime\n"),
 			killers: by(machine, "TestSweepsAreAskedForUntilOneIsDone"),
 		},
 		{
 			name:    "fields-index-differs-after-restart-under-lock",
 			breaks:  "a replica that was restarted while a key was locked has the same expiry index as the others",
-			changes: in("shardkv/internal/machine/txn_lock.go", "		if r.Expires != 0 {\n", "\t\tif m.indexExpiry(b, sh, key, &r); r.Expires != 0 {\n"),
+			changes: in("shardkv/internal/machine/txn_lock.go", "m.scheduleExpiry(b, sh, key, m.indexedExpiry(key, &r))", "m.indexExpiry(b, sh, key, &r)"),
 			killers: by(machine, "TestReplicasAgreeOnSweeps"),
 		},
 		{
@@ -40,7 +40,7 @@ func fieldMutants() []*mutant {
 		{
 			name:    "fields-not-swept",
 			breaks:  "the leader removes fields that have expired",
-			changes: in("shardkv/sweeps.go", "s.sweeps.Add(1) > sweepsMax", "s.sweeps.Add(1) > 0"),
+			changes: in("shardkv/sweeps.go", "s.sweeps.Add(1) > limit", "s.sweeps.Add(1) > 0"),
 			killers: by("./tests/virtual", "TestFieldsExpireOnTime"),
 		},
 		{

@@ -82,6 +82,8 @@ func statsSeries() []series {
 	gauge("backup_timestamp_seconds", "When the last complete backup was made, in Unix time; 0 if there was none.", func(s Stats) float64 { return float64(s.Keys.BackedUp) / 1000 })
 	gauge("source_lag_seconds", "How far a standby or an import is behind its source; 0 if the cluster is neither.",
 		func(s Stats) float64 { return s.Keys.SourceLag.Seconds() })
+	gauge("expiry_lag_seconds", "How long the oldest expired key on this node has waited for its removal; 0 if removal keeps up.",
+		func(s Stats) float64 { return s.Keys.ExpiryLag.Seconds() })
 	gauge("pubsub_channels", "Channels with subscribers on this node.", func(s Stats) float64 { return float64(s.PubSub.Channels + s.PubSub.ShardChannels) })
 	gauge("pubsub_patterns", "Patterns with subscribers on this node.", func(s Stats) float64 { return float64(s.PubSub.Patterns) })
 	count("pubsub_published_total", "Messages that clients of this node have published.", func(s Stats) uint64 { return s.PubSub.Published })

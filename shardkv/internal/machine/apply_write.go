@@ -115,9 +115,5 @@ func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, e
 	for i := range a.Results {
 		m.scratch.workBytes += a.Results[i].size()
 	}
-	if x.earliestExpiry != 0 {
-		sh.noteExpiry(x.earliestExpiry)
-		m.noteDue(sh)
-	}
 	return a, err
 }

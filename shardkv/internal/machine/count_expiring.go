@@ -65,7 +65,7 @@ func (c *Census) recountExpiring(view *statestore.View, servedCopies []Copy, bud
 // readExpiryIndex returns as many of the first entries of the expiry index as the budget allows. It also estimates by
 // what factor the whole index is larger than these entries.
 func (c *Census) readExpiryIndex(view *statestore.View, budget int) ([][]byte, float64, error) {
-	lo, hi := []byte{kindExpiry}, []byte{kindExpiry + 1}
+	lo, hi := allExpiries()
 	it := view.NewIter(lo, hi)
 	var entries [][]byte
 	costLimit := c.Cost + budget

@@ -49,7 +49,7 @@
 //	frame.go, frame_read.go, frame_programs.go                  frames of writes, of reads and of programs
 //	last_writes.go, paged_keys.go                               which records need not be read
 //	pieces.go                                                   commands that are too large for one entry
-//	expiry.go, fields.go                                        removal of expired keys, and of expired fields of hashes
+//	expiry.go, expiry_index.go, fields.go                       removal of expired keys, and of expired fields of hashes
 //	collection.go, large_string.go                              pages of large collections and strings
 //	move_apply.go, move_export.go, move_import.go, settle.go    moves
 //	change_tracker.go, export_digest.go                         tracks the changes of a moving shard
@@ -90,7 +90,8 @@
 //
 // The leader stamps each entry with the median of the members' clocks. The group's time is the largest
 // stamp that was applied. A key exists until the group's time reaches its expiry. From then on it is absent for
-// every reader, and a later entry removes it. One entry removes a bounded number of keys.
+// every reader, and a later entry removes it. One entry removes a bounded number of keys. From level 7 on, the keys of
+// named locks, owners and virtual etcds have an index and a bound of their own, so that they never wait behind others.
 //
 // From level 2 on, the time steps back if clocks were ahead: an entry whose stamp is more than a second lower sets the
 // time to that stamp. To keep expired keys from reappearing, the step waits until the served shards have removed all
@@ -392,6 +393,7 @@
 //	'k' shard 4 | incarnation 8 | key                 a key: version 8 | expiry 8 (unix ms, 0 never) | value
 //	                                                  | (from level 2 on the first byte of the version is the type of the value)
 //	'e' shard 4 | incarnation 8 | expiry 8 | key      (empty) check that key when the group's time gets there
+//	'f' shard 4 | incarnation 8 | expiry 8 | key      the same for a key that holds a lease (from level 7 on)
 //	'a' shard 4 | incarnation 8 | client 8 | birth 8 | slot 2   an answer, or a leftover
 //	'w' client 8 | birth 8                            the watermark of a compacted session: uv
 //	't' shard 4 | client 8 | birth 8 | seq 8          an intent, by the number of its prepare: home number | verdict 1

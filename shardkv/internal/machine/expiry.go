@@ -1,9 +1,8 @@
 package machine
 
 import (
-	"bytes"
-	"errors"
 	"math"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -37,7 +36,18 @@ func expiryQuota(commands [][]byte) int {
 // noteDue lowers nextExpiry to the time at which the first key of a served shard expires.
 func (m *Machine) noteDue(sh *Shard) {
 	if sh.State.Serves() {
-		m.nextExpiry = min(m.nextExpiry, sh.nextExpiry)
+		m.nextExpiry = min(m.nextExpiry, sh.nextExpiry())
+	}
+}
+
+// scheduleExpiry makes a key due at the given time. It does nothing if that is 0.
+func (m *Machine) scheduleExpiry(b *statestore.Batch, sh *Shard, key []byte, expires int64) {
+	if expires == 0 {
+		return
+	}
+	sh.expiries[m.indexFor(key)].add(b, expires, key)
+	if sh.State.Serves() {
+		m.nextExpiry = min(m.nextExpiry, expires)
 	}
 }
 
@@ -45,27 +55,54 @@ func (m *Machine) noteDue(sh *Shard) {
 // dominate the cost of applying it. Readers are not affected, because they check each key's exact expiry.
 const expiryStep = 100
 
-// removeExpired removes up to limit keys that have expired by the group's time, rounded down to expiryStep. It skips
-// shards that the group does not serve, because only a move may change those.
-func (m *Machine) removeExpired(b *statestore.Batch, limit int) error {
-	cutoff := m.state.Time - m.state.Time%expiryStep
-	if m.nextExpiry > cutoff {
-		return nil
+// expiryCutoff returns the group's time, rounded down to expiryStep.
+func (m *Machine) expiryCutoff() int64 { return m.state.Time - m.state.Time%expiryStep }
+
+// ExpiryLag returns how long the oldest expired key has waited for its removal, as of the last entry. It is 0 unless more
+// keys were due than that entry could remove.
+func (m *Machine) ExpiryLag() time.Duration {
+	if m.nextExpiry > m.expiryCutoff() {
+		return 0
 	}
+	// A key may have been written with an expiry that was long past.
+	waitingSince := max(m.nextExpiry, m.expiryCaughtUpAt)
+	return time.Duration(max(m.state.Time-waitingSince, 0)) * time.Millisecond
+}
+
+// removeExpired removes keys that have expired by expiryCutoff, up to limit for each of the two indexes. It skips shards
+// that the group does not serve, because only a move may change those.
+func (m *Machine) removeExpired(b *statestore.Batch, limit int) error {
+	cutoff := m.expiryCutoff()
+	if m.nextExpiry <= cutoff {
+		m.nextExpiry = math.MaxInt64
+		for index := range expiryIndexCount {
+			if err := m.removeExpiredIn(b, index, cutoff, limit); err != nil {
+				return err
+			}
+		}
+	}
+	if m.nextExpiry > cutoff {
+		m.expiryCaughtUpAt = m.state.Time
+	}
+	return nil
+}
+
+// removeExpiredIn works on one index of all served shards, and lowers m.nextExpiry to what is left in it.
+func (m *Machine) removeExpiredIn(b *statestore.Batch, index int, cutoff int64, limit int) error {
 	var dueKeys []dueKey
-	m.nextExpiry = math.MaxInt64
 	for _, sh := range m.sortedShards {
 		if !sh.State.Serves() {
 			continue
 		}
-		if sh.nextExpiry <= cutoff && len(dueKeys) < limit {
+		x := &sh.expiries[index]
+		if x.next <= cutoff && len(dueKeys) < limit {
 			var err error
-			dueKeys, err = sh.findExpired(b, cutoff, dueKeys, limit)
+			dueKeys, err = x.findExpired(b, cutoff, dueKeys, limit)
 			if err != nil {
 				return expiryError(sh.ID, err)
 			}
 		}
-		m.nextExpiry = min(m.nextExpiry, sh.nextExpiry)
+		m.nextExpiry = min(m.nextExpiry, x.next)
 	}
 	for _, d := range dueKeys {
 		if err := m.removeIfExpired(b, d); err != nil {
@@ -81,101 +118,18 @@ const handOffExpiredMax = 4096
 
 // removeAllExpired removes the shard's keys that have expired by the group's time. hasMore is true if more may remain.
 func (m *Machine) removeAllExpired(b *statestore.Batch, sh *Shard) (hasMore bool, err error) {
-	if sh.nextExpiry > m.state.Time {
-		return false, nil
+	var dueKeys []dueKey
+	for i := range sh.expiries {
+		if x := &sh.expiries[i]; err == nil && x.next <= m.state.Time && len(dueKeys) < handOffExpiredMax {
+			dueKeys, err = x.findExpired(b, m.state.Time, dueKeys, handOffExpiredMax)
+		}
 	}
-	dueKeys, err := sh.findExpired(b, m.state.Time, nil, handOffExpiredMax)
 	for _, d := range dueKeys {
 		if err == nil {
 			err = m.removeIfExpired(b, d)
 		}
 	}
 	return len(dueKeys) == handOffExpiredMax, err
-}
-
-// dueKey is an entry of the expiry index that is due.
-type dueKey struct {
-	shard   *Shard
-	expires int64
-	// indexKey is the store key of the index entry.
-	indexKey []byte
-}
-
-// Due keys are read ahead and cached in Shard.dueKeys, because creating an iterator is expensive: it examines all
-// recent writes in its range. This matters if many keys expire at once, or if keys expire continuously.
-const (
-	// dueKeysMax is how many due keys are read ahead.
-	dueKeysMax = 256 * expiredPerIdleEntry
-	// If an entry finds at least frequentExpiriesMin due keys, it does not search for the next expiry. The shard is
-	// simply checked again in the next expiryStep.
-	frequentExpiriesMin = 16
-)
-
-// findExpired appends the shard's keys that have expired by cutoff to dueKeys, until that list has limit elements.
-// It updates sh.nextExpiry, the time at which the shard must be checked again.
-func (sh *Shard) findExpired(b *statestore.Batch, cutoff int64, dueKeys []dueKey, limit int) ([]dueKey, error) {
-	if n := len(sh.dueKeys); n > 0 && sh.dueKeys[n-1].expires > cutoff {
-		// A refused HandOff has cached keys that are not due yet.
-		sh.dueKeys = nil
-	}
-	startKey := expiryKey(sh.ID, sh.Incarnation, sh.nextExpiry, nil)
-	initialLen := len(dueKeys)
-	hasMore := true
-	for len(dueKeys) < limit && (hasMore || len(sh.dueKeys) > 0) {
-		if len(sh.dueKeys) == 0 {
-			var err error
-			hasMore, err = sh.lookAhead(b, startKey, cutoff)
-			if err != nil {
-				return dueKeys, err
-			}
-		}
-		n := min(len(sh.dueKeys), limit-len(dueKeys))
-		dueKeys = append(dueKeys, sh.dueKeys[:n]...)
-		sh.dueKeys = sh.dueKeys[n:]
-		if n > 0 {
-			startKey = append(bytes.Clone(dueKeys[len(dueKeys)-1].indexKey), 0)
-		}
-	}
-	switch {
-	case len(dueKeys) == limit:
-		sh.nextExpiry = dueKeys[len(dueKeys)-1].expires
-	case len(dueKeys)-initialLen >= frequentExpiriesMin:
-		sh.nextExpiry = cutoff + 1
-	default:
-		_, end := spaceOf(kindExpiry, sh)
-		it := b.Iter(startKey, end)
-		sh.nextExpiry = math.MaxInt64
-		if it.First() {
-			sh.nextExpiry, _, _ = splitExpiryKey(it.Key())
-		}
-		return dueKeys, it.Close()
-	}
-	return dueKeys, nil
-}
-
-// lookAhead fills sh.dueKeys with the entries of the expiry index that are due by cutoff, starting at the store key
-// startKey. hasMore is true if more may be due.
-func (sh *Shard) lookAhead(b *statestore.Batch, startKey []byte, cutoff int64) (hasMore bool, err error) {
-	it := b.Iter(startKey, expiryKey(sh.ID, sh.Incarnation, cutoff+1, nil))
-	sh.dueKeys = nil
-	for ok := it.First(); ok && !hasMore; ok = it.Next() {
-		expires, _, valid := splitExpiryKey(it.Key())
-		if !valid {
-			return false, errors.Join(errMalformed, it.Close())
-		}
-		sh.dueKeys = append(sh.dueKeys, dueKey{sh, expires, bytes.Clone(it.Key())})
-		hasMore = len(sh.dueKeys) == dueKeysMax
-	}
-	return hasMore, it.Close()
-}
-
-// noteExpiry records that a key of the shard expires at the given time. If the key would sort among sh.dueKeys, that
-// cache is dropped, because every replica must remove keys in index order.
-func (sh *Shard) noteExpiry(expires int64) {
-	sh.nextExpiry = min(sh.nextExpiry, expires)
-	if n := len(sh.dueKeys); n > 0 && expires <= sh.dueKeys[n-1].expires {
-		sh.dueKeys = nil
-	}
 }
 
 // removeIfExpired deletes an entry of the expiry index. It also removes the key, if the key is not locked and its expiry

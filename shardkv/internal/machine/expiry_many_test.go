@@ -6,19 +6,22 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // TestExpiredKeysGoInOneOrder checks that an entry removes the same expired keys on every replica, whatever the replica
-// has cached in Shard.dueKeys, and even if other keys get an earlier expiry in the meantime.
+// has cached in expiryIndex.dueKeys, and even if other keys get an earlier expiry in the meantime.
 func TestExpiredKeysGoInOneOrder(t *testing.T) {
 	for seed := range size.Choose[uint64](t, 4, 20) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		steadyRig, restartedRig := newRig(t), newRig(t)
 		expiryTime := epoch + 1000
 		expiringPut := func() Op {
-			o := put(fmt.Sprint("k", rng.IntN(3000)), "v")
+			// At level 7, a third of the keys are in the index of leases.
+			o := put(fmt.Sprint([]string{"k", "l", keyname.EtcdPrefix}[rng.IntN(3)], rng.IntN(1000)), "v")
 			o.ExpireAt = expiryTime - int64(rng.IntN(5))
 			return o
 		}
@@ -28,6 +31,9 @@ func TestExpiredKeysGoInOneOrder(t *testing.T) {
 		}
 		for _, r := range []*rig{steadyRig, restartedRig} {
 			r.assignShards(t, epoch, 2)
+			if seed%2 == 1 {
+				r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level7})
+			}
 			r.apply(t, fillEntry)
 		}
 		for i := range 70 {

@@ -38,20 +38,19 @@ func (m *Machine) nextFieldExpiry(r *Record) int64 {
 	return r.FieldsDue()
 }
 
-// indexExpiry adds a key to the expiry index. It returns the earliest time that it has added, 0 for none.
-func (m *Machine) indexExpiry(b *statestore.Batch, sh *Shard, key []byte, r *Record) (earliestExpiry int64) {
-	keyExpiry := r.Expires
-	if ownership.IsMark(key, keyExpiry) && m.state.Level >= protocol.Level6 {
+// indexExpiry adds a key to the expiry index, if the key or one of its fields expires.
+func (m *Machine) indexExpiry(b *statestore.Batch, sh *Shard, key []byte, r *Record) {
+	m.scheduleExpiry(b, sh, key, m.indexedExpiry(key, r))
+	m.scheduleExpiry(b, sh, key, m.nextFieldExpiry(r))
+}
+
+// indexedExpiry returns a key's expiry, or 0 if that does not belong in the expiry index.
+func (m *Machine) indexedExpiry(key []byte, r *Record) int64 {
+	if ownership.IsMark(key, r.Expires) && m.state.Level >= protocol.Level6 {
 		// An index entry is removed only when it is due, so that of an owned key would stay forever.
-		keyExpiry = 0
+		return 0
 	}
-	for _, expires := range [...]int64{keyExpiry, m.nextFieldExpiry(r)} {
-		if expires != 0 {
-			b.Set(expiryKey(sh.ID, sh.Incarnation, expires, key), nil)
-			earliestExpiry = EarlierExpiry(earliestExpiry, expires)
-		}
-	}
-	return earliestExpiry
+	return r.Expires
 }
 
 // EarlierExpiry is the earlier of two expiries. 0 means never.
@@ -73,7 +72,5 @@ func (m *Machine) askForSweep(b *statestore.Batch, d dueKey, key []byte, r *Reco
 	m.sweeps = append(m.sweeps, key)
 	// Round the time, so that several retries for the same key share one index entry.
 	retryTime := m.state.Time - m.state.Time%sweepRetryMs + 2*sweepRetryMs
-	b.Set(expiryKey(d.shard.ID, d.shard.Incarnation, retryTime, key), nil)
-	d.shard.noteExpiry(retryTime)
-	m.noteDue(d.shard)
+	m.scheduleExpiry(b, d.shard, key, retryTime)
 }

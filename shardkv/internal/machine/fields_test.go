@@ -124,7 +124,7 @@ func TestReplicasAgreeOnSweeps(t *testing.T) {
 	now, seq, isLocked := int64(epoch), uint64(0), false
 	for i := range 1000 {
 		now += rng.Int64N(400)
-		key := string(rune('a' + rng.IntN(4)))
+		key := []string{"a", "b", "etcd:{c}", "etcd:{d}"}[rng.IntN(4)]
 		o := []Op{putHashWithExpiringField(key, now+rng.Int64N(2000)-500), putHashWithExpiringField(key, now+300), expireIn(key, 1+rng.Int64N(5000)), get(key), get(key)}[rng.IntN(5)]
 		var c Command = plain(0, o)
 		switch {

@@ -16,6 +16,7 @@ const (
 	kindShard     = 's'
 	kindValue     = 'k'
 	kindExpiry    = 'e'
+	kindLease     = 'f'
 	kindAnswer    = 'a'
 	kindImport    = 'i'
 	kindTouch     = 'u'
@@ -105,13 +106,7 @@ func sessionSpan(shard shardmap.ShardID, inc Incarnation, id SessionID) (lo, hi 
 	return lo, successor(lo)
 }
 
-// expiryKey is an entry of the expiry index. Entries of a copy are in the order of time.
-func expiryKey(shard shardmap.ShardID, inc Incarnation, expires int64, key []byte) []byte {
-	b := appendSpace(make([]byte, 0, spaceBytes+timeBytes+len(key)), kindExpiry, shard, inc)
-	return append(binary.BigEndian.AppendUint64(b, uint64(expires)), key...)
-}
-
-// splitExpiryKey reads what expiryKey wrote. The key shares memory with b.
+// splitExpiryKey reads what expiryIndex.storeKey wrote. The key shares memory with b.
 func splitExpiryKey(b []byte) (expires int64, key []byte, ok bool) {
 	if len(b) <= spaceBytes+timeBytes {
 		return 0, nil, false

@@ -2,7 +2,6 @@ package machine
 
 import (
 	"fmt"
-	"math"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -67,7 +66,7 @@ func refuseInvalid(format string, args ...any) *Answer {
 
 // deleteCopy deletes all records of the shard's current copy.
 func (m *Machine) deleteCopy(b *statestore.Batch, sh *Shard) {
-	for _, kind := range [...]byte{kindValue, kindExpiry, kindAnswer, kindTouch, kindTombstone} {
+	for _, kind := range [...]byte{kindValue, kindAnswer, kindTouch, kindTombstone} {
 		b.DeleteRange(spaceOf(kind, sh))
 	}
 	for _, decision := range m.decisionsOf(sh.ID) {
@@ -75,8 +74,7 @@ func (m *Machine) deleteCopy(b *statestore.Batch, sh *Shard) {
 	}
 	sh.sessions.detachFromTotals()
 	sh.sessions = newSessions(new(tally))
-	sh.nextExpiry = math.MaxInt64
-	sh.dueKeys = nil
+	sh.deleteExpiries(b)
 	sh.cleanups = nil
 	sh.Writes = 0
 	sh.HasHadPages = false

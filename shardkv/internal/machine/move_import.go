@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
-	"math"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -144,9 +143,7 @@ func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []by
 	}
 	sh.importState.Digest.Keys.add(sh.Verification, kindValue, key, stored)
 	b.Set(storeKey, stored)
-	if expires := m.indexExpiry(b, sh, key, &r); expires != 0 {
-		sh.nextExpiry = min(sh.nextExpiry, expires)
-	}
+	m.indexExpiry(b, sh, key, &r)
 	return nil
 }
 
@@ -238,8 +235,7 @@ func (m *Machine) clearImported(b *statestore.Batch, sh *Shard, s Span) error {
 	if s.unbounded() {
 		sh.importState.Digest.Keys = Sum{}
 		b.DeleteRange(spaceOf(kindValue, sh))
-		b.DeleteRange(spaceOf(kindExpiry, sh))
-		sh.nextExpiry = math.MaxInt64
+		sh.deleteExpiries(b)
 		return nil
 	}
 	v := shardView{view: batchView{b}, shard: sh.ID, inc: sh.Incarnation, belowLevel2: m.state.Level < protocol.Level2}

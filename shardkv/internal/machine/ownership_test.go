@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 )
 
@@ -37,6 +38,34 @@ func TestOwnersAtBothLevels(t *testing.T) {
 		}
 		if got := LevelOf([]Op{putRoster}); got != protocol.Level6 {
 			t.Errorf("a roster needs level %d, want 6", got)
+		}
+	}
+}
+
+// TestARestartUnderALockKeepsTheExpiryIndex restarts one of two replicas while a transaction has locked a key. The level
+// may rise in that time.
+func TestARestartUnderALockKeepsTheExpiryIndex(t *testing.T) {
+	for key, expiry := range map[string]int64{
+		"owned":                       ownership.Number(1).Mark([]byte("owned")),
+		lockqueue.NewKey("{a}/lock/"): epoch + hour,
+	} {
+		for _, level := range []uint32{protocol.Level6, protocol.Level7} {
+			steadyRig, restartedRig := newRig(t), newRig(t)
+			for _, r := range []*rig{steadyRig, restartedRig} {
+				r.assignShards(t, epoch, 1)
+				r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level6})
+				r.applyOne(t, epoch, plain(0, Op{Kind: OpPut, Key: []byte(key), ExpireAt: expiry}))
+				r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, get(key))))
+				r.applyOne(t, epoch, &RaiseLevel{Level: level})
+				if r == restartedRig {
+					r.restart(t)
+				}
+				r.applyOne(t, epoch, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictComparesHold})
+			}
+			steadySum, steadyKeys := steadyRig.contents(t)
+			if restartedSum, restartedKeys := restartedRig.contents(t); steadySum != restartedSum {
+				t.Errorf("key %q at level %d: one replica holds\n%s\nthe one that was restarted\n%s", key, level, steadyKeys, restartedKeys)
+			}
 		}
 	}
 }

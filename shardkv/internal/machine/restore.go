@@ -130,7 +130,8 @@ func (m *Machine) restoreImports(view *statestore.View) error {
 
 // addShard adds a shard that the group did not know.
 func (m *Machine) addShard(id shardmap.ShardID, record ShardRecord) *Shard {
-	sh := &Shard{ShardRecord: record, ID: id, savedWrites: record.Writes, sessions: newSessions(new(tally)), nextExpiry: math.MaxInt64}
+	sh := &Shard{ShardRecord: record, ID: id, savedWrites: record.Writes, sessions: newSessions(new(tally))}
+	sh.resetExpiries()
 	if record.State.Serves() {
 		sh.sessions.attachToTotals(&m.sessionTotals)
 	}
@@ -184,28 +185,15 @@ func (m *Machine) restoreSessions(view *statestore.View) error {
 // restoreExpiries finds when the first key of each shard expires.
 func (m *Machine) restoreExpiries(view *statestore.View) error {
 	m.nextExpiry = math.MaxInt64
-	it := view.NewIter([]byte{kindExpiry}, []byte{kindExpiry + 1})
+	it := view.NewIter(allExpiries())
 	for _, sh := range m.sortedShards {
-		var err error
-		sh.nextExpiry, err = firstExpiry(it, sh)
-		if err != nil {
-			it.Close()
-			return err
+		for i := range sh.expiries {
+			if err := sh.expiries[i].restore(it); err != nil {
+				it.Close()
+				return err
+			}
 		}
 		m.noteDue(sh)
 	}
 	return it.Close()
-}
-
-// firstExpiry returns the earliest time in the expiry index of the shard's copy, or MaxInt64 if that index is empty.
-func firstExpiry(it *statestore.Iter, sh *Shard) (int64, error) {
-	space := appendSpace(nil, kindExpiry, sh.ID, sh.Incarnation)
-	if !it.SeekGE(space) || !bytes.HasPrefix(it.Key(), space) {
-		return math.MaxInt64, nil
-	}
-	expires, _, ok := splitExpiryKey(it.Key())
-	if !ok {
-		return 0, errMalformed
-	}
-	return expires, nil
 }

@@ -130,19 +130,17 @@ func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (lastErr error) {
 		}
 		delete(sh.locks, string(key))
 		b.Delete(m.lockKey(sh, key))
-		if !needsIndexEntry {
+		// A restarted replica stores the entry in any case. For a lease that was written below level 7, it is a new one.
+		// So all replicas must store the entries of leases.
+		if !needsIndexEntry && m.indexFor(key) != leaseIndex {
 			return
 		}
 		r, _, err := v.get(key)
 		if err != nil {
 			lastErr = err
 		}
-		if r.Expires != 0 {
-			b.Set(expiryKey(sh.ID, sh.Incarnation, r.Expires, key), nil)
-			sh.noteExpiry(r.Expires)
-		}
+		m.scheduleExpiry(b, sh, key, m.indexedExpiry(key, &r))
 	})
-	m.noteDue(sh)
 	if len(sh.locks) == 0 {
 		m.lockChangeShards = append(m.lockChangeShards, sh)
 	}
@@ -152,17 +150,18 @@ func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (lastErr error) {
 // removeExpiredOfPart removes the keys of a part that have expired. Readers may have found them
 // absent. So they must not reappear if the group's time steps back while they are locked.
 func (m *Machine) removeExpiredOfPart(b *statestore.Batch, sh *Shard, p *TxnPart) (lastErr error) {
-	if sh.nextExpiry > m.state.Time {
+	if sh.nextExpiry() > m.state.Time {
 		return nil
 	}
 	v := m.viewOf(b, sh)
 	p.EachKey(func(key []byte) {
 		r, exists, err := v.get(key)
 		if err == nil && !exists && r.Expires != 0 {
-			err = m.removeIfExpired(b, dueKey{shard: sh, expires: r.Expires, indexKey: expiryKey(sh.ID, sh.Incarnation, r.Expires, key)})
+			index := &sh.expiries[m.indexFor(key)]
+			err = m.removeIfExpired(b, dueKey{shard: sh, expires: r.Expires, indexKey: index.storeKey(r.Expires, key)})
 			// The cache may contain the removed index entry. Drop it, so that this replica behaves like a restarted
 			// one.
-			sh.dueKeys = nil
+			index.dueKeys = nil
 		}
 		if err != nil {
 			lastErr = err
