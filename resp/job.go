@@ -10,6 +10,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
@@ -209,10 +210,17 @@ func (j *job) addPerKey(keys [][]byte, s shape, isWrite bool, initial reply.Repl
 }
 
 // read adds a read of one key, whose reply has the given shape.
-func (j *job) read(key []byte, s shape) {
+func (j *job) read(key []byte, s shape) { j.readInto(key, pipeline.Target{Shape: s}) }
+
+// readExpiry is read for TTL and its variants. Their reply depends on the key's name, which the result does not have.
+func (j *job) readExpiry(key []byte, s shape) {
+	j.readInto(key, pipeline.Target{Shape: s, Index: int32(ownership.CheckOf(key))})
+}
+
+func (j *job) readInto(key []byte, target pipeline.Target) {
 	if shard, ok := j.shard(key); ok {
-		op := reuse(&j.spare.get).set(key, !hasValue(s))
-		j.add(pipeline.Part{Shard: shard, Bytes: len(key) + opBytes, Op: op, Target: pipeline.Target{Shape: s}})
+		op := reuse(&j.spare.get).set(key, !hasValue(target.Shape))
+		j.add(pipeline.Part{Shard: shard, Bytes: len(key) + opBytes, Op: op, Target: target})
 	}
 }
 

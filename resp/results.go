@@ -2,6 +2,7 @@ package resp
 
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
@@ -139,7 +140,7 @@ type item struct {
 	slot *slot
 	// dst points to slot.reply or to one of its elements.
 	dst *reply.Reply
-	// index is the position of the first result in dst.List.
+	// index is the position of the first result in dst.List. For TTL and its variants, it is the key's ownership.Check.
 	index int32
 	shape shape
 }
@@ -206,7 +207,8 @@ func (it *item) fill(replies *replies, c *cluster, results []*flotillav1.Result)
 			*it.dst = reply.Int(r.GetNumber() + commands.KeyOverhead)
 		}
 	case shapeTTL, shapePTTL, shapeExpireAt, shapePExpireAt:
-		*it.dst = reply.Int(expiryReply(it.shape, absent, r.GetExpireAtMs(), c.now().UnixMilli()))
+		expiry := ownership.Check(it.index).ShownExpiry(r.GetExpireAtMs())
+		*it.dst = reply.Int(expiryReply(it.shape, absent, expiry, c.now().UnixMilli()))
 	}
 }
 

@@ -38,8 +38,8 @@ func markOfZero(name []byte) int64 {
 
 // OfMark is the inverse of Number.Mark. ok is false if the expiry is no mark for a key of that name.
 //
-// One in four million times in the years of the marks is a mark by chance. So whatever changes a client's data or
-// replies must also check that the number's reservation exists.
+// One in four million times in the years of the marks is a mark by chance. So whatever changes a client's data
+// must also check that the number's reservation exists.
 func OfMark(name []byte, expiry int64) (n Number, ok bool) {
 	if expiry>>markBits != firstMark>>markBits {
 		return 0, false
@@ -52,4 +52,22 @@ func OfMark(name []byte, expiry int64) (n Number, ok bool) {
 func IsMark(name []byte, expiry int64) bool {
 	_, ok := OfMark(name, expiry)
 	return ok
+}
+
+// shownMark is the beginning of the year 2200. Libraries such as go-redis convert times to 64 bits of nanoseconds, which
+// end in the year 2262. A mark would overflow, and often become a negative TTL.
+const shownMark = 7_258_118_400_000
+
+// Check is the part of a key's marks that depends only on its name.
+type Check int32
+
+// CheckOf returns the Check of a key.
+func CheckOf(name []byte) Check { return Check(markOfZero(name) % (1 << checkBits)) }
+
+// ShownExpiry returns the expiry that Redis commands such as TTL report for the key. Only a mark is changed.
+func (c Check) ShownExpiry(expiry int64) int64 {
+	if expiry>>markBits == firstMark>>markBits && Check(expiry%(1<<checkBits)) == c {
+		return shownMark
+	}
+	return expiry
 }

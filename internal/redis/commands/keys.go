@@ -2,6 +2,7 @@ package commands
 
 import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
@@ -143,7 +144,7 @@ func runTTL(t syntax.Timing) func(*Call) {
 		case k.Expires() == 0:
 			c.answerInt(-1)
 		default:
-			n := k.Expires()
+			n := ownership.CheckOf(k.Name()).ShownExpiry(k.Expires())
 			if !t.IsAbsolute {
 				n -= c.Space.Now()
 			}
