@@ -60,6 +60,7 @@ const (
 	//   - Redis commands that undo their request after an error or an unexpected reply, and dry runs of commands
 	Level6 = 6
 	// Level7 brings
+	//   - a separate expiry index for locks, owners and virtual etcds
 	Level7 = 7
 )
 
