@@ -3,6 +3,7 @@ package client
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"time"
@@ -76,7 +77,7 @@ func (c *Client) acquire(ctx context.Context, spec lockSpec) (*Lock, error) {
 	l := &Lock{
 		tenure: tenure{client: c, ttl: spec.ttl, errLapsed: errLockLapsed, errClosed: errLockClosed, renewedAt: c.options.Clock()},
 		spec:   spec,
-		key:    lockqueue.NewKey(prefix),
+		key:    lockqueue.NewKey(prefix, rand.Text()),
 	}
 	putResult, err := c.Put(ctx, l.key, lockqueue.Place{Value: spec.value}.Encode(), TTL(spec.ttl))
 	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {

@@ -1,6 +1,7 @@
 package shardkv
 
 import (
+	"crypto/rand"
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -25,7 +26,7 @@ func (h *acceptingHost) Propose(_ raft.GroupID, _ []byte, done func(multiraft.Re
 // TestWithoutRoom checks that a node with a full disk refuses writes that add data, and accepts all other writes.
 // The refusal has a code that clients do not retry.
 func TestWithoutRoom(t *testing.T) {
-	key, place := []byte("k"), []byte(lockqueue.NewKey("{a}/lock/"))
+	key, place := []byte("k"), []byte(lockqueue.NewKey("{a}/lock/", rand.Text()))
 	putIf := func(condition flotillav1.Put_Condition, key []byte, valueBytes int) machine.Command {
 		return &machine.Write{Ops: []machine.Op{{Kind: machine.OpPut, Key: key, Value: make([]byte, valueBytes), TTL: 1, Condition: machine.Condition(condition)}}}
 	}

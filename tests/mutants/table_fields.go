@@ -16,7 +16,7 @@ func fieldMutants() []*mutant {
 		{
 			name:    "fields-index-differs-after-restart-under-lock",
 			breaks:  "a replica that was restarted while a key was locked has the same expiry index as the others",
-			changes: in("shardkv/internal/machine/txn_lock.go", "m.scheduleExpiry(b, sh, key, m.indexedExpiry(key, &r))", "m.indexExpiry(b, sh, key, &r)"),
+			changes: in("shardkv/internal/machine/txn_lock.go", "m.scheduleExpiry(b, sh, key, m.state.indexedExpiry(key, r.Expires))", "m.indexExpiry(b, sh, key, &r)"),
 			killers: by(machine, "TestReplicasAgreeOnSweeps"),
 		},
 		{

@@ -73,7 +73,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "unlocked-key-never-expires",
 			breaks:  "a key that was locked when it expired is removed afterwards",
-			changes: in("shardkv/internal/machine/txn_lock.go", "		if !needsIndexEntry {", "		if needsIndexEntry {"),
+			changes: in("shardkv/internal/machine/txn_lock.go", "		if !needsIndexEntry && m.state.indexFor(key) != leaseIndex {", "		if needsIndexEntry {"),
 			killers: by(machine, "TestLockedKeysDoNotExpire"),
 		},
 		{

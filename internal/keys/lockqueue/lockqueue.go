@@ -3,7 +3,6 @@ package lockqueue
 import (
 	"bytes"
 	"cmp"
-	"crypto/rand"
 	"strconv"
 	"strings"
 )
@@ -39,8 +38,8 @@ func hasTag(name string) bool {
 	return strings.IndexByte(rest, '}') > 0
 }
 
-// NewKey returns the key for a new place.
-func NewKey(prefix string) string { return prefix + rand.Text()[:idBytes] }
+// NewKey returns the key for a new place. randomText must come from crypto/rand.Text.
+func NewKey(prefix, randomText string) string { return prefix + randomText[:idBytes] }
 
 // IsPlace reports whether a key and its value look like a place in the queue of some lock.
 func IsPlace(key string, value []byte) bool {

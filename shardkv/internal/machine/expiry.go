@@ -45,7 +45,7 @@ func (m *Machine) scheduleExpiry(b *statestore.Batch, sh *Shard, key []byte, exp
 	if expires == 0 {
 		return
 	}
-	sh.expiries[m.indexFor(key)].add(b, expires, key)
+	sh.expiries[m.state.indexFor(key)].add(b, expires, key)
 	if sh.State.Serves() {
 		m.nextExpiry = min(m.nextExpiry, expires)
 	}
@@ -56,12 +56,12 @@ func (m *Machine) scheduleExpiry(b *statestore.Batch, sh *Shard, key []byte, exp
 const expiryStep = 100
 
 // expiryCutoff returns the group's time, rounded down to expiryStep.
-func (m *Machine) expiryCutoff() int64 { return m.state.Time - m.state.Time%expiryStep }
+func (r *GroupRecord) expiryCutoff() int64 { return r.Time - r.Time%expiryStep }
 
 // ExpiryLag returns how long the oldest expired key has waited for its removal, as of the last entry. It is 0 unless more
 // keys were due than that entry could remove.
 func (m *Machine) ExpiryLag() time.Duration {
-	if m.nextExpiry > m.expiryCutoff() {
+	if m.nextExpiry > m.state.expiryCutoff() {
 		return 0
 	}
 	// A key may have been written with an expiry that was long past.
@@ -72,7 +72,7 @@ func (m *Machine) ExpiryLag() time.Duration {
 // removeExpired removes keys that have expired by expiryCutoff, up to limit for each of the two indexes. It skips shards
 // that the group does not serve, because only a move may change those.
 func (m *Machine) removeExpired(b *statestore.Batch, limit int) error {
-	cutoff := m.expiryCutoff()
+	cutoff := m.state.expiryCutoff()
 	if m.nextExpiry <= cutoff {
 		m.nextExpiry = math.MaxInt64
 		for index := range expiryIndexCount {

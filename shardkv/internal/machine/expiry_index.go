@@ -27,8 +27,8 @@ func HoldsLease(name []byte) bool {
 }
 
 // indexFor returns the index that gets a key's new entries.
-func (m *Machine) indexFor(key []byte) int {
-	if m.state.Level >= protocol.Level7 && HoldsLease(key) {
+func (r *GroupRecord) indexFor(key []byte) int {
+	if r.Level >= protocol.Level7 && HoldsLease(key) {
 		return leaseIndex
 	}
 	return mainIndex

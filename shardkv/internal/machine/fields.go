@@ -40,17 +40,17 @@ func (m *Machine) nextFieldExpiry(r *Record) int64 {
 
 // indexExpiry adds a key to the expiry index, if the key or one of its fields expires.
 func (m *Machine) indexExpiry(b *statestore.Batch, sh *Shard, key []byte, r *Record) {
-	m.scheduleExpiry(b, sh, key, m.indexedExpiry(key, r))
+	m.scheduleExpiry(b, sh, key, m.state.indexedExpiry(key, r.Expires))
 	m.scheduleExpiry(b, sh, key, m.nextFieldExpiry(r))
 }
 
 // indexedExpiry returns a key's expiry, or 0 if that does not belong in the expiry index.
-func (m *Machine) indexedExpiry(key []byte, r *Record) int64 {
-	if ownership.IsMark(key, r.Expires) && m.state.Level >= protocol.Level6 {
+func (r *GroupRecord) indexedExpiry(key []byte, expires int64) int64 {
+	if ownership.IsMark(key, expires) && r.Level >= protocol.Level6 {
 		// An index entry is removed only when it is due, so that of an owned key would stay forever.
 		return 0
 	}
-	return r.Expires
+	return expires
 }
 
 // EarlierExpiry is the earlier of two expiries. 0 means never.

@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"crypto/rand"
 	"math"
 	"testing"
 
@@ -46,8 +47,8 @@ func TestOwnersAtBothLevels(t *testing.T) {
 // may rise in that time.
 func TestARestartUnderALockKeepsTheExpiryIndex(t *testing.T) {
 	for key, expiry := range map[string]int64{
-		"owned":                       ownership.Number(1).Mark([]byte("owned")),
-		lockqueue.NewKey("{a}/lock/"): epoch + hour,
+		"owned": ownership.Number(1).Mark([]byte("owned")),
+		lockqueue.NewKey("{a}/lock/", rand.Text()): epoch + hour,
 	} {
 		for _, level := range []uint32{protocol.Level6, protocol.Level7} {
 			steadyRig, restartedRig := newRig(t), newRig(t)

@@ -132,14 +132,14 @@ func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (lastErr error) {
 		b.Delete(m.lockKey(sh, key))
 		// A restarted replica stores the entry in any case. For a lease that was written below level 7, it is a new one.
 		// So all replicas must store the entries of leases.
-		if !needsIndexEntry && m.indexFor(key) != leaseIndex {
+		if !needsIndexEntry && m.state.indexFor(key) != leaseIndex {
 			return
 		}
 		r, _, err := v.get(key)
 		if err != nil {
 			lastErr = err
 		}
-		m.scheduleExpiry(b, sh, key, m.indexedExpiry(key, &r))
+		m.scheduleExpiry(b, sh, key, m.state.indexedExpiry(key, r.Expires))
 	})
 	if len(sh.locks) == 0 {
 		m.lockChangeShards = append(m.lockChangeShards, sh)
@@ -157,7 +157,7 @@ func (m *Machine) removeExpiredOfPart(b *statestore.Batch, sh *Shard, p *TxnPart
 	p.EachKey(func(key []byte) {
 		r, exists, err := v.get(key)
 		if err == nil && !exists && r.Expires != 0 {
-			index := &sh.expiries[m.indexFor(key)]
+			index := &sh.expiries[m.state.indexFor(key)]
 			err = m.removeIfExpired(b, dueKey{shard: sh, expires: r.Expires, indexKey: index.storeKey(r.Expires, key)})
 			// The cache may contain the removed index entry. Drop it, so that this replica behaves like a restarted
 			// one.
