@@ -66,7 +66,7 @@ func pinsToWire(s *topology.State, config topology.Config) *flotillav1.Pins {
 			move := &flotillav1.MoveReplica{Group: uint64(placement.Group), FromNode: uint64(pin.From), ToNode: uint64(pin.Node)}
 			if pin.Pending {
 				w.Moving = append(w.Moving, move)
-			} else {
+			} else if placement.IsPinned(pin.Node) {
 				w.Placed = append(w.Placed, move)
 			}
 		}

@@ -188,7 +188,8 @@
 //	               flags b (1 noted, 2 balancing)
 //	'o' operation  as above
 //	'v' move       id u, shard u, from u, to u, generation u, state b, reason t, decision u, started i, ended i,
-//	               flags b (1 begun, 2 stalled, 4 turn, 8 pinned, 16 forced), cancel b, pause i, bytes i, turn i if its flag is set
+//	               flags b (1 begun, 2 stalled, 4 turn, 8 pinned, 16 forced, 32 yielded, 64 superseded), cancel b, pause i,
+//	               bytes i, turn i if its flag is set
 //	'e' event      id u, time i, kind t, subject t, reason t, operation u, decision u, user t if there is one
 //	'd' decision   id u, time i, (operation, made u)*, order t, digest u, scene t
 //	'l' 0          ids that may have been given and are forgotten: nodes, groups, moves (after u, through u)
@@ -205,4 +206,5 @@
 //	'j' node       journal: id u, number u, since i, events u; likewise
 //	'h' 0          holds: pause since i and until i, cancellation since i and until i, node u*, (shard u, until i)*,
 //	               move u*, (group u, replica u)*, user of the pause t and of the cancellation t; from level 6 on
+//	'i' 0          earlier pins: (shard u, group u)*; from level 7 on
 package topology

@@ -191,11 +191,13 @@ func (d *draft) setOwner(shard shardmap.ShardID, a shardmap.Assignment) {
 	d.mapChanged()
 }
 
-// addConfig appends a config, and deletes the oldest if there are too many.
+// addConfig appends a config, and deletes the oldest if there are too many. A shard that the config leaves in its group
+// gets its earlier pin back.
 func (d *draft) addConfig(reason string, owners []raft.GroupID, pinned []shardmap.ShardID) {
 	if previous := d.Config(); previous.Expected.Group != 0 && !previous.Noted {
 		d.addEvent(NoteEffect{}.Kind(), "cluster", fmt.Sprintf("config %d was replaced before it was known what it brought", previous.Num))
 	}
+	pinned = carryPins(d, owners, pinned)
 	c := Config{Num: d.Config().Num + 1, Created: d.Time, Reason: clip(reason), Owners: owners, Pinned: pinned}
 	c.Balancing = d.Config().Balancing
 	for _, g := range d.dataGroups() {

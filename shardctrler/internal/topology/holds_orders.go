@@ -203,6 +203,10 @@ func (h *holdsDraft) withdrawMoves(reason string, destination func(shardmap.Shar
 			continue
 		}
 		count++
+		if isMoving && d.Has(protocol.Level7) {
+			m.Pinned = isPinnedInPlace(&d.State, shard)
+			d.putMove(m)
+		}
 		losesPin[shard] = owners[i] != g.ID && !m.Pinned
 		owners[i] = g.ID
 		h.keepGroup(g, reason)

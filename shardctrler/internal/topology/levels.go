@@ -41,6 +41,9 @@ func (d *draft) raiseLevel(c RaiseLevel) error {
 	}
 	previousLevel := d.FeatureLevel()
 	d.setLevel(c.Level)
+	if previousLevel < protocol.Level7 && d.Has(protocol.Level7) {
+		earlierPinsOfMoves(&d.State).store(d)
+	}
 	// At level 1, a recovery may have left a config that assigns no shards. From level 2 on, each config must assign
 	// them all.
 	if len(d.dataGroups()) > 0 && len(d.Config().Owners) == 0 {

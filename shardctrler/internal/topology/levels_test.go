@@ -40,7 +40,7 @@ func (r *testCluster) restored(t testing.TB) *State {
 }
 
 func recordKeysOf(s *State) []recordKey {
-	keys := []recordKey{{kind: recordMeta}, {kind: recordLost}, {kind: recordLevel}, {kind: recordHolds}}
+	keys := []recordKey{{kind: recordMeta}, {kind: recordLost}, {kind: recordLevel}, {kind: recordHolds}, {kind: recordEarlierPins}}
 	for _, n := range s.Nodes {
 		keys = append(keys, recordKey{recordNode, uint64(n.ID)})
 	}

@@ -76,6 +76,7 @@ func (d *draft) orderMove(c OrderMove) (Ordered, error) {
 	owners := slices.Clone(d.owners())
 	owners[c.Shard] = c.To
 	d.addConfig(reason, owners, withShard(config.Pinned, c.Shard))
+	MoveShards{Shards: []Reassigned{Reassigned(c)}}.supersede(d)
 	ordered := Ordered{Config: d.Config().Num}
 	if assignment := d.Shards[c.Shard]; assignment.Group != c.To {
 		_, pinned := slices.BinarySearch(config.Pinned, c.Shard)
@@ -92,6 +93,7 @@ func (d *draft) unpin(shard shardmap.ShardID) (Ordered, error) {
 	if uint64(shard) >= uint64(len(d.Shards)) {
 		return Ordered{}, Invalidf("there is no shard %d: the shards are 0 to %d", shard, len(d.Shards)-1)
 	}
+	MoveShards{Shards: []Reassigned{{Shard: shard}}}.supersede(d)
 	if remaining := withoutShard(config.Pinned, shard); len(remaining) < len(config.Pinned) {
 		reason := fmt.Sprintf("an operator wants shard %d pinned no more", shard)
 		d.addConfig(reason, d.ownersForNewConfig(), remaining)
@@ -185,6 +187,9 @@ func (d *draft) cancelMove(c CancelMove) error {
 		return Stalef("group %d is being removed: shard %d cannot stay there", m.From, m.Shard)
 	}
 	m.Cancel, m.Yielded = true, false
+	if d.Has(protocol.Level7) {
+		m.Pinned = isPinnedInPlace(&d.State, m.Shard)
+	}
 	if m.Active() && !m.Begun {
 		// The groups do not know of the move yet, so it can end at once.
 		m.State, m.Ended = MoveCancelled, d.Time
@@ -210,13 +215,16 @@ func (m Move) isInterrupted(s *State) bool {
 	return m.Yielded || (hasEndedUnasked && s.Has(protocol.Level6))
 }
 
-// checkNotRepeated refuses the cancellation of an interrupted move, if another move has taken its place.
+// checkNotRepeated refuses the cancellation of an interrupted move, if another move or order has taken its place.
 func (m Move) checkNotRepeated(s *State) error {
 	if next, moving := s.moveOf(m.Shard); moving && next.ID != m.ID {
 		return Stalef("move %d was interrupted, and move %d has taken its place: run `flotilla move cancel %[2]d`", m.ID, next.ID)
 	}
 	if now := s.Shards[m.Shard]; now.Group != m.From || now.Generation != m.Generation {
 		return Stalef("move %d has ended, and shard %d has moved since. To move it back, run `flotilla shard move %[2]d %d`", m.ID, m.Shard, m.From)
+	}
+	if m.Superseded {
+		return Stalef("move %d was interrupted, and a newer order has named shard %d. To keep the shard where it is, run `flotilla shard move %[2]d %d`", m.ID, m.Shard, m.From)
 	}
 	return nil
 }
@@ -277,6 +285,8 @@ func (d *draft) reportMove(c ReportMove) error {
 	text := fmt.Sprintf("pause %d us, %d bytes", m.Pause, m.Bytes)
 	if m.State == MoveCancelled && !m.Cancel && d.Holds.HasMove(m.ID) {
 		text = "it was held too long, or clients have changed too much meanwhile; the planner orders it again"
+	} else if m.State == MoveCancelled && !m.Cancel && d.Has(protocol.Level7) {
+		text = "its groups have ended it, such as for a large clear; the planner orders it again"
 	}
 	d.addMoveEvent(m, "move-"+m.State.String(), text)
 	return nil
@@ -317,7 +327,12 @@ func (d *draft) keepAt(m Move, group raft.GroupID, reason string) {
 	}
 	owners := slices.Clone(d.owners())
 	owners[m.Shard] = group
-	d.addConfig(reason, owners, config.Pinned)
+	pinned := config.Pinned
+	if group == m.From && d.Has(protocol.Level7) {
+		// The pin was for the target.
+		pinned = withoutShard(pinned, m.Shard)
+	}
+	d.addConfig(reason, owners, pinned)
 	d.addMoveEvent(m, "keep-shard", reason)
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -41,9 +42,10 @@ func (p Placement) Pending() (ReplicaPin, bool) {
 	return p.Pins[i], true
 }
 
-// isPinned reports whether the replica on a node is pinned.
-func (p Placement) isPinned(node raft.NodeID) bool {
-	return slices.ContainsFunc(p.Pins, func(pin ReplicaPin) bool { return pin.Node == node })
+// IsPinned reports whether the replica on a node is pinned, and no order moves it away.
+func (p Placement) IsPinned(node raft.NodeID) bool {
+	order, _ := p.Pending()
+	return order.From != node && slices.ContainsFunc(p.Pins, func(pin ReplicaPin) bool { return pin.Node == node })
 }
 
 // allowsBalancing reports whether the planner may move a replica between two nodes of its own accord.
@@ -72,6 +74,9 @@ func (p Placement) withoutPins(g Group, isSelected func(ReplicaPin) bool) Placem
 // withMembers returns the placement after the members of the group have changed. A pending order ends as soon as one of
 // its two nodes has changed, even if a repair has made that change.
 func (p Placement) withMembers(g Group) Placement {
+	if order, isPending := p.Pending(); isPending && hasVoter(g, order.Node) {
+		p = p.withoutPins(g, func(pin ReplicaPin) bool { return pin.Node == order.From })
+	}
 	p = p.withoutPins(g, func(pin ReplicaPin) bool {
 		mayYetMove := pin.Pending && hasVoter(g, pin.From)
 		return !hasVoter(g, pin.Node) && !mayYetMove
@@ -193,12 +198,14 @@ func (c MoveReplica) applyTo(d *draft) any {
 	}
 	g, _ := d.Group(c.Group)
 	before, pin := d.placement(g.ID), ReplicaPin{Node: c.To, From: c.From, Pending: !hasVoter(g, c.To)}
-	if slices.Contains(before.Pins, pin) {
+	if pending, _ := before.Pending(); slices.Contains(before.Pins, pin) && pending.From != c.To {
 		return nil
 	}
+	// The pin on the node From lasts until the replica has moved, because the order may be cancelled.
+	keepsSource := pin.Pending && d.Has(protocol.Level7)
 	after := before.withoutPins(g, func(old ReplicaPin) bool {
 		isReplaced := pin.Pending && old.Pending
-		isContradicted := old.Node == c.From || (old.Pending && old.From == c.To)
+		isContradicted := (old.Node == c.From && !keepsSource) || (old.Pending && old.From == c.To)
 		return old.Node == c.To || isReplaced || isContradicted
 	})
 	after.Pins = append(after.Pins, pin)
@@ -246,7 +253,7 @@ func (x *Explanation) addPins(p Placement) {
 	for _, pin := range p.Pins {
 		if pin.Pending {
 			x.addFact("an operator wants its replica on node %d to move to node %d", pin.From, pin.Node)
-		} else {
+		} else if p.IsPinned(pin.Node) {
 			x.addFact("an operator wants its replica on node %d instead of node %d: balancing leaves it there until `flotilla group unpin %d`",
 				pin.Node, pin.From, p.Group)
 		}

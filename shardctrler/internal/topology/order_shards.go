@@ -156,6 +156,7 @@ func (c MoveShards) applyTo(d *draft) any {
 	if isNew {
 		d.addConfig(reason, owners, pinned)
 	}
+	c.supersede(d)
 	moving := d.MovingShards()
 	for _, r := range c.Shards {
 		if m, isMoving := moving[r.Shard]; isMoving && r.To != 0 {

@@ -45,6 +45,8 @@ const (
 	// The following kinds need feature level 6.
 	recordHolds     recordKind = 'h'
 	recordPlacement recordKind = 'w'
+	// The following kind needs feature level 7.
+	recordEarlierPins recordKind = 'i'
 )
 
 // shardsPerPage keeps a page at about a kilobyte. Each move of a shard rewrites the whole page.
@@ -180,6 +182,9 @@ func (c *codec) record(s *State, k recordKey) bool {
 		c.holds(&s.Holds)
 		c.fields(&s.Holds.Pause.User, &s.Holds.Cancellation.User)
 		return !s.Holds.isZero()
+	case recordEarlierPins:
+		codeList(c, (*[]Reassigned)(&s.EarlierPins), c.reassigned)
+		return len(s.EarlierPins) > 0
 	case recordSettings:
 		c.settings(&s.Policy)
 		// The fields of later levels are left out while they are unused, so that earlier releases write the same bytes.
@@ -236,6 +241,11 @@ func (s *State) check() error {
 		hasUnknownPin := len(c.Pinned) > 0 && uint64(c.Pinned[len(c.Pinned)-1]) >= uint64(len(s.Shards))
 		if hasWrongOwners || hasUnknownPin {
 			return fmt.Errorf("%w: config %d of %d shards, there are %d", errMalformed, c.Num, len(c.Owners), len(s.Shards))
+		}
+	}
+	for _, pin := range s.EarlierPins {
+		if uint64(pin.Shard) >= uint64(len(s.Shards)) {
+			return fmt.Errorf("%w: an earlier pin of shard %d of %d", errMalformed, pin.Shard, len(s.Shards))
 		}
 	}
 	for _, m := range s.Moves {
@@ -315,7 +325,7 @@ func (c *codec) config(v *Config) {
 func (c *codec) move(m *Move) {
 	c.fields(&m.ID, &m.Shard, &m.From, &m.To, &m.Generation, &m.State, &m.Reason, &m.Decision, &m.Started, &m.Ended)
 	hasTurn := m.Turn != 0
-	c.flags(&m.Begun, &m.Stalled, &hasTurn, &m.Pinned, &m.Forced, &m.Yielded)
+	c.flags(&m.Begun, &m.Stalled, &hasTurn, &m.Pinned, &m.Forced, &m.Yielded, &m.Superseded)
 	c.fields(&m.Cancel, &m.Pause, &m.Bytes)
 	if hasTurn {
 		c.fields(&m.Turn)
