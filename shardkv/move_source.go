@@ -82,7 +82,7 @@ func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func
 	case flotillav1.PullRequest_WANT_BALLOT:
 		p.castBallot()
 	case flotillav1.PullRequest_WANT_BACKLOG:
-		p.answer(p.readBacklog())
+		p.serveBacklog()
 	case flotillav1.PullRequest_WANT_SCAN, flotillav1.PullRequest_WANT_TOUCHED, flotillav1.PullRequest_WANT_HAND_OFF:
 		p.servePage()
 	default:
@@ -117,16 +117,6 @@ func (p *pullRequest) servePage() {
 func (p *pullRequest) export() (machine.ExportStatus, bool) {
 	x, exporting := p.group.machine.currentMoves().FindExport(shardmap.ShardID(p.GetShard()))
 	return x, exporting && x.Record.Migration == machine.MigrationID(p.GetMigration())
-}
-
-// readBacklog estimates the size of the changes since the move began, and says whether the shard was handed off.
-func (p *pullRequest) readBacklog() (r *flotillav1.PullResponse, err error) {
-	r = new(flotillav1.PullResponse)
-	if export, known := p.export(); known {
-		r.Frozen = export.Record.State == machine.ShardHandedOff
-		r.BacklogBytes, err = machine.EstimateBacklog(p.group.replica, &export)
-	}
-	return r, err
 }
 
 // whenCurrent calls the function proceed when this replica has applied all committed entries. A new leader

@@ -1,8 +1,6 @@
 package machine
 
 import (
-	"fmt"
-
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
@@ -20,8 +18,8 @@ func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
 		return refuseTimeAhead(), nil
 	}
 	if sh.isTracked() && !sh.sessions.wasAnswered(w.Session) {
-		if busy, err := m.clearsTooMuch(b, w, sh); busy || err != nil {
-			return Refuse(CodeBusy, fmt.Sprintf("shard %d moves: clear it in smaller parts, or later", sh.ID)), err
+		if refusal, err := admitClears(m, b, w, sh); refusal != nil || err != nil {
+			return refusal, err
 		}
 	}
 	if w.Session.Seq == 0 {

@@ -131,8 +131,8 @@ func (t *changeTracker) noteDropped(b *statestore.Batch, sh *Shard, id SessionID
 	return nil
 }
 
-// clearedKeysMax limits how many keys one request may clear while their shard moves, unless it
-// clears all keys.
+// clearedKeysMax limits how many cleared keys a move records for one request; see move_clear.go. A clear of all keys
+// needs no such records.
 const clearedKeysMax = 10_000
 
 // noteCleared records that a span is about to be cleared. The slice ranges lists the span's ranges in the store.
@@ -151,11 +151,12 @@ func (t *changeTracker) noteCleared(b *statestore.Batch, sh *Shard, s Span, rang
 		}
 		if sh.Unverified {
 			sh.importState.cleared = true
+			sh.importState.LacksDigest = false
 		}
 		return nil
 	}
 	for _, keyRange := range ranges {
-		if d == nil {
+		if d == nil || sh.lacksDigest() {
 			break
 		}
 		if err := t.noteClearedKeys(b, sh, d, keyRange); err != nil {

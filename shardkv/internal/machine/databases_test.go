@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // TestADatabaseIsClearedWhileItsShardMoves checks that FLUSHDB spares the other databases. If they are empty, it can
@@ -16,7 +17,7 @@ func TestADatabaseIsClearedWhileItsShardMoves(t *testing.T) {
 	}
 	x := startMove(t, epoch, fillWrite)
 	for _, r := range []*rig{x.source, x.target} {
-		r.raiseToHighestLevel(t, epoch)
+		r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level6})
 	}
 	wantClear := func(s Span, want Code) {
 		t.Helper()

@@ -270,8 +270,10 @@
 // that the replicas of the source can compare their digests while clients write.
 //
 // Until the move is verified, the target updates its digest with each write. If the move began below level 6, it also
-// stores a tombstone for each deleted key, so that it can compare its copy with the source's; see [Verification]. While a
-// shard moves, a clear of more than 10,000 keys is answered BUSY, unless it clears all keys.
+// stores a tombstone for each deleted key, so that it can compare its copy with the source's; see [Verification].
+//
+// The digests cannot follow a clear of more than 10,000 keys, unless it clears all keys. Below level 7 such a clear is
+// answered BUSY. From level 7 on it ends the export, or invalidates the digest of an unverified copy; see move_clear.go.
 //
 // If a group, or the config group, was recovered from an earlier state, the group's shards may
 // disagree with the shard table. Settle entries make them agree; see settle.go.
@@ -383,10 +385,11 @@
 //	                                                  | migration uv | other group uv | beginExport at uv | handOff at uv
 //	                                                  | time of handOff v (0 from level 2 on) | not verified 1 | pause v | copied uv | ended v
 //	                                                  | 1 if the shard has had a collection with pages, or a receipt; may be left out if 0
-//	                                                  | from level 6 on: 1 if its last move is verified by digests; left out if 0
+//	                                                  | from level 6 on: 1 if its last move is verified by digests; may be left out if 0
+//	                                                  | from level 7 on: moves in a row that clears have ended uv; left out if 0
 //	'i' shard 4                                       an import until it is verified: generation uv | attempt uv
 //	                                                  | scan bytes | position bytes | flags 1 (1 scanned, 2 unequal, 4 cleared, 8 refused,
-//	                                                  | 16 to be cancelled, 32 verified) | writes at HandOff uv | compared bytes | digest
+//	                                                  | 16 to be cancelled, 32 verified, 64 lacks its digest) | writes at HandOff uv | compared bytes | digest
 //	                                                  | from level 5 on, after activate: digest at HandOff
 //	'u' shard 4 | incarnation 8 | index 8 | ordinal 4 touched by that entry: kind of item 1 | name
 //	'd' shard 4 | incarnation 8 | key                 (empty) deleted since Activate, in a move that began below level 6

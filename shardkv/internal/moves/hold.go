@@ -4,6 +4,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -18,14 +19,16 @@ const (
 	backlogCheckEvery = 5 * time.Second
 )
 
-// holdMax limits how long one leader holds a move. A moving shard refuses large clears, and the source's copy takes
-// disk space until the move ends. After this time a first copy is given up, and a comparison continues.
+// holdMax limits how long one leader holds a move. The second copy takes disk space until the move ends, and below
+// level 7 the shard refuses large clears. After this time a first copy is given up, and a comparison continues.
 const holdMax = 6 * time.Hour
 
 // holdState is what an importer knows about the hold on its move.
 type holdState struct {
 	wait holdWait
-	// hasGivenUp is true once the hold of a first copy has exceeded a limit.
+	// checkAt is when to ask for the size of the backlog next.
+	checkAt time.Time
+	// hasGivenUp is true once the hold of a first copy has exceeded a limit, or the source has ended the move.
 	hasGivenUp bool
 	// isSourceFrozen is true if the source has handed the shard off before this group has finished its first copy. That
 	// happens if this group was recovered from an earlier state. No group serves the shard until the copy is complete.
@@ -37,8 +40,6 @@ type holdState struct {
 // holdWait is one period in which the importer asks for no pages because of a hold. It is zero at all other times.
 type holdWait struct {
 	since time.Time
-	// checkAt is when to ask for the size of the backlog next.
-	checkAt time.Time
 	// backlogBytes is the size that the source has last reported, and lowestBytes is the lowest that it has reported.
 	// Both are valid only if hasBacklog is true.
 	backlogBytes, lowestBytes int64
@@ -55,11 +56,29 @@ func (w *holdWait) isBacklogTooLarge(copiedBytes int64) bool {
 	return w.backlogBytes > max(backlogBytesMin, copiedBytes) || grownBytes > max(backlogBytesMin, copiedBytes/backlogDivisor)
 }
 
+// takeCheck reports whether it is time to ask for the backlog. If so, it schedules the next request.
+func (h *holdState) takeCheck(now time.Time) bool {
+	if now.Before(h.checkAt) {
+		return false
+	}
+	h.checkAt = now.Add(backlogCheckEvery)
+	return true
+}
+
+// MustNotWait reports whether the source should end a move whose target waits. That is so if the move refuses large
+// clears, or if clients have deleted all keys. The target's outdated copy would then block a restore or an import.
+func MustNotWait(x *machine.ExportStatus) bool {
+	digest, hasDigest := x.Export.Digest()
+	isEmpty := hasDigest && digest.Keys.Count == 0
+	return x.Record.State == machine.ShardExporting && (isEmpty || x.Record.RefusesLargeClears())
+}
+
 // onBacklog handles the response to a request for the backlog. r is nil if the request has failed.
 func (h *holdState) onBacklog(r *flotillav1.PullResponse) {
 	if r == nil || r.GetCode() != flotillav1.Code_OK {
 		return
 	}
+	h.hasGivenUp = h.hasGivenUp || r.GetEnded()
 	h.isSourceFrozen = r.GetFrozen()
 	w := &h.wait
 	if !w.isOn() {
@@ -82,6 +101,10 @@ func (v *Importer) mustWait(target Target) bool {
 	if target.Record.State == machine.ShardImporting {
 		return !target.Import.HasAllChunks && target.Import.Attempt == 1 && !v.hold.isSourceFrozen
 	}
+	if isCleared := target.Import.LacksDigest || target.Import.Digest.Keys.Count == 0; isCleared && target.Level >= protocol.Level7 {
+		// The source's copy still has the deleted keys.
+		return false
+	}
 	return !v.hold.isOverdue && v.comparison.bytes+PageBytesDefault < target.Record.CopiedBytes
 }
 
@@ -91,7 +114,7 @@ func (v *Importer) waitWhileHeld(now time.Time, target Target) Action {
 	if !w.isOn() {
 		w.since = now
 	}
-	v.report.isSourceComparing = false
+	v.report.isComparing = false
 	v.waitFor(now, "the end of a pause, or of more urgent copies")
 	switch {
 	case target.Record.State != machine.ShardImporting:
@@ -99,8 +122,7 @@ func (v *Importer) waitWhileHeld(now time.Time, target Target) Action {
 	case w.isOver(now) || w.isBacklogTooLarge(int64(target.Import.Digest.Bytes())):
 		v.hold.hasGivenUp = true
 		return v.ask(target, flotillav1.PullRequest_WANT_CANCEL, nil)
-	case !now.Before(w.checkAt):
-		w.checkAt = now.Add(backlogCheckEvery)
+	case v.hold.takeCheck(now):
 		return v.ask(target, flotillav1.PullRequest_WANT_BACKLOG, nil)
 	}
 	return Action{}
@@ -117,6 +139,7 @@ func (v *Importer) reviewHold(now time.Time, target Target) {
 	}
 	if h.wait.isOn() && !v.mustWait(target) {
 		h.wait = holdWait{}
+		h.checkAt = time.Time{}
 		v.report.waitingFor = ""
 	}
 }

@@ -189,3 +189,31 @@ func TestChangesLeaveOtherCopiesAShareOfTheRate(t *testing.T) {
 		t.Errorf("the other copy got %d pages, want %d", pages, want)
 	}
 }
+
+func TestAMoveThatWaitsForADiskNoticesItsEnd(t *testing.T) {
+	var importer Importer
+	target, now := Target{ImportStatus: importing(machine.Import{Attempt: 1}), FullDisks: "node 2", Level: protocol.Level7}, time.Unix(1000, 0)
+	for _, want := range []flotillav1.PullRequest_Want{flotillav1.PullRequest_WANT_BACKLOG, flotillav1.PullRequest_WANT_CANCEL} {
+		q := importer.Next(now, target).Request
+		if q.GetWant() != want {
+			t.Fatalf("it asks for %v, want %v", q, want)
+		}
+		importer.OnResponse(now, q, &flotillav1.PullResponse{Ended: true})
+	}
+}
+
+func TestALargeClearDoesNotHideADifference(t *testing.T) {
+	var importer Importer
+	status := &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, Verification: machine.ByDigests}}
+	target, now := Target{ImportStatus: status, Level: protocol.Level7}, time.Unix(1000, 0)
+	importer.Next(now, target)
+	importer.OnCompared(now, nil, machine.Difference{What: "the digest"}, nil)
+	status.Import.LacksDigest = true
+	for range rechecksMax {
+		importer.Next(now, target)
+		importer.OnReplicasCompared(now, true /* isComplete */, "")
+	}
+	if action := importer.Next(now, target); !importer.isSearching() {
+		t.Errorf("got %+v, want a search for the key that differs", action)
+	}
+}

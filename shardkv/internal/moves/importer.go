@@ -122,9 +122,8 @@ type Importer struct {
 		// waitingFor describes what delays the move, or is "".
 		waitingFor   string
 		waitingSince time.Time
-		// isSourceComparing is true if the source last reported that it is still comparing its replicas or computing
-		// its digest.
-		isSourceComparing bool
+		// isComparing is true if a group is still comparing its replicas, or the source is computing its digest.
+		isComparing bool
 	}
 }
 
@@ -215,8 +214,12 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 		return v.waitWhileHeld(now, target)
 	case !progress.HasAllChunks && progress.Attempt == 1 && target.FullDisks != "":
 		// Only the first copy pauses. At any later step the source may have stopped serving the shard.
+		if target.Level >= protocol.Level7 && v.hold.takeCheck(now) {
+			// If a clear has ended the move, the partial copy only takes space.
+			return v.ask(target, flotillav1.PullRequest_WANT_BACKLOG, nil)
+		}
 		v.tryLater(now, "free disk space on %s", target.FullDisks)
-		v.report.isSourceComparing = false
+		v.report.isComparing = false
 		return Action{Delay: v.retryAt.Sub(now)}
 	case !progress.HasAllChunks:
 		return v.askForCopy(now, target, progress.ChunkPosition)
@@ -277,6 +280,8 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 		return v.askForCopy(now, target, v.comparison.position)
 	case v.phase == comparingDigest && v.isByDigests && v.mustWait(target):
 		return v.waitWhileHeld(now, target)
+	case v.phase == comparingDigest && target.Import.LacksDigest:
+		return v.verifyWithoutDigest(now, target)
 	case v.phase == comparingDigest:
 		v.inFlight = 1
 		v.comparison.readAt = now
@@ -321,7 +326,7 @@ func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Act
 // OnResponse handles the source's response r to the request q. r is nil if the request has failed.
 func (v *Importer) OnResponse(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	v.inFlight = 0
-	v.report.isSourceComparing = r.GetAgreement() == flotillav1.PullResponse_AGREEMENT_PARTIAL
+	v.report.isComparing = r.GetAgreement() == flotillav1.PullResponse_AGREEMENT_PARTIAL
 	ok := r.GetCode() == flotillav1.Code_OK
 	hasSourceLostCopy := r.GetEnded() && v.sourceLost
 	switch want := q.GetWant(); {
@@ -406,7 +411,7 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 	case q.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF && r.GetHanded() == nil && bytes.Equal(r.GetTo(), q.GetFrom()):
 		v.tryLater(now, "group %d to compute the digest of its copy", q.GetGroup())
 		// Computing the digest takes minutes for a large shard. That is not a stall while the source still serves it.
-		v.report.isSourceComparing = !r.GetFrozen()
+		v.report.isComparing = !r.GetFrozen()
 	default:
 		v.phase = handingOff
 	}

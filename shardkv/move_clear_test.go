@@ -1,0 +1,96 @@
+package shardkv
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/multiraft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+func (b *testServer) wantCommit(c machine.Command, want machine.Code) {
+	b.Helper()
+	result, _ := b.host.commit(machine.EncodeCommand(c))
+	if a := result.Value.(*machine.Answer); a.Refused != want {
+		b.Fatalf("%T got %v %s, want %v", c, a.Refused, a.Message, want)
+	}
+}
+
+// fillForLargeClear writes more keys with the prefix "k" to shard 0 than a move can record in one clear.
+func (b *testServer) fillForLargeClear() {
+	b.wantCommit(&machine.RaiseLevel{Level: protocol.Level7}, machine.CodeOK)
+	for batch := range 11 {
+		w := new(machine.Write)
+		for i := range 1000 {
+			w.Ops = append(w.Ops, machine.Op{Kind: machine.OpPut, Key: fmt.Append(nil, "k", batch, "/", i), Value: make([]byte, 20)})
+		}
+		b.wantCommit(w, machine.CodeOK)
+	}
+}
+
+func clearOfPrefix(prefix string) *machine.Write {
+	return &machine.Write{Ops: []machine.Op{{Kind: machine.OpClear, Span: machine.Span{Prefix: []byte(prefix)}}}}
+}
+
+func TestAClearEndsTheHoldOfAVerification(t *testing.T) {
+	for _, prefix := range []string{"k", ""} {
+		t.Run("prefix "+prefix, func(t *testing.T) {
+			var isHeld, targetAgrees atomic.Bool
+			options := func(o *Options) {
+				o.IsMoveHeld = func(uint64) bool { return isHeld.Load() }
+				o.Compare = func(_ context.Context, group raft.GroupID, _ statestore.KeyRange) (c multiraft.Comparison, _ error) {
+					if group == testGroup || targetAgrees.Load() {
+						c.Replicas = []multiraft.Verdict{{Member: raft.Member{Replica: 1}, Finding: multiraft.Equal}}
+					}
+					return c, nil
+				}
+			}
+			serveTwo(t, func(w *twoGroups, a, b *testServer) {
+				a.fillForLargeClear()
+				w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
+					isHeld.Store(q.GetWant() != flotillav1.PullRequest_WANT_SCAN)
+					return false
+				})
+				wantOldCopy := func() {
+					w.Helper()
+					time.Sleep(5 * time.Second)
+					if state := a.shard(0).State; state != machine.ShardHandedOff {
+						w.Fatalf("the old copy is %v, want it kept", state)
+					}
+				}
+				w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
+				wantOldCopy()
+				b.wantCommit(clearOfPrefix(prefix), machine.CodeOK)
+				if prefix != "" {
+					// The target has no digest any more, so its replicas must confirm the copy.
+					wantOldCopy()
+					targetAgrees.Store(true)
+				}
+				w.waitUntil("the old copy is deleted", func() bool { return a.shard(0).State == machine.ShardAbsent })
+			}, options)
+		})
+	}
+}
+
+func TestClearsCannotKeepAShardFromMoving(t *testing.T) {
+	holdAll := func(o *Options) { o.IsMoveHeld = func(uint64) bool { return true } }
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
+		for i, want := range []machine.Code{machine.CodeOK, machine.CodeOK, machine.CodeOK, machine.CodeBusy} {
+			a.fillForLargeClear()
+			a.wantCommit(&machine.MoveEntry{Kind: machine.MoveBeginExport, ID: machine.MigrationID(i + 1), Generation: 1, Peer: otherGroup}, machine.CodeOK)
+			a.wantCommit(clearOfPrefix("k"), want)
+		}
+		// But a move that refuses clears ends as soon as it is held.
+		w.beginMove(b, testGroup, 0 /* shard */, 4 /* id */, 1 /* generation */)
+		time.Sleep(time.Second)
+		a.wantCommit(clearOfPrefix("k"), machine.CodeOK)
+		w.waitUntil("the target has dropped the move", func() bool { return !b.isImporting(0) })
+	}, holdAll)
+}
