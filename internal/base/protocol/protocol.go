@@ -61,6 +61,8 @@ const (
 	Level6 = 6
 	// Level7 brings
 	//   - a separate expiry index for locks, owners and virtual etcds
+	//   - moves that give way to large clears
+	//   - pins that come back if an order is undone, and interrupted moves that a newer order supersedes
 	Level7 = 7
 )
 
