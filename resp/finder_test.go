@@ -204,7 +204,7 @@ func TestAScanMissesNoKeysIfSlotsMove(t *testing.T) {
 }
 
 // TestALostNode lets the node fail that Sentinel names as the master. The finder port must announce the new master, and
-// send MOVED only for commands outside transactions whose keys share a hash slot.
+// begin a redirect only with commands outside transactions whose keys share a hash slot.
 func TestALostNode(t *testing.T) {
 	nodes, redisAddr, finderAddr := startFinder(t)
 	redisPortClient, listener, c := dial(t, redisAddr), dial(t, finderAddr), dial(t, finderAddr)
@@ -239,6 +239,7 @@ func TestALostNode(t *testing.T) {
 			movedKey = key
 		}
 	}
+	c = dial(t, finderAddr)
 	c.expect("*2\r\n$-1\r\n$-1\r\n", "mget", movedKey, "other")
 	c.do("multi")
 	c.do("set", movedKey, "v")

@@ -44,7 +44,7 @@ func (l *loneReplies) write(r *replies) {
 		r.recycle(slots)
 		return
 	}
-	*s = slot{packed: rest, weight: s.weight, pushed: true}
+	*s = slot{packed: rest, weight: s.weight, pushed: true, isRedirect: s.isRedirect}
 	if isBegun {
 		r.announce(s) // No message may come between the two parts.
 	}

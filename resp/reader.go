@@ -53,7 +53,7 @@ func (c *conn) readOnce() bool {
 		return false
 	}
 	afterPause := c.input.drained
-	received, err := c.input.read()
+	received, err := c.readInput()
 	c.pipe.arrival.ReceivedAt = received
 	if c.pipe.clientNotReading && afterPause {
 		c.pipe.acceptAgain()
@@ -271,8 +271,7 @@ func (c *conn) dispatch(j *job) {
 	case c.inSubscribeMode() && !cmd.allowedInSubscribeMode():
 		c.refuse(j, "ERR Can't execute '"+cmd.Name+"': "+errSubscribed)
 	case c.session.tx == nil || cmd.is(inMulti):
-		if moved := j.redirection(); moved != "" {
-			c.refuse(j, moved)
+		if j.redirect() {
 			return
 		}
 		if c.server.pause.blocks(cmd) && !c.waitForUnpause(cmd) {

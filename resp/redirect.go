@@ -7,57 +7,121 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/resp/internal/finder"
 )
 
-// redirection returns a MOVED error if the client should refresh its slot map, and "" otherwise. Only commands outside
-// transactions whose keys share a hash slot are redirected, because clients cannot follow other redirects. Nor can they
-// follow one whose reply is suppressed.
-func (j *job) redirection() string {
+// redirect replies with MOVED if the client should refresh its slot map, or if the command must not overtake one that got
+// MOVED. It reports whether it has replied. A client cannot follow a redirect whose reply is suppressed.
+func (j *job) redirect() bool {
 	c := j.c
 	if c.finder == nil {
-		return ""
+		return false
 	}
 	c.usesMulti = c.usesMulti || j.is("multi")
-	if j.once != nil || c.session.watched != nil || j.slot.silent {
-		return ""
+	if j.slot.silent {
+		return false
 	}
-	slot := redirectableSlot(j.cmd, j.args)
-	if slot == finder.NoSlot {
-		return ""
+	cmd, usedSlots := j.describeForFinder()
+	moved := c.redirects.Decide(c.roster(), cmd, usedSlots, finderConn{c})
+	if moved.Addr == "" {
+		return false
 	}
-	var targetAddr string
-	if roster := c.roster(); roster.LeadsToLeaders() {
-		cmd := finder.Command{Args: j.args, Slot: slot, End: c.input.parser.ParsedBytes()}
-		targetAddr = c.hints.RedirectAddr(roster, cmd, hintedConn{c})
-		if c.input.parser.HasPartialCommand() {
-			c.redirects.RecordPipeline()
-		}
+	isExec := j.is("exec")
+	if isExec && c.session.watched != nil {
+		// The client would repeat the transaction without its WATCH. A conflict makes it start over instead.
+		j.reply(reply.NullArray())
 	} else {
-		targetAddr = roster.RedirectAddr(slot, c.connectedAt)
+		j.fail(fmt.Sprintf("MOVED %d %s", moved.Slot, moved.Addr))
+		c.pipe.markRedirect(j.slot)
 	}
-	if targetAddr == "" || c.redirects.RecordAndCheckStuck(j.args, time.Now()) {
-		return ""
+	if isExec {
+		c.endTransaction()
 	}
-	return fmt.Sprintf("MOVED %d %s", slot, targetAddr)
+	j.cmd = nil
+	return true
 }
 
-// redirectableSlot returns the hash slot that a command's keys share. It returns finder.NoSlot if there is none, or if
-// the command never gets MOVED.
-func redirectableSlot(cmd *command, args [][]byte) int {
-	if cmd.is(inMulti) || cmd.is(isPrefix) || cmd.Group == "pubsub" {
-		return finder.NoSlot
+// describeForFinder returns the arguments for finder.Redirects.Decide.
+func (j *job) describeForFinder() (cmd finder.Command, usedSlots []int) {
+	c := j.c
+	cmd = describeCommand(j.cmd, j.args, c.input.parser.ParsedBytes())
+	switch tx := c.session.tx; {
+	case !c.redirects.HasMovedSlots():
+	case tx == nil:
+		usedSlots = appendSlots(nil, j.cmd, j.args)
+	case j.is("exec"):
+		cmd.Args = slices.Clone(j.args)
+		for _, q := range tx.queued {
+			cmd.Args = append(cmd.Args, q.args...)
+			usedSlots = appendSlots(usedSlots, q.cmd, q.args)
+		}
+		cmd.Slot = sharedSlot(usedSlots)
+	}
+	if j.once != nil || c.session.watched != nil {
+		// The client has not chosen this node by the command's keys.
+		cmd.Slot = finder.NoSlot
+		cmd.IsPlain = false
+	}
+	return cmd, usedSlots
+}
+
+func describeCommand(cmd *command, args [][]byte, end int64) finder.Command {
+	var buf [2]int
+	slot := sharedSlot(appendSlots(buf[:0], cmd, args))
+	return finder.Command{Args: args, Slot: slot, IsPlain: slot != finder.NoSlot && !cmd.is(inMulti), End: end}
+}
+
+// appendSlots appends the hash slots of a command's keys.
+func appendSlots(slots []int, cmd *command, args [][]byte) []int {
+	if cmd.is(isPrefix) || cmd.Group == "pubsub" {
+		return slots
 	}
 	var buf [2]int
 	keyPositions, _ := cmd.AppendKeysOf(buf[:0], args)
-	if len(keyPositions) == 0 {
+	for _, i := range keyPositions {
+		if slot := hashslot.Slot(args[i]); len(slots) == 0 || slot != slots[len(slots)-1] {
+			slots = append(slots, slot)
+		}
+	}
+	return slots
+}
+
+// sharedSlot returns the only slot in a result of appendSlots, or finder.NoSlot.
+func sharedSlot(slots []int) int {
+	if len(slots) != 1 {
 		return finder.NoSlot
 	}
-	slot := hashslot.Slot(args[keyPositions[0]])
-	if slices.ContainsFunc(keyPositions[1:], func(i int) bool { return hashslot.Slot(args[i]) != slot }) {
-		return finder.NoSlot
+	return slots[0]
+}
+
+// readInput reads once, and tells c.redirects how long the client has had to react to its MOVED errors.
+func (c *conn) readInput() (received time.Time, err error) {
+	if !c.redirects.HasMovedSlots() {
+		return c.input.read()
 	}
-	return slot
+	began := time.Now()
+	received, err = c.input.read()
+	c.redirects.RecordWait(min(received.Sub(began), c.pipe.sinceRedirectsSent()))
+	return received, err
+}
+
+// markRedirect records that a slot holds a MOVED error.
+func (p *pipe) markRedirect(s *slot) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s.isRedirect = true
+	p.replies.unsentRedirects++
+}
+
+// sinceRedirectsSent returns the time since the last MOVED error was sent, or 0 if one still waits behind other replies.
+func (p *pipe) sinceRedirectsSent() time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.replies.unsentRedirects > 0 {
+		return 0
+	}
+	return time.Since(p.replies.redirectSentAt)
 }
 
 // Before a hint, the reader receives until the client pauses for twice pipelineQuietTime, but at most for
@@ -69,38 +133,43 @@ const (
 	streamBytesMax    = 32 << 10
 )
 
-// hintedConn implements finder.Conn. Only the reader may use it.
-type hintedConn struct{ c *conn }
+// finderConn implements finder.Conn. Only the reader may use it.
+type finderConn struct{ c *conn }
 
-func (h hintedConn) IsAlone() bool {
-	return !h.c.input.parser.HasPartialCommand() && !h.c.pipe.hasIncompleteReplies()
+func (f finderConn) IsAlone() bool {
+	return !f.c.input.parser.HasPartialCommand() && !f.c.pipe.hasIncompleteReplies()
 }
 
-func (h hintedConn) Client() finder.Client {
-	c := h.c
-	return finder.Client{Addr: c.mailbox.clientAddr, Library: c.session.library, Version: c.session.libraryVer, UsesMulti: c.usesMulti}
+func (f finderConn) Client() finder.Client {
+	c := f.c
+	return finder.Client{
+		Addr: c.mailbox.clientAddr, ConnectedAt: c.connectedAt,
+		Library: c.session.library, Version: c.session.libraryVer, UsesMulti: c.usesMulti,
+	}
 }
 
-func (h hintedConn) AwaitPipeline() bool {
-	in := h.c.input
-	h.c.pipe.flush()
+func (f finderConn) ReceivedEnd() int64 { return f.c.input.parser.ReceivedBytes }
+
+func (f finderConn) AwaitPipeline() bool {
+	in := f.c.input
+	f.c.pipe.flush()
 	receivedBefore := in.parser.ReceivedBytes
 	hasPaused := in.readToPause(pipelineQuietTime, time.Now().Add(pipelineWaitMax))
 	in.nc.SetReadDeadline(time.Time{}) // armRead sets the deadline of the next read, if that needs one.
 	return hasPaused || (in.hasRoom() && in.parser.ReceivedBytes-receivedBefore <= streamBytesMax)
 }
 
-func (h hintedConn) Later() iter.Seq[finder.Command] {
+func (f finderConn) Later() iter.Seq[finder.Command] {
 	return func(yield func(finder.Command) bool) {
-		for ahead := h.c.input.parser.Clone(); ahead.HasPartialCommand(); {
+		for ahead := f.c.input.parser.Clone(); ahead.HasPartialCommand(); {
 			args, _ := ahead.Next() // The reader will get the same error.
 			if args == nil {
 				yield(finder.Command{Slot: finder.NoSlot, End: ahead.ReceivedBytes})
 				return
 			}
 			later := finder.Command{Args: args, Slot: finder.NoSlot, End: ahead.ParsedBytes()}
-			if cmd, fault := h.c.commands.lookup(args); fault == "" {
-				later.Slot = redirectableSlot(cmd, args)
+			if cmd, fault := f.c.commands.lookup(args); fault == "" {
+				later = describeCommand(cmd, args, later.End)
 			}
 			if !yield(later) {
 				return

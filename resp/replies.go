@@ -2,6 +2,7 @@ package resp
 
 import (
 	"bytes"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
@@ -48,6 +49,9 @@ type replies struct {
 	free   []*slot
 	// answers is a buffer for the responses to frames. Slots point into it.
 	answers []byte
+	// unsentRedirects counts the slots with a MOVED error. redirectSentAt is when the last one was written or packed.
+	unsentRedirects int
+	redirectSentAt  time.Time
 }
 
 // answersKept is the size limit of replies.answers, in bytes.
@@ -211,6 +215,10 @@ func (r *replies) drop(s *slot) {
 	r.hold(-s.weight)
 	if s.messages != nil {
 		r.inbox.release(s.messages)
+	}
+	if s.isRedirect {
+		r.unsentRedirects--
+		r.redirectSentAt = time.Now()
 	}
 	*s = slot{} // The writer's slice may still point to the slot, and must not keep its value alive.
 	if len(r.free)*slotBytes/2 < r.owner.Allowance() {

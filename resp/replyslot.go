@@ -46,6 +46,8 @@ type slot struct {
 	messages []*message
 	// isAnnounced is true if later messages must not overtake this reply; see pipe.announce.
 	isAnnounced bool
+	// isRedirect is true if the reply is a MOVED error.
+	isRedirect bool
 }
 
 // callInfo describes a slot's command for statistics and the slow log.

@@ -6,12 +6,15 @@
 // each command a hop.
 //
 // A [Finder] watches which nodes are up, and publishes the result as an immutable [Roster]. The roster assigns hash
-// slots and masters, and builds the replies to CLUSTER and SENTINEL. The package knows nothing about connections.
+// slots and masters, and builds the replies to CLUSTER and SENTINEL. Each connection has its own [Redirects].
 //
-//	finder.go    which nodes take clients, and who is notified if that changes
-//	roster.go    which node a slot or a client is assigned to, and when a command gets MOVED
-//	leaders.go   which node a slot is assigned to, if slots lead to leaders
-//	hints.go     when a command gets MOVED in such a cluster
-//	replies.go   the replies to CLUSTER and SENTINEL
-//	channels.go  the names of Sentinel's channels
+//	finder.go     which nodes take clients, and who is notified if that changes
+//	roster.go     which node a slot or a client is assigned to, and which slots are redirected after a failure
+//	leaders.go    the same, if slots lead to leaders
+//	redirects.go  which commands of a connection get MOVED
+//	hints.go      when a command gets MOVED because another node leads its slot
+//	moved.go      which commands must follow one that got MOVED
+//	conn.go       what these decisions know about a connection
+//	replies.go    the replies to CLUSTER and SENTINEL
+//	channels.go   the names of Sentinel's channels
 package finder

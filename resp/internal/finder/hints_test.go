@@ -14,7 +14,9 @@ import (
 
 // fakeConn is a connection whose commands are words. Each begins with its slot, or is "multi".
 type fakeConn struct {
-	hints  Hints
+	redirects Redirects
+	// sentAt is the time of the last pipeline.
+	sentAt time.Time
 	client Client
 	// isBulk is true if the client sends a large pipeline.
 	isBulk bool
@@ -28,6 +30,7 @@ type fakeConn struct {
 }
 
 func (c *fakeConn) IsAlone() bool            { return len(c.commands) == 1 }
+func (c *fakeConn) ReceivedEnd() int64       { return c.received }
 func (c *fakeConn) Client() Client           { return c.client }
 func (c *fakeConn) Later() iter.Seq[Command] { return slices.Values(c.commands[c.current+1:]) }
 
@@ -45,17 +48,19 @@ func (c *fakeConn) receive(pipeline string) {
 			slot = NoSlot
 		}
 		c.received++
-		c.commands = append(c.commands, Command{Args: [][]byte{[]byte(word)}, Slot: slot, End: c.received})
+		c.commands = append(c.commands, Command{Args: [][]byte{[]byte(word)}, Slot: slot, IsPlain: slot != NoSlot, End: c.received})
 	}
 }
 
 // send returns the indexes of the commands of a pipeline that get MOVED. What follows a bar arrives late.
 func (c *fakeConn) send(r *Roster, pipeline string) (moved []int) {
+	c.redirects.RecordWait(time.Since(c.sentAt))
+	c.sentAt = time.Now()
 	c.commands = nil
 	pipeline, c.late, _ = strings.Cut(pipeline, "|")
 	c.receive(pipeline)
 	for c.current = 0; c.current < len(c.commands); c.current++ {
-		if cmd := c.commands[c.current]; cmd.Slot != NoSlot && c.hints.RedirectAddr(r, cmd, c) != "" {
+		if cmd := c.commands[c.current]; c.redirects.Decide(r, cmd, []int{cmd.Slot}, c).Addr != "" {
 			moved = append(moved, c.current)
 		}
 	}

@@ -17,7 +17,7 @@ const lostShardTime = 10 * time.Minute
 // clients with few keys notice. After lendAllTime it lends only a few, for clients that were idle. That costs under 1 % of
 // the commands a hop.
 //
-// The node that borrows a slot must not redirect it back to its leader; see Hints.
+// The node that borrows a slot must not redirect it back to its leader; see hints.
 const (
 	lendAllTime = 3 * time.Second
 	// The few slots are the first fewSlots of each run of fewSlotsPeriod. That is a prime, because the slots of similar keys
@@ -163,9 +163,13 @@ func (r *Roster) nextActive(index int) int {
 	return r.active[(slices.Index(r.active, index)+1)%len(r.active)]
 }
 
-// LeadsToLeaders reports whether slots are assigned to the leaders of their groups. If so, Hints decides about MOVED,
-// instead of RedirectAddr.
-func (r *Roster) LeadsToLeaders() bool { return r.leaders != nil }
+// borrower returns the node to which this node has lent a slot, or nil.
+func (r *Roster) borrower(slot int) *listedNode {
+	if owner := r.leaders.ownerOfSlot(slot); owner.node == 0 || owner.index != r.self || r.Owns(slot) {
+		return nil
+	}
+	return &r.nodes[r.owner(slot)]
+}
 
 // HasGivenAway reports whether this node has lent a slot, or has lost it within lostShardTime.
 func (r *Roster) HasGivenAway(slot int, now time.Time) bool {

@@ -89,7 +89,7 @@ func TestLeadersLendSlotsWhileANodeIsDown(t *testing.T) {
 		redirected := func(active uint) (count int) {
 			r = rosterAt(0, slotsMap(1), active, r)
 			for slot := range slotCount / 2 {
-				addr := new(Hints).RedirectAddr(r, Command{Slot: slot}, new(fakeConn))
+				addr := new(Redirects).Decide(r, Command{Slot: slot, IsPlain: true}, nil, new(fakeConn)).Addr
 				if addr == "" {
 					continue
 				}

@@ -1,0 +1,119 @@
+package finder
+
+import (
+	"maps"
+	"slices"
+	"time"
+)
+
+const (
+	// continueTime is how long after a MOVED the next command for that slot gets one too.
+	continueTime = time.Second
+	// inFlightTime replaces continueTime if the slot is no longer listed at the target. It covers a distant client's round
+	// trip. It is short and is not renewed, because the client's new slot map may lead back to this node.
+	inFlightTime = 250 * time.Millisecond
+	// begunSlotsMax is the number of moved slots from which a connection begins no further redirect.
+	begunSlotsMax = 64
+	// movedSlotsMax is the number of moved slots from which the other slots of a redirected command are not added.
+	movedSlotsMax = 2 * begunSlotsMax
+	// batchesKept is how many redirected batches a connection recognizes if they come back.
+	batchesKept = 64
+)
+
+// movedSlots holds the slots for which a connection has just replied MOVED. The client may have sent further commands
+// for them before it has seen that. These must take the same way, as in Redis Cluster, even if the roster has changed.
+//
+// The target may send the commands back, for example because it has begun to lend the slot. This node then runs them.
+type movedSlots struct {
+	slots map[int]movedSlot
+	// now advances only while the connection waits for input. So no slot expires within a pipeline that is slow to run.
+	now time.Duration
+	// batchHashes identifies the latest batches that got MOVED.
+	batchHashes []uint64
+}
+
+type movedSlot struct {
+	target *listedNode
+	// movedAt is a reading of movedSlots.now.
+	movedAt time.Duration
+	// unawareEnd is the end of the input that had arrived before the slot's last MOVED.
+	unawareEnd int64
+}
+
+// add records the first MOVED for a slot.
+func (m *movedSlots) add(cmd Command, target *listedNode, c Conn) {
+	if m.slots == nil {
+		m.slots = make(map[int]movedSlot)
+	}
+	m.slots[cmd.Slot] = movedSlot{target: target, movedAt: m.now, unawareEnd: c.ReceivedEnd()}
+	m.remember(hashOf(cmd.Args))
+}
+
+func (m *movedSlots) remember(batchHash uint64) {
+	m.batchHashes = append(m.batchHashes[max(0, len(m.batchHashes)+1-batchesKept):], batchHash)
+}
+
+func (m *movedSlots) advance(wait time.Duration) {
+	m.now += wait
+	maps.DeleteFunc(m.slots, func(_ int, s movedSlot) bool { return m.now-s.movedAt >= continueTime })
+	if len(m.slots) == 0 {
+		*m = movedSlots{}
+	}
+}
+
+// follow returns a moved slot that a command uses, and its target. That is nil if there is none.
+func (m *movedSlots) follow(r *Roster, cmd Command, usedSlots []int, c Conn) (slot int, target *listedNode) {
+	for _, slot := range usedSlots {
+		s, isMoved := m.slots[slot]
+		if !isMoved {
+			continue
+		}
+		isListedAtTarget := r.nodes[r.owner(slot)].id == s.target.id
+		if cmd.End > s.unawareEnd {
+			isOutdated := !isListedAtTarget && m.now-s.movedAt >= inFlightTime
+			isTargetDown := r.activeSince(s.target.id).IsZero()
+			if isOutdated || isTargetDown || m.recordAndCheckReturn(r, cmd, c) {
+				delete(m.slots, slot)
+				continue
+			}
+		}
+		// A client may keep sending a command on several slots to this node, so that renews nothing.
+		if isListedAtTarget && cmd.Slot == slot {
+			s.movedAt = m.now
+		}
+		s.unawareEnd = c.ReceivedEnd()
+		m.slots[slot] = s
+		m.addOthers(usedSlots, s)
+		return slot, s.target
+	}
+	return NoSlot, nil
+}
+
+// addOthers lets the other slots of a redirected command follow it too.
+func (m *movedSlots) addOthers(usedSlots []int, s movedSlot) {
+	for _, slot := range usedSlots {
+		if _, isMoved := m.slots[slot]; !isMoved && len(m.slots) < movedSlotsMax {
+			m.slots[slot] = s
+		}
+	}
+}
+
+// recordAndCheckReturn reports whether a command begins a batch that was redirected before, and has come back.
+func (m *movedSlots) recordAndCheckReturn(r *Roster, cmd Command, c Conn) bool {
+	if cmd.Slot != NoSlot && r.redirectTarget(cmd.Slot, c.Client().ConnectedAt) != nil {
+		// The other node ends such a loop.
+		return false
+	}
+	b := batchOf(cmd, c)
+	if slices.Contains(m.batchHashes, b.hash) {
+		// A pipeline or a stream may repeat its commands too, but more of them follow.
+		hasEnded := c.AwaitPipeline()
+		known := b
+		b = batchOf(cmd, c)
+		if hasEnded && b.end == known.end {
+			return true
+		}
+	}
+	m.remember(b.hash)
+	return false
+}

@@ -1,0 +1,123 @@
+package virtual
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+)
+
+func isMoved(err error) bool { return err != nil && strings.HasPrefix(err.Error(), "MOVED ") }
+
+// redirectedKey returns a key that gets MOVED at a running node, and that node.
+func (s *scenario) redirectedKey() (key string, node int) {
+	s.t.Helper()
+	for _, node := range s.RunningNodes() {
+		c := s.finderConn(node)
+		for k := range 2000 {
+			if _, err := c.do("EXISTS", k); isMoved(err) {
+				return fmt.Sprint(k), node
+			}
+		}
+	}
+	s.t.Fatal("no key gets MOVED")
+	return "", 0
+}
+
+// sendAndFollow acts like a Cluster client. It sends calls without waiting for their replies, with a pause after each. It
+// then repeats those that got MOVED at the node that this names. Commas separate the commands of a call.
+func (s *scenario) sendAndFollow(c *conn, pause time.Duration, calls ...string) {
+	s.t.Helper()
+	writes := calls
+	if pause == 0 {
+		writes = []string{strings.Join(calls, ",")}
+	}
+	for _, write := range writes {
+		mustSucceed(s.t, c.send(strings.ReplaceAll(write, ",", "\n")))
+		time.Sleep(pause)
+	}
+	var redirected []string
+	target := -1
+	for _, call := range calls {
+		for range strings.SplitSeq(call, ",") {
+			_, err := c.receive(readTimeout)
+			if !isMoved(err) {
+				mustSucceed(s.t, err)
+				continue
+			}
+			redirected = append(redirected, call)
+			target = slices.IndexFunc([]int{0, 1, 2}, func(i int) bool { return strings.HasSuffix(err.Error(), s.FinderAddr(i)) })
+		}
+	}
+	if redirected != nil {
+		s.sendAndFollow(s.finderConn(target), 0, redirected...)
+	}
+}
+
+func TestNoCommandOvertakesARedirectedOne(t *testing.T) {
+	t.Parallel()
+	const transaction, inFlight = "MULTI,SET $k 2,EXEC", 60 * time.Millisecond
+	for _, hash := range []string{"xxhash", "slots"} {
+		t.Run(hash, func(t *testing.T) {
+			nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+				c.Bootstrap(3, cluster.Shape{Groups: 3, Hash: hash})
+				s := &scenario{Cluster: c, t: t}
+				s.waitAdvertised()
+				c.Stop(2)
+				time.Sleep(5 * time.Second) // From now on, the same slots are lent.
+				key, node := s.redirectedKey()
+				check := func(client *conn, pause time.Duration, pipeline string, want any) {
+					t.Helper()
+					s.sendAndFollow(client, pause, strings.Split(strings.ReplaceAll(pipeline, "$k", key), ";")...)
+					if got := s.mustDo(connTo(c, node), "GETDEL", key); got != want {
+						t.Errorf("with pauses of %v, %s leaves the value %v, want %v", pause, pipeline, got, want)
+					}
+				}
+				for _, later := range []string{
+					transaction,
+					"MULTI,SET other 2,SET $k 2,EXEC",
+					"WATCH $k;" + transaction,
+					"MSET other 2 $k 2",
+					`EVAL "redis.call('SET'\x2cKEYS[1]\x2c2)" 2 $k other`,
+					"ONCE $id 60 SET $k 2",
+					"BLPOP nothing nowhere 2;" + transaction,
+				} {
+					for _, pause := range []time.Duration{0, inFlight} {
+						check(s.finderConn(node), pause, "SET $k 1;"+strings.ReplaceAll(later, "$id", pause.String()), "2")
+					}
+				}
+				check(s.finderConn(node), 0, "SET $k 1;FLUSHDB", nil)
+				check(s.finderConn(node), 0, `SET $k 1;EVAL "redis.call('SET'\x2c'$k'\x2c2)" 0`, "2")
+				check(s.finderConn(node), inFlight, "RPUSH $k 1;BLPOP $k nothing 1", nil)
+				check(s.finderConn(node), inFlight, "SET $k 1;MSET $k 1 other 1;SET other 2;COPY other $k REPLACE", "2")
+
+				// The client would repeat a redirected transaction without its WATCH.
+				watcher := s.finderConn(node)
+				if _, err := watcher.do("SET", key, 1); !isMoved(err) {
+					t.Errorf("SET returned %v, want MOVED", err)
+				}
+				s.sendAndFollow(watcher, 0, "WATCH other,MULTI,INCR "+key)
+				if got := s.mustDo(watcher, "EXEC"); got != nil {
+					t.Errorf("EXEC returned %v, want a conflict", got)
+				}
+
+				// The MOVED waits behind a slow reply, so the client cannot have seen it.
+				other := 1 - node
+				for _, delay := range []time.Duration{100, 200, 300} {
+					c.Net.SetDelay(c.Nodes[node].Host, c.Nodes[other].Host, delay*time.Millisecond)
+					time.Sleep(time.Second)
+				}
+				check(s.finderConn(node), 1100*time.Millisecond, "MSET a 1 b 1,MGET a b,MSET a 2 b 2,SET $k 1;"+transaction, "2")
+				c.Net.SetDelay(c.Nodes[node].Host, c.Nodes[other].Host, 0)
+
+				// The slot is no longer lent when the second SET has its turn.
+				c.Start(2)
+				check(s.finderConn(node), inFlight, "SET $k 1;"+strings.Repeat("BLPOP nothing nowhere 2;", 7)+"SET $k 2", "2")
+			})
+		})
+	}
+}
