@@ -87,7 +87,11 @@ func (x *exchange) receive(stream flotillav1.KV_BatchClient) {
 		m, err := stream.Recv()
 		switch {
 		case err == nil:
-			unanswered -= len(m.Responses)
+			for _, r := range m.Responses {
+				if r.WaitCheck == nil {
+					unanswered--
+				}
+			}
 			x.link.client.handleResponses(x.link.target.Addr, m.Responses)
 			continue
 		case len(stream.Trailer().Get(protocol.UnreadTrailer)) == 0:

@@ -320,7 +320,7 @@ func (n *Node) AnnounceStop() { n.beginStop() }
 
 // HandOver transfers the leaderships of this node's replicas to other nodes that are up,
 // until ctx ends or handOverTimeout has passed. Stopping the node afterwards makes no request
-// fail.
+// fail, and loses no message of a commit.
 func (n *Node) HandOver(ctx context.Context) {
 	host := n.host.Load()
 	if host == nil {
@@ -332,8 +332,19 @@ func (n *Node) HandOver(ctx context.Context) {
 	n.transport.Leave()
 	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
 	defer cancel()
-	if err := host.Drain(ctx); err != nil {
-		n.logger.Warn("could not transfer all leaderships before stopping", "error", err)
+	for {
+		if err := host.Drain(ctx); err != nil {
+			n.logger.Warn("could not transfer all leaderships before stopping", "error", err)
+			return
+		}
+		if err := n.kv.AwaitMessages(ctx); err != nil {
+			n.logger.Warn("could not finish all requests that may publish messages before stopping", "error", err)
+			return
+		}
+		// If a successor has lost its election meanwhile, this node may lead again.
+		if remaining, err := host.DrainOnce(); remaining == 0 || err != nil {
+			return
+		}
 	}
 }
 

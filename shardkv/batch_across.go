@@ -34,7 +34,7 @@ func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches
 		b.commitLocally(entry, finished)
 	default:
 		b.CompareContents(entry)
-		b.commitBegan = b.group.now()
+		b.beginCommit(finished)
 		b.group.server.options.Send(toTxnRequest(entry), func(a *flotillav1.Response, err error) {
 			b.cacheRemoteKeys(err == nil && a.GetCompared())
 			ran := leader.BatchRan{Entry: entry, HasConflict: err == nil && !a.GetCompared()}

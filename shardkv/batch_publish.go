@@ -1,10 +1,13 @@
 package shardkv
 
 import (
+	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -19,13 +22,13 @@ import (
 // recorded reply without running:
 //
 //   - At this node, the reply waits for the messages of the first attempt.
-//   - Another leader replies at once. If that may have happened, this node marks the messages as late, and a
-//     subscriber's node drops those that were overtaken.
+//   - Another leader replies at once. So a node that no longer leads asks the client whether it still waits. Without a
+//     confirmation, it marks the messages as late, and a subscriber's node drops those that were overtaken.
 type publisher struct {
 	// mu guards the fields below.
 	mu sync.Mutex
 	// queue holds the batches whose messages are not sent yet. They keep their reserved memory meanwhile, and wait only
-	// for checks of the leadership, which time out.
+	// for checks of the leadership and of clients, which time out.
 	queue []*unsentBatch
 	// isSending is true while sendQueued runs, or waits for a check. Only that run uses the queued batches.
 	isSending bool
@@ -52,18 +55,29 @@ type unsentBatch struct {
 	isChecked bool
 	// isDeposed is true if they have not confirmed that.
 	isDeposed bool
+	// programs holds those of its programs that have messages.
+	programs []*unsentProgram
+}
+
+// unsentProgram is a program of an unsentBatch.
+type unsentProgram struct {
+	*leader.Program
+	// awaitedAt is when the commit began, or else the last check of its client.
+	awaitedAt time.Time
+	// isLate is true if the client has not confirmed a check.
+	isLate bool
 }
 
 // abandonedAgeMin is the age of a commit from which another leader may have answered its clients. It is less than the
 // shortest election timeout. A group that replaces its leader faster has either lost its connections to the old leader,
-// or is in a planned change, during which clients keep waiting.
+// or is in a planned change, during which clients keep waiting. It also limits how long a check of a client may take,
+// and how long its result holds.
 const abandonedAgeMin = 400 * time.Millisecond
 
-// mayBeAbandoned reports whether a program of the batch has messages, and its client may have stopped waiting for this
-// node.
-func (b *unsentBatch) mayBeAbandoned(p *leader.Program) bool {
-	c := callOf(p.Request)
-	return p.HasMessages && (b.age() >= abandonedAgeMin || c.answered.Load() || c.origin.hasEnded())
+// isInDoubt reports whether the client of a program may have stopped waiting, and the program is not marked as late.
+func (b *unsentBatch) isInDoubt(p *unsentProgram) bool {
+	isOld := b.group.server.now().Sub(p.awaitedAt) >= abandonedAgeMin
+	return !p.isLate && (isOld || callOf(p.Request).hasEnded())
 }
 
 // age returns the time since the batch's commit began.
@@ -72,13 +86,18 @@ func (b *unsentBatch) age() time.Duration { return b.group.server.now().Sub(b.co
 // publish sends the messages of a batch that has taken effect.
 func (p *publisher) publish(run *batchRun) {
 	p.mu.Lock()
-	p.queue = append(p.queue, &unsentBatch{batchRun: run})
+	b := &unsentBatch{batchRun: run}
+	p.queue = append(p.queue, b)
 	if p.retries == nil {
 		p.retries = make(map[programID][]func())
 	}
 	for _, program := range run.leaderBatch.DonePrograms {
+		if !program.HasMessages {
+			continue
+		}
+		b.programs = append(b.programs, &unsentProgram{Program: program, awaitedAt: run.commitBegan.Time})
 		id := idOf(program)
-		if _, isKnown := p.retries[id]; !isKnown && program.HasMessages && id.seq != 0 {
+		if _, isKnown := p.retries[id]; !isKnown && id.seq != 0 {
 			p.retries[id] = nil
 		}
 	}
@@ -93,8 +112,13 @@ func (p *publisher) publish(run *batchRun) {
 // sendQueued sends the messages of the queued batches. If a batch needs a check, it starts one and returns.
 func (p *publisher) sendQueued() {
 	for b := p.first(); b != nil; b = p.first() {
-		if !b.isChecked && slices.ContainsFunc(b.leaderBatch.DonePrograms, b.mayBeAbandoned) {
+		switch {
+		case !slices.ContainsFunc(b.programs, b.isInDoubt):
+		case !b.isChecked:
 			p.checkLeadership(b.group)
+			return
+		case b.isDeposed:
+			p.checkClients(b.group.server)
 			return
 		}
 		p.mu.Lock()
@@ -116,12 +140,16 @@ func (p *publisher) first() *unsentBatch {
 	return p.queue[0]
 }
 
+func (p *publisher) queued() []*unsentBatch {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.queue)
+}
+
 // checkLeadership finds out for all queued batches whether this node still leads, and then continues the sending. It
 // asks the followers, because a node that was paused or cut off may not know of the next leader yet.
 func (p *publisher) checkLeadership(g *group) {
-	p.mu.Lock()
-	queued := slices.Clone(p.queue)
-	p.mu.Unlock()
+	queued := p.queued()
 	g.host().ReadIndex(g.id, multiraft.ReadOptions{}, func(_ raft.Index, err error) {
 		term, _ := g.leadership()
 		for _, b := range queued {
@@ -132,15 +160,39 @@ func (p *publisher) checkLeadership(g *group) {
 	})
 }
 
+// checkClients finds out for the queued batches of a former leader which clients still wait, and then continues the
+// sending.
+func (p *publisher) checkClients(s *Server) {
+	// openChecks counts one more until all checks have begun.
+	var openChecks atomic.Int64
+	openChecks.Store(1)
+	endCheck := func() {
+		if openChecks.Add(-1) == 0 {
+			p.sendQueued()
+		}
+	}
+	for _, b := range p.queued() {
+		for _, program := range b.programs {
+			if !b.isDeposed || !b.isInDoubt(program) {
+				continue
+			}
+			openChecks.Add(1)
+			program.awaitedAt = s.now()
+			s.waitChecks.start(callOf(program.Request), abandonedAgeMin, func(isWaiting bool) {
+				program.isLate = !isWaiting
+				endCheck()
+			})
+		}
+	}
+	endCheck()
+}
+
 // send passes the messages of a batch to Options.Publish.
 func (p *publisher) send(b *unsentBatch) {
 	g := b.group
-	for _, done := range b.leaderBatch.DonePrograms {
-		program, id := programOf(done), idOf(done)
-		if !program.HasMessages {
-			continue
-		}
-		if b.isDeposed && b.mayBeAbandoned(done) {
+	for _, unsent := range b.programs {
+		program, id := programOf(unsent.Program), idOf(unsent.Program)
+		if unsent.isLate {
 			lateBy := max(b.age(), time.Nanosecond)
 			for i := range program.PublishedMessages {
 				program.PublishedMessages[i].LateBy = lateBy
@@ -177,4 +229,18 @@ func (p *publisher) answerRetries(id programID) {
 	for _, answer := range waiting {
 		answer()
 	}
+}
+
+// AwaitMessages waits until the requests that are in progress now, and that may publish messages, have ended. Call it
+// between the transfer of a node's leaderships and Close, because no other node sends the messages of its last commits.
+// It returns the context's error if that ends first.
+func (s *Server) AwaitMessages(ctx context.Context) error {
+	for _, c := range s.wheel.find(func(c *call) bool { return c.program != nil && c.program.MayPublish }) {
+		for !c.answered.Load() {
+			if err := tick.Sleep(ctx, wheelTick); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }

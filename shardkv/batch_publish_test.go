@@ -23,6 +23,9 @@ type publishingGroup struct {
 	commits, deliveries chan func()
 	checks              chan func(raft.Index, error)
 
+	// waitChecks, if set, makes the requests take checks, and receives these.
+	waitChecks chan *flotillav1.WaitCheck
+
 	// mu guards term and sent.
 	mu   sync.Mutex
 	term raft.Term
@@ -84,8 +87,16 @@ func (g *publishingGroup) submit(ctx context.Context, seq uint64, timeout time.D
 	q := newRequest(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}})
 	q.TimeoutMs = uint32(timeout.Milliseconds())
 	q.Session = &flotillav1.Session{ClientId: 1, BirthMs: time.Now().Truncate(time.Hour).UnixMilli(), Seq: seq, Lowest: 1}
+	q.Id = seq
+	q.TakesWaitChecks = g.waitChecks != nil
 	responses := make(chan *flotillav1.Response, 1)
-	g.test.server.Submit(ctx, []*flotillav1.Request{q}, func(r *flotillav1.Response) { responses <- r })
+	g.test.server.Submit(ctx, []*flotillav1.Request{q}, func(r *flotillav1.Response) {
+		if r.WaitCheck != nil {
+			g.waitChecks <- r.WaitCheck
+			return
+		}
+		responses <- r
+	})
 	synctest.Wait()
 	return responses
 }
@@ -173,6 +184,45 @@ func TestAMessageBecomesLateWhileItWaitsForTheCheckOfAnother(t *testing.T) {
 		g.wantSent("[1 late]")
 		(<-g.checks)(0, multiraft.ErrNotLeader) // One check serves both batches.
 		g.wantSent("[1 late 2 late 3 late]")
+	})
+}
+
+func TestAFormerLeaderAsksItsClientsWhetherTheyWait(t *testing.T) {
+	withPublishingGroup(t, func(t *testing.T, g *publishingGroup) {
+		g.waitChecks = make(chan *flotillav1.WaitCheck, 2)
+		confirm := func(check *flotillav1.WaitCheck) {
+			g.test.wantCode(g.test.do(&flotillav1.Request{WaitToken: check.Token}), flotillav1.Code_OK)
+		}
+		for seq := range uint64(3) {
+			g.submit(t.Context(), seq+1, time.Minute)
+		}
+		time.Sleep(abandonedAgeMin)
+		for range 3 {
+			(<-g.commits)()
+		}
+		(<-g.checks)(0, multiraft.ErrNotLeader)
+		confirm(<-g.waitChecks)
+		g.wantSent("[1]")
+
+		(<-g.checks)(0, multiraft.ErrNotLeader)
+		ignored := <-g.waitChecks
+		confirm(<-g.waitChecks)
+		time.Sleep(abandonedAgeMin)
+		g.wantSent("[1 2 late]") // The third client's confirmation is too old by now.
+		confirm(ignored)
+		g.wantSent("[1 2 late]")
+		confirm(<-g.waitChecks)
+		g.wantSent("[1 2 late 3]")
+	})
+}
+
+func TestACommitWithMessagesIsExtendedForALimitedTime(t *testing.T) {
+	withPublishingGroup(t, func(t *testing.T, g *publishingGroup) {
+		g.waitChecks = make(chan *flotillav1.WaitCheck, 2*extensionsMax)
+		g.test.wantCode(<-g.submit(t.Context(), 1, time.Second), flotillav1.Code_UNKNOWN)
+		if len(g.waitChecks) != extensionsMax {
+			t.Errorf("the client was asked %d times to wait, want %d", len(g.waitChecks), extensionsMax)
+		}
 	})
 }
 

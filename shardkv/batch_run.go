@@ -165,10 +165,20 @@ func (b *batchRun) interrupt(unfinished []batches.UnfinishedProgram) {
 	}
 }
 
+// beginCommit records that the commit of some programs begins.
+func (b *batchRun) beginCommit(finished []*batches.Program) {
+	b.commitBegan = b.group.now()
+	for _, p := range finished {
+		if len(p.PublishedMessages) > 0 {
+			callOf(p.Request).commitsMessages.Store(true)
+		}
+	}
+}
+
 // commitLocally commits a batch that concerns only this group. It proposes no log entry if there is nothing to record:
 // no key to compare or write, and no result of a program.
 func (b *batchRun) commitLocally(entry *machine.ProgramBatch, finished []*batches.Program) {
-	b.commitBegan = b.group.now()
+	b.beginCommit(finished)
 	ran := leader.BatchRan{Entry: entry}
 	if len(finished) > 0 && len(entry.Parts)+len(entry.Programs) > 0 {
 		ran.Command = machine.EncodeCommand(entry)

@@ -61,6 +61,21 @@ func (w *wheel) add(c *call, timeout time.Duration) {
 func (w *wheel) reschedule(timeout time.Duration, match func(*call) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	for _, c := range w.matching(match) {
+		addedAtTick := c.addedAtTick
+		w.link(c, timeout)
+		c.addedAtTick = addedAtTick
+	}
+}
+
+// find returns the calls that match. It calls the function match under the wheel's lock.
+func (w *wheel) find(match func(*call) bool) []*call {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.matching(match)
+}
+
+func (w *wheel) matching(match func(*call) bool) []*call {
 	var matching []*call
 	for _, c := range &w.slots {
 		for ; c != nil; c = c.next {
@@ -69,11 +84,7 @@ func (w *wheel) reschedule(timeout time.Duration, match func(*call) bool) {
 			}
 		}
 	}
-	for _, c := range matching {
-		addedAtTick := c.addedAtTick
-		w.link(c, timeout)
-		c.addedAtTick = addedAtTick
-	}
+	return matching
 }
 
 func (w *wheel) link(c *call, timeout time.Duration) {

@@ -53,6 +53,21 @@ func (r *Router) mayStillWork(now time.Time, c *Call) bool {
 	return true
 }
 
+// confirmWait tells a node that the router still waits for an attempt, if it does. The attempt's timeout then begins
+// again.
+func (r *Router) confirmWait(now time.Time, check *flotillav1.WaitCheck) {
+	c := r.inFlight[check.GetRequestId()]
+	if c == nil {
+		return
+	}
+	if !c.mayTakeLong() {
+		r.timers.set(c, earlier(now.Add(r.attemptTimeout(c)), c.Deadline))
+	}
+	r.lastID++
+	confirmation := &flotillav1.Request{Id: r.lastID, WaitToken: check.GetToken()}
+	r.out.Sends = append(r.out.Sends, Send{To: c.attempt.link.target, Request: confirmation, Urgent: true})
+}
+
 // takeoverTime is how long a call in its grace period may look for another node after an attempt has failed.
 const takeoverTime = 5 * time.Second
 

@@ -102,3 +102,18 @@ func TestALongCommandIsSentAgain(t *testing.T) {
 	}
 	b.expectFailure(ReasonDeadline, true /* mayHaveEffect */)
 }
+
+func TestOnlyAnAttemptInFlightConfirmsAWaitCheck(t *testing.T) {
+	b := newBench(t)
+	b.submit(longCommand())
+	q := b.takeRequest(1)
+	check := &flotillav1.Response{WaitCheck: &flotillav1.WaitCheck{RequestId: q.Id, Token: 7}}
+	b.do(func() { b.r.Response(b.now, check) })
+	if confirmation := b.takeRequest(1); !q.TakesWaitChecks || confirmation.WaitToken != 7 {
+		t.Errorf("sent %v and %v, want a request that takes checks, and the token", q, confirmation)
+	}
+	b.answer(q, flotillav1.Code_UNAVAILABLE)
+	b.takeRequest(2)
+	b.do(func() { b.r.Response(b.now, check) })
+	b.expectQuiet()
+}

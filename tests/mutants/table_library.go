@@ -66,7 +66,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "former-leader-publishes-as-usual",
 			breaks:  "one client's messages stay in order when a leader comes back",
-			changes: in("shardkv/batch_publish.go", "b.isDeposed && b.may", "false && b.may"),
+			changes: in("shardkv/batch_publish.go", "if unsent.isLate {", "if false {"),
 			killers: by("./tests/virtual", "TestAFormerLeaderKeepsTheOrderOfMessages"),
 		},
 		{

@@ -53,8 +53,9 @@
 // order.go.
 //
 // A message can also be late before it is sent. A leader that was cut off or paused learns of a commit after the next
-// leader has answered the client's retry. It then marks the message as late, with the time at which the commit began.
-// The receiver drops it if it has delivered a newer message on that channel, other than a late one of the same leader.
+// leader has answered the client's retry. Unless the client confirms that it still waits, the leader marks the message as
+// late, with the time at which the commit began. The receiver drops it if it has delivered a newer message on that
+// channel, other than a late one of the same leader.
 //
 // # Control messages
 //
