@@ -132,6 +132,7 @@ func TestNoRowIsMisreadSilently(t *testing.T) {
 		"shard,group,note,to\n0,2,ticket # 12,3\n1,2,,3": `line 2: "# 12,3" may be a comment or a cell`,
 		"shard;group;note;to\n0;2; # 12;g3\n1;2;;3":      "a comment or a cell",
 		"shard,group,note,neu\n0,2,ticket # 12,3":        "a comment or a cell",
+		"shard,group,note,to\n0,2,no. # 12,03\n1,2,,03":  "a comment or a cell",
 		"note,shard,to\n\"# 12\",0,3\n,1,3":              "a comment or a cell",
 		"x\tnote\tshard\tto\n\t# 12\t0\t3\n\t\t1\t3":     "a comment or a cell",
 		"hot,0,3\nnote,shard,to\nwarm,1,3":               "line 1: it is a row above the header",

@@ -146,7 +146,8 @@ func (t *table) mayHideCells(l line) bool {
 	if len(cells) <= len(visible) || last == max(t.header.shard, t.header.group) {
 		return false
 	}
-	return last < t.header.lastWithGroup() && slices.ContainsFunc(cells[last+1:], groupCell.MatchString)
+	hidesAssignment := last < t.header.group && t.isAssignment(whole)
+	return hidesAssignment || (last < t.header.lastWithGroup() && slices.ContainsFunc(cells[last+1:], groupCell.MatchString))
 }
 
 // isAssignment reports whether a line has shards and a group in the columns that the header names.
