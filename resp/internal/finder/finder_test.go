@@ -80,3 +80,22 @@ func TestWhichNodesAcceptClients(t *testing.T) {
 		}
 	}
 }
+
+// After a recovery, the only survivor serves all groups, although the map still lists the lost nodes.
+func TestARecoveredSurvivorKeepsItsClients(t *testing.T) {
+	for voter, wantOwn := range map[raft.NodeID]bool{1: true, 2: false} {
+		nodes := new(threeNodes)
+		nodes.silent[2].Store(true)
+		nodes.silent[3].Store(true)
+		m := nodes.Map()
+		m.Groups = []shardmap.Group{
+			{ID: 2, Members: []shardmap.Member{{Node: 1}, {Node: 3, Learner: true}}},
+			{ID: 3, Members: []shardmap.Member{{Node: voter}}},
+		}
+		f := New(nodes, func() *shardmap.Map { return m }, nil)
+		f.Update(time.Now())
+		if got := f.Roster().Owns(0); got != wantOwn {
+			t.Errorf("if node %d has the last group, node 1 takes clients: %t, want %t", voter, got, wantOwn)
+		}
+	}
+}
