@@ -1,7 +1,6 @@
 package shardkv
 
 import (
-	"context"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -9,9 +8,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
-	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/raft/multiraft"
-	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -42,37 +38,25 @@ func clearOfPrefix(prefix string) *machine.Write {
 func TestAClearEndsTheHoldOfAVerification(t *testing.T) {
 	for _, prefix := range []string{"k", ""} {
 		t.Run("prefix "+prefix, func(t *testing.T) {
-			var isHeld, targetAgrees atomic.Bool
-			options := func(o *Options) {
-				o.IsMoveHeld = func(uint64) bool { return isHeld.Load() }
-				o.Compare = func(_ context.Context, group raft.GroupID, _ statestore.KeyRange) (c multiraft.Comparison, _ error) {
-					if group == testGroup || targetAgrees.Load() {
-						c.Replicas = []multiraft.Verdict{{Member: raft.Member{Replica: 1}, Finding: multiraft.Equal}}
-					}
-					return c, nil
-				}
-			}
+			var isHeld atomic.Bool
+			options := func(o *Options) { o.IsMoveHeld = func(uint64) bool { return isHeld.Load() } }
 			serveTwo(t, func(w *twoGroups, a, b *testServer) {
 				a.fillForLargeClear()
 				w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 					isHeld.Store(q.GetWant() != flotillav1.PullRequest_WANT_SCAN)
 					return false
 				})
-				wantOldCopy := func() {
-					w.Helper()
-					time.Sleep(5 * time.Second)
-					if state := a.shard(0).State; state != machine.ShardHandedOff {
-						w.Fatalf("the old copy is %v, want it kept", state)
-					}
-				}
 				w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
-				wantOldCopy()
-				b.wantCommit(clearOfPrefix(prefix), machine.CodeOK)
-				if prefix != "" {
-					// The target has no digest any more, so its replicas must confirm the copy.
-					wantOldCopy()
-					targetAgrees.Store(true)
+				time.Sleep(5 * time.Second)
+				if state := a.shard(0).State; state != machine.ShardHandedOff {
+					w.Fatalf("the old copy is %v, want it kept", state)
 				}
+				if prefix != "" {
+					// The keys that remain must be verified first.
+					b.wantCommit(clearOfPrefix(prefix), machine.CodeBusy)
+					time.Sleep(time.Second)
+				}
+				b.wantCommit(clearOfPrefix(prefix), machine.CodeOK)
 				w.waitUntil("the old copy is deleted", func() bool { return a.shard(0).State == machine.ShardAbsent })
 			}, options)
 		})
@@ -93,4 +77,24 @@ func TestClearsCannotKeepAShardFromMoving(t *testing.T) {
 		a.wantCommit(clearOfPrefix("k"), machine.CodeOK)
 		w.waitUntil("the target has dropped the move", func() bool { return !b.isImporting(0) })
 	}, holdAll)
+}
+
+func TestAVerificationHurriesForAClear(t *testing.T) {
+	serveVotedMove(t, protocol.Level7, func(m *votedMove) {
+		m.fillShard()
+		unblock := m.target.blockScans(scansMax)
+		defer unblock()
+		m.start(nil)
+		m.waitUntil("the target serves the shard", func() bool { return m.target.shard(0).State == machine.ShardOwned })
+		m.target.fillForLargeClear()
+		m.target.wantCommit(clearOfPrefix("k"), machine.CodeBusy)
+		hasPaused := m.target.hasPaused(func() {
+			unblock()
+			m.target.server.digests.running.Wait()
+		})
+		if hasPaused {
+			t.Error("the verification has paused")
+		}
+		m.waitDone()
+	}, withPacer)
 }

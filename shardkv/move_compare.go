@@ -155,9 +155,7 @@ func majorityOf(group raft.GroupID, reason error) string {
 // recheckImport compares the target group's replicas of an imported shard, and reports the result to the importer.
 func (g *group) recheckImport(importer *moves.Importer, status *machine.ImportStatus, round uint64) {
 	progress, _ := g.machine.agreements.GetOrCreate(status.Shard, &status.Record, round)
-	// Without a digest, the comparison is the ordinary verification, which follows the pace.
-	isUrgent := !status.Import.LacksDigest
-	g.compareReplicas(progress, isUrgent, func(complete bool, waitingFor string) {
+	g.compareReplicas(progress, true /* isUrgent */, func(complete bool, waitingFor string) {
 		if complete {
 			g.machine.agreements.Forget(status.Shard)
 		}

@@ -27,7 +27,10 @@ func (v verifier) comparePage(page *moves.Page) {
 func (v verifier) checkDigest() {
 	s := v.group.server
 	pace := s.options.Pacer.NewScan(s.ctx)
-	pace.IsUrgent = s.options.lacksRoom
+	pace.IsUrgent = func() bool {
+		status, _ := v.group.machine.currentMoves().FindImport(v.id.Shard)
+		return status.Import.IsAwaited || s.options.lacksRoom()
+	}
 	unreportedBytes := 0
 	onRead := func(bytes int) (err error) {
 		pace.Read(bytes)

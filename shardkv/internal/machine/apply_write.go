@@ -17,11 +17,22 @@ func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
 	if m.isTimeAhead() && m.wouldExpireEarly(w.Ops, w.Otherwise) && !sh.sessions.wasAnswered(w.Session) {
 		return refuseTimeAhead(), nil
 	}
-	if sh.isTracked() && !sh.sessions.wasAnswered(w.Session) {
-		if refusal, err := admitClears(m, b, w, sh); refusal != nil || err != nil {
+	if sh.tracksClears(m.state.Level) && !sh.yieldsToClears(m.state.Level) && !sh.sessions.wasAnswered(w.Session) {
+		if refusal, err := refuseLargeClears(m, b, w, sh); refusal != nil || err != nil {
 			return refusal, err
 		}
 	}
+	wasExporting := sh.State == ShardExporting
+	a, err := applyOnce(m, b, w, sh)
+	if err == nil && wasExporting && sh.State == ShardOwned {
+		// A clear has ended the export. Compacting any earlier could remove the session of this write.
+		err = m.compactAfterMove(b, sh)
+	}
+	return a, err
+}
+
+// applyOnce runs a write and records its answer, unless its session refuses it or has answered it.
+func applyOnce(m *Machine, b *statestore.Batch, w *Write, sh *Shard) (*Answer, error) {
 	if w.Session.Seq == 0 {
 		return m.applyPlain(b, w, sh)
 	}
@@ -102,6 +113,11 @@ func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, e
 	}
 	if overLimit != "" {
 		return Refuse(CodeInvalid, overLimit), nil
+	}
+	if sh.yieldsToClears(m.state.Level) {
+		if err := x.endExportForLargeClears(branch); err != nil {
+			return nil, err
+		}
 	}
 	a := m.scratch.newAnswer(len(branch))
 	a.Compared = compared

@@ -151,12 +151,11 @@ func (t *changeTracker) noteCleared(b *statestore.Batch, sh *Shard, s Span, rang
 		}
 		if sh.Unverified {
 			sh.importState.cleared = true
-			sh.importState.LacksDigest = false
 		}
 		return nil
 	}
 	for _, keyRange := range ranges {
-		if d == nil || sh.lacksDigest() {
+		if d == nil {
 			break
 		}
 		if err := t.noteClearedKeys(b, sh, d, keyRange); err != nil {

@@ -273,7 +273,7 @@
 // stores a tombstone for each deleted key, so that it can compare its copy with the source's; see [Verification].
 //
 // The digests cannot follow a clear of more than 10,000 keys, unless it clears all keys. Below level 7 such a clear is
-// answered BUSY. From level 7 on it ends the export, or invalidates the digest of an unverified copy; see move_clear.go.
+// answered BUSY. From level 7 on it ends the export, or waits until an imported copy is verified; see move_clear.go.
 //
 // If a group, or the config group, was recovered from an earlier state, the group's shards may
 // disagree with the shard table. Settle entries make them agree; see settle.go.

@@ -2,44 +2,68 @@ package machine
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 // A move must read each cleared key to take it out of a digest. A clear is large if that is too much work for one entry.
-// Below level 7 such a clear is refused. From level 7 on the move gives way.
+// Below level 7 such a clear is refused. From level 7 on it ends an export. An imported copy refuses it until the
+// verification has a result, because only the digest can show that the remaining keys are intact.
 
 // endedExportsMax is how many moves of a shard in a row large clears may end. The next move refuses them, because a shard
 // that is cleared often could otherwise never leave its group.
 const endedExportsMax = 3
 
+// endedExportsGapMax is how soon a move must begin after the last one was ended, for the two to count as in a row.
+const endedExportsGapMax = time.Hour
+
 // RefusesLargeClears reports whether large clears have ended too many moves of the shard to end the current one.
 func (r *ShardRecord) RefusesLargeClears() bool { return r.endedExports >= endedExportsMax }
 
-// lacksDigest reports whether a large clear has invalidated the running digest of an unverified copy.
-func (sh *Shard) lacksDigest() bool { return sh.Unverified && sh.importState.LacksDigest }
+func (r *ShardRecord) forgetEndedExports() {
+	r.endedExports = 0
+	r.exportEndedAt = 0
+}
 
-// admitClears prepares a moving shard for the clears of a write. It returns a refusal, or nil if the write may run.
-func admitClears(m *Machine, b *statestore.Batch, w *Write, sh *Shard) (*Answer, error) {
-	if sh.lacksDigest() {
-		return nil, nil
+// yieldsToClears reports whether the shard has an export that a large clear would end.
+func (r *ShardRecord) yieldsToClears(level uint32) bool {
+	return r.State == ShardExporting && level >= protocol.Level7 && !r.RefusesLargeClears()
+}
+
+// tracksClears reports whether a move must record the keys that are cleared. A copy that has failed its verification
+// needs no digest any more, because only an operator can finish its move.
+func (sh *Shard) tracksClears(level uint32) bool {
+	if sh.Unverified && sh.importState.Unequal {
+		return level < protocol.Level7
 	}
-	isLarge, err := m.clearsTooMuch(b, w, sh)
-	switch {
-	case err != nil || !isLarge:
+	return sh.isTracked()
+}
+
+// refuseLargeClears returns a refusal if either branch of a write has a large clear, and nil otherwise. The write can be
+// retried with the same sequence number.
+func refuseLargeClears(m *Machine, b *statestore.Batch, w *Write, sh *Shard) (*Answer, error) {
+	if isLarge, err := m.clearsTooMuch(b, w, sh); err != nil || !isLarge {
 		return nil, err
-	case m.state.Level < protocol.Level7 || sh.RefusesLargeClears():
-		return Refuse(CodeBusy, fmt.Sprintf("shard %d moves: clear it in smaller parts, or later", sh.ID)), nil
-	case sh.Unverified:
-		sh.importState.LacksDigest = true
-		sh.importState.cleared = true
-		m.saveImport(sh)
-		return nil, nil
 	}
+	if sh.Unverified && m.state.Level >= protocol.Level7 {
+		sh.importState.IsAwaited = true
+		m.saveImport(sh)
+	}
+	return Refuse(CodeBusy, fmt.Sprintf("shard %d moves: clear it in smaller parts, or later", sh.ID)), nil
+}
+
+// endExportForLargeClears ends the shard's export if the operations, which are about to run, have a large clear.
+func (x *effects) endExportForLargeClears(ops []Op) error {
+	if isLarge, err := x.clearsTooMuch(ops); err != nil || !isLarge {
+		return err
+	}
+	m, sh := x.machine, x.target
 	ended := sh.endedExports + 1
-	m.endExport(b, sh, ShardOwned)
+	m.endExport(x.batch, sh, ShardOwned)
 	sh.endedExports = ended
+	sh.exportEndedAt = m.state.Time
 	m.movesChanged = true
-	return nil, m.compactAfterMove(b, sh)
+	return nil
 }

@@ -101,8 +101,8 @@ func (v *Importer) mustWait(target Target) bool {
 	if target.Record.State == machine.ShardImporting {
 		return !target.Import.HasAllChunks && target.Import.Attempt == 1 && !v.hold.isSourceFrozen
 	}
-	if isCleared := target.Import.LacksDigest || target.Import.Digest.Keys.Count == 0; isCleared && target.Level >= protocol.Level7 {
-		// The source's copy still has the deleted keys.
+	if isEmpty := target.Import.Digest.Keys.Count == 0; target.Import.IsAwaited || (isEmpty && target.Level >= protocol.Level7) {
+		// A clear waits for the verification, or the source's copy still has the keys that clients have deleted.
 		return false
 	}
 	return !v.hold.isOverdue && v.comparison.bytes+PageBytesDefault < target.Record.CopiedBytes
@@ -114,7 +114,7 @@ func (v *Importer) waitWhileHeld(now time.Time, target Target) Action {
 	if !w.isOn() {
 		w.since = now
 	}
-	v.report.isComparing = false
+	v.report.isSourceComparing = false
 	v.waitFor(now, "the end of a pause, or of more urgent copies")
 	switch {
 	case target.Record.State != machine.ShardImporting:

@@ -201,19 +201,3 @@ func TestAMoveThatWaitsForADiskNoticesItsEnd(t *testing.T) {
 		importer.OnResponse(now, q, &flotillav1.PullResponse{Ended: true})
 	}
 }
-
-func TestALargeClearDoesNotHideADifference(t *testing.T) {
-	var importer Importer
-	status := &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, Verification: machine.ByDigests}}
-	target, now := Target{ImportStatus: status, Level: protocol.Level7}, time.Unix(1000, 0)
-	importer.Next(now, target)
-	importer.OnCompared(now, nil, machine.Difference{What: "the digest"}, nil)
-	status.Import.LacksDigest = true
-	for range rechecksMax {
-		importer.Next(now, target)
-		importer.OnReplicasCompared(now, true /* isComplete */, "")
-	}
-	if action := importer.Next(now, target); !importer.isSearching() {
-		t.Errorf("got %+v, want a search for the key that differs", action)
-	}
-}

@@ -122,8 +122,9 @@ type Importer struct {
 		// waitingFor describes what delays the move, or is "".
 		waitingFor   string
 		waitingSince time.Time
-		// isComparing is true if a group is still comparing its replicas, or the source is computing its digest.
-		isComparing bool
+		// isSourceComparing is true if the source last reported that it is still comparing its replicas or computing
+		// its digest.
+		isSourceComparing bool
 	}
 }
 
@@ -219,7 +220,7 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 			return v.ask(target, flotillav1.PullRequest_WANT_BACKLOG, nil)
 		}
 		v.tryLater(now, "free disk space on %s", target.FullDisks)
-		v.report.isComparing = false
+		v.report.isSourceComparing = false
 		return Action{Delay: v.retryAt.Sub(now)}
 	case !progress.HasAllChunks:
 		return v.askForCopy(now, target, progress.ChunkPosition)
@@ -280,8 +281,6 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 		return v.askForCopy(now, target, v.comparison.position)
 	case v.phase == comparingDigest && v.isByDigests && v.mustWait(target):
 		return v.waitWhileHeld(now, target)
-	case v.phase == comparingDigest && target.Import.LacksDigest:
-		return v.verifyWithoutDigest(now, target)
 	case v.phase == comparingDigest:
 		v.inFlight = 1
 		v.comparison.readAt = now
@@ -326,7 +325,7 @@ func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Act
 // OnResponse handles the source's response r to the request q. r is nil if the request has failed.
 func (v *Importer) OnResponse(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	v.inFlight = 0
-	v.report.isComparing = r.GetAgreement() == flotillav1.PullResponse_AGREEMENT_PARTIAL
+	v.report.isSourceComparing = r.GetAgreement() == flotillav1.PullResponse_AGREEMENT_PARTIAL
 	ok := r.GetCode() == flotillav1.Code_OK
 	hasSourceLostCopy := r.GetEnded() && v.sourceLost
 	switch want := q.GetWant(); {
@@ -411,7 +410,7 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 	case q.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF && r.GetHanded() == nil && bytes.Equal(r.GetTo(), q.GetFrom()):
 		v.tryLater(now, "group %d to compute the digest of its copy", q.GetGroup())
 		// Computing the digest takes minutes for a large shard. That is not a stall while the source still serves it.
-		v.report.isComparing = !r.GetFrozen()
+		v.report.isSourceComparing = !r.GetFrozen()
 	default:
 		v.phase = handingOff
 	}

@@ -100,33 +100,16 @@ func (v *Importer) recheck() Action {
 	return Action{ReplicaComparisonRound: v.mismatch.rechecks}
 }
 
-// verifyWithoutDigest checks a stored copy whose digest a large clear has invalidated. Activate has shown that the log has
-// the right data, so a majority of equal replicas confirms the copy. But it cannot refute a difference that was found.
-func (v *Importer) verifyWithoutDigest(now time.Time, target Target) Action {
-	if v.mismatch.rechecks > 0 {
-		v.phase = differing
-		return v.nextWhileServing(now, target)
-	}
-	v.inFlight = 1
-	return Action{ReplicaComparisonRound: 1}
-}
-
 // OnReplicasCompared handles the result of Action.ReplicaComparisonRound. If no majority has confirmed the step, waitingFor says
 // why. Otherwise isComplete says whether it was the last step.
 func (v *Importer) OnReplicasCompared(now time.Time, isComplete bool, waitingFor string) {
 	v.inFlight = 0
 	if waitingFor != "" {
-		v.report.isComparing = false
 		v.onNoMajority(now, waitingFor)
 		return
 	}
 	v.resetFailures()
-	// A long comparison that makes progress is no stall.
-	v.report.isComparing = v.phase == comparingDigest && !isComplete
-	switch {
-	case isComplete && v.phase == comparingDigest:
-		v.phase = comparisonDone
-	case isComplete:
+	if isComplete {
 		v.beginVerification()
 	}
 }

@@ -117,7 +117,7 @@ func CheckDigest(view *statestore.View, id ImportID, onRead func(bytes int) erro
 	if err != nil {
 		return machine.Difference{}, err
 	}
-	if progress == nil || record.Migration != id.Move || !record.Unverified || progress.LacksDigest {
+	if progress == nil || record.Migration != id.Move || !record.Unverified {
 		return machine.Difference{}, ErrChanged
 	}
 	stored, err := machine.DigestCopy(view, id.Shard, &record, onRead)

@@ -64,7 +64,7 @@ func (m *Importers) Report(group raft.GroupID, status *machine.ImportStatus, now
 	}
 	r.CancelRefused = v.cancelRefused
 	r.Held = v.hold.wait.isOn()
-	r.Comparing = v.report.isComparing
+	r.Comparing = v.report.isSourceComparing
 	waitingFor, since := v.report.waitingFor, v.report.waitingSince
 	if readAt := v.comparison.readAt; v.isByDigests && !readAt.IsZero() && now.Sub(readAt) >= ScanIdleMax {
 		waitingFor = fmt.Sprintf("the leader of group %d to read the shard (its scan makes no progress)", group)
