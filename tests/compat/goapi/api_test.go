@@ -14,16 +14,10 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// TestReleasedAPI checks that any program that compiles against a release also compiles against the current source.
+// TestReleasedAPI checks that any program that compiles against a release also compiles against the current source,
+// and that additions.txt lists each new name.
 func TestReleasedAPI(t *testing.T) {
-	text, err := os.ReadFile("exceptions.txt")
-	if err != nil {
-		t.Fatal(err)
-	}
-	knownExceptions, err := parseExceptions(string(text))
-	if err != nil {
-		t.Fatalf("exceptions.txt: %v", err)
-	}
+	knownExceptions := readExceptions(t, "exceptions.txt")
 	root := releases.Root(t)
 	externalImporter := dependencies(t, root)
 	current, err := load(t, os.DirFS(root), externalImporter)
@@ -31,6 +25,7 @@ func TestReleasedAPI(t *testing.T) {
 		t.Fatal(err)
 	}
 	releasesByBreak := make(map[string][]string)
+	var latest []*types.Package
 	for _, r := range releases.All {
 		released, err := load(t, os.DirFS(r.Source(t)), externalImporter)
 		if err != nil {
@@ -44,7 +39,9 @@ func TestReleasedAPI(t *testing.T) {
 		for _, message := range findBreaks(released, current, knownExceptions) {
 			releasesByBreak[message] = append(releasesByBreak[message], r.Version)
 		}
+		latest = released
 	}
+	checkAdditions(t, findAdditions(latest, current, knownExceptions))
 	for _, message := range slices.Sorted(maps.Keys(releasesByBreak)) {
 		t.Errorf("%s (breaks programs for %s)", message, strings.Join(releasesByBreak[message], ", "))
 	}
@@ -53,9 +50,10 @@ func TestReleasedAPI(t *testing.T) {
 	}
 }
 
+func sameName(name string) string { return name }
+
 // findBreaks returns the incompatible changes that are not listed as exceptions.
 func findBreaks(released, current []*types.Package, knownExceptions exceptions) (messages []string) {
-	sameName := func(name string) string { return name }
 	for _, change := range apidiff.Changes(merge(released, knownExceptions.currentName), merge(current, sameName)).Changes {
 		message := strings.ReplaceAll(change.Message, exportedPrefix, "")
 		if change.Compatible || knownExceptions.accepts(message) {
@@ -74,8 +72,20 @@ func isInternal(name string) bool { return strings.Contains("/"+name, "/internal
 // arrow separates the old and the current name of an internal type or package.
 const arrow = " -> "
 
-// exceptions maps each line of exceptions.txt to whether it has matched anything.
+// exceptions maps each line of exceptions.txt or additions.txt to whether it has matched anything.
 type exceptions map[string]bool
+
+func readExceptions(t *testing.T, file string) exceptions {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	e, err := parseExceptions(string(text))
+	if err != nil {
+		t.Fatalf("%s: %v", file, err)
+	}
+	return e
+}
 
 func parseExceptions(text string) (exceptions, error) {
 	e := make(exceptions)
@@ -95,7 +105,7 @@ func parseExceptions(text string) (exceptions, error) {
 	return e, nil
 }
 
-// accepts reports whether a break is accepted, and marks its exception as used.
+// accepts reports whether a change is accepted, and marks its exception as used.
 func (e exceptions) accepts(message string) bool {
 	_, listed := e[message]
 	if listed {

@@ -10,6 +10,9 @@
 // method to a released interface; declare another interface instead. exceptions.txt lists the accepted breaks, and the
 // internal types that have moved.
 //
+// A release freezes each name of the API. So the test also fails for a name that the latest release lacks, unless
+// additions.txt says which user needs it. What only our own code needs belongs in a package under internal.
+//
 // The test does not compile any release. It type-checks the release's declarations without function bodies, against
 // the dependency versions that the current source requires. It sees only the files for the platform on which it runs.
 //
