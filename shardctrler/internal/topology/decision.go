@@ -104,10 +104,11 @@ func (d *Decision) replayOrder(inputs scene) (difference string, err error) {
 	return "", nil
 }
 
-// digestOf hashes a state without its times, log indexes and event numbers.
+// digestOf hashes a state without its times, log indexes, event numbers and ended moves.
 func digestOf(s *State) uint64 {
 	stripped := *s
 	stripped.Applied, stripped.Revision, stripped.Time, stripped.LastEvent, stripped.LastDecision = 0, 0, 0, 0, 0
+	stripped.Moves = without(s.Moves, func(m Move) bool { return !m.Active() })
 	h := fnv.New64a()
 	h.Write(encodeScene(&stripped, Observed{}))
 	return h.Sum64()

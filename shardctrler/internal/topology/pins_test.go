@@ -27,11 +27,17 @@ func newPinStory(t *testing.T) *pinStory {
 	return &pinStory{testCluster: r, t: t, groups: map[string]raft.GroupID{"a": home, "b": others[0], "c": others[1]}}
 }
 
-// play runs steps that are separated by commas, and restores the state from its records after each.
+// play runs steps that are separated by commas. After each it replays the order, and restores the state from its records.
 func (s *pinStory) play(steps string) {
 	for step := range strings.SplitSeq(steps, ", ") {
 		verb, group, _ := strings.Cut(step, " ")
+		before := s.state.LastDecision
 		s.step(verb, s.groups[group])
+		if s.state.LastDecision != before && verb != "begin" && verb != "upgrade" {
+			if difference, err := s.state.Decisions[len(s.state.Decisions)-1].Replay(); difference != "" || err != nil {
+				s.t.Errorf("the replay of %q: %s (error %v)", step, difference, err)
+			}
+		}
 		if m, isMoving := s.state.moveOf(0); isMoving {
 			s.move = m.ID
 		}
@@ -89,6 +95,7 @@ func TestAnUndoneOrderLeavesThePinAsItWas(t *testing.T) {
 		"one a, one b, begin, one c, cancel-all, ends": "pinned a",
 		"one a, one b, begin, ends, cancel-all":        "pinned a",
 		"old a, old b, begin, ends, begin, cancel":     "pinned a",
+		"one a, one b, begin, ends, cancel":            "pinned a",
 		"one a, remove a, cancel-all":                  "pinned a",
 		"one a, one b, remove b":                       "pinned a",
 		"one a, one b, begin, remove b, cancel":        "pinned a",

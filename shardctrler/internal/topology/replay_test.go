@@ -14,7 +14,7 @@ import (
 // Plans at a released feature level must not change, or the decisions that its release has recorded would not replay.
 // The same test gives these digests at the commits of the releases. Other processors may round differently.
 func TestPlansOfReleasesStayTheSame(t *testing.T) {
-	for level, want := range map[uint32]uint64{protocol.Level4: 0x3e46642d9dba242a, protocol.Level5: 0x448825d83e6ab59c} {
+	for level, want := range map[uint32]uint64{protocol.Level4: 0x3e46642d9dba242a, protocol.Level5: 0x448825d83e6ab59c, protocol.Level6: 0x2e87a144b4dc9671} {
 		if got := digestOfPlans(t, level); got != want && runtime.GOARCH == "amd64" {
 			t.Errorf("the plans have the digest %#x, which differs from that of release %s", got, protocol.Release(level))
 		}

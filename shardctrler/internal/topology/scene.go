@@ -25,12 +25,15 @@ const (
 )
 
 // encodeScene encodes the inputs of a decision. It leaves out what no decision depends on, such as events, old configs
-// and moves that have ended.
+// and moves that have ended for good.
 func encodeScene(s *State, o Observed) []byte {
 	c := &codec{b: []byte{scenePlain}}
-	trimmed := *s
+	trimmed, config := *s, s.Config()
 	trimmed.Configs = s.Configs[max(0, len(s.Configs)-1):]
-	trimmed.Moves = slices.DeleteFunc(slices.Clone(s.Moves), func(m Move) bool { return !m.Active() })
+	trimmed.Moves = slices.DeleteFunc(slices.Clone(s.Moves), func(m Move) bool {
+		mayBeCancelled := s.Has(protocol.Level7) && m.isInterrupted(s) && config.owner(m.Shard) == m.To
+		return !m.Active() && !mayBeCancelled
+	})
 	c.scene(&trimmed, &o)
 	return c.b
 }
@@ -75,6 +78,9 @@ func (c *codec) scene(s *State, o *Observed) {
 			for i := range o.Nodes {
 				c.fields(&o.Nodes[i].MovesMax)
 			}
+		}
+		if s.Has(protocol.Level7) {
+			codeList(c, (*[]Reassigned)(&s.EarlierPins), c.reassigned)
 		}
 		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)
