@@ -102,7 +102,12 @@ func (c *conn) readInput() (received time.Time, err error) {
 	}
 	began := time.Now()
 	received, err = c.input.read()
-	c.redirects.RecordWait(min(received.Sub(began), c.pipe.sinceRedirectsSent()))
+	if pause := c.redirects.RecordWait(min(received.Sub(began), c.pipe.sinceRedirectsSent())); pause > 0 {
+		select {
+		case <-time.After(pause):
+		case <-c.gone:
+		}
+	}
 	return received, err
 }
 

@@ -1,7 +1,6 @@
 package finder
 
 import (
-	"maps"
 	"slices"
 	"time"
 )
@@ -34,8 +33,9 @@ type movedSlots struct {
 
 type movedSlot struct {
 	target *listedNode
-	// movedAt is a reading of movedSlots.now.
-	movedAt time.Duration
+	// movedAt is the time of the last MOVED that has renewed the redirect, and followedAt that of the last MOVED at all.
+	// Both are readings of movedSlots.now.
+	movedAt, followedAt time.Duration
 	// unawareEnd is the end of the input that had arrived before the slot's last MOVED.
 	unawareEnd int64
 }
@@ -45,7 +45,7 @@ func (m *movedSlots) add(cmd Command, target *listedNode, c Conn) {
 	if m.slots == nil {
 		m.slots = make(map[int]movedSlot)
 	}
-	m.slots[cmd.Slot] = movedSlot{target: target, movedAt: m.now, unawareEnd: c.ReceivedEnd()}
+	m.slots[cmd.Slot] = movedSlot{target: target, movedAt: m.now, followedAt: m.now, unawareEnd: c.ReceivedEnd()}
 	m.remember(hashOf(cmd.Args))
 }
 
@@ -53,12 +53,19 @@ func (m *movedSlots) remember(batchHash uint64) {
 	m.batchHashes = append(m.batchHashes[max(0, len(m.batchHashes)+1-batchesKept):], batchHash)
 }
 
-func (m *movedSlots) advance(wait time.Duration) {
+// advance implements Redirects.RecordWait.
+func (m *movedSlots) advance(wait time.Duration) (pause time.Duration) {
 	m.now += wait
-	maps.DeleteFunc(m.slots, func(_ int, s movedSlot) bool { return m.now-s.movedAt >= continueTime })
+	for slot, s := range m.slots {
+		if m.now-s.movedAt >= continueTime {
+			pause = max(pause, s.followedAt+inFlightTime-m.now)
+			delete(m.slots, slot)
+		}
+	}
 	if len(m.slots) == 0 {
 		*m = movedSlots{}
 	}
+	return pause
 }
 
 // follow returns a moved slot that a command uses, and its target. That is nil if there is none.
@@ -81,6 +88,7 @@ func (m *movedSlots) follow(r *Roster, cmd Command, usedSlots []int, c Conn) (sl
 		if isListedAtTarget && cmd.Slot == slot {
 			s.movedAt = m.now
 		}
+		s.followedAt = m.now
 		s.unawareEnd = c.ReceivedEnd()
 		m.slots[slot] = s
 		m.addOthers(usedSlots, s)

@@ -32,7 +32,12 @@ type Redirect struct {
 func (d *Redirects) HasMovedSlots() bool { return len(d.moved.slots) > 0 }
 
 // RecordWait records that the connection has waited for input, after all its MOVED errors were sent.
-func (d *Redirects) RecordWait(wait time.Duration) { d.moved.advance(wait) }
+//
+// A redirect may end although a command has just followed it. The connection must then pause for the returned time, so
+// that the client can repeat that command before the next one runs here.
+func (d *Redirects) RecordWait(wait time.Duration) (pause time.Duration) {
+	return d.moved.advance(wait)
+}
 
 // Decide returns the redirect for a command. usedSlots has the slots of all its keys.
 func (d *Redirects) Decide(r *Roster, cmd Command, usedSlots []int, c Conn) Redirect {
