@@ -467,11 +467,11 @@ func TestDirectoryIsRefusedWhileOpenAndWhenNewer(t *testing.T) {
 		t.Errorf("a second Open returned %v, want ErrInUse", err)
 	}
 	closeTest(t, s)
-	if err := disk.WriteFile(fs, "state/FORMAT", []byte("flotilla statestore 7\n")); err != nil {
+	if err := disk.WriteFile(fs, "state/FORMAT", []byte("flotilla statestore 99\n")); err != nil {
 		t.Fatal(err)
 	}
 	var formatErr *disk.FormatError
-	if _, err := Open(o); !errors.As(err, &formatErr) || formatErr.FoundVersion != 7 {
+	if _, err := Open(o); !errors.As(err, &formatErr) || formatErr.FoundVersion != 99 {
 		t.Errorf("Open of a newer format returned %v, want a FormatError", err)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/gossip"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -179,7 +180,7 @@ func TestClusterNames(t *testing.T) {
 		h.wantWaiting(1, `cluster "prod"`, `--cluster-name is "test"`)
 
 		// The config group refuses the node too, whatever gossip says.
-		_, err := h.ClusterClient(2).Register(t.Context(), &flotillav1.RegisterRequest{RandomId: "r", Name: "x", Addr: "x:1", Protocol: 6, ClusterName: "test"})
+		_, err := h.ClusterClient(2).Register(t.Context(), &flotillav1.RegisterRequest{RandomId: "r", Name: "x", Addr: "x:1", Protocol: protocol.Highest, ClusterName: "test"})
 		if err == nil || !strings.Contains(err.Error(), `the cluster has the name "prod"`) {
 			t.Errorf("a registration with another name returned %v, want a refusal", err)
 		}
