@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
@@ -110,6 +111,8 @@ func TestStartRefusals(t *testing.T) {
 		wantFailure(t, startArgs("x", "/proc/flotilla", freePort), "/proc/flotilla")
 	})
 	t.Run("data dir of a running node, renamed", func(t *testing.T) {
+		// The node would end if it created a file while its directory has the other name.
+		c.Process(1).Signal(syscall.SIGSTOP)
 		movedDir := c.Nodes[1].DataDir + ".moved"
 		if err := os.Rename(c.Nodes[1].DataDir, movedDir); err != nil {
 			t.Fatal(err)
@@ -118,6 +121,7 @@ func TestStartRefusals(t *testing.T) {
 		if err := os.Rename(movedDir, c.Nodes[1].DataDir); err != nil {
 			t.Fatal(err)
 		}
+		c.Process(1).Signal(syscall.SIGCONT)
 		if _, stderr, code := c.Run("put", "k", "v", "--server", c.GRPC(1)); code != 0 {
 			t.Errorf("the running node does not go on: %s", stderr)
 		}

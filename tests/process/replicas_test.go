@@ -3,7 +3,6 @@
 package process
 
 import (
-	"context"
 	"fmt"
 	"testing"
 
@@ -24,9 +23,7 @@ func shardsOf(c *processes.Cluster) (shards []replicas.Shard) {
 // replicaDigest hashes all keys, values and versions in the replicas of one node.
 func replicaDigest(t testing.TB, c *processes.Cluster, node int, shards []replicas.Shard) (digest string, keys int) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
-	defer cancel()
-	digest, keys, err := replicas.Digest(ctx, flotillav1.NewKVClient(c.Conn(node)), shards)
+	digest, keys, err := replicas.Digest(t.Context(), flotillav1.NewKVClient(c.Conn(node)), shards)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // Shard names a shard and the group that serves it. It is a row of flotilla shard list -o json.
@@ -43,6 +44,8 @@ const leaderlessMax = 10 * time.Second
 
 // scanPage reads one page of a shard's keys. It retries only while the replica is briefly without a leader.
 func scanPage(ctx context.Context, kv flotillav1.KVClient, s Shard, start []byte) (*flotillav1.Result, error) {
+	ctx, cancel := context.WithTimeout(ctx, wait.Deadline)
+	defer cancel()
 	began := time.Now()
 	for {
 		response, err := kv.Do(ctx, FollowerScan(s, start))
