@@ -3,6 +3,7 @@
 #   make build   the product, bin/flotilla
 #   make test    the quick tests, and the README's commands on a real cluster; needs only Go
 #   make lint    formatting, linters and generated code
+#   make repeat  before a commit: repeats the tests that you have added or edited
 #   .ci/run      the gate that every change passes: make lint, make test and make gate
 #   make ci      all other tests, at their small sizes
 #   make help    all commands
@@ -35,7 +36,7 @@ test-build generated $(GATE): export GOMEMLIMIT := 1500MiB
 
 MAKEFLAGS += --no-print-directory
 
-.PHONY: help build test-build $(GATE) test lint fmt-check size-check generated check gate api ci run sim soak chaos unattended mutants
+.PHONY: help build test-build $(GATE) test lint fmt-check size-check generated check repeat steady gate api ci run sim soak chaos unattended mutants
 .PHONY: bench bench-peers bench-sides bench-moves bench-scans reference profile release
 
 help:
@@ -77,10 +78,16 @@ generated:
 
 check: lint test ## make lint and make test
 
+repeat: test-build ## before a commit: edited tests 20 times, and the race detector. [BASE=HEAD BUDGET=5m]
+	@$(GATE) repeat $(if $(BASE),-base '$(BASE)') $(if $(BUDGET),-budget '$(BUDGET)') $(if $(TIMES),-times '$(TIMES)')
+
+steady: test-build ## the gate's tests of whole nodes, 50 times; TESTS='TestA TestB' picks
+	@$(GATE) steady -times '$(or $(TIMES),50)' $(TESTS)
+
 gate: test-build ## the tests that every change passes beside make test; .ci/run runs them all
 	@$(GATE) tier -strict gate
 
-api: $(GATE) ## Go programs that were written for a release still compile
+api: $(GATE) ## Go programs for a release still compile, and each new public name has a user
 	@$(GATE) run api
 
 ci: test-build ## all other tests; PART=3 picks one part. ".ci/install ci" installs their tools

@@ -3,6 +3,8 @@
 //
 //	gate tier [-strict] TIER            run the small sizes of test, gate, a part of ci such as 3, or all parts: ci
 //	gate run [-small] NAME [ARGUMENTS]  run a row, or a group of rows, with further arguments
+//	gate repeat [FLAGS]                 repeat the tests of a change, and run the race detector on its packages
+//	gate steady [-times N] [TEST...]    repeat the tests in tests/steady.txt, in each way that the gate runs them
 //	gate list                           print the rows
 //
 // It prints what "go test" prints. A row fails if "go test" fails, or if no test has run. It also fails if the

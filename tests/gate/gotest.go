@@ -14,25 +14,23 @@ import (
 	"strings"
 )
 
-// test runs go test in a module, prints its output, and records its skips and times.
-func (g *gate) test(ctx context.Context, moduleDir string, env, args []string) error {
+// test runs go test in a module, prints its output, and returns its skips and times.
+func (g *gate) test(ctx context.Context, moduleDir string, env, args []string) (r report, err error) {
 	cmd := g.child(ctx, env, append([]string{"go", "test", "-C", moduleDir, "-json"}, args...)...)
 	cmd.Stdout = nil
 	events, err := cmd.StdoutPipe()
 	if err != nil {
-		return err
+		return r, err
 	}
 	if err := cmd.Start(); err != nil {
-		return err
+		return r, err
 	}
-	r := report{out: g.stdout, verbose: slices.Contains(args, "-v"), running: make(map[string]*pkg)}
+	r = report{out: g.stdout, verbose: slices.Contains(args, "-v"), running: make(map[string]*pkg)}
 	readErr := r.read(events)
-	g.skips = append(g.skips, r.skips...)
-	g.timings = append(g.timings, r.timings...)
 	if err := errors.Join(cmd.Wait(), readErr); err != nil {
-		return fmt.Errorf("go test: %w", err)
+		return r, fmt.Errorf("go test: %w", err)
 	}
-	return r.checkRun(runPattern(args))
+	return r, r.checkRun(runPattern(args))
 }
 
 // runPattern returns the value of the last -run, or "".
@@ -158,8 +156,7 @@ func (r *report) endTest(p *pkg, e event) {
 	result, lines := p.takeOutput(e.Test)
 	if e.Action == "fail" {
 		r.failed = true
-		r.print(result)
-		r.print(lines...)
+		r.print(append([]string{result}, lines...)...)
 		return
 	}
 	messages, directOutput := splitOutput(lines)

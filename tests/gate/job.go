@@ -3,12 +3,14 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/flotilla-kv/flotilla/tests/internal/tiers"
 )
@@ -16,6 +18,8 @@ import (
 // options says how to run rows.
 type options struct {
 	isSmall, isStrict bool
+	// count is how often each test runs. With 0 it runs once, and go test may use a cached result.
+	count int
 	// args is added to each command. A flag in it overrides the row's.
 	args []string
 }
@@ -43,17 +47,48 @@ func (g *gate) runJob(ctx context.Context, job tiers.Job, o options) error {
 			return err
 		}
 	}
-	if job.IsRace() {
-		// Only the compiler gets a larger heap, because the race detector multiplies a test's memory.
-		args := []string{"go", "list", "-C", job.ModuleDir, "-race", "-test", "-export", "-tags", strings.Join(job.Tags, ",")}
-		compile := g.child(ctx, []string{"CGO_ENABLED=1", "GOGC=400"}, append(args, job.Packages...)...)
-		compile.Stdout = nil
-		if err := compile.Run(); err != nil {
+	shares := job.Shares()
+	if len(o.args) > 0 {
+		// The arguments may select other tests, which each share would then run.
+		shares = []tiers.Job{job}
+	}
+	if job.IsRace() || len(shares) > 1 {
+		if err := g.compile(ctx, job); err != nil {
 			return err
 		}
 	}
-	env, args := testCommand(g.root, job, o)
-	return g.test(ctx, job.ModuleDir, env, args)
+	reports, errs := make([]report, len(shares)), make([]error, len(shares))
+	var running sync.WaitGroup
+	for i, share := range shares {
+		env, args := testCommand(g.root, share, o)
+		if len(shares) > 1 {
+			args = append(args, "-p", "1")
+		}
+		running.Go(func() { reports[i], errs[i] = g.test(ctx, job.ModuleDir, env, args) })
+	}
+	running.Wait()
+	for _, r := range reports {
+		g.skips = append(g.skips, r.skips...)
+		g.timings = append(g.timings, r.timings...)
+	}
+	return errors.Join(errs...)
+}
+
+// compile puts a job's tests into the build cache. Shares then do not compile the same code side by side. And only the
+// compiler gets a larger heap, which matters because the race detector multiplies a test's memory.
+func (g *gate) compile(ctx context.Context, job tiers.Job) error {
+	env := []string{"GOGC=400"}
+	args := []string{"go", "list", "-C", job.ModuleDir, "-test", "-export", "-tags", strings.Join(job.Tags, ",")}
+	if job.IsRace() {
+		env = append(env, "CGO_ENABLED=1")
+		args = append(args, "-race")
+	}
+	cmd := g.child(ctx, env, append(args, job.Packages...)...)
+	cmd.Stdout = nil
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("compiling the tests: %w", err)
+	}
+	return nil
 }
 
 // assignment matches a word that sets an environment variable.
@@ -78,6 +113,9 @@ func testCommand(root string, job tiers.Job, o options) (env, args []string) {
 	if job.Skip != "" {
 		args = append(args, "-skip", job.Skip)
 	}
+	if o.count > 0 {
+		args = append(args, "-count", strconv.Itoa(o.count))
+	}
 	return env, append(args, o.args...)
 }
 
@@ -86,7 +124,7 @@ func defaults(job tiers.Job, o options) (env, args []string) {
 	isLong := slices.Contains(job.Tags, "long")
 	startsProcesses := job.ModuleDir != "." || slices.ContainsFunc(job.Tags, func(tag string) bool { return tag != "long" })
 	if o.isSmall {
-		args = append(args, "-timeout", "30m")
+		args = append(args, "-timeout", fmt.Sprintf("%dm", 30*max(1, o.count)))
 	} else {
 		args = append(args, "-timeout", "24h")
 	}

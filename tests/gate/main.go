@@ -18,7 +18,12 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/tiers"
 )
 
-var errUsage = errors.New("usage: gate tier [-strict] TIER, gate run [-small] NAME [ARGUMENTS], or gate list")
+var errUsage = errors.New(`usage:
+  gate tier [-strict] TIER
+  gate run [-small] NAME [ARGUMENTS]
+  gate repeat [-base COMMIT] [-times N] [-budget DURATION]
+  gate steady [-times N] [TEST...]
+  gate list`)
 
 // stopTimeout is how long an interrupted command has to exit before it is killed.
 const stopTimeout = 30 * time.Second
@@ -41,8 +46,9 @@ type gate struct {
 	// root is the absolute path of the repository.
 	root string
 	// expectedText is the text of expected.txt.
-	expectedText   string
-	isRoot         bool
+	expectedText string
+	isRoot       bool
+	// stdout and stderr must be safe for concurrent use if a row has -split.
 	stdout, stderr io.Writer
 
 	// skips and timings collect the results of all rows.
@@ -71,8 +77,15 @@ func (g *gate) dispatch(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("gate", flag.ContinueOnError)
 	flags.SetOutput(io.Discard)
 	strict, small := flags.Bool("strict", false, ""), flags.Bool("small", false, "")
-	if flags.Parse(args[1:]) != nil {
-		return errUsage
+	var repeat repeatOptions
+	flags.StringVar(&repeat.base, "base", "HEAD", "")
+	flags.IntVar(&repeat.times, "times", 20, "")
+	flags.DurationVar(&repeat.budget, "budget", 5*time.Minute, "")
+	if err := flags.Parse(args[1:]); err != nil {
+		return fmt.Errorf("%w\n%w", err, errUsage)
+	}
+	if repeat.times < 1 || repeat.budget <= 0 {
+		return fmt.Errorf("-times and -budget must be positive\n%w", errUsage)
 	}
 	plan, err := tiers.Load(os.DirFS(g.root))
 	if err != nil {
@@ -88,6 +101,14 @@ func (g *gate) dispatch(ctx context.Context, args []string) error {
 	case args[0] == "run" && flags.NArg() > 0:
 		jobs := slices.DeleteFunc(plan.Jobs, func(job tiers.Job) bool { return !job.IsNamed(name) })
 		return g.runAll(ctx, jobs, options{isSmall: *small, isStrict: *strict, args: flags.Args()[1:]})
+	case args[0] == "repeat" && flags.NArg() == 0:
+		return g.repeat(ctx, plan, repeat)
+	case args[0] == "steady":
+		jobs, err := plan.Steady(flags.Args()...)
+		if err != nil {
+			return err
+		}
+		return g.runAll(ctx, jobs, options{isSmall: true, isStrict: true, count: repeat.times})
 	}
 	return errUsage
 }

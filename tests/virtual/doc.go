@@ -1,5 +1,5 @@
-// Package virtual tests whole nodes in virtual time, through their ports, as clients use them. It contains only tests,
-// which are part of make test. The build tag "long" adds further faults.
+// Package virtual tests whole nodes in virtual time, through their ports, as clients use them. It contains only tests.
+// The gate runs those in tests/steady.txt, and make ci the others. The build tag "long" adds further faults.
 //
 // They show two things:
 //

@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"slices"
 	"strings"
+	"time"
 )
 
 // tablePath is relative to the repository's root.
@@ -15,6 +16,8 @@ type Plan struct {
 	// Jobs has one entry for each row, in the table's order.
 	Jobs  []Job
 	tests []*test
+	// steadyProblems describes the lines of steady.txt that have no effect.
+	steadyProblems []string
 }
 
 // Job is a row together with the tests that it runs.
@@ -27,8 +30,12 @@ type Job struct {
 	// Skip is a pattern for -skip. It leaves out the tests of Packages that the row does not run, and may be "". It
 	// cannot tell packages apart, so a test runs a second time if its name is also that of a test of this row.
 	Skip string
+	// Estimate is roughly how long the small size takes.
+	Estimate time.Duration
 
 	tests []*test
+	// intruders lists the tests that the row must not run, but that Skip cannot leave out.
+	intruders []*test
 }
 
 // Load reads the table and the tests of the repository at root.
@@ -46,6 +53,9 @@ func Load(root fs.FS) (*Plan, error) {
 		return nil, err
 	}
 	plan, taken := &Plan{tests: tests}, make(map[*test]bool)
+	if plan.steadyProblems, err = markSteady(root, tests); err != nil {
+		return nil, err
+	}
 	for _, r := range runs {
 		job, err := newJob(r, tests, taken)
 		if err != nil {
@@ -63,12 +73,12 @@ func Load(root fs.FS) (*Plan, error) {
 func (r Run) takesTests() bool { return r.Kind != Repeat && r.Tier != none }
 
 func newJob(r Run, tests []*test, taken map[*test]bool) (Job, error) {
-	job := Job{Run: r}
+	job := Job{Run: r, Estimate: time.Duration(r.Minutes) * time.Minute}
 	var others []*test
 	for _, t := range r.candidates(tests) {
 		isSkipped := r.skip != nil && r.skip.MatchString(t.name)
 		isTaken := r.takesTests() && taken[t]
-		if isSkipped || isTaken {
+		if isSkipped || isTaken || r.refuses(t) {
 			others = append(others, t)
 		} else {
 			job.tests = append(job.tests, t)
@@ -89,12 +99,16 @@ func newJob(r Run, tests []*test, taken map[*test]bool) (Job, error) {
 	}
 	var skipped []string
 	for _, t := range others {
-		if ownPackages[t.pkg] && !ownNames[t.name] {
+		switch {
+		case !ownPackages[t.pkg]:
+		case !ownNames[t.name]:
 			skipped = append(skipped, t.name)
+		case r.refuses(t):
+			job.intruders = append(job.intruders, t)
 		}
 	}
 	if len(skipped) > 0 {
-		job.Skip = "^(" + strings.Join(skipped, "|") + ")$"
+		job.Skip = anyOf(skipped)
 	}
 	return job, nil
 }

@@ -14,6 +14,7 @@ const partMinutesMax = 25
 // Problems returns a sentence for each test that no tier runs, each row that names something that does not exist, and
 // each part of make ci that is too long. It ignores the tests in the folders nestedDirs, which other tests run.
 func (p *Plan) Problems(nestedDirs ...string) (problems []string) {
+	problems = slices.Clone(p.steadyProblems)
 	runners, minutes := make(map[*test][]Run), make(map[string]int)
 	for _, job := range p.Jobs {
 		problems = append(problems, job.problems(p.tests)...)
@@ -31,15 +32,15 @@ func (p *Plan) Problems(nestedDirs ...string) (problems []string) {
 			problems = append(problems, fmt.Sprintf("part %s takes %d minutes, want at most %d", part, minutes[part], partMinutesMax))
 		}
 	}
-	switches := make(map[*pkg]*switchFinder)
+	switches := make(map[*pkg]map[*declaration][]string)
 	for _, t := range p.tests {
 		if slices.Contains(nestedDirs, t.pkg.dir) {
 			continue
 		}
 		if switches[t.pkg] == nil {
-			switches[t.pkg] = newSwitchFinder(t.pkg.testFiles)
+			switches[t.pkg] = t.pkg.switches()
 		}
-		flags := switches[t.pkg].flagsOf(t.name)
+		flags := switches[t.pkg][t.declaration]
 		switch {
 		case len(runners[t]) == 0:
 			problems = append(problems, fmt.Sprintf("no tier runs %s of %s", t.name, t.pkg.dir))
@@ -66,6 +67,9 @@ func (j Job) problems(tests []*test) (problems []string) {
 	}
 	if len(j.tests) == 0 {
 		return []string{fmt.Sprintf("the row %s runs no test", j.Name)}
+	}
+	for _, t := range j.intruders {
+		problems = append(problems, fmt.Sprintf("the row %s cannot leave out %s of %s, which starts whole nodes, because it runs another test of that name", j.Name, t.name, t.pkg.dir))
 	}
 	for _, pattern := range j.packages {
 		if !slices.ContainsFunc(j.tests, func(t *test) bool { return t.pkg.matches(pattern) }) {

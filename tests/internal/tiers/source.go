@@ -4,8 +4,6 @@ import (
 	"go/ast"
 	"go/build"
 	"go/build/constraint"
-	"go/parser"
-	"go/token"
 	"io"
 	"io/fs"
 	"path"
@@ -16,12 +14,15 @@ import (
 
 // test is a function that go test runs: a test, an example, or a fuzz target with its seeds.
 type test struct {
-	pkg  *pkg
-	name string
+	pkg         *pkg
+	name        string
+	declaration *declaration
 	// constraint is the build constraint of the test's file, or nil.
 	constraint constraint.Expr
 	// isForLinux is false if the name of the file limits it to another system.
 	isForLinux bool
+	// hasWholeNodes is true if the test starts whole nodes, and isSteady if steady.txt also lists it.
+	hasWholeNodes, isSteady bool
 }
 
 // pkg is a folder with Go files. All paths are relative to the repository's root.
@@ -29,14 +30,19 @@ type pkg struct {
 	dir, moduleDir string
 	// isConcurrent is true if the code or the tests start goroutines, so that the race detector can find something.
 	isConcurrent bool
-	// testFiles holds the syntax of the _test.go files.
-	testFiles []*ast.File
+	// declarations maps each _test.go file to its declarations, and mentionedBy maps a name to those that mention it.
+	declarations, mentionedBy map[string][]*declaration
+	// testMain is nil if the package has no TestMain.
+	testMain *declaration
 }
 
 // outputDirs lists the folders at the root that hold no source.
 var outputDirs = []string{"bin", "dist", "tmp", "sim-failures"}
 
 var testName = regexp.MustCompile(`^(Test|Fuzz|Example)($|[^a-z])`)
+
+// outputComment matches the comment without which go test only compiles an example.
+var outputComment = regexp.MustCompile(`(?i)(//|/\*)\s*(unordered )?output:`)
 
 // findTests returns the tests in a folder and below it.
 func findTests(root fs.FS, dir, moduleDir string) (tests []*test, err error) {
@@ -47,7 +53,8 @@ func findTests(root fs.FS, dir, moduleDir string) (tests []*test, err error) {
 	if _, err := fs.Stat(root, path.Join(dir, "go.mod")); err == nil {
 		moduleDir = dir
 	}
-	p := &pkg{dir: dir, moduleDir: moduleDir}
+	p := &pkg{dir: dir, moduleDir: moduleDir, declarations: make(map[string][]*declaration), mentionedBy: make(map[string][]*declaration)}
+	var ownTests []*test
 	for _, entry := range entries {
 		name, file := entry.Name(), path.Join(dir, entry.Name())
 		var found []*test
@@ -57,12 +64,14 @@ func findTests(root fs.FS, dir, moduleDir string) (tests []*test, err error) {
 			found, err = findTests(root, file, moduleDir)
 		case strings.HasSuffix(name, ".go"):
 			found, err = p.addFile(root, file)
+			ownTests = append(ownTests, found...)
 		}
 		if err != nil {
 			return nil, err
 		}
 		tests = append(tests, found...)
 	}
+	p.markWholeNodes(ownTests)
 	return tests, nil
 }
 
@@ -76,20 +85,27 @@ func (p *pkg) addFile(root fs.FS, file string) (tests []*test, err error) {
 	if !strings.HasSuffix(file, "_test.go") {
 		return nil, nil
 	}
-	syntax, err := parser.ParseFile(token.NewFileSet(), file, text, parser.SkipObjectResolution)
+	syntax, declarations, err := parseDeclarations(file, text)
 	if err != nil {
 		return nil, err
 	}
-	p.testFiles = append(p.testFiles, syntax)
+	p.declarations[file] = declarations
 	expr, err := buildConstraint(string(text[:syntax.Package-syntax.FileStart]))
 	if err != nil {
 		return nil, err
 	}
 	isForLinux := nameAllowsLinux(path.Base(file))
-	for _, declaration := range syntax.Decls {
-		f, ok := declaration.(*ast.FuncDecl)
-		if ok && f.Recv == nil && f.Name.Name != "TestMain" && testName.MatchString(f.Name.Name) {
-			tests = append(tests, &test{pkg: p, name: f.Name.Name, constraint: expr, isForLinux: isForLinux})
+	for _, d := range declarations {
+		for _, name := range d.mentions {
+			p.mentionedBy[name] = append(p.mentionedBy[name], d)
+		}
+		switch f, ok := d.syntax.(*ast.FuncDecl); {
+		case !ok || f.Recv != nil || !testName.MatchString(f.Name.Name):
+		case f.Name.Name == "TestMain":
+			p.testMain = d
+		case strings.HasPrefix(f.Name.Name, "Example") && !outputComment.MatchString(d.text):
+		default:
+			tests = append(tests, &test{pkg: p, name: f.Name.Name, declaration: d, constraint: expr, isForLinux: isForLinux})
 		}
 	}
 	return tests, nil

@@ -2,51 +2,41 @@ package tiers
 
 import (
 	"go/ast"
+	"maps"
 	"slices"
 	"strings"
 )
 
-// switchFinder finds the flags without which the tests of a package skip themselves. It recognizes an if or a case
-// whose condition reads a flag and whose body calls Skip, in a test or in the functions that the test uses. A skip in
-// another form is noticed only when the tier runs, because tests/gate fails on a skip that it does not expect.
-type switchFinder struct {
-	// flags maps a variable to the flag that it holds, such as -soak.
-	flags map[string]string
-	// functions maps a name to its declarations. Files with different build tags can declare the same name.
-	functions map[string][]*ast.FuncDecl
-	// summaries caches the results of summarize.
-	summaries map[string]functionSummary
-}
-
-type functionSummary struct {
-	// flags lists the flags that decide about a skip in the function itself.
-	flags []string
-	// uses lists the package's functions that it names.
-	uses []string
-}
-
-func newSwitchFinder(files []*ast.File) *switchFinder {
-	f := &switchFinder{flags: make(map[string]string), functions: make(map[string][]*ast.FuncDecl), summaries: make(map[string]functionSummary)}
-	for _, file := range files {
-		for _, declaration := range file.Decls {
-			switch d := declaration.(type) {
-			case *ast.FuncDecl:
-				if d.Recv == nil {
-					f.functions[d.Name.Name] = append(f.functions[d.Name.Name], d)
-				}
-			case *ast.GenDecl:
-				for _, spec := range d.Specs {
-					f.addFlags(spec)
-				}
-			}
+// switches returns, for the package's tests, the sorted flags without which they skip themselves. It recognizes an if or
+// a case whose condition reads a flag and whose body calls Skip, in a test or in what the test uses. A skip in another
+// form is noticed only when the tier runs, because tests/gate fails on a skip that it does not expect.
+func (p *pkg) switches() map[*declaration][]string {
+	all := slices.Concat(slices.Collect(maps.Values(p.declarations))...)
+	variables := make(flagVariables)
+	for _, d := range all {
+		variables.add(d.syntax)
+	}
+	skippers := make(map[string][]string)
+	for _, d := range all {
+		for _, flag := range variables.flagsOfSkips(d.syntax) {
+			skippers[flag] = append(skippers[flag], d.names...)
 		}
 	}
-	return f
+	flags := make(map[*declaration][]string)
+	for _, flag := range slices.Sorted(maps.Keys(skippers)) {
+		for d := range p.usersOf(skippers[flag]...) {
+			flags[d] = append(flags[d], flag)
+		}
+	}
+	return flags
 }
 
-// addFlags records a declaration such as: soak = flag.Duration("soak", 0, "...").
-func (f *switchFinder) addFlags(spec ast.Spec) {
-	variables, ok := spec.(*ast.ValueSpec)
+// flagVariables maps a variable to the flag that it holds, such as -soak.
+type flagVariables map[string]string
+
+// add records a declaration such as: soak = flag.Duration("soak", 0, "...").
+func (f flagVariables) add(syntax ast.Node) {
+	variables, ok := syntax.(*ast.ValueSpec)
 	if !ok {
 		return
 	}
@@ -56,7 +46,7 @@ func (f *switchFinder) addFlags(spec ast.Spec) {
 			continue
 		}
 		if name, ok := args[0].(*ast.BasicLit); ok {
-			f.flags[variables.Names[i].Name] = "-" + strings.Trim(name.Value, `"`)
+			f[variables.Names[i].Name] = "-" + strings.Trim(name.Value, `"`)
 		}
 	}
 }
@@ -77,58 +67,28 @@ func selectorCall(node ast.Node) (receiver, method string, args []ast.Expr) {
 	return receiver, selector.Sel.Name, call.Args
 }
 
-// flagsOf returns the sorted flags that a test needs.
-func (f *switchFinder) flagsOf(test string) (flags []string) {
-	if len(f.flags) == 0 {
-		return nil
-	}
-	seen := map[string]bool{test: true}
-	for queue := []string{test}; len(queue) > 0; queue = queue[1:] {
-		summary := f.summarize(queue[0])
-		flags = append(flags, summary.flags...)
-		for _, name := range summary.uses {
-			if !seen[name] {
-				seen[name] = true
-				queue = append(queue, name)
-			}
+// flagsOfSkips returns the flags that decide about a skip in a declaration itself.
+func (f flagVariables) flagsOfSkips(syntax ast.Node) (flags []string) {
+	for node := range ast.Preorder(syntax) {
+		switch node := node.(type) {
+		case *ast.IfStmt:
+			flags = append(flags, f.flagsOfBranch([]ast.Expr{node.Cond}, node.Body.List)...)
+		case *ast.CaseClause:
+			flags = append(flags, f.flagsOfBranch(node.List, node.Body)...)
 		}
 	}
-	slices.Sort(flags)
-	return slices.Compact(flags)
-}
-
-func (f *switchFinder) summarize(function string) functionSummary {
-	summary, ok := f.summaries[function]
-	if ok {
-		return summary
-	}
-	for _, declaration := range f.functions[function] {
-		for node := range ast.Preorder(declaration) {
-			switch node := node.(type) {
-			case *ast.Ident:
-				if f.functions[node.Name] != nil {
-					summary.uses = append(summary.uses, node.Name)
-				}
-			case *ast.IfStmt:
-				summary.flags = append(summary.flags, f.flagsOfBranch([]ast.Expr{node.Cond}, node.Body.List)...)
-			case *ast.CaseClause:
-				summary.flags = append(summary.flags, f.flagsOfBranch(node.List, node.Body)...)
-			}
-		}
-	}
-	f.summaries[function] = summary
-	return summary
+	return flags
 }
 
 // flagsOfBranch returns the flags in the conditions of a branch, if it skips the test.
-func (f *switchFinder) flagsOfBranch(conditions []ast.Expr, body []ast.Stmt) (flags []string) {
+func (f flagVariables) flagsOfBranch(conditions []ast.Expr, body []ast.Stmt) (flags []string) {
 	if !slices.ContainsFunc(body, isSkip) {
 		return nil
 	}
 	for _, condition := range conditions {
 		for node := range ast.Preorder(condition) {
-			if variable, ok := node.(*ast.Ident); ok && f.flags[variable.Name] != "" {
-				flags = append(flags, f.flags[variable.Name])
+			if variable, ok := node.(*ast.Ident); ok && f[variable.Name] != "" {
+				flags = append(flags, f[variable.Name])
 			}
 		}
 	}

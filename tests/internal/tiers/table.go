@@ -46,6 +46,8 @@ type Run struct {
 	packages []string
 	// run and skip are the patterns of -run and -skip in Args, or nil.
 	run, skip *regexp.Regexp
+	// split is the number of processes that share the tests of each package, or 0 for one process.
+	split int
 }
 
 // IsPartOfCI reports whether make ci runs the row.
@@ -53,6 +55,9 @@ func (r Run) IsPartOfCI() bool {
 	part, err := strconv.Atoi(r.Tier)
 	return err == nil && part > 0
 }
+
+// isPartOfGate reports whether .ci/run runs the row.
+func (r Run) isPartOfGate() bool { return r.Tier == "test" || r.Tier == "gate" }
 
 // IsRace reports whether the row uses the race detector.
 func (r Run) IsRace() bool { return slices.Contains(r.Args, "-race") }
@@ -122,11 +127,17 @@ func (r *Run) parseSelection(command []string) (err error) {
 	if len(r.packages) == 0 {
 		return errors.New("the command names no package")
 	}
-	for _, flag := range []string{"-tags", "-run", "-skip"} {
+	for _, flag := range []string{"-tags", "-run", "-skip", "-split"} {
 		isJoined := slices.ContainsFunc(r.Args, func(word string) bool { return strings.HasPrefix(word, flag+"=") })
 		if isJoined || hasFlag(r.Small, flag) {
 			return fmt.Errorf("%s must stand in the command, with a space before its value", flag)
 		}
+	}
+	if i := slices.Index(r.Args, "-split"); i >= 0 {
+		if r.split, err = strconv.Atoi(flagValue(r.Args, "-split")); err != nil || r.split < 2 {
+			return errors.New("-split needs a number of processes, at least 2")
+		}
+		r.Args = slices.Delete(r.Args, i, i+2)
 	}
 	if tags := flagValue(r.Args, "-tags"); tags != "" {
 		r.Tags = strings.Split(tags, ",")

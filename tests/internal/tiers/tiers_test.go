@@ -23,7 +23,7 @@ func TestATestBelongsToTheFirstRowThatSelectsIt(t *testing.T) {
 		"a/long_test.go":         "//go:build long\n\npackage a; func TestLong()",
 		"a/testdata/x_test.go":   "no Go",
 		"b/b.go":                 "package b\nfunc f() {\n\tgo f()\n}",
-		"b/b_test.go":            "package b; func TestShared(); func FuzzB(); func ExampleB()",
+		"b/b_test.go":            "package b; func TestShared(); func FuzzB(); func ExampleB() {\n// Output:\n}",
 		"c/c_test.go":            "package c; func TestC()",
 		"other/go.mod":           "",
 		"other/other_test.go":    "package other; func TestOther()",
