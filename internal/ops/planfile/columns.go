@@ -23,7 +23,9 @@ var (
 	targetName = regexp.MustCompile(`^(group)?(to|moveto|target|new|dest|destination)(group)?(id)?$`)
 	sourceName = regexp.MustCompile(`^(group)?(from|movefrom|source|old|current)(group)?(id)?$`)
 	// otherNames lists columns that never have the new group. The first four are those of flotilla shard list.
-	otherNames = []string{"generation", "state", "keys", "bytes", "size", "note", "notes", "comment", "reason", "ticket"}
+	otherNames = []string{"generation", "state", "keys", "bytes", "size", "ticket"}
+	// textNames lists further such columns, which have free text.
+	textNames = []string{"note", "notes", "comment", "reason"}
 	// percentileName matches names such as p99 and p99.9(ms), whose columns have measurements.
 	percentileName = regexp.MustCompile(`^(latency)?p\d\d`)
 	// groupCell matches a cell that may name a group.
@@ -46,7 +48,7 @@ func findColumns(names []string) (columns, error) {
 		case name == "pinned" || name == "pinnedto":
 			pins = append(pins, i)
 		case name == "" && i == 0: // Programs such as pandas number the rows there.
-		case !slices.Contains(otherNames, name) && !percentileName.MatchString(name):
+		case !slices.Contains(otherNames, name) && !slices.Contains(textNames, name) && !percentileName.MatchString(name):
 			unknown = append(unknown, i)
 		}
 	}
@@ -82,6 +84,18 @@ func joinNames(words []string) (names []string) {
 // lastWithGroup returns the last column in which the new group may stand.
 func (c columns) lastWithGroup() int {
 	return slices.Max(slices.Concat([]int{c.group}, c.pins, c.unknown))
+}
+
+// checkShort refuses a row that ends before the new group, if its last cell seems to be that group in the place of a text.
+func (c columns) checkShort(cells []string) error {
+	last := len(cells) - 1
+	if last < 0 || last >= c.group {
+		return nil
+	}
+	if slices.Contains(textNames, strings.ToLower(c.names[last])) && groupCell.MatchString(cells[last]) {
+		return fmt.Errorf("it lacks a cell, so %.40q may belong to the column %q or %q: add an empty cell", cells[last], c.names[last], c.names[c.group])
+	}
+	return nil
 }
 
 // checkOthers refuses a row whose new group may stand in another column. The row must have a cell for each name.

@@ -202,6 +202,9 @@ func (t *table) byHeader(cells []string) (shards, group string, err error) {
 	if t.separator == ' ' && t.header.hasCurrent && len(cells) < width {
 		return "", "", errors.New("it lacks a cell, and spaces do not show which: write - in an empty cell")
 	}
+	if err := t.header.checkShort(cells); err != nil {
+		return "", "", err
+	}
 	cells = append(cells, make([]string, width)...)
 	shards, group = cells[t.header.shard], cells[t.header.group]
 	switch {
