@@ -51,7 +51,11 @@ func refuseLargeClears(m *Machine, b *statestore.Batch, w *Write, sh *Shard) (*A
 		sh.importState.IsAwaited = true
 		m.saveImport(sh)
 	}
-	return Refuse(CodeBusy, fmt.Sprintf("shard %d moves: clear it in smaller parts, or later", sh.ID)), nil
+	message := fmt.Sprintf("shard %d moves: clear it in smaller parts, or later", sh.ID)
+	if !sh.Unverified && m.state.Level >= protocol.Level7 {
+		message += ", or after flotilla move pause"
+	}
+	return Refuse(CodeBusy, message), nil
 }
 
 // endExportForLargeClears ends the shard's export if the operations, which are about to run, have a large clear.
