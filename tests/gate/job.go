@@ -71,7 +71,24 @@ func (g *gate) runJob(ctx context.Context, job tiers.Job, o options) error {
 		g.skips = append(g.skips, r.skips...)
 		g.timings = append(g.timings, r.timings...)
 	}
-	return errors.Join(errs...)
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
+	return g.repeatExamples(ctx, job, o)
+}
+
+// repeatExamples gives a job's examples their remaining runs, because go test runs them once whatever -count says.
+func (g *gate) repeatExamples(ctx context.Context, job tiers.Job, o options) error {
+	once := o
+	once.count = 1
+	for range o.count - 1 {
+		for _, examples := range job.Examples() {
+			if err := g.runJob(ctx, examples, once); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // compile puts a job's tests into the build cache. Shares then do not compile the same code side by side. And only the

@@ -85,6 +85,13 @@ func TestRepeatFindsARareFailureAndARace(t *testing.T) {
 		t.Errorf("these tests have run: %s (error %v), want TestNew six times", runs, err)
 	}
 
+	write("toy_test.go", countingTests+"func Example() {\ncount(new(testing.T))\n// Output:\n}\n")
+	write("runs", "")
+	repeat("-times 3", 0, "3 of 3  toy: . Example\n")
+	if runs, err := os.ReadFile(filepath.Join(g.root, "runs")); len(runs) != 3 {
+		t.Errorf("the example has run %d times (error %v), want 3", len(runs), err)
+	}
+
 	write("toy_test.go", countingTests)
 	write("untracked.go", "package toy\nvar n int\nfunc init() {\ndone := make(chan int)\ngo func() { n++; close(done) }()\nn++\n<-done\n}\n")
 	repeat("", 1, "DATA RACE")

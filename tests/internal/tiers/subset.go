@@ -14,6 +14,11 @@ func (j Job) Tests() (names []string) {
 	return names
 }
 
+// Examples returns the job's examples, with one job for each package.
+func (j Job) Examples() []Job {
+	return j.byPackage(slices.DeleteFunc(slices.Clone(j.tests), func(t *test) bool { return !strings.HasPrefix(t.name, "Example") }))
+}
+
 // Shares divides the tests among as many jobs as the row's -split says. They are meant to run at the same time.
 func (j Job) Shares() (shares []Job) {
 	if j.split < 2 {
