@@ -62,11 +62,12 @@ func pinsToWire(s *topology.State, config topology.Config) *flotillav1.Pins {
 		return w
 	}
 	for _, placement := range s.Placements {
+		order, _ := placement.Pending()
 		for _, pin := range placement.Pins {
 			move := &flotillav1.MoveReplica{Group: uint64(placement.Group), FromNode: uint64(pin.From), ToNode: uint64(pin.Node)}
 			if pin.Pending {
 				w.Moving = append(w.Moving, move)
-			} else if placement.IsPinned(pin.Node) {
+			} else if pin.Node != order.From {
 				w.Placed = append(w.Placed, move)
 			}
 		}

@@ -174,7 +174,7 @@ func (d *draft) rebalance(reason string) { d.rebalanceFrom(d.ownersForNewConfig(
 // rebalanceFrom is like rebalance, but starts from the given owners instead of those in the config.
 func (d *draft) rebalanceFrom(owners []raft.GroupID, reason string) {
 	groups := d.servingGroups()
-	owners = d.EarlierPins.fallBack(&d.State, owners, groups)
+	owners = d.earlierPins.fallBack(&d.State, owners, groups)
 	pinned := slices.DeleteFunc(slices.Clone(d.Config().Pinned), func(s shardmap.ShardID) bool {
 		return !slices.Contains(groups, owners[s])
 	})

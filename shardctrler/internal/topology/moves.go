@@ -223,7 +223,7 @@ func (m Move) checkNotRepeated(s *State) error {
 	if now := s.Shards[m.Shard]; now.Group != m.From || now.Generation != m.Generation {
 		return Stalef("move %d has ended, and shard %d has moved since. To move it back, run `flotilla shard move %[2]d %d`", m.ID, m.Shard, m.From)
 	}
-	if m.Superseded {
+	if m.superseded {
 		return Stalef("move %d was interrupted, and a newer order has named shard %d. To keep the shard where it is, run `flotilla shard move %[2]d %d`", m.ID, m.Shard, m.From)
 	}
 	return nil

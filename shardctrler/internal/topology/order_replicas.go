@@ -42,8 +42,8 @@ func (p Placement) Pending() (ReplicaPin, bool) {
 	return p.Pins[i], true
 }
 
-// IsPinned reports whether the replica on a node is pinned, and no order moves it away.
-func (p Placement) IsPinned(node raft.NodeID) bool {
+// isPinned reports whether the replica on a node is pinned, and no order moves it away.
+func (p Placement) isPinned(node raft.NodeID) bool {
 	order, _ := p.Pending()
 	return order.From != node && slices.ContainsFunc(p.Pins, func(pin ReplicaPin) bool { return pin.Node == node })
 }
@@ -253,7 +253,7 @@ func (x *Explanation) addPins(p Placement) {
 	for _, pin := range p.Pins {
 		if pin.Pending {
 			x.addFact("an operator wants its replica on node %d to move to node %d", pin.From, pin.Node)
-		} else if p.IsPinned(pin.Node) {
+		} else if p.isPinned(pin.Node) {
 			x.addFact("an operator wants its replica on node %d instead of node %d: balancing leaves it there until `flotilla group unpin %d`",
 				pin.Node, pin.From, p.Group)
 		}

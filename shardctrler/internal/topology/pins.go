@@ -9,15 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// EarlierPins has the pins that unfinished orders have replaced, sorted by shard. If such an order is cancelled or
-// fails, the shard stays in its group and gets its pin back. EarlierPins is empty below feature level 7.
+// earlierPins has the pins that unfinished orders have replaced, sorted by shard. If such an order is cancelled or
+// fails, the shard stays in its group and gets its pin back. earlierPins is empty below feature level 7.
 //
 // An entry counts only while its group serves the shard. The next config deletes the others, so a hand-off does not
 // have to rewrite the list.
-type EarlierPins []Reassigned
+type earlierPins []Reassigned
 
 // has reports whether a shard was pinned to the group that still serves it.
-func (p EarlierPins) has(s *State, shard shardmap.ShardID) bool {
+func (p earlierPins) has(s *State, shard shardmap.ShardID) bool {
 	i, found := slices.BinarySearchFunc(p, Reassigned{Shard: shard}, compareShards)
 	return found && p[i].To == s.Shards[shard].Group
 }
@@ -25,9 +25,9 @@ func (p EarlierPins) has(s *State, shard shardmap.ShardID) bool {
 func compareShards(a, b Reassigned) int { return cmp.Compare(a.Shard, b.Shard) }
 
 // store writes the list into the draft if it has changed.
-func (p EarlierPins) store(d *draft) {
-	if !slices.Equal(p, d.EarlierPins) {
-		d.EarlierPins = p
+func (p earlierPins) store(d *draft) {
+	if !slices.Equal(p, d.earlierPins) {
+		d.earlierPins = p
 		d.touched[recordKey{kind: recordEarlierPins}] = true
 	}
 }
@@ -38,7 +38,7 @@ func isPinnedInPlace(s *State, shard shardmap.ShardID) bool {
 	if _, isPinned := slices.BinarySearch(config.Pinned, shard); isPinned && config.owner(shard) == s.Shards[shard].Group {
 		return true
 	}
-	return s.EarlierPins.has(s, shard)
+	return s.earlierPins.has(s, shard)
 }
 
 // carryPins prepares a config with the given owners and pins. It records the pins that this config replaces, and returns
@@ -47,13 +47,13 @@ func carryPins(d *draft, owners []raft.GroupID, pinned []shardmap.ShardID) []sha
 	if !d.Has(protocol.Level7) {
 		return pinned
 	}
-	var replaced EarlierPins
+	var replaced earlierPins
 	var restored []shardmap.ShardID
 	for i, owner := range owners {
 		switch shard, group := shardmap.ShardID(i), d.Shards[i].Group; {
 		case owner != group && isPinnedInPlace(&d.State, shard):
 			replaced = append(replaced, Reassigned{Shard: shard, To: group})
-		case owner == group && d.EarlierPins.has(&d.State, shard):
+		case owner == group && d.earlierPins.has(&d.State, shard):
 			restored = append(restored, shard)
 		}
 	}
@@ -66,7 +66,7 @@ func carryPins(d *draft, owners []raft.GroupID, pinned []shardmap.ShardID) []sha
 
 // fallBack returns a copy of the owners in which each shard with an earlier pin stays where it is, if its new owner is not
 // among the groups that remain.
-func (p EarlierPins) fallBack(s *State, owners, remaining []raft.GroupID) []raft.GroupID {
+func (p earlierPins) fallBack(s *State, owners, remaining []raft.GroupID) []raft.GroupID {
 	owners = slices.Clone(owners)
 	for _, pin := range p {
 		if p.has(s, pin.Shard) && !slices.Contains(remaining, owners[pin.Shard]) {
@@ -77,7 +77,7 @@ func (p EarlierPins) fallBack(s *State, owners, remaining []raft.GroupID) []raft
 }
 
 // earlierPinsOfMoves returns the earlier pins that a state below feature level 7 knows, which are those in its moves.
-func earlierPinsOfMoves(s *State) (pins EarlierPins) {
+func earlierPinsOfMoves(s *State) (pins earlierPins) {
 	config := s.Config()
 	for _, m := range s.Moves {
 		_, isPinned := slices.BinarySearch(config.Pinned, m.Shard)
@@ -99,13 +99,13 @@ func (c MoveShards) supersede(d *draft) {
 	for _, r := range c.Shards {
 		targets[r.Shard] = r.To
 	}
-	EarlierPins(without(d.EarlierPins, func(pin Reassigned) bool {
+	earlierPins(without(d.earlierPins, func(pin Reassigned) bool {
 		to, isNamed := targets[pin.Shard]
 		return isNamed && to == 0
 	})).store(d)
 	for _, m := range d.Moves {
-		if targets[m.Shard] != 0 && m.isInterrupted(&d.State) && !m.Superseded {
-			m.Superseded = true
+		if targets[m.Shard] != 0 && m.isInterrupted(&d.State) && !m.superseded {
+			m.superseded = true
 			d.putMove(m)
 		}
 	}

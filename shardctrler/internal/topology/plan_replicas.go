@@ -199,7 +199,7 @@ func (p *planner) shrink(g Group, observed ObservedGroup, kept []ObservedMember,
 	for len(kept) > size {
 		outgoing := slices.MaxFunc(kept, func(a, b ObservedMember) int {
 			return cmp.Or(falseFirst(!p.isLive(a.Node), !p.isLive(b.Node)), falseFirst(a.Damaged, b.Damaged),
-				cmp.Compare(p.crowdingOf(a, kept), p.crowdingOf(b, kept)), falseFirst(!placement.IsPinned(a.Node), !placement.IsPinned(b.Node)),
+				cmp.Compare(p.crowdingOf(a, kept), p.crowdingOf(b, kept)), falseFirst(!placement.isPinned(a.Node), !placement.isPinned(b.Node)),
 				falseFirst(!p.isTrusted(a.Node), !p.isTrusted(b.Node)),
 				falseFirst(a.Node != leader, b.Node != leader), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 		})

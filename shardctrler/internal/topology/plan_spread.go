@@ -135,14 +135,14 @@ func (view *clusterView) voterToReplace(id raft.GroupID, learner ObservedMember,
 	}
 	isCrowded := func(m ObservedMember) bool { return view.zoneGain(kept, m.Node, zone) > leaderZoneBonus }
 	candidates := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool {
-		staysPinned := placement.IsPinned(m.Node) && !m.Damaged && !isCrowded(m)
+		staysPinned := placement.isPinned(m.Node) && !m.Damaged && !isCrowded(m)
 		return staysPinned || !view.keepsZonesEven(kept, m.Node, zone)
 	})
 	if len(candidates) == 0 {
 		return ObservedMember{}, false
 	}
 	outgoing = slices.MaxFunc(candidates, func(a, b ObservedMember) int {
-		return cmp.Or(falseFirst(a.Damaged, b.Damaged), falseFirst(isCrowded(a), isCrowded(b)), falseFirst(!placement.IsPinned(a.Node), !placement.IsPinned(b.Node)),
+		return cmp.Or(falseFirst(a.Damaged, b.Damaged), falseFirst(isCrowded(a), isCrowded(b)), falseFirst(!placement.isPinned(a.Node), !placement.isPinned(b.Node)),
 			view.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 	})
 	return outgoing, view.zoneGain(kept, outgoing.Node, zone) > 0

@@ -183,8 +183,8 @@ func (c *codec) record(s *State, k recordKey) bool {
 		c.fields(&s.Holds.Pause.User, &s.Holds.Cancellation.User)
 		return !s.Holds.isZero()
 	case recordEarlierPins:
-		codeList(c, (*[]Reassigned)(&s.EarlierPins), c.reassigned)
-		return len(s.EarlierPins) > 0
+		codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
+		return len(s.earlierPins) > 0
 	case recordSettings:
 		c.settings(&s.Policy)
 		// The fields of later levels are left out while they are unused, so that earlier releases write the same bytes.
@@ -243,7 +243,7 @@ func (s *State) check() error {
 			return fmt.Errorf("%w: config %d of %d shards, there are %d", errMalformed, c.Num, len(c.Owners), len(s.Shards))
 		}
 	}
-	for _, pin := range s.EarlierPins {
+	for _, pin := range s.earlierPins {
 		if uint64(pin.Shard) >= uint64(len(s.Shards)) {
 			return fmt.Errorf("%w: an earlier pin of shard %d of %d", errMalformed, pin.Shard, len(s.Shards))
 		}
@@ -325,7 +325,7 @@ func (c *codec) config(v *Config) {
 func (c *codec) move(m *Move) {
 	c.fields(&m.ID, &m.Shard, &m.From, &m.To, &m.Generation, &m.State, &m.Reason, &m.Decision, &m.Started, &m.Ended)
 	hasTurn := m.Turn != 0
-	c.flags(&m.Begun, &m.Stalled, &hasTurn, &m.Pinned, &m.Forced, &m.Yielded, &m.Superseded)
+	c.flags(&m.Begun, &m.Stalled, &hasTurn, &m.Pinned, &m.Forced, &m.Yielded, &m.superseded)
 	c.fields(&m.Cancel, &m.Pause, &m.Bytes)
 	if hasTurn {
 		c.fields(&m.Turn)

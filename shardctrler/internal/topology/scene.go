@@ -80,7 +80,7 @@ func (c *codec) scene(s *State, o *Observed) {
 			}
 		}
 		if s.Has(protocol.Level7) {
-			codeList(c, (*[]Reassigned)(&s.EarlierPins), c.reassigned)
+			codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
 		}
 		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)

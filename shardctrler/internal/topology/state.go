@@ -68,8 +68,8 @@ type State struct {
 	Placements []Placement
 	// Configs is sorted by Num, without gaps. The last is the current config.
 	Configs []Config
-	// EarlierPins has the pins that come back if the orders that have replaced them are undone.
-	EarlierPins EarlierPins
+	// earlierPins has the pins that come back if the orders that have replaced them are undone.
+	earlierPins earlierPins
 	// Operations holds the pending operations, sorted by ID.
 	Operations []Operation
 	// Moves holds the active and the recently ended moves, sorted by ID.
@@ -226,15 +226,15 @@ type Move struct {
 	// groups.
 	Stalled bool
 	// Pinned is true if the shard was pinned to the source before the move was ordered. Cancelling the move restores
-	// that pin. From feature level 7 on, a cancellation first sets this field from State.EarlierPins.
+	// that pin. From feature level 7 on, a cancellation first sets this field from State.earlierPins.
 	Pinned bool
 	// Cancel is true if an operator wants the move to end before the hand-off.
 	Cancel bool
 	// Yielded is true if a repair has set Cancel, and no operator has cancelled the move since.
 	Yielded bool
-	// Superseded is true if an operator has ordered the shard to a group since the move was interrupted. It is false
+	// superseded is true if an operator has ordered the shard to a group since the move was interrupted. It is false
 	// below feature level 7.
-	Superseded bool
+	superseded bool
 	// Forced is true if an operator has allowed the old copies to be deleted without a comparison.
 	Forced bool
 	// Pause is how long no group served the shard, in microseconds, or 0 if that is unknown.
