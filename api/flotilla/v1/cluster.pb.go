@@ -1495,7 +1495,9 @@ type ClusterStatus struct {
 	ClusterName string  `protobuf:"bytes,22,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
 	Hash        KeyHash `protobuf:"varint,23,opt,name=hash,proto3,enum=flotilla.v1.KeyHash" json:"hash,omitempty"`
 	// holds is absent if nothing is paused, cancelled or held.
-	Holds         *CopyHolds `protobuf:"bytes,110,opt,name=holds,proto3" json:"holds,omitempty"`
+	Holds *CopyHolds `protobuf:"bytes,110,opt,name=holds,proto3" json:"holds,omitempty"`
+	// waits has the lines of waiting_for with their kinds.
+	Waits         []*Wait `protobuf:"bytes,120,rep,name=waits,proto3" json:"waits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1684,6 +1686,13 @@ func (x *ClusterStatus) GetHolds() *CopyHolds {
 	return nil
 }
 
+func (x *ClusterStatus) GetWaits() []*Wait {
+	if x != nil {
+		return x.Waits
+	}
+	return nil
+}
+
 // TxnWait summarizes the transactions that have waited in one group for another group for at least a second.
 type TxnWait struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1806,7 +1815,9 @@ type NodeStatus struct {
 	// not_ready lists what the node is waiting for before it is ready.
 	NotReady []string `protobuf:"bytes,21,rep,name=not_ready,json=notReady,proto3" json:"not_ready,omitempty"`
 	// disk_reserve is the number of bytes on the disk that new data may not use.
-	DiskReserve   uint64 `protobuf:"varint,22,opt,name=disk_reserve,json=diskReserve,proto3" json:"disk_reserve,omitempty"`
+	DiskReserve uint64 `protobuf:"varint,22,opt,name=disk_reserve,json=diskReserve,proto3" json:"disk_reserve,omitempty"`
+	// waits has the lines of not_ready with their kinds.
+	Waits         []*Wait `protobuf:"bytes,23,rep,name=waits,proto3" json:"waits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1958,6 +1969,13 @@ func (x *NodeStatus) GetDiskReserve() uint64 {
 		return x.DiskReserve
 	}
 	return 0
+}
+
+func (x *NodeStatus) GetWaits() []*Wait {
+	if x != nil {
+		return x.Waits
+	}
+	return nil
 }
 
 type GroupStatus struct {
@@ -2595,9 +2613,14 @@ type NodeReport struct {
 	// background_slowed is true if background work on the node has paused for clients in the last seconds.
 	BackgroundSlowed bool `protobuf:"varint,112,opt,name=background_slowed,json=backgroundSlowed,proto3" json:"background_slowed,omitempty"`
 	// rate_limited is true if the node's copies have waited for the setting copy-rate in the last seconds.
-	RateLimited   bool `protobuf:"varint,113,opt,name=rate_limited,json=rateLimited,proto3" json:"rate_limited,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RateLimited bool `protobuf:"varint,113,opt,name=rate_limited,json=rateLimited,proto3" json:"rate_limited,omitempty"`
+	// waits has the lines of waiting_for with their kinds.
+	Waits []*Wait `protobuf:"bytes,120,rep,name=waits,proto3" json:"waits,omitempty"`
+	// Together, these two have the lines of planner_warnings with their kinds.
+	PlannerConcerns []*Concern `protobuf:"bytes,121,rep,name=planner_concerns,json=plannerConcerns,proto3" json:"planner_concerns,omitempty"`
+	LostShards      []*Wait    `protobuf:"bytes,122,rep,name=lost_shards,json=lostShards,proto3" json:"lost_shards,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
@@ -2936,6 +2959,27 @@ func (x *NodeReport) GetRateLimited() bool {
 		return x.RateLimited
 	}
 	return false
+}
+
+func (x *NodeReport) GetWaits() []*Wait {
+	if x != nil {
+		return x.Waits
+	}
+	return nil
+}
+
+func (x *NodeReport) GetPlannerConcerns() []*Concern {
+	if x != nil {
+		return x.PlannerConcerns
+	}
+	return nil
+}
+
+func (x *NodeReport) GetLostShards() []*Wait {
+	if x != nil {
+		return x.LostShards
+	}
+	return nil
 }
 
 // NodeFailure is a crash of a node, or another failure that counts toward its probation.
@@ -6519,7 +6563,9 @@ type Foresight struct {
 	// each.
 	CopiedBytes uint64 `protobuf:"varint,6,opt,name=copied_bytes,json=copiedBytes,proto3" json:"copied_bytes,omitempty"`
 	// nodes is sorted by ID. It is empty if the sizes are unknown.
-	Nodes         []*NodeChange `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Nodes []*NodeChange `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// cut_short is true if planning has stopped before its end. Releases up to 0.6.0 do not set it.
+	CutShort      *bool `protobuf:"varint,8,opt,name=cut_short,json=cutShort,proto3,oneof" json:"cut_short,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6601,6 +6647,13 @@ func (x *Foresight) GetNodes() []*NodeChange {
 		return x.Nodes
 	}
 	return nil
+}
+
+func (x *Foresight) GetCutShort() bool {
+	if x != nil && x.CutShort != nil {
+		return *x.CutShort
+	}
+	return false
 }
 
 // NodeChange is what a node stores now, and what it would store.
@@ -7280,7 +7333,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06shards\x18\x01 \x01(\bR\x06shards\x12\x14\n" +
 	"\x05loads\x18\x02 \x01(\bR\x05loads\x12*\n" +
 	"\x11requests_after_ms\x18\x03 \x01(\x03R\x0frequestsAfterMs\x12\x12\n" +
-	"\x04slow\x18\x04 \x01(\bR\x04slow\"\x98\a\n" +
+	"\x04slow\x18\x04 \x01(\bR\x04slow\"\xc1\a\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1d\n" +
@@ -7307,7 +7360,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\bprogress\x18\x15 \x01(\v2\x19.flotilla.v1.CopyProgressR\bprogress\x12!\n" +
 	"\fcluster_name\x18\x16 \x01(\tR\vclusterName\x12(\n" +
 	"\x04hash\x18\x17 \x01(\x0e2\x14.flotilla.v1.KeyHashR\x04hash\x12,\n" +
-	"\x05holds\x18n \x01(\v2\x16.flotilla.v1.CopyHoldsR\x05holds\"\x9f\x01\n" +
+	"\x05holds\x18n \x01(\v2\x16.flotilla.v1.CopyHoldsR\x05holds\x12'\n" +
+	"\x05waits\x18x \x03(\v2\x11.flotilla.v1.WaitR\x05waits\"\x9f\x01\n" +
 	"\aTxnWait\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1b\n" +
 	"\tfor_group\x18\x02 \x01(\x04R\bforGroup\x12\x18\n" +
@@ -7315,7 +7369,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05count\x18\x04 \x01(\x04R\x05count\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\x04R\x04keys\x12\x1d\n" +
 	"\n" +
-	"longest_ms\x18\x06 \x01(\x03R\tlongestMs\"\x9e\x04\n" +
+	"longest_ms\x18\x06 \x01(\x03R\tlongestMs\"\xc7\x04\n" +
 	"\n" +
 	"NodeStatus\x12%\n" +
 	"\x04node\x18\x01 \x01(\v2\x11.flotilla.v1.NodeR\x04node\x12\x18\n" +
@@ -7338,7 +7392,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05cores\x18\r \x01(\rR\x05cores\x12+\n" +
 	"\x06vitals\x18\x14 \x01(\v2\x13.flotilla.v1.VitalsR\x06vitals\x12\x1b\n" +
 	"\tnot_ready\x18\x15 \x03(\tR\bnotReady\x12!\n" +
-	"\fdisk_reserve\x18\x16 \x01(\x04R\vdiskReserve\"\xa9\x03\n" +
+	"\fdisk_reserve\x18\x16 \x01(\x04R\vdiskReserve\x12'\n" +
+	"\x05waits\x18\x17 \x03(\v2\x11.flotilla.v1.WaitR\x05waits\"\xa9\x03\n" +
 	"\vGroupStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1f\n" +
 	"\vleader_node\x18\x02 \x01(\x04R\n" +
@@ -7390,7 +7445,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
 	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
 	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeysB\x0f\n" +
-	"\r_groups_after\"\xe2\r\n" +
+	"\r_groups_after\"\x80\x0f\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -7441,7 +7496,11 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\fmap_revision\x18n \x01(\x04R\vmapRevision\x12)\n" +
 	"\x10background_limit\x18o \x01(\x03R\x0fbackgroundLimit\x12+\n" +
 	"\x11background_slowed\x18p \x01(\bR\x10backgroundSlowed\x12!\n" +
-	"\frate_limited\x18q \x01(\bR\vrateLimited\"j\n" +
+	"\frate_limited\x18q \x01(\bR\vrateLimited\x12'\n" +
+	"\x05waits\x18x \x03(\v2\x11.flotilla.v1.WaitR\x05waits\x12?\n" +
+	"\x10planner_concerns\x18y \x03(\v2\x14.flotilla.v1.ConcernR\x0fplannerConcerns\x122\n" +
+	"\vlost_shards\x18z \x03(\v2\x11.flotilla.v1.WaitR\n" +
+	"lostShards\"j\n" +
 	"\vNodeFailure\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x15\n" +
 	"\x06age_ms\x18\x02 \x01(\x03R\x05ageMs\x12\x14\n" +
@@ -7742,7 +7801,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\boutgoing\x18\f \x03(\x04R\boutgoing\x12\x18\n" +
 	"\adamaged\x18\r \x01(\bR\adamaged\x12\x16\n" +
 	"\x06halted\x18\x0e \x01(\bR\x06halted\x12\x1c\n" +
-	"\tdifferent\x18\x0f \x01(\bR\tdifferent\"\xb3\x02\n" +
+	"\tdifferent\x18\x0f \x01(\bR\tdifferent\"\xe3\x02\n" +
 	"\tForesight\x120\n" +
 	"\x06shards\x18\x01 \x03(\v2\x18.flotilla.v1.ShardChangeR\x06shards\x126\n" +
 	"\breplicas\x18\x02 \x03(\v2\x1a.flotilla.v1.ReplicaChangeR\breplicas\x123\n" +
@@ -7751,7 +7810,10 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"waitingFor\x12\x14\n" +
 	"\x05steps\x18\x05 \x03(\tR\x05steps\x12!\n" +
 	"\fcopied_bytes\x18\x06 \x01(\x04R\vcopiedBytes\x12-\n" +
-	"\x05nodes\x18\a \x03(\v2\x17.flotilla.v1.NodeChangeR\x05nodes\"\x9c\x01\n" +
+	"\x05nodes\x18\a \x03(\v2\x17.flotilla.v1.NodeChangeR\x05nodes\x12 \n" +
+	"\tcut_short\x18\b \x01(\bH\x00R\bcutShort\x88\x01\x01B\f\n" +
+	"\n" +
+	"_cut_short\"\x9c\x01\n" +
 	"\n" +
 	"NodeChange\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x12\n" +
@@ -7917,12 +7979,13 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*Verification)(nil),          // 81: flotilla.v1.Verification
 	(*HealthFacts)(nil),           // 82: flotilla.v1.HealthFacts
 	(*CopyProgress)(nil),          // 83: flotilla.v1.CopyProgress
-	(*Vitals)(nil),                // 84: flotilla.v1.Vitals
-	(*Closure)(nil),               // 85: flotilla.v1.Closure
-	(*NodeChecks)(nil),            // 86: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 87: flotilla.v1.RecordedChecks
-	(*Concern)(nil),               // 88: flotilla.v1.Concern
-	(*Oversight)(nil),             // 89: flotilla.v1.Oversight
+	(*Wait)(nil),                  // 84: flotilla.v1.Wait
+	(*Vitals)(nil),                // 85: flotilla.v1.Vitals
+	(*Closure)(nil),               // 86: flotilla.v1.Closure
+	(*NodeChecks)(nil),            // 87: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 88: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 89: flotilla.v1.Concern
+	(*Oversight)(nil),             // 90: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	9,   // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
@@ -7948,103 +8011,108 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	83,  // 20: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
 	0,   // 21: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
 	80,  // 22: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
-	16,  // 23: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	84,  // 24: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
-	24,  // 25: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
-	22,  // 26: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	85,  // 27: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
-	24,  // 28: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
-	23,  // 29: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
-	21,  // 30: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	25,  // 31: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	47,  // 32: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	35,  // 33: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	35,  // 34: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	71,  // 35: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	19,  // 36: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	32,  // 37: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	33,  // 38: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	34,  // 39: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	31,  // 40: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	28,  // 41: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	29,  // 42: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	86,  // 43: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	87,  // 44: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	88,  // 45: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	84,  // 46: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	89,  // 47: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	83,  // 48: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	30,  // 49: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	36,  // 50: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	37,  // 51: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	14,  // 52: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	67,  // 53: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
-	42,  // 54: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	48,  // 55: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	49,  // 56: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	50,  // 57: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	46,  // 58: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	45,  // 59: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	44,  // 60: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	15,  // 61: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	47,  // 62: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	25,  // 63: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	60,  // 64: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	62,  // 65: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	54,  // 66: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	68,  // 67: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	64,  // 68: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
-	65,  // 69: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
-	66,  // 70: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
-	72,  // 71: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	70,  // 72: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	69,  // 73: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	54,  // 74: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
-	66,  // 75: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
-	66,  // 76: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
-	71,  // 77: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	74,  // 78: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	75,  // 79: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	76,  // 80: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	73,  // 81: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	79,  // 82: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	42,  // 83: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	78,  // 84: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	1,   // 85: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	5,   // 86: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	7,   // 87: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	8,   // 88: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	17,  // 89: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	26,  // 90: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	38,  // 91: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	40,  // 92: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	43,  // 93: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	52,  // 94: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	54,  // 95: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	56,  // 96: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	58,  // 97: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	61,  // 98: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	77,  // 99: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	2,   // 100: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	6,   // 101: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	9,   // 102: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	9,   // 103: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	18,  // 104: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	27,  // 105: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	39,  // 106: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	41,  // 107: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	51,  // 108: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	53,  // 109: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	55,  // 110: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	57,  // 111: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	59,  // 112: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	63,  // 113: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	78,  // 114: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	100, // [100:115] is the sub-list for method output_type
-	85,  // [85:100] is the sub-list for method input_type
-	85,  // [85:85] is the sub-list for extension type_name
-	85,  // [85:85] is the sub-list for extension extendee
-	0,   // [0:85] is the sub-list for field type_name
+	84,  // 23: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
+	16,  // 24: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
+	85,  // 25: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	84,  // 26: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
+	24,  // 27: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	22,  // 28: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
+	86,  // 29: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	24,  // 30: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
+	23,  // 31: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	21,  // 32: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	25,  // 33: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	47,  // 34: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	35,  // 35: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	35,  // 36: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
+	71,  // 37: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	19,  // 38: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	32,  // 39: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	33,  // 40: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	34,  // 41: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	31,  // 42: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	28,  // 43: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	29,  // 44: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	87,  // 45: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	88,  // 46: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	89,  // 47: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	85,  // 48: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	90,  // 49: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	83,  // 50: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	84,  // 51: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
+	89,  // 52: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
+	84,  // 53: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
+	30,  // 54: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	36,  // 55: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	37,  // 56: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	14,  // 57: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	67,  // 58: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
+	42,  // 59: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	48,  // 60: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	49,  // 61: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	50,  // 62: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	46,  // 63: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	45,  // 64: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	44,  // 65: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	15,  // 66: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	47,  // 67: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	25,  // 68: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	60,  // 69: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	62,  // 70: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	54,  // 71: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	68,  // 72: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	64,  // 73: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
+	65,  // 74: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
+	66,  // 75: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
+	72,  // 76: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	70,  // 77: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	69,  // 78: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	54,  // 79: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
+	66,  // 80: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
+	66,  // 81: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
+	71,  // 82: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	74,  // 83: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	75,  // 84: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	76,  // 85: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	73,  // 86: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	79,  // 87: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	42,  // 88: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	78,  // 89: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	1,   // 90: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	5,   // 91: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	7,   // 92: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	8,   // 93: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	17,  // 94: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	26,  // 95: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	38,  // 96: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	40,  // 97: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	43,  // 98: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	52,  // 99: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	54,  // 100: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	56,  // 101: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	58,  // 102: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	61,  // 103: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	77,  // 104: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	2,   // 105: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	6,   // 106: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	9,   // 107: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	9,   // 108: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	18,  // 109: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	27,  // 110: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	39,  // 111: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	41,  // 112: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	51,  // 113: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	53,  // 114: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	55,  // 115: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	57,  // 116: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	59,  // 117: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	63,  // 118: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	78,  // 119: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	105, // [105:120] is the sub-list for method output_type
+	90,  // [90:105] is the sub-list for method input_type
+	90,  // [90:90] is the sub-list for extension type_name
+	90,  // [90:90] is the sub-list for extension extendee
+	0,   // [0:90] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -8084,6 +8152,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ChangeClusterRequest_MoveReplica)(nil),
 		(*ChangeClusterRequest_UnpinReplicas)(nil),
 	}
+	file_flotilla_v1_cluster_proto_msgTypes[71].OneofWrappers = []any{}
 	file_flotilla_v1_cluster_proto_msgTypes[76].OneofWrappers = []any{
 		(*ExplainRequest_Shard)(nil),
 		(*ExplainRequest_Group)(nil),

@@ -21,6 +21,69 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type Wait_Kind int32
+
+const (
+	Wait_OTHER Wait_Kind = 0
+	// MORE_NODES means that too few nodes are up to create the first groups.
+	Wait_MORE_NODES Wait_Kind = 1
+	// LEADER means that the group has no known leader.
+	Wait_LEADER Wait_Kind = 2
+	// CONFIG_REPLICAS means that the config group has too few replicas.
+	Wait_CONFIG_REPLICAS Wait_Kind = 3
+	// LOST_SHARDS means that shards of the group are lost, and that an operator must remake them.
+	Wait_LOST_SHARDS Wait_Kind = 4
+	// OMITTED ends a list that was too long.
+	Wait_OMITTED Wait_Kind = 5
+)
+
+// Enum value maps for Wait_Kind.
+var (
+	Wait_Kind_name = map[int32]string{
+		0: "OTHER",
+		1: "MORE_NODES",
+		2: "LEADER",
+		3: "CONFIG_REPLICAS",
+		4: "LOST_SHARDS",
+		5: "OMITTED",
+	}
+	Wait_Kind_value = map[string]int32{
+		"OTHER":           0,
+		"MORE_NODES":      1,
+		"LEADER":          2,
+		"CONFIG_REPLICAS": 3,
+		"LOST_SHARDS":     4,
+		"OMITTED":         5,
+	}
+)
+
+func (x Wait_Kind) Enum() *Wait_Kind {
+	p := new(Wait_Kind)
+	*p = x
+	return p
+}
+
+func (x Wait_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Wait_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_flotilla_v1_health_proto_enumTypes[0].Descriptor()
+}
+
+func (Wait_Kind) Type() protoreflect.EnumType {
+	return &file_flotilla_v1_health_proto_enumTypes[0]
+}
+
+func (x Wait_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Wait_Kind.Descriptor instead.
+func (Wait_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{1, 0}
+}
+
 // Activity is work that does not add to done_bytes.
 type CopyProgress_Activity int32
 
@@ -61,11 +124,11 @@ func (x CopyProgress_Activity) String() string {
 }
 
 func (CopyProgress_Activity) Descriptor() protoreflect.EnumDescriptor {
-	return file_flotilla_v1_health_proto_enumTypes[0].Descriptor()
+	return file_flotilla_v1_health_proto_enumTypes[1].Descriptor()
 }
 
 func (CopyProgress_Activity) Type() protoreflect.EnumType {
-	return &file_flotilla_v1_health_proto_enumTypes[0]
+	return &file_flotilla_v1_health_proto_enumTypes[1]
 }
 
 func (x CopyProgress_Activity) Number() protoreflect.EnumNumber {
@@ -74,7 +137,7 @@ func (x CopyProgress_Activity) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CopyProgress_Activity.Descriptor instead.
 func (CopyProgress_Activity) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{4, 0}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{5, 0}
 }
 
 // Concern is a fault that an operator should know about.
@@ -88,7 +151,9 @@ type Concern struct {
 	// node_id is the node that the concern is about, or 0.
 	NodeId uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// move is the move that the concern is about, or 0.
-	Move          uint64 `protobuf:"varint,5,opt,name=move,proto3" json:"move,omitempty"`
+	Move uint64 `protobuf:"varint,5,opt,name=move,proto3" json:"move,omitempty"`
+	// group is the group that the concern is about, or 0.
+	Group         uint64 `protobuf:"varint,6,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -158,6 +223,85 @@ func (x *Concern) GetMove() uint64 {
 	return 0
 }
 
+func (x *Concern) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+// Wait is something that a node or the cluster waits for. Releases up to 0.6.0 send and read only its text, in a
+// separate field.
+type Wait struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  Wait_Kind              `protobuf:"varint,1,opt,name=kind,proto3,enum=flotilla.v1.Wait_Kind" json:"kind,omitempty"`
+	Text  string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	// group is the group that the wait is about, or 0.
+	Group uint64 `protobuf:"varint,3,opt,name=group,proto3" json:"group,omitempty"`
+	// With CONFIG_REPLICAS, replicas is the wanted number.
+	Replicas      uint32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Wait) Reset() {
+	*x = Wait{}
+	mi := &file_flotilla_v1_health_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Wait) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Wait) ProtoMessage() {}
+
+func (x *Wait) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_health_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Wait.ProtoReflect.Descriptor instead.
+func (*Wait) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Wait) GetKind() Wait_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return Wait_OTHER
+}
+
+func (x *Wait) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *Wait) GetGroup() uint64 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *Wait) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
 // Vitals are what a node measures about itself.
 type Vitals struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -183,7 +327,7 @@ type Vitals struct {
 
 func (x *Vitals) Reset() {
 	*x = Vitals{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[1]
+	mi := &file_flotilla_v1_health_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -195,7 +339,7 @@ func (x *Vitals) String() string {
 func (*Vitals) ProtoMessage() {}
 
 func (x *Vitals) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[1]
+	mi := &file_flotilla_v1_health_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -208,7 +352,7 @@ func (x *Vitals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Vitals.ProtoReflect.Descriptor instead.
 func (*Vitals) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{1}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Vitals) GetUptimeMs() int64 {
@@ -301,7 +445,7 @@ type StoreVitals struct {
 
 func (x *StoreVitals) Reset() {
 	*x = StoreVitals{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[2]
+	mi := &file_flotilla_v1_health_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -313,7 +457,7 @@ func (x *StoreVitals) String() string {
 func (*StoreVitals) ProtoMessage() {}
 
 func (x *StoreVitals) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[2]
+	mi := &file_flotilla_v1_health_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -326,7 +470,7 @@ func (x *StoreVitals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreVitals.ProtoReflect.Descriptor instead.
 func (*StoreVitals) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{2}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *StoreVitals) GetDebtBytes() uint64 {
@@ -411,7 +555,7 @@ type RecentCounts struct {
 
 func (x *RecentCounts) Reset() {
 	*x = RecentCounts{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[3]
+	mi := &file_flotilla_v1_health_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -423,7 +567,7 @@ func (x *RecentCounts) String() string {
 func (*RecentCounts) ProtoMessage() {}
 
 func (x *RecentCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[3]
+	mi := &file_flotilla_v1_health_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -436,7 +580,7 @@ func (x *RecentCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecentCounts.ProtoReflect.Descriptor instead.
 func (*RecentCounts) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{3}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RecentCounts) GetRequests() uint64 {
@@ -558,7 +702,7 @@ type CopyProgress struct {
 
 func (x *CopyProgress) Reset() {
 	*x = CopyProgress{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[4]
+	mi := &file_flotilla_v1_health_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -570,7 +714,7 @@ func (x *CopyProgress) String() string {
 func (*CopyProgress) ProtoMessage() {}
 
 func (x *CopyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[4]
+	mi := &file_flotilla_v1_health_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -583,7 +727,7 @@ func (x *CopyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyProgress.ProtoReflect.Descriptor instead.
 func (*CopyProgress) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{4}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CopyProgress) GetDoneBytes() uint64 {
@@ -677,7 +821,7 @@ type Oversight struct {
 
 func (x *Oversight) Reset() {
 	*x = Oversight{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[5]
+	mi := &file_flotilla_v1_health_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -689,7 +833,7 @@ func (x *Oversight) String() string {
 func (*Oversight) ProtoMessage() {}
 
 func (x *Oversight) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[5]
+	mi := &file_flotilla_v1_health_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -702,7 +846,7 @@ func (x *Oversight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Oversight.ProtoReflect.Descriptor instead.
 func (*Oversight) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{5}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Oversight) GetConcerns() []*Concern {
@@ -742,7 +886,7 @@ type HealthFacts struct {
 
 func (x *HealthFacts) Reset() {
 	*x = HealthFacts{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[6]
+	mi := &file_flotilla_v1_health_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -754,7 +898,7 @@ func (x *HealthFacts) String() string {
 func (*HealthFacts) ProtoMessage() {}
 
 func (x *HealthFacts) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[6]
+	mi := &file_flotilla_v1_health_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -767,7 +911,7 @@ func (x *HealthFacts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthFacts.ProtoReflect.Descriptor instead.
 func (*HealthFacts) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{6}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *HealthFacts) GetNowMs() int64 {
@@ -802,13 +946,28 @@ var File_flotilla_v1_health_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_health_proto_rawDesc = "" +
 	"\n" +
-	"\x18flotilla/v1/health.proto\x12\vflotilla.v1\"x\n" +
+	"\x18flotilla/v1/health.proto\x12\vflotilla.v1\"\x8e\x01\n" +
 	"\aConcern\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x18\n" +
 	"\aproblem\x18\x02 \x01(\bR\aproblem\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12\x17\n" +
 	"\anode_id\x18\x04 \x01(\x04R\x06nodeId\x12\x12\n" +
-	"\x04move\x18\x05 \x01(\x04R\x04move\"\xaa\x04\n" +
+	"\x04move\x18\x05 \x01(\x04R\x04move\x12\x14\n" +
+	"\x05group\x18\x06 \x01(\x04R\x05group\"\xda\x01\n" +
+	"\x04Wait\x12*\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x16.flotilla.v1.Wait.KindR\x04kind\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\x04R\x05group\x12\x1a\n" +
+	"\breplicas\x18\x04 \x01(\rR\breplicas\"`\n" +
+	"\x04Kind\x12\t\n" +
+	"\x05OTHER\x10\x00\x12\x0e\n" +
+	"\n" +
+	"MORE_NODES\x10\x01\x12\n" +
+	"\n" +
+	"\x06LEADER\x10\x02\x12\x13\n" +
+	"\x0fCONFIG_REPLICAS\x10\x03\x12\x0f\n" +
+	"\vLOST_SHARDS\x10\x04\x12\v\n" +
+	"\aOMITTED\x10\x05\"\xaa\x04\n" +
 	"\x06Vitals\x12\x1b\n" +
 	"\tuptime_ms\x18\x01 \x01(\x03R\buptimeMs\x12\x1d\n" +
 	"\n" +
@@ -895,31 +1054,34 @@ func file_flotilla_v1_health_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_health_proto_rawDescData
 }
 
-var file_flotilla_v1_health_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_health_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_flotilla_v1_health_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_flotilla_v1_health_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_flotilla_v1_health_proto_goTypes = []any{
-	(CopyProgress_Activity)(0), // 0: flotilla.v1.CopyProgress.Activity
-	(*Concern)(nil),            // 1: flotilla.v1.Concern
-	(*Vitals)(nil),             // 2: flotilla.v1.Vitals
-	(*StoreVitals)(nil),        // 3: flotilla.v1.StoreVitals
-	(*RecentCounts)(nil),       // 4: flotilla.v1.RecentCounts
-	(*CopyProgress)(nil),       // 5: flotilla.v1.CopyProgress
-	(*Oversight)(nil),          // 6: flotilla.v1.Oversight
-	(*HealthFacts)(nil),        // 7: flotilla.v1.HealthFacts
-	nil,                        // 8: flotilla.v1.Vitals.ArchivesOverdueMsEntry
+	(Wait_Kind)(0),             // 0: flotilla.v1.Wait.Kind
+	(CopyProgress_Activity)(0), // 1: flotilla.v1.CopyProgress.Activity
+	(*Concern)(nil),            // 2: flotilla.v1.Concern
+	(*Wait)(nil),               // 3: flotilla.v1.Wait
+	(*Vitals)(nil),             // 4: flotilla.v1.Vitals
+	(*StoreVitals)(nil),        // 5: flotilla.v1.StoreVitals
+	(*RecentCounts)(nil),       // 6: flotilla.v1.RecentCounts
+	(*CopyProgress)(nil),       // 7: flotilla.v1.CopyProgress
+	(*Oversight)(nil),          // 8: flotilla.v1.Oversight
+	(*HealthFacts)(nil),        // 9: flotilla.v1.HealthFacts
+	nil,                        // 10: flotilla.v1.Vitals.ArchivesOverdueMsEntry
 }
 var file_flotilla_v1_health_proto_depIdxs = []int32{
-	8, // 0: flotilla.v1.Vitals.archives_overdue_ms:type_name -> flotilla.v1.Vitals.ArchivesOverdueMsEntry
-	4, // 1: flotilla.v1.Vitals.recent:type_name -> flotilla.v1.RecentCounts
-	3, // 2: flotilla.v1.Vitals.store:type_name -> flotilla.v1.StoreVitals
-	0, // 3: flotilla.v1.CopyProgress.activity:type_name -> flotilla.v1.CopyProgress.Activity
-	1, // 4: flotilla.v1.Oversight.concerns:type_name -> flotilla.v1.Concern
-	1, // 5: flotilla.v1.HealthFacts.concerns:type_name -> flotilla.v1.Concern
-	6, // [6:6] is the sub-list for method output_type
-	6, // [6:6] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	0,  // 0: flotilla.v1.Wait.kind:type_name -> flotilla.v1.Wait.Kind
+	10, // 1: flotilla.v1.Vitals.archives_overdue_ms:type_name -> flotilla.v1.Vitals.ArchivesOverdueMsEntry
+	6,  // 2: flotilla.v1.Vitals.recent:type_name -> flotilla.v1.RecentCounts
+	5,  // 3: flotilla.v1.Vitals.store:type_name -> flotilla.v1.StoreVitals
+	1,  // 4: flotilla.v1.CopyProgress.activity:type_name -> flotilla.v1.CopyProgress.Activity
+	2,  // 5: flotilla.v1.Oversight.concerns:type_name -> flotilla.v1.Concern
+	2,  // 6: flotilla.v1.HealthFacts.concerns:type_name -> flotilla.v1.Concern
+	7,  // [7:7] is the sub-list for method output_type
+	7,  // [7:7] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_health_proto_init() }
@@ -932,8 +1094,8 @@ func file_flotilla_v1_health_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_health_proto_rawDesc), len(file_flotilla_v1_health_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   8,
+			NumEnums:      2,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
