@@ -25,6 +25,7 @@ var allowedImports = map[string][]string{
 	"api/flotilla/v1":              {},
 	"internal/base/cgroup":         {},
 	"internal/base/sockets":        {},
+	"internal/base/phrase":         {},
 	"internal/base/plural":         {},
 	"internal/base/plug":           {"internal/base/sockets"},
 	"internal/base/admit":          {"internal/base/bytesize", "internal/base/cgroup", "internal/base/limits"},
@@ -182,7 +183,7 @@ var allowedImports = map[string][]string{
 }
 
 // commonImports lists the packages that any package may import. They import nothing themselves.
-var commonImports = []string{"internal/base/wakeup"}
+var commonImports = []string{"internal/base/phrase", "internal/base/wakeup"}
 
 // wiringPackages lists the prefixes of the packages that assemble the others. They may import any package. The parts
 // of a node, in node/internal, are not among them.
