@@ -120,6 +120,7 @@ type testServer struct {
 	id     raft.GroupID
 	host   *fakeHost
 	server *Server
+	disk   *statestore.Model
 	// quorumLost is true if the group has lost its quorum.
 	quorumLost atomic.Bool
 	// level is the cluster's feature level.
@@ -140,7 +141,7 @@ func withServer(t *testing.T, test func(t *testing.T, b *testServer)) {
 // newTestServer returns a server whose group has no shards yet.
 func newTestServer(t *testing.T, id raft.GroupID, pull func(*flotillav1.PullRequest, func(*flotillav1.PullResponse)), optionChanges ...func(*Options)) *testServer {
 	t.Helper()
-	b := &testServer{T: t, id: id}
+	b := &testServer{T: t, id: id, disk: statestore.NewModel()}
 	options := Options{
 		Pull:      pull,
 		Cores:     2,
@@ -155,7 +156,7 @@ func newTestServer(t *testing.T, id raft.GroupID, pull func(*flotillav1.PullRequ
 		f(&options)
 	}
 	b.server = NewServer(options)
-	r := newTestReplica(t, statestore.OpenModel(statestore.NewModel(), nil), testGroup, b.server.NewStateMachine(id))
+	r := newTestReplica(t, statestore.OpenModel(b.disk, nil), testGroup, b.server.NewStateMachine(id))
 	b.host = &fakeHost{replica: r, leader: selfNode}
 	b.server.Attach(b.host)
 	return b
