@@ -79,7 +79,7 @@ func (b *batchRun) run() {
 	b.FirstBatchAt = g.firstBatchTime(keys.now)
 	for _, p := range b.Programs {
 		if len(p.Parts) > 1 {
-			g.prefetchProgram(p)
+			g.reads.PrefetchFrame(p)
 		}
 	}
 	result := b.Run(g.server.interpreter, keys, keys.now)

@@ -4,10 +4,10 @@
 // answers reads, streams changes to watches, and drives the moves of shards. It answers
 // every request exactly once and within the request's time limit.
 //
-// Two pure packages make the decisions. shardkv/internal/leader decides whether a request
+// Three pure packages make the decisions. shardkv/internal/leader decides whether a request
 // waits, and what happens after its log entry. shardkv/internal/machine defines what a
-// group stores and how each entry changes it. This package provides their goroutines,
-// timers, streams and views of the store.
+// group stores and how each entry changes it. shardkv/internal/reads decides how a read is
+// answered. This package provides their goroutines, timers, streams and views of the store.
 //
 // # Terms
 //
@@ -51,7 +51,7 @@
 //	step.go        steps the leader.Group, and performs the effects that it returns
 //	batch_run.go   runs a batch of programs; batch_fetch.go and batch_across.go handle keys of other groups
 //	pieces.go      divides a large command into several log entries
-//	read.go        answers a read from the store
+//	read.go        gets a read its index and a view, and carries out its outcome
 //	answers.go     converts the state machine's result to a response
 //	call.go        delivers the response once; wheel.go tracks the deadline
 //
@@ -79,11 +79,9 @@
 // A key can have expired by the leader's clock but not yet by the group's time. The leader
 // then commits the time before it answers. See "Time" in package machine.
 //
-// A read of a key that a transaction has locked may have to wait; package leader decides
-// that. read_frame.go has frames of reads, read_parts.go reads of several shards, and
-// read_further.go scans that continue in further shards. read_merged.go answers such a scan
-// with one page for all its shards, from the replica's cache of names; see package names.
-// filtered_scan.go omits the keys that a user may not read.
+// Package reads has the forms of reads, and their rules for shards, locks and expiry. If a lock
+// is in the way, package leader decides whether the read waits. filtered_scan.go omits the keys
+// that a user may not read.
 //
 // If a group does not answer, the keys that its transactions have locked in other groups
 // stay locked. [Server.TxnWaits] reports which groups wait for which.

@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
@@ -99,7 +100,7 @@ func (f *filteredScan) begin(merge flotillav1.FurtherShards_Merge) {
 	}
 	f.nextStep.Further.Merge = flotillav1.FurtherShards_MERGE_FIRST_KEYS
 	f.page.keysMax, f.page.bytesMax = machine.PageLimits(f.request.Further.Keys)
-	f.step(min(f.page.keysMax+1, shortScanKeys))
+	f.step(min(f.page.keysMax+1, reads.ShortScanKeys))
 }
 
 func (f *filteredScan) merges() bool { return f.merge != flotillav1.FurtherShards_MERGE_NEVER }
@@ -221,7 +222,7 @@ func (f *filteredScan) finish(r *flotillav1.Response, next []byte) {
 	}
 	r.FurtherMerged = f.merges()
 	requests.PredecessorFilterOf(f.request).Apply(r)
-	if limit, length := f.request.ReplyBytes, responseSize(r); limit > 0 && uint64(length) > limit {
+	if limit, length := f.request.ReplyBytes, requests.ResponseBytes(r); limit > 0 && uint64(length) > limit {
 		r = refuseOversizedReply(length)
 	}
 	f.call.answer(r)

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
 )
 
 // group is a replica on this node.
@@ -26,6 +27,7 @@ type group struct {
 	server  *Server
 	machine *Machine
 	replica *statestore.Replica
+	reads   reads.Replica
 	// committingTime is true while an entry that only advances the time is being committed.
 	committingTime atomic.Bool
 	// raisingLevel is true while the group's feature level is being raised.

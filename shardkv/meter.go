@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
@@ -193,11 +194,18 @@ func (m *meter) countTxn(t *requests.TxnStep, shardCount int, kind measure) {
 	}
 }
 
-// countMergedPage counts each key of a merged page as an operation in its shard, because each takes a look-up.
-func (m *meter) countMergedPage(pairs []machine.Pair, sharding shardmap.Sharding, kind measure) {
-	for i := range pairs {
-		p := &pairs[i]
-		m.add(sharding.Shard(p.Key), sharding.Shards, kind, nil /* ops */, len(p.Key)+len(p.Value))
+// countRead counts what a read has returned. Each key of a merged page also counts as an operation in its shard.
+func (m *meter) countRead(load *reads.Load, shardCount int, isNearby bool) {
+	kind := readOps
+	if isNearby {
+		kind = localReadOps
+	}
+	for _, l := range load.Shards {
+		if load.IsMerged {
+			m.add(l.Shard, shardCount, kind, nil /* ops */, l.Bytes)
+		} else {
+			m.countResponse(l.Shard, l.Bytes)
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
 )
 
 // pushElements pushes n elements onto a list at the key of shard 0. Two elements fill one of the pages in which the
@@ -56,7 +57,7 @@ func TestProgramsWaitForMemory(t *testing.T) {
 // A client cannot make that report.
 func TestSlowReadsTakeTurnsAndEndWithTheirCaller(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
-		b.pushElements(8 * inlinePagesMax)
+		b.pushElements(8 * reads.ShortPagesMax)
 		endTurn, err := b.connect().Turn(t.Context())
 		b.must(err)
 		forward := func(owner uint64) <-chan *flotillav1.Response {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
 )
 
 // A read that takes long or lacks memory is detached from the server's reader goroutines,
@@ -17,11 +18,6 @@ import (
 
 // detachedState is the state that a read needs if it is detached.
 type detachedState struct {
-	// isLong is true if the read takes long, so that it has to wait for a processor slot. It may then read any
-	// number of pages of large values.
-	isLong bool
-	// claim is the memory reserved for the next run of the program, or nil.
-	claim *admit.Claim
 	// patience is how long the caller is willing to wait, counted from the read's arrival. grace is how much longer it
 	// waits for a program that has begun.
 	patience, grace time.Duration
@@ -30,9 +26,6 @@ type detachedState struct {
 	goroutines atomic.Int32
 }
 
-// memoryNeeds is the memory, in bytes, that a read lacked for its response and for its program.
-type memoryNeeds struct{ reply, program int }
-
 // detachLongReads detaches the reads of a batch that may take long, and returns the others.
 func detachLongReads(batch []*read) (others []*read) {
 	if !slices.ContainsFunc(batch, (*read).mustDetach) {
@@ -40,7 +33,7 @@ func detachLongReads(batch []*read) (others []*read) {
 	}
 	for _, r := range batch {
 		if r.mustDetach() {
-			r.detach(memoryNeeds{})
+			r.detach(reads.Needs{})
 		} else {
 			others = append(others, r)
 		}
@@ -50,39 +43,20 @@ func detachLongReads(batch []*read) (others []*read) {
 
 // mustDetach reports whether a read may take so long that it needs a goroutine of its own.
 func (r *read) mustDetach() bool {
-	isSlowProgram := r.program != nil && r.program.HasSlowCommand
-	return (r.detached.isLong || isSlowProgram) && !r.group.server.options.Manual
-}
-
-// shortScanKeys is the number of keys up to which a scan of one shard counts as short. It then costs no
-// more than a frame of reads.
-const shortScanKeys = 64
-
-// isLongScan reports whether a read may look at many shards or keys. The scan of a named
-// lock's queue (see client.Lock) never counts as long: it is urgent, and usually short.
-func (r *read) isLongScan() bool {
-	for i := range r.request.Ops {
-		if o := &r.request.Ops[i]; o.HasSpan() && (o.Span.Limit == 0 || o.Span.Limit > shortScanKeys) {
-			return !r.placeFilter.IsActive()
-		}
-	}
-	return r.furtherShards != nil
+	return (r.attempt.IsLong || r.attempt.IsSlow) && !r.group.server.options.Manual
 }
 
 // detach hands the read to a new goroutine. The caller must not use it any more.
-func (r *read) detach(needs memoryNeeds) {
+func (r *read) detach(needs reads.Needs) {
 	c := r.call
-	if p := r.program; p != nil {
-		p.Answer = nil // The result may be large.
-		r.detached.isLong = r.detached.isLong || p.IsLengthy
-	}
-	if needs.reply > 0 {
+	if needs.ReplyBytes > 0 {
 		c.releaseMessage() // A call must not hold one reservation while it waits for another.
 	}
 	if !r.group.server.runners.run(func() {
 		r.countGoroutine(1)
 		defer r.countGoroutine(-1)
 		if err := r.runDetached(needs); err != nil {
+			r.claim.Release()
 			c.answer(c.server.notAdmitted(err))
 		}
 	}) {
@@ -96,8 +70,8 @@ func (r *read) countGoroutine(delta int32) {
 }
 
 // runDetached waits for memory and a processor, and then runs the read.
-func (r *read) runDetached(needs memoryNeeds) error {
-	if needs == (memoryNeeds{}) && !r.detached.isLong {
+func (r *read) runDetached(needs reads.Needs) error {
+	if needs == (reads.Needs{}) && !r.attempt.IsLong {
 		answerFromView([]*read{r})
 		return nil
 	}
@@ -110,24 +84,22 @@ func (r *read) runDetached(needs memoryNeeds) error {
 	// reason.
 	ctx, cancel := context.WithDeadline(s.ctx, c.arrivedAt.Add(r.detached.patience+r.detached.grace-2*wheelTick))
 	defer cancel()
-	if needs.reply > 0 {
-		reservation, err := admitrpc.Take(admit.WithOwner(ctx, owner), needs.reply*admit.ReplyCopies)
+	if needs.ReplyBytes > 0 {
+		reservation, err := admitrpc.Take(admit.WithOwner(ctx, owner), needs.ReplyBytes*admit.ReplyCopies)
 		if err != nil {
 			return err
 		}
 		defer reservation.End()
-		r.room.reservedBytes = needs.reply + needs.reply/4 // The value may have grown.
+		r.room.reservedBytes = needs.ReplyBytes + needs.ReplyBytes/4 // The value may have grown.
 	}
-	claim := &admit.Claim{Gate: s.options.Gate}
-	defer claim.Release()
-	if err := claim.Wait(ctx, c.owner, needs.program); err != nil {
+	r.claim = admit.Claim{Gate: s.options.Gate}
+	if err := r.claim.Wait(ctx, c.owner, needs.ProgramBytes); err != nil {
 		return err
 	}
-	r.detached.claim = claim
-	if owner == nil && r.isLongScan() {
+	if owner == nil && r.attempt.IsWideScan {
 		owner = s.options.Gate.Anonymous()
 	}
-	if r.detached.isLong {
+	if r.attempt.IsLong {
 		endTurn, err := takeTurn(ctx, owner)
 		if err != nil {
 			return err

@@ -1,13 +1,12 @@
 package shardkv
 
 import (
-	"errors"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
 // The size of a response is known only after the read has run. A response that does not fit
@@ -31,22 +30,18 @@ type replyRoom struct {
 	limit int
 	// reservedBytes is the response size for which the read has reserved memory.
 	reservedBytes int
-	// earlierBytes is the size of the results of the shards that the read has already visited.
-	earlierBytes int
 }
 
 func (r *replyRoom) exceedsLimit(length int) bool { return r.limit > 0 && length > r.limit }
 
-// Fits implements machine.MemoryLimiter.
-func (r *read) Fits(length int) bool { return r.fits(r.room.earlierBytes + length) }
-
 // MayAssemble implements machine.MemoryLimiter. Assembling a large value takes milliseconds, so a
 // client's read needs a processor for it.
 func (r *read) MayAssemble(length int) bool {
-	return (r.detached.isLong || r.call.owner == 0 || length <= batchBytesMax) && r.Fits(length)
+	return (r.attempt.IsLong || r.call.owner == 0 || length <= batchBytesMax) && r.Fits(length)
 }
 
-func (r *read) fits(length int) bool {
+// Fits implements machine.MemoryLimiter.
+func (r *read) Fits(length int) bool {
 	switch c := r.call; {
 	case r.room.exceedsLimit(length):
 		return false
@@ -61,10 +56,10 @@ func (r *read) fits(length int) bool {
 
 // reply answers the read with its results, if there is memory for them.
 func (r *read) reply(response *flotillav1.Response) {
-	switch length := responseSize(response); {
-	case response.Code != flotillav1.Code_OK || r.fits(length):
-	case r.frame == nil:
-		r.handleOversizedReply(length)
+	switch length := requests.ResponseBytes(response); {
+	case response.Code != flotillav1.Code_OK || r.Fits(length):
+	case r.call.IfHeld != leader.Skip: // Only a frame can do without some of its results.
+		r.awaitResources(reads.Needs{ReplyBytes: length})
 		return
 	case r.room.exceedsLimit(length):
 		response.Frame = frame.Shorten(response.Frame, r.room.limit)
@@ -74,26 +69,17 @@ func (r *read) reply(response *flotillav1.Response) {
 	r.call.answer(response)
 }
 
-// fail handles an error of a read's query.
-func (r *read) fail(shard shardmap.ShardID, err error) {
-	if length, isNoRoom := errors.AsType[machine.NoMemoryError](err); isNoRoom {
-		r.handleOversizedReply(int(length))
-		return
-	}
-	r.call.answer(r.group.readFailed(shard, err))
-}
-
-// handleOversizedReply retries or refuses a read whose response did not fit.
-func (r *read) handleOversizedReply(length int) {
-	switch c := r.call; {
-	case r.room.exceedsLimit(length):
-		c.answer(refuseOversizedReply(length))
-	case c.origin.isClient():
-		r.detached.isLong = true
-		r.detach(memoryNeeds{reply: length})
-	case !r.detached.isLong && !c.lacksMemoryFor(length):
-		r.detached.isLong = true
-		r.detach(memoryNeeds{})
+// awaitResources runs the read again as a long one, with the memory that it has lacked, or refuses it.
+func (r *read) awaitResources(needs reads.Needs) {
+	c, wasLong := r.call, r.attempt.IsLong
+	r.attempt.IsLong = true
+	switch {
+	case r.room.exceedsLimit(needs.ReplyBytes):
+		c.answer(refuseOversizedReply(needs.ReplyBytes))
+	case needs.ReplyBytes == 0 || c.origin.isClient():
+		r.detach(needs)
+	case !wasLong && !c.lacksMemoryFor(needs.ReplyBytes):
+		r.detach(reads.Needs{})
 	default:
 		c.answer(c.refuseForMemory())
 	}
@@ -102,7 +88,7 @@ func (r *read) handleOversizedReply(length int) {
 // limitBatchResponse replaces the response to a read that has run in a batch with a refusal, if it
 // does not fit. Such a read cannot wait.
 func (r *read) limitBatchResponse(response *flotillav1.Response) *flotillav1.Response {
-	switch length := responseSize(response); {
+	switch length := requests.ResponseBytes(response); {
 	case response.Code != flotillav1.Code_OK:
 	case r.room.exceedsLimit(length):
 		return refuseOversizedReply(length)

@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
 // largeReads stores large values, and returns one request of each kind that reads them.
@@ -34,10 +35,10 @@ func TestAnAnswerNeedsRoom(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		for name, q := range b.largeReads() {
 			t.Log(name)
-			wantBytes := responseSize(b.wantCode(b.do(q), flotillav1.Code_OK))
+			wantBytes := requests.ResponseBytes(b.wantCode(b.do(q), flotillav1.Code_OK))
 			wantFullResponse := func(r *flotillav1.Response) {
 				t.Helper()
-				if got := responseSize(b.wantCode(r, flotillav1.Code_OK)); got != wantBytes {
+				if got := requests.ResponseBytes(b.wantCode(r, flotillav1.Code_OK)); got != wantBytes {
 					t.Errorf("the answer has %d bytes, want %d", got, wantBytes)
 				}
 			}

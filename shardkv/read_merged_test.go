@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/names"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
 )
 
 const (
@@ -65,7 +66,7 @@ func TestAMergedScanStopsBeforeAShardThatHasLeft(t *testing.T) {
 func TestAShortScanMayTurnOutLong(t *testing.T) {
 	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		q := inShard(1, wirePut(keyIn(1), "b"))
-		for i := range 3 * shortScanKeys {
+		for i := range 3 * reads.ShortScanKeys {
 			q.Ops = append(q.Ops, wirePut(fmt.Sprintf("!{%s}%d", keyIn(1), i), ""))
 		}
 		w.wantCode(w.do(q), flotillav1.Code_OK)

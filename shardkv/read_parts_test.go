@@ -8,6 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
 // neighbourKey returns another key of shard 0.
@@ -133,6 +134,21 @@ func TestAFollowerThatFindsALock(t *testing.T) {
 	})
 }
 
+// readFrom starts a read that has got the given read index.
+func (b *testServer) readFrom(index raft.Index, q *flotillav1.Request) <-chan *flotillav1.Response {
+	decoded, err := requests.Decode(q, b.server.options.sharding(), nil /* user */)
+	if err != nil {
+		b.Fatal(err)
+	}
+	answer := make(chan *flotillav1.Response, 1)
+	c := &call{server: b.server, group: b.server.group(testGroup), arrivedAt: time.Now(), done: func(r *flotillav1.Response) { answer <- r }}
+	c.fillLeaderRequest(q, &decoded)
+	c.read.attempt.Index = index
+	c.read.hasAskedIndex = true
+	c.read.queue()
+	return answer
+}
+
 // TestAKeyThatIsAlwaysLocked checks that a read of one key ignores a lock that was taken after the read began.
 // Otherwise a key that is locked all the time could never be read.
 func TestAKeyThatIsAlwaysLocked(t *testing.T) {
@@ -140,20 +156,13 @@ func TestAKeyThatIsAlwaysLocked(t *testing.T) {
 		w.wantCode(w.do(shardRequest(0, wirePut(keyIn(0), "old"))), flotillav1.Code_OK)
 		prepare, _ := w.txnRequests(txnPart(0, wirePut(keyIn(0), "new")), txnPart(3, wireGet(keyIn(3))))
 		w.wantCode(w.do(prepare), flotillav1.Code_OK)
-		s := w.participant.server
 		lockIndex := w.participant.host.replica.index
 		readFrom := func(index raft.Index, keys ...string) <-chan *flotillav1.Response {
-			answer := make(chan *flotillav1.Response, 1)
-			r := &read{call: &call{server: s, group: s.group(testGroup),
-				done: func(r *flotillav1.Response) { answer <- r }}, group: s.group(testGroup), index: index, checksClock: true}
-			r.call.Caller = r.call
-			r.call.read = r
-			r.hasAskedIndex = true
+			q := shardRequest(0)
 			for _, key := range keys {
-				r.request.Ops = append(r.request.Ops, getOp(key))
+				q.Ops = append(q.Ops, wireGet(key))
 			}
-			r.queue()
-			return answer
+			return w.participant.readFrom(index, q)
 		}
 		if r := w.wantCode(<-readFrom(lockIndex-1, keyIn(0)), flotillav1.Code_OK); string(r.Results[0].Value) != "old" {
 			t.Errorf("a read that began before the lock returned %v, want the old value", r)

@@ -23,6 +23,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
 // fakeHost is a group of one replica that commits at once, unless a test stalls it. Its clock is the test's clock plus
@@ -371,12 +373,10 @@ func TestAReadChecksOwnershipInItsOwnState(t *testing.T) {
 		key := keyIn(0)
 		b.do(newRequest(wirePut(key, "v")))
 		r := b.host.replica
-		earlierView, err := r.replica.View()
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer earlierView.Close()
-		earlierIndex := r.index
+		replica := &b.server.group(testGroup).reads
+		var earlier reads.Source
+		earlier.TakeView(replica, time.Now().UnixMilli())
+		defer earlier.Close()
 		move := machine.MoveEntry{Shard: 0, ID: 1, Generation: 1, Peer: otherGroup}
 		if _, err := r.applyUnpublished(time.Now().UnixMilli(), entryWithKind(move, machine.MoveBeginExport), entryWithKind(move, machine.MoveHandOff)); err != nil {
 			t.Fatal(err)
@@ -384,9 +384,9 @@ func TestAReadChecksOwnershipInItsOwnState(t *testing.T) {
 		b.wantCode(b.do(newRequest(wireGet(key))), flotillav1.Code_MOVED)
 		r.machine.Committed(r.index)
 		b.wantCode(b.do(newRequest(wireGet(key))), flotillav1.Code_MOVED)
-		read := read{group: &group{machine: r.machine}, shard: 0}
-		if record, _, err := read.shardRecord(earlierView, earlierIndex, 0); err != nil || !record.State.Serves() {
-			t.Errorf("in the earlier view the shard is %v (%v), want it served", record, err)
+		get, _ := reads.New(replica, nil /* q */, &requests.Request{Read: machine.Query{Ops: []machine.Op{getOp(key)}}})
+		if got := earlier.Answer(get, reads.Attempt{}).Response.GetResults(); len(got) != 1 || string(got[0].Value) != "v" {
+			t.Errorf("the earlier view returns %v, want the value", got)
 		}
 	})
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/internal/testkit/slowdisk"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
 )
 
 func TestManyReadsWaitForASlowDiskAtOnce(t *testing.T) {
@@ -103,7 +104,7 @@ func TestOnlyLongScansWaitForAProcessor(t *testing.T) {
 			scans = append(scans, b.submit(nil, multiShardScan), b.submit(b.connect(), newRequest(scanOp(new(flotillav1.Scan)))))
 		}
 		b.wantCode(b.do(newRequest(wireGet(keyIn(0)))), flotillav1.Code_OK)
-		b.wantCode(b.do(newRequest(scanOp(&flotillav1.Scan{Limit: shortScanKeys}))), flotillav1.Code_OK)
+		b.wantCode(b.do(newRequest(scanOp(&flotillav1.Scan{Limit: reads.ShortScanKeys}))), flotillav1.Code_OK)
 		if got := b.gate.Stats().ProcessorWaiters; got != len(scans) {
 			t.Errorf("%d of %d scans wait for a processor, want all", got, len(scans))
 		}

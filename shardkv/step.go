@@ -59,13 +59,6 @@ func (g *group) inspect(visit func(*leader.Group)) {
 	visit(g.leader)
 }
 
-// lockOn returns the transaction that has locked a key as of an applied index, or nil if the leader knows
-// of no such transaction.
-func (g *group) lockOn(shard shardmap.ShardID, key []byte, applied raft.Index) (lock *machine.Intent) {
-	g.inspect(func(l *leader.Group) { lock = l.LockOn(shard, key, applied) })
-	return lock
-}
-
 // intents returns the prepared transactions of the group that are unresolved, and that were prepared at or
 // after the given index.
 func (g *group) intents(indexMin raft.Index) (intents []*machine.Intent) {
@@ -213,3 +206,19 @@ func (f replicaState) State(shard shardmap.ShardID) (machine.ShardState, raft.Gr
 func (f replicaState) IsLeaving(shard shardmap.ShardID) bool     { return f.group.isLeaving(shard) }
 func (f replicaState) Owner(shard shardmap.ShardID) raft.GroupID { return f.group.server.owner(shard) }
 func (f replicaState) ShardOf(key []byte) shardmap.ShardID       { return f.group.server.shardOf(key) }
+
+// readCache implements reads.Cache.
+type readCache struct {
+	*ownedShards
+	group *group
+}
+
+func (c readCache) LockOn(shard shardmap.ShardID, key []byte, applied raft.Index) (lock *machine.Intent) {
+	c.group.inspect(func(l *leader.Group) { lock = l.LockOn(shard, key, applied) })
+	return lock
+}
+
+func (c readCache) LatestIncarnation(shard shardmap.ShardID) machine.Incarnation {
+	s, _, _, _ := c.current(shard)
+	return s.incarnation
+}

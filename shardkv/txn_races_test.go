@@ -6,8 +6,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
 // TestACheckLooksAtAllLocks locks one key before a read begins, and another key afterwards. The read is the
@@ -26,12 +24,11 @@ func TestACheckLooksAtAllLocks(t *testing.T) {
 			readIndex := w.participant.host.replica.index
 			secondPrepare, _ := w.txnRequests(txnPart(0, wireGet(laterKey)), txnPart(3, wireGet(keyIn(3))))
 			w.wantCode(w.do(secondPrepare), flotillav1.Code_OK)
-			answer := make(chan *flotillav1.Response, 1)
-			s := w.participant.server
-			(&read{call: &call{server: s, group: s.group(testGroup), done: func(r *flotillav1.Response) { answer <- r }},
-				group: s.group(testGroup), index: readIndex,
-				parts: []requests.PartRead{{Query: machine.Query{Ops: []machine.Op{getOp(keys[0]), getOp(keys[1])}},
-					IsCheck: true}}}).queue()
+			part := txnPart(0, wireGet(keys[0]), wireGet(keys[1]))
+			part.Check = true
+			check := shardRequest(0)
+			check.Txn = &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: []*flotillav1.TxnPart{part}}
+			answer := w.participant.readFrom(readIndex, check)
 			if r := w.wantCode(<-answer, flotillav1.Code_OK); !r.Parts[0].Changed {
 				t.Errorf("%s was locked before the read began, but the check reports no change", earlierKey)
 			}

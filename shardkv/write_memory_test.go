@@ -8,6 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
 // markKey is the key that the writes of these tests create.
@@ -40,7 +41,7 @@ func TestAWriteHasNoEffectUntilItsAnswerHasRoom(t *testing.T) {
 					t.Fatal("the write of a client has run without memory")
 				}
 				freeMemory()
-				if got := responseSize(b.wantCode(<-clientReply, flotillav1.Code_OK)); got < len(largeValue) || !b.isMarked() {
+				if got := requests.ResponseBytes(b.wantCode(<-clientReply, flotillav1.Code_OK)); got < len(largeValue) || !b.isMarked() {
 					t.Errorf("the answer has %d bytes, and the write took effect: %v; want the whole value and an effect", got, b.isMarked())
 				}
 			})

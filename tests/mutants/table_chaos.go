@@ -40,7 +40,7 @@ func chaosMutants() []*mutant {
 		{
 			name:    "reads-ignore-locked-keys",
 			breaks:  "a read waits for a key that a transaction has locked",
-			changes: in("shardkv/internal/machine/txn_lock.go", "return locked || err != nil", "locked = false; return err != nil"),
+			changes: in("shardkv/internal/machine/txn_lock.go", "(!isLocked || visit(key))", "(!isLocked || true)"),
 			killers: chaos("TestChaos"),
 		},
 		{

@@ -144,7 +144,7 @@ func damageMutants() []*mutant {
 		{
 			name:    "loss-read-retries",
 			breaks:  "a read that needs a lost page fails at once",
-			changes: in("shardkv/program_read.go", "case env.Space.Torn() && ", "case false && "),
+			changes: in("shardkv/internal/reads/program.go", "case space.Torn() && ", "case false && "),
 			killers: by("./cmd/flotilla", "TestBrokenValuesAreNamedAndCanBeDeleted"),
 		},
 		{

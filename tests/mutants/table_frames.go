@@ -89,25 +89,25 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-reads-a-locked-key",
 			breaks:  "a read returns no value that a decided transaction has replaced",
-			changes: in(machine+"frame_read.go", "\tif !hasNoLocks {", "\tif !hasNoLocks && false {"),
+			changes: in("shardkv/internal/reads/frame.go", "o.kind == noObstacle", "o.kind == noObstacle || o.kind == keyLocked"),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{
 			name:    "frame-returns-large-string-without-its-pages",
 			breaks:  "a read of a large string includes its pages",
-			changes: in(machine+"frame_read.go", "(needsPages || ", "(needsPages && false || "),
+			changes: in("shardkv/internal/machine/frame_read.go", "|| needsPages ||", "|| needsPages && false ||"),
 			killers: by(server, "TestLargeValuesStayOutOfFrames"),
 		},
 		{
 			name:    "frame-reads-an-expired-key",
 			breaks:  "no read finds a key after its expiry",
-			changes: in(machine+"frame_read.go", " || r.hasJustExpired(keyRecord))", ")"),
+			changes: in("shardkv/internal/machine/frame_read.go", "|| hasJustExpired", "|| hasJustExpired && false"),
 			killers: by(server, "TestAFrameReadsNoKeyThatHasExpiredByTheClock"),
 		},
 		{
 			name:    "frame-program-reads-an-expired-key",
 			breaks:  "no program finds a key after its expiry",
-			changes: in("shardkv/read_frame.go", "if x.earliestExpiry != 0 && x.earliestExpiry <= x.clock {", "if false {"),
+			changes: in("shardkv/internal/reads/frame.go", " && !l.source.hasPassed(l.earliestExpiry)", ""),
 			killers: by(server, "TestAFrameReadsNoKeyThatHasExpiredByTheClock"),
 		},
 		{

@@ -73,13 +73,13 @@ func keyMutants() []*mutant {
 		{
 			name:    "time-not-committed-first",
 			breaks:  "if a key has expired by the leader's clock, the leader commits its time before it answers",
-			changes: in("shardkv/read.go", "return r.checksClock && r.commitTimeFirst(earliestExpiry)", "return false"),
+			changes: in("shardkv/internal/reads/source.go", "a.ChecksClock &&", "false &&"),
 			killers: by(shardkv, "TestALeaderCommitsItsTimeFirst"),
 		},
 		{
 			name:    "read-of-a-shard-that-has-moved",
 			breaks:  "a read checks ownership in the same state from which it answers",
-			changes: in("shardkv/read.go", "case !record.State.Serves():", "case false:"),
+			changes: in("shardkv/internal/reads/source.go", " || !record.State.Serves():", ":"),
 			killers: by(shardkv, "TestAReadChecksOwnershipInItsOwnState"),
 		},
 		{
@@ -97,7 +97,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "local-read-ignores-expiry-by-the-clock",
 			breaks:  "only the leader answers for a key that has expired by the clock",
-			changes: in("shardkv/read.go", "case r.call.nearby && earliestExpiry <=", "case false && earliestExpiry <="),
+			changes: in("shardkv/read.go", "r.follower && !c.nearby &&", "r.follower &&"),
 			killers: by(shardkv, "TestANearbyRead"),
 		},
 		{

@@ -44,19 +44,19 @@ func lineMutants() []*mutant {
 		{
 			name:    "read-of-a-locked-key-does-not-wait",
 			breaks:  "a read of a key that was locked when it began waits for the end of the lock",
-			changes: in("shardkv/internal/leader/reads.go", "r.IsSingleKey && lock.PrepareIndex > r.Index:", "r.IsSingleKey:"),
+			changes: in("shardkv/internal/reads/source.go", " && lock.PrepareIndex > a.Index:", ":"),
 			killers: by(shardkv, "TestARequestForALockedKeyWaits"),
 		},
 		{
 			name:    "reader-of-several-keys-ignores-later-locks",
 			breaks:  "a read of several keys also waits for locks that were taken after it began",
-			changes: in("shardkv/internal/leader/reads.go", "r.IsSingleKey && lock.PrepareIndex > r.Index:", "lock.PrepareIndex > r.Index:"),
+			changes: in("shardkv/internal/reads/source.go", " && passes&newerLocks != 0", ""),
 			killers: by(shardkv, "TestAKeyThatIsAlwaysLocked"),
 		},
 		{
 			name:    "absent-key-not-checked",
 			breaks:  "a key that was written and deleted between two reads counts as changed",
-			changes: in("shardkv/read_parts.go", "return len(absent) > 0 && p.mayHaveWritten(absent), nil", "return false, nil"),
+			changes: in("shardkv/internal/reads/changes.go", "return len(absent) > 0 && s.mayHaveWritten(p, absent), nil", "return false, nil"),
 			killers: by(shardkv, "TestAReadIsCheckedAgain"),
 		},
 		{

@@ -68,7 +68,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "scan-ignores-a-lock",
 			breaks:  "a scan of several shards does not read a key that a transaction has locked",
-			changes: in("shardkv/read_further.go", "if err != nil || locked || ", "if err != nil || locked && false || "),
+			changes: in("shardkv/internal/reads/source.go", "if o.kind != noObstacle {", "if o.kind != noObstacle && o.kind != keyLocked {"),
 			killers: by(shardkv, "TestAScanStopsBeforeALock"),
 		},
 		{

@@ -55,7 +55,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-reads-ignore-intents",
 			breaks:  "a scan sees an acknowledged transaction",
-			changes: in("shardkv/internal/machine/txn_lock.go", "if matters(key) {", "if false {"),
+			changes: in("shardkv/internal/machine/txn_lock.go", "Contains(key) || visit(key)", "Contains(key) || true"),
 			killers: by("./tests/virtual", "TestEveryReaderSeesAnAcknowledgedTransaction"),
 		},
 		{
@@ -169,7 +169,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-waiters-read-the-whole-queue",
 			breaks:  "the bytes that a waiter reads do not grow with the queue",
-			changes: in("shardkv/read.go", "\tr.placeFilter.Apply(response)\n", ""),
+			changes: in("shardkv/internal/reads/ops.go", "\tr.placeFilter.Apply(response)\n", ""),
 			killers: by("./tests/virtual", "TestWaitersMoveFewBytes"),
 		},
 		{

@@ -99,19 +99,19 @@ func scanMutants() []*mutant {
 		{
 			name:    "merged-page-reads-a-shard-that-has-left",
 			breaks:  "a merged page does not cover a shard that was handed off",
-			changes: in("shardkv/read_merged.go", "if err != nil || isLocked || !record.State.Serves() {", "if err != nil || isLocked {"),
+			changes: in("shardkv/internal/reads/source.go", "if o.kind != noObstacle {", "if o.kind != noObstacle && o.kind != notServed {"),
 			killers: by(shardkv, "TestAMergedScanStopsBeforeAShardThatHasLeft"),
 		},
 		{
 			name:    "merged-page-has-an-expired-key",
 			breaks:  "a leader commits the time before it returns a key that has expired by the clock",
-			changes: in("shardkv/read_merged.go", "if !r.waitsForTimeCommit(page.EarliestExpiry) {", "if true {"),
+			changes: in("shardkv/internal/reads/scan.go", "\ts.noteExpiry(page.EarliestExpiry)\n", ""),
 			killers: by(shardkv, "TestAKeyExpiresInAMergedPage"),
 		},
 		{
 			name:    "hidden-lock-ends-a-page",
 			breaks:  "the shards that a page covers do not depend on the locks of unreadable keys",
-			changes: in("shardkv/read_merged.go", " && (r.call.filter == nil || r.call.filter.mayRead(key))", ""),
+			changes: in("shardkv/internal/reads/source.go", "case a.MayRead != nil &&", "case false &&"),
 			killers: by(shardkv, "TestUnreadableKeysChangeNoPage"),
 		},
 		{

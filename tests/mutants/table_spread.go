@@ -14,13 +14,13 @@ func spreadMutants() []*mutant {
 		{
 			name:    "spread-read-ignores-locks",
 			breaks:  "a read returns no value that a decided transaction has replaced",
-			changes: in("shardkv/read_spread.go", "case locked || !record.State.Serves():", "case locked && false || !record.State.Serves():"),
+			changes: in("shardkv/internal/reads/ops.go", "if o.kind != noObstacle {", "if o.kind != noObstacle && (o.kind != keyLocked || r.layout != spreadOut) {"),
 			killers: by(server, "TestASpreadRequestWaitsForNoLock"),
 		},
 		{
 			name:    "spread-read-of-a-shard-that-is-gone",
 			breaks:  "at most one group serves a shard",
-			changes: in("shardkv/read_spread.go", "case locked || !record.State.Serves():", "case locked:"),
+			changes: in("shardkv/internal/reads/ops.go", "if o.kind != noObstacle {", "if o.kind != noObstacle && (o.kind != notServed || r.layout != spreadOut) {"),
 			killers: by(server, "TestASpreadRequestWithAShardOfAnotherGroup"),
 		},
 		{

@@ -206,7 +206,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "lagging-follower-ignores-freeze",
 			breaks:  "no replica serves a read after a freeze",
-			changes: in("shardkv/read.go", "case closedRefusal != nil:", "case closedRefusal != nil && false:"),
+			changes: in("shardkv/internal/reads/source.go", "refusal != nil {", "refusal != nil && false {"),
 			killers: by(virtual, "TestALaggingFollowerServesNoReadAfterAFreeze"),
 		},
 		{

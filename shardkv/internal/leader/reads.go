@@ -32,32 +32,6 @@ func (g *Group) Intents(firstIndex raft.Index) (intents []*machine.Intent) {
 	return intents
 }
 
-// ReadInfo has the properties of a read that decide whether it must wait for a lock.
-type ReadInfo struct {
-	IsSingleKey bool
-	// Index is the read index. The read must see all entries up to it.
-	Index raft.Index
-	// StaleSince is a group time. A stale read may miss the writes at or after that time. It is 0 if the read must see
-	// all writes.
-	StaleSince int64
-}
-
-// MayIgnore reports whether a read may ignore a lock and return the key's old value. readTime is the group time at which
-// to evaluate the read. viewTime is the group time of the read's view. lock may be nil.
-//
-// If the key was locked after the read began, the transaction was still undecided at that point, so the old value was
-// current during the read. This is sufficient only for a single key, because several values must all have been current
-// at the same instant. The rule keeps a constantly locked key readable.
-func (r ReadInfo) MayIgnore(lock *machine.Intent, viewTime int64) (readTime int64, mayIgnore bool) {
-	switch {
-	case lock == nil:
-		return viewTime, false
-	case r.IsSingleKey && lock.PrepareIndex > r.Index:
-		return lock.Time, true
-	}
-	return viewTime, r.StaleSince != 0 && lock.Time >= r.StaleSince
-}
-
 // onFoundLocked makes a read wait until a lock is released. At the leader, a read of several keys also blocks new locks
 // on these keys. Otherwise it might never find all of them unlocked.
 func (g *Group) onFoundLocked(in LockFound) {

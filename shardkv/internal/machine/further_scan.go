@@ -110,9 +110,7 @@ func (f *MultiShardScan) scanBackwards(limit uint64) (Result, error) {
 func (f *MultiShardScan) notePage(result *Result, resultBytes int, earliestExpiry int64) {
 	f.keysLeft -= result.Count
 	f.resultBytes += resultBytes
-	if earliestExpiry != 0 && (f.EarliestExpiry == 0 || earliestExpiry < f.EarliestExpiry) {
-		f.EarliestExpiry = earliestExpiry
-	}
+	f.EarliestExpiry = EarlierExpiry(f.EarliestExpiry, earliestExpiry)
 }
 
 // Close ends the scan.

@@ -16,6 +16,8 @@ type Query struct {
 	Otherwise []Op
 	// MemoryLimiter limits the memory for large results. Nil means no limit.
 	MemoryLimiter MemoryLimiter
+	// EarlierBytes is the size of other results that count against that limit.
+	EarlierBytes int
 }
 
 // MemoryLimiter decides how large the results of a query may be.
@@ -65,26 +67,16 @@ func (q *Query) IsGet() bool {
 	return len(q.Ops) == 1 && q.Ops[0].Kind == OpGet && len(q.Compares) == 0
 }
 
-// Run answers the query from a view of the shard's copy at a group time. earliestExpiry is the
-// earliest expiry among the keys that the answer depends on, 0 if none expires.
-func (q *Query) Run(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64) (a *Answer, earliestExpiry int64, err error) {
-	return q.RunIn(view, []Copy{{shard, inc}}, time)
-}
-
 // Copy is a group's copy of a shard.
 type Copy struct {
 	Shard       shardmap.ShardID
 	Incarnation Incarnation
 }
 
-// RunIn is like Run for operations in several shards. copies has one element per operation, or a single one for all.
-func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answer, earliestExpiry int64, err error) {
-	v := shardView{view: snapshotView{view}, shard: copies[0].Shard, inc: copies[0].Incarnation, time: time, atLeastLevel3: true}
-	noteExpiry := func(expires int64) {
-		if expires != 0 && (earliestExpiry == 0 || expires < earliestExpiry) {
-			earliestExpiry = expires
-		}
-	}
+// Run answers the query from a view of the shard's copy at a group time. earliestExpiry is the
+// earliest expiry among the keys that the answer depends on, 0 if none expires.
+func (q *Query) Run(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64) (a *Answer, earliestExpiry int64, err error) {
+	v := shardView{view: snapshotView{view}, shard: shard, inc: inc, time: time, atLeastLevel3: true}
 	answerMemory := &singleAnswer{Answer: Answer{Compared: true}}
 	a = &answerMemory.Answer
 	for _, c := range q.Compares {
@@ -95,7 +87,7 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 		if overLimit := exceededLimit(v.bytesRead, 0, limits.RequestResultBytesMax); overLimit != "" {
 			return Refuse(CodeInvalid, overLimit), 0, nil
 		}
-		noteExpiry(record.Expires)
+		earliestExpiry = EarlierExpiry(earliestExpiry, record.Expires)
 		a.Compared = a.Compared && holds
 	}
 	ops := q.Ops
@@ -110,12 +102,8 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 	approvedSize := 0
 	fits := true
 	for i := range ops {
-		if i < len(copies) {
-			v.shard = copies[i].Shard
-			v.inc = copies[i].Incarnation
-		}
 		v.memoryLimiter = nil
-		v.resultBytes = size
+		v.resultBytes = q.EarlierBytes + size
 		if ops[i].Kind == OpGet {
 			v.memoryLimiter = q.MemoryLimiter
 		}
@@ -127,14 +115,14 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 		} else if err != nil {
 			return nil, 0, err
 		}
-		noteExpiry(expires)
+		earliestExpiry = EarlierExpiry(earliestExpiry, expires)
 		size += a.Results[i].size()
 		if overLimit := exceededLimit(v.bytesRead, size, limits.RequestResultBytesMax); overLimit != "" {
 			return Refuse(CodeInvalid, overLimit), 0, nil
 		}
 		if fits && q.MemoryLimiter != nil && size-approvedSize > memoryStepBytes {
 			approvedSize = size
-			fits = q.MemoryLimiter.Fits(size)
+			fits = q.MemoryLimiter.Fits(q.EarlierBytes + size)
 		}
 		if !fits {
 			// Drop the result. The query continues only to compute the total size.

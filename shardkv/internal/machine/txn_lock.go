@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/flotilla-kv/flotilla/raft/statestore"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // refuseLocked is the answer to a write that names a locked key. It was not recorded, so the write
@@ -199,50 +198,34 @@ func (m *Machine) dropLocks(b *statestore.Batch, sh *Shard) error {
 	return nil
 }
 
-// LockedKey returns a key of the query that is locked in the view, if there is one. The stored value of such a key may
-// be older than an acknowledged write, so the query must be retried when the key is unlocked.
-func (q *Query) LockedKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation) (key []byte, locked bool, err error) {
-	isLockedOrFailed := func(name []byte) bool {
-		if !locked && err == nil {
-			_, locked, err = view.Get(appendLockKey(nil, shard, inc, name))
-			if locked {
-				key = name
-			}
-		}
-		return locked || err != nil
+// EachLockedKey visits the keys of the query that are locked in the view, until visit returns false. The stored value of
+// such a key may be older than an acknowledged write. visit must not retain the key.
+func (q *Query) EachLockedKey(view *statestore.View, c Copy, visit func(key []byte) bool) (err error) {
+	goesOn := true
+	checkKey := func(key []byte) {
+		var isLocked bool
+		_, isLocked, err = view.Get(appendLockKey(nil, c.Shard, c.Incarnation, key))
+		goesOn = err == nil && (!isLocked || visit(key))
 	}
-	for i := range q.Compares {
-		if isLockedOrFailed(q.Compares[i].Key) {
-			return key, locked, err
-		}
+	for i := 0; i < len(q.Compares) && goesOn; i++ {
+		checkKey(q.Compares[i].Key)
 	}
 	for _, ops := range [...][]Op{q.Ops, q.Otherwise} {
-		for i := range ops {
+		for i := 0; i < len(ops) && goesOn; i++ {
 			if !ops[i].HasSpan() {
-				if isLockedOrFailed(ops[i].Key) {
-					return key, locked, err
-				}
+				checkKey(ops[i].Key)
 				continue
 			}
-			key, locked, err = FindLockedKey(view, Copy{shard, inc}, ops[i].Span.Contains)
-			if locked || err != nil {
-				return key, locked, err
+			lo := appendSpace(nil, kindLock, c.Shard, c.Incarnation)
+			it := view.NewIter(lo, successor(lo))
+			for ok := it.First(); ok && goesOn; ok = it.Next() {
+				key := it.Key()[spaceBytes:]
+				goesOn = !ops[i].Span.Contains(key) || visit(key)
+			}
+			if err := it.Close(); err != nil {
+				return err
 			}
 		}
 	}
-	return nil, false, err
-}
-
-// FindLockedKey finds a locked key of a copy for which the given function returns true.
-func FindLockedKey(view *statestore.View, c Copy, matters func(key []byte) bool) (key []byte, locked bool, err error) {
-	lo := appendSpace(nil, kindLock, c.Shard, c.Incarnation)
-	it := view.NewIter(lo, successor(lo))
-	for ok := it.First(); ok && !locked; ok = it.Next() {
-		key = it.Key()[spaceBytes:]
-		if matters(key) {
-			key = bytes.Clone(key)
-			locked = true
-		}
-	}
-	return key, locked, it.Close()
+	return err
 }

@@ -59,3 +59,27 @@ func encodeResult(r *machine.Result, w *flotillav1.Result) {
 		w.Pairs = append(w.Pairs, &flotillav1.KeyValue{Key: p.Key, Value: p.Value, Version: p.Version, ExpireAtMs: p.Expires, Type: uint32(p.Type)})
 	}
 }
+
+// ResponseOverhead is the size that ResponseBytes adds for a response, and for each of its parts, besides the results.
+const ResponseOverhead = 64
+
+// ResponseBytes estimates the size of a response. It measures only the fields that may be
+// large.
+func ResponseBytes(r *flotillav1.Response) int {
+	size := ResponseOverhead + len(r.GetFrame()) + ResultsBytes(r.GetResults())
+	for _, p := range r.GetParts() {
+		size += ResponseOverhead + ResultsBytes(p.GetResults())
+	}
+	return size
+}
+
+// ResultsBytes estimates the size of results.
+func ResultsBytes(results []*flotillav1.Result) (size int) {
+	for _, result := range results {
+		size += 64 + len(result.GetValue())
+		for _, p := range result.GetPairs() {
+			size += 32 + len(p.GetKey()) + len(p.GetValue())
+		}
+	}
+	return size
+}

@@ -54,6 +54,7 @@ func decodeFrame(q *flotillav1.Request, r Request, sharding shardmap.Sharding, u
 		f.Commands = bytes.Clone(q.Frame)
 	}
 	if kind&frame.Programs != 0 {
+		r.Form = FrameOfPrograms
 		r.Program = f.decodePrograms(n, sharding, u)
 		r.Program.Shard = r.Shard
 		r.Program.Session = session

@@ -15,6 +15,7 @@ import (
 // Request is a validated request: a write, a read, a query for the outcome of a write, or a step of a transaction on
 // several shards.
 type Request struct {
+	Form  Form
 	Shard shardmap.ShardID
 	// Write is set if the request writes.
 	Write *machine.Write
@@ -39,6 +40,27 @@ type Request struct {
 	Nearby bool
 }
 
+// Form is the shape of a request that reads or writes keys. It says which fields of Request are set.
+type Form byte
+
+// The forms.
+const (
+	// OpsOfShard has Read or Write.
+	OpsOfShard Form = iota
+	// SpreadOps has Spread, and Read or Txn.
+	SpreadOps
+	// ScanOfShards has Read and FurtherShards.
+	ScanOfShards
+	// StepOfTxn has Txn.
+	StepOfTxn
+	// SingleProgram has Program.
+	SingleProgram
+	// FrameOfOps has Frame.
+	FrameOfOps
+	// FrameOfPrograms has Frame and Program.
+	FrameOfPrograms
+)
+
 // Decode validates a request and decodes it. The result shares memory with q. Errors are meant for the client. u is the
 // caller's user, or nil for a node. It is used only to check the commands of a frame; see Permit for other requests.
 func Decode(q *flotillav1.Request, sharding shardmap.Sharding, u *access.User) (Request, error) {
@@ -51,9 +73,11 @@ func Decode(q *flotillav1.Request, sharding shardmap.Sharding, u *access.User) (
 	}
 	r := Request{Shard: shardmap.ShardID(q.Shard), FurtherShards: further, Nearby: q.Nearby}
 	if len(q.Frame) > 0 {
+		r.Form = FrameOfOps
 		return decodeFrame(q, r, sharding, u)
 	}
 	if q.Txn != nil {
+		r.Form = StepOfTxn
 		return decodeTxn(q, r, sharding)
 	}
 	if q.Outcome != nil {
@@ -69,9 +93,13 @@ func Decode(q *flotillav1.Request, sharding shardmap.Sharding, u *access.User) (
 	case q.Spread && len(q.Compares)+len(q.Otherwise) > 0:
 		return Request{}, fmt.Errorf("a spread request must not have compares")
 	case hasRedisCommands(q):
+		r.Form = SingleProgram
 		return decodeProgram(q, r, sharding)
 	case q.Spread:
+		r.Form = SpreadOps
 		return decodeSpread(q, r, sharding)
+	case len(q.GetFurther().GetShards()) > 0:
+		r.Form = ScanOfShards
 	}
 	c := checker{shard: r.Shard, sharding: sharding}
 	compares := c.compares(q.Compares)

@@ -79,3 +79,13 @@ func (s Spread) parts(ops []machine.Op) []machine.TxnPart {
 	}
 	return parts
 }
+
+// Reads divides the operations of a read by their shards.
+func (s Spread) Reads(ops []machine.Op) []PartRead {
+	parts := s.parts(ops)
+	reads := make([]PartRead, len(parts))
+	for i, p := range parts {
+		reads[i] = PartRead{Shard: p.Shard, Query: machine.Query{Ops: p.Ops}}
+	}
+	return reads
+}

@@ -1,0 +1,79 @@
+package reads
+
+import (
+	"math"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/integrity"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// pageMemoryFactor is the extra memory that a page takes if a program keeps all its elements, as a multiple of the
+// page's size. It is charged like values that are read, so that a command on a huge collection fails before the node
+// runs out of memory.
+const pageMemoryFactor = 3
+
+// loader gives a program its keys. It reports a key with an obstacle as unknown, and the program runs on without it.
+type loader struct {
+	source   *Source
+	sharding shardmap.Sharding
+	passes   passing
+	space    *keyspace.Space
+	// pagesLeft is how many pages of collections the program may still read.
+	pagesLeft int
+
+	// earliestExpiry is the earliest expiry of a key or field that was read, or 0 if none expires.
+	earliestExpiry int64
+	// obstacle is the first shard that the group does not serve, or else the last lock in the way.
+	obstacle obstacle
+}
+
+func (s *Source) newLoader(passes passing) loader {
+	return loader{source: s, sharding: s.replica.Sharding(), passes: passes, pagesLeft: math.MaxInt}
+}
+
+func (l *loader) attach(env *batches.Env) {
+	env.Level = max(protocol.Level1, l.source.state.Level)
+	l.space = env.Space
+}
+
+func (l *loader) open(name []byte) (openCopy, obstacle) {
+	c, o := l.source.open(l.sharding.Shard(name), &machine.Query{Ops: []machine.Op{{Kind: machine.OpGet, Key: name}}}, l.passes)
+	if o.kind != noObstacle && l.obstacle.kind != notServed {
+		l.obstacle = o
+	}
+	return c, o
+}
+
+// Load implements keyspace.Source.
+func (l *loader) Load(name []byte) (keyspace.Stored, bool, error) {
+	if keyname.IsPage(name) {
+		l.pagesLeft--
+	}
+	if l.pagesLeft < 0 {
+		return keyspace.Stored{}, false, nil
+	}
+	c, o := l.open(name)
+	if o.kind != noObstacle {
+		return keyspace.Stored{}, false, o.err
+	}
+	r, exists, err := machine.ReadKey(l.source.view, c.Shard, c.Incarnation, name)
+	if err != nil || !exists {
+		return keyspace.Stored{}, true, err
+	}
+	if r.Expires != 0 && r.Expires <= c.time {
+		return keyspace.Stored{}, true, nil
+	}
+	if keyspace.Kind(r.Type) == keyspace.KindPage {
+		l.space.Work(pageMemoryFactor * len(r.Value))
+	}
+	l.earliestExpiry = machine.EarlierExpiry(l.earliestExpiry, r.Expires)
+	if due := r.FieldsDue(); due > c.time {
+		l.earliestExpiry = machine.EarlierExpiry(l.earliestExpiry, due)
+	}
+	return integrity.StoredOf(r), true, nil
+}

@@ -1,0 +1,181 @@
+package reads
+
+import (
+	"errors"
+	"maps"
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/assert"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
+)
+
+// ShortScanKeys is the number of keys up to which a scan counts as short. It then costs no more than a frame of reads.
+const ShortScanKeys = 64
+
+// declinedShardsMax is the number of further shards that a scan reads if it cannot merge them. The caller asks for
+// the others with several requests, which can run at the same time.
+const declinedShardsMax = 15
+
+// scan reads one range in the request's shard and in further ones. It ends before a shard with an obstacle. The caller's
+// next request begins there, and is redirected or waits.
+type scan struct {
+	shard   shardmap.ShardID
+	query   machine.Query
+	further *requests.FurtherShards
+	// merges is true as long as the scan may get one page for all its shards, which merged reads.
+	merges bool
+	merged *machine.MergedScan
+}
+
+func newScan(replica *Replica, decoded *requests.Request) (Read, Effort) {
+	r := &scan{shard: decoded.Shard, query: decoded.Read.Clone(), further: decoded.FurtherShards}
+	if r.wantsMerge() {
+		span := r.query.Ops[0].Span
+		span.Limit = r.further.KeysMax
+		if r.countsByShard() {
+			// The keys tell their shards.
+			span.CountOnly = false
+			span.KeysOnly = true
+		}
+		r.merged = machine.NewMergedScan(replica.Names, span, r.further.Merge == flotillav1.FurtherShards_MERGE_IF_ALL_FIT)
+		r.merges = r.merged != nil
+	}
+	return r, Effort{IsLong: !r.merges || !r.merged.IsShort(ShortScanKeys), IsWideScan: true}
+}
+
+func (r *scan) wantsMerge() bool    { return r.further.Merge != flotillav1.FurtherShards_MERGE_NEVER }
+func (r *scan) countsByShard() bool { return r.further.ByShard && r.query.Ops[0].Span.CountOnly }
+
+func (r *scan) Prefetch(*Replica, *statestore.Prefetcher) {}
+
+// Prepare fills the cache of names for a merged page.
+func (r *scan) Prepare(replica *Replica, effort Effort) {
+	if !r.merges || !effort.IsLong {
+		return
+	}
+	shardsScanned := 1 + len(r.further.Shards)
+	if len(r.further.Shards) == requests.FurtherShardsMax {
+		// The group has too many shards for one request. The scan's other requests will need the same names.
+		shardsScanned = shardmap.ShardsMax
+	}
+	r.merged.Load(replica.OpenView, shardsScanned)
+}
+
+func (r *scan) run(s *Source) Outcome {
+	first, o := s.open(r.shard, &r.query, recentLocks)
+	if o.kind != noObstacle {
+		return s.stopAt(o, []machine.TxnPart{{Shard: r.shard, Ops: r.query.Ops}}, false /* isSingleKey */)
+	}
+	copies, err := s.openFurther(first.Copy, r.further.Shards, &r.query)
+	if err != nil {
+		return failed(err)
+	}
+	if r.merges {
+		if outcome, ok := r.merge(s, copies); ok {
+			return outcome
+		}
+		r.merges = false
+	}
+	if r.wantsMerge() {
+		s.Load.IsDeclined = true
+		copies = copies[:min(len(copies), 1+declinedShardsMax)]
+	}
+	return r.scanEach(s, first, copies[1:])
+}
+
+// merge reads one page for all copies. ok is false if they must be scanned one by one.
+func (r *scan) merge(s *Source, copies []machine.Copy) (_ Outcome, ok bool) {
+	source := machine.MergeSource{
+		Replica: s.replica.Store, View: s.view, Index: s.applied, Time: s.state.Time,
+		Copies: copies, Sharding: s.replica.Sharding(), ShardsAsked: 1 + len(r.further.Shards),
+	}
+	if !s.attempt.IsLong {
+		source.LookUpsMax = 2 * ShortScanKeys
+	}
+	page, ok, err := r.merged.Run(source)
+	switch {
+	case err != nil && !errors.Is(err, machine.ErrNotShort):
+		return failed(err), true
+	case !ok && !s.attempt.IsLong:
+		return Outcome{Kind: NeedsResources}, true
+	case !ok:
+		return Outcome{}, false
+	case s.replica.ChecksNames:
+		if err := r.merged.Verify(source, page); err != nil {
+			assert.Failed("group %d: %v", s.replica.Group, err)
+		}
+	}
+	s.noteExpiry(page.EarliestExpiry)
+	s.Load.IsMerged = true
+	for _, p := range page.Pairs {
+		s.Load.add(source.Sharding.Shard(p.Key), len(p.Key)+len(p.Value))
+	}
+	var response *flotillav1.Response
+	if r.countsByShard() {
+		response = r.encodeCounts(s.Load.Shards)
+	} else {
+		response = encodeResult(page.Result)
+		response.FurtherMerged = true
+	}
+	response.FurtherDone = uint32(len(copies) - 1)
+	return Outcome{Response: response}, true
+}
+
+func encodeResult(result machine.Result) *flotillav1.Response {
+	return requests.EncodeAnswer(&machine.Answer{Compared: true, Results: []machine.Result{result}}, 0)
+}
+
+// encodeCounts returns the response that counting in each shard would give. keys has an element for each key.
+func (r *scan) encodeCounts(keys []ShardLoad) *flotillav1.Response {
+	counts := make(map[shardmap.ShardID]uint64, len(keys))
+	for _, key := range keys {
+		counts[key.Shard]++
+	}
+	response := encodeResult(machine.Result{Count: counts[r.shard]})
+	delete(counts, r.shard)
+	for _, shard := range slices.Sorted(maps.Keys(counts)) {
+		response.Parts = append(response.Parts, requests.EncodeFurtherResult(uint32(shard), &machine.Result{Count: counts[shard]}))
+	}
+	return response
+}
+
+// scanEach reads a page of each copy, until the response is full.
+func (r *scan) scanEach(s *Source, first openCopy, further []machine.Copy) Outcome {
+	a, err := s.query(r.query, first, 0 /* earlierBytes */, false /* isLimited */)
+	if err != nil {
+		return failed(err)
+	}
+	response := requests.EncodeAnswer(a, 0)
+	s.Load.add(r.shard, requests.ResponseBytes(response))
+	if a.Refused == machine.CodeOK && len(further) > 0 {
+		low, high := further[0].Shard, further[len(further)-1].Shard
+		pages := machine.NewMultiShardScan(s.view, first.time, r.query.Ops[0].Span, &a.Results[0], r.further.KeysMax, low, high)
+		if err := errors.Join(r.addPages(response, pages, further), pages.Close()); err != nil {
+			return failed(err)
+		}
+		s.noteExpiry(pages.EarliestExpiry)
+	}
+	s.Load.Seeks = 1 + int(response.FurtherDone)
+	return Outcome{Response: response}
+}
+
+func (r *scan) addPages(response *flotillav1.Response, pages *machine.MultiShardScan, copies []machine.Copy) error {
+	for i := 0; i < len(copies) && !pages.Full(); i++ {
+		result, err := pages.Scan(copies[i])
+		if err != nil {
+			return err
+		}
+		response.FurtherDone++
+		needsOwnCount := r.further.ByShard && result.Count > 0
+		if len(result.Pairs) == 0 && len(result.Next) == 0 && !needsOwnCount {
+			response.Results[0].Count += result.Count
+			continue
+		}
+		response.Parts = append(response.Parts, requests.EncodeFurtherResult(uint32(copies[i].Shard), &result))
+	}
+	return nil
+}

@@ -1,0 +1,223 @@
+package reads
+
+import (
+	"errors"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+)
+
+// Replica is what the reads of a group share. Its fields never change.
+type Replica struct {
+	Group       raft.GroupID
+	Store       *statestore.Replica
+	OpenView    func() (*statestore.View, error)
+	Sharding    func() shardmap.Sharding
+	Cache       Cache
+	History     *machine.History
+	Names       *machine.NameCache
+	Interpreter *batches.Interpreter
+	// ChecksNames makes each merged scan assert that Names lacks no name. That is slow.
+	ChecksNames bool
+}
+
+// Cache is what a replica keeps in memory about its shards and locks.
+type Cache interface {
+	// RecordAt returns a shard's record as of an applied index, if known. isUnlocked is true if it had no locks then.
+	RecordAt(applied raft.Index, shard shardmap.ShardID) (record machine.ShardRecord, isUnlocked, known bool)
+	// AppendUnlocked appends the copies of sorted shards, up to the first that is not known to be served and without locks.
+	AppendUnlocked(copies []machine.Copy, applied raft.Index, shards []uint32) []machine.Copy
+	// LockOn is leader.Group.LockOn.
+	LockOn(shard shardmap.ShardID, key []byte, applied raft.Index) *machine.Intent
+	// LatestIncarnation belongs to no view, so it is good only for prefetching.
+	LatestIncarnation(shardmap.ShardID) machine.Incarnation
+}
+
+func (r *Replica) prefetch(p *statestore.Prefetcher, shard shardmap.ShardID, key []byte) {
+	var buf [512]byte // Few keys are longer.
+	p.Add(machine.AppendValueKey(buf[:0], shard, r.Cache.LatestIncarnation(shard), key))
+}
+
+// Source is a group's state in one view. It answers one read at a time, and can be reused after Close.
+type Source struct {
+	replica *Replica
+	view    *statestore.View
+	applied raft.Index
+	state   machine.GroupRecord
+	clock   int64
+	// err is set if the view cannot be read.
+	err error
+
+	attempt Attempt
+	// earliestExpiry is when the first of the keys that the attempt has found expires, or 0 if none does.
+	earliestExpiry int64
+	// Load belongs to the last attempt.
+	Load Load
+}
+
+// TakeView must be followed by Close. clock is the present by the group's clocks, in Unix milliseconds.
+func (s *Source) TakeView(r *Replica, clock int64) {
+	s.replica = r
+	s.clock = clock
+	s.view, s.err = r.OpenView()
+	if s.err != nil {
+		return
+	}
+	var stateErr, indexErr error
+	s.state, stateErr = machine.ReadGroup(s.view)
+	s.applied, indexErr = s.view.Index()
+	s.err = errors.Join(stateErr, indexErr)
+}
+
+// Close releases the view.
+func (s *Source) Close() {
+	if s.view != nil {
+		s.view.Close()
+	}
+	*s = Source{Load: s.Load}
+}
+
+// Answer makes one attempt at a read.
+func (s *Source) Answer(r Read, a Attempt) Outcome {
+	s.attempt = a
+	s.earliestExpiry = 0
+	s.Load = Load{Shards: s.Load.Shards[:0]}
+	if s.err != nil {
+		return failed(s.err)
+	}
+	// A replica that lagged may have admitted the read before it learned that the group is closed.
+	if refusal := s.state.Closed.RefuseRead(); refusal != nil {
+		return answered(refusal)
+	}
+	outcome := r.run(s)
+	if outcome.Kind == Answered && a.ChecksClock && s.hasPassed(s.earliestExpiry) {
+		return Outcome{Kind: Expired}
+	}
+	return outcome
+}
+
+func (s *Source) noteExpiry(expiry int64) {
+	s.earliestExpiry = machine.EarlierExpiry(s.earliestExpiry, expiry)
+}
+
+// hasPassed reports whether the clock has reached an expiry. 0 means never.
+func (s *Source) hasPassed(expiry int64) bool { return expiry != 0 && expiry <= s.clock }
+
+// passing is a set of the kinds of locks that a read may pass. It then sees the key's old value.
+type passing byte
+
+const (
+	noLocks passing = 0
+	// newerLocks were taken after the read index. Their transactions were undecided when the read began, so the old value
+	// was current during the read. That keeps a constantly locked key readable. It is enough only for one key, because
+	// several values must all have been current at the same instant.
+	newerLocks passing = 1
+	// recentLocks are no older than the writes that a stale read may miss.
+	recentLocks passing = 2
+)
+
+// openCopy is the copy of a shard in which a read may look at some keys.
+type openCopy struct {
+	machine.Copy
+	// time is the group time at which the keys must be read.
+	time int64
+	// passedLock is set if one of the keys has a newer lock. time is then that of the lock, because the transaction may
+	// have extended the key's life.
+	passedLock *machine.Intent
+}
+
+// obstacle is what keeps a read from some keys.
+type obstacle struct {
+	kind  obstacleKind
+	shard shardmap.ShardID
+	// peer is the other group of the shard's last move.
+	peer raft.GroupID
+	// lock is set with keyLocked, unless it has ended since the view was taken, or the leader does not know it yet.
+	lock *machine.Intent
+	err  error
+}
+
+type obstacleKind byte
+
+const (
+	noObstacle obstacleKind = iota
+	notServed
+	keyLocked
+	storeFailed
+)
+
+// open returns the copy in which a read may look at the keys of a query, or what prevents that.
+func (s *Source) open(shard shardmap.ShardID, keys *machine.Query, passes passing) (openCopy, obstacle) {
+	var err error
+	record, isUnlocked, known := s.replica.Cache.RecordAt(s.applied, shard)
+	if !known {
+		record, err = machine.ReadShard(s.view, shard)
+	}
+	c := openCopy{Copy: machine.Copy{Shard: shard, Incarnation: record.Incarnation}, time: s.state.Time}
+	switch {
+	case err != nil:
+		return c, obstacle{kind: storeFailed, err: err}
+	case !s.state.Born || !record.State.Serves():
+		return c, obstacle{kind: notServed, shard: shard, peer: record.Peer}
+	case isUnlocked:
+		return c, obstacle{}
+	}
+	var found obstacle
+	err = keys.EachLockedKey(s.view, c.Copy, func(key []byte) bool {
+		a, lock := &s.attempt, s.replica.Cache.LockOn(shard, key, s.applied)
+		switch {
+		case a.MayRead != nil && !a.MayRead(key):
+			// Stopping at a key that the user may not read would reveal it.
+		case lock != nil && passes&newerLocks != 0 && lock.PrepareIndex > a.Index:
+			c.passedLock = lock
+			c.time = lock.Time
+		case lock != nil && passes&recentLocks != 0 && a.StalenessMs > 0 && lock.Time >= s.clock-a.StalenessMs:
+		default:
+			found = obstacle{kind: keyLocked, lock: lock}
+		}
+		return found.kind == noObstacle
+	})
+	if err != nil {
+		return c, obstacle{kind: storeFailed, err: err}
+	}
+	return c, found
+}
+
+// openFurther returns a first copy, followed by those of sorted shards, up to the first one with an obstacle.
+func (s *Source) openFurther(first machine.Copy, shards []uint32, keys *machine.Query) ([]machine.Copy, error) {
+	copies := append(make([]machine.Copy, 0, 1+len(shards)), first)
+	for len(copies) <= len(shards) {
+		copies = s.replica.Cache.AppendUnlocked(copies, s.applied, shards[len(copies)-1:])
+		if len(copies) > len(shards) {
+			break
+		}
+		c, o := s.open(shardmap.ShardID(shards[len(copies)-1]), keys, noLocks)
+		if o.kind != noObstacle {
+			return copies, o.err
+		}
+		copies = append(copies, c.Copy)
+	}
+	return copies, nil
+}
+
+// stopAt returns the outcome of a read that ends at an obstacle. keys has all keys that the read needs.
+func (s *Source) stopAt(o obstacle, keys []machine.TxnPart, isSingleKey bool) Outcome {
+	s.earliestExpiry = 0
+	switch {
+	case o.kind == storeFailed:
+		return failed(o.err)
+	case o.kind == keyLocked:
+		return Outcome{Kind: Locked, Found: leader.LockFound{Lock: o.lock, Keys: keys, IsSingleKey: isSingleKey}}
+	case !s.state.Born:
+		return notBorn()
+	}
+	return answered(machine.NotServed(s.replica.Group, o.shard, machine.ShardRecord{Peer: o.peer}))
+}
+
+func notBorn() Outcome {
+	return answered(machine.Refuse(machine.CodeUnavailable, "the group does not know its shards yet"))
+}
