@@ -24,9 +24,8 @@ func TestEveryFormOfRead(t *testing.T) {
 					continue
 				}
 				want, reason := column.want, "as in the whole column"
-				rules := slices.Concat(tableFaults, tableExceptions)
-				if i := slices.IndexFunc(rules, func(r tableRule) bool { return r.cells.match(tags) }); i >= 0 {
-					want, reason = rules[i].want, "because "+rules[i].reason
+				if i := slices.IndexFunc(tableExceptions, func(r tableRule) bool { return r.cells.match(tags) }); i >= 0 {
+					want, reason = tableExceptions[i].want, "because "+tableExceptions[i].reason
 				}
 				t.Run(tags[0]+"/"+strings.Fields(row.tags)[0]+"/"+mode, func(t *testing.T) {
 					bubble.Test(t, func(t *testing.T) {
@@ -173,17 +172,6 @@ const tableUnsupported tableCells = "frame|txn follower|stale"
 type tableRule struct {
 	cells        tableCells
 	want, reason string
-}
-
-// tableFaults has the cells whose result is wrong. Without its line here, a cell expects the right result.
-var tableFaults = []tableRule{
-	{"program locked-after nearby", "NOT_LEADER leader_only", "a program never passes a lock"},
-	{"program locked-after", "waits, then new", "a program never passes a lock"},
-	{"program locked-before stale", "waits, then new", "a program never passes a lock"},
-	{"program locked-always follower|stale", "waits, then NOT_LEADER", "a program never passes a lock"},
-	{"program locked-always leader", "starves", "a program neither passes nor holds back new locks"},
-	{"get|gets|txn|spread|framed-get|scan fields", "hash", "only programs look at the fields"},
-	{"program last-field-expired-by-clock follower|stale", "absent", "fields expire by a follower's clock, unlike keys"},
 }
 
 var tableExceptions = []tableRule{

@@ -10,7 +10,7 @@ func allMutants() []*mutant {
 		crowdMutants(),
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), blobMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
-		lineMutants(), collectionMutants(), fieldMutants(), probationMutants(), joiningMutants(), fileMutants(), wrongCopyMutants(),
+		lineMutants(), readRuleMutants(), collectionMutants(), fieldMutants(), probationMutants(), joiningMutants(), fileMutants(), wrongCopyMutants(),
 		voteMutants(), verificationMutants(),
 		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),

@@ -89,6 +89,8 @@ func (g *Group) dispatch(in Input) {
 		g.end(in.Request)
 	case LockFound:
 		g.onFoundLocked(in)
+	case ViewTaken:
+		g.endBarrier(in.Request)
 	case ReadIndexConfirmed:
 		g.onReadIndex(in.Request, in.Err)
 	case ProposalApplied:

@@ -61,8 +61,14 @@ type (
 		Lock *machine.Intent
 		// IsSingleKey is true if the read needs only the locked key.
 		IsSingleKey bool
-		// Keys has all keys that the read needs. It is nil if they are unknown.
+		// Keys has all keys that the read is known to need.
 		Keys []machine.TxnPart
+	}
+
+	// ViewTaken reports that a read has a new view after LockFound, so that it need not hold back locks any longer.
+	ViewTaken struct {
+		input
+		Request *Request
 	}
 
 	// ReadIndexConfirmed answers a Confirmation.

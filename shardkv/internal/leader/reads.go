@@ -33,12 +33,13 @@ func (g *Group) Intents(firstIndex raft.Index) (intents []*machine.Intent) {
 }
 
 // onFoundLocked makes a read wait until a lock is released. At the leader, a read of several keys also blocks new locks
-// on these keys. Otherwise it might never find all of them unlocked.
+// on these keys until it has its next view. Otherwise it might never find all of them unlocked.
 func (g *Group) onFoundLocked(in LockFound) {
 	r := in.Request
 	if r.state == answered {
 		return
 	}
+	g.endBarrier(r)
 	if in.Lock == nil && r.IfHeld != Split {
 		g.postpone(r)
 		return
@@ -49,17 +50,24 @@ func (g *Group) onFoundLocked(in LockFound) {
 	if r.waiter == nil {
 		r.waiter = newWaiter(r, locks.Read)
 	}
-	switch w := r.waiter; {
-	case in.IsSingleKey || in.Keys == nil || !g.now.IsLeader:
-		w.allowsFollower = true
-		w.AwaitedHolder = g.holderOf(in.Lock)
-	case w.Mode != locks.Barrier:
+	w := r.waiter
+	w.AwaitedHolder = g.holderOf(in.Lock)
+	w.allowsFollower = in.IsSingleKey || !g.now.IsLeader
+	w.Mode = locks.Read
+	w.Keys = nil
+	w.Spans = nil
+	if !w.allowsFollower {
 		w.Mode = locks.Barrier
-		w.allowsFollower = false
-		w.AwaitedHolder = nil
 		w.addKeys(in.Keys)
 	}
-	g.onHeld(r, g.holderOf(in.Lock))
+	g.onHeld(r, w.AwaitedHolder)
+}
+
+// endBarrier lets locks pass a read. If the read has to wait again, it gets its old position in the queues.
+func (g *Group) endBarrier(r *Request) {
+	if r.waiter != nil {
+		g.markReady(g.lockTable.Leave(&r.waiter.tableEntry))
+	}
 }
 
 // Limits on how often a read is postponed. Without them, a read that can never succeed would use a whole processor

@@ -181,6 +181,7 @@ func (c *client) part() machine.TxnPart {
 }
 
 func (w *world) read(c *client) {
+	w.step(ViewTaken{Request: &c.Request})
 	for _, key := range c.keys {
 		if _, locked := w.lookUp(key); locked {
 			lock, keys := w.group.LockOn(0, []byte(key), w.index), []machine.TxnPart{c.part()}

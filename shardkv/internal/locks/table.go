@@ -255,7 +255,7 @@ func (t *Table[H, W]) Refuse(w *Waiter[H, W]) bool {
 	return true
 }
 
-// Leave removes an answered request. It returns the newly admitted requests.
+// Leave removes a request that is answered, or a Barrier that is no longer needed. It returns the newly admitted requests.
 func (t *Table[H, W]) Leave(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
 	w.state = finished
 	if !t.dequeue(w) {
@@ -368,7 +368,7 @@ func (w *Waiter[H, W]) waitFor(b *blocker[H, W]) {
 	b.blockedWaiters = append(b.blockedWaiters, w)
 }
 
-// admit marks a request as admitted and dequeues it. Only a Barrier stays in the table until it is answered.
+// admit marks a request as admitted and dequeues it. Only a Barrier stays in the table, until Leave.
 func (t *Table[H, W]) admit(w *Waiter[H, W]) {
 	w.state = admitted
 	if w.Mode == Barrier {

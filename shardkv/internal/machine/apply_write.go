@@ -94,7 +94,7 @@ func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, e
 	defer func() { m.scratch.workBytes += x.bytesRead }()
 	compared := true
 	for _, c := range w.Compares {
-		holds, _, err := x.holds(c)
+		holds, err := x.holds(c)
 		if err != nil {
 			return nil, err
 		}

@@ -29,6 +29,32 @@ func (r *Record) FieldsDue() int64 {
 	return max(int64(binary.BigEndian.Uint64(r.Value[len(r.Value)-8:])), 0)
 }
 
+// typeExpiringHash is the type of a hash with fields that expire, which always has pages.
+const typeExpiringHash = 1 | typeLarge | typeExpiringFields
+
+// End returns when a key becomes absent for reads, or 0 for never. That is its expiry, unless it is a hash whose last
+// field expires earlier. Such a lapsed hash stays in the store until it is swept. Package keyspace describes the format.
+func (r *Record) End() int64 {
+	const expiriesBytes = 16 // The value ends with the last and the first expiry of a field.
+	if r.Type != typeExpiringHash || len(r.Value) < expiriesBytes {
+		return r.Expires
+	}
+	d := decoder{b: r.Value}
+	d.fixed() // the ID of the collection
+	d.uint()  // the first unused page number
+	for range d.count() {
+		d.uint() // a free page number
+	}
+	fieldCount := d.uint()
+	d.uint()  // the size of the fields
+	d.bytes() // the root of their tree
+	// The second tree has two elements for each field that expires.
+	if d.uint() != 2*fieldCount || d.err != nil {
+		return r.Expires
+	}
+	return EarlierExpiry(r.Expires, int64(binary.BigEndian.Uint64(r.Value[len(r.Value)-expiriesBytes:])))
+}
+
 // nextFieldExpiry returns r.FieldsDue(), or 0 below level 3. Older releases do not know typeExpiringFields, and all
 // replicas must store the same index entries.
 func (m *Machine) nextFieldExpiry(r *Record) int64 {

@@ -16,7 +16,7 @@ func ReadFrame(
 ) (answers []byte, err error) {
 	f := frameMemories.Get().(*frameMemory)
 	defer f.release()
-	v := shardView{view: snapshotView{view}, time: time, atLeastLevel3: true}
+	v := newReadView(view, Copy{}, time)
 	var laneOrder frame.RefusalTracker
 	for _, command := range frame.Commands(commands) {
 		answerStart := len(f.answers)

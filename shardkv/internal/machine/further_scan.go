@@ -35,7 +35,7 @@ type MultiShardScan struct {
 func NewMultiShardScan(
 	view *statestore.View, time int64, s Span, firstResult *Result, keysMax uint64, firstShard, lastShard shardmap.ShardID,
 ) *MultiShardScan {
-	f := &MultiShardScan{view: shardView{view: snapshotView{view}, time: time, atLeastLevel3: true}, span: s, resultBytes: firstResult.size()}
+	f := &MultiShardScan{view: newReadView(view, Copy{}, time), span: s, resultBytes: firstResult.size()}
 	limit := uint64(scanKeysMax)
 	if s.CountOnly {
 		limit = countKeysMax

@@ -97,7 +97,7 @@ func (m *Machine) comparesHold(b *statestore.Batch, sh *Shard, compares []Compar
 		if knownUnchanged && !m.VerifySkippedReads {
 			continue
 		}
-		switch holds, _, err := m.scratch.effectsOn(b, sh, m.state.Time, m).holds(c); {
+		switch holds, err := m.scratch.effectsOn(b, sh, m.state.Time, m).holds(c); {
 		case err == nil && !holds && knownUnchanged:
 			return false, fmt.Errorf("%q is not as the leader has read it at index %d", c.Key, basis.AppliedIndex)
 		case err != nil || !holds:

@@ -43,7 +43,7 @@ func (s *MergedScan) scanEach(source MergeSource, next []byte) (all MergedPage, 
 		span.End = next
 	}
 	for _, c := range source.Copies {
-		v := shardView{view: snapshotView{source.View}, shard: c.Shard, inc: c.Incarnation, time: source.Time, atLeastLevel3: true}
+		v := newReadView(source.View, c, source.Time)
 		for rest, hasMore := span, true; hasMore; hasMore = len(rest.Start) > 0 {
 			result, earliestExpiry, err := v.scan(rest)
 			if err != nil {

@@ -133,7 +133,7 @@ type MergedPage struct {
 // Run reads the page. ok is false if the page had to have all keys of the span, and they are too many or not cached.
 func (s *MergedScan) Run(source MergeSource) (_ MergedPage, ok bool, err error) {
 	m := merger{MergeSource: source, names: s.names}
-	m.copy = shardView{view: snapshotView{source.View}, time: source.Time, atLeastLevel3: true}
+	m.copy = newReadView(source.View, Copy{}, source.Time)
 	m.page = page{view: &m.copy, span: s.span, limit: s.span.Limit}
 	if s.onlyIfAllFit {
 		found, isCached := s.allNames(source.Index)

@@ -76,18 +76,18 @@ type Copy struct {
 // Run answers the query from a view of the shard's copy at a group time. earliestExpiry is the
 // earliest expiry among the keys that the answer depends on, 0 if none expires.
 func (q *Query) Run(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64) (a *Answer, earliestExpiry int64, err error) {
-	v := shardView{view: snapshotView{view}, shard: shard, inc: inc, time: time, atLeastLevel3: true}
+	v := newReadView(view, Copy{shard, inc}, time)
 	answerMemory := &singleAnswer{Answer: Answer{Compared: true}}
 	a = &answerMemory.Answer
 	for _, c := range q.Compares {
-		holds, record, err := v.holds(c)
+		holds, until, err := v.holdsForRead(c)
 		if err != nil {
 			return nil, 0, err
 		}
 		if overLimit := exceededLimit(v.bytesRead, 0, limits.RequestResultBytesMax); overLimit != "" {
 			return Refuse(CodeInvalid, overLimit), 0, nil
 		}
-		earliestExpiry = EarlierExpiry(earliestExpiry, record.Expires)
+		earliestExpiry = EarlierExpiry(earliestExpiry, until)
 		a.Compared = a.Compared && holds
 	}
 	ops := q.Ops
@@ -133,4 +133,17 @@ func (q *Query) Run(view *statestore.View, shard shardmap.ShardID, inc Incarnati
 		return nil, 0, NoMemoryError(size + (len(ops)+1)*resultHeadBytes)
 	}
 	return a, earliestExpiry, nil
+}
+
+// holdsForRead evaluates a compare on a key as a get would find it. until is when that key ends, or 0.
+func (v *shardView) holdsForRead(c Compare) (holds bool, until int64, err error) {
+	r, exists, err := v.get(c.Key)
+	if err != nil {
+		return false, 0, err
+	}
+	found, until := v.getResult(&Op{NoValue: true}, r, exists)
+	// A batch that changes nothing compares the stored versions of its keys, even of a lapsed hash.
+	isOfStoredKey := c.Target == compareContent || (c.Target == compareVersion && c.Version != 0)
+	holds, err = v.holdsFor(c, r, found.Existed || (exists && isOfStoredKey))
+	return holds, until, err
 }

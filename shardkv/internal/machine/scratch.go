@@ -75,7 +75,7 @@ func (s *scratch) resetEncoder() *encoder {
 // effectsOn prepares effects for a write of the shard.
 func (s *scratch) effectsOn(b *statestore.Batch, sh *Shard, time int64, m *Machine) *effects {
 	s.effects = effects{
-		shardView:      shardView{view: batchView{b}, shard: sh.ID, inc: sh.Incarnation, time: time, belowLevel2: m.state.Level < protocol.Level2, atLeastLevel3: m.state.Level >= protocol.Level3, resultOverheadBytes: m.resultOverheadBytes(), key: s.effects.key},
+		shardView:      shardView{view: batchView{b}, shard: sh.ID, inc: sh.Incarnation, time: time, belowLevel2: m.state.Level < protocol.Level2, atLeastLevel3: m.state.Level >= protocol.Level3, hidesLapsed: m.state.Level >= protocol.Level7, resultOverheadBytes: m.resultOverheadBytes(), key: s.effects.key},
 		batch:          b,
 		target:         sh,
 		entryWorkBytes: &s.workBytes,

@@ -38,6 +38,9 @@ type shardView struct {
 	belowLevel2 bool
 	// atLeastLevel3 is true if the group has at least feature level 3, which splits large strings into pages.
 	atLeastLevel3 bool
+	// hidesLapsed is true if gets and scans do not find a hash whose fields have all expired. In log entries that needs
+	// feature level 7. A read of several groups becomes an entry if it has to lock its keys.
+	hidesLapsed bool
 
 	// bytesRead is the total size of the values that were read.
 	bytesRead int
@@ -48,6 +51,20 @@ type shardView struct {
 	memoryLimiter MemoryLimiter
 	// resultBytes is the size of the query's results so far.
 	resultBytes int
+}
+
+// newReadView returns a copy as reads see it.
+func newReadView(view *statestore.View, c Copy, time int64) shardView {
+	return shardView{view: snapshotView{view}, shard: c.Shard, inc: c.Incarnation, time: time, atLeastLevel3: true, hidesLapsed: true}
+}
+
+// finds reports whether gets and scans find a stored key, and until when they do. 0 means forever.
+func (v *shardView) finds(r *Record) (isFound bool, until int64) {
+	until = r.Expires
+	if v.hidesLapsed {
+		until = r.End()
+	}
+	return until == 0 || until > v.time, until
 }
 
 // storeKey returns the store key for a key of the shard. The result is valid until the next call.
@@ -174,7 +191,7 @@ func (p *page) add(key, stored []byte) error {
 		return err
 	}
 	size := len(key)
-	isLive := r.liveAt(p.view.time)
+	isLive, until := p.view.finds(&r)
 	if !p.span.KeysOnly {
 		size += min(p.view.size(&r), limits.ValueBytesMax)
 	}
@@ -190,9 +207,7 @@ func (p *page) add(key, stored []byte) error {
 		return nil
 	}
 	p.Count++
-	if r.Expires != 0 && (p.earliestExpiry == 0 || r.Expires < p.earliestExpiry) {
-		p.earliestExpiry = r.Expires
-	}
+	p.earliestExpiry = EarlierExpiry(p.earliestExpiry, until)
 	if p.span.CountOnly {
 		return nil
 	}
@@ -210,26 +225,31 @@ func (p *page) add(key, stored []byte) error {
 	return nil
 }
 
-// holds evaluates a compare. It also returns the key's record.
-func (v *shardView) holds(c Compare) (bool, Record, error) {
+// holds evaluates a compare of a log entry. It sees a lapsed hash, because sweeps and other programs compare what is stored.
+func (v *shardView) holds(c Compare) (bool, error) {
 	r, exists, err := v.get(c.Key)
 	if err != nil {
-		return false, Record{}, err
+		return false, err
 	}
+	return v.holdsFor(c, r, exists)
+}
+
+// holdsFor evaluates a compare. r is used only if exists is true.
+func (v *shardView) holdsFor(c Compare, r Record, exists bool) (holds bool, err error) {
 	switch c.Target {
 	case compareExists:
-		return exists, r, nil
+		return exists, nil
 	case compareAbsent:
-		return !exists, r, nil
+		return !exists, nil
 	case compareVersion:
-		return (exists && r.Version == c.Version) || (!exists && c.Version == 0), r, nil
+		return (exists && r.Version == c.Version) || (!exists && c.Version == 0), nil
 	case compareContent:
-		return exists && bytes.Equal(r.contentDigest(), c.Value), r, nil
+		return exists && bytes.Equal(r.contentDigest(), c.Value), nil
 	}
 	if exists && v.size(&r) == len(c.Value) {
 		r, err = v.loadString(c.Key, r)
 	}
-	return exists && r.Type == 0 && string(r.Value) == string(c.Value), r, err
+	return exists && r.Type == 0 && string(r.Value) == string(c.Value), err
 }
 
 // read carries out an operation that does not write.
@@ -250,6 +270,11 @@ func (v *shardView) read(o *Op) (res Result, earliestExpiry int64, err error) {
 
 // getResult builds the result of a get. r is used only if exists is true.
 func (v *shardView) getResult(o *Op, r Record, exists bool) (res Result, earliestExpiry int64) {
+	until := r.Expires
+	// With AnyType, a batch fetches a key. It hides a lapsed hash itself, but must compare the version that is stored.
+	if exists && !o.AnyType {
+		exists, until = v.finds(&r)
+	}
 	if !exists {
 		return Result{Status: StatusAbsent}, 0
 	}
@@ -262,5 +287,5 @@ func (v *shardView) getResult(o *Op, r Record, exists bool) (res Result, earlies
 	default:
 		res.Value = r.Value
 	}
-	return res, r.Expires
+	return res, until
 }

@@ -1,6 +1,7 @@
 package reads
 
 import (
+	"cmp"
 	"math"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -30,6 +31,8 @@ type loader struct {
 	earliestExpiry int64
 	// obstacle is the first shard that the group does not serve, or else the last lock in the way.
 	obstacle obstacle
+	// passedLock is set if the program has passed a newer lock.
+	passedLock *machine.Intent
 }
 
 func (s *Source) newLoader(passes passing) loader {
@@ -46,6 +49,7 @@ func (l *loader) open(name []byte) (openCopy, obstacle) {
 	if o.kind != noObstacle && l.obstacle.kind != notServed {
 		l.obstacle = o
 	}
+	l.passedLock = cmp.Or(l.passedLock, c.passedLock)
 	return c, o
 }
 
@@ -65,13 +69,14 @@ func (l *loader) Load(name []byte) (keyspace.Stored, bool, error) {
 	if err != nil || !exists {
 		return keyspace.Stored{}, true, err
 	}
-	if r.Expires != 0 && r.Expires <= c.time {
+	end := r.End()
+	if end != 0 && end <= c.time {
 		return keyspace.Stored{}, true, nil
 	}
 	if keyspace.Kind(r.Type) == keyspace.KindPage {
 		l.space.Work(pageMemoryFactor * len(r.Value))
 	}
-	l.earliestExpiry = machine.EarlierExpiry(l.earliestExpiry, r.Expires)
+	l.earliestExpiry = machine.EarlierExpiry(l.earliestExpiry, end)
 	if due := r.FieldsDue(); due > c.time {
 		l.earliestExpiry = machine.EarlierExpiry(l.earliestExpiry, due)
 	}

@@ -1,6 +1,11 @@
 package reads
 
 import (
+	"bytes"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
@@ -11,31 +16,57 @@ import (
 const ShortPagesMax = 16
 
 // program is a read that consists of commands or scripts.
-type program struct{ *batches.Program }
+type program struct {
+	*batches.Program
+	// knownKeys has the keys that the program names, and those that it has touched in runs that met a lock. It has no
+	// duplicates. A value and its pages count as one key.
+	knownKeys [][]byte
+	// touchedBytes is the size of the known keys that the program does not name.
+	touchedBytes int
+}
 
-func newProgram(p *batches.Program) Read { return &program{Program: p} }
+func newProgram(p *batches.Program) Read { return &program{Program: p, knownKeys: slices.Clip(p.Keys)} }
 
 func effortOf(p *batches.Program) Effort {
 	return Effort{IsSlow: p.HasSlowCommand, IsLong: p.HasSlowCommand && p.IsLengthy}
 }
 
 func (r *program) Prefetch(replica *Replica, p *statestore.Prefetcher) {
-	for _, key := range r.Keys {
+	for _, key := range r.knownKeys {
 		replica.prefetch(p, replica.Sharding().Shard(key), key)
 	}
 }
 
 func (r *program) Prepare(*Replica, Effort) {}
 
-func (r *program) run(s *Source) Outcome {
-	keys := s.newLoader(noLocks)
-	answer, isComplete := r.interpret(s, &keys, max(s.state.Time, s.clock))
+func (r *program) run(s *Source) Outcome { return r.runAt(s, max(s.state.Time, s.clock)) }
+
+// runAt runs the program with the given time, unless it passes a lock.
+func (r *program) runAt(s *Source, now int64) Outcome {
+	// The locks on known keys come first. They set the time of the run, and may have ended by the time that a slow script
+	// gets to them.
+	keys := s.newLoader(r.passes())
+	for _, key := range r.knownKeys {
+		keys.open(key)
+	}
+	if keys.obstacle.kind == keyLocked {
+		r.Rewind()
+		return r.stopAt(s, keys.obstacle)
+	}
+	keys.obstacle = obstacle{} // Other obstacles count only if the program needs the key.
+	answer, isComplete := r.interpret(s, &keys, now)
 	space := keys.space
 	lacksMemory := !isComplete && space.Short()
 	if lacksMemory || keys.pagesLeft < 0 || space.BreaksConfinement() {
 		return Outcome{Kind: NeedsResources, Needs: Needs{ProgramBytes: s.attempt.ProgramMemory.RefusedBytes()}}
 	}
 	r.Rewind() // From here on the program only waits, for a lock or for other groups.
+	if keys.obstacle.kind == keyLocked || keys.passedLock != nil {
+		r.addTouchedKeys(space)
+		if r.passes() != keys.passes {
+			return r.runAt(s, now) // The program has turned out to read one key, or more than one.
+		}
+	}
 	_, needsListing := space.Unlisted()
 	switch o := keys.obstacle; {
 	case space.Err() != nil:
@@ -43,18 +74,21 @@ func (r *program) run(s *Source) Outcome {
 	case !s.state.Born:
 		return notBorn()
 	case o.kind == notServed && o.shard == r.Shard:
-		return s.stopAt(o, nil /* keys */, false /* isSingleKey */)
+		return r.stopAt(s, o)
 	case o.kind == notServed || needsListing:
 		r.CrossesGroups = r.CrossesGroups || o.kind == notServed
 		return Outcome{Kind: NeedsGroups}
 	case o.kind == keyLocked:
-		return s.stopAt(o, nil /* keys */, false /* isSingleKey */)
+		return r.stopAt(s, o)
 	case space.Torn() && s.state.Closed.Reason != machine.ForImport:
 		// The key and its pages come from one view, so running again would not help. Only an import allows reads
 		// while the pages of a value may still be on their way.
 		return Outcome{Response: requests.EncodeAnswer(batches.RefuseBroken(space.TornName()), 0), BrokenKey: space.TornName()}
 	case !isComplete:
 		return Outcome{Kind: Locked}
+	case !s.attempt.ChecksClock && s.hasPassed(keys.earliestExpiry) && now > s.state.Time:
+		// Nobody commits the time for this read, so its fields must not expire earlier than keys do.
+		return r.runAt(s, s.state.Time)
 	}
 	s.noteExpiry(keys.earliestExpiry)
 	outcome := answered(answer)
@@ -62,8 +96,11 @@ func (r *program) run(s *Source) Outcome {
 	return outcome
 }
 
-// interpret runs the commands at the given time.
+// interpret runs the commands.
 func (r *program) interpret(s *Source, keys *loader, now int64) (answer *machine.Answer, isComplete bool) {
+	if keys.passedLock != nil {
+		now = keys.passedLock.Time
+	}
 	env := s.replica.Interpreter.NewEnv(keys, now, s.attempt.ProgramMemory)
 	keys.attach(env)
 	if !s.attempt.IsLong {
@@ -77,4 +114,48 @@ func (r *program) interpret(s *Source, keys *loader, now int64) (answer *machine
 	answer = r.Answer
 	r.Answer = nil // It may be large, and the read may have to wait.
 	return answer, isComplete
+}
+
+func (r *program) passes() passing {
+	switch {
+	case r.Spread:
+		return noLocks
+	case len(r.knownKeys) == 1:
+		return newerLocks | recentLocks
+	}
+	return recentLocks
+}
+
+const (
+	// touchedBytesMax limits program.touchedBytes. New locks on further keys are not held back.
+	touchedBytesMax = 1 << 20
+	// touchedKeyOverheadBytes is about what a key takes in the lock table, besides its name.
+	touchedKeyOverheadBytes = 128
+)
+
+// addTouchedKeys adds the keys of a run to the known ones, beginning with those that it could not read.
+func (r *program) addTouchedKeys(space *keyspace.Space) {
+	names := space.Missing()
+	for _, read := range space.Reads() {
+		names = append(names, read.Key)
+	}
+	isKnown := make(map[string]bool, len(r.knownKeys))
+	for _, key := range r.knownKeys {
+		isKnown[string(key)] = true
+	}
+	for _, name := range names {
+		if key := keyname.Owner(name); !isKnown[string(key)] && batches.IsKey(key) && r.touchedBytes < touchedBytesMax {
+			isKnown[string(key)] = true
+			r.knownKeys = append(r.knownKeys, bytes.Clone(key))
+			r.touchedBytes += len(key) + touchedKeyOverheadBytes
+		}
+	}
+}
+
+func (r *program) stopAt(s *Source, o obstacle) Outcome {
+	keys, sharding := make([]machine.TxnPart, len(r.knownKeys)), s.replica.Sharding()
+	for i, key := range r.knownKeys {
+		keys[i] = machine.TxnPart{Shard: sharding.Shard(key), Compares: []machine.Compare{machine.Exists(key)}}
+	}
+	return s.stopAt(o, keys, len(keys) == 1)
 }

@@ -1,0 +1,43 @@
+package main
+
+// readRuleMutants returns bugs in the rules for locks and expiry that all reads share.
+func readRuleMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "rule-program-ignores-the-time-of-a-lock",
+			breaks:  "a read that passes a lock has the lock's time",
+			changes: in("shardkv/internal/reads/program.go", "now = keys.passedLock.Time", ""),
+			killers: by("./shardkv", "TestAProgramThatPassesALockHasItsTime"),
+		},
+		{
+			name:    "rule-barrier-outlasts-the-view",
+			breaks:  "writers do not wait for a read-only script to end",
+			changes: in("shardkv/read.go", "r.mayHoldBackLocks = !o.Found.IsSingleKey", ""),
+			killers: by("./shardkv", "TestARunningScriptHoldsBackNoLock"),
+		},
+		{
+			name:    "rule-only-the-first-lock-counts",
+			breaks:  "a stale read waits for each lock that is too old",
+			changes: in("shardkv/internal/reads/source.go", "return found.kind == noObstacle", "return false"),
+			killers: by("./shardkv", "TestAStaleReadChecksEachLock"),
+		},
+		{
+			name:    "rule-hash-lapses-with-a-lasting-field",
+			breaks:  "a hash exists as long as any of its fields",
+			changes: in("shardkv/internal/machine/fields.go", "d.uint() != 2*fieldCount", "d.uint() > 2*fieldCount"),
+			killers: by("./shardkv", "TestAHashLapsesOnlyWithAllItsFields"),
+		},
+		{
+			name:    "rule-lapsed-hash-fails-a-watch",
+			breaks:  "a key that was read as absent compares as absent",
+			changes: in("shardkv/internal/batches/program.go", "(version == 0 &&", "(false &&"),
+			killers: by("./shardkv", "TestALapsedHashComparesAsAbsent"),
+		},
+		{
+			name:    "rule-old-entries-hide-a-lapsed-hash",
+			breaks:  "entries below level 7 apply as they did",
+			changes: in("shardkv/internal/machine/scratch.go", "m.state.Level >= protocol.Level7", "true"),
+			killers: by("./shardkv", "TestEntriesHideALapsedHashFromLevel7"),
+		},
+	}
+}
