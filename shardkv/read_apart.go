@@ -42,9 +42,7 @@ func detachLongReads(batch []*read) (others []*read) {
 }
 
 // mustDetach reports whether a read may take so long that it needs a goroutine of its own.
-func (r *read) mustDetach() bool {
-	return (r.attempt.IsLong || r.attempt.IsSlow) && !r.group.server.options.Manual
-}
+func (r *read) mustDetach() bool { return r.attempt.IsLong || r.attempt.IsSlow }
 
 // detach hands the read to a new goroutine. The caller must not use it any more.
 func (r *read) detach(needs reads.Needs) {
@@ -52,14 +50,18 @@ func (r *read) detach(needs reads.Needs) {
 	if needs.ReplyBytes > 0 {
 		c.releaseMessage() // A call must not hold one reservation while it waits for another.
 	}
-	if !r.group.server.runners.run(func() {
+	run := func() {
 		r.countGoroutine(1)
 		defer r.countGoroutine(-1)
 		if err := r.runDetached(needs); err != nil {
 			r.claim.Release()
 			c.answer(c.server.notAdmitted(err))
 		}
-	}) {
+	}
+	switch {
+	case c.server.options.Manual:
+		run()
+	case !c.server.runners.run(run):
 		c.answer(stopping())
 	}
 }
@@ -116,7 +118,7 @@ func (r *read) patienceLeft() time.Duration {
 	if r == nil || r.detached.goroutines.Load() == 0 {
 		return 0
 	}
-	return r.detached.patience - time.Since(r.call.arrivedAt)
+	return r.detached.patience - r.call.server.now().Sub(r.call.arrivedAt)
 }
 
 // turnMax limits how long a task holds its processor slot. After that it keeps running
