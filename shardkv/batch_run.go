@@ -79,7 +79,9 @@ func (b *batchRun) run() {
 	b.FirstBatchAt = g.firstBatchTime(keys.now)
 	for _, p := range b.Programs {
 		if len(p.Parts) > 1 {
-			g.reads.PrefetchFrame(p)
+			prefetcher := g.replica.NewPrefetcher()
+			g.reads.PrefetchPrograms(&prefetcher, p)
+			prefetcher.Flush()
 		}
 	}
 	result := b.Run(g.server.interpreter, keys, keys.now)

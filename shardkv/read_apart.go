@@ -3,7 +3,6 @@ package shardkv
 import (
 	"context"
 	"runtime"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -26,23 +25,14 @@ type detachedState struct {
 	goroutines atomic.Int32
 }
 
-// detachLongReads detaches the reads of a batch that may take long, and returns the others.
-func detachLongReads(batch []*read) (others []*read) {
-	if !slices.ContainsFunc(batch, (*read).mustDetach) {
-		return batch
+// detachIfSlow detaches a read that needs a goroutine of its own, and reports whether it has.
+func (r *read) detachIfSlow() bool {
+	isSlow := r.attempt.IsLong || r.attempt.IsSlow
+	if isSlow {
+		r.detach(reads.Needs{})
 	}
-	for _, r := range batch {
-		if r.mustDetach() {
-			r.detach(reads.Needs{})
-		} else {
-			others = append(others, r)
-		}
-	}
-	return others
+	return isSlow
 }
-
-// mustDetach reports whether a read may take so long that it needs a goroutine of its own.
-func (r *read) mustDetach() bool { return r.attempt.IsLong || r.attempt.IsSlow }
 
 // detach hands the read to a new goroutine. The caller must not use it any more.
 func (r *read) detach(needs reads.Needs) {

@@ -89,7 +89,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-reads-a-locked-key",
 			breaks:  "a read returns no value that a decided transaction has replaced",
-			changes: in("shardkv/internal/reads/frame.go", "o.kind == noObstacle", "o.kind == noObstacle || o.kind == keyLocked"),
+			changes: in("shardkv/internal/reads/frame.go", "o.Kind == unhindered", "o.Kind == unhindered || o.Kind == Locked"),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{
@@ -107,7 +107,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-program-reads-an-expired-key",
 			breaks:  "no program finds a key after its expiry",
-			changes: in("shardkv/internal/reads/frame.go", " && !l.source.hasPassed(l.earliestExpiry)", ""),
+			changes: in("shardkv/internal/reads/frame.go", "keys.refusesExpired = true", ""),
 			killers: by(server, "TestAFrameReadsNoKeyThatHasExpiredByTheClock"),
 		},
 		{

@@ -68,7 +68,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "scan-ignores-a-lock",
 			breaks:  "a scan of several shards does not read a key that a transaction has locked",
-			changes: in("shardkv/internal/reads/source.go", "if o.kind != noObstacle {", "if o.kind != noObstacle && o.kind != keyLocked {"),
+			changes: in("shardkv/internal/reads/source.go", "if o.Kind != unhindered {", "if o.Kind != unhindered && o.Kind != Locked {"),
 			killers: by(shardkv, "TestAScanStopsBeforeALock"),
 		},
 		{

@@ -14,13 +14,13 @@ func spreadMutants() []*mutant {
 		{
 			name:    "spread-read-ignores-locks",
 			breaks:  "a read returns no value that a decided transaction has replaced",
-			changes: in("shardkv/internal/reads/ops.go", "if o.kind != noObstacle {", "if o.kind != noObstacle && (o.kind != keyLocked || r.layout != spreadOut) {"),
+			changes: in("shardkv/internal/reads/ops.go", "if o.Kind != unhindered {", "if o.Kind != unhindered && (o.Kind != Locked || r.layout != spreadOut) {"),
 			killers: by(server, "TestASpreadRequestWaitsForNoLock"),
 		},
 		{
 			name:    "spread-read-of-a-shard-that-is-gone",
 			breaks:  "at most one group serves a shard",
-			changes: in("shardkv/internal/reads/ops.go", "if o.kind != noObstacle {", "if o.kind != noObstacle && (o.kind != notServed || r.layout != spreadOut) {"),
+			changes: in("shardkv/internal/reads/ops.go", "if o.Kind != unhindered {", "if o.Kind != unhindered && (o.Kind != notServed || r.layout != spreadOut) {"),
 			killers: by(server, "TestASpreadRequestWithAShardOfAnotherGroup"),
 		},
 		{

@@ -59,7 +59,7 @@ func newWaiter(r *Request, mode locks.Mode) *waiter {
 func (w *waiter) addKeys(parts []machine.TxnPart) *waiter {
 	for i := range parts {
 		shard := parts[i].Shard
-		eachName(&parts[i], func(key []byte, s *machine.Span) bool {
+		parts[i].EachName(func(key []byte, s *machine.Span) bool {
 			if s == nil {
 				w.Keys = append(w.Keys, locks.Key{Shard: shard, Name: string(key)})
 				return true
@@ -73,32 +73,11 @@ func (w *waiter) addKeys(parts []machine.TxnPart) *waiter {
 	return w
 }
 
-// eachName visits each key and each range of a part. It stops and returns false as soon as visit returns false.
-func eachName(p *machine.TxnPart, visit func(key []byte, span *machine.Span) bool) bool {
-	for i := range p.Compares {
-		if !visit(p.Compares[i].Key, nil) {
-			return false
-		}
-	}
-	for _, ops := range [...][]machine.Op{p.Ops, p.Otherwise} {
-		for i := range ops {
-			o := &ops[i]
-			if o.HasSpan() && !visit(nil, &o.Span) {
-				return false
-			}
-			if !o.HasSpan() && !visit(o.Key, nil) {
-				return false
-			}
-		}
-	}
-	return true
-}
-
 // isAnyHeld reports whether any key in parts has a holder. It does not allocate.
 func (g *Group) isAnyHeld(parts []machine.TxnPart) bool {
 	for i := range parts {
 		shard := parts[i].Shard
-		if !eachName(&parts[i], func(key []byte, s *machine.Span) bool {
+		if !parts[i].EachName(func(key []byte, s *machine.Span) bool {
 			if s != nil {
 				return !g.lockTable.IsHeldIn(locks.Span{Shard: shard, Span: *s})
 			}

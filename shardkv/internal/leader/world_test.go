@@ -167,7 +167,11 @@ func (w *world) lookUp(key string) (version uint64, locked bool) {
 	w.must(err)
 	record, _, err := machine.ReadKey(view, 0, shard.Incarnation, []byte(key))
 	w.must(err)
-	_, locked, err = view.Get(machine.AppendLockKey(nil, 0, shard.Incarnation, []byte(key)))
+	q := machine.Query{Compares: []machine.Compare{machine.Exists([]byte(key))}}
+	err = q.EachLockedKey(view, machine.Copy{Incarnation: shard.Incarnation}, func([]byte) bool {
+		locked = true
+		return false
+	})
 	w.must(err)
 	return record.Version, locked
 }

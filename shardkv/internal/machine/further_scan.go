@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// MultiShardScan continues a scan in further shards, in ascending order. It uses one iterator for all of them, so an empty
+// MultiShardScan scans one span in several shards, in ascending order. It uses one iterator for all of them, so an empty
 // shard costs only a key comparison. The size limits of one page apply, roughly, to all results together.
 type MultiShardScan struct {
 	// EarliestExpiry is the earliest expiry among the keys found so far, or 0 if none of them expires.
@@ -22,26 +22,22 @@ type MultiShardScan struct {
 	iter   *statestore.Iter
 	// hasSought is true once iter has been positioned.
 	hasSought bool
-	// keysLeft is the number of keys that may still be returned.
-	keysLeft    uint64
-	resultBytes int
+	// keysLeft is the number of keys that may still be returned, and pageKeys the limit of the next page.
+	keysLeft, pageKeys uint64
+	resultBytes        int
 	// seekKey is a reusable buffer for seek keys.
 	seekKey []byte
 }
 
-// NewMultiShardScan continues a scan in the shards from firstShard to lastShard, inclusive. firstResult is what the scan
-// has returned so far. keysMax limits the total number of keys, including those in firstResult; 0 means the maximum for
-// a page. The caller must close the scan.
-func NewMultiShardScan(
-	view *statestore.View, time int64, s Span, firstResult *Result, keysMax uint64, firstShard, lastShard shardmap.ShardID,
-) *MultiShardScan {
-	f := &MultiShardScan{view: newReadView(view, Copy{}, time), span: s, resultBytes: firstResult.size()}
+// NewMultiShardScan begins a scan in the shards from firstShard to lastShard, inclusive. keysMax limits the total number
+// of keys, but does not shorten the first page; 0 means the maximum for a page. The caller must close the scan.
+func NewMultiShardScan(view *statestore.View, time int64, s Span, keysMax uint64, firstShard, lastShard shardmap.ShardID) *MultiShardScan {
+	f := &MultiShardScan{view: newReadView(view, Copy{}, time), span: s, pageKeys: s.pageKeys()}
 	limit := uint64(scanKeysMax)
 	if s.CountOnly {
 		limit = countKeysMax
 	}
-	limit = min(cmp.Or(keysMax, limit), limit)
-	f.keysLeft = limit - min(firstResult.Count, limit)
+	f.keysLeft = min(cmp.Or(keysMax, limit), limit)
 	space := appendSpace(nil, kindValue, 0, 0)
 	for _, keyRange := range f.view.visibleRanges(s) {
 		hi, inShard := bytes.CutPrefix(keyRange.hi, space)
@@ -63,11 +59,10 @@ func (f *MultiShardScan) Full() bool {
 func (f *MultiShardScan) Scan(shardCopy Copy) (Result, error) {
 	f.view.shard = shardCopy.Shard
 	f.view.inc = shardCopy.Incarnation
-	limit := min(f.span.pageKeys(), f.keysLeft)
 	if f.span.Reverse {
-		return f.scanBackwards(limit)
+		return f.scanBackwards()
 	}
-	p := page{view: &f.view, span: f.span, limit: limit}
+	p := page{view: &f.view, span: f.span, limit: f.pageKeys}
 	for _, nameRange := range f.ranges {
 		f.seekKey = AppendValueKey(f.seekKey[:0], shardCopy.Shard, shardCopy.Incarnation, nameRange.lo)
 		isBehind := f.hasSought && f.iter.Valid() && bytes.Compare(f.iter.Key(), f.seekKey) < 0
@@ -98,9 +93,9 @@ func (f *MultiShardScan) Scan(shardCopy Copy) (Result, error) {
 
 // scanBackwards reads a page of the current shard with an iterator of its own. The shared one would have to sort the
 // buffered writes of all shards before it could move backwards.
-func (f *MultiShardScan) scanBackwards(limit uint64) (Result, error) {
+func (f *MultiShardScan) scanBackwards() (Result, error) {
 	s := f.span
-	s.Limit = limit
+	s.Limit = f.pageKeys
 	result, earliestExpiry, err := f.view.scan(s)
 	f.notePage(&result, result.size()+len(result.Next), earliestExpiry)
 	return result, err
@@ -108,7 +103,8 @@ func (f *MultiShardScan) scanBackwards(limit uint64) (Result, error) {
 
 // notePage counts a shard's page against the limits of the scan.
 func (f *MultiShardScan) notePage(result *Result, resultBytes int, earliestExpiry int64) {
-	f.keysLeft -= result.Count
+	f.keysLeft -= min(result.Count, f.keysLeft)
+	f.pageKeys = min(f.pageKeys, f.keysLeft)
 	f.resultBytes += resultBytes
 	f.EarliestExpiry = EarlierExpiry(f.EarliestExpiry, earliestExpiry)
 }

@@ -43,11 +43,13 @@ func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 		if random.IntN(2) == 0 {
 			s.Start, s.End = randomKey(db, 0), randomKey(db, 1)
 		}
-		f := NewMultiShardScan(view, now, s, new(Result), 0 /* keysMax */, 0 /* firstShard */, shardCount-1)
+		f := NewMultiShardScan(view, now, s, 0 /* keysMax */, 0 /* firstShard */, shardCount-1)
 		wantExpiry := int64(0)
 		for shard := shardmap.ShardID(0); shard < shardCount; shard += shardmap.ShardID(1 + random.IntN(2)) {
 			inc := r.machine.shards[shard].Incarnation
-			want, expires, err := (&Query{Ops: []Op{{Kind: OpScan, Span: s}}}).Run(view, shard, inc, now)
+			run := QueryRun{View: view}
+			want, err := run.Answer(&Query{Ops: []Op{{Kind: OpScan, Span: s}}}, Copy{shard, inc}, now)
+			expires := run.EarliestExpiry
 			got, furtherErr := f.Scan(Copy{shard, inc})
 			if err != nil || furtherErr != nil || !reflect.DeepEqual(got, want.Results[0]) {
 				t.Fatalf("%+v in shard %d: %+v, %v, want %+v, %v", s, shard, got, furtherErr, want.Results[0], err)

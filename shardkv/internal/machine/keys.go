@@ -69,11 +69,6 @@ func AppendValueKey(buf []byte, shard shardmap.ShardID, inc Incarnation, key []b
 	return append(appendSpace(buf, kindValue, shard, inc), key...)
 }
 
-// AppendLockKey appends the store key of the marker that shows that a transaction has locked key.
-func AppendLockKey(buf []byte, shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
-	return append(appendSpace(buf, kindLock, shard, inc), key...)
-}
-
 // answerLocation is where an answer is stored.
 type answerLocation struct {
 	shard shardmap.ShardID

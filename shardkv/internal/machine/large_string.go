@@ -51,7 +51,7 @@ func (v *shardView) loadString(key []byte, r Record) (Record, error) {
 		return r, nil
 	}
 	if v.memoryLimiter != nil && !v.memoryLimiter.MayAssemble(v.resultBytes+h.Bytes) {
-		return r, NoMemoryError(h.Bytes)
+		return r, noMemoryError(h.Bytes)
 	}
 	r.Type = 0
 	r.Value = make([]byte, h.Bytes)

@@ -42,7 +42,7 @@ func TestLimitsOfStrings(t *testing.T) {
 	}
 	r.view(t, func(view *statestore.View) error {
 		q := Query{Ops: []Op{get("a")}}
-		a, _, err := q.Run(view, 0, r.machine.shards[0].Incarnation, epoch)
+		a, err := (&QueryRun{View: view}).Answer(&q, Copy{0, r.machine.shards[0].Incarnation}, epoch)
 		if err == nil && string(a.Results[0].Value) != largeValue[1:]+"x" {
 			t.Errorf("a get returned %d bytes that differ from the stored string", len(a.Results[0].Value))
 		}
@@ -211,7 +211,7 @@ func BenchmarkStrings(b *testing.B) {
 					for b.Loop() {
 						r.view(b, func(view *statestore.View) error {
 							q := Query{Ops: []Op{get("a")}}
-							a, _, err := q.Run(view, 0, r.machine.shards[0].Incarnation, epoch)
+							a, err := (&QueryRun{View: view}).Answer(&q, Copy{0, r.machine.shards[0].Incarnation}, epoch)
 							if len(a.Results[0].Value) < size-1 {
 								b.Fatal("the get returned less than the stored string")
 							}

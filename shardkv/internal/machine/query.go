@@ -14,10 +14,6 @@ type Query struct {
 	Compares  []Compare
 	Ops       []Op
 	Otherwise []Op
-	// MemoryLimiter limits the memory for large results. Nil means no limit.
-	MemoryLimiter MemoryLimiter
-	// EarlierBytes is the size of other results that count against that limit.
-	EarlierBytes int
 }
 
 // MemoryLimiter decides how large the results of a query may be.
@@ -28,10 +24,25 @@ type MemoryLimiter interface {
 	MayAssemble(bytes int) bool
 }
 
-// NoMemoryError is the error of a query whose results do not fit. Its value is the number of bytes that they need.
-type NoMemoryError int
+// noMemoryError is the error for a large string that must not be assembled now. Its value is the string's length.
+type noMemoryError int
 
-func (NoMemoryError) Error() string { return "there is no memory for the results" }
+func (noMemoryError) Error() string { return "there is no memory for the results" }
+
+// QueryRun answers the queries of one request from a view.
+type QueryRun struct {
+	View *statestore.View
+	// Memory limits the results. Nil means no limit.
+	Memory MemoryLimiter
+
+	// EarliestExpiry is the earliest expiry among the keys that the answers depend on, 0 if none expires.
+	EarliestExpiry int64
+	// ResultBytes is the size of all results.
+	ResultBytes int
+	// NeededBytes is set if they do not fit in memory. Later results are then dropped, and only add to the sizes.
+	NeededBytes                int
+	approvedBytes, resultCount int
+}
 
 const (
 	// memoryStepBytes is by how much results may grow before a query asks for memory again.
@@ -62,6 +73,11 @@ func (q Query) Clone() Query {
 	return q
 }
 
+// Part returns the keys and ranges of the query, in the form in which locks name them.
+func (q *Query) Part(shard shardmap.ShardID) *TxnPart {
+	return &TxnPart{Shard: shard, Compares: q.Compares, Ops: q.Ops, Otherwise: q.Otherwise}
+}
+
 // IsGet reports whether the query consists of a single get.
 func (q *Query) IsGet() bool {
 	return len(q.Ops) == 1 && q.Ops[0].Kind == OpGet && len(q.Compares) == 0
@@ -73,21 +89,20 @@ type Copy struct {
 	Incarnation Incarnation
 }
 
-// Run answers the query from a view of the shard's copy at a group time. earliestExpiry is the
-// earliest expiry among the keys that the answer depends on, 0 if none expires.
-func (q *Query) Run(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64) (a *Answer, earliestExpiry int64, err error) {
-	v := newReadView(view, Copy{shard, inc}, time)
+// Answer answers a query from a shard's copy at a group time.
+func (r *QueryRun) Answer(q *Query, c Copy, time int64) (*Answer, error) {
+	v := newReadView(r.View, c, time)
 	answerMemory := &singleAnswer{Answer: Answer{Compared: true}}
-	a = &answerMemory.Answer
+	a := &answerMemory.Answer
 	for _, c := range q.Compares {
 		holds, until, err := v.holdsForRead(c)
 		if err != nil {
-			return nil, 0, err
+			return nil, err
 		}
 		if overLimit := exceededLimit(v.bytesRead, 0, limits.RequestResultBytesMax); overLimit != "" {
-			return Refuse(CodeInvalid, overLimit), 0, nil
+			return Refuse(CodeInvalid, overLimit), nil
 		}
-		earliestExpiry = EarlierExpiry(earliestExpiry, until)
+		r.EarliestExpiry = EarlierExpiry(r.EarliestExpiry, until)
 		a.Compared = a.Compared && holds
 	}
 	ops := q.Ops
@@ -98,41 +113,39 @@ func (q *Query) Run(view *statestore.View, shard shardmap.ShardID, inc Incarnati
 	if len(ops) != len(a.Results) {
 		a.Results = make([]Result, len(ops))
 	}
-	size := 0
-	approvedSize := 0
-	fits := true
+	earlierBytes := r.ResultBytes
+	r.resultCount += len(ops) + 1
 	for i := range ops {
 		v.memoryLimiter = nil
-		v.resultBytes = q.EarlierBytes + size
+		v.resultBytes = r.ResultBytes
 		if ops[i].Kind == OpGet {
-			v.memoryLimiter = q.MemoryLimiter
+			v.memoryLimiter = r.Memory
 		}
-		var expires int64
-		a.Results[i], expires, err = v.read(&ops[i])
-		if length, isTooLarge := errors.AsType[NoMemoryError](err); isTooLarge {
-			size += int(length)
-			fits = false
-		} else if err != nil {
-			return nil, 0, err
+		result, expires, err := v.read(&ops[i])
+		length, lacksMemory := errors.AsType[noMemoryError](err)
+		if err != nil && !lacksMemory {
+			return nil, err
 		}
-		earliestExpiry = EarlierExpiry(earliestExpiry, expires)
-		size += a.Results[i].size()
-		if overLimit := exceededLimit(v.bytesRead, size, limits.RequestResultBytesMax); overLimit != "" {
-			return Refuse(CodeInvalid, overLimit), 0, nil
+		r.EarliestExpiry = EarlierExpiry(r.EarliestExpiry, expires)
+		r.ResultBytes += int(length) + result.size()
+		if overLimit := exceededLimit(v.bytesRead, r.ResultBytes-earlierBytes, limits.RequestResultBytesMax); overLimit != "" {
+			return Refuse(CodeInvalid, overLimit), nil
 		}
-		if fits && q.MemoryLimiter != nil && size-approvedSize > memoryStepBytes {
-			approvedSize = size
-			fits = q.MemoryLimiter.Fits(q.EarlierBytes + size)
-		}
-		if !fits {
-			// Drop the result. The query continues only to compute the total size.
-			a.Results[i] = Result{}
+		if r.NeededBytes > 0 || lacksMemory || !r.fits() {
+			r.NeededBytes = r.ResultBytes + (r.resultCount+1)*resultHeadBytes
+		} else {
+			a.Results[i] = result
 		}
 	}
-	if !fits {
-		return nil, 0, NoMemoryError(size + (len(ops)+1)*resultHeadBytes)
+	return a, nil
+}
+
+func (r *QueryRun) fits() bool {
+	if r.Memory == nil || r.ResultBytes-r.approvedBytes <= memoryStepBytes {
+		return true
 	}
-	return a, earliestExpiry, nil
+	r.approvedBytes = r.ResultBytes
+	return r.Memory.Fits(r.ResultBytes)
 }
 
 // holdsForRead evaluates a compare on a key as a get would find it. until is when that key ends, or 0.

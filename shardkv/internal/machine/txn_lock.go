@@ -71,6 +71,27 @@ func (p *TxnPart) EachKey(visit func(key []byte)) {
 	}
 }
 
+// EachName visits each key and each range of a part. It stops and returns false as soon as visit returns false.
+func (p *TxnPart) EachName(visit func(key []byte, span *Span) bool) bool {
+	for i := range p.Compares {
+		if !visit(p.Compares[i].Key, nil) {
+			return false
+		}
+	}
+	for _, ops := range [...][]Op{p.Ops, p.Otherwise} {
+		for i := range ops {
+			o := &ops[i]
+			if o.HasSpan() && !visit(nil, &o.Span) {
+				return false
+			}
+			if !o.HasSpan() && !visit(o.Key, nil) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
 // storeIntent stores an intent and locks its keys. The intent must not share memory with the log. encodedParts is the
 // encoding of its parts, which may be large.
 func (m *Machine) storeIntent(b *statestore.Batch, intent *Intent, encodedParts []byte) {
@@ -201,31 +222,20 @@ func (m *Machine) dropLocks(b *statestore.Batch, sh *Shard) error {
 // EachLockedKey visits the keys of the query that are locked in the view, until visit returns false. The stored value of
 // such a key may be older than an acknowledged write. visit must not retain the key.
 func (q *Query) EachLockedKey(view *statestore.View, c Copy, visit func(key []byte) bool) (err error) {
-	goesOn := true
-	checkKey := func(key []byte) {
-		var isLocked bool
-		_, isLocked, err = view.Get(appendLockKey(nil, c.Shard, c.Incarnation, key))
-		goesOn = err == nil && (!isLocked || visit(key))
-	}
-	for i := 0; i < len(q.Compares) && goesOn; i++ {
-		checkKey(q.Compares[i].Key)
-	}
-	for _, ops := range [...][]Op{q.Ops, q.Otherwise} {
-		for i := 0; i < len(ops) && goesOn; i++ {
-			if !ops[i].HasSpan() {
-				checkKey(ops[i].Key)
-				continue
-			}
-			lo := appendSpace(nil, kindLock, c.Shard, c.Incarnation)
-			it := view.NewIter(lo, successor(lo))
-			for ok := it.First(); ok && goesOn; ok = it.Next() {
-				key := it.Key()[spaceBytes:]
-				goesOn = !ops[i].Span.Contains(key) || visit(key)
-			}
-			if err := it.Close(); err != nil {
-				return err
-			}
+	q.Part(c.Shard).EachName(func(key []byte, span *Span) bool {
+		if span == nil {
+			var isLocked bool
+			_, isLocked, err = view.Get(appendLockKey(nil, c.Shard, c.Incarnation, key))
+			return err == nil && (!isLocked || visit(key))
 		}
-	}
+		lo, goesOn := appendSpace(nil, kindLock, c.Shard, c.Incarnation), true
+		it := view.NewIter(lo, successor(lo))
+		for ok := it.First(); ok && goesOn; ok = it.Next() {
+			key := it.Key()[spaceBytes:]
+			goesOn = !span.Contains(key) || visit(key)
+		}
+		err = it.Close()
+		return err == nil && goesOn
+	})
 	return err
 }

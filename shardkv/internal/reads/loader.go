@@ -26,17 +26,21 @@ type loader struct {
 	space    *keyspace.Space
 	// pagesLeft is how many pages of collections the program may still read.
 	pagesLeft int
+	// refusesExpired makes a key unknown if it or one of its fields has expired only by the clock.
+	refusesExpired bool
+	// get names the key that is being opened.
+	get [1]machine.Op
 
 	// earliestExpiry is the earliest expiry of a key or field that was read, or 0 if none expires.
 	earliestExpiry int64
 	// obstacle is the first shard that the group does not serve, or else the last lock in the way.
-	obstacle obstacle
+	obstacle Outcome
 	// passedLock is set if the program has passed a newer lock.
 	passedLock *machine.Intent
 }
 
-func (s *Source) newLoader(passes passing) loader {
-	return loader{source: s, sharding: s.replica.Sharding(), passes: passes, pagesLeft: math.MaxInt}
+func (s *Source) newLoader(passes passing) *loader {
+	return &loader{source: s, sharding: s.replica.Sharding(), passes: passes, pagesLeft: math.MaxInt, get: [1]machine.Op{{Kind: machine.OpGet}}}
 }
 
 func (l *loader) attach(env *batches.Env) {
@@ -44,9 +48,10 @@ func (l *loader) attach(env *batches.Env) {
 	l.space = env.Space
 }
 
-func (l *loader) open(name []byte) (openCopy, obstacle) {
-	c, o := l.source.open(l.sharding.Shard(name), &machine.Query{Ops: []machine.Op{{Kind: machine.OpGet, Key: name}}}, l.passes)
-	if o.kind != noObstacle && l.obstacle.kind != notServed {
+func (l *loader) open(name []byte) (openCopy, Outcome) {
+	l.get[0].Key = name
+	c, o := l.source.open(l.sharding.Shard(name), &machine.Query{Ops: l.get[:]}, l.passes)
+	if o.Kind != unhindered && l.obstacle.Kind != notServed {
 		l.obstacle = o
 	}
 	l.passedLock = cmp.Or(l.passedLock, c.passedLock)
@@ -62,23 +67,20 @@ func (l *loader) Load(name []byte) (keyspace.Stored, bool, error) {
 		return keyspace.Stored{}, false, nil
 	}
 	c, o := l.open(name)
-	if o.kind != noObstacle {
-		return keyspace.Stored{}, false, o.err
+	if o.Kind != unhindered {
+		return keyspace.Stored{}, false, o.Err
 	}
 	r, exists, err := machine.ReadKey(l.source.view, c.Shard, c.Incarnation, name)
-	if err != nil || !exists {
-		return keyspace.Stored{}, true, err
-	}
 	end := r.End()
-	if end != 0 && end <= c.time {
-		return keyspace.Stored{}, true, nil
+	if hasEnded := end != 0 && end <= c.time; !exists || hasEnded {
+		return keyspace.Stored{}, true, err
 	}
 	if keyspace.Kind(r.Type) == keyspace.KindPage {
 		l.space.Work(pageMemoryFactor * len(r.Value))
 	}
-	l.earliestExpiry = machine.EarlierExpiry(l.earliestExpiry, end)
 	if due := r.FieldsDue(); due > c.time {
-		l.earliestExpiry = machine.EarlierExpiry(l.earliestExpiry, due)
+		end = machine.EarlierExpiry(end, due)
 	}
-	return integrity.StoredOf(r), true, nil
+	l.earliestExpiry = machine.EarlierExpiry(l.earliestExpiry, end)
+	return integrity.StoredOf(r), !l.refusesExpired || !l.source.hasPassed(end), nil
 }

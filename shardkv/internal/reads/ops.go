@@ -1,7 +1,6 @@
 package reads
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 
@@ -65,8 +64,6 @@ func (r *ops) Prepare(replica *Replica, _ Effort) {
 	}
 }
 
-func (r *ops) isSingleKey() bool { return len(r.parts) == 1 && r.parts[0].Query.IsGet() }
-
 func (r *ops) passes(p *requests.PartRead) (passes passing) {
 	// Each part of a check stands by itself: its key only has to be unchanged when the request arrives.
 	if r.layout != spreadOut && p.Query.IsGet() && (len(r.parts) == 1 || p.IsCheck) {
@@ -78,82 +75,58 @@ func (r *ops) passes(p *requests.PartRead) (passes passing) {
 	return passes
 }
 
-// uncheckedBytesMax is the size up to which the results of several shards are collected without asking for memory.
-const uncheckedBytesMax = 1 << 20
-
 func (r *ops) run(s *Source) Outcome {
 	var response *flotillav1.Response
-	switch r.layout {
-	case byShard:
+	if r.layout == byShard {
 		response = &flotillav1.Response{Moment: s.state.Moment}
-	case spreadOut:
-		response = &flotillav1.Response{Compared: true}
 	}
-	totalBytes, fits := 0, true
+	queries := machine.QueryRun{View: s.view, Memory: s.attempt.ReplyMemory}
 	for i := range r.parts {
 		p := &r.parts[i]
 		c, o := s.open(p.Shard, &p.Query, r.passes(p))
-		if o.kind == keyLocked && p.IsCheck {
+		if o.Kind == Locked && p.IsCheck {
 			addPart(response, p).Changed = true
 			continue
 		}
-		if o.kind != noObstacle {
+		if o.Kind != unhindered {
 			return r.stopAt(s, o, p)
 		}
-		a, err := s.query(p.Query, c, totalBytes, !p.IsCheck)
-		if err == nil && a.Refused == machine.CodeOK && p.IsCheck {
-			addPart(response, p).Changed, err = s.mayHaveChanged(p, c.Copy, a)
-		}
-		fits = fits && (totalBytes <= uncheckedBytesMax || s.attempt.ReplyMemory.Fits(totalBytes))
-		switch missingBytes, lacksMemory := errors.AsType[machine.NoMemoryError](err); {
-		case lacksMemory:
-			totalBytes += int(missingBytes)
-			fits = false
+		a, err := queries.Answer(&p.Query, c.Copy, c.time)
+		switch {
 		case err != nil:
-			return failed(err)
 		case a.Refused != machine.CodeOK:
 			return answered(a)
-		case !p.IsCheck:
-			encoded := requests.EncodeAnswer(a, 0)
-			size := requests.ResultsBytes(encoded.Results)
-			s.Load.add(p.Shard, size)
-			totalBytes += size
-			if fits { // Otherwise the read continues only to learn its size.
-				response = r.join(response, p, encoded)
-			}
-		}
-		if r.layout != oneShard && totalBytes > limits.RequestResultBytesMax {
+		case queries.ResultBytes > limits.RequestResultBytesMax:
 			const text = "the values have more than %d MiB together: read them in smaller parts"
 			return answered(machine.Refuse(machine.CodeInvalid, fmt.Sprintf(text, limits.RequestResultBytesMax>>20)))
+		case p.IsCheck:
+			addPart(response, p).Changed, err = s.mayHaveChanged(p, c.Copy, a)
+		default:
+			encoded := requests.EncodeAnswer(a, 0)
+			s.Load.add(p.Shard, requests.ResultsBytes(encoded.Results))
+			response = r.join(response, p, encoded)
+		}
+		if err != nil {
+			return failed(err)
 		}
 	}
-	if !fits {
-		return Outcome{Kind: NeedsResources, Needs: Needs{ReplyBytes: totalBytes + (len(r.parts)+1)*requests.ResponseOverhead}}
+	if queries.NeededBytes > 0 {
+		return Outcome{Kind: NeedsResources, Needs: Needs{ReplyBytes: queries.NeededBytes}}
 	}
+	s.noteExpiry(queries.EarliestExpiry)
 	r.spread.RestoreOrder(response)
 	r.placeFilter.Apply(response)
-	return Outcome{Response: response}
-}
-
-// query runs a query. If isLimited is true, its results must fit in memory together with earlierBytes of others.
-func (s *Source) query(q machine.Query, c openCopy, earlierBytes int, isLimited bool) (*machine.Answer, error) {
-	if isLimited {
-		q.MemoryLimiter = s.attempt.ReplyMemory
-		q.EarlierBytes = earlierBytes
-	}
-	a, earliestExpiry, err := q.Run(s.view, c.Shard, c.Incarnation, c.time)
-	s.noteExpiry(earliestExpiry)
-	return a, err
+	return respond(response)
 }
 
 // join adds the response for one part to that for the earlier ones.
 func (r *ops) join(response *flotillav1.Response, p *requests.PartRead, ofPart *flotillav1.Response) *flotillav1.Response {
-	switch r.layout {
-	case oneShard:
-		return ofPart
-	case byShard:
+	switch {
+	case r.layout == byShard:
 		addPart(response, p).Results = ofPart.Results
-	case spreadOut:
+	case p == &r.parts[0]:
+		return ofPart
+	default:
 		response.Results = append(response.Results, ofPart.Results...)
 	}
 	return response
@@ -165,17 +138,18 @@ func addPart(response *flotillav1.Response, p *requests.PartRead) *flotillav1.Tx
 	return part
 }
 
-func (r *ops) stopAt(s *Source, o obstacle, blocked *requests.PartRead) Outcome {
-	if r.layout == spreadOut && o.kind != storeFailed {
-		return Outcome{Kind: Locked} // The policy leader.Split refuses it.
+func (r *ops) stopAt(s *Source, o Outcome, blocked *requests.PartRead) Outcome {
+	switch {
+	case o.Kind == Locked:
+		o.Found.IsSingleKey = len(r.parts) == 1 && blocked.Query.IsGet()
+		for _, p := range r.parts {
+			o.Found.Keys = append(o.Found.Keys, *p.Query.Part(p.Shard))
+		}
+	case o.Kind == notServed && r.layout == spreadOut:
+		o.Kind = Locked // The policy leader.Split refuses both alike.
+	case o.Kind == notServed && r.layout == byShard && s.state.Born:
+		o = s.refuse(o)
+		addPart(o.Response, blocked)
 	}
-	keys := make([]machine.TxnPart, len(r.parts))
-	for i, p := range r.parts {
-		keys[i] = machine.TxnPart{Shard: p.Shard, Compares: p.Query.Compares, Ops: p.Query.Ops, Otherwise: p.Query.Otherwise}
-	}
-	outcome := s.stopAt(o, keys, r.isSingleKey())
-	if r.layout == byShard && outcome.Response.GetCode() == flotillav1.Code_MOVED {
-		addPart(outcome.Response, blocked)
-	}
-	return outcome
+	return o
 }

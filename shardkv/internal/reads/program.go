@@ -2,7 +2,6 @@ package reads
 
 import (
 	"bytes"
-	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
@@ -24,8 +23,6 @@ type program struct {
 	// touchedBytes is the size of the known keys that the program does not name.
 	touchedBytes int
 }
-
-func newProgram(p *batches.Program) Read { return &program{Program: p, knownKeys: slices.Clip(p.Keys)} }
 
 func effortOf(p *batches.Program) Effort {
 	return Effort{IsSlow: p.HasSlowCommand, IsLong: p.HasSlowCommand && p.IsLengthy}
@@ -49,19 +46,19 @@ func (r *program) runAt(s *Source, now int64) Outcome {
 	for _, key := range r.knownKeys {
 		keys.open(key)
 	}
-	if keys.obstacle.kind == keyLocked {
+	if keys.obstacle.Kind == Locked {
 		r.Rewind()
-		return r.stopAt(s, keys.obstacle)
+		return r.waitFor(keys)
 	}
-	keys.obstacle = obstacle{} // Other obstacles count only if the program needs the key.
-	answer, isComplete := r.interpret(s, &keys, now)
+	keys.obstacle = Outcome{} // Other obstacles count only if the program needs the key.
+	answer, isComplete := r.interpret(s, keys, now)
 	space := keys.space
 	lacksMemory := !isComplete && space.Short()
 	if lacksMemory || keys.pagesLeft < 0 || space.BreaksConfinement() {
 		return Outcome{Kind: NeedsResources, Needs: Needs{ProgramBytes: s.attempt.ProgramMemory.RefusedBytes()}}
 	}
 	r.Rewind() // From here on the program only waits, for a lock or for other groups.
-	if keys.obstacle.kind == keyLocked || keys.passedLock != nil {
+	if keys.obstacle.Kind == Locked || keys.passedLock != nil {
 		r.addTouchedKeys(space)
 		if r.passes() != keys.passes {
 			return r.runAt(s, now) // The program has turned out to read one key, or more than one.
@@ -72,18 +69,18 @@ func (r *program) runAt(s *Source, now int64) Outcome {
 	case space.Err() != nil:
 		return failed(space.Err())
 	case !s.state.Born:
-		return notBorn()
-	case o.kind == notServed && o.shard == r.Shard:
-		return r.stopAt(s, o)
-	case o.kind == notServed || needsListing:
-		r.CrossesGroups = r.CrossesGroups || o.kind == notServed
+		return Outcome{Kind: notServed}
+	case o.Kind == notServed && o.shard == r.Shard:
+		return o
+	case o.Kind == notServed || needsListing:
+		r.CrossesGroups = r.CrossesGroups || o.Kind == notServed
 		return Outcome{Kind: NeedsGroups}
-	case o.kind == keyLocked:
-		return r.stopAt(s, o)
+	case o.Kind == Locked:
+		return r.waitFor(keys)
 	case space.Torn() && s.state.Closed.Reason != machine.ForImport:
 		// The key and its pages come from one view, so running again would not help. Only an import allows reads
 		// while the pages of a value may still be on their way.
-		return Outcome{Response: requests.EncodeAnswer(batches.RefuseBroken(space.TornName()), 0), BrokenKey: space.TornName()}
+		return Outcome{Kind: Answered, Response: requests.EncodeAnswer(batches.RefuseBroken(space.TornName()), 0), BrokenKey: space.TornName()}
 	case !isComplete:
 		return Outcome{Kind: Locked}
 	case !s.attempt.ChecksClock && s.hasPassed(keys.earliestExpiry) && now > s.state.Time:
@@ -152,10 +149,12 @@ func (r *program) addTouchedKeys(space *keyspace.Space) {
 	}
 }
 
-func (r *program) stopAt(s *Source, o obstacle) Outcome {
-	keys, sharding := make([]machine.TxnPart, len(r.knownKeys)), s.replica.Sharding()
-	for i, key := range r.knownKeys {
-		keys[i] = machine.TxnPart{Shard: sharding.Shard(key), Compares: []machine.Compare{machine.Exists(key)}}
+// waitFor returns the outcome of a run that has met a lock.
+func (r *program) waitFor(keys *loader) Outcome {
+	o := keys.obstacle
+	o.Found.IsSingleKey = len(r.knownKeys) == 1
+	for _, key := range r.knownKeys {
+		o.Found.Keys = append(o.Found.Keys, machine.TxnPart{Shard: keys.sharding.Shard(key), Compares: []machine.Compare{machine.Exists(key)}})
 	}
-	return s.stopAt(o, keys, len(keys) == 1)
+	return o
 }

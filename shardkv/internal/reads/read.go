@@ -1,6 +1,8 @@
 package reads
 
 import (
+	"slices"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -13,10 +15,10 @@ import (
 
 // Read is a request that is answered from the store. It may need several attempts, which must not overlap.
 type Read interface {
-	// Prefetch names the keys that the read is known to need.
-	Prefetch(*Replica, *statestore.Prefetcher)
 	// Prepare must be called before the view of each attempt is taken.
 	Prepare(*Replica, Effort)
+	// Prefetch names the keys that the read is known to need.
+	Prefetch(*Replica, *statestore.Prefetcher)
 	run(*Source) Outcome
 }
 
@@ -34,11 +36,11 @@ type Effort struct {
 func New(r *Replica, q *flotillav1.Request, decoded *requests.Request) (Read, Effort) {
 	switch decoded.Form {
 	case requests.FrameOfOps:
-		return &frameOfGets{decoded.Frame.Commands}, Effort{}
+		return &frameRead{commands: decoded.Frame.Commands}, Effort{}
 	case requests.FrameOfPrograms:
-		return &frameOfPrograms{decoded.Frame.Commands, decoded.Program}, effortOf(decoded.Program)
+		return &frameRead{commands: decoded.Frame.Commands, hasPrograms: true, programs: decoded.Program}, effortOf(decoded.Program)
 	case requests.SingleProgram:
-		return newProgram(decoded.Program), effortOf(decoded.Program)
+		return &program{Program: decoded.Program, knownKeys: slices.Clip(decoded.Program.Keys)}, effortOf(decoded.Program)
 	case requests.StepOfTxn:
 		return &ops{layout: byShard, parts: decoded.Txn.CloneReads()}, Effort{}
 	case requests.SpreadOps:
@@ -71,8 +73,11 @@ type Kind byte
 
 // The kinds of outcomes.
 const (
+	// unhindered and notServed are results of Source.open, besides Locked and Failed. No attempt ends with them.
+	unhindered Kind = iota
+	notServed
 	// Answered means that there is a response, which may be a refusal.
-	Answered Kind = iota
+	Answered
 	// Locked means that the keys cannot be read yet, usually because a transaction has locked one.
 	Locked
 	// Expired means that a key has expired by the clock, so that the group's time must be committed first.
@@ -97,6 +102,9 @@ type Outcome struct {
 	Needs Needs
 	// Err is set with Failed.
 	Err error
+	// shard is set with notServed, and peer is the other group of its last move.
+	shard shardmap.ShardID
+	peer  raft.GroupID
 }
 
 // Needs is the memory that a read has lacked for its response and for its program.
@@ -122,6 +130,6 @@ func (l *Load) add(shard shardmap.ShardID, bytes int) {
 	l.Shards = append(l.Shards, ShardLoad{shard, bytes})
 }
 
-func answered(a *machine.Answer) Outcome { return Outcome{Response: requests.EncodeAnswer(a, 0)} }
-
-func failed(err error) Outcome { return Outcome{Kind: Failed, Err: err} }
+func respond(r *flotillav1.Response) Outcome { return Outcome{Kind: Answered, Response: r} }
+func answered(a *machine.Answer) Outcome     { return respond(requests.EncodeAnswer(a, 0)) }
+func failed(err error) Outcome               { return Outcome{Kind: Failed, Err: err} }

@@ -67,8 +67,9 @@ func (r *scan) Prepare(replica *Replica, effort Effort) {
 
 func (r *scan) run(s *Source) Outcome {
 	first, o := s.open(r.shard, &r.query, recentLocks)
-	if o.kind != noObstacle {
-		return s.stopAt(o, []machine.TxnPart{{Shard: r.shard, Ops: r.query.Ops}}, false /* isSingleKey */)
+	if o.Kind != unhindered {
+		o.Found.Keys = []machine.TxnPart{*r.query.Part(r.shard)}
+		return o
 	}
 	copies, err := s.openFurther(first.Copy, r.further.Shards, &r.query)
 	if err != nil {
@@ -84,7 +85,7 @@ func (r *scan) run(s *Source) Outcome {
 		s.Load.IsDeclined = true
 		copies = copies[:min(len(copies), 1+declinedShardsMax)]
 	}
-	return r.scanEach(s, first, copies[1:])
+	return r.scanEach(s, copies)
 }
 
 // merge reads one page for all copies. ok is false if they must be scanned one by one.
@@ -122,7 +123,7 @@ func (r *scan) merge(s *Source, copies []machine.Copy) (_ Outcome, ok bool) {
 		response.FurtherMerged = true
 	}
 	response.FurtherDone = uint32(len(copies) - 1)
-	return Outcome{Response: response}, true
+	return respond(response), true
 }
 
 func encodeResult(result machine.Result) *flotillav1.Response {
@@ -144,38 +145,24 @@ func (r *scan) encodeCounts(keys []ShardLoad) *flotillav1.Response {
 }
 
 // scanEach reads a page of each copy, until the response is full.
-func (r *scan) scanEach(s *Source, first openCopy, further []machine.Copy) Outcome {
-	a, err := s.query(r.query, first, 0 /* earlierBytes */, false /* isLimited */)
-	if err != nil {
+func (r *scan) scanEach(s *Source, copies []machine.Copy) Outcome {
+	pages := machine.NewMultiShardScan(s.view, s.state.Time, r.query.Ops[0].Span, r.further.KeysMax, r.shard, copies[len(copies)-1].Shard)
+	result, err := pages.Scan(copies[0])
+	response := encodeResult(result)
+	s.Load.add(r.shard, requests.ResponseBytes(response))
+	for i := 1; i < len(copies) && err == nil && !pages.Full(); i++ {
+		result, err = pages.Scan(copies[i])
+		response.FurtherDone++
+		if needsOwnCount := r.further.ByShard && result.Count > 0; needsOwnCount || len(result.Pairs)+len(result.Next) > 0 {
+			response.Parts = append(response.Parts, requests.EncodeFurtherResult(uint32(copies[i].Shard), &result))
+		} else {
+			response.Results[0].Count += result.Count
+		}
+	}
+	if err := errors.Join(err, pages.Close()); err != nil {
 		return failed(err)
 	}
-	response := requests.EncodeAnswer(a, 0)
-	s.Load.add(r.shard, requests.ResponseBytes(response))
-	if a.Refused == machine.CodeOK && len(further) > 0 {
-		low, high := further[0].Shard, further[len(further)-1].Shard
-		pages := machine.NewMultiShardScan(s.view, first.time, r.query.Ops[0].Span, &a.Results[0], r.further.KeysMax, low, high)
-		if err := errors.Join(r.addPages(response, pages, further), pages.Close()); err != nil {
-			return failed(err)
-		}
-		s.noteExpiry(pages.EarliestExpiry)
-	}
+	s.noteExpiry(pages.EarliestExpiry)
 	s.Load.Seeks = 1 + int(response.FurtherDone)
-	return Outcome{Response: response}
-}
-
-func (r *scan) addPages(response *flotillav1.Response, pages *machine.MultiShardScan, copies []machine.Copy) error {
-	for i := 0; i < len(copies) && !pages.Full(); i++ {
-		result, err := pages.Scan(copies[i])
-		if err != nil {
-			return err
-		}
-		response.FurtherDone++
-		needsOwnCount := r.further.ByShard && result.Count > 0
-		if len(result.Pairs) == 0 && len(result.Next) == 0 && !needsOwnCount {
-			response.Results[0].Count += result.Count
-			continue
-		}
-		response.Parts = append(response.Parts, requests.EncodeFurtherResult(uint32(copies[i].Shard), &result))
-	}
-	return nil
+	return respond(response)
 }

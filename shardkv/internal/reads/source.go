@@ -93,7 +93,7 @@ func (s *Source) Answer(r Read, a Attempt) Outcome {
 	if refusal := s.state.Closed.RefuseRead(); refusal != nil {
 		return answered(refusal)
 	}
-	outcome := r.run(s)
+	outcome := s.refuse(r.run(s))
 	if outcome.Kind == Answered && a.ChecksClock && s.hasPassed(s.earliestExpiry) {
 		return Outcome{Kind: Expired}
 	}
@@ -130,43 +130,22 @@ type openCopy struct {
 	passedLock *machine.Intent
 }
 
-// obstacle is what keeps a read from some keys.
-type obstacle struct {
-	kind  obstacleKind
-	shard shardmap.ShardID
-	// peer is the other group of the shard's last move.
-	peer raft.GroupID
-	// lock is set with keyLocked, unless it has ended since the view was taken, or the leader does not know it yet.
-	lock *machine.Intent
-	err  error
-}
-
-type obstacleKind byte
-
-const (
-	noObstacle obstacleKind = iota
-	notServed
-	keyLocked
-	storeFailed
-)
-
-// open returns the copy in which a read may look at the keys of a query, or what prevents that.
-func (s *Source) open(shard shardmap.ShardID, keys *machine.Query, passes passing) (openCopy, obstacle) {
+// open returns the copy in which a read may look at the keys of a query, or the obstacle that prevents that.
+func (s *Source) open(shard shardmap.ShardID, keys *machine.Query, passes passing) (c openCopy, obstacle Outcome) {
 	var err error
 	record, isUnlocked, known := s.replica.Cache.RecordAt(s.applied, shard)
 	if !known {
 		record, err = machine.ReadShard(s.view, shard)
 	}
-	c := openCopy{Copy: machine.Copy{Shard: shard, Incarnation: record.Incarnation}, time: s.state.Time}
+	c = openCopy{Copy: machine.Copy{Shard: shard, Incarnation: record.Incarnation}, time: s.state.Time}
 	switch {
 	case err != nil:
-		return c, obstacle{kind: storeFailed, err: err}
+		return c, failed(err)
 	case !s.state.Born || !record.State.Serves():
-		return c, obstacle{kind: notServed, shard: shard, peer: record.Peer}
+		return c, Outcome{Kind: notServed, shard: shard, peer: record.Peer}
 	case isUnlocked:
-		return c, obstacle{}
+		return c, Outcome{}
 	}
-	var found obstacle
 	err = keys.EachLockedKey(s.view, c.Copy, func(key []byte) bool {
 		a, lock := &s.attempt, s.replica.Cache.LockOn(shard, key, s.applied)
 		switch {
@@ -177,14 +156,14 @@ func (s *Source) open(shard shardmap.ShardID, keys *machine.Query, passes passin
 			c.time = lock.Time
 		case lock != nil && passes&recentLocks != 0 && a.StalenessMs > 0 && lock.Time >= s.clock-a.StalenessMs:
 		default:
-			found = obstacle{kind: keyLocked, lock: lock}
+			obstacle = Outcome{Kind: Locked, Found: leader.LockFound{Lock: lock}}
 		}
-		return found.kind == noObstacle
+		return obstacle.Kind == unhindered
 	})
 	if err != nil {
-		return c, obstacle{kind: storeFailed, err: err}
+		return c, failed(err)
 	}
-	return c, found
+	return c, obstacle
 }
 
 // openFurther returns a first copy, followed by those of sorted shards, up to the first one with an obstacle.
@@ -196,28 +175,21 @@ func (s *Source) openFurther(first machine.Copy, shards []uint32, keys *machine.
 			break
 		}
 		c, o := s.open(shardmap.ShardID(shards[len(copies)-1]), keys, noLocks)
-		if o.kind != noObstacle {
-			return copies, o.err
+		if o.Kind != unhindered {
+			return copies, o.Err
 		}
 		copies = append(copies, c.Copy)
 	}
 	return copies, nil
 }
 
-// stopAt returns the outcome of a read that ends at an obstacle. keys has all keys that the read needs.
-func (s *Source) stopAt(o obstacle, keys []machine.TxnPart, isSingleKey bool) Outcome {
-	s.earliestExpiry = 0
+// refuse turns the obstacle notServed into a refusal. It returns any other outcome as it is.
+func (s *Source) refuse(o Outcome) Outcome {
 	switch {
-	case o.kind == storeFailed:
-		return failed(o.err)
-	case o.kind == keyLocked:
-		return Outcome{Kind: Locked, Found: leader.LockFound{Lock: o.lock, Keys: keys, IsSingleKey: isSingleKey}}
+	case o.Kind != notServed:
+		return o
 	case !s.state.Born:
-		return notBorn()
+		return answered(machine.Refuse(machine.CodeUnavailable, "the group does not know its shards yet"))
 	}
 	return answered(machine.NotServed(s.replica.Group, o.shard, machine.ShardRecord{Peer: o.peer}))
-}
-
-func notBorn() Outcome {
-	return answered(machine.Refuse(machine.CodeUnavailable, "the group does not know its shards yet"))
 }

@@ -60,15 +60,15 @@ func encodeResult(r *machine.Result, w *flotillav1.Result) {
 	}
 }
 
-// ResponseOverhead is the size that ResponseBytes adds for a response, and for each of its parts, besides the results.
-const ResponseOverhead = 64
+// responseOverhead is the size that ResponseBytes adds for a response, and for each of its parts, besides the results.
+const responseOverhead = 64
 
 // ResponseBytes estimates the size of a response. It measures only the fields that may be
 // large.
 func ResponseBytes(r *flotillav1.Response) int {
-	size := ResponseOverhead + len(r.GetFrame()) + ResultsBytes(r.GetResults())
+	size := responseOverhead + len(r.GetFrame()) + ResultsBytes(r.GetResults())
 	for _, p := range r.GetParts() {
-		size += ResponseOverhead + ResultsBytes(p.GetResults())
+		size += responseOverhead + ResultsBytes(p.GetResults())
 	}
 	return size
 }

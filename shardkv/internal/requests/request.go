@@ -45,20 +45,13 @@ type Form byte
 
 // The forms.
 const (
-	// OpsOfShard has Read or Write.
-	OpsOfShard Form = iota
-	// SpreadOps has Spread, and Read or Txn.
-	SpreadOps
-	// ScanOfShards has Read and FurtherShards.
-	ScanOfShards
-	// StepOfTxn has Txn.
-	StepOfTxn
-	// SingleProgram has Program.
-	SingleProgram
-	// FrameOfOps has Frame.
-	FrameOfOps
-	// FrameOfPrograms has Frame and Program.
-	FrameOfPrograms
+	OpsOfShard      Form = iota // Read or Write
+	SpreadOps                   // Spread, and Read or Txn
+	ScanOfShards                // Read and FurtherShards
+	StepOfTxn                   // Txn
+	SingleProgram               // Program
+	FrameOfOps                  // Frame
+	FrameOfPrograms             // Frame and Program
 )
 
 // Decode validates a request and decodes it. The result shares memory with q. Errors are meant for the client. u is the

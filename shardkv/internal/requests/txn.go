@@ -250,6 +250,9 @@ func (c *txnChecker) reads(encoded []*flotillav1.TxnPart) []PartRead {
 	for i, w := range encoded {
 		c.shard = shardmap.ShardID(w.GetShard())
 		reads[i] = PartRead{Shard: c.shard, Query: machine.Query{Ops: c.keyOps(w.GetOps())}, SinceWriteCount: w.GetSince(), IsCheck: w.GetCheck()}
+		for j := 0; w.GetCheck() && j < len(reads[i].Query.Ops); j++ {
+			reads[i].Query.Ops[j].NoValue = true
+		}
 		if c.hasWrites || len(w.GetOtherwise())+len(w.GetCompares()) > 0 {
 			c.fail("a read of several shards may only have gets")
 		}

@@ -102,7 +102,7 @@ func (p *emptinessProbe) isEmpty(c machine.Copy) (bool, error) {
 	if p.scan == nil {
 		// Scan at time 0, at which no key is expired, so that the scan never has to skip keys.
 		span := machine.Span{Prefix: p.prefix, KeysOnly: true, Limit: 1}
-		p.scan = machine.NewMultiShardScan(p.view, 0 /* time */, span, new(machine.Result), 0 /* keysMax */, c.Shard, p.lastShard)
+		p.scan = machine.NewMultiShardScan(p.view, 0 /* time */, span, 0 /* keysMax */, c.Shard, p.lastShard)
 	}
 	if p.scan.Full() {
 		return false, nil
