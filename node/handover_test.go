@@ -16,17 +16,19 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+var plannedChanges = map[string]func(*testing.T, testNode, raft.GroupID){
+	"transfer": func(t *testing.T, leader testNode, group raft.GroupID) {
+		if err := leader.host.Load().Transfer(group, 0); err != nil {
+			t.Error(err)
+		}
+	},
+	"stop": func(_ *testing.T, leader testNode, _ raft.GroupID) { leader.stop() },
+}
+
 // TestAPlannedChangeOfLeaderLosesNoMessage lets clients publish on a busy channel. The old leader has a slow disk, so it
 // learns of its last commits long after the change.
 func TestAPlannedChangeOfLeaderLosesNoMessage(t *testing.T) {
-	for name, change := range map[string]func(*testing.T, testNode, raft.GroupID){
-		"transfer": func(t *testing.T, leader testNode, group raft.GroupID) {
-			if err := leader.host.Load().Transfer(group, 0); err != nil {
-				t.Error(err)
-			}
-		},
-		"stop": func(_ *testing.T, leader testNode, _ raft.GroupID) { leader.stop() },
-	} {
+	for name, change := range plannedChanges {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(t *testing.T, cl *world) {
 				var logs [3]hangingLog
@@ -41,6 +43,32 @@ func TestAPlannedChangeOfLeaderLosesNoMessage(t *testing.T) {
 				time.Sleep(250 * time.Millisecond)
 				change(t, nodes[leader], raft.GroupID(group))
 				time.Sleep(time.Until(syncEnd) + 200*time.Millisecond)
+				finish()
+			})
+		})
+	}
+}
+
+func TestAPlannedChangeTakesOneElectionIfAllDisksAreSlow(t *testing.T) {
+	for name, change := range plannedChanges {
+		t.Run(name, func(t *testing.T) {
+			inWorld(t, func(t *testing.T, cl *world) {
+				var log hangingLog
+				cl.adjust = func(_ int, o *Options) { o.fs = errorfs.Wrap(vfs.Default, &log) }
+				nodes := cl.createClusterAs(3, cluster.Shape{Shards: 16, Groups: 1})
+				cl.SetSetting("balancing", "off")
+				const group = 2
+				leader := cl.Leader(group)
+				follower := nodes[(leader+1)%3]
+				finish := publishSteadily(t, follower)
+				log.syncTime.Store(int64(250 * time.Millisecond))
+				time.Sleep(1150 * time.Millisecond)
+				_, oldTerm, _ := follower.host.Load().Leader(group)
+				change(t, nodes[leader], group)
+				time.Sleep(2 * time.Second)
+				if _, term, hasLeader := follower.host.Load().Leader(group); !hasLeader || term != oldTerm+1 {
+					t.Errorf("the group has a leader: %v, after %d elections; want one after the first", hasLeader, term-oldTerm)
+				}
 				finish()
 			})
 		})

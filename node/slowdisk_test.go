@@ -19,13 +19,15 @@ import (
 type hangingLog struct {
 	// until is when the syncs continue, in Unix nanoseconds.
 	until atomic.Int64
+	// syncTime is the time.Duration that each sync takes at least.
+	syncTime atomic.Int64
 }
 
 func (*hangingLog) String() string { return "hanging log" }
 
 func (l *hangingLog) MaybeError(op errorfs.Op) error {
 	if op.Kind == errorfs.OpFileSyncData && filepath.Base(filepath.Dir(op.Path)) == "segments" {
-		time.Sleep(time.Until(time.Unix(0, l.until.Load())))
+		time.Sleep(max(time.Until(time.Unix(0, l.until.Load())), time.Duration(l.syncTime.Load())))
 	}
 	return nil
 }

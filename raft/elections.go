@@ -52,8 +52,11 @@ func (r *Raft) heardLeader() {
 }
 
 func (r *Raft) tickFollower() {
-	r.election.elapsed++
 	r.election.sinceLeader++
+	if r.isStoringVote() {
+		return
+	}
+	r.election.elapsed++
 	if r.election.elapsed < r.election.timeout {
 		return
 	}
@@ -64,6 +67,13 @@ func (r *Raft) tickFollower() {
 	// Nothing was heard for an election timeout: the leader is unknown now.
 	r.becomeFollower(r.currentTerm, 0)
 	r.resetElectionTimer()
+}
+
+// isStoringVote reports whether an election waits for this replica's disk, because its vote is not durable yet.
+// Until then, the replica neither begins nor supports another campaign. Pre-votes need no write, so with slow disks each
+// campaign would otherwise end the previous one before its votes are sent.
+func (r *Raft) isStoringVote() bool {
+	return r.leader == 0 && r.votedFor != 0 && r.disk.hardSeq > r.disk.ackedSeq
 }
 
 // mayCampaign reports whether this replica may start an election. A suspect
@@ -94,10 +104,10 @@ func (r *Raft) hasLiveLeader() bool {
 }
 
 // Campaign starts an election now, as if the election timeout had elapsed. It has no effect on a leader, a learner, a
-// suspect replica, or a replica on which a leader's lease may still depend.
+// suspect replica, a replica on which a leader's lease may still depend, or one that is still storing its vote in an election.
 func (r *Raft) Campaign() {
 	r.Wake()
-	if r.role != Leader && r.mayCampaign() && !r.leasePromised() {
+	if r.role != Leader && r.mayCampaign() && !r.leasePromised() && !r.isStoringVote() {
 		r.preCampaign()
 	}
 	r.afterStep()
@@ -174,6 +184,10 @@ func (r *Raft) askForVotes(term Term, preVote bool) {
 func (r *Raft) handleRequestVote(m *Message, b *RequestVote) {
 	granted := r.mayVote(m, b) && r.log.isUpToDate(b.LastLogIndex, b.LastLogTerm)
 	if b.PreVote {
+		if r.isStoringVote() {
+			// A refusal could make the sender a follower, which no longer counts late votes.
+			return
+		}
 		term := r.currentTerm
 		if granted {
 			term = m.Term

@@ -29,8 +29,10 @@ type leadership struct {
 	reads        leaderReads
 
 	// transferee is the target of the leadership transfer in progress, or 0 if there is none.
-	transferee      ReplicaID
+	transferee ReplicaID
+	// The leader gives the transfer up when transferElapsed reaches transferTimeout. Both count ticks.
 	transferElapsed int
+	transferTimeout int
 	timeoutNowSent  bool
 
 	// fallingAsleep is true once the leader has asked its followers to fall asleep.

@@ -5,7 +5,8 @@ import "fmt"
 // TransferLeadership transfers leadership to another voter (thesis section 3.10).
 // The leader refuses new proposals until the target has the whole log, and then
 // tells it to campaign at once. If the target does not become leader within an
-// election timeout, this replica accepts proposals again.
+// election timeout, this replica accepts proposals again. A target that was slow
+// to catch up gets up to three election timeouts.
 func (r *Raft) TransferLeadership(to ReplicaID) error {
 	if r.role != Leader {
 		return ErrNotLeader
@@ -24,6 +25,7 @@ func (r *Raft) TransferLeadership(to ReplicaID) error {
 	r.Wake()
 	l.transferee = to
 	l.transferElapsed = 0
+	l.transferTimeout = r.options.ElectionTicks
 	l.timeoutNowSent = false
 	r.continueTransfer(p)
 	r.afterStep()
@@ -40,6 +42,8 @@ func (r *Raft) continueTransfer(p *progress) {
 		return
 	}
 	l.timeoutNowSent = true
+	// The target may need as long for its vote as it did for the entries. Any proposal in that time would make it lose.
+	l.transferTimeout += 2 * max(l.transferElapsed, 0)
 	l.reads.lease.waived = true
 	r.send(l.transferee, &TimeoutNow{Acknowledged: p.match})
 }
@@ -50,7 +54,7 @@ func (r *Raft) tickTransfer() {
 		return
 	}
 	l.transferElapsed++
-	if l.transferElapsed >= r.options.ElectionTicks {
+	if l.transferElapsed >= l.transferTimeout {
 		l.transferee = 0
 	}
 }

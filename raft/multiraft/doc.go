@@ -192,7 +192,8 @@
 //
 // A worker runs at most CampaignsMax campaigns at the same time; a campaign that has failed a few times no longer
 // counts towards this limit. Attempts are repeated with increasing delays. While no majority of a group is alive, the
-// host starts no campaign for it, and the core's own election timer runs at an eighth of its speed.
+// host starts no campaign for it, and the core's own election timer runs at an eighth of its speed. A replica that is
+// still storing its vote neither begins nor supports another campaign, so an election outlasts slow disks.
 //
 // While timers or pings are delayed, a follower waits longer for its leader, and a leader for its
 // quorum; see Options.Lateness. The heartbeat interval does not change.

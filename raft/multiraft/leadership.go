@@ -22,8 +22,8 @@ func (h *Host) Leader(g raft.GroupID) (leader raft.Member, term raft.Term, ok bo
 
 // Transfer transfers the leadership of a group from this node to another voter. If the target is 0, it picks the live
 // voter with the longest log. It returns as soon as the transfer has started, or ErrNoTarget if this node cannot reach
-// the voter. OnLeader reports the new leader. If the transfer does not succeed within an election timeout, the core
-// gives up.
+// the voter. OnLeader reports the new leader. If the transfer does not succeed in time, the core gives up; see
+// raft.Raft.TransferLeadership.
 func (h *Host) Transfer(g raft.GroupID, to raft.ReplicaID) error {
 	r, ok := h.find(g)
 	if !ok {
@@ -93,12 +93,17 @@ func (r *replica) successorAmong(isEligible func(raft.ProgressStatus) bool) raft
 	var bestMatch raft.Index
 	m := r.core.Membership()
 	transport := r.worker.h.opts.Transport
-	for _, p := range r.core.Status().Progress {
+	status := r.core.Status()
+	for _, p := range status.Progress {
 		if !m.IsVoter(p.Member.Replica) || p.Member.Replica == r.key.Replica || p.Suspect || !transport.Alive(p.Member.Node) || transport.Leaving(p.Member.Node) {
 			continue
 		}
 		if !isEligible(p) {
 			continue
+		}
+		if p.Member.Replica == status.Transfer && p.Match == status.Last {
+			// It is campaigning already, and a second candidate would split the vote.
+			return status.Transfer
 		}
 		winsTie := p.Match == bestMatch && p.Member.Node == r.spec.Preferred
 		if best == 0 || p.Match > bestMatch || winsTie {

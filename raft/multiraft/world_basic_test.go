@@ -449,3 +449,25 @@ func TestADeadLeadersLateMessagePutsNoFollowerToSleep(t *testing.T) {
 		return known && leader.Node > 1
 	})
 }
+
+// Another voter catches up while the first successor still stores its vote.
+func TestADrainMakesOnlyOneCandidate(t *testing.T) {
+	w := newWorld(t, 3, nil)
+	w.group(2, 1, 1, 2, 3)
+	w.mustPropose(2, "a")
+	w.nodes[2].noSync = true
+	w.mustPropose(2, "b")
+	w.nodes[3].noSync = true
+	for range 2 {
+		if _, err := w.nodes[1].host.DrainOnce(); err != nil {
+			t.Fatal(err)
+		}
+		w.nodes[2].noSync = false
+		w.run(drainRetry)
+	}
+	w.nodes[3].noSync = false
+	w.run(drainRetry)
+	if leader := w.leader(2); leader != 3 {
+		t.Errorf("node %d leads, want the first successor, node 3", leader)
+	}
+}
