@@ -319,8 +319,9 @@ func (n *Node) Addresses() Addresses { return n.listeners.addresses }
 func (n *Node) AnnounceStop() { n.beginStop() }
 
 // HandOver transfers the leaderships of this node's replicas to other nodes that are up,
-// until ctx ends or handOverTimeout has passed. Stopping the node afterwards makes no request
-// fail, and loses no message of a commit.
+// and waits for the messages of its last commits. Stopping the node afterwards makes no request
+// fail, and loses no such message. That does not hold if ctx ends or five seconds pass first.
+// HandOver then logs a warning and returns.
 func (n *Node) HandOver(ctx context.Context) {
 	host := n.host.Load()
 	if host == nil {
