@@ -102,10 +102,13 @@ func (c *conn) readInput() (received time.Time, err error) {
 	}
 	began := time.Now()
 	received, err = c.input.read()
-	if pause := c.redirects.RecordWait(min(received.Sub(began), c.pipe.sinceRedirectsSent())); pause > 0 {
-		select {
-		case <-time.After(pause):
-		case <-c.gone:
+	for wait := received.Sub(began); wait > 0; {
+		if wait = c.redirects.RecordWait(wait, c.pipe.sinceRedirectsSent()); wait > 0 {
+			select {
+			case <-time.After(wait):
+			case <-c.gone:
+				return received, err
+			}
 		}
 	}
 	return received, err

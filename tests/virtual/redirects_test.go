@@ -1,12 +1,14 @@
 package virtual
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
@@ -120,4 +122,52 @@ func TestNoCommandOvertakesARedirectedOne(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestAStreamDoesNotKeepARedirectAlive sends commands on two slots, of which one was redirected. A write before each of
+// them means that some MOVED is always unsent.
+func TestAStreamDoesNotKeepARedirectAlive(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		const gap, length = 30 * time.Millisecond, 10 * time.Second
+		// repeatTime is the time that docs/redis.md gives a client to repeat a redirected command.
+		const repeatTime = 250 * time.Millisecond
+		c.Bootstrap(3, cluster.Shape{Groups: 1})
+		s := &scenario{Cluster: c, t: t}
+		s.waitAdvertised()
+		c.Stop(2)
+		time.Sleep(5 * time.Second)
+		key, node := s.redirectedKey()
+		c.Net.SetDelay(c.Nodes[node].Host, c.Nodes[1-node].Host, 2*gap)
+		for _, before := range []string{"PING", "MSET a# 1 b# 1"} {
+			stream := s.finderConn(node)
+			if _, err := stream.do("SET", key, 1); !isMoved(err) {
+				t.Fatalf("SET returned %v, want MOVED", err)
+			}
+			socket := stream.netConn
+			sender := startJob(t, func(ctx context.Context) error {
+				for i := 0; tick.Sleep(ctx, gap) == nil; i++ {
+					// A command that is repeated would count as one that the other node has sent back.
+					fmt.Fprintln(socket, strings.ReplaceAll(before+"\nMGET {other}#", "#", fmt.Sprint(i)), key)
+				}
+				return nil
+			})
+			began, movedAt := time.Now(), time.Now()
+			for hasRun := false; !hasRun; {
+				reply, err := stream.receive(readTimeout)
+				if _, hasRun = reply.([]any); isMoved(err) {
+					movedAt = time.Now()
+				} else {
+					mustSucceed(t, err)
+				}
+				if time.Since(began) > length {
+					t.Fatalf("behind %s, the stream still gets MOVED after %v", before, length)
+				}
+			}
+			if pause := time.Since(movedAt); pause < repeatTime {
+				t.Errorf("behind %s, a command has run %v after the last MOVED, want at least %v", before, pause, repeatTime)
+			}
+			sender.stop()
+		}
+	})
 }

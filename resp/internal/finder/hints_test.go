@@ -54,7 +54,7 @@ func (c *fakeConn) receive(pipeline string) {
 
 // send returns the indexes of the commands of a pipeline that get MOVED. What follows a bar arrives late.
 func (c *fakeConn) send(r *Roster, pipeline string) (moved []int) {
-	c.redirects.RecordWait(time.Since(c.sentAt))
+	c.redirects.RecordWait(time.Since(c.sentAt), time.Since(c.sentAt))
 	c.sentAt = time.Now()
 	c.commands = nil
 	pipeline, c.late, _ = strings.Cut(pipeline, "|")

@@ -11,6 +11,10 @@ const (
 	// inFlightTime replaces continueTime if the slot is no longer listed at the target. It covers a distant client's round
 	// trip. It is short and is not renewed, because the client's new slot map may lead back to this node.
 	inFlightTime = 250 * time.Millisecond
+	// In a steady stream, some MOVED may always wait behind a write, so that no redirect would end. After each
+	// standstillMax of that, the connection pauses for standstillPause, in which its replies can leave.
+	standstillMax   = 2 * continueTime
+	standstillPause = 2 * inFlightTime
 	// begunSlotsMax is the number of moved slots from which a connection begins no further redirect.
 	begunSlotsMax = 64
 	// movedSlotsMax is the number of moved slots from which the other slots of a redirected command are not added.
@@ -25,8 +29,11 @@ const (
 // The target may send the commands back, for example because it has begun to lend the slot. This node then runs them.
 type movedSlots struct {
 	slots map[int]movedSlot
-	// now advances only while the connection waits for input. So no slot expires within a pipeline that is slow to run.
+	// now advances only while the connection waits for input, and has sent each MOVED. So no slot expires within a pipeline
+	// that is slow to run.
 	now time.Duration
+	// standstill is how long the connection has waited with an unsent MOVED since a redirect last began or was renewed.
+	standstill time.Duration
 	// batchHashes identifies the latest batches that got MOVED.
 	batchHashes []uint64
 }
@@ -46,6 +53,7 @@ func (m *movedSlots) add(cmd Command, target *listedNode, c Conn) {
 		m.slots = make(map[int]movedSlot)
 	}
 	m.slots[cmd.Slot] = movedSlot{target: target, movedAt: m.now, followedAt: m.now, unawareEnd: c.ReceivedEnd()}
+	m.standstill = 0
 	m.remember(hashOf(cmd.Args))
 }
 
@@ -54,8 +62,9 @@ func (m *movedSlots) remember(batchHash uint64) {
 }
 
 // advance implements Redirects.RecordWait.
-func (m *movedSlots) advance(wait time.Duration) (pause time.Duration) {
-	m.now += wait
+func (m *movedSlots) advance(wait, sinceSent time.Duration) (pause time.Duration) {
+	m.now += min(wait, sinceSent)
+	m.standstill += max(wait-sinceSent, 0)
 	for slot, s := range m.slots {
 		if m.now-s.movedAt >= continueTime {
 			pause = max(pause, s.followedAt+inFlightTime-m.now)
@@ -64,6 +73,10 @@ func (m *movedSlots) advance(wait time.Duration) (pause time.Duration) {
 	}
 	if len(m.slots) == 0 {
 		*m = movedSlots{}
+	}
+	if m.standstill >= standstillMax {
+		m.standstill = 0
+		return standstillPause
 	}
 	return pause
 }
@@ -87,6 +100,7 @@ func (m *movedSlots) follow(r *Roster, cmd Command, usedSlots []int, c Conn) (sl
 		// A client may keep sending a command on several slots to this node, so that renews nothing.
 		if isListedAtTarget && cmd.Slot == slot {
 			s.movedAt = m.now
+			m.standstill = 0
 		}
 		s.followedAt = m.now
 		s.unawareEnd = c.ReceivedEnd()

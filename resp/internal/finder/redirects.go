@@ -31,12 +31,13 @@ type Redirect struct {
 // commands, and needs no usedSlots.
 func (d *Redirects) HasMovedSlots() bool { return len(d.moved.slots) > 0 }
 
-// RecordWait records that the connection has waited for input, after all its MOVED errors were sent.
+// RecordWait records that the connection has waited for input. sinceSent is the time since its last MOVED was sent, or 0
+// if one is unsent.
 //
-// A redirect may end although a command has just followed it. The connection must then pause for the returned time, so
-// that the client can repeat that command before the next one runs here.
-func (d *Redirects) RecordWait(wait time.Duration) (pause time.Duration) {
-	return d.moved.advance(wait)
+// The connection must pause for the returned time, and record that as a wait too. A pause lets the client of a steady
+// stream repeat its last redirected commands before the next one runs here.
+func (d *Redirects) RecordWait(wait, sinceSent time.Duration) (pause time.Duration) {
+	return d.moved.advance(wait, sinceSent)
 }
 
 // Decide returns the redirect for a command. usedSlots has the slots of all its keys.

@@ -96,16 +96,16 @@ func TestAStreamOnSeveralSlotsPausesWhenItsRedirectEnds(t *testing.T) {
 	r, c := lendingRoster(), new(fakeConn)
 	c.send(r, "300")
 	for elapsed := gap; elapsed < continueTime; elapsed += gap {
-		pause := c.redirects.RecordWait(gap)
+		pause := c.redirects.RecordWait(gap, gap)
 		if moved := c.redirects.Decide(r, Command{Slot: NoSlot}, []int{9000, 300}, c); pause != 0 || moved.Addr == "" {
 			t.Fatalf("after %s: got the pause %s and the redirect %v, want only a redirect", elapsed, pause, moved)
 		}
 	}
-	if pause := c.redirects.RecordWait(gap); pause != inFlightTime-gap || c.redirects.HasMovedSlots() {
+	if pause := c.redirects.RecordWait(gap, gap); pause != inFlightTime-gap || c.redirects.HasMovedSlots() {
 		t.Errorf("got the pause %s, want %s and the end of the redirect", pause, inFlightTime-gap)
 	}
 	c.send(r, "300")
-	if pause := c.redirects.RecordWait(continueTime); pause != 0 {
+	if pause := c.redirects.RecordWait(continueTime, continueTime); pause != 0 {
 		t.Errorf("a quiet connection pauses for %s", pause)
 	}
 }
