@@ -82,12 +82,17 @@ func unknownOutcome(reason string) string {
 	return errUnknownOutcome + reason + "; check the data before you repeat the command"
 }
 
+// leavesOutcomeOpen reports whether an error line allows that the command has taken effect.
+func leavesOutcomeOpen(fault string) bool {
+	return strings.HasPrefix(fault, errUnknownOutcome) || strings.HasPrefix(fault, errInternal)
+}
+
 // partialFailure returns the error line for a command that has at least partly taken effect. The line must not suggest
 // that the command had no effect.
 func partialFailure(fault string) string {
 	reason, wasNotApplied := strings.CutPrefix(fault, notApplied)
 	switch {
-	case strings.HasPrefix(fault, errUnknownOutcome), strings.HasPrefix(fault, errInternal):
+	case leavesOutcomeOpen(fault):
 		return fault
 	case fault == errReplyTooLarge:
 		return unknownOutcome("the reply would be larger than 64 MiB")

@@ -644,6 +644,26 @@ func TestVanishedClient(t *testing.T) {
 	dial(t, s.Addr().String()).expect("$3\r\n500\r\n", "GET", "n")
 }
 
+func TestAFlushHasNoEffectOnlyIfAllShardsRefuseIt(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = time.Millisecond })
+		var lastCode atomic.Value
+		m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+			if q.Shard == 7 {
+				return &flotillav1.Response{Code: lastCode.Load().(flotillav1.Code)}, nil
+			}
+			return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: protocol.ReadOnlyPrefix}, nil
+		}
+		c := dial(t, s.Addr().String())
+		lastCode.Store(flotillav1.Code_UNKNOWN)
+		c.expectPrefix("-UNKNOWN", "FLUSHDB")
+		lastCode.Store(flotillav1.Code_NO_QUORUM)
+		if got := c.do("FLUSHDB"); !strings.HasPrefix(got, "-READONLY") && !strings.HasPrefix(got, "-NOTAPPLIED") {
+			t.Errorf("got %q, want one of the refusals", got)
+		}
+	})
+}
+
 // TestAFailureInPart checks that a command does not report "no effect" if some of its keys were written.
 func TestAFailureInPart(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {

@@ -51,6 +51,8 @@ type job struct {
 	exec  *execBuilder
 	parts []pipeline.Part
 	spare spareOps
+	// mayHaveRun is set by runRequests, unless all its requests were refused.
+	mayHaveRun bool
 
 	// pendingExec is the transaction to push. EXEC sets it and the following fields.
 	pendingExec *execBuilder

@@ -419,14 +419,15 @@ func runFlush(j *job) {
 		// Start at the lowest possible key, because a Clear without bounds would delete all databases.
 		clearOp.Start = []byte{0}
 	}
+	j.mayHaveRun = false
 	ok := j.eachShard(allKeys, func([]byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: clearOp}}
 	}, func(*flotillav1.Result) bool { return true })
-	if !ok {
+	if ok {
+		j.reply(reply.OK())
+	} else if j.mayHaveRun {
 		j.fail(partialFailure(j.dst.Text))
-		return
 	}
-	j.reply(reply.OK())
 }
 
 // shardTask is the remaining work of eachShard for some shards.

@@ -49,6 +49,7 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 		select {
 		case s := <-done:
 			fault = cmp.Or(fault, s.fault)
+			j.mayHaveRun = j.mayHaveRun || s.fault == "" || leavesOutcomeOpen(s.fault)
 			size := s.resp.SizeVT()
 			totalBytes += size
 			if s.attempt.isRead && totalBytes > owner.Allowance() && size > replyLimitFor(0) && !owner.Fits(size) {
@@ -56,6 +57,7 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 				s.droppedBytes = size
 			}
 		case <-j.c.gone:
+			j.mayHaveRun = true
 			return nil, j.failed(errGivenUp)
 		}
 	}

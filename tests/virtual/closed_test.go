@@ -88,7 +88,7 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 		mustSucceed(t, err)
 		_, err = importer.Do(ctx, "PEXPIREAT", "session", began.UnixMilli()+8000)
 		mustSucceed(t, err)
-		for _, write := range [][]any{{"SET", "k", "v"}, {"SADD", "all", "x"},
+		for _, write := range [][]any{{"SET", "k", "v"}, {"SADD", "all", "x"}, {"FLUSHDB"},
 			{"MSET", "a", 1, "b", 2, "c", 3, "d", 4}, args} {
 			if err := redis.Do(ctx, write...).Err(); err == nil || !strings.HasPrefix(err.Error(), "READONLY ") {
 				t.Errorf("%v of another client returned %v, want READONLY", write[0], err)
@@ -104,6 +104,20 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 		mustSucceed(t, redis.Set(ctx, "k", "v", 0).Err())
 		if n := redis.Exists(ctx, "session").Val(); n != 0 {
 			t.Error("the key has not expired after the cluster was opened")
+		}
+	})
+}
+
+func TestAClosedClusterSaysThatAFlushHadNoEffect(t *testing.T) {
+	inRegions(t, 1 /* nodes */, func(r *regions) {
+		r.startFollowing()
+		r.freeze()
+		for name, c := range map[string]*nodetest.Cluster{"the standby": r.standby, "the frozen primary": r.primary} {
+			for _, command := range []string{"FLUSHDB", "FLUSHALL"} {
+				if _, err := connTo(c, 0).do(command); !strings.HasPrefix(fmt.Sprint(err), "NOTAPPLIED ") {
+					r.t.Errorf("%s at %s returned %v, want NOTAPPLIED", command, name, err)
+				}
+			}
 		}
 	})
 }
