@@ -64,7 +64,7 @@ func selectMoves(c *cobra.Command, args []string, file string) (planfile.Plan, e
 	case file != "" && len(args) > 0:
 		return nil, usagef("want either SHARDS and GROUP, or --file")
 	case file != "":
-		return readPlan(c.InOrStdin(), file)
+		return readPlan(c.InOrStdin(), c.ErrOrStderr(), file)
 	case len(args) < 2:
 		return nil, usagef("missing %s; usage: flotilla shard move SHARDS GROUP, or --file PLAN", joinWords([]string{"SHARDS", "GROUP"}[len(args):], "and"))
 	}
@@ -98,7 +98,7 @@ func parseShardList(text string) (planfile.Plan, error) {
 	return plan, nil
 }
 
-func readPlan(stdin io.Reader, file string) (plan planfile.Plan, err error) {
+func readPlan(stdin io.Reader, stderr io.Writer, file string) (plan planfile.Plan, err error) {
 	var content []byte
 	if file == "-" {
 		file = "the standard input"
@@ -109,8 +109,12 @@ func readPlan(stdin io.Reader, file string) (plan planfile.Plan, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if plan, err = planfile.Parse(content); err != nil {
+	plan, doubtfulLines, err := planfile.Parse(content)
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", file, err)
+	}
+	for _, line := range doubtfulLines {
+		fmt.Fprintf(stderr, "flotilla: warning: %s: line %d is skipped as a comment: if it is a row, remove the # from its first cell\n", file, line)
 	}
 	return plan, nil
 }

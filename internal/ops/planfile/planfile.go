@@ -20,10 +20,13 @@ type Plan map[uint64]uint64
 const rowsMax = 2 * shardmap.ShardsMax
 
 // Parse reads a plan, which must name at least one shard. The caller must check it against its cluster.
-func Parse(content []byte) (Plan, error) {
+//
+// doubtfulLines has the numbers of the lines that were skipped as comments, but may be rows whose first cell begins with
+// "# ". A row that is commented out looks the same, so they are no error.
+func Parse(content []byte) (plan Plan, doubtfulLines []int, err error) {
 	text, err := decode(content)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	b := builder{plan: make(Plan), places: make(map[uint64]string)}
 	if trimmed := strings.TrimSpace(text); strings.HasPrefix(trimmed, "{") || strings.HasPrefix(trimmed, "[") {
@@ -35,9 +38,9 @@ func Parse(content []byte) (Plan, error) {
 		err = errors.New("it names no shard: want rows of shard and group, such as 7,3")
 	}
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	return b.plan, nil
+	return b.plan, b.doubtfulLines, nil
 }
 
 func decode(content []byte) (string, error) {
@@ -62,6 +65,8 @@ type builder struct {
 	// places says where the file first names each shard.
 	places map[uint64]string
 	rows   int
+	// doubtfulLines is that result of Parse.
+	doubtfulLines []int
 }
 
 // add adds an assignment. The argument place says where it stands in the file.

@@ -2,6 +2,7 @@ package planfile
 
 import (
 	"maps"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -57,14 +58,14 @@ var forms = map[string]string{
 func TestForms(t *testing.T) {
 	want := Plan{1: 5, 2: 5, 3: 5, 100: 6}
 	for name, content := range forms {
-		if got, err := Parse([]byte(content)); err != nil || !maps.Equal(got, want) {
+		if got, _, err := Parse([]byte(content)); err != nil || !maps.Equal(got, want) {
 			t.Errorf("%s: got %v, %v; want %v", name, got, err, want)
 		}
 	}
-	if got, err := Parse([]byte("0-63,100 5\n200,1,2,300 5\n")); err != nil || len(got) != 67 {
+	if got, _, err := Parse([]byte("0-63,100 5\n200,1,2,300 5\n")); err != nil || len(got) != 67 {
 		t.Errorf("lists that have no thousands: got %v, %v", got, err)
 	}
-	if got, err := Parse([]byte(`{"num": 4, "shards": [3, 2]}`)); err != nil || !maps.Equal(got, Plan{0: 3, 1: 2}) {
+	if got, _, err := Parse([]byte(`{"num": 4, "shards": [3, 2]}`)); err != nil || !maps.Equal(got, Plan{0: 3, 1: 2}) {
 		t.Errorf("a config: got %v, %v", got, err)
 	}
 }
@@ -121,7 +122,7 @@ func TestMistakes(t *testing.T) {
 		`[{"shard":null,"to":3}]`:     "want a number",
 		`[{"shard":1,"group":2.5}]`:   `group "2.5"`,
 	} {
-		if got, err := Parse([]byte(content)); err == nil || !strings.Contains(err.Error(), want) {
+		if got, _, err := Parse([]byte(content)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, %v; want an error with %q", content, got, err, want)
 		}
 	}
@@ -145,8 +146,22 @@ func TestNoRowIsMisreadSilently(t *testing.T) {
 		"shard,group,group2\n0,2,3":                      "may be a group",
 		"shard,from,to\n0 # hot,2,3\n1,2,3":              "a comment or a cell",
 	} {
-		if got, err := Parse([]byte(content)); err == nil || !strings.Contains(err.Error(), want) {
+		if got, _, err := Parse([]byte(content)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, %v; want an error with %q", content, got, err, want)
+		}
+	}
+}
+
+func TestCommentsThatMayBeRowsAreReported(t *testing.T) {
+	for content, want := range map[string][]int{
+		"ticket,shard,group\n# 12,7,3\n13,1,5\n # 14,8,3": {2, 4},
+		"note\tshard\tto\n# of keys\t7\t3\n\t1\t5":        {2},
+		"ticket,shard,group\n# ask, or not\n\n13,1,5":     nil,
+		"shard,group\n# 7,3\n1,5":                         nil,
+		"# 7,3\n1,5":                                      nil,
+	} {
+		if plan, got, err := Parse([]byte(content)); !maps.Equal(plan, Plan{1: 5}) || !slices.Equal(got, want) {
+			t.Errorf("%q: got %v and the lines %v (error %v), want one move and the lines %v", content, plan, got, err, want)
 		}
 	}
 }
@@ -156,7 +171,7 @@ func FuzzParse(f *testing.F) {
 		f.Add([]byte(content))
 	}
 	f.Fuzz(func(t *testing.T, content []byte) {
-		if plan, err := Parse(content); (err == nil) == (len(plan) == 0) {
+		if plan, _, err := Parse(content); (err == nil) == (len(plan) == 0) {
 			t.Errorf("got %v and %v, want either a plan or an error", plan, err)
 		}
 	})

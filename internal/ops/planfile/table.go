@@ -36,6 +36,9 @@ func (b *builder) readTable(text string) error {
 			return fmt.Errorf("%s: %w", place, err)
 		}
 		if shards == "" && group == "" {
+			if t.header != nil && strings.TrimSpace(l.row) == "" && t.isAssignment(l.comment) {
+				b.doubtfulLines = append(b.doubtfulLines, l.number)
+			}
 			continue
 		}
 		if err := b.add(place, shards, group); err != nil {
