@@ -78,6 +78,8 @@ type itemJSON struct {
 	ExpiresAt string `json:"expires_at"`
 	// Type is empty for a string. The Value of any other type is empty.
 	Type string `json:"type,omitempty"`
+	// Owned is true if the key ends with its owner.
+	Owned bool `json:"owned,omitempty"`
 }
 
 func toItemJSON(item client.Item) itemJSON {
@@ -90,6 +92,7 @@ func toItemJSON(item client.Item) itemJSON {
 	}
 	if !item.Expires.IsZero() {
 		j.ExpiresAt = item.Expires.UTC().Format(time.RFC3339Nano)
+		j.Owned = item.Owned()
 	}
 	return j
 }

@@ -197,6 +197,8 @@ func requestRecovery(ctx context.Context, g *globals, r *flotillav1.RecoverGroup
 	return response.GetRecovery(), err
 }
 
+const lostOwnersWarning = `keys that should end with their owner stay if its records are lost; see "Keys of lost owners" in docs/recovery.md`
+
 // printRecovery prints which replicas of a group are left and what may be lost.
 func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 	fmt.Fprintf(out, "remaining replicas of group %d:\n", r.GetGroup())
@@ -219,6 +221,7 @@ func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 	fmt.Fprintf(&b, "\nif the group continues from node %d:\n", r.GetNode())
 	fmt.Fprintf(&b, "- acknowledged writes that did not reach node %d are lost; nobody can tell how many\n", r.GetNode())
 	b.WriteString("- transactions on keys of several shards may be torn: lost in this group and kept in others, or the reverse\n")
+	b.WriteString("- " + lostOwnersWarning + "\n")
 	if chosen.GetLastIndex() > chosen.GetCommit() {
 		fmt.Fprintf(&b, "- entries %d to %d of its log take effect, although they may never have been committed\n", chosen.GetCommit()+1, chosen.GetLastIndex())
 	}

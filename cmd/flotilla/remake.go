@@ -158,6 +158,7 @@ func printRemade(out io.Writer, plan *flotillav1.RemakePlan) {
 		fmt.Fprintln(out, "if a node comes back with their old keys, it deletes them")
 	}
 	fmt.Fprintln(out, "transactions on keys of several shards may be torn: what they wrote to other shards stays there")
+	fmt.Fprintln(out, lostOwnersWarning)
 	printLeftAlone(out, plan)
 }
 

@@ -23,8 +23,13 @@ type lostGroup struct {
 }
 
 // loseAGroup makes a cluster of 512 shards with one replica, and kills the node that does not have the config group.
-func (c testCluster) loseAGroup() (lost lostGroup) {
-	const shards = 512
+func (c testCluster) loseAGroup() lostGroup {
+	lost := c.createGroupToLose(512)
+	c.lose(&lost)
+	return lost
+}
+
+func (c testCluster) createGroupToLose(shards int) (lost lostGroup) {
 	c.Bootstrap(2, cluster.Shape{Shards: shards, Groups: 2, Replicas: 1})
 	c.SetSetting("balancing", "off")
 	groups := c.Map().Groups
@@ -42,6 +47,12 @@ func (c testCluster) loseAGroup() (lost lostGroup) {
 		}
 	}
 	c.mustRun("put "+lost.lostKey+" old", "put "+lost.keptKey+" old")
+	return lost
+}
+
+// lose kills the node of a group, removes the group, and records its shards.
+func (c testCluster) lose(lost *lostGroup) {
+	shards := len(c.Map().Shards)
 	c.Kill(1)
 	time.Sleep(20 * time.Second)
 	c.expect(fmt.Sprint("shard remake --group ", lost.id), exitFailed, fmt.Sprintf("`flotilla group remove %d` first", lost.id))
@@ -53,7 +64,6 @@ func (c testCluster) loseAGroup() (lost lostGroup) {
 	if lost.shards = plan.Lost; len(lost.shards) != shards/2 {
 		c.t.Fatalf("%d shards are lost, want %d", len(lost.shards), shards/2)
 	}
-	return lost
 }
 
 func (c testCluster) admin() *admin.Client { return &admin.Client{Server: c.GRPC(0), Dial: c.dial} }
