@@ -134,3 +134,24 @@ func TestAFreezeIsNotUndoneAfterAnExport(t *testing.T) {
 		})
 	}
 }
+
+// TestATakeOverEndsAnExport checks that an export reports no success once the standby has the newer data.
+func TestATakeOverEndsAnExport(t *testing.T) {
+	server := redistest.Start(t)
+	inRegions(t, 1 /* nodes */, func(r *regions) {
+		r.startFollowing()
+		export := r.startExport(server, func() {})
+		r.waitCaughtUp()
+		mustSucceed(r.t, r.takeOver(true /* acceptLoss */).wait())
+		failsWith(r.t, export.wait(), "empty the Redis server, and export again")
+
+		mustRunCommand(r.t, r.standby.Client(), "SET", "later", "v")
+		server.Do(r.t, "FLUSHALL")
+		r.startArchive(r.standby)
+		export = r.startExport(server, func() {})
+		mustSucceed(r.t, standby.Freeze(r.t.Context(), backupNodes{r.standby}))
+		if err := export.wait(); err != nil || server.Do(r.t, "EXISTS", "later") != ":1\r\n" {
+			r.t.Errorf("the next export ended with %v, want it to copy the key of the new primary", err)
+		}
+	})
+}
