@@ -89,6 +89,7 @@ func describe(job tiers.Job) string {
 }
 
 // changedSince returns the Go files of the working tree that differ from a commit, each with its text in that commit.
+// If base has gone on since this branch left it, the last common commit counts.
 func (g *gate) changedSince(ctx context.Context, base string) (map[string][]byte, error) {
 	git := func(args ...string) ([]byte, error) {
 		cmd := g.child(ctx, nil, append([]string{"git"}, args...)...)
@@ -110,7 +111,12 @@ func (g *gate) changedSince(ctx context.Context, base string) (map[string][]byte
 	for _, file := range fields(untracked) {
 		before[file] = nil
 	}
-	differences, err := git("diff", "-z", "--name-status", "--no-renames", "--end-of-options", base, "--", "*.go")
+	forkLine, err := git("merge-base", "--end-of-options", base, "HEAD")
+	if err != nil {
+		return nil, err
+	}
+	fork := strings.TrimSpace(string(forkLine))
+	differences, err := git("diff", "-z", "--name-status", "--no-renames", fork, "--", "*.go")
 	if err != nil {
 		return nil, err
 	}
@@ -118,7 +124,7 @@ func (g *gate) changedSince(ctx context.Context, base string) (map[string][]byte
 		status, file := pairs[0], pairs[1]
 		if status == "A" {
 			before[file] = nil
-		} else if before[file], err = git("show", base+":"+file); err != nil {
+		} else if before[file], err = git("show", fork+":"+file); err != nil {
 			return nil, err
 		}
 	}

@@ -52,16 +52,22 @@ func count(t *testing.T) {
 func TestOld(t *testing.T) { count(t) }
 `
 
+func (g *gate) mustRunGit(t *testing.T, commands ...string) {
+	t.Helper()
+	for _, command := range commands {
+		args := strings.Fields("git -c user.name=test -c user.email=test@example.com " + command)
+		if err := g.child(t.Context(), []string{"GIT_CONFIG_GLOBAL=" + os.DevNull}, args...).Run(); err != nil {
+			t.Fatalf("git %s: %v", command, err)
+		}
+	}
+}
+
 func TestRepeatFindsARareFailureAndARace(t *testing.T) {
 	var out bytes.Buffer
 	g := gate{stdout: &out, stderr: io.Discard, root: writeFiles(t, map[string]string{
 		"go.mod": toy["go.mod"], "tests/runs.tsv": "toy\ttest\t1\ttest ./\t-\t-\tx\n", "toy_test.go": countingTests,
 	})}
-	for _, args := range []string{"init", "add .", "-c user.name=test -c user.email=test@example.com commit -m first"} {
-		if err := g.child(t.Context(), []string{"GIT_CONFIG_GLOBAL=" + os.DevNull}, strings.Fields("git "+args)...).Run(); err != nil {
-			t.Fatalf("git %s: %v", args, err)
-		}
-	}
+	g.mustRunGit(t, "init", "add .", "commit -m first")
 	write := func(name, text string) {
 		if err := os.WriteFile(filepath.Join(g.root, name), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
@@ -95,6 +101,16 @@ func TestRepeatFindsARareFailureAndARace(t *testing.T) {
 	write("toy_test.go", countingTests)
 	write("untracked.go", "package toy\nvar n int\nfunc init() {\ndone := make(chan int)\ngo func() { n++; close(done) }()\nn++\n<-done\n}\n")
 	repeat("", 1, "DATA RACE")
+}
+
+func TestLaterCommitsOfTheBaseAreNoChange(t *testing.T) {
+	g := gate{stdout: io.Discard, stderr: io.Discard, root: writeFiles(t, map[string]string{"ours.go": "", "theirs.go": ""})}
+	g.mustRunGit(t, "init -b main", "commit --allow-empty -m first", "add theirs.go", "commit -m theirs",
+		"checkout -b branch HEAD~", "add ours.go", "commit -m ours")
+	before, err := g.changedSince(t.Context(), "main")
+	if _, hasOurs := before["ours.go"]; !hasOurs || len(before) != 1 {
+		t.Errorf("got the files %q (error %v), want only ours.go", before, err)
+	}
 }
 
 func TestAFailureInAnyShareFailsTheRow(t *testing.T) {

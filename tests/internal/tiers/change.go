@@ -12,7 +12,7 @@ type Change struct {
 	// Edited has the tests that are new, or whose own text has changed. A test that has only moved to another file of
 	// its package is unchanged.
 	Edited []Job
-	// Affected has the other tests that use a changed declaration of their package's test files.
+	// Affected has the other tests that use a changed declaration of their package's test files. All tests use TestMain.
 	Affected []Job
 	// Race runs the race detector on the changed packages: on their tests of make test and the gate, and on the edited
 	// ones. It leaves out tests with a build tag, which are slow or run the product in other processes.
@@ -37,7 +37,7 @@ func (p *Plan) Change(before map[string][]byte) Change {
 	var c Change
 	c.Edited = p.narrow(func(job Job, t *test) bool { return job.takesTests() && edited[t.declaration] })
 	c.Affected = p.narrow(func(job Job, t *test) bool {
-		return job.takesTests() && affected[t.declaration] && !edited[t.declaration]
+		return job.takesTests() && (affected[t.declaration] || affected[t.pkg.testMain]) && !edited[t.declaration]
 	})
 	race := Job{Run: Run{Name: "race", Kind: Repeat, Args: []string{"-race"}}}
 	for _, job := range p.Jobs {

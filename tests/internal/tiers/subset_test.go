@@ -129,3 +129,9 @@ func TestTheTestsOfAChange(t *testing.T) {
 	wantJobs(t, change.Affected, "unit[./a] [TestUser]")
 	wantJobs(t, change.Race, "race[./a] [TestSame TestEdited TestUser TestMoved TestNewNode]", "race[./b] [TestB]")
 }
+
+func TestAChangeOfWhatTestMainUsesAffectsAllTests(t *testing.T) {
+	const source = "package a; func TestA(); func TestMain() { start(limit) }; const limit = "
+	plan := mustLoad(t, map[string]string{"a/a_test.go": source + "2"}, "unit | test | 1 | test ./... | - | - | x")
+	wantJobs(t, plan.Change(map[string][]byte{"a/a_test.go": []byte(source + "1")}).Affected, "unit[./a] [TestA]")
+}
