@@ -117,8 +117,7 @@ func TestLongWhatAPipelineCosts(t *testing.T) {
 // TestLongWhatFramesCost has 64 connections, whose pipelines share frames (messages with many requests). A
 // GET or SET then needs no objects of its own. It costs only its share of the objects of the pipeline and
 // the frame. That share grows on an overloaded machine, where frames are smaller and commands reach the
-// slow log. Reads go to the node's own replicas in frames that are not shared, which saves CPU time. So a
-// pipeline of reads needs about 16 objects for each of the four groups, whatever its length.
+// slow log. If pipelines of reads did not share frames, each would need about 16 objects for each of the four groups.
 func TestLongWhatFramesCost(t *testing.T) {
 	const connections, commands = 64, 320
 	nodes := onLoopback(t).createCluster(3)
@@ -131,7 +130,7 @@ func TestLongWhatFramesCost(t *testing.T) {
 		{"GET string-#", 64, cost{objects: 1.25, bytes: 2_000, wakeUps: 1, commands: 0.01}},
 		{"HSET hash-# field VALUE", 64, cost{objects: 15, bytes: 9_000, wakeUps: 2, commands: 0.05}},
 		{"SET string-# VALUE", 16, cost{objects: 2, bytes: 6_000, wakeUps: 3, commands: 0.05}},
-		{"GET string-#", 16, cost{objects: 5, bytes: 2_000, wakeUps: 2, commands: 0.01}},
+		{"GET string-#", 16, cost{objects: 3.5, bytes: 2_000, wakeUps: 2, commands: 0.01}},
 		{"HSET hash-# field VALUE", 16, cost{objects: 15, bytes: 9_000, wakeUps: 3, commands: 0.05}},
 	} {
 		t.Run(fmt.Sprint(strings.Fields(w.command)[0], "/", w.commandsEach), func(t *testing.T) {

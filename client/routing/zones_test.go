@@ -219,8 +219,8 @@ func TestReadsFollowTheMembersInTheZone(t *testing.T) {
 	m.Groups[0].Members = m.Groups[0].Members[:2]
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	b.expectReadAt(0, 1)
-	if paused := b.r.routes.group(2).local.pauses; len(paused) > 0 {
-		t.Errorf("former members are remembered: %v", paused)
+	if replicas := b.r.routes.group(2).local.replicas; len(replicas) != 2 {
+		t.Errorf("former members are remembered: %v", replicas)
 	}
 	b.do(func() { b.r.MapChanged(b.now, zonedMap(12, "acb")) })
 	b.expectReadAt(0, 2)

@@ -32,7 +32,7 @@ var allowedImports = map[string][]string{
 	"internal/base/backoff":        {},
 	"internal/base/copyrate":       {"internal/base/pace"},
 	"internal/base/pace":           {"internal/base/tick", "raft"},
-	"internal/base/localread":      {"internal/base/backoff"},
+	"internal/base/localread":      {"api/flotilla/v1", "internal/base/backoff"},
 	"internal/base/shardlist":      {"shardctrler/shardmap"},
 	"internal/base/bytesize":       {},
 	"internal/base/clustername":    {},

@@ -127,8 +127,14 @@ func keyMutants() []*mutant {
 		{
 			name:    "all-reads-retry-a-failed-replica",
 			breaks:  "a replica that has failed gets only one trial read at a time until it responds",
-			changes: in("internal/base/localread/localread.go", "\tp.until = now.Add(Timeout)\n", ""),
+			changes: in("internal/base/localread/localread.go", "\t\tr.pausedUntil = now.Add(Timeout)\n", ""),
 			killers: by(routing, "TestAReplicaThatHasFailedGetsOneTrial"),
+		},
+		{
+			name:    "an-earlier-read-settles-a-write",
+			breaks:  "no read takes the shortcut while a write of its connection may still take effect in its shard",
+			changes: in("node/internal/shortcut/lane.go", "settled.add(", "l.settled.Load().add("),
+			killers: by("./node/internal/shortcut", "TestAShardIsSettledByALaterFrameThatTheRouterHasRun"),
 		},
 		{
 			name:    "owner-taken-from-a-later-state",

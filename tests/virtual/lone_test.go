@@ -97,6 +97,36 @@ func TestTheMessagesOfALoneRequest(t *testing.T) {
 	})
 }
 
+func TestReadsStayOnTheirNodeAgainAfterAnUnknownOutcome(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Bootstrap(3, cluster.Shape{Shards: 1, Groups: 1})
+		c.Settle()
+		leader := c.LeaderOf("any")
+		follower := connTo(c, (leader+1)%3)
+		defer follower.close()
+		if _, err := follower.do("SET k old"); err != nil {
+			t.Fatal(err)
+		}
+		for _, other := range []int{leader, (leader + 2) % 3} {
+			c.Net.Cut(c.Nodes[other].Host, c.Nodes[follower.node].Host)
+		}
+		if err := follower.send("SET k new"); err != nil {
+			t.Fatal(err)
+		}
+		if reply, err := follower.receive(time.Minute); !strings.HasPrefix(fmt.Sprint(err), "UNKNOWN") {
+			t.Fatalf("SET returned %v (error %v), want an unknown outcome", reply, err)
+		}
+		c.Net.HealAll()
+		time.Sleep(10 * time.Second)
+		c.Settle()
+		got := trafficPerCall(t, c, func() error { _, err := follower.do("GET k"); return err })
+		if got.socketWrites > 3 {
+			t.Errorf("GET costs %d writes to sockets, want 3", got.socketWrites)
+		}
+	})
+}
+
 // TestALoneReadAtAFollowerIsAnOrdinaryCommand checks what the Redis port promises for all commands, on a read that the
 // node's own replica answers.
 func TestALoneReadAtAFollowerIsAnOrdinaryCommand(t *testing.T) {

@@ -1,7 +1,6 @@
-// Package localread limits the harm that a lagging replica can do to local reads. A local read is a linearizable read
-// that a nearby replica answers instead of the leader.
-//
-// The reader gives up after a timeout, and asks the leader. The replica then gets no local reads for a [Pause].
+// Package localread holds the rules for local reads, which the router and the Redis port's shortcut follow. A local read
+// is a linearizable read that a nearby replica answers. The replica asks the leader for its commit index, once for all
+// reads that wait, so keys and values do not travel to the leader and back.
 //
 // The package has no clock and no lock, so pure code can use it.
 package localread
@@ -9,6 +8,7 @@ package localread
 import (
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 )
 
@@ -19,34 +19,73 @@ const (
 	// ShortTimeout limits any other local read. It covers a round trip between continents.
 	ShortTimeout = 300 * time.Millisecond
 
-	// PauseMin and PauseMax bound a Pause.
+	// PauseMin and PauseMax bound the pause of a Replica.
 	PauseMin = 100 * time.Millisecond
 	PauseMax = 5 * time.Second
+
+	// With more than PipelinesMax pipelines in flight, merging their frames saves more than it costs. The Replica then
+	// leaves the next MergedReads reads to the router. That bridges the gaps that arise as merged frames end together.
+	PipelinesMax = 32
+	MergedReads  = 8 * PipelinesMax
 )
 
-// Pause suspends local reads at a replica that has failed. Afterwards the replica gets one read, as a trial. If that
-// fails too, the pause doubles. If it succeeds, the caller discards the Pause. Other successes do not count, because
-// their reads were sent before the replica failed.
-type Pause struct {
-	failedTrials int
-	// until is the earliest time for the next trial.
-	until time.Time
+// Read describes one attempt to read.
+type Read struct {
+	IsSmall       bool  // the read fits a frame
+	IsAmongMany   bool  // many reads of the group are in flight
+	IsBehindWrite bool  // a write to the group is in flight, which the replica would have to apply first
+	IsLeaderFar   bool  // the reader's zone has a replica, but not the leader
+	Pipelines     int32 // the group's frames in flight with several reads; only the shortcut counts them
+	isTrial       bool
 }
 
-// BeginPause returns the pause of a replica that has just failed.
-func BeginPause(now time.Time) *Pause { return &Pause{until: now.Add(PauseMin)} }
+// StaysOnNode reports whether the replica on the reader's node should answer. Even a single read gains: in a group of
+// three, it needs two messages instead of six. But a large one is better done by the leader, where it has more time.
+func (r Read) StaysOnNode() bool {
+	return r.IsLeaderFar || (r.IsSmall || r.IsAmongMany) && !r.IsBehindWrite
+}
 
-// BeginTrial reports whether a read may go to the replica as its trial. Other reads stay away during the trial.
-func (p *Pause) BeginTrial(now time.Time) bool {
-	if now.Before(p.until) {
+// TimeLimit returns how long the replica may take. The leader gets at least half of the time that is left.
+func (r Read) TimeLimit(left time.Duration) time.Duration {
+	if r.IsSmall && !r.IsAmongMany && !r.IsLeaderFar {
+		return min(ShortTimeout, left/2)
+	}
+	return min(Timeout, left/2)
+}
+
+// Replica limits the harm that a lagging replica can do. After a failure, the replica gets no local reads for a pause,
+// and then one, as a trial. If that fails too, the pause doubles. The zero value is a replica that works.
+type Replica struct {
+	failures    int       // the first failure and the failed trials since
+	toMerge     int       // how many more reads are left to the router
+	pausedUntil time.Time // no read is admitted before this time
+}
+
+// Admit reports whether the replica may get a read. Other reads stay away during a trial.
+func (r *Replica) Admit(now time.Time, read *Read) bool {
+	r.toMerge = max(r.toMerge-1, 0)
+	if read.Pipelines > PipelinesMax {
+		r.toMerge = MergedReads
+	}
+	if r.toMerge > 0 || now.Before(r.pausedUntil) {
 		return false
 	}
-	p.until = now.Add(Timeout)
+	if read.isTrial = r.failures > 0; read.isTrial {
+		r.pausedUntil = now.Add(Timeout)
+	}
 	return true
 }
 
-// FailTrial doubles the pause.
-func (p *Pause) FailTrial(now time.Time) {
-	p.failedTrials++
-	p.until = now.Add(backoff.Backoff{First: PauseMin, Max: PauseMax}.Delay(p.failedTrials))
+// Record takes the outcome of a read that was admitted. A refusal is no failure if any follower would have refused.
+func (r *Replica) Record(now time.Time, read Read, code flotillav1.Code, isLeaderOnly bool) {
+	works := code == flotillav1.Code_OK || code == flotillav1.Code_MOVED || code == flotillav1.Code_INVALID || isLeaderOnly
+	switch {
+	case r.failures > 0 && !read.isTrial:
+		// The read was sent before the replica failed.
+	case !works:
+		r.pausedUntil = now.Add(backoff.Backoff{First: PauseMin, Max: PauseMax}.Delay(r.failures))
+		r.failures++
+	case read.isTrial:
+		*r = Replica{}
+	}
 }

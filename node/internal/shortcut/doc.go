@@ -1,9 +1,8 @@
 // Package shortcut lets a node's own replicas answer the small reads of its Redis connections, without the router.
 //
 // A [Lane] wraps the connection's lane of the node's client. It gives a frame of reads straight to the node's replica of
-// the frame's group, as a nearby read (see shardkv/nearby.go). The replica asks the leader for a read index, waits until
-// it has applied that index, and then reads. So the read is linearizable, and neither keys nor values cross the
-// network. All reads that wait for a group share one read index and one view of the store.
+// the frame's group, as a nearby read (see shardkv/nearby.go). All reads that wait for a group share one read index and
+// one view of the store.
 //
 // Rights, admission, the order of commands, the slow log and client-side caching belong to the Redis port, which calls
 // the lane. They do not depend on the way that a read takes.
@@ -11,9 +10,9 @@
 // A frame takes the usual way, through the router, in these cases:
 //
 //   - The node has no voting replica of the group, or the feature level is too low for frames.
-//   - The replica has refused the frame, or has not answered it within localread.ShortTimeout. The group's later frames
-//     then stay away for a localread.Pause.
-//   - A write of the connection has failed, and may still take effect. Only the router can order a read after it.
+//   - localread.Replica does not admit it, because the replica has failed or many pipelines are in flight.
+//   - The replica has refused the frame, or has not answered it in time.
+//   - A write of the connection may still take effect in one of the frame's shards; see settledShards.
 //
 // If the replica refuses single commands, for example because a key is locked, the Redis port sends them again as
 // operations. Those always go through the router.

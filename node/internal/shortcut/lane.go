@@ -2,6 +2,8 @@ package shortcut
 
 import (
 	"errors"
+	"math/big"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -9,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/localread"
 )
 
@@ -24,8 +27,8 @@ type Lane struct {
 	routed   RoutedLane
 	// isSerial is true if the caller orders its requests itself. Otherwise no read may overtake those in the routed lane.
 	isSerial bool
-	// hasWriteInDoubt is true once a write has ended with an unknown outcome.
-	hasWriteInDoubt atomic.Bool
+	// settled is nil until a write ends with an unknown outcome. Each such write replaces it with an empty set.
+	settled atomic.Pointer[settledShards]
 }
 
 // NewLane returns a lane that passes on to the routed lane whatever the node's replicas do not answer.
@@ -42,29 +45,40 @@ func (l *Lane) TakesFrames() {}
 
 // Submit is like client.Lane.Submit.
 func (l *Lane) Submit(request *flotillav1.Request, done func(*flotillav1.Response, error)) {
-	if l.isSerial && !l.hasWriteInDoubt.Load() && l.startRead(request, done) {
+	replica, shard, commands := l.replicas.find(request.Frame)
+	if replica != nil && commands > 1 {
+		replica.pipelines.Add(1)
+		deliver := done
+		done = func(response *flotillav1.Response, err error) {
+			replica.pipelines.Add(-1)
+			deliver(response, err)
+		}
+	}
+	settled := l.settled.Load()
+	mayOvertake := l.isSerial && (settled == nil || settled.covers(request.Frame))
+	if replica != nil && mayOvertake && request.TimeoutMs > 0 && l.startRead(replica, shard, request, done) {
 		return
 	}
 	l.routed.Submit(request, func(response *flotillav1.Response, err error) {
-		if errors.Is(err, client.ErrUnknownOutcome) {
-			l.hasWriteInDoubt.Store(true)
+		if err == nil && settled != nil {
+			settled.add(request.Frame)
+		} else if errors.Is(err, client.ErrUnknownOutcome) {
+			l.settled.Store(new(settledShards))
 		}
 		done(response, err)
 	})
 }
 
 // startRead gives a frame of reads to the node's replica. It returns false if the request must take the usual way.
-func (l *Lane) startRead(request *flotillav1.Request, done func(*flotillav1.Response, error)) bool {
-	replica, shard := l.replicas.find(request.Frame)
-	if replica == nil || request.TimeoutMs == 0 {
+func (l *Lane) startRead(replica *replica, shard uint32, request *flotillav1.Request, done func(*flotillav1.Response, error)) bool {
+	now, attempt := time.Now(), localread.Read{IsSmall: true, Pipelines: replica.pipelines.Load()}
+	replica.mu.Lock()
+	isAdmitted := replica.state.Admit(now, &attempt)
+	replica.mu.Unlock()
+	if !isAdmitted {
 		return false
 	}
-	now := time.Now()
-	ok, isTrial := replica.admit(now)
-	if !ok {
-		return false
-	}
-	r := &read{lane: l, replica: replica, isTrial: isTrial, began: now, request: request, done: done}
+	r := &read{lane: l, replica: replica, attempt: attempt, began: now, request: request, done: done}
 	r.nearby = flotillav1.Request{
 		Group:      uint64(replica.group),
 		Shard:      uint64(shard),
@@ -72,8 +86,7 @@ func (l *Lane) startRead(request *flotillav1.Request, done func(*flotillav1.Resp
 		Frame:      request.Frame,
 		Owner:      request.Owner,
 		ReplyBytes: request.ReplyBytes,
-		// The leader gets at least half of the time.
-		TimeoutMs: max(min(uint32(localread.ShortTimeout.Milliseconds()), request.TimeoutMs/2), 1),
+		TimeoutMs:  uint32(max(attempt.TimeLimit(time.Duration(request.TimeoutMs)*time.Millisecond).Milliseconds(), 1)),
 	}
 	r.message[0] = &r.nearby
 	l.replicas.node.Submit(r.message[:], r.handleResponse)
@@ -84,7 +97,7 @@ func (l *Lane) startRead(request *flotillav1.Request, done func(*flotillav1.Resp
 type read struct {
 	lane    *Lane
 	replica *replica
-	isTrial bool
+	attempt localread.Read
 	began   time.Time
 	// request and done are the arguments of Lane.Submit.
 	request *flotillav1.Request
@@ -98,19 +111,44 @@ type read struct {
 // handleResponse delivers the replica's results, or sends the frame the usual way.
 func (r *read) handleResponse(response *flotillav1.Response) {
 	r.lane.replicas.node.ShareMoment(response.Moment)
-	isAnswered := response.Code == flotillav1.Code_OK
-	switch isHealthy := isAnswered || response.LeaderOnly; {
-	case !isHealthy:
-		r.replica.fail(time.Now(), r.isTrial)
-	case r.isTrial:
-		r.replica.passTrial()
-	}
-	if isAnswered {
+	now := time.Now()
+	r.replica.mu.Lock()
+	r.replica.state.Record(now, r.attempt, response.Code, response.LeaderOnly)
+	r.replica.mu.Unlock()
+	if response.Code == flotillav1.Code_OK {
 		r.done(response, nil)
 		return
 	}
-	timeLeftMs := int64(r.request.TimeoutMs) - time.Since(r.began).Milliseconds()
+	timeLeftMs := int64(r.request.TimeoutMs) - now.Sub(r.began).Milliseconds()
 	retry := proto.CloneOf(r.request)
 	retry.TimeoutMs = uint32(max(timeLeftMs, 1))
 	r.lane.routed.Submit(retry, r.done)
+}
+
+// settledShards has a bit for each shard in which a lane's writes with unknown outcomes can no longer take effect. The
+// router makes sure of that before it runs a later frame; see client.Lane.SetSerial.
+type settledShards struct {
+	mu   sync.Mutex
+	bits big.Int
+}
+
+// add adds the shards of a frame that the router has run.
+func (s *settledShards) add(commands []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range frame.Commands(commands) {
+		s.bits.SetBit(&s.bits, int(c.Shard), 1)
+	}
+}
+
+// covers reports whether the set has all shards of a frame.
+func (s *settledShards) covers(commands []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range frame.Commands(commands) {
+		if s.bits.Bit(int(c.Shard)) == 0 {
+			return false
+		}
+	}
+	return true
 }

@@ -2,6 +2,7 @@ package shortcut
 
 import (
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -78,7 +79,14 @@ func frameOf(kind frame.Kind, shard uint32) *flotillav1.Request {
 	return &flotillav1.Request{Frame: commands, TimeoutMs: 10_000, ReplyBytes: 77, Owner: 9}
 }
 
-func readOf(shard uint32) *flotillav1.Request { return frameOf(0, shard) }
+// readOf returns a frame with one read for each of the shards.
+func readOf(shards ...uint32) *flotillav1.Request {
+	q := frameOf(0, shards[0])
+	for _, shard := range shards[1:] {
+		q.Frame = frame.Join(q.Frame, frameOf(0, shard).Frame)
+	}
+	return q
+}
 
 func (w *world) submit(q *flotillav1.Request) *world {
 	w.lane.Submit(q, func(r *flotillav1.Response, _ error) { w.delivered = append(w.delivered, r) })
@@ -150,6 +158,56 @@ func TestNoReadOvertakesAWriteThatMayStillTakeEffect(t *testing.T) {
 	})
 }
 
+func TestAShardIsSettledByALaterFrameThatTheRouterHasRun(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		loseWrite := func() {
+			w.submit(frameOf(frame.Writes, voterShard)).takeAtRouter().done(nil, &client.UnknownOutcomeError{})
+		}
+		loseWrite()
+		earlier := w.submit(readOf(voterShard)).takeAtRouter()
+		loseWrite()
+		earlier.answer(flotillav1.Code_OK)
+		w.submit(readOf(voterShard)).takeAtRouter().done(nil, errors.New("timed out"))
+		w.submit(readOf(voterShard)).takeAtRouter().answer(flotillav1.Code_OK)
+		w.submit(readOf(voterShard)).takeAtReplica()
+
+		w.submit(readOf(voterShard, otherVoterShard)).takeAtRouter().answer(flotillav1.Code_OK)
+		w.submit(readOf(otherVoterShard)).takeAtReplica()
+		loseWrite()
+		w.submit(readOf(voterShard)).takeAtRouter()
+	})
+}
+
+func TestOnlyManyPipelinesAtOnceGoToTheRouter(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		// expect sends frames at the same time, and then answers them.
+		expect := func(shard uint32, frames, commandsEach, wantAtReplica int) {
+			t.Helper()
+			for range frames {
+				w.submit(readOf(slices.Repeat([]uint32{shard}, commandsEach)...))
+			}
+			if len(w.atReplica) != wantAtReplica || len(w.atRouter) != frames-wantAtReplica {
+				t.Fatalf("the replica got %d frames and the router %d, want %d of %d at the replica", len(w.atReplica), len(w.atRouter), wantAtReplica, frames)
+			}
+			for _, p := range slices.Concat(w.atReplica, w.atRouter) {
+				p.answer(flotillav1.Code_OK)
+			}
+			w.atReplica, w.atRouter = nil, nil
+		}
+		const few = localread.PipelinesMax
+		expect(voterShard, 1000, 1, 1000)
+		expect(voterShard, few, 100, few)
+		expect(voterShard, 2*few, 4, few)
+		expect(otherVoterShard, few, 4, few)
+		// Frames at the router count too, so a steady load stays there.
+		for range localread.MergedReads {
+			expect(voterShard, few+1, 4, 0)
+		}
+		expect(voterShard, localread.MergedReads, 1, 1)
+		expect(voterShard, few, 4, few)
+	})
+}
+
 func TestARefusedFrameTakesTheUsualWayInTheRemainingTime(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		q := readOf(voterShard)
@@ -194,10 +252,14 @@ func TestAReplicaThatHasFailedIsPaused(t *testing.T) {
 	})
 }
 
-func TestAFrameThatNeedsTheLeaderCausesNoPause(t *testing.T) {
+func TestAFrameThatNoFollowerCouldAnswerCausesNoPause(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.submit(readOf(voterShard)).takeAtReplica().done(&flotillav1.Response{Code: flotillav1.Code_NOT_LEADER, LeaderOnly: true}, nil)
 		w.takeAtRouter()
+		for _, code := range []flotillav1.Code{flotillav1.Code_MOVED, flotillav1.Code_INVALID} {
+			w.submit(readOf(voterShard)).takeAtReplica().answer(code)
+			w.takeAtRouter()
+		}
 		w.submit(readOf(voterShard)).takeAtReplica()
 	})
 }

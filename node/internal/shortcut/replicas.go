@@ -3,7 +3,6 @@ package shortcut
 import (
 	"sync"
 	"sync/atomic"
-	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
@@ -40,20 +39,23 @@ type table struct {
 	byGroup  map[raft.GroupID]*replica
 }
 
-// find returns the replica that can answer a frame, or nil if there is none or the frame writes. shard is that of the
-// frame's first command.
-func (r *Replicas) find(commands []byte) (_ *replica, shard shardmap.ShardID) {
+// find returns the replica that can answer a frame, or nil if there is none, or if the frame writes or is malformed.
+// shard is that of the frame's first command, and count is the number of commands.
+func (r *Replicas) find(commands []byte) (_ *replica, shard uint32, count int) {
 	for _, first := range frame.Commands(commands) {
 		if first.Kind&frame.Writes != 0 {
 			break
 		}
 		m, self := r.node.Map(), r.node.ID()
-		if m == nil || self == 0 || m.Level < protocol.Level4 || int(first.Shard) >= len(m.Shards) {
+		if m == nil || self == 0 || m.Level < protocol.Level4 {
 			break
 		}
-		return r.tableFor(m, self).byGroup[m.Shards[first.Shard].Group], shardmap.ShardID(first.Shard)
+		if _, count = frame.Check(commands, len(m.Shards)); count == 0 {
+			break
+		}
+		return r.tableFor(m, self).byGroup[m.Shards[first.Shard].Group], first.Shard, count
 	}
-	return nil, 0
+	return nil, 0, 0
 }
 
 // tableFor returns the table of a shard map. Replicas keep their pauses from one table to the next.
@@ -80,41 +82,9 @@ func (r *Replicas) tableFor(m *shardmap.Map, self raft.NodeID) *table {
 
 // replica is the node's replica of one group.
 type replica struct {
-	group raft.GroupID
+	group     raft.GroupID
+	pipelines atomic.Int32 // see localread.Read; includes the frames that the router has
 
-	// mu guards the pause's fields, and changes of the pointer.
-	mu sync.Mutex
-	// pause is nil while the replica answers.
-	pause atomic.Pointer[localread.Pause]
-}
-
-// admit reports whether the replica may get a read, and whether that read is its trial.
-func (r *replica) admit(now time.Time) (ok, isTrial bool) {
-	pause := r.pause.Load()
-	if pause == nil {
-		return true, false
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	isTrial = pause.BeginTrial(now)
-	return isTrial, isTrial
-}
-
-// passTrial ends the replica's pause.
-func (r *replica) passTrial() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.pause.Store(nil)
-}
-
-// fail begins the replica's pause, or doubles it after a trial.
-func (r *replica) fail(now time.Time, wasTrial bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	switch pause := r.pause.Load(); {
-	case pause == nil:
-		r.pause.Store(localread.BeginPause(now))
-	case wasTrial:
-		pause.FailTrial(now)
-	}
+	mu    sync.Mutex
+	state localread.Replica
 }
