@@ -10,6 +10,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -136,6 +137,53 @@ func TestEntriesHideALapsedHashFromLevel7(t *testing.T) {
 			if isFound := a.Results[0].Existed; isFound != (level == protocol.Level6) {
 				t.Errorf("at level %d, an entry finds the hash: %v", level, isFound)
 			}
+		}
+	})
+}
+
+// Under constant locking, each lock ends before a slow script gets to the key. Starting again would never help.
+func TestAScriptPassesALockThatEndsWhileItRuns(t *testing.T) {
+	script := undeclaredScript(`return redis.call('get', KEYS[1])`)
+	run := script.Ops[0].GetRun()
+	run.Args, run.Keys = append(run.Args[:2], []byte("1"), []byte(tableKey)), []uint32{3}
+	withCell(t, script, "program leader", func(c *tableCell) {
+		for range batches.ConcurrentScriptsMax {
+			c.server.interpreter.ScriptSlots <- struct{}{}
+		}
+		c.afterReadIndex = c.lock
+		scriptReply := c.txns.doAsync(c.request)
+		c.txns.wantPending(scriptReply)
+		c.unlock()
+		<-c.server.interpreter.ScriptSlots
+		if got := c.describe(<-scriptReply); got != "old" {
+			c.Errorf("got %q, want the value in the script's first view", got)
+		}
+	})
+}
+
+// After a move, one group may have both the home of a transaction and a participant.
+func TestAStaleScriptSeesAllOfATransactionOrNothing(t *testing.T) {
+	script := undeclaredScript(`return redis.call('get', '` + keyIn(0) + `') .. ' ' .. redis.call('get', 'THIS')`)
+	withCell(t, script, "program stale", func(c *tableCell) {
+		prepare, decide := c.txns.txnRequests(txnPart(1, wirePut(tableKey, "new")), txnPart(0, wirePut(keyIn(0), "new")))
+		c.prepare = prepare
+		c.apply(c.commandOf(prepare), c.commandOf(decide))
+		if got := c.read(); got != "waits, then new new" {
+			c.Errorf("got %q, want both values of the transaction", got)
+		}
+	})
+}
+
+type hostWithoutClocks struct{ Host }
+
+func (hostWithoutClocks) GroupClock(raft.GroupID) int64 { return 0 }
+
+func TestAStaleReadWaitsForALockOfUnknownAge(t *testing.T) {
+	withCell(t, inShard(1, wireGet(tableKey)), "stale", func(c *tableCell) {
+		c.lock()
+		c.advanceClock().server.Attach(tableHost{hostWithoutClocks{c.host}, c})
+		if got := c.read(); got != "waits, then new" {
+			c.Errorf("got %q, want the read to wait", got)
 		}
 	})
 }

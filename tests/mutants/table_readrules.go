@@ -22,6 +22,18 @@ func readRuleMutants() []*mutant {
 			killers: by("./shardkv", "TestAStaleReadChecksEachLock"),
 		},
 		{
+			name:    "rule-script-forgets-a-passed-lock",
+			breaks:  "a slow script can read a key that is always locked",
+			changes: in("shardkv/internal/reads/source.go", "return s.foundLocks[owner]", "return nil"),
+			killers: by("./shardkv", "TestAScriptPassesALockThatEndsWhileItRuns"),
+		},
+		{
+			name:    "rule-stale-script-passes-locks-in-several-shards",
+			breaks:  "a script sees all of a transaction or nothing",
+			changes: in("shardkv/internal/reads/program.go", "len(s.foundLocks) > 0", "keys.passedLock != nil"),
+			killers: by("./shardkv", "TestAStaleScriptSeesAllOfATransactionOrNothing"),
+		},
+		{
 			name:    "rule-hash-lapses-with-a-lasting-field",
 			breaks:  "a hash exists as long as any of its fields",
 			changes: in("shardkv/internal/machine/fields.go", "d.uint() != 2*fieldCount", "d.uint() > 2*fieldCount"),

@@ -2,10 +2,12 @@ package reads
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
@@ -17,6 +19,7 @@ const ShortPagesMax = 16
 // program is a read that consists of commands or scripts.
 type program struct {
 	*batches.Program
+	sharding shardmap.Sharding
 	// knownKeys has the keys that the program names, and those that it has touched in runs that met a lock. It has no
 	// duplicates. A value and its pages count as one key.
 	knownKeys [][]byte
@@ -30,7 +33,7 @@ func effortOf(p *batches.Program) Effort {
 
 func (r *program) Prefetch(replica *Replica, p *statestore.Prefetcher) {
 	for _, key := range r.knownKeys {
-		replica.prefetch(p, replica.Sharding().Shard(key), key)
+		replica.prefetch(p, r.sharding.Shard(key), key)
 	}
 }
 
@@ -58,10 +61,10 @@ func (r *program) runAt(s *Source, now int64) Outcome {
 		return Outcome{Kind: NeedsResources, Needs: Needs{ProgramBytes: s.attempt.ProgramMemory.RefusedBytes()}}
 	}
 	r.Rewind() // From here on the program only waits, for a lock or for other groups.
-	if keys.obstacle.Kind == Locked || keys.passedLock != nil {
+	if keys.obstacle.Kind == Locked || len(s.foundLocks) > 0 {
 		r.addTouchedKeys(space)
 		if r.passes() != keys.passes {
-			return r.runAt(s, now) // The program has turned out to read one key, or more than one.
+			return r.runAt(s, now) // Other rules apply to the keys that the program has turned out to read.
 		}
 	}
 	_, needsListing := space.Unlisted()
@@ -114,11 +117,14 @@ func (r *program) interpret(s *Source, keys *loader, now int64) (answer *machine
 }
 
 func (r *program) passes() passing {
+	isInOtherShard := func(key []byte) bool { return r.sharding.Shard(key) != r.sharding.Shard(r.knownKeys[0]) }
 	switch {
 	case r.Spread:
 		return noLocks
 	case len(r.knownKeys) == 1:
 		return newerLocks | recentLocks
+	case r.touchedBytes >= touchedBytesMax || slices.ContainsFunc(r.knownKeys, isInOtherShard):
+		return noLocks
 	}
 	return recentLocks
 }

@@ -40,7 +40,7 @@ func New(r *Replica, q *flotillav1.Request, decoded *requests.Request) (Read, Ef
 	case requests.FrameOfPrograms:
 		return &frameRead{commands: decoded.Frame.Commands, hasPrograms: true, programs: decoded.Program}, effortOf(decoded.Program)
 	case requests.SingleProgram:
-		return &program{Program: decoded.Program, knownKeys: slices.Clip(decoded.Program.Keys)}, effortOf(decoded.Program)
+		return &program{Program: decoded.Program, sharding: r.Sharding(), knownKeys: slices.Clip(decoded.Program.Keys)}, effortOf(decoded.Program)
 	case requests.StepOfTxn:
 		return &ops{layout: byShard, parts: decoded.Txn.CloneReads()}, Effort{}
 	case requests.SpreadOps:

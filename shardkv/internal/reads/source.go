@@ -3,6 +3,7 @@ package reads
 import (
 	"errors"
 
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -55,11 +56,13 @@ type Source struct {
 	attempt Attempt
 	// earliestExpiry is when the first of the keys that the attempt has found expires, or 0 if none does.
 	earliestExpiry int64
+	// foundLocks has the locks that the attempt has found, by key. A value and its pages count as one key.
+	foundLocks map[string]*machine.Intent
 	// Load belongs to the last attempt.
 	Load Load
 }
 
-// TakeView must be followed by Close. clock is the present by the group's clocks, in Unix milliseconds.
+// TakeView must be followed by Close. clock is the present by the group's clocks, in Unix milliseconds, or 0 if unknown.
 func (s *Source) TakeView(r *Replica, clock int64) {
 	s.replica = r
 	s.clock = clock
@@ -85,6 +88,7 @@ func (s *Source) Close() {
 func (s *Source) Answer(r Read, a Attempt) Outcome {
 	s.attempt = a
 	s.earliestExpiry = 0
+	s.foundLocks = nil
 	s.Load = Load{Shards: s.Load.Shards[:0]}
 	if s.err != nil {
 		return failed(s.err)
@@ -116,7 +120,8 @@ const (
 	// was current during the read. That keeps a constantly locked key readable. It is enough only for one key, because
 	// several values must all have been current at the same instant.
 	newerLocks passing = 1
-	// recentLocks are no older than the writes that a stale read may miss.
+	// recentLocks are no older than the writes that a stale read may miss. That is enough only for one shard, because the
+	// transaction may already have taken effect in another.
 	recentLocks passing = 2
 )
 
@@ -147,14 +152,14 @@ func (s *Source) open(shard shardmap.ShardID, keys *machine.Query, passes passin
 		return c, Outcome{}
 	}
 	err = keys.EachLockedKey(s.view, c.Copy, func(key []byte) bool {
-		a, lock := &s.attempt, s.replica.Cache.LockOn(shard, key, s.applied)
+		a, lock := &s.attempt, s.lockOn(shard, key)
 		switch {
 		case a.MayRead != nil && !a.MayRead(key):
 			// Stopping at a key that the user may not read would reveal it.
 		case lock != nil && passes&newerLocks != 0 && lock.PrepareIndex > a.Index:
 			c.passedLock = lock
 			c.time = lock.Time
-		case lock != nil && passes&recentLocks != 0 && a.StalenessMs > 0 && lock.Time >= s.clock-a.StalenessMs:
+		case lock != nil && passes&recentLocks != 0 && a.StalenessMs > 0 && s.clock != 0 && lock.Time >= s.clock-a.StalenessMs:
 		default:
 			obstacle = Outcome{Kind: Locked, Found: leader.LockFound{Lock: lock}}
 		}
@@ -164,6 +169,20 @@ func (s *Source) open(shard shardmap.ShardID, keys *machine.Query, passes passin
 		return c, failed(err)
 	}
 	return c, obstacle
+}
+
+// lockOn returns the lock of a key that is locked in the view, or nil if it is unknown. The cache forgets a lock that has
+// ended, but a slow program may still come back to the key, or get to its pages.
+func (s *Source) lockOn(shard shardmap.ShardID, key []byte) *machine.Intent {
+	lock, owner := s.replica.Cache.LockOn(shard, key, s.applied), string(keyname.Owner(key))
+	if lock == nil {
+		return s.foundLocks[owner]
+	}
+	if s.foundLocks == nil {
+		s.foundLocks = make(map[string]*machine.Intent)
+	}
+	s.foundLocks[owner] = lock
+	return lock
 }
 
 // openFurther returns a first copy, followed by those of sorted shards, up to the first one with an obstacle.
