@@ -117,7 +117,7 @@ func decay(d time.Duration) float64 { return math.Exp(-float64(d) / float64(mete
 // correct from the first step on.
 func (m *meter) totalWeight() float64 { return max(1-decay(m.computedAt.Sub(m.since)), 1e-9) }
 
-// count counts a request and its size. The size of the response is counted by countResponse.
+// count counts a request and its size. The size of the response is counted by countRead.
 func (m *meter) count(r *requests.Request, sharding shardmap.Sharding) {
 	shardCount := sharding.Shards
 	switch kind := measureOf(r); {
@@ -203,19 +203,8 @@ func (m *meter) countRead(load *reads.Load, shardCount int, isNearby bool) {
 	for _, l := range load.Shards {
 		if load.IsMerged {
 			m.add(l.Shard, shardCount, kind, nil /* ops */, l.Bytes)
-		} else {
-			m.countResponse(l.Shard, l.Bytes)
-		}
-	}
-}
-
-// countResponse counts the size of what was read.
-func (m *meter) countResponse(shard shardmap.ShardID, bytes int) {
-	if blocks := m.blocks.Load(); blocks != nil && int(shard)/metersPerBlock < len(*blocks) {
-		if block := (*blocks)[shard/metersPerBlock].Load(); block != nil {
-			if s := block[shard%metersPerBlock].Load(); s != nil {
-				s.counts[sizeBytes].Add(uint64(bytes))
-			}
+		} else if s := m.shard(l.Shard, shardCount); s != nil {
+			s.counts[sizeBytes].Add(uint64(l.Bytes))
 		}
 	}
 }

@@ -71,7 +71,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-writes-a-locked-key",
 			breaks:  "a locked key does not change",
-			changes: in(machine+"frame.go", " && !sh.touchesLockedKey(compares, ops) && ", " && "),
+			changes: in(machine+"frame.go", " && !sh.touchesLockedKey(compares, ops, nil) && ", " && "),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{

@@ -26,32 +26,22 @@ func (sh *Shard) locked(key []byte) bool {
 
 // touchesLockedKey reports whether a write uses a locked key, either directly or through a span that it scans or
 // clears.
-func (sh *Shard) touchesLockedKey(compares []Compare, branches ...[]Op) bool {
+func (sh *Shard) touchesLockedKey(compares []Compare, ops, otherwise []Op) bool {
 	if len(sh.locks) == 0 {
 		return false
 	}
-	for i := range compares {
-		if sh.locked(compares[i].Key) {
-			return true
+	p := TxnPart{Compares: compares, Ops: ops, Otherwise: otherwise}
+	return !p.EachName(func(key []byte, span *Span) (isFree bool) {
+		if span == nil {
+			return !sh.locked(key)
 		}
-	}
-	for _, ops := range branches {
-		for i := range ops {
-			o := &ops[i]
-			if !o.HasSpan() {
-				if sh.locked(o.Key) {
-					return true
-				}
-				continue
-			}
-			for key := range sh.locks {
-				if o.Span.Contains([]byte(key)) {
-					return true
-				}
+		for lockedKey := range sh.locks {
+			if span.Contains([]byte(lockedKey)) {
+				return false
 			}
 		}
-	}
-	return false
+		return true
+	})
 }
 
 // Contains reports whether a key lies in the span.

@@ -26,8 +26,7 @@ type scan struct {
 	shard   shardmap.ShardID
 	query   machine.Query
 	further *requests.FurtherShards
-	// merges is true as long as the scan may get one page for all its shards, which merged reads.
-	merges bool
+	// merged is set as long as the scan may get one page for all its shards.
 	merged *machine.MergedScan
 }
 
@@ -42,9 +41,8 @@ func newScan(replica *Replica, decoded *requests.Request) (Read, Effort) {
 			span.KeysOnly = true
 		}
 		r.merged = machine.NewMergedScan(replica.Names, span, r.further.Merge == flotillav1.FurtherShards_MERGE_IF_ALL_FIT)
-		r.merges = r.merged != nil
 	}
-	return r, Effort{IsLong: !r.merges || !r.merged.IsShort(ShortScanKeys), IsWideScan: true}
+	return r, Effort{IsLong: r.merged == nil || !r.merged.IsShort(ShortScanKeys), IsWideScan: true}
 }
 
 func (r *scan) wantsMerge() bool    { return r.further.Merge != flotillav1.FurtherShards_MERGE_NEVER }
@@ -54,7 +52,7 @@ func (r *scan) Prefetch(*Replica, *statestore.Prefetcher) {}
 
 // Prepare fills the cache of names for a merged page.
 func (r *scan) Prepare(replica *Replica, effort Effort) {
-	if !r.merges || !effort.IsLong {
+	if r.merged == nil || !effort.IsLong {
 		return
 	}
 	shardsScanned := 1 + len(r.further.Shards)
@@ -75,11 +73,11 @@ func (r *scan) run(s *Source) Outcome {
 	if err != nil {
 		return failed(err)
 	}
-	if r.merges {
+	if r.merged != nil {
 		if outcome, ok := r.merge(s, copies); ok {
 			return outcome
 		}
-		r.merges = false
+		r.merged = nil
 	}
 	if r.wantsMerge() {
 		s.Load.IsDeclined = true
