@@ -1,0 +1,35 @@
+package virtual
+
+import (
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/client"
+)
+
+func TestRoundTripsOfGoCalls(t *testing.T) { checkRoundTrips(t, clientTrips) }
+
+var clientTrips = []tripRow{
+	{"Client.Put", 1, 2, func(l *tripLab) { l.ok(l.kv.Put(l.ctx, l.a, nil)) }},
+	{"Client.Put, new client", 4.5, 8, func(l *tripLab) { l.ok(l.Client(2).Put(l.ctx, l.a, nil)) }},
+
+	{"Client.Get", 1, 2, func(l *tripLab) { l.ok(l.kv.Get(l.ctx, l.tags[0])) }},
+	{"Client.Get, PreferZone", 1, 1, func(l *tripLab) { l.ok(l.zoned.Get(l.ctx, l.tags[0])) }},
+	{"Client.Get, 16 callers", 2, 2.7, func(l *tripLab) { l.meanOf(16, func() { l.ok(l.kv.Get(l.ctx, l.tags[0])) }) }},
+
+	{"Txn.Commit, two groups", 3, 5, func(l *tripLab) { l.ok(l.sale().Commit(l.ctx)) }},
+	{"Txn.AllOrNothing, two groups", 5, 9, func(l *tripLab) { l.ok(l.sale().AllOrNothing().Commit(l.ctx)) }},
+
+	{"Client.Lock", 3, 6, func(l *tripLab) { l.endAndUnlock(l.kv.Lock(l.ctx, l.prefix)) }},
+}
+
+// sale returns the transaction of the README.
+func (l *tripLab) sale() *client.Txn {
+	return l.kv.Txn().Then(client.IncrOp(l.a, -3), client.IncrOp(l.b, 3))
+}
+
+func (l *tripLab) endAndUnlock(lock *client.Lock, err error) {
+	l.end()
+	if l.ok(err); err == nil {
+		l.ok(lock.Unlock(l.ctx))
+	}
+}
