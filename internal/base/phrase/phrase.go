@@ -62,7 +62,7 @@ func (t Text) Show(names Names) string {
 			arg = nested.Show(names)
 		}
 		value := fmt.Sprintf("%"+flags+letter, arg)
-		if letter == "d" || letter == "g" {
+		if letter == "d" || letter == "f" || letter == "g" {
 			var replacedBytes int
 			value, replacedBytes = names.showNumber(t.format[:span[0]], value, t.format[end:])
 			end += replacedBytes
