@@ -4,12 +4,11 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client/routing"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 )
 
 // explainedError is an error that wraps other errors but has its own text, because joining their texts would be repetitive.
@@ -24,6 +23,7 @@ func (e *explainedError) Unwrap() []error { return e.wrapped }
 // callError is the error of a call that had no effect. Code returns the response code that describes it best. That is
 // for callers that forward responses, such as the Redis port of a node.
 type callError struct {
+	refusals.Tag
 	err  error
 	code flotillav1.Code
 }
@@ -42,7 +42,7 @@ func errorOf(f *routing.Failure) error {
 	if f.Possible {
 		return &UnknownOutcomeError{Write: f.Write, Cause: err}
 	}
-	return &callError{err: err, code: codeOf(f)}
+	return &callError{Tag: refusals.NewTag(refusals.OfTag(f)), err: err, code: codeOf(f)}
 }
 
 // explain says why a call failed.
@@ -53,7 +53,7 @@ func explain(f *routing.Failure) error {
 	}
 	switch f.Reason {
 	case routing.ReasonDeadline:
-		if strings.HasPrefix(f.Message, protocol.DamagedPrefix) {
+		if refusals.OfTag(f) == refusals.Damaged {
 			return interruptedError(context.DeadlineExceeded, f.Message, ErrUnavailable, ErrDamaged)
 		}
 		causes := causeErrors(f.Last)
@@ -68,22 +68,21 @@ func explain(f *routing.Failure) error {
 	case routing.ReasonCrossShard:
 		return &explainedError{withPrefix(ErrCrossShard.Error(), detail), []error{ErrCrossShard}}
 	case routing.ReasonInvalid:
-		return invalidOrDenied(detail)
+		return invalidOrDenied(refusals.OfTag(f), detail)
 	case routing.ReasonSessionExpired:
 		return &explainedError{withPrefix(ErrSessionExpired.Error(), detail), []error{ErrSessionExpired}}
 	}
 	return &explainedError{withPrefix(ErrInternal.Error(), detail), []error{ErrInternal}}
 }
 
-// invalidOrDenied converts the message of an INVALID response into an error.
-func invalidOrDenied(message string) error {
-	if strings.HasPrefix(message, wire.DeniedPrefix) {
+// invalidOrDenied converts an INVALID response into an error.
+func invalidOrDenied(kind refusals.Kind, message string) error {
+	switch kind {
+	case refusals.Denied:
 		return &explainedError{message, []error{ErrDenied}}
-	}
-	if strings.HasPrefix(message, protocol.DamagedPrefix) {
+	case refusals.Damaged:
 		return &explainedError{message, []error{ErrDamaged, ErrInvalid}}
-	}
-	if strings.HasPrefix(message, protocol.ReadOnlyPrefix) {
+	case refusals.ReadOnly:
 		return &explainedError{message, []error{ErrInvalid}}
 	}
 	return &explainedError{withPrefix(ErrInvalid.Error(), message), []error{ErrInvalid}}
@@ -112,7 +111,7 @@ func withPrefix(prefix, text string) string {
 func detailOf(f *routing.Failure) string {
 	code := flotillav1.Code(f.Last)
 	switch {
-	case f.Message == "" || f.Message == ErrUnknownOutcome.Error():
+	case f.Message == "" || oldtext.IsOnlyUnknown(f.Message):
 		// The message adds nothing to the code.
 		return f.Last.String()
 	case f.Reason != routing.ReasonDeadline, f.Last == routing.CauseNoSpace, f.Last == routing.CauseNoMap, f.Last == routing.CauseForeign, f.Last == routing.CauseLocked,

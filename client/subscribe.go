@@ -14,6 +14,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -276,8 +277,10 @@ func (s *Subscription) deliver(d delivery) {
 // subscriptionError explains why a node has ended a stream.
 func subscriptionError(err error) error {
 	switch s := status.Convert(err); s.Code() {
-	case codes.PermissionDenied, codes.InvalidArgument:
-		return invalidOrDenied(s.Message())
+	case codes.PermissionDenied:
+		return invalidOrDenied(refusals.Denied, s.Message())
+	case codes.InvalidArgument:
+		return invalidOrDenied(refusals.Other, s.Message())
 	case codes.Unimplemented:
 		return errOldNode
 	case codes.FailedPrecondition:

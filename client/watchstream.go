@@ -13,6 +13,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client/routing"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -343,7 +344,7 @@ func (s *watchStream) receive(conn *watchConn, target Target) (lastMessage *flot
 		switch response.GetCode() {
 		case flotillav1.Code_OK:
 		case flotillav1.Code_INVALID:
-			return response, invalidOrDenied(response.GetMessage())
+			return response, invalidOrDenied(refusals.OfResponse(response.Refusal, response.Message), response.Message)
 		case flotillav1.Code_INTERNAL:
 			return response, fmt.Errorf("%w: %w: %s", ErrInternal, errWatchGap, response.GetMessage())
 		default:
@@ -364,7 +365,7 @@ func (s *watchStream) receive(conn *watchConn, target Target) (lastMessage *flot
 	// Only these gRPC codes can end the watch. Others, even Internal, may come from the connection instead of the node.
 	switch status.Code(err) {
 	case codes.PermissionDenied:
-		err = invalidOrDenied(status.Convert(err).Message())
+		err = invalidOrDenied(refusals.Denied, status.Convert(err).Message())
 	case codes.Unimplemented:
 		err = fmt.Errorf("%w: the node does not support watches: %w", ErrInvalid, err)
 	case codes.FailedPrecondition:

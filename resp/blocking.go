@@ -121,7 +121,7 @@ func (j *job) blockOnce(w *waiter, timeout time.Duration) (r reply.Reply) {
 // queue workers reconnect after a disconnect but exit on an error reply.
 func (j *job) replyOrDisconnect(r reply.Reply) {
 	j.reply(r)
-	if r.IsError() && strings.HasPrefix(r.Text, errUnknownOutcome) {
+	if r.IsError() && strings.HasPrefix(r.Text, unknownCode) {
 		j.c.giveUp()
 	}
 }

@@ -13,6 +13,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -397,7 +398,7 @@ func TestLargeTransactions(t *testing.T) {
 func TestNoErrorClaimsNoEffectAfterAPartialEffect(t *testing.T) {
 	for _, fault := range []string{
 		errReplyTooLarge, "UNSUPPORTED the request is larger than 8 MiB", errBadResponse, unknownOutcome("no answer in time"), notApplied + "busy",
-		"OOM no space left for new data", codeText(flotillav1.Code_INTERNAL, ""), codeText(flotillav1.Code_INVALID, "too large"),
+		"OOM no space left for new data", codeText(flotillav1.Code_INTERNAL, refusals.Other, ""), codeText(flotillav1.Code_INVALID, refusals.Other, "too large"),
 	} {
 		got := partialFailure(fault)
 		isOtherError := !strings.HasPrefix(got, errUnknownOutcome) && !strings.HasPrefix(got, "INTERNAL internal error")

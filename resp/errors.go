@@ -6,8 +6,9 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
@@ -47,7 +48,7 @@ func faultText(resp *flotillav1.Response, err error) string {
 	case isNoSpace(resp, err):
 		return noSpace + cmp.Or(message, "no space left for new data")
 	}
-	return codeText(code, message)
+	return codeText(code, cmp.Or(refusals.Of(err), refusals.OfResponse(resp.GetRefusal(), message)), message)
 }
 
 // isNoSpace reports whether a write was refused because disks are nearly full.
@@ -72,7 +73,9 @@ const (
 	noSpace           = "OOM "
 	damaged           = "DAMAGED "
 	unsupported       = reply.UnsupportedPrefix
-	errUnknownOutcome = "UNKNOWN outcome unknown: "
+	unknownCode       = "UNKNOWN "
+	internalCode      = "INTERNAL "
+	errUnknownOutcome = unknownCode + "outcome unknown: "
 	errInternal       = reply.InternalErrorPrefix
 	errBadResponse    = errInternal + ": the answer does not fit the request"
 )
@@ -84,7 +87,7 @@ func unknownOutcome(reason string) string {
 
 // leavesOutcomeOpen reports whether an error line allows that the command has taken effect.
 func leavesOutcomeOpen(fault string) bool {
-	return strings.HasPrefix(fault, errUnknownOutcome) || strings.HasPrefix(fault, errInternal)
+	return strings.HasPrefix(fault, unknownCode) || strings.HasPrefix(fault, internalCode)
 }
 
 // partialFailure returns the error line for a command that has at least partly taken effect. The line must not suggest
@@ -104,7 +107,7 @@ func partialFailure(fault string) string {
 
 // codeText is the error line for a code. It must not begin like an error to which some clients
 // react by sending commands again. TestNoErrorInvitesARepeat has a list of those.
-func codeText(code flotillav1.Code, message string) string {
+func codeText(code flotillav1.Code, kind refusals.Kind, message string) string {
 	switch code {
 	case flotillav1.Code_NO_QUORUM:
 		return notApplied + cmp.Or(message, "the group has no quorum")
@@ -117,10 +120,10 @@ func codeText(code flotillav1.Code, message string) string {
 	case flotillav1.Code_MOVED:
 		return notApplied + cmp.Or(message, "the shard is moving")
 	case flotillav1.Code_INVALID:
-		if strings.HasPrefix(message, wire.DeniedPrefix) || strings.HasPrefix(message, protocol.ReadOnlyPrefix) {
-			return message
+		if kind == refusals.Denied || kind == refusals.ReadOnly {
+			return message // It begins with Redis's code.
 		}
-		if strings.HasPrefix(message, protocol.DamagedPrefix) {
+		if kind == refusals.Damaged {
 			return damaged + message
 		}
 		return unsupported + cmp.Or(message, "invalid request")
@@ -129,8 +132,8 @@ func codeText(code flotillav1.Code, message string) string {
 	case flotillav1.Code_SESSION_EXPIRED:
 		return unknownOutcome(cmp.Or(message, "the session has ended"))
 	}
-	if strings.HasPrefix(message, withoutCode(errInternal)) {
-		return errInternal + message[len(withoutCode(errInternal)):]
+	if rest, found := oldtext.CutInternalError(message); found {
+		return errInternal + rest
 	}
 	if message == "" {
 		return errInternal
@@ -142,7 +145,7 @@ func codeText(code flotillav1.Code, message string) string {
 func withoutCode(fault string) string {
 	code, text, _ := strings.Cut(fault, " ")
 	switch code + " " {
-	case "ERR ", unsupported, "INTERNAL ":
+	case "ERR ", unsupported, internalCode:
 		return text
 	}
 	return fault

@@ -19,6 +19,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
@@ -72,7 +73,7 @@ func resendTrigger(text string) string {
 func TestNoErrorInvitesARepeat(t *testing.T) {
 	for code := range flotillav1.Code_name {
 		for _, message := range []string{"", "LOADING TRYAGAIN"} {
-			text := codeText(flotillav1.Code(code), message)
+			text := codeText(flotillav1.Code(code), refusals.Other, message)
 			if trigger := resendTrigger(text); trigger != "" {
 				t.Errorf("%v: the error %q makes %s resend commands", flotillav1.Code(code), text, resendingLibraries[trigger])
 			}
@@ -267,4 +268,12 @@ func TestBusyIsRetried(t *testing.T) {
 	c.expect(":1\r\n", "INCR", "n")
 	c.expect(":2\r\n", "INCR", "n")
 	c.expect("+OK\r\n", "WATCH", "n")
+}
+
+func TestTheKindOfARefusalChoosesTheCode(t *testing.T) {
+	const want = "DAMAGED other words"
+	r := &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: "other words", Refusal: refusals.Detail(refusals.Damaged)}
+	if got := faultText(r, nil); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
 }

@@ -193,8 +193,8 @@ func (r *recorder) countKeys(found keysFound) {
 // isClusterFailure reports whether an error says that the cluster could not carry out a command. Any other error means
 // that something is wrong with the command.
 func isClusterFailure(text string) bool {
-	return strings.HasPrefix(text, notApplied) || strings.HasPrefix(text, errUnknownOutcome) ||
-		strings.HasPrefix(text, errInternal) || strings.HasPrefix(text, noSpace)
+	return strings.HasPrefix(text, notApplied) || strings.HasPrefix(text, unknownCode) ||
+		strings.HasPrefix(text, internalCode) || strings.HasPrefix(text, noSpace)
 }
 
 // stats are a server's counters. CONFIG RESETSTAT sets them to 0.

@@ -285,7 +285,7 @@ func (w *waiter) keepWaiting() {
 func (c *queueCall) fail(fault string) {
 	hadNoEffect := strings.HasPrefix(fault, notApplied)
 	isSingle := len(c.entries) == 1
-	isOutcomeUnknown := strings.HasPrefix(fault, errUnknownOutcome) || strings.HasPrefix(fault, errInternal)
+	isOutcomeUnknown := strings.HasPrefix(fault, unknownCode) || strings.HasPrefix(fault, internalCode)
 	for _, entry := range c.entries {
 		entry.failed = true
 		switch {

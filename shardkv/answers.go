@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -83,6 +84,9 @@ func (g *group) refusal(err error) *flotillav1.Response {
 	r := &flotillav1.Response{Code: refusalCodes[refusal.Reason], Message: refusal.Text}
 	r.Locked = refusal.Reason == leader.Locked
 	r.Replayed = refusal.Reason == leader.SendSeparately && refusal.IsNumberClosed
+	if refusal.IsTimeout {
+		r.Refusal = refusals.Detail(refusals.TimedOut)
+	}
 	if refusal.Reason == leader.WrongHome {
 		r.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(refusal.Home)}}
 	}
@@ -177,7 +181,7 @@ func (s *Server) notLeader(id raft.GroupID, member raft.Member) *flotillav1.Resp
 // store logs the damage itself.
 func (g *group) readFailed(shard shardmap.ShardID, err error) *flotillav1.Response {
 	if statestore.IsDamage(err) || errors.Is(err, multiraft.ErrDamaged) {
-		return damaged("shard %d cannot be read on node %d", shard, g.server.options.Self())
+		return damaged(g.server, g.id, "shard %d cannot be read on node %d", shard, g.server.options.Self())
 	}
 	g.server.logger.Error("a read failed", "group", g.id, "shard", shard, "error", err)
 	return &flotillav1.Response{Code: flotillav1.Code_INTERNAL, Message: err.Error()}

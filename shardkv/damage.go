@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -88,12 +89,14 @@ func (s *Server) noReplica(id uint64) *flotillav1.Response {
 }
 
 func (s *Server) haltedReplica(id raft.GroupID) *flotillav1.Response {
-	return damaged("the replica of group %d on node %d waits for a repair", id, s.options.Self())
+	return damaged(s, id, "the replica of group %d on node %d waits for a repair", id, s.options.Self())
 }
 
-// damaged refuses a request that another replica, or this one after its repair, may be able to answer.
-func damaged(format string, args ...any) *flotillav1.Response {
-	return unavailable(protocol.DamagedPrefix + fmt.Sprintf(format, args...) + "; see flotilla status")
+// damaged refuses a request that another replica of the group, or this one after its repair, may be able to answer.
+func damaged(s *Server, id raft.GroupID, format string, args ...any) *flotillav1.Response {
+	r := unavailable(protocol.DamagedPrefix + fmt.Sprintf(format, args...) + "; see flotilla status")
+	r.Refusal = &flotillav1.RefusalDetail{Kind: refusals.Damaged, NodeId: uint64(s.options.Self()), Group: uint64(id)}
+	return r
 }
 
 // refuseUnreadable keeps a write out of the log if the leader cannot read one of its keys. The write would halt each
@@ -116,7 +119,7 @@ func (g *group) refuseUnreadable(r *requests.Request) *flotillav1.Response {
 		usesUnreadable = checker.anyUsedBy(machine.TxnPart{Compares: r.Write.Compares, Ops: r.Write.Ops, Otherwise: r.Write.Otherwise})
 	}
 	if usesUnreadable {
-		return damaged("a key in group %d cannot be read on node %d", g.id, g.server.options.Self())
+		return damaged(g.server, g.id, "a key in group %d cannot be read on node %d", g.id, g.server.options.Self())
 	}
 	return nil
 }

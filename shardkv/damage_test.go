@@ -2,10 +2,15 @@ package shardkv
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
+	grpcstatus "google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -78,6 +83,11 @@ func TestAHaltedReplicaServesNothing(t *testing.T) {
 			if !strings.Contains(fmt.Sprint(answer), "data is damaged") {
 				t.Errorf("request %d to a halted replica got %v, want a message that its data is damaged", i, answer)
 			}
+		}
+		want := &flotillav1.RefusalDetail{Kind: refusals.Damaged, NodeId: uint64(s.options.Self()), Group: uint64(b.id)}
+		details := append(grpcstatus.Convert(backupErr).Details(), b.do(staleRead).Refusal, watchRefusal.Refusal)
+		if len(details) != 3 || slices.ContainsFunc(details, func(d any) bool { return !proto.Equal(d.(proto.Message), want) }) {
+			t.Errorf("a backup, a read and a watch got the details %v, want %v for each", details, want)
 		}
 		if s.CountKeys([]raft.GroupID{b.id}) != nil || s.ShardStatuses(b.id) != nil || s.Size(b.id) != nil {
 			t.Error("a halted replica reports key counts or sizes, want nil")

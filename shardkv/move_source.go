@@ -260,7 +260,7 @@ func (p *pullRequest) fail(err error) {
 
 // refuseUnreadable makes the move wait for a repair. The store logs the damage itself.
 func (p *pullRequest) refuseUnreadable() {
-	p.busy(damaged("shard %d cannot be read on node %d", p.GetShard(), p.server.options.Self()).Message)
+	p.busy(damaged(p.server, raft.GroupID(p.GetGroup()), "shard %d cannot be read on node %d", p.GetShard(), p.server.options.Self()).Message)
 }
 
 func (p *pullRequest) answer(r *flotillav1.PullResponse, err error) {

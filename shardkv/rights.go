@@ -10,6 +10,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
@@ -69,8 +70,12 @@ func (c *call) authorizeUnrestricted(user string, q *flotillav1.Request) bool {
 // deny refuses a request. It returns false.
 func (c *call) deny(r *access.Refusal) bool {
 	c.caller.RecordRefusal(r)
-	c.answer(invalid("%v", r))
+	c.answer(denied(r))
 	return false
+}
+
+func denied(r *access.Refusal) *flotillav1.Response {
+	return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: r.Error(), Refusal: refusals.Detail(refusals.Denied)}
 }
 
 // guardWatch wraps the function send so that it passes on only what the caller of a watch may see. If the caller
@@ -154,5 +159,5 @@ func refuseWatch(caller access.Caller, u *access.User, q *flotillav1.WatchReques
 		return nil
 	}
 	caller.RecordRefusal(r)
-	return watchRefusal(invalid("%v", r))
+	return watchRefusal(denied(r))
 }

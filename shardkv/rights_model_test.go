@@ -17,6 +17,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -170,7 +171,9 @@ func (w *tenantFixture) asUser(q *flotillav1.Request) *flotillav1.Response {
 	return r
 }
 
-func isNoPerm(r *flotillav1.Response) bool { return strings.HasPrefix(r.Message, "NOPERM") }
+func isNoPerm(r *flotillav1.Response) bool {
+	return strings.HasPrefix(r.Message, "NOPERM") && r.Refusal.GetKind() == refusals.Denied
+}
 
 func inShard(shard shardmap.ShardID, ops ...*flotillav1.Op) *flotillav1.Request {
 	return &flotillav1.Request{Id: 9, Shard: uint64(shard), Ops: ops}

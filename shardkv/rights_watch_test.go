@@ -15,6 +15,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -35,7 +36,7 @@ func (s *watchStream) drain() (events []*flotillav1.WatchEvent, isRefused bool) 
 	synctest.Wait()
 	for len(s.responses) > 0 {
 		r := <-s.responses
-		isRefused = isRefused || strings.HasPrefix(r.Message, "NOPERM")
+		isRefused = isRefused || strings.HasPrefix(r.Message, "NOPERM") && r.Refusal.GetKind() == refusals.Denied
 		for _, part := range r.Parts {
 			events = append(events, part.Events...)
 		}

@@ -157,7 +157,7 @@ func (r *Router) answerParts(now time.Time, f *Call, p *flotillav1.Response) {
 			continue
 		}
 		failure := r.failure(c, ReasonInternal)
-		failure.Message = "the answer has fewer results than the request has operations"
+		failure.setDetail(detail{message: "the answer has fewer results than the request has operations"})
 		failure.Possible = c.kind == kindWrite
 		r.finish(now, c, nil, failure)
 	}

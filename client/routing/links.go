@@ -151,19 +151,19 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 	}
 	for _, id := range unsent {
 		if c := r.inFlight[id]; c != nil && c.attempt.link == l {
-			r.handleFailure(now, c, l.cause, l.message)
+			r.handleFailure(now, c, l.cause, detail{message: l.message})
 		}
 	}
 	sentCalls := r.sentOver(l)
 	for _, c := range sentCalls {
 		// The call may have ended during this loop, because one failed step of a transaction ends the other steps.
 		if c.state == stateInFlight {
-			r.handleFailure(now, c, inFlightCause, l.message)
+			r.handleFailure(now, c, inFlightCause, detail{message: l.message})
 		}
 	}
 	for _, c := range waiting {
 		if c.state == stateLinking && c.attempt.link == l {
-			r.handleFailure(now, c, l.cause, l.message)
+			r.handleFailure(now, c, l.cause, detail{message: l.message})
 		}
 	}
 	// If only this link was cut, the other members will name the same leader again. A router on a node can still reach

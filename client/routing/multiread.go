@@ -117,7 +117,7 @@ func (r *Router) handleReadResponse(now time.Time, c *Call, p *flotillav1.Respon
 		case s.repeats < readAttemptsMax:
 			r.startAttempt(now, t)
 		case s.bytes > limits.EntryResultBytesMax:
-			r.retryTxn(now, t, Cause(flotillav1.Code_BUSY), msgKeysChanging)
+			r.retryTxn(now, t, Cause(flotillav1.Code_BUSY), detail{message: msgKeysChanging})
 		default:
 			t.method = methodCommit
 			r.startAttempt(now, t)

@@ -1,12 +1,11 @@
 package routing
 
 import (
-	"strings"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 )
 
 // Limits of a call's attempts.
@@ -37,8 +36,8 @@ type history struct {
 	attempts int
 	// hasFailed is true if an attempt has failed, even before it was sent.
 	hasFailed bool
-	// message and lastCause describe why the last attempt failed.
-	message   string
+	// detail and lastCause describe why the last attempt failed.
+	detail    detail
 	lastCause Cause
 	// mayHaveEffect is true if an attempt that has ended may have had an effect.
 	mayHaveEffect bool
@@ -73,7 +72,7 @@ type history struct {
 }
 
 // handleFailure decides what follows a failed attempt.
-func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, message string) {
+func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, d detail) {
 	c.attempt.link.countFailure(cause)
 	c.history.hasFailed = true
 	c.history.delayed = c.wasDelayed()
@@ -81,12 +80,12 @@ func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, message stri
 	c.state = stateWaiting
 	rule := ruleFor(cause)
 	h := &c.history
-	if !c.wasCutShort(message) {
+	if !c.wasCutShort(d.kind) {
 		h.lastCause = cause
-		h.message = message
+		h.detail = d
 	}
-	if strings.HasPrefix(message, protocol.DamagedPrefix) {
-		h.damageMessage = message
+	if d.kind == refusals.Damaged {
+		h.damageMessage = d.message
 	}
 	if r.localFailed(now, c, cause) {
 		return
@@ -142,9 +141,9 @@ func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, message stri
 
 // wasCutShort reports whether a retry has timed out at its node only because the call's deadline left it almost no time.
 // The caller should then learn why the earlier attempts have failed.
-func (c *Call) wasCutShort(message string) bool {
+func (c *Call) wasCutShort(kind refusals.Kind) bool {
 	hasBackedOff := c.history.failures > 0 || c.history.busyBackoffs > 0
-	return message == protocol.TimedOut && hasBackedOff && c.Deadline.Sub(c.attempt.sentAt) < shortAttempt
+	return kind == refusals.TimedOut && hasBackedOff && c.Deadline.Sub(c.attempt.sentAt) < shortAttempt
 }
 
 // skipMember makes the next attempts in the group start at another member.

@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -1052,5 +1053,24 @@ func TestEveryCodeHasARule(t *testing.T) {
 	}
 	if r := ruleFor(Cause(4711)); r.next != actionGiveUp || !r.mayHaveEffect {
 		t.Error("a code of a newer server must end the call and leave its outcome open")
+	}
+}
+
+func TestAFailureHasTheKindOfItsRefusal(t *testing.T) {
+	b := newBench(t)
+	c := b.submit(get(0))
+	for len(b.deliveries) == 0 {
+		request, kind := b.sends[0].Request, refusals.Damaged
+		b.sends = nil
+		if c.Deadline.Sub(b.now) < shortAttempt {
+			kind = refusals.TimedOut
+		}
+		b.answer(request, flotillav1.Code_UNAVAILABLE, func(p *flotillav1.Response) { p.Message, p.Refusal = "other words", refusals.Detail(kind) })
+		if len(b.sends) == 0 {
+			b.advanceTime()
+		}
+	}
+	if got := refusals.OfTag(b.expectFailure(ReasonDeadline, false)); got != refusals.Damaged {
+		t.Errorf("the failure has the kind %v, want %v", got, refusals.Damaged)
 	}
 }

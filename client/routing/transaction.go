@@ -2,12 +2,12 @@ package routing
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -117,14 +117,14 @@ func (r *Router) admitTransaction(now time.Time, c *Call) {
 }
 
 func noShardMessage(shard uint64, shardCount int) string {
-	return fmt.Sprintf("shard %d does not exist: there are %d shards, numbered from 0", shard, shardCount)
+	return phrase.Sprintf("shard %d does not exist: there are %d shards, numbered from 0", shard, shardCount)
 }
 
 // refuse ends a call whose request is invalid.
 func (r *Router) refuse(now time.Time, c *Call, reason Reason, message string) {
 	f := r.failure(c, reason)
 	f.Last = Cause(flotillav1.Code_INVALID)
-	f.Message = message
+	f.setDetail(detail{message: message})
 	r.finish(now, c, nil, f)
 }
 
@@ -142,7 +142,7 @@ func methodOf(c *Call) method {
 func (r *Router) startAttempt(now time.Time, t *transaction) {
 	c := t.call
 	if !r.findParties(t) {
-		r.handleFailure(now, c, CauseNobody, "")
+		r.handleFailure(now, c, CauseNobody, detail{})
 		return
 	}
 	if slices.ContainsFunc(t.participants(), (*party).answersPrograms) {
@@ -150,7 +150,7 @@ func (r *Router) startAttempt(now time.Time, t *transaction) {
 		// again in another group.
 		f := r.failure(c, ReasonDeadline)
 		f.Last = Cause(flotillav1.Code_BUSY)
-		f.Message = "another group has to decide"
+		f.setDetail(detail{message: "another group has to decide"})
 		f.Possible = false
 		r.refresh()
 		r.finish(now, c, nil, f)
@@ -163,7 +163,7 @@ func (r *Router) startAttempt(now time.Time, t *transaction) {
 	switch t.method {
 	case methodCommit:
 		if !r.assignNumbers(now, t) {
-			r.handleFailure(now, c, CauseWindow, "")
+			r.handleFailure(now, c, CauseWindow, detail{})
 			return
 		}
 		r.scheduleKeepAlive(now, t)
@@ -305,7 +305,7 @@ func (r *Router) handleStepEnd(now time.Time, c *Call, p *flotillav1.Response, f
 	if party.keepAlive == c {
 		party.keepAlive = nil
 		if f != nil && f.Last == CauseClosed && !t.mayHaveEffect() {
-			r.retryTxn(now, t, CauseClosed, f.Message)
+			r.retryTxn(now, t, CauseClosed, f.detail())
 		}
 		return
 	}
@@ -336,12 +336,12 @@ func (r *Router) handleStepFailure(now time.Time, c *Call, f *Failure) {
 	}
 	h := &t.call.history
 	h.lastCause = f.Last
-	h.message = f.Message
+	h.detail = f.detail()
 	switch {
 	case f.Reason != reasonStep:
 		r.finish(now, t.call, nil, r.failure(t.call, f.Reason))
 	case !t.inDoubt:
-		r.retryTxn(now, t, f.Last, f.Message)
+		r.retryTxn(now, t, f.Last, f.detail())
 	case flotillav1.Code(f.Last) == flotillav1.Code_SESSION_EXPIRED:
 		r.finish(now, t.call, nil, r.failure(t.call, ReasonSessionExpired))
 	default:
@@ -350,7 +350,7 @@ func (r *Router) handleStepFailure(now time.Time, c *Call, f *Failure) {
 }
 
 // retryTxn aborts the current attempt, and starts another immediately or after a backoff.
-func (r *Router) retryTxn(now time.Time, t *transaction, cause Cause, message string) {
+func (r *Router) retryTxn(now time.Time, t *transaction, cause Cause, d detail) {
 	c := t.call
 	h := &t.call.history
 	rule := ruleFor(cause)
@@ -363,7 +363,7 @@ func (r *Router) retryTxn(now time.Time, t *transaction, cause Cause, message st
 	r.abortAttempt(now, t)
 	r.counters.Retries++
 	h.lastCause = cause
-	h.message = message
+	h.detail = d
 	t.isSequential = t.isSequential || rule.busy
 	t.mustProbe = !rule.busy && !isExpired && rule.next != actionFollowMove
 	if rule.refresh {
@@ -400,7 +400,7 @@ func (t *transaction) addStepHistory(h *history) {
 		h.delayed = h.delayed || p.step.wasDelayed()
 		if last := p.step.history.lastCause; last != causeNone {
 			h.lastCause = last
-			h.message = p.step.history.message
+			h.detail = p.step.history.detail
 			h.damageMessage = p.step.history.damageMessage
 		}
 	}

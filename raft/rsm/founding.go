@@ -1,7 +1,6 @@
 package rsm
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -9,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
@@ -154,7 +154,7 @@ func (g *Group) checkFoundersAgree(nodes []raft.NodeID) (reason error) {
 	for timeout := time.After(upkeepWait); pendingCount > 0; pendingCount-- {
 		select {
 		case a := <-answers:
-			if bytes.Contains(a.body, []byte(founderMismatchText)) {
+			if oldtext.HasOtherFounders(string(a.body)) {
 				return fmt.Errorf("%w, and this node with %v", a.err(), g.founders.nodes)
 			}
 		case <-timeout:

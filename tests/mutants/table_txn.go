@@ -31,7 +31,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "closed-number-is-an-error",
 			breaks:  "a late step with a closed sequence number gets the response ABORTED, so that the client tries again",
-			changes: in("shardkv/internal/machine/txn.go", "	case a.Message == abortedMessage:\n", "	case a.Message == \"\":\n"),
+			changes: in("shardkv/internal/machine/txn.go", "	case oldtext.IsAborted(a.Message):\n", "	case oldtext.IsAborted(\"\") || a.Message == \"\":\n"),
 			killers: by(machine, "TestAReleaseOvertakesItsPrepare"),
 		},
 		{

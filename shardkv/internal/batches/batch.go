@@ -307,8 +307,8 @@ const (
 // RefuseBroken returns the answer to a program that needs a lost page of the value with the given stored name.
 func RefuseBroken(name []byte) *machine.Answer {
 	const nameBytesMax = 200
-	return machine.Refuse(machine.CodeInvalid, protocol.DamagedPrefix+"a part of the value of "+
-		keyname.Text(name[:min(len(name), nameBytesMax)])+" is lost: delete the key, and restore it from a backup")
+	return &machine.Answer{Refused: machine.CodeInvalid, Damaged: true, Message: protocol.DamagedPrefix + "a part of the value of " +
+		keyname.Text(name[:min(len(name), nameBytesMax)]) + " is lost: delete the key, and restore it from a backup"}
 }
 
 // noteTorn counts a run that has found a page missing. It returns the answer if the program must not run again.

@@ -200,11 +200,11 @@ func (g *Group) onExpired(in RequestExpired) {
 	case in.HasGrace && in.HasQuorum && r.state == running:
 		// The program has begun since hasBegun was checked.
 	case r.mayChange():
-		g.fail(r, &Refusal{Reason: Unknown, Text: message})
+		g.fail(r, &Refusal{Reason: Unknown, Text: message, IsTimeout: in.HasQuorum})
 	case !in.HasQuorum:
 		g.fail(r, &Refusal{Reason: NoQuorum, Text: message})
 	default:
-		g.fail(r, &Refusal{Reason: Unavailable, Text: message})
+		g.fail(r, &Refusal{Reason: Unavailable, Text: message, IsTimeout: true})
 	}
 }
 

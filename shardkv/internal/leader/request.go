@@ -162,6 +162,8 @@ type Refusal struct {
 	Home shardmap.ShardID
 	// IsNumberClosed is true if the request's sequence number is closed, so that no other attempt can take effect either.
 	IsNumberClosed bool
+	// IsTimeout is true if the request's time has run out for no known reason.
+	IsTimeout bool
 }
 
 func (r *Refusal) Error() string { return r.Text }

@@ -22,6 +22,10 @@ type Answer struct {
 	Replayed bool
 	// NoSpace is true if the command was refused because the group's nodes are out of disk space.
 	NoSpace bool
+	// ReadOnly is set with CodeInvalid if the cluster takes no writes.
+	ReadOnly bool
+	// Damaged is set with CodeInvalid if a part of a value is lost.
+	Damaged bool
 	// Locked is set with CodeBusy if a transaction has locked one of the keys.
 	Locked bool
 	// MustSplit is set with CodeBusy if the programs of a batch must be proposed separately.

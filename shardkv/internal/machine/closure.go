@@ -170,7 +170,7 @@ func (c *Closure) refusal() *Answer {
 			// open have applied part of that pipeline.
 			return Refuse(CodeBusy, c.String()+": the cluster takes writes in a moment")
 		}
-		return Refuse(CodeInvalid, protocol.ReadOnlyPrefix+c.String()+": the cluster takes writes when that is finished")
+		return &Answer{Refused: CodeInvalid, ReadOnly: true, Message: protocol.ReadOnlyPrefix + c.String() + ": the cluster takes writes when that is finished"}
 	case ForFreeze:
 		return Refuse(CodeUnavailable, "the cluster is "+protocol.FreezeText(c.Name))
 	}

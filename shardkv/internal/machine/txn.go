@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -246,7 +247,7 @@ func withVerdict(a *Answer) *Answer {
 	case a == nil || !a.Replayed:
 	case a.Refused == CodeOK:
 		a.Verdict = verdictOf(a.Compared)
-	case a.Message == abortedMessage:
+	case oldtext.IsAborted(a.Message):
 		return &Answer{Verdict: VerdictAborted, Replayed: true}
 	default:
 		a.Verdict = VerdictAborted

@@ -2,6 +2,7 @@ package requests
 
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -42,6 +43,11 @@ func EncodeAnswer(a *machine.Answer, id uint64) *flotillav1.Response {
 	r.Verdict = flotillav1.Txn_Verdict(a.Verdict)
 	r.Moment = a.Moment
 	r.ResultBytes = a.ResultBytes
+	if a.ReadOnly {
+		r.Refusal = refusals.Detail(refusals.ReadOnly)
+	} else if a.Damaged {
+		r.Refusal = refusals.Detail(refusals.Damaged)
+	}
 	return r
 }
 

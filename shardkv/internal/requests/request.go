@@ -1,11 +1,13 @@
 package requests
 
 import (
+	"errors"
 	"fmt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
@@ -58,7 +60,7 @@ const (
 // caller's user, or nil for a node. It is used only to check the commands of a frame; see Permit for other requests.
 func Decode(q *flotillav1.Request, sharding shardmap.Sharding, u *access.User) (Request, error) {
 	if q.Shard >= uint64(sharding.Shards) {
-		return Request{}, fmt.Errorf("shard %d does not exist: there are %d shards, numbered from 0", q.Shard, sharding.Shards)
+		return Request{}, errors.New(phrase.Sprintf("shard %d does not exist: there are %d shards, numbered from 0", q.Shard, sharding.Shards))
 	}
 	further, err := decodeFurther(q, sharding.Shards)
 	if err != nil {

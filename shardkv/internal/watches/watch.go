@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -137,7 +138,7 @@ func invalid(format string, args ...any) *flotillav1.WatchResponse {
 }
 
 func invalidShard(id uint64, shardCount int) *flotillav1.WatchResponse {
-	return invalid("shard %d is given twice, or does not exist: the cluster has %d shards", id, shardCount)
+	return invalid("shard %d is given twice, or does not exist: the cluster has %s", id, phrase.Sprintf("%d shards", shardCount))
 }
 
 // Bytes returns the memory that the watch keeps for its shards and its key or prefix. It does not change, and any
