@@ -19,7 +19,7 @@ func (n *Node) concerns() []*flotillav1.Concern {
 	}
 	return slices.Concat(
 		toDiskConcerns(n.stores.diskSpace.Warnings()...),
-		concern.ClockWrong.Warnings(n.clockWatch.Warnings()...),
+		concern.ClockWrong.Warnings(n.clockWatch.Warnings(n.view.Name)...),
 		concern.CannotRestart.Problems(n.security.Problems()...),
 		concern.CannotRestart.Problems(n.restart.Problems(n.options.CheckRestart)...),
 		concern.DamageNotRepaired.Problems(findings.DamageWarnings(n.stores.states.Damaged())...),

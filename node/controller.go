@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/waits"
 	"github.com/flotilla-kv/flotilla/node/internal/damagecheck"
 	"github.com/flotilla-kv/flotilla/node/internal/vitals"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -50,7 +51,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Pacer:  n.pacer,
 		Levels: n.levels,
 		Users:  n.users,
-		Home:   n,
+		Home:   controllerHome{n},
 		Shards: n.kv,
 		Peers:  &n.gossip,
 		Meet:   n.gossip.FindOthers,
@@ -67,20 +68,6 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 			serves, current := n.transport.Serves(id)
 			isKnownToServe := serves && current
 			return n.transport.Alive(id) || isKnownToServe
-		},
-		Ready: func() (bool, []string) {
-			waiting := n.WaitingFor()
-			if host := n.host.Load(); host != nil && host.SlowDisk() {
-				reason := "its slow disk to recover; other nodes lead its groups meanwhile"
-				if n.stores.diskSpace.Level() != disk.SpaceAmple {
-					reason = "free space on its disk; other nodes lead its groups meanwhile"
-				}
-				waiting = append(waiting, reason)
-			}
-			if len(waiting) > 0 {
-				return false, waiting
-			}
-			return true, n.readiness.NewReplicasWaitFor()
 		},
 		IsRateLimited: func() bool { return n.transport.IsSnapshotRateLimiting() || n.kv.IsCopyRateLimiting() },
 
@@ -109,6 +96,25 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		SaveMap: n.identity.saveMap,
 		Logger:  n.logger,
 	}
+}
+
+// controllerHome is the node as its controller sees it.
+type controllerHome struct{ *Node }
+
+// Readiness stands in for shardctrler.Options.Ready, and also gives the kind of each wait.
+func (n controllerHome) Readiness() (ready bool, waitingFor []*flotillav1.Wait) {
+	waiting := n.readiness.Waits()
+	if host := n.host.Load(); host != nil && host.SlowDisk() {
+		reason := "its slow disk to recover; other nodes lead its groups meanwhile"
+		if n.stores.diskSpace.Level() != disk.SpaceAmple {
+			reason = "free space on its disk; other nodes lead its groups meanwhile"
+		}
+		waiting = append(waiting, waits.New(reason))
+	}
+	if len(waiting) > 0 {
+		return false, waiting
+	}
+	return true, n.readiness.NewReplicasWaitFor()
 }
 
 // slowRequests returns the last slow requests at both ports.

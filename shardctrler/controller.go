@@ -51,7 +51,7 @@ type Options struct {
 	// longer for the report of such a node. It may be nil.
 	Heard func(raft.NodeID) bool
 	// Ready reports whether the node serves everything it should, and otherwise what it
-	// waits for. It is called for each node report.
+	// waits for. It is called for each node report, unless Home is a readinessReporter.
 	Ready func() (ready bool, waitingFor []string)
 	// Warnings lists problems that will do harm unless they are solved. It is called for each node report. It may
 	// be nil.
@@ -154,7 +154,7 @@ type Controller struct {
 	// ownRefusal is the reason why the registration was refused, or empty.
 	ownRefusal string
 	// waits describes what the reconciler's operations are waiting for.
-	waits []string
+	waits []*flotillav1.Wait
 	// awaitedNodes lists the nodes whose first report the planner is waiting for.
 	awaitedNodes []raft.NodeID
 	// notes are the warnings and advice of the reconciler's last plan.

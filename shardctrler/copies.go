@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -116,7 +117,7 @@ func forecastContext(ctx context.Context) (context.Context, context.CancelFunc) 
 // copyList builds the response of ListCopies. Copies must be added stage by stage.
 type copyList struct {
 	state    *topology.State
-	names    nodeNamer
+	names    phrase.Names
 	response *flotillav1.ListCopiesResponse
 	// limit is the most copies that are listed for each stage, or 0. perStage counts those that were added.
 	limit    int
@@ -128,7 +129,7 @@ type copyList struct {
 }
 
 func newCopyList(s *topology.State, limit int) *copyList {
-	return &copyList{state: s, names: namesIn(s), limit: limit,
+	return &copyList{state: s, names: topology.NamesIn(s), limit: limit,
 		perStage: make(map[flotillav1.QueuedCopy_Stage]int), isQueued: make(map[copyKey]bool), unplaced: make(map[raft.GroupID]int),
 		response: &flotillav1.ListCopiesResponse{Shards: new(flotillav1.CopyCounts), Replicas: new(flotillav1.CopyCounts),
 			ExpectedReplicas: make(map[uint64]uint64)}}
@@ -145,7 +146,7 @@ func (l *copyList) addOutlook(outlook topology.Outlook, snapshots map[raft.Repli
 	l.response.Balanced = outlook.IsBalanced()
 	for _, o := range outlook.Obstacles {
 		l.response.Obstacles = append(l.response.Obstacles,
-			&flotillav1.BalanceObstacle{Kind: obstacleKinds[o.Kind], Cause: o.Cause, Text: l.names.annotate(o.Text)})
+			&flotillav1.BalanceObstacle{Kind: obstacleKinds[o.Kind], Cause: o.Cause, Text: o.Text})
 	}
 	for _, isRunning := range [...]bool{true, false} {
 		for _, c := range outlook.Copies {
@@ -164,14 +165,14 @@ func (l *copyList) addSlowed(how string, nodes []uint64) {
 	}
 	var names []string
 	for _, id := range nodes[:min(len(nodes), namedMax)] {
-		names = append(names, fmt.Sprintf("node %d", id))
+		names = append(names, l.names.Sprintf("node %d", id))
 	}
 	text := fmt.Sprintf("copies are %s on %s", how, strings.Join(names, ", "))
 	if len(nodes) > namedMax {
 		text += fmt.Sprintf(" and %d more", len(nodes)-namedMax)
 	}
 	l.response.Obstacles = append(l.response.Obstacles,
-		&flotillav1.BalanceObstacle{Kind: flotillav1.BalanceObstacle_KIND_BUSY, Cause: "pace", Text: l.names.annotate(text)})
+		&flotillav1.BalanceObstacle{Kind: flotillav1.BalanceObstacle_KIND_BUSY, Cause: "pace", Text: text})
 }
 
 func (l *copyList) addQueued(c topology.Copy, receivedBytes int64) {
@@ -181,7 +182,7 @@ func (l *copyList) addQueued(c topology.Copy, receivedBytes int64) {
 	}
 	// Below that level, the copies have no urgency, and the reason for a wait is not known.
 	if l.state.Has(protocol.Level6) {
-		w.Urgency, w.WaitingFor = c.Urgency.String(), c.WaitText()
+		w.Urgency, w.WaitingFor = c.Urgency.String(), topology.WaitOf(c).Show(l.names)
 	}
 	switch {
 	case c.Kind == topology.ShardCopy:
@@ -249,9 +250,8 @@ func (l *copyList) add(w *flotillav1.QueuedCopy) {
 	if l.limit > 0 && l.perStage[w.Stage] > l.limit {
 		return
 	}
-	w.WaitingFor = l.names.annotate(w.WaitingFor)
 	if w.NodeId != 0 {
-		w.NodeName = l.names(raft.NodeID(w.NodeId))
+		w.NodeName = l.names(w.NodeId)
 	}
 	l.response.Copies = append(l.response.Copies, w)
 }

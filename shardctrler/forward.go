@@ -231,12 +231,9 @@ func (c *Controller) latestState(ctx context.Context) (*topology.State, error) {
 // toStatus converts an error to a gRPC status, like the package-level function of that name. It also adds node
 // names to the errors of the config group.
 func (c *Controller) toStatus(err error) error {
-	var invalid *topology.InvalidError
-	var stale *topology.StaleError
 	_, _, machine := c.parts()
-	isOfConfigGroup := errors.As(err, &invalid) || errors.As(err, &stale)
-	if machine == nil || !isOfConfigGroup {
+	if machine == nil {
 		return toStatus(err)
 	}
-	return status.Error(codeOf(err), namesIn(machine.State()).annotate(err.Error()))
+	return toStatusWithNames(err, topology.NamesIn(machine.State()))
 }

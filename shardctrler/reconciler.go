@@ -6,6 +6,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/waits"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -159,25 +161,28 @@ func (r *Reconciler) forgetEnded(in TurnInput) {
 	}
 }
 
-// lostShardsPrefix begins those results of the method Waits that report lost shards.
-const lostShardsPrefix = "an operator: shards "
-
 // Waits lists what the pending operations and the stuck moves wait for, with their age.
 func (r *Reconciler) Waits(s *topology.State, now time.Time) []string {
-	var waits []string
+	return waits.Texts(r.listWaits(s, now))
+}
+
+func (r *Reconciler) listWaits(s *topology.State, now time.Time) (all []*flotillav1.Wait) {
+	// A response has the form of a stored reason, because the last one becomes the reason of an event.
+	names := topology.NamesIn(s)
 	for _, o := range s.Operations {
 		lastResponse := "sent"
 		if a := r.attempts[o.ID]; a != nil && a.lastResponse != "" {
 			lastResponse = a.lastResponse
 		}
 		id, _ := o.Group()
-		waits = append(waits, fmt.Sprintf("operation %d (%s of group %d, %v old): %s", o.ID, o.Body.Kind(), id,
-			now.Sub(time.UnixMilli(o.At)).Round(time.Second), lastResponse))
+		all = append(all, &flotillav1.Wait{Group: uint64(id), Text: names.Sprintf("operation %d (%s of group %d, %v old): %s", o.ID, o.Body.Kind(), id,
+			now.Sub(time.UnixMilli(o.At)).Round(time.Second), oldtext.Reason(lastResponse))})
 	}
 	for _, doubt := range s.Doubts {
 		if _, hasUnreported := s.Unreported(doubt.Group); doubt.Settled && !hasUnreported {
-			waits = append(waits, lostShardsPrefix+fmt.Sprintf("%v of group %d are lost; `flotilla shard remake` creates them again without keys: "+
-				"run it with --group %[2]d, or with --all", doubt.Missing, doubt.Group))
+			text := fmt.Sprintf("an operator: shards %v of group %d are lost; `flotilla shard remake` creates them again without keys: "+
+				"run it with --group %[2]d, or with --all", doubt.Missing, doubt.Group)
+			all = append(all, &flotillav1.Wait{Kind: flotillav1.Wait_LOST_SHARDS, Group: uint64(doubt.Group), Text: text})
 		}
 	}
 	for _, m := range s.MovesUnderWay() {
@@ -185,8 +190,8 @@ func (r *Reconciler) Waits(s *topology.State, now time.Time) []string {
 		if !a.isStuck(now) {
 			continue
 		}
-		waits = append(waits, fmt.Sprintf("move %d (shard %d from group %d to group %d, %v old): %s", m.ID, m.Shard, m.From, m.To,
-			now.Sub(a.began).Round(time.Second), a.lastResponse))
+		all = append(all, waits.New(names.Sprintf("move %d (shard %d from group %d to group %d, %v old): %s", m.ID, m.Shard, m.From, m.To,
+			now.Sub(a.began).Round(time.Second), oldtext.Reason(a.lastResponse))))
 	}
-	return waits
+	return all
 }

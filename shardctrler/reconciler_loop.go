@@ -9,6 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/waits"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -163,7 +164,7 @@ func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, c
 	l.state = state
 	l.publishTurn(in)
 	l.nextTurnAt = earliest(out.Next, now.Add(turnEvery+l.calmDelay(now, state)))
-	l.c.setWaits(l.reconciler.Waits(state, now), l.reconciler.notes, l.reconciler.oversee(state, now))
+	l.c.setWaits(l.reconciler.listWaits(state, now), l.reconciler.notes, l.reconciler.oversee(state, now))
 	for _, s := range out.Sends {
 		l.send(ctx, s)
 	}
@@ -329,16 +330,16 @@ func (c *Controller) setAwaited(nodes []raft.NodeID) {
 // awaitedReports describes the first reports that the planner is waiting for, so that the status does not show an
 // idle cluster just before a new node gets its replicas. It omits unresponsive nodes that have replicas, because
 // those are reported as a separate problem.
-func (c *Controller) awaitedReports() (waits []string) {
+func (c *Controller) awaitedReports() (all []*flotillav1.Wait) {
 	c.mu.Lock()
 	nodes := c.awaitedNodes
 	c.mu.Unlock()
 	for _, id := range nodes {
 		if c.options.Alive(id) || !hasReplicas(c.maps.Current(), id) {
-			waits = append(waits, fmt.Sprintf("the first report of node %d", id))
+			all = append(all, waits.New(namesInMap(c.maps.Current()).Sprintf("the first report of node %d", id)))
 		}
 	}
-	return waits
+	return all
 }
 
 func hasReplicas(m *shardmap.Map, node raft.NodeID) bool {

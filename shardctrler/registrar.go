@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -13,6 +12,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 )
 
 const (
@@ -167,13 +167,9 @@ func (c *Controller) RegisterAgain(ctx context.Context) (known bool, err error) 
 	return err == nil, err
 }
 
-// removedText is the prefix of topology.ErrNodeRemoved in all releases. Only this text distinguishes that refusal
-// from others.
-const removedText = "this node was removed from the cluster"
-
 // saysRemoved reports whether a registration was refused because the node was removed.
 func saysRemoved(err error) bool {
-	return err != nil && strings.Contains(status.Convert(err).Message(), removedText)
+	return refusals.Of(err) == refusals.NodeRemoved
 }
 
 // IsRemoved asks the config group whether an operator has removed this node.

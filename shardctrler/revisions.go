@@ -64,7 +64,7 @@ type revisionTracker struct {
 	// nextReadyCheck is when readiness is checked next.
 	nextReadyCheck time.Time
 	ready          bool
-	waitingFor     []string
+	waitingFor     []*flotillav1.Wait
 }
 
 // trackedGroup is a group with the revision of its last change.
@@ -93,10 +93,10 @@ func (c *Controller) reportSince(host Host, r *flotillav1.GetNodeReportRequest) 
 	}
 	if !v.ready || now.After(v.nextReadyCheck) {
 		began := time.Now()
-		v.ready, v.waitingFor = c.options.Ready()
+		v.ready, v.waitingFor = readiness(&c.options)
 		v.nextReadyCheck = now.Add(min(max(refreshEvery, readyPauseFactor*time.Since(began)), readyPauseMax))
 	}
-	report := &flotillav1.NodeReport{Replicas: uint64(v.replicas), Revision: v.latest, Moves: v.moves, TxnWaits: v.waits, Ready: v.ready, WaitingFor: v.waitingFor}
+	report := &flotillav1.NodeReport{Replicas: uint64(v.replicas), Revision: v.latest, Moves: v.moves, TxnWaits: v.waits, Ready: v.ready, Waits: v.waitingFor}
 	v.addGroups(report, r.GetGroupsAfter())
 	if r.HotKeys {
 		report.Loads = v.loads(c.options.Shards)

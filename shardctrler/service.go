@@ -355,7 +355,7 @@ func eventsAfter(s *topology.State, afterID topology.EventID, limit int) []*flot
 	var out []*flotillav1.Event
 	for _, e := range s.Events[max(0, len(s.Events)-limit):] {
 		if e.ID > afterID {
-			out = append(out, eventToWire(e, namesIn(s)))
+			out = append(out, eventToWire(e, topology.NamesIn(s)))
 		}
 	}
 	return out

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -84,14 +85,14 @@ func (c *Controller) ListMoves(ctx context.Context, r *flotillav1.ListMovesReque
 		}
 		moves := movesToWire(s, reports, r.Active)
 		if len(reports) > 0 {
-			addWaitReasons(moves, topology.Queue(s, c.observeReports(s, receivedReports(reports))), namesIn(s))
+			addWaitReasons(moves, topology.Queue(s, c.observeReports(s, receivedReports(reports))), topology.NamesIn(s))
 		}
 		return &flotillav1.ListMovesResponse{Moves: moves, Planned: uint64(s.MovesToPlan())}, nil
 	})
 }
 
 // addWaitReasons gives the moves that have not begun the reason for which they wait in the queue.
-func addWaitReasons(moves []*flotillav1.Move, queue []topology.Copy, names nodeNamer) {
+func addWaitReasons(moves []*flotillav1.Move, queue []topology.Copy, names phrase.Names) {
 	waiting := make(map[uint64]topology.Copy)
 	for _, c := range queue {
 		if c.Wait != topology.Runs && !c.Started {
@@ -100,7 +101,7 @@ func addWaitReasons(moves []*flotillav1.Move, queue []topology.Copy, names nodeN
 	}
 	for _, m := range moves {
 		if c, isWaiting := waiting[m.Id]; isWaiting {
-			m.WaitingFor = names.annotate(c.WaitText())
+			m.WaitingFor = topology.WaitOf(c).Show(names)
 		}
 	}
 }

@@ -2,10 +2,11 @@ package shardctrler
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -157,7 +158,7 @@ func dryRunResponse(ctx context.Context, s *topology.State, observed topology.Ob
 	if err != nil {
 		return nil, err
 	}
-	return &flotillav1.ChangeClusterResponse{Foresight: foresightToWire(forecast, namesIn(s))}, nil
+	return &flotillav1.ChangeClusterResponse{Foresight: foresightToWire(forecast, topology.NamesIn(s))}, nil
 }
 
 // Foresee predicts what the planner would do after a change, if nothing else happened and every operation
@@ -166,8 +167,8 @@ func Foresee(ctx context.Context, s *topology.State, o topology.Observed, w topo
 	return topology.Foresee(ctx.Err, s, o, w)
 }
 
-func foresightToWire(f topology.Foresight, namer nodeNamer) *flotillav1.Foresight {
-	w := &flotillav1.Foresight{WaitingFor: f.Waits, CopiedBytes: f.Copied}
+func foresightToWire(f topology.Foresight, namer phrase.Names) *flotillav1.Foresight {
+	w := &flotillav1.Foresight{WaitingFor: f.Waits, CopiedBytes: f.Copied, CutShort: new(topology.IsCutShort(f))}
 	for _, n := range f.Nodes {
 		w.Nodes = append(w.Nodes, &flotillav1.NodeChange{NodeId: uint64(n.Node), Name: n.Name, BytesBefore: n.Before, BytesAfter: n.After, DiskTotal: n.Disk})
 	}
@@ -181,7 +182,7 @@ func foresightToWire(f topology.Foresight, namer nodeNamer) *flotillav1.Foresigh
 		w.Leaders = append(w.Leaders, &flotillav1.LeaderChange{Group: uint64(l.Group), From: uint64(l.From), To: uint64(l.To)})
 	}
 	for _, o := range f.Steps {
-		w.Steps = append(w.Steps, namer.annotate(fmt.Sprintf("%s: %s", topology.OperationText(o), o.Reason)))
+		w.Steps = append(w.Steps, namer.Sprintf("%s: %s", topology.OperationText(o), oldtext.Reason(o.Reason)))
 	}
 	return w
 }
@@ -204,7 +205,7 @@ func (c *Controller) Explain(ctx context.Context, r *flotillav1.ExplainRequest) 
 		if err != nil {
 			return nil, err
 		}
-		return explanationToWire(x, namesIn(s)), nil
+		return explanationToWire(x, topology.NamesIn(s)), nil
 	})
 }
 
@@ -238,10 +239,10 @@ func (c *Controller) observeReports(s *topology.State, reports []*flotillav1.Nod
 	return o
 }
 
-func explanationToWire(x *topology.Explanation, namer nodeNamer) *flotillav1.Explanation {
-	w := &flotillav1.Explanation{Subject: x.Subject, Facts: namer.annotateAll(x.Facts)}
+func explanationToWire(x *topology.Explanation, namer phrase.Names) *flotillav1.Explanation {
+	w := &flotillav1.Explanation{Subject: x.Subject, Facts: x.Facts}
 	for _, c := range x.Candidates {
-		w.Candidates = append(w.Candidates, &flotillav1.Candidate{Id: c.ID, Name: c.Name, Chosen: c.Chosen, For: namer.annotateAll(c.For), Against: namer.annotateAll(c.Against)})
+		w.Candidates = append(w.Candidates, &flotillav1.Candidate{Id: c.ID, Name: c.Name, Chosen: c.Chosen, For: c.For, Against: c.Against})
 	}
 	for _, e := range x.Events {
 		w.Events = append(w.Events, eventToWire(e, namer))

@@ -7,7 +7,6 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
-	"github.com/flotilla-kv/flotilla/raft"
 )
 
 // As soon as the status shows a node as down, orders and explanations treat it as down too. Events about the node
@@ -49,19 +48,4 @@ func TestOrdersSeeCrashedNodes(t *testing.T) {
 			}
 		}
 	})
-}
-
-func TestNamesOfNodes(t *testing.T) {
-	name := nodeNamer(func(id raft.NodeID) string { return map[raft.NodeID]string{1: "n1", 2: "n3"}[id] })
-	for text, want := range map[string]string{
-		"node 2 leads, but node 1 is preferred":     "node 2 (n3) leads, but node 1 (n1) is preferred",
-		"node 2 (n3) is down":                       "node 2 (n3) is down",
-		"Node 2: its disk is full":                  "Node 2 (n3): its disk is full",
-		"epoch 3: 1@1 4@2(learner) 5@9":             "epoch 3: 1@n1 4@n3(learner) 5@9",
-		"node 9 and group 2 of 3 nodes; mynode 2 x": "node 9 and group 2 of 3 nodes; mynode 2 x",
-	} {
-		if got := name.annotate(text); got != want {
-			t.Errorf("%q becomes %q, want %q", text, got, want)
-		}
-	}
 }

@@ -5,13 +5,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/plural"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/waits"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -45,7 +44,7 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 		for _, g := range report.Groups {
 			c.addLevel(g)
 		}
-		report.Ready, report.WaitingFor = c.options.Ready()
+		report.Ready, report.Waits = readiness(&c.options)
 	}
 	levels := c.ownLevels()
 	report.Version, report.Protocol, report.Level = levels.Version, levels.Highest, levels.Prepared
@@ -79,11 +78,9 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	if f, ok := c.options.Shards.(followerLoadReporter); ok && (r.GroupsAfter == nil || r.HotKeys) {
 		report.FollowerLoads = f.FollowerLoads(r.HotKeys)
 	}
-	report.WaitingFor = slices.Concat(report.WaitingFor, c.awaitedReports())
-	waits, notes := c.plannerState()
-	lost, _ := splitLostShards(waits)
-	report.PlannerWarnings = slices.Concat(notes.Warnings, lost)
-	report.PlannerAdvice = notes.Advice
+	report.Waits = slices.Concat(report.Waits, c.awaitedReports())
+	plannerWaits, notes := c.plannerState()
+	addPlannerNotes(report, plannerWaits, notes)
 	if c.options.Requests != nil && r.RequestsAfterMs > 0 {
 		report.Requests = c.options.Requests(r.RequestsAfterMs)
 	}
@@ -100,9 +97,23 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 		report.GroupReplicas = uint32(machine.State().Policy.Replicas)
 	}
 	if c.stopping.Load() {
-		report.Ready, report.WaitingFor = false, []string{"the node is stopping"}
+		report.Ready, report.Waits = false, []*flotillav1.Wait{waits.New("the node is stopping")}
 	}
+	report.WaitingFor = waits.Texts(report.Waits)
 	return report, nil
+}
+
+// readinessReporter is a Home that replaces Options.Ready, because it knows the kinds of its waits.
+type readinessReporter interface {
+	Readiness() (ready bool, waitingFor []*flotillav1.Wait)
+}
+
+func readiness(o *Options) (ready bool, waitingFor []*flotillav1.Wait) {
+	if home, ok := o.Home.(readinessReporter); ok {
+		return home.Readiness()
+	}
+	ready, lines := o.Ready()
+	return ready, waits.Read(nil, lines)
 }
 
 // nodeResponse pairs a node with its report. The field report is nil if the node did not respond in time.
@@ -197,8 +208,8 @@ func (c *Controller) GetStatus(ctx context.Context, r *flotillav1.GetStatusReque
 
 // statusOf combines the reports of the nodes.
 func (c *Controller) statusOf(ctx context.Context, r *flotillav1.GetStatusRequest, m *shardmap.Map, reports []nodeResponse, groups []*flotillav1.GroupStatus) *flotillav1.ClusterStatus {
-	waits, _ := c.plannerState()
-	s := combineReports(m, reports, groups, waits)
+	plannerWaits, _ := c.plannerState()
+	s := combineReports(m, reports, groups, plannerWaits)
 	s.Health.NowMs = time.Now().UnixMilli()
 	for _, r := range reports {
 		s.Requests = append(s.Requests, r.report.GetRequests()...)
@@ -230,9 +241,9 @@ func StatusOf(m *shardmap.Map, answers []*flotillav1.NodeReport) *flotillav1.Clu
 	return combineReports(m, reports, groupStatuses(m, reports), nil)
 }
 
-// combineReports builds the parts of a status that determine its health. The argument waits describes what the
-// reconciler is waiting for.
-func combineReports(m *shardmap.Map, reports []nodeResponse, groups []*flotillav1.GroupStatus, waits []string) *flotillav1.ClusterStatus {
+// combineReports builds the parts of a status that determine its health. The argument plannerWaits describes what
+// the reconciler is waiting for.
+func combineReports(m *shardmap.Map, reports []nodeResponse, groups []*flotillav1.GroupStatus, plannerWaits []*flotillav1.Wait) *flotillav1.ClusterStatus {
 	s := &flotillav1.ClusterStatus{Level: max(protocol.Lowest, m.Level), ClusterId: m.ClusterID, ConfigNum: uint64(m.Config), ShardsTotal: uint64(len(m.Shards)), Groups: groups}
 	s.Holds = mapcodec.EncodeHolds(m.Holds)
 	s.ClusterName, s.Hash = m.ClusterName, flotillav1.KeyHash(m.Hash)
@@ -243,39 +254,31 @@ func combineReports(m *shardmap.Map, reports []nodeResponse, groups []*flotillav
 	addBytes(s.Nodes, groups)
 	addAbsences(s.Nodes, reports)
 	// Lost shards are taken from the leader's report below.
-	_, waits = splitLostShards(waits)
-	s.WaitingFor = append(clusterWaits(m, s.Groups), namesInMap(m).annotateAll(waits)...)
-	if len(s.WaitingFor) == 0 {
-		s.WaitingFor = textsFromNodes(m, reports, (*flotillav1.NodeReport).GetWaitingFor)
+	_, plannerWaits = splitLostShards(plannerWaits)
+	s.Waits = append(clusterWaits(m, s.Groups), plannerWaits...)
+	if len(s.Waits) == 0 {
+		s.Waits = waitsOfNodes(m, reports)
 	}
-	s.Warnings = textsFromNodes(m, reports, (*flotillav1.NodeReport).GetWarnings)
+	for _, r := range reports {
+		for _, warning := range r.report.GetWarnings() {
+			s.Warnings = append(s.Warnings, fromNode(m, r.node, warning))
+		}
+	}
 	for _, r := range reports {
 		if isLeaderOf(r.node, groups, uint64(raft.ConfigGroup)) {
-			lost, warnings := splitLostShards(r.report.GetPlannerWarnings())
-			s.WaitingFor = append(lost, s.WaitingFor...)
+			lost, warnings := readPlannerNotes(r.report)
+			s.Waits = slices.Concat(lost, s.Waits)
 			for _, warning := range warnings {
-				s.Warnings = append(s.Warnings, plural.Mend(warning))
+				s.Warnings = append(s.Warnings, warning.Text)
 			}
 			s.Advice = r.report.GetPlannerAdvice()
 		}
 	}
+	s.WaitingFor = waits.Texts(s.Waits)
 	addHealth(s, m, reports)
 	addVerification(s, m, reports)
 	s.TxnWaits = txnWaits(s.Groups, reports)
 	return s
-}
-
-// splitLostShards separates the lines that report lost shards from the others. Only the leader of the config group
-// knows of lost shards. It sends these lines with its warnings, so that nodes of release 0.4.0 show them too.
-func splitLostShards(lines []string) (lost, others []string) {
-	for _, line := range lines {
-		if strings.HasPrefix(line, lostShardsPrefix) {
-			lost = append(lost, line)
-		} else {
-			others = append(others, line)
-		}
-	}
-	return lost, others
 }
 
 // LastSeen returns the status of the nodes and groups from a few seconds ago, or nil if this node does not lead the
@@ -303,7 +306,7 @@ func reportRequest(r *flotillav1.GetStatusRequest) *flotillav1.GetNodeReportRequ
 }
 
 // plannerState returns what this node's reconciler is waiting for, and the notes of its last plan.
-func (c *Controller) plannerState() (waits []string, notes topology.Notes) {
+func (c *Controller) plannerState() ([]*flotillav1.Wait, topology.Notes) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.waits, c.notes
@@ -344,12 +347,12 @@ func nodeStatus(n shardmap.Node, r *flotillav1.NodeReport) *flotillav1.NodeStatu
 		}
 		return &flotillav1.NodeStatus{Node: mapcodec.EncodeNode(n), Leaders: -1, Replicas: -1}
 	}
-	var notReady []string
+	var notReady []*flotillav1.Wait
 	if !r.Ready {
-		notReady = r.WaitingFor
+		notReady = waits.Read(r.Waits, r.WaitingFor)
 	}
 	return &flotillav1.NodeStatus{Node: mapcodec.EncodeNode(n), Leaders: int64(len(r.Led)), Replicas: int64(r.Replicas),
-		Vitals: r.Vitals, NotReady: notReady, DiskReserve: r.DiskReserve, Millicores: r.Millicores,
+		Vitals: r.Vitals, Waits: notReady, NotReady: waits.Texts(notReady), DiskReserve: r.DiskReserve, Millicores: r.Millicores,
 		// The first release does not report its version.
 		Version:  cmp.Or(r.Version, protocol.Release(protocol.Lowest)),
 		Protocol: max(protocol.Lowest, r.Protocol), Level: max(protocol.Lowest, r.Level), DiskFree: r.DiskFree, DiskTotal: r.DiskTotal, Cores: r.Cores}
@@ -413,18 +416,18 @@ func statusFromMap(g *shardmap.Group) *flotillav1.GroupStatus {
 }
 
 // txnWaits returns the transactions that wait, as the groups' present leaders report them.
-func txnWaits(groups []*flotillav1.GroupStatus, reports []nodeResponse) (waits []*flotillav1.TxnWait) {
+func txnWaits(groups []*flotillav1.GroupStatus, reports []nodeResponse) (all []*flotillav1.TxnWait) {
 	for _, r := range reports {
 		for _, w := range r.report.GetTxnWaits() {
 			if isLeaderOf(r.node, groups, w.Group) {
-				waits = append(waits, w)
+				all = append(all, w)
 			}
 		}
 	}
-	slices.SortStableFunc(waits, func(a, b *flotillav1.TxnWait) int {
+	slices.SortStableFunc(all, func(a, b *flotillav1.TxnWait) int {
 		return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.ForGroup, b.ForGroup))
 	})
-	return waits
+	return all
 }
 
 // isLeaderOf reports whether a node is the present leader of a group. groups must be sorted by ID.
@@ -433,16 +436,14 @@ func isLeaderOf(node raft.NodeID, groups []*flotillav1.GroupStatus, group uint64
 	return found && groups[i].LeaderNode == uint64(node)
 }
 
-// clusterWaits lists what the cluster is still waiting for. `flotilla status --check` matches the prefixes of some
-// of these texts; see internal/ops/report/waits.go.
-func clusterWaits(m *shardmap.Map, groups []*flotillav1.GroupStatus) []string {
-	var waits []string
+// clusterWaits lists what the cluster is still waiting for.
+func clusterWaits(m *shardmap.Map, groups []*flotillav1.GroupStatus) (all []*flotillav1.Wait) {
 	if m.Config == 0 {
 		text := fmt.Sprintf("more nodes: groups are created when a node is up for each of their replicas; nodes so far: %d", len(m.Nodes))
 		if len(m.Nodes) < int(m.GroupReplicas) {
 			text += fmt.Sprintf(" of %d. Start more, or lower the number with `flotilla settings set replicas`", m.GroupReplicas)
 		}
-		waits = append(waits, text)
+		all = append(all, &flotillav1.Wait{Kind: flotillav1.Wait_MORE_NODES, Text: text})
 	}
 	for _, g := range groups {
 		voters := 0
@@ -453,14 +454,15 @@ func clusterWaits(m *shardmap.Map, groups []*flotillav1.GroupStatus) []string {
 		}
 		switch {
 		case g.LeaderNode == 0:
-			waits = append(waits, fmt.Sprintf("a leader of group %d", g.Id))
+			all = append(all, waits.ForLeader(g.Id))
 		case !g.Born:
-			waits = append(waits, fmt.Sprintf("the first shards of group %d", g.Id))
+			all = append(all, &flotillav1.Wait{Group: g.Id, Text: fmt.Sprintf("the first shards of group %d", g.Id)})
 		case raft.GroupID(g.Id) == raft.ConfigGroup && voters < topology.ConfigReplicasMin:
-			waits = append(waits, fmt.Sprintf("the config group to have %d replicas; it has %d%s", topology.ConfigReplicasMin, voters, tooFewNodesSuffix(m)))
+			all = append(all, &flotillav1.Wait{Kind: flotillav1.Wait_CONFIG_REPLICAS, Replicas: topology.ConfigReplicasMin,
+				Text: fmt.Sprintf("the config group to have %d replicas; it has %d%s", topology.ConfigReplicasMin, voters, tooFewNodesSuffix(m))})
 		}
 	}
-	return waits
+	return all
 }
 
 // tooFewNodesSuffix returns a suffix that explains that the config group needs more nodes, or "" if there are
@@ -478,14 +480,19 @@ func tooFewNodesSuffix(m *shardmap.Map) string {
 	return fmt.Sprintf(", and takes more when there are %d nodes instead of %d", topology.ConfigReplicasMin, nodes)
 }
 
-// textsFromNodes collects the texts that the given getter returns for each report, and prefixes each with its node.
-func textsFromNodes(m *shardmap.Map, reports []nodeResponse, field func(*flotillav1.NodeReport) []string) (all []string) {
+// waitsOfNodes returns what the nodes wait for. The results have no kind, because they do not describe the whole cluster.
+func waitsOfNodes(m *shardmap.Map, reports []nodeResponse) (all []*flotillav1.Wait) {
 	for _, r := range reports {
-		for _, text := range field(r.report) {
-			all = append(all, namesInMap(m).annotate(fmt.Sprintf("node %d: %s", r.node, text)))
+		for _, w := range waits.Read(r.report.GetWaits(), r.report.GetWaitingFor()) {
+			all = append(all, &flotillav1.Wait{Group: w.Group, Text: fromNode(m, r.node, w.Text)})
 		}
 	}
 	return all
+}
+
+// fromNode prefixes a text with the node that has reported it.
+func fromNode(m *shardmap.Map, node raft.NodeID, text string) string {
+	return namesInMap(m).Sprintf("node %d: %s", node, text)
 }
 
 // shardStatuses returns the status of every shard. The group comes from the map, and the numbers from that group's

@@ -2,9 +2,7 @@ package shardctrler
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -47,11 +45,10 @@ func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
 // already be set.
 func addHealth(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []nodeResponse) {
 	s.Health = new(flotillav1.HealthFacts)
-	names := namesInMap(m)
 	for _, r := range reports {
 		for _, c := range concernsOfNode(r.report) {
 			s.Health.Concerns = append(s.Health.Concerns, &flotillav1.Concern{Kind: c.Kind, Problem: c.Problem,
-				NodeId: uint64(r.node), Text: names.annotate(fmt.Sprintf("node %d: %s", r.node, c.Text))})
+				NodeId: uint64(r.node), Text: fromNode(m, r.node, c.Text)})
 		}
 		if !isLeaderOf(r.node, s.Groups, uint64(raft.ConfigGroup)) {
 			s.Progress = cmp.Or(s.Progress, r.report.GetProgress())
@@ -70,22 +67,4 @@ func concernsOfNode(r *flotillav1.NodeReport) []*flotillav1.Concern {
 		return slices.ContainsFunc(r.Concerns, func(c *flotillav1.Concern) bool { return c.Text == text })
 	})
 	return slices.Concat(r.GetConcerns(), concern.Other.Warnings(withoutKind...))
-}
-
-// concernsOfPlanner converts the planner's warnings to concerns. The warnings are plain text in all releases, so it
-// derives their kinds from the text.
-func concernsOfPlanner(r *flotillav1.NodeReport) []*flotillav1.Concern {
-	lost, warnings := splitLostShards(r.GetPlannerWarnings())
-	var all []*flotillav1.Concern
-	for _, text := range lost {
-		all = append(all, concern.ShardsLost.Problems("waiting for: "+text)...)
-	}
-	for _, text := range warnings {
-		kind := concern.CannotPlace
-		if strings.Contains(text, " is on probation") {
-			kind = concern.NodeOnProbation
-		}
-		all = append(all, kind.Warnings(text)...)
-	}
-	return all
 }

@@ -34,7 +34,7 @@ func TestANewClusterSaysHowManyNodesItNeeds(t *testing.T) {
 		0: "so far: 3", // Below feature level 4, the map does not have the number of replicas.
 	} {
 		waits := clusterWaits(&shardmap.Map{Nodes: make([]shardmap.Node, 3), GroupReplicas: replicas}, nil)
-		if len(waits) != 1 || !strings.HasSuffix(waits[0], want) {
+		if len(waits) != 1 || !strings.HasSuffix(waits[0].Text, want) {
 			t.Errorf("the cluster waits for %q, want one line that ends with %q", waits, want)
 		}
 	}

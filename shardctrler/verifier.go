@@ -324,9 +324,8 @@ func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []nod
 			recorded = r.report.GetRecordedChecks()
 		}
 	}
-	var warning string
-	if s.Verification, warning = verifier.Summarize(m, recorded, checks); warning != "" {
-		text := namesInMap(m).annotate(warning)
+	var text string
+	if s.Verification, text = verifier.Summarize(m, recorded, checks); text != "" {
 		s.Warnings = append(s.Warnings, text)
 		s.Health = cmp.Or(s.Health, new(flotillav1.HealthFacts))
 		s.Health.Concerns = append(s.Health.Concerns, concern.VerificationOverdue.Warnings(text)...)

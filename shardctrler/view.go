@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -176,7 +177,7 @@ func (e *undecidedError) Is(target error) bool { return target == topology.ErrNo
 
 // SaysNoCluster reports whether a node refused a call with this message because it belongs to no cluster.
 func SaysNoCluster(message string) bool {
-	return strings.Contains(message, topology.ErrNotInitialised.Error()) || strings.Contains(message, isolatedText)
+	return oldtext.MentionsNoCluster(message)
 }
 
 // News returns a channel that is closed when the identity, the peers or a leader may
@@ -231,7 +232,7 @@ func (c *Controller) setRefusal(refusal string) bool {
 	return isNew
 }
 
-func (c *Controller) setWaits(waits []string, notes topology.Notes, oversight *flotillav1.Oversight) {
+func (c *Controller) setWaits(waits []*flotillav1.Wait, notes topology.Notes, oversight *flotillav1.Oversight) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.waits, c.notes = waits, notes

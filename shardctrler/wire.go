@@ -13,8 +13,10 @@ import (
 	"google.golang.org/protobuf/protoadapt"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/plural"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
@@ -43,7 +45,7 @@ func registrationToWire(id Identity, r topology.Registration, supported protocol
 }
 
 func configToWire(c topology.Config) *flotillav1.Config {
-	w := &flotillav1.Config{Num: uint64(c.Num), Created: topology.TimeText(c.Created), Reason: plural.Mend(c.Reason), Shards: make([]uint64, len(c.Owners))}
+	w := &flotillav1.Config{Num: uint64(c.Num), Created: topology.TimeText(c.Created), Reason: oldtext.Reason(c.Reason).Show(nil), Shards: make([]uint64, len(c.Owners))}
 	for i, owner := range c.Owners {
 		w.Shards[i] = uint64(owner)
 	}
@@ -57,8 +59,8 @@ func configToWire(c topology.Config) *flotillav1.Config {
 	return w
 }
 
-func eventToWire(e topology.Event, namer nodeNamer) *flotillav1.Event {
-	return &flotillav1.Event{Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: namer.subjectName(e.Subject), Reason: strings.ToValidUTF8(namer.annotate(e.Reason), "?"),
+func eventToWire(e topology.Event, namer phrase.Names) *flotillav1.Event {
+	return &flotillav1.Event{Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: namer(oldtext.NodeOfSubject(e.Subject)), Reason: strings.ToValidUTF8(showReason(e, namer), "?"),
 		Operation: uint64(e.Operation), Decision: uint64(e.Decision), User: e.User}
 }
 
@@ -78,18 +80,34 @@ func DecodeMap(b []byte) (*shardmap.Map, error) {
 // toStatus converts an error to a gRPC status. Unavailable means that the caller can
 // only try again. DataLoss means that the outcome of an order is unknown, and that further attempts
 // will not reveal it. Any other code is definite, and the call had no effect.
-func toStatus(err error) error {
+func toStatus(err error) error { return toStatusWithNames(err, nil) }
+
+func toStatusWithNames(err error, names phrase.Names) error {
 	if err == nil {
 		return nil
 	}
 	if _, ok := status.FromError(err); ok {
 		return err
 	}
-	converted := status.Error(codeOf(err), err.Error())
+	converted := refusals.Status(codeOf(err), topology.ShowError(err, names), refusals.Detail(kindOf(err)))
 	if undecided, ok := errors.AsType[*undecidedError](err); ok {
 		return withDetail(converted, &flotillav1.JoinObstacle{Reason: undecided.obstacle})
 	}
 	return converted
+}
+
+func kindOf(err error) refusals.Kind {
+	switch {
+	case errors.As(err, new(*isolatedError)), errors.As(err, new(*undecidedError)):
+		return refusals.NotJoined
+	case errors.Is(err, topology.ErrNotInitialised):
+		return refusals.NotInitialised
+	case errors.Is(err, topology.ErrNodeRemoved):
+		return refusals.NodeRemoved
+	case topology.IsShardNotLost(err):
+		return refusals.ShardNotLost
+	}
+	return refusals.Other
 }
 
 // withDetail adds a detail to a gRPC error. If the detail cannot be encoded, it returns the error unchanged.
@@ -161,7 +179,7 @@ func movesToWire(s *topology.State, reports []nodeResponse, activeOnly bool) []*
 func moveToWire(m topology.Move, r *flotillav1.MoveReport, underWay bool) *flotillav1.Move {
 	orderedAt := time.UnixMilli(m.Started)
 	w := &flotillav1.Move{Id: uint64(m.ID), Shard: uint64(m.Shard), From: uint64(m.From), To: uint64(m.To), Generation: uint64(m.Generation),
-		BytesDone: -1, BytesTotal: m.Bytes, PauseUs: m.Pause, Started: topology.TimeText(m.Started), Ended: topology.TimeText(m.Ended), Reason: plural.Mend(m.Reason), Begun: topology.TimeText(m.Turn)}
+		BytesDone: -1, BytesTotal: m.Bytes, PauseUs: m.Pause, Started: topology.TimeText(m.Started), Ended: topology.TimeText(m.Ended), Reason: oldtext.Reason(m.Reason).Show(nil), Begun: topology.TimeText(m.Turn)}
 	switch m.State {
 	case topology.MoveOrdered:
 		w.Phase = phaseImporting

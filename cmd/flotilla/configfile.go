@@ -43,20 +43,20 @@ func applyConfigSkipping(flags *pflag.FlagSet, file string, skipUnknown bool) er
 			continue
 		}
 		if f == nil || slices.Contains(commandLineOnlyFlags, s.name) {
-			return usagef("%s:%d: %s", file, s.line, unknownSetting(flags, s.name))
+			return lineErrorf(file, s.line, "%s", unknownSetting(flags, s.name))
 		}
 		if lineOfSetting[s.name] != 0 {
-			return usagef("%s:%d: %s is already set in line %d", file, s.line, s.name, lineOfSetting[s.name])
+			return lineErrorf(file, s.line, "%s is already set in line %d", s.name, lineOfSetting[s.name])
 		}
 		lineOfSetting[s.name] = s.line
 		if s.value == "" && strings.Contains(s.name, "password") { // An empty value would silently disable the password.
-			return usagef("%s:%d: %s has no value: give one, or remove the line", file, s.line, s.name)
+			return lineErrorf(file, s.line, "%s has no value: give one, or remove the line", s.name)
 		}
 		if s.value == "" || f.Changed {
 			continue
 		}
 		if err := flags.Set(s.name, s.value); err != nil && !skipUnknown {
-			return usagef("%s:%d: %s = %s: want %s", file, s.line, s.name, s.value, wantedValue(f.Value.Type()))
+			return lineErrorf(file, s.line, "%s = %s: want %s", s.name, s.value, wantedValue(f.Value.Type()))
 		}
 	}
 	return nil
@@ -92,7 +92,7 @@ func readConfig(file string) ([]setting, error) {
 		line++
 		s, err := parseSetting(text)
 		if err != nil {
-			return nil, usagef("%s:%d: %w", file, line, err)
+			return nil, lineErrorf(file, line, "%w", err)
 		}
 		if s.name != "" {
 			s.line = line
@@ -149,4 +149,16 @@ func parseValue(text string) (string, error) {
 		}
 	}
 	return text, nil
+}
+
+// lineError is a usage error in a line of a configuration file.
+type lineError struct {
+	error
+	line int
+}
+
+func (e *lineError) Unwrap() error { return e.error }
+
+func lineErrorf(file string, line int, format string, args ...any) error {
+	return &lineError{usagef("%s:%d: %w", file, line, fmt.Errorf(format, args...)), line}
 }

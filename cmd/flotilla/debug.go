@@ -14,9 +14,9 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 func newDebugCommand(g *globals) *cobra.Command {
@@ -105,5 +105,5 @@ func writeBundle(ctx context.Context, g *globals, w io.Writer, cpu time.Duration
 func hasNoCluster(ctx context.Context, cluster admin.Client, server string) bool {
 	cluster.Server = server
 	_, err := admin.Call(ctx, &cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
-	return err != nil && shardctrler.SaysNoCluster(err.Error())
+	return refusals.HasNoCluster(err)
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -60,7 +61,7 @@ func withoutCode(err error) error {
 	if code := s.GRPCStatus().Code(); code == codes.Unavailable || code == codes.DeadlineExceeded {
 		text += "; see flotilla status"
 	}
-	return errors.New(text)
+	return refusals.WithText(err, text)
 }
 
 // etcdNames validates the names, and returns them sorted and without duplicates.

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strconv"
@@ -12,6 +13,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -156,9 +158,9 @@ func waitMoves(ctx context.Context, g *globals, ids []uint64, view *waitView) er
 		select {
 		case <-ctx.Done():
 			if len(unfinished) == 0 {
-				return fmt.Errorf("stopped waiting: %d shards are still waiting for a move to start; flotilla status says why", planned)
+				return errors.New(phrase.Sprintf("stopped waiting: %d shards are still waiting for a move to start; flotilla status says why", planned))
 			}
-			return fmt.Errorf("stopped waiting: %d moves are not complete; the first is %s", len(unfinished), describeMove(unfinished[0]))
+			return errors.New(phrase.Sprintf("stopped waiting: %d moves are not complete; the first is %s", len(unfinished), describeMove(unfinished[0])))
 		case <-time.After(pollInterval):
 		}
 	}

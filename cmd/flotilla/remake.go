@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/base/shardlist"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 )
@@ -89,7 +90,7 @@ func remakeOneShard(c *cobra.Command, g *globals, selection *flotillav1.RemakeSh
 		printRemade(c.OutOrStdout(), &flotillav1.RemakePlan{Lost: selection.Shards})
 		return nil
 	}
-	if !strings.Contains(refusal.Error(), "is not known to be lost") {
+	if refusals.Of(refusal) != refusals.ShardNotLost {
 		return refusal
 	}
 	plan, err := g.cluster.PlanRemake(c.Context(), selection)

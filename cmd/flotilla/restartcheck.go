@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/node"
@@ -157,22 +158,18 @@ func checkHasLog(dataDir string) error {
 }
 
 // withoutNewPath removes the path from an error about a key or password file, unless the node started with that path.
-// It recognizes such an error by the flag name at its beginning.
 func (r *restartCheck) withoutNewPath(err error, flags *pflag.FlagSet) error {
-	for _, name := range []string{"gossip-key-file", "resp-password-file", "http-password-file"} {
-		if strings.HasPrefix(err.Error(), "--"+name) && !slices.Contains(r.files, flags.Lookup(name).Value.String()) {
-			return withoutPath("--"+name, err)
-		}
+	file, ok := errors.AsType[*textfile.FlagError](err)
+	if ok && !slices.Contains(r.files, flags.Lookup(strings.TrimPrefix(file.Flag, "--")).Value.String()) {
+		return withoutPath(file.Flag, err)
 	}
 	return err
 }
 
 // withoutTLSPaths removes all paths from an error of tlsfiles.Load, which may name several of them.
 func withoutTLSPaths(err error) error {
-	for _, f := range tlsFlags {
-		if strings.HasPrefix(err.Error(), "--"+f.name) {
-			return withoutPath("--"+f.name, err)
-		}
+	if file, ok := errors.AsType[*textfile.FlagError](err); ok {
+		return withoutPath(file.Flag, err)
 	}
 	return withoutPath("--tls-ca, --tls-cert or --tls-key", err)
 }
@@ -194,9 +191,9 @@ func (r *restartCheck) binaryWasReplaced() bool {
 
 // withoutSetting keeps only the line number of an error in a configuration file, because the line may hold a password.
 func withoutSetting(err error, config string) error {
-	var line int
-	if _, scanErr := fmt.Sscanf(strings.TrimPrefix(err.Error(), config), ":%d:", &line); scanErr != nil {
+	invalid, ok := errors.AsType[*lineError](err)
+	if !ok {
 		return err
 	}
-	return fmt.Errorf("line %d of %s is invalid", line, config)
+	return fmt.Errorf("line %d of %s is invalid", invalid.line, config)
 }

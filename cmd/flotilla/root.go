@@ -11,7 +11,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-kv/flotilla/internal/base/plural"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
 
@@ -70,7 +69,7 @@ func execute(ctx context.Context, root *cobra.Command, args []string, stdin io.R
 	if admin.IsDenied(err) {
 		text += " (" + deniedAdvice(root.Flag("tls-cert").Value.String() != "") + ")"
 	}
-	fmt.Fprintf(stderr, "flotilla: %s\n", plural.Mend(text))
+	fmt.Fprintf(stderr, "flotilla: %s\n", text)
 	return exitFailed
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
@@ -75,7 +76,7 @@ and does not wait for the copies that follow from it, unless you use --wait.
 				return err
 			}
 			settings, err := admin.CallSettings(c.Context(), &g.cluster, flotillav1.SettingsClient.SetSetting, r)
-			if err != nil && strings.Contains(err.Error(), `there is no setting "verify-every"`) {
+			if err != nil && oldtext.LacksVerifyEvery(err.Error()) {
 				return verify.ErrTooOld // The node runs release 0.4.0.
 			}
 			if err != nil {

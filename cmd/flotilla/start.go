@@ -234,7 +234,7 @@ func readKey(file string) ([]byte, error) {
 	}
 	content, err := textfile.Read(file)
 	if err != nil {
-		return nil, fmt.Errorf("--gossip-key-file: %w", err)
+		return nil, textfile.FlagErrorf("--gossip-key-file", ": %w", err)
 	}
 	secret := textfile.NewSecret(content)
 	for _, key := range []string{secret.Exact, secret.Typed, string(content)} { // A random key may happen to end with a newline.
@@ -243,9 +243,9 @@ func readKey(file string) ([]byte, error) {
 		}
 	}
 	if len(secret.Oddities) > 0 {
-		return nil, fmt.Errorf("--gossip-key-file %s has %d bytes and %s: want 16, 24 or 32 bytes", file, len(secret.Typed), strings.Join(secret.Oddities, " and "))
+		return nil, textfile.FlagErrorf("--gossip-key-file", " %s has %d bytes and %s: want 16, 24 or 32 bytes", file, len(secret.Typed), strings.Join(secret.Oddities, " and "))
 	}
-	return nil, fmt.Errorf("--gossip-key-file %s has %d bytes: want 16, 24 or 32", file, len(secret.Typed))
+	return nil, textfile.FlagErrorf("--gossip-key-file", " %s has %d bytes: want 16, 24 or 32", file, len(secret.Typed))
 }
 
 // readPassword reads a password file. Clients may send the password as typed or as the file's exact bytes, because
@@ -254,12 +254,12 @@ func readKey(file string) ([]byte, error) {
 func readPassword(logger *slog.Logger, flag, file string) (textfile.Secret, error) {
 	content, err := textfile.Read(file)
 	if err != nil {
-		return textfile.Secret{}, fmt.Errorf("%s: %w", flag, err)
+		return textfile.Secret{}, textfile.FlagErrorf(flag, ": %w", err)
 	}
 	secret := textfile.NewSecret(content)
 	switch {
 	case secret.Exact == "":
-		return secret, fmt.Errorf("%s %s is empty", flag, file)
+		return secret, textfile.FlagErrorf(flag, " %s is empty", file)
 	case secret.Typed == "": // The file contains only whitespace.
 		secret.Typed = secret.Exact
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -45,7 +46,7 @@ func addCheckFlag(g *globals, status *cobra.Command) {
 
 // isUninitialised reports whether a node said that there is no cluster yet. Only init changes that.
 func isUninitialised(err error) bool {
-	return err != nil && report.AdvisesInit(err.Error())
+	return refusals.Of(err) == refusals.NotInitialised
 }
 
 // statusCheckJSON is the result of status --check. Warnings do not affect OK.

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/top"
@@ -165,7 +166,7 @@ func (o topOptions) sampleNode(ctx context.Context, conns *admin.Nodes, n *floti
 	case codes.Unavailable, codes.DeadlineExceeded:
 		return nil, fmt.Errorf("%s does not answer at %s", n.Name, n.Addr)
 	}
-	return nil, fmt.Errorf("%s: %s", n.Name, status.Convert(err).Message())
+	return nil, fmt.Errorf("%s: %w", n.Name, refusals.Plain(err))
 }
 
 func (o topOptions) figures(u *flotillav1.ClientUsage) topFigures {

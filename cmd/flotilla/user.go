@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -11,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -160,7 +160,7 @@ const untilConfirmed = "all nodes have confirmed the change"
 func changeAccess(ctx context.Context, g *globals, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
 	response, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.ChangeAccess, r)
 	if err != nil && !report.IsPrintable(err.Error(), "\n") {
-		err = errors.New(strings.Trim(report.Printable(err.Error()), `"`))
+		err = refusals.WithText(err, strings.Trim(report.Printable(err.Error()), `"`))
 	}
 	if nodes := response.GetUnconfirmedNodes(); len(nodes) > 0 {
 		g.order.await = func(context.Context, io.Writer) error {

@@ -12,9 +12,9 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 )
@@ -138,7 +138,7 @@ func runVerify(ctx context.Context, g *globals, o verify.Options, node, trustedN
 	o.Progress = verifyProgress(b, stderr)
 	result, err := verify.Run(ctx, o, conns...)
 	if err != nil {
-		return nil, errors.New(status.Convert(err).Message())
+		return nil, refusals.Plain(err)
 	}
 	return result, nil
 }

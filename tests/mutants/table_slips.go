@@ -62,8 +62,8 @@ func slipMutants() []*mutant {
 		{
 			name:   "slip-lost-shards-hidden",
 			breaks: "every node reports lost shards",
-			changes: in("shardctrler/status.go",
-				"slices.Concat(notes.Warnings, lost)", "slices.Concat(notes.Warnings, lost[:0])"),
+			changes: in("shardctrler/status_planner.go",
+				"splitLostShards(plannerWaits)", "splitLostShards(plannerWaits[:0])"),
 			killers: by(tool, "TestABackupWithLostShardsIsRefused"),
 		},
 		{

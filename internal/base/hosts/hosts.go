@@ -245,3 +245,10 @@ func AnyRemote(ctx context.Context, peers []string) bool {
 	addrs, _ := lookupPeers(ctx, peers)
 	return slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return !a.Addr().IsLoopback() })
 }
+
+// PortInUseError means that another process has opened a port. Name says what the port is for, such as "etcd".
+type PortInUseError struct{ Name, Listen string }
+
+func (e *PortInUseError) Error() string {
+	return fmt.Sprintf("%s port %s is already in use: stop the other process, or choose another port", e.Name, e.Listen)
+}

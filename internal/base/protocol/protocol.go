@@ -63,6 +63,7 @@ const (
 	//   - a separate expiry index for locks, owners and virtual etcds
 	//   - moves that give way to large clears
 	//   - pins that come back if an order is undone, and interrupted moves that a newer order supersedes
+	//   - a record of how long nodes may still be getting their first zones
 	Level7 = 7
 )
 

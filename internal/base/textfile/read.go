@@ -28,3 +28,18 @@ func ReadAll(file io.Reader, name string) ([]byte, error) {
 	}
 	return content, err
 }
+
+// FlagError is an error about the file that a flag names.
+type FlagError struct {
+	// Flag includes its dashes.
+	Flag string
+	err  error
+}
+
+// FlagErrorf returns a *FlagError. Its text is the flag, directly followed by the formatted text.
+func FlagErrorf(flag, format string, args ...any) error {
+	return &FlagError{flag, fmt.Errorf(format, args...)}
+}
+
+func (e *FlagError) Error() string { return e.Flag + e.err.Error() }
+func (e *FlagError) Unwrap() error { return e.err }

@@ -60,19 +60,19 @@ func readSet(options Options, now time.Time) (*fileSet, error) {
 		var err error
 		content[i], err = readPEM(file.path)
 		if err != nil {
-			return nil, fmt.Errorf("%s %s: %w", file.flag, file.path, err)
+			return nil, textfile.FlagErrorf(file.flag, " %s: %w", file.path, err)
 		}
 	}
 	authorities, err := parseCertificates(content[0])
 	if err != nil {
-		return nil, fmt.Errorf("--tls-ca %s: %w", paths.CA, err)
+		return nil, textfile.FlagErrorf("--tls-ca", " %s: %w", paths.CA, err)
 	}
 	chain, err := parseCertificates(content[1])
 	if err != nil {
-		return nil, fmt.Errorf("--tls-cert %s: %w", paths.Cert, err)
+		return nil, textfile.FlagErrorf("--tls-cert", " %s: %w", paths.Cert, err)
 	}
 	if err := checkKey(content[2]); err != nil {
-		return nil, fmt.Errorf("--tls-key %s: %w", paths.Key, err)
+		return nil, textfile.FlagErrorf("--tls-key", " %s: %w", paths.Key, err)
 	}
 	certificate, err := tls.X509KeyPair(content[1], content[2])
 	if err != nil {
@@ -191,9 +191,9 @@ func checkKey(content []byte) error {
 
 func pairError(paths Paths, err error) error {
 	if strings.Contains(err.Error(), "does not match") {
-		return fmt.Errorf("--tls-key %s does not belong to --tls-cert %s", paths.Key, paths.Cert)
+		return textfile.FlagErrorf("--tls-key", " %s does not belong to --tls-cert %s", paths.Key, paths.Cert)
 	}
-	return fmt.Errorf("--tls-cert %s with --tls-key %s: %w", paths.Cert, paths.Key, err)
+	return textfile.FlagErrorf("--tls-cert", " %s with --tls-key %s: %w", paths.Cert, paths.Key, err)
 }
 
 func poolOf(certificates []*x509.Certificate) *x509.CertPool {
@@ -231,7 +231,7 @@ func (s *fileSet) check(options Options, authorities, intermediates []*x509.Cert
 			options.Host, options.Paths.Cert, namesOf(s.leaf))
 	}
 	if err := s.leaf.VerifyHostname(options.Host); err != nil {
-		return fmt.Errorf("--tls-cert %s is valid for %s, but others reach this node at %s: add that to the certificate's subjectAltName, or set --advertise to a name that it has",
+		return textfile.FlagErrorf("--tls-cert", " %s is valid for %s, but others reach this node at %s: add that to the certificate's subjectAltName, or set --advertise to a name that it has",
 			options.Paths.Cert, namesOf(s.leaf), options.Host)
 	}
 	return nil
@@ -259,15 +259,15 @@ func (s *fileSet) verifyError(options Options, now time.Time, err error) error {
 	var invalid x509.CertificateInvalidError
 	switch {
 	case now.Before(s.leaf.NotBefore):
-		return fmt.Errorf("--tls-cert %s is not valid before %s: check the clock of this machine", cert, s.leaf.NotBefore.UTC().Format(time.RFC3339))
+		return textfile.FlagErrorf("--tls-cert", " %s is not valid before %s: check the clock of this machine", cert, s.leaf.NotBefore.UTC().Format(time.RFC3339))
 	case now.After(s.leaf.NotAfter):
-		return fmt.Errorf("--tls-cert %s expired at %s: create a new certificate", cert, s.leaf.NotAfter.UTC().Format(time.RFC3339))
+		return textfile.FlagErrorf("--tls-cert", " %s expired at %s: create a new certificate", cert, s.leaf.NotAfter.UTC().Format(time.RFC3339))
 	case errors.As(err, &invalid) && invalid.Reason == x509.IncompatibleUsage && options.Host != "":
-		return fmt.Errorf("--tls-cert %s: the certificate of a node needs extendedKeyUsage = serverAuth, clientAuth", cert)
+		return textfile.FlagErrorf("--tls-cert", " %s: the certificate of a node needs extendedKeyUsage = serverAuth, clientAuth", cert)
 	case errors.As(err, &invalid) && invalid.Reason == x509.IncompatibleUsage:
-		return fmt.Errorf("--tls-cert %s: the certificate of a client needs extendedKeyUsage = clientAuth", cert)
+		return textfile.FlagErrorf("--tls-cert", " %s: the certificate of a client needs extendedKeyUsage = clientAuth", cert)
 	}
-	return fmt.Errorf("--tls-cert %s is not signed by a CA of --tls-ca %s: %w", cert, ca, err)
+	return textfile.FlagErrorf("--tls-cert", " %s is not signed by a CA of --tls-ca %s: %w", cert, ca, err)
 }
 
 // namesOf lists the hosts of a certificate, for messages.

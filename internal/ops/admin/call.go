@@ -14,6 +14,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/orders"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
@@ -40,9 +41,8 @@ func CallAccess[Q, A any](ctx context.Context, c *Client, method func(flotillav1
 	response, err := CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewAccessClient, func(ctx context.Context, stub flotillav1.AccessClient) (A, error) {
 		return method(stub, ctx, request)
 	})
-	if errors.Is(err, ErrUnknownCall) {
-		server, _, _ := strings.Cut(err.Error(), ": ")
-		err = fmt.Errorf("%s does not know users: they need release 0.3.0 or later on all nodes, and flotilla upgrade finish", server)
+	if unknown, ok := errors.AsType[*unknownCallError](err); ok {
+		err = fmt.Errorf("%s does not know users: they need release 0.3.0 or later on all nodes, and flotilla upgrade finish", unknown.server)
 	}
 	return response, err
 }
@@ -70,9 +70,9 @@ func CallService[T, C any](ctx context.Context, c *Client, timeout time.Duration
 			lastUnavailable = explainUnavailable(ctx, conn, server, err)
 			return false
 		case status.Code(err) == codes.Unimplemented || strings.Contains(err.Error(), "unexpected HTTP status code"):
-			rejection = fmt.Errorf("%s: %w: %s", server, ErrUnknownCall, status.Convert(err).Message())
+			rejection = &unknownCallError{server, status.Convert(err).Message()}
 		default:
-			rejection = errors.New(status.Convert(err).Message())
+			rejection = refusals.Plain(err)
 		}
 		return true
 	})
@@ -138,6 +138,14 @@ func awaitNoQuorum(ctx context.Context, cluster flotillav1.ClusterClient) bool {
 // ErrUnknownCall means that the server does not implement the RPC.
 var ErrUnknownCall = errors.New("this is a node whose version does not support this command, a port for etcd clients, or another program")
 
+// unknownCallError is ErrUnknownCall at one server.
+type unknownCallError struct{ server, message string }
+
+func (e *unknownCallError) Error() string {
+	return fmt.Sprintf("%s: %v: %s", e.server, ErrUnknownCall, e.message)
+}
+func (e *unknownCallError) Unwrap() error { return ErrUnknownCall }
+
 // isUnavailable reports whether err means that the server could not respond, so that another one is worth trying.
 func isUnavailable(err error) bool {
 	code := status.Code(err)
@@ -160,7 +168,7 @@ func explainUnavailable(ctx context.Context, conn *grpc.ClientConn, server strin
 	if status.Code(err) == codes.DeadlineExceeded {
 		return fmt.Errorf("%s did not answer in time: try again, or see flotilla status", server)
 	}
-	return fmt.Errorf("%s: %s", server, status.Convert(err).Message())
+	return fmt.Errorf("%s: %w", server, refusals.Plain(err))
 }
 
 // CallSettings is like [Call], for the Settings service.
@@ -171,9 +179,8 @@ func CallSettings[Q any](ctx context.Context, c *Client,
 		func(ctx context.Context, stub flotillav1.SettingsClient) (*flotillav1.ClusterSettings, error) {
 			return method(stub, ctx, request)
 		})
-	if errors.Is(err, ErrUnknownCall) {
-		server, _, _ := strings.Cut(err.Error(), ": ")
-		err = fmt.Errorf("%s has no settings: they need release 0.4.0 or later on all nodes, and flotilla upgrade finish", server)
+	if unknown, ok := errors.AsType[*unknownCallError](err); ok {
+		err = fmt.Errorf("%s has no settings: they need release 0.4.0 or later on all nodes, and flotilla upgrade finish", unknown.server)
 	}
 	return response, err
 }

@@ -9,15 +9,13 @@ import (
 	"net"
 	"strings"
 
-	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/status"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
@@ -101,10 +99,9 @@ func (c *Client) RedisServer() (remote.Server, error) {
 	return s, err
 }
 
-// IsDenied reports whether a request failed because the user lacks a right, so that retrying is pointless. It also
-// matches the text, because many errors keep only the message of the node's response.
+// IsDenied reports whether a request failed because the user lacks a right, so that retrying is pointless.
 func IsDenied(err error) bool {
-	return err != nil && (errors.Is(err, client.ErrDenied) || status.Code(err) == codes.PermissionDenied || strings.Contains(err.Error(), wire.DeniedPrefix+`user "`))
+	return errors.Is(err, client.ErrDenied) || refusals.Of(err) == refusals.Denied
 }
 
 // UserName returns the user that the nodes see for this client, or "" if the certificate is unreadable.

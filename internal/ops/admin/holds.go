@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"google.golang.org/grpc"
 
@@ -19,9 +18,8 @@ func CallHolds[Q any](ctx context.Context, c *Client,
 		func(ctx context.Context, stub flotillav1.HoldsClient) (*flotillav1.HoldsResponse, error) {
 			return method(stub, ctx, request)
 		})
-	if errors.Is(err, ErrUnknownCall) {
-		server, _, _ := strings.Cut(err.Error(), ": ")
-		err = fmt.Errorf("%s cannot pause moves or cancel all of them: that needs release 0.6.0 or later on all nodes, and flotilla upgrade finish", server)
+	if unknown, ok := errors.AsType[*unknownCallError](err); ok {
+		err = fmt.Errorf("%s cannot pause moves or cancel all of them: that needs release 0.6.0 or later on all nodes, and flotilla upgrade finish", unknown.server)
 	}
 	return response, err
 }

@@ -18,6 +18,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 )
 
 // InitPollInterval is the interval at which InitAndWait polls the servers.
@@ -48,7 +49,7 @@ func (c *Client) InitAndWait(ctx context.Context, r *flotillav1.InitRequest, std
 		if cluster == "" && waitingFor == "" {
 			err := c.createAt(ctx, servers[0], creds, r, stderr)
 			if status.Code(err) == codes.InvalidArgument || IsDenied(err) {
-				return "", errors.New(status.Convert(err).Message())
+				return "", refusals.Plain(err)
 			} else if err != nil {
 				waitingFor = "the cluster to be created: " + status.Convert(err).Message() // Another init may have been faster.
 			}
@@ -129,7 +130,7 @@ func (c *Client) findCluster(
 			defer cancel()
 			statuses[i], err = flotillav1.NewClusterClient(conn).GetStatus(ctx, new(flotillav1.GetStatusRequest))
 			if IsDenied(err) { // Any other error means that the node has started but has no cluster.
-				errs[i] = errors.New(status.Convert(err).Message())
+				errs[i] = refusals.Plain(err)
 			} else if obstacle := detailOf[*flotillav1.JoinObstacle](err); obstacle != nil {
 				obstacles[i] = fmt.Sprintf("%s joins no cluster, because %s", server, obstacle.Reason)
 			}

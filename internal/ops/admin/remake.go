@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
@@ -60,7 +61,7 @@ func (c *Client) remakeOneByOne(ctx context.Context, shards []uint64) error {
 			return err
 		}
 	}
-	return fmt.Errorf("%d shards are still lost: run the command again", len(lost))
+	return errors.New(phrase.Sprintf("%d shards are still lost: run the command again", len(lost)))
 }
 
 // awaitRemakes waits for a while until the groups have carried out their orders, and returns the shards that are lost.

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -15,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -165,7 +164,7 @@ func (r *replicas) tryEach(ctx context.Context, do func(flotillav1.BackupClient)
 			if status.Code(err) == codes.FailedPrecondition {
 				unreadyCount++
 			}
-			if strings.HasPrefix(status.Convert(err).Message(), protocol.DamagedPrefix) {
+			if refusals.Of(err) == refusals.Damaged {
 				damagedCount++
 			}
 		}
@@ -242,7 +241,7 @@ func plainError(err error) error {
 		return errors.New("its release does not know backups: upgrade it first")
 	}
 	if s, ok := status.FromError(err); ok && s.Code() != codes.Unknown {
-		return errors.New(s.Message())
+		return refusals.Plain(err)
 	}
 	return err
 }

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/waits"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
@@ -49,9 +49,6 @@ func refuseUnreadable(s *flotillav1.ClusterStatus) error {
 	return nil
 }
 
-// lostShardsText occurs in the status line that reports lost shards, in every release.
-const lostShardsText = "are lost; `flotilla shard remake`"
-
 // refuseLostShards returns an error if any shard is lost. Such a backup cannot be restored, and with --keep it would
 // replace older backups that still contain the lost keys.
 func refuseLostShards(s *flotillav1.ClusterStatus) error {
@@ -63,12 +60,7 @@ func refuseLostShards(s *flotillav1.ClusterStatus) error {
 
 // lostShardsLine returns the first line of the status that reports lost shards, or "".
 func lostShardsLine(s *flotillav1.ClusterStatus) string {
-	for _, line := range s.GetWaitingFor() {
-		if strings.Contains(line, lostShardsText) {
-			return line
-		}
-	}
-	return ""
+	return waits.First(waits.OfCluster(s), flotillav1.Wait_LOST_SHARDS).GetText()
 }
 
 // An archive checks for lost shards only once a minute, because a request for the status involves all nodes.

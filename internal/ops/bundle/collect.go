@@ -19,6 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 )
 
 const (
@@ -91,7 +92,7 @@ func Write(ctx context.Context, w io.Writer, o Options) (Result, error) {
 	}
 	if c.answerCount == 0 {
 		if i := slices.IndexFunc(errs, func(err error) bool { return !isNoResponse(err) }); i >= 0 {
-			return Result{}, errors.New(status.Convert(errs[i]).Message())
+			return Result{}, refusals.Plain(errs[i])
 		}
 		return Result{}, errors.New("no node answers at its advertised address")
 	}

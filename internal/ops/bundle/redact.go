@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 )
 
 const redacted = "[redacted]"
@@ -82,7 +83,7 @@ func (r redactor) json(m proto.Message) ([]byte, error) {
 func (r redactor) message(m protoreflect.Message) {
 	switch v := m.Interface().(type) {
 	case *flotillav1.Event:
-		if strings.HasPrefix(v.Subject, "user ") {
+		if oldtext.IsUserSubject(v.Subject) {
 			v.Reason = redacted // The reason has the user's access rules, which contain patterns of keys.
 		}
 	case *flotillav1.SlowRequest:

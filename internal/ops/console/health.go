@@ -8,6 +8,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -79,7 +80,7 @@ func nodesUp(s *flotillav1.ClusterStatus) (up int) {
 
 func unknownHealth(err error) Health {
 	text, command := status.Convert(err).Message(), "flotilla status"
-	if report.AdvisesInit(text) {
+	if refusals.Of(err) == refusals.NotInitialised {
 		command = "flotilla init"
 	}
 	return Health{Level: string(report.Problem), Summary: "This node cannot tell how the cluster is: " + text,

@@ -2,42 +2,24 @@ package console
 
 import (
 	"fmt"
-	"regexp"
-	"strconv"
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
-)
-
-// The config group stores the reasons of events, so their format cannot change. These patterns match the parts that
-// the page rewords.
-var (
-	moveFigures = regexp.MustCompile(`: pause (\d{1,18}) us, (-?\d{1,18}) bytes$`)
-	// memberList matches a trailing list of members such as "1@n1 4@n2(learner)", and the word before it.
-	memberList = regexp.MustCompile(`(become|with|replicas|of|epoch \d+:)((?: \d+@\S+)+)$`)
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 )
 
 // reasonOf rewords the reason of an event for the page. It omits the IDs of the operation and of replicas.
 func reasonOf(e *flotillav1.Event) string {
-	reason := strings.TrimPrefix(e.Reason, fmt.Sprintf("operation %d: ", e.Operation))
-	if match := moveFigures.FindStringSubmatch(reason); match != nil {
-		// The pattern allows at most 18 digits, so parsing cannot fail.
-		pause, _ := strconv.ParseInt(match[1], 10, 64)
-		bytes, _ := strconv.ParseInt(match[2], 10, 64)
-		return strings.TrimSuffix(reason, match[0]) + moveText(pause, bytes)
+	if oldtext.HasUsersText(e.Kind) {
+		return e.Reason
 	}
-	if match := memberList.FindStringSubmatch(reason); match != nil {
-		prefix := match[1] + " replicas on "
-		switch match[1] {
-		case "become":
-			prefix = "become "
-		case "replicas":
-			prefix = "replicas on "
-		}
-		return strings.TrimSuffix(reason, match[0]) + prefix + nodesText(strings.Fields(match[2]))
+	reason := oldtext.WithoutOperation(e.Reason, e.Operation)
+	if rest, pause, bytes, found := oldtext.CutMoveFigures(reason); found {
+		return rest + moveText(pause, bytes)
 	}
-	return reason
+	rest, members := oldtext.CutMembers(reason)
+	return rest + nodesText(members)
 }
 
 // moveText describes the size and the pause of a move, as far as they are known.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
@@ -337,8 +338,8 @@ func (c *copier) compare(ctx context.Context) error {
 			if expectedMax[db] > expectedMin[db] {
 				want += fmt.Sprint(" to ", expectedMax[db])
 			}
-			return permanentErrorf("database %d of %s has %d keys, want %s: it may evict keys. Turn that off, and export again",
-				db, c.server.addr, actual[db], want)
+			return permanentErrorf("database %d of %s has %s, want %s: it may evict keys. Turn that off, and export again",
+				db, c.server.addr, phrase.Sprintf("%d keys", actual[db]), want)
 		}
 	}
 	return err

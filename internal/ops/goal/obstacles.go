@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -116,10 +117,17 @@ func (g Goal) standstill(f Facts, p Progress) string {
 	return ""
 }
 
+// isCutShort reports whether a forecast lacks later steps.
+func isCutShort(forecast *flotillav1.Foresight) bool {
+	if forecast.CutShort == nil {
+		return slices.ContainsFunc(forecast.WaitingFor, oldtext.IsCutShort)
+	}
+	return *forecast.CutShort
+}
+
 // deadEnd says why a dry run of the planner does not reach the goal, or returns "" if it does.
 func (g Goal) deadEnd(f Facts, forecast *flotillav1.Foresight) string {
-	isCutShort := slices.ContainsFunc(forecast.GetWaitingFor(), func(text string) bool { return strings.HasPrefix(text, "planning stopped") })
-	if forecast == nil || isCutShort || g.check(f.after(forecast)).Left == 0 {
+	if forecast == nil || isCutShort(forecast) || g.check(f.after(forecast)).Left == 0 {
 		return ""
 	}
 	const reasonsMax = 3

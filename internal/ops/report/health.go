@@ -124,7 +124,7 @@ func (j *judge) addReported() {
 		j.addReportedByOldRelease()
 	}
 	for _, c := range j.status.GetHealth().GetConcerns() {
-		reported := Concern{Kind: concern.Kind(c.Kind), Level: Warning, Text: c.Text, Node: c.NodeId, Move: c.Move}
+		reported := Concern{Kind: concern.Kind(c.Kind), Level: Warning, Text: c.Text, Node: c.NodeId, Group: c.Group, Move: c.Move}
 		if c.Problem {
 			reported.Level = Problem
 		}

@@ -10,6 +10,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/base/waits"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -75,12 +76,10 @@ func nameOrID(n *flotillav1.Node) string {
 
 // checkReadiness reports the nodes that respond, but are starting, stopping or stuck.
 func (j *judge) checkReadiness() {
-	for _, reason := range j.status.GetWaitingFor() {
-		if strings.HasPrefix(reason, "more nodes: ") {
-			j.add(Problem, concern.NotReady, "waiting for: %s", reason)
-			// All nodes wait for the same thing, so one line is enough.
-			return
-		}
+	if w := waits.First(waits.OfCluster(j.status), flotillav1.Wait_MORE_NODES); w != nil {
+		j.add(Problem, concern.NotReady, "waiting for: %s", w.Text)
+		// All nodes wait for the same thing, so one line is enough.
+		return
 	}
 	for _, n := range j.status.GetNodes() {
 		id := n.Node.GetId()

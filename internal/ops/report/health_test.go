@@ -57,3 +57,23 @@ func TestANodeMayWaitForAReplicaThatHasMoved(t *testing.T) {
 		}
 	}
 }
+
+func TestWaitsAreJudgedByTheirKinds(t *testing.T) {
+	s := clusterOf(3, "up", "up", "up", "up")
+	s.Groups[1].Replicas = s.Groups[1].Replicas[:3]
+	for w, want := range map[*flotillav1.Wait]Level{
+		{Text: "other words", Group: 2}:                      OK,
+		{Text: "other words", Kind: flotillav1.Wait_OMITTED}: OK,
+		{Text: "the disk /backup of group 2"}:                Problem,
+	} {
+		s.Nodes[3].Waits, s.Nodes[3].NotReady = []*flotillav1.Wait{w}, []string{w.Text}
+		if h := Judge(s, time.Now()); h.Level != want {
+			t.Errorf("%v: got %v, want %s", w, h.Concerns, want)
+		}
+	}
+	s = clusterOf(3, "up", "up", "up")
+	s.Waits = []*flotillav1.Wait{{Text: "other words", Kind: flotillav1.Wait_MORE_NODES}}
+	if h := Judge(s, time.Now()); h.Level != Problem {
+		t.Errorf("a cluster that waits for more nodes has the level %s", h.Level)
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
@@ -49,7 +50,7 @@ func ConfigTrouble(s *flotillav1.ClusterStatus) (text string, noQuorum bool) {
 		if voters-len(down) > voters/2 {
 			return "the config group is electing a leader: try again in a few seconds", false
 		}
-		return fmt.Sprintf("the config group has no quorum: %d of its %d replicas cannot be reached, on %s. Start these nodes again. If they are lost for good, see flotilla config recover --help",
+		return phrase.Sprintf("the config group has no quorum: %d of its %d replicas cannot be reached, on %s. Start these nodes again. If they are lost for good, see flotilla config recover --help",
 			len(down), voters, strings.Join(down, " and ")), true
 	}
 	return "", false

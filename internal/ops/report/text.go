@@ -55,12 +55,6 @@ func CountWithNoun(n int, noun string) string {
 	return fmt.Sprintf("%d %s", n, noun)
 }
 
-// AdvisesInit reports whether an error message says that the cluster has not been initialized. A node that is not
-// sure of that returns a different message.
-func AdvisesInit(message string) bool {
-	return strings.Contains(message, shardctrler.ErrNotInitialised.Error())
-}
-
 // RoughDuration formats a duration coarsely, such as "3 min", so that the text rarely changes.
 func RoughDuration(d time.Duration) string {
 	switch {

@@ -1,22 +1,20 @@
 package report
 
 import (
-	"fmt"
 	"slices"
-	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/waits"
 )
 
-// This file parses the lines that say what a cluster or a node is waiting for. Their prefixes are the same in all
-// releases.
+// This file judges what a cluster or a node is waiting for.
 
-// IsWaitForMoreNodes reports whether a line says that the config group waits for more nodes than the cluster has. That is
-// not a problem, because a cluster of one or two nodes may be intended.
-func IsWaitForMoreNodes(s *flotillav1.ClusterStatus, line string) bool {
-	replicas := 0
-	if _, err := fmt.Sscanf(line, "the config group to have %d replicas", &replicas); err != nil {
+// IsWaitForMoreNodes reports whether the config group waits for more nodes than the cluster has. That is not a problem,
+// because a cluster of one or two nodes may be intended.
+func IsWaitForMoreNodes(s *flotillav1.ClusterStatus, w *flotillav1.Wait) bool {
+	if w.Kind != flotillav1.Wait_CONFIG_REPLICAS {
 		return false
 	}
 	nodes := 0
@@ -25,25 +23,22 @@ func IsWaitForMoreNodes(s *flotillav1.ClusterStatus, line string) bool {
 			nodes++
 		}
 	}
-	return nodes < replicas
+	return nodes < int(w.Replicas)
 }
-
-// isWaitForLeader reports whether a line is about a missing leader.
-func isWaitForLeader(line string) bool { return strings.HasPrefix(line, "a leader of group ") }
 
 // notReadyReason returns the first reason why a node is not ready, or "". It skips waits whose cause lies
 // outside the node; see isExternal.
 func (c *statusIndex) notReadyReason(n *flotillav1.NodeStatus) string {
-	for _, reason := range n.NotReady {
-		if reason != "more of the same kind" && !c.isExternal(n.Node.GetId(), reason) {
-			return reason
+	for _, w := range waits.Read(n.Waits, n.NotReady) {
+		if w.Kind != flotillav1.Wait_OMITTED && !c.isExternal(n.Node.GetId(), w) {
+			return w.Text
 		}
 	}
 	if c.status.Health != nil {
 		return ""
 	}
 	for _, line := range c.status.WaitingFor {
-		if reason, ok := strings.CutPrefix(line, nameOf(n.Node)+": "); ok {
+		if reason, ok := oldtext.CutNode(line, n.Node.GetId(), n.Node.GetName()); ok {
 			return reason
 		}
 	}
@@ -52,17 +47,16 @@ func (c *statusIndex) notReadyReason(n *flotillav1.NodeStatus) string {
 
 // isExternal reports whether the cause of a wait lies outside the node. That is so if the group has no leader at all,
 // or if the node's replica was removed. A node keeps waiting for a removed replica until it gets the new shard map.
-func (c *statusIndex) isExternal(node uint64, line string) bool {
-	var group uint64
-	_, rest, _ := strings.Cut(line, " of group ")
-	if _, err := fmt.Sscanf(rest, "%d", &group); err != nil {
+func (c *statusIndex) isExternal(node uint64, w *flotillav1.Wait) bool {
+	group := w.Group
+	if group == 0 {
 		return false
 	}
 	isOwnVoter := func(r *flotillav1.ReplicaStatus) bool { return r.NodeId == node && r.Role != "learner" }
 	needsNode := func(g *flotillav1.GroupStatus) bool {
 		return g.Id == group && slices.ContainsFunc(g.Replicas, isOwnVoter)
 	}
-	if isWaitForLeader(line) && !c.hasLeader[group] {
+	if w.Kind == flotillav1.Wait_LEADER && !c.hasLeader[group] {
 		return true
 	}
 	return !slices.ContainsFunc(c.status.Groups, needsNode)
@@ -73,9 +67,7 @@ const readinessHidden = "an earlier release does not say whether nodes are ready
 // hidesReadiness reports whether a status of release 0.4.0 or earlier may leave out nodes that are not ready. Those
 // releases list them only if the cluster waits for nothing else.
 func hidesReadiness(s *flotillav1.ClusterStatus) bool {
-	return s.GetHealth() == nil && slices.ContainsFunc(s.GetWaitingFor(), func(line string) bool {
-		return strings.HasPrefix(line, "move ") || strings.HasPrefix(line, "operation ")
-	})
+	return s.GetHealth() == nil && slices.ContainsFunc(s.GetWaitingFor(), oldtext.WaitsForWork)
 }
 
 // addReportedByOldRelease derives concerns from the text lines in a status of release 0.4.0 or earlier. Those lines
@@ -84,12 +76,12 @@ func (j *judge) addReportedByOldRelease() {
 	if hidesReadiness(j.status) {
 		j.add(Problem, concern.NotReady, readinessHidden)
 	}
-	for _, line := range j.status.GetWaitingFor() {
-		switch firstWord, _, _ := strings.Cut(line, " "); {
-		case firstWord == "move" || firstWord == "operation" || IsWaitForMoreNodes(j.status, line):
-		case firstWord == "node" || firstWord == "more" || isWaitForLeader(line): // Other rules report these.
+	for _, w := range waits.OfCluster(j.status) {
+		switch {
+		case oldtext.WaitsForWork(w.Text) || IsWaitForMoreNodes(j.status, w):
+		case oldtext.IsFromNode(w.Text) || w.Kind == flotillav1.Wait_MORE_NODES || w.Kind == flotillav1.Wait_LEADER: // Other rules report these.
 		default:
-			j.add(Problem, concern.NotReady, "waiting for: %s", line)
+			j.add(Problem, concern.NotReady, "waiting for: %s", w.Text)
 		}
 	}
 	for _, warning := range j.status.GetWarnings() {

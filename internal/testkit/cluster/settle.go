@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/base/waits"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -76,7 +77,7 @@ func (c *Cluster) CheckSettled() error {
 // unfinishedWork lists the work in progress and the problems of groups. It omits problems with disks and TLS files,
 // which need an operator.
 func unfinishedWork(s *flotillav1.ClusterStatus) []string {
-	descriptions := slices.DeleteFunc(slices.Clone(s.WaitingFor), func(what string) bool { return report.IsWaitForMoreNodes(s, what) })
+	descriptions := waits.Texts(slices.DeleteFunc(slices.Clone(waits.OfCluster(s)), func(w *flotillav1.Wait) bool { return report.IsWaitForMoreNodes(s, w) }))
 	operatorKinds := []concern.Kind{concern.CannotRestart, concern.FileDamaged, concern.DiskFull, concern.WritesRefused}
 	for _, c := range report.Judge(s, time.Now()).Concerns {
 		if c.Level == report.Problem && !slices.Contains(operatorKinds, c.Kind) {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -98,7 +99,7 @@ func (w *loggedClocks) update(readings []clockReading, wrong wrongClocks) (chang
 	return changed
 }
 
-func clockWarning(self raft.NodeID, readings []clockReading) string {
+func clockWarning(self raft.NodeID, readings []clockReading, names phrase.Names) string {
 	wrong := compareClocks(readings)
 	gap, isSplit := wrong[0]
 	ownOffset, differs := wrong[self]
@@ -110,7 +111,7 @@ func clockWarning(self raft.NodeID, readings []clockReading) string {
 		return ""
 	case len(readings) == 2:
 		other := readings[0].node + readings[1].node - self
-		return fmt.Sprintf("its clock and the clock of node %d differ by %s, and no third node is up to show which is wrong: check the time services of both", other, roundedText(gap))
+		return names.Sprintf("its clock and the clock of node %d differ by %s, and no third node is up to show which is wrong: check the time services of both", other, roundedText(gap))
 	}
 	return fmt.Sprintf("half of the nodes' clocks are %s the others: check the time services of all nodes", describeOffset(gap))
 }

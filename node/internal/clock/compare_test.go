@@ -49,7 +49,7 @@ func TestClocksThatDiffer(t *testing.T) {
 			}
 			var warnings []string
 			for _, r := range c.readings {
-				warnings = append(warnings, clockWarning(r.node, c.readings))
+				warnings = append(warnings, clockWarning(r.node, c.readings, nil))
 			}
 			if got := fmt.Sprintf("%q", warnings); got != c.warnings {
 				t.Errorf("the nodes say\n%s, want\n%s", got, c.warnings)

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/transport"
@@ -31,12 +32,12 @@ func NewWatch(wall *Wall, self func() raft.NodeID, peers Peers, logger *slog.Log
 
 // Warnings returns a warning if this node's clock is wrong. If it is unclear which
 // clocks are wrong, only the node with the lowest ID warns.
-func (w *Watch) Warnings() []string {
+func (w *Watch) Warnings(names phrase.Names) []string {
 	if jump := w.wall.jump(); jump != 0 {
 		return []string{jumpWarning(jump)}
 	}
 	self, readings := w.clockReadings()
-	if warning := clockWarning(self, readings); warning != "" {
+	if warning := clockWarning(self, readings, names); warning != "" {
 		return []string{warning}
 	}
 	return nil

@@ -46,6 +46,16 @@ func (v *View) Address(id raft.NodeID) string {
 	return ""
 }
 
+// Name returns the name of a node, or "" if the node is unknown.
+func (v *View) Name(id uint64) string {
+	m := v.Map()
+	if m == nil {
+		return ""
+	}
+	n, _ := m.Node(raft.NodeID(id))
+	return n.Name
+}
+
 // HasQuorum reports whether a majority of a group's voters is on live nodes. It returns true if the
 // group is unknown. If the group has no replica here, voters that this node does not ping count as alive.
 // The host's callbacks may call HasQuorum, so it must not wait for the host. It uses the map and the transport.

@@ -8,10 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc/status"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/hosts"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -57,7 +56,7 @@ func (g *Neighbours) mapAt(ctx context.Context, addr string) *flotillav1.ShardMa
 	}
 	defer parts.Conns.Forget(addr)
 	m, err := flotillav1.NewClusterClient(conn).GetMap(ctx, &flotillav1.GetMapRequest{AnyHash: true})
-	if err != nil && shardctrler.SaysNoCluster(status.Convert(err).Message()) {
+	if refusals.HasNoCluster(err) {
 		return new(flotillav1.ShardMap)
 	}
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 )
 
 // If a disk error has stopped a node, the node does not count as healthy after its restart. It is put on probation at
@@ -46,7 +47,7 @@ func MarkDiskError(dir string, logger *slog.Logger) {
 func (m *Monitor) uncheckedDiskError() string {
 	checkedAt := m.Files.LastPass().Began
 	for _, f := range *m.Failures.latest.Load() {
-		if (f.Cause == causeDiskError || f.Cause == causeDamagedLog) && checkedAt.Before(f.At) && !f.At.After(time.Now()) {
+		if oldtext.IsDiskFailure(f.Cause) && checkedAt.Before(f.At) && !f.At.After(time.Now()) {
 			return f.Cause
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/waits"
 	"github.com/flotilla-kv/flotilla/node/internal/clusterview"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -65,7 +66,10 @@ const readyCheckEvery = 20 * time.Millisecond
 const waitReasonsMax = 20
 
 // WaitingFor lists what the node still waits for before it is ready; see node.Node.WaitingFor.
-func (t *Tracker) WaitingFor() []string {
+func (t *Tracker) WaitingFor() []string { return waits.Texts(t.Waits()) }
+
+// Waits is like WaitingFor, with the kind of each wait.
+func (t *Tracker) Waits() []*flotillav1.Wait {
 	return t.listWaitReasons(func(raft.GroupID) bool { return true })
 }
 
@@ -79,7 +83,7 @@ func (t *Tracker) WaitingBesidesQuorums(ctx context.Context) []string {
 		s, _ := t.options.Controller.GetStatus(ctx, &flotillav1.GetStatusRequest{}) // After an error, every group counts.
 		return s
 	})
-	return t.listWaitReasons(func(group raft.GroupID) bool {
+	return waits.Texts(t.listWaitReasons(func(group raft.GroupID) bool {
 		switch {
 		case group == 0 || t.options.View.IsAlone():
 			return true
@@ -88,7 +92,7 @@ func (t *Tracker) WaitingBesidesQuorums(ctx context.Context) []string {
 		}
 		local, running := t.options.Host().Status(group)
 		return !running || local.Leader.Node != 0 || !isLeaderless(status(), group, t.options.View.Pings.Alive)
-	})
+	}))
 }
 
 // Serves reports whether the node is ready; see WaitingFor.
@@ -116,13 +120,13 @@ func isLeaderless(s *flotillav1.ClusterStatus, id raft.GroupID, alive func(raft.
 
 // listWaitReasons lists what the node waits for, but only for the groups for which the function includes returns
 // true. Group 0 stands for the whole node.
-func (t *Tracker) listWaitReasons(includes func(raft.GroupID) bool) (waiting []string) {
-	for group, reason := range t.waitReasons(0) {
-		if !includes(group) {
+func (t *Tracker) listWaitReasons(includes func(raft.GroupID) bool) (waiting []*flotillav1.Wait) {
+	for reason := range t.waitReasons(0) {
+		if !includes(raft.GroupID(reason.Group)) {
 			continue
 		}
 		if len(waiting) == waitReasonsMax {
-			return append(waiting, "more of the same kind")
+			return append(waiting, &flotillav1.Wait{Kind: flotillav1.Wait_OMITTED, Text: "more of the same kind"})
 		}
 		waiting = append(waiting, reason)
 	}
@@ -131,46 +135,46 @@ func (t *Tracker) listWaitReasons(includes func(raft.GroupID) bool) (waiting []s
 
 // waitReasons yields what the node still waits for, each with its group, or 0 if it concerns the whole
 // node. It skips the groups with IDs below firstGroup.
-func (t *Tracker) waitReasons(firstGroup raft.GroupID) iter.Seq2[raft.GroupID, string] {
-	return func(yield func(raft.GroupID, string) bool) {
+func (t *Tracker) waitReasons(firstGroup raft.GroupID) iter.Seq[*flotillav1.Wait] {
+	return func(yield func(*flotillav1.Wait) bool) {
 		if reason := t.standstillReason(); reason != "" {
-			yield(0, reason)
+			yield(waits.New(reason))
 			return
 		}
 		if t.options.IsStopping() {
-			yield(0, "a restart: the node is stopping")
+			yield(waits.New("a restart: the node is stopping"))
 			return
 		}
 		if waiting := t.options.Controller.WaitingFor(); len(waiting) > 0 {
-			yield(0, strings.Join(waiting, ", ")+t.joinTrouble())
+			yield(waits.New(strings.Join(waiting, ", ") + t.joinTrouble()))
 			return
 		}
 		host, m := t.options.Host(), t.options.View.Map()
 		if host == nil || m == nil {
-			yield(0, "the shard map")
+			yield(waits.New("the shard map"))
 			return
 		}
 		if !slices.ContainsFunc(m.Shards, func(a shardmap.Assignment) bool { return a.Group != 0 }) {
-			yield(0, "the first groups: more nodes must join")
+			yield(waits.New("the first groups: more nodes must join"))
 			return
 		}
 		if t.options.DelaysClients() {
-			yield(0, "the latest users")
+			yield(waits.New("the latest users"))
 			return
 		}
 		if !t.options.IsFinderKnown() {
-			yield(0, "the finder port")
+			yield(waits.New("the finder port"))
 			return
 		}
 		self := t.options.View.Self()
-		if reason := t.isolationReason(m, self); reason != "" && !yield(0, reason) {
+		if reason := t.isolationReason(m, self); reason != "" && !yield(waits.New(reason)) {
 			return
 		}
 		for key := range m.Replicas(self) {
 			if key.Group < firstGroup {
 				continue
 			}
-			if reason := t.groupWaitsFor(host, key); reason != "" && !t.isNew(m, key) && !yield(key.Group, reason) {
+			if reason := t.groupWaitsFor(host, key); reason != nil && !t.isNew(m, key) && !yield(reason) {
 				return
 			}
 		}
@@ -232,14 +236,14 @@ func (t *Tracker) isNew(m *shardmap.Map, key raft.ReplicaKey) bool {
 }
 
 // NewReplicasWaitFor lists what the replicas that WaitingFor ignores are waiting for, so that the status can show it.
-func (t *Tracker) NewReplicasWaitFor() (waiting []string) {
+func (t *Tracker) NewReplicasWaitFor() (waiting []*flotillav1.Wait) {
 	host, m := t.options.Host(), t.options.View.Map()
 	if host == nil || m == nil {
 		return nil
 	}
 	self := t.options.View.Self()
 	for key := range m.Replicas(self) {
-		if reason := t.groupWaitsFor(host, key); reason != "" && t.isNew(m, key) {
+		if reason := t.groupWaitsFor(host, key); reason != nil && t.isNew(m, key) {
 			waiting = append(waiting, reason)
 		}
 		if len(waiting) == waitReasonsMax {
@@ -249,31 +253,34 @@ func (t *Tracker) NewReplicasWaitFor() (waiting []string) {
 	return waiting
 }
 
-// groupWaitsFor returns what a replica assigned to this node waits for, or "" if it is ready.
-func (t *Tracker) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
+// groupWaitsFor returns what a replica assigned to this node waits for, or nil if it is ready.
+func (t *Tracker) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) *flotillav1.Wait {
 	knowsShards := key.Group == raft.ConfigGroup || t.options.KnowsShards(key.Group)
 	if _, _, hasLeader := host.Leader(key.Group); hasLeader && knowsShards && t.options.View.HasQuorum(key.Group) && t.replays.isReady(key) {
-		return "" // This is the usual case, which needs no request to the group's worker.
+		return nil // This is the usual case, which needs no request to the group's worker.
+	}
+	waitFor := func(format string, args ...any) *flotillav1.Wait {
+		return &flotillav1.Wait{Group: uint64(key.Group), Text: fmt.Sprintf(format, args...)}
 	}
 	status, running := host.Status(key.Group)
 	sleepsWithoutQuorum := status.Asleep && !status.HasQuorum
 	switch {
 	case running && status.Damage == raft.Halted && !t.replays.isReady(key):
-		return fmt.Sprintf("the repair of its damaged replica of group %d: flotilla status says whether that needs an operator", key.Group)
+		return waitFor("the repair of its damaged replica of group %d: flotilla status says whether that needs an operator", key.Group)
 	case !running && t.options.HasLostVotes():
-		return fmt.Sprintf("replica %d of group %d to be replaced: this node has lost log entries and votes", key.Replica, key.Group)
+		return waitFor("replica %d of group %d to be replaced: this node has lost log entries and votes", key.Replica, key.Group)
 	case !running:
-		return fmt.Sprintf("the replica of group %d to start", key.Group)
+		return waitFor("the replica of group %d to start", key.Group)
 	case status.Leader.Node == 0 || sleepsWithoutQuorum:
-		return fmt.Sprintf("a leader of group %d", key.Group)
+		return waits.ForLeader(uint64(key.Group))
 	case !t.replays.hasReplayed(status):
-		return fmt.Sprintf("the log of group %d to be replayed", key.Group)
+		return waitFor("the log of group %d to be replayed", key.Group)
 	case !knowsShards:
-		return fmt.Sprintf("the shards of group %d", key.Group)
+		return waitFor("the shards of group %d", key.Group)
 	case !t.replays.hasCaughtUp(host, key):
-		return fmt.Sprintf("the replica of group %d to catch up with its leader", key.Group)
+		return waitFor("the replica of group %d to catch up with its leader", key.Group)
 	}
-	return ""
+	return nil
 }
 
 // WaitReady returns nil when the node is ready, or the error of ctx. It calls report with what the
@@ -282,10 +289,10 @@ func (t *Tracker) WaitReady(ctx context.Context, report func(waiting string)) er
 	lastReason, firstGroup := "", raft.GroupID(0)
 	return PollUntil(ctx, func() bool {
 		for {
-			for group, reason := range t.waitReasons(firstGroup) {
-				firstGroup = group // Do not check the earlier groups again each time.
-				if reason != lastReason && report != nil {
-					lastReason = reason
+			for reason := range t.waitReasons(firstGroup) {
+				firstGroup = raft.GroupID(reason.Group) // Do not check the earlier groups again each time.
+				if reason.Text != lastReason && report != nil {
+					lastReason = reason.Text
 					report(lastReason)
 				}
 				return false

@@ -1,10 +1,11 @@
 package rejoin
 
 import (
-	"fmt"
+	"errors"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/gossip"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -29,7 +30,7 @@ func CheckMajorities(clusterID string, groups []*flotillav1.Group, members []gos
 			}
 		}
 		if aliveVoters <= voters/2 {
-			return fmt.Errorf("only %d of the %d replicas of group %d are up", aliveVoters, voters, g.GetId())
+			return errors.New(phrase.Sprintf("only %d of the %d replicas of group %d are up", aliveVoters, voters, g.GetId()))
 		}
 	}
 	return nil

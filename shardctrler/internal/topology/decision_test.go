@@ -134,7 +134,7 @@ func TestReplayNoticesADifference(t *testing.T) {
 		t.Errorf("%d decisions are stored, want 3: the repeated CancelMove must add none", n)
 	}
 	x, err := ExplainDecision(r.state, order.ID)
-	if want := "assigns 1 shards to other groups; 0 have arrived"; err != nil || !strings.Contains(strings.Join(x.Facts, "\n"), want) {
+	if want := "assigns 1 shard to other groups; 0 have arrived"; err != nil || !strings.Contains(strings.Join(x.Facts, "\n"), want) {
 		t.Errorf("the explanation lacks %q: %v, %v", want, x, err)
 	}
 	order.Digest++

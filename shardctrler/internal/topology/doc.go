@@ -207,4 +207,5 @@
 //	'h' 0          holds: pause since i and until i, cancellation since i and until i, node u*, (shard u, until i)*,
 //	               move u*, (group u, replica u)*, user of the pause t and of the cancellation t; from level 6 on
 //	'i' 0          earlier pins: (shard u, group u)*; from level 7 on
+//	'z' 0          zones arrive until i; from level 7 on
 package topology

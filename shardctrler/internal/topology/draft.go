@@ -63,6 +63,7 @@ func (d *draft) setTime(stamp int64) {
 			d.putMove(m)
 		}
 	}
+	setZoneArrival(d, d.zonesArriveUntil)
 	d.setFailuresBack()
 	d.setChecksBack(aheadMs)
 	editHolds(d).clocksSetBack(aheadMs)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -32,23 +33,54 @@ func (e *NameTakenError) Error() string {
 }
 
 // InvalidError refuses a command or call that is invalid in any state.
-type InvalidError struct{ Why string }
+type InvalidError struct {
+	Why  string
+	text *phrase.Text
+}
 
 func (e *InvalidError) Error() string { return e.Why }
 
 // Invalidf returns an *InvalidError with a formatted reason.
 func Invalidf(format string, args ...any) error {
-	return &InvalidError{Why: fmt.Sprintf(format, args...)}
+	text := phrase.New(format, args...)
+	return &InvalidError{Why: text.String(), text: &text}
 }
 
 // StaleError refuses a command or call that does not fit the present state. It may succeed in another state.
-type StaleError struct{ Why string }
+type StaleError struct {
+	Why  string
+	text *phrase.Text
+	// isShardNotLost is true if the command would remake a shard that is not lost.
+	isShardNotLost bool
+}
 
 func (e *StaleError) Error() string { return e.Why }
 
 // Stalef returns a *StaleError with a formatted reason.
 func Stalef(format string, args ...any) error {
-	return &StaleError{Why: fmt.Sprintf(format, args...)}
+	text := phrase.New(format, args...)
+	return &StaleError{Why: text.String(), text: &text}
+}
+
+// IsShardNotLost reports whether an error refuses to remake a shard because it is not known to be lost.
+func IsShardNotLost(err error) bool {
+	stale, ok := errors.AsType[*StaleError](err)
+	return ok && stale.isShardNotLost
+}
+
+// ShowError returns the text of an error for people. The method Error returns the text that may be stored.
+func ShowError(err error, names phrase.Names) string {
+	var text *phrase.Text
+	switch e := err.(type) {
+	case *InvalidError:
+		text = e.text
+	case *StaleError:
+		text = e.text
+	}
+	if text == nil {
+		return err.Error()
+	}
+	return text.Show(names)
 }
 
 // ForgottenConfigError is returned for a config that is no longer stored.

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -23,6 +25,9 @@ type Explanation struct {
 	// Parts is set for a decision. It explains the shards and groups that the decision concerns, as they were at that
 	// time.
 	Parts []*Explanation
+
+	// names has the names that the facts give to nodes.
+	names phrase.Names
 }
 
 // Candidate is a group that could have a shard, or a node that could have a replica.
@@ -39,17 +44,17 @@ type Candidate struct {
 const explainedEvents = 20
 
 func (x *Explanation) addFact(format string, args ...any) {
-	x.Facts = append(x.Facts, fmt.Sprintf(format, args...))
+	x.Facts = append(x.Facts, x.names.Sprintf(format, args...))
 }
 
 // pro adds a reason for the candidate.
 func (c *Candidate) pro(format string, args ...any) {
-	c.For = append(c.For, fmt.Sprintf(format, args...))
+	c.For = append(c.For, phrase.Sprintf(format, args...))
 }
 
 // con adds a reason against the candidate.
 func (c *Candidate) con(format string, args ...any) {
-	c.Against = append(c.Against, fmt.Sprintf(format, args...))
+	c.Against = append(c.Against, phrase.Sprintf(format, args...))
 }
 
 // addEvents adds the latest events of the subject.
@@ -67,7 +72,7 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 	if uint64(shard) >= uint64(len(s.Shards)) {
 		return nil, Invalidf("there is no shard %d: the shards are 0 to %d", shard, len(s.Shards)-1)
 	}
-	x := &Explanation{Subject: subjectShard(shard)}
+	x := &Explanation{Subject: subjectShard(shard), names: NamesIn(s)}
 	assignment := s.Shards[shard]
 	if len(s.Configs) == 0 {
 		x.addFact("no group serves it yet: groups are created when %d nodes are up", s.Policy.Replicas)
@@ -79,7 +84,7 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 	assigningConfig, known := s.assignedSince(shard)
 	x.addFact("it is in group %d (generation %d)", assignment.Group, assignment.Generation)
 	if known {
-		x.addFact("it has been assigned to group %d since config %d (%s): %s", assignedGroup, assigningConfig.Num, TimeText(assigningConfig.Created), assigningConfig.Reason)
+		x.addFact("it has been assigned to group %d since config %d (%s): %s", assignedGroup, assigningConfig.Num, TimeText(assigningConfig.Created), oldtext.Reason(assigningConfig.Reason))
 	} else {
 		x.addFact("it has been assigned to group %d since config %d or earlier; the reason is no longer stored", assignedGroup, assigningConfig.Num)
 	}
@@ -88,7 +93,7 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 		x.addFact("an operator pinned it to group %d: it stays there until it is unpinned or the group is removed", assignedGroup)
 	}
 	if m, moving := s.moveOf(shard); moving {
-		x.addFact("move %d from group %d to group %d is under way (%v): %s", m.ID, m.From, m.To, m.State, m.Reason)
+		x.addFact("move %d from group %d to group %d is under way (%v): %s", m.ID, m.From, m.To, m.State, oldtext.Reason(m.Reason))
 		if m.Stalled {
 			x.addFact("the move has made no progress for %v: see `flotilla move list` for what it waits for", StalledAfter)
 		}
@@ -187,14 +192,14 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 	g, ok := s.Group(id)
 	if !ok {
 		if id != 0 && id <= s.LastGroup {
-			x := &Explanation{Subject: subjectGroup(id)}
+			x := &Explanation{Subject: subjectGroup(id), names: NamesIn(s)}
 			x.addFact("it was removed")
 			x.addEvents(s)
 			return x, nil
 		}
 		return nil, Invalidf("there is no group %d; the groups are %s", id, groupsText(s.Groups))
 	}
-	x := &Explanation{Subject: subjectGroup(id)}
+	x := &Explanation{Subject: subjectGroup(id), names: NamesIn(s)}
 	p := newPlanner(s, o)
 	want := int(s.Policy.Replicas)
 	if id == raft.ConfigGroup {
@@ -220,12 +225,12 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 	x.addDamage(p, observed)
 	x.addPins(s.placement(id))
 	if op, pending := s.PendingFor(id); pending {
-		x.addFact("operation %d (%s) has been under way since %s: %s", op.ID, op.Body.Kind(), TimeText(op.At), op.Reason)
+		x.addFact("operation %d (%s) has been under way since %s: %s", op.ID, op.Body.Kind(), TimeText(op.At), oldtext.Reason(op.Reason))
 	}
 	picked := make(map[raft.NodeID]bool)
 	for _, planned := range Plan(s, o) {
 		if group, onGroup := planned.Group(); onGroup && group == id {
-			x.addFact("next: %s: %s", planned.Body.Kind(), planned.Reason)
+			x.addFact("next: %s: %s", planned.Body.Kind(), oldtext.Reason(planned.Reason))
 			if change, ok := planned.Body.(ChangeMembership); ok {
 				for _, m := range change.Members {
 					picked[m.Node] = true
@@ -313,7 +318,7 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 	if !ok {
 		return nil, Invalidf("there is no node %d", id)
 	}
-	x := &Explanation{Subject: subjectNode(id)}
+	x := &Explanation{Subject: subjectNode(id), names: NamesIn(s)}
 	p := newPlanner(s, o)
 	zone := ""
 	if n.Zone != "" {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -109,7 +110,7 @@ func (c *explainCheck) checkShard(id shardmap.ShardID, assignment shardmap.Assig
 	if !strings.Contains(text, subjectGroup(assignment.Group)) {
 		c.fail("shard %d is at group %d:\n%s", id, assignment.Group, text)
 	}
-	if config := c.lastReassignment(id); config != nil && !strings.Contains(text, fmt.Sprintf("since config %d (%s): %s", config.Num, TimeText(config.Created), config.Reason)) {
+	if config := c.lastReassignment(id); config != nil && !strings.Contains(text, x.names.Sprintf("since config %d (%s): %s", config.Num, TimeText(config.Created), oldtext.Reason(config.Reason))) {
 		c.fail("shard %d came to group %d by config %d, %s:\n%s", id, assigned, config.Num, config.Reason, text)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -34,7 +36,7 @@ func ExplainDecision(s *State, id DecisionID) (*Explanation, error) {
 	case !known:
 		return nil, Invalidf("there is no decision %d; the stored ones are %s", id, storedDecisionsText(s))
 	}
-	x := &Explanation{Subject: fmt.Sprintf("decision %d", id)}
+	x := &Explanation{Subject: fmt.Sprintf("decision %d", id), names: NamesIn(s)}
 	if d.Order != nil {
 		x.addFact("an operator ordered at %s: %s", TimeText(d.Time), orderText(d.Order))
 	} else {
@@ -60,7 +62,7 @@ func ExplainDecision(s *State, id DecisionID) (*Explanation, error) {
 	case err != nil:
 		x.addFact("it cannot be replayed: %v", err)
 	case difference != "":
-		x.addFact("replayed with the same inputs, the decision would differ: %s", difference)
+		x.addFact("replayed with the same inputs, the decision would differ: %s", oldtext.Reason(difference))
 	default:
 		x.addFact(replaySameText)
 	}
@@ -149,7 +151,7 @@ func (x *Explanation) addInputs(inputs scene) {
 		}
 		nodes = append(nodes, text)
 	}
-	groups := fmt.Sprintf("%d groups", len(inputs.state.Groups))
+	groups := phrase.Sprintf("%d groups", len(inputs.state.Groups))
 	if len(inputs.observed.Nodes) > 0 {
 		groups += fmt.Sprintf(", %d of them with a report", len(inputs.observed.Groups))
 	}
@@ -168,35 +170,32 @@ func (x *Explanation) addInputs(inputs scene) {
 }
 
 // OperationText says what an operation does.
-func OperationText(o Operation) string {
-	text := o.Body.Kind()
-	if g, onGroup := o.Body.onGroup(); onGroup {
-		text += " of " + subjectGroup(g)
-	}
+func OperationText(o Operation) phrase.Text {
 	switch b := o.Body.(type) {
 	case StartMove:
-		text = fmt.Sprintf("move of shard %d from group %d to group %d", b.Shard, b.From, b.To)
-	case BeginMoves:
-		text = b.String()
-	case YieldMoves:
-		text = b.String()
+		return phrase.New("move of shard %d from group %d to group %d", b.Shard, b.From, b.To)
+	case BeginMoves, YieldMoves:
+		return phrase.New("%v", b)
 	case SetNodeState:
-		text = fmt.Sprintf("node %d is %v", b.Node, b.State)
+		return phrase.New("node %d is %v", b.Node, b.State)
 	case SetPreferred:
-		text = fmt.Sprintf("preference of node %d as leader of group %d", b.Node, b.Group)
+		return phrase.New("preference of node %d as leader of group %d", b.Node, b.Group)
 	case DestroyGroup:
-		text = fmt.Sprintf("removal of group %d", b.Group)
+		return phrase.New("removal of group %d", b.Group)
 	}
-	return text
+	if g, onGroup := o.Body.onGroup(); onGroup {
+		return phrase.New("%s of group %d", o.Body.Kind(), g)
+	}
+	return phrase.New("%s", o.Body.Kind())
 }
 
 // outcomeText describes an operation and its outcome.
-func outcomeText(s *State, o Operation, id OperationID) string {
+func outcomeText(s *State, o Operation, id OperationID) phrase.Text {
 	description := OperationText(o)
 	if id == 0 {
-		return fmt.Sprintf("%s: %s: refused, because the state had changed", description, o.Reason)
+		return phrase.New("%s: %s: refused, because the state had changed", description, oldtext.Reason(o.Reason))
 	}
-	return fmt.Sprintf("operation %d: %s: %s: %s", id, description, o.Reason, endText(s, o, id))
+	return phrase.New("operation %d: %s: %s: %s", id, description, oldtext.Reason(o.Reason), endText(s, o, id))
 }
 
 // endText says how an operation ended.
@@ -220,7 +219,8 @@ func endText(s *State, o Operation, id OperationID) string {
 	if strings.HasSuffix(s.Events[i].Kind, "-refused") {
 		outcome = "not done"
 	}
-	return fmt.Sprintf("%s at %s (%s)", outcome, TimeText(s.Events[i].Time), strings.TrimPrefix(s.Events[i].Reason, fmt.Sprintf("operation %d: ", id)))
+	reason := oldtext.Reason(oldtext.WithoutOperation(s.Events[i].Reason, uint64(id)))
+	return NamesIn(s).Sprintf("%s at %s (%s)", outcome, TimeText(s.Events[i].Time), reason)
 }
 
 func moveText(m Move) string {
@@ -379,9 +379,9 @@ func (x *Explanation) addParts(inputs scene, d *Decision) {
 
 // explainReassigned says why the balancing of loads chose a group for a shard.
 func explainReassigned(state *State, o Observed, moved Reassigned, reason string) *Explanation {
-	x := &Explanation{Subject: subjectShard(moved.Shard)}
+	x := &Explanation{Subject: subjectShard(moved.Shard), names: NamesIn(state)}
 	p, from := newPlanner(state, o), state.Shards[moved.Shard].Group
-	x.addFact("it was assigned from group %d to group %d: %s", from, moved.To, reason)
+	x.addFact("it was assigned from group %d to group %d: %s", from, moved.To, oldtext.Reason(reason))
 	x.addLoad(state, p, moved.Shard)
 	for _, g := range state.dataGroups() {
 		c := Candidate{ID: uint64(g.ID), Chosen: g.ID == moved.To}
@@ -416,7 +416,7 @@ func explainPlacement(state *State, order AddGroups) *Explanation {
 	}
 	for _, n := range state.Nodes {
 		c := Candidate{ID: uint64(n.ID), Name: n.Name, Chosen: newReplicas[n.ID] > 0}
-		holdings := fmt.Sprintf("it had %d replicas, in zone %q", state.replicasAt(n.ID), n.Zone)
+		holdings := phrase.Sprintf("it had %d replicas, in zone %q", state.replicasAt(n.ID), n.Zone)
 		switch {
 		case n.State == shardmap.NodeRemoved:
 			continue

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -43,6 +44,7 @@ func (d *draft) raiseLevel(c RaiseLevel) error {
 	d.setLevel(c.Level)
 	if previousLevel < protocol.Level7 && d.Has(protocol.Level7) {
 		earlierPinsOfMoves(&d.State).store(d)
+		setZoneArrival(d, zoneArrivalInEvents(d.Events, time.UnixMilli(d.Time)))
 	}
 	// At level 1, a recovery may have left a config that assigns no shards. From level 2 on, each config must assign
 	// them all.

@@ -153,6 +153,9 @@ func (d *draft) registerAgain(node Node, current Registration) Registered {
 		previous := node.Registration
 		node.Registration = current
 		d.putNode(node)
+		if previous.Zone == "" && current.Zone != "" {
+			setZoneArrival(d, d.Time+zonePauseMax.Milliseconds())
+		}
 		d.addEvent("register", subjectNode(node.ID), fmt.Sprintf("started again with %s, before %s", current, previous))
 	}
 	return Registered{ClusterID: d.ClusterID, Node: node.ID}

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -80,7 +82,7 @@ type lookout struct {
 }
 
 func (l *lookout) add(kind ObstacleKind, cause, format string, args ...any) {
-	l.Obstacles = append(l.Obstacles, Obstacle{kind, cause, fmt.Sprintf(format, args...)})
+	l.Obstacles = append(l.Obstacles, Obstacle{kind, cause, NamesIn(l.view.state).Sprintf(format, args...)})
 }
 
 // checkNodes finds the nodes that the planner knows too little about, and those whose replicas it may yet replace.
@@ -206,9 +208,9 @@ func (l *lookout) checkCopies() {
 func (l *lookout) addWaiting(kind ObstacleKind, first Copy, n int) {
 	cause := fmt.Sprint("wait-", int(first.Wait))
 	if n == 1 {
-		l.add(kind, cause, "a copy waits for %s", first.WaitText())
+		l.add(kind, cause, "a copy waits for %s", WaitOf(first))
 	} else {
-		l.add(kind, cause, "%d copies wait, the first for %s", n, first.WaitText())
+		l.add(kind, cause, "%d copies wait, the first for %s", n, WaitOf(first))
 	}
 }
 
@@ -230,7 +232,7 @@ func (l *lookout) checkLaterPlans() {
 			continue
 		}
 		if planned := Plan(&f.state, f.observed); len(planned) > 0 {
-			l.add(obstacle.Kind, obstacle.Cause, "%s (next: %s)", obstacle.Text, planned[0].Reason)
+			l.add(obstacle.Kind, obstacle.Cause, "%s (next: %s)", obstacle.Text, oldtext.Reason(planned[0].Reason))
 			return
 		}
 	}
@@ -384,12 +386,12 @@ func wholeSeconds(d time.Duration) time.Duration { return (d + time.Second - 1).
 const idsShownMax = 12
 
 // idsSubject formats ascending IDs as "node 4" or "nodes 4 7-9".
-func idsSubject[T ~uint64](noun string, ids []T) string {
+func idsSubject[T ~uint64](noun string, ids []T) phrase.Text {
 	switch {
 	case len(ids) == 1:
-		return noun + " " + IDsText(ids)
+		return phrase.New(noun+" %d", ids[0])
 	case len(ids) > idsShownMax:
-		return fmt.Sprintf("%ss %s and %d more", noun, IDsText(ids[:idsShownMax]), len(ids)-idsShownMax)
+		return phrase.New("%ss %s and %d more", noun, IDsText(ids[:idsShownMax]), len(ids)-idsShownMax)
 	}
-	return noun + "s " + IDsText(ids)
+	return phrase.New("%ss %s", noun, IDsText(ids))
 }

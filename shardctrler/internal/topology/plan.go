@@ -3,6 +3,7 @@ package topology
 import (
 	"time"
 
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -16,10 +17,26 @@ func Plan(s *State, o Observed) []Operation {
 
 // Notes tell operators about problems that the planner cannot fix by itself.
 type Notes struct {
-	// Warnings describe problems that will do harm.
+	// Probations has a warning for each node on probation.
+	Probations []NodeWarning
+	// Warnings describe data that the planner cannot place as it should.
 	Warnings []string
 	// Advice describes changes that would make the cluster work better.
 	Advice []string
+}
+
+// NodeWarning is a warning about one node.
+type NodeWarning struct {
+	Node raft.NodeID
+	Text string
+}
+
+// AllWarnings returns the texts of the warnings of both kinds.
+func (n Notes) AllWarnings() (texts []string) {
+	for _, w := range n.Probations {
+		texts = append(texts, w.Text)
+	}
+	return append(texts, n.Warnings...)
 }
 
 // PlanWithNotes is like Plan, and also returns the planner's notes.

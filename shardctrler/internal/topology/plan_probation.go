@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -77,7 +78,7 @@ func (view *clusterView) replacementLeader(g Group, observed ObservedGroup) (raf
 func (p *planner) warnOfProbations() {
 	for _, record := range p.state.Failures {
 		if n, _ := p.state.node(record.Node); record.onProbation() {
-			p.warn("node %d (%s) is %s", n.ID, n.Name, record.text())
+			p.notes.Probations = append(p.notes.Probations, NodeWarning{n.ID, fmt.Sprintf("node %d (%s) is %s", n.ID, n.Name, record.text())})
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -81,16 +82,16 @@ func makesMoreEven(from, to *nodeUse, weight float64) bool {
 }
 
 // holdingsText describes the replicas and the disk usage of a node.
-func (l *layout) holdingsText(id raft.NodeID) string {
+func (l *layout) holdingsText(id raft.NodeID) phrase.Text {
 	n := l.nodeUse(id)
-	text := fmt.Sprintf("%d replicas", n.replicaCount)
+	text := ""
 	if n.capacity > 0 {
 		text += fmt.Sprintf(" with %s on %s of disk", bytesize.Text(n.storedBytes), bytesize.Text(n.capacity))
 	}
 	if n.isOverfull() {
 		text += ", which is too full"
 	}
-	return text
+	return phrase.New("%d replicas%s", n.replicaCount, text)
 }
 
 // sizeText gives the size of a group in parentheses, if it is known.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -122,7 +123,7 @@ func (view *clusterView) hasRoom(node raft.NodeID, group raft.GroupID) bool {
 }
 
 func (p *planner) warn(format string, args ...any) {
-	p.notes.Warnings = append(p.notes.Warnings, fmt.Sprintf(format, args...))
+	p.notes.Warnings = append(p.notes.Warnings, phrase.Sprintf(format, args...))
 }
 
 func (p *planner) advise(format string, args ...any) {

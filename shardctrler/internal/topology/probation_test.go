@@ -107,7 +107,7 @@ func TestProbationMovesLeadersButNoData(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, lines := range [][]string{x.Facts, f.notes.Warnings, {x.Events[len(x.Events)-1].Reason}} {
+	for _, lines := range [][]string{x.Facts, f.notes.AllWarnings(), {x.Events[len(x.Events)-1].Reason}} {
 		if !strings.Contains(strings.Join(lines, "\n"), wantReason) {
 			t.Errorf("%q lacks %q", lines, wantReason)
 		}
@@ -148,8 +148,8 @@ func TestProbationOutlastsShortUptimes(t *testing.T) {
 		}
 		f.crash(1, 1 /* times */, replaceAfterDefault/10)
 		f.settle()
-		if f.state.holdsData(1) == replaced || len(f.notes.Warnings) != 1 {
-			t.Errorf("%d nodes: the node has %d replicas, and the warnings are %q", nodes, f.state.replicasAt(1), f.notes.Warnings)
+		if f.state.holdsData(1) == replaced || len(f.notes.AllWarnings()) != 1 {
+			t.Errorf("%d nodes: the node has %d replicas, and the warnings are %q", nodes, f.state.replicasAt(1), f.notes.AllWarnings())
 		}
 	}
 }

@@ -2,8 +2,8 @@ package topology
 
 import (
 	"cmp"
-	"fmt"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -141,39 +141,42 @@ func (w Wait) IsForTurn() bool { return w >= WaitsForRepair && w <= WaitsForClus
 func (w Wait) holds() bool { return w.IsByOperator() || w.IsForTurn() }
 
 // WaitText completes the words "waits for". It is empty if the copy runs.
-func (c Copy) WaitText() string {
+func (c Copy) WaitText() string { return WaitOf(c).String() }
+
+// WaitOf is like Copy.WaitText, for a text that people read.
+func WaitOf(c Copy) phrase.Text {
 	switch c.Wait {
 	case WaitsForResume:
-		return "the end of the pause"
+		return phrase.New("the end of the pause")
 	case WaitsForCancellation:
-		return "the end of the cancellation"
+		return phrase.New("the end of the cancellation")
 	case WaitsForRepair:
-		return fmt.Sprintf("a repair that uses node %d", c.WaitNode)
+		return phrase.New("a repair that uses node %d", c.WaitNode)
 	case WaitsForNodeLimit:
 		if c.Kind == ShardCopy {
-			return fmt.Sprintf("its turn: the groups of node %d have as many moves in this direction as its pace allows", c.WaitNode)
+			return phrase.New("its turn: the groups of node %d have as many moves in this direction as its pace allows", c.WaitNode)
 		}
-		return fmt.Sprintf("its turn: node %d receives %d replicas", c.WaitNode, incomingMax)
+		return phrase.New("its turn: node %d receives %d replicas", c.WaitNode, incomingMax)
 	case WaitsForGroupLimit:
-		return fmt.Sprintf("its turn: group %d has %d moves in this direction", c.WaitGroup, MovesPerGroup)
+		return phrase.New("its turn: group %d has %d moves in this direction", c.WaitGroup, MovesPerGroup)
 	case WaitsForClusterLimit:
-		return "its turn: the cluster runs as many copies as it may"
+		return phrase.New("its turn: the cluster runs as many copies as it may")
 	case WaitsForDisk:
-		return choose(c.WaitNode == 0, "free disk space on any node", fmt.Sprintf("free disk space on node %d", c.WaitNode))
+		return choose(c.WaitNode == 0, phrase.New("free disk space on any node"), phrase.New("free disk space on node %d", c.WaitNode))
 	case WaitsForNode:
-		return choose(c.WaitNode == 0, "a node that can take the replica", fmt.Sprintf("node %d to respond", c.WaitNode))
+		return choose(c.WaitNode == 0, phrase.New("a node that can take the replica"), phrase.New("node %d to respond", c.WaitNode))
 	case WaitsForMajority:
-		return fmt.Sprintf("a majority of group %d", c.WaitGroup)
+		return phrase.New("a majority of group %d", c.WaitGroup)
 	case WaitsForChange:
-		return fmt.Sprintf("a change of the members of group %d", c.WaitGroup)
+		return phrase.New("a change of the members of group %d", c.WaitGroup)
 	case WaitsForRegrouping:
-		return fmt.Sprintf("the planner, which may remove group %d", c.WaitGroup)
+		return phrase.New("the planner, which may remove group %d", c.WaitGroup)
 	case WaitsForRecovery:
-		return fmt.Sprintf("the recovery or repair of group %d", c.WaitGroup)
+		return phrase.New("the recovery or repair of group %d", c.WaitGroup)
 	case WaitsForStalledMove:
-		return fmt.Sprintf("another move of group %d, which makes no progress", c.WaitGroup)
+		return phrase.New("another move of group %d, which makes no progress", c.WaitGroup)
 	}
-	return ""
+	return phrase.New("")
 }
 
 // blocker is what keeps a copy from running. The zero value means that nothing does.

@@ -43,7 +43,7 @@ func (d *draft) commitRebalance(o Operation, b Rebalance) error {
 	o = d.withID(o)
 	for _, g := range b.Add {
 		created, _ := d.Group(d.createGroup(g, false /* initial */))
-		d.addOperationEvent(o, "add-group", subjectGroup(created.ID), "replicas "+membersText(created.Members))
+		d.addOperationEvent(o, "add-group", subjectGroup(created.ID), "replicas "+membersText(created.Members).String())
 	}
 	for _, id := range b.Remove {
 		g, _ := d.Group(id)

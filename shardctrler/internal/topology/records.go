@@ -45,8 +45,9 @@ const (
 	// The following kinds need feature level 6.
 	recordHolds     recordKind = 'h'
 	recordPlacement recordKind = 'w'
-	// The following kind needs feature level 7.
+	// The following kinds need feature level 7.
 	recordEarlierPins recordKind = 'i'
+	recordZoneArrival recordKind = 'z'
 )
 
 // shardsPerPage keeps a page at about a kilobyte. Each move of a shard rewrites the whole page.
@@ -185,6 +186,9 @@ func (c *codec) record(s *State, k recordKey) bool {
 	case recordEarlierPins:
 		codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
 		return len(s.earlierPins) > 0
+	case recordZoneArrival:
+		c.fields(&s.zonesArriveUntil)
+		return s.zonesArriveUntil != 0
 	case recordSettings:
 		c.settings(&s.Policy)
 		// The fields of later levels are left out while they are unused, so that earlier releases write the same bytes.

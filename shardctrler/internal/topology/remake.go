@@ -81,7 +81,8 @@ func (s *State) remakeTargets(shards []shardmap.ShardID) (map[raft.GroupID][]sha
 		case loss == shardBeingRemade:
 			continue
 		case loss == shardNotLost:
-			return nil, Stalef("shard %d is not known to be lost: it belongs to group %d. If all replicas of that group are lost, run `flotilla group remove %d` first", shard, from, from)
+			why := fmt.Sprintf("shard %d is not known to be lost: it belongs to group %d. If all replicas of that group are lost, run `flotilla group remove %d` first", shard, from, from)
+			return nil, &StaleError{Why: why, isShardNotLost: true}
 		case s.isGone(from):
 			to = owners[shard]
 			if to == from || s.isLost(to) {

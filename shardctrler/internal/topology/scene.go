@@ -81,6 +81,7 @@ func (c *codec) scene(s *State, o *Observed) {
 		}
 		if s.Has(protocol.Level7) {
 			codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
+			c.fields(&s.zonesArriveUntil)
 		}
 		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)

@@ -60,6 +60,9 @@ type State struct {
 
 	// Nodes is sorted by ID. It includes removed nodes, up to nodesMax.
 	Nodes []Node
+	// zonesArriveUntil is zonePauseMax after a node without a zone last restarted with one, in Unix milliseconds. It is 0
+	// if none has, and below feature level 7.
+	zonesArriveUntil int64
 	// Groups is sorted by ID, so the config group comes first.
 	Groups []Group
 	// Shards holds the group that serves each shard. It is indexed by ShardID.

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/phrase"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -53,21 +54,22 @@ func (s *State) otherTargetsText(except raft.GroupID) string {
 
 // membersText lists members as replica@node. It is stored in events, so it must not
 // change.
-func membersText(members []shardmap.Member) string {
-	var b strings.Builder
-	for i, m := range members {
-		if i > 0 {
-			b.WriteByte(' ')
-		}
-		fmt.Fprintf(&b, "%d@%d", m.Replica, m.Node)
-		if m.Learner {
-			b.WriteString("(learner)")
-		}
-		if m.Gone {
-			b.WriteString("(gone)")
-		}
+func membersText(members []shardmap.Member) phrase.Text {
+	var formats []string
+	var args []any
+	for _, m := range members {
+		formats = append(formats, "%d@%d"+choose(m.Learner, "(learner)", "")+choose(m.Gone, "(gone)", ""))
+		args = append(args, m.Replica, m.Node)
 	}
-	return b.String()
+	return phrase.New(strings.Join(formats, " "), args...)
+}
+
+// NamesIn returns the names of the nodes of a state.
+func NamesIn(s *State) phrase.Names {
+	return func(id uint64) string {
+		n, _ := s.node(raft.NodeID(id))
+		return n.Name
+	}
 }
 
 // TimeText formats a time as RFC 3339 in UTC. It returns "" for 0.
@@ -87,7 +89,7 @@ func clip(reason string) string {
 }
 
 // choose returns a if isFirst is true, and otherwise b.
-func choose(isFirst bool, a, b string) string {
+func choose[T any](isFirst bool, a, b T) T {
 	if isFirst {
 		return a
 	}

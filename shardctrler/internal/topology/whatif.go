@@ -39,7 +39,12 @@ type Foresight struct {
 	Nodes []NodeChange
 	// Waits describes the problems that would remain at the end, such as a group without a majority.
 	Waits []string
+
+	isCutShort bool
 }
+
+// IsCutShort reports whether a forecast lacks later steps, because planning took too many rounds.
+func IsCutShort(f Foresight) bool { return f.isCutShort }
 
 // ShardChange is a shard that would go to another group.
 type ShardChange struct {
@@ -131,10 +136,11 @@ func Foresee(checkCanceled func() error, s *State, o Observed, w WhatIf) (Foresi
 		}
 		planned, notes := PlanWithNotes(f.state, f.observe())
 		if len(planned) == 0 && len(f.state.Operations) == 0 && len(f.state.MovingShards()) == 0 {
-			forecast.Waits = notes.Warnings
+			forecast.Waits = notes.AllWarnings()
 			break
 		}
 		if round == foreseeRounds {
+			forecast.isCutShort = true
 			forecast.Waits = append(forecast.Waits, fmt.Sprintf("planning stopped after %d rounds: later steps are not shown", foreseeRounds))
 			break
 		}

@@ -2,9 +2,9 @@ package topology
 
 import (
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/zones"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -31,24 +31,38 @@ type zoning struct {
 	leaderZone string
 }
 
-// zonePauseMax is the longest pause between two nodes of a rolling restart that introduces zones.
+// zonePauseMax is the longest pause between two nodes of a rolling restart that introduces zones. All replicas must
+// use the same value.
 const zonePauseMax = time.Hour
 
 // ZonesArriving reports whether a node that had no zone has restarted with one within zonePauseMax.
 func (s *State) ZonesArriving(now time.Time) bool {
-	const noZone = ` zone "" addr ` // See Registration.String.
-	for _, e := range slices.Backward(s.Events) {
+	if !s.Has(protocol.Level7) {
+		return zoneArrivalInEvents(s.Events, now) != 0
+	}
+	return s.zonesArriveUntil != 0 && now.UnixMilli() < s.zonesArriveUntil
+}
+
+// zoneArrivalInEvents stands in for State.zonesArriveUntil below feature level 7. It returns 0 if the event is older than
+// zonePauseMax, or no longer stored.
+func zoneArrivalInEvents(events []Event, now time.Time) int64 {
+	for _, e := range slices.Backward(events) {
 		if now.Sub(time.UnixMilli(e.Time)) >= zonePauseMax {
-			return false
+			break
 		}
-		if e.Kind != "register" {
-			continue
-		}
-		if after, before, _ := strings.Cut(e.Reason, ", before name "); strings.Contains(before, noZone) && !strings.Contains(after, noZone) {
-			return true
+		if oldtext.GivesFirstZone(e.Kind, e.Reason) {
+			return e.Time + zonePauseMax.Milliseconds()
 		}
 	}
-	return false
+	return 0
+}
+
+// setZoneArrival sets State.zonesArriveUntil, but never further ahead than zonePauseMax.
+func setZoneArrival(d *draft, until int64) {
+	if until = min(until, d.Time+zonePauseMax.Milliseconds()); until != d.zonesArriveUntil && d.Has(protocol.Level7) {
+		d.zonesArriveUntil = until
+		d.touched[recordKey{kind: recordZoneArrival}] = true
+	}
 }
 
 func (view *clusterView) findZoning() zoning {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -133,5 +134,36 @@ func mixZones(t *testing.T, seeds uint64) {
 				f.settle()
 			}
 		})
+	}
+}
+
+func TestZonesKeepArrivingAfterTheirEventIsGone(t *testing.T) {
+	for _, level := range []uint32{protocol.Level6, protocol.Level7} {
+		s, records, now := new(State), newMemoryRecords(), time.Unix(1e9, 0)
+		apply := func(c Command) {
+			s = applyStored(t, s, records, s.Applied+1, now.UnixMilli(), [][]byte{EncodeCommand(c)}, make([]any, 1))
+		}
+		check := func(when string) {
+			stored, err := Restore(records)
+			if err != nil || !stored.ZonesArriving(now) || stored.ZonesArriving(now.Add(zonePauseMax)) {
+				t.Fatalf("from level %d, %s: zones must arrive for exactly %v (error: %v)", level, when, zonePauseMax, err)
+			}
+		}
+		node := Registration{RandomID: "r", Name: "n1", Addr: "n1:1"}
+		apply(Init{ClusterID: "c", Shards: 4, Groups: 1, Replicas: 1, First: node, Level: level})
+		node.Zone = "a"
+		apply(Register{Registration: node, Highest: protocol.Level7})
+		check("after the restart")
+		if _, isStored := s.record(recordKey{kind: recordZoneArrival}); isStored != (level == protocol.Level7) {
+			t.Errorf("level %d stores the time: %v", level, isStored)
+		}
+		apply(RaiseLevel{Level: protocol.Level7, Nodes: []raft.NodeID{1}})
+		for i := range eventsMax {
+			apply(NoteRestore{Description: fmt.Sprint(i)})
+		}
+		check("after many events")
+		now = now.Add(-24 * time.Hour)
+		apply(NoteRestore{})
+		check("after the clocks were set back")
 	}
 }

@@ -126,7 +126,8 @@ func oldestCheck(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports [
 			filesReadAt = max(0, recorded.NowMs-checks.GetFilesAgeMs())
 		}
 		if hasData[r.Node] && filesReadAt < checkedAt {
-			checkedAt, oldestItem = filesReadAt, fmt.Sprintf("the files of node %d", r.Node)
+			n, _ := m.Node(r.Node)
+			checkedAt, oldestItem = filesReadAt, fmt.Sprintf("the files of node %d (%s)", r.Node, n.Name)
 		}
 	}
 	return checkedAt, oldestItem

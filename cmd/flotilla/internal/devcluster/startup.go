@@ -15,6 +15,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
+	"github.com/flotilla-kv/flotilla/internal/base/hosts"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/node"
@@ -101,13 +102,13 @@ func (c *cluster) restartNodes(context.Context) error {
 	return nil
 }
 
-// withPortAdvice names the flag to change if err says that a port is in use. It matches the text, because the gossip
-// library does not wrap its errors.
+// withPortAdvice names the flag to change if err says that a port is in use. It also matches the system's text,
+// because the gossip library does not wrap its errors.
 func withPortAdvice(err error) error {
-	switch text := err.Error(); {
-	case !strings.Contains(text, "already in use"):
+	switch port, isInUse := errors.AsType[*hosts.PortInUseError](err); {
+	case !isInUse && !strings.Contains(err.Error(), "address already in use"):
 		return err
-	case strings.Contains(text, "etcd port"):
+	case isInUse && port.Name == "etcd":
 		return fmt.Errorf("%w (see --etcd-listen)", err)
 	}
 	return fmt.Errorf("%w (--base-port moves the ports of all nodes)", err)

@@ -1,0 +1,66 @@
+package shardctrler
+
+import (
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/waits"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+// Only the leader of the config group knows of lost shards and of the planner's warnings. This file takes them through
+// its node report to the node that builds the status.
+
+// addPlannerNotes adds the lost shards and the planner's notes to a report.
+func addPlannerNotes(r *flotillav1.NodeReport, plannerWaits []*flotillav1.Wait, notes topology.Notes) {
+	r.LostShards, _ = splitLostShards(plannerWaits)
+	for _, w := range notes.Probations {
+		warning := concern.NodeOnProbation.Warnings(w.Text)[0]
+		warning.NodeId = uint64(w.Node)
+		r.PlannerConcerns = append(r.PlannerConcerns, warning)
+	}
+	r.PlannerConcerns = append(r.PlannerConcerns, concern.CannotPlace.Warnings(notes.Warnings...)...)
+	// Releases up to 0.6.0 read only these lines.
+	r.PlannerWarnings = slices.Concat(notes.AllWarnings(), waits.Texts(r.LostShards))
+	r.PlannerAdvice = notes.Advice
+}
+
+// readPlannerNotes returns the lost shards and the planner's warnings in a report of any release.
+func readPlannerNotes(r *flotillav1.NodeReport) (lost []*flotillav1.Wait, warnings []*flotillav1.Concern) {
+	if len(r.GetLostShards())+len(r.GetPlannerConcerns()) > 0 {
+		return r.LostShards, r.PlannerConcerns
+	}
+	lost, others := splitLostShards(waits.Read(nil, r.GetPlannerWarnings()))
+	for _, line := range waits.Texts(others) {
+		kind := concern.CannotPlace
+		if oldtext.IsProbation(line) {
+			kind = concern.NodeOnProbation
+		}
+		warnings = append(warnings, kind.Warnings(oldtext.Reason(line).Show(nil))...)
+	}
+	return lost, warnings
+}
+
+func splitLostShards(all []*flotillav1.Wait) (lost, others []*flotillav1.Wait) {
+	for _, w := range all {
+		if w.Kind == flotillav1.Wait_LOST_SHARDS {
+			lost = append(lost, w)
+		} else {
+			others = append(others, w)
+		}
+	}
+	return lost, others
+}
+
+// concernsOfPlanner returns the lost shards and the planner's warnings in a report as concerns.
+func concernsOfPlanner(r *flotillav1.NodeReport) (all []*flotillav1.Concern) {
+	lost, warnings := readPlannerNotes(r)
+	for _, w := range lost {
+		problem := concern.ShardsLost.Problems("waiting for: " + w.Text)[0]
+		problem.Group = w.Group
+		all = append(all, problem)
+	}
+	return append(all, warnings...)
+}

@@ -1,0 +1,102 @@
+package shardctrler
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
+	"github.com/flotilla-kv/flotilla/internal/base/waits"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Each refusal has the same kind with other words, and with only the words, as an earlier release sends it.
+func TestKindsOfRefusals(t *testing.T) {
+	for err, want := range map[error]refusals.Kind{
+		topology.ErrNodeRemoved:         refusals.NodeRemoved,
+		topology.ErrNotInitialised:      refusals.NotInitialised,
+		&isolatedError{[]string{"a:1"}}: refusals.NotJoined,
+		&undecidedError{"two clusters"}: refusals.NotJoined,
+		fmt.Errorf("%w: it belongs to %v", topology.ErrOtherCluster, topology.ErrNodeRemoved): refusals.Other,
+	} {
+		reworded, old := status.Convert(toStatus(err)).Proto(), status.Convert(toStatus(err)).Proto()
+		reworded.Message, old.Details = "other words", nil
+		for _, sent := range []error{status.ErrorProto(reworded), status.ErrorProto(old)} {
+			if got := refusals.Of(sent); got != want || saysRemoved(sent) != (want == refusals.NodeRemoved) {
+				t.Errorf("%q, sent as %q, has the kind %v, want %v", err, sent, got, want)
+			}
+		}
+	}
+}
+
+func oneNodeMap() *shardmap.Map {
+	return &shardmap.Map{Config: 1, Nodes: []shardmap.Node{{ID: 1, Name: "n1"}}, Groups: []shardmap.Group{{ID: 1}}}
+}
+
+func leaderReport() *flotillav1.NodeReport {
+	return &flotillav1.NodeReport{NodeId: 1, Groups: []*flotillav1.GroupStatus{{Id: 1, LeaderNode: 1, Born: true}}}
+}
+
+func TestKindsOfThePlannersWarnings(t *testing.T) {
+	kindsIn := func(r *flotillav1.NodeReport) (text string) {
+		s := StatusOf(oneNodeMap(), []*flotillav1.NodeReport{r})
+		for _, c := range s.Health.Concerns {
+			text += fmt.Sprintf("%s %d %d, ", c.Kind, c.NodeId, c.Group)
+		}
+		return text + s.Waits[0].Kind.String()
+	}
+	r := leaderReport()
+	lost := new(Reconciler).listWaits(&topology.State{Doubts: []topology.Doubt{{Group: 7, Settled: true, Missing: []shardmap.ShardID{3}}}}, time.Time{})
+	addPlannerNotes(r, lost, topology.Notes{
+		Probations: []topology.NodeWarning{{Node: 1, Text: "node 1 (n1) is on probation until noon"}},
+		Warnings:   []string{`groups 2 have no replica in the leader-zone "it is on probation"`},
+	})
+	old := leaderReport()
+	old.PlannerWarnings = r.PlannerWarnings
+	if got, want := kindsIn(old), "ShardsLost 0 7, NodeOnProbation 0 0, CannotPlace 0 0, LOST_SHARDS"; got != want {
+		t.Errorf("from the lines alone: got %q, want %q", got, want)
+	}
+	r.LostShards[0].Text, r.PlannerConcerns[0].Text, r.PlannerWarnings = "other words", "other words", nil
+	if got, want := kindsIn(r), "ShardsLost 0 7, NodeOnProbation 1 0, CannotPlace 0 0, LOST_SHARDS"; got != want {
+		t.Errorf("with other words: got %q, want %q", got, want)
+	}
+}
+
+func TestTheLinesOfWaitsSayWhatTheirKindsSay(t *testing.T) {
+	sent := clusterWaits(new(shardmap.Map), []*flotillav1.GroupStatus{{Id: 1, LeaderNode: 1, Born: true}, {Id: 2}, {Id: 3, LeaderNode: 1}})
+	read := waits.Read(nil, waits.Texts(sent))
+	if len(sent) != 4 || !slices.EqualFunc(sent, read, func(a, b *flotillav1.Wait) bool { return proto.Equal(a, b) }) {
+		t.Errorf("the waits are %v, and their lines are read as %v", sent, read)
+	}
+}
+
+func TestUsersTextStaysAsTyped(t *testing.T) {
+	const typed = "wave 1 shards of node 1 at 4@1"
+	names := namesInMap(oneNodeMap())
+	r := leaderReport()
+	r.Warnings = []string{typed}
+	s := StatusOf(oneNodeMap(), []*flotillav1.NodeReport{r})
+	refusal := toStatusWithNames(topology.Invalidf("node %d has %d replicas: %v", 1, 1, errors.New(typed)), names)
+	event := func(kind, reason string) string {
+		return eventToWire(topology.Event{Kind: kind, Reason: reason}, names).Reason
+	}
+	for _, c := range []struct{ got, want string }{
+		{s.Warnings[0], "node 1 (n1): " + typed},
+		{s.Health.Concerns[0].Text, "node 1 (n1): " + typed},
+		{status.Convert(refusal).Message(), "node 1 (n1) has 1 replica: " + typed},
+		{event("set", typed), typed},
+		{event(topology.FindingDamaged, typed), typed},
+		{event("move", `node 1 has 1 shards in "`+typed+`"`), `node 1 (n1) has 1 shard in "` + typed + `"`},
+	} {
+		if c.got != c.want {
+			t.Errorf("got %q, want %q", c.got, c.want)
+		}
+	}
+}
