@@ -11,6 +11,8 @@
 //
 // The tests of commands and JSON are in cmd/flotilla. [Offers.Compare] says how the lists are recorded.
 //
+// Releases up to 0.6.0 also match the words of some messages. texts_test.go lists those.
+//
 // A released gRPC service gets no new RPC, because that adds a method to the Go interface of its client. Add a service.
 //
 // The Go API has no list. The module in the folder goapi compares it with the commit of each release ("make api").
