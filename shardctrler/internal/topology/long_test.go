@@ -87,6 +87,6 @@ func TestLongTheDefaultShardsReach150Nodes(t *testing.T) {
 	}
 	f.checkEven("at the end")
 	if largest > bytesPerGroup || len(f.notes.Advice)+len(f.notes.Warnings) > 0 {
-		t.Errorf("the largest group has %d GiB, and the planner's notes are %q; want at most bytesPerGroup and no notes", largest/gb, f.notes)
+		t.Errorf("the largest group has %d GiB, and the planner's notes are %+v; want at most bytesPerGroup and no notes", largest/gb, f.notes)
 	}
 }

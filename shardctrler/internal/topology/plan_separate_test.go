@@ -16,7 +16,7 @@ func (f *fleet) checkGroups(when string, want int) {
 	f.t.Helper()
 	f.settle()
 	if groups, used := len(f.state.dataGroups()), len(f.state.shardCounts()); groups != want || used != want {
-		f.t.Fatalf("%s: %d of %d groups have shards, want %d; %q", when, used, groups, want, f.notes)
+		f.t.Fatalf("%s: %d of %d groups have shards, want %d; %+v", when, used, groups, want, f.notes)
 	}
 }
 
