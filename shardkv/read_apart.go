@@ -8,6 +8,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/internal/base/readhook"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
 )
 
@@ -48,12 +49,26 @@ func (r *read) detach(needs reads.Needs) {
 			c.answer(c.server.notAdmitted(err))
 		}
 	}
-	switch {
+	switch hooks := r.hooks(); {
+	case hooks != nil:
+		r.countGoroutine(1) // The delay stands for a goroutine's wait for a processor.
+		hooks.Detach(func() {
+			defer r.countGoroutine(-1)
+			run()
+		})
 	case c.server.options.Manual:
 		run()
 	case !c.server.runners.run(run):
 		c.answer(stopping())
 	}
+}
+
+// hooks returns the hooks of a simulation, or nil.
+func (r *read) hooks() *readhook.Hooks {
+	if c := r.call; c.server.options.Manual && c.origin != nil {
+		return readhook.Of(c.origin.ctx)
+	}
+	return nil
 }
 
 func (r *read) countGoroutine(delta int32) {

@@ -90,6 +90,14 @@ const (
 	Failed
 )
 
+// String returns the name of an exported constant.
+func (k Kind) String() string {
+	return [...]string{
+		Answered: "Answered", Locked: "Locked", Expired: "Expired", NeedsResources: "NeedsResources",
+		NeedsGroups: "NeedsGroups", Failed: "Failed",
+	}[k]
+}
+
 // Outcome is the result of an attempt.
 type Outcome struct {
 	Kind Kind
