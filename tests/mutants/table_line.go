@@ -4,6 +4,7 @@ package main
 // queues for their locks. A program is a set of Redis commands that run together.
 func lineMutants() []*mutant {
 	const shardkv, locks = "./shardkv", "./shardkv/internal/locks"
+	simulation := []killer{{pkg: "./tests/sim", test: "TestProgramsMeetLocks", args: []string{"-seeds", "40"}, wantOutput: "Strict Serializability"}}
 	return []*mutant{
 		{
 			name:    "withdrawn-program-runs",
@@ -52,6 +53,19 @@ func lineMutants() []*mutant {
 			breaks:  "a read of several keys also waits for locks that were taken after it began",
 			changes: in("shardkv/internal/reads/source.go", " && passes&newerLocks != 0", ""),
 			killers: by(shardkv, "TestAKeyThatIsAlwaysLocked"),
+		},
+		{
+			name:    "program-passes-a-lock-and-reads-on",
+			breaks:  "a program that passes a lock and then touches a second key starts again as a read of several keys",
+			changes: in("shardkv/internal/reads/program.go", "if r.passes() != keys.passes {", "if r.passes() != keys.passes && keys.passedLock == nil {"),
+			killers: simulation,
+		},
+		{
+			name:   "program-passes-an-older-lock",
+			breaks: "a program waits for a lock that was taken before its read index, even if it reads one key",
+			changes: in("shardkv/internal/reads/program.go", "\tkeys := s.newLoader(r.passes())\n",
+				"\ts.attempt.Index = 0\n\tkeys := s.newLoader(r.passes())\n"),
+			killers: simulation,
 		},
 		{
 			name:    "absent-key-not-checked",

@@ -38,15 +38,18 @@ const (
 // onEntryApplied counts the transaction steps in an entry that a leader applies, and may inject a
 // fault after each.
 func (w *world) onEntryApplied(n *node, key raft.ReplicaKey, e multiraft.Applied) {
-	if key.Group == raft.ConfigGroup || w.phase != phaseFaulty || w.raft.group(key.Group).log(key.Replica).leaderTerm == 0 {
+	if key.Group == raft.ConfigGroup || w.raft.group(key.Group).log(key.Replica).leaderTerm == 0 {
 		return
 	}
 	for _, command := range e.Commands {
-		if kind := moveEntry(command[1]); w.onMoveEntry != nil && firstMoveEntry <= kind && kind <= lastMoveEntry {
-			w.onMoveEntry(n, key.Group, kind)
+		if kind := moveEntry(command[1]); firstMoveEntry <= kind && kind <= lastMoveEntry {
+			aimAtMove(w, key.Group)
+			if w.onMoveEntry != nil && w.phase == phaseFaulty {
+				w.onMoveEntry(n, key.Group, kind)
+			}
 		}
 		step := txnStep(command[1])
-		if step < txnPrepare || step > txnForget {
+		if step < txnPrepare || step > txnForget || w.phase != phaseFaulty {
 			continue
 		}
 		w.counts.Steps++

@@ -9,6 +9,7 @@
 //	make sim SEED=7                   replay seed 7 and print its timeline
 //	make sim ONLY=transactions        small clusters that run mostly transactions
 //	make sim ONLY=races               small clusters in which programs and plain writes use the same keys
+//	make sim ONLY=reads               small clusters in which read-only programs meet locks
 //	make sim ONLY=scans               replicas serve merged pages from tiny caches of names
 //	make sim ONLY=unreadable          parts of the states become unreadable or wrong, and must be repaired
 //	make soak DURATION=1h             new seeds until the time is over
@@ -105,6 +106,7 @@
 //     wrong by up to weeks.
 //   - Transactions: a leader fails when it has just applied a step of one, and clients die or
 //     pause between two steps. See aimed.go.
+//   - Reads: a slow one takes its view long after it has got its read index. See detached.go.
 //   - An operator keeps requesting shard moves, new groups and drains, and pauses or cancels them.
 //   - Releases: in three of ten runs the cluster stays at feature level 1, and in three it begins
 //     at the newest level. In the others all nodes begin with an old release. They get the new one, and

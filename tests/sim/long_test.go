@@ -22,6 +22,7 @@ func TestLongAWrongLeaderOfTheTargetIsOutvoted(t *testing.T) {
 }
 func TestLongTheLastGoodCopiesAreKept(t *testing.T) { TestTheLastGoodCopiesAreKept(t) }
 
+func TestLongProgramsMeetLocks(t *testing.T)      { TestProgramsMeetLocks(t) }
 func TestLongMergedPages(t *testing.T)            { TestMergedPages(t) }
 func TestLongEachStepOfATransaction(t *testing.T) { TestEachStepOfATransaction(t) }
 

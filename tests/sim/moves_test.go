@@ -110,6 +110,7 @@ func (s *moveScenario) newWorld(o Options) *world {
 	p.keys = 2
 	p.beQuiet()
 	p.quiet = false
+	w.txns.readPercent = 0
 	w.rollout.installEvery = 0
 	w.clocks.jumpAhead = 0
 	p.opEvery = 5 * time.Millisecond

@@ -76,6 +76,10 @@ func (o *op) redisOp(declaresKey bool) *flotillav1.Op {
 func (o *op) fromRedis(r *flotillav1.Result) *flotillav1.Result {
 	got, err := reply.Decode(r.GetValue())
 	assert.That(err == nil && !got.IsError(), "the reply to %s is %q: %v", o, got.Text, err)
+	return resultOf(got)
+}
+
+func resultOf(got reply.Reply) *flotillav1.Result {
 	result := &flotillav1.Result{Value: got.Data, Number: got.N, Existed: got.N > 0}
 	for _, token := range got.List {
 		result.Value = append(result.Value, token...)

@@ -40,8 +40,12 @@ func (n *node) request(q *flotillav1.Request, done func(*flotillav1.Response, er
 	if ms := q.GetTimeoutMs(); ms > 0 {
 		timeout = time.Duration(ms) * time.Millisecond
 	}
+	var delay time.Duration
+	if delayMax := n.w.txns.decisionDelayMax; delayMax > 0 && q.GetTxn().GetStep() == flotillav1.Txn_RESOLVE {
+		delay = n.w.upTo(delayMax)
+	}
 	// Use a new event, because done must not be called before request returns.
-	n.schedule(0, func() {
+	n.schedule(delay, func() {
 		c := n.internalClient
 		c.router.MapChanged(c.now(), n.control.shardMap)
 		c.openCalls++

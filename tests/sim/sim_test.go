@@ -48,6 +48,14 @@ func TestRaces(t *testing.T) {
 	}
 }
 
+// TestProgramsMeetLocks is like TestSeeds, with runs in which read-only programs use the keys of transactions.
+func TestProgramsMeetLocks(t *testing.T) {
+	reads := runSeeds(t, Options{Reads: true}, "make sim ONLY=reads").Reads
+	if reads.Locked == 0 || reads.NeedsGroups == 0 || reads.ResumedAfterMove == 0 {
+		t.Errorf("want reads that find a lock, need other groups, and resume after their shard has moved: %+v", reads)
+	}
+}
+
 // TestMergedPages is like TestSeeds, with runs that serve merged pages of scans.
 func TestMergedPages(t *testing.T) {
 	total := runSeeds(t, Options{Scans: true}, "make sim ONLY=scans")

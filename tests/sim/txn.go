@@ -15,6 +15,7 @@ import (
 //
 //	a0, a1, ...  accounts. Transfers change two of them, so that their sum is always 0
 //	j0, j1, ...  lists with a token for each transfer from or to the account
+//	j{j0}, ...   lists with a token that follows some transfers; see readers.go
 //	n0, n1, ...  written together, if none of them exists, and deleted together
 //	p0, p1, ...  Redis lists, with a token for each transfer that was sent as Redis commands
 
@@ -29,6 +30,10 @@ type txn struct {
 	blind bool
 	// asRedis is true if the transaction is sent as Redis commands. See runs.go.
 	asRedis bool
+	// asScript is true if these commands are gets, and are sent as one script. See readers.go.
+	asScript bool
+	// list is set for a transfer at which reads are aimed. It is one of the lists that the transfer locks.
+	list string
 	// conditionsHeld is true if the response says that all compares held.
 	conditionsHeld bool
 }
@@ -54,6 +59,10 @@ type txnProfile struct {
 	leaderFaultRate int
 	// clientFaultRate is the probability, in thousandths, that a client dies or pauses after a step.
 	clientFaultRate int
+	// readPercent is the percentage of transfers at which reads are aimed. See readers.go.
+	readPercent int
+	// decisionDelayMax is the longest time for which a node holds back a decision that it sends to a participant.
+	decisionDelayMax time.Duration
 }
 
 // drawTxns draws the txnProfile of a seed. Like drawRollout, it has its own random source, so that it does not shift
@@ -61,7 +70,10 @@ type txnProfile struct {
 func drawTxns(seed uint64) txnProfile {
 	rng := rand.New(rand.NewPCG(seed, 0x74786e73))
 	pick := func(list ...int) int { return list[rng.IntN(len(list))] }
-	return txnProfile{percent: pick(0, 20, 50, 90), accounts: pick(2, 3, 5), leaderFaultRate: pick(0, 5, 20, 50), clientFaultRate: pick(0, 5, 20)}
+	return txnProfile{
+		percent: pick(0, 20, 50, 90), accounts: pick(2, 3, 5), leaderFaultRate: pick(0, 5, 20, 50), clientFaultRate: pick(0, 5, 20),
+		readPercent: pick(30, 100),
+	}
 }
 
 // onlyTransactions adjusts the profile for Options.Transactions.
@@ -89,6 +101,7 @@ func (w *world) onlyTransactions() {
 	p.moveEvery = ms(0, 100, 300)
 	p.duration = ms(800, 1500)
 	w.txns = txnProfile{percent: pick(80, 95), accounts: pick(2, 3, 4), leaderFaultRate: pick(20, 60, 150), clientFaultRate: pick(0, 20, 60)}
+	w.txns.readPercent = 30
 	if w.rng.IntN(5) > 0 {
 		w.rollout = rollout{release: newRelease, level: uint32(pick(2, 3, 4, 5, 5, 5))}
 	}
@@ -97,13 +110,13 @@ func (w *world) onlyTransactions() {
 // chooseTxn draws a transaction.
 func (c *client) chooseTxn() *op {
 	w := c.w
-	o := w.history.new()
-	o.kind = opTxn
+	o := w.txnBuilder.newTxn()
 	o.inLane = w.chance(w.profile.lanePercent)
-	o.txn = new(txn)
 	switch n := w.rng.IntN(100); {
-	case n < 30:
-		w.txnBuilder.transferMoney(o, w.txnBuilder.between64(1, 9))
+	case n < 30 || w.options.Reads:
+		if from, to := w.txnBuilder.transferMoney(o, w.txnBuilder.between64(1, 9)); w.txns.readPercent > 0 && w.chance(w.txns.readPercent) {
+			o.list = c.listInLowerGroup(from, to)
+		}
 	case n < 45:
 		w.txnBuilder.transferIf(o)
 	case n < 70:
@@ -113,7 +126,7 @@ func (c *client) chooseTxn() *op {
 	default:
 		c.addMixedOps(o)
 	}
-	o.asRedis = w.rollout.level > 1 && o.id%2 == 0 && o.fitsRedis()
+	o.asRedis = w.rollout.level > 1 && (o.id%2 == 0 || o.list != "") && o.fitsRedis()
 	if o.asRedis {
 		w.txnBuilder.mirrorToRedisLists(o)
 	}
@@ -203,9 +216,7 @@ func usedOutsideTxns(key string) bool { return key != "" && strings.ContainsRune
 
 // readAll returns a transaction that reads all keys, except for the Redis lists and the keys with a TTL.
 func (b *txnBuilder) readAll() *op {
-	o := b.history.new()
-	o.kind = opTxn
-	o.txn = new(txn)
+	o := b.newTxn()
 	for _, letter := range "rclajn" {
 		for keyIndex := range b.keyCount(letter) {
 			b.addOp(o, opGet, fmt.Sprint(string(letter), keyIndex))
@@ -264,6 +275,10 @@ func (c *client) addMixedOps(o *op) {
 
 // fill writes the transaction into a request.
 func (t *txn) fill(q *flotillav1.Request) {
+	if t.asScript {
+		q.Ops = append(q.Ops, t.scriptOp())
+		return
+	}
 	for _, c := range t.compares {
 		wire := &flotillav1.Compare{Target: flotillav1.Compare_ABSENT, Key: []byte(c.key)}
 		if c.exists {
@@ -295,6 +310,10 @@ func (t *txn) branches() (ran, skipped []*op) {
 // recordAll records the response to a transaction.
 func (t *txn) recordAll(response *flotillav1.Response) {
 	t.conditionsHeld = response.GetCompared()
+	if t.asScript {
+		t.recordScript(response.GetResults()[0])
+		return
+	}
 	ran, skipped := t.branches()
 	for _, o := range skipped {
 		o.outcome = outcomeFailed

@@ -23,6 +23,8 @@ type Options struct {
 	// Races selects small, short runs in which programs and plain writes use the
 	// same one or two keys. See races.go.
 	Races bool
+	// Reads selects small runs in which read-only programs meet the locks of transactions. See readers.go.
+	Reads bool
 	// Standby runs the cluster as a standby, with a held clock and without
 	// clients. See standby.go.
 	Standby bool
@@ -84,6 +86,7 @@ type Counts struct {
 	Spread int
 	// Nearby counts the local reads that a replica served.
 	Nearby int
+	Reads  ReadCounts
 	// Framed counts the commands in frames, and RefusedInFrames counts the
 	// refused ones among them.
 	Framed, RefusedInFrames int
@@ -167,6 +170,7 @@ func (c *Counts) Add(o Counts) {
 	c.Held += o.Held
 	c.Spread += o.Spread
 	c.Nearby += o.Nearby
+	c.Reads.add(o.Reads)
 	c.Framed += o.Framed
 	c.RefusedInFrames += o.RefusedInFrames
 	c.Raced += o.Raced
@@ -287,6 +291,9 @@ func newWorld(o Options) *world {
 	}
 	if o.Races {
 		w.onlyRaces()
+	}
+	if o.Reads {
+		onlyReads(w)
 	}
 	if o.Standby {
 		w.onlyStandby()

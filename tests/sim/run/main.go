@@ -5,6 +5,7 @@
 //	run -for 2h               run seeds until the time is over or it is interrupted
 //	run -transactions ...     small clusters that run mostly transactions
 //	run -races ...            small clusters in which Redis scripts and plain writes use the same keys
+//	run -reads ...            small clusters in which read-only scripts meet the locks of transactions
 //	run -scans ...            clusters that serve merged pages of scans
 //	run -unreadable ...       parts of the states become unreadable
 //
@@ -43,6 +44,7 @@ func main() {
 	flag.Uint64Var(&o.seed, "seed", 0, "replay this `seed` and print its timeline")
 	flag.BoolVar(&o.transactions, "transactions", false, "run small clusters that run mostly transactions")
 	flag.BoolVar(&o.races, "races", false, "run small clusters in which Redis scripts and plain writes use the same keys")
+	flag.BoolVar(&o.reads, "reads", false, "run small clusters in which read-only scripts meet the locks of transactions")
 	flag.BoolVar(&o.scans, "scans", false, "run clusters that serve merged pages of scans instead of clients")
 	flag.BoolVar(&o.unreadable, "unreadable", false, "let parts of the states become unreadable")
 	flag.BoolVar(&o.logs, "logs", false, "with -seed: include the nodes' log lines in the timeline")
@@ -71,6 +73,7 @@ type options struct {
 	logs          bool
 	transactions  bool
 	races         bool
+	reads         bool
 	unreadable    bool
 	scans         bool
 	first         uint64
@@ -83,7 +86,7 @@ type options struct {
 
 // simOptions returns the simulation options for a seed.
 func (o *options) simOptions(seed uint64) sim.Options {
-	return sim.Options{Seed: seed, Transactions: o.transactions, Races: o.races, Unreadable: o.unreadable, Scans: o.scans}
+	return sim.Options{Seed: seed, Transactions: o.transactions, Races: o.races, Reads: o.reads, Unreadable: o.unreadable, Scans: o.scans}
 }
 
 // replay runs a seed and prints its timeline.
@@ -208,6 +211,9 @@ func (t *tally) add(r sim.Result, seed uint64) {
 		}
 		if t.options.unreadable {
 			replayCommand += " ONLY=unreadable"
+		}
+		if t.options.reads {
+			replayCommand += " ONLY=reads"
 		}
 		if t.options.races {
 			replayCommand += " ONLY=races"

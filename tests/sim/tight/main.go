@@ -15,6 +15,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"io"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -62,6 +63,9 @@ var limits = []limit{
 	{"shardkv/internal/leader", "waitersMax", "2"},
 	{"shardkv", "wheelSlots", "4"},
 
+	{"shardkv/internal/reads", "ShortPagesMax", "1"},
+	{"shardkv/internal/reads", "ShortScanKeys", "4"},
+
 	{"shardkv/internal/moves", "settledMax", "1"},
 	{"shardkv/internal/watches", "PageBytes", "1"},
 	{"shardkv/internal/watches", "PieceBytes", "64"},
@@ -77,14 +81,14 @@ var limits = []limit{
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := run(ctx, os.Args[1:]); err != nil {
+	if err := run(ctx, os.Args[1:], os.Stdout); err != nil {
 		fmt.Fprintln(os.Stderr, "tight:", err)
 		os.Exit(1)
 	}
 }
 
 // run builds and runs the simulation with args.
-func run(ctx context.Context, args []string) error {
+func run(ctx context.Context, args []string, stdout io.Writer) error {
 	mod, err := exec.Command("go", "env", "GOMOD").Output()
 	if err != nil {
 		return fmt.Errorf("go env GOMOD: %w", err)
@@ -108,7 +112,7 @@ func run(ctx context.Context, args []string) error {
 		append([]string{binary, "-called", "make sim LIMITS=tight"}, args...),
 	} {
 		cmd := exec.CommandContext(ctx, command[0], command[1:]...)
-		cmd.Stdout = os.Stdout
+		cmd.Stdout = stdout
 		cmd.Stderr = os.Stderr
 		cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 		if err := cmd.Run(); err != nil {
