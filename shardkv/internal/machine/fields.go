@@ -32,9 +32,9 @@ func (r *Record) FieldsDue() int64 {
 // typeExpiringHash is the type of a hash with fields that expire, which always has pages.
 const typeExpiringHash = 1 | typeLarge | typeExpiringFields
 
-// End returns when a key becomes absent for reads, or 0 for never. That is its expiry, unless it is a hash whose last
+// EndOf returns when a key becomes absent for reads, or 0 for never. That is its expiry, unless it is a hash whose last
 // field expires earlier. Such a lapsed hash stays in the store until it is swept. Package keyspace describes the format.
-func (r *Record) End() int64 {
+func EndOf(r *Record) int64 {
 	const expiriesBytes = 16 // The value ends with the last and the first expiry of a field.
 	if r.Type != typeExpiringHash || len(r.Value) < expiriesBytes {
 		return r.Expires

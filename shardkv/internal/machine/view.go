@@ -62,7 +62,7 @@ func newReadView(view *statestore.View, c Copy, time int64) shardView {
 func (v *shardView) finds(r *Record) (isFound bool, until int64) {
 	until = r.Expires
 	if v.hidesLapsed {
-		until = r.End()
+		until = EndOf(r)
 	}
 	return until == 0 || until > v.time, until
 }

@@ -71,7 +71,7 @@ func (l *loader) Load(name []byte) (keyspace.Stored, bool, error) {
 		return keyspace.Stored{}, false, o.Err
 	}
 	r, exists, err := machine.ReadKey(l.source.view, c.Shard, c.Incarnation, name)
-	end := r.End()
+	end := machine.EndOf(&r)
 	if hasEnded := end != 0 && end <= c.time; !exists || hasEnded {
 		return keyspace.Stored{}, true, err
 	}
