@@ -1,6 +1,9 @@
 package raft
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // suspectRequestBit is set in the ID of a ReadIndexRequest from a suspect
 // replica, whose log may have lost entries. The leader answers such a request
@@ -10,18 +13,17 @@ const suspectRequestBit = 1 << 63
 // leaderReads are the reads that wait until a quorum has confirmed the
 // leadership (section 8; thesis section 6.4). All waiting reads share one
 // round of heartbeats. Each round has a number, which AppendEntries carry and
-// replies echo.
+// replies echo. Rounds may overlap.
 type leaderReads struct {
 	// round is the number of the last round started.
 	round uint64
 	// waiting holds the reads that wait for the next round to start.
 	waiting []pendingRead
-	// confirming holds the reads that wait for a quorum to confirm round number confirmingRound.
-	confirming      []pendingRead
-	confirmingRound uint64
-	// index is the commitIndex at the start of round confirmingRound.
-	index Index
-	lease lease
+	// isWaitingUrgent is true if that round must not wait for the end of earlier ones.
+	isWaitingUrgent bool
+	// confirming holds the reads whose round has started, oldest first.
+	confirming []pendingRead
+	lease      lease
 }
 
 // pendingRead is a read that waits at the leader. The field from is the
@@ -30,6 +32,9 @@ type leaderReads struct {
 type pendingRead struct {
 	id   uint64
 	from ReplicaID
+	// round is the number of the read's round, and index the commitIndex at its start.
+	round uint64
+	index Index
 }
 
 func (l *leaderReads) len() int { return len(l.waiting) + len(l.confirming) }
@@ -38,6 +43,9 @@ func (l *leaderReads) len() int { return len(l.waiting) + len(l.confirming) }
 // answer comes in Ready.ReadStates under id, and may be a refusal. A follower
 // forwards the request to its leader and refuses it if there is no answer within
 // an election timeout. After ErrNoLeader and ErrReadsFull no answer will come.
+//
+// At a leader, all calls between two Readys share a round of heartbeats, even if earlier rounds are still open. A driver
+// that wants fewer rounds holds new reads back until it has the last answer.
 func (r *Raft) ReadIndex(id uint64) error {
 	r.Wake()
 	switch {
@@ -56,24 +64,40 @@ func (r *Raft) ReadIndex(id uint64) error {
 	return nil
 }
 
+// queueRead adds a read to the next round. Only drivers know whether a round takes long, so the reads of a follower start
+// an overlapping round only if they overlap themselves.
 func (r *Raft) queueRead(p pendingRead) {
-	r.leading.reads.waiting = append(r.leading.reads.waiting, p)
+	reads := &r.leading.reads
+	hasSameOrigin := func(other pendingRead) bool { return other.from == p.from }
+	switch {
+	case p.from == 0:
+		reads.isWaitingUrgent = true
+	case p.id&suspectRequestBit != 0:
+		// A suspect repeats its request at each heartbeat, so each round would cause another one.
+	case slices.ContainsFunc(reads.waiting, hasSameOrigin), slices.ContainsFunc(reads.confirming, hasSameOrigin):
+		reads.isWaitingUrgent = true
+	}
+	reads.waiting = append(reads.waiting, p)
 	r.leading.due = true
 }
 
-// beginReadRound starts a round for all waiting reads, unless one is in progress.
+// beginReadRound starts a round for all waiting reads.
 // Reads wait until the leader has committed an entry of its own term, because
 // before that it does not know which entries are committed (section 8).
 func (r *Raft) beginReadRound() {
 	reads := &r.leading.reads
-	if len(reads.waiting) == 0 || len(reads.confirming) > 0 || !r.committedOwnTerm() {
+	awaitsOpenRound := len(reads.confirming) > 0 && !reads.isWaitingUrgent
+	if len(reads.waiting) == 0 || awaitsOpenRound || !r.committedOwnTerm() {
 		return
 	}
 	reads.round++
-	reads.confirmingRound = reads.round
-	reads.index = r.log.commit
-	reads.confirming = reads.waiting
-	reads.waiting = nil
+	for _, p := range reads.waiting {
+		p.round = reads.round
+		p.index = r.log.commit
+		reads.confirming = append(reads.confirming, p)
+	}
+	reads.waiting = reads.waiting[:0]
+	reads.isWaitingUrgent = false
 	for i := range r.leading.progress {
 		r.leading.progress[i].roundDue = true
 	}
@@ -82,7 +106,7 @@ func (r *Raft) beginReadRound() {
 }
 
 // confirmRound records that a follower has echoed the number of a round. Even
-// a repeated echo can complete the current round: the follower may have been a
+// a repeated echo can complete a round: the follower may have been a
 // learner when it first echoed that number, and may have become a voter since.
 func (r *Raft) confirmRound(p *progress, round uint64) {
 	if round <= p.ackedRound && len(r.leading.reads.confirming) == 0 {
@@ -92,8 +116,7 @@ func (r *Raft) confirmRound(p *progress, round uint64) {
 	r.answerRound()
 }
 
-// answerRound answers the reads of the current round once a quorum has confirmed
-// it.
+// answerRound answers the reads of the rounds that a quorum has confirmed.
 func (r *Raft) answerRound() {
 	reads := &r.leading.reads
 	confirmed := r.memberships.current().quorumValue(func(id ReplicaID) uint64 {
@@ -106,14 +129,12 @@ func (r *Raft) answerRound() {
 		return 0
 	})
 	reads.lease.confirmThrough(confirmed)
-	if len(reads.confirming) == 0 || confirmed < reads.confirmingRound {
-		return
+	n := 0
+	for ; n < len(reads.confirming) && reads.confirming[n].round <= confirmed; n++ {
+		r.answerRead(reads.confirming[n], reads.confirming[n].index)
 	}
-	for _, p := range reads.confirming {
-		r.answerRead(p, reads.index)
-	}
-	reads.confirming = nil
-	r.leading.due = r.leading.due || len(reads.waiting) > 0
+	reads.confirming = slices.Delete(reads.confirming, 0, n)
+	r.leading.due = r.leading.due || (n > 0 && len(reads.waiting) > 0)
 }
 
 func (r *Raft) answerRead(p pendingRead, index Index) {

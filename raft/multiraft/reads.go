@@ -102,20 +102,12 @@ type indexRequest struct {
 type indexRequests struct {
 	nextID  uint64
 	pending []indexRequest
+	pace    readPace
+	// heldUntil is zero unless the replica is in worker.heldReads.
+	heldUntil time.Time
 }
 
 func (rs *indexRequests) len() int { return len(rs.pending) }
-
-// indexRequestWait is how long a follower holds back new reads while a request is in flight, so that they can share the
-// next request. It waits no longer, because the request may have been lost.
-const indexRequestWait = 20 * time.Millisecond
-
-// hasRecentRequest reports whether an unanswered request is younger than indexRequestWait. It is then too early for
-// another one.
-func (rs *indexRequests) hasRecentRequest(now time.Time) bool {
-	n := len(rs.pending)
-	return n > 0 && now.Sub(rs.pending[n-1].requestedAt) < indexRequestWait
-}
 
 // remove removes and returns the request with this id.
 func (rs *indexRequests) remove(id uint64) (indexRequest, bool) {
@@ -150,19 +142,16 @@ func (rs *indexRequests) drain() (reads []read) {
 // requestIndex handles the reads that have arrived since the last turn. It answers those that a lease covers. All others
 // share one request.
 func (r *replica) requestIndex() {
-	if len(r.queuedReads) == 0 {
-		return
+	if len(r.queuedReads) > 0 && r.core.Role() == raft.Leader {
+		r.queuedReads = r.leaseReads(r.queuedReads)
 	}
-	sharesNextRequest := r.core.Role() != raft.Leader && r.indexRequests.hasRecentRequest(r.worker.now)
-	if sharesNextRequest || r.awaitsSuccessor() {
+	if len(r.queuedReads) == 0 || r.holdReads() || r.awaitsSuccessor() {
 		return
 	}
 	reads := r.queuedReads
 	r.queuedReads = nil
 	if r.core.Role() != raft.Leader {
 		reads = r.refuseReads(reads, func(rd *read) bool { return !rd.opt.Follower })
-	} else {
-		reads = r.leaseReads(reads)
 	}
 	if len(reads) == 0 {
 		return
@@ -182,6 +171,20 @@ func (r *replica) requestIndex() {
 	default:
 		r.worker.h.answerReads(reads, 0, r.notLeader())
 	}
+}
+
+// holdReads reports whether it is too early for another request; see readpace.go.
+func (r *replica) holdReads() bool {
+	rs := &r.indexRequests
+	if len(rs.pending) == 0 {
+		return false
+	}
+	dueAt := rs.pending[len(rs.pending)-1].requestedAt.Add(rs.pace.gap())
+	isEarly := r.worker.now.Before(dueAt)
+	if isEarly && rs.pace.isLongLink() {
+		r.worker.heldReads.add(r, dueAt)
+	}
+	return isEarly
 }
 
 // refuseReads answers the reads that match with a *NotLeaderError and returns the others.
@@ -205,6 +208,7 @@ func (r *replica) leaseReads(reads []read) (others []read) {
 		return reads
 	}
 	var covered []read
+	others = reads[:0]
 	for _, rd := range reads {
 		switch {
 		case !rd.opt.Lease:
@@ -242,6 +246,7 @@ func (r *replica) indexAnswered(rs raft.ReadState) {
 		r.worker.h.answerReads(reads, 0, r.notLeader())
 		return
 	}
+	r.indexRequests.pace.noteAnswer(r.worker.now.Sub(request.requestedAt))
 	r.confirmedIndex.Store(&confirmedIndex{rs.Index, request.requestedAt, request.requestedAt.UnixMilli()})
 	for i := range reads {
 		reads[i].leaseIndex = 0

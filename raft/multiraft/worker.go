@@ -36,6 +36,7 @@ type worker struct {
 	touched []*replica
 	// unfinished lists the replicas that have work left for the next turn.
 	unfinished []*replica
+	heldReads  heldReads
 	tracker    changeTracker
 	out        turnOutput
 

@@ -74,14 +74,32 @@ func coreMutants() []*mutant {
 		{
 			name:    "read-before-own-term-commit",
 			breaks:  "a leader answers reads only after it has committed an entry of its own term (section 8)",
-			changes: in("raft/readindex.go", "> 0 || !r.committedOwnTerm() {", "> 0 {"),
+			changes: in("raft/readindex.go", "awaitsOpenRound || !r.committedOwnTerm() {", "awaitsOpenRound {"),
 			killers: by(raft, "TestReadWaitsForOwnTerm"),
 		},
 		{
 			name:    "read-without-a-quorum",
 			breaks:  "a read waits until a quorum has confirmed a round of heartbeats that started after the read",
-			changes: in("raft/readindex.go", "len(reads.confirming) == 0 || confirmed < reads.confirmingRound", "len(reads.confirming) == 0"),
+			changes: in("raft/readindex.go", " && reads.confirming[n].round <= confirmed", ""),
 			killers: by(raft, "TestReadNeedsARoundOfItsOwn"),
+		},
+		{
+			name:    "overlap-shares-an-earlier-round",
+			breaks:  "the confirmation of a round answers no read of a later round",
+			changes: in("raft/readindex.go", "reads.confirming[n].round <=", "reads.confirming[0].round <="),
+			killers: by(raft, "TestReadRoundsOverlap"),
+		},
+		{
+			name:    "overlap-for-each-follower",
+			breaks:  "on short links, the reads of several followers share a round",
+			changes: in("raft/readindex.go", "other.from == p.from", "true"),
+			killers: by(raft, "TestFollowersShareTheNextRoundUnlessTheirReadsOverlap"),
+		},
+		{
+			name:    "overlap-on-busy-nodes",
+			breaks:  "nodes whose answers are late get no further requests for a read index",
+			changes: in("raft/multiraft/readpace.go", "+p.latest-p.roundTrip", ""),
+			killers: by("./raft/multiraft", "TestTheGapBetweenIndexRequests"),
 		},
 		{
 			name:    "any-follower-confirms-its-read",
