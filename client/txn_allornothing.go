@@ -99,30 +99,22 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 	retryCtx, cancel := t.client.withDefaultTimeout(ctx)
 	defer cancel()
 	for tries := 0; ; tries++ {
-		keys, versionChecks, err := t.readKeys(ctx)
-		if err != nil {
+		p, err := t.readAndPlan(ctx)
+		switch {
+		case err != nil:
 			return TxnResult{}, err
+		case p.failure != nil:
+			return TxnResult{}, p.failure
+		case len(p.ops) == 0 && len(t.compares) > 0:
+			return TxnResult{Succeeded: p.conditionsHold, Results: []OpResult{}, Shards: t.shards()}, nil
 		}
-		conditionsHold := firstUnmet(t.compares, keys) == nil
-		ops := t.thenOps
-		if !conditionsHold {
-			ops = t.elseOps
-		}
-		for i, op := range ops {
-			if err := t.predict(op, keys[op.key]); err != nil {
-				return TxnResult{}, &OpError{Index: i, Key: op.key, Err: err}
-			}
-		}
-		if len(ops) == 0 && len(t.compares) > 0 {
-			return TxnResult{Succeeded: conditionsHold, Results: []OpResult{}, Shards: t.shards()}, nil
-		}
-		result, err := (&Txn{client: t.client, compares: versionChecks, thenOps: ops,
+		result, err := (&Txn{client: t.client, compares: p.versionChecks, thenOps: p.ops,
 			skipsVersions: t.skipsVersions}).commit(ctx)
 		if err != nil {
 			return TxnResult{}, err
 		}
 		if result.Succeeded {
-			return TxnResult{Succeeded: conditionsHold, Results: result.Results, Shards: t.shards()}, nil
+			return TxnResult{Succeeded: p.conditionsHold, Results: result.Results, Shards: t.shards()}, nil
 		}
 		if err := tick.Sleep(retryCtx, rand.N(conflictPauses.Delay(tries))); err != nil {
 			return TxnResult{}, errors.Join(errContended, err)
@@ -130,10 +122,72 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 	}
 }
 
+// txnPlan is what a transaction does if its keys are still as they were read.
+type txnPlan struct {
+	conditionsHold bool
+	ops            []Op
+	// failure is set if one of the operations would fail.
+	failure       *OpError
+	versionChecks []*flotillav1.Compare
+}
+
+// readAndPlan reads the keys and evaluates the transaction. The values of several groups may never have existed
+// together. A commit finds that out by their versions, so only a plan that ends without one needs a snapshot.
+func (t *Txn) readAndPlan(ctx context.Context) (txnPlan, error) {
+	gets := t.decidingGets()
+	if len(gets) == 0 {
+		return t.plan(nil, nil), nil
+	}
+	request := readRequest(nil, wireOps(gets)...)
+	request.SkipSnapshot = len(t.thenOps)+len(t.elseOps) > 0
+	response, err := t.client.doGets(ctx, request)
+	if err != nil {
+		return txnPlan{}, err
+	}
+	p := t.plan(predictedKeys(gets, response.GetResults()))
+	isSnapshot := !request.SkipSnapshot || response.GetGroup() != 0
+	// Without operations, one false condition is the whole result, whatever the other keys hold.
+	if isSnapshot || (p.failure == nil && (len(p.ops) > 0 || !p.conditionsHold)) {
+		return p, nil
+	}
+	keys, versionChecks, err := t.readKeys(ctx)
+	if err != nil {
+		return txnPlan{}, err
+	}
+	return t.plan(keys, versionChecks), nil
+}
+
+func (t *Txn) plan(keys map[string]*predictedKey, versionChecks []*flotillav1.Compare) txnPlan {
+	p := txnPlan{conditionsHold: firstUnmet(t.compares, keys) == nil, ops: t.thenOps, versionChecks: versionChecks}
+	if !p.conditionsHold {
+		p.ops = t.elseOps
+	}
+	for i, op := range p.ops {
+		if err := t.predict(op, keys[op.key]); err != nil {
+			p.failure = &OpError{Index: i, Key: op.key, Err: err}
+			break
+		}
+	}
+	return p
+}
+
 // readKeys reads a snapshot of the keys that determine the transaction's result. The conditions in versionChecks are
 // true as long as none of these keys is modified.
 func (t *Txn) readKeys(ctx context.Context) (keys map[string]*predictedKey, versionChecks []*flotillav1.Compare, err error) {
-	var gets []Op
+	gets := t.decidingGets()
+	if len(gets) == 0 {
+		return nil, nil, nil
+	}
+	results, err := t.client.readAll(ctx, wireOps(gets))
+	if err != nil {
+		return nil, nil, err
+	}
+	keys, versionChecks = predictedKeys(gets, results)
+	return keys, versionChecks, nil
+}
+
+// decidingGets returns a get for each key that determines the transaction's result.
+func (t *Txn) decidingGets() (gets []Op) {
 	getByKey := make(map[string]*flotillav1.Get)
 	addGet := func(key string, needsValue bool) {
 		if getByKey[key] == nil {
@@ -151,13 +205,11 @@ func (t *Txn) readKeys(ctx context.Context) (keys map[string]*predictedKey, vers
 			addGet(op.key, op.wire.GetIncr() != nil || op.wire.GetPut().GetCondition() == flotillav1.Put_IF_VALUE)
 		}
 	}
-	if len(gets) == 0 {
-		return nil, nil, nil
-	}
-	results, err := t.client.readAll(ctx, wireOps(gets))
-	if err != nil {
-		return nil, nil, err
-	}
+	return gets
+}
+
+// predictedKeys converts the results of gets to those of readKeys.
+func predictedKeys(gets []Op, results []*flotillav1.Result) (keys map[string]*predictedKey, versionChecks []*flotillav1.Compare) {
 	keys = make(map[string]*predictedKey, len(gets))
 	for i, r := range results {
 		keys[gets[i].key] = &predictedKey{
@@ -168,16 +220,22 @@ func (t *Txn) readKeys(ctx context.Context) (keys map[string]*predictedKey, vers
 		}
 		versionChecks = append(versionChecks, VersionIs(gets[i].key, r.GetVersion()).wire)
 	}
-	return keys, versionChecks, nil
+	return keys, versionChecks
 }
 
 // readAll reads a consistent snapshot of keys.
 func (c *Client) readAll(ctx context.Context, gets []*flotillav1.Op) ([]*flotillav1.Result, error) {
-	response, err := c.do(ctx, readRequest(nil, gets...))
-	if err == nil && len(response.GetResults()) != len(gets) {
-		return nil, fmt.Errorf("%w: got %d results for %d operations", ErrInternal, len(response.GetResults()), len(gets))
-	}
+	response, err := c.doGets(ctx, readRequest(nil, gets...))
 	return response.GetResults(), err
+}
+
+// doGets is like do, but checks that the response has a result for each operation.
+func (c *Client) doGets(ctx context.Context, request *flotillav1.Request) (*flotillav1.Response, error) {
+	response, err := c.do(ctx, request)
+	if err == nil && len(response.GetResults()) != len(request.Ops) {
+		return nil, fmt.Errorf("%w: got %d results for %d operations", ErrInternal, len(response.GetResults()), len(request.Ops))
+	}
+	return response, err
 }
 
 // firstUnmet returns the key of the first condition that is false, nil if all are true.

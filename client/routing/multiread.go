@@ -108,6 +108,8 @@ func (r *Router) handleReadResponse(now time.Time, c *Call, p *flotillav1.Respon
 		r.endWithNeedBytes(now, t.call, s.bytes+s.withheldBytes)
 	case t.method == methodStale, len(t.parties) == 1, s.checking && !s.changed:
 		r.finish(now, t.call, &flotillav1.Response{Compared: true, Results: s.results, Group: p.GetGroup()}, nil)
+	case t.call.Request.GetSkipSnapshot():
+		r.finish(now, t.call, &flotillav1.Response{Compared: true, Results: s.results}, nil)
 	case !s.checking:
 		s.checking = true
 		r.sendReads(now, t)

@@ -1,0 +1,39 @@
+package client
+
+import (
+	"testing"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// TestAllOrNothingReportsNothingFromATornRead moves a value from one group to another between their reads, so that the
+// client finds both keys, although they never exist together.
+func TestAllOrNothingReportsNothingFromATornRead(t *testing.T) {
+	keys := []string{keyOf(0, "a"), keyOf(1, "b")}
+	for name, complete := range map[string]func(*Txn) *Txn{
+		"failing operation": func(txn *Txn) *Txn { return txn.Then(IncrOp(keys[0], 1)) },
+		"write":             func(txn *Txn) *Txn { return txn.Then(DeleteOp(keys[0])) },
+		"only Else":         func(txn *Txn) *Txn { return txn.Else(DeleteOp(keys[0])) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFakeCluster(t, 3)
+			reads := 0
+			f.withLock(func() {
+				f.level = protocol.Highest
+				f.intercept = func(node uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+					if q.GetTxn().GetStep() == flotillav1.Txn_READ && f.leaders[q.Group] == node && reads < 2 {
+						reads++
+						f.shards[1-q.Shard].runOp(DeleteOp(keys[1-q.Shard]).wire)
+						f.shards[q.Shard].runOp(PutOp(keys[q.Shard], []byte("text")).wire)
+					}
+					return nil, false
+				}
+			})
+			txn := complete(f.client(Options{}).Txn().If(Exists(keys[0]), Exists(keys[1])))
+			if result, err := txn.AllOrNothing().Commit(t.Context()); err != nil || result.Succeeded {
+				t.Errorf("got %+v and %v, want a false condition", result, err)
+			}
+		})
+	}
+}
