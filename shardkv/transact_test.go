@@ -419,3 +419,28 @@ func TestAHomeWithoutAQuorumDecidesNothing(t *testing.T) {
 		w.wantIdle()
 	})
 }
+
+// TestALockOutOfOrderYields lets two transactions with different homes wait for each other, while both clients are alive.
+func TestALockOutOfOrderYields(t *testing.T) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
+		low, high := txnPart(0, wireAppend(keyIn(0), "x")), txnPart(2, wireAppend(keyIn(2), "x"))
+		prepare, decide := w.txnRequests(low, high)
+		yieldingPrepare, yieldingDecide := w.txnRequests(high, low)
+		yieldingPrepare.Txn.Yields = true
+		for _, q := range []*flotillav1.Request{prepare, yieldingPrepare} {
+			q.Txn.PatienceMs = 30_000
+			w.wantCode(w.do(q), flotillav1.Code_OK)
+		}
+		yielded := w.doAsync(yieldingDecide)
+		if r := w.do(decide); r.Verdict != flotillav1.Txn_COMPARED {
+			t.Errorf("the transaction in order got %v, want COMPARED", r)
+		}
+		if r := <-yielded; r.Verdict != flotillav1.Txn_ABORTED {
+			t.Errorf("the other one got %v, want ABORTED", r)
+		}
+		if got := w.readValue(0) + w.readValue(2); got != "xx" {
+			t.Errorf("the keys hold %q, want one x each", got)
+		}
+		w.wantIdle()
+	})
+}

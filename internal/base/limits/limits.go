@@ -142,3 +142,7 @@ const (
 	// UsersBytesMax limits the names and rules of all users together.
 	UsersBytesMax = 2 << 20
 )
+
+// OtherKeysMax is how many of its keys in other groups a transaction names while it waits for a lock. Further ones are
+// ignored.
+const OtherKeysMax = 64

@@ -64,6 +64,7 @@ const (
 	//   - moves that give way to large clears
 	//   - pins that come back if an order is undone, and interrupted moves that a newer order supersedes
 	//   - a record of how long nodes may still be getting their first zones
+	//   - results from the Prepare of a transaction, and groups that offer to decide the transactions on their hot keys
 	Level7 = 7
 )
 

@@ -70,6 +70,7 @@
 //	txn.go        the steps that clients send, and the transactions that hold keys
 //	decisions.go  the home repeats its decision until all participants have confirmed it
 //	in_doubt.go   a participant asks the home if the client is silent
+//	hot_keys.go   a participant offers to become the home of transactions that queue for one of its keys
 //
 // A request that waits for a locked key is proposed right behind the entry that releases it.
 package leader

@@ -29,6 +29,13 @@ type askTimer struct {
 	failures int
 	// grace is extra time that the client has requested on top of askHomeAfter.
 	grace time.Duration
+	// yields is TxnOptions.Yields of the client's last message.
+	yields bool
+}
+
+// isDue reports whether it is time to ask the home. A transaction that yields gets no time if others wait for it.
+func (d *askTimer) isDue(now time.Time, isWaitedFor bool) bool {
+	return !now.Before(d.nextAskAt) || (d.yields && isWaitedFor && d.failures == 0)
 }
 
 // postpone restarts the timer, because the client is still working on the transaction.
@@ -49,7 +56,7 @@ func (g *Group) askHomes() {
 		if txn.inDoubt.firstSeenAt.IsZero() {
 			txn.inDoubt.postpone(g.now.Time)
 		}
-		if !g.now.Time.Before(txn.inDoubt.nextAskAt) && g.decisions.silentShards.mayAsk(txn.intent.Home.Shard) {
+		if txn.inDoubt.isDue(g.now.Time, txn.IsWaitedFor()) && g.decisions.silentShards.mayAsk(txn.intent.Home.Shard) {
 			txn.inDoubt.inFlight = true
 			g.send(Message{Number: txn.intent.Home, askingTxn: txn})
 		}
@@ -70,7 +77,7 @@ func (g *Group) onHomeReply(txn *openTxn, r *Reply) {
 // It also forgets which releases were proposed in an earlier term.
 func (g *Group) resetInDoubt() {
 	for _, txn := range g.holdingTxns() {
-		txn.inDoubt = askTimer{grace: txn.inDoubt.grace}
+		txn.inDoubt = askTimer{grace: txn.inDoubt.grace, yields: txn.inDoubt.yields}
 		g.lockTable.SetReleasing(&txn.holder, false /* isProposed */)
 	}
 }

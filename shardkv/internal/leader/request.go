@@ -125,6 +125,12 @@ type TxnOptions struct {
 	RunsPrograms bool
 	// WantsResults is true if the answer to a Decide must include the participants' results.
 	WantsResults bool
+	// TakesOffer is true if a Prepare may be refused with Refusal.OffersToDecide; see hot_keys.go.
+	TakesOffer bool
+	// Yields is true for a Prepare whose transaction must be aborted if a request waits for its locks.
+	Yields bool
+	// OtherKeys has hashes of the keys that the transaction of a Prepare uses in other groups.
+	OtherKeys []uint32
 
 	// home and participants are copied from a Decide command.
 	home         machine.TxnNumber
@@ -164,6 +170,8 @@ type Refusal struct {
 	IsNumberClosed bool
 	// IsTimeout is true if the request's time has run out for no known reason.
 	IsTimeout bool
+	// OffersToDecide is set with Locked if the client should make this group the home of its transaction.
+	OffersToDecide bool
 }
 
 func (r *Refusal) Error() string { return r.Text }

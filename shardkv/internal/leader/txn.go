@@ -26,7 +26,9 @@ type openTxn struct {
 	intent *machine.Intent
 	// prepare is the Prepare request. It is nil if another leader has proposed it.
 	prepare *Request
-	inDoubt askTimer
+	// arrivedAt is when prepare arrived.
+	arrivedAt time.Time
+	inDoubt   askTimer
 }
 
 // openTxn returns the transaction with the given number, and creates it if necessary.
@@ -95,6 +97,7 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 	switch txn := g.txns.byNumber[txnNumberOf(c.Shard, c.Session)]; {
 	case txn != nil && txn.intent != nil:
 		txn.inDoubt.grace = r.Txn.Grace
+		txn.inDoubt.yields = r.Txn.Yields
 		txn.inDoubt.postpone(g.now.Time)
 		a := &machine.Answer{Verdict: txn.intent.Verdict, ResultBytes: txn.intent.ResultBytes, Moment: g.replica.Moment()}
 		g.answer(Answer{Request: r, Result: a})
@@ -108,7 +111,9 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 		r.waiter = newWaiter(r, locks.Lock).addKeys(c.Parts)
 		txn = g.openTxn(txnNumberOf(c.Shard, c.Session), r.waiter.Keys)
 		txn.prepare = r
+		txn.arrivedAt = g.now.Time
 		txn.inDoubt.grace = r.Txn.Grace
+		txn.inDoubt.yields = r.Txn.Yields
 		r.waiter.LockHolder = &txn.holder
 		g.enter(r)
 	}
@@ -275,6 +280,7 @@ func (g *Group) tick() {
 	if checkAll {
 		g.txns.nextCheckAt = g.now.Time.Add(TickInterval)
 		g.askHomes()
+		g.offerToDecide()
 	}
 	g.forgetConfirmed()
 }

@@ -18,7 +18,9 @@
 // after it. It protects a command that keeps failing because of conflicting writes.
 //
 // There is no deadlock, because a waiting request holds no keys of the group, and transactions lock groups in ascending
-// order. There is no starvation, because a Lock queues behind all earlier requests for its keys. The exception is a
+// order. A transaction that leaves this order is aborted if a request waits for it.
+//
+// There is no starvation, because a Lock queues behind all earlier requests for its keys. The exception is a
 // Write that waits for a fence. A Lock overtakes it, because the fenced command may itself wait for that Lock's
 // transaction.
 package locks

@@ -48,7 +48,7 @@ func (r *Record) collectionID() uint64 {
 // releasePages schedules the removal of a key's pages, unless newRecord uses the same pages. It must be
 // called before a key is overwritten or deleted. For a deletion, newRecord is the zero value.
 func (x *effects) releasePages(key []byte, newRecord Record) error {
-	if !x.target.HasHadPages || x.isAncillary(key) || !x.target.paged.mayHavePages(key) {
+	if x.forecast != nil || !x.target.HasHadPages || x.isAncillary(key) || !x.target.paged.mayHavePages(key) {
 		return nil
 	}
 	var old Record

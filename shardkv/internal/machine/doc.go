@@ -203,6 +203,7 @@
 // Prepare evaluates the compares, and checks the limits of both branches. Nothing can change the
 // keys before Resolve, so what it found still holds then. Resolve runs the operations at the
 // group's time of Prepare. It creates versions, events for watches and the answer, as a write does.
+// From level 7 on, Prepare can return the results in advance, without their versions; see forecast.go.
 //
 // Decide never locks. It evaluates the home's compares, runs the home's part, and records the
 // answer. From then on the transaction has taken effect. The home's leader repeats Resolve to all
@@ -344,6 +345,7 @@
 // From level 2 on:
 //
 //	prepare  shard uv | client 8 | birth v | seq uv | lowest uv | home number | moment v | parts
+//	         | the byte 1, if it wants results (level 7)
 //	decide   shard uv | client 8 | birth v | seq uv | lowest uv | moment v | verdict 1
 //	         | participants numbers | parts
 //	resolve  number of the prepare | verdict 1 | moment v

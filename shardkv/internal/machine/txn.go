@@ -234,6 +234,9 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 	a = m.scratch.newAnswer(0)
 	a.Verdict = verdict
 	a.ResultBytes = intent.ResultBytes
+	if c.WantsResults && m.scratch.hasWaiter {
+		a.Results = m.forecastResults(b, intent)
+	}
 	return a, nil
 }
 

@@ -60,6 +60,8 @@ type Prepare struct {
 	Moment int64
 	// Parts is sorted by shard.
 	Parts []TxnPart
+	// WantsResults asks for a forecast of the results; see forecast.go. It needs feature level 7.
+	WantsResults bool
 
 	// encodedParts is the encoding of Parts. It is set only in a decoded command.
 	encodedParts []byte
@@ -202,7 +204,13 @@ func (c *Prepare) encode(e *encoder) {
 	c.Home.encode(e)
 	e.int(c.Moment)
 	encodeTxnParts(e, c.Parts)
+	if c.WantsResults {
+		e.byte(prepareWantsResults)
+	}
 }
+
+// prepareWantsResults is an optional byte at the end of a Prepare.
+const prepareWantsResults = 1
 
 // decodePrepare returns a command that does not share memory with the log, because the intent retains its parts.
 func decodePrepare(d *decoder) *Prepare {
@@ -210,9 +218,13 @@ func decodePrepare(d *decoder) *Prepare {
 		d.b = bytes.Clone(d.b)
 	}
 	c := &Prepare{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Home: decodeTxnNumber(d), Moment: d.int()}
-	// The parts are the last field of the command.
-	c.encodedParts = d.b
+	rest := d.b
 	c.Parts = decodeTxnParts(d)
+	c.encodedParts = rest[:len(rest)-len(d.b)]
+	if len(d.b) > 0 && d.b[0] == prepareWantsResults {
+		c.WantsResults = true
+		d.b = d.b[1:]
+	}
 	return c
 }
 

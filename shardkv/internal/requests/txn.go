@@ -2,6 +2,7 @@ package requests
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -25,6 +26,17 @@ type TxnStep struct {
 	RunsPrograms bool
 	// Grace extends the time for which the group waits for the client's next message after a Prepare.
 	Grace time.Duration
+	// OtherKeys, TakesOffer and Yields are for a Prepare; see flotillav1.Txn.
+	OtherKeys          []uint32
+	TakesOffer, Yields bool
+}
+
+// LimitToLevel drops the options that a group ignores at its feature level.
+func (t *TxnStep) LimitToLevel(level uint32) {
+	if p, isPrepare := t.Command.(*machine.Prepare); isPrepare && level < protocol.Level7 {
+		p.WantsResults = false
+		t.TakesOffer = false
+	}
 }
 
 // graceMax limits TxnStep.Grace, and so the extra time for which a failed client can keep keys locked.
@@ -99,7 +111,11 @@ func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Re
 	switch t.Step {
 	case flotillav1.Txn_PREPARE:
 		p := &machine.Prepare{Shard: r.Shard, Session: c.session(q.Session), Home: c.number("home", t.Home), Moment: q.Moment}
+		p.WantsResults = t.Results
 		step.Command = p
+		step.OtherKeys = slices.Clone(t.OtherKeys[:min(len(t.OtherKeys), limits.OtherKeysMax)])
+		step.TakesOffer = t.TakesOffer
+		step.Yields = t.Yields
 		if len(t.Parts) > 0 {
 			p.Parts = c.parts(t.Parts)
 		}
