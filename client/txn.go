@@ -133,7 +133,9 @@ type Txn struct {
 	thenOps       []Op
 	elseOps       []Op
 	skipsVersions bool
-	allOrNothing  bool
+	// skipsAllVersions extends skipsVersions from puts to all operations.
+	skipsAllVersions bool
+	allOrNothing     bool
 }
 
 // Txn returns an empty transaction. Nothing happens before Txn.Commit.
@@ -161,8 +163,8 @@ func (t *Txn) Else(ops ...Op) *Txn {
 
 // SkipVersions says that the caller does not need Version and Existed in the results of PutOp. They may then be zero.
 // This speeds up a transaction on several shards if all its writes are PutOps that have neither a condition nor the
-// option Previous. Commit then returns when the transaction is decided, and does not wait for the last step. Later
-// reads still see its changes.
+// option Previous, and its GetOps come before them. Commit then returns when the transaction is decided, and does not
+// wait for the last step. Later reads still see its changes.
 func (t *Txn) SkipVersions() *Txn {
 	t.skipsVersions = true
 	return t
@@ -223,9 +225,10 @@ func (t *Txn) request() (*flotillav1.Request, error) {
 		return nil, err
 	}
 	q := &flotillav1.Request{
-		Compares:  t.compares,
-		Ops:       wireOps(t.thenOps),
-		Otherwise: wireOps(t.elseOps),
+		Compares:     t.compares,
+		Ops:          wireOps(t.thenOps),
+		Otherwise:    wireOps(t.elseOps),
+		SkipVersions: t.skipsAllVersions,
 	}
 	return q, adaptCommandRequest(q)
 }

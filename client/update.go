@@ -275,6 +275,7 @@ func (tx *Tx) commit() error {
 	for _, step := range tx.steps {
 		txn.Then(step.op)
 	}
+	txn.skipsAllVersions = true
 	result, err := txn.SkipVersions().commit(tx.ctx)
 	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
 		result.Succeeded, err = tx.client.tookEffect(tx.ctx, unknown)

@@ -751,3 +751,43 @@ func TestALargeTransactionPreparesOneGroupAtATime(t *testing.T) {
 		}
 	}
 }
+
+func TestResultsFromPrepareSaveTheLastStep(t *testing.T) {
+	incr := []*flotillav1.Op{{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: keyIn(0), By: 1}}}}
+	for _, c := range []struct {
+		name                      string
+		request                   *flotillav1.Request
+		asks, getsForecast, waits bool
+	}{
+		{name: "no versions", request: &flotillav1.Request{Ops: incr, SkipVersions: true}, asks: true, getsForecast: true},
+		{name: "no forecast", request: &flotillav1.Request{Ops: incr, SkipVersions: true}, asks: true, waits: true},
+		{name: "get", request: get(0), asks: true, getsForecast: true},
+		{name: "version of an increment", request: &flotillav1.Request{Ops: incr}, waits: true},
+		{name: "get after put", request: &flotillav1.Request{Ops: append(put(0).Ops, get(0).Ops...)}, waits: true},
+		{name: "other branch", request: &flotillav1.Request{Ops: incr, Otherwise: incr, SkipVersions: true}, waits: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			b := wideBench(t)
+			b.warmUp(3)
+			c.request.Ops = append(c.request.Ops, put(3).Ops...)
+			b.do(func() { b.r.Submit(b.now, &Call{Request: c.request, Deadline: b.now.Add(time.Second), Blind: true}) })
+			prepare := b.stepToShard(0, flotillav1.Txn_PREPARE)
+			b.answer(prepare, flotillav1.Code_OK, comparesHold, func(p *flotillav1.Response) {
+				p.Results = nil
+				if c.getsForecast {
+					p.Results = []*flotillav1.Result{{Number: 7}}
+				}
+			})
+			decide := b.stepToShard(3, flotillav1.Txn_DECIDE)
+			if prepare.Txn.Results != c.asks || decide.Txn.Results != c.waits {
+				t.Fatalf("Prepare asks for results: %t, Decide: %t; want %t and %t", prepare.Txn.Results, decide.Txn.Results, c.asks, c.waits)
+			}
+			if !c.waits {
+				b.answer(decide, flotillav1.Code_OK, committedBy())
+				if d := b.takeDelivery(); d.Failure != nil || d.Response.Results[0].Number != 7 {
+					t.Errorf("ended with the failure %+v and the response %v, want the number 7", d.Failure, d.Response)
+				}
+			}
+		})
+	}
+}

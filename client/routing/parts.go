@@ -123,12 +123,21 @@ func collect(dst []*flotillav1.Result, parts []*part, conditionsHold bool, resul
 	return len(results) == 0
 }
 
-// needsResults reports whether the caller needs one of the part's results. A caller that has set Call.Blind does not
-// need the results of puts that always succeed and return nothing but a version.
-func (p *part) needsResults(blind bool) bool {
-	isNeeded := func(op *flotillav1.Op) bool {
+// needsResultsOf reports whether the caller needs the result of one of the operations. A caller that has set Call.Blind
+// does not need the results of puts that always succeed and return nothing but a version.
+func (c *Call) needsResultsOf(ops []*flotillav1.Op) bool {
+	return len(c.Request.GetPrograms()) == 0 && slices.ContainsFunc(ops, func(op *flotillav1.Op) bool {
 		put := op.GetPut()
-		return !blind || put == nil || put.GetPrevious() || put.GetCondition() != flotillav1.Put_ALWAYS
+		return !c.Blind || put == nil || put.GetPrevious() || put.GetCondition() != flotillav1.Put_ALWAYS
+	})
+}
+
+// needsNewVersions reports whether the caller may need a version that the operations of a part create. Call.Blind waives
+// only those in the results of puts, and a get may read what a put has written.
+func (c *Call) needsNewVersions(ops []*flotillav1.Op) bool {
+	firstWrite := slices.IndexFunc(ops, wire.IsWrite)
+	if firstWrite < 0 || c.Request.GetSkipVersions() {
+		return false
 	}
-	return slices.ContainsFunc(p.wire.Ops, isNeeded) || slices.ContainsFunc(p.wire.Otherwise, isNeeded)
+	return c.needsResultsOf(ops[firstWrite:])
 }

@@ -21,10 +21,14 @@ type transaction struct {
 	// parts is sorted by shard.
 	parts  []*part
 	method method
+	// offeredHome is the group that has offered to decide the next attempt, or 0; see hotkeys.go.
+	offeredHome raft.GroupID
+	// hasHadOffer is true if a group has ever made such an offer.
+	hasHadOffer bool
 
 	// The fields from parties to decided describe the current attempt.
 
-	// parties is sorted by group. The last one is the home group, which decides the transaction.
+	// parties has the participants, sorted by group, and then the home group, which decides the transaction.
 	parties []*party
 	// isSequential is true if the groups are prepared one at a time and wait for locked keys.
 	isSequential bool
@@ -71,6 +75,8 @@ type party struct {
 	mayBePrepared bool
 	// resultBytes is an upper bound on the total size of the values in the group's results.
 	resultBytes int
+	// forecast has the results that the parts' Ops will have, if the response to the Prepare had them.
+	forecast []*flotillav1.Result
 }
 
 // leadShard returns the party's highest shard, by which its steps are routed and numbered.
@@ -156,6 +162,7 @@ func (r *Router) startAttempt(now time.Time, t *transaction) {
 		r.finish(now, c, nil, f)
 		return
 	}
+	t.takeOffer()
 	c.state = stateStepping
 	// Prepare large parts one at a time, or they would keep all groups busy at once.
 	t.isSequential = t.isSequential || c.Bytes > len(t.parties)*limits.PieceBytes
@@ -271,7 +278,7 @@ func (c *Call) endsStep(cause Cause) bool {
 		return false
 	case cause == CauseLocked, flotillav1.Code(cause) == flotillav1.Code_BUSY:
 		// The group may be busy with transactions that wait for locks of this one.
-		return c.isPrepare() && !c.Request.Txn.Wait
+		return c.isPrepare() && (!c.Request.Txn.Wait || c.party.txn.offeredHome != 0)
 	case flotillav1.Code(cause) == flotillav1.Code_MOVED:
 		return c.isPinned()
 	}

@@ -9,7 +9,7 @@ var redisTrips = []tripRow{
 	{"GET", 1, 1, sends("GET $a")},
 
 	{"MSET, two groups", 2, 4, sends("MSET $a 1 $b 1")},
-	{"DEL, two groups", 3, 5, given("MSET $a 1 $b 1", sends("DEL $a $b"))},
+	{"DEL, two groups", 2, 4, given("MSET $a 1 $b 1", sends("DEL $a $b"))},
 
 	{"pipeline of 100: SET", 1, 2, sends(repeated(100, "SET $p$i 1"))},
 	{"pipeline of 100: HSET and EXPIRE, one tag", 100, 200, sends(repeated(50, "HSET $a$i f 1; EXPIRE $a$i 600"))},
