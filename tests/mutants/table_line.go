@@ -76,7 +76,7 @@ func lineMutants() []*mutant {
 		{
 			name:    "participant-never-asks-for-decision",
 			breaks:  "a participant that does not hear from the client asks the home group",
-			changes: in("shardkv/internal/leader/in_doubt.go", "if !g.now.Time.Before(txn.inDoubt.nextAskAt) &&", "if false &&"),
+			changes: in("shardkv/internal/leader/in_doubt.go", "if txn.inDoubt.isDue(g.now.Time, txn.IsWaitedFor()) &&", "if false &&"),
 			killers: by(shardkv, "TestAClientThatFallsSilent"),
 		},
 		{

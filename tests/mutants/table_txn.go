@@ -5,6 +5,48 @@ func txnMutants() []*mutant {
 	const machine = "./shardkv/internal/machine"
 	return []*mutant{
 		{
+			name:    "forecast-ignores-stored-keys",
+			breaks:  "the results from Prepare are those that Resolve has",
+			changes: in("shardkv/internal/machine/forecast.go", "return f.view.Get(storeKey)", "return nil, false, nil"),
+			killers: by("./tests/sim", "TestHotAccounts"),
+		},
+		{
+			name:    "forecast-ignores-removals",
+			breaks:  "a forecast sees the earlier operations of its transaction",
+			changes: in("shardkv/internal/machine/forecast.go", "{ f.written[string(storeKey)] = nil }", "{}"),
+			killers: by(machine, "TestAForecastIsWhatResolveReturns"),
+		},
+		{
+			name:    "forecast-releases-pages",
+			breaks:  "a forecast changes nothing",
+			changes: in("shardkv/internal/machine/collection.go", "x.forecast != nil || ", ""),
+			killers: by(machine, "TestAForecastIsWhatResolveReturns"),
+		},
+		{
+			name:    "forecast-before-the-upgrade",
+			breaks:  "results from Prepare and offers to decide need feature level 7",
+			changes: in("shardkv/submit.go", "r.Txn.LimitToLevel(g.machine.level.Load())", ""),
+			killers: by("./tests/sim", "TestHotAccounts"),
+		},
+		{
+			name:    "offer-drops-the-former-home",
+			breaks:  "after an offer to decide, the former home is a participant",
+			changes: in("client/routing/hotkeys.go", "append(slices.Delete(t.parties, i, i+1), home)", "append(t.parties[:i], home)"),
+			killers: by("./tests/sim", "TestHotAccounts"),
+		},
+		{
+			name:    "offer-deadlocks",
+			breaks:  "a lock that was taken out of order yields to requests that wait for it",
+			changes: in("shardkv/internal/leader/in_doubt.go", "d.yields && isWaitedFor", "false && isWaitedFor"),
+			killers: by("./shardkv", "TestALockOutOfOrderYields"),
+		},
+		{
+			name:    "torn-read-is-reported",
+			breaks:  "AllOrNothing reports a result without a commit only from a snapshot",
+			changes: in("client/txn_allornothing.go", "response.GetGroup() != 0", "true"),
+			killers: by("./client", "TestAllOrNothingReportsNothingFromATornRead"),
+		},
+		{
 			name:    "home-ignores-its-recorded-response",
 			breaks:  "if the home group has forgotten a decision, it finds it in the session's recorded response",
 			changes: in("shardkv/internal/machine/txn.go", "		a.Verdict = verdictOf(a.Compared)\n", "		a.Verdict = VerdictAborted\n"),

@@ -55,6 +55,8 @@ type txnProfile struct {
 	// percent is the percentage of operations that are transactions.
 	percent  int
 	accounts int
+	// hotPercent is the percentage of transactions that are plain transfers from the first account.
+	hotPercent int
 	// leaderFaultRate is the probability, in thousandths, that the leader suffers a fault after a step.
 	leaderFaultRate int
 	// clientFaultRate is the probability, in thousandths, that a client dies or pauses after a step.
@@ -103,7 +105,7 @@ func (w *world) onlyTransactions() {
 	w.txns = txnProfile{percent: pick(80, 95), accounts: pick(2, 3, 4), leaderFaultRate: pick(20, 60, 150), clientFaultRate: pick(0, 20, 60)}
 	w.txns.readPercent = 30
 	if w.rng.IntN(5) > 0 {
-		w.rollout = rollout{release: newRelease, level: uint32(pick(2, 3, 4, 5, 5, 5))}
+		w.rollout = rollout{release: newRelease, level: uint32(pick(2, 3, 4, 5, newRelease, newRelease))}
 	}
 }
 
@@ -112,6 +114,11 @@ func (c *client) chooseTxn() *op {
 	w := c.w
 	o := w.txnBuilder.newTxn()
 	o.inLane = w.chance(w.profile.lanePercent)
+	if w.txns.hotPercent > 0 && w.chance(w.txns.hotPercent) {
+		o.inLane = false
+		w.txnBuilder.transferFrom(o, 0, w.txnBuilder.between64(1, 9))
+		return o
+	}
 	switch n := w.rng.IntN(100); {
 	case n < 30 || w.options.Reads:
 		if from, to := w.txnBuilder.transferMoney(o, w.txnBuilder.between64(1, 9)); w.txns.readPercent > 0 && w.chance(w.txns.readPercent) {
@@ -158,6 +165,10 @@ func (b *txnBuilder) addOp(o *op, k kind, key string) *op {
 // transferMoney moves an amount from one account to another. Both lists get a token.
 func (b *txnBuilder) transferMoney(o *op, amount int64) (from, to int) {
 	from = b.rng.IntN(b.txns.accounts)
+	return from, b.transferFrom(o, from, amount)
+}
+
+func (b *txnBuilder) transferFrom(o *op, from int, amount int64) (to int) {
 	to = (from + 1 + b.rng.IntN(b.txns.accounts-1)) % b.txns.accounts
 	for _, side := range []struct {
 		account int
@@ -166,7 +177,7 @@ func (b *txnBuilder) transferMoney(o *op, amount int64) (from, to int) {
 		b.addOp(o, opIncr, fmt.Sprint("a", side.account)).delta = side.delta
 		b.addOp(o, opAppend, fmt.Sprint("j", side.account)).delta = side.delta
 	}
-	return from, to
+	return to
 }
 
 // transferIf moves money if both accounts have the expected balances, and reads them otherwise.

@@ -19,6 +19,7 @@ func (hc *historyChecker) checkOneMoment() {
 			amounts[o.value] = o.delta
 		}
 	}
+	balances := hc.balancesAfter(amounts)
 	for _, o := range hc.history.ops {
 		if o.kind != opTxn || o.outcome != outcomeOK {
 			continue
@@ -31,10 +32,43 @@ func (hc *historyChecker) checkOneMoment() {
 			}
 		}
 		hc.checkCompares(o, reads)
+		hc.checkIncrements(o, ran, balances)
 		if len(reads) == len(ran) {
 			hc.checkSum(o, reads)
 			hc.checkBalances(o, reads, amounts)
 			hc.checkCreated(o, reads)
+		}
+	}
+}
+
+// balancesAfter maps the token of each transfer to the balance that it has left, by the longest lists that were read.
+func (hc *historyChecker) balancesAfter(amounts map[string]int64) map[string]int64 {
+	lists := make(map[string]string)
+	for _, o := range hc.history.ops {
+		if o.kind == opGet && o.outcome == outcomeOK && o.key[0] == 'j' && len(o.result) > len(lists[o.key]) {
+			lists[o.key] = o.result
+		}
+	}
+	balances := make(map[string]int64)
+	for _, list := range lists {
+		sum := int64(0)
+		for token := range strings.SplitAfterSeq(list, ",") {
+			sum += amounts[token]
+			balances[token] = sum
+		}
+	}
+	return balances
+}
+
+// checkIncrements checks that a transfer has returned the balances that it has left. They may come from a forecast.
+func (hc *historyChecker) checkIncrements(o *op, ran []*op, balances map[string]int64) {
+	for i, part := range ran {
+		if part.kind != opIncr || part.key[0] != 'a' {
+			continue
+		}
+		// The next operation appends the token.
+		if want, wasRead := balances[ran[i+1].value]; wasRead && part.balance() != want {
+			hc.fail("One Moment", "operation %d returns balance %s of %s, but has left %d: %s", o.id, part.result, part.key, want, o)
 		}
 	}
 }

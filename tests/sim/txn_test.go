@@ -1,10 +1,12 @@
 package sim
 
 import (
+	"cmp"
 	"fmt"
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -166,4 +168,38 @@ func (s *txnScenario) inject(n *node) {
 	s.probe = w.txnBuilder.readAll()
 	s.probe.longDeadline = true
 	w.clients[0].begin(s.probe)
+}
+
+// TestHotAccounts runs transfers from one account over slow links, with all faults. So groups offer to decide them. Every
+// fourth run has feature level 6, at which there must be neither offers nor results from Prepare.
+func TestHotAccounts(t *testing.T) {
+	var total Counts
+	for i := range uint64(cmp.Or(*seedsFlag, size.Choose(t, 8, 40))) {
+		seed := *firstFlag + i
+		w := newWorld(Options{Seed: seed, Transactions: true})
+		p := &w.profile
+		p.clients = 3
+		p.openCallsMax = 5
+		p.delay = 20 * time.Millisecond
+		p.duration = 4 * time.Second
+		p.faultEvery *= 3
+		p.moveEvery *= 3
+		w.txns = txnProfile{percent: 95, hotPercent: 90, accounts: 60, leaderFaultRate: 5, clientFaultRate: 2}
+		w.rollout = rollout{release: newRelease, level: newRelease}
+		if seed%4 == 0 {
+			w.rollout.level = protocol.Level6
+		}
+		r := w.run()
+		if r.Violation != nil {
+			t.Fatalf("%v\nreplay: go test ./tests/sim -run HotAccounts -first %d -seeds 1", r.Violation, seed)
+		}
+		if seed%4 == 0 && r.Counts.Offers+r.Counts.Forecasts > 0 {
+			t.Errorf("seed %d has %d offers and %d forecasts at level 6", seed, r.Counts.Offers, r.Counts.Forecasts)
+		}
+		total.Add(r.Counts)
+	}
+	t.Logf("%+v", total)
+	if *seedsFlag == 0 && (total.Offers == 0 || total.Forecasts == 0) {
+		t.Errorf("got %d offers and %d forecasts, want some of each", total.Offers, total.Forecasts)
+	}
 }

@@ -84,6 +84,8 @@ type Counts struct {
 	Finishes, Finished int
 	// Spread counts the transactions that were sent as one request to one group (a spread request).
 	Spread int
+	// Forecasts counts the responses to Prepares that had results, and Offers those in which the group offered to decide.
+	Forecasts, Offers int
 	// Nearby counts the local reads that a replica served.
 	Nearby int
 	Reads  ReadCounts
@@ -169,6 +171,8 @@ func (c *Counts) Add(o Counts) {
 	c.Thaws += o.Thaws
 	c.Held += o.Held
 	c.Spread += o.Spread
+	c.Forecasts += o.Forecasts
+	c.Offers += o.Offers
 	c.Nearby += o.Nearby
 	c.Reads.add(o.Reads)
 	c.Framed += o.Framed
