@@ -26,6 +26,10 @@ func onlyReads(w *world) {
 	w.profile.faultEvery = 3 * time.Second
 	w.profile.duration = 3 * time.Second
 	w.profile.openCallsMax = 4
+	if p := &w.profile; p.sessionsMax > 0 {
+		// The Decide of a batch needs its own session and those of all its programs at once. Real groups have that room.
+		p.sessionsMax = p.clients*p.shards + 1
+	}
 	w.rollout = rollout{release: newRelease, level: newRelease}
 	w.txns = txnProfile{percent: 100, accounts: 8, readPercent: 100, decisionDelayMax: 200 * time.Millisecond}
 }
