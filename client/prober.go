@@ -1,11 +1,11 @@
 package client
 
 import (
-	"math"
 	"sync"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -37,22 +37,11 @@ func (p *prober) probe(shards []shardmap.ShardID) {
 		if !p.begin(shard) {
 			continue
 		}
-		call := newPending(probeRequest(shard))
+		call := newPending(wire.LeaderProbe(uint64(shard)))
 		call.done = func(_ *flotillav1.Response, err error) { p.end(shard, err) }
 		call.call.Urgent = true
 		p.client.gate.forceEnter(opOverhead)
 		p.client.start(call, opOverhead, deadline{expires: p.client.options.Clock().Add(probeTimeout)})
-	}
-}
-
-// probeRequest returns a step of a transaction that reads nothing. Only a leader accepts it, and it needs no rights. It
-// allows any staleness, so that the leader need not wake an idle group to confirm it.
-func probeRequest(shard shardmap.ShardID) *flotillav1.Request {
-	return &flotillav1.Request{
-		Shard:       uint64(shard),
-		Consistency: flotillav1.Consistency_STALE,
-		StalenessMs: math.MaxUint32,
-		Txn:         &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: []*flotillav1.TxnPart{{Shard: uint64(shard)}}},
 	}
 }
 

@@ -66,10 +66,14 @@ func (r *Router) waitsInBacklog(now time.Time, c *Call) bool {
 	return true
 }
 
+// signOfLifePeriod is the time between two signs of life.
+const signOfLifePeriod = 500 * time.Millisecond
+
 // SignOfLife records an empty message from a node. A node sends such messages while it delays requests.
 func (r *Router) SignOfLife(now time.Time, addr string) {
 	if l := r.links[addr]; l != nil {
 		l.signOfLife = now
+		l.silence.begin(now.Add(signOfLifePeriod)) // The node owes nothing before its next sign.
 	}
 }
 

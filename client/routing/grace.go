@@ -46,8 +46,7 @@ func (r *Router) mayStillWork(now time.Time, c *Call) bool {
 			return false
 		}
 		l.probedAt = now
-		r.lastID++
-		r.out.Sends = append(r.out.Sends, Send{To: l.target, Request: &flotillav1.Request{Id: r.lastID}})
+		r.failover.sendProbe(l)
 	}
 	r.timers.set(c, earlier(l.probedAt.Add(c.probePause()), c.Deadline))
 	return true

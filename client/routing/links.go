@@ -32,6 +32,7 @@ type link struct {
 
 	// receivedAt is when the last message arrived.
 	receivedAt time.Time
+	silence    silence
 	// silentSince is when a request first timed out since the last message arrived, or zero.
 	silentSince time.Time
 	// probedAt is when the last probe was sent; see grace.go.
@@ -86,11 +87,11 @@ func (r *Router) endIfDisplaced(l *link) {
 }
 
 // usable returns a function that reports whether a node can be tried now: it is connected, or it is time to
-// connect.
+// connect. A node that calls have left because of its silence is not usable.
 func (r *Router) usable(now time.Time) func(addr string) bool {
 	return func(addr string) bool {
 		l := r.links[addr]
-		return l == nil || l.state != linkIdle || !now.Before(l.retryAt)
+		return l == nil || (!l.silence.isBypassed && (l.state != linkIdle || !now.Before(l.retryAt)))
 	}
 }
 
@@ -101,10 +102,12 @@ func (r *Router) LinkUp(now time.Time, addr string) {
 		return
 	}
 	l.state = linkUp
-	l.receivedAt = now
-	l.silentSince = time.Time{}
-	l.localReadTimedOut = false
+	r.Heard(now, addr)
 	l.isEnding = false
+	if len(l.waitingCalls) == 0 {
+		// The connection may have been made for a question.
+		r.failover.checkBy(now)
+	}
 	r.endIfDisplaced(l)
 	waiting := l.waitingCalls
 	l.waitingCalls = nil
@@ -134,6 +137,7 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 	l.waitingCalls = nil
 	wasHealthy := l.state == linkUp && l.delay == 0
 	l.state = linkIdle
+	l.silence.reset()
 	l.delay = min(max(l.delay*13/10, reconnectMin), reconnectMax)
 	l.retryAt = now.Add(l.delay)
 	for _, g := range r.routes.groups {
@@ -178,6 +182,7 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 func (r *Router) Heard(now time.Time, addr string) {
 	if l := r.links[addr]; l != nil {
 		l.receivedAt = now
+		l.silence.end(now)
 		l.silentSince = time.Time{}
 		l.localReadTimedOut = false
 	}

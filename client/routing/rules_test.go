@@ -27,6 +27,11 @@ type bench struct {
 	// refreshes counts how often the router has asked for a new map.
 	refreshes   int
 	closedAddrs []string
+	// checksSilence lets the router look after calls at silent nodes. Most tests leave it off, because their nodes answer
+	// no probes.
+	checksSilence bool
+	// unreachable is an address whose connection is never made.
+	unreachable string
 }
 
 // testMap returns a map with four shards. The even ones belong to group 2, and the odd ones to group 3. Each group has
@@ -74,6 +79,9 @@ func emptyBench(t *testing.T) *bench {
 // do calls the function event, which passes an event to the router, and collects the router's output. Connections
 // succeed at once.
 func (b *bench) do(event func()) {
+	if !b.checksSilence {
+		b.r.failover.checkAt = b.now.Add(time.Hour)
+	}
 	event()
 	for {
 		var out Output
@@ -88,7 +96,9 @@ func (b *bench) do(event func()) {
 			return
 		}
 		for _, to := range out.Connect {
-			b.r.LinkUp(b.now, to.Addr)
+			if to.Addr != b.unreachable {
+				b.r.LinkUp(b.now, to.Addr)
+			}
 		}
 	}
 }

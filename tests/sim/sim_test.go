@@ -33,6 +33,9 @@ func TestSmallSeeds(t *testing.T) {
 		t.Errorf("got %d transaction steps, %d aimed faults and %d local reads, want some of each",
 			total.Steps, total.Aimed, total.Nearby)
 	}
+	if total.LeadersFound == 0 {
+		t.Error("no router has found a leader while its calls waited for a silent node")
+	}
 	if total.RefusedInFrames == 0 || total.Framed < 2*total.RefusedInFrames {
 		t.Errorf("%d of %d commands in frames were refused, want at least one and at most half", total.RefusedInFrames, total.Framed)
 	}

@@ -89,6 +89,8 @@ type Counts struct {
 	// Nearby counts the local reads that a replica served.
 	Nearby int
 	Reads  ReadCounts
+	// LeadersFound counts the questions that a leader has answered while calls waited for a silent node.
+	LeadersFound int
 	// Framed counts the commands in frames, and RefusedInFrames counts the
 	// refused ones among them.
 	Framed, RefusedInFrames int
@@ -175,6 +177,7 @@ func (c *Counts) Add(o Counts) {
 	c.Offers += o.Offers
 	c.Nearby += o.Nearby
 	c.Reads.add(o.Reads)
+	c.LeadersFound += o.LeadersFound
 	c.Framed += o.Framed
 	c.RefusedInFrames += o.RefusedInFrames
 	c.Raced += o.Raced

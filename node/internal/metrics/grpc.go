@@ -127,6 +127,9 @@ func (c *clientCalls) recordRequests(now time.Time, batch []*flotillav1.Request)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, q := range batch {
+		if isProbe(q) {
+			continue
+		}
 		call := openCall{arrivedAt: now, shard: q.GetShard(), group: q.GetGroup()}
 		var key []byte
 		first, n := firstCommand(q)
@@ -140,6 +143,11 @@ func (c *clientCalls) recordRequests(now time.Time, batch []*flotillav1.Request)
 		call.key = keys[keyStart:len(keys):len(keys)]
 		c.unanswered[q.GetId()] = call
 	}
+}
+
+// isProbe reports whether a request only asks if the node is alive, or who leads. Its refusal is no failure of a call.
+func isProbe(q *flotillav1.Request) bool {
+	return wire.IsLeaderProbe(q) || (q.GetGroup() == 0 && q.SizeVT() == (&flotillav1.Request{Id: q.GetId()}).SizeVT())
 }
 
 func (c *clientCalls) recordResponses(now time.Time, batch []*flotillav1.Response) {

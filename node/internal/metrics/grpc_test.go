@@ -91,3 +91,11 @@ func TestDescribe(t *testing.T) {
 		}
 	}
 }
+
+func TestProbesAreNotCounted(t *testing.T) {
+	c := &clientCalls{totals: new(GRPCCalls), unanswered: make(map[uint64]openCall)}
+	c.recordRequests(time.Now(), []*flotillav1.Request{wire.LeaderProbe(0), {Id: 1}, {Id: 2, Ops: []*flotillav1.Op{{}}}})
+	if _, ok := c.unanswered[2]; !ok || len(c.unanswered) != 1 {
+		t.Errorf("the open calls are %v, want only the one with an operation", c.unanswered)
+	}
+}

@@ -1,0 +1,44 @@
+package main
+
+// failoverMutants returns bugs in how clients leave a lost leader.
+func failoverMutants() []*mutant {
+	const routing, virtual, failover = "./client/routing", "./tests/virtual", "client/routing/failover.go"
+	return []*mutant{
+		{
+			name:    "failover-waits-for-timeouts",
+			breaks:  "callers follow an election within a quarter of a second",
+			changes: in("client/routing/router.go", "\tr.failover.checkWaitingCalls(now)\n", "\tr.failover.checkAt = time.Time{}\n"),
+			killers: by(virtual, "TestCallersFollowAnElectionAfterTheLossOfAMachine"),
+		},
+		{
+			name:    "failover-takes-a-new-number",
+			breaks:  "a write that leaves a silent node takes effect once",
+			changes: in(failover, "\tc.history.redirects = 0\n", "\tc.history.redirects = 0\n\tc.numbered = c.numbered && c.party != nil\n"),
+			killers: by("./tests/sim", "TestSmallSeeds"),
+		},
+		{
+			name:    "failover-forgets-the-first-attempt",
+			breaks:  "a write that has left a silent node may have had an effect there",
+			changes: in(failover, "cause := CauseSilent", "cause := CauseUnsent"),
+			killers: by(routing, "TestAWriteLeavesASilentLeaderAfterTheElection"),
+		},
+		{
+			name:    "failover-overtakes-messages",
+			breaks:  "a command that may publish stays until a former leader would check that its caller waits",
+			changes: in(failover, "case mayPublish(c.Request):", "case false:"),
+			killers: by(routing, "TestACommandThatMayPublishLeavesOnlyALostNode"),
+		},
+		{
+			name:    "failover-asks-for-each-call",
+			breaks:  "the calls of a group share their questions",
+			changes: in(failover, "if now.Before(g.questionAt) {", "if false {"),
+			killers: by(routing, "TestQuestionsAreShared"),
+		},
+		{
+			name:    "failover-never-gets-patient",
+			breaks:  "a slow or far node causes few probes and questions",
+			changes: in("client/routing/silence.go", "\t\ts.raisedAt = now\n", ""),
+			killers: by(routing, "TestASlowOrFarNodeCausesFewRequests"),
+		},
+	}
+}
