@@ -35,6 +35,9 @@ func newClusterDialer(o Options, receiving func(addr string)) *clusterDialer {
 		flotillav1.KV_Batch_FullMethodName, flotillav1.KV_Watch_FullMethodName,
 		flotillav1.Cluster_WatchMap_FullMethodName, flotillav1.Leaders_WatchLeaders_FullMethodName,
 	}
+	if ok && o.Maps == nil {
+		options.Ahead = forCalls
+	}
 	return &clusterDialer{connector: reach.New(options), receiving: receiving}
 }
 

@@ -10,7 +10,8 @@ func TestRoundTripsOfGoCalls(t *testing.T) { checkRoundTrips(t, clientTrips) }
 
 var clientTrips = []tripRow{
 	{"Client.Put", 1, 2, func(l *tripLab) { l.ok(l.kv.Put(l.ctx, l.a, nil)) }},
-	{"Client.Put, new client", 4.5, 8, func(l *tripLab) { l.ok(l.Client(2).Put(l.ctx, l.a, nil)) }},
+	{"Client.Put, new client", 1, 5.5, func(l *tripLab) { l.ok(l.Client(0, 2*l.local).Put(l.ctx, l.a, nil)) }},
+	{"Client.Put, new client, the leader is not in Servers", 4.5, 8, func(l *tripLab) { l.ok(l.Client(2).Put(l.ctx, l.a, nil)) }},
 
 	{"Client.Get", 1, 2, func(l *tripLab) { l.ok(l.kv.Get(l.ctx, l.tags[0])) }},
 	{"Client.Get, PreferZone", 1, 1, func(l *tripLab) { l.ok(l.zoned.Get(l.ctx, l.tags[0])) }},

@@ -1,6 +1,7 @@
 package reach
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"sync/atomic"
@@ -45,6 +46,8 @@ type Options struct {
 	// ResumableMethods lists the methods whose streams never end by themselves, and which the caller resumes without loss.
 	// Only these streams are interrupted when a Conn switches from a detour to the node's own address.
 	ResumableMethods []string
+	// Ahead is the purpose for which the caller will need a connection right after its first one, or ""; see ahead.go.
+	Ahead Purpose
 }
 
 // Connector makes the connections of one client. It is safe for concurrent use.
@@ -55,6 +58,8 @@ type Connector struct {
 	pacer   pacer
 	// lastConnectTime is the duration of the last attempt that succeeded.
 	lastConnectTime atomic.Int64
+	// hasDialed is true once a socket has opened.
+	hasDialed atomic.Bool
 
 	// ctx is canceled by Close.
 	ctx     context.Context
@@ -63,7 +68,7 @@ type Connector struct {
 
 	// mu guards spares, and keeps goroutines from starting after Close.
 	mu sync.Mutex
-	// spares holds, for each target and purpose, the oldest attempt that still runs although its caller has given up.
+	// spares holds, for each target and purpose, the oldest attempt that runs without a caller.
 	spares map[spareKey]*attempt
 }
 
@@ -109,7 +114,8 @@ type attempt struct {
 	failed chan error
 }
 
-func (c *Connector) start(key spareKey) *attempt {
+// start begins an attempt, which offers its link for the given time.
+func (c *Connector) start(key spareKey, offerTime time.Duration) *attempt {
 	a := &attempt{link: make(chan *link), failed: make(chan error, 1)}
 	a.ctx, a.cancel = context.WithCancel(c.ctx)
 	c.background(func() {
@@ -123,7 +129,7 @@ func (c *Connector) start(key spareKey) *attempt {
 		c.lastConnectTime.Store(int64(time.Since(began)))
 		select {
 		case a.link <- l:
-		case <-time.After(spareTime):
+		case <-time.After(offerTime):
 			l.Close()
 		case <-a.ctx.Done():
 			l.Close()
@@ -152,11 +158,12 @@ func (c *Connector) keepAsSpare(key spareKey, a *attempt) {
 	}
 }
 
-// spare returns the channel on which an earlier attempt offers its link, or nil.
+// spare returns the channel on which an earlier attempt offers its link, or nil. The attempt may be one for any node
+// at the address.
 func (c *Connector) spare(key spareKey) <-chan *link {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if a := c.spares[key]; a != nil {
+	if a := cmp.Or(c.spares[key], c.spares[spareKey{Target{Addr: key.target.Addr}, key.purpose}]); a != nil {
 		return a.link
 	}
 	return nil
@@ -177,7 +184,7 @@ var errTimeout = status.Error(codes.Unavailable, "timed out while connecting")
 // the Connector is closed.
 func (c *Connector) connect(ctx context.Context, key spareKey) (*link, error) {
 	spare := c.spare(key)
-	newAttempt := c.start(key)
+	newAttempt := c.start(key, spareTime)
 	for {
 		select {
 		case l := <-newAttempt.link:
@@ -185,6 +192,10 @@ func (c *Connector) connect(ctx context.Context, key spareKey) (*link, error) {
 		case l := <-spare:
 			if l.serves(key.target) {
 				newAttempt.cancel()
+				if l.target != key.target {
+					l.target = key.target
+					c.history.recordSuccess(key.target, false /* isDetour */)
+				}
 				return l, nil
 			}
 			l.Close()

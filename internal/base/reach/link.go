@@ -47,6 +47,7 @@ func (c *Connector) open(ctx context.Context, addr string, viaTunnel *tunnel) (*
 	l, err := c.identify(ctx, addr, nil, func() {
 		dialTime.Store(int64(time.Since(began)))
 		c.pacer.recordAccepted(addr)
+		c.connectAhead(addr, time.Since(began))
 	})
 	if err == nil {
 		c.pacer.recordResponse(addr, time.Since(began)-time.Duration(dialTime.Load()))
