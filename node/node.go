@@ -273,7 +273,9 @@ func (n *Node) openServices(identity logstore.Identity) {
 	n.kv = shardkv.NewServer(n.kvOptions())
 	n.ctrl = shardctrler.New(n.controllerOptions(identity))
 	n.assignments = n.newAssignments()
-	n.announcer = announcer.New(announcer.Options{Identity: n.view.IDs, Maps: n.ctrl.Maps(), Leader: n.host.leader, Dial: n.connector.Calls.Get})
+	n.announcer = announcer.New(announcer.Options{
+		Identity: n.view.IDs, Maps: n.ctrl.Maps(), Leader: n.host.leader, HasQuorum: n.view.HasQuorum, Dial: n.connector.Calls.Get,
+	})
 	n.gossip.Attach(neighbours.Parts{Controller: n.ctrl, Conns: n.connector.Calls, OnChange: n.assignments.Wake})
 	n.partners = partners.New(partners.Options{Self: n.view.Self, Maps: n.ctrl.Maps(), Host: n.host.Load, Pinger: n.transport})
 	n.readiness = n.newReadiness()

@@ -444,3 +444,45 @@ func TestLocateAfterAPauseAndWithoutALeader(t *testing.T) {
 		}
 	})
 }
+
+// The followers freeze, so they cannot withdraw their announcements.
+func TestRoutesNoticeAnIdleLeaderWithoutAMajority(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Bootstrap(3, cluster.Shape{Shards: 4, Groups: 3})
+		c.Settle()
+		onlyCalls := struct{ client.Dialer }{&client.GRPCDialer{Options: []grpc.DialOption{c.DialOption()}}}
+		listening := followRoutes(t, c.Client(), routesLagMax)
+		probing := followRoutes(t, clientWith(t, c, client.Options{Maps: currentMaps(t, c), Dialer: onlyCalls}), probedLagMax)
+		route, err := listening.client.Locate(t.Context(), "key")
+		mustSucceed(t, err)
+		leader := c.LeaderOf("key")
+		wantNoLeader := func(when string, f *followedRoutes) {
+			t.Helper()
+			if got := f.all()[route.Shard].Leader; got.ID != 0 {
+				t.Fatalf("%s, Routes names the leader %s", when, got.Name)
+			}
+		}
+		wantIdleGroups(t, c, func() {})
+		c.Unplug((leader + 1) % 3)
+		c.Unplug((leader + 2) % 3)
+		time.Sleep(routesLagMax)
+		wantNoLeader("after a second", listening)
+
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		if got, err := listening.client.Locate(ctx, "key"); !errors.Is(err, client.ErrUnavailable) {
+			t.Errorf("Locate returns %+v (%v), want ErrUnavailable", got, err)
+		}
+		wantNoLeader("without announcements", probing)
+		if c.Metric(leader, "flotilla_groups_led") == 0 {
+			t.Error("the leader has stepped down, so its group has woken up")
+		}
+		if _, err := connTo(c, leader).do("SET key 1"); err == nil {
+			t.Fatal("a write has succeeded without a majority")
+		}
+		wantNoLeader("after the leader has stepped down", listening)
+		c.Heal()
+		wait.For(t, "Routes names a leader again", func() bool { return listening.all()[route.Shard].Leader.ID != 0 })
+	})
+}

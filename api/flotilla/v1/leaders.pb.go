@@ -133,7 +133,7 @@ func (x *LeadersUpdate) GetOwners() []*ShardOwner {
 type GroupLeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	// node is 0 if the sender no longer knows a leader.
+	// node is 0 if the sender no longer knows a leader. If term is set too, the leader of that term has lost its majority.
 	Node          uint64 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
 	Term          uint64 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -9,6 +9,9 @@
 // # Rules
 //
 //   - For a group, the announcement with the highest term counts.
+//   - Within a term, a denial counts most. The leader's own node makes it if it has lost its majority, because the other
+//     replicas may be frozen, and cannot withdraw what they have announced. If one source takes a denial back by naming
+//     the leader again, it ends for all sources.
 //   - An announcement lasts until its source withdraws it, its stream ends, or one with a higher term arrives. A table
 //     does not remember terms beyond that, because a recovery can lower the term of a group.
 //   - For a shard, the highest generation counts. The announcement lasts until the shard map has that generation.

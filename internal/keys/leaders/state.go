@@ -9,12 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Leader says that a node leads a group in a term.
+// Leader says that a node leads a group in a term. With the node 0 and a term, it is a denial: the leader of that term
+// has lost its majority. With neither, it withdraws an announcement.
 type Leader struct {
 	Group raft.GroupID
 	Node  raft.NodeID
 	Term  raft.Term
 }
+
+func (l Leader) isDenial() bool { return l.Node == 0 && l.Term != 0 }
 
 // Owner says that a group serves a shard.
 type Owner struct {
@@ -24,7 +27,7 @@ type Owner struct {
 
 // State is what is announced at one time. Its slices are never modified. The zero value announces nothing.
 type State struct {
-	// Leaders is sorted by group. It leaves out the groups without a known leader.
+	// Leaders is sorted by group. It leaves out the groups that have neither a known leader nor a denial.
 	Leaders []Leader
 	// Owners is sorted by shard.
 	Owners []Owner

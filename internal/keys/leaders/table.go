@@ -43,8 +43,8 @@ func (t *Table) State() State {
 	defer t.mu.Unlock()
 	if t.state == nil {
 		s := new(State)
-		for _, claims := range t.claims {
-			s.Leaders = append(s.Leaders, claims[0].leader)
+		for group := range t.claims {
+			s.Leaders = append(s.Leaders, t.best(group))
 		}
 		slices.SortFunc(s.Leaders, func(a, b Leader) int { return cmp.Compare(a.Group, b.Group) })
 		s.Owners = slices.SortedFunc(maps.Values(t.owners), func(a, b Owner) int { return cmp.Compare(a.Shard, b.Shard) })
@@ -73,16 +73,18 @@ func (t *Table) Apply(source raft.NodeID, update *flotillav1.LeadersUpdate) {
 	}
 }
 
-// setClaim replaces the claim of a source, or removes it if the new one names no node. It also removes the claims with
+// setClaim replaces the claim of a source, or removes it if the new one is a withdrawal. It also removes the claims with
 // lower terms. Otherwise a frozen source would bring back an old leader as soon as the new one fails.
 func (t *Table) setClaim(c claim) {
 	group := c.leader.Group
 	before := t.best(group)
+	denial := Leader{Group: group, Term: c.leader.Term}
+	endsDenial := c.leader.Node != 0 && slices.Contains(t.claims[group], claim{c.source, denial})
 	claims := slices.DeleteFunc(t.claims[group], func(other claim) bool {
-		isOutdated := c.leader.Node != 0 && other.leader.Term < c.leader.Term
+		isOutdated := other.leader.Term < c.leader.Term || (endsDenial && other.leader == denial)
 		return other.source == c.source || isOutdated
 	})
-	if c.leader.Node != 0 {
+	if c.leader.Node != 0 || c.leader.isDenial() {
 		claims = append(claims, c)
 	}
 	t.claims[group] = claims
@@ -94,11 +96,13 @@ func (t *Table) setClaim(c claim) {
 	}
 }
 
-func (t *Table) best(group raft.GroupID) Leader {
-	if claims := t.claims[group]; len(claims) > 0 {
-		return claims[0].leader
+func (t *Table) best(group raft.GroupID) (best Leader) {
+	for i, c := range t.claims[group] {
+		if i == 0 || (c.leader.isDenial() && c.leader.Term == best.Term) {
+			best = c.leader
+		}
 	}
-	return Leader{}
+	return best
 }
 
 func (t *Table) noteChange() {

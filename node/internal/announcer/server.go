@@ -33,6 +33,8 @@ type Options struct {
 	Maps     Maps
 	// Leader returns the leader that the node's replica of a group knows, or the node 0. It must not block.
 	Leader func(raft.GroupID) (raft.NodeID, raft.Term)
+	// HasQuorum reports whether the node reaches a majority of a group. It must not block.
+	HasQuorum func(raft.GroupID) bool
 	// Dial returns a connection to another node.
 	Dial func(addr string) (grpc.ClientConnInterface, error)
 }
@@ -71,7 +73,8 @@ const ownSource raft.NodeID = 0
 // New returns a Server. The caller must call Run.
 func New(o Options) *Server { return &Server{options: o, wake: make(chan struct{}, 1)} }
 
-// LeaderChanged says that a replica of this node has a new leader, or has lost its leader. It does not block.
+// LeaderChanged says that a replica of this node has a new leader or none, or that a leader may have lost or regained
+// its majority. It does not block.
 func (s *Server) LeaderChanged() { wakeup.Send(s.wake) }
 
 // ShardArrived says that a group has begun to serve a shard. It does not block.
@@ -134,13 +137,31 @@ func (s *Server) readReplicas() {
 		return
 	}
 	var known leaders.State
+	_, self := s.options.Identity()
 	for _, g := range m.Groups {
-		if node, term := s.options.Leader(g.ID); node != 0 {
-			known.Leaders = append(known.Leaders, leaders.Leader{Group: g.ID, Node: node, Term: term})
+		if leader, ok := s.readReplica(g.ID, self); ok {
+			known.Leaders = append(known.Leaders, leader)
 		}
 	}
 	s.announce(known.Since(s.replicas))
 	s.replicas = known
+}
+
+// readReplica returns what the node announces for a group, if anything. The caller holds mu.
+//
+// An idle leader does not step down if it loses its majority, so its node denies it. The denial stays if the leader steps
+// down later, until the next term.
+func (s *Server) readReplica(group raft.GroupID, self raft.NodeID) (_ leaders.Leader, ok bool) {
+	node, term := s.options.Leader(group)
+	denial := leaders.Leader{Group: group, Term: term}
+	switch last := s.replicas.Leader(group); {
+	case node == 0:
+		hasLed := term != 0 && last.Term == term && (last.Node == self || last == denial)
+		return denial, hasLed
+	case node == self && !s.options.HasQuorum(group):
+		return denial, true
+	}
+	return leaders.Leader{Group: group, Node: node, Term: term}, true
 }
 
 // register counts a new stream, and returns the function that ends it.
