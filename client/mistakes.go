@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/clientzone"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -115,7 +116,7 @@ func (o *Options) mistakes() (ms mistakes) {
 func (o *Options) mistakesIn(m *shardmap.Map) (ms mistakes) {
 	hasZone := slices.ContainsFunc(m.Nodes, func(n shardmap.Node) bool { return n.Zone == o.PreferZone })
 	hasNode := slices.ContainsFunc(m.Nodes, func(n shardmap.Node) bool { return n.ID == o.PreferNode })
-	ms.addIf(o.PreferZone != "" && !hasZone, "Options.PreferZone has no effect while no node is in that zone")
+	ms.addIf(o.PreferZone != "" && !hasZone, "Options.PreferZone or "+clientzone.Env+" has no effect while no node is in that zone")
 	ms.addIf(o.PreferNode != 0 && !hasNode, "Options.PreferNode has no effect while no node has that ID")
 	return ms
 }

@@ -105,6 +105,7 @@ func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 	if err := o.cluster.WaitMap(ctx, c); err != nil {
 		return err
 	}
+	warnOfClientZone(progress, c.Map())
 	if o.Txn > 0 {
 		if err := o.SpreadOver(c.Map().Sharding()); err != nil {
 			return usageError{err}

@@ -49,6 +49,7 @@ func (d *dataFlags) withClient(cmd *cobra.Command, work func(context.Context, *c
 		return err
 	}
 	defer c.Close()
+	defer func() { warnOfClientZone(cmd.ErrOrStderr(), c.Map()) }()
 	hasTimeout := cmd.Flags().Changed("timeout")
 	return d.cluster.WhileReachable(cmd.Context(), c, hasTimeout, func(ctx context.Context) error {
 		if hasTimeout { // Otherwise the client's timeout applies, which allows for large values.

@@ -2,10 +2,12 @@ package main
 
 import (
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"regexp"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -14,6 +16,8 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/clientzone"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Some values are accepted, although they hardly mean what their author has intended. Refusing them would stop nodes
@@ -120,5 +124,14 @@ func useDecimalFlags(c *cobra.Command) {
 	})
 	for _, sub := range c.Commands() {
 		useDecimalFlags(sub)
+	}
+}
+
+// warnOfClientZone warns if no node is in the zone that the environment names. The map may be nil.
+func warnOfClientZone(stderr io.Writer, m *shardmap.Map) {
+	zone := clientzone.FromEnv()
+	if zone != "" && m != nil && !slices.ContainsFunc(m.Nodes, func(n shardmap.Node) bool { return n.Zone == zone }) {
+		fmt.Fprintf(stderr, "flotilla: warning: %s=%q has no effect, because no node is in that zone; flotilla status shows the zones\n",
+			clientzone.Env, zone)
 	}
 }

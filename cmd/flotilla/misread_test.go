@@ -10,6 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 func TestDoubtfulServerSettingsGetAWarning(t *testing.T) {
@@ -102,5 +104,23 @@ func TestNumbersInAllFlags(t *testing.T) {
 	try(newRootCommand())
 	if tried < 40 {
 		t.Errorf("found only %d flags: the test is probably broken", tried)
+	}
+}
+
+func TestAnUnknownClientZoneGetsAWarning(t *testing.T) {
+	for zone, want := range map[string]string{`"a"`: `FLOTILLA_CLIENT_ZONE="\"a\"" has no effect`, " ": ""} {
+		t.Setenv("FLOTILLA_CLIENT_ZONE", zone)
+		inVirtualTime(t, func(t *testing.T) {
+			var out, stderr strings.Builder
+			code := runWithIO(t.Context(), t, []string{"put", "--server", newKVStub(t).addr, "k", "v"}, nil, &out, &stderr)
+			if got := stderr.String(); code != exitOK || !strings.Contains(got, want) || (want == "") != (got == "") {
+				t.Errorf("zone %q: got exit %d and %q, want success and %q", zone, code, got, want)
+			}
+		})
+	}
+	t.Setenv("FLOTILLA_CLIENT_ZONE", "a\n")
+	var stderr strings.Builder
+	if warnOfClientZone(&stderr, &shardmap.Map{Nodes: []shardmap.Node{{Zone: "a"}}}); stderr.Len() > 0 {
+		t.Errorf("the zone of a node gets %q", &stderr)
 	}
 }
