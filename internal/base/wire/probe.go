@@ -23,3 +23,8 @@ func IsLeaderProbe(q *flotillav1.Request) bool {
 	parts := q.GetTxn().GetParts()
 	return q.GetStalenessMs() == math.MaxUint32 && q.GetTxn().GetStep() == flotillav1.Txn_READ && len(parts) == 1 && len(parts[0].GetOps()) == 0
 }
+
+// IsProbe reports whether a request only asks if the node is alive, or who leads. Statistics of calls leave it out.
+func IsProbe(q *flotillav1.Request) bool {
+	return IsLeaderProbe(q) || (q.GetGroup() == 0 && q.SizeVT() == (&flotillav1.Request{Id: q.GetId()}).SizeVT())
+}

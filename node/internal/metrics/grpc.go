@@ -127,7 +127,7 @@ func (c *clientCalls) recordRequests(now time.Time, batch []*flotillav1.Request)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, q := range batch {
-		if isProbe(q) {
+		if wire.IsProbe(q) {
 			continue
 		}
 		call := openCall{arrivedAt: now, shard: q.GetShard(), group: q.GetGroup()}
@@ -143,11 +143,6 @@ func (c *clientCalls) recordRequests(now time.Time, batch []*flotillav1.Request)
 		call.key = keys[keyStart:len(keys):len(keys)]
 		c.unanswered[q.GetId()] = call
 	}
-}
-
-// isProbe reports whether a request only asks if the node is alive, or who leads. Its refusal is no failure of a call.
-func isProbe(q *flotillav1.Request) bool {
-	return wire.IsLeaderProbe(q) || (q.GetGroup() == 0 && q.SizeVT() == (&flotillav1.Request{Id: q.GetId()}).SizeVT())
 }
 
 func (c *clientCalls) recordResponses(now time.Time, batch []*flotillav1.Response) {
