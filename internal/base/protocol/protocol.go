@@ -61,6 +61,7 @@ const (
 	Level6 = 6
 	// Level7 brings
 	//   - a separate expiry index for locks, owners and virtual etcds
+	//   - SET in frames of programs
 	//   - moves that give way to large clears
 	//   - pins that come back if an order is undone, and interrupted moves that a newer order supersedes
 	//   - a record of how long nodes may still be getting their first zones
