@@ -55,7 +55,7 @@ type takeFunc func(ctx context.Context, bytes int) (*admit.Reservation, error)
 func (p *pipe) requestReservation(take takeFunc, bytes int, done func(*admit.Reservation, error)) *gateRequest {
 	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
 	request := &gateRequest{cancel: cancel}
-	p.gateWaiters.Go(func() {
+	p.background.Go(func() {
 		defer cancel()
 		reservation, err := take(ctx, bytes)
 		p.mu.Lock()

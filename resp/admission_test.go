@@ -53,7 +53,7 @@ func runOnSmallNode(t *testing.T, test func(*testing.T, *smallNode)) {
 			if stats.Promised != 0 || stats.Awaited != 0 || stats.Standing != 0 || stats.Connections != 0 || stats.Heap != 0 {
 				t.Errorf("in the end the gate has %+v, want no memory in use and no connections", stats)
 			}
-			if offered, messages := pool.offered.Load(), pool.messages.Load(); offered != 0 || messages != 0 {
+			if offered, messages := pool.offered.Load()+pool.logged.Load(), pool.messages.Load(); offered != 0 || messages != 0 {
 				t.Errorf("in the end %d bytes are offered, and %d are in inboxes; want 0", offered, messages)
 			}
 		})

@@ -44,6 +44,21 @@ const (
 
 func (c *command) is(m commandMode) bool { return c.mode&m != 0 }
 
+// followsAnswers reports whether a call outside MULTI runs only after all earlier commands have completed.
+func (c *command) followsAnswers(args [][]byte) bool {
+	if c.Blocks == nil {
+		return c.is(afterAnswers)
+	}
+	awaitedKeys, _ := c.Wait(args)
+	return len(awaitedKeys) > 0
+}
+
+// followsMessages reports whether the command waits until the connection's earlier messages are sent. Commands on the
+// connection or the server do, because some of them decide who gets a message, as SUBSCRIBE and QUIT do.
+func (c *command) followsMessages() bool {
+	return !c.AtLeader && c.Group != "transactions" && c.Name != "client|caching"
+}
+
 // wakeup returns the command's name if this call can wake other clients, and "" otherwise; see pipeline.Part.Wakeup.
 // SORT and GEORADIUS can wake other clients only if they store their result.
 func (c *command) wakeup(args [][]byte) string {

@@ -47,7 +47,7 @@
 //	          notifications.go           Which subscribers are notified?
 //	          sentinelchannels.go        Who may publish and subscribe on Sentinel's channels?
 //	          mailbox.go                 How does a message reach a client?
-//	          pipe.go, admission.go, reread.go, windows.go   How do reader, writer and cluster work at once? What waits for memory?
+//	          pipe.go, admission.go, reread.go, windows.go, outbox.go   How do reader, writer and cluster work at once? What waits for memory?
 //	          request.go                 What does the server keep of a request in flight?
 //	replies   results.go                 How does a response of the cluster become a reply?
 //	          lonereply.go               Which replies need no writer?
@@ -56,7 +56,8 @@
 //	          replyslot.go, inbox.go     What does the server know about one reply? Which messages wait?
 //	input     input.go                   When has a command arrived?
 //	          hangup.go                  Has the client gone?
-//	basics    memory.go, cluster.go      How much may a connection hold? How many shards are there?
+//	basics    asrun.go                   Which command does the same as some operations?
+//	          memory.go, cluster.go      How much may a connection hold? How many shards are there?
 //	          grants.go                  Which memory was reserved for its commands?
 //	          login.go                   Which user does a connection have?
 //	          rate.go                    How many commands and bytes are there per second?
@@ -93,13 +94,13 @@
 // Most commands are forwarded unchanged. The leader of their keys runs them (package commands) and returns
 // the reply. Some common commands on strings and expiry are translated to KV operations instead, which cost
 // less; see directCommands. A request cannot mix forwarded commands and KV operations. So EXEC forwards all its
-// commands if one of them cannot be translated.
+// commands if one of them cannot be translated. If both kinds wait for one shard, the operations are translated back.
 //
 // Scripts are commands, too. The request has the source, so any leader can run them (see scripts.go).
 //
 // Messages of channels (package pubsub) wait in an inbox of the connection. The writer sends them between
 // replies. They may overtake replies that are not complete, but not the confirmation of a subscription.
-// PUBLISH waits until earlier commands on keys are answered.
+// The message of a PUBLISH waits in an outbox until earlier commands on keys are answered. Later commands start meanwhile.
 //
 // Invalidations for client-side caching and keyspace notifications take the same path. They come from the feed,
 // which runs only while a client wants them.

@@ -207,7 +207,10 @@ func (j *job) addPerKey(keys [][]byte, s shape, isWrite bool, initial reply.Repl
 	}
 	for i, key := range keys {
 		shard, _ := j.shard(key)
-		j.add(pipeline.Part{Shard: shard, IsWrite: isWrite, Bytes: len(key) + opBytes, Op: newOp(key), Target: pipeline.Target{Shape: s, Index: int32(i)}})
+		j.add(pipeline.Part{
+			Shard: shard, IsWrite: isWrite, Bytes: len(key) + opBytes, Op: newOp(key), Target: pipeline.Target{Shape: s, Index: int32(i)},
+			StaysApart: true, // A Run would set the whole reply.
+		})
 	}
 }
 
@@ -273,6 +276,7 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 	p.IsRun = true
 	p.IsWrite = !isRead
 	p.Wakeup = wakeup
+	p.MayPublish = j.cmd.Group == "scripting" || j.cmd.Group == "pubsub"
 	p.Bytes = argsBytes(args) + receipt.SizeVT()
 	p.Op = op
 	p.Target.Shape = shapeRun
@@ -314,6 +318,8 @@ func (j *job) receipt() *flotillav1.Once {
 func (j *job) add(p pipeline.Part) {
 	p.Target.Slot = j.slot
 	p.Target.Reply = j.dst
+	// A key that one request creates and deletes causes no invalidation, so a read between the two must not be cached.
+	p.StaysApart = p.StaysApart || j.slot.isCached
 	if j.exec != nil {
 		j.exec.commands = append(j.exec.commands, cmp.Or(p.Wakeup, j.cmd.Name))
 		j.exec.wakesOthers = j.exec.wakesOthers || p.Wakeup != ""

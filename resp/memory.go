@@ -29,6 +29,8 @@ type pool struct {
 	messages atomic.Int64
 	// offered is the sum of the response size limits that offer has given to requests in flight.
 	offered atomic.Int64
+	// logged is the sum of pipeline.Request.LoggedBytes over the requests in flight.
+	logged atomic.Int64
 	// windows maps the ID of each group that has received a large write to its *writeWindow.
 	windows sync.Map
 	// outputs holds *pipeline.Output values. Connections share them, because an Output stays large once it has served a
@@ -92,6 +94,8 @@ type memory struct {
 	pool  *pool
 	owner *admit.Owner
 	held  int
+	// recentValueBytes is the size of the largest recent value. It begins at 0, and falls slowly.
+	recentValueBytes int
 	// expected is the estimated size of the values that have not arrived, and guess is the estimated size of the next
 	// value.
 	expected, guess int
@@ -125,8 +129,9 @@ func (m *memory) close() {
 	m.pool.held.Add(-int64(m.held))
 }
 
-// estimate updates m.guess after a value of n bytes was read.
+// estimate updates the estimates after a value of n bytes was read.
 func (m *memory) estimate(n int) {
+	m.recentValueBytes = max(n, m.recentValueBytes-m.recentValueBytes/16)
 	if n > m.guess {
 		m.guess = n
 	} else {

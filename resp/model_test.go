@@ -182,6 +182,9 @@ func (m *model) do(req *flotillav1.Request) *flotillav1.Response {
 		resp.Results = m.run(ops)
 		return resp
 	}
+	if size := uint64(m.answerBytes(ops)); !onlyGets(req) && req.ReplyBytes > 0 && size > req.ReplyBytes && size <= modelResponseMax {
+		return &flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: size}
+	}
 	if m.answerBytes(ops) > modelResponseMax {
 		return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: "the answer is too large"}
 	}

@@ -31,22 +31,17 @@ func pubsubCommands() []*command {
 	}
 }
 
-// publish returns the handler of PUBLISH or SPUBLISH outside transactions. The handler waits until all earlier commands
-// on keys have taken effect, because subscribers may read their results.
+// publish returns the handler of PUBLISH or SPUBLISH outside transactions.
 func publish(space pubsub.Space) func(*job) {
 	return func(j *job) {
 		if j.failIfClosed() {
 			return
 		}
-		p, s, dst := j.c.pipe, j.slot, j.dst
-		p.addPending(s)
-		finish := func(receivers int) { p.completePending(s, dst, reply.Int(int64(receivers))) }
-		if !p.waitForKeys() {
-			// The client has disconnected.
-			finish(0)
-			return
+		m := outgoing{hub: j.c.server.pubsub, space: space, channel: j.arg(1), payload: j.arg(2), slot: j.slot, dst: j.dst}
+		if j.exec != nil {
+			m.uncountedBytes = argsBytes(j.args)
 		}
-		j.c.server.pubsub.Publish(space, j.arg(1), j.arg(2), finish)
+		j.c.pipe.publish(m)
 	}
 }
 

@@ -278,7 +278,11 @@ func (c *conn) dispatch(j *job) {
 			j.fail(errGivenUp)
 			return
 		}
-		if cmd.is(afterAnswers) && !j.waitForAnswers() {
+		if cmd.followsAnswers(j.args) && !j.waitForAnswers() {
+			return
+		}
+		if cmd.followsMessages() && !c.pipe.waitForMessages() {
+			j.fail(errGivenUp)
 			return
 		}
 		if c.reviewedTable != c.server.users.Table() && !cmd.is(beforeAuth) {

@@ -31,7 +31,7 @@ type slot struct {
 	silent bool
 	// pushed is true once the slot is in the ring.
 	pushed bool
-	// pending is true if the slot waits for something other than a request; see pipe.addPending.
+	// pending is true if the slot waits for something other than a request; see outbox.go.
 	pending bool
 
 	// expectedBytes is the estimated size of the values, until the reply is complete.
@@ -46,6 +46,8 @@ type slot struct {
 	messages []*message
 	// isAnnounced is true if later messages must not overtake this reply; see pipe.announce.
 	isAnnounced bool
+	// isCached is true if the client may cache the reply until it gets an invalidation.
+	isCached bool
 	// isRedirect is true if the reply is a MOVED error.
 	isRedirect bool
 }

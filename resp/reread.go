@@ -45,6 +45,10 @@ func (p *pipe) setReplyLimit(r *request) {
 	if r.IsFrame() {
 		return
 	}
+	if r.LoggedBytes > 0 {
+		r.Message.ReplyBytes = uint64(r.LoggedBytes)
+		return
+	}
 	if r.DroppedBytes == 0 {
 		r.offer = p.replies.pool.offer(r.IsWrite)
 	}
@@ -52,6 +56,24 @@ func (p *pipe) setReplyLimit(r *request) {
 	if r.IsWrite && r.DroppedBytes == 0 {
 		r.Message.ReplyBytes = min(r.Message.ReplyBytes, writeOfferMax)
 	}
+}
+
+// loggedValueBytesMax is the size of a connection's recent values up to which its reads may travel with its writes. Their
+// replies are then stored by all replicas.
+const loggedValueBytesMax = 4 << 10
+
+// reserveLogged implements pipeline.Options.ReserveLogged. All connections together may reserve half as much as one may
+// hold.
+func (p *pipe) reserveLogged(bytes int) bool {
+	pool := p.replies.pool
+	if p.abandoned() || p.replies.recentValueBytes > loggedValueBytesMax || !p.hasShareFor(bytes) || !p.replies.owner.Fits(bytes) {
+		return false
+	}
+	if pool.logged.Add(int64(bytes)) > int64(pool.share()/2) {
+		pool.logged.Add(-int64(bytes))
+		return false
+	}
+	return true
 }
 
 // droppedBytes returns the size of a response if it was or must be dropped, and otherwise zero.
@@ -158,6 +180,10 @@ func (p *pipe) reread(r *request, reservation *admit.Reservation) {
 func (p *pipe) releaseReplyMemory(r *request) {
 	p.replies.pool.withdraw(r.offer)
 	r.offer = 0
+	if r.LoggedBytes > 0 {
+		p.replies.pool.logged.Add(-int64(r.LoggedBytes))
+		r.LoggedBytes = 0
+	}
 	if r.reservation != nil {
 		r.reservation.End()
 		r.reservation = nil

@@ -6,7 +6,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // shape says how the results of a part become the reply.
@@ -67,6 +66,9 @@ const (
 	errPreviousTooLarge = unsupported + "a command that changes a key cannot reply more than 11 MiB; read the value with GET first"
 )
 
+// errReadUnanswered is for a read that has travelled with writes whose outcome is unknown.
+const errReadUnanswered = notApplied + "the commands for this shard got no answer in time"
+
 // statusText returns the error line for a status that means an error whatever the shape, and "" for any other status.
 func statusText(s flotillav1.Result_Status) string {
 	switch s {
@@ -82,32 +84,37 @@ func statusText(s flotillav1.Result_Status) string {
 	return ""
 }
 
-// fillReplies sets the replies of the parts that have ended after the response to a request. fault is the error line if
-// the request has failed.
-func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output, resp *flotillav1.Response, fault string) {
+// fillReplies sets the replies of the parts that have ended after the response to a request.
+func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output, resp *flotillav1.Response, err error) {
+	code, fault := answerCode(resp, err), faultText(resp, err)
 	var found keysFound
 	for i := range out.EndedParts {
 		endedPart := &out.EndedParts[i]
 		it := itemOf(&endedPart.Target)
 		s := it.slot
-		r.recordPath(s, endedPart.Shard, resp)
+		r.recordPath(s, endedPart, resp)
 		switch {
 		case s.fault != "":
 		case endedPart.Outcome == pipeline.Done:
+			found.add(endedPart)
+			if endedPart.RanAsRun {
+				it.shape = shapeRun
+			}
 			it.fill(replies, c, endedPart.Results)
-			found.add(&it, endedPart.Results)
 		case endedPart.Outcome == pipeline.ConditionFailed && it.shape == shapeAllNew:
 			*it.dst = reply.Int(0)
 		case endedPart.Outcome == pipeline.ConditionFailed:
 			s.reply = reply.NullArray()
 		case endedPart.Outcome == pipeline.Malformed:
 			s.fail(errBadResponse)
+		case endedPart.IsRead && r.IsWrite && (code == flotillav1.Code_UNKNOWN || code == flotillav1.Code_SESSION_EXPIRED):
+			s.fail(errReadUnanswered)
 		default:
 			s.fail(fault)
 		}
 		replies.opsDone(s, int(endedPart.Ops))
 	}
-	if !r.IsWrite && r.Applied() {
+	if found != (keysFound{}) {
 		replies.recorder.countKeys(found)
 	}
 	for i := range out.RefusedParts {
@@ -127,12 +134,12 @@ func failReplies(replies *replies, out *pipeline.Output, fault string) {
 }
 
 // recordPath records a command's shard and timings, and whether it has written anything.
-func (r *request) recordPath(s *slot, shard shardmap.ShardID, resp *flotillav1.Response) {
-	if !s.applied && r.IsWrite {
+func (r *request) recordPath(s *slot, part *pipeline.EndedPart, resp *flotillav1.Response) {
+	if !s.applied && !part.IsRead {
 		s.applied = r.Applied()
 	}
 	spentUs, logUs := uint32(resp.GetSpentUs()), uint32(resp.GetLogUs())
-	s.call.path = path{true /* wasSent */, uint32(shard), uint32(r.delay.Microseconds()), spentUs, logUs}
+	s.call.path = path{true /* wasSent */, uint32(part.Shard), uint32(r.delay.Microseconds()), spentUs, logUs}
 }
 
 // item says where the results of a part go. It is a pipeline.Target with the slot's real type.

@@ -11,6 +11,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 )
 
 // callCounts counts the calls of a command. Latency is measured from arrival to the complete reply, so it includes
@@ -174,15 +175,23 @@ func (r *recorder) count(now time.Time, slots []*slot) {
 // keysFound counts the keys that reads have found, and those that they have not.
 type keysFound struct{ hits, misses int64 }
 
-func (k *keysFound) add(it *item, results []*flotillav1.Result) {
-	// Commands that ran at the leader are skipped, because only the leader knows which keys they found.
-	for i := 0; i < len(results) && it.shape != shapeRun; i++ {
-		if results[i].GetStatus() == flotillav1.Result_ABSENT {
-			k.misses++
-		} else {
-			k.hits++
+// add counts the keys of a part that is done. It skips commands that only a leader can run, because only the leader
+// knows which keys they found.
+func (k *keysFound) add(part *pipeline.EndedPart) {
+	if !part.IsRead || part.Target.Shape == shapeRun {
+		return
+	}
+	misses := int64(0)
+	if part.RanAsRun {
+		misses = missesInReply(part.Target.Shape, int64(part.Ops), part.Results[0].GetValue())
+	}
+	for _, result := range part.Results {
+		if result.GetStatus() == flotillav1.Result_ABSENT {
+			misses++
 		}
 	}
+	k.misses += misses
+	k.hits += int64(part.Ops) - misses
 }
 
 func (r *recorder) countKeys(found keysFound) {

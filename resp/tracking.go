@@ -35,6 +35,7 @@ func (j *job) track() {
 	if recordsRead || recordsWrite || (isRead && t.Broadcast) {
 		j.c.pipe.announce(j.slot)
 	}
+	j.slot.isCached = j.slot.isCached || recordsRead || (isRead && t.Broadcast)
 	for _, i := range keyPositions {
 		if recordsWrite {
 			j.c.server.trackers.InvalidateOwnWrite(t, j.args[i])

@@ -67,6 +67,12 @@ type EndedPart struct {
 	Shard   shardmap.ShardID
 	Ops     int32
 	Outcome Outcome
+	// IsRead is true if the part, or its whole transaction, only reads. Its request may be a write nevertheless.
+	IsRead bool
+	// RanAsRun is true if the part was sent as the Run from Options.AsRun. Results then has only the result of that Run.
+	RanAsRun bool
+
+	number uint64
 }
 
 // Outcome says how a part has ended.
@@ -91,6 +97,18 @@ func (p *Pipeline) HandleAnswer(now time.Time, r *Request, a *Answer, out *Outpu
 	if r.Timeout > 0 && !a.Inconclusive {
 		p.timeouts.recordOutcome(now, r.Shards, r.isCrossShard(), a.Code)
 	}
+	firstReady := len(out.ToSubmit)
+	if r.members != nil {
+		p.answerMembers(r, a, out)
+	} else {
+		p.answer(r, a, out)
+	}
+	p.finishStep(firstReady, out)
+	p.recycle(r)
+}
+
+// answer handles the end of an attempt for a request that is not combined.
+func (p *Pipeline) answer(r *Request, a *Answer, out *Output) {
 	switch {
 	case a.DroppedBytes > 0:
 		p.sendAgain(r, r.items, a)
@@ -102,18 +120,26 @@ func (p *Pipeline) HandleAnswer(now time.Time, r *Request, a *Answer, out *Outpu
 		// The request had no effect. It may have been refused only for its size or the size of its response.
 		p.sendAgain(r, r.items, a)
 	default:
+		firstEnded := len(out.EndedParts)
 		if refusedItems := r.readResults(a, out); refusedItems != nil {
 			p.sendAgain(r, refusedItems, a)
 		}
+		p.recordEnds(out.EndedParts[firstEnded:])
 	}
 	p.remove(r, out)
-	p.recycle(r)
+}
+
+func (p *Pipeline) recordEnds(parts []EndedPart) {
+	for i := range parts {
+		p.progress.end(parts[i].number, parts[i].Ops)
+	}
 }
 
 // Fail ends a request that was taken from p.Dropped and will not be retried. All its parts end as Failed.
 func (p *Pipeline) Fail(r *Request, out *Output) {
-	r.readResults(&Answer{Code: flotillav1.Code_BUSY}, out)
-	p.remove(r, out)
+	firstReady := len(out.ToSubmit)
+	p.answer(r, &Answer{Code: flotillav1.Code_BUSY}, out)
+	p.finishStep(firstReady, out)
 }
 
 // readResults ends the request. It appends the parts that have ended to out, and returns those that must be sent again.
@@ -124,6 +150,7 @@ func (r *Request) readResults(a *Answer, out *Output) (refusedItems []item) {
 		r.state = requestApplied
 	}
 	unreadFrame := a.Frame
+	firstEnded := len(out.EndedParts)
 	for i := range r.items {
 		it := &r.items[i]
 		lastIndex := len(out.EndedParts)
@@ -132,6 +159,8 @@ func (r *Request) readResults(a *Answer, out *Output) (refusedItems []item) {
 		endedPart.Target = it.target
 		endedPart.Shard = r.Shards[0]
 		endedPart.Ops = it.ops
+		endedPart.IsRead = !r.IsWrite
+		endedPart.number = it.number
 		endedPart.Outcome = requestOutcome
 		if r.spread {
 			endedPart.Shard = it.shard
@@ -142,6 +171,11 @@ func (r *Request) readResults(a *Answer, out *Output) (refusedItems []item) {
 			endedPart.Results, endedPart.Outcome = out.decodeNext(&unreadFrame, int(it.ops))
 		default:
 			endedPart.Results = a.Response.Results[it.first : it.first+it.ops]
+		}
+		if r.members != nil && refusedItems != nil && endedPart.Outcome != refused {
+			// A frame runs no command of a shard after it has refused one, and answerMembers relies on that.
+			out.EndedParts = slices.Delete(out.EndedParts, firstEnded, len(out.EndedParts))
+			return r.readResults(&Answer{Response: new(flotillav1.Response)}, out) // All parts end as Malformed.
 		}
 		if endedPart.Outcome == refused {
 			refusedItems = append(refusedItems, *it)

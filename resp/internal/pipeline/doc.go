@@ -5,6 +5,7 @@
 // replies and memory belong to its caller, package resp.
 //
 //	Add(part)                queues the operations of a command
+//	AddMessage()             gives a PUBLISH its position among the commands
 //	Flush(out)               ends a batch of commands, usually one read from the socket
 //	HandleAnswer(r, a, out)  handles the response to a request
 //
@@ -24,7 +25,7 @@
 //
 //   - Commands on the same key, or on keys with the same {tag}, take effect in the order in which they were added, even
 //     if some are sent again. To ensure that, each shard has at most one request in flight.
-//   - A command that can wake other clients takes effect after all earlier writes.
+//   - A command that can wake other clients takes effect after all earlier writes, or together with them.
 //   - Each operation ends exactly once, provided that the caller answers each request in Output.ToSubmit, and retries or
 //     fails each request in [Pipeline.Dropped].
 //   - If a shard is down, all commands that are queued for it end within about one timeout.
@@ -46,6 +47,9 @@
 //	part.go      what the caller adds
 //	order.go     which request a part joins, and which requests wait for each other
 //	request.go   what a request may hold
+//	combine.go   how the requests that wait for one shard travel as one
+//	progress.go  which commands have ended
+//	messages.go  when a PUBLISH may be sent
 //	wakeups.go   which commands wait until earlier writes have taken effect
 //	timeouts.go  how long a request may take
 //	answer.go    how a response ends parts

@@ -41,6 +41,7 @@ func TestOrder(t *testing.T) {
 	for _, event := range []string{
 		"frame", "spread request", "refusal", "invalid request", "divided part", "unmet condition", "timeout",
 		"no time left", "dropped frame", "dropped response", "split response", "retry with memory", "no memory",
+		"combined request", "combined frame", "combined across shards", "refusal in a combined frame", "translated part", "message",
 	} {
 		if seedsRun == seeds && events[event] < seeds/20 {
 			t.Errorf("%q occurred only %d times in %d seeds", event, events[event], seeds)
@@ -51,12 +52,30 @@ func TestOrder(t *testing.T) {
 // command is a command of the simulated client. It is the Target.Slot of its parts.
 type command struct {
 	// id is the position in the client's order, starting at 1.
-	id     int
-	keys   []string
-	write  bool
-	wakeup string
+	id                   int
+	keys                 []string
+	write                bool
+	wakeup               string
+	mayPublish, hasWatch bool
 	// openOps counts the operations that have not ended.
 	openOps int
+	// message is set if the command is a message.
+	message Message
+	// isInBulk is true if the command was in progress during a bulk load or a timeout.
+	isInBulk bool
+}
+
+// waitsFor reports whether c must not take effect before an earlier command, whatever their keys.
+func (c *command) waitsFor(earlier *command) bool {
+	switch {
+	case c.wakeup == "":
+		return false
+	case earlier.message != 0:
+		return c.mayPublish || !c.isInBulk
+	case earlier.wakeup != "":
+		return earlier.wakeup != c.wakeup && !c.isInBulk
+	}
+	return earlier.write
 }
 
 // observation records that a read has seen the write with the ID writeID, or no write if writeID is 0.
@@ -73,9 +92,11 @@ type model struct {
 	events map[string]int
 	// hasFaults is false in seeds in which every request succeeds.
 	hasFaults bool
-	now       time.Time
-	p         *Pipeline
-	out       Output
+	// keyCount is low in some seeds, so that many commands wait for the same shards.
+	keyCount int
+	now      time.Time
+	p        *Pipeline
+	out      Output
 
 	commands []*command
 	inFlight []submitted
@@ -97,8 +118,9 @@ type submitted struct {
 func newModel(t *testing.T, seed uint64, events map[string]int) *model {
 	return &model{
 		t: t, random: rand.New(rand.NewPCG(seed, 0)), events: events, hasFaults: seed%3 > 0, now: time.Unix(1e9, 0),
-		p:      newTestPipeline(modelTimeout, seed%4 > 0 /* frames */),
-		writes: make(map[string][]int), downSince: make(map[shardmap.ShardID]time.Time),
+		keyCount: []int{3, 3, 5, modelKeys, modelKeys}[seed%5],
+		p:        newTestPipeline(modelTimeout, seed%4 > 0 /* frames */),
+		writes:   make(map[string][]int), downSince: make(map[shardmap.ShardID]time.Time),
 	}
 }
 
@@ -113,6 +135,12 @@ func (m *model) fault(name string, oneIn int) bool {
 	return happens
 }
 
+func (m *model) countIf(event string, happens bool) {
+	if happens {
+		m.events[event]++
+	}
+}
+
 func (m *model) run() {
 	addWeight := 1 + m.random.IntN(6)
 	for range 200 {
@@ -124,16 +152,56 @@ func (m *model) run() {
 			m.answerOne()
 		case 3:
 			m.resumeOne()
+			m.sendMessage()
 		default:
 			m.addCommand()
+			if m.p.Ops() >= bulkWakeupOps {
+				m.noteBulk()
+			}
 		}
 	}
 	m.flush()
-	for len(m.inFlight)+m.p.Dropped.Len() > 0 {
+	for m.sendMessage() || len(m.inFlight)+m.p.Dropped.Len() > 0 {
 		m.answerOne()
 		m.resumeOne()
 	}
 	m.checkEnd()
+}
+
+func (m *model) noteBulk() {
+	for _, c := range m.commands {
+		c.isInBulk = true
+	}
+}
+
+// sendMessage sends a message that is due, and reports whether there was one.
+func (m *model) sendMessage() bool {
+	for i, c := range m.commands {
+		if c.message == 0 || c.openOps == 0 || !m.p.IsDue(c.message) {
+			continue
+		}
+		if slices.ContainsFunc(m.commands[:i], func(earlier *command) bool { return earlier.openOps > 0 }) {
+			m.t.Fatalf("message %d is due before all earlier commands have ended", c.id)
+		}
+		m.events["message"]++
+		c.openOps = 0
+		m.p.EndMessage(c.message, &m.out)
+		m.takeOutput()
+		return true
+	}
+	return false
+}
+
+// asRun is Options.AsRun for the operations of the model.
+func asRun(_ Shape, ops []*flotillav1.Op) *flotillav1.Op {
+	c := command{write: ops[0].GetPut() != nil}
+	c.id, _ = strconv.Atoi(string(ops[0].GetPut().GetValue()))
+	for _, op := range ops {
+		c.keys = append(c.keys, string(OnlyKey(op)))
+	}
+	run := c.operations(true /* asRun */)[0]
+	run.GetRun().Quick = c.id%4 != 1
+	return run
 }
 
 func (m *model) flush() {
@@ -145,11 +213,15 @@ func shardOf(key string) shardmap.ShardID { return shardmap.Shard([]byte(key), m
 
 func groupOf(shard shardmap.ShardID) raft.GroupID { return raft.GroupID(1 + shard%2) }
 
-// addCommand adds a random command: operations, a Run or a transaction, on one to three keys.
+// addCommand adds a message or a random command: operations, a Run or a transaction, on one to three keys.
 func (m *model) addCommand() {
+	if m.oneIn(25) {
+		m.commands = append(m.commands, &command{id: len(m.commands) + 1, openOps: 1, message: m.p.AddMessage()})
+		return
+	}
 	c := &command{id: len(m.commands) + 1, write: m.oneIn(2)}
 	var shards []shardmap.ShardID
-	for _, i := range m.random.Perm(modelKeys)[:max(1, m.random.IntN(8)-4)] {
+	for _, i := range m.random.Perm(m.keyCount)[:max(1, m.random.IntN(8)-4)] {
 		key := fmt.Sprint("key", i)
 		c.keys = append(c.keys, key)
 		shards = append(shards, shardOf(key))
@@ -159,17 +231,22 @@ func (m *model) addCommand() {
 	ops := c.operations(part.IsRun)
 	part.Op = ops[0]
 	part.MoreOps = ops[1:]
-	part.Divisible = !part.IsRun && m.oneIn(2)
 	c.openOps = len(ops)
 	if c.write {
-		part.Wakeup = []string{"", "", "lpush", "xadd"}[m.random.IntN(4)]
+		part.Wakeup = []string{"", "", "lpush", "eval"}[m.random.IntN(4)]
+		part.MayPublish = part.Wakeup == "eval"
+		c.mayPublish = part.MayPublish
 	}
-	if m.oneIn(20) {
+	part.Divisible = !part.IsRun && part.Wakeup == "" && m.oneIn(2) // No real wake-up is divisible.
+	if m.oneIn(10) {
 		c.wakeup = part.Wakeup
 		m.commands = append(m.commands, c)
 		r := m.p.NewTransaction(part.IsRun)
 		r.Append(&part)
-		r.Message.Compares = []*flotillav1.Compare{{Key: []byte(c.keys[0])}}
+		if m.oneIn(2) {
+			c.hasWatch = true
+			r.Message.Compares = []*flotillav1.Compare{{Key: []byte(c.keys[0])}}
+		}
 		m.p.AddTransaction(r, shards, c.wakeup, Arrival{ReceivedAt: m.now})
 		return
 	}
@@ -222,6 +299,12 @@ func (m *model) takeOutput() {
 
 // checkTimeout checks the timeout of a request that has just become ready.
 func (m *model) checkTimeout(r *Request) {
+	if r.members != nil {
+		for _, member := range r.members {
+			m.checkTimeout(&Request{Shards: r.Shards, Timeout: r.Timeout, lastArrivedAt: member.lastArrivedAt})
+		}
+		return
+	}
 	if !r.lastArrivedAt.Before(m.lastTimeout) && r.Timeout != modelTimeout {
 		m.t.Fatalf("a request that arrived after the last timeout got %v, want %v", r.Timeout, modelTimeout)
 	}
@@ -239,13 +322,19 @@ func (m *model) submit(r *Request) {
 			m.t.Fatalf("requests on the shards %v and %v are in flight together", r.Shards, other.request.Shards)
 		}
 	}
-	for _, it := range r.items {
+	m.countIf("combined request", r.members != nil && !r.framed)
+	m.countIf("combined frame", r.members != nil && r.framed)
+	m.countIf("combined across shards", r.members != nil && len(r.Shards) > 1)
+	for i, it := range r.items {
 		c := it.target.Slot.(*command)
+		if c.hasWatch != (len(r.Message.Compares) > 0) {
+			m.t.Fatalf("command %d has a condition: %v, but its request has %d", c.id, c.hasWatch, len(r.Message.Compares))
+		}
 		for _, earlier := range m.commands[:c.id-1] {
-			isCoveredByBulk := earlier.wakeup != "" && r.wakeup == bulkWakeup
-			mayOverlap := earlier.wakeup == c.wakeup || isCoveredByBulk
-			if c.wakeup != "" && earlier.write && earlier.openOps > 0 && !mayOverlap {
-				m.t.Fatalf("wake-up %d (%s) was submitted before write %d (%q) had ended", c.id, c.wakeup, earlier.id, earlier.wakeup)
+			// A frame keeps the order only within a shard.
+			isEarlier := func(other item) bool { return other.target.Slot == earlier && (!r.framed || other.shard == it.shard) }
+			if earlier.openOps > 0 && c.waitsFor(earlier) && !slices.ContainsFunc(r.items[:i], isEarlier) {
+				m.t.Fatalf("wake-up %d (%s) was submitted before command %d (%q) had ended", c.id, c.wakeup, earlier.id, earlier.wakeup)
 			}
 		}
 	}
@@ -286,6 +375,13 @@ func (m *model) answerOne() {
 	if r.Ops != ops {
 		m.t.Fatalf("a request has grown from %d to %d operations after it was submitted", ops, r.Ops)
 	}
+	memberParts := 0
+	for _, member := range r.members {
+		memberParts += member.PartCount()
+	}
+	if memberParts > r.PartCount() {
+		m.t.Fatalf("the members of a request have grown from %d to %d parts after it was submitted", r.PartCount(), memberParts)
+	}
 	a := m.answer(r)
 	a.Sharding = shardmap.Sharding{Shards: modelShards}
 	if r.Timeout > 0 && !a.Inconclusive && !IsRetryTimeout(a.Code) {
@@ -293,7 +389,9 @@ func (m *model) answerOne() {
 			delete(m.downSince, shard)
 		}
 	}
+	isCombined := r.members != nil
 	m.p.HandleAnswer(m.now, r, &a, &m.out)
+	m.countIf("refusal in a combined frame", isCombined && len(m.out.RefusedParts) > 0)
 	if a.DroppedBytes > 0 && r.Ended() {
 		m.events["split response"]++
 	}
@@ -313,6 +411,7 @@ func (m *model) answer(r *Request) Answer {
 		}
 		m.now = m.now.Add(r.Timeout)
 		m.lastTimeout = m.now
+		m.noteBulk()
 		if !r.isCrossShard() {
 			for _, shard := range r.Shards {
 				m.downSince[shard] = m.now
@@ -397,7 +496,11 @@ func (m *model) checkEnded(end EndedPart) {
 	if end.Target.Index > 0 {
 		m.events["divided part"]++
 	}
-	if end.Outcome == Done && len(end.Results) != int(end.Ops) {
+	m.countIf("translated part", end.RanAsRun)
+	if end.IsRead == c.write {
+		m.t.Fatalf("command %d writes: %v, but has ended with IsRead %v", c.id, c.write, end.IsRead)
+	}
+	if end.Outcome == Done && !end.RanAsRun && len(end.Results) != int(end.Ops) {
 		m.t.Fatalf("command %d got %d results, want %d", c.id, len(end.Results), end.Ops)
 	}
 	keys := c.keys[end.Target.Index:]
@@ -437,7 +540,7 @@ func (m *model) checkEnd() {
 	if p.Ops() != 0 || p.StartedCount() != 0 || len(p.tails) != 0 || p.lastCrossing != nil {
 		m.t.Fatalf("%d operations, %d requests and %d queues are left", p.Ops(), p.StartedCount(), len(p.tails))
 	}
-	if len(w.held)+len(w.openWrites)+len(w.tags)+w.unanswered != 0 {
+	if len(w.held)+len(w.tags)+len(p.progress.commands) != 0 {
 		m.t.Fatalf("wake-ups are left: %+v", *w)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -21,6 +22,11 @@ type Options struct {
 	// NewRequest allocates a request that is zero except for Owner. It lets the caller keep its own state of the
 	// request in the same allocation.
 	NewRequest func() *Request
+	// ReserveLogged reserves memory for the response to a write that carries reads, which cannot be dropped and fetched
+	// again. If it returns false, the reads travel separately.
+	ReserveLogged func(bytes int) bool
+	// AsRun returns a Run that does the same as the operations and conditions of a part. It must not keep the slice.
+	AsRun func(Shape, []*flotillav1.Op) *flotillav1.Op
 }
 
 // Pipeline batches the commands of a connection into requests, and decides when each request may be submitted. It is
@@ -38,6 +44,7 @@ type Pipeline struct {
 	options  Options
 	timeouts timeouts
 	wakeups  wakeups
+	progress progress
 	// tails holds the last request of each shard that has any.
 	tails map[shardmap.ShardID]tail
 	// awaitingFlush lists the requests that wait only for the next Flush.
@@ -48,10 +55,8 @@ type Pipeline struct {
 	lastCrossing *Request
 	// crossingCount counts the cross-shard requests so far.
 	crossingCount uint64
-	// addedCount counts the parts and transactions so far. It wraps around.
-	addedCount uint32
-	ops        int
-	started    int
+	ops           int
+	started       int
 	// spare holds requests for reuse.
 	spare []*Request
 }
@@ -104,48 +109,67 @@ func (t tail) extend(r *Request) tail {
 // Add queues a part. Afterwards the caller may reuse the Part. It may reuse the part's operations only if Add has set
 // part.Copied.
 func (p *Pipeline) Add(part *Part, arrival Arrival) {
-	p.addedCount++
-	p.ops += part.Ops()
 	part.Wakeup = p.wakeups.kindOf(part)
-	if part.Wakeup != "" || len(p.wakeups.held) > 0 {
-		isBulk := p.isBulk(arrival)
-		part.Wakeup = p.wakeups.effectiveKind(part.Wakeup, isBulk)
-		if p.wakeups.hold(heldCommand{part: *part, number: p.addedCount, wakeup: part.Wakeup, write: part.IsWrite, arrival: arrival}, isBulk) {
-			return
-		}
+	number := p.beginCommand(part, part.Ops())
+	if !p.hold(part, nil /* transaction */, arrival) {
+		p.merge(part, number, arrival)
 	}
-	p.merge(part, p.addedCount, arrival)
 }
 
 // AddTransaction queues a request from NewTransaction. It must have at least one part. shards lists the shards of all
 // its keys in ascending order. For wakeup, see Part.Wakeup.
 func (p *Pipeline) AddTransaction(r *Request, shards []shardmap.ShardID, wakeup string, arrival Arrival) {
-	p.addedCount++
-	p.ops += r.Ops
-	r.items[0].number = p.addedCount
+	whole := Part{Shard: shards[0], OtherShards: shards[1:], IsWrite: r.IsWrite, Wakeup: wakeup, MayPublish: r.mayPublish}
+	number := p.beginCommand(&whole, r.Ops)
+	for i := range r.items {
+		r.items[i].number = number
+	}
 	r.Shards = shards
-	r.wakeup = wakeup
-	if r.wakeup != "" {
-		p.wakeups.latest = latestWakeup{}
+	r.staysApart = r.staysApart || len(r.Message.Compares) > 0
+	r.isWakeup = wakeup != ""
+	if r.isWakeup {
+		p.wakeups.key = nil
 	}
-	if r.wakeup != "" || len(p.wakeups.held) > 0 {
-		isBulk := p.isBulk(arrival)
-		r.wakeup = p.wakeups.effectiveKind(r.wakeup, isBulk)
-		if p.wakeups.hold(heldCommand{transaction: r, wakeup: r.wakeup, write: r.IsWrite, arrival: arrival}, isBulk) {
-			return
-		}
+	if !p.hold(&whole, r, arrival) {
+		p.enqueue(r, arrival)
 	}
-	p.enqueue(r, arrival)
+}
+
+// beginCommand counts a part or a transaction, and returns its number.
+func (p *Pipeline) beginCommand(part *Part, ops int) uint64 {
+	c := classWrite
+	switch {
+	case part.Wakeup != "":
+		c = classWakeup
+	case !part.IsWrite:
+		return p.begin(classRead, ops)
+	}
+	number := p.begin(c, ops)
+	p.wakeups.recordWrite(part, number)
+	return number
+}
+
+func (p *Pipeline) begin(c class, ops int) (number uint64) {
+	number = p.progress.begin(c, ops)
+	p.ops += ops
+	if p.ops >= bulkWakeupOps {
+		p.wakeups.lastInBulk = number
+	}
+	return number
 }
 
 // Flush appends to out.ToSubmit the requests that were created since the last Flush and have no predecessor.
 func (p *Pipeline) Flush(out *Output) {
+	firstReady := len(out.ToSubmit)
+	p.releaseHeld() // A bulk load may have begun.
+	p.wakeups.gather()
 	clear(p.joinable)
 	p.startAwaiting(0, out)
+	p.combineAll(out.ToSubmit[firstReady:])
 }
 
 // merge adds a part to the last request on its shards if possible, and otherwise to a new request.
-func (p *Pipeline) merge(part *Part, number uint32, arrival Arrival) {
+func (p *Pipeline) merge(part *Part, number uint64, arrival Arrival) {
 	if len(part.OtherShards) > 0 {
 		p.mergeCrossing(part, number, arrival)
 		return
@@ -168,7 +192,7 @@ func (p *Pipeline) merge(part *Part, number uint32, arrival Arrival) {
 		return
 	}
 	r = p.reuseRequest(part.IsWrite, part.IsRun)
-	r.wakeup = part.Wakeup
+	r.isWakeup = part.Wakeup != ""
 	r.group = part.FrameGroup
 	r.framed = part.FrameGroup != 0 && p.options.Frames
 	r.Shards = append(r.Shards, part.Shard)
@@ -182,13 +206,13 @@ func (p *Pipeline) merge(part *Part, number uint32, arrival Arrival) {
 
 // mergeCrossing is merge for a part with keys in several shards. The part joins the last cross-shard request if that
 // keeps the order in each shard, and makes no command wait for a group that it does not need.
-func (p *Pipeline) mergeCrossing(part *Part, number uint32, arrival Arrival) {
+func (p *Pipeline) mergeCrossing(part *Part, number uint64, arrival Arrival) {
 	shards := append([]shardmap.ShardID{part.Shard}, part.OtherShards...)
 	r := p.lastCrossing
 	isUnsent := r != nil && r.blockers > 0
 	if canJoin := isUnsent && r.accepts(part) && p.mayJoin(r, shards, part.Groups); !canJoin {
 		r = p.newRequest(part.IsWrite, part.IsRun)
-		r.wakeup = part.Wakeup
+		r.isWakeup = part.Wakeup != ""
 		r.Shards = shards
 		r.groups = part.Groups
 		r.add(part, number)
@@ -216,17 +240,10 @@ func (p *Pipeline) mayJoin(r *Request, shards []shardmap.ShardID, groups []raft.
 	return len(groups) > 0 && !slices.ContainsFunc(groups, func(g raft.GroupID) bool { return !slices.Contains(r.groups, g) })
 }
 
-// isBulk reports whether a command may skip waiting for other kinds of wake-ups. It may during a bulk load, or if a
-// shard is down and each wait could be long.
-func (p *Pipeline) isBulk(arrival Arrival) bool {
-	return p.ops >= bulkWakeupOps || p.timeouts.waitedForAny(arrival.ReceivedAt) > 0
-}
-
 // enqueue makes a request the last one on its shards.
 func (p *Pipeline) enqueue(r *Request, arrival Arrival) {
 	r.ArrivedAt = arrival.Start()
 	r.lastArrivedAt = arrival.ReceivedAt
-	p.wakeups.created(r)
 	r.Message.Shard = uint64(r.Shards[0])
 	if r.isCrossShard() {
 		p.lastCrossing = r
@@ -258,17 +275,30 @@ func (p *Pipeline) startAwaiting(first int, out *Output) {
 	p.awaitingFlush = slices.Delete(p.awaitingFlush, first, len(p.awaitingFlush))
 }
 
-// unblock removes one dependency of a request. If none is left, the request is submitted or waits for memory.
+// unblock removes one dependency of a request. If none is left, the request starts, unless it is in flight already.
 func (p *Pipeline) unblock(r *Request, out *Output) {
 	r.blockers--
 	if r.blockers > 0 {
 		return
 	}
 	p.started++
-	r.Timeout = p.timeouts.timeLeft(r.Shards, r.isCrossShard(), r.lastArrivedAt, p.ops >= bulkOps)
-	if r.wakeup != "" {
-		r.Timeout = min(r.Timeout, p.timeouts.leftForWakeup(r.lastArrivedAt))
+	if !r.isCarried {
+		p.start(r, out)
 	}
+}
+
+// timeoutOf returns the timeout that a request gets if it starts now.
+func (p *Pipeline) timeoutOf(r *Request) time.Duration {
+	timeout := p.timeouts.timeLeft(r.Shards, r.isCrossShard(), r.lastArrivedAt, p.ops >= bulkOps)
+	if r.isWakeup {
+		return min(timeout, p.timeouts.leftForWakeup(r.lastArrivedAt))
+	}
+	return timeout
+}
+
+// start submits a request, or makes it wait for memory.
+func (p *Pipeline) start(r *Request, out *Output) {
+	r.Timeout = p.timeoutOf(r)
 	if r.DroppedBytes > 0 {
 		p.Dropped.add(r)
 	} else {
@@ -291,26 +321,19 @@ func (p *Pipeline) remove(r *Request, out *Output) {
 	if p.lastCrossing == r {
 		p.lastCrossing = nil
 	}
-	p.wakeups.ended(r)
-	p.releaseHeld(out)
 }
 
-// releaseHeld queues the held commands that need not wait any longer. They do not wait for the next Flush.
-func (p *Pipeline) releaseHeld(out *Output) {
+// finishStep follows the end of commands. It starts the held commands that have waited for them, without waiting for the
+// next Flush. firstReady is the length that out.ToSubmit had before the step.
+func (p *Pipeline) finishStep(firstReady int, out *Output) {
 	firstNew := len(p.awaitingFlush)
-	for len(p.wakeups.held) > 0 {
-		isBulk := p.isBulk(p.wakeups.held[0].arrival)
-		c, ok := p.wakeups.release(isBulk)
-		if !ok {
-			break
-		}
-		if c.transaction != nil {
-			c.transaction.wakeup = p.wakeups.effectiveKind(c.wakeup, isBulk)
-			p.enqueue(c.transaction, c.arrival)
-			continue
-		}
-		c.part.Wakeup = p.wakeups.effectiveKind(c.wakeup, isBulk)
-		p.merge(&c.part, c.number, c.arrival)
-	}
+	p.releaseHeld()
 	p.startAwaiting(firstNew, out)
+	p.combineAll(out.ToSubmit[firstReady:])
+}
+
+func (p *Pipeline) combineAll(ready []*Request) {
+	for i, r := range ready {
+		ready[i] = p.combine(r)
+	}
 }

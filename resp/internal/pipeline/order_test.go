@@ -12,7 +12,10 @@ import (
 )
 
 func newTestPipeline(timeout time.Duration, frames bool) *Pipeline {
-	return New(Options{Timeout: timeout, Frames: frames, NewRequest: func() *Request { return new(Request) }})
+	return New(Options{
+		Timeout: timeout, Frames: frames, AsRun: asRun, ReserveLogged: func(int) bool { return true },
+		NewRequest: func() *Request { return new(Request) },
+	})
 }
 
 func newGet(key []byte) *flotillav1.Op {
@@ -58,7 +61,7 @@ func TestARequestKeepsItsForm(t *testing.T) {
 	p := newTestPipeline(time.Second, true /* frames */)
 	for range 3 {
 		p.Add(&Part{FrameGroup: 1, Op: newGet([]byte("small"))}, Arrival{})
-		p.Add(&Part{Op: newGet([]byte("large"))}, Arrival{})
+		p.Add(&Part{Op: newGet([]byte("large")), Bytes: MergeRunBytesMax}, Arrival{})
 	}
 	firstRequests := flush(p)
 	if len(firstRequests) != 1 || !firstRequests[0].IsFrame() || firstRequests[0].Ops != 1 {

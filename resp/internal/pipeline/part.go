@@ -41,6 +41,10 @@ type Part struct {
 	Divisible bool
 	// Copied is set by Add if it has encoded the operations into a frame. The caller may then reuse them.
 	Copied bool
+	// StaysApart is true if the part must not travel with parts of another kind; see combine.go.
+	StaysApart bool
+	// MayPublish is true for a wake-up that may send messages. Those must not overtake earlier ones.
+	MayPublish bool
 	// Wakeup is the kind of wake-up, or "" if the part wakes no other client. Wake-ups of the same kind need not wait
 	// for each other; see wakeups.go.
 	Wakeup string

@@ -35,6 +35,9 @@ type Request struct {
 	Size
 	// DroppedBytes is the size of a response that was dropped for lack of memory, or 0 if none was dropped.
 	DroppedBytes int
+	// LoggedBytes is what Options.ReserveLogged has reserved for the response, or 0. The caller limits the response to
+	// that size, releases the reservation, and may then clear the field.
+	LoggedBytes int
 	// Timeout is set when the request becomes ready. If it is 0, the caller must answer with a failure instead of
 	// submitting the request.
 	Timeout time.Duration
@@ -47,10 +50,11 @@ type Request struct {
 	state         requestState
 	merging
 	links
-	// wakeup is the kind of wake-up of all parts, or "".
-	wakeup string
-	// writePosition is the request's position in the order of writes. It is nil for reads and wake-ups.
-	writePosition *openWrite
+	combining
+	// isWakeup is true if the parts are wake-ups.
+	isWakeup bool
+	// mayPublish is true for a transaction with a part that may publish.
+	mayPublish bool
 
 	// inline backs the slices of a short request, so that they need no allocations.
 	inline struct {
@@ -105,8 +109,8 @@ type item struct {
 	target Target
 	// shard is the lowest shard of the part's keys.
 	shard shardmap.ShardID
-	// number is the part's sequence number in the pipeline. It wraps around.
-	number uint32
+	// number is the part's sequence number in the pipeline.
+	number uint64
 	// first is the index of the part's first operation in the request.
 	first int32
 	ops   int32
@@ -150,7 +154,7 @@ func (r *Request) isCrossShard() bool { return len(r.Shards) > 1 && !r.spread }
 func (r *Request) opsOf(it *item) []*flotillav1.Op { return r.Message.Ops[it.first : it.first+it.ops] }
 
 // accepts reports whether a part on the same shards may join. Reads and writes are not merged, because a read in a
-// write request would go through the log. Runs are never merged with other operations.
+// write request would go through the log. Runs are never merged with other operations. combine.go makes up for both.
 func (r *Request) accepts(part *Part) bool {
 	limit := mergeReadBytesMax
 	switch {
@@ -159,10 +163,10 @@ func (r *Request) accepts(part *Part) bool {
 	case r.IsWrite:
 		limit = mergeWriteBytesMax
 	}
-	sameKind := r.IsWrite == part.IsWrite && r.IsRun == part.IsRun && r.wakeup == part.Wakeup
+	sameKind := r.IsWrite == part.IsWrite && r.IsRun == part.IsRun && r.isWakeup == (part.Wakeup != "")
 	fitsFrame := r.framed && part.FrameGroup != 0 && len(r.Message.Frame) <= frame.BytesMax/2
 	fitsForm := !r.framed || fitsFrame
-	return sameKind && fitsForm && !r.sealed && part.Compares == nil && r.Ops+part.Ops() <= mergeOpsMax &&
+	return sameKind && fitsForm && !r.sealed && !r.isCarried && part.Compares == nil && r.Ops+part.Ops() <= mergeOpsMax &&
 		r.Bytes+part.Bytes <= limit && r.SourceBytes+part.SourceBytes <= mergeSourceBytesMax
 }
 
@@ -176,7 +180,7 @@ func (r *Request) acceptsSingleShard(part *Part, addsShard bool) bool {
 }
 
 // add appends a part that has the given sequence number.
-func (r *Request) add(part *Part, number uint32) {
+func (r *Request) add(part *Part, number uint64) {
 	if part.FrameGroup != r.group {
 		r.group = 0
 	}
@@ -195,6 +199,7 @@ func (r *Request) add(part *Part, number uint32) {
 	it.ops = int32(part.Ops())
 	it.valueBytes = int32(part.ValueBytes)
 	it.divisible = part.Divisible && len(part.MoreOps) > 0
+	r.staysApart = r.staysApart || part.StaysApart
 	r.Ops += part.Ops()
 	r.Bytes += part.Bytes
 	r.SourceBytes += part.SourceBytes
@@ -206,16 +211,38 @@ func (r *Request) add(part *Part, number uint32) {
 
 // encode appends a part to the request's frame.
 func (r *Request) encode(part *Part) {
-	head := frame.Head{Shard: uint32(part.Shard), HasSameCaller: true}
+	var buf [frame.OpsMax]*flotillav1.Op
+	r.Message.Frame = wire.AppendCommand(r.Message.Frame, r.headFor(part.Shard), part.appendOps(buf[:0])...)
+	part.Copied = true
+}
+
+// headFor returns the head of a command in the request's frame.
+func (r *Request) headFor(shard shardmap.ShardID) frame.Head {
+	head := frame.Head{Shard: uint32(shard), HasSameCaller: true}
 	if r.IsWrite {
 		head.Kind = frame.Writes
 	}
 	if r.IsRun {
 		head.Kind |= frame.Programs
 	}
-	var buf [frame.OpsMax]*flotillav1.Op
-	r.Message.Frame = wire.AppendCommand(r.Message.Frame, head, part.appendOps(buf[:0])...)
-	part.Copied = true
+	return head
+}
+
+// decodedOps returns the operations of a request in either form. They share its memory.
+func (r *Request) decodedOps() []*flotillav1.Op {
+	ops := r.Message.Ops
+	for _, command := range frame.Commands(r.Message.Frame) {
+		ops, _ = wire.AppendOps(ops, command)
+	}
+	return ops
+}
+
+// unframe turns a frame into a request with operations.
+func (r *Request) unframe() {
+	r.Message.Ops = r.decodedOps()
+	r.Message.Frame = nil
+	r.Message.Spread = r.spread
+	r.framed = false
 }
 
 // NewTransaction returns an empty request for parts that take effect together. The caller appends the parts, may add
@@ -231,6 +258,7 @@ func (p *Pipeline) NewTransaction(isRun bool) *Request {
 // Append adds a part to a request from NewTransaction.
 func (r *Request) Append(part *Part) {
 	r.IsWrite = r.IsWrite || part.IsWrite
+	r.mayPublish = r.mayPublish || part.MayPublish
 	r.add(part, 0 /* number */)
 }
 
@@ -262,6 +290,8 @@ func (p *Pipeline) recycle(r *Request) {
 		}
 	}
 	clear(r.items)
+	clear(r.inline.ops[:])
+	r.members = nil
 	p.spare = append(p.spare, r)
 }
 

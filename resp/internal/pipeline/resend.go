@@ -1,10 +1,10 @@
 package pipeline
 
 import (
+	"cmp"
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -13,13 +13,7 @@ import (
 // sendAgain arranges for items of r that have had no effect to be sent again, as operations. They keep their position,
 // so no later command overtakes them. Either r itself waits for memory, or r ends and new requests replace it.
 func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer) {
-	for _, command := range frame.Commands(r.Message.Frame) {
-		r.Message.Ops, _ = wire.AppendOps(r.Message.Ops, command)
-	}
-	r.Message.Frame = nil
-	r.Message.Spread = r.spread
-	r.framed = false
-
+	r.unframe()
 	switch {
 	case r.Applied():
 		// The group has refused these items, and has run the rest of the frame.
@@ -53,7 +47,9 @@ func (p *Pipeline) replace(r *Request, pieces []*Request) {
 		piece.ArrivedAt = r.ArrivedAt
 		piece.lastArrivedAt = r.lastArrivedAt
 		piece.Message.Shard = uint64(piece.Shards[0])
-		p.wakeups.replaced(r, piece)
+		piece.isWakeup = r.isWakeup
+		// The pieces of a request that was refused as a whole must not be put together again.
+		piece.staysApart = r.staysApart || !r.Applied()
 		for _, shard := range piece.Shards {
 			tails[shard] = tails[shard].extend(piece)
 		}
@@ -177,7 +173,7 @@ func (q *DroppedQueue) Pop() *Request {
 
 func (q *DroppedQueue) add(r *Request) {
 	i, _ := slices.BinarySearchFunc(q.requests, r, func(a, b *Request) int {
-		return int(int32(a.items[0].number - b.items[0].number))
+		return cmp.Compare(a.items[0].number, b.items[0].number)
 	})
 	q.requests = slices.Insert(q.requests, i, r)
 }

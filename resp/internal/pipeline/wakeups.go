@@ -3,6 +3,7 @@ package pipeline
 import (
 	"bytes"
 	"slices"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -10,71 +11,66 @@ import (
 
 // A wake-up is a command that notifies other clients, as PUBLISH does, or can wake a client that waits for a key, as
 // LPUSH and XADD do. Such a client may read at once what earlier commands have written. So a wake-up is held until all
-// earlier writes of the connection have taken effect, in whatever shards. PUBLISH outside a transaction
-// never enters a pipeline: package resp makes it wait.
+// earlier writes of the connection have taken effect, in whatever shards. It is not held for the writes just before it
+// on its own shards, because their queues keep that order.
 //
 // Wake-ups of the same kind do not wait for each other, so of several LPUSH in a row only the first one waits. A
 // write on the key of the latest wake-up, for example EXPIRE or LTRIM, counts as a part of it. Other commands do not
 // wait for earlier held commands, unless their keys have a {tag} in common.
 
-const (
-	// A connection with bulkWakeupOps operations in progress is loading data in bulk. Then wake-ups of different kinds
-	// do not wait for each other either. Otherwise, if lists and sorted sets alternate, each command would take as long
-	// as a commit.
-	bulkWakeupOps = 64
-	bulkWakeup    = "bulk"
-)
+// A connection with bulkWakeupOps operations in progress is loading data in bulk. Among those commands, wake-ups of
+// different kinds do not wait for each other either. Otherwise, if lists and sorted sets alternate, each command would
+// take as long as a commit.
+const bulkWakeupOps = 64
 
-// wakeups delays commands until earlier writes have completed. While no command is held, it costs one comparison per
-// command.
+// wakeups delays commands until earlier writes have ended. Its numbers are those of Pipeline.progress.
 type wakeups struct {
-	// writes counts the write requests so far, excluding wake-ups.
-	writes uint64
-	// openWrites lists those writes in order, starting at the oldest one that has not completed.
-	openWrites []*openWrite
-	// spare holds completed entries for reuse.
-	spare []*openWrite
-	// unanswered is the number of wake-up requests that have not completed.
-	unanswered int
-	// kind is the kind of the latest wake-up request.
-	kind   string
-	latest latestWakeup
+	// shard and otherShards are the shards of the latest write. All writes after the command lastElsewhere have the same.
+	shard         shardmap.ShardID
+	otherShards   []shardmap.ShardID
+	lastElsewhere uint64
+	// kind is the kind of the latest wake-up. All wake-ups after the command lastOtherKind have the same.
+	kind          string
+	lastOtherKind uint64
+	// key is the key of the latest wake-up, if it has exactly one. It is cleared when all wake-ups have ended.
+	key []byte
+	// lastInBulk is the latest command that arrived during a bulk load.
+	lastInBulk uint64
+	// lastGathered is the latest wake-up that gather has seen.
+	lastGathered uint64
 
-	held []heldCommand
-	// tags counts the held commands for each key tag.
-	tags map[shardmap.ShardID]int
-	// lastReleased is the number of the last write that was held and then released. The commands that are still held
-	// also wait for all writes up to it.
-	lastReleased uint64
+	// held lists the held wake-ups in order.
+	held []*heldWakeup
+	// tags maps a key tag to the last wake-up with which a command on that tag is held.
+	tags map[shardmap.ShardID]*heldWakeup
 }
 
-// latestWakeup describes the most recent wake-up. Its key is nil unless the command has exactly one key. It is cleared
-// when all wake-ups have completed.
-type latestWakeup struct {
-	key    []byte
-	wakeup string
-}
-
-// openWrite is a position in the order of writes. If a request is refused and replaced by several, they share it.
-type openWrite struct {
+// condition says what a wake-up waits for.
+type condition struct {
+	// number is the wake-up's own number.
 	number uint64
-	// requests is the number of requests that have not completed.
-	requests int
+	// lastWrite and lastWakeup are the numbers up to which the commands of these classes must have ended.
+	lastWrite, lastWakeup uint64
+	// mayPublish is true if the wake-up waits for earlier messages even during a bulk load.
+	mayPublish bool
+	receivedAt time.Time
 }
 
-// heldCommand is a command that waits for earlier writes, or for another held command.
+// heldWakeup is a wake-up that waits.
+type heldWakeup struct {
+	condition
+	// commands holds the wake-up, and then the commands that wait for it because of their tags.
+	commands []heldCommand
+}
+
+// heldCommand is a part or a transaction that is not queued yet.
 type heldCommand struct {
 	part Part
-	// number is the sequence number of part.
-	number uint32
-	// transaction is set instead of part if the command is a transaction.
+	// transaction is set if part only describes a transaction.
 	transaction *Request
+	number      uint64
 	arrival     Arrival
-	wakeup      string
-	write       bool
-	// previousWrite is the number of the last write before the command.
-	previousWrite uint64
-	tags          []shardmap.ShardID
+	tags        []shardmap.ShardID
 }
 
 // tagBuckets is the number of hash buckets for key tags. Keys with the same {tag} share a bucket. A collision only
@@ -104,10 +100,7 @@ func tagsOf(req *flotillav1.Request) (tags []shardmap.ShardID) {
 
 // kindOf returns a part's kind of wake-up. A plain write to the key of the latest wake-up inherits that wake-up's kind.
 func (w *wakeups) kindOf(p *Part) string {
-	if !p.IsWrite {
-		return p.Wakeup
-	}
-	if p.Wakeup == "" && w.latest.key == nil {
+	if !p.IsWrite || (p.Wakeup == "" && w.key == nil) {
 		return p.Wakeup
 	}
 	var key []byte
@@ -115,134 +108,124 @@ func (w *wakeups) kindOf(p *Part) string {
 		key = OnlyKey(p.Op)
 	}
 	if p.Wakeup != "" {
-		w.latest = latestWakeup{key, p.Wakeup}
-	} else if bytes.Equal(key, w.latest.key) {
-		return w.latest.wakeup
+		w.key = key
+	} else if bytes.Equal(key, w.key) {
+		return w.kind
 	}
 	return p.Wakeup
 }
 
-// hold reports whether a command must wait, and if so keeps it until the method release returns it. If isBulk is true,
-// the command does not wait for other kinds of wake-ups. While nothing is held, hold needs to be called only for
-// wake-ups.
-func (w *wakeups) hold(c heldCommand, isBulk bool) bool {
-	c.previousWrite = w.writes
-	if len(w.held) == 0 && w.mayRelease(&c, isBulk) {
+// recordWrite records a write or a wake-up that has the given number.
+func (w *wakeups) recordWrite(p *Part, number uint64) {
+	if p.Shard != w.shard || !slices.Equal(p.OtherShards, w.otherShards) {
+		w.shard = p.Shard
+		w.otherShards = p.OtherShards
+		w.lastElsewhere = number - 1
+	}
+	if p.Wakeup != "" && p.Wakeup != w.kind {
+		w.kind = p.Wakeup
+		w.lastOtherKind = number - 1
+	}
+}
+
+// hold reports whether the latest command must wait, and if so keeps it for releaseHeld. transaction may be nil.
+func (p *Pipeline) hold(part *Part, transaction *Request, arrival Arrival) bool {
+	w := &p.wakeups
+	number := p.progress.last()
+	var holder *heldWakeup
+	if part.Wakeup != "" {
+		c := condition{
+			number: number, lastWrite: w.lastElsewhere, lastWakeup: min(w.lastElsewhere, w.lastOtherKind),
+			mayPublish: part.MayPublish, receivedAt: arrival.ReceivedAt,
+		}
+		if len(w.held) > 0 || !p.isMet(&c) {
+			holder = &heldWakeup{condition: c}
+			w.held = append(w.held, holder)
+		}
+	}
+	if len(w.held) == 0 {
 		return false
 	}
-	if c.transaction != nil {
-		c.tags = tagsOf(&c.transaction.Message)
+	var tags []shardmap.ShardID
+	if transaction != nil {
+		tags = tagsOf(&transaction.Message)
 	} else {
-		c.tags = tagsOf(&flotillav1.Request{Ops: c.part.appendOps(nil), Compares: c.part.Compares})
+		tags = tagsOf(&flotillav1.Request{Ops: part.appendOps(nil), Compares: part.Compares})
 	}
-	mustWait := c.wakeup != ""
-	for _, tag := range c.tags {
-		mustWait = mustWait || w.tags[tag] > 0
+	for _, tag := range tags {
+		if other := w.tags[tag]; other != nil && (holder == nil || other.number > holder.number) {
+			holder = other
+		}
 	}
-	if !mustWait {
+	if holder == nil {
 		return false
 	}
 	if w.tags == nil {
-		w.tags = make(map[shardmap.ShardID]int)
+		w.tags = make(map[shardmap.ShardID]*heldWakeup)
 	}
-	for _, tag := range c.tags {
-		w.tags[tag]++
+	for _, tag := range tags {
+		w.tags[tag] = holder
 	}
-	w.held = append(w.held, c)
+	holder.commands = append(holder.commands, heldCommand{*part, transaction, number, arrival, tags})
 	return true
 }
 
-// mayRelease reports whether the first held command need not wait any longer.
-func (w *wakeups) mayRelease(c *heldCommand, bulk bool) bool {
-	switch {
-	case c.wakeup == "":
-		return true
-	case len(w.openWrites) > 0 && w.openWrites[0].number <= max(c.previousWrite, w.lastReleased):
+// isMet reports whether a wake-up may be queued, provided that all earlier ones are. It does not wait for other kinds of
+// wake-ups during a bulk load, or if a shard is down and each wait could be long.
+func (p *Pipeline) isMet(c *condition) bool {
+	if !p.progress.hasEnded(classWrite, c.lastWrite) {
 		return false
 	}
-	return w.unanswered == 0 || w.kind == c.wakeup || bulk
+	areMessagesSent := p.progress.hasEnded(classMessage, c.number)
+	if c.number <= p.wakeups.lastInBulk || p.timeouts.waitedForAny(c.receivedAt) > 0 {
+		return areMessagesSent || !c.mayPublish
+	}
+	return areMessagesSent && p.progress.hasEnded(classWakeup, c.lastWakeup)
 }
 
-// release returns the first held command if it need not wait any longer.
-func (w *wakeups) release(bulk bool) (c heldCommand, ok bool) {
-	if len(w.held) == 0 || !w.mayRelease(&w.held[0], bulk) {
-		return heldCommand{}, false
+// gather makes the wake-ups that a bulk load has added since the last call wait for the same writes as the last of them.
+// Otherwise they would leave in many portions, which would wait for each other in the queues of their shards.
+func (w *wakeups) gather() {
+	if len(w.held) == 0 {
+		return
 	}
-	c = w.held[0]
-	w.held[0] = heldCommand{}
-	w.held = w.held[1:]
-	for _, tag := range c.tags {
-		w.tags[tag]--
-		if w.tags[tag] == 0 {
-			delete(w.tags, tag)
+	last := w.held[len(w.held)-1]
+	lastWrite := last.lastWrite
+	for _, h := range slices.Backward(w.held) {
+		if h.number <= w.lastGathered || h.number > w.lastInBulk {
+			break
+		}
+		if len(h.commands) > 1 {
+			// A wake-up must not wait for a command that is held behind it.
+			lastWrite = min(lastWrite, h.commands[1].number-1)
+		}
+		h.lastWrite = max(h.lastWrite, lastWrite)
+	}
+	w.lastGathered = last.number
+}
+
+// releaseHeld queues the held commands that need not wait any longer.
+func (p *Pipeline) releaseHeld() {
+	w := &p.wakeups
+	for len(w.held) > 0 && p.isMet(&w.held[0].condition) {
+		holder := w.held[0]
+		w.held[0] = nil
+		w.held = w.held[1:]
+		for i := range holder.commands {
+			c := &holder.commands[i]
+			for _, tag := range c.tags {
+				if w.tags[tag] == holder {
+					delete(w.tags, tag)
+				}
+			}
+			if c.transaction != nil {
+				p.enqueue(c.transaction, c.arrival)
+			} else {
+				p.merge(&c.part, c.number, c.arrival)
+			}
 		}
 	}
-	if c.wakeup == "" && c.write {
-		// The write gets this number if it starts a new request.
-		w.lastReleased = w.writes + 1
-	}
-	return c, true
-}
-
-// effectiveKind returns the effective kind of a wake-up. During a bulk load, different kinds become bulkWakeup, so that they
-// share requests instead of waiting for each other.
-func (w *wakeups) effectiveKind(kind string, bulk bool) string {
-	if kind != "" && bulk && w.unanswered > 0 && w.kind != kind {
-		return bulkWakeup
-	}
-	return kind
-}
-
-// created records a new request.
-func (w *wakeups) created(r *Request) {
-	switch {
-	case r.wakeup != "":
-		w.unanswered++
-		w.kind = r.wakeup
-	case r.IsWrite:
-		w.writes++
-		if last := len(w.spare) - 1; last >= 0 {
-			r.writePosition = w.spare[last]
-			w.spare = w.spare[:last]
-		} else {
-			r.writePosition = new(openWrite)
-		}
-		*r.writePosition = openWrite{number: w.writes, requests: 1}
-		w.openWrites = append(w.openWrites, r.writePosition)
-	}
-}
-
-// replaced records that piece carries some of the operations of r.
-func (w *wakeups) replaced(r, piece *Request) {
-	piece.wakeup = r.wakeup
-	piece.writePosition = r.writePosition
-	if r.wakeup != "" {
-		w.unanswered++
-	} else if r.writePosition != nil {
-		r.writePosition.requests++
-	}
-}
-
-// ended records that a request has completed.
-func (w *wakeups) ended(r *Request) {
-	if r.wakeup != "" {
-		w.unanswered--
-	} else if r.writePosition != nil {
-		r.writePosition.requests--
-	}
-	if w.unanswered == 0 && len(w.held) == 0 {
-		w.latest = latestWakeup{}
-	}
-	for len(w.openWrites) > 0 && w.openWrites[0].requests == 0 {
-		if len(w.spare) < requestsKept {
-			w.spare = append(w.spare, w.openWrites[0])
-		}
-		w.openWrites[0] = nil
-		if len(w.openWrites) > requestsKept {
-			w.openWrites = w.openWrites[1:]
-		} else {
-			// Shift the elements to keep the slice's capacity.
-			w.openWrites = slices.Delete(w.openWrites, 0, 1)
-		}
+	if w.key != nil && p.progress.hasEnded(classWakeup, p.progress.last()) {
+		w.key = nil
 	}
 }
