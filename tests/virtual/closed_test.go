@@ -94,6 +94,10 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 				t.Errorf("%v of another client returned %v, want READONLY", write[0], err)
 			}
 		}
+		mixed := connTo(c, 0).pipeline(t, []string{"SCARD all", "SADD all x", "EXISTS all", "DEL all"})
+		if mixed[0] != 12 || mixed[2] != 1 || strings.Count(fmt.Sprint(mixed), "READONLY ") != 2 {
+			t.Errorf("a pipeline of reads and writes returned %v, want READONLY only for the writes", mixed)
+		}
 		members, existingKeys := redis.SCard(ctx, "all").Val(), redis.Exists(ctx, "session", "k", "a", "b").Val()
 		if members != 12 || existingKeys != 1 {
 			t.Errorf("the set has %d members, and %d keys exist; want 12 and 1", members, existingKeys)

@@ -2,6 +2,7 @@ package virtual
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 )
@@ -39,16 +40,16 @@ func (p *pipeliner) sendPipeline() {
 	if p.failed {
 		return
 	}
+	var commands []string
 	var want []any
 	for _, key := range p.keys {
 		for n := p.counterValue + 1; n <= p.counterValue+2; n++ {
-			p.conn.send("INCR", key) // receive reports any error
-			p.conn.send("RPUSH", key+"-list", "x")
-			p.conn.send("GET", key)
-			p.conn.send("LLEN", key+"-list")
+			commands = append(commands, "INCR "+key, "RPUSH "+key+"-list x", "GET "+key, "LLEN "+key+"-list")
 			want = append(want, n, n, fmt.Sprint(n), n)
 		}
 	}
+	// In one write, the commands on the tagged keys become a combined request.
+	p.conn.send(strings.Join(commands, "\n")) // receive reports any error
 	p.counterValue += 2
 	for i, wantReply := range want {
 		p.failed = p.conn.netConn == nil
