@@ -48,7 +48,7 @@ func queueBefore(token uint64) ScanOption {
 // placeBefore reads the last place in the queue whose fencing token is lower than the given one. If there is none, it
 // reads the first place. The result's Token is 0 if the queue is empty. The scan is not a snapshot, but it sees every
 // place that exists for its whole duration.
-func (c *Client) placeBefore(ctx context.Context, name string, token uint64) (key string, p lockqueue.Place, err error) {
+func (c *Client) placeBefore(ctx context.Context, name string, token uint64, options ...ScanOption) (key string, p lockqueue.Place, err error) {
 	prefix, err := queuePrefix(name)
 	if err != nil {
 		return "", p, err
@@ -56,7 +56,7 @@ func (c *Client) placeBefore(ctx context.Context, name string, token uint64) (ke
 	// Current nodes return at most one place for each page of the scan. Nodes of release 0.4.0 return all places, so
 	// filter here too.
 	search := lockqueue.Search{PrefixBytes: len(prefix), BeforeToken: token}
-	for item, err := range c.Scan(ctx, Prefix(prefix), queueBefore(token)) {
+	for item, err := range c.Scan(ctx, append(options, Prefix(prefix), queueBefore(token))...) {
 		if err != nil {
 			return "", p, err
 		}
@@ -115,8 +115,15 @@ func (l *Lock) awaitTurn(ctx context.Context) error {
 	defer cancel()
 	stop := context.AfterFunc(l.ctx, cancel)
 	defer stop()
+	// The first scan only has to see the queue as it was when the place was created. Later ones must be current, or they
+	// might find a predecessor again and again that is gone.
+	var options []ScanOption
+	if l.client.Map().Level >= protocol.Level7 {
+		options = []ScanOption{Lease()} // See "The first scan" in package lockqueue.
+	}
 	for tries := 0; ; tries++ {
-		claimed, err := l.claimOrWait(waitCtx)
+		claimed, err := l.claimOrWait(waitCtx, options)
+		options = nil
 		if lockErr := l.Err(); lockErr != nil {
 			return lockErr
 		}
@@ -135,8 +142,8 @@ func (l *Lock) awaitTurn(ctx context.Context) error {
 }
 
 // claimOrWait claims the lock if its place is the first. Otherwise it waits until the place before it may be gone.
-func (l *Lock) claimOrWait(ctx context.Context) (claimed bool, err error) {
-	switch key, p, err := l.client.placeBefore(ctx, l.spec.name, l.token); {
+func (l *Lock) claimOrWait(ctx context.Context, options []ScanOption) (claimed bool, err error) {
+	switch key, p, err := l.client.placeBefore(ctx, l.spec.name, l.token, options...); {
 	case err != nil:
 		return false, err
 	case key == l.key:

@@ -18,7 +18,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "lock-wakes-all-waiters",
 			breaks:  "a release wakes only the next waiter",
-			changes: in("client/lockqueue.go", "l.spec.name, l.token)", "l.spec.name, lockqueue.MinToken)"),
+			changes: in("client/lockqueue.go", "l.spec.name, l.token,", "l.spec.name, lockqueue.MinToken,"),
 			killers: by("./tests/virtual", "TestWaitersTakeTurns"),
 		},
 		{

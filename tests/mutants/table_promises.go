@@ -181,7 +181,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-release-wakes-all",
 			breaks:  "a release wakes only the next waiter",
-			changes: in("client/lockqueue.go", "l.spec.name, l.token)", "l.spec.name, lockqueue.MinToken)"),
+			changes: in("client/lockqueue.go", "l.spec.name, l.token,", "l.spec.name, lockqueue.MinToken,"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{

@@ -19,6 +19,12 @@ func scanMutants() []*mutant {
 	simulation := by("./tests/sim", "TestMergedPages")
 	return []*mutant{
 		{
+			name:    "scan-of-a-lock-trusts-a-former-leader",
+			breaks:  "the first scan of a lock sees all earlier places",
+			changes: in("shardkv/read.go", " && h.LastVersion >= filter.Token()", ""),
+			killers: by("./shardkv", "TestOnlyTheFirstScanOfALockSkipsTheReadIndex"),
+		},
+		{
 			name:    "stored-key-bypasses-the-names",
 			breaks:  "each key that a batch stores enters the cache of names",
 			changes: in("raft/statestore/batch.go", "if b.onSet != nil {", "if b.onSet != nil && head != nil {"),

@@ -20,7 +20,7 @@ var clientTrips = []tripRow{
 	{"Txn.Commit, two groups", 3, 5, func(l *tripLab) { l.ok(l.sale().Commit(l.ctx)) }},
 	{"Txn.AllOrNothing, two groups", 4, 7, func(l *tripLab) { l.ok(l.sale().AllOrNothing().Commit(l.ctx)) }},
 
-	{"Client.Lock", 3, 6, func(l *tripLab) { l.endAndUnlock(l.kv.Lock(l.ctx, l.prefix)) }},
+	{"Client.Lock", 2, 5, func(l *tripLab) { l.endAndUnlock(l.kv.Lock(l.ctx, l.prefix)) }},
 }
 
 // sale returns the transaction of the README.

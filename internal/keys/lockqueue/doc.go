@@ -19,4 +19,18 @@
 // Clients of different releases share locks, so this format must not change. Nodes use it to shorten the response to a
 // scan, to accept renewals and claims on full disks, and to remove expired places before other keys. Mutual exclusion
 // depends on none of that.
+//
+// # The first scan
+//
+// A caller creates its place, scans the queue, and claims the lock if it is first. The scan needs no read index. No
+// place can appear before an existing one, so any state that includes the caller's write has all its remaining
+// predecessors. Such a state was also current at some time during the call, so it justifies the failure of a TryLock.
+//
+// The caller marks this scan with the consistency LEASE, and gives its token in Scan.PlaceBefore. A leader that has
+// applied the shard's writes up to that version answers at once. No clock is involved. Any other node, including one
+// of an older release, treats the scan as linearizable.
+//
+// A stale read would not do, because it passes the locks of transactions. It could miss an expired predecessor while a
+// transaction that depends on that place is still undecided. A scan within the write would make every replica step over
+// the deleted places of a busy lock while it applies its log.
 package lockqueue

@@ -26,6 +26,9 @@ func PredecessorFilterOf(q *flotillav1.Request) PredecessorFilter {
 // IsActive reports whether the request has asked for a filter.
 func (f PredecessorFilter) IsActive() bool { return f.placeBefore != 0 }
 
+// Token returns the version with which the caller's own entry was created.
+func (f PredecessorFilter) Token() uint64 { return f.placeBefore }
+
 // Apply removes all other entries from the scan's response.
 func (f PredecessorFilter) Apply(response *flotillav1.Response) {
 	if f.placeBefore == 0 || len(response.Results) != 1 {
