@@ -1,7 +1,7 @@
 // Package virtual tests whole nodes in virtual time, through their ports, as clients use them. It contains only tests.
 // The gate runs those in tests/steady.txt, and make ci the others. The build tag "long" adds further faults.
 //
-// They show two things:
+// They show three things:
 //
 //   - Features that the simulator does not cover survive kills, cut links and moves: ONCE, the expiry of
 //     hash fields, users, client-side caches and the etcd port. Each has a workload and a checker, which
@@ -9,6 +9,7 @@
 //     the doc comments of the Go client's Update, Mirror, Watch, Lock and Subscribe.
 //   - The time limits in the docs hold. Each limit is a constant whose comment names its source.
 //     If the docs give no figure, the comment says so, and derives one from the product's timeouts.
+//   - Each operation takes the round trips that its row in roundtrips_*.go lists. The flag -rows selects rows.
 //
 // Computation and disk I/O take no virtual time, and a message takes a millisecond. So a limit depends only on
 // timeouts and round trips, not on the speed of the machine. If a test exceeds a limit, either the product or the docs

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc"
+
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/embedded"
@@ -29,6 +31,8 @@ const (
 	localShare = float64(2*memnet.Latency) / float64(zoneRoundTrip)
 	// tripTolerance is how far a count may be from its row. It is less than one message between zones.
 	tripTolerance = 0.3
+	// waiterSetUpMax is the time after which a call that waits has sent all its requests.
+	waiterSetUpMax = 12 * zoneRoundTrip
 )
 
 // tripRow is an operation with the round trips between zones that its caller waits for.
@@ -50,6 +54,7 @@ type tripLab struct {
 	// kv has the default options, and zoned has PreferZone.
 	kv, zoned *client.Client
 	redis     *conn
+	etcd      *grpc.ClientConn
 	// tags has a {tag} of each group, in the order of their IDs.
 	tags []string
 
@@ -64,13 +69,15 @@ type tripLab struct {
 
 // checkRoundTrips measures each row with near and with far leaders. A count that is too low fails too, so that the rows
 // stay true.
-func checkRoundTrips(t *testing.T, rows []tripRow) {
+func checkRoundTrips(t *testing.T, rows []tripRow) { checkRoundTripsWithShards(t, 16, rows) }
+
+func checkRoundTripsWithShards(t *testing.T, shards int, rows []tripRow) {
 	t.Parallel()
 	selected := regexp.MustCompile(*tripRowsFlag)
 	for local, place := range []string{"near", "far"} {
 		t.Run(place, func(t *testing.T) {
 			nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-				l := newTripLab(t, c, local)
+				l := newTripLab(t, c, shards, local)
 				for _, row := range rows {
 					if !selected.MatchString(row.name) {
 						continue
@@ -87,10 +94,10 @@ func checkRoundTrips(t *testing.T, rows []tripRow) {
 	}
 }
 
-func newTripLab(t *testing.T, c *nodetest.Cluster, local int) *tripLab {
+func newTripLab(t *testing.T, c *nodetest.Cluster, shards, local int) *tripLab {
 	addInZones(c, "a", "b", "c")
 	c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
-	c.Bootstrap(3, cluster.Shape{Shards: 16, Groups: 2})
+	c.Bootstrap(3, cluster.Shape{Shards: shards, Groups: 2})
 	c.SetSetting("leader-zone", "a")
 	l := &tripLab{Cluster: c, t: t, ctx: t.Context(), local: local, tags: keyOfEachGroup(c), redis: connTo(c, local)}
 	for _, tag := range l.tags {
@@ -98,6 +105,7 @@ func newTripLab(t *testing.T, c *nodetest.Cluster, local int) *tripLab {
 	}
 	c.Settle()
 	l.kv, l.zoned = c.Client(local), c.ClientInZone(c.Nodes[local].Zone)
+	l.etcd = c.ConnWithTLS(c.Etcd(local), nil)
 	c.SetDelay(zoneRoundTrip / 2)
 	for i, n := range c.Nodes {
 		if i != local {
@@ -144,6 +152,31 @@ func (l *tripLab) ok(results ...any) {
 	}
 }
 
+// required returns the result of a call without which a row cannot go on. Use it as required(call())(l).
+func required[T any](result T, err error) func(*tripLab) T {
+	return func(l *tripLab) T {
+		if err != nil {
+			l.t.Fatalf("%s: %v", l.row, err)
+		}
+		return result
+	}
+}
+
+// wakes measures the time from the start of a pipeline until a call that was waiting for it returns.
+func wakes(pipeline string, waitingCall func(*tripLab)) func(*tripLab) {
+	return func(l *tripLab) {
+		returned := make(chan time.Time, 1)
+		go func() {
+			defer func() { returned <- time.Now() }()
+			waitingCall(l)
+		}()
+		time.Sleep(waiterSetUpMax)
+		l.begin()
+		l.send(pipeline)
+		l.took = (<-returned).Sub(l.began)
+	}
+}
+
 // meanOf has several callers repeat a call, and makes the mean time of a call the row's result.
 func (l *tripLab) meanOf(callers int, call func()) {
 	const calls = 8
@@ -167,10 +200,12 @@ func (l *tripLab) meanOf(callers int, call func()) {
 
 // send sends a pipeline of inline commands, which "; " separates, and waits for the replies. $a, $b and $p stand for the
 // row's keys and its prefix.
-func (l *tripLab) send(pipeline string) {
-	l.ok(l.redis.send(strings.NewReplacer("; ", "\n", "$a", l.a, "$b", l.b, "$p", l.prefix).Replace(pipeline)))
+func (l *tripLab) send(pipeline string) { l.sendOn(l.redis, pipeline) }
+
+func (l *tripLab) sendOn(c *conn, pipeline string) {
+	l.ok(c.send(strings.NewReplacer("; ", "\n", "$a", l.a, "$b", l.b, "$p", l.prefix).Replace(pipeline)))
 	for command := range strings.SplitSeq(pipeline, "; ") {
-		reply, err := l.redis.receive(time.Minute)
+		reply, err := c.receive(time.Minute)
 		if err != nil {
 			l.t.Fatalf("%s: %s: %v", l.row, command, err)
 		}
