@@ -43,8 +43,8 @@
 // # Zones
 //
 // With [Options].PreferZone, a replica in the application's zone answers the application's reads, so that values do
-// not cross zones. The reads stay linearizable, because the replica first asks the leader for its commit index. So
-// latency does not improve. If the replica is down or lags, the leader answers.
+// not cross zones. The reads stay linearizable, because the replica first asks the leader for its commit index.
+// If the replica is down or lags, the leader answers.
 //
 // Some reads always go to the leader: those with [Lease], Redis commands on keys of several groups, and
 // transactions that compare keys of several shards. The option has no effect on writes and watches.

@@ -170,7 +170,7 @@ func TestRoundTripsOfPipelinesDoNotGrow(t *testing.T) {
 	hasNoKey := func(form string) bool { return !strings.Contains(form, "K") }
 	others := slices.DeleteFunc(slices.Clone(forms), hasNoKey)
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		l := newTripLab(t, c, 0 /* local */)
+		l := newTripLab(t, c, 16 /* shards */, 0 /* local */)
 		random := rand.New(rand.NewPCG(1, 0))
 		for n, form := range forms {
 			pattern := []string{form, others[random.IntN(len(others))], others[random.IntN(len(others))]}
@@ -195,7 +195,7 @@ func TestRoundTripsOfPipelinesDoNotGrow(t *testing.T) {
 func TestPromisesThatCostRoundTrips(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		l := newTripLab(t, c, 0 /* local */)
+		l := newTripLab(t, c, 16 /* shards */, 0 /* local */)
 		for _, row := range []struct {
 			promise, pipeline string
 			copies            int
