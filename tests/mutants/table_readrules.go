@@ -51,5 +51,23 @@ func readRuleMutants() []*mutant {
 			changes: in("shardkv/internal/machine/scratch.go", "m.state.Level >= protocol.Level7", "true"),
 			killers: by("./shardkv", "TestEntriesHideALapsedHashFromLevel7"),
 		},
+		{
+			name:    "rule-batch-holds-back-no-lock",
+			breaks:  "a program gets a key that is locked again and again",
+			changes: in("shardkv/internal/leader/batch.go", "locks.Barrier", "locks.Read"),
+			killers: by("./shardkv/internal/leader", "TestAProgramHoldsBackLocksOnlyBriefly"),
+		},
+		{
+			name:    "rule-batch-holds-back-locks-forever",
+			breaks:  "a program cannot deadlock with the locks that it holds back",
+			changes: in("shardkv/internal/leader/txn.go", "g.endLateBarriers()", ""),
+			killers: by("./shardkv/internal/leader", "TestAProgramHoldsBackLocksOnlyBriefly"),
+		},
+		{
+			name:    "rule-proposed-program-is-refused",
+			breaks:  "a refused program has no effect",
+			changes: in("shardkv/internal/leader/wait.go", "if w.Owner.barrierEnd.IsZero() {", "if true {"),
+			killers: by("./shardkv/internal/leader", "TestAProgramThatHoldsBackLocksIsNotRefusedAsAWaiter"),
+		},
 	}
 }

@@ -3,7 +3,6 @@ package virtual
 import (
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -98,10 +97,7 @@ func (r *reader) checkLockedReads(newWriter func(node int, keys []string) func()
 	}
 	r.mustDo(c, r.expand("XGROUP CREATE @stream group 0"))
 	r.mustDo(c, r.expand("MSET @count 0 ^count 0"))
-	// These two run like commands that write: in a batch of one group, which does not hold back new locks.
-	reads := slices.DeleteFunc(r.reads(r.expand), func(read namedRead) bool {
-		return read.name == "Eval" || strings.Contains(read.name, "redis.call('keys'")
-	})
+	reads := r.reads(r.expand)
 	if r.way == goAtLeader {
 		stream := r.Client().Stream(r.expand("@stream"))
 		reads = append(reads, namedRead{"Stream.Read", func() (string, error) { return formatted(stream.Read(r.ctx, "0", 1)) }})

@@ -223,7 +223,8 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 	case a.Locked:
 		keys := new(waiter).addKeys(b.entry.Parts).Keys
 		for _, p := range b.DonePrograms {
-			p.Request.waiter = newWaiter(p.Request, locks.Read)
+			g.endBarrier(p.Request)
+			p.Request.waiter = newWaiter(p.Request, locks.Barrier)
 			p.Request.waiter.Keys = keys
 			g.onHeld(p.Request, nil)
 		}

@@ -56,7 +56,7 @@
 // A failed batch has had no effect, unless the outcome of its proposal is unknown. The next step depends on the cause:
 //
 //	a key has changed since it was read   its programs run again. After two failures, writes of their keys wait
-//	a key is locked                       its programs are handled like any request that finds a lock
+//	a key is locked                       its programs wait for the lock, and hold back new ones while they run again
 //	a program is a duplicate              each of its programs runs again in a batch of its own
 //	the state machine refuses a program   each of its programs runs again in a batch of its own
 //	a key has moved to another group      its programs run again

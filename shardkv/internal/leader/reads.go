@@ -63,7 +63,7 @@ func (g *Group) onFoundLocked(in LockFound) {
 	g.onHeld(r, w.AwaitedHolder)
 }
 
-// endBarrier lets locks pass a read. If the read has to wait again, it gets its old position in the queues.
+// endBarrier lets locks pass a request. If a read has to wait again, it gets its old position in the queues.
 func (g *Group) endBarrier(r *Request) {
 	if r.waiter != nil {
 		g.markReady(g.lockTable.Leave(&r.waiter.tableEntry))

@@ -280,6 +280,7 @@ func (g *Group) tick() {
 	if checkAll {
 		g.txns.nextCheckAt = g.now.Time.Add(TickInterval)
 		g.askHomes()
+		g.endLateBarriers()
 		g.offerToDecide()
 	}
 	g.forgetConfirmed()

@@ -45,6 +45,8 @@ type waiter struct {
 	waitingSince time.Time
 	// releaseTime is when a throttled request is released.
 	releaseTime time.Time
+	// barrierEnd is set once a program that has waited for a lock may run again. It holds back new locks until then at most.
+	barrierEnd time.Time
 }
 
 func newWaiter(r *Request, mode locks.Mode) *waiter {
@@ -147,7 +149,7 @@ func hasRoom(t *table, w *waiter) bool {
 
 // isInTable reports whether a request waits in the lock table g.lockTable.
 func (g *Group) isInTable(r *Request) bool {
-	return r.state == waiting && r.waiter != nil && g.lockTable.Contains(&r.waiter.tableEntry)
+	return r.state == waiting && r.waiter != nil && r.waiter.barrierEnd.IsZero() && g.lockTable.Contains(&r.waiter.tableEntry)
 }
 
 // markReady schedules the requests that the lock table has admitted.
@@ -175,11 +177,27 @@ func (g *Group) runAdmitted(r *Request) {
 		r.waiter = nil
 		g.begin(r, nil)
 	case r.Kind == RunProgram:
+		if r.waiter != nil {
+			r.waiter.barrierEnd = g.now.Time.Add(programBarrierMax)
+			g.requestTicks(TickRegularly)
+		}
 		g.schedule(r)
 	case r.Kind == Read || r.Kind == Drain:
 		g.proceed(r)
 	default:
 		g.commit(r)
+	}
+}
+
+// programBarrierMax limits how long a program holds back new locks once its keys are free. That is enough to propose its
+// entry. Without a limit, it could wait for a batch across groups, which waits for one of the transactions held back.
+const programBarrierMax = 100 * time.Millisecond
+
+func (g *Group) endLateBarriers() {
+	for _, w := range g.lockTable.Waiters() {
+		if end := w.Owner.barrierEnd; !end.IsZero() && !g.now.Time.Before(end) {
+			g.endBarrier(w.Owner.request)
+		}
 	}
 }
 
@@ -190,7 +208,11 @@ func (g *Group) refuseAll(waiters []*tableEntry, err error) {
 		g.lockTable.Refuse(w)
 	}
 	for _, w := range waiters {
-		g.fail(w.Owner.request, err)
+		if w.Owner.barrierEnd.IsZero() {
+			g.fail(w.Owner.request, err)
+		} else {
+			g.endBarrier(w.Owner.request) // The program no longer waits here, and may take effect.
+		}
 	}
 }
 
