@@ -103,6 +103,8 @@ func (p *Pipeline) combine(first *Request) *Request {
 		c.IsRun = c.IsRun || m.IsRun || len(m.Message.Compares) > 0
 		c.framed = c.framed && m.framed
 	}
+	// A leader checks the size of a program's answer, but only estimates that of plain operations, from the old values.
+	c.IsRun = c.IsRun || (loggedBytes > 0 && !c.framed)
 	for _, m := range members {
 		m.isCarried = true
 		p.carry(c, m)
@@ -152,6 +154,9 @@ func (p *Pipeline) answerMembers(c *Request, a *Answer, out *Output) {
 		for _, m := range c.members {
 			m.isCarried = false
 			m.staysApart = true
+			if !c.framed { // The lane may still refer to the member's bytes, which must therefore not be recycled.
+				m.Message.Frame = slices.Clone(m.Message.Frame)
+			}
 		}
 		p.start(c.members[0], out)
 		return
