@@ -9,10 +9,10 @@ import (
 )
 
 // The client assumes that a large message is arriving if inflowBytes have been received since the last message, and
-// the next message is still incomplete inflowPeriod later.
+// the next message is still incomplete inflowPeriod later. That must be well before the router gives up a silent node.
 const (
 	inflowBytes  = 16 << 10
-	inflowPeriod = 500 * time.Millisecond
+	inflowPeriod = 200 * time.Millisecond
 )
 
 // inflow delivers the messages of a connection. The node's signs of life (empty messages) would be stuck behind a large
