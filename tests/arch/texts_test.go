@@ -39,13 +39,15 @@ var otherTextMatches = map[string][]string{
 		"raft/statestore/internal/pebblefiles/texts.go:inconsistentFiles",
 		"raft/statestore/internal/pebblefiles/texts.go:isStalledByLevel0",
 	},
+	"it is also built against earlier clients, whose errors have no kind": {
+		"internal/ops/history/store.go:isDenied",
+	},
 	"the words are those of Redis": {
 		"client/errors.go:Is",
 		"internal/keys/access/user.go:IsRedisError",
 		"internal/keys/catalog/waits.go:lastIDIn",
 		"internal/ops/exporter/server.go:check",
 		"internal/ops/exporter/server.go:keyCounts",
-		"internal/ops/history/store.go:isDenied",
 		"internal/ops/importer/inventory.go:tryCommand",
 		"internal/redis/redistest/redistest.go:launch",
 	},

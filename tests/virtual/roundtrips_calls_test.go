@@ -100,9 +100,15 @@ var otherCallTrips = []tripRow{
 	{"Client.NewOwner", 1, 2, func(l *tripLab) { l.newOwner() }},
 	{"Owner.Put, a key in each group", 4, 6, func(l *tripLab) { l.ownKeys() }},
 	{"Owner.Close", 7, 9, func(l *tripLab) {
-		owner := l.ownKeys()
-		l.begin()
-		l.ok(owner.Close(l.ctx))
+		// Close polls while the leader removes the keys, so a call can be lucky. The row has the slowest.
+		var slowest time.Duration
+		for range 4 {
+			owner := l.ownKeys()
+			l.begin()
+			l.ok(owner.Close(l.ctx))
+			slowest = max(slowest, time.Since(l.began))
+		}
+		l.took = slowest
 	}},
 }
 
