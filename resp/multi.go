@@ -87,7 +87,9 @@ func runWatch(j *job) {
 			return
 		}
 		newWatches[i] = watchedKey{key: key, shard: shard}
-		requests[i] = &flotillav1.Request{Shard: uint64(shard), Ops: []*flotillav1.Op{newGet(key, true /* noValue */)}}
+		get := newGet(key, true /* noValue */)
+		get.GetGet().AnyType = true // EXEC compares the stored version, even of a hash whose fields have all expired.
+		requests[i] = &flotillav1.Request{Shard: uint64(shard), Ops: []*flotillav1.Op{get}}
 	}
 	if !j.waitForAnswers() {
 		return

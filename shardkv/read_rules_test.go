@@ -105,7 +105,7 @@ func TestAHashLapsesOnlyWithAllItsFields(t *testing.T) {
 	}
 }
 
-// WATCH finds such a hash absent, and nothing changes it before EXEC.
+// A Go program finds such a hash absent, and makes that a condition of its next request.
 func TestALapsedHashComparesAsAbsent(t *testing.T) {
 	withCell(t, inShard(1), "leader", func(c *tableCell) {
 		c.writeHash("1000")

@@ -69,5 +69,11 @@ func readRuleMutants() []*mutant {
 			changes: in("shardkv/internal/leader/wait.go", "if w.Owner.barrierEnd.IsZero() {", "if true {"),
 			killers: by("./shardkv/internal/leader", "TestAProgramThatHoldsBackLocksIsNotRefusedAsAWaiter"),
 		},
+		{
+			name:    "rule-watch-misses-the-stored-version",
+			breaks:  "only a write aborts a transaction that watches a key",
+			changes: in("resp/multi.go", "AnyType = true", "AnyType = false"),
+			killers: by("./tests/virtual", "TestWatchingAnExpiredHashAbortsNothing"),
+		},
 	}
 }

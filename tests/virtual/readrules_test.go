@@ -148,6 +148,26 @@ func TestAHashEndsWithItsLastField(t *testing.T) {
 	t.Run("in pages", func(t *testing.T) { forEachReader(t, func(r *reader) { r.checkExpiredHash(40) }) })
 }
 
+func TestWatchingAnExpiredHashAbortsNothing(t *testing.T) {
+	forEachReader(t, func(r *reader) {
+		c, key := r.dial(r.leader), r.expand("@hash")
+		for _, command := range []string{"SET @hash 1", "GET @hash", "HLEN @hash", "HSET @hash f v"} {
+			r.mustDo(c, "SET", key, 0)
+			r.mustDo(c, "DEL", key)
+			// A sweep would abort the transaction. Just after a full second, the next one is furthest away.
+			expiry := time.Now().Truncate(time.Second).Add(2*time.Second + time.Millisecond)
+			r.mustDo(c, "HSETEX", key, "PXAT", expiry.UnixMilli(), "FIELDS 1 f v")
+			sleepUntil(expiry)
+			r.mustDo(c, "WATCH", key)
+			r.mustDo(c, "MULTI")
+			r.mustDo(c, r.expand(command))
+			if replies, _ := r.mustDo(c, "EXEC").([]any); len(replies) != 1 {
+				r.t.Errorf("the transaction with %s was aborted", command)
+			}
+		}
+	})
+}
+
 func (r *reader) checkExpiredHash(fields int) {
 	c, key, anyKey := r.dial(r.leader), r.expand("@hash"), regexp.MustCompile(`@\w+`)
 	pairs := "f v"

@@ -271,7 +271,7 @@ func (v *shardView) read(o *Op) (res Result, earliestExpiry int64, err error) {
 // getResult builds the result of a get. r is used only if exists is true.
 func (v *shardView) getResult(o *Op, r Record, exists bool) (res Result, earliestExpiry int64) {
 	until := r.Expires
-	// With AnyType, a batch fetches a key. It hides a lapsed hash itself, but must compare the version that is stored.
+	// Batches and WATCH set AnyType, because they will compare the stored version, even of a lapsed hash.
 	if exists && !o.AnyType {
 		exists, until = v.finds(&r)
 	}

@@ -71,15 +71,18 @@ func (l *loader) Load(name []byte) (keyspace.Stored, bool, error) {
 		return keyspace.Stored{}, false, o.Err
 	}
 	r, exists, err := machine.ReadKey(l.source.view, c.Shard, c.Incarnation, name)
-	end := machine.EndOf(&r)
-	if hasEnded := end != 0 && end <= c.time; !exists || hasEnded {
+	// Package keyspace hides a hash whose fields have all expired, but keeps its version for WATCH.
+	if hasExpired := r.Expires != 0 && r.Expires <= c.time; !exists || hasExpired {
 		return keyspace.Stored{}, true, err
 	}
 	if keyspace.Kind(r.Type) == keyspace.KindPage {
 		l.space.Work(pageMemoryFactor * len(r.Value))
 	}
-	if due := r.FieldsDue(); due > c.time {
-		end = machine.EarlierExpiry(end, due)
+	end := r.Expires
+	for _, fieldExpiry := range [...]int64{r.FieldsDue(), machine.EndOf(&r)} {
+		if fieldExpiry > c.time {
+			end = machine.EarlierExpiry(end, fieldExpiry)
+		}
 	}
 	l.earliestExpiry = machine.EarlierExpiry(l.earliestExpiry, end)
 	return integrity.StoredOf(r), !l.refusesExpired || !l.source.hasPassed(end), nil
