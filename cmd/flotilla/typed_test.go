@@ -7,7 +7,7 @@ import (
 )
 
 func TestAnErrorKeepsTheNameOfAFile(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "wave 1 shards.csv")
+	file := filepath.Join(t.TempDir(), "two  spaces", "wave 1 shards.csv")
 	var out strings.Builder
 	args := []string{"shard", "move", "--file", file, "--server", "127.0.0.1:0"}
 	if code := run(t.Context(), args, strings.NewReader(""), &out, &out); code != exitFailed || !strings.Contains(out.String(), file) {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"regexp"
 	"strings"
 
 	"google.golang.org/grpc/credentials"
@@ -39,9 +40,11 @@ func flagErrorf(format string, args ...any) error {
 	return FlagError{fmt.Errorf(format, args...)}
 }
 
-// OneLine returns the text of err with each run of whitespace replaced by one space.
+var lineBreak = regexp.MustCompile(`\s*[\n\v\f\r\x{85}\x{2028}\x{2029}]\s*`)
+
+// OneLine returns the text of err with each line break replaced by one space. Other spaces may be part of a name.
 func OneLine(err error) string {
-	return strings.Join(strings.Fields(err.Error()), " ")
+	return lineBreak.ReplaceAllString(strings.TrimSpace(err.Error()), " ")
 }
 
 // Servers validates and returns the addresses in Server.
