@@ -118,3 +118,18 @@ func TestHeldMessagesKeepTheirOrder(t *testing.T) {
 		}
 	})
 }
+
+// A leader would estimate the answer to plain operations from the old value of k, which has no bytes.
+func TestReadsOfANewLargeValueAreCombinedAsAProgram(t *testing.T) {
+	onOneShard(t, func(t *testing.T, _ *Server, m *model, c *rawClient) {
+		m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+			if len(q.Ops) > 1 && q.Ops[0].GetPut() != nil {
+				t.Errorf("the SET shares a request of %d plain operations", len(q.Ops))
+			}
+			return nil, nil
+		}
+		c.sendLines("SET k " + kib(20) + "; GET k; DEL k; GET k")
+		c.expectReplies("+OK", "$20480", ":1", "$-1")
+		m.expectRequests(t, 1)
+	})
+}
