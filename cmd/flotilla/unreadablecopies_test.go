@@ -167,6 +167,8 @@ func (c testCluster) createLeasedEtcd() leasedEtcd {
 	c.noError(err)
 	_, err = pb.NewKVClient(conn).Put(c.t.Context(), &pb.PutRequest{Key: middleOf("etcd key"), Lease: leaseID})
 	c.noError(err)
+	// The store may have flushed the rows by now. In a later table without them, a damaged block could span their keys.
+	c.writeRows()
 	return leasedEtcd{c, conn}
 }
 
