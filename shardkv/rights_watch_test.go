@@ -36,7 +36,7 @@ func (s *watchStream) drain() (events []*flotillav1.WatchEvent, isRefused bool) 
 	synctest.Wait()
 	for len(s.responses) > 0 {
 		r := <-s.responses
-		isRefused = isRefused || strings.HasPrefix(r.Message, "NOPERM") && r.Refusal.GetKind() == refusals.Denied
+		isRefused = isRefused || (strings.HasPrefix(r.Message, "NOPERM") && r.Refusal.GetKind() == refusals.Denied)
 		for _, part := range r.Parts {
 			events = append(events, part.Events...)
 		}

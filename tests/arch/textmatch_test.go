@@ -129,9 +129,9 @@ func (s scope) matchIn(n ast.Node) ast.Expr {
 	switch n := n.(type) {
 	case *ast.CallExpr:
 		name := types.ExprString(n.Fun)
-		if searches.MatchString(name) && (isMessage(n.Args[0]) || hasWords(n.Args[1])) ||
-			compiles.MatchString(name) && hasWords(n.Args[0]) ||
-			appliesPattern.MatchString(name) && slices.ContainsFunc(n.Args, isMessage) {
+		if (searches.MatchString(name) && (isMessage(n.Args[0]) || hasWords(n.Args[1]))) ||
+			(compiles.MatchString(name) && hasWords(n.Args[0])) ||
+			(appliesPattern.MatchString(name) && slices.ContainsFunc(n.Args, isMessage)) {
 			return n
 		}
 	case *ast.BinaryExpr:
@@ -162,7 +162,7 @@ func isProse(e ast.Expr) bool {
 func namesMessage(e ast.Expr) bool {
 	selector, ok := e.(*ast.SelectorExpr)
 	variable, _ := e.(*ast.Ident)
-	return ok && messageName.MatchString(selector.Sel.Name) || variable != nil && variable.Name == "message"
+	return (ok && messageName.MatchString(selector.Sel.Name)) || (variable != nil && variable.Name == "message")
 }
 
 // isError reports whether an expression is the name of an error value. Comparing those does not compare texts.
@@ -205,5 +205,5 @@ func (s scope) has(e ast.Expr, wanted func(ast.Expr) bool, depth int) bool {
 			parts = append(parts, e.Args...)
 		}
 	}
-	return wanted(e) || depth < depthMax && slices.ContainsFunc(parts, func(part ast.Expr) bool { return s.has(part, wanted, depth+1) })
+	return wanted(e) || (depth < depthMax && slices.ContainsFunc(parts, func(part ast.Expr) bool { return s.has(part, wanted, depth+1) }))
 }

@@ -42,7 +42,8 @@ type Read struct {
 // StaysOnNode reports whether the replica on the reader's node should answer. Even a single read gains: in a group of
 // three, it needs two messages instead of six. But a large one is better done by the leader, where it has more time.
 func (r Read) StaysOnNode() bool {
-	return r.IsLeaderFar || (r.IsSmall || r.IsAmongMany) && !r.IsBehindWrite
+	savesCPU := (r.IsSmall || r.IsAmongMany) && !r.IsBehindWrite
+	return r.IsLeaderFar || savesCPU
 }
 
 // TimeLimit returns how long the replica may take. The leader gets at least half of the time that is left.
