@@ -128,8 +128,8 @@ func TestReadsOfANewLargeValueAreCombinedAsAProgram(t *testing.T) {
 			}
 			return nil, nil
 		}
-		c.sendLines("SET k " + kib(20) + "; GET k; DEL k; GET k")
-		c.expectReplies("+OK", "$20480", ":1", "$-1")
+		c.sendLines("SET k " + kib(60) + "; GET k; DEL k; GET k")
+		c.expectReplies("+OK", "$61440", ":1", "$-1")
 		m.expectRequests(t, 1)
 	})
 }

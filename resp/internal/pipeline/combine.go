@@ -103,13 +103,30 @@ func (p *Pipeline) combine(first *Request) *Request {
 		c.IsRun = c.IsRun || m.IsRun || len(m.Message.Compares) > 0
 		c.framed = c.framed && m.framed
 	}
-	// A leader checks the size of a program's answer, but only estimates that of plain operations, from the old values.
-	c.IsRun = c.IsRun || (loggedBytes > 0 && !c.framed)
+	c.IsRun = c.IsRun || (loggedBytes > 0 && !c.framed && mayExceedEstimate(members, loggedBytes))
 	for _, m := range members {
 		m.isCarried = true
 		p.carry(c, m)
 	}
 	return c
+}
+
+// estimatedReadsMax is the number of stored values from which a leader estimates the answer to plain operations.
+const estimatedReadsMax = 256
+
+// mayExceedEstimate reports whether the answer to plain operations could exceed the leader's estimate by more than some
+// bytes. That estimate misses the values that the request itself writes. The answer of a program is checked exactly.
+func mayExceedEstimate(members []*Request, bytes int) bool {
+	reads, writtenBytes := 0, 0
+	for _, m := range members {
+		for _, op := range m.decodedOps() {
+			writtenBytes += len(op.GetPut().GetValue()) + len(op.GetAppend().GetValue())
+			if get := op.GetGet(); get != nil && !get.NoValue {
+				reads++
+			}
+		}
+	}
+	return reads > estimatedReadsMax || reads*writtenBytes > bytes
 }
 
 // carry appends the parts of a member to a combined request. That stays a frame for as long as the parts fit one.
