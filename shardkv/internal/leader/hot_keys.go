@@ -33,7 +33,7 @@ func (g *Group) offerToDecide() {
 				longest = waiters
 			}
 		}
-		if offered := g.preparesToOffer(longest); len(offered) > 0 {
+		if offered := preparesToOffer(longest, g.now.Time); len(offered) > 0 {
 			offer := g.refusalFor(&txn.holder)
 			offer.OffersToDecide = true
 			g.refuseAll(offered, offer)
@@ -44,7 +44,7 @@ func (g *Group) offerToDecide() {
 // preparesToOffer returns the Prepares in a key's queue that get an offer now. The first gets none, because its turn is
 // next. Nor do those that also share a key in another group, because they would only queue there instead. If more than
 // a quarter do, the keys of the rest are probably in demand too.
-func (g *Group) preparesToOffer(waiters []*tableEntry) []*tableEntry {
+func preparesToOffer(waiters []*tableEntry, now time.Time) []*tableEntry {
 	queue := slices.DeleteFunc(slices.Clone(waiters), func(w *tableEntry) bool { return w.Mode != locks.Lock })
 	if len(queue) < hotQueueMin {
 		return nil
@@ -54,7 +54,7 @@ func (g *Group) preparesToOffer(waiters []*tableEntry) []*tableEntry {
 		return nil
 	}
 	return slices.DeleteFunc(independent, func(w *tableEntry) bool {
-		isRecent := g.now.Time.Sub(w.LockHolder.Owner.txn.arrivedAt) < offerAfter
+		isRecent := now.Sub(w.LockHolder.Owner.txn.arrivedAt) < offerAfter
 		return w == queue[0] || isRecent || !w.Owner.request.Txn.TakesOffer
 	})
 }
