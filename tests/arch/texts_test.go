@@ -72,6 +72,7 @@ var otherTextMatches = map[string][]string{
 		"cmd/flotilla/import.go:listProblems",
 		"cmd/flotilla/status.go:printConcerns",
 		"internal/base/datadir/stores.go:WrapError",
+		"internal/ops/admin/client.go:OneLine",
 		"internal/ops/console/health.go:sentence",
 	},
 	"the same process has made the text from the same constant, so it can be reworded": {
