@@ -120,14 +120,25 @@ func TestAReusedAddressLeadsNowhere(t *testing.T) {
 			})
 			old.SetHighWater(1000)
 			a, b := w.start(2, Meta{}, 3), w.start(3, Meta{}, 2)
+			wantIgnored := func() {
+				t.Helper()
+				if c := a.Choice(); !strings.Contains(c.Ignored, "cluster old at 10.0.0.1:7001, but does not join, because --join") {
+					t.Errorf("the choice is %+v, want the old cluster as ignored", c)
+				}
+			}
+			time.Sleep(strangerTTL / 2)
+			wantIgnored()
 			time.Sleep(time.Minute)
 			wantClusters(t, a, "-")
 			wantClusters(t, b, "-")
+			if leads := a.Choice().Leads; len(leads) > 0 {
+				t.Errorf("the settings lead to %v, want no lead", leads)
+			}
+			// Only a strict cluster keeps trying its seed. The other takes both nodes for members and contacts them at
+			// random, so it may leave one alone for longer than strangerTTL.
 			if isOldStrict {
 				wantClusters(t, old, "")
-			}
-			if c := a.Choice(); len(c.Leads) > 0 || !strings.Contains(c.Ignored, "cluster old at 10.0.0.1:7001, but does not join, because --join") {
-				t.Errorf("the choice is %+v, want no lead, and the old cluster as ignored", c)
+				wantIgnored()
 			}
 
 			w.register(b, "new", 1)
