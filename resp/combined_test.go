@@ -133,3 +133,11 @@ func TestReadsOfANewLargeValueAreCombinedAsAProgram(t *testing.T) {
 		m.expectRequests(t, 1)
 	})
 }
+
+func TestConstantRepliesNeedNoRequest(t *testing.T) {
+	onOneShard(t, func(t *testing.T, _ *Server, m *model, c *rawClient) {
+		c.sendLines("OBJECT HELP; XINFO HELP; XGROUP HELP; PFSELFTEST; MULTI; OBJECT HELP; EXEC; OBJECT HELP me")
+		c.expectReplies("*11\r\n+OBJECT", "*9\r\n+XINFO", "*13\r\n+XGROUP", "+OK", "+OK", "+QUEUED", "*1\r\n*11\r\n+OBJECT", "-ERR wrong number")
+		m.expectRequests(t, 0)
+	})
+}

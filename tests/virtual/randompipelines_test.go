@@ -163,9 +163,7 @@ func runsAlone(e *catalog.Entry) bool {
 func TestRoundTripsOfPipelinesDoNotGrow(t *testing.T) {
 	const copies, roundTripsMax = 32, 8 // With 64 commands on keys, a pipeline is a bulk load.
 	t.Parallel()
-	// These have no key and are not marked as reads, so they count as writes with another tag.
-	isKeylessWrite := func(e *catalog.Entry) bool { return e.Name == "pfselftest" || strings.HasSuffix(e.Name, "|help") }
-	forms := formsOf(func(e *catalog.Entry) bool { return !runsAlone(e) && !isKeylessWrite(e) })
+	forms := formsOf(func(e *catalog.Entry) bool { return !runsAlone(e) })
 	forms = append(forms, "multi; sadd K N; lpush K N; exec", "multi; incr K; expire K 60; exec", "multi; get K; exec", "multi; blpop K 1; exec")
 	hasNoKey := func(form string) bool { return !strings.Contains(form, "K") }
 	others := slices.DeleteFunc(slices.Clone(forms), hasNoKey)
