@@ -32,12 +32,12 @@ type recentKey struct {
 	keyspace.Stored
 	// isStale is true if a batch that used the entry has failed.
 	isStale bool
-	// contendedUntil is the time in Unix milliseconds until which the key is not cached, because other clients write
-	// it.
+	// contendedUntil is the time in Unix milliseconds until which the key must be fetched, because other clients write
+	// it. It stays set until the next put.
 	contendedUntil int64
 }
 
-// ContentionPauseMs is how long a key is not cached after another client has written it.
+// ContentionPauseMs is how long a key must be fetched after another client has written it.
 const ContentionPauseMs = 1_000
 
 // versionUnknown is the version of every cached key that exists. A batch compares such a key by its content; see
@@ -58,22 +58,23 @@ func (x *KeyCache) Get(name string, now int64) (stored keyspace.Stored, known bo
 	return k.Stored, true
 }
 
-// put caches a key that a batch has read or written. If a stale entry turns out to have been changed by another client,
-// the key is not cached for ContentionPauseMs.
-func (x *KeyCache) put(name string, stored keyspace.Stored, now int64) {
+// put remembers a key that a batch has fetched or written. If a stale entry turns out to have been changed by another
+// client, Get withholds the key for ContentionPauseMs. Each further change prolongs that, because a failed batch takes
+// several more round trips than a fetch.
+func (x *KeyCache) put(name string, stored keyspace.Stored, isFetched bool, now int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	k, _ := x.find(name)
+	isSuspect := k.isStale || (isFetched && k.contendedUntil != 0)
 	switch {
-	case now < k.contendedUntil:
-		return
-	case k.isStale && !sameContent(k.Stored, stored):
-		x.add(name, recentKey{contendedUntil: now + ContentionPauseMs})
-		return
+	case isSuspect && !sameContent(k.Stored, stored):
+		k.contendedUntil = now + ContentionPauseMs
+	case now >= k.contendedUntil:
+		k.contendedUntil = 0
 	}
 	// The body may share memory with a network message.
 	stored.Body = bytes.Clone(stored.Body)
-	x.add(name, recentKey{Stored: stored})
+	x.add(name, recentKey{Stored: stored, contendedUntil: k.contendedUntil})
 }
 
 func sameContent(a, b keyspace.Stored) bool {
@@ -104,7 +105,7 @@ func (x *KeyCache) RecordBatch(b *Batch, committed bool, isInOtherGroup func(key
 				// versions.
 				stored.Version = versionUnknown
 			}
-			x.put(key, stored, now)
+			x.put(key, stored, true /* isFetched */, now)
 		}
 	}
 	for _, c := range b.changes {
@@ -115,7 +116,7 @@ func (x *KeyCache) RecordBatch(b *Batch, committed bool, isInOtherGroup func(key
 		if c.Deleted {
 			stored = keyspace.Stored{}
 		}
-		x.put(string(c.Key), stored, now)
+		x.put(string(c.Key), stored, false /* isFetched */, now)
 	}
 }
 
