@@ -108,6 +108,24 @@ func respMutants() []*mutant {
 			killers: by("./resp/internal/pipeline", "TestOrder"),
 		},
 		{
+			name:    "pipeline-reuses-a-refused-member",
+			breaks:  "the bytes of a refused request stay intact for its lane",
+			changes: in("resp/internal/pipeline/combine.go", "slices.Clone(m.Message.Frame)", "m.Message.Frame[:]"),
+			killers: by("./resp/internal/pipeline", "TestLaterCommandsLeaveACombinedRequestIntact"),
+		},
+		{
+			name:    "pipeline-reuses-an-applied-member",
+			breaks:  "the bytes of an applied request stay intact for its lane",
+			changes: in("resp/internal/pipeline/combine.go", "if c.framed { // Otherwise", "if true { // Otherwise"),
+			killers: by("./resp/internal/pipeline", "TestLaterCommandsLeaveACombinedRequestIntact"),
+		},
+		{
+			name:    "pipeline-combines-only-on-one-shard",
+			breaks:  "requests that wait for the same several shards are combined",
+			changes: in("resp/internal/pipeline/combine.go", "next == nil || r.spread", "next == nil || len(r.Shards) > 1"),
+			killers: by("./tests/virtual", "TestRedisHistoriesOnTwoShards"),
+		},
+		{
 			name:    "pipeline-combines-a-watch",
 			breaks:  "a transaction with WATCH keeps its conditions",
 			changes: in("resp/internal/pipeline/order.go", "r.staysApart || len(r.Message.Compares) > 0", "false"),

@@ -33,12 +33,26 @@ func checkRedisHistory(s *scenario, faults []fault, clientCount int, pause time.
 	ports := redisport.Find(t.Context(), m, remote.Server{Connect: s.Dial})
 	clients := redisport.NewClients(ports, clientCount)
 	defer clients.Close()
+	h, faultTimes := checkHistoryDuring(s, faults, clients.Callers, pause)
+	recoveredAfter := faultTimes[len(faults)]
+	for _, p := range ports {
+		if !slices.ContainsFunc(h.Ops, func(op history.Op) bool {
+			return op.Route == p.Route() && op.Kind.IsRead() && op.Begin > recoveredAfter
+		}) {
+			t.Errorf("%s has answered no read after the faults (error at the start: %v)", p.Node.Name, p.Err)
+		}
+	}
+}
+
+// checkHistoryDuring records the history of some callers, which must be linearizable. faultTimes says when each fault
+// began, and then when the cluster had recovered from the last one.
+func checkHistoryDuring(s *scenario, faults []fault, callers []history.Caller, pause time.Duration) (h *history.History, faultTimes []time.Duration) {
+	t := s.t
 	// The timeout outlasts the fault, so a client gets the reply to a command that it has sent during a pause.
 	plan := history.Plan{
-		Callers: clients.Callers, Keys: 2, Duration: time.Hour, OpTimeout: 2 * faultDuration,
+		Callers: callers, Keys: 2, Duration: time.Hour, OpTimeout: 2 * faultDuration,
 		Pause: pause, Prefix: s.key, Seed: rand.Uint64(),
 	}
-	var h *history.History
 	began := time.Now()
 	s.clients.Go(func() { h = history.Record(s.ctx, nil, plan) })
 	for _, f := range faults {
@@ -47,9 +61,10 @@ func checkRedisHistory(s *scenario, faults []fault, clientCount int, pause time.
 		s.targetGroup(group)
 		s.scheduleFault(time.Second / 2)
 		t.Logf("%v: %s, with the leader %s", s.faultAt.Sub(began), f.name, s.Nodes[s.leader].Name)
+		faultTimes = append(faultTimes, s.faultAt.Sub(began))
 		s.runFault()
 	}
-	recoveredAfter := time.Since(began)
+	faultTimes = append(faultTimes, time.Since(began))
 	time.Sleep(readTimeout) // A command from the time of the fault may take this long.
 	s.finish()
 
@@ -57,11 +72,5 @@ func checkRedisHistory(s *scenario, faults []fault, clientCount int, pause time.
 		t.Fatalf("the history of %s is %s. Its last operations:\n%s", finding.Key, finding.Verdict, finding.LastOps())
 	}
 	t.Logf("%d operations, %d unknown, %d failed; the last error: %v", len(h.Ops), h.UnknownCount(), h.Failed, h.CallerError)
-	for _, p := range ports {
-		if !slices.ContainsFunc(h.Ops, func(op history.Op) bool {
-			return op.Route == p.Route() && op.Kind.IsRead() && op.Begin > recoveredAfter
-		}) {
-			t.Errorf("%s has answered no read after the faults (error at the start: %v)", p.Node.Name, p.Err)
-		}
-	}
+	return h, faultTimes
 }
