@@ -338,3 +338,21 @@ func TestAMoveEndsWhileTheLevelRises(t *testing.T) {
 		}
 	}
 }
+
+// A request may wait for a vote while its replica is removed. If the target then dropped the move, the group would export
+// the shard forever.
+func TestARemovedReplicaDoesNotEndAMove(t *testing.T) {
+	serveVotedMove(t, protocol.Level6, func(m *votedMove) {
+		q := &flotillav1.PullRequest{Group: uint64(m.source.id), Migration: 1, Generation: 1}
+		p := &pullRequest{PullRequest: q, server: m.source.server, group: m.source.server.group(m.source.id)}
+		if r, err := p.readPage(nil); !r.GetEnded() {
+			t.Errorf("an intact replica without the move responds with %v, %v; want Ended", r, err)
+		}
+		if err := p.group.replica.Destroy(); err != nil {
+			t.Error(err)
+		}
+		if r, err := p.readPage(nil); r.GetEnded() || r.GetCode() != flotillav1.Code_UNAVAILABLE {
+			t.Errorf("a removed replica responds with %v, %v; want UNAVAILABLE", r, err)
+		}
+	})
+}

@@ -21,6 +21,12 @@ func voteMutants() []*mutant {
 			killers: append(by(moves, "TestCountVotes"), by(sim, "TestAWrongRecordAtTheSourceDoesNotSpread")...),
 		},
 		{
+			name:    "vote-outlives-its-replica-and-ends-the-move",
+			breaks:  "the empty state of a removed replica ends no move",
+			changes: in("shardkv/internal/moves/source.go", "if applied == 0 {", "if applied == 0 && false {"),
+			killers: by("./shardkv", "TestARemovedReplicaDoesNotEndAMove"),
+		},
+		{
 			name:    "vote-ignores-answers",
 			breaks:  "a vote covers the recorded responses too",
 			changes: in(count, "case digest != leader:", "case digest.Keys != leader.Keys:"),

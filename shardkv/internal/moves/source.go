@@ -40,7 +40,8 @@ func (s *Source) ReadPage(q *flotillav1.PullRequest, position []byte) (r *flotil
 	}
 	isSource := record.State == machine.ShardExporting || record.State == machine.ShardHandedOff
 	if record.Migration != machine.MigrationID(q.GetMigration()) || !isSource {
-		return &flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Ended: true, Message: fmt.Sprintf("shard %d is not in migration %d at group %d", shard, q.GetMigration(), q.GetGroup())}, 0, nil
+		r, err = s.refuseUnknownMove(q)
+		return r, 0, err
 	}
 	size := PageBytesDefault
 	if n := int(q.GetBytesMax()); n > 0 {
@@ -95,4 +96,18 @@ func PrependItems(previous, r *flotillav1.PullResponse) {
 	r.Items = append(previous.GetItems(), r.GetItems()...)
 	r.Packed = append(previous.GetPacked(), r.GetPacked()...)
 	r.Checksum = wireform.PageChecksum(r)
+}
+
+// refuseUnknownMove responds to a request for a move that the view does not have. That ends the move, unless the replica
+// was removed while the request waited. Its state is then empty, but the group may still export the shard.
+func (s *Source) refuseUnknownMove(q *flotillav1.PullRequest) (*flotillav1.PullResponse, error) {
+	applied, err := s.View.Index()
+	if err != nil {
+		return nil, err
+	}
+	if applied == 0 {
+		return &flotillav1.PullResponse{Code: flotillav1.Code_UNAVAILABLE, Message: "the replica was removed"}, nil
+	}
+	message := fmt.Sprintf("shard %d is not in migration %d at group %d", q.GetShard(), q.GetMigration(), q.GetGroup())
+	return &flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Ended: true, Message: message}, nil
 }
