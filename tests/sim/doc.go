@@ -163,7 +163,7 @@
 //	                       (stale.go)
 //	Watches                report every change once and in order, or say that they cannot (watch.go)
 //	Merged Pages           equal a scan of each shard in the same view; reported as Assertion (scans.go)
-//	First Scan             of a named lock sees the write that has joined its queue (scans.go)
+//	First Scan             of a named lock sees the write that has joined its queue (firstscan.go)
 //	Versions               no two writes of a shard have the same version (history_check.go)
 //	Lanes                  operations that a client orders take effect in that order (history_check.go)
 //	Strict Serializability some order of all operations and transactions explains all responses, and

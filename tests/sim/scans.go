@@ -2,13 +2,10 @@ package sim
 
 import (
 	"context"
-	"strconv"
-	"strings"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -19,7 +16,7 @@ import (
 // have tiny segments and little memory. A manual server compares each merged page with a scan of each shard in the same
 // view, and panics if they differ.
 //
-// The scanner also does the first scan of a named lock, which needs no read index, but must see the caller's own write.
+// The scanner also does the first scan of a named lock; see firstscan.go.
 
 // scanEvery is the longest interval between two turns of the scanner.
 const scanEvery = 10 * time.Millisecond
@@ -63,7 +60,7 @@ func (s scanner) turn() {
 	case w.chance(10):
 		s.restore(n)
 	case w.chance(20):
-		s.joinQueue(n)
+		newLockCaller(s).join(n)
 	default:
 		n.request(s.write(), func(*flotillav1.Response, error) {})
 	}
@@ -104,42 +101,6 @@ func (s scanner) write() *flotillav1.Request {
 	q := &flotillav1.Request{Shard: uint64(s.shardOf(key)), Ops: []*flotillav1.Op{op}}
 	s.w.note("write", 0, q.Shard, 0, q.String)
 	return q
-}
-
-// joinQueue rewrites the only place of a lock, and then sends the first scan to all nodes, including former leaders.
-func (s scanner) joinQueue(n *node) {
-	w := s.w
-	prefix, _ := lockqueue.Prefix(strconv.Itoa(w.rng.IntN(4)))
-	put := &flotillav1.Put{Key: []byte(lockqueue.NewKey(prefix, strings.Repeat("A", 26))), Value: lockqueue.Place{}.Encode()}
-	shard := s.shardOf(put.Key)
-	q := &flotillav1.Request{Shard: uint64(shard), Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Put{Put: put}}}}
-	w.note("join", n.num, q.Shard, 0, q.String)
-	n.request(q, func(r *flotillav1.Response, err error) {
-		if err != nil || r.Code != flotillav1.Code_OK {
-			return
-		}
-		token := r.Results[0].Version
-		for _, other := range w.nodes {
-			w.after(w.upTo(scanEvery), func() { s.scanQueue(other, shard, prefix, token) })
-		}
-	})
-}
-
-func (s scanner) scanQueue(n *node, shard shardmap.ShardID, prefix string, token uint64) {
-	if !s.canAsk(n) {
-		return
-	}
-	q := &flotillav1.Request{
-		Shard: uint64(shard), Group: uint64(n.control.ownerOf(shard)), Consistency: flotillav1.Consistency_LEASE,
-		Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Prefix: []byte(prefix), PlaceBefore: token}}}},
-	}
-	n.kv.SubmitLocal([]*flotillav1.Request{q}, func(r *flotillav1.Response) {
-		// A clear may have removed the place.
-		if r.Code == flotillav1.Code_OK && len(r.Results[0].Pairs) > 0 && r.Results[0].Pairs[0].Version < token {
-			s.w.fail("First Scan", "node %d has answered from a state before version %d: %v", n.num, token, r)
-		}
-	})
-	n.runUntilIdle()
 }
 
 // restore loads a record as a restore of single keys does. It only succeeds if the node leads the key's group.

@@ -98,6 +98,8 @@ type Counts struct {
 	Raced int
 	// Merged counts the merged pages of scans, and MergedKeys their keys.
 	Merged, MergedKeys int
+	// DeposedScans counts the first scans of locks at leaders that did not know of their successors.
+	DeposedScans int
 	// Backups counts completed backups.
 	Backups int
 	// Thaws counts the requests to thaw a frozen group.
@@ -183,6 +185,7 @@ func (c *Counts) Add(o Counts) {
 	c.Raced += o.Raced
 	c.Merged += o.Merged
 	c.MergedKeys += o.MergedKeys
+	c.DeposedScans += o.DeposedScans
 	c.Unreadable += o.Unreadable
 	c.Halts += o.Halts
 	c.Unchecked += o.Unchecked
