@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -360,4 +361,43 @@ func TestScanTakesReadOptions(t *testing.T) {
 			t.Errorf("the request has the consistency %v, want STALE", consistency)
 		}
 	})
+}
+
+// Shard 0 has the first keys. When it needs its second page, shard 1 still holds all of its first one.
+func TestAScanFetchesAheadOnlyBehindSmallValues(t *testing.T) {
+	for valueBytes, wantPages := range map[int]int{4 << 10: 1, 4<<10 + 1: 0} {
+		loopback.Virtual(t, func(t *testing.T) {
+			f := newFakeCluster(t, 1)
+			c := f.client(Options{})
+			ctx := contextWithTimeout(t, 10*time.Second)
+			for i := range 2 * scanFirstPageKeys {
+				for shard, prefix := range []string{"a", "b"} {
+					if _, err := c.Put(ctx, keyOf(shard, fmt.Sprint(prefix, i, "-")), make([]byte, valueBytes)); err != nil {
+						t.Fatal(err)
+					}
+				}
+			}
+			var laterPages atomic.Int32
+			f.withLock(func() {
+				f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
+					if q.Shard == 1 && len(q.Ops[0].GetScan().GetStart()) > 0 {
+						laterPages.Add(1)
+					}
+					return nil, false
+				}
+			})
+			for item, err := range c.Scan(ctx) {
+				if err != nil {
+					t.Fatal(err)
+				}
+				if item.Key >= "b" {
+					time.Sleep(time.Second) // Let all requests arrive.
+					break
+				}
+			}
+			if got := int(laterPages.Load()); got != wantPages {
+				t.Errorf("with values of %d bytes, the scan has fetched %d pages ahead, want %d", valueBytes, got, wantPages)
+			}
+		})
+	}
 }

@@ -22,7 +22,13 @@ func scanMutants() []*mutant {
 			name:    "scan-of-a-lock-trusts-a-former-leader",
 			breaks:  "the first scan of a lock sees all earlier places",
 			changes: in("shardkv/read.go", " && h.LastVersion >= filter.Token()", ""),
-			killers: by("./shardkv", "TestOnlyTheFirstScanOfALockSkipsTheReadIndex"),
+			killers: slices.Concat(by("./tests/sim", "TestFirstScansReachDeposedLeaders"), by(shardkv, "TestOnlyTheFirstScanOfALockSkipsTheReadIndex")),
+		},
+		{
+			name:    "scan-fetches-ahead-behind-large-values",
+			breaks:  "a shard whose page takes much memory gets no further page early",
+			changes: in("client/scan.go", " && !cur.holdsLargeValues()", ""),
+			killers: by("./client", "TestAScanFetchesAheadOnlyBehindSmallValues"),
 		},
 		{
 			name:    "stored-key-bypasses-the-names",
