@@ -59,14 +59,16 @@ func (f *failover) expect(now time.Time, l *link) {
 	}
 }
 
-// checkWaitingCalls looks after the calls that wait for silent nodes. It does nothing before failover.checkAt.
+// checkWaitingCalls looks after silent nodes, and the calls that wait for them. It does nothing before failover.checkAt.
 func (f *failover) checkWaitingCalls(now time.Time) {
 	if f.checkAt.IsZero() || now.Before(f.checkAt) {
 		return
 	}
 	f.checkAt, f.checkedAt = time.Time{}, now
 	maps.DeleteFunc(f.questions, func(_ uint64, q question) bool { return now.Sub(q.sentAt) > f.router.options.AttemptTimeout })
-	for _, c := range f.overdueCalls(now) {
+	overdue := f.overdueCalls(now)
+	f.router.checkAbandonedLinks(now, overdue)
+	for _, c := range overdue {
 		// An earlier turn of this loop may have ended the call, because one step of a transaction can end the others.
 		if c.waitsForNode() {
 			f.checkOverdueCall(now, c)

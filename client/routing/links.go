@@ -58,6 +58,8 @@ const (
 	linkUp
 )
 
+func (l *link) isOpen() bool { return l.state == linkUp && !l.isEnding }
+
 // link returns the link to a target, and makes it if there is none.
 func (r *Router) link(target Target) *link {
 	l := r.links[target.Addr]
@@ -80,10 +82,15 @@ func (r *Router) retarget(l *link) {
 // endIfDisplaced closes a connection if another node has taken over its address. A tunnelled connection would still
 // lead to the old node.
 func (r *Router) endIfDisplaced(l *link) {
-	if l.state == linkUp && !l.isEnding && r.routes.isDisplaced(l.target) {
-		l.isEnding = true
-		r.out.Disconnect = append(r.out.Disconnect, l.target.Addr)
+	if l.isOpen() && r.routes.isDisplaced(l.target) {
+		r.disconnect(l)
 	}
+}
+
+// disconnect asks the driver to close an open connection.
+func (r *Router) disconnect(l *link) {
+	l.isEnding = true
+	r.out.Disconnect = append(r.out.Disconnect, l.target.Addr)
 }
 
 // usable returns a function that reports whether a node can be tried now: it is connected, or it is time to
@@ -185,25 +192,6 @@ func (r *Router) Heard(now time.Time, addr string) {
 		l.silence.end(now)
 		l.silentSince = time.Time{}
 		l.localReadTimedOut = false
-	}
-}
-
-// silenceMax is how long a node may be silent after a request timed out. If another request times out after this
-// period, and nothing has arrived meanwhile, the connection is given up.
-const silenceMax = time.Second
-
-// checkSilence closes a half-open connection, such as one whose cable was pulled. It runs when a call's timer fires. A
-// node answers before the timeout even if it cannot serve the request, so complete silence means that the connection
-// no longer works. A new connection may still reach the node.
-func (r *Router) checkSilence(now time.Time, c *Call) {
-	l := c.attempt.link
-	switch {
-	case c.state != stateInFlight || c.attempt.local || l.state != linkUp || l.isEnding || l.receivedAt.After(c.attempt.sentAt):
-	case l.silentSince.IsZero():
-		l.silentSince = now
-	case now.Sub(l.silentSince) >= silenceMax:
-		l.isEnding = true
-		r.out.Disconnect = append(r.out.Disconnect, l.target.Addr)
 	}
 }
 

@@ -14,7 +14,7 @@ func failoverMutants() []*mutant {
 			name:    "failover-takes-a-new-number",
 			breaks:  "a write that leaves a silent node takes effect once",
 			changes: in(failover, "\tc.history.redirects = 0\n", "\tc.history.redirects = 0\n\tc.numbered = c.numbered && c.party != nil\n"),
-			killers: by("./tests/sim", "TestSmallSeeds"),
+			killers: by(routing, "TestAWriteLeavesASilentLeaderAfterTheElection"),
 		},
 		{
 			name:    "failover-forgets-the-first-attempt",
@@ -39,6 +39,30 @@ func failoverMutants() []*mutant {
 			breaks:  "a slow or far node causes few probes and questions",
 			changes: in("client/routing/silence.go", "\t\ts.raisedAt = now\n", ""),
 			killers: by(routing, "TestASlowOrFarNodeCausesFewRequests"),
+		},
+		{
+			name:    "failover-link-stays-half-open",
+			breaks:  "a silent connection that all calls bypass is closed",
+			changes: in(failover, "\tf.router.checkAbandonedLinks(now, overdue)\n", ""),
+			killers: by(routing, "TestAConnectionThatAllCallsBypassIsClosed"),
+		},
+		{
+			name:    "failover-link-closes-under-a-call",
+			breaks:  "a silent connection stays open until its calls have timed out",
+			changes: in(failover, "checkAbandonedLinks(now, overdue)", "checkAbandonedLinks(now, nil)"),
+			killers: by(routing, "TestASilentConnectionStaysOpenForACallThatHasTimeLeft"),
+		},
+		{
+			name:    "failover-link-closes-without-a-probe",
+			breaks:  "a connection that works stays open after its calls were cancelled",
+			changes: in("client/routing/halfopen.go", "r.failover.sendProbe(l)", ""),
+			killers: by(routing, "TestAConnectionWithoutCallsIsProbedBeforeItIsClosed"),
+		},
+		{
+			name:    "failover-leaves-a-large-response",
+			breaks:  "a node whose response is arriving is not silent",
+			changes: in("client/inflow.go", "inflowPeriod = 200 *", "inflowPeriod = 400 *"),
+			killers: by("./client", "TestAFollowerReadStaysWhileItsResponseArrives"),
 		},
 	}
 }
