@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"slices"
 	"syscall"
 	"time"
 )
@@ -16,11 +15,14 @@ const windowBytes = 4 << 20
 
 // stream is one direction of a connection.
 type stream struct {
-	link   *link
+	link *link
+	// unsent waits for room in the link's queue. Then it moves to chunks, where it stays until it is read.
+	unsent [][]byte
 	chunks []chunk
-	bytes  int
-	// sentAt is when the last byte leaves, if the link has a rate limit.
-	sentAt time.Time
+	// bytes counts the unread bytes, and writtenBytes all bytes so far.
+	bytes, writtenBytes int
+	// isSilenced is true if nothing arrives any more, not even the end.
+	isSilenced bool
 	// endAt is when the reader sees the end of the stream. It is zero while the stream is open.
 	endAt    time.Time
 	readable signal
@@ -35,37 +37,12 @@ type chunk struct {
 	data      []byte
 }
 
-// piecesPerSecond is the number of pieces in which a rate-limited link delivers one second of data.
-const piecesPerSecond = 20
-
-// add queues data for the reader, and computes when it arrives.
-func (s *stream) add(data []byte) {
-	s.link.packetCount++
-	s.link.sentBytes += len(data)
-	size := len(data)
-	if s.link.rate > 0 {
-		size = max(1, s.link.rate/piecesPerSecond)
-	}
-	for piece := range slices.Chunk(data, size) {
-		s.chunks = append(s.chunks, chunk{s.arrival(len(piece)), piece})
-	}
-}
-
-// arrival returns when the given number of bytes arrive if they are written now.
-func (s *stream) arrival(bytes int) time.Time {
-	if now := time.Now(); s.sentAt.Before(now) {
-		s.sentAt = now
-	}
-	if s.link.rate > 0 {
-		s.sentAt = s.sentAt.Add(time.Duration(bytes) * time.Second / time.Duration(s.link.rate))
-	}
-	return s.sentAt.Add(s.link.delay)
-}
-
 // hasArrived reports whether the link has delivered the data that was due at the given time. A cut can delay it.
 func (s *stream) hasArrived(due time.Time) bool {
-	return hasPassed(s.link.actualArrival(due)) && !s.link.holdsBack(due)
+	return hasPassed(s.link.actualArrival(due)) && !s.holdsBack(due)
 }
+
+func (s *stream) holdsBack(due time.Time) bool { return s.isSilenced || s.link.holdsBack(due) }
 
 // nextCheck returns when the reader should check again, or zero if it must wait to be woken.
 func (s *stream) nextCheck() time.Time {
@@ -73,7 +50,8 @@ func (s *stream) nextCheck() time.Time {
 	if len(s.chunks) > 0 {
 		due = s.chunks[0].arrivesAt
 	}
-	if s.link.holdsBack(due) {
+	awaitsTurn := len(s.chunks) == 0 && len(s.unsent) > 0
+	if awaitsTurn || s.holdsBack(due) {
 		return time.Time{}
 	}
 	return s.link.actualArrival(due)
@@ -96,7 +74,9 @@ func (s *stream) take(p []byte) (n int) {
 
 // conn implements net.Conn.
 type conn struct {
-	host                        *Host
+	host *Host
+	// other is the other end of the connection.
+	other                       *conn
 	in, out                     *stream
 	local, remote               netip.AddrPort
 	readDeadline, writeDeadline time.Time
@@ -118,7 +98,7 @@ func (c *conn) Read(p []byte) (int, error) {
 			n.wake(&c.in.writable)
 			return taken, nil
 		}
-		if len(c.in.chunks) == 0 && c.in.hasArrived(c.in.endAt) {
+		if c.in.bytes == 0 && c.in.hasArrived(c.in.endAt) {
 			return 0, io.EOF
 		}
 		n.sleep(&c.in.readable, c.readDeadline, c.in.nextCheck())
@@ -146,7 +126,7 @@ func (c *conn) Write(p []byte) (written int, err error) {
 			return written, nil
 		}
 		var resetAt time.Time
-		if c.out.readerClosed && !c.in.link.holdsBack(c.in.endAt) {
+		if c.out.readerClosed && !c.in.holdsBack(c.in.endAt) {
 			resetAt = c.in.endAt
 		}
 		n.sleep(&c.out.writable, c.writeDeadline, resetAt)
@@ -155,12 +135,16 @@ func (c *conn) Write(p []byte) (written int, err error) {
 
 // send passes bytes that fit into the window to the reader.
 func (c *conn) send(p []byte) {
-	// If there are earlier chunks, the reader is already waiting for the first of them.
-	if len(c.out.chunks) == 0 {
-		c.host.net.wake(&c.out.readable)
+	s, l := c.out, c.out.link
+	l.packetCount++
+	l.sentBytes += len(p)
+	s.writtenBytes += len(p)
+	s.bytes += len(p)
+	if len(s.unsent) == 0 {
+		l.senders = append(l.senders, s)
 	}
-	c.out.add(bytes.Clone(p))
-	c.out.bytes += len(p)
+	s.unsent = append(s.unsent, bytes.Clone(p))
+	c.host.net.transmit(l)
 }
 
 // TryWriter returns a function that writes without waiting, as sockets.TryWriteOf does for a real connection.
@@ -185,6 +169,7 @@ func (c *conn) Close() error { return c.host.close(c) }
 
 func (c *conn) close() {
 	c.closed, c.in.readerClosed = true, true
+	delete(c.out.link.writers, c)
 	c.host.net.wake(&c.in.readable)
 	c.host.net.wake(&c.in.writable)
 	c.closeWrite()

@@ -155,6 +155,8 @@ func (l *listener) connect(client *Host) *conn {
 	clientEnd := &conn{host: client, in: toClient, out: toServer, local: n.freePort(client.ip), remote: l.addr}
 	serverEnd := &conn{host: l.host, in: toServer, out: toClient, local: l.addr, remote: clientEnd.local}
 	client.openSockets[clientEnd], l.host.openSockets[serverEnd] = struct{}{}, struct{}{}
+	clientEnd.other, serverEnd.other = serverEnd, clientEnd
+	toServer.link.writers[clientEnd], toClient.link.writers[serverEnd] = struct{}{}, struct{}{}
 	l.queue = append(l.queue, serverEnd)
 	l.connections++
 	n.wake(&l.arrivals)

@@ -6,7 +6,8 @@
 // A cut link loses packets. It holds back the bytes of a stream, and also its end, until the link works again. A
 // cut causes no error, so only timeouts detect it.
 //
-// The network has no host names and no TCP keep-alives.
+// A link can have a rate, which all its streams share, and can lose their packets. The network has no host names, no TCP
+// keep-alives and no slow start, and a loss does not lower a stream's rate.
 package memnet
 
 import (
@@ -46,13 +47,16 @@ type route struct{ from, to netip.Addr }
 
 // link is one direction between two hosts.
 type link struct {
+	bottleneck
 	delay time.Duration
-	// loss is the fraction of packets that are lost.
-	loss float64
+	// loss is the fraction of packets that are lost, and streamLoss the same for the packets of streams.
+	loss, streamLoss float64
+	// random chooses the lost packets of streams. It has a fixed seed.
+	random *rand.Rand
+	// writers has the open ends of connections that write to this link.
+	writers map[*conn]struct{}
 	// cutAt is when the link was cut, or zero while it works.
 	cutAt time.Time
-	// rate limits each stream, in bytes per second. Zero means unlimited.
-	rate int
 	// Data that was due between replayFrom and replayTo is delayed by the length of that interval; see HealAndReplay.
 	replayFrom, replayTo time.Time
 
@@ -80,7 +84,7 @@ func (l *link) losesPacket() bool { return l.isCut() || (l.loss > 0 && rand.Floa
 func (n *Network) link(from, to netip.Addr) *link {
 	r := route{from, to}
 	if n.links[r] == nil {
-		n.links[r] = &link{delay: Latency}
+		n.links[r] = &link{delay: Latency, random: rand.New(rand.NewPCG(1, uint64(len(n.links)))), writers: make(map[*conn]struct{})}
 	}
 	return n.links[r]
 }
@@ -129,10 +133,13 @@ func (n *Network) SetDelay(from, to string, d time.Duration) {
 	n.change(from, to, func(l *link) { l.delay = max(d, Latency) })
 }
 
-// SetRateLimit sets how many bytes a second each stream from one host to another carries; 0 means unlimited.
-// Streams do not slow each other down, as on a link that queues fairly.
+// SetRateLimit sets how many bytes a second all streams from one host to another carry together; 0 means unlimited. While
+// they want more, the link's queue delays everything by a further round trip.
 func (n *Network) SetRateLimit(from, to string, bytesPerSecond int) {
-	n.change(from, to, func(l *link) { l.rate = bytesPerSecond })
+	n.change(from, to, func(l *link) {
+		l.rate = bytesPerSecond
+		n.transmit(l)
+	})
 }
 
 // SentBytes returns how many bytes one host has written to its streams to another.
@@ -145,6 +152,12 @@ func (n *Network) SentBytes(from, to string) int {
 // SetLossRate sets the fraction of the packets from one host to another that are lost. Streams lose nothing.
 func (n *Network) SetLossRate(from, to string, fraction float64) {
 	n.change(from, to, func(l *link) { l.loss = fraction })
+}
+
+// SetStreamLossRate sets the fraction of the packets of streams that are lost from one host to another. Each loss stalls
+// its stream until the packet has been sent again.
+func (n *Network) SetStreamLossRate(from, to string, fraction float64) {
+	n.change(from, to, func(l *link) { l.streamLoss = fraction })
 }
 
 // PacketCount returns how many packets a host has sent to others. A write to a stream counts as one.

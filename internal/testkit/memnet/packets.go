@@ -82,7 +82,7 @@ func (m *mailbox) WriteTo(p []byte, addr net.Addr) (int, error) {
 	if m.host.killed || receiver == nil || len(receiver.packets) == packetsMax || link.losesPacket() {
 		return len(p), nil
 	}
-	receiver.packets = append(receiver.packets, packet{chunk{time.Now().Add(link.delay), bytes.Clone(p)}, m.addr})
+	receiver.packets = append(receiver.packets, packet{chunk{time.Now().Add(link.queueTime() + link.delay), bytes.Clone(p)}, m.addr})
 	slices.SortStableFunc(receiver.packets, func(a, b packet) int { return a.arrivesAt.Compare(b.arrivesAt) })
 	n.wake(&receiver.arrivals)
 	return len(p), nil
