@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/internal/detour"
 )
 
 // profile holds the parameters of a simulation, which are drawn from its seed.
@@ -44,6 +45,8 @@ type profile struct {
 	memberChanges bool
 	// lateCommits sets raft.Options.LateCommits.
 	lateCommits bool
+	// detours lets heartbeats and votes pass some entries, as the transport does with large ones.
+	detours bool
 }
 
 func drawProfile(rng *rand.Rand) profile {
@@ -121,7 +124,7 @@ func (p profile) options() raft.Options {
 func (p profile) network(rng *rand.Rand) network {
 	return network{
 		rng: rng, dropRate: p.dropRate, repeatRate: p.repeatRate, lateRate: p.lateRate, lateDelayMax: p.lateDelayMax, delayMax: p.delayMax,
-		blocked: map[direction]bool{},
+		blocked: map[direction]bool{}, mergers: map[direction]*detour.Merger{},
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/internal/detour"
 )
 
 // network decides whether a message is lost, delayed or repeated. Blocked
@@ -19,6 +20,7 @@ type network struct {
 	// delayMax is the longest ordinary delay of a message, in milliseconds.
 	delayMax int64
 	blocked  map[direction]bool
+	mergers  map[direction]*detour.Merger
 }
 
 type direction struct{ from, to raft.ReplicaID }

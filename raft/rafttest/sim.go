@@ -99,6 +99,7 @@ func RunSim(o SimOptions) SimResult {
 	s := &Sim{rng: rng, checker: NewChecker(), trace: o.Trace}
 	s.checker.rules = newRules()
 	s.profile = drawProfile(rng)
+	s.profile.detours = o.Seed%4 == 0
 	s.options = s.profile.options()
 	s.network = s.profile.network(rng)
 	s.result.Profile = s.profile.String()
@@ -316,7 +317,7 @@ func (s *Sim) dispatch(r *simReplica) {
 
 func (s *Sim) transmit(m raft.Message) {
 	for _, delay := range s.network.deliveryDelays(m.From, m.To) {
-		s.after(delay, func() { s.deliver(m) })
+		s.after(delay, func() { s.arrive(m) })
 	}
 }
 

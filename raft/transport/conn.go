@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -22,10 +22,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
-	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// peerConn holds the two gRPC connections to a peer at one address. While
+// peerConn holds the gRPC connections to a peer at one address. While
 // neither node wants pings, it is idle: it has no streams, and closes its
 // connections after idleTime. If the peer's address changes, a new peerConn
 // replaces this one.
@@ -38,15 +37,13 @@ type peerConn struct {
 	messages *grpc.ClientConn
 	// bulk carries snapshots and checkpoint calls. It connects on demand.
 	bulk *grpc.ClientConn
+	// detour belongs to the latest stream of messages, and has the connection for large entries. It is nil at first.
+	detour atomic.Pointer[detourSender]
 
 	ctx    context.Context
 	cancel context.CancelFunc
 	// wg tracks the two goroutines that run maintainStream.
 	wg sync.WaitGroup
-
-	// Only the goroutine that sends messages uses batch and encoder.
-	batch   []raft.Message
-	encoder batchEncoder
 
 	// mu guards the fields below.
 	mu sync.Mutex
@@ -334,80 +331,6 @@ const finishTime = time.Second
 func (pc *peerConn) isOutdated(sentLevel uint32) bool {
 	prepared := pc.t.opts.Levels.Prepared()
 	return prepared != sentLevel && pc.p.highestLevel.Load() < prepared
-}
-
-// sendMessages runs one stream of messages until it breaks.
-func (pc *peerConn) sendMessages(idle <-chan struct{}) error {
-	ctx, cancel := context.WithCancel(pc.ctx)
-	defer cancel()
-	stream, err := flotillav1.NewRaftTransportClient(pc.messages).Messages(ctx)
-	if err != nil {
-		return err
-	}
-	out := watchStream(ctx, cancel, stream)
-	envelope := pc.t.envelopeTo(pc.p.id)
-	sentLevel := envelope.OldestProtocol
-	if pc.send(stream, envelope, nil) == nil {
-		pc.t.counters.streamsOpened.Add(1)
-		pc.t.log.Debug("stream to peer opened", "peer", pc.p.id, "addr", pc.addr)
-		for err == nil {
-			err = pc.sendBatch(out.ctx, idle, stream, sentLevel)
-		}
-		if errors.Is(err, errIdle) {
-			return out.finish(stream)
-		}
-	}
-	return out.end()
-}
-
-type messagesClient = grpc.ClientStreamingClient[flotillav1.RaftBatch, flotillav1.RaftClosed]
-
-// sendBatch waits until messages are queued and sends as many as fit in one batch.
-func (pc *peerConn) sendBatch(ctx context.Context, idle <-chan struct{}, stream messagesClient, sentLevel uint32) error {
-	for {
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		pc.batch = pc.p.take(pc.batch[:0], pc.t.opts.Limits.BatchBytes)
-		if len(pc.batch) > 0 {
-			break
-		}
-		select {
-		case <-pc.p.wake:
-			// Yield, so that other goroutines can add their messages to the batch.
-			runtime.Gosched()
-		case <-idle:
-			return errIdle
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	if pc.isOutdated(sentLevel) {
-		pc.t.counters.droppedUnreachable.Add(uint64(len(pc.batch)))
-		clear(pc.batch)
-		return context.Canceled
-	}
-	err := pc.send(stream, nil, pc.batch)
-	clear(pc.batch)
-	return err
-}
-
-func (pc *peerConn) send(stream messagesClient, envelope *flotillav1.Envelope, ms []raft.Message) error {
-	err := stream.Send(pc.encoder.encode(envelope, ms))
-	pc.encoder.release()
-	count := &pc.t.counters
-	if err != nil {
-		count.droppedUnreachable.Add(uint64(len(ms)))
-		return err
-	}
-	count.batchesSent.Add(1)
-	count.messagesSent.Add(uint64(len(ms)))
-	bytes := 0
-	for i := range ms {
-		bytes += messageBytes(&ms[i])
-	}
-	count.bytesSent.Add(uint64(bytes))
-	return nil
 }
 
 // sendPings runs one stream of pings until it breaks or becomes idle. It sends the first ping immediately. Before it

@@ -1,5 +1,5 @@
 // Package transport carries Raft messages, liveness pings and snapshots between the nodes of a cluster. A node uses one
-// gRPC connection to a peer for the messages of all groups, and a second one for snapshots.
+// gRPC connection to a peer for the messages of all groups, a second one for large entries, and a third for snapshots.
 //
 // # Terms
 //
@@ -18,7 +18,7 @@
 // # Contract
 //
 //   - Send never blocks. A peer receives messages in the order in which they were sent, each at
-//     most once. Messages may get lost, and Raft repairs that.
+//     most once. Messages may get lost, and Raft repairs that. Only large entries can be overtaken; see below.
 //   - The queue of messages to a peer is limited in messages and bytes. When it is full, the
 //     oldest messages are dropped. When a stream breaks, the whole queue is dropped, because the
 //     next stream may reach another process of the peer.
@@ -54,7 +54,8 @@
 //
 //	connection 1   RaftTransport.Messages   RaftBatch, RaftBatch, ...
 //	               RaftTransport.Liveness   LivenessPing each PingInterval
-//	connection 2   Bulk.Snapshot            one stream for each snapshot
+//	connection 2   RaftTransport.Messages   the detour: one large message in each RaftBatch
+//	connection 3   Bulk.Snapshot            one stream for each snapshot
 //
 // The first message of a stream carries the envelope: cluster id, sender, recipient, and the
 // sender's boot number and feature levels. The rest of that message may be empty. A batch takes all
@@ -68,6 +69,17 @@
 // The connection to a silent peer is replaced after four times the peer's liveness timeout. A new connection works as
 // soon as the network is back, whereas the old one would wait for TCP's next retransmission. If the peer stays silent,
 // the wait before the next replacement doubles, at most twice.
+//
+// # Large entries
+//
+// If Options.Levels is at level 7 or higher, the entries of a group that has much in flight take a detour over their own
+// connection. So they delay neither pings nor other groups. The AppendEntries of each group keep their order, but other
+// messages may overtake them, and the handler gets additional heartbeats. Package raft/internal/detour has the rules.
+//
+// A detour opens for its first message, has a queue of its own, and ends with its main stream. If it breaks, or if the
+// receiver waits for it and gets no byte for four liveness timeouts, the main stream is opened anew. The peer stays up.
+// After a second failure within a minute, large entries use the main stream for two seconds, and until the next detour is
+// open.
 //
 // # Who is pinged
 //

@@ -43,12 +43,11 @@ type peer struct {
 }
 
 func newPeer(id raft.NodeID, self Identity, opts *Options) *peer {
-	limits := &opts.Limits
 	p := &peer{
 		id:      id,
 		wake:    make(chan struct{}, 1),
 		pingNow: make(chan struct{}, 1),
-		queue:   queue{messagesMax: limits.QueueMessages, bytesMax: limits.QueueBytes, shared: opts.allQueues},
+		queue:   newQueue(opts),
 		link:    newLink(self.Boot),
 		revived: make(chan struct{}),
 		active:  make(chan struct{}),

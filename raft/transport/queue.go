@@ -22,6 +22,10 @@ type queue struct {
 	bytes int
 }
 
+func newQueue(opts *Options) queue {
+	return queue{messagesMax: opts.Limits.QueueMessages, bytesMax: opts.Limits.QueueBytes, shared: opts.allQueues}
+}
+
 // longQueueBytes is the size from which a queue counts towards the common
 // limit of all queues. Shorter queues do not update the shared counters.
 const longQueueBytes = 256 << 10
@@ -122,6 +126,13 @@ const (
 	entryOverheadBytes   = 40
 	memberOverheadBytes  = 24
 )
+
+func batchBytes(ms []raft.Message) (bytes int) {
+	for i := range ms {
+		bytes += messageBytes(&ms[i])
+	}
+	return bytes
+}
 
 // messageBytes returns an upper bound of the encoded size of m.
 func messageBytes(m *raft.Message) int {

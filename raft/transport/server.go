@@ -21,11 +21,12 @@ type raftService struct {
 	t *Transport
 }
 
-// streamKind distinguishes the two streams of a peer.
+// streamKind distinguishes the streams of a peer.
 type streamKind uint8
 
 const (
 	messageStream streamKind = iota
+	detourStream
 	livenessStream
 )
 
@@ -171,13 +172,31 @@ func (t *Transport) receiveMessages(in *inboundStream, stream grpc.ServerStream)
 	if err != nil {
 		return err
 	}
-	t.inbounds.register(in, messageStream, sender.from)
+	j := t.junctions.join(t, pairKey{from: sender.from, boot: sender.boot, pair: batch.GetPair()})
+	defer t.junctions.leave(j)
+	kind, merge := messageStream, j.fromMain
+	if batch.GetIsDetour() {
+		kind = detourStream
+		merge = func(ms []raft.Message, stub uint64) error { return j.fromDetour(stream.Context(), ms, stub) }
+		if socket := t.socketOf(stream.Context()); socket != nil {
+			socket.readAt.Store(&j.progressAt)
+		}
+	} else {
+		defer j.endMain()
+	}
+	t.inbounds.register(in, kind, sender.from)
 	var ms []raft.Message
 	for {
 		if err := cmp.Or(t.checkLevel(sender), t.checkAdmit(sender)); err != nil {
 			return err
 		}
-		ms = t.deliver(in, sender.from, batch, ms)
+		ms = t.decode(sender.from, batch, ms)
+		if len(ms) > 0 && !in.isSuperseded() {
+			if err := merge(ms, batch.GetStub()); err != nil {
+				return err
+			}
+		}
+		clear(ms)
 		if err := stream.RecvMsg(pooledBatch); err != nil {
 			return ignoreEOF(err)
 		}
@@ -188,8 +207,8 @@ func (t *Transport) receiveMessages(in *inboundStream, stream grpc.ServerStream)
 	}
 }
 
-// deliver passes a batch to the handler. It reuses the memory of ms and returns it.
-func (t *Transport) deliver(in *inboundStream, from raft.NodeID, batch *flotillav1.RaftBatch, ms []raft.Message) []raft.Message {
+// decode returns the valid messages of a batch, and counts them. It reuses the memory of ms.
+func (t *Transport) decode(from raft.NodeID, batch *flotillav1.RaftBatch, ms []raft.Message) []raft.Message {
 	ms, invalid, newerErr := decodeBatch(batch, ms[:0])
 	if invalid > 0 {
 		t.counters.droppedInvalid.Add(uint64(invalid))
@@ -197,18 +216,12 @@ func (t *Transport) deliver(in *inboundStream, from raft.NodeID, batch *flotilla
 	if newerErr != nil && t.refusals.Record(nodeName(from), newerErr.Error()) {
 		t.log.Error("dropped a message of a newer version: start that version on this node too", "from", from, "err", newerErr)
 	}
-	if len(ms) == 0 || in.isSuperseded() || t.ctx.Err() != nil {
+	if len(ms) == 0 {
 		return ms
 	}
 	t.counters.batchesReceived.Add(1)
 	t.counters.messagesReceived.Add(uint64(len(ms)))
-	bytes := 0
-	for i := range ms {
-		bytes += messageBytes(&ms[i])
-	}
-	t.counters.bytesReceived.Add(uint64(bytes))
-	t.handler.HandleMessages(from, ms)
-	clear(ms)
+	t.counters.bytesReceived.Add(uint64(batchBytes(ms)))
 	return ms
 }
 

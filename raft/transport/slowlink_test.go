@@ -17,39 +17,47 @@ import (
 
 const hostA, hostB = "10.0.0.1", "10.0.0.2"
 
+// startOnNetwork starts two nodes, at hostA and hostB, and waits until they are up.
+func startOnNetwork(t *testing.T, network *memnet.Network, adjust func(*Options)) (a, b *testNode) {
+	start := func(id raft.NodeID, ip string) *testNode {
+		host := network.Host(ip)
+		dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
+		options := Options{Dial: dial, Logger: slog.New(slog.DiscardHandler)}
+		adjust(&options)
+		tr, err := New(options)
+		if err != nil {
+			t.Fatal(err)
+		}
+		n := &testNode{Transport: tr, recorder: newRecorder(), id: id, addr: ip + ":7000"}
+		n.server = grpc.NewServer(ServerOptions()...)
+		n.serveDone = make(chan struct{})
+		l, err := host.Listen(t.Context(), "tcp", n.addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		tr.Register(n.server)
+		if err := tr.Start(Identity{ClusterID: testCluster, Self: id, Boot: 1}, n.recorder); err != nil {
+			t.Fatal(err)
+		}
+		go func() {
+			defer close(n.serveDone)
+			n.server.Serve(tr.Listener(l))
+		}()
+		t.Cleanup(n.stop)
+		return n
+	}
+	a, b = start(1, hostA), start(2, hostB)
+	introduce(t, a, b)
+	awaitUp(t, a, b)
+	return a, b
+}
+
 // onSlowLink runs a test with two nodes. The first can send only 20 kB per second.
 func onSlowLink(t *testing.T, test func(t *testing.T, network *memnet.Network, a, b *testNode)) {
 	bubble.Test(t, func(t *testing.T) {
 		network := memnet.New()
 		network.SetRateLimit(hostA, hostB, 20_000)
-		start := func(id raft.NodeID, ip string) *testNode {
-			host := network.Host(ip)
-			dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
-			tr, err := New(Options{Dial: dial, Logger: slog.New(slog.DiscardHandler)})
-			if err != nil {
-				t.Fatal(err)
-			}
-			n := &testNode{Transport: tr, recorder: newRecorder(), id: id, addr: ip + ":7000"}
-			n.server = grpc.NewServer(ServerOptions()...)
-			n.serveDone = make(chan struct{})
-			l, err := host.Listen(t.Context(), "tcp", n.addr)
-			if err != nil {
-				t.Fatal(err)
-			}
-			tr.Register(n.server)
-			if err := tr.Start(Identity{ClusterID: testCluster, Self: id, Boot: 1}, n.recorder); err != nil {
-				t.Fatal(err)
-			}
-			go func() {
-				defer close(n.serveDone)
-				n.server.Serve(tr.Listener(l))
-			}()
-			t.Cleanup(n.stop)
-			return n
-		}
-		a, b := start(1, hostA), start(2, hostB)
-		introduce(t, a, b)
-		awaitUp(t, a, b)
+		a, b := startOnNetwork(t, network, func(*Options) {})
 		test(t, network, a, b)
 	})
 }

@@ -19,8 +19,9 @@ import (
 
 // Handler receives what the transport delivers.
 type Handler interface {
-	// HandleMessages handles messages of one peer, in the order in which it sent them. The slice
-	// is valid only during the call, but the handler may keep the bodies. There is one goroutine
+	// HandleMessages handles messages of one peer, in the order in which it sent them (but see
+	// "Large entries" in the package comment). The slice
+	// is valid only during the call, but the handler may keep the bodies. There is one call at a time
 	// for each peer. The call must return quickly, because the peer's next messages wait for it.
 	HandleMessages(from raft.NodeID, ms []raft.Message)
 	// HandleSnapshot installs a snapshot and returns when that is done. The function next returns the chunks in
@@ -79,7 +80,11 @@ type Transport struct {
 	// sockets maps the remote address of each inbound connection to its *inboundSocket.
 	sockets sync.Map
 
+	// lastPair is the number of the latest outgoing stream of messages.
+	lastPair atomic.Uint64
+
 	inbounds     inboundStreams
+	junctions    junctions
 	snapshotsOut *snapshotSender
 	snapshotsIn  *snapshotReceiver
 
@@ -108,10 +113,11 @@ func New(opts Options) (*Transport, error) {
 		return nil, err
 	}
 	t := &Transport{
-		opts:     opts,
-		log:      opts.Logger,
-		changed:  make(chan struct{}, 1),
-		inbounds: inboundStreams{streams: make(map[inboundKey]*inboundStream)},
+		opts:      opts,
+		log:       opts.Logger,
+		changed:   make(chan struct{}, 1),
+		inbounds:  inboundStreams{streams: make(map[inboundKey]*inboundStream)},
+		junctions: junctions{byPair: make(map[pairKey]*junction)},
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.peers.Store(new(map[raft.NodeID]*peer))
@@ -482,6 +488,9 @@ func (t *Transport) Peers() []PeerStatus {
 		s.QueueMessages, s.QueueBytes = p.queue.count, p.queue.bytes
 		if p.conn != nil {
 			s.Addr = p.conn.addr
+			count, bytes := p.conn.detour.Load().queued()
+			s.QueueMessages += count
+			s.QueueBytes += bytes
 		}
 		p.mu.Unlock()
 		all = append(all, s)

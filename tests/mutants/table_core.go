@@ -36,6 +36,24 @@ func coreMutants() []*mutant {
 			killers: by(raft, "TestLeaderReplicatesInParallel"),
 		},
 		{
+			name:    "detour-heartbeat-of-another-term",
+			breaks:  "a heartbeat that passes large entries refers only to an entry of its own leader",
+			changes: in("raft/internal/detour/merger.go", "if stub.Term != m.Term || stub.From != m.From {", "if false {"),
+			killers: by("./raft/internal/detour", "TestHeartbeatsAndVotesPassAStub"),
+		},
+		{
+			name:    "detour-overtaken-by-its-group",
+			breaks:  "the entries of a group keep their order if some take the connection for large entries",
+			changes: in("raft/internal/detour/merger.go", "case isAppend && len(earlier) > 0:", "case isStub && len(earlier) > 0:"),
+			killers: by("./raft/internal/detour", "TestGroupsWaitOnlyForTheirOwnEntries"),
+		},
+		{
+			name:    "detour-silent-for-ever",
+			breaks:  "a half-open connection for large entries is replaced",
+			changes: in("raft/transport/detour_receive.go", "case j.merger.IsWaiting() && j.isSilent():", "case false:"),
+			killers: by("./raft/transport", "TestAFailedDetourIsReplaced"),
+		},
+		{
 			name:    "leader-counts-what-it-has-not-synced",
 			breaks:  "a leader counts its own log only as far as it is durable",
 			changes: in("raft/commit.go", "return r.log.durable\n", "return r.log.last\n"),

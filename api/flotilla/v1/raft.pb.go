@@ -112,8 +112,15 @@ func (x *Envelope) GetOldestProtocol() uint32 {
 type RaftBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// envelope is set in the first batch of a stream.
-	Envelope      *Envelope      `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
-	Messages      []*RaftMessage `protobuf:"bytes,2,rep,name=messages,proto3" json:"messages,omitempty"`
+	Envelope *Envelope      `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
+	Messages []*RaftMessage `protobuf:"bytes,2,rep,name=messages,proto3" json:"messages,omitempty"`
+	// From feature level 7, a main stream may have a detour: a second stream for its large entries. Their first batches have
+	// the same value of pair, which is unique until the sender restarts. That of the detour also has is_detour.
+	Pair     uint64 `protobuf:"varint,3,opt,name=pair,proto3" json:"pair,omitempty"`
+	IsDetour bool   `protobuf:"varint,4,opt,name=is_detour,json=isDetour,proto3" json:"is_detour,omitempty"`
+	// stub numbers the messages that take the detour, from 1. On the main stream, it says that the last message of the batch
+	// lacks its entries. On the detour, the batch has only that message, with its entries.
+	Stub          uint64 `protobuf:"varint,5,opt,name=stub,proto3" json:"stub,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -160,6 +167,27 @@ func (x *RaftBatch) GetMessages() []*RaftMessage {
 		return x.Messages
 	}
 	return nil
+}
+
+func (x *RaftBatch) GetPair() uint64 {
+	if x != nil {
+		return x.Pair
+	}
+	return 0
+}
+
+func (x *RaftBatch) GetIsDetour() bool {
+	if x != nil {
+		return x.IsDetour
+	}
+	return false
+}
+
+func (x *RaftBatch) GetStub() uint64 {
+	if x != nil {
+		return x.Stub
+	}
+	return 0
 }
 
 type RaftClosed struct {
@@ -1594,10 +1622,13 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\ato_node\x18\x03 \x01(\x04R\x06toNode\x12\x12\n" +
 	"\x04boot\x18\x04 \x01(\x04R\x04boot\x12\x1a\n" +
 	"\bprotocol\x18\x05 \x01(\rR\bprotocol\x12'\n" +
-	"\x0foldest_protocol\x18\x06 \x01(\rR\x0eoldestProtocol\"t\n" +
+	"\x0foldest_protocol\x18\x06 \x01(\rR\x0eoldestProtocol\"\xb9\x01\n" +
 	"\tRaftBatch\x121\n" +
 	"\benvelope\x18\x01 \x01(\v2\x15.flotilla.v1.EnvelopeR\benvelope\x124\n" +
-	"\bmessages\x18\x02 \x03(\v2\x18.flotilla.v1.RaftMessageR\bmessages\"\f\n" +
+	"\bmessages\x18\x02 \x03(\v2\x18.flotilla.v1.RaftMessageR\bmessages\x12\x12\n" +
+	"\x04pair\x18\x03 \x01(\x04R\x04pair\x12\x1b\n" +
+	"\tis_detour\x18\x04 \x01(\bR\bisDetour\x12\x12\n" +
+	"\x04stub\x18\x05 \x01(\x04R\x04stub\"\f\n" +
 	"\n" +
 	"RaftClosed\"\xaa\x05\n" +
 	"\vRaftMessage\x12\x14\n" +

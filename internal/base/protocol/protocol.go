@@ -66,6 +66,7 @@ const (
 	//   - pins that come back if an order is undone, and interrupted moves that a newer order supersedes
 	//   - a record of how long nodes may still be getting their first zones
 	//   - results from the Prepare of a transaction, and groups that offer to decide the transactions on their hot keys
+	//   - a connection for large log entries
 	Level7 = 7
 )
 

@@ -1,0 +1,123 @@
+package detour
+
+import (
+	"math/rand/v2"
+	"reflect"
+	"slices"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// entry returns a message of term 1 with the entry at an index.
+func entry(group raft.GroupID, index, acknowledged raft.Index, bytes int) raft.Message {
+	return raft.Message{Group: group, From: 1, To: 2, Term: 1, Body: &raft.AppendEntries{
+		PrevLogIndex: index - 1, PrevLogTerm: 1, Acknowledged: acknowledged,
+		Entries: []raft.Entry{{Index: index, Term: 1, Data: make([]byte, bytes)}}}}
+}
+
+func TestOnlyAGroupWithMuchInFlightTakesTheDetour(t *testing.T) {
+	var c Chooser
+	for _, step := range []struct {
+		what string
+		m    raft.Message
+		want bool
+	}{
+		{"a first entry", entry(1, 1, 0, 40_000), false},
+		{"a second one", entry(1, 2, 0, 40_000), true},
+		{"another group", entry(2, 3, 0, 40_000), false},
+		{"a small entry", entry(1, 3, 0, 100), false},
+		{"an entry after the acknowledgement", entry(1, 4, 3, 40_000), false},
+		{"the same entry again", entry(1, 4, 3, 40_000), false},
+		{"a single large entry", entry(3, 1, 0, 70_000), true},
+		{"a vote", raft.Message{Group: 3, Body: &raft.RequestVote{}}, false},
+	} {
+		if got := c.Choose(&step.m); got != step.want {
+			t.Errorf("%s: got %v, want %v", step.what, got, step.want)
+		}
+	}
+	for i := range raft.Index(100) {
+		if got := c.Choose(new(entry(4, i+1, 0, smallBytes))); got != (i >= sendsMax) || len(c.unacknowledged[4]) > sendsMax {
+			t.Fatalf("after %d unacknowledged entries: got %v, and %d are remembered", i, got, len(c.unacknowledged[4]))
+		}
+	}
+}
+
+// Each group gets its entries in order, as soon as its own earlier ones have arrived or are known to be lost.
+func TestGroupsWaitOnlyForTheirOwnEntries(t *testing.T) {
+	type sent struct {
+		m raft.Message
+		// stub is 0 if the message uses the main stream.
+		stub   uint64
+		isLost bool
+	}
+	for seed := range uint64(100) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		var g Merger
+		var all, onDetour []sent
+		var delivered []raft.Message
+		var lastArrival uint64
+		for i := raft.Index(1); i <= 60 || len(onDetour) > 0; i++ {
+			s := sent{m: entry(raft.GroupID(random.IntN(3)), i, 0, 1)}
+			switch choice := random.IntN(3); {
+			case i == 60 || (i < 60 && choice == 0):
+				s.stub, s.isLost = g.Stubs()+1, i < 60 && random.IntN(4) == 0
+				all = append(all, s)
+				if !s.isLost {
+					onDetour = append(onDetour, s)
+				}
+				delivered = append(delivered, g.Pass([]raft.Message{Stub(s.m)}, true)...)
+			case choice == 1 && len(onDetour) > 0:
+				lastArrival = onDetour[0].stub
+				delivered, onDetour = g.Arrive(delivered, lastArrival, onDetour[0].m), onDetour[1:]
+			default:
+				all = append(all, s)
+				delivered = append(delivered, g.Pass([]raft.Message{s.m}, false)...)
+			}
+
+			var got, want [3][]raft.Message
+			var isBlocked [3]bool
+			for _, s := range all {
+				isBlocked[s.m.Group] = isBlocked[s.m.Group] || s.stub > lastArrival
+				if !isBlocked[s.m.Group] && !s.isLost {
+					want[s.m.Group] = append(want[s.m.Group], s.m)
+				}
+			}
+			for _, m := range delivered {
+				if len(m.Body.(*raft.AppendEntries).Entries) > 0 {
+					got[m.Group] = append(got[m.Group], m)
+				}
+			}
+			if !slices.EqualFunc(got[:], want[:], slices.Equal) {
+				t.Fatalf("seed %d, step %d: got %v, want %v", seed, i, got, want)
+			}
+		}
+		if g.IsWaiting() || g.HeldBytes() != 0 || len(g.held) != 0 {
+			t.Fatalf("seed %d: at the end the merger is %+v, want it empty", seed, g)
+		}
+	}
+}
+
+func TestHeartbeatsAndVotesPassAStub(t *testing.T) {
+	var g Merger
+	large := entry(1, 8, 0, 1)
+	g.Pass([]raft.Message{Stub(large)}, true)
+	pass := func(term raft.Term, body, want raft.Body) {
+		t.Helper()
+		got := g.Pass([]raft.Message{{Group: 1, From: 1, To: 2, Term: term, Body: body}}, false)
+		if len(got) != 1 || got[0].Term != term || !reflect.DeepEqual(got[0].Body, want) {
+			t.Fatalf("for %+v, got %+v, want %+v", body, got, want)
+		}
+	}
+	for round := range uint64(100) {
+		pass(1, &raft.AppendEntries{PrevLogIndex: 8, PrevLogTerm: 1, LeaderCommit: 8, ReadRound: round, Sleep: true},
+			&raft.AppendEntries{PrevLogIndex: 7, PrevLogTerm: 1, LeaderCommit: 8, ReadRound: round})
+	}
+	pass(3, &raft.RequestVote{}, &raft.RequestVote{})
+	// The leader of term 2 has replaced entry 7, so the follower must not commit its own.
+	last := &raft.AppendEntries{PrevLogIndex: 9, PrevLogTerm: 3, LeaderCommit: 9}
+	pass(3, last, &raft.AppendEntries{LeaderCommit: 9})
+	if got := g.Arrive(nil, 1, large); len(got) != 2 || got[0] != large || got[1].Body != last {
+		t.Errorf("got %+v, want the entry and only the last heartbeat", got)
+	}
+}

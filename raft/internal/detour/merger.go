@@ -1,0 +1,122 @@
+package detour
+
+import "github.com/flotilla-kv/flotilla/raft"
+
+// overheadBytes estimates the memory of a held message and of each of its entries, without their data.
+const overheadBytes = 128
+
+// Merger joins a main stream and its detour. Stubs are numbered from 1. Its zero value is ready.
+type Merger struct {
+	// settled is the number of the last stub whose message has arrived or is lost.
+	settled uint64
+	// awaited has the group of each later stub.
+	awaited []raft.GroupID
+	// held has the AppendEntries that wait, for each group in awaited. The first of each group is a stub.
+	held      map[raft.GroupID][]heldMessage
+	heldBytes int
+}
+
+type heldMessage struct {
+	raft.Message
+	isStub bool
+}
+
+func (h *heldMessage) body() *raft.AppendEntries { return h.Body.(*raft.AppendEntries) }
+
+func (h *heldMessage) isHeartbeat() bool { return !h.isStub && len(h.body().Entries) == 0 }
+
+func (h *heldMessage) bytes() int {
+	return overheadBytes*(1+len(h.body().Entries)) + dataBytes(h.body())
+}
+
+// Stubs returns the number of stubs so far.
+func (g *Merger) Stubs() uint64 { return g.settled + uint64(len(g.awaited)) }
+
+// IsWaiting reports whether the message of a stub is missing.
+func (g *Merger) IsWaiting() bool { return len(g.awaited) > 0 }
+
+// HeldBytes returns the memory of the messages that wait. The caller must limit it.
+func (g *Merger) HeldBytes() int { return g.heldBytes }
+
+// Pass takes a batch of the main stream, and returns what to deliver now. The result uses the memory of ms.
+func (g *Merger) Pass(ms []raft.Message, endsWithStub bool) []raft.Message {
+	if !g.IsWaiting() && !endsWithStub {
+		return ms
+	}
+	passing := ms[:0]
+	for i, m := range ms {
+		_, isAppend := m.Body.(*raft.AppendEntries)
+		isStub := endsWithStub && i == len(ms)-1
+		switch earlier := g.held[m.Group]; {
+		case isAppend && len(earlier) > 0:
+			passing = append(passing, heartbeatBefore(&earlier[0], m))
+			g.hold(heldMessage{m, isStub})
+		case isAppend && isStub:
+			g.hold(heldMessage{m, isStub})
+		default:
+			passing = append(passing, m)
+		}
+	}
+	return passing
+}
+
+// heartbeatBefore returns a heartbeat that says what m says, but refers to the entry before those of the stub.
+func heartbeatBefore(stub *heldMessage, m raft.Message) raft.Message {
+	heartbeat := Stub(m)
+	a := heartbeat.Body.(*raft.AppendEntries)
+	a.Sleep = false
+	a.PrevLogIndex, a.PrevLogTerm = stub.body().PrevLogIndex, stub.body().PrevLogTerm
+	if stub.Term != m.Term || stub.From != m.From {
+		// The leader of another term may not have that entry. Index 0 matches every log.
+		a.PrevLogIndex, a.PrevLogTerm = 0, 0
+	}
+	return heartbeat
+}
+
+// hold adds a message to those of its group. It replaces a heartbeat directly before it, so that reads do not fill the memory.
+func (g *Merger) hold(h heldMessage) {
+	if g.held == nil {
+		g.held = make(map[raft.GroupID][]heldMessage)
+	}
+	held := g.held[h.Group]
+	if last := len(held) - 1; last >= 0 && held[last].isHeartbeat() {
+		g.heldBytes -= held[last].bytes()
+		held = held[:last]
+	}
+	g.held[h.Group] = append(held, h)
+	g.heldBytes += h.bytes()
+	if h.isStub {
+		g.awaited = append(g.awaited, h.Group)
+	}
+}
+
+// Arrive takes the message of a stub from the detour, and appends what to deliver now to dst. The messages of earlier
+// stubs are lost if they have not arrived. The caller must wait until number is at most Stubs.
+func (g *Merger) Arrive(dst []raft.Message, number uint64, m raft.Message) []raft.Message {
+	for g.settled < number && g.IsWaiting() {
+		g.settled++
+		if g.settled == number {
+			dst = append(dst, m)
+		}
+		dst = g.release(dst, g.awaited[0])
+		g.awaited = g.awaited[1:]
+	}
+	return dst
+}
+
+// release drops the first stub of a group, and appends the messages up to its next stub to dst.
+func (g *Merger) release(dst []raft.Message, group raft.GroupID) []raft.Message {
+	held := g.held[group]
+	g.heldBytes -= held[0].bytes()
+	end := 1
+	for ; end < len(held) && !held[end].isStub; end++ {
+		dst = append(dst, held[end].Message)
+		g.heldBytes -= held[end].bytes()
+	}
+	clear(held[:end])
+	g.held[group] = held[end:]
+	if end == len(held) {
+		delete(g.held, group)
+	}
+	return dst
+}

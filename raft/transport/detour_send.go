@@ -1,0 +1,160 @@
+package transport
+
+import (
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/grpc"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/raft/internal/detour"
+)
+
+// If two detours in a row end within detourTrial, the next one opens only after detourPause. Meanwhile large entries use the
+// main stream, so they arrive even if every detour fails.
+const (
+	detourTrial = time.Minute
+	detourPause = 2 * time.Second
+)
+
+// detourSender sends the large entries of one main stream, on a connection that it opens for the first of them. If it
+// fails, it ends the main stream too, so that the peer stops waiting for them.
+type detourSender struct {
+	main *batchStream
+	pair uint64
+	// trialEnd is set if this detour replaces one that was in use. If it ends before that time, the next one is cautious.
+	trialEnd time.Time
+	// isCautious is true if the detour pauses before it connects, and takes no message before it is open.
+	isCautious bool
+	isOpen     atomic.Bool
+	// wake is signaled when a message is queued.
+	wake chan struct{}
+
+	// Only the goroutine of the main stream uses chooser and ended.
+	chooser detour.Chooser
+	// ended receives the result of run. It is nil before that has started.
+	ended chan error
+
+	// mu guards the fields below.
+	mu    sync.Mutex
+	queue queue
+	// lastStub is the number of the last message that was queued. Those in the queue have consecutive numbers.
+	lastStub uint64
+}
+
+func newDetourSender(main *batchStream, pair uint64) *detourSender {
+	pc := main.pc
+	d := &detourSender{main: main, pair: pair, wake: make(chan struct{}, 1), queue: newQueue(&pc.t.opts)}
+	if previous := pc.detour.Load(); previous != nil && previous.ended != nil {
+		now := pc.t.opts.Clock()
+		d.isCautious = now.Before(previous.trialEnd)
+		d.trialEnd = now.Add(detourTrial)
+	}
+	pc.detour.Store(d)
+	return d
+}
+
+// offer takes a message if it should use the detour, and returns the number of its stub.
+func (d *detourSender) offer(m *raft.Message) (stub uint64, isTaken bool) {
+	t, p := d.main.pc.t, d.main.pc.p
+	// A peer of an earlier release would take the detour for a new main stream.
+	if !d.chooser.Choose(m) || min(t.opts.Levels.Prepared(), p.highestLevel.Load()) < protocol.Level7 {
+		return 0, false
+	}
+	if d.ended == nil {
+		d.ended = make(chan error, 1)
+		go func() { d.ended <- d.run() }()
+	}
+	if d.isCautious && !d.isOpen.Load() {
+		return 0, false
+	}
+	defer wakeup.Send(d.wake)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	t.counters.droppedQueueFull.Add(uint64(d.queue.push(*m)))
+	d.lastStub++
+	return d.lastStub, true
+}
+
+// run returns when the main stream has ended. It returns an error if the detour was the cause.
+func (d *detourSender) run() error {
+	for {
+		if d.isCautious && tick.Sleep(d.main.ctx, detourPause) != nil {
+			return nil
+		}
+		err := d.connectAndSend()
+		if d.main.ctx.Err() != nil {
+			return nil
+		}
+		if !d.isCautious || d.isOpen.Load() {
+			d.main.cancel()
+			return fmt.Errorf("the connection for large entries: %w", err)
+		}
+	}
+}
+
+// connectAndSend uses a new connection, because an earlier one may be half open.
+func (d *detourSender) connectAndSend() error {
+	pc := d.main.pc
+	conn, err := pc.t.newConn(pc.addr, pc.t.dial, grpc.WithWriteBufferSize(messagesWriteBytes))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	stream, err := pc.openBatchStream(d.main.ctx, conn, &flotillav1.RaftBatch{Envelope: pc.t.envelopeTo(pc.p.id), Pair: d.pair, IsDetour: true})
+	if err != nil {
+		return err
+	}
+	d.isOpen.Store(true)
+	for {
+		if m, stub, ok := d.take(); ok {
+			if stream.send([]raft.Message{m}, stub) != nil {
+				return stream.end()
+			}
+			continue
+		}
+		select {
+		case <-d.wake:
+		case <-stream.ctx.Done():
+			return stream.end()
+		}
+	}
+}
+
+func (d *detourSender) take() (m raft.Message, stub uint64, ok bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.queue.count == 0 {
+		return m, 0, false
+	}
+	m = d.queue.pop()
+	return m, d.lastStub - uint64(d.queue.count), true
+}
+
+// queued measures the messages that wait. d may be nil.
+func (d *detourSender) queued() (count, bytes int) {
+	if d == nil {
+		return 0, 0
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.queue.count, d.queue.bytes
+}
+
+// wait returns the result of run, and drops the queue. The main stream must have ended.
+func (d *detourSender) wait() error {
+	if d.ended == nil {
+		return nil
+	}
+	err := <-d.ended
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.main.pc.t.counters.droppedUnreachable.Add(uint64(d.queue.clear()))
+	return err
+}
