@@ -1,7 +1,9 @@
 package transport
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -102,11 +104,17 @@ func (d *detourSender) run() error {
 // connectAndSend uses a new connection, because an earlier one may be half open.
 func (d *detourSender) connectAndSend() error {
 	pc := d.main.pc
-	conn, err := pc.t.newConn(pc.addr, pc.t.dial, grpc.WithWriteBufferSize(messagesWriteBytes))
+	lifetime, closeSocket := context.WithCancel(d.main.ctx)
+	defer closeSocket()
+	conn, err := pc.t.newConn(pc.addr, pc.t.dialUntil(lifetime), grpc.WithWriteBufferSize(messagesWriteBytes))
 	if err != nil {
 		return err
 	}
-	defer conn.Close()
+	defer func() {
+		// With a full socket, Close would wait for five seconds, and so would the next main stream.
+		closeSocket()
+		conn.Close()
+	}()
 	stream, err := pc.openBatchStream(d.main.ctx, conn, &flotillav1.RaftBatch{Envelope: pc.t.envelopeTo(pc.p.id), Pair: d.pair, IsDetour: true})
 	if err != nil {
 		return err
@@ -124,6 +132,17 @@ func (d *detourSender) connectAndSend() error {
 		case <-stream.ctx.Done():
 			return stream.end()
 		}
+	}
+}
+
+// dialUntil returns a function that dials sockets, and closes them when their lifetime ends.
+func (t *Transport) dialUntil(lifetime context.Context) dialFunc {
+	return func(ctx context.Context, addr string) (net.Conn, error) {
+		socket, err := t.dial(ctx, addr)
+		if err == nil {
+			context.AfterFunc(lifetime, func() { socket.Close() })
+		}
+		return socket, err
 	}
 }
 

@@ -97,7 +97,7 @@ func TestAFailedDetourIsReplaced(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inDetourLab(t, protocol.Level7, Limits{}, func(l *detourLab) {
 				for range 2 {
-					l.send(2, 1, 500_000)
+					l.send(2, 1, 5e6) // It fills the socket's buffer.
 					l.wantAfter(200 * time.Millisecond)
 					fail(l.network, hostA, hostB)
 					l.wantAfter(2500 * time.Millisecond)

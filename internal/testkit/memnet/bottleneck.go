@@ -86,7 +86,7 @@ func (n *Network) transmitAfter(l *link, d time.Duration) {
 // takeTurn sends the next unsent bytes, and computes when they arrive.
 func (s *stream) takeTurn() {
 	l := s.link
-	if s.readerClosed {
+	if s.readerClosed || s.isSilenced {
 		s.unsent = nil
 	}
 	for room := l.turnBytes(); room > 0 && len(s.unsent) > 0; {
