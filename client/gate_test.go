@@ -138,7 +138,7 @@ func TestEndsOfTransactionsPassAFullGate(t *testing.T) {
 		c := f.client(Options{CallsMax: 1})
 		c.Submit(writeRequest(incrOp("k", 1)), func(*flotillav1.Response, error) {})
 		// Submit refuses a PREPARE as invalid, because only the router may send that step.
-		for step, shouldPass := range map[flotillav1.Txn_Step]bool{flotillav1.Txn_RESOLVE: true, flotillav1.Txn_ASK: true, flotillav1.Txn_PREPARE: false} {
+		for step, shouldPass := range map[flotillav1.Txn_Step]bool{flotillav1.Txn_RESOLVE: true, flotillav1.Txn_ASK: true, flotillav1.Txn_LIFT: true, flotillav1.Txn_PREPARE: false} {
 			errs := make(chan error, 1)
 			c.Submit(&flotillav1.Request{Txn: &flotillav1.Txn{Step: step}}, func(_ *flotillav1.Response, err error) { errs <- err })
 			err := <-errs

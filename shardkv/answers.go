@@ -83,6 +83,7 @@ func (g *group) refusal(err error) *flotillav1.Response {
 	}
 	r := &flotillav1.Response{Code: refusalCodes[refusal.Reason], Message: refusal.Text}
 	r.Locked = refusal.Reason == leader.Locked
+	r.OffersBatch = refusal.OffersBatch
 	r.OffersToDecide = refusal.OffersToDecide
 	r.Replayed = refusal.Reason == leader.SendSeparately && refusal.IsNumberClosed
 	if refusal.IsTimeout {

@@ -35,9 +35,14 @@ func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches
 	default:
 		b.CompareContents(entry)
 		b.beginCommit(finished)
-		b.group.server.options.Send(toTxnRequest(entry), func(a *flotillav1.Response, err error) {
+		q := toTxnRequest(entry)
+		q.Ticket = b.fences.ticketFor(b.group.server, entry)
+		b.group.server.options.Send(q, func(a *flotillav1.Response, err error) {
 			b.cacheRemoteKeys(err == nil && a.GetCompared())
 			ran := leader.BatchRan{Entry: entry, HasConflict: err == nil && !a.GetCompared()}
+			if ran.HasConflict {
+				b.NoteFailedCommit(finished)
+			}
 			if err != nil {
 				ran.Err = responseError{clientErrorResponse(err)}
 				ran.IsPermanent = isPermanent(err)

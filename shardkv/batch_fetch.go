@@ -27,6 +27,9 @@ func (b *batchRun) fetch() (isPending bool) {
 		return false
 	}
 	b.FetchCount++
+	if b.fences.ticket != 0 || b.NeedsFences() {
+		b.fences.cover(s, missing)
+	}
 	keysPerRequest := fetchKeysExactMax
 	if !b.NeedsSnapshot { // With small requests sorted by shard, a moving shard delays only a few keys.
 		slices.SortFunc(missing, func(a, b []byte) int { return cmp.Compare(s.shardOf(a), s.shardOf(b)) })
@@ -95,7 +98,8 @@ func (f *fetch) sendNext() {
 	keys := f.unsent[0]
 	f.unsent = f.unsent[1:]
 	f.mu.Unlock()
-	q := &flotillav1.Request{TimeoutMs: batches.CrossGroupTimeoutMs}
+	q := &flotillav1.Request{TimeoutMs: batches.CrossGroupTimeoutMs, Ticket: f.batch.fences.ticket}
+	q.SkipSnapshot = !f.batch.NeedsSnapshot // The commit compares the keys.
 	for _, key := range keys {
 		q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: key, AnyType: true}}})
 	}

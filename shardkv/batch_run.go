@@ -24,6 +24,7 @@ type batchRun struct {
 	leaderBatch *leader.Batch
 	// commitBegan is the time and the term at which the batch's entry was proposed, or its transaction was sent.
 	commitBegan leader.Now
+	fences      batchFences
 }
 
 // start runs the batch in a goroutine of its own, because a script may take long.
@@ -207,6 +208,7 @@ func (b *batchRun) waitForMemory() {
 
 // end hands the batch back to the leader.
 func (b *batchRun) end(finished []*batches.Program, ran leader.BatchRan) {
+	b.fences.lift(b.group.server)
 	ran.Batch = b.leaderBatch
 	b.leaderBatch.DonePrograms = b.leaderBatch.Programs[:0] // Reuse the list, which is no longer needed.
 	for _, p := range finished {

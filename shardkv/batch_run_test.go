@@ -44,6 +44,9 @@ func (o *otherGroups) send(q *flotillav1.Request, done func(*flotillav1.Response
 func (o *otherGroups) answer(q *flotillav1.Request) *flotillav1.Response {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	if q.GetTxn().GetStep() == flotillav1.Txn_LIFT {
+		return new(flotillav1.Response)
+	}
 	if len(q.Compares) == 0 {
 		o.fetches++
 	} else {

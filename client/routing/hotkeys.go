@@ -12,12 +12,15 @@ import (
 // If many transactions wait for a key of a participant, that group offers to be their home, which needs no lock. The
 // router takes one offer for each call, and for one attempt. If that fails, the call queues again and keeps its place,
 // so it cannot starve.
+//
+// If they also share keys of other groups, the group offers a batch instead. The router passes that on to its caller.
 
-// inviteOffer adds to a Prepare what its group needs to make an offer. The changes of Redis commands take none, because
-// their home is the group that has run them. Large transactions take none, because they would be sent once more.
+// inviteOffer adds to a Prepare what its group needs to make an offer. The steps of a batch take none, because
+// their home is the group that runs it. Large transactions take none, because they would be sent once more.
 func (p *party) inviteOffer(prepare *flotillav1.Txn) {
-	if t := p.txn; prepare.Wait && !prepare.Runs && t.call.Bytes <= limits.MergedBytesMax {
+	if t := p.txn; prepare.Wait && !prepare.Runs && prepare.Ticket == 0 && t.call.Bytes <= limits.MergedBytesMax {
 		prepare.TakesOffer = !t.hasHadOffer
+		prepare.TakesBatchOffer = t.call.Request.GetTakesBatchOffer()
 		prepare.OtherKeys = p.otherKeys()
 	}
 }
@@ -51,6 +54,9 @@ func (c *Call) noteOffer(refusal *flotillav1.Response) {
 	if refusal.GetOffersToDecide() && c.isPrepare() && c.Request.Txn.TakesOffer {
 		c.party.txn.offeredHome = c.party.group
 		c.party.txn.hasHadOffer = true
+	}
+	if refusal.GetOffersBatch() && c.isPrepare() && c.Request.Txn.TakesBatchOffer {
+		c.party.txn.hasBatchOffer = true
 	}
 }
 

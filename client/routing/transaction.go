@@ -25,6 +25,8 @@ type transaction struct {
 	offeredHome raft.GroupID
 	// hasHadOffer is true if a group has ever made such an offer.
 	hasHadOffer bool
+	// hasBatchOffer is true if a group has asked for the transaction as Redis commands, which ends the call.
+	hasBatchOffer bool
 
 	// The fields from parties to decided describe the current attempt.
 
@@ -136,7 +138,7 @@ func (r *Router) refuse(now time.Time, c *Call, reason Reason, message string) {
 
 func methodOf(c *Call) method {
 	switch {
-	case c.kind != kindRead || len(c.Request.GetCompares()) > 0:
+	case c.kind != kindRead || len(c.Request.GetCompares()) > 0 || c.Request.GetTicket() != 0:
 		return methodCommit
 	case c.Request.GetConsistency() == flotillav1.Consistency_STALE:
 		return methodStale
@@ -278,7 +280,7 @@ func (c *Call) endsStep(cause Cause) bool {
 		return false
 	case cause == CauseLocked, flotillav1.Code(cause) == flotillav1.Code_BUSY:
 		// The group may be busy with transactions that wait for locks of this one.
-		return c.isPrepare() && (!c.Request.Txn.Wait || c.party.txn.offeredHome != 0)
+		return c.isPrepare() && (!c.Request.Txn.Wait || c.party.txn.offeredHome != 0 || c.party.txn.hasBatchOffer)
 	case flotillav1.Code(cause) == flotillav1.Code_MOVED:
 		return c.isPinned()
 	}
@@ -347,6 +349,8 @@ func (r *Router) handleStepFailure(now time.Time, c *Call, f *Failure) {
 	switch {
 	case f.Reason != reasonStep:
 		r.finish(now, t.call, nil, r.failure(t.call, f.Reason))
+	case t.hasBatchOffer:
+		r.finish(now, t.call, &flotillav1.Response{Code: flotillav1.Code_BUSY, Locked: true, OffersBatch: true}, nil)
 	case !t.inDoubt:
 		r.retryTxn(now, t, f.Last, f.detail())
 	case flotillav1.Code(f.Last) == flotillav1.Code_SESSION_EXPIRED:

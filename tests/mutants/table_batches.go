@@ -51,7 +51,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "lock-waits-for-a-fence",
 			breaks:  "a request for a lock does not queue behind plain writes that a fence holds back",
-			changes: in("shardkv/internal/locks/table.go", "if !q.waiters[i].isFenced() {", "if i >= 0 {"),
+			changes: in("shardkv/internal/locks/table.go", "if !overtakes(q.waiters[i]) {", "if i >= 0 {"),
 			killers: by("./shardkv/internal/locks", "TestNoLockWaitsForAFence"),
 		},
 		{

@@ -27,7 +27,7 @@ func lineMutants() []*mutant {
 		{
 			name:    "locked-batch-is-forgotten",
 			breaks:  "a program whose batch has found a locked key runs again",
-			changes: in("shardkv/internal/leader/batch.go", "\t\t\tg.onHeld(p.Request, nil)\n", ""),
+			changes: in("shardkv/internal/leader/batch.go", "\t\tg.onHeld(p.Request, nil)\n", ""),
 			killers: by("./shardkv/internal/leader", "TestAnyOrderOfEvents"),
 		},
 		{

@@ -41,6 +41,48 @@ func txnMutants() []*mutant {
 			killers: by("./shardkv", "TestALockOutOfOrderYields"),
 		},
 		{
+			name:    "full-fence-is-not-set",
+			breaks:  "a program across groups completes beside constant writes",
+			changes: in("shardkv/batch_across.go", "b.NoteFailedCommit(finished)", ""),
+			killers: by("./tests/virtual", "TestProgramsAcrossGroupsDoNotStarve"),
+		},
+		{
+			name:    "full-fence-is-not-lifted",
+			breaks:  "a batch lifts its fences when it ends",
+			changes: in("shardkv/batch_run.go", "b.fences.lift(b.group.server)", ""),
+			killers: by("./tests/virtual", "TestWritesOfTheSameKeysInSeveralGroupsDoNotTimeOut"),
+		},
+		{
+			name:    "full-fence-lets-batches-pass",
+			breaks:  "programs wait for a full fence",
+			changes: in("shardkv/internal/leader/batch.go", "!g.lockTable.IsIdle() &&", "false &&"),
+			killers: by("./shardkv/internal/leader", "TestOnlyItsTicketPassesAFullFence"),
+		},
+		{
+			name:    "full-fence-never-ends",
+			breaks:  "the fences of a failed node end",
+			changes: in("shardkv/internal/leader/full_fences.go", " || !now.Time.Before(h.Owner.fenceEnd)", ""),
+			killers: by("./shardkv/internal/leader", "TestAFullFenceEndsByItself"),
+		},
+		{
+			name:    "full-fence-outlasts-an-abort",
+			breaks:  "a transaction that starts again holds no fence out of order",
+			changes: in("shardkv/internal/leader/txn.go", "isAbort && fence != nil", "false && fence != nil"),
+			killers: by("./shardkv/internal/leader", "TestAnAbortedPrepareLeavesNoFence"),
+		},
+		{
+			name:    "batch-offer-is-not-made",
+			breaks:  "writes of the same keys in several groups share a batch",
+			changes: in("shardkv/internal/leader/hot_keys.go", "offer.OffersBatch = isBatch", ""),
+			killers: by("./shardkv/internal/leader", "TestWhichPreparesAreOfferedABatch"),
+		},
+		{
+			name:    "batch-offer-counts-as-success",
+			breaks:  "a transaction that is offered a batch has had no effect",
+			changes: in("client/routing/transaction.go", "Code: flotillav1.Code_BUSY, Locked: true, OffersBatch: true", "Compared: true, Results: slices.Repeat([]*flotillav1.Result{{}}, len(t.call.Request.Ops))"),
+			killers: by("./tests/sim", "TestHotAccounts"),
+		},
+		{
 			name:    "torn-read-is-reported",
 			breaks:  "AllOrNothing reports a result without a commit only from a snapshot",
 			changes: in("client/txn_allornothing.go", "response.GetGroup() != 0", "true"),

@@ -57,6 +57,8 @@ type txnProfile struct {
 	accounts int
 	// hotPercent is the percentage of transactions that are plain transfers from the first account.
 	hotPercent int
+	// takesBatchOffers is true if clients send a transaction again as Redis commands when a group asks for that.
+	takesBatchOffers bool
 	// leaderFaultRate is the probability, in thousandths, that the leader suffers a fault after a step.
 	leaderFaultRate int
 	// clientFaultRate is the probability, in thousandths, that a client dies or pauses after a step.

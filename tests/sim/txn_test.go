@@ -170,8 +170,9 @@ func (s *txnScenario) inject(n *node) {
 	w.clients[0].begin(s.probe)
 }
 
-// TestHotAccounts runs transfers from one account over slow links, with all faults. So groups offer to decide them. Every
-// fourth run has feature level 6, at which there must be neither offers nor results from Prepare.
+// TestHotAccounts runs transfers from one account over slow links, with all faults. So groups offer to decide them, or
+// offer a batch if there are few accounts. Every fourth run has feature level 6, at which there must be
+// neither offers nor results from Prepare.
 func TestHotAccounts(t *testing.T) {
 	var total Counts
 	for i := range uint64(cmp.Or(*seedsFlag, size.Choose(t, 8, 40))) {
@@ -186,6 +187,10 @@ func TestHotAccounts(t *testing.T) {
 		p.moveEvery *= 3
 		w.txns = txnProfile{percent: 95, hotPercent: 90, accounts: 60, leaderFaultRate: 5, clientFaultRate: 2}
 		w.rollout = rollout{release: newRelease, level: newRelease}
+		if seed%8 < 3 {
+			w.txns.accounts = 3
+			w.txns.takesBatchOffers = true
+		}
 		if seed%4 == 0 {
 			w.rollout.level = protocol.Level6
 		}
@@ -193,13 +198,13 @@ func TestHotAccounts(t *testing.T) {
 		if r.Violation != nil {
 			t.Fatalf("%v\nreplay: go test ./tests/sim -run HotAccounts -first %d -seeds 1", r.Violation, seed)
 		}
-		if seed%4 == 0 && r.Counts.Offers+r.Counts.Forecasts > 0 {
-			t.Errorf("seed %d has %d offers and %d forecasts at level 6", seed, r.Counts.Offers, r.Counts.Forecasts)
+		if seed%4 == 0 && r.Counts.Offers+r.Counts.BatchOffers+r.Counts.Forecasts > 0 {
+			t.Errorf("seed %d has %d offers and %d forecasts at level 6", seed, r.Counts.Offers+r.Counts.BatchOffers, r.Counts.Forecasts)
 		}
 		total.Add(r.Counts)
 	}
 	t.Logf("%+v", total)
-	if *seedsFlag == 0 && (total.Offers == 0 || total.Forecasts == 0) {
-		t.Errorf("got %d offers and %d forecasts, want some of each", total.Offers, total.Forecasts)
+	if *seedsFlag == 0 && (total.Offers == 0 || total.BatchOffers == 0 || total.Forecasts == 0) {
+		t.Errorf("got %d offers to decide, %d of a batch and %d forecasts, want some of each", total.Offers, total.BatchOffers, total.Forecasts)
 	}
 }

@@ -98,9 +98,12 @@ func (p *Pipeline) HandleAnswer(now time.Time, r *Request, a *Answer, out *Outpu
 		p.timeouts.recordOutcome(now, r.Shards, r.isCrossShard(), a.Code)
 	}
 	firstReady := len(out.ToSubmit)
-	if r.members != nil {
+	switch {
+	case a.Response.GetOffersBatch() && r.Message.TakesBatchOffer:
+		p.takeBatchOffer(r, out)
+	case r.members != nil:
 		p.answerMembers(r, a, out)
-	} else {
+	default:
 		p.answer(r, a, out)
 	}
 	p.finishStep(firstReady, out)

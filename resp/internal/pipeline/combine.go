@@ -22,6 +22,8 @@ type combining struct {
 	isCarried bool
 	// staysApart is true if the request must not become a member.
 	staysApart bool
+	// hasBatchOffer is true if the request must travel as Runs, even as the only member; see offers.go.
+	hasBatchOffer bool
 }
 
 // follower returns the request that is next on all shards of r and has no others, or nil. Requests on different shards
@@ -82,11 +84,11 @@ func (p *Pipeline) admitReads(members []*Request) (_ []*Request, loggedBytes int
 
 // combine returns the request to submit for one that has become ready: a combined request, or first itself.
 func (p *Pipeline) combine(first *Request) *Request {
-	if first.follower() == nil || first.Timeout == 0 {
+	if (first.follower() == nil && !first.hasBatchOffer) || first.Timeout == 0 {
 		return first
 	}
 	members, loggedBytes := p.admitReads(p.appendQueue(make([]*Request, 0, inlinePartsMax), first))
-	if len(members) < 2 {
+	if len(members) == 0 || (len(members) == 1 && !first.hasBatchOffer) {
 		return first
 	}
 	c := p.reuseRequest(false /* isWrite */, false /* isRun */)
@@ -100,7 +102,7 @@ func (p *Pipeline) combine(first *Request) *Request {
 	for _, m := range members {
 		c.IsWrite = c.IsWrite || m.IsWrite
 		// Conditions would apply to all members, but a Run checks its own.
-		c.IsRun = c.IsRun || m.IsRun || len(m.Message.Compares) > 0
+		c.IsRun = c.IsRun || m.IsRun || m.hasBatchOffer || len(m.Message.Compares) > 0
 		c.framed = c.framed && m.framed
 	}
 	c.IsRun = c.IsRun || (loggedBytes > 0 && !c.framed && mayExceedEstimate(members, loggedBytes))
@@ -154,6 +156,7 @@ func (p *Pipeline) carry(c, m *Request) {
 		part := it.part(ops, 0 /* bytes */)
 		if c.IsRun != m.IsRun {
 			part.Op = p.options.AsRun(it.target.Shape, ops)
+			part.Op.GetRun().Contended = m.hasBatchOffer
 			part.MoreOps = nil
 		}
 		if c.framed && !part.FitsFrame() {

@@ -48,6 +48,7 @@
 //	order.go     which request a part joins, and which requests wait for each other
 //	request.go   what a request may hold
 //	combine.go   how the requests that wait for one shard travel as one
+//	offers.go    how a write across groups becomes Runs if its keys are in demand
 //	progress.go  which commands have ended
 //	messages.go  when a PUBLISH may be sent
 //	wakeups.go   which commands wait until earlier writes have taken effect

@@ -335,5 +335,6 @@ func (p *Pipeline) finishStep(firstReady int, out *Output) {
 func (p *Pipeline) combineAll(ready []*Request) {
 	for i, r := range ready {
 		ready[i] = p.combine(r)
+		ready[i].inviteBatchOffer()
 	}
 }

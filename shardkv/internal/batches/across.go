@@ -46,11 +46,30 @@ func (b *Batch) CrossesGroups() bool {
 // watches keys. The compares of an import are ignored, because an import sends them with every transaction.
 func (b *Batch) expectsConflicts() bool {
 	return slices.ContainsFunc(b.Programs, func(p *Program) bool {
-		if p.ConflictCount > 0 {
+		if p.ConflictCount > 0 || p.IsContended {
 			return true
 		}
 		return len(p.Compares) > 0 && !b.IsImport
 	})
+}
+
+// fencedBytesMax limits the keys and values of a batch that gets fences, because the groups store the results of its fetch.
+const fencedBytesMax = 4 << 20
+
+// NoteFailedCommit records that a key has changed before the given programs could commit.
+func (b *Batch) NoteFailedCommit(programs []*Program) {
+	bytes := 0
+	for key, stored := range b.Fetched {
+		bytes += changeOverheadBytes + len(key) + len(stored.Body)
+	}
+	for _, p := range programs {
+		p.IsContended = bytes <= fencedBytesMax
+	}
+}
+
+// NeedsFences reports whether the batch must keep other clients from writing the keys that it fetches.
+func (b *Batch) NeedsFences() bool {
+	return !b.IsImport && slices.ContainsFunc(b.Programs, func(p *Program) bool { return p.IsContended && p.MayChange() })
 }
 
 // MayUseCache reports whether the batch may run on cached values. A batch that is read-only or expects conflicts reads a

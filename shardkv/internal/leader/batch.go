@@ -200,6 +200,8 @@ func (g *Group) onRan(in BatchRan) {
 	case in.Command != nil && g.closeErr != nil:
 		// Do not propose. The node may have a new replica by now, and the batch has read from the old one.
 		g.failBatch(b, g.closeErr)
+	case in.Command != nil && !g.lockTable.IsIdle() && slices.ContainsFunc(b.entry.Parts, g.fences.blocks):
+		b.onFenced(g)
 	case in.Command != nil:
 		if in.Urgent {
 			b.urgentRetry = in.Command
@@ -221,14 +223,7 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 	hasConflict := !isRefused && !a.Compared
 	switch hasSeveral := len(b.DonePrograms) > 1; {
 	case a.Locked:
-		keys := new(waiter).addKeys(b.entry.Parts).Keys
-		for _, p := range b.DonePrograms {
-			g.endBarrier(p.Request)
-			p.Request.waiter = newWaiter(p.Request, locks.Barrier)
-			p.Request.waiter.Keys = keys
-			g.onHeld(p.Request, nil)
-		}
-		g.endBatch(b)
+		b.waitForKeys(g)
 	case a.NoSpace && b.urgentRetry != nil:
 		g.out.Proposals = append(g.out.Proposals, Proposal{Command: b.urgentRetry, Urgent: true, Subject: b})
 		b.urgentRetry = nil
@@ -251,6 +246,18 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 		}
 		g.onBatchSucceeded(b)
 	}
+}
+
+// waitForKeys ends a batch that has had no effect because a key is held. Its programs run again when the keys are free.
+func (b *Batch) waitForKeys(g *Group) {
+	keys := new(waiter).addKeys(b.entry.Parts).Keys
+	for _, p := range b.DonePrograms {
+		g.endBarrier(p.Request)
+		p.Request.waiter = newWaiter(p.Request, locks.Barrier)
+		p.Request.waiter.Keys = keys
+		g.onHeld(p.Request, nil)
+	}
+	g.endBatch(b)
 }
 
 // noteConflict records that a concurrent write has changed a key that the batch read. It adds the keys that were read

@@ -36,7 +36,7 @@ func (g *Group) commitWhenFree(r *Request, command machine.Command) {
 		g.skipWrites(r)
 	}
 	var buf [1]machine.TxnPart
-	if parts := partsOf(r.decodedCommand(command), &buf); g.now.IsLeader && g.isAnyHeld(parts) {
+	if parts := partsOf(r.decodedCommand(command), &buf); g.now.IsLeader && (r.ticket() != 0 || g.isAnyHeld(parts)) {
 		r.waiter = newWaiter(r, r.mode).addKeys(parts)
 		g.enter(r)
 		return

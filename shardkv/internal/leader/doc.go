@@ -16,7 +16,8 @@
 //   - A moving shard is throttled if its requests are delayed so that the move can catch up with them; see pace.go.
 //   - A holder is what a request waits for: a transaction, a batch, a fence, or a shard that moves. A key is "held" if
 //     it has a holder.
-//   - A fence makes plain writes wait. It protects a program that has failed repeatedly because of them.
+//   - A fence makes plain writes wait. It protects a program that has failed repeatedly because of them. A full
+//     fence makes transactions and batches wait too; see full_fences.go.
 //   - The home of a transaction on several groups is the group that decides it. The other groups are participants. An
 //     intent is what a participant stores of the transaction until it learns the verdict, which is the decision.
 //   - To close a sequence number is to record that no request with that number can take effect any more.
@@ -70,7 +71,7 @@
 //	txn.go        the steps that clients send, and the transactions that hold keys
 //	decisions.go  the home repeats its decision until all participants have confirmed it
 //	in_doubt.go   a participant asks the home if the client is silent
-//	hot_keys.go   a participant offers to become the home of transactions that queue for one of its keys
+//	hot_keys.go   a participant offers a faster way to transactions that queue for one of its keys
 //
 // A request that waits for a locked key is proposed right behind the entry that releases it.
 package leader

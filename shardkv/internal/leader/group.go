@@ -44,6 +44,7 @@ type Group struct {
 	decisions decisions
 	programs  programs
 	moves     moves
+	fences    fullFences
 
 	// now and out are the arguments of the current call of Step.
 	now Now
@@ -54,6 +55,7 @@ type Group struct {
 func New(id raft.GroupID, replica Replica) *Group {
 	g := &Group{id: id, replica: replica, lockTable: locks.NewTable[owner, *waiter]()}
 	g.programs.lockTable = locks.NewTable[owner, *waiter]()
+	g.fences.table = &g.lockTable
 	g.txns.byNumber = make(map[machine.TxnNumber]*openTxn)
 	return g
 }
@@ -97,6 +99,8 @@ func (g *Group) dispatch(in Input) {
 		in.Subject.applied(g, in.Result, in.Err)
 	case ReplyReceived:
 		g.onReply(in.Message, in.Reply)
+	case FencesLifted:
+		g.markReady(g.fences.lift(in.Ticket))
 	case Tick:
 		g.tick()
 	case BatchInterrupted:

@@ -13,6 +13,9 @@ import (
 //
 // Such a transaction waits here while it has locks in groups with higher IDs, which could deadlock. So these locks
 // yield: see askTimer.isDue.
+//
+// Transactions that also share a key in another group would only queue there instead. They are offered a batch: if they
+// come again as programs, they all commit in one transaction.
 
 const (
 	// offerAfter is how long a Prepare waits before it gets an offer. In a faster queue, starting again does not pay.
@@ -21,42 +24,53 @@ const (
 	hotQueueMin = 5
 )
 
-// offerToDecide makes offers in the longest queue behind each transaction that holds keys.
-func (g *Group) offerToDecide() {
-	for _, txn := range g.holdingTxns() {
-		if !txn.IsWaitedFor() {
+// makeOffers makes offers in the longest queue behind each transaction or full fence that holds keys.
+func (g *Group) makeOffers() {
+	for _, h := range slices.Clone(g.lockTable.Holders()) {
+		if !h.IsWaitedFor() || (h.Owner.txn == nil && !isFullFence(h)) {
 			continue
 		}
 		var longest []*tableEntry
-		for _, key := range txn.Keys {
+		for _, key := range h.Keys {
 			if waiters := g.lockTable.WaitersOf(key); len(waiters) > len(longest) {
 				longest = waiters
 			}
 		}
-		if offered := preparesToOffer(longest, g.now.Time); len(offered) > 0 {
-			offer := g.refusalFor(&txn.holder)
-			offer.OffersToDecide = true
+		queue := slices.DeleteFunc(slices.Clone(longest), func(w *tableEntry) bool { return w.Mode != locks.Lock })
+		if offered, isBatch := preparesToOffer(h, queue, g.now.Time); len(offered) > 0 {
+			offer := g.refusalFor(h)
+			offer.OffersToDecide = !isBatch
+			offer.OffersBatch = isBatch
 			g.refuseAll(offered, offer)
 		}
 	}
 }
 
-// preparesToOffer returns the Prepares in a key's queue that get an offer now. The first gets none, because its turn is
-// next. Nor do those that also share a key in another group, because they would only queue there instead. If more than
-// a quarter do, the keys of the rest are probably in demand too.
-func preparesToOffer(waiters []*tableEntry, now time.Time) []*tableEntry {
-	queue := slices.DeleteFunc(slices.Clone(waiters), func(w *tableEntry) bool { return w.Mode != locks.Lock })
-	if len(queue) < hotQueueMin {
-		return nil
+// preparesToOffer returns the Prepares in the queue behind h that get an offer now, and whether that is a batch.
+//
+// The group offers to decide those that share no key in another group, except the first, whose turn is next. If more than
+// a quarter do share one, the keys of the rest are probably in demand too, so it offers a batch. It also does so in a
+// short queue if a batch uses the key, because each Prepare there delays many programs.
+func preparesToOffer(h *holder, queue []*tableEntry, now time.Time) (offered []*tableEntry, isBatch bool) {
+	isRecent := func(w *tableEntry) bool { return now.Sub(w.LockHolder.Owner.txn.arrivedAt) < offerAfter }
+	isLong := len(queue) >= hotQueueMin
+	if !isLong && !isOfBatch(h) && !slices.ContainsFunc(queue, func(w *tableEntry) bool { return isOfBatch(w.LockHolder) }) {
+		return nil, false
 	}
-	independent := withoutSharedKeys(queue)
-	if 4*len(independent) < 3*len(queue) {
-		return nil
+	if independent := withoutSharedKeys(queue); isLong && 4*len(independent) >= 3*len(queue) {
+		return slices.DeleteFunc(independent, func(w *tableEntry) bool {
+			return w == queue[0] || isRecent(w) || !w.Owner.request.Txn.TakesOffer
+		}), false
 	}
-	return slices.DeleteFunc(independent, func(w *tableEntry) bool {
-		isRecent := now.Sub(w.LockHolder.Owner.txn.arrivedAt) < offerAfter
-		return w == queue[0] || isRecent || !w.Owner.request.Txn.TakesOffer
-	})
+	return slices.DeleteFunc(queue, func(w *tableEntry) bool { return isRecent(w) || !w.Owner.request.Txn.TakesBatchOffer }), true
+}
+
+// isOfBatch reports whether a holder belongs to a batch across groups.
+func isOfBatch(h *holder) bool {
+	if txn := h.Owner.txn; txn != nil && txn.prepare != nil {
+		return txn.prepare.Txn.RunsPrograms || txn.prepare.ticket() != 0
+	}
+	return isFullFence(h)
 }
 
 // withoutSharedKeys returns the Prepares whose keys in other groups no other of them uses.

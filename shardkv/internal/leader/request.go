@@ -127,6 +127,10 @@ type TxnOptions struct {
 	WantsResults bool
 	// TakesOffer is true if a Prepare may be refused with Refusal.OffersToDecide; see hot_keys.go.
 	TakesOffer bool
+	// TakesBatchOffer is true if a Prepare may be refused with Refusal.OffersBatch.
+	TakesBatchOffer bool
+	// Ticket is not 0 if a Prepare or a Decide leaves a full fence; see full_fences.go.
+	Ticket uint64
 	// Yields is true for a Prepare whose transaction must be aborted if a request waits for its locks.
 	Yields bool
 	// OtherKeys has hashes of the keys that the transaction of a Prepare uses in other groups.
@@ -172,6 +176,8 @@ type Refusal struct {
 	IsTimeout bool
 	// OffersToDecide is set with Locked if the client should make this group the home of its transaction.
 	OffersToDecide bool
+	// OffersBatch is set with Locked if the client should send its transaction again as a program.
+	OffersBatch bool
 }
 
 func (r *Refusal) Error() string { return r.Text }

@@ -63,6 +63,7 @@ func (g *Group) holderOf(lock *machine.Intent) *holder {
 
 // transact carries out a step of a transaction.
 func (g *Group) transact(r *Request, command machine.Command) {
+	g.fences.renew(r.ticket())
 	switch c := r.decodedCommand(command).(type) {
 	case *machine.Prepare:
 		g.prepare(r, c)
@@ -182,6 +183,10 @@ func (g *Group) resolve(c *machine.Resolve, r *Request) {
 			g.out.Counts.TxnsAborted++
 		}
 	}
+	if fence := txn.fence(); isAbort && fence != nil {
+		// The next attempt may wait in a lower group, and must hold nothing here meanwhile.
+		g.markReady(g.lockTable.Release(fence))
+	}
 	if isAbort && g.isWaiting(txn) {
 		// Remove the aborted Prepare from the queue, so that it does not block other requests.
 		g.fail(txn.prepare, refusal(Locked, "the client has given the transaction up"))
@@ -271,6 +276,7 @@ func (g *Group) tick() {
 	if !g.now.IsLeader {
 		needLeader := slices.DeleteFunc(g.lockTable.Waiters(), func(w *tableEntry) bool { return w.Owner.allowsFollower })
 		g.refuseAll(needLeader, notLeader())
+		g.markReady(g.fences.endIdle(g.now))
 		// The next leader resends all decisions.
 		g.decisions.confirmed = nil
 		return
@@ -281,7 +287,8 @@ func (g *Group) tick() {
 		g.txns.nextCheckAt = g.now.Time.Add(TickInterval)
 		g.askHomes()
 		g.endLateBarriers()
-		g.offerToDecide()
+		g.markReady(g.fences.endIdle(g.now))
+		g.makeOffers()
 	}
 	g.forgetConfirmed()
 }

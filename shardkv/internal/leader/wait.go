@@ -23,13 +23,15 @@ type (
 	tableEntry = locks.Waiter[owner, *waiter]
 )
 
-// owner identifies who holds a lock. Exactly one field is set.
+// owner identifies who holds a lock. At most one field is set.
 type owner struct {
 	txn   *openTxn
 	batch *Batch
 	// refusalText is set for a moving shard, and for a fence, which holds back writes in favour of a program. It is
 	// the message for a request that gives up waiting.
 	refusalText string
+	// fenceEnd is when a full fence ends. If it is zero, the next tick sets it.
+	fenceEnd time.Time
 }
 
 // waiter is a request's entry in a lock table.
@@ -97,6 +99,10 @@ func (g *Group) enter(r *Request) {
 		g.fail(r, g.closeErr)
 		return
 	}
+	if r.ticket() != 0 {
+		r.waiter.Fence = &holder{Keys: r.waiter.Keys, Ticket: r.ticket()}
+		g.requestTicks(TickRegularly)
+	}
 	if outcome, blocker := g.lockTable.Enter(&r.waiter.tableEntry, false /* mayWait */); outcome != locks.Admitted {
 		g.onHeld(r, blocker)
 		return
@@ -124,7 +130,7 @@ func (g *Group) onHeld(r *Request, blocker *holder) {
 		g.fail(r, notLeader())
 	case g.closeErr != nil:
 		g.fail(r, g.closeErr)
-	case r.IfHeld == Refuse || !hasRoom(&g.lockTable, r.waiter):
+	case (r.IfHeld == Refuse && !r.followsOwnFetch(blocker)) || !hasRoom(&g.lockTable, r.waiter):
 		g.fail(r, g.refusalFor(blocker))
 	default:
 		r.state = waiting

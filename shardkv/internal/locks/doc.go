@@ -15,7 +15,8 @@
 //	Lock      until its release is proposed         yes, if they name one of its keys
 //
 // A request can also wait for a holder regardless of keys; see Waiter.AwaitedHolder. A fence blocks only the Writes that arrive
-// after it. It protects a command that keeps failing because of conflicting writes.
+// after it. It protects a command that keeps failing because of conflicting writes. A full fence blocks all requests that
+// lack its ticket, and those that have it overtake them. The caller must limit its time.
 //
 // There is no deadlock, because a waiting request holds no keys of the group, and transactions lock groups in ascending
 // order. A transaction that leaves this order is aborted if a request waits for it.

@@ -40,6 +40,8 @@ type Holder[H, W any] struct {
 	Keys  []Key
 	// IsFence is true if the holder blocks only Writes. A fence protects a command that keeps failing because of them.
 	IsFence bool
+	// Ticket is not 0 for a full fence, which blocks all requests except those whose Waiter.Fence has the same ticket.
+	Ticket uint64
 	// Committed is true once the lock is committed to the log.
 	Committed bool
 	// Vacancies is the number of further Lock requests that may share the holder, and VacantBytes limits their total
@@ -81,6 +83,8 @@ type Waiter[H, W any] struct {
 	// LockHolder is the holder that gets the keys when a Lock request is admitted. The table replaces it if the request
 	// shares an existing holder.
 	LockHolder *Holder[H, W]
+	// Fence is an optional full fence. The table holds it from the moment at which it admits the request.
+	Fence *Holder[H, W]
 	// IsExclusive is true if a Lock request must not share a holder.
 	IsExclusive bool
 	// Class restricts sharing to holders of the same class.
@@ -371,6 +375,9 @@ func (w *Waiter[H, W]) waitFor(b *blocker[H, W]) {
 // admit marks a request as admitted and dequeues it. Only a Barrier stays in the table, until Leave.
 func (t *Table[H, W]) admit(w *Waiter[H, W]) {
 	w.state = admitted
+	if w.Fence != nil {
+		t.Hold(w.Fence)
+	}
 	if w.Mode == Barrier {
 		return
 	}
@@ -444,6 +451,9 @@ func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
 	if h := w.AwaitedHolder; h != nil && h.IsHeld() && h.blocks(w) {
 		return &h.blocker
 	}
+	// A request overtakes those that wait if it has a fence already, because they may wait for that fence.
+	hasFence := w.Fence != nil && slices.ContainsFunc(t.holders, w.HasTicketOf)
+	overtakes := func(other *Waiter[H, W]) bool { return other.isFenced() || (hasFence && other.state == waiting) }
 	var sharedHolder *Holder[H, W]
 	for _, k := range w.Keys {
 		q := t.keys[k]
@@ -458,7 +468,7 @@ func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
 			}
 		}
 		for i := q.countEarlier(w) - 1; w.Mode == Lock && i >= 0; i-- {
-			if !q.waiters[i].isFenced() {
+			if !overtakes(q.waiters[i]) {
 				return &q.waiters[i].blocker
 			}
 		}
@@ -475,11 +485,16 @@ func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
 	}
 	for _, other := range t.spanWaiters {
 		overlaps := func(s Span) bool { return slices.ContainsFunc(w.Keys, s.contains) }
-		if other.arrivalNumber < w.arrivalNumber && !other.isFenced() && slices.ContainsFunc(other.Spans, overlaps) {
+		if other.arrivalNumber < w.arrivalNumber && !overtakes(other) && slices.ContainsFunc(other.Spans, overlaps) {
 			return &other.blocker
 		}
 	}
 	return nil
+}
+
+// HasTicketOf reports whether h is a full fence that the request may pass. h may be nil.
+func (w *Waiter[H, W]) HasTicketOf(h *Holder[H, W]) bool {
+	return h != nil && w.Fence != nil && w.Fence.Ticket == h.Ticket
 }
 
 // isFenced reports whether a request waits for a fence. No Lock waits behind it: the fenced command may itself
@@ -492,6 +507,8 @@ func (w *Waiter[H, W]) isFenced() bool {
 // the table if an earlier attempt was committed in the meantime.
 func (h *Holder[H, W]) blocks(w *Waiter[H, W]) bool {
 	switch {
+	case h.Ticket != 0:
+		return !w.HasTicketOf(h)
 	case h.IsFence:
 		return w.Mode == Write && w.arrivalNumber > h.addedAt
 	case w.Mode == Lock && w.LockHolder == h:

@@ -33,6 +33,8 @@ func Permit(u *access.User, q *flotillav1.Request) *access.Refusal {
 	switch {
 	case len(q.Programs) > 0, t.GetRuns(), t.GetStep() == flotillav1.Txn_ASK, t.GetStep() == flotillav1.Txn_RESOLVE && t.Verdict != flotillav1.Txn_ABORTED:
 		return access.RefuseNodeOnly(u.Name, "this step of a transaction")
+	case t.GetTicket() != 0, t.GetStep() == flotillav1.Txn_LIFT:
+		return access.RefuseNodeOnly(u.Name, "a fence")
 	case NeedsFilter(u, q):
 		s := q.Ops[0].GetScan()
 		db, prefix, _ := databaseOfRange(s.Start, s.Prefix)

@@ -90,6 +90,7 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 			size += sha256.Size
 		}
 		p.HasCheckedCommands = p.HasCheckedCommands || wire.IsCheckedCommand(op)
+		p.IsContended = p.IsContended || run.Contended
 		if run.User != user {
 			user = strings.Clone(run.User)
 		}

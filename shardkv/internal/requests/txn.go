@@ -15,7 +15,7 @@ import (
 
 // TxnStep is a validated step of a transaction on several shards.
 type TxnStep struct {
-	// Command is nil if the step only reads.
+	// Command is nil if the step only reads, or lifts fences.
 	Command machine.Command
 	Reads   []PartRead
 	// WaitsForLocks makes a Prepare wait for locked keys.
@@ -26,9 +26,13 @@ type TxnStep struct {
 	RunsPrograms bool
 	// Grace extends the time for which the group waits for the client's next message after a Prepare.
 	Grace time.Duration
-	// OtherKeys, TakesOffer and Yields are for a Prepare; see flotillav1.Txn.
-	OtherKeys          []uint32
-	TakesOffer, Yields bool
+	// OtherKeys, TakesOffer, TakesBatchOffer and Yields are for a Prepare; see flotillav1.Txn.
+	OtherKeys                           []uint32
+	TakesOffer, TakesBatchOffer, Yields bool
+	// Ticket identifies the fences that the step sets and passes, or lifts.
+	Ticket uint64
+	// LiftsFences is true if the step only ends the fences of Ticket.
+	LiftsFences bool
 }
 
 // LimitToLevel drops the options that a group ignores at its feature level.
@@ -36,6 +40,7 @@ func (t *TxnStep) LimitToLevel(level uint32) {
 	if p, isPrepare := t.Command.(*machine.Prepare); isPrepare && level < protocol.Level7 {
 		p.WantsResults = false
 		t.TakesOffer = false
+		t.TakesBatchOffer = false
 	}
 }
 
@@ -106,7 +111,7 @@ func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Re
 	}
 	t := q.Txn
 	c := txnChecker{checker: checker{sharding: sharding}, requestShard: r.Shard}
-	step := &TxnStep{WaitsForLocks: t.Wait, WantsResults: t.Results, RunsPrograms: t.Runs,
+	step := &TxnStep{WaitsForLocks: t.Wait, WantsResults: t.Results, RunsPrograms: t.Runs, Ticket: t.Ticket,
 		Grace: min(time.Duration(t.PatienceMs)*time.Millisecond, graceMax)}
 	switch t.Step {
 	case flotillav1.Txn_PREPARE:
@@ -115,6 +120,7 @@ func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Re
 		step.Command = p
 		step.OtherKeys = slices.Clone(t.OtherKeys[:min(len(t.OtherKeys), limits.OtherKeysMax)])
 		step.TakesOffer = t.TakesOffer
+		step.TakesBatchOffer = t.TakesBatchOffer
 		step.Yields = t.Yields
 		if len(t.Parts) > 0 {
 			p.Parts = c.parts(t.Parts)
@@ -128,6 +134,8 @@ func decodeTxn(q *flotillav1.Request, r Request, sharding shardmap.Sharding) (Re
 		step.Command = &machine.AskVerdict{Home: c.numberInRequestShard("home", t.Home), Moment: q.Moment}
 	case flotillav1.Txn_READ:
 		step.Reads = c.reads(t.Parts)
+	case flotillav1.Txn_LIFT:
+		step.LiftsFences = true
 	default:
 		c.fail("this release does not know step %d of a transaction", t.Step)
 	}
