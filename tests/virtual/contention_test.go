@@ -103,3 +103,27 @@ func TestWritesOfTheSameKeysInSeveralGroupsDoNotTimeOut(t *testing.T) {
 		}
 	})
 }
+
+// TestAPipelineThatIsOfferedABatchKeepsItsReplies sends commands that share one request, and so see only each other.
+func TestAPipelineThatIsOfferedABatchKeepsItsReplies(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		c := newRivalry(t, nodes)
+		conns := make([]*conn, 24)
+		for i := range conns {
+			conns[i] = connTo(nodes, i%len(c.Nodes))
+			defer conns[i].close()
+			commands := fmt.Sprintf("MSET $a %d $b x\nMGET $a $b\nMULTI\nINCR $a\nGET $b\nEXEC\nDEL $a $b", i)
+			if err := conns[i].send(c.keys.Replace(commands)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for i, redis := range conns {
+			for _, want := range []any{"OK", []any{i, "x"}, "OK", "QUEUED", "QUEUED", []any{i + 1, "x"}, 2} {
+				if got, err := redis.receive(readTimeout); fmt.Sprint(got) != fmt.Sprint(want) {
+					t.Fatalf("client %d got %v (%v), want %v", i, got, err, want)
+				}
+			}
+		}
+	})
+}
