@@ -20,6 +20,14 @@ var (
 	errWrongStub    = status.Error(codes.InvalidArgument, "a large entry does not match its stub")
 )
 
+// heldBytesMax limits the messages of one peer that wait for its detour.
+func (l Limits) heldBytesMax() int {
+	if l.AllQueuesBytes == 0 {
+		return l.QueueBytes
+	}
+	return min(l.QueueBytes, l.AllQueuesBytes/4)
+}
+
 // pairKey identifies a main stream and its detour.
 type pairKey struct {
 	from       raft.NodeID
@@ -82,7 +90,7 @@ func (j *junction) fromMain(ms []raft.Message, stub uint64) error {
 	switch {
 	case stub != 0 && stub != j.merger.Stubs():
 		return errWrongStub
-	case j.merger.HeldBytes() > j.t.opts.Limits.QueueBytes:
+	case j.merger.HeldBytes() > j.t.opts.Limits.heldBytesMax():
 		return errDetourBehind
 	case j.merger.IsWaiting() && j.isSilent():
 		return errDetourSilent

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -34,18 +33,19 @@ type detourSender struct {
 	trialEnd time.Time
 	// isCautious is true if the detour pauses before it connects, and takes no message before it is open.
 	isCautious bool
-	isOpen     atomic.Bool
 	// wake is signaled when a message is queued.
 	wake chan struct{}
 
-	// Only the goroutine of the main stream uses chooser and ended.
-	chooser detour.Chooser
+	// Only the goroutine of the main stream uses the next three fields.
+	chooser     detour.Chooser
+	forgottenAt time.Time
 	// ended receives the result of run. It is nil before that has started.
 	ended chan error
 
 	// mu guards the fields below.
-	mu    sync.Mutex
-	queue queue
+	mu     sync.Mutex
+	isOpen bool
+	queue  queue
 	// lastStub is the number of the last message that was queued. Those in the queue have consecutive numbers.
 	lastStub uint64
 }
@@ -62,26 +62,55 @@ func newDetourSender(main *batchStream, pair uint64) *detourSender {
 	return d
 }
 
-// offer takes a message if it should use the detour, and returns the number of its stub.
-func (d *detourSender) offer(m *raft.Message) (stub uint64, isTaken bool) {
+// offer returns the route of a message. If that is the detour, it queues the message and returns the number of its stub.
+func (d *detourSender) offer(m *raft.Message) (route detour.Route, stub uint64) {
 	t, p := d.main.pc.t, d.main.pc.p
+	if route := d.chooser.Choose(m); route != detour.Detour {
+		return route, 0
+	}
 	// A peer of an earlier release would take the detour for a new main stream.
-	if !d.chooser.Choose(m) || min(t.opts.Levels.Prepared(), p.highestLevel.Load()) < protocol.Level7 {
-		return 0, false
+	if min(t.opts.Levels.Prepared(), p.highestLevel.Load()) < protocol.Level7 {
+		return detour.Main, 0
 	}
 	if d.ended == nil {
 		d.ended = make(chan error, 1)
 		go func() { d.ended <- d.run() }()
 	}
-	if d.isCautious && !d.isOpen.Load() {
-		return 0, false
-	}
-	defer wakeup.Send(d.wake)
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if d.isCautious && !d.isOpen {
+		return detour.Main, 0
+	}
+	// A full queue drops new messages. Dropping the oldest would make followers refuse the rest, after it has crossed the
+	// link. The last quarter is for groups that have nothing in flight, so that none starves.
+	needed := messageBytes(m)
+	if !d.chooser.IsFirst(m.Group) {
+		needed += d.queue.bytes / 3
+	}
+	if !d.queue.hasRoom(needed) {
+		d.chooser.Drop(m.Group)
+		return detour.None, 0
+	}
 	t.counters.droppedQueueFull.Add(uint64(d.queue.push(*m)))
 	d.lastStub++
-	return d.lastStub, true
+	wakeup.Send(d.wake)
+	return detour.Detour, d.lastStub
+}
+
+// forgetIdleGroups lets the chooser forget groups, at most once a second.
+func (d *detourSender) forgetIdleGroups(now time.Time) {
+	if now.Sub(d.forgottenAt) > time.Second {
+		d.forgottenAt = now
+		d.chooser.ForgetIdle()
+	}
+}
+
+// setOpen also reports whether the detour has taken any message.
+func (d *detourSender) setOpen(isOpen bool) (isUsed bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.isOpen = isOpen
+	return d.lastStub > 0
 }
 
 // run returns when the main stream has ended. It returns an error if the detour was the cause.
@@ -94,7 +123,7 @@ func (d *detourSender) run() error {
 		if d.main.ctx.Err() != nil {
 			return nil
 		}
-		if !d.isCautious || d.isOpen.Load() {
+		if isUsed := d.setOpen(false); isUsed || !d.isCautious {
 			d.main.cancel()
 			return fmt.Errorf("the connection for large entries: %w", err)
 		}
@@ -119,7 +148,7 @@ func (d *detourSender) connectAndSend() error {
 	if err != nil {
 		return err
 	}
-	d.isOpen.Store(true)
+	d.setOpen(true)
 	for {
 		if m, stub, ok := d.take(); ok {
 			if stream.send([]raft.Message{m}, stub) != nil {

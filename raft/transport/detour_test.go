@@ -130,18 +130,18 @@ func TestLargeEntriesArriveIfNoDetourOpens(t *testing.T) {
 	})
 }
 
-func TestTheQueueOfADetourDropsItsOldestMessages(t *testing.T) {
-	inDetourLab(t, protocol.Level7, Limits{QueueBytes: 250_000}, func(l *detourLab) {
+func TestTheQueueOfADetourDropsNewMessages(t *testing.T) {
+	inDetourLab(t, protocol.Level7, Limits{QueueBytes: 320_000}, func(l *detourLab) {
 		// All are sent while the detour connects.
 		for i := range raft.Index(4) {
 			l.send(2, i+1, 100_000)
 			time.Sleep(time.Microsecond)
 		}
-		l.send(2, 5, 10)
+		l.send(3, 100, 100_000)
 		if queued := l.a.Peers()[0].QueueBytes; queued < 200_000 {
 			l.Errorf("%d bytes are queued, want two large entries", queued)
 		}
-		l.wantAfter(time.Second, 3, 4, 5)
+		l.wantAfter(time.Second, 1, 2, 100)
 	})
 }
 

@@ -18,7 +18,7 @@
 // # Contract
 //
 //   - Send never blocks. A peer receives messages in the order in which they were sent, each at
-//     most once. Messages may get lost, and Raft repairs that. Only large entries can be overtaken; see below.
+//     most once. Messages may get lost, and Raft repairs that. "Large entries" has the exception to the order.
 //   - The queue of messages to a peer is limited in messages and bytes. When it is full, the
 //     oldest messages are dropped. When a stream breaks, the whole queue is dropped, because the
 //     next stream may reach another process of the peer.
@@ -76,9 +76,10 @@
 // connection. So they delay neither pings nor other groups. The AppendEntries of each group keep their order, but other
 // messages may overtake them, and the handler gets additional heartbeats. Package raft/internal/detour has the rules.
 //
-// A detour opens for its first message, has a queue of its own, and ends with its main stream. If it breaks, or if the
+// A detour opens for its first message, and ends with its main stream. Its queue drops new messages if it is full.
+// If it breaks, or if the
 // receiver waits for it and gets no byte for four liveness timeouts, the main stream is opened anew. The peer stays up.
-// After a second failure within a minute, large entries use the main stream for two seconds, and until the next detour is
+// If two detours end within a minute, large entries use the main stream for two seconds, and until the next detour is
 // open.
 //
 // # Who is pinged

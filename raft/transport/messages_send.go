@@ -39,7 +39,7 @@ func (pc *peerConn) openBatchStream(ctx context.Context, conn *grpc.ClientConn, 
 	return s, nil
 }
 
-// send sends one batch. stub is the value of RaftBatch.Stub.
+// send sends one batch. stub is the number of its last message if that takes the detour, and otherwise 0.
 func (s *batchStream) send(ms []raft.Message, stub uint64) error {
 	batch := s.encoder.encode(nil, ms)
 	batch.Stub = stub
@@ -115,18 +115,23 @@ func (s *messageSender) sendNext(idle <-chan struct{}) error {
 
 // split replaces the messages that take the detour by their stubs, and sends the result. Each stub ends a batch.
 func (s *messageSender) split(ms []raft.Message) error {
-	start := 0
+	s.detour.forgetIdleGroups(s.pc.t.opts.Clock())
+	batch := ms[:0]
 	for i := range ms {
-		stub, isTaken := s.detour.offer(&ms[i])
-		if isTaken {
-			ms[i] = detour.Stub(ms[i])
-		}
-		if isTaken || i == len(ms)-1 {
-			if err := s.send(ms[start:i+1], stub); err != nil {
+		switch route, stub := s.detour.offer(&ms[i]); route {
+		case detour.Main:
+			batch = append(batch, ms[i])
+		case detour.Detour:
+			if err := s.send(append(batch, detour.Stub(ms[i])), stub); err != nil {
 				return err
 			}
-			start = i + 1
+			batch = batch[:0]
+		case detour.None:
+			s.pc.t.counters.droppedQueueFull.Add(1)
 		}
 	}
-	return nil
+	if len(batch) == 0 {
+		return nil
+	}
+	return s.send(batch, 0 /* stub */)
 }

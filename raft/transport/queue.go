@@ -57,10 +57,15 @@ func (q *queue) setBytes(bytes int) {
 	}
 }
 
+// hasRoom reports whether a message of some bytes fits. An empty queue takes any message.
+func (q *queue) hasRoom(bytes int) bool {
+	return q.count == 0 || (q.count < q.messagesMax && q.bytes+bytes <= q.bytesMax && !q.shared.wouldOverflow(q.bytes, bytes))
+}
+
 // push appends m and returns how many old messages it displaced.
 func (q *queue) push(m raft.Message) (dropped int) {
 	size := messageBytes(&m)
-	for q.count > 0 && (q.count >= q.messagesMax || q.bytes+size > q.bytesMax || q.shared.wouldOverflow(q.bytes, size)) {
+	for !q.hasRoom(size) {
 		q.pop()
 		dropped++
 	}

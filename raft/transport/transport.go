@@ -19,10 +19,9 @@ import (
 
 // Handler receives what the transport delivers.
 type Handler interface {
-	// HandleMessages handles messages of one peer, in the order in which it sent them (but see
-	// "Large entries" in the package comment). The slice
-	// is valid only during the call, but the handler may keep the bodies. There is one call at a time
-	// for each peer. The call must return quickly, because the peer's next messages wait for it.
+	// HandleMessages handles messages of one peer, in the order in which it sent them (but see "Large entries" in the
+	// package comment). The slice is valid only during the call, but the handler may keep the bodies. The call must return
+	// quickly, because the peer's next messages wait for it.
 	HandleMessages(from raft.NodeID, ms []raft.Message)
 	// HandleSnapshot installs a snapshot and returns when that is done. The function next returns the chunks in
 	// order, and then io.EOF; the handler may keep them, unless Options.ReuseChunks is set. After

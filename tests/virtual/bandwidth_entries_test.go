@@ -23,22 +23,27 @@ type narrowLab struct {
 	largeTags []string
 }
 
+func newNarrowLab(t *testing.T, c *nodetest.Cluster, groups int) *narrowLab {
+	addInZones(c, "a", "b", "c")
+	c.Bootstrap(3, cluster.Shape{Shards: 16, Groups: groups})
+	c.SetSetting("leader-zone", "a")
+	tags := keyOfEachGroup(c)
+	for _, tag := range tags {
+		wait.For(t, "the first node leads", func() bool { return c.LeaderOf(tag) == 0 })
+	}
+	c.Settle()
+	c.SetSetting("balancing", "off")
+	shapeLinks(c, 20*time.Millisecond, 50*mbit)
+	return &narrowLab{Cluster: c, t: t, kv: c.Client(), smallKey: tags[0], largeTags: tags[1:]}
+}
+
 // inNarrowLab also checks that no leader changes.
 func inNarrowLab(t *testing.T, groups int, test func(*narrowLab)) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		addInZones(c, "a", "b", "c")
-		c.Bootstrap(3, cluster.Shape{Shards: 8, Groups: groups})
-		c.SetSetting("leader-zone", "a")
-		tags := keyOfEachGroup(c)
-		for _, tag := range tags {
-			wait.For(t, "the first node leads", func() bool { return c.LeaderOf(tag) == 0 })
-		}
-		c.Settle()
-		c.SetSetting("balancing", "off")
-		shapeLinks(c, 20*time.Millisecond, 50*mbit)
+		l := newNarrowLab(t, c, groups)
 		check := forbidElections(t, c)
-		test(&narrowLab{Cluster: c, t: t, kv: c.Client(), smallKey: tags[0], largeTags: tags[1:]})
+		test(l)
 		check()
 	})
 }
@@ -109,4 +114,41 @@ func TestLargeWritesSurviveFaultsOfTheirConnections(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The windows of all groups together exceed the queue to the follower.
+func TestAFollowerCatchesUpOnManyGroups(t *testing.T) {
+	const groups, values, valueBytes = 16, 20, 200_000
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		l := newNarrowLab(t, c, groups)
+		leader, follower := l.Nodes[0].Host, l.Nodes[2].Host
+		l.Net.SetRateLimit(leader, l.Nodes[1].Host, 0)
+		l.Stop(2)
+		value := incompressible(valueBytes)
+		for _, tag := range l.largeTags {
+			for range values {
+				mustSucceed(t, errorOnly(l.kv.Put(t.Context(), tag, value)))
+			}
+		}
+		before, missed := l.Net.SentBytes(leader, follower), len(l.largeTags)*values*valueBytes
+		l.Start(2)
+		time.Sleep(time.Second * time.Duration(missed*3/2) / (50 * mbit))
+		if sent := l.Net.SentBytes(leader, follower) - before; sent < missed || sent > missed*12/10 {
+			t.Errorf("the leader has sent %d bytes for %d, want at most a fifth more", sent, missed)
+		}
+	})
+}
+
+func TestABusyGroupWithSmallWritesPassesLargeOnes(t *testing.T) {
+	inNarrowLab(t, 2, func(l *narrowLab) {
+		defer l.startWriters(8, 1_000_000, 10*time.Second)()
+		values := incompressible(150 * 1000)
+		defer startCallers(l.t, 150, func(i int) error {
+			return errorOnly(l.kv.Put(l.t.Context(), fmt.Sprint(l.smallKey, i), values[i*1000:][:1000]))
+		})()
+		if got := l.smallPutP90(); got > 200*time.Millisecond {
+			l.t.Errorf("the p90 of a small put is %v, want it to pass the large ones", got)
+		}
+	})
 }

@@ -11,6 +11,7 @@
 package memnet
 
 import (
+	"hash/crc32"
 	"math/rand/v2"
 	"net/netip"
 	"sync"
@@ -51,7 +52,7 @@ type link struct {
 	delay time.Duration
 	// loss is the fraction of packets that are lost, and streamLoss the same for the packets of streams.
 	loss, streamLoss float64
-	// random chooses the lost packets of streams. It has a fixed seed.
+	// random chooses the lost packets of streams. Its seed depends only on the addresses.
 	random *rand.Rand
 	// writers has the open ends of connections that write to this link.
 	writers map[*conn]struct{}
@@ -84,7 +85,8 @@ func (l *link) losesPacket() bool { return l.isCut() || (l.loss > 0 && rand.Floa
 func (n *Network) link(from, to netip.Addr) *link {
 	r := route{from, to}
 	if n.links[r] == nil {
-		n.links[r] = &link{delay: Latency, random: rand.New(rand.NewPCG(1, uint64(len(n.links)))), writers: make(map[*conn]struct{})}
+		seed := crc32.ChecksumIEEE(append(from.AsSlice(), to.AsSlice()...))
+		n.links[r] = &link{delay: Latency, random: rand.New(rand.NewPCG(1, uint64(seed))), writers: make(map[*conn]struct{})}
 	}
 	return n.links[r]
 }

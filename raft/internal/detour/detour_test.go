@@ -16,31 +16,55 @@ func entry(group raft.GroupID, index, acknowledged raft.Index, bytes int) raft.M
 		Entries: []raft.Entry{{Index: index, Term: 1, Data: make([]byte, bytes)}}}}
 }
 
+func wantRoute(t *testing.T, c *Chooser, what string, m raft.Message, want Route) {
+	t.Helper()
+	if got := c.Choose(&m); got != want {
+		t.Fatalf("%s: got route %d, want %d", what, got, want)
+	}
+}
+
 func TestOnlyAGroupWithMuchInFlightTakesTheDetour(t *testing.T) {
-	var c Chooser
-	for _, step := range []struct {
-		what string
-		m    raft.Message
-		want bool
-	}{
-		{"a first entry", entry(1, 1, 0, 40_000), false},
-		{"a second one", entry(1, 2, 0, 40_000), true},
-		{"another group", entry(2, 3, 0, 40_000), false},
-		{"a small entry", entry(1, 3, 0, 100), false},
-		{"an entry after the acknowledgement", entry(1, 4, 3, 40_000), false},
-		{"the same entry again", entry(1, 4, 3, 40_000), false},
-		{"a single large entry", entry(3, 1, 0, 70_000), true},
-		{"a vote", raft.Message{Group: 3, Body: &raft.RequestVote{}}, false},
-	} {
-		if got := c.Choose(&step.m); got != step.want {
-			t.Errorf("%s: got %v, want %v", step.what, got, step.want)
-		}
+	c := new(Chooser)
+	wantRoute(t, c, "a first entry", entry(1, 1, 0, 40_000), Main)
+	wantRoute(t, c, "a second one", entry(1, 2, 0, 40_000), Detour)
+	wantRoute(t, c, "another group", entry(2, 3, 0, 40_000), Main)
+	wantRoute(t, c, "a small entry", entry(1, 3, 0, 100), Main)
+	wantRoute(t, c, "an entry after the acknowledgement", entry(1, 4, 3, 40_000), Main)
+	wantRoute(t, c, "the same entry again", entry(1, 4, 3, 40_000), Main)
+	wantRoute(t, c, "a single large entry", entry(3, 1, 0, 1e6), Detour)
+	wantRoute(t, c, "a vote", raft.Message{Group: 3, Body: &raft.RequestVote{}}, Main)
+	wantRoute(t, c, "a second entry beside a much heavier group", entry(1, 5, 3, 40_000), Main)
+	for i := range raft.Index(2 * sendsMax) {
+		wantRoute(t, c, "an entry behind the large one", entry(3, i+2, 0, smallBytes), Detour)
 	}
-	for i := range raft.Index(100) {
-		if got := c.Choose(new(entry(4, i+1, 0, smallBytes))); got != (i >= sendsMax) || len(c.unacknowledged[4]) > sendsMax {
-			t.Fatalf("after %d unacknowledged entries: got %v, and %d are remembered", i, got, len(c.unacknowledged[4]))
-		}
+	if got := len(c.flights[3].sends); got != sendsMax {
+		t.Errorf("%d messages are remembered, want %d", got, sendsMax)
 	}
+}
+
+func TestAllGroupsShareTheLimitOfTheMainStream(t *testing.T) {
+	c := new(Chooser)
+	for group := range raft.GroupID(4) {
+		wantRoute(t, c, "one of the first groups", entry(group, 1, 0, 60_000), Main)
+	}
+	c.ForgetIdle()
+	wantRoute(t, c, "a fifth group", entry(5, 1, 0, 60_000), Detour)
+	wantRoute(t, c, "a heartbeat", Stub(entry(1, 2, 1, 0)), Main)
+	wantRoute(t, c, "a group after an acknowledgement", entry(6, 1, 0, 60_000), Main)
+	c.ForgetIdle()
+	if want := [None]int{60_000, 60_000}; c.bytes != want || len(c.flights) != 3 {
+		t.Errorf("%d groups have %v bytes in flight, want only the 3 recent ones with %v", len(c.flights), c.bytes, want)
+	}
+}
+
+func TestEntriesAfterADroppedOneAreDropped(t *testing.T) {
+	c := new(Chooser)
+	wantRoute(t, c, "a large entry", entry(1, 1, 0, 1e6), Detour)
+	c.Drop(1)
+	wantRoute(t, c, "the next one", entry(1, 2, 0, 1e6), None)
+	wantRoute(t, c, "a heartbeat", Stub(entry(1, 3, 0, 0)), Main)
+	wantRoute(t, c, "a third one", entry(1, 3, 0, 1e6), None)
+	wantRoute(t, c, "the first one again", entry(1, 1, 0, 1e6), Detour)
 }
 
 // Each group gets its entries in order, as soon as its own earlier ones have arrived or are known to be lost.

@@ -33,7 +33,7 @@ type recentKey struct {
 	// isStale is true if a batch that used the entry has failed.
 	isStale bool
 	// contendedUntil is the time in Unix milliseconds until which the key must be fetched, because other clients write
-	// it. It stays set until the next put.
+	// it. It stays set until the first put after that time.
 	contendedUntil int64
 }
 
