@@ -41,6 +41,8 @@ const (
 	// WANT_BALLOT asks a replica of the source for the digest that its copy had at a log index. The source's leader
 	// sends it to each voter. It needs feature level 6.
 	PullRequest_WANT_BALLOT PullRequest_Want = 7
+	// WANT_ECHO asks the source's leader for an empty response, to measure the round trip. It needs feature level 7.
+	PullRequest_WANT_ECHO PullRequest_Want = 8
 )
 
 // Enum value maps for PullRequest_Want.
@@ -54,6 +56,7 @@ var (
 		5: "WANT_DELETE",
 		6: "WANT_BACKLOG",
 		7: "WANT_BALLOT",
+		8: "WANT_ECHO",
 	}
 	PullRequest_Want_value = map[string]int32{
 		"WANT_SCAN":      0,
@@ -64,6 +67,7 @@ var (
 		"WANT_DELETE":    5,
 		"WANT_BACKLOG":   6,
 		"WANT_BALLOT":    7,
+		"WANT_ECHO":      8,
 	}
 )
 
@@ -233,7 +237,11 @@ type PullRequest struct {
 	Replica uint64 `protobuf:"varint,14,opt,name=replica,proto3" json:"replica,omitempty"`
 	Index   uint64 `protobuf:"varint,15,opt,name=index,proto3" json:"index,omitempty"`
 	// For WANT_BALLOT, urgent is true if the catch-up waits for the vote. The voter then computes its digest without pauses.
-	Urgent        bool `protobuf:"varint,16,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	Urgent bool `protobuf:"varint,16,opt,name=urgent,proto3" json:"urgent,omitempty"`
+	// For WANT_SCAN and WANT_TOUCHED, the source may add further pages until the response has credit_bytes.
+	CreditBytes uint32 `protobuf:"varint,17,opt,name=credit_bytes,json=creditBytes,proto3" json:"credit_bytes,omitempty"`
+	// ahead is true if the target has not yet applied all pages before the position from.
+	Ahead         bool `protobuf:"varint,18,opt,name=ahead,proto3" json:"ahead,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -380,6 +388,20 @@ func (x *PullRequest) GetUrgent() bool {
 	return false
 }
 
+func (x *PullRequest) GetCreditBytes() uint32 {
+	if x != nil {
+		return x.CreditBytes
+	}
+	return 0
+}
+
+func (x *PullRequest) GetAhead() bool {
+	if x != nil {
+		return x.Ahead
+	}
+	return false
+}
+
 type PullResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Code       Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=flotilla.v1.Code" json:"code,omitempty"` // OK, NOT_LEADER, UNAVAILABLE, UNKNOWN, BUSY, or INVALID
@@ -422,7 +444,9 @@ type PullResponse struct {
 	// packed replaces items if by_digests is true. It has the items one after the other, encoded as in a log entry.
 	Packed []byte `protobuf:"bytes,20,opt,name=packed,proto3" json:"packed,omitempty"`
 	// ballot is the response to WANT_BALLOT.
-	Ballot        *Ballot `protobuf:"bytes,21,opt,name=ballot,proto3" json:"ballot,omitempty"`
+	Ballot *Ballot `protobuf:"bytes,21,opt,name=ballot,proto3" json:"ballot,omitempty"`
+	// further has the pages that follow this one, in order; see PullRequest.credit_bytes. They have no further pages.
+	Further       []*PullResponse `protobuf:"bytes,22,rep,name=further,proto3" json:"further,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -607,6 +631,13 @@ func (x *PullResponse) GetPacked() []byte {
 func (x *PullResponse) GetBallot() *Ballot {
 	if x != nil {
 		return x.Ballot
+	}
+	return nil
+}
+
+func (x *PullResponse) GetFurther() []*PullResponse {
+	if x != nil {
+		return x.Further
 	}
 	return nil
 }
@@ -988,7 +1019,7 @@ var File_flotilla_v1_migration_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\n" +
-	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\"\xe9\x04\n" +
+	"\x1bflotilla/v1/migration.proto\x12\vflotilla.v1\x1a\x14flotilla/v1/kv.proto\"\xb1\x05\n" +
 	"\vPullRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
@@ -1009,7 +1040,9 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\x06forced\x18\r \x01(\bR\x06forced\x12\x18\n" +
 	"\areplica\x18\x0e \x01(\x04R\areplica\x12\x14\n" +
 	"\x05index\x18\x0f \x01(\x04R\x05index\x12\x16\n" +
-	"\x06urgent\x18\x10 \x01(\bR\x06urgent\"\x93\x01\n" +
+	"\x06urgent\x18\x10 \x01(\bR\x06urgent\x12!\n" +
+	"\fcredit_bytes\x18\x11 \x01(\rR\vcreditBytes\x12\x14\n" +
+	"\x05ahead\x18\x12 \x01(\bR\x05ahead\"\xa2\x01\n" +
 	"\x04Want\x12\r\n" +
 	"\tWANT_SCAN\x10\x00\x12\x10\n" +
 	"\fWANT_TOUCHED\x10\x01\x12\x11\n" +
@@ -1018,7 +1051,8 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\x0eWANT_TAKE_BACK\x10\x04\x12\x0f\n" +
 	"\vWANT_DELETE\x10\x05\x12\x10\n" +
 	"\fWANT_BACKLOG\x10\x06\x12\x0f\n" +
-	"\vWANT_BALLOT\x10\a\"\xa1\x06\n" +
+	"\vWANT_BALLOT\x10\a\x12\r\n" +
+	"\tWANT_ECHO\x10\b\"\xd6\x06\n" +
 	"\fPullResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +
@@ -1045,7 +1079,8 @@ const file_flotilla_v1_migration_proto_rawDesc = "" +
 	"\n" +
 	"by_digests\x18\x13 \x01(\bR\tbyDigests\x12\x16\n" +
 	"\x06packed\x18\x14 \x01(\fR\x06packed\x12+\n" +
-	"\x06ballot\x18\x15 \x01(\v2\x13.flotilla.v1.BallotR\x06ballot\"q\n" +
+	"\x06ballot\x18\x15 \x01(\v2\x13.flotilla.v1.BallotR\x06ballot\x123\n" +
+	"\afurther\x18\x16 \x03(\v2\x19.flotilla.v1.PullResponseR\afurther\"q\n" +
 	"\tAgreement\x12\x19\n" +
 	"\x15AGREEMENT_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11AGREEMENT_PARTIAL\x10\x01\x12\x15\n" +
@@ -1125,22 +1160,23 @@ var file_flotilla_v1_migration_proto_depIdxs = []int32{
 	6,  // 4: flotilla.v1.PullResponse.handed:type_name -> flotilla.v1.HandedOff
 	1,  // 5: flotilla.v1.PullResponse.agreement:type_name -> flotilla.v1.PullResponse.Agreement
 	5,  // 6: flotilla.v1.PullResponse.ballot:type_name -> flotilla.v1.Ballot
-	2,  // 7: flotilla.v1.Ballot.kind:type_name -> flotilla.v1.Ballot.Kind
-	8,  // 8: flotilla.v1.Ballot.keys:type_name -> flotilla.v1.CopyDigest
-	8,  // 9: flotilla.v1.Ballot.answers:type_name -> flotilla.v1.CopyDigest
-	8,  // 10: flotilla.v1.HandedOff.keys:type_name -> flotilla.v1.CopyDigest
-	8,  // 11: flotilla.v1.HandedOff.answers:type_name -> flotilla.v1.CopyDigest
-	7,  // 12: flotilla.v1.HandedOff.decisions:type_name -> flotilla.v1.TxnDecision
-	11, // 13: flotilla.v1.TxnDecision.home:type_name -> flotilla.v1.TxnNumber
-	12, // 14: flotilla.v1.TxnDecision.verdict:type_name -> flotilla.v1.Txn.Verdict
-	11, // 15: flotilla.v1.TxnDecision.participants:type_name -> flotilla.v1.TxnNumber
-	3,  // 16: flotilla.v1.Migration.Pull:input_type -> flotilla.v1.PullRequest
-	4,  // 17: flotilla.v1.Migration.Pull:output_type -> flotilla.v1.PullResponse
-	17, // [17:18] is the sub-list for method output_type
-	16, // [16:17] is the sub-list for method input_type
-	16, // [16:16] is the sub-list for extension type_name
-	16, // [16:16] is the sub-list for extension extendee
-	0,  // [0:16] is the sub-list for field type_name
+	4,  // 7: flotilla.v1.PullResponse.further:type_name -> flotilla.v1.PullResponse
+	2,  // 8: flotilla.v1.Ballot.kind:type_name -> flotilla.v1.Ballot.Kind
+	8,  // 9: flotilla.v1.Ballot.keys:type_name -> flotilla.v1.CopyDigest
+	8,  // 10: flotilla.v1.Ballot.answers:type_name -> flotilla.v1.CopyDigest
+	8,  // 11: flotilla.v1.HandedOff.keys:type_name -> flotilla.v1.CopyDigest
+	8,  // 12: flotilla.v1.HandedOff.answers:type_name -> flotilla.v1.CopyDigest
+	7,  // 13: flotilla.v1.HandedOff.decisions:type_name -> flotilla.v1.TxnDecision
+	11, // 14: flotilla.v1.TxnDecision.home:type_name -> flotilla.v1.TxnNumber
+	12, // 15: flotilla.v1.TxnDecision.verdict:type_name -> flotilla.v1.Txn.Verdict
+	11, // 16: flotilla.v1.TxnDecision.participants:type_name -> flotilla.v1.TxnNumber
+	3,  // 17: flotilla.v1.Migration.Pull:input_type -> flotilla.v1.PullRequest
+	4,  // 18: flotilla.v1.Migration.Pull:output_type -> flotilla.v1.PullResponse
+	18, // [18:19] is the sub-list for method output_type
+	17, // [17:18] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_migration_proto_init() }
