@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"syscall"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/sockets"
 	"github.com/flotilla-kv/flotilla/internal/base/version"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
@@ -43,6 +45,7 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/rejoin"
 	"github.com/flotilla-kv/flotilla/node/internal/restartcheck"
 	"github.com/flotilla-kv/flotilla/node/internal/security"
+	"github.com/flotilla-kv/flotilla/node/internal/traffic"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -70,6 +73,7 @@ type Node struct {
 	admission  *admit.Gate
 	pacer      *pace.Pacer
 	listeners  *listeners
+	traffic    *traffic.Peers
 	metrics    *metrics.Metrics
 	security   security.TLS
 	users      *access.Users
@@ -165,6 +169,10 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
+	n.traffic, err = traffic.New(traffic.Options{Addr: n.listeners.addresses.GRPC, Zone: n.options.Zone, Compression: os.Getenv(traffic.CompressionVariable)})
+	if err != nil {
+		return err
+	}
 	n.metrics = metrics.New()
 	if n.options.TLS.Given() {
 		certificates, err := n.listeners.loadTLS(n.options)
@@ -220,7 +228,7 @@ func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (
 	}
 	n.transport, err = transport.New(transport.Options{
 		Logger:      n.logger,
-		Credentials: n.security.Credentials(),
+		Credentials: wire.CredentialsWithOptions{TransportCredentials: n.security.Credentials(), Options: n.traffic.DialOptions()},
 		Clock:       n.env.clock,
 		Wall:        n.clock.Now,
 		Dial:        n.env.dial,
@@ -258,7 +266,7 @@ func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (
 		View:        n.view,
 		Pings:       n.transport,
 		Credentials: n.security.Credentials(),
-		DialOptions: n.env.dialOptions,
+		DialOptions: n.dialOptions,
 		Dial:        n.env.connect,
 		RelayedMax:  files.Relayed,
 		Logger:      n.logger,

@@ -100,7 +100,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 
 		Relay:       n.connector.Relay,
 		Credentials: n.security.Credentials,
-		DialOptions: n.env.dialOptions,
+		DialOptions: n.dialOptions,
 		Lateness:    n.transport.Lateness,
 		Life:        n.life.ctx,
 
@@ -177,7 +177,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	if n.security.Files != nil {
 		n.life.run(n.security.Files.Watch)
 		n.life.running.Go(func() {
-			n.security.WatchTrust(ctx, security.Peers{Map: n.view.Map, Alive: n.transport.Alive, DialOptions: n.env.dialOptions}, n.logger)
+			n.security.WatchTrust(ctx, security.Peers{Map: n.view.Map, Alive: n.transport.Alive, DialOptions: n.dialOptions}, n.logger)
 		})
 	}
 	n.life.running.Go(func() { s.guard.SaveClients(ctx, n.options.DataDir, n.logger) })

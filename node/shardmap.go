@@ -42,6 +42,7 @@ func (n *Node) applySettings(m *shardmap.Map, last *appliedSettings) error {
 	if err := n.followLevel(m); err != nil {
 		return err
 	}
+	n.traffic.Update(m)
 	n.gossip.SetHighWater(m.Revision)
 	n.peerMemory.Update(m, n.view.Self(), n.gossip.ListedMembers(m))
 	if name := m.ClusterName; last.clusterName == nil || *last.clusterName != name {

@@ -99,7 +99,7 @@ func (n *Node) openStores(filesMax int) error {
 			}
 		},
 	}
-	direct := connpool.New(n.security.Credentials(), n.env.dialOptions(), nil /* no relays */)
+	direct := connpool.New(n.security.Credentials(), n.dialOptions(), nil /* no relays */)
 	s.states, err = recopy.Open(n.life.ctx, recopy.Options{States: stateOptions, Log: s.log, Dial: direct.Get,
 		OnProblem: func(p filecheck.Problem) { n.damage.NoteFileProblem(p, true /* isNewDamage */) }})
 	direct.Close()

@@ -58,10 +58,10 @@ func (s environment) connect(ctx context.Context, addr string) (net.Conn, error)
 
 // dialOptions returns the options for gRPC connections to other nodes. A connection that uses a route must
 // override the dialer.
-func (s environment) dialOptions() []grpc.DialOption {
-	options := wire.NodeDialOptions()
-	if s.dial != nil {
-		options = append(options, grpc.WithContextDialer(s.dial))
+func (n *Node) dialOptions() []grpc.DialOption {
+	options := append(wire.NodeDialOptions(), n.traffic.DialOptions()...)
+	if n.env.dial != nil {
+		options = append(options, grpc.WithContextDialer(n.env.dial))
 	}
 	return options
 }

@@ -1,6 +1,7 @@
 package virtual
 
 import (
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"slices"
@@ -34,8 +35,9 @@ const (
 	zoneReturnMax = 5*time.Second + callInterval
 )
 
-// largeValue is a value that is much larger than anything else that the nodes send.
-var largeValue = strings.Repeat("v", 32<<10)
+// largeValue is a value that is much larger than anything else that the nodes send. Compression can take at most a
+// quarter off it.
+var largeValue = base64.StdEncoding.EncodeToString(incompressible(24 << 10))
 
 func addInZones(c *nodetest.Cluster, zones ...string) {
 	for _, zone := range zones {

@@ -67,6 +67,7 @@ const (
 	//   - a record of how long nodes may still be getting their first zones
 	//   - results from the Prepare of a transaction, and groups that offer to decide the transactions on their hot keys
 	//   - a connection for large log entries
+	//   - compressed messages between zones
 	Level7 = 7
 )
 

@@ -3,6 +3,8 @@ package wire
 import (
 	"math/bits"
 	"sync"
+
+	"google.golang.org/grpc/mem"
 )
 
 // buffers is a buffer pool for encoding and decoding messages. gRPC's own pool zeroes each buffer and has no size class
@@ -16,6 +18,9 @@ type buffers struct {
 const pooledBitsMax = 22
 
 var pool buffers
+
+// Buffers returns the pool of the codec. It does not zero its buffers.
+func Buffers() mem.BufferPool { return &pool }
 
 // Get returns a buffer with arbitrary content.
 func (p *buffers) Get(length int) *[]byte {

@@ -24,7 +24,8 @@ type Codec struct {
 	partsBytesMax int
 }
 
-func newCodec() Codec { return Codec{standard: encoding.GetCodecV2("proto")} }
+// NewCodec returns the codec of a client.
+func NewCodec() Codec { return Codec{standard: encoding.GetCodecV2("proto")} }
 
 // NewServerCodec returns a codec that refuses a message whose parts would take more than partsBytesMax.
 func NewServerCodec(partsBytesMax int) Codec {

@@ -72,7 +72,7 @@ func sampleValue(empty protoreflect.Value, f protoreflect.FieldDescriptor, membe
 // TestCodecIsThatOfProtobuf encodes each message with our codec and decodes it with the
 // standard one, and vice versa.
 func TestCodecIsThatOfProtobuf(t *testing.T) {
-	ourCodec := newCodec()
+	ourCodec := NewCodec()
 	for _, m := range []proto.Message{
 		new(flotillav1.BatchRequest), new(flotillav1.BatchResponse), new(flotillav1.Request), new(flotillav1.Response),
 		new(flotillav1.RaftBatch), new(flotillav1.RaftClosed), new(flotillav1.LivenessPing),
@@ -117,7 +117,7 @@ func TestDecodedResponsesDoNotAliasTheBuffer(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := new(flotillav1.BatchResponse)
-	if err := newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(encoded)}, got); err != nil {
+	if err := NewCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(encoded)}, got); err != nil {
 		t.Fatal(err)
 	}
 	clear(encoded)
@@ -144,10 +144,10 @@ func FuzzUnmarshal(f *testing.F) {
 		for _, m := range []proto.Message{
 			new(flotillav1.BatchRequest), new(flotillav1.BatchResponse), new(flotillav1.RaftBatch), new(flotillav1.SnapshotChunk),
 		} {
-			if newCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(data)}, m) != nil {
+			if NewCodec().Unmarshal(mem.BufferSlice{mem.SliceBuffer(data)}, m) != nil {
 				continue
 			}
-			if _, err := newCodec().Marshal(m); err != nil {
+			if _, err := NewCodec().Marshal(m); err != nil {
 				t.Errorf("%T cannot be encoded again: %v", m, err)
 			}
 		}
@@ -161,7 +161,7 @@ func TestBorrowed(t *testing.T) {
 	defer b.Free()
 	for term := range uint64(4) {
 		sent := &flotillav1.RaftBatch{Messages: []*flotillav1.RaftMessage{{Group: 2, Term: term}, {Group: 3, Term: term}}}
-		encodedPieces, err := newCodec().Marshal(sent)
+		encodedPieces, err := NewCodec().Marshal(sent)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -170,7 +170,7 @@ func TestBorrowed(t *testing.T) {
 		if term%2 == 1 {
 			pieces = mem.BufferSlice{mem.SliceBuffer(encoded[:3]), mem.SliceBuffer(encoded[3:])}
 		}
-		if err := newCodec().Unmarshal(pieces, &b); err != nil {
+		if err := NewCodec().Unmarshal(pieces, &b); err != nil {
 			t.Fatal(err)
 		}
 		if !proto.Equal(b.Message, sent) {

@@ -11,12 +11,13 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/encoding"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// Options configure a Server. All fields except Gate, Urgent, MayBeNode and IsNode are
+// Options configure a Server. All fields except Gate, Urgent, MayBeNode, IsNode and NodeCodec are
 // required.
 type Options struct {
 	Gate        *admit.Gate
@@ -38,7 +39,9 @@ type Options struct {
 	// IsNode reports whether a connection is exempt from admission control, given its first
 	// call. It may be nil too.
 	IsNode func(context.Context) bool
-	Logger *slog.Logger
+	// NodeCodec extends the codec for the requests of nodes. Those of clients are decoded without it.
+	NodeCodec func(wire.Codec) encoding.CodecV2
+	Logger    *slog.Logger
 }
 
 // Server is a gRPC server with admission. Its methods behave like those of grpc.Server.
@@ -63,10 +66,15 @@ func NewServer(o Options, grpcOptions ...grpc.ServerOption) *Server {
 		nodeConns:  NewBranch(context.Background(), new(net.TCPAddr)),
 		refusalLog: rate.Sometimes{Interval: time.Minute},
 	}
+	// gRPC decodes only for nodes, because Call.receive reads the requests of clients.
+	var grpcCodec encoding.CodecV2 = s.codec
+	if o.NodeCodec != nil {
+		grpcCodec = o.NodeCodec(s.codec)
+	}
 	newServer := func(specificOptions ...grpc.ServerOption) *grpc.Server {
 		return grpc.NewServer(slices.Concat(grpcOptions, specificOptions, []grpc.ServerOption{
 			grpc.StreamInterceptor(s.interceptStream),
-			grpc.ForceServerCodecV2(s.codec),
+			grpc.ForceServerCodecV2(grpcCodec),
 			grpc.MaxRecvMsgSize(o.MessageBytesMax),
 		})...)
 	}
