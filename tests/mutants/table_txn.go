@@ -71,6 +71,12 @@ func txnMutants() []*mutant {
 			killers: by("./shardkv/internal/leader", "TestAnAbortedPrepareLeavesNoFence"),
 		},
 		{
+			name:    "full-fence-is-renewed-by-a-waiter",
+			breaks:  "a deadlock of fences ends after a second",
+			changes: in("shardkv/internal/leader/txn.go", "if txn != nil && txn.IsHeld() {", "if txn != nil {"),
+			killers: by("./shardkv/internal/leader", "TestBatchesThatWaitForEachOtherRenewNoFence"),
+		},
+		{
 			name:    "batch-offer-is-not-made",
 			breaks:  "writes of the same keys in several groups share a batch",
 			changes: in("shardkv/internal/leader/hot_keys.go", "offer.OffersBatch = isBatch", ""),

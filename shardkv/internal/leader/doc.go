@@ -68,10 +68,11 @@
 //
 // # Transactions on several shards
 //
-//	txn.go        the steps that clients send, and the transactions that hold keys
-//	decisions.go  the home repeats its decision until all participants have confirmed it
-//	in_doubt.go   a participant asks the home if the client is silent
-//	hot_keys.go   a participant offers a faster way to transactions that queue for one of its keys
+//	txn.go          the steps that clients send, and the transactions that hold keys
+//	decisions.go    the home repeats its decision until all participants have confirmed it
+//	in_doubt.go     a participant asks the home if the client is silent
+//	hot_keys.go     a participant offers a faster way to transactions that queue for one of its keys
+//	full_fences.go  a batch across groups keeps its keys unchanged between its fetch and its commit
 //
 // A request that waits for a locked key is proposed right behind the entry that releases it.
 package leader

@@ -16,8 +16,8 @@ import (
 // Fences are taken together with locks, and so in the same order. They exist only in the leader's memory. Losing one is
 // safe, because the commit still compares all keys.
 
-// FenceIdleMax is how long a full fence lasts after the last step with its ticket. It ends the fences of a failed node,
-// and the deadlock of a batch that needs further keys out of order.
+// FenceIdleMax is how long a full fence lasts after the last admitted step with its ticket. It ends the fences of a
+// failed node, and the deadlock of a batch that needs further keys out of order. So a step that waits renews no fence.
 const FenceIdleMax = time.Second
 
 // FencesLifted ends the full fences that have a ticket.

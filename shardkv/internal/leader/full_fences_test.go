@@ -47,13 +47,15 @@ func TestAFullFenceEndsByItself(t *testing.T) {
 	w := fencedWorld(t)
 	write := w.write("a")
 	w.advance(FenceIdleMax / 2)
-	keepAlive := w.newClient(Txn, Wait)
-	keepAlive.Txn = &TxnOptions{Ticket: testTicket}
-	w.send(keepAlive, &machine.Prepare{Session: keepAlive.session})
+	fetch := w.prepareWith(TxnOptions{Ticket: testTicket, Grace: 10 * FenceIdleMax}, "b")
+	w.runPending()
 	w.advance(FenceIdleMax / 2)
+	w.keepAlive(fetch)
+	w.advance(FenceIdleMax)
 	if write.state != waiting {
 		t.Error("the fence has ended although its batch still sends steps")
 	}
+	w.resolve(fetch)
 	w.advance(FenceIdleMax)
 	w.runPending()
 	if write.answer == nil || w.group.IsBusy() {
@@ -78,6 +80,39 @@ func TestAnAbortedPrepareLeavesNoFence(t *testing.T) {
 	abort.Txn = new(TxnOptions)
 	w.send(abort, &machine.Resolve{Number: txnNumberOf(0, fetch.session), Verdict: machine.VerdictAborted})
 	w.runPending()
+	if w.group.IsBusy() {
+		t.Error("the group still has the fence")
+	}
+}
+
+func (w *world) keepAlive(prepare *client) {
+	c := w.newClient(Txn, Wait)
+	c.Txn = prepare.Txn
+	w.send(c, &machine.Prepare{Session: prepare.session})
+}
+
+func TestBatchesThatWaitForEachOtherRenewNoFence(t *testing.T) {
+	w := fencedWorld(t)
+	fetch := w.prepareWith(TxnOptions{Ticket: testTicket + 1}, "b")
+	w.runPending()
+	w.resolve(fetch)
+	w.runPending()
+	first := w.prepareWith(TxnOptions{Ticket: testTicket}, "b")
+	second := w.prepareWith(TxnOptions{Ticket: testTicket + 1}, "a")
+	for range 4 {
+		w.keepAlive(first)
+		w.keepAlive(second)
+		w.advance(FenceIdleMax / 4)
+	}
+	if first.state == waiting && second.state == waiting {
+		t.Error("the deadlock has not ended")
+	}
+}
+
+func TestARefusedPrepareLeavesNoFence(t *testing.T) {
+	w := newWorld(t, 1)
+	fetch := w.prepareWith(TxnOptions{Ticket: testTicket}, "a")
+	w.step(ProposalApplied{Subject: &fetch.Request, Result: machine.Refuse(machine.CodeInvalid, "too large")})
 	if w.group.IsBusy() {
 		t.Error("the group still has the fence")
 	}

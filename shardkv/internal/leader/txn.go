@@ -63,7 +63,6 @@ func (g *Group) holderOf(lock *machine.Intent) *holder {
 
 // transact carries out a step of a transaction.
 func (g *Group) transact(r *Request, command machine.Command) {
-	g.fences.renew(r.ticket())
 	switch c := r.decodedCommand(command).(type) {
 	case *machine.Prepare:
 		g.prepare(r, c)
@@ -95,7 +94,11 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 	for i := 0; r.Txn.RunsPrograms && i < len(c.Parts); i++ {
 		c.Parts[i].EachKey(func(key []byte) { g.programs.homes.Note(key, c.Home.Shard, g.now.Time) })
 	}
-	switch txn := g.txns.byNumber[txnNumberOf(c.Shard, c.Session)]; {
+	txn := g.txns.byNumber[txnNumberOf(c.Shard, c.Session)]
+	if txn != nil && txn.IsHeld() {
+		g.fences.renew(r.ticket())
+	}
+	switch {
 	case txn != nil && txn.intent != nil:
 		txn.inDoubt.grace = r.Txn.Grace
 		txn.inDoubt.yields = r.Txn.Yields
@@ -120,9 +123,12 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 	}
 }
 
-// abandon releases the keys of a Prepare that will not be proposed again, unless the Prepare was committed.
+// abandon releases the keys and the fence of a Prepare that will not be proposed again, unless it was committed.
 func (g *Group) abandon(r *Request) {
 	if r.mode == locks.Lock {
+		if fence := r.waiter.Fence; fence != nil && !r.waiter.LockHolder.Committed {
+			g.markReady(g.lockTable.Release(fence))
+		}
 		g.markReady(g.lockTable.Abandon(&r.waiter.tableEntry))
 		g.forgetPrepare(r)
 	}

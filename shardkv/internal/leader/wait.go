@@ -191,6 +191,7 @@ func (g *Group) runAdmitted(r *Request) {
 	case r.Kind == Read || r.Kind == Drain:
 		g.proceed(r)
 	default:
+		g.fences.renew(r.ticket())
 		g.commit(r)
 	}
 }
