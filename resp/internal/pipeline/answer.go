@@ -20,6 +20,8 @@ type Answer struct {
 	// Inconclusive is true if a failure says nothing about the health of the shards, for example because the client has
 	// disconnected.
 	Inconclusive bool
+	// Deadline is when the attempt would have timed out.
+	Deadline time.Time
 
 	// DroppedBytes is the size of the response if it was dropped for lack of memory, and otherwise 0. The request has then had
 	// no effect.
@@ -98,8 +100,12 @@ func (p *Pipeline) HandleAnswer(now time.Time, r *Request, a *Answer, out *Outpu
 		p.timeouts.recordOutcome(now, r.Shards, r.isCrossShard(), a.Code)
 	}
 	firstReady := len(out.ToSubmit)
+	isOffer := a.Response.GetOffersBatch() && r.Message.TakesBatchOffer
+	if isOffer || r.followsOffer() {
+		r.limitTime(a.Deadline.Sub(now))
+	}
 	switch {
-	case a.Response.GetOffersBatch() && r.Message.TakesBatchOffer:
+	case isOffer:
 		p.takeBatchOffer(r, out)
 	case r.members != nil:
 		p.answerMembers(r, a, out)

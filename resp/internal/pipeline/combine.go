@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"slices"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
@@ -24,6 +25,8 @@ type combining struct {
 	staysApart bool
 	// hasBatchOffer is true if the request must travel as Runs, even as the only member; see offers.go.
 	hasBatchOffer bool
+	// timeLeft limits the timeout after an offer. It is 0 if there was none.
+	timeLeft time.Duration
 }
 
 // follower returns the request that is next on all shards of r and has no others, or nil. Requests on different shards
@@ -49,7 +52,7 @@ func (r *Request) commandBytes() int {
 func (p *Pipeline) appendQueue(members []*Request, first *Request) []*Request {
 	var size Size
 	commandBytes, onlyReads := 0, true
-	// Timeouts differ only after a failure.
+	// Timeouts differ only after a failure or an offer.
 	for r := first; r != nil && !r.staysApart && p.timeoutOf(r) == p.timeoutOf(first); r = r.follower() {
 		size = Size{size.Ops + r.Ops, size.Bytes + r.Bytes, size.SourceBytes + r.SourceBytes}
 		commandBytes += r.commandBytes()

@@ -36,11 +36,12 @@
 // request holds operations, and succeeds or fails as a whole. A request keeps its form while it is being filled: a
 // command that does not fit a frame starts the next request.
 //
-// Commands are sent again in three cases, always as operations:
+// Commands are sent again in four cases:
 //
 //	the group refused them in a frame   one request per shard
 //	their request was invalid           one request per command, or per shard for a command such as MGET
 //	the response was too large to keep  the same request or one per command, once the caller has the memory
+//	a group offered a batch             one request of Runs, in the time that is left
 //
 // # Where to look
 //

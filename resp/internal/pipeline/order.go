@@ -290,6 +290,9 @@ func (p *Pipeline) unblock(r *Request, out *Output) {
 // timeoutOf returns the timeout that a request gets if it starts now.
 func (p *Pipeline) timeoutOf(r *Request) time.Duration {
 	timeout := p.timeouts.timeLeft(r.Shards, r.isCrossShard(), r.lastArrivedAt, p.ops >= bulkOps)
+	if r.timeLeft > 0 {
+		timeout = min(timeout, r.timeLeft)
+	}
 	if r.isWakeup {
 		return min(timeout, p.timeouts.leftForWakeup(r.lastArrivedAt))
 	}
