@@ -17,6 +17,8 @@ type batchFences struct {
 	ticket uint64
 	// shards has one shard of each group that may have a fence.
 	shards map[raft.GroupID]shardmap.ShardID
+	// isGivenUp is true if the batch must do without fences.
+	isGivenUp bool
 }
 
 // cover prepares a fetch that leaves fences on its keys.
@@ -53,4 +55,10 @@ func (f *batchFences) lift(s *Server) {
 		}
 		s.options.Send(q, func(*flotillav1.Response, error) {})
 	}
+}
+
+// giveUp lifts the fences, and keeps the batch from setting new ones.
+func (f *batchFences) giveUp(s *Server) {
+	f.lift(s)
+	*f = batchFences{isGivenUp: true}
 }

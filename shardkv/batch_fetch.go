@@ -27,21 +27,31 @@ func (b *batchRun) fetch() (isPending bool) {
 		return false
 	}
 	b.FetchCount++
-	if b.fences.ticket != 0 || b.NeedsFences() {
+	if b.fences.ticket != 0 || (!b.fences.isGivenUp && b.NeedsFences(b.group.machine.level.Load())) {
 		b.fences.cover(s, missing)
 	}
-	keysPerRequest := fetchKeysExactMax
-	if !b.NeedsSnapshot { // With small requests sorted by shard, a moving shard delays only a few keys.
+	b.fetchKeys(missing)
+	return true
+}
+
+// fetchKeys starts to read one or more keys.
+func (b *batchRun) fetchKeys(missing [][]byte) {
+	s := b.group.server
+	keysPerRequest, requestsAtOnce := fetchKeysExactMax, fetchesAtOnce
+	switch {
+	case b.fences.ticket != 0: // Take the fences in the order of their groups, even with several requests.
+		slices.SortStableFunc(missing, func(a, b []byte) int { return cmp.Compare(s.owner(s.shardOf(a)), s.owner(s.shardOf(b))) })
+		requestsAtOnce = 1
+	case !b.NeedsSnapshot: // With small requests sorted by shard, a moving shard delays only a few keys.
 		slices.SortFunc(missing, func(a, b []byte) int { return cmp.Compare(s.shardOf(a), s.shardOf(b)) })
 		keysPerRequest = fetchKeysMax
 	}
-	f := &fetch{batch: b, unsent: slices.Collect(slices.Chunk(missing, keysPerRequest))}
+	f := &fetch{batch: b, keys: missing, unsent: slices.Collect(slices.Chunk(missing, keysPerRequest))}
 	f.unanswered = len(f.unsent)
 	b.MixesSnapshots = b.MixesSnapshots || f.unanswered > 1
-	for range min(f.unanswered, fetchesAtOnce) {
+	for range min(f.unanswered, requestsAtOnce) {
 		f.sendNext()
 	}
-	return true
 }
 
 // missingKeys returns the keys that the batch has to fetch, and enters them into b.Fetched as absent until their values
@@ -76,6 +86,7 @@ const fetchesAtOnce = 4
 // fetch is a read, in progress, of the keys that a batch needs from other groups.
 type fetch struct {
 	batch *batchRun
+	keys  [][]byte
 
 	mu sync.Mutex // mu guards the fields below and batch.Fetched.
 	// unsent holds the keys of the requests that were not sent yet.
@@ -100,6 +111,9 @@ func (f *fetch) sendNext() {
 	f.mu.Unlock()
 	q := &flotillav1.Request{TimeoutMs: batches.CrossGroupTimeoutMs, Ticket: f.batch.fences.ticket}
 	q.SkipSnapshot = !f.batch.NeedsSnapshot // The commit compares the keys.
+	if q.Ticket != 0 {
+		q.ReplyBytes = batches.FencedBytesMax
+	}
 	for _, key := range keys {
 		q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: key, AnyType: true}}})
 	}
@@ -109,6 +123,10 @@ func (f *fetch) sendNext() {
 // onResponse handles a response and sends the next request. After the last response, it runs the batch, or ends it if
 // a read has failed or memory is lacking.
 func (f *fetch) onResponse(keys [][]byte, response *flotillav1.Response, err error) {
+	if f.batch.fences.ticket != 0 && (isPermanent(err) || response.GetNeedBytes() > 0) {
+		f.repeatWithoutFences()
+		return
+	}
 	f.mu.Lock()
 	f.unanswered--
 	f.storeResults(keys, response, err)
@@ -128,6 +146,17 @@ func (f *fetch) onResponse(keys [][]byte, response *flotillav1.Response, err err
 	default:
 		f.batch.fail(failure)
 	}
+}
+
+// repeatWithoutFences replaces a fetch with fences, which has the limits of a write, by a plain read. No other request
+// of f is in flight.
+func (f *fetch) repeatWithoutFences() {
+	b := f.batch
+	b.fences.giveUp(b.group.server)
+	for _, key := range f.keys {
+		b.Fetched[string(key)] = keyspace.Stored{}
+	}
+	b.fetchKeys(f.keys)
 }
 
 // storeResults stores the keys that were read. The caller holds f.mu.

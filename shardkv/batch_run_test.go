@@ -31,10 +31,18 @@ type otherGroups struct {
 	running sync.WaitGroup
 	// hasHigherGroup is true if shard 3 belongs to a group with a higher ID than the group under test.
 	hasHigherGroup atomic.Bool
+	// intercept is optional. If it returns a response or an error, that ends the request.
+	intercept func(*flotillav1.Request) (*flotillav1.Response, error)
 }
 
 // send responds to a batch's read or transaction after 1 ms.
 func (o *otherGroups) send(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+	if o.intercept != nil {
+		if r, err := o.intercept(q); r != nil || err != nil {
+			done(r, err)
+			return
+		}
+	}
 	o.running.Go(func() {
 		time.Sleep(time.Millisecond)
 		done(o.answer(q), nil)

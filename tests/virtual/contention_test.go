@@ -54,6 +54,14 @@ func (c *rivalry) repeat(clientCount int, commands string, goesOn func(round int
 	return slowest
 }
 
+// commits returns the number of transactions so far.
+func (c *rivalry) commits() (n int) {
+	for i := range c.Nodes {
+		n += int(c.Metric(i, "flotilla_transactions_committed_total"))
+	}
+	return n
+}
+
 func fourRounds(round int) bool { return round < 4 }
 
 // beside runs commands four times on each of some clients, while two others repeat a rival without a pause.
@@ -109,6 +117,7 @@ func TestAPipelineThatIsOfferedABatchKeepsItsReplies(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
 		c := newRivalry(t, nodes)
+		commitsBefore := c.commits()
 		conns := make([]*conn, 24)
 		for i := range conns {
 			conns[i] = connTo(nodes, i%len(c.Nodes))
@@ -125,5 +134,19 @@ func TestAPipelineThatIsOfferedABatchKeepsItsReplies(t *testing.T) {
 				}
 			}
 		}
+		if n := c.commits() - commitsBefore; n == 0 || n >= len(conns) {
+			t.Errorf("%d pipelines took %d transactions, want them to share some after an offer", len(conns), n)
+		}
+	})
+}
+
+// TestAScriptOnALargeStringSurvivesAConflict uses a string that is too large for a fetch with fences.
+func TestAScriptOnALargeStringSurvivesAConflict(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		c := newRivalry(t, nodes)
+		const script = "EVAL redis.call([[setbit]],KEYS[1],1,1)redis.call([[incr]],KEYS[2]) 2 $b $a"
+		// The second script runs on the cached value of $a at first.
+		c.repeat(1, "SETBIT $b 134217727 1; "+script+"; INCR $a; "+script, func(round int) bool { return round == 0 })
 	})
 }

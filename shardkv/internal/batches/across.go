@@ -3,6 +3,7 @@ package batches
 import (
 	"slices"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -53,8 +54,8 @@ func (b *Batch) expectsConflicts() bool {
 	})
 }
 
-// fencedBytesMax limits the keys and values of a batch that gets fences, because the groups store the results of its fetch.
-const fencedBytesMax = 4 << 20
+// FencedBytesMax limits the keys and values of a batch that gets fences, because the groups store the results of its fetch.
+const FencedBytesMax = 4 << 20
 
 // NoteFailedCommit records that a key has changed before the given programs could commit.
 func (b *Batch) NoteFailedCommit(programs []*Program) {
@@ -63,13 +64,15 @@ func (b *Batch) NoteFailedCommit(programs []*Program) {
 		bytes += changeOverheadBytes + len(key) + len(stored.Body)
 	}
 	for _, p := range programs {
-		p.IsContended = bytes <= fencedBytesMax
+		p.IsContended = bytes <= FencedBytesMax
 	}
 }
 
-// NeedsFences reports whether the batch must keep other clients from writing the keys that it fetches.
-func (b *Batch) NeedsFences() bool {
-	return !b.IsImport && slices.ContainsFunc(b.Programs, func(p *Program) bool { return p.IsContended && p.MayChange() })
+// NeedsFences reports whether the batch must keep other clients from writing the keys that it fetches. Below feature
+// level 7 some leaders may ignore fences, and fences in only some of the groups can deadlock.
+func (b *Batch) NeedsFences(level uint32) bool {
+	return level >= protocol.Level7 && !b.IsImport &&
+		slices.ContainsFunc(b.Programs, func(p *Program) bool { return p.IsContended && p.MayChange() })
 }
 
 // MayUseCache reports whether the batch may run on cached values. A batch that is read-only or expects conflicts reads a

@@ -1,0 +1,104 @@
+package shardkv
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// invalidRequestError is what the node's client returns for an invalid request.
+type invalidRequestError struct{ error }
+
+func (invalidRequestError) Code() flotillav1.Code { return flotillav1.Code_INVALID }
+func (invalidRequestError) NoSpace() bool         { return false }
+
+// evalContended runs a script that asks for fences from the start.
+func (b *testServer) evalContended(level uint32, keys ...string) {
+	b.level.Store(level)
+	time.Sleep(time.Second)
+	q := evalRequest("return redis.call('INCR', KEYS[2])", keys...)
+	q.Ops[0].GetRun().Contended = true
+	b.wantCode(b.do(q), flotillav1.Code_OK)
+}
+
+func TestWhichBatchesHaveFences(t *testing.T) {
+	for name, test := range map[string]struct {
+		level      uint32
+		valueBytes uint64
+		refusal    error
+		want       string
+	}{
+		"small values":  {protocol.Level7, 1, nil, "fenced fetch, fenced commit, lift, lift"},
+		"level 6":       {protocol.Level6, 1, nil, "fetch, commit"},
+		"large values":  {protocol.Level7, 5 << 20, nil, "fenced fetch, lift, lift, fetch, commit"},
+		"invalid fetch": {protocol.Level7, 1, invalidRequestError{errors.New("too large")}, "fenced fetch, lift, lift, fetch, commit"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				b, others := newCrossGroupServer(t)
+				defer others.running.Wait()
+				defer b.server.Close()
+				var steps []string
+				others.intercept = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+					step := "fetch"
+					if q.Txn != nil {
+						step = "lift"
+					} else if len(q.Compares) > 0 {
+						step = "commit"
+					}
+					var err error
+					if q.Ticket != 0 {
+						step, err = "fenced "+step, test.refusal
+					}
+					steps = append(steps, step)
+					if q.ReplyBytes > 0 && q.ReplyBytes < test.valueBytes {
+						return &flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: test.valueBytes}, nil
+					}
+					return nil, err
+				}
+				b.evalContended(test.level, keyIn(2))
+				if got := strings.Join(steps, ", "); got != test.want {
+					t.Errorf("the batch sent %q, want %q", got, test.want)
+				}
+			})
+		})
+	}
+}
+
+func TestASplitFetchTakesItsFencesInOrder(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		b, others := newCrossGroupServer(t)
+		defer others.running.Wait()
+		defer b.server.Close()
+		var groups []raft.GroupID
+		var sentAt []time.Time
+		others.intercept = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+			if q.Ticket != 0 && len(q.Compares) == 0 {
+				sentAt = append(sentAt, time.Now())
+				for _, op := range q.Ops {
+					groups = append(groups, b.server.owner(b.server.shardOf(op.GetGet().Key)))
+				}
+			}
+			return nil, nil
+		}
+		keys, tags := make([]string, fetchKeysExactMax), []string{keyIn(2), keyIn(0)}
+		for i := range keys {
+			keys[i] = fmt.Sprintf("%d{%s}", i, tags[i%2])
+		}
+		b.evalContended(protocol.Level7, keys...)
+		if len(sentAt) != 2 || !sentAt[1].After(sentAt[0]) {
+			t.Errorf("the fetches were sent at %v, want two, one after the other", sentAt)
+		}
+		if !slices.IsSorted(groups) {
+			t.Error("the keys are not in the order of their groups")
+		}
+	})
+}
