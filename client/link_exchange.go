@@ -92,7 +92,7 @@ func (x *exchange) receive(stream flotillav1.KV_BatchClient) {
 					unanswered--
 				}
 			}
-			x.link.client.handleResponses(x.link.target.Addr, m.Responses)
+			x.link.handleResponses(m.Responses)
 			continue
 		case len(stream.Trailer().Get(protocol.UnreadTrailer)) == 0:
 			x.fail(err)

@@ -13,7 +13,8 @@ import (
 
 // A node admits the messages of a connection one after another. So a link opens up to two more connections, called side
 // connections. One is for large requests, so that they do not delay others. The other is for urgent requests, so that
-// others do not delay them.
+// others do not delay them. Nodes do not throttle each other, so their links have no connection for urgent requests. They
+// have one for large responses instead; see link_reads.go.
 
 const (
 	// congestedBytes is the message size above which a link expects its first connection to be throttled.
@@ -85,7 +86,7 @@ func (l *link) divertLarge(ctx context.Context, firstConn Conn, message []*floti
 	for _, q := range message {
 		size := requestBytes(q)
 		exceedsAllowance := size > admit.AllowanceMax && len(q.Frame) == 0
-		if size > messageBytesMax || (exceedsAllowance && l.isDirect.Load()) {
+		if size > messageBytesMax || exceedsAllowance {
 			l.startLarge.Do(func() { l.client.goroutines.Go(func() { l.pumpLarge(ctx, firstConn) }) })
 			l.large.push(q)
 		} else {
