@@ -7,6 +7,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // origin describes the gRPC call in which requests have arrived. It is nil for the requests of this node's own client.
@@ -16,6 +17,8 @@ type origin struct {
 	client *admit.Owner
 	// isUnary is true for KV.Do, whose request needs no group.
 	isUnary bool
+	// batch is nil unless the call is KV.Batch.
+	batch *batchStream
 	// queuedBytes is the size of the responses that a stream has not passed to gRPC yet.
 	queuedBytes atomic.Int64
 	// waitingRequests is the number of requests that wait for memory or a processor, or run after such a wait.
@@ -32,6 +35,14 @@ func (o *origin) hasEnded() bool { return o != nil && o.ctx.Err() != nil }
 func (o *origin) addWaiting(requests int) {
 	if o != nil {
 		o.waitingRequests.Add(int64(requests))
+	}
+}
+
+// keepAlive sends a keepalive, if the caller has a stream.
+func (o *origin) keepAlive() {
+	if o != nil && o.batch != nil {
+		o.batch.keepaliveDue.Store(true)
+		wakeup.Send(o.batch.arrived)
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
-	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 )
 
 // keepalivePeriod is the time between two keepalives.
@@ -25,8 +24,7 @@ func (s *keepalives) run(ctx context.Context) {
 	for tick.Sleep(ctx, keepalivePeriod) == nil {
 		for key := range s.streams.Range {
 			if b := key.(*batchStream); b.waitingRequests.Load() > 0 || admitrpc.IsWaiting(b.ctx) {
-				b.keepaliveDue.Store(true)
-				wakeup.Send(b.arrived)
+				b.keepAlive()
 			}
 		}
 	}

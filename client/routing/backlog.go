@@ -6,14 +6,22 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 )
 
 // On a slow link, a request or its response may still be queued behind others when the attempt times out. A retry would
 // only lengthen the queue. So the timeout restarts with each late response to an earlier request, and with each sign of
 // life (an empty message from the node). A failed node sends neither, so its attempts time out as usual.
+//
+// The timeout of a large write restarts with any message from its node, such as the response to a probe. The write may
+// still be on its way to the node or to the followers, and a live node answers it in the end.
 
-// largeBytes is the size above which every client sends a request over a second connection, which has its own queue.
-const largeBytes = 1 << 20
+func (c *Call) isLargeWrite() bool {
+	return c.kind == kindWrite && max(c.Bytes, len(c.Request.GetFrame())) > frame.CommandBytesMax
+}
+
+// largeBytes is the size above which a client sends a single request over a second connection, which has its own queue.
+const largeBytes = 64 << 10
 
 // backlog describes a connection's most recent late response: when its request was sent, and when it arrived.
 type backlog struct {
@@ -22,7 +30,7 @@ type backlog struct {
 
 // backlog returns the backlog of the connection that the current attempt uses.
 func (c *Call) backlog() *backlog {
-	if c.Bytes > largeBytes {
+	if c.Bytes > largeBytes && len(c.Request.GetFrame()) == 0 {
 		return &c.attempt.link.largeBacklog
 	}
 	return &c.attempt.link.smallBacklog
@@ -57,6 +65,9 @@ func (r *Router) waitsInBacklog(now time.Time, c *Call) bool {
 	// An urgent call ignores signs of life, because its next attempt bypasses the queue.
 	if sign := c.attempt.link.signOfLife; sign.After(progressAt) && !c.Urgent {
 		progressAt = sign
+	}
+	if c.isLargeWrite() && !c.Urgent && c.attempt.link.receivedAt.After(progressAt) {
+		progressAt = c.attempt.link.receivedAt
 	}
 	end := earlier(progressAt.Add(r.attemptTimeout(c)), c.Deadline)
 	if !progressAt.After(c.attempt.sentAt) || !now.Before(end) {
@@ -98,4 +109,14 @@ func (c *Call) tooLateToRetry(now time.Time) bool {
 	}
 	commitTime := min(time.Second+limits.ExtraTime(c.Bytes), now.Sub(c.history.busySince))
 	return max(now.Sub(c.attempt.sentAt), commitTime) > c.Deadline.Sub(now)
+}
+
+// lastAnswerLead is the longest time by which a node's answer that a request has timed out precedes the call's deadline.
+const lastAnswerLead = 300 * time.Millisecond
+
+// hasTimedOutInLog reports whether a leader has tried to commit a large write for all the time that it was given. A retry
+// would queue behind that entry, and only load the links.
+func (c *Call) hasTimedOutInLog(now time.Time) bool {
+	hasTimedOut := c.history.lastCause == Cause(flotillav1.Code_UNKNOWN) && c.history.detail.kind == refusals.TimedOut
+	return hasTimedOut && c.isLargeWrite() && c.Deadline.Sub(now) < lastAnswerLead
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -200,5 +201,29 @@ func TestANodeThatSendsSignsOfLifeIsNotSilent(t *testing.T) {
 		o.r.SignOfLife(o.now, addrOf(1))
 		o.pass(signOfLifePeriod)
 	}
+	o.expectQuiet()
+}
+
+func TestALargeWriteWaitsWhileItsNodeAnswersProbes(t *testing.T) {
+	o := newOutage(t)
+	o.submit(put(0)).Bytes = largeBytes
+	o.takeRequest(1)
+	o.pass(2 * attemptTimeoutDefault)
+	o.expectQuiet()
+	o.silent, o.leader = []raft.NodeID{1}, 2
+	o.pass(patienceMax*3/2 + questionPauseMin)
+	o.takeRequest(2)
+}
+
+func TestALargeWriteIsNotRepeatedJustBeforeItsDeadline(t *testing.T) {
+	timedOut := func(p *flotillav1.Response) { p.Refusal = &flotillav1.RefusalDetail{Kind: refusals.TimedOut} }
+	o := newOutage(t)
+	c := o.submit(put(0))
+	c.Bytes = largeBytes
+	o.answer(o.takeRequest(1), flotillav1.Code_UNKNOWN, timedOut)
+	o.pass(c.Deadline.Sub(o.now) - 250*time.Millisecond)
+	o.answer(o.takeRequest(1), flotillav1.Code_UNKNOWN, timedOut)
+	o.pass(time.Second)
+	o.expectFailure(ReasonDeadline, true /* mayHaveEffect */)
 	o.expectQuiet()
 }

@@ -199,7 +199,7 @@ func (r *Router) backOff(now time.Time, c *Call, rule rule) {
 	c.state = stateWaiting
 	retryAt := now.Add(delay)
 	isTooLateForLock := h.lastCause == CauseLocked && c.Deadline.Sub(retryAt) < lockWaitMin
-	if c.tooLateToRetry(now) || retryAt.After(c.Deadline) || isTooLateForLock {
+	if c.hasTimedOutInLog(now) || c.tooLateToRetry(now) || retryAt.After(c.Deadline) || isTooLateForLock {
 		retryAt = c.Deadline
 	}
 	r.timers.set(c, retryAt)

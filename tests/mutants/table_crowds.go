@@ -60,7 +60,7 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-kv-sends-no-keepalive",
 			breaks:  "a client whose request waits at a node gets keepalives, and does not repeat the request",
-			changes: in("shardkv/stream_signs.go", "b.keepaliveDue.Store(true)", ""),
+			changes: in("shardkv/stream_signs.go", "b.keepAlive()", ""),
 			killers: by("./shardkv", "TestAClientThatWaitsRepeatsNothing"),
 		},
 		{

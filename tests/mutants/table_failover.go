@@ -11,6 +11,30 @@ func failoverMutants() []*mutant {
 			killers: by(virtual, "TestCallersFollowAnElectionAfterTheLossOfAMachine"),
 		},
 		{
+			name:    "large-write-leaves-a-live-node",
+			breaks:  "a large write is sent to a live leader once",
+			changes: in("client/routing/backlog.go", "if c.isLargeWrite() &&", "if false &&"),
+			killers: by(routing, "TestALargeWriteWaitsWhileItsNodeAnswersProbes"),
+		},
+		{
+			name:    "large-write-times-out-in-the-log",
+			breaks:  "a large write is replicated once",
+			changes: in("shardkv/call.go", "KeepsProposed: true", "KeepsProposed: false"),
+			killers: by("./shardkv", "TestALargeWriteOutlastsItsAttempt"),
+		},
+		{
+			name:    "large-write-stays-at-a-former-leader",
+			breaks:  "a large write follows an election",
+			changes: in("shardkv/call.go", "c.hasEnded() || !g.leads() ||", "c.hasEnded() ||"),
+			killers: by("./shardkv", "TestALargeWriteOutlastsItsAttempt"),
+		},
+		{
+			name:    "large-write-is-repeated-at-its-deadline",
+			breaks:  "a large write that times out is replicated once",
+			changes: in("client/routing/retry.go", "c.hasTimedOutInLog(now) || ", ""),
+			killers: by(routing, "TestALargeWriteIsNotRepeatedJustBeforeItsDeadline"),
+		},
+		{
 			name:    "failover-takes-a-new-number",
 			breaks:  "a write that leaves a silent node takes effect once",
 			changes: in(failover, "\tc.history.redirects = 0\n", "\tc.history.redirects = 0\n\tc.numbered = c.numbered && c.party != nil\n"),

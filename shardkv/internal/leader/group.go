@@ -197,12 +197,13 @@ func (g *Group) onExpired(in RequestExpired) {
 	case g.isInTable(r):
 		g.fail(r, g.refusalFor(r.waiter.BlockingHolder()))
 	case in.HasGrace && in.HasQuorum && r.Program != nil && r.Program.hasBegun():
-	case r.state == collecting:
+	case r.state == collecting && !in.KeepsProposed:
 		g.fail(r, resultsMissing(g.nameOfOwner(r.Txn.decision.unconfirmedShard())))
 	case r.Kind == RunProgram && r.withdraw():
 		g.fail(r, refusal(Busy, "other commands and writes on the same keys came first each time"))
 	case in.HasGrace && in.HasQuorum && r.state == running:
 		// The program has begun since hasBegun was checked.
+	case r.mayChange() && in.KeepsProposed:
 	case r.mayChange():
 		g.fail(r, &Refusal{Reason: Unknown, Text: message, IsTimeout: in.HasQuorum})
 	case !in.HasQuorum:

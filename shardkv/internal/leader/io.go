@@ -45,6 +45,8 @@ type (
 		// HasGrace is true if the client allows extra time for a program that has started and is not blocked on a
 		// lock. Step then leaves such a program unanswered, as long as the group has a quorum.
 		HasGrace bool
+		// KeepsProposed is true if a write that may take effect should go on waiting for its outcome.
+		KeepsProposed bool
 	}
 
 	// RequestEnded reports that the caller has answered a request itself, so that the group can drop it.
