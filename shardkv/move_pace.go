@@ -32,6 +32,14 @@ func (m movePace) isPaced(q *flotillav1.PullRequest, r *flotillav1.PullResponse)
 	return m.pacer != nil && isPage && q.GetRound() == 0
 }
 
+// rate returns how many bytes of pages a group may store each second, or 0 if there is no limit.
+func (m movePace) rate(id raft.GroupID) int64 {
+	if m.pacer == nil {
+		return 0
+	}
+	return int64(m.pacer.Limit(m.followers(id)...)) / int64(pace.Write(1))
+}
+
 // fixedCost returns moveCost for the first page of a move, and otherwise 0.
 func fixedCost(q *flotillav1.PullRequest) pace.Cost {
 	if len(q.GetFrom()) > 0 {
@@ -44,7 +52,7 @@ func fixedCost(q *flotillav1.PullRequest) pace.Cost {
 // whether clients wait for the page.
 func (m movePace) beforeSending(ctx context.Context, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	if m.isPaced(q, r) && !r.GetFrozen() {
-		_ = m.pacer.Spend(ctx, pace.Stream(moves.PageBytes(r))+fixedCost(q))
+		_ = m.pacer.Spend(ctx, pace.Stream(moves.ResponseBytes(r))+fixedCost(q))
 	}
 }
 
@@ -53,9 +61,9 @@ func (m movePace) afterReceiving(ctx context.Context, q *flotillav1.PullRequest,
 	switch {
 	case !m.isPaced(q, r):
 	case !r.GetFrozen():
-		_ = m.pacer.Spend(ctx, pace.Write(moves.PageBytes(r))+fixedCost(q), m.followers(raft.GroupID(q.GetToGroup()))...)
+		_ = m.pacer.Spend(ctx, pace.Write(moves.ResponseBytes(r))+fixedCost(q), m.followers(raft.GroupID(q.GetToGroup()))...)
 	case m.isServed(q): // The page is only compared with the stored copy.
-		_ = m.pacer.Spend(ctx, pace.Stream(moves.PageBytes(r)))
+		_ = m.pacer.Spend(ctx, pace.Stream(moves.ResponseBytes(r)))
 	}
 }
 

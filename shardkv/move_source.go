@@ -81,6 +81,8 @@ func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func
 		p.deleteCopy()
 	case flotillav1.PullRequest_WANT_BALLOT:
 		p.castBallot()
+	case flotillav1.PullRequest_WANT_ECHO:
+		respondOK()
 	case flotillav1.PullRequest_WANT_BACKLOG:
 		p.serveBacklog()
 	case flotillav1.PullRequest_WANT_SCAN, flotillav1.PullRequest_WANT_TOUCHED, flotillav1.PullRequest_WANT_HAND_OFF:
@@ -289,15 +291,16 @@ func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 		return nil, err
 	}
 	defer view.Close()
-	source := moves.Source{View: view}
+	source := moves.Source{View: view, CreditBytes: moveLinks{p.server}.grantCredit(p.GetCreditBytes())}
 	if x, exporting := groupMoves.FindExport(shard); exporting {
 		source.Export = &x
 		source.TimeSinceHandOff = p.timeSinceHandOff(&x, groupMoves.times[shard].handedOffAt)
 	}
-	r, touches, err := source.ReadPage(p.PullRequest, from)
+	r, touches, err := source.ReadPages(p.PullRequest, from)
 	if err == nil && r.GetCode() == flotillav1.Code_OK && !r.GetFrozen() && p.GetWant() != flotillav1.PullRequest_WANT_SCAN {
 		move := machine.MigrationID(p.GetMigration())
-		p.group.step(leader.PageCopied{Shard: shard, Move: move, Touches: touches, CaughtUp: r.GetDone()})
+		// The hand-off needs all that the target has not applied to fit into one page. Until then, the target is behind.
+		p.group.step(leader.PageCopied{Shard: shard, Move: move, Touches: touches, CaughtUp: r.GetDone() && !p.GetAhead()})
 	}
 	return r, err
 }

@@ -140,6 +140,8 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, now time.Ti
 	}
 	target.IsHeld = s.options.IsMoveHeld != nil && s.options.IsMoveHeld(uint64(id.Move))
 	target.HasClients = s.options.Pacer.Limit() > 0
+	target.PacedRate = s.movePace.rate(g.id)
+	target.ResponseBytes = s.options.Gate.Share(responsesShare)
 	s.drivers.mu.Lock()
 	// Read the state under the lock, so that it includes each entry whose result the importer has seen.
 	status, isImporting := g.machine.currentMoves().FindImport(id.Shard)
@@ -161,9 +163,15 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, now time.Ti
 		action.Request.ToGroup = uint64(g.id)
 		action.Request.BytesMax = uint32(s.options.Limits.PageBytes)
 		action.Request.Moment = g.machine.moment.Load()
+		if action.Probe {
+			moveLinks{s}.probe(host, importer, status.Source(), g.id)
+		}
 		s.options.Pull(action.Request, func(r *flotillav1.PullResponse) {
 			s.updateImporter(func(now time.Time) { importer.OnResponse(now, action.Request, r) })
 		})
+		if action.Request.GetAhead() {
+			return s.driveImport(host, g, id, now)
+		}
 	case action.Chunk != nil:
 		chunk := action.Chunk
 		host.ProposeUrgent(g.id, chunk.TakeCommand(), func(res multiraft.Result) {

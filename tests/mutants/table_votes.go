@@ -278,5 +278,41 @@ func verificationMutants() []*mutant {
 			changes: in(window, " || v.mustWait(target)", ""),
 			killers: by(moves, "TestWhatStopsAFirstCopyAlsoStopsItsWindow"),
 		},
+		{
+			name:    "credit-never-shrinks",
+			breaks:  "the windows of a move shrink on a narrow link",
+			changes: in("shardkv/internal/moves/credit.go", "*c = min(*c, fitting)", "*c = max(*c, fitting)"),
+			killers: by(moves, "TestCreditsFollowTheLink"),
+		},
+		{
+			name:    "credit-on-short-links",
+			breaks:  "clients wait behind one chunk on a short link",
+			changes: in("shardkv/internal/moves/links.go", "l.toMajority < longRoundTrip", "false"),
+			killers: by(moves, "TestOnlyLongLinksGetACredit"),
+		},
+		{
+			name:    "credit-survives-a-timeout",
+			breaks:  "a request that has failed is repeated for one page",
+			changes: in("shardkv/internal/moves/importer.go", "v.fetch.credit = 0", ""),
+			killers: by(moves, "TestAFailedRequestIsRepeatedForOnePage"),
+		},
+		{
+			name:    "credit-ignores-memory",
+			breaks:  "the imports of a node share the memory for responses",
+			changes: in("shardkv/internal/moves/fetch.go", "target.ResponseBytes/v.node.copyCount()", "target.ResponseBytes"),
+			killers: by(moves, "TestCreditsShareTheLimitsOfTheNode"),
+		},
+		{
+			name:    "credit-skips-pages",
+			breaks:  "a response has all pages up to its last one",
+			changes: in("shardkv/internal/moves/source.go", "r.Further = append(r.Further, page)", "r.Further = append(r.Further[:0], page)"),
+			killers: by("./tests/sim", "TestALeaderFailsWhileAMoveFetchesAhead"),
+		},
+		{
+			name:    "credit-counts-as-caught-up",
+			breaks:  "writers are slowed until a hand-off is possible",
+			changes: in("shardkv/move_source.go", " && !p.GetAhead()", ""),
+			killers: by("./shardkv", "TestATargetThatFetchesAheadIsStillBehind"),
+		},
 	}
 }

@@ -263,6 +263,9 @@ func (n *node) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullRespons
 		case r.GetCode() == flotillav1.Code_NOT_LEADER:
 			n.sourceLeaders[group] = raft.NodeID(r.GetLeaderNode())
 		}
+		if w.onPulled != nil {
+			w.onPulled(q, r)
+		}
 		done(r)
 		n.runUntilIdle()
 	}
@@ -316,7 +319,9 @@ func (w *world) maybeCorrupt(r *flotillav1.PullResponse) *flotillav1.PullRespons
 		return r
 	}
 	r = proto.Clone(r).(*flotillav1.PullResponse)
-	if r.ByDigests {
+	if n := len(r.Further); n > 0 && len(r.Further[n-1].Packed) > 0 {
+		r.Further[n-1].Packed = withFlippedBit(w.rng, r.Further[n-1].Packed)
+	} else if r.ByDigests {
 		r.Packed = withFlippedBit(w.rng, r.Packed)
 	} else {
 		r.Items[0].Stored = withFlippedBit(w.rng, r.Items[0].Stored)

@@ -287,6 +287,8 @@ type world struct {
 	// answered in a vote.
 	onMoveEntry func(*node, raft.GroupID, moveEntry)
 	onBallot    func(*node, *flotillav1.Ballot)
+	// onPulled, if set, is called when the target of a move gets a response, which may be nil.
+	onPulled func(*flotillav1.PullRequest, *flotillav1.PullResponse)
 	// tasks lists the waiting tasks, which must be stopped when the simulation
 	// ends.
 	tasks       []*task

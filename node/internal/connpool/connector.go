@@ -33,6 +33,8 @@ type Connector struct {
 	Relay *relay.Relay
 	// Calls holds the connections for calls between controllers.
 	Calls *Pool
+	// Pages holds the connections for the pages of shard moves, which would delay other calls.
+	Pages *Pool
 	// relays holds direct connections to the nodes that may act as relays.
 	relays *Pool
 
@@ -57,13 +59,16 @@ func NewConnector(o Options) *Connector {
 		RelayedMax: o.RelayedMax,
 		Logger:     o.Logger,
 	})
-	c.Calls = New(o.Credentials, o.DialOptions(), func() *relay.Route { return c.Relay.NewRoute(false /* ownerResends */) })
+	newRoute := func() *relay.Route { return c.Relay.NewRoute(false /* ownerResends */) }
+	c.Calls = New(o.Credentials, o.DialOptions(), newRoute)
+	c.Pages = New(o.Credentials, o.DialOptions(), newRoute)
 	return c
 }
 
 // Close closes the relay and all connections.
 func (c *Connector) Close() {
 	c.Calls.Close()
+	c.Pages.Close()
 	c.Relay.Close()
 	c.relays.Close()
 }
@@ -73,6 +78,7 @@ func (c *Connector) Close() {
 func (c *Connector) PeerUp(id raft.NodeID) {
 	if addr := c.view.Address(id); addr != "" {
 		c.Calls.renew(addr)
+		c.Pages.renew(addr)
 		c.relays.prepare(addr, relaysPrepared)
 	}
 }

@@ -36,6 +36,8 @@ type Options struct {
 	Local func(context.Context, *flotillav1.PullRequest) (*flotillav1.PullResponse, error)
 	// Dial returns the connection to a node's address.
 	Dial func(addr string) (grpc.ClientConnInterface, error)
+	// DialPages returns another connection, for requests that may fill the link.
+	DialPages func(addr string) (grpc.ClientConnInterface, error)
 	// Go runs work in a goroutine. When the node stops, it cancels the context and waits for the goroutine.
 	Go func(work func(context.Context))
 }
@@ -57,7 +59,7 @@ func New(o Options) *Puller {
 }
 
 // Pull sends a request and calls done with the response, from a goroutine of its own. The
-// response is nil if no node has responded. Each move has at most one request in progress.
+// response is nil if no node has responded. Each move has at most one request in progress. An echo names no move.
 func (p *Puller) Pull(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
 	p.options.Go(func(ctx context.Context) {
 		timeout := p.takeTimeout(q.GetMigration())
@@ -129,11 +131,20 @@ func (p *Puller) askOne(ctx context.Context, target raft.NodeID, q *flotillav1.P
 	if addr == "" {
 		return nil, errUnknownNode
 	}
-	conn, err := p.options.Dial(addr)
+	dial := p.options.Dial
+	if mayFillLink(q) {
+		dial = p.options.DialPages
+	}
+	conn, err := dial(addr)
 	if err != nil {
 		return nil, err
 	}
 	return flotillav1.NewMigrationClient(conn).Pull(ctx, q)
+}
+
+// mayFillLink reports whether a request asks for the first copy, or for many changes.
+func mayFillLink(q *flotillav1.PullRequest) bool {
+	return q.GetWant() == flotillav1.PullRequest_WANT_SCAN || q.GetCreditBytes() > 0
 }
 
 // likelyLeaders returns the nodes that may lead a group, the most likely one first.

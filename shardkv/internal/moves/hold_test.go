@@ -145,7 +145,7 @@ func (c *catchingUp) fetch(shard shardmap.ShardID, progress machine.Import) time
 	if action.Request != nil {
 		items := []*flotillav1.MoveItem{{Kind: 'k', Name: []byte("k"), Stored: make([]byte, 1<<10-1)}}
 		importer.OnResponse(c.now, action.Request, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), Level: c.level})
-		importer.page = nil
+		importer.fetch.pages = nil
 	}
 	return action.Delay
 }

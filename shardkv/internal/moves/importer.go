@@ -8,10 +8,8 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/backoff"
-	"github.com/flotilla-kv/flotilla/internal/base/copyrate"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
 
 // attemptsMax is how many copies may fail the digest check before the target refuses the shard.
@@ -66,15 +64,15 @@ func (p phase) isServed() bool { return p >= comparingPages }
 // source again.
 type Importer struct {
 	phase phase
-	// page is a page from the source that has not been proposed or compared yet.
-	page *Page
+	// node has all imports of the node. It may be nil.
+	node *Importers
 	// inFlight counts the requests, comparisons and proposals in flight, apart from the chunks in the window.
 	inFlight int
+	fetch    fetch
 	window   window
+	links    links
 	// isByDigests is true if the move is known to have machine.ByDigests.
 	isByDigests bool
-	// askedAt is when the last page of the copy was requested.
-	askedAt time.Time
 	// hasFailedEntry is true if one of the most recently proposed entries had no effect.
 	hasFailedEntry bool
 
@@ -82,9 +80,6 @@ type Importer struct {
 	failures int
 	// retryAt is the earliest time of the next action.
 	retryAt time.Time
-
-	// rate limits all imports of the node together.
-	rate *copyrate.Limiter
 
 	// sourceLevel is the source's feature level when it sent its last page. Nothing from the source
 	// is committed before the target has that level.
@@ -128,15 +123,17 @@ type Importer struct {
 	}
 }
 
-// Action is the next step that the caller must carry out. At most one field is set. If none is, the importer waits for
-// a result or for a state change.
+// Action is the next step that the caller must carry out. At most one field is set, apart from Probe. If none is, the
+// importer waits for a result or for a state change.
 type Action struct {
 	// Delay is the delay after which to call Next again.
 	Delay time.Duration
 	// RaiseToLevel is the feature level to which the target group must be raised.
 	RaiseToLevel uint32
-	// Request is a request to send to the source.
+	// Request is a request to send to the source. If it has Ahead set, the caller must call Next again at once.
 	Request *flotillav1.PullRequest
+	// Probe may accompany Request. It asks to measure the round trips to the source and to a majority of the target.
+	Probe bool
 	// Entries are to be proposed in the target's log, in order.
 	Entries []*machine.MoveEntry
 	// Chunk is to be proposed in the target's log. The caller must call Next again without waiting for the result.
@@ -162,13 +159,17 @@ type Target struct {
 	IsHeld bool
 	// HasClients is true if the node's background work has to yield to clients.
 	HasClients bool
+	// PacedRate is how many bytes a second the pace lets the group store, or 0 if there is no limit.
+	PacedRate int64
+	// ResponseBytes is the memory for one response to each import of the node, in total.
+	ResponseBytes int
 }
 
 // Next decides what to do next.
 func (v *Importer) Next(now time.Time, target Target) Action {
 	v.reviewHold(now, target)
 	switch {
-	case v.inFlight > 0:
+	case v.inFlight > 0 && !v.fetch.isAhead:
 		return Action{}
 	case now.Before(v.retryAt):
 		return Action{Delay: v.retryAt.Sub(now)}
@@ -176,7 +177,7 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 		v.inFlight = 1
 		return Action{RaiseToLevel: v.sourceLevel}
 	}
-	if v.window.chunks > 0 {
+	if v.window.chunks > 0 || v.fetch.isAhead {
 		return v.nextInWindow(now, target)
 	}
 	if target.Record.State != machine.ShardImporting {
@@ -197,11 +198,10 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 	case progress.Unequal || v.phase == refusing:
 		return v.propose(target.NewEntry(machine.MoveRefuse))
 	}
-	if page := v.page; page != nil {
-		v.page = nil
+	if page := v.fetch.take(); page != nil {
 		if entries := page.entries(target.ImportStatus); entries != nil {
-			if page.isChunk() {
-				return v.proposeChunk(page, entries[0])
+			if v.usesWindow(page) {
+				return v.proposeChunk(now, page, entries[0])
 			}
 			if c := entries[len(entries)-1]; c.Kind == machine.MoveActivate {
 				v.handOff.isActivating = true
@@ -209,6 +209,7 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 			}
 			return v.propose(entries...)
 		}
+		v.fetch.pages = nil
 	}
 	switch {
 	case v.mustWait(target):
@@ -230,7 +231,7 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 	case v.phase == handingOff:
 		return v.ask(target, flotillav1.PullRequest_WANT_HAND_OFF, progress.ChangesPosition)
 	}
-	return v.ask(target, flotillav1.PullRequest_WANT_TOUCHED, progress.ChangesPosition)
+	return v.askForPages(now, target, flotillav1.PullRequest_WANT_TOUCHED, progress.ChangesPosition)
 }
 
 // nextWhileServing verifies the served copy. Then it asks the source to delete its copy.
@@ -240,11 +241,10 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 		v.isByDigests = target.Record.Verification == machine.ByDigests
 		v.beginVerification()
 		v.comparison.position = target.Import.ComparePosition
-		v.page = nil
+		v.fetch.pages = nil
 		v.cancelRefused = false
 	}
-	page := v.page
-	v.page = nil
+	page := v.fetch.take()
 	switch {
 	case v.phase == finishing:
 		return v.propose(target.NewEntry(machine.MoveDone))
@@ -313,18 +313,10 @@ func (v *Importer) ask(target Target, want flotillav1.PullRequest_Want, position
 	}}
 }
 
-// askForCopy asks for the next page of the source's copy, unless that would exceed the rate.
-func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Action {
-	if delay := v.pace().Delay(now); delay > 0 {
-		return Action{Delay: delay}
-	}
-	v.askedAt = now
-	return v.ask(target, flotillav1.PullRequest_WANT_SCAN, position)
-}
-
 // OnResponse handles the source's response r to the request q. r is nil if the request has failed.
 func (v *Importer) OnResponse(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	v.inFlight = 0
+	v.fetch.isAhead = false
 	v.report.isSourceComparing = r.GetAgreement() == flotillav1.PullResponse_AGREEMENT_PARTIAL
 	ok := r.GetCode() == flotillav1.Code_OK
 	hasSourceLostCopy := r.GetEnded() && v.sourceLost
@@ -332,6 +324,7 @@ func (v *Importer) OnResponse(now time.Time, q *flotillav1.PullRequest, r *floti
 	case want == flotillav1.PullRequest_WANT_BACKLOG:
 		v.hold.onBacklog(r)
 	case r == nil:
+		v.fetch.credit = 0 // The link may have become too narrow for it.
 		v.tryLater(now, "group %d to answer", q.GetGroup())
 	case r.GetLevel() > protocol.Highest:
 		v.tryLater(now, "this node to be upgraded: group %d has feature level %d", q.GetGroup(), r.GetLevel())
@@ -358,7 +351,7 @@ func (v *Importer) onPageResponse(now time.Time, q *flotillav1.PullRequest, r *f
 	isUnfrozen := ok && !r.GetFrozen()
 	hasSourceLostCopy := isServed && v.sourceLost && (r.GetEnded() || isUnfrozen)
 	// Every replica must be able to apply what is committed.
-	items, isWellFormed := wireform.DecodeItems(r)
+	pages, isWellFormed := decodePages(q, r)
 	switch {
 	case ok && !isWellFormed:
 		v.tryLater(now, "an undamaged page from group %d", q.GetGroup())
@@ -376,7 +369,12 @@ func (v *Importer) onPageResponse(now time.Time, q *flotillav1.PullRequest, r *f
 	case isServed && !r.GetFrozen():
 		v.tryLater(now, "the leader of group %d to apply the hand-off", q.GetGroup())
 	default:
-		v.keepPage(now, q, r, items)
+		if q.GetWant() != flotillav1.PullRequest_WANT_HAND_OFF {
+			v.fetch.credit.follow(ResponseBytes(r), now.Sub(v.fetch.askedAt), v.links.responseTime())
+		}
+		for _, page := range pages {
+			v.keepPage(now, q, page)
+		}
 	}
 }
 
@@ -384,9 +382,10 @@ func (v *Importer) noteRefusal(now time.Time, q *flotillav1.PullRequest, r *flot
 	v.tryLater(now, "group %d: %s", q.GetGroup(), cmp.Or(r.GetMessage(), r.GetCode().String()))
 }
 
-func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse, items []machine.MoveItem) {
+func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, page *Page) {
+	r := page.PullResponse
 	v.resetFailures()
-	v.page = &Page{startPosition: q.GetFrom(), requestKind: q.GetWant(), items: items, PullResponse: r}
+	v.fetch.pages = append(v.fetch.pages, page)
 	if !v.phase.isServed() {
 		v.isByDigests = r.GetByDigests()
 	}
@@ -401,7 +400,7 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 	switch {
 	case q.GetWant() == flotillav1.PullRequest_WANT_SCAN:
 		// The time of the request counts towards the pause after it. Otherwise the rate would never be reached.
-		v.pace().CountData(v.askedAt, PageBytes(r))
+		v.pace().CountData(v.fetch.askedAt, PageBytes(r))
 		if !v.phase.isServed() {
 			v.phase = copying
 		}

@@ -34,12 +34,24 @@ func NewImporters() *Importers {
 func (m *Importers) Importer(id ImportID, comparedPages int) *Importer {
 	v := m.byID[id]
 	if v == nil {
-		v = &Importer{rate: &m.pace}
+		v = &Importer{node: m}
 		v.comparison.pagesMax = comparedPages
 		v.window.nodeBytes = &m.windowBytes
 		m.byID[id] = v
 	}
 	return v
+}
+
+// copyCount returns how many imports share the node's rate and memory. It is at least 1, even if m is nil.
+func (m *Importers) copyCount() (count int) {
+	if m != nil {
+		for _, v := range m.byID {
+			if !v.phase.isServed() && !v.hold.wait.isOn() {
+				count++
+			}
+		}
+	}
+	return max(1, count)
 }
 
 // RetainOnly removes all importers except those that are still needed here.

@@ -11,10 +11,22 @@ const rateBurst = 10 * time.Millisecond
 
 // pace returns the limiter for the pages of this import. An importer that belongs to no Importers has no limit.
 func (v *Importer) pace() *copyrate.Limiter {
-	if v.rate == nil {
-		v.rate = new(copyrate.Limiter)
+	if v.node == nil {
+		return new(copyrate.Limiter)
 	}
-	return v.rate
+	return &v.node.pace
+}
+
+// rateShare returns this import's part of the copy rate or of the pace, whichever is lower, or 0 if neither applies.
+func (v *Importer) rateShare(target Target) (bytesPerSecond int64) {
+	rate := v.pace().BytesPerSecond
+	if isPaced := target.PacedRate > 0 && target.Import.Attempt == 1; isPaced && (rate <= 0 || target.PacedRate < rate) {
+		rate = target.PacedRate
+	}
+	if rate <= 0 || target.Import.HasAllChunks {
+		return 0
+	}
+	return max(1, rate/int64(v.node.copyCount()))
 }
 
 // SetRate limits the total copy rate of all imports, including running ones. 0 means no limit.

@@ -19,6 +19,20 @@ type Page struct {
 	*flotillav1.PullResponse
 }
 
+// decodePages returns the pages of the response r to the request q. It returns false if any of them is damaged.
+func decodePages(q *flotillav1.PullRequest, r *flotillav1.PullResponse) (pages []*Page, ok bool) {
+	position := q.GetFrom()
+	for _, part := range append([]*flotillav1.PullResponse{r}, r.GetFurther()...) {
+		items, ok := wireform.DecodeItems(part)
+		if !ok {
+			return nil, false
+		}
+		pages = append(pages, &Page{startPosition: position, requestKind: q.GetWant(), items: items, PullResponse: part})
+		position = part.GetTo()
+	}
+	return pages, true
+}
+
 func (p *Page) isChunk() bool { return p.requestKind == flotillav1.PullRequest_WANT_SCAN }
 
 // entries turns a page into log entries. It returns nil if the page does not continue the
@@ -75,6 +89,15 @@ func PageBytes(r *flotillav1.PullResponse) (sum int) {
 		sum += len(item.GetName()) + len(item.GetStored())
 	}
 	return sum + len(r.GetPacked())
+}
+
+// ResponseBytes returns the size of the keys and values in all pages of a response.
+func ResponseBytes(r *flotillav1.PullResponse) int {
+	sum := PageBytes(r)
+	for _, page := range r.GetFurther() {
+		sum += PageBytes(page)
+	}
+	return sum
 }
 
 // ErrChanged means that the state changed while it was read.

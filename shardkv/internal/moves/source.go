@@ -16,6 +16,9 @@ const (
 	PageBytesDefault = 256 << 10
 	// pageBytesMax may be exceeded by the last item of a page.
 	pageBytesMax = 4 << 20
+	// The source adds no further page to a response that has reached responseBytesMax or responsePagesMax.
+	responseBytesMax = 12 << 20
+	responsePagesMax = responseBytesMax / PageBytesDefault
 )
 
 // Source is a view of the source group's store, together with the leader's in-memory state of the move.
@@ -25,10 +28,37 @@ type Source struct {
 	Export *machine.ExportStatus
 	// TimeSinceHandOff is sent to the target, which computes from it how long no group has served the shard.
 	TimeSinceHandOff time.Duration
+	// CreditBytes is the part of the request's credit for which the node has memory.
+	CreditBytes int
 }
 
-// ReadPage returns the page that follows the given position. touches is the number of changes that the page covers.
-func (s *Source) ReadPage(q *flotillav1.PullRequest, position []byte) (r *flotillav1.PullResponse, touches int, err error) {
+// ReadPages returns the page that follows the given position, and further ones within the credit. touches is the number
+// of changes that they cover.
+func (s *Source) ReadPages(q *flotillav1.PullRequest, position []byte) (r *flotillav1.PullResponse, touches int, err error) {
+	r, touches, err = s.readPage(q, position)
+	if err != nil || r.GetCode() != flotillav1.Code_OK || q.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF {
+		return r, touches, err
+	}
+	bytesLeft := min(s.CreditBytes, responseBytesMax) - PageBytes(r)
+	for last := r; !last.GetDone() && bytesLeft > 0 && 1+len(r.Further) < responsePagesMax; {
+		page, pageTouches, err := s.readPage(q, last.GetTo())
+		if err != nil {
+			return nil, 0, err
+		}
+		if PageBytes(page) > responseBytesMax {
+			break // The largest item fits into a message only by itself.
+		}
+		last.Handed = nil // It may be large, and only the last page needs it.
+		r.Further = append(r.Further, page)
+		touches += pageTouches
+		bytesLeft -= PageBytes(page)
+		last = page
+	}
+	return r, touches, nil
+}
+
+// readPage returns the page that follows the given position. touches is the number of changes that the page covers.
+func (s *Source) readPage(q *flotillav1.PullRequest, position []byte) (r *flotillav1.PullResponse, touches int, err error) {
 	shard := shardmap.ShardID(q.GetShard())
 	record, err := machine.ReadShard(s.View, shard)
 	if err != nil {

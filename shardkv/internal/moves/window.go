@@ -3,16 +3,19 @@ package moves
 import (
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
 // Limits of the chunks that are proposed and not applied yet. At a limit the importer waits. It may always have one
 // chunk in the log, however large that is.
 const (
-	// windowChunksMax and windowBytesMax apply to one import. More would make the writes of the target's other shards wait
-	// longer behind the chunks.
+	// windowChunksMax and windowBytesMax apply to one import without a credit. More would make the writes of the target's
+	// other shards wait longer behind the chunks.
 	windowChunksMax = 4
 	windowBytesMax  = windowChunksMax * PageBytesDefault
+	// creditChunksMax applies to one import with a credit. Raft has no more than that in flight to a follower.
+	creditChunksMax = 16
 	// nodeWindowBytesMax applies to all imports of a node together.
 	nodeWindowBytesMax = 8 << 20
 )
@@ -25,6 +28,8 @@ const (
 type window struct {
 	chunks int
 	bytes  int
+	// credit is the size of a window whose chunks take links.chunkTime.
+	credit credit
 	// nodeBytes counts the bytes in the windows of all imports of the node. It may be nil.
 	nodeBytes *int
 	// end is the position after the last chunk.
@@ -33,10 +38,13 @@ type window struct {
 	mustDrain bool
 }
 
-// Chunk is a page of the first copy, as a log entry.
+// Chunk is a page of the first copy or of the changes, as a log entry.
 type Chunk struct {
 	entry *machine.MoveEntry
 	bytes int
+	// windowBytes is the size of the window at the time proposedAt, with this chunk.
+	windowBytes int
+	proposedAt  time.Time
 }
 
 // TakeCommand returns the encoded entry, and releases the memory of the page. It must be called once.
@@ -46,9 +54,22 @@ func (c *Chunk) TakeCommand() []byte {
 	return command
 }
 
-func (w *window) hasRoom() bool {
+// hasRoomInWindow reports whether the limits allow another chunk.
+func (v *Importer) hasRoomInWindow(target Target) bool {
+	w := &v.window
 	isNodeFull := w.nodeBytes != nil && *w.nodeBytes >= nodeWindowBytesMax
-	return !w.mustDrain && w.chunks < windowChunksMax && w.bytes < windowBytesMax && !isNodeFull
+	// A client's write waits behind all chunks in the log, apart from those that are on the wire. During a later attempt
+	// no group may be serving the shard, and speed matters more.
+	yields := target.HasClients && target.Import.Attempt == 1
+	hasRoom := !yields && w.chunks < windowChunksMax && w.bytes < windowBytesMax
+	hasCredit := w.chunks < creditChunksMax && w.bytes < w.credit.within(v.rateShare(target), v.links.chunkTime())
+	return w.chunks == 0 || (!isNodeFull && (hasRoom || hasCredit))
+}
+
+// usesWindow reports whether a page becomes a Chunk. Changes do so only on long links, and never together with Activate.
+func (v *Importer) usesWindow(page *Page) bool {
+	activates := page.GetHanded() != nil && page.GetDone()
+	return page.isChunk() || (page.requestKind == flotillav1.PullRequest_WANT_TOUCHED && v.links.isAnyLong() && !activates)
 }
 
 func (w *window) count(chunks, bytes int) {
@@ -60,11 +81,12 @@ func (w *window) count(chunks, bytes int) {
 }
 
 // proposeChunk adds the entry of a page to the window. A move that began below feature level 6 has one chunk at a time.
-func (v *Importer) proposeChunk(page *Page, c *machine.MoveEntry) Action {
-	chunk := &Chunk{entry: c, bytes: PageBytes(page.PullResponse)}
+func (v *Importer) proposeChunk(now time.Time, page *Page, c *machine.MoveEntry) Action {
+	chunk := &Chunk{entry: c, bytes: PageBytes(page.PullResponse), proposedAt: now}
 	v.window.count(1, chunk.bytes)
+	chunk.windowBytes = v.window.bytes
 	v.window.end = c.To
-	v.window.mustDrain = c.Done || c.Verification == machine.ByPages
+	v.window.mustDrain = page.GetDone() || !page.GetByDigests()
 	if c.Verification == machine.ByDigests && c.Done && len(c.From) == 0 {
 		// Little can have changed while one page was copied, so a round of changes would not shorten the pause.
 		v.phase = handingOff
@@ -72,26 +94,29 @@ func (v *Importer) proposeChunk(page *Page, c *machine.MoveEntry) Action {
 	return Action{Chunk: chunk}
 }
 
-// nextInWindow continues the first copy while chunks are in the log. Every other step waits until the window is empty,
+// nextInWindow continues the copy while chunks are in the log. Every other step waits until the window is empty,
 // because it depends on the applied state.
 func (v *Importer) nextInWindow(now time.Time, target Target) Action {
-	isInterrupted := v.phase != copying || target.Import.Cancelled || target.FullDisks != "" || v.mustWait(target)
-	// A client's write waits behind all chunks in the log, so there is only one. During a later attempt no group may be
-	// serving the shard, and speed matters more.
-	yields := target.HasClients && target.Import.Attempt == 1
-	if !v.window.hasRoom() || isInterrupted || yields {
+	lacksDisk := target.FullDisks != "" && !target.Import.HasAllChunks && target.Import.Attempt == 1
+	isCancelled := target.Import.Cancelled && !v.cancelRefused
+	isInterrupted := v.phase > handingOff || isCancelled || lacksDisk || v.mustWait(target)
+	if isInterrupted || v.window.mustDrain {
+		v.fetch.pages = nil
 		return Action{}
 	}
-	page := v.page
-	if page == nil {
-		return v.askForCopy(now, target, v.window.end)
+	// The request goes first, because it may share its link with the chunks.
+	action := v.askAhead(now, target)
+	if action.Request != nil || len(v.fetch.pages) == 0 || !v.usesWindow(v.fetch.pages[0]) || !v.hasRoomInWindow(target) {
+		return action
 	}
-	v.page = nil
+	page := v.fetch.take()
 	expected := *target.ImportStatus
 	expected.Import.ChunkPosition = v.window.end
+	expected.Import.ChangesPosition = v.window.end
 	if entries := page.entries(&expected); entries != nil {
-		return v.proposeChunk(page, entries[0])
+		return v.proposeChunk(now, page, entries[0])
 	}
+	v.window.mustDrain = true
 	return Action{}
 }
 
@@ -101,5 +126,7 @@ func (v *Importer) OnChunkApplied(now time.Time, chunk *Chunk, ok bool) {
 	if !ok {
 		v.window.mustDrain = true
 		v.tryLater(now, "the group's log")
+		return
 	}
+	v.window.credit.follow(chunk.windowBytes, now.Sub(chunk.proposedAt), v.links.chunkTime())
 }

@@ -1,0 +1,93 @@
+package moves
+
+import (
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// fetch describes the pages that are on their way from the source to the window. One request is in flight, because each
+// page begins where the previous one ends. If the source is far, a response has many pages.
+type fetch struct {
+	// pages have arrived, and have not been proposed or compared yet.
+	pages []*Page
+	// credit is the size of a response that takes links.responseTime.
+	credit credit
+	// askedAt is when pages were last requested.
+	askedAt time.Time
+	// isAhead is true while a request is in flight that lets earlier pages enter the window meanwhile.
+	isAhead bool
+}
+
+// take removes the first page and returns it, or nil.
+func (f *fetch) take() *Page {
+	if len(f.pages) == 0 {
+		return nil
+	}
+	page := f.pages[0]
+	f.pages[0] = nil
+	f.pages = f.pages[1:]
+	return page
+}
+
+func (f *fetch) bytes() (sum int) {
+	for _, page := range f.pages {
+		sum += PageBytes(page.PullResponse)
+	}
+	return sum
+}
+
+// responseCredit returns the size of the response to ask for. The source sends one page in any case.
+func (v *Importer) responseCredit(target Target) int {
+	if isInPause := target.Import.HasAllChunks && !v.handOff.appliedAt.IsZero() && target.Import.Attempt == 1; isInPause {
+		// A request with a credit would share its connection with the pages of other moves.
+		return 0
+	}
+	return min(v.fetch.credit.within(v.rateShare(target), v.links.responseTime()), target.ResponseBytes/v.node.copyCount())
+}
+
+// askForCopy asks for the next pages of the source's copy, unless that would exceed the rate.
+func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Action {
+	if delay := v.pace().Delay(now); delay > 0 {
+		return Action{Delay: delay}
+	}
+	return v.askForPages(now, target, flotillav1.PullRequest_WANT_SCAN, position)
+}
+
+// askForPages asks for pages of the copy or of the changes.
+func (v *Importer) askForPages(now time.Time, target Target, want flotillav1.PullRequest_Want, position []byte) Action {
+	action := v.ask(target, want, position)
+	v.fetch.askedAt = now
+	// Below level 7, a large window would delay the messages of all groups. A move of one page never gets this far.
+	if target.Level >= protocol.Level7 && v.isByDigests && !v.phase.isServed() {
+		action.Request.CreditBytes = uint32(v.responseCredit(target))
+		action.Probe = v.links.takeProbe(now)
+	}
+	return action
+}
+
+// askAhead asks for the pages that follow those in the window and those that wait for it, if they are needed soon.
+func (v *Importer) askAhead(now time.Time, target Target) (action Action) {
+	position, isLast := v.window.end, false
+	if n := len(v.fetch.pages); n > 0 {
+		position, isLast = v.fetch.pages[n-1].GetTo(), v.fetch.pages[n-1].GetDone()
+	}
+	isNeeded := len(v.fetch.pages) == 0 && v.hasRoomInWindow(target)
+	if credit := v.responseCredit(target); credit > 0 {
+		// A response exceeds its credit by a part of a page, and the credit varies.
+		isNeeded = v.fetch.bytes() <= credit+credit/2
+	}
+	switch {
+	case v.inFlight > 0 || isLast || !isNeeded:
+	case target.Import.HasAllChunks:
+		action = v.askForPages(now, target, flotillav1.PullRequest_WANT_TOUCHED, position)
+	default:
+		action = v.askForCopy(now, target, position)
+	}
+	if action.Request != nil {
+		action.Request.Ahead = true
+		v.fetch.isAhead = true
+	}
+	return action
+}

@@ -1,0 +1,63 @@
+package shardkv
+
+import (
+	"fmt"
+	"math"
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
+)
+
+// pullOfFirstMove sends a request for shard 0 with pages of one item.
+func pullOfFirstMove(w *twoGroups, source *testServer, q *flotillav1.PullRequest) *flotillav1.PullResponse {
+	q.ClusterId, q.Group, q.ToGroup = "cluster", uint64(testGroup), uint64(otherGroup)
+	q.Migration, q.Generation, q.BytesMax = 1, 1, 1
+	r, err := source.server.Pull(w.Context(), q)
+	if err != nil || r.GetCode() != flotillav1.Code_OK {
+		w.Fatalf("%v: got %v, %v", q, r, err)
+	}
+	return r
+}
+
+func TestTheSourceAddsPagesWithinTheCredit(t *testing.T) {
+	serveTwo(t, func(w *twoGroups, a, _ *testServer) {
+		begun := pullOfFirstMove(w, a, new(flotillav1.PullRequest)).GetBegun()
+		for i := range 60 {
+			a.wantCode(a.do(newRequest(wirePut(fmt.Sprintf("{%s}%d", keyIn(0), i), strings.Repeat("x", 1000)))), flotillav1.Code_OK)
+		}
+		for q, want := range map[*flotillav1.PullRequest]int{
+			{}:                            1,
+			{CreditBytes: 2500}:           3,
+			{CreditBytes: math.MaxUint32}: 48,
+			{CreditBytes: 2500, Want: flotillav1.PullRequest_WANT_HAND_OFF, From: begun}: 1,
+		} {
+			if got := 1 + len(pullOfFirstMove(w, a, q).GetFurther()); got != want {
+				t.Errorf("%v: got %d pages, want %d", q, got, want)
+			}
+		}
+		if got, want := (moveLinks{a.server}).grantCredit(math.MaxUint32), a.server.options.Gate.Share(responsesShare); got != want {
+			t.Errorf("the source grants %d bytes, want its share of the memory, %d", got, want)
+		}
+	})
+}
+
+// A target that fetches ahead may reach the end of the changes again and again, and yet have too many for a hand-off.
+func TestATargetThatFetchesAheadIsStillBehind(t *testing.T) {
+	serveTwo(t, func(w *twoGroups, a, _ *testServer) {
+		begun := pullOfFirstMove(w, a, new(flotillav1.PullRequest)).GetBegun()
+		for _, isAhead := range []bool{false, true} {
+			for range 10 {
+				pullOfFirstMove(w, a, &flotillav1.PullRequest{Want: flotillav1.PullRequest_WANT_TOUCHED, From: begun, Ahead: isAhead})
+				time.Sleep(100 * time.Millisecond)
+			}
+			a.server.group(testGroup).inspect(func(l *leader.Group) {
+				if l.IsThrottling() != isAhead {
+					t.Errorf("ahead: %t, but throttled: %t", isAhead, !isAhead)
+				}
+			})
+		}
+	})
+}
