@@ -37,7 +37,7 @@ test-build generated $(GATE): export GOMEMLIMIT := 1500MiB
 MAKEFLAGS += --no-print-directory
 
 .PHONY: help build test-build $(GATE) test lint fmt-check size-check generated check repeat steady gate api ci run sim soak chaos unattended mutants
-.PHONY: bench bench-peers bench-sides bench-moves bench-scans reference profile release
+.PHONY: bench bench-peers bench-sides bench-moves bench-links bench-scans reference profile release
 
 help:
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 13
@@ -130,6 +130,9 @@ bench-sides: test-build ## the CPU for a request: this build beside 0.5.0, and 1
 
 bench-moves: test-build ## moving data: this build beside 0.5.0, Redis, Valkey and a bare stream
 	cd tests/peers && $(GO) run . moves $(BENCH_FLAGS)
+
+bench-links: test-build ## distant zones: this build beside etcd and a bare stream; needs root
+	cd tests/peers && $(GO) run . links $(BENCH_FLAGS)
 
 bench-scans: test-build ## the CPU for a scan: this build beside 0.5.0
 	cd tests/peers && $(GO) run . scans $(BENCH_FLAGS)

@@ -58,27 +58,42 @@ func startEtcd(ctx context.Context, _ options, dir string, s *system) error {
 	s.version = ownVersion("go.etcd.io/etcd/server/v3")
 	addrs := s.addresses(6)
 	clients, members := addrs[:3], addrs[3:]
+	for _, args := range etcdMemberArgs(dir, clients, members) {
+		if err := s.startSelf(args...); err != nil {
+			return err
+		}
+	}
+	_, err := s.connectToEtcd(ctx, clients)
+	return err
+}
+
+// etcdMemberArgs returns the arguments with which this program runs each member, given their addresses for clients and
+// for each other.
+func etcdMemberArgs(dir string, clients, members []string) (all [][]string) {
 	var cluster []string
 	for i, member := range members {
 		cluster = append(cluster, fmt.Sprintf("m%d=http://%s", i, member))
 	}
 	for i := range members {
 		name := fmt.Sprintf("m%d", i)
-		if err := s.startSelf("etcd-member", "-name", name, "-dir", filepath.Join(dir, name),
-			"-client", clients[i], "-peer", members[i], "-cluster", strings.Join(cluster, ",")); err != nil {
-			return err
-		}
+		all = append(all, []string{"etcd-member", "-name", name, "-dir", filepath.Join(dir, name),
+			"-client", clients[i], "-peer", members[i], "-cluster", strings.Join(cluster, ",")})
 	}
+	return all
+}
+
+// connectToEtcd creates the system's client at the leader, and returns that endpoint.
+func (s *system) connectToEtcd(ctx context.Context, endpoints []string) (leader string, _ error) {
 	var client *clientv3.Client
 	err := retry(ctx, "no leader", func(ctx context.Context) (err error) {
-		client, err = etcdLeader(ctx, clients)
+		client, err = etcdLeader(ctx, endpoints)
 		return err
 	})
 	if err != nil {
-		return err
+		return "", err
 	}
 	s.useEtcd(client)
-	return nil
+	return client.Endpoints()[0], nil
 }
 
 // startVirtualEtcd starts three nodes with etcd ports, and a client at the node that leads the default etcd.

@@ -70,6 +70,14 @@
 // CPU time includes that for the clients' requests. A latency counts from when its request was due. A failed request, a
 // wrong record, or an increment that was lost or repeated fails the run.
 //
+// # Links
+//
+// The sub-command links measures copies, latencies and bytes between three distant zones, over the kernel's TCP. It needs
+// root. docs/perf.md describes its cases, and package zones its network.
+//
+//	make bench-links
+//	go run . links -cases shard,puts -sides before,new -before OLD_BINARY
+//
 // # Scans
 //
 // The sub-command scans compares the CPU time that the servers of release 0.5.0 and of this build use for a scan. Each
@@ -133,6 +141,8 @@ func main() {
 		exit(runSideBySide(ctx, os.Args[2:]))
 	case "moves":
 		exit(runMoves(ctx, os.Args[2:]))
+	case "links":
+		exit(runLinks(ctx, os.Args[2:]))
 	case "scans":
 		exit(runScans(ctx, os.Args[2:]))
 	case "charts":
