@@ -100,3 +100,20 @@ func TestUsersTextStaysAsTyped(t *testing.T) {
 		}
 	}
 }
+
+// Growth queues hundreds of moves with one reason, and programs list them several times a second.
+func TestAListOfMovesConvertsEachReasonOnce(t *testing.T) {
+	const moves = 200
+	s := new(topology.State)
+	for i := range moves {
+		s.Moves = append(s.Moves, topology.Move{State: topology.MoveDone, Reason: fmt.Sprintf("config 7: 6 nodes get %d shards", 1+i%2)})
+	}
+	for i, m := range movesToWire(s, nil, false /* activeOnly */) {
+		if want := "config 7: 6 nodes get " + []string{"1 shard", "2 shards"}[i%2]; m.Reason != want {
+			t.Fatalf("move %d has the reason %q, want %q", i, m.Reason, want)
+		}
+	}
+	if allocations := testing.AllocsPerRun(5, func() { movesToWire(s, nil, false /* activeOnly */) }) / moves; allocations > 8 {
+		t.Errorf("%.0f allocations for each move, want at most 8", allocations)
+	}
+}

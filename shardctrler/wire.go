@@ -162,12 +162,18 @@ func movesToWire(s *topology.State, reports []nodeResponse, activeOnly bool) []*
 	for _, m := range s.MovesUnderWay() {
 		underWay[m.ID] = true
 	}
+	// Converting a reason is expensive, and all moves of one config have the same.
+	reasons := make(map[string]string)
 	var moves []*flotillav1.Move
 	for _, m := range s.Moves {
 		if !m.Active() && activeOnly {
 			continue
 		}
 		w := moveToWire(m, reported[m.ID], underWay[m.ID])
+		if reasons[m.Reason] == "" {
+			reasons[m.Reason] = oldtext.Reason(m.Reason).Show(nil)
+		}
+		w.Reason = reasons[m.Reason]
 		if m.Active() && !m.Begun && s.Holds.Pause.IsOn() {
 			w.WaitingFor = topology.Copy{Wait: topology.WaitsForResume}.WaitText()
 		}
@@ -176,10 +182,11 @@ func movesToWire(s *topology.State, reports []nodeResponse, activeOnly bool) []*
 	return moves
 }
 
+// moveToWire converts all of a move but its reason.
 func moveToWire(m topology.Move, r *flotillav1.MoveReport, underWay bool) *flotillav1.Move {
 	orderedAt := time.UnixMilli(m.Started)
 	w := &flotillav1.Move{Id: uint64(m.ID), Shard: uint64(m.Shard), From: uint64(m.From), To: uint64(m.To), Generation: uint64(m.Generation),
-		BytesDone: -1, BytesTotal: m.Bytes, PauseUs: m.Pause, Started: topology.TimeText(m.Started), Ended: topology.TimeText(m.Ended), Reason: oldtext.Reason(m.Reason).Show(nil), Begun: topology.TimeText(m.Turn)}
+		BytesDone: -1, BytesTotal: m.Bytes, PauseUs: m.Pause, Started: topology.TimeText(m.Started), Ended: topology.TimeText(m.Ended), Begun: topology.TimeText(m.Turn)}
 	switch m.State {
 	case topology.MoveOrdered:
 		w.Phase = phaseImporting
