@@ -82,16 +82,17 @@ func (d *detourSender) offer(m *raft.Message) (route detour.Route, stub uint64) 
 		return detour.Main, 0
 	}
 	// A full queue drops new messages. Dropping the oldest would make followers refuse the rest, after it has crossed the
-	// link. The last quarter is for groups that have nothing in flight, so that none starves.
-	needed := messageBytes(m)
+	// link. The last quarter is for groups that have nothing in flight. Their message may be the one that exceeds the limit,
+	// so that even a large one does not starve.
+	needed := 0
 	if !d.chooser.IsFirst(m.Group) {
-		needed += d.queue.bytes / 3
+		needed = messageBytes(m) + d.queue.bytes/3
 	}
 	if !d.queue.hasRoom(needed) {
 		d.chooser.Drop(m.Group)
 		return detour.None, 0
 	}
-	t.counters.droppedQueueFull.Add(uint64(d.queue.push(*m)))
+	d.queue.add(*m, messageBytes(m))
 	d.lastStub++
 	wakeup.Send(d.wake)
 	return detour.Detour, d.lastStub

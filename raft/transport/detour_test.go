@@ -137,7 +137,8 @@ func TestTheQueueOfADetourDropsNewMessages(t *testing.T) {
 			l.send(2, i+1, 100_000)
 			time.Sleep(time.Microsecond)
 		}
-		l.send(3, 100, 100_000)
+		l.send(3, 100, 200_000)
+		l.send(4, 200, 100_000)
 		if queued := l.a.Peers()[0].QueueBytes; queued < 200_000 {
 			l.Errorf("%d bytes are queued, want two large entries", queued)
 		}

@@ -18,7 +18,7 @@
 // # Contract
 //
 //   - Send never blocks. A peer receives messages in the order in which they were sent, each at
-//     most once. Messages may get lost, and Raft repairs that. "Large entries" has the exception to the order.
+//     most once. Messages may get lost, and Raft repairs that. See "Large entries" for an exception.
 //   - The queue of messages to a peer is limited in messages and bytes. When it is full, the
 //     oldest messages are dropped. When a stream breaks, the whole queue is dropped, because the
 //     next stream may reach another process of the peer.
@@ -77,10 +77,9 @@
 // messages may overtake them, and the handler gets additional heartbeats. Package raft/internal/detour has the rules.
 //
 // A detour opens for its first message, and ends with its main stream. Its queue drops new messages if it is full.
-// If it breaks, or if the
-// receiver waits for it and gets no byte for four liveness timeouts, the main stream is opened anew. The peer stays up.
-// If two detours end within a minute, large entries use the main stream for two seconds, and until the next detour is
-// open.
+// If it breaks, or if the receiver waits for it and gets no byte for four liveness timeouts, the main stream is opened anew.
+// The peer stays up. If two detours end within a minute, large entries use the main stream for two seconds, and until the
+// next detour is open.
 //
 // # Who is pinged
 //

@@ -69,13 +69,18 @@ func (q *queue) push(m raft.Message) (dropped int) {
 		q.pop()
 		dropped++
 	}
+	q.add(m, size)
+	return dropped
+}
+
+// add appends a message of the given size, whatever the limits say.
+func (q *queue) add(m raft.Message, size int) {
 	if q.count == len(q.ring) {
 		q.grow()
 	}
 	q.ring[(q.head+q.count)&(len(q.ring)-1)] = m
 	q.count++
 	q.setBytes(q.bytes + size)
-	return dropped
 }
 
 func (q *queue) pop() raft.Message {

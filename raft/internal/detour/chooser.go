@@ -18,8 +18,8 @@ const (
 	heavierFactor = 8
 	// mainBytesMax limits what all groups together have in flight on the main stream.
 	mainBytesMax = 256 << 10
-	// sendsMax limits the messages that are remembered for a group, and so many fill mainBytesMax. Beyond it, the oldest
-	// count as acknowledged.
+	// sendsMax limits the messages that are remembered for a group. That many of the smallest fill mainBytesMax. Beyond it,
+	// the oldest count as acknowledged.
 	sendsMax = mainBytesMax / smallBytes
 )
 
@@ -110,7 +110,9 @@ func (c *Chooser) settle(f *flight, a *raft.AppendEntries) {
 	for len(f.sends) > 0 && f.sends[len(f.sends)-1].last > a.PrevLogIndex {
 		c.remove(f, len(f.sends)-1)
 	}
-	if a.PrevLogIndex < f.droppedThrough {
+	// The heartbeat after a dropped probe goes back too, but the leader then continues behind the probe.
+	isSentAgain := len(a.Entries) > 0 && a.PrevLogIndex < f.droppedThrough
+	if isSentAgain || a.Acknowledged >= f.droppedThrough {
 		f.droppedThrough = 0
 	}
 }
@@ -132,8 +134,8 @@ func (c *Chooser) Drop(group raft.GroupID) {
 	c.remove(f, len(f.sends)-1)
 }
 
-// ForgetIdle forgets the groups that have sent nothing since the last call, for example because another node leads. Several
-// heartbeats must lie between two calls.
+// ForgetIdle forgets the groups that have sent nothing since the last call, for example because another node leads. Calls
+// must be several heartbeats apart.
 func (c *Chooser) ForgetIdle() {
 	for group, f := range c.flights {
 		if !f.isRecent {

@@ -61,6 +61,7 @@ func TestEntriesAfterADroppedOneAreDropped(t *testing.T) {
 	c := new(Chooser)
 	wantRoute(t, c, "a large entry", entry(1, 1, 0, 1e6), Detour)
 	c.Drop(1)
+	wantRoute(t, c, "the heartbeat after a probe", Stub(entry(1, 1, 0, 0)), Main)
 	wantRoute(t, c, "the next one", entry(1, 2, 0, 1e6), None)
 	wantRoute(t, c, "a heartbeat", Stub(entry(1, 3, 0, 0)), Main)
 	wantRoute(t, c, "a third one", entry(1, 3, 0, 1e6), None)
