@@ -142,7 +142,7 @@
 //	                              <-    installed
 //
 // Chunks are numbered without gaps, and each has an xxhash64 of its data. The sender keeps the
-// chunks that are not acknowledged yet, at most SnapshotWindow. After a broken stream it can
+// chunks that are not acknowledged yet; see Limits.SnapshotWindow. After a broken stream it can
 // therefore continue where the receiver stopped, if that happens within SnapshotGrace, which grows
 // with the age of the transfer. Meanwhile the receiver's handler waits for the next chunk. If the
 // sender or the receiver restarts, the transfer fails, and Raft begins another. A damaged or

@@ -101,7 +101,8 @@ type Limits struct {
 	// SnapshotBytesPerSecond limits all outgoing snapshots together. Default 256 MiB; negative
 	// means no limit. Lower it if snapshots slow down clients.
 	SnapshotBytesPerSecond int
-	// SnapshotWindow is how many chunks may be sent but not acknowledged. Default 4.
+	// SnapshotWindow is how many chunks may be sent but not acknowledged. By default it is 4, and grows on a
+	// distant link to as much as 8 MiB, while all snapshots together hold less than a quarter of AllQueuesBytes.
 	SnapshotWindow int
 }
 
@@ -189,7 +190,6 @@ func (l Limits) withDefaults() Limits {
 	l.SnapshotSendsMax = cmp.Or(l.SnapshotSendsMax, 2)
 	l.SnapshotReceivesMax = cmp.Or(l.SnapshotReceivesMax, 2)
 	l.SnapshotBytesPerSecond = cmp.Or(l.SnapshotBytesPerSecond, 256<<20)
-	l.SnapshotWindow = cmp.Or(l.SnapshotWindow, 4)
 	return l
 }
 

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -44,6 +43,8 @@ type snapshotSender struct {
 	rate  *snapshotRate
 	// lastTransferID is the ID of the latest transfer.
 	lastTransferID atomic.Uint64
+	// windowBytes is the size of all unacknowledged chunks.
+	windowBytes atomic.Int64
 }
 
 func newSnapshotSender(t *Transport) *snapshotSender {
@@ -95,6 +96,8 @@ func (t *Transport) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapshot
 	t.counters.snapshotsSending.Add(1)
 	defer t.counters.snapshotsSending.Add(-1)
 	s := &outgoingTransfer{t: t, p: p, header: h, id: t.snapshotsOut.lastTransferID.Add(1), nextChunk: nextChunk}
+	s.window = snapshotWindow{limits: &t.opts.Limits, allBytes: &t.snapshotsOut.windowBytes}
+	defer s.window.close()
 	err := s.run(ctx)
 	if err != nil {
 		t.counters.snapshotsFailed.Add(1)
@@ -114,15 +117,13 @@ type outgoingTransfer struct {
 
 	// window holds the unacknowledged chunks. The number of the first one equals
 	// the field acked.
-	window []chunk
+	window snapshotWindow
 	// acked is the number of chunks that the receiver has acknowledged.
 	acked uint64
 	// complete is true once nextChunk has returned io.EOF.
 	complete bool
 	// failed is true if nextChunk has returned an error or an oversized chunk.
 	failed bool
-	// spareBuffers holds the buffers of acknowledged chunks for reuse.
-	spareBuffers [][]byte
 }
 
 // errStreamBroken means that a stream has broken, but that another one may continue the transfer.
@@ -207,10 +208,12 @@ func streamError(err error) error {
 // sendChunks sends chunks as far as the window allows, beginning with the one that the receiver's
 // first reply asks for.
 func (s *outgoingTransfer) sendChunks(ctx context.Context, stream snapshotClient, replies *replies) error {
+	began := s.t.opts.Clock()
 	reply, err := replies.waitForReply(ctx)
 	if err != nil {
 		return err
 	}
+	s.window.roundTrip = s.t.opts.Clock().Sub(began)
 	if done, err := s.handleReply(reply); done || err != nil {
 		return err
 	}
@@ -267,10 +270,10 @@ func (s *outgoingTransfer) sendChunk(ctx context.Context, stream snapshotClient,
 // chunks.
 func (s *outgoingTransfer) chunkAt(number uint64) (chunk, bool, error) {
 	offset := int(number - s.acked)
-	if offset < len(s.window) {
-		return s.window[offset], true, nil
+	if offset < len(s.window.chunks) {
+		return s.window.chunks[offset].chunk, true, nil
 	}
-	if s.complete || len(s.window) >= s.t.opts.Limits.SnapshotWindow {
+	if s.complete || !s.window.hasRoom() {
 		return chunk{}, false, nil
 	}
 	c := chunk{number: number}
@@ -284,19 +287,9 @@ func (s *outgoingTransfer) chunkAt(number uint64) (chunk, bool, error) {
 	case len(data) > SnapshotChunkBytesMax:
 		return chunk{}, false, fmt.Errorf("%w: %d bytes", ErrSnapshotTooLarge, len(data))
 	default:
-		c.data = s.copyToBuffer(data)
+		c.data = data
 	}
-	s.window = append(s.window, c)
-	return c, true, nil
-}
-
-func (s *outgoingTransfer) copyToBuffer(data []byte) []byte {
-	var buf []byte
-	if n := len(s.spareBuffers); n > 0 {
-		buf = s.spareBuffers[n-1]
-		s.spareBuffers = s.spareBuffers[:n-1]
-	}
-	return append(buf[:0], data...)
+	return s.window.add(s.t.opts.Clock(), c), true, nil
 }
 
 // handleReply handles a reply, which ends the transfer or acknowledges chunks.
@@ -312,17 +305,11 @@ func (s *outgoingTransfer) handleReply(r snapshotReply) (done bool, err error) {
 		return true, fmt.Errorf("%w: %s", ErrSnapshotBroken, r.message)
 	case r.refusal != refusalNone:
 		return true, fmt.Errorf("%w: %s", ErrSnapshotRefused, r.message)
-	case r.next < s.acked || r.next > s.acked+uint64(len(s.window)):
+	case r.next < s.acked || r.next > s.acked+uint64(len(s.window.chunks)):
 		return true, fmt.Errorf("%w: the receiver wants chunk %d, the sender has %d to %d",
-			ErrSnapshotBroken, r.next, s.acked, s.acked+uint64(len(s.window)))
+			ErrSnapshotBroken, r.next, s.acked, s.acked+uint64(len(s.window.chunks)))
 	}
-	n := int(r.next - s.acked)
-	for _, c := range s.window[:n] {
-		if cap(c.data) > 0 {
-			s.spareBuffers = append(s.spareBuffers, c.data)
-		}
-	}
-	s.window = slices.Delete(s.window, 0, n)
+	s.window.acknowledge(s.t.opts.Clock(), int(r.next-s.acked))
 	s.acked = r.next
 	return false, nil
 }
