@@ -125,12 +125,12 @@ func (r *replica) compare(
 	} else {
 		c.Next, err = readers.skipUnreadable(keys)
 	}
-	for i, answer := range readings {
+	readers.forEach(readings, func(i int, answer *repair.Reading) {
 		outcome := readings.Outcome(answer, verdicts[i].Finding, repair.UpTo(keys, c.Next))
 		if err := readers.sources[i].release(ctx, transport.Outcome(outcome)); err != nil && outcome.Different {
 			c.Replicas[i].Reason = "it could not be marked: " + err.Error()
 		}
-	}
+	})
 	if c.hasDifference() && h.opts.OnDifference != nil {
 		h.opts.OnDifference(group, c)
 	}
@@ -179,6 +179,19 @@ func (r *replica) newReaders(index raft.Index, trusted raft.NodeID) *readers {
 	return rs
 }
 
+// forEach makes a call for each reading, and waits for all. The calls share a round trip, except with Options.Manual.
+func (rs *readers) forEach(readings repair.Readings, call func(int, *repair.Reading)) {
+	var calls sync.WaitGroup
+	for i, a := range readings {
+		if rs.h.opts.Manual {
+			call(i, a)
+		} else {
+			calls.Go(func() { call(i, a) })
+		}
+	}
+	calls.Wait()
+}
+
 // readAll reads from all replicas concurrently, and retries those that have not reached the checkpoint yet.
 func (rs *readers) readAll(ctx context.Context, keys statestore.KeyRange, grace time.Duration, isPaced bool) {
 	h := rs.h
@@ -190,17 +203,7 @@ func (rs *readers) readAll(ctx context.Context, keys statestore.KeyRange, grace 
 	pending := slices.DeleteFunc(slices.Clone(rs.readings), func(a *repair.Reading) bool { return a.Err != nil })
 	patience := repair.Patience{Grace: grace}
 	err := h.poll(ctx, checkpointWait, func() (done bool, err error) {
-		var reads sync.WaitGroup
-		for _, a := range pending {
-			s := rs.sources.of(a.Source)
-			read := func() { a.Piece, a.Err = s.readOnce(ctx, req) }
-			if h.opts.Manual {
-				read()
-			} else {
-				reads.Go(read)
-			}
-		}
-		reads.Wait()
+		rs.forEach(pending, func(_ int, a *repair.Reading) { a.Piece, a.Err = rs.sources.of(a.Source).readOnce(ctx, req) })
 		pending = slices.DeleteFunc(pending, func(a *repair.Reading) bool { return !a.IsPending() })
 		return patience.Step(h.now(), rs.readings), nil
 	})
