@@ -18,8 +18,10 @@ import (
 const (
 	// checkpointTag is the first byte of a checkpoint entry. The package comment shows the format.
 	checkpointTag = 'c'
-	// pieceBytes limits the records that one read of a checkpoint returns.
-	pieceBytes = 512 << 10
+	// pieceBytes is the usual size of the records in one read of a checkpoint. A distant replica may ask for up to
+	// pieceBytesMax, which is the most that the transport counts against the rate of snapshots.
+	pieceBytes    = 512 << 10
+	pieceBytesMax = transport.SnapshotChunkBytesMax
 )
 
 var errNoCheckpoint = errors.New("the replica does not have this checkpoint")
@@ -159,7 +161,7 @@ func readPiece(ctx context.Context, state *statestore.Replica, view *statestore.
 		return transport.Piece{Digest: sum.Digest()}, nil
 	}
 	if !req.DigestOnly {
-		req.BytesMax = min(req.BytesMax, pieceBytes)
+		req.BytesMax = min(req.BytesMax, pieceBytesMax)
 	}
 	next := bytes.Clone(req.Lo)
 	iter := view.NewIter(req.Lo, req.Hi)

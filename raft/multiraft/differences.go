@@ -6,7 +6,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
-	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
 const (
@@ -78,7 +77,7 @@ func (c *recordCursor) fill(ctx context.Context) bool {
 	if len(c.records) > 0 || c.ended {
 		return true
 	}
-	piece, err := c.source.read(ctx, transport.PieceRequest{Lo: c.remaining.Lo, Hi: c.remaining.Hi, BytesMax: pieceBytes})
+	piece, err := c.source.readRecords(ctx, c.remaining)
 	c.records = piece.Records
 	c.remaining.Lo = piece.Next
 	c.ended = piece.Next == nil

@@ -174,7 +174,7 @@ func (p *patcher) nextPiece(ctx context.Context, keys statestore.KeyRange) (repa
 	search := repair.NewPieceSearch(keys)
 	for _, other := range p.patch.Others {
 		// The search finds an error of the read in the source.
-		piece, _ := p.sources.of(other).read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
+		piece, _ := p.sources.of(other).readRecords(ctx, keys)
 		if search.Step(other, piece) {
 			return piece, p.confirmPiece(ctx, keys, piece, other)
 		}

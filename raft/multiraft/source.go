@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/stride"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft/internal/repair"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -35,6 +36,8 @@ type source struct {
 	repair.Source
 	h  *Host
 	id transport.Checkpoint
+	// stride is the size of the next piece of records.
+	stride stride.Stride
 }
 
 // sources lists replicas that are read at the same index.
@@ -47,7 +50,10 @@ func (ss sources) of(named *repair.Source) *source {
 
 func (h *Host) newSource(group raft.GroupID, m raft.Member, index raft.Index) *source {
 	key := raft.ReplicaKey{Group: group, Replica: m.Replica}
-	return &source{Source: repair.Source{Member: m}, h: h, id: transport.Checkpoint{Replica: key, Index: index}}
+	return &source{
+		Source: repair.Source{Member: m}, h: h, id: transport.Checkpoint{Replica: key, Index: index},
+		stride: stride.New(pieceBytes, pieceBytesMax),
+	}
 }
 
 func (h *Host) checkpointsOf(node raft.NodeID) transport.Checkpoints {
@@ -68,6 +74,14 @@ func (s *source) read(ctx context.Context, req transport.PieceRequest) (piece re
 	})
 	s.Unconfirmed = s.Unconfirmed || piece.Unconfirmed
 	return piece, s.Err
+}
+
+// readRecords reads the first records of a range, as many as suit the link.
+func (s *source) readRecords(ctx context.Context, keys statestore.KeyRange) (repair.Piece, error) {
+	began := s.h.now()
+	piece, err := s.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: int64(s.stride.Bytes())})
+	s.stride.Note(s.h.now().Sub(began), int(piece.Bytes))
+	return piece, err
 }
 
 func (s *source) readOnce(ctx context.Context, req transport.PieceRequest) (repair.Piece, error) {
@@ -128,7 +142,7 @@ func (s *source) crossCheck(ctx context.Context, keys statestore.KeyRange, piece
 // contradicts reports whether any readable record of s in the range differs from the records of the other source.
 func (s *source) contradicts(ctx context.Context, other *source, keys statestore.KeyRange) bool {
 	for s.Err == nil {
-		piece, err := other.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})
+		piece, err := other.readRecords(ctx, keys)
 		if err != nil || piece.Status != repair.PieceRead {
 			break
 		}

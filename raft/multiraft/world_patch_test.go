@@ -1,7 +1,10 @@
 package multiraft
 
 import (
+	"cmp"
+	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -275,5 +278,37 @@ func TestReplicasThatHaltApartKeepTheirRecords(t *testing.T) {
 	w.wantValues("k1", "v", "v", "v")
 	if len(w.repairs) > 0 || len(w.nodes[1].host.Lost(2)) != 1 {
 		t.Errorf("got the repairs %+v and the lost ranges %q, want no repair and one lost range", w.repairs, w.nodes[1].host.Lost(2))
+	}
+}
+
+// distantPeer is a peer behind a link of 60 ms and 25 MB/s.
+type distantPeer struct{ worldPeer }
+
+func (p distantPeer) ReadCheckpoint(ctx context.Context, c transport.Checkpoint, req transport.PieceRequest) (transport.Piece, error) {
+	piece, err := p.worldPeer.ReadCheckpoint(ctx, c, req)
+	delay := 55 * time.Millisecond // worldPeer adds the rest.
+	if !req.DigestOnly {
+		delay += time.Duration(piece.Bytes) * time.Second / 25e6
+	}
+	return piece, cmp.Or(err, p.w.sleep(ctx, delay))
+}
+
+func TestALargePatchOverDistantLinks(t *testing.T) {
+	const megabytes, rateMin = 20, 8
+	w := newComparedWorld(t, func(o *Options) {
+		near := o.Peers
+		o.Peers = func(id raft.NodeID) transport.Checkpoints { return distantPeer{near(id).(worldPeer)} }
+	})
+	for i := range 10 * megabytes {
+		w.mustPropose(2, fmt.Sprintf("2%d=%s", i, strings.Repeat("v", 100_000)))
+	}
+	w.run(time.Second)
+	began := w.nodes[3].host.now()
+	w.damageRange(3, "k2", "k3")
+	w.until("node 3 is repaired", func() bool { return len(w.repairs) > 0 })
+	rate := megabytes / w.nodes[3].host.now().Sub(began).Seconds()
+	t.Logf("%.1f MB/s", rate)
+	if rate < rateMin || w.repairs[0].Snapshot {
+		t.Errorf("got %+v, want a patch at %d MB/s or more", w.repairs[0], rateMin)
 	}
 }

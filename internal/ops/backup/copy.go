@@ -11,8 +11,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/encoding/protodelim"
+	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/stride"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -42,8 +44,9 @@ type copier struct {
 	// wake interrupts the pause between polls. Its capacity is 1.
 	wake chan struct{}
 	pace *rateLimiter
-	// timeout applies to reads of the log.
+	// timeout and stride apply to reads of the log.
 	timeout adaptiveTimeout
+	stride  stride.Stride
 	// markReplicas sends the marks of cuts. It has its own shard map, so that a mark never refreshes the map that reads
 	// use. The copier must keep reading from replicas that the latest map no longer lists.
 	markReplicas replicas
@@ -80,7 +83,7 @@ type copyStatus struct {
 
 func newCopier(cluster Cluster, clusterID string, id raft.GroupID, repo *repository.Repository) *copier {
 	return &copier{replicas: replicas{cluster: cluster, id: id}, clusterID: clusterID, repo: repo, copied: Group{ID: uint64(id)}, pollPause: logPause, wake: make(chan struct{}, 1),
-		markReplicas: replicas{cluster: cluster, id: id}}
+		markReplicas: replicas{cluster: cluster, id: id}, stride: stride.New(logPageBytes, logPageBytesMax)}
 }
 
 func (c *copier) status() copyStatus {
@@ -184,24 +187,28 @@ func (c *copier) setLogStart(afterIndex uint64, hasState bool) {
 
 func (c *copier) readLog(ctx context.Context, replica flotillav1.BackupClient, afterIndex, term uint64) (*flotillav1.ReadLogResponse, error) {
 	q := &flotillav1.ReadLogRequest{ClusterId: c.clusterID, Group: uint64(c.id), After: afterIndex, Term: term}
+	q.BytesMax = uint32(c.stride.Bytes())
 	if c.timeout > 0 {
 		// Request fewer entries at a time after timeouts. This also shortens the time for which nodes must hold the
 		// log.
-		q.BytesMax = max(logPageBytes>>c.timeout, logPageBytesMin)
+		q.BytesMax = max(uint32(logPageBytes)>>c.timeout, logPageBytesMin)
 	}
 	var r *flotillav1.ReadLogResponse
 	err := c.timeout.call(ctx, CallTimeout, func(ctx context.Context) (err error) {
+		began := time.Now()
 		r, err = replica.ReadLog(ctx, q)
+		c.stride.Note(time.Since(began), proto.Size(r))
 		return err
 	})
 	return r, err
 }
 
-// After timeouts, the requested response size starts from logPageBytes and halves with each doubling of the timeout,
-// down to logPageBytesMin.
+// The requested response size starts from logPageBytes. On a distant link it grows to logPageBytesMax, the most that
+// nodes send. After timeouts it halves with each doubling of the timeout, down to logPageBytesMin.
 const (
-	logPageBytes    uint32 = 1 << 20
-	logPageBytesMin uint32 = 16 << 10
+	logPageBytes    = 1 << 20
+	logPageBytesMin = 16 << 10
+	logPageBytesMax = 4 << 20
 )
 
 // copyState copies the state of a replica that has applied the entries through startIndex.
