@@ -22,8 +22,10 @@ import (
 
 const (
 	SlicesAtOnce = 8
-	// sendsAtOnce limits the concurrent load requests of one slice.
-	sendsAtOnce = 4
+	// The slices that are being written share sendsAtOnce concurrent load requests. One slice gets at most
+	// sliceSendsMax, which is as much as its group's leader may have in flight to a follower.
+	sendsAtOnce   = 32
+	sliceSendsMax = 8
 	// compareTimeout is how long comparing a slice may take. Keys that expire within that time are not compared.
 	compareTimeout = 10 * time.Minute
 )
@@ -381,7 +383,7 @@ func (l *Loader) write(ctx context.Context, i int) (contents Contents, err error
 // writeKind writes the pages of a slice, or all other records.
 func (l *Loader) writeKind(ctx context.Context, i int, wantPages bool) (contents Contents, err error) {
 	sends, ctx := errgroup.WithContext(ctx)
-	sends.SetLimit(sendsAtOnce)
+	sends.SetLimit(min(sendsAtOnce/l.scheduler.writersMax(), sliceSendsMax))
 	out := outbox{batches: make(map[shardmap.ShardID]*batch)}
 	out.send = func(shard shardmap.ShardID, records []*flotillav1.LoadRecord) error {
 		sends.Go(func() error { return l.Load(ctx, shard, &flotillav1.LoadRequest{Records: records}) })

@@ -40,6 +40,9 @@ func (t *sliceScheduler) order() []int {
 	return order
 }
 
+// writersMax returns how many slices can be written at the same time.
+func (t *sliceScheduler) writersMax() int { return min(len(t.semaphores), SlicesAtOnce) }
+
 // acquire waits until the slice's group is free. The caller must call release when it has written the slice.
 func (t *sliceScheduler) acquire(ctx context.Context, slice int) (release func(), err error) {
 	busy := t.semaphores[t.groups[slice]]
