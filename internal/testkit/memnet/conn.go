@@ -69,6 +69,7 @@ func (s *stream) take(p []byte) (n int) {
 		}
 	}
 	s.bytes -= n
+	s.link.receivedBytes += n
 	return n
 }
 

@@ -63,8 +63,8 @@ type link struct {
 
 	// packetCount counts the packets, and the writes to streams.
 	packetCount int
-	// sentBytes counts the bytes that were written to streams.
-	sentBytes int
+	// sentBytes counts the bytes that were written to streams, and receivedBytes those that were read.
+	sentBytes, receivedBytes int
 }
 
 func (l *link) isCut() bool { return !l.cutAt.IsZero() }
@@ -149,6 +149,13 @@ func (n *Network) SentBytes(from, to string) int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.link(netip.MustParseAddr(from), netip.MustParseAddr(to)).sentBytes
+}
+
+// ReceivedBytes returns how many of the SentBytes have been read.
+func (n *Network) ReceivedBytes(from, to string) int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.link(netip.MustParseAddr(from), netip.MustParseAddr(to)).receivedBytes
 }
 
 // SetLossRate sets the fraction of the packets from one host to another that are lost. Streams lose nothing.
