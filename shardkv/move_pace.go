@@ -15,7 +15,7 @@ import (
 const moveCost pace.Cost = 2 << 20
 
 // movePace makes the pages of moves pause for clients. It holds a page back at the source's leader, and again at the
-// target's leader. Both also wait for their followers.
+// target's leader, which also waits for its followers.
 type movePace struct {
 	pacer *pace.Pacer
 	// followers is Options.OtherNodes.
@@ -52,17 +52,8 @@ func fixedCost(q *flotillav1.PullRequest) pace.Cost {
 // whether clients wait for the page.
 func (m movePace) beforeSending(ctx context.Context, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	if m.isPaced(q, r) && !r.GetFrozen() {
-		_ = m.pacer.Spend(ctx, pace.Stream(moves.ResponseBytes(r))+fixedCost(q), m.sourceFollowers(q)...)
+		_ = m.pacer.Spend(ctx, pace.Stream(moves.ResponseBytes(r))+fixedCost(q))
 	}
-}
-
-// sourceFollowers returns the followers of the source for the first page of a move, and otherwise nil. They have no work
-// with pages, but they share the fixed cost: they sync the move's entries, vote on the copy and delete it.
-func (m movePace) sourceFollowers(q *flotillav1.PullRequest) []raft.NodeID {
-	if fixedCost(q) == 0 {
-		return nil
-	}
-	return m.followers(raft.GroupID(q.GetGroup()))
 }
 
 // afterReceiving returns when the target may use a response, or when ctx ends.

@@ -49,20 +49,3 @@ func TestOnlyTheFirstCopyOfAMoveIsPaced(t *testing.T) {
 		}
 	}
 }
-
-func TestSmallMovesWaitForTheFollowersOfTheSource(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
-		const source, follower, movesPerSecond = 5, 2, 8
-		followers := map[raft.GroupID][]raft.NodeID{source: {follower}}
-		m := movePace{pacer: pace.New(), followers: func(id raft.GroupID) []raft.NodeID { return followers[id] }}
-		m.pacer.Hear(follower, pace.Signal{Limit: movesPerSecond * pace.Rate(moveCost)})
-		q := &flotillav1.PullRequest{Group: source, Want: flotillav1.PullRequest_WANT_SCAN}
-		began := time.Now()
-		for range 1 + movesPerSecond {
-			m.beforeSending(t.Context(), q, new(flotillav1.PullResponse))
-		}
-		if took := time.Since(began); took.Round(100*time.Millisecond) != time.Second {
-			t.Errorf("the moves have begun within %v, want a second", took)
-		}
-	})
-}
