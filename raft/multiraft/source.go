@@ -80,7 +80,7 @@ func (s *source) read(ctx context.Context, req transport.PieceRequest) (piece re
 func (s *source) readRecords(ctx context.Context, keys statestore.KeyRange) (repair.Piece, error) {
 	began := s.h.now()
 	piece, err := s.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: int64(s.stride.Bytes())})
-	s.stride.Note(s.h.now().Sub(began), int(piece.Bytes))
+	s.stride.Observe(s.h.now().Sub(began), int(piece.Bytes))
 	return piece, err
 }
 

@@ -114,6 +114,9 @@ func (s *checkpointService) Take(ctx context.Context, req *flotillav1.TakeCheckp
 }
 
 func (s *checkpointService) Read(ctx context.Context, req *flotillav1.ReadCheckpointRequest) (*flotillav1.CheckpointPiece, error) {
+	if !req.DigestOnly {
+		req.BytesMax = s.t.snapshotsOut.rate.clampPiece(req.BytesMax)
+	}
 	var piece Piece
 	err := s.handle(ctx, req.Envelope, func(ctx context.Context, h Checkpoints) (err error) {
 		piece, err = h.ReadCheckpoint(ctx, decodeCheckpoint(req.Checkpoint),

@@ -54,3 +54,11 @@ func TestCheckpointCallsArriveUnchanged(t *testing.T) {
 		t.Errorf("a call from another cluster returned %v, want FailedPrecondition", err)
 	}
 }
+
+func TestALowRateLimitsThePiecesOfARepair(t *testing.T) {
+	for rate, want := range map[int]int64{-1: 4 << 20, 256 << 20: 4 << 20, 1 << 20: 1 << 20, 64 << 10: 512 << 10} {
+		if got := newSnapshotRate(rate).clampPiece(4 << 20); got != want {
+			t.Errorf("at %d bytes a second, a piece has %d bytes, want %d", rate, got, want)
+		}
+	}
+}

@@ -101,8 +101,8 @@ type Limits struct {
 	// SnapshotBytesPerSecond limits all outgoing snapshots together. Default 256 MiB; negative
 	// means no limit. Lower it if snapshots slow down clients.
 	SnapshotBytesPerSecond int
-	// SnapshotWindow is how many chunks may be sent but not acknowledged. By default it is 4, and grows on a
-	// distant link to as much as 8 MiB, while all snapshots together hold less than a quarter of AllQueuesBytes.
+	// SnapshotWindow fixes how many chunks may be sent but not acknowledged. By default the window follows the link: it has
+	// at least 4 chunks, and grows up to 8 MiB while all snapshots together hold less than a quarter of AllQueuesBytes.
 	SnapshotWindow int
 }
 

@@ -38,6 +38,18 @@ func (r *snapshotRate) set(bytesPerSecond int) {
 	}
 }
 
+// clampPiece limits the size of a piece of records to what the rate allows in a second, so that its call does not time out
+// after the rate was lowered.
+func (r *snapshotRate) clampPiece(bytes int64) int64 {
+	const bytesMin = 512 << 10
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.limiter.BytesPerSecond <= 0 {
+		return bytes
+	}
+	return min(bytes, max(bytesMin, r.limiter.BytesPerSecond))
+}
+
 // charge counts bytes whose sender does not wait.
 func (r *snapshotRate) charge(now time.Time, bytes int) {
 	r.mu.Lock()

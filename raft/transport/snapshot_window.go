@@ -17,7 +17,7 @@ const (
 	// windowRoundTrips is how many round trips' worth of bytes a window holds. One would only keep the present rate. With
 	// two, the rate doubles until the link is full.
 	windowRoundTrips = 2
-	// No window grows while all of them together hold 1/windowsShare of Limits.AllQueuesBytes.
+	// No window grows beyond windowChunksMin while all of them together hold 1/windowsShare of Limits.AllQueuesBytes.
 	windowsShare = 4
 )
 
@@ -86,7 +86,7 @@ func (w *snapshotWindow) acknowledge(now time.Time, count int) {
 	w.chunks = slices.Delete(w.chunks, 0, count)
 }
 
-// close leaves the window's memory to other transfers.
+// close releases the window's share of the memory.
 func (w *snapshotWindow) close() { w.addBytes(-w.bytes) }
 
 func (w *snapshotWindow) addBytes(bytes int) {

@@ -23,13 +23,15 @@ func New(bytesMin, bytesMax int) Stride { return Stride{bytesMin, bytesMin, byte
 // Bytes returns how much the next request should ask for.
 func (s *Stride) Bytes() int { return s.bytes }
 
-// Note takes the duration of a request, and the size of its response, which is 0 if it failed. A response that is less
-// than half full does not show that the link could carry more.
-func (s *Stride) Note(took time.Duration, bytes int) {
+// Observe takes the duration of a request, and the size of its response, which is 0 if it failed. The size halves after a
+// response that is less than half full. Otherwise many idle transfers could all resume with their largest requests.
+func (s *Stride) Observe(took time.Duration, bytes int) {
 	switch {
 	case took >= slowTime:
 		s.bytes = s.bytesMin
-	case took >= nearTime && took < slowTime/2 && bytes >= s.bytes/2:
+	case bytes < s.bytes/2:
+		s.bytes = max(s.bytes/2, s.bytesMin)
+	case took >= nearTime && took < slowTime/2:
 		s.bytes = min(2*s.bytes, s.bytesMax)
 	}
 }

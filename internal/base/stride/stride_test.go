@@ -17,9 +17,10 @@ func TestRequestsGrowOnlyOnADistantAndWideLink(t *testing.T) {
 		{"long enough", 700, 200, 200},
 		{"distant again", 60, 200, 400},
 		{"at the limit", 60, 400, 500},
+		{"idle", 60, 0, 250},
 		{"timed out", 5000, 0, 100},
 	} {
-		s.Note(time.Duration(step.tookMs)*time.Millisecond, step.bytes)
+		s.Observe(time.Duration(step.tookMs)*time.Millisecond, step.bytes)
 		if s.Bytes() != step.want {
 			t.Fatalf("%s: got %d bytes, want %d", step.name, s.Bytes(), step.want)
 		}

@@ -197,14 +197,14 @@ func (c *copier) readLog(ctx context.Context, replica flotillav1.BackupClient, a
 	err := c.timeout.call(ctx, CallTimeout, func(ctx context.Context) (err error) {
 		began := time.Now()
 		r, err = replica.ReadLog(ctx, q)
-		c.stride.Note(time.Since(began), proto.Size(r))
+		c.stride.Observe(time.Since(began), proto.Size(r))
 		return err
 	})
 	return r, err
 }
 
 // The requested response size starts from logPageBytes. On a distant link it grows to logPageBytesMax, the most that
-// nodes send. After timeouts it halves with each doubling of the timeout, down to logPageBytesMin.
+// nodes send. After timeouts it is logPageBytes, halved for each doubling of the timeout, down to logPageBytesMin.
 const (
 	logPageBytes    = 1 << 20
 	logPageBytesMin = 16 << 10
