@@ -48,9 +48,7 @@ func (l *link) exchangeAll(ctx context.Context, conn *grpcConn) {
 			if err == nil {
 				x.receive(stream)
 			} else {
-				// Keep only the error's text. Its gRPC status may say that another cluster now has the address. The
-				// router would wrongly conclude from that status that the link's earlier requests had no effect.
-				x.fail(errors.New(readableError(err).Error()))
+				x.fail(err)
 			}
 			cancel()
 			<-slots
@@ -67,12 +65,10 @@ func (l *link) exchangeAll(ctx context.Context, conn *grpcConn) {
 // pack returns the requests for the exchange. It refuses those that have used up most of their time in the queue.
 func (x *exchange) pack(requests []*flotillav1.Request, queuedAt []time.Time) (packed []*flotillav1.Request) {
 	for i, q := range requests {
-		timeout := time.Duration(max(q.PatienceMs, q.TimeoutMs)) * time.Millisecond
-		if time.Since(queuedAt[i]) > timeout-min(timeout/8, time.Second) {
-			x.refuse(flotillav1.Code_BUSY, "the request has waited too long behind other large ones", q.Id)
+		if x.link.refuseIfExpired(q, queuedAt[i]) {
 			continue
 		}
-		if end := queuedAt[i].Add(timeout + time.Duration(q.GraceMs)*time.Millisecond); end.After(x.deadline) {
+		if end := queuedAt[i].Add(patienceOf(q) + time.Duration(q.GraceMs)*time.Millisecond); end.After(x.deadline) {
 			x.deadline = end
 		}
 		x.ids = append(x.ids, q.Id)
@@ -97,9 +93,9 @@ func (x *exchange) receive(stream flotillav1.KV_BatchClient) {
 		case len(stream.Trailer().Get(protocol.UnreadTrailer)) == 0:
 			x.fail(err)
 		case status.Code(err) == codes.ResourceExhausted:
-			x.refuse(flotillav1.Code_INVALID, status.Convert(err).Message(), x.ids...)
+			x.link.failRequests(flotillav1.Code_INVALID, status.Convert(err).Message(), x.ids...)
 		default:
-			x.refuse(flotillav1.Code_BUSY, status.Convert(err).Message(), x.ids...)
+			x.link.failRequests(flotillav1.Code_BUSY, status.Convert(err).Message(), x.ids...)
 		}
 		return
 	}
@@ -108,16 +104,9 @@ func (x *exchange) receive(stream flotillav1.KV_BatchClient) {
 // fail ends the link, unless the stream has merely reached its deadline. In that case its calls have timed out too.
 func (x *exchange) fail(err error) {
 	if status.Code(err) != codes.DeadlineExceeded && time.Now().Before(x.deadline) {
-		x.link.handleDelivery(nil, markOtherCluster(err))
-	}
-}
-
-// refuse gives the router an error response for each of the given requests. They must be requests that the node has not
-// read.
-func (x *exchange) refuse(code flotillav1.Code, message string, ids ...uint64) {
-	x.link.client.step(func(r *routing.Router, now time.Time) {
-		for _, id := range ids {
-			r.Response(now, &flotillav1.Response{Id: id, Code: code, Message: message})
+		if err = markOtherCluster(err); errors.Is(err, routing.ErrForeign) {
+			x.link.failRequests(flotillav1.Code_UNAVAILABLE, err.Error(), x.ids...)
 		}
-	})
+		x.link.handleSideDelivery(nil, err)
+	}
 }

@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -14,7 +15,7 @@ import (
 // A node admits the messages of a connection one after another. So a link opens up to two more connections, called side
 // connections. One is for large requests, so that they do not delay others. The other is for urgent requests, so that
 // others do not delay them. Nodes do not throttle each other, so their links have no connection for urgent requests. They
-// have one for large responses instead; see link_reads.go.
+// have one for large responses instead; see link_reads.go and link_bulk.go.
 
 const (
 	// congestedBytes is the message size above which a link expects its first connection to be throttled.
@@ -23,7 +24,8 @@ const (
 	sideDialsMax = 5
 )
 
-// sideQueue queues the requests for one of a link's additional connections.
+// sideQueue queues the requests for one of a link's additional connections. The gate limits the calls in progress, and
+// large requests and reads that expire in the queue are dropped when their turn comes.
 type sideQueue struct {
 	// poke signals that the queue may be non-empty.
 	poke chan struct{}
@@ -51,25 +53,39 @@ func (s *sideQueue) push(q *flotillav1.Request) {
 
 // next waits for the requests of the next message. It returns none if ctx has ended.
 func (s *sideQueue) next(ctx context.Context) (requests []*flotillav1.Request, queuedAt []time.Time) {
-	for ctx.Err() == nil {
-		s.mu.Lock()
-		n, _ := messageLength(s.queue)
-		requests = append(requests, s.queue[:n]...)
-		queuedAt = s.queuedAt[:n]
-		// Drop the references, because the requests may be large.
-		clear(s.queue[:n])
-		s.queue = s.queue[n:]
-		s.queuedAt = s.queuedAt[n:]
-		s.mu.Unlock()
-		if n > 0 {
-			return requests, queuedAt
-		}
+	if !s.wait(ctx) {
+		return nil, nil
+	}
+	return s.take()
+}
+
+// wait waits until the queue has a request. It returns false if ctx has ended.
+func (s *sideQueue) wait(ctx context.Context) bool {
+	for ctx.Err() == nil && s.isEmpty() {
 		select {
 		case <-s.poke:
 		case <-ctx.Done():
 		}
 	}
-	return nil, nil
+	return ctx.Err() == nil
+}
+
+func (s *sideQueue) isEmpty() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.queue) == 0
+}
+
+// take removes the requests of the next message.
+func (s *sideQueue) take() (requests []*flotillav1.Request, queuedAt []time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	n, _ := messageLength(s.queue)
+	requests, queuedAt = slices.Clone(s.queue[:n]), s.queuedAt[:n]
+	// Drop the references, because the requests may be large.
+	clear(s.queue[:n])
+	s.queue, s.queuedAt = s.queue[n:], s.queuedAt[n:]
+	return requests, queuedAt
 }
 
 func (s *sideQueue) takeAll() []*flotillav1.Request {
@@ -97,23 +113,46 @@ func (l *link) divertLarge(ctx context.Context, firstConn Conn, message []*floti
 	return small, bytes
 }
 
-// pumpLarge sends large requests until the link ends. If it fails, it ends the link.
+// patienceOf returns how long the caller of a request waits for all its attempts.
+func patienceOf(q *flotillav1.Request) time.Duration {
+	return time.Duration(max(q.PatienceMs, q.TimeoutMs)) * time.Millisecond
+}
+
+// refuseIfExpired refuses a request that has used up most of its time in a queue, and reports whether it did.
+func (l *link) refuseIfExpired(q *flotillav1.Request, queuedAt time.Time) bool {
+	patience := patienceOf(q)
+	isExpired := time.Since(queuedAt) > patience-min(patience/8, time.Second)
+	if isExpired {
+		l.failRequests(flotillav1.Code_BUSY, "the request has waited too long behind other large ones", q.Id)
+	}
+	return isExpired
+}
+
+// handleSideDelivery is handleDelivery for an application's side connections. It keeps only the text of an error. Another
+// cluster may have taken over the address, and the router would wrongly conclude from routing.ErrForeign that the
+// requests on the first connection had no effect.
+func (l *link) handleSideDelivery(responses []*flotillav1.Response, err error) {
+	if err != nil {
+		err = errors.New(err.Error())
+	}
+	l.handleDelivery(responses, err)
+}
+
+// pumpLarge sends large requests until the link ends.
 func (l *link) pumpLarge(ctx context.Context, firstConn Conn) {
-	conn, err := l.dialSide(ctx)
-	if err == nil {
+	directConn, isDirect := firstConn.(*grpcConn)
+	if !isDirect {
+		l.pumpBulk(ctx, firstConn, &l.large)
+		return
+	}
+	// If the dial fails, the node may be at its connection limit, so share the first connection.
+	if conn, err := l.dialSide(ctx); err == nil {
 		defer closeWhenDone(ctx, conn)()
-	} else {
-		// The node may be at its connection limit, so share the first connection.
-		conn = firstConn
+		if sideConn, ok := conn.(*grpcConn); ok {
+			directConn = sideConn
+		}
 	}
-	switch directConn, isDirect := conn.(*grpcConn); {
-	case isDirect:
-		l.exchangeAll(ctx, directConn)
-	case err != nil:
-		l.handleDelivery(nil, err)
-	default:
-		l.sendAll(ctx, conn, &l.large)
-	}
+	l.exchangeAll(ctx, directConn)
 }
 
 // pumpUrgent sends urgent requests until the link ends. It connects when the first one comes.
@@ -122,36 +161,29 @@ func (l *link) pumpUrgent(ctx context.Context, firstConn *grpcConn) {
 	if len(requests) == 0 {
 		return
 	}
-	conn, err := l.dial(ctx)
+	conn, err := l.dial(ctx, l.handleSideDelivery)
 	if err != nil {
 		// The node may be at its connection limit. A separate stream on the first connection also helps.
-		conn, err = openBatch(ctx, firstConn.cc, firstConn.clusterID, l.handleDelivery)
-	}
-	if err == nil {
-		defer closeWhenDone(ctx, conn)()
-		err = conn.Send(requests)
+		conn, err = openBatch(ctx, firstConn.cc, firstConn.clusterID, l.handleSideDelivery)
 	}
 	if err != nil {
-		l.handleDelivery(nil, err)
+		l.handleSideDelivery(nil, err)
 		return
 	}
-	l.sendAll(ctx, conn, &l.urgent)
-}
-
-func (l *link) sendAll(ctx context.Context, conn Conn, queue *sideQueue) {
-	for requests, _ := queue.next(ctx); len(requests) > 0; requests, _ = queue.next(ctx) {
+	defer closeWhenDone(ctx, conn)()
+	for ; len(requests) > 0; requests, _ = l.urgent.next(ctx) {
 		if err := conn.Send(requests); err != nil {
-			l.handleDelivery(nil, err)
+			l.handleSideDelivery(nil, err)
 			return
 		}
 	}
 }
 
 func (l *link) dialSide(ctx context.Context) (Conn, error) {
-	conn, err := l.dial(ctx)
+	conn, err := l.dial(ctx, l.handleSideDelivery)
 	// Retry, because the node may only be busy.
 	for tries := 1; err != nil && tries < sideDialsMax && ctx.Err() == nil; tries++ {
-		conn, err = l.dial(ctx)
+		conn, err = l.dial(ctx, l.handleSideDelivery)
 	}
 	return conn, err
 }

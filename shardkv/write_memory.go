@@ -46,7 +46,7 @@ func (r *writeRoom) init(q *flotillav1.Request, origin *origin) {
 	r.limit = int(min(q.GetReplyBytes(), math.MaxInt32))
 	r.timeout = serverTimeout(q.GetTimeoutMs())
 	r.patience = r.timeout
-	if origin.isClient() && q.GetPatienceMs() > q.GetTimeoutMs() { // Nodes get no keepalives.
+	if origin.isClient() && q.GetPatienceMs() > q.GetTimeoutMs() { // Only clients get keepalives during this wait.
 		r.patience = serverTimeout(q.GetPatienceMs())
 	}
 }

@@ -62,8 +62,9 @@ func (r *Router) waitsInBacklog(now time.Time, c *Call) bool {
 	if b := c.backlog(); b.sentAt.Sub(c.attempt.sentAt) < r.lateAfter() {
 		progressAt = b.arrivedAt
 	}
-	// An urgent call ignores signs of life, because its next attempt bypasses the queue.
-	if sign := c.attempt.link.signOfLife; sign.After(progressAt) && !c.Urgent {
+	// An urgent call ignores signs of life, because its next attempt bypasses the queue. A sign from a side connection
+	// counts only while the first connection answers probes.
+	if sign := earlier(c.attempt.link.signOfLife, c.attempt.link.receivedAt); sign.After(progressAt) && !c.Urgent {
 		progressAt = sign
 	}
 	if c.isLargeWrite() && !c.Urgent && c.attempt.link.receivedAt.After(progressAt) {
