@@ -11,6 +11,18 @@ func failoverMutants() []*mutant {
 			killers: by(virtual, "TestCallersFollowAnElectionAfterTheLossOfAMachine"),
 		},
 		{
+			name:    "bulk-signs-hide-a-half-open-connection",
+			breaks:  "a half-open connection is closed within seconds",
+			changes: in("client/routing/backlog.go", "earlier(c.attempt.link.signOfLife, c.attempt.link.receivedAt)", "c.attempt.link.signOfLife"),
+			killers: by("./client", "TestBulkTrafficHidesNoHalfOpenConnection"),
+		},
+		{
+			name:    "bulk-reads-include-pipelines",
+			breaks:  "pipelined small reads do not wait for the large reads of other groups",
+			changes: in("client/link_reads.go", "if len(p.Frame) == 0 {", "if true {"),
+			killers: by("./client", "TestOnlyTheReadsOfAGroupFollowItsLargeResponse"),
+		},
+		{
 			name:    "large-write-leaves-a-live-node",
 			breaks:  "a large write is sent to a live leader once",
 			changes: in("client/routing/backlog.go", "if c.isLargeWrite() &&", "if false &&"),

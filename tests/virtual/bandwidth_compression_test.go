@@ -68,6 +68,10 @@ func TestBytesBetweenZones(t *testing.T) {
 		addInZones(c, "a", "b", "c")
 		c.Bootstrap(3, cluster.Shape{Shards: shards, Groups: 2})
 		c.Settle()
+		// A move crosses zones only if the two groups have different leaders. Balancing brings that about.
+		keys := keyOfEachGroup(c)
+		leadersDiffer := func() bool { return c.LeaderOf(keys[0]) != c.LeaderOf(keys[1]) }
+		wait.For(t, "the leaders are in different zones", leadersDiffer)
 		c.SetSetting("balancing", "off")
 		// In the function run, messages of the given kind must carry the data across zones, the given number of times.
 		measure := func(what, kind string, copies, limit float64, run func()) {
@@ -90,6 +94,9 @@ func TestBytesBetweenZones(t *testing.T) {
 				mustSucceed(t, err)
 			}
 		})
+		if !leadersDiffer() {
+			t.Fatal("both leaders are in one zone")
+		}
 		measure("a move", "move", 1, 1.55, func() { c.WaitMove(c.MoveShardOf(keyOf(0)).Id) })
 
 		leader := c.LeaderOf(keyOf(0))
