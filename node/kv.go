@@ -22,9 +22,10 @@ func (n *Node) kvOptions() shardkv.Options {
 		Local: func(ctx context.Context, q *flotillav1.PullRequest) (*flotillav1.PullResponse, error) {
 			return n.kv.Pull(ctx, q)
 		},
-		Dial:      n.connector.Calls.Get,
-		DialPages: n.connector.Pages.Get,
-		Go:        n.life.run,
+		Dial:        n.connector.Calls.Get,
+		DialPages:   n.connector.Pages.Get,
+		ForgetPages: n.connector.Pages.Forget,
+		Go:          n.life.run,
 	})
 	return shardkv.Options{
 		ClusterID: func() string {

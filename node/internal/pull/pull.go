@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/node/internal/clusterview"
@@ -38,6 +40,8 @@ type Options struct {
 	Dial func(addr string) (grpc.ClientConnInterface, error)
 	// DialPages returns another connection, for requests that may fill the link.
 	DialPages func(addr string) (grpc.ClientConnInterface, error)
+	// ForgetPages closes that connection.
+	ForgetPages func(addr string)
 	// Go runs work in a goroutine. When the node stops, it cancels the context and waits for the goroutine.
 	Go func(work func(context.Context))
 }
@@ -51,6 +55,8 @@ type Puller struct {
 	leaders map[raft.GroupID]raft.NodeID
 	// timeouts holds the timeout for the next request of each move whose last request was slow.
 	timeouts map[uint64]time.Duration
+	// pageCalls has the address of each call in progress on a connection for pages.
+	pageCalls []string
 }
 
 // New returns a puller that knows no leaders yet.
@@ -59,7 +65,8 @@ func New(o Options) *Puller {
 }
 
 // Pull sends a request and calls done with the response, from a goroutine of its own. The
-// response is nil if no node has responded. Each move has at most one request in progress. An echo names no move.
+// response is nil if no node has responded. Each move has at most one request in progress.
+// Echoes may run beside it, because they carry no move ID and so do not change its timeout.
 func (p *Puller) Pull(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
 	p.options.Go(func(ctx context.Context) {
 		timeout := p.takeTimeout(q.GetMigration())
@@ -131,10 +138,31 @@ func (p *Puller) askOne(ctx context.Context, target raft.NodeID, q *flotillav1.P
 	if addr == "" {
 		return nil, errUnknownNode
 	}
-	dial := p.options.Dial
 	if mayFillLink(q) {
-		dial = p.options.DialPages
+		return p.askForPages(ctx, addr, q)
 	}
+	return pullFrom(ctx, p.options.Dial, addr, q)
+}
+
+// askForPages uses the connection for pages. After a timeout it replaces that connection, which may have gone silent.
+// But it interrupts no other call, because a large page on a slow link might then never arrive.
+func (p *Puller) askForPages(ctx context.Context, addr string, q *flotillav1.PullRequest) (*flotillav1.PullResponse, error) {
+	p.mu.Lock()
+	p.pageCalls = append(p.pageCalls, addr)
+	p.mu.Unlock()
+	r, err := pullFrom(ctx, p.options.DialPages, addr, q)
+	p.mu.Lock()
+	i := slices.Index(p.pageCalls, addr)
+	p.pageCalls = slices.Delete(p.pageCalls, i, i+1)
+	isInUse := slices.Contains(p.pageCalls, addr)
+	p.mu.Unlock()
+	if status.Code(err) == codes.DeadlineExceeded && !isInUse {
+		p.options.ForgetPages(addr)
+	}
+	return r, err
+}
+
+func pullFrom(ctx context.Context, dial func(string) (grpc.ClientConnInterface, error), addr string, q *flotillav1.PullRequest) (*flotillav1.PullResponse, error) {
 	conn, err := dial(addr)
 	if err != nil {
 		return nil, err
