@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
 
-// responsesShare is the divisor of the node's memory for one response of each move, in each direction. A source holds a
-// response twice while it encodes it. A target holds up to one and a half responses while the next one arrives.
+// responsesShare is the divisor of the node's memory for the credits of all moves together, in each direction. A source
+// holds a response twice while it encodes it. A target does so while it decodes it, and has one and a half more waiting.
 const responsesShare = 64
 
 // moveLinks supplies what the credits of moves depend on: round trips and memory.
@@ -22,24 +22,23 @@ func (m moveLinks) probe(host Host, importer *moves.Importer, source, target raf
 	began := s.now()
 	echo := &flotillav1.PullRequest{ClusterId: s.options.ClusterID(), Group: uint64(source), Want: flotillav1.PullRequest_WANT_ECHO}
 	s.options.Pull(echo, func(r *flotillav1.PullResponse) {
-		ok := r != nil && r.GetCode() == flotillav1.Code_OK
-		s.updateImporter(func(now time.Time) { importer.OnSourceProbed(now.Sub(began), ok) })
+		took, ok := s.now().Sub(began), r != nil && r.GetCode() == flotillav1.Code_OK
+		s.updateImporter(func(time.Time) { importer.OnSourceProbed(took, ok) })
 	})
 	host.ReadIndex(target, multiraft.ReadOptions{}, func(_ raft.Index, err error) {
-		s.updateImporter(func(now time.Time) { importer.OnMajorityProbed(now.Sub(began), err == nil) })
+		took := s.now().Sub(began)
+		s.updateImporter(func(now time.Time) { importer.OnMajorityProbed(now, took, err == nil) })
 	})
 }
 
-// grantCredit returns the part of a request's credit for which the source has memory. All its exports get equal shares.
-func (m moveLinks) grantCredit(bytes uint32) int {
-	if bytes == 0 {
+// grantCredit returns the part of a request's credit that the source's memory and pace allow.
+func (m moveLinks) grantCredit(q *flotillav1.PullRequest) int {
+	if q.GetCreditBytes() == 0 {
 		return 0
 	}
-	exports := 0
-	for _, g := range m.server.sortedGroups() {
-		if count := len(g.machine.currentMoves().Exports); count > 0 && g.leads() {
-			exports += count
-		}
-	}
-	return int(min(int64(bytes), int64(m.server.options.Gate.Share(responsesShare)/max(1, exports))))
+	s := m.server
+	total := s.movePace.limitBurst(q, s.options.Gate.Share(responsesShare))
+	s.drivers.mu.Lock()
+	defer s.drivers.mu.Unlock()
+	return s.drivers.grants.Grant(s.now(), q, total)
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/pace"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 )
 
@@ -38,7 +40,7 @@ func TestTheSourceAddsPagesWithinTheCredit(t *testing.T) {
 				t.Errorf("%v: got %d pages, want %d", q, got, want)
 			}
 		}
-		if got, want := (moveLinks{a.server}).grantCredit(math.MaxUint32), a.server.options.Gate.Share(responsesShare); got != want {
+		if got, want := (moveLinks{a.server}).grantCredit(&flotillav1.PullRequest{Migration: 1, CreditBytes: math.MaxUint32}), a.server.options.Gate.Share(responsesShare); got != want {
 			t.Errorf("the source grants %d bytes, want its share of the memory, %d", got, want)
 		}
 	})
@@ -58,6 +60,40 @@ func TestATargetThatFetchesAheadIsStillBehind(t *testing.T) {
 					t.Errorf("ahead: %t, but throttled: %t", isAhead, !isAhead)
 				}
 			})
+		}
+	})
+}
+
+func TestTheTouchesOfAHotKeyUseUpTheCredit(t *testing.T) {
+	serveTwo(t, func(w *twoGroups, a, _ *testServer) {
+		begun := pullOfFirstMove(w, a, new(flotillav1.PullRequest)).GetBegun()
+		for i := range 100 {
+			a.wantCode(a.do(newRequest(wirePut(fmt.Sprintf("{%s}%d", keyIn(0), i/20), "v"))), flotillav1.Code_OK)
+		}
+		r := pullOfFirstMove(w, a, &flotillav1.PullRequest{Want: flotillav1.PullRequest_WANT_TOUCHED, From: begun, CreditBytes: 2000})
+		if got := 1 + len(r.GetFurther()); got != 2 {
+			t.Errorf("got %d pages, want two with 20 touches each", got)
+		}
+	})
+}
+
+func TestTheSourceReadsNoMoreAtOnceThanItsPaceAllows(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		const bytes = 1 << 30
+		m, scan := movePace{pacer: pace.New()}, new(flotillav1.PullRequest)
+		if got := m.limitBurst(scan, bytes); got != bytes {
+			t.Errorf("a source without clients reads only %d bytes", got)
+		}
+		m.pacer.NoteRequest()
+		began := time.Now()
+		for range 2 {
+			_ = m.pacer.Spend(t.Context(), pace.Stream(m.limitBurst(scan, bytes)))
+		}
+		if took := time.Since(began); took == 0 || took > time.Second/2 {
+			t.Errorf("the second response has waited for %v, want up to half a second", took)
+		}
+		if got := m.limitBurst(&flotillav1.PullRequest{Want: flotillav1.PullRequest_WANT_TOUCHED}, bytes); got != bytes {
+			t.Errorf("changes are limited to %d bytes", got)
 		}
 	})
 }

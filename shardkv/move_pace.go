@@ -28,8 +28,20 @@ type movePace struct {
 // throttles the shard's clients to the target's rate, so the two would slow each other down. Neither is a copy that is
 // made again, because no group may serve the shard meanwhile.
 func (m movePace) isPaced(q *flotillav1.PullRequest, r *flotillav1.PullResponse) bool {
-	isPage := r != nil && r.GetCode() == flotillav1.Code_OK && q.GetWant() == flotillav1.PullRequest_WANT_SCAN
-	return m.pacer != nil && isPage && q.GetRound() == 0
+	return r != nil && r.GetCode() == flotillav1.Code_OK && m.isPacedRequest(q)
+}
+
+func (m movePace) isPacedRequest(q *flotillav1.PullRequest) bool {
+	return m.pacer != nil && q.GetWant() == flotillav1.PullRequest_WANT_SCAN && q.GetRound() == 0
+}
+
+// limitBurst returns how many of the given bytes a source may read at once: what its pace allows in half a second. The
+// next response waits for that long, and must still arrive before its request times out.
+func (m movePace) limitBurst(q *flotillav1.PullRequest, bytes int) int {
+	if limit := m.pacer.Limit(); limit > 0 && m.isPacedRequest(q) {
+		return int(min(int64(bytes), int64(limit)/int64(pace.Stream(1))/2))
+	}
+	return bytes
 }
 
 // rate returns how many bytes of pages a group may store each second, or 0 if there is no limit.

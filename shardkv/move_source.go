@@ -291,7 +291,7 @@ func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 		return nil, err
 	}
 	defer view.Close()
-	source := moves.Source{View: view, CreditBytes: moveLinks{p.server}.grantCredit(p.GetCreditBytes())}
+	source := moves.Source{View: view, CreditBytes: moveLinks{p.server}.grantCredit(p.PullRequest)}
 	if x, exporting := groupMoves.FindExport(shard); exporting {
 		source.Export = &x
 		source.TimeSinceHandOff = p.timeSinceHandOff(&x, groupMoves.times[shard].handedOffAt)
@@ -299,8 +299,9 @@ func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 	r, touches, err := source.ReadPages(p.PullRequest, from)
 	if err == nil && r.GetCode() == flotillav1.Code_OK && !r.GetFrozen() && p.GetWant() != flotillav1.PullRequest_WANT_SCAN {
 		move := machine.MigrationID(p.GetMigration())
-		// The hand-off needs all that the target has not applied to fit into one page. Until then, the target is behind.
-		p.group.step(leader.PageCopied{Shard: shard, Move: move, Touches: touches, CaughtUp: r.GetDone() && !p.GetAhead()})
+		p.group.step(leader.PageCopied{
+			Shard: shard, Move: move, Touches: touches, CaughtUp: r.GetDone(), FurtherPages: len(r.GetFurther()), IsAhead: p.GetAhead(),
+		})
 	}
 	return r, err
 }

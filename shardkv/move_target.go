@@ -24,6 +24,8 @@ import (
 type moveDrivers struct {
 	mu        sync.Mutex // mu guards the fields below.
 	importers *moves.Importers
+	// grants has the moves that pull from this node with a credit.
+	grants moves.Grants
 	// groups holds the groups with imports, or with requests that wait for an import.
 	groups map[raft.GroupID]*group
 	// wake signals that there may be work.

@@ -287,7 +287,7 @@ func verificationMutants() []*mutant {
 		{
 			name:    "credit-on-short-links",
 			breaks:  "clients wait behind one chunk on a short link",
-			changes: in("shardkv/internal/moves/links.go", "l.toMajority < longRoundTrip", "false"),
+			changes: in("shardkv/internal/moves/links.go", "m.shortest < longRoundTrip", "false"),
 			killers: by(moves, "TestOnlyLongLinksGetACredit"),
 		},
 		{
@@ -303,6 +303,18 @@ func verificationMutants() []*mutant {
 			killers: by(moves, "TestCreditsShareTheLimitsOfTheNode"),
 		},
 		{
+			name:    "credit-outruns-the-log",
+			breaks:  "changes are fetched as fast as they are applied",
+			changes: in("shardkv/internal/moves/fetch.go", "rate = max(1, v.window.bytesPerSecond)", "rate = 0"),
+			killers: by(moves, "TestChangesAreFetchedAtTheRateOfTheLog"),
+		},
+		{
+			name:    "credit-ends-throttling",
+			breaks:  "writers stay slowed while the target applies its queue",
+			changes: in("shardkv/internal/leader/pace.go", "idleMin = queueTimeMax", "idleMin = paceIdleMin"),
+			killers: by("./shardkv/internal/leader", "TestThePaceFollowsATargetWithAQueue"),
+		},
+		{
 			name:    "credit-skips-pages",
 			breaks:  "a response has all pages up to its last one",
 			changes: in("shardkv/internal/moves/source.go", "r.Further = append(r.Further, page)", "r.Further = append(r.Further[:0], page)"),
@@ -311,7 +323,7 @@ func verificationMutants() []*mutant {
 		{
 			name:    "credit-counts-as-caught-up",
 			breaks:  "writers are slowed until a hand-off is possible",
-			changes: in("shardkv/move_source.go", " && !p.GetAhead()", ""),
+			changes: in("shardkv/move_source.go", " IsAhead: p.GetAhead(),", ""),
 			killers: by("./shardkv", "TestATargetThatFetchesAheadIsStillBehind"),
 		},
 	}

@@ -3,6 +3,7 @@ package virtual
 import (
 	"context"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -173,6 +174,27 @@ func TestAFarMoveEndsBesideFastWriters(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Pages arrive twenty times as fast as the target's leader can replicate them.
+func TestAFarMoveEndsIfTheLogOfTheTargetIsSlow(t *testing.T) {
+	withFarMove(t, 1, 2_000_000, func(m *farMove) {
+		for _, follower := range m.Nodes[1:] {
+			m.Net.SetRateLimit(m.Nodes[0].Host, follower.Host, 10*mbit)
+		}
+		m.begin()
+		m.timeUntilCopied(200_000)
+		var keys atomic.Int64
+		defer startCallers(m.t, 3, func(int) error {
+			return errorOnly(m.kv.Put(m.t.Context(), fmt.Sprint(m.tag, "-", keys.Add(1)), incompressible(farMoveValueBytes)))
+		})()
+		began := time.Now()
+		m.finish()
+		m.t.Logf("the move took %v, beside %d puts", time.Since(began), keys.Load())
+		if time.Since(began) > 30*time.Second {
+			m.t.Error("want at most 30 s")
+		}
+	})
 }
 
 func TestAMoveSurvivesFaultsWithAFullWindow(t *testing.T) {

@@ -172,14 +172,18 @@ type (
 		Stage Stage
 	}
 
-	// PageCopied reports that the target of a move has pulled a page of the shard. Touches is the number of changes that
-	// the page covers. CaughtUp is true if the target has caught up with the shard's changes.
+	// PageCopied reports that the target of a move has pulled a page of the shard, and maybe further ones. Touches is the
+	// number of changes that they cover. CaughtUp is true if no change follows them.
 	PageCopied struct {
 		input
 		Shard    shardmap.ShardID
 		Move     machine.MigrationID
 		Touches  int
 		CaughtUp bool
+		// FurtherPages counts the pages after the first.
+		FurtherPages int
+		// IsAhead is true if the target has not applied all earlier pages.
+		IsAhead bool
 	}
 )
 

@@ -12,6 +12,9 @@ import (
 // A move converges only if the target copies changes faster than clients make them. If the target makes progress but
 // falls behind, the source throttles the shard's requests to half of the target's rate. Throttling ends if the target
 // stops pulling pages.
+//
+// On long links the target keeps a queue of pages. It pulls faster than it applies while that queue fills, and not at all
+// while the queue drains before a hand-off.
 
 // Parameters of throttling.
 const (
@@ -26,6 +29,9 @@ const (
 	requestIntervalMin = 20 * time.Microsecond
 	// paceIdleMin is the minimum time without a pull after which throttling ends; see pace.isStale.
 	paceIdleMin = time.Second
+	// queueTimeMax is how long a target may need for its queue, unless single pages are that slow. It asks for what its
+	// log applies in up to a second, and holds two and a half times that.
+	queueTimeMax = 4 * time.Second
 	// paceGapMax caps the measured time between two pulls.
 	paceGapMax = 30 * time.Second
 	// paceWaitMax is the longest delay of a request. A request that would wait longer is refused.
@@ -54,8 +60,10 @@ type pace struct {
 	copiedChanges int
 	// lastPull is when the target last pulled a page.
 	lastPull time.Time
-	// pullGap is the time between the last two pulls.
+	// pullGap is the time between the last two pulls, or the longest such time since the target last had no queue.
 	pullGap time.Duration
+	// hasQueue is true if the last pull left the target with more than one page to apply.
+	hasQueue bool
 	// interval is the enforced time between two requests, or 0 if they are not throttled.
 	interval time.Duration
 	// lastRelease is the release time of the most recently delayed request.
@@ -89,18 +97,23 @@ func (g *Group) onCopied(in PageCopied) {
 		p.behindSince = time.Time{}
 		p.interval = 0
 	}
-	p.measure(g.now.Time, in.Touches, in.CaughtUp)
+	p.measure(g.now.Time, in)
 	// The periodic checks are also needed to end throttling.
 	g.out.CheckMoves = g.out.CheckMoves || g.IsThrottling()
 }
 
-// measure counts a page that the target has copied.
-func (p *pace) measure(now time.Time, changes int, caughtUp bool) {
+// measure counts the pages that the target has pulled.
+func (p *pace) measure(now time.Time, in PageCopied) {
+	p.hasQueue = in.IsAhead || in.FurtherPages > 0
+	if !p.hasQueue {
+		p.pullGap = 0
+	}
 	if !p.lastPull.IsZero() {
-		p.pullGap = min(now.Sub(p.lastPull), paceGapMax)
+		p.pullGap = max(p.pullGap, min(now.Sub(p.lastPull), paceGapMax))
 	}
 	p.lastPull = now
-	if caughtUp {
+	// The hand-off needs all that the target has not applied to fit into one page. Until then, the target is behind.
+	if in.CaughtUp && !p.hasQueue {
 		p.behindSince = time.Time{}
 		p.interval /= 2
 		if p.interval < requestIntervalMin {
@@ -114,20 +127,39 @@ func (p *pace) measure(now time.Time, changes int, caughtUp bool) {
 		p.windowStart = now
 		p.copiedChanges = 0
 	}
-	p.pages++
-	p.copiedChanges += changes
-	elapsed := now.Sub(p.windowStart)
-	if p.pages >= pacePagesMin && now.Sub(p.behindSince) >= throttleAfter && elapsed >= rateWindow {
-		p.interval = min(elapsed*changesPerRequest/time.Duration(max(1, p.copiedChanges)), requestIntervalMax)
+	p.pages += 1 + in.FurtherPages
+	p.copiedChanges += in.Touches
+	if p.pages >= pacePagesMin && now.Sub(p.behindSince) >= throttleAfter && now.Sub(p.windowStart) >= rateWindow {
+		p.followRate(now)
+	}
+}
+
+// followRate sets the interval from the target's rate since windowStart.
+func (p *pace) followRate(now time.Time) {
+	elapsed, previous := now.Sub(p.windowStart), p.interval
+	p.interval = min(elapsed*changesPerRequest/time.Duration(max(1, p.copiedChanges)), requestIntervalMax)
+	switch {
+	case !p.hasQueue:
 		p.windowStart = now
 		p.copiedChanges = 0
+	case elapsed < 2*queueTimeMax:
+		// Many of the changes may still be in the queue, so the target seems faster than it is.
+		p.interval = max(p.interval, previous)
+	default:
+		// A new measurement might cover only the time in which the queue drains. So half of this one is kept.
+		p.windowStart = now.Add(-elapsed / 2)
+		p.copiedChanges /= 2
 	}
 }
 
 // isStale reports whether the target has stopped pulling. The timeout adapts to slow links, on which a page can take
 // longer than paceIdleMin.
 func (p *pace) isStale(now time.Time) bool {
-	return now.Sub(p.lastPull) > max(paceIdleMin, 2*p.pullGap)
+	idleMin := paceIdleMin
+	if p.hasQueue {
+		idleMin = queueTimeMax
+	}
+	return now.Sub(p.lastPull) > max(idleMin, 2*p.pullGap)
 }
 
 // mustThrottle reports whether a request for the shard has to wait now.

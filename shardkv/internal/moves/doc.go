@@ -4,7 +4,7 @@
 // applied state and decides the next step: a request to the source, log entries, or a verification. Package shardkv
 // carries the step out and returns the result to the Importer.
 //
-// A copy is what one group stores of the shard, and a page is a part of it that is sent in one response. The hand-off
+// A copy is what one group stores of the shard, and a page is a part of it that becomes one log entry. The hand-off
 // is the entry with which the source stops serving the shard; the source's copy is "frozen" from then on. Activate is
 // the entry with which the target begins to serve it. A touch is the source's record of one change during the move.
 // A digest is a checksum of a copy that does not depend on the order of its keys. A shard's generation grows whenever

@@ -10,7 +10,7 @@ import (
 // fetch describes the pages that are on their way from the source to the window. One request is in flight, because each
 // page begins where the previous one ends. If the source is far, a response has many pages.
 type fetch struct {
-	// pages have arrived, and have not been proposed or compared yet.
+	// pages have arrived, and have not been proposed or compared yet. Only the first one is decoded.
 	pages []*Page
 	// credit is the size of a response that takes links.responseTime.
 	credit credit
@@ -20,7 +20,7 @@ type fetch struct {
 	isAhead bool
 }
 
-// take removes the first page and returns it, or nil.
+// take removes the first page and returns it, or nil. If the next one is damaged, the rest must be fetched again.
 func (f *fetch) take() *Page {
 	if len(f.pages) == 0 {
 		return nil
@@ -28,6 +28,9 @@ func (f *fetch) take() *Page {
 	page := f.pages[0]
 	f.pages[0] = nil
 	f.pages = f.pages[1:]
+	if len(f.pages) > 0 && !f.pages[0].decode() {
+		f.pages = nil
+	}
 	return page
 }
 
@@ -40,11 +43,16 @@ func (f *fetch) bytes() (sum int) {
 
 // responseCredit returns the size of the response to ask for. The source sends one page in any case.
 func (v *Importer) responseCredit(target Target) int {
-	if isInPause := target.Import.HasAllChunks && !v.handOff.appliedAt.IsZero() && target.Import.Attempt == 1; isInPause {
-		// A request with a credit would share its connection with the pages of other moves.
+	if isHandedOff := target.Import.HasAllChunks && !v.handOff.appliedAt.IsZero() && target.Import.Attempt == 1; isHandedOff {
+		// Clients are waiting, and a request with a credit would share its connection with the pages of other moves.
 		return 0
 	}
-	return min(v.fetch.credit.within(v.rateShare(target), v.links.responseTime()), target.ResponseBytes/v.node.copyCount())
+	rate := v.rateShare(target)
+	if target.Import.HasAllChunks {
+		// The source throttles the shard's clients by the rate of the requests, so those must not run far ahead of the log.
+		rate = max(1, v.window.bytesPerSecond)
+	}
+	return min(v.fetch.credit.within(rate, v.links.responseTime()), target.ResponseBytes/v.node.copyCount())
 }
 
 // askForCopy asks for the next pages of the source's copy, unless that would exceed the rate.
@@ -59,7 +67,8 @@ func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Act
 func (v *Importer) askForPages(now time.Time, target Target, want flotillav1.PullRequest_Want, position []byte) Action {
 	action := v.ask(target, want, position)
 	v.fetch.askedAt = now
-	// Below level 7, a large window would delay the messages of all groups. A move of one page never gets this far.
+	// Below level 7, a large window would delay the messages of all groups. isByDigests is false until the first page
+	// has arrived, so a shard that fits into that page causes no probe.
 	if target.Level >= protocol.Level7 && v.isByDigests && !v.phase.isServed() {
 		action.Request.CreditBytes = uint32(v.responseCredit(target))
 		action.Probe = v.links.takeProbe(now)

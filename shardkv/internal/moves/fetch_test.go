@@ -18,7 +18,9 @@ type farCopy struct {
 	target              Target
 	roundTrip, syncTime time.Duration
 	bytesPerSecond      int
-	page                flotillav1.PullResponse
+	// logDelay is how much longer a chunk occupies its link than a page does.
+	logDelay time.Duration
+	page     flotillav1.PullResponse
 
 	now, logFreeAt time.Time
 	// events holds what happens at each later millisecond.
@@ -59,7 +61,7 @@ func (c *farCopy) run(d time.Duration) copyFigures {
 		action := c.Next(c.now, c.target)
 		if action.Probe {
 			c.OnSourceProbed(c.roundTrip, true /* ok */)
-			c.OnMajorityProbed(c.roundTrip, true /* ok */)
+			c.OnMajorityProbed(c.now, c.roundTrip, true /* ok */)
 		}
 		if q := action.Request; q != nil {
 			r := c.respond(q)
@@ -67,6 +69,12 @@ func (c *farCopy) run(d time.Duration) copyFigures {
 		}
 		if action.Chunk != nil {
 			c.replicate(action.Chunk)
+		}
+		for _, entry := range action.Entries {
+			c.after(c.roundTrip, func() {
+				c.target.Import.ChangesPosition = entry.To
+				c.OnApplied(c.now, true /* ok */)
+			})
 		}
 		c.seen.chunks = max(c.seen.chunks, c.window.chunks)
 		c.seen.credit = max(c.seen.credit, int(action.Request.GetCreditBytes()))
@@ -87,7 +95,7 @@ func (c *farCopy) respond(q *flotillav1.PullRequest) *flotillav1.PullResponse {
 
 func (c *farCopy) replicate(chunk *Chunk) {
 	c.seen.bytes += chunk.bytes
-	sent := max(c.logFreeAt.Sub(c.now), 0) + c.timeFor(chunk.bytes)
+	sent := max(c.logFreeAt.Sub(c.now), 0) + c.timeFor(chunk.bytes) + c.logDelay
 	c.logFreeAt = c.now.Add(sent)
 	c.after(sent+c.roundTrip+c.syncTime, func() {
 		position := &c.target.Import.ChunkPosition
@@ -180,11 +188,64 @@ func TestAFailedRequestIsRepeatedForOnePage(t *testing.T) {
 	}
 }
 
-func TestEachPageOfAResponseIsChecked(t *testing.T) {
-	q := &flotillav1.PullRequest{CreditBytes: 3 * PageBytesDefault}
-	r := newFarCopy().respond(q)
+func TestEachPageIsDecodedAndCheckedInItsTurn(t *testing.T) {
+	c := newFarCopy()
+	q := &flotillav1.PullRequest{CreditBytes: 4 * PageBytesDefault}
+	r := c.respond(q)
 	r.Further[1].Checksum++
-	if _, ok := decodePages(q, r); ok {
-		t.Error("a damaged page went unnoticed")
+	c.OnResponse(c.now, q, r)
+	c.OnResponse(c.now, q, c.respond(q))
+	if slices.ContainsFunc(c.fetch.pages[1:], func(p *Page) bool { return p.items != nil }) {
+		t.Error("a page is decoded while it waits")
+	}
+	if len(c.fetch.take().items) != 1 || len(c.fetch.take().items) != 1 || c.fetch.take() != nil {
+		t.Error("want only the two pages before the damaged one")
+	}
+}
+
+func TestChangesAreFetchedAtTheRateOfTheLog(t *testing.T) {
+	c := newFarCopy()
+	c.target.Import.HasAllChunks, c.isByDigests = true, true
+	c.logDelay = 200 * time.Millisecond
+	got := c.run(10 * time.Second)
+	if queue := time.Duration(got.waitingBytes/PageBytesDefault) * c.logDelay; queue == 0 || queue > 3*c.links.responseTime() {
+		t.Errorf("the log needs %v for the pages that wait, want up to the time of three responses", queue)
+	}
+}
+
+func TestABusyNodeIsNotTakenForALongLink(t *testing.T) {
+	m, now := NewImporters(), time.Unix(1000, 0)
+	first := m.Importer(ImportID{}, 0)
+	for _, took := range []time.Duration{time.Second, time.Second, time.Millisecond} {
+		first.OnSourceProbed(took, true /* ok */)
+		first.OnMajorityProbed(now, took, true /* ok */)
+		if first.links.isAnyLong() {
+			t.Error("a few slow responses make a link long")
+		}
+	}
+	m.RetainOnly(nil)
+	next := m.Importer(ImportID{Shard: 1}, 0)
+	for _, idle := range []time.Duration{0, 2 * majorityIdleMax} {
+		for range samplesMin {
+			next.OnMajorityProbed(now.Add(idle), time.Second, true /* ok */)
+		}
+		if got := next.links.isAnyLong(); got != (idle > 0) {
+			t.Errorf("%v after a fast response to another move, the link is long: %t", idle, got)
+		}
+	}
+}
+
+func TestAMoveThatWaitsTakesNoShare(t *testing.T) {
+	c := newFarCopy()
+	c.node.Importer(ImportID{Shard: 1}, 0).tryLater(c.now, "free disk space")
+	if got := c.node.copyCount(); got != 1 {
+		t.Errorf("the target has %d shares, want 1", got)
+	}
+	var grants Grants
+	grant := func(move uint64, after time.Duration) int {
+		return grants.Grant(c.now.Add(after), &flotillav1.PullRequest{Migration: move, CreditBytes: 80}, 100)
+	}
+	if got, want := []int{grant(1, 0), grant(2, grantTime), grant(2, 2*grantTime)}, []int{80, 50, 80}; !slices.Equal(got, want) {
+		t.Errorf("the source grants %v, want %v", got, want)
 	}
 }

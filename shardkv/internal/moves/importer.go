@@ -110,7 +110,7 @@ type Importer struct {
 		// readAt is when Action.CheckDigest began or last made progress. It is zero while no such check runs.
 		readAt time.Time
 	}
-	// report is used only for status reports.
+	// report describes the progress, and what delays it.
 	report struct {
 		// totalBytes is the size of the source's copy, or 0 if unknown.
 		totalBytes uint64
@@ -161,7 +161,7 @@ type Target struct {
 	HasClients bool
 	// PacedRate is how many bytes a second the pace lets the group store, or 0 if there is no limit.
 	PacedRate int64
-	// ResponseBytes is the memory for one response to each import of the node, in total.
+	// ResponseBytes limits the credits for responses. All imports of the node share it.
 	ResponseBytes int
 }
 
@@ -324,7 +324,6 @@ func (v *Importer) OnResponse(now time.Time, q *flotillav1.PullRequest, r *floti
 	case want == flotillav1.PullRequest_WANT_BACKLOG:
 		v.hold.onBacklog(r)
 	case r == nil:
-		v.fetch.credit = 0 // The link may have become too narrow for it.
 		v.tryLater(now, "group %d to answer", q.GetGroup())
 	case r.GetLevel() > protocol.Highest:
 		v.tryLater(now, "this node to be upgraded: group %d has feature level %d", q.GetGroup(), r.GetLevel())
@@ -350,10 +349,9 @@ func (v *Importer) onPageResponse(now time.Time, q *flotillav1.PullRequest, r *f
 	isServed := v.phase.isServed()
 	isUnfrozen := ok && !r.GetFrozen()
 	hasSourceLostCopy := isServed && v.sourceLost && (r.GetEnded() || isUnfrozen)
-	// Every replica must be able to apply what is committed.
-	pages, isWellFormed := decodePages(q, r)
+	pages := splitPages(q, r)
 	switch {
-	case ok && !isWellFormed:
+	case ok && len(v.fetch.pages) == 0 && !pages[0].decode():
 		v.tryLater(now, "an undamaged page from group %d", q.GetGroup())
 	case hasSourceLostCopy && v.isSearching():
 		// The digests have already shown a difference. Only the name of the item stays unknown.
@@ -502,6 +500,8 @@ func (v *Importer) tryLater(now time.Time, format string, args ...any) {
 	v.waitFor(now, format, args...)
 	v.retryAt = now.Add(backoff.Backoff{First: retryMin, Max: retryMax}.Delay(v.failures))
 	v.failures++
+	// The link may have become too narrow for the credit, and other imports take this one's share meanwhile.
+	v.fetch.credit = 0
 	if v.phase == handingOff {
 		// Many changes may accumulate before the retry, so catch up first.
 		v.phase = copying

@@ -22,11 +22,13 @@ type Importers struct {
 	pace copyrate.Limiter
 	// windowBytes is the size of all chunks that are proposed and not applied yet.
 	windowBytes int
+	// majorities outlive the importers, because a new one would measure the queue that earlier ones cause.
+	majorities map[raft.GroupID]*majorityLink
 }
 
 // NewImporters returns an empty set of importers.
 func NewImporters() *Importers {
-	return &Importers{byID: make(map[ImportID]*Importer)}
+	return &Importers{byID: make(map[ImportID]*Importer), majorities: make(map[raft.GroupID]*majorityLink)}
 }
 
 // Importer returns the importer for id. comparedPages is the number of compared pages after which it commits its
@@ -37,16 +39,30 @@ func (m *Importers) Importer(id ImportID, comparedPages int) *Importer {
 		v = &Importer{node: m}
 		v.comparison.pagesMax = comparedPages
 		v.window.nodeBytes = &m.windowBytes
+		v.links.toMajority = m.majorityOf(id.Group)
 		m.byID[id] = v
 	}
 	return v
+}
+
+// majoritiesMax limits Importers.majorities, which keeps groups that have left the node. At the limit it is emptied.
+const majoritiesMax = 4096
+
+func (m *Importers) majorityOf(group raft.GroupID) *majorityLink {
+	if len(m.majorities) >= majoritiesMax {
+		clear(m.majorities)
+	}
+	if m.majorities[group] == nil {
+		m.majorities[group] = new(majorityLink)
+	}
+	return m.majorities[group]
 }
 
 // copyCount returns how many imports share the node's rate and memory. It is at least 1, even if m is nil.
 func (m *Importers) copyCount() (count int) {
 	if m != nil {
 		for _, v := range m.byID {
-			if !v.phase.isServed() && !v.hold.wait.isOn() {
+			if isIdle := v.report.waitingFor != "" && len(v.fetch.pages) == 0; !isIdle && !v.phase.isServed() {
 				count++
 			}
 		}

@@ -13,6 +13,11 @@ const (
 	probeInterval = 50 * time.Millisecond
 	// sourceSamples is how many round trips to the source count. Older ones may be those of another leader.
 	sourceSamples = 8
+	// samplesMin is how many round trips must all be long. A single one may have waited for a busy node.
+	samplesMin = 4
+	// majorityIdleMax is the time without a measurement after which the earlier ones are dropped. The group may have
+	// other members by then.
+	majorityIdleMax = time.Minute
 
 	// A response should take responseRoundTrips, because the link is idle for one of them. But it must end well before
 	// the request times out, and soon after a pause begins.
@@ -27,11 +32,28 @@ const (
 type links struct {
 	// toSource has the latest round trips to the source.
 	toSource []time.Duration
-	// toMajority is the shortest round trip so far, or 0. Later ones include the queue that the window itself causes.
-	toMajority time.Duration
+	// toMajority is shared by the imports of the group. It is nil if the importer belongs to no Importers.
+	toMajority *majorityLink
 	// probes counts the measurements in flight, and probeAt is the earliest time of the next ones.
 	probes  int
 	probeAt time.Time
+}
+
+// majorityLink describes the round trips from a leader to a majority of its group.
+type majorityLink struct {
+	// shortest is the only one that counts. The others include the queue that the windows themselves cause.
+	shortest   time.Duration
+	samples    int
+	measuredAt time.Time
+}
+
+func (m *majorityLink) add(now time.Time, took time.Duration) {
+	if m.samples == 0 || now.Sub(m.measuredAt) > majorityIdleMax {
+		*m = majorityLink{shortest: took}
+	}
+	m.shortest = min(m.shortest, took)
+	m.samples++
+	m.measuredAt = now
 }
 
 // takeProbe reports whether it is time to measure both links. If so, it expects the results.
@@ -46,7 +68,7 @@ func (l *links) takeProbe(now time.Time) bool {
 
 // responseTime returns how long a response should take, or 0 unless the source is known to be far.
 func (l *links) responseTime() time.Duration {
-	if len(l.toSource) == 0 || slices.Min(l.toSource) < longRoundTrip {
+	if len(l.toSource) < samplesMin || slices.Min(l.toSource) < longRoundTrip {
 		return 0
 	}
 	return min(responseRoundTrips*slices.Min(l.toSource), responseTimeMax)
@@ -54,15 +76,15 @@ func (l *links) responseTime() time.Duration {
 
 // chunkTime returns how long a chunk should be in the log, or 0 unless the majority is known to be far.
 func (l *links) chunkTime() time.Duration {
-	if l.toMajority < longRoundTrip {
+	if m := l.toMajority; m == nil || m.samples < samplesMin || m.shortest < longRoundTrip {
 		return 0
 	}
-	return chunkRoundTrips * l.toMajority
+	return chunkRoundTrips * l.toMajority.shortest
 }
 
 func (l *links) isAnyLong() bool { return l.responseTime() > 0 || l.chunkTime() > 0 }
 
-// OnSourceProbed handles the first result of Action.Probe. ok is true if the source's leader has responded.
+// OnSourceProbed handles the echo that Action.Probe asks for. ok is true if the source's leader has responded.
 func (v *Importer) OnSourceProbed(took time.Duration, ok bool) {
 	l := &v.links
 	l.probes--
@@ -72,11 +94,11 @@ func (v *Importer) OnSourceProbed(took time.Duration, ok bool) {
 	}
 }
 
-// OnMajorityProbed handles the second result of Action.Probe. ok is true if a majority has responded.
-func (v *Importer) OnMajorityProbed(took time.Duration, ok bool) {
+// OnMajorityProbed handles the read index that Action.Probe asks for. ok is true if a majority has responded.
+func (v *Importer) OnMajorityProbed(now time.Time, took time.Duration, ok bool) {
 	l := &v.links
 	l.probes--
-	if ok && (l.toMajority == 0 || took < l.toMajority) {
-		l.toMajority = max(took, 1)
+	if ok && l.toMajority != nil {
+		l.toMajority.add(now, took)
 	}
 }

@@ -14,23 +14,25 @@ import (
 type Page struct {
 	startPosition []byte
 	requestKind   flotillav1.PullRequest_Want
-	// items are the decoded items of the response.
+	// items is set by decode. Small items take several times the memory of their packed form.
 	items []machine.MoveItem
 	*flotillav1.PullResponse
 }
 
-// decodePages returns the pages of the response r to the request q. It returns false if any of them is damaged.
-func decodePages(q *flotillav1.PullRequest, r *flotillav1.PullResponse) (pages []*Page, ok bool) {
+// splitPages returns the pages of the response r to the request q. There is at least one.
+func splitPages(q *flotillav1.PullRequest, r *flotillav1.PullResponse) (pages []*Page) {
 	position := q.GetFrom()
 	for _, part := range append([]*flotillav1.PullResponse{r}, r.GetFurther()...) {
-		items, ok := wireform.DecodeItems(part)
-		if !ok {
-			return nil, false
-		}
-		pages = append(pages, &Page{startPosition: position, requestKind: q.GetWant(), items: items, PullResponse: part})
+		pages = append(pages, &Page{startPosition: position, requestKind: q.GetWant(), PullResponse: part})
 		position = part.GetTo()
 	}
-	return pages, true
+	return pages
+}
+
+// decode returns false if the page is damaged. Every replica must be able to apply what is committed.
+func (p *Page) decode() (ok bool) {
+	p.items, ok = wireform.DecodeItems(p.PullResponse)
+	return ok
 }
 
 func (p *Page) isChunk() bool { return p.requestKind == flotillav1.PullRequest_WANT_SCAN }

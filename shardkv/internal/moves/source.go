@@ -19,6 +19,8 @@ const (
 	// The source adds no further page to a response that has reached responseBytesMax or responsePagesMax.
 	responseBytesMax = 12 << 20
 	responsePagesMax = responseBytesMax / PageBytesDefault
+	// touchBytes is the least that a touch takes of the credit. Those of a hot key take time to read, but add no item.
+	touchBytes = 64
 )
 
 // Source is a view of the source group's store, together with the leader's in-memory state of the move.
@@ -28,7 +30,7 @@ type Source struct {
 	Export *machine.ExportStatus
 	// TimeSinceHandOff is sent to the target, which computes from it how long no group has served the shard.
 	TimeSinceHandOff time.Duration
-	// CreditBytes is the part of the request's credit for which the node has memory.
+	// CreditBytes is the part of the request's credit that the node's memory and pace allow.
 	CreditBytes int
 }
 
@@ -39,7 +41,7 @@ func (s *Source) ReadPages(q *flotillav1.PullRequest, position []byte) (r *floti
 	if err != nil || r.GetCode() != flotillav1.Code_OK || q.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF {
 		return r, touches, err
 	}
-	bytesLeft := min(s.CreditBytes, responseBytesMax) - PageBytes(r)
+	bytesLeft := min(s.CreditBytes, responseBytesMax) - max(PageBytes(r), touches*touchBytes)
 	for last := r; !last.GetDone() && bytesLeft > 0 && 1+len(r.Further) < responsePagesMax; {
 		page, pageTouches, err := s.readPage(q, last.GetTo())
 		if err != nil {
@@ -51,7 +53,7 @@ func (s *Source) ReadPages(q *flotillav1.PullRequest, position []byte) (r *floti
 		last.Handed = nil // It may be large, and only the last page needs it.
 		r.Further = append(r.Further, page)
 		touches += pageTouches
-		bytesLeft -= PageBytes(page)
+		bytesLeft -= max(PageBytes(page), pageTouches*touchBytes)
 		last = page
 	}
 	return r, touches, nil

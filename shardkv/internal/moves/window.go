@@ -14,7 +14,8 @@ const (
 	// other shards wait longer behind the chunks.
 	windowChunksMax = 4
 	windowBytesMax  = windowChunksMax * PageBytesDefault
-	// creditChunksMax applies to one import with a credit. Raft has no more than that in flight to a follower.
+	// creditChunksMax applies to one import with a credit. More chunks would only wait at the leader, because
+	// Raft limits what is in flight to a follower.
 	creditChunksMax = 16
 	// nodeWindowBytesMax applies to all imports of a node together.
 	nodeWindowBytesMax = 8 << 20
@@ -30,6 +31,8 @@ type window struct {
 	bytes  int
 	// credit is the size of a window whose chunks take links.chunkTime.
 	credit credit
+	// bytesPerSecond is the rate of the log while it had the chunk that was applied last, or 0 before the first.
+	bytesPerSecond int64
 	// nodeBytes counts the bytes in the windows of all imports of the node. It may be nil.
 	nodeBytes *int
 	// end is the position after the last chunk.
@@ -128,5 +131,7 @@ func (v *Importer) OnChunkApplied(now time.Time, chunk *Chunk, ok bool) {
 		v.tryLater(now, "the group's log")
 		return
 	}
-	v.window.credit.follow(chunk.windowBytes, now.Sub(chunk.proposedAt), v.links.chunkTime())
+	took := max(now.Sub(chunk.proposedAt), time.Microsecond)
+	v.window.bytesPerSecond = int64(float64(chunk.windowBytes) / took.Seconds())
+	v.window.credit.follow(chunk.windowBytes, took, v.links.chunkTime())
 }
