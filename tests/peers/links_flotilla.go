@@ -59,7 +59,27 @@ func (c zonedCluster) bootstrap() {
 	c.nodes.SetSetting("balancing", "off")
 	c.addNode(followerZone)
 	c.nodes.Start(spareNode)
-	c.nodes.WaitReady(spareNode)
+	c.placeLeaders()
+}
+
+// restartWith gives the links a shape, and the nodes new connections. An old connection would take a longer round trip for
+// a full queue, and leave TCP's slow start at once.
+func (c zonedCluster) restartWith(shape zones.Shape) {
+	for i := range c.nodes.Nodes {
+		c.nodes.Kill(i)
+	}
+	c.network.SetShape(shape)
+	for i := range c.nodes.Nodes {
+		c.nodes.Start(i)
+	}
+	c.placeLeaders()
+}
+
+// placeLeaders waits for the nodes, and has the two groups led in different zones.
+func (c zonedCluster) placeLeaders() {
+	for i := range c.nodes.Nodes {
+		c.nodes.WaitReady(i)
+	}
 	c.nodes.Settle()
 	processes.TransferLeader(c.nodes, firstGroup, 0)
 	processes.TransferLeader(c.nodes, secondGroup, 1)
@@ -93,7 +113,7 @@ func (c zonedCluster) measureCopies(ctx context.Context) error {
 	}
 	from, to := followerZone, spareNode
 	for _, shape := range []zones.Shape{shortLinks, longLinks} {
-		c.network.SetShape(shape)
+		c.restartWith(shape)
 		if c.has(caseShard) {
 			if err := c.measureShard(ctx, "a shard, "+shape.RoundTrip.String()); err != nil {
 				return err
