@@ -26,10 +26,14 @@ func pullOfFirstMove(w *twoGroups, source *testServer, q *flotillav1.PullRequest
 
 func TestTheSourceAddsPagesWithinTheCredit(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, _ *testServer) {
-		begun := pullOfFirstMove(w, a, new(flotillav1.PullRequest)).GetBegun()
-		for i := range 60 {
-			a.wantCode(a.do(newRequest(wirePut(fmt.Sprintf("{%s}%d", keyIn(0), i), strings.Repeat("x", 1000)))), flotillav1.Code_OK)
+		putKeys := func(prefix string) {
+			for i := range 60 {
+				a.wantCode(a.do(newRequest(wirePut(fmt.Sprintf("{%s}%s%d", keyIn(0), prefix, i), strings.Repeat("x", 1000)))), flotillav1.Code_OK)
+			}
 		}
+		putKeys("copied")
+		begun := pullOfFirstMove(w, a, new(flotillav1.PullRequest)).GetBegun()
+		putKeys("touched")
 		for q, want := range map[*flotillav1.PullRequest]int{
 			{}:                            1,
 			{CreditBytes: 2500}:           3,

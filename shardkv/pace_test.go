@@ -11,6 +11,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -68,4 +69,35 @@ func TestAMoveConvergesAtAnyRate(t *testing.T) {
 			t.Errorf("a write took %v, want at most 2 s", slowest)
 		}
 	})
+}
+
+// TestTheFirstCopyEndsWhileKeysAreAppended adds ten ascending keys for each page that is copied. They lie between two
+// older keys. A page has room for one key.
+func TestTheFirstCopyEndsWhileKeysAreAppended(t *testing.T) {
+	const pagesMax = 20
+	for _, level := range []uint32{protocol.Level5, protocol.Highest} {
+		serveVotedMove(t, level, func(m *votedMove) {
+			appendKeys := func(page int64) {
+				for i := range 10 {
+					m.putKeys(fmt.Sprintf("log/%03d/%d", page, i))
+				}
+			}
+			appendKeys(0)
+			m.putKeys("tail")
+			var pages atomic.Int64
+			m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+				if q.GetRound() > 0 {
+					t.Errorf("level %d: the copy is made or compared again", level)
+				}
+				isFirstCopy := q.GetWant() == flotillav1.PullRequest_WANT_SCAN && len(r.GetTo()) > 0 && !r.GetFrozen()
+				if isFirstCopy && pages.Add(1) < pagesMax {
+					appendKeys(pages.Load())
+				}
+			})
+			m.waitDone()
+			if got := pages.Load(); got >= pagesMax {
+				t.Errorf("level %d: the first copy took %d pages, and ended only after the writer had stopped", level, got)
+			}
+		})
+	}
 }

@@ -174,6 +174,18 @@ func moveMutants() []*mutant {
 			killers: by(machine, "TestARewrittenKeyAppearsOnceInAPage"),
 		},
 		{
+			name:    "first-copy-follows-new-keys",
+			breaks:  "the first copy of a move ends while clients append keys",
+			changes: in("shardkv/internal/machine/copy_pages.go", "return x.Export.scan.record.Writes + 1", "return allVersions"),
+			killers: by(shardkv, "TestTheFirstCopyEndsWhileKeysAreAppended"),
+		},
+		{
+			name:    "first-copy-skips-old-keys",
+			breaks:  "the first copy skips only keys that the catch-up sends",
+			changes: in("shardkv/internal/machine/copy_pages.go", "return x.Export.scan.record.Writes + 1", "return x.Export.scan.record.Writes"),
+			killers: by(machine, "TestTheFirstCopySkipsNewKeys"),
+		},
+		{
 			name:    "writers-not-slowed",
 			breaks:  "a move makes progress at any write rate",
 			changes: in("shardkv/internal/leader/pace.go", "p.interval = min(elapsed*changesPerRequest/time.Duration(max(1, p.copiedChanges)), requestIntervalMax)", "p.interval = 0"),

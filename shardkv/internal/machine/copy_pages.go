@@ -3,6 +3,7 @@ package machine
 import (
 	"bytes"
 	"errors"
+	"math"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -15,6 +16,10 @@ import (
 // are skipped.
 const pageExaminedMax = 65_536
 
+// skippedBytesPerRecord is how many bytes of a skipped key count as one more examined record. So a page skips at most
+// about 16 MiB.
+const skippedBytesPerRecord = 256
+
 // CopyPage is a page of items. NextPosition is where the next page continues.
 type CopyPage struct {
 	// Packed has the encoded items one after the other, so the contents of two pages can be concatenated.
@@ -25,7 +30,7 @@ type CopyPage struct {
 
 	// bytesLeft is the number of bytes that still fit.
 	bytesLeft int
-	// ExaminedCount is the number of answers and touches that were examined.
+	// ExaminedCount is the number of answers, touches and skipped keys that were examined; see skippedBytesPerRecord.
 	ExaminedCount int
 }
 
@@ -124,13 +129,30 @@ func (r *copyReader) content(id SessionID, seq uint64) ([]byte, error) {
 	return content, err
 }
 
+// allVersions makes ScanCopy skip no key.
+const allVersions uint64 = math.MaxUint64
+
+// ScanVersionMax returns the highest version that ScanCopy must send from a view with the given record. x may be nil.
+//
+// A key with a higher version was written during the export, so it has a touch, and the catch-up sends it. If the first
+// copy sent it too, clients that append keys ahead of it could keep it from ending. A copy that was handed off is sent
+// in full, because the target may compare its own with it.
+func (x *ExportStatus) ScanVersionMax(record *ShardRecord) uint64 {
+	if x == nil || x.Export.scan == nil || x.Record.Migration != record.Migration || record.State != ShardExporting {
+		return allVersions
+	}
+	// The DigestScan was created after BeginExport. An ancillary record has the version of the write that follows it.
+	return x.Export.scan.record.Writes + 1
+}
+
 // ScanCopy reads a page of the copy in stored order, keys before answers. The argument from is the NextPosition of the
 // previous page, or nil for the first page. The page has about bytesMax bytes. It can be empty without being the last
-// one, if pageExaminedMax acknowledged answers were skipped.
+// one, if pageExaminedMax records were skipped. It skips acknowledged answers, and keys with a version above versionMax;
+// see ExportStatus.ScanVersionMax.
 //
 // A position is the kind of the last record that was read, followed by the key, or by session
 // and slot.
-func ScanCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, from []byte, bytesMax int) (p CopyPage, err error) {
+func ScanCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, from []byte, bytesMax int, versionMax uint64) (p CopyPage, err error) {
 	p.bytesLeft = bytesMax
 	if len(from) > 0 {
 		// A copy with several pages will probably fill this one, and its last item usually exceeds the size.
@@ -139,7 +161,7 @@ func ScanCopy(view *statestore.View, shard shardmap.ShardID, inc Incarnation, fr
 	r := newCopyReader(view, shard, inc)
 	defer func() { err = errors.Join(err, r.close()) }()
 	if len(from) == 0 || from[0] == kindValue {
-		if err := p.scanKeys(r, from); err != nil || !p.Done {
+		if err := p.scanKeys(r, from, versionMax); err != nil || !p.Done {
 			return p, err
 		}
 		from = nil
@@ -161,12 +183,16 @@ func keyRangeAfter(shard shardmap.ShardID, inc Incarnation, position []byte) (lo
 	return lo, hi
 }
 
-func (p *CopyPage) scanKeys(r *copyReader, from []byte) error {
+func (p *CopyPage) scanKeys(r *copyReader, from []byte, versionMax uint64) error {
 	it := r.view.NewIter(keyRangeAfter(r.shard, r.inc, from))
 	ok := it.First()
 	for ; ok && !p.isFull(); ok = it.Next() {
-		key := it.Key()[spaceBytes:]
-		p.add(MoveItem{Kind: kindValue, Name: key, Stored: it.Value()})
+		key, stored := it.Key()[spaceBytes:], it.Value()
+		if record, err := decodeRecord(stored); err == nil && record.Version > versionMax {
+			p.ExaminedCount += 1 + (len(key)+len(stored))/skippedBytesPerRecord
+		} else {
+			p.add(MoveItem{Kind: kindValue, Name: key, Stored: stored})
+		}
 		p.NextPosition = append(append(p.NextPosition[:0], kindValue), key...)
 	}
 	p.Done = !ok

@@ -63,6 +63,34 @@ func TestARewrittenKeyAppearsOnceInAPage(t *testing.T) {
 	})
 }
 
+// TestTheFirstCopySkipsNewKeys also checks that a page skips only so much, and that nothing is skipped after the hand-off.
+func TestTheFirstCopySkipsNewKeys(t *testing.T) {
+	r, x := newExportingRig(t)
+	const keyCount = 40
+	value := strings.Repeat("v", pageExaminedMax*skippedBytesPerRecord/32)
+	for i := range keyCount {
+		r.applyOne(t, epoch, plain(0, put(fmt.Sprint(i), value)))
+	}
+	want := func(wantItems, wantPages int) {
+		t.Helper()
+		sh := r.machine.shards[0]
+		items, pages := 0, 0
+		r.view(t, func(view *statestore.View) (err error) {
+			for p := (CopyPage{}); !p.Done && err == nil && pages <= wantPages; pages++ {
+				p, err = ScanCopy(view, 0, sh.Incarnation, p.NextPosition, 2*len(value), x.scanVersionMax(sh))
+				items += len(p.Items())
+			}
+			return err
+		})
+		if items != wantItems || pages != wantPages {
+			t.Errorf("the copy has %d items in %d pages, want %d in %d", items, pages, wantItems, wantPages)
+		}
+	}
+	want(1, 2) // The first write has a version that an older ancillary record may have too.
+	x.mustApplyStep(r, t, MoveHandOff, nil)
+	want(keyCount, keyCount/2)
+}
+
 // TestAPageEndsWithinASession checks that the answers of one session may fill several pages.
 func TestAPageEndsWithinASession(t *testing.T) {
 	r, _ := newExportingRig(t)
@@ -76,7 +104,7 @@ func TestAPageEndsWithinASession(t *testing.T) {
 		var position []byte
 		pageCount, seen := 0, make(map[string]bool)
 		for done := false; !done; pageCount++ {
-			p, err := ScanCopy(view, 0, inc, position, 4*valueBytes)
+			p, err := ScanCopy(view, 0, inc, position, 4*valueBytes, allVersions)
 			if err != nil || pageCount > 200 {
 				t.Fatalf("page %d: %v", pageCount, err)
 			}

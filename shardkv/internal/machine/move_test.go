@@ -19,6 +19,8 @@ type migration struct {
 	source, target *rig
 	MoveEntry
 	stamp int64
+	// sendsNewKeys makes the first copy skip no key, as a source of 0.6.0 or earlier does.
+	sendsNewKeys bool
 }
 
 const movedShard shardmap.ShardID = 0
@@ -53,6 +55,14 @@ func (r *rig) view(t fataler, read func(*statestore.View) error) {
 	}
 }
 
+func (x *migration) scanVersionMax(sh *Shard) uint64 {
+	if x.sendsNewKeys {
+		return allVersions
+	}
+	status := ExportStatus{sh.ID, sh.ShardRecord, *sh.export}
+	return status.ScanVersionMax(&sh.ShardRecord)
+}
+
 // copyPage copies one page of the initial scan or of the changes that follow it. It reports whether the source has
 // nothing more to send.
 func (x *migration) copyPage(t fataler, bytesMax int) (done bool) {
@@ -67,7 +77,7 @@ func (x *migration) copyPage(t fataler, bytesMax int) (done bool) {
 		if importState.HasAllChunks {
 			p, err = TouchedSince(view, movedShard, source.Incarnation, position, bytesMax)
 		} else {
-			p, err = ScanCopy(view, movedShard, source.Incarnation, position, bytesMax)
+			p, err = ScanCopy(view, movedShard, source.Incarnation, position, bytesMax, x.scanVersionMax(source))
 		}
 		return err
 	})

@@ -426,7 +426,7 @@ func recordMoves(t *testing.T, rec *recording) {
 			write(owner)
 		}
 		id++
-		x := &migration{source: owner, target: nonOwner, stamp: rec.time, MoveEntry: MoveEntry{Shard: movedShard, ID: id, Generation: generation, Attempt: 1, Peer: otherGroup}}
+		x := &migration{source: owner, target: nonOwner, stamp: rec.time, sendsNewKeys: true, MoveEntry: MoveEntry{Shard: movedShard, ID: id, Generation: generation, Attempt: 1, Peer: otherGroup}}
 		applyLateEntries(x)
 		x.mustApplyStep(nonOwner, t, MoveBeginImport, nil)
 		x.mustApplyStep(owner, t, MoveBeginExport, nil)

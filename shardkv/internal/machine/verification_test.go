@@ -107,7 +107,7 @@ func TestAnUnreadableKeyIsNoDifference(t *testing.T) {
 	x.handOver(t, 1<<20)
 	var page CopyPage
 	x.source.view(t, func(view *statestore.View) (err error) {
-		page, err = ScanCopy(view, movedShard, x.source.machine.shards[movedShard].Incarnation, nil, 1<<20)
+		page, err = ScanCopy(view, movedShard, x.source.machine.shards[movedShard].Incarnation, nil, 1<<20, allVersions)
 		return err
 	})
 	x.target.makeUnreadable(t, []byte("b"))

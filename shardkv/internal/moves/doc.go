@@ -68,7 +68,7 @@
 //	a disk of the target is nearly full         the first copy pauses until there is room
 //	the config group holds the move             the first copy waits, or the verification does not begin, within the limits in hold.go
 //	a client clears many keys                   the source ends the move; after Activate, the clear waits for the verification, which hurries
-//	clients write faster than the copy is made  the source slows them down; see pace.go in package leader
+//	clients write faster than the copy is made  SCAN skips their keys, and TOUCHED slows them down; see pace.go in package leader
 //	the digests differ at Activate              the copy is made again; after the third time the source takes the shard back
 //	the stored copy differs later               both groups compare their replicas; if that does not help, the move waits for an operator
 //	no majority confirms the source's leader    the move waits; if nobody serves the shard, the source takes it back

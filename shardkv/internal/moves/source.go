@@ -79,11 +79,12 @@ func (s *Source) readPage(q *flotillav1.PullRequest, position []byte) (r *flotil
 	if n := int(q.GetBytesMax()); n > 0 {
 		size = min(n, pageBytesMax)
 	}
-	readPage := machine.TouchedSince
+	var page machine.CopyPage
 	if q.GetWant() == flotillav1.PullRequest_WANT_SCAN {
-		readPage = machine.ScanCopy
+		page, err = machine.ScanCopy(s.View, shard, record.Incarnation, position, size, s.Export.ScanVersionMax(&record))
+	} else {
+		page, err = machine.TouchedSince(s.View, shard, record.Incarnation, position, size)
 	}
-	page, err := readPage(s.View, shard, record.Incarnation, position, size)
 	if err != nil {
 		return nil, 0, err
 	}
