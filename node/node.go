@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"strings"
 	"syscall"
 	"time"
 
@@ -169,9 +170,13 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
-	n.traffic, err = traffic.New(traffic.Options{Addr: n.listeners.addresses.GRPC, Zone: n.options.Zone, Compression: os.Getenv(traffic.CompressionVariable)})
+	compression := cmp.Or(strings.TrimSpace(os.Getenv(traffic.CompressionVariable)), "on")
+	n.traffic, err = traffic.New(traffic.Options{Addr: n.listeners.addresses.GRPC, Zone: n.options.Zone, Compression: compression})
 	if err != nil {
 		return err
+	}
+	if n.options.Zone != "" {
+		n.logger.Info("compression of messages to other zones, from feature level 7", traffic.CompressionVariable, compression)
 	}
 	n.metrics = metrics.New()
 	if n.options.TLS.Given() {
