@@ -8,8 +8,9 @@ const (
 	// startRate is the rate when work or clients have just appeared, so that nothing is known yet.
 	startRate = 8 * Floor
 
-	// The processors count as scarce if wake-ups were overdue for more than 1/latePart of the time.
-	latePart = 10
+	// The processors count as scarce if wake-ups were overdue for more than 1/latePart of the time. A tenth doubles the
+	// p99 of clients during a drain. A thirtieth takes two thirds of its speed.
+	latePart = 20
 	// The disk counts as overloaded if a sync takes slowSyncFactor times as long as usual, plus syncSlack. The slack
 	// keeps the noise of a fast disk from counting.
 	slowSyncFactor = 2
