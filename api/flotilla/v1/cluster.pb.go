@@ -1800,6 +1800,8 @@ type NodeStatus struct {
 	DownSinceMs int64 `protobuf:"varint,7,opt,name=down_since_ms,json=downSinceMs,proto3" json:"down_since_ms,omitempty"`
 	// replaced_at_ms is the time at which the node's replicas will be rebuilt elsewhere, or 0 if that is not planned.
 	ReplacedAtMs int64 `protobuf:"varint,8,opt,name=replaced_at_ms,json=replacedAtMs,proto3" json:"replaced_at_ms,omitempty"`
+	// maintenance_until_ms is the Unix time at which the node's maintenance ends, or 0 if it is not in maintenance.
+	MaintenanceUntilMs int64 `protobuf:"varint,40,opt,name=maintenance_until_ms,json=maintenanceUntilMs,proto3" json:"maintenance_until_ms,omitempty"`
 	// millicores is copied from the NodeReport.
 	Millicores uint32 `protobuf:"varint,14,opt,name=millicores,proto3" json:"millicores,omitempty"`
 	// disk_free and disk_total are in bytes, and describe the disk of the data directory. A total of 0 means unknown.
@@ -1904,6 +1906,13 @@ func (x *NodeStatus) GetDownSinceMs() int64 {
 func (x *NodeStatus) GetReplacedAtMs() int64 {
 	if x != nil {
 		return x.ReplacedAtMs
+	}
+	return 0
+}
+
+func (x *NodeStatus) GetMaintenanceUntilMs() int64 {
+	if x != nil {
+		return x.MaintenanceUntilMs
 	}
 	return 0
 }
@@ -2560,6 +2569,8 @@ type NodeReport struct {
 	TxnWaits []*TxnWait `protobuf:"bytes,15,rep,name=txn_waits,json=txnWaits,proto3" json:"txn_waits,omitempty"`
 	// Only nodes with an up-to-date replica of the config group report absences.
 	Absences []*Absence `protobuf:"bytes,16,rep,name=absences,proto3" json:"absences,omitempty"`
+	// Only nodes with a replica of the config group report maintenances, from feature level 7 on.
+	Maintenances *Maintenances `protobuf:"bytes,140,opt,name=maintenances,proto3" json:"maintenances,omitempty"`
 	// disk_free and disk_total are in bytes, and describe the disk of the data directory. A total of 0 means unknown.
 	DiskFree  uint64 `protobuf:"varint,17,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`
 	DiskTotal uint64 `protobuf:"varint,18,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"`
@@ -2768,6 +2779,13 @@ func (x *NodeReport) GetTxnWaits() []*TxnWait {
 func (x *NodeReport) GetAbsences() []*Absence {
 	if x != nil {
 		return x.Absences
+	}
+	return nil
+}
+
+func (x *NodeReport) GetMaintenances() *Maintenances {
+	if x != nil {
+		return x.Maintenances
 	}
 	return nil
 }
@@ -5483,6 +5501,7 @@ type ChangeClusterRequest struct {
 	//	*ChangeClusterRequest_DrainNodes
 	//	*ChangeClusterRequest_MoveReplica
 	//	*ChangeClusterRequest_UnpinReplicas
+	//	*ChangeClusterRequest_MaintainNode
 	Change isChangeClusterRequest_Change `protobuf_oneof:"change"`
 	// dry_run changes nothing, and reports what would move.
 	DryRun bool `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
@@ -5661,6 +5680,15 @@ func (x *ChangeClusterRequest) GetUnpinReplicas() uint64 {
 	return 0
 }
 
+func (x *ChangeClusterRequest) GetMaintainNode() *MaintainNode {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeClusterRequest_MaintainNode); ok {
+			return x.MaintainNode
+		}
+	}
+	return nil
+}
+
 func (x *ChangeClusterRequest) GetDryRun() bool {
 	if x != nil {
 		return x.DryRun
@@ -5762,6 +5790,11 @@ type ChangeClusterRequest_UnpinReplicas struct {
 	UnpinReplicas uint64 `protobuf:"varint,123,opt,name=unpin_replicas,json=unpinReplicas,proto3,oneof"`
 }
 
+type ChangeClusterRequest_MaintainNode struct {
+	// maintain_node needs feature level 7.
+	MaintainNode *MaintainNode `protobuf:"bytes,124,opt,name=maintain_node,json=maintainNode,proto3,oneof"`
+}
+
 func (*ChangeClusterRequest_AddGroups) isChangeClusterRequest_Change() {}
 
 func (*ChangeClusterRequest_RemoveGroup) isChangeClusterRequest_Change() {}
@@ -5789,6 +5822,8 @@ func (*ChangeClusterRequest_DrainNodes) isChangeClusterRequest_Change() {}
 func (*ChangeClusterRequest_MoveReplica) isChangeClusterRequest_Change() {}
 
 func (*ChangeClusterRequest_UnpinReplicas) isChangeClusterRequest_Change() {}
+
+func (*ChangeClusterRequest_MaintainNode) isChangeClusterRequest_Change() {}
 
 // RecoverGroup makes a group that has permanently lost its majority continue from one replica.
 type RecoverGroup struct {
@@ -6042,6 +6077,123 @@ func (x *DrainNodes) GetBack() bool {
 	return false
 }
 
+// MaintainNode begins, renews or ends the maintenance of a node. It needs either for_ms or end.
+type MaintainNode struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Node  uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	// The maintenance ends this long after the order, even if an earlier order has asked for more.
+	ForMs         int64 `protobuf:"varint,2,opt,name=for_ms,json=forMs,proto3" json:"for_ms,omitempty"`
+	End           bool  `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MaintainNode) Reset() {
+	*x = MaintainNode{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MaintainNode) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MaintainNode) ProtoMessage() {}
+
+func (x *MaintainNode) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MaintainNode.ProtoReflect.Descriptor instead.
+func (*MaintainNode) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
+}
+
+func (x *MaintainNode) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *MaintainNode) GetForMs() int64 {
+	if x != nil {
+		return x.ForMs
+	}
+	return 0
+}
+
+func (x *MaintainNode) GetEnd() bool {
+	if x != nil {
+		return x.End
+	}
+	return false
+}
+
+// Maintenances lists the nodes in maintenance.
+type Maintenances struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// revision is that of the shard map. The list with the highest one counts.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// until_ms maps the ID of each node to the Unix time at which its maintenance ends.
+	UntilMs       map[uint64]int64 `protobuf:"bytes,2,rep,name=until_ms,json=untilMs,proto3" json:"until_ms,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Maintenances) Reset() {
+	*x = Maintenances{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Maintenances) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Maintenances) ProtoMessage() {}
+
+func (x *Maintenances) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Maintenances.ProtoReflect.Descriptor instead.
+func (*Maintenances) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
+}
+
+func (x *Maintenances) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Maintenances) GetUntilMs() map[uint64]int64 {
+	if x != nil {
+		return x.UntilMs
+	}
+	return nil
+}
+
 // MoveReplica moves the replica of a group from one node to another, and pins it there.
 type MoveReplica struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6054,7 +6206,7 @@ type MoveReplica struct {
 
 func (x *MoveReplica) Reset() {
 	*x = MoveReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6066,7 +6218,7 @@ func (x *MoveReplica) String() string {
 func (*MoveReplica) ProtoMessage() {}
 
 func (x *MoveReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6079,7 +6231,7 @@ func (x *MoveReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplica.ProtoReflect.Descriptor instead.
 func (*MoveReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *MoveReplica) GetGroup() uint64 {
@@ -6118,7 +6270,7 @@ type Pins struct {
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6130,7 +6282,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6143,7 +6295,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Pins) GetShards() []uint64 {
@@ -6182,7 +6334,7 @@ type RemakeShards struct {
 
 func (x *RemakeShards) Reset() {
 	*x = RemakeShards{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6194,7 +6346,7 @@ func (x *RemakeShards) String() string {
 func (*RemakeShards) ProtoMessage() {}
 
 func (x *RemakeShards) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6207,7 +6359,7 @@ func (x *RemakeShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemakeShards.ProtoReflect.Descriptor instead.
 func (*RemakeShards) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RemakeShards) GetShards() []uint64 {
@@ -6248,7 +6400,7 @@ type RemakePlan struct {
 
 func (x *RemakePlan) Reset() {
 	*x = RemakePlan{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6260,7 +6412,7 @@ func (x *RemakePlan) String() string {
 func (*RemakePlan) ProtoMessage() {}
 
 func (x *RemakePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6273,7 +6425,7 @@ func (x *RemakePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemakePlan.ProtoReflect.Descriptor instead.
 func (*RemakePlan) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RemakePlan) GetLost() []uint64 {
@@ -6322,7 +6474,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6334,7 +6486,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6347,7 +6499,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Recovery) GetGroup() uint64 {
@@ -6416,7 +6568,7 @@ type LocalReplica struct {
 
 func (x *LocalReplica) Reset() {
 	*x = LocalReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6428,7 +6580,7 @@ func (x *LocalReplica) String() string {
 func (*LocalReplica) ProtoMessage() {}
 
 func (x *LocalReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6441,7 +6593,7 @@ func (x *LocalReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalReplica.ProtoReflect.Descriptor instead.
 func (*LocalReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *LocalReplica) GetGroup() uint64 {
@@ -6572,7 +6724,7 @@ type Foresight struct {
 
 func (x *Foresight) Reset() {
 	*x = Foresight{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6584,7 +6736,7 @@ func (x *Foresight) String() string {
 func (*Foresight) ProtoMessage() {}
 
 func (x *Foresight) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6597,7 +6749,7 @@ func (x *Foresight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Foresight.ProtoReflect.Descriptor instead.
 func (*Foresight) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Foresight) GetShards() []*ShardChange {
@@ -6670,7 +6822,7 @@ type NodeChange struct {
 
 func (x *NodeChange) Reset() {
 	*x = NodeChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6682,7 +6834,7 @@ func (x *NodeChange) String() string {
 func (*NodeChange) ProtoMessage() {}
 
 func (x *NodeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6695,7 +6847,7 @@ func (x *NodeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeChange.ProtoReflect.Descriptor instead.
 func (*NodeChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *NodeChange) GetNodeId() uint64 {
@@ -6746,7 +6898,7 @@ type ShardChange struct {
 
 func (x *ShardChange) Reset() {
 	*x = ShardChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6758,7 +6910,7 @@ func (x *ShardChange) String() string {
 func (*ShardChange) ProtoMessage() {}
 
 func (x *ShardChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6771,7 +6923,7 @@ func (x *ShardChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardChange.ProtoReflect.Descriptor instead.
 func (*ShardChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{73}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ShardChange) GetShard() uint64 {
@@ -6816,7 +6968,7 @@ type ReplicaChange struct {
 
 func (x *ReplicaChange) Reset() {
 	*x = ReplicaChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6828,7 +6980,7 @@ func (x *ReplicaChange) String() string {
 func (*ReplicaChange) ProtoMessage() {}
 
 func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6841,7 +6993,7 @@ func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaChange.ProtoReflect.Descriptor instead.
 func (*ReplicaChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{74}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ReplicaChange) GetGroup() uint64 {
@@ -6884,7 +7036,7 @@ type LeaderChange struct {
 
 func (x *LeaderChange) Reset() {
 	*x = LeaderChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6896,7 +7048,7 @@ func (x *LeaderChange) String() string {
 func (*LeaderChange) ProtoMessage() {}
 
 func (x *LeaderChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6909,7 +7061,7 @@ func (x *LeaderChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderChange.ProtoReflect.Descriptor instead.
 func (*LeaderChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{75}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *LeaderChange) GetGroup() uint64 {
@@ -6948,7 +7100,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6960,7 +7112,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6973,7 +7125,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{76}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ExplainRequest) GetWhat() isExplainRequest_What {
@@ -7062,7 +7214,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7074,7 +7226,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7087,7 +7239,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{77}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Explanation) GetSubject() string {
@@ -7139,7 +7291,7 @@ type Candidate struct {
 
 func (x *Candidate) Reset() {
 	*x = Candidate{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7151,7 +7303,7 @@ func (x *Candidate) String() string {
 func (*Candidate) ProtoMessage() {}
 
 func (x *Candidate) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7164,7 +7316,7 @@ func (x *Candidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Candidate.ProtoReflect.Descriptor instead.
 func (*Candidate) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{78}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Candidate) GetId() uint64 {
@@ -7369,7 +7521,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05count\x18\x04 \x01(\x04R\x05count\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\x04R\x04keys\x12\x1d\n" +
 	"\n" +
-	"longest_ms\x18\x06 \x01(\x03R\tlongestMs\"\xc7\x04\n" +
+	"longest_ms\x18\x06 \x01(\x03R\tlongestMs\"\xf9\x04\n" +
 	"\n" +
 	"NodeStatus\x12%\n" +
 	"\x04node\x18\x01 \x01(\v2\x11.flotilla.v1.NodeR\x04node\x12\x18\n" +
@@ -7379,7 +7531,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\bprotocol\x18\x05 \x01(\rR\bprotocol\x12\x14\n" +
 	"\x05level\x18\x06 \x01(\rR\x05level\x12\"\n" +
 	"\rdown_since_ms\x18\a \x01(\x03R\vdownSinceMs\x12$\n" +
-	"\x0ereplaced_at_ms\x18\b \x01(\x03R\freplacedAtMs\x12\x1e\n" +
+	"\x0ereplaced_at_ms\x18\b \x01(\x03R\freplacedAtMs\x120\n" +
+	"\x14maintenance_until_ms\x18( \x01(\x03R\x12maintenanceUntilMs\x12\x1e\n" +
 	"\n" +
 	"millicores\x18\x0e \x01(\rR\n" +
 	"millicores\x12\x1b\n" +
@@ -7445,7 +7598,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
 	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
 	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeysB\x0f\n" +
-	"\r_groups_after\"\x80\x0f\n" +
+	"\r_groups_after\"\xc0\x0f\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -7466,7 +7619,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\bprotocol\x18\r \x01(\rR\bprotocol\x12\x14\n" +
 	"\x05level\x18\x0e \x01(\rR\x05level\x121\n" +
 	"\ttxn_waits\x18\x0f \x03(\v2\x14.flotilla.v1.TxnWaitR\btxnWaits\x120\n" +
-	"\babsences\x18\x10 \x03(\v2\x14.flotilla.v1.AbsenceR\babsences\x12\x1b\n" +
+	"\babsences\x18\x10 \x03(\v2\x14.flotilla.v1.AbsenceR\babsences\x12>\n" +
+	"\fmaintenances\x18\x8c\x01 \x01(\v2\x19.flotilla.v1.MaintenancesR\fmaintenances\x12\x1b\n" +
 	"\tdisk_free\x18\x11 \x01(\x04R\bdiskFree\x12\x1d\n" +
 	"\n" +
 	"disk_total\x18\x12 \x01(\x04R\tdiskTotal\x121\n" +
@@ -7706,7 +7860,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\x0e \x01(\x04R\n" +
 	"generation\x12\x14\n" +
-	"\x05begun\x18\x0f \x01(\tR\x05begun\"\xc9\x06\n" +
+	"\x05begun\x18\x0f \x01(\tR\x05begun\"\x8b\a\n" +
 	"\x14ChangeClusterRequest\x12\x1f\n" +
 	"\n" +
 	"add_groups\x18\x01 \x01(\rH\x00R\taddGroups\x12#\n" +
@@ -7729,7 +7883,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\vdrain_nodes\x18y \x01(\v2\x17.flotilla.v1.DrainNodesH\x00R\n" +
 	"drainNodes\x12=\n" +
 	"\fmove_replica\x18z \x01(\v2\x18.flotilla.v1.MoveReplicaH\x00R\vmoveReplica\x12'\n" +
-	"\x0eunpin_replicas\x18{ \x01(\x04H\x00R\runpinReplicas\x12\x17\n" +
+	"\x0eunpin_replicas\x18{ \x01(\x04H\x00R\runpinReplicas\x12@\n" +
+	"\rmaintain_node\x18| \x01(\v2\x19.flotilla.v1.MaintainNodeH\x00R\fmaintainNode\x12\x17\n" +
 	"\adry_run\x18\x06 \x01(\bR\x06dryRun\x12\x1b\n" +
 	"\tadd_nodes\x18\a \x03(\tR\baddNodes\x12\x1d\n" +
 	"\n" +
@@ -7756,7 +7911,17 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"DrainNodes\x12\x14\n" +
 	"\x05nodes\x18\x01 \x03(\x04R\x05nodes\x12\x12\n" +
-	"\x04back\x18\x02 \x01(\bR\x04back\"Y\n" +
+	"\x04back\x18\x02 \x01(\bR\x04back\"K\n" +
+	"\fMaintainNode\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x15\n" +
+	"\x06for_ms\x18\x02 \x01(\x03R\x05forMs\x12\x10\n" +
+	"\x03end\x18\x03 \x01(\bR\x03end\"\xa9\x01\n" +
+	"\fMaintenances\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12A\n" +
+	"\buntil_ms\x18\x02 \x03(\v2&.flotilla.v1.Maintenances.UntilMsEntryR\auntilMs\x1a:\n" +
+	"\fUntilMsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"Y\n" +
 	"\vMoveReplica\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1b\n" +
 	"\tfrom_node\x18\x02 \x01(\x04R\bfromNode\x12\x17\n" +
@@ -7893,7 +8058,7 @@ func file_flotilla_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 79)
+var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
 var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(KeyHash)(0),                  // 0: flotilla.v1.KeyHash
 	(*InitRequest)(nil),           // 1: flotilla.v1.InitRequest
@@ -7961,31 +8126,34 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*ChangeClusterResponse)(nil), // 63: flotilla.v1.ChangeClusterResponse
 	(*MoveShards)(nil),            // 64: flotilla.v1.MoveShards
 	(*DrainNodes)(nil),            // 65: flotilla.v1.DrainNodes
-	(*MoveReplica)(nil),           // 66: flotilla.v1.MoveReplica
-	(*Pins)(nil),                  // 67: flotilla.v1.Pins
-	(*RemakeShards)(nil),          // 68: flotilla.v1.RemakeShards
-	(*RemakePlan)(nil),            // 69: flotilla.v1.RemakePlan
-	(*Recovery)(nil),              // 70: flotilla.v1.Recovery
-	(*LocalReplica)(nil),          // 71: flotilla.v1.LocalReplica
-	(*Foresight)(nil),             // 72: flotilla.v1.Foresight
-	(*NodeChange)(nil),            // 73: flotilla.v1.NodeChange
-	(*ShardChange)(nil),           // 74: flotilla.v1.ShardChange
-	(*ReplicaChange)(nil),         // 75: flotilla.v1.ReplicaChange
-	(*LeaderChange)(nil),          // 76: flotilla.v1.LeaderChange
-	(*ExplainRequest)(nil),        // 77: flotilla.v1.ExplainRequest
-	(*Explanation)(nil),           // 78: flotilla.v1.Explanation
-	(*Candidate)(nil),             // 79: flotilla.v1.Candidate
-	(*CopyHolds)(nil),             // 80: flotilla.v1.CopyHolds
-	(*Verification)(nil),          // 81: flotilla.v1.Verification
-	(*HealthFacts)(nil),           // 82: flotilla.v1.HealthFacts
-	(*CopyProgress)(nil),          // 83: flotilla.v1.CopyProgress
-	(*Wait)(nil),                  // 84: flotilla.v1.Wait
-	(*Vitals)(nil),                // 85: flotilla.v1.Vitals
-	(*Closure)(nil),               // 86: flotilla.v1.Closure
-	(*NodeChecks)(nil),            // 87: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 88: flotilla.v1.RecordedChecks
-	(*Concern)(nil),               // 89: flotilla.v1.Concern
-	(*Oversight)(nil),             // 90: flotilla.v1.Oversight
+	(*MaintainNode)(nil),          // 66: flotilla.v1.MaintainNode
+	(*Maintenances)(nil),          // 67: flotilla.v1.Maintenances
+	(*MoveReplica)(nil),           // 68: flotilla.v1.MoveReplica
+	(*Pins)(nil),                  // 69: flotilla.v1.Pins
+	(*RemakeShards)(nil),          // 70: flotilla.v1.RemakeShards
+	(*RemakePlan)(nil),            // 71: flotilla.v1.RemakePlan
+	(*Recovery)(nil),              // 72: flotilla.v1.Recovery
+	(*LocalReplica)(nil),          // 73: flotilla.v1.LocalReplica
+	(*Foresight)(nil),             // 74: flotilla.v1.Foresight
+	(*NodeChange)(nil),            // 75: flotilla.v1.NodeChange
+	(*ShardChange)(nil),           // 76: flotilla.v1.ShardChange
+	(*ReplicaChange)(nil),         // 77: flotilla.v1.ReplicaChange
+	(*LeaderChange)(nil),          // 78: flotilla.v1.LeaderChange
+	(*ExplainRequest)(nil),        // 79: flotilla.v1.ExplainRequest
+	(*Explanation)(nil),           // 80: flotilla.v1.Explanation
+	(*Candidate)(nil),             // 81: flotilla.v1.Candidate
+	nil,                           // 82: flotilla.v1.Maintenances.UntilMsEntry
+	(*CopyHolds)(nil),             // 83: flotilla.v1.CopyHolds
+	(*Verification)(nil),          // 84: flotilla.v1.Verification
+	(*HealthFacts)(nil),           // 85: flotilla.v1.HealthFacts
+	(*CopyProgress)(nil),          // 86: flotilla.v1.CopyProgress
+	(*Wait)(nil),                  // 87: flotilla.v1.Wait
+	(*Vitals)(nil),                // 88: flotilla.v1.Vitals
+	(*Closure)(nil),               // 89: flotilla.v1.Closure
+	(*NodeChecks)(nil),            // 90: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 91: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 92: flotilla.v1.Concern
+	(*Oversight)(nil),             // 93: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	9,   // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
@@ -7995,7 +8163,7 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	11,  // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
 	10,  // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
 	0,   // 6: flotilla.v1.ShardMap.hash:type_name -> flotilla.v1.KeyHash
-	80,  // 7: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
+	83,  // 7: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
 	12,  // 8: flotilla.v1.Users.users:type_name -> flotilla.v1.User
 	15,  // 9: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
 	20,  // 10: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
@@ -8006,18 +8174,18 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	19,  // 15: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
 	33,  // 16: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
 	34,  // 17: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	81,  // 18: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
-	82,  // 19: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
-	83,  // 20: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
+	84,  // 18: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
+	85,  // 19: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
+	86,  // 20: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
 	0,   // 21: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
-	80,  // 22: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
-	84,  // 23: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
+	83,  // 22: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
+	87,  // 23: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
 	16,  // 24: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	85,  // 25: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
-	84,  // 26: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
+	88,  // 25: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	87,  // 26: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
 	24,  // 27: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
 	22,  // 28: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	86,  // 29: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	89,  // 29: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
 	24,  // 30: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
 	23,  // 31: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
 	21,  // 32: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
@@ -8025,94 +8193,97 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	47,  // 34: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
 	35,  // 35: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
 	35,  // 36: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	71,  // 37: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	73,  // 37: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
 	19,  // 38: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
 	32,  // 39: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	33,  // 40: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	34,  // 41: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	31,  // 42: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	28,  // 43: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	29,  // 44: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	87,  // 45: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	88,  // 46: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	89,  // 47: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	85,  // 48: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	90,  // 49: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	83,  // 50: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	84,  // 51: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
-	89,  // 52: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
-	84,  // 53: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
-	30,  // 54: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	36,  // 55: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	37,  // 56: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	14,  // 57: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	67,  // 58: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
-	42,  // 59: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	48,  // 60: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	49,  // 61: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	50,  // 62: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	46,  // 63: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	45,  // 64: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	44,  // 65: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	15,  // 66: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	47,  // 67: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	25,  // 68: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	60,  // 69: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	62,  // 70: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	54,  // 71: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	68,  // 72: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	64,  // 73: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
-	65,  // 74: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
-	66,  // 75: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
-	72,  // 76: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	70,  // 77: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	69,  // 78: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	54,  // 79: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
-	66,  // 80: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
-	66,  // 81: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
-	71,  // 82: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	74,  // 83: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	75,  // 84: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	76,  // 85: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	73,  // 86: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	79,  // 87: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	42,  // 88: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	78,  // 89: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	1,   // 90: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	5,   // 91: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	7,   // 92: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	8,   // 93: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	17,  // 94: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	26,  // 95: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	38,  // 96: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	40,  // 97: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	43,  // 98: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	52,  // 99: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	54,  // 100: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	56,  // 101: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	58,  // 102: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	61,  // 103: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	77,  // 104: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	2,   // 105: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	6,   // 106: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	9,   // 107: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	9,   // 108: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	18,  // 109: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	27,  // 110: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	39,  // 111: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	41,  // 112: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	51,  // 113: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	53,  // 114: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	55,  // 115: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	57,  // 116: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	59,  // 117: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	63,  // 118: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	78,  // 119: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	105, // [105:120] is the sub-list for method output_type
-	90,  // [90:105] is the sub-list for method input_type
-	90,  // [90:90] is the sub-list for extension type_name
-	90,  // [90:90] is the sub-list for extension extendee
-	0,   // [0:90] is the sub-list for field type_name
+	67,  // 40: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
+	33,  // 41: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	34,  // 42: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	31,  // 43: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	28,  // 44: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	29,  // 45: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	90,  // 46: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	91,  // 47: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	92,  // 48: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	88,  // 49: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	93,  // 50: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	86,  // 51: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	87,  // 52: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
+	92,  // 53: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
+	87,  // 54: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
+	30,  // 55: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	36,  // 56: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	37,  // 57: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	14,  // 58: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	69,  // 59: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
+	42,  // 60: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	48,  // 61: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	49,  // 62: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	50,  // 63: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	46,  // 64: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	45,  // 65: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	44,  // 66: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	15,  // 67: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	47,  // 68: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	25,  // 69: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	60,  // 70: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	62,  // 71: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	54,  // 72: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	70,  // 73: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	64,  // 74: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
+	65,  // 75: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
+	68,  // 76: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
+	66,  // 77: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
+	74,  // 78: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	72,  // 79: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	71,  // 80: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	54,  // 81: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
+	82,  // 82: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
+	68,  // 83: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
+	68,  // 84: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
+	73,  // 85: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	76,  // 86: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	77,  // 87: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	78,  // 88: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	75,  // 89: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	81,  // 90: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	42,  // 91: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	80,  // 92: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	1,   // 93: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	5,   // 94: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	7,   // 95: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	8,   // 96: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	17,  // 97: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	26,  // 98: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	38,  // 99: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	40,  // 100: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	43,  // 101: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	52,  // 102: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	54,  // 103: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	56,  // 104: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	58,  // 105: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	61,  // 106: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	79,  // 107: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	2,   // 108: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	6,   // 109: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	9,   // 110: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	9,   // 111: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	18,  // 112: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	27,  // 113: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	39,  // 114: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	41,  // 115: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	51,  // 116: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	53,  // 117: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	55,  // 118: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	57,  // 119: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	59,  // 120: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	63,  // 121: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	80,  // 122: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	108, // [108:123] is the sub-list for method output_type
+	93,  // [93:108] is the sub-list for method input_type
+	93,  // [93:93] is the sub-list for extension type_name
+	93,  // [93:93] is the sub-list for extension extendee
+	0,   // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -8151,9 +8322,10 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ChangeClusterRequest_DrainNodes)(nil),
 		(*ChangeClusterRequest_MoveReplica)(nil),
 		(*ChangeClusterRequest_UnpinReplicas)(nil),
+		(*ChangeClusterRequest_MaintainNode)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[71].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[76].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[73].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[78].OneofWrappers = []any{
 		(*ExplainRequest_Shard)(nil),
 		(*ExplainRequest_Group)(nil),
 		(*ExplainRequest_Node)(nil),
@@ -8165,7 +8337,7 @@ func file_flotilla_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_cluster_proto_rawDesc), len(file_flotilla_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   79,
+			NumMessages:   82,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
