@@ -23,6 +23,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		floor = identity.Recovery.Floor
 	}
 	recorder := vitals.NewRecorder(vitals.Sources{
+		SharedBy:  n.options.SharedBy,
 		Admission: n.admission,
 		Store:     n.stores.states,
 		Host:      n.host.Load,

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/cost"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -46,7 +47,7 @@ func sumByShard(atLeader, atFollowers []*flotillav1.ShardLoad) []*flotillav1.Sha
 
 func addLoads(a, b *flotillav1.ShardLoad) *flotillav1.ShardLoad {
 	sum := &flotillav1.ShardLoad{Shard: a.Shard, ReadsPerS: a.ReadsPerS + b.ReadsPerS, WritesPerS: a.WritesPerS + b.WritesPerS,
-		BytesPerS: a.BytesPerS + b.BytesPerS, LocalReadsPerS: a.LocalReadsPerS + b.LocalReadsPerS}
+		BytesPerS: a.BytesPerS + b.BytesPerS, LocalReadsPerS: a.LocalReadsPerS + b.LocalReadsPerS, TimedUsPerS: a.TimedUsPerS + b.TimedUsPerS}
 	keys := make(map[string]*flotillav1.HotKey)
 	for _, l := range [...]*flotillav1.ShardLoad{a, b} {
 		weight := float64(l.ReadsPerS+l.WritesPerS) / float64(max(1, sum.ReadsPerS+sum.WritesPerS))
@@ -95,11 +96,18 @@ func observedLoad(s *topology.State, atLeader *flotillav1.GroupLoad, atFollowers
 	if !followersReport {
 		atFollowers = nil
 	}
+	followerCosts := make(map[uint64]uint64)
+	for _, w := range atFollowers {
+		followerCosts[w.GetShard()] += cost.Micros(w.GetReadsPerS(), w.GetBytesPerS(), w.GetTimedUsPerS())
+	}
 	for _, w := range sumByShard(atLeader.GetShards(), atFollowers) {
 		l := topology.ShardLoad{Shard: shardmap.ShardID(w.GetShard()), Reads: w.GetReadsPerS(), Writes: w.GetWritesPerS(), Bytes: w.GetBytesPerS()}
 		if local := min(w.GetLocalReadsPerS(), l.Reads); local > 0 && !followersReport {
 			l.Bytes -= uint64(float64(l.Bytes) * (float64(local) / float64(l.Reads+l.Writes)))
 			l.Reads -= local
+		}
+		if s.Has(protocol.Level7) {
+			topology.SetCost(&l, w.GetTimedUsPerS(), followerCosts[w.GetShard()])
 		}
 		loads = append(loads, l)
 	}

@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/pace"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -24,6 +25,7 @@ type hardware struct {
 	cores, millicores uint64
 	disk              topology.Disk
 	movesMax          uint64
+	busyMillicores    uint64
 }
 
 func (c *capacities) knows(node raft.NodeID) bool {
@@ -37,7 +39,10 @@ func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, 
 		c.nodes = make(map[raft.NodeID]hardware)
 	}
 	for _, r := range reports {
-		c.nodes[raft.NodeID(r.NodeId)] = hardware{uint64(r.Cores), uint64(r.Millicores), topology.Disk{Free: r.DiskFree, Total: r.DiskTotal, Reserve: r.DiskReserve}, movesMaxOf(r, s.Policy.CopyRate)}
+		c.nodes[raft.NodeID(r.NodeId)] = hardware{
+			uint64(r.Cores), uint64(r.Millicores), topology.Disk{Free: r.DiskFree, Total: r.DiskTotal, Reserve: r.DiskReserve},
+			movesMaxOf(r, s.Policy.CopyRate), busyMillicoresOf(r.Vitals),
+		}
 	}
 	nodesOnHost := nodesOnHosts(s)
 	for i := range o.Nodes {
@@ -45,6 +50,9 @@ func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, 
 		if h := c.nodes[n.ID]; h.cores > 0 {
 			n.Cores, n.Disk = max(1, h.cores/max(1, nodesOnHost[n.ID])), h.disk
 			n.Millicores, n.MovesMax = h.millicores, h.movesMax
+			if s.Has(protocol.Level7) {
+				topology.SetBusy(n, h.busyMillicores)
+			}
 		}
 	}
 	sizes := make(map[raft.GroupID]topology.GroupSize, len(o.Groups))
@@ -56,6 +64,11 @@ func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, 
 		sizes[g.ID] = g.Size
 	}
 	c.groups = sizes
+}
+
+// busyMillicoresOf returns the processor time that a node uses. Nodes in one process get equal parts.
+func busyMillicoresOf(v *flotillav1.Vitals) uint64 {
+	return uint64(1000*max(0, v.GetBusyCores())) / uint64(max(1, v.GetSharedBy()))
 }
 
 const (

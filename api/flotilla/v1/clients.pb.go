@@ -172,6 +172,9 @@ type ClientUsage struct {
 	SentBytes     int64  `protobuf:"varint,8,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
 	// waited_us is the sum of the waits for memory or a processor that ended in the interval.
 	WaitedUs int64 `protobuf:"varint,9,opt,name=waited_us,json=waitedUs,proto3" json:"waited_us,omitempty"`
+	// timed_us is the measured processor time of the programs and scans that ended in the interval, on any node. The
+	// client's cost is this plus 10 microseconds for each request and for every 4 KiB. Releases up to 0.6.0 report 0.
+	TimedUs int64 `protobuf:"varint,13,opt,name=timed_us,json=timedUs,proto3" json:"timed_us,omitempty"`
 	// The following fields describe the end of the interval.
 	Connections   int64 `protobuf:"varint,10,opt,name=connections,proto3" json:"connections,omitempty"`
 	Waiting       int64 `protobuf:"varint,11,opt,name=waiting,proto3" json:"waiting,omitempty"`
@@ -273,6 +276,13 @@ func (x *ClientUsage) GetWaitedUs() int64 {
 	return 0
 }
 
+func (x *ClientUsage) GetTimedUs() int64 {
+	if x != nil {
+		return x.TimedUs
+	}
+	return 0
+}
+
 func (x *ClientUsage) GetConnections() int64 {
 	if x != nil {
 		return x.Connections
@@ -308,7 +318,7 @@ const file_flotilla_v1_clients_proto_rawDesc = "" +
 	"\x11memory_free_bytes\x18\x03 \x01(\x03R\x0fmemoryFreeBytes\x12.\n" +
 	"\x05total\x18\x04 \x01(\v2\x18.flotilla.v1.ClientUsageR\x05total\x12.\n" +
 	"\x05users\x18\x05 \x03(\v2\x18.flotilla.v1.ClientUsageR\x05users\x122\n" +
-	"\aclients\x18\x06 \x03(\v2\x18.flotilla.v1.ClientUsageR\aclients\"\xd3\x02\n" +
+	"\aclients\x18\x06 \x03(\v2\x18.flotilla.v1.ClientUsageR\aclients\"\xee\x02\n" +
 	"\vClientUsage\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\tR\x04port\x12\x12\n" +
@@ -319,7 +329,8 @@ const file_flotilla_v1_clients_proto_rawDesc = "" +
 	"\x0ereceived_bytes\x18\a \x01(\x03R\rreceivedBytes\x12\x1d\n" +
 	"\n" +
 	"sent_bytes\x18\b \x01(\x03R\tsentBytes\x12\x1b\n" +
-	"\twaited_us\x18\t \x01(\x03R\bwaitedUs\x12 \n" +
+	"\twaited_us\x18\t \x01(\x03R\bwaitedUs\x12\x19\n" +
+	"\btimed_us\x18\r \x01(\x03R\atimedUs\x12 \n" +
 	"\vconnections\x18\n" +
 	" \x01(\x03R\vconnections\x12\x18\n" +
 	"\awaiting\x18\v \x01(\x03R\awaiting\x12\x1d\n" +

@@ -3589,7 +3589,7 @@ type GroupLoad struct {
 	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
 	// measured_ms is how long the leader has been counting.
 	MeasuredMs int64 `protobuf:"varint,2,opt,name=measured_ms,json=measuredMs,proto3" json:"measured_ms,omitempty"`
-	// shards lists the shards that get at least one request in two seconds, in ascending order.
+	// shards lists the shards that get at least one request in two seconds or cost as much, in ascending order.
 	Shards        []*ShardLoad `protobuf:"bytes,3,rep,name=shards,proto3" json:"shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3659,8 +3659,11 @@ type ShardLoad struct {
 	// local_reads_per_s is the part of reads_per_s that this replica would also get as a follower. Below feature level
 	// 5, the planner leaves it out.
 	LocalReadsPerS uint64 `protobuf:"varint,6,opt,name=local_reads_per_s,json=localReadsPerS,proto3" json:"local_reads_per_s,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// timed_us_per_s is the measured processor time of programs and scans. The shard's cost is this plus 10 microseconds
+	// for each operation and for every 4 KiB. Releases up to 0.6.0 report 0.
+	TimedUsPerS   uint64 `protobuf:"varint,7,opt,name=timed_us_per_s,json=timedUsPerS,proto3" json:"timed_us_per_s,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ShardLoad) Reset() {
@@ -3731,6 +3734,13 @@ func (x *ShardLoad) GetHotKeys() []*HotKey {
 func (x *ShardLoad) GetLocalReadsPerS() uint64 {
 	if x != nil {
 		return x.LocalReadsPerS
+	}
+	return 0
+}
+
+func (x *ShardLoad) GetTimedUsPerS() uint64 {
+	if x != nil {
+		return x.TimedUsPerS
 	}
 	return 0
 }
@@ -7708,7 +7718,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1f\n" +
 	"\vmeasured_ms\x18\x02 \x01(\x03R\n" +
 	"measuredMs\x12.\n" +
-	"\x06shards\x18\x03 \x03(\v2\x16.flotilla.v1.ShardLoadR\x06shards\"\xde\x01\n" +
+	"\x06shards\x18\x03 \x03(\v2\x16.flotilla.v1.ShardLoadR\x06shards\"\x83\x02\n" +
 	"\tShardLoad\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12\x1e\n" +
 	"\vreads_per_s\x18\x02 \x01(\x04R\treadsPerS\x12 \n" +
@@ -7716,7 +7726,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"writesPerS\x12\x1e\n" +
 	"\vbytes_per_s\x18\x04 \x01(\x04R\tbytesPerS\x12.\n" +
 	"\bhot_keys\x18\x05 \x03(\v2\x13.flotilla.v1.HotKeyR\ahotKeys\x12)\n" +
-	"\x11local_reads_per_s\x18\x06 \x01(\x04R\x0elocalReadsPerS\"X\n" +
+	"\x11local_reads_per_s\x18\x06 \x01(\x04R\x0elocalReadsPerS\x12#\n" +
+	"\x0etimed_us_per_s\x18\a \x01(\x04R\vtimedUsPerS\"X\n" +
 	"\x06HotKey\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\x01R\x05share\x12\x12\n" +

@@ -33,6 +33,8 @@ type Sources struct {
 	ArchivesOverdue func(now time.Time) map[string]time.Duration
 	// TLS is nil if the node runs without TLS.
 	TLS *tlsfiles.Files
+	// SharedBy is the number of nodes in the process. Zero means one.
+	SharedBy int
 }
 
 // Recorder measures the vitals of a node.
@@ -51,6 +53,7 @@ func (r *Recorder) Measure() *flotillav1.Vitals {
 	totals.StoreStalledMs = store.StalledMs
 	v := r.history.record(now, totals, memory.MemoryWaiters > 0)
 	v.Store = store
+	v.SharedBy = uint32(max(0, r.sources.SharedBy))
 	v.MemoryLimitBytes = uint64(memory.Limit)
 	v.MemoryReservedBytes = uint64(memory.Standing)
 	if r.sources.TLS != nil {

@@ -23,6 +23,9 @@ type ShardLoad struct {
 	Writes uint64
 	// Bytes counts the bytes of keys and values in both directions.
 	Bytes uint64
+	// timedMicros is the measured part of the method cost. followerCost is the part of the whole cost that arises at
+	// followers, from their reads. Both are 0 below feature level 7.
+	timedMicros, followerCost uint64
 }
 
 // total combines the operations and the bytes into one number.

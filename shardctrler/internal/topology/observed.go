@@ -86,6 +86,9 @@ type ObservedNode struct {
 	// MovesMax is how many moves the node's pace allows out of the groups that it leads, and separately into them. It is 0
 	// if the node has not reported yet. It is used from feature level 6 on.
 	MovesMax uint64
+	// busyMillicores is the processor time that the node has used in about the last ten seconds, for any work, in
+	// thousandths of a core. It is 0 if it is unknown, and below feature level 7.
+	busyMillicores uint64
 }
 
 // ObservedGroup is a group as its leader reports it.

@@ -82,6 +82,7 @@ func (c *codec) scene(s *State, o *Observed) {
 		if s.Has(protocol.Level7) {
 			codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
 			c.fields(&s.zonesArriveUntil)
+			c.costs(o)
 		}
 		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)

@@ -1,0 +1,32 @@
+package topology
+
+import "github.com/flotilla-kv/flotilla/internal/base/cost"
+
+// The planner knows about processor time from feature level 7 on. Before that, older nodes would look less busy than they
+// are. The fields are set by functions, because package shardctrler exports their types.
+
+// cost returns the microseconds of processor time that the shard's requests take in a second, at the replicas that answer
+// them. A write takes about its fixed cost again at each follower.
+func (l ShardLoad) cost() uint64 { return cost.Micros(l.Reads+l.Writes, l.Bytes, l.timedMicros) }
+
+// SetCost sets the measured part of a shard's cost, and the part of the whole cost that followers bear. Both are in
+// microseconds a second.
+func SetCost(l *ShardLoad, timedMicros, followerCost uint64) {
+	l.timedMicros = timedMicros
+	l.followerCost = min(followerCost, l.cost())
+}
+
+// SetBusy sets the processor time that a node uses, in thousandths of a core.
+func SetBusy(n *ObservedNode, millicores uint64) { n.busyMillicores = millicores }
+
+// costs writes or reads the processor times.
+func (c *codec) costs(o *Observed) {
+	for i := range o.Nodes {
+		c.fields(&o.Nodes[i].busyMillicores)
+	}
+	for _, g := range o.Groups {
+		for i := range g.Loads {
+			c.fields(&g.Loads[i].timedMicros, &g.Loads[i].followerCost)
+		}
+	}
+}
