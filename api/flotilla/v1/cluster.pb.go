@@ -2456,7 +2456,10 @@ type GetNodeReportRequest struct {
 	// If it is set, the report has the new revision. Releases up to 0.1.0 ignore it, and include all groups.
 	GroupsAfter *uint64 `protobuf:"varint,6,opt,name=groups_after,json=groupsAfter,proto3,oneof" json:"groups_after,omitempty"`
 	// only_keys restricts the report to node_id and keys. Releases up to 0.3.0 ignore it.
-	OnlyKeys      bool `protobuf:"varint,15,opt,name=only_keys,json=onlyKeys,proto3" json:"only_keys,omitempty"`
+	OnlyKeys bool `protobuf:"varint,15,opt,name=only_keys,json=onlyKeys,proto3" json:"only_keys,omitempty"`
+	// campaigns_last tells the node whether it is slow or distant, and should let other nodes win elections. Only the
+	// leader of the config group sets it. Releases up to 0.6.0 ignore it.
+	CampaignsLast *bool `protobuf:"varint,16,opt,name=campaigns_last,json=campaignsLast,proto3,oneof" json:"campaigns_last,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2540,6 +2543,13 @@ func (x *GetNodeReportRequest) GetOnlyKeys() bool {
 	return false
 }
 
+func (x *GetNodeReportRequest) GetCampaignsLast() bool {
+	if x != nil && x.CampaignsLast != nil {
+		return *x.CampaignsLast
+	}
+	return false
+}
+
 type NodeReport struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
@@ -2612,6 +2622,8 @@ type NodeReport struct {
 	// The text of each concern is also among the warnings.
 	Concerns []*Concern `protobuf:"bytes,50,rep,name=concerns,proto3" json:"concerns,omitempty"`
 	Vitals   *Vitals    `protobuf:"bytes,51,opt,name=vitals,proto3" json:"vitals,omitempty"`
+	// Releases up to 0.6.0 report no links.
+	Links *Links `protobuf:"bytes,165,opt,name=links,proto3" json:"links,omitempty"`
 	// Only the leader of the config group reports its oversight.
 	Oversight *Oversight `protobuf:"bytes,52,opt,name=oversight,proto3" json:"oversight,omitempty"`
 	// The leader of the config group reports the progress, and for some seconds so does its predecessor.
@@ -2933,6 +2945,13 @@ func (x *NodeReport) GetConcerns() []*Concern {
 func (x *NodeReport) GetVitals() *Vitals {
 	if x != nil {
 		return x.Vitals
+	}
+	return nil
+}
+
+func (x *NodeReport) GetLinks() *Links {
+	if x != nil {
+		return x.Links
 	}
 	return nil
 }
@@ -7598,7 +7617,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05state\x18\x04 \x01(\tR\x05state\x12\x12\n" +
 	"\x04keys\x18\x05 \x01(\x03R\x04keys\x12\x14\n" +
 	"\x05bytes\x18\x06 \x01(\x03R\x05bytes\x12\x16\n" +
-	"\x06others\x18\a \x03(\x03R\x06others\"\xfe\x01\n" +
+	"\x06others\x18\a \x03(\x03R\x06others\"\xbd\x02\n" +
 	"\x14GetNodeReportRequest\x12\x16\n" +
 	"\x06shards\x18\x01 \x01(\bR\x06shards\x12\x19\n" +
 	"\bhot_keys\x18\x02 \x01(\bR\ahotKeys\x12\x1d\n" +
@@ -7607,8 +7626,10 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x11requests_after_ms\x18\x04 \x01(\x03R\x0frequestsAfterMs\x12\x12\n" +
 	"\x04slow\x18\x05 \x01(\bR\x04slow\x12&\n" +
 	"\fgroups_after\x18\x06 \x01(\x04H\x00R\vgroupsAfter\x88\x01\x01\x12\x1b\n" +
-	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeysB\x0f\n" +
-	"\r_groups_after\"\xc0\x0f\n" +
+	"\tonly_keys\x18\x0f \x01(\bR\bonlyKeys\x12*\n" +
+	"\x0ecampaigns_last\x18\x10 \x01(\bH\x01R\rcampaignsLast\x88\x01\x01B\x0f\n" +
+	"\r_groups_afterB\x11\n" +
+	"\x0f_campaigns_last\"\xeb\x0f\n" +
 	"\n" +
 	"NodeReport\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x120\n" +
@@ -7654,7 +7675,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06checks\x18- \x01(\v2\x17.flotilla.v1.NodeChecksR\x06checks\x12D\n" +
 	"\x0frecorded_checks\x18. \x01(\v2\x1b.flotilla.v1.RecordedChecksR\x0erecordedChecks\x120\n" +
 	"\bconcerns\x182 \x03(\v2\x14.flotilla.v1.ConcernR\bconcerns\x12+\n" +
-	"\x06vitals\x183 \x01(\v2\x13.flotilla.v1.VitalsR\x06vitals\x124\n" +
+	"\x06vitals\x183 \x01(\v2\x13.flotilla.v1.VitalsR\x06vitals\x12)\n" +
+	"\x05links\x18\xa5\x01 \x01(\v2\x12.flotilla.v1.LinksR\x05links\x124\n" +
 	"\toversight\x184 \x01(\v2\x16.flotilla.v1.OversightR\toversight\x125\n" +
 	"\bprogress\x185 \x01(\v2\x19.flotilla.v1.CopyProgressR\bprogress\x12!\n" +
 	"\fmap_revision\x18n \x01(\x04R\vmapRevision\x12)\n" +
@@ -8164,7 +8186,8 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*NodeChecks)(nil),            // 90: flotilla.v1.NodeChecks
 	(*RecordedChecks)(nil),        // 91: flotilla.v1.RecordedChecks
 	(*Concern)(nil),               // 92: flotilla.v1.Concern
-	(*Oversight)(nil),             // 93: flotilla.v1.Oversight
+	(*Links)(nil),                 // 93: flotilla.v1.Links
+	(*Oversight)(nil),             // 94: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	9,   // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
@@ -8217,84 +8240,85 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	91,  // 47: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
 	92,  // 48: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
 	88,  // 49: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	93,  // 50: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	86,  // 51: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	87,  // 52: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
-	92,  // 53: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
-	87,  // 54: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
-	30,  // 55: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	36,  // 56: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	37,  // 57: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	14,  // 58: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	69,  // 59: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
-	42,  // 60: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	48,  // 61: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	49,  // 62: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	50,  // 63: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	46,  // 64: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	45,  // 65: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	44,  // 66: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	15,  // 67: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	47,  // 68: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	25,  // 69: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	60,  // 70: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	62,  // 71: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	54,  // 72: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	70,  // 73: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	64,  // 74: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
-	65,  // 75: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
-	68,  // 76: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
-	66,  // 77: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
-	74,  // 78: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	72,  // 79: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	71,  // 80: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	54,  // 81: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
-	82,  // 82: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
-	68,  // 83: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
-	68,  // 84: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
-	73,  // 85: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	76,  // 86: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	77,  // 87: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	78,  // 88: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	75,  // 89: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	81,  // 90: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	42,  // 91: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	80,  // 92: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	1,   // 93: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	5,   // 94: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	7,   // 95: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	8,   // 96: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	17,  // 97: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	26,  // 98: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	38,  // 99: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	40,  // 100: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	43,  // 101: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	52,  // 102: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	54,  // 103: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	56,  // 104: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	58,  // 105: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	61,  // 106: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	79,  // 107: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	2,   // 108: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	6,   // 109: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	9,   // 110: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	9,   // 111: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	18,  // 112: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	27,  // 113: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	39,  // 114: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	41,  // 115: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	51,  // 116: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	53,  // 117: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	55,  // 118: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	57,  // 119: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	59,  // 120: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	63,  // 121: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	80,  // 122: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	108, // [108:123] is the sub-list for method output_type
-	93,  // [93:108] is the sub-list for method input_type
-	93,  // [93:93] is the sub-list for extension type_name
-	93,  // [93:93] is the sub-list for extension extendee
-	0,   // [0:93] is the sub-list for field type_name
+	93,  // 50: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
+	94,  // 51: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	86,  // 52: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	87,  // 53: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
+	92,  // 54: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
+	87,  // 55: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
+	30,  // 56: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	36,  // 57: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	37,  // 58: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	14,  // 59: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	69,  // 60: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
+	42,  // 61: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	48,  // 62: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	49,  // 63: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	50,  // 64: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	46,  // 65: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	45,  // 66: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	44,  // 67: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	15,  // 68: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	47,  // 69: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	25,  // 70: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	60,  // 71: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	62,  // 72: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	54,  // 73: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	70,  // 74: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	64,  // 75: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
+	65,  // 76: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
+	68,  // 77: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
+	66,  // 78: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
+	74,  // 79: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	72,  // 80: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	71,  // 81: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	54,  // 82: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
+	82,  // 83: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
+	68,  // 84: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
+	68,  // 85: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
+	73,  // 86: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	76,  // 87: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	77,  // 88: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	78,  // 89: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	75,  // 90: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	81,  // 91: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	42,  // 92: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	80,  // 93: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	1,   // 94: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	5,   // 95: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	7,   // 96: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	8,   // 97: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	17,  // 98: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	26,  // 99: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	38,  // 100: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	40,  // 101: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	43,  // 102: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	52,  // 103: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	54,  // 104: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	56,  // 105: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	58,  // 106: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	61,  // 107: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	79,  // 108: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	2,   // 109: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	6,   // 110: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	9,   // 111: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	9,   // 112: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	18,  // 113: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	27,  // 114: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	39,  // 115: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	41,  // 116: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	51,  // 117: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	53,  // 118: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	55,  // 119: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	57,  // 120: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	59,  // 121: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	63,  // 122: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	80,  // 123: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	109, // [109:124] is the sub-list for method output_type
+	94,  // [94:109] is the sub-list for method input_type
+	94,  // [94:94] is the sub-list for extension type_name
+	94,  // [94:94] is the sub-list for extension extendee
+	0,   // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }

@@ -137,7 +137,7 @@ func (x CopyProgress_Activity) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CopyProgress_Activity.Descriptor instead.
 func (CopyProgress_Activity) EnumDescriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{5, 0}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{7, 0}
 }
 
 // Concern is a fault that an operator should know about.
@@ -434,6 +434,132 @@ func (x *Vitals) GetStore() *StoreVitals {
 	return nil
 }
 
+// Links is what a node has measured of its links to other nodes in about the last ten seconds.
+type Links struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// round_trips is sorted by peer. It omits the peers that have hardly responded.
+	RoundTrips []*RoundTrip `protobuf:"bytes,1,rep,name=round_trips,json=roundTrips,proto3" json:"round_trips,omitempty"`
+	// bytes_per_s counts the Raft messages that the node sends, and the snapshots that it sends or receives.
+	BytesPerS     uint64 `protobuf:"varint,2,opt,name=bytes_per_s,json=bytesPerS,proto3" json:"bytes_per_s,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Links) Reset() {
+	*x = Links{}
+	mi := &file_flotilla_v1_health_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Links) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Links) ProtoMessage() {}
+
+func (x *Links) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_health_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Links.ProtoReflect.Descriptor instead.
+func (*Links) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Links) GetRoundTrips() []*RoundTrip {
+	if x != nil {
+		return x.RoundTrips
+	}
+	return nil
+}
+
+func (x *Links) GetBytesPerS() uint64 {
+	if x != nil {
+		return x.BytesPerS
+	}
+	return 0
+}
+
+// RoundTrip sums up the pings to one peer.
+type RoundTrip struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Peer  uint64                 `protobuf:"varint,1,opt,name=peer,proto3" json:"peer,omitempty"`
+	// base_us is the median of each second's shortest round trip, and peak_us that of each second's longest.
+	BaseUs uint32 `protobuf:"varint,2,opt,name=base_us,json=baseUs,proto3" json:"base_us,omitempty"`
+	PeakUs uint32 `protobuf:"varint,3,opt,name=peak_us,json=peakUs,proto3" json:"peak_us,omitempty"`
+	// usual_us is the lowest base_us of the last 12 to 24 hours.
+	UsualUs       uint32 `protobuf:"varint,4,opt,name=usual_us,json=usualUs,proto3" json:"usual_us,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RoundTrip) Reset() {
+	*x = RoundTrip{}
+	mi := &file_flotilla_v1_health_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RoundTrip) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RoundTrip) ProtoMessage() {}
+
+func (x *RoundTrip) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_health_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RoundTrip.ProtoReflect.Descriptor instead.
+func (*RoundTrip) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *RoundTrip) GetPeer() uint64 {
+	if x != nil {
+		return x.Peer
+	}
+	return 0
+}
+
+func (x *RoundTrip) GetBaseUs() uint32 {
+	if x != nil {
+		return x.BaseUs
+	}
+	return 0
+}
+
+func (x *RoundTrip) GetPeakUs() uint32 {
+	if x != nil {
+		return x.PeakUs
+	}
+	return 0
+}
+
+func (x *RoundTrip) GetUsualUs() uint32 {
+	if x != nil {
+		return x.UsualUs
+	}
+	return 0
+}
+
 // StoreVitals describes the state store of a node. The counters begin when the node starts.
 type StoreVitals struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -454,7 +580,7 @@ type StoreVitals struct {
 
 func (x *StoreVitals) Reset() {
 	*x = StoreVitals{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[3]
+	mi := &file_flotilla_v1_health_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -466,7 +592,7 @@ func (x *StoreVitals) String() string {
 func (*StoreVitals) ProtoMessage() {}
 
 func (x *StoreVitals) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[3]
+	mi := &file_flotilla_v1_health_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -479,7 +605,7 @@ func (x *StoreVitals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreVitals.ProtoReflect.Descriptor instead.
 func (*StoreVitals) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{3}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *StoreVitals) GetDebtBytes() uint64 {
@@ -564,7 +690,7 @@ type RecentCounts struct {
 
 func (x *RecentCounts) Reset() {
 	*x = RecentCounts{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[4]
+	mi := &file_flotilla_v1_health_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -576,7 +702,7 @@ func (x *RecentCounts) String() string {
 func (*RecentCounts) ProtoMessage() {}
 
 func (x *RecentCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[4]
+	mi := &file_flotilla_v1_health_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -589,7 +715,7 @@ func (x *RecentCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecentCounts.ProtoReflect.Descriptor instead.
 func (*RecentCounts) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{4}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *RecentCounts) GetRequests() uint64 {
@@ -711,7 +837,7 @@ type CopyProgress struct {
 
 func (x *CopyProgress) Reset() {
 	*x = CopyProgress{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[5]
+	mi := &file_flotilla_v1_health_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -723,7 +849,7 @@ func (x *CopyProgress) String() string {
 func (*CopyProgress) ProtoMessage() {}
 
 func (x *CopyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[5]
+	mi := &file_flotilla_v1_health_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -736,7 +862,7 @@ func (x *CopyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyProgress.ProtoReflect.Descriptor instead.
 func (*CopyProgress) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{5}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CopyProgress) GetDoneBytes() uint64 {
@@ -830,7 +956,7 @@ type Oversight struct {
 
 func (x *Oversight) Reset() {
 	*x = Oversight{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[6]
+	mi := &file_flotilla_v1_health_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -842,7 +968,7 @@ func (x *Oversight) String() string {
 func (*Oversight) ProtoMessage() {}
 
 func (x *Oversight) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[6]
+	mi := &file_flotilla_v1_health_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -855,7 +981,7 @@ func (x *Oversight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Oversight.ProtoReflect.Descriptor instead.
 func (*Oversight) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{6}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Oversight) GetConcerns() []*Concern {
@@ -895,7 +1021,7 @@ type HealthFacts struct {
 
 func (x *HealthFacts) Reset() {
 	*x = HealthFacts{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[7]
+	mi := &file_flotilla_v1_health_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -907,7 +1033,7 @@ func (x *HealthFacts) String() string {
 func (*HealthFacts) ProtoMessage() {}
 
 func (x *HealthFacts) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[7]
+	mi := &file_flotilla_v1_health_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -920,7 +1046,7 @@ func (x *HealthFacts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthFacts.ProtoReflect.Descriptor instead.
 func (*HealthFacts) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{7}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *HealthFacts) GetNowMs() int64 {
@@ -993,7 +1119,16 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	" \x01(\v2\x18.flotilla.v1.StoreVitalsR\x05store\x1aD\n" +
 	"\x16ArchivesOverdueMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xb7\x02\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"`\n" +
+	"\x05Links\x127\n" +
+	"\vround_trips\x18\x01 \x03(\v2\x16.flotilla.v1.RoundTripR\n" +
+	"roundTrips\x12\x1e\n" +
+	"\vbytes_per_s\x18\x02 \x01(\x04R\tbytesPerS\"l\n" +
+	"\tRoundTrip\x12\x12\n" +
+	"\x04peer\x18\x01 \x01(\x04R\x04peer\x12\x17\n" +
+	"\abase_us\x18\x02 \x01(\rR\x06baseUs\x12\x17\n" +
+	"\apeak_us\x18\x03 \x01(\rR\x06peakUs\x12\x19\n" +
+	"\busual_us\x18\x04 \x01(\rR\ausualUs\"\xb7\x02\n" +
 	"\vStoreVitals\x12\x1d\n" +
 	"\n" +
 	"debt_bytes\x18\x01 \x01(\x04R\tdebtBytes\x12*\n" +
@@ -1065,33 +1200,36 @@ func file_flotilla_v1_health_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_health_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_flotilla_v1_health_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_flotilla_v1_health_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_flotilla_v1_health_proto_goTypes = []any{
 	(Wait_Kind)(0),             // 0: flotilla.v1.Wait.Kind
 	(CopyProgress_Activity)(0), // 1: flotilla.v1.CopyProgress.Activity
 	(*Concern)(nil),            // 2: flotilla.v1.Concern
 	(*Wait)(nil),               // 3: flotilla.v1.Wait
 	(*Vitals)(nil),             // 4: flotilla.v1.Vitals
-	(*StoreVitals)(nil),        // 5: flotilla.v1.StoreVitals
-	(*RecentCounts)(nil),       // 6: flotilla.v1.RecentCounts
-	(*CopyProgress)(nil),       // 7: flotilla.v1.CopyProgress
-	(*Oversight)(nil),          // 8: flotilla.v1.Oversight
-	(*HealthFacts)(nil),        // 9: flotilla.v1.HealthFacts
-	nil,                        // 10: flotilla.v1.Vitals.ArchivesOverdueMsEntry
+	(*Links)(nil),              // 5: flotilla.v1.Links
+	(*RoundTrip)(nil),          // 6: flotilla.v1.RoundTrip
+	(*StoreVitals)(nil),        // 7: flotilla.v1.StoreVitals
+	(*RecentCounts)(nil),       // 8: flotilla.v1.RecentCounts
+	(*CopyProgress)(nil),       // 9: flotilla.v1.CopyProgress
+	(*Oversight)(nil),          // 10: flotilla.v1.Oversight
+	(*HealthFacts)(nil),        // 11: flotilla.v1.HealthFacts
+	nil,                        // 12: flotilla.v1.Vitals.ArchivesOverdueMsEntry
 }
 var file_flotilla_v1_health_proto_depIdxs = []int32{
 	0,  // 0: flotilla.v1.Wait.kind:type_name -> flotilla.v1.Wait.Kind
-	10, // 1: flotilla.v1.Vitals.archives_overdue_ms:type_name -> flotilla.v1.Vitals.ArchivesOverdueMsEntry
-	6,  // 2: flotilla.v1.Vitals.recent:type_name -> flotilla.v1.RecentCounts
-	5,  // 3: flotilla.v1.Vitals.store:type_name -> flotilla.v1.StoreVitals
-	1,  // 4: flotilla.v1.CopyProgress.activity:type_name -> flotilla.v1.CopyProgress.Activity
-	2,  // 5: flotilla.v1.Oversight.concerns:type_name -> flotilla.v1.Concern
-	2,  // 6: flotilla.v1.HealthFacts.concerns:type_name -> flotilla.v1.Concern
-	7,  // [7:7] is the sub-list for method output_type
-	7,  // [7:7] is the sub-list for method input_type
-	7,  // [7:7] is the sub-list for extension type_name
-	7,  // [7:7] is the sub-list for extension extendee
-	0,  // [0:7] is the sub-list for field type_name
+	12, // 1: flotilla.v1.Vitals.archives_overdue_ms:type_name -> flotilla.v1.Vitals.ArchivesOverdueMsEntry
+	8,  // 2: flotilla.v1.Vitals.recent:type_name -> flotilla.v1.RecentCounts
+	7,  // 3: flotilla.v1.Vitals.store:type_name -> flotilla.v1.StoreVitals
+	6,  // 4: flotilla.v1.Links.round_trips:type_name -> flotilla.v1.RoundTrip
+	1,  // 5: flotilla.v1.CopyProgress.activity:type_name -> flotilla.v1.CopyProgress.Activity
+	2,  // 6: flotilla.v1.Oversight.concerns:type_name -> flotilla.v1.Concern
+	2,  // 7: flotilla.v1.HealthFacts.concerns:type_name -> flotilla.v1.Concern
+	8,  // [8:8] is the sub-list for method output_type
+	8,  // [8:8] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_health_proto_init() }
@@ -1105,7 +1243,7 @@ func file_flotilla_v1_health_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_health_proto_rawDesc), len(file_flotilla_v1_health_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   9,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
