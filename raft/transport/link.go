@@ -87,6 +87,8 @@ type link struct {
 	// provenAt is the send time of the latest ping that the peer has confirmed.
 	provenAt time.Time
 	rtt      time.Duration
+	// hasNewRTT is true until the handler has been told of rtt.
+	hasNewRTT bool
 	// clock is the peer's wall clock at the time clockAt, in Unix milliseconds. clockAt is zero if the clock is
 	// unknown.
 	clock   int64
@@ -201,7 +203,7 @@ func (l *link) handleEcho(now time.Time, p ping) (confirms, slowRoundTrip bool) 
 		l.provenAt = sentAt
 	}
 	if rtt := now.Sub(sentAt) - p.echoDelay; rtt >= 0 && p.echoDelay >= 0 {
-		l.rtt = rtt
+		l.rtt, l.hasNewRTT = rtt, true
 	}
 	return confirms, l.rtt > clockLagMax
 }

@@ -190,6 +190,14 @@ func (p *peer) handlePing(now time.Time, in ping, suspectAfter time.Duration) (c
 	return p.link.up != wasUp || p.link.downCount != downCount
 }
 
+// takeRoundTrip returns the latest round trip, and whether it was measured since the last call.
+func (p *peer) takeRoundTrip() (roundTrip time.Duration, isNew bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	isNew, p.link.hasNewRTT = p.link.hasNewRTT, false
+	return p.link.rtt, isNew
+}
+
 // pingIfLate sends a ping now if the pace is quick and no ping was sent since
 // the given time.
 func (p *peer) pingIfLate(since time.Time) {

@@ -278,6 +278,11 @@ func (t *Transport) handlePing(sender envelope, p ping, sock *socket) {
 	if senderPeer.handlePing(now, p, timing.SuspectAfter) {
 		t.signalChange()
 	}
+	if recorder, ok := t.handler.(roundTripRecorder); ok {
+		if roundTrip, isNew := senderPeer.takeRoundTrip(); isNew {
+			recorder.RecordRoundTrip(sender.from, roundTrip)
+		}
+	}
 	t.opts.Pacer.Hear(sender.from, p.work)
 	if p.silentPeers != nil {
 		t.pingReportedSilent(*p.silentPeers)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"google.golang.org/grpc"
 
@@ -41,6 +42,11 @@ type ProgressHandler interface {
 	Handler
 	// Stuck says which part makes no progress, or "" if all parts do. It must return quickly.
 	Stuck() string
+}
+
+// roundTripRecorder is a Handler that wants to know the round trips of pings. Its method must not block.
+type roundTripRecorder interface {
+	RecordRoundTrip(peer raft.NodeID, roundTrip time.Duration)
 }
 
 // isStuck reports whether h is a ProgressHandler that makes no progress.

@@ -35,6 +35,7 @@ var allowedImports = map[string][]string{
 	"internal/base/cost":           {"shardctrler/shardmap"},
 	"internal/base/copyrate":       {"internal/base/pace"},
 	"internal/base/pace":           {"internal/base/tick", "raft"},
+	"internal/base/roundtrips":     {"api/flotilla/v1", "raft"},
 	"internal/base/readhook":       {},
 	"internal/base/localread":      {"api/flotilla/v1", "internal/base/backoff"},
 	"internal/base/shardlist":      {"shardctrler/shardmap"},
