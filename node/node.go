@@ -88,6 +88,7 @@ type Node struct {
 	probation *probation.Monitor
 
 	transport  *transport.Transport
+	links      links
 	view       *clusterview.View
 	clockWatch *clock.Watch
 	groupSpace *diskspace.Groups

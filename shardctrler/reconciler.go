@@ -22,6 +22,7 @@ import (
 // idempotent.
 type Reconciler struct {
 	holdTimer holdTimer
+	speeds    topology.SpeedWatch
 	// attempts tracks the attempts to send each pending operation and move.
 	attempts map[topology.OperationID]*sendState
 	// hasManyMoves is true if more than fewMovesMax moves were running at the last turn.
@@ -107,7 +108,7 @@ type TurnOutput struct {
 //
 //  1. forgets operations and moves that have ended;
 //  2. records the results of earlier attempts, and reports what is done (reconciler_results.go);
-//  3. observes the cluster (reconciler_observe.go), and reports new memberships and failures of nodes;
+//  3. observes the cluster (reconciler_observe.go), and reports new memberships, failures and slow nodes;
 //  4. plans operations, if there is nothing to report (package topology);
 //  5. sends each pending operation and move to its group, if that is due (reconciler_send.go).
 func (r *Reconciler) Turn(in TurnInput) TurnOutput {
@@ -122,6 +123,7 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 		r.retryAt(in, h)
 	}
 	observed := r.observe(in)
+	out.Commands = append(out.Commands, r.speedCommands(in, &observed)...)
 	r.observed = observed
 	out.Commands = append(out.Commands, topology.MembershipCommands(in.State, observed)...)
 	out.Commands = append(out.Commands, probationCommands(in)...)

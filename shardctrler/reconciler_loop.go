@@ -229,7 +229,7 @@ func pollInterval(in TurnInput) time.Duration {
 
 // calmDelay is the additional time between two turns if nothing happens.
 func (l *reconcilerLoop) calmDelay(now time.Time, state *topology.State) time.Duration {
-	if now.Sub(l.busyAt) < calmAfter {
+	if now.Sub(l.busyAt) < calmAfter || l.reconciler.speeds.IsSuspicious() {
 		return 0
 	}
 	return time.Duration(len(state.Groups)) * calmDelayPerGroup
@@ -288,7 +288,9 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 	l.isCollecting, l.askedAt = true, now
 	l.calls.Go(func() {
 		m := l.machine.Map()
-		reports := l.c.collect(ctx, m, new(flotillav1.GetNodeReportRequest))
+		reports := l.c.collectEach(ctx, m, func(node raft.NodeID) *flotillav1.GetNodeReportRequest {
+			return &flotillav1.GetNodeReportRequest{CampaignsLast: new(topology.CampaignsLast(state, node))}
+		})
 		l.c.setLastSeen(m, reports)
 		l.mu.Lock()
 		l.reports, l.isCollecting, l.hasNewReports = reports, false, true

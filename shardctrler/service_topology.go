@@ -232,6 +232,7 @@ func (c *Controller) observeCluster(ctx context.Context, s *topology.State) topo
 func (c *Controller) observeReports(s *topology.State, reports []*flotillav1.NodeReport) topology.Observed {
 	o := c.observeLiveness(s)
 	o.Groups = observedGroups(s, reports)
+	new(topology.SpeedWatch).Review(time.Now(), s, observedLinks(reports), &o)
 	o.ZonesArriving = s.ZonesArriving(time.Now())
 	o.Ending = endingMoves(s, reports, nil)
 	o.Imports = observedImports(s, reports)

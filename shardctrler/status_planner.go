@@ -16,15 +16,20 @@ import (
 // addPlannerNotes adds the lost shards and the planner's notes to a report.
 func addPlannerNotes(r *flotillav1.NodeReport, plannerWaits []*flotillav1.Wait, notes topology.Notes) {
 	r.LostShards, _ = splitLostShards(plannerWaits)
-	for _, w := range notes.Probations {
-		warning := concern.NodeOnProbation.Warnings(w.Text)[0]
-		warning.NodeId = uint64(w.Node)
-		r.PlannerConcerns = append(r.PlannerConcerns, warning)
-	}
+	addNodeWarnings(r, concern.NodeOnProbation, notes.Probations)
+	addNodeWarnings(r, concern.NodeSlow, notes.SlowNodes)
 	r.PlannerConcerns = append(r.PlannerConcerns, concern.CannotPlace.Warnings(notes.Warnings...)...)
 	// Releases up to 0.6.0 read only these lines.
 	r.PlannerWarnings = slices.Concat(notes.AllWarnings(), waits.Texts(r.LostShards))
 	r.PlannerAdvice = notes.Advice
+}
+
+func addNodeWarnings(r *flotillav1.NodeReport, kind concern.Kind, warnings []topology.NodeWarning) {
+	for _, w := range warnings {
+		warning := kind.Warnings(w.Text)[0]
+		warning.NodeId = uint64(w.Node)
+		r.PlannerConcerns = append(r.PlannerConcerns, warning)
+	}
 }
 
 // readPlannerNotes returns the lost shards and the planner's warnings in a report of any release.

@@ -146,6 +146,13 @@ groups:
         annotations:
           summary: 'A part of {{ $labels.instance }} was stuck, so other nodes took over.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-node-was-stuck
+      - alert: FlotillaNodeSlow
+        expr: max by (job, node) (flotilla_node_slow) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Node {{ $labels.node }} of {{ $labels.job }} is slow, so other nodes lead its groups.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-node-is-slow
       - alert: FlotillaNodeOnProbation
         expr: max by (job) (flotilla_nodes_on_probation) > 0
         for: 1m

@@ -163,8 +163,8 @@ var faults = map[concern.Kind]func(*scenario){
 var reportedKinds = map[concern.Kind]string{
 	concern.ClockWrong: "clock_offset_seconds", concern.NodeOnProbation: "nodes_on_probation", concern.MoveHeld: "moves_held",
 	concern.DamageNotRepaired: "replicas_damaged", concern.FileDamaged: "files_damaged", concern.ReplicasDiffered: "replicas_differed",
-	concern.VerificationOverdue: "verification_overdue",
-	concern.ShardsLost:          "", concern.DiskFull: "", concern.MoveFailed: "", concern.CannotPlace: "", concern.CompactionsBehind: "",
+	concern.VerificationOverdue: "verification_overdue", concern.NodeSlow: "node_slow",
+	concern.ShardsLost: "", concern.DiskFull: "", concern.MoveFailed: "", concern.CannotPlace: "", concern.CompactionsBehind: "",
 }
 
 // agreement collects scenarios, each as a separate Prometheus job, and the alerts that must fire for their concerns.

@@ -78,6 +78,12 @@ var cases = []struct {
 	}, evalTime: "90s", want: []alert{
 		{"FlotillaNodeOnProbation", "job: a", "1 node(s) of a are on probation because of their failures."},
 	}},
+	{series: []string{
+		`flotilla_node_slow{job="a",instance="n1",node="1"} 0x60`,
+		`flotilla_node_slow{job="a",instance="n1",node="2"} 1x60`,
+	}, evalTime: "90s", want: []alert{
+		{"FlotillaNodeSlow", "job: a, node: 2", "Node 2 of a is slow, so other nodes lead its groups."},
+	}},
 	{series: []string{`up{job="flotilla"} 0x60`}, evalTime: "3m", want: []alert{
 		{"FlotillaSilent", "", "Prometheus gets no metrics from any node of Flotilla. The cluster may be down."},
 	}},

@@ -452,6 +452,7 @@ func (n *node) askReports(leadership *leaderTerm) {
 			if peer.levels.Highest() > oldRelease {
 				report.Protocol = peer.levels.Highest()
 				report.Level = peer.levels.Prepared()
+				report.Links = peer.roundTrips.Report(peer.clock(), 0 /* totalBytes */)
 			}
 			peer.send(n, func() { leadership.reports = newestReports(leadership.reports, report) })
 		})

@@ -20,10 +20,21 @@ type network struct {
 	// lastArrival holds the arrival time of the last message in each direction, to
 	// keep streams in order.
 	lastArrival map[direction]time.Duration
+	// extraDelay is added to the delay of each message, if a test has set it.
+	extraDelay func(direction) time.Duration
 }
 
 func newNetwork(w *world) network {
 	return network{w: w, blocked: make(map[direction]bool), lastArrival: make(map[direction]time.Duration)}
+}
+
+// delay returns the usual delay of a message before the network is calm.
+func (n *network) delay(d direction) time.Duration {
+	delay := n.w.upTo(n.w.profile.delay)
+	if n.extraDelay != nil {
+		delay += n.extraDelay(d)
+	}
+	return delay
 }
 
 // datagramDelays returns a delay for each copy of a datagram that arrives. An
@@ -44,7 +55,7 @@ func (n *network) datagramDelays(from, to endpoint) (delays []time.Duration) {
 		copies = 2
 	}
 	for range copies {
-		d := w.upTo(p.delay)
+		d := n.delay(direction{from, to})
 		if w.rng.IntN(1000) < p.lateRate {
 			d += w.upTo(p.maxExtraDelay)
 		}
@@ -63,7 +74,7 @@ func (n *network) streamDelay(from, to endpoint) (time.Duration, bool) {
 	}
 	d := w.upTo(2 * time.Millisecond)
 	if !n.isCalm {
-		d = w.upTo(w.profile.delay)
+		d = n.delay(key)
 	}
 	arrival := max(w.now+d, n.lastArrival[key])
 	n.lastArrival[key] = arrival

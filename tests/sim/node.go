@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/roundtrips"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -90,10 +91,11 @@ type process struct {
 	kv     *shardkv.Server
 	levels *protocol.Levels
 	// admitted holds the boot number of each peer whose connection was accepted.
-	admitted map[raft.NodeID]uint64
-	liveness map[raft.NodeID]*transport.Liveness
-	syncing  bool
-	flushing bool
+	admitted   map[raft.NodeID]uint64
+	liveness   map[raft.NodeID]*transport.Liveness
+	roundTrips roundtrips.Meter
+	syncing    bool
+	flushing   bool
 	// fatalErr is the fatal error that makes the process stop.
 	fatalErr error
 	// silent is true if the process sends no more responses, because it is about to

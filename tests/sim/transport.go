@@ -51,18 +51,20 @@ func (n *node) ping() {
 		}
 		p, greeting := l.Next(n.clock(), n.wall()), n.greeting()
 		for _, d := range n.w.network.datagramDelays(endpoint(n.num), endpoint(peer.num)) {
-			n.w.after(d, func() { peer.onPing(greeting, p) })
+			n.w.after(d, func() { peer.onPing(greeting, p, d) })
 		}
 	}
 	n.runUntilIdle()
 }
 
-func (n *node) onPing(sender greeting, p transport.Ping) {
+// onPing handles a ping that has taken the given time. Twice that time counts as its round trip.
+func (n *node) onPing(sender greeting, p transport.Ping, took time.Duration) {
 	if !n.up() || n.host == nil || n.pausedUntil > n.w.now || !n.admits(sender) {
 		return
 	}
 	l := n.livenessOf(sender.from)
 	l.Heard(n.clock(), p, suspectAfter)
+	n.roundTrips.Record(n.clock(), sender.from, 2*took)
 	n.reportLiveness(sender.from, l)
 	n.runUntilIdle()
 }

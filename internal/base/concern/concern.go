@@ -25,6 +25,7 @@ const (
 	CannotRestart      Kind = "CannotRestart"
 	CertificateExpires Kind = "CertificateExpires"
 	ClockWrong         Kind = "ClockWrong"
+	NodeSlow           Kind = "NodeSlow"
 	Standstill         Kind = "Standstill"
 	NodeOnProbation    Kind = "NodeOnProbation"
 
@@ -66,7 +67,7 @@ const (
 func Kinds() []Kind {
 	return []Kind{
 		NodeDown, NotReady, NoQuorum, NoLeader, FewCopies, LastCopy, WeakZone, NoZone, ShardsLost,
-		CannotRestart, CertificateExpires, ClockWrong, Standstill, NodeOnProbation,
+		CannotRestart, CertificateExpires, ClockWrong, NodeSlow, Standstill, NodeOnProbation,
 		DiskFull, DiskSpaceLow, WritesRefused, DiskSlow, CompactionsBehind,
 		RequestsFail, RequestsSlow, Overloaded, MemoryShort, ConnectionsRefused, TransactionsWait,
 		DamageFound, DamageNotRepaired, FileDamaged, ReplicasDiffered, BeyondRepair, VerificationOverdue,

@@ -125,6 +125,10 @@ func needOf(method string, request any) permission {
 		if r.Users {
 			return needNode
 		}
+	case *v1.GetNodeReportRequest:
+		if r.CampaignsLast != nil {
+			return needNode
+		}
 	case *v1.ExecuteRequest:
 		if r.OperationId == 0 {
 			// This is a leadership transfer that an operator has requested.

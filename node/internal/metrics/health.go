@@ -1,6 +1,7 @@
 package metrics
 
 import (
+	"strconv"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -14,7 +15,7 @@ import (
 // so, because only it has the reports of all nodes.
 type healthCollector struct {
 	status                                    func() *flotillav1.ClusterStatus
-	concerns, problems, warnings              *prometheus.Desc
+	concerns, problems, warnings, nodeSlow    *prometheus.Desc
 	failuresSurvived, shortOfCopies, lastCopy *prometheus.Desc
 }
 
@@ -32,6 +33,7 @@ func newHealthCollector(status func() *flotillav1.ClusterStatus) *healthCollecto
 		concerns:         desc("concerns", "Problems and warnings of this kind that flotilla status --check prints.", "kind"),
 		problems:         desc("problems", "Problems that make flotilla status --check fail."),
 		warnings:         desc("warnings", "Warnings that flotilla status --check prints."),
+		nodeSlow:         desc("node_slow", "1 if the planner has found this node slow, otherwise 0.", "node"),
 		failuresSurvived: desc("node_failures_survived", "How many more nodes may fail while each group keeps a majority of its replicas; negative if a group has lost it."),
 		shortOfCopies:    desc("groups_short_of_copies", "Groups that survive fewer node failures than their number of replicas promises, or have no node for a missing replica."),
 		lastCopy:         desc("groups_with_last_copy", "Those of flotilla_groups_short_of_copies that have only one copy left, or none."),
@@ -40,7 +42,7 @@ func newHealthCollector(status func() *flotillav1.ClusterStatus) *healthCollecto
 
 // Describe implements prometheus.Collector.
 func (c *healthCollector) Describe(descs chan<- *prometheus.Desc) {
-	for _, desc := range []*prometheus.Desc{c.concerns, c.problems, c.warnings, c.failuresSurvived, c.shortOfCopies, c.lastCopy} {
+	for _, desc := range []*prometheus.Desc{c.concerns, c.problems, c.warnings, c.nodeSlow, c.failuresSurvived, c.shortOfCopies, c.lastCopy} {
 		descs <- desc
 	}
 }
@@ -60,6 +62,15 @@ func (c *healthCollector) Collect(metrics chan<- prometheus.Metric) {
 	}
 	gauge(c.problems, len(health.Texts(report.Problem)))
 	gauge(c.warnings, len(health.Texts(report.Warning)))
+	slow := make(map[uint64]int)
+	for _, item := range status.GetHealth().GetConcerns() {
+		if concern.Kind(item.Kind) == concern.NodeSlow {
+			slow[item.NodeId] = 1
+		}
+	}
+	for _, n := range status.Nodes {
+		gauge(c.nodeSlow, slow[n.GetNode().GetId()], strconv.FormatUint(n.GetNode().GetId(), 10))
+	}
 
 	shortOfCopies, lastCopy := health.Survival.ShortGroups, 0
 	if len(status.Groups) < 2 {

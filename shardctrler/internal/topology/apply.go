@@ -57,6 +57,9 @@ func (d *draft) apply(c Command) any {
 	case EndProbation:
 		d.endProbation(c)
 		return nil
+	case SetSpeed:
+		setSpeed(d, c)
+		return nil
 	case ReportPasses:
 		d.reportPasses(c)
 		return nil

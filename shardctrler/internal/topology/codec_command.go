@@ -67,6 +67,9 @@ const (
 	tagExpireHolds
 )
 
+// tagSetSpeed needs feature level 7.
+const tagSetSpeed byte = 46
+
 // tagHoldCopies identifies the body of an operation. It needs feature level 6.
 const tagHoldCopies byte = 17
 
@@ -254,6 +257,8 @@ func (c *codec) command(tag byte, v Command) Command {
 			c.fields(&v.Node)
 			codeList(c, &v.Failures, func(f *Failure) { c.fields(&f.Number, &f.Age, &f.Cause, &f.Severe) })
 		})
+	case tagSetSpeed:
+		return codeFields(v, c.verdict)
 	case tagReportAbsence:
 		return codeFields(v, func(v *ReportAbsence) { c.fields(&v.Node) })
 	case tagEndProbation:

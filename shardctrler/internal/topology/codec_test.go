@@ -60,6 +60,7 @@ func everyCommand() []Command {
 		ExpireHolds{Now: 1 << 40},
 		Commit{Operations: []Operation{{Body: BeginMoves{Moves: []OperationID{7}}}, {Body: YieldMoves{Moves: []OperationID{8, 9}}}}},
 		Commit{Operations: []Operation{{Body: HoldCopies{Held: true, Moves: []OperationID{7}, Replicas: []raft.ReplicaKey{{Group: 2, Replica: 4}}}}}},
+		SetSpeed{Node: 300, Speed: Slow, Own: 3e8, Best: 2e6},
 		ReportAbsence{Node: 300},
 		ReportFailures{Node: 300, Failures: []Failure{{Number: 1 << 40, Age: 1 << 35, Cause: "a crash"}, {Number: 2, Severe: true}}},
 		EndProbation{Node: 300, Number: 1 << 40},

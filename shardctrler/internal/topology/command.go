@@ -52,7 +52,8 @@ type Registered struct {
 }
 
 // Prefer sets the preferred leader of a group, on an operator's request. If that node is on probation, the command
-// ends the probation, because the planner would otherwise undo the order. Its result is nil.
+// ends the probation, because the planner would otherwise undo the order. Likewise, a slow or distant node is judged
+// anew. Its result is nil.
 type Prefer struct {
 	Group raft.GroupID
 	Node  raft.NodeID

@@ -148,6 +148,7 @@
 //	43 ResumeMoves  no fields; likewise
 //	44 CancelAllMoves nanoseconds i; likewise
 //	45 ExpireHolds  now i; likewise
+//	46 SetSpeed     node u, speed u, own and best time in nanoseconds i; from level 7 on
 //	48 MoveShards   (shard u, group u)*; from level 6 on
 //	49 DrainNodes   node u*, back b; likewise
 //	50 MoveReplica  group u, from u, to u; likewise
@@ -206,6 +207,7 @@
 //	'j' node       journal: id u, number u, since i, events u; likewise
 //	'h' 0          holds: pause since i and until i, cancellation since i and until i, node u*, (shard u, until i)*,
 //	               move u*, (group u, replica u)*, user of the pause t and of the cancellation t; from level 6 on
+//	'y' node       speed: the fields of SetSpeed, since i, count u; from level 7 on
 //	'i' 0          earlier pins: (shard u, group u)*; from level 7 on
 //	'z' 0          zones arrive until i; from level 7 on
 package topology

@@ -219,6 +219,8 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 		x.addFact("its leader is not known")
 	case g.Preferred == 0 || observed.Leader == g.Preferred:
 		x.addFact("node %d leads it", observed.Leader)
+	case p.seemsSlow(g.Preferred):
+		x.addFact("node %d leads it; node %d is preferred, but is slow", observed.Leader, g.Preferred)
 	default:
 		x.addFact("node %d leads it; node %d is preferred, and takes over when it is up and has caught up", observed.Leader, g.Preferred)
 	}
@@ -325,6 +327,7 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 		zone = fmt.Sprintf(" in zone %q", n.Zone)
 	}
 	x.addFact("%s%s has been %v since %s", n.Name, zone, n.State, TimeText(n.Since))
+	x.addSpeed(p, id)
 	x.addProbation(p, n)
 	var replicaGroups, ledGroups, preferredFor []string
 	for _, g := range s.Groups {

@@ -67,7 +67,11 @@ func (d *draft) prefer(c Prefer) error {
 		g.Preferred = c.Node
 		d.putGroup(g)
 	}
-	d.liftProbation(c.Node, fmt.Sprintf("an operator wants it to lead group %d", g.ID))
+	reason := fmt.Sprintf("an operator wants it to lead group %d", g.ID)
+	d.liftProbation(c.Node, reason)
+	if d.speedAsLeader(c.Node) != Fast {
+		recordVerdict(d, SetSpeed{Node: c.Node}, "node-fast", reason)
+	}
 	d.addEvent("prefer-leader", subjectGroup(g.ID), fmt.Sprintf("an operator wants node %d to lead", c.Node))
 	return nil
 }

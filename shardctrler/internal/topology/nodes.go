@@ -261,6 +261,7 @@ func (d *draft) removeNode(c RemoveNode) error {
 	n.State, n.Since = shardmap.NodeRemoved, d.Time
 	d.putNode(n)
 	n.dropPins(d)
+	removeIfPresent(d, &d.speeds, n.ID)
 	removeIfPresent(d, &d.Failures, n.ID)
 	removeIfPresent(d, &d.Journals, n.ID)
 	d.addEvent("remove-node", subjectNode(n.ID), fmt.Sprintf("an operator removes %q; its %d replicas are made anew elsewhere", n.Name, replicas))

@@ -16,6 +16,10 @@ type Observed struct {
 	Nodes []ObservedNode
 	// Groups is sorted by ID. It has only the groups whose leaders have reported.
 	Groups []ObservedGroup
+	// seemSlow lists the nodes whose present round trips are slow. It is empty below feature level 7.
+	seemSlow []raft.NodeID
+	// standings is only for explanations. No plan may use it, because decisions do not store it.
+	standings map[raft.NodeID]*standing
 	// The field Quiet is the time since a config was last created or a shard last moved, as far as this node knows.
 	// Loads that were measured before then are outdated.
 	Quiet time.Duration

@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -19,6 +20,8 @@ func Plan(s *State, o Observed) []Operation {
 type Notes struct {
 	// Probations has a warning for each node on probation.
 	Probations []NodeWarning
+	// SlowNodes has a warning for each slow node that is not down.
+	SlowNodes []NodeWarning
 	// Warnings describe data that the planner cannot place as it should.
 	Warnings []string
 	// Advice describes changes that would make the cluster work better.
@@ -31,9 +34,9 @@ type NodeWarning struct {
 	Text string
 }
 
-// AllWarnings returns the texts of the warnings of both kinds.
+// AllWarnings returns the texts of the warnings of all kinds.
 func (n Notes) AllWarnings() (texts []string) {
-	for _, w := range n.Probations {
+	for _, w := range slices.Concat(n.Probations, n.SlowNodes) {
 		texts = append(texts, w.Text)
 	}
 	return append(texts, n.Warnings...)
@@ -47,6 +50,7 @@ func PlanWithNotes(s *State, o Observed) ([]Operation, Notes) {
 	p := newPlanner(s, o)
 	p.planNodeStates()
 	p.warnOfProbations()
+	p.warnOfSlowNodes()
 	p.planFirstGroups()
 	p.planBirths()
 	// All further steps depend on the set of groups, so they wait if it changes.

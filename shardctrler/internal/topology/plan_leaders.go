@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// planLeaderTransfers transfers leadership to the preferred nodes, and away from nodes on probation.
+// planLeaderTransfers transfers leadership to the preferred nodes, and away from nodes that are slow or on probation.
 func (p *planner) planLeaderTransfers() {
 	inFlight := 0
 	for _, o := range p.state.Operations {
@@ -30,7 +30,10 @@ func (p *planner) planLeaderTransfers() {
 				"node %d leads, but node %d is preferred", observed.Leader, g.Preferred)
 			inFlight++
 		} else if to := p.standIns[g.ID]; p.shouldTransfer(g, observed, to) {
-			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d stands in while node %d is down", to, g.Preferred)
+			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d stands in while node %d is %s", to, g.Preferred, p.whyAway(g.Preferred))
+			inFlight++
+		} else if to, ok := p.fasterLeader(g, observed); ok {
+			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but node %d reaches a majority much sooner", observed.Leader, to)
 			inFlight++
 		} else if to, ok := p.replacementLeader(g, observed); ok {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but is on probation", observed.Leader)
@@ -47,12 +50,14 @@ func (view *clusterView) shouldTransfer(g Group, observed ObservedGroup, to raft
 	if !view.isLive(to) || !view.observedNode(to).Ready {
 		return false
 	}
-	if !view.isTrusted(to) && view.isTrusted(observed.Leader) {
+	isSlower := view.seemsSlow(to) || view.state.speedAsLeader(to) > view.state.speedAsLeader(observed.Leader)
+	if (!view.isTrusted(to) || isSlower) && view.isTrusted(observed.Leader) {
 		return false
 	}
 	isBeingCopied := func(m ObservedMember) bool { return m.Learner && !m.caughtUp() && !m.Stalled }
-	if slices.ContainsFunc(observed.Members, isBeingCopied) {
-		// Only the current leader keeps the log entries that the copy will need.
+	if slices.ContainsFunc(observed.Members, isBeingCopied) && !view.state.isSlow(observed.Leader) {
+		// Only the current leader keeps the log entries that the copy will need. But a slow leader delays every request,
+		// which is worse than beginning the copy again.
 		return false
 	}
 	return slices.ContainsFunc(observed.Members, func(m ObservedMember) bool {
@@ -64,7 +69,7 @@ func (view *clusterView) shouldTransfer(g Group, observed ObservedGroup, to raft
 // spread leaders more evenly.
 func (p *planner) planPreferredLeaders() {
 	balancer, hot := p.newLeaderBalancer(), p.hotGroups()
-	var groups, awaitingRestart []Group
+	var groups, withStandIns []Group
 	for _, g := range p.state.dataGroups() {
 		candidates := p.leaderCandidates(g)
 		leader, stays := g.Preferred, slices.Contains(candidates, g.Preferred)
@@ -73,8 +78,8 @@ func (p *planner) planPreferredLeaders() {
 		}
 		switch {
 		case len(candidates) == 0, g.Leaving && stays:
-		case g.Born && p.restarting[g.Preferred] && hasMember(g, g.Preferred):
-			awaitingRestart = append(awaitingRestart, g)
+		case g.Born && !stays && p.needsStandIns(g.Preferred) && hasMember(g, g.Preferred):
+			withStandIns = append(withStandIns, g)
 		case !g.Born, hot[g.ID] > 0 && stays:
 			balancer.ledCounts[g.Preferred] += max(1, hot[g.ID])
 		default:
@@ -86,7 +91,7 @@ func (p *planner) planPreferredLeaders() {
 	if p.mayBalance() {
 		balancer.balance()
 	}
-	p.chooseStandIns(awaitingRestart, balancer.ledCounts)
+	p.chooseStandIns(withStandIns, balancer.ledCounts)
 	for i, to := range balancer.leaders {
 		if g := groups[i]; to != g.Preferred && len(p.newPreferred) < preferencesMax {
 			p.newPreferred[g.ID] = true
@@ -98,6 +103,9 @@ func (p *planner) planPreferredLeaders() {
 func (view *clusterView) preferenceReason(g Group) string {
 	if !view.isTrusted(g.Preferred) {
 		return "avoid leaders that are on probation"
+	}
+	if view.state.speedAsLeader(g.Preferred) != Fast {
+		return "choose leaders that reach a majority sooner"
 	}
 	if zone := view.state.Policy.LeaderZone; zone != "" {
 		return fmt.Sprintf("spread leaders evenly over the nodes that are up, in zone %q if possible", zone)
@@ -119,11 +127,12 @@ func (view *clusterView) leaderCandidates(g Group) (candidates []raft.NodeID) {
 	return view.bestLeaders(candidates)
 }
 
-// bestLeaders narrows nodes down to those that are not on probation, and then to those in the zone for leaders. It
-// skips a step that would leave no node.
+// bestLeaders narrows nodes down to those that are not on probation, then to the fastest, and then to those in the
+// zone for leaders. It skips a step that would leave no node.
 func (view *clusterView) bestLeaders(nodes []raft.NodeID) []raft.NodeID {
 	zone := view.state.Policy.LeaderZone
-	return goodNodesOrAll(goodNodesOrAll(nodes, view.isTrusted), func(id raft.NodeID) bool { return zone == "" || view.nodeUse(id).zone == zone })
+	nodes = view.state.fastestLeaders(goodNodesOrAll(nodes, view.isTrusted))
+	return goodNodesOrAll(nodes, func(id raft.NodeID) bool { return zone == "" || view.nodeUse(id).zone == zone })
 }
 
 // goodNodesOrAll returns the nodes for which isGood is true, or all nodes if it is true for none.

@@ -391,7 +391,7 @@ func (view *clusterView) countPresent(g Group, voters []ObservedMember) (present
 	return present
 }
 
-// successor returns a voter that could lead at once, if possible one that is not on probation.
+// successor returns a voter that could lead at once, if possible a fast one that is not on probation.
 func (view *clusterView) successor(voters []ObservedMember) (raft.NodeID, bool) {
 	var candidates []raft.NodeID
 	for _, m := range voters {
@@ -402,7 +402,7 @@ func (view *clusterView) successor(voters []ObservedMember) (raft.NodeID, bool) 
 	if len(candidates) == 0 {
 		return 0, false
 	}
-	return goodNodesOrAll(candidates, view.isTrusted)[0], true
+	return view.state.fastestLeaders(goodNodesOrAll(candidates, view.isTrusted))[0], true
 }
 
 // candidatesWithRoom returns the nodes that have room for a replica of a group, and are not among its members.

@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -30,7 +31,20 @@ func (view *clusterView) findRestarting() map[raft.NodeID]bool {
 	return restarting
 }
 
-// chooseStandIns spreads the groups whose preferred leaders are restarting over the other nodes. The argument led
+// needsStandIns reports whether a node stays a preferred leader although it should not lead now.
+func (view *clusterView) needsStandIns(id raft.NodeID) bool {
+	return view.restarting[id] || (view.state.isSlow(id) && view.isLive(id) && view.isTrusted(id))
+}
+
+// whyAway says why a node needs stand-ins.
+func (view *clusterView) whyAway(id raft.NodeID) string {
+	if view.restarting[id] {
+		return "down"
+	}
+	return "slow"
+}
+
+// chooseStandIns spreads the groups whose preferred leaders need stand-ins over the other nodes. The argument led
 // says how many groups each node already leads.
 func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 	balancer := p.newLeaderBalancer()
@@ -46,7 +60,7 @@ func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 	p.standIns = make(map[raft.GroupID]raft.NodeID, len(groups))
 	for i, g := range groups {
 		switch {
-		case p.observedNode(g.Preferred).Silent < DownAfter:
+		case p.observedNode(g.Preferred).Silent < DownAfter && !p.state.isSlow(g.Preferred):
 		case p.state.Policy.Hash == shardmap.Slots:
 			// Redis Cluster clients are sent to the node that the map names, so that node must lead.
 			p.standIns[g.ID] = p.state.firstToAsk(g)
@@ -57,15 +71,19 @@ func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 }
 
 // firstToAsk returns the preferred leader of a group for the shard map. Clients try that node first, so while it
-// is down, the map names a voter that is up instead.
+// is down or slow, the map names another voter that is up instead.
 func (s *State) firstToAsk(g Group) raft.NodeID {
-	if n, _ := s.node(g.Preferred); n.State != shardmap.NodeDown || !s.Has(protocol.Level5) {
+	if n, _ := s.node(g.Preferred); (n.State != shardmap.NodeDown && !s.isSlow(n.ID)) || !s.Has(protocol.Level5) {
 		return g.Preferred
 	}
+	var voters []raft.NodeID
 	for _, m := range g.Members {
 		if n, known := s.node(m.Node); known && n.State == shardmap.NodeUp && !m.Learner {
-			return m.Node
+			voters = append(voters, m.Node)
 		}
 	}
-	return g.Preferred
+	if voters = s.fastestLeaders(voters); len(voters) == 0 || slices.Contains(voters, g.Preferred) {
+		return g.Preferred
+	}
+	return voters[0]
 }

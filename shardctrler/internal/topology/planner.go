@@ -60,7 +60,7 @@ type stepResults struct {
 	stableGroups []stableGroup
 	// groupsWithoutRoom has the groups that lack a replica because no disk has room.
 	groupsWithoutRoom []raft.GroupID
-	// standIns has the nodes that should lead groups while their preferred leaders restart.
+	// standIns has the nodes that should lead groups while their preferred leaders restart or are slow.
 	standIns map[raft.GroupID]raft.NodeID
 }
 

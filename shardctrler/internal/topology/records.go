@@ -46,6 +46,7 @@ const (
 	recordHolds     recordKind = 'h'
 	recordPlacement recordKind = 'w'
 	// The following kinds need feature level 7.
+	recordSpeed       recordKind = 'y'
 	recordEarlierPins recordKind = 'i'
 	recordZoneArrival recordKind = 'z'
 )
@@ -172,6 +173,8 @@ func (c *codec) record(s *State, k recordKey) bool {
 		return codeElement(c, &s.Receipts, k, c.receipt)
 	case recordFailures:
 		return codeElement(c, &s.Failures, k, c.failures)
+	case recordSpeed:
+		return codeElement(c, &s.speeds, k, c.speed)
 	case recordChecks:
 		c.checks(&s.Checks)
 		return s.Checks.Since != 0

@@ -80,6 +80,7 @@ func (c *codec) scene(s *State, o *Observed) {
 			}
 		}
 		if s.Has(protocol.Level7) {
+			c.speeds(s, o)
 			codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
 			c.fields(&s.zonesArriveUntil)
 			c.costs(o)

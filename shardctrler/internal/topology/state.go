@@ -90,6 +90,8 @@ type State struct {
 	Access Access
 	// Receipts holds the receipts of the latest orders, sorted by number, without gaps.
 	Receipts []Receipt
+	// speeds has a record for each node that has ever been slow or distant and is not removed, sorted by node.
+	speeds []speedRecord
 	// Failures has a record for each node that has ever reported a failure and is not removed, sorted by node.
 	Failures []FailureRecord
 	// Checks summarises the checks for damaged data.

@@ -1,0 +1,245 @@
+package topology
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// linkedFleet is a fleet whose nodes report round trips.
+type linkedFleet struct {
+	*fleet
+	watch SpeedWatch
+	// ofNode has the round trip of all links of a node, and ofZone that of the links that leave a zone. Other links take
+	// 2 ms.
+	ofNode map[raft.NodeID]RoundTrip
+	ofZone map[string]RoundTrip
+	work   map[raft.NodeID]Work
+}
+
+func millis(base, peak, usual time.Duration) RoundTrip {
+	return RoundTrip{base * time.Millisecond, peak * time.Millisecond, usual * time.Millisecond}
+}
+
+func newLinkedFleet(t *testing.T, nodes int, zones string) *linkedFleet {
+	initCmd := autoGroups(128)
+	initCmd.Level = protocol.Level7
+	return &linkedFleet{fleet: newFleet(t, initCmd, 10*gb, machines(nodes, zones, 2 /* cores */, 100*gb)),
+		ofNode: make(map[raft.NodeID]RoundTrip), ofZone: make(map[string]RoundTrip), work: make(map[raft.NodeID]Work)}
+}
+
+func (f *linkedFleet) links() *Links {
+	links := NewLinks()
+	for i, a := range f.state.Nodes {
+		links.SetWork(a.ID, f.work[a.ID])
+		for _, b := range f.state.Nodes[:i] {
+			all := []RoundTrip{millis(2, 2, 2), f.ofNode[a.ID], f.ofNode[b.ID]}
+			if a.Zone != b.Zone {
+				all = append(all, f.ofZone[a.Zone], f.ofZone[b.Zone])
+			}
+			if f.alive(a.ID) && f.alive(b.ID) {
+				links.Add(a.ID, b.ID, slices.MaxFunc(all, func(x, y RoundTrip) int { return int((x.Peak - y.Peak).Milliseconds()) }))
+			}
+		}
+	}
+	return links
+}
+
+// pass reviews the links every two seconds, from now until d has passed, and then lets the planner finish.
+func (f *linkedFleet) pass(d time.Duration) {
+	var reviewed Observed
+	for ; d >= 0; d -= 2 * time.Second {
+		for _, verdict := range f.watch.Review(time.UnixMilli(f.state.Time), f.state, f.links(), &reviewed) {
+			f.mustOrder(verdict)
+		}
+		f.advance(2 * time.Second)
+	}
+	f.distort = func(o *Observed) { o.seemSlow, o.standings = reviewed.seemSlow, reviewed.standings }
+	f.settle()
+}
+
+// want checks the speed of a node, its warning, and whether it leads.
+func (f *linkedFleet) want(id raft.NodeID, speed Speed, leads bool) {
+	f.t.Helper()
+	warns := slices.ContainsFunc(f.notes.SlowNodes, func(w NodeWarning) bool { return w.Node == id })
+	if got := f.state.speedOf(id); got != speed || warns != (speed == Slow) || f.leadsAny(id) != leads {
+		f.t.Fatalf("node %d has speed %d, the leaders are %v and the warnings %v; want speed %d, and leading: %t", id, got, f.leaders, f.notes.SlowNodes, speed, leads)
+	}
+}
+
+func TestSpeedVerdicts(t *testing.T) {
+	for name, c := range map[string]struct {
+		links, others RoundTrip
+		work          Work
+		want          Speed
+	}{
+		"a new delay":                {links: millis(300, 300, 2), want: Slow},
+		"a small new delay":          {links: millis(22, 22, 2), want: Slow},
+		"less than the margin":       {links: millis(21, 21, 2), want: Fast},
+		"less than the factor":       {links: millis(170, 170, 60), others: millis(60, 60, 60), want: Fast},
+		"lost packets":               {links: millis(2, 200, 2), want: Slow},
+		"a busy machine":             {links: millis(2, 55, 2), want: Fast},
+		"all are slow":               {links: millis(300, 300, 2), others: millis(300, 300, 2), want: Fast},
+		"far but steady":             {links: millis(150, 160, 150), want: Distant},
+		"far, and all are busy":      {links: millis(30, 130, 30), others: millis(2, 80, 2), want: Distant},
+		"it fills its links":         {links: millis(150, 190, 2), work: Work{BytesPerSecond: mb}, want: Fast},
+		"it fills its processors":    {links: millis(25, 190, 2), work: Work{Cores: 1}, want: Fast},
+		"more than its work excuses": {links: millis(300, 300, 2), work: Work{BytesPerSecond: mb, Cores: 1}, want: Slow},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newLinkedFleet(t, 3, "abc")
+			f.ofNode[1], f.ofNode[2], f.work[1] = c.links, c.others, c.work
+			f.pass(verdictAfter - 2*time.Second)
+			f.want(1, Fast, true /* leads */)
+			f.pass(0)
+			f.want(1, c.want, c.want == Fast)
+			f.want(2, Fast, true /* leads */)
+			f.want(3, Fast, true /* leads */)
+		})
+	}
+}
+
+func TestASlowNodeGetsItsGroupsBackAndNoDataMoves(t *testing.T) {
+	for nodes := 3; nodes <= 8; nodes++ {
+		f := newLinkedFleet(t, nodes, "abc")
+		before := f.state.Map().Groups
+		for _, n := range f.state.Nodes {
+			f.ofNode[n.ID] = millis(300, 300, 2)
+			f.pass(verdictAfter)
+			f.want(n.ID, Slow, false /* leads */)
+			if slices.ContainsFunc(f.state.Map().Groups, func(g shardmap.Group) bool { return g.Preferred == n.ID }) || !CampaignsLast(f.state, n.ID) {
+				t.Fatalf("clients or elections still prefer node %d", n.ID)
+			}
+			clear(f.ofNode)
+			f.pass(calmTimeMin)
+			f.want(n.ID, Fast, true /* leads */)
+		}
+		if after := f.state.Map().Groups; f.copiedBytes > 0 || !reflect.DeepEqual(after, before) {
+			t.Errorf("%d nodes: %d bytes were copied, and the groups %v became %v", nodes, f.copiedBytes, before, after)
+		}
+	}
+}
+
+func TestTheCalmTimeOfASlowNodeDoubles(t *testing.T) {
+	f := newLinkedFleet(t, 3, "a")
+	for _, minutes := range []time.Duration{1, 2, 4, 8, 16, 32, 64, 64, 1} {
+		if minutes == 1 {
+			f.advance(verdictsForgottenAfter)
+		}
+		f.ofNode[1] = millis(300, 300, 2)
+		f.pass(verdictAfter)
+		f.watch = SpeedWatch{} // The config group has a new leader.
+		clear(f.ofNode)
+		f.pass(calmTimeMin / 2)
+		f.ofNode[1] = millis(15, 15, 2) // This would not begin a verdict, but it prolongs one.
+		f.pass(0)
+		clear(f.ofNode)
+		f.pass(minutes*time.Minute - 2*time.Second)
+		f.want(1, Slow, false /* leads */)
+		f.pass(0)
+		f.want(1, Fast, true /* leads */)
+	}
+	key, loaded := f.state.speeds[0].key(), new(State)
+	value, _ := f.state.record(key)
+	if err := loaded.load(key.encode(), value); err != nil || !slices.Equal(loaded.speeds, f.state.speeds) {
+		t.Errorf("%+v is loaded as %+v: %v", f.state.speeds, loaded.speeds, err)
+	}
+}
+
+func TestANodeThatSeemsSlowGetsNoGroupBack(t *testing.T) {
+	f := newLinkedFleet(t, 3, "abc")
+	for id := range f.leaders {
+		f.leaders[id] = 2
+	}
+	f.ofNode[1] = millis(2, 200, 2)
+	f.pass(0)
+	f.want(1, Fast, false /* leads */)
+	clear(f.ofNode)
+	f.pass(0)
+	f.want(1, Fast, true /* leads */)
+}
+
+func TestSpeedAndTheLeaderZone(t *testing.T) {
+	f := newLinkedFleet(t, 6, "abc")
+	f.ofZone["c"] = millis(150, 150, 150)
+	f.pass(verdictAfter)
+	f.want(3, Distant, false /* leads */)
+	f.mustOrder(Set{Name: "leader-zone", Text: "c"})
+	f.pass(0)
+	f.want(3, Distant, true /* leads */)
+
+	f.ofNode[3] = millis(500, 500, 500) // slower than its zone
+	f.pass(verdictAfter)
+	f.want(3, Slow, false /* leads */)
+	f.want(6, Distant, true /* leads */)
+	clear(f.ofNode)
+	f.pass(2 * calmTimeMin)
+	f.want(3, Distant, true /* leads */)
+
+	f.ofZone["c"] = millis(500, 500, 150) // slower than its past
+	f.pass(verdictAfter)
+	f.want(3, Slow, false /* leads */)
+	f.want(6, Slow, false /* leads */)
+}
+
+func TestSpeedAfterTheLossOfAZone(t *testing.T) {
+	f := newLinkedFleet(t, 3, "abc")
+	f.mustOrder(Set{Name: "leader-zone", Text: "a"})
+	f.ofZone["b"] = millis(150, 150, 150)
+	f.pass(verdictAfter)
+	f.silence(time.Minute, inZone("a"))
+	f.pass(2 * calmTimeMin)
+	f.want(2, Distant, false /* leads */)
+	clear(f.ofZone)
+	f.pass(calmTimeMin)
+	f.want(2, Fast, true /* leads */)
+}
+
+func TestOnlyASlowLeaderHandsOverDuringACopy(t *testing.T) {
+	for _, speed := range []Speed{Distant, Slow} {
+		f := newLinkedFleet(t, 3, "abc")
+		g, _ := f.state.Group(2)
+		f.mustOrder(SetSpeed{Node: g.Preferred, Speed: speed})
+		view := newPlanner(f.state, f.plannerInput())
+		observed, _ := view.observedGroup(g.ID)
+		observed.Members = append(observed.Members, ObservedMember{Member: shardmap.Member{Replica: 9, Node: 4, Learner: true}, Lag: -1})
+		if got := view.shouldTransfer(g, observed, g.Preferred%3+1); got != (speed == Slow) {
+			t.Errorf("a leader with speed %d hands over: %t", speed, got)
+		}
+	}
+}
+
+func TestAnOperatorSeesAndOverrulesASlowNode(t *testing.T) {
+	f := newLinkedFleet(t, 3, "abc")
+	f.ofNode[1] = millis(300, 310, 2)
+	f.pass(verdictAfter)
+	x, err := ExplainNode(f.state, f.plannerInput(), 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{"needed 310ms to reach a majority, and another voter 2ms", "in 300ms to 310ms, and usually in 2ms", "well for 1m0s"} {
+		if !strings.Contains(strings.Join(x.Facts, "\n"), want) {
+			t.Errorf("the facts %q lack %q", x.Facts, want)
+		}
+	}
+	clear(f.ofNode)
+	f.mustOrder(Prefer{Group: 2, Node: 1})
+	f.pass(0)
+	f.want(1, Fast, true /* leads */)
+}
+
+func TestSpeedNeedsLevel7(t *testing.T) {
+	f := &linkedFleet{fleet: probationFleet(t, 3), ofNode: map[raft.NodeID]RoundTrip{1: millis(300, 300, 2)}}
+	var o Observed
+	for _, now := range []time.Time{time.Unix(1, 0), time.Unix(100, 0)} {
+		if due := f.watch.Review(now, f.state, f.links(), &o); len(due)+len(o.seemSlow) > 0 {
+			t.Errorf("got the verdicts %v, and %v seem slow", due, o.seemSlow)
+		}
+	}
+}

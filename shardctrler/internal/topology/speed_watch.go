@@ -1,0 +1,152 @@
+package topology
+
+import (
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// verdictAfter is how long a node must seem slower than its recorded speed before that is recorded. The figures
+// themselves take five seconds to show a change, and the leaders must have moved within 30.
+const verdictAfter = 12 * time.Second
+
+// threshold says when one round trip is much slower than another: its base or its peak must be over factor times the
+// other's, and exceed that by a margin.
+type threshold struct {
+	factor                 int
+	baseMargin, peakMargin time.Duration
+}
+
+// thresholdFor returns the threshold for a verdict.
+func thresholdFor(hasVerdict, worksHarder bool) threshold {
+	switch {
+	case hasVerdict:
+		// A node that stays close to the threshold must not come and go.
+		return threshold{2, 10 * time.Millisecond, 40 * time.Millisecond}
+	case worksHarder:
+		// The node may fill its own links or processors. Another leader would then be just as slow.
+		return threshold{3, 200 * time.Millisecond, 200 * time.Millisecond}
+	}
+	return threshold{3, 20 * time.Millisecond, 60 * time.Millisecond}
+}
+
+func (t threshold) isSlower(a, b RoundTrip) bool {
+	exceeds := func(a, b, margin time.Duration) bool { return a > time.Duration(t.factor)*b && a-b >= margin }
+	return exceeds(a.Base, b.Base, t.baseMargin) || exceeds(a.Peak, b.Peak, t.peakMargin)
+}
+
+// speedJudge finds the speed of nodes at one moment.
+type speedJudge struct {
+	state        *State
+	work         map[raft.NodeID]Work
+	standings    map[raft.NodeID]*standing
+	betweenZones map[[2]string]RoundTrip
+}
+
+// find returns the present speed of a node. If the figures do not tell, it returns the recorded speed.
+func (j speedJudge) find(id raft.NodeID, recorded SetSpeed) SetSpeed {
+	st, found := j.standings[id], SetSpeed{Node: id}
+	if st == nil {
+		return found
+	}
+	if len(st.rivals) == 0 {
+		// Other voters are down. So compare the node with what they achieved before.
+		before := RoundTrip{Base: recorded.Best, Peak: recorded.Best}
+		if st.own.node == 0 || thresholdFor(true /* hasVerdict */, false /* worksHarder */).isSlower(st.own.RoundTrip, before) {
+			found.Speed = recorded.Speed
+		}
+		return found
+	}
+	found.Own, found.Best = st.own.Peak, slices.MinFunc(st.rivals, compareReaches).Peak
+	groupsBehind := 0
+	for _, rival := range st.rivals {
+		worksHarder := j.work[id].exceeds(j.work[rival.node])
+		if t := thresholdFor(recorded.Speed == Slow, worksHarder); t.isSlower(st.own.RoundTrip, rival.RoundTrip) && !j.isDistance(t, st.own, rival) {
+			found.Speed = Slow
+			return found
+		}
+		if thresholdFor(recorded.Speed != Fast, worksHarder).isSlower(st.own.RoundTrip, rival.RoundTrip) {
+			groupsBehind++
+		}
+	}
+	if 2*groupsBehind > len(st.rivals) {
+		found.Speed = Distant
+	}
+	return found
+}
+
+// isDistance reports whether distance explains a reach: its link crosses zones, is about as fast as any between them,
+// and about as fast as it used to be. Its peak may vary as much as the rival's.
+func (j speedJudge) isDistance(t threshold, own, rival reach) bool {
+	fastest, crossesZones := j.betweenZones[zonesOfLink(j.state, own.node, own.peer)]
+	past := RoundTrip{Base: own.Usual, Peak: own.Usual + rival.Peak - rival.Base}
+	return crossesZones && !t.isSlower(own.RoundTrip, fastest) && !t.isSlower(own.RoundTrip, past)
+}
+
+// SpeedWatch turns the round trips of the nodes into verdicts. Its zero value is ready. It may be lost at any time,
+// which only makes its waits begin again.
+type SpeedWatch struct {
+	trends map[raft.NodeID]trend
+}
+
+// trend says since when a node has continuously had another speed than the recorded one.
+type trend struct {
+	recorded Speed
+	// found is the finding in that time that is nearest to the recorded speed.
+	found Speed
+	since time.Time
+}
+
+// follow returns the trend after another finding, which must differ from the recorded speed.
+func (t trend) follow(now time.Time, recorded, found Speed) trend {
+	switch {
+	case t.recorded == recorded && min(t.found, found) > recorded:
+		return trend{recorded, min(t.found, found), t.since}
+	case t.recorded == recorded && max(t.found, found) < recorded:
+		return trend{recorded, max(t.found, found), t.since}
+	}
+	return trend{recorded, found, now}
+}
+
+// Review returns the verdicts that are due, which the caller must commit. It notes in o which nodes seem slow.
+func (w *SpeedWatch) Review(now time.Time, s *State, links *Links, o *Observed) (due []SetSpeed) {
+	if !s.Has(protocol.Level7) {
+		return nil
+	}
+	judge := speedJudge{state: s, work: links.work, standings: links.standings(s), betweenZones: links.fastestBetweenZones(s)}
+	trends := make(map[raft.NodeID]trend)
+	o.standings, o.seemSlow = judge.standings, nil
+	for _, n := range s.Nodes {
+		record, _ := find(s.speeds, n.ID)
+		found := judge.find(n.ID, record.verdict)
+		if found.Speed == Slow {
+			o.seemSlow = append(o.seemSlow, n.ID)
+		}
+		if found.Speed == record.verdict.Speed {
+			continue
+		}
+		t, wait := w.trends[n.ID].follow(now, record.verdict.Speed, found.Speed), verdictAfter
+		trends[n.ID] = t
+		if t.found < t.recorded {
+			wait = record.calmTime()
+		}
+		if now.Sub(t.since) >= wait {
+			found.Speed = t.found
+			due = append(due, found)
+		}
+	}
+	w.trends = trends
+	return due
+}
+
+// IsSuspicious reports whether a node seems slower than its recorded speed. Reports should then be frequent.
+func (w *SpeedWatch) IsSuspicious() bool {
+	for _, t := range w.trends {
+		if t.found > t.recorded {
+			return true
+		}
+	}
+	return false
+}

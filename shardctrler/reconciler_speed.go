@@ -1,0 +1,56 @@
+package shardctrler
+
+import (
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+// This file takes the round trips of the nodes to the planner, and its verdicts back to the nodes.
+
+// linkReporter is a Home that measures its links.
+type linkReporter interface {
+	Links() *flotillav1.Links
+	SetCampaignsLast(bool)
+}
+
+// exchangeLinks gives the node the verdict in a request, if there is one, and returns the figures for its report.
+func exchangeLinks(home Home, r *flotillav1.GetNodeReportRequest) *flotillav1.Links {
+	node, ok := home.(linkReporter)
+	if !ok {
+		return nil
+	}
+	if r.CampaignsLast != nil {
+		node.SetCampaignsLast(*r.CampaignsLast)
+	}
+	return node.Links()
+}
+
+func observedLinks(reports []*flotillav1.NodeReport) *topology.Links {
+	micros := func(us uint32) time.Duration { return time.Duration(us) * time.Microsecond }
+	links := topology.NewLinks()
+	for _, report := range reports {
+		node := raft.NodeID(report.GetNodeId())
+		links.SetWork(node, topology.Work{BytesPerSecond: report.GetLinks().GetBytesPerS(), Cores: float64(report.GetVitals().GetBusyCores())})
+		for _, r := range report.GetLinks().GetRoundTrips() {
+			links.Add(node, raft.NodeID(r.GetPeer()), topology.RoundTrip{Base: micros(r.GetBaseUs()), Peak: micros(r.GetPeakUs()), Usual: micros(r.GetUsualUs())})
+		}
+	}
+	return links
+}
+
+// speedCommands returns the commands that record new verdicts on the speed of nodes, and completes the observation.
+func (r *Reconciler) speedCommands(in TurnInput, o *topology.Observed) (commands []topology.Command) {
+	for _, verdict := range r.speeds.Review(in.Now, in.State, observedLinks(in.Reports), o) {
+		commands = append(commands, verdict)
+		for _, g := range o.Groups {
+			if verdict.Speed == topology.Slow && g.Leader == verdict.Node {
+				// A slow node must also give up the groups that it has only just got.
+				delete(r.heldUntil, g.ID)
+			}
+		}
+	}
+	return commands
+}
