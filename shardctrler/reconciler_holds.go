@@ -14,7 +14,7 @@ import (
 // hold by their time stamps.
 const timeCorrectionEvery = 10 * time.Second
 
-// holdTimer ends the pause and the cancellations on time.
+// holdTimer ends the pause, the cancellations and the maintenances on time.
 type holdTimer struct {
 	// correctedAt is when the last entry for a correction was proposed.
 	correctedAt time.Time
@@ -25,7 +25,7 @@ type holdTimer struct {
 // no other.
 func (t *holdTimer) expire(in TurnInput, out *TurnOutput) {
 	now := in.Now.UnixMilli()
-	switch expiry := in.State.Holds.NextExpiry(); {
+	switch expiry := topology.NextExpiry(in.State); {
 	case expiry == 0:
 	case expiry <= now:
 		out.Commands = append(out.Commands, topology.ExpireHolds{Now: now})

@@ -120,6 +120,8 @@ func changeFromWire(s *topology.State, observed topology.Observed, r *flotillav1
 		return topology.DrainNode{Node: raft.NodeID(change.DrainNode)}, nil
 	case *flotillav1.ChangeClusterRequest_UndrainNode:
 		return topology.DrainNode{Node: raft.NodeID(change.UndrainNode), Back: true}, nil
+	case *flotillav1.ChangeClusterRequest_MaintainNode:
+		return maintenanceFromWire(s, observed, change.MaintainNode)
 	case *flotillav1.ChangeClusterRequest_RemoveNode:
 		return topology.RemoveNode{Node: raft.NodeID(change.RemoveNode)}, nil
 	case *flotillav1.ChangeClusterRequest_RemakeShard:

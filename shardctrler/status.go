@@ -96,6 +96,7 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 		// Receivers use this field only below feature level 4. At those levels the number of replicas cannot change, so
 		// even an outdated state has the right value.
 		report.GroupReplicas = uint32(machine.State().Policy.Replicas)
+		report.Maintenances = maintenancesToWire(machine.State())
 	}
 	if c.stopping.Load() {
 		report.Ready, report.Waits = false, []*flotillav1.Wait{waits.New("the node is stopping")}
@@ -254,6 +255,7 @@ func combineReports(m *shardmap.Map, reports []nodeResponse, groups []*flotillav
 	s.Replicas = groupReplicas(m, reports)
 	addBytes(s.Nodes, groups)
 	addAbsences(s.Nodes, reports)
+	addMaintenances(s.Nodes, reports)
 	// Lost shards are taken from the leader's report below.
 	_, plannerWaits = splitLostShards(plannerWaits)
 	s.Waits = append(clusterWaits(m, s.Groups), plannerWaits...)

@@ -21,6 +21,7 @@
 //	MessageBytesMax         memory of the node that receives the message             the message is not sent
 //	ReceiveBytesMax         memory of the node that receives the message             gRPC refuses the message
 //	AddressBytesMax         gossip, which has one byte for the length                the node does not start
+//	MaintenanceMax          groups, which may lack a copy meanwhile                  refused
 //	User...Max              shard maps and log segments, which list all users        refused
 //
 // EntryOpsMax and EntryDataBytesMax limit requests below feature level 3. They also limit the messages that carry the

@@ -63,6 +63,7 @@ const (
 	//   - a separate expiry index for locks, owners and virtual etcds
 	//   - SET in frames of programs
 	//   - moves that give way to large clears
+	//   - the maintenance of nodes
 	//   - pins that come back if an order is undone, and interrupted moves that a newer order supersedes
 	//   - a record of how long nodes may still be getting their first zones
 	//   - results from the Prepare of a transaction, and groups that offer to decide the transactions on their hot keys

@@ -26,7 +26,8 @@ func (s *State) Absences() (absences []Absence) {
 		}
 		a := Absence{Node: n.ID, Since: n.Since - DownAfter.Milliseconds()}
 		if willReplace && s.hasSpareNode(n.ID) {
-			a.ReplacedAt = a.Since + s.allowedSilence(n).Milliseconds()
+			m, _ := find(s.maintenances, n.ID)
+			a.ReplacedAt = max(m.until, a.Since+s.allowedSilence(n).Milliseconds())
 		}
 		absences = append(absences, a)
 	}
@@ -50,13 +51,13 @@ func hasMember(g Group, id raft.NodeID) bool {
 //
 // A node that is down and holds no data is left out of the count. Its replicas have already been replaced, and such old
 // failures must not add up to the limit. A replica of the config group is not counted as data, because it stays until
-// another node is free to take it.
+// another node is free to take it. A node in maintenance counts as up, because the cause of its absence is known.
 func (s *State) tooManyDown() bool {
 	down, others := 0, 0
 	for _, n := range s.Nodes {
 		switch {
 		case n.State == shardmap.NodeRemoved:
-		case n.State != shardmap.NodeDown:
+		case n.State != shardmap.NodeDown || s.maintenances.has(n.ID):
 			others++
 		case s.holdsData(n.ID):
 			down++

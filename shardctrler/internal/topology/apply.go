@@ -96,6 +96,7 @@ func (d *draft) apply(c Command) any {
 	case PauseMoves, ResumeMoves, CancelAllMoves:
 		return d.applyOrder(c, func() any { return errorOrNil(editHolds(d).apply(c)) })
 	case ExpireHolds:
+		expireMaintenances(d, max(c.Now, d.Time))
 		return errorOrNil(editHolds(d).apply(c))
 	case AddGroups:
 		return d.applyOrder(c, func() any { return valueOrError(d.addGroups(c)) })

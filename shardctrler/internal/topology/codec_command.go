@@ -81,6 +81,9 @@ const (
 	tagUnpinReplicas
 )
 
+// tagMaintainNode needs feature level 7.
+const tagMaintainNode byte = 56
+
 // These tags identify the body of an operation.
 const (
 	tagCreateGroups byte = iota + 1
@@ -171,6 +174,8 @@ func (c *codec) command(tag byte, v Command) Command {
 		return codeFields(v, func(v *MoveShards) { codeList(c, &v.Shards, c.reassigned) })
 	case tagDrainNodes:
 		return codeFields(v, func(v *DrainNodes) { c.fields(&v.Nodes, &v.Back) })
+	case tagMaintainNode:
+		return codeFields(v, func(v *MaintainNode) { c.fields(&v.Node, &v.For, &v.End) })
 	case tagMoveReplica:
 		return codeFields(v, func(v *MoveReplica) { c.fields(&v.Group, &v.From, &v.To) })
 	case tagUnpinReplicas:

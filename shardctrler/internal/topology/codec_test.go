@@ -53,6 +53,7 @@ func everyCommand() []Command {
 		DrainNodes{Nodes: []raft.NodeID{2, 300}, Back: true},
 		MoveReplica{Group: 300, From: 2, To: 1 << 40},
 		UnpinReplicas{Group: 300},
+		MaintainNode{Node: 300, For: time.Hour, End: true},
 		RemakeShards{Shards: []shardmap.ShardID{0, 300}},
 		PauseMoves{For: time.Hour},
 		ResumeMoves{},

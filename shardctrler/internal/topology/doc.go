@@ -26,7 +26,9 @@
 //   - The shard table (State.Shards) says which group serves each shard. A data group is any group but the config
 //     group.
 //   - A move copies a shard from a source group to a target group. At the hand-off, the source stops serving it.
-//   - A node is live if it is up, responds, and is not unfit (see below). It is silent while it does not respond.
+//   - A node is live if it is up, responds, and is neither unfit (see below) nor in maintenance. It is silent while it
+//     does not respond.
+//   - A node in maintenance may stop at any moment, and is not replaced; see maintenance.go.
 //   - To drain a node is to move all its replicas to other nodes.
 //   - A feature level says what nodes may write. It rises when an operator finishes an upgrade.
 //   - The load of a shard measures its requests. Its weight measures its size, and is 1 for a shard of the usual size.
@@ -153,6 +155,7 @@
 //	49 DrainNodes   node u*, back b; likewise
 //	50 MoveReplica  group u, from u, to u; likewise
 //	51 UnpinReplicas group u; likewise
+//	56 MaintainNode node u, nanoseconds i, end b; from level 7 on
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	pass          group u, began i, next t, bytes i
@@ -208,6 +211,7 @@
 //	'h' 0          holds: pause since i and until i, cancellation since i and until i, node u*, (shard u, until i)*,
 //	               move u*, (group u, replica u)*, user of the pause t and of the cancellation t; from level 6 on
 //	'y' node       speed: the fields of SetSpeed, since i, count u; from level 7 on
+//	'b' node       maintenance: id u, until i; from level 7 on
 //	'i' 0          earlier pins: (shard u, group u)*; from level 7 on
 //	'z' 0          zones arrive until i; from level 7 on
 package topology

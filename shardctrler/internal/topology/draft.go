@@ -66,6 +66,7 @@ func (d *draft) setTime(stamp int64) {
 	setZoneArrival(d, d.zonesArriveUntil)
 	d.setFailuresBack()
 	d.setChecksBack(aheadMs)
+	setMaintenancesBack(d, aheadMs)
 	editHolds(d).clocksSetBack(aheadMs)
 	d.addEvent("clocks-set-back", "cluster", fmt.Sprintf("the clocks were ahead by %v and are right again: the times of events before this one may be too late by that",
 		time.Duration(aheadMs)*time.Millisecond))

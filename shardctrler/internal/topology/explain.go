@@ -261,9 +261,11 @@ func (view *clusterView) explainNode(g Group, n Node, replicasByZone map[string]
 	c := Candidate{ID: uint64(n.ID), Name: n.Name}
 	i := slices.IndexFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID })
 	c.Chosen = i >= 0
-	switch {
+	switch m, inMaintenance := find(view.state.maintenances, n.ID); {
 	case n.State == shardmap.NodeDraining:
 		c.con("it is being drained")
+	case inMaintenance:
+		c.con("it is %s: it keeps its replicas, but gets no new ones and does not lead", m.text())
 	case n.State == shardmap.NodeDown:
 		c.con("it is down; its replicas are replaced when it has been silent for %v", view.state.allowedSilence(n))
 	case !view.observedNode(n.ID).Alive:
@@ -328,6 +330,7 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 	}
 	x.addFact("%s%s has been %v since %s", n.Name, zone, n.State, TimeText(n.Since))
 	x.addSpeed(p, id)
+	x.addMaintenance(s, n)
 	x.addProbation(p, n)
 	var replicaGroups, ledGroups, preferredFor []string
 	for _, g := range s.Groups {
@@ -355,6 +358,7 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 		x.addFact("it is being drained: each replica leaves when one on another node has caught up")
 	case n.State == shardmap.NodeDraining:
 		x.addFact("it is drained: you can stop it, and remove it with `flotilla node remove %s`", n.Name)
+	case s.maintenances.has(id) && !n.Drain:
 	case n.State == shardmap.NodeDown && p.tooManyDown:
 		x.addFact("it is down; more than a third of the nodes are down, so nothing is replaced until some return or are removed")
 	case n.State == shardmap.NodeDown && !p.unfit[id] && observed.Silent < s.allowedSilence(n):

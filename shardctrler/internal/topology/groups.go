@@ -80,6 +80,9 @@ func (s *State) checkNewGroup(g NewGroup) error {
 		if !ok || n.State != shardmap.NodeUp {
 			return Stalef("node %d is not up any more", id)
 		}
+		if err := s.maintenances.checkTarget(id); err != nil {
+			return err
+		}
 		if slices.Contains(g.Nodes[:i], id) {
 			return Invalidf("node %d twice in one group", id)
 		}
@@ -137,6 +140,9 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 func AddGroupsCommand(s *State, observed Observed, n int, config shardmap.ConfigNum) (Command, error) {
 	p := newPlanner(s, observed)
 	if want := int(s.Policy.Replicas); len(p.liveCandidates) < want {
+		if len(s.maintenances) > 0 {
+			return nil, Stalef("%d nodes are up and not in maintenance, and a group needs %d", len(p.liveCandidates), want)
+		}
 		return nil, Stalef("%d nodes are up, and a group needs %d: add nodes first", len(p.liveCandidates), want)
 	}
 	if n <= 0 || n > groupsAddedMax {

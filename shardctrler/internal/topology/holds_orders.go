@@ -30,7 +30,8 @@ type CancelAllMoves struct {
 	For time.Duration
 }
 
-// ExpireHolds ends the pause and the cancellations whose time is up. The leader of the config group proposes it.
+// ExpireHolds ends the pause, the cancellations and the maintenances whose time is up. The leader of the config group
+// proposes it.
 type ExpireHolds struct {
 	// Now is the leader's time, in Unix milliseconds. The entry's time stamp counts instead if it is later.
 	Now int64

@@ -68,6 +68,8 @@ func TestLongClustersOfAnySizeAreEven(t *testing.T) {
 
 func TestLongTheQueueInAnyHistory(t *testing.T) { queueInHistories(t, 0, 500) }
 
+func TestLongMaintenanceInAnyHistory(t *testing.T) { maintenanceInHistories(t, 500) }
+
 func TestLongMixedZonesComeToRest(t *testing.T) { mixZones(t, 100) }
 
 // The cluster grows to 150 nodes and 15 TiB. Each node has 16 cores and adds an equal part of the data.

@@ -63,6 +63,9 @@ func (d *draft) prefer(c Prefer) error {
 	if n, _ := d.node(c.Node); n.State != shardmap.NodeUp {
 		return Stalef("node %d cannot lead group %d: it is %v", c.Node, c.Group, n.State)
 	}
+	if err := d.maintenances.checkTarget(c.Node); err != nil {
+		return err
+	}
 	if g.Preferred != c.Node {
 		g.Preferred = c.Node
 		d.putGroup(g)
@@ -83,6 +86,9 @@ func (d *draft) commitTransfer(o Operation, t TransferLeader) error {
 	}
 	if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == t.To && !m.Learner }) {
 		return Stalef("node %d has no voting replica of group %d", t.To, t.Group)
+	}
+	if err := d.maintenances.checkTarget(t.To); err != nil {
+		return err
 	}
 	d.addPending(o)
 	return nil
@@ -133,7 +139,7 @@ func (d *draft) unassign(c ChangeMembership) {
 }
 
 // checkMembers refuses a membership that has an unknown replica or node, two replicas on one node, a new replica that
-// is not a learner, or no voter.
+// is not a learner, or no voter. It also refuses one that relies on nodes in maintenance.
 func (d *draft) checkMembers(g Group, members []shardmap.Member) error {
 	if len(members) > replicasMax {
 		return Invalidf("%d members of group %d: at most %d", len(members), g.ID, replicasMax)
@@ -165,7 +171,7 @@ func (d *draft) checkMembers(g Group, members []shardmap.Member) error {
 	if voters == 0 {
 		return Invalidf("a membership of group %d without voters", g.ID)
 	}
-	return nil
+	return d.maintenances.checkChange(g, members)
 }
 
 // SortedMembers returns a copy of members, sorted by replica ID.

@@ -264,6 +264,7 @@ func (d *draft) removeNode(c RemoveNode) error {
 	removeIfPresent(d, &d.speeds, n.ID)
 	removeIfPresent(d, &d.Failures, n.ID)
 	removeIfPresent(d, &d.Journals, n.ID)
+	endMaintenance(d, n.ID, "the node is removed")
 	d.addEvent("remove-node", subjectNode(n.ID), fmt.Sprintf("an operator removes %q; its %d replicas are made anew elsewhere", n.Name, replicas))
 	return nil
 }

@@ -157,6 +157,8 @@ func (c MoveReplica) check(s *State) error {
 		return nil
 	case !hasVoter(g, c.From):
 		return Stalef("node %d has no voting replica of group %d; the members (replica@node) are %s", c.From, g.ID, membersText(g.Members))
+	case s.maintenances.has(c.To):
+		return s.maintenances.checkTarget(c.To)
 	case to.State != shardmap.NodeUp:
 		return Stalef("node %d takes no replicas: it is %v", c.To, to.State)
 	case isPending && pending.From != c.From:

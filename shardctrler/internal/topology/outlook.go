@@ -91,6 +91,8 @@ func (l *lookout) checkNodes() {
 	for _, n := range l.view.state.Nodes {
 		switch isAlive := l.view.observedNode(n.ID).Alive; {
 		case n.State == shardmap.NodeRemoved:
+		case !isAlive && l.view.state.maintenances.has(n.ID):
+			l.add(ObstacleBlocked, "maintenance", "node %d is down for maintenance", n.ID)
 		case n.State == shardmap.NodeDown && !isAlive:
 			if l.view.state.replicasAt(n.ID) > 0 && l.view.keepsReplicas(n.ID) {
 				down = append(down, n.ID)
@@ -225,7 +227,7 @@ func (l *lookout) checkOperations() {
 func (l *lookout) checkLaterPlans() {
 	f := newFuture(l.view.state, l.view.observed)
 	steps := []func() (Obstacle, bool){f.now, f.settleReplicas, f.endJoinWait, f.endLoadWait, f.endZoneWait, f.endProbations,
-		f.endPause, f.endCancellation, f.endSparing}
+		f.endMaintenances, f.endPause, f.endCancellation, f.endSparing}
 	for _, step := range steps {
 		obstacle, isDifferent := step()
 		if !isDifferent {

@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// planLeaderTransfers transfers leadership to the preferred nodes, and away from nodes that are slow or on probation.
+// planLeaderTransfers transfers leadership to the preferred nodes, and away from nodes that are slow, on probation or
+// in maintenance.
 func (p *planner) planLeaderTransfers() {
 	inFlight := 0
 	for _, o := range p.state.Operations {
@@ -31,6 +32,9 @@ func (p *planner) planLeaderTransfers() {
 			inFlight++
 		} else if to := p.standIns[g.ID]; p.shouldTransfer(g, observed, to) {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d stands in while node %d is %s", to, g.Preferred, p.whyAway(g.Preferred))
+			inFlight++
+		} else if to, ok := p.state.maintenances.relief(&p.clusterView, g, observed); ok {
+			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but is in maintenance", observed.Leader)
 			inFlight++
 		} else if to, ok := p.fasterLeader(g, observed); ok {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but node %d reaches a majority much sooner", observed.Leader, to)

@@ -60,6 +60,8 @@ func (r replicaSet) blockerOf(view *clusterView, pin ReplicaPin) blocker {
 		return blocker{wait: WaitsForRecovery, group: r.group.ID}
 	case hasMember(r.group, pin.Node):
 		return blocker{wait: WaitsForChange, group: r.group.ID}
+	case view.state.maintenances.has(pin.Node):
+		return blocker{wait: WaitsForMaintenance, node: pin.Node}
 	case !view.isLive(pin.Node):
 		return blocker{wait: WaitsForNode, node: pin.Node}
 	case !view.hasRoom(pin.Node, r.group.ID):

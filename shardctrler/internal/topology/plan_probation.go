@@ -41,6 +41,7 @@ func (view *clusterView) findUnfit() map[raft.NodeID]bool {
 	unfit, reliableNodes := make(map[raft.NodeID]bool), uint64(0)
 	for _, n := range view.state.Nodes {
 		switch record, onProbation := view.state.probation(n.ID); {
+		case view.state.maintenances.has(n.ID):
 		case !onProbation && view.keepsReplicas(n.ID):
 			reliableNodes++
 		case onProbation && record.lastFailureAt()-record.Since >= view.state.Policy.replaceAfter().Milliseconds():

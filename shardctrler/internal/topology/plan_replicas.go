@@ -99,6 +99,7 @@ func (view *clusterView) keepsReplicas(id raft.NodeID) bool {
 	switch {
 	case !ok || n.State == shardmap.NodeRemoved || n.Drain || view.unfit[id]:
 		return false
+	case view.state.maintenances.has(id):
 	case n.State == shardmap.NodeDown:
 		return view.tooManyDown || view.observedNode(id).Silent < view.state.allowedSilence(n)
 	}
@@ -154,6 +155,9 @@ func (p *planner) planGroupReplicas(g Group) {
 func (view *clusterView) staysLearner(g Group, m ObservedMember) bool {
 	switch {
 	case m.Stalled || view.isRepairOverdue(m) || g.isGone(m.Replica):
+		return false
+	case view.state.maintenances.has(m.Node):
+		// It could not become a voter for hours, and would keep a repair from using another node.
 		return false
 	case view.isLive(m.Node):
 		return true
@@ -221,7 +225,7 @@ func (view *clusterView) wantedSize(g Group, voters []ObservedMember) int {
 	// The config group shrinks here only if an operator drains or removes nodes, and no other nodes can take their
 	// replicas. (evenOutConfigZones may also shrink it, so that it survives the loss of a zone.) A node that is merely
 	// down may come back with its log.
-	keptVoters, freeNodes := 0, 0
+	keptVoters, freeNodes := 0, view.state.maintenances.countFreeLater(view, voters)
 	for _, m := range voters {
 		if n, ok := view.state.node(m.Node); ok && n.State != shardmap.NodeRemoved && !n.Drain {
 			keptVoters++
@@ -347,6 +351,14 @@ func (p *planner) replaceVoters(g Group, observed ObservedGroup, staying, promot
 		p.warn("group %d keeps all its replicas for now, because none of those that would remain is known to be whole", g.ID)
 		return
 	}
+	members := membersOf(staying)
+	for _, m := range membersOf(promoted) {
+		m.Learner = false
+		members = append(members, m)
+	}
+	if !(quorumCheck{p.state, p.observed}).allowsChange(g, members) {
+		return
+	}
 	stays := func(node raft.NodeID) bool {
 		isOnNode := func(m ObservedMember) bool { return m.Node == node }
 		return slices.ContainsFunc(staying, isOnNode) || slices.ContainsFunc(promoted, isOnNode)
@@ -356,11 +368,6 @@ func (p *planner) replaceVoters(g Group, observed ObservedGroup, staying, promot
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but its replica will be removed", observed.Leader)
 			return
 		}
-	}
-	members := membersOf(staying)
-	for _, m := range membersOf(promoted) {
-		m.Learner = false
-		members = append(members, m)
 	}
 	stayingVoters, _ := splitMembers(staying)
 	if voters := append(stayingVoters, promoted...); p.countPresent(g, voters) <= len(voters)/2 {

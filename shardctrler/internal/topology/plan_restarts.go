@@ -15,7 +15,7 @@ import (
 // restartMax is the longest silence that counts as a restart, unless replace-after is shorter.
 const restartMax = 30 * time.Minute
 
-// findRestarting returns the nodes with data that are silent, but are expected to return soon.
+// findRestarting returns the nodes with data that are in maintenance, or silent but expected to return soon.
 func (view *clusterView) findRestarting() map[raft.NodeID]bool {
 	if !view.state.Has(protocol.Level5) {
 		return nil
@@ -24,7 +24,8 @@ func (view *clusterView) findRestarting() map[raft.NodeID]bool {
 	for _, n := range view.state.Nodes {
 		observed := view.observedNode(n.ID)
 		isAway := !observed.Alive || n.State == shardmap.NodeDown
-		if isAway && observed.Silent < restartMax && view.keepsReplicas(n.ID) && view.isTrusted(n.ID) && view.nodeUse(n.ID).replicaCount > 0 {
+		returnsSoon := isAway && observed.Silent < restartMax && view.isTrusted(n.ID)
+		if (returnsSoon || view.state.maintenances.has(n.ID)) && view.keepsReplicas(n.ID) && view.nodeUse(n.ID).replicaCount > 0 {
 			restarting[n.ID] = true
 		}
 	}
@@ -38,6 +39,9 @@ func (view *clusterView) needsStandIns(id raft.NodeID) bool {
 
 // whyAway says why a node needs stand-ins.
 func (view *clusterView) whyAway(id raft.NodeID) string {
+	if view.state.maintenances.has(id) {
+		return "in maintenance"
+	}
 	if view.restarting[id] {
 		return "down"
 	}
@@ -60,7 +64,7 @@ func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 	p.standIns = make(map[raft.GroupID]raft.NodeID, len(groups))
 	for i, g := range groups {
 		switch {
-		case p.observedNode(g.Preferred).Silent < DownAfter && !p.state.isSlow(g.Preferred):
+		case p.observedNode(g.Preferred).Silent < DownAfter && !p.state.isSlow(g.Preferred) && !p.state.maintenances.has(g.Preferred):
 		case p.state.Policy.Hash == shardmap.Slots:
 			// Redis Cluster clients are sent to the node that the map names, so that node must lead.
 			p.standIns[g.ID] = p.state.firstToAsk(g)
@@ -71,14 +75,14 @@ func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 }
 
 // firstToAsk returns the preferred leader of a group for the shard map. Clients try that node first, so while it
-// is down or slow, the map names another voter that is up instead.
+// is down, slow or in maintenance, the map names another voter that is up instead.
 func (s *State) firstToAsk(g Group) raft.NodeID {
-	if n, _ := s.node(g.Preferred); (n.State != shardmap.NodeDown && !s.isSlow(n.ID)) || !s.Has(protocol.Level5) {
+	if n, _ := s.node(g.Preferred); (n.State != shardmap.NodeDown && !s.isSlow(n.ID) && !s.maintenances.has(n.ID)) || !s.Has(protocol.Level5) {
 		return g.Preferred
 	}
 	var voters []raft.NodeID
 	for _, m := range g.Members {
-		if n, known := s.node(m.Node); known && n.State == shardmap.NodeUp && !m.Learner {
+		if n, known := s.node(m.Node); known && n.State == shardmap.NodeUp && !m.Learner && !s.maintenances.has(n.ID) {
 			voters = append(voters, m.Node)
 		}
 	}

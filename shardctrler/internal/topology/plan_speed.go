@@ -34,8 +34,10 @@ func (s *State) fastestLeaders(nodes []raft.NodeID) []raft.NodeID {
 	return goodNodesOrAll(nodes, func(id raft.NodeID) bool { return s.speedAsLeader(id) == best })
 }
 
-// CampaignsLast reports whether a node should let faster nodes win elections.
-func CampaignsLast(s *State, id raft.NodeID) bool { return s.speedAsLeader(id) != Fast }
+// CampaignsLast reports whether a node should let other nodes win elections.
+func CampaignsLast(s *State, id raft.NodeID) bool {
+	return s.speedAsLeader(id) != Fast || s.maintenances.has(id)
+}
 
 // seemsSlow reports whether a node is slow, or will be called so if its round trips stay as they are.
 func (view *clusterView) seemsSlow(id raft.NodeID) bool {

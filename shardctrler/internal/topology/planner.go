@@ -17,7 +17,7 @@ type clusterView struct {
 	state    *State
 	observed Observed
 	layout
-	// liveCandidates has the nodes that are up, respond and do not keep failing (see the field unfit), sorted by ID.
+	// liveCandidates has the nodes that are live (see isLive), sorted by ID.
 	liveCandidates []CandidateNode
 	// unfit has the nodes that lose their replicas because they keep failing.
 	unfit map[raft.NodeID]bool
@@ -27,7 +27,8 @@ type clusterView struct {
 	// tooManyDown is true if more than a third of the nodes are down, so that no replica is replaced.
 	tooManyDown bool
 	zoning      zoning
-	// restarting has the nodes with data that are silent, but may return soon. It is empty below feature level 5.
+	// restarting has the nodes with data that are in maintenance, or silent but may return soon.
+	// It is empty below feature level 5.
 	restarting map[raft.NodeID]bool
 }
 
@@ -77,7 +78,7 @@ func newPlanner(s *State, o Observed) *planner {
 	}
 	p.restarting = p.findRestarting()
 	for _, n := range s.Nodes {
-		if n.State == shardmap.NodeUp && p.observedNode(n.ID).Alive && !p.unfit[n.ID] {
+		if n.State == shardmap.NodeUp && p.observedNode(n.ID).Alive && !p.unfit[n.ID] && !s.maintenances.has(n.ID) {
 			p.liveCandidates = append(p.liveCandidates, CandidateNode{ID: n.ID, Zone: n.Zone, Load: p.nodeUse(n.ID).replicaCount})
 			p.allReported = p.allReported && p.hasReported(n.ID)
 		}
@@ -156,7 +157,7 @@ func (view *clusterView) candidatesOf(members []ObservedMember) []CandidateNode 
 
 func (view *clusterView) zoneOf(m ObservedMember) string { return view.nodeUse(m.Node).zone }
 
-// isLive reports whether a node is up, responds and is not unfit.
+// isLive reports whether a node is up, responds, and is neither unfit nor in maintenance.
 func (view *clusterView) isLive(id raft.NodeID) bool {
 	_, found := slices.BinarySearchFunc(view.liveCandidates, id, func(s CandidateNode, id raft.NodeID) int { return cmp.Compare(s.ID, id) })
 	return found

@@ -133,13 +133,20 @@ func (s *State) ExpiredProbations(now time.Time) (commands []Command) {
 
 func (d *draft) reportFailures(c ReportFailures) {
 	for _, f := range d.NewFailures(c.Node, c.Failures) {
+		if d.maintenances.has(c.Node) {
+			// Record only the number, so that the failure does not count after the maintenance either.
+			r, _ := d.probation(c.Node)
+			r.Node, r.Number = c.Node, f.Number
+			put(d, &d.Failures, r)
+			continue
+		}
 		d.addFailure(c.Node, f)
 		d.reviewProbation(c.Node, f.Severe)
 	}
 }
 
 func (d *draft) reportAbsence(c ReportAbsence) {
-	if n, known := d.node(c.Node); known && n.State != shardmap.NodeRemoved {
+	if n, known := d.node(c.Node); known && n.State != shardmap.NodeRemoved && !d.maintenances.has(n.ID) {
 		r, _ := d.probation(c.Node)
 		d.addFailure(c.Node, Failure{Number: r.Number, Cause: "a loss of contact"})
 		d.reviewProbation(c.Node, false /* severe */)

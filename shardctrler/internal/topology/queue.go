@@ -118,6 +118,8 @@ const (
 	WaitsForDisk
 	// WaitsForNode means that WaitNode does not respond, or if that is 0, that no node can take the replica.
 	WaitsForNode
+	// WaitsForMaintenance means that WaitNode is in maintenance.
+	WaitsForMaintenance
 	// WaitsForMajority means that WaitGroup cannot have a leader.
 	WaitsForMajority
 	// WaitsForChange means that WaitGroup is being created, or must first change its members.
@@ -165,6 +167,8 @@ func WaitOf(c Copy) phrase.Text {
 		return choose(c.WaitNode == 0, phrase.New("free disk space on any node"), phrase.New("free disk space on node %d", c.WaitNode))
 	case WaitsForNode:
 		return choose(c.WaitNode == 0, phrase.New("a node that can take the replica"), phrase.New("node %d to respond", c.WaitNode))
+	case WaitsForMaintenance:
+		return phrase.New("the end of the maintenance of node %d", c.WaitNode)
 	case WaitsForMajority:
 		return phrase.New("a majority of group %d", c.WaitGroup)
 	case WaitsForChange:

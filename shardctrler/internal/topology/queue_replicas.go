@@ -324,6 +324,11 @@ func (q *replicaQueue) lackOfTargets(g *queuedGroup, c *Copy) blocker {
 		shortfalls = append(shortfalls, shortfall{s.ID, q.bytesOf(g.ID) - q.nodeUse(s.ID).roomNow()})
 	}
 	if len(shortfalls) == 0 {
+		for _, m := range q.state.maintenances {
+			if !hasMember(g.Group, m.node) && q.keepsReplicas(m.node) {
+				return blocker{wait: WaitsForMaintenance, node: m.node}
+			}
+		}
 		return blocker{wait: WaitsForNode}
 	}
 	lack := blocker{wait: WaitsForDisk}

@@ -49,6 +49,7 @@ const (
 	recordSpeed       recordKind = 'y'
 	recordEarlierPins recordKind = 'i'
 	recordZoneArrival recordKind = 'z'
+	recordMaintenance recordKind = 'b'
 )
 
 // shardsPerPage keeps a page at about a kilobyte. Each move of a shard rewrites the whole page.
@@ -189,6 +190,8 @@ func (c *codec) record(s *State, k recordKey) bool {
 	case recordEarlierPins:
 		codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
 		return len(s.earlierPins) > 0
+	case recordMaintenance:
+		return codeElement(c, (*[]maintenance)(&s.maintenances), k, c.maintenance)
 	case recordZoneArrival:
 		c.fields(&s.zonesArriveUntil)
 		return s.zonesArriveUntil != 0

@@ -81,6 +81,7 @@ func (c *codec) scene(s *State, o *Observed) {
 		}
 		if s.Has(protocol.Level7) {
 			c.speeds(s, o)
+			codeList(c, (*[]maintenance)(&s.maintenances), c.maintenance)
 			codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
 			c.fields(&s.zonesArriveUntil)
 			c.costs(o)

@@ -102,6 +102,8 @@ type State struct {
 	Journals []Journal
 	// Holds says which copies are paused, cancelled or held.
 	Holds Holds
+	// maintenances has the nodes in maintenance. It is empty below feature level 7.
+	maintenances maintenances
 
 	// The following fields are the highest IDs assigned so far.
 	LastNode      raft.NodeID

@@ -111,6 +111,12 @@ func Foresee(checkCanceled func() error, s *State, o Observed, w WhatIf) (Foresi
 			return Foresight{}, Invalidf("there is no node %d", id)
 		}
 		f.observed.Nodes[i] = ObservedNode{ID: id, Silent: s.Policy.replaceAfter() + DownAfter}
+		if s.maintenances.has(id) {
+			// Maintenance only delays the replacement of a node that never returns.
+			if err := f.apply(MaintainNode{Node: id, End: true}); err != nil {
+				return Foresight{}, err
+			}
+		}
 	}
 	if w.Command != nil {
 		if err := CheckRoom(f.state, f.observe(), w.Command); err != nil {
@@ -152,13 +158,13 @@ func Foresee(checkCanceled func() error, s *State, o Observed, w WhatIf) (Foresi
 			return Foresight{}, err
 		}
 	}
-	f.recordChanges(s, &forecast)
+	f.recordChanges(s, o, &forecast)
 	f.recordBytes(s, &forecast)
 	return forecast, nil
 }
 
 // recordChanges records how the state differs from the given earlier state.
-func (f *dryRun) recordChanges(before *State, forecast *Foresight) {
+func (f *dryRun) recordChanges(before *State, o Observed, forecast *Foresight) {
 	after := f.state
 	for i, assignment := range before.Shards {
 		if to := after.Shards[i]; to.Group != assignment.Group {
@@ -171,8 +177,12 @@ func (f *dryRun) recordChanges(before *State, forecast *Foresight) {
 		if !slices.Equal(from, to) {
 			forecast.Replicas = append(forecast.Replicas, ReplicaChange{Group: g.ID, Before: from, After: to, Created: !existed})
 		}
+		observed, _ := o.group(g.ID)
 		if existed && previous.Preferred != g.Preferred && f.leader(g.ID) != 0 {
 			forecast.Leaders = append(forecast.Leaders, LeaderChange{Group: g.ID, From: previous.Preferred, To: g.Preferred})
+		} else if from, to := observed.Leader, f.leader(g.ID); to != from && to != 0 && (after.maintenances.has(from) || before.maintenances.has(to)) {
+			// Maintenance moves leaders without changing the preferences.
+			forecast.Leaders = append(forecast.Leaders, LeaderChange{Group: g.ID, From: from, To: to})
 		}
 		voters := 0
 		for _, m := range g.Members {

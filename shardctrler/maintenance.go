@@ -1,0 +1,35 @@
+package shardctrler
+
+import (
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+)
+
+// maintenanceFromWire converts and checks the order. The check also keeps it out of the log below feature level 7.
+func maintenanceFromWire(s *topology.State, observed topology.Observed, r *flotillav1.MaintainNode) (topology.Command, error) {
+	command := topology.MaintainNode{Node: raft.NodeID(r.GetNode()), For: holdTime(r.GetForMs()), End: r.GetEnd()}
+	return command, command.Check(s, observed)
+}
+
+func maintenancesToWire(s *topology.State) *flotillav1.Maintenances {
+	if !s.Has(protocol.Level7) {
+		return nil
+	}
+	return &flotillav1.Maintenances{Revision: uint64(s.Revision), UntilMs: topology.MaintenanceEnds(s)}
+}
+
+// addMaintenances marks the nodes in maintenance. Any replica of the config group can tell, so a status has them even
+// while that group changes its leader.
+func addMaintenances(nodes []*flotillav1.NodeStatus, reports []nodeResponse) {
+	var latest *flotillav1.Maintenances
+	for _, r := range reports {
+		if m := r.report.GetMaintenances(); m.GetRevision() > latest.GetRevision() {
+			latest = m
+		}
+	}
+	for _, n := range nodes {
+		n.MaintenanceUntilMs = latest.GetUntilMs()[n.Node.Id]
+	}
+}
