@@ -16,7 +16,7 @@ import (
 // canStopJSON is the result of node can-stop.
 type canStopJSON struct {
 	report.StopVerdict
-	// Nodes has the names of all nodes that were assumed to stop.
+	// Nodes has the names of the nodes that were assumed to stop, besides those in maintenance.
 	Nodes []string `json:"nodes"`
 }
 
@@ -32,8 +32,9 @@ not ready, has no disk space or could not restart. The check also fails if one
 of these nodes could not start again, unless it is drained. With --zone, nodes
 without a zone count as stopped too, because they may be in that zone.
 
-The check reserves nothing: stop the nodes at once, and do not let two scripts
-stop nodes at the same time.`,
+Nodes in maintenance count as stopped, even if they run. The check reserves
+nothing: stop the nodes at once. If two scripts may stop nodes at the same time,
+use "flotilla node maintain".`,
 		Example: `  flotilla status --check && flotilla node can-stop n3 && systemctl restart flotilla
   flotilla node can-stop --zone eu-1a --wait 10m`,
 		Args: checkArgs,

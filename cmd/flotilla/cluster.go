@@ -41,7 +41,7 @@ LEVEL is the one that its files are prepared for; see "flotilla upgrade".`
 	return newParentCommand("node", "List, drain and remove nodes",
 		`List nodes, move all data off a node, and remove a node. To add a node, run
 "flotilla start" with --join, or "flotilla dev add" in a development cluster.`,
-		list, newCanStopCommand(g), newDrainCommand(g), newRemoveNodeCommand(g), newScaleCommand(g))
+		list, newCanStopCommand(g), newDrainCommand(g), newMaintainCommand(g), newRemoveNodeCommand(g), newScaleCommand(g))
 }
 
 func newGroupCommand(g *globals) *cobra.Command {

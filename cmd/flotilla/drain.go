@@ -31,8 +31,8 @@ The command does not wait for the replicas to move, unless you use --wait.
 and remove it with "flotilla node remove", or keep it and end the drain with
 --back. That also ends the copies of a drain that is still running.
 
-You do not need a drain for an upgrade or a short maintenance: just restart the
-node.`,
+You do not need a drain for an upgrade: just restart the node. For longer work,
+see "flotilla node maintain".`,
 		Example: `  flotilla node drain n3 n4 --wait
   flotilla node drain --zone west --dry-run
   flotilla node drain n3 --back`,
@@ -135,7 +135,7 @@ func drainRequest(m *flotillav1.ShardMap, nodes []uint64, back bool) (*flotillav
 	case len(nodes) == 1:
 		r.Change = &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: nodes[0]}
 	case m.Level < levels.Level6:
-		return nil, needsLevel6("an order for several nodes", m)
+		return nil, needsLevel(levels.Level6, "an order for several nodes", m)
 	default:
 		r.Change = &flotillav1.ChangeClusterRequest_DrainNodes{DrainNodes: &flotillav1.DrainNodes{Nodes: nodes, Back: back}}
 	}

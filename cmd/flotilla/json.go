@@ -107,6 +107,8 @@ type nodeJSON struct {
 	UptimeMs    int64   `json:"uptime_ms"`
 	// Store is null if the node is down, or runs a release up to 0.4.0.
 	Store *report.Store `json:"store"`
+	// MaintenanceUntil is in RFC 3339. It is left out unless the node is in maintenance.
+	MaintenanceUntil string `json:"maintenance_until,omitempty"`
 }
 
 type groupJSON struct {
@@ -250,6 +252,8 @@ func toNodeJSON(n *flotillav1.NodeStatus) nodeJSON {
 		BusyCores:   n.Vitals.GetBusyCores(),
 		MemoryBytes: n.Vitals.GetMemoryBytes(),
 		UptimeMs:    n.Vitals.GetUptimeMs(),
+
+		MaintenanceUntil: report.MaintenanceEnd(n),
 	}
 }
 

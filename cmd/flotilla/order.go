@@ -30,7 +30,7 @@ type orderJSON struct {
 	Shards []uint64 `json:"shards,omitempty"`
 	Groups []uint64 `json:"groups,omitempty"`
 	Nodes  []uint64 `json:"nodes,omitempty"`
-	// Until is when a pause or a cancellation ends by itself.
+	// Until is when a pause, a cancellation or a maintenance ends by itself.
 	Until string `json:"until,omitempty"`
 	// Forecast is the result of --dry-run.
 	Forecast *foresightJSON `json:"forecast,omitempty"`

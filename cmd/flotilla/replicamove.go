@@ -96,7 +96,7 @@ func groupForReplicaOrder(c *cobra.Command, g *globals, arg string) (uint64, *fl
 	}
 	m, err := g.cluster.Map(c.Context())
 	if err == nil && m.Level < levels.Level6 {
-		err = needsLevel6("an order for replicas", m)
+		err = needsLevel(levels.Level6, "an order for replicas", m)
 	}
 	g.order.Groups = []uint64{group}
 	return group, m, err

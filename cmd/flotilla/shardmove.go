@@ -135,7 +135,7 @@ func orderShards(c *cobra.Command, g *globals, plan planfile.Plan, dryRun bool,
 	case m.Level >= levels.Level6:
 		r.Change = &flotillav1.ChangeClusterRequest_MoveShards{MoveShards: &flotillav1.MoveShards{Shards: moves}}
 	case len(moves) > 1:
-		return needsLevel6("an order for several shards", m)
+		return needsLevel(levels.Level6, "an order for several shards", m)
 	case dryRun:
 		r.Change = &flotillav1.ChangeClusterRequest_MoveShard{MoveShard: moves[0]}
 	default:
@@ -149,10 +149,10 @@ func orderShards(c *cobra.Command, g *globals, plan planfile.Plan, dryRun bool,
 	return changeCluster(c, g, r, func(response *flotillav1.ChangeClusterResponse) string { return describe(m, response) })
 }
 
-// needsLevel6 refuses an order before it is sent. Nodes of earlier releases would take its dry run for an empty one.
-func needsLevel6(order string, m *flotillav1.ShardMap) error {
+// needsLevel refuses an order before it is sent. Nodes of earlier releases would take its dry run for an empty one.
+func needsLevel(level uint32, order string, m *flotillav1.ShardMap) error {
 	return fmt.Errorf("%s needs feature level %d, and the cluster has level %d: upgrade all nodes to release %s or later, and run flotilla upgrade finish",
-		order, levels.Level6, max(1, m.Level), levels.Release(levels.Level6))
+		order, level, max(1, m.Level), levels.Release(level))
 }
 
 // describeMoves says what an order has changed, given the map from before it.

@@ -61,6 +61,9 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 		fmt.Fprintln(out, survivalText)
 	}
 	printHolds(out, s.Holds)
+	for _, line := range report.MaintenanceTexts(s) {
+		fmt.Fprintln(out, line)
+	}
 	if p := report.ProgressOf(s); p != nil {
 		fmt.Fprintln(out, p.Text)
 	}

@@ -82,7 +82,7 @@ var allowedImports = map[string][]string{
 	"internal/base/hashslot":       {},
 	"internal/redis/remote":        {"internal/keys/reply"},
 	"internal/redis/redistest":     {"internal/keys/reply"},
-	"internal/ops/report":          {"internal/base/keyname", "api/flotilla/v1", "internal/base/protocol", "internal/base/zones", "raft", "shardctrler", "internal/base/bytesize", "internal/base/concern", "internal/base/oldtext", "internal/base/waits"},
+	"internal/ops/report":          {"internal/base/keyname", "api/flotilla/v1", "internal/base/protocol", "internal/base/limits", "internal/base/zones", "raft", "shardctrler", "internal/base/bytesize", "internal/base/concern", "internal/base/oldtext", "internal/base/waits"},
 	"internal/base/requests":       {"api/flotilla/v1"},
 	"internal/base/textfile":       {},
 	"internal/base/textfile/saved": {},

@@ -41,6 +41,14 @@ func TestADeadNode(t *testing.T) {
 	p.screenshot("dead-node")
 }
 
+func TestANodeInMaintenance(t *testing.T) {
+	state := withDeadNode()
+	node := state.Nodes[3]
+	node.MaintenanceUntil = nowMs + (30 * time.Minute).Milliseconds()
+	state.Nodes[3] = node
+	newSite(t, state).tab(1440, 1000).waitText("#nodes tbody tr", "n3", "down, maintenance ends in 30 min")
+}
+
 func TestAGroupWithoutQuorum(t *testing.T) {
 	s := newSite(t, healthy())
 	p := s.tab(1440, 1000)

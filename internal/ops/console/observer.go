@@ -183,7 +183,7 @@ func nodesOf(s *flotillav1.ClusterStatus, before map[uint64]Node, now time.Time)
 		nodes[node.GetId()] = Node{Name: node.GetName(), Zone: node.GetZone(), State: node.GetState(), DownSince: n.DownSinceMs, ReplacedAt: n.ReplacedAtMs,
 			Addr: node.GetAddr(), Resp: node.GetRespAddr(), HTTP: node.GetHttpAddr(), Version: n.Version, Leaders: n.Leaders, Replicas: n.Replicas,
 			Disk: Disk{Free: int64(smooth(0, n.DiskFree)), Total: int64(n.DiskTotal)}, Stored: int64(smooth(0, n.StoredBytes)),
-			Usage: usageOf(n, before[node.GetId()].Usage, now)}
+			Usage: usageOf(n, before[node.GetId()].Usage, now), MaintenanceUntil: n.MaintenanceUntilMs}
 	}
 	return nodes
 }

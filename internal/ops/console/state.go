@@ -77,6 +77,8 @@ type Node struct {
 	DownSince int64 `json:"silent,omitempty"`
 	// ReplacedAt is when the node's replicas will be rebuilt elsewhere, or 0 if that is not planned.
 	ReplacedAt int64 `json:"replaced,omitempty"`
+	// MaintenanceUntil is when the node's maintenance ends, or 0 if it is not in maintenance.
+	MaintenanceUntil int64 `json:"maintenance,omitempty"`
 	// Addr, Resp and HTTP are the addresses of the gRPC, Redis and HTTP ports.
 	Addr string `json:"addr"`
 	Resp string `json:"resp"`

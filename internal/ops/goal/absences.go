@@ -3,7 +3,10 @@ package goal
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // replaceAfterDefault stands in for the setting replace-after if that cannot be read.
@@ -42,5 +45,5 @@ func (a *absences) update(f Facts, now time.Time) (awaited string) {
 		}
 	}
 	a.since = since
-	return awaited
+	return cmp.Or(awaited, strings.Join(report.MaintenanceTexts(f.Status), "; "))
 }

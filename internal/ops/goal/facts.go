@@ -22,8 +22,8 @@ type Facts struct {
 	// Queue and Settings are nil unless the goal needs them.
 	Queue    *flotillav1.ListCopiesResponse
 	Settings *flotillav1.ClusterSettings
-	// Awaited describes a node that does not respond, but may still return within the time of replace-after. It is
-	// empty if there is none.
+	// Awaited describes a node that does not respond, but may still return within the time of replace-after, or
+	// the nodes in maintenance. It is empty if there is none.
 	Awaited string
 	// IsCancelled is true if an operator has cancelled all copies since the wait began.
 	IsCancelled bool

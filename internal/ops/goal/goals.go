@@ -45,6 +45,8 @@ type Progress struct {
 	Text string
 	// Undone says why the cluster no longer pursues the goal. It is empty if it does.
 	Undone string
+	// obstacle is a hindrance that the goal has found itself, or empty.
+	obstacle string
 	// groups lists the groups that must have a leader for the work that is left.
 	groups []uint64
 	// shards lists the shards that have yet to move.

@@ -57,7 +57,7 @@ func (g Goal) hindrance(f Facts, p Progress, deadEnd string) hindrance {
 	if pause := g.paused(f, p); pause.text != "" {
 		return pause
 	}
-	text := cmp.Or(f.leaderless(p), deadEnd, g.standstill(f, p))
+	text := cmp.Or(p.obstacle, f.leaderless(p), deadEnd, g.standstill(f, p))
 	isOnProbation := func(n *flotillav1.Node) bool { return n.OnProbation && n.State == "up" }
 	switch held := ObstacleTexts(f.Queue, flotillav1.BalanceObstacle_KIND_HELD); {
 	case text == "" && len(held) > 0:
@@ -86,7 +86,7 @@ func ObstacleTexts(q *flotillav1.ListCopiesResponse, kind flotillav1.BalanceObst
 // blockedQueue says what blocks the planner, or returns "" if it has work that goes on or begins by itself.
 func blockedQueue(q *flotillav1.ListCopiesResponse) string {
 	passes := func(o *flotillav1.BalanceObstacle) bool {
-		return o.Kind != flotillav1.BalanceObstacle_KIND_BLOCKED || o.Cause == "probation" || o.Cause == "zone-wait"
+		return o.Kind != flotillav1.BalanceObstacle_KIND_BLOCKED || slices.Contains([]string{"probation", "zone-wait", "maintenance"}, o.Cause)
 	}
 	if slices.ContainsFunc(q.GetObstacles(), passes) {
 		return ""

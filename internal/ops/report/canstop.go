@@ -2,6 +2,7 @@ package report
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -22,22 +23,14 @@ type StopVerdict struct {
 }
 
 // CanStop says whether every group keeps a caught-up, healthy majority without the given nodes, and whether these
-// could start again. It assumes the worst about anything that is unknown.
+// could start again. Nodes in maintenance count as stopped. It assumes the worst about anything that is unknown.
 func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) StopVerdict {
-	check := stopCheck{statusIndex: newStatusIndex(s), isStopping: make(map[uint64]bool), unreliable: make(map[uint64]string)}
-	for _, id := range nodes {
-		check.isStopping[id] = true
-	}
-	for _, n := range s.GetNodes() {
-		if isBelowReserve(n) {
-			check.unreliable[n.Node.GetId()] = "has no disk space"
-		}
-	}
+	check := newStopCheck(s, nodes)
 	result := StopVerdict{Obstacles: []string{}, Warnings: []string{}}
 	for _, c := range Judge(s, now).ConcernsOfKind(concern.CannotRestart, concern.FileDamaged, concern.DiskFull) {
 		check.unreliable[c.Node] = "has a problem that flotilla status shows"
 		switch drained := check.nodes[c.Node].GetState() == "draining" && !check.hasVoter[c.Node]; {
-		case !check.isStopping[c.Node]:
+		case !slices.Contains(nodes, c.Node):
 		case c.Kind == concern.DiskFull:
 			// The node can start again, because its ballast file reserves space. And it must stop to get a larger disk.
 			result.Warnings = append(result.Warnings, c.Text)
@@ -73,6 +66,20 @@ type stopCheck struct {
 	isStopping map[uint64]bool
 	// unreliable has a reason for each node that is ready, but that no group should depend on.
 	unreliable map[uint64]string
+}
+
+func newStopCheck(s *flotillav1.ClusterStatus, nodes []uint64) stopCheck {
+	check := stopCheck{statusIndex: newStatusIndex(s), isStopping: make(map[uint64]bool), unreliable: make(map[uint64]string)}
+	maps.Copy(check.isStopping, check.inMaintenance)
+	for _, id := range nodes {
+		check.isStopping[id] = true
+	}
+	for _, n := range s.GetNodes() {
+		if isBelowReserve(n) {
+			check.unreliable[n.Node.GetId()] = "has no disk space"
+		}
+	}
+	return check
 }
 
 // obstacleFor returns the reason why a group might not serve after the stop, or "".
@@ -121,6 +128,8 @@ func (p stopCheck) whyLost(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatu
 	switch {
 	case !IsServing(p.nodes[r.NodeId]):
 		return "is down"
+	case p.inMaintenance[r.NodeId]:
+		return "is in maintenance"
 	case p.isStopping[r.NodeId]:
 		return "would stop"
 	case r.Damaged:

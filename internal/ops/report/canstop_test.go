@@ -39,6 +39,8 @@ func TestCanStop(t *testing.T) {
 			s.Nodes[2].Node.State = "draining"
 			s.Nodes[3].Node.State = "down"
 		}},
+		{"node 3 (c) is in maintenance", func(s status) { s.Nodes[2].MaintenanceUntilMs = 1 }},
+		{"", func(s status) { s.Nodes[0].MaintenanceUntilMs = 1 }},
 		{"is shrinking to 1 replica", func(s status) { s.Replicas = 1 }},
 		{readinessHidden, func(s status) { s.WaitingFor = []string{"move 7"} }},
 		{"has damaged data", func(s status) { third(s).Damaged = true }},

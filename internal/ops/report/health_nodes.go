@@ -55,6 +55,9 @@ func (j *judge) checkNodesDown() {
 			continue
 		case j.hasVoter[id] || !slices.Contains(j.status.Health.GetDrainedNodes(), id):
 			c = j.add(Problem, concern.NodeDown, "node %d (%s, %s) is down", id, n.Node.Name, n.Node.Addr)
+			if end := MaintenanceEnd(n); end != "" {
+				c.Text += ", and in maintenance until " + end
+			}
 			c.Command = "flotilla explain node " + nameOrID(n.Node)
 		case n.DownSinceMs == 0 || j.now.Sub(time.UnixMilli(n.DownSinceMs)) < gracePeriod:
 			continue

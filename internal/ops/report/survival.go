@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/zones"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -46,10 +47,6 @@ type ShortGroup struct {
 	// Remedy says what the operator should do or wait for.
 	Remedy string
 }
-
-// copyLagMax is how many entries a replica may be behind its leader and still count as a copy. Under load, even a
-// healthy replica is always a few entries behind.
-const copyLagMax = 1000
 
 // configReplicas is the minimum size of the config group, provided that the cluster has enough nodes.
 const configReplicas = 3
@@ -128,6 +125,8 @@ type statusIndex struct {
 	hasVoter, hasLeader map[uint64]bool
 	// notReady has the reason why each node is not ready, or "" if it is ready.
 	notReady map[uint64]string
+	// inMaintenance contains the nodes in maintenance.
+	inMaintenance map[uint64]bool
 }
 
 func newStatusIndex(s *flotillav1.ClusterStatus) *statusIndex {
@@ -136,6 +135,7 @@ func newStatusIndex(s *flotillav1.ClusterStatus) *statusIndex {
 	c.hasVoter = make(map[uint64]bool)
 	c.hasLeader = make(map[uint64]bool, len(s.GetGroups()))
 	c.notReady = make(map[uint64]string)
+	c.inMaintenance = make(map[uint64]bool)
 	for _, g := range s.GetGroups() {
 		c.hasLeader[g.Id] = g.LeaderNode != 0
 		for _, r := range g.Replicas {
@@ -147,6 +147,7 @@ func newStatusIndex(s *flotillav1.ClusterStatus) *statusIndex {
 	for _, n := range s.GetNodes() {
 		c.nodes[n.Node.GetId()] = n.Node
 		c.notReady[n.Node.GetId()] = c.notReadyReason(n)
+		c.inMaintenance[n.Node.GetId()] = n.MaintenanceUntilMs != 0
 		if n.Node.GetState() != "removed" && n.Node.GetZone() != "" {
 			c.zones[n.Node.GetZone()] = true
 		}
@@ -218,7 +219,9 @@ func (c *statusIndex) isHealthy(g *flotillav1.GroupStatus, r *flotillav1.Replica
 		(g.LeaderNode == 0 || c.isEmpty(g) || isCaughtUp(r))
 }
 
-func isCaughtUp(r *flotillav1.ReplicaStatus) bool { return r.MatchLag >= 0 && r.MatchLag <= copyLagMax }
+func isCaughtUp(r *flotillav1.ReplicaStatus) bool {
+	return r.MatchLag >= 0 && r.MatchLag <= limits.CaughtUpLagMax
+}
 
 // isEmpty reports whether a data group has no shards. Such a group is being created or removed, and no client needs
 // it.
@@ -231,10 +234,12 @@ func IsServing(n *flotillav1.Node) bool { return n.GetState() == "up" || n.GetSt
 
 // remedy tells the operator how a group gets its missing copies.
 func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string {
-	var down, behind, damaged []string
+	var down, maintained, behind, damaged []string
 	for _, r := range g.Replicas {
 		switch node := c.nodes[r.NodeId]; {
 		case r.Role == "learner" || c.isHealthy(g, r):
+		case node.GetState() == "down" && c.inMaintenance[r.NodeId]:
+			maintained = append(maintained, NodeText(c.status, r.NodeId))
 		case node.GetState() == "down":
 			down = append(down, NodeText(c.status, r.NodeId))
 		case r.Damaged:
@@ -248,6 +253,8 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 		return "the damage cannot be repaired, so keep all data directories"
 	case len(damaged) > 0 && len(damaged) == len(g.Replicas):
 		return "every replica is damaged: keep all data directories, and wait until they have repaired each other"
+	case len(maintained) > 0:
+		return fmt.Sprintf("start %s again; a node in maintenance is not replaced", strings.Join(slices.Concat(maintained, down), " and "))
 	case missingNodes > 0 && len(down) > 0:
 		return fmt.Sprintf("start %s again, or %s", strings.Join(down, " and "), CountWithNoun(missingNodes, "new node"))
 	case missingNodes > 0:

@@ -53,6 +53,10 @@ function named(groups) {
 export function condition(state, node) {
   const problem = problemOf(state, 'node', node.id);
   if (node.state === 'down' && state.health.level !== 'problem' && replicas(state, node) === 'none') return [problem?.level ?? 'moving', 'stopped: you may remove it'];
+  if (node.maintenance && node.state !== 'draining') {
+    const text = `${node.state}, maintenance ends in ${roughly(Math.max(0, node.maintenance - state.now))}`;
+    return [node.state === 'down' ? 'problem' : problem?.level ?? 'moving', text];
+  }
   switch (node.state === 'draining' && node.replicas === 0 ? 'drained' : node.state) {
     case 'down': return ['problem', `down for ${node.silent ? roughly(state.now - node.silent) : 'some time'}${replacement(state, node)}`];
     case 'draining': return ['moving', 'moves its replicas to other nodes'];

@@ -1,0 +1,114 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/orders"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+)
+
+func TestUsageOfMaintenance(t *testing.T) {
+	for args, want := range map[string]string{
+		"--for 1h": "missing NODE", "n1": "want either --for", "n1 --for 1h --end": "want either --for", "n1 --end=false": "want either --for",
+		"n1 --for 0": "want 1s to 168h", "n1 --for -2h": "want 1s to 168h", "n1 --for 5ms": "want 1s to 168h", "n1 --for 200h": "want 1s to 168h",
+		"n1 --for 2": "such as", "n1 --for soon": "such as", "n1 --for 9999999999h": "such as",
+	} {
+		if code, _, stderr := runCommand(t, strings.Fields("node maintain "+args)...); code != exitUsage || !strings.Contains(stderr, want) {
+			t.Errorf("%s: exit %d, %q; want %q", args, code, stderr, want)
+		}
+	}
+}
+
+func TestMaintenanceOutlastsReplaceAfter(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(4, cluster.Shape{Shards: 4, Groups: 4})
+		c.mustRun("settings set replace-after 10s", "move wait --balanced")
+		i := c.Leader(1)
+		id, before := c.ID(i), c.Map()
+		order, explain := fmt.Sprint("node maintain ", id), fmt.Sprint("explain node ", id)
+		c.expect(order+" --for 2h --dry-run", exitOK, "0 replicas and 2 leaders would move")
+		c.expect(order+" --for 2h --wait", exitOK, "one more failure can stop groups 1")
+		c.expect(explain, exitOK, "it leads these groups: none")
+		c.expect("status --check --wait 10s", exitOK, "")
+		c.Stop(i)
+		c.mustRun("put k v")
+		time.Sleep(30 * time.Second)
+		c.expect("status --check", exitFailed, "is down, and in maintenance until")
+		c.expect("status", exitOK, ") is in maintenance until")
+		c.expect("node list -o json", exitOK, `"maintenance_until": "2`)
+		c.expect(explain, exitOK, "it is not replaced")
+		if c.pageState().Nodes[id].MaintenanceUntil == 0 {
+			t.Error("the page lacks the maintenance")
+		}
+		c.Start(i)
+		c.mustRun("status --check --wait 1m", order+" --end", order+" --end", "move wait --balanced")
+		if after := c.Map(); fmt.Sprint(after.Groups, after.Shards) != fmt.Sprint(before.Groups, before.Shards) {
+			t.Fatalf("the map went from %v to %v", before, after)
+		}
+
+		time.Sleep(30 * time.Second) // A group keeps its leader for this long after a transfer.
+		c.expect(order+" --for 25s --wait -o json", exitOK, `"until": "2`)
+		c.Stop(i)
+		time.Sleep(18 * time.Second)
+		c.expect(explain, exitOK, "it has replicas of these groups: 1 ")
+		c.mustRun("move wait --balanced")
+		c.expect("events --limit 200", exitOK, "its time is up; the node is still down")
+		c.expect(explain, exitOK, "it has replicas of these groups: none")
+	})
+}
+
+func TestConcurrentMaintenanceKeepsAMajority(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(3, smallShape)
+		c.mustRun("move wait --balanced")
+		var scripts sync.WaitGroup
+		codes := make([]int, 2)
+		for i := range codes {
+			scripts.Go(func() {
+				codes[i] = c.run(t.Context(), fmt.Sprintf("node maintain %d --for 1h --wait --server %s", c.ID(i), c.GRPC(i)), nil, io.Discard)
+			})
+		}
+		scripts.Wait()
+		winner, loser := slices.Index(codes, exitOK), slices.Index(codes, exitFailed)
+		if winner < 0 || loser < 0 {
+			t.Fatalf("the exit codes are %v, want one success and one refusal", codes)
+		}
+		c.expect(fmt.Sprint("node can-stop ", c.ID(loser)), exitFailed, "is in maintenance")
+		for i := range c.Nodes {
+			c.Stop(i)
+		}
+		for i := range c.Nodes {
+			c.Start(i)
+		}
+		c.mustRun("status --check --wait 1m")
+		c.expect(fmt.Sprint("node maintain --for 1h ", c.ID(loser)), exitFailed, "is in maintenance until")
+		c.mustRun(fmt.Sprint("node maintain --end ", c.ID(winner)), "move wait --balanced", fmt.Sprint("node maintain --for 1h --wait ", c.ID(loser)))
+	})
+}
+
+func TestALateOrderBringsNoMaintenanceBack(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(3, smallShape)
+		c.mustRun("move wait --balanced")
+		order := &v1.ChangeClusterRequest_MaintainNode{MaintainNode: &v1.MaintainNode{Node: 2, ForMs: 3_600_000}}
+		var lastAttempt context.Context
+		send := func(ctx context.Context) (*v1.ChangeClusterResponse, error) {
+			lastAttempt = ctx
+			return c.ClusterClient(1).ChangeCluster(ctx, &v1.ChangeClusterRequest{Change: order})
+		}
+		_, err := orders.Send(t.Context(), orders.New(), send)
+		c.noError(err)
+		c.mustRun("node maintain 2 --end")
+		_, err = send(lastAttempt)
+		c.noError(err)
+		c.expect("node can-stop 1 --wait 10s", exitOK, "can stop")
+	})
+}

@@ -1,0 +1,59 @@
+package report
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// MaintenanceEnd returns when the maintenance of a node ends, in RFC 3339, or "" if it is not in maintenance.
+func MaintenanceEnd(n *flotillav1.NodeStatus) string {
+	if n.GetMaintenanceUntilMs() == 0 {
+		return ""
+	}
+	return time.UnixMilli(n.MaintenanceUntilMs).UTC().Format(time.RFC3339)
+}
+
+// MaintenanceTexts returns a line for each node in maintenance.
+func MaintenanceTexts(s *flotillav1.ClusterStatus) (lines []string) {
+	for _, n := range s.GetNodes() {
+		if end := MaintenanceEnd(n); end != "" {
+			lines = append(lines, fmt.Sprintf("%s is in maintenance until %s", Printable(nameOf(n.Node)), end))
+		}
+	}
+	return lines
+}
+
+// NextFailureText says what one more failure would stop while the given node and those in maintenance are down.
+func NextFailureText(s *flotillav1.ClusterStatus, node uint64) string {
+	check := newStopCheck(s, []uint64{node})
+	var groups []uint64
+	isNeeded := make(map[uint64]bool)
+	for _, g := range s.GetGroups() {
+		voters := slices.DeleteFunc(slices.Clone(g.Replicas), func(r *flotillav1.ReplicaStatus) bool { return r.Role == "learner" })
+		majority := len(voters)/2 + 1
+		remaining := slices.DeleteFunc(voters, func(r *flotillav1.ReplicaStatus) bool { return check.isStopping[r.NodeId] || !check.isHealthy(g, r) })
+		if len(remaining) > majority {
+			continue
+		}
+		groups = append(groups, g.Id)
+		for _, r := range remaining {
+			isNeeded[r.NodeId] = true
+		}
+	}
+	if len(groups) == 0 {
+		return "while it is down, every group survives one more failure"
+	}
+	text := "while it is down, one more failure can stop " + groupsText(groups)
+	if slices.Contains(groups, uint64(raft.ConfigGroup)) {
+		text += " (1 is the config group)"
+	}
+	if len(isNeeded) > 0 {
+		text += ": " + joinNames(ConvertAll(slices.Sorted(maps.Keys(isNeeded)), check.name)) + " must stay up"
+	}
+	return text
+}
