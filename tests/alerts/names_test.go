@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
@@ -42,11 +43,12 @@ func TestMetricsExist(t *testing.T) {
 	}
 }
 
-// exportedMetrics starts a node, and returns its response to GET /metrics.
+// exportedMetrics starts two nodes, and returns the response of one to GET /metrics.
 func exportedMetrics(t *testing.T) (metricsText string) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
-		c.Bootstrap(1, cluster.Shape{Shards: 4, Groups: 1})
+		c.Bootstrap(2, cluster.Shape{Shards: 4, Groups: 1, Replicas: 1})
+		time.Sleep(5 * time.Second) // The nodes measure their round trip.
 		_, metricsText = c.HTTPGet(0, "/metrics")
 	})
 	return metricsText

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
@@ -20,17 +21,19 @@ import (
 var labelName = regexp.MustCompile(`[{,](\w+)="`)
 
 // TestMetricsCompat checks that the released metrics still exist with the same types and labels, and that the manual
-// lists all metrics. Some series exist only with TLS, and some only after a call at the etcd port.
+// lists all metrics. Some series exist only with TLS or a peer, and some only after a call at the etcd port.
 func TestMetricsCompat(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		ca, files := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
-		files.Write(t, ca.Node(t, c.Nodes[c.AddNode()].Host), ca)
+		ca := tlstest.NewCA(t, "ca")
 		c.Adjust = func(i int, o *node.Options) {
+			files := tlstest.FilesIn(t.TempDir())
+			files.Write(t, ca.Node(t, c.Nodes[i].Host), ca)
 			o.TLS = tlsfiles.Paths(files)
 			o.EtcdListen = c.Etcd(i)
 		}
 		c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
-		c.Bootstrap(1, cluster.Shape{Shards: 4, Groups: 1})
+		c.Bootstrap(2, cluster.Shape{Shards: 4, Groups: 1, Replicas: 1})
+		time.Sleep(5 * time.Second) // The nodes measure their round trip.
 		response, err := c.HTTPClient(c.TLS).Post("https://"+c.Etcd(0)+"/v3/maintenance/status", "application/json", strings.NewReader("{}"))
 		if err != nil {
 			t.Fatal(err)

@@ -42,6 +42,7 @@
 //   - A held copy is a move or a new replica that has begun, and must wait; see [Holds]. A spared shard stays in its
 //     group for a while, because an operator has cancelled its move.
 //   - A hot group has had far more load than the others for some time.
+//   - A slow or distant node needs far longer than other voters to reach a majority, so they lead; see speed.go.
 //   - A node that keeps failing is on probation: the planner avoids it. If it keeps failing for long, it is unfit,
 //     and its replicas move to other nodes.
 //   - A pass is one comparison of a group's replicas over all keys. A finding is damage that was found or repaired.
