@@ -54,7 +54,7 @@ func (view *clusterView) shouldTransfer(g Group, observed ObservedGroup, to raft
 	if !view.isLive(to) || !view.observedNode(to).Ready {
 		return false
 	}
-	isSlower := view.seemsSlow(to) || view.state.speedAsLeader(to) > view.state.speedAsLeader(observed.Leader)
+	isSlower := view.seemsSlow(to) || speedAsLeader(view.state, to) > speedAsLeader(view.state, observed.Leader)
 	if (!view.isTrusted(to) || isSlower) && view.isTrusted(observed.Leader) {
 		return false
 	}
@@ -108,7 +108,7 @@ func (view *clusterView) preferenceReason(g Group) string {
 	if !view.isTrusted(g.Preferred) {
 		return "avoid leaders that are on probation"
 	}
-	if view.state.speedAsLeader(g.Preferred) != Fast {
+	if speedAsLeader(view.state, g.Preferred) != Fast {
 		return "choose leaders that reach a majority sooner"
 	}
 	if zone := view.state.Policy.LeaderZone; zone != "" {
@@ -135,7 +135,7 @@ func (view *clusterView) leaderCandidates(g Group) (candidates []raft.NodeID) {
 // zone for leaders. It skips a step that would leave no node.
 func (view *clusterView) bestLeaders(nodes []raft.NodeID) []raft.NodeID {
 	zone := view.state.Policy.LeaderZone
-	nodes = view.state.fastestLeaders(goodNodesOrAll(nodes, view.isTrusted))
+	nodes = fastestLeaders(view.state, goodNodesOrAll(nodes, view.isTrusted))
 	return goodNodesOrAll(nodes, func(id raft.NodeID) bool { return zone == "" || view.nodeUse(id).zone == zone })
 }
 

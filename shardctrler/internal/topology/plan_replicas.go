@@ -409,7 +409,7 @@ func (view *clusterView) successor(voters []ObservedMember) (raft.NodeID, bool) 
 	if len(candidates) == 0 {
 		return 0, false
 	}
-	return view.state.fastestLeaders(goodNodesOrAll(candidates, view.isTrusted))[0], true
+	return fastestLeaders(view.state, goodNodesOrAll(candidates, view.isTrusted))[0], true
 }
 
 // candidatesWithRoom returns the nodes that have room for a replica of a group, and are not among its members.

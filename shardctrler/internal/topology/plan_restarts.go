@@ -86,7 +86,7 @@ func (s *State) firstToAsk(g Group) raft.NodeID {
 			voters = append(voters, m.Node)
 		}
 	}
-	if voters = s.fastestLeaders(voters); len(voters) == 0 || slices.Contains(voters, g.Preferred) {
+	if voters = fastestLeaders(s, voters); len(voters) == 0 || slices.Contains(voters, g.Preferred) {
 		return g.Preferred
 	}
 	return voters[0]

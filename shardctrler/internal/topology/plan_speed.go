@@ -15,7 +15,7 @@ import (
 func (s *State) isSlow(id raft.NodeID) bool { return s.speedOf(id) == Slow }
 
 // speedAsLeader is like speedOf, but ignores the distance of the leader-zone, because an operator wants leaders there.
-func (s *State) speedAsLeader(id raft.NodeID) Speed {
+func speedAsLeader(s *State, id raft.NodeID) Speed {
 	speed := s.speedOf(id)
 	if speed == Distant && s.Policy.LeaderZone != "" {
 		if n, _ := s.node(id); n.Zone == s.Policy.LeaderZone {
@@ -26,17 +26,17 @@ func (s *State) speedAsLeader(id raft.NodeID) Speed {
 }
 
 // fastestLeaders narrows nodes down to those with the best speed among them.
-func (s *State) fastestLeaders(nodes []raft.NodeID) []raft.NodeID {
+func fastestLeaders(s *State, nodes []raft.NodeID) []raft.NodeID {
 	best := Slow
 	for _, id := range nodes {
-		best = min(best, s.speedAsLeader(id))
+		best = min(best, speedAsLeader(s, id))
 	}
-	return goodNodesOrAll(nodes, func(id raft.NodeID) bool { return s.speedAsLeader(id) == best })
+	return goodNodesOrAll(nodes, func(id raft.NodeID) bool { return speedAsLeader(s, id) == best })
 }
 
 // CampaignsLast reports whether a node should let other nodes win elections.
 func CampaignsLast(s *State, id raft.NodeID) bool {
-	return s.speedAsLeader(id) != Fast || s.maintenances.has(id)
+	return speedAsLeader(s, id) != Fast || s.maintenances.has(id)
 }
 
 // seemsSlow reports whether a node is slow, or will be called so if its round trips stay as they are.
@@ -47,12 +47,12 @@ func (view *clusterView) seemsSlow(id raft.NodeID) bool {
 // fasterLeader returns a faster node that can take over a group now. It serves the config group, for which the planner
 // chooses no preferred leader, and the groups of a slow node whose stand-ins cannot lead yet.
 func (view *clusterView) fasterLeader(g Group, observed ObservedGroup) (raft.NodeID, bool) {
-	speed := view.state.speedAsLeader(observed.Leader)
+	speed := speedAsLeader(view.state, observed.Leader)
 	if speed == Fast || (speed == Distant && g.ID != raft.ConfigGroup) {
 		return 0, false
 	}
 	to, ok := view.successor(observed.Members)
-	return to, ok && view.state.speedAsLeader(to) < speed && view.shouldTransfer(g, observed, to)
+	return to, ok && speedAsLeader(view.state, to) < speed && view.shouldTransfer(g, observed, to)
 }
 
 // warnOfSlowNodes lists the slow nodes for the status.
