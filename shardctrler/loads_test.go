@@ -1,6 +1,7 @@
 package shardctrler
 
 import (
+	"reflect"
 	"slices"
 	"testing"
 
@@ -32,5 +33,27 @@ func TestReadsAtFollowersCount(t *testing.T) {
 	}
 	if keys := sumByShard(atLeader, atFollowers)[0].HotKeys; len(keys) != 2 || string(keys[0].Key) != "a" || keys[0].Share != 0.625 {
 		t.Errorf("the hottest keys are %v, want two, with a first at a share of 0.625", keys)
+	}
+}
+
+func TestThePlannerSeesTimesFromLevel7(t *testing.T) {
+	loads := []*flotillav1.GroupLoad{{Group: 2, Shards: []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 2, TimedUsPerS: 500}}}}
+	reports := []*flotillav1.NodeReport{
+		{NodeId: 1, Cores: 2, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: loads, Vitals: &flotillav1.Vitals{BusyCores: 1.5, SharedBy: 3}},
+		{NodeId: 2, FollowerLoads: loads},
+	}
+	for _, level := range []uint32{protocol.Level6, protocol.Level7} {
+		s := new(topology.State)
+		s.Level = level
+		o := topology.Observed{Nodes: []topology.ObservedNode{{ID: 1}}, Groups: observedGroups(s, reports)}
+		new(capacities).addTo(s, reports, &o)
+		load, node := topology.ShardLoad{Shard: 7, Reads: 4}, topology.ObservedNode{ID: 1, Cores: 2, MovesMax: topology.MovesPerNodeMax}
+		if level == protocol.Level7 {
+			topology.SetCost(&load, 1000, 520)
+			topology.SetBusy(&node, 500)
+		}
+		if o.Groups[0].Loads[0] != load || !reflect.DeepEqual(o.Nodes[0], node) {
+			t.Errorf("at level %d the planner sees %+v, want %+v and %+v", level, o, load, node)
+		}
 	}
 }

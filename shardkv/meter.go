@@ -9,6 +9,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/cost"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -26,8 +27,8 @@ const (
 	meterStep = 500 * time.Millisecond
 	// metersPerBlock is the number of shards whose pointers are allocated together.
 	metersPerBlock = 256
-	// hotLoadStart is the load (operations a second, plus a share for their bytes) at which a shard starts to count
-	// requests by key.
+	// hotLoadStart is the load (operations a second, plus a share for their bytes and time) at which a shard starts to
+	// count requests by key.
 	hotLoadStart = 100
 	// hotLoadStop is the load below which a shard stops counting requests by key.
 	hotLoadStop = 10
@@ -47,7 +48,7 @@ const (
 // without requests has no meter.
 type meter struct {
 	blocks atomic.Pointer[[]atomic.Pointer[meterBlock]]
-	// scans counts the requests for merged pages.
+	// scans is a counter by which the shards of scans take turns.
 	scans atomic.Uint64
 
 	mu  sync.Mutex // mu guards the fields below and the averages.
@@ -70,6 +71,7 @@ const (
 	localReadOps         // These are nearby reads, which any replica may answer. They are not included in readOps; see flotillav1.ShardLoad.
 	writeOps
 	sizeBytes
+	timedMicros
 	measureCount
 )
 
@@ -276,11 +278,12 @@ func (m *meter) load(group raft.GroupID, term raft.Term, now time.Time, withHotK
 	totalWeight := m.totalWeight()
 	for _, s := range m.all {
 		reads, writes := s.reads()/totalWeight, s.averages[writeOps].sum/totalWeight
-		if reads+writes < 0.5 {
+		timed := s.averages[timedMicros].sum / totalWeight
+		if reads+writes+timed/cost.OperationMicros < 0.5 {
 			continue
 		}
 		shardLoad := &flotillav1.ShardLoad{
-			Shard: uint64(s.shard), ReadsPerS: rounded(reads), WritesPerS: rounded(writes),
+			Shard: uint64(s.shard), ReadsPerS: rounded(reads), WritesPerS: rounded(writes), TimedUsPerS: rounded(timed),
 			BytesPerS: rounded(s.averages[sizeBytes].sum / totalWeight), LocalReadsPerS: rounded(s.averages[localReadOps].sum / totalWeight),
 		}
 		if k := s.keys.Load(); withHotKeys && k != nil {
@@ -313,6 +316,7 @@ func (s *shardMeter) step(elapsed time.Duration, decayFactor, totalWeight float6
 		s.averages[i].step(s.counts[i].Load(), elapsed.Seconds(), 1-decayFactor)
 	}
 	load := (s.reads() + s.averages[writeOps].sum + s.averages[sizeBytes].sum/shardmap.LoadBytes) / totalWeight
+	load += s.averages[timedMicros].sum / cost.OperationMicros / totalWeight
 	switch k := s.keys.Load(); {
 	case k == nil && load >= hotLoadStart:
 		s.keys.Store(newHotKeys())

@@ -20,6 +20,8 @@ type counters struct {
 	received, sent     atomic.Int64
 	// waited is the sum of the finished waits, in nanoseconds.
 	waited atomic.Int64
+	// timed is the processor time of programs and scans, in nanoseconds.
+	timed atomic.Int64
 }
 
 // SetName sets the name that the client has given itself, such as its user agent.
@@ -62,6 +64,13 @@ func (o *Owner) CountSent(bytes int) {
 	}
 }
 
+// CountTime counts the processor time of a program or scan, on any node.
+func (o *Owner) CountTime(used time.Duration) {
+	if o != nil {
+		o.counters.timed.Add(int64(used))
+	}
+}
+
 // Client identifies connections that probably belong to one application.
 type Client struct {
 	Port             Port
@@ -74,6 +83,8 @@ type Usage struct {
 	ReceivedBytes, SentBytes int64
 	// Waited is the sum of the waits that ended during the sample.
 	Waited time.Duration
+	// Timed is the processor time of the programs and scans that ended during the sample.
+	Timed time.Duration
 
 	// Connections and Waiting are the values at the end of the sample.
 	Connections, Waiting int
@@ -119,6 +130,7 @@ func (c *counters) load() Usage {
 		ReceivedBytes: c.received.Load(),
 		SentBytes:     c.sent.Load(),
 		Waited:        time.Duration(c.waited.Load()),
+		Timed:         time.Duration(c.timed.Load()),
 	}
 }
 
@@ -138,6 +150,7 @@ func (s *sample) add(o *Owner) {
 	sum.ReceivedBytes += current.ReceivedBytes - before.ReceivedBytes
 	sum.SentBytes += current.SentBytes - before.SentBytes
 	sum.Waited += current.Waited - before.Waited
+	sum.Timed += current.Timed - before.Timed
 	if !o.Gone() {
 		sum.Connections++
 		sum.Waiting += o.memoryFlow.waiters + o.claimFlow.waiters + o.processorFlow.waiters

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 
+	"github.com/flotilla-kv/flotilla/internal/base/stopwatch"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -27,6 +28,8 @@ type Env struct {
 	// Replays is true if an import is replaying commands that have already succeeded on a Redis master. The time of
 	// Space is then behind the master's clock.
 	Replays bool
+	// Stopwatch times the running program. Commands do not use it.
+	Stopwatch stopwatch.Watch
 }
 
 // Rights decides which commands the user of a connection may run.

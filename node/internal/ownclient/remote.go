@@ -3,11 +3,13 @@ package ownclient
 import (
 	"context"
 	"errors"
+	"time"
 
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/node/internal/connpool"
 	"github.com/flotilla-kv/flotilla/node/internal/relay"
 )
@@ -24,12 +26,24 @@ func (d remoteDialer) Dial(ctx context.Context, to client.Target, deliver func([
 	defer route.RequestsEnded(1)
 	conn, err := d.dialerOver(route).Dial(ctx, to, func(responses []*flotillav1.Response, err error) {
 		route.RequestsEnded(len(responses))
+		d.charge(responses)
 		deliver(responses, err)
 	})
 	if err != nil {
 		return nil, err
 	}
 	return routedConn{conn, route}, nil
+}
+
+// charge charges this node's clients for the time that their requests have taken at another node. That includes attempts
+// that have failed, or that nobody waits for any more.
+func (d remoteDialer) charge(responses []*flotillav1.Response) {
+	for _, r := range responses {
+		if r.GetTimedUs() > 0 {
+			d.options.Admission.ByTag(admit.Tag(r.Owner)).CountTime(time.Duration(r.TimedUs) * time.Microsecond)
+			r.TimedUs, r.Owner = 0, 0 // The response may be passed on to the client.
+		}
+	}
 }
 
 // prolong extends the deadline of a connection attempt while nodes are slow for lack of

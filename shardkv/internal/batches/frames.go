@@ -48,7 +48,7 @@ type Frames struct {
 func (x *Interpreter) NewFrames(source keyspace.Source, shardOf func([]byte) shardmap.ShardID, now int64,
 	memory *admit.Claim) *Frames {
 	f := &Frames{source: source, shardOf: shardOf, interpreter: x}
-	f.current.reuseBuffers = true
+	f.current.isInFrame = true
 	f.Env = x.NewEnv(f, now, memory)
 	f.Env.Space.Confine(f.allows)
 	return f
@@ -58,6 +58,9 @@ func (x *Interpreter) NewFrames(source keyspace.Source, shardOf func([]byte) sha
 func (f *Frames) Load(name []byte) (keyspace.Stored, bool, error) {
 	if keyname.IsPage(name) {
 		f.pagesRead++
+		if f.pagesRead > untimedPagesMax {
+			f.Env.Stopwatch.Start(f.interpreter.Clock, false /* isLong */)
+		}
 	}
 	if f.hasReadTooMuch() || !IsKey(name) {
 		return keyspace.Stored{}, false, nil
@@ -106,9 +109,11 @@ func (f *Frames) Run(p *Program) {
 	}
 	answers := make([]byte, 0, 16*len(p.Parts))
 	var refusals frame.RefusalTracker
+	f.current.Account = p.Account
 	for i := range p.Parts {
 		f.part = &p.Parts[i]
 		f.pagesRead = 0
+		f.current.Shard = shardmap.ShardID(f.part.Shard)
 		f.current.Commands = p.Commands[i : i+1]
 		f.current.IsReadOnly = p.IsReadOnly
 		if !refusals.Allows(f.part.Head) || f.part.Skipped || len(answers) >= answerBytesMax || !f.runOne() {

@@ -37,11 +37,14 @@ const (
 func newOpsOfShard(decoded *requests.Request, placeFilter requests.PredecessorFilter) (Read, Effort) {
 	r := &ops{placeFilter: placeFilter}
 	r.parts = append(r.onlyPart[:0], requests.PartRead{Shard: decoded.Shard, Query: decoded.Read.Clone()})
+	if !slices.ContainsFunc(decoded.Read.Ops, func(o machine.Op) bool { return o.HasSpan() }) {
+		return r, Effort{}
+	}
 	// The scan of a named lock's queue is urgent, and usually short.
 	isWide := !placeFilter.IsActive() && slices.ContainsFunc(decoded.Read.Ops, func(o machine.Op) bool {
 		return o.HasSpan() && (o.Span.Limit == 0 || o.Span.Limit > ShortScanKeys)
 	})
-	return r, Effort{IsLong: isWide, IsWideScan: isWide}
+	return r, Effort{IsLong: isWide, IsScan: true, IsWideScan: isWide}
 }
 
 func (r *ops) Prefetch(replica *Replica, p *statestore.Prefetcher) {

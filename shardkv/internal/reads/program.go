@@ -109,6 +109,7 @@ func (r *program) interpret(s *Source, keys *loader, now int64) (answer *machine
 	if !s.attempt.IsLong && !s.attempt.IsSlow { // Stop the program if it turns out to take long.
 		env.Space.Confine(func([]byte) bool { return true })
 	}
+	r.IsLongRead = s.attempt.IsLong
 	r.Begin()
 	isComplete = s.replica.Interpreter.Run(r.Program, env)
 	answer = r.Answer

@@ -28,6 +28,8 @@ type Effort struct {
 	IsSlow bool
 	// IsLong is true if it needs that, and a turn on a processor. It may then read any number of pages.
 	IsLong bool
+	// IsScan is true if it reads a range, so that its size says little about its cost.
+	IsScan bool
 	// IsWideScan is true if it may look at many shards or keys. If it is long, it takes turns even without an owner.
 	IsWideScan bool
 }

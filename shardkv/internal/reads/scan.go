@@ -42,7 +42,15 @@ func newScan(replica *Replica, decoded *requests.Request) (Read, Effort) {
 		}
 		r.merged = machine.NewMergedScan(replica.Names, span, r.further.Merge == flotillav1.FurtherShards_MERGE_IF_ALL_FIT)
 	}
-	return r, Effort{IsLong: r.merged == nil || !r.merged.IsShort(ShortScanKeys), IsWideScan: true}
+	return r, Effort{IsLong: r.merged == nil || !r.merged.IsShort(ShortScanKeys), IsScan: true, IsWideScan: true}
+}
+
+// FurtherShards returns the shards that a scan may read besides that of its request.
+func FurtherShards(r Read) []uint32 {
+	if r, ok := r.(*scan); ok {
+		return r.further.Shards
+	}
+	return nil
 }
 
 func (r *scan) wantsMerge() bool    { return r.further.Merge != flotillav1.FurtherShards_MERGE_NEVER }
