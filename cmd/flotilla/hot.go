@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/cost"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -20,7 +21,7 @@ import (
 
 // addHotFlag adds --hot to flotilla shard list.
 func addHotFlag(g *globals, list *cobra.Command) {
-	hot := list.Flags().Bool("hot", false, "list only shards with recent requests, the busiest first, with their load and hottest keys")
+	hot := list.Flags().Bool("hot", false, "list only shards with recent requests, the costliest first, with their load, CPU time and hottest keys")
 	listAll := list.RunE
 	list.RunE = func(c *cobra.Command, args []string) error {
 		if !*hot {
@@ -57,11 +58,13 @@ type hotShardJSON struct {
 	ReadsPerS  uint64 `json:"reads_per_s"`
 	WritesPerS uint64 `json:"writes_per_s"`
 	BytesPerS  uint64 `json:"bytes_per_s"`
-	// Load combines reads, writes and bytes into the number that the planner balances.
+	// Load combines reads, writes and bytes into one number.
 	Load uint64 `json:"load"`
 	// Share is the shard's fraction of its group's load.
-	Share   float64      `json:"share"`
-	HotKeys []hotKeyJSON `json:"hot_keys"`
+	Share float64 `json:"share"`
+	// CostUsPerS is the processor time of the requests; see package cost.
+	CostUsPerS uint64       `json:"cost_us_per_s"`
+	HotKeys    []hotKeyJSON `json:"hot_keys"`
 }
 
 // hotKeyJSON is a key with its share of the shard's operations. If the key is not valid
@@ -80,7 +83,7 @@ type hotKeyJSON struct {
 	rawKey string
 }
 
-// shardsByLoad returns the shards of all groups, the busiest first.
+// shardsByLoad returns the shards of all groups, the costliest first.
 func shardsByLoad(groups []*flotillav1.GroupLoad) []hotShardJSON {
 	shards := make([]hotShardJSON, 0)
 	for _, g := range groups {
@@ -90,11 +93,12 @@ func shardsByLoad(groups []*flotillav1.GroupLoad) []hotShardJSON {
 		}
 		for _, s := range g.Shards {
 			shards = append(shards, hotShardJSON{Shard: s.Shard, Group: g.Group, ReadsPerS: s.ReadsPerS, WritesPerS: s.WritesPerS, BytesPerS: s.BytesPerS,
-				Load: loadOf(s), Share: float64(loadOf(s)) / float64(max(sum, 1)), HotKeys: report.ConvertAll(s.HotKeys, toHotKeyJSON)})
+				CostUsPerS: cost.Micros(s.ReadsPerS+s.WritesPerS, s.BytesPerS, s.TimedUsPerS),
+				Load:       loadOf(s), Share: float64(loadOf(s)) / float64(max(sum, 1)), HotKeys: report.ConvertAll(s.HotKeys, toHotKeyJSON)})
 		}
 	}
 	slices.SortFunc(shards, func(a, b hotShardJSON) int {
-		return cmp.Or(cmp.Compare(b.Load, a.Load), cmp.Compare(a.Shard, b.Shard))
+		return cmp.Or(cmp.Compare(b.CostUsPerS, a.CostUsPerS), cmp.Compare(a.Shard, b.Shard))
 	})
 	return shards
 }
@@ -113,7 +117,7 @@ func toHotKeyJSON(k *flotillav1.HotKey) hotKeyJSON {
 }
 
 func printHot(out io.Writer, shards []hotShardJSON) error {
-	t := newTable(out, "shard", "group", "reads/s", "writes/s", "bytes/s", "load", "of group", "hottest keys")
+	t := newTable(out, "shard", "group", "reads/s", "writes/s", "bytes/s", "load", "of group", "cpu", "hottest keys")
 	for _, s := range shards {
 		var keys []string
 		for _, k := range s.HotKeys {
@@ -126,7 +130,8 @@ func printHot(out io.Writer, shards []hotShardJSON) error {
 			}
 			keys = append(keys, fmt.Sprintf("%s %.0f%%", name, 100*k.Share))
 		}
-		t.row(s.Shard, s.Group, s.ReadsPerS, s.WritesPerS, s.BytesPerS, s.Load, fmt.Sprintf("%.0f%%", 100*s.Share), cmp.Or(strings.Join(keys, " "), "-"))
+		t.row(s.Shard, s.Group, s.ReadsPerS, s.WritesPerS, s.BytesPerS, s.Load, fmt.Sprintf("%.0f%%", 100*s.Share), costCell(s.CostUsPerS),
+			cmp.Or(strings.Join(keys, " "), "-"))
 	}
 	return t.flush()
 }

@@ -28,3 +28,19 @@ func TestHotShardsOfGroupsWithoutALeaderAreUnknown(t *testing.T) {
 		t.Errorf("got groups %s, want 2", got)
 	}
 }
+
+func TestShardsOfOlderNodesRankByTheirFixedCost(t *testing.T) {
+	shards := shardsByLoad([]*flotillav1.GroupLoad{
+		{Group: 2, Shards: []*flotillav1.ShardLoad{{Shard: 0, ReadsPerS: 5, TimedUsPerS: 500}, {Shard: 1, ReadsPerS: 2, TimedUsPerS: 900_000}}},
+		{Group: 3, Shards: []*flotillav1.ShardLoad{{Shard: 2, ReadsPerS: 150, WritesPerS: 50, BytesPerS: 40 << 10}}},
+	})
+	for i, want := range [][2]uint64{{2, 900_020}, {210, 2100}, {5, 550}} {
+		if got := [2]uint64{shards[i].Load, shards[i].CostUsPerS}; got != want {
+			t.Errorf("row %d has the load and cost %v, want %v", i, got, want)
+		}
+	}
+	var out strings.Builder
+	if err := printHot(&out, shards); err != nil || !strings.Contains(out.String(), " 90.0% ") {
+		t.Errorf("got %q, %v; want 90.0%% of a core", out.String(), err)
+	}
+}

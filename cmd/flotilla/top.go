@@ -41,9 +41,13 @@ func newTopCommand(g *globals) *cobra.Command {
 		Use:   "top",
 		Short: "List the users and clients that load the cluster most",
 		Long: `Observe all nodes briefly, and list their memory, and the users and clients
-with the most bytes, requests or waiting. A client stands for all connections
-with the same user, port, host and name. Redis clients can set their name with
-CLIENT SETNAME.
+with the most bytes, CPU time, requests or waiting. A client stands for all
+connections with the same user, port, host and name. Redis clients can set their
+name with CLIENT SETNAME.
+
+CPU is the cost of the requests on all nodes, in percent of one core. Scripts,
+scans and large commands are timed, and small requests have a fixed cost. The
+row of a node sums up the clients that are connected to it.
 
 WAITING is the number of requests that wait for memory or a processor now, and
 WAITED the sum of the waits that ended in the interval. HELD is the memory for
@@ -51,13 +55,13 @@ connections, watches, large requests and unread replies.
 
 On a terminal the lists are refreshed until Ctrl-C. Otherwise, and with -o json,
 they are printed once.`,
-		Example: `  flotilla top
+		Example: `  flotilla top --sort cpu
   flotilla top --node n2 --sort memory`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			switch {
 			case !slices.Contains(top.Orders(), o.sortOrder):
-				return usagef("--sort %q: want bytes, requests, waiting or memory", o.sortOrder)
+				return usagef("--sort %q: want cpu, bytes, requests, waiting or memory", o.sortOrder)
 			case o.interval < top.IntervalMin || o.interval > top.IntervalMax:
 				return usagef("--interval %v: want %v to %v", o.interval, top.IntervalMin, top.IntervalMax)
 			case o.limit < 1 || o.limit > top.RowsMax:
@@ -67,7 +71,7 @@ they are printed once.`,
 		},
 	}
 	flags := command.Flags()
-	flags.StringVar((*string)(&o.sortOrder), "sort", string(top.ByBytes), "sort by this `FIGURE`: bytes, requests, waiting or memory")
+	flags.StringVar((*string)(&o.sortOrder), "sort", string(top.ByBytes), "sort by this `FIGURE`: cpu, bytes, requests, waiting or memory")
 	flags.DurationVar(&o.interval, "interval", 2*time.Second, "observe the clients for this long")
 	flags.IntVar(&o.limit, "limit", 10, "show up to `N` rows in each list")
 	flags.StringVar(&o.node, "node", "", "observe only this `NODE`")
@@ -144,6 +148,9 @@ func (o topOptions) sample(ctx context.Context, conns *admin.Nodes, nodes []*flo
 	result.Users = report.ConvertAll(o.sortOrder.Top(top.Sum(users), o.limit), func(u *flotillav1.ClientUsage) topUserJSON {
 		return topUserJSON{u.User, o.figures(u)}
 	})
+	if costliest := top.ByCPU.Top(top.Sum(users), 1); len(costliest) > 0 {
+		result.costliest = topUserJSON{costliest[0].User, o.figures(costliest[0])}
+	}
 	result.Clients = report.ConvertAll(o.sortOrder.Top(top.Sum(clients), o.limit), func(u *flotillav1.ClientUsage) topClientJSON {
 		return topClientJSON{u.Host, u.Port, u.User, u.Name, o.figures(u)}
 	})
@@ -180,5 +187,6 @@ func (o topOptions) figures(u *flotillav1.ClientUsage) topFigures {
 		Waiting:           u.GetWaiting(),
 		WaitedMs:          u.GetWaitedUs() / 1000,
 		Refused:           u.GetRefusals(),
+		CostUsPerS:        uint64(float64(top.Cost(u)) / seconds),
 	}
 }

@@ -17,6 +17,8 @@ type topJSON struct {
 	Clients []topClientJSON `json:"clients"`
 	// Errors names the nodes that were not observed.
 	Errors []string `json:"errors"`
+	// costliest is the user with the most CPU time, whom Users may lack.
+	costliest topUserJSON
 }
 
 type topNodeJSON struct {
@@ -50,16 +52,22 @@ type topFigures struct {
 	Waiting           int64   `json:"waiting"`
 	WaitedMs          int64   `json:"waited_ms"`
 	Refused           int64   `json:"refused"`
+	CostUsPerS        uint64  `json:"cost_us_per_s"`
 }
 
 func newTopTable(out io.Writer, columns ...string) *table {
-	return newTable(out, append(columns, "conns", "requests/s", "in/s", "out/s", "held", "waiting", "waited", "refused")...)
+	return newTable(out, append(columns, "conns", "requests/s", "in/s", "out/s", "held", "waiting", "waited", "refused", "cpu")...)
 }
 
 // addRow adds a row in which the figures follow the given cells.
 func (f topFigures) addRow(t *table, cells ...any) {
 	t.row(append(cells, f.Connections, fmt.Sprintf("%.1f", f.RequestsPerS), sizeCell(f.ReceivedBytesPerS), sizeCell(f.SentBytesPerS),
-		sizeCell(f.HeldBytes), f.Waiting, time.Duration(f.WaitedMs)*time.Millisecond, f.Refused)...)
+		sizeCell(f.HeldBytes), f.Waiting, time.Duration(f.WaitedMs)*time.Millisecond, f.Refused, costCell(f.CostUsPerS))...)
+}
+
+// costCell formats a cost as a percentage of one core.
+func costCell(microsPerSecond uint64) string {
+	return fmt.Sprintf("%.1f%%", float64(microsPerSecond)/1e4)
 }
 
 func printTop(out io.Writer, result topJSON, limit int) error {
@@ -84,6 +92,9 @@ func printTop(out io.Writer, result topJSON, limit int) error {
 	}
 	if err := t.flush(); err != nil {
 		return err
+	}
+	if u := result.costliest; len(result.Users) > 0 && u.CostUsPerS > result.Users[0].CostUsPerS {
+		fmt.Fprintf(out, "Most CPU: %s (%s); see --sort cpu\n", report.Printable(cmp.Or(u.User, "-")), costCell(u.CostUsPerS))
 	}
 
 	fmt.Fprintln(out)

@@ -15,6 +15,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
+func TestShardsRankByTheirCost(t *testing.T) {
+	s := healthy()
+	s.Loads[9] = console.Load{Reads: 2, TimedUs: 900_000}
+	p := newSite(t, s).tab(1440, 1000)
+	p.waitText("#map-says", "the hottest is shard 9")
+	p.waitText("#hot li", "shard 9", "2 reads/s, 90% CPU")
+}
+
 func TestAHealthyCluster(t *testing.T) {
 	p := newSite(t, healthy()).tab(1440, 1000)
 	p.waitText("#summary", "All 4 groups serve")

@@ -7,7 +7,7 @@ func allMutants() []*mutant {
 	return slices.Concat(
 		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(), redisCrowdMutants(),
 		admitMutants(), memoryMutants(),
-		crowdMutants(), trafficMutants(),
+		costMutants(), crowdMutants(), trafficMutants(),
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), blobMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		failoverMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),

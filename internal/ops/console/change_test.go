@@ -52,7 +52,7 @@ func drawState(t *rapid.T, label string) *State {
 	}), 0, 3).Draw(t, label)
 	s.Loads = rapid.MapOfN(ids, rapid.Custom(func(t *rapid.T) Load {
 		keys := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) HotKey { return HotKey{Name: text.Draw(t, label)} }), 0, 2)
-		return Load{Reads: number.Draw(t, label), Keys: keys.Draw(t, label)}
+		return Load{Reads: number.Draw(t, label), TimedUs: number.Draw(t, label), Keys: keys.Draw(t, label)}
 	}), 0, 3).Draw(t, label)
 	s.Moves = rapid.MapOfN(ids, rapid.Custom(func(t *rapid.T) Move { return Move{Waiting: text.Draw(t, label)} }), 0, 3).Draw(t, label)
 	for shard := range s.Shards {

@@ -271,7 +271,7 @@ func loadsOf(s *flotillav1.ClusterStatus, before map[uint64]Load) map[uint64]Loa
 		for _, l := range g.Shards {
 			previous := before[l.Shard]
 			loads[l.Shard] = Load{Reads: smooth(previous.Reads, l.ReadsPerS), Writes: smooth(previous.Writes, l.WritesPerS), Bytes: smooth(previous.Bytes, l.BytesPerS),
-				Keys: hotKeys(l.HotKeys)}
+				TimedUs: smooth(previous.TimedUs, l.TimedUsPerS), Keys: hotKeys(l.HotKeys)}
 		}
 	}
 	return loads

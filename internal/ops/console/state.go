@@ -145,14 +145,16 @@ type Replica struct {
 
 // Load is the recent traffic of a shard per second, rounded to two significant digits.
 type Load struct {
-	Reads  uint64   `json:"reads"`
-	Writes uint64   `json:"writes"`
-	Bytes  uint64   `json:"bytes"`
-	Keys   []HotKey `json:"keys,omitempty"`
+	Reads  uint64 `json:"reads"`
+	Writes uint64 `json:"writes"`
+	Bytes  uint64 `json:"bytes"`
+	// TimedUs is the measured processor time in microseconds; see package cost.
+	TimedUs uint64   `json:"timed_us"`
+	Keys    []HotKey `json:"keys,omitempty"`
 }
 
 func (l Load) equal(o Load) bool {
-	return l.Reads == o.Reads && l.Writes == o.Writes && l.Bytes == o.Bytes && slices.Equal(l.Keys, o.Keys)
+	return l.Reads == o.Reads && l.Writes == o.Writes && l.Bytes == o.Bytes && l.TimedUs == o.TimedUs && slices.Equal(l.Keys, o.Keys)
 }
 
 // HotKey is a key that gets a large share of a shard's requests.

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/cost"
 )
 
 // Order is the metric by which clients are ranked.
@@ -12,6 +13,7 @@ type Order string
 
 // These are the supported orders.
 const (
+	ByCPU      Order = "cpu"
 	ByBytes    Order = "bytes"
 	ByRequests Order = "requests"
 	ByWaiting  Order = "waiting"
@@ -19,11 +21,18 @@ const (
 )
 
 // Orders lists all orders.
-func Orders() []Order { return []Order{ByBytes, ByRequests, ByWaiting, ByMemory} }
+func Orders() []Order { return []Order{ByCPU, ByBytes, ByRequests, ByWaiting, ByMemory} }
+
+// Cost returns the processor time of a client's requests in microseconds.
+func Cost(u *flotillav1.ClientUsage) uint64 {
+	return cost.Micros(uint64(u.GetRequests()), uint64(u.GetReceivedBytes()+u.GetSentBytes()), uint64(u.GetTimedUs()))
+}
 
 // compare sorts the client with the higher value first.
 func (o Order) compare(a, b *flotillav1.ClientUsage) int {
 	switch o {
+	case ByCPU:
+		return cmp.Compare(Cost(b), Cost(a))
 	case ByRequests:
 		return cmp.Compare(b.Requests, a.Requests)
 	case ByWaiting:
@@ -79,6 +88,7 @@ func add(sum, u *flotillav1.ClientUsage) {
 	sum.ReceivedBytes += u.ReceivedBytes
 	sum.SentBytes += u.SentBytes
 	sum.WaitedUs += u.WaitedUs
+	sum.TimedUs += u.TimedUs
 	sum.Connections += u.Connections
 	sum.Waiting += u.Waiting
 	sum.HeldBytes += u.HeldBytes

@@ -14,7 +14,7 @@ import (
 
 func TestATruncatedSampleKeepsTheTopRowsOfEachRanking(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const clients = 5 * RowsMax
+		const clients = 6 * RowsMax
 		gate := admit.New(admit.Options{Budget: admit.Budget{Bytes: 1 << 30}})
 		chatty := gate.Connect(admit.Redis, "chatty:1", nil)
 		chatty.SetName("\xff")

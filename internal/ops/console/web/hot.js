@@ -1,8 +1,8 @@
-// The shards with the most load, and their hottest keys.
+// The shards that cost the most, and their hottest keys.
 
 import {h, show} from './dom.js';
 import {brief, bytes, many, plain} from './format.js';
-import {hottest} from './state.js';
+import {hottest, operationMicros, weight} from './state.js';
 
 export const shows = ['loads', 'shards'];
 
@@ -15,8 +15,8 @@ export function draw(state) {
     : h('p', {class: 'calm'}, 'No shard has requests.'));
 }
 
-function view(state, {id, load, weight}, most) {
-  const bar = h('progress', {max: 100, value: Math.ceil(100 * weight / most), 'aria-hidden': 'true'});
+function view(state, {id, load}, most) {
+  const bar = h('progress', {max: 100, value: Math.ceil(100 * weight(load) / most), 'aria-hidden': 'true'});
   return h('li', {'data-key': id},
     h('button', {type: 'button', class: 'subject', 'data-why': `shard=${id}`}, `shard ${id}`), ' ',
     h('span', {class: 'place'}, `group ${state.shards[id]}`), ' ',
@@ -24,10 +24,12 @@ function view(state, {id, load, weight}, most) {
     (load.keys ?? []).slice(0, 3).map(keyView));
 }
 
-// rates says how many requests a shard has.
+// rates says how many requests a shard has, and what they cost if that is much.
 export function rates(load) {
   if (!load) return 'no requests';
   const parts = [load.reads && `${brief(load.reads)} reads/s`, load.writes && `${brief(load.writes)} writes/s`].filter(Boolean);
+  const percent = Math.floor(weight(load) * operationMicros / 1e4);
+  if (percent) parts.push(`${percent}% CPU`);
   return parts.join(', ') || `${bytes(load.bytes)}/s`;
 }
 

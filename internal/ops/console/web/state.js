@@ -29,8 +29,11 @@ export const all = map => Object.entries(map).map(([id, value]) => ({id: Number(
 
 export const nodeName = (state, id) => state.nodes[id]?.name ?? `node ${id}`;
 
-// weight is the load of a shard in one number: an operation, or 4 KiB, a second.
-export const weight = load => load ? load.reads + load.writes + load.bytes / 4096 : 0;
+// operationMicros is the fixed cost of an operation, and of 4 KiB, as in package cost.
+export const operationMicros = 10;
+
+// weight is the cost of a shard, in operations a second.
+export const weight = load => load ? load.reads + load.writes + load.bytes / 4096 + (load.timed_us ?? 0) / operationMicros : 0;
 
 // shardCount counts the shards again only after a change.
 export const shardCount = state => counted ??= Object.keys(state.shards).length;

@@ -1,0 +1,25 @@
+package main
+
+// costMutants returns bugs in the accounting of processor time.
+func costMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "cost-stays-at-the-leader",
+			breaks:  "a user is charged for the time at other nodes",
+			changes: in("node/internal/ownclient/remote.go", "d.charge(responses)", ""),
+			killers: by("./cmd/flotilla", "TestCostlyRequestsRankFirst"),
+		},
+		{
+			name:    "cost-includes-the-wait-of-a-script",
+			breaks:  "a user is not charged for the scripts of others",
+			changes: in("shardkv/internal/batches/languages.go", "env.Stopwatch.Pause(func() { x.ScriptSlots <- struct{}{} })", "x.ScriptSlots <- struct{}{}"),
+			killers: by("./shardkv/internal/batches", "TestAProgramIsNotChargedForItsWait"),
+		},
+		{
+			name:    "cost-of-small-commands-is-timed",
+			breaks:  "small commands read no clock",
+			changes: in("shardkv/internal/batches/program.go", "if !p.isInFrame {", "if true {"),
+			killers: by("./shardkv/internal/batches", "TestAFrameTimesOnlyScriptsAndLargeCommands"),
+		},
+	}
+}
