@@ -48,7 +48,8 @@ type Reconciler struct {
 	// notes are the warnings and advice of the last plan.
 	notes topology.Notes
 	// observed is what the last turn has observed. It is not modified afterwards.
-	observed topology.Observed
+	observed   topology.Observed
+	observedAt time.Time
 
 	damaged map[raft.ReplicaKey]damageRecord
 	// silentSince records when each node that is down fell silent. The entry stays until the node reports again.
@@ -124,7 +125,7 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 	}
 	observed := r.observe(in)
 	out.Commands = append(out.Commands, r.speedCommands(in, &observed)...)
-	r.observed = observed
+	r.observed, r.observedAt = observed, in.Now
 	out.Commands = append(out.Commands, topology.MembershipCommands(in.State, observed)...)
 	out.Commands = append(out.Commands, probationCommands(in)...)
 	out.Commands = append(out.Commands, r.absenceCommands(in)...)

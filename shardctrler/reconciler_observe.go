@@ -60,6 +60,7 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 	o.CopiesMax, o.Ending = in.CopiesMax, endingMoves(in.State, in.Reports, r.attempts)
 	o.Imports = observedImports(in.State, in.Reports)
 	r.capacities.addTo(in.State, in.Reports, &o)
+	topology.TrackLoads(in.State, &o, r.observed, in.Now.Sub(cmp.Or(r.observedAt, in.Now)))
 	return o
 }
 

@@ -239,6 +239,11 @@ func (c *Controller) observeReports(s *topology.State, reports []*flotillav1.Nod
 	o.Ending = endingMoves(s, reports, nil)
 	o.Imports = observedImports(s, reports)
 	new(capacities).addTo(s, reports, &o)
+	var earlier topology.Observed
+	if turn := c.lastTurn.Load(); turn != nil {
+		earlier = turn.observed
+	}
+	topology.TrackLoads(s, &o, earlier, 0 /* elapsed */)
 	return o
 }
 

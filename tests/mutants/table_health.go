@@ -54,7 +54,7 @@ func healthMutants() []*mutant {
 		{
 			name:    "planner-ignores-millicores",
 			breaks:  "the planner counts fractions of cores",
-			changes: in("shardctrler/internal/topology/layout.go", "if observed.Millicores > 0 {", "if false {"),
+			changes: in("shardctrler/internal/topology/observed.go", "if n.Millicores > 0 {", "if false {"),
 			killers: by("./shardctrler/internal/topology", "TestHalfACoreCountsAsHalf"),
 		},
 		{

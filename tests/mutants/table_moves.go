@@ -279,8 +279,8 @@ func moveMutants() []*mutant {
 			name:   "loads-balanced-for-ever",
 			breaks: "shards are moved to balance load only if the gain is worth it",
 			changes: []change{
-				{"shardctrler/internal/topology/plan_load.go", "overloadFactor = 1.25", "overloadFactor = 1.0"},
-				{"shardctrler/internal/topology/plan_load.go", "loadGain = 0.10", "loadGain = 0"},
+				{"shardctrler/internal/topology/plan_load_level6.go", "overloadFactor = 1.25", "overloadFactor = 1.0"},
+				{"shardctrler/internal/topology/plan_load_level6.go", "loadGain = 0.10", "loadGain = 0"},
 			},
 			killers: byRapid(topology, "TestLoadsAreEvenedOut"),
 		},

@@ -60,14 +60,8 @@ func TestLongALargeCluster(t *testing.T) {
 	g.withoutZone("b", 2*g.profile.replaceAfter)
 	g.waitStable("a zone was away")
 
-	hotShard, configBefore := shardmap.ShardID(g.rng.IntN(shards)), g.state().Config().Num
-	g.hardware.loads = map[shardmap.ShardID]uint64{hotShard: 1_200}
-	g.waitUntil("the hot shard is relieved", func() bool { return g.state().Config().Num > configBefore })
+	g.saturate(shardmap.ShardID(g.rng.IntN(shards)))
 	g.hardware.loads = nil
-	g.waitUntil("the group of the formerly hot shard has enough shards again", func() bool {
-		s := g.state()
-		return g.pendingMove() == "" && 2*len(s.ShardsOf(s.Shards[hotShard].Group)) > shards/len(s.Groups)
-	})
 	g.waitStable("a shard was hot")
 	g.finish()
 }

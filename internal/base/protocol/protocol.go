@@ -67,6 +67,7 @@ const (
 	//   - pins that come back if an order is undone, and interrupted moves that a newer order supersedes
 	//   - a record of how long nodes may still be getting their first zones
 	//   - results from the Prepare of a transaction, and groups that offer to decide the transactions on their hot keys
+	//   - a planner that acts on load only near a limit
 	//   - a connection for large log entries
 	//   - compressed messages between zones
 	Level7 = 7

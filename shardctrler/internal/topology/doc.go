@@ -41,8 +41,9 @@
 //   - A pinned shard stays in the group to which an operator has moved it, and a pinned replica on its node.
 //   - A held copy is a move or a new replica that has begun, and must wait; see [Holds]. A spared shard stays in its
 //     group for a while, because an operator has cancelled its move.
-//   - A hot group has had far more load than the others for some time.
 //   - A slow or distant node needs far longer than other voters to reach a majority, so they lead; see speed.go.
+//   - A hot node or group has been near its limit for some time (strain.go, utilization.go). A relief takes work off it.
+//     Below feature level 7, a hot group has had far more load than the others.
 //   - A node that keeps failing is on probation: the planner avoids it. If it keeps failing for long, it is unfit,
 //     and its replicas move to other nodes.
 //   - A pass is one comparison of a group's replicas over all keys. A finding is damage that was found or repaired.
@@ -87,7 +88,8 @@
 //	plan_leaderzone.go which replicas move into the zone for leaders
 //	plan_spread.go    which replicas move to an emptier disk
 //	plan_leaders.go   which nodes lead
-//	plan_load.go      which shards leave a busy group
+//	plan_load_leaders.go which leaders leave a hot node
+//	plan_load.go      which shards leave a hot node or group; below feature level 7, see plan_load_level6.go
 //	plan_bytes.go     which shards leave a large group
 //
 // All steps avoid nodes that keep failing; see plan_probation.go. For damaged replicas, see plan_damage.go. For

@@ -18,10 +18,14 @@ type leaderBalancer struct {
 	// method add, because their leaders must stay. A hot group counts several times.
 	ledCounts map[raft.NodeID]float64
 	cores     func(raft.NodeID) float64
+	// mayPass says whether a node has room for the group with some index, and onPass learns of each new leader.
+	mayPass func(group int, to raft.NodeID) bool
+	onPass  func(group int, to raft.NodeID)
 }
 
 func newLeaderBalancer(cores func(raft.NodeID) float64) *leaderBalancer {
-	return &leaderBalancer{ledCounts: make(map[raft.NodeID]float64), cores: cores}
+	return &leaderBalancer{ledCounts: make(map[raft.NodeID]float64), cores: cores,
+		mayPass: func(int, raft.NodeID) bool { return true }, onPass: func(int, raft.NodeID) {}}
 }
 
 // add adds a group with its current leader. A leader that is not among the given nodes will be replaced.
@@ -39,10 +43,12 @@ func (lb *leaderBalancer) add(nodes []raft.NodeID, leader raft.NodeID) {
 func (lb *leaderBalancer) assignLeaderless() {
 	for g, nodes := range lb.groups {
 		if lb.leaders[g] == 0 {
+			nodes = goodNodesOrAll(nodes, func(n raft.NodeID) bool { return lb.mayPass(g, n) })
 			lb.leaders[g] = slices.MinFunc(nodes, func(a, b raft.NodeID) int {
 				return cmp.Or(cmp.Compare(lb.loadIfTaking(a), lb.loadIfTaking(b)), cmp.Compare(a, b))
 			})
 			lb.ledCounts[lb.leaders[g]]++
+			lb.onPass(g, lb.leaders[g])
 		}
 	}
 }
@@ -98,7 +104,7 @@ func (lb *leaderBalancer) improve(byLeader map[raft.NodeID][]int) bool {
 			}
 			for _, g := range byLeader[queue[0]] {
 				for _, next := range lb.groups[g] {
-					if _, seen := reachedVia[next]; !seen {
+					if _, seen := reachedVia[next]; !seen && lb.mayPass(g, next) {
 						reachedVia[next] = g
 						queue = append(queue, next)
 					}
@@ -117,6 +123,7 @@ func (lb *leaderBalancer) passAlongChain(from, to raft.NodeID, reachedVia map[ra
 		g := reachedVia[node]
 		previousLeader := lb.leaders[g]
 		lb.leaders[g] = node
+		lb.onPass(g, node)
 		byLeader[previousLeader] = slices.DeleteFunc(byLeader[previousLeader], func(group int) bool { return group == g })
 		i, _ := slices.BinarySearch(byLeader[node], g)
 		byLeader[node] = slices.Insert(byLeader[node], i, g)

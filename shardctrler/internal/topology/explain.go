@@ -107,6 +107,7 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 		x.addFact("it takes about %s on each disk, and the usual shard %s", bytesize.Text(bytes), bytesize.Text(p.sizes.usualBytes))
 	}
 	shardLoad, groupLoad := x.addLoad(s, p, shard)
+	x.addGroupRelief(p, assignment.Group)
 	shardCounts := make(map[raft.GroupID]int)
 	for _, g := range config.Owners {
 		shardCounts[g]++
@@ -134,11 +135,11 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 			c.con("it has %d shards, and its share is %d", n, quota[g.ID])
 		default:
 			c.pro("it has %d shards, and its share would be %d", n, quota[g.ID])
-			c.con("shards move only when groups are added or removed, or when loads or sizes differ clearly")
+			c.con("shards move only when groups are added or removed, when sizes differ clearly, or to relieve an overload")
 		}
 		observed, hasReport := p.observedGroup(g.ID)
 		switch {
-		case !hasReport || shardLoad == 0:
+		case !hasReport || shardLoad == 0 || p.loads != nil:
 		case g.ID != assignment.Group:
 			c.compareLoads(servedLoad(s, observed)+shardLoad, groupLoad, assignment.Group)
 		case 2*shardLoad > groupLoad && groupLoad >= overloadMin:
@@ -224,6 +225,7 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 	default:
 		x.addFact("node %d leads it; node %d is preferred, and takes over when it is up and has caught up", observed.Leader, g.Preferred)
 	}
+	x.addGroupRelief(p, id)
 	x.addDamage(p, observed)
 	x.addPins(s.placement(id))
 	if op, pending := s.PendingFor(id); pending {
@@ -350,6 +352,7 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 		x.addFact("it stores %s, and has room for %s more until its disk is %.0f %% full; it has %.0f cores",
 			bytesize.Text(use.storedBytes), bytesize.Text(max(0, use.room())), 100*fillMax, use.cores)
 	}
+	x.addNodeRelief(p, id)
 	if s.Policy.Paused {
 		x.addFact("balancing is off, so replicas and leaders move only for repairs and orders")
 	}

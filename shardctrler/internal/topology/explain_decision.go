@@ -387,6 +387,8 @@ func explainReassigned(state *State, o Observed, moved Reassigned, reason string
 		c := Candidate{ID: uint64(g.ID), Chosen: g.ID == moved.To}
 		observed, _ := p.observedGroup(g.ID)
 		switch load := servedLoad(state, observed); {
+		case p.loads != nil && !g.Leaving:
+			c.compareRoom(p.loads, g.ID, from)
 		case c.Chosen:
 			c.pro("its load was %d; a shard goes to the group with the lowest load, counting the shards that the same plan gave it before", load)
 		case g.ID == from:

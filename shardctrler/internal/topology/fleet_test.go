@@ -158,6 +158,23 @@ func (f *fleet) step() bool {
 		return false
 	}
 	f.plannedCount += len(planned)
+	before := f.storedBytes()
+	f.commit(o, planned)
+	f.checkSecondCopies(before)
+	if err := f.carryOut(); err != nil {
+		f.t.Fatal(err)
+	}
+	for id, bytes := range f.storedBytes() {
+		if disk := f.observed.node(id).Disk.Total; bytes > before[id] && float64(bytes) > fillMax*float64(disk)+1 {
+			f.t.Fatalf("node %d is filled from %d to %d of %d bytes", id, before[id], bytes, disk)
+		}
+	}
+	return true
+}
+
+// commit commits a plan, and checks that it is accepted and can be replayed.
+func (f *fleet) commit(o Observed, planned []Operation) {
+	f.t.Helper()
 	commit := Commit{Operations: planned}
 	// Skip the replay in large clusters, because it takes as long as the plan.
 	shouldReplay := len(f.state.Nodes) <= 20
@@ -176,18 +193,7 @@ func (f *fleet) step() bool {
 			f.t.Fatalf("the replay differs: %s, %v", difference, err)
 		}
 	}
-	before := f.storedBytes()
 	f.state = next
-	f.checkSecondCopies(before)
-	if err := f.carryOut(); err != nil {
-		f.t.Fatal(err)
-	}
-	for id, bytes := range f.storedBytes() {
-		if disk := f.observed.node(id).Disk.Total; bytes > before[id] && float64(bytes) > fillMax*float64(disk)+1 {
-			f.t.Fatalf("node %d is filled from %d to %d of %d bytes", id, before[id], bytes, disk)
-		}
-	}
-	return true
 }
 
 // checkSecondCopies checks that the started moves fit on the disks beside their old copies.

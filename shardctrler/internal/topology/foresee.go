@@ -37,6 +37,7 @@ func newDryRun(s *State, o Observed) *dryRun {
 		f.loads = append(f.loads, servedShardLoads(s.Shards, g.ID, g.Loads)...)
 	}
 	slices.SortFunc(f.loads, func(a, b ShardLoad) int { return cmp.Compare(a.Shard, b.Shard) })
+	f.observed.strains.shedAt = o.strains.shedAt
 	f.storedAtStart = f.storedBytes()
 	return f
 }
@@ -173,11 +174,32 @@ func (f *dryRun) observe() Observed {
 		}
 		o.Groups = append(o.Groups, observed)
 	}
+	TrackLoads(f.state, &o, f.observed, 0 /* elapsed */)
 	return o
 }
 
 // carryOut completes all pending operations and moves at once. It ignores the limits on concurrent moves.
 func (f *dryRun) carryOut() error {
+	commands := f.completeOperations()
+	for _, m := range f.state.Moves {
+		if !m.Active() {
+			continue
+		}
+		state := MoveCancelled
+		if !m.Cancel {
+			state = MoveDone
+			f.copiedBytes += int64(len(f.members[m.To])) * f.shardBytes[m.Shard]
+		}
+		commands = append(commands, ReportMove{Move: m.ID, State: state, Bytes: -1})
+	}
+	if len(commands) == 0 {
+		return nil
+	}
+	return f.apply(commands...)
+}
+
+// completeOperations carries out the pending operations, and returns the commands that report them.
+func (f *dryRun) completeOperations() []Command {
 	var commands []Command
 	groups := f.groupBytes()
 	for _, o := range slices.Clone(f.state.Operations) {
@@ -209,21 +231,7 @@ func (f *dryRun) carryOut() error {
 		}
 		commands = append(commands, Finish{Operation: o.ID, Done: hasLeader})
 	}
-	for _, m := range f.state.Moves {
-		if !m.Active() {
-			continue
-		}
-		state := MoveCancelled
-		if !m.Cancel {
-			state = MoveDone
-			f.copiedBytes += int64(len(f.members[m.To])) * f.shardBytes[m.Shard]
-		}
-		commands = append(commands, ReportMove{Move: m.ID, State: state, Bytes: -1})
-	}
-	if len(commands) == 0 {
-		return nil
-	}
-	return f.apply(commands...)
+	return commands
 }
 
 // shardsReport returns the report of a group that has exactly the shards that the table assigns to it.

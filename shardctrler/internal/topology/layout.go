@@ -219,10 +219,7 @@ func (l *layout) addDisks(s *State, o Observed) {
 			continue
 		}
 		n := l.nodeUse(observed.ID)
-		n.cores = float64(max(1, observed.Cores))
-		if observed.Millicores > 0 {
-			n.cores = min(n.cores, float64(observed.Millicores)/1000)
-		}
+		n.cores = observed.cores()
 		n.measure(observed.Disk)
 		if n.capacity > 0 {
 			capacities = append(capacities, n.capacity)

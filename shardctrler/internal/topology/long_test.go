@@ -92,3 +92,16 @@ func TestLongTheDefaultShardsReach150Nodes(t *testing.T) {
 		t.Errorf("the largest group has %d GiB, and the planner's notes are %+v; want at most bytesPerGroup and no notes", largest/gb, f.notes)
 	}
 }
+
+func TestLongASteadyLoadComesToRest(t *testing.T) { restUnderSteadyLoads(t, 600) }
+
+func TestLongAWeekOf50Nodes(t *testing.T) {
+	before, after := compareWorkdays(t, 0 /* seed */, 50 /* nodes */, 7*oneDay)
+	if after.transfers > before.transfers/2 {
+		t.Error("more than half as many leaders have changed")
+	}
+	// Level 6 prevents some overloads of groups by chance, because it moves shards before any limit is near.
+	if after.groupOverload > before.groupOverload*5/4 {
+		t.Error("groups were overloaded for much longer")
+	}
+}

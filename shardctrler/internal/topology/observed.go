@@ -36,6 +36,8 @@ type Observed struct {
 	Ending []OperationID
 	// Imports holds the running moves that have copied something, sorted by ID. It is used from feature level 6 on.
 	Imports []ObservedImport
+	// strains is set by TrackLoads.
+	strains strains
 }
 
 // ObservedImport is how much of its shard the target of a move has received.
@@ -95,6 +97,15 @@ type ObservedNode struct {
 	busyMillicores uint64
 }
 
+// cores returns the cores that the node may use, or 1 if it has not reported them.
+func (n ObservedNode) cores() float64 {
+	cores := float64(max(1, n.Cores))
+	if n.Millicores > 0 {
+		return min(cores, float64(n.Millicores)/1000)
+	}
+	return cores
+}
+
 // ObservedGroup is a group as its leader reports it.
 type ObservedGroup struct {
 	ID     raft.GroupID
@@ -114,7 +125,7 @@ type ObservedGroup struct {
 	Measured time.Duration
 	Over     time.Duration
 	Loads    []ShardLoad
-	// Cooling is true if the group was hot less than CoolDownTime ago.
+	// Cooling is true if the group was hot less than CoolDownTime ago. Like Over, it is set only below feature level 7.
 	Cooling bool
 	Size    GroupSize
 }

@@ -226,7 +226,7 @@ func (l *lookout) checkOperations() {
 // first of them that is not empty tells which wait holds up work.
 func (l *lookout) checkLaterPlans() {
 	f := newFuture(l.view.state, l.view.observed)
-	steps := []func() (Obstacle, bool){f.now, f.settleReplicas, f.endJoinWait, f.endLoadWait, f.endZoneWait, f.endProbations,
+	steps := []func() (Obstacle, bool){f.now, f.settleReplicas, f.endJoinWait, f.endLoadWait, f.endRest, f.endPayback, f.endZoneWait, f.endProbations,
 		f.endMaintenances, f.endPause, f.endCancellation, f.endSparing}
 	for _, step := range steps {
 		obstacle, isDifferent := step()
@@ -325,6 +325,20 @@ func (f *future) endLoadWait() (Obstacle, bool) {
 	}
 	text := fmt.Sprintf("the planner measures sizes and loads for up to %v", wholeSeconds(left))
 	return Obstacle{ObstacleBusy, "load-wait", text}, left > 0
+}
+
+// endRest lets the present loads last until the nodes and groups that are no longer hot take work again.
+func (f *future) endRest() (Obstacle, bool) {
+	left := f.observed.strains.longestRest()
+	TrackLoads(&f.state, &f.observed, f.observed, left)
+	text := fmt.Sprintf("the planner waits up to %v in case a high load returns", wholeSeconds(left))
+	return Obstacle{ObstacleBusy, "load-wait", text}, left > 0
+}
+
+// endPayback lets the present loads last long enough for any move.
+func (f *future) endPayback() (Obstacle, bool) {
+	TrackLoads(&f.state, &f.observed, f.observed, paybackMax)
+	return Obstacle{ObstacleBusy, "load-wait", "the planner waits until a high load has lasted long enough to pay for a move"}, f.state.Has(protocol.Level7)
 }
 
 func (f *future) endZoneWait() (Obstacle, bool) {

@@ -62,8 +62,9 @@ func TestOutlookSeesWorkBehindAnEmptyPlan(t *testing.T) {
 			distort: func(o *Observed) { o.Groups[1].Measured = 0 },
 			cause:   "loads", text: "group ",
 		},
-		"a group has just become overloaded": {
+		"a group has just become overloaded below level 7": {
 			change: func(f *fleet) {
+				f.state.Level = protocol.Level6
 				hot := make(map[shardmap.ShardID]uint64)
 				for _, shard := range f.state.ShardsOf(f.state.Shards[0].Group) {
 					hot[shard] = 1000

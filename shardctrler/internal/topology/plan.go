@@ -57,6 +57,7 @@ func PlanWithNotes(s *State, o Observed) ([]Operation, Notes) {
 	if !p.regroup() {
 		p.planCopies()
 		p.planPreferredLeaders()
+		p.relieveByLeaders()
 		p.planLeaderTransfers()
 		p.planDestroyGroups()
 		p.balanceLoad()

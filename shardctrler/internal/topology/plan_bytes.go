@@ -8,7 +8,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // This file decides how large each group is. If the number of groups is fixed, all groups are equal. If the planner
@@ -33,7 +32,8 @@ const (
 	worthwhileShards = 8
 	worthwhileBytes  = 256 << 20
 
-	// CoolDownTime is how long a group that was hot takes no shards, because the load may return.
+	// CoolDownTime is how long a group that was hot takes no shards, because the load may return. From feature level 7
+	// on, restTime applies instead.
 	CoolDownTime = 2 * time.Minute
 )
 
@@ -57,7 +57,11 @@ func (p *planner) balanceBytes() {
 	for i, share := range sharesFor(nodes, len(groups)) {
 		d.serving[i].target = share * d.totalWeight / float64(len(groups))
 	}
-	p.limitLoads(d)
+	if p.loads == nil {
+		p.limitLoads(d)
+	} else {
+		p.limitWork(d)
+	}
 	p.keepLastShards(d)
 	moved := d.balance(len(s.Shards))
 	for i, group := range d.serving {
@@ -82,26 +86,6 @@ func (view *clusterView) isWorthwhile(moved []Reassigned) bool {
 		bytes += view.sizes.bytes[m.Shard]
 	}
 	return view.state.Policy.AutoGroups || len(moved) >= worthwhileShards || bytes >= worthwhileBytes
-}
-
-// limitLoads limits the load that the shardBalancer may give to a group. Otherwise balanceLoad would move the group's
-// new shards away again.
-func (view *clusterView) limitLoads(d *shardBalancer) {
-	d.loads = make(map[shardmap.ShardID]uint64)
-	overloaded, sum := OverloadedGroups(view.state, view.observed), uint64(0)
-	for _, group := range d.serving {
-		observed, _ := view.observedGroup(group.id)
-		for _, l := range servedShardLoads(view.state.Shards, group.id, observed.Loads) {
-			d.loads[l.Shard] = l.total()
-			group.load += l.total()
-		}
-		group.isFull = observed.Cooling
-		if !overloaded[group.id] {
-			sum += group.load
-		}
-	}
-	mean := float64(sum) / float64(max(1, len(d.serving)-len(overloaded)))
-	d.loadMax = uint64(max(loadTakeFactor*mean, overloadMin*loadTakeFactor/overloadFactor))
 }
 
 // gauge is a quantity that balancing tries to bring to a target value. It is the total size of some groups: those that
@@ -182,6 +166,10 @@ func (view *clusterView) nodeGauges(groups []raft.GroupID) []gauge {
 	if counted, all := view.liveCores(); counted < all {
 		// One node has more cores than any other. Ignore who leads, because a single large machine must not cause data
 		// to move.
+		ledGroups = nil
+	}
+	if view.observed.strains.shedAt == clusterSizeOf(view.state) {
+		// Leaders follow the load, so that data need not.
 		ledGroups = nil
 	}
 	return slices.Concat(

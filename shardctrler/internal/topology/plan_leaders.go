@@ -91,6 +91,7 @@ func (p *planner) planPreferredLeaders() {
 			balancer.add(candidates, leader)
 		}
 	}
+	p.heedLoads(balancer, groups)
 	balancer.assignLeaderless()
 	if p.mayBalance() {
 		balancer.balance()

@@ -3,7 +3,6 @@ package topology
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -12,24 +11,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// These are the thresholds of balancing by load. Shards move only if that makes a clear and lasting difference.
+// This file decides when load moves shards. Design decision 73 in docs/decisions has the reasons.
+
 const (
 	// loadSettleTime is how long three conditions must have held before load is balanced: the leaders have measured
-	// their loads, no shard has moved, and the group has been overloaded.
+	// their loads, no shard has moved, and the node or group has been overloaded.
 	loadSettleTime = 30 * time.Second
-	// overloadMin is the load below which a group is never overloaded.
-	overloadMin = 1_000
-	// A group is overloaded if its load exceeds overloadFactor times the mean.
-	overloadFactor = 1.25
-	// loadGain is the fraction by which a plan must reduce the highest load.
-	loadGain = 0.10
-	// movableLoadMin is the fraction of the mean load below which a shard is not moved.
-	movableLoadMin = 0.001
-	// isolateLoadMin applies to a group with one hot shard. Its other shards move away only if together they cause at
-	// least this fraction of the group's load.
-	isolateLoadMin = 0.2
 	// reassignsMax limits the shards of one Reassign. Further shards follow in a later plan.
 	reassignsMax = 256
+	// reasonsMax limits how many nodes and groups a reason explains.
+	reasonsMax = 4
 )
 
 // isAtRest reports whether nothing else is planned, no shard has moved for a while, and all loads are known.
@@ -45,246 +36,157 @@ func (p *planner) isAtRest() bool {
 	})
 }
 
-// balanceLoad moves shards away from groups that have far more load than the others.
+// balanceLoad moves shards because of their load.
 func (p *planner) balanceLoad() {
-	s := p.state
-	if !p.isAtRest() {
+	switch config := p.state.Config(); {
+	case !p.isAtRest():
+	case config.Expected.Group != 0 && !config.Noted:
+		p.noteEffect(config)
+	case p.loads == nil:
+		p.evenOutLoads()
+	default:
+		p.relieveByShards()
+	}
+}
+
+// noteEffect records the loads that the last Reassign has led to.
+func (p *planner) noteEffect(config Config) {
+	e, note := config.Expected, NoteEffect{Config: config.Num}
+	for _, id := range p.state.servingGroups() {
+		if observed, _ := p.observedGroup(id); id == e.Group {
+			note.Has = servedLoad(p.state, observed)
+		} else {
+			note.Others = max(note.Others, servedLoad(p.state, observed))
+		}
+	}
+	p.add(note, "config %d was expected to leave group %d with a load of %d; it has %d, and no other group has more than %d",
+		config.Num, e.Group, e.Weight, note.Has, note.Others)
+}
+
+// bottleneck is a node or a group that may need relief.
+type bottleneck struct {
+	subject string
+	strain
+	*budget
+	// node is 0 for a group.
+	node raft.NodeID
+	// groups has the groups whose shards cause its work.
+	groups []*groupLoad
+}
+
+func (n *nodeLoad) bottleneck() bottleneck {
+	return bottleneck{subjectNode(n.id), n.strain, &n.budget, n.id, n.replicas}
+}
+
+func (g *groupLoad) bottleneck() bottleneck {
+	return bottleneck{subjectGroup(g.id), g.strain, &g.budget, 0, []*groupLoad{g}}
+}
+
+// share returns what some work in a group takes at the bottleneck.
+func (b bottleneck) share(w replicaWork, g *groupLoad) int64 {
+	switch {
+	case b.node != 0:
+		return g.share(w, b.node)
+	case g == b.groups[0]:
+		return w.atLeader
+	}
+	return 0
+}
+
+func compareUtilization(a, b budget) int { return cmp.Compare(a.utilization(), b.utilization()) }
+
+// hotNodes returns the hot nodes, the busiest first.
+func (p *planner) hotNodes() (hot []*nodeLoad) {
+	for _, candidate := range p.liveCandidates {
+		if n := p.loads.node(candidate.ID); n.isHot() {
+			hot = append(hot, n)
+		}
+	}
+	slices.SortStableFunc(hot, func(a, b *nodeLoad) int { return compareUtilization(b.budget, a.budget) })
+	return hot
+}
+
+// bottlenecks returns the hot nodes and groups, the busiest first.
+func (p *planner) bottlenecks() (hot []bottleneck) {
+	for _, n := range p.hotNodes() {
+		if !n.isSettling {
+			hot = append(hot, n.bottleneck())
+		}
+	}
+	for _, g := range p.loads.groups {
+		if g.isHot() {
+			hot = append(hot, g.bottleneck())
+		}
+	}
+	slices.SortStableFunc(hot, func(a, b bottleneck) int { return compareUtilization(*b.budget, *a.budget) })
+	return hot
+}
+
+// relieveByShards moves shards away from the hot nodes and groups, if that pays.
+func (p *planner) relieveByShards() {
+	hot := p.bottlenecks()
+	if len(hot) == 0 {
 		return
 	}
-	config, groups := s.Config(), s.servingGroups()
-	fixed := s.Holds.fixedShards(config.Pinned)
-	b := &loadBalance{loads: make(map[raft.GroupID]uint64), hottest: make(map[raft.GroupID]placedShard)}
-	for _, id := range groups {
-		observed, _ := p.observedGroup(id)
-		for _, l := range servedShardLoads(s.Shards, id, observed.Loads) {
-			b.loads[id] += l.total()
-			if _, isFixed := slices.BinarySearch(fixed, l.Shard); !isFixed {
-				b.shards = append(b.shards, placedShard{l.Shard, id, l.total()})
-			}
-			if b.hottest[id].load < l.total() {
-				b.hottest[id] = placedShard{l.Shard, id, l.total()}
-			}
+	search := p.newReliefSearch()
+	var reasons []string
+	for _, b := range hot {
+		if b.utilization() < stillNearLimit {
+			// The relief of another one has helped.
+			continue
+		}
+		r := search.find(b)
+		if !r.helps() || b.over < r.wait() {
+			continue
+		}
+		search.accept(r)
+		reasons = append(reasons, fmt.Sprintf("%s is near its limit: %s, which pays after %v", b.subject, r.text(), r.wait()))
+	}
+	if len(reasons) > reasonsMax {
+		reasons = append(reasons[:reasonsMax], fmt.Sprintf("and %d more", len(reasons)-reasonsMax))
+	}
+	if len(reasons) > 0 {
+		p.add(p.reassignOf(search.accepted), "%s", strings.Join(reasons, "; "))
+	}
+}
+
+func (p *planner) reassignOf(moves []reliefMove) Reassign {
+	first := moves[0].from
+	observed, _ := p.observedGroup(first.id)
+	r := Reassign{Config: p.state.Config().Num, Expected: Expectation{first.id, servedLoad(p.state, observed)}}
+	for _, m := range moves {
+		r.Shards = append(r.Shards, Reassigned{m.load.Shard, m.to.id})
+		switch first {
+		case m.from:
+			r.Expected.Weight -= m.load.total()
+		case m.to:
+			r.Expected.Weight += m.load.total()
 		}
 	}
-	if e := config.Expected; e.Group != 0 && !config.Noted {
-		load, highestOtherLoad := b.loads[e.Group], uint64(0)
-		for g, otherLoad := range b.loads {
-			if g != e.Group {
-				highestOtherLoad = max(highestOtherLoad, otherLoad)
-			}
-		}
-		p.add(NoteEffect{config.Num, load, highestOtherLoad}, "config %d was expected to leave group %d with a load of %d; it has %d, and no other group has more than %d",
-			config.Num, e.Group, e.Weight, load, highestOtherLoad)
-		return
-	}
-	b.isHot = func(id raft.GroupID) bool { observed, _ := p.observedGroup(id); return observed.Hot() }
-	// Be cautious: the target must have room for all shards of the source.
-	b.hasRoom = func(to, from raft.GroupID) bool {
-		return to == from || p.mayAssign(p.groupUse(from).nodes, p.groupUse(to).nodes, p.groupUse(from).servedBytes, p.groupUse(from).largestShardBytes)
-	}
-	b.balance(groups)
-	if len(b.moved) > 0 {
-		expected := Expectation{b.reliefs[0].group, b.loads[b.reliefs[0].group]}
-		p.add(Reassign{Config: config.Num, Shards: b.moved, Expected: expected}, "%s", b.reason())
-	}
+	slices.SortFunc(r.Shards, func(a, b Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
+	return r
 }
 
-// OverloadedGroups returns the groups that have far more load than the others.
-func OverloadedGroups(s *State, o Observed) map[raft.GroupID]bool {
-	type group struct {
-		id   raft.GroupID
-		load uint64
-	}
-	var groups []group
-	sum := uint64(0)
-	for _, g := range o.Groups {
-		if g.Measured > 0 {
-			groups = append(groups, group{g.ID, servedLoad(s, g)})
-			sum += groups[len(groups)-1].load
+func percentText(fraction float64) string { return fmt.Sprintf("%.0f %%", 100*max(0, fraction)) }
+
+// limitWork keeps the shardBalancer from undoing a relief, and from making one necessary.
+func (p *planner) limitWork(d *shardBalancer) {
+	m, works := p.loads, make([]replicaWork, len(p.state.Shards))
+	for _, group := range d.serving {
+		observed, _ := p.observedGroup(group.id)
+		for _, l := range servedShardLoads(p.state.Shards, group.id, observed.Loads) {
+			works[l.Shard] = workOf(l)
 		}
 	}
-	slices.SortStableFunc(groups, func(a, b group) int { return cmp.Compare(b.load, a.load) })
-	overloaded := make(map[raft.GroupID]bool)
-	// Each group is compared with the mean of the groups that have at most its load.
-	for i, g := range groups {
-		if g.load < overloadMin || float64(g.load)*float64(len(groups)-i) <= overloadFactor*float64(sum) {
-			break
-		}
-		overloaded[g.id] = true
-		sum -= g.load
+	isResting := func(g *groupLoad) bool { return g.rest > 0 || m.node(g.leader).rest > 0 }
+	d.mayMove = func(shard shardmap.ShardID, fromID, toID raft.GroupID) bool {
+		w, from, to := works[shard], m.group(fromID), m.group(toID)
+		fitsGroup := to.with(w.atLeader) <= from.targetLimit()
+		fitsNodes := m.peakAfterMove(w, from, to) <= comfortable
+		hasRoom := w.atLeader == 0 || (fitsGroup && fitsNodes)
+		return hasRoom && (isResting(from) || !isResting(to))
 	}
-	return overloaded
-}
-
-// loadBalance is one attempt to balance the loads.
-type loadBalance struct {
-	loads map[raft.GroupID]uint64
-	// hottest holds the shard with the most load in each group, pinned or not.
-	hottest map[raft.GroupID]placedShard
-	// shards are the shards that may move.
-	shards []placedShard
-	moved  []Reassigned
-	// movesLimit is the maximum length of moved.
-	movesLimit int
-	isHot      func(raft.GroupID) bool
-	hasRoom    func(to, from raft.GroupID) bool
-
-	// reliefs is sorted by the load of the groups, highest first.
-	reliefs []relief
-}
-
-// placedShard is a shard with its load and its group.
-type placedShard struct {
-	shard shardmap.ShardID
-	group raft.GroupID
-	load  uint64
-}
-
-// relief describes how the load of one overloaded group is reduced.
-type relief struct {
-	group raft.GroupID
-	// meanLoad is the mean load of the groups that were not handled yet, and loadBefore is this group's load before its
-	// shards move. highestLoadAfter is the highest load among this group and those that have received its shards.
-	meanLoad, loadBefore, highestLoadAfter uint64
-	// hotShard is the shard that causes most of the group's load. Its load is 0 if there is none.
-	hotShard placedShard
-	// shards is the number of shards that leave the group.
-	shards int
-}
-
-// balance relieves the groups in the order of their load, highest first. It usually moves the shards that even out
-// the groups best. If a single shard has more load than a group should have, moving it would not help, so the
-// other shards of its group move away instead. Once a group has been handled, it no longer counts toward the mean load.
-func (b *loadBalance) balance(groups []raft.GroupID) {
-	remaining := slices.Clone(groups)
-	b.movesLimit = reassignsMax
-	for len(remaining) > 1 && len(b.moved) < b.movesLimit {
-		sum := uint64(0)
-		for _, g := range remaining {
-			sum += b.loads[g]
-		}
-		r := relief{meanLoad: sum / uint64(len(remaining))}
-		r.group = b.bestGroup(remaining, func(a, other uint64) bool { return a > other })
-		r.loadBefore = b.loads[r.group]
-		if r.loadBefore < overloadMin || float64(r.loadBefore) <= overloadFactor*float64(r.meanLoad) {
-			break
-		}
-		targets := slices.DeleteFunc(slices.Clone(remaining), func(g raft.GroupID) bool { return !b.hasRoom(g, r.group) })
-		if trialRelief := r; b.isHot(r.group) && len(targets) > 1 && b.clone(len(b.shards)).relieve(&trialRelief, targets) {
-			// The trial without a limit has shown that moving shards is worthwhile. Now move only as many as the limit
-			// allows. Further shards follow in a later plan.
-			attempt := b.clone(b.movesLimit)
-			attempt.relieve(&r, targets)
-			r.shards = len(attempt.moved) - len(b.moved)
-			b.loads, b.shards, b.moved = attempt.loads, attempt.shards, attempt.moved
-			b.reliefs = append(b.reliefs, r)
-		}
-		remaining = slices.DeleteFunc(remaining, func(g raft.GroupID) bool { return g == r.group })
+	d.onMove = func(shard shardmap.ShardID, from, to raft.GroupID) {
+		m.moveShard(works[shard], m.group(from), m.group(to))
 	}
-	slices.SortFunc(b.moved, func(a, b Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
-}
-
-// clone returns a copy of b for a tentative plan. The copy's movesLimit is raised to the given limit if that is higher.
-func (b *loadBalance) clone(limit int) *loadBalance {
-	return &loadBalance{loads: maps.Clone(b.loads), hottest: b.hottest, shards: slices.Clone(b.shards), moved: slices.Clone(b.moved), movesLimit: max(limit, b.movesLimit)}
-}
-
-// relieve moves shards of a group to the groups with the lowest load, and reports
-// whether that is worthwhile.
-func (b *loadBalance) relieve(r *relief, targets []raft.GroupID) bool {
-	if hot := b.hottest[r.group]; hot.load > r.meanLoad && 2*hot.load > r.loadBefore {
-		r.hotShard = hot
-		b.isolate(r, targets)
-		return float64(r.loadBefore-b.loads[r.group]) >= isolateLoadMin*float64(r.loadBefore)
-	}
-	b.evenOut(r, targets)
-	return float64(r.highestLoadAfter) <= (1-loadGain)*float64(r.loadBefore)
-}
-
-// evenOut moves the shards that even out the loads best, until the group has about the mean load.
-func (b *loadBalance) evenOut(r *relief, targets []raft.GroupID) {
-	for len(b.moved) < b.movesLimit && b.loads[r.group] > r.meanLoad {
-		to := b.idlest(targets)
-		best, lowest := -1, b.loads[r.group]
-		for i, s := range b.shards {
-			if !b.isMovable(s, r) {
-				continue
-			}
-			if after := max(b.loads[r.group]-s.load, b.loads[to]+s.load); after < lowest {
-				best, lowest = i, after
-			}
-		}
-		if best < 0 {
-			break
-		}
-		b.move(r, best, to)
-	}
-	r.highestLoadAfter = max(r.highestLoadAfter, b.loads[r.group])
-}
-
-// isolate moves the group's movable shards away from the hot one, those with the most load first.
-func (b *loadBalance) isolate(r *relief, targets []raft.GroupID) {
-	var neighbours []int
-	for i, s := range b.shards {
-		if b.isMovable(s, r) && s.shard != r.hotShard.shard {
-			neighbours = append(neighbours, i)
-		}
-	}
-	slices.SortStableFunc(neighbours, func(i, j int) int { return cmp.Compare(b.shards[j].load, b.shards[i].load) })
-	for _, i := range neighbours[:min(len(neighbours), b.movesLimit-len(b.moved))] {
-		b.move(r, i, b.idlest(targets))
-	}
-}
-
-func (b *loadBalance) isMovable(s placedShard, r *relief) bool {
-	return s.group == r.group && float64(s.load) >= movableLoadMin*float64(r.meanLoad)
-}
-
-// move assigns the shard at index i of b.shards to a group.
-func (b *loadBalance) move(r *relief, i int, to raft.GroupID) {
-	s := &b.shards[i]
-	b.loads[s.group] -= s.load
-	b.loads[to] += s.load
-	s.group = to
-	if i := slices.IndexFunc(b.moved, func(m Reassigned) bool { return m.Shard == s.shard }); i >= 0 {
-		// This plan has already moved the shard once.
-		b.moved[i].To = to
-	} else {
-		b.moved = append(b.moved, Reassigned{s.shard, to})
-	}
-	r.highestLoadAfter = max(r.highestLoadAfter, b.loads[to])
-}
-
-func (b *loadBalance) idlest(groups []raft.GroupID) raft.GroupID {
-	return b.bestGroup(groups, func(a, other uint64) bool { return a < other })
-}
-
-// bestGroup returns the group whose load is the best according to isBetter. Ties go to the lowest ID.
-func (b *loadBalance) bestGroup(groups []raft.GroupID, isBetter func(a, other uint64) bool) raft.GroupID {
-	best := groups[0]
-	for _, g := range groups[1:] {
-		if isBetter(b.loads[g], b.loads[best]) {
-			best = g
-		}
-	}
-	return best
-}
-
-// reasonsMax limits how many groups a reason explains.
-const reasonsMax = 4
-
-func (b *loadBalance) reason() string {
-	var texts []string
-	for i, r := range b.reliefs {
-		if i == reasonsMax {
-			texts = append(texts, fmt.Sprintf("and %d more groups", len(b.reliefs)-i))
-			break
-		}
-		text := fmt.Sprintf("group %d has a load of %d, %.1f times the mean of %d", r.group, r.loadBefore, float64(r.loadBefore)/float64(max(r.meanLoad, 1)), r.meanLoad)
-		if r.hotShard.load > 0 {
-			text += fmt.Sprintf("; shard %d alone causes %d, so the other shards leave", r.hotShard.shard, r.hotShard.load)
-		}
-		texts = append(texts, fmt.Sprintf("%s: %d shards move to groups with less load, and %d remains", text, r.shards, b.loads[r.group]))
-	}
-	return strings.Join(texts, "; ")
 }

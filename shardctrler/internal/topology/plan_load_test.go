@@ -1,270 +1,300 @@
 package topology
 
 import (
-	"cmp"
-	"maps"
 	"math/rand/v2"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
-	"pgregory.net/rapid"
-
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// drawLoads gives a few shards a high load, and all others a low one.
-func drawLoads(t *rapid.T, shards int) map[shardmap.ShardID]ShardLoad {
-	loads := make(map[shardmap.ShardID]ShardLoad)
-	baseLoad := rapid.Uint64Range(0, 200).Draw(t, "usual")
-	for i := range shards {
-		loads[shardmap.ShardID(i)] = ShardLoad{Shard: shardmap.ShardID(i), Reads: baseLoad, Bytes: baseLoad * 100}
-	}
-	for range rapid.IntRange(0, 6).Draw(t, "hot") {
-		i := shardmap.ShardID(rapid.IntRange(0, shards-1).Draw(t, "shard"))
-		loads[i] = ShardLoad{Shard: i, Reads: baseLoad, Writes: rapid.Uint64Range(0, 50_000).Draw(t, "writes")}
-	}
-	return loads
+// newEightGroups returns nodes with eight groups of eight shards.
+func newEightGroups(t testing.TB, nodes int, cores uint64, shardBytes int64) *busyFleet {
+	return newBusyFleet(t, Init{Shards: 64, Replicas: uint64(min(3, nodes)), Groups: 8}, 64*shardBytes, machines(nodes, "abc", cores, 1000*gb))
 }
 
-// loadsAt returns the loads of a group's shards as its leader would report them.
-func loadsAt(s *State, g raft.GroupID, loads map[shardmap.ShardID]ShardLoad) []ShardLoad {
-	var groupLoads []ShardLoad
-	for _, shard := range s.ShardsOf(g) {
-		if l := loads[shard]; l.total() > 0 {
-			groupLoads = append(groupLoads, l)
+// spread gives the shards of a group equal parts of some cores.
+func (f *busyFleet) spread(demand []float64, id raft.GroupID, cores float64) []shardmap.ShardID {
+	shards := f.state.ShardsOf(id)
+	for _, shard := range shards {
+		demand[shard] = cores / float64(len(shards))
+	}
+	return shards
+}
+
+func (f *busyFleet) ledBy(node raft.NodeID) (groups []raft.GroupID) {
+	for _, g := range f.state.dataGroups() {
+		if f.leader(g.ID) == node {
+			groups = append(groups, g.ID)
 		}
 	}
-	return groupLoads
+	return groups
 }
 
-// loadWorld is a cluster in which all groups are healthy and complete every operation at once.
-type loadWorld struct {
-	testCluster
-	loads map[shardmap.ShardID]ShardLoad
+// runAndCount lets some time pass, and checks the moves and the changes of leader in it.
+func (f *busyFleet) runAndCount(d time.Duration, moves, transfers int) {
+	f.t.Helper()
+	f.tally = tally{}
+	f.run(d)
+	if f.moves != moves || f.transfers != transfers {
+		f.t.Fatalf("%d shards and %d leaders have moved, want %d and %d; the last event is %+v", f.moves, f.transfers, moves, transfers, f.state.Events[len(f.state.Events)-1])
+	}
 }
 
-func (w *loadWorld) observe() Observed {
-	o := Observed{Quiet: loadSettleTime}
-	for _, n := range w.state.Nodes {
-		o.Nodes = append(o.Nodes, ObservedNode{ID: n.ID, Alive: true, Ready: true})
+func (f *busyFleet) checkExplains(id raft.GroupID, want string) {
+	f.t.Helper()
+	x, err := ExplainGroup(f.state, f.last, id)
+	if err != nil {
+		f.t.Fatal(err)
 	}
-	for _, g := range w.state.Groups {
-		observed := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: g.Members[0].Node, Hold: true,
-			Measured: loadSettleTime, Over: loadSettleTime, Loads: loadsAt(w.state, g.ID, w.loads)}
-		for _, m := range g.Members {
-			observed.Members = append(observed.Members, ObservedMember{Member: m})
-		}
-		o.Groups = append(o.Groups, observed)
+	if text := strings.Join(x.Facts, "\n"); !strings.Contains(text, want) {
+		f.t.Errorf("the explanation lacks %q:\n%s", want, text)
 	}
-	return o
 }
 
-// groupLoads returns the loads of the groups, highest first.
-func (w *loadWorld) groupLoads() (weights []uint64) {
-	for _, g := range w.observe().Groups {
-		weights = append(weights, g.totalLoad())
-	}
-	slices.Sort(weights)
-	slices.Reverse(weights)
-	return weights
-}
-
-// plannedReassign returns the Reassign of the next plan, or false if it has none.
-func plannedReassign(t interface{ Fatalf(string, ...any) }, s *State, o Observed) (Operation, bool) {
-	plan := Plan(s, o)
-	if !reflect.DeepEqual(plan, Plan(s, o)) {
-		t.Fatalf("the same input gave two different results")
-	}
-	for _, op := range plan {
-		if _, ok := op.Body.(Reassign); ok {
-			if len(plan) > 1 {
-				t.Fatalf("the plan %+v has other operations besides the Reassign", plan)
+// The load is that of 500 small reads a second, and 40 of a large key whose name changes.
+func TestALightLoadMovesNothing(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		for _, level := range []uint32{protocol.Level6, protocol.Level7} {
+			f := newEightGroups(t, nodes, 2 /* cores */, mb)
+			f.state.Level = level
+			for hot := range 6 {
+				f.reads = slices.Repeat([]float64{0.001}, len(f.reads))
+				f.reads[hot] += 0.013
+				f.run(80 * time.Second)
 			}
-			return op, true
-		}
-	}
-	return Operation{}, false
-}
-
-// carryOut commits a Reassign and completes all its moves.
-func (w *loadWorld) carryOut(t interface{ Fatalf(string, ...any) }, o Operation) {
-	if refused := w.apply(Commit{Operations: []Operation{o}}).(Committed).Refused[0]; refused != nil {
-		t.Fatalf("%+v is refused: %v", o, refused)
-	}
-	for round := 0; ; round++ {
-		for _, m := range w.state.MovesUnderWay() {
-			w.apply(ReportMove{Move: m.ID, State: MoveDone})
-		}
-		plan := Plan(w.state, w.observe())
-		_, planned := plannedReassign(t, w.state, w.observe())
-		isAtRest := len(plan) == 0 && len(w.state.MovingShards()) == 0
-		if isAtRest || planned {
-			return
-		}
-		if round > 200 {
-			t.Fatalf("the moves do not end: %+v", plan)
-		}
-		if len(plan) > 0 {
-			w.apply(Commit{Operations: plan})
-		}
-	}
-}
-
-// pin pins a shard to its group. It moves the shard away and back, because an order to stay is refused.
-func (w *loadWorld) pin(t *rapid.T, shard shardmap.ShardID) {
-	home := w.state.Shards[shard].Group
-	groups := w.state.servingGroups()
-	other := groups[slices.IndexFunc(groups, func(g raft.GroupID) bool { return g != home })]
-	for _, to := range []raft.GroupID{other, home} {
-		answer := w.apply(OrderMove{Shard: shard, To: to})
-		ordered, ok := answer.(Ordered)
-		if !ok {
-			t.Fatalf("the move of shard %d to group %d is refused: %v", shard, to, answer)
-		}
-		w.apply(ReportMove{Move: ordered.Move, State: MoveDone})
-	}
-	if w.state.Shards[shard].Group != home || !slices.Contains(w.state.Config().Pinned, shard) {
-		t.Fatalf("shard %d is not pinned to group %d", shard, home)
-	}
-}
-
-// For any loads, each plan lowers the highest loads, no pinned shard moves, and balancing ends soon. Small
-// fluctuations of the loads do not keep it going.
-func TestLoadsAreEvenedOut(t *testing.T) {
-	base := *afterBringUp(t)
-	rapid.Check(t, func(t *rapid.T) {
-		w := &loadWorld{testCluster: base, loads: drawLoads(t, len(base.state.Shards))}
-		// Pin shards with high loads, because the planner prefers to move those.
-		hottest := slices.SortedFunc(maps.Keys(w.loads), func(a, b shardmap.ShardID) int {
-			return cmp.Or(cmp.Compare(w.loads[b].total(), w.loads[a].total()), cmp.Compare(a, b))
-		})
-		pinned := rapid.SliceOfNDistinct(rapid.SampledFrom(hottest[:8]), 0, 5, rapid.ID).Draw(t, "pinned")
-		for _, shard := range pinned {
-			w.pin(t, shard)
-		}
-		noise := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "noise"), 0))
-		owners := slices.Clone(w.state.Shards)
-		for round := 0; ; round++ {
-			o, planned := plannedReassign(t, w.state, w.observe())
-			if !planned {
-				break
-			}
-			before, config := w.groupLoads(), w.state.Config().Num
-			w.carryOut(t, o)
-			if current := w.state.Config().Num; current != config+1 {
-				t.Fatalf("%+v makes config %d after config %d", o, current, config)
-			}
-			if after := w.groupLoads(); slices.Compare(after, before) >= 0 {
-				t.Fatalf("after the Reassign (%s), the loads of the groups went from %d to %d, want the highest ones lower", o.Reason, before, after)
-			}
-			if round > 10 {
-				t.Fatal("balancing does not converge")
+			if hasMoved := f.moves+f.transfers > 0; hasMoved != (level == protocol.Level6) {
+				t.Errorf("%d nodes at level %d: %+v", nodes, level, f.tally)
 			}
 		}
-		for _, shard := range pinned {
-			if w.state.Shards[shard] != owners[shard] {
-				t.Fatalf("shard %d is pinned to %+v and is at %+v", shard, owners[shard], w.state.Shards[shard])
-			}
-		}
-		restarts := 0
-		for range 20 {
-			steady := maps.Clone(w.loads)
-			for _, shard := range slices.Sorted(maps.Keys(w.loads)) {
-				percent, l := uint64(noise.IntN(7)+97), w.loads[shard]
-				w.loads[shard] = ShardLoad{Shard: shard, Reads: l.Reads * percent / 100, Writes: l.Writes * percent / 100, Bytes: l.Bytes * percent / 100}
-			}
-			if o, planned := plannedReassign(t, w.state, w.observe()); planned {
-				w.carryOut(t, o)
-				restarts++
-			}
-			w.loads = steady
-		}
-		if restarts > len(w.state.servingGroups()) {
-			t.Fatalf("small fluctuations restarted balancing %d times", restarts)
-		}
-	})
-}
-
-// A hot shard stays in its group, and the other shards leave.
-func TestAHotShardIsIsolated(t *testing.T) {
-	w := &loadWorld{testCluster: *afterBringUp(t), loads: make(map[shardmap.ShardID]ShardLoad)}
-	for i := range w.state.Shards {
-		w.loads[shardmap.ShardID(i)] = ShardLoad{Shard: shardmap.ShardID(i), Writes: 20}
-	}
-	hot := shardmap.ShardID(5)
-	w.loads[hot] = ShardLoad{Shard: hot, Writes: 9_000}
-	hotGroup := w.state.Shards[hot].Group
-	for range 10 {
-		o, planned := plannedReassign(t, w.state, w.observe())
-		if !planned {
-			break
-		}
-		if !strings.Contains(o.Reason, "shard 5 alone causes 9000") {
-			t.Errorf("the reason is %q, want it to name the hot shard", o.Reason)
-		}
-		w.carryOut(t, o)
-	}
-	if remaining := w.state.ShardsOf(hotGroup); !slices.Equal(remaining, []shardmap.ShardID{hot}) {
-		t.Errorf("with the hot shard, group %d has %v", hotGroup, remaining)
-	}
-	least, most := 1<<30, 0
-	for _, g := range w.state.servingGroups() {
-		if n := len(w.state.ShardsOf(g)); g != hotGroup {
-			least, most = min(least, n), max(most, n)
-		}
-	}
-	if most-least > 1 {
-		t.Errorf("the other groups have %d to %d shards, want a difference of at most 1", least, most)
 	}
 }
 
-// No shard moves if the loads are too uncertain, or too small to be worth it.
-func TestLoadsThatMoveNothing(t *testing.T) {
-	hot := map[shardmap.ShardID]ShardLoad{}
-	for i := range shardmap.ShardID(512) {
-		hot[i] = ShardLoad{Shard: i, Reads: 3}
+func TestAHotNodeShedsALeaderFirst(t *testing.T) {
+	f := newBusyFleet(t, autoGroups(128), 128*mb, machines(3, "abc", 1 /* cores */, 100*gb))
+	node := raft.NodeID(1)
+	for len(f.ledBy(node)) < 2 {
+		node++
 	}
-	// Both shards are in the same group.
-	for _, i := range []shardmap.ShardID{1, 9} {
-		hot[i] = ShardLoad{Shard: i, Reads: 4_000}
+	groups := f.ledBy(node)
+	for _, id := range groups {
+		f.spread(f.reads, id, 0.45)
 	}
-	lowLoads := maps.Clone(hot)
-	for i, l := range lowLoads {
-		lowLoads[i] = ShardLoad{Shard: i, Reads: l.Reads / 10}
+	f.runAndCount(20*time.Second, 0, 0)
+	f.checkExplains(groups[0], "other leaders take it to 45 %")
+	f.runAndCount(10*time.Second, 0, 1)
+	// No data follows, although the nodes now lead unequal amounts.
+	f.runAndCount(2*restTime, 0, 0)
+}
+
+func TestANodeMakesRoomForALeader(t *testing.T) {
+	f := newBusyFleet(t, Init{Shards: 64, Replicas: 3, Groups: 6}, 64*mb, machines(3, "abc", 1 /* cores */, 100*gb))
+	for _, g := range f.state.dataGroups() {
+		f.spread(f.reads, g.ID, choose(g.Preferred == 1, 0.45, 0.2))
 	}
-	// The last field of a case says whether shards should move. Only the first case, the control, moves any.
+	f.runAndCount(loadSettleTime, 0, 2)
+	if nodes, _ := f.demand(); slices.Max(nodes) > comfortable {
+		t.Errorf("the nodes are left with %.2f", nodes[1:])
+	}
+}
+
+func TestADominantShardStaysOnItsNode(t *testing.T) {
+	f := newEightGroups(t, 6, 1 /* cores */, mb)
+	f.writes[0] = 0.5
+	f.otherWork[f.leader(2)] = 0.4
+	f.runAndCount(restTime, 0, 0)
+	f.checkExplains(2, "shard 0 alone causes 50 %")
+}
+
+func TestALeaderDoesNotReturnToANodeWithoutRoom(t *testing.T) {
+	f := newEightGroups(t, 4, 1 /* cores */, mb)
+	f.reads = slices.Repeat([]float64{0.025}, len(f.reads))
+	f.otherWork[1] = 0.45
+	f.runAndCount(2*restTime, 0, 1)
+}
+
+func TestALeaderReturnsAfterARest(t *testing.T) {
+	f := newBusyFleet(t, Init{Shards: 64, Replicas: 3, Groups: 6}, 64*mb, machines(3, "abc", 1 /* cores */, 100*gb))
+	groups := f.ledBy(1)
+	for _, cores := range []float64{0.45, 0.1} {
+		f.spread(f.reads, groups[0], cores)
+		f.spread(f.reads, groups[1], cores)
+		for _, id := range slices.Concat(f.ledBy(2), f.ledBy(3)) {
+			if !slices.Contains(groups, id) {
+				f.spread(f.reads, id, 0.05)
+			}
+		}
+		f.run(2 * time.Minute)
+		if f.transfers != 1 {
+			t.Fatalf("%d leaders have moved, want 1", f.transfers)
+		}
+	}
+	f.checkExplains(f.ledBy(1)[0], "gets no work back for 6m30s")
+	if outlook := LookAhead(f.state, f.last); outlook.IsBalanced() {
+		t.Error("the outlook omits the leader that will return")
+	}
+	f.runAndCount(restTime, 0, 1)
+}
+
+// Every replica applies the writes, so only a group on other nodes helps.
+func TestWritesLeaveAHotNodeWithTheirShards(t *testing.T) {
+	for nodes, moves := range map[int]int{3: 0, 6: 3} {
+		f := newEightGroups(t, nodes, 1 /* cores */, mb)
+		f.spread(f.writes, 2, 0.6)
+		f.otherWork[f.leader(2)] = 0.3
+		f.runAndCount(5*time.Minute, moves, 0)
+	}
+}
+
+func TestTheNeighboursOfASaturatingShardLeave(t *testing.T) {
+	for _, nodes := range []int{1, 3} {
+		f := newEightGroups(t, nodes, 4 /* cores */, 64*mb)
+		hot := f.spread(f.writes, 2, 0.13)[3]
+		f.writes[hot] = 0.82
+		f.runAndCount(2*restTime, 7, 0)
+		if left := f.state.ShardsOf(2); !slices.Equal(left, []shardmap.ShardID{hot}) {
+			t.Errorf("group 2 has the shards %v, want only %d", left, hot)
+		}
+		f.checkExplains(2, "alone causes 82 %")
+		if _, err := CheckExplained(f.state, f.last, f.state.LastDecision-3); err != nil {
+			t.Error(err)
+		}
+		clear(f.writes)
+		f.runAndCount(restTime-time.Minute, 0, 0)
+		f.runAndCount(5*time.Minute, 7, 0)
+	}
+}
+
+func TestShardsDoNotReturnToAGroupWithoutRoom(t *testing.T) {
+	f := newEightGroups(t, 3, 8 /* cores */, 64*mb)
+	f.reads = slices.Repeat([]float64{0.06}, len(f.reads))
+	f.reads[f.state.ShardsOf(2)[0]] = 0.58
+	f.run(restTime / 2)
+	if left := f.state.ShardsOf(2); len(left) > 3 {
+		t.Fatalf("group 2 has the shards %v, want at most three", left)
+	}
+	f.runAndCount(2*restTime, 0, 0)
+}
+
+func TestTheFewestBytesMove(t *testing.T) {
+	f := newEightGroups(t, 3, 4 /* cores */, 8*mb)
+	shards := f.spread(f.reads, 2, 0.9)
+	f.shardBytes[shards[4]], f.shardBytes[shards[6]] = mb, mb
+	f.runAndCount(5*time.Minute, 2, 0)
+	if f.movedBytes != 2*mb {
+		t.Errorf("%d bytes have moved, want the two small shards", f.movedBytes)
+	}
+}
+
+func TestShardsWithLittleLoadStay(t *testing.T) {
+	f := newEightGroups(t, 3, 4 /* cores */, mb)
+	shards := f.spread(f.reads, 2, 0.02)
+	f.reads[shards[0]], f.reads[shards[1]] = 0.8, 0.15
+	f.runAndCount(5*time.Minute, 1, 0)
+}
+
+func TestALargerMoveNeedsALongerLoad(t *testing.T) {
+	for shardBytes, wait := range map[int64]time.Duration{80 * mb: 40 * time.Second, 4800 * mb: 630 * time.Second} {
+		f := newEightGroups(t, 3, 4 /* cores */, shardBytes)
+		config := f.state.Config().Num
+		for range 2 {
+			clear(f.reads)
+			f.run(f.tick)
+			f.spread(f.reads, 2, 0.9)
+			f.run(wait - 3*f.tick)
+			// A small dip does not count as the end of the load.
+			f.spread(f.reads, 2, 0.78)
+			f.run(f.tick)
+			f.spread(f.reads, 2, 0.9)
+			f.run(f.tick)
+		}
+		f.checkExplains(2, "once the load has lasted for "+wait.String())
+		if outlook := LookAhead(f.state, f.last); outlook.IsBalanced() || f.state.Config().Num != config {
+			t.Fatalf("before %v, the config is %q and the outlook %+v; want a move that waits", wait, f.state.Config().Reason, outlook)
+		}
+		f.run(f.tick)
+		if f.state.Config().Num == config {
+			t.Errorf("nothing moves after %v", wait)
+		}
+	}
+}
+
+func TestLoadsThatNoMoveRelieves(t *testing.T) {
 	for name, c := range map[string]struct {
-		loads   map[shardmap.ShardID]ShardLoad
-		distort func(*Observed)
-		moves   bool
+		change func(*busyFleet)
+		reason string
 	}{
-		"all is known":             {hot, func(*Observed) {}, true},
-		"the load is low":          {lowLoads, func(*Observed) {}, false},
-		"shards moved just now":    {hot, func(o *Observed) { o.Quiet = loadSettleTime - 1 }, false},
-		"the overload is recent":   {hot, func(o *Observed) { o.Groups[2].Over = loadSettleTime - 1 }, false},
-		"a leader is new":          {hot, func(o *Observed) { o.Groups[2].Measured = loadSettleTime - 1 }, false},
-		"a group has not reported": {hot, func(o *Observed) { o.Groups = slices.Delete(o.Groups, 2, 3) }, false},
-		"the load is at a former owner": {hot, func(o *Observed) {
-			for i := range o.Groups {
-				o.Groups[i].Loads = slices.DeleteFunc(o.Groups[i].Loads, func(l ShardLoad) bool { return l.Reads > 3 })
+		"below the limit":    {func(f *busyFleet) { f.spread(f.reads, 2, 0.79) }, "79 % of a core: load moves nothing unless that stays above 80 %"},
+		"all nodes are busy": {func(f *busyFleet) { f.otherWork = map[raft.NodeID]float64{1: 1.35, 2: 1.35, 3: 1.35} }, "lack the processors"},
+		"all groups are busy": {func(f *busyFleet) {
+			for i := range f.observed.Nodes {
+				f.observed.Nodes[i].Cores = 8
 			}
-			// Report two hot shards, because a single one would stay anyway.
-			o.Groups[3].Loads = append(o.Groups[3].Loads, hot[1], hot[9])
-		}, false},
+			f.reads = slices.Repeat([]float64{0.08}, len(f.reads))
+			f.spread(f.reads, 2, 0.9)
+		}, "lack the processors"},
+		"the disks are full": {func(f *busyFleet) {
+			f.distort = func(o *Observed) {
+				for i := range o.Nodes {
+					o.Nodes[i].Disk.Free = 0
+				}
+			}
+		}, "the disk space"},
+		"the node has other work": {func(f *busyFleet) {
+			f.spread(f.reads, 2, 0.08)
+			f.otherWork[f.leader(2)] = 1.9
+		}, "the shards that may move cause only 4 %"},
+		"followers serve the reads": {func(f *busyFleet) {
+			f.distort = func(o *Observed) {
+				for i, l := range o.Groups[1].Loads {
+					SetCost(&o.Groups[1].Loads[i], 0, l.cost()*2/3)
+				}
+			}
+		}, "30 % of a core"},
+		"the shards are pinned": {func(f *busyFleet) { f.state.Configs[len(f.state.Configs)-1].Pinned = f.state.ShardsOf(2) }, "cause only 0 %"},
+		"balancing is off": {func(f *busyFleet) {
+			f.otherWork[f.leader(2)] = 1
+			f.state.Policy.Paused = true
+		}, "balancing is off"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := &loadWorld{testCluster: *afterBringUp(t), loads: c.loads}
-			if w.state.Shards[1].Group != w.state.Shards[9].Group {
-				t.Fatal("shards 1 and 9 are not of one group")
-			}
-			o := w.observe()
-			c.distort(&o)
-			if op, moves := plannedReassign(t, w.state, o); moves != c.moves {
-				t.Errorf("got moves = %v, want the opposite: %+v", moves, op)
-			}
+			f := newEightGroups(t, 3, 2 /* cores */, mb)
+			f.spread(f.reads, 2, 0.9)
+			c.change(f)
+			f.runAndCount(3*time.Minute, 0, 0)
+			f.checkExplains(2, c.reason)
 		})
+	}
+}
+
+// Under any steady load, reliefs and the balancing of sizes and leaders do not undo each other for ever.
+func TestASteadyLoadComesToRest(t *testing.T) { restUnderSteadyLoads(t, 16) }
+
+func restUnderSteadyLoads(t *testing.T, seeds uint64) {
+	for seed := range seeds {
+		random := rand.New(rand.NewPCG(seed, 0))
+		nodes, cores := 3+random.IntN(4), 1+random.Uint64N(3)
+		f := newBusyFleet(t, autoGroups(64), 64*mb, machines(nodes, "abc", cores, 100*gb))
+		f.tick = restTime / 2
+		f.reads = slices.Repeat([]float64{0.06 * random.Float64()}, len(f.reads))
+		for range 1 + random.IntN(6) {
+			choose(random.IntN(2) == 0, f.writes, f.reads)[random.IntN(len(f.reads))] += random.Float64()
+		}
+		for round := 0; round == 0 || f.moves+f.transfers > 0; round++ {
+			if round == 10 {
+				var reasons []string
+				for _, d := range f.state.Decisions[len(f.state.Decisions)-10:] {
+					reasons = append(reasons, d.Planned[0].Reason)
+				}
+				t.Errorf("seed %d: the cluster does not come to rest:\n%s", seed, strings.Join(reasons, "\n"))
+				break
+			}
+			f.tally = tally{}
+			f.run(3 * restTime)
+		}
 	}
 }

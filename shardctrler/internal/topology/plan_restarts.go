@@ -57,6 +57,7 @@ func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 		observed, _ := p.observedGroup(g.ID)
 		balancer.add(p.leaderCandidates(g), observed.Leader)
 	}
+	p.heedLoads(balancer, groups)
 	balancer.assignLeaderless()
 	if p.mayBalance() {
 		balancer.balance()

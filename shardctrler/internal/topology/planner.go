@@ -40,6 +40,8 @@ type planner struct {
 	notes      Notes
 	// queue is nil below feature level 6.
 	queue *copyQueue
+	// loads is nil below feature level 7.
+	loads *loadModel
 	stepResults
 }
 
@@ -94,6 +96,9 @@ func newPlanner(s *State, o Observed) *planner {
 				p.nodeUse(m.Node).incomingReplicas--
 			}
 		}
+	}
+	if s.Has(protocol.Level7) {
+		p.loads = p.newLoadModel()
 	}
 	return p
 }

@@ -85,6 +85,7 @@ func (c *codec) scene(s *State, o *Observed) {
 			codeList(c, (*[]Reassigned)(&s.earlierPins), c.reassigned)
 			c.fields(&s.zonesArriveUntil)
 			c.costs(o)
+			c.strains(&o.strains)
 		}
 		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)

@@ -19,10 +19,9 @@ type shardBalancer struct {
 	serving []*balancedGroup
 	// totalWeight is the total weight of all shards.
 	totalWeight float64
-	// loads holds the load of each shard. A group takes shards only up to a load of loadMax. If loads is nil, there
-	// is no limit.
-	loads   map[shardmap.ShardID]uint64
-	loadMax uint64
+	// mayMove says whether the load of a shard allows its move, and onMove learns of each move.
+	mayMove func(shard shardmap.ShardID, from, to raft.GroupID) bool
+	onMove  func(shard shardmap.ShardID, from, to raft.GroupID)
 }
 
 // balancedGroup is the shardBalancer's view of a serving group.
@@ -34,7 +33,6 @@ type balancedGroup struct {
 	shards []shardmap.ShardID
 	// weight is the total weight of the group's shards, and target is the weight that it should have.
 	weight, target float64
-	load           uint64
 	// isLeaving is true if the group must give away all its shards.
 	isLeaving bool
 	// isFull is true if the group takes no shards.
@@ -48,6 +46,8 @@ func (group *balancedGroup) surplus() float64 { return group.weight - group.targ
 // newShardBalancer returns a shardBalancer with the shards as the config assigns them. The caller sets the targets.
 func (view *clusterView) newShardBalancer() *shardBalancer {
 	d, config := &shardBalancer{layout: &view.layout}, view.state.Config()
+	d.mayMove = func(shardmap.ShardID, raft.GroupID, raft.GroupID) bool { return true }
+	d.onMove = func(shardmap.ShardID, raft.GroupID, raft.GroupID) {}
 	groups := make(map[raft.GroupID]*balancedGroup)
 	for _, id := range view.state.servingGroups() {
 		group := &balancedGroup{id: id, nodes: slices.DeleteFunc(slices.Clone(view.groupUse(id).nodes), view.isDraining), weight: view.groupUse(id).weight}
@@ -134,7 +134,7 @@ func (d *shardBalancer) choose(from, to *balancedGroup, n int) int {
 		n = min(n, d.countLighter(from, max(d.sizes.weight(from.shards[0]), min(from.surplus(), -to.surplus()))))
 	}
 	for i, shard := range slices.Backward(from.shards[:n]) {
-		if bytes := d.sizes.bytes[shard]; to.load+d.loads[shard] <= d.loadMax && d.mayAssign(from.nodes, to.nodes, bytes, bytes) {
+		if bytes := d.sizes.bytes[shard]; d.mayMove(shard, from.id, to.id) && d.mayAssign(from.nodes, to.nodes, bytes, bytes) {
 			return i
 		}
 	}
@@ -147,7 +147,7 @@ func (d *shardBalancer) move(from, to *balancedGroup, i int) Reassigned {
 	from.shards = slices.Delete(from.shards, i, i+1)
 	from.weight -= d.sizes.weight(shard)
 	to.weight += d.sizes.weight(shard)
-	to.load += d.loads[shard]
+	d.onMove(shard, from.id, to.id)
 	from.hasGiven, to.hasTaken = true, true
 	d.assign(from.nodes, to.nodes, d.sizes.bytes[shard])
 	return Reassigned{Shard: shard, To: to.id}

@@ -1,0 +1,160 @@
+package topology
+
+import (
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// This file decides how load moves leaders, from feature level 7 on. That copies nothing, so it comes before any move of a
+// shard, and does not wait for running copies.
+
+const (
+	// leaderGainMin is the utilization that a hot node must shed for its leaders to move.
+	leaderGainMin = 0.05
+	// negligible is the utilization below which it does not matter where a group is led.
+	negligible = 0.002
+	// chainsMax limits the pairs of changes that one search tries. Nodes with many groups need none, because each is small.
+	chainsMax = 1_000
+)
+
+// handOver is a change of a group's preferred leader.
+type handOver struct {
+	group    *groupLoad
+	from, to raft.NodeID
+}
+
+// relieveByLeaders moves leaders away from the hot nodes.
+func (p *planner) relieveByLeaders() {
+	if p.loads == nil || !p.mayBalance() || len(p.newPreferred) > 0 {
+		return
+	}
+	for _, n := range p.hotNodes() {
+		if n.isSettling {
+			continue
+		}
+		before := n.utilization()
+		for _, h := range p.shedLeaders(n) {
+			p.newPreferred[h.group.id] = true
+			p.add(SetPreferred{Group: h.group.id, Node: h.to}, "node %d is near its limit: other leaders take it from %s to %s, and node %d to %s",
+				n.id, percentText(before), percentText(n.utilization()), h.to, percentText(p.loads.node(h.to).utilization()))
+		}
+	}
+}
+
+// shedLeaders returns the changes of leaders that relieve a node, and applies them to the model. It returns none if they
+// would gain too little.
+func (p *planner) shedLeaders(n *nodeLoad) (changes []handOver) {
+	before := n.utilization()
+	for n.utilization() > comfortable && len(p.newPreferred)+len(changes) < preferencesMax {
+		step := p.bestLeaderStep(n)
+		if step == nil {
+			break
+		}
+		p.loads.handOver(step...)
+		changes = append(changes, step...)
+	}
+	if before-n.utilization() < leaderGainMin {
+		p.loads.takeBack(changes...)
+		return nil
+	}
+	return changes
+}
+
+// bestLeaderStep returns the change of one leader that relieves a node best. If no other node has room, it returns two
+// changes, of which the second makes room for the first. It returns nil if that fails too.
+func (p *planner) bestLeaderStep(n *nodeLoad) (best []handOver) {
+	lowest := n.utilization() - negligible
+	try := func(step ...handOver) {
+		if peak, fits := p.loads.peakAfter(step); fits && peak < lowest {
+			best, lowest = step, peak
+		}
+	}
+	firsts := p.handOvers(n)
+	for _, first := range firsts {
+		try(first)
+	}
+	if best != nil {
+		return best
+	}
+	chains := 0
+	for _, first := range firsts {
+		taker := p.loads.node(first.to)
+		if chains += len(taker.replicas); chains > chainsMax {
+			break
+		}
+		for _, second := range p.handOvers(taker) {
+			try(first, second)
+		}
+	}
+	return best
+}
+
+// handOvers returns the ways in which a node can give up a leadership now, those to the idlest nodes first.
+func (p *planner) handOvers(n *nodeLoad) (all []handOver) {
+	for _, g := range n.replicas {
+		if g.leader != n.id || p.pending[g.id] || g.work.ofLeading() == 0 {
+			continue
+		}
+		group, _ := p.state.Group(g.id)
+		observed, _ := p.observedGroup(g.id)
+		for _, to := range p.leaderCandidates(group) {
+			if group.Preferred == n.id && observed.Leader == n.id && p.shouldTransfer(group, observed, to) {
+				all = append(all, handOver{g, n.id, to})
+			}
+		}
+	}
+	slices.SortStableFunc(all, func(a, b handOver) int {
+		return compareUtilization(p.loads.node(a.to).budget, p.loads.node(b.to).budget)
+	})
+	return all
+}
+
+// peakAfter returns the highest utilization of a step's nodes after it, and whether the other nodes than the first have room.
+// A node that was hot has none, or a group whose clients saturate any leader would go round and round.
+func (m *loadModel) peakAfter(step []handOver) (peak float64, fits bool) {
+	m.handOver(step...)
+	defer m.takeBack(step...)
+	peak = m.node(step[0].from).utilization()
+	for _, h := range step {
+		taker := m.node(h.to)
+		if h.to != step[0].from && (taker.rest > 0 || taker.utilization() > stillNearLimit) {
+			return 0, false
+		}
+		peak = max(peak, taker.utilization())
+	}
+	return peak, true
+}
+
+func (m *loadModel) handOver(changes ...handOver) {
+	for _, h := range changes {
+		m.moveLeader(h.group, h.to)
+	}
+}
+
+func (m *loadModel) takeBack(changes ...handOver) {
+	for _, h := range changes {
+		m.moveLeader(h.group, h.from)
+	}
+}
+
+// heedLoads keeps a balancer from overloading a node, and from undoing a relief. The groups must be those of the balancer.
+func (p *planner) heedLoads(lb *leaderBalancer, groups []Group) {
+	if p.loads != nil {
+		lb.mayPass = func(i int, to raft.NodeID) bool { return p.loads.mayLead(p.loads.group(groups[i].ID), to) }
+		lb.onPass = func(i int, to raft.NodeID) { p.loads.moveLeader(p.loads.group(groups[i].ID), to) }
+	}
+}
+
+// mayLead reports whether a node has room for the leadership of a group. Between two nodes without room, numbers decide.
+func (m *loadModel) mayLead(g *groupLoad, to raft.NodeID) bool {
+	giver, taker := m.node(g.leader), m.node(to)
+	after := taker.with(g.work.ofLeading())
+	switch {
+	case after-taker.utilization() < negligible, giver.over > 0 && taker.over > 0:
+		return true
+	case taker.rest > 0 && giver.rest == 0:
+		return false
+	}
+	return after <= comfortable || (after < giver.utilization() && !giver.isSettling)
+}

@@ -1,0 +1,80 @@
+package main
+
+// reliefMutants break the rules by which load moves leaders and shards.
+func reliefMutants() []*mutant {
+	const topology = "shardctrler/internal/topology"
+	return []*mutant{
+		{
+			name:    "relief-never",
+			breaks:  "a saturated group is relieved",
+			changes: in(topology+"/plan_load.go", "if g.isHot() {", "if false {"),
+			killers: by("./tests/sim", "TestOnlyASaturatedGroupIsRelieved"),
+		},
+		{
+			name:    "relief-without-leaders",
+			breaks:  "a hot node sheds leaders before shards",
+			changes: in(topology+"/plan.go", "\t\tp.relieveByLeaders()\n", ""),
+			killers: by("./tests/sim", "TestABusyNodeGivesUpALeadership"),
+		},
+		{
+			name:    "relief-below-the-limit",
+			breaks:  "load moves nothing below the limit",
+			changes: in(topology+"/strain.go", "utilization >= nearLimit ||", "utilization > 0 ||"),
+			killers: by("./"+topology, "TestLoadsThatNoMoveRelieves"),
+		},
+		{
+			name:    "relief-at-once",
+			breaks:  "a larger move needs a longer load",
+			changes: in(topology+"/plan_load.go", " || b.over < r.wait()", ""),
+			killers: by("./"+topology, "TestALargerMoveNeedsALongerLoad"),
+		},
+		{
+			name:    "relief-ignores-bytes",
+			breaks:  "the fewest bytes move",
+			changes: in(topology+"/relief.go", " / float64(m.bytes+moveOverhead)", " / moveOverhead"),
+			killers: by("./"+topology, "TestTheFewestBytesMove"),
+		},
+		{
+			name:    "relief-moves-idle-shards",
+			breaks:  "shards that bring little relief stay",
+			changes: in(topology+"/relief.go", "tailFactor*m.yield <", "1e9*m.yield <"),
+			killers: by("./"+topology, "TestShardsWithLittleLoadStay"),
+		},
+		{
+			name:    "relief-moves-the-cause",
+			breaks:  "a shard that causes most of a node's work stays",
+			changes: in(topology+"/relief.go", "if b.node != 0 &&", "if false &&"),
+			killers: by("./"+topology, "TestADominantShardStaysOnItsNode"),
+		},
+		{
+			name:    "relief-overloads-others",
+			breaks:  "a relief leaves the other nodes comfortable",
+			changes: in(topology+"/relief.go", "onNodes <= comfortable && ", ""),
+			killers: by("./"+topology, "TestLoadsThatNoMoveRelieves"),
+		},
+		{
+			name:    "relief-undone-by-sizes",
+			breaks:  "the balancing of sizes does not undo a relief",
+			changes: in(topology+"/plan_load.go", "return hasRoom &&", "return (hasRoom || true) &&"),
+			killers: by("./"+topology, "TestShardsDoNotReturnToAGroupWithoutRoom"),
+		},
+		{
+			name:    "relief-undone-by-numbers",
+			breaks:  "the balancing of leaders does not undo a relief",
+			changes: in(topology+"/plan_load_leaders.go", "return after <= comfortable ||", "return true ||"),
+			killers: by("./"+topology, "TestALeaderDoesNotReturnToANodeWithoutRoom"),
+		},
+		{
+			name:    "relief-without-rest",
+			breaks:  "a node that was hot gets no leader back at once",
+			changes: in(topology+"/plan_load_leaders.go", "case taker.rest > 0 &&", "case false &&"),
+			killers: by("./"+topology, "TestALeaderReturnsAfterARest"),
+		},
+		{
+			name:    "relief-followed-by-data",
+			breaks:  "no data follows a leader that has left a hot node",
+			changes: in(topology+"/strain.go", "o.strains.shedAt = clusterSizeOf(s)", ""),
+			killers: by("./"+topology, "TestAHotNodeShedsALeaderFirst"),
+		},
+	}
+}
