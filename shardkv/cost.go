@@ -4,6 +4,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/cost"
 	"github.com/flotilla-kv/flotilla/internal/base/stopwatch"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -23,9 +24,9 @@ func (c *call) Charge(shard shardmap.ShardID, used time.Duration) {
 func (c *call) chargeOwner(used time.Duration) {
 	switch {
 	case c.origin.isClient():
-		c.origin.client.CountTime(used)
+		admit.CountTime(c.origin.client, used)
 	case c.origin == nil:
-		c.server.options.Gate.ByTag(c.owner).CountTime(used)
+		admit.CountTime(c.server.options.Gate.ByTag(c.owner), used)
 	case c.owner != 0:
 		c.owedMicros.Add(uint32(used.Microseconds()))
 	}

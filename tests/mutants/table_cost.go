@@ -12,7 +12,7 @@ func costMutants() []*mutant {
 		{
 			name:    "cost-includes-the-wait-of-a-script",
 			breaks:  "a user is not charged for the scripts of others",
-			changes: in("shardkv/internal/batches/languages.go", "env.Stopwatch.Pause(func() { x.ScriptSlots <- struct{}{} })", "x.ScriptSlots <- struct{}{}"),
+			changes: in("shardkv/internal/batches/languages.go", "stopwatchOf(env).Pause(func() { x.ScriptSlots <- struct{}{} })", "x.ScriptSlots <- struct{}{}"),
 			killers: by("./shardkv/internal/batches", "TestAProgramIsNotChargedForItsWait"),
 		},
 		{

@@ -64,8 +64,8 @@ func (o *Owner) CountSent(bytes int) {
 	}
 }
 
-// CountTime counts the processor time of a program or scan, on any node.
-func (o *Owner) CountTime(used time.Duration) {
+// CountTime counts the processor time of a program or scan, on any node. It is not a method, because Owner is public.
+func CountTime(o *Owner, used time.Duration) {
 	if o != nil {
 		o.counters.timed.Add(int64(used))
 	}
@@ -83,8 +83,8 @@ type Usage struct {
 	ReceivedBytes, SentBytes int64
 	// Waited is the sum of the waits that ended during the sample.
 	Waited time.Duration
-	// Timed is the processor time of the programs and scans that ended during the sample.
-	Timed time.Duration
+	// timed is the processor time of the programs and scans that ended during the sample.
+	timed time.Duration
 
 	// Connections and Waiting are the values at the end of the sample.
 	Connections, Waiting int
@@ -92,6 +92,9 @@ type Usage struct {
 	// sample.
 	HeldBytes int64
 }
+
+// TimedOf returns the processor time that CountTime has counted during the sample.
+func TimedOf(u Usage) time.Duration { return u.timed }
 
 // sample collects the usage during an interval. The gate's lock guards it.
 type sample struct {
@@ -130,7 +133,7 @@ func (c *counters) load() Usage {
 		ReceivedBytes: c.received.Load(),
 		SentBytes:     c.sent.Load(),
 		Waited:        time.Duration(c.waited.Load()),
-		Timed:         time.Duration(c.timed.Load()),
+		timed:         time.Duration(c.timed.Load()),
 	}
 }
 
@@ -150,7 +153,7 @@ func (s *sample) add(o *Owner) {
 	sum.ReceivedBytes += current.ReceivedBytes - before.ReceivedBytes
 	sum.SentBytes += current.SentBytes - before.SentBytes
 	sum.Waited += current.Waited - before.Waited
-	sum.Timed += current.Timed - before.Timed
+	sum.timed += current.timed - before.timed
 	if !o.Gone() {
 		sum.Connections++
 		sum.Waiting += o.memoryFlow.waiters + o.claimFlow.waiters + o.processorFlow.waiters

@@ -81,7 +81,7 @@ func encode(c admit.Client, u admit.Usage) *flotillav1.ClientUsage {
 		ReceivedBytes: u.ReceivedBytes,
 		SentBytes:     u.SentBytes,
 		WaitedUs:      u.Waited.Microseconds(),
-		TimedUs:       u.Timed.Microseconds(),
+		TimedUs:       admit.TimedOf(u).Microseconds(),
 		Connections:   int64(u.Connections),
 		Waiting:       int64(u.Waiting),
 		HeldBytes:     u.HeldBytes,

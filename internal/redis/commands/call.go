@@ -28,8 +28,8 @@ type Env struct {
 	// Replays is true if an import is replaying commands that have already succeeded on a Redis master. The time of
 	// Space is then behind the master's clock.
 	Replays bool
-	// Stopwatch times the running program. Commands do not use it.
-	Stopwatch stopwatch.Watch
+	// watch times the running program. Commands do not use it.
+	watch stopwatch.Watch
 }
 
 // Rights decides which commands the user of a connection may run.
@@ -157,3 +157,6 @@ func (c *Call) mustRunAlone(n int) bool {
 // initialCap returns the capacity to preallocate for n elements. It is capped, because a command on a huge collection
 // may be stopped long before it has read them all.
 func initialCap(n int) int { return min(n, 64<<10) }
+
+// StopwatchOf returns the watch that times the running program. It is not a method, because Env is public.
+func StopwatchOf(env *Env) *stopwatch.Watch { return &env.watch }

@@ -20,7 +20,7 @@ type Account interface {
 
 // charge ends the timing of a run.
 func (p *Program) charge(env *Env) {
-	if used := env.Stopwatch.Stop(); used >= cost.TimedMin && p.Account != nil {
+	if used := stopwatchOf(env).Stop(); used >= cost.TimedMin && p.Account != nil {
 		p.Account.Charge(p.Shard, used)
 	}
 }

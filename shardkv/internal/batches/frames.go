@@ -59,7 +59,7 @@ func (f *Frames) Load(name []byte) (keyspace.Stored, bool, error) {
 	if keyname.IsPage(name) {
 		f.pagesRead++
 		if f.pagesRead > untimedPagesMax {
-			f.Env.Stopwatch.Start(f.interpreter.Clock, false /* isLong */)
+			stopwatchOf(f.Env).Start(f.interpreter.Clock, false /* isLong */)
 		}
 	}
 	if f.hasReadTooMuch() || !IsKey(name) {
