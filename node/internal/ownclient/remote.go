@@ -40,7 +40,7 @@ func (d remoteDialer) Dial(ctx context.Context, to client.Target, deliver func([
 func (d remoteDialer) charge(responses []*flotillav1.Response) {
 	for _, r := range responses {
 		if r.GetTimedUs() > 0 {
-			admit.CountTime(d.options.Admission.ByTag(admit.Tag(r.Owner)), time.Duration(r.TimedUs) * time.Microsecond)
+			admit.CountTime(d.options.Admission.ByTag(admit.Tag(r.Owner)), time.Duration(r.TimedUs)*time.Microsecond)
 			r.TimedUs, r.Owner = 0, 0 // The response may be passed on to the client.
 		}
 	}
