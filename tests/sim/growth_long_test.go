@@ -51,7 +51,17 @@ func TestLongALargeCluster(t *testing.T) {
 	g.waitStable("more nodes have joined")
 
 	fillDisks(55)
-	g.lose(g.anyUp())
+	lost := g.anyUp()
+	g.lose(lost)
+	// A group that loses a second voter before its repair has no majority.
+	g.waitUntil("the node's replicas are replaced", func() bool {
+		for _, group := range g.state().Groups {
+			if slices.ContainsFunc(group.Members, func(m shardmap.Member) bool { return m.Node == lost.id }) {
+				return false
+			}
+		}
+		return true
+	})
 	g.lose(g.anyUp())
 	g.join(2)
 	fillDisks(55) // A zone may have become smaller.

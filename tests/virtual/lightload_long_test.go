@@ -4,7 +4,6 @@ package virtual
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -40,7 +39,7 @@ func readLightly(t *testing.T, redis *conn, largeKey string) {
 			t.Fatal(err)
 		}
 	}
-	do("SET", largeKey, strings.Repeat("x", 128<<10))
+	do("SETRANGE", largeKey, 128<<10-1, "x")
 	for range 80 {
 		next := time.Now().Add(time.Second)
 		for i := range 500 {
