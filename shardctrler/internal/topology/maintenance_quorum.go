@@ -33,6 +33,24 @@ func (q quorumCheck) checkStop(node raft.NodeID) error {
 			return Stalef("node %d cannot stop safely: group %d would have no majority, because %s", node, g.ID, q.whyNeeded(g, node))
 		}
 	}
+	if len(q.observed.Nodes) == 0 {
+		return nil
+	}
+	return q.checkReports(node)
+}
+
+// checkReports returns an error unless the leaders of a node's groups confirm the recorded members. A change that was
+// given up may still take effect, so even a learner may be a voter by now.
+func (q quorumCheck) checkReports(node raft.NodeID) error {
+	for _, g := range q.state.Groups {
+		switch observed, isReported := q.observed.group(g.ID); {
+		case !hasMember(g, node):
+		case !isReported:
+			return Stalef("node %d cannot stop safely: no leader has reported group %d; try again", node, g.ID)
+		case observed.Joint || observed.Epoch != g.Epoch:
+			return Stalef("node %d cannot stop safely: group %d is changing its members; try again", node, g.ID)
+		}
+	}
 	return nil
 }
 

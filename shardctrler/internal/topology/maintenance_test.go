@@ -243,3 +243,70 @@ func checkMaintenanceIsMinority(f *fleet, seed uint64) {
 		}
 	}
 }
+
+func TestMaintenanceDelaysNoRepairOfAnUnfitNode(t *testing.T) {
+	f := maintenanceFleet(t, 4, "a")
+	f.mustOrder(maintain(1))
+	f.crash(2, 10 /* times */, time.Minute)
+	f.settle()
+	if slices.ContainsFunc(f.state.dataGroups(), func(g Group) bool { return hasMember(g, 1) && hasMember(g, 2) }) {
+		t.Errorf("a group still relies on nodes 1 and 2: %v", f.state.Groups)
+	}
+}
+
+func TestMaintenanceCostsAShrinkingGroupNoZone(t *testing.T) {
+	f := maintenanceFleet(t, 5, "abc")
+	f.mustOrder(Set{Name: SettingReplicas, Number: 5})
+	f.settle()
+	f.mustOrder(maintain(3)) // the only node of its zone
+	f.mustOrder(Set{Name: SettingReplicas, Number: 3})
+	f.settle()
+	if slices.ContainsFunc(f.state.dataGroups(), func(g Group) bool { return len(g.Members) != 3 || !hasMember(g, 3) }) {
+		t.Errorf("the groups are %v, want three replicas, with one on node 3", f.state.Groups)
+	}
+}
+
+func TestMaintenanceNeedsCurrentReports(t *testing.T) {
+	for _, isLearner := range []bool{false, true} {
+		f := maintenanceFleet(t, 3, "a")
+		f.join(machines(1, "a", 2, 100*gb)...)
+		member := &f.state.Groups[1].Members[0]
+		member.Learner = isLearner
+		unreported, joint, ahead := f.observe(), f.observe(), f.observe()
+		unreported.Groups = slices.Delete(unreported.Groups, 1, 2)
+		joint.Groups[1].Joint = true
+		ahead.Groups[1].Epoch++
+		for _, o := range []Observed{unreported, joint, ahead} {
+			wantErrorWith(t, maintain(member.Node).Check(f.state, o), "try again")
+			if err := maintain(4).Check(f.state, o); err != nil {
+				t.Errorf("a node outside the group is refused: %v", err)
+			}
+		}
+	}
+}
+
+func TestMaintenanceChoosesGoodStandInsWithSlots(t *testing.T) {
+	initCmd := Init{Shards: 64, Replicas: 3, Groups: 12, Level: protocol.Level7, Hash: shardmap.Slots}
+	for _, c := range []struct {
+		then Command
+		want [3]int
+	}{
+		{maintain(1), [3]int{0, 6, 6}},
+		{Set{Name: SettingLeaderZone, Text: "c"}, [3]int{0, 0, 12}},
+		{ReportFailures{Node: 2, Failures: []Failure{{Number: 1, Severe: true}}}, [3]int{0, 0, 12}},
+	} {
+		f := newFleet(t, initCmd, gb, machines(3, "abc", 2 /* cores */, 100*gb))
+		f.advance(24 * time.Hour)
+		f.mustOrder(maintain(1))
+		f.mustOrder(c.then)
+		f.settle()
+		var led, named [3]int
+		for _, g := range f.state.dataGroups() {
+			led[f.leader(g.ID)-1]++
+			named[f.state.firstToAsk(g)-1]++
+		}
+		if led != c.want || named != c.want {
+			t.Errorf("after %+v, the nodes lead %v groups and the map says %v, want %v", c.then, led, named, c.want)
+		}
+	}
+}

@@ -72,9 +72,7 @@ func (d *draft) prefer(c Prefer) error {
 	}
 	reason := fmt.Sprintf("an operator wants it to lead group %d", g.ID)
 	d.liftProbation(c.Node, reason)
-	if speedAsLeader(&d.State, c.Node) != Fast {
-		recordVerdict(d, SetSpeed{Node: c.Node}, "node-fast", reason)
-	}
+	overruleVerdict(d, g, reason)
 	d.addEvent("prefer-leader", subjectGroup(g.ID), fmt.Sprintf("an operator wants node %d to lead", c.Node))
 	return nil
 }

@@ -77,7 +77,7 @@ func (view *clusterView) placeGroups(n int) []NewGroup {
 			view.nodeUse(s.ID).add(1 /* weight */, 1 /* replicas */)
 		}
 		partners.add(groups[i].Nodes)
-		balancer.add(view.bestLeaders(groups[i].Nodes), 0 /* no leader yet */)
+		balancer.add(bestLeaders(view.state, Group{}, groups[i].Nodes), 0 /* no leader yet */)
 	}
 	balancer.assignLeaderless()
 	balancer.balance()

@@ -54,12 +54,12 @@ func (view *clusterView) shouldTransfer(g Group, observed ObservedGroup, to raft
 	if !view.isLive(to) || !view.observedNode(to).Ready {
 		return false
 	}
-	isSlower := view.seemsSlow(to) || speedAsLeader(view.state, to) > speedAsLeader(view.state, observed.Leader)
+	isSlower := view.seemsSlow(to) || speedInGroup(view.state, g, to) > speedInGroup(view.state, g, observed.Leader)
 	if (!view.isTrusted(to) || isSlower) && view.isTrusted(observed.Leader) {
 		return false
 	}
 	isBeingCopied := func(m ObservedMember) bool { return m.Learner && !m.caughtUp() && !m.Stalled }
-	if slices.ContainsFunc(observed.Members, isBeingCopied) && !view.state.isSlow(observed.Leader) {
+	if slices.ContainsFunc(observed.Members, isBeingCopied) && !interruptsCopies(view.state, observed.Leader) {
 		// Only the current leader keeps the log entries that the copy will need. But a slow leader delays every request,
 		// which is worse than beginning the copy again.
 		return false
@@ -109,7 +109,7 @@ func (view *clusterView) preferenceReason(g Group) string {
 	if !view.isTrusted(g.Preferred) {
 		return "avoid leaders that are on probation"
 	}
-	if speedAsLeader(view.state, g.Preferred) != Fast {
+	if speedInGroup(view.state, g, g.Preferred) != Fast {
 		return "choose leaders that reach a majority sooner"
 	}
 	if zone := view.state.Policy.LeaderZone; zone != "" {
@@ -129,15 +129,20 @@ func (view *clusterView) leaderCandidates(g Group) (candidates []raft.NodeID) {
 			candidates = append(candidates, m.Node)
 		}
 	}
-	return view.bestLeaders(candidates)
+	return bestLeaders(view.state, g, candidates)
 }
 
 // bestLeaders narrows nodes down to those that are not on probation, then to the fastest, and then to those in the
 // zone for leaders. It skips a step that would leave no node.
-func (view *clusterView) bestLeaders(nodes []raft.NodeID) []raft.NodeID {
-	zone := view.state.Policy.LeaderZone
-	nodes = fastestLeaders(view.state, goodNodesOrAll(nodes, view.isTrusted))
-	return goodNodesOrAll(nodes, func(id raft.NodeID) bool { return zone == "" || view.nodeUse(id).zone == zone })
+func bestLeaders(s *State, g Group, nodes []raft.NodeID) []raft.NodeID {
+	nodes = fastestLeaders(s, g, goodNodesOrAll(nodes, s.isTrusted))
+	if s.Policy.LeaderZone == "" {
+		return nodes
+	}
+	return goodNodesOrAll(nodes, func(id raft.NodeID) bool {
+		n, _ := s.node(id)
+		return n.Zone == s.Policy.LeaderZone
+	})
 }
 
 // goodNodesOrAll returns the nodes for which isGood is true, or all nodes if it is true for none.

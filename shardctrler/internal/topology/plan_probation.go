@@ -17,10 +17,12 @@ import (
 const shortUptime = time.Minute
 
 // isTrusted reports whether a node is not on probation.
-func (view *clusterView) isTrusted(id raft.NodeID) bool {
-	_, onProbation := view.state.probation(id)
+func (s *State) isTrusted(id raft.NodeID) bool {
+	_, onProbation := s.probation(id)
 	return !onProbation
 }
+
+func (view *clusterView) isTrusted(id raft.NodeID) bool { return view.state.isTrusted(id) }
 
 // trustedCandidates returns the candidates that are not on probation. If those are fewer than the needed number, it
 // adds candidates on probation until there are enough.
@@ -41,9 +43,9 @@ func (view *clusterView) findUnfit() map[raft.NodeID]bool {
 	unfit, reliableNodes := make(map[raft.NodeID]bool), uint64(0)
 	for _, n := range view.state.Nodes {
 		switch record, onProbation := view.state.probation(n.ID); {
-		case view.state.maintenances.has(n.ID):
 		case !onProbation && view.keepsReplicas(n.ID):
 			reliableNodes++
+		case view.state.maintenances.has(n.ID):
 		case onProbation && record.lastFailureAt()-record.Since >= view.state.Policy.replaceAfter().Milliseconds():
 			unfit[n.ID] = true
 		}

@@ -187,9 +187,9 @@ func (view *clusterView) isQueuedRepair(g Group, voters, kept []ObservedMember) 
 	return view.state.Has(protocol.Level6) && g.ID != raft.ConfigGroup && (view.hasLostVoter(voters) || slices.ContainsFunc(voters, isOverdue))
 }
 
-// shrink removes a group's surplus voters. It picks voters that are not live first, then damaged ones, then those in
-// the most crowded zone, those that are not pinned, and those on probation. Among equals it keeps the preferred leader, or the current
-// leader if the preferred one cannot lead, and picks the voters on the fullest nodes.
+// shrink removes a group's surplus voters. It picks voters that are unexpectedly absent first, then damaged ones, then
+// those in the most crowded zone, those that are not pinned, those in maintenance, and those on probation. Among equals it
+// keeps the preferred leader, or the current leader if the preferred one cannot lead, and picks the voters on the fullest nodes.
 func (p *planner) shrink(g Group, observed ObservedGroup, kept []ObservedMember, size int, reason string) {
 	p.repairing = true
 	if p.pendingChanges >= changesMax {
@@ -200,11 +200,13 @@ func (p *planner) shrink(g Group, observed ObservedGroup, kept []ObservedMember,
 		leader = g.Preferred
 	}
 	placement := p.state.placement(g.ID)
+	inMaintenance := p.state.maintenances.has
+	isAbsent := func(id raft.NodeID) bool { return !p.isLive(id) && !inMaintenance(id) }
 	for len(kept) > size {
 		outgoing := slices.MaxFunc(kept, func(a, b ObservedMember) int {
-			return cmp.Or(falseFirst(!p.isLive(a.Node), !p.isLive(b.Node)), falseFirst(a.Damaged, b.Damaged),
+			return cmp.Or(falseFirst(isAbsent(a.Node), isAbsent(b.Node)), falseFirst(a.Damaged, b.Damaged),
 				cmp.Compare(p.crowdingOf(a, kept), p.crowdingOf(b, kept)), falseFirst(!placement.isPinned(a.Node), !placement.isPinned(b.Node)),
-				falseFirst(!p.isTrusted(a.Node), !p.isTrusted(b.Node)),
+				falseFirst(inMaintenance(a.Node), inMaintenance(b.Node)), falseFirst(!p.isTrusted(a.Node), !p.isTrusted(b.Node)),
 				falseFirst(a.Node != leader, b.Node != leader), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 		})
 		p.release(g.ID, outgoing.Node)
@@ -409,7 +411,7 @@ func (view *clusterView) successor(voters []ObservedMember) (raft.NodeID, bool) 
 	if len(candidates) == 0 {
 		return 0, false
 	}
-	return fastestLeaders(view.state, goodNodesOrAll(candidates, view.isTrusted))[0], true
+	return fastestLeaders(view.state, Group{}, goodNodesOrAll(candidates, view.isTrusted))[0], true
 }
 
 // candidatesWithRoom returns the nodes that have room for a replica of a group, and are not among its members.

@@ -65,7 +65,7 @@ func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 	p.standIns = make(map[raft.GroupID]raft.NodeID, len(groups))
 	for i, g := range groups {
 		switch {
-		case p.observedNode(g.Preferred).Silent < DownAfter && !p.state.isSlow(g.Preferred) && !p.state.maintenances.has(g.Preferred):
+		case p.observedNode(g.Preferred).Silent < DownAfter && !MustHandOver(p.state, g.Preferred):
 		case p.state.Policy.Hash == shardmap.Slots:
 			// Redis Cluster clients are sent to the node that the map names, so that node must lead.
 			p.standIns[g.ID] = p.state.firstToAsk(g)
@@ -78,7 +78,7 @@ func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 // firstToAsk returns the preferred leader of a group for the shard map. Clients try that node first, so while it
 // is down, slow or in maintenance, the map names another voter that is up instead.
 func (s *State) firstToAsk(g Group) raft.NodeID {
-	if n, _ := s.node(g.Preferred); (n.State != shardmap.NodeDown && !s.isSlow(n.ID) && !s.maintenances.has(n.ID)) || !s.Has(protocol.Level5) {
+	if n, _ := s.node(g.Preferred); (n.State != shardmap.NodeDown && !MustHandOver(s, n.ID)) || !s.Has(protocol.Level5) {
 		return g.Preferred
 	}
 	var voters []raft.NodeID
@@ -87,8 +87,27 @@ func (s *State) firstToAsk(g Group) raft.NodeID {
 			voters = append(voters, m.Node)
 		}
 	}
-	if voters = fastestLeaders(s, voters); len(voters) == 0 || slices.Contains(voters, g.Preferred) {
+	if s.Policy.Hash == shardmap.Slots && s.Has(protocol.Level7) {
+		return standInForSlots(s, g, voters)
+	}
+	if voters = fastestLeaders(s, g, voters); len(voters) == 0 || slices.Contains(voters, g.Preferred) {
 		return g.Preferred
 	}
 	return voters[0]
+}
+
+// standInForSlots chooses a stand-in from the state alone, so that the map and the planner agree. The groups of one
+// preferred leader take turns among their best voters.
+func standInForSlots(s *State, g Group, voters []raft.NodeID) raft.NodeID {
+	if voters = bestLeaders(s, g, voters); len(voters) == 0 || slices.Contains(voters, g.Preferred) {
+		return g.Preferred
+	}
+	turn := 0
+	for i := 0; i < len(s.Groups) && s.Groups[i].ID < g.ID; i++ {
+		if s.Groups[i].Preferred == g.Preferred {
+			turn++
+		}
+	}
+	slices.Sort(voters)
+	return voters[turn%len(voters)]
 }

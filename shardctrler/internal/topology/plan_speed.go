@@ -25,13 +25,34 @@ func speedAsLeader(s *State, id raft.NodeID) Speed {
 	return speed
 }
 
-// fastestLeaders narrows nodes down to those with the best speed among them.
-func fastestLeaders(s *State, nodes []raft.NodeID) []raft.NodeID {
+// speedInGroup is like speedAsLeader, but also ignores the distance of a node that an operator has chosen for the group.
+func speedInGroup(s *State, g Group, id raft.NodeID) Speed {
+	if r, _ := find(s.speeds, id); id == g.Preferred && r.verdict.Speed == Distant && slices.Contains(r.chosenFor, g.ID) {
+		return Fast
+	}
+	return speedAsLeader(s, id)
+}
+
+// interruptingVerdictsMax is the number of a node's recent verdicts for which it hands over during a copy. The copy
+// itself may make each leader slow in turn, and would never end without this limit.
+const interruptingVerdictsMax = 2
+
+// interruptsCopies reports whether a leader hands over even though the copy of a replica must then begin again.
+func interruptsCopies(s *State, leader raft.NodeID) bool {
+	r, _ := find(s.speeds, leader)
+	return r.verdict.Speed == Slow && r.count <= interruptingVerdictsMax
+}
+
+// MustHandOver reports whether a node should give up its leaderships without delay.
+func MustHandOver(s *State, id raft.NodeID) bool { return s.isSlow(id) || s.maintenances.has(id) }
+
+// fastestLeaders narrows nodes down to those with the best speed among them. The group may be zero.
+func fastestLeaders(s *State, g Group, nodes []raft.NodeID) []raft.NodeID {
 	best := Slow
 	for _, id := range nodes {
-		best = min(best, speedAsLeader(s, id))
+		best = min(best, speedInGroup(s, g, id))
 	}
-	return goodNodesOrAll(nodes, func(id raft.NodeID) bool { return speedAsLeader(s, id) == best })
+	return goodNodesOrAll(nodes, func(id raft.NodeID) bool { return speedInGroup(s, g, id) == best })
 }
 
 // CampaignsLast reports whether a node should let other nodes win elections.
@@ -47,7 +68,7 @@ func (view *clusterView) seemsSlow(id raft.NodeID) bool {
 // fasterLeader returns a faster node that can take over a group now. It serves the config group, for which the planner
 // chooses no preferred leader, and the groups of a slow node whose stand-ins cannot lead yet.
 func (view *clusterView) fasterLeader(g Group, observed ObservedGroup) (raft.NodeID, bool) {
-	speed := speedAsLeader(view.state, observed.Leader)
+	speed := speedInGroup(view.state, g, observed.Leader)
 	if speed == Fast || (speed == Distant && g.ID != raft.ConfigGroup) {
 		return 0, false
 	}
@@ -77,7 +98,7 @@ func (x *Explanation) addSpeed(p *planner, id raft.NodeID) {
 		x.addFact("it seems slow; if that lasts for %v, other nodes take over its groups", verdictAfter)
 	case r.verdict.Speed == Distant:
 		x.addFact("it was found distant at %s: %s", since, r.verdict.figures())
-		x.addFact("a distant node leads groups only if it is in the leader-zone, or if no nearer node can")
+		x.addFact("a distant node leads groups only if it is in the leader-zone, if an operator chooses it, or if no nearer node can")
 	}
 	st := p.observed.standings[id]
 	if st == nil || len(st.rivals) == 0 {

@@ -2,6 +2,7 @@ package topology
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -51,6 +52,8 @@ type speedRecord struct {
 	since int64
 	// count is the number of recent verdicts that were worse than the one before.
 	count uint64
+	// chosenFor has the groups that an operator has told the node to lead although it is distant.
+	chosenFor []raft.GroupID
 }
 
 func (r speedRecord) key() recordKey { return recordKey{recordSpeed, uint64(r.verdict.Node)} }
@@ -94,10 +97,30 @@ func recordVerdict(d *draft, v SetSpeed, eventKind, reason string) {
 		}
 		r.count++
 	}
+	if v.Speed == Fast {
+		r.chosenFor = nil
+	}
 	r.verdict, r.since = v, d.Time
 	put(d, &d.speeds, r)
 	d.mapChanged()
 	d.addEvent(eventKind, subjectNode(v.Node), reason)
+}
+
+// overruleVerdict lets the preferred leader of a group lead, because an operator has chosen it. A slow node may have
+// been repaired, so it is judged anew. A distant node is still as far away, so it gets only this group.
+func overruleVerdict(d *draft, g Group, reason string) {
+	switch speedAsLeader(&d.State, g.Preferred) {
+	case Slow:
+		recordVerdict(d, SetSpeed{Node: g.Preferred}, "node-fast", reason)
+	case Distant:
+		r, _ := find(d.speeds, g.Preferred)
+		isOutdated := func(id raft.GroupID) bool {
+			earlier, _ := d.Group(id)
+			return id == g.ID || earlier.Preferred != g.Preferred
+		}
+		r.chosenFor = append(slices.DeleteFunc(slices.Clone(r.chosenFor), isOutdated), g.ID)
+		put(d, &d.speeds, r)
+	}
 }
 
 func (c *codec) verdict(v *SetSpeed) { c.fields(&v.Node, (*uint64)(&v.Speed), &v.Own, &v.Best) }
@@ -105,6 +128,7 @@ func (c *codec) verdict(v *SetSpeed) { c.fields(&v.Node, (*uint64)(&v.Speed), &v
 func (c *codec) speed(r *speedRecord) {
 	c.verdict(&r.verdict)
 	c.fields(&r.since, &r.count)
+	codeNumbers(c, &r.chosenFor)
 }
 
 // speeds writes or reads what a scene has about the speed of nodes.

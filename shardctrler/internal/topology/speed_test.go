@@ -147,7 +147,7 @@ func TestTheCalmTimeOfASlowNodeDoubles(t *testing.T) {
 	}
 	key, loaded := f.state.speeds[0].key(), new(State)
 	value, _ := f.state.record(key)
-	if err := loaded.load(key.encode(), value); err != nil || !slices.Equal(loaded.speeds, f.state.speeds) {
+	if err := loaded.load(key.encode(), value); err != nil || !reflect.DeepEqual(loaded.speeds, f.state.speeds) {
 		t.Errorf("%+v is loaded as %+v: %v", f.state.speeds, loaded.speeds, err)
 	}
 }
@@ -241,5 +241,70 @@ func TestSpeedNeedsLevel7(t *testing.T) {
 		if due := f.watch.Review(now, f.state, f.links(), &o); len(due)+len(o.seemSlow) > 0 {
 			t.Errorf("got the verdicts %v, and %v seem slow", due, o.seemSlow)
 		}
+	}
+}
+
+func TestASlowNodeRecoversAtItsUsualSpeed(t *testing.T) {
+	for _, zones := range []string{"a", "abc"} {
+		for _, silenceOfRival := range []time.Duration{0, time.Minute} {
+			f := newLinkedFleet(t, 3, zones)
+			f.ofNode[1] = millis(300, 300, 15)
+			f.pass(verdictAfter)
+			f.want(1, Slow, false /* leads */)
+			f.silence(silenceOfRival, isNode(3))
+			f.ofNode[1] = millis(15, 15, 15)
+			f.pass(calmTimeMin)
+			f.want(1, Fast, true /* leads */)
+		}
+	}
+}
+
+func TestASlowLeaderInterruptsACopyOnlyTwice(t *testing.T) {
+	f := newLinkedFleet(t, 3, "abc")
+	g, _ := f.state.Group(2)
+	for i, want := range []bool{true, true, false, false} {
+		f.mustOrder(SetSpeed{Node: g.Preferred, Speed: Fast})
+		f.mustOrder(SetSpeed{Node: g.Preferred, Speed: Slow})
+		view := newPlanner(f.state, f.plannerInput())
+		observed, _ := view.observedGroup(g.ID)
+		observed.Members = append(observed.Members, ObservedMember{Member: shardmap.Member{Replica: 9, Node: 4, Learner: true}, Lag: -1})
+		if got := view.shouldTransfer(g, observed, g.Preferred%3+1); got != want {
+			t.Errorf("the leader hands over after verdict %d: %t", i+1, got)
+		}
+	}
+}
+
+func TestANodeThatWorksHarderThanMostRivalsIsNotSlow(t *testing.T) {
+	st := &standing{own: reach{millis(150, 150, 2), 1, 2}, rivals: []reach{{millis(2, 2, 2), 2, 3}, {millis(2, 2, 2), 3, 4}, {millis(2, 2, 2), 4, 2}}}
+	judge := speedJudge{state: new(State), work: make(map[raft.NodeID]Work), standings: map[raft.NodeID]*standing{1: st}}
+	for busyRivals, want := range []Speed{Fast, Fast, Slow} {
+		judge.work[raft.NodeID(1+busyRivals)] = Work{BytesPerSecond: mb}
+		if got := judge.find(1, SetSpeed{}).Speed; got != want {
+			t.Errorf("with %d busy rivals of 3, the speed is %d, want %d", busyRivals, got, want)
+		}
+	}
+}
+
+func TestADistantNodeLeadsOnlyWhatAnOperatorGivesIt(t *testing.T) {
+	f := newLinkedFleet(t, 3, "abc")
+	f.ofZone["c"] = millis(150, 150, 150)
+	f.pass(verdictAfter)
+	f.mustOrder(Prefer{Group: raft.ConfigGroup, Node: 3})
+	f.mustOrder(Prefer{Group: 2, Node: 3})
+	for range 2 {
+		f.pass(verdictAfter / 2)
+		f.want(3, Distant, true /* leads */)
+		if slices.ContainsFunc(f.state.Groups, func(g Group) bool { return (f.leader(g.ID) == 3) != (g.ID <= 2) }) {
+			t.Fatalf("the leaders are %v, want node 3 for groups 1 and 2 only", f.leaders)
+		}
+	}
+	for _, d := range f.state.Decisions {
+		if difference, err := d.Replay(); difference != "" || err != nil {
+			t.Errorf("the replay of decision %d differs: %s, %v", d.ID, difference, err)
+		}
+	}
+	f.mustOrder(Set{Name: SettingLeaderZone, Text: "a"})
+	if f.pass(0); f.leader(2) != 1 {
+		t.Errorf("node %d leads outside the leader-zone", f.leader(2))
 	}
 }

@@ -20,9 +20,9 @@ type threshold struct {
 }
 
 // thresholdFor returns the threshold for a verdict.
-func thresholdFor(hasVerdict, worksHarder bool) threshold {
+func thresholdFor(prolongs, worksHarder bool) threshold {
 	switch {
-	case hasVerdict:
+	case prolongs:
 		// A node that stays close to the threshold must not come and go.
 		return threshold{2, 10 * time.Millisecond, 40 * time.Millisecond}
 	case worksHarder:
@@ -54,20 +54,22 @@ func (j speedJudge) find(id raft.NodeID, recorded SetSpeed) SetSpeed {
 	if len(st.rivals) == 0 {
 		// Other voters are down. So compare the node with what they achieved before.
 		before := RoundTrip{Base: recorded.Best, Peak: recorded.Best}
-		if st.own.node == 0 || thresholdFor(true /* hasVerdict */, false /* worksHarder */).isSlower(st.own.RoundTrip, before) {
+		prolongs := recorded.Speed == Distant || st.own.isUnusual(reach{})
+		if st.own.node == 0 || thresholdFor(prolongs, false /* worksHarder */).isSlower(st.own.RoundTrip, before) {
 			found.Speed = recorded.Speed
 		}
 		return found
 	}
 	found.Own, found.Best = st.own.Peak, slices.MinFunc(st.rivals, compareReaches).Peak
-	groupsBehind := 0
+	groupsBehind, outworksMost := 0, j.outworksMost(id, st.rivals)
 	for _, rival := range st.rivals {
-		worksHarder := j.work[id].exceeds(j.work[rival.node])
-		if t := thresholdFor(recorded.Speed == Slow, worksHarder); t.isSlower(st.own.RoundTrip, rival.RoundTrip) && !j.isDistance(t, st.own, rival) {
+		worksHarder := outworksMost || j.work[id].exceeds(j.work[rival.node])
+		prolongs := recorded.Speed == Slow && st.own.isUnusual(rival)
+		if t := thresholdFor(prolongs, worksHarder); t.isSlower(st.own.RoundTrip, rival.RoundTrip) && !j.isDistance(t, st.own, rival) {
 			found.Speed = Slow
 			return found
 		}
-		if thresholdFor(recorded.Speed != Fast, worksHarder).isSlower(st.own.RoundTrip, rival.RoundTrip) {
+		if thresholdFor(recorded.Speed == Distant, worksHarder).isSlower(st.own.RoundTrip, rival.RoundTrip) {
 			groupsBehind++
 		}
 	}
@@ -77,12 +79,34 @@ func (j speedJudge) find(id raft.NodeID, recorded SetSpeed) SetSpeed {
 	return found
 }
 
+// outworksMost reports whether a node works harder than most of its rivals. A few may be as busy, because they copy
+// replicas too.
+func (j speedJudge) outworksMost(id raft.NodeID, rivals []reach) bool {
+	outworked := 0
+	for _, rival := range rivals {
+		if j.work[id].exceeds(j.work[rival.node]) {
+			outworked++
+		}
+	}
+	return 2*outworked > len(rivals)
+}
+
+// past returns what a reach used to be. Its peak may vary as much as the rival's.
+func (r reach) past(rival reach) RoundTrip {
+	return RoundTrip{Base: r.Usual, Peak: r.Usual + rival.Peak - rival.Base}
+}
+
+// isUnusual reports whether a reach is still slower than its past. A node that is as fast as ever cannot improve, so
+// the lower threshold would keep it slow forever.
+func (r reach) isUnusual(rival reach) bool {
+	return thresholdFor(true /* prolongs */, false /* worksHarder */).isSlower(r.RoundTrip, r.past(rival))
+}
+
 // isDistance reports whether distance explains a reach: its link crosses zones, is about as fast as any between them,
-// and about as fast as it used to be. Its peak may vary as much as the rival's.
+// and about as fast as it used to be.
 func (j speedJudge) isDistance(t threshold, own, rival reach) bool {
 	fastest, crossesZones := j.betweenZones[zonesOfLink(j.state, own.node, own.peer)]
-	past := RoundTrip{Base: own.Usual, Peak: own.Usual + rival.Peak - rival.Base}
-	return crossesZones && !t.isSlower(own.RoundTrip, fastest) && !t.isSlower(own.RoundTrip, past)
+	return crossesZones && !t.isSlower(own.RoundTrip, fastest) && !t.isSlower(own.RoundTrip, own.past(rival))
 }
 
 // SpeedWatch turns the round trips of the nodes into verdicts. Its zero value is ready. It may be lost at any time,
