@@ -23,6 +23,7 @@ import (
 type Reconciler struct {
 	holdTimer holdTimer
 	speeds    topology.SpeedWatch
+	links     linkCache
 	// attempts tracks the attempts to send each pending operation and move.
 	attempts map[topology.OperationID]*sendState
 	// hasManyMoves is true if more than fewMovesMax moves were running at the last turn.
@@ -30,8 +31,8 @@ type Reconciler struct {
 	// heardAt records when each node last responded.
 	heardAt map[raft.NodeID]time.Time
 	leaders map[raft.GroupID]observedLeader
-	// heldUntil maps each group to the time before which its leadership must not be transferred.
-	heldUntil map[raft.GroupID]time.Time
+	// heldSince maps each group to the end of its latest leader transfer. Entries expire after transferHold.
+	heldSince map[raft.GroupID]time.Time
 	learners  map[raft.ReplicaKey]learnerProgress
 	// overloadedSince records when each overloaded group became overloaded.
 	overloadedSince map[raft.GroupID]time.Time
@@ -62,7 +63,7 @@ func NewReconciler() *Reconciler {
 		attempts:    make(map[topology.OperationID]*sendState),
 		heardAt:     make(map[raft.NodeID]time.Time),
 		leaders:     make(map[raft.GroupID]observedLeader),
-		heldUntil:   make(map[raft.GroupID]time.Time),
+		heldSince:   make(map[raft.GroupID]time.Time),
 		damaged:     make(map[raft.ReplicaKey]damageRecord),
 		silentSince: make(map[raft.NodeID]time.Time),
 		hotAt:       make(map[raft.GroupID]time.Time),
@@ -157,9 +158,9 @@ func (r *Reconciler) forgetEnded(in TurnInput) {
 	if len(r.leaders) > len(in.State.Groups) {
 		maps.DeleteFunc(r.leaders, func(id raft.GroupID, _ observedLeader) bool { _, exists := in.State.Group(id); return !exists })
 	}
-	for g, until := range r.heldUntil {
-		if !in.Now.Before(until) {
-			delete(r.heldUntil, g)
+	for g, since := range r.heldSince {
+		if in.Now.Sub(since) >= transferHold {
+			delete(r.heldSince, g)
 		}
 	}
 }

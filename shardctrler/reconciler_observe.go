@@ -46,7 +46,7 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 		Epoch: in.Config.Membership.Epoch, Joint: in.Config.isChanging(), Members: observedMembers(in.Config)})
 	for i := range o.Groups {
 		g := &o.Groups[i]
-		_, held := r.heldUntil[g.ID]
+		held := r.isHeld(in, g)
 		g.Hold = held || in.Now.Sub(r.ledSince(in.Now, g)) < newLeaderGrace
 	}
 	r.markStalled(in.Now, o.Groups, in.Reports, &in.State.Holds)

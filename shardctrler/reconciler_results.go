@@ -24,6 +24,9 @@ const (
 	changeTimeout = 10 * time.Second
 	// transferHold is how long a group keeps its leader after a transfer.
 	transferHold = 30 * time.Second
+	// transferHoldUrgent replaces transferHold while the leader is slow or in maintenance. It is longer than observeEvery,
+	// so that the reports show by then whether the transfer has worked.
+	transferHoldUrgent = 5 * time.Second
 )
 
 // These constants set how often the leader of a move's target is polled. Polling is frequent at first, because most
@@ -143,10 +146,16 @@ func (r *Reconciler) giveUp(now time.Time, o topology.Operation, a *sendState, r
 	return topology.Finish{Operation: o.ID, Detail: "given up: " + result.Detail}
 }
 
-// holdLeader blocks further leader transfers in the operation's group for transferHold.
+// holdLeader blocks further leader transfers in the operation's group for a while.
 func (r *Reconciler) holdLeader(now time.Time, o topology.Operation) {
 	g, _ := o.Group()
-	r.heldUntil[g] = now.Add(transferHold)
+	r.heldSince[g] = now
+}
+
+// isHeld reports whether a recent transfer blocks another one.
+func (r *Reconciler) isHeld(in TurnInput, g *topology.ObservedGroup) bool {
+	since, held := r.heldSince[g.ID]
+	return held && (in.Now.Sub(since) < transferHoldUrgent || !topology.MustHandOver(in.State, g.Leader))
 }
 
 // retryAt makes a group's failed operations and moves retry at once at its new leader.

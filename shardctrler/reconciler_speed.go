@@ -1,9 +1,11 @@
 package shardctrler
 
 import (
+	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
@@ -41,16 +43,26 @@ func observedLinks(reports []*flotillav1.NodeReport) *topology.Links {
 	return links
 }
 
+// linkCache keeps the links of the latest reports, because turns can be far more frequent than reports.
+type linkCache struct {
+	reports []*flotillav1.NodeReport
+	links   *topology.Links
+}
+
+func (c *linkCache) get(reports []*flotillav1.NodeReport) *topology.Links {
+	if c.links == nil || !slices.Equal(c.reports, reports) {
+		c.reports, c.links = slices.Clone(reports), observedLinks(reports)
+	}
+	return c.links
+}
+
 // speedCommands returns the commands that record new verdicts on the speed of nodes, and completes the observation.
 func (r *Reconciler) speedCommands(in TurnInput, o *topology.Observed) (commands []topology.Command) {
-	for _, verdict := range r.speeds.Review(in.Now, in.State, observedLinks(in.Reports), o) {
+	if !in.State.Has(protocol.Level7) {
+		return nil
+	}
+	for _, verdict := range r.speeds.Review(in.Now, in.State, r.links.get(in.Reports), o) {
 		commands = append(commands, verdict)
-		for _, g := range o.Groups {
-			if verdict.Speed == topology.Slow && g.Leader == verdict.Node {
-				// A slow node must also give up the groups that it has only just got.
-				delete(r.heldUntil, g.ID)
-			}
-		}
 	}
 	return commands
 }
