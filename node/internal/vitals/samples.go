@@ -22,6 +22,8 @@ const slowSpanMin = time.Minute
 // sample when it is asked. It needs no timer, because the leader of the config group keeps
 // asking.
 type history struct {
+	inVirtualTime bool
+
 	mu sync.Mutex // mu guards the fields below.
 	// samples cover the longest period, the oldest first.
 	samples []vitalSample
@@ -53,7 +55,7 @@ func (v *history) record(now time.Time, totals *flotillav1.RecentCounts, hasMemo
 	}
 	last := v.samples[len(v.samples)-1]
 	measured := &flotillav1.Vitals{MemoryBytes: last.residentBytes, MemoryWaitMs: now.Sub(v.noMemoryWaitAt).Milliseconds(), Recent: v.recentLocked(now, totals)}
-	if len(v.samples) > 1 {
+	if len(v.samples) > 1 && !v.inVirtualTime {
 		before := v.samples[len(v.samples)-2]
 		measured.BusyCores = float32(last.cpu-before.cpu) / float32(last.takenAt.Sub(before.takenAt))
 	}

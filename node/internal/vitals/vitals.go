@@ -35,6 +35,8 @@ type Sources struct {
 	TLS *tlsfiles.Files
 	// SharedBy is the number of nodes in the process. Zero means one.
 	SharedBy int
+	// InVirtualTime omits the busy cores. Processor time is real, so the machine's speed would steer the planner.
+	InVirtualTime bool
 }
 
 // Recorder measures the vitals of a node.
@@ -44,7 +46,9 @@ type Recorder struct {
 }
 
 // NewRecorder returns a recorder that has no samples yet.
-func NewRecorder(s Sources) *Recorder { return &Recorder{sources: s} }
+func NewRecorder(s Sources) *Recorder {
+	return &Recorder{sources: s, history: history{inVirtualTime: s.InVirtualTime}}
+}
 
 // Measure is called for each report of the node.
 func (r *Recorder) Measure() *flotillav1.Vitals {

@@ -51,3 +51,14 @@ func TestTheWarningAboutCompactions(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestNoCoresAreBusyInVirtualTime(t *testing.T) {
+	for _, isVirtual := range []bool{false, true} {
+		v, totals := &NewRecorder(Sources{InVirtualTime: isVirtual}).history, new(flotillav1.RecentCounts)
+		v.record(time.Unix(0, 0), totals, false /* hasMemoryWaiters */)
+		v.samples[0].cpu -= time.Second
+		if got := v.record(time.Unix(10, 0), totals, false /* hasMemoryWaiters */).BusyCores; (got == 0) != isVirtual {
+			t.Errorf("with InVirtualTime %t, %v cores are busy", isVirtual, got)
+		}
+	}
+}
