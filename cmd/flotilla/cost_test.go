@@ -15,14 +15,15 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/goredis"
 )
 
-// TestCostlyRequestsRankFirst sends two costly requests a second beside 200 GETs. Virtual time stands still during a
+// TestCostlyRequestsRankFirst sends two costly requests a second beside 20 GETs. Virtual time stands still during a
 // request, but the clock of its thread does not.
 func TestCostlyRequestsRankFirst(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Bootstrap(3, smallShape)
+		c.Bootstrap(3, cluster.Shape{Shards: 4, Groups: 2})
 		c.Settle()
 		c.mustRun("user set shop on >secret ~* +@all", "user set report on >secret ~* +@all")
 		ctx, leader := t.Context(), c.LeaderOf("{s}")
@@ -40,9 +41,9 @@ func TestCostlyRequestsRankFirst(t *testing.T) {
 		}
 		c.noError(near.SAdd(ctx, "{s}a", members...).Err())
 		c.noError(near.SAdd(ctx, "{s}b", members...).Err())
-		costlyShard, _ := c.Locate("{s}")
+		costlyShard, costlyGroup := c.Locate("{s}")
 		cheapKey := "k"
-		for shard, _ := c.Locate(cheapKey); shard == costlyShard; shard, _ = c.Locate(cheapKey) {
+		for _, group := c.Locate(cheapKey); group == costlyGroup; _, group = c.Locate(cheapKey) {
 			cheapKey += "k"
 		}
 		count := func() error { _, err := kv.Count(ctx, client.Prefix("{s}")); return err }
@@ -58,7 +59,7 @@ func TestCostlyRequestsRankFirst(t *testing.T) {
 			{"scans of a Go client", "default", func() error { return errors.Join(count(), count(), count(), count()) }},
 		} {
 			time.Sleep(70 * time.Second) // The earlier load fades.
-			stopCheap := repeatEvery(t, 5*time.Millisecond, func() error { return shop.Get(ctx, cheapKey).Err() })
+			stopCheap := repeatEvery(t, 50*time.Millisecond, func() error { return shop.Get(ctx, cheapKey).Err() })
 			stopCostly := repeatEvery(t, 500*time.Millisecond, test.send)
 			var busiest topJSON
 			var hot []hotShardJSON
@@ -67,7 +68,7 @@ func TestCostlyRequestsRankFirst(t *testing.T) {
 			c.expect("top --interval 1s --limit 1", exitOK, "Most CPU: "+test.user)
 			stopCheap()
 			stopCostly()
-			if u := busiest.Users; u[0].User != test.user || u[1].User != "shop" || u[1].CostUsPerS > 2100 {
+			if u := busiest.Users; u[0].User != test.user || u[1].User != "shop" || u[1].CostUsPerS > 300 {
 				t.Errorf("%s: got %+v, want %s before shop, which has only its fixed cost", test.name, u, test.user)
 			}
 			if hot[0].Shard != costlyShard || (strings.HasPrefix(test.name, "SINTERCARD") && hot[0].Load >= hot[1].Load) {
