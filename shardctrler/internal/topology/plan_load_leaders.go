@@ -44,21 +44,39 @@ func (p *planner) relieveByLeaders() {
 
 // shedLeaders returns the changes of leaders that relieve a node, and applies them to the model. It returns none if they
 // would gain too little.
+//
+// Requests may take far more than their modelled cost. So one plan sheds only about the fraction of the leaders' work by
+// which the node is too busy. New figures then show whether more must follow.
 func (p *planner) shedLeaders(n *nodeLoad) (changes []handOver) {
 	before := n.utilization()
+	enough := float64(n.used) - float64(n.leadingWork())*(1-comfortable/max(before, comfortable))
+	kept := 0
 	for n.utilization() > comfortable && len(p.newPreferred)+len(changes) < preferencesMax {
 		step := p.bestLeaderStep(n)
 		if step == nil {
 			break
 		}
+		if float64(n.used) > enough {
+			kept += len(step)
+		}
 		p.loads.handOver(step...)
 		changes = append(changes, step...)
 	}
 	if before-n.utilization() < leaderGainMin {
-		p.loads.takeBack(changes...)
-		return nil
+		kept = 0
 	}
-	return changes
+	p.loads.takeBack(changes[kept:]...)
+	return changes[:kept]
+}
+
+// leadingWork returns the processor time that would leave the node with all its leaderships.
+func (n *nodeLoad) leadingWork() (micros int64) {
+	for _, g := range n.replicas {
+		if g.leader == n.id {
+			micros += g.work.ofLeading()
+		}
+	}
+	return micros
 }
 
 // bestLeaderStep returns the change of one leader that relieves a node best. If no other node has room, it returns two
@@ -146,15 +164,18 @@ func (p *planner) heedLoads(lb *leaderBalancer, groups []Group) {
 	}
 }
 
-// mayLead reports whether a node has room for the leadership of a group. Between two nodes without room, numbers decide.
+// mayLead reports whether a node has room for the leadership of a group. Between two nodes that stay hot, numbers decide.
 func (m *loadModel) mayLead(g *groupLoad, to raft.NodeID) bool {
 	giver, taker := m.node(g.leader), m.node(to)
 	after := taker.with(g.work.ofLeading())
 	switch {
-	case after-taker.utilization() < negligible, giver.over > 0 && taker.over > 0:
+	case after-taker.utilization() < negligible, giver.staysHot() && taker.staysHot():
 		return true
 	case taker.rest > 0 && giver.rest == 0:
 		return false
 	}
 	return after <= comfortable || (after < giver.utilization() && !giver.isSettling)
 }
+
+// staysHot reports whether the node is hot, and no recent change of leaders may have ended that.
+func (n *nodeLoad) staysHot() bool { return n.isHot() && !n.isSettling }

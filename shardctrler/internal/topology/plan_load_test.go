@@ -91,6 +91,42 @@ func TestAHotNodeShedsALeaderFirst(t *testing.T) {
 	f.runAndCount(2*restTime, 0, 0)
 }
 
+func TestANodeKeepsMostLeadersIfTheirCostIsUnderrated(t *testing.T) {
+	f := newBusyFleet(t, Init{Shards: 128, Replicas: 3, Groups: 18}, 128*mb, machines(3, "abc", 1 /* cores */, 100*gb))
+	for _, id := range f.ledBy(1) {
+		f.spread(f.reads, id, 0.15)
+	}
+	f.distort = func(o *Observed) {
+		for i := range o.Groups {
+			g := &o.Groups[i]
+			g.Loads = slices.Clone(g.Loads)
+			for j := range g.Loads {
+				g.Loads[j].Reads /= 10
+			}
+		}
+	}
+	f.run(2 * time.Minute)
+	if nodes, _ := f.demand(); nodes[1] < 0.55 || nodes[1] > comfortable {
+		t.Errorf("the nodes are left with %.2f, want 0.60 for the first", nodes[1:])
+	}
+}
+
+func TestNumbersDecideOnlyBetweenNodesThatStayHot(t *testing.T) {
+	hot := nodeLoad{nodeStrain: nodeStrain{strain: strain{over: loadSettleTime, rest: restTime}}, budget: budget{0.9 * core, core}}
+	brieflyBusy, settling := hot, hot
+	brieflyBusy.strain, settling.isSettling = strain{over: time.Second}, true
+	nodes := map[string]*nodeLoad{"hot": &hot, "briefly busy": &brieflyBusy, "settling": &settling}
+	g := &groupLoad{groupStrain: groupStrain{leader: 1, work: replicaWork{atLeader: core / 5}}}
+	for from, giver := range nodes {
+		for to, taker := range nodes {
+			m := loadModel{nodes: map[raft.NodeID]*nodeLoad{1: giver, 2: taker}}
+			if got, want := m.mayLead(g, 2), giver == &hot && taker == &hot; got != want {
+				t.Errorf("from a %s node to a %s one: got %t, want %t", from, to, got, want)
+			}
+		}
+	}
+}
+
 func TestANodeMakesRoomForALeader(t *testing.T) {
 	f := newBusyFleet(t, Init{Shards: 64, Replicas: 3, Groups: 6}, 64*mb, machines(3, "abc", 1 /* cores */, 100*gb))
 	for _, g := range f.state.dataGroups() {
