@@ -41,6 +41,7 @@ func TestCostlyRequestsRankFirst(t *testing.T) {
 		}
 		c.noError(near.SAdd(ctx, "{s}a", members...).Err())
 		c.noError(near.SAdd(ctx, "{s}b", members...).Err())
+		time.Sleep(time.Minute) // So many writes need longer to fade below the GETs.
 		costlyShard, costlyGroup := c.Locate("{s}")
 		cheapKey := "k"
 		for _, group := c.Locate(cheapKey); group == costlyGroup; _, group = c.Locate(cheapKey) {
