@@ -7,7 +7,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/shardctrler"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -54,7 +53,10 @@ func TestABusyNodeGivesUpALeadership(t *testing.T) {
 	}
 	g.advance(80 * time.Second)
 	s := g.state()
-	hasReason := slices.ContainsFunc(s.Events, func(e shardctrler.Event) bool { return strings.Contains(e.Reason, "is near its limit") })
+	hasReason := false
+	for _, e := range s.Events {
+		hasReason = hasReason || strings.Contains(e.Reason, "is near its limit")
+	}
 	if leader, _, _ := g.find(busy).host.Leader(s.Groups[1].ID); leader.Node == busy || s.Config().Num != config || !hasReason {
 		t.Errorf("node %d leads, and the last config is %q; want another leader than %d, and no move", leader.Node, s.Config().Reason, busy)
 	}

@@ -198,7 +198,8 @@ func TestEachPageIsDecodedAndCheckedInItsTurn(t *testing.T) {
 	if slices.ContainsFunc(c.fetch.pages[1:], func(p *Page) bool { return p.items != nil }) {
 		t.Error("a page is decoded while it waits")
 	}
-	if len(c.fetch.take().items) != 1 || len(c.fetch.take().items) != 1 || c.fetch.take() != nil {
+	first, second := c.fetch.take(), c.fetch.take()
+	if len(first.items) != 1 || len(second.items) != 1 || c.fetch.take() != nil {
 		t.Error("want only the two pages before the damaged one")
 	}
 }
