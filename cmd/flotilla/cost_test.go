@@ -43,7 +43,7 @@ func TestCostlyRequestsRankFirst(t *testing.T) {
 		c.noError(near.SAdd(ctx, "{s}b", members...).Err())
 		time.Sleep(time.Minute) // So many writes need longer to fade below the GETs.
 		costlyShard, costlyGroup := c.Locate("{s}")
-		cheapKey := "k"
+		cheapKey := strings.Repeat("k", 500) // Its GETs have more bytes than the costly requests.
 		for _, group := c.Locate(cheapKey); group == costlyGroup; _, group = c.Locate(cheapKey) {
 			cheapKey += "k"
 		}
