@@ -134,8 +134,10 @@ func TestAFollowerCatchesUpOnManyGroups(t *testing.T) {
 		before, missed := l.Net.SentBytes(leader, follower), len(l.largeTags)*values*valueBytes
 		l.Start(2)
 		time.Sleep(time.Second * time.Duration(missed*3/2) / (50 * mbit))
-		if sent := l.Net.SentBytes(leader, follower) - before; sent < missed || sent > missed*12/10 {
-			t.Errorf("the leader has sent %d bytes for %d, want at most a fifth more", sent, missed)
+		sent := l.Net.SentBytes(leader, follower) - before
+		t.Logf("%d bytes were sent for %d", sent, missed)
+		if sent < missed || sent > missed*12/10 {
+			t.Error("want all bytes, and at most a fifth more")
 		}
 	})
 }

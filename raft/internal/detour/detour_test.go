@@ -146,3 +146,15 @@ func TestHeartbeatsAndVotesPassAStub(t *testing.T) {
 		t.Errorf("got %+v, want the entry and only the last heartbeat", got)
 	}
 }
+
+func TestAHeldHeartbeatAfterAGapIsDropped(t *testing.T) {
+	for next, want := range map[raft.Index]int{9: 2, 10: 1} {
+		var g Merger
+		large := entry(1, 8, 0, 1)
+		g.Pass([]raft.Message{Stub(large)}, true)
+		g.Pass([]raft.Message{Stub(entry(1, next, 0, 0))}, false)
+		if got := g.Arrive(nil, 1, large); len(got) != want {
+			t.Errorf("with a heartbeat before entry %d, %d messages are delivered, want %d", next, len(got), want)
+		}
+	}
+}

@@ -25,6 +25,13 @@ func (h *heldMessage) body() *raft.AppendEntries { return h.Body.(*raft.AppendEn
 
 func (h *heldMessage) isHeartbeat() bool { return !h.isStub && len(h.body().Entries) == 0 }
 
+// isHeartbeatBeyond reports whether h is a heartbeat that refers to later entries than the previous message of its leader has.
+func (h *heldMessage) isHeartbeatBeyond(previous *raft.Message) bool {
+	a, isAppend := previous.Body.(*raft.AppendEntries)
+	return h.isHeartbeat() && isAppend && previous.Group == h.Group && previous.Term == h.Term &&
+		h.body().PrevLogIndex > a.PrevLogIndex+raft.Index(len(a.Entries))
+}
+
 func (h *heldMessage) bytes() int {
 	return overheadBytes*(1+len(h.body().Entries)) + dataBytes(h.body())
 }
@@ -110,7 +117,10 @@ func (g *Merger) release(dst []raft.Message, group raft.GroupID) []raft.Message 
 	g.heldBytes -= held[0].bytes()
 	end := 1
 	for ; end < len(held) && !held[end].isStub; end++ {
-		dst = append(dst, held[end].Message)
+		// The next heartbeat reveals a gap too. Two refusals in a row could make the leader send its whole window twice.
+		if len(dst) == 0 || !held[end].isHeartbeatBeyond(&dst[len(dst)-1]) {
+			dst = append(dst, held[end].Message)
+		}
 		g.heldBytes -= held[end].bytes()
 	}
 	clear(held[:end])
