@@ -1,9 +1,9 @@
 package shardkv
 
 import (
+	"sync"
 	"time"
 
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/cost"
 	"github.com/flotilla-kv/flotilla/internal/base/stopwatch"
@@ -15,29 +15,49 @@ import (
 // by package batches, and scans here. No time enters the log.
 
 // Charge implements batches.Account.
-func (c *call) Charge(shard shardmap.ShardID, used time.Duration) {
+func (c *call) Charge(command int, shard shardmap.ShardID, used time.Duration) {
 	c.group.meter.countTime(shard, c.server.options.Shards(), used)
-	c.chargeOwner(used)
+	owner := c.owner
+	if command < len(c.commandOwners) {
+		owner = admit.Tag(c.commandOwners[command])
+	}
+	c.chargeOwner(owner, used)
 }
 
 // chargeOwner charges the client's connection. If that is at another node, the response takes the time there.
-func (c *call) chargeOwner(used time.Duration) {
+func (c *call) chargeOwner(owner admit.Tag, used time.Duration) {
 	switch {
 	case c.origin.isClient():
 		admit.CountTime(c.origin.client, used)
 	case c.origin == nil:
-		admit.CountTime(c.server.options.Gate.ByTag(c.owner), used)
-	case c.owner != 0:
-		c.owedMicros.Add(uint32(used.Microseconds()))
+		admit.CountTime(c.server.options.Gate.ByTag(owner), used)
+	case owner != 0:
+		c.owed.add(owner, used)
 	}
 }
 
-// addCharge adds to a response what another node has to charge.
-func (c *call) addCharge(r *flotillav1.Response) {
-	if micros := c.owedMicros.Load(); micros > 0 {
-		r.TimedUs = micros
-		r.Owner = uint64(c.owner)
+// owedTime is the processor time that the calling node has to charge. A call may time out while its program runs.
+type owedTime struct {
+	mu            sync.Mutex
+	microsByOwner map[uint64]uint32
+}
+
+func (o *owedTime) add(owner admit.Tag, used time.Duration) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.microsByOwner == nil {
+		o.microsByOwner = make(map[uint64]uint32)
 	}
+	o.microsByOwner[uint64(owner)] += uint32(used.Microseconds())
+}
+
+// take returns the times, and forgets them.
+func (o *owedTime) take() map[uint64]uint32 {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	taken := o.microsByOwner
+	o.microsByOwner = nil
+	return taken
 }
 
 // prepare is reads.Read.Prepare, which may take long for a scan.
@@ -72,7 +92,7 @@ func (r *read) attemptOn(source *reads.Source) reads.Outcome {
 
 func (r *read) chargeScan(further []uint32, used time.Duration) {
 	r.group.meter.countScanTime(r.call.Shard, further, r.call.server.options.Shards(), used)
-	r.call.chargeOwner(used)
+	r.call.chargeOwner(r.call.owner, used)
 }
 
 // countTime counts processor time in one shard.

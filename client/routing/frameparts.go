@@ -62,6 +62,23 @@ func (c *Call) encode() {
 	}
 	c.Request = &flotillav1.Request{Frame: encoded, Owner: commonOwner(c.frameState.parts)}
 	c.framing.commands = commandCount
+	if c.Request.Owner == 0 && c.framing.batcher.kind&frame.Programs != 0 {
+		c.Request.CommandOwners = c.commandOwners()
+	}
+}
+
+// commandOwners returns the owner of each command of a frame, or nil if none has one.
+func (c *Call) commandOwners() []uint64 {
+	if !slices.ContainsFunc(c.frameState.parts, func(part *Call) bool { return part.Request.Owner != 0 }) {
+		return nil
+	}
+	owners := make([]uint64, 0, c.framing.commands)
+	for _, part := range c.frameState.parts {
+		for range part.framing.commands {
+			owners = append(owners, part.Request.Owner)
+		}
+	}
+	return owners
 }
 
 // commandBytes is a generous estimate of a command's encoded size, excluding its keys and values.
@@ -100,7 +117,7 @@ func (c *Call) skipDropped() {
 		}
 	}
 	c.frameState.endedParts = nil
-	c.Request = &flotillav1.Request{Frame: bytes.Clone(c.Request.Frame), Owner: c.Request.Owner}
+	c.Request = &flotillav1.Request{Frame: bytes.Clone(c.Request.Frame), Owner: c.Request.Owner, CommandOwners: c.Request.CommandOwners}
 	for i, command := range frame.Commands(c.Request.Frame) {
 		if skipped[i] {
 			command.Skip()

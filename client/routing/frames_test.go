@@ -290,3 +290,24 @@ func TestOnlyACallThatAFrameHasAnsweredIsReusable(t *testing.T) {
 		t.Errorf("Call.Memory holds %v, want only the result with version 5", p)
 	}
 }
+
+func TestASharedFrameOfProgramsNamesItsOwners(t *testing.T) {
+	incr := &flotillav1.Op{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{Args: [][]byte{[]byte("incr"), []byte("k")}, Keys: []uint32{1}}}}
+	programs := func(owner uint64, count int) *flotillav1.Request {
+		q := &flotillav1.Request{Owner: owner}
+		for range count {
+			q.Frame = wire.AppendCommand(q.Frame, frame.Head{Kind: frame.Writes | frame.Programs, HasSameCaller: true}, incr)
+		}
+		return q
+	}
+	for owners, want := range map[[2]uint64][]uint64{{7, 8}: {7, 7, 8}, {0, 8}: {0, 0, 8}, {7, 7}: nil, {0, 0}: nil} {
+		b, _ := busyBench(t)
+		b.submit(programs(1, 1))
+		first := b.takeRequest(1)
+		b.submit(programs(owners[0], 2))
+		b.submit(programs(owners[1], 1))
+		if got := b.nextFrame(first).CommandOwners; !slices.Equal(got, want) {
+			t.Errorf("callers %v: got the owners %v, want %v", owners, got, want)
+		}
+	}
+}

@@ -10,6 +10,12 @@ func costMutants() []*mutant {
 			killers: by("./cmd/flotilla", "TestCostlyRequestsRankFirst"),
 		},
 		{
+			name:    "cost-of-a-frame-goes-to-its-first-owner",
+			breaks:  "each command of a frame is charged to its own connection",
+			changes: in("shardkv/cost.go", "c.commandOwners[command]", "c.commandOwners[0]"),
+			killers: by("./shardkv", "TestEachCommandOfAFrameChargesItsOwner"),
+		},
+		{
 			name:    "cost-includes-the-wait-of-a-script",
 			breaks:  "a user is not charged for the scripts of others",
 			changes: in("shardkv/internal/batches/languages.go", "stopwatchOf(env).Pause(func() { x.ScriptSlots <- struct{}{} })", "x.ScriptSlots <- struct{}{}"),

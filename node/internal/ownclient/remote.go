@@ -39,9 +39,11 @@ func (d remoteDialer) Dial(ctx context.Context, to client.Target, deliver func([
 // that have failed, or that nobody waits for any more.
 func (d remoteDialer) charge(responses []*flotillav1.Response) {
 	for _, r := range responses {
-		if r.GetTimedUs() > 0 {
-			admit.CountTime(d.options.Admission.ByTag(admit.Tag(r.Owner)), time.Duration(r.TimedUs)*time.Microsecond)
-			r.TimedUs, r.Owner = 0, 0 // The response may be passed on to the client.
+		if r.GetTimedUs() != nil {
+			for owner, micros := range r.TimedUs {
+				admit.CountTime(d.options.Admission.ByTag(admit.Tag(owner)), time.Duration(micros)*time.Microsecond)
+			}
+			r.TimedUs = nil // The response may be passed on to the client.
 		}
 	}
 }

@@ -15,12 +15,13 @@ const untimedPagesMax = 8
 
 // Account is charged for the processor time of a program.
 type Account interface {
-	Charge(shardmap.ShardID, time.Duration)
+	// Charge gets the index of the command in its frame, or 0 for other programs.
+	Charge(command int, shard shardmap.ShardID, used time.Duration)
 }
 
 // charge ends the timing of a run.
 func (p *Program) charge(env *Env) {
 	if used := stopwatchOf(env).Stop(); used >= cost.TimedMin && p.Account != nil {
-		p.Account.Charge(p.Shard, used)
+		p.Account.Charge(p.indexInFrame, p.Shard, used)
 	}
 }

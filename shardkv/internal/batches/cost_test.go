@@ -25,7 +25,7 @@ func (s slowKeys) Load(name []byte) (keyspace.Stored, bool, error) {
 
 type timeByShard [3]time.Duration
 
-func (a *timeByShard) Charge(shard shardmap.ShardID, used time.Duration) { a[shard] += used }
+func (a *timeByShard) Charge(_ int, shard shardmap.ShardID, used time.Duration) { a[shard] += used }
 
 func newTimedProgram(lines ...string) (*Interpreter, *Program, *timeByShard) {
 	x, account := NewInterpreter(func() uint64 { return 1 }, slog.Default()), new(timeByShard)
@@ -74,4 +74,24 @@ func TestAFrameTimesOnlyScriptsAndLargeCommands(t *testing.T) {
 			t.Errorf("got %v, want 0, 1 ms and at least 5 ms", *account)
 		}
 	})
+}
+
+type noKeys struct{}
+
+func (noKeys) Load([]byte) (keyspace.Stored, bool, error) { return keyspace.Stored{}, true, nil }
+
+// BenchmarkTiming shows what each clock adds to a small program.
+func BenchmarkTiming(b *testing.B) {
+	for _, clock := range []string{"none", "passing", "thread"} {
+		b.Run(clock, func(b *testing.B) {
+			x, p, _ := newTimedProgram("hget a f")
+			p.IsLengthy = clock == "thread"
+			if clock == "none" {
+				x.Clock = nil
+			}
+			for b.Loop() {
+				x.Run(p, x.NewEnv(noKeys{}, 1, new(admit.Claim)))
+			}
+		})
+	}
 }

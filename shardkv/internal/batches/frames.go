@@ -113,6 +113,7 @@ func (f *Frames) Run(p *Program) {
 	for i := range p.Parts {
 		f.part = &p.Parts[i]
 		f.pagesRead = 0
+		f.current.indexInFrame = i
 		f.current.Shard = shardmap.ShardID(f.part.Shard)
 		f.current.Commands = p.Commands[i : i+1]
 		f.current.IsReadOnly = p.IsReadOnly
