@@ -7,6 +7,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -39,7 +40,7 @@ func TestReadsAtFollowersCount(t *testing.T) {
 func TestThePlannerSeesTimesFromLevel7(t *testing.T) {
 	loads := []*flotillav1.GroupLoad{{Group: 2, Shards: []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 2, TimedUsPerS: 500}}}}
 	reports := []*flotillav1.NodeReport{
-		{NodeId: 1, Cores: 2, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: loads, Vitals: &flotillav1.Vitals{BusyCores: 1.5, SharedBy: 3}},
+		{NodeId: 1, Cores: 2, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: loads, Vitals: &flotillav1.Vitals{BusyCores: 0.5}},
 		{NodeId: 2, FollowerLoads: loads},
 	}
 	for _, level := range []uint32{protocol.Level6, protocol.Level7} {
@@ -54,6 +55,38 @@ func TestThePlannerSeesTimesFromLevel7(t *testing.T) {
 		}
 		if o.Groups[0].Loads[0] != load || !reflect.DeepEqual(o.Nodes[0], node) {
 			t.Errorf("at level %d the planner sees %+v, want %+v and %+v", level, o, load, node)
+		}
+	}
+}
+
+func TestThreeNodesShareTwoCores(t *testing.T) {
+	for name, test := range map[string]struct {
+		busy [3]float32
+		dead raft.NodeID
+		want [3]uint64
+	}{
+		"idle":     {want: [3]uint64{666, 666, 666}},
+		"all busy": {busy: [3]float32{0.625, 0.625, 0.625}, want: [3]uint64{666, 666, 666}},
+		"one busy": {busy: [3]float32{0.75, 0.125, 0.125}, want: [3]uint64{1500, 666, 666}},
+		"one dead": {busy: [3]float32{0.5, 0.5, 0.25}, dead: 3, want: [3]uint64{1000, 1000, 666}},
+	} {
+		s, o := new(topology.State), new(topology.Observed)
+		s.Level = protocol.Level7
+		s.Nodes = make([]topology.Node, 3)
+		var reports []*flotillav1.NodeReport
+		for i, busy := range test.busy {
+			id := raft.NodeID(i + 1)
+			s.Nodes[i].ID, s.Nodes[i].Addr = id, "host:7000"
+			o.Nodes = append(o.Nodes, topology.ObservedNode{ID: id, Alive: id != test.dead})
+			reports = append(reports, &flotillav1.NodeReport{NodeId: uint64(id), Cores: 2, Vitals: &flotillav1.Vitals{BusyCores: busy}})
+		}
+		new(capacities).addTo(s, reports, o)
+		for i, want := range o.Nodes {
+			want.Cores = 1
+			topology.SetHostShare(&want, test.want[i])
+			if !reflect.DeepEqual(o.Nodes[i], want) {
+				t.Errorf("%s: got %+v, want %+v", name, o.Nodes[i], want)
+			}
 		}
 	}
 }

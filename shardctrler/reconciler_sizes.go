@@ -41,17 +41,19 @@ func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, 
 	for _, r := range reports {
 		c.nodes[raft.NodeID(r.NodeId)] = hardware{
 			uint64(r.Cores), uint64(r.Millicores), topology.Disk{Free: r.DiskFree, Total: r.DiskTotal, Reserve: r.DiskReserve},
-			movesMaxOf(r, s.Policy.CopyRate), busyMillicoresOf(r.Vitals),
+			movesMaxOf(r, s.Policy.CopyRate), uint64(1000 * max(0, r.Vitals.GetBusyCores())),
 		}
 	}
-	nodesOnHost := nodesOnHosts(s)
+	hosts := c.hosts(s, o)
 	for i := range o.Nodes {
 		n := &o.Nodes[i]
 		if h := c.nodes[n.ID]; h.cores > 0 {
-			n.Cores, n.Disk = max(1, h.cores/max(1, nodesOnHost[n.ID])), h.disk
+			host := hosts[n.ID]
+			n.Cores, n.Disk = max(1, h.cores/max(1, host.nodes)), h.disk
 			n.Millicores, n.MovesMax = h.millicores, h.movesMax
 			if s.Has(protocol.Level7) {
 				topology.SetBusy(n, h.busyMillicores)
+				topology.SetHostShare(n, host.shareOf(h))
 			}
 		}
 	}
@@ -64,11 +66,6 @@ func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, 
 		sizes[g.ID] = g.Size
 	}
 	c.groups = sizes
-}
-
-// busyMillicoresOf returns the processor time that a node uses. Nodes in one process get equal parts.
-func busyMillicoresOf(v *flotillav1.Vitals) uint64 {
-	return uint64(1000*max(0, v.GetBusyCores())) / uint64(max(1, v.GetSharedBy()))
 }
 
 const (
@@ -94,21 +91,44 @@ func movesMaxOf(r *flotillav1.NodeReport, copyRate uint64) uint64 {
 	return max(moves, movesAtFloor)
 }
 
-// nodesOnHosts returns for each node the number of nodes on the same machine, because they share its cores.
-func nodesOnHosts(s *topology.State) map[raft.NodeID]uint64 {
+// hostUse sums up the nodes on one machine, which share its cores.
+type hostUse struct{ nodes, busyMillicores uint64 }
+
+// shareOf returns a node's part of the machine in thousandths of a core, or 0 if it is alone there. That is an equal part,
+// or its part of the time in use if that is more. So a node is near its limit only if the machine is.
+func (u hostUse) shareOf(h hardware) uint64 {
+	if u.nodes <= 1 {
+		return 0
+	}
+	all := 1000 * h.cores
+	return max(all/u.nodes, all*h.busyMillicores/max(1, u.busyMillicores, h.busyMillicores))
+}
+
+// hosts returns the machine of each node.
+func (c *capacities) hosts(s *topology.State, o *topology.Observed) map[raft.NodeID]hostUse {
 	hosts := make(map[string][]raft.NodeID)
 	for _, n := range s.Nodes {
 		if host, _, err := net.SplitHostPort(n.Addr); err == nil && n.State != shardmap.NodeRemoved {
 			hosts[host] = append(hosts[host], n.ID)
 		}
 	}
-	nodesOnHost := make(map[raft.NodeID]uint64, len(s.Nodes))
-	for nodes := range maps.Values(hosts) {
-		for _, id := range nodes {
-			nodesOnHost[id] = uint64(len(nodes))
+	busy := make(map[raft.NodeID]uint64, len(o.Nodes))
+	for _, n := range o.Nodes {
+		if n.Alive {
+			busy[n.ID] = c.nodes[n.ID].busyMillicores
 		}
 	}
-	return nodesOnHost
+	uses := make(map[raft.NodeID]hostUse, len(s.Nodes))
+	for nodes := range maps.Values(hosts) {
+		use := hostUse{nodes: uint64(len(nodes))}
+		for _, id := range nodes {
+			use.busyMillicores += busy[id]
+		}
+		for _, id := range nodes {
+			uses[id] = use
+		}
+	}
+	return uses
 }
 
 // observedSize converts the reported size of a group, which may be nil.

@@ -307,9 +307,8 @@ type Vitals struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	UptimeMs int64                  `protobuf:"varint,1,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
 	// busy_cores is the average number of cores that the process has used in about the last ten seconds.
+	// Nodes that share a process report equal parts of it.
 	BusyCores float32 `protobuf:"fixed32,2,opt,name=busy_cores,json=busyCores,proto3" json:"busy_cores,omitempty"`
-	// shared_by is the number of nodes in the process. Zero means one.
-	SharedBy uint32 `protobuf:"varint,20,opt,name=shared_by,json=sharedBy,proto3" json:"shared_by,omitempty"`
 	// memory_bytes is the resident memory of the process.
 	MemoryBytes      uint64 `protobuf:"varint,3,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	MemoryLimitBytes uint64 `protobuf:"varint,4,opt,name=memory_limit_bytes,json=memoryLimitBytes,proto3" json:"memory_limit_bytes,omitempty"`
@@ -367,13 +366,6 @@ func (x *Vitals) GetUptimeMs() int64 {
 func (x *Vitals) GetBusyCores() float32 {
 	if x != nil {
 		return x.BusyCores
-	}
-	return 0
-}
-
-func (x *Vitals) GetSharedBy() uint32 {
-	if x != nil {
-		return x.SharedBy
 	}
 	return 0
 }
@@ -1102,12 +1094,11 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	"\x06LEADER\x10\x02\x12\x13\n" +
 	"\x0fCONFIG_REPLICAS\x10\x03\x12\x0f\n" +
 	"\vLOST_SHARDS\x10\x04\x12\v\n" +
-	"\aOMITTED\x10\x05\"\xc7\x04\n" +
+	"\aOMITTED\x10\x05\"\xaa\x04\n" +
 	"\x06Vitals\x12\x1b\n" +
 	"\tuptime_ms\x18\x01 \x01(\x03R\buptimeMs\x12\x1d\n" +
 	"\n" +
-	"busy_cores\x18\x02 \x01(\x02R\tbusyCores\x12\x1b\n" +
-	"\tshared_by\x18\x14 \x01(\rR\bsharedBy\x12!\n" +
+	"busy_cores\x18\x02 \x01(\x02R\tbusyCores\x12!\n" +
 	"\fmemory_bytes\x18\x03 \x01(\x04R\vmemoryBytes\x12,\n" +
 	"\x12memory_limit_bytes\x18\x04 \x01(\x04R\x10memoryLimitBytes\x122\n" +
 	"\x15memory_reserved_bytes\x18\x05 \x01(\x04R\x13memoryReservedBytes\x12$\n" +

@@ -23,6 +23,8 @@ const slowSpanMin = time.Minute
 // asking.
 type history struct {
 	inVirtualTime bool
+	// sharedBy is as in Sources. Go cannot tell which node has used the time of the process, so each gets an equal part.
+	sharedBy int
 
 	mu sync.Mutex // mu guards the fields below.
 	// samples cover the longest period, the oldest first.
@@ -57,7 +59,7 @@ func (v *history) record(now time.Time, totals *flotillav1.RecentCounts, hasMemo
 	measured := &flotillav1.Vitals{MemoryBytes: last.residentBytes, MemoryWaitMs: now.Sub(v.noMemoryWaitAt).Milliseconds(), Recent: v.recentLocked(now, totals)}
 	if len(v.samples) > 1 && !v.inVirtualTime {
 		before := v.samples[len(v.samples)-2]
-		measured.BusyCores = float32(last.cpu-before.cpu) / float32(last.takenAt.Sub(before.takenAt))
+		measured.BusyCores = float32(last.cpu-before.cpu) / float32(last.takenAt.Sub(before.takenAt)) / float32(max(1, v.sharedBy))
 	}
 	return measured
 }

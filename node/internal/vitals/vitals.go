@@ -47,7 +47,7 @@ type Recorder struct {
 
 // NewRecorder returns a recorder that has no samples yet.
 func NewRecorder(s Sources) *Recorder {
-	return &Recorder{sources: s, history: history{inVirtualTime: s.InVirtualTime}}
+	return &Recorder{sources: s, history: history{inVirtualTime: s.InVirtualTime, sharedBy: s.SharedBy}}
 }
 
 // Measure is called for each report of the node.
@@ -57,7 +57,6 @@ func (r *Recorder) Measure() *flotillav1.Vitals {
 	totals.StoreStalledMs = store.StalledMs
 	v := r.history.record(now, totals, memory.MemoryWaiters > 0)
 	v.Store = store
-	v.SharedBy = uint32(max(0, r.sources.SharedBy))
 	v.MemoryLimitBytes = uint64(memory.Limit)
 	v.MemoryReservedBytes = uint64(memory.Standing)
 	if r.sources.TLS != nil {

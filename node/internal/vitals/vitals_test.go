@@ -62,3 +62,11 @@ func TestNoCoresAreBusyInVirtualTime(t *testing.T) {
 		}
 	}
 }
+
+func TestNodesOfOneProcessDivideItsTime(t *testing.T) {
+	v, totals := &NewRecorder(Sources{SharedBy: 3}).history, new(flotillav1.RecentCounts)
+	v.samples = []vitalSample{{takenAt: time.Unix(0, 0), totals: totals}, {takenAt: time.Unix(10, 0), cpu: 15 * time.Second, totals: totals}}
+	if got := v.record(time.Unix(11, 0), totals, false /* hasMemoryWaiters */).BusyCores; got < 0.49 || got > 0.51 {
+		t.Errorf("%v cores are busy, want a third of 1.5", got)
+	}
+}

@@ -1,6 +1,10 @@
 package topology
 
-import "github.com/flotilla-kv/flotilla/internal/base/cost"
+import (
+	"cmp"
+
+	"github.com/flotilla-kv/flotilla/internal/base/cost"
+)
 
 // The planner knows about processor time from feature level 7 on. Before that, older nodes would look less busy than they
 // are. The fields are set by functions, because package shardctrler exports their types.
@@ -19,10 +23,21 @@ func SetCost(l *ShardLoad, timedMicros, followerCost uint64) {
 // SetBusy sets the processor time that a node uses, in thousandths of a core.
 func SetBusy(n *ObservedNode, millicores uint64) { n.busyMillicores = millicores }
 
+// SetHostShare sets a node's part of a machine that it shares, in thousandths of a core.
+func SetHostShare(n *ObservedNode, millicores uint64) { n.hostShareMillicores = millicores }
+
+// coresForLoad returns the limit with which the node's processor time is compared.
+func (n ObservedNode) coresForLoad() float64 {
+	if share := n.hostShareMillicores; share > 0 {
+		return float64(min(share, cmp.Or(n.Millicores, share))) / 1000
+	}
+	return n.cores()
+}
+
 // costs writes or reads the processor times.
 func (c *codec) costs(o *Observed) {
 	for i := range o.Nodes {
-		c.fields(&o.Nodes[i].busyMillicores)
+		c.fields(&o.Nodes[i].busyMillicores, &o.Nodes[i].hostShareMillicores)
 	}
 	for _, g := range o.Groups {
 		for i := range g.Loads {

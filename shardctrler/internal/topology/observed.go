@@ -95,6 +95,9 @@ type ObservedNode struct {
 	// busyMillicores is the processor time that the node has used in about the last ten seconds, for any work, in
 	// thousandths of a core. It is 0 if it is unknown, and below feature level 7.
 	busyMillicores uint64
+	// hostShareMillicores is the node's part of a machine that it shares. It changes with the load, so the layout ignores it.
+	// It is 0 if the node is alone there, and below feature level 7.
+	hostShareMillicores uint64
 }
 
 // cores returns the cores that the node may use, or 1 if it has not reported them.

@@ -39,7 +39,7 @@ func (b budget) with(micros int64) float64 { return float64(b.used+micros) / flo
 func (b budget) room(utilization float64) int64 { return int64(utilization*float64(b.limit)) - b.used }
 
 func processorsOf(n ObservedNode) budget {
-	b := budget{limit: int64(min(n.cores(), coresMax) * core)}
+	b := budget{limit: int64(min(n.coresForLoad(), coresMax) * core)}
 	if n.Alive {
 		b.used = int64(min(n.busyMillicores, 1000*coresMax)) * (core / 1000)
 	}
