@@ -66,7 +66,11 @@ func TestCostlyRequestsRankFirst(t *testing.T) {
 			var hot []hotShardJSON
 			c.noError(json.Unmarshal([]byte(c.expect("top --sort cpu -o json", exitOK, "")), &busiest))
 			c.noError(json.Unmarshal([]byte(c.expect("shard list --hot -o json", exitOK, "")), &hot))
-			c.expect("top --interval 1s --limit 1", exitOK, "Most CPU: "+test.user)
+			c.expect("top --interval 1s --limit 1", exitOK, "\n"+test.user+" ")
+			if test.user == "report" {
+				c.expect("top --interval 1s --limit 1 --sort bytes", exitOK, "\nshop ")
+				c.expect("top --interval 1s --limit 1 -o json", exitOK, `"shop"`)
+			}
 			stopCheap()
 			stopCostly()
 			if u := busiest.Users; u[0].User != test.user || u[1].User != "shop" || u[1].CostUsPerS > 300 {

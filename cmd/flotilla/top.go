@@ -41,7 +41,7 @@ func newTopCommand(g *globals) *cobra.Command {
 		Use:   "top",
 		Short: "List the users and clients that load the cluster most",
 		Long: `Observe all nodes briefly, and list their memory, and the users and clients
-with the most bytes, CPU time, requests or waiting. A client stands for all
+with the most CPU time, bytes, requests or waiting. A client stands for all
 connections with the same user, port, host and name. Redis clients can set their
 name with CLIENT SETNAME.
 
@@ -55,7 +55,7 @@ connections, watches, large requests and unread replies.
 
 On a terminal the lists are refreshed until Ctrl-C. Otherwise, and with -o json,
 they are printed once.`,
-		Example: `  flotilla top --sort cpu
+		Example: `  flotilla top
   flotilla top --node n2 --sort memory`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
@@ -67,11 +67,14 @@ they are printed once.`,
 			case o.limit < 1 || o.limit > top.RowsMax:
 				return usagef("--limit %d: want 1 to %d", o.limit, top.RowsMax)
 			}
+			if !c.Flags().Changed("sort") && g.output != "json" {
+				o.sortOrder = top.ByCPU // Scripts may rely on the order of the JSON.
+			}
 			return o.run(c.Context(), g, c.OutOrStdout())
 		},
 	}
 	flags := command.Flags()
-	flags.StringVar((*string)(&o.sortOrder), "sort", string(top.ByBytes), "sort by this `FIGURE`: cpu, bytes, requests, waiting or memory")
+	flags.StringVar((*string)(&o.sortOrder), "sort", string(top.ByBytes), "sort by this `FIGURE`: cpu, bytes, requests, waiting or memory; without this flag, tables use cpu, and only JSON uses the default")
 	flags.DurationVar(&o.interval, "interval", 2*time.Second, "observe the clients for this long")
 	flags.IntVar(&o.limit, "limit", 10, "show up to `N` rows in each list")
 	flags.StringVar(&o.node, "node", "", "observe only this `NODE`")
@@ -148,9 +151,6 @@ func (o topOptions) sample(ctx context.Context, conns *admin.Nodes, nodes []*flo
 	result.Users = report.ConvertAll(o.sortOrder.Top(top.Sum(users), o.limit), func(u *flotillav1.ClientUsage) topUserJSON {
 		return topUserJSON{u.User, o.figures(u)}
 	})
-	if costliest := top.ByCPU.Top(top.Sum(users), 1); len(costliest) > 0 {
-		result.costliest = topUserJSON{costliest[0].User, o.figures(costliest[0])}
-	}
 	result.Clients = report.ConvertAll(o.sortOrder.Top(top.Sum(clients), o.limit), func(u *flotillav1.ClientUsage) topClientJSON {
 		return topClientJSON{u.Host, u.Port, u.User, u.Name, o.figures(u)}
 	})

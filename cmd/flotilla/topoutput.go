@@ -17,8 +17,6 @@ type topJSON struct {
 	Clients []topClientJSON `json:"clients"`
 	// Errors names the nodes that were not observed.
 	Errors []string `json:"errors"`
-	// costliest is the user with the most CPU time, whom Users may lack.
-	costliest topUserJSON
 }
 
 type topNodeJSON struct {
@@ -92,9 +90,6 @@ func printTop(out io.Writer, result topJSON, limit int) error {
 	}
 	if err := t.flush(); err != nil {
 		return err
-	}
-	if u := result.costliest; len(result.Users) > 0 && u.CostUsPerS > result.Users[0].CostUsPerS {
-		fmt.Fprintf(out, "Most CPU: %s (%s); see --sort cpu\n", report.Printable(cmp.Or(u.User, "-")), costCell(u.CostUsPerS))
 	}
 
 	fmt.Fprintln(out)
