@@ -3,6 +3,7 @@
 package topology
 
 import (
+	"flag"
 	"fmt"
 	"maps"
 	"slices"
@@ -95,8 +96,10 @@ func TestLongTheDefaultShardsReach150Nodes(t *testing.T) {
 
 func TestLongASteadyLoadComesToRest(t *testing.T) { restUnderSteadyLoads(t, 600) }
 
+var weekSeed = flag.Uint64("week-seed", 0, "the seed of the load in TestLongAWeekOf50Nodes")
+
 func TestLongAWeekOf50Nodes(t *testing.T) {
-	before, after := compareWorkdays(t, 0 /* seed */, 50 /* nodes */, 7*oneDay)
+	before, after := compareWorkdays(t, *weekSeed, 50 /* nodes */, 7*oneDay)
 	if after.transfers > before.transfers/2 {
 		t.Error("more than half as many leaders have changed")
 	}
