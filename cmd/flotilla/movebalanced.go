@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 const balancedText = goal.BalancedText
@@ -32,7 +33,7 @@ func waitBalanced(ctx context.Context, g *globals, out io.Writer, view *waitView
 		switch {
 		case err == nil && q.Balanced:
 			view.clear()
-			fmt.Fprintln(out, balancedText)
+			printBalanced(out, q)
 			return nil
 		case err == nil:
 			if held := goal.ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_HELD); len(held) > 0 {
@@ -51,6 +52,14 @@ func waitBalanced(ctx context.Context, g *globals, out io.Writer, view *waitView
 		if tick.Sleep(ctx, statusEvery) != nil {
 			return errors.New("stopped waiting: the cluster is not balanced: " + strings.Join(waitLines(last), "; "))
 		}
+	}
+}
+
+// printBalanced says that the cluster is balanced, and what the planner would do under a lower load.
+func printBalanced(out io.Writer, q *flotillav1.ListCopiesResponse) {
+	fmt.Fprintln(out, balancedText)
+	for _, text := range goal.ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BLOCKED) {
+		fmt.Fprintln(out, report.Printable(text))
 	}
 }
 

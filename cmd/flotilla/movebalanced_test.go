@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
@@ -127,4 +128,13 @@ func TestMoveListShowsShardsAndReplicas(t *testing.T) {
 			t.Errorf("the JSON without a flag is %+v, want only moves of shards", moves)
 		}
 	})
+}
+
+func TestABalancedClusterShowsWhatItsLoadHoldsUp(t *testing.T) {
+	var out strings.Builder
+	busy := &flotillav1.BalanceObstacle{Kind: flotillav1.BalanceObstacle_KIND_BLOCKED, Text: "balancing by size waits"}
+	printQueueSummary(&out, &flotillav1.ListCopiesResponse{Balanced: true, Obstacles: []*flotillav1.BalanceObstacle{busy}})
+	if want := balancedText + "\n" + busy.Text + "\n"; out.String() != want {
+		t.Errorf("got %q, want %q", out.String(), want)
+	}
 }

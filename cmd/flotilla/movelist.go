@@ -153,7 +153,7 @@ func (f *moveListFlags) print(out io.Writer, l moveListing) error {
 // shows it, but it does not show that the pace slows copies.
 func printQueueSummary(out io.Writer, q *flotillav1.ListCopiesResponse) {
 	if q.Balanced {
-		fmt.Fprintln(out, balancedText)
+		printBalanced(out, q)
 		return
 	}
 	fmt.Fprintln(out, cmp.Or(report.QueueText(q), "nothing is being copied"))

@@ -76,5 +76,23 @@ func reliefMutants() []*mutant {
 			changes: in(topology+"/strain.go", "o.strains.shedAt = clusterSizeOf(s)", ""),
 			killers: by("./"+topology, "TestAHotNodeShedsALeaderFirst"),
 		},
+		{
+			name:    "relief-forgotten",
+			breaks:  "a new leader of the config group knows that leaders follow the load",
+			changes: in(topology+"/strain.go", "o.strains.shedAt = storedShedAt(s)", ""),
+			killers: by("./"+topology, "TestANewPlannerKnowsThatLeadersFollowTheLoad"),
+		},
+		{
+			name:    "relief-undone-by-low-costs",
+			breaks:  "leaders with underrated costs return only as far as they fit",
+			changes: in(topology+"/plan_load_leaders.go", "max(0, taker.hiddenGain) + work.used", "work.used"),
+			killers: by("./"+topology, "TestUnderratedLeadersReturnOnlyAsFarAsTheyFit"),
+		},
+		{
+			name:    "relief-blocked-by-other-work",
+			breaks:  "a hot node's other work does not keep its leaders there",
+			changes: in(topology+"/plan_load_leaders.go", "min(max(0, taker.hiddenGain), taker.unexplained)", "taker.hiddenGain"),
+			killers: by("./"+topology, "TestOtherWorkDoesNotKeepALeaderOnAHotNode"),
+		},
 	}
 }

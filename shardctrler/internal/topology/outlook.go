@@ -45,7 +45,12 @@ type Outlook struct {
 
 // IsBalanced reports whether the planner has nothing left to do. It then plans nothing until something changes, such as
 // the nodes, the settings, the data or the load.
-func (o Outlook) IsBalanced() bool { return len(o.Obstacles) == 0 }
+func (o Outlook) IsBalanced() bool {
+	return !slices.ContainsFunc(o.Obstacles, func(obstacle Obstacle) bool { return obstacle.Cause != causeBusyNodes })
+}
+
+// causeBusyNodes is the only obstacle that a balanced cluster can have. The load may never drop, so nobody should wait for it.
+const causeBusyNodes = "busy-nodes"
 
 // Has reports whether there is an obstacle of the given kind.
 func (o Outlook) Has(kind ObstacleKind) bool {
@@ -237,6 +242,30 @@ func (l *lookout) checkLaterPlans() {
 			l.add(obstacle.Kind, obstacle.Cause, "%s (next: %s)", obstacle.Text, oldtext.Reason(planned[0].Reason))
 			return
 		}
+	}
+	l.checkBusyNodes(newPlanner(&f.state, f.observed))
+}
+
+// checkBusyNodes finds the shards that would move for their size if the busy nodes had room. The planner must have no other
+// reason to wait.
+func (l *lookout) checkBusyNodes(p *planner) {
+	if p.loads == nil || !l.IsBalanced() {
+		return
+	}
+	var busy []raft.NodeID
+	for _, candidate := range p.liveCandidates {
+		if n := p.loads.node(candidate.ID); n.utilization() > comfortable {
+			n.used, n.strain = 0, strain{}
+			busy = append(busy, n.id)
+		}
+	}
+	if len(busy) == 0 {
+		return
+	}
+	p.balanceBytes()
+	if len(p.operations) > 0 {
+		l.add(ObstacleBlocked, causeBusyNodes, "balancing by size waits while the processors of %s are over %s busy (next: %s)",
+			idsSubject("node", busy), percentText(comfortable), p.operations[0].Reason)
 	}
 }
 

@@ -48,6 +48,9 @@ func (p *planner) relieveByLeaders() {
 // Requests may take far more than their modelled cost. So one plan sheds only about the fraction of the leaders' work by
 // which the node is too busy. New figures then show whether more must follow.
 func (p *planner) shedLeaders(n *nodeLoad) (changes []handOver) {
+	if n.leadingWork() < int64(leaderGainMin*float64(n.limit)) {
+		return nil
+	}
 	before := n.utilization()
 	enough := float64(n.used) - float64(n.leadingWork())*(1-comfortable/max(before, comfortable))
 	kept := 0
@@ -62,7 +65,7 @@ func (p *planner) shedLeaders(n *nodeLoad) (changes []handOver) {
 		p.loads.handOver(step...)
 		changes = append(changes, step...)
 	}
-	if before-n.utilization() < leaderGainMin {
+	if before-n.with(min(0, n.hiddenGain)) < leaderGainMin {
 		kept = 0
 	}
 	p.loads.takeBack(changes[kept:]...)
@@ -136,7 +139,10 @@ func (m *loadModel) peakAfter(step []handOver) (peak float64, fits bool) {
 	peak = m.node(step[0].from).utilization()
 	for _, h := range step {
 		taker := m.node(h.to)
-		if h.to != step[0].from && (taker.rest > 0 || taker.utilization() > stillNearLimit) {
+		// The hidden time may be other work of the hot node, which must not prevent its relief. So it counts only as far as
+		// the taker has unexplained time too.
+		hidden := min(max(0, taker.hiddenGain), taker.unexplained)
+		if h.to != step[0].from && (taker.rest > 0 || taker.with(hidden) > stillNearLimit) {
 			return 0, false
 		}
 		peak = max(peak, taker.utilization())
@@ -164,17 +170,19 @@ func (p *planner) heedLoads(lb *leaderBalancer, groups []Group) {
 	}
 }
 
-// mayLead reports whether a node has room for the leadership of a group. Between two nodes that stay hot, numbers decide.
+// mayLead reports whether a node has room for the leadership of a group, with all its hidden time. Between two nodes that
+// stay hot, numbers decide.
 func (m *loadModel) mayLead(g *groupLoad, to raft.NodeID) bool {
 	giver, taker := m.node(g.leader), m.node(to)
-	after := taker.with(g.work.ofLeading())
+	work := budget{g.work.ofLeading() + g.hidden, taker.limit}
+	after := taker.with(max(0, taker.hiddenGain) + work.used)
 	switch {
-	case after-taker.utilization() < negligible, giver.staysHot() && taker.staysHot():
+	case work.utilization() < negligible, giver.staysHot() && taker.staysHot():
 		return true
 	case taker.rest > 0 && giver.rest == 0:
 		return false
 	}
-	return after <= comfortable || (after < giver.utilization() && !giver.isSettling)
+	return after <= comfortable || (after < giver.with(min(0, giver.hiddenGain)) && !giver.isSettling)
 }
 
 // staysHot reports whether the node is hot, and no recent change of leaders may have ended that.

@@ -91,10 +91,12 @@ func TestAHotNodeShedsALeaderFirst(t *testing.T) {
 	f.runAndCount(2*restTime, 0, 0)
 }
 
-func TestANodeKeepsMostLeadersIfTheirCostIsUnderrated(t *testing.T) {
+// newUnderratedFleet returns three nodes that each lead six groups, with the given cores for each group. Requests take ten
+// times their cost.
+func newUnderratedFleet(t *testing.T, cores ...float64) *busyFleet {
 	f := newBusyFleet(t, Init{Shards: 128, Replicas: 3, Groups: 18}, 128*mb, machines(3, "abc", 1 /* cores */, 100*gb))
-	for _, id := range f.ledBy(1) {
-		f.spread(f.reads, id, 0.15)
+	for _, g := range f.state.dataGroups() {
+		f.spread(f.reads, g.ID, cores[g.Preferred-1])
 	}
 	f.distort = func(o *Observed) {
 		for i := range o.Groups {
@@ -105,9 +107,102 @@ func TestANodeKeepsMostLeadersIfTheirCostIsUnderrated(t *testing.T) {
 			}
 		}
 	}
+	return f
+}
+
+func TestANodeKeepsMostLeadersIfTheirCostIsUnderrated(t *testing.T) {
+	f := newUnderratedFleet(t, 0.15, 0, 0)
 	f.run(2 * time.Minute)
 	if nodes, _ := f.demand(); nodes[1] < 0.55 || nodes[1] > comfortable {
 		t.Errorf("the nodes are left with %.2f, want 0.60 for the first", nodes[1:])
+	}
+}
+
+func TestUnderratedLeadersReturnOnlyAsFarAsTheyFit(t *testing.T) {
+	f := newUnderratedFleet(t, 0.15, 0.08, 0.08)
+	f.runAndCount(2*time.Minute, 0, 2)
+	f.reads = slices.Repeat([]float64{0.011}, len(f.reads))
+	// A group takes about 8 % now, and the first node has room for one.
+	f.otherWork[1] = 0.27
+	f.runAndCount(2*restTime, 0, 1)
+	clear(f.otherWork)
+	f.runAndCount(time.Minute, 0, 1)
+}
+
+func TestUnderratedLeadersDoNotOverloadOtherNodes(t *testing.T) {
+	f := newUnderratedFleet(t, 0.15, 0.115, 0.095)
+	for range 2 * restTime / f.tick {
+		f.run(f.tick)
+		if nodes, _ := f.demand(); max(nodes[2], nodes[3]) > stillNearLimit {
+			t.Fatalf("the nodes have %.2f", nodes[1:])
+		}
+	}
+	if nodes, _ := f.demand(); nodes[1] >= nearLimit {
+		t.Errorf("the nodes are left with %.2f, want the first relieved", nodes[1:])
+	}
+}
+
+func TestOtherWorkDoesNotKeepALeaderOnAHotNode(t *testing.T) {
+	f := newEightGroups(t, 3, 1 /* cores */, mb)
+	f.reads[0], f.otherWork[f.leader(2)] = 0.35, 0.55
+	hot := f.leader(2)
+	f.run(loadSettleTime)
+	if f.leader(2) == hot {
+		t.Error("the leader has stayed")
+	}
+}
+
+// The config group gets a new leader after some of the plans that move a leader away from a hot node.
+func TestANewPlannerKnowsThatLeadersFollowTheLoad(t *testing.T) {
+	for plans := 1; plans <= 3; plans++ {
+		f := newBusyFleet(t, autoGroups(128), 128*mb, machines(3, "abc", 1 /* cores */, 100*gb))
+		node := raft.NodeID(1)
+		for len(f.ledBy(node)) < 2 {
+			node++
+		}
+		for _, id := range f.ledBy(node) {
+			f.spread(f.reads, id, 0.45)
+		}
+		f.run(loadSettleTime - f.tick)
+		for range plans {
+			f.plan(f.observeAfter(f.tick))
+		}
+		f.mustOrder(Set{Name: SettingReplaceAfter, Number: uint64(time.Hour.Milliseconds())})
+		for range 2 {
+			f.last = Observed{}
+			f.run(2 * time.Minute)
+		}
+		if f.moves > 0 || len(f.ledBy(node)) != 1 {
+			t.Errorf("after %d plans: %d shards have moved, and the node leads %v; want no move and one group", plans, f.moves, f.ledBy(node))
+		}
+	}
+}
+
+func TestTheOutlookNamesBusyNodesThatHoldUpShards(t *testing.T) {
+	for _, busy := range []float64{0.72, 0.9} {
+		f := newEightGroups(t, 3, 1 /* cores */, 64*mb)
+		f.reads = slices.Repeat([]float64{0.0001}, len(f.reads))
+		f.otherWork = map[raft.NodeID]float64{1: busy, 2: busy, 3: busy}
+		f.run(time.Minute)
+		if outlook := LookAhead(f.state, f.last); len(outlook.Obstacles) > 0 {
+			t.Errorf("with equal groups, the outlook is %+v", outlook)
+		}
+		for _, shard := range f.state.ShardsOf(2) {
+			f.shardBytes[shard] *= 3
+		}
+		f.runAndCount(time.Minute, 0, 0)
+		got := LookAhead(f.state, f.last).Obstacles
+		if len(got) != 1 || got[0].Kind != ObstacleBlocked || got[0].Cause != "busy-nodes" || !strings.Contains(got[0].Text, "group 2 has") {
+			t.Errorf("at %v, the obstacles are %+v; want the busy nodes", busy, got)
+		}
+		if !LookAhead(f.state, f.last).IsBalanced() {
+			t.Error("a wait for the planner would last as long as the load")
+		}
+		clear(f.otherWork)
+		f.run(restTime)
+		if outlook := LookAhead(f.state, f.last); f.moves == 0 || len(outlook.Obstacles) > 0 {
+			t.Errorf("without the load, %d shards have moved, and the outlook is %+v", f.moves, outlook)
+		}
 	}
 }
 

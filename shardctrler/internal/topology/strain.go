@@ -106,10 +106,13 @@ func TrackLoads(s *State, o *Observed, earlier Observed, elapsed time.Duration) 
 		givingGroups[m.From] = true
 	}
 	o.strains = strains{shedAt: earlier.strains.shedAt}
+	if len(earlier.Nodes) == 0 {
+		o.strains.shedAt = storedShedAt(s)
+	}
 	for _, g := range s.dataGroups() {
 		observed, _ := o.group(g.ID)
 		next := earlier.strains.group(g.ID).afterReport(s, observed, elapsed)
-		if earlier.strains.node(next.formerLeader).rest > 0 {
+		if earlier.strains.node(next.formerLeader).rest > 0 || earlier.strains.isShedding(g.ID, g.Preferred) {
 			o.strains.shedAt = clusterSizeOf(s)
 		}
 		if givingGroups[g.ID] {
@@ -125,6 +128,32 @@ func TrackLoads(s *State, o *Observed, earlier Observed, elapsed time.Duration) 
 		}
 		o.strains.nodes = append(o.strains.nodes, nodeStrain{n.ID, next})
 	}
+}
+
+// isShedding reports whether a preferred leader takes a group from a node that is or was hot.
+func (s strains) isShedding(id raft.GroupID, preferred raft.NodeID) bool {
+	leader := s.group(id).leader
+	return leader != preferred && s.node(leader).rest > 0
+}
+
+// storedShedAt returns shedAt as the last stored plan has left it. A new leader of the config group continues from there.
+func storedShedAt(s *State) clusterSize {
+	for _, d := range slices.Backward(s.Decisions) {
+		if d.Order != nil {
+			continue
+		}
+		inputs, err := decodeScene(d.Scene)
+		if err != nil {
+			continue
+		}
+		for _, o := range d.Planned {
+			if b, ok := o.Body.(SetPreferred); ok && inputs.observed.strains.isShedding(b.Group, b.Node) {
+				return clusterSizeOf(inputs.state)
+			}
+		}
+		return inputs.observed.strains.shedAt
+	}
+	return clusterSize{}
 }
 
 // firstMeasurement is how long a new leader must have measured until its figures replace those of the old one.

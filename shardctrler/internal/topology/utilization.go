@@ -25,6 +25,9 @@ const (
 	groupLimit = core
 	// coresMax limits reported figures, so that no sum overflows.
 	coresMax = 1 << 16
+	// underratingMax is how many times their cost requests may really take. Small ones have a fixed cost, which fits large
+	// batches.
+	underratingMax = 10
 )
 
 // budget is the processor time of a node or a group, in microseconds a second.
@@ -84,12 +87,18 @@ type nodeLoad struct {
 	replicas []*groupLoad
 	// isSettling is true if the node gains or loses a leadership, and its figures do not show that yet.
 	isSettling bool
+	// unexplained is the measured time beyond the work of the replicas. It is other work, or their costs are too low.
+	unexplained int64
+	// hiddenGain is the hidden time of the leaderships that the node gains, less that of those that it loses.
+	hiddenGain int64
 }
 
 type groupLoad struct {
 	groupStrain
 	budget
 	nodes []raft.NodeID
+	// hidden is the part of its leader's unexplained time that may move with the leadership.
+	hidden int64
 }
 
 // targetLimit returns the utilization up to which another group takes shards of this one. Reads can run on several cores,
@@ -119,9 +128,16 @@ func (view *clusterView) newLoadModel() *loadModel {
 		for _, id := range g.nodes {
 			m.node(id).replicas = append(m.node(id).replicas, g)
 		}
+	}
+	for _, n := range m.nodes {
+		n.findHiddenWork()
+	}
+	for _, g := range m.groups {
+		group, _ := view.state.Group(g.id)
 		if g.formerLeader != 0 {
 			// Be cautious: count the work on both nodes.
 			m.node(g.leader).used += g.work.ofLeading()
+			m.node(g.leader).hiddenGain += g.hidden
 			m.node(g.leader).isSettling, m.node(g.formerLeader).isSettling = true, true
 		}
 		if group.Preferred != g.leader && slices.Contains(view.leaderCandidates(group), group.Preferred) {
@@ -130,6 +146,25 @@ func (view *clusterView) newLoadModel() *loadModel {
 		}
 	}
 	return m
+}
+
+// findHiddenWork divides the node's unexplained time among its replicas, in proportion to their work. It changes only the
+// node, and the groups that it led while it was measured.
+func (n *nodeLoad) findHiddenWork() {
+	var explained int64
+	var led []*groupLoad
+	for _, g := range n.replicas {
+		explained += g.work.atFollower
+		if cmp.Or(g.formerLeader, g.leader) == n.id {
+			explained += g.work.ofLeading()
+			led = append(led, g)
+		}
+	}
+	n.unexplained = max(0, n.used-explained)
+	ratio := min(underratingMax-1, float64(n.unexplained)/float64(max(1, explained)))
+	for _, g := range led {
+		g.hidden = int64(ratio * float64(g.work.ofLeading()))
+	}
 }
 
 // node returns the load of a node, and creates it if the node is not observed.
@@ -152,6 +187,8 @@ func (m *loadModel) moveLeader(g *groupLoad, to raft.NodeID) {
 	giver, taker := m.node(g.leader), m.node(to)
 	giver.used -= g.work.ofLeading()
 	taker.used += g.work.ofLeading()
+	giver.hiddenGain -= g.hidden
+	taker.hiddenGain += g.hidden
 	g.leader = to
 }
 
