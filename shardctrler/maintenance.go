@@ -1,16 +1,26 @@
 package shardctrler
 
 import (
+	"google.golang.org/grpc/codes"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
 // maintenanceFromWire converts and checks the order. The check also keeps it out of the log below feature level 7.
+// If only the reports object, as during an election, the code Aborted tells the caller that a new order may soon succeed.
 func maintenanceFromWire(s *topology.State, observed topology.Observed, r *flotillav1.MaintainNode) (topology.Command, error) {
 	command := topology.MaintainNode{Node: raft.NodeID(r.GetNode()), For: holdTime(r.GetForMs()), End: r.GetEnd()}
-	return command, command.Check(s, observed)
+	if err := command.Check(s, topology.Observed{}); err != nil {
+		return nil, err
+	}
+	if err := command.Check(s, observed); err != nil {
+		return nil, refusals.Status(codes.Aborted, topology.ShowError(err, topology.NamesIn(s)), refusals.Detail(refusals.Other))
+	}
+	return command, nil
 }
 
 func maintenancesToWire(s *topology.State) *flotillav1.Maintenances {

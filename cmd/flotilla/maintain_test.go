@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"slices"
@@ -12,7 +13,10 @@ import (
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/orders"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
+	"github.com/flotilla-kv/flotilla/node"
 )
 
 func TestUsageOfMaintenance(t *testing.T) {
@@ -91,6 +95,53 @@ func TestConcurrentMaintenanceKeepsAMajority(t *testing.T) {
 		c.mustRun("status --check --wait 1m")
 		c.expect(fmt.Sprint("node maintain --for 1h ", c.ID(loser)), exitFailed, "is in maintenance until")
 		c.mustRun(fmt.Sprint("node maintain --end ", c.ID(winner)), "move wait --balanced", fmt.Sprint("node maintain --for 1h --wait ", c.ID(loser)))
+	})
+}
+
+func TestMaintenanceWaitsForAnElection(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(5, cluster.Shape{Shards: 4, Groups: 2, Replicas: 5})
+		c.mustRun("move wait --balanced")
+		coordinator, lost := c.Leader(1), c.Leader(2)
+		if lost == coordinator {
+			lost = c.Leader(3)
+		}
+		order := fmt.Sprintf("node maintain --for 1h --server %s ", c.GRPC(coordinator))
+		third := slices.IndexFunc(c.RunningNodes(), func(i int) bool { return i != coordinator && i != lost })
+		accepted, refused := fmt.Sprint(order, c.ID(coordinator)), fmt.Sprint(order, c.ID(third))
+		for _, n := range c.Nodes {
+			c.Net.Cut(c.Nodes[lost].Host, n.Host)
+		}
+		c.expect(accepted, exitOK, "is in maintenance for 1h")
+		c.expect(refused, exitFailed, "would have no majority")
+	})
+}
+
+func TestMaintenanceNeedsTheRightToChange(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		ca := tlstest.NewCA(t, "ca")
+		write := func(pair tlstest.Pair) tlstest.Files {
+			files := tlstest.FilesIn(t.TempDir())
+			files.Write(t, pair, ca)
+			return files
+		}
+		c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.User(t, "admin").TLS(t)}}
+		c.Adjust = func(i int, o *node.Options) { o.TLS = tlsfiles.Paths(write(ca.Node(t, c.Nodes[i].Host))) }
+		c.Bootstrap(3, smallShape)
+		viewer := c
+		c.flags = strings.Join(tlsArgs(write(ca.User(t, "admin"))), " ")
+		viewer.flags = strings.Join(tlsArgs(write(ca.User(t, "viewer"))), " ")
+		c.mustRun("user set admin on ~* +@all", "user set viewer on +flotilla|status", "access enforce", "move wait --balanced")
+		wantDenied := func(order string) {
+			for _, server := range c.Servers() {
+				viewer.expect(order+" --server "+server, exitFailed, "flotilla|change")
+			}
+		}
+		wantDenied("node maintain 2 --for 1h")
+		viewer.mustRun("node maintain 2 --for 1h --dry-run", "node can-stop 1 --wait 10s")
+		c.mustRun("node maintain 2 --for 1h --wait")
+		wantDenied("node maintain 2 --end")
+		viewer.expect("node can-stop 1", exitFailed, "is in maintenance")
 	})
 }
 

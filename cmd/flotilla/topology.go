@@ -17,7 +17,7 @@ import (
 // changeCluster sends a change, and prints the text that describe returns for the response. If r.DryRun is set,
 // nothing changes, and it prints what would move.
 func changeCluster(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequest, describe func(*flotillav1.ChangeClusterResponse) string) error {
-	response, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ChangeCluster, r)
+	response, err := g.cluster.ChangeCluster(c.Context(), r)
 	if err != nil {
 		return err
 	}
