@@ -312,8 +312,8 @@ func moveMutants() []*mutant {
 		{
 			name:   "leader-moves-during-a-copy",
 			breaks: "a leader keeps its leadership while a learner catches up, because it retains the log that the learner needs",
-			changes: in("shardctrler/internal/topology/plan_leaders.go",
-				"return m.Learner && !m.caughtUp()", "return false && !m.caughtUp()"),
+			changes: in("shardctrler/internal/topology/plan_speed.go",
+				":= m.Learner && !m.caughtUp()", ":= false && !m.caughtUp()"),
 			killers: by("./shardctrler/internal/topology", "TestAGroupKeepsItsLeaderDuringACopy"),
 		},
 		{

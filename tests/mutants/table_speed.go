@@ -17,6 +17,18 @@ func speedMutants() []*mutant {
 			killers: by("./"+topology, "TestTheCalmTimeOfASlowNodeDoubles"),
 		},
 		{
+			name:    "slow-node-excused-by-a-good-second",
+			breaks:  "a node that loses packets at random is found in time",
+			changes: in(topology+"/speed_watch.go", "trends[n.ID] = earlier", "_ = earlier"),
+			killers: by("./"+topology, "TestABriefLapseDoesNotDelayAVerdict"),
+		},
+		{
+			name:    "slow-nodes-restart-a-copy-forever",
+			breaks:  "a copy ends even if it makes each leader slow",
+			changes: in(topology+"/speed.go", "r.slowDuring = learnersBeside(&d.State, v.Node)", "r.slowDuring = nil"),
+			killers: by("./"+topology, "TestEachVoterInterruptsACopyAtMostOnce"),
+		},
+		{
 			name:    "slow-node-because-it-is-busy",
 			breaks:  "a leader that fills its own links or processors is not called slow",
 			changes: in(topology+"/speed_watch.go", "case worksHarder:", "case worksHarder && false:"),

@@ -95,6 +95,30 @@ func TestASlowNodeLeadsNothingUntilItIsWell(t *testing.T) {
 	})
 }
 
+func TestPutsRecoverFromASlowLeaderAndNoneFails(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		c := newSpeedCluster(t, nodes, 3 /* groups */, 2*time.Millisecond)
+		kv := c.Client()
+		// Each caller goes through the same 30 keys. The last one measures.
+		var counts [5]int
+		putAs := func(caller int) error {
+			counts[caller]++
+			return errorOnly(kv.Put(t.Context(), fmt.Sprint(counts[caller]%30), nil))
+		}
+		put := func() error { return putAs(4) }
+		stop := startCallers(t, 4, func(caller int) error { time.Sleep(50 * time.Millisecond); return putAs(caller) })
+		c.delay(300 * time.Millisecond)
+		deadline := time.Now().Add(handOverMax)
+		during := p90Of(t, put)
+		time.Sleep(time.Until(deadline))
+		if after := p90Of(t, put); during < 300*time.Millisecond || after > 14*time.Millisecond {
+			t.Errorf("the p90 of a put went from %v to %v, want from at least 300ms to at most 14ms", during, after)
+		}
+		stop()
+	})
+}
+
 // The links have just recovered, so only its rank keeps the node from winning.
 func TestASlowNodeCampaignsLast(t *testing.T) {
 	t.Parallel()
@@ -146,7 +170,7 @@ func TestANodeThatLosesPacketsIsSlow(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
 		c := newSpeedCluster(t, nodes, 3 /* groups */, 2*time.Millisecond)
 		c.changeLinks(func(from, to string) { c.Net.SetStreamLossRate(from, to, 0.1) })
-		time.Sleep(3 * handOverMax) // Losses are random, and some seconds without any begin the wait again.
+		time.Sleep(handOverMax)
 		for range 70 {
 			if r, err := c.ClusterClient(0).GetNodeReport(t.Context(), new(flotillav1.GetNodeReportRequest)); err != nil || len(r.Led) > 0 {
 				t.Fatalf("the node leads the groups %v (error %v)", r.GetLed(), err)

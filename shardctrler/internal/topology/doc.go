@@ -213,7 +213,7 @@
 //	'j' node       journal: id u, number u, since i, events u; likewise
 //	'h' 0          holds: pause since i and until i, cancellation since i and until i, node u*, (shard u, until i)*,
 //	               move u*, (group u, replica u)*, user of the pause t and of the cancellation t; from level 6 on
-//	'y' node       speed: the fields of SetSpeed, since i, count u; from level 7 on
+//	'y' node       speed: the fields of SetSpeed, since i, count u, group u*, (group u, learner u)*; from level 7 on
 //	'b' node       maintenance: id u, until i; from level 7 on
 //	'i' 0          earlier pins: (shard u, group u)*; from level 7 on
 //	'z' 0          zones arrive until i; from level 7 on

@@ -58,10 +58,7 @@ func (view *clusterView) shouldTransfer(g Group, observed ObservedGroup, to raft
 	if (!view.isTrusted(to) || isSlower) && view.isTrusted(observed.Leader) {
 		return false
 	}
-	isBeingCopied := func(m ObservedMember) bool { return m.Learner && !m.caughtUp() && !m.Stalled }
-	if slices.ContainsFunc(observed.Members, isBeingCopied) && !interruptsCopies(view.state, observed.Leader) {
-		// Only the current leader keeps the log entries that the copy will need. But a slow leader delays every request,
-		// which is worse than beginning the copy again.
+	if copyForbidsTransfer(view.state, observed, to) {
 		return false
 	}
 	return slices.ContainsFunc(observed.Members, func(m ObservedMember) bool {

@@ -33,14 +33,17 @@ func speedInGroup(s *State, g Group, id raft.NodeID) Speed {
 	return speedAsLeader(s, id)
 }
 
-// interruptingVerdictsMax is the number of a node's recent verdicts for which it hands over during a copy. The copy
-// itself may make each leader slow in turn, and would never end without this limit.
-const interruptingVerdictsMax = 2
-
-// interruptsCopies reports whether a leader hands over even though the copy of a replica must then begin again.
-func interruptsCopies(s *State, leader raft.NodeID) bool {
-	r, _ := find(s.speeds, leader)
-	return r.verdict.Speed == Slow && r.count <= interruptingVerdictsMax
+// copyForbidsTransfer reports whether a group keeps its leader for the copy of a replica. A transfer makes the copy begin
+// again, because only the current leader keeps the log entries that it will need.
+//
+// A slow leader delays every request, so it hands over anyway, but not to a node that was found slow during the same
+// copy. The copy itself may make each leader slow in turn, and would then never end.
+func copyForbidsTransfer(s *State, observed ObservedGroup, to raft.NodeID) bool {
+	target, _ := find(s.speeds, to)
+	return slices.ContainsFunc(observed.Members, func(m ObservedMember) bool {
+		isBeingCopied := m.Learner && !m.caughtUp() && !m.Stalled
+		return isBeingCopied && (!s.isSlow(observed.Leader) || slices.Contains(target.slowDuring, learnerID{observed.ID, m.Replica}))
+	})
 }
 
 // MustHandOver reports whether a node should give up its leaderships without delay.
@@ -72,8 +75,9 @@ func (view *clusterView) fasterLeader(g Group, observed ObservedGroup) (raft.Nod
 	if speed == Fast || (speed == Distant && g.ID != raft.ConfigGroup) {
 		return 0, false
 	}
-	to, ok := view.successor(observed.Members)
-	return to, ok && speedAsLeader(view.state, to) < speed && view.shouldTransfer(g, observed, to)
+	isUnfit := func(m ObservedMember) bool { return !view.shouldTransfer(g, observed, m.Node) }
+	to, ok := view.successor(slices.DeleteFunc(slices.Clone(observed.Members), isUnfit))
+	return to, ok && speedAsLeader(view.state, to) < speed
 }
 
 // warnOfSlowNodes lists the slow nodes for the status.

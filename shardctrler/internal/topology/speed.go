@@ -54,6 +54,26 @@ type speedRecord struct {
 	count uint64
 	// chosenFor has the groups that an operator has told the node to lead although it is distant.
 	chosenFor []raft.GroupID
+	// slowDuring has the learners that the node's groups had when it was last found slow.
+	slowDuring []learnerID
+}
+
+// learnerID identifies the copy of a replica, however often that begins again.
+type learnerID struct {
+	group   raft.GroupID
+	replica raft.ReplicaID
+}
+
+// learnersBeside returns the learners of the groups in which a node votes.
+func learnersBeside(s *State, node raft.NodeID) (learners []learnerID) {
+	for _, g := range s.Groups {
+		for _, m := range g.Members {
+			if m.Learner && hasVoter(g, node) {
+				learners = append(learners, learnerID{g.ID, m.Replica})
+			}
+		}
+	}
+	return learners
 }
 
 func (r speedRecord) key() recordKey { return recordKey{recordSpeed, uint64(r.verdict.Node)} }
@@ -97,8 +117,11 @@ func recordVerdict(d *draft, v SetSpeed, eventKind, reason string) {
 		}
 		r.count++
 	}
-	if v.Speed == Fast {
+	switch v.Speed {
+	case Fast:
 		r.chosenFor = nil
+	case Slow:
+		r.slowDuring = learnersBeside(&d.State, v.Node)
 	}
 	r.verdict, r.since = v, d.Time
 	put(d, &d.speeds, r)
@@ -129,6 +152,7 @@ func (c *codec) speed(r *speedRecord) {
 	c.verdict(&r.verdict)
 	c.fields(&r.since, &r.count)
 	codeNumbers(c, &r.chosenFor)
+	codeList(c, &r.slowDuring, func(l *learnerID) { c.fields(&l.group, &l.replica) })
 }
 
 // speeds writes or reads what a scene has about the speed of nodes.

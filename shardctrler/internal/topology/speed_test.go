@@ -1,6 +1,7 @@
 package topology
 
 import (
+	"cmp"
 	"reflect"
 	"slices"
 	"strings"
@@ -145,10 +146,16 @@ func TestTheCalmTimeOfASlowNodeDoubles(t *testing.T) {
 		f.pass(0)
 		f.want(1, Fast, true /* leads */)
 	}
-	key, loaded := f.state.speeds[0].key(), new(State)
-	value, _ := f.state.record(key)
-	if err := loaded.load(key.encode(), value); err != nil || !reflect.DeepEqual(loaded.speeds, f.state.speeds) {
-		t.Errorf("%+v is loaded as %+v: %v", f.state.speeds, loaded.speeds, err)
+	f.wantStoredSpeeds()
+}
+
+func (f *linkedFleet) wantStoredSpeeds() {
+	for _, r := range f.state.speeds {
+		loaded := new(State)
+		value, _ := f.state.record(r.key())
+		if err := loaded.load(r.key().encode(), value); err != nil || !reflect.DeepEqual(loaded.speeds, []speedRecord{r}) {
+			f.t.Errorf("%+v is loaded as %+v: %v", r, loaded.speeds, err)
+		}
 	}
 }
 
@@ -161,8 +168,27 @@ func TestANodeThatSeemsSlowGetsNoGroupBack(t *testing.T) {
 	f.pass(0)
 	f.want(1, Fast, false /* leads */)
 	clear(f.ofNode)
+	f.pass(lapseMax - 2*time.Second)
+	f.want(1, Fast, false /* leads */)
 	f.pass(0)
 	f.want(1, Fast, true /* leads */)
+}
+
+func TestABriefLapseDoesNotDelayAVerdict(t *testing.T) {
+	// Each character is a review, at which the node seems slow (x) or well.
+	for reviews, want := range map[string]Speed{"x...xxx": Slow, "xxxxxx..x": Slow, "x....xxxxxx": Fast, "xxxxxx.....": Fast} {
+		f := newLinkedFleet(t, 3, "abc")
+		for _, review := range reviews {
+			clear(f.ofNode)
+			if review == 'x' {
+				f.ofNode[1] = millis(2, 200, 2)
+			}
+			f.pass(0)
+		}
+		if got := f.state.speedOf(1); got != want {
+			t.Errorf("%s: the speed is %d, want %d", reviews, got, want)
+		}
+	}
 }
 
 func TestSpeedAndTheLeaderZone(t *testing.T) {
@@ -218,7 +244,7 @@ func TestOnlyASlowLeaderHandsOverDuringACopy(t *testing.T) {
 func TestAnOperatorSeesAndOverrulesASlowNode(t *testing.T) {
 	f := newLinkedFleet(t, 3, "abc")
 	f.ofNode[1] = millis(300, 310, 2)
-	f.pass(verdictAfter)
+	f.pass(verdictAfter + 2*time.Second)
 	x, err := ExplainNode(f.state, f.plannerInput(), 1)
 	if err != nil {
 		t.Fatal(err)
@@ -259,19 +285,27 @@ func TestASlowNodeRecoversAtItsUsualSpeed(t *testing.T) {
 	}
 }
 
-func TestASlowLeaderInterruptsACopyOnlyTwice(t *testing.T) {
+// The copy makes each leader slow, and a node recovers as soon as it has handed over.
+func TestEachVoterInterruptsACopyAtMostOnce(t *testing.T) {
 	f := newLinkedFleet(t, 3, "abc")
-	g, _ := f.state.Group(2)
-	for i, want := range []bool{true, true, false, false} {
-		f.mustOrder(SetSpeed{Node: g.Preferred, Speed: Fast})
-		f.mustOrder(SetSpeed{Node: g.Preferred, Speed: Slow})
-		view := newPlanner(f.state, f.plannerInput())
-		observed, _ := view.observedGroup(g.ID)
-		observed.Members = append(observed.Members, ObservedMember{Member: shardmap.Member{Replica: 9, Node: 4, Learner: true}, Lag: -1})
-		if got := view.shouldTransfer(g, observed, g.Preferred%3+1); got != want {
-			t.Errorf("the leader hands over after verdict %d: %t", i+1, got)
+	voters, leader := f.state.Groups[1].Members, raft.NodeID(1)
+	observed := f.plannerInput().Groups[1]
+	for replica := raft.ReplicaID(10); replica < 15; replica++ {
+		learner := shardmap.Member{Replica: replica, Node: 4, Learner: true}
+		f.state.Groups[1].Members = append(slices.Clip(voters), learner)
+		observed.Members = append(observed.Members[:3:3], ObservedMember{Member: learner, Lag: -1})
+		for i, want := range []bool{true, true, false, false} {
+			observed.Leader = leader
+			f.mustOrder(SetSpeed{Node: leader, Speed: Slow})
+			to, got := newPlanner(f.state, f.plannerInput()).fasterLeader(f.state.Groups[1], observed)
+			if got != want {
+				t.Fatalf("the leader hands over at verdict %d during the copy of replica %d: %t", i+1, replica, got)
+			}
+			f.mustOrder(SetSpeed{Node: leader, Speed: Fast})
+			leader = cmp.Or(to, leader)
 		}
 	}
+	f.wantStoredSpeeds()
 }
 
 func TestANodeThatWorksHarderThanMostRivalsIsNotSlow(t *testing.T) {

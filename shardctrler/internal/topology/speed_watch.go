@@ -12,6 +12,10 @@ import (
 // themselves take five seconds to show a change, and the leaders must have moved within 30.
 const verdictAfter = 12 * time.Second
 
+// lapseMax is how long a node may seem well without ending the wait for a verdict. Packets are lost at random, so a
+// lossy link has good seconds too.
+const lapseMax = 6 * time.Second
+
 // threshold says when one round trip is much slower than another: its base or its peak must be over factor times the
 // other's, and exceed that by a margin.
 type threshold struct {
@@ -115,23 +119,24 @@ type SpeedWatch struct {
 	trends map[raft.NodeID]trend
 }
 
-// trend says since when a node has continuously had another speed than the recorded one.
+// trend says since when a node has had another speed than the recorded one.
 type trend struct {
 	recorded Speed
 	// found is the finding in that time that is nearest to the recorded speed.
 	found Speed
-	since time.Time
+	// since and latest are the times of the first and the last such finding.
+	since, latest time.Time
 }
 
 // follow returns the trend after another finding, which must differ from the recorded speed.
 func (t trend) follow(now time.Time, recorded, found Speed) trend {
 	switch {
 	case t.recorded == recorded && min(t.found, found) > recorded:
-		return trend{recorded, min(t.found, found), t.since}
+		return trend{recorded, min(t.found, found), t.since, now}
 	case t.recorded == recorded && max(t.found, found) < recorded:
-		return trend{recorded, max(t.found, found), t.since}
+		return trend{recorded, max(t.found, found), t.since, now}
 	}
-	return trend{recorded, found, now}
+	return trend{recorded, found, now, now}
 }
 
 // Review returns the verdicts that are due, which the caller must commit. It notes in o which nodes seem slow.
@@ -145,13 +150,18 @@ func (w *SpeedWatch) Review(now time.Time, s *State, links *Links, o *Observed) 
 	for _, n := range s.Nodes {
 		record, _ := find(s.speeds, n.ID)
 		found := judge.find(n.ID, record.verdict)
-		if found.Speed == Slow {
+		earlier := w.trends[n.ID]
+		isLapse := record.verdict.Speed == earlier.recorded && earlier.found == Slow && found.Speed != Slow && now.Sub(earlier.latest) <= lapseMax
+		if found.Speed == Slow || isLapse {
 			o.seemSlow = append(o.seemSlow, n.ID)
 		}
-		if found.Speed == record.verdict.Speed {
+		if isLapse {
+			trends[n.ID] = earlier
+		}
+		if isLapse || found.Speed == record.verdict.Speed {
 			continue
 		}
-		t, wait := w.trends[n.ID].follow(now, record.verdict.Speed, found.Speed), verdictAfter
+		t, wait := earlier.follow(now, record.verdict.Speed, found.Speed), verdictAfter
 		trends[n.ID] = t
 		if t.found < t.recorded {
 			wait = record.calmTime()
