@@ -23,7 +23,7 @@ const (
 	// changeTimeout is how long a refused membership change is retried before it is abandoned.
 	changeTimeout = 10 * time.Second
 	// transferHold is how long a group keeps its leader after a transfer.
-	transferHold = 30 * time.Second
+	transferHold = topology.TransferHold
 	// transferHoldUrgent replaces transferHold while the leader is slow or in maintenance. It is longer than observeEvery,
 	// so that the reports show by then whether the transfer has worked.
 	transferHoldUrgent = 5 * time.Second

@@ -216,7 +216,11 @@ func (c *Controller) explain(ctx context.Context, s *topology.State, r *flotilla
 	case *flotillav1.ExplainRequest_Shard:
 		return topology.ExplainShard(s, c.observeCluster(ctx, s), shardmap.ShardID(subject.Shard))
 	case *flotillav1.ExplainRequest_Group:
-		return topology.ExplainGroup(s, c.observeCluster(ctx, s), raft.GroupID(subject.Group))
+		observed := c.observeCluster(ctx, s)
+		if turn := c.lastTurn.Load(); turn != nil {
+			topology.CopyLeaderHolds(&observed, turn.observed)
+		}
+		return topology.ExplainGroup(s, observed, raft.GroupID(subject.Group))
 	case *flotillav1.ExplainRequest_Node:
 		return topology.ExplainNode(s, c.observeCluster(ctx, s), raft.NodeID(subject.Node))
 	case *flotillav1.ExplainRequest_Decision:

@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -175,6 +176,9 @@ func (x *Explanation) addLoad(s *State, p *planner, shard shardmap.ShardID) (sha
 	}
 	groupLoad = servedLoad(s, observed)
 	x.addFact("its load is %s; the %d shards of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(thisShard), len(s.ShardsOf(observed.ID)), observed.ID, groupLoad)
+	if s.Has(protocol.Level7) {
+		x.addFact("its requests use %s of a core", fmt.Sprintf("%.1f %%", 100*float64(thisShard.cost())/core))
+	}
 	return thisShard.total(), groupLoad
 }
 
@@ -220,10 +224,8 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 		x.addFact("its leader is not known")
 	case g.Preferred == 0 || observed.Leader == g.Preferred:
 		x.addFact("node %d leads it", observed.Leader)
-	case p.seemsSlow(g.Preferred):
-		x.addFact("node %d leads it; node %d is preferred, but is slow", observed.Leader, g.Preferred)
 	default:
-		x.addFact("node %d leads it; node %d is preferred, and takes over when it is up and has caught up", observed.Leader, g.Preferred)
+		x.addFact("node %d leads it; node %d is preferred, %s", observed.Leader, g.Preferred, p.takeoverText(g, observed))
 	}
 	x.addGroupRelief(p, id)
 	x.addDamage(p, observed)

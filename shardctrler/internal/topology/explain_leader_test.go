@@ -1,0 +1,45 @@
+package topology
+
+import (
+	"strings"
+	"testing"
+	"time"
+)
+
+func wantFact(t *testing.T, x *Explanation, err error, want string) {
+	t.Helper()
+	if err != nil || !strings.Contains(strings.Join(x.Facts, "\n"), want) {
+		t.Errorf("got %+v and the error %v, want the fact %q", x, err, want)
+	}
+}
+
+func TestExplainWhyThePreferredNodeWaits(t *testing.T) {
+	f := maintenanceFleet(t, 3, "a")
+	g := f.state.Groups[1]
+	f.mustOrder(maintain(g.Preferred))
+	f.settle()
+	x, err := ExplainGroup(f.state, f.observe(), g.ID)
+	wantFact(t, x, err, "preferred, but is in maintenance until")
+	f.mustOrder(MaintainNode{Node: g.Preferred, End: true})
+	for want, change := range map[string]func(*Observed){
+		"can take over now": func(*Observed) {},
+		"for up to 30s":     func(o *Observed) { CopyLeaderHolds(o, Observed{Groups: []ObservedGroup{{ID: g.ID, Hold: true}}}) },
+		"change of members": func(o *Observed) { o.Groups[1].Joint = true },
+		"up and ready":      func(o *Observed) { o.Nodes[g.Preferred-1].Ready = false },
+	} {
+		o := f.observe()
+		change(&o)
+		x, err := ExplainGroup(f.state, o, g.ID)
+		wantFact(t, x, err, want)
+	}
+}
+
+func TestExplainTheCPUOfAShard(t *testing.T) {
+	f := maintenanceFleet(t, 3, "a")
+	o := f.observe()
+	g := &o.Groups[1]
+	shards := f.state.ShardsOf(g.ID)
+	g.Measured, g.Loads = time.Minute, []ShardLoad{{Shard: shards[0], timedMicros: 123_000}, {Shard: shards[1], timedMicros: 400_000}}
+	x, err := ExplainShard(f.state, o, shards[0])
+	wantFact(t, x, err, "its requests use 12.3 % of a core")
+}
