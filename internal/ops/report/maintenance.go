@@ -57,3 +57,37 @@ func NextFailureText(s *flotillav1.ClusterStatus, node uint64) string {
 	}
 	return text
 }
+
+// RecoveryAdvice names the missing voters of a group that are only in maintenance, and says whether their return would
+// make the recovery needless. It returns "" if there are none.
+func RecoveryAdvice(s *flotillav1.ClusterStatus, recovery *flotillav1.Recovery) string {
+	i := slices.IndexFunc(s.GetGroups(), func(g *flotillav1.GroupStatus) bool { return g.Id == recovery.GetGroup() })
+	if i < 0 {
+		return ""
+	}
+	index, voters, intact := newStatusIndex(s), 0, 0
+	var maintained []string
+	for _, r := range s.Groups[i].Replicas {
+		if r.Role == "learner" {
+			continue
+		}
+		voters++
+		isIntact := func(l *flotillav1.LocalReplica) bool { return l.NodeId == r.NodeId && !l.Suspect && !l.Damaged }
+		if slices.ContainsFunc(recovery.GetReplicas(), isIntact) {
+			intact++
+		} else if index.inMaintenance[r.NodeId] && slices.Contains(recovery.GetLostNodes(), r.NodeId) {
+			maintained = append(maintained, NodeText(s, r.NodeId))
+		}
+	}
+	if len(maintained) == 0 {
+		return ""
+	}
+	text := joinNames(maintained) + " is only in maintenance: start it"
+	if len(maintained) > 1 {
+		text = joinNames(maintained) + " are only in maintenance: start them"
+	}
+	if intact+len(maintained) > voters/2 {
+		return fmt.Sprintf("%s instead, and group %d has its majority again and loses nothing", text, recovery.GetGroup())
+	}
+	return fmt.Sprintf("%s first; group %d may still need a recovery, but may lose less", text, recovery.GetGroup())
+}

@@ -3,7 +3,6 @@ package report
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/phrase"
@@ -51,7 +50,7 @@ func ConfigTrouble(s *flotillav1.ClusterStatus) (text string, noQuorum bool) {
 			return "the config group is electing a leader: try again in a few seconds", false
 		}
 		return phrase.Sprintf("the config group has no quorum: %d of its %d replicas cannot be reached, on %s. Start these nodes again. If they are lost for good, see flotilla config recover --help",
-			len(down), voters, strings.Join(down, " and ")), true
+			len(down), voters, joinNames(down)), true
 	}
 	return "", false
 }

@@ -254,17 +254,17 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 	case len(damaged) > 0 && len(damaged) == len(g.Replicas):
 		return "every replica is damaged: keep all data directories, and wait until they have repaired each other"
 	case len(maintained) > 0:
-		return fmt.Sprintf("start %s again; a node in maintenance is not replaced", strings.Join(slices.Concat(maintained, down), " and "))
+		return fmt.Sprintf("start %s again; a node in maintenance is not replaced", joinNames(slices.Concat(maintained, down)))
 	case missingNodes > 0 && len(down) > 0:
-		return fmt.Sprintf("start %s again, or %s", strings.Join(down, " and "), CountWithNoun(missingNodes, "new node"))
+		return fmt.Sprintf("start %s again, or %s", joinNames(down), CountWithNoun(missingNodes, "new node"))
 	case missingNodes > 0:
 		return "start " + CountWithNoun(missingNodes, "new node")
 	case len(down) > 0:
-		return fmt.Sprintf("start %s again, or wait until other nodes have the copies", strings.Join(down, " and "))
+		return fmt.Sprintf("start %s again, or wait until other nodes have the copies", joinNames(down))
 	case len(damaged) > 0:
-		return fmt.Sprintf("wait until the damaged data on %s is repaired", strings.Join(damaged, " and "))
+		return fmt.Sprintf("wait until the damaged data on %s is repaired", joinNames(damaged))
 	case len(behind) > 0:
-		return fmt.Sprintf("wait until the replica on %s has caught up", strings.Join(behind, " and "))
+		return fmt.Sprintf("wait until the replica on %s has caught up", joinNames(behind))
 	}
 	return "wait until other nodes have the copies"
 }

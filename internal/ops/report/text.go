@@ -80,7 +80,10 @@ func joinNames(names []string) string {
 	if omittedCount := len(names) - listedMax; omittedCount > 0 {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:listedMax], ", "), omittedCount)
 	}
-	return strings.Join(names, " and ")
+	if last := len(names) - 1; last > 0 {
+		return strings.Join(names[:last], ", ") + " and " + names[last]
+	}
+	return strings.Join(names, "")
 }
 
 // groupsText names groups, such as "group 2" or "groups 2-5, 7".
