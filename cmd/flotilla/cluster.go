@@ -34,7 +34,7 @@ func newNodeCommand(g *globals) *cobra.Command {
 	list := newListCommand(g, "List the nodes with their addresses, replicas and versions", getVersions,
 		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Nodes, toNodeJSON) },
 		func(out io.Writer, s *flotillav1.ClusterStatus) error {
-			return printNodes(out, s.Nodes, true /* withVersions */)
+			return printNodes(out, s.Nodes, true /* withDetails */)
 		})
 	list.Long = `List the nodes. PROTOCOL is the highest feature level that a node's version supports.
 LEVEL is the one that its files are prepared for; see "flotilla upgrade".`

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -59,19 +58,31 @@ while the node is down.`,
 		g.order.Nodes = []uint64{node.Id}
 		order := &flotillav1.MaintainNode{Node: node.Id, ForMs: length.Milliseconds(), End: *end}
 		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_MaintainNode{MaintainNode: order}, DryRun: *dryRun}
-		if *end {
-			return changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string { return maintenanceEndText(node) })
+		var before *flotillav1.NodeStatus
+		if !*dryRun {
+			s, err := g.cluster.Status(c.Context(), false /* shards */)
+			if err != nil {
+				fmt.Fprintln(c.ErrOrStderr(), "flotilla: cannot tell whether the node was in maintenance:", admin.OneLine(err))
+			}
+			before = findNodeStatus(s, node.Id)
 		}
-		return beginMaintenance(c, g, r, node)
+		if *end {
+			return changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string { return maintenanceEndText(node, before) })
+		}
+		return beginMaintenance(c, g, r, node, before)
 	}
 	return asOrder(g, command, "the node leads no group, and can stop")
 }
 
-func beginMaintenance(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequest, node *flotillav1.Node) error {
+func beginMaintenance(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequest, node *flotillav1.Node, before *flotillav1.NodeStatus) error {
 	id, length := node.Id, time.Duration(r.GetMaintainNode().GetForMs())*time.Millisecond
 	g.pursue(goal.ReadyToStop(id))
 	err := changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
-		return fmt.Sprintf("node %d (%s) is in maintenance for %v", id, report.Printable(node.Name), length)
+		text := fmt.Sprintf("node %d (%s) is in maintenance for %v", id, report.Printable(node.Name), length)
+		if end := report.MaintenanceEnd(before); end != "" {
+			text += "; this replaces its maintenance until " + end
+		}
+		return text
 	})
 	if err != nil {
 		return err
@@ -83,15 +94,35 @@ func beginMaintenance(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterR
 		fmt.Fprintln(c.ErrOrStderr(), "flotilla: cannot tell what one more failure would stop:", admin.OneLine(err))
 		return nil
 	}
-	if i := slices.IndexFunc(s.Nodes, func(n *flotillav1.NodeStatus) bool { return n.Node.GetId() == id }); i >= 0 {
-		g.order.Until = report.MaintenanceEnd(s.Nodes[i])
+	g.order.Until = report.MaintenanceEnd(findNodeStatus(s, id))
+	if g.order.Until != "" && !r.DryRun {
+		fmt.Fprintln(c.OutOrStdout(), "the maintenance ends at", g.order.Until)
 	}
 	fmt.Fprintln(c.OutOrStdout(), report.Printable(report.NextFailureText(s, id)))
 	return nil
 }
 
-func maintenanceEndText(n *flotillav1.Node) string {
-	text := fmt.Sprintf("node %d (%s) is not in maintenance now", n.Id, report.Printable(n.Name))
+// findNodeStatus returns nil if the status is nil or lacks the node.
+func findNodeStatus(s *flotillav1.ClusterStatus, id uint64) *flotillav1.NodeStatus {
+	for _, n := range s.GetNodes() {
+		if n.Node.GetId() == id {
+			return n
+		}
+	}
+	return nil
+}
+
+// maintenanceEndText says what --end has done. The node's status before the order is nil if it is unknown.
+func maintenanceEndText(n *flotillav1.Node, before *flotillav1.NodeStatus) string {
+	text := fmt.Sprintf("node %d (%s) ", n.Id, report.Printable(n.Name))
+	switch end := report.MaintenanceEnd(before); {
+	case before == nil:
+		text += "is not in maintenance now"
+	case end == "":
+		text += "was not in maintenance"
+	default:
+		text += "is no longer in maintenance, which would have lasted until " + end
+	}
 	if n.State == "down" {
 		text += "; it is down, so replace-after applies, counted from when it stopped"
 	}

@@ -112,6 +112,8 @@ func TestMaintenanceWaitsForAnElection(t *testing.T) {
 		for _, n := range c.Nodes {
 			c.Net.Cut(c.Nodes[lost].Host, n.Host)
 		}
+		// Only a dry run is sent at once. Otherwise the command first gets a status, which outlasts this election.
+		c.mustRun(accepted + " --dry-run")
 		c.expect(accepted, exitOK, "is in maintenance for 1h")
 		c.expect(refused, exitFailed, "would have no majority")
 	})
@@ -161,5 +163,42 @@ func TestALateOrderBringsNoMaintenanceBack(t *testing.T) {
 		_, err = send(lastAttempt)
 		c.noError(err)
 		c.expect("node can-stop 1 --wait 10s", exitOK, "can stop")
+	})
+}
+
+func TestCommandsDescribeAMaintenance(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(3, cluster.Shape{Shards: 4, Groups: 3})
+		c.mustRun("move wait --balanced")
+		time.Sleep(30 * time.Second) // A group keeps its leader for this long after a transfer.
+		group := uint64(2)
+		if c.Leader(group) == c.Leader(1) {
+			group++
+		}
+		order := fmt.Sprint("node maintain ", c.ID(c.Leader(group)))
+		dayIn := func(d time.Duration) string { return time.Now().Add(d).UTC().Format(time.DateOnly) }
+		c.expect(order+" --end", exitOK, "was not in maintenance")
+		c.expect(order+" --for 72h --wait", exitOK, "the maintenance ends at "+dayIn(72*time.Hour))
+		c.expect(order+" --for 24h", exitOK, "replaces its maintenance until "+dayIn(72*time.Hour))
+		c.expect("node list", exitOK, dayIn(24*time.Hour))
+		c.expect(order+" --end", exitOK, "would have lasted until "+dayIn(24*time.Hour))
+		time.Sleep(10 * time.Second)
+		c.expect(fmt.Sprint("explain group ", group), exitOK, "keeps its leader for up to 30s")
+	})
+}
+
+func TestRecoverNamesANodeInMaintenance(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(5, smallShape)
+		c.mustRun("move wait --balanced")
+		maintained := c.Leader(2)
+		c.mustRun(fmt.Sprint("node maintain --for 1h --wait ", c.ID(maintained)))
+		lost := c.Leader(2)
+		c.Stop(maintained)
+		c.Stop(lost)
+		time.Sleep(30 * time.Second)
+		c.expect("group recover 2", exitFailed, "is only in maintenance: start it instead")
+		c.Start(maintained)
+		c.Leader(2)
 	})
 }

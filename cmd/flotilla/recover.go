@@ -14,6 +14,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 func newRecoverCommand(g *globals) *cobra.Command {
@@ -74,6 +75,7 @@ first with "flotilla config recover".`,
 		if err != nil {
 			return err
 		}
+		r.printAdvice(c.Context(), recoveries)
 		if !*acceptLoss {
 			return nothingChanged(recoveries)
 		}
@@ -154,6 +156,20 @@ func (r *groupRecovery) inspect(ctx context.Context, all bool) (recoveries []*fl
 		return nil, err
 	}
 	return recoveries, nil
+}
+
+// printAdvice names the missing nodes that are only in maintenance. A recovery must also work without a status.
+func (r *groupRecovery) printAdvice(ctx context.Context, recoveries []*flotillav1.Recovery) {
+	s, err := r.cluster.Status(ctx, false /* shards */)
+	if err != nil {
+		fmt.Fprintln(r.stderr, "flotilla: cannot tell whether a missing node is only in maintenance:", admin.OneLine(err))
+		return
+	}
+	for _, recovery := range recoveries {
+		if advice := report.RecoveryAdvice(s, recovery); advice != "" {
+			fmt.Fprintf(r.out, "\n%s\n", report.Printable(advice))
+		}
+	}
 }
 
 func nothingChanged(recoveries []*flotillav1.Recovery) error {

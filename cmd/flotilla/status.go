@@ -68,7 +68,7 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 		fmt.Fprintln(out, p.Text)
 	}
 	fmt.Fprintln(out)
-	if err := printNodes(out, s.Nodes, false /* withVersions */); err != nil {
+	if err := printNodes(out, s.Nodes, false /* withDetails */); err != nil {
 		return err
 	}
 	fmt.Fprintln(out)
@@ -159,20 +159,29 @@ func lastBackupText(s *flotillav1.ClusterStatus) string {
 	return time.UnixMilli(last).UTC().Format(time.RFC3339)
 }
 
-// printNodes prints a table of the nodes. The version columns are optional, because the table is wide.
-func printNodes(out io.Writer, nodes []*flotillav1.NodeStatus, withVersions bool) error {
+// printNodes prints a table of the nodes. The columns for versions and maintenance are optional, because the table is wide.
+func printNodes(out io.Writer, nodes []*flotillav1.NodeStatus, withDetails bool) error {
 	columns := []string{"node", "name", "state", "zone", "addr", "resp", "http", "leaders", "replicas"}
-	if withVersions {
+	if withDetails {
 		columns = append(columns, "version", "protocol", "level")
 	}
-	t := newTable(out, append(columns, "stored", "led")...)
+	columns = append(columns, "stored", "led")
+	withMaintenance := withDetails && slices.ContainsFunc(nodes, func(n *flotillav1.NodeStatus) bool { return n.MaintenanceUntilMs != 0 })
+	if withMaintenance {
+		columns = append(columns, "maintenance-until")
+	}
+	t := newTable(out, columns...)
 	for _, n := range nodes {
 		zone := cmp.Or(n.Node.GetZone(), "-")
 		cells := []any{n.Node.GetId(), n.Node.GetName(), n.Node.GetState(), zone, n.Node.GetAddr(), n.Node.GetRespAddr(), n.Node.GetHttpAddr(), countText(n.Leaders), countText(n.Replicas)}
-		if withVersions {
+		if withDetails {
 			cells = append(cells, cmp.Or(n.Version, "-"), idText(uint64(n.Protocol)), idText(uint64(n.Level)))
 		}
-		t.row(append(cells, sizeCell(n.StoredBytes), sizeCell(n.LedBytes))...)
+		cells = append(cells, sizeCell(n.StoredBytes), sizeCell(n.LedBytes))
+		if withMaintenance {
+			cells = append(cells, cmp.Or(report.MaintenanceEnd(n), "-"))
+		}
+		t.row(cells...)
 	}
 	return t.flush()
 }
