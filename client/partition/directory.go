@@ -7,10 +7,14 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
+	"github.com/flotilla-kv/flotilla/internal/partitions/store"
 )
 
-// ErrNoOwner means that a set has no workers, or only workers that are leaving.
+// ErrNoOwner means that a partition has no owner. Its set has no workers, or none that can take it at present.
 var ErrNoOwner = errors.New("the set has no workers")
 
 // Member describes a worker of a set.
@@ -18,117 +22,191 @@ type Member struct {
 	Name, Address string
 }
 
+func memberOf(e plan.Entry) Member { return Member{Name: e.Name, Address: e.Address} }
+
 // Directory tells callers which worker owns a key. Make it with Follow. All methods are safe for concurrent use, and none
 // sends a request to the cluster.
 //
-// A directory usually lags by a few milliseconds, and keeps its last state while the cluster is out of reach. It names
-// a dead worker until another worker has removed it. So its answer is a hint, and Worker.Do decides.
+// A directory usually lags by a few milliseconds. It keeps its last state while the cluster is out of reach or the table
+// is unreadable. It names a dead worker until another worker has removed it. So its answer is a hint, and Worker.Do
+// decides.
 type Directory struct {
-	set    setName
-	mirror *client.Mirror
+	set  store.Set
+	feed *feed
 
 	// mu guards the fields below.
 	mu      sync.Mutex
-	decoder tableDecoder
+	decoder store.Decoder
 	latest  *view
 }
 
 // view is the table at one point in time. It is immutable.
 type view struct {
-	table table
-	// version is that of the table's head.
-	version uint64
-	// owners is the result of table.owners.
+	store.TableKeys
+	// owners is the result of Table.Owners.
 	owners []int
 	// changed is closed when the view is outdated.
 	changed <-chan struct{}
-	// err is set if the mirror has ended, or if the table is unreadable. The table is then empty.
+	// err is set if the table cannot be read. The view then has the last table that could, unless the error is final.
 	err error
 }
 
 // Follow loads the table of a set, and keeps it up to date until Close. The set need not exist yet. ctx limits only the
 // loading.
 func Follow(ctx context.Context, c *client.Client, set string) (*Directory, error) {
-	d, err := follow(ctx, c, setName(set))
+	d, err := follow(ctx, c, store.Set(set))
 	if err != nil {
 		return nil, fmt.Errorf("follow set %q: %w", set, err)
 	}
 	return d, nil
 }
 
-func follow(ctx context.Context, c *client.Client, set setName) (*Directory, error) {
-	if err := set.check(); err != nil {
+func follow(ctx context.Context, c *client.Client, set store.Set) (*Directory, error) {
+	if err := set.Check(); err != nil {
 		return nil, err
 	}
 	if c == nil {
 		return nil, fmt.Errorf("%w: the client is nil", client.ErrInvalid)
 	}
-	mirror, err := c.Mirror(ctx, set.tablePrefix())
+	feed, err := startFeed(ctx, c, set.TablePrefix())
 	if err != nil {
 		return nil, err
 	}
-	return &Directory{set: set, mirror: mirror, decoder: tableDecoder{set: set}}, nil
+	d := &Directory{set: set, feed: feed, decoder: store.Decoder{Set: set}, latest: new(view)}
+	// This is the table to keep if the next one is unreadable.
+	d.view()
+	return d, nil
 }
 
 // view returns the current table. It decodes the keys only if they have changed.
 func (d *Directory) view() *view {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	changed := d.mirror.Changed()
-	if err := d.mirror.Err(); err != nil {
+	mirror, changed, err := d.feed.current()
+	if isFinal(err) {
 		return &view{changed: changed, err: err}
 	}
-	if d.latest == nil || d.latest.changed != changed {
-		t, version, err := d.decoder.decode(d.mirror.Items())
-		d.latest = &view{table: t, version: version, owners: t.owners(), changed: changed, err: err}
+	if d.latest.changed == changed {
+		return d.latest
 	}
+	var keys store.TableKeys
+	if err == nil {
+		keys, err = d.decoder.Table(mirror.Items())
+	}
+	if err != nil {
+		keys = d.latest.TableKeys
+	}
+	d.latest = &view{TableKeys: keys, owners: keys.Table.Owners(), changed: changed, err: err}
 	return d.latest
 }
 
-// locate returns the partition of a key and its owner. The owner is the zero entry if there is none.
-func (v *view) locate(key string) (id int, owner entry) {
-	if v.table.partitions == 0 {
-		return 0, entry{}
-	}
-	id = partitionOf(key, v.table.partitions)
-	if v.owners[id] < 0 {
-		return id, entry{}
-	}
-	return id, v.table.workers[v.owners[id]]
+// partitionOf returns the partition of a key. partitions must be positive.
+func partitionOf(key string, partitions int) int {
+	return int(xxhash.Sum64String(key) % uint64(partitions))
 }
 
-func (e entry) member() Member { return Member{Name: e.Name, Address: e.Address} }
+func checkID(id, partitions int) error {
+	if id < 0 || id >= partitions {
+		return fmt.Errorf("%w: the partition is %d, want 0 to %d", client.ErrInvalid, id, partitions-1)
+	}
+	return nil
+}
+
+// partitions returns the number of partitions, or why it is unknown.
+func (v *view) partitions() (int, error) {
+	switch {
+	case v.Table.Partitions > 0:
+		return v.Table.Partitions, nil
+	case v.err != nil:
+		return 0, v.err
+	}
+	return 0, ErrNoOwner
+}
+
+// ownerOfKey is like owner, for the partition of a key.
+func (v *view) ownerOfKey(key string) (plan.Entry, error) {
+	partitions, err := v.partitions()
+	if err != nil {
+		return plan.Entry{}, err
+	}
+	return v.owner(partitionOf(key, partitions))
+}
+
+// owner returns the entry that has a partition. After an error, the entry is zero.
+func (v *view) owner(id int) (plan.Entry, error) {
+	partitions, err := v.partitions()
+	if err == nil {
+		err = checkID(id, partitions)
+	}
+	switch {
+	case err != nil:
+		return plan.Entry{}, err
+	case len(v.Table.Workers) == 0:
+		return plan.Entry{}, ErrNoOwner
+	case v.owners[id] < 0:
+		return plan.Entry{}, fmt.Errorf("%w that can take partition %d at present", ErrNoOwner, id)
+	}
+	return v.Table.Workers[v.owners[id]], nil
+}
 
 // Owner returns the worker that owns a key. The error matches ErrNoOwner if there is none. Any other error is that of Err.
 func (d *Directory) Owner(key string) (Member, error) {
-	v := d.view()
-	_, owner := v.locate(key)
-	err := v.err
-	if err == nil && owner.Lease == 0 {
-		err = ErrNoOwner
-	}
+	owner, err := d.view().ownerOfKey(key)
+	return memberOf(owner), d.named(err)
+}
+
+// OwnerOf is like Owner, for a partition's number. If the set has no such partition, the error matches client.ErrInvalid.
+func (d *Directory) OwnerOf(partition int) (Member, error) {
+	owner, err := d.view().owner(partition)
+	return memberOf(owner), d.named(err)
+}
+
+// PartitionOf returns the number of a key's partition. It fails as Partitions does.
+func (d *Directory) PartitionOf(key string) (int, error) {
+	partitions, err := d.Partitions()
 	if err != nil {
-		return Member{}, fmt.Errorf("set %q: %w", d.set, err)
+		return 0, err
 	}
-	return owner.member(), nil
+	return partitionOf(key, partitions), nil
+}
+
+// Partitions returns the number of partitions. The error matches ErrNoOwner if no worker has ever joined the set. Any other
+// error is that of Err.
+func (d *Directory) Partitions() (int, error) {
+	partitions, err := d.view().partitions()
+	return partitions, d.named(err)
+}
+
+func (d *Directory) named(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("set %q: %w", d.set, err)
 }
 
 // Members returns all workers, each with the IDs of its partitions in ascending order.
 func (d *Directory) Members() map[Member][]int {
 	members := make(map[Member][]int)
-	for _, e := range d.view().table.workers {
-		members[e.member()] = slices.Sorted(slices.Values(e.Partitions))
+	for _, e := range d.view().Table.Workers {
+		members[memberOf(e)] = slices.Sorted(slices.Values(e.Partitions))
 	}
 	return members
 }
 
 // Changed returns a channel that is closed at the next change of the set, or when the directory has ended. To miss no
 // change, call it before Owner or Members.
-func (d *Directory) Changed() <-chan struct{} { return d.mirror.Changed() }
+func (d *Directory) Changed() <-chan struct{} {
+	_, changed, _ := d.feed.current()
+	return changed
+}
 
 // Err returns nil while the directory works. Otherwise it returns the error of client.Mirror.Err, or one that matches
-// client.ErrInvalid if the set's keys are unreadable.
+// client.ErrInvalid if the set's keys are unreadable. The directory has ended if the error matches client.ErrClosed or
+// client.ErrOtherCluster. After any other, it answers from its last table, and recovers by itself.
 func (d *Directory) Err() error { return d.view().err }
 
 // Close ends the directory. Calls on its gRPC connections then fail.
-func (d *Directory) Close() error { return d.mirror.Close() }
+func (d *Directory) Close() error {
+	d.feed.close()
+	return nil
+}

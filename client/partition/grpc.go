@@ -2,6 +2,7 @@ package partition
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -102,11 +103,10 @@ func (b resolverBuilder) Build(_ resolver.Target, cc resolver.ClientConn, _ reso
 	r := &setResolver{stop: cancel}
 	r.goroutine.Go(func() {
 		for ctx.Err() == nil {
-			hasEnded := b.directory.mirror.Err() != nil
 			v := b.directory.view()
 			// An error would ask the resolver to try again, but it reports each change anyway.
 			cc.UpdateState(resolver.State{Endpoints: endpointsOf(v), ServiceConfig: config, Attributes: attributes.New(viewKey{}, v)})
-			if hasEnded {
+			if isFinal(v.err) {
 				return
 			}
 			select {
@@ -137,7 +137,7 @@ func (r *setResolver) Close() {
 // worker at once, without the backoff from the time when it was down. If workers share an address, the first endpoint
 // counts, so the youngest come first.
 func endpointsOf(v *view) (endpoints []resolver.Endpoint) {
-	for _, e := range slices.Backward(v.table.workers) {
+	for _, e := range slices.Backward(v.Table.Workers) {
 		if e.Address != "" {
 			address := resolver.Address{Addr: e.Address, ServerName: e.Address, Attributes: attributes.New(leaseKey{}, e.Lease)}
 			endpoints = append(endpoints, resolver.Endpoint{Addresses: []resolver.Address{address}})
@@ -198,15 +198,13 @@ type keyPicker struct {
 // Pick implements balancer.Picker. An error with a status ends the call. After any other, it waits for the next picker.
 func (p keyPicker) Pick(info balancer.PickInfo) (balancer.PickResult, error) {
 	key, hasKey := info.Ctx.Value(routingKey{}).(string)
-	_, owner := p.view.locate(key)
-	var err error
+	owner, err := p.view.ownerOfKey(key)
 	switch {
 	case !hasKey:
 		err = status.Error(codes.Internal, "the call has no key: use partition.WithKey")
-	case p.view.err != nil:
-		err = status.Errorf(codes.Unavailable, "the directory of the set does not work: %v", p.view.err)
-	case owner.Lease == 0:
-		err = ErrNoOwner
+	case errors.Is(err, ErrNoOwner):
+	case err != nil:
+		err = status.Errorf(codes.Unavailable, "the directory of the set does not work: %v", err)
 	case owner.Address == "":
 		err = status.Errorf(codes.Unavailable, "worker %q has no address", owner.Name)
 	case p.byAddress[owner.Address] == nil:

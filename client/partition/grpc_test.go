@@ -128,7 +128,8 @@ func TestCallsFollowTheirKeys(t *testing.T) {
 func TestOnlyRefusedCallsAreRepeated(t *testing.T) {
 	withSet(t, 1, func(t *testing.T, f *fixture) {
 		const callerIP = "10.5.0.9"
-		a, b := f.serve(f.client, "10.5.0.1"), f.serve(f.client, "10.5.0.2")
+		// The hash of its name keeps the only partition at a.
+		a, b := f.serve(f.client, "10.5.0.2"), f.serve(f.client, "10.5.0.1")
 		conn := f.dial(f.follow())
 		for _, key := range []string{"unavailable", "nested"} {
 			if err := call(partition.WithKey(t.Context(), key), conn, key); err == nil || a.effects.Swap(0) != 1 {

@@ -2,151 +2,134 @@ package partition
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
+	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
 )
 
-// holdings opens and closes the partitions of a worker. It outlasts the worker's leases, so that the work on a partition
-// has always ended before the same worker opens it again.
+// A report has the errors of up to errorsMax partitions, each cut to errorBytesMax.
+const (
+	errorsMax     = 16
+	errorBytesMax = 256
+)
+
+// holdings is the partitions of a worker. It outlasts the worker's leases, so that the work on a partition has always ended
+// before the same worker opens it again.
 type holdings struct {
-	client  *client.Client
-	options Options
-	open    func(*Partition) (any, error)
-	// stopped gets a value when the work on a partition has ended, or is overdue.
-	stopped chan struct{}
+	client    *client.Client
+	options   Options
+	directory *Directory
+	open      func(*Partition) (any, error)
+	// news gets a value when the worker's report may have changed.
+	news chan struct{}
 
 	// mu guards the fields below, and those of each holding.
 	mu   sync.Mutex
 	byID map[int]*holding
 	// changed is closed and replaced when a partition was opened, or could not be.
 	changed chan struct{}
+	// reported is closed when the next report has been written.
+	reported chan struct{}
+	loader   loader
+	stats    Stats
+	// loadErr is the latest error of a load, and saveErr the latest reason for which a state was not saved.
+	loadErr, saveErr error
 }
 
-// holding is a partition that the worker keeps open, or on which work is still running.
-type holding struct {
-	cancel context.CancelCauseFunc
-	// partition and state are from the latest attempt to open the partition. partition is nil before the first has ended.
-	partition *Partition
-	state     any
-	// err is why the latest attempt has failed.
-	err error
-	// deadline is set when the holding is given up. It sets isOverdue after a TTL.
-	deadline  *time.Timer
-	isOverdue bool
+func newHoldings(c *client.Client, options Options, d *Directory, open func(*Partition) (any, error)) *holdings {
+	return &holdings{
+		client: c, options: options, directory: d, open: open, news: make(chan struct{}, 1),
+		byID: make(map[int]*holding), changed: make(chan struct{}), reported: make(chan struct{}),
+	}
 }
 
 // keepOnly opens the given partitions under a lease, and ends the contexts of all others. ctx must end with the lease.
 func (hs *holdings) keepOnly(ctx context.Context, lease *client.Lock, ids []int) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
-	isKept := make(map[int]bool, len(ids))
+	for _, h := range hs.byID {
+		h.isKept = false
+	}
 	for _, id := range ids {
-		isKept[id] = true
 		if hs.byID[id] == nil {
 			holdCtx, cancel := context.WithCancelCause(ctx)
-			hs.byID[id] = &holding{cancel: cancel}
-			go hs.hold(holdCtx, lease, id, hs.byID[id])
+			h := &holding{holdings: hs, id: id, lease: lease, cancel: cancel}
+			hs.byID[id] = h
+			go h.run(holdCtx, hs.loader.enqueue(id, hs.options.TTL))
+		}
+		hs.byID[id].isKept = true
+	}
+	for _, h := range hs.byID {
+		if !h.isKept && h.givenUpAt.IsZero() {
+			h.giveUp()
 		}
 	}
-	for id, h := range hs.byID {
-		if !isKept[id] && h.deadline == nil {
-			h.cancel(errHandedOver)
-			h.deadline = time.AfterFunc(hs.options.TTL, func() { hs.markOverdue(id, h) })
-		}
-	}
+	hs.loader.admit()
 }
 
 // giveUpAll ends the contexts of all partitions.
 func (hs *holdings) giveUpAll() { hs.keepOnly(context.Background(), nil, nil) }
 
-// hold keeps a partition open until ctx ends.
-func (hs *holdings) hold(ctx context.Context, lease *client.Lock, id int, h *holding) {
-	defer hs.remove(id, h)
-	for failures := 0; ; failures++ {
-		p := &Partition{client: hs.client, set: setName(hs.options.Set), id: id, lease: lease}
-		p.ctx, p.end = context.WithCancelCause(ctx)
-		hs.openOnce(p, h)
-		openedAt := time.Now()
-		<-p.ctx.Done()
-		// The method enter checks the context and adds its work under this lock. So none is added after this point.
-		hs.mu.Lock()
-		h.state = nil
-		hs.mu.Unlock()
-		hs.awaitWork(ctx, p)
-		if time.Since(openedAt) > openPauseMax {
-			failures = 0
-		}
-		if !pause(ctx, failures, openPauseMax) {
-			return
-		}
-	}
-}
-
-// awaitWork waits until the work on a partition has ended. If the worker keeps the partition, nobody serves it meanwhile, so
-// awaitWork warns after a TTL. The method markOverdue does that for a partition that is given up.
-func (hs *holdings) awaitWork(ctx context.Context, p *Partition) {
-	warning := time.AfterFunc(hs.options.TTL, func() {
-		if ctx.Err() == nil {
-			hs.options.Logger.Warn("cannot open a partition again, because the work on it has not ended within the TTL", "partition", p.id)
-		}
-	})
-	defer warning.Stop()
-	p.work.wait()
-}
-
-// openOnce claims and opens a partition. If that fails, it ends the partition's context.
-func (hs *holdings) openOnce(p *Partition, h *holding) {
-	var state any
-	err := p.claim(hs.options.Name)
-	if err == nil && p.Err() == nil {
-		state, err = hs.open(p)
-	}
-	if p.Err() != nil {
-		return
-	}
-	if err != nil {
-		hs.options.Logger.Warn("cannot open a partition; trying again", "partition", p.id, "error", err)
-		p.Reopen()
-	}
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	h.partition, h.state, h.err = p, state, err
+// notify tells waiting calls and the membership that a holding has changed. The caller holds mu.
+func (hs *holdings) notify() {
 	close(hs.changed)
 	hs.changed = make(chan struct{})
+	wakeup.Send(hs.news)
 }
 
-func (hs *holdings) remove(id int, h *holding) {
+// describe sets what a report says about partitions. The caller must close the channel when it has tried to write it.
+func (hs *holdings) describe(r *plan.Report, orders []plan.Order) (reported chan<- struct{}) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
-	if h.deadline != nil {
-		h.deadline.Stop()
-	}
-	delete(hs.byID, id)
-	wakeup.Send(hs.stopped)
-}
-
-func (hs *holdings) markOverdue(id int, h *holding) {
-	hs.options.Logger.Warn("the work on a partition has not ended within the TTL; handing it over anyway", "partition", id)
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	h.isOverdue = true
-	wakeup.Send(hs.stopped)
-}
-
-// stoppedAmong returns those of the given partitions that may be handed over.
-func (hs *holdings) stoppedAmong(ids []int) (stopped []int) {
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	for _, id := range ids {
-		if h := hs.byID[id]; h == nil || h.isOverdue {
-			stopped = append(stopped, id)
+	r.Window, r.WindowUntil = hs.loader.pace.Window()
+	r.Loads, r.LongestLoad = hs.stats.Loads, hs.loader.longest
+	for _, id := range slices.Sorted(maps.Keys(hs.byID)) {
+		switch h := hs.byID[id]; {
+		case !h.isKept:
+		case h.phase == failed || h.isOverdue:
+			r.Failed = append(r.Failed, id)
+			addError(r, id, h.err)
+		case !h.givenUpAt.IsZero():
+		case h.phase == loading:
+			r.Loading = append(r.Loading, id)
+		case h.phase == open:
+			r.Open = append(r.Open, id)
 		}
 	}
-	return stopped
+	for _, o := range orders {
+		if hs.hasStopped(o.Partition) {
+			r.Closed = append(r.Closed, o)
+		}
+	}
+	reported, hs.reported = hs.reported, make(chan struct{})
+	return reported
+}
+
+func addError(r *plan.Report, id int, err error) {
+	if r.Errors == nil {
+		r.Errors = make(map[int]string)
+	}
+	if text := err.Error(); len(r.Errors) < errorsMax {
+		r.Errors[id] = strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "")
+	}
+}
+
+// hasStopped reports whether a partition may be handed over. The caller holds mu.
+func (hs *holdings) hasStopped(id int) bool { return hs.byID[id] == nil || hs.byID[id].isOverdue }
+
+// stoppedAmong returns those of the given partitions that may be handed over.
+func (hs *holdings) stoppedAmong(ids []int) []int {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(ids), func(id int) bool { return !hs.hasStopped(id) })
 }
 
 // closeAll gives up all partitions, and waits until the work on each has ended or is overdue.
@@ -159,7 +142,7 @@ func (hs *holdings) closeAll() error {
 		case running == overdue:
 			return fmt.Errorf("the work on %d partitions has not ended within the TTL", overdue)
 		}
-		<-hs.stopped
+		<-hs.news
 	}
 }
 
@@ -174,19 +157,52 @@ func (hs *holdings) count() (running, overdue int) {
 	return len(hs.byID), overdue
 }
 
-// enter returns a partition and its state if it is open. The caller must then call p.work.done. Otherwise it returns
-// why the partition could not be opened, or else a channel that is closed when it may be open.
-func (hs *holdings) enter(id int) (p *Partition, state any, changed <-chan struct{}, err error) {
+// snapshot returns the counters that holdings keep, and the latest errors.
+func (hs *holdings) snapshot() (stats Stats, loadErr, saveErr error) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
-	h := hs.byID[id]
-	switch {
-	case h == nil || h.partition == nil || h.deadline != nil:
-	case h.err != nil:
-		return nil, nil, nil, fmt.Errorf("open partition %d: %w", id, h.err)
-	case h.partition.Err() == nil:
-		h.partition.work.add()
-		return h.partition, h.state, nil, nil
+	stats = hs.stats
+	for _, h := range hs.byID {
+		if h.phase == open && h.givenUpAt.IsZero() {
+			stats.Open++
+		}
 	}
-	return nil, nil, hs.changed, nil
+	return stats, hs.loadErr, hs.saveErr
+}
+
+// admission is the answer to a call that wants to use a partition.
+type admission struct {
+	// partition is set if the call may run. It must then call partition.work.done.
+	partition *Partition
+	state     any
+	// err is why the call cannot run. It counts only from the time errAt on, because the obstacle may be gone by then.
+	err   error
+	errAt time.Time
+	// changed is closed when the answer may be another.
+	changed <-chan struct{}
+}
+
+// errStillClosing is the error of an admission if the work on a partition delays its hand-over. That work may be waiting for
+// this very call.
+var errStillClosing = errors.New("the partition is being handed over")
+
+func (hs *holdings) enter(id int) admission {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	a := admission{changed: hs.changed}
+	switch h := hs.byID[id]; {
+	case h == nil || (h.phase == saving && !h.isOverdue):
+	case !h.givenUpAt.IsZero() && !(h.isKept && h.isOverdue):
+		a.err, a.errAt = errStillClosing, h.givenUpAt.Add(hs.options.TTL/2)
+	case h.err == errWorkRuns && h.partition != nil && h.partition.work.isIdle():
+	case h.err != nil:
+		// The planner moves a partition that fails within milliseconds.
+		a.err, a.errAt = fmt.Errorf("open partition %d: %w", id, h.err), h.failingSince.Add(hs.options.TTL/10)
+	case h.phase == queued:
+		hs.loader.admitNow(id)
+	case h.phase == open && h.partition.Err() == nil:
+		h.partition.work.add()
+		a.partition, a.state = h.partition, h.state
+	}
+	return a
 }

@@ -1,65 +1,61 @@
 package partition
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"slices"
-	"sync"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
 )
 
 // membership is a worker's time in its set under one lease. One goroutine calls its methods.
 type membership struct {
-	client    *client.Client
-	options   Options
-	directory *Directory
-	holdings  *holdings
+	*core
 	lease     *client.Lock
-	// leaving ends when the worker should hand over its partitions.
-	leaving context.Context
-
-	// watchedLease is that of the worker's successor in the table, or 0.
-	watchedLease uint64
-	stopWatch    context.CancelFunc
-	watches      sync.WaitGroup
-	// deaths carries the leases whose end a watch has seen.
-	deaths chan uint64
-	// isFailing is true if the last request to change the table has failed.
-	isFailing bool
+	writer    *writer
+	successor *successorWatch
+	// rest is the worker's own in a mixed set, which has no planner.
+	rest struct {
+		count int
+		until time.Time
+	}
+	// complaint is the kind of trouble that was last logged, or "" if all is well.
+	complaint string
 }
 
+var errLeft = errors.New("the worker has left the table")
+
 // run keeps the worker's partitions and the table in line with each other. It returns nil when the worker has left the
-// table. Otherwise the lease or ctx has ended, or the error is permanent.
+// table. Otherwise the lease or ctx has ended, or the error ends the worker.
 func (m *membership) run(ctx context.Context) error {
 	leaseCtx, cancel := context.WithCancelCause(m.lease.Context())
-	defer m.watches.Wait()
+	defer m.writer.close()
+	defer m.successor.close()
 	defer cancel(errHandedOver)
 	defer context.AfterFunc(ctx, func() { cancel(errHandedOver) })()
-	r := report{
-		self:       entry{Name: m.options.Name, Address: m.options.Address, Lease: m.lease.Token()},
-		partitions: m.options.Partitions,
-	}
 	for failures := 0; leaseCtx.Err() == nil; {
 		v := m.directory.view()
-		if err := m.options.checkView(v); err != nil {
-			return err
-		}
-		r.self.Leaving = m.leaving.Err() != nil
-		if r.self.Leaving && v.table.find(r.self.Lease) < 0 {
+		isIdle, err := m.turn(leaseCtx, v)
+		switch {
+		case err == errLeft:
 			return nil
-		}
-		r.stopped = m.obey(leaseCtx, v.table, r.self.Leaving)
-		ops := tableWrites(m.directory.set, v.table, v.table.step(r))
-		if len(ops) == 0 {
-			failures = 0
-			m.awaitNews(leaseCtx, v, &r)
-			continue
-		}
-		switch err := m.write(leaseCtx, v, ops); {
-		case isPermanent(err):
+		case m.endsWorker(err):
 			return err
-		case err != nil:
+		case err == nil:
+			m.complaint = ""
+			if isIdle {
+				failures = 0
+				m.awaitNews(leaseCtx, v)
+			}
+		case err == v.err:
+			m.complain("cannot read the set's table; serving the last one", err)
+			m.awaitNews(leaseCtx, v)
+		default:
+			if err != errConflict && leaseCtx.Err() == nil {
+				m.complain("cannot change the set's table, so no partition can move", err)
+			}
 			pause(leaseCtx, failures, requestPauseMax)
 			failures++
 		}
@@ -67,90 +63,83 @@ func (m *membership) run(ctx context.Context) error {
 	return context.Cause(leaseCtx)
 }
 
-// obey opens and closes partitions as the table says, and watches the right successor. It returns the partitions that
-// may be handed over.
-func (m *membership) obey(ctx context.Context, t table, isLeaving bool) (stopped []int) {
-	kept, surplus := t.split(m.lease.Token())
-	if isLeaving {
-		kept, surplus = nil, slices.Concat(kept, surplus)
+func (m *membership) complain(message string, err error) {
+	if m.complaint != message {
+		m.options.Logger.Warn(message, "error", err)
 	}
-	m.holdings.keepOnly(ctx, m.lease, kept)
-	m.watch(ctx, t.successor(m.lease.Token()))
-	return m.holdings.stoppedAmong(surplus)
+	m.complaint = message
+}
+
+// turn does what a view asks for, and writes what the worker has to say. isIdle is true if the table needed no change.
+func (m *membership) turn(ctx context.Context, v *view) (isIdle bool, err error) {
+	if err := m.options.checkPartitions(v); err != nil {
+		return false, err
+	}
+	self, reported := m.obey(ctx, v)
+	_, isListed := v.Table.Find(m.lease.Token())
+	if err = v.err; err == nil && isListed && !self.IsLeaving {
+		err = m.writer.report(ctx, v, self.Report)
+	}
+	close(reported)
+	switch {
+	case err != nil:
+		return false, err
+	case self.IsLeaving && !isListed:
+		return false, errLeft
+	}
+	return m.writer.step(ctx, v, self)
+}
+
+// obey opens and closes partitions as the table says, and watches the right successor. It returns what the worker knows
+// then. The caller must close the channel when it has tried to write the report.
+func (m *membership) obey(ctx context.Context, v *view) (self plan.Self, reported chan<- struct{}) {
+	token, o := m.lease.Token(), m.options
+	self = plan.Self{
+		Name: o.Name, Address: o.Address, Partitions: o.Partitions, TTL: plan.MillisOf(o.TTL), IsLeaving: m.leaving.Err() != nil,
+		Report: plan.Report{
+			Lease: token, Process: m.process, Weight: cmp.Or(o.Weight, 1), MaxPartitions: o.MaxPartitions, Draining: m.draining.Err() != nil,
+		},
+	}
+	duties := v.Table.DutiesOf(token, self.IsLeaving)
+	m.holdings.keepOnly(ctx, m.lease, duties.Kept)
+	m.successor.watch(ctx, v.Table.Successor(token))
+	m.standing.update(v, token)
+	reported = m.holdings.describe(&self.Report, duties.Orders)
+	self.Stopped, self.DeadLease = m.holdings.stoppedAmong(duties.Surplus), m.successor.deadLease()
+	self.IsResting = !v.Table.IsPlanned && m.rests(self.Report)
+	return self, reported
+}
+
+// rests reports whether the worker should have no share of a mixed set, because none of its partitions could be opened.
+func (m *membership) rests(r plan.Report) bool {
+	switch {
+	case len(r.Open) > 0:
+		m.rest.count, m.rest.until = 0, time.Time{}
+	case len(r.Failed) > 0 && len(r.Loading) == 0 && !time.Now().Before(m.rest.until):
+		m.rest.until = time.Now().Add(time.Duration(plan.RestAfter(m.rest.count)) * m.options.TTL)
+		m.rest.count++
+	}
+	return time.Now().Before(m.rest.until)
 }
 
 // awaitNews waits until there may be something to do.
-func (m *membership) awaitNews(ctx context.Context, v *view, r *report) {
-	leaving := m.leaving.Done()
-	if r.self.Leaving {
-		leaving = nil
+func (m *membership) awaitNews(ctx context.Context, v *view) {
+	stateChanged, stepAt := m.writer.nextStep()
+	if v.err != nil {
+		// No step can run, but a lasting denial must end the worker some time.
+		stateChanged, stepAt = nil, time.Now().Add(m.options.TTL)
+	}
+	var restEnd time.Time
+	if time.Now().Before(m.rest.until) {
+		restEnd = m.rest.until
 	}
 	select {
 	case <-v.changed:
-	case <-m.holdings.stopped:
-	case r.deadLease = <-m.deaths:
-	case <-leaving:
+	case <-stateChanged:
+	case <-m.holdings.news:
+	case <-m.successor.news:
+	case <-m.wishes:
+	case <-at(stepAt, restEnd):
 	case <-ctx.Done():
-	}
-}
-
-var errConflict = errors.New("the table has changed, or the lease has ended")
-
-// write changes the table if it still is as in v. Unless the request fails, it then waits for a newer view.
-func (m *membership) write(ctx context.Context, v *view, ops []client.Op) error {
-	isUnchanged := client.VersionIs(m.directory.set.headKey(), v.version)
-	result, err := m.client.Txn().If(isUnchanged, m.lease.Held()).Then(ops...).Commit(ctx)
-	if err != nil && ctx.Err() == nil && !m.isFailing {
-		m.options.Logger.Warn("cannot change the set's table, so no partition can move", "error", err)
-	}
-	m.isFailing = err != nil
-	if err != nil {
-		return err
-	}
-	select {
-	case <-v.changed:
-	case <-ctx.Done():
-	}
-	if !result.Succeeded {
-		return errConflict
-	}
-	return nil
-}
-
-// watch makes sure that the lease of the given worker is watched, and no other.
-func (m *membership) watch(ctx context.Context, successor entry) {
-	if successor.Lease == m.watchedLease {
-		return
-	}
-	if m.watchedLease != 0 {
-		m.stopWatch()
-	}
-	m.watchedLease = successor.Lease
-	if successor.Lease == 0 {
-		return
-	}
-	ctx, m.stopWatch = context.WithCancel(ctx)
-	m.watches.Go(func() {
-		if m.awaitDeath(ctx, successor.Name) {
-			select {
-			case m.deaths <- successor.Lease:
-			case <-ctx.Done():
-			}
-		}
-	})
-}
-
-// awaitDeath returns true when nobody holds the lease with a worker's name, and false when ctx ends. It goes on if the
-// name passes to a restarted worker, because that one takes over the entry.
-func (m *membership) awaitDeath(ctx context.Context, name string) bool {
-	for failures := 0; ; failures++ {
-		for holder, err := range m.client.WatchHolder(ctx, m.directory.set.leaseName(name)) {
-			if err == nil && holder.Token == 0 {
-				return true
-			}
-		}
-		if !pause(ctx, failures, requestPauseMax) {
-			return false
-		}
 	}
 }

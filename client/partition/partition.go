@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/partitions/store"
 )
 
 // Partition is a worker's hold on one partition, from its opening until Context ends. If the worker opens the partition
@@ -16,15 +18,23 @@ import (
 // receiver protects a write: use Commit or Held for keys of the cluster, and Token for anything else.
 type Partition struct {
 	client *client.Client
-	set    setName
+	set    store.Set
 	id     int
 	lease  *client.Lock
 	token  uint64
 	// ctx is cancelled when the hold ends, with a cause that matches client.ErrNotHeld.
 	ctx context.Context
 	end context.CancelCauseFunc
-	// work counts the function open, the calls of Worker.Do, and the goroutines of Go.
+	// work counts the function open, the calls of Worker.Do, the goroutines of Go, and the functions of OnClose.
 	work workCount
+	// isLoaded is true if open has succeeded. isSpoiled is true if the state in memory may be wrong. hasHooks is true if
+	// OnClose was ever called.
+	isLoaded, isSpoiled, hasHooks atomic.Bool
+
+	// mu guards hooks.
+	mu sync.Mutex
+	// hooks has the functions of OnClose that have not been started.
+	hooks []func(context.Context) error
 }
 
 var (
@@ -38,7 +48,7 @@ func (p *Partition) ID() int { return p.id }
 
 // Prefix returns a prefix for the application's keys of this partition. They are in the same shard as the key that Held
 // compares. So a fenced write of such keys costs one log entry, as a Put does, and a Scan of the prefix reads one shard.
-func (p *Partition) Prefix() string { return p.set.dataPrefix(p.id) }
+func (p *Partition) Prefix() string { return p.set.DataPrefix(p.id) }
 
 // Token returns the fencing token. It is greater than that of every earlier holder of this partition, and never 0. Use it
 // like client.Lock.Token. The tokens of different partitions are unrelated.
@@ -47,7 +57,7 @@ func (p *Partition) Token() uint64 { return p.token }
 // Held returns a condition for client.Txn.If and client.Tx.Require. It is true until the partition is claimed again,
 // which happens before its next holder opens it. So it stays true for the last writes of an orderly hand-over, after
 // Context has ended. If it is false, call Reopen.
-func (p *Partition) Held() client.Compare { return client.VersionIs(p.set.fenceKey(p.id), p.token) }
+func (p *Partition) Held() client.Compare { return client.VersionIs(p.set.FenceKey(p.id), p.token) }
 
 // Context returns a context for the work on the partition. It ends when the partition is handed over or reopened, or a
 // fifth of the TTL before the worker's lease can expire. context.Cause then returns the same error as Err. As with
@@ -110,12 +120,20 @@ func (p *Partition) Commit(ctx context.Context, ops ...client.Op) ([]client.OpRe
 
 // Reopen ends Context, and does not wait. If the worker still owns the partition when the work on it has ended, it opens
 // it again. Each fenced write of this Partition has then either taken effect, or never will. Call Reopen if the state
-// in memory may differ from what is stored.
-func (p *Partition) Reopen() { p.end(errReopened) }
+// in memory may differ from what is stored. The functions of OnClose then do not run.
+func (p *Partition) Reopen() {
+	p.isSpoiled.Store(true)
+	p.end(errReopened)
+}
 
 // Go runs f in a new goroutine, which should return soon after Context has ended. An orderly hand-over waits for it for up
-// to the TTL, so f may save the state first. Call Go from the function open, from Worker.Do, or from another such f.
+// to the TTL. Call Go from the function open, from Worker.Do, or from another such f.
+//
+// Do not save the state in f, because calls of Worker.Do may still change it after Context has ended. Use OnClose.
 func (p *Partition) Go(f func()) {
+	if f == nil {
+		return
+	}
 	p.work.add()
 	go func() {
 		defer p.work.done()
@@ -123,12 +141,40 @@ func (p *Partition) Go(f func()) {
 	}()
 }
 
+// OnClose registers a function that saves the state in an orderly hand-over. Call it from the function open.
+//
+// f runs when Context has ended, and all calls of Worker.Do and goroutines of Go have returned. Held is still true, so f can
+// write with Commit and the context that it gets. If it fails or panics, it is called again, so it must be idempotent. Several
+// functions run one after another, the last first.
+//
+// The partition moves when they have succeeded, and at the latest a TTL after Context has ended. If they have not, the worker
+// logs an error, counts it in Stats.Unsaved, and Drain and Leave fail. They do not run after Reopen, after the loss of the
+// lease, or in a crash. State that must survive those has to be written before its call is answered.
+func (p *Partition) OnClose(f func(context.Context) error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if f != nil {
+		p.hooks = append(p.hooks, f)
+		p.hasHooks.Store(true)
+	}
+}
+
+// popHook removes the last function of OnClose and returns it, or nil.
+func (p *Partition) popHook() (f func(context.Context) error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if last := len(p.hooks) - 1; last >= 0 {
+		f, p.hooks = p.hooks[last], p.hooks[:last]
+	}
+	return f
+}
+
 // claim writes the partition's fence, and sets the token.
 //
 // A former owner may be paused anywhere in this function. If its lease was valid after it had read the fence, no later
 // owner had written the fence before that read. If one has since, the condition of the write fails.
 func (p *Partition) claim(worker string) error {
-	key := p.set.fenceKey(p.id)
+	key := p.set.FenceKey(p.id)
 	for conflicts := 0; ; conflicts++ {
 		fence, err := p.client.Get(p.ctx, key)
 		if err != nil && !errors.Is(err, client.ErrNotFound) {
@@ -148,40 +194,4 @@ func (p *Partition) claim(worker string) error {
 func (p *Partition) requireLease(tx *client.Tx) error {
 	tx.Require(p.lease.Held())
 	return nil
-}
-
-// workCount is like sync.WaitGroup, but add may be called at any time.
-type workCount struct {
-	// mu guards the fields below.
-	mu    sync.Mutex
-	count int
-	// idle is closed when count falls to 0. It is nil unless somebody waits.
-	idle chan struct{}
-}
-
-func (w *workCount) add() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.count++
-}
-
-func (w *workCount) done() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.count--
-	if w.count == 0 && w.idle != nil {
-		close(w.idle)
-		w.idle = nil
-	}
-}
-
-// wait returns when the count is 0. Only one goroutine may call it.
-func (w *workCount) wait() {
-	idle := make(chan struct{})
-	w.mu.Lock()
-	w.count++
-	w.idle = idle
-	w.mu.Unlock()
-	w.done()
-	<-idle
 }

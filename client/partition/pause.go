@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client"
@@ -14,6 +13,8 @@ const (
 	pauseFirst = 4 * time.Millisecond
 	// requestPauseMax limits the pause before a request is repeated.
 	requestPauseMax = 500 * time.Millisecond
+	// restartPauseMax limits the pause before a mirror is started again.
+	restartPauseMax = 2 * time.Second
 	// openPauseMax limits the pause before a partition is opened again, which may load a lot of data.
 	openPauseMax = 5 * time.Second
 )
@@ -28,8 +29,21 @@ func pause(ctx context.Context, failures int, limit time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// isPermanent reports whether it is useless to repeat a request that has failed.
-func isPermanent(err error) bool {
-	permanent := []error{client.ErrClosed, client.ErrInvalid, client.ErrDenied, client.ErrOtherCluster}
-	return slices.ContainsFunc(permanent, func(target error) bool { return errors.Is(err, target) })
+// isFinal reports whether nothing that happens in the cluster can make a request succeed.
+func isFinal(err error) bool {
+	return errors.Is(err, client.ErrClosed) || errors.Is(err, client.ErrOtherCluster)
+}
+
+// at returns a channel that gets a value at the earliest of the given times that are not zero. If all are, it is nil.
+func at(times ...time.Time) <-chan time.Time {
+	var earliest time.Time
+	for _, t := range times {
+		if earliest.IsZero() || (!t.IsZero() && t.Before(earliest)) {
+			earliest = t
+		}
+	}
+	if earliest.IsZero() {
+		return nil
+	}
+	return time.After(time.Until(earliest))
 }

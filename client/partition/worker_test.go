@@ -233,7 +233,8 @@ func TestWorkersShareAndHandOver(t *testing.T) {
 // TestAHandOverWaitsForWork has one partition whose work saves its state slowly, and one whose work is stuck.
 func TestAHandOverWaitsForWork(t *testing.T) {
 	withSet(t, 6, func(t *testing.T, f *fixture) {
-		const slow, stuck = 0, 1
+		// The first worker gives its oldest partitions away, and keeps these.
+		const slow, stuck = 4, 5
 		f.onOpen = func(worker string, p *partition.Partition) error {
 			switch {
 			case worker == "a" && p.ID() == stuck:
@@ -259,7 +260,7 @@ func TestAHandOverWaitsForWork(t *testing.T) {
 		left := make(chan error)
 		go func() { left <- a.Leave() }()
 		time.Sleep(handOverMax)
-		if got := f.held()["b"]; !slices.Equal(got, []int{2, 3, 4, 5}) {
+		if got := f.held()["b"]; !slices.Equal(got, []int{0, 1, 2, 3}) {
 			t.Errorf("b holds %v, want all partitions without work", got)
 		}
 		f.awaitBalance(ttl, "b")
@@ -269,6 +270,7 @@ func TestAHandOverWaitsForWork(t *testing.T) {
 
 func TestAHandOverWaitsForDo(t *testing.T) {
 	withSet(t, 1, func(t *testing.T, f *fixture) {
+		// The hash of its name keeps the only partition at a.
 		a := f.join(f.client, "a")
 		f.join(f.client, "b")
 		check(t, a.Do(t.Context(), "key", func(p *partition.Partition, _ string) error {
@@ -295,6 +297,10 @@ func TestJoinRefusesMistakes(t *testing.T) {
 			"was created with 4":      func(o *partition.Options) { o.Partitions = 8 },
 			"the TTL is 30ns":         func(o *partition.Options) { o.TTL = 30 },
 			"UTF-8":                   func(o *partition.Options) { o.Name = "\xff" },
+			"Weight is -1":            func(o *partition.Options) { o.Weight = -1 },
+			"want 1 to 1000000":       func(o *partition.Options) { o.Weight = 1 << 30 },
+			"MaxPartitions is -1":     func(o *partition.Options) { o.MaxPartitions = -1 },
+			"OpenTimeout is 30ns":     func(o *partition.Options) { o.OpenTimeout = 30 },
 			`the address ":80"`:       func(o *partition.Options) { o.Address = ":80" },
 			`the address "80"`:        func(o *partition.Options) { o.Address = "80" },
 			`the address "[::]:8080"`: func(o *partition.Options) { o.Address = "[::]:8080" },
@@ -344,6 +350,7 @@ func TestARestartedWorkerGetsItsPartitionsBack(t *testing.T) {
 		f.join(f.client, "c")
 		f.awaitBalance(2*handOverMax, "a", "b", "c")
 		before := f.held()
+		time.Sleep(handOverMax) // Until it has reported its loads, it would seem to die of them.
 		doomed.Close()
 		<-b.Done()
 		wantError(t, b.Err(), client.ErrClosed, `worker "b"`)
@@ -366,6 +373,7 @@ func TestAnUnknownOutcomeReopensThePartition(t *testing.T) {
 		w, err := f.tryJoin(f.newClient(lossy.DialOption(func() bool { return losesResponse.Swap(false) })), o)
 		check(t, err)
 		old := f.partitionOf(w, "key")
+		time.Sleep(handOverMax) // Nor that of a report.
 		losesResponse.Store(true)
 		_, err = old.Commit(t.Context(), client.IncrOp("n", 1))
 		wantError(t, err, client.ErrUnknownOutcome, "partition 0")
@@ -397,7 +405,7 @@ func (l logLines) Write(line []byte) (int, error) {
 func TestWorkThatDelaysAReopeningIsReported(t *testing.T) {
 	withSet(t, 1, func(t *testing.T, f *fixture) {
 		lines, o := make(logLines, 100), f.options("a")
-		o.Logger = slog.New(slog.NewTextHandler(lines, nil))
+		o.Logger = slog.New(slog.NewTextHandler(lines, &slog.HandlerOptions{Level: slog.LevelWarn}))
 		w, err := f.tryJoin(f.client, o)
 		check(t, err)
 		check(t, w.Do(t.Context(), "key", func(p *partition.Partition, _ string) error {
@@ -502,7 +510,7 @@ func TestAnIdleWorkerOnlyRenewsItsLease(t *testing.T) {
 		joins.Wait()
 		opens := f.awaitBalance(10*time.Second, names...)
 		t.Logf("%d workers have shared %d partitions after %v and %d opens", len(names), f.partitions, time.Since(began), opens)
-		time.Sleep(time.Second)
+		time.Sleep(2 * time.Second)
 		messages.Store(0)
 		time.Sleep(10 * time.Second)
 		if n := messages.Load(); n < 3 || n > 5 {

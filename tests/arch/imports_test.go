@@ -118,7 +118,9 @@ var allowedImports = map[string][]string{
 	"shardctrler/shardmap":         {"internal/base/hashslot", "internal/base/keyname", "raft"},
 	"shardctrler":                  {"internal/base/cost", "internal/base/pace", "internal/keys/catalog", "internal/base/clustername", "internal/base/concern", "internal/base/tick", "internal/base/keyname", "internal/keys/access", "internal/base/limits", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/keys/mapcodec", "internal/base/protocol", "internal/base/bytesize", "internal/base/orders", "shardctrler/internal/topology", "shardctrler/internal/verifier", "internal/base/backoff", "internal/base/oldtext", "internal/base/refusals", "internal/base/waits"},
 	"shardkv":                      {"internal/base/cost", "internal/base/stopwatch", "internal/base/readhook", "internal/keys/ownership", "shardkv/internal/owners", "internal/base/wire", "shardkv/internal/names", "internal/base/pace", "shardkv/internal/integrity", "internal/base/admit/admitrpc", "internal/base/admit", "internal/base/frame", "internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "internal/keys/keyspace", "internal/keys/reply", "internal/redis/script", "shardkv/internal/batches", "shardkv/internal/machine", "shardkv/internal/moves", "shardkv/internal/reads", "shardkv/internal/requests", "shardkv/internal/watches", "shardkv/internal/wireform", "shardctrler/shardmap", "raft/multiraft", "raft/statestore", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/tick", "internal/base/protocol", "shardkv/internal/leader", "internal/base/refusals"},
-	"client/partition":             {"client"},
+	"client/partition":             {"client", "internal/partitions/plan", "internal/partitions/store"},
+	"internal/partitions/plan":     {},
+	"internal/partitions/store":    {"client", "internal/partitions/plan"},
 	"client":                       {"internal/base/clientzone", "internal/base/frame", "internal/keys/ownership", "internal/keys/leaders", "internal/base/clustername", "internal/base/reach", "internal/keys/lockqueue", "internal/base/admit", "internal/keys/shardscan", "internal/base/limits", "internal/keys/largestring", "client/routing", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/hosts", "internal/keys/mapcodec", "internal/keys/reply", "internal/base/wire", "internal/base/protocol", "internal/base/tick", "internal/keys/catalog", "internal/base/backoff", "internal/base/oldtext", "internal/base/refusals"},
 	"client/routing":               {"internal/keys/catalog", "internal/base/localread", "internal/base/frame", "internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/wire", "internal/base/backoff", "internal/base/refusals"},
 	"gossip":                       {"internal/base/clustername", "internal/base/tick", "raft", "internal/base/assert", "internal/base/hosts", "internal/base/limits", "internal/base/backoff"},
@@ -316,7 +318,7 @@ func TestTheClientPullsInNoServer(t *testing.T) {
 }
 
 // layers lists the directories of internal/, from the lowest layer to the highest.
-var layers = []string{"base", "keys", "redis", "etcd", "ops", "testkit"}
+var layers = []string{"base", "keys", "partitions", "redis", "etcd", "ops", "testkit"}
 
 // TestFoldersImportOnlyThoseBelow checks that each layer of internal/ imports only lower layers, even through packages
 // outside internal/.

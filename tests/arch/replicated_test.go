@@ -23,6 +23,7 @@ var replicatedPackages = []string{
 	"shardkv/internal/leader", // not replicated, but the simulator must be able to replay it from a seed
 
 	"raft/multiraft/internal/repair", // not replicated either, but its rules must be testable without a cluster
+	"internal/partitions/plan",       // not replicated, but a model must be able to replay it from a seed
 }
 
 // trustedPackages lists impure packages of this module that replicated code may still import, each with the reason. Their

@@ -1,0 +1,109 @@
+package partition
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+)
+
+// This file ends a holding in order. Calls are refused, the context ends, the work ends, and the state is saved. Only then
+// does the holding disappear, which lets the worker confirm the hand-over. After a TTL, it confirms anyway.
+
+var errSpoiled = errors.New("Reopen was called or a write had an unknown outcome, so the state may be wrong")
+
+// savingKey is the key of a context value: the holding whose functions of OnClose have got that context.
+type savingKey struct{}
+
+// giveUp begins the hand-over. The caller holds the lock.
+func (h *holding) giveUp() {
+	h.givenUpAt = time.Now()
+	h.cancel(errHandedOver)
+	h.deadline = time.AfterFunc(h.holdings.options.TTL, h.markOverdue)
+	if h.phase == queued {
+		h.holdings.loader.leave(h.id)
+	}
+}
+
+func (h *holding) markOverdue() {
+	h.holdings.options.Logger.Warn("the work on a partition has not ended within the TTL; handing it over anyway", "partition", h.id)
+	var p *Partition
+	h.locked(func(*holdings) { p = h.partition })
+	if p != nil && p.hasHooks.Load() && context.Cause(p.ctx) == errHandedOver {
+		h.settle(errWorkRuns)
+	}
+	h.locked(func(hs *holdings) {
+		h.isOverdue, h.err = true, cmp.Or(h.err, errWorkRuns)
+		hs.notify()
+	})
+}
+
+// save runs the functions of OnClose, the last first. It repeats each until it succeeds, or the hand-over is overdue.
+func (h *holding) save(p *Partition) {
+	if !p.isLoaded.Load() || !p.hasHooks.Load() {
+		return
+	}
+	if p.isSpoiled.Load() {
+		h.settle(errSpoiled)
+		return
+	}
+	deadline := time.Now().Add(h.holdings.options.TTL)
+	h.locked(func(*holdings) {
+		if h.phase = saving; !h.givenUpAt.IsZero() {
+			deadline = h.givenUpAt.Add(h.holdings.options.TTL)
+		}
+	})
+	ctx, cancel := context.WithDeadline(context.WithValue(context.WithoutCancel(p.ctx), savingKey{}, h), deadline)
+	defer cancel()
+	var err error
+	for hook := p.popHook(); hook != nil && err == nil; hook = p.popHook() {
+		err = h.runHook(ctx, p, hook)
+	}
+	h.settle(err)
+	// A function may have called Partition.Go.
+	<-p.work.idle()
+}
+
+func (h *holding) runHook(ctx context.Context, p *Partition, hook func(context.Context) error) error {
+	logger := h.holdings.options.Logger
+	for failures := 0; ctx.Err() == nil; failures++ {
+		err := <-p.callUser(logger, func() error { return hook(ctx) })
+		if err == nil {
+			return nil
+		}
+		h.locked(func(*holdings) { h.saveErr = err })
+		if errors.Is(err, errFenced) || errors.Is(err, client.ErrClosed) {
+			return err
+		}
+		if failures == 0 && ctx.Err() == nil {
+			logger.Warn("cannot save a partition; trying again", "partition", h.id, "error", err)
+		}
+		pause(ctx, failures, min(requestPauseMax, h.holdings.options.TTL/10))
+	}
+	return errWorkRuns
+}
+
+// settle records whether the state was saved. Only the first call counts.
+func (h *holding) settle(err error) {
+	h.locked(func(hs *holdings) {
+		if h.isSettled || err == nil {
+			h.isSettled, err = true, nil
+			return
+		}
+		h.isSettled, err = true, cmp.Or(h.saveErr, err)
+		hs.stats.Unsaved++
+		hs.saveErr = fmt.Errorf("partition %d: %w", h.id, err)
+	})
+	if err != nil {
+		h.holdings.options.Logger.Error("a partition is handed over without its state being saved", "partition", h.id, "error", err)
+	}
+}
+
+// isSaving reports whether ctx is that of a function of OnClose for one of these partitions.
+func (hs *holdings) isSaving(ctx context.Context, id int) bool {
+	h, _ := ctx.Value(savingKey{}).(*holding)
+	return h != nil && h.holdings == hs && h.id == id
+}

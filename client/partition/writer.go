@@ -1,0 +1,165 @@
+package partition
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
+	"github.com/flotilla-kv/flotilla/internal/partitions/store"
+)
+
+var errConflict = errors.New("the set has changed, or the lease has ended")
+
+// writer writes a worker's reports and steps under one lease. One goroutine calls its methods.
+type writer struct {
+	client  *client.Client
+	options Options
+	lease   *client.Lock
+	decoder store.Decoder
+
+	// stored is the report that the cluster has, or nil if that is unknown. storedVersion is the version of its key.
+	stored        []byte
+	storedVersion uint64
+	// wasPlanned is true if the last table was.
+	wasPlanned bool
+
+	// state mirrors the reports and the history while the worker is the planner. stateChanged is closed when they differ
+	// from those of the last step.
+	state        *feed
+	stateChanged <-chan struct{}
+	// stepAt is when the worker runs a step even if nothing changes, or zero.
+	stepAt time.Time
+}
+
+// report writes the worker's report if it has changed.
+func (w *writer) report(ctx context.Context, v *view, r plan.Report) error {
+	if w.wasPlanned && !v.Table.IsPlanned {
+		// The cause may be that somebody has deleted the report.
+		w.stored, w.stepAt = nil, time.Time{}
+	}
+	w.wasPlanned = v.Table.IsPlanned
+	key, encoded := w.decoder.Set.ReportKey(w.options.Name), store.Encode(r)
+	if bytes.Equal(encoded, w.stored) {
+		return nil
+	}
+	w.stored = nil
+	// The version keeps a write with an unknown outcome from replacing a later report.
+	result, err := w.client.Txn().If(w.lease.Held(), client.VersionIs(key, w.storedVersion)).
+		Then(client.PutOp(key, encoded)).Else(client.GetOp(key)).Commit(ctx)
+	if err != nil {
+		return err
+	}
+	w.storedVersion = result.Results[0].Item.Version
+	if !result.Succeeded {
+		return errConflict
+	}
+	w.stored = encoded
+	if w.stepAt.IsZero() && v.Table.IsPlanned {
+		// The planner may be frozen or dead.
+		w.stepAt = time.Now().Add(w.options.TTL / 10)
+	}
+	return nil
+}
+
+// step runs a step if that is the worker's task, and writes the result. isIdle is true if there was nothing to write.
+func (w *writer) step(ctx context.Context, v *view, self plan.Self) (isIdle bool, err error) {
+	set, token := w.decoder.Set, w.lease.Token()
+	_, isListed := v.Table.Find(token)
+	isPlanner, isDue := v.Table.IsPlanner(token), !w.stepAt.IsZero() && !time.Now().Before(w.stepAt)
+	if !isPlanner {
+		w.close()
+	}
+	if isDue && (!v.Table.IsPlanned || v.Version > w.storedVersion) {
+		// Another worker has run a step since the report.
+		w.stepAt, isDue = time.Time{}, false
+	}
+	switch {
+	case isPlanner || !isListed:
+	case !v.Table.IsPlanned:
+		next := plan.StepMixed(v.Table, v.Wishes, self)
+		return w.commit(ctx, v, next, set.TableWrite(v.TableKeys, next))
+	case !isDue && !plan.NeedsStep(v.Table, self):
+		return true, nil
+	}
+	state, err := w.readState(ctx, isPlanner)
+	if err != nil {
+		return false, err
+	}
+	result := plan.Step(set.StateOf(v.TableKeys, state), self, nowMillis())
+	write := set.StepWrite(v.TableKeys, state, result)
+	if !isListed {
+		// An entry without its report would make the set a mixed one.
+		write.Ops = append(write.Ops, client.PutOp(set.ReportKey(w.options.Name), store.Encode(self.Report)))
+		w.stored = nil
+	}
+	if isIdle, err = w.commit(ctx, v, result.Table, write); err != nil {
+		return false, err
+	}
+	w.stepAt = time.Time{}
+	if isPlanner && result.Wake != 0 {
+		w.stepAt = time.Now().Add((result.Wake - nowMillis()).Duration())
+	}
+	if isPlanner && !isIdle {
+		await(ctx, w.stateChanged)
+	}
+	return isIdle, nil
+}
+
+func (w *writer) readState(ctx context.Context, isPlanner bool) (_ store.StateKeys, err error) {
+	if !isPlanner {
+		items, err := store.Read(ctx, w.client, w.decoder.Set.StatePrefix())
+		return w.decoder.State(items), err
+	}
+	if w.state == nil {
+		if w.state, err = startFeed(ctx, w.client, w.decoder.Set.StatePrefix()); err != nil {
+			return store.StateKeys{}, err
+		}
+	}
+	mirror, changed, err := w.state.current()
+	w.stateChanged = changed
+	return w.decoder.State(mirror.Items()), err
+}
+
+// commit sends a write. If that has replaced the table by next, it waits for a newer view than v.
+func (w *writer) commit(ctx context.Context, v *view, next plan.Table, write store.Write) (isIdle bool, err error) {
+	if len(write.Ops) == 0 {
+		return true, nil
+	}
+	result, err := w.client.Txn().If(append(write.Conditions, w.lease.Held())...).Then(write.Ops...).Commit(ctx)
+	switch {
+	case err != nil:
+		return false, err
+	case !result.Succeeded:
+		return false, errConflict
+	}
+	if last := result.Results[len(result.Results)-1].Item; last.Key == w.decoder.Set.ReportKey(w.options.Name) {
+		w.storedVersion = last.Version
+	}
+	if !next.Equal(v.Table) {
+		await(ctx, v.changed)
+	}
+	return false, nil
+}
+
+// nextStep returns what calls for the next step, apart from a change of the table or the worker. Either may be zero.
+func (w *writer) nextStep() (stateChanged <-chan struct{}, stepAt time.Time) {
+	return w.stateChanged, w.stepAt
+}
+
+// close ends the planner's mirror, if there is one.
+func (w *writer) close() {
+	if w.state != nil {
+		w.state.close()
+		w.state, w.stateChanged = nil, nil
+	}
+}
+
+func await(ctx context.Context, c <-chan struct{}) {
+	select {
+	case <-c:
+	case <-ctx.Done():
+	}
+}

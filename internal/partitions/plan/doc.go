@@ -1,0 +1,37 @@
+// Package plan decides which worker of a set owns which partitions. It is pure: it reads no clock and sends nothing.
+// Package client/partition runs it, and package store keeps its state in the cluster.
+//
+// Each worker writes a [Report]. [Step] computes the next [Table] from the reports, and the worker writes that table if it
+// has not changed meanwhile. So any number of workers may run steps at once. The oldest does so after every change.
+//
+// # Safety
+//
+// A partition leaves an entry in one of three ways:
+//
+//   - The entry's lease has ended.
+//   - The worker has confirmed an [Order]. It does not open the partition again while its table has that order.
+//   - The worker runs the step itself, and lists the partition in [Self.Stopped].
+//
+// All other rules, and all times, decide only where and when partitions move.
+//
+// # A step
+//
+//	members.go    a worker joins or leaves, or is removed
+//	step.go       confirmed orders release their partitions
+//	failures.go   failures and deaths enter the history
+//	unserved.go   ownerless and failed partitions get new owners, at once
+//	served.go     pins, drains and the shares of shares.go move others, in the rounds of pace.go
+//	health.go     workers become ready or failing
+//
+// If a worker has no report, it is of release 0.6.0, and the set is mixed. [StepMixed] then applies instead. Such a worker
+// drops [Head.IsPlanned] when it joins, which cancels all orders.
+//
+// # Terms
+//
+//	newcomer   a process that has neither opened a partition nor failed
+//	rest       the time after a failure in which a worker gets only what no other can take
+//	trial      the one partition that a newcomer gets first, or a worker after its rest
+//	suspect    a partition that a worker was loading when it died
+//	parked     a suspect that has killed two serving workers. It has an owner, which does not open it
+//	sick       parked, or failed on two workers
+package plan

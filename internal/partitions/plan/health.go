@@ -1,0 +1,28 @@
+package plan
+
+import "slices"
+
+// judgeHealth sets Health and Blocked in all entries.
+func (p *planner) judgeHealth() {
+	isServing := slices.ContainsFunc(p.workers, func(w *worker) bool { return w.open > 0 })
+	hasRoom := slices.ContainsFunc(p.workers, func(w *worker) bool { return w.stays() && w.room() > 0 })
+	// A worker that rests or waits for its turn is not ready, so its share counts here.
+	shares := p.shares((*worker).stays)
+	for _, w := range p.workers {
+		w.Blocked = w.isDraining && !hasRoom && len(w.Partitions) > len(w.Orders)
+		// A sick partition speaks against its owner only if no worker can open anything.
+		hasFailures := w.hasRest || (len(w.report.Failed) > 0 && !isServing)
+		switch {
+		case w.open == 0 && hasFailures:
+			// Other loads of a busy worker may still succeed.
+			if !w.isBusy {
+				w.Health = Failing
+			}
+		case w.Health == Ready:
+		case isServing && !w.isBusy && w.load >= shares[w]:
+			w.Health = Ready
+		default:
+			w.Health = Starting
+		}
+	}
+}

@@ -1,0 +1,75 @@
+package plan
+
+import "slices"
+
+// lostMax limits Head.Lost. A caller misses a lease only if it skips that many changes of the table.
+const lostMax = 32
+
+// Self is what the worker that runs a step knows.
+type Self struct {
+	Name, Address string
+	Report        Report
+	// Partitions is the number of partitions for a new set.
+	Partitions int
+	TTL        Millis
+	// IsLeaving is true if the worker gives everything up at once, and then leaves the table.
+	IsLeaving bool
+	// Stopped lists the partitions of Duties.Surplus that are closed.
+	Stopped []int
+	// DeadLease is a lease that has ended, or 0.
+	DeadLease uint64
+	// IsResting is true if the worker wants no share of a mixed set, because it cannot open anything.
+	IsResting bool
+}
+
+// NeedsStep reports whether a worker must run a step itself: to join, to leave, or to remove a dead worker.
+func NeedsStep(t Table, self Self) bool { return !t.withMember(self).Equal(t) }
+
+// withMember returns the table without the dead worker, and with the entry of self added, updated or removed. Its slice
+// Workers is a new one.
+func (t Table) withMember(self Self) Table {
+	// A table without a head is what remains after keys were deleted, so it begins anew.
+	if t.Partitions == 0 {
+		t = Table{Head: Head{Partitions: self.Partitions}}
+	}
+	t.Workers = slices.Clone(t.Workers)
+	if i := t.index(self.DeadLease); i >= 0 {
+		t.Lost = withLatest(t.Lost, self.DeadLease, lostMax)
+		t.Workers = slices.Delete(t.Workers, i, i+1)
+	}
+	i := slices.IndexFunc(t.Workers, func(e Entry) bool { return e.Name == self.Name })
+	if i < 0 {
+		i = len(t.Workers)
+		t.Workers = append(t.Workers, Entry{Name: self.Name, Address: self.Address, Lease: self.Report.Lease, Rank: t.nextRank()})
+	}
+	e := &t.Workers[i]
+	if e.Lease != self.Report.Lease {
+		// The partitions stay with the name. None is open, so the orders need not stay.
+		t.Lost = withLatest(t.Lost, e.Lease, lostMax)
+		*e = Entry{Name: self.Name, Address: self.Address, Lease: self.Report.Lease, Rank: e.Rank, Partitions: e.Partitions}
+	}
+	e.release(self.Stopped)
+	if self.IsLeaving {
+		e.Leaving, e.Aside = true, false
+		if len(e.Partitions) == 0 {
+			t.Workers = slices.Delete(t.Workers, i, i+1)
+		}
+	}
+	return t
+}
+
+func (t Table) nextRank() uint64 {
+	if len(t.Workers) == 0 {
+		return 1
+	}
+	return t.Workers[len(t.Workers)-1].Rank + 1
+}
+
+// release removes partitions and their orders from an entry.
+func (e *Entry) release(ids []int) {
+	if len(ids) == 0 {
+		return
+	}
+	e.Partitions, e.Parked = without(e.Partitions, ids), without(e.Parked, ids)
+	e.Orders = slices.DeleteFunc(slices.Clone(e.Orders), func(o Order) bool { return slices.Contains(ids, o.Partition) })
+}

@@ -1,0 +1,185 @@
+package plan
+
+import (
+	"math"
+	"slices"
+)
+
+// This file moves partitions that their owners could go on serving. Each move makes calls wait, so a worker gets them in
+// rounds: at most its window at once, and the next ones when it has opened those.
+
+// movedMax is how many moved partitions in a row may open nowhere, until moves are braked.
+const movedMax = 3
+
+// takes reports whether a worker gets a share at present.
+func (p *planner) takes(w *worker) bool {
+	return w.stays() && !w.isResting && (!w.isNewcomer() || p.isOver(p.history.Newcomers))
+}
+
+// pinnedAt returns the worker to which a partition is pinned, or nil if there is none or it cannot take the partition.
+func (p *planner) pinnedAt(id int) *worker {
+	pin, isPinned := p.wishes.Pins[id]
+	w := p.byName[pin.Worker]
+	if !isPinned || w == nil || !p.takes(w) || (p.partitions[id].destination() != w && w.room() <= 0) {
+		return nil
+	}
+	return w
+}
+
+// round is the moves of one step.
+type round struct {
+	*planner
+	// windows has how many more partitions each worker gets.
+	windows map[*worker]int
+	// movesLeft is how many more partitions the brake lets move.
+	movesLeft int
+	// hasNewcomerOnTrial is true if a newcomer loads its first partition.
+	hasNewcomerOnTrial bool
+}
+
+func (p *planner) moveServed() {
+	r := &round{planner: p, windows: make(map[*worker]int), movesLeft: p.movesAllowed()}
+	for _, w := range p.workers {
+		r.hasNewcomerOnTrial = r.hasNewcomerOnTrial || (w.isNewcomer() && w.isBusy)
+		switch {
+		case !p.takes(w) || w.isBusy:
+		case w.hasRest || p.now >= w.report.WindowUntil:
+			r.windows[w] = 1
+		default:
+			r.windows[w] = max(1, w.report.Window)
+		}
+	}
+	r.tryParked()
+	r.followPins()
+	r.balance()
+}
+
+// movesAllowed brakes the moves if the last moved partitions open nowhere. Something that all loads need is then probably
+// down, and each further move would stop a partition that is served.
+func (p *planner) movesAllowed() int {
+	sick := 0
+	for _, id := range p.history.Moved {
+		if id < 0 || id >= len(p.partitions) || p.partitions[id].phase == open {
+			return math.MaxInt
+		}
+		if p.history.Troubles[id].IsSick() {
+			sick++
+		}
+	}
+	switch {
+	case len(p.history.Moved) < movedMax || sick < movedMax-1:
+		return math.MaxInt
+	case p.isOver(p.history.Brake):
+		return 1
+	}
+	return 0
+}
+
+// hasWindow reports whether a worker can get another partition in this round. After a failure, newcomers try in turn.
+func (r *round) hasWindow(w *worker) bool {
+	waitsForItsTurn := w.isNewcomer() && r.history.Newcomers.Count > 0 && r.hasNewcomerOnTrial
+	return r.windows[w] > 0 && w.room() > 0 && !waitsForItsTurn
+}
+
+func (r *round) move(id int, to *worker) {
+	if r.partitions[id].phase == open {
+		r.history.Moved, r.history.Brake = withLatest(r.history.Moved, id, movedMax), r.waitFor(restMax)
+	}
+	r.order(id, to)
+	r.windows[to]--
+	r.movesLeft--
+	r.hasNewcomerOnTrial = r.hasNewcomerOnTrial || to.isNewcomer()
+}
+
+// tryParked lets a worker open a parked partition: the one that an operator has named, or an empty newcomer, whose death
+// would stop nothing else.
+func (r *round) tryParked() {
+	for _, id := range r.troubled() {
+		t, pt := r.history.Troubles[id], r.partitions[id]
+		if !t.IsParked || pt.owner == nil || pt.isOrdered || pt.owner.Leaving || t.TriedBy == pt.owner.report.Process {
+			continue
+		}
+		i := slices.IndexFunc(r.workers, func(w *worker) bool {
+			if t.IsForced && w == r.pinnedAt(id) {
+				return r.windows[w] > 0
+			}
+			return w.isNewcomer() && w.load == 0 && r.hasWindow(w) && r.isOver(t.Next)
+		})
+		if i < 0 {
+			continue
+		}
+		w := r.workers[i]
+		t.TriedBy, t.IsForced = w.report.Process, false
+		r.history.Troubles[id] = t
+		r.windows[w], w.isBusy = 0, true
+		if w != pt.owner {
+			r.order(id, w)
+		}
+	}
+}
+
+// isMovable reports whether a round may take a partition from its owner. Those in the history have their own rules.
+func (p *planner) isMovable(id int) bool {
+	pt := p.partitions[id]
+	_, hasTrouble := p.history.Troubles[id]
+	return pt.owner != nil && !pt.owner.Leaving && !pt.isOrdered && !hasTrouble
+}
+
+func (r *round) followPins() {
+	for id, pt := range r.partitions {
+		if w := r.pinnedAt(id); w != nil && w != pt.owner && r.isMovable(id) && r.hasWindow(w) && r.movesLeft > 0 {
+			r.move(id, w)
+		}
+	}
+}
+
+// balance moves partitions from workers that have more than their share to those that have less.
+func (r *round) balance() {
+	shares := r.shares(r.takes)
+	offers := make(map[*worker][]int)
+	for _, w := range r.workers {
+		if w.load > shares[w] {
+			offers[w] = r.offersOf(w)
+		}
+	}
+	for _, to := range r.workers {
+		for to.load < shares[to] && r.hasWindow(to) && r.movesLeft > 0 {
+			from := r.bestGiver(shares, offers)
+			if from == nil {
+				return
+			}
+			r.move(offers[from][0], to)
+			offers[from] = offers[from][1:]
+		}
+	}
+}
+
+// offersOf returns the partitions that a worker can give away, the best first. Those are the ones that it would load last.
+// The open ones follow from the oldest on, so that the trials of a broken worker do not always stop the same partition.
+func (p *planner) offersOf(w *worker) []int {
+	var unopened, opened []int
+	for _, id := range w.Partitions {
+		switch {
+		case !p.isMovable(id) || p.pinnedAt(id) != nil:
+		case p.partitions[id].phase == open:
+			opened = append(opened, id)
+		default:
+			unopened = append(unopened, id)
+		}
+	}
+	slices.Reverse(unopened)
+	return append(unopened, opened...)
+}
+
+// bestGiver returns a worker that is being drained, or else the one with the most partitions for its weight.
+func (p *planner) bestGiver(shares map[*worker]int, offers map[*worker][]int) (best *worker) {
+	for _, w := range p.workers {
+		if w.load <= shares[w] || len(offers[w]) == 0 {
+			continue
+		}
+		if best == nil || (!best.isDraining && (w.isDraining || compareCosts(w, w.load, best, best.load) > 0)) {
+			best = w
+		}
+	}
+	return best
+}

@@ -1,0 +1,83 @@
+package plan
+
+import "cmp"
+
+// share is a worker's part in the computation of shares.
+type share struct {
+	*worker
+	// size is the share so far. It stays between sizeMin and sizeMax.
+	size, sizeMin, sizeMax int
+}
+
+// shares returns the load that each worker should have in the end. It starts from the present loads, so that few
+// partitions move. Workers that are being drained get 0. Others keep their load unless takes is true for them.
+func (p *planner) shares(takes func(*worker) bool) map[*worker]int {
+	pinned := make(map[*worker]int)
+	for id := range p.wishes.Pins {
+		if id >= 0 && id < len(p.partitions) && !p.history.Troubles[id].IsSick() {
+			if w := p.pinnedAt(id); w != nil && w == p.partitions[id].destination() {
+				pinned[w]++
+			}
+		}
+	}
+	result := make(map[*worker]int, len(p.workers))
+	var takers []*share
+	// spare counts the partitions that must go to another worker.
+	spare := 0
+	for _, w := range p.workers {
+		switch {
+		case w.isDraining && !w.Leaving:
+			spare += w.load
+		case takes(w):
+			// A set that was mixed may have given the worker more than its limit.
+			s := &share{worker: w, sizeMin: pinned[w], sizeMax: max(0, w.load+w.room()+len(w.Orders))}
+			s.size = min(w.load, s.sizeMax)
+			takers, spare = append(takers, s), spare+w.load-s.size
+		default:
+			result[w] = w.load
+		}
+	}
+	for {
+		from, to := extremes(takers)
+		if to == nil || (spare == 0 && (from == nil || !isWorthMoving(from, to))) {
+			break
+		}
+		if spare > 0 {
+			spare--
+		} else {
+			from.size--
+		}
+		to.size++
+	}
+	for _, s := range takers {
+		result[s.worker] = s.size
+	}
+	return result
+}
+
+// extremes returns the share that can best give a partition, and the one that can best take it. Either may be nil.
+func extremes(shares []*share) (from, to *share) {
+	for _, s := range shares {
+		if s.size > s.sizeMin && (from == nil || compareShares(s, s.size, from, from.size) > 0) {
+			from = s
+		}
+		if s.size < s.sizeMax && (to == nil || compareShares(s, s.size+1, to, to.size+1) < 0) {
+			to = s
+		}
+	}
+	return from, to
+}
+
+// compareShares compares m partitions at a with n at b. In a tie, the worker with the higher affinity counts as emptier.
+func compareShares(a *share, m int, b *share, n int) int {
+	return cmp.Or(compareCosts(a.worker, m, b.worker, n), cmp.Compare(b.affinity, a.affinity))
+}
+
+// isWorthMoving reports whether the receiver ends below where the giver began. An empty worker also wins a tie by its
+// affinity. Otherwise the oldest worker would keep the only partition of each of its sets.
+func isWorthMoving(from, to *share) bool {
+	if to.size == 0 {
+		return compareShares(to, 1, from, from.size) < 0
+	}
+	return compareCosts(to.worker, to.size+1, from.worker, from.size) < 0
+}

@@ -1,0 +1,93 @@
+package plan
+
+import (
+	"maps"
+	"slices"
+)
+
+// Result is the outcome of a step.
+type Result struct {
+	Table   Table
+	History History
+	// Wake is when another step is due even if nothing changes, or 0.
+	Wake Millis
+}
+
+// Step returns what a worker should write. It does not change its arguments.
+func Step(s State, self Self, now Millis) Result {
+	p := &planner{clock: clock{now: now, ttl: self.TTL}, wishes: s.Wishes, history: s.History.clone(), number: s.Version + 1}
+	old := p.noteDepartures(s, self)
+	table := old.withMember(self)
+	s.Reports = maps.Collect(maps.All(s.Reports))
+	s.Reports[self.Name] = self.Report
+	if slices.ContainsFunc(table.Workers, func(e Entry) bool { return s.Reports[e.Name].Lease != e.Lease }) {
+		return Result{Table: StepMixed(s.Table, s.Wishes, self), History: s.History}
+	}
+	if !table.IsPlanned {
+		table.beginPlanning()
+	}
+	if _, isListed := old.Find(self.Report.Lease); !isListed {
+		table.keepAtMost(self.Report)
+		p.forgive(self.Report.Process)
+	}
+	receivers := table.releaseConfirmed(s.Reports)
+	p.survey(s, table)
+
+	p.noteOutcomes()
+	p.noteNewPins()
+	p.count()
+	p.assignOwnerless(receivers)
+	p.moveUnserved()
+	p.moveServed()
+
+	p.listParked()
+	p.judgeHealth()
+	table.LongestLoad = p.longestLoad(table.LongestLoad)
+	return Result{Table: table, History: p.history, Wake: p.wake}
+}
+
+// beginPlanning erases what an earlier planner or a mixed set has left in the entries. Their workers may have opened the
+// partitions of old orders again.
+func (t *Table) beginPlanning() {
+	t.IsPlanned = true
+	for i := range t.Workers {
+		e := &t.Workers[i]
+		e.Orders, e.Parked, e.Leaving, e.Aside = nil, nil, e.Leaving && !e.Aside, false
+	}
+}
+
+// keepAtMost applies the limit of a worker that has just taken over the entry of its name, and so has nothing open.
+func (t *Table) keepAtMost(r Report) {
+	if i := t.index(r.Lease); i >= 0 && r.MaxPartitions > 0 && len(t.Workers[i].Partitions) > r.MaxPartitions {
+		t.Workers[i].Partitions = t.Workers[i].Partitions[:r.MaxPartitions]
+	}
+}
+
+// releaseConfirmed takes the partitions of confirmed orders from their workers, and returns who should get each. Apart from
+// Self.Stopped, this is the only way in which a partition leaves a lease that has not ended.
+func (t *Table) releaseConfirmed(reports map[string]Report) (receivers map[int]string) {
+	receivers = make(map[int]string)
+	for i := range t.Workers {
+		e := &t.Workers[i]
+		var released []int
+		for _, o := range e.Orders {
+			if slices.Contains(reports[e.Name].Closed, o) {
+				released, receivers[o.Partition] = append(released, o.Partition), o.To
+			}
+		}
+		e.release(released)
+	}
+	return receivers
+}
+
+// longestLoad returns the next Head.LongestLoad. Small changes are not worth a write that reaches all callers.
+func (p *planner) longestLoad(stored Millis) Millis {
+	var longest Millis
+	for _, w := range p.workers {
+		longest = max(longest, w.report.LongestLoad)
+	}
+	if longest > stored*3/2 || (longest > 0 && longest < stored/2) {
+		return longest
+	}
+	return stored
+}
