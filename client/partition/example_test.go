@@ -28,6 +28,11 @@ func sweepAll(ctx context.Context, c *client.Client, sweep func(*partition.Parti
 	return w.Leave()
 }
 
+func saveState(ctx context.Context, p *partition.Partition, name string, state []byte) error {
+	_, err := p.Commit(ctx, client.PutOp(p.Prefix()+name, state))
+	return err
+}
+
 func callOwner(ctx context.Context, c *client.Client, user string, call func(context.Context, *grpc.ClientConn) error, options ...grpc.DialOption) error {
 	d, err := partition.Follow(ctx, c, "carts") // once for the whole program, like Dial
 	if err != nil {

@@ -22,14 +22,19 @@ type savingKey struct{}
 func (h *holding) giveUp() {
 	h.givenUpAt = time.Now()
 	h.cancel(errHandedOver)
-	h.deadline = time.AfterFunc(h.holdings.options.TTL, h.markOverdue)
-	if h.phase == queued {
+	patience := h.holdings.options.TTL
+	switch h.phase {
+	case queued:
 		h.holdings.loader.leave(h.id)
+	case failed:
+		// There is no state to save, and the work may hang for good.
+		patience /= 10
 	}
+	h.deadline = time.AfterFunc(patience, h.markOverdue)
 }
 
 func (h *holding) markOverdue() {
-	h.holdings.options.Logger.Warn("the work on a partition has not ended within the TTL; handing it over anyway", "partition", h.id)
+	h.holdings.options.Logger.Warn("the work on a partition has not ended in time; handing it over anyway", "partition", h.id)
 	var p *Partition
 	h.locked(func(*holdings) { p = h.partition })
 	if p != nil && p.hasHooks.Load() && context.Cause(p.ctx) == errHandedOver {

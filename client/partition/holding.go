@@ -53,7 +53,7 @@ type holding struct {
 	// isKept is true if the table gives the partition to the worker. If the holding was given up before, a new one follows it.
 	isKept    bool
 	givenUpAt time.Time
-	// deadline sets isOverdue a TTL after givenUpAt.
+	// deadline sets isOverdue when the hand-over waits no longer.
 	deadline  *time.Timer
 	isOverdue bool
 	// saveErr is the latest error of a function of OnClose. isSettled is true once the saving has succeeded or has been
@@ -164,9 +164,9 @@ func (h *holding) callOpen(p *Partition) {
 	case hasTimedOut:
 		h.timeouts++
 		h.noteError(p, err, true /* isFailure */)
-	case p.Err() == nil:
+	case !p.isTakenAway():
 		h.errors++
-		h.noteError(p, err, h.errors >= errorsUntilFailure)
+		h.noteError(p, cmp.Or(err, p.Err()), h.errors >= errorsUntilFailure)
 	}
 }
 
@@ -205,9 +205,9 @@ func (h *holding) timeout() time.Duration {
 	return min(first, openTimeoutMax) << min(h.timeouts, 10)
 }
 
-// noteError records why an attempt has ended, unless the partition was closed meanwhile.
+// noteError records why an attempt has ended, unless the partition was taken away meanwhile.
 func (h *holding) noteError(p *Partition, err error, isFailure bool) {
-	if p.Err() != nil {
+	if p.isTakenAway() {
 		return
 	}
 	h.holdings.options.Logger.Warn("cannot open a partition; trying again", "partition", h.id, "error", err)

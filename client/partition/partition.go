@@ -87,6 +87,12 @@ func (p *Partition) Err() error {
 	return context.Cause(p.ctx)
 }
 
+// isTakenAway reports whether a hand-over or the end of the lease has ended the hold.
+func (p *Partition) isTakenAway() bool {
+	err := p.Err()
+	return err != nil && err != errReopened && err != errFenced
+}
+
 func (p *Partition) checkLease() {
 	if err := p.lease.Err(); err != nil {
 		p.end(err)

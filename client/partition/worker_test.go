@@ -48,6 +48,9 @@ type fixture struct {
 	opens   int
 }
 
+// anything is a function for Do that does nothing.
+func anything(*partition.Partition, string) error { return nil }
+
 type holder struct {
 	worker string
 	*partition.Partition
@@ -431,7 +434,7 @@ func TestAFailedOpenIsReportedAndRepeated(t *testing.T) {
 			return errBroken
 		}
 		w := f.join(f.client, "a")
-		wantError(t, w.Do(t.Context(), "key", func(*partition.Partition, string) error { return nil }), errBroken, "open partition 0")
+		wantError(t, w.Do(t.Context(), "key", anything), errBroken, "open partition 0")
 		isMended.Store(true)
 		f.awaitBalance(handOverMax, "a")
 	})

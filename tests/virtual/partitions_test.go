@@ -290,6 +290,40 @@ func (k *crew) checkJournals() {
 	}
 }
 
+func TestAWorkerWaitsForARightThatItHasLost(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		const user = "10.6.0.1"
+		c.Bootstrap(1, cluster.Shape{Shards: shards, Groups: 2})
+		admin := connTo(c, 0)
+		defer admin.close()
+		allow := func(pattern string) {
+			_, err := admin.do("ACL", "SETUSER", user, "resetkeys", pattern)
+			mustSucceed(t, err)
+		}
+		options := partition.Options{Set: "mine", Partitions: 1, TTL: crewTTL, Logger: slog.New(slog.DiscardHandler)}
+		w, err := partition.Join(t.Context(), clientOfUser(t, c, user, "~mine/*"), options, func(*partition.Partition) (any, error) { return nil, nil })
+		mustSucceed(t, err)
+		defer w.Leave()
+		call := func() error { return w.Do(t.Context(), "key", func(*partition.Partition, any) error { return nil }) }
+		for range 2 {
+			mustSucceed(t, call())
+			allow("~other/*")
+			time.Sleep(20 * crewTTL)
+			if call() == nil || w.Err() != nil {
+				t.Fatalf("a worker without rights serves, or has ended with %v", w.Err())
+			}
+			allow("~mine/*")
+			wait.WithinPromise(t, 5*time.Second, call)
+		}
+		allow("~other/*")
+		time.Sleep(35 * crewTTL)
+		if !errors.Is(w.Err(), client.ErrDenied) {
+			t.Errorf("the worker has the error %v, want ErrDenied", w.Err())
+		}
+	})
+}
+
 func TestAWorkerNeedsRightsOnlyForItsSet(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

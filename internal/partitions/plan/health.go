@@ -7,7 +7,10 @@ func (p *planner) judgeHealth() {
 	isServing := slices.ContainsFunc(p.workers, func(w *worker) bool { return w.open > 0 })
 	hasRoom := slices.ContainsFunc(p.workers, func(w *worker) bool { return w.stays() && w.room() > 0 })
 	// A worker that rests or waits for its turn is not ready, so its share counts here.
-	shares := p.shares((*worker).stays)
+	var shares map[*worker]int
+	if slices.ContainsFunc(p.workers, func(w *worker) bool { return w.Health != Ready && !w.isBusy }) {
+		shares = p.shares((*worker).stays)
+	}
 	for _, w := range p.workers {
 		w.Blocked = w.isDraining && !hasRoom && len(w.Partitions) > len(w.Orders)
 		// A sick partition speaks against its owner only if no worker can open anything.

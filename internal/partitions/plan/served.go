@@ -33,14 +33,13 @@ type round struct {
 	windows map[*worker]int
 	// movesLeft is how many more partitions the brake lets move.
 	movesLeft int
-	// hasNewcomerOnTrial is true if a newcomer loads its first partition.
-	hasNewcomerOnTrial bool
+	// trialsLeft is how many more newcomers may get their first partition.
+	trialsLeft int
 }
 
 func (p *planner) moveServed() {
-	r := &round{planner: p, windows: make(map[*worker]int), movesLeft: p.movesAllowed()}
+	r := &round{planner: p, windows: make(map[*worker]int), movesLeft: p.movesAllowed(), trialsLeft: p.trialsAllowed()}
 	for _, w := range p.workers {
-		r.hasNewcomerOnTrial = r.hasNewcomerOnTrial || (w.isNewcomer() && w.isBusy)
 		switch {
 		case !p.takes(w) || w.isBusy:
 		case w.hasRest || p.now >= w.report.WindowUntil:
@@ -59,7 +58,7 @@ func (p *planner) moveServed() {
 func (p *planner) movesAllowed() int {
 	sick := 0
 	for _, id := range p.history.Moved {
-		if id < 0 || id >= len(p.partitions) || p.partitions[id].phase == open {
+		if id < 0 || id >= len(p.partitions) || (p.partitions[id].phase == open && !p.partitions[id].isOrdered) {
 			return math.MaxInt
 		}
 		if p.history.Troubles[id].IsSick() {
@@ -75,20 +74,41 @@ func (p *planner) movesAllowed() int {
 	return 0
 }
 
-// hasWindow reports whether a worker can get another partition in this round. After a failure, newcomers try in turn.
-func (r *round) hasWindow(w *worker) bool {
-	waitsForItsTurn := w.isNewcomer() && r.history.Newcomers.Count > 0 && r.hasNewcomerOnTrial
-	return r.windows[w] > 0 && w.room() > 0 && !waitsForItsTurn
+// trialsAllowed lets newcomers try in turn, because a crash shows only after a TTL, and a release may crash many times until
+// then. Each worker that has just passed its trial makes room for one more, unless a newcomer has failed lately.
+func (p *planner) trialsAllowed() int {
+	allowed := 1
+	for _, w := range p.workers {
+		hasJustPassed := w.report.Loads > 0 && p.now < w.report.WindowUntil && (w.Health == Starting || w.report.Loads == 1)
+		switch {
+		case w.isNewcomer() && w.isBusy:
+			allowed--
+		case hasJustPassed && p.history.Newcomers.Count == 0:
+			allowed++
+		}
+	}
+	return allowed
 }
 
-func (r *round) move(id int, to *worker) {
+// hasWindow reports whether a worker can get another partition in this round.
+func (r *round) hasWindow(w *worker) bool { return r.windows[w] > 0 && w.room() > 0 }
+
+// move orders a partition to a worker that has a window, unless the brake or another newcomer's trial forbids it. Those hold
+// back only partitions that are open.
+func (r *round) move(id int, to *worker) (hasMoved bool) {
 	if r.partitions[id].phase == open {
+		if r.movesLeft <= 0 || (to.isNewcomer() && r.trialsLeft <= 0) {
+			return false
+		}
 		r.history.Moved, r.history.Brake = withLatest(r.history.Moved, id, movedMax), r.waitFor(restMax)
+		r.movesLeft--
+	}
+	if to.isNewcomer() {
+		r.trialsLeft--
 	}
 	r.order(id, to)
 	r.windows[to]--
-	r.movesLeft--
-	r.hasNewcomerOnTrial = r.hasNewcomerOnTrial || to.isNewcomer()
+	return true
 }
 
 // tryParked lets a worker open a parked partition: the one that an operator has named, or an empty newcomer, whose death
@@ -127,7 +147,7 @@ func (p *planner) isMovable(id int) bool {
 
 func (r *round) followPins() {
 	for id, pt := range r.partitions {
-		if w := r.pinnedAt(id); w != nil && w != pt.owner && r.isMovable(id) && r.hasWindow(w) && r.movesLeft > 0 {
+		if w := r.pinnedAt(id); w != nil && w != pt.owner && r.isMovable(id) && r.hasWindow(w) {
 			r.move(id, w)
 		}
 	}
@@ -143,12 +163,11 @@ func (r *round) balance() {
 		}
 	}
 	for _, to := range r.workers {
-		for to.load < shares[to] && r.hasWindow(to) && r.movesLeft > 0 {
+		for to.load < shares[to] && r.hasWindow(to) {
 			from := r.bestGiver(shares, offers)
-			if from == nil {
-				return
+			if from == nil || !r.move(offers[from][0], to) {
+				break
 			}
-			r.move(offers[from][0], to)
 			offers[from] = offers[from][1:]
 		}
 	}

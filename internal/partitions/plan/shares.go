@@ -70,7 +70,10 @@ func extremes(shares []*share) (from, to *share) {
 
 // compareShares compares m partitions at a with n at b. In a tie, the worker with the higher affinity counts as emptier.
 func compareShares(a *share, m int, b *share, n int) int {
-	return cmp.Or(compareCosts(a.worker, m, b.worker, n), cmp.Compare(b.affinity, a.affinity))
+	if order := compareCosts(a.worker, m, b.worker, n); order != 0 {
+		return order
+	}
+	return cmp.Compare(b.affinity, a.affinity)
 }
 
 // isWorthMoving reports whether the receiver ends below where the giver began. An empty worker also wins a tie by its
