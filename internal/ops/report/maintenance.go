@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -28,10 +29,11 @@ func MaintenanceTexts(s *flotillav1.ClusterStatus) (lines []string) {
 	return lines
 }
 
-// NextFailureText says what one more failure would stop while the given node and those in maintenance are down.
+// NextFailureText says what one more failure would stop while the given node and those in maintenance are down. It
+// first names the groups that need no further failure to stop, because an order may only extend a maintenance.
 func NextFailureText(s *flotillav1.ClusterStatus, node uint64) string {
 	check := newStopCheck(s, []uint64{node})
-	var groups []uint64
+	var stopped, groups []uint64
 	isNeeded := make(map[uint64]bool)
 	for _, g := range s.GetGroups() {
 		voters := slices.DeleteFunc(slices.Clone(g.Replicas), func(r *flotillav1.ReplicaStatus) bool { return r.Role == "learner" })
@@ -40,16 +42,27 @@ func NextFailureText(s *flotillav1.ClusterStatus, node uint64) string {
 		if len(remaining) > majority {
 			continue
 		}
-		groups = append(groups, g.Id)
+		if len(remaining) < majority {
+			stopped = append(stopped, g.Id)
+		} else {
+			groups = append(groups, g.Id)
+		}
 		for _, r := range remaining {
 			isNeeded[r.NodeId] = true
 		}
 	}
-	if len(groups) == 0 {
+	var risks []string
+	if len(stopped) > 0 {
+		risks = append(risks, groupsHave(stopped)+" no healthy majority")
+	}
+	if len(groups) > 0 {
+		risks = append(risks, "one more failure can stop "+groupsText(groups))
+	}
+	if len(risks) == 0 {
 		return "while it is down, every group survives one more failure"
 	}
-	text := "while it is down, one more failure can stop " + groupsText(groups)
-	if slices.Contains(groups, uint64(raft.ConfigGroup)) {
+	text := "while it is down, " + strings.Join(risks, ", and ")
+	if slices.Contains(slices.Concat(stopped, groups), uint64(raft.ConfigGroup)) {
 		text += " (1 is the config group)"
 	}
 	if len(isNeeded) > 0 {

@@ -21,6 +21,10 @@ func TestTheNextFailureDuringMaintenance(t *testing.T) {
 	if got := NextFailureText(s, 1); !strings.Contains(got, "can stop group 2: node 3 (c), node 4 (d) and node 5 (e) must stay up") {
 		t.Errorf("with node 2 in maintenance: %s", got)
 	}
+	s.Nodes[2].Node.State = "down"
+	if got := NextFailureText(s, 1); !strings.Contains(got, "group 2 has no healthy majority") || strings.Contains(got, "one more failure") {
+		t.Errorf("with node 3 down too: %s", got)
+	}
 }
 
 func TestAdviceBeforeARecovery(t *testing.T) {
