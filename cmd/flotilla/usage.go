@@ -82,6 +82,8 @@ func flagError(c *cobra.Command, err error) error {
 	var invalid *pflag.InvalidValueError
 	var missing *pflag.ValueRequiredError
 	switch {
+	case errors.As(err, &invalid) && invalid.GetFlag().Value.Type() == "duration" && daysOrWeeks.MatchString(invalid.GetValue()):
+		return usagef("--%s %q: want hours, such as 48h for two days", invalid.GetFlag().Name, invalid.GetValue())
 	case errors.As(err, &invalid):
 		return usagef("--%s %q: want %s", invalid.GetFlag().Name, invalid.GetValue(), wantedValue(invalid.GetFlag().Value.Type()))
 	case errors.As(err, &missing):
@@ -97,6 +99,9 @@ func flagError(c *cobra.Command, err error) error {
 	}
 	return usageError{err}
 }
+
+// daysOrWeeks matches durations in units that flags do not take.
+var daysOrWeeks = regexp.MustCompile(`^[0-9.]+[dw]`)
 
 // wantedValue describes the valid values of a flag type.
 func wantedValue(flagType string) string {
