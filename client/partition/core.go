@@ -171,6 +171,8 @@ func (w *core) serve(ctx context.Context) error {
 
 func (w *core) newMembership() *membership {
 	lease := w.lease.Load()
+	stats, _, _ := w.holdings.snapshot()
+	w.unsavedBeforeLease.Store(stats.Unsaved)
 	return &membership{
 		core: w, lease: lease,
 		writer:    &writer{client: w.client, options: w.options, lease: lease, decoder: store.Decoder{Set: w.directory.set}},

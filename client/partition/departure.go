@@ -22,9 +22,11 @@ type departure struct {
 	wishes                 chan struct{}
 	// abort ends the worker without waiting for the cluster.
 	abort context.CancelFunc
-	// unsavedBefore is Stats.Unsaved at the first call of Drain or Leave, or nil before it.
-	unsavedBefore atomic.Pointer[uint64]
-	first         sync.Once
+	// unsavedBefore is Stats.Unsaved at the first call of Drain or Leave, or nil before it. If the lease had ended by then,
+	// it is unsavedBeforeLease, the figure from when that lease began.
+	unsavedBefore      atomic.Pointer[uint64]
+	unsavedBeforeLease atomic.Uint64
+	first              sync.Once
 }
 
 // begin returns the context of a running worker. It has the values of ctx.
@@ -40,6 +42,9 @@ func (d *departure) begin(ctx context.Context) (running context.Context) {
 func (w *core) depart(begin context.CancelFunc) {
 	w.first.Do(func() {
 		stats, _, _ := w.holdings.snapshot()
+		if w.lease.Load().Err() != nil {
+			stats.Unsaved = w.unsavedBeforeLease.Load()
+		}
 		w.unsavedBefore.Store(&stats.Unsaved)
 	})
 	begin()

@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client/partition"
 )
 
-// docs/routing.md quotes these functions, and the tests of this package run them.
+// docs/partitions.md quotes these functions, and the tests of this package run them.
 
 func sweepAll(ctx context.Context, c *client.Client, sweep func(*partition.Partition)) error {
 	w, err := partition.Join(ctx, c, partition.Options{Set: "sweepers", Partitions: 16}, func(p *partition.Partition) (any, error) {
@@ -28,9 +28,11 @@ func sweepAll(ctx context.Context, c *client.Client, sweep func(*partition.Parti
 	return w.Leave()
 }
 
-func saveState(ctx context.Context, p *partition.Partition, name string, state []byte) error {
-	_, err := p.Commit(ctx, client.PutOp(p.Prefix()+name, state))
-	return err
+func saveOnClose(p *partition.Partition, snapshot func() []byte) {
+	p.OnClose(func(ctx context.Context) error {
+		_, err := p.Commit(ctx, client.PutOp(p.Prefix()+"state", snapshot()))
+		return err
+	})
 }
 
 func callOwner(ctx context.Context, c *client.Client, user string, call func(context.Context, *grpc.ClientConn) error, options ...grpc.DialOption) error {

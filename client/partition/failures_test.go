@@ -1,7 +1,9 @@
 package partition_test
 
 import (
+	"bytes"
 	"fmt"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -158,7 +160,7 @@ func TestAPartitionKillsAtMostTwoWorkers(t *testing.T) {
 			check(t, f.member(name).Ready())
 		}
 		f.setFault(func(string, *partition.Partition) error { return nil })
-		time.Sleep(16 * ttl)
+		time.Sleep(8 * ttl)
 		f.start("w4")
 		f.awaitReady(ttl, names(5)...)
 	})
@@ -212,5 +214,29 @@ func TestAWorkerThatCanOpenNothingAnyMoreIsNotReady(t *testing.T) {
 		wantError(t, f.member("w0").Ready(), errBroken, `worker "w0"`)
 		check(t, f.member("w1").Leave())
 		wantError(t, f.member("w1").Ready(), nil, "has left")
+	})
+}
+
+// slowLog delays a worker between the arrival of a partition and its report.
+type slowLog struct{}
+
+func (slowLog) Write(line []byte) (int, error) {
+	time.Sleep(ttl / 20)
+	return len(line), nil
+}
+
+func TestALoadIsReportedBeforeItBegins(t *testing.T) {
+	withSet(t, 1, func(t *testing.T, f *fixture) {
+		f.onOpen = func(string, *partition.Partition) error {
+			if report, err := f.client.Get(t.Context(), "carts/{carts}/state/worker/a"); !bytes.Contains(report.Value, []byte(`"loading":[0]`)) {
+				t.Errorf("the report is %s (error %v)", report.Value, err)
+			}
+			return nil
+		}
+		o := f.options("a")
+		o.Logger = slog.New(slog.NewTextHandler(slowLog{}, nil))
+		w, err := f.tryJoin(f.client, o)
+		check(t, err)
+		wait.WithinPromise(t, ttl, w.Ready)
 	})
 }

@@ -48,10 +48,14 @@ func (h *holding) markOverdue() {
 
 // save runs the functions of OnClose, the last first. It repeats each until it succeeds, or the hand-over is overdue.
 func (h *holding) save(p *Partition) {
-	if !p.isLoaded.Load() || !p.hasHooks.Load() {
+	switch cause := context.Cause(p.ctx); {
+	case !p.isLoaded.Load() || !p.hasHooks.Load() || cause == errReopened || cause == errFenced:
 		return
-	}
-	if p.isSpoiled.Load() {
+	case cause != errHandedOver:
+		// The worker logs the loss of its lease once, for all partitions.
+		h.locked(func(*holdings) { h.countUnsaved(cause) })
+		return
+	case p.isSpoiled.Load():
 		h.settle(errSpoiled)
 		return
 	}
@@ -93,18 +97,23 @@ func (h *holding) runHook(ctx context.Context, p *Partition, hook func(context.C
 
 // settle records whether the state was saved. Only the first call counts.
 func (h *holding) settle(err error) {
-	h.locked(func(hs *holdings) {
+	h.locked(func(*holdings) {
 		if h.isSettled || err == nil {
 			h.isSettled, err = true, nil
 			return
 		}
 		h.isSettled, err = true, cmp.Or(h.saveErr, err)
-		hs.stats.Unsaved++
-		hs.saveErr = fmt.Errorf("partition %d: %w", h.id, err)
+		h.countUnsaved(err)
 	})
 	if err != nil {
 		h.holdings.options.Logger.Error("a partition is handed over without its state being saved", "partition", h.id, "error", err)
 	}
+}
+
+// countUnsaved records that the state is lost. The caller holds the lock.
+func (h *holding) countUnsaved(reason error) {
+	h.holdings.stats.Unsaved++
+	h.holdings.saveErr = fmt.Errorf("partition %d: %w", h.id, reason)
 }
 
 // isSaving reports whether ctx is that of a function of OnClose for one of these partitions.

@@ -23,7 +23,7 @@ func TestOnCloseLosesNoWrite(t *testing.T) {
 		var acknowledged [96]atomic.Int64
 		var handOvers atomic.Int64
 		f.setFault(func(_ string, p *partition.Partition) error {
-			item, err := f.client.Get(p.Context(), p.Prefix()+"n")
+			item, err := f.client.Get(p.Context(), p.Prefix()+"state")
 			if err != nil && !errors.Is(err, client.ErrNotFound) {
 				return err
 			}
@@ -34,9 +34,9 @@ func TestOnCloseLosesNoWrite(t *testing.T) {
 			counter := new(atomic.Int64)
 			counter.Store(stored)
 			counters.Store(p, counter)
-			p.OnClose(func(ctx context.Context) error {
+			saveOnClose(p, func() []byte {
 				handOvers.Add(1)
-				return saveState(ctx, p, "n", []byte(fmt.Sprint(counter.Load())))
+				return fmt.Append(nil, counter.Load())
 			})
 			return nil
 		})
@@ -80,7 +80,7 @@ func withHandOver(t *testing.T, hook func(*handOver, context.Context, *partition
 		f.setFault(func(worker string, p *partition.Partition) error {
 			if worker == "w0" {
 				p.OnClose(func(ctx context.Context) error {
-					err := saveState(ctx, p, "state", nil)
+					_, err := p.Commit(ctx, client.PutOp(p.Prefix()+"state", nil))
 					if err == nil {
 						h.saves.Add(1)
 					}

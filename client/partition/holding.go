@@ -90,9 +90,7 @@ func (h *holding) run(ctx context.Context, t turn) {
 			}
 		})
 		h.awaitWork(ctx, p)
-		if context.Cause(p.ctx) == errHandedOver {
-			h.save(p)
-		}
+		h.save(p)
 		if time.Since(loadedAt) > openPauseMax {
 			pauses = 0
 		}

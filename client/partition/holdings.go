@@ -36,7 +36,7 @@ type holdings struct {
 	byID map[int]*holding
 	// changed is closed and replaced when a partition was opened, or could not be.
 	changed chan struct{}
-	// reported is closed when the next report has been written.
+	// reported is closed when the worker has tried to write its next report.
 	reported chan struct{}
 	loader   loader
 	stats    Stats
@@ -93,6 +93,8 @@ func (hs *holdings) describe(r *plan.Report, orders []plan.Order) (reported chan
 	r.Loads, r.LongestLoad = hs.stats.Loads, hs.loader.longest
 	for _, id := range slices.Sorted(maps.Keys(hs.byID)) {
 		switch h := hs.byID[id]; {
+		case r.IsLeaving && !h.isOverdue:
+			r.Working = append(r.Working, id)
 		case !h.isKept:
 		case h.phase == failed || h.isOverdue:
 			r.Failed = append(r.Failed, id)

@@ -77,14 +77,14 @@ func (m *membership) turn(ctx context.Context, v *view) (isIdle bool, err error)
 	}
 	self, reported := m.obey(ctx, v)
 	_, isListed := v.Table.Find(m.lease.Token())
-	if err = v.err; err == nil && isListed && !self.IsLeaving {
+	if err = v.err; err == nil && isListed {
 		err = m.writer.report(ctx, v, self.Report)
 	}
 	close(reported)
 	switch {
 	case err != nil:
 		return false, err
-	case self.IsLeaving && !isListed:
+	case self.Report.IsLeaving && !isListed:
 		return false, errLeft
 	}
 	return m.writer.step(ctx, v, self)
@@ -95,17 +95,18 @@ func (m *membership) turn(ctx context.Context, v *view) (isIdle bool, err error)
 func (m *membership) obey(ctx context.Context, v *view) (self plan.Self, reported chan<- struct{}) {
 	token, o := m.lease.Token(), m.options
 	self = plan.Self{
-		Name: o.Name, Address: o.Address, Partitions: o.Partitions, TTL: plan.MillisOf(o.TTL), IsLeaving: m.leaving.Err() != nil,
+		Name: o.Name, Address: o.Address, Partitions: o.Partitions, TTL: plan.MillisOf(o.TTL),
 		Report: plan.Report{
 			Lease: token, Process: m.process, Weight: cmp.Or(o.Weight, 1), MaxPartitions: o.MaxPartitions, Draining: m.draining.Err() != nil,
+			IsLeaving: m.leaving.Err() != nil, DeadLease: m.successor.deadLease(),
 		},
 	}
-	duties := v.Table.DutiesOf(token, self.IsLeaving)
+	duties := v.Table.DutiesOf(token, self.Report.IsLeaving)
 	m.holdings.keepOnly(ctx, m.lease, duties.Kept)
 	m.successor.watch(ctx, v.Table.Successor(token))
 	m.standing.update(v, token)
 	reported = m.holdings.describe(&self.Report, duties.Orders)
-	self.Stopped, self.DeadLease = m.holdings.stoppedAmong(duties.Surplus), m.successor.deadLease()
+	self.Stopped = m.holdings.stoppedAmong(duties.Surplus)
 	self.IsResting = !v.Table.IsPlanned && m.rests(self.Report)
 	return self, reported
 }

@@ -97,3 +97,33 @@ func TestOthersStepInForADeadPlanner(t *testing.T) {
 		}
 	})
 }
+
+func TestAWorkerWhoseLeaseOutlastsAnOutageRemovesNobody(t *testing.T) {
+	withFleet(t, nil, func(t *testing.T, f *fleet) {
+		f.start("w0", func(o *partition.Options) { o.TTL = 6 * ttl })
+		f.start("w1")
+		f.awaitReady(ttl, "w0", "w1")
+		for _, name := range []string{"w0", "w1"} {
+			defer func(before uint64) {
+				if stats := f.member(name).Stats(); stats.MovesIn != before || stats.Open != 48 {
+					t.Errorf("%s has %+v", name, stats)
+				}
+			}(f.member(name).Stats().MovesIn)
+		}
+		f.cluster.Kill(0)
+		time.Sleep(3 * ttl)
+		f.cluster.Start(0)
+		time.Sleep(3 * ttl)
+		if lost := f.member("w0").Stats().LeasesLost; lost > 0 {
+			t.Errorf("w0 has lost %d leases", lost)
+		}
+	})
+}
+
+func TestLeaveSaysThatAnOutageHasLostTheState(t *testing.T) {
+	withHandOver(t, noHook, func(t *testing.T, h *handOver) {
+		h.cluster.Kill(0)
+		time.Sleep(2 * ttl)
+		wantError(t, h.old.Leave(), client.ErrNotHeld, "the state of 1 partitions was not saved")
+	})
+}

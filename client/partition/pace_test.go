@@ -72,19 +72,23 @@ func TestAFastLoaderJoinsInFewRounds(t *testing.T) {
 func TestTheFirstWorkerDoesNotLoadEverything(t *testing.T) {
 	for name, c := range map[string]struct {
 		maxPartitions int
+		loadTime      time.Duration
 		loadsMax      uint64
-	}{"by default": {0, 40}, "with a limit": {16, 16}} {
+	}{"by default": {0, loadTime, 32}, "long loads": {0, 10 * time.Second, 14}, "with a limit": {16, 0, 16}} {
 		t.Run(name, func(t *testing.T) {
 			withFleet(t, nil, func(t *testing.T, f *fleet) {
-				f.setFault(func(string, *partition.Partition) error {
-					time.Sleep(loadTime)
-					return nil
+				f.setFault(func(_ string, p *partition.Partition) error {
+					select {
+					case <-time.After(c.loadTime):
+					case <-p.Context().Done():
+					}
+					return p.Err()
 				})
 				for _, name := range names(8) {
 					f.start(name, func(o *partition.Options) { o.TTL, o.MaxPartitions = 0, c.maxPartitions })
 					time.Sleep(300 * time.Millisecond)
 				}
-				f.awaitReady(20*loadTime, names(8)...)
+				f.awaitReady(30*time.Second, names(8)...)
 				if loads := f.member("w0").Stats().Loads; loads > c.loadsMax {
 					t.Errorf("the first worker has loaded %d partitions", loads)
 				}

@@ -20,7 +20,8 @@ type Stats struct {
 	LoadTime time.Duration
 	// LoadErrors counts the attempts to open a partition that have failed or timed out.
 	LoadErrors uint64
-	// Unsaved counts the hand-overs in which the functions of Partition.OnClose have not all succeeded.
+	// Unsaved counts the partitions that were handed over or lost although their functions of Partition.OnClose had not
+	// succeeded.
 	Unsaved uint64
 	// LeasesLost counts how often the worker has lost its lease, and with it all open partitions.
 	LeasesLost uint64

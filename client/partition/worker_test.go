@@ -273,8 +273,10 @@ func TestAHandOverWaitsForWork(t *testing.T) {
 
 func TestAHandOverWaitsForDo(t *testing.T) {
 	withSet(t, 1, func(t *testing.T, f *fixture) {
-		// The hash of its name keeps the only partition at a.
-		a := f.join(f.client, "a")
+		o := f.options("a")
+		o.Weight = 2 // That keeps the only partition at a.
+		a, err := f.tryJoin(f.client, o)
+		check(t, err)
 		f.join(f.client, "b")
 		check(t, a.Do(t.Context(), "key", func(p *partition.Partition, _ string) error {
 			go a.Leave()

@@ -57,7 +57,8 @@ func (w *writer) report(ctx context.Context, v *view, r plan.Report) error {
 		return errConflict
 	}
 	w.stored = encoded
-	if w.stepAt.IsZero() && v.Table.IsPlanned {
+	// While a worker loads, only these parts of its report call for a step.
+	if w.stepAt.IsZero() && v.Table.IsPlanned && (len(r.Loading) == 0 || len(r.Closed) > 0 || len(r.Failed) > 0) {
 		// The planner may be frozen or dead.
 		w.stepAt = time.Now().Add(w.options.TTL / 10)
 	}

@@ -1,8 +1,8 @@
 package main
 
-// partitionMutants returns bugs in package client/partition.
+// partitionMutants returns bugs in package client/partition and its planner.
 func partitionMutants() []*mutant {
-	const pkg = "./client/partition"
+	const pkg, planPkg = "./client/partition", "./internal/partitions/plan"
 	underFaults := func(output string) []killer {
 		return []killer{{pkg: "./tests/virtual", test: "TestPartitionsHaveOneWriter", wantOutput: output}}
 	}
@@ -10,13 +10,13 @@ func partitionMutants() []*mutant {
 		{
 			name:    "partition-held-ignores-the-token",
 			breaks:  "after a holder's first write, no earlier holder's write takes effect",
-			changes: in("client/partition/partition.go", "client.VersionIs(p.set.fenceKey(p.id), p.token)", "client.Exists(p.set.fenceKey(p.id))"),
+			changes: in("client/partition/partition.go", "client.VersionIs(p.set.FenceKey(p.id), p.token)", "client.Exists(p.set.fenceKey(p.id))"),
 			killers: underFaults("a late write took effect"),
 		},
 		{
 			name:    "partition-dead-worker-stays",
 			breaks:  "every partition gets an owner",
-			changes: in("client/partition/membership.go", "err == nil && holder.Token == 0", "err == nil && holder.Token == 0 && failures < 0"),
+			changes: in("client/partition/successor.go", "err == nil && holder.Token == 0", "err == nil && holder.Token == 0 && failures < 0"),
 			killers: underFaults("not every partition has its owner"),
 		},
 		{
@@ -34,14 +34,56 @@ func partitionMutants() []*mutant {
 		{
 			name:    "partition-handed-over-during-work",
 			breaks:  "an orderly hand-over waits for the work on the partition",
-			changes: in("client/partition/holdings.go", "h == nil || h.isOverdue", "h == nil || h.deadline != nil"),
+			changes: in("client/partition/holdings.go", "hs.byID[id] == nil || hs.byID[id].isOverdue", "hs.byID[id] == nil || hs.byID[id].deadline != nil"),
 			killers: by(pkg, "TestAHandOverWaitsForDo"),
 		},
 		{
-			name:    "partition-youngest-get-the-remainder",
+			name:    "partition-saved-during-calls",
+			breaks:  "OnClose runs after the last call",
+			changes: in("client/partition/holding.go", "		h.awaitWork(ctx, p)\n", ""),
+			killers: by(pkg, "TestOnCloseLosesNoWrite"),
+		},
+		{
+			name:    "partition-outage-has-no-grace",
+			breaks:  "an outage of the cluster moves nothing",
+			changes: in("client/partition/successor.go", "lostAt == nil || time.Since(*lostAt) >= s.ttl", "lostAt == nil || time.Since(*lostAt) >= 0"),
+			killers: by(pkg, "TestAnOutageMovesNothing"),
+		},
+		{
+			name:    "partition-nobody-steps-in",
+			breaks:  "moves go on while the planner is dead",
+			changes: in("client/partition/writer.go", "case !isDue && !plan.NeedsStep", "case !plan.NeedsStep"),
+			killers: by(pkg, "TestOthersStepInForADeadPlanner"),
+		},
+		{
+			name:    "partition-order-needs-no-confirmation",
+			breaks:  "a partition leaves a worker only when it is closed",
+			changes: in("internal/partitions/plan/step.go", "slices.Contains(reports[e.Name].Closed, o)", "len(reports[e.Name].Closed) > 0"),
+			killers: byRapid(planPkg, "TestAnyHistoryEndsWell"),
+		},
+		{
+			name:    "partition-needless-moves",
 			breaks:  "a join moves as few partitions as possible",
-			changes: in("client/partition/table.go", "if position < t.partitions", "if len(staying)-1-position < t.partitions"),
-			killers: byRapid(pkg, "TestAChangeMovesAsFewPartitionsAsPossible"),
+			changes: in("internal/partitions/plan/shares.go", "	if to.size == 0 {", "	if to.size >= 0 {"),
+			killers: byRapid(planPkg, "TestAChangeMovesAsFewPartitionsAsPossible"),
+		},
+		{
+			name:    "partition-window-never-shrinks",
+			breaks:  "a slow loader gets few partitions at once",
+			changes: in("internal/partitions/plan/pace.go", "p.slowest <= max(quickLoad, p.single*3/2)", "p.slowest <= max(time.Hour, p.single*3/2)"),
+			killers: by(pkg, "TestNoCallWaitsForMoreThanThreeLoads"),
+		},
+		{
+			name:    "partition-newcomers-try-at-once",
+			breaks:  "a loop of crashes stops one partition",
+			changes: in("internal/partitions/plan/served.go", "r.trialsLeft <= 0", "r.trialsLeft <= -96"),
+			killers: by(planPkg, "TestNewcomersTryInTurnAfterAFailure"),
+		},
+		{
+			name:    "partition-never-parked",
+			breaks:  "a partition kills at most two serving workers",
+			changes: in("internal/partitions/plan/failures.go", "len(t.Victims) == victimsMax &&", "len(t.Victims) > victimsMax &&"),
+			killers: by(planPkg, "TestSuspectsLoadSingly"),
 		},
 	}
 }

@@ -6,11 +6,12 @@
 //
 // # Safety
 //
-// A partition leaves an entry in one of three ways:
+// A partition leaves an entry in one of four ways:
 //
 //   - The entry's lease has ended.
 //   - The worker has confirmed an [Order]. It does not open the partition again while its table has that order.
-//   - The worker runs the step itself, and lists the partition in [Self.Stopped].
+//   - The worker has reported that it leaves, and that it no longer works on the partition.
+//   - The worker of a mixed set runs the step itself, and lists the partition in [Self.Stopped].
 //
 // All other rules, and all times, decide only where and when partitions move.
 //

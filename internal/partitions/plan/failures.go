@@ -8,33 +8,39 @@ import (
 // This file keeps the history. It decides whether a failure is a worker's or a partition's.
 
 const (
-	// troublesMax keeps the history below 300 KB. Further partitions that fail stay where they are until it has room.
+	// troublesMax keeps the history at about 200 KB. Further partitions that fail stay where they are until it has room.
 	troublesMax = 1024
 	// failedOnMax limits Trouble.FailedOn.
 	failedOnMax = 8
 	// victimsMax is how many serving workers a partition may kill until it is parked.
 	victimsMax = 2
-	// firstParkedTrial is the Wait.Count with which the pauses of a parked partition begin. Its victims then have 8 TTLs to
-	// restart and get their shares.
-	firstParkedTrial = 3
 )
 
-// noteDepartures records the deaths that a step finds. It returns the table without an earlier process of self that has
-// died while loading, so that self does not inherit its partitions.
-func (p *planner) noteDepartures(s State, self Self) Table {
+// afterDepartures returns the table after the deaths and leaves that the workers have reported, and records the deaths. It
+// also removes an earlier process of self that has died while loading, so that self does not inherit its partitions.
+func (p *planner) afterDepartures(s State, self Self) Table {
 	t := s.Table
+	if !t.IsPlanned {
+		return t
+	}
+	isDead := map[uint64]bool{self.Report.DeadLease: true}
+	for _, r := range s.Reports {
+		isDead[r.DeadLease] = true
+	}
+	t.Workers = slices.Clone(t.Workers)
 	for _, e := range s.Table.Workers {
 		r, _ := s.ReportOf(e)
 		isReplaced := e.Name == self.Name && e.Lease != self.Report.Lease && r.Process != self.Report.Process
-		if !t.IsPlanned || e.Leaving || (e.Lease != self.DeadLease && !isReplaced) {
+		if e.Name != self.Name {
+			t.followLeave(r)
+		}
+		if _, isListed := t.Find(e.Lease); !isListed || (!isDead[e.Lease] && !isReplaced) {
 			continue
 		}
-		// A partition that the worker was to give away may have been loading too.
 		loading := slices.DeleteFunc(slices.Clone(r.Loading), func(id int) bool { return !slices.Contains(e.Partitions, id) })
 		p.noteDeath(r, loading)
-		if isReplaced && len(loading) > 0 && e.Lease != self.DeadLease {
-			t.Lost = withLatest(t.Lost, e.Lease, lostMax)
-			t.Workers = slices.DeleteFunc(slices.Clone(t.Workers), func(other Entry) bool { return other.Name == e.Name })
+		if isDead[e.Lease] || len(loading) > 0 {
+			t.removeDead(e.Lease)
 		}
 	}
 	return t
@@ -54,7 +60,7 @@ func (p *planner) noteDeath(r Report, loading []int) {
 		if len(r.Open) > 0 {
 			t.Victims = withLatest(t.Victims, r.Process, victimsMax)
 			if len(t.Victims) == victimsMax && len(loading) == 1 {
-				t.IsParked, t.Next = true, p.next(Wait{Count: firstParkedTrial}, trialPauseMax)
+				t.IsParked, t.Next = true, p.next(Wait{}, trialPauseMax)
 			}
 		}
 		if hasRoom {
@@ -63,10 +69,11 @@ func (p *planner) noteDeath(r Report, loading []int) {
 	}
 }
 
-// trouble returns a partition's record, and whether the history has room for it.
+// trouble returns a partition's record, and whether the history has room for it. It always has for one that was just
+// moved, which must be able to return.
 func (p *planner) trouble(id int) (t Trouble, hasRoom bool) {
 	t, exists := p.history.Troubles[id]
-	return t, exists || len(p.history.Troubles) < troublesMax
+	return t, exists || len(p.history.Troubles) < troublesMax || slices.Contains(p.history.Moved, id)
 }
 
 func (p *planner) afterParkedTrial(t Trouble) Trouble {
@@ -125,7 +132,12 @@ func (p *planner) noteFailure(id int, w *worker) {
 	case t.IsParked && t.TriedBy == process:
 		p.history.Troubles[id] = p.afterParkedTrial(t)
 		return
-	case t.IsParked, !hasRoom, slices.Contains(t.FailedOn, process):
+	case !hasRoom:
+		if len(w.report.Open) == 0 {
+			p.beginRest(w)
+		}
+		return
+	case t.IsParked, slices.Contains(t.FailedOn, process):
 		return
 	case len(t.FailedOn) == 0:
 		p.beginRest(w)

@@ -6,7 +6,7 @@ import "slices"
 func (p *planner) judgeHealth() {
 	isServing := slices.ContainsFunc(p.workers, func(w *worker) bool { return w.open > 0 })
 	hasRoom := slices.ContainsFunc(p.workers, func(w *worker) bool { return w.stays() && w.room() > 0 })
-	// A worker that rests or waits for its turn is not ready, so its share counts here.
+	// These shares include workers that rest or wait for their turn. Otherwise those would count as spares, and be ready.
 	var shares map[*worker]int
 	if slices.ContainsFunc(p.workers, func(w *worker) bool { return w.Health != Ready && !w.isBusy }) {
 		shares = p.shares((*worker).stays)
@@ -16,6 +16,7 @@ func (p *planner) judgeHealth() {
 		// A sick partition speaks against its owner only if no worker can open anything.
 		hasFailures := w.hasRest || (len(w.report.Failed) > 0 && !isServing)
 		switch {
+		case w.isDraining && w.Health == Ready:
 		case w.open == 0 && hasFailures:
 			// Other loads of a busy worker may still succeed.
 			if !w.isBusy {

@@ -26,7 +26,7 @@ func TestAChangeMovesAsFewPartitionsAsPossible(t *testing.T) {
 				m.start(name)
 			default:
 				want = len(m.entry(name).Partitions)
-				m.running[name].IsLeaving, m.running[name].Report.Draining = event == "leave", event == "drain"
+				m.running[name].Report.IsLeaving, m.running[name].Report.Draining = event == "leave", event == "drain"
 				if event == "die" {
 					delete(m.running, name)
 				}
@@ -64,7 +64,7 @@ func TestAnyHistoryEndsWell(t *testing.T) {
 			t.Fatalf("the set must be planned unless it has an old worker: %+v", m.state)
 		}
 		for _, p := range m.all() {
-			p.IsLeaving = p.IsLeaving || p.isOld
+			p.Report.IsLeaving = p.Report.IsLeaving || p.isOld
 		}
 		m.pass(2 * restMax)
 		for id, trouble := range m.state.History.Troubles {
@@ -90,7 +90,7 @@ func (m *model) disturb(t *rapid.T, hasOld bool) {
 	case event == 1:
 		delete(m.running, name)
 	case event == 2:
-		p.IsLeaving = true
+		p.Report.IsLeaving = true
 	case event == 3:
 		p.Report.Draining = true
 	case event == 4:

@@ -12,17 +12,13 @@ type Self struct {
 	// Partitions is the number of partitions for a new set.
 	Partitions int
 	TTL        Millis
-	// IsLeaving is true if the worker gives everything up at once, and then leaves the table.
-	IsLeaving bool
 	// Stopped lists the partitions of Duties.Surplus that are closed.
 	Stopped []int
-	// DeadLease is a lease that has ended, or 0.
-	DeadLease uint64
 	// IsResting is true if the worker wants no share of a mixed set, because it cannot open anything.
 	IsResting bool
 }
 
-// NeedsStep reports whether a worker must run a step itself: to join, to leave, or to remove a dead worker.
+// NeedsStep reports whether a worker should not wait for the planner: to join, to leave, or to remove a dead worker.
 func NeedsStep(t Table, self Self) bool { return !t.withMember(self).Equal(t) }
 
 // withMember returns the table without the dead worker, and with the entry of self added, updated or removed. Its slice
@@ -33,10 +29,7 @@ func (t Table) withMember(self Self) Table {
 		t = Table{Head: Head{Partitions: self.Partitions}}
 	}
 	t.Workers = slices.Clone(t.Workers)
-	if i := t.index(self.DeadLease); i >= 0 {
-		t.Lost = withLatest(t.Lost, self.DeadLease, lostMax)
-		t.Workers = slices.Delete(t.Workers, i, i+1)
-	}
+	t.removeDead(self.Report.DeadLease)
 	i := slices.IndexFunc(t.Workers, func(e Entry) bool { return e.Name == self.Name })
 	if i < 0 {
 		i = len(t.Workers)
@@ -49,13 +42,29 @@ func (t Table) withMember(self Self) Table {
 		*e = Entry{Name: self.Name, Address: self.Address, Lease: self.Report.Lease, Rank: e.Rank, Partitions: e.Partitions}
 	}
 	e.release(self.Stopped)
-	if self.IsLeaving {
-		e.Leaving, e.Aside = true, false
-		if len(e.Partitions) == 0 {
-			t.Workers = slices.Delete(t.Workers, i, i+1)
-		}
-	}
+	t.followLeave(self.Report)
 	return t
+}
+
+// removeDead removes the entry with a lease, if there is one.
+func (t *Table) removeDead(lease uint64) {
+	if i := t.index(lease); i >= 0 {
+		t.Lost = withLatest(t.Lost, lease, lostMax)
+		t.Workers = slices.Delete(t.Workers, i, i+1)
+	}
+}
+
+// followLeave takes from a leaving worker what it has closed, and removes its entry in the end.
+func (t *Table) followLeave(r Report) {
+	i := t.index(r.Lease)
+	if i < 0 || !r.IsLeaving {
+		return
+	}
+	e := &t.Workers[i]
+	e.Leaving, e.Aside = true, false
+	if e.release(without(e.Partitions, r.Working)); len(e.Partitions) == 0 {
+		t.Workers = slices.Delete(t.Workers, i, i+1)
+	}
 }
 
 func (t Table) nextRank() uint64 {

@@ -10,7 +10,7 @@ func StepMixed(t Table, wishes Wishes, self Self) Table {
 	t = t.withMember(self)
 	t.IsPlanned = false
 	i := t.index(self.Report.Lease)
-	if i < 0 || self.IsLeaving {
+	if i < 0 || self.Report.IsLeaving {
 		return t.filled()
 	}
 	e := &t.Workers[i]

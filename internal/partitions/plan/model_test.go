@@ -107,7 +107,7 @@ func (m *model) view(p *process) Table {
 // obey lets a process open and close partitions as its view says.
 func (m *model) obey(p *process) {
 	t := m.view(p)
-	duties := t.DutiesOf(p.Report.Lease, p.IsLeaving)
+	duties := t.DutiesOf(p.Report.Lease, p.Report.IsLeaving)
 	for id := range p.holdings {
 		if !slices.Contains(duties.Kept, id) {
 			p.holdings[id] = isClosing
@@ -133,9 +133,12 @@ func (m *model) obey(p *process) {
 		}
 	}
 	p.Stopped = without(duties.Surplus, slices.Collect(maps.Keys(p.holdings)))
-	p.DeadLease = 0
+	if r.IsLeaving {
+		r.Working = p.with(isClosing)
+	}
+	r.DeadLease = 0
 	if successor := t.Successor(r.Lease); m.running[successor.Name] == nil {
-		p.DeadLease = successor.Lease
+		r.DeadLease = successor.Lease
 	}
 }
 
@@ -151,7 +154,7 @@ func (p *process) with(h holding) (ids []int) {
 
 func (m *model) report(p *process) {
 	m.obey(p)
-	if _, isListed := m.view(p).Find(p.Report.Lease); isListed && !p.isOld && !p.IsLeaving {
+	if _, isListed := m.view(p).Find(p.Report.Lease); isListed && !p.isOld {
 		m.state.Reports[p.Name] = p.Report
 	}
 }
@@ -196,7 +199,7 @@ func (m *model) step(p *process, seesLatestReports bool) {
 	t := m.view(p)
 	_, isListed := t.Find(p.Report.Lease)
 	switch {
-	case p.IsLeaving && !isListed:
+	case p.Report.IsLeaving && !isListed:
 		delete(m.running, p.Name)
 	case p.version != m.state.Version:
 	case p.isOld:

@@ -32,7 +32,7 @@ func (p *Pace) Window() (window int, until Millis) { return max(1, p.window), p.
 // Loaded records a successful load. After as many as the window holds, the window doubles if none of them took more than
 // 1.5 single loads, and otherwise halves.
 func (p *Pace) Loaded(took time.Duration, wasAlone bool, now, ttl Millis) {
-	if now >= p.until {
+	if began := now - MillisOf(took); began >= p.until {
 		p.Reset()
 	}
 	p.until = now + windowLife*ttl

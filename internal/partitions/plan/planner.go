@@ -20,6 +20,8 @@ type planner struct {
 	workers    []*worker
 	byName     map[string]*worker
 	partitions []partition
+	// weights is the sum of the weights of the workers that stay.
+	weights int64
 }
 
 // phase is what a partition's owner has reported about it.
@@ -100,7 +102,9 @@ func (p *planner) survey(s State, t Table) {
 		}
 	}
 	for _, w := range p.workers {
-		p.setPhase(w, w.report.Open, open)
+		if !w.Leaving {
+			p.setPhase(w, w.report.Open, open)
+		}
 		p.setPhase(w, w.report.Failed, failed)
 		for _, o := range w.Orders {
 			if p.owns(w, o.Partition) {
@@ -129,6 +133,9 @@ func (p *planner) count() {
 		rest, hasRest := p.history.Rests[w.report.Process]
 		w.hasRest, w.isResting = hasRest, hasRest && !p.isOver(rest.Wait)
 		w.held = len(w.Partitions)
+		if w.stays() {
+			p.weights += int64(w.report.Weight)
+		}
 	}
 	for id, pt := range p.partitions {
 		if pt.phase == open {

@@ -93,8 +93,7 @@ func (p *planner) trialsAllowed() int {
 // hasWindow reports whether a worker can get another partition in this round.
 func (r *round) hasWindow(w *worker) bool { return r.windows[w] > 0 && w.room() > 0 }
 
-// move orders a partition to a worker that has a window, unless the brake or another newcomer's trial forbids it. Those hold
-// back only partitions that are open.
+// move orders a partition to a worker. If the partition is open, the brake or the trial of another newcomer may prevent that.
 func (r *round) move(id int, to *worker) (hasMoved bool) {
 	if r.partitions[id].phase == open {
 		if r.movesLeft <= 0 || (to.isNewcomer() && r.trialsLeft <= 0) {
@@ -163,8 +162,17 @@ func (r *round) balance() {
 		}
 	}
 	for _, to := range r.workers {
-		for to.load < shares[to] && r.hasWindow(to) {
-			from := r.bestGiver(shares, offers)
+		// Moving a partition that is not open yet stops no calls. So it needs no window, unless the receiver is more likely to
+		// fail than the giver.
+		hasUnopened := func(from *worker) bool {
+			isTrusted := to.report.Loads > 0 || (from.report.Loads == 0 && r.history.Newcomers.Count == 0)
+			return isTrusted && !to.hasRest && r.partitions[offers[from][0]].phase == pending
+		}
+		for to.load < shares[to] && to.room() > 0 {
+			from := r.bestGiver(shares, offers, hasUnopened)
+			if from == nil && r.hasWindow(to) {
+				from = r.bestGiver(shares, offers, func(*worker) bool { return true })
+			}
 			if from == nil || !r.move(offers[from][0], to) {
 				break
 			}
@@ -190,10 +198,11 @@ func (p *planner) offersOf(w *worker) []int {
 	return append(unopened, opened...)
 }
 
-// bestGiver returns a worker that is being drained, or else the one with the most partitions for its weight.
-func (p *planner) bestGiver(shares map[*worker]int, offers map[*worker][]int) (best *worker) {
+// bestGiver returns a worker that is being drained, or else the one with the most partitions for its weight. It must have an
+// offer, and be eligible.
+func (p *planner) bestGiver(shares map[*worker]int, offers map[*worker][]int, isEligible func(*worker) bool) (best *worker) {
 	for _, w := range p.workers {
-		if w.load <= shares[w] || len(offers[w]) == 0 {
+		if w.load <= shares[w] || len(offers[w]) == 0 || !isEligible(w) {
 			continue
 		}
 		if best == nil || (!best.isDraining && (w.isDraining || compareCosts(w, w.load, best, best.load) > 0)) {

@@ -10,7 +10,7 @@ type share struct {
 }
 
 // shares returns the load that each worker should have in the end. It starts from the present loads, so that few
-// partitions move. Workers that are being drained get 0. Others keep their load unless takes is true for them.
+// partitions move. Workers that leave or are being drained get 0. Others keep their load unless takes is true for them.
 func (p *planner) shares(takes func(*worker) bool) map[*worker]int {
 	pinned := make(map[*worker]int)
 	for id := range p.wishes.Pins {
@@ -24,9 +24,14 @@ func (p *planner) shares(takes func(*worker) bool) map[*worker]int {
 	var takers []*share
 	// spare counts the partitions that must go to another worker.
 	spare := 0
+	for id, pt := range p.partitions {
+		if pt.destination() == nil && !p.history.Troubles[id].IsSick() {
+			spare++
+		}
+	}
 	for _, w := range p.workers {
 		switch {
-		case w.isDraining && !w.Leaving:
+		case !w.stays():
 			spare += w.load
 		case takes(w):
 			// A set that was mixed may have given the worker more than its limit.

@@ -73,6 +73,12 @@ type Report struct {
 	Errors map[int]string `json:"errors,omitempty"`
 	// Closed confirms orders.
 	Closed []Order `json:"closed,omitempty"`
+
+	// IsLeaving is true if the worker opens nothing any more. It then gives up all partitions but those in Working.
+	IsLeaving bool  `json:"leaving,omitempty"`
+	Working   []int `json:"working,omitempty"`
+	// DeadLease is a lease that has ended, or 0.
+	DeadLease uint64 `json:"deadLease,omitempty"`
 }
 
 // History is what the planner remembers of failures. It affects only where and when partitions move.

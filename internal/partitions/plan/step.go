@@ -16,7 +16,7 @@ type Result struct {
 // Step returns what a worker should write. It does not change its arguments.
 func Step(s State, self Self, now Millis) Result {
 	p := &planner{clock: clock{now: now, ttl: self.TTL}, wishes: s.Wishes, history: s.History.clone(), number: s.Version + 1}
-	old := p.noteDepartures(s, self)
+	old := p.afterDepartures(s, self)
 	table := old.withMember(self)
 	s.Reports = maps.Collect(maps.All(s.Reports))
 	s.Reports[self.Name] = self.Report
@@ -63,8 +63,7 @@ func (t *Table) keepAtMost(r Report) {
 	}
 }
 
-// releaseConfirmed takes the partitions of confirmed orders from their workers, and returns who should get each. Apart from
-// Self.Stopped, this is the only way in which a partition leaves a lease that has not ended.
+// releaseConfirmed takes the partitions of confirmed orders from their workers, and returns who should get each.
 func (t *Table) releaseConfirmed(reports map[string]Report) (receivers map[int]string) {
 	receivers = make(map[int]string)
 	for i := range t.Workers {
@@ -80,13 +79,15 @@ func (t *Table) releaseConfirmed(reports map[string]Report) (receivers map[int]s
 	return receivers
 }
 
-// longestLoad returns the next Head.LongestLoad. Small changes are not worth a write that reaches all callers.
+// longestLoad returns the next Head.LongestLoad. Small changes are not worth a write that reaches all callers. It falls only
+// while all partitions are open, because only then do the reports cover the slowest one.
 func (p *planner) longestLoad(stored Millis) Millis {
 	var longest Millis
 	for _, w := range p.workers {
 		longest = max(longest, w.report.LongestLoad)
 	}
-	if longest > stored*3/2 || (longest > 0 && longest < stored/2) {
+	areAllOpen := !slices.ContainsFunc(p.partitions, func(pt partition) bool { return pt.phase != open })
+	if longest > stored*3/2 || (longest < stored/2 && areAllOpen) {
 		return longest
 	}
 	return stored

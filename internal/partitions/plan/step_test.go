@@ -116,10 +116,10 @@ func TestOnlyEmptyNewcomersTryAParkedPartition(t *testing.T) {
 		m.pass(1)
 		newcomer := m.start("new")
 		m.settle()
-		newcomer.IsLeaving = true
+		newcomer.Report.IsLeaving = true
 	}
-	if trials := m.state.History.Troubles[0].Next.Count - firstParkedTrial - 1; m.deaths != 2 || trials != 3 {
-		t.Errorf("%d serving workers have died in %d trials, want 2 and 3", m.deaths, trials)
+	if trials := m.state.History.Troubles[0].Next.Count - 1; m.deaths != 2 || trials != 6 {
+		t.Errorf("%d serving workers have died in %d trials, want 2 and 6", m.deaths, trials)
 	}
 	m.outcome = nil
 	m.pass(64)
@@ -133,8 +133,12 @@ func TestAPinForcesOneTrial(t *testing.T) {
 	victim := m.all()[0].Name
 	m.pin(0, victim)
 	m.settle()
-	m.start(victim)
-	m.pass(10)
+	for range 10 {
+		if m.running[victim] == nil {
+			m.start(victim)
+		}
+		m.pass(1)
+	}
 	if m.deaths != 3 || m.running[victim] == nil {
 		t.Fatalf("%d serving workers have died, want one more for the pin", m.deaths)
 	}
@@ -201,7 +205,7 @@ func TestManyNewcomersNeedFewTurns(t *testing.T) {
 	for i := range 95 {
 		m.start(fmt.Sprint(i))
 	}
-	m.outcome = func(*process, int) outcome { return hangs }
+	m.outcome = hangsAlways
 	var served []int
 	for len(served) < 8 {
 		m.settle()
@@ -249,6 +253,93 @@ func TestTheHistoryIsBounded(t *testing.T) {
 	wantShares(t, m, 0, troublesMax+100)
 }
 
+func TestAFullHistoryDoesNotHideABadNewcomer(t *testing.T) {
+	m := newModel(t, 2*troublesMax)
+	m.outcome = func(p *process, id int) outcome {
+		if p.Name == "bad" || id <= troublesMax {
+			return fails
+		}
+		return succeeds
+	}
+	m.start("a")
+	m.settle()
+	m.start("bad")
+	m.pass(3)
+	if wantShares(t, m, troublesMax-1, 0); m.entry("bad").Health != Failing {
+		t.Errorf("the newcomer is %q", m.entry("bad").Health)
+	}
+}
+
+func hangsAlways(*process, int) outcome { return hangs }
+
+func TestTheHeirOfALeavingWorkerIsNoSpare(t *testing.T) {
+	m := settled(t, "a", "b")
+	delete(m.running, "b")
+	m.settle()
+	m.running["a"].Report.IsLeaving = true
+	m.step(m.running["a"], true /* seesLatestReports */)
+	m.outcome = hangsAlways
+	m.step(m.start("b"), true /* seesLatestReports */)
+	if m.settle(); m.entry("b").Health != Starting {
+		t.Errorf("the newcomer is %q", m.entry("b").Health)
+	}
+}
+
+func TestThePlannerFollowsReportedDepartures(t *testing.T) {
+	m := settled(t, "a", "b", "c", "d")
+	delete(m.running, "c")
+	m.report(m.running["b"])
+	m.running["d"].Report.IsLeaving = true
+	m.report(m.running["d"])
+	m.work(m.running["d"], m.entry("d").Partitions[0])
+	m.report(m.running["d"])
+	m.step(m.running["a"], true /* seesLatestReports */)
+	if table := m.state.Table; len(table.Workers) != 3 || len(m.entry("d").Partitions) != 23 || len(table.Lost) != 1 {
+		t.Errorf("got %+v", table)
+	}
+}
+
+func TestAProvenWorkerGetsAtMostTwiceItsShare(t *testing.T) {
+	m := settled(t, "a", "b", "c", "d")
+	m.outcome = hangsAlways
+	for _, name := range []string{"b", "c", "d"} {
+		m.running[name].Report.IsLeaving = true
+		m.start(name + "2")
+	}
+	if m.settle(); len(m.entry("a").Partitions) > 64 {
+		t.Errorf("the worker has %d partitions", len(m.entry("a").Partitions))
+	}
+}
+
+func TestUnopenedPartitionsMoveAtOnce(t *testing.T) {
+	m := newModel(t, 96)
+	m.outcome = hangsAlways
+	for _, name := range []string{"a", "b", "c", "d"} {
+		m.start(name)
+		m.settle()
+	}
+	for _, e := range m.state.Table.Workers {
+		if len(e.Partitions) != 24 {
+			t.Errorf("%s has %d partitions", e.Name, len(e.Partitions))
+		}
+	}
+}
+
+func TestTheLongestLoadOutlastsItsWorker(t *testing.T) {
+	m := settled(t, "a", "b")
+	m.running["b"].Report.LongestLoad = 1000
+	m.settle()
+	m.outcome = hangsAlways
+	m.running["b"].Report.IsLeaving = true
+	if m.settle(); m.state.Table.LongestLoad != 1000 {
+		t.Errorf("the longest load is %d while the partitions are loading", m.state.Table.LongestLoad)
+	}
+	m.outcome = nil
+	if m.settle(); m.state.Table.LongestLoad != 1 {
+		t.Errorf("the longest load is %d after all have been loaded quickly", m.state.Table.LongestLoad)
+	}
+}
+
 func TestAWrongClockDoesNotProlongARest(t *testing.T) {
 	m := settled(t, "a")
 	m.outcome = func(p *process, _ int) outcome { return map[string]outcome{"b": fails}[p.Name] }
@@ -277,7 +368,8 @@ func TestNonsenseInTheStateCausesNoPanic(t *testing.T) {
 }
 
 func TestTheWindowFollowsTheLoads(t *testing.T) {
-	const slow = 500 * time.Millisecond
+	// A load takes longer than a window counts.
+	const slow = 100 * time.Second
 	for name, c := range map[string]struct {
 		// took returns the time of a batch's load with the given position, from 1 on.
 		took func(position int) time.Duration
@@ -290,12 +382,14 @@ func TestTheWindowFollowsTheLoads(t *testing.T) {
 	} {
 		var p Pace
 		var windows []int
+		var now Millis
 		for range 6 {
 			window, _ := p.Window()
 			windows = append(windows, window)
 			for n := range window {
-				p.Loaded(c.took(n+1), window == 1, 0 /* now */, modelTTL)
+				p.Loaded(c.took(n+1), window == 1, now+MillisOf(c.took(n+1)), modelTTL)
 			}
+			now += MillisOf(c.took(window))
 		}
 		if got := fmt.Sprint(windows); got != c.want {
 			t.Errorf("%s: the windows are %s, want %s", name, got, c.want)

@@ -122,21 +122,18 @@ type Duties struct {
 	Kept []int
 	// Orders must be confirmed in the worker's report, each as soon as its partition is closed.
 	Orders []Order
-	// Surplus lists the partitions that the worker removes from its entry itself, with Self.Stopped.
+	// Surplus lists the partitions that a worker of a mixed set removes from its entry itself, with Self.Stopped.
 	Surplus []int
 }
 
 // DutiesOf returns the duties of the worker with a lease.
 func (t Table) DutiesOf(lease uint64, isLeaving bool) Duties {
 	i := t.index(lease)
-	if i < 0 {
+	if i < 0 || isLeaving {
 		return Duties{}
 	}
 	e := t.Workers[i]
-	switch {
-	case isLeaving:
-		return Duties{Surplus: e.Partitions}
-	case !t.IsPlanned:
+	if !t.IsPlanned {
 		n := min(len(e.Partitions), t.equalShares()[i])
 		return Duties{Kept: e.Partitions[:n], Surplus: e.Partitions[n:]}
 	}

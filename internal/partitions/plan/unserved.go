@@ -93,6 +93,12 @@ func (p *planner) moveUnserved() {
 // bestOwner returns the worker that should get a partition that nobody serves, or nil if no other worker has room.
 func (p *planner) bestOwner(id int, isSuspect bool) (best *worker) {
 	t, pin := p.history.Troubles[id], p.pinnedAt(id)
+	fitness := func(w *worker) fitness {
+		if w.fitness() == proven && len(t.FailedOn) == 0 && p.history.Newcomers.Count == 0 && p.isCrowded(w) {
+			return untested
+		}
+		return w.fitness()
+	}
 	compare := func(a, b *worker) int {
 		loadOfA, loadOfB := a.load, b.load
 		if t.IsSick() {
@@ -102,7 +108,7 @@ func (p *planner) bestOwner(id int, isSuspect bool) (best *worker) {
 			compareBools(t.IsSick() && a.isDraining, t.IsSick() && b.isDraining),
 			compareBools(slices.Contains(t.FailedOn, a.report.Process), slices.Contains(t.FailedOn, b.report.Process)),
 			compareBools(a != pin, b != pin),
-			cmp.Compare(a.fitness(), b.fitness()),
+			cmp.Compare(fitness(a), fitness(b)),
 			compareBools(isSuspect && a.isBusy, isSuspect && b.isBusy),
 			compareCosts(a, loadOfA+1, b, loadOfB+1),
 			cmp.Compare(b.affinity, a.affinity),
@@ -114,6 +120,12 @@ func (p *planner) bestOwner(id int, isSuspect bool) (best *worker) {
 		}
 	}
 	return best
+}
+
+// isCrowded reports whether a worker has twice its share. More could exhaust its memory, which is a greater risk than an
+// untested worker.
+func (p *planner) isCrowded(w *worker) bool {
+	return int64(w.load)*p.weights >= 2*int64(len(p.partitions))*int64(w.report.Weight)
 }
 
 // compareBools sorts false before true.
