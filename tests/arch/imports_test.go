@@ -60,6 +60,7 @@ var allowedImports = map[string][]string{
 	"internal/ops/importer":        {"api/flotilla/v1", "client", "internal/base/backoff", "internal/base/bytesize", "internal/base/keyname", "internal/base/limits", "internal/base/tick", "internal/base/protocol", "internal/base/textfile", "internal/keys/catalog", "internal/keys/keyspace", "internal/keys/reply", "internal/keys/syntax", "internal/ops/backup", "internal/redis/aof", "internal/redis/commands", "internal/base/hashslot", "internal/redis/rdb", "internal/redis/remote", "shardkv/rebuild"},
 	"internal/ops/exporter":        {"internal/base/bytesize", "internal/base/keyname", "internal/base/tick", "internal/keys/keyspace", "internal/keys/reply", "internal/ops/backup", "internal/ops/backup/repository", "internal/redis/commands", "internal/redis/rdb", "internal/redis/remote", "shardctrler/shardmap", "shardkv/rebuild"},
 	"internal/ops/bundle":          {"api/flotilla/v1", "internal/base/tick", "internal/base/oldtext", "internal/base/refusals"},
+	"internal/ops/partitions":      {"client", "client/partition", "internal/base/tick", "internal/ops/goal", "internal/ops/report", "internal/partitions/plan", "internal/partitions/store"},
 	"internal/ops/top":             {"internal/base/cost", "api/flotilla/v1", "internal/base/admit"},
 	"internal/ops/verify":          {"api/flotilla/v1", "internal/base/backoff", "internal/base/protocol", "internal/base/tick", "internal/ops/report"},
 	"internal/ops/history":         {"client", "internal/base/tick"},
