@@ -28,7 +28,7 @@ func TestAGuessedCommandLeadsToTheRightOne(t *testing.T) {
 		"node rm n2":                   `did you mean "flotilla node remove n2"?`,
 		"node status":                  `did you mean "flotilla node list"?`,
 		"shard info 7":                 `did you mean "flotilla explain shard 7"?`,
-		"drain n2":                     `did you mean "flotilla node drain n2"?`,
+		"drain n2":                     `did you mean "flotilla node drain n2" or "flotilla partitions drain"?`,
 		"kill node2":                   `did you mean "flotilla dev kill node2"?`,
 		"SET a 1":                      `did you mean "flotilla put a 1"?`,
 		"delete a":                     `did you mean "flotilla del a"?`,

@@ -17,9 +17,9 @@ import (
 
 // A new command in one of these families is an order, unless it is listed here.
 func TestEveryOrderTakesWaitAndJSON(t *testing.T) {
-	noOrders := []string{"list", "get", "status", "locate", "wait", "can-stop", "record", "log"}
+	noOrders := []string{"list", "get", "status", "locate", "wait", "can-stop", "record", "log", "show"}
 	for _, family := range newRootCommand().Commands() {
-		if !slices.Contains([]string{"node", "group", "shard", "move", "settings", "upgrade", "user", "access"}, family.Name()) {
+		if !slices.Contains([]string{"node", "group", "shard", "move", "settings", "upgrade", "user", "access", "partitions"}, family.Name()) {
 			continue
 		}
 		for _, c := range family.Commands() {
