@@ -370,6 +370,24 @@ func TestPartitionsMove(t *testing.T) {
 	})
 }
 
+func TestPartitionsDoesNotCountOnALeavingWorker(t *testing.T) {
+	withTestSet(t, func(t *testing.T, s *testSet) {
+		saved := make(chan struct{})
+		defer close(saved)
+		s.setOpen(func(_ string, p *partition.Partition) error {
+			p.OnClose(func(context.Context) error { <-saved; return nil })
+			return nil
+		})
+		a := s.join("a", 0)
+		s.awaitShown("12 open")
+		s.join("b", 0)
+		go a.Leave()
+		s.awaitShown("a a:9000 leaving", "12 moving")
+		s.expect("partitions move carts 1 a", exitFailed, "the worker is leaving")
+		s.expect("partitions drain carts b", exitFailed, "no other worker stays")
+	})
+}
+
 // A worker tries its own failed partitions again by itself, so an error from before the move is not the move's outcome.
 func TestPartitionsMoveToTheOwnerOfAFailedPartition(t *testing.T) {
 	withTestSet(t, func(t *testing.T, s *testSet) {
@@ -439,7 +457,7 @@ func TestPartitionsInAMixedSet(t *testing.T) {
 		s.joinOld("old")
 		s.awaitShown("6 open", "6 unreported", "old - 0.6.0 6 - - - -", "1 a no: pins are suspended",
 			"pacing, limits, weights, pins and parking are suspended. Workers of release 0.6.0: old.")
-		s.expect("partitions drain carts old", exitFailed, "release 0.6.0")
+		s.expect("partitions drain carts old", exitFailed, `cannot drain worker "old": the worker is of release 0.6.0`)
 		s.expect("partitions move carts 1 a", exitFailed, "release 0.6.0")
 		s.mustRun("partitions drain carts a")
 		s.awaitShown("a a:9000 drained 0", "12 unreported")
