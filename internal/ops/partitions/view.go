@@ -99,7 +99,10 @@ func (v *view) fillSlots(w *worker) {
 	}
 	mark(w.report.Open, func(s *slot) { s.isOpen = true })
 	mark(w.report.Failed, func(s *slot) { s.hasFailed = true })
-	duties := v.Table.DutiesOf(w.Lease, w.isLeaving())
+	duties := v.Table.DutiesOf(w.Lease, false /* isLeaving */)
+	if w.isLeaving() {
+		duties.Surplus = w.Partitions
+	}
 	mark(duties.Surplus, func(s *slot) { s.isMoving = true })
 	for _, o := range duties.Orders {
 		mark([]int{o.Partition}, func(s *slot) {
@@ -133,7 +136,7 @@ func (v *view) checkPartition(id int) error {
 	return nil
 }
 
-func (w *worker) isLeaving() bool { return w.Leaving && !w.Aside }
+func (w *worker) isLeaving() bool { return w.report.IsLeaving || (w.Leaving && !w.Aside) }
 
 // stays reports whether the worker wants partitions.
 func (w *worker) stays() bool { return !w.isDead && !w.isLeaving() && !w.isDraining }
@@ -149,7 +152,7 @@ const brakeMoves = 3
 func (v *view) brakedUntil() time.Time {
 	sick := 0
 	for _, id := range v.history.Moved {
-		if !v.has(id) || v.slots[id].isOpen {
+		if !v.has(id) || (v.slots[id].isOpen && !v.slots[id].isMoving) {
 			return time.Time{}
 		}
 		if v.history.Troubles[id].IsSick() {
