@@ -50,6 +50,8 @@ type holding struct {
 	// err is why the latest attempt has failed, and failingSince is when the first of those in a row did.
 	err          error
 	failingSince time.Time
+	// failure is the error with which the phase became failed. Reports have that one, so that retries cause no writes.
+	failure error
 	// isKept is true if the table gives the partition to the worker. If the holding was given up before, a new one follows it.
 	isKept    bool
 	givenUpAt time.Time
@@ -150,7 +152,8 @@ func (h *holding) callOpen(p *Partition) {
 	h.locked(func(hs *holdings) {
 		took := hs.loader.end(t, hasSucceeded, hs.options.TTL)
 		if hasSucceeded {
-			h.phase, h.partition, h.state, h.err = open, p, state, nil
+			h.phase, h.partition, h.state = open, p, state
+			h.err, h.failure, hs.lastFailure = nil, nil, ""
 			hs.stats.Loads++
 			hs.stats.LoadTime += took
 			hs.notify()
@@ -222,8 +225,8 @@ func (h *holding) setError(err error, isFailure bool) {
 		h.failingSince = time.Now()
 	}
 	h.err, h.holdings.loadErr = err, fmt.Errorf("partition %d: %w", h.id, err)
-	if isFailure {
-		h.phase = failed
+	if isFailure && h.phase != failed {
+		h.phase, h.failure, h.holdings.lastFailure = failed, err, shortText(h.holdings.loadErr)
 		h.holdings.loader.pace.Reset()
 	}
 	h.holdings.notify()

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,6 +43,8 @@ type holdings struct {
 	stats    Stats
 	// loadErr is the latest error of a load, and saveErr the latest reason for which a state was not saved.
 	loadErr, saveErr error
+	// lastFailure is for plan.Report.LastFailure.
+	lastFailure string
 }
 
 func newHoldings(c *client.Client, options Options, d *Directory, open func(*Partition) (any, error)) *holdings {
@@ -90,7 +93,7 @@ func (hs *holdings) describe(r *plan.Report, orders []plan.Order) (reported chan
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
 	r.Window, r.WindowUntil = hs.loader.pace.Window()
-	r.Loads, r.LongestLoad = hs.stats.Loads, hs.loader.longest
+	r.Loads, r.LongestLoad, r.LastFailure = hs.stats.Loads, hs.loader.longest, hs.lastFailure
 	for _, id := range slices.Sorted(maps.Keys(hs.byID)) {
 		switch h := hs.byID[id]; {
 		case r.IsLeaving && !h.isOverdue:
@@ -98,7 +101,7 @@ func (hs *holdings) describe(r *plan.Report, orders []plan.Order) (reported chan
 		case !h.isKept:
 		case h.phase == failed || h.isOverdue:
 			r.Failed = append(r.Failed, id)
-			addError(r, id, h.err)
+			addError(r, id, cmp.Or(h.failure, h.err))
 		case !h.givenUpAt.IsZero():
 		case h.phase == loading:
 			r.Loading = append(r.Loading, id)
@@ -119,9 +122,14 @@ func addError(r *plan.Report, id int, err error) {
 	if r.Errors == nil {
 		r.Errors = make(map[int]string)
 	}
-	if text := err.Error(); len(r.Errors) < errorsMax {
-		r.Errors[id] = strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "")
+	if len(r.Errors) < errorsMax {
+		r.Errors[id] = shortText(err)
 	}
+}
+
+func shortText(err error) string {
+	text := err.Error()
+	return strings.ToValidUTF8(text[:min(len(text), errorBytesMax)], "")
 }
 
 // hasStopped reports whether a partition may be handed over. The caller holds mu.

@@ -439,7 +439,7 @@ func TestPartitionsShowsWhyNothingMoves(t *testing.T) {
 		s.awaitShown("12 open")
 		s.setOpen(failIf(func(worker string, _ int) bool { return worker == "b" }))
 		s.join("b", 0)
-		s.awaitShown("b b:9000 failing, resting until", "New workers get no share until")
+		s.awaitShown("b b:9000 failing, resting until", `The last failure of worker "b": "partition `, "New workers get no share until")
 		s.expect("partitions drain carts a", exitFailed, "the workers that have room are failing")
 
 		s.setOpen(failIf(func(string, int) bool { return true }))

@@ -209,6 +209,10 @@ func setNotes(s partitions.Status) (notes []string) {
 		notes = append(notes, fmt.Sprintf("The set is mixed: pacing, limits, weights, pins and parking are suspended. Workers of release 0.6.0: %s.",
 			cmp.Or(joinWords(old, "and"), "none any more")))
 	}
+	// The workers of a bad release all fail in the same way, so one is enough.
+	if i := slices.IndexFunc(s.Workers, func(w partitions.Worker) bool { return w.LastFailure != "" && w.State != "ready" }); i >= 0 {
+		notes = append(notes, fmt.Sprintf("The last failure of worker %q: %q", s.Workers[i].Name, s.Workers[i].LastFailure))
+	}
 	if !s.NewcomersWaitUntil.IsZero() {
 		notes = append(notes, fmt.Sprintf("New workers get no share until %s, because a worker has failed its first load or died while loading.",
 			s.NewcomersWaitUntil.Format(time.RFC3339)))

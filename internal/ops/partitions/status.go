@@ -93,6 +93,8 @@ type Worker struct {
 	LongestLoadMs int64 `json:"longest_load_ms"`
 	// RestsUntil is set if the worker gets only what no other can take.
 	RestsUntil time.Time `json:"rests_until,omitzero"`
+	// LastFailure is set if the worker has opened nothing since a partition has failed.
+	LastFailure string `json:"last_failure,omitempty"`
 }
 
 // Drain is an operator's wish that a worker has no partitions.
@@ -134,6 +136,7 @@ func (v *view) status() Status {
 		s.Workers = append(s.Workers, Worker{
 			Name: name, Address: w.Address, State: w.state(), IsOld: w.isOld, Owned: len(w.Partitions), Open: openAt[name],
 			Weight: w.report.Weight, Limit: w.report.MaxPartitions, LongestLoadMs: int64(w.report.LongestLoad), RestsUntil: w.restsUntil,
+			LastFailure: w.report.LastFailure,
 		})
 	}
 	for _, name := range v.Wishes.Drained {

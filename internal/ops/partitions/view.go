@@ -145,21 +145,9 @@ func (w *worker) hasRoomFor(n int) bool {
 	return w.report.MaxPartitions <= 0 || w.held+n <= w.report.MaxPartitions
 }
 
-// The planner brakes moves if none of the last brakeMoves has opened, and all but one of them are sick.
-const brakeMoves = 3
-
 // brakedUntil returns when the planner next moves a served partition, or the zero time if moves are not braked.
 func (v *view) brakedUntil() time.Time {
-	sick := 0
-	for _, id := range v.history.Moved {
-		if !v.has(id) || (v.slots[id].isOpen && !v.slots[id].isMoving) {
-			return time.Time{}
-		}
-		if v.history.Troubles[id].IsSick() {
-			sick++
-		}
-	}
-	if len(v.history.Moved) < brakeMoves || sick < brakeMoves-1 {
+	if !v.history.IsBraked(func(id int) bool { return !v.has(id) || (v.slots[id].isOpen && !v.slots[id].isMoving) }) {
 		return time.Time{}
 	}
 	return v.endOf(v.history.Brake)

@@ -53,20 +53,25 @@ func (p *planner) moveServed() {
 	r.balance()
 }
 
-// movesAllowed brakes the moves if the last moved partitions open nowhere. Something that all loads need is then probably
-// down, and each further move would stop a partition that is served.
-func (p *planner) movesAllowed() int {
+// IsBraked reports whether the last moved partitions open nowhere. Something that all loads need is then probably down, and
+// each further move would stop a partition that is served. isSettled reports whether a partition is open, and has no order.
+func (h History) IsBraked(isSettled func(id int) bool) bool {
 	sick := 0
-	for _, id := range p.history.Moved {
-		if id < 0 || id >= len(p.partitions) || (p.partitions[id].phase == open && !p.partitions[id].isOrdered) {
-			return math.MaxInt
-		}
-		if p.history.Troubles[id].IsSick() {
+	for _, id := range h.Moved {
+		if h.Troubles[id].IsSick() {
 			sick++
 		}
 	}
+	// The last one may still be on its way.
+	return len(h.Moved) >= movedMax && sick >= movedMax-1 && !slices.ContainsFunc(h.Moved, isSettled)
+}
+
+func (p *planner) movesAllowed() int {
+	isSettled := func(id int) bool {
+		return id < 0 || id >= len(p.partitions) || (p.partitions[id].phase == open && !p.partitions[id].isOrdered)
+	}
 	switch {
-	case len(p.history.Moved) < movedMax || sick < movedMax-1:
+	case !p.history.IsBraked(isSettled):
 		return math.MaxInt
 	case p.isOver(p.history.Brake):
 		return 1

@@ -71,6 +71,8 @@ type Report struct {
 	Failed  []int `json:"failed,omitempty"`
 	// Errors says why some of the partitions in Failed have failed.
 	Errors map[int]string `json:"errors,omitempty"`
+	// LastFailure describes the latest failure, if no load has succeeded since. It outlasts the move of that partition.
+	LastFailure string `json:"lastFailure,omitempty"`
 	// Closed confirms orders.
 	Closed []Order `json:"closed,omitempty"`
 

@@ -33,11 +33,11 @@ func TestTheFormatStays(t *testing.T) {
 			Drained: []string{"w"}, Pins: map[int]plan.Pin{5: {Worker: "x", Number: 9}},
 		})),
 		`{"lease":1,"process":2,"weight":3,"maxPartitions":4,"draining":true,"window":5,"windowUntil":6,"loads":7,"longestLoadMs":8,` +
-			`"loading":[1],"open":[2],"failed":[3],"errors":{"3":"e"},"closed":[{"number":9,"partition":5,"to":"x"}],` +
+			`"loading":[1],"open":[2],"failed":[3],"errors":{"3":"e"},"lastFailure":"f","closed":[{"number":9,"partition":5,"to":"x"}],` +
 			`"leaving":true,"working":[4],"deadLease":9}`: string(Encode(plan.Report{
 			Lease: 1, Process: 2, Weight: 3, MaxPartitions: 4, Draining: true, Window: 5, WindowUntil: 6, Loads: 7, LongestLoad: 8,
 			Loading: []int{1}, Open: []int{2}, Failed: []int{3}, Errors: map[int]string{3: "e"}, Closed: []plan.Order{order},
-			IsLeaving: true, Working: []int{4}, DeadLease: 9,
+			LastFailure: "f", IsLeaving: true, Working: []int{4}, DeadLease: 9,
 		})),
 		`{"troubles":{"5":{"failedOn":[1],"deaths":2,"victims":[3],"parked":true,"triedBy":4,"forced":true,"next":{"count":1}}},` +
 			`"rests":{"1":{"count":1,"from":2,"until":3,"loads":4}},"newcomers":{"count":2},"moved":[5],"brake":{"until":3},"lastPin":9}`: string(Encode(plan.History{
