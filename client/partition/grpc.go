@@ -2,6 +2,7 @@ package partition
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -15,6 +16,9 @@ const (
 	balancerName  = "flotilla_partition"
 	serviceConfig = `{"loadBalancingConfig": [{"` + balancerName + `": {}}]}`
 )
+
+// ErrWorkerLost means that a call of Directory.Dial was sent to a worker that has lost its lease before it responded.
+var ErrWorkerLost = errors.New("the worker has lost its lease; the call may have had an effect")
 
 // routingKey is the key of a context's value, which is a key (string) or the number of a partition (int).
 type routingKey struct{}
@@ -41,7 +45,7 @@ func WithPartition(ctx context.Context, partition int) context.Context {
 // because the call may have had an effect. A stream stays with its worker, and a refusal ends it with codes.Unavailable.
 //
 // When the table shows that a worker has lost its lease, the calls and streams that were sent to it fail with
-// codes.Unavailable. Their error matches client.ErrUnknownOutcome. Calls to a worker that has left in order go on. So may
+// codes.Unavailable. Their error matches ErrWorkerLost. Calls to a worker that has left in order go on. So may
 // those to a dead worker, while the set has a worker of release 0.6.0.
 //
 // options are those of grpc.NewClient, and must include credentials. They work as usual, with these exceptions:

@@ -9,8 +9,6 @@ import (
 	"google.golang.org/grpc/balancer"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-
-	"github.com/flotilla-kv/flotilla/client"
 )
 
 // TestAResultThatRacesWithTheLossOfALeaseStands loses the lease when gRPC has a result, but has not returned it yet.
@@ -27,7 +25,7 @@ func TestAResultThatRacesWithTheLossOfALeaseStands(t *testing.T) {
 			t.Errorf("the result %v has become %v", result, got)
 		}
 	}
-	if err := a.explain(status.FromContextError(ctx.Err()).Err()); !errors.Is(err, client.ErrUnknownOutcome) || a.wasLostUnsent() {
+	if err := a.explain(status.FromContextError(ctx.Err()).Err()); !errors.Is(err, ErrWorkerLost) || a.wasLostUnsent() {
 		t.Errorf("got %v, want an unknown outcome and no further attempt", err)
 	}
 }

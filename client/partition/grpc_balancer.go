@@ -17,7 +17,6 @@ import (
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/status"
 
-	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/partitions/plan"
 	"github.com/flotilla-kv/flotilla/internal/partitions/store"
 )
@@ -56,8 +55,7 @@ type workerLease struct {
 }
 
 func (l *workerLease) lostError() error {
-	return &codedError{codes.Unavailable, fmt.Errorf("%w: worker %q of set %q has lost its lease; the call may have had an effect",
-		client.ErrUnknownOutcome, l.worker.Name, l.set)}
+	return &codedError{codes.Unavailable, fmt.Errorf("worker %q of set %q: %w", l.worker.Name, l.set, ErrWorkerLost)}
 }
 
 // UpdateClientConnState implements balancer.Balancer.

@@ -176,7 +176,7 @@ func TestCallsToALostWorkerFailAtOnce(t *testing.T) {
 					f.join(f.client, addressB)
 				}
 				for _, err := range awaitTwo(t, lost, ttl+handOverMax) {
-					wantError(t, err, client.ErrUnknownOutcome, `"10.5.0.2:80" of set "carts" has lost its lease; the call may have had an effect`)
+					wantError(t, err, partition.ErrWorkerLost, `"10.5.0.2:80" of set "carts": the worker has lost its lease; the call may have had an effect`)
 					if status.Code(err) != codes.Unavailable {
 						t.Errorf("got the code %v, want Unavailable", status.Code(err))
 					}
