@@ -25,7 +25,7 @@ func TestTheManualQuotesTheExamples(t *testing.T) {
 			examples.WriteString(fileText(t, path))
 		}
 	}
-	for _, page := range []string{"../docs/client.md", "../docs/routing.md"} {
+	for _, page := range []string{"../docs/client.md", "../docs/routing.md", "../docs/partitions.md"} {
 		for _, block := range strings.Split(fileText(t, page), "```go\n")[1:] {
 			code, _, _ := strings.Cut(block, "```")
 			if strings.HasPrefix(code, "func ") && !strings.Contains(examples.String(), code) {

@@ -35,7 +35,7 @@ type holdings struct {
 	// mu guards the fields below, and those of each holding.
 	mu   sync.Mutex
 	byID map[int]*holding
-	// changed is closed and replaced when a partition was opened, or could not be.
+	// changed is closed and replaced when a holding has changed in a way that matters to a waiting call.
 	changed chan struct{}
 	// reported is closed when the worker has tried to write its next report.
 	reported chan struct{}
@@ -61,8 +61,10 @@ func (hs *holdings) keepOnly(ctx context.Context, lease *client.Lock, ids []int)
 	for _, h := range hs.byID {
 		h.isKept = false
 	}
+	hasChanged := false
 	for _, id := range ids {
 		if hs.byID[id] == nil {
+			hasChanged = true
 			holdCtx, cancel := context.WithCancelCause(ctx)
 			h := &holding{holdings: hs, id: id, lease: lease, cancel: cancel}
 			hs.byID[id] = h
@@ -72,10 +74,13 @@ func (hs *holdings) keepOnly(ctx context.Context, lease *client.Lock, ids []int)
 	}
 	for _, h := range hs.byID {
 		if !h.isKept && h.givenUpAt.IsZero() {
+			hasChanged = true
 			h.giveUp()
 		}
 	}
-	hs.loader.admit()
+	if hs.loader.admit(); hasChanged {
+		hs.notify()
+	}
 }
 
 // giveUpAll ends the contexts of all partitions.
