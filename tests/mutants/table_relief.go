@@ -29,6 +29,24 @@ func reliefMutants() []*mutant {
 			killers: by("./"+topology, "TestALargerMoveNeedsALongerLoad"),
 		},
 		{
+			name:    "relief-of-a-critical-node-is-late",
+			breaks:  "a node above 90 % sheds leaders before it is hot",
+			changes: in(topology+"/plan_load.go", " || n.isCritical(n.utilization())", ""),
+			killers: by("./"+topology, "TestACriticalNodeShedsALeaderSooner"),
+		},
+		{
+			name:    "relief-of-a-critical-node-without-rest",
+			breaks:  "a node that was above 90 % rests like a hot one",
+			changes: in(topology+"/strain.go", "if next.isCritical(utilization) {", "if false {"),
+			killers: by("./"+topology, "TestACriticalNodeShedsALeaderSooner"),
+		},
+		{
+			name:    "relief-leaves-a-critical-load",
+			breaks:  "half the gain suffices to get below 90 %",
+			changes: in(topology+"/relief.go", ">= shardGainMin/2", ">= shardGainMin"),
+			killers: by("./"+topology, "TestASmallReliefPaysOnlyIfItEndsACriticalLoad"),
+		},
+		{
 			name:    "relief-ignores-bytes",
 			breaks:  "the fewest bytes move",
 			changes: in(topology+"/relief.go", " / float64(m.bytes+moveOverhead)", " / moveOverhead"),

@@ -43,6 +43,7 @@
 //     group for a while, because an operator has cancelled its move.
 //   - A slow or distant node needs far longer than other voters to reach a majority, so they lead; see speed.go.
 //   - A hot node or group has been near its limit for some time (strain.go, utilization.go). A relief takes work off it.
+//     A critical node is so near its limit that its leaders leave sooner.
 //     Below feature level 7, a hot group has had far more load than the others.
 //   - A node that keeps failing is on probation: the planner avoids it. If it keeps failing for long, it is unfit,
 //     and its replicas move to other nodes.

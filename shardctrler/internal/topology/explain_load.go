@@ -44,8 +44,12 @@ func (p *planner) nextReliefText(b bottleneck) string {
 		if n.isSettling {
 			return "its leaders are changing, and the planner measures the effect first"
 		}
+		wait := loadSettleTime
+		if n.utilization() > critical {
+			wait = criticalSettleTime
+		}
 		if len(p.shedLeaders(n)) > 0 {
-			return fmt.Sprintf("other leaders take it to %s, once the load has lasted for %v", percentText(n.utilization()), loadSettleTime)
+			return fmt.Sprintf("other leaders take it to %s, once the load has lasted for %v", percentText(n.utilization()), wait)
 		}
 	}
 	switch r := p.newReliefSearch().find(b); {

@@ -95,10 +95,10 @@ func (b bottleneck) share(w replicaWork, g *groupLoad) int64 {
 
 func compareUtilization(a, b budget) int { return cmp.Compare(a.utilization(), b.utilization()) }
 
-// hotNodes returns the hot nodes, the busiest first.
+// hotNodes returns the hot and the critical nodes, the busiest first.
 func (p *planner) hotNodes() (hot []*nodeLoad) {
 	for _, candidate := range p.liveCandidates {
-		if n := p.loads.node(candidate.ID); n.isHot() {
+		if n := p.loads.node(candidate.ID); n.isHot() || n.isCritical(n.utilization()) {
 			hot = append(hot, n)
 		}
 	}

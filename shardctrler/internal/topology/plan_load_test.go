@@ -91,6 +91,37 @@ func TestAHotNodeShedsALeaderFirst(t *testing.T) {
 	f.runAndCount(2*restTime, 0, 0)
 }
 
+func TestACriticalNodeShedsALeaderSooner(t *testing.T) {
+	f := newBusyFleet(t, Init{Shards: 64, Replicas: 3, Groups: 6}, 64*mb, machines(3, "abc", 1 /* cores */, 100*gb))
+	f.tick = time.Second
+	f.reads = slices.Repeat([]float64{0.005}, len(f.reads))
+	groups := f.ledBy(1)
+	// The first burst fills only one measurement.
+	for _, cores := range []float64{0.48, 0.1, 0.48} {
+		f.spread(f.reads, groups[0], cores)
+		f.spread(f.reads, groups[1], cores)
+		f.runAndCount(criticalSettleTime-f.tick, 0, 0)
+	}
+	f.checkExplains(groups[0], "other leaders take it to 48 %, once the load has lasted for 15s")
+	f.runAndCount(f.tick, 0, 1)
+	// The node rests, although it has never been hot.
+	f.runAndCount(f.tick, 0, 0)
+	f.checkExplains(f.ledBy(1)[0], "gets no work back for 9m59s")
+}
+
+func TestNoShardLeavesACriticalNodeSooner(t *testing.T) {
+	f := newEightGroups(t, 6, 1 /* cores */, mb)
+	f.spread(f.writes, 2, 0.6)
+	f.otherWork[f.leader(2)] = 0.38
+	config := f.state.Config().Num
+	for _, d := range []time.Duration{loadSettleTime - f.tick, f.tick} {
+		f.run(d)
+		if hasMoved := f.state.Config().Num != config; hasMoved != (d == f.tick) {
+			t.Errorf("after %v, the config is %q", f.now-time.Hour, f.state.Config().Reason)
+		}
+	}
+}
+
 // newUnderratedFleet returns three nodes that each lead six groups, with the given cores for each group. Requests take ten
 // times their cost.
 func newUnderratedFleet(t *testing.T, cores ...float64) *busyFleet {
@@ -326,6 +357,20 @@ func TestShardsWithLittleLoadStay(t *testing.T) {
 	shards := f.spread(f.reads, 2, 0.02)
 	f.reads[shards[0]], f.reads[shards[1]] = 0.8, 0.15
 	f.runAndCount(5*time.Minute, 1, 0)
+}
+
+func TestASmallReliefPaysOnlyIfItEndsACriticalLoad(t *testing.T) {
+	for _, c := range []struct {
+		hot, neighbour float64
+		moves          int
+	}{{0.85, 0.07, 1}, {0.82, 0.07, 0}, {0.91, 0.07, 0}, {0.88, 0.04, 0}} {
+		f := newEightGroups(t, 3, 4 /* cores */, mb)
+		shards := f.state.ShardsOf(2)
+		f.reads[shards[0]], f.reads[shards[1]] = c.hot, c.neighbour
+		if f.run(5 * time.Minute); f.moves != c.moves {
+			t.Errorf("%+v: %d shards have moved", c, f.moves)
+		}
+	}
 }
 
 func TestALargerMoveNeedsALongerLoad(t *testing.T) {

@@ -46,7 +46,14 @@ type shardRelief struct {
 	before, after float64
 }
 
-func (r shardRelief) helps() bool { return r.before-r.after >= shardGainMin }
+func (r shardRelief) gain() float64 { return r.before - r.after }
+
+// helps reports whether the relief gains enough. Half the gain suffices if it ends a critical load. Otherwise a few
+// neighbours could keep the group of a hot shard just above that mark for hours.
+func (r shardRelief) helps() bool {
+	endsCritical := r.before > critical && r.after <= critical
+	return r.gain() >= shardGainMin || (endsCritical && r.gain() >= shardGainMin/2)
+}
 
 // price returns the bytes of the moves with their overhead.
 func (r shardRelief) price() int64 { return r.bytes + int64(len(r.moves))*moveOverhead }
@@ -91,7 +98,7 @@ func (p *planner) newReliefSearch() *reliefSearch {
 }
 
 // find returns the cheapest relief that it can find. A shard that would overload any other group stays, so its neighbours
-// leave instead. Once the relief helps, it grows only as far as the load has paid for.
+// leave instead. Once the relief gains shardGainMin, it grows only as far as the load has paid for.
 func (s *reliefSearch) find(b bottleneck) shardRelief {
 	r, usedBefore := shardRelief{before: b.utilization(), after: b.utilization()}, b.used
 	candidates := s.candidates(b)
@@ -100,7 +107,7 @@ func (s *reliefSearch) find(b bottleneck) shardRelief {
 		if b.node != 0 && float64(b.share(m.work, m.from)) > dominantShare*float64(total) {
 			continue
 		}
-		isEnough := r.helps() && (r.after <= comfortable || b.over < paybackTime(r.price()+m.bytes+moveOverhead) ||
+		isEnough := r.gain() >= shardGainMin && (r.after <= comfortable || b.over < paybackTime(r.price()+m.bytes+moveOverhead) ||
 			tailFactor*m.yield < float64(usedBefore-b.used)/float64(r.price()))
 		if isEnough || len(s.accepted)+len(r.moves) == reassignsMax {
 			break

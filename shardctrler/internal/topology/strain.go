@@ -12,6 +12,10 @@ import (
 // restTime is how long a node or a group that was hot gets no work back, because the load may return.
 const restTime = 10 * time.Minute
 
+// criticalSettleTime replaces loadSettleTime for the leaders of a node above critical. A node measures its processor time
+// every ten seconds, so this takes two measurements.
+const criticalSettleTime = 15 * time.Second
+
 // strain is the recent past of a node or a group.
 type strain struct {
 	// over is how long it has been near its limit.
@@ -21,6 +25,11 @@ type strain struct {
 }
 
 func (s strain) isHot() bool { return s.over >= loadSettleTime }
+
+// isCritical reports whether a node with the given utilization should shed leaders even before it is hot.
+func (s strain) isCritical(utilization float64) bool {
+	return s.over >= criticalSettleTime && utilization > critical
+}
 
 // after returns the strain after some time at the given utilization.
 func (s strain) after(elapsed time.Duration, utilization float64) strain {
@@ -122,7 +131,11 @@ func TrackLoads(s *State, o *Observed, earlier Observed, elapsed time.Duration) 
 		o.strains.groups = append(o.strains.groups, next)
 	}
 	for _, n := range o.Nodes {
-		next := earlier.strains.node(n.ID).after(elapsed, processorsOf(n).utilization())
+		utilization := processorsOf(n).utilization()
+		next := earlier.strains.node(n.ID).after(elapsed, utilization)
+		if next.isCritical(utilization) {
+			next.rest = restTime
+		}
 		if givingNodes[n.ID] {
 			next.over = min(next.over, loadSettleTime)
 		}

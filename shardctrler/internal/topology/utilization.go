@@ -14,6 +14,8 @@ const (
 	// A node or a group is near its limit from nearLimit on, and until it falls below stillNearLimit.
 	nearLimit      = 0.80
 	stillNearLimit = 0.75
+	// Above critical, requests queue for the processors. Leaders then leave sooner, and smaller reliefs pay.
+	critical = 0.90
 	// comfortable is the utilization that a relief aims at, and up to which others take work.
 	comfortable = 0.70
 )

@@ -4,6 +4,7 @@ import (
 	"math"
 	"math/bits"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
@@ -83,7 +84,7 @@ func (w *workdays) setDemand(f *busyFleet) {
 	}
 }
 
-// flapLinks sets the round trips for a tick, and records the verdicts on them.
+// flapLinks sets the round trips for a minute, and records the verdicts on them.
 func (w *workdays) flapLinks(f *busyFleet) {
 	phase := (f.now - time.Hour) % (6 * time.Hour)
 	if phase == 0 {
@@ -113,15 +114,17 @@ func simulateWorkdays(t *testing.T, level uint32, seed uint64, nodes int, d time
 	initCmd := autoGroups(1 << bits.Len(uint(16*nodes)))
 	initCmd.Level = level
 	f := newBusyFleet(t, initCmd, int64(nodes)*10*gb, machines(nodes, "abc", 2 /* cores */, 200*gb))
-	f.tick = time.Minute
 	w := newWorkdays(seed, nodes, len(f.reads))
-	for range d / f.tick {
+	for range d / time.Minute {
 		w.setDemand(f)
 		w.flapLinks(f)
-		f.advance(f.tick)
-		f.run(f.tick)
+		f.advance(time.Minute)
+		// A step of a minute would hide how soon the planner ends an overload. Short steps all week would take too long.
+		demand, _ := f.demand()
+		f.tick = choose(slices.Max(demand) > 0.9, 10*time.Second, time.Minute)
+		f.run(time.Minute)
 		if w.isSlow && len(f.ledBy(w.flapping)) > 0 {
-			f.slowLeading += f.tick
+			f.slowLeading += time.Minute
 		}
 	}
 	// Count new replicas too. The move of a shard writes three copies.
