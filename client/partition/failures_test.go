@@ -10,11 +10,14 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client/partition"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// trialsMax is how often a bad newcomer may get a partition in 100 TTLs.
-const trialsMax = 7
+// observation returns for how long a test watches a set, and how often a bad newcomer may get a partition in that time.
+func observation(t *testing.T) (d time.Duration, trialsMax int) {
+	return size.Choose(t, 12*ttl, 100*ttl), size.Choose(t, 4, 7)
+}
 
 func TestABadNewcomerStopsOnePartition(t *testing.T) {
 	for name, fault := range map[string]func(*testing.T, *partition.Partition) error{
@@ -35,12 +38,14 @@ func TestABadNewcomerStopsOnePartition(t *testing.T) {
 					return nil
 				})
 				bad := f.start("bad")
-				unserved := f.observe(100*ttl, func() {
+				d, trialsMax := observation(t)
+				unserved := f.observe(d, func() {
 					if bad.Ready() == nil {
 						t.Fatal("the worker is ready")
 					}
 				})
-				if stats := bad.Stats(); unserved > 1 || stats.MovesIn < 5 || stats.MovesIn > trialsMax || stats.LoadErrors < stats.MovesIn-1 {
+				stats := bad.Stats()
+				if trials := int(stats.MovesIn); unserved > 1 || trials < trialsMax-1 || trials > trialsMax || int(stats.LoadErrors) < trials-1 {
 					t.Errorf("%d partitions were unserved at once, and the worker has %+v", unserved, stats)
 				}
 				wantError(t, bad.Ready(), nil, "the last error was for partition")
@@ -80,7 +85,8 @@ func TestACrashLoopStopsOnePartition(t *testing.T) {
 					return f.crash(worker, p)
 				})
 				starts, bad := 0, fleetMember{}
-				unserved := f.observe(100*ttl, func() {
+				d, trialsMax := observation(t)
+				unserved := f.observe(d, func() {
 					if crashes.Load() == int64(starts) {
 						bad, starts = f.start(nameOf(starts)), starts+1
 					}
@@ -88,7 +94,7 @@ func TestACrashLoopStopsOnePartition(t *testing.T) {
 						t.Fatal("the worker is ready")
 					}
 				})
-				if unserved > 1 || crashes.Load() != trialsMax {
+				if unserved > 1 || crashes.Load() != int64(trialsMax) {
 					t.Errorf("%d partitions were unserved at once, in %d trials", unserved, crashes.Load())
 				}
 			})
@@ -113,7 +119,8 @@ func TestAPartitionThatFailsEverywhereMovesAtMostOneOther(t *testing.T) {
 			return errBroken
 		})
 		f.reopen(7)
-		f.observe(100*ttl, func() {
+		d, _ := observation(t)
+		f.observe(d, func() {
 			for _, name := range names(4) {
 				check(t, f.member(name).Ready())
 			}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/client/partition"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -50,7 +51,7 @@ func TestOnCloseLosesNoWrite(t *testing.T) {
 			acknowledged[p.ID()].Add(1)
 			return nil
 		})
-		for round := 0; handOvers.Load() < 1000; round++ {
+		for round := 0; handOvers.Load() < size.Choose[int64](t, 150, 1000); round++ {
 			wait.WithinPromise(t, ttl, f.start(fmt.Sprint("w", round+3)).Ready)
 			old := f.member(fmt.Sprint("w", round))
 			if round%2 == 0 {

@@ -13,6 +13,13 @@ import (
 )
 
 func TestLongAnIdleWorkerOnlyRenewsItsLease(t *testing.T) { TestAnIdleWorkerOnlyRenewsItsLease(t) }
+func TestLongABadNewcomer(t *testing.T)                   { TestABadNewcomerStopsOnePartition(t) }
+func TestLongACrashLoop(t *testing.T)                     { TestACrashLoopStopsOnePartition(t) }
+func TestLongAPartitionFailsEverywhere(t *testing.T) {
+	TestAPartitionThatFailsEverywhereMovesAtMostOneOther(t)
+}
+func TestLongOnCloseLosesNoWrite(t *testing.T) { TestOnCloseLosesNoWrite(t) }
+func TestLongSmallSets(t *testing.T)           { TestSmallSetsSpreadOverTheirWorkers(t) }
 
 // TestLongWorkersOfTheLastRelease runs testdata/mixed_test.go. That needs this package as release 0.6.0 had it, so an overlay
 // adds its source from the git history as a subpackage.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/client/partition"
+	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
@@ -131,9 +132,10 @@ func TestWeightsAndLimits(t *testing.T) {
 
 func TestSmallSetsSpreadOverTheirWorkers(t *testing.T) {
 	withSet(t, 1, func(t *testing.T, f *fixture) {
+		sets := size.Choose(t, 20, 100)
 		var workers [4][]*partition.Worker[string]
 		for i, name := range names(4) {
-			for set := range 100 {
+			for set := range sets {
 				o := f.options(name)
 				o.Set, o.TTL = fmt.Sprint("set", set), time.Minute
 				w, err := f.tryJoin(f.client, o)
@@ -149,7 +151,7 @@ func TestSmallSetsSpreadOverTheirWorkers(t *testing.T) {
 				open[i] += w.Stats().Open
 			}
 		}
-		if open[0]+open[1]+open[2]+open[3] != 100 || max(open[0], open[1], open[2], open[3]) > 40 {
+		if open[0]+open[1]+open[2]+open[3] != sets || max(open[0], open[1], open[2], open[3]) > size.Choose(t, 10, 40) {
 			t.Errorf("the workers have %v partitions", open)
 		}
 	})
