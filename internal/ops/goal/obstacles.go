@@ -88,7 +88,8 @@ func blockedQueue(q *flotillav1.ListCopiesResponse) string {
 	passes := func(o *flotillav1.BalanceObstacle) bool {
 		return o.Kind != flotillav1.BalanceObstacle_KIND_BLOCKED || slices.Contains([]string{"probation", "zone-wait", "maintenance"}, o.Cause)
 	}
-	if slices.ContainsFunc(q.GetObstacles(), passes) {
+	// A balanced cluster can have an obstacle too: busy nodes that hold up a move which nobody waits for.
+	if q.GetBalanced() || slices.ContainsFunc(q.GetObstacles(), passes) {
 		return ""
 	}
 	return strings.Join(ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BLOCKED), "; ")
