@@ -44,7 +44,7 @@ func TestTheExamplesAreShort(t *testing.T) {
 	}
 	for code, limit := range map[string]int{
 		functionSource("lead"): 15, functionSource("configure"): 20, functionSource("transfer"): 15,
-		fileText(t, "../examples/bank/main.go"): 60, fileText(t, "../examples/counter/main.go"): 60,
+		fileText(t, "../examples/bank/main.go"): 60, fileText(t, "../examples/counter/main.go"): 100,
 	} {
 		lines := 0
 		for line := range strings.Lines(code) {

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/client/partition"
+	"github.com/flotilla-kv/flotilla/internal/partitions/store"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -81,6 +82,22 @@ func (s *counterService) addr(worker int) string { return fmt.Sprint("127.0.0.1:
 func (s *counterService) start(worker int) {
 	args := append([]string{s.addr(worker)}, s.cluster.Servers()...)
 	s.workers[worker] = processes.Launch(s.t, s.program, fmt.Sprint("counter", worker), args...)
+}
+
+// awaitReadiness waits until a worker's readiness probe has a status.
+func (s *counterService) awaitReadiness(worker, status int) {
+	s.t.Helper()
+	wait.NoError(s.t, func() error {
+		response, err := s.http.Get("http://" + s.addr(worker) + "/?ready")
+		if err != nil {
+			return err
+		}
+		defer response.Body.Close()
+		if body, _ := io.ReadAll(response.Body); response.StatusCode != status {
+			return fmt.Errorf("the probe gets %s %q, want %d", response.Status, body, status)
+		}
+		return nil
+	})
 }
 
 // use increments and reads a counter. Most requests go to its owner, and the others to any worker.
@@ -193,4 +210,89 @@ func TestTimeWithoutAnOwner(t *testing.T) {
 	t.Logf("after SIGSTOP: %v", s.awaitService(2).Round(time.Millisecond))
 	s.workers[2].Signal(syscall.SIGCONT)
 	s.awaitService(3)
+}
+
+// TestTheCounterIsDeployed replaces each worker of examples/counter, and then stops them all at once.
+func TestTheCounterIsDeployed(t *testing.T) {
+	s := startCounterService(t)
+	for i, w := range s.workers {
+		w.Terminate(wait.Deadline)
+		if w.HasPrinted("leaving at once") {
+			t.Errorf("%s has not drained:\n%s", w.Name, w.Tail(5))
+		}
+		s.start(i)
+		s.awaitReadiness(i, http.StatusOK)
+	}
+	s.awaitService(3)
+	// The probe takes no name away.
+	for i, path := range []string{"/ready", "/"} {
+		wait.NoError(t, func() error {
+			value, err := s.request(http.MethodPost, "http://"+s.addr(i)+path)
+			if err == nil && value < 1 {
+				return wait.Permanent(fmt.Errorf("the counter %s is %d after an increment", path, value))
+			}
+			return err
+		})
+	}
+
+	twin := processes.Launch(t, s.program, "twin", append([]string{s.addr(0)}, s.cluster.Servers()...)...)
+	if code := twin.WaitExit(wait.Deadline); code == 0 || !twin.HasPrinted("address already in use") {
+		t.Errorf("a worker whose address is taken exits with %d:\n%s", code, twin.Tail(5))
+	}
+
+	for _, w := range s.workers {
+		w.Signal(syscall.SIGTERM)
+	}
+	for _, w := range s.workers {
+		if code := w.WaitExit(wait.Deadline); code != 0 {
+			t.Errorf("%s exits with %d:\n%s", w.Name, code, w.Tail(5))
+		}
+	}
+	if !slices.ContainsFunc(s.workers[:], func(w *processes.Process) bool { return w.HasPrinted(partition.ErrNoRoom.Error()) }) {
+		t.Error("no worker has given up its drain for lack of room")
+	}
+}
+
+// TestTheCounterIsNotReadyWithoutItsShare starts a worker of examples/counter while the others are frozen.
+func TestTheCounterIsNotReadyWithoutItsShare(t *testing.T) {
+	s := startCounterService(t)
+	s.workers[2].Terminate(wait.Deadline)
+	s.awaitService(2)
+	for _, w := range s.workers[:2] {
+		w.Signal(syscall.SIGSTOP)
+	}
+	s.start(2)
+	s.awaitReadiness(2, http.StatusServiceUnavailable)
+	for _, w := range s.workers[:2] {
+		w.Signal(syscall.SIGCONT)
+	}
+	s.awaitReadiness(2, http.StatusOK)
+	s.awaitService(3)
+}
+
+// TestTheCounterExitsIfItsWorkerEnds makes the table of examples/counter unreadable for a while, which its workers outlast.
+// Another number of partitions then ends them.
+func TestTheCounterExitsIfItsWorkerEnds(t *testing.T) {
+	s := startCounterService(t)
+	kv, key := s.cluster.Client(), store.Set("counters").HeadKey()
+	setHead := func(value string) {
+		if _, err := kv.Put(t.Context(), key, []byte(value)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i := range s.workers {
+		s.awaitReadiness(i, http.StatusOK)
+	}
+	setHead("garbage")
+	for i, w := range s.workers {
+		w.WaitLine("cannot read the set's table", wait.Deadline)
+		s.awaitReadiness(i, http.StatusOK)
+	}
+	s.awaitService(3)
+	setHead(`{"format":1,"partitions":128}`)
+	for _, w := range s.workers {
+		if code := w.WaitExit(wait.Deadline); code == 0 || !w.HasPrinted("the number of partitions cannot change") {
+			t.Errorf("%s exits with %d:\n%s", w.Name, code, w.Tail(5))
+		}
+	}
 }
