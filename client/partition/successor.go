@@ -91,10 +91,11 @@ func (s *successorWatch) awaitGrace(ctx context.Context) bool {
 	return false
 }
 
-// watchContact notices an outage that the worker's own lease outlasts. It sends no request.
+// watchContact notices an outage of half a TTL, which the worker's own lease may outlast. It sends no request.
 func (s *successorWatch) watchContact(ctx context.Context) {
-	for ticks := time.Tick(s.ttl / 8); ctx.Err() == nil; {
-		if s.directory.feed.age() >= max(s.ttl/2, quietMax) {
+	interval := s.ttl / 8
+	for ticks := time.Tick(interval); ctx.Err() == nil; {
+		if s.directory.feed.age() >= max(s.ttl/2-interval, quietMax) {
 			s.noteLostContact()
 		}
 		select {
