@@ -12,7 +12,7 @@ import (
 )
 
 // ErrNoRoom means that Worker.Drain cannot finish, because no other worker can take more partitions.
-var ErrNoRoom = errors.New("no other worker has room for the partitions")
+var ErrNoRoom = errors.New("no other worker stays in the set and has room")
 
 // departure is how far a worker is on its way out.
 type departure struct {

@@ -211,7 +211,7 @@ func (h *holding) noteError(p *Partition, err error, isFailure bool) {
 	if p.isTakenAway() {
 		return
 	}
-	h.holdings.options.Logger.Warn("cannot open a partition; trying again", "partition", h.id, "error", err)
+	h.holdings.options.Logger.Warn("cannot open a partition; trying again, unless it moves", "partition", h.id, "error", err)
 	p.Reopen()
 	h.locked(func(hs *holdings) {
 		hs.stats.LoadErrors++

@@ -150,9 +150,9 @@ func (w *Worker[S]) Ready() error {
 	case health == plan.Ready:
 		return nil
 	case loadErr != nil:
-		return w.named(fmt.Errorf("it has not opened its share, but %d partitions; the last error was for %w", stats.Open, loadErr))
+		return w.named(fmt.Errorf("it has not opened its share (%d partitions are open); the last error was for %w", stats.Open, loadErr))
 	}
-	return w.named(fmt.Errorf("it has not opened its share yet, but %d partitions", stats.Open))
+	return w.named(fmt.Errorf("it has not opened its share yet (%d partitions are open)", stats.Open))
 }
 
 // Stats returns the worker's counters.

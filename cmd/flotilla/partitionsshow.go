@@ -37,7 +37,7 @@ func newPartitionsShowCommand(g *globals) *cobra.Command {
 		Use:   "show SET",
 		Short: "Show the workers of a set, and the partitions that are not served",
 		Long: `Show the workers of SET, the partitions that are failed, parked or ownerless,
-and the drains and pins. A worker has one of these states:
+and the drains and pins. These are the states of a worker:
 
   ready        it has opened its share
   starting     it has not opened its share yet

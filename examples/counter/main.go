@@ -84,7 +84,7 @@ func main() {
 }
 
 func handle(w *partition.Worker[*counters], out http.ResponseWriter, r *http.Request) {
-	if r.RequestURI == "/?ready" {
+	if r.URL.Path == "/" && r.URL.Query().Has("ready") {
 		if err := w.Ready(); err != nil {
 			http.Error(out, err.Error(), http.StatusServiceUnavailable)
 		}

@@ -10,7 +10,7 @@ func partitionMutants() []*mutant {
 		{
 			name:    "partition-held-ignores-the-token",
 			breaks:  "after a holder's first write, no earlier holder's write takes effect",
-			changes: in("client/partition/partition.go", "client.VersionIs(p.set.FenceKey(p.id), p.token)", "client.Exists(p.set.fenceKey(p.id))"),
+			changes: in("client/partition/partition.go", "client.VersionIs(p.set.FenceKey(p.id), p.token)", "client.Exists(p.set.FenceKey(p.id))"),
 			killers: underFaults("a late write took effect"),
 		},
 		{

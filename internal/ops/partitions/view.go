@@ -219,7 +219,7 @@ func (v *view) pinRefusal(id int, w *worker) string {
 	case w.isLeaving():
 		return "the worker is leaving"
 	case w.isDraining:
-		return "the worker is drained"
+		return `the worker is drained; see "flotilla partitions undrain"`
 	case v.slots[id].owner != w && v.slots[id].receiver != w && !w.hasRoomFor(1):
 		return fmt.Sprintf("the worker is full (MaxPartitions is %d)", w.report.MaxPartitions)
 	}

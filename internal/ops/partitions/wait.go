@@ -148,7 +148,9 @@ func (m *move) progress(v *view) (progress, error) {
 		return progress{text: fmt.Sprintf("partition %d is open at worker %q", m.id, m.worker)}, nil
 	}
 	text := fmt.Sprintf("partition %d is still %s", m.id, p.State)
-	if p.Worker != "" {
+	if p.State == Moving {
+		text += fmt.Sprintf(" from worker %q", p.Worker)
+	} else if p.Worker != "" {
 		text += fmt.Sprintf(" at worker %q", p.Worker)
 	}
 	if v.lastPin < m.number {
