@@ -272,22 +272,29 @@ func TestAHandOverWaitsForWork(t *testing.T) {
 }
 
 func TestAHandOverWaitsForDo(t *testing.T) {
-	withSet(t, 1, func(t *testing.T, f *fixture) {
-		o := f.options("a")
-		o.Weight = 2 // That keeps the only partition at a.
-		a, err := f.tryJoin(f.client, o)
-		check(t, err)
-		f.join(f.client, "b")
-		check(t, a.Do(t.Context(), "key", func(p *partition.Partition, _ string) error {
-			go a.Leave()
-			<-p.Context().Done()
-			wantError(t, context.Cause(p.Context()), client.ErrNotHeld, "handed over")
-			time.Sleep(ttl / 2)
-			_, err := p.Commit(t.Context(), client.PutOp("key", nil))
-			return err
-		}))
-		f.awaitBalance(handOverMax, "b")
-	})
+	for name, depart := range map[string]func(*partition.Worker[string]) error{
+		"Leave": (*partition.Worker[string]).Leave,
+		"Drain": func(w *partition.Worker[string]) error { return w.Drain(context.Background()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withSet(t, 1, func(t *testing.T, f *fixture) {
+				o := f.options("a")
+				o.Weight = 2 // That keeps the only partition at a.
+				a, err := f.tryJoin(f.client, o)
+				check(t, err)
+				f.join(f.client, "b")
+				check(t, a.Do(t.Context(), "key", func(p *partition.Partition, _ string) error {
+					go depart(a)
+					<-p.Context().Done()
+					wantError(t, context.Cause(p.Context()), client.ErrNotHeld, "handed over")
+					time.Sleep(ttl / 2)
+					_, err := p.Commit(t.Context(), client.PutOp("key", nil))
+					return err
+				}))
+				f.awaitBalance(handOverMax, "b")
+			})
+		})
+	}
 }
 
 func TestJoinRefusesMistakes(t *testing.T) {
