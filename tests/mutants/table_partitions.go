@@ -52,7 +52,7 @@ func partitionMutants() []*mutant {
 		{
 			name:    "partition-nobody-steps-in",
 			breaks:  "moves go on while the planner is dead",
-			changes: in("client/partition/writer.go", "case !isDue && !plan.NeedsStep", "case !plan.NeedsStep"),
+			changes: in("client/partition/writer.go", "time.Now().Add(w.options.TTL / 10)", "time.Now().Add(w.options.TTL * 10)"),
 			killers: by(pkg, "TestOthersStepInForADeadPlanner"),
 		},
 		{
