@@ -17,7 +17,7 @@ func partitionMutants() []*mutant {
 			name:    "partition-dead-worker-stays",
 			breaks:  "every partition gets an owner",
 			changes: in("client/partition/successor.go", "err == nil && holder.Token == 0", "err == nil && holder.Token == 0 && failures < 0"),
-			killers: underFaults("not every partition has its owner"),
+			killers: underFaults("unequal shares"),
 		},
 		{
 			name:    "partition-late-claim-wins",
@@ -64,7 +64,7 @@ func partitionMutants() []*mutant {
 		{
 			name:    "partition-needless-moves",
 			breaks:  "a join moves as few partitions as possible",
-			changes: in("internal/partitions/plan/shares.go", "	if to.size == 0 {", "	if to.size >= 0 {"),
+			changes: in("internal/partitions/plan/shares.go", "s.size = min(w.load, s.sizeMax)", "s.size = min(w.load, s.sizeMax, 0)"),
 			killers: byRapid(planPkg, "TestAChangeMovesAsFewPartitionsAsPossible"),
 		},
 		{
