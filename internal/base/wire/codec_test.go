@@ -28,6 +28,12 @@ func fillSized(m protoreflect.Message, member, depth, listLength, patternRepeats
 			continue
 		}
 		switch {
+		case f.IsMap():
+			entries := m.Mutable(f).Map()
+			key := sampleValue(protoreflect.Value{}, f.MapKey(), member, depth, listLength, patternRepeats).MapKey()
+			if v := sampleValue(entries.NewValue(), f.MapValue(), member, depth, listLength, patternRepeats); v.IsValid() {
+				entries.Set(key, v)
+			}
 		case f.IsList():
 			elements := m.Mutable(f).List()
 			for n := range listLength {
