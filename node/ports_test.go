@@ -142,6 +142,8 @@ func rpcs(n testNode) []rpc {
 		{"Backup/ListKeys", nil, backupUsers},
 		{"Backup/Close", nil, admins},
 		{"Backup/Load", nil, admins},
+		{"LiveRestore/FindKeys", nil, backupUsers},
+		{"LiveRestore/InsertKeys", nil, admins},
 
 		{"Migration/Pull", nil, onlyNodes},
 		{"RaftTransport/Messages", nil, onlyNodes},

@@ -64,6 +64,8 @@ func addsAnyData(encoded []byte) bool {
 		return c.AddsData()
 	case *machine.Load:
 		return slices.ContainsFunc(c.Ops, addsData)
+	case *machine.Insert:
+		return true
 	case *machine.Prepare:
 		return slices.ContainsFunc(c.Parts, partAdds)
 	case *machine.Decide:

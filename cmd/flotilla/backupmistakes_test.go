@@ -230,7 +230,7 @@ func (c testCluster) withBackup(dir string, use func(*backup.RebuiltCluster, bac
 
 // nodes returns connections to the cluster, which are closed when the test ends.
 func (c testCluster) nodes() *admin.Nodes {
-	operator := &admin.Client{Server: c.GRPC(0), Dial: c.dial}
+	operator := &admin.Client{Server: strings.Join(c.Servers(), ","), Dial: c.dial}
 	nodes, err := operator.ConnectNodes()
 	if err != nil {
 		c.t.Fatal(err)
@@ -268,7 +268,7 @@ func TestARestoreOfSomeKeysNoticesANewWrite(t *testing.T) {
 			}
 		}
 		if c.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
-			_, err := b.LoadKeys(t.Context(), backup.KeySelection{}, hookedCluster{Cluster: target, afterCall: write}, nil)
+			_, err := b.LoadKeys(t.Context(), backup.LiveRestore{}, hookedCluster{Cluster: target, afterCall: write}, nil)
 			return err
 		}) == nil {
 			t.Error("the restore succeeded, want an error")

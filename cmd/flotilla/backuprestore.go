@@ -14,7 +14,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -162,10 +161,10 @@ func rebuildIn(ctx context.Context, dir string, repo *repository.Repository, nam
 
 func newBackupRestoreCommand(g *globals) *cobra.Command {
 	var (
-		location  locationFlags
-		point     restorePoint
-		selection backup.KeySelection
-		bump      revisionBump = store.RestoreIncrement
+		location locationFlags
+		point    restorePoint
+		live     liveRestoreFlags
+		bump     revisionBump = store.RestoreIncrement
 	)
 	command := &cobra.Command{
 		Use:   "restore LOCATION",
@@ -180,22 +179,24 @@ Until all keys are there and have been compared with the backup, the cluster doe
 not serve clients. If the command is interrupted, run it again with the same flags:
 it continues.
 
-With --prefix or --database only some keys are written, and the cluster keeps
+With --keep-existing the cluster may have keys, and keeps serving. The command brings
+back the missing keys, and never changes one that exists. Keys that were deleted on
+purpose return too.
+
+With --prefix, --database or --shards only some keys are written, and the cluster keeps
 serving. If it has such keys that are not as in the backup, the command refuses and
-writes nothing.`,
+writes nothing, unless you add --keep-existing.`,
 		Example: `  flotilla backup restore /mnt/backups
   flotilla backup restore /mnt/backups --at 2026-12-20T14:03:07Z
-  flotilla backup restore /mnt/backups --prefix user:
+  flotilla backup restore /mnt/backups --keep-existing --prefix user: --dry-run
+  flotilla backup restore /mnt/backups --keep-existing --shards 0-63
   flotilla backup restore /mnt/backups --database 3`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			ctx := c.Context()
-			isPartial := c.Flags().Changed("prefix") || c.Flags().Changed("database")
-			switch {
-			case c.Flags().Changed("prefix") && selection.Prefix == "":
-				return usagef("--prefix is empty: leave it out")
-			case selection.Database < 0 || selection.Database >= client.Databases:
-				return usagef("--database %d: want 0 to %d", selection.Database, client.Databases-1)
+			isLive, err := live.parse(c)
+			if err != nil {
+				return err
 			}
 			repo, err := location.open(ctx, args[0])
 			if err != nil {
@@ -211,19 +212,25 @@ writes nothing.`,
 			if err != nil {
 				return err
 			}
-			if point.omitsArchive {
+			if point.omitsArchive && !live.DryRun {
 				if err := confirm(c, "The writes after this backup will not be restored."); err != nil {
 					return err
 				}
 			}
-			if isPartial {
-				if _, err := nodes.Map(ctx); err != nil { // Fail early, because reading the backup may take long.
+			if isLive {
+				if err := live.checkCluster(c, nodes); err != nil {
 					return err
 				}
 				return point.rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 					b.RaiseRevisions(int64(bump))
-					return restoreSome(c, b, selection, nodes)
+					return live.restore(c, b, nodes)
 				})
+			}
+			if live.DryRun {
+				if err := backup.CheckEmpty(ctx, name, nodes); err != nil {
+					return err
+				}
+				return point.rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error { return countAll(c, b) })
 			}
 			if err := restoreAll(c, point.tempDir, repo, name, p, nodes, bump); err != nil {
 				return err
@@ -236,8 +243,7 @@ writes nothing.`,
 	point.addFlags(command)
 	addYesFlag(command)
 	command.Flags().Var(&bump, "bump-revision", "start virtual etcds `N` revisions above a base that grows with the time of the restore")
-	command.Flags().StringVar(&selection.Prefix, "prefix", "", "restore only the keys that begin with `PREFIX`")
-	command.Flags().IntVar(&selection.Database, "database", 0, "restore only the keys of the database `N` of Redis clients, with --prefix or all")
+	live.addFlags(command)
 	return command
 }
 
@@ -303,24 +309,27 @@ func restoreAll(c *cobra.Command, tempDir string, repo *repository.Repository, n
 		if err := warnOfBrokenKeys(c, b, nil /* selection */); err != nil {
 			return err
 		}
-		return runLoad(c, name, func(p backup.Progress) (backup.Contents, error) { return b.Load(ctx, nodes, p) })
+		began := time.Now()
+		writeStage := beginStage(c.ErrOrStderr(), "written")
+		contents, err := b.Load(ctx, nodes, writeStage.progress)
+		writeStage.end()
+		if err == nil {
+			fmt.Fprintln(c.OutOrStdout(), restoredText(name, contents, began))
+		}
+		return err
 	})
 }
 
-// restoreSome restores some keys into a cluster that keeps serving. A prefix without keys is not an error, because a
-// script may restore the prefixes of many tenants, some of which are empty.
-func restoreSome(c *cobra.Command, b *backup.RebuiltCluster, selection backup.KeySelection, nodes *admin.Nodes) error {
-	if err := warnOfBrokenKeys(c, b, &selection); err != nil {
+// countAll is the dry run of restoreAll.
+func countAll(c *cobra.Command, b *backup.RebuiltCluster) error {
+	if err := warnOfBrokenKeys(c, b, nil /* selection */); err != nil {
 		return err
 	}
-	var contents backup.Contents
-	err := runLoad(c, b.Name, func(p backup.Progress) (_ backup.Contents, err error) {
-		contents, err = b.LoadKeys(c.Context(), selection, nodes, p)
-		return contents, err
-	})
-	if err == nil && contents.Keys == 0 && selection.Prefix != "" {
-		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: backup %s has no %v, or they have expired. "+
-			"Check the prefix, or choose an earlier backup\n", b.Name, &selection)
+	countStage := beginStage(c.ErrOrStderr(), "counted")
+	contents, err := b.CountContents(c.Context(), countStage.progress)
+	countStage.end()
+	if err == nil {
+		printDryRun(c, b.Name, contents, 0 /* existing */)
 	}
 	return err
 }
@@ -337,17 +346,8 @@ func warnOfBrokenKeys(c *cobra.Command, b *backup.RebuiltCluster, selection *bac
 	return err
 }
 
-// runLoad calls the function load, shows its progress, and prints what was restored.
-func runLoad(c *cobra.Command, name string, load func(backup.Progress) (backup.Contents, error)) error {
-	began := time.Now()
-	writeStage := beginStage(c.ErrOrStderr(), "written")
-	defer writeStage.end()
-	contents, err := load(writeStage.progress)
-	writeStage.end()
-	if err == nil {
-		fmt.Fprintf(c.OutOrStdout(), "restored backup %s: %d keys, %s in %v\n", name, contents.Keys, bytesize.Text(contents.Bytes), time.Since(began).Round(100*time.Millisecond))
-	}
-	return err
+func restoredText(name string, contents backup.Contents, began time.Time) string {
+	return fmt.Sprintf("restored backup %s: %d keys, %s in %v", name, contents.Keys, bytesize.Text(contents.Bytes), time.Since(began).Round(100*time.Millisecond))
 }
 
 func newBackupAbandonCommand(g *globals) *cobra.Command {

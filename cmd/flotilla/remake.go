@@ -160,6 +160,8 @@ func printRemade(out io.Writer, plan *flotillav1.RemakePlan) {
 	}
 	fmt.Fprintln(out, "transactions on keys of several shards may be torn: what they wrote to other shards stays there")
 	fmt.Fprintln(out, lostOwnersWarning)
+	fmt.Fprintf(out, "to bring the keys back from a backup: flotilla backup restore LOCATION --keep-existing --shards %s\n",
+		strings.ReplaceAll(idsText(shards), " ", ","))
 	printLeftAlone(out, plan)
 }
 

@@ -75,7 +75,7 @@ func TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck(t *testing.T) {
 			}
 		}
 		if c.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
-			_, err := b.LoadKeys(t.Context(), backup.KeySelection{}, hookedCluster{Cluster: target, afterCall: write}, nil)
+			_, err := b.LoadKeys(t.Context(), backup.LiveRestore{}, hookedCluster{Cluster: target, afterCall: write}, nil)
 			return err
 		}) == nil {
 			t.Error("the restore succeeded, want an error")

@@ -104,8 +104,11 @@ func (c *Cluster) recordRestoredPages(shard shardmap.ShardID) error {
 	}
 	defer v.Close()
 	for _, key := range keys {
-		recordPage := func(name []byte) { c.tracker.recordChange(shard, name, false /* isRange */) }
-		if err := machine.EachPageName(v.view, shard, v.incarnation, []byte(key), recordPage); err != nil {
+		err := v.Pages([]byte(key), func(page Record) error {
+			c.tracker.recordChange(shard, page.Name, false /* isRange */)
+			return nil
+		})
+		if err != nil {
 			return c.failure(err)
 		}
 	}
@@ -218,6 +221,13 @@ func (v *View) Get(name []byte) (r Record, exists bool, err error) {
 // virtual etcds (key spaces that are served through etcd's API) are not raised.
 func (v *View) Records(timeMs int64, visitPages bool, visit func(Record) error) error {
 	return machine.VisitContents(v.view, v.shard, v.incarnation, timeMs, visitPages, func(name []byte, r machine.Record) error {
+		return visit(Record{name, r.Type, r.Value, r.Expires, r.Version})
+	})
+}
+
+// Pages visits the pages of a key in ascending order. visit must not retain the record's bytes.
+func (v *View) Pages(key []byte, visit func(Record) error) error {
+	return machine.EachPage(v.view, v.shard, v.incarnation, key, func(name []byte, r machine.Record) error {
 		return visit(Record{name, r.Type, r.Value, r.Expires, r.Version})
 	})
 }

@@ -83,7 +83,11 @@ func (r Record) AddTo(s *Sum) {
 func (c *Cluster) Version(shard shardmap.ShardID) uint64 { return c.owners[shard].writeCount }
 
 // KeySum returns the digest of a key that the cluster held, expired or not, as flotillav1.BackupServer lists it.
-func (c *Cluster) KeySum(key []byte) (s Sum, exists bool, err error) {
+func (c *Cluster) KeySum(key []byte) (s Sum, exists bool, err error) { return c.KeySumWithID(key, 0) }
+
+// KeySumWithID is like KeySum, but for a copy of the key whose pages have another ID. A restore into a cluster that
+// serves clients makes such copies. The ID 0 stands for the key's own.
+func (c *Cluster) KeySumWithID(key []byte, pagesID uint64) (s Sum, exists bool, err error) {
 	shard := c.shardOf(key)
 	o := c.owners[shard]
 	view, err := o.replica.View()
@@ -94,7 +98,7 @@ func (c *Cluster) KeySum(key []byte) (s Sum, exists bool, err error) {
 	r, exists, err := machine.ReadKey(view, shard, o.record.Incarnation, key)
 	if exists {
 		r.Type, r.Value = etcd.RestoredValue(r.Type, r.Value, c.revisionMin, c.revisionIncrement)
-		s, err = machine.KeySum(view, shard, o.record.Incarnation, key, r)
+		s, err = machine.KeySum(view, shard, o.record.Incarnation, key, r, pagesID)
 	}
 	return s, exists, c.failure(err)
 }

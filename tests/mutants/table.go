@@ -13,7 +13,7 @@ func allMutants() []*mutant {
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), readRuleMutants(), collectionMutants(), fieldMutants(), probationMutants(), joiningMutants(), fileMutants(), wrongCopyMutants(),
 		voteMutants(), speedMutants(), reliefMutants(), maintenanceMutants(), verificationMutants(),
-		stringMutants(), backupMutants(), slipMutants(), importMutants(), importFileMutants(),
+		stringMutants(), backupMutants(), insertMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), promiseMutants(), partitionMutants(), ownerMutants(), rsmMutants(), rsmGuardMutants(),
 		standbyMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),

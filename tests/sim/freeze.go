@@ -98,5 +98,7 @@ type backupService struct{ flotillav1.BackupServer }
 
 // RegisterService implements grpc.ServiceRegistrar.
 func (s *backupService) RegisterService(_ *grpc.ServiceDesc, service any) {
-	s.BackupServer = service.(flotillav1.BackupServer)
+	if backup, isBackup := service.(flotillav1.BackupServer); isBackup {
+		s.BackupServer = backup
+	}
 }

@@ -59,20 +59,20 @@ func TestOwnedKeysEndAfterARestore(t *testing.T) {
 				mustSucceed(t, o.Put(ctx, "live", nil))
 				// But one that the restore would replace stops it before it has written anything.
 				mustSucceed(t, o.Put(ctx, "first", nil))
-				_, err = rebuilt.LoadKeys(ctx, backup.KeySelection{}, backupNodes{r.standby}, nil)
+				_, err = rebuilt.LoadKeys(ctx, backup.LiveRestore{}, backupNodes{r.standby}, nil)
 				if message := fmt.Sprint(err); !strings.Contains(message, "(it differs)") || strings.Contains(message, "may have written") {
 					t.Errorf("a restore over an owned key returned %v, want a refusal before any write", err)
 				}
 				// So does an ordinary key that is not in the backup, whatever its expiry.
 				mustRunCommand(t, kv, "RENAME", "first", "far")
 				mustRunCommand(t, kv, "PEXPIREAT", "far", year8500)
-				if _, err = rebuilt.LoadKeys(ctx, backup.KeySelection{}, backupNodes{r.standby}, nil); !strings.Contains(fmt.Sprint(err), `"far"`) {
+				if _, err = rebuilt.LoadKeys(ctx, backup.LiveRestore{}, backupNodes{r.standby}, nil); !strings.Contains(fmt.Sprint(err), `"far"`) {
 					t.Errorf("a restore beside a key that expires in the year 8500 returned %v, want a refusal", err)
 				}
 				mustRunCommand(t, kv, "DEL", "far")
-				contents, err := rebuilt.LoadKeys(ctx, backup.KeySelection{}, backupNodes{r.standby}, nil)
-				if want := (backup.Contents{Keys: 1, Bytes: int64(len("first") + len("v"))}); contents != want || err != nil {
-					t.Errorf("restored %+v (%v), want %+v", contents, err, want)
+				counts, err := rebuilt.LoadKeys(ctx, backup.LiveRestore{}, backupNodes{r.standby}, nil)
+				if want := (backup.Contents{Keys: 1, Bytes: int64(len("first") + len("v"))}); counts.Missing != want || err != nil {
+					t.Errorf("restored %+v (%v), want %+v", counts, err, want)
 				}
 				mustSucceed(t, hasKeys(t, kv, "first", "live")())
 			})

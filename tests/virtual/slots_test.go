@@ -215,7 +215,7 @@ func TestABackupIsRestoredWithAnyHash(t *testing.T) {
 				// A restore of some keys finds those that are still there.
 				_, err = r.standby.Client().Clear(ctx, client.Prefix("key1"))
 				mustSucceed(t, err)
-				_, err = rebuilt.LoadKeys(ctx, backup.KeySelection{Prefix: "key"}, backupNodes{r.standby}, nil)
+				_, err = rebuilt.LoadKeys(ctx, backup.LiveRestore{Keys: backup.KeySelection{Prefix: "key"}}, backupNodes{r.standby}, nil)
 				mustSucceed(t, err)
 				if want, got := dumpAll(t, r.primary), dumpAll(t, r.standby); len(want) != 21 || !maps.Equal(want, got) {
 					t.Errorf("restored\n%.60v\nwant\n%.60v", got, want)

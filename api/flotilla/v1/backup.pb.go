@@ -1568,8 +1568,11 @@ type KeyDigest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// sum is computed like SumResponse.sum.
-	Sum           *CopyDigest `protobuf:"bytes,2,opt,name=sum,proto3" json:"sum,omitempty"`
-	ExpireAt      int64       `protobuf:"varint,3,opt,name=expire_at,json=expireAt,proto3" json:"expire_at,omitempty"`
+	Sum      *CopyDigest `protobuf:"bytes,2,opt,name=sum,proto3" json:"sum,omitempty"`
+	ExpireAt int64       `protobuf:"varint,3,opt,name=expire_at,json=expireAt,proto3" json:"expire_at,omitempty"`
+	// pages_id is the ID of the key's pages, on which sum depends. It is 0 if there are none. Releases up to 0.6.0 do not
+	// set it.
+	PagesId       uint64 `protobuf:"varint,4,opt,name=pages_id,json=pagesId,proto3" json:"pages_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1621,6 +1624,13 @@ func (x *KeyDigest) GetSum() *CopyDigest {
 func (x *KeyDigest) GetExpireAt() int64 {
 	if x != nil {
 		return x.ExpireAt
+	}
+	return 0
+}
+
+func (x *KeyDigest) GetPagesId() uint64 {
+	if x != nil {
+		return x.PagesId
 	}
 	return 0
 }
@@ -1866,11 +1876,12 @@ const file_flotilla_v1_backup_proto_rawDesc = "" +
 	"leaderNode\x12*\n" +
 	"\x04keys\x18\x04 \x03(\v2\x16.flotilla.v1.KeyDigestR\x04keys\x12\x12\n" +
 	"\x04more\x18\x05 \x01(\bR\x04more\x121\n" +
-	"\arecords\x18\x06 \x03(\v2\x17.flotilla.v1.LoadRecordR\arecords\"g\n" +
+	"\arecords\x18\x06 \x03(\v2\x17.flotilla.v1.LoadRecordR\arecords\"\x82\x01\n" +
 	"\tKeyDigest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12)\n" +
 	"\x03sum\x18\x02 \x01(\v2\x17.flotilla.v1.CopyDigestR\x03sum\x12\x1b\n" +
-	"\texpire_at\x18\x03 \x01(\x03R\bexpireAt\"\xec\x01\n" +
+	"\texpire_at\x18\x03 \x01(\x03R\bexpireAt\x12\x19\n" +
+	"\bpages_id\x18\x04 \x01(\x04R\apagesId\"\xec\x01\n" +
 	"\fLoadResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1f\n" +

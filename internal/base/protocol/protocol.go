@@ -62,6 +62,7 @@ const (
 	// Level7 brings
 	//   - a separate expiry index for locks, owners and virtual etcds
 	//   - SET in frames of programs
+	//   - restores that insert missing keys, and stage their pages
 	//   - moves that give way to large clears
 	//   - the maintenance of nodes
 	//   - pins that come back if an order is undone, and interrupted moves that a newer order supersedes

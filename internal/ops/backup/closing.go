@@ -37,7 +37,27 @@ func (l *Loader) check(ctx context.Context, m *shardmap.Map) (restored bool, err
 // reopenAndRefuse reopens the groups that have no keys, and returns the error for a cluster that is not empty.
 func (l *Loader) reopenAndRefuse(ctx context.Context, m *shardmap.Map, cause error) error {
 	_, _ = l.StepAll(context.WithoutCancel(ctx), m, flotillav1.CloseRequest_OPEN_EMPTY)
-	return fmt.Errorf("a backup can only be restored into a cluster without keys: %w", cause)
+	return notEmptyError(cause)
+}
+
+func notEmptyError(cause error) error {
+	return fmt.Errorf("a backup can only be restored into a cluster without keys: %w. To restore only the missing keys, add --keep-existing", cause)
+}
+
+// CheckEmpty returns the error with which CheckRestorable would refuse a backup, and changes nothing.
+func CheckEmpty(ctx context.Context, name string, cluster Cluster) error {
+	l, m, err := NewCloser(ctx, name, cluster)
+	if err != nil {
+		return err
+	}
+	restored, err := l.StepAll(ctx, m, flotillav1.CloseRequest_CHECK)
+	switch {
+	case restored:
+		return fmt.Errorf("an earlier attempt has written all keys of backup %s: run the restore again to let the cluster serve them", name)
+	case errors.Is(err, ErrRefused):
+		return notEmptyError(err)
+	}
+	return err
 }
 
 // CloseForRestore closes a cluster to all clients until a backup is restored. It refuses in the same cases as

@@ -110,9 +110,14 @@ func (r *replicas) setLastResponder(node raft.NodeID) {
 	r.lastResponder = node
 }
 
-// tryEach calls the function do for each replica in turn, until one call succeeds. It stops at an error that another
-// replica would return too. It also gives up after groupTimeout or repairTimeout, unless r.stalls waits forever.
+// tryEach is tryEachConn for calls of the Backup service.
 func (r *replicas) tryEach(ctx context.Context, do func(flotillav1.BackupClient) error) error {
+	return r.tryEachConn(ctx, func(conn grpc.ClientConnInterface) error { return do(flotillav1.NewBackupClient(conn)) })
+}
+
+// tryEachConn calls the function do for each replica in turn, until one call succeeds. It stops at an error that another
+// replica would return too. It also gives up after groupTimeout or repairTimeout, unless r.stalls waits forever.
+func (r *replicas) tryEachConn(ctx context.Context, do func(grpc.ClientConnInterface) error) error {
 	lastErr := errors.New("it has no replicas")
 	longCallCount := 0
 	// unreadySince is when all nodes became unready. compactedSince is when a node first reported the log as compacted.
@@ -137,7 +142,7 @@ func (r *replicas) tryEach(ctx context.Context, do func(flotillav1.BackupClient)
 			callStart := time.Now()
 			conn, err := r.cluster.Conn(n.Addr)
 			if err == nil {
-				err = do(flotillav1.NewBackupClient(conn))
+				err = do(conn)
 			}
 			if err == nil {
 				r.setLastResponder(n.ID)

@@ -50,6 +50,9 @@
 // which may have different nodes, groups and shards. It passes through the groups' logs in key order, and each replica
 // builds table files for its state store directly from it (docs/decisions/0022).
 //
+// A [LiveRestore] writes into a cluster that keeps serving. It asks each shard which keys it lacks, and inserts those; see
+// insertion.go and docs/decisions/0075.
+//
 // # What other packages build on
 //
 // Standbys (internal/ops/standby), imports and exports share these parts:

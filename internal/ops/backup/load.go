@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -441,17 +443,26 @@ func sumOf(d *flotillav1.CopyDigest) rebuild.Sum {
 	return rebuild.Sum{High: d.GetHigh(), Low: d.GetLow(), Count: d.GetCount(), Bytes: d.GetBytes()}
 }
 
-// AskOwner calls the leader of the group that serves a shard. If the shard has moved, it refreshes the map and retries.
+// AskOwner is askOwner for calls of the Backup service.
 func (l *Loader) AskOwner(ctx context.Context, shard shardmap.ShardID, do func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error)) error {
 	// Computing the digest of a large shard can take a long time.
+	return l.askOwner(ctx, shard, compareTimeout, func(ctx context.Context, group uint64, conn grpc.ClientConnInterface) (flotillav1.Code, error) {
+		return do(ctx, group, flotillav1.NewBackupClient(conn))
+	})
+}
+
+// askOwner calls the leader of the group that serves a shard. If the shard has moved, it refreshes the map and retries.
+func (l *Loader) askOwner(ctx context.Context, shard shardmap.ShardID, firstTimeout time.Duration,
+	do func(ctx context.Context, group uint64, leader grpc.ClientConnInterface) (flotillav1.Code, error)) error {
 	var timeout adaptiveTimeout
+	var mapErr error
 	for began := time.Now(); ; {
 		l.mu.Lock()
 		id := l.m.Shards[shard].Group
 		l.mu.Unlock()
 		moved := false
-		err := l.replicasOf(id).tryEach(ctx, func(leader flotillav1.BackupClient) error {
-			err := timeout.call(ctx, compareTimeout, func(ctx context.Context) error {
+		err := l.replicasOf(id).tryEachConn(ctx, func(leader grpc.ClientConnInterface) error {
+			err := timeout.call(ctx, firstTimeout, func(ctx context.Context) error {
 				code, err := do(ctx, uint64(id), leader)
 				moved = code == flotillav1.Code_MOVED
 				return err
@@ -465,17 +476,17 @@ func (l *Loader) AskOwner(ctx context.Context, shard shardmap.ShardID, do func(c
 			return err
 		}
 		if time.Since(began) > groupTimeout {
-			return fmt.Errorf("shard %d is in no group that serves it", shard)
+			return cmp.Or(mapErr, fmt.Errorf("shard %d is in no group that serves it", shard))
 		}
 		if err := tick.Sleep(ctx, retryPause); err != nil {
 			return err
 		}
-		m, err := l.cluster.Map(ctx)
-		if err != nil {
-			return err
+		// Without a map, try again: the node that has given it so far may be restarting.
+		var m *shardmap.Map
+		if m, mapErr = l.cluster.Map(ctx); mapErr == nil {
+			l.mu.Lock()
+			l.m = m
+			l.mu.Unlock()
 		}
-		l.mu.Lock()
-		l.m = m
-		l.mu.Unlock()
 	}
 }

@@ -1,153 +1,169 @@
 package backup
 
 import (
-	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"slices"
+	"sync"
 	"time"
 
-	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// KeySelection selects the keys of a database that start with a prefix.
-type KeySelection struct {
-	Database int
-	Prefix   string
+// LiveRestore describes a restore into a cluster that serves clients.
+type LiveRestore struct {
+	Keys KeySelection
+	// KeepExisting restores the missing keys whatever the others are. Without it, nothing is written if a selected key in
+	// the cluster differs from the backup.
+	KeepExisting bool
+	// DryRun only counts.
+	DryRun bool
 }
 
-func (k *KeySelection) String() string {
-	s := fmt.Sprintf("keys of database %d", k.Database)
-	if k.Prefix != "" {
-		s += fmt.Sprintf(" that begin with %q", k.Prefix)
+// Check returns an error if a cluster with the given map cannot do the restore.
+func (r *LiveRestore) Check(m *shardmap.Map) error {
+	switch shards := r.Keys.Shards; {
+	case len(shards) > 0 && int(shards[len(shards)-1]) >= len(m.Shards):
+		return fmt.Errorf("there is no shard %d: the cluster has the shards 0 to %d", shards[len(shards)-1], len(m.Shards)-1)
+	case (r.KeepExisting || r.DryRun) && m.Level < protocol.Level7:
+		return errors.New("--keep-existing, and --dry-run for some keys, need feature level 7: upgrade all nodes, and then run flotilla upgrade finish")
 	}
-	return s
+	return nil
 }
 
-// contains reports whether a stored name is a selected key, or a page of one. A nil *KeySelection contains everything.
-func (k *KeySelection) contains(name []byte) bool {
-	if k == nil {
-		return true
-	}
-	database, key := keyname.Split(keyname.Owner(name))
-	return !keyname.IsOwnership(key) && database == k.Database && bytes.HasPrefix(key, []byte(k.Prefix))
+// LiveCounts counts the selected keys of a backup.
+type LiveCounts struct {
+	// Missing counts the keys that were written, or that a dry run would write.
+	Missing Contents
+	// Existing counts those that the cluster already had. Its bytes are those in the backup.
+	Existing Contents
 }
 
-// LoadKeys writes the selected keys of a backup into a cluster that is serving clients. It writes nothing if a selected
-// key in the cluster differs from the backup. Identical keys are allowed, so an interrupted call can be repeated, and
-// resumes. It omits the keys that end with their owner. Such a key in the cluster matters only if it would be replaced.
-func (b *RebuiltCluster) LoadKeys(ctx context.Context, keys KeySelection, cluster Cluster, progress Progress) (Contents, error) {
-	if err := b.checkLevel(ctx, cluster, &keys); err != nil {
-		return Contents{}, err
+// LoadKeys writes the selected keys of a backup into a cluster that serves clients. It changes no key that exists, so an
+// interrupted call can be repeated. It omits the keys that end with their owner.
+func (b *RebuiltCluster) LoadKeys(ctx context.Context, r LiveRestore, cluster Cluster, progress Progress) (LiveCounts, error) {
+	if err := b.checkLevel(ctx, cluster, &r.Keys); err != nil {
+		return LiveCounts{}, err
 	}
 	l, err := b.loader(ctx, cluster, progress)
 	if err != nil {
-		return Contents{}, err
+		return LiveCounts{}, err
 	}
-	l.selection = &keys
-	expiryCutoff := time.Now().Add(compareTimeout).UnixMilli()
-	// Count the selected keys that the cluster already has in each slice.
-	presentKeys := make([]int64, l.writeMeter.parts)
-	err = l.eachSlice(ctx, func(ctx context.Context, i int) (err error) {
-		presentKeys[i], err = l.countPresentKeys(ctx, i, expiryCutoff)
-		return err
-	})
-	if err == nil {
-		err = l.eachSlice(ctx, func(ctx context.Context, i int) error { return l.fill(ctx, i, presentKeys[i], expiryCutoff) })
+	if err := r.Check(l.m); err != nil {
+		return LiveCounts{}, err
 	}
-	return l.restored, err
+	l.selection = &r.Keys
+	k := &keyLoader{loader: l, LiveRestore: r, canInsert: l.m.Level >= protocol.Level7, expiryCutoff: time.Now().Add(compareTimeout).UnixMilli()}
+	if r.KeepExisting {
+		err = l.eachSlice(ctx, k.fillGaps)
+	} else {
+		err = k.loadIfEqual(ctx)
+	}
+	return k.counts, err
 }
 
-// fill writes the keys of a slice, unless the cluster already has all of them. presentKeys is how many of them it had
-// at the first check.
-func (l *Loader) fill(ctx context.Context, i int, presentKeys, expiryCutoff int64) error {
-	contents, err := l.visitRecords(ctx, i, expiryCutoff, func(shardmap.ShardID, rebuild.Record) error { return nil })
-	if err != nil {
-		return err
+// keyLoader carries out a LiveRestore.
+type keyLoader struct {
+	LiveRestore
+	loader *Loader
+	// canInsert is true from level 7 on. Below it, pages are written under their ID in the backup.
+	canInsert bool
+	// expiryCutoff is the time by which a key may expire without being counted as present.
+	expiryCutoff int64
+
+	mu     sync.Mutex // mu guards counts.
+	counts LiveCounts
+}
+
+func (k *keyLoader) count(missing, existing Contents) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.counts.Missing.addContents(missing)
+	k.counts.Existing.addContents(existing)
+}
+
+// measure counts the backup's selected keys in a slice that outlive the given time.
+func (k *keyLoader) measure(ctx context.Context, i int, time int64) (Contents, error) {
+	if !slices.ContainsFunc(k.loader.targetShards(i), k.Keys.hasShard) {
+		return Contents{}, nil
 	}
-	if presentKeys == contents.Keys {
-		if hasExpiringKeys, err := l.hasKeysExpiringSoon(ctx, i, contents); err != nil {
-			return err
-		} else if !hasExpiringKeys {
-			l.writeMeter.skipPart()
-			l.addRestored(contents)
-			return nil
-		}
-	}
-	// The first check may be minutes old, and the write would replace what clients have written since.
-	if _, err := l.countPresentKeys(ctx, i, expiryCutoff); err != nil {
-		return fmt.Errorf("the restore has stopped, and may have written some keys: %w", err)
-	}
-	l.writeMeter.AddPartSize(contents.Bytes)
-	contents, err = l.write(ctx, i)
+	return k.loader.visitRecords(ctx, i, time, func(shardmap.ShardID, rebuild.Record) error { return nil })
+}
+
+// fillGaps writes the missing keys of a slice.
+func (k *keyLoader) fillGaps(ctx context.Context, i int) error {
+	contents, err := k.measure(ctx, i, time.Now().UnixMilli())
 	if err == nil {
-		l.addRestored(contents)
+		_, err = k.write(ctx, i, contents)
 	}
 	return err
 }
 
-// countPresentKeys counts the cluster's selected keys in a slice, except those that expire by the given time. It
-// returns an error if any key differs from the backup.
-func (l *Loader) countPresentKeys(ctx context.Context, i int, expiryCutoff int64) (n int64, err error) {
-	owned := ownedKeys{backup: l.source.cluster}
-	for _, shard := range l.targetShards(i) {
-		for lastName, hasMore := []byte(nil), true; hasMore; {
-			page, err := l.list(ctx, shard, lastName)
-			if err != nil {
-				return 0, err
-			}
-			for _, k := range page.GetKeys() {
-				lastName = k.GetName()
-				if !l.selection.contains(lastName) {
-					continue
-				}
-				mayIgnore, err := owned.mayIgnore(k)
-				if err != nil {
-					return 0, err
-				}
-				if mayIgnore {
-					continue
-				}
-				if err := l.checkEqualsBackup(k); err != nil {
-					return 0, err
-				}
-				if k.GetExpireAt() == 0 || k.GetExpireAt() > expiryCutoff {
-					n++
-				}
-			}
-			hasMore = page.GetMore() && len(page.GetKeys()) > 0
-		}
+// write writes the keys of a slice, whose size is given, and returns how many of them existed.
+func (k *keyLoader) write(ctx context.Context, i int, contents Contents) (existing int64, err error) {
+	meter := &k.loader.writeMeter
+	if contents.Bytes == 0 {
+		meter.skipPart()
+		return 0, nil
 	}
-	return n, nil
+	meter.AddPartSize(contents.Bytes)
+	if !k.canInsert {
+		written, err := k.loader.write(ctx, i)
+		k.count(written, Contents{})
+		return 0, err
+	}
+	in := insertion{loader: k.loader, isDryRun: k.DryRun}
+	if err := in.run(ctx, i); err != nil {
+		return 0, err
+	}
+	// The pages of the keys that exist were not read.
+	meter.Add(int(max(contents.Bytes-in.metered, 0)))
+	k.count(in.missing, Contents{Keys: in.existing, Bytes: max(contents.Bytes-in.missing.Bytes, 0)})
+	return in.existing, nil
 }
 
-// checkEqualsBackup returns an error if a key in the cluster differs from the backup.
-func (l *Loader) checkEqualsBackup(k *flotillav1.KeyDigest) error {
-	s, inBackup, err := l.source.cluster.KeySum(k.GetName())
+// loadIfEqual writes the missing keys, if all selected keys in the cluster are as in the backup.
+func (k *keyLoader) loadIfEqual(ctx context.Context) error {
+	presentKeys := make([]int64, k.loader.writeMeter.parts)
+	err := k.loader.eachSlice(ctx, func(ctx context.Context, i int) (err error) {
+		presentKeys[i], err = k.countEqualKeys(ctx, i)
+		return err
+	})
 	if err != nil {
 		return err
 	}
-	if inBackup && s == sumOf(k.GetSum()) {
-		return nil
-	}
-	problem := "differs"
-	if !inBackup {
-		problem = "is not in this backup at all"
-	}
-	_, name := keyname.Split(k.GetName())
-	return fmt.Errorf("the key %.200q in the cluster is not from this backup (it %s), so the cluster may have its only copy. "+
-		"Choose a longer prefix or another cluster. To replace the %s, make a new backup, delete them, "+
-		"and select the old backup with --backup or --at", name, problem, l.selection)
+	return k.loader.eachSlice(ctx, func(ctx context.Context, i int) error { return k.fillIfEqual(ctx, i, presentKeys[i]) })
 }
 
-// list returns the batch of a shard's keys that follows the given key.
-func (l *Loader) list(ctx context.Context, shard shardmap.ShardID, after []byte) (page *flotillav1.ListKeysResponse, err error) {
-	prefix := keyname.InDatabase(l.selection.Database, []byte(l.selection.Prefix))
-	err = l.AskOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
-		page, err = leader.ListKeys(ctx, &flotillav1.ListKeysRequest{ClusterId: l.clusterID, Group: group, Shard: uint32(shard), Prefix: prefix, After: after})
-		return page.GetCode(), ResponseError(page, err)
-	})
-	return page, err
+// fillIfEqual writes the keys of a slice, unless the cluster already has all of them. presentKeys is how many of them it
+// had at the first check.
+func (k *keyLoader) fillIfEqual(ctx context.Context, i int, presentKeys int64) error {
+	contents, err := k.measure(ctx, i, time.Now().UnixMilli())
+	if err != nil {
+		return err
+	}
+	if presentKeys == contents.Keys {
+		k.loader.writeMeter.skipPart()
+		k.count(Contents{}, contents)
+		return nil
+	}
+	// The first check may be minutes old.
+	presentKeys, err = k.countEqualKeys(ctx, i)
+	if err == nil {
+		var existing int64
+		if existing, err = k.write(ctx, i, contents); err != nil {
+			return err
+		}
+		if existing > presentKeys {
+			// A client may have written a key meanwhile.
+			_, err = k.countEqualKeys(ctx, i)
+		}
+	}
+	if err != nil && !k.DryRun {
+		return fmt.Errorf("the restore has stopped, and may have written some keys: %w", err)
+	}
+	return err
 }

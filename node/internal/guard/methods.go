@@ -91,6 +91,9 @@ var methods = map[string]permission{
 	v1.Backup_Close_FullMethodName:     needRestore,
 	v1.Backup_Load_FullMethodName:      needRestore,
 
+	v1.LiveRestore_FindKeys_FullMethodName:   needBackup,
+	v1.LiveRestore_InsertKeys_FullMethodName: needRestore,
+
 	v1.Closures_Describe_FullMethodName: needBackup,
 
 	v1.Access_GetUsers_FullMethodName:        needUsers,

@@ -43,6 +43,8 @@ type Answer struct {
 	// Round is set in the answer to a Close with the reason ForFollow, which makes the group part of a standby. It is
 	// the first fencing token (Load.Round) that the caller may use.
 	Round uint64
+	// Inserted is set in the answer to Insert. It has an element for each part.
+	Inserted []InsertResult
 
 	// The remaining fields are set for the steps of a transaction.
 

@@ -217,6 +217,8 @@ func (c *Closure) Refuse(command Command) *Answer {
 		return c.RefuseWrite(command.Session)
 	case *Frame:
 		return c.RefuseWrite(command.Session)
+	case *Insert:
+		return c.refusal()
 	case *Decide:
 		return c.refusePrograms(command.Programs, command.Session)
 	case *ProgramBatch:

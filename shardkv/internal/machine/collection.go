@@ -25,6 +25,8 @@ import (
 const (
 	// typeLarge is set in the type of a collection with pages. The value of such a record begins with an 8-byte ID.
 	typeLarge byte = 0x40
+	// typeCollectionPage is the type of a page that holds a node of a collection's tree.
+	typeCollectionPage byte = 0x20
 	// typeCleanup is the type of a cleanup marker. Its value is the lowest page number that may remain, as a uvarint.
 	typeCleanup byte = 0x21
 
@@ -74,8 +76,13 @@ func (x *effects) releasePages(key []byte, newRecord Record) error {
 			return err
 		}
 	}
-	x.machine.cleanupPending = true
-	return storeCleanup(x.batch, x.target, x.tracker, keyname.Remnant(key, id), 0)
+	return beginCleanup(x.machine, x.batch, x.target, keyname.Remnant(key, id))
+}
+
+// beginCleanup stores the cleanup marker with the given name, so that later entries remove its pages.
+func beginCleanup(m *Machine, b *statestore.Batch, sh *Shard, name []byte) error {
+	m.cleanupPending = true
+	return storeCleanup(b, sh, &m.tracker, name, 0)
 }
 
 // pagesOf returns the store range of a collection's pages, starting at the page number firstPage.
@@ -165,8 +172,10 @@ func (m *Machine) restoreCleanups(view *statestore.View) error {
 		}
 		it := view.NewIter(valueKey(sh.ID, sh.Incarnation, from), valueKey(sh.ID, sh.Incarnation, to))
 		for ok := it.First(); ok; ok = it.Next() {
-			sh.cleanups = append(sh.cleanups, string(it.Key()[spaceBytes:]))
-			m.cleanupPending = true
+			if !isStageMarker(it.Value()) {
+				sh.cleanups = append(sh.cleanups, string(it.Key()[spaceBytes:]))
+				m.cleanupPending = true
+			}
 		}
 		if err := it.Close(); err != nil {
 			return err
@@ -184,7 +193,7 @@ func checkNoCleanups(view *statestore.View, shard shardmap.ShardID, inc Incarnat
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		owner, _, _ := keyname.SplitRemnant(it.Key()[spaceBytes:])
 		// The second condition keeps a prefix in database 0 from matching the keys of other databases.
-		if bytes.HasPrefix(owner, prefix) && keyname.IsReserved(owner) == keyname.IsReserved(prefix) {
+		if bytes.HasPrefix(owner, prefix) && keyname.IsReserved(owner) == keyname.IsReserved(prefix) && !isStageMarker(it.Value()) {
 			err = errCleanupPending
 		}
 	}

@@ -2,6 +2,7 @@ package machine
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"math"
 
@@ -47,17 +48,30 @@ func SumShard(r *statestore.Replica, shard shardmap.ShardID, time int64) (s Sum,
 	return s, isServed, err
 }
 
-// KeySum returns a digest of one key and its pages.
-func KeySum(view *statestore.View, shard shardmap.ShardID, inc Incarnation, name []byte, r Record) (s Sum, err error) {
-	s.AddContent(name, r)
-	if id := r.collectionID(); id != 0 {
-		c := contentsReader{view: view, shard: shard, inc: inc}
-		err = c.read(keyname.Page(name, id, 0), append(keyname.Page(name, id, math.MaxUint32), 0), func(name []byte, r Record) error {
-			s.AddContent(name, r)
-			return nil
-		})
+// KeySum returns a digest of one key and its pages. The digest depends on the ID of the pages. If pagesID is not 0, it
+// stands in for that ID, so that a value can be compared with a restored copy of it.
+func KeySum(view *statestore.View, shard shardmap.ShardID, inc Incarnation, name []byte, r Record, pagesID uint64) (s Sum, err error) {
+	id := r.collectionID()
+	pagesID = cmp.Or(pagesID, id)
+	if id != 0 {
+		r = r.withPagesID(pagesID)
 	}
+	s.AddContent(name, r)
+	c := contentsReader{view: view, shard: shard, inc: inc}
+	err = c.readPages(name, id, func(pageName []byte, page Record) error {
+		s.AddContent(keyname.Page(name, pagesID, keyname.PageNumber(pageName)), page)
+		return nil
+	})
 	return s, err
+}
+
+// ListedKey is what ListShard tells about a key.
+type ListedKey struct {
+	Name    []byte
+	Sum     Sum
+	Expires int64
+	// PagesID is the ID of the key's pages, or 0 if it has none.
+	PagesID uint64
 }
 
 // Limits of ListShard.
@@ -72,9 +86,9 @@ const (
 // ListShard visits the keys that begin with prefix and sort after afterKey, with their digests. hasMore is true if a
 // limit cut the list short. visit may retain its arguments.
 //
-// ListShard fails while the pages of a deleted key with that prefix are still being removed. If such a key were
-// restored from a backup now, the cleanup would delete its restored pages.
-func ListShard(r *statestore.Replica, shard shardmap.ShardID, prefix, afterKey []byte, visit func(name []byte, s Sum, expires int64)) (hasMore, isServed bool, err error) {
+// ListShard fails while the pages of a deleted key with that prefix are still being removed. If a Load restored
+// such a key now, the cleanup would delete its restored pages.
+func ListShard(r *statestore.Replica, shard shardmap.ShardID, prefix, afterKey []byte, visit func(ListedKey)) (hasMore, isServed bool, err error) {
 	isServed, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) (err error) {
 		if err := checkNoCleanups(view, shard, inc, prefix); err != nil {
 			return err
@@ -85,13 +99,13 @@ func ListShard(r *statestore.Replica, shard shardmap.ShardID, prefix, afterKey [
 			if nameBytes > listResultBytesMax || readBytes > listReadBytesMax {
 				return errListFull
 			}
-			s, err := KeySum(view, shard, inc, name, r)
+			s, err := KeySum(view, shard, inc, name, r, 0 /* pagesID */)
 			if err != nil {
 				return err
 			}
 			nameBytes += len(name)
 			readBytes += s.Bytes
-			visit(name, s, r.Expires)
+			visit(ListedKey{Name: name, Sum: s, Expires: r.Expires, PagesID: r.collectionID()})
 			return nil
 		})
 		return err
@@ -202,6 +216,14 @@ func (c *contentsReader) read(from, to []byte, visit func([]byte, Record) error)
 		}
 	}
 	return it.Close()
+}
+
+// readPages visits the pages that a key has under an ID. The ID 0 has none.
+func (c *contentsReader) readPages(key []byte, id uint64, visit func([]byte, Record) error) error {
+	if id == 0 {
+		return nil
+	}
+	return c.read(keyname.Page(key, id, 0), append(keyname.Page(key, id, math.MaxUint32), 0), visit)
 }
 
 func (c *contentsReader) visitKey(name []byte, r Record) error {

@@ -13,7 +13,7 @@ import (
 func (r *rig) keyDigests(t *testing.T, prefix string) map[string]Sum {
 	t.Helper()
 	digests := make(map[string]Sum)
-	more, served, err := ListShard(r.replica, 0, []byte(prefix), nil, func(name []byte, s Sum, _ int64) { digests[string(name)] = s })
+	more, served, err := ListShard(r.replica, 0, []byte(prefix), nil, func(k ListedKey) { digests[string(k.Name)] = k.Sum })
 	if more || !served || err != nil {
 		t.Fatalf("ListShard: more is %v, served is %v, error %v; want a complete list", more, served, err)
 	}
@@ -48,7 +48,7 @@ func TestKeysAreNotListedWhileTheirPagesGo(t *testing.T) {
 	r.applyOne(t, epoch, plain(0, largeSet(key, 7, 2*cleanupPagesMax)...))
 	r.applyOne(t, epoch, plain(0, del(key)))
 	list := func(prefix []byte) error {
-		_, _, err := ListShard(r.replica, 0, prefix, nil, func([]byte, Sum, int64) {})
+		_, _, err := ListShard(r.replica, 0, prefix, nil, func(ListedKey) {})
 		return err
 	}
 	if err := list(keyname.InDatabase(3, nil)); !errors.Is(err, errCleanupPending) {
@@ -79,7 +79,8 @@ func TestAnAnswerHasRoomForLongNames(t *testing.T) {
 	for more := true; more; {
 		nameBytes := 0
 		var err error
-		more, _, err = ListShard(r.replica, 0, nil, afterKey, func(name []byte, _ Sum, _ int64) {
+		more, _, err = ListShard(r.replica, 0, nil, afterKey, func(k ListedKey) {
+			name := k.Name
 			afterKey = name
 			listedCount++
 			nameBytes += len(name)

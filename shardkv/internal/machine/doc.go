@@ -28,6 +28,7 @@
 //   - A receipt is the stored reply to a Redis command that was sent with ONCE. It keeps the command from running twice.
 //   - A page is a part of something large: of a collection or a string, in which case it is stored like a key; of the
 //     result of a scan; or of a copy that is sent to the target of a move.
+//   - A stage holds the pages of a value that is being restored, until the entry that stores its key.
 //   - A span is a range of keys. To clear a span is to delete its keys.
 //   - A "space" is the prefix that the stored records of one kind share in a copy.
 //   - A closure is the state of a group that is closed to clients, for example during a restore.
@@ -55,6 +56,7 @@
 //	change_tracker.go, export_digest.go                         tracks the changes of a moving shard
 //	copy_pages.go, copy_compare.go                              pages of a shard's copy, and comparing them
 //	contents.go, served.go, load.go                             what a shard holds, and restoring that from a backup
+//	insert.go, stage.go                                         restoring missing keys beside clients
 //	closure.go, standby.go                                      closing a group to clients, and holding its clock back
 //	digest.go, copy_digest.go, verification.go                  digests of copies
 //	moves_view.go                                               the group's moves as the drivers see them
@@ -304,7 +306,7 @@
 //	kind     1   1 write, 2 birth, 3 time, 4 outcome, 5 to 21 entries of a move, 22 level, 23 end,
 //	             24 prepare, 25 decide, 26 resolve, 27 ask, 28 forget, 29 settled, 30 batch of programs,
 //	             31 close, 32 open, 33 load, 34 backup, 35 piece, 36 compact, 37 batch with a basis,
-//	             38 frame, 39 batch of frames, 42 close for a reason, 43 hold, 44 changes
+//	             38 frame, 39 batch of frames, 42 close for a reason, 43 hold, 44 changes, 45 insert
 //
 //	write    shard uv | client 8 | birth v | seq uv | lowest uv (seq 0: not numbered)
 //	         | compares | ops | otherwise, each a uv count followed by that many of
@@ -365,6 +367,9 @@
 //	42 close     reason 1 (1 follow, 2 import, 3 freeze) | until v | as 31 (from level 4 on)
 //	43 hold      name bytes | until v | lag v | round uv (from level 4 on) | StandbyReport, unless it is zero (from level 5 on)
 //	44 changes   round uv | as load (from level 4 on)
+//	45 insert    shard uv | a uv count followed by that many of (from level 7 on):
+//	             name bytes | stage uv | previous page uv | pages, a uv count and for each: number uv | type 1 | value bytes
+//	             | 1 if it is the last part, and then: type 1 | expire at v | value bytes
 //	number   shard uv | client 8 | birth v | seq uv
 //	numbers  a uv count followed by that many numbers
 //	parts    a uv count followed by that many of: shard uv | compares | ops | otherwise

@@ -155,9 +155,11 @@ func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 		// A locked key does not expire. unlockPart restores its index entry, which was deleted above.
 		return nil
 	}
+	if r.Type == typeStage && keyname.IsAncillary(key) {
+		return beginCleanup(m, b, d.shard, key)
+	}
 	if id := r.collectionID(); id != 0 {
-		m.cleanupPending = true
-		if err := storeCleanup(b, d.shard, &m.tracker, keyname.Remnant(key, id), 0); err != nil {
+		if err := beginCleanup(m, b, d.shard, keyname.Remnant(key, id)); err != nil {
 			return err
 		}
 	}

@@ -2,7 +2,6 @@ package machine
 
 import (
 	"encoding/binary"
-	"math"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
@@ -29,7 +28,7 @@ func (m *Machine) ServedName(storeKey []byte, isRange bool) (shard shardmap.Shar
 	return shard, name, string(storeKey[:spaceBytes]) == string(appendSpace(space[:0], kindValue, shard, sh.Incarnation))
 }
 
-// ReadContent is like ReadKey, but reports the pages of deleted collections as missing.
+// ReadContent is like ReadKey, but reports the pages of deleted collections and of stages as missing.
 func ReadContent(view *statestore.View, shard shardmap.ShardID, inc Incarnation, name []byte) (Record, bool, error) {
 	r, exists, err := ReadKey(view, shard, inc, name)
 	if !exists || !keyname.IsPage(name) || r.Type == typeReceipt {
@@ -57,32 +56,31 @@ func IsThaw(command []byte) bool {
 	return ok && open.Mode == OpenThawed
 }
 
-// EachLoadedKey visits the keys with pages that an encoded Load command restores. Earlier commands wrote their pages,
-// which become reachable only with this command.
+// EachLoadedKey visits the keys with pages that an encoded Load or Insert command may restore. Earlier commands wrote
+// their pages, which become reachable only with this command.
 func EachLoadedKey(command []byte, visit func(shard shardmap.ShardID, name []byte)) {
-	load, ok := decodeKind(command, commandLoad).(*Load)
-	if !ok {
-		return
+	if load, ok := decodeKind(command, commandLoad).(*Load); ok {
+		for _, op := range load.Ops {
+			if r := (Record{Type: op.Type, Value: op.Value}); !keyname.IsPage(op.Key) && r.collectionID() != 0 {
+				visit(load.Shard, op.Key)
+			}
+		}
 	}
-	for _, op := range load.Ops {
-		if r := (Record{Type: op.Type, Value: op.Value}); !keyname.IsPage(op.Key) && r.collectionID() != 0 {
-			visit(load.Shard, op.Key)
+	if insert, ok := decodeKind(command, commandInsert).(*Insert); ok {
+		for _, p := range insert.Parts {
+			if p.Root != nil && p.Stage != 0 {
+				visit(insert.Shard, p.Name)
+			}
 		}
 	}
 }
 
-// EachPageName visits the names of the pages that a key has. visit must not keep them.
-func EachPageName(view *statestore.View, shard shardmap.ShardID, inc Incarnation, key []byte,
-	visit func(name []byte)) error {
+// EachPage visits the pages that a key has, in ascending order. visit must not retain its arguments.
+func EachPage(view *statestore.View, shard shardmap.ShardID, inc Incarnation, key []byte, visit func(name []byte, r Record) error) error {
 	r, exists, err := ReadKey(view, shard, inc, key)
-	if !exists || r.collectionID() == 0 {
+	if !exists {
 		return err
 	}
 	c := contentsReader{view: view, shard: shard, inc: inc}
-	id := r.collectionID()
-	end := append(keyname.Page(key, id, math.MaxUint32), 0)
-	return c.read(keyname.Page(key, id, 0), end, func(name []byte, _ Record) error {
-		visit(name)
-		return nil
-	})
+	return c.readPages(key, r.collectionID(), visit)
 }

@@ -1,0 +1,91 @@
+package main
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/shardlist"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+)
+
+// liveRestoreFlags holds the flags of a restore into a cluster that keeps serving.
+type liveRestoreFlags struct {
+	backup.LiveRestore
+	shardsText string
+}
+
+func (f *liveRestoreFlags) addFlags(c *cobra.Command) {
+	c.Flags().StringVar(&f.Keys.Prefix, "prefix", "", "restore only the keys that begin with `PREFIX`")
+	c.Flags().IntVar(&f.Keys.Database, "database", 0, "restore only the keys of the database `N` of Redis clients, with --prefix or all")
+	c.Flags().StringVar(&f.shardsText, "shards", "", "restore only the keys in a `LIST` of this cluster's shards, such as 0-63,100")
+	c.Flags().BoolVar(&f.KeepExisting, "keep-existing", false, "restore the missing keys while the cluster serves, and change no key that exists")
+	c.Flags().BoolVar(&f.DryRun, "dry-run", false, "count the keys that would be restored, and write nothing")
+}
+
+// parse checks the flags. isLive is false if they ask for a whole restore into an empty cluster.
+func (f *liveRestoreFlags) parse(c *cobra.Command) (isLive bool, err error) {
+	switch {
+	case c.Flags().Changed("prefix") && f.Keys.Prefix == "":
+		return false, usagef("--prefix is empty: leave it out")
+	case f.Keys.Database < 0 || f.Keys.Database >= client.Databases:
+		return false, usagef("--database %d: want 0 to %d", f.Keys.Database, client.Databases-1)
+	}
+	if c.Flags().Changed("shards") {
+		if f.Keys.Shards, err = shardlist.Parse(f.shardsText); err != nil {
+			return false, usagef("--shards %v", err)
+		}
+	}
+	f.Keys.AllDatabases = !c.Flags().Changed("prefix") && !c.Flags().Changed("database")
+	return f.KeepExisting || !f.Keys.AllDatabases || len(f.Keys.Shards) > 0, nil
+}
+
+// checkCluster fails early if the cluster cannot do the restore, because reading the backup may take long.
+func (f *liveRestoreFlags) checkCluster(c *cobra.Command, cluster backup.Cluster) error {
+	m, err := cluster.Map(c.Context())
+	if err != nil {
+		return err
+	}
+	f.Keys.Sharding = m.Sharding()
+	return f.Check(m)
+}
+
+// restore restores the selected keys, and prints the counts. A prefix without keys is not an error, because a script may
+// restore the prefixes of many tenants, some of which are empty.
+func (f *liveRestoreFlags) restore(c *cobra.Command, b *backup.RebuiltCluster, cluster backup.Cluster) error {
+	if err := warnOfBrokenKeys(c, b, &f.Keys); err != nil {
+		return err
+	}
+	began, verb := time.Now(), "written"
+	if f.KeepExisting || f.DryRun {
+		verb = "checked"
+	}
+	stage := beginStage(c.ErrOrStderr(), verb)
+	counts, err := b.LoadKeys(c.Context(), f.LiveRestore, cluster, stage.progress)
+	stage.end()
+	if err != nil {
+		return err
+	}
+	missing, existing := counts.Missing, counts.Existing
+	switch {
+	case f.DryRun:
+		printDryRun(c, b.Name, missing, existing.Keys)
+	case f.KeepExisting:
+		fmt.Fprintf(c.OutOrStdout(), "%s; %d keys existed and were kept\n", restoredText(b.Name, missing, began), existing.Keys)
+	default:
+		fmt.Fprintln(c.OutOrStdout(), restoredText(b.Name, backup.Contents{Keys: missing.Keys + existing.Keys, Bytes: missing.Bytes + existing.Bytes}, began))
+	}
+	if missing.Keys+existing.Keys == 0 && f.Keys.Prefix != "" {
+		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: backup %s has no %v, or they have expired. "+
+			"Check the prefix, or choose an earlier backup\n", b.Name, &f.Keys)
+	}
+	return nil
+}
+
+func printDryRun(c *cobra.Command, name string, missing backup.Contents, existing int64) {
+	fmt.Fprintf(c.OutOrStdout(), "backup %s would restore %d keys, %s; %d keys exist and would be kept. Nothing was changed\n",
+		name, missing.Keys, bytesize.Text(missing.Bytes), existing)
+}

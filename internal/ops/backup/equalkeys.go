@@ -1,0 +1,83 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// countEqualKeys counts the cluster's selected keys in a slice, except those that expire by k.expiryCutoff. It returns an
+// error if any key differs from the backup. A key that ends with its owner matters only if the backup has its name.
+func (k *keyLoader) countEqualKeys(ctx context.Context, i int) (n int64, err error) {
+	owned := ownedKeys{backup: k.loader.source.cluster}
+	check := func(key *flotillav1.KeyDigest) error {
+		if mayIgnore, err := owned.mayIgnore(key); err != nil || mayIgnore {
+			return err
+		}
+		if key.GetExpireAt() == 0 || key.GetExpireAt() > k.expiryCutoff {
+			n++
+		}
+		return k.checkEqualsBackup(key)
+	}
+	for _, shard := range k.loader.targetShards(i) {
+		if !k.Keys.hasShard(shard) {
+			continue
+		}
+		for _, prefix := range k.Keys.storedPrefixes() {
+			if err := k.eachKey(ctx, shard, prefix, check); err != nil {
+				return 0, err
+			}
+		}
+	}
+	return n, nil
+}
+
+// eachKey visits the cluster's selected keys in a shard whose stored names begin with prefix.
+func (k *keyLoader) eachKey(ctx context.Context, shard shardmap.ShardID, prefix []byte, visit func(*flotillav1.KeyDigest) error) error {
+	q := &flotillav1.ListKeysRequest{ClusterId: k.loader.clusterID, Shard: uint32(shard), Prefix: prefix}
+	for hasMore := true; hasMore; {
+		var page *flotillav1.ListKeysResponse
+		err := k.loader.AskOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (_ flotillav1.Code, err error) {
+			q.Group = group
+			page, err = leader.ListKeys(ctx, q)
+			return page.GetCode(), ResponseError(page, err)
+		})
+		if err != nil {
+			return err
+		}
+		for _, key := range page.GetKeys() {
+			q.After = key.GetName()
+			if !k.Keys.contains(key.GetName()) {
+				continue
+			}
+			if err := visit(key); err != nil {
+				return err
+			}
+		}
+		hasMore = page.GetMore() && len(page.GetKeys()) > 0
+	}
+	return nil
+}
+
+// checkEqualsBackup returns an error if a key in the cluster differs from the backup.
+func (k *keyLoader) checkEqualsBackup(key *flotillav1.KeyDigest) error {
+	var pagesID uint64
+	if k.canInsert { // An earlier restore has given the pages a fresh ID.
+		pagesID = key.GetPagesId()
+	}
+	s, inBackup, err := k.loader.source.cluster.KeySumWithID(key.GetName(), pagesID)
+	if err != nil || (inBackup && s == sumOf(key.GetSum())) {
+		return err
+	}
+	problem := "differs"
+	if !inBackup {
+		problem = "is not in this backup at all"
+	}
+	_, name := keyname.Split(key.GetName())
+	return fmt.Errorf("the key %.200q in the cluster is not from this backup (it %s), so the cluster may have its only copy. "+
+		"To restore only the missing keys, add --keep-existing. To replace the %s, make a new backup, delete them, "+
+		"and select the old backup with --backup or --at", name, problem, &k.Keys)
+}
