@@ -99,7 +99,7 @@ func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 		return nil, err
 	}
 	response, err := handle(access.WithCaller(ctx, c), request)
-	if loaded, ok := response.(*flotillav1.LoadResponse); ok && err == nil && loaded.GetCode() == flotillav1.Code_OK {
+	if err == nil && hasRestored(response) {
 		g.noteRestore(ctx, c.Name(), request)
 	}
 	if u := c.User(); err == nil && u != nil && !u.ReadsAll() {

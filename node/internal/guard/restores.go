@@ -29,6 +29,17 @@ type notedRestore struct {
 	notedAt time.Time
 }
 
+// hasRestored reports whether a response is that of a successful step of a restore.
+func hasRestored(response any) bool {
+	switch r := response.(type) {
+	case *flotillav1.LoadResponse:
+		return r.GetCode() == flotillav1.Code_OK
+	case *flotillav1.InsertKeysResponse:
+		return r.GetCode() == flotillav1.Code_OK
+	}
+	return false
+}
+
 // noteRestore records an event in the config group after a successful call that begins or abandons a restore, or
 // that closes or thaws the cluster for another reason. Unlike other operator commands, these calls go directly to the
 // data groups, so the config group would not see them.
