@@ -21,6 +21,8 @@ import (
 //
 // From feature level 6 on, a Clear of a prefix or a range writes only to the shards that have such keys, if the user may
 // read them all. Watchers get no EventClear from the other shards, and receipts of ONCE stay there until they expire.
+//
+// The cluster records each Clear with its user, and with a time for restoring the keys: see flotilla events --people.
 func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, error) {
 	n, err := c.clear(ctx, newScanSpec(&c.mistakeLog, "Clear", options))
 	if err != nil {
@@ -46,7 +48,10 @@ func (c *Client) clear(ctx context.Context, spec scanSpec) (uint64, error) {
 	// Count separately, because a shard deletes a range without looking at its keys.
 	n := s.countForClear(countCtx)
 	stop()
-	return n, s.run(ctx, s.clearRequest, func(uint32, *flotillav1.Result) {})
+	// The count has seen the moments of all earlier writes, so a restore to this time includes them.
+	began := max(c.options.Clock().UnixMilli(), s.moment)
+	newRequest := func(start []byte) *flotillav1.Request { return s.clearRequest(start, began) }
+	return n, s.run(ctx, newRequest, func(uint32, *flotillav1.Result) {})
 }
 
 func (s *scanSpec) clearMistakes() (ms mistakes) {
@@ -103,11 +108,11 @@ func (s *sweep) dropEmptyShards(ctx context.Context) (total uint64, err error) {
 	return total, nil
 }
 
-func (s *sweep) clearRequest(start []byte) *flotillav1.Request {
+func (s *sweep) clearRequest(start []byte, beganMs int64) *flotillav1.Request {
 	if s.client.database == 0 && len(start) == 0 && s.client.Map().Level >= protocol.Level2 {
 		// A clear without bounds would affect all databases, so start at the smallest possible key.
 		start = []byte{0}
 	}
-	clearOp := &flotillav1.Clear{Start: start, End: s.spec.end, Prefix: s.spec.prefix}
+	clearOp := &flotillav1.Clear{Start: start, End: s.spec.end, Prefix: s.spec.prefix, BeganMs: beganMs}
 	return writeRequest(&flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: clearOp}})
 }

@@ -33,6 +33,8 @@ type sweep struct {
 	shardMap *shardmap.Map
 	// shards are the shards that may have keys of the scan.
 	shards []uint32
+	// moment is the latest moment of the responses so far.
+	moment int64
 }
 
 func (c *Client) newSweep(ctx context.Context, spec scanSpec) (*sweep, error) {
@@ -95,6 +97,7 @@ func (s *sweep) run(
 			if err != nil {
 				return err
 			}
+			s.moment = max(s.moment, answers[i].response.GetMoment())
 			for _, page := range pages {
 				visit(groupShards[page.Index], page.Result)
 				if next := userKey(page.GetNext()); len(next) > 0 {

@@ -33,6 +33,7 @@ func (n *Node) serveEtcd(maxClients int, sharedConns *semaphore.Weighted) error 
 		Refusal:    n.closures.Refusal,
 		HasQuorum:  func(id raft.GroupID) bool { return n.view.HasQuorum(id) && !n.view.IsMostlyDown(id) },
 		Observe:    n.metrics.ExportEtcdCalls(),
+		Clears:     n.servers.clears,
 		Logger:     n.logger,
 	}
 	if n.security.Files != nil {

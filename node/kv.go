@@ -54,6 +54,7 @@ func (n *Node) kvOptions() shardkv.Options {
 		WriteRate: n.stores.states.WriteRate,
 		FullDisks: n.groupSpace.FullDisks,
 		Users:     n.users,
+		Clears:    n.servers.clears,
 		Publish:   func(messages []keyspace.Message, done func([]int)) { n.pubsub.PublishAll(messages, done) },
 		Receivers: func(messages []keyspace.Message, done func([]int)) {
 			go func() { done(n.pubsub.Receivers(messages)) }()

@@ -284,6 +284,7 @@ func (n *Node) openNetwork(identity logstore.Identity, files openfiles.Shares) (
 func (n *Node) openServices(identity logstore.Identity) {
 	n.scripts = script.NewCache(n.admission.Share(script.CacheMemoryDivisor))
 	n.admission.FollowShare(script.CacheMemoryDivisor, n.scripts.Resize)
+	n.servers.clears = n.newClearRecorder()
 	n.kv = shardkv.NewServer(n.kvOptions())
 	n.ctrl = shardctrler.New(n.controllerOptions(identity))
 	n.assignments = n.newAssignments()

@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/etcd/door"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 	"github.com/flotilla-kv/flotilla/internal/ops/console"
 	"github.com/flotilla-kv/flotilla/internal/ops/top"
 	"github.com/flotilla-kv/flotilla/node/internal/clock"
@@ -40,8 +41,10 @@ type servers struct {
 	health *readiness.HealthService
 	// pool runs the commands of the Redis and etcd ports, and the requests between groups.
 	pool ownclient.Pool
-	resp *resp.Server
-	http *httpport.Server
+	// clears records the clears at all ports.
+	clears *clearlog.Recorder
+	resp   *resp.Server
+	http   *httpport.Server
 	// etcd is nil if the etcd port is closed.
 	etcd *door.Server
 
@@ -74,6 +77,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	flotillav1.RegisterUpgradesServer(s.grpc, n.ctrl.Upgrades())
 	flotillav1.RegisterSettingsServer(s.grpc, n.ctrl.Settings())
 	flotillav1.RegisterHoldsServer(s.grpc, shardctrler.NewHoldsServer(n.ctrl))
+	flotillav1.RegisterClearsServer(s.grpc, shardctrler.NewClearsServer(n.ctrl))
 	flotillav1.RegisterVerifierServer(s.grpc, n.ctrl.Verifier())
 	flotillav1.RegisterCopiesServer(s.grpc, shardctrler.NewCopiesServer(n.ctrl))
 	flotillav1.RegisterClientsServer(s.grpc, top.NewServer(n.admission))
@@ -138,6 +142,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 		Changes:          backend,
 		Names:            backend,
 		Closure:          n.closures,
+		Clears:           s.clears,
 		Version:          release(),
 		Logger:           n.logger,
 	})
@@ -188,6 +193,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	n.life.run(s.groupWatch.Run)
 	n.life.run(s.health.Follow)
 	n.life.run(n.closures.Follow)
+	n.life.run(s.clears.Run)
 	n.life.running.Go(func() {
 		n.damage.Run(ctx, findings.Recipient{Self: n.view.Self, Clock: n.clusterClock, Record: n.ctrl.RecordFindings})
 	})

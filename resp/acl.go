@@ -91,7 +91,8 @@ func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *f
 	}
 	setEditing(slices.ContainsFunc(names, func(name []byte) bool { return string(name) == clientLogin.name() }))
 	defer setEditing(false)
-	ctx, cancel := context.WithTimeout(access.WithCaller(context.Background(), access.OnBehalfOf(clientLogin.name())), s.options.RequestTimeout)
+	caller := access.Remote{OnBehalfOf: access.OnBehalfOf(clientLogin.name()), ClientHost: j.c.host}
+	ctx, cancel := context.WithTimeout(access.WithCaller(context.Background(), caller), s.options.RequestTimeout)
 	defer cancel()
 	r.Confirm = true
 	answer, err := s.options.Access.ChangeAccess(ctx, r)

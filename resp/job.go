@@ -265,6 +265,9 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 	isRead = isRead && (j.exec == nil || !j.exec.hasWatches)
 	op := reuse(&j.spare.run).set(j.c.session.database, args, keyPositions, isRead)
 	j.c.mailbox.login.attachUser(op)
+	if run := op.GetRun(); !isRead && (j.cmd.Group == "scripting" || j.is("flushdb") || j.is("flushall")) {
+		run.Sender, run.SenderHost = j.c.sender()
+	}
 	op.GetRun().Others = j.cmd.Others(args)
 	op.GetRun().Once = receipt
 	isLoneScript := j.slot.script != nil && j.exec == nil

@@ -9,6 +9,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/clears"
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
@@ -419,6 +420,9 @@ func runFlush(j *job) {
 		// Start at the lowest possible key, because a Clear without bounds would delete all databases.
 		clearOp.Start = []byte{0}
 	}
+	user, host := j.c.sender()
+	recorder := j.c.server.options.Clears
+	recorder.RecordWhole(clears.Source{User: user, Host: host, Range: clears.Flush(j.c.session.database, j.is("flushall"))}, recorder.Begin())
 	j.mayHaveRun = false
 	ok := j.eachShard(allKeys, func([]byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: clearOp}}

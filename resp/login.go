@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -67,4 +68,9 @@ func (l *login) attachUser(op *flotillav1.Op) {
 		run := op.GetRun()
 		run.User, run.UserRevision = u.Name, u.Revision
 	}
+}
+
+// sender returns the user and the host to record for what the client does. Both are valid UTF-8.
+func (c *conn) sender() (user, host string) {
+	return strings.ToValidUTF8(c.mailbox.login.name(), "?"), c.host
 }

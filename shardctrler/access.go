@@ -134,10 +134,23 @@ func redactRules(rules string) string {
 	return strings.ToValidUTF8(strings.ReplaceAll(storedPassword.ReplaceAllString(rules, "(password)"), "\n", " "), "?")
 }
 
-// withCaller wraps an order in a command that names the calling user, if the feature level supports that.
+// withCaller wraps an order in a command that names the calling user and its host, as far as the feature level supports
+// that.
 func withCaller(ctx context.Context, s *topology.State, command topology.Command) topology.Command {
-	if name := access.CallerOf(ctx).Name(); name != "" && topology.IsOrder(command) && s.Has(protocol.Level3) {
-		return topology.UserOrder{User: strings.ToValidUTF8(name[:min(len(name), limits.UserNameBytesMax)], "?"), Order: command}
+	caller := access.CallerOf(ctx)
+	bounded := func(text string) string {
+		return strings.ToValidUTF8(text[:min(len(text), limits.UserNameBytesMax)], "?")
+	}
+	signed := topology.UserOrder{User: bounded(caller.Name()), Order: command}
+	init, isInit := command.(topology.Init)
+	if s.Has(protocol.Level7) || init.Level >= protocol.Level7 {
+		signed.Host = bounded(access.HostOf(caller))
+	}
+	switch {
+	case isInit && signed.Host != "":
+		return signed
+	case topology.IsOrder(command) && s.Has(protocol.Level3) && signed.User+signed.Host != "":
+		return signed
 	}
 	return command
 }

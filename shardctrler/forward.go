@@ -56,7 +56,8 @@ func hopsOf(ctx context.Context) int {
 
 // oneMoreHop returns the context for forwarding a call.
 func oneMoreHop(ctx context.Context) context.Context {
-	md := metadata.Pairs(hopsKey, strconv.Itoa(hopsOf(ctx)+1), access.NameHeader, access.CallerOf(ctx).Name())
+	caller := access.CallerOf(ctx)
+	md := metadata.Pairs(hopsKey, strconv.Itoa(hopsOf(ctx)+1), access.NameHeader, caller.Name(), access.HostHeader, access.HostOf(caller))
 	return orders.ForwardStamp(metadata.NewOutgoingContext(ctx, md))
 }
 

@@ -24,6 +24,8 @@ type Machine struct {
 	changed   wakeup.Broadcast
 	// halted is true while the state is outdated or wrong and the replica is waiting for a repair.
 	halted atomic.Bool
+	// orders is nil if no orders are logged.
+	orders *orderLog
 }
 
 // publication is a state that has been made visible to readers, together with its shard map.
@@ -89,7 +91,9 @@ func (m *Machine) publish() {
 }
 
 func (m *Machine) setPublished(p *publication) {
-	m.published.Store(p)
+	if previous := m.published.Swap(p); previous != nil && m.orders != nil {
+		m.orders.write(p.state, previous.state.LastEvent)
+	}
 	m.changed.Fire()
 }
 

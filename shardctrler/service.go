@@ -326,41 +326,6 @@ func (c *Controller) GetConfig(ctx context.Context, r *flotillav1.GetConfigReque
 	})
 }
 
-// eventsLimit is the maximum number of events in one response.
-const eventsLimit = 1_000
-
-// ListEvents returns the newest events with an ID above the given one.
-func (c *Controller) ListEvents(ctx context.Context, r *flotillav1.ListEventsRequest) (*flotillav1.ListEventsResponse, error) {
-	return readState(ctx, c, flotillav1.ClusterClient.ListEvents, r, func(s *topology.State) (*flotillav1.ListEventsResponse, error) {
-		return &flotillav1.ListEventsResponse{Events: eventsAfter(s, topology.EventID(r.After), int(r.Limit))}, nil
-	})
-}
-
-// LocalRecords returns the events and the settings in this node's replica of the config group, and the index that it has
-// applied. They may be stale, because LocalRecords needs no quorum. The index is 0 if the node has no such replica.
-func (c *Controller) LocalRecords() (events *flotillav1.ListEventsResponse, settings *flotillav1.ClusterSettings, applied uint64) {
-	_, _, machine := c.parts()
-	if machine == nil || !machine.State().Initialised() {
-		return nil, nil, 0
-	}
-	s := machine.State()
-	return &flotillav1.ListEventsResponse{Events: eventsAfter(s, 0, eventsLimit)}, settingsToWire(s), uint64(s.Applied)
-}
-
-// eventsAfter returns the newest events whose ID is higher than the given one, up to the limit.
-func eventsAfter(s *topology.State, afterID topology.EventID, limit int) []*flotillav1.Event {
-	if limit <= 0 || limit > eventsLimit {
-		limit = eventsLimit
-	}
-	var out []*flotillav1.Event
-	for _, e := range s.Events[max(0, len(s.Events)-limit):] {
-		if e.ID > afterID {
-			out = append(out, eventToWire(e, topology.NamesIn(s)))
-		}
-	}
-	return out
-}
-
 // ReplicaState reports, linearizably, whether a replica was removed.
 func (c *Controller) ReplicaState(ctx context.Context, r *flotillav1.ReplicaStateRequest) (*flotillav1.ReplicaStateResponse, error) {
 	return readState(ctx, c, flotillav1.ClusterClient.ReplicaState, r, func(s *topology.State) (*flotillav1.ReplicaStateResponse, error) {

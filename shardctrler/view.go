@@ -46,6 +46,7 @@ func (c *Controller) parts() (Identity, Host, *Machine) {
 func (c *Controller) newMachine() *Machine {
 	m := NewMachine()
 	m.highestLevel = c.options.Levels.Highest()
+	m.orders = newOrderLog(c.logger)
 	c.mu.Lock()
 	c.machine = m
 	c.mu.Unlock()

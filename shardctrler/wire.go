@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -57,11 +56,6 @@ func configToWire(c topology.Config) *flotillav1.Config {
 		w.Groups = append(w.Groups, group)
 	}
 	return w
-}
-
-func eventToWire(e topology.Event, namer phrase.Names) *flotillav1.Event {
-	return &flotillav1.Event{Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: namer(oldtext.NodeOfSubject(e.Subject)), Reason: strings.ToValidUTF8(showReason(e, namer), "?"),
-		Operation: uint64(e.Operation), Decision: uint64(e.Decision), User: e.User}
 }
 
 // EncodeMap encodes a map for the data directory, where a node keeps the last map

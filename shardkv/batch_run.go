@@ -172,6 +172,9 @@ func (b *batchRun) interrupt(unfinished []batches.UnfinishedProgram) {
 func (b *batchRun) beginCommit(finished []*batches.Program) {
 	b.commitBegan = b.group.now()
 	for _, p := range finished {
+		if cleared := p.Cleared(); len(cleared) > 0 && !b.IsImport { // An import only repeats what its source has done.
+			callOf(p.Request).recordCleared(cleared)
+		}
 		if len(p.PublishedMessages) > 0 {
 			callOf(p.Request).commitsMessages.Store(true)
 		}

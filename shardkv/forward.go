@@ -61,7 +61,7 @@ func (f *forwarder) start(c *call, q *flotillav1.Request, u *access.User) {
 	q.GraceMs = min(q.GraceMs, uint32(timeoutMax.Milliseconds()))
 	q.Moment = min(q.Moment, clientMomentMax) // The node's client would repeat it in all later requests.
 	x := &forwardedCall{call: c, request: q, windows: &f.windows, requestBytes: q.SizeVT()}
-	if !s.runners.run(func() { c.answer(x.run()) }) {
+	if !s.runners.run(func() { c.answer(c.runForwarded(q, x.run)) }) {
 		c.answer(stopping())
 	}
 }

@@ -165,8 +165,14 @@ func (g *group) clampMoment(moment int64) int64 {
 // everything that the client had seen. An entry is needed only if the clocks of the two
 // groups differ.
 func (g *group) raiseMoment(moment int64) {
-	host := g.host()
-	if moment <= g.machine.moment.Load() || moment <= host.GroupClock(g.id) || g.machine.level.Load() < protocol.Level2 {
+	if moment > g.machine.moment.Load() && moment > g.host().GroupClock(g.id) {
+		g.proposeMoment(moment)
+	}
+}
+
+// proposeMoment is raiseMoment without trust in the group's clock, which may step back a little before the next entry.
+func (g *group) proposeMoment(moment int64) {
+	if moment <= g.machine.moment.Load() || g.machine.level.Load() < protocol.Level2 {
 		return
 	}
 	// Hold the lock while proposing, so that a write that finds the moment already proposed
@@ -177,7 +183,7 @@ func (g *group) raiseMoment(moment int64) {
 		return
 	}
 	g.proposedMoment.Store(moment)
-	host.ProposeUrgent(g.id, machine.EncodeCommand(machine.TimeOnly{Moment: moment}), func(r multiraft.Result) {
+	g.host().ProposeUrgent(g.id, machine.EncodeCommand(machine.TimeOnly{Moment: moment}), func(r multiraft.Result) {
 		if r.Err != nil {
 			g.proposedMoment.Store(0)
 		}

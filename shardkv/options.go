@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -85,6 +86,8 @@ type Options struct {
 	// Users holds the rights of the users on whose behalf Redis commands run. If it is nil,
 	// only the user "default" exists.
 	Users *access.Users
+	// Clears records the clears of clients. If it is nil, they are not recorded.
+	Clears *clearlog.Recorder
 	// Gate shares the memory and the processors of the node between clients. Nil admits everything. A Manual server
 	// must have none.
 	Gate *admit.Gate

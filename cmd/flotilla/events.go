@@ -16,40 +16,57 @@ import (
 
 func newEventsCommand(g *globals) *cobra.Command {
 	request := new(flotillav1.ListEventsRequest)
-	var all bool
+	var all, people bool
 	command := &cobra.Command{
 		Use:   "events",
-		Short: "List the decisions of the cluster with their reasons",
+		Short: "List what people did, and the decisions of the cluster with their reasons",
 		Long: `List the changes that operators requested and the decisions of the planner,
 with their reasons, newest last. A line may stand for many similar events, for
 example all moves of one decision; OUTCOME counts how they ended. With --all or
 -o json, every event is listed. USER is who requested the change.
 
+With --people, it lists only orders and clears, such as FLUSHDB and del --prefix,
+with the HOST of the client. The TIME of a clear lies just before its first
+deletion: give it to "flotilla backup restore --at" as it is.
+
 For more about one decision, run "flotilla explain decision" with the number in
 the DECISION column.`,
+		Example: `  flotilla events --people
+  flotilla events --all --limit 20`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			limit := int(request.Limit)
 			isGrouped := !all && g.output != "json"
-			if isGrouped {
-				request.Limit = 0 // The limit counts lines, and one line may stand for many events.
+			if isGrouped || people {
+				request.Limit = 0 // The limit counts lines, not the events that the node has.
 			}
 			response, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ListEvents, request)
 			if err != nil {
 				return err
 			}
-			if g.output == "json" {
-				return writeJSON(c.OutOrStdout(), report.ConvertAll(response.Events, report.ToEvent))
+			events := response.Events
+			if people {
+				// Releases up to 0.6.0 only name the user.
+				events = slices.DeleteFunc(events, func(e *flotillav1.Event) bool { return !e.ByPerson && e.User == "" })
 			}
-			if isGrouped {
-				return printEventGroups(c.OutOrStdout(), c.ErrOrStderr(), groupEvents(response.Events), limit)
+			switch out, stderr := c.OutOrStdout(), c.ErrOrStderr(); {
+			case g.output == "json":
+				return writeJSON(out, report.ConvertAll(newest(events, limit), report.ToEvent))
+			case people && all:
+				return printDeeds(out, stderr, report.ConvertAll(events, newEventGroup), limit)
+			case people:
+				return printDeeds(out, stderr, groupEvents(events), limit)
+			case all:
+				return printEvents(out, stderr, events, request)
+			default:
+				return printEventGroups(out, stderr, groupEvents(events), limit)
 			}
-			return printEvents(c.OutOrStdout(), c.ErrOrStderr(), response.Events, request)
 		},
 	}
 	command.Flags().Uint64Var(&request.After, "after", 0, "list only events after this `ID`")
 	command.Flags().Uint32Var(&request.Limit, "limit", 100, "list at most this many lines, the newest (0 means all that are kept)")
 	command.Flags().BoolVar(&all, "all", false, "print every event on a line of its own")
+	command.Flags().BoolVar(&people, "people", false, "list only what people did: orders, and clears of ranges of keys")
 	g.addOutputFlag(command)
 	return command
 }
@@ -58,7 +75,7 @@ the DECISION column.`,
 func printEvents(out, stderr io.Writer, events []*flotillav1.Event, r *flotillav1.ListEventsRequest) error {
 	t := newTable(out, "id", "time", "decision", "kind", "subject", "user", "reason")
 	for _, e := range events {
-		t.row(e.Id, e.Time, idText(e.Decision), e.Kind, report.SubjectText(e), author(e.User), e.Reason)
+		t.row(e.Id, e.Time, idText(e.Decision), e.Kind, report.SubjectText(e), author(e.User), report.ReasonText(e))
 	}
 	if err := t.flush(); err != nil {
 		return err
@@ -129,7 +146,7 @@ func groupEvents(events []*flotillav1.Event) []*eventGroup {
 		}
 		if outcome == "" || s.begunCount == 0 { // The start event may be too old to have been kept.
 			s.subjects = append(s.subjects, report.SubjectText(e))
-			s.reasons = append(s.reasons, strings.Split(e.Reason, ": "))
+			s.reasons = append(s.reasons, strings.Split(report.ReasonText(e), ": "))
 		}
 		if outcome == "" {
 			s.begunCount++
@@ -138,6 +155,9 @@ func groupEvents(events []*flotillav1.Event) []*eventGroup {
 	slices.SortFunc(groups, func(a, b *eventGroup) int { return cmp.Compare(a.latest.Id, b.latest.Id) })
 	return groups
 }
+
+// newEventGroup returns the group of a single event.
+func newEventGroup(e *flotillav1.Event) *eventGroup { return groupEvents([]*flotillav1.Event{e})[0] }
 
 // subject returns the subject of the group, or the number of subjects if there are several.
 func (s *eventGroup) subject() string {
@@ -182,21 +202,40 @@ func (s *eventGroup) reason() string {
 	return strings.Join(first[len(first)-commonParts:], ": ")
 }
 
+// newest returns the last elements of a list, or all if limit is 0.
+func newest[T any](list []T, limit int) []T {
+	if limit == 0 {
+		return list
+	}
+	return list[max(0, len(list)-limit):]
+}
+
 // printEventGroups prints the newest groups. If the limit cuts off older ones, it says so on stderr.
 func printEventGroups(out, stderr io.Writer, groups []*eventGroup, limit int) error {
-	omitted := 0
-	if limit > 0 {
-		omitted = max(0, len(groups)-limit)
-	}
 	t := newTable(out, "id", "time", "decision", "kind", "subject", "outcome", "user", "reason")
-	for _, s := range groups[omitted:] {
+	shown := newest(groups, limit)
+	for _, s := range shown {
 		t.row(s.latest.Id, s.latest.Time, idText(s.decision), s.kind, s.subject(), s.outcome(), author(s.user), s.reason())
 	}
+	return flushEvents(t, stderr, len(groups)-len(shown), "--limit and --people")
+}
+
+// printDeeds is like printEventGroups, for orders and clears.
+func printDeeds(out, stderr io.Writer, groups []*eventGroup, limit int) error {
+	t := newTable(out, "id", "time", "user", "host", "kind", "subject", "reason")
+	shown := newest(groups, limit)
+	for _, s := range shown {
+		t.row(s.latest.Id, s.latest.Time, author(s.user), cmp.Or(s.latest.Host, "-"), s.latest.Kind, s.subject(), s.reason())
+	}
+	return flushEvents(t, stderr, len(groups)-len(shown), "--limit")
+}
+
+func flushEvents(t *table, stderr io.Writer, omitted int, flags string) error {
 	if err := t.flush(); err != nil {
 		return err
 	}
 	if omitted > 0 {
-		fmt.Fprintf(stderr, "flotilla: %d older lines are not shown; see --limit\n", omitted)
+		fmt.Fprintf(stderr, "flotilla: %d older lines are not shown; see %s\n", omitted, flags)
 	}
 	return nil
 }

@@ -68,7 +68,6 @@ var otherTextMatches = map[string][]string{
 	},
 	"it lays out any message, or avoids printing something twice": {
 		"cmd/flotilla/backupverify.go:verifyFiles",
-		"cmd/flotilla/events.go:groupEvents",
 		"cmd/flotilla/import.go:listProblems",
 		"cmd/flotilla/status.go:printConcerns",
 		"internal/base/datadir/stores.go:WrapError",

@@ -3968,9 +3968,10 @@ func (x *Config) GetPins() *Pins {
 }
 
 type ListEventsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	After         uint64                 `protobuf:"varint,1,opt,name=after,proto3" json:"after,omitempty"`
-	Limit         uint32                 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	After uint64                 `protobuf:"varint,1,opt,name=after,proto3" json:"after,omitempty"`
+	// limit selects the newest events. 0 means all that are kept. Releases up to 0.6.0 return at most 1,000.
+	Limit         uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4077,7 +4078,15 @@ type Event struct {
 	// name is the node's name, if the subject is a node.
 	Name string `protobuf:"bytes,8,opt,name=name,proto3" json:"name,omitempty"`
 	// user is the user who gave the order. It is empty if there was no order, or if the user is unknown.
-	User          string `protobuf:"bytes,9,opt,name=user,proto3" json:"user,omitempty"`
+	User string `protobuf:"bytes,9,opt,name=user,proto3" json:"user,omitempty"`
+	// host is the address of the user's client, without the port. It is empty if it is unknown.
+	Host string `protobuf:"bytes,10,opt,name=host,proto3" json:"host,omitempty"`
+	// by_person is true for an order and a clear. Releases up to 0.6.0 set only user.
+	ByPerson bool `protobuf:"varint,11,opt,name=by_person,json=byPerson,proto3" json:"by_person,omitempty"`
+	// cleared is set for the kind "clear". The field time then lies before the first deletion.
+	Cleared *ClearedRange `protobuf:"bytes,12,opt,name=cleared,proto3" json:"cleared,omitempty"`
+	// last_request is set if the event may stand for several clears of one range. It is the time of their last request.
+	LastRequest   string `protobuf:"bytes,13,opt,name=last_request,json=lastRequest,proto3" json:"last_request,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4175,6 +4184,308 @@ func (x *Event) GetUser() string {
 	return ""
 }
 
+func (x *Event) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *Event) GetByPerson() bool {
+	if x != nil {
+		return x.ByPerson
+	}
+	return false
+}
+
+func (x *Event) GetCleared() *ClearedRange {
+	if x != nil {
+		return x.Cleared
+	}
+	return nil
+}
+
+func (x *Event) GetLastRequest() string {
+	if x != nil {
+		return x.LastRequest
+	}
+	return ""
+}
+
+// ClearedRange is what a clear deletes.
+type ClearedRange struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// kind is "all", "database", "keys", "etcd", "etcd-keys", or "several" for clears that came too fast to be listed.
+	Kind     string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Database uint64 `protobuf:"varint,2,opt,name=database,proto3" json:"database,omitempty"`
+	// etcd is the name of a virtual etcd.
+	Etcd   []byte `protobuf:"bytes,3,opt,name=etcd,proto3" json:"etcd,omitempty"`
+	Prefix []byte `protobuf:"bytes,4,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// The range is [start, end). An empty bound means none.
+	Start []byte `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
+	End   []byte `protobuf:"bytes,6,opt,name=end,proto3" json:"end,omitempty"`
+	// truncated is true if a name has lost what follows its first 256 bytes.
+	Truncated bool `protobuf:"varint,7,opt,name=truncated,proto3" json:"truncated,omitempty"`
+	// hidden is true if the names are omitted, because the caller may not read these keys.
+	Hidden        bool `protobuf:"varint,8,opt,name=hidden,proto3" json:"hidden,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClearedRange) Reset() {
+	*x = ClearedRange{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClearedRange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClearedRange) ProtoMessage() {}
+
+func (x *ClearedRange) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClearedRange.ProtoReflect.Descriptor instead.
+func (*ClearedRange) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *ClearedRange) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *ClearedRange) GetDatabase() uint64 {
+	if x != nil {
+		return x.Database
+	}
+	return 0
+}
+
+func (x *ClearedRange) GetEtcd() []byte {
+	if x != nil {
+		return x.Etcd
+	}
+	return nil
+}
+
+func (x *ClearedRange) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *ClearedRange) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *ClearedRange) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *ClearedRange) GetTruncated() bool {
+	if x != nil {
+		return x.Truncated
+	}
+	return false
+}
+
+func (x *ClearedRange) GetHidden() bool {
+	if x != nil {
+		return x.Hidden
+	}
+	return false
+}
+
+type RecordClearsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Clears        []*ClearRecord         `protobuf:"bytes,1,rep,name=clears,proto3" json:"clears,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordClearsRequest) Reset() {
+	*x = RecordClearsRequest{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordClearsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordClearsRequest) ProtoMessage() {}
+
+func (x *RecordClearsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordClearsRequest.ProtoReflect.Descriptor instead.
+func (*RecordClearsRequest) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *RecordClearsRequest) GetClears() []*ClearRecord {
+	if x != nil {
+		return x.Clears
+	}
+	return nil
+}
+
+type RecordClearsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecordClearsResponse) Reset() {
+	*x = RecordClearsResponse{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecordClearsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecordClearsResponse) ProtoMessage() {}
+
+func (x *RecordClearsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecordClearsResponse.ProtoReflect.Descriptor instead.
+func (*RecordClearsResponse) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{44}
+}
+
+// ClearRecord is a node's record of a clear, or of several of one range. Times are in Unix milliseconds.
+type ClearRecord struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	User  string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Host  string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	Range *ClearedRange          `protobuf:"bytes,3,opt,name=range,proto3" json:"range,omitempty"`
+	// id tells the clears of one user, host and range apart. If it is 0, only their times do.
+	Id int64 `protobuf:"varint,4,opt,name=id,proto3" json:"id,omitempty"`
+	// before_ms is a time at which nothing was deleted yet.
+	BeforeMs int64 `protobuf:"varint,5,opt,name=before_ms,json=beforeMs,proto3" json:"before_ms,omitempty"`
+	// last_ms is when the latest request arrived that may belong to a repetition, or 0.
+	LastMs        int64 `protobuf:"varint,6,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClearRecord) Reset() {
+	*x = ClearRecord{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClearRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClearRecord) ProtoMessage() {}
+
+func (x *ClearRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClearRecord.ProtoReflect.Descriptor instead.
+func (*ClearRecord) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *ClearRecord) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ClearRecord) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *ClearRecord) GetRange() *ClearedRange {
+	if x != nil {
+		return x.Range
+	}
+	return nil
+}
+
+func (x *ClearRecord) GetId() int64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *ClearRecord) GetBeforeMs() int64 {
+	if x != nil {
+		return x.BeforeMs
+	}
+	return 0
+}
+
+func (x *ClearRecord) GetLastMs() int64 {
+	if x != nil {
+		return x.LastMs
+	}
+	return 0
+}
+
 // ExecuteRequest is an operation, with the ID under which it was committed in the config group's log.
 type ExecuteRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -4198,7 +4509,7 @@ type ExecuteRequest struct {
 
 func (x *ExecuteRequest) Reset() {
 	*x = ExecuteRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4210,7 +4521,7 @@ func (x *ExecuteRequest) String() string {
 func (*ExecuteRequest) ProtoMessage() {}
 
 func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4223,7 +4534,7 @@ func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteRequest.ProtoReflect.Descriptor instead.
 func (*ExecuteRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ExecuteRequest) GetClusterId() string {
@@ -4375,7 +4686,7 @@ type Settle struct {
 
 func (x *Settle) Reset() {
 	*x = Settle{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4387,7 +4698,7 @@ func (x *Settle) String() string {
 func (*Settle) ProtoMessage() {}
 
 func (x *Settle) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4400,7 +4711,7 @@ func (x *Settle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settle.ProtoReflect.Descriptor instead.
 func (*Settle) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Settle) GetGroups() []uint64 {
@@ -4453,7 +4764,7 @@ type Recover struct {
 
 func (x *Recover) Reset() {
 	*x = Recover{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4465,7 +4776,7 @@ func (x *Recover) String() string {
 func (*Recover) ProtoMessage() {}
 
 func (x *Recover) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4478,7 +4789,7 @@ func (x *Recover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recover.ProtoReflect.Descriptor instead.
 func (*Recover) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Recover) GetReplica() uint64 {
@@ -4522,7 +4833,7 @@ type ImportShard struct {
 
 func (x *ImportShard) Reset() {
 	*x = ImportShard{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4534,7 +4845,7 @@ func (x *ImportShard) String() string {
 func (*ImportShard) ProtoMessage() {}
 
 func (x *ImportShard) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4547,7 +4858,7 @@ func (x *ImportShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportShard.ProtoReflect.Descriptor instead.
 func (*ImportShard) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ImportShard) GetShard() uint64 {
@@ -4615,7 +4926,7 @@ type MoveReport struct {
 
 func (x *MoveReport) Reset() {
 	*x = MoveReport{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4627,7 +4938,7 @@ func (x *MoveReport) String() string {
 func (*MoveReport) ProtoMessage() {}
 
 func (x *MoveReport) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4640,7 +4951,7 @@ func (x *MoveReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReport.ProtoReflect.Descriptor instead.
 func (*MoveReport) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *MoveReport) GetId() uint64 {
@@ -4729,7 +5040,7 @@ type TransferLeader struct {
 
 func (x *TransferLeader) Reset() {
 	*x = TransferLeader{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4741,7 +5052,7 @@ func (x *TransferLeader) String() string {
 func (*TransferLeader) ProtoMessage() {}
 
 func (x *TransferLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4754,7 +5065,7 @@ func (x *TransferLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeader.ProtoReflect.Descriptor instead.
 func (*TransferLeader) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *TransferLeader) GetToNode() uint64 {
@@ -4774,7 +5085,7 @@ type ChangeMembership struct {
 
 func (x *ChangeMembership) Reset() {
 	*x = ChangeMembership{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4786,7 +5097,7 @@ func (x *ChangeMembership) String() string {
 func (*ChangeMembership) ProtoMessage() {}
 
 func (x *ChangeMembership) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4799,7 +5110,7 @@ func (x *ChangeMembership) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembership.ProtoReflect.Descriptor instead.
 func (*ChangeMembership) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ChangeMembership) GetMembers() []*GroupMember {
@@ -4821,7 +5132,7 @@ type Birth struct {
 
 func (x *Birth) Reset() {
 	*x = Birth{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4833,7 +5144,7 @@ func (x *Birth) String() string {
 func (*Birth) ProtoMessage() {}
 
 func (x *Birth) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4846,7 +5157,7 @@ func (x *Birth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Birth.ProtoReflect.Descriptor instead.
 func (*Birth) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Birth) GetShards() []uint64 {
@@ -4881,7 +5192,7 @@ type ExecuteResponse struct {
 
 func (x *ExecuteResponse) Reset() {
 	*x = ExecuteResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4893,7 +5204,7 @@ func (x *ExecuteResponse) String() string {
 func (*ExecuteResponse) ProtoMessage() {}
 
 func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4906,7 +5217,7 @@ func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ExecuteResponse) GetAccepted() bool {
@@ -4961,7 +5272,7 @@ type ReplicaStateRequest struct {
 
 func (x *ReplicaStateRequest) Reset() {
 	*x = ReplicaStateRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4973,7 +5284,7 @@ func (x *ReplicaStateRequest) String() string {
 func (*ReplicaStateRequest) ProtoMessage() {}
 
 func (x *ReplicaStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4986,7 +5297,7 @@ func (x *ReplicaStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStateRequest.ProtoReflect.Descriptor instead.
 func (*ReplicaStateRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReplicaStateRequest) GetGroup() uint64 {
@@ -5013,7 +5324,7 @@ type ReplicaStateResponse struct {
 
 func (x *ReplicaStateResponse) Reset() {
 	*x = ReplicaStateResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5025,7 +5336,7 @@ func (x *ReplicaStateResponse) String() string {
 func (*ReplicaStateResponse) ProtoMessage() {}
 
 func (x *ReplicaStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5038,7 +5349,7 @@ func (x *ReplicaStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStateResponse.ProtoReflect.Descriptor instead.
 func (*ReplicaStateResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReplicaStateResponse) GetRemoved() bool {
@@ -5066,7 +5377,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5078,7 +5389,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5091,7 +5402,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *MoveShardRequest) GetShard() uint64 {
@@ -5119,7 +5430,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5131,7 +5442,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5144,7 +5455,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *MoveShardResponse) GetMoveId() uint64 {
@@ -5170,7 +5481,7 @@ type CancelMoveRequest struct {
 
 func (x *CancelMoveRequest) Reset() {
 	*x = CancelMoveRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5182,7 +5493,7 @@ func (x *CancelMoveRequest) String() string {
 func (*CancelMoveRequest) ProtoMessage() {}
 
 func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5195,7 +5506,7 @@ func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveRequest.ProtoReflect.Descriptor instead.
 func (*CancelMoveRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CancelMoveRequest) GetMoveId() uint64 {
@@ -5213,7 +5524,7 @@ type CancelMoveResponse struct {
 
 func (x *CancelMoveResponse) Reset() {
 	*x = CancelMoveResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5225,7 +5536,7 @@ func (x *CancelMoveResponse) String() string {
 func (*CancelMoveResponse) ProtoMessage() {}
 
 func (x *CancelMoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5238,7 +5549,7 @@ func (x *CancelMoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveResponse.ProtoReflect.Descriptor instead.
 func (*CancelMoveResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 type ListMovesRequest struct {
@@ -5253,7 +5564,7 @@ type ListMovesRequest struct {
 
 func (x *ListMovesRequest) Reset() {
 	*x = ListMovesRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5265,7 +5576,7 @@ func (x *ListMovesRequest) String() string {
 func (*ListMovesRequest) ProtoMessage() {}
 
 func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5278,7 +5589,7 @@ func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesRequest.ProtoReflect.Descriptor instead.
 func (*ListMovesRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListMovesRequest) GetActive() bool {
@@ -5306,7 +5617,7 @@ type ListMovesResponse struct {
 
 func (x *ListMovesResponse) Reset() {
 	*x = ListMovesResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5318,7 +5629,7 @@ func (x *ListMovesResponse) String() string {
 func (*ListMovesResponse) ProtoMessage() {}
 
 func (x *ListMovesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5331,7 +5642,7 @@ func (x *ListMovesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesResponse.ProtoReflect.Descriptor instead.
 func (*ListMovesResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListMovesResponse) GetMoves() []*Move {
@@ -5378,7 +5689,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5390,7 +5701,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5403,7 +5714,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Move) GetId() uint64 {
@@ -5548,7 +5859,7 @@ type ChangeClusterRequest struct {
 
 func (x *ChangeClusterRequest) Reset() {
 	*x = ChangeClusterRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5560,7 +5871,7 @@ func (x *ChangeClusterRequest) String() string {
 func (*ChangeClusterRequest) ProtoMessage() {}
 
 func (x *ChangeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5573,7 +5884,7 @@ func (x *ChangeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ChangeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ChangeClusterRequest) GetChange() isChangeClusterRequest_Change {
@@ -5866,7 +6177,7 @@ type RecoverGroup struct {
 
 func (x *RecoverGroup) Reset() {
 	*x = RecoverGroup{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5878,7 +6189,7 @@ func (x *RecoverGroup) String() string {
 func (*RecoverGroup) ProtoMessage() {}
 
 func (x *RecoverGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5891,7 +6202,7 @@ func (x *RecoverGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverGroup.ProtoReflect.Descriptor instead.
 func (*RecoverGroup) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RecoverGroup) GetGroup() uint64 {
@@ -5930,7 +6241,7 @@ type ChangeClusterResponse struct {
 
 func (x *ChangeClusterResponse) Reset() {
 	*x = ChangeClusterResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5942,7 +6253,7 @@ func (x *ChangeClusterResponse) String() string {
 func (*ChangeClusterResponse) ProtoMessage() {}
 
 func (x *ChangeClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5955,7 +6266,7 @@ func (x *ChangeClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeClusterResponse.ProtoReflect.Descriptor instead.
 func (*ChangeClusterResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ChangeClusterResponse) GetConfigNum() uint64 {
@@ -6017,7 +6328,7 @@ type MoveShards struct {
 
 func (x *MoveShards) Reset() {
 	*x = MoveShards{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6029,7 +6340,7 @@ func (x *MoveShards) String() string {
 func (*MoveShards) ProtoMessage() {}
 
 func (x *MoveShards) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6042,7 +6353,7 @@ func (x *MoveShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShards.ProtoReflect.Descriptor instead.
 func (*MoveShards) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *MoveShards) GetShards() []*MoveShardRequest {
@@ -6064,7 +6375,7 @@ type DrainNodes struct {
 
 func (x *DrainNodes) Reset() {
 	*x = DrainNodes{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6076,7 +6387,7 @@ func (x *DrainNodes) String() string {
 func (*DrainNodes) ProtoMessage() {}
 
 func (x *DrainNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6089,7 +6400,7 @@ func (x *DrainNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodes.ProtoReflect.Descriptor instead.
 func (*DrainNodes) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DrainNodes) GetNodes() []uint64 {
@@ -6119,7 +6430,7 @@ type MaintainNode struct {
 
 func (x *MaintainNode) Reset() {
 	*x = MaintainNode{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6131,7 +6442,7 @@ func (x *MaintainNode) String() string {
 func (*MaintainNode) ProtoMessage() {}
 
 func (x *MaintainNode) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6144,7 +6455,7 @@ func (x *MaintainNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainNode.ProtoReflect.Descriptor instead.
 func (*MaintainNode) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *MaintainNode) GetNode() uint64 {
@@ -6181,7 +6492,7 @@ type Maintenances struct {
 
 func (x *Maintenances) Reset() {
 	*x = Maintenances{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6193,7 +6504,7 @@ func (x *Maintenances) String() string {
 func (*Maintenances) ProtoMessage() {}
 
 func (x *Maintenances) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6206,7 +6517,7 @@ func (x *Maintenances) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Maintenances.ProtoReflect.Descriptor instead.
 func (*Maintenances) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Maintenances) GetRevision() uint64 {
@@ -6235,7 +6546,7 @@ type MoveReplica struct {
 
 func (x *MoveReplica) Reset() {
 	*x = MoveReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6247,7 +6558,7 @@ func (x *MoveReplica) String() string {
 func (*MoveReplica) ProtoMessage() {}
 
 func (x *MoveReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6260,7 +6571,7 @@ func (x *MoveReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplica.ProtoReflect.Descriptor instead.
 func (*MoveReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *MoveReplica) GetGroup() uint64 {
@@ -6299,7 +6610,7 @@ type Pins struct {
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6311,7 +6622,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6324,7 +6635,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Pins) GetShards() []uint64 {
@@ -6363,7 +6674,7 @@ type RemakeShards struct {
 
 func (x *RemakeShards) Reset() {
 	*x = RemakeShards{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6375,7 +6686,7 @@ func (x *RemakeShards) String() string {
 func (*RemakeShards) ProtoMessage() {}
 
 func (x *RemakeShards) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6388,7 +6699,7 @@ func (x *RemakeShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemakeShards.ProtoReflect.Descriptor instead.
 func (*RemakeShards) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RemakeShards) GetShards() []uint64 {
@@ -6429,7 +6740,7 @@ type RemakePlan struct {
 
 func (x *RemakePlan) Reset() {
 	*x = RemakePlan{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6441,7 +6752,7 @@ func (x *RemakePlan) String() string {
 func (*RemakePlan) ProtoMessage() {}
 
 func (x *RemakePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6454,7 +6765,7 @@ func (x *RemakePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemakePlan.ProtoReflect.Descriptor instead.
 func (*RemakePlan) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RemakePlan) GetLost() []uint64 {
@@ -6503,7 +6814,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6515,7 +6826,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6528,7 +6839,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Recovery) GetGroup() uint64 {
@@ -6597,7 +6908,7 @@ type LocalReplica struct {
 
 func (x *LocalReplica) Reset() {
 	*x = LocalReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6609,7 +6920,7 @@ func (x *LocalReplica) String() string {
 func (*LocalReplica) ProtoMessage() {}
 
 func (x *LocalReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6622,7 +6933,7 @@ func (x *LocalReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalReplica.ProtoReflect.Descriptor instead.
 func (*LocalReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *LocalReplica) GetGroup() uint64 {
@@ -6753,7 +7064,7 @@ type Foresight struct {
 
 func (x *Foresight) Reset() {
 	*x = Foresight{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6765,7 +7076,7 @@ func (x *Foresight) String() string {
 func (*Foresight) ProtoMessage() {}
 
 func (x *Foresight) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6778,7 +7089,7 @@ func (x *Foresight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Foresight.ProtoReflect.Descriptor instead.
 func (*Foresight) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{73}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Foresight) GetShards() []*ShardChange {
@@ -6851,7 +7162,7 @@ type NodeChange struct {
 
 func (x *NodeChange) Reset() {
 	*x = NodeChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6863,7 +7174,7 @@ func (x *NodeChange) String() string {
 func (*NodeChange) ProtoMessage() {}
 
 func (x *NodeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6876,7 +7187,7 @@ func (x *NodeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeChange.ProtoReflect.Descriptor instead.
 func (*NodeChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{74}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *NodeChange) GetNodeId() uint64 {
@@ -6927,7 +7238,7 @@ type ShardChange struct {
 
 func (x *ShardChange) Reset() {
 	*x = ShardChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6939,7 +7250,7 @@ func (x *ShardChange) String() string {
 func (*ShardChange) ProtoMessage() {}
 
 func (x *ShardChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6952,7 +7263,7 @@ func (x *ShardChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardChange.ProtoReflect.Descriptor instead.
 func (*ShardChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{75}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ShardChange) GetShard() uint64 {
@@ -6997,7 +7308,7 @@ type ReplicaChange struct {
 
 func (x *ReplicaChange) Reset() {
 	*x = ReplicaChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7009,7 +7320,7 @@ func (x *ReplicaChange) String() string {
 func (*ReplicaChange) ProtoMessage() {}
 
 func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7022,7 +7333,7 @@ func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaChange.ProtoReflect.Descriptor instead.
 func (*ReplicaChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{76}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ReplicaChange) GetGroup() uint64 {
@@ -7065,7 +7376,7 @@ type LeaderChange struct {
 
 func (x *LeaderChange) Reset() {
 	*x = LeaderChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7077,7 +7388,7 @@ func (x *LeaderChange) String() string {
 func (*LeaderChange) ProtoMessage() {}
 
 func (x *LeaderChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7090,7 +7401,7 @@ func (x *LeaderChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderChange.ProtoReflect.Descriptor instead.
 func (*LeaderChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{77}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *LeaderChange) GetGroup() uint64 {
@@ -7129,7 +7440,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7141,7 +7452,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7154,7 +7465,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{78}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ExplainRequest) GetWhat() isExplainRequest_What {
@@ -7243,7 +7554,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7255,7 +7566,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7268,7 +7579,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{79}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Explanation) GetSubject() string {
@@ -7320,7 +7631,7 @@ type Candidate struct {
 
 func (x *Candidate) Reset() {
 	*x = Candidate{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7332,7 +7643,7 @@ func (x *Candidate) String() string {
 func (*Candidate) ProtoMessage() {}
 
 func (x *Candidate) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7345,7 +7656,7 @@ func (x *Candidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Candidate.ProtoReflect.Descriptor instead.
 func (*Candidate) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{80}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Candidate) GetId() uint64 {
@@ -7768,7 +8079,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x05after\x18\x01 \x01(\x04R\x05after\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\rR\x05limit\"@\n" +
 	"\x12ListEventsResponse\x12*\n" +
-	"\x06events\x18\x01 \x03(\v2\x12.flotilla.v1.EventR\x06events\"\xd3\x01\n" +
+	"\x06events\x18\x01 \x03(\v2\x12.flotilla.v1.EventR\x06events\"\xdc\x02\n" +
 	"\x05Event\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04time\x18\x02 \x01(\tR\x04time\x12\x12\n" +
@@ -7778,7 +8089,31 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\toperation\x18\x06 \x01(\x04R\toperation\x12\x1a\n" +
 	"\bdecision\x18\a \x01(\x04R\bdecision\x12\x12\n" +
 	"\x04name\x18\b \x01(\tR\x04name\x12\x12\n" +
-	"\x04user\x18\t \x01(\tR\x04user\"\xed\x03\n" +
+	"\x04user\x18\t \x01(\tR\x04user\x12\x12\n" +
+	"\x04host\x18\n" +
+	" \x01(\tR\x04host\x12\x1b\n" +
+	"\tby_person\x18\v \x01(\bR\bbyPerson\x123\n" +
+	"\acleared\x18\f \x01(\v2\x19.flotilla.v1.ClearedRangeR\acleared\x12!\n" +
+	"\flast_request\x18\r \x01(\tR\vlastRequest\"\xc8\x01\n" +
+	"\fClearedRange\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1a\n" +
+	"\bdatabase\x18\x02 \x01(\x04R\bdatabase\x12\x12\n" +
+	"\x04etcd\x18\x03 \x01(\fR\x04etcd\x12\x16\n" +
+	"\x06prefix\x18\x04 \x01(\fR\x06prefix\x12\x14\n" +
+	"\x05start\x18\x05 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x06 \x01(\fR\x03end\x12\x1c\n" +
+	"\ttruncated\x18\a \x01(\bR\ttruncated\x12\x16\n" +
+	"\x06hidden\x18\b \x01(\bR\x06hidden\"G\n" +
+	"\x13RecordClearsRequest\x120\n" +
+	"\x06clears\x18\x01 \x03(\v2\x18.flotilla.v1.ClearRecordR\x06clears\"\x16\n" +
+	"\x14RecordClearsResponse\"\xac\x01\n" +
+	"\vClearRecord\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12/\n" +
+	"\x05range\x18\x03 \x01(\v2\x19.flotilla.v1.ClearedRangeR\x05range\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\x03R\x02id\x12\x1b\n" +
+	"\tbefore_ms\x18\x05 \x01(\x03R\bbeforeMs\x12\x17\n" +
+	"\alast_ms\x18\x06 \x01(\x03R\x06lastMs\"\xed\x03\n" +
 	"\x0eExecuteRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12!\n" +
@@ -8076,7 +8411,9 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"CancelMove\x12\x1e.flotilla.v1.CancelMoveRequest\x1a\x1f.flotilla.v1.CancelMoveResponse\x12J\n" +
 	"\tListMoves\x12\x1d.flotilla.v1.ListMovesRequest\x1a\x1e.flotilla.v1.ListMovesResponse\x12V\n" +
 	"\rChangeCluster\x12!.flotilla.v1.ChangeClusterRequest\x1a\".flotilla.v1.ChangeClusterResponse\x12@\n" +
-	"\aExplain\x12\x1b.flotilla.v1.ExplainRequest\x1a\x18.flotilla.v1.ExplanationB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
+	"\aExplain\x12\x1b.flotilla.v1.ExplainRequest\x1a\x18.flotilla.v1.Explanation2]\n" +
+	"\x06Clears\x12S\n" +
+	"\fRecordClears\x12 .flotilla.v1.RecordClearsRequest\x1a!.flotilla.v1.RecordClearsResponseB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
 
 var (
 	file_flotilla_v1_cluster_proto_rawDescOnce sync.Once
@@ -8091,7 +8428,7 @@ func file_flotilla_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
+var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
 var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(KeyHash)(0),                  // 0: flotilla.v1.KeyHash
 	(*InitRequest)(nil),           // 1: flotilla.v1.InitRequest
@@ -8136,58 +8473,62 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*ListEventsRequest)(nil),     // 40: flotilla.v1.ListEventsRequest
 	(*ListEventsResponse)(nil),    // 41: flotilla.v1.ListEventsResponse
 	(*Event)(nil),                 // 42: flotilla.v1.Event
-	(*ExecuteRequest)(nil),        // 43: flotilla.v1.ExecuteRequest
-	(*Settle)(nil),                // 44: flotilla.v1.Settle
-	(*Recover)(nil),               // 45: flotilla.v1.Recover
-	(*ImportShard)(nil),           // 46: flotilla.v1.ImportShard
-	(*MoveReport)(nil),            // 47: flotilla.v1.MoveReport
-	(*TransferLeader)(nil),        // 48: flotilla.v1.TransferLeader
-	(*ChangeMembership)(nil),      // 49: flotilla.v1.ChangeMembership
-	(*Birth)(nil),                 // 50: flotilla.v1.Birth
-	(*ExecuteResponse)(nil),       // 51: flotilla.v1.ExecuteResponse
-	(*ReplicaStateRequest)(nil),   // 52: flotilla.v1.ReplicaStateRequest
-	(*ReplicaStateResponse)(nil),  // 53: flotilla.v1.ReplicaStateResponse
-	(*MoveShardRequest)(nil),      // 54: flotilla.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),     // 55: flotilla.v1.MoveShardResponse
-	(*CancelMoveRequest)(nil),     // 56: flotilla.v1.CancelMoveRequest
-	(*CancelMoveResponse)(nil),    // 57: flotilla.v1.CancelMoveResponse
-	(*ListMovesRequest)(nil),      // 58: flotilla.v1.ListMovesRequest
-	(*ListMovesResponse)(nil),     // 59: flotilla.v1.ListMovesResponse
-	(*Move)(nil),                  // 60: flotilla.v1.Move
-	(*ChangeClusterRequest)(nil),  // 61: flotilla.v1.ChangeClusterRequest
-	(*RecoverGroup)(nil),          // 62: flotilla.v1.RecoverGroup
-	(*ChangeClusterResponse)(nil), // 63: flotilla.v1.ChangeClusterResponse
-	(*MoveShards)(nil),            // 64: flotilla.v1.MoveShards
-	(*DrainNodes)(nil),            // 65: flotilla.v1.DrainNodes
-	(*MaintainNode)(nil),          // 66: flotilla.v1.MaintainNode
-	(*Maintenances)(nil),          // 67: flotilla.v1.Maintenances
-	(*MoveReplica)(nil),           // 68: flotilla.v1.MoveReplica
-	(*Pins)(nil),                  // 69: flotilla.v1.Pins
-	(*RemakeShards)(nil),          // 70: flotilla.v1.RemakeShards
-	(*RemakePlan)(nil),            // 71: flotilla.v1.RemakePlan
-	(*Recovery)(nil),              // 72: flotilla.v1.Recovery
-	(*LocalReplica)(nil),          // 73: flotilla.v1.LocalReplica
-	(*Foresight)(nil),             // 74: flotilla.v1.Foresight
-	(*NodeChange)(nil),            // 75: flotilla.v1.NodeChange
-	(*ShardChange)(nil),           // 76: flotilla.v1.ShardChange
-	(*ReplicaChange)(nil),         // 77: flotilla.v1.ReplicaChange
-	(*LeaderChange)(nil),          // 78: flotilla.v1.LeaderChange
-	(*ExplainRequest)(nil),        // 79: flotilla.v1.ExplainRequest
-	(*Explanation)(nil),           // 80: flotilla.v1.Explanation
-	(*Candidate)(nil),             // 81: flotilla.v1.Candidate
-	nil,                           // 82: flotilla.v1.Maintenances.UntilMsEntry
-	(*CopyHolds)(nil),             // 83: flotilla.v1.CopyHolds
-	(*Verification)(nil),          // 84: flotilla.v1.Verification
-	(*HealthFacts)(nil),           // 85: flotilla.v1.HealthFacts
-	(*CopyProgress)(nil),          // 86: flotilla.v1.CopyProgress
-	(*Wait)(nil),                  // 87: flotilla.v1.Wait
-	(*Vitals)(nil),                // 88: flotilla.v1.Vitals
-	(*Closure)(nil),               // 89: flotilla.v1.Closure
-	(*NodeChecks)(nil),            // 90: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 91: flotilla.v1.RecordedChecks
-	(*Concern)(nil),               // 92: flotilla.v1.Concern
-	(*Links)(nil),                 // 93: flotilla.v1.Links
-	(*Oversight)(nil),             // 94: flotilla.v1.Oversight
+	(*ClearedRange)(nil),          // 43: flotilla.v1.ClearedRange
+	(*RecordClearsRequest)(nil),   // 44: flotilla.v1.RecordClearsRequest
+	(*RecordClearsResponse)(nil),  // 45: flotilla.v1.RecordClearsResponse
+	(*ClearRecord)(nil),           // 46: flotilla.v1.ClearRecord
+	(*ExecuteRequest)(nil),        // 47: flotilla.v1.ExecuteRequest
+	(*Settle)(nil),                // 48: flotilla.v1.Settle
+	(*Recover)(nil),               // 49: flotilla.v1.Recover
+	(*ImportShard)(nil),           // 50: flotilla.v1.ImportShard
+	(*MoveReport)(nil),            // 51: flotilla.v1.MoveReport
+	(*TransferLeader)(nil),        // 52: flotilla.v1.TransferLeader
+	(*ChangeMembership)(nil),      // 53: flotilla.v1.ChangeMembership
+	(*Birth)(nil),                 // 54: flotilla.v1.Birth
+	(*ExecuteResponse)(nil),       // 55: flotilla.v1.ExecuteResponse
+	(*ReplicaStateRequest)(nil),   // 56: flotilla.v1.ReplicaStateRequest
+	(*ReplicaStateResponse)(nil),  // 57: flotilla.v1.ReplicaStateResponse
+	(*MoveShardRequest)(nil),      // 58: flotilla.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),     // 59: flotilla.v1.MoveShardResponse
+	(*CancelMoveRequest)(nil),     // 60: flotilla.v1.CancelMoveRequest
+	(*CancelMoveResponse)(nil),    // 61: flotilla.v1.CancelMoveResponse
+	(*ListMovesRequest)(nil),      // 62: flotilla.v1.ListMovesRequest
+	(*ListMovesResponse)(nil),     // 63: flotilla.v1.ListMovesResponse
+	(*Move)(nil),                  // 64: flotilla.v1.Move
+	(*ChangeClusterRequest)(nil),  // 65: flotilla.v1.ChangeClusterRequest
+	(*RecoverGroup)(nil),          // 66: flotilla.v1.RecoverGroup
+	(*ChangeClusterResponse)(nil), // 67: flotilla.v1.ChangeClusterResponse
+	(*MoveShards)(nil),            // 68: flotilla.v1.MoveShards
+	(*DrainNodes)(nil),            // 69: flotilla.v1.DrainNodes
+	(*MaintainNode)(nil),          // 70: flotilla.v1.MaintainNode
+	(*Maintenances)(nil),          // 71: flotilla.v1.Maintenances
+	(*MoveReplica)(nil),           // 72: flotilla.v1.MoveReplica
+	(*Pins)(nil),                  // 73: flotilla.v1.Pins
+	(*RemakeShards)(nil),          // 74: flotilla.v1.RemakeShards
+	(*RemakePlan)(nil),            // 75: flotilla.v1.RemakePlan
+	(*Recovery)(nil),              // 76: flotilla.v1.Recovery
+	(*LocalReplica)(nil),          // 77: flotilla.v1.LocalReplica
+	(*Foresight)(nil),             // 78: flotilla.v1.Foresight
+	(*NodeChange)(nil),            // 79: flotilla.v1.NodeChange
+	(*ShardChange)(nil),           // 80: flotilla.v1.ShardChange
+	(*ReplicaChange)(nil),         // 81: flotilla.v1.ReplicaChange
+	(*LeaderChange)(nil),          // 82: flotilla.v1.LeaderChange
+	(*ExplainRequest)(nil),        // 83: flotilla.v1.ExplainRequest
+	(*Explanation)(nil),           // 84: flotilla.v1.Explanation
+	(*Candidate)(nil),             // 85: flotilla.v1.Candidate
+	nil,                           // 86: flotilla.v1.Maintenances.UntilMsEntry
+	(*CopyHolds)(nil),             // 87: flotilla.v1.CopyHolds
+	(*Verification)(nil),          // 88: flotilla.v1.Verification
+	(*HealthFacts)(nil),           // 89: flotilla.v1.HealthFacts
+	(*CopyProgress)(nil),          // 90: flotilla.v1.CopyProgress
+	(*Wait)(nil),                  // 91: flotilla.v1.Wait
+	(*Vitals)(nil),                // 92: flotilla.v1.Vitals
+	(*Closure)(nil),               // 93: flotilla.v1.Closure
+	(*NodeChecks)(nil),            // 94: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 95: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 96: flotilla.v1.Concern
+	(*Links)(nil),                 // 97: flotilla.v1.Links
+	(*Oversight)(nil),             // 98: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	9,   // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
@@ -8197,128 +8538,133 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	11,  // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
 	10,  // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
 	0,   // 6: flotilla.v1.ShardMap.hash:type_name -> flotilla.v1.KeyHash
-	83,  // 7: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
+	87,  // 7: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
 	12,  // 8: flotilla.v1.Users.users:type_name -> flotilla.v1.User
 	15,  // 9: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
 	20,  // 10: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
 	21,  // 11: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
 	25,  // 12: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
-	60,  // 13: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
+	64,  // 13: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
 	35,  // 14: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
 	19,  // 15: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
 	33,  // 16: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
 	34,  // 17: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	84,  // 18: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
-	85,  // 19: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
-	86,  // 20: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
+	88,  // 18: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
+	89,  // 19: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
+	90,  // 20: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
 	0,   // 21: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
-	83,  // 22: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
-	87,  // 23: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
+	87,  // 22: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
+	91,  // 23: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
 	16,  // 24: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	88,  // 25: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
-	87,  // 26: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
+	92,  // 25: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	91,  // 26: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
 	24,  // 27: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
 	22,  // 28: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	89,  // 29: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	93,  // 29: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
 	24,  // 30: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
 	23,  // 31: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
 	21,  // 32: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
 	25,  // 33: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	47,  // 34: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	51,  // 34: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
 	35,  // 35: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
 	35,  // 36: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	73,  // 37: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	77,  // 37: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
 	19,  // 38: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
 	32,  // 39: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	67,  // 40: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
+	71,  // 40: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
 	33,  // 41: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
 	34,  // 42: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
 	31,  // 43: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
 	28,  // 44: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
 	29,  // 45: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	90,  // 46: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	91,  // 47: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	92,  // 48: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	88,  // 49: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	93,  // 50: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
-	94,  // 51: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	86,  // 52: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	87,  // 53: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
-	92,  // 54: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
-	87,  // 55: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
+	94,  // 46: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	95,  // 47: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	96,  // 48: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	92,  // 49: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	97,  // 50: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
+	98,  // 51: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	90,  // 52: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	91,  // 53: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
+	96,  // 54: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
+	91,  // 55: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
 	30,  // 56: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
 	36,  // 57: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
 	37,  // 58: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
 	14,  // 59: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	69,  // 60: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
+	73,  // 60: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
 	42,  // 61: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	48,  // 62: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	49,  // 63: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	50,  // 64: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	46,  // 65: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	45,  // 66: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	44,  // 67: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	15,  // 68: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	47,  // 69: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	25,  // 70: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	60,  // 71: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	62,  // 72: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	54,  // 73: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	70,  // 74: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	64,  // 75: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
-	65,  // 76: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
-	68,  // 77: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
-	66,  // 78: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
-	74,  // 79: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	72,  // 80: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	71,  // 81: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	54,  // 82: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
-	82,  // 83: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
-	68,  // 84: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
-	68,  // 85: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
-	73,  // 86: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	76,  // 87: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	77,  // 88: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	78,  // 89: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	75,  // 90: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	81,  // 91: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	42,  // 92: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	80,  // 93: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	1,   // 94: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	5,   // 95: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	7,   // 96: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	8,   // 97: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	17,  // 98: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	26,  // 99: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	38,  // 100: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	40,  // 101: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	43,  // 102: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	52,  // 103: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	54,  // 104: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	56,  // 105: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	58,  // 106: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	61,  // 107: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	79,  // 108: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	2,   // 109: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	6,   // 110: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	9,   // 111: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	9,   // 112: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	18,  // 113: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	27,  // 114: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	39,  // 115: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	41,  // 116: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	51,  // 117: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	53,  // 118: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	55,  // 119: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	57,  // 120: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	59,  // 121: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	63,  // 122: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	80,  // 123: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	109, // [109:124] is the sub-list for method output_type
-	94,  // [94:109] is the sub-list for method input_type
-	94,  // [94:94] is the sub-list for extension type_name
-	94,  // [94:94] is the sub-list for extension extendee
-	0,   // [0:94] is the sub-list for field type_name
+	43,  // 62: flotilla.v1.Event.cleared:type_name -> flotilla.v1.ClearedRange
+	46,  // 63: flotilla.v1.RecordClearsRequest.clears:type_name -> flotilla.v1.ClearRecord
+	43,  // 64: flotilla.v1.ClearRecord.range:type_name -> flotilla.v1.ClearedRange
+	52,  // 65: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	53,  // 66: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	54,  // 67: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	50,  // 68: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	49,  // 69: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	48,  // 70: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	15,  // 71: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	51,  // 72: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	25,  // 73: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	64,  // 74: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	66,  // 75: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	58,  // 76: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	74,  // 77: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	68,  // 78: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
+	69,  // 79: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
+	72,  // 80: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
+	70,  // 81: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
+	78,  // 82: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	76,  // 83: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	75,  // 84: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	58,  // 85: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
+	86,  // 86: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
+	72,  // 87: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
+	72,  // 88: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
+	77,  // 89: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	80,  // 90: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	81,  // 91: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	82,  // 92: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	79,  // 93: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	85,  // 94: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	42,  // 95: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	84,  // 96: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	1,   // 97: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	5,   // 98: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	7,   // 99: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	8,   // 100: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	17,  // 101: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	26,  // 102: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	38,  // 103: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	40,  // 104: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	47,  // 105: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	56,  // 106: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	58,  // 107: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	60,  // 108: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	62,  // 109: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	65,  // 110: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	83,  // 111: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	44,  // 112: flotilla.v1.Clears.RecordClears:input_type -> flotilla.v1.RecordClearsRequest
+	2,   // 113: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	6,   // 114: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	9,   // 115: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	9,   // 116: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	18,  // 117: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	27,  // 118: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	39,  // 119: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	41,  // 120: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	55,  // 121: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	57,  // 122: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	59,  // 123: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	61,  // 124: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	63,  // 125: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	67,  // 126: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	84,  // 127: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	45,  // 128: flotilla.v1.Clears.RecordClears:output_type -> flotilla.v1.RecordClearsResponse
+	113, // [113:129] is the sub-list for method output_type
+	97,  // [97:113] is the sub-list for method input_type
+	97,  // [97:97] is the sub-list for extension type_name
+	97,  // [97:97] is the sub-list for extension extendee
+	0,   // [0:97] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -8334,7 +8680,7 @@ func file_flotilla_v1_cluster_proto_init() {
 	file_flotilla_v1_cluster_proto_msgTypes[7].OneofWrappers = []any{}
 	file_flotilla_v1_cluster_proto_msgTypes[25].OneofWrappers = []any{}
 	file_flotilla_v1_cluster_proto_msgTypes[33].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[42].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[46].OneofWrappers = []any{
 		(*ExecuteRequest_TransferLeader)(nil),
 		(*ExecuteRequest_ChangeMembership)(nil),
 		(*ExecuteRequest_Birth)(nil),
@@ -8342,7 +8688,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ExecuteRequest_Recover)(nil),
 		(*ExecuteRequest_Settle)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[60].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[64].OneofWrappers = []any{
 		(*ChangeClusterRequest_AddGroups)(nil),
 		(*ChangeClusterRequest_RemoveGroup)(nil),
 		(*ChangeClusterRequest_DrainNode)(nil),
@@ -8359,8 +8705,8 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ChangeClusterRequest_UnpinReplicas)(nil),
 		(*ChangeClusterRequest_MaintainNode)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[73].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[78].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[77].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[82].OneofWrappers = []any{
 		(*ExplainRequest_Shard)(nil),
 		(*ExplainRequest_Group)(nil),
 		(*ExplainRequest_Node)(nil),
@@ -8372,9 +8718,9 @@ func file_flotilla_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_cluster_proto_rawDesc), len(file_flotilla_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   82,
+			NumMessages:   86,
 			NumExtensions: 0,
-			NumServices:   1,
+			NumServices:   2,
 		},
 		GoTypes:           file_flotilla_v1_cluster_proto_goTypes,
 		DependencyIndexes: file_flotilla_v1_cluster_proto_depIdxs,

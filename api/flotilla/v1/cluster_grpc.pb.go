@@ -697,3 +697,111 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 	},
 	Metadata: "flotilla/v1/cluster.proto",
 }
+
+const (
+	Clears_RecordClears_FullMethodName = "/flotilla.v1.Clears/RecordClears"
+)
+
+// ClearsClient is the client API for Clears service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Clears turns the clears that nodes have seen into events. Only nodes may call it. It needs feature level 7.
+type ClearsClient interface {
+	// RecordClears may be repeated.
+	RecordClears(ctx context.Context, in *RecordClearsRequest, opts ...grpc.CallOption) (*RecordClearsResponse, error)
+}
+
+type clearsClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewClearsClient(cc grpc.ClientConnInterface) ClearsClient {
+	return &clearsClient{cc}
+}
+
+func (c *clearsClient) RecordClears(ctx context.Context, in *RecordClearsRequest, opts ...grpc.CallOption) (*RecordClearsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RecordClearsResponse)
+	err := c.cc.Invoke(ctx, Clears_RecordClears_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// ClearsServer is the server API for Clears service.
+// All implementations must embed UnimplementedClearsServer
+// for forward compatibility.
+//
+// Clears turns the clears that nodes have seen into events. Only nodes may call it. It needs feature level 7.
+type ClearsServer interface {
+	// RecordClears may be repeated.
+	RecordClears(context.Context, *RecordClearsRequest) (*RecordClearsResponse, error)
+	mustEmbedUnimplementedClearsServer()
+}
+
+// UnimplementedClearsServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedClearsServer struct{}
+
+func (UnimplementedClearsServer) RecordClears(context.Context, *RecordClearsRequest) (*RecordClearsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RecordClears not implemented")
+}
+func (UnimplementedClearsServer) mustEmbedUnimplementedClearsServer() {}
+func (UnimplementedClearsServer) testEmbeddedByValue()                {}
+
+// UnsafeClearsServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to ClearsServer will
+// result in compilation errors.
+type UnsafeClearsServer interface {
+	mustEmbedUnimplementedClearsServer()
+}
+
+func RegisterClearsServer(s grpc.ServiceRegistrar, srv ClearsServer) {
+	// If the following call panics, it indicates UnimplementedClearsServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Clears_ServiceDesc, srv)
+}
+
+func _Clears_RecordClears_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RecordClearsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClearsServer).RecordClears(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Clears_RecordClears_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClearsServer).RecordClears(ctx, req.(*RecordClearsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Clears_ServiceDesc is the grpc.ServiceDesc for Clears service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Clears_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "flotilla.v1.Clears",
+	HandlerType: (*ClearsServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "RecordClears",
+			Handler:    _Clears_RecordClears_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "flotilla/v1/cluster.proto",
+}

@@ -23,6 +23,12 @@ func NodeOfSubject(subject string) (id uint64) {
 // IsUserSubject reports whether an event is about a user.
 func IsUserSubject(subject string) bool { return strings.HasPrefix(subject, "user ") }
 
+// HasRules reports whether the reasons of a kind of event are the rules of a user, which contain patterns of keys.
+func HasRules(kind string) bool { return kind == "set-user" }
+
+// HiddenRules replaces such a reason for those who may not see it.
+const HiddenRules = "the rules are hidden"
+
 // GivesFirstZone reports whether an event says that a node without a zone has restarted with one.
 func GivesFirstZone(kind, reason string) bool {
 	const noZone = ` zone "" addr `

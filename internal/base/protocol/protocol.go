@@ -71,6 +71,7 @@ const (
 	//   - a planner that acts on load only near a limit
 	//   - a connection for large log entries
 	//   - compressed messages between zones
+	//   - events for clears, the hosts of orders, and separate limits for the events of people
 	Level7 = 7
 )
 

@@ -34,6 +34,7 @@
 //	sizes.go     a cache of the sizes of recently read ranges
 //	streams.go   memory accounting for streams
 //	kv.go        keys
+//	clears.go    the record of who has deleted a range
 //	lease.go     leases
 //	lock.go      locks and elections
 //	cluster.go   members, status, snapshots and logins

@@ -29,6 +29,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -64,7 +65,9 @@ type Options struct {
 	HasQuorum func(raft.GroupID) bool
 	// Observe is called at the end of each call, with the full method name. For a stream, the duration is negative.
 	Observe func(method string, duration time.Duration, err error)
-	Logger  *slog.Logger
+	// Clears records the deletions of ranges. It may be nil.
+	Clears *clearlog.Recorder
+	Logger *slog.Logger
 }
 
 // Server serves the etcd port.

@@ -158,7 +158,9 @@ func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A
 	}
 	memory := s.newReplyMemory(ctx)
 	defer memory.handOver()
+	deletions := s.beginRangeDeletions(q)
 	response, err := virtual.Call(ctx, admittedCall.WithMemory(memory), op, q)
+	deletions.record(admittedCall, q, response, err)
 	return response, s.forgetIfMissing(admittedCall, err)
 }
 

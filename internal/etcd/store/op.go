@@ -97,6 +97,14 @@ func define[Q, A any](name string, f flags, run func(*etcd, *Q) (*A, error)) Op[
 	return Op[Q, A]{name, f}
 }
 
+// Drops reports whether a command deletes a virtual etcd, and returns its name.
+func Drops(args [][]byte) (name string, ok bool) {
+	if !IsCommand(args) || len(args) < 3 || (string(args[2]) != Drop.name && string(args[2]) != DropIf.name) {
+		return "", false
+	}
+	return NameOf(string(args[1]))
+}
+
 // IsRead reports whether the operation changes nothing.
 func (o Op[Q, A]) IsRead() bool { return o.flags&readOnly != 0 }
 

@@ -1,6 +1,9 @@
 package access
 
-import "context"
+import (
+	"context"
+	"net"
+)
 
 // Caller identifies the sender of a gRPC call.
 type Caller interface {
@@ -41,3 +44,31 @@ func (OnBehalfOf) RecordRefusal(*Refusal) {}
 
 // NameHeader is the gRPC header that names the original user when a node forwards an administrative request.
 const NameHeader = "flotilla-user-bin"
+
+// HostHeader is like NameHeader, for the host of that user's client.
+const HostHeader = "flotilla-host-bin"
+
+// Remote is OnBehalfOf for a client whose host is known.
+type Remote struct {
+	OnBehalfOf
+	ClientHost string
+}
+
+// Host returns the host of the client.
+func (r Remote) Host() string { return r.ClientHost }
+
+// HostOf returns the host to record beside the name of a caller, or "" if it is unknown.
+func HostOf(c Caller) string {
+	if remote, ok := c.(interface{ Host() string }); ok {
+		return remote.Host()
+	}
+	return ""
+}
+
+// HostIn returns an address without its port.
+func HostIn(addr string) string {
+	if host, _, err := net.SplitHostPort(addr); err == nil {
+		return host
+	}
+	return addr
+}

@@ -97,14 +97,17 @@ func patchFrom(oldValue, newValue any) any {
 	return patchOf(toJSONValue(oldValue), toJSONValue(newValue))
 }
 
-// shownTo removes from a change the key names that an audience must not see. Only loads contain key names.
+// shownTo removes from a change the key names that an audience must not see. Only loads and events contain them.
 func shownTo(viewers audience, change map[string]any, before, after *State) map[string]any {
-	if _, hasLoads := change["loads"]; viewers == withNames || !hasLoads {
+	if viewers == withNames || (change["loads"] == nil && change["events"] == nil) {
 		return change
 	}
 	public := maps.Clone(change)
 	delete(public, "loads")
-	addMap(public, "loads", before.shownTo(viewers).Loads, after.shownTo(viewers).Loads, Load.equal)
+	delete(public, "events")
+	before, after = before.shownTo(viewers), after.shownTo(viewers)
+	addMap(public, "loads", before.Loads, after.Loads, Load.equal)
+	addMap(public, "events", before.Events, after.Events, isEqual[Event])
 	return public
 }
 

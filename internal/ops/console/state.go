@@ -1,9 +1,11 @@
 package console
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 )
 
 // State is the data that the page shows. Map keys are IDs, which JSON encodes as strings. Times are Unix milliseconds
@@ -235,6 +237,13 @@ func (s *State) shownTo(viewers audience) *State {
 		}
 		l.Keys = keys
 		public.Loads[shard] = l
+	}
+	public.Events = maps.Clone(s.Events)
+	for id, e := range public.Events {
+		if oldtext.HasRules(e.Kind) {
+			e.Reason = oldtext.HiddenRules
+			public.Events[id] = e
+		}
 	}
 	return &public
 }

@@ -1,6 +1,9 @@
 package report
 
-import flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+import (
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearwire"
+)
 
 // Explanation is the JSON form of the output of flotilla explain. Its lists are never null.
 type Explanation struct {
@@ -32,10 +35,30 @@ type Event struct {
 	Reason string `json:"reason"`
 	// User is the user who gave the order. It is empty if the event is not an order, or the user is unknown.
 	User string `json:"user"`
+	// Host is the address of that user's client, if it is known.
+	Host string `json:"host,omitempty"`
+	// Cleared is set for the kind "clear". Time then lies before the first deletion.
+	Cleared *ClearedRange `json:"cleared,omitempty"`
 	// Operation is the ID of the related operation or move, and Decision is the ID of the related decision. Each is 0
 	// if there is none.
 	Operation uint64 `json:"operation"`
 	Decision  uint64 `json:"decision"`
+}
+
+// ClearedRange is what a clear has deleted. Names that are not UTF-8 are exact only in the reason of the event.
+type ClearedRange struct {
+	Kind     string `json:"kind"`
+	Database uint64 `json:"database"`
+	Etcd     string `json:"etcd,omitempty"`
+	Prefix   string `json:"prefix,omitempty"`
+	Start    string `json:"start,omitempty"`
+	End      string `json:"end,omitempty"`
+	// Truncated is true if a name is incomplete.
+	Truncated bool `json:"truncated,omitempty"`
+	// Hidden is true if the names are omitted, because the user may not read these keys.
+	Hidden bool `json:"hidden,omitempty"`
+	// LastRequest is set if the event may stand for several clears of the range.
+	LastRequest string `json:"last_request,omitempty"`
 }
 
 // ToExplanation converts an explanation of the config group.
@@ -54,7 +77,28 @@ func ToExplanation(x *flotillav1.Explanation) Explanation {
 
 // ToEvent converts an event of the config group.
 func ToEvent(e *flotillav1.Event) Event {
-	return Event{ID: e.Id, Time: e.Time, Kind: e.Kind, Subject: e.Subject, Name: e.Name, Reason: e.Reason, User: e.User, Operation: e.Operation, Decision: e.Decision}
+	event := Event{ID: e.Id, Time: e.Time, Kind: e.Kind, Subject: e.Subject, Name: e.Name, Reason: ReasonText(e), User: e.User, Host: e.Host,
+		Operation: e.Operation, Decision: e.Decision}
+	if r := e.Cleared; r != nil {
+		event.Cleared = &ClearedRange{Kind: r.Kind, Database: r.Database, Etcd: string(r.Etcd), Prefix: string(r.Prefix),
+			Start: string(r.Start), End: string(r.End), Truncated: r.Truncated, Hidden: r.Hidden, LastRequest: e.LastRequest}
+	}
+	return event
+}
+
+// ReasonText returns the reason of an event. For a clear, it adds the names of the range.
+func ReasonText(e *flotillav1.Event) string {
+	text := e.Reason
+	if names := clearwire.DecodeRange(e.Cleared).Names(); names != "" {
+		text += ": " + names
+	}
+	if e.Cleared.GetHidden() {
+		text += ", which you may not read"
+	}
+	if e.LastRequest != "" {
+		text += "; last request at " + e.LastRequest
+	}
+	return text
 }
 
 // ConvertAll converts a list. The result is never nil, so that JSON has no null.

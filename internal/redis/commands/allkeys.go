@@ -74,5 +74,10 @@ func runFlush(c *Call) {
 		return
 	}
 	c.Space.Flush(c.entry.Name == "flushall", c.Level >= protocol.Level4 /* keepVirtualEtcds */)
+	if c.entry.Name == "flushall" {
+		c.FlushedAll = true
+	} else {
+		c.Flushed |= 1 << c.Space.Database()
+	}
 	c.answer(reply.OK())
 }

@@ -28,6 +28,8 @@ type caller struct {
 	claimsNode bool
 	// onBehalfOf has the values of access.NameHeader, with which a node names the user on whose behalf it calls.
 	onBehalfOf []string
+	// clientHost has those of access.HostHeader.
+	clientHost []string
 
 	lastIdentity atomic.Pointer[identity]
 }
@@ -45,6 +47,7 @@ type identity struct {
 
 func (g *Guard) newCaller(ctx context.Context, method string) *caller {
 	c := &caller{guard: g, method: method, claimsNode: wire.IsFromNode(ctx), onBehalfOf: metadata.ValueFromIncomingContext(ctx, access.NameHeader)}
+	c.clientHost = metadata.ValueFromIncomingContext(ctx, access.HostHeader)
 	c.login = loginOf(ctx)
 	if sender, ok := peer.FromContext(ctx); ok {
 		c.addr = sender.Addr.String()
@@ -138,6 +141,17 @@ func (c *caller) Name() string {
 		return c.onBehalfOf[0]
 	}
 	return c.userName()
+}
+
+// Host returns the host of the client that Name names; see access.HostOf.
+func (c *caller) Host() string {
+	switch {
+	case len(c.onBehalfOf) != 1 || !c.identity().isNode:
+		return access.HostIn(c.addr)
+	case len(c.clientHost) == 1:
+		return c.clientHost[0]
+	}
+	return ""
 }
 
 // RecordRefusal logs a refusal of this caller. It implements access.Caller.

@@ -6,6 +6,7 @@
 //	guard.go     the interceptors that check the caller's rights, for each call and for each message of a stream
 //	clients.go   which clients have called recently, and which of them would be refused?
 //	restores.go  who restores a backup?
+//	events.go    who may see the names in an event?
 //	service.go   the Access service
 //	confirm.go   which nodes have the latest users?
 //	page.go      access control for the web page

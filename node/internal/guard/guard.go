@@ -100,10 +100,10 @@ func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 	}
 	response, err := handle(access.WithCaller(ctx, c), request)
 	if err == nil && hasRestored(response) {
-		g.noteRestore(ctx, c.Name(), request)
+		g.noteRestore(ctx, c, request)
 	}
 	if u := c.User(); err == nil && u != nil && !u.ReadsAll() {
-		response = withoutKeys(response)
+		response = withoutHiddenEvents(u, withoutKeys(response))
 	}
 	return response, err
 }

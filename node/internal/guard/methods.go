@@ -103,6 +103,7 @@ var methods = map[string]permission{
 	v1.Cluster_Register_FullMethodName:  needJoining,
 	v1.Founding_MayFound_FullMethodName: needJoining,
 
+	v1.Clears_RecordClears_FullMethodName:     needNode,
 	v1.Cluster_Execute_FullMethodName:         needNode,
 	v1.Cluster_ReplicaState_FullMethodName:    needNode,
 	v1.Upgrades_PrepareLevel_FullMethodName:   needNode,

@@ -43,8 +43,8 @@ func hasRestored(response any) bool {
 // noteRestore records an event in the config group after a successful call that begins or abandons a restore, or
 // that closes or thaws the cluster for another reason. Unlike other operator commands, these calls go directly to the
 // data groups, so the config group would not see them.
-func (g *Guard) noteRestore(ctx context.Context, user string, request any) {
-	r := restoreEvent{user: user}
+func (g *Guard) noteRestore(ctx context.Context, c access.Caller, request any) {
+	r := restoreEvent{user: c.Name()}
 	switch q := request.(type) {
 	case *flotillav1.CloseRequest:
 		r.backup = q.Backup
@@ -69,7 +69,7 @@ func (g *Guard) noteRestore(ctx context.Context, user string, request any) {
 		return
 	}
 	g.lastRestore.Store(&notedRestore{r, time.Now()})
-	ctx, cancel := context.WithTimeout(access.WithCaller(context.WithoutCancel(ctx), access.OnBehalfOf(user)), eventTimeout)
+	ctx, cancel := context.WithTimeout(access.WithCaller(context.WithoutCancel(ctx), c), eventTimeout)
 	defer cancel()
 	note := &flotillav1.ChangeAccessRequest_Restore{Restore: &flotillav1.RestoreNote{
 		Backup: r.backup, Abandoned: r.abandoned, Reason: r.reason, Thawed: r.thawed,

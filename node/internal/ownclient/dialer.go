@@ -45,8 +45,9 @@ func (d *Dialer) OwnerGone(owner uint64) bool {
 // ShareMoment implements routing.Options.ShareMoment. It raises the pool's timestamp to the given one, and returns the
 // result. The clients share it for the sake of backups: a backup that has a write of an application must also have
 // that application's earlier writes, even if they came over different connections to this node.
-func (d *Dialer) ShareMoment(moment int64) int64 {
-	shared := d.moment
+func (d *Dialer) ShareMoment(moment int64) int64 { return shareMoment(d.moment, moment) }
+
+func shareMoment(shared *atomic.Int64, moment int64) int64 {
 	for {
 		if latest := shared.Load(); latest >= moment || shared.CompareAndSwap(latest, moment) {
 			return max(latest, moment)

@@ -119,6 +119,9 @@ func (p *Pool) NewShortcut() *shortcut.Replicas {
 	return shortcut.New(shortcut.Node{ID: d.Self, Map: p.options.Maps.Current, Submit: p.options.Submit, ShareMoment: d.ShareMoment})
 }
 
+// ShareMoment raises the moment that the clients send with their requests, and returns the result.
+func (p *Pool) ShareMoment(moment int64) int64 { return shareMoment(&p.moment, moment) }
+
 // Send sends a request from one replica group to another, through the node's client.
 func (p *Pool) Send(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	if c := p.first.Load(); c != nil {

@@ -21,6 +21,9 @@ func apply(s *State, index raft.Index, stamp int64, commands []Command) (next *S
 		d.deleteOldMoves()
 	}
 	editHolds(d).tidy()
+	if d.copied[recordEvent] && d.Has(protocol.Level7) {
+		trimEvents(d)
+	}
 	next, changed = d.finish()
 	return next, answers, changed
 }
@@ -29,6 +32,9 @@ func apply(s *State, index raft.Index, stamp int64, commands []Command) (next *S
 func (d *draft) apply(c Command) any {
 	if init, ok := c.(Init); ok {
 		return valueOrError(d.init(init))
+	}
+	if signed, ok := c.(UserOrder); ok && signed.Host != "" {
+		return d.applyWithUser(signed) // The order may be an Init.
 	}
 	if !d.Initialised() {
 		return ErrNotInitialised
@@ -68,6 +74,9 @@ func (d *draft) apply(c Command) any {
 		return nil
 	case ReportFindings:
 		d.reportFindings(c)
+		return nil
+	case RecordClears:
+		c.applyTo(d)
 		return nil
 	case TakeOver:
 		return errorOrNil(d.takeOver(c))

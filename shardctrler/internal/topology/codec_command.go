@@ -81,8 +81,13 @@ const (
 	tagUnpinReplicas
 )
 
-// tagMaintainNode needs feature level 7.
-const tagMaintainNode byte = 56
+// The following tags need feature level 7.
+const (
+	tagMaintainNode byte = 56
+	// tagSignedAt is for a UserOrder that also has a host.
+	tagSignedAt     byte = 60
+	tagRecordClears byte = 61
+)
 
 // These tags identify the body of an operation.
 const (
@@ -239,6 +244,16 @@ func (c *codec) command(tag byte, v Command) Command {
 		return codeFields(v, func(v *SetEnforced) { c.fields(&v.On) })
 	case tagSigned:
 		return codeFields(v, c.signed)
+	case tagSignedAt:
+		return codeFields(v, func(v *UserOrder) {
+			c.text(&v.Host)
+			if v.Host == "" {
+				c.fail("an order with an empty host")
+			}
+			c.signed(v)
+		})
+	case tagRecordClears:
+		return codeFields(v, func(v *RecordClears) { codeList(c, &v.Clears, c.clear) })
 	case tagNoteRestore:
 		return codeFields(v, func(v *NoteRestore) { c.reason(&v.Description) })
 	case tagSet:
@@ -281,7 +296,7 @@ func (c *codec) signed(v *UserOrder) {
 	}
 	c.text(&v.User)
 	c.byte(&tag)
-	if tag == tagSigned || tag == tagOnce {
+	if tag == tagSigned || tag == tagSignedAt || tag == tagOnce {
 		c.fail("an order that is signed twice")
 		return
 	}

@@ -160,10 +160,13 @@
 //	50 MoveReplica  group u, from u, to u; likewise
 //	51 UnpinReplicas group u; likewise
 //	56 MaintainNode node u, nanoseconds i, end b; from level 7 on
+//	60 UserOrder    host t, then as 26; likewise
+//	61 RecordClears clear*; likewise
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	pass          group u, began i, next t, bytes i
 //	finding       number u, time i, kind t, node u, group u, text t
+//	clear         user t, host t, kind t, database u, etcd t, prefix t, start t, end t, truncated b, id i, before i, last i
 //	member        replica u, node u, flags b (1 learner, 2 first, 4 gone)
 //	operation     id u, at i, decision u, reason t, tag b, and by tag
 //	  1 CreateGroups      (node u*, preferred u)*, owner's index u*
@@ -198,7 +201,8 @@
 //	'v' move       id u, shard u, from u, to u, generation u, state b, reason t, decision u, started i, ended i,
 //	               flags b (1 begun, 2 stalled, 4 turn, 8 pinned, 16 forced, 32 yielded, 64 superseded), cancel b, pause i,
 //	               bytes i, turn i if its flag is set
-//	'e' event      id u, time i, kind t, subject t, reason t, operation u, decision u, user t if there is one
+//	'e' event      id u, time i, kind t, subject t, reason t, operation u, decision u, then, as far as they
+//	               are used: user t, host t, clear
 //	'd' decision   id u, time i, (operation, made u)*, order t, digest u, scene t
 //	'l' 0          ids that may have been given and are forgotten: nodes, groups, moves (after u, through u)
 //	'f' 0          feature level u; from level 2 on

@@ -19,8 +19,9 @@ type draft struct {
 	base *State
 	// decision is the ID of the decision that is being applied, or 0.
 	decision DecisionID
-	// author is the user who gave the order that is being applied, or empty.
-	author string
+	// author is the user who gave the order that is being applied, and authorHost the host of its client. Either may be
+	// empty.
+	author, authorHost string
 	// copied has the kinds of records whose slices this entry has copied. touched has the records that it has changed.
 	copied  map[recordKind]bool
 	touched map[recordKey]bool
@@ -294,30 +295,4 @@ func (d *draft) endOperation(o Operation, done bool, detail string) {
 		kind = o.Body.Kind() + "-refused"
 	}
 	d.addOperationEvent(o, kind, subjectGroup(id), detail)
-}
-
-// addEvent records an event that belongs to no operation.
-func (d *draft) addEvent(kind, subject, reason string) {
-	d.appendEvent(Event{Kind: kind, Subject: subject, Reason: reason, Decision: d.decision})
-}
-
-// addOperationEvent records an event of an operation.
-func (d *draft) addOperationEvent(o Operation, kind, subject, text string) {
-	d.appendEvent(Event{Kind: kind, Subject: subject, Reason: fmt.Sprintf("operation %d: %s", o.ID, text), Operation: o.ID, Decision: o.Decision})
-}
-
-func (d *draft) addMoveEvent(m Move, kind, text string) {
-	d.appendEvent(Event{Kind: kind, Subject: subjectShard(m.Shard), Operation: m.ID, Decision: m.Decision,
-		Reason: fmt.Sprintf("move %d from group %d to group %d: %s", m.ID, m.From, m.To, text)})
-}
-
-// appendEvent numbers an event, and deletes the oldest if there are too many.
-func (d *draft) appendEvent(e Event) {
-	d.LastEvent++
-	d.touchMeta()
-	e.ID, e.Time, e.Reason, e.User = d.LastEvent, d.Time, clip(e.Reason), d.author
-	put(d, &d.Events, e)
-	if len(d.Events) > eventsMax {
-		removeOldest(d, &d.Events)
-	}
 }

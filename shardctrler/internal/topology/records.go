@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/clears"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -344,9 +345,25 @@ func (c *codec) move(m *Move) {
 
 func (c *codec) event(e *Event) {
 	c.fields(&e.ID, &e.Time, &e.Kind, &e.Subject, &e.Reason, &e.Operation, &e.Decision)
-	if e.User != "" || (c.reading && len(c.b) > 0) {
+	// The fields of later levels are left out while they are unused, so that earlier releases write the same bytes.
+	usesLevel7 := e.Host != "" || e.Clear != nil
+	if e.User != "" || usesLevel7 || c.hasMore() {
 		c.text(&e.User)
 	}
+	if usesLevel7 || c.hasMore() {
+		c.text(&e.Host)
+	}
+	if c.hasMore() {
+		e.Clear = new(clears.Clear)
+	}
+	if e.Clear != nil {
+		c.clear(e.Clear)
+	}
+}
+
+func (c *codec) clear(v *clears.Clear) {
+	c.fields(&v.User, &v.Host, (*string)(&v.Kind), &v.Database, &v.Etcd, &v.Prefix, &v.Start, &v.End, &v.IsTruncated)
+	c.fields(&v.ID, &v.Before, &v.Last)
 }
 
 func (c *codec) lost(l *Lost) {

@@ -13,14 +13,10 @@ import (
 // It is never reused.
 type OperationID uint64
 
-// EventID numbers the event log.
-type EventID uint64
-
 // These limits keep the state small enough for a snapshot and a shard map as time passes and the cluster grows. All
 // replicas must apply the same limits, so changing one needs a new feature level.
 const (
-	// eventsMax and configsMax limit the stored events and configs. The oldest is deleted first.
-	eventsMax  = 2_048
+	// configsMax limits the stored configs. The oldest is deleted first.
 	configsMax = 1_024
 	// configsMin configs are always kept, however many shards each has.
 	configsMin = 16
@@ -77,7 +73,7 @@ type State struct {
 	Operations []Operation
 	// Moves holds the active and the recently ended moves, sorted by ID.
 	Moves []Move
-	// Events is sorted by ID, without gaps.
+	// Events is sorted by ID. From feature level 7 on, it may have gaps.
 	Events []Event
 	// Decisions holds the latest decisions, sorted by ID, without gaps.
 	Decisions []Decision
@@ -282,22 +278,6 @@ func (m *Move) Active() bool { return m.State == MoveOrdered || m.State == MoveS
 // StalledAfter is the time without progress after which a move counts as stalled. It is stored in events, so it must
 // not change.
 const StalledAfter = time.Minute
-
-// Event is a line of the event log, which says what was decided and why.
-type Event struct {
-	ID EventID
-	// Time is in Unix milliseconds.
-	Time    int64
-	Kind    string
-	Subject string
-	Reason  string
-	// Operation and Decision identify the operation or move and the decision that the event belongs to. Either may
-	// be 0.
-	Operation OperationID
-	Decision  DecisionID
-	// User is the user who gave the order. It is empty if the event is not from an order, or the user is unknown.
-	User string
-}
 
 // Doubt marks a group whose shards may not be those in the shard table.
 type Doubt struct {

@@ -49,15 +49,18 @@ type NoteRestore struct{ Description string }
 // UserOrder wraps an order with the name of the user who gave it, so that the events of the order can name that user. Its
 // result is the result of the order.
 type UserOrder struct {
-	User  string
+	User string
+	// Host is the host of the user's client. It must be empty below feature level 7.
+	Host  string
 	Order Command
 }
 
 func (PutUser) tag() byte     { return tagPutUser }
 func (DeleteUsers) tag() byte { return tagDeleteUsers }
 func (SetEnforced) tag() byte { return tagEnforce }
-func (UserOrder) tag() byte   { return tagSigned }
 func (NoteRestore) tag() byte { return tagNoteRestore }
+
+func (c UserOrder) tag() byte { return choose(c.Host == "", tagSigned, tagSignedAt) }
 
 // ErrUserChanged refuses a PutUser that conflicts with a concurrent one. The caller can retry at once.
 var ErrUserChanged = errors.New("the user has just been changed by another call")
@@ -91,8 +94,8 @@ func (s *State) access() shardmap.Access {
 }
 
 func (d *draft) applyWithUser(c UserOrder) any {
-	d.author = c.User
-	defer func() { d.author = "" }()
+	d.author, d.authorHost = c.User, c.Host
+	defer func() { d.author, d.authorHost = "", "" }()
 	return d.apply(c.Order)
 }
 

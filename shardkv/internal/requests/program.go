@@ -95,6 +95,10 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 			user = strings.Clone(run.User)
 		}
 		command.User = user
+		if run.Sender != "" || run.SenderHost != "" {
+			command.Sender = &batches.Sender{User: strings.Clone(run.Sender), Host: strings.Clone(run.SenderHost)}
+			size += len(run.Sender) + len(run.SenderHost)
+		}
 		p.UserRevision = max(p.UserRevision, run.UserRevision)
 		if once := run.GetOnce(); once != nil {
 			var err error

@@ -35,7 +35,7 @@ const deeds = {
   move: 'began to move', 'move-done': 'has moved', 'move-served': 'changed its group', 'move-cancelled': 'stayed', 'move-failed': 'could not move',
   'transfer-leader': 'changed its leader', 'change-membership': 'changed its replicas', 'node-state': 'changed',
   'damage-found': 'has damaged data', 'damage-repaired': 'was repaired', 'replicas-differ': 'has different data', 'repair-impossible': 'cannot be repaired',
-  'set-user': 'was set', 'delete-user': 'was deleted', 'enforce-access': 'rights enforced', 'relax-access': 'rights no longer enforced',
+  clear: 'was cleared', 'set-user': 'was set', 'delete-user': 'was deleted', 'enforce-access': 'rights enforced', 'relax-access': 'rights no longer enforced',
 };
 
 // subject finds what can be asked about a subject such as "shard 7".

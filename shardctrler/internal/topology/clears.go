@@ -1,0 +1,58 @@
+package topology
+
+import (
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/keys/clears"
+)
+
+// RecordClears adds an event for each clear, or merges it into the event that another report has made. So it may be
+// repeated. It needs feature level 7. Its result is nil.
+type RecordClears struct{ Clears []clears.Clear }
+
+func (RecordClears) tag() byte { return tagRecordClears }
+
+// Changes reports whether the command would change the state.
+func (c RecordClears) Changes(s *State) bool {
+	return slices.ContainsFunc(c.Clears, func(reported clears.Clear) bool {
+		old, merged := mergeClear(s.Events, reported)
+		return old == nil || *old.Clear != merged
+	})
+}
+
+func (c RecordClears) applyTo(d *draft) {
+	for _, reported := range c.Clears {
+		old, merged := mergeClear(d.Events, reported)
+		e := clearEvent(merged)
+		if old == nil {
+			d.appendEvent(e)
+			continue
+		}
+		e.ID = old.ID
+		put(d, &d.Events, e)
+	}
+}
+
+func clearEvent(c clears.Clear) Event {
+	return Event{Kind: "clear", Time: c.Before, Subject: c.Subject(), Reason: c.Summary(), User: c.User, Host: c.Host, Clear: &c}
+}
+
+// mergeClear returns the event that a report belongs to, or nil if there is none. It also returns the new content of
+// the event.
+func mergeClear(events []Event, c clears.Clear) (old *Event, merged clears.Clear) {
+	c.Source = c.Source.Bounded()
+	for i := len(events) - 1; i >= 0; i-- {
+		known := events[i].Clear
+		if known == nil || known.ID != c.ID || known.Source != c.Source {
+			continue
+		}
+		isNear := c.Before-max(known.Before, known.Last) <= clears.GapMax && known.Before-max(c.Before, c.Last) <= clears.GapMax
+		if c.ID == 0 && !isNear {
+			continue
+		}
+		merged = *known
+		merged.Before, merged.Last = min(known.Before, c.Before), max(known.Last, c.Last)
+		return &events[i], merged
+	}
+	return nil, c
+}

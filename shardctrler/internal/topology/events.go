@@ -1,0 +1,159 @@
+package topology
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/clears"
+)
+
+// EventID numbers the event log.
+type EventID uint64
+
+// These are the limits of the stored events. Below feature level 7, eventsMax applies to all of them. From then on,
+// orders and clears have their own. Changing one needs a new feature level.
+const (
+	eventsMax      = 2_048
+	orderEventsMax = 1_024
+	clearEventsMax = 512
+)
+
+// Event is a line of the event log, which says what was decided and why.
+type Event struct {
+	ID EventID
+	// Time is in Unix milliseconds.
+	Time    int64
+	Kind    string
+	Subject string
+	Reason  string
+	// Operation and Decision identify the operation or move and the decision that the event belongs to. Either may
+	// be 0.
+	Operation OperationID
+	Decision  DecisionID
+	// User is the user who gave the order. It is empty if the event is not from an order, or the user is unknown.
+	User string
+	// Host is the host of the user's client. It is empty if it is unknown, and below feature level 7.
+	Host string
+	// Clear is set for the kind "clear", and is immutable. It is the source of Time, User and Host. Subject and Reason
+	// name no keys.
+	Clear *clears.Clear
+}
+
+// IsOrder reports whether an operator has caused the event. The listed kinds come from commands that may have no user.
+func (e *Event) IsOrder() bool {
+	switch e.Kind {
+	case "init", "raise-level", "recover-config", "rebuild-config":
+		return true
+	}
+	return e.Clear == nil && (e.User != "" || e.Host != "")
+}
+
+// addEvent records an event that belongs to no operation.
+func (d *draft) addEvent(kind, subject, reason string) {
+	d.appendEvent(Event{Kind: kind, Subject: subject, Reason: reason, Decision: d.decision})
+}
+
+// addOperationEvent records an event of an operation.
+func (d *draft) addOperationEvent(o Operation, kind, subject, text string) {
+	d.appendEvent(Event{Kind: kind, Subject: subject, Reason: fmt.Sprintf("operation %d: %s", o.ID, text), Operation: o.ID, Decision: o.Decision})
+}
+
+func (d *draft) addMoveEvent(m Move, kind, text string) {
+	d.appendEvent(Event{Kind: kind, Subject: subjectShard(m.Shard), Operation: m.ID, Decision: m.Decision,
+		Reason: fmt.Sprintf("move %d from group %d to group %d: %s", m.ID, m.From, m.To, text)})
+}
+
+// appendEvent numbers an event. Below feature level 7, it deletes the oldest if there are too many.
+func (d *draft) appendEvent(e Event) {
+	d.LastEvent++
+	d.touchMeta()
+	e.ID, e.Reason = d.LastEvent, clip(e.Reason)
+	if e.Clear == nil {
+		e.Time, e.User, e.Host = d.Time, d.author, d.authorHost
+	}
+	put(d, &d.Events, e)
+	if len(d.Events) > eventsMax && !d.Has(protocol.Level7) {
+		removeOldest(d, &d.Events)
+	}
+}
+
+// trimEvents deletes the events beyond the limits of feature level 7.
+func trimEvents(d *draft) {
+	var own, orders, cleared []*Event
+	for i := range d.Events {
+		switch e := &d.Events[i]; {
+		case e.Clear != nil:
+			cleared = append(cleared, e)
+		case e.IsOrder():
+			orders = append(orders, e)
+		default:
+			own = append(own, e)
+		}
+	}
+	isSurplus := make(map[EventID]bool)
+	for _, e := range slices.Concat(own[:max(0, len(own)-eventsMax)], surplusOf(orders, orderEventsMax), surplusOf(cleared, clearEventsMax)) {
+		isSurplus[e.ID] = true
+		d.touched[e.key()] = true
+	}
+	d.Events = slices.DeleteFunc(copyOnWrite(d, recordEvent, d.Events), func(e Event) bool { return isSurplus[e.ID] })
+}
+
+// surplusOf chooses the events to delete so that at most limit remain. Each is from the user with the most events, and
+// is the oldest of that user's most frequent kind or range. So what is repeated all the time only pushes out itself.
+func surplusOf(events []*Event, limit int) (surplus []*Event) {
+	if len(events) <= limit {
+		return nil
+	}
+	type sort struct {
+		kind    string
+		cleared clears.Range
+	}
+	type user struct {
+		count int
+		sorts [][]*Event
+	}
+	var users []user
+	for _, own := range groupBy(events, func(e *Event) string { return e.User }) {
+		users = append(users, user{len(own), groupBy(own, func(e *Event) sort {
+			if e.Clear != nil {
+				return sort{cleared: e.Clear.Range}
+			}
+			return sort{kind: e.Kind}
+		})})
+	}
+	for range len(events) - limit {
+		u := firstLargest(users, func(u user) int { return u.count })
+		queue := firstLargest(u.sorts, func(queue []*Event) int { return len(queue) })
+		surplus = append(surplus, (*queue)[0])
+		*queue = (*queue)[1:]
+		u.count--
+	}
+	return surplus
+}
+
+// groupBy divides events by a key. It keeps their order, and sorts the groups by their first event.
+func groupBy[K comparable](events []*Event, key func(*Event) K) (groups [][]*Event) {
+	indexes := make(map[K]int)
+	for _, e := range events {
+		i, exists := indexes[key(e)]
+		if !exists {
+			i = len(groups)
+			indexes[key(e)] = i
+			groups = append(groups, nil)
+		}
+		groups[i] = append(groups[i], e)
+	}
+	return groups
+}
+
+// firstLargest returns the first element that has the largest size. The slice must not be empty.
+func firstLargest[T any](all []T, size func(T) int) *T {
+	largest := &all[0]
+	for i := range all {
+		if size(all[i]) > size(*largest) {
+			largest = &all[i]
+		}
+	}
+	return largest
+}

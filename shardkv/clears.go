@@ -1,0 +1,94 @@
+package shardkv
+
+import (
+	"iter"
+	"strings"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/clears"
+)
+
+// This file records the clears whose user this node is the first to know. Package clearlog lists the others.
+
+// recordClearOps records the clears in a write that its group has admitted, and puts them after their recorded time.
+func (c *call) recordClearOps(q *flotillav1.Request) {
+	recorder, g := c.server.options.Clears, c.group
+	if recorder == nil {
+		return
+	}
+	for op := range clearOpsOf(q) {
+		moment := g.clampMoment(q.GetMoment())
+		if c.origin.isClient() { // Otherwise the sender has recorded the clear, and has chosen the moment.
+			before := recorder.TimeBefore(max(moment, g.machine.moment.Load()), op.BeganMs)
+			recorder.Record(clears.Clear{Source: c.sourceOf(clears.StoredRange(op.Prefix, op.Start, op.End)), ID: op.BeganMs, Before: before})
+			moment = before + 1
+		}
+		g.proposeMoment(moment)
+	}
+}
+
+// runForwarded runs a request that the node's own client carries out, and records its clears unless it is refused. It
+// names the caller in each command, because only the leader learns which of them delete a range.
+func (c *call) runForwarded(q *flotillav1.Request, run func() *flotillav1.Response) *flotillav1.Response {
+	if !c.origin.isClient() {
+		return run()
+	}
+	for _, op := range q.Ops {
+		if command := op.GetRun(); command != nil {
+			command.Sender, command.SenderHost = strings.ToValidUTF8(c.caller.Name(), "?"), access.HostOf(c.caller)
+		}
+	}
+	var sources []clears.Source
+	for op := range clearOpsOf(q) {
+		sources = append(sources, c.sourceOf(clears.StoredRange(op.Prefix, op.Start, op.End)))
+	}
+	if len(sources) == 0 {
+		return run()
+	}
+	recorder := c.server.options.Clears
+	before := recorder.Begin()
+	r := run()
+	if r.Code != flotillav1.Code_INVALID {
+		for _, source := range sources {
+			recorder.RecordWhole(source, before)
+		}
+	}
+	return r
+}
+
+// recordCleared records the ranges that the call's program is about to delete, and puts its commit after their time.
+func (c *call) recordCleared(cleared []clears.Source) {
+	s, g := c.server, c.group
+	recorder := s.options.Clears
+	if recorder == nil || c.hasRecordedClears {
+		return
+	}
+	c.hasRecordedClears = true
+	before := recorder.TimeBefore(max(g.machine.moment.Load(), s.latestMoment.Load()), 0 /* began */)
+	s.recordMoment(before + 1) // The program may commit in other groups.
+	g.proposeMoment(before + 1)
+	for _, source := range cleared {
+		if c.origin.isClient() {
+			source = c.sourceOf(source.Range)
+		}
+		recorder.RecordWhole(source, before)
+	}
+}
+
+// sourceOf names the client of the call as the source of a clear.
+func (c *call) sourceOf(r clears.Range) clears.Source {
+	return clears.Source{User: c.caller.Name(), Host: access.HostOf(c.caller), Range: r}
+}
+
+func clearOpsOf(q *flotillav1.Request) iter.Seq[*flotillav1.Clear] {
+	return func(yield func(*flotillav1.Clear) bool) {
+		for _, ops := range [...][]*flotillav1.Op{q.Ops, q.Otherwise} {
+			for _, op := range ops {
+				if op.GetClear() != nil && !yield(op.GetClear()) {
+					return
+				}
+			}
+		}
+	}
+}
