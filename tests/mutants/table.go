@@ -16,7 +16,7 @@ func allMutants() []*mutant {
 		stringMutants(), backupMutants(), insertMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), promiseMutants(), partitionMutants(), ownerMutants(), rsmMutants(), rsmGuardMutants(),
-		standbyMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
+		eventMutants(), standbyMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
 	)
 }
 

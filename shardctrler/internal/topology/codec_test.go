@@ -82,6 +82,8 @@ func everyCommand() []Command {
 		Init{ClusterID: "c", Shards: 1024, Replicas: 3, Groups: 4, First: r, Level: 4, AutoGroups: true},
 		NoteRestore{Description: "backup b"},
 		UserOrder{User: "ops", Order: OrderMove{Shard: 7, To: 3}},
+		UserOrder{User: "ops", Host: "10.0.0.1", Order: OrderMove{Shard: 7, To: 3}},
+		clearOf("ops", "user:", 7, 300),
 		Once{ID: 1 << 63, After: 300, Subject: "s", Note: []byte{1}, Order: UserOrder{User: "ops", Order: SetEnforced{}}},
 		Once{ID: 5, After: 300, Note: []byte{1}, Refused: true},
 	}
