@@ -9,10 +9,10 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/clears"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 // world is the node and the config group of a recorder.
@@ -28,7 +28,7 @@ type world struct {
 }
 
 func inWorld(t *testing.T, test func(*testing.T, *world)) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		w := &world{events: make(map[clears.Clear]clears.Clear)}
 		w.Recorder = NewRecorder(Options{
 			Clock: func() int64 { return time.Now().UnixMilli() },
