@@ -16,7 +16,7 @@ import (
 func (n *Node) newClearRecorder() *clearlog.Recorder {
 	clusterTime := clock.NewClusterTime(n.clusterClock)
 	return clearlog.NewRecorder(clearlog.Options{
-		Clock:       func() int64 { return clusterTime.At(time.Now()) },
+		Clock:       func() int64 { return clearlog.ClockOf(clusterTime.At(time.Now()), n.clock.Now()) },
 		ShareMoment: n.servers.pool.ShareMoment,
 		Report: func(ctx context.Context, all []clears.Clear) error {
 			if n.level() < protocol.Level7 {

@@ -123,6 +123,7 @@ func rpcs(n testNode) []rpc {
 		{"Verifier/CompareGroup", nil, operators},
 		{"Verifier/CompareRange", nil, onlyNodes},
 		{"Verifier/RecordChecks", nil, onlyNodes},
+		{"Clears/RecordClears", nil, onlyNodes},
 		{"Upgrades/Upgrade", nil, viewers},
 		{"Upgrades/Upgrade", &v1.UpgradeRequest{Finish: true}, operators},
 		{"Upgrades/PrepareLevel", nil, onlyNodes},

@@ -34,7 +34,7 @@ const (
 
 // Options connects a Recorder with its node. All are required. Only Report may block.
 type Options struct {
-	// Clock returns the cluster's time in Unix milliseconds.
+	// Clock returns the cluster's time in Unix milliseconds; see ClockOf.
 	Clock func() int64
 	// ShareMoment raises the moment that the node's own clients send with each request, and returns the result.
 	ShareMoment func(moment int64) int64

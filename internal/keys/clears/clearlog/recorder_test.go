@@ -190,3 +190,12 @@ func TestTimeBefore(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAPlausibleOwnClockCounts(t *testing.T) {
+	const median = 1_000_000
+	for own, want := range map[int64]int64{median + 30: median + 30, median - 30: median, median + 60_000: median} {
+		if got := ClockOf(median, own); got != want {
+			t.Errorf("ClockOf(%d, %d) is %d, want %d", median, own, got, want)
+		}
+	}
+}

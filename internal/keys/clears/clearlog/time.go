@@ -11,6 +11,15 @@ const (
 	skewMax = 10 * leadMax
 )
 
+// ClockOf returns the value for Options.Clock, from the median of the nodes' clocks and the node's own. The median lags
+// by the delay of the pings, so it can be before the writes that other nodes have just acknowledged.
+func ClockOf(median, own int64) int64 {
+	if own > median && own < median+leadMax/2 {
+		return own
+	}
+	return median
+}
+
 // timeBefore returns the time to record for a clear. The caller must raise the moments of the groups beyond it before
 // they delete. seen is the latest moment of the writes that a restore should include. began is the time that the client
 // proposes, or 0. Nodes accept it if they can, so that they all record the same.
