@@ -67,6 +67,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	spare := semaphore.NewWeighted(int64(limits.Spare))
 	grpcLimiter := &openfiles.ConnLimiter{Listener: n.listeners.grpc, PortName: "gRPC", ConnsMax: limits.GRPC, Spare: spare, ServesNodes: true, Logger: n.logger,
 		Refusals: &s.connectionRefusals}
+	access.LimiterOf(n.users).SetSlots(min(limits.RESP, limits.GRPC+limits.Spare))
 	s.guard = n.newGuard()
 	s.grpc = n.newGRPCServer(grpcLimiter)
 	s.health = readiness.NewHealthService(n.readiness.Serves)

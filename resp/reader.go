@@ -25,6 +25,7 @@ const lingerTime = 500 * time.Millisecond
 func (c *conn) serve() {
 	defer c.pipe.close()
 	defer c.input.hangup.stop()
+	defer c.leaveSeat()
 	if !c.doHandshake() {
 		c.nc.Close()
 		return
@@ -64,9 +65,9 @@ func (c *conn) readOnce() bool {
 	}
 	keepOpen, lastCommand, commands := c.runReceived(isLastPipeline)
 	c.pipe.flush()
+	c.endInput()
 	if commands > 0 {
 		c.server.stats.commands.add(commands, received)
-		c.owner.CountRequests(int(commands))
 		c.updateProfile(lastCommand)
 	}
 	if isLastPipeline && !c.input.parser.HasPartialCommand() {
@@ -106,6 +107,7 @@ func (c *conn) runReceived(isLastPipeline bool) (keepOpen bool, lastCommand *com
 				c.pipe.arrival.ReceivedAt = arrivedAt
 			}
 		}
+		c.limits.uncounted++
 		if !c.run(args) {
 			return false, c.job.cmd, commands
 		}
@@ -123,7 +125,12 @@ func (c *conn) admitUnfinished() bool {
 	}
 	receivedBefore := in.parser.ReceivedBytes
 	in.reportAwaited(0)
-	if fault := c.pipe.admitPartial(d); fault != "" {
+	// Wait for the user's rate before the command takes memory.
+	fault := c.awaitCredit(1)
+	if fault == "" {
+		fault = c.pipe.admitPartial(d)
+	}
+	if fault != "" {
 		in.refusal = fault
 		in.endUpload()
 		return in.parser.Skip()
@@ -249,9 +256,13 @@ var errSkipped = fmt.Sprintf(unsupported+"command too large: a value may have %d
 
 // dispatch refuses a command, queues it in the transaction, or runs its handler.
 func (c *conn) dispatch(j *job) {
-	c.reviewIfChanged()
 	originalArgs := j.args
 	cmd, fault := c.commands.lookup(originalArgs)
+	if limitFault := c.chargeCommand(cmd, originalArgs); limitFault != "" {
+		c.refuse(j, limitFault)
+		return
+	}
+	c.reviewIfChanged()
 	j.cmd = cmd
 	if cmd == nil && c.finder == nil && bytes.EqualFold(originalArgs[0], []byte("sentinel")) {
 		fault += c.server.finderAdvice("Sentinel")
@@ -272,6 +283,7 @@ func (c *conn) dispatch(j *job) {
 		c.refuse(j, "ERR Can't execute '"+cmd.Name+"': "+errSubscribed)
 	case c.session.tx == nil || cmd.is(inMulti):
 		if j.redirect() {
+			c.giveBackCommand()
 			return
 		}
 		if c.server.pause.blocks(cmd) && !c.waitForUnpause(cmd) {

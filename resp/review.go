@@ -45,6 +45,7 @@ func (c *conn) logIn(name string, creds credentials) bool {
 		return false
 	}
 	l.user.Store(u)
+	c.takeSeat(u.Name)
 	c.owner.SetUser(name)
 	l.reportedAsDefault.Store(false)
 	l.credentials = creds
@@ -66,6 +67,9 @@ func (c *conn) logInImplicitly() {
 		c.logIn(name, credentials{byCertificate: true})
 	} else {
 		c.logIn(access.Default, credentials{})
+	}
+	if !c.authenticated() {
+		c.leaveSeat()
 	}
 }
 

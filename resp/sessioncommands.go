@@ -107,13 +107,17 @@ func runAuth(j *job) {
 	}
 }
 
-// authenticate logs the client in. If the user or the password is wrong, it sets an error reply and returns false.
+// authenticate logs the client in. If the user or the password is wrong, or the user has too many connections, it sets
+// an error reply and returns false.
 func (j *job) authenticate(user string, password []byte) bool {
 	if !j.c.logIn(user, credentials{password: access.Hash(password)}) {
 		j.c.logRefusal(&access.Refusal{User: user, Reason: access.ReasonAuth, Object: string(j.arg(0))})
 		return j.failed(errWrongPass)
 	}
 	j.c.reviewIfChanged()
+	if fault := j.c.claimSeat(); fault != "" {
+		return j.failed(fault)
+	}
 	return true
 }
 

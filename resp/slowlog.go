@@ -23,7 +23,7 @@ func (e *slowCommand) request() *flotillav1.SlowRequest {
 		key = e.call.firstArg
 	}
 	r := &flotillav1.SlowRequest{EndMs: e.endedAt.UnixMilli(), TookUs: e.latency.Microseconds(), Door: "redis",
-		Client: e.client.String(), ClientName: e.name, Command: e.call.cmd.Name, Key: key,
+		Client: e.client.String(), ClientName: e.name, User: e.user, Command: e.call.cmd.Name, Key: key,
 		Database: uint32(e.call.database), Failed: e.failed}
 	if p := e.call.path; p.wasSent {
 		shard := uint64(p.shard)

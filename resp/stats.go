@@ -111,6 +111,7 @@ type recorder struct {
 	stats   *stats
 	nc      net.Conn
 	profile *profile
+	login   *login
 }
 
 // record counts commands whose replies are complete.
@@ -285,6 +286,7 @@ type slowCommand struct {
 	client  net.Addr
 	// name is the client's name.
 	name   string
+	user   string
 	failed bool
 }
 
@@ -305,7 +307,7 @@ func (r *recorder) addSlow(slots []*slot, now time.Time, latency time.Duration) 
 		buf = append(buf, arg[:min(len(arg), slowArgBytes)]...)
 		return buf[from:len(buf):len(buf)]
 	}
-	e := slowCommand{endedAt: now, latency: latency, client: r.nc.RemoteAddr(), name: r.profile.get().name}
+	e := slowCommand{endedAt: now, latency: latency, client: r.nc.RemoteAddr(), name: r.profile.get().name, user: r.login.name()}
 	for _, s := range slots {
 		e.call = s.call
 		e.firstArgBytes = len(s.call.firstArg)

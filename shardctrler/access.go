@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc"
@@ -77,6 +78,9 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 			return nil, topology.Invalidf("%v", err)
 		case rules == oldUser.Rules:
 			return nil, nil
+		case !s.Has(protocol.Level7) && slices.ContainsFunc(strings.Split(rules, "\n"), access.IsLimitRule):
+			// Nodes of release 0.6.0 would take all rights from a user with such a rule.
+			return nil, topology.Stalef("%s", access.LimitLevelRefusal)
 		}
 		return topology.PutUser{Name: name, Rules: rules, BaseRevision: oldUser.Revision, RedactedRules: redactRules(rules)}, nil
 	case *flotillav1.ChangeAccessRequest_DeleteUsers:

@@ -82,7 +82,14 @@ func (o *origin) keepMessage(requests int) *messageMemory {
 // releaseMessage gives up the call's share in the memory reservation of its message.
 // Further calls do nothing.
 func (c *call) releaseMessage() {
-	if m := c.message; m != nil && !c.released.Swap(true) && m.requests.Add(-1) == 0 {
+	if c.message != nil && !c.released.Swap(true) {
+		c.message.releaseShare()
+	}
+}
+
+// releaseShare gives up the share of one request. It accepts a nil receiver.
+func (m *messageMemory) releaseShare() {
+	if m != nil && m.requests.Add(-1) == 0 {
 		m.release()
 	}
 }

@@ -33,7 +33,8 @@ The last columns tell where the time went:
             shard that moves, or for other commands on the same keys, and running
   IN LOG    until a majority had the write on disk and it was applied
 
-A dash means that it is not known, mostly because it was short.`,
+A dash means that it is not known, mostly because it was short. The time that
+a request has waited for its user's --max-rate does not count; see flotilla top.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if limit < 0 {
@@ -74,7 +75,9 @@ type slowJSON struct {
 	Protocol   string `json:"protocol"` // "redis" or "grpc"
 	Client     string `json:"client"`
 	ClientName string `json:"client_name"`
-	Command    string `json:"command"`
+	// User is empty if the client has none, or if its node runs a release before 0.7.0.
+	User    string `json:"user"`
+	Command string `json:"command"`
 	// Key holds the first 128 bytes of the key. It is empty if the request has no key.
 	Key      string `json:"key"`
 	Encoding string `json:"encoding"`
@@ -93,7 +96,7 @@ type slowJSON struct {
 }
 
 func toSlowJSON(r *flotillav1.SlowRequest) slowJSON {
-	s := slowJSON{Time: time.UnixMilli(r.EndMs).UTC().Format("2006-01-02T15:04:05.000Z"), Node: r.NodeId, Protocol: r.Door, Client: r.Client, ClientName: r.ClientName,
+	s := slowJSON{Time: time.UnixMilli(r.EndMs).UTC().Format("2006-01-02T15:04:05.000Z"), Node: r.NodeId, Protocol: r.Door, Client: r.Client, ClientName: r.ClientName, User: r.User,
 		Command: r.Command, Key: string(r.Key), Encoding: "utf-8", Database: r.Database, Shard: -1, Group: r.Group, Failed: r.Failed,
 		TookUs: r.TookUs, QueuedUs: -1, RoutingUs: -1, GroupUs: -1, LogUs: -1, rawKey: string(r.Key)}
 	if !utf8.Valid(r.Key) {
@@ -113,7 +116,7 @@ func toSlowJSON(r *flotillav1.SlowRequest) slowJSON {
 }
 
 func printSlow(out io.Writer, requests []slowJSON) error {
-	t := newTable(out, "time", "took", "node", "client", "command", "key", "shard", "group", "queued", "routing", "in group", "in log")
+	t := newTable(out, "time", "took", "node", "user", "client", "command", "key", "shard", "group", "queued", "routing", "in group", "in log")
 	for i := range requests {
 		s := &requests[i]
 		command := s.Command
@@ -124,7 +127,7 @@ func printSlow(out io.Writer, requests []slowJSON) error {
 		if s.Database != 0 {
 			key += fmt.Sprintf(" in database %d", s.Database)
 		}
-		t.row(s.Time, millisText(s.TookUs), s.Node, cmp.Or(s.ClientName, s.Protocol+" "+s.Client), command, key, countText(s.Shard), idText(s.Group),
+		t.row(s.Time, millisText(s.TookUs), s.Node, cmp.Or(s.User, "-"), cmp.Or(s.ClientName, s.Protocol+" "+s.Client), command, key, countText(s.Shard), idText(s.Group),
 			millisText(s.QueuedUs), millisText(s.RoutingUs), millisText(s.GroupUs), millisText(s.LogUs))
 	}
 	return t.flush()

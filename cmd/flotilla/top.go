@@ -49,8 +49,9 @@ CPU is the cost of the requests on all nodes, in percent of one core. Scripts,
 scans and large commands are timed, and small requests have a fixed cost. The
 row of a node sums up the clients that are connected to it.
 
-WAITING is the number of requests that wait for memory or a processor now, and
-WAITED the sum of the waits that ended in the interval. HELD is the memory for
+WAITING is the number of requests that wait for memory, a processor or their
+user's --max-rate now, and WAITED the sum of the waits that ended in the interval.
+REFUSED includes what a user's limits have refused. HELD is the memory for
 connections, watches, large requests and unread replies.
 
 On a terminal the lists are refreshed until Ctrl-C. Otherwise, and with -o json,

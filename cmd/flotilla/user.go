@@ -44,7 +44,7 @@ type userList struct {
 }
 
 func getUsers(ctx context.Context, g *globals) (userList, error) {
-	response, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.GetUsers, new(flotillav1.GetUsersRequest))
+	response, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.GetUsers, &flotillav1.GetUsersRequest{Limits: true})
 	return userList{enforced: response.GetEnforced(), all: report.ConvertAll(response.GetUsers(), func(w *flotillav1.User) *access.User {
 		u := access.Parse(w.Name, string(w.Rules))
 		u.Revision = w.Revision
@@ -64,14 +64,18 @@ type userJSON struct {
 	On        bool   `json:"on"`
 	NoPass    bool   `json:"nopass"`
 	Passwords int    `json:"passwords"`
-	// Rules has the same format as the lines of user list, so unprintable rules are quoted.
+	// Rules has the same format as the lines of user list, so unprintable rules are quoted. It has no limits.
 	Rules []string `json:"rules"`
 	// Unchanged is true for the user "default" until somebody changes its rules.
 	Unchanged bool `json:"unchanged"`
+	// MaxRate and MaxConnections are 0 without a limit.
+	MaxRate        int `json:"max_rate"`
+	MaxConnections int `json:"max_connections"`
 }
 
 func toUserJSON(u *access.User) userJSON {
-	return userJSON{Name: u.Name, On: u.On, NoPass: u.NoPass, Passwords: len(u.Passwords), Rules: report.ConvertAll(u.Rules(), report.PrintableKey), Unchanged: userfile.IsUnchanged(u)}
+	return userJSON{Name: u.Name, On: u.On, NoPass: u.NoPass, Passwords: len(u.Passwords), Rules: report.ConvertAll(u.Rules(), report.PrintableKey), Unchanged: userfile.IsUnchanged(u),
+		MaxRate: access.LimitsOf(u).Rate, MaxConnections: access.LimitsOf(u).Connections}
 }
 
 func newUserGetCommand(g *globals) *cobra.Command {
@@ -91,10 +95,11 @@ func newUserListCommand(g *globals) *cobra.Command {
 		Short: "List the users with their rules",
 		Long: `List the users in the format of Redis' ACL LIST. Backups do not contain users, so
 save this output: "flotilla user set --file" loads it. It has the hashes of the
-passwords; keep it as secret as those.
+passwords; keep it as secret as those. Limits follow the other rules, as max-rate=N
+and max-connections=N.
 
-The user default is a comment as long as nobody has changed it, so that loading
-the list does not count as a change.`,
+The user default is a comment as long as nobody has changed its rights, so that
+loading the list does not count as a change.`,
 		Example: "  flotilla user list > users.new && mv users.new users.acl",
 	}, func(ctx context.Context, g *globals, _ []string) (userList, error) { return getUsers(ctx, g) },
 		func(us userList) []userJSON { return report.ConvertAll(us.all, toUserJSON) },

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -11,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
@@ -43,12 +45,17 @@ several rules, unless it begins with a password (> or <). Flags may appear anywh
 --password-file and --generate-password add a password; with the rule resetpass
 they replace the others. A user that logs in with a certificate needs none.
 
+--max-rate and --max-connections limit the user at each node, on all ports together.
+Above the rate, its connections take turns. A connection beyond the limit gets an
+error and is closed. A limit stays until you set it to 0, even after the rule reset.
+
 With --file, each user in the file is replaced as a whole, and other users stay.
 The file has lines as "flotilla user list" and Redis' ACL LIST print them. If a
 line is wrong, nothing is changed.`,
 		Example: `  flotilla user set ops 'on ~* &* +@all'
   flotilla user set app 'on ~app:* &app:* +@all -@dangerous' --generate-password
   flotilla user set app -@scripting
+  flotilla user set batch --max-rate 5000 --max-connections 50
   flotilla user set --file users.acl`,
 		Annotations: map[string]string{takesDashes: "rules"},
 		Args:        checkArgs,
@@ -64,15 +71,37 @@ line is wrong, nothing is changed.`,
 			case c.Flags().Changed("password-file") && s.passwordFile == "":
 				return usagef("--password-file is empty: want a file")
 			}
-			return s.setOne(c.Context(), userfile.Change{Name: args[0], Rules: splitRules(args[1:])})
+			limitRules, err := limitRulesOf(c.Flags())
+			if err != nil {
+				return err
+			}
+			return s.setOne(c.Context(), userfile.Change{Name: args[0], Rules: append(splitRules(args[1:]), limitRules...)})
 		},
 	}
 	command.Flags().StringVar(&s.passwordFile, "password-file", "", "add the password in this `FILE`")
 	command.Flags().BoolVar(&s.generatePassword, "generate-password", false, "add a random password, and print only that; it cannot be shown again")
 	command.Flags().StringVar(&s.file, "file", "", "replace the users that are in this `FILE`; - is the standard input")
 	command.MarkFlagsMutuallyExclusive("file", "password-file", "generate-password")
+	command.Flags().String(access.MaxRate, "", "allow `N` commands a second at each node; 0 means unlimited")
+	command.Flags().String(access.MaxConnections, "", "allow `N` connections to each node; 0 means unlimited")
+	command.MarkFlagsMutuallyExclusive("file", access.MaxRate)
+	command.MarkFlagsMutuallyExclusive("file", access.MaxConnections)
 	g.addOutputFlag(command)
 	return command
+}
+
+// limitRulesOf returns the rules for the limits that the flags set.
+func limitRulesOf(flags *pflag.FlagSet) (rules []string, err error) {
+	for _, name := range []string{access.MaxRate, access.MaxConnections} {
+		if flag := flags.Lookup(name); flag.Changed {
+			value, err := access.ParseLimit(flag.Value.String())
+			if err != nil {
+				return nil, usagef("--%s %q: %v", name, flag.Value, err)
+			}
+			rules = append(rules, access.LimitRule(name, value))
+		}
+	}
+	return rules, nil
 }
 
 // splitRules splits each argument into rules. A password is not split, because it may contain blanks.
@@ -153,20 +182,42 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 	if len(changes) == 0 {
 		fmt.Fprintf(s.stderr, "flotilla: warning: --file %s has no users. If you expected some, check the command that wrote it\n", s.file)
 	}
+	// A caller that may not list the users leaves their other limits in place.
+	before, _ := getUsers(ctx, s.g)
 	ownName := s.g.cluster.UserName()
 	// Change the caller's own user last, because it may lose the right to change the others.
 	if i := slices.IndexFunc(changes, func(c userfile.Change) bool { return c.Name == ownName }); i >= 0 {
 		changes = slices.Concat(changes[:i], changes[i+1:], changes[i:i+1])
 	}
 	for i, c := range changes {
+		dropped := before.limitsMissingIn(c)
+		for _, rule := range dropped {
+			name, _, _ := strings.Cut(rule, "=")
+			c.Rules = append(c.Rules, access.LimitRule(name, 0))
+		}
 		if err := s.send(ctx, c, i == len(changes)-1); err != nil && i == 0 {
 			return err
 		} else if err != nil {
 			return fmt.Errorf("only %d of %d users are set, and the command can be run again: user %q: %w", i, len(changes), c.Name, err)
 		}
+		if len(dropped) > 0 {
+			fmt.Fprintf(s.stderr, "flotilla: warning: user %q no longer has %s, which its line lacks\n", c.Name, joinWords(dropped, "and"))
+		}
 	}
 	defer s.warn(ctx, changes)
 	return s.print(usersSetJSON{Users: report.ConvertAll(changes, func(c userfile.Change) string { return c.Name })}, "set "+report.CountWithNoun(len(changes), "user"))
+}
+
+// limitsMissingIn returns the rules of those limits of a user that a change does not name.
+func (us userList) limitsMissingIn(c userfile.Change) []string {
+	i, exists := slices.BinarySearchFunc(us.all, c.Name, func(u *access.User, name string) int { return strings.Compare(u.Name, name) })
+	if !exists {
+		return nil
+	}
+	return slices.DeleteFunc(access.LimitRules(access.LimitsOf(us.all[i])), func(limit string) bool {
+		name, _, _ := strings.Cut(limit, "=")
+		return slices.ContainsFunc(c.Rules, func(rule string) bool { return strings.HasPrefix(strings.ToLower(rule), name+"=") })
+	})
 }
 
 func (s *userSetter) readFile(stdin io.Reader) ([]userfile.Change, error) {
@@ -187,6 +238,9 @@ func (s *userSetter) send(ctx context.Context, c userfile.Change, isLast bool) e
 	response, err := changeAccess(ctx, s.g,
 		&flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: set}, Confirm: isLast})
 	s.unconfirmed = response.GetUnconfirmedNodes()
+	if err != nil && access.IsUnknownLimitError(err.Error()) {
+		return errors.New(access.LimitLevelRefusal)
+	}
 	return err
 }
 
@@ -210,7 +264,7 @@ func (s *userSetter) warn(ctx context.Context, changes []userfile.Change) {
 		switch {
 		case c.Name == ownName && (admin.IsDenied(err) || isLockedOut):
 			fmt.Fprintf(s.stderr, "flotilla: warning: %q is your own user, and may no longer manage users: %s\n", ownName, lockoutAdvice(s.g.cluster.TLS.Given()))
-		case u == nil:
+		case u == nil, access.AreOnlyLimits(c.Rules):
 		case !u.On && !slices.ContainsFunc(c.Rules, func(rule string) bool { return strings.EqualFold(rule, "off") }):
 			fmt.Fprintf(s.stderr, "flotilla: warning: user %q is off until it gets the rule on\n", u.Name)
 		case u.On && u.NoPass && u.Name == access.Default:

@@ -21,13 +21,16 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// If either field of GetUsersRequest is set, the response has only the revision. Release 0.3.0 ignores both.
+// If latest or await_revision is set, the response has only the revision. Release 0.3.0 ignores both.
 type GetUsersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// latest asks the config group, with a linearizable read.
 	Latest bool `protobuf:"varint,1,opt,name=latest,proto3" json:"latest,omitempty"`
 	// await_revision delays the response until the node has stored this revision of the users, for up to two seconds.
 	AwaitRevision uint64 `protobuf:"varint,2,opt,name=await_revision,json=awaitRevision,proto3" json:"await_revision,omitempty"`
+	// limits adds the rules max-rate=N and max-connections=N to the users that have such limits. Releases up to 0.6.0
+	// cannot parse these rules, and ignore the field.
+	Limits        bool `protobuf:"varint,3,opt,name=limits,proto3" json:"limits,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -74,6 +77,13 @@ func (x *GetUsersRequest) GetAwaitRevision() uint64 {
 		return x.AwaitRevision
 	}
 	return 0
+}
+
+func (x *GetUsersRequest) GetLimits() bool {
+	if x != nil {
+		return x.Limits
+	}
+	return false
 }
 
 type ChangeAccessRequest struct {
@@ -278,7 +288,8 @@ func (x *RestoreNote) GetThawed() bool {
 type SetUser struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// rules holds the arguments of ACL SETUSER.
+	// rules holds the arguments of ACL SETUSER. From feature level 7 on, they may include max-rate=N and
+	// max-connections=N, where 0 means unlimited.
 	Rules         [][]byte `protobuf:"bytes,2,rep,name=rules,proto3" json:"rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -813,10 +824,11 @@ var File_flotilla_v1_access_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x18flotilla/v1/access.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x19flotilla/v1/cluster.proto\"P\n" +
+	"\x18flotilla/v1/access.proto\x12\vflotilla.v1\x1a\x19flotilla/v1/closure.proto\x1a\x19flotilla/v1/cluster.proto\"h\n" +
 	"\x0fGetUsersRequest\x12\x16\n" +
 	"\x06latest\x18\x01 \x01(\bR\x06latest\x12%\n" +
-	"\x0eawait_revision\x18\x02 \x01(\x04R\rawaitRevision\"\xfd\x01\n" +
+	"\x0eawait_revision\x18\x02 \x01(\x04R\rawaitRevision\x12\x16\n" +
+	"\x06limits\x18\x03 \x01(\bR\x06limits\"\xfd\x01\n" +
 	"\x13ChangeAccessRequest\x121\n" +
 	"\bset_user\x18\x01 \x01(\v2\x14.flotilla.v1.SetUserH\x00R\asetUser\x12=\n" +
 	"\fdelete_users\x18\x02 \x01(\v2\x18.flotilla.v1.DeleteUsersH\x00R\vdeleteUsers\x12\x1a\n" +

@@ -3462,7 +3462,9 @@ type SlowRequest struct {
 	// spent_us is the time at the leader. It is 0 if that was too short to be measured.
 	SpentUs int64 `protobuf:"varint,14,opt,name=spent_us,json=spentUs,proto3" json:"spent_us,omitempty"`
 	// log_us is the part of spent_us for logging, replicating and applying.
-	LogUs         int64 `protobuf:"varint,15,opt,name=log_us,json=logUs,proto3" json:"log_us,omitempty"`
+	LogUs int64 `protobuf:"varint,15,opt,name=log_us,json=logUs,proto3" json:"log_us,omitempty"`
+	// user is the client's user. Releases up to 0.6.0 leave it empty.
+	User          string `protobuf:"bytes,16,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3600,6 +3602,13 @@ func (x *SlowRequest) GetLogUs() int64 {
 		return x.LogUs
 	}
 	return 0
+}
+
+func (x *SlowRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
 }
 
 // GroupLoad is the load of the requests that a group's leader has recently served.
@@ -8026,7 +8035,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06writes\x18\x03 \x01(\x04R\x06writes\x12\x16\n" +
 	"\x06others\x18\x04 \x01(\x04R\x06others\x12\x16\n" +
 	"\x06errors\x18\x05 \x01(\x04R\x06errors\x12\x1c\n" +
-	"\tlatencies\x18\x06 \x03(\x04R\tlatencies\"\x8f\x03\n" +
+	"\tlatencies\x18\x06 \x03(\x04R\tlatencies\"\xa3\x03\n" +
 	"\vSlowRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\x04R\x06nodeId\x12\x15\n" +
 	"\x06end_ms\x18\x02 \x01(\x03R\x05endMs\x12\x17\n" +
@@ -8045,7 +8054,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"delayed_us\x18\r \x01(\x03R\tdelayedUs\x12\x19\n" +
 	"\bspent_us\x18\x0e \x01(\x03R\aspentUs\x12\x15\n" +
-	"\x06log_us\x18\x0f \x01(\x03R\x05logUsB\b\n" +
+	"\x06log_us\x18\x0f \x01(\x03R\x05logUs\x12\x12\n" +
+	"\x04user\x18\x10 \x01(\tR\x04userB\b\n" +
 	"\x06_shard\"r\n" +
 	"\tGroupLoad\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x1f\n" +

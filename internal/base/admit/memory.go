@@ -39,6 +39,16 @@ type Reservation struct {
 	ended   bool
 }
 
+// BytesOf returns the size of a reservation, which may be nil.
+func BytesOf(r *Reservation) int {
+	if r == nil {
+		return 0
+	}
+	r.owner.gate.mu.Lock()
+	defer r.owner.gate.mu.Unlock()
+	return r.bytes
+}
+
 // Allowance returns how many bytes of requests the connection may have in progress without asking, and likewise of
 // replies. It is AllowanceMax, unless the node has very many connections.
 func (o *Owner) Allowance() int {

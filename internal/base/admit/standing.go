@@ -1,6 +1,9 @@
 package admit
 
-import "fmt"
+import (
+	"fmt"
+	"math"
+)
 
 var errNoStandingRoom = fmt.Errorf("%w: it has no memory for more connections, watches or subscriptions (see flotilla top, and start --memory)", ErrBusy)
 
@@ -20,6 +23,14 @@ type standing struct {
 }
 
 func (g *Gate) standingLimit() int { return g.Budget().Share(4) }
+
+// StandingLimitOf returns the limit of the standing memory at an owner's node.
+func StandingLimitOf(o *Owner) int {
+	if o == nil {
+		return math.MaxInt
+	}
+	return o.gate.standingLimit()
+}
 
 // ReserveConnection reserves the memory of the connection itself until Close, or returns ErrBusy. The last 64th of
 // the standing memory is only for connections to the gRPC port, because the commands of operators use that port.

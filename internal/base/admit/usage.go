@@ -20,6 +20,8 @@ type counters struct {
 	received, sent     atomic.Int64
 	// waited is the sum of the finished waits, in nanoseconds.
 	waited atomic.Int64
+	// limitWaiters is the number of requests that wait for the rate of their user.
+	limitWaiters atomic.Int64
 	// timed is the processor time of programs and scans, in nanoseconds.
 	timed atomic.Int64
 }
@@ -68,6 +70,28 @@ func (o *Owner) CountSent(bytes int) {
 func CountTime(o *Owner, used time.Duration) {
 	if o != nil {
 		o.counters.timed.Add(int64(used))
+	}
+}
+
+// BeginLimitWait counts a request that waits for the rate of its user, until EndLimitWait.
+func BeginLimitWait(o *Owner) {
+	if o != nil {
+		o.counters.limitWaiters.Add(1)
+	}
+}
+
+// EndLimitWait counts the end of such a wait.
+func EndLimitWait(o *Owner, waited time.Duration) {
+	if o != nil {
+		o.counters.limitWaiters.Add(-1)
+		o.counters.waited.Add(int64(waited))
+	}
+}
+
+// CountLimitRefusal counts work that a limit of its user has refused. That is no sign of an overloaded node.
+func CountLimitRefusal(o *Owner) {
+	if o != nil {
+		o.counters.refusals.Add(1)
 	}
 }
 
@@ -156,7 +180,7 @@ func (s *sample) add(o *Owner) {
 	sum.timed += current.timed - before.timed
 	if !o.Gone() {
 		sum.Connections++
-		sum.Waiting += o.memoryFlow.waiters + o.claimFlow.waiters + o.processorFlow.waiters
+		sum.Waiting += o.memoryFlow.waiters + o.claimFlow.waiters + o.processorFlow.waiters + int(o.counters.limitWaiters.Load())
 		for i := range o.gate.uploads.lanes {
 			if f := o.gate.uploads.lanes[i].window.flows[o]; f != nil {
 				sum.Waiting += f.waiters

@@ -72,6 +72,7 @@ const (
 	//   - a connection for large log entries
 	//   - compressed messages between zones
 	//   - events for clears, the hosts of orders, and separate limits for the events of people
+	//   - limits of users
 	Level7 = 7
 )
 

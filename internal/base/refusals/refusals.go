@@ -25,6 +25,7 @@ const (
 	NotJoined      = flotillav1.RefusalDetail_NOT_JOINED
 	NodeRemoved    = flotillav1.RefusalDetail_NODE_REMOVED
 	ShardNotLost   = flotillav1.RefusalDetail_SHARD_NOT_LOST
+	Limited        = flotillav1.RefusalDetail_LIMITED
 )
 
 // Detail returns the wire form of a kind without subjects.

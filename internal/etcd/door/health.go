@@ -32,7 +32,7 @@ func (s *Server) checkHealth(ctx context.Context) error {
 	}
 	c, isAllowed := s.identify(ctx, catalog.Read)
 	if isAllowed {
-		_, err := s.admitAndDescribeAs(ctx, purpose{scheduler: s.scheduler, use: catalog.Read, need: needsResponse})
+		_, err := s.admitAndDescribeAs(ctx, purpose{scheduler: s.scheduler, use: catalog.Read, need: needsResponse, isExempt: true})
 		return err
 	}
 	_, err := virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Scheduler: s.healthScheduler}.Describe(ctx)

@@ -124,7 +124,7 @@ func (v *leaseService) renewAll(stream pb.Lease_LeaseKeepAliveServer, leaseIDs [
 	// the client's other work.
 	ctx := admit.WithOwner(stream.Context(), nil)
 	for ids := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(leaseIDs))), store.RenewalsMax) {
-		admittedCall, err := v.s.admitAs(ctx, purpose{scheduler: v.s.leaseScheduler, use: writeRights, isLaterRequest: true})
+		admittedCall, err := v.s.admitAs(ctx, purpose{scheduler: v.s.leaseScheduler, use: writeRights, isLaterRequest: true, isExempt: true})
 		if err != nil {
 			return err
 		}

@@ -266,7 +266,7 @@ func (s *Server) observeCall(ctx context.Context, q any, info *grpc.UnaryServerI
 	defer s.calls.Add(-1)
 	began := time.Now()
 	a, err := handle(ctx, q)
-	s.options.Observe(info.FullMethod, time.Since(began), err)
+	s.options.Observe(info.FullMethod, time.Since(began)-admitrpc.TimeLimited(ctx), err)
 	return a, err
 }
 

@@ -2,6 +2,7 @@ package door
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/raft"
 )
@@ -67,6 +69,8 @@ type purpose struct {
 	// isLaterRequest is true for the requests of a stream after its first. They wait for a leader, even if the client
 	// has asked that the stream fail at once without one.
 	isLaterRequest bool
+	// isExempt is true if the call does not count against the rate of its user.
+	isExempt bool
 }
 
 // admitted is a call that has passed the checks of Server.admit.
@@ -97,12 +101,29 @@ func (s *Server) admitAs(ctx context.Context, p purpose) (*admitted, error) {
 		return nil, err
 	}
 	admit.OwnerOf(ctx).SetUser(admittedCall.Name)
+	if err := s.applyUserLimits(ctx, admittedCall.user, p.isExempt); err != nil {
+		return nil, err
+	}
 	if !p.isLaterRequest {
 		if err := s.checkLeader(ctx, admittedCall.Name); err != nil {
 			return nil, err
 		}
 	}
 	return admittedCall, s.chargeRateLimit(ctx, admittedCall)
+}
+
+// applyUserLimits counts the connection of a call for its user, and charges the call to the user's rate. A call that
+// takes several steps, such as Lock, is charged once.
+func (s *Server) applyUserLimits(ctx context.Context, user string, isExempt bool) error {
+	if err := admitrpc.LogIn(ctx, access.LimiterOf(s.options.Users), user).Claim(); err != nil || isExempt {
+		return admitrpc.Refusal(err)
+	}
+	err := admitrpc.TakeTurn(ctx)
+	if err != nil && !errors.Is(err, admit.ErrBusy) {
+		// Clients recognize this error by its exact text.
+		return rpctypes.ErrGRPCRequestTooManyRequests
+	}
+	return err
 }
 
 // mayRead checks the rights of a long call again.

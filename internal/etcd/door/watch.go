@@ -15,6 +15,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
@@ -149,12 +150,26 @@ func (w *watchStream) receive(requests chan<- *pb.WatchRequest, receiveErrors ch
 		// Release the memory that was reserved for the request. The stream may be waiting for memory, and must not hold
 		// a reservation meanwhile.
 		admitrpc.KeepRequestMemory(w.ctx)()
+		if err := w.takeTurn(); err != nil {
+			receiveErrors <- err
+			return
+		}
 		select {
 		case requests <- q:
 		case <-w.ctx.Done():
 			return
 		}
 	}
+}
+
+// takeTurn charges a request on the stream to the rate of its user.
+func (w *watchStream) takeTurn() error {
+	seat := admitrpc.SeatOf(w.ctx)
+	seat.Count(1)
+	if seat.TryTake(1) {
+		return nil
+	}
+	return admitrpc.Refusal(seat.Wait(w.ctx, userlimit.Request{Commands: 1}))
 }
 
 // A watcher counts as one more watch for every watcherBytes of keys and filters, so that MaxWatches also bounds memory.

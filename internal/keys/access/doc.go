@@ -8,6 +8,7 @@
 //	checker.go             checks the commands that run at a leader, and each key that they open
 //	refusal.go, log.go     explain and record refusals
 //	table.go               the users that a node knows
+//	limits.go              the rules for a user's rate and connections
 //	caller.go              identifies the sender of a gRPC call
 //
 // The config group stores the rules of each user as text (see [Edit]), and publishes them with the shard map. [User]

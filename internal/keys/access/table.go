@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -89,6 +90,7 @@ func (t *Table) Replaced() <-chan struct{} { return t.replaced }
 type Users struct {
 	Log Log
 
+	limiter  *userlimit.Limiter
 	table    atomic.Pointer[Table]
 	shardMap atomic.Pointer[shardmap.Map]
 	// mu serializes updates of table and shardMap.
@@ -101,11 +103,12 @@ type Users struct {
 
 // NewUsers returns a Users that contains only Default.
 func NewUsers() *Users {
-	us := new(Users)
+	us := &Users{limiter: userlimit.New()}
 	us.Hold()
 	us.EndHold()
 	t := newTable(shardmap.Access{}, new(Table))
 	t.Provisional = true
+	us.limiter.SetUsers(t.limitsByName())
 	us.table.Store(t)
 	return us
 }
@@ -123,8 +126,11 @@ func (us *Users) Follow(m *shardmap.Map) {
 	oldTable := us.Table()
 	oldMap := us.Map()
 	if oldMap == nil || oldMap.ClusterID != m.ClusterID || !sameAccess(oldMap.Access, m.Access) {
-		us.replace(newTable(m.Access, oldTable), oldTable.suspended != nil)
+		t := newTable(m.Access, oldTable)
+		us.limiter.SetUsers(t.limitsByName())
+		us.replace(t, oldTable.suspended != nil)
 	}
+	us.limiter.SetNodes(len(m.Nodes))
 	us.shardMap.Store(m)
 }
 
@@ -182,6 +188,9 @@ func newTable(a shardmap.Access, oldTable *Table) *Table {
 	t := &Table{Revision: a.Revision, Enforced: a.Enforced, byName: make(map[string]*User, len(a.Users)+1), rulesByName: make(map[string]string, len(a.Users)+1),
 		replaced: make(chan struct{})}
 	for _, storedUser := range slices.Concat([]shardmap.User{{Name: Default, Rules: defaultRules}}, a.Users) {
+		if storedUser.Rules != "" && hasInitialRights(storedUser.Name, storedUser.Rules) {
+			storedUser = shardmap.User{Name: Default, Rules: defaultRules + "\n" + storedUser.Rules}
+		}
 		u := oldTable.byName[storedUser.Name]
 		if u == nil || u.Revision != storedUser.Revision || oldTable.rulesByName[storedUser.Name] != storedUser.Rules {
 			u = Parse(storedUser.Name, storedUser.Rules)

@@ -11,6 +11,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
@@ -52,7 +53,8 @@ func (p Password) String() string { return hex.EncodeToString(p[:]) }
 // User is a user with its rules. It must not be changed.
 type User struct {
 	Name string
-	// Revision is the revision of the shard map in which the user last changed. It is 0 for an unmodified Default.
+	// Revision is the revision of the shard map in which the user last changed. It is 0 for a Default whose rights
+	// were never changed.
 	Revision uint64
 	// On is true if the user may log in.
 	On bool
@@ -65,6 +67,7 @@ type User struct {
 
 	// payloadFlag is Redis's sanitize-payload or skip-sanitize-payload. It is stored, but has no effect.
 	payloadFlag  string
+	limits       userlimit.Limits
 	unrestricted bool
 	// suspended is true in the copies without rights that Users.Suspend makes.
 	suspended bool
@@ -112,8 +115,9 @@ func Edit(name, storedRules string, rules []string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if storedRules == "" && name == Default {
-		storedRules = defaultRules
+	keepsInitialRights := hasInitialRights(name, storedRules) && AreOnlyLimits(rules)
+	if hasInitialRights(name, storedRules) {
+		storedRules = defaultRules + "\n" + storedRules
 	}
 	u := Parse(name, storedRules)
 	for _, rule := range rules {
@@ -124,7 +128,14 @@ func Edit(name, storedRules string, rules []string) (string, error) {
 			return "", fmt.Errorf("rule %q: %w", rule, err)
 		}
 	}
-	return strings.Join(u.Rules(), "\n"), nil
+	switch {
+	case keepsInitialRights:
+		return LimitRule(MaxRate, u.limits.Rate) + "\n" + LimitRule(MaxConnections, u.limits.Connections), nil
+	case storedRules == "" && AreOnlyLimits(rules):
+		// A new user is off, so creating it would lock out the certificate with its name.
+		return "", fmt.Errorf("there is no user %q to limit: create it with rules such as on", name)
+	}
+	return strings.Join(RulesWithLimits(u), "\n"), nil
 }
 
 // redisError is an error with the same text as in Redis.
@@ -211,8 +222,9 @@ func (u *User) apply(rule string, lenient bool) error {
 	case word == "clearselectors":
 		u.Selectors = u.Selectors[:1]
 	case word == "reset":
-		*u = *Nobody(u.Name)
-		u.payloadFlag = "sanitize-payload"
+		*u = User{Name: u.Name, Selectors: []Selector{newSelector()}, payloadFlag: "sanitize-payload", limits: u.limits}
+	case IsLimitRule(word):
+		return u.applyLimit(word)
 	case strings.ContainsAny(word[:1], "><#!"):
 		return u.applyPassword(rule[0], rule[1:])
 	case word[0] == '(' && strings.HasSuffix(word, ")"):
@@ -273,7 +285,7 @@ func (u *User) Flags() []string {
 	return flags
 }
 
-// Rules returns the rules that recreate this user, in the order of ACL LIST.
+// Rules returns the rules that recreate this user without its limits, in the order of ACL LIST.
 func (u *User) Rules() []string {
 	rules := u.Flags()
 	for _, p := range u.Passwords {

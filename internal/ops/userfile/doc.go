@@ -4,6 +4,7 @@
 //
 //	user NAME RULE...
 //
-// It has two extensions. A line that begins with # is a comment, and a word that begins with a quotation mark is a Go
-// string literal.
+// It has three extensions. A line that begins with # is a comment, and a word that begins with a quotation mark is a Go
+// string literal. The rules max-rate=N and max-connections=N are limits. If the line of the user "default" has nothing
+// else, that user keeps its rights.
 package userfile

@@ -36,13 +36,20 @@ func Write(out io.Writer, users ...*access.User) error {
 }
 
 func writeUser(out io.Writer, u *access.User) error {
-	line := "user " + strings.Join(report.ConvertAll(append([]string{u.Name}, u.Rules()...), report.PrintableKey), " ")
+	text := lineOf(u.Name, access.RulesWithLimits(u))
 	if IsUnchanged(u) {
-		// Loading this line would count as a change, and then enforcing rights would no longer lock the user "default".
-		line = "# unchanged: " + line
+		// Loading the rights would count as a change, and then enforcing rights would no longer lock the user "default".
+		text = "# unchanged: " + lineOf(u.Name, u.Rules())
+		if limitRules := access.LimitRules(access.LimitsOf(u)); len(limitRules) > 0 {
+			text += lineOf(u.Name, limitRules)
+		}
 	}
-	_, err := fmt.Fprintln(out, line)
+	_, err := io.WriteString(out, text)
 	return err
+}
+
+func lineOf(name string, rules []string) string {
+	return "user " + strings.Join(report.ConvertAll(append([]string{name}, rules...), report.PrintableKey), " ") + "\n"
 }
 
 // Change holds the arguments of ACL SETUSER.
@@ -51,7 +58,8 @@ type Change struct {
 	Rules []string
 }
 
-// Read reads and validates a file. It returns one change for each user, which replaces all of that user's rules.
+// Read reads and validates a file. It returns one change for each user, which replaces all of that user's rights.
+// It keeps the limits that the file does not name.
 func Read(file io.Reader) ([]Change, error) {
 	content, err := io.ReadAll(io.LimitReader(file, bytesMax+1))
 	if err != nil {
@@ -65,7 +73,7 @@ func Read(file io.Reader) ([]Change, error) {
 		return nil, fmt.Errorf("the file is %w", err)
 	}
 	var changes []Change
-	lineOf, size := make(map[string]int), 0
+	lineNumbers, size := make(map[string]int), 0
 	for i, line := range strings.Split(text, "\n") {
 		line = strings.Trim(line, Blanks)
 		if line == "" || line[0] == '#' {
@@ -75,11 +83,11 @@ func Read(file io.Reader) ([]Change, error) {
 		if err != nil {
 			return nil, fmt.Errorf("line %d: %s", i+1, report.Printable(err.Error()))
 		}
-		if earlier := lineOf[c.Name]; earlier != 0 {
+		if earlier := lineNumbers[c.Name]; earlier != 0 {
 			return nil, fmt.Errorf("line %d: user %q is already on line %d", i+1, c.Name, earlier)
 		}
 		changes = append(changes, c)
-		lineOf[c.Name] = i + 1
+		lineNumbers[c.Name] = i + 1
 		size += len(c.Name) + len(stored)
 		if len(changes) > limits.UsersMax || size > limits.UsersBytesMax {
 			return nil, fmt.Errorf("line %d: a cluster has at most %d users, with %s of rules", i+1, limits.UsersMax, bytesize.Text(limits.UsersBytesMax))
@@ -98,6 +106,9 @@ func parseLine(line string) (c Change, stored string, err error) {
 		return c, "", errors.New("want user NAME RULE..., as flotilla user list prints it")
 	}
 	c = Change{words[1], slices.Concat(strings.Fields(clearRules), words[2:])}
+	if c.Name == access.Default && access.AreOnlyLimits(words[2:]) {
+		c.Rules = words[2:]
+	}
 	stored, err = access.Edit(c.Name, "", c.Rules)
 	return c, stored, err
 }

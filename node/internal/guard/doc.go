@@ -4,6 +4,7 @@
 //	login.go     which user does a password authenticate?
 //	methods.go   what does each method need?
 //	guard.go     the interceptors that check the caller's rights, for each call and for each message of a stream
+//	limits.go    which calls count against the limits of their user?
 //	clients.go   which clients have called recently, and which of them would be refused?
 //	restores.go  who restores a backup?
 //	events.go    who may see the names in an event?

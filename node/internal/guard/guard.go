@@ -98,6 +98,9 @@ func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 	if err := c.authorize(request); err != nil {
 		return nil, err
 	}
+	if err := c.applyLimits(ctx); err != nil {
+		return nil, err
+	}
 	response, err := handle(access.WithCaller(ctx, c), request)
 	if err == nil && hasRestored(response) {
 		g.noteRestore(ctx, c, request)
@@ -115,6 +118,9 @@ func (g *Guard) stream(server any, stream grpc.ServerStream, info *grpc.StreamSe
 	}
 	s := &guardedStream{ServerStream: stream, caller: c, ctx: access.WithCaller(stream.Context(), c), hasOneRequest: !info.IsClientStream}
 	if err := s.check(); err != nil {
+		return err
+	}
+	if err := c.applyLimits(stream.Context()); err != nil {
 		return err
 	}
 	return handle(server, s)
@@ -250,6 +256,8 @@ func (s *guardedStream) check() error {
 	if err := s.caller.authorize(s.request); err != nil {
 		return err
 	}
+	// A stream may have been opened before its user existed.
+	s.caller.countConnection(s.ctx)
 	s.authorizedAs.Store(current)
 	return nil
 }

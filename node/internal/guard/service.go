@@ -31,7 +31,11 @@ func (g *Guard) GetUsers(ctx context.Context, r *flotillav1.GetUsersRequest) (*f
 	}
 	response := &flotillav1.Users{Revision: t.Revision, Enforced: t.Enforced}
 	for _, u := range t.Users() {
-		response.Users = append(response.Users, &flotillav1.User{Name: u.Name, Rules: []byte(strings.Join(u.Rules(), "\n")), Revision: u.Revision})
+		rules := u.Rules()
+		if r.GetLimits() {
+			rules = access.RulesWithLimits(u)
+		}
+		response.Users = append(response.Users, &flotillav1.User{Name: u.Name, Rules: []byte(strings.Join(rules, "\n")), Revision: u.Revision})
 	}
 	return response, nil
 }

@@ -12,5 +12,5 @@
 // # What it refuses
 //
 // Metrics can be read without a password, so none names a key. No metric has a series for each group or virtual etcd,
-// because there may be thousands.
+// because there may be thousands. For the same reason, only a limited number of users have their own series.
 package metrics

@@ -13,8 +13,10 @@ import (
 	"google.golang.org/grpc/peer"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/base/requests"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
@@ -22,7 +24,8 @@ import (
 
 // GRPCCalls measures the requests of clients at the gRPC port. Requests from other nodes
 // are not counted, because those nodes have counted them. Redirects are not counted either,
-// because the client repeats the request at another node.
+// because the client repeats the request at another node. Waits and refusals that the limits of a user cause are
+// left out, because they say nothing about the node.
 type GRPCCalls struct {
 	byKind    [requests.KindCount]requests.Counter
 	slowCount atomic.Uint64
@@ -91,6 +94,8 @@ func (s *measuredStream) SendMsg(m any) error {
 type clientCalls struct {
 	totals *GRPCCalls
 	client string
+	// ctx is the context of the gRPC call, which knows its user.
+	ctx context.Context
 
 	mu sync.Mutex
 	// unanswered is keyed by request ID.
@@ -114,7 +119,7 @@ type openCall struct {
 }
 
 func newClientCalls(totals *GRPCCalls, ctx context.Context) *clientCalls {
-	c := &clientCalls{totals: totals, unanswered: make(map[uint64]openCall)}
+	c := &clientCalls{totals: totals, ctx: ctx, unanswered: make(map[uint64]openCall)}
 	if caller, ok := peer.FromContext(ctx); ok {
 		c.client = caller.Addr.String()
 	}
@@ -155,9 +160,10 @@ func (c *clientCalls) recordResponses(now time.Time, batch []*flotillav1.Respons
 		}
 		delete(c.unanswered, r.GetId())
 		invalid, failed, isRedirect := outcomeOf(r)
-		if isRedirect {
+		if isRedirect || r.GetRefusal().GetKind() == refusals.Limited {
 			continue
 		}
+		call.arrivedAt = call.arrivedAt.Add(time.Duration(r.GetLimitedUs()) * time.Microsecond)
 		took := now.Sub(call.arrivedAt)
 		n := call.commands - countRefused(r) // The client sends refused commands again.
 		if n <= 0 {
@@ -166,7 +172,9 @@ func (c *clientCalls) recordResponses(now time.Time, batch []*flotillav1.Respons
 		c.totals.byKind[call.kind].Add(took, n, n*invalid, n*failed)
 		if took >= requests.SlowTime {
 			c.totals.slowCount.Add(uint64(n))
-			c.totals.Slow.Add(call.slowRequest(c.client, now, r, invalid+failed > 0))
+			slow := call.slowRequest(c.client, now, r, invalid+failed > 0)
+			slow.User = strings.ToValidUTF8(admitrpc.SeatOf(c.ctx).User(), "?")
+			c.totals.Slow.Add(slow)
 		}
 	}
 }

@@ -14,8 +14,9 @@ func (m *Metrics) ExportTLS(expires func() time.Time) {
 		func() float64 { return float64(expires().Unix()) })
 }
 
-// ExportAccess exports the refusals in the log of the users.
+// ExportAccess exports what the users do, and the refusals in their log.
 func (m *Metrics) ExportAccess(users *access.Users) {
+	m.registry.MustRegister(userCollector{access.LimiterOf(users)})
 	for reason := range users.Log.Counts() {
 		m.registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Namespace: "flotilla", Name: "access_refusals_total", ConstLabels: prometheus.Labels{"reason": reason.String()},

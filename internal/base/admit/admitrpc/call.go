@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
 )
 
 const (
@@ -31,6 +32,11 @@ type Call struct {
 	waiting atomic.Bool
 	// uncountedBytes is the size of the replies since the last one that was counted as unsent.
 	uncountedBytes int
+
+	// seat, isCharged and limitedNs are set by LogIn and TakeTurn.
+	seat      atomic.Pointer[userlimit.Seat]
+	isCharged atomic.Bool
+	limitedNs atomic.Int64
 
 	// mu guards the following fields. A goroutine that receives may outlive the handler.
 	mu               sync.Mutex

@@ -113,6 +113,7 @@ type Conn struct {
 	// unsentBytes is the size of the replies that the client has not read.
 	unsentBytes atomic.Int64
 	uploads     uploads
+	seats       seats
 }
 
 // register gives the connection an owner, if the node has memory for it.
@@ -198,6 +199,7 @@ func (c *Conn) Write(b []byte) (written int, err error) {
 func (c *Conn) Close() error {
 	c.closed.Store(true)
 	c.registeredOwner.Load().Close()
+	c.seats.close()
 	return c.Conn.Close()
 }
 

@@ -25,6 +25,11 @@
 // need large windows. gRPC has only one window size for each server, so there are two
 // servers, and the first HTTP/2 frame of a connection selects one; see [wire.ReadPreface].
 //
+// # Limits of users
+//
+// An interceptor or a handler that has authenticated a call passes its user to [LogIn], and charges the call with
+// [TakeTurn]; see package userlimit.
+//
 // # Replies
 //
 // gRPC queues a reply of any size at once. The server counts it as pending until gRPC has written it, so that the gate

@@ -1,0 +1,112 @@
+package requests
+
+import (
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+)
+
+// Commands returns what requests count against the rate of their user: one for each operation, or for each command of
+// a frame. Probes count nothing, and neither do the steps that only check or end a transaction.
+func Commands(all ...*flotillav1.Request) (sum int) {
+	for _, q := range all {
+		if isProbe(q) {
+			continue
+		}
+		n := max(len(q.GetOps()), len(q.GetOtherwise()))
+		for _, p := range q.GetTxn().GetParts() {
+			if isCheck := p.GetCheck() && q.Txn.Step == flotillav1.Txn_READ; !isCheck {
+				n += max(len(p.GetOps()), len(p.GetOtherwise()), 1)
+			}
+		}
+		for _, c := range frame.Commands(q.GetFrame()) {
+			if !c.IsSkipped() {
+				n++
+			}
+		}
+		if n == 0 && q.GetTxn() == nil {
+			n = 1
+		}
+		sum += n
+	}
+	return sum
+}
+
+func isProbe(q *flotillav1.Request) bool {
+	return len(q.GetOps())+len(q.GetFrame()) == 0 && wire.IsProbe(q)
+}
+
+// CommandsRun returns how many of the commands of a request the response uses up. The others count when the client
+// sends them again, or have been counted before.
+func CommandsRun(r *flotillav1.Response, commands int) int {
+	switch r.Code {
+	case flotillav1.Code_NOT_LEADER, flotillav1.Code_MOVED, flotillav1.Code_ELSEWHERE, flotillav1.Code_UNAVAILABLE,
+		flotillav1.Code_NO_QUORUM, flotillav1.Code_BUSY, flotillav1.Code_SESSION_EXPIRED:
+		return 0
+	}
+	if r.Replayed {
+		return 0
+	}
+	if len(r.Frame) == 0 {
+		return commands
+	}
+	answered := 0
+	for answer, rest, ok := frame.CutAnswer(r.Frame); ok; answer, rest, ok = frame.CutAnswer(rest) {
+		if len(answer) > 0 {
+			answered++
+		}
+	}
+	return min(answered, commands)
+}
+
+// TrimFrame makes the group refuse all but the first commands of a frame, so that it does not use up the rate of its
+// user for long. The client sends the others again one by one.
+func TrimFrame(q *flotillav1.Request, commandsMax int) {
+	for i, c := range frame.Commands(q.GetFrame()) {
+		if i >= commandsMax {
+			c.Skip()
+		}
+	}
+}
+
+// Exemption says whether a request may pass those that wait for the rate of their user.
+type Exemption uint8
+
+const (
+	// NotExempt is for ordinary requests.
+	NotExempt Exemption = iota
+	// Free is for requests that cannot carry a command: probes, renewals of owners, and steps that only end a transaction.
+	Free
+	// LaterStep is for a step that claims to continue a transaction, and has operations.
+	LaterStep
+)
+
+// ExemptionOf returns the exemption of a request of the named user.
+func ExemptionOf(user string, q *flotillav1.Request) Exemption {
+	txn := q.GetTxn()
+	switch {
+	case isProbe(q), q.GetWaitToken() != 0:
+		return Free
+	case len(q.GetFrame())+len(q.GetCompares())+len(q.GetOtherwise())+len(q.GetPrograms()) > 0:
+		return NotExempt
+	case txn == nil && len(q.GetOps()) == 1 && (renewsOwnLease(user, q.Ops[0]) || renewsOwnLease("", q.Ops[0])):
+		return Free
+	case txn == nil || len(q.GetOps()) > 0:
+		return NotExempt
+	}
+	switch txn.Step {
+	case flotillav1.Txn_RESOLVE, flotillav1.Txn_ASK, flotillav1.Txn_LIFT:
+		if len(txn.Parts) == 0 {
+			return Free
+		}
+	case flotillav1.Txn_DECIDE:
+		if len(txn.Participants) > 0 {
+			return LaterStep
+		}
+	case flotillav1.Txn_READ:
+		if Commands(q) == 0 {
+			return LaterStep
+		}
+	}
+	return NotExempt
+}

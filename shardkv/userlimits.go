@@ -1,0 +1,136 @@
+package shardkv
+
+import (
+	"context"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
+)
+
+// The requests of a user with limits wait here, before anything else knows of them. The stream is still read meanwhile.
+// So renewals and later steps of transactions pass, the client's probes are answered, and each request is refused while
+// its caller still waits for it.
+
+// waitingRequestBytes is the memory of a waiting request, besides its encoded size.
+const waitingRequestBytes = 1 << 10
+
+// submitWithinLimits is submitAll for a message that has arrived over gRPC.
+func (s *Server) submitWithinLimits(
+	caller access.Caller, all []*flotillav1.Request, done func(*flotillav1.Response), origin *origin, message *messageMemory,
+) {
+	seat := admitrpc.SeatOf(origin.ctx)
+	if !seat.IsLimited() {
+		if seat != nil {
+			seat.Count(requests.Commands(all...))
+		}
+		s.submitAll(caller, all, done, origin, message)
+		return
+	}
+	for _, q := range all {
+		r := &limitedRequest{server: s, caller: caller, origin: origin, seat: seat, request: q, done: done}
+		r.begin(message)
+	}
+}
+
+// limitedRequest is a request of a user with limits.
+type limitedRequest struct {
+	server  *Server
+	caller  access.Caller
+	origin  *origin
+	seat    *userlimit.Seat
+	request *flotillav1.Request
+	done    func(*flotillav1.Response)
+
+	// commands is what the request is charged.
+	commands int
+	waited   time.Duration
+}
+
+func (r *limitedRequest) begin(message *messageMemory) {
+	q, seat := r.request, r.seat
+	requests.TrimFrame(q, seat.Burst())
+	r.commands = requests.Commands(q)
+	seat.Count(r.commands)
+	switch exemption := requests.ExemptionOf(seat.User(), q); {
+	case exemption == requests.Free:
+		r.commands = 0
+	case exemption == requests.LaterStep && seat.TryTakeForLaterStep(r.commands):
+	case !seat.TryTake(r.commands):
+		message.releaseShare()
+		r.wait()
+		return
+	}
+	r.submit(message)
+}
+
+func (r *limitedRequest) submit(message *messageMemory) {
+	r.server.submitAll(r.caller, []*flotillav1.Request{r.request}, r.answer, r.origin, message)
+}
+
+// wait runs or refuses the request later. It leaves half of the caller's time for running it.
+func (r *limitedRequest) wait() {
+	q, began := r.request, time.Now()
+	patience := serverTimeout(q.TimeoutMs) / 2
+	if deadline, ok := r.origin.ctx.Deadline(); ok {
+		patience = max(min(patience, deadline.Sub(began)/2), 1)
+	}
+	bytes := q.SizeVT()
+	turn := userlimit.Request{Commands: r.commands, Bytes: bytes + waitingRequestBytes, Patience: patience}
+	r.seat.Enqueue(turn, func(err error) {
+		r.waited = time.Since(began)
+		if err != nil {
+			r.done(&flotillav1.Response{Id: q.Id, Code: flotillav1.Code_BUSY, Message: err.Error(), Refusal: refusals.Detail(refusals.Limited)})
+			return
+		}
+		waitedMs := uint32(r.waited.Milliseconds())
+		if q.TimeoutMs > waitedMs {
+			q.TimeoutMs -= waitedMs
+		}
+		q.PatienceMs -= min(q.PatienceMs, waitedMs)
+		r.submitWithMemory(bytes)
+	})
+}
+
+// submitWithMemory replaces the reservation that the request has given up, and submits it.
+func (r *limitedRequest) submitWithMemory(bytes int) {
+	if bytes <= smallMessageBytes {
+		r.submit(nil)
+		return
+	}
+	submit := func(reservation *admit.Reservation) {
+		message := &messageMemory{release: reservation.End}
+		message.requests.Store(1)
+		r.submit(message)
+	}
+	if reservation, ok := r.origin.client.TryTake(bytes * admit.RequestCopies); ok {
+		submit(reservation)
+		return
+	}
+	go func() { // The goroutine ends with the stream, or with the request's time.
+		ctx, cancel := context.WithTimeout(r.origin.ctx, serverTimeout(r.request.TimeoutMs))
+		defer cancel()
+		reservation, err := admitrpc.Take(ctx, bytes*admit.RequestCopies)
+		if err != nil {
+			refusal := r.server.notAdmitted(err)
+			refusal.Id = r.request.Id
+			r.answer(refusal)
+			return
+		}
+		submit(reservation)
+	}()
+}
+
+// answer passes a response on. It gives back the charge for commands that the client will send again.
+func (r *limitedRequest) answer(response *flotillav1.Response) {
+	if response.WaitCheck == nil {
+		r.seat.GiveBack(r.commands - requests.CommandsRun(response, r.commands))
+		response.LimitedUs = uint64(r.waited.Microseconds())
+	}
+	r.done(response)
+}

@@ -1,0 +1,435 @@
+package virtual
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
+	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
+	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/node"
+)
+
+// batchCluster is a cluster with the users batch and ops.
+type batchCluster struct {
+	*nodetest.Cluster
+	t   *testing.T
+	ops *conn
+	// etcdToken is the token of batch.
+	etcdToken string
+}
+
+func withBatchUser(t *testing.T, nodes int, test func(*testing.T, *batchCluster)) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
+		c.Bootstrap(nodes, cluster.Shape{Groups: 3})
+		m := &batchCluster{Cluster: c, t: t, ops: connTo(c, 0), etcdToken: "YmF0Y2ggc2VjcmV0"}
+		m.must(m.ops, "ACL SETUSER ops on >secret ~* &* +@all")
+		m.must(m.ops, "AUTH ops secret")
+		m.set("batch on >secret ~* &* +@all")
+		test(t, m)
+	})
+}
+
+func (m *batchCluster) must(c *conn, command string) any {
+	m.t.Helper()
+	reply, err := c.do(command)
+	if err != nil {
+		m.t.Fatalf("%s: %v", command, err)
+	}
+	return reply
+}
+
+func (m *batchCluster) set(userAndRules string) { m.must(m.ops, "ACL SETUSER "+userAndRules) }
+
+// redis returns a connection of batch to the first node.
+func (m *batchCluster) redis() *conn {
+	c := connTo(m.Cluster, 0)
+	m.must(c, "AUTH batch secret")
+	return c
+}
+
+func (m *batchCluster) goClient(user string, timeout time.Duration) *client.Client {
+	kv, err := client.New(client.Options{Servers: m.Servers(), User: user, Password: "secret", Timeout: timeout,
+		Dialer: &client.GRPCDialer{Options: []grpc.DialOption{m.DialOption()}}})
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	m.t.Cleanup(func() { kv.Close() })
+	return kv
+}
+
+func (m *batchCluster) etcdConn() *grpc.ClientConn {
+	c, err := grpc.NewClient("passthrough:///"+m.Etcd(0), m.DialOption(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	m.t.Cleanup(func() { c.Close() })
+	return c
+}
+
+func (m *batchCluster) etcdPut(c *grpc.ClientConn) error {
+	_, err := pb.NewKVClient(c).Put(metadata.AppendToOutgoingContext(m.t.Context(), "token", m.etcdToken), &pb.PutRequest{Key: []byte("k")})
+	return err
+}
+
+func (m *batchCluster) jsonPut(c *http.Client) error {
+	r, _ := http.NewRequest(http.MethodPost, "http://"+m.Etcd(0)+"/v3/kv/put", strings.NewReader(`{"key":"aw=="}`))
+	r.Header.Set("Authorization", m.etcdToken)
+	response, err := c.Do(r)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	if response.StatusCode != http.StatusOK {
+		return fmt.Errorf("%s: %s", response.Status, body)
+	}
+	return err
+}
+
+func (m *batchCluster) jsonClient() *http.Client {
+	transport := &http.Transport{DialContext: m.Dial}
+	m.t.Cleanup(transport.CloseIdleConnections)
+	return &http.Client{Transport: transport}
+}
+
+func (m *batchCluster) metric(node int, name string) float64 {
+	return m.Metric(node, "flotilla_user_"+name+`{user="batch"}`)
+}
+
+// callUntil starts n callers that repeat a call until the end. The result counts their successes.
+func callUntil(callers *sync.WaitGroup, n int, end time.Time, call func(caller int) error) *atomic.Int64 {
+	successes := new(atomic.Int64)
+	for caller := range n {
+		callers.Go(func() {
+			for time.Now().Before(end) {
+				if call(caller) == nil {
+					successes.Add(1)
+				} else {
+					time.Sleep(10 * time.Millisecond)
+				}
+			}
+		})
+	}
+	return successes
+}
+
+func TestAllPortsShareTheRateOfAUser(t *testing.T) {
+	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
+		// The connections are open before the limit exists.
+		redis, finder, kv, etcd, gateway := m.redis(), connTo(m.Cluster, 0), m.goClient("batch", time.Minute), m.etcdConn(), m.jsonClient()
+		finder.usesFinderPort = true
+		m.must(finder, "AUTH batch secret")
+		calls := map[string]func(int) error{
+			"Redis":  func(int) error { _, err := redis.do("SET a 1"); return err },
+			"finder": func(int) error { _, err := finder.do("SET b 1"); return err },
+			"gRPC":   func(i int) error { _, err := kv.Put(t.Context(), fmt.Sprint("c", i), nil); return err },
+			"etcd":   func(int) error { return m.etcdPut(etcd) },
+			"JSON":   func(int) error { return m.jsonPut(gateway) },
+		}
+		for _, call := range calls {
+			wait.NoError(t, func() error { return call(0) })
+		}
+		m.set("batch max-rate=50")
+		var callers sync.WaitGroup
+		counts, end := make(map[string]*atomic.Int64), time.Now().Add(10*time.Second)
+		for port, call := range calls {
+			n := map[string]int{"gRPC": 8, "etcd": 4}[port]
+			counts[port] = callUntil(&callers, max(n, 1), end, call)
+		}
+		callers.Wait()
+		total := int64(0)
+		for port, n := range counts {
+			if total += n.Load(); n.Load() < 80 || n.Load() > 130 {
+				t.Errorf("%s has run %d commands; want a fifth of 500", port, n.Load())
+			}
+		}
+		if total < 490 || total > 540 {
+			t.Errorf("%d commands have run in 10 s at a rate of 50", total)
+		}
+		for _, protocol := range []string{"redis", "grpc"} {
+			if slow := m.Metric(0, `flotilla_client_slow_requests_total{protocol="`+protocol+`"}`); slow > 10 {
+				t.Errorf("%v requests at the %s port count as slow, although they have only waited for their user", slow, protocol)
+			}
+		}
+	})
+}
+
+func TestAPipelineSlowsDownAndCountsWhereItEnters(t *testing.T) {
+	withBatchUser(t, 3, func(t *testing.T, m *batchCluster) {
+		m.set("batch max-rate=100")
+		deep, single, began := m.redis(), m.redis(), time.Now()
+		const commands, keys = 1000, 20
+		var pipeline strings.Builder
+		for i := range commands {
+			fmt.Fprintf(&pipeline, "INCR key%d\n", i%keys)
+		}
+		var reading sync.WaitGroup
+		reading.Go(func() {
+			deep.send(pipeline.String())
+			for i := range commands {
+				if reply, err := deep.receive(time.Second); reply != i/keys+1 {
+					t.Errorf("reply %d is %v, %v; want %d", i, reply, err, i/keys+1)
+					return
+				}
+			}
+		})
+		for range 10 {
+			time.Sleep(500 * time.Millisecond)
+			sentAt := time.Now()
+			if m.must(single, "GET other"); time.Since(sentAt) > 100*time.Millisecond {
+				t.Errorf("a command beside the pipeline took %v", time.Since(sentAt))
+			}
+		}
+		reading.Wait()
+		if took := time.Since(began); took < 9700*time.Millisecond || took > 10200*time.Millisecond {
+			t.Errorf("1,010 commands took %v at a rate of 100", took)
+		}
+		if n := m.metric(0, "commands_total"); n != commands+10+2 {
+			t.Errorf("the node has counted %v commands; want 1,010 and two AUTH", n)
+		}
+	})
+}
+
+func TestARefusedCommandHasNoEffect(t *testing.T) {
+	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
+		m.set("batch max-rate=2")
+		var increments, refusals atomic.Int64
+		var callers sync.WaitGroup
+		for range 20 {
+			c := m.redis()
+			callers.Go(func() {
+				c.send("SELECT 1\nINCR n\nMULTI\nINCR n\nEXEC\nINCR n")
+				wasRefused := false
+				for i := range 6 {
+					reply, err := c.receive(userlimit.WaitMax + time.Second)
+					_, isNumber := reply.(int)
+					_, isList := reply.([]any)
+					switch {
+					case (isNumber || isList) && wasRefused:
+						t.Errorf("command %d has overtaken a refused one", i)
+					case isNumber || isList:
+						increments.Add(1)
+					case err == nil:
+					case i == 4 && strings.HasPrefix(err.Error(), "EXECABORT"):
+					case i != 0 && i != 2 && strings.HasPrefix(err.Error(), `NOTAPPLIED user "batch" sends too many commands`):
+						wasRefused = true
+						refusals.Add(1)
+					default:
+						t.Errorf("command %d: %v", i, err)
+					}
+				}
+			})
+		}
+		callers.Wait()
+		inFirst := m.must(m.ops, "EXISTS n")
+		m.must(m.ops, "SELECT 1")
+		if n := m.must(m.ops, "INCRBY n 0"); n != int(increments.Load()) || inFirst != 0 || refusals.Load() == 0 {
+			t.Errorf("the counter is %v after %d increments and %d refusals, and exists in database 0: %v", n, increments.Load(), refusals.Load(), inFirst)
+		}
+		etcd, tooMany := m.etcdConn(), atomic.Int64{}
+		for range 20 {
+			callers.Go(func() {
+				if err := m.etcdPut(etcd); errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+					tooMany.Add(1)
+				}
+			})
+		}
+		if callers.Wait(); tooMany.Load() < 14 {
+			t.Errorf("%d of 20 calls got etcd's error for too many requests; want all but a few", tooMany.Load())
+		}
+	})
+}
+
+// A Go client sends far more than its rate. Its owner, its transactions and an etcd lease must not suffer.
+func TestRenewalsAndLaterStepsPassTheRate(t *testing.T) {
+	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
+		kv, ctx := m.goClient("batch", 3*time.Second), t.Context()
+		owner, err := kv.NewOwner(ctx, client.OwnerTTL(2*time.Second))
+		if err != nil {
+			t.Fatal(err)
+		}
+		leases, etcdCtx := pb.NewLeaseClient(m.etcdConn()), metadata.AppendToOutgoingContext(ctx, "token", m.etcdToken)
+		lease, err := leases.LeaseGrant(etcdCtx, &pb.LeaseGrantRequest{TTL: 5})
+		if err != nil {
+			t.Fatal(err)
+		}
+		renewals, _ := leases.LeaseKeepAlive(etcdCtx)
+		m.set("batch max-rate=40")
+		var callers sync.WaitGroup
+		end := time.Now().Add(10 * time.Second)
+		var busy atomic.Int64
+		increments := callUntil(&callers, 100, end, func(int) error {
+			_, err := kv.Incr(ctx, "n", 1)
+			if errors.Is(err, client.ErrBusy) && strings.Contains(err.Error(), "--max-rate") {
+				busy.Add(1)
+			} else if err != nil {
+				t.Errorf("%v; want success, or an error that names the limit", err)
+			}
+			return err
+		})
+		// The two keys of the transactions are in different groups.
+		groupOf := func(key string) uint64 { _, group := m.Locate(key); return group }
+		other := "x"
+		for groupOf(other) == groupOf("x") {
+			other += "y"
+		}
+		second := m.goClient("batch", 3*time.Second)
+		transactions := callUntil(&callers, 1, end, func(int) error {
+			_, err := second.Txn().Then(client.IncrOp("x", 1), client.IncrOp(other, 1)).Commit(ctx)
+			if err != nil {
+				t.Errorf("a transaction: %v", err)
+			}
+			return err
+		})
+		for time.Now().Before(end) {
+			sentAt := time.Now()
+			for range 20 {
+				renewals.Send(&pb.LeaseKeepAliveRequest{ID: lease.ID})
+				if r, err := renewals.Recv(); r.GetTTL() != 5 || time.Since(sentAt) > 500*time.Millisecond {
+					t.Fatalf("a keep-alive got %v, %v after %v", r, err, time.Since(sentAt))
+				}
+			}
+			time.Sleep(time.Second)
+		}
+		callers.Wait()
+		commands := increments.Load() + 2*transactions.Load()
+		if n := m.must(m.ops, "INCRBY n 0"); n != int(increments.Load()) || busy.Load() == 0 || commands < 380 || commands > 540 {
+			t.Errorf("the counter is %v after %d increments and %d refusals, and %d commands have run at a rate of 40", n, increments.Load(), busy.Load(), commands)
+		}
+		if owner.Err() != nil || transactions.Load() < 50 {
+			t.Errorf("the owner has the error %v, and %d transactions have run", owner.Err(), transactions.Load())
+		}
+	})
+}
+
+func TestLargeRequestsWaitForTheRateToo(t *testing.T) {
+	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
+		m.set("batch max-rate=4")
+		kv, redis, etcd, value := m.goClient("batch", time.Minute), m.redis(), pb.NewKVClient(m.etcdConn()), make([]byte, 300<<10)
+		for port, write := range map[string]func() error{
+			"gRPC": func() error { _, err := kv.Put(t.Context(), "k", value); return err },
+			"Redis": func() error {
+				_, err := redis.do(fmt.Sprintf("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n%s\r", len(value), value))
+				return err
+			},
+			"etcd": func() error {
+				_, err := etcd.Put(metadata.AppendToOutgoingContext(t.Context(), "token", m.etcdToken), &pb.PutRequest{Key: []byte("k"), Value: value})
+				return err
+			},
+		} {
+			began := time.Now()
+			for range 5 {
+				if err := write(); err != nil {
+					t.Fatalf("%s: %v", port, err)
+				}
+			}
+			if took := time.Since(began); took < time.Second || took > 1500*time.Millisecond {
+				t.Errorf("%s: five writes took %v at a rate of 4", port, took)
+			}
+		}
+	})
+}
+
+func TestAllPortsShareTheConnectionsOfAUser(t *testing.T) {
+	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
+		m.set("batch max-connections=2")
+		redis, etcd := m.redis(), m.etcdConn()
+		if err := m.etcdPut(etcd); err != nil {
+			t.Fatal(err)
+		}
+		m.must(redis, "AUTH batch secret")
+		refused := connTo(m.Cluster, 0)
+		_, authErr := refused.do("HELLO 3 AUTH batch secret")
+		_, setErr := refused.do("SET k v")
+		kv := m.goClient("batch", time.Second)
+		_, putErr := kv.Put(t.Context(), "k", nil)
+		for name, err := range map[string]error{"HELLO": authErr, "SET after it": setErr, "gRPC": putErr, "etcd": m.etcdPut(m.etcdConn()), "JSON": m.jsonPut(m.jsonClient())} {
+			if err == nil || !strings.Contains(err.Error(), "has too many connections") {
+				t.Errorf("%s: %v; want a refusal of the connection", name, err)
+			}
+		}
+		kv.Close()
+		if _, err := refused.receive(userlimit.LobbyTime); !errors.Is(err, io.EOF) || !errors.Is(putErr, client.ErrBusy) || m.must(m.ops, "EXISTS k") != 0 {
+			t.Errorf("the refused Redis connection has %v, and the Go client %v; want the end, ErrBusy and no write", err, putErr)
+		}
+		for name, release := range map[string]func(){
+			"RESET": func() { m.must(redis, "RESET") },
+			"AUTH":  func() { m.must(redis, "AUTH ops secret") },
+			"close": func() { redis.close() },
+		} {
+			release()
+			time.Sleep(time.Second)
+			if n := m.metric(0, "connections"); n != 1 {
+				t.Errorf("after %s, %v connections count; want 1", name, n)
+			}
+			redis = m.redis()
+		}
+		etcd.Close()
+		wait.For(t, "the etcd connection is released", func() bool { return m.metric(0, "connections") == 1 })
+	})
+}
+
+func TestAFullDefaultUserKeepsNobodyElseOut(t *testing.T) {
+	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
+		first := connTo(m.Cluster, 0)
+		m.must(first, "PING")
+		// The connections of the test's own clients count too.
+		m.set(fmt.Sprintf("default max-rate=1 max-connections=%v", m.Metric(0, `flotilla_user_connections{user="default"}`)))
+		silent, err := m.Dial(t.Context(), "tcp", m.RESP(0))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := connTo(m.Cluster, 0).do("PING"); err == nil || !strings.HasPrefix(err.Error(), "NOTAPPLIED") {
+			t.Errorf("a further client of default: %v; want a refusal", err)
+		}
+		m.must(first, "PING")
+		began := time.Now()
+		other := m.redis()
+		if m.must(other, "PING"); time.Since(began) > 100*time.Millisecond {
+			t.Errorf("another user has waited %v for the rate of default", time.Since(began))
+		}
+		if text, err := io.ReadAll(silent); err != nil || !strings.HasPrefix(string(text), `-NOTAPPLIED user "default" has too many connections`) {
+			t.Errorf("a silent client reads %q, %v; want an error, and the end", text, err)
+		}
+		time.Sleep(userlimit.LobbyTime)
+		m.must(other, "PING")
+		m.must(first, "PING")
+	})
+}
+
+func TestAStreamGetsTheLimitsOfAUserThatIsCreatedLater(t *testing.T) {
+	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
+		kv := m.goClient("late", time.Minute)
+		if _, err := kv.Put(t.Context(), "k", nil); !errors.Is(err, client.ErrDenied) {
+			t.Fatalf("%v; want a denial", err)
+		}
+		m.set("late on >secret ~* +@all max-rate=4")
+		began := time.Now()
+		for range 5 {
+			if _, err := kv.Put(t.Context(), "k", nil); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if took := time.Since(began); took < time.Second {
+			t.Errorf("five writes took %v at a rate of 4", took)
+		}
+	})
+}
