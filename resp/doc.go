@@ -152,6 +152,8 @@
 // ahead. If the client reads no replies for 15 seconds, its further commands are refused with an
 // error each. If it neither reads nor sends for a minute, it is disconnected.
 //
+// If a user is above its rate, its connections take turns, and are not read meanwhile; see userlimits.go.
+//
 // # Memory
 //
 // The node's admission gate (package admit) accounts for the memory of each connection, which it calls an owner. A

@@ -113,6 +113,7 @@
 // another node was admitted at the port where its client connected, and names that
 // connection as its owner. The gate (admit.Gate) decides when a request gets memory or a processor.
 //
+//	userlimits.go     makes the requests of a user wait for its rate
 //	origin.go         identifies the sender of a request, and tracks its memory reservation
 //	read_memory.go    handles a read whose response does not fit in memory
 //	write_memory.go   does the same for a write

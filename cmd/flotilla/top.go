@@ -43,7 +43,8 @@ func newTopCommand(g *globals) *cobra.Command {
 		Long: `Observe all nodes briefly, and list their memory, and the users and clients
 with the most CPU time, bytes, requests or waiting. A client stands for all
 connections with the same user, port, host and name. Redis clients can set their
-name with CLIENT SETNAME.
+name with CLIENT SETNAME. At the etcd port, USER is the virtual etcd, and the list
+of clients adds the user that has logged in.
 
 CPU is the cost of the requests on all nodes, in percent of one core. Scripts,
 scans and large commands are timed, and small requests have a fixed cost. The
@@ -153,7 +154,7 @@ func (o topOptions) sample(ctx context.Context, conns *admin.Nodes, nodes []*flo
 		return topUserJSON{u.User, o.figures(u)}
 	})
 	result.Clients = report.ConvertAll(o.sortOrder.Top(top.Sum(clients), o.limit), func(u *flotillav1.ClientUsage) topClientJSON {
-		return topClientJSON{u.Host, u.Port, u.User, u.Name, o.figures(u)}
+		return topClientJSON{u.Host, u.Port, u.User, u.Name, u.Login, o.figures(u)}
 	})
 	return result, nil
 }

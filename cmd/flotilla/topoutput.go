@@ -37,6 +37,8 @@ type topClientJSON struct {
 	Port string `json:"port"`
 	User string `json:"user"`
 	Name string `json:"name"`
+	// Login is the user of an etcd client, for which User is the virtual etcd.
+	Login string `json:"login,omitempty"`
 	topFigures
 }
 
@@ -95,7 +97,11 @@ func printTop(out io.Writer, result topJSON, limit int) error {
 	fmt.Fprintln(out)
 	t = newTopTable(out, "host", "port", "user", "name")
 	for _, c := range result.Clients {
-		c.addRow(t, cmp.Or(c.Host, "(others)"), c.Port, cmp.Or(c.User, "-"), cmp.Or(c.Name, "-"))
+		user := cmp.Or(c.User, "-")
+		if c.Login != "" && c.Login != c.User {
+			user += " as " + c.Login
+		}
+		c.addRow(t, cmp.Or(c.Host, "(others)"), c.Port, user, cmp.Or(c.Name, "-"))
 	}
 	return t.flush()
 }

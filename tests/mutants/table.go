@@ -14,7 +14,7 @@ func allMutants() []*mutant {
 		lineMutants(), readRuleMutants(), collectionMutants(), fieldMutants(), probationMutants(), joiningMutants(), fileMutants(), wrongCopyMutants(),
 		voteMutants(), speedMutants(), reliefMutants(), maintenanceMutants(), verificationMutants(),
 		stringMutants(), backupMutants(), insertMutants(), slipMutants(), importMutants(), importFileMutants(),
-		clientMutants(), userMutants(), guardMutants(), rightMutants(), verifyMutants(),
+		clientMutants(), userMutants(), guardMutants(), userLimitMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), promiseMutants(), partitionMutants(), ownerMutants(), rsmMutants(), rsmGuardMutants(),
 		eventMutants(), standbyMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
 	)

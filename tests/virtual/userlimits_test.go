@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,6 +18,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
@@ -154,6 +156,10 @@ func TestAllPortsShareTheRateOfAUser(t *testing.T) {
 			n := map[string]int{"gRPC": 8, "etcd": 4}[port]
 			counts[port] = callUntil(&callers, max(n, 1), end, call)
 		}
+		sample, err := flotillav1.NewClientsClient(m.Conn(0)).SampleClients(t.Context(), &flotillav1.SampleClientsRequest{IntervalMs: 1000})
+		if !slices.ContainsFunc(sample.GetClients(), func(u *flotillav1.ClientUsage) bool { return u.Port == "etcd" && u.Login == "batch" && u.WaitedUs > 0 }) {
+			t.Errorf("the sample for flotilla top is %v, %v; want an etcd client of batch that has waited", sample, err)
+		}
 		callers.Wait()
 		total := int64(0)
 		for port, n := range counts {
@@ -202,8 +208,11 @@ func TestAPipelineSlowsDownAndCountsWhereItEnters(t *testing.T) {
 		if took := time.Since(began); took < 9700*time.Millisecond || took > 10200*time.Millisecond {
 			t.Errorf("1,010 commands took %v at a rate of 100", took)
 		}
-		if n := m.metric(0, "commands_total"); n != commands+10+2 {
-			t.Errorf("the node has counted %v commands; want 1,010 and two AUTH", n)
+		if n := m.metric(0, "commands_total"); n != commands+10 {
+			t.Errorf("the node has counted %v commands; want 1,010", n)
+		}
+		if _, page := m.HTTPGet(1, "/metrics"); strings.Contains(page, `user="batch"`) {
+			t.Error("a node has counted the commands that another has forwarded")
 		}
 	})
 }

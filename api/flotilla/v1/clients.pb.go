@@ -165,7 +165,9 @@ type ClientUsage struct {
 	Port string `protobuf:"bytes,2,opt,name=port,proto3" json:"port,omitempty"`
 	Host string `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
 	// name is the name that the client has given itself.
-	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	// login is the user that a client of the etcd port has authenticated as. Releases up to 0.6.0 leave it empty.
+	Login         string `protobuf:"bytes,14,opt,name=login,proto3" json:"login,omitempty"`
 	Requests      int64  `protobuf:"varint,5,opt,name=requests,proto3" json:"requests,omitempty"`
 	Refusals      int64  `protobuf:"varint,6,opt,name=refusals,proto3" json:"refusals,omitempty"`
 	ReceivedBytes int64  `protobuf:"varint,7,opt,name=received_bytes,json=receivedBytes,proto3" json:"received_bytes,omitempty"`
@@ -237,6 +239,13 @@ func (x *ClientUsage) GetHost() string {
 func (x *ClientUsage) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *ClientUsage) GetLogin() string {
+	if x != nil {
+		return x.Login
 	}
 	return ""
 }
@@ -318,12 +327,13 @@ const file_flotilla_v1_clients_proto_rawDesc = "" +
 	"\x11memory_free_bytes\x18\x03 \x01(\x03R\x0fmemoryFreeBytes\x12.\n" +
 	"\x05total\x18\x04 \x01(\v2\x18.flotilla.v1.ClientUsageR\x05total\x12.\n" +
 	"\x05users\x18\x05 \x03(\v2\x18.flotilla.v1.ClientUsageR\x05users\x122\n" +
-	"\aclients\x18\x06 \x03(\v2\x18.flotilla.v1.ClientUsageR\aclients\"\xee\x02\n" +
+	"\aclients\x18\x06 \x03(\v2\x18.flotilla.v1.ClientUsageR\aclients\"\x84\x03\n" +
 	"\vClientUsage\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\tR\x04port\x12\x12\n" +
 	"\x04host\x18\x03 \x01(\tR\x04host\x12\x12\n" +
-	"\x04name\x18\x04 \x01(\tR\x04name\x12\x1a\n" +
+	"\x04name\x18\x04 \x01(\tR\x04name\x12\x14\n" +
+	"\x05login\x18\x0e \x01(\tR\x05login\x12\x1a\n" +
 	"\brequests\x18\x05 \x01(\x03R\brequests\x12\x1a\n" +
 	"\brefusals\x18\x06 \x01(\x03R\brefusals\x12%\n" +
 	"\x0ereceived_bytes\x18\a \x01(\x03R\rreceivedBytes\x12\x1d\n" +

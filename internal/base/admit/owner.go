@@ -52,6 +52,7 @@ type Owner struct {
 
 	tag      atomic.Uint64
 	user     atomic.Pointer[string]
+	login    atomic.Pointer[string]
 	pending  atomic.Int64
 	counters counters
 
@@ -85,6 +86,7 @@ func (g *Gate) newOwner(tag Tag) *Owner {
 	o.ctx, o.cancel = context.WithCancel(context.Background())
 	o.tag.Store(uint64(tag))
 	o.user.Store(new(string))
+	o.login.Store(new(string))
 	return o
 }
 
@@ -194,6 +196,13 @@ func (o *Owner) SetUser(user string) {
 	o.user.Store(new(user))
 	o.tag.Store(uint64(newTag(user, o.Tag().connection())))
 	o.addStanding(standingBytes)
+}
+
+// SetLogin records the user of a connection at the etcd port, where Owner.SetUser gets another name.
+func SetLogin(o *Owner, user string) {
+	if o != nil && *o.login.Load() != user {
+		o.login.Store(new(user))
+	}
 }
 
 // AddPending counts bytes that stay in memory until the client acts: replies that it has

@@ -99,7 +99,11 @@ func CountLimitRefusal(o *Owner) {
 type Client struct {
 	Port             Port
 	User, Host, Name string
+	login            string
 }
+
+// LoginOf returns what SetLogin has recorded for a client.
+func LoginOf(c Client) string { return c.login }
 
 // Usage is what a client has done during a sample.
 type Usage struct {
@@ -167,7 +171,7 @@ func (s *sample) add(o *Owner) {
 	if err != nil {
 		host = o.address
 	}
-	client := Client{Port: o.port, User: *o.user.Load(), Host: host, Name: o.name}
+	client := Client{Port: o.port, User: *o.user.Load(), Host: host, Name: o.name, login: *o.login.Load()}
 	if _, ok := s.clients[client]; !ok && len(s.clients) >= clientsMax {
 		client = Client{Port: o.port}
 	}

@@ -101,6 +101,7 @@ func (s *Server) admitAs(ctx context.Context, p purpose) (*admitted, error) {
 		return nil, err
 	}
 	admit.OwnerOf(ctx).SetUser(admittedCall.Name)
+	admit.SetLogin(admit.OwnerOf(ctx), admittedCall.user)
 	if err := s.applyUserLimits(ctx, admittedCall.user, p.isExempt); err != nil {
 		return nil, err
 	}

@@ -47,7 +47,7 @@ func (o Order) compare(a, b *flotillav1.ClientUsage) int {
 func (o Order) Top(usages []*flotillav1.ClientUsage, n int) []*flotillav1.ClientUsage {
 	slices.SortFunc(usages, func(a, b *flotillav1.ClientUsage) int {
 		return cmp.Or(o.compare(a, b), ByBytes.compare(a, b), ByMemory.compare(a, b),
-			cmp.Compare(a.User, b.User), cmp.Compare(a.Host, b.Host), cmp.Compare(a.Port, b.Port), cmp.Compare(a.Name, b.Name))
+			cmp.Compare(a.User, b.User), cmp.Compare(a.Host, b.Host), cmp.Compare(a.Port, b.Port), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Login, b.Login))
 	})
 	return usages[:min(n, len(usages))]
 }
@@ -62,11 +62,11 @@ func topOfEachOrder(usages []*flotillav1.ClientUsage, n int) []*flotillav1.Clien
 	return usages[:keptCount]
 }
 
-type identity struct{ user, port, host, name string }
+type identity struct{ user, port, host, name, login string }
 
-// Sum adds up the usages that have the same user, port, host and name.
+// Sum adds up the usages that have the same user, port, host, name and login.
 func Sum(usages []*flotillav1.ClientUsage) []*flotillav1.ClientUsage {
-	return sumBy(usages, func(u *flotillav1.ClientUsage) identity { return identity{u.User, u.Port, u.Host, u.Name} })
+	return sumBy(usages, func(u *flotillav1.ClientUsage) identity { return identity{u.User, u.Port, u.Host, u.Name, u.Login} })
 }
 
 func sumBy(usages []*flotillav1.ClientUsage, identify func(*flotillav1.ClientUsage) identity) (sums []*flotillav1.ClientUsage) {
@@ -74,7 +74,7 @@ func sumBy(usages []*flotillav1.ClientUsage, identify func(*flotillav1.ClientUsa
 	for _, u := range usages {
 		id := identify(u)
 		if index[id] == nil {
-			index[id] = &flotillav1.ClientUsage{User: id.user, Port: id.port, Host: id.host, Name: id.name}
+			index[id] = &flotillav1.ClientUsage{User: id.user, Port: id.port, Host: id.host, Name: id.name, Login: id.login}
 			sums = append(sums, index[id])
 		}
 		add(index[id], u)

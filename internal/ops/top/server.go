@@ -76,6 +76,7 @@ func encode(c admit.Client, u admit.Usage) *flotillav1.ClientUsage {
 		Port:          string(c.Port),
 		Host:          c.Host,
 		Name:          strings.ToValidUTF8(c.Name, "\uFFFD"),
+		Login:         admit.LoginOf(c),
 		Requests:      u.Requests,
 		Refusals:      u.Refusals,
 		ReceivedBytes: u.ReceivedBytes,
