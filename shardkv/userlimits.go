@@ -20,9 +20,9 @@ import (
 // waitingRequestBytes is the memory of a waiting request, besides its encoded size.
 const waitingRequestBytes = 1 << 10
 
-// submitWithinLimits is submitAll for a message that has arrived over gRPC.
-func (s *Server) submitWithinLimits(
-	caller access.Caller, all []*flotillav1.Request, done func(*flotillav1.Response), origin *origin, message *messageMemory,
+// submitWithinLimits is Server.submitAll for a message that has arrived over gRPC.
+func submitWithinLimits(
+	s *Server, caller access.Caller, all []*flotillav1.Request, done func(*flotillav1.Response), origin *origin, message *messageMemory,
 ) {
 	seat := admitrpc.SeatOf(origin.ctx)
 	if !seat.IsLimited() {
@@ -86,6 +86,11 @@ func (r *limitedRequest) wait() {
 		r.waited = time.Since(began)
 		if err != nil {
 			r.done(&flotillav1.Response{Id: q.Id, Code: flotillav1.Code_BUSY, Message: err.Error(), Refusal: refusals.Detail(refusals.Limited)})
+			return
+		}
+		if r.origin.hasEnded() {
+			// The caller has given up, so its turn goes to the next request.
+			r.answer(&flotillav1.Response{Id: q.Id, Code: flotillav1.Code_BUSY})
 			return
 		}
 		waitedMs := uint32(r.waited.Milliseconds())

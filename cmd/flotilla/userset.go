@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/pflag"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -238,7 +239,7 @@ func (s *userSetter) send(ctx context.Context, c userfile.Change, isLast bool) e
 	response, err := changeAccess(ctx, s.g,
 		&flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: set}, Confirm: isLast})
 	s.unconfirmed = response.GetUnconfirmedNodes()
-	if err != nil && access.IsUnknownLimitError(err.Error()) {
+	if err != nil && oldtext.LacksUserLimits(err.Error()) {
 		return errors.New(access.LimitLevelRefusal)
 	}
 	return err

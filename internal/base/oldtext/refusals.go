@@ -60,3 +60,9 @@ func IsOnlyUnknown(message string) bool { return message == "outcome unknown" }
 func CutInternalError(message string) (rest string, found bool) {
 	return strings.CutPrefix(message, "internal error")
 }
+
+// LacksUserLimits reports whether the leader of the config group has refused a user's limit as an unknown rule.
+func LacksUserLimits(message string) bool {
+	const prefix = "Error in ACL SETUSER modifier '"
+	return strings.Contains(message, prefix+"max-rate=") || strings.Contains(message, prefix+"max-connections=")
+}

@@ -125,9 +125,14 @@ func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
 
 func TestAWatchReservesMemoryForItsVirtualEtcdUntilItEnds(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
-		heldBytes := func() int64 {
+		heldBytes := func() (bytes int64) {
 			clients, _ := c.gate.Sample(c.Context(), time.Second)
-			return clients[admit.Client{Port: admit.Etcd, User: "a", Host: "10.0.0.1", Name: "grpc-go/" + grpc.Version}].HeldBytes
+			for client, usage := range clients {
+				if client.Port == admit.Etcd && client.User == "a" && client.Host == "10.0.0.1" && client.Name == "grpc-go/"+grpc.Version {
+					bytes += usage.HeldBytes
+				}
+			}
+			return bytes
 		}
 		ctx, cancel := context.WithCancel(c.Context())
 		c.begin(ctx, pb.Watch_Watch_FullMethodName, watchFrom(0))

@@ -55,13 +55,6 @@ func IsLimitRule(rule string) bool {
 	return name == MaxRate || name == MaxConnections
 }
 
-// IsUnknownLimitError reports whether the text of an error says that a limit is no valid rule. The leader of the config
-// group then runs a release before 0.7.0.
-func IsUnknownLimitError(text string) bool {
-	_, rest, _ := strings.Cut(text, badRulePrefix)
-	return IsLimitRule(rest)
-}
-
 // AreOnlyLimits reports whether there are rules, and all of them are limits.
 func AreOnlyLimits(rules []string) bool {
 	return len(rules) > 0 && !slices.ContainsFunc(rules, func(rule string) bool { return !IsLimitRule(rule) })

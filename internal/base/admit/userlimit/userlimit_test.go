@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 func limiterWith(limits Limits) *Limiter {
@@ -40,7 +41,7 @@ func (c *connection) take(commands int) error {
 }
 
 func TestConnectionsShareTheRateEvenly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		l, end := limiterWith(Limits{Rate: 1000}), time.Now().Add(10*time.Second)
 		// The connections differ in the size of their requests, and in how many they send at once.
 		kinds := []struct{ commands, callers int }{{1, 1}, {1, 50}, {20, 1}, {200, 1}}
@@ -74,7 +75,7 @@ func TestConnectionsShareTheRateEvenly(t *testing.T) {
 }
 
 func TestWaitsAreBoundedAndKeepTheirOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		l := limiterWith(Limits{Rate: 10})
 		c, began := connect(l, "batch"), time.Now()
 		results := make(chan int, 100)
@@ -102,7 +103,7 @@ func TestWaitsAreBoundedAndKeepTheirOrder(t *testing.T) {
 }
 
 func TestALargeRequestRunsAndLeavesADebt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		l := limiterWith(Limits{Rate: 100})
 		small, large := connect(l, "batch"), connect(l, "batch")
 		for range 100 {
@@ -122,7 +123,7 @@ func TestALargeRequestRunsAndLeavesADebt(t *testing.T) {
 }
 
 func TestANewRateAppliesToWaitingRequests(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		l := limiterWith(Limits{Rate: 1})
 		c, began := connect(l, "batch"), time.Now()
 		c.TryTake(1000)
@@ -134,7 +135,7 @@ func TestANewRateAppliesToWaitingRequests(t *testing.T) {
 }
 
 func TestLaterStepsPassButAreBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		l := limiterWith(Limits{Rate: 100})
 		l.SetNodes(3)
 		c := connect(l, "batch")
@@ -154,7 +155,7 @@ func TestLaterStepsPassButAreBounded(t *testing.T) {
 }
 
 func TestWaitingRequestsTakeLittleMemory(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		const nodeBytes = 512 << 20
 		gate := admit.New(admit.Options{Budget: admit.Budget{Bytes: nodeBytes}})
 		defer gate.Close()
@@ -189,7 +190,7 @@ func TestAUserWithoutLimitsTakesNoLock(t *testing.T) {
 }
 
 func TestConnectionsBeyondTheLimitAreDismissed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		l := limiterWith(Limits{Connections: 2})
 		first, second, third, fourth := connect(l, "batch"), connect(l, "batch"), connect(l, "batch"), connect(l, "batch")
 		if first.Claim() != nil || second.Claim() != nil || third.Claim() == nil || third.take(1) == nil || connect(l, "web").Claim() != nil {
@@ -215,7 +216,7 @@ func TestConnectionsBeyondTheLimitAreDismissed(t *testing.T) {
 }
 
 func TestALowerLimitFreesTheSlotsAtOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		l := limiterWith(Limits{})
 		l.SetSlots(100)
 		var all []*connection
