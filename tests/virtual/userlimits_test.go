@@ -21,6 +21,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -439,6 +440,31 @@ func TestAStreamGetsTheLimitsOfAUserThatIsCreatedLater(t *testing.T) {
 		}
 		if took := time.Since(began); took < time.Second {
 			t.Errorf("five writes took %v at a rate of 4", took)
+		}
+	})
+}
+
+func TestRedirectsDoNotUseUpTheRateOfAUser(t *testing.T) {
+	withBatchUser(t, 3, func(t *testing.T, m *batchCluster) {
+		m.set("batch max-rate=2")
+		shard, group := m.Locate("k")
+		follower := flotillav1.NewKVClient(m.Conn((m.Leader(group) + 1) % 3))
+		ctx := metadata.AppendToOutgoingContext(t.Context(), wire.LoginUser, "batch", wire.LoginPassword, "secret")
+		timeOfFive := func(shard, group uint64, want flotillav1.Code) time.Duration {
+			began := time.Now()
+			for range 5 {
+				put := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}}
+				if r, err := follower.Do(ctx, &flotillav1.Request{Shard: shard, Group: group, Ops: []*flotillav1.Op{put}}); err != nil || r.Code != want {
+					t.Fatalf("%v, %v; want %v", r, err, want)
+				}
+			}
+			return time.Since(began)
+		}
+		if took := timeOfFive(shard, group, flotillav1.Code_NOT_LEADER); took > 200*time.Millisecond {
+			t.Errorf("five redirects took %v", took)
+		}
+		if took := timeOfFive(0, 0, flotillav1.Code_OK); took < 2*time.Second || took > 2300*time.Millisecond {
+			t.Errorf("five forwarded writes took %v at a rate of 2", took)
 		}
 	})
 }
