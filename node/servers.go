@@ -19,6 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 	"github.com/flotilla-kv/flotilla/internal/ops/console"
 	"github.com/flotilla-kv/flotilla/internal/ops/top"
+	"github.com/flotilla-kv/flotilla/internal/ops/usage"
 	"github.com/flotilla-kv/flotilla/node/internal/clock"
 	"github.com/flotilla-kv/flotilla/node/internal/findings"
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
@@ -39,6 +40,7 @@ type servers struct {
 	grpc   *admitrpc.Server
 	guard  *guard.Guard
 	health *readiness.HealthService
+	usage  *usage.Server
 	// pool runs the commands of the Redis and etcd ports, and the requests between groups.
 	pool ownclient.Pool
 	// clears records the clears at all ports.
@@ -83,6 +85,8 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 	flotillav1.RegisterCopiesServer(s.grpc, shardctrler.NewCopiesServer(n.ctrl))
 	flotillav1.RegisterClientsServer(s.grpc, top.NewServer(n.admission))
 	flotillav1.RegisterDiagnosticsServer(s.grpc, n.newDiagnostics())
+	s.usage = n.newUsage()
+	flotillav1.RegisterUsageServer(s.grpc, s.usage)
 	flotillav1.RegisterAccessServer(s.grpc, s.guard)
 	flotillav1.RegisterMigrationServer(s.grpc, n.kv)
 	flotillav1.RegisterClosuresServer(s.grpc, n.closures)
@@ -240,6 +244,7 @@ func (n *Node) newConsole(connections int) *console.Console {
 		Version:         release(),
 		PagesMax:        connections / 2,
 		MayShowKeyNames: httpport.MayShowKeyNames,
+		Usage:           n.usageForPage,
 	})
 }
 

@@ -11,10 +11,10 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/cost"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
-	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/sampling"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
@@ -448,32 +448,8 @@ func (g *group) describe(shard shardmap.ShardID, k *flotillav1.HotKey) {
 		return
 	}
 	if record, err := machine.DecodeRecord(stored); err == nil {
-		key := keyspace.New(oneRecord(record), 0).Stored(k.Key)
-		k.Type = key.Kind().String()
-		k.Size = uint64(sizeOf(key))
+		value := sampling.Describe(k.Key, record)
+		k.Type = value.Kind.String()
+		k.Size = uint64(value.Length())
 	}
-}
-
-// oneRecord is a source that has the same record for each key.
-type oneRecord machine.Record
-
-// Load implements keyspace.Source.
-func (r oneRecord) Load([]byte) (keyspace.Stored, bool, error) {
-	return keyspace.Stored{Version: r.Version, Kind: keyspace.Kind(r.Type), Body: r.Value}, true, nil
-}
-
-func sizeOf(key *keyspace.Key) int {
-	switch key.Kind() {
-	case keyspace.KindHash:
-		return key.Hash().Len()
-	case keyspace.KindList:
-		return key.List().Len()
-	case keyspace.KindSet:
-		return key.Set().Len()
-	case keyspace.KindZSet:
-		return key.ZSet().Len()
-	case keyspace.KindStream:
-		return key.Stream().Len()
-	}
-	return key.Size()
 }

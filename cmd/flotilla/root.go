@@ -119,7 +119,8 @@ once.`,
 	add("run", "Run a cluster:", newDevCommand(g), newStartCommand(g), newInitCommand(g))
 	add("data", "Read and write keys:", newDataCommands(g)...)
 	add("services", "Operate services that use the cluster:", newPartitionsCommand(g))
-	add("inspect", "Inspect the cluster:", newStatusCommand(g), newEventsCommand(g), newExplainCommand(g), newPlanCommand(g), newSlowCommand(g), newTopCommand(g), newDebugCommand(g))
+	add("inspect", "Inspect the cluster:", newStatusCommand(g), newEventsCommand(g), newExplainCommand(g), newPlanCommand(g), newSlowCommand(g), newTopCommand(g),
+		newUsageCommand(g), newDebugCommand(g))
 	add("manage", "Manage and repair the cluster:", newNodeCommand(g), newGroupCommand(g), newShardCommand(g), newMoveCommand(g), newSettingsCommand(g), newConfigCommand(g), newBackupCommand(g), newUpgradeCommand(g), newEtcdCommand(g))
 	add("switch", "Come from Redis, switch to another cluster, or leave:",
 		newImportCommand(g), newFollowCommand(g), newFreezeCommand(g), newTakeOverCommand(g), newExportCommand())

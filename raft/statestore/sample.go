@@ -73,6 +73,8 @@ type boundary struct {
 	key []byte
 	// size is the amount of data that ends at the key, in any unit.
 	size uint64
+	// separatedBytes is the size of the separated values of that data. Only a Drawer sets it.
+	separatedBytes uint64
 }
 
 // sampler chooses the parts of a sample.
@@ -106,7 +108,7 @@ func (s sampler) choose(whole span.Span, blocks int) (parts []samplePart, err er
 func tableEnds(s span.Span, tables []pebble.SSTableInfo) (ends []boundary) {
 	for _, t := range tables {
 		if end := pebblefiles.End(t); s.Contains(end) {
-			ends = append(ends, boundary{end, t.Size})
+			ends = append(ends, boundary{key: end, size: t.Size})
 		}
 	}
 	return ends
@@ -135,7 +137,7 @@ func (s sampler) blockEndsIn(region span.Span, tables []pebble.SSTableInfo) (end
 func blockEnds(reader pebblefiles.Reader, s span.Span) (ends []boundary, err error) {
 	err = reader.EachDataBlock(func(separator []byte, _ int64) {
 		if s.Contains(separator) {
-			ends = append(ends, boundary{span.KeyAfter(bytes.Clone(separator)), 1})
+			ends = append(ends, boundary{key: span.KeyAfter(bytes.Clone(separator)), size: 1})
 		}
 	})
 	return ends, err
@@ -145,20 +147,13 @@ func blockEnds(reader pebblefiles.Reader, s span.Span) (ends []boundary, err err
 // spaced. It adds the rest after the last full part with the weight 1. If there are no more parts than count, it
 // returns the whole span. It sorts the boundaries in place.
 func spread(whole span.Span, boundaries []boundary, partSize uint64, count int) (chosen []samplePart) {
-	slices.SortFunc(boundaries, func(a, b boundary) int { return bytes.Compare(a.key, b.key) })
-	var partEnds []boundary
-	var size, totalSize uint64
-	for i, b := range boundaries {
-		size += b.size
-		isLastAtKey := i+1 == len(boundaries) || span.Less(b.key, boundaries[i+1].key)
-		if size >= partSize && isLastAtKey {
-			partEnds = append(partEnds, boundary{b.key, size})
-			totalSize += size
-			size = 0
-		}
-	}
+	partEnds, _ := join(boundaries, partSize)
 	if len(partEnds) <= count {
 		return []samplePart{{whole, 1}}
+	}
+	var totalSize uint64
+	for _, end := range partEnds {
+		totalSize += end.size
 	}
 	// The parts lie on a line, each as long as its size. Those that one of the evenly spaced points hits are chosen.
 	step := float64(totalSize) / float64(count)
@@ -178,4 +173,19 @@ func spread(whole span.Span, boundaries []boundary, partSize uint64, count int) 
 		chosen = append(chosen, samplePart{rest, 1})
 	}
 	return chosen
+}
+
+// join sorts boundaries in place, and returns those that end parts of at least partSize, with the sizes of these parts.
+// rest has the sizes of what follows the last part.
+func join(boundaries []boundary, partSize uint64) (partEnds []boundary, rest boundary) {
+	slices.SortFunc(boundaries, func(a, b boundary) int { return bytes.Compare(a.key, b.key) })
+	for i, b := range boundaries {
+		rest = boundary{b.key, rest.size + b.size, rest.separatedBytes + b.separatedBytes}
+		isLastAtKey := i+1 == len(boundaries) || span.Less(b.key, boundaries[i+1].key)
+		if rest.size+rest.separatedBytes >= partSize && isLastAtKey {
+			partEnds = append(partEnds, rest)
+			rest = boundary{}
+		}
+	}
+	return partEnds, rest
 }

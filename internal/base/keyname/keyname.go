@@ -164,6 +164,18 @@ func PagesWithPrefix(prefix []byte) []byte {
 	return bytes.TrimSuffix(appendOwner(kindPrefix(kindPage, len(prefix)+len(terminator)), prefix), []byte(terminator))
 }
 
+// PagesPrefix returns the common prefix of the pages of one owner, given any name that begins with it.
+func PagesPrefix(name []byte) (pagesPrefix []byte, ok bool) {
+	if !IsPage(name) {
+		return nil, false
+	}
+	ownerBytes := bytes.Index(name[kindPrefixBytes:], []byte(terminator))
+	if ownerBytes < 0 {
+		return nil, false
+	}
+	return name[:kindPrefixBytes+ownerBytes+len(terminator)], true
+}
+
 // appendOwner appends an escaped and terminated owner. The encoding preserves the sort order, whatever follows it.
 func appendOwner(buf, owner []byte) []byte {
 	for {

@@ -48,6 +48,8 @@ type Options struct {
 	PagesMax int
 	// MayShowKeyNames reports whether the response to a request may contain key names.
 	MayShowKeyNames func(*http.Request) bool
+	// Usage samples the keys that the sender of a request may read. hasNames is false if the sender may not see their names.
+	Usage func(*http.Request, *flotillav1.GetUsageRequest) (r *flotillav1.UsageReport, hasNames bool, err error)
 }
 
 // Console serves the page.
@@ -69,6 +71,7 @@ func (c *Console) Close() { c.feed.close() }
 func (c *Console) AddTo(mux *http.ServeMux) {
 	mux.HandleFunc("GET /console/live", c.serveLive)
 	mux.HandleFunc("GET /console/why", c.serveExplanation)
+	mux.HandleFunc("GET /console/usage", c.serveUsage)
 	mux.HandleFunc("GET /console/", c.serveAsset)
 }
 

@@ -9,6 +9,8 @@
 //	GET /console/live             the state of the cluster and its changes, as server-sent events
 //	GET /console/why?shard=7      the output of "flotilla explain -o json";
 //	                              also ?group=3, ?node=2 and ?decision=12
+//	GET /console/usage            the output of "flotilla usage -o json", with printable names and the size of each
+//	                              shard. Each request takes a new sample, so the page asks only after a click
 //
 // # Live updates
 //

@@ -75,6 +75,9 @@ var methods = map[string]permission{
 	v1.Holds_ResumeMoves_FullMethodName:    needChange,
 	v1.Holds_CancelAllMoves_FullMethodName: needChange,
 
+	v1.Usage_GetUsage_FullMethodName:    needStatus,
+	v1.Usage_SampleUsage_FullMethodName: needNode,
+
 	v1.Diagnostics_GetDiagnostic_FullMethodName: needChange,
 
 	v1.Verifier_CheckFiles_FullMethodName:   needChange,

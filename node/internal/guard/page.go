@@ -29,6 +29,15 @@ func VisitorOf(r *http.Request) Visitor {
 	return v
 }
 
+// UserOfVisitor returns the user whose rights limit the keys that a request may see, or nil if there is none.
+func (g *Guard) UserOfVisitor(r *http.Request) *access.User {
+	if VisitorOf(r) != RestrictedVisitor {
+		return nil
+	}
+	name, _, _ := r.BasicAuth()
+	return g.options.Users.Table().UserOrNobody(name)
+}
+
 // ProtectPage wraps next with authentication. It admits a request that has one of the given passwords, with any name, or the
 // credentials of a user who may see the status. If passwords is empty, it admits all requests until rights are
 // enforced. A running request is cancelled if its access changes.

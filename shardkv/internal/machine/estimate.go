@@ -55,6 +55,14 @@ func EstimateBacklog(replica *statestore.Replica, x *ExportStatus) (int64, error
 	return touchBytes + x.Export.writtenBytes, err
 }
 
+// These sizes let a reader take a stored key and its record apart without decoding them.
+const (
+	// SpaceBytes is what AppendValueKey puts before a name.
+	SpaceBytes = spaceBytes
+	// RecordHeadBytes is what a stored record has besides its value.
+	RecordHeadBytes = recordHeadBytes
+)
+
 // ReadCostBytes is the number of bytes that take about as long to read as one small key.
 const ReadCostBytes = 1 << 10
 

@@ -18,7 +18,7 @@ import (
 const countRatioMin = 4
 
 // SeparatedSize is the size of a table's separated values.
-type SeparatedSize struct{ StoredBytes, uncompressedBytes float64 }
+type SeparatedSize struct{ StoredBytes, UncompressedBytes float64 }
 
 // EstimateByBlocks estimates the disk space of a span by the blocks that it touches. It reads only indexes. Pebble
 // counts a table whose index is unreadable as empty, so an estimate never reveals damage.
@@ -60,7 +60,7 @@ func (f *Files) SeparatedSizes(s span.Span) (sizes map[pebble.TableNum]Separated
 		for t := range version.Overlaps(level, keys.UserKeyBounds()).All() {
 			size := SeparatedSize{StoredBytes: float64(t.EstimatedReferenceSize())}
 			for _, reference := range t.BlobReferences {
-				size.uncompressedBytes += float64(reference.ValueSize)
+				size.UncompressedBytes += float64(reference.ValueSize)
 			}
 			if t.Virtual { // For a cut table, Pebble has scaled down only the uncompressed size.
 				size.StoredBytes = 0
@@ -96,7 +96,7 @@ func (f *Files) estimateByRecords(s span.Span, sizes map[pebble.TableNum]Separat
 			bytes += float64(t.ApproximateSpanBytes) * (1 + size.StoredBytes/float64(t.Size))
 			continue
 		}
-		storedPerValueByte := (size.StoredBytes + float64(t.Size)) / size.uncompressedBytes
+		storedPerValueByte := (size.StoredBytes + float64(t.Size)) / size.UncompressedBytes
 		var valueBytes float64
 		if f.eachSeparated(t, s, func(_ []byte, value blob.Handle, _ bool) { valueBytes += storedPerValueByte * float64(value.ValueLen) }) != nil {
 			return 0, false

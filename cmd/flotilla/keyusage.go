@@ -1,0 +1,162 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/tally"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/usage"
+)
+
+func newUsageCommand(g *globals) *cobra.Command {
+	var database, limit int
+	var prefix string
+	var keys keySyntax
+	command := &cobra.Command{
+		Use:   "usage",
+		Short: "Show which databases, prefixes and keys take the space",
+		Long: `Show keys and bytes by database and by prefix, and the largest keys. It counts
+only keys that you may read.
+
+Bytes are those of names and values, in one replica and before compression.
+A prefix ends in one of the characters : / | . - _ #
+
+The command takes a few seconds at any size. Small data is counted exactly.
+Otherwise the figures come from a sample, and the columns +/- give their
+margins. Use --prefix or --database to spend the sample on fewer keys.
+
+If groups do not answer, the figures lack their shards, and a warning says so.`,
+		Example: `  flotilla usage
+  flotilla usage --database 3 --prefix user:`,
+		Args: checkArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			switch err := keys.decodeAll(&prefix); {
+			case err != nil:
+				return err
+			case database < 0 || database >= keyname.DatabaseCount:
+				return usagef("--database %d: want 0 to %d", database, keyname.DatabaseCount-1)
+			case limit < 1 || limit > tally.LimitMax:
+				return usagef("--limit %d: want 1 to %d", limit, tally.LimitMax)
+			case len(prefix) > tally.NameBytesMax:
+				return usagef("--prefix has %d bytes: want at most %d", len(prefix), tally.NameBytesMax)
+			}
+			q := &flotillav1.GetUsageRequest{Prefix: []byte(prefix), Limit: uint32(limit)}
+			if c.Flags().Changed("database") {
+				q.Database = new(uint32(database))
+			}
+			r, err := getUsage(c.Context(), &g.cluster, q)
+			if err != nil {
+				return err
+			}
+			if g.output == "json" {
+				err = writeJSON(c.OutOrStdout(), r)
+			} else {
+				err = printUsage(c.OutOrStdout(), r)
+			}
+			for _, gap := range r.Missing {
+				fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", gap)
+			}
+			return err
+		},
+	}
+	command.Flags().IntVar(&database, "database", 0, "count only the keys of the database `N` of Redis clients (default all)")
+	command.Flags().StringVar(&prefix, "prefix", "", "count only the keys that begin with `PREFIX`")
+	command.Flags().IntVar(&limit, "limit", tally.LimitDefault, "list at most `N` prefixes, keys and virtual etcds")
+	keys.add(command.Flags())
+	g.addOutputFlag(command)
+	return command
+}
+
+func getUsage(ctx context.Context, cluster *admin.Client, q *flotillav1.GetUsageRequest) (usage.Report, error) {
+	r, err := admin.CallService(ctx, cluster, admin.CallTimeout, flotillav1.NewUsageClient,
+		func(ctx context.Context, stub flotillav1.UsageClient) (*flotillav1.UsageReport, error) {
+			return stub.GetUsage(ctx, q)
+		})
+	if errors.Is(err, admin.ErrUnknownCall) {
+		err = fmt.Errorf("usage needs a node of release 0.7.0 or later: %w", err)
+	}
+	if err != nil {
+		return usage.Report{}, err
+	}
+	return usage.ToReport(r), nil
+}
+
+func printUsage(out io.Writer, r usage.Report) error {
+	printUsageSummary(out, r)
+	// An exact report has margins only if a prefix is one of very many.
+	hasMargins := !r.Exact
+	for _, p := range r.Prefixes {
+		hasMargins = hasMargins || p.KeysMargin > 0
+	}
+	share := func(bytes uint64) string { return fmt.Sprintf("%.1f%%", 100*float64(bytes)/float64(max(r.Total.Bytes, 1))) }
+	columns := []string{"keys", "bytes", "share"}
+	figures := func(f usage.Figures) []any { return []any{f.Keys, bytesize.Text(f.Bytes), share(f.Bytes)} }
+	if hasMargins {
+		columns = []string{"keys", "+/-", "bytes", "+/-", "share"}
+		figures = func(f usage.Figures) []any {
+			return []any{f.Keys, f.KeysMargin, bytesize.Text(f.Bytes), bytesize.Text(f.BytesMargin), share(f.Bytes)}
+		}
+	}
+	var databases, prefixes, largest [][]any
+	for _, d := range r.Databases {
+		name := fmt.Sprint(d.Database)
+		if d.Etcd != "" {
+			name = "etcd " + d.Etcd
+		}
+		databases = append(databases, append([]any{name}, figures(d.Figures)...))
+	}
+	for _, p := range r.Prefixes {
+		prefixes = append(prefixes, append([]any{strings.Repeat("  ", int(p.Depth)) + usage.ShownName(p.Prefix), p.Database}, figures(p.Figures)...))
+	}
+	for _, k := range r.Largest {
+		largest = append(largest, []any{usage.ShownName(k.Key), k.Database, k.Type, idText(k.Elements), bytesize.Text(k.Bytes), share(k.Bytes), k.Shard})
+	}
+	keyColumn := "largest keys"
+	if !r.Exact {
+		keyColumn += " found"
+	}
+	return errors.Join(
+		printUsageTable(out, append([]string{"database"}, columns...), databases),
+		printUsageTable(out, append([]string{"prefix", "database"}, columns...), prefixes),
+		printUsageTable(out, []string{keyColumn, "database", "type", "elements", "bytes", "share", "shard"}, largest))
+}
+
+func printUsageSummary(out io.Writer, r usage.Report) {
+	total := fmt.Sprintf("%s, %s", report.CountWithNoun(int(r.Total.Keys), "key"), bytesize.Text(r.Total.Bytes))
+	if !r.Complete {
+		total += " in the shards that answered"
+	}
+	if r.Exact {
+		fmt.Fprintf(out, "%s. Every key was read.\n", total)
+	} else {
+		fmt.Fprintf(out, "About %s (+/- %d keys, %s).\n", total, r.Total.KeysMargin, bytesize.Text(r.Total.BytesMargin))
+		fmt.Fprintf(out, "Estimated from %d keys. The truth is within the margins in 19 of 20 cases.\n", r.KeysRead)
+	}
+	fmt.Fprintln(out, "Bytes are those of names and values, in one replica and before compression.")
+	if r.Restricted {
+		fmt.Fprintln(out, "Only keys that you may read are counted.")
+	}
+}
+
+// printUsageTable prints a table after an empty line, unless it has no rows.
+func printUsageTable(out io.Writer, columns []string, rows [][]any) error {
+	if len(rows) == 0 {
+		return nil
+	}
+	fmt.Fprintln(out)
+	t := newTable(out, columns...)
+	for _, row := range rows {
+		t.row(row...)
+	}
+	return t.flush()
+}

@@ -1,0 +1,285 @@
+package statestore
+
+import (
+	"math/rand/v2"
+	"slices"
+	"sort"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/pebblefiles"
+	"github.com/flotilla-kv/flotilla/raft/statestore/internal/span"
+)
+
+// Draws divide a span where SampleKeys does, but choose the parts at random. That costs some precision. In return, the
+// caller can stop after any draw, and learns the error from how much the draws differ.
+
+const (
+	// indexedBytesPerKey says how large a span may be to be divided into blocks as a whole, for each key that the caller
+	// means to read. In a larger span, each draw first chooses a region, and reads the indexes of that region only.
+	indexedBytesPerKey = 2 << 10
+	// partsPerRegion is how many parts such a draw takes, so that reading the indexes pays.
+	partsPerRegion = 8
+	// boundaryBytesMax bounds the memory of a boundary. Any key can be one, so a long key is simply cut.
+	boundaryBytesMax = 512
+)
+
+// Drawer draws random parts of a range of keys. A part has about one block. Its chance depends half on the room that
+// its records take in tables, and half on their size with separated values. So a sample suits both the number of keys
+// and their bytes.
+type Drawer struct {
+	view   *View
+	random *rand.Rand
+	wanted wantedKeys
+
+	files     *pebblefiles.Files
+	tables    []pebble.SSTableInfo
+	separated map[pebble.TableNum]pebblefiles.SeparatedSize
+	// buffered divides the records that are not in files yet, as blocks would.
+	buffered []boundary
+
+	regions division
+	// parts divides the region of the latest draw.
+	parts division
+	// pickWeight is the inverse of how often a draw picks a part of that region, on average.
+	pickWeight float64
+}
+
+// WithDrawer calls use with a Drawer for [lo, hi), where hi must not be nil. keysMax is about how many small keys the
+// caller will read.
+//
+// The function wanted returns the first range that ends after a key and that the caller will read, or nil bounds if
+// there is none. Draws favour these ranges, but their parts may also have other keys.
+func (v *View) WithDrawer(lo, hi []byte, keysMax int, random *rand.Rand, wanted func(key []byte) (lo, hi []byte), use func(*Drawer) error) error {
+	var whole span.Span
+	whole.Lo, whole.Hi = v.replica.bounds(lo, hi)
+	d := &Drawer{view: v, random: random, wanted: wantedKeys{find: wanted}, regions: divide(whole, nil, 0)}
+	e, ok := v.replica.engine.(*pebbleEngine)
+	if !ok {
+		return use(d) // The model has no blocks, so its only part is the whole range.
+	}
+	d.files = e.files
+	d.buffered = d.bufferedEnds(whole)
+	return e.files.WithTables(whole, func(tables []pebble.SSTableInfo) error {
+		d.tables = slices.DeleteFunc(tables, func(t pebble.SSTableInfo) bool { return !d.wanted.overlaps(pebblefiles.Bounds(t).Within(whole)) })
+		if e.levels.allowsBlobs.Load() {
+			err := e.life.stop.Try(func() error { // It needs Pebble's lock, which a failed store never releases.
+				d.separated, _ = e.files.SeparatedSizes(whole)
+				return nil
+			})
+			if err != nil {
+				return err
+			}
+		}
+		d.divideIntoRegions(whole, uint64(keysMax)*indexedBytesPerKey)
+		return use(d)
+	})
+}
+
+// Draw calls visit with the parts of one draw, which may repeat. The bounds must not be modified.
+func (d *Drawer) Draw(visit func(lo, hi []byte) error) error {
+	i := d.regions.pick(d.random.Float64())
+	region := d.regions.part(i)
+	if !d.parts.whole.Equal(region) || d.parts.ends == nil {
+		ends, err := d.blockEndsIn(region)
+		if err != nil {
+			return err
+		}
+		d.parts = divide(region, ends, blockBytes/2)
+	}
+	picks := 1
+	if len(d.regions.ends) > 1 {
+		picks = partsPerRegion
+	}
+	d.pickWeight = 1 / (d.regions.chance(i, i) * float64(picks))
+	for n := range picks {
+		part := d.parts.part(d.parts.pick((float64(n) + d.random.Float64()) / float64(picks)))
+		if err := visit(part.Lo[prefixBytes:], part.Hi[prefixBytes:]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Weight returns the weight of something that takes the range [lo, hi), and overlaps the part that Draw is visiting.
+// Multiply the size of each such thing by its weight, and add up over a draw. The expected result is the size of all
+// things, however many parts one of them overlaps.
+func (d *Drawer) Weight(lo, hi []byte) float64 {
+	lo, hi = d.view.replica.bounds(lo, hi)
+	if span.Less(lo, d.parts.whole.Lo) {
+		return 0 // It counts in the region in which it begins.
+	}
+	ends := d.parts.ends[:len(d.parts.ends)-1]
+	first := sort.Search(len(ends), func(i int) bool { return span.Less(lo, ends[i]) })
+	last := sort.Search(len(ends), func(i int) bool { return !span.Less(ends[i], hi) })
+	return d.pickWeight / d.parts.chance(first, max(first, last))
+}
+
+// divideIntoRegions divides the span at the ends of tables, if these have more than indexedBytesMax.
+func (d *Drawer) divideIntoRegions(whole span.Span, indexedBytesMax uint64) {
+	ends := slices.Clone(d.buffered)
+	var tableBytes uint64
+	for _, t := range d.tables {
+		size := max(t.Size, t.TableStats.RawKeySize+t.TableStats.RawValueSize)
+		tableBytes += size
+		ends = append(ends, boundary{span.Lower(pebblefiles.End(t), whole.Hi), size, uint64(d.separated[t.FileNum].UncompressedBytes)})
+	}
+	if tableBytes > indexedBytesMax {
+		d.regions = divide(whole, ends, min(indexedBytes, indexedBytesMax))
+	}
+}
+
+// blockEndsIn returns the ends of the wanted blocks of a region, with their sizes in bytes.
+func (d *Drawer) blockEndsIn(region span.Span) (ends []boundary, err error) {
+	for _, t := range d.tables {
+		if !pebblefiles.Bounds(t).Overlaps(region) {
+			continue
+		}
+		var tableEnds []boundary
+		err := d.files.ReadTable(t, func(reader pebblefiles.Reader) (err error) {
+			tableEnds, err = blockEnds(reader, span.Of(t.Smallest.UserKey, t.Largest.UserKey))
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		// The bound of the last block may lie beyond the table.
+		tableEnds = append(tableEnds, boundary{key: pebblefiles.End(t)})
+		// An index does not say which blocks refer to the separated values.
+		separatedBytes := uint64(d.separated[t.FileNum].UncompressedBytes) / uint64(len(tableEnds))
+		for _, end := range tableEnds {
+			if region.Contains(end.key) && d.wanted.has(end.key) {
+				ends = append(ends, boundary{cutBoundary(end.key), blockBytes, separatedBytes})
+			}
+		}
+	}
+	for _, end := range d.buffered {
+		if region.Contains(end.key) {
+			ends = append(ends, end)
+		}
+	}
+	return ends, nil
+}
+
+// bufferedEnds divides the wanted records of the write buffer.
+func (d *Drawer) bufferedEnds(whole span.Span) (ends []boundary) {
+	var scan bufferScan
+	switch view := d.view.raw.(type) {
+	case *pebbleView:
+		scan.view = view.buffered
+	case scanView:
+		scan.view = view.buffered
+	default:
+		return nil
+	}
+	scan.lo, scan.hi = scan.view.buffer.bounds(whole.Lo, whole.Hi)
+	var block boundary
+	key := slices.Clone(d.view.replica.prefix)
+	for items := scan.begin(scan.lo); ; items = scan.take() {
+		for _, item := range items {
+			if key = append(key[:prefixBytes], item.Key...); !d.wanted.has(key) {
+				continue
+			}
+			block.size += uint64(len(key))
+			if len(item.Value) < separatedBytesMin {
+				block.size += uint64(len(item.Value))
+			} else {
+				block.separatedBytes += uint64(len(item.Value))
+			}
+			if block.size+block.separatedBytes >= blockBytes {
+				block.key = cutBoundary(span.KeyAfter(key))
+				ends = append(ends, block)
+				block = boundary{}
+			}
+		}
+		if scan.next == nil {
+			return ends
+		}
+	}
+}
+
+func cutBoundary(key []byte) []byte {
+	if len(key) > boundaryBytesMax {
+		return slices.Clone(key[:boundaryBytesMax])
+	}
+	return key
+}
+
+// wantedKeys remembers the last answer of the caller's function, because most questions come in key order. Its methods
+// take keys with the replica's prefix.
+type wantedKeys struct {
+	find func(key []byte) (lo, hi []byte)
+	// [lo, hi) is the first wanted range that ends after askedKey.
+	askedKey, lo, hi []byte
+}
+
+// first returns the start of the first wanted range that ends after a key.
+func (w *wantedKeys) first(key []byte) (lo []byte, exists bool) {
+	key = key[prefixBytes:]
+	if w.askedKey == nil || span.Less(key, w.askedKey) || w.hi != nil && !span.Less(key, w.hi) {
+		w.askedKey = append([]byte{}, key...)
+		w.lo, w.hi = w.find(w.askedKey)
+	}
+	return w.lo, w.hi != nil
+}
+
+func (w *wantedKeys) has(key []byte) bool {
+	lo, exists := w.first(key)
+	return exists && !span.Less(key[prefixBytes:], lo)
+}
+
+func (w *wantedKeys) overlaps(s span.Span) bool {
+	lo, exists := w.first(s.Lo)
+	return exists && span.Less(slices.Concat(s.Lo[:prefixBytes], lo), s.Hi)
+}
+
+// division is a span divided into parts, each with a chance to be picked.
+type division struct {
+	whole span.Span
+	// ends has the end of each part. The last one is the end of the span.
+	ends [][]byte
+	// chances has the sum of the chances up to each part. The last one is 1.
+	chances []float64
+}
+
+// divide divides a span at some of its boundaries into parts of at least partBytes. It sorts the boundaries in place.
+func divide(whole span.Span, boundaries []boundary, partBytes uint64) division {
+	isOutside := func(b boundary) bool { return !span.Less(whole.Lo, b.key) }
+	parts, rest := join(slices.DeleteFunc(boundaries, isOutside), partBytes)
+	if len(parts) == 0 || span.Less(parts[len(parts)-1].key, whole.Hi) {
+		// Each key needs a chance, even if no boundary follows it.
+		parts = append(parts, boundary{whole.Hi, max(rest.size, blockBytes), rest.separatedBytes})
+	}
+	var totalSize, totalSeparated float64
+	for _, part := range parts {
+		totalSize += float64(part.size)
+		totalSeparated += float64(part.separatedBytes)
+	}
+	d := division{whole: whole}
+	sum := 0.0
+	for _, part := range parts {
+		sum += (float64(part.size)/totalSize + float64(part.size+part.separatedBytes)/(totalSize+totalSeparated)) / 2
+		d.ends = append(d.ends, part.key)
+		d.chances = append(d.chances, sum)
+	}
+	d.chances[len(parts)-1] = 1
+	return d
+}
+
+// pick returns the part at a point in [0, 1].
+func (d *division) pick(point float64) int { return sort.SearchFloat64s(d.chances, point) }
+
+func (d *division) part(i int) span.Span {
+	if i == 0 {
+		return span.Of(d.whole.Lo, d.ends[0])
+	}
+	return span.Of(d.ends[i-1], d.ends[i])
+}
+
+// chance returns the sum of the chances of the parts first through last.
+func (d *division) chance(first, last int) float64 {
+	if first == 0 {
+		return d.chances[last]
+	}
+	return d.chances[last] - d.chances[first-1]
+}
