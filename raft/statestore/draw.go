@@ -1,6 +1,7 @@
 package statestore
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"slices"
 	"sort"
@@ -20,6 +21,14 @@ const (
 	indexedBytesPerKey = 2 << 10
 	// partsPerRegion is how many parts such a draw takes, so that reading the indexes pays.
 	partsPerRegion = 8
+	// The records of a table are read if its separated values have more than 1/separatedShareMin of its size. That is
+	// much cheaper than reading keys in a view. It is done for up to recordsPerKey small records for each key that the
+	// caller means to read. A record counts once more for each recordBytes that it has in the table.
+	separatedShareMin = 8
+	recordsPerKey     = 8
+	recordBytes       = 256
+	// A part ends at the latest if it has separatedPerPart times the size of a block in separated values.
+	separatedPerPart = 16
 	// boundaryBytesMax bounds the memory of a boundary. Any key can be one, so a long key is simply cut.
 	boundaryBytesMax = 512
 )
@@ -37,6 +46,8 @@ type Drawer struct {
 	separated map[pebble.TableNum]pebblefiles.SeparatedSize
 	// buffered divides the records that are not in files yet, as blocks would.
 	buffered []boundary
+	// recordsLeft is how many records of tables may still be read.
+	recordsLeft int
 
 	regions division
 	// parts divides the region of the latest draw.
@@ -58,7 +69,7 @@ func (v *View) WithDrawer(lo, hi []byte, keysMax int, random *rand.Rand, wanted 
 	if !ok {
 		return use(d) // The model has no blocks, so its only part is the whole range.
 	}
-	d.files = e.files
+	d.files, d.recordsLeft = e.files, keysMax*recordsPerKey
 	d.buffered = d.bufferedEnds(whole)
 	return e.files.WithTables(whole, func(tables []pebble.SSTableInfo) error {
 		d.tables = slices.DeleteFunc(tables, func(t pebble.SSTableInfo) bool { return !d.wanted.overlaps(pebblefiles.Bounds(t).Within(whole)) })
@@ -71,6 +82,9 @@ func (v *View) WithDrawer(lo, hi []byte, keysMax int, random *rand.Rand, wanted 
 				return err
 			}
 		}
+		// The tables in which separated values matter most get the budget for reading records.
+		density := func(t pebble.SSTableInfo) uint64 { return d.separatedBytes(t) * blockBytes / max(rawBytes(t), 1) }
+		slices.SortStableFunc(d.tables, func(a, b pebble.SSTableInfo) int { return cmp.Compare(density(b), density(a)) })
 		d.divideIntoRegions(whole, uint64(keysMax)*indexedBytesPerKey)
 		return use(d)
 	})
@@ -120,9 +134,8 @@ func (d *Drawer) divideIntoRegions(whole span.Span, indexedBytesMax uint64) {
 	ends := slices.Clone(d.buffered)
 	var tableBytes uint64
 	for _, t := range d.tables {
-		size := max(t.Size, t.TableStats.RawKeySize+t.TableStats.RawValueSize)
-		tableBytes += size
-		ends = append(ends, boundary{span.Lower(pebblefiles.End(t), whole.Hi), size, uint64(d.separated[t.FileNum].UncompressedBytes)})
+		tableBytes += rawBytes(t)
+		ends = append(ends, boundary{span.Lower(pebblefiles.End(t), whole.Hi), rawBytes(t), d.separatedBytes(t)})
 	}
 	if tableBytes > indexedBytesMax {
 		d.regions = divide(whole, ends, min(indexedBytes, indexedBytesMax))
@@ -135,34 +148,65 @@ func (d *Drawer) blockEndsIn(region span.Span) (ends []boundary, err error) {
 		if !pebblefiles.Bounds(t).Overlaps(region) {
 			continue
 		}
-		var tableEnds []boundary
-		err := d.files.ReadTable(t, func(reader pebblefiles.Reader) (err error) {
-			tableEnds, err = blockEnds(reader, span.Of(t.Smallest.UserKey, t.Largest.UserKey))
+		err := d.files.ReadTable(t, func(reader pebblefiles.Reader) error {
+			tableEnds, err := d.divideTable(t, reader)
+			ends = appendWithin(ends, region, tableEnds)
 			return err
 		})
 		if err != nil {
 			return nil, err
 		}
-		// The bound of the last block may lie beyond the table.
-		tableEnds = append(tableEnds, boundary{key: pebblefiles.End(t)})
-		// An index does not say which blocks refer to the separated values.
-		separatedBytes := uint64(d.separated[t.FileNum].UncompressedBytes) / uint64(len(tableEnds))
-		for _, end := range tableEnds {
-			if region.Contains(end.key) && d.wanted.has(end.key) {
-				ends = append(ends, boundary{cutBoundary(end.key), blockBytes, separatedBytes})
-			}
+	}
+	return appendWithin(ends, region, d.buffered), nil
+}
+
+func appendWithin(list []boundary, s span.Span, boundaries []boundary) []boundary {
+	for _, b := range boundaries {
+		if s.Contains(b.key) {
+			list = append(list, b)
 		}
 	}
-	for _, end := range d.buffered {
-		if region.Contains(end.key) {
-			ends = append(ends, end)
+	return list
+}
+
+// divideTable returns the ends of the wanted blocks of a table. An index does not say which blocks refer to separated
+// values, and one block may refer to most of them. So it reads the records if these values matter, and the budget allows.
+func (d *Drawer) divideTable(t pebble.SSTableInfo, reader pebblefiles.Reader) ([]boundary, error) {
+	separatedBytes := d.separatedBytes(t)
+	if separatedBytes > rawBytes(t)/separatedShareMin && d.recordsLeft > 0 {
+		blocks := blockMaker{wanted: &d.wanted}
+		err := reader.EachRecord(pebblefiles.Bounds(t), func(r pebblefiles.Record) bool {
+			blocks.add(r.Key, r.ValueBytes)
+			inlineBytes, _ := splitValueBytes(r.ValueBytes)
+			d.recordsLeft -= 1 + (len(r.Key)+inlineBytes)/recordBytes
+			return d.recordsLeft > 0
+		})
+		if d.recordsLeft > 0 || err != nil {
+			return blocks.ends, err
 		}
 	}
-	return ends, nil
+	all, err := blockEnds(reader, span.Of(t.Smallest.UserKey, t.Largest.UserKey))
+	all = append(all, boundary{key: pebblefiles.End(t)}) // The bound of the last block may lie beyond the table.
+	var ends []boundary
+	for _, end := range all {
+		if d.wanted.has(end.key) {
+			ends = append(ends, boundary{cutBoundary(end.key), blockBytes, separatedBytes / uint64(len(all))})
+		}
+	}
+	return ends, err
+}
+
+// rawBytes returns the size of a table before compression, if that is known yet.
+func rawBytes(t pebble.SSTableInfo) uint64 {
+	return max(t.Size, t.TableStats.RawKeySize+t.TableStats.RawValueSize)
+}
+
+func (d *Drawer) separatedBytes(t pebble.SSTableInfo) uint64 {
+	return uint64(d.separated[t.FileNum].UncompressedBytes)
 }
 
 // bufferedEnds divides the wanted records of the write buffer.
-func (d *Drawer) bufferedEnds(whole span.Span) (ends []boundary) {
+func (d *Drawer) bufferedEnds(whole span.Span) []boundary {
 	var scan bufferScan
 	switch view := d.view.raw.(type) {
 	case *pebbleView:
@@ -173,29 +217,49 @@ func (d *Drawer) bufferedEnds(whole span.Span) (ends []boundary) {
 		return nil
 	}
 	scan.lo, scan.hi = scan.view.buffer.bounds(whole.Lo, whole.Hi)
-	var block boundary
+	blocks := blockMaker{wanted: &d.wanted}
 	key := slices.Clone(d.view.replica.prefix)
 	for items := scan.begin(scan.lo); ; items = scan.take() {
 		for _, item := range items {
-			if key = append(key[:prefixBytes], item.Key...); !d.wanted.has(key) {
-				continue
-			}
-			block.size += uint64(len(key))
-			if len(item.Value) < separatedBytesMin {
-				block.size += uint64(len(item.Value))
-			} else {
-				block.separatedBytes += uint64(len(item.Value))
-			}
-			if block.size+block.separatedBytes >= blockBytes {
-				block.key = cutBoundary(span.KeyAfter(key))
-				ends = append(ends, block)
-				block = boundary{}
-			}
+			key = append(key[:prefixBytes], item.Key...)
+			blocks.add(key, len(item.Value))
 		}
 		if scan.next == nil {
-			return ends
+			return blocks.ends
 		}
 	}
+}
+
+// blockMaker divides the wanted ones among some records into parts of the size of a block. Separated values count in full.
+type blockMaker struct {
+	wanted *wantedKeys
+	ends   []boundary
+	// open has the sizes of the records since the last end.
+	open boundary
+}
+
+// add adds the next record in key order.
+func (m *blockMaker) add(key []byte, valueBytes int) {
+	if !m.wanted.has(key) {
+		return
+	}
+	inlineBytes, separatedBytes := splitValueBytes(valueBytes)
+	m.open.size += uint64(len(key) + inlineBytes)
+	m.open.separatedBytes += uint64(separatedBytes)
+	// Many separated values share a part, because they need not be read. That bounds the number of parts.
+	if m.open.size+m.open.separatedBytes/separatedPerPart >= blockBytes {
+		m.open.key = cutBoundary(span.KeyAfter(key))
+		m.ends = append(m.ends, m.open)
+		m.open = boundary{}
+	}
+}
+
+// splitValueBytes returns the size of a value as one of the two results, depending on where the store keeps it.
+func splitValueBytes(valueBytes int) (inline, separated int) {
+	if valueBytes < separatedBytesMin {
+		return valueBytes, 0
+	}
+	return 0, valueBytes
 }
 
 func cutBoundary(key []byte) []byte {

@@ -17,6 +17,7 @@ func allMutants() []*mutant {
 		clientMutants(), userMutants(), guardMutants(), userLimitMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), promiseMutants(), partitionMutants(), ownerMutants(), rsmMutants(), rsmGuardMutants(),
 		eventMutants(), standbyMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
+		usageMutants(),
 	)
 }
 

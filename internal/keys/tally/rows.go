@@ -10,10 +10,8 @@ import (
 )
 
 const (
-	// If a prefix has more than fewChildren longer prefixes, these probably hold IDs. Only those with at least shareMin
-	// of its keys or bytes are listed.
-	fewChildren = 32
-	shareMin    = 0.02
+	// A nested prefix with many siblings is listed only if it has shareMin of its parent's keys or bytes.
+	shareMin = 0.02
 	// nestedDiscount lowers the rank of a nested prefix, so that small outer prefixes come before the details of large
 	// ones.
 	nestedDiscount = 8
@@ -115,8 +113,7 @@ func isWorthListing(row *flotillav1.UsageRow, parent *node) bool {
 	if row.Depth > 0 && row.Keys < 2 {
 		return false
 	}
-	hasFewSiblings := len(parent.children) <= fewChildren && parent.dropped == Amount{}
-	if hasFewSiblings && (row.Depth == 0 || row.KeysMargin < row.Keys) {
+	if parent.hasFewChildren() && (row.Depth == 0 || row.KeysMargin < row.Keys) {
 		return true
 	}
 	certain := Amount{float64(row.Keys) - float64(row.KeysMargin), float64(row.Bytes) - float64(row.BytesMargin)}

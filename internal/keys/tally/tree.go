@@ -12,6 +12,8 @@ const (
 	// A key counts toward at most depthMax prefixes, which add at most prefixBytesMax to the prefix of the query.
 	depthMax       = 8
 	prefixBytesMax = 128
+	// If a prefix has more than fewChildren longer prefixes, these probably hold IDs.
+	fewChildren = 32
 	// nodesMax limits a tree. Above it, the smaller half of the nodes is dropped.
 	nodesMax = 8192
 	// etcdMark begins the segment of a virtual etcd. The segment of a Redis database is its number, as one byte.
@@ -195,20 +197,41 @@ func (t *Tree) Trim(count int) {
 	if t.nodeCount <= count {
 		return
 	}
-	shares := make([]float64, 0, t.nodeCount+1)
-	t.root.each(func(n *node) { shares = append(shares, n.sum.shareOf(t.root.sum)) })
-	slices.Sort(shares)
+	ranks := t.appendRanks(make([]float64, 0, t.nodeCount), &t.root, 1)
+	slices.Sort(ranks)
 	t.nodeCount = 0
-	t.drop(&t.root, shares[len(shares)-count-2]) // The last share is that of the root.
+	t.drop(&t.root, 1, ranks[len(ranks)-count-1])
 }
 
-// drop drops the descendants of a node that have at most the given share, and counts the others.
-func (t *Tree) drop(n *node, shareMax float64) {
+// rank says how much a child is worth keeping. That is its share of the tree. But a child with few siblings is no ID, and
+// may be listed however small it is. So it inherits some of its parent's rank.
+func (t *Tree) rank(parent *node, parentRank float64, child *node) float64 {
+	share := child.sum.shareOf(t.root.sum)
+	if parent.hasFewChildren() {
+		return max(share, parentRank/(2*fewChildren))
+	}
+	return share
+}
+
+func (n *node) hasFewChildren() bool { return len(n.children) <= fewChildren && n.dropped == Amount{} }
+
+func (t *Tree) appendRanks(ranks []float64, n *node, rank float64) []float64 {
+	for _, child := range n.children {
+		childRank := t.rank(n, rank, child)
+		ranks = t.appendRanks(append(ranks, childRank), child, childRank)
+	}
+	return ranks
+}
+
+// drop drops the descendants of a node that have at most rankMax, and counts the others.
+func (t *Tree) drop(n *node, rank, rankMax float64) {
 	// A map does not shrink, so the children move to a new one.
 	var kept map[string]*node
+	dropped := n.dropped
 	for segment, child := range n.children {
-		if child.sum.shareOf(t.root.sum) <= shareMax && !t.isDatabase(n, segment) {
-			n.dropped = n.dropped.Max(child.sum.Plus(child.missed))
+		childRank := t.rank(n, rank, child)
+		if childRank <= rankMax && !t.isDatabase(n, segment) {
+			dropped = dropped.Max(child.sum.Plus(child.missed))
 			continue
 		}
 		if kept == nil {
@@ -216,7 +239,7 @@ func (t *Tree) drop(n *node, shareMax float64) {
 		}
 		kept[segment] = child
 		t.nodeCount++
-		t.drop(child, shareMax)
+		t.drop(child, childRank, rankMax)
 	}
-	n.children = kept
+	n.children, n.dropped = kept, dropped
 }

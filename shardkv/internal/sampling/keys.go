@@ -40,7 +40,7 @@ func (g *group) keyAt(c *cursor) (k key, counts bool, err error) {
 		return k, false, err
 	}
 	if stored == nil {
-		// Only a key with pages can be larger than its record, apart from the zeros of a sparse string.
+		// A large record without pages is the whole value, so its size is all that matters.
 		if hasPages, err := g.hasPages(&k); err != nil || !hasPages && c.at.class != tally.EtcdClass {
 			k.bytes = nameBytes(k.name) + size - machine.RecordHeadBytes
 			return k, err == nil, err

@@ -1,13 +1,14 @@
 // The shards as a picture: one cell each, in a block for each group.
 
 import {h, show} from './dom.js';
-import {brief, count, many} from './format.js';
+import {brief, bytes, count, many} from './format.js';
 import {all, hottest, nodeName, trouble} from './state.js';
 import {onSchemeChange} from './colours.js';
 import {keyView, rates} from './hot.js';
 import {layout} from './layout.js';
 import {legend} from './legend.js';
 import {clear, isBroken, paint} from './paint.js';
+import {measure, shardBytes} from './usage.js';
 
 export const shows = ['shards', 'groups', 'loads', 'queue', 'nodes'];
 
@@ -18,7 +19,7 @@ const names = document.querySelector('#names');
 const tip = document.querySelector('#tip');
 const mark = document.querySelector('#mark');
 
-let state, blocks = [], places = new Map(), byLoad = true, chosen;
+let state, blocks = [], places = new Map(), colourBy = 'load', chosen;
 let groupsPlaced = 0;
 let owners = {}; // the group of each shard, when they were placed last
 
@@ -26,7 +27,8 @@ export function start(open) {
   const repaint = () => state && draw(state, new Set(['size']));
   for (const input of document.querySelectorAll('[name=colour]')) {
     input.addEventListener('change', () => {
-      byLoad = input.value === 'load';
+      colourBy = input.value;
+      if (colourBy === 'size' && !shardBytes()) measure();
       repaint();
     });
   }
@@ -49,7 +51,7 @@ export function start(open) {
 
 export function draw(next, changed) {
   state = next;
-  legend(byLoad); // It comes first, because the cells get the room that it leaves.
+  legend(colourBy); // It comes first, because the cells get the room that it leaves.
   const groups = Object.keys(state.groups).length;
   if (changed.has('shards') || changed.has('size') || groups !== groupsPlaced) {
     const before = places;
@@ -57,7 +59,7 @@ export function draw(next, changed) {
     groupsPlaced = groups;
     animateMoves(before);
   }
-  paint(state, places, byLoad);
+  paint(state, places, colourBy);
   label();
   choose(places.has(chosen) ? chosen : undefined);
 }
@@ -167,6 +169,7 @@ function choose(shard) {
   show(tip,
     h('p', {}, h('b', {}, `shard ${shard}`), ` in group ${id}${leader ? `, led by ${nodeName(state, leader)}` : ''}`),
     h('p', {}, rates(load)),
+    shardBytes()?.[shard] >= 0 && h('p', {}, `about ${bytes(shardBytes()[shard])} when usage was measured`),
     (load?.keys ?? []).slice(0, 3).map(keyView),
     h('p', {class: 'calm'}, 'Click or Enter: why is it there?'));
   const left = Math.min(x, Math.max(0, cells.clientWidth - tip.offsetWidth));

@@ -10,6 +10,7 @@ import * as nodes from './nodes.js';
 import * as moves from './moves.js';
 import * as groups from './groups.js';
 import * as events from './events.js';
+import * as usage from './usage.js';
 import * as why from './why.js';
 import * as find from './find.js';
 import {copy} from './copy.js';
@@ -51,5 +52,6 @@ document.addEventListener('click', event => {
 
 find.start(subject => why.open(subject, state), () => state);
 map.start(subject => why.open(subject, state));
+usage.start(() => state && stale(['size']));
 groups.start();
 why.start();

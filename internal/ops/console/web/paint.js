@@ -2,6 +2,7 @@
 
 import {broken, heat, levels, ofGroup} from './colours.js';
 import {trouble, weights} from './state.js';
+import {shardBytes} from './usage.js';
 
 const numbered = 21; // cells of this size have room for the number of a shard
 const small = 6; // cells of this size are painted larger if they matter, so that one sees them
@@ -18,13 +19,13 @@ export function clear(width, height) {
   enlarged = [];
 }
 
-// paint colours the places of the shards by their load or their group.
-export function paint(state, places, byLoad) {
+// paint colours the places of the shards by their load, size or group.
+export function paint(state, places, colourBy) {
   const pen = canvas.getContext('2d');
   pen.setTransform(devicePixelRatio, 0, 0, devicePixelRatio, 0, 0);
   pen.textAlign = 'center';
   pen.textBaseline = 'middle';
-  const colourOf = byLoad ? colourByLoad(state) : colourByGroup(state);
+  const colourOf = colourBy === 'group' ? colourByGroup(state) : colourByAmount(state, colourBy === 'load' ? weights(state) : sizes());
   if (enlarged.some(shard => !colourOf(shard).highlight)) clearAgain(pen);
   const highlights = [];
   for (const [shard, place] of places) {
@@ -68,23 +69,24 @@ function colourByGroup(state) {
   };
 }
 
-// colourByLoad shows groups that do not serve as broken, too.
-function colourByLoad(state) {
+const sizes = () => (shardBytes() ?? []).map(size => Math.max(0, size));
+
+// colourByAmount colours by the load or the size of each shard. It shows groups that do not serve as broken, too.
+function colourByAmount(state, all) {
   const bad = new Set(Object.keys(state.groups).filter(id => isBroken(state.groups[id])).map(Number));
   const alarm = broken();
-  const all = weights(state);
   const top = scale(all);
   const heats = Array.from({length: levels + 1}, (_, level) => heat(level));
   return shard => {
     if (bad.has(state.shards[shard])) return alarm;
-    return heats[Math.min(levels, Math.ceil(levels * Math.sqrt(all[shard] / top)))];
+    return heats[Math.min(levels, Math.ceil(levels * Math.sqrt((all[shard] ?? 0) / top)))];
   };
 }
 
 export const isBroken = group => group !== undefined && trouble(group).rank > 1;
 
-// scale returns the load of the strongest colour: that of the hottest shard, but only if it stands out. Steps keep the
-// picture calm.
+// scale returns the load or size of the strongest colour: that of the top shard, but only if it stands out. Steps keep
+// the picture calm.
 function scale(loads) {
   let sum = 0, hottest = 0, n = 0;
   for (const load of loads) {
