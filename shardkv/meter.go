@@ -14,9 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
-	"github.com/flotilla-kv/flotilla/shardkv/internal/sampling"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/reads"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
+	"github.com/flotilla-kv/flotilla/shardkv/internal/sampling"
 )
 
 // Times and limits of load measurement.

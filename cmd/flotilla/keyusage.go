@@ -98,7 +98,9 @@ func printUsage(out io.Writer, r usage.Report) error {
 	for _, p := range r.Prefixes {
 		hasMargins = hasMargins || p.KeysMargin > 0
 	}
-	share := func(bytes uint64) string { return fmt.Sprintf("%.1f%%", 100*float64(bytes)/float64(max(r.Total.Bytes, 1))) }
+	share := func(bytes uint64) string {
+		return fmt.Sprintf("%.1f%%", 100*float64(bytes)/float64(max(r.Total.Bytes, 1)))
+	}
 	columns := []string{"keys", "bytes", "share"}
 	figures := func(f usage.Figures) []any { return []any{f.Keys, bytesize.Text(f.Bytes), share(f.Bytes)} }
 	if hasMargins {
@@ -109,11 +111,11 @@ func printUsage(out io.Writer, r usage.Report) error {
 	}
 	var databases, prefixes, largest [][]any
 	for _, d := range r.Databases {
-		name := fmt.Sprint(d.Database)
+		row := append([]any{d.Database}, figures(d.Figures)...)
 		if d.Etcd != "" {
-			name = "etcd " + d.Etcd
+			row[0], row[1] = "etcd "+d.Etcd, "-" // It is one key of ours, which says nothing about its own.
 		}
-		databases = append(databases, append([]any{name}, figures(d.Figures)...))
+		databases = append(databases, row)
 	}
 	for _, p := range r.Prefixes {
 		prefixes = append(prefixes, append([]any{strings.Repeat("  ", int(p.Depth)) + usage.ShownName(p.Prefix), p.Database}, figures(p.Figures)...))

@@ -78,7 +78,7 @@ func TestTeamsUsageNamesTheLargeList(t *testing.T) {
 	text := c.MustRun("usage", "--limit", "3")
 	t.Log(text)
 	words := strings.Join(strings.Fields(text), " ")
-	for _, want := range []string{"10003 keys,", "Every key was read", "3 1 4.3 MiB 67.", "etcd kube 1", "queue: 3 1 4.3 MiB 67.", "user: 0 10000",
+	for _, want := range []string{"10003 keys,", "Every key was read", "3 1 4.3 MiB 67.", "etcd kube - 11 B", "queue: 3 1 4.3 MiB 67.", "user: 0 10000",
 		fmt.Sprintf("queue:mails 3 list %d 4.3 MiB 67.", elements), `"\x1b[2J\xff<b>:\n0" 0 string`} {
 		if !strings.Contains(words, want) || strings.Contains(text, "\x1b") {
 			t.Errorf("the output lacks %q, or has an escape code", want)

@@ -11,9 +11,9 @@
 //	1      the pages       the keys that have pages, with one seek for each
 //	2      the keys        all other keys
 //
-// Each pass first reads in order. If that ends within its budget, its result is exact. Otherwise it stops reading the
-// classes (databases) that have many keys, and goes on with the others. It estimates the rest of the stopped classes
-// from random parts of the store; see statestore.Drawer.
+// Each pass first reads in order. If that ends within its budget, its result is exact. Once it is clear that it will not,
+// the pass stops reading the classes (databases) that have many keys, and goes on with the others. It estimates the rest
+// of the stopped classes from random parts of the store; see statestore.Drawer.
 //
 // In the first pass, the chance to meet a key grows with its size. That pass spends its first draws on finding keys,
 // which then count exactly. So a key that holds a noticeable share of the data is found, and adds no error.

@@ -2,6 +2,7 @@ package sampling
 
 import (
 	"bytes"
+	"math"
 	"slices"
 	"time"
 
@@ -15,7 +16,9 @@ const (
 	smallClassCost = 2048
 	smallClassTime = 200 * time.Millisecond
 	// drawsMin is the number of draws that a pass makes even if it has no time for them.
-	drawsMin = 4
+	drawsMin = 8
+	// The cheapest of at least forecastCopiesMin copies says whether the others can be read within the budget.
+	forecastCopiesMin = 3
 	// partCostMin is the least that a part costs. Its block must be read even if all its keys are deleted.
 	partCostMin = 32
 )
@@ -33,12 +36,11 @@ type pass struct {
 	stopKeys [tally.ClassCount][]byte
 }
 
-// run counts the keys. It takes up to cost reads in order, and twice as many for draws. It ends at about the given time.
-func (p *pass) run(cost int, end time.Time) error {
-	until := func(cost, timeDivisor int) limit {
-		return limit{p.meter.cost + cost, time.Now().Add(time.Until(end) / time.Duration(timeDivisor))}
-	}
-	if err := p.readInOrder(until(cost, 3)); err != nil {
+// run counts the keys. It takes up to cost reads in order, and twice as many for draws. duration is the time for these
+// reads. What it takes to prepare the draws comes on top, because that would be wasted without them.
+func (p *pass) run(cost int, duration time.Duration) error {
+	end := time.Now().Add(duration)
+	if err := p.readInOrder(limit{p.meter.cost + cost, end.Add(-duration / 2)}); err != nil {
 		return err
 	}
 	p.selection = p.selection.withClasses(func(class int) bool { return p.stopKeys[class] != nil })
@@ -55,14 +57,15 @@ func (p *pass) run(cost int, end time.Time) error {
 		r, _ := p.selection.from(key)
 		return r.lo, r.hi
 	}
+	duration = max(time.Until(end), duration/2)
 	return p.view.WithDrawer(start, p.selection.end(), 2*cost, p.random, wanted, func(drawer *statestore.Drawer) error {
 		if !p.byPages {
-			return p.estimate(drawer, until(2*cost, 1))
+			return p.estimate(drawer, 2*cost, duration)
 		}
-		if err := p.findLargeKeys(drawer, until(cost, 2)); err != nil {
+		if err := p.findLargeKeys(drawer, cost, duration/2); err != nil {
 			return err
 		}
-		return p.estimate(drawer, until(cost, 1))
+		return p.estimate(drawer, cost, duration/2)
 	})
 }
 
@@ -70,9 +73,14 @@ func (p *pass) run(cost int, end time.Time) error {
 func (p *pass) readInOrder(soft limit) error {
 	hard := limit{2*soft.cost - p.meter.cost, soft.time.Add(smallClassTime)}
 	c := &cursor{view: p.view, meter: p.meter, selection: p.selection, hi: p.selection.end(), limit: &hard}
+	costMax := soft.cost
 	var classCosts [tally.ClassCount]int
+	ahead := forecast{costAtCopy: p.meter.cost, copyCostMin: math.MaxInt}
 	for ok := c.seek(nil); ok; {
 		class, costBefore := c.at.class, p.meter.cost
+		if ahead.leastCost(c, p.meter.cost) > costMax {
+			soft.cost = 0 // The result cannot become exact, so the time is better spent on draws.
+		}
 		if classCosts[class] >= smallClassCost && p.meter.hasReached(soft) {
 			p.stopKeys[class] = p.startOfKey(c.iter.Key())
 			c.selection = c.selection.withClasses(func(other int) bool { return other != class })
@@ -88,6 +96,29 @@ func (p *pass) readInOrder(soft limit) error {
 		}
 	}
 	return c.close()
+}
+
+// forecast follows a cursor from copy to copy. Hashing gives all shards about the same keys, and hash tags only add to
+// that. So no copy should cost much less than the cheapest one so far.
+type forecast struct {
+	// copyIndex is the current copy, and costAtCopy is the reading of the meter at its start.
+	copyIndex, costAtCopy int
+	copyCostMin           int
+}
+
+// leastCost returns what the meter will read at least when the cursor ends.
+func (f *forecast) leastCost(c *cursor, cost int) int {
+	if c.at.copyIndex != f.copyIndex {
+		f.copyCostMin = min(f.copyCostMin, cost-f.costAtCopy)
+		if c.at.copyIndex > f.copyIndex+1 { // It has passed an empty copy.
+			f.copyCostMin = 0
+		}
+		f.copyIndex, f.costAtCopy = c.at.copyIndex, cost
+	}
+	if f.copyIndex < forecastCopiesMin {
+		return cost
+	}
+	return f.costAtCopy + f.copyCostMin*(len(c.selection.copies)-f.copyIndex)
 }
 
 // step passes the key at a cursor to visit, if it counts in this pass. It then moves to the next key.
@@ -141,25 +172,37 @@ func (p *pass) readPart(lo, hi []byte, visit func(*key)) error {
 	return c.close()
 }
 
+// repeat calls draw until the calls have taken the given cost or time, and returns their number. The time of the first
+// call does not count, because it reads the indexes.
+func (p *pass) repeat(cost int, duration time.Duration, draw func() error) (draws int, err error) {
+	l := limit{cost: p.meter.cost + cost}
+	for ; err == nil && (draws < drawsMin || !p.meter.hasReached(l)); draws++ {
+		if err = draw(); draws == 0 {
+			l.time = time.Now().Add(duration)
+		}
+	}
+	return draws, err
+}
+
 // findLargeKeys counts exactly the keys that some draws meet. Later draws skip them.
-func (p *pass) findLargeKeys(drawer *statestore.Drawer, l limit) (err error) {
-	for !p.meter.hasReached(l) && err == nil {
-		err = drawer.Draw(func(lo, hi []byte) error {
+func (p *pass) findLargeKeys(drawer *statestore.Drawer, cost int, duration time.Duration) error {
+	_, err := p.repeat(cost, duration, func() error {
+		return drawer.Draw(func(lo, hi []byte) error {
 			return p.readPart(lo, hi, func(k *key) {
 				p.countExactly(k)
 				p.found[p.hash(k.name)] = true
 			})
 		})
-	}
+	})
 	return err
 }
 
 // estimate estimates the keys that were not counted exactly.
-func (p *pass) estimate(drawer *statestore.Drawer, l limit) error {
+func (p *pass) estimate(drawer *statestore.Drawer, cost int, duration time.Duration) error {
 	var tree tally.Tree
-	var draws, drawsWithKeys, partWeights float64
+	var drawsWithKeys, partWeights float64
 	drawnBytes := make(map[*shardCopy]float64)
-	for ; draws < drawsMin || !p.meter.hasReached(l); draws++ {
+	drawCount, err := p.repeat(cost, duration, func() error {
 		tree.BeginDraw()
 		inDraw := make(map[*shardCopy]float64)
 		err := drawer.Draw(func(lo, hi []byte) error {
@@ -176,15 +219,17 @@ func (p *pass) estimate(drawer *statestore.Drawer, l limit) error {
 				}
 			})
 		})
-		if err != nil {
-			return err
-		}
 		drawsWithKeys += float64(min(len(inDraw), 1))
 		for c, bytes := range inDraw {
 			c.draws++
 			drawnBytes[c] += bytes
 		}
+		return err
+	})
+	if err != nil {
+		return err
 	}
+	draws := float64(drawCount)
 	tree.Average()
 	p.tally.Tree.Merge(&tree)
 	for c, bytes := range drawnBytes {

@@ -23,8 +23,8 @@ const (
 	CostDefault = 256 << 10
 	// groupCostMin is what a group may read in order, however many groups share the budget.
 	groupCostMin = 2 * smallClassCost
-	// timeMax is how long a request should take. It takes less if the caller has less than twice as much.
-	timeMax = 3 * time.Second
+	// readTime is how long a request may read, if the caller waits at least twice as long.
+	readTime = 3 * time.Second
 	// A shard's own estimate is used if it rests on ownEstimateDraws draws, and is more than twice the average.
 	ownEstimateDraws = 8
 )
@@ -41,15 +41,11 @@ type Options struct {
 
 // Sample answers a request. If ctx ends, it returns the groups that it has finished, and a problem for each of the others.
 func Sample(ctx context.Context, o Options, r *flotillav1.SampleUsageRequest) *flotillav1.UsageSample {
-	end := time.Now().Add(timeMax)
-	if deadline, ok := ctx.Deadline(); ok {
-		end = time.Now().Add(min(timeMax, time.Until(deadline)/2))
-	}
 	q := r.GetQuery()
 	if q == nil {
 		q = new(flotillav1.GetUsageRequest)
 	}
-	shared := group{meter: &meter{ctx: ctx, scan: o.Pacer.NewScan(ctx)}, random: o.Random, seed: maphash.MakeSeed(), prefixBytes: len(q.Prefix)}
+	shared := group{meter: &meter{ctx: ctx}, random: o.Random, seed: maphash.MakeSeed(), prefixBytes: len(q.Prefix)}
 	if r.KeyRules != nil {
 		shared.user = access.Parse("", string(r.KeyRules))
 	}
@@ -59,8 +55,11 @@ func Sample(ctx context.Context, o Options, r *flotillav1.SampleUsageRequest) *f
 	for i, asked := range r.Groups {
 		g := shared
 		g.tally, g.found = tally.New(q.Limit), make(map[uint64]bool)
-		groupEnd := time.Now().Add(time.Until(end) / time.Duration(len(r.Groups)-i))
-		answer, err := g.sample(o, asked, ranges, max(o.Cost/len(r.Groups), groupCostMin), groupEnd)
+		duration := readTime / time.Duration(len(r.Groups))
+		if deadline, ok := ctx.Deadline(); ok {
+			duration = min(duration, time.Until(deadline)/time.Duration(2*(len(r.Groups)-i)))
+		}
+		answer, err := g.sample(o, asked, ranges, max(o.Cost/len(r.Groups), groupCostMin), duration)
 		switch {
 		case err == nil:
 			total.Merge(g.tally)
@@ -95,7 +94,7 @@ type group struct {
 }
 
 // sample counts those of the shards that the group serves, and returns them.
-func (g *group) sample(o Options, asked *flotillav1.UsageShards, ranges []nameRange, cost int, end time.Time) (_ *flotillav1.UsageShards, err error) {
+func (g *group) sample(o Options, asked *flotillav1.UsageShards, ranges []nameRange, cost int, duration time.Duration) (_ *flotillav1.UsageShards, err error) {
 	if err := g.meter.ctx.Err(); err != nil {
 		return nil, err
 	}
@@ -107,13 +106,18 @@ func (g *group) sample(o Options, asked *flotillav1.UsageShards, ranges []nameRa
 	if err != nil {
 		return nil, err
 	}
+	// One pause may be longer than the group's time. The reads that are left after that time do not wait.
+	end := time.Now().Add(duration)
+	pauses, cancel := context.WithDeadline(g.meter.ctx, end)
+	defer cancel()
+	g.meter.scan = o.Pacer.NewScan(pauses)
 	withPages := slices.DeleteFunc(slices.Clone(copies), func(c *shardCopy) bool { return !c.hasHadPages })
 	pages := pass{group: g, selection: selection{withPages, pageRanges(ranges)}, byPages: true}
-	if err := pages.run(cost, time.Now().Add(time.Until(end)/2)); err != nil {
+	if err := pages.run(cost, duration/2); err != nil {
 		return nil, err
 	}
 	keys := pass{group: g, selection: selection{copies, ranges}}
-	if err := keys.run(cost, end); err != nil {
+	if err := keys.run(cost, max(time.Until(end), duration/2)); err != nil {
 		return nil, err
 	}
 	return shardSizes(copies), g.describeLargest(copies)

@@ -134,7 +134,7 @@ func TestOnlyTheAskedShardsCount(t *testing.T) {
 		for name, size := range w.sizes {
 			want[shardOf([]byte(name))] += uint64(size)
 		}
-		sample := w.sample(t.Context(), q, CostDefault)
+		sample := w.sample(w.t.Context(), q, CostDefault)
 		got := sample.Groups[0]
 		if !slices.Equal(got.Shards, []uint32{2, 9}) || !slices.Equal(got.Bytes, []uint64{want[2], want[9]}) || sample.Tree.Sum.Bytes != float64(want[2]+want[9]) {
 			t.Errorf("got %v and the sum %v, want the shards 2 and 9 with %d and %d bytes", got, sample.Tree.Sum, want[2], want[9])
@@ -155,7 +155,7 @@ func TestALongNameIsCut(t *testing.T) {
 func TestACancelledSampleCountsNothing(t *testing.T) {
 	inWorld(t, func(w *world) {
 		fillSmall(w)
-		ctx := &endsAfter{Context: t.Context(), checks: 100}
+		ctx := &endsAfter{Context: w.t.Context(), checks: 100}
 		sample := w.sample(ctx, request(nil), CostDefault)
 		if g := sample.Groups[0]; g.Problem == "" || len(g.Shards) > 0 || sample.Tree.Sum != nil || ctx.checks < -5 {
 			t.Errorf("got %v after %d further checks, want only a problem, at once", sample, -ctx.checks)
@@ -274,7 +274,7 @@ func TestALargeKeyIsFoundAmongManyWithPages(t *testing.T) {
 				}
 				w.list(0, name, 10_000_000/elementBytes, elementBytes)
 				for _, place := range []string{"the write buffer", "files"} {
-					sample := w.sample(t.Context(), request(nil), 4096)
+					sample := w.sample(w.t.Context(), request(nil), 4096)
 					if k := sample.Largest[0]; string(k.Key) != name || int(k.Bytes) != w.sizes[name] || sample.KeysRead > 1000 {
 						t.Errorf("in %s: the largest of %d keys that were read is %v", place, sample.KeysRead, k)
 					}

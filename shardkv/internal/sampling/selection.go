@@ -116,13 +116,16 @@ type selection struct {
 type storeRange struct {
 	lo, hi []byte
 	copy   *shardCopy
-	class  int
+	// copyIndex is the position of the copy in the selection.
+	copyIndex int
+	class     int
 }
 
 // from returns the first range of the selection that ends after a store key. It omits what lies before that key.
 func (s selection) from(key []byte) (r storeRange, exists bool) {
 	i := sort.Search(len(s.copies), func(i int) bool { return bytes.Compare(key, s.copies[i].end) < 0 })
-	for _, c := range s.copies[i:] {
+	for ; i < len(s.copies); i++ {
+		c := s.copies[i]
 		name, isInCopy := bytes.CutPrefix(key, c.space)
 		if !isInCopy {
 			name = nil
@@ -135,7 +138,7 @@ func (s selection) from(key []byte) (r storeRange, exists bool) {
 		if bytes.Compare(name, names.lo) < 0 {
 			name = names.lo
 		}
-		r = storeRange{lo: slices.Concat(c.space, name), hi: c.end, copy: c, class: names.class}
+		r = storeRange{lo: slices.Concat(c.space, name), hi: c.end, copy: c, copyIndex: i, class: names.class}
 		if names.hi != nil {
 			r.hi = slices.Concat(c.space, names.hi)
 		}

@@ -1,7 +1,7 @@
 // Which databases, prefixes and keys take the space. A sample costs the cluster work, so only a click takes one.
 
 import {h, show} from './dom.js';
-import {bytes, count, many, time} from './format.js';
+import {bytes, count, many, plain, time} from './format.js';
 
 const says = document.querySelector('#usage-says');
 const button = document.querySelector('#measure');
@@ -53,7 +53,7 @@ function draw() {
   show(body,
     report.warnings.map(text => h('p', {class: 'missing'}, `${text[0].toUpperCase()}${text.slice(1)}.`)),
     h('div', {class: 'tables'},
-      table(['Database', 'Keys', 'Size', 'Share'], report.databases, row => [name(row.etcd ? `etcd ${row.etcd}` : row.database), figures(row)]),
+      table(['Database', 'Keys', 'Size', 'Share'], report.databases, row => [name(row.etcd ? `etcd ${plain(row.etcd)}` : row.database), figures(row)]),
       table(['Prefix', 'Database', 'Keys', 'Size', 'Share'], report.prefixes, row => [name(row.prefix, row.depth), cell('Database', row.database), figures(row)]),
       table([exact ? 'Largest keys' : 'Largest keys found', 'Database', 'Type', 'Size', 'Shard'], report.largest_keys, key => [
         name(key.key), cell('Database', key.database), cell('Type', key.type, key.elements > 0 && h('small', {}, many(key.elements, 'element'))),
@@ -78,6 +78,6 @@ const cell = (title, ...content) => h('td', {'data-title': title}, content);
 const share = row => `${(100 * row.bytes / Math.max(1, report.total.bytes)).toFixed(1)}%`;
 
 const figures = row => [
-  cell('Keys', count(row.keys), row.keys_margin > 0 && h('small', {}, `± ${count(row.keys_margin)}`)),
+  cell('Keys', row.etcd ? '–' : count(row.keys), row.keys_margin > 0 && h('small', {}, `± ${count(row.keys_margin)}`)),
   cell('Size', bytes(row.bytes), row.bytes_margin > 0 && h('small', {}, `± ${bytes(row.bytes_margin)}`)),
   cell('Share', share(row))];
