@@ -7,7 +7,7 @@ import (
 )
 
 // background runs long reads of the store, one after another. Its queue needs no explicit limit: each shard
-// move queues at most one function, and each call of Server.Settle, estimate of a group's size or recheck
+// move queues at most one function, and each call of Server.Settle or SampleUsage, estimate of a group's size or recheck
 // of its broken values queues one. Each function returns soon after the server's context has ended.
 type background struct {
 	running sync.WaitGroup

@@ -13,7 +13,7 @@ import (
 )
 
 // usageRows is how many prefixes and keys the page lists.
-const usageRows = 12
+const usageRows = 10
 
 // usageView is a report on usage as the page shows it. Its names are printable.
 type usageView struct {
