@@ -197,7 +197,9 @@ func runCommand(t *testing.T, term terminal, c command) {
 		})
 	case strings.HasSuffix(c.text, "flotilla status"), // the page shows a cluster that has settled
 		strings.HasSuffix(c.text, "flotilla node list"),
-		strings.HasPrefix(c.text, "flotilla import finish "): // this command is refused while the lag is high
+		strings.HasSuffix(c.text, "flotilla events --people"),  // the event of a clear follows the clear
+		strings.HasSuffix(c.text, "--keep-existing --dry-run"), // the archive must first cover the time
+		strings.HasPrefix(c.text, "flotilla import finish "):   // this command is refused while the lag is high
 		wait.NoError(t, func() error { return c.runAndCompare(t.Context(), term) })
 	default:
 		if err := c.runAndCompare(t.Context(), term); err != nil {
