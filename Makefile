@@ -113,7 +113,7 @@ CHAOS = $(if $(DURATION),-duration $(DURATION)) $(if $(SEED),-chaos.seed $(SEED)
 chaos: $(GATE) ## random faults on real processes: make chaos DURATION=30m NODES=5 SEED=7
 	$(GATE) run chaos $(CHAOS) $(if $(NODES),-nodes $(NODES))
 
-unattended: $(GATE) ## seven nodes get no command while things break: make unattended DURATION=12m SEED=7
+unattended: $(GATE) ## seven nodes get no command while things break: make unattended DURATION=13m SEED=7
 	$(GATE) run unattended $(CHAOS)
 
 mutants: ## planted bugs, each of which a named test must find; MUTANTS=REGEXP picks

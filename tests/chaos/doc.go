@@ -45,6 +45,7 @@
 //	unattended_test.go  the set-up, the loop that follows the script, and the final checks
 //	supervisor_test.go  restarts nodes, and replaces lost machines
 //	rot_test.go         flips bits, so that each record keeps a good copy
+//	starve_test.go      makes a node slow, and checks that it hands its groups over
 //	crowds_test.go      sends crowds of clients from a child process
 //	bulk_test.go        the data that does not fit in the caches
 //	observe_test.go     probes the groups, and reads the status and the memory

@@ -46,6 +46,7 @@ func drawRun(r *recording, subtitle string) []byte {
 	p.drawOutages()
 	for _, lane := range []struct{ kind, name string }{
 		{bitFlip, "bits flip"}, {string(nodeFlaps), "a node flaps"}, {string(diskStalls), "a disk stalls"},
+		{string(nodeSlow), "a node is slow"},
 		{string(machineLost), "a machine is lost"}, {string(zoneAway), "a zone is away"}, {string(crowdsCome), "crowds come"},
 		{nodeExits, "a node stops itself"},
 	} {

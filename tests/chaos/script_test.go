@@ -34,6 +34,7 @@ type incidentKind string
 const (
 	nodeFlaps   incidentKind = "node-flaps"
 	diskStalls  incidentKind = "disk-stalls"
+	nodeSlow    incidentKind = "node-slow"
 	machineLost incidentKind = "machine-lost"
 	zoneAway    incidentKind = "zone-away"
 	crowdsCome  incidentKind = "crowds"
@@ -72,7 +73,7 @@ const (
 	// waveLengthMax is how long the flips on all disks may take on a busy machine.
 	waveLengthMax = 30 * time.Second
 	// durationForAll is the shortest run that has every kind of incident.
-	durationForAll = 12 * time.Minute
+	durationForAll = 13 * time.Minute
 )
 
 // newScript returns the script of a run. It depends on nothing but its arguments.
@@ -102,6 +103,7 @@ func (s *script) cycle(number int) []incident {
 		loss, loss, zone,
 		{kind: nodeFlaps, length: s.replaceAfter + flapEvery, rest: 20 * time.Second},
 		{kind: diskStalls, length: 25 * time.Second, rest: 15 * time.Second},
+		{kind: nodeSlow, length: 45 * time.Second, rest: 15 * time.Second},
 	}
 	for _, p := range ports {
 		incidents = append(incidents, incident{kind: crowdsCome, length: 30 * time.Second, rest: 10 * time.Second, port: p})
@@ -221,7 +223,7 @@ func (s *script) incidentFlaws() (flaws []string) {
 		}
 		free = in.at + in.length + in.rest
 	}
-	if len(counts) != 4+len(ports) || counts[string(machineLost)] < 2 {
+	if len(counts) != 5+len(ports) || counts[string(machineLost)] < 2 {
 		flaws = append(flaws, "some kind of incident is missing")
 	}
 	if free > s.duration-2*s.verifyEvery {

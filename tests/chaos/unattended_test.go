@@ -222,6 +222,8 @@ func (u *unattended) stepsOf(in incident) (steps []step) {
 			return func() error { return u.cluster.set(node, func(s *chaos.Settings) { s.DiskStalled = stalled }) }
 		}
 		steps = []step{{in.at, stall(true)}, {end, stall(false)}}
+	case nodeSlow:
+		steps = u.starvationSteps(in)
 	case machineLost:
 		steps = []step{{in.at, func() error { return u.supervisor.loseMachine(node, in.spare, others) }}}
 	case zoneAway:
