@@ -8,7 +8,7 @@
 #   make ci      all other tests, at their small sizes
 #   make help    all commands
 #
-# tests/runs.tsv says what each tier runs, and docs/testing.md describes the tiers.
+# tests/runs.tsv says what each tier runs, and docs/internals/testing.md describes the tiers.
 
 GO   ?= go
 TAGS := browser,chaos,long,process
@@ -137,7 +137,7 @@ bench-links: test-build ## distant zones: this build beside etcd and a bare stre
 bench-scans: test-build ## the CPU for a scan: this build beside 0.5.0
 	cd tests/peers && $(GO) run . scans $(BENCH_FLAGS)
 
-reference: ## docs/commands.md and docs/metrics.md
+reference: ## docs/reference/commands.md and docs/reference/metrics.md
 	UPDATE_REFERENCE=1 $(GO) test -count=1 ./cmd/flotilla ./tests/compat -run '^(TestCommandReference|TestMetricsCompat)$$'
 
 profile: ## make the profile by which the binary is optimised anew

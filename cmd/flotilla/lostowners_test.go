@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// TestTheKeysOfALostOwnerCanBeFound follows the steps of docs/recovery.md. The shard of an owner is random, so there are
+// TestTheKeysOfALostOwnerCanBeFound follows the steps of docs/runbooks/recovery.md. The shard of an owner is random, so there are
 // enough owners to have some in each group.
 func TestTheKeysOfALostOwnerCanBeFound(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {

@@ -213,7 +213,7 @@ func requestRecovery(ctx context.Context, g *globals, r *flotillav1.RecoverGroup
 	return response.GetRecovery(), err
 }
 
-const lostOwnersWarning = `keys that should end with their owner stay if its records are lost; see "Keys of lost owners" in docs/recovery.md`
+const lostOwnersWarning = `keys that should end with their owner stay if its records are lost; see "Keys of lost owners" in docs/runbooks/recovery.md`
 
 // printRecovery prints which replicas of a group are left and what may be lost.
 func printRecovery(out io.Writer, r *flotillav1.Recovery) error {

@@ -31,7 +31,7 @@ func TestCommandReference(t *testing.T) {
 	}
 	fmt.Fprintln(&page, strings.Join(links, " · "))
 	writeCommandReference(&page, root)
-	reference.Check(t, "../../docs/commands.md", page.String())
+	reference.Check(t, "../../docs/reference/commands.md", page.String())
 }
 
 func writeCommandReference(page *strings.Builder, c *cobra.Command) {

@@ -98,7 +98,7 @@
 // become suspect, as if the log had lost entries: they do not vote until a leader has caught them up.
 //
 // While a host is starting, its greetings change nothing at the other nodes. They record and admit it only after it has
-// heard from all reachable nodes, so a wrong directory leaves no trace in their rosters. docs/raft-faults.md lists what
+// heard from all reachable nodes, so a wrong directory leaves no trace in their rosters. docs/reference/raft-faults.md lists what
 // stays undetected.
 //
 // # Between nodes

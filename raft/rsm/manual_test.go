@@ -8,7 +8,7 @@ import (
 
 func TestTheManualQuotesTheExample(t *testing.T) {
 	checkQuotes(t, "docs/raft.md", "example_test.go")
-	checkQuotes(t, "docs/raft-service.md", "example_service_test.go")
+	checkQuotes(t, "docs/reference/raft-service.md", "example_service_test.go")
 }
 
 // checkQuotes checks that each block of Go code in a page of the manual occurs in the given source file.

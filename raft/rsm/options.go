@@ -41,7 +41,7 @@ type Options struct {
 	// several clusters share a network. It cannot change later.
 	Cluster string
 	// Banned lists nodes that this host refuses, and whose directories it forgets. Set it only if an error
-	// says that two nodes disagree about a third one; see docs/raft-faults.md.
+	// says that two nodes disagree about a third one; see docs/reference/raft-faults.md.
 	Banned []raft.NodeID
 
 	// GossipListen turns gossip on, at this HOST:PORT with TCP and UDP. Nodes then find each other

@@ -88,7 +88,7 @@ func (r *roster) conflict(other *roster) error {
 		return nil
 	}
 	remedy := fmt.Sprintf("If both belong to one cluster, put %v into option Banned at all nodes, "+
-		"as docs/raft-faults.md describes", disputedNodes)
+		"as docs/reference/raft-faults.md describes", disputedNodes)
 	if r.disagrees(other, r.Self) || r.disagrees(other, other.Self) {
 		remedy = "Stop the one that is wrong. It can come back with an empty directory and a new ID"
 	}

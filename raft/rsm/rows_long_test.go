@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestLongRows tests the faults that are listed in the tables of docs/raft-faults.md and have no quick test. Each case
+// TestLongRows tests the faults that are listed in the tables of docs/reference/raft-faults.md and have no quick test. Each case
 // is one row of those tables. Node 2 leads when a fault begins.
 func TestLongRows(t *testing.T) {
 	for name, row := range map[string]func(*testing.T, *world){

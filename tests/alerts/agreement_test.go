@@ -259,9 +259,9 @@ func TestAlertsAgreeWithTheJudgement(t *testing.T) {
 	a.check(time.Hour)
 }
 
-// troubleshooting returns the section "Symptoms" of docs/troubleshooting.md.
+// troubleshooting returns the section "Symptoms" of docs/runbooks/troubleshooting.md.
 func troubleshooting(t *testing.T) string {
-	_, text, _ := strings.Cut(read(t, "../../docs/troubleshooting.md"), "\n## Symptoms")
+	_, text, _ := strings.Cut(read(t, "../../docs/runbooks/troubleshooting.md"), "\n## Symptoms")
 	text, _, _ = strings.Cut(text, "\n## ")
 	return text
 }

@@ -27,7 +27,7 @@ func TestTheArchitectureNamesExistingCode(t *testing.T) {
 		}
 	})
 	checked := 0
-	for _, path := range []string{"docs/architecture.md", "docs/write-path.md"} {
+	for _, path := range []string{"docs/internals/architecture.md", "docs/internals/write-path.md"} {
 		page, err := os.ReadFile("../../" + path)
 		if err != nil {
 			t.Fatal(err)

@@ -21,7 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// scenarios lists the faults in docs/faults.md. Each runs under the full load, and has its own checks.
+// scenarios lists the faults in docs/reference/faults.md. Each runs under the full load, and has its own checks.
 var scenarios = []struct {
 	name string
 	run  func(*runner)

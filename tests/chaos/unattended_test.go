@@ -159,7 +159,7 @@ func (u *unattended) checkDataExceedsCaches() {
 const nodeExits = "node-exits"
 
 // judgeExit handles a node that has ended by itself. That is a problem, unless it has stopped with an error about
-// damage, as docs/damage.md allows in rare cases.
+// damage, as docs/runbooks/damage.md allows in rare cases.
 func (u *unattended) judgeExit(p *nodeProcess) {
 	u.recording.mark(nodeExits, u.recording.now(), 0, p.Name)
 	if p.Cmd.ProcessState.ExitCode() == 1 && strings.Contains(p.Tail(1), "damage") {

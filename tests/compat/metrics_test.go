@@ -41,11 +41,11 @@ func TestMetricsCompat(t *testing.T) {
 		response.Body.Close() // even a refused call creates the series
 		_, metricsText := c.HTTPGet(0, "/metrics")
 		seriesIn(metricsText).Compare(t, ".", "metrics.txt")
-		reference.Check(t, "../../docs/metrics.md", metricsReference(metricsText))
+		reference.Check(t, "../../docs/reference/metrics.md", metricsReference(metricsText))
 	})
 }
 
-// metricsReference generates docs/metrics.md from metrics in the Prometheus text format.
+// metricsReference generates docs/reference/metrics.md from metrics in the Prometheus text format.
 func metricsReference(metricsText string) string {
 	var text strings.Builder
 	text.WriteString("# Metrics\n\nA node serves these series at `/metrics`, beside those of the Go runtime and the process. " +

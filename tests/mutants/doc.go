@@ -18,7 +18,7 @@
 // # Terms
 //
 // The rules in the table use the words of the package under test. "Terms" in
-// docs/architecture.md has them all. These are the most frequent:
+// docs/internals/architecture.md has them all. These are the most frequent:
 //
 //   - program: Redis commands that run together, such as a MULTI or a script.
 //   - batch: programs that share a log entry.

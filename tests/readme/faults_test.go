@@ -6,12 +6,12 @@ import (
 	"testing"
 )
 
-// TestEachFaultHasTests compares docs/faults.md with tests/faults.txt. They must have the same faults,
+// TestEachFaultHasTests compares docs/reference/faults.md with tests/faults.txt. They must have the same faults,
 // and each fault must have tests that exist.
 func TestEachFaultHasTests(t *testing.T) {
-	documentedFaults, testsByFault := describedFaults(read(t, "docs/faults.md")), coveredFaults(t)
+	documentedFaults, testsByFault := describedFaults(read(t, "docs/reference/faults.md")), coveredFaults(t)
 	if len(documentedFaults) < 50 {
-		t.Fatalf("found only %d faults in docs/faults.md", len(documentedFaults))
+		t.Fatalf("found only %d faults in docs/reference/faults.md", len(documentedFaults))
 	}
 	for _, fault := range documentedFaults {
 		if len(testsByFault[fault]) == 0 {
@@ -21,7 +21,7 @@ func TestEachFaultHasTests(t *testing.T) {
 	packagesOf := testsByName(t)
 	for fault, tests := range testsByFault {
 		if !slices.Contains(documentedFaults, fault) {
-			t.Errorf("docs/faults.md has no row for %q", fault)
+			t.Errorf("docs/reference/faults.md has no row for %q", fault)
 		}
 		for _, test := range tests {
 			if packages := packagesOf[test.name]; !slices.Contains(packages, test.dir) {

@@ -13,7 +13,7 @@ import (
 )
 
 // TestKeysExpireOnTime checks expiry when all clocks start out ahead and are corrected later. A key that was written
-// before the correction may expire late, but by no more than the clock offset (docs/faults.md, Clocks).
+// before the correction may expire late, but by no more than the clock offset (docs/reference/faults.md, Clocks).
 func TestKeysExpireOnTime(t *testing.T) {
 	t.Parallel()
 	for _, offset := range []time.Duration{5 * time.Second, 2 * time.Hour} {

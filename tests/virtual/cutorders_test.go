@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// detourMax is the longest wait that docs/faults.md allows if one link is cut.
+// detourMax is the longest wait that docs/reference/faults.md allows if one link is cut.
 const detourMax = 2 * time.Second
 
 // forEachCutAge runs a test several times. The test cuts a link, waits for the duration age, and then sends an order,

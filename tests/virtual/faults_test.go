@@ -17,11 +17,11 @@ import (
 )
 
 const (
-	// failoverMax is "a wait of one or two seconds" in docs/faults.md, Networks.
+	// failoverMax is "a wait of one or two seconds" in docs/reference/faults.md, Networks.
 	failoverMax = 2 * time.Second
-	// recoveryMax is the time after a fault within which all nodes must serve again (docs/testing.md, Chaos).
+	// recoveryMax is the time after a fault within which all nodes must serve again (docs/internals/testing.md, Chaos).
 	recoveryMax = 30 * time.Second
-	// slowLink is a link delay up to which the promises in docs/faults.md, Networks, still hold.
+	// slowLink is a link delay up to which the promises in docs/reference/faults.md, Networks, still hold.
 	slowLink = 50 * time.Millisecond
 	// faultDuration is longer than the 2.5 s for which a node retries a Redis command.
 	faultDuration = 3 * time.Second

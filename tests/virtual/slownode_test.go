@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// handOverMax is how soon a slow node must have lost its leaderships (docs/coordinator.md, Slow and distant nodes).
+// handOverMax is how soon a slow node must have lost its leaderships (docs/internals/coordinator.md, Slow and distant nodes).
 const handOverMax = 30 * time.Second
 
 // speedCluster has three zones that are 2 ms apart. The tests change the links of its first node, which leads the

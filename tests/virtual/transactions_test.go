@@ -22,7 +22,7 @@ import (
 
 const (
 	// lockedMax is how long the keys of a dead client's transaction may stay locked: "usable again within 1.5 s" in
-	// docs/faults.md, Transactions.
+	// docs/reference/faults.md, Transactions.
 	lockedMax = 1500 * time.Millisecond
 	// releasedMax is how long keys may stay locked after a client has given up on its transaction. The docs give no
 	// figure, so it is the time for which the client tries to release the keys: releaseTimeout of client/routing.
@@ -166,7 +166,7 @@ func TestKeysOfAbandonedTransactions(t *testing.T) {
 }
 
 // TestAGroupWithoutAMajority checks that requests for a group without a majority fail by their deadline while other
-// groups serve. A refused transaction must leave the other groups' keys unlocked (docs/faults.md, Processes and
+// groups serve. A refused transaction must leave the other groups' keys unlocked (docs/reference/faults.md, Processes and
 // Transactions).
 func TestAGroupWithoutAMajority(t *testing.T) {
 	t.Parallel()

@@ -17,12 +17,12 @@ const (
 	// stopMax is the limit for a wait after SIGTERM.
 	stopMax = 23 * time.Millisecond
 	// silentMax is failoverMax for a Go client whose node stops responding. The client waits two seconds for that node
-	// (docs/architecture.md, What happens when a node dies), and then needs a few round trips to other nodes.
+	// (docs/internals/architecture.md, What happens when a node dies), and then needs a few round trips to other nodes.
 	silentMax = failoverMax + 20*memnet.Latency
 	// rollingRestartMax is the limit for a rolling restart. The docs promise only "at most a short wait". The wait must
 	// not include any of the product's timeouts, and the shortest of those is the election timeout of 250 ms.
 	rollingRestartMax = 200 * time.Millisecond
-	// healedMax is the longest wait after a slow link has come back (docs/testing.md, Chaos).
+	// healedMax is the longest wait after a slow link has come back (docs/internals/testing.md, Chaos).
 	healedMax = 5 * time.Second
 )
 
@@ -204,7 +204,7 @@ func TestThePauseOfAMove(t *testing.T) {
 	})
 }
 
-// TestAnIsolatedFollowerChangesNoLeader checks "nothing; the leader stays" in docs/faults.md, Networks.
+// TestAnIsolatedFollowerChangesNoLeader checks "nothing; the leader stays" in docs/reference/faults.md, Networks.
 func TestAnIsolatedFollowerChangesNoLeader(t *testing.T) {
 	runScenario(t, isolatedFollower, "{key}", func(s *scenario) {
 		victim, groupsBefore := s.ID(s.victim), s.Status().Groups

@@ -2,7 +2,7 @@
 //
 // Everything here is a pure step: it takes the time and what the replicas have answered, and returns what to do next.
 // Package multiraft takes the checkpoints, reads the replicas, stores the marks and runs the goroutines. Its comment
-// describes the protocol. A new rule of repair belongs here, with a row in a table test. docs/damage.md has the rules
+// describes the protocol. A new rule of repair belongs here, with a row in a table test. docs/runbooks/damage.md has the rules
 // for operators.
 //
 // # Terms

@@ -22,7 +22,7 @@ func checkRows(t *testing.T, rows []row) {
 	}
 }
 
-// limits has the rows for each case under "Limits of repairs" in docs/damage.md, by the words with which it begins.
+// limits has the rows for each case under "Limits of repairs" in docs/runbooks/damage.md, by the words with which it begins.
 func limits() map[string][]row {
 	return map[string][]row{
 		"Replicas exchange records only at the same position of the log": {
@@ -111,7 +111,7 @@ func TestLimitsOfRepairs(t *testing.T) {
 
 // Each paragraph and each item of a list in the manual's section is a case.
 func TestEachLimitInTheManualHasRows(t *testing.T) {
-	manual, err := os.ReadFile("../../../../docs/damage.md")
+	manual, err := os.ReadFile("../../../../docs/runbooks/damage.md")
 	if err != nil {
 		t.Fatal(err)
 	}
