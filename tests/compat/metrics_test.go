@@ -49,7 +49,7 @@ func TestMetricsCompat(t *testing.T) {
 func metricsReference(metricsText string) string {
 	var text strings.Builder
 	text.WriteString("# Metrics\n\nA node serves these series at `/metrics`, beside those of the Go runtime and the process. " +
-		"[Monitoring](monitoring.md) says which ones to watch.\n\n| name | type | labels | meaning |\n|---|---|---|---|\n")
+		"[Monitoring](../monitoring.md) says which ones to watch.\n\n| name | type | labels | meaning |\n|---|---|---|---|\n")
 	offers := seriesIn(metricsText)
 	for line := range strings.Lines(metricsText) {
 		if !strings.HasPrefix(line, "# HELP flotilla_") {
