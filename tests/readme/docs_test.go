@@ -103,7 +103,7 @@ func TestTheGoOfTheReadmeIsItsExample(t *testing.T) {
 		if block == "" || !strings.Contains(program, block) {
 			t.Errorf("%s/main.go does not have the README's lines:\n%s", example, block)
 		}
-		if !strings.Contains(page, "$ CGO_ENABLED=0 go run ./"+example+" ") {
+		if !strings.Contains(page, "$ bin/"+filepath.Base(example)+" ") {
 			t.Errorf("no command of the README runs %s", example)
 		}
 	}

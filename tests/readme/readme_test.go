@@ -31,34 +31,33 @@ type command struct {
 	isWait bool
 }
 
-// serverCommands lists the README's commands that keep running. Both use the same ports, so the test stops one before it
-// starts the next. The other commands run against the server that was started last.
-var serverCommands = []string{"bin/flotilla dev --load", "CGO_ENABLED=0 go run ./cmd/flotilla dev"}
+// profileFlag lets a reader's build reuse that of the first command. Tests build without a profile, so they leave it out.
+const profileFlag = "-pgo=cmd/flotilla/default.pgo "
 
 func TestCommandsOfTheReadme(t *testing.T) {
 	commands := withoutProgress(consoleCommands(t, filepath.Join(root, "README.md")))
-	if len(commands) < 8 {
-		t.Fatalf("found only %d commands in the README", len(commands))
+	if len(commands) < 8 || commands[0].text != "CGO_ENABLED=0 go run ./cmd/flotilla dev" || commands[1].text != "make test" {
+		t.Fatalf("the README has %d commands, want the two main ones and a tour", len(commands))
 	}
 	ports := newPorts(t, devPort)
 	term := ports.terminal(root)
-	startedServers := 0
-	stop := func() {}
-	defer func() { stop() }()
-	for _, c := range commands {
-		switch {
-		case slices.Contains(serverCommands, c.text):
-			stop()
-			stop = startServer(t, term, ports.translate(c))
-			startedServers++
-		case strings.HasPrefix(c.text, "make "), strings.HasPrefix(c.text, "git "): // make test is what runs this test
-		default:
-			runCommand(t, term, ports.translate(c))
+	defer startServer(t, term, ports.translate(commands[0]))()
+	for _, c := range commands[2:] { // make test is what runs this test.
+		if strings.Contains(c.text, " go ") && !strings.Contains(c.text, profileFlag) {
+			t.Errorf("%s compiles all packages again, because it lacks %s", c.text, profileFlag)
+		}
+		c.text = strings.Replace(c.text, profileFlag, "", 1)
+		runCommand(t, term, ports.translate(c))
+		if c.text == "bin/flotilla status" {
+			wait.NoError(t, func() error { return checkAllNodesLead(t.Context(), term) })
 		}
 	}
-	if startedServers != len(serverCommands) {
-		t.Errorf("the README shows only %d of the commands %q", startedServers, serverCommands)
-	}
+}
+
+// checkAllNodesLead returns an error unless six nodes lead groups that have keys.
+func checkAllNodesLead(ctx context.Context, term terminal) error {
+	const leaders = `bin/flotilla status | awk '$1 > 1 && /:leader/ { print $2 }' | sort -u | xargs`
+	return command{page: "README.md", text: leaders, shownOutput: []string{"1 2 3 4 5 6"}}.runAndCompare(ctx, term)
 }
 
 // terminal is the environment in which the commands of a page run.
