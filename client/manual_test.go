@@ -25,12 +25,26 @@ func TestTheManualQuotesTheExamples(t *testing.T) {
 			examples.WriteString(fileText(t, path))
 		}
 	}
-	for _, page := range []string{"../docs/client.md", "../docs/routing.md", "../docs/partitions.md"} {
+	for _, page := range []string{
+		"../docs/client.md", "../docs/routing.md", "../docs/partitions.md",
+		"../docs/reference/client.md", "../docs/reference/routing.md", "../docs/reference/partitions.md",
+	} {
 		for _, block := range strings.Split(fileText(t, page), "```go\n")[1:] {
 			code, _, _ := strings.Cut(block, "```")
 			if strings.HasPrefix(code, "func ") && !strings.Contains(examples.String(), code) {
 				t.Errorf("%s has a function that the examples do not have:\n%s", page, code)
 			}
+		}
+	}
+}
+
+// TestTheGuideQuotesTheCounter ignores indentation, because the guide shows parts of functions.
+func TestTheGuideQuotesTheCounter(t *testing.T) {
+	unindented := func(path string) string { return strings.ReplaceAll(fileText(t, path), "\t", "") }
+	example := unindented("../examples/counter/main.go")
+	for _, block := range strings.Split(unindented("../docs/partitions.md"), "```go\n")[1:] {
+		if code, _, _ := strings.Cut(block, "```"); !strings.Contains(example, code) {
+			t.Errorf("docs/partitions.md has code that examples/counter does not have:\n%s", code)
 		}
 	}
 }
@@ -59,10 +73,10 @@ func TestTheExamplesAreShort(t *testing.T) {
 }
 
 func TestTheManualHasEveryCode(t *testing.T) {
-	page := fileText(t, "../docs/client.md")
+	page := fileText(t, "../docs/reference/grpc.md")
 	for name := range flotillav1.Code_value {
 		if name != "OK" && !strings.Contains(page, "`"+name+"`") {
-			t.Errorf("docs/client.md lacks the code %s", name)
+			t.Errorf("docs/reference/grpc.md lacks the code %s", name)
 		}
 	}
 }

@@ -12,7 +12,7 @@
 //	err = w.Do(ctx, user, func(p *partition.Partition, carts *Carts) error { ... })
 //
 // Callers [Follow] the set. [Directory.Owner] names the worker for a key, and [Directory.Dial] routes gRPC calls by key.
-// examples/counter is a complete service, and docs/partitions.md has the recipes.
+// examples/counter is a complete service, which docs/partitions.md explains.
 //
 // # Guarantees
 //

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// afterElectionMax is "a quarter of a second" in docs/routing.md, If a machine is lost.
+// afterElectionMax is "a quarter of a second" in docs/reference/routing.md, If a machine is lost.
 const afterElectionMax = 250 * time.Millisecond
 
 // awaitElection returns the time at which a node learns that group 2 has another leader than the given one.

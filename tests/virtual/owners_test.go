@@ -24,10 +24,10 @@ import (
 )
 
 const (
-	// ownerEndMax is how long after its TTL an owner's keys may remain: "within half a second" in docs/routing.md.
+	// ownerEndMax is how long after its TTL an owner's keys may remain: "within half a second" in docs/reference/routing.md.
 	ownerEndMax = 500 * time.Millisecond
-	// ownerCloseMax is how long Close may take: "a few round trips" in docs/routing.md. It is shorter than the interval
-	// at which a leader looks for due keys.
+	// ownerCloseMax is how long Close may take: "a few round trips" in docs/reference/routing.md. It is shorter
+	// than the interval at which a leader looks for due keys.
 	ownerCloseMax = 95 * time.Millisecond
 )
 

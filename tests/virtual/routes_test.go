@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// routesLagMax is "within a second" in docs/routing.md, Follow the routes.
+	// routesLagMax is "within a second" in docs/reference/routing.md, Follow the routes.
 	routesLagMax = time.Second
 	// probedLagMax is "a few seconds" in the same section, for a client that gets no announcements.
 	probedLagMax = 4 * time.Second

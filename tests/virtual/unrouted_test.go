@@ -334,9 +334,9 @@ func checkRepeatedIncrements(s *scenario) {
 	}
 }
 
-// TestTheManualsGrpcurlCommands sends the JSON of each command in docs/routing.md.
+// TestTheManualsGrpcurlCommands sends the JSON of each command in docs/reference/grpc.md.
 func TestTheManualsGrpcurlCommands(t *testing.T) {
-	page, err := os.ReadFile("../../docs/routing.md")
+	page, err := os.ReadFile("../../docs/reference/grpc.md")
 	mustSucceed(t, err)
 	_, section, _ := strings.Cut(string(page), "\n## gRPC without routing\n")
 	commands := regexp.MustCompile(`(?m)^grpcurl -plaintext -d '(.*)' 127.0.0.1:7000 (\S+)$`).FindAllStringSubmatch(section, -1)
