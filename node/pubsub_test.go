@@ -58,7 +58,7 @@ func TestPublishAtAnyNode(t *testing.T) {
 				}
 			}
 		}
-		// Messages for an unreachable node are kept this long (docs/redis.md). Wait until they are dropped.
+		// Messages for an unreachable node are kept this long (docs/reference/redis.md). Wait until they are dropped.
 		time.Sleep(2 * time.Second)
 		nodes[1] = cl.start(1)
 		cl.WaitReady(1)

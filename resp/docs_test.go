@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// TestTheDocsNameAllCommands checks that docs/redis.md lists exactly the commands that the server has.
+// TestTheDocsNameAllCommands checks that docs/reference/redis.md lists exactly the commands that the server has.
 func TestTheDocsNameAllCommands(t *testing.T) {
-	text, err := os.ReadFile("../docs/redis.md")
+	text, err := os.ReadFile("../docs/reference/redis.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -262,7 +262,7 @@ func TestImportFromARedisCluster(t *testing.T) {
 }
 
 // TestImportWithRightsAndTLS imports over TLS. The importer's users at the source and in the cluster have only the ACL
-// rules that docs/migrate.md lists.
+// rules that docs/reference/migrate.md lists.
 func TestImportWithRightsAndTLS(t *testing.T) {
 	ca, files, port := tlstest.NewCA(t, "source"), tlstest.FilesIn(t.TempDir()), fmt.Sprint(porttest.ReserveBlock(t))
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)

@@ -19,7 +19,8 @@ const leaseTTL = 2
 
 // TestEtcdWatchesAndLeases has a client write to a virtual etcd while watchers at all nodes follow it. If a stream
 // breaks, its watcher resumes at the next node. Each watcher must get every revision exactly once and in order. One
-// lease is kept alive and must never expire. The others must expire on time (docs/etcd.md, What is different).
+// lease is kept alive and must never expire. The others must expire on time (docs/reference/etcd.md, What is
+// different).
 func TestEtcdWatchesAndLeases(t *testing.T) {
 	forEachFault(t, "etcd:{default}", func(s *scenario) {
 		e := &etcd{scenario: s, puts: make(map[int64]string)}

@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// sweepMax is the time within which a sweep removes expired data: "removed up to 0.2 s later" in docs/redis.md,
-	// Differences. A group rounds an expiry time up to 100 ms, and its leader checks for expired data every 100 ms. Two
-	// log writes follow.
+	// sweepMax is the time within which a sweep removes expired data: "removed up to 0.2 s later" in
+	// docs/reference/redis-differences.md. A group rounds an expiry time up to 100 ms, and its leader checks for expired
+	// data every 100 ms. Two log writes follow.
 	sweepMax = 200*time.Millisecond + 10*memnet.Latency
 	// sweepAgainMax is the time within which a group retries a sweep that was lost in a fault. The docs give no
 	// figure, so it is twice the constant sweepAgain in shardkv/internal/machine.

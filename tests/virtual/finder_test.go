@@ -14,8 +14,8 @@ import (
 )
 
 // switchMax is how soon Sentinel clients must learn of a new master: "+switch-master after half a second" in
-// docs/redis.md, If a node fails. It adds the 50 ms between a node's checks of its peers, and the latency of the
-// message.
+// docs/reference/redis.md, How failover works. It adds the 50 ms between a node's checks of its peers, and the latency
+// of the message.
 const switchMax = 550*time.Millisecond + 2*memnet.Latency
 
 // TestAClusterClientGoesOn checks that the cluster client of go-redis continues when one of its nodes is killed.

@@ -150,8 +150,8 @@ func TestRandomPipelinesAreAsInRedis(t *testing.T) {
 	})
 }
 
-// runsAlone reports whether a command is one of those in the first row of the table in docs/redis.md, Round trips of a
-// pipeline. They may block, or concern all keys or all nodes.
+// runsAlone reports whether a command is one of those in the first row of the table in docs/reference/redis.md,
+// Round trips of a pipeline. They may block, or concern all keys or all nodes.
 func runsAlone(e *catalog.Entry) bool {
 	names := strings.Fields("keys scan randomkey dbsize flushdb flushall script|load script|flush script|exists")
 	// With an unknown script, as here, EVALSHA asks the other nodes.
@@ -188,8 +188,8 @@ func TestRoundTripsOfPipelinesDoNotGrow(t *testing.T) {
 	})
 }
 
-// TestPromisesThatCostRoundTrips has an example for each row of the table in docs/redis.md, Round trips of a pipeline.
-// Only large values are left to TestLargeValuesStayOutOfTheLog of package resp.
+// TestPromisesThatCostRoundTrips has an example for each row of the table in docs/reference/redis.md, Round trips of
+// a pipeline. Only large values are left to TestLargeValuesStayOutOfTheLog of package resp.
 func TestPromisesThatCostRoundTrips(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

@@ -130,7 +130,7 @@ func TestAStreamDoesNotKeepARedirectAlive(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const gap, length = 30 * time.Millisecond, 10 * time.Second
-		// repeatTime is the time that docs/redis.md gives a client to repeat a redirected command.
+		// repeatTime is the time that docs/reference/redis.md gives a client to repeat a redirected command.
 		const repeatTime = 250 * time.Millisecond
 		c.Bootstrap(3, cluster.Shape{Groups: 1})
 		s := &scenario{Cluster: c, t: t}

@@ -18,8 +18,8 @@ function master(array $nodes): Redis
     throw $e;
 }
 
-// phpredis 5.3.7 crashes if MOVED names a node that was not in its first map (docs/redis.md). On a busy
-// machine a node may be missing from the map for a moment.
+// phpredis 5.3.7 crashes if MOVED names a node that was not in its first map
+// (docs/reference/redis-libraries.md). On a busy machine a node may be missing from the map for a moment.
 function cluster(array $nodes): RedisCluster
 {
     while (count(($cluster = new RedisCluster(null, $nodes))->_masters()) < count($nodes)) {
