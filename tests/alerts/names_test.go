@@ -27,12 +27,12 @@ const rareMetrics = "flotilla_transactions_wait_seconds flotilla_tls_expiry_time
 func TestMetricsExist(t *testing.T) {
 	exported := exportedMetrics(t) + read(t, releasedMetricsFile) + rareMetrics
 	files := []string{rulesFile, dashboardFile, manualFile}
-	for _, page := range []string{"runbooks/damage", "operations", "sizing", "runbooks/troubleshooting"} {
+	for _, page := range []string{"runbooks/damage", "reference/operations", "reference/sizing", "runbooks/troubleshooting"} {
 		files = append(files, "../../docs/"+page+".md")
 	}
 	for _, file := range files {
 		names := metricsIn(t, file)
-		if len(names) == 0 && file != "../../docs/sizing.md" {
+		if len(names) == 0 {
 			t.Errorf("%s names no metrics", file)
 		}
 		for _, name := range names {

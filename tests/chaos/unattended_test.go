@@ -32,7 +32,7 @@ var (
 
 const (
 	nodeMemoryBytes = 512 << 20
-	// cacheBytes is the size of a node's caches of blocks and of single keys; see docs/sizing.md.
+	// cacheBytes is the size of a node's caches of blocks and of single keys; see docs/reference/sizing.md.
 	cacheBytes = nodeMemoryBytes/8 + nodeMemoryBytes/16
 	// With unattendedGroups, each node has replicas of at least two groups.
 	unattendedGroups = 8

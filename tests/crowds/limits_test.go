@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/crowd"
 )
 
-// TestLimits sends the largest requests of docs/sizing.md, one after another, to nodes with 2 GiB.
+// TestLimits sends the largest requests of docs/reference/limits.md, one after another, to nodes with 2 GiB.
 func TestLimits(t *testing.T) {
 	if *memoryMiB < 2048 {
 		t.Skip("SKIPPED: make run NAME=crowds/limits runs it")

@@ -16,7 +16,7 @@ import (
 )
 
 // waitForProbation waits until one node is on probation for the given cause. A node gets there if it keeps failing, and
-// other nodes then lead its groups (docs/operations.md, Probation).
+// other nodes then lead its groups (docs/reference/operations.md, Probation).
 func waitForProbation(t *testing.T, c *nodetest.Cluster, cause string) {
 	t.Helper()
 	wait.For(t, "a probation for "+cause, func() bool {

@@ -46,25 +46,25 @@ func TestEveryGoCallHasItsRoundTrips(t *testing.T) {
 	}
 }
 
-// TestTheManualHasTheMeasuredRoundTrips compares the table in docs/sizing.md with the rows of the same names. Semicolons
-// separate several names in one cell.
+// TestTheManualHasTheMeasuredRoundTrips compares the table in docs/reference/sizing.md with the rows of the same
+// names. Semicolons separate several names in one cell.
 func TestTheManualHasTheMeasuredRoundTrips(t *testing.T) {
 	measured := make(map[string]string)
 	for _, row := range allTrips() {
 		measured[row.name] = fmt.Sprint(row.near, " and ", row.far)
 	}
-	page, err := os.ReadFile("../../docs/sizing.md")
+	page, err := os.ReadFile("../../docs/reference/sizing.md")
 	mustSucceed(t, err)
 	_, table, found := strings.Cut(string(page), "| operation | near | far | notes |\n|---|---|---|---|\n")
 	if !found {
-		t.Fatal("docs/sizing.md has no table of round trips")
+		t.Fatal("docs/reference/sizing.md has no table of round trips")
 	}
 	table, _, _ = strings.Cut(table, "\n\n")
 	for line := range strings.Lines(strings.ReplaceAll(table, "`", "")) {
 		cells := strings.Split(strings.TrimPrefix(line, "| "), " | ")
 		for name := range strings.SplitSeq(cells[0], "; ") {
 			if listed := cells[1] + " and " + cells[2]; listed != measured[name] {
-				t.Errorf("docs/sizing.md lists %s round trips for %q, but its row has %q", listed, name, measured[name])
+				t.Errorf("docs/reference/sizing.md lists %s round trips for %q, but its row has %q", listed, name, measured[name])
 			}
 		}
 	}

@@ -23,7 +23,7 @@ const (
 	// zoneDelay is how long a message takes between zones.
 	zoneDelay = 5 * time.Millisecond
 	// zoneReadMax is how long a read in the client's zone may take: "one round trip between zones" in
-	// docs/operations.md, Zone-local reads, plus three round trips within the zone.
+	// docs/reference/operations.md, Zone-local reads, plus three round trips within the zone.
 	zoneReadMax = 2*zoneDelay + 6*memnet.Latency
 	// immediateMax is the limit for what that section says happens "at once". It includes no timeout, only the round
 	// trips for a pipeline of three commands.

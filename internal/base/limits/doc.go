@@ -30,7 +30,8 @@
 // "Program" in a name means Redis commands that run together, such as a MULTI or a script. "Command" in a name means
 // what a leader proposes to the log of its group, not a Redis command.
 //
-// "Refused" means that the request fails with INVALID and has no effect. docs/sizing.md lists the user-visible limits.
+// "Refused" means that the request fails with INVALID and has no effect. docs/reference/limits.md lists the
+// user-visible limits.
 //
 // Package keyspace limits what a Redis command builds in memory. shardkv/internal/batches limits how many large
 // commands run at a time, and package wire limits the parts of a gRPC message.
