@@ -189,7 +189,7 @@ func TestGossipWithoutAKeyGrantsNoNodeRights(t *testing.T) {
 	})
 }
 
-// changeTimeMax is how long a change of users may take to apply on all nodes, as docs/security.md
+// changeTimeMax is how long a change of users may take to apply on all nodes, as docs/reference/security.md
 // promises.
 const changeTimeMax = time.Second
 

@@ -63,12 +63,16 @@ func TestOnlyNodesSpeakOnSentinelsChannels(t *testing.T) {
 	}
 }
 
-// TestTheRecipesKeepUsersApart checks that no user from the examples in docs/security.md can reach the keys, channels
-// or scripts of another.
+// TestTheRecipesKeepUsersApart checks that no user from the examples in docs/security.md and its reference can
+// reach the keys, channels or scripts of another.
 func TestTheRecipesKeepUsersApart(t *testing.T) {
-	manual, err := os.ReadFile("../docs/security.md")
-	if err != nil {
-		t.Fatal(err)
+	var manual []byte
+	for _, page := range []string{"../docs/security.md", "../docs/reference/security.md"} {
+		text, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		manual = append(manual, text...)
 	}
 	find := func(pattern string) string {
 		match := regexp.MustCompile(pattern).FindSubmatch(manual)

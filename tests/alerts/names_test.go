@@ -27,7 +27,7 @@ const rareMetrics = "flotilla_transactions_wait_seconds flotilla_tls_expiry_time
 func TestMetricsExist(t *testing.T) {
 	exported := exportedMetrics(t) + read(t, releasedMetricsFile) + rareMetrics
 	files := []string{rulesFile, dashboardFile, manualFile}
-	for _, page := range []string{"runbooks/damage", "reference/operations", "reference/sizing", "runbooks/troubleshooting"} {
+	for _, page := range []string{"reference/monitoring", "reference/operations", "reference/sizing", "runbooks/damage", "runbooks/troubleshooting"} {
 		files = append(files, "../../docs/"+page+".md")
 	}
 	for _, file := range files {

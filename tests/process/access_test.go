@@ -30,7 +30,7 @@ type accessCluster struct {
 	ca *tlstest.CA
 	// certificates maps a common name to its files.
 	certificates map[string]tlstest.Files
-	// securityManual is the text of docs/security.md.
+	// securityManual is the text of docs/security.md, followed by that of its reference.
 	securityManual string
 	// passwords maps a user to its password.
 	passwords map[string]string
@@ -38,9 +38,13 @@ type accessCluster struct {
 
 func startAccessCluster(t *testing.T) *accessCluster {
 	ca := tlstest.NewCA(t, "ca")
-	manual, err := os.ReadFile("../../docs/security.md")
-	if err != nil {
-		t.Fatal(err)
+	var manual []byte
+	for _, page := range []string{"../../docs/security.md", "../../docs/reference/security.md"} {
+		text, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		manual = append(manual, text...)
 	}
 	c := &accessCluster{tlsCluster: newTLSCluster(t, ca), ca: ca, securityManual: string(manual), passwords: map[string]string{"default": "shared"}}
 	c.certificates = map[string]tlstest.Files{"node": c.files[0]}
@@ -164,7 +168,8 @@ func (c *accessCluster) pageStatus(user string) int {
 	return response.StatusCode
 }
 
-// TestAccessManual follows the steps in docs/security.md. It reads the rules of the users from that page.
+// TestAccessManual follows the steps in docs/security.md. It reads the rules of the users from that page and its
+// reference.
 func TestAccessManual(t *testing.T) {
 	c := startAccessCluster(t)
 	c.enforce()

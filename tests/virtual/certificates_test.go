@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// TestANewCertificateIsTaken checks that a node uses a new certificate "within ten seconds" (docs/security.md, Replace
-// certificates and keys).
+// TestANewCertificateIsTaken checks that a node uses a new certificate "within ten seconds" (docs/reference/security.md,
+// Replace certificates and keys).
 func TestANewCertificateIsTaken(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// usersWaitMax is how long a starting node waits for the latest users (docs/security.md, If a node is cut off).
+// usersWaitMax is how long a starting node waits for the latest users (docs/reference/security.md, If a node is cut off).
 const usersWaitMax = 2 * time.Second
 
 // TestANodeThatStartsAsksForTheUsers checks that a node does not serve a user that was revoked while the node was

@@ -14,7 +14,7 @@ import (
 )
 
 // changeMax is how soon all nodes must apply a change to a user: "a change counts at all nodes within a second" in
-// docs/security.md, Rules.
+// docs/reference/security.md, Rules.
 const changeMax = time.Second
 
 // revocation is an idempotent command that takes a right from a user.
