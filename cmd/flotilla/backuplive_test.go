@@ -289,3 +289,23 @@ func TestALiveRestoreBringsReceiptsBack(t *testing.T) {
 		c.expect("events", exitOK, "restore")
 	})
 }
+
+// TestAKeyThatExpiresSoonStopsNoRestore checks that such a key is not mistaken for a new one. The restore would then compare
+// again, and find a key that a client has changed after its return.
+func TestAKeyThatExpiresSoonStopsNoRestore(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(1, smallShape)
+		dir := t.TempDir()
+		c.mustRun("put {a}brief 1 --ttl 5m", "put {a}counter 1", "backup create "+dir, "del {a}counter")
+		increment := func(request any) {
+			if _, isInsert := request.(*flotillav1.InsertKeysRequest); isInsert {
+				c.run(t.Context(), "incr {a}counter", nil, io.Discard)
+			}
+		}
+		c.noError(c.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
+			_, err := b.LoadKeys(t.Context(), backup.LiveRestore{}, hookedCluster{Cluster: target, afterCall: increment}, nil)
+			return err
+		}))
+		c.expect("get {a}counter", exitOK, "2")
+	})
+}

@@ -9,16 +9,24 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// countEqualKeys counts the cluster's selected keys in a slice, except those that expire by k.expiryCutoff. It returns an
-// error if any key differs from the backup. A key that ends with its owner matters only if the backup has its name.
-func (k *keyLoader) countEqualKeys(ctx context.Context, i int) (n int64, err error) {
+// presentKeys counts the selected keys that the cluster has in a slice.
+type presentKeys struct {
+	all int64
+	// lasting leaves out the keys that may expire during the restore.
+	lasting int64
+}
+
+// countEqualKeys returns an error if a selected key in a slice of the cluster differs from the backup. A key that ends
+// with its owner matters only if the backup has its name.
+func (k *keyLoader) countEqualKeys(ctx context.Context, i int) (n presentKeys, err error) {
 	owned := ownedKeys{backup: k.loader.source.cluster}
 	check := func(key *flotillav1.KeyDigest) error {
 		if mayIgnore, err := owned.mayIgnore(key); err != nil || mayIgnore {
 			return err
 		}
+		n.all++
 		if key.GetExpireAt() == 0 || key.GetExpireAt() > k.expiryCutoff {
-			n++
+			n.lasting++
 		}
 		return k.checkEqualsBackup(key)
 	}
@@ -28,7 +36,7 @@ func (k *keyLoader) countEqualKeys(ctx context.Context, i int) (n int64, err err
 		}
 		for _, prefix := range k.Keys.storedPrefixes() {
 			if err := k.eachKey(ctx, shard, prefix, check); err != nil {
-				return 0, err
+				return n, err
 			}
 		}
 	}

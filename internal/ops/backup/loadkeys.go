@@ -71,7 +71,7 @@ type keyLoader struct {
 	loader *Loader
 	// canInsert is true from level 7 on. Below it, pages are written under their ID in the backup.
 	canInsert bool
-	// expiryCutoff is the time by which a key may expire without being counted as present.
+	// expiryCutoff is the time by which the restore is expected to have ended.
 	expiryCutoff int64
 
 	mu     sync.Mutex // mu guards counts.
@@ -127,37 +127,37 @@ func (k *keyLoader) write(ctx context.Context, i int, contents Contents) (existi
 
 // loadIfEqual writes the missing keys, if all selected keys in the cluster are as in the backup.
 func (k *keyLoader) loadIfEqual(ctx context.Context) error {
-	presentKeys := make([]int64, k.loader.writeMeter.parts)
+	present := make([]presentKeys, k.loader.writeMeter.parts)
 	err := k.loader.eachSlice(ctx, func(ctx context.Context, i int) (err error) {
-		presentKeys[i], err = k.countEqualKeys(ctx, i)
+		present[i], err = k.countEqualKeys(ctx, i)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return k.loader.eachSlice(ctx, func(ctx context.Context, i int) error { return k.fillIfEqual(ctx, i, presentKeys[i]) })
+	return k.loader.eachSlice(ctx, func(ctx context.Context, i int) error { return k.fillIfEqual(ctx, i, present[i]) })
 }
 
-// fillIfEqual writes the keys of a slice, unless the cluster already has all of them. presentKeys is how many of them it
-// had at the first check.
-func (k *keyLoader) fillIfEqual(ctx context.Context, i int, presentKeys int64) error {
+// fillIfEqual writes the keys of a slice, unless the cluster already has all of them. present is the result of the first
+// check.
+func (k *keyLoader) fillIfEqual(ctx context.Context, i int, present presentKeys) error {
 	contents, err := k.measure(ctx, i, time.Now().UnixMilli())
 	if err != nil {
 		return err
 	}
-	if presentKeys == contents.Keys {
+	if present.lasting == contents.Keys {
 		k.loader.writeMeter.skipPart()
 		k.count(Contents{}, contents)
 		return nil
 	}
 	// The first check may be minutes old.
-	presentKeys, err = k.countEqualKeys(ctx, i)
+	present, err = k.countEqualKeys(ctx, i)
 	if err == nil {
 		var existing int64
 		if existing, err = k.write(ctx, i, contents); err != nil {
 			return err
 		}
-		if existing > presentKeys {
+		if existing > present.all {
 			// A client may have written a key meanwhile.
 			_, err = k.countEqualKeys(ctx, i)
 		}

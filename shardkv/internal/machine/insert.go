@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
@@ -72,6 +73,8 @@ func (p *InsertPart) Check() error {
 		return errors.New("it is not a valid receipt")
 	case !isReceipt && keyname.IsHidden(p.Name):
 		return errors.New("its name is reserved")
+	case p.Root != nil && slices.Contains([]byte{typeCollectionPage, typeStringPage, typeCleanup, typeStage}, p.Root.Type):
+		return errors.New("its type is not that of a key")
 	case p.Root == nil && len(p.Pages) == 0:
 		return errors.New("it has neither a value nor pages")
 	case p.Root != nil && (len(p.Root.Value) > limits.ValueBytesMax || p.Root.Expires < 0):

@@ -292,15 +292,16 @@ func TestInsertPartsThatCouldDoHarmAreRefused(t *testing.T) {
 	set, page := newRestorer("a", 1).next().Parts[0].Root, []InsertPage{{Type: typeCollectionPage}}
 	pageName := keyname.Page([]byte("a"), backupID, 0)
 	for name, p := range map[string]InsertPart{
-		"no name":                  {Root: set},
-		"a page as a key":          {Name: pageName, Root: &Record{Type: typeCollectionPage}},
-		"a marker":                 {Name: keyname.Remnant([]byte("a"), backupID), Root: &Record{Type: typeCleanup}},
-		"a receipt without expiry": {Name: pageName, Root: &Record{Type: typeReceipt}},
-		"nothing":                  {Name: []byte("a")},
-		"pages of a short string":  {Name: []byte("a"), Root: &Record{}, Pages: page},
-		"a stage for a string":     {Name: []byte("a"), Root: &Record{}, Stage: 1},
-		"a page of another type":   {Name: []byte("a"), Root: set, Pages: []InsertPage{{Type: typeStage}}},
-		"pages of a long name":     {Name: bytes.Repeat([]byte("a"), 40_000), Pages: page},
+		"no name":                    {Root: set},
+		"a page as a key":            {Name: pageName, Root: &Record{Type: typeCollectionPage}},
+		"a marker":                   {Name: keyname.Remnant([]byte("a"), backupID), Root: &Record{Type: typeCleanup}},
+		"a receipt without expiry":   {Name: pageName, Root: &Record{Type: typeReceipt}},
+		"a key with a marker's type": {Name: []byte("a"), Root: &Record{Type: typeCleanup}},
+		"nothing":                    {Name: []byte("a")},
+		"pages of a short string":    {Name: []byte("a"), Root: &Record{}, Pages: page},
+		"a stage for a string":       {Name: []byte("a"), Root: &Record{}, Stage: 1},
+		"a page of another type":     {Name: []byte("a"), Root: set, Pages: []InsertPage{{Type: typeStage}}},
+		"pages of a long name":       {Name: bytes.Repeat([]byte("a"), 40_000), Pages: page},
 	} {
 		if p.Check() == nil {
 			t.Errorf("%s is accepted", name)
