@@ -116,6 +116,8 @@ func describeRestore(r *flotillav1.RestoreNote) string {
 		return fmt.Sprintf("a follower has begun to write to this standby (%.200q)", r.GetBackup())
 	case r.GetReason() == flotillav1.Closure_IMPORT:
 		return fmt.Sprintf("a Redis is being imported (%.200q)", r.GetBackup())
+	case r.GetLive() != "":
+		return "missing keys are being restored: " + strings.ToValidUTF8(r.GetLive(), "?")
 	case r.GetBackup() == "":
 		return "some keys of a backup are being restored"
 	}

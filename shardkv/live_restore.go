@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
+	"unicode"
 
 	"google.golang.org/grpc/codes"
 	grpcstatus "google.golang.org/grpc/status"
@@ -19,8 +21,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// lookupCost is the work of finding one record in the store, apart from its bytes.
-const lookupCost pace.Cost = 1 << 10
+const (
+	// lookupCost is the work of finding one record in the store, apart from its bytes.
+	lookupCost pace.Cost = 1 << 10
+	// descriptionBytesMax limits the text for the event of a restore.
+	descriptionBytesMax = 512
+)
 
 // liveRestore is the LiveRestore service of a node.
 type liveRestore struct {
@@ -94,6 +100,9 @@ func insertResponse(g *group, r multiraft.Result) *flotillav1.InsertKeysResponse
 
 // insertCommand validates a request, and converts it to a command.
 func insertCommand(q *flotillav1.InsertKeysRequest, sharding shardmap.Sharding) (*machine.Insert, error) {
+	if text := q.GetDescription(); len(text) > descriptionBytesMax || strings.ContainsFunc(text, unicode.IsControl) {
+		return nil, fmt.Errorf("want a description of one line, with up to %d bytes", descriptionBytesMax)
+	}
 	c := &machine.Insert{Shard: shardmap.ShardID(q.GetShard())}
 	for _, p := range q.GetParts() {
 		part, err := insertPart(p)

@@ -19,7 +19,7 @@ type liveRestoreFlags struct {
 }
 
 func (f *liveRestoreFlags) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&f.Keys.Prefix, "prefix", "", "restore only the keys that begin with `PREFIX`")
+	c.Flags().StringVar(&f.Keys.Prefix, "prefix", "", "restore only the keys that begin with `PREFIX`, in database 0 or that of --database")
 	c.Flags().IntVar(&f.Keys.Database, "database", 0, "restore only the keys of the database `N` of Redis clients, with --prefix or all")
 	c.Flags().StringVar(&f.shardsText, "shards", "", "restore only the keys in a `LIST` of this cluster's shards, such as 0-63,100")
 	c.Flags().BoolVar(&f.KeepExisting, "keep-existing", false, "restore the missing keys while the cluster serves, and change no key that exists")
@@ -33,6 +33,12 @@ func (f *liveRestoreFlags) parse(c *cobra.Command) (isLive bool, err error) {
 		return false, usagef("--prefix is empty: leave it out")
 	case f.Keys.Database < 0 || f.Keys.Database >= client.Databases:
 		return false, usagef("--database %d: want 0 to %d", f.Keys.Database, client.Databases-1)
+	}
+	for _, name := range []string{"at", "backup"} {
+		// An empty variable in a script would select the last backup, whose values no later restore could replace.
+		if flag := c.Flags().Lookup(name); f.KeepExisting && flag.Changed && flag.Value.String() == "" {
+			return false, usagef("--%s is empty: give it a value, or leave it out", name)
+		}
 	}
 	if c.Flags().Changed("shards") {
 		if f.Keys.Shards, err = shardlist.Parse(f.shardsText); err != nil {
@@ -72,20 +78,19 @@ func (f *liveRestoreFlags) restore(c *cobra.Command, b *backup.RebuiltCluster, c
 	missing, existing := counts.Missing, counts.Existing
 	switch {
 	case f.DryRun:
-		printDryRun(c, b.Name, missing, existing.Keys)
+		printDryRun(c, b.Name, missing, fmt.Sprintf(", and keep %d existing %v", existing.Keys, &f.Keys))
 	case f.KeepExisting:
-		fmt.Fprintf(c.OutOrStdout(), "%s; %d keys existed and were kept\n", restoredText(b.Name, missing, began), existing.Keys)
+		fmt.Fprintf(c.OutOrStdout(), "%s; kept %d existing %v\n", restoredText(b.Name, missing, began), existing.Keys, &f.Keys)
 	default:
 		fmt.Fprintln(c.OutOrStdout(), restoredText(b.Name, backup.Contents{Keys: missing.Keys + existing.Keys, Bytes: missing.Bytes + existing.Bytes}, began))
 	}
-	if missing.Keys+existing.Keys == 0 && f.Keys.Prefix != "" {
+	if missing.Keys+existing.Keys == 0 {
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: backup %s has no %v, or they have expired. "+
-			"Check the prefix, or choose an earlier backup\n", b.Name, &f.Keys)
+			"Check the selection, or choose an earlier backup\n", b.Name, &f.Keys)
 	}
 	return nil
 }
 
-func printDryRun(c *cobra.Command, name string, missing backup.Contents, existing int64) {
-	fmt.Fprintf(c.OutOrStdout(), "backup %s would restore %d keys, %s; %d keys exist and would be kept. Nothing was changed\n",
-		name, missing.Keys, bytesize.Text(missing.Bytes), existing)
+func printDryRun(c *cobra.Command, name string, missing backup.Contents, keptText string) {
+	fmt.Fprintf(c.OutOrStdout(), "backup %s would restore %d keys, %s%s. Nothing was changed\n", name, missing.Keys, bytesize.Text(missing.Bytes), keptText)
 }

@@ -129,9 +129,11 @@ func TestKeepExistingUndoesADelete(t *testing.T) {
 		for _, flags := range []string{"", " --dry-run", " --prefix user:", " --prefix user: --dry-run", " --shards 0-3"} {
 			c.expect(restore+flags, exitFailed, "add --keep-existing")
 		}
+		c.expect(restore+" --keep-existing --at=", exitUsage, "--at is empty")
+		c.expect(restore+" --keep-existing --database 4", exitOK, "has no keys of database 4")
 		c.expect(restore+" --keep-existing --shards 4", exitFailed, "has the shards 0 to 3")
 		c.expect(restore+" --keep-existing --shards=", exitUsage, "--shards is empty")
-		c.expect(restore+" --keep-existing --prefix user: --dry-run", exitOK, "would restore 7 keys, 2.1 MiB; 1 keys exist")
+		c.expect(restore+" --keep-existing --prefix user: --dry-run", exitOK, "would restore 7 keys, 2.1 MiB, and keep 1 existing keys of database 0")
 		c.expectReply("2", "DBSIZE")
 
 		c.expect(restore+" --keep-existing --prefix user:", exitOK, "7 keys, 2.1 MiB in")
@@ -139,10 +141,14 @@ func TestKeepExistingUndoesADelete(t *testing.T) {
 		c.expectReply("9", "DBSIZE")
 		c.expect("get user:7", exitOK, "new")
 
-		c.expect(restore+" --keep-existing", exitOK, "; 8 keys existed and were kept")
+		c.expect(restore+" --keep-existing", exitOK, "; kept 8 existing keys of all databases")
 		c.expect("get other", exitOK, "old")
 		if r := c.redis([]string{"SELECT", "3"}, []string{"GET", "user:3"})[1]; string(r.Data) != "old" {
 			t.Errorf("database 3 has %q", r.Data)
+		}
+		events := c.expect("events --people", exitOK, "restored: keys of database 0 with a prefix from backup")
+		if !strings.Contains(events, "restored: keys of all databases from backup") {
+			t.Errorf("the second restore has no event:\n%s", events)
 		}
 		c.mustRun("verify")
 		c.startAnother().expect(restore+" --dry-run", exitOK, "would restore 10 keys")
@@ -160,7 +166,7 @@ func TestRemadeShardsAreFilled(t *testing.T) {
 		c.mustRun("del "+lost.lostKey, "del "+lost.keptKey)
 		c.expect(strings.Replace(restore, "--keep-existing", "", 1), exitOK, ": 1 keys")
 		c.mustRun("put " + lost.lostKey + " new")
-		c.expect(restore, exitOK, "1 keys existed")
+		c.expect(restore, exitOK, "kept 1 existing keys of all databases in 4 of 8 shards")
 		c.expect("get "+lost.lostKey, exitOK, "new")
 		c.expectReply("1", "DBSIZE")
 	})
@@ -286,7 +292,6 @@ func TestALiveRestoreBringsReceiptsBack(t *testing.T) {
 		c.expect("backup restore --keep-existing "+dir, exitOK, ": 1 keys")
 		c.expectReply("41", once...)
 		c.expectReply("41", "GET", "counter")
-		c.expect("events", exitOK, "restore")
 	})
 }
 

@@ -212,6 +212,9 @@ writes nothing, unless you add --keep-existing.`,
 			if err != nil {
 				return err
 			}
+			if point.omitsArchive && live.KeepExisting {
+				fmt.Fprintln(c.ErrOrStderr(), "To undo a delete, use the time before it instead: see flotilla events --people")
+			}
 			if point.omitsArchive && !live.DryRun {
 				if err := confirm(c, "The writes after this backup will not be restored."); err != nil {
 					return err
@@ -221,10 +224,14 @@ writes nothing, unless you add --keep-existing.`,
 				if err := live.checkCluster(c, nodes); err != nil {
 					return err
 				}
-				return point.rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
+				err := point.rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 					b.RaiseRevisions(int64(bump))
 					return live.restore(c, b, nodes)
 				})
+				if err != nil && ctx.Err() != nil && !live.DryRun {
+					return errors.New("interrupted: some keys may have been restored. To restore the others, run the command again")
+				}
+				return err
 			}
 			if live.DryRun {
 				if err := backup.CheckEmpty(ctx, name, nodes); err != nil {
@@ -329,7 +336,7 @@ func countAll(c *cobra.Command, b *backup.RebuiltCluster) error {
 	contents, err := b.CountContents(c.Context(), countStage.progress)
 	countStage.end()
 	if err == nil {
-		printDryRun(c, b.Name, contents, 0 /* existing */)
+		printDryRun(c, b.Name, contents, "" /* keptText */)
 	}
 	return err
 }

@@ -183,7 +183,11 @@ func (d *delCommand) deletePrefix(ctx context.Context, c *client.Client) (existe
 	if err := d.checkNoEtcd(ctx, c); err != nil {
 		return 0, err
 	}
-	return c.Clear(ctx, client.Prefix(d.prefix))
+	existedCount, err = c.Clear(ctx, client.Prefix(d.prefix))
+	if err != nil && !errors.Is(err, client.ErrDenied) && !errors.Is(err, client.ErrInvalid) {
+		err = fmt.Errorf("%w. Some keys may be deleted already: run the command again", err)
+	}
+	return existedCount, err
 }
 
 func (d *delCommand) deleteKeys(ctx context.Context, c *client.Client, keys []string) (existedCount uint64, err error) {

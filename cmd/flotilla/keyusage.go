@@ -63,6 +63,9 @@ If groups do not answer, the figures lack their shards, and a warning says so.`,
 			} else {
 				err = printUsage(c.OutOrStdout(), r)
 			}
+			if r.Total.Keys == 0 && strings.Contains(prefix, "*") {
+				fmt.Fprintln(c.ErrOrStderr(), "flotilla: warning: a prefix is not a pattern, so * stands only for itself")
+			}
 			for _, gap := range r.Missing {
 				fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", gap)
 			}
@@ -71,7 +74,7 @@ If groups do not answer, the figures lack their shards, and a warning says so.`,
 	}
 	command.Flags().IntVar(&database, "database", 0, "count only the keys of the database `N` of Redis clients (default all)")
 	command.Flags().StringVar(&prefix, "prefix", "", "count only the keys that begin with `PREFIX`")
-	command.Flags().IntVar(&limit, "limit", tally.LimitDefault, "list at most `N` prefixes, keys and virtual etcds")
+	command.Flags().IntVar(&limit, "limit", tally.LimitDefault, "list at most `N` prefixes, keys and virtual etcds, up to "+fmt.Sprint(tally.LimitMax))
 	keys.add(command.Flags())
 	g.addOutputFlag(command)
 	return command
@@ -138,9 +141,12 @@ func printUsageSummary(out io.Writer, r usage.Report) {
 	if !r.Complete {
 		total += " in the shards that answered"
 	}
-	if r.Exact {
+	switch {
+	case r.Exact && r.Complete:
 		fmt.Fprintf(out, "%s. Every key was read.\n", total)
-	} else {
+	case r.Exact:
+		fmt.Fprintf(out, "%s.\n", total)
+	default:
 		fmt.Fprintf(out, "About %s (+/- %d keys, %s).\n", total, r.Total.KeysMargin, bytesize.Text(r.Total.BytesMargin))
 		fmt.Fprintf(out, "Estimated from %d keys. The truth is within the margins in 19 of 20 cases.\n", r.KeysRead)
 	}

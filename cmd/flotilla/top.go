@@ -173,7 +173,9 @@ func (o topOptions) sampleNode(ctx context.Context, conns *admin.Nodes, n *floti
 	case codes.Unimplemented:
 		return nil, fmt.Errorf("the version of %s does not support flotilla top", n.Name)
 	case codes.Unavailable, codes.DeadlineExceeded:
-		return nil, fmt.Errorf("%s does not answer at %s", n.Name, n.Addr)
+		if refusals.Of(err) != refusals.Limited {
+			return nil, fmt.Errorf("%s does not answer at %s", n.Name, n.Addr)
+		}
 	}
 	return nil, fmt.Errorf("%s: %w", n.Name, refusals.Plain(err))
 }

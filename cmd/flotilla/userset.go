@@ -51,8 +51,8 @@ Above the rate, its connections take turns. A connection beyond the limit gets a
 error and is closed. A limit stays until you set it to 0, even after the rule reset.
 
 With --file, each user in the file is replaced as a whole, and other users stay.
-The file has lines as "flotilla user list" and Redis' ACL LIST print them. If a
-line is wrong, nothing is changed.`,
+The file has lines as "flotilla user list" and Redis' ACL LIST print them. A line
+that has only limits changes no rights. If a line is wrong, nothing is changed.`,
 		Example: `  flotilla user set ops 'on ~* &* +@all'
   flotilla user set app 'on ~app:* &app:* +@all -@dangerous' --generate-password
   flotilla user set app -@scripting

@@ -221,7 +221,9 @@ type RestoreNote struct {
 	// reason says why the cluster is closed.
 	Reason Closure_Reason `protobuf:"varint,3,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"`
 	// thawed is true if a freeze is undone.
-	Thawed        bool `protobuf:"varint,4,opt,name=thawed,proto3" json:"thawed,omitempty"`
+	Thawed bool `protobuf:"varint,4,opt,name=thawed,proto3" json:"thawed,omitempty"`
+	// live is the InsertKeysRequest.description of a restore beside clients.
+	Live          string `protobuf:"bytes,5,opt,name=live,proto3" json:"live,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -282,6 +284,13 @@ func (x *RestoreNote) GetThawed() bool {
 		return x.Thawed
 	}
 	return false
+}
+
+func (x *RestoreNote) GetLive() string {
+	if x != nil {
+		return x.Live
+	}
+	return ""
 }
 
 // SetUser creates a user, or changes one.
@@ -835,12 +844,13 @@ const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\aenforce\x18\x03 \x01(\bH\x00R\aenforce\x124\n" +
 	"\arestore\x18\x04 \x01(\v2\x18.flotilla.v1.RestoreNoteH\x00R\arestore\x12\x18\n" +
 	"\aconfirm\x18\x05 \x01(\bR\aconfirmB\b\n" +
-	"\x06change\"\x90\x01\n" +
+	"\x06change\"\xa4\x01\n" +
 	"\vRestoreNote\x12\x16\n" +
 	"\x06backup\x18\x01 \x01(\tR\x06backup\x12\x1c\n" +
 	"\tabandoned\x18\x02 \x01(\bR\tabandoned\x123\n" +
 	"\x06reason\x18\x03 \x01(\x0e2\x1b.flotilla.v1.Closure.ReasonR\x06reason\x12\x16\n" +
-	"\x06thawed\x18\x04 \x01(\bR\x06thawed\"3\n" +
+	"\x06thawed\x18\x04 \x01(\bR\x06thawed\x12\x12\n" +
+	"\x04live\x18\x05 \x01(\tR\x04live\"3\n" +
 	"\aSetUser\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
 	"\x05rules\x18\x02 \x03(\fR\x05rules\"#\n" +

@@ -212,11 +212,14 @@ func (x *FindKeysResponse) GetExists() []bool {
 }
 
 type InsertKeysRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Group         uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
-	Shard         uint32                 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
-	Parts         []*InsertPart          `protobuf:"bytes,4,rep,name=parts,proto3" json:"parts,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Group     uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	Shard     uint32                 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
+	Parts     []*InsertPart          `protobuf:"bytes,4,rep,name=parts,proto3" json:"parts,omitempty"`
+	// description is the same in all requests of a restore, and differs between restores. It becomes the text of an event,
+	// so it must name no keys.
+	Description   string `protobuf:"bytes,5,opt,name=description,proto3" json:"description,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -277,6 +280,13 @@ func (x *InsertKeysRequest) GetParts() []*InsertPart {
 		return x.Parts
 	}
 	return nil
+}
+
+func (x *InsertKeysRequest) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
 }
 
 // InsertPart is a key with its pages. If these are too large for one request, the key is sent in several parts, one
@@ -549,13 +559,14 @@ const file_flotilla_v1_restore_proto_rawDesc = "" +
 	"\x10FindKeysResponse\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.flotilla.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x16\n" +
-	"\x06exists\x18\x03 \x03(\bR\x06exists\"\x8d\x01\n" +
+	"\x06exists\x18\x03 \x03(\bR\x06exists\"\xaf\x01\n" +
 	"\x11InsertKeysRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x04R\x05group\x12\x14\n" +
 	"\x05shard\x18\x03 \x01(\rR\x05shard\x12-\n" +
-	"\x05parts\x18\x04 \x03(\v2\x17.flotilla.v1.InsertPartR\x05parts\"\xb5\x01\n" +
+	"\x05parts\x18\x04 \x03(\v2\x17.flotilla.v1.InsertPartR\x05parts\x12 \n" +
+	"\vdescription\x18\x05 \x01(\tR\vdescription\"\xb5\x01\n" +
 	"\n" +
 	"InsertPart\x12)\n" +
 	"\x03key\x18\x01 \x01(\v2\x17.flotilla.v1.LoadRecordR\x03key\x12-\n" +

@@ -31,6 +31,8 @@ const (
 type insertion struct {
 	loader   *Loader
 	isDryRun bool
+	// description is the text for the event of the restore.
+	description string
 
 	// missing counts the keys that were inserted, or that a dry run has not found. existing counts the others.
 	missing  Contents
@@ -254,7 +256,7 @@ func (in *insertion) send(ctx context.Context, shard shardmap.ShardID, parts ...
 	results := make([]*flotillav1.InsertResult, len(parts))
 	for began := time.Now(); ; {
 		var open []int
-		q := &flotillav1.InsertKeysRequest{ClusterId: in.loader.clusterID, Shard: uint32(shard)}
+		q := &flotillav1.InsertKeysRequest{ClusterId: in.loader.clusterID, Shard: uint32(shard), Description: in.description}
 		for i, p := range parts {
 			if in.isDryRun {
 				results[i] = pretendedResult(p)

@@ -57,6 +57,7 @@ func (b *RebuiltCluster) LoadKeys(ctx context.Context, r LiveRestore, cluster Cl
 	}
 	l.selection = &r.Keys
 	k := &keyLoader{loader: l, LiveRestore: r, canInsert: l.m.Level >= protocol.Level7, expiryCutoff: time.Now().Add(compareTimeout).UnixMilli()}
+	k.description = fmt.Sprintf("%s from backup %s, begun at %s", r.Keys.withoutNames(), b.Name, TimeText(time.Now().UnixMilli()))
 	if r.KeepExisting {
 		err = l.eachSlice(ctx, k.fillGaps)
 	} else {
@@ -73,6 +74,8 @@ type keyLoader struct {
 	canInsert bool
 	// expiryCutoff is the time by which the restore is expected to have ended.
 	expiryCutoff int64
+	// description is the text for the event of the restore.
+	description string
 
 	mu     sync.Mutex // mu guards counts.
 	counts LiveCounts
@@ -115,7 +118,7 @@ func (k *keyLoader) write(ctx context.Context, i int, contents Contents) (existi
 		k.count(written, Contents{})
 		return 0, err
 	}
-	in := insertion{loader: k.loader, isDryRun: k.DryRun}
+	in := insertion{loader: k.loader, isDryRun: k.DryRun, description: k.description}
 	if err := in.run(ctx, i); err != nil {
 		return 0, err
 	}

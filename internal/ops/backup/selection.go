@@ -23,15 +23,27 @@ type KeySelection struct {
 }
 
 func (k *KeySelection) String() string {
-	s := "keys"
-	if !k.AllDatabases {
-		s += fmt.Sprintf(" of database %d", k.Database)
+	if k.Prefix == "" {
+		return k.scope()
+	}
+	return fmt.Sprintf("%s that begin with %q", k.scope(), k.Prefix)
+}
+
+// withoutNames is like String, but for readers who may not see the prefix.
+func (k *KeySelection) withoutNames() string {
+	if k.Prefix == "" {
+		return k.scope()
+	}
+	return k.scope() + " with a prefix"
+}
+
+func (k *KeySelection) scope() string {
+	s := fmt.Sprintf("keys of database %d", k.Database)
+	if k.AllDatabases {
+		s = "keys of all databases"
 	}
 	if len(k.Shards) > 0 {
-		s += " in the selected shards"
-	}
-	if k.Prefix != "" {
-		s += fmt.Sprintf(" that begin with %q", k.Prefix)
+		s += fmt.Sprintf(" in %d of %d shards", len(k.Shards), k.Sharding.Shards)
 	}
 	return s
 }

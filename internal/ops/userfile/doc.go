@@ -5,6 +5,6 @@
 //	user NAME RULE...
 //
 // It has three extensions. A line that begins with # is a comment, and a word that begins with a quotation mark is a Go
-// string literal. The rules max-rate=N and max-connections=N are limits. If the line of the user "default" has nothing
-// else, that user keeps its rights.
+// string literal. The rules max-rate=N and max-connections=N are limits. If a line has nothing else, its user keeps its
+// rights.
 package userfile

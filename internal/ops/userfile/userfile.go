@@ -106,10 +106,10 @@ func parseLine(line string) (c Change, stored string, err error) {
 		return c, "", errors.New("want user NAME RULE..., as flotilla user list prints it")
 	}
 	c = Change{words[1], slices.Concat(strings.Fields(clearRules), words[2:])}
-	if c.Name == access.Default && access.AreOnlyLimits(words[2:]) {
+	stored, err = access.Edit(c.Name, "", c.Rules)
+	if access.AreOnlyLimits(words[2:]) {
 		c.Rules = words[2:]
 	}
-	stored, err = access.Edit(c.Name, "", c.Rules)
 	return c, stored, err
 }
 

@@ -65,3 +65,10 @@ func userWith(t *testing.T, name string, rules ...string) *access.User {
 	u.Revision = 1
 	return u
 }
+
+func TestALineWithOnlyLimitsKeepsTheRights(t *testing.T) {
+	changes, err := Read(strings.NewReader("user batch max-rate=10\n"))
+	if err != nil || len(changes) != 1 || strings.Join(changes[0].Rules, " ") != "max-rate=10" {
+		t.Errorf("got %v, %v; want only the limit", changes, err)
+	}
+}

@@ -19,9 +19,9 @@ const (
 
 // restoreEvent describes the event of a restore, so that duplicate events can be suppressed.
 type restoreEvent struct {
-	user, backup      string
-	reason            flotillav1.Closure_Reason
-	abandoned, thawed bool
+	user, backup, live string
+	reason             flotillav1.Closure_Reason
+	abandoned, thawed  bool
 }
 
 type notedRestore struct {
@@ -63,6 +63,8 @@ func (g *Guard) noteRestore(ctx context.Context, c access.Caller, request any) {
 			// The restore was recorded when the group was closed.
 			return
 		}
+	case *flotillav1.InsertKeysRequest:
+		r.live = q.Description
 	}
 	last := g.lastRestore.Load()
 	if last != nil && last.restoreEvent == r && time.Since(last.notedAt) < eventEvery {
@@ -72,7 +74,7 @@ func (g *Guard) noteRestore(ctx context.Context, c access.Caller, request any) {
 	ctx, cancel := context.WithTimeout(access.WithCaller(context.WithoutCancel(ctx), c), eventTimeout)
 	defer cancel()
 	note := &flotillav1.ChangeAccessRequest_Restore{Restore: &flotillav1.RestoreNote{
-		Backup: r.backup, Abandoned: r.abandoned, Reason: r.reason, Thawed: r.thawed,
+		Backup: r.backup, Abandoned: r.abandoned, Reason: r.reason, Thawed: r.thawed, Live: r.live,
 	}}
 	// Ignore errors, because a restore must not fail for lack of its event.
 	g.options.Cluster.ChangeAccess(ctx, &flotillav1.ChangeAccessRequest{Change: note})
