@@ -18,6 +18,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/tally"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -118,7 +119,7 @@ func fixed(groups ...raft.GroupID) func(int) []raft.GroupID {
 
 // TestAMovingShardCountsOnce moves shard 0 after its source has counted it, and shard 1 before.
 func TestAMovingShardCountsOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		c := &cluster{serves: func(group uint64, shard uint32) bool { return shard != 1 || group == 3 }}
 		c.mapAt = func(round int) []raft.GroupID {
 			if round < 3 {
@@ -138,7 +139,7 @@ func TestMissingShardsAreNamed(t *testing.T) {
 		codes.Unavailable:      "cannot be reached",
 		codes.DeadlineExceeded: "did not answer in time",
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubble.Test(t, func(t *testing.T) {
 			c := &cluster{mapAt: fixed(2, 3, 3, 4, 5, 0, 2), leaderless: 4, serves: func(_ uint64, shard uint32) bool { return shard != 6 }}
 			c.fail = func(ctx context.Context, node uint64) error {
 				if node != 3 {
@@ -181,7 +182,7 @@ func TestLeadersGetTheRulesWithoutPasswords(t *testing.T) {
 }
 
 func TestANodeTakesOneSampleAtATime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		s := new(cluster).server()
 		s.options.Sample = func(ctx context.Context, _ *flotillav1.SampleUsageRequest) *flotillav1.UsageSample {
 			<-ctx.Done()
