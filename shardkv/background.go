@@ -7,8 +7,8 @@ import (
 )
 
 // background runs long reads of the store, one after another. Its queue needs no explicit limit: each shard
-// move queues at most one function, and each call of Server.Settle or SampleUsage, estimate of a group's size or recheck
-// of its broken values queues one. Each function returns soon after the server's context has ended.
+// move queues at most one function, and each call of Server.Settle, sample of usage, estimate of a group's size or
+// recheck of its broken values queues one. Each function returns soon after the server's context has ended.
 type background struct {
 	running sync.WaitGroup
 	// queued counts the unfinished functions of runAndWait.

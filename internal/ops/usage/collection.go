@@ -62,8 +62,11 @@ func (c *collection) run(ctx context.Context) error {
 	deadline, _ := ctx.Deadline()
 	for round := 1; ; round++ {
 		s, err := c.server.options.Cluster.GetStatus(ctx, new(flotillav1.GetStatusRequest))
-		if err != nil {
+		switch {
+		case err != nil && round == 1:
 			return err
+		case err != nil:
+			return nil // The shards keep the reasons of the last round.
 		}
 		m := c.server.options.Map()
 		c.ask(ctx, m, c.assign(m, s.Groups))

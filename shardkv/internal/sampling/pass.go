@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// A class that has cost less than smallClassCost is read on after the budget for reading in order is used up. That
-	// may take as many reads again, and smallClassTime.
+	// Reading in order goes on beyond its budget for the classes that have cost less than smallClassCost. They get the
+	// same number of reads again, and smallClassTime.
 	smallClassCost = 2048
 	smallClassTime = 200 * time.Millisecond
 	// drawsMin is the number of draws that a pass makes even if it has no time for them.
