@@ -38,9 +38,9 @@ func (u *User) ReadsPrefix(db int, prefix []byte) bool {
 	return slices.ContainsFunc(u.Selectors, func(s Selector) bool { return s.allowsDatabase(db) && s.allowsPrefix(prefix, catalog.Read) })
 }
 
-// ReadablePrefixes returns the literal prefixes of the patterns that let the user read keys of a database. Each key that
+// ReadablePrefixes returns the literal prefixes of the patterns that let a user read keys of a database. Each key that
 // the user may read there begins with one of them.
-func (u *User) ReadablePrefixes(db int) (prefixes [][]byte) {
+func ReadablePrefixes(u *User, db int) (prefixes [][]byte) {
 	for i := range u.Selectors {
 		for _, p := range u.Selectors[i].keys {
 			if p.use&catalog.Read != 0 && u.Selectors[i].allowsDatabase(db) {

@@ -56,7 +56,7 @@ func readablePrefixes(user *access.User, db int, prefix []byte) (prefixes [][]by
 	if user == nil {
 		return [][]byte{prefix}
 	}
-	for _, readable := range slices.SortedFunc(slices.Values(user.ReadablePrefixes(db)), bytes.Compare) {
+	for _, readable := range slices.SortedFunc(slices.Values(access.ReadablePrefixes(user, db)), bytes.Compare) {
 		isCovered := len(prefixes) > 0 && bytes.HasPrefix(readable, prefixes[len(prefixes)-1])
 		switch {
 		case bytes.HasPrefix(prefix, readable):
