@@ -4,6 +4,7 @@ import (
 	"context"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/node/internal/pull"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -54,7 +55,7 @@ func (n *Node) kvOptions() shardkv.Options {
 		WriteRate: n.stores.states.WriteRate,
 		FullDisks: n.groupSpace.FullDisks,
 		Users:     n.users,
-		Clears:    n.servers.clears,
+		Clears:    clearlog.HandleOf(n.servers.clears),
 		Publish:   func(messages []keyspace.Message, done func([]int)) { n.pubsub.PublishAll(messages, done) },
 		Receivers: func(messages []keyspace.Message, done func([]int)) {
 			go func() { done(n.pubsub.Receivers(messages)) }()

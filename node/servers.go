@@ -147,7 +147,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 		Changes:          backend,
 		Names:            backend,
 		Closure:          n.closures,
-		Clears:           s.clears,
+		Clears:           clearlog.HandleOf(s.clears),
 		Version:          release(),
 		Logger:           n.logger,
 	})

@@ -10,6 +10,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears"
+	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
@@ -421,7 +422,7 @@ func runFlush(j *job) {
 		clearOp.Start = []byte{0}
 	}
 	user, host := j.c.sender()
-	recorder := j.c.server.options.Clears
+	recorder := clearlog.RecorderOf(j.c.server.options.Clears)
 	recorder.RecordWhole(clears.Source{User: user, Host: host, Range: clears.Flush(j.c.session.database, j.is("flushall"))}, recorder.Begin())
 	j.mayHaveRun = false
 	ok := j.eachShard(allKeys, func([]byte) *flotillav1.Op {

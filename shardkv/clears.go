@@ -7,13 +7,14 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears"
+	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
 )
 
 // This file records the clears whose user this node is the first to know. Package clearlog lists the others.
 
 // recordClearOps records the clears in a write that its group has admitted, and puts them after their recorded time.
 func (c *call) recordClearOps(q *flotillav1.Request) {
-	recorder, g := c.server.options.Clears, c.group
+	recorder, g := clearlog.RecorderOf(c.server.options.Clears), c.group
 	if recorder == nil {
 		return
 	}
@@ -46,7 +47,7 @@ func (c *call) runForwarded(q *flotillav1.Request, run func() *flotillav1.Respon
 	if len(sources) == 0 {
 		return run()
 	}
-	recorder := c.server.options.Clears
+	recorder := clearlog.RecorderOf(c.server.options.Clears)
 	before := recorder.Begin()
 	r := run()
 	if r.Code != flotillav1.Code_INVALID {
@@ -60,7 +61,7 @@ func (c *call) runForwarded(q *flotillav1.Request, run func() *flotillav1.Respon
 // recordCleared records the ranges that the call's program is about to delete, and puts its commit after their time.
 func (c *call) recordCleared(cleared []clears.Source) {
 	s, g := c.server, c.group
-	recorder := s.options.Clears
+	recorder := clearlog.RecorderOf(s.options.Clears)
 	if recorder == nil || c.hasRecordedClears {
 		return
 	}

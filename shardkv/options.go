@@ -86,8 +86,8 @@ type Options struct {
 	// Users holds the rights of the users on whose behalf Redis commands run. If it is nil,
 	// only the user "default" exists.
 	Users *access.Users
-	// Clears records the clears of clients. If it is nil, they are not recorded.
-	Clears *clearlog.Recorder
+	// Clears records the clears of clients. If it is zero, they are not recorded.
+	Clears clearlog.Handle
 	// Gate shares the memory and the processors of the node between clients. Nil admits everything. A Manual server
 	// must have none.
 	Gate *admit.Gate

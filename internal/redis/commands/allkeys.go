@@ -75,9 +75,17 @@ func runFlush(c *Call) {
 	}
 	c.Space.Flush(c.entry.Name == "flushall", c.Level >= protocol.Level4 /* keepVirtualEtcds */)
 	if c.entry.Name == "flushall" {
-		c.FlushedAll = true
+		c.flushedAll = true
 	} else {
-		c.Flushed |= 1 << c.Space.Database()
+		c.flushed |= 1 << c.Space.Database()
 	}
 	c.answer(reply.OK())
+}
+
+// TakeFlushes returns the flushes since its last call: a bit for each database of a FLUSHDB, and whether there was a
+// FLUSHALL.
+func TakeFlushes(env *Env) (databases uint64, all bool) {
+	databases, all = env.flushed, env.flushedAll
+	env.flushed, env.flushedAll = 0, false
+	return databases, all
 }

@@ -28,10 +28,9 @@ type Env struct {
 	// Replays is true if an import is replaying commands that have already succeeded on a Redis master. The time of
 	// Space is then behind the master's clock.
 	Replays bool
-	// Flushed has a bit for each database that FLUSHDB has emptied, and FlushedAll is set by FLUSHALL. The caller resets
-	// them.
-	Flushed    uint64
-	FlushedAll bool
+	// flushed has a bit for each database that FLUSHDB has emptied, and flushedAll is set by FLUSHALL; see TakeFlushes.
+	flushed    uint64
+	flushedAll bool
 	// watch times the running program. Commands do not use it.
 	watch stopwatch.Watch
 }

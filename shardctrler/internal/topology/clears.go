@@ -16,7 +16,7 @@ func (RecordClears) tag() byte { return tagRecordClears }
 func (c RecordClears) Changes(s *State) bool {
 	return slices.ContainsFunc(c.Clears, func(reported clears.Clear) bool {
 		old, merged := mergeClear(s.Events, reported)
-		return old == nil || *old.Clear != merged
+		return old == nil || *old.clear != merged
 	})
 }
 
@@ -34,7 +34,7 @@ func (c RecordClears) applyTo(d *draft) {
 }
 
 func clearEvent(c clears.Clear) Event {
-	return Event{Kind: "clear", Time: c.Before, Subject: c.Subject(), Reason: c.Summary(), User: c.User, Host: c.Host, Clear: &c}
+	return Event{Kind: "clear", Time: c.Before, Subject: c.Subject(), Reason: c.Summary(), User: c.User, host: c.Host, clear: &c}
 }
 
 // mergeClear returns the event that a report belongs to, or nil if there is none. It also returns the new content of
@@ -42,7 +42,7 @@ func clearEvent(c clears.Clear) Event {
 func mergeClear(events []Event, c clears.Clear) (old *Event, merged clears.Clear) {
 	c.Source = c.Source.Bounded()
 	for i := len(events) - 1; i >= 0; i-- {
-		known := events[i].Clear
+		known := events[i].clear
 		if known == nil || known.ID != c.ID || known.Source != c.Source {
 			continue
 		}

@@ -33,20 +33,32 @@ type Event struct {
 	Decision  DecisionID
 	// User is the user who gave the order. It is empty if the event is not from an order, or the user is unknown.
 	User string
-	// Host is the host of the user's client. It is empty if it is unknown, and below feature level 7.
-	Host string
-	// Clear is set for the kind "clear", and is immutable. It is the source of Time, User and Host. Subject and Reason
+	// host is the host of the user's client. It is empty if it is unknown, and below feature level 7.
+	host string
+	// clear is set for the kind "clear", and is immutable. It is the source of Time, User and host. Subject and Reason
 	// name no keys.
-	Clear *clears.Clear
+	clear *clears.Clear
 }
 
-// IsOrder reports whether an operator has caused the event. The listed kinds come from commands that may have no user.
-func (e *Event) IsOrder() bool {
+// Deed says what a person has done. It is zero for the cluster's own events.
+type Deed struct {
+	IsOrder bool
+	// Clear is nil unless the event is a clear.
+	Clear *clears.Clear
+	// Host is the host of the person's client, if it is known.
+	Host string
+}
+
+// DeedOf returns the deed that an event records.
+func DeedOf(e *Event) Deed { return Deed{IsOrder: e.isOrder(), Clear: e.clear, Host: e.host} }
+
+// isOrder reports whether an operator has caused the event. The listed kinds come from commands that may have no user.
+func (e *Event) isOrder() bool {
 	switch e.Kind {
 	case "init", "raise-level", "recover-config", "rebuild-config":
 		return true
 	}
-	return e.Clear == nil && (e.User != "" || e.Host != "")
+	return e.clear == nil && (e.User != "" || e.host != "")
 }
 
 // addEvent records an event that belongs to no operation.
@@ -69,8 +81,8 @@ func (d *draft) appendEvent(e Event) {
 	d.LastEvent++
 	d.touchMeta()
 	e.ID, e.Reason = d.LastEvent, clip(e.Reason)
-	if e.Clear == nil {
-		e.Time, e.User, e.Host = d.Time, d.author, d.authorHost
+	if e.clear == nil {
+		e.Time, e.User, e.host = d.Time, d.author, d.authorHost
 	}
 	put(d, &d.Events, e)
 	if len(d.Events) > eventsMax && !d.Has(protocol.Level7) {
@@ -83,9 +95,9 @@ func trimEvents(d *draft) {
 	var own, orders, cleared []*Event
 	for i := range d.Events {
 		switch e := &d.Events[i]; {
-		case e.Clear != nil:
+		case e.clear != nil:
 			cleared = append(cleared, e)
-		case e.IsOrder():
+		case e.isOrder():
 			orders = append(orders, e)
 		default:
 			own = append(own, e)
@@ -116,8 +128,8 @@ func surplusOf(events []*Event, limit int) (surplus []*Event) {
 	var users []user
 	for _, own := range groupBy(events, func(e *Event) string { return e.User }) {
 		users = append(users, user{len(own), groupBy(own, func(e *Event) sort {
-			if e.Clear != nil {
-				return sort{cleared: e.Clear.Range}
+			if e.clear != nil {
+				return sort{cleared: e.clear.Range}
 			}
 			return sort{kind: e.Kind}
 		})})

@@ -71,7 +71,7 @@ func TestFloodsPushOutOnlyThemselves(t *testing.T) {
 	if !reflect.DeepEqual(c.state.Events[:len(rare)], rare) {
 		t.Errorf("the oldest events are %+v, want %+v", c.state.Events[:len(rare)], rare)
 	}
-	orders, cleared := c.count(func(e Event) bool { return e.IsOrder() }), c.count(func(e Event) bool { return e.Clear != nil })
+	orders, cleared := c.count(func(e Event) bool { return e.isOrder() }), c.count(func(e Event) bool { return e.clear != nil })
 	if own := len(c.state.Events) - orders - cleared; own != eventsMax || orders != orderEventsMax || cleared != clearEventsMax {
 		t.Errorf("there are %d events of the cluster, %d orders and %d clears, want each at its limit", own, orders, cleared)
 	}
@@ -88,7 +88,7 @@ func TestLevel6KeepsOnlyTheNewestEvents(t *testing.T) {
 	c := newStoredCluster(t, protocol.Level6)
 	c.store(UserOrder{User: "ops", Order: SetEnforced{On: true}})
 	c.repeat(eventsMax, ownEvent)
-	if orders := c.count(func(e Event) bool { return e.IsOrder() }); orders != 0 || len(c.state.Events) != eventsMax {
+	if orders := c.count(func(e Event) bool { return e.isOrder() }); orders != 0 || len(c.state.Events) != eventsMax {
 		t.Errorf("there are %d events with %d orders, which a node of 0.6.0 would not have", len(c.state.Events), orders)
 	}
 }

@@ -346,18 +346,18 @@ func (c *codec) move(m *Move) {
 func (c *codec) event(e *Event) {
 	c.fields(&e.ID, &e.Time, &e.Kind, &e.Subject, &e.Reason, &e.Operation, &e.Decision)
 	// The fields of later levels are left out while they are unused, so that earlier releases write the same bytes.
-	usesLevel7 := e.Host != "" || e.Clear != nil
+	usesLevel7 := e.host != "" || e.clear != nil
 	if e.User != "" || usesLevel7 || c.hasMore() {
 		c.text(&e.User)
 	}
 	if usesLevel7 || c.hasMore() {
-		c.text(&e.Host)
+		c.text(&e.host)
 	}
 	if c.hasMore() {
-		e.Clear = new(clears.Clear)
+		e.clear = new(clears.Clear)
 	}
-	if e.Clear != nil {
-		c.clear(e.Clear)
+	if e.clear != nil {
+		c.clear(e.clear)
 	}
 }
 

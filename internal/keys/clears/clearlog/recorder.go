@@ -55,6 +55,16 @@ type Recorder struct {
 	records []*record
 }
 
+// Handle passes a Recorder through the options of a public package, without making its methods public. The zero value
+// has none.
+type Handle struct{ recorder *Recorder }
+
+// HandleOf wraps a recorder.
+func HandleOf(r *Recorder) Handle { return Handle{r} }
+
+// RecorderOf returns the recorder of a handle, or nil.
+func RecorderOf(h Handle) *Recorder { return h.recorder }
+
 type record struct {
 	clears.Clear
 	createdAt time.Time
