@@ -56,6 +56,9 @@ func (r *limitedRequest) begin(message *messageMemory) {
 	q, seat := r.request, r.seat
 	requests.TrimFrame(q, seat.Burst())
 	r.commands = requests.Commands(q)
+	if id, isClear := requests.ClearID(q); isClear && seat.ContinuesSweep(id, r.server.options.sharding().Shards) {
+		r.commands = 0
+	}
 	seat.Count(r.commands)
 	switch exemption := requests.ExemptionOf(seat.User(), q); {
 	case exemption == requests.Free:

@@ -172,10 +172,10 @@ func (o topOptions) sampleNode(ctx context.Context, conns *admin.Nodes, n *floti
 		return sample, nil
 	case codes.Unimplemented:
 		return nil, fmt.Errorf("the version of %s does not support flotilla top", n.Name)
-	case codes.Unavailable, codes.DeadlineExceeded:
-		if refusals.Of(err) != refusals.Limited {
-			return nil, fmt.Errorf("%s does not answer at %s", n.Name, n.Addr)
-		}
+	case codes.Unavailable: // The node may be down, or may have refused a connection beyond the user's limit.
+		return nil, fmt.Errorf("%s does not answer at %s: %w", n.Name, n.Addr, refusals.Plain(err))
+	case codes.DeadlineExceeded:
+		return nil, fmt.Errorf("%s does not answer at %s", n.Name, n.Addr)
 	}
 	return nil, fmt.Errorf("%s: %w", n.Name, refusals.Plain(err))
 }

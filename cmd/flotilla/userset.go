@@ -49,6 +49,7 @@ they replace the others. A user that logs in with a certificate needs none.
 --max-rate and --max-connections limit the user at each node, on all ports together.
 Above the rate, its connections take turns. A connection beyond the limit gets an
 error and is closed. A limit stays until you set it to 0, even after the rule reset.
+--file removes the limits that the line of a user lacks.
 
 With --file, each user in the file is replaced as a whole, and other users stay.
 The file has lines as "flotilla user list" and Redis' ACL LIST print them. A line
@@ -184,7 +185,10 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 		fmt.Fprintf(s.stderr, "flotilla: warning: --file %s has no users. If you expected some, check the command that wrote it\n", s.file)
 	}
 	// A caller that may not list the users leaves their other limits in place.
-	before, _ := getUsers(ctx, s.g)
+	before, err := getUsers(ctx, s.g)
+	if err != nil && !admin.IsDenied(err) {
+		return err
+	}
 	ownName := s.g.cluster.UserName()
 	// Change the caller's own user last, because it may lose the right to change the others.
 	if i := slices.IndexFunc(changes, func(c userfile.Change) bool { return c.Name == ownName }); i >= 0 {

@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"net/http"
 	"math"
 	"slices"
 	"strings"
@@ -137,7 +138,12 @@ func TestTeamsUsageRespectsRights(t *testing.T) {
 	c.mustRunAs("ops", "access", "enforce", "--force")
 	c.waitUsers()
 
-	response, err := c.HTTPClient(&tls.Config{RootCAs: c.trustedCAs}).Get("https://web:" + password + "@" + c.HTTP(0) + "/console/usage")
+	request, err := http.NewRequestWithContext(t.Context(), "GET", "https://web:"+password+"@"+c.HTTP(0)+"/console/usage", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	request.Header.Set("X-Flotilla-Page", "1")
+	response, err := c.HTTPClient(&tls.Config{RootCAs: c.trustedCAs}).Do(request)
 	if err != nil {
 		t.Fatal(err)
 	}

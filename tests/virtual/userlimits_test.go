@@ -468,3 +468,41 @@ func TestRedirectsDoNotUseUpTheRateOfAUser(t *testing.T) {
 		}
 	})
 }
+
+func TestAClearCountsOnceAndNotForEachShard(t *testing.T) {
+	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
+		const keys = 300
+		for i := range keys {
+			m.must(m.ops, fmt.Sprint("SET u:", i, " 1"))
+		}
+		m.set("batch max-rate=2")
+		_, err := m.goClient("batch", 10*time.Second).Clear(t.Context(), client.Prefix("u:"))
+		mustSucceed(t, err)
+		if n, err := m.goClient("ops", 10*time.Second).Count(t.Context()); n != 0 || err != nil {
+			t.Errorf("%d keys are left (%v)", n, err)
+		}
+	})
+}
+
+func TestAWatchStreamOutlastsALongWait(t *testing.T) {
+	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
+		stream, err := pb.NewWatchClient(m.etcdConn()).Watch(metadata.AppendToOutgoingContext(t.Context(), "token", m.etcdToken))
+		mustSucceed(t, err)
+		createWatch := func() {
+			create := &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("k")}}
+			mustSucceed(t, stream.Send(&pb.WatchRequest{RequestUnion: create}))
+			if r, err := stream.Recv(); err != nil || !r.Created {
+				t.Fatalf("got %v, %v; want a new watch", r, err)
+			}
+		}
+		createWatch()
+		m.set("batch max-rate=2")
+		// The user needs five seconds to pay for this transaction.
+		_, err = m.goClient("batch", 10*time.Second).Txn().Then(slices.Repeat([]client.Op{client.IncrOp("n", 1)}, 10)...).Commit(t.Context())
+		mustSucceed(t, err)
+		began := time.Now()
+		if createWatch(); time.Since(began) < 3*time.Second {
+			t.Errorf("the watch has waited for only %v", time.Since(began))
+		}
+	})
+}

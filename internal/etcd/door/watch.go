@@ -162,14 +162,20 @@ func (w *watchStream) receive(requests chan<- *pb.WatchRequest, receiveErrors ch
 	}
 }
 
-// takeTurn charges a request on the stream to the rate of its user.
+// takeTurn charges a request on the stream to the rate of its user. It waits for as long as that takes, because a refusal
+// would end all watches of the stream, and the client would create them all again.
 func (w *watchStream) takeTurn() error {
 	seat := admitrpc.SeatOf(w.ctx)
 	seat.Count(1)
 	if seat.TryTake(1) {
 		return nil
 	}
-	return admitrpc.Refusal(seat.Wait(w.ctx, userlimit.Request{Commands: 1}))
+	for {
+		err := seat.Wait(w.ctx, userlimit.Request{Commands: 1})
+		if err == nil || w.ctx.Err() != nil || seat.Claim() != nil {
+			return admitrpc.Refusal(err)
+		}
+	}
 }
 
 // A watcher counts as one more watch for every watcherBytes of keys and filters, so that MaxWatches also bounds memory.

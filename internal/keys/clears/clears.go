@@ -111,6 +111,9 @@ func (s Source) Bounded() Source {
 	return s
 }
 
+// IsWhole reports whether the range has all keys of a database or a virtual etcd.
+func (r Range) IsWhole() bool { return r.Kind == All || r.Kind == Database || r.Kind == Etcd }
+
 // Subject returns where the keys are, without any name.
 func (r Range) Subject() string {
 	switch r.Kind {

@@ -28,8 +28,8 @@ type usageView struct {
 // serveUsage takes a sample of the keys.
 func (c *Console) serveUsage(w http.ResponseWriter, r *http.Request) {
 	setSecurityHeaders(w)
-	// Other sites cannot read the response, but they could keep the cluster busy.
-	if site := r.Header.Get("Sec-Fetch-Site"); site == "cross-site" || site == "same-site" {
+	// Other sites cannot read the response, but they could keep the cluster busy. Browsers do not let them set a header.
+	if r.Header.Get("X-Flotilla-Page") == "" {
 		http.Error(w, "only the page itself may ask for usage", http.StatusForbidden)
 		return
 	}

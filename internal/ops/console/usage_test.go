@@ -30,7 +30,9 @@ func TestUsageHasNamesOnlyForThoseWhoMaySeeThem(t *testing.T) {
 			}, test.hasNames, nil
 		}}}
 		request, response := httptest.NewRequest("GET", "/console/usage", nil), httptest.NewRecorder()
-		request.Header.Set("Sec-Fetch-Site", test.site)
+		if test.site != "cross-site" {
+			request.Header.Set("X-Flotilla-Page", "1")
+		}
 		c.serveUsage(response, request)
 		body := response.Body.String()
 		hasDatabase := strings.Contains(body, `"database":3`)

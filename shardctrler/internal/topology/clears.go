@@ -47,6 +47,10 @@ func mergeClear(events []Event, c clears.Clear) (old *Event, merged clears.Clear
 			continue
 		}
 		isNear := c.Before-max(known.Before, known.Last) <= clears.GapMax && known.Before-max(c.Before, c.Last) <= clears.GapMax
+		if c.Kind == clears.Several {
+			// A flood may last for days, and must not become one event with the time of its beginning.
+			isNear = max(c.Before-known.Before, known.Before-c.Before) <= clears.GapMax
+		}
 		if c.ID == 0 && !isNear {
 			continue
 		}

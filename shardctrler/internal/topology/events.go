@@ -17,6 +17,8 @@ const (
 	eventsMax      = 2_048
 	orderEventsMax = 1_024
 	clearEventsMax = 512
+	// repetitionsKept is how many events of one kind or range do not count as a flood.
+	repetitionsKept = 16
 )
 
 // Event is a line of the event log, which says what was decided and why.
@@ -112,7 +114,8 @@ func trimEvents(d *draft) {
 }
 
 // surplusOf chooses the events to delete so that at most limit remain. Each is from the user with the most events, and
-// is the oldest of that user's most frequent kind or range. So what is repeated all the time only pushes out itself.
+// is the oldest of that user's most frequent kind or range. So what is repeated all the time only pushes out itself. If
+// nothing is that frequent, it is the user's oldest, because the first of a few repetitions has the time that matters.
 func surplusOf(events []*Event, limit int) (surplus []*Event) {
 	if len(events) <= limit {
 		return nil
@@ -137,11 +140,24 @@ func surplusOf(events []*Event, limit int) (surplus []*Event) {
 	for range len(events) - limit {
 		u := firstLargest(users, func(u user) int { return u.count })
 		queue := firstLargest(u.sorts, func(queue []*Event) int { return len(queue) })
+		if len(*queue) <= repetitionsKept {
+			queue = withOldest(u.sorts)
+		}
 		surplus = append(surplus, (*queue)[0])
 		*queue = (*queue)[1:]
 		u.count--
 	}
 	return surplus
+}
+
+// withOldest returns the queue that begins with the oldest event. One of the queues must have an event.
+func withOldest(queues [][]*Event) (oldest *[]*Event) {
+	for i, queue := range queues {
+		if len(queue) > 0 && (oldest == nil || queue[0].ID < (*oldest)[0].ID) {
+			oldest = &queues[i]
+		}
+	}
+	return oldest
 }
 
 // groupBy divides events by a key. It keeps their order, and sorts the groups by their first event.

@@ -109,3 +109,24 @@ func TestTheReportsOfOneClearMakeOneEvent(t *testing.T) {
 		}
 	}
 }
+
+func TestARepeatedMistakeKeepsItsFirstTime(t *testing.T) {
+	c := newStoredCluster(t, protocol.Level7)
+	c.repeat(clearEventsMax+10, func(i int) Command { return clearOf("ops", fmt.Sprint("job:", i), 1, 5) })
+	c.store(clearOf("ops", "user:", 100_000, 100_000), clearOf("ops", "user:", 160_000, 160_000))
+	if n := c.count(func(e Event) bool { return e.clear != nil && e.clear.Prefix == "user:" }); n != 2 {
+		t.Errorf("%d of the two clears are kept", n)
+	}
+}
+
+func TestALongFloodGetsAnEventForEachMinute(t *testing.T) {
+	c := newStoredCluster(t, protocol.Level7)
+	flood := clears.Source{User: "batch", Range: clears.Range{Kind: clears.Several}}
+	c.repeat(10, func(minute int) Command {
+		began := int64(minute+1) * 60_000
+		return RecordClears{Clears: []clears.Clear{{Source: flood, Before: began, Last: began + 59_000}}}
+	})
+	if n := c.count(func(e Event) bool { return e.clear != nil }); n != 10 {
+		t.Errorf("ten minutes have made %d events", n)
+	}
+}

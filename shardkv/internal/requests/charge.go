@@ -1,6 +1,10 @@
 package requests
 
 import (
+	"fmt"
+
+	"github.com/cespare/xxhash/v2"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
@@ -30,6 +34,15 @@ func Commands(all ...*flotillav1.Request) (sum int) {
 		sum += n
 	}
 	return sum
+}
+
+// ClearID returns a number that the requests of one Clear of a Go client share. It returns false for other requests.
+func ClearID(q *flotillav1.Request) (id uint64, isClear bool) {
+	if len(q.GetOps()) != 1 || Commands(q) != 1 || q.Ops[0].GetClear().GetBeganMs() == 0 {
+		return 0, false
+	}
+	c := q.Ops[0].GetClear()
+	return xxhash.Sum64(fmt.Appendf(nil, "%d %q %q %q", c.BeganMs, c.Prefix, c.Start, c.End)), true
 }
 
 func isProbe(q *flotillav1.Request) bool {

@@ -38,6 +38,8 @@ type Seat struct {
 	lobbyTimer *time.Timer
 
 	flow flow
+	// lastSweep is guarded by the same lock as flow.
+	lastSweep sweep
 }
 
 // Join returns a seat for a connection that has authenticated as a user. The caller must call Claim to learn whether it
@@ -82,16 +84,20 @@ func (s *Seat) Claim() error {
 	u := s.user
 	u.limiter.mu.Lock()
 	defer u.limiter.mu.Unlock()
-	if s.lobbyTimer != nil && u.hasRoom() {
-		s.unlist()
-		s.element = u.counted.PushBack(s)
-		s.exceededLimit.Store(0)
-	}
-	if s.exceededLimit.Load() == 0 {
+	if s.promote(); s.exceededLimit.Load() == 0 {
 		return nil
 	}
 	admit.CountLimitRefusal(s.owner)
 	return s.refusal()
+}
+
+// promote lets a seat in the lobby count, if its user has room by now.
+func (s *Seat) promote() {
+	if s.lobbyTimer != nil && s.user.hasRoom() {
+		s.unlist()
+		s.element = s.user.counted.PushBack(s)
+		s.exceededLimit.Store(0)
+	}
 }
 
 // refusal returns the error for a seat that does not count, and records the first one.
@@ -110,6 +116,7 @@ func (s *Seat) enterLobby() {
 	s.element = element
 	s.lobbyTimer = time.AfterFunc(LobbyTime, func() {
 		l.mu.Lock()
+		s.promote() // An idle connection never calls Claim.
 		isDue := s.element == element
 		if isDue {
 			s.end()

@@ -277,3 +277,28 @@ func TestUsageNamesFewUsers(t *testing.T) {
 		}
 	}
 }
+
+func TestAnIdleConnectionStaysIfThereIsRoomByThen(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		l := limiterWith(Limits{Connections: 1})
+		old, idle := connect(l, "batch"), connect(l, "batch")
+		old.Leave()
+		time.Sleep(LobbyTime)
+		synctest.Wait()
+		if idle.isDismissed.Load() || connect(l, "batch").Claim() == nil {
+			t.Error("want the idle connection to take the free place")
+		}
+	})
+}
+
+func TestASweepIsFreeOnlyOnceForEachShard(t *testing.T) {
+	c := connect(limiterWith(Limits{Rate: 1}), "batch")
+	for i, want := range []bool{false, true, true, false, true} {
+		if got := c.ContinuesSweep(7, 3 /* requestsMax */); got != want {
+			t.Errorf("request %d continues the sweep: %v", i, got)
+		}
+	}
+	if c.ContinuesSweep(8, 3 /* requestsMax */) {
+		t.Error("another command continues the sweep")
+	}
+}

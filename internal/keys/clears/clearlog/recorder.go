@@ -18,7 +18,8 @@ const (
 	heldFor = time.Minute
 	// sourceRecordsMax limits the records of one source. Further clears extend the latest.
 	sourceRecordsMax = 5
-	// userRecordsMax limits the records of one user. Further ranges share a record of the kind clears.Several.
+	// userRecordsMax limits the records of one user. Further ranges share a record of the kind clears.Several. Clears of
+	// whole databases and etcds may make as many records again.
 	userRecordsMax = 32
 	// recordsMax limits all records. Further clears share such a record without a user.
 	recordsMax = 256
@@ -153,7 +154,8 @@ func (r *Recorder) find(c clears.Clear) (*record, clears.Clear) {
 		latest = x
 		ofSource++
 	}
-	isFull := ofUser >= userRecordsMax || len(r.records) >= recordsMax
+	// A flood of small clears must not hide the flush of a whole database by the same user.
+	isFull := (ofUser >= userRecordsMax && !c.IsWhole()) || ofUser >= 2*userRecordsMax || len(r.records) >= recordsMax
 	several := clears.Clear{Source: clears.Source{Range: clears.Range{Kind: clears.Several}}, Before: c.Before}
 	switch {
 	case ofSource >= sourceRecordsMax, isFull && latest != nil:

@@ -108,7 +108,9 @@ func TestAFloodIsBoundedAndHidesNoOtherClear(t *testing.T) {
 	}{
 		"one range":   {func(int) clears.Source { return prefixBy("batch", "tmp:") }, prefixBy("batch", "user:"), sourceRecordsMax + 1},
 		"many ranges": {func(i int) clears.Source { return prefixBy("batch", fmt.Sprint(i)) }, prefixBy("ops", "user:"), userRecordsMax + 2},
-		"many users":  {func(i int) clears.Source { return prefixBy(fmt.Sprint(i), "tmp:") }, clears.Source{}, ReportMax},
+		"many ranges and a flush": {func(i int) clears.Source { return prefixBy("batch", fmt.Sprint(i)) },
+			clears.Source{User: "batch", Range: clears.Flush(0, true /* allDatabases */)}, userRecordsMax + 2},
+		"many users": {func(i int) clears.Source { return prefixBy(fmt.Sprint(i), "tmp:") }, clears.Source{}, ReportMax},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inWorld(t, func(t *testing.T, w *world) {

@@ -38,7 +38,7 @@ export async function measure() {
 
 async function ask() {
   try {
-    const response = await fetch('console/usage');
+    const response = await fetch('console/usage', {headers: {'X-Flotilla-Page': '1'}});
     if (response.ok) return await response.json();
     return {error: (await response.text()).slice(0, 500) || response.statusText};
   } catch {
