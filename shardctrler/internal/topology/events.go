@@ -17,6 +17,8 @@ const (
 	eventsMax      = 2_048
 	orderEventsMax = 1_024
 	clearEventsMax = 512
+	// repetitionsKept is how many events of one kind or range do not count as a flood.
+	repetitionsKept = 16
 )
 
 // Event is a line of the event log, which says what was decided and why.
@@ -33,20 +35,32 @@ type Event struct {
 	Decision  DecisionID
 	// User is the user who gave the order. It is empty if the event is not from an order, or the user is unknown.
 	User string
-	// Host is the host of the user's client. It is empty if it is unknown, and below feature level 7.
-	Host string
-	// Clear is set for the kind "clear", and is immutable. It is the source of Time, User and Host. Subject and Reason
+	// host is the host of the user's client. It is empty if it is unknown, and below feature level 7.
+	host string
+	// clear is set for the kind "clear", and is immutable. It is the source of Time, User and host. Subject and Reason
 	// name no keys.
-	Clear *clears.Clear
+	clear *clears.Clear
 }
 
-// IsOrder reports whether an operator has caused the event. The listed kinds come from commands that may have no user.
-func (e *Event) IsOrder() bool {
+// Deed says what a person has done. It is zero for the cluster's own events.
+type Deed struct {
+	IsOrder bool
+	// Clear is nil unless the event is a clear.
+	Clear *clears.Clear
+	// Host is the host of the person's client, if it is known.
+	Host string
+}
+
+// DeedOf returns the deed that an event records.
+func DeedOf(e *Event) Deed { return Deed{IsOrder: e.isOrder(), Clear: e.clear, Host: e.host} }
+
+// isOrder reports whether an operator has caused the event. The listed kinds come from commands that may have no user.
+func (e *Event) isOrder() bool {
 	switch e.Kind {
 	case "init", "raise-level", "recover-config", "rebuild-config":
 		return true
 	}
-	return e.Clear == nil && (e.User != "" || e.Host != "")
+	return e.clear == nil && (e.User != "" || e.host != "")
 }
 
 // addEvent records an event that belongs to no operation.
@@ -69,8 +83,8 @@ func (d *draft) appendEvent(e Event) {
 	d.LastEvent++
 	d.touchMeta()
 	e.ID, e.Reason = d.LastEvent, clip(e.Reason)
-	if e.Clear == nil {
-		e.Time, e.User, e.Host = d.Time, d.author, d.authorHost
+	if e.clear == nil {
+		e.Time, e.User, e.host = d.Time, d.author, d.authorHost
 	}
 	put(d, &d.Events, e)
 	if len(d.Events) > eventsMax && !d.Has(protocol.Level7) {
@@ -83,9 +97,9 @@ func trimEvents(d *draft) {
 	var own, orders, cleared []*Event
 	for i := range d.Events {
 		switch e := &d.Events[i]; {
-		case e.Clear != nil:
+		case e.clear != nil:
 			cleared = append(cleared, e)
-		case e.IsOrder():
+		case e.isOrder():
 			orders = append(orders, e)
 		default:
 			own = append(own, e)
@@ -100,7 +114,8 @@ func trimEvents(d *draft) {
 }
 
 // surplusOf chooses the events to delete so that at most limit remain. Each is from the user with the most events, and
-// is the oldest of that user's most frequent kind or range. So what is repeated all the time only pushes out itself.
+// is the oldest of that user's most frequent kind or range. So what is repeated all the time only pushes out itself. If
+// nothing is that frequent, it is the user's oldest, because the first of a few repetitions has the time that matters.
 func surplusOf(events []*Event, limit int) (surplus []*Event) {
 	if len(events) <= limit {
 		return nil
@@ -116,8 +131,8 @@ func surplusOf(events []*Event, limit int) (surplus []*Event) {
 	var users []user
 	for _, own := range groupBy(events, func(e *Event) string { return e.User }) {
 		users = append(users, user{len(own), groupBy(own, func(e *Event) sort {
-			if e.Clear != nil {
-				return sort{cleared: e.Clear.Range}
+			if e.clear != nil {
+				return sort{cleared: e.clear.Range}
 			}
 			return sort{kind: e.Kind}
 		})})
@@ -125,11 +140,24 @@ func surplusOf(events []*Event, limit int) (surplus []*Event) {
 	for range len(events) - limit {
 		u := firstLargest(users, func(u user) int { return u.count })
 		queue := firstLargest(u.sorts, func(queue []*Event) int { return len(queue) })
+		if len(*queue) <= repetitionsKept {
+			queue = withOldest(u.sorts)
+		}
 		surplus = append(surplus, (*queue)[0])
 		*queue = (*queue)[1:]
 		u.count--
 	}
 	return surplus
+}
+
+// withOldest returns the queue that begins with the oldest event. One of the queues must have an event.
+func withOldest(queues [][]*Event) (oldest *[]*Event) {
+	for i, queue := range queues {
+		if len(queue) > 0 && (oldest == nil || queue[0].ID < (*oldest)[0].ID) {
+			oldest = &queues[i]
+		}
+	}
+	return oldest
 }
 
 // groupBy divides events by a key. It keeps their order, and sorts the groups by their first event.

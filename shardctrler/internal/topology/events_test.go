@@ -71,7 +71,7 @@ func TestFloodsPushOutOnlyThemselves(t *testing.T) {
 	if !reflect.DeepEqual(c.state.Events[:len(rare)], rare) {
 		t.Errorf("the oldest events are %+v, want %+v", c.state.Events[:len(rare)], rare)
 	}
-	orders, cleared := c.count(func(e Event) bool { return e.IsOrder() }), c.count(func(e Event) bool { return e.Clear != nil })
+	orders, cleared := c.count(func(e Event) bool { return e.isOrder() }), c.count(func(e Event) bool { return e.clear != nil })
 	if own := len(c.state.Events) - orders - cleared; own != eventsMax || orders != orderEventsMax || cleared != clearEventsMax {
 		t.Errorf("there are %d events of the cluster, %d orders and %d clears, want each at its limit", own, orders, cleared)
 	}
@@ -88,7 +88,7 @@ func TestLevel6KeepsOnlyTheNewestEvents(t *testing.T) {
 	c := newStoredCluster(t, protocol.Level6)
 	c.store(UserOrder{User: "ops", Order: SetEnforced{On: true}})
 	c.repeat(eventsMax, ownEvent)
-	if orders := c.count(func(e Event) bool { return e.IsOrder() }); orders != 0 || len(c.state.Events) != eventsMax {
+	if orders := c.count(func(e Event) bool { return e.isOrder() }); orders != 0 || len(c.state.Events) != eventsMax {
 		t.Errorf("there are %d events with %d orders, which a node of 0.6.0 would not have", len(c.state.Events), orders)
 	}
 }
@@ -107,5 +107,26 @@ func TestTheReportsOfOneClearMakeOneEvent(t *testing.T) {
 		if c.state.LastEvent != 5 {
 			t.Errorf("ID %d: three other clears have made %d events", id, c.state.LastEvent-2)
 		}
+	}
+}
+
+func TestARepeatedMistakeKeepsItsFirstTime(t *testing.T) {
+	c := newStoredCluster(t, protocol.Level7)
+	c.repeat(clearEventsMax+10, func(i int) Command { return clearOf("ops", fmt.Sprint("job:", i), 1, 5) })
+	c.store(clearOf("ops", "user:", 100_000, 100_000), clearOf("ops", "user:", 160_000, 160_000))
+	if n := c.count(func(e Event) bool { return e.clear != nil && e.clear.Prefix == "user:" }); n != 2 {
+		t.Errorf("%d of the two clears are kept", n)
+	}
+}
+
+func TestALongFloodGetsAnEventForEachMinute(t *testing.T) {
+	c := newStoredCluster(t, protocol.Level7)
+	flood := clears.Source{User: "batch", Range: clears.Range{Kind: clears.Several}}
+	c.repeat(10, func(minute int) Command {
+		began := int64(minute+1) * 60_000
+		return RecordClears{Clears: []clears.Clear{{Source: flood, Before: began, Last: began + 59_000}}}
+	})
+	if n := c.count(func(e Event) bool { return e.clear != nil }); n != 10 {
+		t.Errorf("ten minutes have made %d events", n)
 	}
 }
