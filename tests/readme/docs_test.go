@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"unicode"
@@ -54,15 +55,24 @@ func TestLinks(t *testing.T) {
 }
 
 // TestTheIndexListsEveryPage checks that a reader can reach each page of the manual from docs/README.md. Plans of
-// unfinished work are no part of the manual.
+// unfinished work are no part of the manual, and neither are the pages that only keep an old link alive.
 func TestTheIndexListsEveryPage(t *testing.T) {
 	index := read(t, "docs/README.md")
 	for path := range readFiles(t, ".md") {
-		name := filepath.Base(path)
-		isPage := filepath.Dir(path) == "docs" && name != "README.md" && !strings.HasPrefix(name, "plan-")
-		if isPage && !strings.Contains(index, "]("+name+")") {
+		name, isPage := strings.CutPrefix(filepath.ToSlash(path), "docs/")
+		isLeftOut := slices.Contains([]string{"README.md", "architecture.md", "raft-faults.md"}, name) ||
+			strings.HasPrefix(name, "plan-") || strings.HasPrefix(name, "decisions/")
+		if isPage && !isLeftOut && !strings.Contains(index, "]("+name+")") {
 			t.Errorf("docs/README.md does not list %s", path)
 		}
+	}
+}
+
+// TestPagesOfReleasesStay checks the pages that messages and packages of releases name. Those of alerts are checked in
+// tests/alerts.
+func TestPagesOfReleasesStay(t *testing.T) {
+	for _, page := range []string{"etcd", "install", "migrate", "monitoring", "operations", "raft-faults", "security"} {
+		read(t, "docs/"+page+".md")
 	}
 }
 
