@@ -73,7 +73,7 @@
 // # Links
 //
 // The sub-command links measures copies, latencies and bytes between three distant zones, over the kernel's TCP. It needs
-// root. docs/perf.md describes its cases, and package zones its network.
+// root. docs/reference/perf.md describes its cases, and package zones its network.
 //
 //	make bench-links
 //	go run . links -cases shard,puts -sides before,new -before OLD_BINARY
