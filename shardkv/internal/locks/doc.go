@@ -19,9 +19,15 @@
 // lack its ticket, and those that have it overtake them. The caller must limit its time.
 //
 // There is no deadlock, because a waiting request holds no keys of the group, and transactions lock groups in ascending
-// order. A transaction that leaves this order is aborted if a request waits for it.
+// order. A transaction that leaves this order is aborted if a request waits for it. A batch may take full fences out of
+// order, and can then block a transaction or another batch until a fence ends.
 //
-// There is no starvation, because a Lock queues behind all earlier requests for its keys. The exception is a
-// Write that waits for a fence. A Lock overtakes it, because the fenced command may itself wait for that Lock's
-// transaction.
+// A Lock queues behind all earlier requests for its keys, so later Locks cannot starve a request that waits. The
+// exception is a Write that waits for a fence. A Lock overtakes it, because the fenced command may itself wait for that
+// Lock's transaction.
+//
+// The table does not protect a request between two waits. A Read holds back no Lock once it has left, so its key may be
+// locked again before it looks. The caller therefore lets a read of one key pass locks that are newer than its read
+// index, and uses a Barrier for other reads at the leader. A batch that keeps losing conflicts can starve if it outlasts
+// its fences; see docs/decisions/0067-batches-fence-keys-in-all-groups.md.
 package locks
