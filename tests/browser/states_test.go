@@ -37,6 +37,18 @@ func TestAHealthyCluster(t *testing.T) {
 	p.screenshot("dark")
 }
 
+// TestSixNodesFit shows the cluster of the README's tour.
+func TestSixNodesFit(t *testing.T) {
+	s := newSite(t, healthyOfSize(6 /* nodes */, 12 /* groups */, 256 /* shards */))
+	for _, width := range []int64{1280, 1440, 1920} {
+		p := s.tab(width, 1000)
+		p.waitText("#nodes", "all 6 are up", "groups 2, 8")
+		if hidden := js[float64](p, "(body => body.scrollHeight - body.clientHeight)(document.querySelector('#nodes .body'))"); hidden > 0 {
+			t.Errorf("at a width of %d, %.0f pixels of the nodes need scrolling", width, hidden)
+		}
+	}
+}
+
 func TestADeadNode(t *testing.T) {
 	s := newSite(t, healthy())
 	p := s.tab(1440, 1000)
@@ -44,7 +56,7 @@ func TestADeadNode(t *testing.T) {
 	s.set(withDeadNode())
 	p.waitText("#summary", "n3 has been down for 2 min")
 	p.waitText("#problems", "Node 3 (n3, 10.0.0.3:7000) is down", "flotilla explain node n3", "another node failure may stop requests")
-	p.waitText("#nodes tbody tr", "n3", "down for 2 min, replicas move in 3 min", "config group, 2, 3")
+	p.waitText("#nodes tbody tr", "n3", "down for 2 min, replicas move in 3 min", "config group, groups 2, 3")
 	p.waitText("#groups tbody", "replica missing", "n3 (no answer)")
 	p.screenshot("dead-node")
 }

@@ -13,7 +13,7 @@ export function draw(state) {
   const up = nodes.filter(node => node.state !== 'down').length;
   show(document.querySelector('#nodes-say'), up === nodes.length ? `all ${up} are up` : `${up} of ${nodes.length} are up`);
   show(document.querySelector('#nodes .body'), h('table', {class: 'whole'},
-    h('thead', {}, h('tr', {}, ['Node', 'Zone', 'State', 'Leads groups', 'Replicas', 'CPU', 'Memory', 'Disk', ''].map(title => h('th', {scope: 'col'}, title || h('span', {class: 'unseen'}, 'Why'))))),
+    h('thead', {}, h('tr', {}, ['Node', 'Zone', 'State', 'Leads', 'Replicas', 'CPU', 'Memory', 'Disk', ''].map(title => h('th', {scope: 'col'}, title || h('span', {class: 'unseen'}, 'Why'))))),
     h('tbody', {}, nodes.map(node => row(state, node)))));
 }
 
@@ -45,8 +45,13 @@ function replicas(state, node) {
   return named(all(state.groups).filter(group => group.replicas?.some(replica => replica.node === node.id)));
 }
 
+// named lists groups with the word before their IDs, so that nobody takes an ID for a count.
 function named(groups) {
-  return groups.length > 5 ? many(groups.length, 'group') : groups.map(group => group.id === 1 ? 'config group' : group.id).join(', ') || 'none';
+  if (groups.length > 5) return many(groups.length, 'group');
+  const ids = groups.map(group => group.id).filter(id => id !== 1);
+  const parts = ids.length < groups.length ? ['config group'] : [];
+  if (ids.length > 0) parts.push(`${ids.length > 1 ? 'groups' : 'group'} ${ids.join(', ')}`);
+  return parts.join(', ') || 'none';
 }
 
 // condition says what a node is doing, for a person who does not know the words of the project.
