@@ -242,6 +242,7 @@ writes nothing, unless you add --keep-existing.`,
 			if err := restoreAll(c, point.tempDir, repo, name, p, nodes, bump); err != nil {
 				return err
 			}
+			fmt.Fprintln(c.ErrOrStderr(), "Backups have no users. If the old cluster had some, load them with `flotilla user set --file`.")
 			printTakeOverHint(c, repo, nodes, args[0])
 			return nil
 		},
