@@ -86,7 +86,7 @@ func (f *liveRestoreFlags) restore(c *cobra.Command, b *backup.RebuiltCluster, c
 	}
 	if missing.Keys+existing.Keys == 0 {
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: backup %s has no %v, or they have expired. "+
-			"Check the selection, or choose an earlier backup\n", b.Name, &f.Keys)
+			"Check the selection, or choose an earlier backup or time: see flotilla events --people\n", b.Name, &f.Keys)
 	}
 	return nil
 }

@@ -60,6 +60,9 @@ func notRestorableError(records []*Record, cut int64) error {
 			}
 		}
 	}
+	if nearestBefore != math.MinInt64 && nearestAfter == math.MaxInt64 {
+		textAfter += ". If an archive is running, try again after its next save"
+	}
 	return fmt.Errorf("%w: %s, and %s", ErrNotRestorable, textBefore, textAfter)
 }
 
