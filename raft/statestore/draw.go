@@ -280,7 +280,7 @@ type wantedKeys struct {
 // first returns the start of the first wanted range that ends after a key.
 func (w *wantedKeys) first(key []byte) (lo []byte, exists bool) {
 	key = key[prefixBytes:]
-	if w.askedKey == nil || span.Less(key, w.askedKey) || w.hi != nil && !span.Less(key, w.hi) {
+	if w.askedKey == nil || span.Less(key, w.askedKey) || (w.hi != nil && !span.Less(key, w.hi)) {
 		w.askedKey = append([]byte{}, key...)
 		w.lo, w.hi = w.find(w.askedKey)
 	}

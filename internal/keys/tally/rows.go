@@ -117,7 +117,7 @@ func isWorthListing(row *flotillav1.UsageRow, parent *node) bool {
 		return true
 	}
 	certain := Amount{float64(row.Keys) - float64(row.KeysMargin), float64(row.Bytes) - float64(row.BytesMargin)}
-	return certain.shareOf(parent.sum) >= shareMin || row.Depth == 0 && certain.Keys > 1
+	return certain.shareOf(parent.sum) >= shareMin || (row.Depth == 0 && certain.Keys > 1)
 }
 
 // choose marks up to limit rows, the largest first. It marks a nested row only after the row that includes it.

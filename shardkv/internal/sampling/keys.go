@@ -41,7 +41,7 @@ func (g *group) keyAt(c *cursor) (k key, counts bool, err error) {
 	}
 	if stored == nil {
 		// A large record without pages is the whole value, so its size is all that matters.
-		if hasPages, err := g.hasPages(&k); err != nil || !hasPages && c.at.class != tally.EtcdClass {
+		if hasPages, err := g.hasPages(&k); err != nil || (!hasPages && c.at.class != tally.EtcdClass) {
 			k.bytes = nameBytes(k.name) + size - machine.RecordHeadBytes
 			return k, err == nil, err
 		}
