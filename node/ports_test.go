@@ -112,6 +112,8 @@ func rpcs(n testNode) []rpc {
 		{"Cluster/Register", &v1.RegisterRequest{Addr: n.Addresses().GRPC}, onlyNodes},
 		{"Founding/MayFound", nil, joiners},
 		{"Copies/ListCopies", nil, viewers},
+		{"Usage/GetUsage", nil, viewers},
+		{"Usage/SampleUsage", nil, onlyNodes},
 		{"Holds/GetHolds", nil, viewers},
 		{"Holds/PauseMoves", &v1.PauseMovesRequest{ForMs: -1}, operators},
 		{"Holds/ResumeMoves", nil, operators},

@@ -380,6 +380,8 @@ func TestAllPortsShareTheConnectionsOfAUser(t *testing.T) {
 		if _, err := refused.receive(userlimit.LobbyTime); !errors.Is(err, io.EOF) || !errors.Is(putErr, client.ErrBusy) || m.must(m.ops, "EXISTS k") != 0 {
 			t.Errorf("the refused Redis connection has %v, and the Go client %v; want the end, ErrBusy and no write", err, putErr)
 		}
+		// The other refused connections must end too, or they would take the place that becomes free.
+		time.Sleep(userlimit.LobbyTime)
 		for name, release := range map[string]func(){
 			"RESET": func() { m.must(redis, "RESET") },
 			"AUTH":  func() { m.must(redis, "AUTH ops secret") },
