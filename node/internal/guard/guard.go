@@ -51,8 +51,8 @@ type Guard struct {
 
 	options Options
 	clients *clientList
-	// lastRestore is the last restore that noteRestore has reported.
-	lastRestore atomic.Pointer[notedRestore]
+	// restores has what noteRestore has reported.
+	restores notedRestores
 }
 
 // New returns a guard.

@@ -2,6 +2,8 @@ package guard
 
 import (
 	"context"
+	"maps"
+	"sync"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -15,6 +17,8 @@ const (
 	eventTimeout = 2 * time.Second
 	// eventEvery is the minimum interval between events for the same restore, which consists of many calls.
 	eventEvery = time.Minute
+	// liveRestoresMax limits the restores that are remembered. Beyond it, events are repeated sooner.
+	liveRestoresMax = 64
 )
 
 // restoreEvent describes the event of a restore, so that duplicate events can be suppressed.
@@ -24,9 +28,26 @@ type restoreEvent struct {
 	abandoned, thawed  bool
 }
 
-type notedRestore struct {
-	restoreEvent
-	notedAt time.Time
+// notedRestores remembers the events that the node has reported lately. The zero value is ready to use.
+type notedRestores struct {
+	mu      sync.Mutex // mu guards notedAt.
+	notedAt map[restoreEvent]time.Time
+}
+
+// isDue reports whether an event must be reported now, and remembers it if so.
+func (n *notedRestores) isDue(r restoreEvent, now time.Time) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if at, isNoted := n.notedAt[r]; isNoted && now.Sub(at) < eventEvery {
+		return false
+	}
+	// Live restores may run at the same time. Other steps follow each other, so a second freeze after a thaw is a new event.
+	maps.DeleteFunc(n.notedAt, func(old restoreEvent, at time.Time) bool { return old.live == "" || now.Sub(at) >= eventEvery })
+	if n.notedAt == nil || len(n.notedAt) >= liveRestoresMax {
+		n.notedAt = make(map[restoreEvent]time.Time)
+	}
+	n.notedAt[r] = now
+	return true
 }
 
 // hasRestored reports whether a response is that of a successful step of a restore.
@@ -66,11 +87,9 @@ func (g *Guard) noteRestore(ctx context.Context, c access.Caller, request any) {
 	case *flotillav1.InsertKeysRequest:
 		r.live = q.Description
 	}
-	last := g.lastRestore.Load()
-	if last != nil && last.restoreEvent == r && time.Since(last.notedAt) < eventEvery {
+	if !g.restores.isDue(r, time.Now()) {
 		return
 	}
-	g.lastRestore.Store(&notedRestore{r, time.Now()})
 	ctx, cancel := context.WithTimeout(access.WithCaller(context.WithoutCancel(ctx), c), eventTimeout)
 	defer cancel()
 	note := &flotillav1.ChangeAccessRequest_Restore{Restore: &flotillav1.RestoreNote{
