@@ -27,6 +27,8 @@ type Survival struct {
 	Zones     int
 	WeakZones []string
 
+	// usableZones is the number of zones with a node that is up and not draining.
+	usableZones int
 	// nodesWithoutZone names the nodes without a zone, if other nodes have one. They are assumed to fail with any zone.
 	nodesWithoutZone []string
 	// certainlyWeak has the zones that are weak by themselves, even if all nodes without a zone keep running.
@@ -89,6 +91,7 @@ func (c *statusIndex) survival() (v Survival) {
 		}
 	}
 	v.Zones = len(c.zones)
+	v.usableZones = len(c.upByZone)
 	for _, id := range NodesIn(s, "") {
 		if v.Zones > 0 && (c.hasVoter[id] || c.nodes[id].GetState() == "up") {
 			v.nodesWithoutZone = append(v.nodesWithoutZone, c.name(id))
@@ -415,15 +418,24 @@ func (v Survival) Problems() []Shortage {
 // zonesMin is the number of zones and of replicas that a group needs to survive the loss of any zone.
 const zonesMin = 3
 
-// ZoneWarning names the zones whose loss would stop a group, although the cluster has enough zones and
-// replicas to survive it. It returns "" if there are none, or if missing copies are the cause.
+// ZoneWarning names the zones whose loss would stop a group, although the cluster has several zones, and enough
+// replicas to survive it. It returns "" if there are none, or if missing copies are the cause. It also returns "" while
+// the nodes without a zone may yet form the third one.
 func (v Survival) ZoneWarning(s *flotillav1.ClusterStatus) string {
-	if v.Zones < zonesMin || s.GetReplicas() < zonesMin || len(v.certainlyWeak) == 0 || v.Failures < v.PlannedFailures {
+	awaitsThirdZone := v.Zones < zonesMin && len(v.nodesWithoutZone) > 0
+	if awaitsThirdZone || s.GetReplicas() < zonesMin || len(v.certainlyWeak) == 0 || v.Failures < v.PlannedFailures {
 		return ""
 	}
-	remedy := "wait until its replicas have moved, or add nodes or disk space to the other zones"
-	if len(v.nodesWithoutZone) > 0 && !v.repairable {
+	var remedy string
+	switch {
+	case v.repairable:
+		remedy = "wait until its replicas have moved, or add nodes or disk space to the other zones"
+	case len(v.nodesWithoutZone) > 0:
 		remedy = "give every node a zone, so that its replicas can move"
+	case v.usableZones < zonesMin:
+		remedy = "three zones need a node that is up and not drained, so start or add one in a further zone"
+	default:
+		remedy = "add nodes to the other zones"
 	}
 	return fmt.Sprintf("the loss of zone %s would stop a group: %s", strings.Join(v.certainlyWeak, " or "), remedy)
 }

@@ -2,6 +2,7 @@ package report
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -131,6 +132,38 @@ func TestALearnerMayWeakenItsZone(t *testing.T) {
 		}
 		if v := SurvivalOf(s); !slices.Equal(v.WeakZones, test.want) || v.Failures != 1 {
 			t.Errorf("%+v: the weak zones are %q, and %d failures are survived", test, v.WeakZones, v.Failures)
+		}
+	}
+}
+
+func TestTheRemedyForAWeakZoneCanHelp(t *testing.T) {
+	const furtherZone = "start or add one in a further zone"
+	for name, test := range map[string]struct {
+		status *flotillav1.ClusterStatus
+		// spare is a further node without replicas.
+		spare *flotillav1.Node
+		// want is a part of the warning. It is empty if there must be no warning.
+		want string
+	}{
+		"one zone":            {clusterOf(3, "up a", "up a", "up a"), nil, ""},
+		"two zones":           {clusterOf(3, "up a", "up a", "up b"), nil, furtherZone},
+		"zones are arriving":  {clusterOf(3, "up a", "up a", "up b"), &flotillav1.Node{Id: 9, State: "up"}, ""},
+		"a drained zone":      {clusterOf(3, "up a", "up a", "up b"), &flotillav1.Node{Id: 9, State: "draining", Zone: "c"}, furtherZone},
+		"a zone that is down": {clusterOf(3, "up a", "up a", "up b"), &flotillav1.Node{Id: 9, State: "down", Zone: "c"}, furtherZone},
+		"a new zone":          {clusterOf(3, "up a", "up a", "up b"), &flotillav1.Node{Id: 9, State: "up", Zone: "c"}, "wait until"},
+		"small zones":         {clusterOf(5, "up a", "up a", "up a", "up b", "up c"), nil, "a group: add nodes to the other zones"},
+	} {
+		s := test.status
+		s.Level = 7
+		if test.spare != nil {
+			s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: test.spare})
+		}
+		got := SurvivalOf(s).ZoneWarning(s)
+		if !strings.Contains(got, test.want) || (got == "") != (test.want == "") {
+			t.Errorf("%s: got %q, want %q", name, got, test.want)
+		}
+		if test.want == furtherZone && !slices.Contains(Judge(s, time.Now()).Texts(Warning), got) {
+			t.Errorf("%s: %q must be a warning, because a problem would block restarts", name, got)
 		}
 	}
 }
