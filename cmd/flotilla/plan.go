@@ -65,6 +65,9 @@ and with one of --drain, --add-groups and --remove-group.`,
 		if response.Foresight == nil {
 			return errors.New("this node's version does not support --what-if: ask an upgraded node with --server")
 		}
+		if f.addNodes > 0 && len(f.zones) == 0 {
+			warnIfZonesAreNeeded(c, g)
+		}
 		if !*steps {
 			response.Foresight.Steps = nil
 		}
@@ -75,6 +78,14 @@ and with one of --drain, --add-groups and --remove-group.`,
 	}
 	g.addOutputFlag(plan)
 	return plan
+}
+
+// warnIfZonesAreNeeded warns that assumed nodes without a zone do not suit a cluster with zones.
+func warnIfZonesAreNeeded(c *cobra.Command, g *globals) {
+	m, err := g.cluster.Map(c.Context())
+	if err == nil && slices.ContainsFunc(m.Nodes, func(n *flotillav1.Node) bool { return n.Zone != "" }) {
+		fmt.Fprintln(c.ErrOrStderr(), "flotilla: warning: the cluster has zones, so new nodes without one may get no replicas: add --zone")
+	}
 }
 
 // request returns the dry run that the flags describe. It resolves node names through the cluster.
