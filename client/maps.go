@@ -357,7 +357,7 @@ func (w *mapWatch) update(base mapcodec.Version, message *flotillav1.ShardMap) (
 func (w *mapWatch) recordFailure(addr string, cause error) {
 	isMisnamed := errors.Is(cause, errMisnamed)
 	if !isMisnamed {
-		cause = readableError(cause)
+		cause = withTLSHint(readableError(cause))
 	}
 	err := fmt.Errorf("%s: %w", addr, cause)
 	w.mu.Lock()

@@ -95,6 +95,23 @@ func TestLonely(t *testing.T) {
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 && a.Lonely() == nil })
 }
 
+func TestAJoiningNodeNamesAWrongKey(t *testing.T) {
+	t.Parallel()
+	key, otherKey := []byte("0123456789abcdef"), []byte("fedcba9876543210")
+	for want, keys := range map[string]struct{ seed, joiner []byte }{
+		"this node has none":     {key, nil},
+		"a different gossip key": {key, otherKey},
+		"it has no gossip key":   {nil, key},
+	} {
+		seed := start(t, "1", func(o *Options) { o.Key = keys.seed })
+		joiner := start(t, "2", func(o *Options) {
+			withSeeds(seed)(o)
+			o.Key = keys.joiner
+		})
+		wait.For(t, "the node reports: "+want, func() bool { return strings.Contains(strings.Join(joiner.Lonely(), " "), want) })
+	}
+}
+
 func TestUpdatedMetaSpreads(t *testing.T) {
 	t.Parallel()
 	a := start(t, "1", nil)

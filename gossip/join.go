@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -26,7 +27,7 @@ const (
 type attempt struct {
 	addr string
 	err  error
-	// diagnosis is the result of Options.Diagnose.
+	// diagnosis says why the attempt has failed. It is empty if that is unknown.
 	diagnosis string
 }
 
@@ -226,8 +227,11 @@ func (g *Gossip) isExpectedHost(host string) bool {
 	return slices.ContainsFunc(g.options.Join, isOnHost)
 }
 
-// diagnose adds the diagnosis of Options.Diagnose to each attempt.
+// diagnose adds a diagnosis to each attempt: that of Options.Diagnose, or else that of diagnoseKey.
 func (g *Gossip) diagnose(failedAttempts []attempt) {
+	for i, a := range failedAttempts {
+		failedAttempts[i].diagnosis = diagnoseKey(a.err)
+	}
 	if g.options.Diagnose == nil {
 		return
 	}
@@ -235,9 +239,24 @@ func (g *Gossip) diagnose(failedAttempts []attempt) {
 	defer cancel()
 	var diagnoses sync.WaitGroup
 	for i := range failedAttempts[:min(len(failedAttempts), joinsMax)] {
-		diagnoses.Go(func() { failedAttempts[i].diagnosis = g.options.Diagnose(ctx, failedAttempts[i].addr) })
+		a := &failedAttempts[i]
+		diagnoses.Go(func() { a.diagnosis = cmp.Or(g.options.Diagnose(ctx, a.addr), a.diagnosis) })
 	}
 	diagnoses.Wait()
+}
+
+// diagnoseKey explains a join that has failed because of the gossip key, and returns "" for any other error. It matches
+// the text, because memberlist's errors have no type.
+func diagnoseKey(err error) string {
+	switch message := strings.ToLower(err.Error()); {
+	case strings.Contains(message, "encryption is not configured"):
+		return "it has a gossip key, and this node has none"
+	case strings.Contains(message, "no installed keys could decrypt"):
+		return "it has a different gossip key"
+	case strings.Contains(message, "remote state is not encrypted"):
+		return "it has no gossip key, or this is not its gossip port"
+	}
+	return ""
 }
 
 // setLonely records the failed attempts that Lonely reports. The argument is nil if there are other members. setLonely

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"io"
 	"math/big"
@@ -12,6 +13,9 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/credentials"
+
+	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
@@ -256,4 +260,31 @@ func presentsCert(n testNode, caller *tls.Config, serial *big.Int) bool {
 	}
 	defer conn.Close()
 	return conn.(*tls.Conn).ConnectionState().PeerCertificates[0].SerialNumber.Cmp(serial) == 0
+}
+
+// The error of a Go client says so if only one side may be using TLS.
+func TestAClientNamesAMismatchOfTLS(t *testing.T) {
+	ca := tlstest.NewCA(t, "ca")
+	for want, nodeHasTLS := range map[string]bool{"require TLS": true, "this client uses TLS, but the port does not": false} {
+		cl := onLoopback(t)
+		var options client.Options
+		if nodeHasTLS {
+			cl.adjust = func(_ int, o *Options) { o.TLS = tlsFiles(t, ca, "127.0.0.1") }
+		} else {
+			options.Credentials = credentials.NewTLS(&tls.Config{RootCAs: ca.Pool()})
+		}
+		options.Servers = []string{cl.add().Addresses().GRPC}
+		c, err := client.New(options)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		wait.For(t, "an error with: "+want, func() bool {
+			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+			defer cancel()
+			_, err := c.Get(ctx, "key")
+			t.Log(err)
+			return errors.Is(err, client.ErrUnavailable) && strings.Contains(err.Error(), want)
+		})
+	}
 }

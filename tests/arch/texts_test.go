@@ -14,6 +14,7 @@ const oldTextPackage = "internal/base/oldtext"
 var otherTextMatches = map[string][]string{
 	"the words are those of Go, a library or the system": {
 		"client/grpc.go:readableError",
+		"client/grpc.go:withTLSHint",
 		"cmd/flotilla/etcd.go:withoutCode",
 		"cmd/flotilla/internal/devcluster/startup.go:withPortAdvice",
 		"cmd/flotilla/usage.go:negativeNumberError",
@@ -21,6 +22,7 @@ var otherTextMatches = map[string][]string{
 		"cmd/flotilla/usage.go:unknownCommand",
 		"cmd/flotilla/usage.go:missingFlags",
 		"cmd/flotilla/usage.go:exclusiveFlags",
+		"gossip/join.go:diagnoseKey",
 		"gossip/logwriter.go:Write",
 		"gossip/logwriter.go:isKeyMismatch",
 		"internal/base/disk/claim.go:lockError",
