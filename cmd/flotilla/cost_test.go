@@ -59,8 +59,10 @@ func TestCostlyRequestsRankFirst(t *testing.T) {
 			{"KEYS", "report", func() error { return far.Keys(ctx, "{s}*x").Err() }},
 			{"scans of a Go client", "default", func() error { return errors.Join(count(), count(), count(), count()) }},
 		} {
-			time.Sleep(70 * time.Second) // The earlier load fades.
+			time.Sleep(time.Minute) // The earlier load fades.
 			stopCheap := repeatEvery(t, 50*time.Millisecond, func() error { return shop.Get(ctx, cheapKey).Err() })
+			// The average of the GETs needs time to rise, whereas a replica's first requests count in full at once.
+			time.Sleep(10 * time.Second)
 			stopCostly := repeatEvery(t, 500*time.Millisecond, test.send)
 			var busiest topJSON
 			var hot []hotShardJSON
