@@ -187,6 +187,8 @@ func printRemains(out io.Writer, r *node.Remains) {
 	}
 	fmt.Fprintln(out, "if the config group continues from this node:\n"+
 		"- decisions that did not reach this node are lost\n"+
+		"- a deleted user or an old password may work again, so check flotilla user list afterwards\n"+
+		"- programs that use the Go client fail until you restart them\n"+
 		"- nodes, groups and shard moves that this node does not know are found again when their nodes start\n"+
 		"- repeat commands that may be lost, such as a drain or a removal")
 }

@@ -19,6 +19,7 @@ func TestANodeWithALaterLogDoesNotFollow(t *testing.T) {
 		recoverFrom := func(i int) string {
 			return regexp.MustCompile(` --last-entry .*`).FindString(c.expect(commandFor(i)+" --accept-loss", exitOK, ""))
 		}
+		c.expect(commandFor(2), exitFailed, "a deleted user or an old password may work again")
 		staleFlags := recoverFrom(2)
 		c.expect(commandFor(0)+staleFlags, exitFailed, "has a later log")
 		c.expect(commandFor(0)+staleFlags+" --last-entry 1:2x", exitUsage, "TERM:INDEX")
