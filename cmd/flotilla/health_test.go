@@ -247,7 +247,7 @@ func TestZonesRestartOneByOne(t *testing.T) {
 		c.expect("node drain n3 --dry-run", exitOK, zoneLost)
 		c.expect("node drain n3 --wait", exitOK, zoneLost+"node ")
 		c.expect("status", exitOK, "but not the loss of zone")
-		c.expect("status --check --wait 1m", exitOK, "start or add one in a further zone")
+		c.expect("status --check --wait 1m", exitOK, "start or add one in another zone")
 		c.expect("plan --what-if --add-nodes 1", exitOK, "may get no replicas: add --zone")
 		if out := c.expect("plan --what-if --add-nodes 1 --zone c", exitOK, ""); strings.Contains(out, "add --zone") {
 			t.Errorf("got %s, want no warning, because the new node has a zone", out)

@@ -83,7 +83,7 @@ and with one of --drain, --add-groups and --remove-group.`,
 // warnIfZonesAreNeeded warns that assumed nodes without a zone do not suit a cluster with zones.
 func warnIfZonesAreNeeded(c *cobra.Command, g *globals) {
 	m, err := g.cluster.Map(c.Context())
-	if err == nil && slices.ContainsFunc(m.Nodes, func(n *flotillav1.Node) bool { return n.Zone != "" }) {
+	if err == nil && slices.ContainsFunc(m.Nodes, func(n *flotillav1.Node) bool { return n.Zone != "" && n.State != "removed" }) {
 		fmt.Fprintln(c.ErrOrStderr(), "flotilla: warning: the cluster has zones, so new nodes without one may get no replicas: add --zone")
 	}
 }

@@ -102,7 +102,11 @@ const RecheckDelay = 600 * time.Millisecond
 // MayBeTransient reports whether a problem may be an artifact of the way the status is collected. Nodes do not
 // respond at the same instant, so a group can appear to lack a leader or replicas during a leadership transfer.
 func (h Health) MayBeTransient() bool {
-	return len(h.ConcernsOfKind(concern.NoLeader, concern.FewCopies, concern.LastCopy, concern.NotReady, concern.NodeDown, concern.WeakZone)) > 0
+	// A weak zone that the planner cannot repair may last for good, and must not delay every status.
+	if h.Survival.repairable && len(h.ConcernsOfKind(concern.WeakZone)) > 0 {
+		return true
+	}
+	return len(h.ConcernsOfKind(concern.NoLeader, concern.FewCopies, concern.LastCopy, concern.NotReady, concern.NodeDown)) > 0
 }
 
 // judge collects the concerns of one status.

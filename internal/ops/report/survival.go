@@ -433,7 +433,7 @@ func (v Survival) ZoneWarning(s *flotillav1.ClusterStatus) string {
 	case len(v.nodesWithoutZone) > 0:
 		remedy = "give every node a zone, so that its replicas can move"
 	case v.usableZones < zonesMin:
-		remedy = "three zones need a node that is up and not drained, so start or add one in a further zone"
+		remedy = "fewer than three zones have a usable node, so start or add one in another zone"
 	default:
 		remedy = "add nodes to the other zones"
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
 )
 
 // clusterOf returns the status of a cluster that wants the given number of replicas, and has one node for each state.
@@ -137,7 +138,7 @@ func TestALearnerMayWeakenItsZone(t *testing.T) {
 }
 
 func TestTheRemedyForAWeakZoneCanHelp(t *testing.T) {
-	const furtherZone = "start or add one in a further zone"
+	const furtherZone = "start or add one in another zone"
 	for name, test := range map[string]struct {
 		status *flotillav1.ClusterStatus
 		// spare is a further node without replicas.
@@ -164,6 +165,15 @@ func TestTheRemedyForAWeakZoneCanHelp(t *testing.T) {
 		}
 		if test.want == furtherZone && !slices.Contains(Judge(s, time.Now()).Texts(Warning), got) {
 			t.Errorf("%s: %q must be a warning, because a problem would block restarts", name, got)
+		}
+	}
+}
+
+func TestOnlyARepairableZoneIsCheckedTwice(t *testing.T) {
+	for _, isRepairable := range []bool{false, true} {
+		h := Health{Survival: Survival{repairable: isRepairable}, Concerns: []Concern{{Kind: concern.WeakZone}}}
+		if got := h.MayBeTransient(); got != isRepairable {
+			t.Errorf("repairable is %t, but MayBeTransient returns %t", isRepairable, got)
 		}
 	}
 }
