@@ -119,8 +119,8 @@ func TestTeamsKeepOrdersThroughGrowth(t *testing.T) {
 		c.MustRun(strings.Fields(order[1])...)
 		want = append(want, "default "+order[0])
 	}
-	// Each order is followed by hundreds of moves.
-	for range 2 {
+	// The new groups need at least 512 + 341 + 256 + 204 moves, and each move makes two events.
+	for range 4 {
 		c.MustRun("group", "add", "--wait")
 		want = append(want, "default add-group")
 	}
