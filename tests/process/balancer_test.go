@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -62,6 +63,12 @@ func startBalancer(t *testing.T, c *processes.Cluster) *balancer {
 			go b.serve(client)
 		}
 	}()
+	// Until then the balancer closes all connections, and some libraries back off for seconds.
+	wait.For(t, "the balancer has found a node", func() bool {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		return slices.Contains(b.isUp, true)
+	})
 	return b
 }
 
