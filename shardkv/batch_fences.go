@@ -1,7 +1,6 @@
 package shardkv
 
 import (
-	"maps"
 	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -15,8 +14,9 @@ import (
 // commit. The zero value stands for a batch without fences.
 type batchFences struct {
 	ticket uint64
-	// shards has one shard of each group that may have a fence.
-	shards map[raft.GroupID]shardmap.ShardID
+	// shards has the shards to which a lift is sent, and groups has their owners.
+	shards []shardmap.ShardID
+	groups []raft.GroupID
 	// isGivenUp is true if the batch must do without fences.
 	isGivenUp bool
 }
@@ -25,19 +25,34 @@ type batchFences struct {
 func (f *batchFences) cover(s *Server, keys [][]byte) {
 	if f.ticket == 0 {
 		f.ticket = max(s.options.Random(), 1)
-		f.shards = make(map[raft.GroupID]shardmap.ShardID)
 	}
 	for _, key := range keys {
-		shard := s.shardOf(key)
-		f.shards[s.owner(shard)] = shard
+		f.note(s, s.shardOf(key))
 	}
 }
 
-// ticketFor returns the ticket for the commit of an entry, and notes its groups.
+// ownLiftsMax is how many shards of a batch get their own lift. Further shards share that of their group. If one of those
+// has just moved, its fence may be missed, and then ends by itself.
+const ownLiftsMax = 16
+
+// note records a shard that may get a fence. One lift for each group is not enough, because the node's map lags behind
+// a move: the shard may be in another group than the map says.
+func (f *batchFences) note(s *Server, shard shardmap.ShardID) {
+	if group := s.owner(shard); !slices.Contains(f.groups, group) {
+		f.groups = append(f.groups, group)
+	} else if len(f.shards) >= ownLiftsMax {
+		return
+	}
+	if !slices.Contains(f.shards, shard) {
+		f.shards = append(f.shards, shard)
+	}
+}
+
+// ticketFor returns the ticket for the commit of an entry, and notes its shards.
 func (f *batchFences) ticketFor(s *Server, entry *machine.ProgramBatch) uint64 {
 	if f.ticket != 0 {
 		for _, part := range entry.Parts {
-			f.shards[s.owner(part.Shard)] = part.Shard
+			f.note(s, part.Shard)
 		}
 	}
 	return f.ticket
@@ -48,7 +63,7 @@ func (f *batchFences) lift(s *Server) {
 	if f.ticket == 0 {
 		return
 	}
-	for _, shard := range slices.Sorted(maps.Values(f.shards)) {
+	for _, shard := range slices.Sorted(slices.Values(f.shards)) {
 		q := &flotillav1.Request{
 			Shard: uint64(shard), TimeoutMs: uint32(leader.FenceIdleMax.Milliseconds()),
 			Txn: &flotillav1.Txn{Step: flotillav1.Txn_LIFT, Ticket: f.ticket},

@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // invalidRequestError is what the node's client returns for an invalid request.
@@ -101,4 +102,24 @@ func TestASplitFetchTakesItsFencesInOrder(t *testing.T) {
 			t.Error("the keys are not in the order of their groups")
 		}
 	})
+}
+
+func TestLiftsGoToTheFirstShardsAndToEachGroup(t *testing.T) {
+	var got, want []uint64
+	s := &Server{options: Options{
+		Owner: func(shard shardmap.ShardID) raft.GroupID { return raft.GroupID(2 + shard/100) },
+		Send:  func(q *flotillav1.Request, _ func(*flotillav1.Response, error)) { got = append(got, q.Shard) },
+	}}
+	fences := batchFences{ticket: 1}
+	for shard := range shardmap.ShardID(300) {
+		fences.note(s, shard)
+		fences.note(s, shard)
+		if shard < ownLiftsMax || shard%100 == 0 {
+			want = append(want, uint64(shard))
+		}
+	}
+	fences.lift(s)
+	if !slices.Equal(got, want) {
+		t.Errorf("lifts went to the shards %v, want %v", got, want)
+	}
 }

@@ -53,6 +53,18 @@ func txnMutants() []*mutant {
 			killers: by("./tests/virtual", "TestWritesOfTheSameKeysInSeveralGroupsDoNotTimeOut"),
 		},
 		{
+			name:    "full-fence-stays-in-the-old-group",
+			breaks:  "a move leaves no fence behind",
+			changes: in("shardkv/internal/leader/txn.go", "g.markReady(g.fences.endMoved(g.replica))", ""),
+			killers: by("./shardkv/internal/leader", "TestAFullFenceEndsIfItsShardHasLeft"),
+		},
+		{
+			name:    "full-fence-is-missed-in-the-new-group",
+			breaks:  "a lift follows a shard that has just moved",
+			changes: in("shardkv/batch_fences.go", "len(f.shards) >= ownLiftsMax", "true"),
+			killers: by("./shardkv", "TestLiftsGoToTheFirstShardsAndToEachGroup"),
+		},
+		{
 			name:    "full-fence-lets-batches-pass",
 			breaks:  "programs wait for a full fence",
 			changes: in("shardkv/internal/leader/batch.go", "!g.lockTable.IsIdle() &&", "false &&"),

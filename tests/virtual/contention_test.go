@@ -2,6 +2,7 @@ package virtual
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -148,5 +149,31 @@ func TestAScriptOnALargeStringSurvivesAConflict(t *testing.T) {
 		const script = "EVAL redis.call([[setbit]],KEYS[1],1,1)redis.call([[incr]],KEYS[2]) 2 $b $a"
 		// The second script runs on the cached value of $a at first.
 		c.repeat(1, "SETBIT $b 134217727 1; "+script+"; INCR $a; "+script, func(round int) bool { return round == 0 })
+	})
+}
+
+// TestAMoveLeavesNoFenceBehind moves the keys of contended scripts. A fence that its batch fails to lift would stop them
+// for a second.
+func TestAMoveLeavesNoFenceBehind(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		c := newRivalry(t, nodes)
+		c.SetDelay(2 * time.Millisecond)
+		const commands = "EVAL redis.call([[incr]],KEYS[1])redis.call([[incr]],KEYS[2])redis.call([[incr]],KEYS[3]) 3 $a $b $c; " +
+			"INCR $a; INCR $b; INCR $c"
+		var isOver atomic.Bool
+		slowest := make(chan time.Duration, 1)
+		go func() { slowest <- c.repeat(5, commands, func(int) bool { return !isOver.Load() }) }()
+		keys, random := strings.Fields(c.keys.Replace("$a $b $c")), rand.New(rand.NewPCG(1, 2))
+		for range 20 {
+			c.MoveShardOf(keys[random.IntN(len(keys))])
+			time.Sleep(100 * time.Millisecond)
+		}
+		isOver.Store(true)
+		took := <-slowest
+		t.Logf("the slowest command took %v", took)
+		if took >= 900*time.Millisecond {
+			t.Error("a command has waited until a fence ended by itself")
+		}
 	})
 }

@@ -100,6 +100,21 @@ func (f fullFences) endIdle(now Now) (ready []*tableEntry) {
 	return ready
 }
 
+// endMoved ends the full fences with a key that the group does not serve. A lift follows the key's shard, and so would
+// not come here.
+func (f fullFences) endMoved(replica Replica) (ready []*tableEntry) {
+	isElsewhere := func(k locks.Key) bool {
+		state, _ := replica.State(k.Shard)
+		return !state.Serves()
+	}
+	for _, h := range f.all() {
+		if slices.ContainsFunc(h.Keys, isElsewhere) {
+			ready = append(ready, f.table.Release(h)...)
+		}
+	}
+	return ready
+}
+
 // onFenced ends a batch that would change a key with a full fence. As with a lock, programs wait, and frames refuse
 // their commands on the key's shard.
 func (b *Batch) onFenced(g *Group) {

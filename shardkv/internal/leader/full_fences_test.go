@@ -72,6 +72,15 @@ func TestAFullFenceEndsWithTheLeadership(t *testing.T) {
 	}
 }
 
+func TestAFullFenceEndsIfItsShardHasLeft(t *testing.T) {
+	w := fencedWorld(t)
+	w.handedOffTo = 9
+	w.advance(TickInterval)
+	if w.group.IsBusy() {
+		t.Error("the old group still has the fence")
+	}
+}
+
 func TestAnAbortedPrepareLeavesNoFence(t *testing.T) {
 	w := newWorld(t, 1)
 	fetch := w.prepareWith(TxnOptions{Ticket: testTicket}, "a")

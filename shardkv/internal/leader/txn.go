@@ -294,6 +294,7 @@ func (g *Group) tick() {
 		g.askHomes()
 		g.endLateBarriers()
 		g.markReady(g.fences.endIdle(g.now))
+		g.markReady(g.fences.endMoved(g.replica))
 		g.makeOffers()
 	}
 	g.forgetConfirmed()
