@@ -14,8 +14,9 @@ import (
 // commit. The zero value stands for a batch without fences.
 type batchFences struct {
 	ticket uint64
-	// shards has the shards to which a lift is sent, and groups has their owners.
+	// shards has the shards to which a lift is sent.
 	shards []shardmap.ShardID
+	// groups lists the groups that already get a lift.
 	groups []raft.GroupID
 	// isGivenUp is true if the batch must do without fences.
 	isGivenUp bool
@@ -31,8 +32,8 @@ func (f *batchFences) cover(s *Server, keys [][]byte) {
 	}
 }
 
-// ownLiftsMax is how many shards of a batch get their own lift. Further shards share that of their group. If one of those
-// has just moved, its fence may be missed, and then ends by itself.
+// ownLiftsMax is how many shards of a batch get their own lift. Further shards share one lift per group. Such a batch
+// can miss a fence if one of its shards moves. That fence then ends by itself.
 const ownLiftsMax = 16
 
 // note records a shard that may get a fence. One lift for each group is not enough, because the node's map lags behind

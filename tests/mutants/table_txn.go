@@ -54,7 +54,7 @@ func txnMutants() []*mutant {
 		},
 		{
 			name:    "full-fence-stays-in-the-old-group",
-			breaks:  "a move leaves no fence behind",
+			breaks:  "a fence ends if its shard leaves the group",
 			changes: in("shardkv/internal/leader/txn.go", "g.markReady(g.fences.endMoved(g.replica))", ""),
 			killers: by("./shardkv/internal/leader", "TestAFullFenceEndsIfItsShardHasLeft"),
 		},

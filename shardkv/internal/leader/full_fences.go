@@ -100,19 +100,29 @@ func (f fullFences) endIdle(now Now) (ready []*tableEntry) {
 	return ready
 }
 
-// endMoved ends the full fences with a key that the group does not serve. A lift follows the key's shard, and so would
-// not come here.
+// endMoved ends the full fences with a key whose shard has left the group. A lift follows that shard, and so would not
+// come here.
 func (f fullFences) endMoved(replica Replica) (ready []*tableEntry) {
-	isElsewhere := func(k locks.Key) bool {
-		state, _ := replica.State(k.Shard)
-		return !state.Serves()
-	}
 	for _, h := range f.all() {
-		if slices.ContainsFunc(h.Keys, isElsewhere) {
+		if hasAnyLeft(h.Keys, replica) {
 			ready = append(ready, f.table.Release(h)...)
 		}
 	}
 	return ready
+}
+
+// hasAnyLeft reports whether the shard of one of the sorted keys is in another group. An arriving shard is not, because
+// its requests are admitted before its activation is committed.
+func hasAnyLeft(keys []locks.Key, replica Replica) bool {
+	for i, k := range keys {
+		if i > 0 && k.Shard == keys[i-1].Shard {
+			continue
+		}
+		if state, _ := replica.State(k.Shard); !state.Serves() && state != machine.ShardImporting {
+			return true
+		}
+	}
+	return false
 }
 
 // onFenced ends a batch that would change a key with a full fence. As with a lock, programs wait, and frames refuse

@@ -3,6 +3,8 @@ package leader
 import (
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
@@ -78,6 +80,22 @@ func TestAFullFenceEndsIfItsShardHasLeft(t *testing.T) {
 	w.advance(TickInterval)
 	if w.group.IsBusy() {
 		t.Error("the old group still has the fence")
+	}
+}
+
+// importingReplica is a replica at which all shards are arriving.
+type importingReplica struct{ Replica }
+
+func (importingReplica) State(shardmap.ShardID) (machine.ShardState, raft.GroupID) {
+	return machine.ShardImporting, 9
+}
+
+func TestAFullFenceStaysWhileItsShardArrives(t *testing.T) {
+	w := fencedWorld(t)
+	w.group.replica = importingReplica{w}
+	w.advance(TickInterval)
+	if len(w.group.fences.all()) != 1 {
+		t.Error("the new group has ended the fence")
 	}
 }
 
