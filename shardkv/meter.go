@@ -27,6 +27,9 @@ const (
 	meterStep = 500 * time.Millisecond
 	// metersPerBlock is the number of shards whose pointers are allocated together.
 	metersPerBlock = 256
+	// loadsPerBlock is the number of a report's shards that are allocated together. One scan can put all shards into
+	// the report, and each move asks for several reports.
+	loadsPerBlock = 64
 	// hotLoadStart is the load (operations a second, plus a share for their bytes and time) at which a shard starts to
 	// count requests by key.
 	hotLoadStart = 100
@@ -276,13 +279,19 @@ func (m *meter) load(group raft.GroupID, term raft.Term, now time.Time, withHotK
 	}
 	groupLoad := &flotillav1.GroupLoad{Group: uint64(group), MeasuredMs: m.computedAt.Sub(m.since).Milliseconds()}
 	totalWeight := m.totalWeight()
-	for _, s := range m.all {
+	var unused []flotillav1.ShardLoad
+	for i, s := range m.all {
 		reads, writes := s.reads()/totalWeight, s.averages[writeOps].sum/totalWeight
 		timed := s.averages[timedMicros].sum / totalWeight
 		if reads+writes+timed/cost.OperationMicros < 0.5 {
 			continue
 		}
-		shardLoad := &flotillav1.ShardLoad{
+		if len(unused) == 0 {
+			unused = make([]flotillav1.ShardLoad, min(loadsPerBlock, len(m.all)-i))
+		}
+		shardLoad := &unused[0]
+		unused = unused[1:]
+		*shardLoad = flotillav1.ShardLoad{
 			Shard: uint64(s.shard), ReadsPerS: rounded(reads), WritesPerS: rounded(writes), TimedUsPerS: rounded(timed),
 			BytesPerS: rounded(s.averages[sizeBytes].sum / totalWeight), LocalReadsPerS: rounded(s.averages[localReadOps].sum / totalWeight),
 		}
