@@ -85,7 +85,10 @@ func ShardingOf(m *flotillav1.ShardMap) shardmap.Sharding {
 // Locate returns the shard of a key, and the group that serves it.
 func (c *Cluster) Locate(key string) (shard, group uint64) {
 	c.t.Helper()
-	m := c.Map()
+	return locateIn(c.Map(), key)
+}
+
+func locateIn(m *flotillav1.ShardMap, key string) (shard, group uint64) {
 	shard = uint64(ShardingOf(m).Shard([]byte(key)))
 	return shard, m.Shards[shard].Group
 }
@@ -129,8 +132,9 @@ func (c *Cluster) BusiestNode() int {
 // MoveShardOf moves the shard of a key to the next group, and returns the move when it is done.
 func (c *Cluster) MoveShardOf(key string) *flotillav1.Move {
 	c.t.Helper()
-	shard, oldGroup := c.Locate(key)
-	groups := slices.DeleteFunc(c.Map().Groups, func(g *flotillav1.Group) bool { return g.Id == uint64(raft.ConfigGroup) })
+	m := c.Map()
+	shard, oldGroup := locateIn(m, key)
+	groups := slices.DeleteFunc(m.Groups, func(g *flotillav1.Group) bool { return g.Id == uint64(raft.ConfigGroup) })
 	position := slices.IndexFunc(groups, func(g *flotillav1.Group) bool { return g.Id == oldGroup })
 	return c.MoveShard(shard, groups[(position+1)%len(groups)].Id)
 }
