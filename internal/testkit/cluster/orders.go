@@ -161,7 +161,7 @@ func (c *Cluster) WaitMove(id uint64) (move *flotillav1.Move) {
 	c.callAnyNode(func(i int) error {
 		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 		defer cancel()
-		response, err := c.ClusterClient(i).ListMoves(ctx, new(flotillav1.ListMovesRequest))
+		response, err := c.ClusterClient(i).ListMoves(ctx, &flotillav1.ListMovesRequest{Brief: true})
 		for _, m := range response.GetMoves() {
 			if m.Id == id && m.Ended != "" {
 				move = m
