@@ -131,6 +131,8 @@ func TestSnapshotSurvivesBrokenStreams(t *testing.T) {
 			sent++
 			if sent%20 == 10 {
 				network.cut()
+				// The sender must notice this cut before it reads on. Its window could otherwise reach the next one.
+				time.Sleep(10 * time.Millisecond)
 			}
 			return next()
 		})
