@@ -108,7 +108,10 @@ func TestAJoiningNodeNamesAWrongKey(t *testing.T) {
 			withSeeds(seed)(o)
 			o.Key = keys.joiner
 		})
-		wait.For(t, "the node reports: "+want, func() bool { return strings.Contains(strings.Join(joiner.Lonely(), " "), want) })
+		wait.For(t, "the node reports this, with a remedy: "+want, func() bool {
+			report := strings.Join(joiner.Lonely(), " ")
+			return strings.Contains(report, want) && strings.Contains(report, "--gossip-key-file")
+		})
 	}
 }
 

@@ -21,6 +21,8 @@ const (
 	rememberedMax = 3
 	// diagnoseTimeout is the timeout for Options.Diagnose.
 	diagnoseTimeout = 2 * time.Second
+	// sameKeyAdvice tells an operator how to mend a mismatch of gossip keys.
+	sameKeyAdvice = "give all nodes the same --gossip-key-file"
 )
 
 // attempt is the outcome of trying to join through one address.
@@ -250,11 +252,11 @@ func (g *Gossip) diagnose(failedAttempts []attempt) {
 func diagnoseKey(err error) string {
 	switch message := strings.ToLower(err.Error()); {
 	case strings.Contains(message, "encryption is not configured"):
-		return "it has a gossip key, and this node has none"
+		return "it has a gossip key, and this node has none: " + sameKeyAdvice
 	case strings.Contains(message, "no installed keys could decrypt"):
-		return "it has a different gossip key"
+		return "it has a different gossip key: " + sameKeyAdvice
 	case strings.Contains(message, "remote state is not encrypted"):
-		return "it has no gossip key, or this is not its gossip port"
+		return "it has no gossip key, or this is not its gossip port: check the port, and " + sameKeyAdvice
 	}
 	return ""
 }

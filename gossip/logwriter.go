@@ -96,7 +96,7 @@ func (w *logWriter) logInvalidPacket(message, sender string) {
 	}
 	if isKeyMismatch(message, w.isExpectedHost(host)) {
 		if w.shouldWarnAboutKey(host) {
-			w.logger.Warn("a node has a different gossip key, or none: give all nodes the same --gossip-key-file", "from", host, "error", message)
+			w.logger.Warn("a node has a different gossip key, or none: "+sameKeyAdvice, "from", host, "error", message)
 		}
 		return
 	}

@@ -204,7 +204,7 @@ func (t *Tracker) joinTrouble() string {
 	if len(unreachable) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("; cannot reach any --join address: %s (gossip listens on the gRPC port + 1); if the cluster exists, do not run init", strings.Join(unreachable, ", "))
+	return fmt.Sprintf("; cannot reach any --join address (gossip listens on the gRPC port + 1): %s; if the cluster exists, do not run init", strings.Join(unreachable, ", "))
 }
 
 // isolationReason returns a message for the operator if this node finds no other node of its cluster, and one
