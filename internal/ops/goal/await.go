@@ -29,7 +29,7 @@ const (
 type View interface {
 	// Update is called after each poll. The status is nil if the user may not see it.
 	Update(p Progress, status *flotillav1.ClusterStatus)
-	// Note is called when something begins to hold the goal up.
+	// Note is called once for each thing that holds the goal up.
 	Note(text string)
 }
 
@@ -81,6 +81,7 @@ type wait struct {
 	firstStatus *flotillav1.ClusterStatus
 	absences    absences
 	scout       scout
+	announcer   announcer
 	// hindrance is the present one. If it is an obstacle, there has been one at each poll since blockedAt.
 	hindrance hindrance
 	blockedAt time.Time
@@ -156,7 +157,7 @@ func (w *wait) judge(ctx context.Context, f Facts) (isReached bool, err error) {
 	if w.hindrance.text == "" || w.hindrance.endsByItself {
 		w.blockedAt = now
 	}
-	if next.text != "" && next.text != w.hindrance.text {
+	if w.announcer.isDue(next, now) {
 		w.view.Note(next.text)
 	}
 	w.hindrance = next
