@@ -21,7 +21,7 @@ const (
 	rememberedMax = 3
 	// diagnoseTimeout is the timeout for Options.Diagnose.
 	diagnoseTimeout = 2 * time.Second
-	// sameKeyAdvice tells an operator how to mend a mismatch of gossip keys.
+	// sameKeyAdvice tells an operator how to fix a mismatch of gossip keys.
 	sameKeyAdvice = "give all nodes the same --gossip-key-file"
 )
 
