@@ -58,6 +58,7 @@ func Await(ctx context.Context, cluster *admin.Client, goal Goal, view View) (st
 		default:
 			// Nothing shows that an obstacle lasts during an outage.
 			w.blockedAt = time.Now()
+			w.announcer.missPoll()
 		}
 		if tick.Sleep(ctx, interval) != nil {
 			return "", fmt.Errorf("stopped waiting, but the order stands: %s", w.describe())

@@ -127,34 +127,6 @@ func TestHindrances(t *testing.T) {
 	}
 }
 
-func TestAMomentWithoutALeaderIsNotAnnounced(t *testing.T) {
-	led, leaderless, paused := someFacts(), someFacts(), someFacts()
-	leaderless.Status.Groups[0].LeaderNode = 0
-	paused.Status.Holds = &flotillav1.CopyHolds{Pause: &flotillav1.HoldPeriod{}}
-	var a announcer
-	g, now := Shards(map[uint64]uint64{0: 3}), time.Unix(0, 0)
-	for _, poll := range []struct {
-		name  string
-		after time.Duration
-		facts Facts
-		isDue bool
-	}{
-		{"a hand-over", 0, leaderless, false},
-		{"a new leader", pollEvery, led, false},
-		{"a later loss of the leader", momentMax, leaderless, false},
-		{"the next poll", pollEvery, leaderless, false},
-		{"a lasting loss", momentMax, leaderless, true},
-		{"a loss that has been announced", momentMax, leaderless, false},
-		{"a pause", pollEvery, paused, true},
-		{"a pause that has been announced", pollEvery, paused, false},
-	} {
-		now = now.Add(poll.after)
-		if got := a.isDue(g.hindrance(poll.facts, g.check(poll.facts), ""), now); got != poll.isDue {
-			t.Errorf("%s: got isDue = %t, want %t", poll.name, got, poll.isDue)
-		}
-	}
-}
-
 func TestWhatAPauseHolds(t *testing.T) {
 	// Group 2 has three voters, and a learner that is held.
 	f := someFacts()

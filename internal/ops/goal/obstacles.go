@@ -32,32 +32,8 @@ type hindrance struct {
 	text string
 	// endsByItself is false for an obstacle.
 	endsByItself bool
-	// mayBeMomentary is true for groups without a leader. A poll also finds those while a leader hands over, or while a
-	// group is created or removed.
-	mayBeMomentary bool
-}
-
-// momentMax is how long a hindrance that may be momentary must last before the user hears of it.
-const momentMax = 2 * time.Second
-
-// announcer decides when the user hears of a hindrance.
-type announcer struct {
-	// text is that of the last poll. It has been the same at each poll since beganAt.
-	text        string
-	beganAt     time.Time
-	isAnnounced bool
-}
-
-// isDue takes the hindrance of each poll, and returns true at most once while its text stays the same.
-func (a *announcer) isDue(h hindrance, now time.Time) bool {
-	if h.text != a.text {
-		*a = announcer{text: h.text, beganAt: now}
-	}
-	if h.text == "" || a.isAnnounced {
-		return false
-	}
-	a.isAnnounced = !h.mayBeMomentary || now.Sub(a.beganAt) >= momentMax
-	return a.isAnnounced
+	// leaderless lists the groups without a leader, if they are what the text is about.
+	leaderless []uint64
 }
 
 // paused returns the pause or the cancellation that holds the work for the goal.
@@ -83,8 +59,11 @@ func (g Goal) hindrance(f Facts, p Progress, deadEnd string) hindrance {
 	if pause := g.paused(f, p); pause.text != "" {
 		return pause
 	}
-	leaderless := f.leaderless(p)
-	text := cmp.Or(p.obstacle, leaderless, deadEnd, g.standstill(f, p))
+	var leaderless []uint64
+	if p.obstacle == "" && f.Status != nil {
+		leaderless = f.withoutLeader(p.groups)
+	}
+	text := cmp.Or(p.obstacle, leaderlessText(leaderless), deadEnd, g.standstill(f, p))
 	isOnProbation := func(n *flotillav1.Node) bool { return n.OnProbation && n.State == "up" }
 	switch held := ObstacleTexts(f.Queue, flotillav1.BalanceObstacle_KIND_HELD); {
 	case text == "" && len(held) > 0:
@@ -93,11 +72,11 @@ func (g Goal) hindrance(f Facts, p Progress, deadEnd string) hindrance {
 	case text == "":
 		return hindrance{}
 	case f.Awaited != "":
-		return hindrance{text: text + "; " + f.Awaited, endsByItself: true, mayBeMomentary: text == leaderless}
+		return hindrance{text: text + "; " + f.Awaited, endsByItself: true, leaderless: leaderless}
 	case text == deadEnd && g.work == balancing && slices.ContainsFunc(f.Map.GetNodes(), isOnProbation):
 		return hindrance{text: text + "; balancing avoids a node until its probation ends", endsByItself: true}
 	}
-	return hindrance{text: text, mayBeMomentary: text == leaderless}
+	return hindrance{text: text, leaderless: leaderless}
 }
 
 // ObstacleTexts returns the texts of the obstacles of one kind.
@@ -122,11 +101,11 @@ func blockedQueue(q *flotillav1.ListCopiesResponse) string {
 	return strings.Join(ObstacleTexts(q, flotillav1.BalanceObstacle_KIND_BLOCKED), "; ")
 }
 
-func (f Facts) leaderless(p Progress) string {
-	if groups := f.withoutLeader(p.groups); f.Status != nil && len(groups) > 0 {
-		return "there is no leader in " + listText("group", groups)
+func leaderlessText(groups []uint64) string {
+	if len(groups) == 0 {
+		return ""
 	}
-	return ""
+	return "there is no leader in " + listText("group", groups)
 }
 
 // standstill describes copies that the planner expects to end, but that do not.

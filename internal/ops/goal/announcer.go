@@ -1,0 +1,43 @@
+package goal
+
+import "time"
+
+// momentMax is how long a group must lack a leader before the user hears of it. A poll also finds none while a leader
+// hands over, or while a group is created or removed. That takes a few round trips, and so less than this even between
+// distant zones.
+const momentMax = 2 * time.Second
+
+// announcer decides when the user hears of a hindrance.
+type announcer struct {
+	// announced is the text that the user has heard last. It is empty once nothing holds the goal up.
+	announced string
+	// leaderlessSince has the groups without a leader at the last poll, and since when each poll has found them so.
+	leaderlessSince map[uint64]time.Time
+}
+
+// isDue takes the hindrance of each poll, and reports whether the user should hear of it now.
+func (a *announcer) isDue(h hindrance, now time.Time) bool {
+	isMomentary := len(h.leaderless) > 0
+	leaderlessSince := make(map[uint64]time.Time, len(h.leaderless))
+	for _, group := range h.leaderless {
+		since, ok := a.leaderlessSince[group]
+		if !ok {
+			since = now
+		}
+		leaderlessSince[group] = since
+		if now.Sub(since) >= momentMax {
+			isMomentary = false
+		}
+	}
+	a.leaderlessSince = leaderlessSince
+	if isMomentary || h.text == a.announced {
+		return false
+	}
+	a.announced = h.text
+	return h.text != ""
+}
+
+// missPoll takes a poll that has failed. Nothing shows that a group lacked a leader meanwhile.
+func (a *announcer) missPoll() {
+	a.leaderlessSince = nil
+}
