@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/version"
 	"github.com/flotilla-kv/flotilla/internal/ops/console"
 )
 
@@ -51,7 +52,7 @@ func healthy() *console.State {
 func healthyOfSize(nodes, groups, shards int) *console.State {
 	random := rand.New(rand.NewPCG(1, 2))
 	s := &console.State{
-		Cluster: "7c1e0d52", NodeName: "n1", Version: "0.5.0", Config: 9, Now: nowMs,
+		Cluster: "7c1e0d52", NodeName: "n1", Version: version.Number, Config: 9, Now: nowMs,
 		Health: console.Health{Level: "ok", Summary: fmt.Sprintf("All %d groups serve, and all %d nodes are up. The data survives 1 more node failure.", groups, nodes)},
 		Nodes:  make(map[uint64]console.Node), Groups: make(map[uint64]console.Group), Shards: make(console.ShardTable, shards),
 		Loads: make(map[uint64]console.Load), Moves: make(map[uint64]console.Move), Events: make(map[uint64]console.Event), History: history(),
@@ -59,7 +60,7 @@ func healthyOfSize(nodes, groups, shards int) *console.State {
 	for i := range nodes {
 		id := uint64(i + 1)
 		s.Nodes[id] = console.Node{Name: fmt.Sprintf("n%d", id), Zone: string(rune('a' + i%3)), State: "up", Addr: fmt.Sprintf("10.0.0.%d:7000", id),
-			Resp: fmt.Sprintf("10.0.0.%d:7002", id), HTTP: fmt.Sprintf("10.0.0.%d:7003", id), Version: "0.5.0",
+			Resp: fmt.Sprintf("10.0.0.%d:7002", id), HTTP: fmt.Sprintf("10.0.0.%d:7003", id), Version: version.Number,
 			Disk:  console.Disk{Free: (310 - 23*int64(i%9)) * gib, Total: 480 * gib},
 			Usage: console.Usage{CPU: 140 + 30*(id%4), Cores: 8, Memory: (40 + id%5) << 27, MemoryLimit: 16 << 30, Started: nowMs - 9*24*60*minute}}
 	}
