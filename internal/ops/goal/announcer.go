@@ -11,7 +11,7 @@ const momentMax = 2 * time.Second
 type announcer struct {
 	// announced is the text that the user has heard last. It is empty once nothing holds the goal up.
 	announced string
-	// leaderlessSince has the groups without a leader at the last poll, and since when each poll has found them so.
+	// leaderlessSince says since when a group has lacked a leader. It has only the groups of the last poll.
 	leaderlessSince map[uint64]time.Time
 }
 

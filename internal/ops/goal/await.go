@@ -29,7 +29,7 @@ const (
 type View interface {
 	// Update is called after each poll. The status is nil if the user may not see it.
 	Update(p Progress, status *flotillav1.ClusterStatus)
-	// Note is called once for each thing that holds the goal up.
+	// Note is called when something new holds the goal up. A short loss of a leader does not count.
 	Note(text string)
 }
 
