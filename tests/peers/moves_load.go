@@ -19,6 +19,9 @@ const (
 	// moveCallers limits the requests that are under way at a time.
 	moveCallers  = 64
 	moveCounters = 1000
+	// quietTime passes before a move without clients. Nodes go on yielding to clients for up to 3 s after the last
+	// request (see package pace), which is as long as such a move takes.
+	quietTime = 4 * time.Second
 )
 
 // moveLoad is the clients of a system whose data moves. Half of their requests read a record. The others increment a
@@ -116,7 +119,9 @@ func (l *moveLoad) start(ctx context.Context, rate int) (stop func() (timedReque
 // warmUp lets the load run before a move. It returns the period that shows the throughput without a move.
 func (l *moveLoad) warmUp(ctx context.Context, rate int) periods {
 	// If ctx ends, the move fails next.
-	if rate != 0 {
+	if rate == 0 {
+		sleep(ctx, quietTime)
+	} else {
 		sleep(ctx, 500*time.Millisecond)
 	}
 	begin := time.Now()
