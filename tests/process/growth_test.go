@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -44,6 +45,20 @@ func addInZones(c *processes.Cluster, nodes int) {
 		i := c.AddNode()
 		c.Nodes[i].Zone = string("abc"[i%3])
 	}
+}
+
+// pretendOwnMachines makes the planner count one whole core for each node, by giving each an address of its own. Nodes that
+// share a busy machine are all hot, and the bytes that they lead then stop counting; see "Data size" in
+// docs/internals/coordinator.md. It must be called before the nodes start.
+func pretendOwnMachines(c *processes.Cluster) {
+	// Other systems have only one loopback address by default.
+	if runtime.GOOS != "linux" {
+		return
+	}
+	for i, n := range c.Nodes {
+		n.Host = fmt.Sprint("127.0.0.", i+1)
+	}
+	c.Adjust = func(_ int, line []string) []string { return append(line, "--cores", "1") }
 }
 
 // imbalance returns the largest relative deviation of any live node from the mean. It does so for the bytes that a node
@@ -165,7 +180,7 @@ func (l *checkedLoad) check(t *testing.T, phase string, mayFail bool) {
 // TestFromThreeToManyNodes grows a cluster to 40 nodes (6 without -soak) and shrinks it again.
 func TestFromThreeToManyNodes(t *testing.T) {
 	nodes, data := soakOrShort(40, 6), rows{count: soakOrShort(200_000, 20_000), seed: 1, isStarved: true}
-	c := bootstrapInZones(t, nil)
+	c := bootstrapInZones(t, pretendOwnMachines)
 	data.load(t, c.RESP(0))
 	load := startCheckedLoad(t, c)
 	step := func(name string, mayFail bool, action func()) {
@@ -176,6 +191,7 @@ func TestFromThreeToManyNodes(t *testing.T) {
 	}
 	step(fmt.Sprint("3 to ", nodes, " nodes"), false /* mayFail */, func() {
 		addInZones(c, nodes)
+		pretendOwnMachines(c)
 		c.StartAll()
 	})
 	step("a zone lost and back", true /* mayFail */, func() {
