@@ -49,7 +49,7 @@ func addInZones(c *processes.Cluster, nodes int) {
 
 // pretendOwnMachines makes the planner count one whole core for each node, by giving each an address of its own. Nodes that
 // share a busy machine are all hot, and the bytes that they lead then stop counting; see "Data size" in
-// docs/internals/coordinator.md. It must be called before the nodes start.
+// docs/internals/coordinator.md. Call it after adding nodes, and before they start.
 func pretendOwnMachines(c *processes.Cluster) {
 	// Other systems have only one loopback address by default.
 	if runtime.GOOS != "linux" {
