@@ -43,7 +43,10 @@ func TestAClearEndsTheHoldOfAVerification(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *testServer) {
 				a.fillForLargeClear()
 				w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
-					isHeld.Store(q.GetWant() != flotillav1.PullRequest_WANT_SCAN)
+					// Requests that measure the round trip run beside the copy, and must not begin the hold.
+					if q.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF {
+						isHeld.Store(true)
+					}
 					return false
 				})
 				w.beginMove(b, testGroup, 0 /* shard */, 1 /* id */, 1 /* generation */)
