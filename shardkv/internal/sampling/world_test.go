@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -92,6 +93,8 @@ func (w *world) must(err error) {
 	}
 }
 
+// commit also waits for the store's background work. Otherwise its files, and so the parts that a seed draws, would differ
+// between runs.
 func (w *world) commit() {
 	if w.batch != nil {
 		w.index++
@@ -99,11 +102,13 @@ func (w *world) commit() {
 		w.must(w.batch.Commit())
 		w.batch = nil
 	}
+	synctest.Wait()
 }
 
 func (w *world) flush() {
 	w.commit()
 	w.must(w.store.Flush())
+	synctest.Wait()
 }
 
 // shardOf returns the shard of a stored name. As with hash tags, a brace ends what decides.
@@ -113,6 +118,9 @@ func shardOf(name []byte) int {
 	h.Write(tag)
 	return int(h.Sum32() >> 8 % shardCount)
 }
+
+// batchesPerFlush keeps the write buffer from filling up. Its size differs between processes, and so would the files.
+const batchesPerFlush = 6
 
 // write stores a record, or deletes it if the body is nil.
 func (w *world) write(name []byte, kind keyspace.Kind, body []byte) {
@@ -125,7 +133,11 @@ func (w *world) write(name []byte, kind keyspace.Kind, body []byte) {
 	} else {
 		w.batch.SetJoined(storeKey, append(binary.BigEndian.AppendUint64(nil, 1|uint64(kind)<<56), make([]byte, 8)...), body)
 	}
-	if w.batch.Bytes() > 1<<20 {
+	switch {
+	case w.batch.Bytes() <= 1<<20:
+	case w.index%batchesPerFlush == 0:
+		w.flush()
+	default:
 		w.commit()
 	}
 }
