@@ -119,7 +119,8 @@ func shardOf(name []byte) int {
 	return int(h.Sum32() >> 8 % shardCount)
 }
 
-// batchesPerFlush keeps the write buffer from filling up. Its size differs between processes, and so would the files.
+// batchesPerFlush makes the tests flush before the write buffer is full. The buffer's limit differs between processes, so
+// flushes of its own would give other files in each run.
 const batchesPerFlush = 6
 
 // write stores a record, or deletes it if the body is nil.
