@@ -123,14 +123,14 @@ func TestPreparedIsDurable(t *testing.T) {
 func TestFormatOfANewerRelease(t *testing.T) {
 	const intact = " The data is intact: start "
 	for text, want := range map[string]string{
-		"flotilla teststore 8\n(0.8.0)\n":                        "(format 8, this version supports up to 7)." + intact + "release 0.8.0 or a later one",
+		"flotilla teststore 9\n(0.9.0)\n":                        "(format 9, this version supports up to 8)." + intact + "release 0.9.0 or a later one",
 		"flotilla teststore 9 (1.0.0-rc.1+x) and more\n":         "release 1.0.0-rc.1+x or a later one",
-		"flotilla teststore 8\n":                                 intact + "the newer version again",
-		"flotilla teststore 8 ()":                                intact + "the newer version again",
-		"flotilla teststore 8 (0.8.0":                            intact + "the newer version again",
-		"flotilla teststore 8 (\x1b[31m0.8.0)\n":                 intact + "the newer version again",
-		"flotilla teststore 8 (rm -rf the data)\n":               intact + "the newer version again",
-		"flotilla teststore 8 (" + strings.Repeat("1", 99) + ")": intact + "the newer version again",
+		"flotilla teststore 9\n":                                 intact + "the newer version again",
+		"flotilla teststore 9 ()":                                intact + "the newer version again",
+		"flotilla teststore 9 (0.9.0":                            intact + "the newer version again",
+		"flotilla teststore 9 (\x1b[31m0.9.0)\n":                 intact + "the newer version again",
+		"flotilla teststore 9 (rm -rf the data)\n":               intact + "the newer version again",
+		"flotilla teststore 9 (" + strings.Repeat("1", 99) + ")": intact + "the newer version again",
 		"flotilla teststore 99999999999999999999 (4.0.0)\n":      "release 4.0.0 or a later one",
 		"flotilla {format}\n":                                    intact + "the newer version again",
 	} {

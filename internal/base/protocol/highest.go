@@ -2,4 +2,4 @@
 
 package protocol
 
-const highest = Level7
+const highest = Level8

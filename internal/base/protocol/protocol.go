@@ -74,6 +74,9 @@ const (
 	//   - events for clears, the hosts of orders, and separate limits for the events of people
 	//   - limits of users
 	Level7 = 7
+	// Level8 brings
+	//   - versions that never repeat after a recovery
+	Level8 = 8
 )
 
 // ReverseScanRefusal is the message with which clients and nodes refuse a scan in descending order below Level6. Nodes
@@ -92,7 +95,7 @@ const (
 )
 
 // releases maps each level to the first release that supports it.
-var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0", Level5: "0.5.0", Level6: "0.6.0", Level7: "0.7.0"}
+var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.0", Level4: "0.4.0", Level5: "0.5.0", Level6: "0.6.0", Level7: "0.7.0", Level8: "0.8.0"}
 
 // Release returns the first release that supports a level, or "" if this build does not
 // know the level.

@@ -88,6 +88,17 @@ var releasedBytes = map[uint32]map[string]string{
 		"pieces":   "bc924473647101f54c005d8dc4e3148f",
 		"strings":  "3a38efed44fb57fc88a4eba0b241757e",
 	},
+	8: {
+		"writes":   "dc2069cf50baa98020caacf9161fccf1",
+		"sessions": "0848c7ce9f1c355f70d250fac748e85e",
+		"refusals": "d254a8e390cb53b6652c5fdf8fe4b0d7",
+		"moves":    "e9eaf12285f02c3fb397370a0efb7151",
+		"settled":  "170b90ba924f2a984d1a5f8857f8e0cb",
+		"clocks":   "80a756d2e568817ebeafe731b2b03e34",
+		"txns":     "133972c42011467faaa55a968de220dd",
+		"pieces":   "bc924473647101f54c005d8dc4e3148f",
+		"strings":  "3a38efed44fb57fc88a4eba0b241757e",
+	},
 }
 
 // TestReleasedBytes applies a fixed sequence of commands at each level, and compares all stored

@@ -38,6 +38,7 @@ var All = []Release{
 	{Version: "0.4.0", Commit: "fb908509724f78c2769f2b707d6975a5e99251ce", Level: 4},
 	{Version: "0.5.0", Commit: "c5a0719689b5274c04c139f440fe427b66b52695", Level: 5},
 	{Version: "0.6.0", Commit: "0c635c18b7c25de3eb3348dd4cde1fdd9114eac8", Level: 6},
+	{Version: "0.7.0", Commit: "847bfaf68aef52df98f0ca82202d7e794e83e162", Level: 7},
 }
 
 // buildMu prevents concurrent tests from building the same release twice.
