@@ -25,7 +25,7 @@ var releasedSums = map[uint32][]uint64{
 	5: {0x143deb8532cc7207, 0x7e6b3154773c3ef4, 0xa31b397af431ef53}, // 0.5.0
 	6: {0x409a8397c6c3bcba, 0xdc8a39e7a62100f9, 0x8f4fe24259c0b317}, // 0.6.0
 	7: {0x9847999119b8238b, 0xb9cf5ba57b9a3d2a, 0x95fd44e26d37c28c}, // 0.7.0
-	8: {0, 0, 0}, // 0.8.0; these may change until it is released
+	8: {0x636bf0b01324f17f, 0xc79195a3e943f35f, 0x0623eea778168f85}, // 0.8.0; these may change until it is released
 }
 
 // Nodes of different releases form one config group, so the same log must store the same records in every release,
