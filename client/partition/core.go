@@ -51,7 +51,7 @@ func start(ctx context.Context, c *client.Client, options Options, open func(*Pa
 		holdings: newHoldings(c, options, directory, open), standing: standing{name: options.Name, logger: options.Logger},
 		done: make(chan struct{}),
 	}
-	v := directory.view()
+	v := w.repairedView(ctx)
 	if err = errors.Join(options.checkPartitions(v), v.err); err == nil {
 		err = w.takeName(ctx)
 	}

@@ -36,7 +36,7 @@ func (m *membership) run(ctx context.Context) error {
 	defer cancel(errHandedOver)
 	defer context.AfterFunc(ctx, func() { cancel(errHandedOver) })()
 	for failures := 0; leaseCtx.Err() == nil; {
-		v := m.directory.view()
+		v := m.repairedView(leaseCtx)
 		isIdle, err := m.turn(leaseCtx, v)
 		switch {
 		case err == errLeft:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -12,9 +13,6 @@ import (
 	"github.com/flotilla-kv/flotilla/client/partition"
 	"github.com/flotilla-kv/flotilla/internal/partitions/store"
 )
-
-// leaseReadsMax limits how many leases are read at once.
-const leaseReadsMax = 32
 
 var errNoSet = errors.New("does not exist: no worker has joined it")
 
@@ -73,6 +71,9 @@ func (s *Set) read(ctx context.Context, isSelected func(name string) bool) (*vie
 		return nil, err
 	}
 	table, err := decoder.Table(items)
+	if conflict, ok := errors.AsType[*store.ConflictError](err); ok {
+		return nil, s.explain(ctx, conflict)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("the table of set %q is unreadable: %w", s.keys, err)
 	}
@@ -84,6 +85,24 @@ func (s *Set) read(ctx context.Context, isSelected func(name string) bool) (*vie
 	}
 	v := newView(s.keys, table, decoder.State(items), time.Now())
 	return v, s.checkLeases(ctx, v, isSelected)
+}
+
+// explain returns an error that says how to repair a table. It is needed for workers up to release 0.7.0, and if the
+// conflicting workers are all alive.
+func (s *Set) explain(ctx context.Context, conflict *store.ConflictError) error {
+	_, keys, err := conflict.Repair(ctx, s.client)
+	if err != nil {
+		return fmt.Errorf("read set %q: %w", s.keys, err)
+	}
+	advice := "to remove the workers that have ended"
+	if len(keys) == 0 {
+		advice, keys = "to make one of these workers join again", []string{conflict.Key}
+	}
+	var args strings.Builder
+	for _, key := range keys {
+		args.WriteString(" '" + strings.ReplaceAll(key, "'", `'\''`) + "'")
+	}
+	return fmt.Errorf("the table of set %q is unreadable, because its workers' entries conflict; %s, run: flotilla del --%s", s.keys, advice, &args)
 }
 
 // snapshot returns the keys with a prefix as of one time. A scan could see a moving partition at two workers, or at none.
@@ -99,7 +118,7 @@ func (s *Set) snapshot(ctx context.Context, prefix string) ([]client.Item, error
 // checkLeases marks the dead workers. The table keeps them as long as no other worker runs.
 func (s *Set) checkLeases(ctx context.Context, v *view, isSelected func(name string) bool) error {
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(leaseReadsMax)
+	group.SetLimit(store.LeaseReadsMax)
 	for _, w := range v.workers {
 		if !isSelected(w.Name) {
 			continue

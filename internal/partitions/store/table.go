@@ -49,6 +49,7 @@ func (d *Decoder) Table(items []client.Item) (keys TableKeys, err error) {
 	t.Workers = make([]plan.Entry, 0, len(items))
 	entries := make(memo[plan.Entry], len(items))
 	var isOwned [PartitionsMax]bool
+	conflictingKey := ""
 	for _, item := range items {
 		switch name, isEntry := strings.CutPrefix(item.Key, entryPrefix); {
 		case item.Key == headKey:
@@ -69,13 +70,17 @@ func (d *Decoder) Table(items []client.Item) (keys TableKeys, err error) {
 			}
 			for _, id := range e.Partitions {
 				if id < 0 || id >= cmp.Or(t.Partitions, PartitionsMax) || isOwned[id] {
-					return TableKeys{}, unreadableError(item)
+					conflictingKey = cmp.Or(conflictingKey, item.Key)
+					continue
 				}
 				isOwned[id] = true
 			}
 			e.Name = name
 			t.Workers = append(t.Workers, e)
 		}
+	}
+	if conflictingKey != "" {
+		return TableKeys{}, d.Set.conflict(conflictingKey, items, entries)
 	}
 	d.entries = entries
 	slices.SortFunc(t.Workers, func(a, b plan.Entry) int { return cmp.Compare(a.Rank, b.Rank) })
