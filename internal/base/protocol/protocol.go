@@ -75,6 +75,7 @@ const (
 	//   - limits of users
 	Level7 = 7
 	// Level8 brings
+	//   - refusals of a restore that say what a group without visible keys still has
 	//   - versions that never repeat after a recovery
 	Level8 = 8
 )

@@ -307,6 +307,8 @@ func (m *Machine) refuseUnlessEmpty(b *statestore.Batch, c *Close) (*Answer, err
 		return refuseInvalid("backup %s is already restored", c.Name), nil
 	case len(nonEmpty) > 0 && !nonEmpty[0].State.Serves() && m.state.Level >= protocol.Level7:
 		return refuseInvalid("shard %d has keys in the copy of a move (if they were just deleted, try again in a few seconds)", nonEmpty[0].ID), nil
+	case len(nonEmpty) > 0 && m.state.Level >= protocol.Level8:
+		return refuseContent(b, nonEmpty)
 	case len(nonEmpty) > 0:
 		return refuseInvalid("shard %d has keys", nonEmpty[0].ID), nil
 	case len(m.txns.intents) > 0 && c.Reason != ForRestore:
