@@ -14,6 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/presence"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -68,9 +69,18 @@ func (l *liveRestore) InsertKeys(ctx context.Context, q *flotillav1.InsertKeysRe
 	if err != nil {
 		return nil, grpcstatus.Error(codes.InvalidArgument, err.Error())
 	}
+	// The command of release 0.7.0 sends the keys of programs that have ended. It knows no better outcome than EXISTS.
+	isDropped := make([]bool, len(c.Parts))
+	var kept []machine.InsertPart
+	for i, p := range c.Parts {
+		if isDropped[i] = presence.Is(p.Name, q.Parts[i].GetKey().GetExpireAt()); !isDropped[i] {
+			kept = append(kept, p)
+		}
+	}
+	c.Parts = kept
 	answer := make(chan *flotillav1.InsertKeysResponse, 1)
 	host := *server.host.Load()
-	host.Propose(g.id, machine.EncodeCommand(c), func(r multiraft.Result) { answer <- insertResponse(g, r) })
+	host.Propose(g.id, machine.EncodeCommand(c), func(r multiraft.Result) { answer <- insertResponse(g, r, isDropped) })
 	r, err := await(ctx, server, answer)
 	if err != nil || r.GetCode() != flotillav1.Code_OK || server.options.Pacer == nil {
 		return r, err
@@ -84,14 +94,23 @@ func (l *liveRestore) spend(ctx context.Context, cost pace.Cost, followers ...ra
 	return grpcstatus.FromContextError(l.backups.server.options.Pacer.Spend(ctx, cost, followers...)).Err()
 }
 
-func insertResponse(g *group, r multiraft.Result) *flotillav1.InsertKeysResponse {
+// insertResponse returns a result for each part of a request. isDropped marks the parts that the command has not had.
+func insertResponse(g *group, r multiraft.Result, isDropped []bool) *flotillav1.InsertKeysResponse {
 	if r.Err != nil {
 		failure := g.failure(r.Err)
 		return &flotillav1.InsertKeysResponse{Code: failure.GetCode(), Message: failure.GetMessage()}
 	}
 	a := r.Value.(*machine.Answer)
 	response := &flotillav1.InsertKeysResponse{Code: flotillav1.Code(a.Refused), Message: a.Message}
-	for _, result := range a.Inserted {
+	if a.Refused != machine.CodeOK {
+		return response
+	}
+	results := a.Inserted
+	for _, dropped := range isDropped {
+		result := machine.InsertResult{Outcome: machine.InsertExists}
+		if !dropped {
+			result, results = results[0], results[1:]
+		}
 		response.Results = append(response.Results,
 			&flotillav1.InsertResult{Outcome: flotillav1.InsertResult_Outcome(result.Outcome), Stage: result.Stage})
 	}

@@ -2,6 +2,8 @@ package main
 
 import (
 	"fmt"
+	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -10,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/shardlist"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 // liveRestoreFlags holds the flags of a restore into a cluster that keeps serving.
@@ -56,7 +59,10 @@ func (f *liveRestoreFlags) checkCluster(c *cobra.Command, cluster backup.Cluster
 		return err
 	}
 	f.Keys.Sharding = m.Sharding()
-	return f.Check(m)
+	if err := f.Check(m); err != nil || f.DryRun {
+		return err
+	}
+	return backup.CheckWritable(c.Context(), cluster, m)
 }
 
 // restore restores the selected keys, and prints the counts. A prefix without keys is not an error, because a script may
@@ -84,11 +90,31 @@ func (f *liveRestoreFlags) restore(c *cobra.Command, b *backup.RebuiltCluster, c
 	default:
 		fmt.Fprintln(c.OutOrStdout(), restoredText(b.Name, backup.Contents{Keys: missing.Keys + existing.Keys, Bytes: missing.Bytes + existing.Bytes}, began))
 	}
-	if missing.Keys+existing.Keys == 0 {
+	f.printFollowUps(c.ErrOrStderr(), counts)
+	if missing.Keys+existing.Keys+counts.Omitted == 0 {
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: backup %s has no %v, or they have expired. "+
 			"Check the selection, or choose an earlier backup or time: see flotilla events --people\n", b.Name, &f.Keys)
 	}
 	return nil
+}
+
+// printFollowUps says what the restore cannot do by itself.
+func (f *liveRestoreFlags) printFollowUps(stderr io.Writer, counts backup.LiveCounts) {
+	if counts.Omitted > 0 {
+		fmt.Fprintf(stderr, "flotilla: left out %s of locks, partitioned workers and owners. Locks and workers recover by themselves, "+
+			"but a program with an Owner must put its keys again\n", report.CountWithNoun(int(counts.Omitted), "key"))
+	}
+	for _, set := range counts.Sets {
+		advice := "restart them now"
+		if f.DryRun {
+			advice = "stop them before the restore"
+		}
+		fmt.Fprintf(stderr, "flotilla: warning: the running workers of set %q do not see restored keys, and may overwrite them: %s\n", set.Name, advice)
+	}
+	if f.KeepExisting && len(counts.Etcds) > 0 {
+		fmt.Fprintf(stderr, "flotilla: virtual etcds that exist get no keys back: %s. To replace one with its backup, "+
+			"run flotilla etcd delete first, which loses its later writes\n", strings.Join(counts.Etcds, ", "))
+	}
 }
 
 func printDryRun(c *cobra.Command, name string, missing backup.Contents, keptText string) {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,15 +48,35 @@ func (m *restorePoint) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&m.tempDir, "temp", "", "`DIR` for temporary files, about as large as the data (default: the system's)")
 }
 
-// plan selects the records that are needed for the restore. owner is the ID of the cluster that owns the location.
-// Warnings go to stderr.
-func (m *restorePoint) plan(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
+// check returns an error if the flags are wrong, whatever the location has.
+func (m *restorePoint) check() error {
 	if m.name != "" && m.timeText != "" {
-		return "", nil, usagef("--backup and --at cannot be used together")
+		return usagef("--backup and --at cannot be used together")
 	}
 	lacksTime := m.occurrence > 0 && m.timeText == ""
 	if m.occurrence < 0 || lacksTime {
-		return "", nil, usagef("--occurrence %d: want 1 or more, with --at", m.occurrence)
+		return usagef("--occurrence %d: want 1 or more, with --at", m.occurrence)
+	}
+	if m.timeText == "" {
+		return nil
+	}
+	_, err := m.parseTime()
+	return err
+}
+
+func (m *restorePoint) parseTime() (time.Time, error) {
+	t, err := time.Parse(time.RFC3339, m.timeText)
+	if err != nil {
+		return t, usagef("--at %q: want a time with its zone, such as 2026-12-20T14:03:07Z", m.timeText)
+	}
+	return t, nil
+}
+
+// plan selects the records that are needed for the restore. owner is the ID of the cluster that owns the location.
+// Warnings go to stderr.
+func (m *restorePoint) plan(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
+	if err := m.check(); err != nil {
+		return "", nil, err
 	}
 	if m.clusterID != "" {
 		records = backup.RecordsOf(m.clusterID, records)
@@ -101,9 +122,9 @@ func warnOfArchive(stderr io.Writer, records []*backup.Record, last *backup.Reco
 // planAt implements the method plan for --at. If the clocks showed that time more than once, the returned name identifies the
 // occurrence.
 func (m *restorePoint) planAt(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
-	restoreTime, err := time.Parse(time.RFC3339, m.timeText)
+	restoreTime, err := m.parseTime()
 	if err != nil {
-		return "", nil, usagef("--at %q: want a time with its zone, such as 2026-12-20T14:03:07Z", m.timeText)
+		return "", nil, err
 	}
 	records, err = backup.RecordsOfOwnerAt(records, owner, restoreTime.UnixMilli())
 	if err != nil {
@@ -121,6 +142,14 @@ func (m *restorePoint) planAt(records []*backup.Record, owner string, stderr io.
 		name += "-" + strconv.FormatInt(choice.Moment, 36)
 	}
 	return name, p, nil
+}
+
+// confirm asks whether a restore may leave out the writes of an archive. Call it after all checks that need no data.
+func (m *restorePoint) confirm(c *cobra.Command, isDryRun bool) error {
+	if !m.omitsArchive || isDryRun {
+		return nil
+	}
+	return confirm(c, "The writes after this backup will not be restored.")
 }
 
 // find reads the records at a location, and calls the method plan.
@@ -181,7 +210,7 @@ it continues.
 
 With --keep-existing the cluster may have keys, and keeps serving. The command brings
 back the missing keys, and never changes one that exists. Keys that were deleted on
-purpose return too.
+purpose return too. The keys of locks, owners and partitioned workers are left out.
 
 With --prefix, --database or --shards only some keys are written, and the cluster keeps
 serving. If it has such keys that are not as in the backup, the command refuses and
@@ -195,7 +224,7 @@ writes nothing, unless you add --keep-existing.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			ctx := c.Context()
 			isLive, err := live.parse(c)
-			if err != nil {
+			if err = cmp.Or(err, point.check()); err != nil {
 				return err
 			}
 			repo, err := location.open(ctx, args[0])
@@ -212,16 +241,17 @@ writes nothing, unless you add --keep-existing.`,
 			if err != nil {
 				return err
 			}
+			if err := warnOfEarlierClear(c, &g.cluster, nodes, p, &live.Keys); err != nil {
+				return err
+			}
 			if point.omitsArchive && live.KeepExisting {
 				fmt.Fprintln(c.ErrOrStderr(), "To undo a delete, use the time before it instead: see flotilla events --people")
 			}
-			if point.omitsArchive && !live.DryRun {
-				if err := confirm(c, "The writes after this backup will not be restored."); err != nil {
-					return err
-				}
-			}
 			if isLive {
 				if err := live.checkCluster(c, nodes); err != nil {
+					return err
+				}
+				if err := point.confirm(c, live.DryRun); err != nil {
 					return err
 				}
 				err := point.rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
@@ -239,7 +269,7 @@ writes nothing, unless you add --keep-existing.`,
 				}
 				return point.rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error { return countAll(c, b) })
 			}
-			if err := restoreAll(c, point.tempDir, repo, name, p, nodes, bump); err != nil {
+			if err := restoreAll(c, &point, repo, name, p, nodes, bump); err != nil {
 				return err
 			}
 			fmt.Fprintln(c.ErrOrStderr(), "Backups have no users. If the old cluster had some, load them with `flotilla user set --file`.")
@@ -296,10 +326,10 @@ func shellQuote(text string) string {
 
 // restoreAll restores the whole backup. It reads the backup before it closes the cluster to clients, because the
 // backup may turn out to be damaged.
-func restoreAll(c *cobra.Command, tempDir string, repo *repository.Repository, name string, p *backup.Plan, nodes *admin.Nodes,
+func restoreAll(c *cobra.Command, point *restorePoint, repo *repository.Repository, name string, p *backup.Plan, nodes *admin.Nodes,
 	bump revisionBump) error {
 	ctx := c.Context()
-	dir, remove, err := backupjob.TempDir(tempDir)
+	dir, remove, err := backupjob.TempDir(point.tempDir)
 	if err != nil {
 		return err
 	}
@@ -311,6 +341,9 @@ func restoreAll(c *cobra.Command, tempDir string, repo *repository.Repository, n
 	if isRestored {
 		fmt.Fprintf(c.OutOrStdout(), "restored backup %s: an earlier attempt had written all keys, and the cluster now serves them\n", name)
 		return nil
+	}
+	if err := point.confirm(c, false /* isDryRun */); err != nil {
+		return err
 	}
 	return rebuildIn(ctx, dir, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 		b.RaiseRevisions(int64(bump))

@@ -27,7 +27,8 @@ example all moves of one decision; OUTCOME counts how they ended. With --all or
 
 With --people, it lists only orders and clears, such as FLUSHDB and del --prefix,
 with the HOST of the client. The TIME of a clear lies just before its first
-deletion: give it to "flotilla backup restore --at" as it is.
+deletion: give it to "flotilla backup restore --at" as it is. Clears are sorted
+by that time, and not by their ID.
 
 For more about one decision, run "flotilla explain decision" with the number in
 the DECISION column.`,
@@ -48,6 +49,7 @@ the DECISION column.`,
 			if people {
 				// Releases up to 0.6.0 only name the user.
 				events = slices.DeleteFunc(events, func(e *flotillav1.Event) bool { return !e.ByPerson && e.User == "" })
+				sortClears(events)
 			}
 			switch out, stderr := c.OutOrStdout(), c.ErrOrStderr(); {
 			case g.output == "json":
@@ -69,6 +71,19 @@ the DECISION column.`,
 	command.Flags().BoolVar(&people, "people", false, "list only what people did: orders, and clears of ranges of keys")
 	g.addOutputFlag(command)
 	return command
+}
+
+// sortClears sorts the clears by their time, and leaves all other events in their places. The nodes report clears in the
+// background, so the IDs may have another order.
+func sortClears(events []*flotillav1.Event) {
+	clears := slices.DeleteFunc(slices.Clone(events), func(e *flotillav1.Event) bool { return e.Cleared == nil })
+	// The times of clears are in UTC, and have a fixed length.
+	slices.SortStableFunc(clears, func(a, b *flotillav1.Event) int { return strings.Compare(a.Time, b.Time) })
+	for i, e := range events {
+		if e.Cleared != nil {
+			events[i], clears = clears[0], clears[1:]
+		}
+	}
 }
 
 // printEvents prints one line for each event. If the limit cut off older events, it says so on stderr.
@@ -95,8 +110,10 @@ type eventGroup struct {
 	kind     string
 	decision uint64
 	// user is who requested the change, or "" if no user did.
-	user     string
-	latest   *flotillav1.Event
+	user   string
+	latest *flotillav1.Event
+	// position is the index of the latest event in the list of all events.
+	position int
 	subjects []string
 	// reasons holds each event's reason, split at ": ".
 	reasons    [][]string
@@ -131,7 +148,7 @@ func groupEvents(events []*flotillav1.Event) []*eventGroup {
 	}
 	groupByKey := make(map[key]*eventGroup)
 	var groups []*eventGroup
-	for _, e := range events {
+	for i, e := range events {
 		kind, outcome := kindOf(e)
 		s := groupByKey[key{e.Decision, kind}]
 		if s == nil || e.Decision == 0 {
@@ -139,7 +156,7 @@ func groupEvents(events []*flotillav1.Event) []*eventGroup {
 			groupByKey[key{e.Decision, kind}] = s
 			groups = append(groups, s)
 		}
-		s.latest = e
+		s.latest, s.position = e, i
 		s.user = cmp.Or(s.user, e.User)
 		if outcome != "" {
 			s.endedByOutcome[outcome]++
@@ -152,7 +169,7 @@ func groupEvents(events []*flotillav1.Event) []*eventGroup {
 			s.begunCount++
 		}
 	}
-	slices.SortFunc(groups, func(a, b *eventGroup) int { return cmp.Compare(a.latest.Id, b.latest.Id) })
+	slices.SortFunc(groups, func(a, b *eventGroup) int { return cmp.Compare(a.position, b.position) })
 	return groups
 }
 

@@ -67,7 +67,12 @@ func middleOf(key string) []byte { return itemOf(key, itemCount/2) }
 // redis runs commands on a new connection to the first node, and returns their replies.
 func (c testCluster) redis(commands ...[]string) []reply.Reply {
 	c.t.Helper()
-	conn, err := remote.Server{Addr: c.RESP(0), Connect: c.Dial}.Dial(c.t.Context())
+	return c.redisAt(0, commands...)
+}
+
+func (c testCluster) redisAt(node int, commands ...[]string) []reply.Reply {
+	c.t.Helper()
+	conn, err := remote.Server{Addr: c.RESP(node), Connect: c.Dial}.Dial(c.t.Context())
 	c.noError(err)
 	defer conn.Close()
 	pipeline := make([][][]byte, len(commands))

@@ -16,6 +16,7 @@ func allMutants() []*mutant {
 		stringMutants(), backupMutants(), insertMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), userLimitMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), promiseMutants(), partitionMutants(), ownerMutants(), rsmMutants(), rsmGuardMutants(),
+		undoMutants(),
 		eventMutants(), standbyMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
 		usageMutants(),
 	)

@@ -16,11 +16,14 @@ type presentKeys struct {
 	lasting int64
 }
 
-// countEqualKeys returns an error if a selected key in a slice of the cluster differs from the backup. A key that ends
-// with its owner matters only if the backup has its name.
+// countEqualKeys returns an error if a selected key in a slice of the cluster differs from the backup. A key that belongs
+// to a running program matters only if the restore would write one of its name.
 func (k *keyLoader) countEqualKeys(ctx context.Context, i int) (n presentKeys, err error) {
 	owned := ownedKeys{backup: k.loader.source.cluster}
 	check := func(key *flotillav1.KeyDigest) error {
+		if !k.Keys.contains(key.GetName()) {
+			return nil
+		}
 		if mayIgnore, err := owned.mayIgnore(key); err != nil || mayIgnore {
 			return err
 		}
@@ -43,7 +46,7 @@ func (k *keyLoader) countEqualKeys(ctx context.Context, i int) (n presentKeys, e
 	return n, nil
 }
 
-// eachKey visits the cluster's selected keys in a shard whose stored names begin with prefix.
+// eachKey visits the cluster's keys in a shard whose stored names begin with prefix.
 func (k *keyLoader) eachKey(ctx context.Context, shard shardmap.ShardID, prefix []byte, visit func(*flotillav1.KeyDigest) error) error {
 	q := &flotillav1.ListKeysRequest{ClusterId: k.loader.clusterID, Shard: uint32(shard), Prefix: prefix}
 	for hasMore := true; hasMore; {
@@ -58,9 +61,6 @@ func (k *keyLoader) eachKey(ctx context.Context, shard shardmap.ShardID, prefix 
 		}
 		for _, key := range page.GetKeys() {
 			q.After = key.GetName()
-			if !k.Keys.contains(key.GetName()) {
-				continue
-			}
 			if err := visit(key); err != nil {
 				return err
 			}

@@ -33,6 +33,7 @@ type insertion struct {
 	isDryRun bool
 	// description is the text for the event of the restore.
 	description string
+	followUps   *followUpLog
 
 	// missing counts the keys that were inserted, or that a dry run has not found. existing counts the others.
 	missing  Contents
@@ -238,6 +239,7 @@ func (in *insertion) count(p *insertPart, outcome flotillav1.InsertResult_Outcom
 	if keyname.IsPage(p.Key.Name) { // It is a receipt.
 		keys = 0
 	}
+	in.followUps.note(p.Key.Name, outcome == flotillav1.InsertResult_INSERTED)
 	if outcome == flotillav1.InsertResult_INSERTED {
 		in.missing.addContents(Contents{Keys: keys, Bytes: p.keyBytes()})
 	} else {

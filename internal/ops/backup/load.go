@@ -35,6 +35,8 @@ const (
 // Contents counts keys, and their bytes.
 type Contents struct {
 	Keys, Bytes int64
+	// omitted counts the keys that a restore of selected keys leaves out, because they belong to a running program.
+	omitted int64
 }
 
 // Load writes a backup into a cluster, verifies it, and reopens the cluster. If Load is interrupted, calling it again
@@ -339,6 +341,9 @@ func (l *Loader) visitRecordsOfKind(ctx context.Context, i int, expiryCutoff int
 			}
 			if l.selection != nil {
 				if isOwned, err := owned.contains(r); err != nil || isOwned {
+					if !wantPages {
+						contents.omitted++
+					}
 					return err
 				}
 			}
@@ -355,6 +360,7 @@ func (l *Loader) visitRecordsOfKind(ctx context.Context, i int, expiryCutoff int
 func (c *Contents) addContents(other Contents) {
 	c.Keys += other.Keys
 	c.Bytes += other.Bytes
+	c.omitted += other.omitted
 }
 
 func (c *Contents) addRecord(r rebuild.Record, isPage bool) {

@@ -8,7 +8,9 @@ import (
 	"sync"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
@@ -34,16 +36,41 @@ func (r *LiveRestore) Check(m *shardmap.Map) error {
 	return nil
 }
 
+// CheckWritable returns an error if the cluster is known to refuse the writes of a live restore. It does not wait for groups
+// that are down, because the restore may not need them.
+func CheckWritable(ctx context.Context, cluster Cluster, m *shardmap.Map) error {
+	responses, err := Describe(ctx, cluster, m)
+	if refusals.Of(err) == refusals.Denied {
+		return err
+	}
+	// A freeze needs the same right as a restore.
+	if len(responses) > 0 && !slices.ContainsFunc(responses, (*flotillav1.DescribeClosureResponse).GetMayFreeze) {
+		return errors.New("you may not restore keys: that needs the right +flotilla|restore")
+	}
+	if !slices.ContainsFunc(responses, func(r *flotillav1.DescribeClosureResponse) bool { return r.GetClosure() != nil }) {
+		return nil
+	}
+	// The node's replica may be behind, so ask the leaders.
+	closure, err := FirstClosure(ctx, cluster)
+	if closure != nil {
+		return errors.New("the cluster takes no writes, because it is frozen, a standby, or in a restore or an import: see flotilla status")
+	}
+	return err
+}
+
 // LiveCounts counts the selected keys of a backup.
 type LiveCounts struct {
 	// Missing counts the keys that were written, or that a dry run would write.
 	Missing Contents
 	// Existing counts those that the cluster already had. Its bytes are those in the backup.
 	Existing Contents
+	// Omitted counts those that only a running program may write: the keys of locks, owners and partitioned workers.
+	Omitted int64
+	FollowUps
 }
 
 // LoadKeys writes the selected keys of a backup into a cluster that serves clients. It changes no key that exists, so an
-// interrupted call can be repeated. It omits the keys that end with their owner.
+// interrupted call can be repeated. It omits the keys that belong to a running program.
 func (b *RebuiltCluster) LoadKeys(ctx context.Context, r LiveRestore, cluster Cluster, progress Progress) (LiveCounts, error) {
 	if err := b.checkLevel(ctx, cluster, &r.Keys); err != nil {
 		return LiveCounts{}, err
@@ -63,6 +90,9 @@ func (b *RebuiltCluster) LoadKeys(ctx context.Context, r LiveRestore, cluster Cl
 	} else {
 		err = k.loadIfEqual(ctx)
 	}
+	if err == nil {
+		k.counts.FollowUps = k.followUps.finish(ctx, k)
+	}
 	return k.counts, err
 }
 
@@ -76,6 +106,7 @@ type keyLoader struct {
 	expiryCutoff int64
 	// description is the text for the event of the restore.
 	description string
+	followUps   followUpLog
 
 	mu     sync.Mutex // mu guards counts.
 	counts LiveCounts
@@ -88,12 +119,16 @@ func (k *keyLoader) count(missing, existing Contents) {
 	k.counts.Existing.addContents(existing)
 }
 
-// measure counts the backup's selected keys in a slice that outlive the given time.
+// measure counts the backup's selected keys in a slice that outlive the given time. Call it once for each slice.
 func (k *keyLoader) measure(ctx context.Context, i int, time int64) (Contents, error) {
 	if !slices.ContainsFunc(k.loader.targetShards(i), k.Keys.hasShard) {
 		return Contents{}, nil
 	}
-	return k.loader.visitRecords(ctx, i, time, func(shardmap.ShardID, rebuild.Record) error { return nil })
+	contents, err := k.loader.visitRecords(ctx, i, time, func(shardmap.ShardID, rebuild.Record) error { return nil })
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.counts.Omitted += contents.omitted
+	return contents, err
 }
 
 // fillGaps writes the missing keys of a slice.
@@ -118,7 +153,7 @@ func (k *keyLoader) write(ctx context.Context, i int, contents Contents) (existi
 		k.count(written, Contents{})
 		return 0, err
 	}
-	in := insertion{loader: k.loader, isDryRun: k.DryRun, description: k.description}
+	in := insertion{loader: k.loader, isDryRun: k.DryRun, description: k.description, followUps: &k.followUps}
 	if err := in.run(ctx, i); err != nil {
 		return 0, err
 	}

@@ -11,13 +11,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
+	"github.com/flotilla-kv/flotilla/internal/keys/presence"
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
 // A whole restore and a standby copy the records of owners along with their keys, so these keys end in the new cluster
-// too. A restore of selected keys copies no owners, and therefore must not copy their keys.
+// too. A restore of selected keys copies no owners, and therefore must not copy their keys. Neither does it copy the keys
+// of package presence, because the cluster may have given their locks and partitions to others.
 
-// ownedKeys finds the keys of a backup that end with their owner, and their pages.
+// ownedKeys finds the keys of a backup that belong to a running program, and their pages.
 type ownedKeys struct {
 	backup *rebuild.Cluster
 	// lastKey is the key of the last page, and lastExpiry is its expiry.
@@ -28,7 +30,7 @@ type ownedKeys struct {
 func (o *ownedKeys) contains(r rebuild.Record) (isOwned bool, err error) {
 	// Of the records that are named like pages, only receipts expire. They do not end with their key.
 	if !keyname.IsPage(r.Name) || r.Expires != 0 {
-		return o.backup.IsOwned(r.Name, r.Expires)
+		return o.isOwned(r.Name, r.Expires)
 	}
 	if key := keyname.Owner(r.Name); !bytes.Equal(key, o.lastKey) {
 		o.lastKey = bytes.Clone(key)
@@ -36,11 +38,21 @@ func (o *ownedKeys) contains(r rebuild.Record) (isOwned bool, err error) {
 			return false, err
 		}
 	}
-	return o.backup.IsOwned(o.lastKey, o.lastExpiry)
+	return o.isOwned(o.lastKey, o.lastExpiry)
+}
+
+func (o *ownedKeys) isOwned(name []byte, expiry int64) (bool, error) {
+	if presence.Is(name, expiry) {
+		return true, nil
+	}
+	return o.backup.IsOwned(name, expiry)
 }
 
 // mayIgnore reports whether a key of the cluster is owned, and a restore of selected keys writes no key of that name.
 func (o *ownedKeys) mayIgnore(k *flotillav1.KeyDigest) (bool, error) {
+	if presence.Is(k.GetName(), k.GetExpireAt()) {
+		return true, nil
+	}
 	if !ownership.IsMark(k.GetName(), k.GetExpireAt()) {
 		return false, nil
 	}

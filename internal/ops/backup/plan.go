@@ -14,9 +14,11 @@ import (
 // Plan lists the states and logs that are needed to restore a moment.
 type Plan struct {
 	// Cut is the moment to restore.
-	Cut    int64
-	Shards int
-	Hash   shardmap.Hash
+	Cut int64
+	// ClusterID is that of the cluster whose data it is.
+	ClusterID string
+	Shards    int
+	Hash      shardmap.Hash
 	// Bytes is the amount of data to read.
 	Bytes  int64
 	groups []Group
@@ -79,7 +81,7 @@ func RecordsOf(cluster string, records []*Record) (clusterRecords []*Record) {
 // planFor returns a plan with each group's latest state at or before the cut, and its log from there to the last record.
 func planFor(records []*Record, cut int64) (*Plan, error) {
 	last := records[len(records)-1]
-	p := &Plan{Cut: cut, Shards: last.Shards, Hash: last.Hash}
+	p := &Plan{Cut: cut, ClusterID: last.ClusterID, Shards: last.Shards, Hash: last.Hash}
 	for i := range last.Groups {
 		g, err := planGroup(records, last.Groups[i].ID, cut)
 		if err != nil {

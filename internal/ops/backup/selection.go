@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/clears"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -56,6 +58,25 @@ func (k *KeySelection) contains(name []byte) bool {
 	database, key := keyname.Split(keyname.Owner(name))
 	return !keyname.IsOwnership(key) && (k.AllDatabases || database == k.Database) && bytes.HasPrefix(key, []byte(k.Prefix)) &&
 		(len(k.Shards) == 0 || k.hasShard(k.Sharding.Shard(name)))
+}
+
+// MayOverlap reports whether a clear may have deleted selected keys. It ignores the shards.
+func (k *KeySelection) MayOverlap(r clears.Range) bool {
+	switch r.Kind {
+	case clears.All, clears.Several:
+		return true
+	case clears.Etcd, clears.EtcdKeys:
+		r = clears.Range{Prefix: keyname.EtcdPrefix + r.Etcd}
+	}
+	if !k.AllDatabases && uint64(k.Database) != r.Database {
+		return false
+	}
+	if !strings.HasPrefix(k.Prefix, r.Prefix) && !strings.HasPrefix(r.Prefix, k.Prefix) {
+		return false
+	}
+	beginsAfter := r.Start > k.Prefix && !strings.HasPrefix(r.Start, k.Prefix)
+	endsBefore := r.End != "" && r.End <= k.Prefix && !r.IsTruncated
+	return !beginsAfter && !endsBefore
 }
 
 // hasShard reports whether a shard may have selected keys.

@@ -17,5 +17,9 @@
 // head and the history are unchanged. Its reports are then at least as new as those of the step before it.
 //
 // A table that cannot be decoded is an error, because it decides who may serve. A report that cannot be decoded counts as
-// missing, and such a history or such wishes as empty.
+// missing, and such a history or such wishes as empty. Entries that conflict are an error too, which workers repair; see
+// [ConflictError].
+//
+// A restore into a cluster that serves leaves out the entries, the reports, the history and the leases. Package
+// internal/keys/presence knows their names.
 package store
