@@ -16,6 +16,9 @@ func (r *Raft) handleAppendEntries(m *Message, a *AppendEntries) error {
 	if err := r.checkLogLoss(a.Acknowledged); err != nil {
 		return err
 	}
+	if err := r.checkCommittedTerm(a.PrevLogIndex, a.PrevLogTerm); err != nil {
+		return err
+	}
 	r.requestRepairTarget()
 	r.neededFrom = a.NeededFrom
 
@@ -40,7 +43,7 @@ func (r *Raft) handleAppendEntries(m *Message, a *AppendEntries) error {
 // hasPrev reports whether our log has the entry at PrevLogIndex with
 // PrevLogTerm, which is the consistency check of section 5.3. Committed
 // entries, compacted or not, are in every leader's log (Leader Completeness),
-// so they always match.
+// and checkCommittedTerm has verified that as far as it can.
 func (r *Raft) hasPrev(a *AppendEntries) bool {
 	return a.PrevLogIndex <= r.log.commit || r.log.matches(a.PrevLogIndex, a.PrevLogTerm)
 }
@@ -60,31 +63,49 @@ func (r *Raft) refuseAppend(to ReplicaID, a *AppendEntries) {
 // so that a late or repeated message does not truncate the log. From the first
 // conflict on, the leader's entries replace ours.
 func (r *Raft) mergeEntries(a *AppendEntries) error {
-	for i := range a.Entries {
-		e := &a.Entries[i]
-		if e.Index <= r.log.last {
-			storedTerm, err := r.log.term(e.Index)
-			isStored := err == nil && storedTerm == e.Term
-			isCommitted := err != nil && e.Index <= r.log.commit
-			if isStored || isCommitted {
-				continue
-			}
-			if err != nil {
-				return fmt.Errorf("raft: group %d replica %d: read entry %d: %w", r.group, r.self, e.Index, err)
-			}
-			if e.Index <= r.log.commit {
-				return fmt.Errorf("%w: entry %d has term %d, the committed one has term %d", ErrConflictsCommitted, e.Index, e.Term, storedTerm)
-			}
-			prevTerm := a.PrevLogTerm
-			if i > 0 {
-				prevTerm = a.Entries[i-1].Term
-			}
-			r.truncateLog(e.Index-1, prevTerm)
-		}
-		r.appendFromLeader(a.Entries[i:])
+	shared, err := r.countShared(a.Entries)
+	if err != nil {
+		return err
+	}
+	if err := r.checkFingerprint(a, shared); err != nil {
+		return err
+	}
+	if shared == len(a.Entries) {
 		return nil
 	}
+	if first := &a.Entries[shared]; first.Index <= r.log.last {
+		prevTerm := a.PrevLogTerm
+		if shared > 0 {
+			prevTerm = a.Entries[shared-1].Term
+		}
+		r.truncateLog(first.Index-1, prevTerm)
+	}
+	r.appendFromLeader(a.Entries[shared:])
 	return nil
+}
+
+// countShared returns how many of the leader's entries the log has already, or has committed and compacted.
+func (r *Raft) countShared(es []Entry) (int, error) {
+	for i := range es {
+		e := &es[i]
+		if e.Index > r.log.last {
+			return i, nil
+		}
+		if e.Index <= r.log.commit {
+			if err := r.checkCommittedTerm(e.Index, e.Term); err != nil {
+				return 0, err
+			}
+			continue
+		}
+		storedTerm, err := r.log.term(e.Index)
+		if err != nil {
+			return 0, fmt.Errorf("raft: group %d replica %d: read entry %d: %w", r.group, r.self, e.Index, err)
+		}
+		if storedTerm != e.Term {
+			return i, nil
+		}
+	}
+	return len(es), nil
 }
 
 // truncateLog removes the entries after last, which conflict with the leader's
@@ -121,7 +142,9 @@ func (r *Raft) acknowledgeAppend(to ReplicaID, a *AppendEntries, lastNew Index) 
 		r.sendAfter(r.seqCovering(lastNew), to, reply)
 		return
 	}
-	reply.MatchIndex = min(r.log.durable, max(lastNew, r.log.commit))
+	// Our committed entries count without a comparison, but only as far as the leader has committed too. If we have
+	// diverged, it must not commit its own entries on our word.
+	reply.MatchIndex = min(r.log.durable, max(lastNew, min(r.log.commit, a.LeaderCommit)))
 	reply.Asleep = a.Sleep && r.fallAsleep(a)
 	r.send(to, reply)
 }

@@ -14,6 +14,7 @@
 //   - The epoch of a membership is its version number. It grows with each change.
 //   - A read round is one exchange of heartbeats in which a quorum confirms that the leader still leads.
 //   - A replica is suspect if its log may have lost entries that it had acknowledged. Such a log is said to be cut.
+//   - A replica has diverged if its leader has other committed entries, or lacks some. It must stop.
 //   - A replica is damaged if the data of its state machine is corrupt. Its log is intact.
 //   - A replica is asleep if it has stopped its timers and heartbeats because its group is idle.
 //
@@ -74,7 +75,7 @@
 //	transfer.go        leadership transfer
 //
 // log.go is the log, durability.go decides which message waits for which write,
-// and admit.go validates messages. lease.go, sleep.go, suspect.go, damage.go and
+// and admit.go validates messages. lease.go, sleep.go, suspect.go, divergence.go, damage.go and
 // recover.go go beyond the paper. invariants.go has the checks that run after
 // every step.
 package raft

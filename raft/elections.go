@@ -182,7 +182,10 @@ func (r *Raft) askForVotes(term Term, preVote bool) {
 // handleRequestVote grants at most one vote per term, to a candidate whose log is
 // at least as up-to-date as ours (sections 5.2, 5.4.1).
 func (r *Raft) handleRequestVote(m *Message, b *RequestVote) {
-	granted := r.mayVote(m, b) && r.log.isUpToDate(b.LastLogIndex, b.LastLogTerm)
+	// A candidate without all our committed entries cannot win, unless it has diverged (see divergence.go). Then it
+	// alone should stop, instead of all its followers.
+	hasCommitted := b.LastLogIndex >= r.log.commit
+	granted := r.mayVote(m, b) && r.log.isUpToDate(b.LastLogIndex, b.LastLogTerm) && hasCommitted
 	if b.PreVote {
 		if r.isStoringVote() {
 			// A refusal could make the sender a follower, which no longer counts late votes.

@@ -58,6 +58,8 @@ var (
 	ErrLogCut = errors.New("raft: entries that were acknowledged are gone from the log")
 	// ErrTwoLeaders means that two replicas claim to lead the same term. One of them is faulty.
 	ErrTwoLeaders = errors.New("raft: two leaders in one term")
-	// ErrConflictsCommitted means that the message contradicts a committed entry. The sender or this replica is faulty.
+	// ErrConflictsCommitted means that the leader has another history than this replica, for instance because an older
+	// copy of a disk has helped to elect it. This replica may have the only copy of acknowledged entries. The driver
+	// must stop it, and keep its log and its state for the operator.
 	ErrConflictsCommitted = errors.New("raft: message contradicts a committed entry")
 )

@@ -41,6 +41,8 @@ type raftLog struct {
 	// All entries in [lastTermFrom, last] have lastTerm. This answers most
 	// questions about terms without reading the store.
 	lastTermFrom Index
+	// lastFingerprint caches the fingerprint at the end of the log. It may cover no entry.
+	lastFingerprint fingerprint
 
 	// written is the last index that has been handed to the driver in a Write.
 	written Index
@@ -150,6 +152,7 @@ func (l *raftLog) append(es ...Entry) {
 		l.tailBytes += entryBytes(&es[i])
 	}
 	l.tail = append(l.tail, es...)
+	l.lastFingerprint = l.lastFingerprint.after(es)
 }
 
 // truncate removes all entries after index last. lastTerm is the term of the entry at last.
@@ -173,6 +176,7 @@ func (l *raftLog) truncate(last Index, lastTerm Term) {
 		l.lastTermFrom = last
 	}
 	l.last, l.lastTerm = last, lastTerm
+	l.lastFingerprint = fingerprint{}
 	l.written = min(l.written, last)
 	l.durable = min(l.durable, last)
 }
@@ -187,6 +191,7 @@ func (l *raftLog) reset(base Index, term Term) {
 	l.last = base
 	l.lastTerm = term
 	l.lastTermFrom = base
+	l.lastFingerprint = fingerprint{}
 	l.written = base
 	l.durable = 0
 	l.commit = max(l.commit, base)

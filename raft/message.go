@@ -50,6 +50,9 @@ type AppendEntries struct {
 	// leader. If the receiver's log ends before it, the log has lost entries, and
 	// Step returns ErrLogCut.
 	Acknowledged Index
+	// PrevFingerprint identifies the leader's last command up to PrevLogIndex, or is 0 if that is unknown. It reveals
+	// a replica that has other commands under the same index and term; see ErrConflictsCommitted.
+	PrevFingerprint uint32
 }
 
 // AppendEntriesReply answers AppendEntries and InstallSnapshot.

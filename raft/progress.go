@@ -36,6 +36,8 @@ type progress struct {
 	match Index
 	// next is the paper's nextIndex, the next entry to send.
 	next Index
+	// fingerprint caches the leader's fingerprint at the end of the last message, where the next one usually begins.
+	fingerprint fingerprint
 
 	// probing is true while an AppendEntries is in flight in state Probe.
 	probing bool

@@ -63,7 +63,8 @@ type Raft struct {
 	asleep  bool
 	// snapshotLearners is the value that SetSnapshotLearners has set.
 	snapshotLearners bool
-	// neededFrom is the last AppendEntries.NeededFrom received from a leader.
+	// neededFrom is the last AppendEntries.NeededFrom received from a leader. Before that it is the first entry of the
+	// log, so that a member which is down during our restart can still be compared and caught up with entries.
 	neededFrom Index
 	// readFailed is true if committed entries could not be read from the log. The next tick retries the read.
 	readFailed bool
@@ -92,6 +93,7 @@ func New(c Config) (*Raft, error) {
 	if err := r.startAt(&c); err != nil {
 		return nil, err
 	}
+	r.neededFrom = r.log.firstIndex()
 	r.startForwarding()
 	r.suspicion.on = c.Suspect
 	r.resetElectionTimer()
@@ -179,8 +181,8 @@ func (r *Raft) Excuse() {
 }
 
 // Step processes a message. If it refuses the message, it returns the reason
-// and leaves the replica unchanged. The exception is ErrLogCut, after which
-// the driver must stop the replica.
+// and leaves the replica unchanged. The exceptions are ErrLogCut and
+// ErrConflictsCommitted, after which the driver must stop the replica.
 func (r *Raft) Step(m Message) error {
 	if err := r.admit(&m); err != nil {
 		return err
@@ -216,7 +218,7 @@ func (r *Raft) step(m *Message) error {
 	case *ReadIndexRequest:
 		return r.handleReadIndexRequest(m, b)
 	case *ReadIndexReply:
-		r.handleReadIndexReply(m, b)
+		return r.handleReadIndexReply(m, b)
 	}
 	return nil
 }

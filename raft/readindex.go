@@ -214,6 +214,8 @@ type forwardedRead struct {
 	wireID uint64
 	// id is the ID that the driver passed to ReadIndex.
 	id uint64
+	// commit is our commitIndex when the read began.
+	commit Index
 	// age counts the ticks since the read was forwarded.
 	age int
 }
@@ -228,27 +230,31 @@ func (f *forwardedReads) newID() uint64 {
 }
 
 func (r *Raft) forwardRead(id uint64) {
-	f := forwardedRead{wireID: r.forwarded.newID(), id: id}
+	f := forwardedRead{wireID: r.forwarded.newID(), id: id, commit: r.log.commit}
 	r.forwarded.reads = append(r.forwarded.reads, f)
 	r.send(r.leader, &ReadIndexRequest{ID: f.wireID})
 }
 
-func (r *Raft) handleReadIndexReply(m *Message, b *ReadIndexReply) {
+func (r *Raft) handleReadIndexReply(m *Message, b *ReadIndexReply) error {
 	if m.From != r.leader {
-		return
+		return nil
 	}
 	if b.ID&suspectRequestBit != 0 {
 		r.handleRepairTarget(b)
-		return
+		return nil
 	}
 	reads := r.forwarded.reads
 	for i, f := range reads {
 		if f.wireID == b.ID {
+			if err := checkReadIndex(f, b.Index); err != nil {
+				return err
+			}
 			r.out.readStates = append(r.out.readStates, ReadState{ID: f.id, Index: b.Index, OK: b.Index > 0})
 			r.forwarded.reads = append(reads[:i], reads[i+1:]...)
-			return
+			return nil
 		}
 	}
+	return nil
 }
 
 // tickForwarded refuses forwarded reads that got no answer within an election

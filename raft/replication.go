@@ -275,8 +275,11 @@ func (r *Raft) sendAppend(p *progress, prev Index, prevTerm Term, es []Entry) {
 	p.heartbeatDue = false
 	p.roundDue = p.roundDue && len(es) > 0
 	p.commitSent = r.log.commit
+	if !p.fingerprint.covers(prev) {
+		p.fingerprint = r.log.fingerprintAt(prev)
+	}
 	a := &AppendEntries{
-		PrevLogIndex: prev, PrevLogTerm: prevTerm, Entries: es,
+		PrevLogIndex: prev, PrevLogTerm: prevTerm, PrevFingerprint: p.fingerprint.value, Entries: es,
 		LeaderCommit: r.log.commit,
 		ReadRound:    r.leading.reads.round,
 		Sleep:        r.leading.fallingAsleep && len(es) == 0,
@@ -284,6 +287,9 @@ func (r *Raft) sendAppend(p *progress, prev Index, prevTerm Term, es []Entry) {
 	}
 	if !p.suspect {
 		a.Acknowledged = p.match
+	}
+	if p.state == Replicate { // A probe begins at the same index until the follower answers.
+		p.fingerprint = p.fingerprint.after(es)
 	}
 	r.send(p.member.Replica, a)
 }

@@ -224,7 +224,8 @@
 //
 // Messages for a group that is not on this node, or for another replica of it, are dropped and
 // counted. A replica id that was used before cannot be started again (logstore.ErrOldReplica). An
-// entry that cannot be decoded stops the host, and so does a store that fails. Proposals in the log
+// entry that cannot be decoded stops the host, and so do a store that fails and a replica
+// whose leader has another history (raft.ErrConflictsCommitted). Proposals in the log
 // then end with ErrUnknown, all others with ErrStopped.
 //
 // # Without goroutines

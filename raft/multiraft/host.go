@@ -84,8 +84,8 @@ type Host struct {
 	replicas  sync.Map
 	lifecycle lifecycle
 	rand      lockedRand
-	// logLost is set when the log turns out to have lost entries. The host then sends no more messages.
-	logLost atomic.Bool
+	// muted is set when a log turns out to have lost entries, or to have diverged. The host then sends no more messages.
+	muted atomic.Bool
 	// inFlight is the size of the admitted, unanswered proposals of all groups.
 	inFlight atomic.Int64
 	// reads counts the unanswered reads.

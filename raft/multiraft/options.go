@@ -88,7 +88,8 @@ type Options struct {
 	// VotersWanted, if set, returns how many voters a group should have. The default is 3. It must not block.
 	VotersWanted func() int
 	// OnFatal is called once with the reason if the host stops by itself. It runs in a goroutine of
-	// its own, except with Manual.
+	// its own, except with Manual. After raft.ErrConflictsCommitted, the stores must not be used again until an operator
+	// has saved them.
 	OnFatal func(error)
 	// Observe has functions that receive durations. They must not block.
 	Observe Observers

@@ -196,7 +196,11 @@ func (w *world) startNode(id raft.NodeID) {
 		Rand:      rand.New(rand.NewPCG(uint64(id), n.boot)),
 		Logger:    slog.New(slog.NewTextHandler(testWriter{w, id}, &slog.HandlerOptions{Level: slog.LevelInfo})),
 		OnRemoved: func(key raft.ReplicaKey) { n.removed = append(n.removed, key) },
-		OnFatal:   func(error) {},
+		OnFatal: func(err error) {
+			if errors.Is(err, raft.ErrConflictsCommitted) {
+				w.t.Errorf("node %d has stopped in a correct history: %v", id, err)
+			}
+		},
 	}
 	if w.tune != nil {
 		w.tune(&opts)

@@ -331,8 +331,9 @@ func (s *Sim) deliver(m raft.Message) {
 		return
 	}
 	err := r.Core.Step(m)
-	// cutLog always marks the replica as suspect, so the core must never discover a loss by itself.
-	if errors.Is(err, raft.ErrLogCut) {
+	// cutLog always marks the replica as suspect, so the core must never discover a loss by itself. And no
+	// correct history makes a replica diverge.
+	if errors.Is(err, raft.ErrLogCut) || errors.Is(err, raft.ErrConflictsCommitted) {
 		s.fail(err)
 	}
 	if s.trace != nil {

@@ -149,6 +149,7 @@ func (e *batchEncoder) appendEntries(body *raft.AppendEntries) *flotillav1.RaftM
 	f.message.Body = &f.oneof
 	f.oneof.AppendEntries = &f.body
 	f.body.PrevLogIndex, f.body.PrevLogTerm = uint64(body.PrevLogIndex), uint64(body.PrevLogTerm)
+	f.body.PrevFingerprint = body.PrevFingerprint
 	f.body.LeaderCommit = uint64(body.LeaderCommit)
 	f.body.ReadRound = body.ReadRound
 	f.body.Sleep = body.Sleep
@@ -290,6 +291,8 @@ func decodeAppendEntries(b *flotillav1.AppendEntries) (raft.Body, error) {
 		Sleep:        b.GetSleep(),
 		NeededFrom:   raft.Index(b.GetNeededFrom()),
 		Acknowledged: raft.Index(b.GetAcknowledged()),
+
+		PrevFingerprint: b.GetPrevFingerprint(),
 	}
 	if len(b.GetEntries()) == 0 {
 		return out, nil

@@ -145,6 +145,7 @@
 //	                       only one voter (raft.go)
 //	Durable Promise        votes, terms and acknowledgements are on disk before they are sent (raft.go)
 //	LogCut                 no replica loses acknowledged entries without the log store noticing (node.go)
+//	Diverged               no replica stops because its leader has another history (node.go)
 //	One Owner              in each generation a shard belongs to one group (state.go)
 //	Replay                 a recorded decision of the controller gives the same result again (state.go)
 //	Equal Replicas         replicas with the same applied index hold the same bytes (state.go)

@@ -389,6 +389,10 @@ func (n *node) runUntilIdle() {
 		n.w.fail("LogCut", "node %d: %v", n.num, n.fatalErr)
 		return
 	}
+	if errors.Is(n.fatalErr, raft.ErrConflictsCommitted) {
+		n.w.fail("Diverged", "node %d: %v", n.num, n.fatalErr)
+		return
+	}
 	if n.fatalErr != nil {
 		n.w.note("fatal", n.num, 0, 0, n.fatalErr.Error)
 		n.crash()

@@ -634,9 +634,11 @@ type AppendEntries struct {
 	Sleep        bool                   `protobuf:"varint,6,opt,name=sleep,proto3" json:"sleep,omitempty"`
 	NeededFrom   uint64                 `protobuf:"varint,7,opt,name=needed_from,json=neededFrom,proto3" json:"needed_from,omitempty"`
 	// acknowledged is the last index that the receiver has acknowledged to this leader.
-	Acknowledged  uint64 `protobuf:"varint,8,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Acknowledged uint64 `protobuf:"varint,8,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
+	// prev_fingerprint identifies the leader's last command up to prev_log_index. It is 0 if that is unknown.
+	PrevFingerprint uint32 `protobuf:"fixed32,9,opt,name=prev_fingerprint,json=prevFingerprint,proto3" json:"prev_fingerprint,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *AppendEntries) Reset() {
@@ -721,6 +723,13 @@ func (x *AppendEntries) GetNeededFrom() uint64 {
 func (x *AppendEntries) GetAcknowledged() uint64 {
 	if x != nil {
 		return x.Acknowledged
+	}
+	return 0
+}
+
+func (x *AppendEntries) GetPrevFingerprint() uint32 {
+	if x != nil {
+		return x.PrevFingerprint
 	}
 	return 0
 }
@@ -1659,7 +1668,7 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\rlast_log_term\x18\x04 \x01(\x04R\vlastLogTerm\"G\n" +
 	"\x10RequestVoteReply\x12\x19\n" +
 	"\bpre_vote\x18\x01 \x01(\bR\apreVote\x12\x18\n" +
-	"\agranted\x18\x02 \x01(\bR\agranted\"\xaa\x02\n" +
+	"\agranted\x18\x02 \x01(\bR\agranted\"\xd5\x02\n" +
 	"\rAppendEntries\x12$\n" +
 	"\x0eprev_log_index\x18\x01 \x01(\x04R\fprevLogIndex\x12\"\n" +
 	"\rprev_log_term\x18\x02 \x01(\x04R\vprevLogTerm\x120\n" +
@@ -1670,7 +1679,8 @@ const file_flotilla_v1_raft_proto_rawDesc = "" +
 	"\x05sleep\x18\x06 \x01(\bR\x05sleep\x12\x1f\n" +
 	"\vneeded_from\x18\a \x01(\x04R\n" +
 	"neededFrom\x12\"\n" +
-	"\facknowledged\x18\b \x01(\x04R\facknowledged\"\xa9\x02\n" +
+	"\facknowledged\x18\b \x01(\x04R\facknowledged\x12)\n" +
+	"\x10prev_fingerprint\x18\t \x01(\aR\x0fprevFingerprint\"\xa9\x02\n" +
 	"\x12AppendEntriesReply\x12\x18\n" +
 	"\asuccess\x18\x01 \x01(\bR\asuccess\x12\x1f\n" +
 	"\vmatch_index\x18\x02 \x01(\x04R\n" +

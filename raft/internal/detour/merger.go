@@ -73,9 +73,10 @@ func heartbeatBefore(stub *heldMessage, m raft.Message) raft.Message {
 	a := heartbeat.Body.(*raft.AppendEntries)
 	a.Sleep = false
 	a.PrevLogIndex, a.PrevLogTerm = stub.body().PrevLogIndex, stub.body().PrevLogTerm
+	a.PrevFingerprint = stub.body().PrevFingerprint
 	if stub.Term != m.Term || stub.From != m.From {
 		// The leader of another term may not have that entry. Index 0 matches every log.
-		a.PrevLogIndex, a.PrevLogTerm = 0, 0
+		a.PrevLogIndex, a.PrevLogTerm, a.PrevFingerprint = 0, 0, 0
 	}
 	return heartbeat
 }
