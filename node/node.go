@@ -126,6 +126,9 @@ func Start(options Options) (*Node, error) {
 	if err := rejoin.FinishDeletion(options.DataDir); err != nil {
 		return nil, err
 	}
+	if err := datadir.CheckNotDiverged(vfs.Default, options.DataDir); err != nil {
+		return nil, err
+	}
 	n := &Node{options: options, logger: options.Logger, recentLog: recentLog, users: access.NewUsers(), pacer: pace.New()}
 	n.users.Hold()
 	n.life.makeContext()
@@ -325,7 +328,7 @@ func (n *Node) fail(err error) {
 }
 
 // Failed delivers the error that ends the node, if there is one: a disk has failed, or a replica has encountered a log
-// entry that it can neither apply nor skip. The caller then has to stop the process.
+// entry that it can neither apply nor skip, or has another history than its leader. The caller then has to stop the process.
 func (n *Node) Failed() <-chan error { return n.life.failed }
 
 // Addresses returns the addresses at which others reach the node.

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/flotilla-kv/flotilla/gossip"
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
 	"github.com/flotilla-kv/flotilla/internal/base/wakeup"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
@@ -173,7 +174,7 @@ func (h *Host) openRaft(creds credentials.TransportCredentials) error {
 		OnDifference: h.replicasDiffer,
 		OnRemoved:    h.replicaRemoved,
 		OnPartners:   func() { wakeup.Send(h.peersChanged) },
-		OnFatal:      h.lifetime.fail,
+		OnFatal:      func(err error) { h.lifetime.fail(datadir.MarkIfDiverged(o.fs, o.Dir, err)) },
 		Lateness:     h.transport.Lateness,
 		Limits:       o.limits,
 		Appliers:     o.appliers,

@@ -36,6 +36,9 @@ func (s *stores) open(o Options, onFatal func(error), onFlushed func(), onDamage
 	if err := datadir.OfHost().Check(o.fs, o.Dir); err != nil {
 		return err
 	}
+	if err := datadir.CheckNotDiverged(o.fs, o.Dir); err != nil {
+		return err
+	}
 	s.logDamaged = make(chan struct{}, 1)
 	s.log, err = logstore.Open(logstore.Options{
 		Dir: o.fs.PathJoin(o.Dir, datadir.LogDir), FS: o.fs, Logger: o.Logger, OnFatal: onFatal,

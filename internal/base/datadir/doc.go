@@ -2,6 +2,7 @@
 // DIR/state. Flotilla's nodes and the hosts of package rsm share them.
 //
 // It lists all names that they use there (Layout), and refuses a new directory in which one is taken.
-// It refuses two stores that do not belong together. It also tells a damaged log which entries the state has already
+// It refuses two stores that do not belong together, and those with a history that the cluster has lost.
+// It also tells a damaged log which entries the state has already
 // applied, so that the log can drop them.
 package datadir

@@ -22,6 +22,8 @@ const (
 	CheckedFile = "checked"
 	// DecisionsFile is the ledger of a host of package rsm.
 	DecisionsFile = "decisions"
+	// DivergedFile says in words that a replica has another history than its leader. Only an operator removes it.
+	DivergedFile = "diverged"
 
 	// Ballast reserves disk space for a start, and DeletesBallast for deleting data.
 	Ballast        = "ballast"
@@ -41,6 +43,8 @@ const (
 	DifferencesFile = "differences"
 	// LostKeysFile has a line of text for each key, or range of keys, that a recovery has deleted on the node.
 	LostKeysFile = "lost-keys"
+	// NewerUsersFile has the users that the node knew, if a recovery of the config group may have lost their last change.
+	NewerUsersFile = "newer-users.acl"
 	// ClientsFile lists the clients of the last few days, for flotilla access status. Nothing else depends on it.
 	ClientsFile = "clients.json"
 	// NewClientsFile is renamed to ClientsFile once it is complete.
@@ -56,12 +60,12 @@ type Layout []string
 
 // OfNode returns the layout of a node's data directory.
 func OfNode() Layout {
-	return Layout{CheckedFile, Ballast, DeletesBallast, RunningMark, DiskErrorMark, DeletingMark, FailuresFile, FindingsFile,
-		DifferencesFile, LostKeysFile, ClientsFile, NewClientsFile, EtcdRosterFile, etcdSnapshotsDir}
+	return Layout{CheckedFile, DivergedFile, Ballast, DeletesBallast, RunningMark, DiskErrorMark, DeletingMark, FailuresFile, FindingsFile,
+		DifferencesFile, LostKeysFile, NewerUsersFile, ClientsFile, NewClientsFile, EtcdRosterFile, etcdSnapshotsDir}
 }
 
 // OfHost returns the layout of the directory of a host of package rsm.
-func OfHost() Layout { return Layout{CheckedFile, DecisionsFile} }
+func OfHost() Layout { return Layout{CheckedFile, DivergedFile, DecisionsFile} }
 
 // store is one of the two stores of a data directory.
 type store struct{ dir, kind string }
@@ -189,7 +193,7 @@ func DeleteNode(fs vfs.FS, dir string) error {
 			return err
 		}
 	}
-	for _, name := range []string{RunningMark, DiskErrorMark, FailuresFile, CheckedFile, FindingsFile} {
+	for _, name := range []string{RunningMark, DiskErrorMark, FailuresFile, CheckedFile, FindingsFile, DivergedFile} {
 		if err := fs.Remove(fs.PathJoin(dir, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
