@@ -168,7 +168,8 @@ func isTransient(err error) bool {
 // Token returns the fencing token. It is greater than that of every earlier holder of this lock, and never 0. Send it
 // with each write to another system, and let that system refuse a token that is lower than one it has seen.
 //
-// Tokens may begin lower again in a cluster that was restored from a backup, or recovered with a loss of data.
+// Tokens keep rising after a restore, and from feature level 8 on also after a recovery that has lost writes. They then
+// continue from a number that the cluster derives from its clocks.
 func (l *Lock) Token() uint64 { return l.token }
 
 // Held returns a condition for Txn.If and Tx.Require, in the lock's database. It is true if the holder still has the

@@ -12,7 +12,7 @@ func allMutants() []*mutant {
 		failoverMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), readRuleMutants(), collectionMutants(), fieldMutants(), probationMutants(), joiningMutants(), fileMutants(), wrongCopyMutants(),
-		voteMutants(), speedMutants(), reliefMutants(), maintenanceMutants(), verificationMutants(),
+		voteMutants(), lostWriteMutants(), speedMutants(), reliefMutants(), maintenanceMutants(), verificationMutants(),
 		stringMutants(), backupMutants(), insertMutants(), slipMutants(), importMutants(), importFileMutants(),
 		clientMutants(), userMutants(), guardMutants(), userLimitMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), promiseMutants(), partitionMutants(), ownerMutants(), rsmMutants(), rsmGuardMutants(),

@@ -65,6 +65,7 @@
 //	merged_scan.go, name_cache.go, name_reader.go               one page for several shards, from the cache of names
 //	count_keys.go, count_expiring.go                            estimates of the number of keys
 //	loss.go, loss_backlog.go                                    keys that a recovery has deleted, and the entries after that
+//	versions.go                                                 skips the versions of lost writes
 //	restore.go                                                  rebuilds the memory after a start or a snapshot
 //
 // # Feature levels
@@ -279,7 +280,8 @@
 // answered BUSY. From level 7 on it ends the export, or waits until an imported copy is verified; see move_clear.go.
 //
 // If a group, or the config group, was recovered from an earlier state, the group's shards may
-// disagree with the shard table. Settle entries make them agree; see settle.go.
+// disagree with the shard table. Settle entries make them agree; see settle.go. From level 8 on, the shards of a
+// recovered group also skip the versions that the lost writes may have had; see versions.go.
 //
 // # History
 //
@@ -353,7 +355,7 @@
 //	resolve  number of the prepare | verdict 1 | moment v
 //	ask      number of the decide | moment v
 //	forget   numbers of decides | moment v
-//	settled  floor of the membership uv
+//	settled  floor of the membership uv | from level 8 on: ID of the order uv
 //	31 close     name of the backup bytes | 1 if it only checks
 //	32 open      name of the backup bytes | 1 (0 if empty, 1 restored, 2 delete all keys, 3 restored, but not yet,
 //	             4 thaw) | round uv, unless it is 0 (from level 4 on)
@@ -382,6 +384,7 @@
 //	'g'                                               the group: version 1 (3, or 4 from level 2 on) | born 1 | time v
 //	                                                  | last incarnation uv | version 4: feature level uv | moment, as the difference to time v
 //	                                                  | floor of the membership when its shards were last settled uv
+//	                                                  | from level 8 on: floor when they last skipped versions uv | ID of the last order to settle uv
 //	                                                  | if one of them is set: name of the backup that is being restored bytes | time of the last backup v
 //	                                                  | name of the last backup that was restored bytes | from level 5 on: followed archive bytes
 //	                                                  | if it is closed, but not for a restore: the other fields of its Closure

@@ -51,6 +51,7 @@ func FuzzDecodeCommand(f *testing.F) {
 	f.Add(EncodeCommand(&RaiseLevel{Level: protocol.Highest}))
 	f.Add(EncodeCommand(&EndSessions{Cutoff: epoch}))
 	f.Add(EncodeCommand(&Settled{Floor: 3}))
+	f.Add(EncodeCommand(&Settled{Floor: 3, Order: 9}))
 	f.Add(EncodeCommand(&MoveEntry{Kind: MoveActivate, Moment: epoch, Decisions: []*Decision{{Home: stepNumber(0, 1), Verdict: VerdictComparesHold, Participants: []TxnNumber{stepNumber(1, 1)}}}}))
 	for _, c := range fuzzedSteps() {
 		f.Add(EncodeCommand(c))

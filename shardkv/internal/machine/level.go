@@ -26,6 +26,10 @@ func (m *Machine) raiseLevel(c *RaiseLevel) *Answer {
 		// on several shards.
 		m.state.SettledFloor = m.floor
 	}
+	if m.state.Level < protocol.Level8 && c.Level >= protocol.Level8 {
+		// A recovery that is over must not interrupt watches now.
+		m.state.lostWrites.floor = m.state.SettledFloor
+	}
 	m.state.Level = max(m.state.Level, c.Level)
 	m.raiseMoment(m.state.Time)
 	return new(Answer)

@@ -283,6 +283,9 @@ func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer
 	sh.Unverified = true
 	sh.historyBegin = c.Writes
 	m.save(sh)
+	if m.state.mayHaveLostMove(c.ID, m.floor) {
+		m.skipLostVersions(sh)
+	}
 	m.beginServing(sh, c.Time)
 	return new(Answer)
 }

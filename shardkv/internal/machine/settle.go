@@ -31,6 +31,7 @@ func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*An
 		m.endExport(b, sh, ShardOwned)
 		sh.Generation = c.Generation
 		sh.Migration = max(sh.Migration, c.ID)
+		m.skipLostVersions(sh)
 		if !wasServed {
 			m.beginServing(sh, handOffTime)
 		}
@@ -59,10 +60,6 @@ func (m *Machine) dropShard(b *statestore.Batch, c *MoveEntry, sh *Shard) {
 	sh.Peer = c.Peer
 }
 
-// writesPerGeneration is multiplied by the generation to get the initial write count of a recreated shard. This keeps
-// new versions above any that the lost copies may have assigned, because clients rely on increasing versions.
-const writesPerGeneration = 1 << 32
-
 // remakeShard recreates a lost shard without keys.
 func (m *Machine) remakeShard(c *MoveEntry, sh *Shard) {
 	m.state.lastIncarnation++
@@ -71,8 +68,6 @@ func (m *Machine) remakeShard(c *MoveEntry, sh *Shard) {
 	sh.Incarnation = m.state.lastIncarnation
 	sh.Migration = max(sh.Migration, c.ID)
 	sh.sessions = newSessions(new(tally))
-	sh.Writes = m.versionBase() + c.Generation*writesPerGeneration
-	sh.historyBegin = sh.Writes
-	m.save(sh)
+	m.restartVersions(sh, m.versionBase()+c.Generation*writesPerGeneration)
 	m.beginServing(sh, 0 /* handOffTime */)
 }
