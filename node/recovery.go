@@ -4,6 +4,7 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/recovery"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Remains describes what is left of the config group in a stopped node's data dir.
@@ -11,6 +12,9 @@ type Remains struct {
 	Name      string
 	Node      raft.NodeID
 	ClusterID string
+	// Access has the users in the node's last shard map. Its Revision is the entry of the config group that changed
+	// them last, which the node's own replica may lack.
+	Access shardmap.Access
 	// Replica is the node's replica of the config group. If it is 0, there is none, and the fields
 	// below are not set.
 	Replica raft.ReplicaID
@@ -46,7 +50,7 @@ func InspectConfig(dataDir string) (*Remains, error) {
 		return nil, err
 	}
 	return &Remains{
-		Name: r.Name, Node: r.Node, ClusterID: r.ClusterID, Follow: r.Follow,
+		Name: r.Name, Node: r.Node, ClusterID: r.ClusterID, Access: r.Access, Follow: r.Follow,
 		Replica: r.Replica, Last: r.Last, LastTerm: r.LastTerm, Cut: r.Cut, Voters: r.Voters, State: r.State,
 		Damaged: r.Damaged, Unreadable: r.Unreadable, Replayable: r.Replayable,
 	}, err

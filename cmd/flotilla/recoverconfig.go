@@ -34,7 +34,8 @@ their majority.
     unless no other is left. Run the command there with --accept-loss, and for a
     damaged state also with --use-damaged. It prints the command for step 4.
  4. Run that command on every other data directory.
- 5. Start all nodes, and restart programs that use the Go client.
+ 5. Start all nodes, and restart programs that use the Go client. If a node has
+    saved newer users in step 3 or 4, apply them as it said.
  6. Run "flotilla status". Recover groups without a leader with
     "flotilla group recover". Then remove the lost nodes with
     "flotilla node remove".
@@ -63,21 +64,11 @@ the mistake before step 5, repeat step 4 with --instead.`,
 		if *instead && *follow == "" {
 			return usagef("--instead needs --follow")
 		}
-		if *lastEntry != "" {
-			if err := checkNoLaterLog(*dir, *follow, *lastEntry); err != nil {
-				return err
-			}
+		if *lastEntry != "" && *follow == "" {
+			return usagef("--last-entry needs --follow")
 		}
 		if *follow != "" {
-			followConfig := node.FollowConfig
-			if *instead {
-				followConfig = node.FollowConfigInstead
-			}
-			if err := followConfig(*dir, *follow); err != nil {
-				return err
-			}
-			_, err := fmt.Fprintln(out, "this node now belongs to the recovered cluster: start it")
-			return err
+			return followRecovery(out, *dir, *follow, *lastEntry, *instead)
 		}
 		remains, err := node.InspectConfig(*dir)
 		if err != nil {
@@ -97,6 +88,7 @@ the mistake before step 5, repeat step 4 with --instead.`,
 		if !*acceptLoss {
 			return fmt.Errorf("nothing was changed; add --accept-loss to continue the config group from node %s", remains.Name)
 		}
+		ownLast := remains.Last
 		recoverConfig := node.RecoverConfig
 		if *useDamaged && remains.Damaged {
 			recoverConfig = node.RecoverDamagedConfig
@@ -108,6 +100,8 @@ the mistake before step 5, repeat step 4 with --instead.`,
 		if err != nil {
 			return err
 		}
+		// The node may have fetched a shard map that its own replica had not reached.
+		saveNewerUsers(out, *dir, remains.Access, ownLast)
 		_, err = fmt.Fprintf(out, "\nthe config group continues from this node. Run this on the data directory of each other remaining node:\n"+
 			"  flotilla config recover --data-dir DIR --last-entry %d:%d --follow %s\nThen start all nodes and run flotilla status.\n"+
 			"If you make backups, run flotilla backup create LOCATION --take-over once: they belong to the cluster id from before.\n",
@@ -117,22 +111,41 @@ the mistake before step 5, repeat step 4 with --instead.`,
 	return command
 }
 
-// checkNoLaterLog returns an error if following a recovery would delete a log of the config group that is more
-// recent than the recovered node's. A damaged log or state does not count, because it is the last choice for a
-// recovery.
-func checkNoLaterLog(dir, follow, lastEntry string) error {
-	if follow == "" {
-		return usagef("--last-entry needs --follow")
-	}
+// followRecovery makes the node in dir follow a recovery. The argument lastEntry may be empty.
+func followRecovery(out io.Writer, dir, follow, lastEntry string, instead bool) error {
 	var term raft.Term
 	var index raft.Index
-	if _, err := fmt.Sscanf(lastEntry+"\n", "%d:%d\n", &term, &index); err != nil {
+	if _, err := fmt.Sscanf(lastEntry+"\n", "%d:%d\n", &term, &index); err != nil && lastEntry != "" {
 		return usagef("--last-entry %q: want TERM:INDEX", lastEntry)
 	}
-	r, err := node.InspectConfig(dir)
-	if err != nil {
-		return fmt.Errorf("cannot compare the logs (leave out --last-entry to follow anyway): %w", err)
+	remains, err := node.InspectConfig(dir)
+	if lastEntry != "" {
+		if err != nil {
+			return fmt.Errorf("cannot compare the logs (leave out --last-entry to follow anyway): %w", err)
+		}
+		if err := checkNoLaterLog(remains, follow, term, index); err != nil {
+			return err
+		}
 	}
+	followConfig := node.FollowConfig
+	if instead {
+		followConfig = node.FollowConfigInstead
+	}
+	if err := followConfig(dir, follow); err != nil {
+		return err
+	}
+	// The node keeps its users until it starts. If it has followed before, it may have started since.
+	if remains != nil && !strings.HasSuffix(follow, "/"+remains.ClusterID) {
+		saveNewerUsers(out, dir, remains.Access, index)
+	}
+	_, err = fmt.Fprintln(out, "this node now belongs to the recovered cluster: start it")
+	return err
+}
+
+// checkNoLaterLog returns an error if following a recovery would delete a log of the config group that is more
+// recent than the recovered node's, which ends with the given entry. A damaged log or state does not count, because it is the
+// last choice for a recovery.
+func checkNoLaterLog(r *node.Remains, follow string, term raft.Term, index raft.Index) error {
 	oldCluster, newCluster, _ := strings.Cut(follow, "/")
 	followsOldCluster := r.ClusterID != newCluster && strings.HasPrefix(r.Follow, oldCluster+"/")
 	sameHistory := r.ClusterID == oldCluster || followsOldCluster
@@ -187,7 +200,7 @@ func printRemains(out io.Writer, r *node.Remains) {
 	}
 	fmt.Fprintln(out, "if the config group continues from this node:\n"+
 		"- decisions that did not reach this node are lost\n"+
-		"- a deleted user or an old password may work again, so check flotilla user list afterwards\n"+
+		"- a deleted user or an old password may work again, unless another node knows of the change\n"+
 		"- programs that use the Go client fail until you restart them\n"+
 		"- nodes, groups and shard moves that this node does not know are found again when their nodes start\n"+
 		"- repeat commands that may be lost, such as a drain or a removal")

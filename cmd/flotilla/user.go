@@ -130,8 +130,7 @@ everything. To lock one out before that, run "flotilla user set NAME off".`,
 }
 
 func deleteUsers(ctx context.Context, g *globals, out, stderr io.Writer, names []string) error {
-	response, err := changeAccess(ctx, g, &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_DeleteUsers{
-		DeleteUsers: &flotillav1.DeleteUsers{Names: report.ConvertAll(names, bytesOf)}}, Confirm: true})
+	response, err := changeAccess(ctx, g, deleteUsersRequest(names))
 	if err != nil {
 		return err
 	}
@@ -154,6 +153,11 @@ func deleteUsers(ctx context.Context, g *globals, out, stderr io.Writer, names [
 		return fmt.Errorf("there is no user %s: see flotilla user list", joinWords(report.ConvertAll(names, func(name string) string { return fmt.Sprintf("%q", name) }), "or"))
 	}
 	return fmt.Errorf("%d of the %d users did not exist", len(names)-deleted, len(names))
+}
+
+func deleteUsersRequest(names []string) *flotillav1.ChangeAccessRequest {
+	return &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_DeleteUsers{
+		DeleteUsers: &flotillav1.DeleteUsers{Names: report.ConvertAll(names, bytesOf)}}, Confirm: true}
 }
 
 func bytesOf(text string) []byte { return []byte(text) }

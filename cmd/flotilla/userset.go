@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -51,9 +52,10 @@ Above the rate, its connections take turns. A connection beyond the limit gets a
 error and is closed. A limit stays until you set it to 0, even after the rule reset.
 --file removes the limits that the line of a user lacks.
 
-With --file, each user in the file is replaced as a whole, and other users stay.
-The file has lines as "flotilla user list" and Redis' ACL LIST print them. A line
-that has only limits changes no rights. If a line is wrong, nothing is changed.`,
+With --file, each user in the file is replaced as a whole, and other users stay
+unless you add --delete-others. The file has lines as "flotilla user list" and Redis'
+ACL LIST print them. A line that has only limits changes no rights. If a line is wrong,
+nothing is changed.`,
 		Example: `  flotilla user set ops 'on ~* &* +@all'
   flotilla user set app 'on ~app:* &app:* +@all -@dangerous' --generate-password
   flotilla user set app -@scripting
@@ -66,6 +68,8 @@ that has only limits changes no rights. If a line is wrong, nothing is changed.`
 			switch fromFile := c.Flags().Changed("file"); {
 			case fromFile && len(args) > 0:
 				return usagef("unexpected argument %q: with --file, the names and rules are in the file", args[0])
+			case !fromFile && s.deleteOthers:
+				return usagef("--delete-others needs --file")
 			case fromFile:
 				return s.load(c.Context(), c.InOrStdin())
 			case len(args) == 0:
@@ -83,6 +87,7 @@ that has only limits changes no rights. If a line is wrong, nothing is changed.`
 	command.Flags().StringVar(&s.passwordFile, "password-file", "", "add the password in this `FILE`")
 	command.Flags().BoolVar(&s.generatePassword, "generate-password", false, "add a random password, and print only that; it cannot be shown again")
 	command.Flags().StringVar(&s.file, "file", "", "replace the users that are in this `FILE`; - is the standard input")
+	command.Flags().BoolVar(&s.deleteOthers, "delete-others", false, "with --file, also delete the users that are not in the file, except default")
 	command.MarkFlagsMutuallyExclusive("file", "password-file", "generate-password")
 	command.Flags().String(access.MaxRate, "", "allow `N` commands a second at each node; 0 means unlimited")
 	command.Flags().String(access.MaxConnections, "", "allow `N` connections to each node; 0 means unlimited")
@@ -123,6 +128,7 @@ type userSetter struct {
 	g                  *globals
 	file, passwordFile string
 	generatePassword   bool
+	deleteOthers       bool
 	out, stderr        io.Writer
 	// unconfirmed lists the nodes that may not have received the changes.
 	unconfirmed []string
@@ -133,6 +139,8 @@ type usersSetJSON struct {
 	// Password is only set with --generate-password.
 	Password         string   `json:"password"`
 	UnconfirmedNodes []string `json:"unconfirmed_nodes,omitempty"`
+	// Deleted is only set with --delete-others.
+	Deleted []string `json:"deleted,omitempty"`
 }
 
 func (s *userSetter) setOne(ctx context.Context, c userfile.Change) error {
@@ -181,15 +189,22 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 	if err != nil {
 		return fmt.Errorf("--file %s: %w; nothing was changed", s.file, err)
 	}
-	if len(changes) == 0 {
+	if len(changes) == 0 && !s.deleteOthers {
 		fmt.Fprintf(s.stderr, "flotilla: warning: --file %s has no users. If you expected some, check the command that wrote it\n", s.file)
 	}
 	// A caller that may not list the users leaves their other limits in place.
 	before, err := getUsers(ctx, s.g)
-	if err != nil && !admin.IsDenied(err) {
+	if err != nil && (s.deleteOthers || !admin.IsDenied(err)) {
 		return err
 	}
 	ownName := s.g.cluster.UserName()
+	var others []string
+	if s.deleteOthers {
+		others = before.namesMissingIn(changes)
+		if err := s.delete(ctx, others); err != nil {
+			return err
+		}
+	}
 	// Change the caller's own user last, because it may lose the right to change the others.
 	if i := slices.IndexFunc(changes, func(c userfile.Change) bool { return c.Name == ownName }); i >= 0 {
 		changes = slices.Concat(changes[:i], changes[i+1:], changes[i:i+1])
@@ -210,7 +225,34 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 		}
 	}
 	defer s.warn(ctx, changes)
-	return s.print(usersSetJSON{Users: report.ConvertAll(changes, func(c userfile.Change) string { return c.Name })}, "set "+report.CountWithNoun(len(changes), "user"))
+	text := "set " + report.CountWithNoun(len(changes), "user")
+	if len(others) > 0 {
+		text += ", and deleted " + joinWords(report.ConvertAll(others, report.PrintableKey), "and")
+	}
+	return s.print(usersSetJSON{Users: report.ConvertAll(changes, func(c userfile.Change) string { return c.Name }), Deleted: others}, text)
+}
+
+// namesMissingIn returns the names of the users that no change names, except that of the user default.
+func (us userList) namesMissingIn(changes []userfile.Change) (names []string) {
+	for _, u := range us.all {
+		if u.Name != access.Default && !slices.ContainsFunc(changes, func(c userfile.Change) bool { return c.Name == u.Name }) {
+			names = append(names, u.Name)
+		}
+	}
+	return names
+}
+
+// delete deletes the users of --delete-others.
+func (s *userSetter) delete(ctx context.Context, names []string) error {
+	if ownName := s.g.cluster.UserName(); slices.Contains(names, ownName) {
+		return fmt.Errorf("--delete-others would delete your own user %q: use a node's certificate; nothing was changed", ownName)
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	response, err := changeAccess(ctx, s.g, deleteUsersRequest(names))
+	s.unconfirmed = response.GetUnconfirmedNodes()
+	return err
 }
 
 // limitsMissingIn returns the rules of those limits of a user that a change does not name.
@@ -226,15 +268,21 @@ func (us userList) limitsMissingIn(c userfile.Change) []string {
 }
 
 func (s *userSetter) readFile(stdin io.Reader) ([]userfile.Change, error) {
-	if s.file == "-" {
-		return userfile.Read(stdin)
+	file := stdin
+	if s.file != "-" {
+		f, err := os.Open(s.file)
+		if err != nil {
+			return nil, err
+		}
+		defer f.Close()
+		file = f
 	}
-	f, err := os.Open(s.file)
-	if err != nil {
-		return nil, err
+	buffered := bufio.NewReader(file)
+	// A list always has a line for the user default. An empty file is what a failed command leaves.
+	if _, err := buffered.Peek(1); errors.Is(err, io.EOF) && s.deleteOthers {
+		return nil, errors.New("the file is empty, so --delete-others would delete all users")
 	}
-	defer f.Close()
-	return userfile.Read(f)
+	return userfile.Read(buffered)
 }
 
 // send applies one change. Only the last one asks the nodes for confirmations, which cover the earlier changes too.

@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/multiraft"
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 	"github.com/flotilla-kv/flotilla/shardctrler"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // Remains describes what is left of the config group in a stopped node's data dir. node.Remains explains the exported
@@ -35,6 +36,7 @@ type Remains struct {
 	Damaged    bool
 	Unreadable bool
 	Replayable bool
+	Access     shardmap.Access
 
 	// membership is the latest membership of the config group.
 	membership raft.Membership
@@ -83,13 +85,16 @@ func inspect(fs vfs.FS, log *logstore.Store, dataDir string) (*Remains, error) {
 	if n := len(identity.Before); identity.Recovery != nil && n > 0 {
 		r.Follow = identity.Before[n-1] + followSeparator + identity.ClusterID
 	}
+	if m, err := shardctrler.DecodeMap(identity.LastNodes); err == nil {
+		r.Access = m.Access
+	}
 	key, exists := ConfigReplica(log)
 	if !exists {
 		return r, nil
 	}
 	state, err := log.Load(key)
 	if err != nil {
-		return nil, err
+		return r, err
 	}
 	r.Replica = key.Replica
 	r.Last = state.Last
@@ -97,7 +102,7 @@ func inspect(fs vfs.FS, log *logstore.Store, dataDir string) (*Remains, error) {
 	r.Replayable = state.First <= 1
 	r.LastTerm, err = log.Reader(key).Term(state.Last)
 	if err != nil {
-		return nil, err
+		return r, err
 	}
 	states, err := openStoppedStates(fs, dataDir, log)
 	if err != nil {

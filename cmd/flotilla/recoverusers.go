@@ -1,0 +1,50 @@
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"path/filepath"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/datadir"
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// saveNewerUsers keeps the users that the node in dir knows, if they have changed after the last entry of the recovered
+// config group, and prints how to apply them. That entry is 0 if it is unknown. The node forgets these users at its next
+// start, and a deleted user could then log in again. A recovery must not fail for their sake, so an error is only printed.
+func saveNewerUsers(out io.Writer, dir string, known shardmap.Access, recoveredLast raft.Index) {
+	if known.Revision <= uint64(recoveredLast) {
+		return
+	}
+	fmt.Fprintf(out, "this node knows the users as of entry %d, and the recovery may have lost their last changes.\n", known.Revision)
+	path := filepath.Join(dir, datadir.NewerUsersFile)
+	if err := writeUsers(path, known); err != nil {
+		fmt.Fprintf(out, "They could not be saved, so check flotilla user list when the cluster runs: %v\n", err)
+		return
+	}
+	fmt.Fprintf(out, "When the cluster runs, apply them. If several nodes say so, take the one with the highest entry:\n"+
+		"  flotilla user set --delete-others --file %s\n", shellQuote(path))
+	if known.Enforced {
+		fmt.Fprintln(out, "  flotilla access enforce")
+	}
+}
+
+func writeUsers(path string, known shardmap.Access) error {
+	var text bytes.Buffer
+	fmt.Fprintf(&text, "# The users as of entry %d of the config group.\n", known.Revision)
+	for _, stored := range known.Users {
+		u := access.Parse(stored.Name, stored.Rules)
+		u.Revision = stored.Revision
+		if err := userfile.Write(&text, u); err != nil {
+			return err
+		}
+	}
+	return disk.WriteFile(disk.Private(vfs.Default), path, text.Bytes())
+}
