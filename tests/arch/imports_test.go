@@ -181,7 +181,7 @@ var allowedImports = map[string][]string{
 	"node/internal/probation":    {"api/flotilla/v1", "internal/base/datadir", "internal/base/disk", "internal/base/filecheck", "internal/base/tick", "raft", "internal/base/oldtext"},
 	"node/internal/pull":         {"api/flotilla/v1", "node/internal/clusterview", "raft", "raft/multiraft", "shardctrler/shardmap"},
 	"node/internal/readiness":    {"api/flotilla/v1", "internal/base/tick", "node/internal/clusterview", "raft", "raft/multiraft", "shardctrler/shardmap", "internal/base/waits"},
-	"node/internal/recovery":     {"internal/base/datadir", "raft", "raft/logstore", "raft/multiraft", "raft/statestore", "shardctrler"},
+	"node/internal/recovery":     {"internal/base/datadir", "raft", "raft/logstore", "raft/multiraft", "raft/statestore", "shardctrler", "shardctrler/shardmap"},
 	"node/internal/redisbackend": {"client", "internal/base/keyname", "internal/keys/follow", "node/internal/clusterview", "node/internal/ownclient", "node/internal/shortcut", "raft", "raft/multiraft", "resp", "shardctrler", "shardctrler/shardmap"},
 	"node/internal/rejoin":       {"api/flotilla/v1", "gossip", "internal/base/datadir", "internal/base/disk", "raft"},
 	"node/internal/restartcheck": {},

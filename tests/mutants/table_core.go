@@ -80,7 +80,7 @@ func coreMutants() []*mutant {
 		{
 			name:    "late-append-truncates",
 			breaks:  "entries are only removed after a conflict: a late AppendEntries does not truncate the log",
-			changes: in("raft/append_entries.go", "if isStored || isCommitted {", "if _, _ = isStored, isCommitted; e.Index <= r.log.commit {"),
+			changes: in("raft/append_entries.go", "if storedTerm != e.Term {", "if storedTerm != e.Term || true {"),
 			killers: by(raft, "TestTruncateOnlyOnConflict"),
 		},
 		{

@@ -44,7 +44,7 @@ func lostWriteMutants() []*mutant {
 		{
 			name:    "recovery-repeats-versions",
 			breaks:  "versions rise after a recovery",
-			changes: in("shardkv/internal/machine/machine.go", "m.skipAfterRecovery()", ""),
+			changes: in("shardkv/internal/machine/machine.go", "skipAfterRecovery(m)", ""),
 			killers: by("./cmd/flotilla", "TestVersionsAndTokensRiseAfterARecovery"),
 		},
 		{

@@ -284,7 +284,7 @@ func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer
 	sh.historyBegin = c.Writes
 	m.save(sh)
 	if m.state.mayHaveLostMove(c.ID, m.floor) {
-		m.skipLostVersions(sh)
+		skipLostVersions(m, sh)
 	}
 	m.beginServing(sh, c.Time)
 	return new(Answer)

@@ -31,7 +31,7 @@ func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*An
 		m.endExport(b, sh, ShardOwned)
 		sh.Generation = c.Generation
 		sh.Migration = max(sh.Migration, c.ID)
-		m.skipLostVersions(sh)
+		skipLostVersions(m, sh)
 		if !wasServed {
 			m.beginServing(sh, handOffTime)
 		}
@@ -68,6 +68,6 @@ func (m *Machine) remakeShard(c *MoveEntry, sh *Shard) {
 	sh.Incarnation = m.state.lastIncarnation
 	sh.Migration = max(sh.Migration, c.ID)
 	sh.sessions = newSessions(new(tally))
-	m.restartVersions(sh, m.versionBase()+c.Generation*writesPerGeneration)
+	restartVersions(m, sh, m.versionBase()+c.Generation*writesPerGeneration)
 	m.beginServing(sh, 0 /* handOffTime */)
 }

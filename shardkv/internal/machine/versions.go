@@ -38,14 +38,14 @@ type lostWrites struct {
 
 // skipAfterRecovery makes all copies that have a write count skip versions, if the group was recovered since the last
 // entry. A copy that was handed off counts too, because the lost entries may have taken it back.
-func (m *Machine) skipAfterRecovery() {
+func skipAfterRecovery(m *Machine) {
 	if m.state.Level < protocol.Level8 || m.state.lostWrites.floor == m.floor {
 		return
 	}
 	m.state.lostWrites.floor = m.floor
 	for _, sh := range m.sortedShards {
 		if sh.State.Serves() || sh.State == ShardHandedOff {
-			m.skipLostVersions(sh)
+			skipLostVersions(m, sh)
 		}
 	}
 }
@@ -57,14 +57,14 @@ func (r *GroupRecord) mayHaveLostMove(id MigrationID, floor raft.ReplicaID) bool
 
 // skipLostVersions raises a shard's write count above the versions of lost writes, from level 8 on. Two recoveries can
 // begin with the same count, so it also follows the clock.
-func (m *Machine) skipLostVersions(sh *Shard) {
+func skipLostVersions(m *Machine, sh *Shard) {
 	if m.state.Level >= protocol.Level8 {
-		m.restartVersions(sh, max(sh.Writes+writesPerGeneration, m.versionBase()))
+		restartVersions(m, sh, max(sh.Writes+writesPerGeneration, m.versionBase()))
 	}
 }
 
 // restartVersions sets a shard's write count, and begins its history there.
-func (m *Machine) restartVersions(sh *Shard, writes uint64) {
+func restartVersions(m *Machine, sh *Shard, writes uint64) {
 	sh.Writes = writes
 	sh.historyBegin = writes
 	// Readers must learn where the history begins now.
