@@ -1,6 +1,7 @@
 package raft_test
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -35,6 +36,20 @@ func TestAHeartbeatIsAcknowledgedOnlyAsFarAsBothHaveCommitted(t *testing.T) {
 		heartbeat := &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 1, LeaderCommit: leaderCommit}
 		if reply := stepAtFollower[*raft.AppendEntriesReply](t, heartbeat); reply.MatchIndex != want {
 			t.Errorf("with LeaderCommit %d, MatchIndex is %d, want %d", leaderCommit, reply.MatchIndex, want)
+		}
+	}
+}
+
+// A leader of release 0.7.0 sends no fingerprints.
+func TestAnotherTermAtACommittedIndexIsReported(t *testing.T) {
+	for name, a := range map[string]*raft.AppendEntries{
+		"heartbeat": {PrevLogIndex: 2, PrevLogTerm: 4},
+		"entry":     {PrevLogIndex: 1, PrevLogTerm: 1, Entries: []raft.Entry{{Index: 2, Term: 4, Kind: raft.EntryNoop}}},
+	} {
+		g := newLedGroup(t, 3)
+		g.propose(1, "a")
+		if err := g.core(2).Step(raft.Message{Group: rafttest.Group, From: 3, To: 2, Term: 5, Body: a}); !errors.Is(err, raft.ErrConflictsCommitted) {
+			t.Errorf("%s: Step returned %v, want ErrConflictsCommitted", name, err)
 		}
 	}
 }

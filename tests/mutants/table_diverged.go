@@ -9,7 +9,7 @@ func lostWriteMutants() []*mutant {
 			name:    "diverged-terms-not-compared",
 			breaks:  stops,
 			changes: in("raft/divergence.go", "err == nil && term != leaderTerm", "err == nil && term != leaderTerm && false"),
-			killers: forks,
+			killers: by("./raft", "TestAnotherTermAtACommittedIndexIsReported"),
 		},
 		{
 			name:    "diverged-fingerprints-not-compared",

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
@@ -35,5 +36,15 @@ func TestWhichOldCopiesAreSettled(t *testing.T) {
 	order.Groups[2] = uint64(ownGroup)
 	if entries := (&Holdings{shards: holdings.shards[2:3]}).AdoptTable(ownGroup, 100, order); len(entries) != 1 || entries[0].(*machine.MoveEntry).Peer != ownGroup {
 		t.Errorf("the entries for shard 2 are %+v, want one that gives it to this group", entries)
+	}
+}
+
+// A replica of release 0.7.0 cannot decode the order.
+func TestSettledNamesItsOrderFromLevel8(t *testing.T) {
+	for level, want := range map[uint32]machine.Settled{protocol.Level7: {Floor: 4}, protocol.Level8: {Floor: 4, Order: 9}} {
+		holdings := Holdings{isRecovered: true, floor: 4, level: level}
+		if got := holdings.AdoptTable(2, 9, new(flotillav1.Settle))[0].(*machine.Settled); *got != want {
+			t.Errorf("at level %d the command is %+v, want %+v", level, *got, want)
+		}
 	}
 }
