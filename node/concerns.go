@@ -29,6 +29,7 @@ func (n *Node) concerns() []*flotillav1.Concern {
 		concern.Other.Warnings(n.peerMemory.Warnings(n.admission.Budget().Peak)...),
 		concern.Other.Warnings(neighbours.ClusterNameWarnings(n.options.ClusterName, n.gossip.CurrentMap())...),
 		concern.Other.Warnings(n.gossip.SplitWarnings(n.view.Self(), n.transport.Alive)...),
+		concern.Other.Warnings(n.security.Warnings()...),
 		concern.MoveHeld.Warnings(n.kv.HeldMoves()...),
 		concern.CompactionsBehind.Warnings(vitals.CompactionWarnings(n.stores.states.Stats, n.stores.states.WriteRate())...),
 	)

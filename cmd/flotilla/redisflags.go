@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
@@ -65,6 +66,9 @@ func (f *redisFlags) withCredentials(s remote.Server) (_ remote.Server, err erro
 		s.TLS.RootCAs = x509.NewCertPool()
 		if !s.TLS.RootCAs.AppendCertsFromPEM(pem) {
 			return s, fmt.Errorf("--redis-ca %s has no certificate in PEM format", f.ca)
+		}
+		if err := tlsfiles.RefuseRevoked(s.TLS, pem); err != nil {
+			return s, fmt.Errorf("--redis-ca %s: %w", f.ca, err)
 		}
 	}
 	if f.cert != "" {

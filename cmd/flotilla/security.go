@@ -13,7 +13,7 @@ import (
 
 // tlsFlags lists the TLS flags of every command, with the environment variables that supply their defaults.
 var tlsFlags = [3]struct{ name, env, usage string }{
-	{"tls-ca", "FLOTILLA_TLS_CA", "PEM `FILE` with the trusted CAs; needs --tls-cert and --tls-key too (env FLOTILLA_TLS_CA)"},
+	{"tls-ca", "FLOTILLA_TLS_CA", "PEM `FILE` with the trusted CAs and their revocation lists; needs --tls-cert and --tls-key too (env FLOTILLA_TLS_CA)"},
 	{"tls-cert", "FLOTILLA_TLS_CERT", "PEM `FILE` with our certificate, signed by a trusted CA (env FLOTILLA_TLS_CERT)"},
 	{"tls-key", "FLOTILLA_TLS_KEY", "PEM `FILE` with the private key of the certificate (env FLOTILLA_TLS_KEY)"},
 }

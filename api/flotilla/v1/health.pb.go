@@ -322,8 +322,12 @@ type Vitals struct {
 	ArchivesOverdueMs map[string]int64 `protobuf:"bytes,8,rep,name=archives_overdue_ms,json=archivesOverdueMs,proto3" json:"archives_overdue_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	Recent            *RecentCounts    `protobuf:"bytes,9,opt,name=recent,proto3" json:"recent,omitempty"`
 	Store             *StoreVitals     `protobuf:"bytes,10,opt,name=store,proto3" json:"store,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// revoked_certificates counts the certificates that the node refuses because of revocation lists. revoked_digest
+	// identifies them. Both are 0 before release 0.8.0, which ignores such lists.
+	RevokedCertificates uint32 `protobuf:"varint,11,opt,name=revoked_certificates,json=revokedCertificates,proto3" json:"revoked_certificates,omitempty"`
+	RevokedDigest       uint64 `protobuf:"fixed64,12,opt,name=revoked_digest,json=revokedDigest,proto3" json:"revoked_digest,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *Vitals) Reset() {
@@ -424,6 +428,20 @@ func (x *Vitals) GetStore() *StoreVitals {
 		return x.Store
 	}
 	return nil
+}
+
+func (x *Vitals) GetRevokedCertificates() uint32 {
+	if x != nil {
+		return x.RevokedCertificates
+	}
+	return 0
+}
+
+func (x *Vitals) GetRevokedDigest() uint64 {
+	if x != nil {
+		return x.RevokedDigest
+	}
+	return 0
 }
 
 // Links is what a node has measured of its links to other nodes in about the last ten seconds.
@@ -1094,7 +1112,7 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	"\x06LEADER\x10\x02\x12\x13\n" +
 	"\x0fCONFIG_REPLICAS\x10\x03\x12\x0f\n" +
 	"\vLOST_SHARDS\x10\x04\x12\v\n" +
-	"\aOMITTED\x10\x05\"\xaa\x04\n" +
+	"\aOMITTED\x10\x05\"\x84\x05\n" +
 	"\x06Vitals\x12\x1b\n" +
 	"\tuptime_ms\x18\x01 \x01(\x03R\buptimeMs\x12\x1d\n" +
 	"\n" +
@@ -1107,7 +1125,9 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	"\x13archives_overdue_ms\x18\b \x03(\v2*.flotilla.v1.Vitals.ArchivesOverdueMsEntryR\x11archivesOverdueMs\x121\n" +
 	"\x06recent\x18\t \x01(\v2\x19.flotilla.v1.RecentCountsR\x06recent\x12.\n" +
 	"\x05store\x18\n" +
-	" \x01(\v2\x18.flotilla.v1.StoreVitalsR\x05store\x1aD\n" +
+	" \x01(\v2\x18.flotilla.v1.StoreVitalsR\x05store\x121\n" +
+	"\x14revoked_certificates\x18\v \x01(\rR\x13revokedCertificates\x12%\n" +
+	"\x0erevoked_digest\x18\f \x01(\x06R\rrevokedDigest\x1aD\n" +
 	"\x16ArchivesOverdueMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"`\n" +

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"log/slog"
+	"net"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -22,7 +23,7 @@ const (
 
 // Paths are the paths of the files. Give all three or none.
 type Paths struct {
-	// CA contains one or more certificates to trust.
+	// CA contains one or more certificates to trust, and any revocation lists.
 	CA string
 	// Cert contains the process's certificate, followed by any intermediates.
 	Cert string
@@ -67,6 +68,7 @@ type Files struct {
 	// incomingFailures logs failed incoming handshakes.
 	incomingFailures failureLog
 
+	peers   peerList
 	current atomic.Pointer[fileSet]
 	changes atomic.Uint64
 	// checkedAt is when the files were last checked, in Unix nanoseconds.
@@ -103,6 +105,7 @@ func load(options Options, now func() time.Time) (*Files, error) {
 	if err != nil {
 		return nil, err
 	}
+	f.peers.setRevocations(&s.revoked)
 	f.current.Store(s)
 	f.checkedAt.Store(now().UnixNano())
 	return f, nil
@@ -115,20 +118,29 @@ func (f *Files) latest() *fileSet {
 	sinceCheck := time.Duration(now.UnixNano() - f.checkedAt.Load())
 	// sinceCheck is negative if the clock was set back.
 	if (sinceCheck >= checkInterval || sinceCheck < 0) && f.mu.TryLock() {
-		f.reload(now)
+		hasChanged := f.reload(now)
 		f.mu.Unlock()
+		if hasChanged {
+			f.closeRevoked()
+		}
 	}
 	return f.current.Load()
 }
 
+func (f *Files) closeRevoked() {
+	if closed := f.peers.closeRevoked(); closed > 0 {
+		f.logger.Warn("closed connections whose certificates are revoked", "connections", closed)
+	}
+}
+
 // reload switches to the files on disk if they have changed and are valid. The caller must hold f.mu.
-func (f *Files) reload(now time.Time) {
+func (f *Files) reload(now time.Time) (hasChanged bool) {
 	// The file information must be taken before the files are read: a file that changes in between is then
 	// read again next time.
 	fileInfos := statFiles(f.options.Paths)
 	if f.loadError == "" && sameFileInfos(fileInfos, f.fileInfos) {
 		f.checkedAt.Store(now.UnixNano())
-		return
+		return false
 	}
 	f.fileInfos = fileInfos
 	s, err := readSet(f.options, now)
@@ -138,14 +150,17 @@ func (f *Files) reload(now time.Time) {
 			f.loadError = err.Error()
 			f.logger.Error("the new TLS files are invalid, the previous ones stay in use: correct the files", "error", err)
 		}
-		return
+		return false
 	}
+	f.peers.setRevocations(&s.revoked)
 	previous := f.current.Swap(s)
 	if f.loadError != "" || !previous.equal(s) {
 		f.changes.Add(1)
-		f.logger.Info("now using new TLS files", "serial", s.leaf.SerialNumber.Text(16), "not_after", s.expires.UTC().Format(time.RFC3339))
+		f.logger.Info("now using new TLS files", "serial", s.leaf.SerialNumber.Text(16), "not_after", s.expires.UTC().Format(time.RFC3339),
+			"revoked_certificates", s.revoked.count)
 	}
 	f.loadError = ""
+	return !previous.equal(s)
 }
 
 // statFiles returns the file information of the files; nil for a file that does not exist.
@@ -182,6 +197,15 @@ func (f *Files) InvalidReason() string {
 	return f.loadError
 }
 
+// Revoked returns the number of revoked certificates, and a digest that identifies them. Both are 0 if there are none.
+func (f *Files) Revoked() (count int, digest uint64) {
+	s := f.latest()
+	return s.revoked.count, s.revoked.digest
+}
+
+// ListWarning says why revocations may be missing from the lists in use, or returns "".
+func (f *Files) ListWarning() string { return f.latest().listWarning(f.now()) }
+
 // Changes returns how often new files have come into use.
 func (f *Files) Changes() uint64 { return f.changes.Load() }
 
@@ -199,10 +223,11 @@ func (f *Files) Watch(ctx context.Context) {
 	}
 }
 
-// warning identifies the last warning about the expiry.
+// warning identifies the last warnings about the expiry and about the revocation lists.
 type warning struct {
 	files *fileSet
 	stage lifeStage
+	lists string
 }
 
 // lifeStage tells how soon a certificate expires.
@@ -215,16 +240,19 @@ const (
 	stageExpired
 )
 
-// warn logs, once for each stage, that the certificate expires.
+// warn logs, once for each stage, that the certificate expires. It also logs each warning about the lists once.
 func (f *Files) warn(s *fileSet) {
-	stage := s.stage(f.now())
+	stage, lists := s.stage(f.now()), s.listWarning(f.now())
 	f.mu.Lock()
-	alreadyWarned := f.lastWarning == warning{s, stage}
-	f.lastWarning = warning{s, stage}
+	last := f.lastWarning
+	f.lastWarning = warning{s, stage, lists}
 	f.mu.Unlock()
+	if lists != "" && lists != last.lists {
+		f.logger.Warn("revocations may be missing", "problem", lists)
+	}
 	expires := s.expires.UTC().Format(time.RFC3339)
 	switch {
-	case alreadyWarned:
+	case last.files == s && last.stage == stage:
 	case stage == stageSoon:
 		f.logger.Warn("the TLS certificate or its CA expires soon: replace the files, no restart is needed", "not_after", expires)
 	case stage == stageExpired:
@@ -246,8 +274,8 @@ const (
 // ALPN protocols in order of preference.
 func (f *Files) OptionalClientCertConfig(protocols []string) *tls.Config {
 	c := f.ServerConfig(ClientCertRequired)
-	c.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		config := f.latest().mutual.Clone()
+	c.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		config := f.mutualConfig(hello.Conn)
 		config.ClientAuth = tls.VerifyClientCertIfGiven
 		config.NextProtos = protocols
 		return config, nil
@@ -255,17 +283,29 @@ func (f *Files) OptionalClientCertConfig(protocols []string) *tls.Config {
 	return c
 }
 
-// ClientConfig returns the TLS configuration for a client other than gRPC's. It does not follow later changes of the files.
-func (f *Files) ClientConfig() *tls.Config { return f.latest().mutual.Clone() }
+// ClientConfig returns the TLS configuration for a client other than gRPC's. It keeps the present certificate and CAs.
+func (f *Files) ClientConfig() *tls.Config { return f.mutualConfig(nil) }
+
+// mutualConfig returns a new configuration that requires certificates from both ends, and refuses revoked ones. It is for
+// one handshake on raw, which is closed if the peer's certificate is revoked later. If raw is nil, it is for any number.
+func (f *Files) mutualConfig(raw net.Conn) *tls.Config {
+	config := f.latest().mutual.Clone()
+	// A tls.Conn keeps its configuration, and so keeps p in the list of peers.
+	p := &peer{conn: raw}
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		return f.peers.admit(p, state.VerifiedChains)
+	}
+	return config
+}
 
 // ServerConfig returns the TLS configuration for a server other than gRPC's.
 func (f *Files) ServerConfig(clients ClientCertificates) *tls.Config {
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		SessionTicketsDisabled: true,
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 			if clients == ClientCertRequired {
-				return f.latest().mutual, nil
+				return f.mutualConfig(hello.Conn), nil
 			}
 			return f.latest().serverOnly, nil
 		},

@@ -461,7 +461,7 @@ func TestServerConfigIsTLS13Only(t *testing.T) {
 	w := newWorld(t)
 	for _, clients := range []ClientCertificates{ClientCertNotRequired, ClientCertRequired} {
 		config := w.ServerConfig(clients)
-		inner, err := config.GetConfigForClient(nil)
+		inner, err := config.GetConfigForClient(new(tls.ClientHelloInfo))
 		if err != nil {
 			t.Fatal(err)
 		}

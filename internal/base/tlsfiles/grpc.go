@@ -15,12 +15,12 @@ import (
 // that the server's certificate names the host that it has called.
 func (f *Files) Credentials() credentials.TransportCredentials { return grpcCredentials{f} }
 
-// grpcCredentials passes each handshake to the credentials of the latest set.
+// grpcCredentials does each handshake with the latest set.
 type grpcCredentials struct{ files *Files }
 
 // ClientHandshake does the client's part of a handshake. ctx limits its duration.
 func (c grpcCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	conn, info, err := c.files.latest().grpc.ClientHandshake(ctx, authority, raw)
+	conn, info, err := credentials.NewTLS(c.files.mutualConfig(raw)).ClientHandshake(ctx, authority, raw)
 	c.files.outgoingFailures.record("TLS handshake with a node failed", authority, err)
 	if err != nil {
 		return nil, nil, err
@@ -31,7 +31,7 @@ func (c grpcCredentials) ClientHandshake(ctx context.Context, authority string, 
 // ServerHandshake does the server's part of a handshake. The deadline that gRPC has set on raw
 // limits its duration.
 func (c grpcCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	conn, info, err := c.files.latest().grpc.ServerHandshake(raw)
+	conn, info, err := credentials.NewTLS(c.files.mutualConfig(raw)).ServerHandshake(raw)
 	c.files.incomingFailures.record("TLS handshake refused", raw.RemoteAddr().String(), err)
 	return conn, info, err
 }
@@ -70,7 +70,9 @@ func (c *callerConn) Write(b []byte) (int, error) {
 const alertWait = 100 * time.Millisecond
 
 // Info describes the protocol, which is TLS.
-func (c grpcCredentials) Info() credentials.ProtocolInfo { return c.files.current.Load().grpc.Info() }
+func (c grpcCredentials) Info() credentials.ProtocolInfo {
+	return credentials.NewTLS(c.files.current.Load().mutual).Info()
+}
 
 // Clone returns c itself, because nothing can change it.
 func (c grpcCredentials) Clone() credentials.TransportCredentials { return c }

@@ -10,15 +10,14 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"time"
-
-	"google.golang.org/grpc/credentials"
 
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 )
 
-// fileBytesMax is much larger than any bundle of certificates.
+// fileBytesMax is much larger than any bundle of certificates. It has room for about 15,000 revoked ones.
 const fileBytesMax = 1 << 20
 
 // fileSet is the valid content of the three files at one time. It never changes.
@@ -28,12 +27,14 @@ type fileSet struct {
 	// expires is when the certificate or a CA that it depends on expires, whichever is first.
 	expires time.Time
 	caPEM   []byte
+	revoked revocations
+	// hasIgnoredLists is true if the file of the certificate has revocation lists, and the CA file has none.
+	hasIgnoredLists bool
 
-	// mutual requires certificates from both ends.
+	// mutual requires certificates from both ends. It knows no revocations, so handshakes use Files.mutualConfig.
 	mutual *tls.Config
 	// serverOnly requires only the server's certificate.
 	serverOnly *tls.Config
-	grpc       credentials.TransportCredentials
 }
 
 // equal reports whether two sets have the same certificate and CAs.
@@ -49,6 +50,17 @@ func (s *fileSet) stage(now time.Time) lifeStage {
 		return stageSoon
 	}
 	return stageFresh
+}
+
+// listWarning implements Files.ListWarning.
+func (s *fileSet) listWarning(now time.Time) string {
+	if s.hasIgnoredLists {
+		return "the revocation list in --tls-cert has no effect: append it to --tls-ca"
+	}
+	if since, isOutdated := s.revoked.outdatedSince(now); isOutdated {
+		return "a revocation list in --tls-ca is outdated since " + since.UTC().Format(time.RFC3339) + ": it still applies, but replace it"
+	}
+	return ""
 }
 
 // readSet reads the files. It checks that they fit together, and that the certificate is valid now
@@ -79,6 +91,12 @@ func readSet(options Options, now time.Time) (*fileSet, error) {
 		return nil, pairError(paths, err)
 	}
 	s := &fileSet{certificate: certificate, leaf: chain[0], caPEM: content[0]}
+	s.hasIgnoredLists = hasMoreLists(content[1], 0) && !hasMoreLists(content[0], 0)
+	// An intermediate CA signs its own list, and may be only in the file of the certificate.
+	s.revoked, err = parseRevocations(content[0], slices.Concat(authorities, chain[1:]))
+	if err != nil {
+		return nil, textfile.FlagErrorf("--tls-ca", " %s: %w", paths.CA, err)
+	}
 	if err := s.check(options, authorities, chain[1:], now); err != nil {
 		return nil, err
 	}
@@ -221,6 +239,9 @@ func (s *fileSet) check(options Options, authorities, intermediates []*x509.Cert
 		if err != nil {
 			return s.verifyError(options, now, err)
 		}
+		if err := s.revoked.check(chains); err != nil {
+			return textfile.FlagErrorf("--tls-cert", " %s: %w by a list in --tls-ca %s: create a new certificate", options.Paths.Cert, err, options.Paths.CA)
+		}
 		s.expires = expiry(chains)
 	}
 	if options.Host == "" {
@@ -301,5 +322,4 @@ func (s *fileSet) configure(authorities *x509.CertPool) {
 	// server that does not name its CA, and then both ends only learn that there was no
 	// certificate.
 	s.mutual.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &s.certificate, nil }
-	s.grpc = credentials.NewTLS(s.mutual)
 }

@@ -117,8 +117,12 @@ func certificateAdvice(message string) string {
 		return "the node's certificate has expired or is not valid yet: renew it, or correct the clock"
 	case mentions("remote error: tls: expired certificate"):
 		return "the certificate in --tls-cert has expired: renew it"
-	case mentions("remote error: tls: unknown certificate authority", "remote error: tls: bad certificate"):
+	case mentions("remote error: tls: unknown certificate authority"):
 		return "the node does not trust the CA that signed the certificate in --tls-cert"
+	case mentions("remote error: tls: bad certificate"):
+		return "the certificate in --tls-cert is revoked, or the node does not trust the CA that signed it; the node's log says which"
+	case mentions(" is revoked"):
+		return "a list in --tls-ca revokes the node's certificate"
 	case mentions("remote error: tls: protocol version not supported"):
 		return "the node speaks TLS 1.3 only"
 	case mentions("broken pipe", "connection reset by peer", "error reading server preface"):

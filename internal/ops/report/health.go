@@ -61,6 +61,7 @@ func Judge(s *flotillav1.ClusterStatus, now time.Time) Health {
 	for _, n := range s.GetNodes() {
 		j.checkVitals(n)
 	}
+	j.checkRevocations()
 	j.checkRequests()
 	j.checkTransactions()
 	j.checkStalledCopies()

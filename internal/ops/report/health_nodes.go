@@ -106,6 +106,26 @@ func isBelowReserve(n *flotillav1.NodeStatus) bool {
 	return n.DiskTotal > 0 && n.DiskFree < n.DiskReserve
 }
 
+// checkRevocations warns of the nodes that accept a certificate which another node knows to be revoked.
+func (j *judge) checkRevocations() {
+	var strictest *flotillav1.NodeStatus
+	for _, n := range j.status.GetNodes() {
+		if n.Vitals.GetRevokedCertificates() > strictest.GetVitals().GetRevokedCertificates() {
+			strictest = n
+		}
+	}
+	var others []string
+	for _, n := range j.status.GetNodes() {
+		if n.Vitals != nil && n.Vitals.RevokedDigest != strictest.GetVitals().GetRevokedDigest() {
+			others = append(others, n.Node.GetName())
+		}
+	}
+	if len(others) > 0 {
+		j.add(Warning, concern.Other, "certificates that are revoked at %s still work at %s: put the same revocation lists into --tls-ca on all nodes. "+
+			"Releases before 0.8.0 ignore them", strictest.GetNode().GetName(), joinNames(others))
+	}
+}
+
 // checkVitals evaluates a node's own measurements.
 func (j *judge) checkVitals(n *flotillav1.NodeStatus) {
 	add := func(level Level, kind concern.Kind, format string, args ...any) {

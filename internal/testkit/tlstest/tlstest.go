@@ -57,7 +57,7 @@ func newCA(t testing.TB, name string, notAfter time.Time, parent *CA) *CA {
 		NotAfter:              notAfter,
 		IsCA:                  true,
 		BasicConstraintsValid: true,
-		KeyUsage:              x509.KeyUsageCertSign,
+		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
 	ca := &CA{certificate: template, key: newKey(t)}
 	if parent == nil {
@@ -134,6 +134,34 @@ func (ca *CA) Issue(t testing.TB, adjust func(*x509.Certificate)) Pair {
 		t.Fatal(err)
 	}
 	return Pair{Cert: encode("CERTIFICATE", der), Key: encode("PRIVATE KEY", keyDER)}
+}
+
+// Revoke returns a revocation list in PEM that names the given certificates, which are in PEM too. The list is outdated after
+// half of Validity.
+func (ca *CA) Revoke(t testing.TB, certificates ...[]byte) []byte {
+	t.Helper()
+	return ca.RevokeWith(t, func(*x509.RevocationList) {}, certificates...)
+}
+
+// RevokeWith is like Revoke. The given function may modify the list before it is signed.
+func (ca *CA) RevokeWith(t testing.TB, adjust func(*x509.RevocationList), certificates ...[]byte) []byte {
+	t.Helper()
+	list := &x509.RevocationList{Number: serial(t), ThisUpdate: time.Now().Add(-Validity), NextUpdate: time.Now().Add(Validity / 2)}
+	for _, text := range certificates {
+		block, _ := pem.Decode(text)
+		c, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			t.Fatal(err)
+		}
+		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries,
+			x509.RevocationListEntry{SerialNumber: c.SerialNumber, RevocationTime: list.ThisUpdate})
+	}
+	adjust(list)
+	der, err := x509.CreateRevocationList(rand.Reader, list, ca.certificate, ca.key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return encode("X509 CRL", der)
 }
 
 // MakeExpired makes a certificate expired. Like MakeNotYetValid, it is an argument for Issue.

@@ -92,3 +92,14 @@ func (s TLS) Problems() (problems []string) {
 	}
 	return problems
 }
+
+// Warnings says why the node's revocation lists may lack revocations.
+func (s TLS) Warnings() []string {
+	if s.Files == nil {
+		return nil
+	}
+	if warning := s.Files.ListWarning(); warning != "" {
+		return []string{warning}
+	}
+	return nil
+}

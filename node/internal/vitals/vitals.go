@@ -61,6 +61,8 @@ func (r *Recorder) Measure() *flotillav1.Vitals {
 	v.MemoryReservedBytes = uint64(memory.Standing)
 	if r.sources.TLS != nil {
 		v.CertificateExpiresMs = r.sources.TLS.Expires().UnixMilli()
+		count, digest := r.sources.TLS.Revoked()
+		v.RevokedCertificates, v.RevokedDigest = uint32(count), digest
 	}
 	v.ArchivesOverdueMs = make(map[string]int64)
 	for location, delay := range r.sources.ArchivesOverdue(now) {
