@@ -321,11 +321,13 @@ func claim(ctx context.Context, c *client.Client, idle time.Duration) (any, erro
 
 // optionsMistakes lists the fields of Options that can cause a warning.
 var optionsMistakes = map[string]func(*client.Options){
-	"Options.Credentials": func(o *client.Options) { o.Credentials = insecure.NewCredentials() },
-	"Options.Timeout":     func(o *client.Options) { o.Timeout = 10 },
-	"Options.PreferZone":  func(o *client.Options) { o.PreferZone = "nowhere" },
-	"Options.PreferNode":  func(o *client.Options) { o.PreferNode = 4711 },
-	"Options.Servers":     func(o *client.Options) { o.Dialer, o.Maps = struct{ client.Dialer }{o.Dialer}, noMaps{} },
+	"Options.Credentials": func(o *client.Options) {
+		o.Dialer, o.Credentials = struct{ client.Dialer }{o.Dialer}, insecure.NewCredentials()
+	},
+	"Options.Timeout":    func(o *client.Options) { o.Timeout = 10 },
+	"Options.PreferZone": func(o *client.Options) { o.PreferZone = "nowhere" },
+	"Options.PreferNode": func(o *client.Options) { o.PreferNode = 4711 },
+	"Options.Servers":    func(o *client.Options) { o.Dialer, o.Maps = struct{ client.Dialer }{o.Dialer}, noMaps{} },
 }
 
 // exactArguments lists the other calls with arguments, and the other fields of Options. Each of them uses every

@@ -1,11 +1,15 @@
 package client
 
 import (
+	"crypto/tls"
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -47,6 +51,27 @@ func TestLoginOptionsAreChecked(t *testing.T) {
 	if err := o.validateAndSetDefaults(); err != nil || len(callersDialer.Options) > 0 {
 		t.Errorf("got the error %v, and the caller's dialer has %d options; want no error and an unchanged dialer", err, len(callersDialer.Options))
 	}
+}
+
+func TestCredentialsApplyToAGRPCDialer(t *testing.T) {
+	loopback.Virtual(t, func(t *testing.T) {
+		f, withTLS := newFakeCluster(t, 1), credentials.NewTLS(new(tls.Config))
+		for _, user := range []string{"", "app"} {
+			dialer := f.dialer().(*GRPCDialer)
+			c := f.client(Options{Dialer: dialer, Credentials: withTLS, User: user, Timeout: time.Second})
+			if _, err := c.Put(t.Context(), "k", nil); err == nil || !strings.Contains(err.Error(), "uses TLS, but the port does not") {
+				t.Errorf("user %q: a write to a node without TLS gave %v, want a failed handshake", user, err)
+			}
+			if dialer.Credentials != nil {
+				t.Error("the caller's dialer was changed")
+			}
+		}
+		dialer := f.dialer().(*GRPCDialer)
+		dialer.Credentials = insecure.NewCredentials()
+		if _, err := f.client(Options{Dialer: dialer, Credentials: withTLS}).Put(t.Context(), "k", nil); err != nil {
+			t.Errorf("the dialer's own credentials do not take precedence: %v", err)
+		}
+	})
 }
 
 func TestAStrangerAtAnAdvertisedAddressGetsNoPassword(t *testing.T) {

@@ -102,12 +102,12 @@ func lacksUnit(d time.Duration) bool { return d > 0 && d <= time.Millisecond }
 
 // mistakes must be called before the defaults are set.
 func (o *Options) mistakes() (ms mistakes) {
-	dialer, usesGRPC := o.Dialer.(*GRPCDialer)
-	dialsByItself := o.Dialer != nil && !usesGRPC && o.Maps != nil
-	ms.addIf(o.Credentials != nil && dialer != nil && dialer.Credentials == nil,
-		"Options.Credentials is ignored, because Options.Dialer is set: set the Credentials of the GRPCDialer, or it uses no TLS")
-	ms.addIf(dialsByItself && (o.Credentials != nil || len(o.Servers) > 0),
-		"Options.Servers and Credentials are ignored, because Options.Dialer and Maps replace them")
+	_, usesGRPC := o.Dialer.(*GRPCDialer)
+	dialsByItself := o.Dialer != nil && !usesGRPC
+	ms.addIf(dialsByItself && o.Credentials != nil,
+		"Options.Credentials is ignored for calls, because Options.Dialer is no *GRPCDialer: that Dialer must use TLS itself")
+	ms.addIf(dialsByItself && o.Maps != nil && len(o.Servers) > 0,
+		"Options.Servers is ignored, because Options.Dialer and Maps replace it")
 	ms.addIf(lacksUnit(o.Timeout), "Options.Timeout"+isUnitless)
 	return ms
 }
