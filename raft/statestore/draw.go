@@ -83,7 +83,7 @@ func (v *View) WithDrawer(lo, hi []byte, keysMax int, random *rand.Rand, wanted 
 			}
 		}
 		// The tables in which separated values matter most get the budget for reading records.
-		density := func(t pebble.SSTableInfo) uint64 { return d.separatedBytes(t) * blockBytes / max(rawBytes(t), 1) }
+		density := func(t pebble.SSTableInfo) uint64 { return d.separatedBytes(t) * blockBytes / max(d.rawBytes(t), 1) }
 		slices.SortStableFunc(d.tables, func(a, b pebble.SSTableInfo) int { return cmp.Compare(density(b), density(a)) })
 		d.divideIntoRegions(whole, uint64(keysMax)*indexedBytesPerKey)
 		return use(d)
@@ -134,8 +134,8 @@ func (d *Drawer) divideIntoRegions(whole span.Span, indexedBytesMax uint64) {
 	ends := slices.Clone(d.buffered)
 	var tableBytes uint64
 	for _, t := range d.tables {
-		tableBytes += rawBytes(t)
-		ends = append(ends, boundary{span.Lower(pebblefiles.End(t), whole.Hi), rawBytes(t), d.separatedBytes(t)})
+		tableBytes += d.rawBytes(t)
+		ends = append(ends, boundary{span.Lower(pebblefiles.End(t), whole.Hi), d.rawBytes(t), d.separatedBytes(t)})
 	}
 	if tableBytes > indexedBytesMax {
 		d.regions = divide(whole, ends, min(indexedBytes, indexedBytesMax))
@@ -173,7 +173,7 @@ func appendWithin(list []boundary, s span.Span, boundaries []boundary) []boundar
 // values, and one block may refer to most of them. So it reads the records if these values matter, and the budget allows.
 func (d *Drawer) divideTable(t pebble.SSTableInfo, reader pebblefiles.Reader) ([]boundary, error) {
 	separatedBytes := d.separatedBytes(t)
-	if separatedBytes > rawBytes(t)/separatedShareMin && d.recordsLeft > 0 {
+	if separatedBytes > d.rawBytes(t)/separatedShareMin && d.recordsLeft > 0 {
 		blocks := blockMaker{wanted: &d.wanted}
 		err := reader.EachRecord(pebblefiles.Bounds(t), func(r pebblefiles.Record) bool {
 			blocks.add(r.Key, r.ValueBytes)
@@ -196,9 +196,12 @@ func (d *Drawer) divideTable(t pebble.SSTableInfo, reader pebblefiles.Reader) ([
 	return ends, err
 }
 
-// rawBytes returns the size of a table before compression, if that is known yet.
-func rawBytes(t pebble.SSTableInfo) uint64 {
-	return max(t.Size, t.TableStats.RawKeySize+t.TableStats.RawValueSize)
+// rawBytes returns the size of a table before compression, if that is known yet. It omits the separated values, which
+// Pebble's RawValueSize includes.
+func (d *Drawer) rawBytes(t pebble.SSTableInfo) uint64 {
+	stats := t.TableStats
+	inlineValueBytes := stats.RawValueSize - min(stats.RawValueSize, d.separatedBytes(t))
+	return max(t.Size, stats.RawKeySize+inlineValueBytes)
 }
 
 func (d *Drawer) separatedBytes(t pebble.SSTableInfo) uint64 {

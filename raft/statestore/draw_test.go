@@ -66,6 +66,53 @@ func TestDrawsEstimateThingsOfAnyLength(t *testing.T) {
 	}
 }
 
+// TestLargeValuesLeaveHalfOfTheDrawsToSmallKeys has one table with nearly all keys, and others with nearly all bytes.
+func TestLargeValuesLeaveHalfOfTheDrawsToSmallKeys(t *testing.T) {
+	const draws = 400
+	s := openTest(t, testOptions(t, vfs.NewMem()))
+	defer closeTest(t, s)
+	if err := s.Prepare(protocol.Level5); err != nil {
+		t.Fatal(err)
+	}
+	r := s.Replica(key(2, 1))
+	for i, table := range []struct {
+		prefix           string
+		keys, valueBytes int
+	}{{"k/large1/", 100, 64 << 10}, {"k/large2/", 100, 64 << 10}, {"k/small/", 10_000, 20}} {
+		b := r.NewBatch()
+		for n := range table.keys {
+			b.Set(fmt.Appendf(nil, "%s%05d", table.prefix, n), make([]byte, table.valueBytes))
+		}
+		b.SetApplied(raft.Index(i+1), 1, membership())
+		if err := b.Commit(); err != nil {
+			t.Fatal(err)
+		}
+		flush(t, s)
+	}
+	view, err := r.ScanView()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer closeTest(t, view)
+	var parts, partsWithSmallKeys int
+	all := func([]byte) (lo, hi []byte) { return []byte("k"), []byte("l") }
+	err = view.WithDrawer([]byte("k"), []byte("l"), 100, rand.New(rand.NewPCG(1, 2)), all, func(d *Drawer) (err error) {
+		for i := 0; i < draws && err == nil; i++ {
+			err = d.Draw(func(_, hi []byte) error {
+				parts++
+				if string(hi) > "k/small/" {
+					partsWithSmallKeys++
+				}
+				return nil
+			})
+		}
+		return err
+	})
+	if share := float64(partsWithSmallKeys) / float64(parts); err != nil || share < 0.4 || share > 0.6 {
+		t.Errorf("%d of %d parts have small keys, error %v; want about half", partsWithSmallKeys, parts, err)
+	}
+}
+
 func TestValueUpToReadsOnlySmallValues(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
