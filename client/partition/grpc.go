@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
 )
@@ -16,6 +18,15 @@ const (
 	balancerName  = "flotilla_partition"
 	serviceConfig = `{"loadBalancingConfig": [{"` + balancerName + `": {}}]}`
 )
+
+// reconnectQuickly replaces gRPC's pauses between attempts to connect, which grow to two minutes. No other worker can serve
+// the calls that wait meanwhile. The time for one attempt is gRPC's default.
+func reconnectQuickly() grpc.DialOption {
+	return grpc.WithConnectParams(grpc.ConnectParams{
+		Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+		MinConnectTimeout: 20 * time.Second,
+	})
+}
 
 // ErrWorkerLost means that a call of Directory.Dial was sent to a worker that has lost its lease before it responded.
 var ErrWorkerLost = errors.New("the worker has lost its lease; the call may have had an effect")
@@ -53,6 +64,7 @@ func WithPartition(ctx context.Context, partition int) context.Context {
 //   - TLS checks the host of each worker's address, unless you use grpc.WithAuthority. The ServerName of a tls.Config has
 //     no effect.
 //   - Of a default service config, only a method's timeout and waitForReady apply. Its balancer and retry policies do not.
+//   - The pause between attempts to connect grows only to a second, unless you use grpc.WithConnectParams.
 //   - HTTPS_PROXY and NO_PROXY apply to each worker's address. If NO_PROXY matches the set's name, no proxy is used.
 func (d *Directory) Dial(options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	target := scheme + ":///" + string(d.set)
@@ -62,7 +74,7 @@ func (d *Directory) Dial(options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	}
 	calls := interceptor{defaults: defaults}
 	return grpc.NewClient(target, slices.Concat(
-		[]grpc.DialOption{grpc.WithResolvers(resolverBuilder{d})},
+		[]grpc.DialOption{grpc.WithResolvers(resolverBuilder{d}), reconnectQuickly()},
 		options,
 		// The balancer is in the default config, because grpc.WithDisableServiceConfig discards that of a resolver.
 		[]grpc.DialOption{

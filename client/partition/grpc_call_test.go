@@ -417,3 +417,41 @@ func TestAnUnreachableWorkerIsLogged(t *testing.T) {
 		})
 	})
 }
+
+func TestAWorkerIsReachedSoonAfterALongOutage(t *testing.T) {
+	withSet(t, 1, func(t *testing.T, f *fixture) {
+		workers := f.newClient()
+		f.join(workers, addressA)
+		f.awaitEvenShares(addressA)
+		conn, ctx := f.dial(f.follow()), f.toOwner(addressA)
+		// The directory keeps its table, and minutes pass much faster without a node.
+		f.cluster.Kill(0)
+		workers.Close()
+		answered := make(chan error)
+		go func() { answered <- call(ctx, conn, "") }()
+		time.Sleep(10 * time.Minute)
+		server := grpc.NewServer()
+		defer server.Stop()
+		healthv1.RegisterHealthServer(server, &namedService{address: addressA})
+		go server.Serve(f.listenAt(addressA))
+		began := time.Now()
+		check(t, <-answered)
+		if waited := time.Since(began); waited > 1250*time.Millisecond {
+			t.Errorf("the call has waited %v after the outage, want about a second at most", waited)
+		}
+	})
+}
+
+// The Deployment in docs/reference/partitions.md puts brackets around the pod's address, whatever its kind.
+func TestOnlyIPv6AddressesKeepTheirBrackets(t *testing.T) {
+	withSet(t, 1, func(t *testing.T, f *fixture) {
+		for given, want := range map[string]string{"[10.5.0.1]:80": "10.5.0.1:80", "[fd00::1]:80": "[fd00::1]:80", "http://a:80/b": "http://a:80/b"} {
+			w := f.join(f.client, given)
+			check(t, w.Do(t.Context(), "key", anything))
+			if owner, _ := f.follow().OwnerOf(0); owner.Address != want {
+				t.Errorf("the address %s became %q, want %s", given, owner.Address, want)
+			}
+			check(t, w.Leave())
+		}
+	})
+}

@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// This file ends a holding in order. Calls are refused, the context ends, the work ends, and the state is saved. Only then
+// This file ends a holding in order. New calls are refused, the context ends, the work ends, and the state is saved. Only then
 // does the holding disappear, which lets the worker confirm the hand-over. After a TTL, it confirms anyway.
 
 var errSpoiled = errors.New("Reopen was called or a write had an unknown outcome, so the state may be wrong")
@@ -31,6 +31,19 @@ func (h *holding) giveUp() {
 		patience /= 10
 	}
 	h.deadline = time.AfterFunc(patience, h.markOverdue)
+}
+
+// callsEndAt returns when a hand-over begins to refuse all calls. The rest of the TTL is left for saving the state.
+func (h *holding) callsEndAt() time.Time { return h.givenUpAt.Add(h.holdings.options.TTL / 2) }
+
+// isOpenToNestedCalls reports whether an orderly hand-over has begun, and a call inside a running one may still use the
+// state. The hand-over waits for the outer call, so the inner one must not wait for the hand-over. The caller holds the lock.
+func (h *holding) isOpenToNestedCalls() bool {
+	p := h.partition
+	if h.givenUpAt.IsZero() || p == nil || !time.Now().Before(h.callsEndAt()) {
+		return false
+	}
+	return context.Cause(p.ctx) == errHandedOver && p.lease.Err() == nil && !p.isSpoiled.Load()
 }
 
 func (h *holding) markOverdue() {

@@ -181,9 +181,120 @@ func TestANestedCallDoesNotKeepTheStateFromBeingSaved(t *testing.T) {
 		wantError(t, h.old.Do(t.Context(), "key", func(p *partition.Partition, _ string) error {
 			go h.old.Leave()
 			<-p.Context().Done()
-			return h.old.Do(t.Context(), "key", anything)
+			return h.old.Do(context.WithoutCancel(t.Context()), "key", anything)
 		}), nil, "does not own partition 0")
 		h.want(handOverMax, true /* isSaved */)
+	})
+}
+
+// during calls f inside a call with the given context, when the hand-over has begun.
+func (h *handOver) during(ctx context.Context, f func(*partition.Partition) error) error {
+	return h.old.Do(ctx, "key", func(p *partition.Partition, _ string) error {
+		go h.old.Leave()
+		<-p.Context().Done()
+		time.Sleep(time.Millisecond)
+		return f(p)
+	})
+}
+
+func TestANestedCallWithTheSameContextRunsInAHandOver(t *testing.T) {
+	withHandOver(t, noHook, func(t *testing.T, h *handOver) {
+		ctx, began := t.Context(), time.Now()
+		check(t, h.during(ctx, func(outer *partition.Partition) error {
+			return h.old.Do(ctx, "key", func(p *partition.Partition, state string) error {
+				if p != outer || state != "w0" {
+					t.Errorf("the nested call has the state %q, or another partition than the outer one", state)
+				}
+				_, err := p.Commit(ctx, client.PutOp(p.Prefix()+"nested", nil))
+				return errors.Join(err, h.old.Do(ctx, "key", anything))
+			})
+		}))
+		h.want(handOverMax-time.Since(began), true /* isSaved */)
+	})
+}
+
+// Calls with one context overlap without a gap, and each outlasts the one that has let it in.
+func TestNestedCallsCountAsWorkAndEndAfterHalfATTL(t *testing.T) {
+	var running atomic.Int64
+	withHandOver(t, func(*handOver, context.Context, *partition.Partition) error {
+		if running.Load() != 0 {
+			t.Error("the state is saved while a call runs")
+		}
+		return nil
+	}, func(t *testing.T, h *handOver) {
+		ctx, refusal := t.Context(), make(chan error, 1)
+		var startNext func()
+		startNext = func() {
+			go func() {
+				time.Sleep(ttl / 30)
+				if err := h.old.Do(ctx, "key", func(*partition.Partition, string) error {
+					running.Add(1)
+					defer running.Add(-1)
+					startNext()
+					return nil
+				}); err != nil {
+					refusal <- err
+				}
+			}()
+			time.Sleep(ttl / 20)
+		}
+		var began time.Time
+		check(t, h.during(ctx, func(*partition.Partition) error {
+			began = time.Now()
+			startNext()
+			return nil
+		}))
+		wantError(t, <-refusal, nil, "does not own partition 0")
+		if took := time.Since(began); took < ttl/2-ttl/20 || took > ttl/2+ttl/20 {
+			t.Errorf("calls were let in for %v, want half a TTL", took)
+		}
+		h.want(ttl/20+handOverMax, true /* isSaved */)
+	})
+}
+
+type testKey struct{}
+
+// sliceContext cannot be compared.
+type sliceContext struct {
+	context.Context
+	_ []byte
+}
+
+func TestOtherCallsDoNotRunInAHandOver(t *testing.T) {
+	nothing := func(*handOver, *partition.Partition) {}
+	distinctive := func() context.Context { return context.WithValue(context.Background(), testKey{}, 1) }
+	for name, test := range map[string]struct {
+		ctx    context.Context
+		before func(*handOver, *partition.Partition)
+	}{
+		"Background":        {context.Background(), nothing},
+		"TODO":              {context.TODO(), nothing},
+		"not comparable":    {sliceContext{Context: context.Background()}, nothing},
+		"after half a TTL":  {distinctive(), func(*handOver, *partition.Partition) { time.Sleep(ttl / 2) }},
+		"after Reopen":      {distinctive(), func(_ *handOver, p *partition.Partition) { p.Reopen() }},
+		"without its lease": {distinctive(), func(h *handOver, _ *partition.Partition) { h.old.client.Close() }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withHandOver(t, noHook, func(t *testing.T, h *handOver) {
+				wantError(t, h.during(test.ctx, func(p *partition.Partition) error {
+					test.before(h, p)
+					return h.old.Do(test.ctx, "key", anything)
+				}), nil, "does not own partition 0")
+			})
+		})
+	}
+}
+
+func TestACallDoesNotRunBesideOnClose(t *testing.T) {
+	var isSaving atomic.Bool
+	withHandOver(t, func(*handOver, context.Context, *partition.Partition) error {
+		isSaving.Store(true)
+		time.Sleep(ttl / 10)
+		return nil
+	}, func(t *testing.T, h *handOver) {
+		check(t, h.during(t.Context(), func(*partition.Partition) error { return nil }))
+		wait.For(t, "the state is being saved", isSaving.Load)
+		wantError(t, h.old.Do(t.Context(), "key", anything), nil, "does not own partition 0")
 	})
 }
 

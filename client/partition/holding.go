@@ -44,7 +44,7 @@ type holding struct {
 
 	// holdings.mu guards the fields below.
 	phase phase
-	// partition is that of the latest successful attempt. state is nil unless it is open.
+	// partition is that of the latest successful attempt. state is nil once the work on it has ended.
 	partition *Partition
 	state     any
 	// err is why the latest attempt has failed, and failingSince is when the first of those in a row did.
@@ -85,13 +85,14 @@ func (h *holding) run(ctx context.Context, t turn) {
 		h.load(p)
 		loadedAt := time.Now()
 		<-p.ctx.Done()
-		// The method enter checks the context and adds its work under this lock. So none is added after this point.
+		// The method enter checks the context and adds its work under this lock. So after this point, only running work adds more.
 		h.locked(func(hs *holdings) {
 			if h.phase == open {
-				h.phase, h.state = closing, nil
+				h.phase = closing
 			}
 		})
 		h.awaitWork(ctx, p)
+		h.locked(func(*holdings) { h.state = nil })
 		h.save(p)
 		if time.Since(loadedAt) > openPauseMax {
 			pauses = 0

@@ -187,7 +187,7 @@ func (hs *holdings) snapshot() (stats Stats, loadErr, saveErr error) {
 
 // admission is the answer to a call that wants to use a partition.
 type admission struct {
-	// partition is set if the call may run. It must then call partition.work.done.
+	// partition is set if the call may run. It must then call partition.work.callDone.
 	partition *Partition
 	state     any
 	// err is why the call cannot run. It counts only from the time errAt on, because the obstacle may be gone by then.
@@ -201,14 +201,16 @@ type admission struct {
 // this very call.
 var errStillClosing = errors.New("the partition is being handed over")
 
-func (hs *holdings) enter(id int) admission {
+func (hs *holdings) enter(ctx context.Context, id int) admission {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
 	a := admission{changed: hs.changed}
 	switch h := hs.byID[id]; {
 	case h == nil || (h.phase == saving && !h.isOverdue):
+	case h.isOpenToNestedCalls() && h.partition.work.addNestedCall(ctx):
+		a.partition, a.state = h.partition, h.state
 	case !h.givenUpAt.IsZero() && !(h.isKept && h.isOverdue):
-		a.err, a.errAt = errStillClosing, h.givenUpAt.Add(hs.options.TTL/2)
+		a.err, a.errAt = errStillClosing, h.callsEndAt()
 	case h.err == errWorkRuns && h.partition != nil && h.partition.work.isIdle():
 	case h.err != nil:
 		// The planner moves a partition that fails within milliseconds.
@@ -216,7 +218,7 @@ func (hs *holdings) enter(id int) admission {
 	case h.phase == queued:
 		hs.loader.admitNow(id)
 	case h.phase == open && h.partition.Err() == nil:
-		h.partition.work.add()
+		h.partition.work.addCall(ctx)
 		a.partition, a.state = h.partition, h.state
 	}
 	return a

@@ -23,6 +23,7 @@ type Options struct {
 	// The first worker fixes it for good, because it decides where the data of a key is. Join refuses another number.
 	Partitions int
 	// Address is where callers reach this worker, as host:port for Directory.Dial. It may be empty if nobody calls it.
+	// An IPv6 address needs brackets. Brackets around any other host are removed, so "[" + ip + "]:8001" suits both.
 	Address string
 	// Name identifies the worker in its set. A worker that restarts with the same name before its TTL is over gets its
 	// partitions back. Default: Address, or a random name if that is empty.
@@ -55,6 +56,9 @@ const (
 )
 
 func (o Options) withDefaults() Options {
+	if host, port, err := net.SplitHostPort(o.Address); err == nil {
+		o.Address = net.JoinHostPort(host, port)
+	}
 	o.Name = cmp.Or(o.Name, o.Address, rand.Text())
 	o.TTL = cmp.Or(o.TTL, ttlDefault)
 	o.Logger = cmp.Or(o.Logger, slog.Default()).With("set", o.Set, "worker", o.Name)

@@ -1,9 +1,11 @@
 package partition
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
 	"runtime/debug"
 	"sync"
 )
@@ -33,6 +35,52 @@ type workCount struct {
 	count int
 	// waiter is closed when count falls to 0. It is nil unless somebody waits.
 	waiter chan struct{}
+	// calls counts the running calls of Worker.Do by their contexts, if those are distinctive. They are also in count.
+	calls map[context.Context]int
+}
+
+// isDistinctive reports whether two calls with this context may be taken for nested ones. Unrelated calls share Background
+// and TODO, and a context of an application's own type may be unfit for a map key.
+func isDistinctive(ctx context.Context) bool {
+	return ctx != context.Background() && ctx != context.TODO() && reflect.ValueOf(ctx).Comparable()
+}
+
+// addCall is like add, for a call of Worker.Do. It ends with callDone.
+func (w *workCount) addCall(ctx context.Context) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.count++
+	if isDistinctive(ctx) {
+		if w.calls == nil {
+			w.calls = make(map[context.Context]int)
+		}
+		w.calls[ctx]++
+	}
+}
+
+// addNestedCall is like addCall if a running call has the same context, and reports whether one has. So it never adds work
+// after the count has fallen to 0.
+func (w *workCount) addNestedCall(ctx context.Context) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if !isDistinctive(ctx) || w.calls[ctx] == 0 {
+		return false
+	}
+	w.count++
+	w.calls[ctx]++
+	return true
+}
+
+func (w *workCount) callDone(ctx context.Context) {
+	if isDistinctive(ctx) {
+		w.mu.Lock()
+		w.calls[ctx]--
+		if w.calls[ctx] == 0 {
+			delete(w.calls, ctx)
+		}
+		w.mu.Unlock()
+	}
+	w.done()
 }
 
 func (w *workCount) add() {

@@ -72,6 +72,10 @@ func (w *Worker[S]) PartitionOf(key string) int { return partitionOf(key, w.core
 // Do waits while the partition is being opened or handed over. If the worker does not own the key, the error is a
 // *NotOwnerError. Return it from a gRPC handler that has had no effect yet, and Directory.Dial repeats the call. If the
 // partition cannot be opened, the error wraps that of the function open, or matches ErrParked.
+//
+// f may call Do for the same partition. Give that call the identical ctx, which must not be context.Background or TODO. In the
+// first half TTL of a hand-over, such a call runs at once, although Partition.Context has ended. With another context it
+// delays the hand-over for that time, and then fails. Unrelated calls that share one context look the same as nested ones.
 func (w *Worker[S]) Do(ctx context.Context, key string, f func(p *Partition, state S) error) error {
 	return w.DoPartition(ctx, w.PartitionOf(key), f)
 }
@@ -88,7 +92,7 @@ func (w *Worker[S]) DoPartition(ctx context.Context, partition int, f func(p *Pa
 	if err != nil {
 		return err
 	}
-	defer p.work.done()
+	defer p.work.callDone(ctx)
 	// The assertion fails only for a nil interface, which is then the right value.
 	typedState, _ := state.(S)
 	err = f(p, typedState)
@@ -102,7 +106,7 @@ func (w *Worker[S]) DoPartition(ctx context.Context, partition int, f func(p *Pa
 // enter waits until a partition is open, belongs to another worker, or cannot be opened.
 func (w *core) enter(ctx context.Context, id int) (*Partition, any, error) {
 	for {
-		a := w.holdings.enter(id)
+		a := w.holdings.enter(ctx, id)
 		if a.partition != nil {
 			return a.partition, a.state, nil
 		}
