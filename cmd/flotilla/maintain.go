@@ -64,6 +64,11 @@ while the node is down.`,
 			if err != nil {
 				fmt.Fprintln(c.ErrOrStderr(), "flotilla: cannot tell whether the node was in maintenance:", admin.OneLine(err))
 			}
+			if wait, _ := c.Flags().GetBool("wait"); wait && !*end && err == nil {
+				if obstacles := report.LastingObstacles(s, node.Id, time.Now()); len(obstacles) > 0 {
+					return fmt.Errorf("--wait cannot succeed, so nothing was changed: %s. Fix this first", obstacles[0])
+				}
+			}
 			before = findNodeStatus(s, node.Id)
 		}
 		if *end {

@@ -147,6 +147,22 @@ func TestMaintenanceNeedsTheRightToChange(t *testing.T) {
 	})
 }
 
+func TestMaintenanceDoesNotBeginIfItsWaitMustFail(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		secured := c.bootstrapWithTLS(3)
+		c.flags = secured.flagsFor(t, secured.ca.Client(t))
+		c.mustRun("move wait --balanced")
+		tlstest.Replace(t, secured.files[2].Key, []byte("no key"))
+		c.await("status", "could not restart", true /* wantPresent */)
+		// Without n1, the majority would depend on n3.
+		for _, name := range []string{"n3", "n1"} {
+			c.expect("node maintain "+name+" --for 1h --wait", exitFailed, "nothing was changed: node 3 (n3): it could not restart")
+			c.expect("node maintain "+name+" --end --wait", exitOK, "was not in maintenance")
+		}
+		c.mustRun("node maintain n3 --for 1h")
+	})
+}
+
 func TestALateOrderBringsNoMaintenanceBack(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Bootstrap(3, smallShape)

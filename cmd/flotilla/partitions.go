@@ -10,6 +10,8 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/ops/partitions"
 )
@@ -119,7 +121,14 @@ func withSet(ctx context.Context, g *globals, name string, work func(context.Con
 	if err != nil {
 		return usagef("SET %q: %w", name, err)
 	}
-	return g.cluster.WhileReachable(ctx, kv, false /* awaitClosedPorts */, func(ctx context.Context) error { return work(ctx, set) })
+	return g.cluster.WhileReachable(ctx, kv, false /* awaitClosedPorts */, func(ctx context.Context) error {
+		// A client waits for a cluster to be created, but a new cluster has no set.
+		_, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{AnyHash: true})
+		if refusals.Of(err) == refusals.NotInitialised {
+			return err
+		}
+		return work(ctx, set)
+	})
 }
 
 // asPartitionsOrder is like asOrder, for a command whose first argument is a set. Such an order waits by default, because

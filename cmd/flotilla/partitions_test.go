@@ -509,3 +509,15 @@ func TestPartitionsShowsALargeSetBriefly(t *testing.T) {
 		s.expect("partitions drain carts w1", exitFailed, "no other worker stays")
 	})
 }
+
+func TestPartitionsDoesNotWaitForACluster(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Start(c.AddNode())
+		c.expect("top", exitFailed, "there is no cluster yet")
+		began := time.Now()
+		c.expect("partitions drain carts a", exitFailed, "there is no cluster yet")
+		if took := time.Since(began); took > time.Second {
+			t.Errorf("the command has waited for %v", took)
+		}
+	})
+}

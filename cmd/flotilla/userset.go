@@ -16,7 +16,9 @@ import (
 	"github.com/spf13/pflag"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -197,6 +199,9 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 	if err != nil && (s.deleteOthers || !admin.IsDenied(err)) {
 		return err
 	}
+	if err := s.checkAgainstCluster(ctx, changes, before); err != nil {
+		return fmt.Errorf("--file %s: %w; nothing was changed", s.file, err)
+	}
 	ownName := s.g.cluster.UserName()
 	var others []string
 	if s.deleteOthers {
@@ -255,9 +260,50 @@ func (s *userSetter) delete(ctx context.Context, names []string) error {
 	return err
 }
 
+// checkAgainstCluster finds the changes that the cluster would refuse, before it has accepted others. The list of users
+// is empty if the caller may not read it.
+func (s *userSetter) checkAgainstCluster(ctx context.Context, changes []userfile.Change, before userList) error {
+	count, setsLimit := len(before.all), false
+	for _, c := range changes {
+		setsLimit = setsLimit || slices.ContainsFunc(c.Rules, isPositiveLimit)
+		if _, exists := before.search(c.Name); exists || len(before.all) == 0 {
+			continue
+		}
+		if _, err := access.Edit(c.Name, "", c.Rules); err != nil {
+			return err
+		}
+		count++
+	}
+	if u, err := before.find(access.Default); err == nil && userfile.IsUnchanged(u) {
+		count-- // The cluster does not store it.
+	}
+	if count > limits.UsersMax {
+		return fmt.Errorf("the cluster would have %d users, and allows %d", count, limits.UsersMax)
+	}
+	if !setsLimit {
+		return nil
+	}
+	m, err := s.g.cluster.Map(ctx)
+	if err == nil && m.Level < levels.Level7 {
+		return errors.New(access.LimitLevelRefusal)
+	}
+	return err
+}
+
+func isPositiveLimit(rule string) bool {
+	_, text, _ := strings.Cut(rule, "=")
+	value, _ := access.ParseLimit(text)
+	return access.IsLimitRule(rule) && value > 0
+}
+
+// search returns the index of a user. The list is sorted by name.
+func (us userList) search(name string) (i int, exists bool) {
+	return slices.BinarySearchFunc(us.all, name, func(u *access.User, name string) int { return strings.Compare(u.Name, name) })
+}
+
 // limitsMissingIn returns the rules of those limits of a user that a change does not name.
 func (us userList) limitsMissingIn(c userfile.Change) []string {
-	i, exists := slices.BinarySearchFunc(us.all, c.Name, func(u *access.User, name string) int { return strings.Compare(u.Name, name) })
+	i, exists := us.search(c.Name)
 	if !exists {
 		return nil
 	}

@@ -60,6 +60,36 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) StopVer
 	return result
 }
 
+// LastingObstacles returns those reasons why a node must not stop that no wait removes: the node could not start again,
+// or a majority would depend on nodes that could not.
+func LastingObstacles(s *flotillav1.ClusterStatus, node uint64, now time.Time) (obstacles []string) {
+	if CanStop(s, []uint64{node}, now).OK {
+		return nil
+	}
+	concerns := Judge(s, now).ConcernsOfKind(concern.CannotRestart)
+	isLost := map[uint64]bool{node: true}
+	for _, c := range concerns {
+		isLost[c.Node] = true
+	}
+	isNeeded := map[uint64]bool{node: true}
+	for _, g := range s.GetGroups() {
+		voters := slices.DeleteFunc(slices.Clone(g.Replicas), func(r *flotillav1.ReplicaStatus) bool { return r.Role == "learner" })
+		remaining := slices.DeleteFunc(slices.Clone(voters), func(r *flotillav1.ReplicaStatus) bool { return isLost[r.NodeId] })
+		if len(remaining) > len(voters)/2 {
+			continue
+		}
+		for _, r := range voters {
+			isNeeded[r.NodeId] = true
+		}
+	}
+	for _, c := range concerns {
+		if isNeeded[c.Node] {
+			obstacles = append(obstacles, c.Text)
+		}
+	}
+	return obstacles
+}
+
 // stopCheck holds the state of one call of CanStop.
 type stopCheck struct {
 	*statusIndex
