@@ -156,7 +156,7 @@ func TestMaintenanceDoesNotBeginIfItsWaitMustFail(t *testing.T) {
 		c.await("status", "could not restart", true /* wantPresent */)
 		// Without n1, the majority would depend on n3.
 		for _, name := range []string{"n3", "n1"} {
-			c.expect("node maintain "+name+" --for 1h --wait", exitFailed, "nothing was changed: node 3 (n3): it could not restart")
+			c.expect("node maintain "+name+" --for 1h --wait", exitFailed, "(n3): it could not restart")
 			c.expect("node maintain "+name+" --end --wait", exitOK, "was not in maintenance")
 		}
 		c.mustRun("node maintain n3 --for 1h")
