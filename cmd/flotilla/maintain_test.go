@@ -14,6 +14,8 @@ import (
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/orders"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/goal"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 	"github.com/flotilla-kv/flotilla/node"
@@ -159,7 +161,15 @@ func TestMaintenanceDoesNotBeginIfItsWaitMustFail(t *testing.T) {
 			c.expect("node maintain "+name+" --for 1h --wait", exitFailed, "(n3): it could not restart")
 			c.expect("node maintain "+name+" --end --wait", exitOK, "was not in maintenance")
 		}
+		// If the problem appears after the order, the wait must not last until the maintenance ends.
 		c.mustRun("node maintain n3 --for 1h")
+		ctx, cancel := context.WithTimeout(t.Context(), 2*goal.Patience)
+		defer cancel()
+		g := &globals{cluster: admin.Client{Server: c.GRPC(0), Dial: c.dial, TLS: tlsfiles.Paths(secured.files[0])}}
+		err := awaitGoal(ctx, g, goal.ReadyToStop(c.ID(2)), io.Discard)
+		if err == nil || !strings.Contains(err.Error(), "cannot be reached now") {
+			t.Errorf("the wait has ended with %v, want that it gives up", err)
+		}
 	})
 }
 

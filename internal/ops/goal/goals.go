@@ -47,6 +47,8 @@ type Progress struct {
 	Undone string
 	// obstacle is a hindrance that the goal has found itself, or empty.
 	obstacle string
+	// needsOperator is true if neither a node's return nor the end of a maintenance removes the obstacle.
+	needsOperator bool
 	// groups lists the groups that must have a leader for the work that is left.
 	groups []uint64
 	// shards lists the shards that have yet to move.

@@ -19,7 +19,8 @@ func ReadyToStop(node uint64) Goal {
 		}
 		led := f.groupsWhere(func(g *flotillav1.Group) bool { return leaders[g.Id] == node || leaders[g.Id] == 0 })
 		if verdict := report.CanStop(f.Status, []uint64{node}, time.Now()); !verdict.OK && len(led) == 0 {
-			return Progress{Left: 1, Text: name + " cannot stop yet", obstacle: strings.Join(verdict.Obstacles, "; ")}
+			return Progress{Left: 1, Text: name + " cannot stop yet", obstacle: strings.Join(verdict.Obstacles, "; "),
+				needsOperator: len(report.LastingObstacles(f.Status, node, time.Now())) > 0}
 		}
 		return groupsLeft(led, "another node has yet to take over %s", name+" leads no group, and can stop")
 	}}

@@ -71,7 +71,7 @@ func (g Goal) hindrance(f Facts, p Progress, deadEnd string) hindrance {
 		return hindrance{text: strings.Join(held, "; "), endsByItself: true}
 	case text == "":
 		return hindrance{}
-	case f.Awaited != "":
+	case f.Awaited != "" && !p.needsOperator:
 		return hindrance{text: text + "; " + f.Awaited, endsByItself: true, leaderless: leaderless}
 	case text == deadEnd && g.work == balancing && slices.ContainsFunc(f.Map.GetNodes(), isOnProbation):
 		return hindrance{text: text + "; balancing avoids a node until its probation ends", endsByItself: true}
