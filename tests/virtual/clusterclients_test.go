@@ -66,8 +66,7 @@ func TestRepliesOfAllNodesAddUp(t *testing.T) {
 		for i, c := range finders {
 			scanned := s.scanAll("*", c)
 			if cluster.ShardingOf(s.Map()).Hash == shardmap.Slots {
-				// SCAN repeats the keys of shards that a node has lost in the last ten minutes. The first node to open its
-				// finder port has all shards for a moment.
+				// SCAN repeats the keys of slots that a node has lost in the last ten minutes, and these move with leaders.
 				scanned = slices.DeleteFunc(scanned, func(key any) bool { return !slices.Contains(keysByNode[i], key) })
 			}
 			for _, keys := range [][]any{scanned, s.mustDo(c, "KEYS *").([]any)} {
@@ -102,6 +101,30 @@ func TestRepliesOfAllNodesAddUp(t *testing.T) {
 			}
 			if !sameElements(notifiedKeys, keysByNode[i]) {
 				s.t.Errorf("%v sends notifications for the keys %v, want those of its slots: %v", c, notifiedKeys, keysByNode[i])
+			}
+		}
+	})
+}
+
+// TestAScanOfAllNodesMissesNoKeyIfANodeReturns scans the nodes that a client knows, one after the other.
+func TestAScanOfAllNodesMissesNoKeyIfANodeReturns(t *testing.T) {
+	runScenario(t, fault{}, "k", func(s *scenario) {
+		const keys = 60
+		s.waitAdvertised()
+		first, second := s.finderConn(0), s.finderConn(1)
+		for k := range keys {
+			s.mustDo(connTo(s.Cluster, 0), "SET", k, 1)
+		}
+		s.Kill(2)
+		time.Sleep(5 * time.Second)
+		scanned := s.scanAll("*", first)
+		s.Start(2)
+		s.WaitReady(2)
+		s.waitAdvertised()
+		scanned = append(scanned, s.scanAll("*", second)...)
+		for k := range keys {
+			if !slices.Contains(scanned, any(fmt.Sprint(k))) {
+				t.Errorf("the scans have missed the key %d", k)
 			}
 		}
 	})

@@ -8,10 +8,6 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// lostShardTime is how long a node's SCAN still reports the keys of a shard that it has lost. A client that scans one
-// node after another may have passed the new owner before that got the shard.
-const lostShardTime = 10 * time.Minute
-
 // Some clients refresh their slot map only after a MOVED, so they would call a dead node for ever. Therefore, while a node
 // is down, each leader lends slots to the next node, and replies MOVED for them. At first it lends all, so that even
 // clients with few keys notice. After lendAllTime it lends only a few, for clients that were idle. That costs under 1 % of
@@ -64,8 +60,8 @@ type shardOwner struct {
 	// precedesSelf is true if the owner comes before this node among the group's candidates. Redirects only go in that
 	// direction, so they form no cycle if nodes disagree about who is up.
 	precedesSelf bool
-	// since is when the node became the owner. lostAt is when this node last stopped being the owner.
-	since, lostAt time.Time
+	// since is when the node became the owner.
+	since time.Time
 }
 
 // newLeaderTable returns the table for a map, or nil if the cluster has another hash. The argument old is the previous
@@ -104,14 +100,8 @@ func newLeaderTable(m *shardmap.Map, nodes []listedNode, self raft.NodeID, old *
 	for shard, assignment := range m.Shards {
 		owner := owners[assignment.Group]
 		owner.since = now
-		if old != nil {
-			previous := old.shards[shard]
-			owner.lostAt = previous.lostAt
-			if previous.node == owner.node {
-				owner.since = previous.since
-			} else if previous.node == self {
-				owner.lostAt = now
-			}
+		if old != nil && old.shards[shard].node == owner.node {
+			owner.since = old.shards[shard].since
 		}
 		t.shards[shard] = owner
 	}
@@ -169,13 +159,4 @@ func (r *Roster) borrower(slot int) *listedNode {
 		return nil
 	}
 	return &r.nodes[r.owner(slot)]
-}
-
-// HasGivenAway reports whether this node has lent a slot, or has lost it within lostShardTime.
-func (r *Roster) HasGivenAway(slot int, now time.Time) bool {
-	owner := r.leaders.ownerOfSlot(slot)
-	if owner.node != 0 && owner.index == r.self {
-		return !r.Owns(slot)
-	}
-	return !owner.lostAt.IsZero() && now.Sub(owner.lostAt) < lostShardTime
 }

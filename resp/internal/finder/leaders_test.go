@@ -36,6 +36,7 @@ func rosterAt(self int, m *shardmap.Map, active uint, old *Roster) *Roster {
 		oldLeaders = old.leaders
 	}
 	r.setLeaders(newLeaderTable(m, nodes, nodes[self].id, oldLeaders, time.Now()))
+	r.inheritLostSlots(old, time.Now())
 	return r
 }
 
@@ -77,7 +78,7 @@ func TestHintsFormNoCycle(t *testing.T) {
 
 func TestALostSlotCountsAsGivenAwayForAWhile(t *testing.T) {
 	r := rosterAt(0, slotsMap(2), 0b1111, rosterAt(0, slotsMap(1), 0b1111, nil))
-	if !r.HasGivenAway(300, time.Now()) || r.HasGivenAway(9000, time.Now()) || r.HasGivenAway(300, time.Now().Add(lostShardTime)) {
+	if !r.HasGivenAway(300, time.Now()) || r.HasGivenAway(9000, time.Now()) || r.HasGivenAway(300, time.Now().Add(lostSlotTime)) {
 		t.Error("want only the slot of the former own shard to count as lost, and only for a while")
 	}
 }
