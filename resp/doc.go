@@ -124,7 +124,8 @@
 //
 //   - Replies come in the order of the commands.
 //   - Commands with several keys and MULTI with EXEC are atomic, and their values are from one point in time.
-//     WATCH remembers the versions of keys, and EXEC compares them in the same request.
+//     WATCH remembers the versions of keys, and EXEC compares them in the same request. For absent keys,
+//     see absentkeys.go.
 //   - There are two exceptions: a command has more keys or values than a request may have, or its keys
 //     are in different shards and the cluster has a feature level below 2. Then MGET, EXISTS, TOUCH,
 //     DEL and UNLINK work key by key, and all other commands are refused.

@@ -321,8 +321,9 @@ func (j *job) receipt() *flotillav1.Once {
 func (j *job) add(p pipeline.Part) {
 	p.Target.Slot = j.slot
 	p.Target.Reply = j.dst
-	// A key that one request creates and deletes causes no invalidation, so a read between the two must not be cached.
-	p.StaysApart = p.StaysApart || j.slot.isCached
+	// A key that one request creates and deletes leaves no trace. So a read between the two must not be cached, and WATCH
+	// would miss it.
+	p.StaysApart = p.StaysApart || j.slot.isCached || len(j.c.session.watched) > 0
 	if j.exec != nil {
 		j.exec.commands = append(j.exec.commands, cmp.Or(p.Wakeup, j.cmd.Name))
 		j.exec.wakesOthers = j.exec.wakesOthers || p.Wakeup != ""

@@ -60,6 +60,8 @@ type modelShard struct {
 	// lastVersion is the latest version in the shard.
 	lastVersion uint64
 	keys        map[string]modelEntry
+	// lastPuts has the latest version of each key, even if the key is gone.
+	lastPuts map[string]uint64
 }
 
 type modelEntry struct {
@@ -79,6 +81,7 @@ func newModel(shards, workers int) *model {
 	m := &model{pubsub: pubsub.New(pubsub.Options{}), shards: make([]modelShard, shards), level: protocol.Level2, work: make(chan func(), 1<<16)}
 	for i := range m.shards {
 		m.shards[i].keys = make(map[string]modelEntry)
+		m.shards[i].lastPuts = make(map[string]uint64)
 	}
 	for range workers {
 		m.workers.Add(1)
@@ -166,6 +169,9 @@ func (m *model) versions(keys [][]byte) []uint64 {
 }
 
 func (m *model) do(req *flotillav1.Request) *flotillav1.Response {
+	if req.GetTxn().GetStep() == flotillav1.Txn_READ && m.level >= protocol.Level2 {
+		return m.shards[req.Shard].readAbsent(req.Txn.Parts[0])
+	}
 	if err := m.check(req); err != nil {
 		return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: err.Error()}
 	}
@@ -197,6 +203,20 @@ func (m *model) do(req *flotillav1.Request) *flotillav1.Response {
 		resp.Results = append(resp.Results, r)
 	}
 	return resp
+}
+
+func (s *modelShard) readAbsent(p *flotillav1.TxnPart) *flotillav1.Response {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	answer := &flotillav1.TxnAnswer{Shard: p.Shard, Writes: s.lastVersion}
+	for _, op := range p.Ops {
+		if p.Check {
+			answer.Changed = answer.Changed || s.lastPuts[string(op.GetGet().Key)] > p.Since
+		} else {
+			answer.Results = append(answer.Results, s.get(op.GetGet()))
+		}
+	}
+	return &flotillav1.Response{Parts: []*flotillav1.TxnAnswer{answer}}
 }
 
 // answerBytes returns the total size of the values that the gets in ops return.
@@ -362,6 +382,7 @@ func (s *modelShard) change(c keyspace.Change) {
 		e.value, e.kind = s.keys[string(c.Key)].value, s.keys[string(c.Key)].kind
 	}
 	s.keys[string(c.Key)] = e
+	s.lastPuts[string(c.Key)] = s.lastVersion
 }
 
 // hasWrongType reports whether an operation on strings finds a key of another kind.
@@ -442,6 +463,7 @@ func (s *modelShard) get(g *flotillav1.Get) *flotillav1.Result {
 func (s *modelShard) store(key, value []byte, expiresAtMs int64) uint64 {
 	s.lastVersion++
 	s.keys[string(key)] = modelEntry{value: slices.Clone(value), version: s.lastVersion, expiresAtMs: expiresAtMs}
+	s.lastPuts[string(key)] = s.lastVersion
 	return s.lastVersion
 }
 

@@ -36,6 +36,10 @@ type watchedKey struct {
 	key     []byte
 	shard   shardmap.ShardID
 	version uint64
+	// isTracked is true if EXEC must ask whether the key has come and gone; see absentkeys.go. writeCount is then the
+	// write count of the shard at which the key was absent.
+	isTracked  bool
+	writeCount uint64
 }
 
 func runMulti(j *job) {
@@ -87,9 +91,7 @@ func runWatch(j *job) {
 			return
 		}
 		newWatches[i] = watchedKey{key: key, shard: shard}
-		get := newGet(key, true /* noValue */)
-		get.GetGet().AnyType = true // EXEC compares the stored version, even of a hash whose fields have all expired.
-		requests[i] = &flotillav1.Request{Shard: uint64(shard), Ops: []*flotillav1.Op{get}}
+		requests[i] = &flotillav1.Request{Shard: uint64(shard), Ops: []*flotillav1.Op{newGetVersion(key)}}
 	}
 	if !j.waitForAnswers() {
 		return
@@ -98,18 +100,28 @@ func runWatch(j *job) {
 	if !ok {
 		return
 	}
+	watched := j.c.session.watched
 	for i, resp := range responses {
 		newWatches[i].version = resp.Results[0].GetVersion()
-		if !j.c.isWatching(newWatches[i].key) {
-			j.c.session.watched = append(j.c.session.watched, newWatches[i])
+		if !hasKey(watched, newWatches[i].key) { // Watching a key again keeps the first version.
+			watched = append(watched, newWatches[i])
 		}
 	}
-	j.reply(reply.OK())
+	if j.trackAbsent(watched[len(j.c.session.watched):]) {
+		j.c.session.watched = watched
+		j.reply(reply.OK())
+	}
 }
 
-// isWatching reports whether a key is already watched. Watching it again keeps the first version.
-func (c *conn) isWatching(key []byte) bool {
-	return slices.ContainsFunc(c.session.watched, func(w watchedKey) bool { return string(w.key) == string(key) })
+// newGetVersion reads the stored version of a key, even that of a hash whose fields have all expired.
+func newGetVersion(key []byte) *flotillav1.Op {
+	get := newGet(key, true /* noValue */)
+	get.GetGet().AnyType = true
+	return get
+}
+
+func hasKey(watched []watchedKey, key []byte) bool {
+	return slices.ContainsFunc(watched, func(w watchedKey) bool { return string(w.key) == string(key) })
 }
 
 // addWatches adds conditions for the watched keys. If there are no operations, it adds one without effect,
@@ -145,6 +157,9 @@ func runExec(j *job) {
 	defer j.c.endTransaction()
 	if tx.broken {
 		j.fail("EXECABORT Transaction discarded because of previous errors.")
+		return
+	}
+	if !j.checkStayedAbsent(keys) {
 		return
 	}
 	isBarrier := slices.ContainsFunc(tx.queued, func(q queued) bool { return q.cmd.is(afterAnswers) })

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
 // TestCommandsAfterATransactionOnAllKeys checks that a pipelined command waits for an earlier EXEC that may use any
@@ -34,4 +35,38 @@ func TestCommandsAfterATransactionOnAllKeys(t *testing.T) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
+}
+
+// TestExecFailsIfAnAbsentKeyCannotBeChecked also checks that WATCH watches nothing if it fails in its second step.
+func TestExecFailsIfAnAbsentKeyCannotBeChecked(t *testing.T) {
+	s, m := startModel(t, 16, nil)
+	c := dial(t, s.Addr().String())
+	c.expect("+OK\r\n", "WATCH", "k")
+	m.mu.Lock()
+	m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+		if q.Txn == nil {
+			return nil, nil
+		}
+		return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: "down"}, nil
+	}
+	m.mu.Unlock()
+	setInTransaction := func(wantReply string) {
+		t.Helper()
+		c.expect("+OK\r\n", "MULTI")
+		c.expect("+QUEUED\r\n", "SET", "k", "v")
+		c.expect(wantReply, "EXEC")
+	}
+	setInTransaction("-NOTAPPLIED down\r\n")
+	c.expect(":0\r\n", "EXISTS", "k")
+	c.expect("-NOTAPPLIED down\r\n", "WATCH", "k")
+	setInTransaction("*1\r\n+OK\r\n")
+}
+
+func TestWatchOfAnAbsentKeyAtLevel1(t *testing.T) {
+	s, m := startModel(t, 16, nil)
+	m.level = protocol.Level1
+	c := dial(t, s.Addr().String())
+	c.expect("+OK\r\n", "WATCH", "k")
+	c.expect("+OK\r\n", "MULTI")
+	c.expect("*0\r\n", "EXEC")
 }

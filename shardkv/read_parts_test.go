@@ -1,6 +1,8 @@
 package shardkv
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -73,6 +75,58 @@ func TestAReadIsCheckedAgain(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// TestAnAbsentKeyIsCheckedAgain is like TestAReadIsCheckedAgain, for the reads of WATCH. A key is not tracked if another
+// replica has served the first read.
+func TestAnAbsentKeyIsCheckedAgain(t *testing.T) {
+	key := keyIn(0)
+	comeAndGo := func(w *txnGroups) {
+		w.do(shardRequest(0, wirePut(key, ""), &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: []byte(key)}}}))
+	}
+	overflow := func(w *txnGroups) {
+		for range 40 {
+			w.wantCode(w.do(shardRequest(0, wirePut(unreadKey(), strings.Repeat("v", 32<<10)))), flotillav1.Code_OK)
+		}
+	}
+	prepareWith := func(op *flotillav1.Op) func(*txnGroups) {
+		return func(w *txnGroups) {
+			prepare, _ := w.txnRequests(txnPart(0, op, wirePut(unreadKey(), "")), txnPart(3, wireGet(keyIn(3))))
+			w.wantCode(w.do(prepare), flotillav1.Code_OK)
+		}
+	}
+	for _, c := range []struct {
+		name                              string
+		event                             func(w *txnGroups)
+		changesTracked, changesNotTracked bool
+	}{
+		{"it comes and goes", comeAndGo, true, true},
+		{"the history overflows", overflow, false, true},
+		{"it comes and goes, and the history overflows", func(w *txnGroups) { comeAndGo(w); overflow(w) }, true, true},
+		{"all keys are cleared", func(w *txnGroups) {
+			w.do(shardRequest(0, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}}))
+		}, false, false},
+		{"the replica restarts", func(w *txnGroups) { w.participant.host.replica.restart(w.T) }, false, false},
+		{"it comes and goes, and the replica restarts", func(w *txnGroups) { comeAndGo(w); w.participant.host.replica.restart(w.T) }, true, true},
+		{"a transaction has locked it to read it", prepareWith(wireGet(key)), false, false},
+		{"a transaction has locked it to write it", prepareWith(wirePut(key, "")), true, true},
+	} {
+		for isTracked, wantChanged := range map[bool]bool{true: c.changesTracked, false: c.changesNotTracked} {
+			t.Run(fmt.Sprint(c.name, ", tracked ", isTracked), func(t *testing.T) {
+				withTxnGroups(t, func(t *testing.T, w *txnGroups) {
+					comeAndGo(w)
+					part := txnPart(0, wireGet(key))
+					part.Absent = isTracked
+					part.Since = w.wantCode(w.do(multiShardReadRequest(part)), flotillav1.Code_OK).Parts[0].Writes
+					c.event(w)
+					part.Check, part.Absent = true, true
+					if changed := w.wantCode(w.do(multiShardReadRequest(part)), flotillav1.Code_OK).Parts[0].Changed; changed != wantChanged {
+						t.Errorf("the check reports a change: %v, want %v", changed, wantChanged)
+					}
+				})
+			})
+		}
 	}
 }
 

@@ -23,7 +23,7 @@ const (
 )
 
 func kindOf(q *flotillav1.Request) kind {
-	// A submitted Txn is a Resolve, an Ask or a Lift, which nodes send to each other.
+	// A submitted Txn is a Resolve, an Ask or a Lift, which nodes send to each other, or a Read that needs the leader.
 	if q.GetOutcome() != nil || q.GetTxn() != nil {
 		return kindOutcome
 	}

@@ -10,6 +10,7 @@ func allMutants() []*mutant {
 		costMutants(), crowdMutants(), trafficMutants(),
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), blobMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		failoverMutants(),
+		watchedKeyMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), readRuleMutants(), collectionMutants(), fieldMutants(), probationMutants(), joiningMutants(), fileMutants(), wrongCopyMutants(),
 		voteMutants(), lostWriteMutants(), speedMutants(), reliefMutants(), maintenanceMutants(), verificationMutants(),

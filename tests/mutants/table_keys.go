@@ -253,7 +253,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "locks-not-released-by-a-full-client",
 			breaks:  "a node can end a transaction even if calls that wait for its locks have used up the limit of the node's client",
-			changes: in("client/submit.go", "if request.GetTxn() != nil ||", "if false ||"),
+			changes: in("client/submit.go", "if endsTxn ||", "if false && endsTxn ||"),
 			killers: by(client, "TestEndsOfTransactionsPassAFullGate"),
 		},
 	}

@@ -70,7 +70,7 @@ func lineMutants() []*mutant {
 		{
 			name:    "absent-key-not-checked",
 			breaks:  "a key that was written and deleted between two reads counts as changed",
-			changes: in("shardkv/internal/reads/changes.go", "return len(absent) > 0 && s.mayHaveWritten(p, absent), nil", "return false, nil"),
+			changes: in("shardkv/internal/reads/changes.go", "if len(absent) == 0 {", "if true {"),
 			killers: by(shardkv, "TestAReadIsCheckedAgain"),
 		},
 		{

@@ -104,7 +104,7 @@ func respMutants() []*mutant {
 		{
 			name:    "pipeline-repeats-half-a-member",
 			breaks:  "only the refused commands of a combined frame are sent again",
-			changes: in("resp/internal/pipeline/combine.go", "m.items[n:], a)", "m.items, a)"),
+			changes: in("resp/internal/pipeline/combine.go", "m.items[n:], a, out)", "m.items, a, out)"),
 			killers: by("./resp/internal/pipeline", "TestOrder"),
 		},
 		{

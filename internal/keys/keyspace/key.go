@@ -35,6 +35,8 @@ type Key struct {
 	originalState state
 	// firstChangeWasBlind is true if that first change was made without reading the key.
 	firstChangeWasBlind bool
+	// lastValue is set if one program has created the key, and a later one has deleted it. It is the state in between.
+	lastValue *state
 
 	state
 	// value is the decoded body. It is nil until it is needed, and for a string without pages.
@@ -362,17 +364,23 @@ func (k *Key) pendingChange() (c Change, ok bool) {
 	return k.changeSince(k.stateBefore, k.changeKind == written, k.isBlindWrite)
 }
 
+// changeTo returns the change that stores the given state.
+func (k *Key) changeTo(s *state) Change {
+	c := Change{Key: k.name, Expires: s.expires, Kind: s.kind, Body: s.body, Page: k.owner != nil || s.kind == KindReceipt}
+	if s.pagesID != 0 {
+		c.Kind |= FlagLarge
+	}
+	if s.pagesID != 0 && s.hasExpiringData {
+		c.Kind |= FlagTimed
+	}
+	return c
+}
+
 // changeSince returns the change from the state old to the key's current state, or false if there is nothing to store.
 // isRewritten is false if at most the expiry has changed. isBlind is true if the state old was not read from the
 // source.
 func (k *Key) changeSince(old state, isRewritten, isBlind bool) (c Change, ok bool) {
-	c = Change{Key: k.name, Expires: k.expires, Kind: k.kind, Body: k.body, Page: k.owner != nil || k.kind == KindReceipt}
-	if k.pagesID != 0 {
-		c.Kind |= FlagLarge
-	}
-	if k.pagesID != 0 && k.hasExpiringData {
-		c.Kind |= FlagTimed
-	}
+	c = k.changeTo(&k.state)
 	c.Existed = old.exists && (k.wasRead || !k.wasPeeked)
 	if c.Existed && old.kind == k.kind && old.pagesID == k.pagesID && old.hasExpiringData == k.hasExpiringData {
 		c.oldBody = old.body
@@ -399,6 +407,11 @@ func (k *Key) changeSince(old state, isRewritten, isBlind bool) (c Change, ok bo
 
 // keepChanges accepts the program's changes to the key. hasChanged is false if they had no net effect.
 func (k *Key) keepChanges(hasChanged bool) {
+	wasCreatedEarlier := k.changedEarlier && !k.originalState.exists && k.stateBefore.exists
+	if wasCreatedEarlier && !k.exists && !keyname.IsHidden(k.name) {
+		lastValue := k.stateBefore
+		k.lastValue = &lastValue
+	}
 	if hasChanged && !k.changedEarlier {
 		k.changedEarlier = true
 		k.originalState = k.stateBefore

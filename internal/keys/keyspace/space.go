@@ -270,9 +270,16 @@ func (s *Space) Keep() (published []Message) {
 }
 
 // Net returns the combined changes of all programs that ended with Take or Keep, one change for each key.
+//
+// The exception is a key that one program has created and another has deleted. It gets its last value, and is then
+// deleted. A program in between may have read it, so it must leave a trace for WATCH.
 func (s *Space) Net() (changes []Change) {
 	for i, k := range s.keysInOrder {
 		if !k.changedEarlier {
+			continue
+		}
+		if k.lastValue != nil && !k.exists {
+			changes = append(changes, k.changeTo(k.lastValue), Change{Key: k.name, Deleted: true})
 			continue
 		}
 		if c, ok := k.changeSince(k.originalState, k.wasRewritten, k.firstChangeWasBlind); ok {

@@ -287,7 +287,8 @@
 //
 // Each replica keeps the recent changes of its group's shards in memory: every write under its
 // version, in log order, published when it is committed. Watches read them. The history
-// begins anew after a restart or a snapshot, and for each shard that arrives.
+// begins anew after a restart or a snapshot, and for each shard that arrives. It also tracks the
+// absent keys that Redis clients WATCH; see absent_keys.go.
 //
 // # Limits of one request
 //

@@ -70,6 +70,9 @@ func (h *History) add(sh *Shard, kind EventKind, key, value []byte, expires int6
 	size := eventHeadBytes + len(key) + len(value)
 	h.tooLarge = h.tooLarge || offset+size > historyBytesMax
 	if h.tooLarge {
+		if kind&^(eventLarge|eventTypeMask) == EventPut {
+			h.unstagedPuts = append(h.unstagedPuts, keyPut{fingerprintOf(sh.ID, key), sh.Writes})
+		}
 		return
 	}
 	*h.staged = slices.Grow(*h.staged, size)[:offset+size]
@@ -119,6 +122,7 @@ func (h *History) unstage() {
 	h.staged = nil
 	h.stripped = false
 	h.tooLarge = false
+	h.unstagedPuts = nil
 	h.changedShards = h.changedShards[:0]
 }
 

@@ -11,6 +11,8 @@ import (
 // To read from several groups, the client asks each group twice. The first response has the write count of each shard.
 // The second request is a check: it asks whether any of the keys may have changed since that count. If none has, all
 // values existed at the same time: after the first responses and before the second requests.
+//
+// The Redis port uses the same two requests for the absent keys of WATCH, with PartRead.IsAbsent.
 
 // mayHaveChanged reports whether any of the keys may have changed since the shard's write count
 // was p.SinceWriteCount. The given answer has their current state.
@@ -29,18 +31,52 @@ func (s *Source) mayHaveChanged(p *requests.PartRead, c machine.Copy, answer *ma
 		}
 		absent[string(key)] = true
 	}
-	return len(absent) > 0 && s.mayHaveWritten(p, absent), nil
+	if len(absent) == 0 {
+		return false, nil
+	}
+	// Absent keys have no versions, so only the history can tell.
+	if _, publishedIndex, known := s.replica.History.Shard(p.Shard); !known || publishedIndex < s.applied {
+		return true, nil
+	}
+	return s.mayHaveEvent(p, func(e *machine.Event) bool { return touches(e, absent) }), nil
 }
 
-// mayHaveWritten reports whether any of the keys may have been written since the shard's write count
-// was p.SinceWriteCount. The keys are absent, so only the history can tell.
-func (s *Source) mayHaveWritten(p *requests.PartRead, keys map[string]bool) bool {
+// track makes the history note the puts of absent keys, until mayHaveAppeared asks for them.
+func (r *Replica) track(p *requests.PartRead) {
+	for i := range p.Query.Ops {
+		r.History.Track(p.Shard, p.Query.Ops[i].Key)
+	}
+}
+
+// mayHaveAppeared reports whether any of the keys, which were absent when the shard's write count was
+// p.SinceWriteCount, may have been created between then and the read index. A clear, or the late removal of an expired
+// value, does not count.
+func (s *Source) mayHaveAppeared(p *requests.PartRead) bool {
 	history := s.replica.History
 	shardHistory, publishedIndex, known := history.Shard(p.Shard)
-	if !known || publishedIndex < s.applied {
-		return true
+	// A recovery can lower the write count.
+	appeared := !known || publishedIndex < s.attempt.Index || shardHistory.LastVersion < p.SinceWriteCount
+	untracked := make(map[string]bool)
+	for i := range p.Query.Ops {
+		key := p.Query.Ops[i].Key
+		// Look at the lock first. It ends only after the history has the writes of its transaction.
+		isAboutToBeWritten := s.hasIntentToWrite(p.Shard, key)
+		wasPut, isTracked := history.Untrack(p.Shard, key, p.SinceWriteCount)
+		appeared = appeared || isAboutToBeWritten || wasPut
+		if !isTracked {
+			untracked[string(key)] = true
+		}
 	}
-	if shardHistory.LastVersion <= p.SinceWriteCount {
+	if appeared || len(untracked) == 0 {
+		return appeared
+	}
+	return s.mayHaveEvent(p, func(e *machine.Event) bool { return e.Kind == machine.EventPut && untracked[string(e.Key)] })
+}
+
+// mayHaveEvent reports whether the shard may have had a matching event since its write count was p.SinceWriteCount.
+func (s *Source) mayHaveEvent(p *requests.PartRead, matches func(*machine.Event) bool) bool {
+	history := s.replica.History
+	if shardHistory, _, _ := history.Shard(p.Shard); shardHistory.LastVersion <= p.SinceWriteCount {
 		return false
 	}
 	r := machine.HistoryReader{History: history}
@@ -57,7 +93,7 @@ func (s *Source) mayHaveWritten(p *requests.PartRead, keys map[string]bool) bool
 			if !ok {
 				break
 			}
-			if e.Shard == p.Shard && e.Version > p.SinceWriteCount && touches(&e, keys) {
+			if e.Shard == p.Shard && e.Version > p.SinceWriteCount && matches(&e) {
 				return true
 			}
 			r.Offset += uint64(len(b) - len(rest))

@@ -20,6 +20,8 @@ type ops struct {
 	spread   requests.Spread
 	// placeFilter is active if the request scans the queue of a named lock, to find the key just before a waiter's own.
 	placeFilter requests.PredecessorFilter
+	// isPrepared is true after the first call of Prepare.
+	isPrepared bool
 }
 
 // layout is how the request and the response arrange the operations.
@@ -61,10 +63,14 @@ func (r *ops) Prefetch(replica *Replica, p *statestore.Prefetcher) {
 func (r *ops) Prepare(replica *Replica, _ Effort) {
 	for i := range r.parts {
 		if p := &r.parts[i]; r.layout == byShard && !p.IsCheck {
+			if p.IsAbsent && !r.isPrepared {
+				replica.track(p)
+			}
 			h, _, _ := replica.History.Shard(p.Shard)
 			p.WriteCount = h.LastVersion
 		}
 	}
+	r.isPrepared = true
 }
 
 func (r *ops) passes(p *requests.PartRead) (passes passing) {
@@ -87,6 +93,10 @@ func (r *ops) run(s *Source) Outcome {
 	for i := range r.parts {
 		p := &r.parts[i]
 		c, o := s.open(p.Shard, &p.Query, r.passes(p))
+		if p.IsCheck && p.IsAbsent && (o.Kind == unhindered || o.Kind == Locked) {
+			addPart(response, p).Changed = s.mayHaveAppeared(p)
+			continue
+		}
 		if o.Kind == Locked && p.IsCheck {
 			addPart(response, p).Changed = true
 			continue

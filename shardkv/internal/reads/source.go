@@ -2,6 +2,7 @@ package reads
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -183,6 +184,17 @@ func (s *Source) lockOn(shard shardmap.ShardID, key []byte) *machine.Intent {
 	}
 	s.foundLocks[owner] = lock
 	return lock
+}
+
+// hasIntentToWrite reports whether a transaction that would write a key holds its lock. Its home may have acknowledged
+// it already. A transaction that only compares the key does not count, or clients that WATCH the same key would abort
+// each other.
+func (s *Source) hasIntentToWrite(shard shardmap.ShardID, key []byte) bool {
+	intent := s.replica.Cache.LockOn(shard, key, s.attempt.Index)
+	selection := machine.Selection{Key: key}
+	return intent != nil && slices.ContainsFunc(intent.Parts, func(p machine.TxnPart) bool {
+		return selection.IsWrittenBy(p.Ops) || selection.IsWrittenBy(p.Otherwise)
+	})
 }
 
 // openFurther returns a first copy, followed by those of sorted shards, up to the first one with an obstacle.

@@ -54,6 +54,8 @@ type PartRead struct {
 	Query           machine.Query
 	SinceWriteCount uint64
 	IsCheck         bool
+	// IsAbsent is true if the caller has found the keys absent; see flotillav1.TxnPart.
+	IsAbsent bool
 	// WriteCount is a lower bound on the shard's write count in the state that was read.
 	WriteCount uint64
 }
@@ -273,7 +275,7 @@ func (c *txnChecker) reads(encoded []*flotillav1.TxnPart) []PartRead {
 	reads := make([]PartRead, len(encoded))
 	for i, w := range encoded {
 		c.shard = shardmap.ShardID(w.GetShard())
-		reads[i] = PartRead{Shard: c.shard, Query: machine.Query{Ops: c.keyOps(w.GetOps())}, SinceWriteCount: w.GetSince(), IsCheck: w.GetCheck()}
+		reads[i] = PartRead{Shard: c.shard, Query: machine.Query{Ops: c.keyOps(w.GetOps())}, SinceWriteCount: w.GetSince(), IsCheck: w.GetCheck(), IsAbsent: w.GetAbsent()}
 		for j := 0; w.GetCheck() && j < len(reads[i].Query.Ops); j++ {
 			reads[i].Query.Ops[j].NoValue = true
 		}
