@@ -357,6 +357,9 @@ func TestMoreThanARequestTakes(t *testing.T) {
 	if refusedCount < 8 {
 		t.Errorf("%d requests were refused, want at least 8", refusedCount)
 	}
+	if divided := s.Stats().Divided; divided != 8 {
+		t.Errorf("%d commands are counted as divided, want 8", divided)
+	}
 }
 
 // TestLargeTransactions checks that a transaction above a limit has no effect, and that its error names the limit.

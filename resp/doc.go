@@ -54,6 +54,7 @@
 //	          lonereply.go               Which replies need no writer?
 //	          replies.go                 How do replies stay in order, and how much memory may they take?
 //	          stats.go, forwarding.go    What is counted?
+//	          divisions.go               Which commands were not atomic?
 //	          replyslot.go, inbox.go     What does the server know about one reply? Which messages wait?
 //	input     input.go                   When has a command arrived?
 //	          hangup.go                  Has the client gone?

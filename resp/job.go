@@ -205,6 +205,7 @@ func (j *job) addPerKey(keys [][]byte, s shape, isWrite bool, initial reply.Repl
 		j.add(p)
 		return
 	}
+	j.c.server.stats.divisions.add(j.cmd, len(keys), j.c.nc.RemoteAddr())
 	for i, key := range keys {
 		shard, _ := j.shard(key)
 		j.add(pipeline.Part{

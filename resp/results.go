@@ -117,6 +117,10 @@ func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output
 	if found != (keysFound{}) {
 		replies.recorder.countKeys(found)
 	}
+	for i := range out.DividedParts {
+		call := &itemOf(&out.DividedParts[i]).slot.call
+		replies.recorder.stats.divisions.add(call.cmd, int(call.argCount)-1, replies.recorder.nc.RemoteAddr())
+	}
 	for i := range out.RefusedParts {
 		if s := itemOf(&out.RefusedParts[i]).slot.script; s != nil {
 			s.WasRefused()

@@ -41,6 +41,8 @@ type Output struct {
 	EndedParts []EndedPart
 	// RefusedParts lists the parts that the group has refused in a frame. They have not ended, and will be sent again.
 	RefusedParts []Target
+	// DividedParts lists the parts that are sent again in pieces, and so are no longer atomic.
+	DividedParts []Target
 
 	// decoded backs the results of a frame. Its elements are reused.
 	decoded []*flotillav1.Result
@@ -56,6 +58,7 @@ func (o *Output) Reset() {
 	o.ToSubmit = o.ToSubmit[:0]
 	o.EndedParts = o.EndedParts[:0]
 	o.RefusedParts = nil
+	o.DividedParts = nil
 	o.decoded = o.decoded[:0]
 }
 
@@ -120,18 +123,18 @@ func (p *Pipeline) HandleAnswer(now time.Time, r *Request, a *Answer, out *Outpu
 func (p *Pipeline) answer(r *Request, a *Answer, out *Output) {
 	switch {
 	case a.DroppedBytes > 0:
-		p.sendAgain(r, r.items, a)
+		p.sendAgain(r, r.items, a, out)
 		if !r.Ended() {
 			// The request keeps its position while it waits for memory.
 			return
 		}
 	case a.Code == flotillav1.Code_INVALID && r.splittable():
 		// The request had no effect. It may have been refused only for its size or the size of its response.
-		p.sendAgain(r, r.items, a)
+		p.sendAgain(r, r.items, a, out)
 	default:
 		firstEnded := len(out.EndedParts)
 		if refusedItems := r.readResults(a, out); refusedItems != nil {
-			p.sendAgain(r, refusedItems, a)
+			p.sendAgain(r, refusedItems, a, out)
 		}
 		p.recordEnds(out.EndedParts[firstEnded:])
 	}

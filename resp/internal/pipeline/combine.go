@@ -204,7 +204,7 @@ func (p *Pipeline) answerMembers(c *Request, a *Answer, out *Output) {
 				later.isCarried = false
 				later.unframe()
 			}
-			p.sendAgain(m, m.items[n:], a)
+			p.sendAgain(m, m.items[n:], a, out)
 			p.remove(m, out)
 			return
 		}

@@ -12,7 +12,7 @@ import (
 
 // sendAgain arranges for items of r that have had no effect to be sent again, as operations. They keep their position,
 // so no later command overtakes them. Either r itself waits for memory, or r ends and new requests replace it.
-func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer) {
+func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer, out *Output) {
 	r.unframe()
 	switch {
 	case r.Applied():
@@ -25,6 +25,9 @@ func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer) {
 		// Separate requests keep an invalid command from failing the others. After a dropped response, they let the
 		// caller fetch the next reply without also fetching many others.
 		pieces := p.split(r, a.Sharding)
+		if len(r.items) == 1 && len(r.Message.Ops) > 1 {
+			out.DividedParts = append(out.DividedParts, r.items[0].target)
+		}
 		if a.DroppedBytes > 0 {
 			for _, piece := range pieces {
 				piece.DroppedBytes = a.DroppedBytes/len(pieces) + 1
