@@ -156,6 +156,42 @@ func TestAnAbsentKeyCanBeWatchedBesideLoad(t *testing.T) {
 	})
 }
 
+// TestWorkersWithWatchPopEachJobOnce reads the first member of a short queue, and removes it in a transaction.
+func TestWorkersWithWatchPopEachJobOnce(t *testing.T) {
+	runScenario(t, fault{}, "", func(s *scenario) {
+		const jobs = 300
+		var pops atomic.Int64
+		for i := range 4 {
+			worker := s.dial(i % nodes)
+			s.every(time.Millisecond, func() {
+				_, watchErr := worker.doAll("WATCH queue")
+				pauseBriefly()
+				first, err := worker.doAll("ZRANGE queue 0 0")
+				if !s.checkServed(worker, errors.Join(watchErr, err)) {
+					return
+				}
+				pauseBriefly()
+				commands := []string{"UNWATCH"}
+				if members := first[0].([]any); len(members) > 0 {
+					commands = []string{"MULTI", fmt.Sprint("ZREM queue ", members[0]), "EXEC"}
+				}
+				if replies, err := worker.doAll(commands...); s.checkServed(worker, err) && len(replies) == 3 && replies[2] != nil {
+					pops.Add(1)
+				}
+			})
+		}
+		producer := s.dial(0)
+		for job := range jobs {
+			s.mustDo(producer, "ZADD", "queue", job, fmt.Sprint("job", job))
+			time.Sleep(20 * time.Millisecond)
+		}
+		time.Sleep(10 * time.Second)
+		if pops.Load() != jobs {
+			t.Errorf("the workers have popped %d jobs, want %d", pops.Load(), jobs)
+		}
+	})
+}
+
 // TestHistoriesWithWatchAreSerializable lets short queues come and go during faults. A transaction that commits must find
 // its watched keys as its client has read them before. Then the order of the commits explains all that it has seen.
 func TestHistoriesWithWatchAreSerializable(t *testing.T) {
