@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
@@ -21,7 +22,7 @@ import (
 var errNoUsersYet = topology.Stalef("there are no users until the upgrade of the cluster is finished: run flotilla upgrade finish")
 
 // ChangeAccess creates, changes or deletes users, turns the enforcement of their rights on or off, or records the
-// restore of a backup as an event. It is a method of the Access service.
+// restore of a backup and the rights that it has left out. It is a method of the Access service.
 func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
 	answer, err := sendOrder(ctx, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) {
 		return forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) {
@@ -57,7 +58,7 @@ func accessSubject(r *flotillav1.ChangeAccessRequest) string {
 		return subjectOf(subjectUsers, "user", string(r.GetSetUser().Name))
 	case len(deleted) == 1:
 		return subjectOf(subjectUsers, "user", string(deleted[0]))
-	case r.GetRestore() != nil:
+	case r.GetRestore() != nil, r.GetMissingRights() != nil:
 		return subjectRestore
 	}
 	return subjectUsers
@@ -76,7 +77,7 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 		switch {
 		case err != nil:
 			return nil, topology.Invalidf("%v", err)
-		case rules == oldUser.Rules:
+		case rules == oldUser.Rules && !s.Access.Missing.Users:
 			return nil, nil
 		case !s.Has(protocol.Level7) && slices.ContainsFunc(strings.Split(rules, "\n"), access.IsLimitRule):
 			// Nodes of release 0.6.0 would take all rights from a user with such a rule.
@@ -98,8 +99,27 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 		return topology.SetEnforced{On: change.Enforce}, nil
 	case *flotillav1.ChangeAccessRequest_Restore:
 		return topology.NoteRestore{Description: describeRestore(change.Restore)}, nil
+	case *flotillav1.ChangeAccessRequest_MissingRights:
+		if !s.Has(protocol.Level8) {
+			return nil, topology.ErrMissingRightsNeedLevel8
+		}
+		return topology.MissingRights{Users: change.MissingRights.GetUsers(), Enforcement: change.MissingRights.GetEnforcement()}, nil
 	}
 	return nil, topology.Invalidf("the request names no change")
+}
+
+// missingRightsConcerns warns of the rights that a restore or a take-over has left out.
+func missingRightsConcerns(missing topology.MissingRights) []*flotillav1.Concern {
+	const dismissal = "If that is intended, run flotilla access dismiss"
+	var texts []string
+	if missing.Users {
+		texts = append(texts, "this cluster has the keys of another one, but did not get its users: set them with flotilla user set. "+dismissal)
+	}
+	if missing.Enforcement {
+		texts = append(texts, "this cluster has the keys of one that enforced rights, but here a certificate without a user "+
+			"may do everything: run flotilla access enforce. "+dismissal)
+	}
+	return concern.Other.Warnings(texts...)
 }
 
 // describeRestore returns the text of the event for a restore. Despite its name, a RestoreNote may also describe

@@ -13,7 +13,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-certificate-without-hosts-joins",
 			breaks:  "a server certificate must name a host",
-			changes: in("node/internal/guard/caller.go", " || len(c.certificate.DNSNames)+len(c.certificate.IPAddresses) == 0", ""),
+			changes: in("internal/keys/access/caller.go", " || len(certificate.DNSNames)+len(certificate.IPAddresses) == 0", ""),
 			killers: by(guard, "TestCallsAllowedForEachKindOfCaller"),
 		},
 		{

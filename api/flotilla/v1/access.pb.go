@@ -94,6 +94,7 @@ type ChangeAccessRequest struct {
 	//	*ChangeAccessRequest_DeleteUsers
 	//	*ChangeAccessRequest_Enforce
 	//	*ChangeAccessRequest_Restore
+	//	*ChangeAccessRequest_MissingRights
 	Change isChangeAccessRequest_Change `protobuf_oneof:"change"`
 	// confirm waits up to a second for the change to take effect at all nodes.
 	Confirm       bool `protobuf:"varint,5,opt,name=confirm,proto3" json:"confirm,omitempty"`
@@ -174,6 +175,15 @@ func (x *ChangeAccessRequest) GetRestore() *RestoreNote {
 	return nil
 }
 
+func (x *ChangeAccessRequest) GetMissingRights() *MissingRights {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeAccessRequest_MissingRights); ok {
+			return x.MissingRights
+		}
+	}
+	return nil
+}
+
 func (x *ChangeAccessRequest) GetConfirm() bool {
 	if x != nil {
 		return x.Confirm
@@ -203,6 +213,11 @@ type ChangeAccessRequest_Restore struct {
 	Restore *RestoreNote `protobuf:"bytes,4,opt,name=restore,proto3,oneof"`
 }
 
+type ChangeAccessRequest_MissingRights struct {
+	// missing_rights needs feature level 8.
+	MissingRights *MissingRights `protobuf:"bytes,6,opt,name=missing_rights,json=missingRights,proto3,oneof"`
+}
+
 func (*ChangeAccessRequest_SetUser) isChangeAccessRequest_Change() {}
 
 func (*ChangeAccessRequest_DeleteUsers) isChangeAccessRequest_Change() {}
@@ -210,6 +225,8 @@ func (*ChangeAccessRequest_DeleteUsers) isChangeAccessRequest_Change() {}
 func (*ChangeAccessRequest_Enforce) isChangeAccessRequest_Change() {}
 
 func (*ChangeAccessRequest_Restore) isChangeAccessRequest_Change() {}
+
+func (*ChangeAccessRequest_MissingRights) isChangeAccessRequest_Change() {}
 
 // RestoreNote records an event that names the user of a restore. It changes nothing else.
 type RestoreNote struct {
@@ -293,6 +310,63 @@ func (x *RestoreNote) GetLive() string {
 	return ""
 }
 
+// MissingRights records what a cluster lacks that has received the keys of another one. The status warns of it. If no
+// field is set, the message dismisses the warning. That needs the right to set users, and otherwise the right to
+// restore is enough.
+type MissingRights struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// users is true if users of the other cluster are missing. Setting a user ends that warning.
+	Users bool `protobuf:"varint,1,opt,name=users,proto3" json:"users,omitempty"`
+	// enforcement is true if the other cluster enforced rights. Enforcing them ends that warning.
+	Enforcement   bool `protobuf:"varint,2,opt,name=enforcement,proto3" json:"enforcement,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MissingRights) Reset() {
+	*x = MissingRights{}
+	mi := &file_flotilla_v1_access_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MissingRights) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MissingRights) ProtoMessage() {}
+
+func (x *MissingRights) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_access_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MissingRights.ProtoReflect.Descriptor instead.
+func (*MissingRights) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *MissingRights) GetUsers() bool {
+	if x != nil {
+		return x.Users
+	}
+	return false
+}
+
+func (x *MissingRights) GetEnforcement() bool {
+	if x != nil {
+		return x.Enforcement
+	}
+	return false
+}
+
 // SetUser creates a user, or changes one.
 type SetUser struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -306,7 +380,7 @@ type SetUser struct {
 
 func (x *SetUser) Reset() {
 	*x = SetUser{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[3]
+	mi := &file_flotilla_v1_access_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -318,7 +392,7 @@ func (x *SetUser) String() string {
 func (*SetUser) ProtoMessage() {}
 
 func (x *SetUser) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[3]
+	mi := &file_flotilla_v1_access_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -331,7 +405,7 @@ func (x *SetUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUser.ProtoReflect.Descriptor instead.
 func (*SetUser) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{3}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SetUser) GetName() []byte {
@@ -357,7 +431,7 @@ type DeleteUsers struct {
 
 func (x *DeleteUsers) Reset() {
 	*x = DeleteUsers{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[4]
+	mi := &file_flotilla_v1_access_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -369,7 +443,7 @@ func (x *DeleteUsers) String() string {
 func (*DeleteUsers) ProtoMessage() {}
 
 func (x *DeleteUsers) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[4]
+	mi := &file_flotilla_v1_access_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -382,7 +456,7 @@ func (x *DeleteUsers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUsers.ProtoReflect.Descriptor instead.
 func (*DeleteUsers) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{4}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *DeleteUsers) GetNames() [][]byte {
@@ -406,7 +480,7 @@ type ChangeAccessResponse struct {
 
 func (x *ChangeAccessResponse) Reset() {
 	*x = ChangeAccessResponse{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[5]
+	mi := &file_flotilla_v1_access_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -418,7 +492,7 @@ func (x *ChangeAccessResponse) String() string {
 func (*ChangeAccessResponse) ProtoMessage() {}
 
 func (x *ChangeAccessResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[5]
+	mi := &file_flotilla_v1_access_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -431,7 +505,7 @@ func (x *ChangeAccessResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccessResponse.ProtoReflect.Descriptor instead.
 func (*ChangeAccessResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{5}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ChangeAccessResponse) GetRevision() uint64 {
@@ -469,7 +543,7 @@ type GetAccessRecordRequest struct {
 
 func (x *GetAccessRecordRequest) Reset() {
 	*x = GetAccessRecordRequest{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[6]
+	mi := &file_flotilla_v1_access_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -481,7 +555,7 @@ func (x *GetAccessRecordRequest) String() string {
 func (*GetAccessRecordRequest) ProtoMessage() {}
 
 func (x *GetAccessRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[6]
+	mi := &file_flotilla_v1_access_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -494,7 +568,7 @@ func (x *GetAccessRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAccessRecordRequest.ProtoReflect.Descriptor instead.
 func (*GetAccessRecordRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{6}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *GetAccessRecordRequest) GetClients() bool {
@@ -542,7 +616,7 @@ type AccessRecord struct {
 
 func (x *AccessRecord) Reset() {
 	*x = AccessRecord{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[7]
+	mi := &file_flotilla_v1_access_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -554,7 +628,7 @@ func (x *AccessRecord) String() string {
 func (*AccessRecord) ProtoMessage() {}
 
 func (x *AccessRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[7]
+	mi := &file_flotilla_v1_access_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -567,7 +641,7 @@ func (x *AccessRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AccessRecord.ProtoReflect.Descriptor instead.
 func (*AccessRecord) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{7}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AccessRecord) GetEnforced() bool {
@@ -654,7 +728,7 @@ type Refusal struct {
 
 func (x *Refusal) Reset() {
 	*x = Refusal{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[8]
+	mi := &file_flotilla_v1_access_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -666,7 +740,7 @@ func (x *Refusal) String() string {
 func (*Refusal) ProtoMessage() {}
 
 func (x *Refusal) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[8]
+	mi := &file_flotilla_v1_access_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -679,7 +753,7 @@ func (x *Refusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Refusal.ProtoReflect.Descriptor instead.
 func (*Refusal) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{8}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Refusal) GetCount() uint64 {
@@ -759,7 +833,7 @@ type SeenClient struct {
 
 func (x *SeenClient) Reset() {
 	*x = SeenClient{}
-	mi := &file_flotilla_v1_access_proto_msgTypes[9]
+	mi := &file_flotilla_v1_access_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -771,7 +845,7 @@ func (x *SeenClient) String() string {
 func (*SeenClient) ProtoMessage() {}
 
 func (x *SeenClient) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_access_proto_msgTypes[9]
+	mi := &file_flotilla_v1_access_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -784,7 +858,7 @@ func (x *SeenClient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SeenClient.ProtoReflect.Descriptor instead.
 func (*SeenClient) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{9}
+	return file_flotilla_v1_access_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SeenClient) GetDoor() string {
@@ -837,12 +911,13 @@ const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\x0fGetUsersRequest\x12\x16\n" +
 	"\x06latest\x18\x01 \x01(\bR\x06latest\x12%\n" +
 	"\x0eawait_revision\x18\x02 \x01(\x04R\rawaitRevision\x12\x16\n" +
-	"\x06limits\x18\x03 \x01(\bR\x06limits\"\xfd\x01\n" +
+	"\x06limits\x18\x03 \x01(\bR\x06limits\"\xc2\x02\n" +
 	"\x13ChangeAccessRequest\x121\n" +
 	"\bset_user\x18\x01 \x01(\v2\x14.flotilla.v1.SetUserH\x00R\asetUser\x12=\n" +
 	"\fdelete_users\x18\x02 \x01(\v2\x18.flotilla.v1.DeleteUsersH\x00R\vdeleteUsers\x12\x1a\n" +
 	"\aenforce\x18\x03 \x01(\bH\x00R\aenforce\x124\n" +
-	"\arestore\x18\x04 \x01(\v2\x18.flotilla.v1.RestoreNoteH\x00R\arestore\x12\x18\n" +
+	"\arestore\x18\x04 \x01(\v2\x18.flotilla.v1.RestoreNoteH\x00R\arestore\x12C\n" +
+	"\x0emissing_rights\x18\x06 \x01(\v2\x1a.flotilla.v1.MissingRightsH\x00R\rmissingRights\x12\x18\n" +
 	"\aconfirm\x18\x05 \x01(\bR\aconfirmB\b\n" +
 	"\x06change\"\xa4\x01\n" +
 	"\vRestoreNote\x12\x16\n" +
@@ -850,7 +925,10 @@ const file_flotilla_v1_access_proto_rawDesc = "" +
 	"\tabandoned\x18\x02 \x01(\bR\tabandoned\x123\n" +
 	"\x06reason\x18\x03 \x01(\x0e2\x1b.flotilla.v1.Closure.ReasonR\x06reason\x12\x16\n" +
 	"\x06thawed\x18\x04 \x01(\bR\x06thawed\x12\x12\n" +
-	"\x04live\x18\x05 \x01(\tR\x04live\"3\n" +
+	"\x04live\x18\x05 \x01(\tR\x04live\"G\n" +
+	"\rMissingRights\x12\x14\n" +
+	"\x05users\x18\x01 \x01(\bR\x05users\x12 \n" +
+	"\venforcement\x18\x02 \x01(\bR\venforcement\"3\n" +
 	"\aSetUser\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
 	"\x05rules\x18\x02 \x03(\fR\x05rules\"#\n" +
@@ -908,39 +986,41 @@ func file_flotilla_v1_access_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_access_proto_rawDescData
 }
 
-var file_flotilla_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_flotilla_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_flotilla_v1_access_proto_goTypes = []any{
 	(*GetUsersRequest)(nil),        // 0: flotilla.v1.GetUsersRequest
 	(*ChangeAccessRequest)(nil),    // 1: flotilla.v1.ChangeAccessRequest
 	(*RestoreNote)(nil),            // 2: flotilla.v1.RestoreNote
-	(*SetUser)(nil),                // 3: flotilla.v1.SetUser
-	(*DeleteUsers)(nil),            // 4: flotilla.v1.DeleteUsers
-	(*ChangeAccessResponse)(nil),   // 5: flotilla.v1.ChangeAccessResponse
-	(*GetAccessRecordRequest)(nil), // 6: flotilla.v1.GetAccessRecordRequest
-	(*AccessRecord)(nil),           // 7: flotilla.v1.AccessRecord
-	(*Refusal)(nil),                // 8: flotilla.v1.Refusal
-	(*SeenClient)(nil),             // 9: flotilla.v1.SeenClient
-	(Closure_Reason)(0),            // 10: flotilla.v1.Closure.Reason
-	(*Users)(nil),                  // 11: flotilla.v1.Users
+	(*MissingRights)(nil),          // 3: flotilla.v1.MissingRights
+	(*SetUser)(nil),                // 4: flotilla.v1.SetUser
+	(*DeleteUsers)(nil),            // 5: flotilla.v1.DeleteUsers
+	(*ChangeAccessResponse)(nil),   // 6: flotilla.v1.ChangeAccessResponse
+	(*GetAccessRecordRequest)(nil), // 7: flotilla.v1.GetAccessRecordRequest
+	(*AccessRecord)(nil),           // 8: flotilla.v1.AccessRecord
+	(*Refusal)(nil),                // 9: flotilla.v1.Refusal
+	(*SeenClient)(nil),             // 10: flotilla.v1.SeenClient
+	(Closure_Reason)(0),            // 11: flotilla.v1.Closure.Reason
+	(*Users)(nil),                  // 12: flotilla.v1.Users
 }
 var file_flotilla_v1_access_proto_depIdxs = []int32{
-	3,  // 0: flotilla.v1.ChangeAccessRequest.set_user:type_name -> flotilla.v1.SetUser
-	4,  // 1: flotilla.v1.ChangeAccessRequest.delete_users:type_name -> flotilla.v1.DeleteUsers
+	4,  // 0: flotilla.v1.ChangeAccessRequest.set_user:type_name -> flotilla.v1.SetUser
+	5,  // 1: flotilla.v1.ChangeAccessRequest.delete_users:type_name -> flotilla.v1.DeleteUsers
 	2,  // 2: flotilla.v1.ChangeAccessRequest.restore:type_name -> flotilla.v1.RestoreNote
-	10, // 3: flotilla.v1.RestoreNote.reason:type_name -> flotilla.v1.Closure.Reason
-	8,  // 4: flotilla.v1.AccessRecord.refusals:type_name -> flotilla.v1.Refusal
-	9,  // 5: flotilla.v1.AccessRecord.clients:type_name -> flotilla.v1.SeenClient
-	0,  // 6: flotilla.v1.Access.GetUsers:input_type -> flotilla.v1.GetUsersRequest
-	1,  // 7: flotilla.v1.Access.ChangeAccess:input_type -> flotilla.v1.ChangeAccessRequest
-	6,  // 8: flotilla.v1.Access.GetAccessRecord:input_type -> flotilla.v1.GetAccessRecordRequest
-	11, // 9: flotilla.v1.Access.GetUsers:output_type -> flotilla.v1.Users
-	5,  // 10: flotilla.v1.Access.ChangeAccess:output_type -> flotilla.v1.ChangeAccessResponse
-	7,  // 11: flotilla.v1.Access.GetAccessRecord:output_type -> flotilla.v1.AccessRecord
-	9,  // [9:12] is the sub-list for method output_type
-	6,  // [6:9] is the sub-list for method input_type
-	6,  // [6:6] is the sub-list for extension type_name
-	6,  // [6:6] is the sub-list for extension extendee
-	0,  // [0:6] is the sub-list for field type_name
+	3,  // 3: flotilla.v1.ChangeAccessRequest.missing_rights:type_name -> flotilla.v1.MissingRights
+	11, // 4: flotilla.v1.RestoreNote.reason:type_name -> flotilla.v1.Closure.Reason
+	9,  // 5: flotilla.v1.AccessRecord.refusals:type_name -> flotilla.v1.Refusal
+	10, // 6: flotilla.v1.AccessRecord.clients:type_name -> flotilla.v1.SeenClient
+	0,  // 7: flotilla.v1.Access.GetUsers:input_type -> flotilla.v1.GetUsersRequest
+	1,  // 8: flotilla.v1.Access.ChangeAccess:input_type -> flotilla.v1.ChangeAccessRequest
+	7,  // 9: flotilla.v1.Access.GetAccessRecord:input_type -> flotilla.v1.GetAccessRecordRequest
+	12, // 10: flotilla.v1.Access.GetUsers:output_type -> flotilla.v1.Users
+	6,  // 11: flotilla.v1.Access.ChangeAccess:output_type -> flotilla.v1.ChangeAccessResponse
+	8,  // 12: flotilla.v1.Access.GetAccessRecord:output_type -> flotilla.v1.AccessRecord
+	10, // [10:13] is the sub-list for method output_type
+	7,  // [7:10] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_access_proto_init() }
@@ -955,6 +1035,7 @@ func file_flotilla_v1_access_proto_init() {
 		(*ChangeAccessRequest_DeleteUsers)(nil),
 		(*ChangeAccessRequest_Enforce)(nil),
 		(*ChangeAccessRequest_Restore)(nil),
+		(*ChangeAccessRequest_MissingRights)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -962,7 +1043,7 @@ func file_flotilla_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_access_proto_rawDesc), len(file_flotilla_v1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

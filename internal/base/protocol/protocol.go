@@ -77,6 +77,7 @@ const (
 	// Level8 brings
 	//   - refusals of a restore that say what a group without visible keys still has
 	//   - versions that never repeat after a recovery
+	//   - the warning that a cluster lacks the rights of the one whose keys it has
 	Level8 = 8
 )
 

@@ -2,7 +2,9 @@ package access
 
 import (
 	"context"
+	"crypto/x509"
 	"net"
+	"slices"
 )
 
 // Caller identifies the sender of a gRPC call.
@@ -71,4 +73,13 @@ func HostIn(addr string) string {
 		return host
 	}
 	return addr
+}
+
+// IsServerCertificate reports whether a certificate is usable as that of a server, as those of nodes must be. It may be nil.
+func IsServerCertificate(certificate *x509.Certificate) bool {
+	if certificate == nil || len(certificate.DNSNames)+len(certificate.IPAddresses) == 0 {
+		return false
+	}
+	usage := certificate.ExtKeyUsage
+	return len(usage) == 0 || slices.Contains(usage, x509.ExtKeyUsageServerAuth) || slices.Contains(usage, x509.ExtKeyUsageAny)
 }

@@ -118,13 +118,7 @@ func (c *caller) isNode(m *shardmap.Map) bool {
 }
 
 // isServer reports whether the caller's certificate is usable as a server certificate.
-func (c *caller) isServer() bool {
-	if c.certificate == nil || len(c.certificate.DNSNames)+len(c.certificate.IPAddresses) == 0 {
-		return false
-	}
-	usage := c.certificate.ExtKeyUsage
-	return len(usage) == 0 || slices.Contains(usage, x509.ExtKeyUsageServerAuth) || slices.Contains(usage, x509.ExtKeyUsageAny)
-}
+func (c *caller) isServer() bool { return access.IsServerCertificate(c.certificate) }
 
 // certMatchesHost reports whether the caller's certificate is valid for the host of addr.
 func (c *caller) certMatchesHost(addr string) bool {

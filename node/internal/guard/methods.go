@@ -156,6 +156,10 @@ func needOf(method string, request any) permission {
 		if r.GetRestore() != nil {
 			return needNode
 		}
+		if missing := r.GetMissingRights(); missing.GetUsers() || missing.GetEnforcement() {
+			// This only adds a warning, and is meant for callers that may not set users.
+			return needRestore
+		}
 	}
 	return methods[method]
 }
@@ -167,6 +171,8 @@ func requiresKnownUsers(method string, request any) bool {
 	case needStatus, needChange, needSetUser, needDelUser:
 		isAnsweredLocally := method == v1.Cluster_GetNodeReport_FullMethodName || method == v1.Diagnostics_GetDiagnostic_FullMethodName
 		return method != v1.Cluster_Init_FullMethodName && !isAnsweredLocally
+	case needRestore:
+		return method == v1.Access_ChangeAccess_FullMethodName
 	}
 	return method == v1.Cluster_Register_FullMethodName
 }

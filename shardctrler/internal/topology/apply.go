@@ -131,6 +131,8 @@ func (d *draft) apply(c Command) any {
 	case NoteRestore:
 		d.noteRestore(c)
 		return nil
+	case MissingRights:
+		return errorOrNil(c.applyTo(d))
 	case UserOrder:
 		return d.applyWithUser(c)
 	case Once:

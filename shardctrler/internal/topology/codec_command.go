@@ -89,6 +89,9 @@ const (
 	tagRecordClears byte = 61
 )
 
+// tagMissingRights needs feature level 8.
+const tagMissingRights byte = 62
+
 // These tags identify the body of an operation.
 const (
 	tagCreateGroups byte = iota + 1
@@ -256,6 +259,8 @@ func (c *codec) command(tag byte, v Command) Command {
 		return codeFields(v, func(v *RecordClears) { codeList(c, &v.Clears, c.clear) })
 	case tagNoteRestore:
 		return codeFields(v, func(v *NoteRestore) { c.reason(&v.Description) })
+	case tagMissingRights:
+		return codeFields(v, func(v *MissingRights) { c.fields(&v.Users, &v.Enforcement) })
 	case tagSet:
 		return codeFields(v, func(v *Set) { c.fields(&v.Name, &v.Number, &v.Text) })
 	case tagOnce:

@@ -81,6 +81,7 @@ func everyCommand() []Command {
 		Set{Name: SettingLeaderZone, Number: 300, Text: "b"},
 		Init{ClusterID: "c", Shards: 1024, Replicas: 3, Groups: 4, First: r, Level: 4, AutoGroups: true},
 		NoteRestore{Description: "backup b"},
+		MissingRights{Enforcement: true},
 		UserOrder{User: "ops", Order: OrderMove{Shard: 7, To: 3}},
 		UserOrder{User: "ops", Host: "10.0.0.1", Order: OrderMove{Shard: 7, To: 3}},
 		clearOf("ops", "user:", 7, 300),

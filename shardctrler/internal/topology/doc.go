@@ -162,6 +162,7 @@
 //	56 MaintainNode node u, nanoseconds i, end b; from level 7 on
 //	60 UserOrder    host t, then as 26; likewise
 //	61 RecordClears clear*; likewise
+//	62 MissingRights users b, enforcement b; from level 8 on
 //
 //	registration  random id t, name t, zone t, addr t, gossip t, resp t, http t, version t
 //	pass          group u, began i, next t, bytes i
@@ -206,7 +207,8 @@
 //	'd' decision   id u, time i, (operation, made u)*, order t, digest u, scene t
 //	'l' 0          ids that may have been given and are forgotten: nodes, groups, moves (after u, through u)
 //	'f' 0          feature level u; from level 2 on
-//	'a' 0          revision of the users u, enforced b; from level 3 on
+//	'a' 0          revision of the users u, enforced b; from level 3 on. From level 8 on, then the fields of
+//	               MissingRights if one is set
 //	'p' user       id u, name t, rules t, revision u; likewise
 //	't' 0          auto groups b, paused b, copy rate u, leader zone t, rights timeout u, master name t;
 //	               from level 4 on. From level 5 on, then verify every i unless it is the default

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -24,7 +25,23 @@ type Access struct {
 	// Revision is the index of the last entry that changed Enforced or a user.
 	Revision uint64
 	Enforced bool
+	// Missing is zero below feature level 8.
+	Missing MissingRights
 }
+
+// MissingRights says what a cluster lacks that has received the keys of another one, by a restore or a take-over.
+//
+// It is also a command, from feature level 8 on, which adds to Access.Missing. The zero value clears it instead. Its
+// result is nil.
+type MissingRights struct {
+	// Users is true until a user is set.
+	Users bool
+	// Enforcement is true until rights are enforced.
+	Enforcement bool
+}
+
+// ErrMissingRightsNeedLevel8 refuses MissingRights below feature level 8.
+var ErrMissingRightsNeedLevel8 = Stalef("the warning about missing rights needs feature level 8: upgrade all nodes, and then run flotilla upgrade finish")
 
 // PutUser creates or replaces a user. Its result is nil.
 type PutUser struct {
@@ -60,6 +77,8 @@ func (DeleteUsers) tag() byte { return tagDeleteUsers }
 func (SetEnforced) tag() byte { return tagEnforce }
 func (NoteRestore) tag() byte { return tagNoteRestore }
 
+func (MissingRights) tag() byte { return tagMissingRights }
+
 func (c UserOrder) tag() byte { return choose(c.Host == "", tagSigned, tagSignedAt) }
 
 // ErrUserChanged refuses a PutUser that conflicts with a concurrent one. The caller can retry at once.
@@ -71,7 +90,7 @@ func IsOrder(c Command) bool {
 	case Prefer, RemakeShard, OrderMove, CancelMove, AddGroups, RemoveGroup, DrainNode, RemoveNode, RaiseLevel, RecoverGroup, Set,
 		PutUser, DeleteUsers, SetEnforced, NoteRestore, FinishMove, RemakeShards, goalOrder:
 		return true
-	case PauseMoves, ResumeMoves, CancelAllMoves:
+	case PauseMoves, ResumeMoves, CancelAllMoves, MissingRights:
 		return true
 	}
 	return false
@@ -125,6 +144,7 @@ func (d *draft) putUser(c PutUser) error {
 	}
 	u.User = shardmap.User{Name: c.Name, Rules: c.Rules, Revision: uint64(d.Applied)}
 	put(d, &d.Users, u)
+	d.Access.Missing.Users = false
 	d.accessChanged("set-user", "user "+c.Name, c.RedactedRules)
 	return nil
 }
@@ -146,6 +166,7 @@ func (d *draft) enforce(c SetEnforced) {
 	}
 	d.Access.Enforced = c.On
 	if c.On {
+		d.Access.Missing.Enforcement = false
 		d.accessChanged("enforce-access", "cluster", "a certificate must be that of a node or a user")
 	} else {
 		d.accessChanged("relax-access", "cluster", "a certificate without a user may do everything")
@@ -157,6 +178,25 @@ func (d *draft) accessChanged(kind, subject, reason string) {
 	d.touched[recordKey{kind: recordAccess}] = true
 	d.mapChanged()
 	d.addEvent(kind, subject, reason)
+}
+
+func (c MissingRights) applyTo(d *draft) error {
+	if !d.Has(protocol.Level8) {
+		return ErrMissingRightsNeedLevel8
+	}
+	old := d.Access.Missing
+	next, reason := MissingRights{}, "the warning about missing rights is dismissed"
+	if c != (MissingRights{}) {
+		next.Users = old.Users || c.Users
+		next.Enforcement = (old.Enforcement || c.Enforcement) && !d.Access.Enforced
+		reason = "the cluster gets the keys of another one without its rights"
+	}
+	if next != old {
+		d.Access.Missing = next
+		d.touched[recordKey{kind: recordAccess}] = true
+		d.addEvent("restore", "cluster", reason)
+	}
+	return nil
 }
 
 // restoreNotedEvery is the minimum interval between two events for the same restore. Each node that takes part in a

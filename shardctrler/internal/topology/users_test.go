@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -56,4 +57,34 @@ func TestAllUsersHaveALimit(t *testing.T) {
 	}
 	r.wantRefusal(t, PutUser{Name: "more", Rules: rules}, "all users")
 	r.mustApply(t, PutUser{Name: "0", Rules: rules, BaseRevision: r.state.Users[0].Revision})
+}
+
+func TestMissingRights(t *testing.T) {
+	r, both := afterBringUp(t), MissingRights{Users: true, Enforcement: true}
+	r.state.Level = protocol.Level7
+	r.wantRefusal(t, both, "feature level 8")
+	r.state.Level = protocol.Level8
+	for _, step := range []struct {
+		command Command
+		want    MissingRights
+	}{
+		{MissingRights{Users: true}, MissingRights{Users: true}},
+		{MissingRights{Enforcement: true}, both},
+		{MissingRights{}, MissingRights{}},
+		{both, both},
+		{PutUser{Name: "app", Rules: "on"}, MissingRights{Enforcement: true}},
+		{SetEnforced{On: true}, MissingRights{}},
+		{both, MissingRights{Users: true}},
+	} {
+		r.mustApply(t, step.command)
+		restored, key := new(State), recordKey{kind: recordAccess}
+		if value, exists := r.state.record(key); exists {
+			if err := restored.load(key.encode(), value); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if r.state.Access.Missing != step.want || restored.Access != r.state.Access {
+			t.Errorf("after %+v the state has %+v, and its record %+v; want that %+v is missing", step.command, r.state.Access, restored.Access, step.want)
+		}
+	}
 }
