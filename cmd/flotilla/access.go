@@ -32,7 +32,26 @@ and all refusals that the nodes remember.`,
 	return newParentCommand("access", "Check and enforce the rights of clients",
 		`The rules of a user apply as soon as it exists. Until rights are enforced, a
 certificate without a user may still do everything.`,
-		status, asOrder(g, newEnforceCommand(g), untilConfirmed))
+		status, asOrder(g, newEnforceCommand(g), untilConfirmed), asOrder(g, newDismissCommand(g), alwaysWaits))
+}
+
+func newDismissCommand(g *globals) *cobra.Command {
+	return &cobra.Command{
+		Use:   "dismiss",
+		Short: "End the warning that a restore or a take-over has left out users",
+		Long: `If a cluster gets the keys of another one but not its rights, "flotilla status" warns
+until you set a user, and enforce rights if the other one did. This command ends that
+warning, and changes no rights.`,
+		Args: checkArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			change := &flotillav1.ChangeAccessRequest_MissingRights{MissingRights: new(flotillav1.MissingRights)}
+			if _, err := changeAccess(c.Context(), g, &flotillav1.ChangeAccessRequest{Change: change}); err != nil {
+				return err
+			}
+			_, err := fmt.Fprintln(c.OutOrStdout(), "the warning about missing rights is dismissed")
+			return err
+		},
+	}
 }
 
 type accessJSON struct {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
@@ -26,7 +27,8 @@ meanwhile.
 
 LOCATION is a directory, or s3://BUCKET/PREFIX. It can have any number of backups.
 Each stores only what the others do not have.`,
-		newBackupCreateCommand(g), newBackupArchiveCommand(g), newBackupListCommand(), newBackupVerifyCommand(), newBackupRestoreCommand(g), newBackupAbandonCommand(g))
+		newBackupCreateCommand(g), newBackupArchiveCommand(g), newBackupListCommand(), newBackupVerifyCommand(), newBackupRestoreCommand(g), newBackupAbandonCommand(g),
+		newBackupUsersCommand())
 }
 
 // locationFlags holds the flags that are needed to open a backup location.
@@ -61,9 +63,25 @@ func (p *locationFlags) locationOf(name string) (backup.Location, error) {
 	return backup.Location{Name: name, Options: o}, err
 }
 
-// create opens the location, and initializes it if it is new.
-func (p *locationFlags) create(ctx context.Context, dest string) (*repository.Repository, error) {
+// create opens the location for the backups of a cluster. It initializes a new one only if the cluster can be backed up,
+// because that fixes the location's key.
+func (p *locationFlags) create(ctx context.Context, dest string, cluster *admin.Client) (*repository.Repository, error) {
 	o, err := p.options()
+	if err != nil {
+		return nil, err
+	}
+	if repo, err := repository.Open(ctx, dest, o); !errors.Is(err, repository.ErrNoRepository) {
+		return repo, err
+	}
+	nodes, err := cluster.ConnectNodes()
+	if err != nil {
+		return nil, err
+	}
+	defer nodes.Close()
+	m, err := nodes.Map(ctx)
+	if err == nil {
+		err = backup.CheckCanCopy(ctx, nodes, m)
+	}
 	if err != nil {
 		return nil, err
 	}

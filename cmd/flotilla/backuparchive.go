@@ -50,7 +50,7 @@ every day too.`,
 			if end {
 				return endArchive(ctx, c.OutOrStdout(), g, args[0])
 			}
-			repo, err := location.create(ctx, args[0])
+			repo, err := location.create(ctx, args[0], &g.cluster)
 			if err != nil {
 				return err
 			}

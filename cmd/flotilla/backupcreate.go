@@ -18,7 +18,8 @@ func newBackupCreateCommand(g *globals) *cobra.Command {
 		Short: "Back up the whole cluster",
 		Long: `Back up the whole cluster as it is at one point in time, near the end of the command.
 Everything that was acknowledged before the command began is in the backup.
-A backup does not contain the cluster's users. Save them with "flotilla user list".
+It has the users too, if yours has the right +acl|list. It has their passwords only
+with --key-file.
 
 Nodes may fail meanwhile, and shards may move. If a group has no majority, the
 command waits for it for two minutes.
@@ -33,7 +34,7 @@ keys the nodes counted, and its size.`,
 			if err != nil {
 				return err
 			}
-			job.Repository, err = location.create(c.Context(), args[0])
+			job.Repository, err = location.create(c.Context(), args[0], &g.cluster)
 			if err != nil {
 				return err
 			}

@@ -38,6 +38,8 @@ type restorePoint struct {
 	// omitsArchive is true if the restore leaves out archived writes: the method plan has chosen the last backup by
 	// default, and an archive continues after that backup.
 	omitsArchive bool
+	// usersRecord has the users that belong to the restore. The method find sets it.
+	usersRecord *backup.Record
 }
 
 func (m *restorePoint) addFlags(c *cobra.Command) {
@@ -162,7 +164,11 @@ func (m *restorePoint) find(ctx context.Context, repo *repository.Repository, st
 	if err != nil {
 		return "", nil, err
 	}
-	return m.plan(records, owner, stderr)
+	if name, p, err = m.plan(records, owner, stderr); err != nil {
+		return "", nil, err
+	}
+	m.usersRecord = backup.RecordWithNewestUsers(records, p.ClusterID, owner)
+	return name, p, nil
 }
 
 // rebuild reconstructs the cluster's data in a temporary directory, and passes it to the function use. It shows the
@@ -193,6 +199,7 @@ func newBackupRestoreCommand(g *globals) *cobra.Command {
 		location locationFlags
 		point    restorePoint
 		live     liveRestoreFlags
+		users    restoredUsers
 		bump     revisionBump = store.RestoreIncrement
 	)
 	command := &cobra.Command{
@@ -207,6 +214,10 @@ the command prints the value of --at that includes these writes.
 Until all keys are there and have been compared with the backup, the cluster does
 not serve clients. If the command is interrupted, run it again with the same flags:
 it continues.
+
+With --users the cluster gets the users that it lacks before it opens, and enforces
+rights if the old one did. They are the newest users at LOCATION, whichever time you
+restore. Only an encrypted location has their passwords.
 
 With --keep-existing the cluster may have keys, and keeps serving. The command brings
 back the missing keys, and never changes one that exists. Keys that were deleted on
@@ -226,6 +237,9 @@ writes nothing, unless you add --keep-existing.`,
 			isLive, err := live.parse(c)
 			if err = cmp.Or(err, point.check()); err != nil {
 				return err
+			}
+			if isLive && users.installs {
+				return usagef("--users is only for a whole restore: see flotilla backup users")
 			}
 			repo, err := location.open(ctx, args[0])
 			if err != nil {
@@ -263,16 +277,22 @@ writes nothing, unless you add --keep-existing.`,
 				}
 				return err
 			}
+			users.cluster, users.certificate = nodes, g.cluster.Certificate()
+			if err := users.read(ctx, repo, point.usersRecord); err != nil {
+				return err
+			}
 			if live.DryRun {
 				if err := backup.CheckEmpty(ctx, name, nodes); err != nil {
 					return err
 				}
 				return point.rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error { return countAll(c, b) })
 			}
-			if err := restoreAll(c, &point, repo, name, p, nodes, bump); err != nil {
+			if err := restoreAll(c, &point, repo, name, p, nodes, bump, &users); err != nil {
 				return err
 			}
-			fmt.Fprintln(c.ErrOrStderr(), "Backups have no users. If the old cluster had some, load them with `flotilla user set --file`.")
+			if err := users.finish(c, args[0]); err != nil {
+				return err
+			}
 			printTakeOverHint(c, repo, nodes, args[0])
 			return nil
 		},
@@ -281,6 +301,7 @@ writes nothing, unless you add --keep-existing.`,
 	point.addFlags(command)
 	addYesFlag(command)
 	command.Flags().Var(&bump, "bump-revision", "start virtual etcds `N` revisions above a base that grows with the time of the restore")
+	command.Flags().BoolVar(&users.installs, "users", false, "install the newest users too, and enforce rights if the old cluster did")
 	live.addFlags(command)
 	return command
 }
@@ -327,7 +348,7 @@ func shellQuote(text string) string {
 // restoreAll restores the whole backup. It reads the backup before it closes the cluster to clients, because the
 // backup may turn out to be damaged.
 func restoreAll(c *cobra.Command, point *restorePoint, repo *repository.Repository, name string, p *backup.Plan, nodes *admin.Nodes,
-	bump revisionBump) error {
+	bump revisionBump, users *restoredUsers) error {
 	ctx := c.Context()
 	dir, remove, err := backupjob.TempDir(point.tempDir)
 	if err != nil {
@@ -347,6 +368,7 @@ func restoreAll(c *cobra.Command, point *restorePoint, repo *repository.Reposito
 	}
 	return rebuildIn(ctx, dir, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 		b.RaiseRevisions(int64(bump))
+		b.BeforeOpening = users.transfer
 		if err := warnOfBrokenKeys(c, b, nil /* selection */); err != nil {
 			return err
 		}

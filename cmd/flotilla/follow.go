@@ -39,7 +39,7 @@ func (f *followFlags) withFollower(c *cobra.Command, g *globals, use func(*stand
 		return err
 	}
 	defer remove()
-	return use(&standby.Follower{Standby: nodes, Dir: dir, Logf: linePrinter(c.OutOrStdout()),
+	return use(&standby.Follower{Standby: nodes, Certificate: g.cluster.Certificate(), Dir: dir, Logf: linePrinter(c.OutOrStdout()),
 		BeginStage: stagePrinter(c.ErrOrStderr())})
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/ops/standby"
 )
 
@@ -14,6 +15,8 @@ func newTakeOverCommand(g *globals) *cobra.Command {
 	var (
 		f followFlags
 		o standby.TakeOverOptions
+
+		users, noUsers bool
 	)
 	command := &cobra.Command{
 		Use:   "take-over [LOCATION]",
@@ -31,7 +34,11 @@ last transactions. If the primary may still run, switch it off first.
 LOCATION is where the archive is. The default is the directory that the follower
 has read. It belongs to the standby afterwards: the primary's archive freezes the
 primary, and ends. If "flotilla follow" does not run, this command does its work,
-which takes about as long as a restore. If it is interrupted, run it again.`,
+which takes about as long as a restore. If it is interrupted, run it again.
+
+Before it opens, the standby gets the primary's users that it lacks, and enforces
+rights if the primary did. If the archive is not encrypted, that needs --users, because
+whoever can write to it could add a user. Such an archive has no passwords.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) (err error) {
 			switch {
@@ -39,6 +46,12 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 				return usagef("--go-back and --ignore-archive need --accept-loss")
 			case o.AllowRollback && o.IgnoreArchive:
 				return usagef("--go-back and --ignore-archive cannot be used together")
+			case users && noUsers:
+				return usagef("--users and --no-users cannot be used together")
+			case users:
+				o.Users = repository.InstallUsers
+			case noUsers:
+				o.Users = repository.SkipUsers
 			}
 			if o.Archive, err = f.location.locationOf(cmp.Or(args...)); err != nil {
 				return err
@@ -52,7 +65,7 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 				for _, warning := range result.Warnings {
 					follower.Logf("WARNING: %s", warning)
 				}
-				follower.Logf("An archive has no users: load them with flotilla user set --file, if you have not yet")
+				standby.LogRights(result.Rights, follower.Logf)
 				follower.Logf("Start an archive for this cluster: flotilla backup archive %s --every 1s%s",
 					shellQuote(cmp.Or(o.Archive.Name, "LOCATION")),
 					givenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
@@ -67,6 +80,8 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 		"open the standby with what it has, even if the archive may still exist")
 	command.Flags().BoolVar(&o.AllowRollback, "go-back", false,
 		"go back before damaged files, even if that deletes more than a minute of writes from the standby")
+	command.Flags().BoolVar(&users, "users", false, "install the primary's users, even if the archive is not encrypted")
+	command.Flags().BoolVar(&noUsers, "no-users", false, "do not install the primary's users, and do not enforce rights")
 	return command
 }
 

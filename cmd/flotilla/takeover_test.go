@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
 func TestNoLossIsPromisedOnlyAfterAnObservedFreeze(t *testing.T) {
@@ -53,5 +54,22 @@ func TestTheOnlyCopyOpensAndReplacesItsPrimary(t *testing.T) {
 		c.expect("backup create --take-over "+dir, exitFailed, "may have newer writes")
 		c.mustRun("backup create --take-over --accept-loss "+dir, "freeze --undo --archive "+dir, "put old 2")
 		standby.expect("backup create "+dir, exitFailed, "frozen now")
+	})
+}
+
+func TestFollowClosesNoClusterForRecordsOfALaterRelease(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		dir := c.createWithBackup()
+		repo, err := repository.Open(t.Context(), dir, repository.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer repo.Close()
+		if err := repo.Save(t.Context(), "log-later", backup.Record{Version: 99, Release: "99.0.0"}); err != nil {
+			t.Fatal(err)
+		}
+		other := c.startAnother()
+		other.expect("follow "+dir, exitFailed, "too old to read it")
+		other.mustRun("put open 1")
 	})
 }

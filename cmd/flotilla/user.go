@@ -93,10 +93,9 @@ func newUserListCommand(g *globals) *cobra.Command {
 	return withOutput(g, &cobra.Command{
 		Use:   "list",
 		Short: "List the users with their rules",
-		Long: `List the users in the format of Redis' ACL LIST. Backups do not contain users, so
-save this output: "flotilla user set --file" loads it. It has the hashes of the
-passwords; keep it as secret as those. Limits follow the other rules, as max-rate=N
-and max-connections=N.
+		Long: `List the users in the format of Redis' ACL LIST. "flotilla user set --file" loads
+this output. It has the hashes of the passwords; keep it as secret as those. Limits
+follow the other rules, as max-rate=N and max-connections=N.
 
 The user default is a comment as long as nobody has changed its rights, so that
 loading the list does not count as a change.`,

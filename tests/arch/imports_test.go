@@ -51,7 +51,7 @@ var allowedImports = map[string][]string{
 	"node/internal/guard":          {"internal/keys/clears", "internal/base/keyname", "internal/base/oldtext", "internal/keys/catalog", "internal/base/admit/admitrpc", "api/flotilla/v1", "internal/keys/access", "internal/base/limits", "internal/base/tick", "internal/base/wire", "raft", "shardctrler/shardmap", "internal/base/protocol", "internal/base/datadir"},
 	"internal/etcd/door":           {"internal/keys/clears", "internal/keys/clears/clearlog", "internal/base/admit/userlimit", "internal/base/admit", "internal/base/admit/admitrpc", "internal/base/disk", "internal/base/wire", "internal/keys/follow", "internal/etcd/lockpb", "client", "internal/keys/access", "internal/etcd/snapshot", "internal/etcd/store", "internal/etcd/virtual", "internal/keys/catalog", "internal/base/tick", "raft", "shardctrler/shardmap"},
 	"internal/keys/catalog":        {"internal/keys/syntax", "internal/base/keyname", "internal/keys/reply"},
-	"internal/ops/backup":          {"internal/keys/clears", "internal/keys/presence", "internal/base/stride", "internal/keys/ownership", "internal/keys/keyspace", "api/flotilla/v1", "internal/ops/backup/repository", "internal/base/keyname", "internal/base/protocol", "raft", "shardctrler/shardmap", "shardkv/rebuild", "internal/base/tick", "internal/etcd/store", "internal/base/refusals"},
+	"internal/ops/backup":          {"internal/base/limits", "internal/ops/rights", "internal/keys/clears", "internal/keys/presence", "internal/base/stride", "internal/keys/ownership", "internal/keys/keyspace", "api/flotilla/v1", "internal/ops/backup/repository", "internal/base/keyname", "internal/base/protocol", "raft", "shardctrler/shardmap", "shardkv/rebuild", "internal/base/tick", "internal/etcd/store", "internal/base/refusals"},
 	"internal/ops/console":         {"internal/base/concern", "api/flotilla/v1", "internal/base/bytesize", "internal/base/keyname", "internal/ops/report", "internal/ops/usage", "shardctrler/shardmap", "internal/base/tick", "internal/base/oldtext", "internal/base/refusals"},
 	"internal/base/disk":           {"internal/base/protocol"},
 	"internal/base/datadir":        {"internal/base/disk", "internal/base/filecheck", "internal/base/tick", "raft", "raft/logstore", "raft/statestore"},
@@ -200,7 +200,8 @@ var allowedImports = map[string][]string{
 	"internal/ops/goal":      {"api/flotilla/v1", "internal/base/concern", "internal/base/tick", "internal/ops/admin", "internal/ops/report", "raft", "shardctrler", "internal/base/oldtext"},
 	"internal/ops/planfile":  {"internal/base/shardlist", "internal/base/textfile", "shardctrler/shardmap"},
 	"internal/ops/logqueue":  {},
-	"internal/ops/standby":   {"api/flotilla/v1", "internal/base/protocol", "internal/base/tick", "internal/etcd/store", "internal/ops/backup", "internal/ops/backup/repository", "raft", "shardctrler/shardmap", "shardkv/rebuild"},
+	"internal/ops/rights":    {"api/flotilla/v1", "internal/keys/access", "internal/ops/report", "internal/ops/userfile", "shardctrler/shardmap"},
+	"internal/ops/standby":   {"internal/ops/rights", "api/flotilla/v1", "internal/base/protocol", "internal/base/tick", "internal/etcd/store", "internal/ops/backup", "internal/ops/backup/repository", "raft", "shardctrler/shardmap", "shardkv/rebuild"},
 	"internal/ops/userfile":  {"internal/base/bytesize", "internal/base/limits", "internal/base/textfile", "internal/keys/access", "internal/ops/report"},
 
 	"internal/base/admit/userlimit": {"internal/base/admit", "internal/base/wakeup"},

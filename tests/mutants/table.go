@@ -18,7 +18,7 @@ func allMutants() []*mutant {
 		clientMutants(), userMutants(), guardMutants(), userLimitMutants(), rightMutants(), verifyMutants(),
 		etcdMutants(), etcdCrowdMutants(), chaosMutants(), pingMutants(), paceMutants(), libraryMutants(), revocationMutants(), promiseMutants(), partitionMutants(), ownerMutants(), rsmMutants(), rsmGuardMutants(),
 		undoMutants(),
-		eventMutants(), standbyMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
+		eventMutants(), standbyMutants(), successionMutants(), healthMutants(), historyMutants(), queueMutants(), scanMutants(),
 		usageMutants(),
 	)
 }

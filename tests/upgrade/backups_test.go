@@ -4,6 +4,7 @@ package upgrade
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -87,6 +88,82 @@ func TestStandby(t *testing.T) {
 		}
 		data.checkCopy(standby)
 		standby.finishAndVerify()
+	})
+}
+
+// TestTheLastReleaseUsesBackupsWithUsers has the last release delete old backups at a location with users, restore from
+// it, and follow its archive. That release ignores the users, and its commands need no new flag with the current build.
+func TestTheLastReleaseUsesBackupsWithUsers(t *testing.T) {
+	t.Parallel()
+	old, current := releasedBuild(t, releases.All[len(releases.All)-1]), currentBuild(t)
+	dir := filepath.Join(t.TempDir(), "backups")
+	data := newSource(t, old)
+	primary := data.c
+	primary.MustRun("user", "set", "app", "on ~app:* +@all")
+	primary.withCommandsOf(old, func() { primary.MustRun("backup", "create", dir) })
+	primary.MustRun("backup", "create", dir)
+	// The list of users must be old enough for --keep to delete it, if no record seems to refer to it.
+	pieces, _ := filepath.Glob(filepath.Join(dir, "pieces", "*", "*"))
+	for _, piece := range pieces {
+		if err := os.Chtimes(piece, time.Time{}, time.Now().Add(-2*time.Hour)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	primary.withCommandsOf(old, func() { primary.MustRun("backup", "create", dir, "--keep", "1h") })
+	primary.MustRun("backup", "verify", dir, "--all")
+	primary.MustRun("backup", "create", dir)
+
+	for _, command := range []build{old, current} {
+		restored := newCluster(t, []build{old}, copyShape)
+		restored.withCommandsOf(command, func() {
+			restored.MustRun("backup", "verify", dir, "--all")
+			restored.MustRun("backup", "restore", dir, "--temp", t.TempDir())
+		})
+		data.checkCopy(restored)
+		if users := restored.MustRun("user", "list"); strings.Contains(users, "app") {
+			t.Errorf("the restore of %s has installed users without --users: %q", command.name, users)
+		}
+		restored.Stop(0)
+	}
+
+	primary.StartArchive(dir, "1s")
+	standby := newCluster(t, []build{old}, copyShape)
+	processes.Launch(t, old.path, "follow", standby.Args("follow", dir, "--temp", t.TempDir())...).WaitLine("follows it", wait.Deadline)
+	data.change()
+	primary.MustRun("freeze")
+	standby.withCommandsOf(old, func() { standby.MustRun("take-over", dir, "--temp", t.TempDir()) })
+	data.checkCopy(standby)
+	standby.MustRun("take-over", dir, "--users", "--temp", t.TempDir())
+	standby.MustRun("user", "get", "app")
+}
+
+// TestBackupsOfThisBuildRestoreWithTheLastRelease backs up a cluster of the current build with users. As with every
+// release, the last one restores that until the upgrade is finished. Then it refuses, and leaves its cluster open.
+func TestBackupsOfThisBuildRestoreWithTheLastRelease(t *testing.T) {
+	t.Parallel()
+	old, dir := releasedBuild(t, releases.All[len(releases.All)-1]), filepath.Join(t.TempDir(), "backups")
+	source := newCluster(t, []build{old}, copyShape)
+	source.restart(0, currentBuild(t))
+	source.MustRun("put", "greeting", "hello")
+	source.MustRun("user", "set", "app", "on ~app:* +@all")
+	source.MustRun("backup", "create", dir)
+
+	restored := newCluster(t, []build{old}, copyShape)
+	restored.withCommandsOf(old, func() {
+		restored.MustRun("backup", "restore", dir, "--temp", t.TempDir())
+		if got := restored.MustRun("get", "greeting"); !strings.Contains(got, "hello") {
+			t.Errorf("the restored cluster has %q, want hello", got)
+		}
+		restored.MustRun("del", "greeting")
+	})
+
+	source.finishAndVerify()
+	source.MustRun("backup", "create", dir)
+	restored.withCommandsOf(old, func() {
+		if _, stderr, code := restored.Run("backup", "restore", dir, "--temp", t.TempDir()); code != 1 || !strings.Contains(stderr, "newer version") {
+			t.Errorf("the restore printed %q and exited with %d, want a refusal of the newer feature level", stderr, code)
+		}
+		restored.MustRun("put", "greeting", "again")
 	})
 }
 

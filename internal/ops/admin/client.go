@@ -112,11 +112,22 @@ func (c *Client) UserName() string {
 	if !c.TLS.Given() {
 		return access.Default
 	}
+	if certificate := c.Certificate(); certificate != nil {
+		return certificate.Subject.CommonName
+	}
+	return ""
+}
+
+// Certificate returns the client's certificate, or nil if it has none or that is unreadable.
+func (c *Client) Certificate() *x509.Certificate {
+	if !c.TLS.Given() {
+		return nil
+	}
 	content, _ := textfile.ReadPEM(c.TLS.Cert) // Connecting reports any error.
 	for block, rest := pem.Decode(content); block != nil; block, rest = pem.Decode(rest) {
 		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
-			return c.Subject.CommonName
+			return c
 		}
 	}
-	return ""
+	return nil
 }

@@ -76,6 +76,21 @@ func Create(ctx context.Context, cluster Cluster, repo *repository.Repository, o
 	return r, err
 }
 
+// CheckCanCopy returns an error if a backup would be refused, because the user lacks a right or the cluster is closed.
+// It changes nothing. A group that does not respond is no error, because a backup waits for it.
+func CheckCanCopy(ctx context.Context, cluster Cluster, m *shardmap.Map) error {
+	if len(m.Shards) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	defer cancel()
+	group := replicas{cluster: cluster, id: m.Shards[0].Group, shardMap: m}
+	if _, err := group.mark(ctx, &flotillav1.MarkRequest{ClusterId: m.ClusterID, Group: uint64(group.id)}); IsPermanent(err) {
+		return err
+	}
+	return nil
+}
+
 // series copies all groups of a cluster, and produces consecutive records.
 type series struct {
 	cluster     Cluster
@@ -99,6 +114,7 @@ type series struct {
 	stalls  *StallReporter
 	pace    rateLimiter
 	options Options
+	users   usersRecorder
 	// clocks is the reading of the nodes' clocks at the last cut.
 	clocks clockReading
 	// frozen is true if all groups were frozen before the last cut.
@@ -172,6 +188,10 @@ func (s *series) next() (*Record, error) {
 		for _, part := range g.Log {
 			r.Bytes += part.Bytes
 		}
+	}
+	// The method cut has fetched the map after the marks, so the users include every change before the cut.
+	if r.Users, err = s.users.record(s.ctx, s, s.m); err != nil {
+		return nil, err
 	}
 	return r, nil
 }

@@ -25,7 +25,7 @@
 //     states need not be from the same moment.
 //  2. When all states are copied, choose a cut that includes every write acknowledged so far. Mark the cut in the log
 //     of each group, and follow the logs to these marks.
-//  3. Save the record, which makes the backup visible.
+//  3. Store the users (users.go), and save the record, which makes the backup visible.
 //
 // If a node fails, the copy continues from another replica. If no replica has the next log entries any more, the copy
 // of that group starts over. The nodes store nothing for a backup in progress.

@@ -99,6 +99,9 @@ func (b *RebuiltCluster) loadAll(ctx context.Context, cluster Cluster, progress 
 	if err := l.checkStillClosed(ctx, m); err != nil {
 		return l.restored, err
 	}
+	if b.BeforeOpening != nil {
+		b.BeforeOpening(ctx, m)
+	}
 	if err := l.markRestored(ctx, m); err != nil {
 		return l.restored, err
 	}

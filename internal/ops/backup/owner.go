@@ -40,6 +40,14 @@ func EnsureOwner(ctx context.Context, repo *repository.Repository, cluster strin
 // takeOwnership is EnsureOwner for a cluster that may have replaced the location's owner, or may have been replaced
 // itself.
 func takeOwnership(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *repository.Repository, o Options) error {
+	owner, err := repo.Owner(ctx)
+	// If the location stays with another cluster, the errors below say more.
+	if mayStore := owner == "" || owner == m.ClusterID || o.TakeOver; err == nil && mayStore {
+		err = CheckCanCopy(ctx, cluster, m)
+	}
+	if err != nil {
+		return err
+	}
 	ownership, err := LastMention(ctx, repo, m.ClusterID)
 	switch {
 	case err != nil:

@@ -59,6 +59,8 @@ type Record struct {
 	CannotFreeze bool `json:"cannot_freeze,omitempty"`
 	// LacksShards is true if the record has the states of all groups, but shards were lost at the time.
 	LacksShards bool `json:"lacks_shards,omitempty"`
+	// Users is nil in the records of releases up to 0.7.0, which ignore it.
+	Users *RecordedUsers `json:"users,omitempty"`
 }
 
 // Sharding returns how the cluster assigned keys to shards.

@@ -123,7 +123,16 @@ var ErrNoArchive = errors.New("no backup")
 
 // LastRecord returns the latest record of a cluster, judging by names. It loads only a few records, and skips damaged
 // ones.
-func LastRecord(ctx context.Context, repo *repository.Repository, cluster string) (last *Record, err error) {
+func LastRecord(ctx context.Context, repo *repository.Repository, cluster string) (*Record, error) {
+	return lastRecord(ctx, repo, cluster, true /* prefersArchive */)
+}
+
+// NewestRecord is like LastRecord, but also counts a backup that is only a little later than the archive's last record.
+func NewestRecord(ctx context.Context, repo *repository.Repository, cluster string) (*Record, error) {
+	return lastRecord(ctx, repo, cluster, false /* prefersArchive */)
+}
+
+func lastRecord(ctx context.Context, repo *repository.Repository, cluster string, prefersArchive bool) (last *Record, err error) {
 	names, err := repo.Names(ctx)
 	if err != nil {
 		return nil, err
@@ -141,7 +150,7 @@ func LastRecord(ctx context.Context, repo *repository.Repository, cluster string
 			}
 			// The first pass finds the latest backup, and the second finds the archive's latest record. As in a
 			// ReplayedCluster, the archive's record wins unless the backup is much later.
-			if r := records[0]; last == nil || r.Cut > last.Cut || last.isConcurrentBackup(r) {
+			if r := records[0]; last == nil || r.Cut > last.Cut || (prefersArchive && last.isConcurrentBackup(r)) {
 				last = r
 			}
 			break

@@ -31,8 +31,11 @@ const (
 // RebuiltCluster is a local reconstruction of a cluster's data from a backup.
 type RebuiltCluster struct {
 	// Name is the name of the backup.
-	Name    string
-	Shards  int
+	Name   string
+	Shards int
+	// BeforeOpening, if not nil, is called by Load when the cluster has all keys and is still closed.
+	BeforeOpening func(context.Context, *shardmap.Map)
+
 	hash    shardmap.Hash
 	cluster *rebuild.Cluster
 	// bytes is the total size of the groups' states.

@@ -30,6 +30,8 @@ type Archiver struct {
 	endCopyStage func()
 	// groupCount is the number of groups in the last record.
 	groupCount int
+	// lacksUsers is true if the last record does not know the users.
+	lacksUsers bool
 	compactor  *compactor
 	lostShards lostShardsWatch
 	// storedBytes is the number of bytes that had been written to the location when the last record was saved.
@@ -132,6 +134,10 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 		PrintBrokenKeys(a.Out, names)
 		fmt.Fprintf(a.Out, "The archive continues, but %s in it and in the cluster: see flotilla status\n", report.BrokenText(len(names)))
 	}
+	if r.Users.Unknown && !a.lacksUsers {
+		fmt.Fprintln(a.Out, "The archive continues, but", usersUnknownText)
+	}
+	a.lacksUsers = r.Users.Unknown
 	a.groupCount = len(r.Groups)
 	a.compactor.mustKeepAll.Store(a.lostShards.hasBrokenValues)
 	a.compactor.addRecord(ctx, r)

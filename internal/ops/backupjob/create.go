@@ -70,6 +70,9 @@ func (b *Creation) Run(ctx context.Context) error {
 	if b.OnSaved != nil {
 		err = b.OnSaved(r)
 	}
+	if r.Users.Unknown {
+		fmt.Fprintln(b.Stderr, "flotilla: warning:", usersUnknownText)
+	}
 	err = errors.Join(err, announceBackup(ctx, b.Out, b.nodes, r))
 	if names := r.BrokenKeys(); len(names) > 0 {
 		// Keep the earlier backups, because they may have the only whole copies of these values.
@@ -81,6 +84,9 @@ func (b *Creation) Run(ctx context.Context) error {
 	}
 	return err
 }
+
+// usersUnknownText is the warning for a record without users.
+const usersUnknownText = "the users are not saved, so no restore or take-over can install them: give your user the right +acl|list"
 
 // mayPrune reports whether outdated backups may be deleted.
 func (b *Creation) mayPrune() bool { return b.Retention > 0 && !b.mustKeepAll }

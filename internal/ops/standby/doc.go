@@ -19,7 +19,7 @@
 //  3. For each record, send the current values of the changed keys and pages. Then let the clock advance. In the
 //     background, compare one slice after another.
 //  4. TakeOver gives the location to the standby. The follower then applies the last records, settles the replayed
-//     cluster, sends the resulting changes, marks all groups as complete, and opens them.
+//     cluster, sends the resulting changes, installs the users (users.go), marks all groups as complete, and opens them.
 //
 // The follower has no persistent state. After a crash or a gap it starts again at step 1.
 //

@@ -33,6 +33,8 @@ func (f *Follower) finishClaimed(ctx context.Context) error {
 	if !f.isClaimed(claim) {
 		return backup.AsGap(errTakenBack)
 	}
+	f.users.claimed = claim.Users
+	f.users.updateFromLocation(ctx, f.Repository, f.primaryID)
 	return f.finish(ctx, claim.FrozenAt != 0 && f.syncer.replayed.Last.Cut >= claim.FrozenAt)
 }
 
@@ -74,20 +76,28 @@ func (f *Follower) finishFromReplayed(ctx context.Context) error {
 	if s.replayed.IsTorn() {
 		return errCannotFinish
 	}
+	f.users.update(attemptCtx, f.Repository, s.replayed.Last)
 	return f.finish(ctx, false /* lossless */)
 }
 
 // tryToClaim tries to claim the location during a take-over without the archive. The standby opens even if that fails.
 func (f *Follower) tryToClaim(ctx context.Context) error {
 	current, err := f.ownership(ctx)
-	if err == nil && !(f.isClaimed(current) && current.SkippedArchiveEnd) {
-		err = f.Repository.SwapOwnership(ctx, current, repository.Ownership{ID: f.standbyID, Replaces: f.primaryID, SkippedArchiveEnd: true})
+	if err != nil {
+		return err
 	}
-	return err
+	if f.isClaimed(current) {
+		f.users.claimed = current.Users
+	}
+	if f.isClaimed(current) && current.SkippedArchiveEnd && current.Users == f.users.choice() {
+		return nil
+	}
+	return f.Repository.SwapOwnership(ctx, current,
+		repository.Ownership{ID: f.standbyID, Replaces: f.primaryID, SkippedArchiveEnd: true, Users: f.users.choice()})
 }
 
-// finish resolves the transactions that were in progress at the last cut, and marks the standby as complete. lossless
-// is true if the primary accepted no write after that cut. finish is safe to repeat.
+// finish resolves the transactions that were in progress at the last cut, installs the users, and marks the standby as
+// complete. lossless is true if the primary accepted no write after that cut. finish is safe to repeat.
 func (f *Follower) finish(ctx context.Context, lossless bool) error {
 	s := f.syncer
 	if err := f.checkStandby(ctx, lossless); err != nil {
@@ -113,6 +123,7 @@ func (f *Follower) finish(ctx context.Context, lossless bool) error {
 			return err
 		}
 	}
+	f.users.install(ctx, f.Repository, f.Logf)
 	return s.MarkComplete(ctx)
 }
 

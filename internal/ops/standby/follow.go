@@ -2,6 +2,7 @@ package standby
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"sync"
@@ -24,6 +25,8 @@ const followPause = time.Second
 type Follower struct {
 	Repository *repository.Repository
 	Standby    backup.Cluster
+	// Certificate is the one with which Standby connects, or nil without TLS.
+	Certificate *x509.Certificate
 	// Dir is a directory for temporary files, about as large as the data. It must not exist yet.
 	Dir string
 	// Logf tells the user what happens. Several goroutines may call it.
@@ -40,6 +43,7 @@ type Follower struct {
 	stalls   *backup.StallReporter
 	reporter *reporter
 	losses   backup.LossWatch
+	users    usersHandover
 	// unusableCount counts how often the archive was unusable after a take-over. See isStuck.
 	unusableCount int
 	// takeOver holds the options of TakeOver, if TakeOver itself is running this follower.
@@ -68,10 +72,15 @@ func (f *Follower) Run(ctx context.Context) error {
 }
 
 // identify sets the IDs of both clusters, and returns the standby's state.
-func (f *Follower) identify(ctx context.Context) (s standbyState, err error) {
-	s, f.standbyID, err = readStandby(ctx, f.Standby)
+func (f *Follower) identify(ctx context.Context) (standbyState, error) {
+	s, m, err := readStandby(ctx, f.Standby)
 	f.primaryID = s.primary
-	return s, err
+	if err != nil {
+		return s, err
+	}
+	f.standbyID = m.ClusterID
+	f.users.standby, f.users.standbyMap, f.users.certificate = f.Standby, m, f.Certificate
+	return s, nil
 }
 
 // begin finds the primary, and closes the standby for it.
@@ -111,6 +120,10 @@ func (f *Follower) choosePrimary(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("no cluster archives to %s: run flotilla backup archive at the primary first", f.Repository)
 	case owner == f.standbyID:
 		return "", fmt.Errorf("%s belongs to this cluster, so it cannot follow it: name the standby with --server", f.Repository)
+	}
+	// Do not close the cluster for records of a later release. The follower waits out other failures.
+	if _, err := backup.LastRecord(ctx, f.Repository, owner); backup.IsPermanent(err) {
+		return "", err
 	}
 	return owner, nil
 }
@@ -317,6 +330,7 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 		return false, backup.Final(errTakenBack)
 	}
 	advanced, err := s.replayed.CatchUp(ctx, isClaimed)
+	f.users.update(ctx, f.Repository, s.replayed.Last)
 	if err != nil {
 		return false, err
 	}
@@ -370,6 +384,7 @@ func (f *Follower) load(ctx context.Context) error {
 		return err
 	}
 	f.losses.Check(m, f.Logf)
+	f.users.update(ctx, f.Repository, m.Last)
 	f.syncer = newSyncer(f.target, f.target.Sharding(), m)
 	if err = f.syncer.collectChanges(ctx); err == nil {
 		err = f.syncer.raiseVersions(ctx)

@@ -82,6 +82,11 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 		r.Last = &backup.Record{ClusterID: f.primaryID, Cut: state.time()}
 	}
 	isOpen := state.primary == ""
+	if !complete {
+		if err := f.announceUsersChoice(ctx, state); err != nil {
+			return r, err
+		}
+	}
 	// If state.source is empty, the groups or the follower are too old to understand a request to finish.
 	if !complete && state.source != "" {
 		if isOpen, err = f.askFollowerToFinish(ctx); err != nil {
@@ -99,19 +104,38 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 	if !complete {
 		return r, errAbandoned
 	}
-	claimCtx, cancel := context.WithTimeout(ctx, lastTryTimeout)
-	defer cancel()
-	claimErr := backup.ErrNoLocation
-	if f.Repository != nil {
-		claimErr = f.tryToClaim(claimCtx)
-	}
-	if errors.Is(claimErr, backup.ErrOtherCluster) {
+	if claimErr := f.claimIfReachable(ctx); errors.Is(claimErr, backup.ErrOtherCluster) {
 		r.Warnings = append(r.Warnings, fmt.Sprintf("another successor may be taking writes, so switch it off (%v)", claimErr))
 	} else if claimErr != nil {
 		r.Warnings = append(r.Warnings, "without the archive's location, this command cannot stop the old primary. "+
 			switchOffAdvice+". If the location comes back, run this command again with it")
 	}
 	return r, nil
+}
+
+// claimIfReachable is tryToClaim for a location that may be lost. f.Repository may be nil.
+func (f *Follower) claimIfReachable(ctx context.Context) error {
+	if f.Repository == nil {
+		return backup.ErrNoLocation
+	}
+	ctx, cancel := context.WithTimeout(ctx, lastTryTimeout)
+	defer cancel()
+	return f.tryToClaim(ctx)
+}
+
+// announceUsersChoice claims the location early if the follower must not apply its default for the users.
+func (f *Follower) announceUsersChoice(ctx context.Context, state standbyState) error {
+	installsByDefault := state.hasFollower() && len(f.takeOver.Archive.Options.Key) > 0
+	f.users.prepare(ctx, f.Repository, f.primaryID)
+	if f.users.choice() == "" {
+		return nil
+	}
+	err := f.claimIfReachable(ctx)
+	if err != nil && installsByDefault && f.takeOver.Users == repository.SkipUsers {
+		return fmt.Errorf("nothing was changed: without the location, --no-users cannot reach the follower (%w). "+
+			"Leave the flag out, or stop flotilla follow first", err)
+	}
+	return nil
 }
 
 // askFollowerToFinish signals the follower through the standby's groups, and then calls awaitFollower.
@@ -158,5 +182,6 @@ func (f *Follower) openAsItIs(ctx context.Context) (warnings []string, err error
 	if err := f.raiseRevisions(ctx); err != nil {
 		return nil, err
 	}
+	f.users.install(ctx, f.Repository, f.Logf)
 	return warnings, f.target.Open(ctx)
 }

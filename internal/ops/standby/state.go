@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"strings"
+	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // clockAtStart is the time (unix ms) at which a standby holds its clock until it has a complete copy.
@@ -30,11 +32,11 @@ type standbyState struct {
 	rewriting, finishing bool
 }
 
-// readStandby returns the state of a standby, and its cluster ID.
-func readStandby(ctx context.Context, cluster backup.Cluster) (s standbyState, id string, err error) {
+// readStandby returns the state of a standby, and its shard map.
+func readStandby(ctx context.Context, cluster backup.Cluster) (s standbyState, m *shardmap.Map, err error) {
 	closures, m, err := backup.ClosuresOf(ctx, cluster)
 	if err != nil {
-		return s, "", err
+		return s, nil, err
 	}
 	for _, c := range closures {
 		if c.GetReason() == flotillav1.Closure_FOLLOW {
@@ -51,7 +53,12 @@ func readStandby(ctx context.Context, cluster backup.Cluster) (s standbyState, i
 	for _, a := range m.Shards {
 		s.hasFullCopy = s.hasFullCopy && closures[a.Group].GetUntil() > clockAtStart
 	}
-	return s, m.ClusterID, nil
+	return s, m, nil
+}
+
+// hasFollower reports whether a follower has reported just now. Call it soon after reading the state.
+func (s standbyState) hasFollower() bool {
+	return time.Since(time.UnixMilli(s.reportedAt)) < followerDeadAfter
 }
 
 // time returns the time (unix ms) up to which the standby has the primary's writes.

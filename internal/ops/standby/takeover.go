@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/rights"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
@@ -34,6 +35,8 @@ type TakeOverOptions struct {
 	AllowRollback bool
 	// IgnoreArchive, with AcceptLoss, opens the standby with what it has.
 	IgnoreArchive bool
+	// Users says whether the standby gets the primary's users. By default it does if the archive is encrypted.
+	Users repository.UsersChoice
 }
 
 // TakeOverResult says what a take-over has achieved.
@@ -46,6 +49,8 @@ type TakeOverResult struct {
 	SawFreeze bool
 	// Warnings are sentences for the operator.
 	Warnings []string
+	// Rights says which of the primary's rights the cluster has; see LogRights.
+	Rights rights.Result
 }
 
 // TakeOver makes the standby replace its primary, and returns when the standby is serving. Without AcceptLoss, it
@@ -53,6 +58,7 @@ type TakeOverResult struct {
 // follower's work itself. It sets f.Repository, and is safe to repeat.
 func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverResult, err error) {
 	f.takeOver = o
+	f.users.isTakeOver, f.users.ordered = true, o.Users
 	state, err := f.identify(ctx)
 	if err != nil {
 		return r, err
@@ -61,6 +67,20 @@ func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverR
 	if err == nil {
 		defer f.Repository.Close()
 	}
+	if r, err = f.open(ctx, state, err); err != nil {
+		return r, err
+	}
+	r.Rights = f.users.complete(ctx, f.Repository, f.primaryID, state.primary == "" /* wasOpen */)
+	if r.Rights.Summary() != "" {
+		// The error is ignored, because only a later take-over with --users needs this.
+		_ = f.amendClaim(ctx, func(o *repository.Ownership) { o.Users = repository.UsersInstalled })
+	}
+	return r, nil
+}
+
+// open makes the standby serve, with or without the archive. locationErr says why f.Repository is nil, if it is.
+func (f *Follower) open(ctx context.Context, state standbyState, locationErr error) (r TakeOverResult, err error) {
+	o, err := f.takeOver, locationErr
 	switch {
 	case f.primaryID == "" && err != nil:
 		return r, fmt.Errorf("this cluster is no standby, or has taken over already (%w)", err)
@@ -69,7 +89,7 @@ func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverR
 	case o.AcceptLoss && o.IgnoreArchive:
 		return f.takeOverWithoutArchive(ctx)
 	case err == nil:
-		if r, err = f.takeOverFromArchive(ctx); !errors.Is(err, backup.ErrNoArchive) && !errors.As(err, new(unreadableError)) {
+		if r, err = f.takeOverFromArchive(ctx, state); !errors.Is(err, backup.ErrNoArchive) && !errors.As(err, new(unreadableError)) {
 			return r, err
 		}
 	}
@@ -90,7 +110,10 @@ type unreadableError struct{ error }
 func (e unreadableError) Unwrap() error { return e.error }
 
 // takeOverFromArchive claims the location, and lets the standby apply the last records.
-func (f *Follower) takeOverFromArchive(ctx context.Context) (TakeOverResult, error) {
+func (f *Follower) takeOverFromArchive(ctx context.Context, state standbyState) (TakeOverResult, error) {
+	if err := f.checkRebuildable(ctx, state); err != nil {
+		return TakeOverResult{}, err
+	}
 	lastBeforeClaim, err := f.claim(ctx)
 	if err != nil {
 		return TakeOverResult{}, err
@@ -101,6 +124,27 @@ func (f *Follower) takeOverFromArchive(ctx context.Context) (TakeOverResult, err
 		return TakeOverResult{}, f.withClaimAdvice(err)
 	}
 	return f.checkAndBuildResult(ctx, lastBeforeClaim)
+}
+
+// checkRebuildable refuses a planned take-over that has to read an archive with a gap. After a claim, the primary could
+// neither close the gap nor serve again.
+func (f *Follower) checkRebuildable(ctx context.Context, state standbyState) error {
+	if f.takeOver.AcceptLoss || state.hasFollower() {
+		return nil
+	}
+	// The later steps report all other trouble with the location.
+	if owner, _ := f.Repository.Owner(ctx); owner != f.primaryID {
+		return nil
+	}
+	records, _ := backup.LoadRecords(ctx, f.Repository)
+	if records = backup.RecordsOf(f.primaryID, records); len(records) == 0 {
+		return nil
+	}
+	if _, err := backup.PlanForMoment(records, records[len(records)-1].Cut); err != nil {
+		return fmt.Errorf("nothing was changed: %w, and no follower runs. Run flotilla backup create at the primary, "+
+			"or use --accept-loss if the primary is lost", backup.ErrGap)
+	}
+	return nil
 }
 
 // repeatTakeOver handles a cluster that is open. It may have taken over before, with or without the location.
@@ -120,6 +164,7 @@ func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
 		return TakeOverResult{}, errors.New("this cluster is no standby: name one with --server, or run flotilla follow first")
 	}
 	f.primaryID = current.Replaces
+	f.users.claimed = current.Users
 	return f.checkAndBuildResult(ctx, nil /* lastBeforeClaim */)
 }
 
@@ -216,12 +261,8 @@ func (f *Follower) claim(ctx context.Context) (*backup.Record, error) {
 		if err != nil {
 			return nil, unreadableError{err}
 		}
-		if f.isClaimed(current) && f.takeOver.AcceptLoss {
-			// An earlier run may have demanded that nothing is lost, which the follower would wait for.
-			return nil, f.amendClaim(ctx, func(o *repository.Ownership) { o.FrozenAt = 0 })
-		}
 		if f.isClaimed(current) {
-			return nil, nil
+			return nil, f.renewClaim(ctx, current)
 		}
 		claim := repository.Ownership{ID: f.standbyID, Replaces: f.primaryID}
 		if !f.takeOver.AcceptLoss {
@@ -239,6 +280,8 @@ func (f *Follower) claim(ctx context.Context) (*backup.Record, error) {
 			}
 			claim.FrozenAt = last.Cut
 		}
+		f.users.prepare(ctx, f.Repository, f.primaryID)
+		claim.Users = f.users.choice()
 		switch err := f.Repository.SwapOwnership(ctx, current, claim); {
 		case err == nil:
 			return last, nil
@@ -247,6 +290,19 @@ func (f *Follower) claim(ctx context.Context) (*backup.Record, error) {
 				"If nothing can be written there, add --accept-loss and --ignore-archive", err, f.Repository)
 		}
 	}
+}
+
+// renewClaim enters the options of this take-over in the claim of an earlier run.
+func (f *Follower) renewClaim(ctx context.Context, claim repository.Ownership) error {
+	f.users.claimed = claim.Users
+	f.users.prepare(ctx, f.Repository, f.primaryID)
+	return f.amendClaim(ctx, func(o *repository.Ownership) {
+		o.Users = f.users.choice()
+		if f.takeOver.AcceptLoss {
+			// An earlier run may have demanded that nothing is lost, which the follower would wait for.
+			o.FrozenAt = 0
+		}
+	})
 }
 
 // awaitFreeze waits for a frozen record that the archive started after this call, and returns it. last is the latest

@@ -25,6 +25,9 @@ const Blanks = " \t\n\v\f\r"
 // list of users would differ after it is loaded.
 const clearRules = "off resetpass resetkeys resetchannels alldbs -@all clearselectors"
 
+// Replacing returns the arguments of ACL SETUSER that replace all rights of a user with the given rules.
+func Replacing(rules []string) []string { return slices.Concat(strings.Fields(clearRules), rules) }
+
 // Write writes one line for each user. If the user named "default" is unchanged, it is written as a comment.
 func Write(out io.Writer, users ...*access.User) error {
 	for _, u := range users {
@@ -105,7 +108,7 @@ func parseLine(line string) (c Change, stored string, err error) {
 	if len(words) < 2 || words[0] != "user" {
 		return c, "", errors.New("want user NAME RULE..., as flotilla user list prints it")
 	}
-	c = Change{words[1], slices.Concat(strings.Fields(clearRules), words[2:])}
+	c = Change{words[1], Replacing(words[2:])}
 	stored, err = access.Edit(c.Name, "", c.Rules)
 	if access.AreOnlyLimits(words[2:]) {
 		c.Rules = words[2:]

@@ -31,6 +31,9 @@ type keys struct {
 	checkValue string
 }
 
+// IsEncrypted reports whether the repository has a key. Without the key, nobody can read or forge its files.
+func (r *Repository) IsEncrypted() bool { return r.keys.dataCipher != nil }
+
 // newKeys derives the keys of a new repository from a key file. It uses only the visible text, so that the key still
 // works if the user has to retype it or saves it with another editor.
 func newKeys(file []byte, salt string) (keys, error) {

@@ -35,6 +35,8 @@ type Ownership struct {
 	LostAfter int64 `json:"lost_after,omitempty"`
 	// SkippedArchiveEnd is true if the standby has taken over without reading the archive to its end.
 	SkippedArchiveEnd bool `json:"unread,omitempty"`
+	// Users tells the follower what the take-over has chosen. It is "" for the default.
+	Users UsersChoice `json:"users,omitempty"`
 	// Abandoned is true if the standby was given up before it opened.
 	Abandoned bool `json:"abandoned,omitempty"`
 	// TakenBack is true if this owner is a former primary that has reclaimed the repository from its successor.
@@ -46,6 +48,16 @@ type Ownership struct {
 	// number is the file's sequence number, which is also its name.
 	number int
 }
+
+// UsersChoice says whether a standby gets the users of its primary.
+type UsersChoice string
+
+// The choices of a take-over. It sets UsersInstalled once it has seen that the standby has all users.
+const (
+	InstallUsers   UsersChoice = "install"
+	SkipUsers      UsersChoice = "skip"
+	UsersInstalled UsersChoice = "installed"
+)
 
 // Owner returns the ID of the cluster that owns the repository, or "" if none has claimed it.
 func (r *Repository) Owner(ctx context.Context) (id string, err error) {

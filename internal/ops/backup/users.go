@@ -1,0 +1,150 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/rights"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// RecordedUsers describes the users of a cluster just after the cut of a record. Each record has its own, so that
+// joining and deleting records cannot lose the newest users, even if an earlier release does it.
+type RecordedUsers struct {
+	// Unknown is true if the command was not allowed to list the users. No other field is set then.
+	Unknown bool `json:"unknown,omitempty"`
+	// Revision is the revision of the users. It is 0 if the cluster never had any.
+	Revision uint64 `json:"revision,omitempty"`
+	Enforced bool   `json:"enforced,omitempty"`
+	// List is a JSON array of rights.User, or empty if there are none. Consecutive records share the stream. It has the
+	// hashes of passwords only if the repository is encrypted.
+	List repository.Stream `json:"list,omitzero"`
+}
+
+// usersReuseMax is how long the records of a series share a list of users that does not change. Sweep spares a piece for
+// an hour even if no record refers to it, so a new record never refers to a deleted list.
+const usersReuseMax = 30 * time.Minute
+
+// usersRecorder stores the users for the records of a series.
+type usersRecorder struct {
+	// last is the result for the previous record, or nil. It was stored at storedAt, and was still valid when the shard map
+	// had the revision mapRevision.
+	last        *RecordedUsers
+	storedAt    time.Time
+	mapRevision uint64
+}
+
+// record returns the users as of the map m, or later. It calls the cluster only if the map has changed, which every
+// change of the users causes.
+func (u *usersRecorder) record(ctx context.Context, s *series, m *shardmap.Map) (*RecordedUsers, error) {
+	if m.Level < protocol.Level3 {
+		return new(RecordedUsers), nil
+	}
+	isReusable := u.last != nil && time.Since(u.storedAt) < usersReuseMax
+	if isReusable && m.Revision == u.mapRevision {
+		return u.last, nil
+	}
+	config := &replicas{cluster: s.cluster, id: raft.ConfigGroup, shardMap: m, stalls: s.stalls}
+	response, err := config.latestUsers(ctx, func(revision uint64) bool {
+		return isReusable && !u.last.Unknown && revision == u.last.Revision
+	})
+	switch {
+	case refusals.Of(err) == refusals.Denied:
+		u.last, u.storedAt = &RecordedUsers{Unknown: true}, time.Now()
+	case err != nil:
+		return nil, fmt.Errorf("reading the users: %w", err)
+	case response != nil:
+		began := time.Now()
+		list, err := storeUsers(ctx, s.repo, rights.UsersOf(response))
+		if err != nil {
+			return nil, err
+		}
+		u.last, u.storedAt = &RecordedUsers{Revision: response.GetRevision(), Enforced: response.GetEnforced(), List: list}, began
+	}
+	u.mapRevision = m.Revision
+	return u.last, nil
+}
+
+func storeUsers(ctx context.Context, repo *repository.Repository, users []rights.User) (repository.Stream, error) {
+	if len(users) == 0 {
+		return repository.Stream{}, nil
+	}
+	if !repo.IsEncrypted() {
+		// The hashes have no salt, so whoever can read the location could guess the passwords.
+		for i, u := range users {
+			users[i] = u.WithoutPasswords()
+		}
+	}
+	stream := repo.NewUnsharedStream(ctx)
+	err := json.NewEncoder(stream).Encode(users)
+	list, closeErr := stream.Close()
+	if closeErr != nil {
+		err = closeErr
+	}
+	return list, err
+}
+
+// usersBytesMax limits a stored list of users. It leaves room for the encoding.
+const usersBytesMax = 8 * limits.UsersBytesMax
+
+// ErrUsersDenied explains a record whose users are unknown.
+var ErrUsersDenied = errors.New("the user that makes the backups lacks the right +acl|list")
+
+// ReadUsers returns the rights that a record has. A failure is part of the result.
+func ReadUsers(ctx context.Context, repo *repository.Repository, r *Record) rights.Source {
+	switch {
+	case r.Users == nil:
+		return rights.Source{Err: fmt.Errorf("the newest backup was made by flotilla %s, which stores none", r.Release)}
+	case r.Users.Unknown:
+		// Only the rules of a user can have refused the request.
+		return rights.Source{Err: ErrUsersDenied, HasUnknownUsers: true}
+	}
+	source := rights.Source{Enforced: r.Users.Enforced}
+	if r.Users.List.Bytes == 0 {
+		return source
+	}
+	stream := repo.Read(ctx, r.Users.List)
+	defer stream.Close()
+	list, err := io.ReadAll(io.LimitReader(stream, usersBytesMax))
+	if err == nil {
+		err = json.Unmarshal(list, &source.Users)
+	}
+	if err != nil {
+		return rights.Source{Enforced: r.Users.Enforced, Err: fmt.Errorf("their list cannot be read (%w)", err), HasUnknownUsers: true}
+	}
+	return source
+}
+
+// HasSameUsers reports whether two records share their list of users, and agree in all else about them.
+func (r *Record) HasSameUsers(other *Record) bool {
+	a, b := r.Users, other.Users
+	if a == nil || b == nil {
+		return a == b
+	}
+	return a.Unknown == b.Unknown && a.Revision == b.Revision && a.Enforced == b.Enforced && slices.Equal(a.List.Pieces, b.List.Pieces)
+}
+
+// RecordWithNewestUsers returns the record whose users belong to a restore of a cluster, whatever time is restored. So
+// a revoked password stays revoked. That is the cluster's newest record, or that of the location's owner if it has
+// replaced the cluster and has had users. The records must be sorted by cut, and include one of the cluster.
+func RecordWithNewestUsers(records []*Record, cluster, owner string) *Record {
+	// After an error, it is not known which cluster is the successor.
+	if current, _ := RecordsOfOwnerAt(records, owner, math.MaxInt64); len(current) > 0 {
+		if newest := current[len(current)-1]; newest.Users == nil || newest.Users.Unknown || newest.Users.Revision != 0 {
+			return newest
+		}
+	}
+	own := RecordsOf(cluster, records)
+	return own[len(own)-1]
+}

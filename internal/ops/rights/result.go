@@ -1,0 +1,144 @@
+package rights
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+)
+
+// namesShownMax limits the names in one warning.
+const namesShownMax = 100
+
+// Result describes the target after a transfer.
+type Result struct {
+	// Err says why the target's users could not be read or changed.
+	Err error
+
+	source Source
+	// isCompared is false if the target's users are unknown. Then target is empty, and isEnforced is false.
+	isCompared bool
+	target     userSet
+	isEnforced bool
+}
+
+// IsComplete reports whether the target is known to lack none of the source's known rights.
+func (r Result) IsComplete() bool {
+	missing := r.missingRights()
+	return !missing.Users && !missing.Enforcement
+}
+
+func (r Result) missingRights() *flotillav1.MissingRights {
+	lacksUsers := r.source.HasUnknownUsers || len(r.target.missingOf(r.source)) > 0
+	return &flotillav1.MissingRights{Users: lacksUsers, Enforcement: r.source.Enforced && !r.isEnforced}
+}
+
+// Summary returns a sentence for a target that has all rights of its source. Otherwise it returns "".
+func (r Result) Summary() string {
+	if !r.source.HasRights() || r.source.Err != nil || !r.IsComplete() {
+		return ""
+	}
+	text := "This cluster has the old one's " + report.CountWithNoun(len(r.source.Users), "user")
+	if r.isEnforced {
+		text += ", and enforces rights"
+	}
+	return text
+}
+
+// Warnings says what is unprotected, and what differs from the source. If users are missing, advice comes last.
+func (r Result) Warnings(advice string) (warnings []string) {
+	add := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
+	if r.source.Err != nil {
+		add("the users of the old cluster are unknown, because %v. If this one lacks them, load them with flotilla user set --file", r.source.Err)
+	}
+	switch {
+	case !r.source.HasRights():
+		return warnings
+	case !r.isCompared:
+		add("cannot check the users of this cluster: %s", report.Printable(r.Err.Error()))
+	case r.Err != nil && !r.IsComplete():
+		add("the rights of the old cluster are not installed: %s", report.Printable(r.Err.Error()))
+	}
+	warnings = slices.Concat(warnings, r.gaps(), r.differences())
+	if len(r.target.missingOf(r.source)) > 0 {
+		warnings = append(warnings, advice)
+	}
+	return warnings
+}
+
+// gaps describes the rights that the target lacks.
+func (r Result) gaps() (gaps []string) {
+	lacks, lacksEnforcement := "lacks", "does not"
+	if !r.isCompared {
+		lacks, lacksEnforcement = "may lack", "may not"
+	}
+	missing := r.target.missingOf(r.source)
+	if len(missing) > 0 {
+		text := fmt.Sprintf("this cluster %s %s of the old one", lacks, namesText(missing))
+		if r.isCompared && !r.isEnforced {
+			text += ". A certificate with such a name may do everything"
+		}
+		gaps = append(gaps, text)
+	}
+	if u, isMissing := setOf(missing)[access.Default]; isMissing && !u.IsUnchanged && r.isCompared && !r.isEnforced {
+		gaps = append(gaps, "the user default may do everything here, and needs no password unless the nodes have --resp-password-file")
+	}
+	if r.source.HasUnknownUsers && !r.source.Enforced && r.isCompared && !r.isEnforced {
+		gaps = append(gaps, "the old cluster had users. This one does not enforce rights, so a certificate without a user may do everything")
+	}
+	if r.missingRights().Enforcement {
+		gaps = append(gaps, fmt.Sprintf("the old cluster enforced rights, and this one %s. Until flotilla access enforce has run, "+
+			"a certificate without a user may do everything", lacksEnforcement))
+	}
+	return gaps
+}
+
+// differences describes the users that the target has, but not as the source had them.
+func (r Result) differences() (texts []string) {
+	if r.source.Err != nil {
+		return nil
+	}
+	var different, additional, withoutPasswords []User
+	sourceUsers := setOf(r.source.Users)
+	for _, name := range slices.Sorted(maps.Keys(r.target)) {
+		own := r.target[name]
+		u, exists := sourceUsers[name]
+		switch {
+		case !exists:
+			additional = append(additional, own)
+		case r.target.lacks(u):
+		case !u.equals(own):
+			different = append(different, own)
+		case u.LacksPasswords && !slices.ContainsFunc(own.rules(), isPasswordRule):
+			withoutPasswords = append(withoutPasswords, own)
+		}
+	}
+	if len(withoutPasswords) > 0 {
+		texts = append(texts, "only backups with --key-file have passwords, so set new ones for "+namesText(withoutPasswords))
+	}
+	if len(different) > 0 {
+		texts = append(texts, "this cluster keeps its own rules, passwords and limits, which differ from the old one's, for "+namesText(different))
+	}
+	if len(additional) > 0 {
+		texts = append(texts, "this cluster keeps "+namesText(additional)+", which the old one did not have")
+	}
+	return texts
+}
+
+// namesText returns a phrase such as `the users "app", "ops"`.
+func namesText(users []User) string {
+	shown := users[:min(len(users), namesShownMax)]
+	text := strings.Join(report.ConvertAll(shown, func(u User) string { return strconv.Quote(u.Name) }), ", ")
+	switch {
+	case len(users) == 1:
+		return "the user " + text
+	case len(shown) < len(users):
+		return fmt.Sprintf("the users %s and %d more", text, len(users)-len(shown))
+	}
+	return "the users " + text
+}

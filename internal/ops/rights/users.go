@@ -1,0 +1,104 @@
+package rights
+
+import (
+	"slices"
+	"strings"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+)
+
+// User is a user as backups store it.
+type User struct {
+	Name string `json:"name"`
+	// Rules has one rule on each line, including the limits. Patterns of keys need not be UTF-8.
+	Rules []byte `json:"rules"`
+	// IsUnchanged is true for the user "default" until somebody changes its rights. It may still have limits.
+	IsUnchanged bool `json:"unchanged,omitempty"`
+	// LacksPasswords is true if the user had passwords, whose hashes were left out of Rules.
+	LacksPasswords bool `json:"lacks_passwords,omitempty"`
+}
+
+// UsersOf returns the users in a response. It leaves out the user "default" if it is as in a new cluster.
+func UsersOf(response *flotillav1.Users) (users []User) {
+	for _, w := range response.GetUsers() {
+		u := User{Name: w.GetName(), Rules: w.GetRules(), IsUnchanged: w.GetRevision() == 0}
+		if !u.IsUnchanged || len(u.limitRules()) > 0 {
+			users = append(users, u)
+		}
+	}
+	return users
+}
+
+// WithoutPasswords returns the user without the hashes of its passwords. It then accepts no password.
+func (u User) WithoutPasswords() User {
+	rules := u.rules()
+	kept := slices.DeleteFunc(slices.Clone(rules), isPasswordRule)
+	u.LacksPasswords = u.LacksPasswords || len(kept) < len(rules)
+	u.Rules = []byte(strings.Join(kept, "\n"))
+	return u
+}
+
+// Parse returns the user's rights. Of the result's revision, only whether it is 0 has a meaning.
+func (u User) Parse() *access.User {
+	parsed := access.Parse(u.Name, string(u.Rules))
+	if !u.IsUnchanged {
+		parsed.Revision = 1
+	}
+	return parsed
+}
+
+func (u User) rules() []string { return strings.Split(string(u.Rules), "\n") }
+
+func (u User) limitRules() []string { return access.LimitRules(access.LimitsOf(u.Parse())) }
+
+func isPasswordRule(rule string) bool { return strings.HasPrefix(rule, "#") }
+
+// equals reports whether a user of the target is like u. It ignores passwords if those of u are unknown.
+func (u User) equals(other User) bool {
+	if u.LacksPasswords {
+		other = other.WithoutPasswords()
+	}
+	return u.IsUnchanged == other.IsUnchanged && slices.Equal(u.comparableRules(), other.comparableRules())
+}
+
+// comparableRules returns the rules as this release writes them, with the passwords sorted.
+func (u User) comparableRules() []string {
+	parsed := u.Parse()
+	slices.SortFunc(parsed.Passwords, func(a, b access.Password) int { return slices.Compare(a[:], b[:]) })
+	return access.RulesWithLimits(parsed)
+}
+
+// Source is what a backup knows about the rights of its cluster.
+type Source struct {
+	Users    []User
+	Enforced bool
+	// Err says why Users is unknown, if it is. HasUnknownUsers is then true if there certainly were some.
+	Err             error
+	HasUnknownUsers bool
+}
+
+// HasRights reports whether the source is known to have had users, or to have enforced rights.
+func (s Source) HasRights() bool { return len(s.Users) > 0 || s.Enforced || s.HasUnknownUsers }
+
+// userSet holds the users of a cluster by name.
+type userSet map[string]User
+
+func setOf(users []User) userSet {
+	set := make(userSet, len(users))
+	for _, u := range users {
+		set[u.Name] = u
+	}
+	return set
+}
+
+// lacks reports whether a user of the source is missing. An unchanged "default" counts as missing.
+func (s userSet) lacks(u User) bool {
+	own, exists := s[u.Name]
+	return !exists || (own.IsUnchanged && !u.IsUnchanged)
+}
+
+// missingOf returns those of the source's users that the set lacks.
+func (s userSet) missingOf(source Source) []User {
+	return slices.DeleteFunc(slices.Clone(source.Users), func(u User) bool { return !s.lacks(u) })
+}
