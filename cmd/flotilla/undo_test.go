@@ -474,6 +474,6 @@ func TestWhatCannotSucceedFailsAtOnce(t *testing.T) {
 		}
 		c.mustRun("freeze --undo", "user set default -flotilla|restore")
 		time.Sleep(time.Second)
-		c.expect(restore+" --keep-existing", exitFailed, "that needs the right +flotilla|restore")
+		c.expect(restore+" --keep-existing", exitFailed, `it needs the rule "+flotilla|restore"`)
 	})
 }

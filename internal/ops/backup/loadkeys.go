@@ -45,7 +45,7 @@ func CheckWritable(ctx context.Context, cluster Cluster, m *shardmap.Map) error 
 	}
 	// A freeze needs the same right as a restore.
 	if len(responses) > 0 && !slices.ContainsFunc(responses, (*flotillav1.DescribeClosureResponse).GetMayFreeze) {
-		return errors.New("you may not restore keys: that needs the right +flotilla|restore")
+		return errors.New(`NOPERM your user may not restore keys: it needs the rule "+flotilla|restore"`)
 	}
 	if !slices.ContainsFunc(responses, func(r *flotillav1.DescribeClosureResponse) bool { return r.GetClosure() != nil }) {
 		return nil
