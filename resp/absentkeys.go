@@ -1,6 +1,8 @@
 package resp
 
 import (
+	"time"
+
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
@@ -28,7 +30,7 @@ func (j *job) trackAbsent(keys []watchedKey) bool {
 	for i, answer := range answers {
 		for n, w := range reads.keys[i] {
 			w.version = answer.Results[n].GetVersion()
-			w.isTracked = w.version == 0
+			w.isTracked = true
 			w.writeCount = answer.GetWrites()
 		}
 	}
@@ -38,12 +40,7 @@ func (j *job) trackAbsent(keys []watchedKey) bool {
 // checkStayedAbsent reports whether none of the tracked keys has been created. If it returns false, it has set the reply
 // of EXEC: a conflict, or an error if a leader could not be asked.
 func (j *job) checkStayedAbsent(keys []watchedKey) bool {
-	var reads absentReads
-	for i := range keys {
-		if keys[i].isTracked {
-			reads.add(&keys[i])
-		}
-	}
+	reads := endTracking(keys)
 	if len(reads.keys) > 0 && !j.waitForAnswers() {
 		return false
 	}
@@ -55,6 +52,30 @@ func (j *job) checkStayedAbsent(keys []watchedKey) bool {
 		}
 	}
 	return ok
+}
+
+// releaseTimeout is how long releaseAbsent tries to reach a leader.
+const releaseTimeout = time.Second
+
+// releaseAbsent tells the leaders of keys that are given up without EXEC. Otherwise these would push the keys of other
+// clients out of the leaders' tables. It does not wait, because a leader eventually forgets a key by itself.
+func releaseAbsent(lane Lane, keys []watchedKey) {
+	reads := endTracking(keys)
+	for _, request := range reads.requests(true /* isCheck */) {
+		request.TimeoutMs = uint32(releaseTimeout.Milliseconds())
+		lane.Submit(request, func(*flotillav1.Response, error) {})
+	}
+}
+
+// endTracking returns the reads for the tracked keys. Each key must be checked only once, because its leader counts.
+func endTracking(keys []watchedKey) (reads absentReads) {
+	for i := range keys {
+		if keys[i].isTracked {
+			keys[i].isTracked = false
+			reads.add(&keys[i])
+		}
+	}
+	return reads
 }
 
 // absentReads collects keys into requests with the step READ. The zero value is empty.
@@ -85,20 +106,24 @@ func (r *absentReads) add(w *watchedKey) {
 	r.keys[i] = append(r.keys[i], w)
 }
 
+func (r *absentReads) requests(isCheck bool) (requests []*flotillav1.Request) {
+	for _, keys := range r.keys {
+		part := &flotillav1.TxnPart{Shard: uint64(keys[0].shard), Since: keys[0].writeCount, Check: isCheck, Absent: true}
+		for _, w := range keys {
+			part.Ops = append(part.Ops, newGetVersion(w.key))
+		}
+		txn := &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: []*flotillav1.TxnPart{part}}
+		requests = append(requests, &flotillav1.Request{Shard: part.Shard, Txn: txn})
+	}
+	return requests
+}
+
 // run sends the requests, and returns an answer for each. If it returns false, the reply is an error.
 func (r *absentReads) run(j *job, isCheck bool) ([]*flotillav1.TxnAnswer, bool) {
 	if len(r.keys) == 0 {
 		return nil, true
 	}
-	requests := make([]*flotillav1.Request, len(r.keys))
-	for i, keys := range r.keys {
-		part := &flotillav1.TxnPart{Shard: uint64(keys[0].shard), Since: keys[0].writeCount, Check: isCheck, Absent: true}
-		for _, w := range keys {
-			part.Ops = append(part.Ops, newGetVersion(w.key))
-		}
-		requests[i] = &flotillav1.Request{Shard: part.Shard, Txn: &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: []*flotillav1.TxnPart{part}}}
-	}
-	responses, ok := j.runRequests(requests)
+	responses, ok := j.runRequests(r.requests(isCheck))
 	if !ok {
 		return nil, false
 	}

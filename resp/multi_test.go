@@ -1,11 +1,13 @@
 package resp
 
 import (
+	"strings"
 	"testing"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
 // TestCommandsAfterATransactionOnAllKeys checks that a pipelined command waits for an earlier EXEC that may use any
@@ -60,6 +62,37 @@ func TestExecFailsIfAnAbsentKeyCannotBeChecked(t *testing.T) {
 	c.expect(":0\r\n", "EXISTS", "k")
 	c.expect("-NOTAPPLIED down\r\n", "WATCH", "k")
 	setInTransaction("*1\r\n+OK\r\n")
+}
+
+// A leader tracks an absent key until it is checked, and has room for only so many.
+func TestEachWatchOfAnAbsentKeyIsCheckedOnce(t *testing.T) {
+	s, m := startModel(t, 16, nil)
+	checkedKeys := make(chan string, 100)
+	m.mu.Lock()
+	m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
+		for _, part := range q.GetTxn().GetParts() {
+			if part.Check {
+				checkedKeys <- string(part.Ops[0].GetGet().Key)
+			}
+		}
+		return nil, nil
+	}
+	m.mu.Unlock()
+	for _, ending := range []string{"MULTI EXEC", "UNWATCH", "MULTI DISCARD", "MULTI NOSUCH EXEC", "RESET", "QUIT"} {
+		c := dial(t, s.Addr().String())
+		c.expect("+OK\r\n", "WATCH", ending)
+		for command := range strings.FieldsSeq(ending) {
+			c.send(command + "\r\n")
+		}
+		select {
+		case key := <-checkedKeys:
+			if key != ending {
+				t.Fatalf("after %s, the key %q was checked again", ending, key)
+			}
+		case <-time.After(wait.Deadline):
+			t.Fatalf("after %s, the leader still tracks the key", ending)
+		}
+	}
 }
 
 func TestWatchOfAnAbsentKeyAtLevel1(t *testing.T) {

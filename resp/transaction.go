@@ -46,6 +46,7 @@ func (c *conn) endTransaction() {
 }
 
 func (c *conn) unwatch() {
+	releaseAbsent(c.pipe.lane, c.session.watched)
 	c.session.watched = nil
 	c.session.watchedMemory.release(c.owner)
 }
