@@ -88,20 +88,22 @@ the mistake before step 5, repeat step 4 with --instead.`,
 		if !*acceptLoss {
 			return fmt.Errorf("nothing was changed; add --accept-loss to continue the config group from node %s", remains.Name)
 		}
-		ownLast := remains.Last
 		recoverConfig := node.RecoverConfig
 		if *useDamaged && remains.Damaged {
 			recoverConfig = node.RecoverDamagedConfig
-			// The printed command then names 0:0 as the last entry. So a node with an intact replica refuses to follow this
+			// The printed command then names term 0 for the last entry. So a node with an intact replica refuses to follow this
 			// recovery, unless the operator leaves out --last-entry.
-			remains.LastTerm, remains.Last = 0, 0
+			remains.LastTerm = 0
+			if remains.Unreadable && !remains.Replayable { // The users then come from the node's shard map.
+				remains.Last = raft.Index(remains.Access.Revision)
+			}
 		}
 		followValue, err := recoverConfig(*dir)
 		if err != nil {
 			return err
 		}
 		// The node may have fetched a shard map that its own replica had not reached.
-		saveNewerUsers(out, *dir, remains.Access, ownLast)
+		saveNewerUsers(out, *dir, remains.Access, remains.Last)
 		_, err = fmt.Fprintf(out, "\nthe config group continues from this node. Run this on the data directory of each other remaining node:\n"+
 			"  flotilla config recover --data-dir DIR --last-entry %d:%d --follow %s\nThen start all nodes and run flotilla status.\n"+
 			"If you make backups, run flotilla backup create LOCATION --take-over once: they belong to the cluster id from before.\n",
@@ -153,7 +155,7 @@ func checkNoLaterLog(r *node.Remains, follow string, term raft.Term, index raft.
 	if !sameHistory || !hasLaterLog || r.Cut || r.Damaged {
 		return nil
 	}
-	if index == 0 {
+	if term == 0 {
 		return fmt.Errorf("nothing was changed: node %s has a whole replica, and the recovered node had a damaged one. "+
 			"If you have not started the nodes yet, recover from this one with --accept-loss, and let all others follow "+
 			"with --instead. To give up this replica, leave out --last-entry", r.Name)

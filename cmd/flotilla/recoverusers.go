@@ -29,6 +29,10 @@ func saveNewerUsers(out io.Writer, dir string, known shardmap.Access, recoveredL
 		fmt.Fprintf(out, "They could not be saved, so check flotilla user list when the cluster runs: %v\n", err)
 		return
 	}
+	if recoveredLast == 0 {
+		fmt.Fprintf(out, "They may be older or newer than the recovered ones. When the cluster runs, compare flotilla user list with %s\n", path)
+		return
+	}
 	fmt.Fprintf(out, "When the cluster runs, apply them. If several nodes say so, take the one with the highest entry:\n"+
 		"  flotilla user set --delete-others --file %s\n", shellQuote(path))
 	if known.Enforced {

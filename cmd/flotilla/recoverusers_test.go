@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/datadir"
+	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
+	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
 func TestARecoveryKeepsTheNewestUsers(t *testing.T) {
@@ -43,6 +45,35 @@ func TestARecoveryKeepsTheNewestUsers(t *testing.T) {
 	})
 }
 
+// Applying older users would bring a deleted one back, and delete a new one.
+func TestARecoveryDoesNotAdviseOlderUsers(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(3, smallShape)
+		c.Start(c.AddNode())
+		c.Settle()
+		c.mustRun("user set gone on nopass")
+		c.Stop(3)
+		staleCopy := filepath.Join(t.TempDir(), "copy")
+		c.noError(os.CopyFS(staleCopy, os.DirFS(c.Nodes[3].DataDir)))
+		c.mustRun("user delete gone")
+		c.Settle()
+		for node := range 3 {
+			c.Stop(node)
+		}
+		bitrot.Edit(t, c.Nodes[0].DataDir, 1 /* config group */, (*statestore.Replica).MarkDifferent)
+		commandFor := func(node int) string { return "config recover --data-dir " + c.Nodes[node].DataDir }
+		recovered := c.expect(commandFor(0)+" --accept-loss --use-damaged", exitOK, "")
+		for _, out := range []string{
+			c.expect(commandFor(3)+regexp.MustCompile(` --last-entry .*`).FindString(recovered), exitOK, ""),
+			c.expect("config recover --data-dir "+staleCopy+regexp.MustCompile(` --follow .*`).FindString(recovered), exitOK, "may be older or newer"),
+		} {
+			if strings.Contains(out, "--delete-others") {
+				t.Errorf("a node with older users says: %s", out)
+			}
+		}
+	})
+}
+
 func TestDeleteOthersNeedsAList(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Bootstrap(1, smallShape)
@@ -51,6 +82,9 @@ func TestDeleteOthersNeedsAList(t *testing.T) {
 		c.mustRun("user set app on")
 		c.expect("user set app on --delete-others", exitUsage, "needs --file")
 		c.expect("user set --delete-others --file -", exitFailed, "the file is empty")
+		blank := filepath.Join(t.TempDir(), "blank.acl")
+		c.noError(os.WriteFile(blank, []byte("\ufeff \r\n"), 0o600))
+		c.expect("user set --delete-others --file "+blank, exitFailed, "the file is empty")
 		c.expect("user get app", exitOK, "app")
 		c.expect("user set --delete-others --file "+list, exitOK, "set 0 users, and deleted app")
 		c.expect("user get app", exitFailed, "there is no user")

@@ -1,7 +1,7 @@
 package main
 
 import (
-	"bufio"
+	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -18,6 +18,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
@@ -277,6 +278,9 @@ func (s *userSetter) checkAgainstCluster(ctx context.Context, changes []userfile
 	if u, err := before.find(access.Default); err == nil && userfile.IsUnchanged(u) {
 		count-- // The cluster does not store it.
 	}
+	if s.deleteOthers {
+		count -= len(before.namesMissingIn(changes))
+	}
 	if count > limits.UsersMax {
 		return fmt.Errorf("the cluster would have %d users, and allows %d", count, limits.UsersMax)
 	}
@@ -323,12 +327,16 @@ func (s *userSetter) readFile(stdin io.Reader) ([]userfile.Change, error) {
 		defer f.Close()
 		file = f
 	}
-	buffered := bufio.NewReader(file)
-	// A list always has a line for the user default. An empty file is what a failed command leaves.
-	if _, err := buffered.Peek(1); errors.Is(err, io.EOF) && s.deleteOthers {
+	var content bytes.Buffer
+	changes, err := userfile.Read(io.TeeReader(file, &content))
+	if err != nil || !s.deleteOthers {
+		return changes, err
+	}
+	// A list always has a line for the user default. A blank file is what a failed command leaves.
+	if text, _ := textfile.Decode(content.Bytes()); strings.TrimSpace(text) == "" {
 		return nil, errors.New("the file is empty, so --delete-others would delete all users")
 	}
-	return userfile.Read(buffered)
+	return changes, nil
 }
 
 // send applies one change. Only the last one asks the nodes for confirmations, which cover the earlier changes too.

@@ -49,6 +49,8 @@
 //     impossible terms or indexes, with entries out of order, with more than one
 //     RPC in a Request, or with a snapshot that contradicts the log. No input
 //     makes it panic.
+//   - A peer does not follow a leader whose log has other terms than its own committed entries. That happens only if a
+//     persister has gone back to an older state. This API cannot report it, and the peer keeps its log.
 //   - A leader with 16 MiB of unapplied commands refuses Start as if it were not
 //     the leader.
 //   - A snapshot is sent in one piece.
