@@ -30,6 +30,7 @@ func (n *Node) concerns() []*flotillav1.Concern {
 		concern.Other.Warnings(neighbours.ClusterNameWarnings(n.options.ClusterName, n.gossip.CurrentMap())...),
 		concern.Other.Warnings(n.gossip.SplitWarnings(n.view.Self(), n.transport.Alive)...),
 		concern.Other.Warnings(n.security.Warnings()...),
+		concern.Other.Warnings(n.newerUsers.Warnings()...),
 		concern.MoveHeld.Warnings(n.kv.HeldMoves()...),
 		concern.CompactionsBehind.Warnings(vitals.CompactionWarnings(n.stores.states.Stats, n.stores.states.WriteRate())...),
 	)

@@ -78,6 +78,7 @@ type Node struct {
 	metrics    *metrics.Metrics
 	security   security.TLS
 	users      *access.Users
+	newerUsers recovery.NewerUsers
 
 	stores    stores
 	damage    *findings.Reporter
@@ -131,6 +132,7 @@ func Start(options Options) (*Node, error) {
 	}
 	n := &Node{options: options, logger: options.Logger, recentLog: recentLog, users: access.NewUsers(), pacer: pace.New()}
 	n.users.Hold()
+	n.newerUsers = recovery.FindNewerUsers(options.DataDir)
 	n.life.makeContext()
 	n.openAdmission()
 	if err := n.open(); err != nil {

@@ -38,6 +38,7 @@ func saveNewerUsers(out io.Writer, dir string, known shardmap.Access, recoveredL
 	if known.Enforced {
 		fmt.Fprintln(out, "  flotilla access enforce")
 	}
+	fmt.Fprintln(out, "Do that before you change any user. flotilla status warns until you delete the file.")
 }
 
 func writeUsers(path string, known shardmap.Access) error {

@@ -42,6 +42,9 @@ func TestARecoveryKeepsTheNewestUsers(t *testing.T) {
 		if got := c.expect("user list", exitOK, ""); got != newest {
 			t.Errorf("the users are\n%swant\n%s", got, newest)
 		}
+		c.await("status", datadir.NewerUsersFile, true /* wantPresent */)
+		c.noError(os.Remove(filepath.Join(c.Nodes[bystander].DataDir, datadir.NewerUsersFile)))
+		c.await("status", datadir.NewerUsersFile, false /* wantPresent */)
 	})
 }
 
