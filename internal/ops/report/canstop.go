@@ -29,12 +29,12 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) StopVer
 	result := StopVerdict{Obstacles: []string{}, Warnings: []string{}}
 	for _, c := range Judge(s, now).ConcernsOfKind(concern.CannotRestart, concern.FileDamaged, concern.DiskFull) {
 		check.unreliable[c.Node] = "has a problem that flotilla status shows"
-		switch drained := check.nodes[c.Node].GetState() == "draining" && !check.hasVoter[c.Node]; {
+		switch {
 		case !slices.Contains(nodes, c.Node):
 		case c.Kind == concern.DiskFull:
 			// The node can start again, because its ballast file reserves space. And it must stop to get a larger disk.
 			result.Warnings = append(result.Warnings, c.Text)
-		case drained:
+		case check.isDrained(c.Node):
 			result.Warnings = append(result.Warnings, c.Text)
 		default:
 			result.Obstacles = append(result.Obstacles, c.Text+". It might not start again: fix this first, or drain it")
@@ -60,8 +60,8 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) StopVer
 	return result
 }
 
-// LastingObstacles returns those reasons why a node must not stop that no wait removes: the node could not start again,
-// or a majority would depend on nodes that could not.
+// LastingObstacles returns those reasons why a node must not stop that no wait removes: the node could not start again and
+// is not drained, or a majority would depend on nodes that could not.
 func LastingObstacles(s *flotillav1.ClusterStatus, node uint64, now time.Time) (obstacles []string) {
 	if CanStop(s, []uint64{node}, now).OK {
 		return nil
@@ -71,7 +71,7 @@ func LastingObstacles(s *flotillav1.ClusterStatus, node uint64, now time.Time) (
 	for _, c := range concerns {
 		isLost[c.Node] = true
 	}
-	isNeeded := map[uint64]bool{node: true}
+	isNeeded := map[uint64]bool{node: !newStopCheck(s, nil).isDrained(node)}
 	for _, g := range s.GetGroups() {
 		voters := slices.DeleteFunc(slices.Clone(g.Replicas), func(r *flotillav1.ReplicaStatus) bool { return r.Role == "learner" })
 		remaining := slices.DeleteFunc(slices.Clone(voters), func(r *flotillav1.ReplicaStatus) bool { return isLost[r.NodeId] })
@@ -110,6 +110,11 @@ func newStopCheck(s *flotillav1.ClusterStatus, nodes []uint64) stopCheck {
 		}
 	}
 	return check
+}
+
+// isDrained reports whether a node is leaving, and no group depends on it any more.
+func (p stopCheck) isDrained(node uint64) bool {
+	return p.nodes[node].GetState() == "draining" && !p.hasVoter[node]
 }
 
 // obstacleFor returns the reason why a group might not serve after the stop, or "".

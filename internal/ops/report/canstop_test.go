@@ -76,6 +76,18 @@ func TestCanStop(t *testing.T) {
 	}
 }
 
+// TestADrainedNodeNeedNotStartAgain asks during an election, which is an obstacle that passes.
+func TestADrainedNodeNeedNotStartAgain(t *testing.T) {
+	for state, want := range map[string]int{"up": 1, "draining": 0} {
+		s := clusterOf(3, "up", "up", "up")
+		s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: &flotillav1.Node{Id: 4, State: state}, Vitals: &flotillav1.Vitals{CertificateExpiresMs: 1}})
+		s.Groups[1].LeaderNode = 0
+		if got := LastingObstacles(s, 4, time.Now()); len(got) != want {
+			t.Errorf("a node that is %s has the lasting obstacles %q, want %d", state, got, want)
+		}
+	}
+}
+
 // TestSurvivalForeseesASmallerConfigGroup drains one of five nodes, which all have a replica of the config group.
 func TestSurvivalForeseesASmallerConfigGroup(t *testing.T) {
 	s := clusterOf(5, "up", "up", "up", "up", "draining")
