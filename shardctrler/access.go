@@ -116,8 +116,8 @@ func missingRightsConcerns(missing topology.MissingRights) []*flotillav1.Concern
 		texts = append(texts, "this cluster has the keys of another one, but did not get its users: set them with flotilla user set. "+dismissal)
 	}
 	if missing.Enforcement {
-		texts = append(texts, "this cluster has the keys of one that enforced rights, but here a certificate without a user "+
-			"may do everything: run flotilla access enforce. "+dismissal)
+		texts = append(texts, "this cluster has the keys of one that enforced rights, or may have, but here a certificate "+
+			"without a user may do everything: run flotilla access enforce. "+dismissal)
 	}
 	return concern.Other.Warnings(texts...)
 }

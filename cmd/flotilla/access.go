@@ -15,6 +15,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/rights"
 )
 
 func newAccessCommand(g *globals) *cobra.Command {
@@ -112,6 +113,24 @@ func getAccess(ctx context.Context, g *globals, _ []string) (accessJSON, error) 
 // refusedClients returns the clients that are refused if rights are enforced.
 func (a accessJSON) refusedClients() []clientJSON {
 	return slices.DeleteFunc(slices.Clone(a.Clients), func(c clientJSON) bool { return c.Problem == "" })
+}
+
+// withoutOptionalProblems drops the refused clients that lack only rights that their backups or restores can do without.
+// Nodes up to release 0.7.0 record such rights as needed. If the users cannot be read, it drops none.
+func withoutOptionalProblems(ctx context.Context, g *globals, refused []clientJSON) []clientJSON {
+	if !slices.ContainsFunc(refused, clientJSON.usesBackups) {
+		return refused
+	}
+	response, _ := admin.CallAccess(rights.Optional(ctx), &g.cluster, flotillav1.AccessClient.GetUsers, new(flotillav1.GetUsersRequest))
+	users := rights.UsersOf(response)
+	return slices.DeleteFunc(refused, func(c clientJSON) bool {
+		i := slices.IndexFunc(users, func(u rights.User) bool { return u.Name == c.Name && !u.IsUnchanged })
+		return i >= 0 && c.usesBackups() && users[i].MeetsNeedsOfBackups(c.Needs)
+	})
+}
+
+func (c clientJSON) usesBackups() bool {
+	return slices.Contains(c.Needs, "flotilla|backup") || slices.Contains(c.Needs, "flotilla|restore")
 }
 
 // refusalsShownMax limits the refusals in the text output.
@@ -225,7 +244,7 @@ func checkEnforce(ctx context.Context, g *globals, out io.Writer, force bool) er
 	if err := printClients(out, a); err != nil || force {
 		return err
 	}
-	if n := len(a.refusedClients()); n > 0 {
+	if n := len(withoutOptionalProblems(ctx, g, a.refusedClients())); n > 0 {
 		return fmt.Errorf("nothing was changed, because %s would be refused: give the rights with flotilla user set, or use --force", report.CountWithNoun(n, "client"))
 	}
 	if len(a.SilentNodes) > 0 {

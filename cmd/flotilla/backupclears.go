@@ -11,6 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/rights"
 )
 
 // sameMistakeMax is how far apart clears may be that probably belong to one mistake. For example, a client library sends
@@ -24,7 +25,7 @@ func warnOfEarlierClear(c *cobra.Command, operator *admin.Client, cluster backup
 	if err != nil || m.ClusterID != p.ClusterID {
 		return err
 	}
-	response, err := admin.Call(c.Context(), operator, flotillav1.ClusterClient.ListEvents, new(flotillav1.ListEventsRequest))
+	response, err := admin.Call(rights.Optional(c.Context()), operator, flotillav1.ClusterClient.ListEvents, new(flotillav1.ListEventsRequest))
 	if err != nil {
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: cannot check whether keys were cleared just before the time that is restored: %v\n", err)
 		return nil

@@ -38,8 +38,8 @@ type restorePoint struct {
 	// omitsArchive is true if the restore leaves out archived writes: the method plan has chosen the last backup by
 	// default, and an archive continues after that backup.
 	omitsArchive bool
-	// usersRecord has the users that belong to the restore. The method find sets it.
-	usersRecord *backup.Record
+	// usersRecords has the users that belong to the restore. The method find sets it.
+	usersRecords backup.UsersRecords
 }
 
 func (m *restorePoint) addFlags(c *cobra.Command) {
@@ -167,7 +167,7 @@ func (m *restorePoint) find(ctx context.Context, repo *repository.Repository, st
 	if name, p, err = m.plan(records, owner, stderr); err != nil {
 		return "", nil, err
 	}
-	m.usersRecord = backup.RecordWithNewestUsers(records, p.ClusterID, owner)
+	m.usersRecords = backup.FindUsers(records, p.ClusterID, owner)
 	return name, p, nil
 }
 
@@ -278,7 +278,7 @@ writes nothing, unless you add --keep-existing.`,
 				return err
 			}
 			users.cluster, users.certificate = nodes, g.cluster.Certificate()
-			if err := users.read(ctx, repo, point.usersRecord); err != nil {
+			if err := users.read(ctx, repo, point.usersRecords); err != nil {
 				return err
 			}
 			if live.DryRun {

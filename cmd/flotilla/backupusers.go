@@ -23,7 +23,7 @@ type restoredUsers struct {
 	// installs is the flag --users.
 	installs bool
 
-	record      *backup.Record
+	records     backup.UsersRecords
 	source      rights.Source
 	cluster     backup.Cluster
 	certificate *x509.Certificate
@@ -31,9 +31,9 @@ type restoredUsers struct {
 	result *rights.Result
 }
 
-// read reads the users of a record. With --users it fails if they are unknown, so that no restore begins.
-func (u *restoredUsers) read(ctx context.Context, repo *repository.Repository, r *backup.Record) error {
-	u.record, u.source = r, backup.ReadUsers(ctx, repo, r)
+// read reads the users of the records. With --users it fails if they are unknown, so that no restore begins.
+func (u *restoredUsers) read(ctx context.Context, repo *repository.Repository, records backup.UsersRecords) error {
+	u.records, u.source = records, records.Read(ctx, repo)
 	if u.installs && u.source.Err != nil {
 		return fmt.Errorf("nothing was restored: the users are unknown, because %w. "+
 			"Restore without --users, and load them with flotilla user set --file", u.source.Err)
@@ -43,7 +43,7 @@ func (u *restoredUsers) read(ctx context.Context, repo *repository.Repository, r
 
 // transfer installs the users if --users is given, and finds out what is missing.
 func (u *restoredUsers) transfer(ctx context.Context, m *shardmap.Map) {
-	if m.ClusterID == u.record.ClusterID {
+	if m.ClusterID == u.records.Newest.ClusterID {
 		// The cluster has made the record itself, so its own users are newer.
 		u.result = new(rights.Result)
 		return
@@ -67,7 +67,7 @@ func (u *restoredUsers) finish(c *cobra.Command, dest string) error {
 		fmt.Fprintln(c.ErrOrStderr(), summary)
 	}
 	advice := fmt.Sprintf("`flotilla backup users %s --cluster %s%s` prints the users for `flotilla user set --file`",
-		shellQuote(dest), shellQuote(u.record.ClusterID), givenFlags(c, "key-file"))
+		shellQuote(dest), shellQuote(u.records.Own.ClusterID), givenFlags(c, "key-file"))
 	if !u.installs {
 		advice = "only a restore with --users installs them. " + advice
 	}
@@ -86,7 +86,8 @@ func newBackupUsersCommand() *cobra.Command {
 		Use:   "users LOCATION",
 		Short: "List the newest users at a location",
 		Long: `List the users of the newest backup or archive record, in the format of
-"flotilla user list". Only an encrypted location has the hashes of their passwords.
+"flotilla user list". They are those that a restore would install. Only an encrypted
+location has the hashes of their passwords.
 
 Use it to check the users before a restore or a take-over with --users, or to load
 them afterwards. "flotilla user set --file" replaces the users that exist already.`,
@@ -98,11 +99,11 @@ them afterwards. "flotilla user set --file" replaces the users that exist alread
 				return err
 			}
 			defer repo.Close()
-			r, err := newestRecord(c.Context(), repo, clusterID)
+			records, err := findUsers(c.Context(), repo, clusterID)
 			if err != nil {
 				return err
 			}
-			return printRecordedUsers(c.OutOrStdout(), backup.ReadUsers(c.Context(), repo, r))
+			return printRecordedUsers(c.OutOrStdout(), records.Read(c.Context(), repo))
 		},
 	}
 	location.addFlags(command)
@@ -110,32 +111,41 @@ them afterwards. "flotilla user set --file" replaces the users that exist alread
 	return command
 }
 
-// newestRecord returns the newest record of a cluster. If clusterID is empty, it chooses the cluster as a restore does.
-func newestRecord(ctx context.Context, repo *repository.Repository, clusterID string) (*backup.Record, error) {
-	if clusterID != "" {
-		return backup.NewestRecord(ctx, repo, clusterID)
-	}
+// findUsers chooses the records as a restore does. clusterID may be empty.
+func findUsers(ctx context.Context, repo *repository.Repository, clusterID string) (none backup.UsersRecords, err error) {
 	records, err := backup.LoadRecords(ctx, repo)
+	if errors.Is(err, repository.ErrDamaged) {
+		return none, fmt.Errorf("the users are unknown, because a record is damaged: %w", err)
+	}
 	if err != nil {
-		return nil, err
+		return none, err
 	}
 	owner, err := repo.Owner(ctx)
 	if err != nil {
-		return nil, err
+		return none, err
 	}
-	if records, err = backup.RecordsOfOwnerAt(records, owner, math.MaxInt64); err != nil {
-		return nil, err
+	own := backup.RecordsOf(clusterID, records)
+	if clusterID == "" {
+		own, err = backup.RecordsOfOwnerAt(records, owner, math.MaxInt64)
 	}
-	if len(records) == 0 {
-		return nil, errors.New("there is no backup")
+	switch {
+	case err != nil:
+		return none, err
+	case len(own) == 0 && clusterID != "":
+		return none, fmt.Errorf("cluster %q has no backups here: see flotilla backup list", clusterID)
+	case len(own) == 0:
+		return none, errors.New("there is no backup")
 	}
-	return records[len(records)-1], nil
+	return backup.FindUsers(records, own[0].ClusterID, owner), nil
 }
 
 // printRecordedUsers prints users as a file, in which comments say what else a successor needs.
 func printRecordedUsers(out io.Writer, source rights.Source) error {
 	if source.Err != nil {
 		return fmt.Errorf("the users are unknown, because %w", source.Err)
+	}
+	if source.Origin != "" {
+		fmt.Fprintln(out, "#", source.Origin)
 	}
 	if source.Enforced {
 		fmt.Fprintln(out, "# rights were enforced: after loading this file, run flotilla access enforce")

@@ -239,7 +239,7 @@ func TestUnknownUsersAreNotTakenFromAnOlderBackup(t *testing.T) {
 		s.recent.expect("backup restore --users "+s.location, exitFailed, "lacks the right +acl|list")
 		s.recent.expect("backup restore --users --keep-existing "+s.location, exitUsage, "only for a whole restore")
 		s.recent.expect("backup restore "+s.location, exitOK, "the users of the old cluster are unknown")
-		s.recent.expectStatusWarns(lacksUsers)
+		s.recent.expectStatusWarns(lacksUsers, lacksEnforcement)
 	})
 }
 
@@ -286,11 +286,11 @@ func (s *succession) repository() *repository.Repository {
 func TestADamagedListOfUsersKeepsNoKeysBack(t *testing.T) {
 	withSuccession(t, false /* isEncrypted */, func(s *succession) {
 		s.old.mustRun("backup create " + s.location)
-		r, err := newestRecord(s.t.Context(), s.repository(), "" /* clusterID */)
+		r, err := findUsers(s.t.Context(), s.repository(), "" /* clusterID */)
 		if err != nil {
 			s.t.Fatal(err)
 		}
-		tlstest.Replace(s.t, filepath.Join(s.dir, r.Users.List.Pieces[0]), []byte("damaged"))
+		tlstest.Replace(s.t, filepath.Join(s.dir, r.Newest.Users.List.Pieces[0]), []byte("damaged"))
 		s.recent.expect("backup restore --users "+s.location, exitFailed, "nothing was restored")
 		s.recent.expect("backup restore "+s.location, exitOK, "their list cannot be read")
 		s.recent.expectStatusWarns(lacksUsers, lacksEnforcement)

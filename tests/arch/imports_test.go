@@ -201,7 +201,7 @@ var allowedImports = map[string][]string{
 	"internal/ops/planfile":  {"internal/base/shardlist", "internal/base/textfile", "shardctrler/shardmap"},
 	"internal/ops/logqueue":  {},
 	"internal/ops/rights":    {"api/flotilla/v1", "internal/keys/access", "internal/ops/report", "internal/ops/userfile", "shardctrler/shardmap"},
-	"internal/ops/standby":   {"internal/ops/rights", "api/flotilla/v1", "internal/base/protocol", "internal/base/tick", "internal/etcd/store", "internal/ops/backup", "internal/ops/backup/repository", "raft", "shardctrler/shardmap", "shardkv/rebuild"},
+	"internal/ops/standby":   {"internal/ops/rights", "internal/base/refusals", "api/flotilla/v1", "internal/base/protocol", "internal/base/tick", "internal/etcd/store", "internal/ops/backup", "internal/ops/backup/repository", "raft", "shardctrler/shardmap", "shardkv/rebuild"},
 	"internal/ops/userfile":  {"internal/base/bytesize", "internal/base/limits", "internal/base/textfile", "internal/keys/access", "internal/ops/report"},
 
 	"internal/base/admit/userlimit": {"internal/base/admit", "internal/base/wakeup"},

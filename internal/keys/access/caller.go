@@ -50,6 +50,10 @@ const NameHeader = "flotilla-user-bin"
 // HostHeader is like NameHeader, for the host of that user's client.
 const HostHeader = "flotilla-host-bin"
 
+// OptionalHeader is the gRPC header of a call that the client can do without. Nodes check such a call like any other, but
+// do not count its permission among those that the client needs.
+const OptionalHeader = "flotilla-optional"
+
 // Remote is OnBehalfOf for a client whose host is known.
 type Remote struct {
 	OnBehalfOf

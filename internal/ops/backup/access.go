@@ -21,12 +21,13 @@ import (
 // node and an election.
 const accessTimeout = 3 * CallTimeout
 
-// tryEachAccess is tryEachConn for calls of the Access service. It limits each attempt to CallTimeout.
+// tryEachAccess is tryEachConn for calls of the Access service. It limits each attempt to CallTimeout. The calls are
+// optional, because backups, restores and take-overs all continue without the users.
 func (r *replicas) tryEachAccess(ctx context.Context, do func(context.Context, flotillav1.AccessClient) error) error {
 	return r.tryEachConn(ctx, func(conn grpc.ClientConnInterface) error {
 		ctx, cancel := context.WithTimeout(ctx, CallTimeout)
 		defer cancel()
-		return do(ctx, flotillav1.NewAccessClient(conn))
+		return do(rights.Optional(ctx), flotillav1.NewAccessClient(conn))
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -124,15 +125,31 @@ var ErrNoArchive = errors.New("no backup")
 // LastRecord returns the latest record of a cluster, judging by names. It loads only a few records, and skips damaged
 // ones.
 func LastRecord(ctx context.Context, repo *repository.Repository, cluster string) (*Record, error) {
-	return lastRecord(ctx, repo, cluster, true /* prefersArchive */)
+	return lastRecord(ctx, repo, cluster, true /* prefersArchive */, func(string, error) {})
 }
 
 // NewestRecord is like LastRecord, but also counts a backup that is only a little later than the archive's last record.
-func NewestRecord(ctx context.Context, repo *repository.Repository, cluster string) (*Record, error) {
-	return lastRecord(ctx, repo, cluster, false /* prefersArchive */)
+// damaged is the name of the latest damaged record that it has skipped, or "". It may be set together with an error.
+func NewestRecord(ctx context.Context, repo *repository.Repository, cluster string) (r *Record, damaged string, err error) {
+	r, err = lastRecord(ctx, repo, cluster, false /* prefersArchive */, func(name string, _ error) {
+		if timeInName(name) > timeInName(damaged) {
+			damaged = name
+		}
+	})
+	return r, damaged, err
 }
 
-func lastRecord(ctx context.Context, repo *repository.Repository, cluster string, prefersArchive bool) (last *Record, err error) {
+// Precedes reports whether a record is older than the one with the given name, judging by names.
+func (r *Record) Precedes(name string) bool { return timeInName(r.Name) < timeInName(name) }
+
+// timeInName returns the time in a record's name, as a text that sorts by time.
+func timeInName(name string) string {
+	name = strings.TrimPrefix(name, logPrefix)
+	return name[:min(len(name), len(nameLayout))]
+}
+
+func lastRecord(ctx context.Context, repo *repository.Repository, cluster string, prefersArchive bool,
+	onDamage func(name string, cause error)) (last *Record, err error) {
 	names, err := repo.Names(ctx)
 	if err != nil {
 		return nil, err
@@ -140,7 +157,7 @@ func lastRecord(ctx context.Context, repo *repository.Repository, cluster string
 	firstLog, _ := slices.BinarySearch(names, logPrefix)
 	for _, namesOfKind := range [][]string{names[:firstLog], names[firstLog:]} {
 		for _, name := range slices.Backward(namesOfKind) {
-			records, _, err := loadRecords(ctx, repo, []string{name}, func(string, error) {})
+			records, _, err := loadRecords(ctx, repo, []string{name}, onDamage)
 			if err != nil {
 				return nil, err
 			}

@@ -20,7 +20,9 @@ import (
 )
 
 // RecordedUsers describes the users of a cluster just after the cut of a record. Each record has its own, so that
-// joining and deleting records cannot lose the newest users, even if an earlier release does it.
+// deleting older records cannot lose the newest users, and a joined record has those of its last part. Releases up to
+// 0.7.0 would drop the field in a join, but an archive joins only the records that it has saved itself. If the newest
+// record lacks the field, the users are unknown.
 type RecordedUsers struct {
 	// Unknown is true if the command was not allowed to list the users. No other field is set then.
 	Unknown bool `json:"unknown,omitempty"`
@@ -108,7 +110,7 @@ func ReadUsers(ctx context.Context, repo *repository.Repository, r *Record) righ
 		return rights.Source{Err: fmt.Errorf("the newest backup was made by flotilla %s, which stores none", r.Release)}
 	case r.Users.Unknown:
 		// Only the rules of a user can have refused the request.
-		return rights.Source{Err: ErrUsersDenied, HasUnknownUsers: true}
+		return rights.Source{Err: ErrUsersDenied, HasUnknownUsers: true, MayHaveEnforced: true}
 	}
 	source := rights.Source{Enforced: r.Users.Enforced}
 	if r.Users.List.Bytes == 0 {
@@ -135,16 +137,33 @@ func (r *Record) HasSameUsers(other *Record) bool {
 	return a.Unknown == b.Unknown && a.Revision == b.Revision && a.Enforced == b.Enforced && slices.Equal(a.List.Pieces, b.List.Pieces)
 }
 
-// RecordWithNewestUsers returns the record whose users belong to a restore of a cluster, whatever time is restored. So
-// a revoked password stays revoked. That is the cluster's newest record, or that of the location's owner if it has
-// replaced the cluster and has had users. The records must be sorted by cut, and include one of the cluster.
-func RecordWithNewestUsers(records []*Record, cluster, owner string) *Record {
+// UsersRecords has the records whose rights belong to a restore of a cluster, whatever time is restored. So a revoked
+// password stays revoked.
+type UsersRecords struct {
+	// Own is the cluster's newest record.
+	Own *Record
+	// Newest is that of the location's owner if it has replaced the cluster and has had users. Otherwise it is Own.
+	Newest *Record
+}
+
+// FindUsers chooses among records that are sorted by cut, and include one of the cluster.
+func FindUsers(records []*Record, cluster, owner string) UsersRecords {
+	own := RecordsOf(cluster, records)
+	u := UsersRecords{Own: own[len(own)-1], Newest: own[len(own)-1]}
 	// After an error, it is not known which cluster is the successor.
 	if current, _ := RecordsOfOwnerAt(records, owner, math.MaxInt64); len(current) > 0 {
 		if newest := current[len(current)-1]; newest.Users == nil || newest.Users.Unknown || newest.Users.Revision != 0 {
-			return newest
+			u.Newest = newest
 		}
 	}
-	own := RecordsOf(cluster, records)
-	return own[len(own)-1]
+	return u
+}
+
+// Read returns the rights that a restore installs. A failure is part of the result.
+func (u UsersRecords) Read(ctx context.Context, repo *repository.Repository) rights.Source {
+	source := ReadUsers(ctx, repo, u.Own)
+	if u.Newest == u.Own {
+		return source
+	}
+	return source.ReplacedBy(ReadUsers(ctx, repo, u.Newest), u.Newest.ClusterID)
 }

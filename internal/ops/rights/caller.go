@@ -1,13 +1,22 @@
 package rights
 
 import (
+	"context"
 	"crypto/x509"
 	"fmt"
 	"slices"
 
+	"google.golang.org/grpc/metadata"
+
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
+
+// Optional returns a context for calls that a command can do without. The lack of a right that only they use does not
+// keep an operator from enforcing rights.
+func Optional(ctx context.Context) context.Context {
+	return metadata.AppendToOutgoingContext(ctx, access.OptionalHeader, "1")
+}
 
 // Caller is the identity with which a command reaches the target.
 type Caller struct {

@@ -35,7 +35,7 @@ func (r Result) IsComplete() bool {
 
 func (r Result) missingRights() *flotillav1.MissingRights {
 	lacksUsers := r.source.HasUnknownUsers || len(r.target.missingOf(r.source)) > 0
-	return &flotillav1.MissingRights{Users: lacksUsers, Enforcement: r.source.Enforced && !r.isEnforced}
+	return &flotillav1.MissingRights{Users: lacksUsers, Enforcement: (r.source.Enforced || r.source.MayHaveEnforced) && !r.isEnforced}
 }
 
 // Summary returns a sentence for a target that has all rights of its source. Otherwise it returns "".
@@ -53,6 +53,9 @@ func (r Result) Summary() string {
 // Warnings says what is unprotected, and what differs from the source. If users are missing, advice comes last.
 func (r Result) Warnings(advice string) (warnings []string) {
 	add := func(format string, args ...any) { warnings = append(warnings, fmt.Sprintf(format, args...)) }
+	if r.source.Origin != "" {
+		add("%s", r.source.Origin)
+	}
 	if r.source.Err != nil {
 		add("the users of the old cluster are unknown, because %v. If this one lacks them, load them with flotilla user set --file", r.source.Err)
 	}
@@ -88,12 +91,15 @@ func (r Result) gaps() (gaps []string) {
 	if u, isMissing := setOf(missing)[access.Default]; isMissing && !u.IsUnchanged && r.isCompared && !r.isEnforced {
 		gaps = append(gaps, "the user default may do everything here, and needs no password unless the nodes have --resp-password-file")
 	}
-	if r.source.HasUnknownUsers && !r.source.Enforced && r.isCompared && !r.isEnforced {
-		gaps = append(gaps, "the old cluster had users. This one does not enforce rights, so a certificate without a user may do everything")
-	}
-	if r.missingRights().Enforcement {
-		gaps = append(gaps, fmt.Sprintf("the old cluster enforced rights, and this one %s. Until flotilla access enforce has run, "+
-			"a certificate without a user may do everything", lacksEnforcement))
+	const untilEnforced = "Until flotilla access enforce has run, a certificate without a user may do everything"
+	switch {
+	case r.isEnforced:
+	case r.source.Enforced:
+		gaps = append(gaps, fmt.Sprintf("the old cluster enforced rights, and this one %s. %s", lacksEnforcement, untilEnforced))
+	case r.source.MayHaveEnforced:
+		gaps = append(gaps, fmt.Sprintf("the old cluster may have enforced rights, and this one %s. %s", lacksEnforcement, untilEnforced))
+	case r.source.HasUnknownUsers:
+		gaps = append(gaps, fmt.Sprintf("the old cluster had users, and this one %s enforce rights. %s", lacksEnforcement, untilEnforced))
 	}
 	return gaps
 }

@@ -1,6 +1,7 @@
 package rights
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
@@ -48,6 +49,21 @@ func (u User) Parse() *access.User {
 	return parsed
 }
 
+// MeetsNeedsOfBackups reports whether a user has the permissions that nodes have recorded for its client, apart from those
+// that backups, restores and take-overs can do without.
+func (u User) MeetsNeedsOfBackups(needs []string) bool {
+	parsed := u.Parse()
+	return parsed.On && !slices.ContainsFunc(needs, func(need string) bool {
+		switch need {
+		case "acl|list", "acl|setuser", "flotilla|status", "keys": // The rules for keys are never checked in advance.
+			return false
+		case "flotilla|backup", "flotilla|restore", "flotilla|change", "acl|deluser", "acl|log":
+			return parsed.Permit(access.CallOf(need)) != nil
+		}
+		return true
+	})
+}
+
 func (u User) rules() []string { return strings.Split(string(u.Rules), "\n") }
 
 func (u User) limitRules() []string { return access.LimitRules(access.LimitsOf(u.Parse())) }
@@ -76,6 +92,31 @@ type Source struct {
 	// Err says why Users is unknown, if it is. HasUnknownUsers is then true if there certainly were some.
 	Err             error
 	HasUnknownUsers bool
+	// MayHaveEnforced is true if the source had users, and it is unknown whether it enforced rights.
+	MayHaveEnforced bool
+	// Origin is a sentence for the operator if the users are those of another cluster than the keys. Otherwise it is "".
+	Origin string
+}
+
+// Outdated returns what is still known if the source has been superseded by users that are unknown, because of err.
+func (s Source) Outdated(err error) Source {
+	return Source{Err: err, Enforced: s.Enforced, HasUnknownUsers: s.HasRights(), MayHaveEnforced: s.HasRights()}
+}
+
+// ReplacedBy returns the rights for the keys of s, given those of the cluster that has taken its location over. They are
+// the successor's users. The enforcement of s still counts, because the successor may never have got its rights.
+func (s Source) ReplacedBy(successor Source, successorID string) Source {
+	successor.Enforced = successor.Enforced || s.Enforced
+	successor.MayHaveEnforced = successor.MayHaveEnforced || s.MayHaveEnforced
+	if successor.Err != nil {
+		successor.HasUnknownUsers = successor.HasUnknownUsers || s.HasRights()
+		return successor
+	}
+	successor.Origin = fmt.Sprintf("the newest users are those of cluster %q, which has taken the location over", successorID)
+	if dropped := setOf(successor.Users).missingOf(s); len(dropped) > 0 {
+		successor.Origin += ". They do not include " + namesText(dropped) + " of the cluster that it replaced"
+	}
+	return successor
 }
 
 // HasRights reports whether the source is known to have had users, or to have enforced rights.

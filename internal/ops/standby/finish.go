@@ -77,6 +77,7 @@ func (f *Follower) finishFromReplayed(ctx context.Context) error {
 		return errCannotFinish
 	}
 	f.users.update(attemptCtx, f.Repository, s.replayed.Last)
+	f.users.updateFromLocation(attemptCtx, f.Repository, f.primaryID)
 	return f.finish(ctx, false /* lossless */)
 }
 

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -89,19 +90,24 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 	}
 	// If state.source is empty, the groups or the follower are too old to understand a request to finish.
 	if !complete && state.source != "" {
-		if isOpen, err = f.askFollowerToFinish(ctx); err != nil {
-			return r, err
-		}
+		isOpen, err = f.askFollowerToFinish(ctx)
 	}
-	if !isOpen {
+	if err == nil && !isOpen {
 		if r.Warnings, err = f.openAsItIs(ctx); err != nil {
 			return r, err
 		}
 	}
-	if complete, err = wasCompleted(ctx, f.Standby, f.primaryID); err != nil {
-		return r, err
+	if err == nil {
+		complete, err = wasCompleted(ctx, f.Standby, f.primaryID)
 	}
-	if !complete {
+	switch {
+	case refusals.Of(err) == refusals.Denied:
+		// The same calls were allowed a moment ago, and installing the rights is the follower's last step before it opens.
+		r.Warnings = append(r.Warnings, fmt.Sprintf("the follower has installed the primary's rights, which lock you out (%v). "+
+			"It opens the cluster by itself: check that with flotilla status, as a user of the primary", err))
+	case err != nil:
+		return r, err
+	case !complete:
 		return r, errAbandoned
 	}
 	if claimErr := f.claimIfReachable(ctx); errors.Is(claimErr, backup.ErrOtherCluster) {

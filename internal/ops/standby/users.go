@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/x509"
 	"errors"
+	"fmt"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
@@ -25,6 +26,16 @@ type primaryUsers struct {
 	// record is nil until one has been read.
 	record *backup.Record
 	source rights.Source
+	// damaged is the name of the latest record that was found damaged, or "".
+	damaged string
+}
+
+// newest returns the primary's newest rights. They are unknown if a damaged record may have changed them.
+func (p *primaryUsers) newest() rights.Source {
+	if p.damaged != "" && (p.record == nil || p.record.Precedes(p.damaged)) {
+		return p.source.Outdated(fmt.Errorf("the newest record, %s, is damaged", p.damaged))
+	}
+	return p.source
 }
 
 // update reads the users of a record, unless they are known or a newer record has been read.
@@ -61,7 +72,9 @@ func (p *primaryUsers) updateFromLocation(ctx context.Context, repo *repository.
 	}
 	listCtx, cancel := context.WithTimeout(ctx, backup.LocationTimeout)
 	defer cancel()
-	if r, err := backup.NewestRecord(listCtx, repo, primary); err == nil {
+	r, damaged, err := backup.NewestRecord(listCtx, repo, primary)
+	p.damaged = cmp.Or(damaged, p.damaged)
+	if err == nil {
 		p.update(ctx, repo, r)
 	}
 }
@@ -94,7 +107,7 @@ func (h *usersHandover) transfer(repo *repository.Repository) rights.Transfer {
 	isEncrypted := repo != nil && repo.IsEncrypted()
 	isWanted := h.choice() == repository.InstallUsers || (h.choice() == "" && isEncrypted)
 	isTrusted := isEncrypted || h.ordered == repository.InstallUsers
-	return rights.Transfer{Source: h.source, Target: backup.RightsTarget(h.standby, h.standbyMap), Caller: rights.CallerOf(h.certificate, h.standbyMap),
+	return rights.Transfer{Source: h.newest(), Target: backup.RightsTarget(h.standby, h.standbyMap), Caller: rights.CallerOf(h.certificate, h.standbyMap),
 		AddsUsers: isWanted && isTrusted, Enforces: isWanted, WarnsInStatus: true}
 }
 

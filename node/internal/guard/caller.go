@@ -26,6 +26,8 @@ type caller struct {
 	// login is nil if the call has no credentials. If there is a login, it takes precedence over the certificate.
 	login      *login
 	claimsNode bool
+	// isOptional is true if the call has access.OptionalHeader.
+	isOptional bool
 	// onBehalfOf has the values of access.NameHeader, with which a node names the user on whose behalf it calls.
 	onBehalfOf []string
 	// clientHost has those of access.HostHeader.
@@ -48,6 +50,7 @@ type identity struct {
 func (g *Guard) newCaller(ctx context.Context, method string) *caller {
 	c := &caller{guard: g, method: method, claimsNode: wire.IsFromNode(ctx), onBehalfOf: metadata.ValueFromIncomingContext(ctx, access.NameHeader)}
 	c.clientHost = metadata.ValueFromIncomingContext(ctx, access.HostHeader)
+	c.isOptional = len(metadata.ValueFromIncomingContext(ctx, access.OptionalHeader)) > 0
 	c.login = loginOf(ctx)
 	if sender, ok := peer.FromContext(ctx); ok {
 		c.addr = sender.Addr.String()

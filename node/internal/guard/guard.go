@@ -172,8 +172,11 @@ func (c *caller) authorize(request any) error {
 }
 
 // needToRecord returns the permission to record in the list of clients. It is empty for a joining node, which needs no
-// user.
+// user, and for a call that the client can do without.
 func (c *caller) needToRecord(id *identity, needed permission) permission {
+	if c.isOptional {
+		return ""
+	}
 	if id.unknownCert && c.isServer() && c.claimsNode {
 		return ""
 	}
