@@ -43,6 +43,7 @@
 //	          cursor.go                  Where does a SCAN continue?
 //	          monitor.go                 Who sees the commands of all clients?
 //	          conn.go, transaction.go    What does the server know about a client? What has it queued in MULTI?
+//	          watched.go                 Which keys does it WATCH, and how are their leaders asked?
 //	pipe      output.go, subscriber.go   What if a client does not read its replies or messages?
 //	          feed.go                    Which keys of the cluster change?
 //	          notifications.go           Which subscribers are notified?

@@ -31,17 +31,6 @@ func transactionCommands() []*command {
 	}
 }
 
-// watchedKey is a stored key with the version that WATCH found.
-type watchedKey struct {
-	key     []byte
-	shard   shardmap.ShardID
-	version uint64
-	// isTracked is true if EXEC must ask whether the key has come and gone; see absentkeys.go. writeCount is then the
-	// write count of the shard at which the key was absent.
-	isTracked  bool
-	writeCount uint64
-}
-
 func runMulti(j *job) {
 	if j.c.session.tx != nil {
 		j.fail("ERR MULTI calls can not be nested")
@@ -111,13 +100,6 @@ func runWatch(j *job) {
 		j.c.session.watched = watched
 		j.reply(reply.OK())
 	}
-}
-
-// newGetVersion reads the stored version of a key, even that of a hash whose fields have all expired.
-func newGetVersion(key []byte) *flotillav1.Op {
-	get := newGet(key, true /* noValue */)
-	get.GetGet().AnyType = true
-	return get
 }
 
 func hasKey(watched []watchedKey, key []byte) bool {

@@ -125,3 +125,10 @@ func (o *once) bytes() int {
 	}
 	return opBytes + len(o.id) + len(o.digest)
 }
+
+// newGetVersion reads the stored version of a key, even that of a hash whose fields have all expired.
+func newGetVersion(key []byte) *flotillav1.Op {
+	get := newGet(key, true /* noValue */)
+	get.GetGet().AnyType = true
+	return get
+}
