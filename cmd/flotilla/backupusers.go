@@ -66,6 +66,10 @@ func (u *restoredUsers) finish(c *cobra.Command, dest string) error {
 	if summary := u.result.Summary(); summary != "" {
 		fmt.Fprintln(c.ErrOrStderr(), summary)
 	}
+	if u.installs && !u.source.HasRights() {
+		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: --users has installed nothing, because cluster %s had no users and did not enforce rights\n",
+			u.records.Newest.ClusterID)
+	}
 	advice := fmt.Sprintf("`flotilla backup users %s --cluster %s%s` prints the users for `flotilla user set --file`",
 		shellQuote(dest), shellQuote(u.records.Own.ClusterID), givenFlags(c, "key-file"))
 	if !u.installs {

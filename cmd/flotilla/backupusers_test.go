@@ -159,6 +159,15 @@ func TestARestoreInstallsTheNewestUsers(t *testing.T) {
 	})
 }
 
+func TestARestoreSaysIfThereAreNoUsersToInstall(t *testing.T) {
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.Bootstrap(1, smallShape)
+		location := t.TempDir()
+		c.mustRun("put key value", "backup create "+location)
+		c.startAnother().expect("backup restore --users "+location, exitOK, "--users has installed nothing")
+	})
+}
+
 func TestOnlyEncryptedBackupsHavePasswords(t *testing.T) {
 	withSuccession(t, false /* isEncrypted */, func(s *succession) {
 		s.old.mustRun("user set default >third", "backup create "+s.location)

@@ -154,7 +154,7 @@ func LogRights(r rights.Result, logf func(format string, args ...any)) {
 	if summary := r.Summary(); summary != "" {
 		logf("%s", summary)
 	}
-	for _, warning := range r.Warnings("to add the missing users, run flotilla take-over --users as a user that may set them") {
+	for _, warning := range r.Warnings("to add the missing users, run flotilla take-over LOCATION --users, with its other flags, as a user that may set them") {
 		logf("WARNING: %s", warning)
 	}
 }
