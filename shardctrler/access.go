@@ -77,7 +77,7 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 		switch {
 		case err != nil:
 			return nil, topology.Invalidf("%v", err)
-		case rules == oldUser.Rules && !s.Access.Missing.Users:
+		case rules == oldUser.Rules && !topology.MissingRightsOf(s).Users:
 			return nil, nil
 		case !s.Has(protocol.Level7) && slices.ContainsFunc(strings.Split(rules, "\n"), access.IsLimitRule):
 			// Nodes of release 0.6.0 would take all rights from a user with such a rule.

@@ -25,7 +25,7 @@ const (
 // oversee returns the operations and moves that are stuck, the rights that are missing, and the nodes that are being drained.
 func (r *Reconciler) oversee(s *topology.State, now time.Time) *flotillav1.Oversight {
 	o := &flotillav1.Oversight{Concerns: slices.Concat(r.stuckOperations(s, now), r.stuckMoves(s, now)), ZonesArriving: s.ZonesArriving(now)}
-	o.Concerns = append(o.Concerns, missingRightsConcerns(s.Access.Missing)...)
+	o.Concerns = append(o.Concerns, missingRightsConcerns(topology.MissingRightsOf(s))...)
 	for _, n := range s.Nodes {
 		if n.Drain && n.State != shardmap.NodeRemoved {
 			o.DrainedNodes = append(o.DrainedNodes, uint64(n.ID))

@@ -170,10 +170,10 @@ func (c *codec) record(s *State, k recordKey) bool {
 		return codeElement(c, &s.Users, k, func(u *User) { c.fields(&u.ID, &u.Name, &u.Rules, &u.Revision) })
 	case recordAccess:
 		c.fields(&s.Access.Revision, &s.Access.Enforced)
-		if missing := &s.Access.Missing; *missing != (MissingRights{}) || c.hasMore() {
+		if missing := &s.Access.missing; *missing != (MissingRights{}) || c.hasMore() {
 			c.fields(&missing.Users, &missing.Enforcement)
 		}
-		return s.Access.Revision != 0 || s.Access.Missing != MissingRights{}
+		return s.Access.Revision != 0 || s.Access.missing != MissingRights{}
 	case recordReceipt:
 		return codeElement(c, &s.Receipts, k, c.receipt)
 	case recordFailures:

@@ -83,7 +83,7 @@ func TestMissingRights(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if r.state.Access.Missing != step.want || restored.Access != r.state.Access {
+		if r.state.Access.missing != step.want || restored.Access != r.state.Access {
 			t.Errorf("after %+v the state has %+v, and its record %+v; want that %+v is missing", step.command, r.state.Access, restored.Access, step.want)
 		}
 	}
