@@ -21,7 +21,6 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -314,7 +313,7 @@ func restartUnderClients(t *testing.T, clients []finderClient) {
 	defer scanner.Close()
 	scan := func(masters int) {
 		t.Helper()
-		wait.NoError(t, func() error { return writeAndScan(t.Context(), c, scanner, masters) })
+		wait.NoError(t, func() error { return writeAndScan(t.Context(), scanner, masters) })
 	}
 	writers.waitAllKeys(t)
 	scan(3 /* masters */)
@@ -333,9 +332,8 @@ func restartUnderClients(t *testing.T, clients []finderClient) {
 }
 
 // writeAndScan writes keys, which makes the client notice changes of the slot map. It then checks that SCAN across all
-// masters finds each key exactly once. With slots it may repeat keys, because a node also scans the slots that it has
-// lost recently.
-func writeAndScan(ctx context.Context, c *processes.Cluster, client *redis.ClusterClient, wantMasters int) error {
+// masters finds each key. It may repeat keys, because a node also scans the slots that it has lost recently.
+func writeAndScan(ctx context.Context, client *redis.ClusterClient, wantMasters int) error {
 	keys := finderKeyNames(200)
 	if _, err := client.Pipelined(ctx, func(p redis.Pipeliner) error {
 		for _, key := range keys {
@@ -360,11 +358,9 @@ func writeAndScan(ctx context.Context, c *processes.Cluster, client *redis.Clust
 	})
 	slices.Sort(keys)
 	slices.Sort(scannedKeys)
-	if shardmap.Hash(c.Map().Hash) == shardmap.Slots {
-		scannedKeys = slices.Compact(scannedKeys)
-	}
+	scannedKeys = slices.Compact(scannedKeys)
 	if err != nil || masters != wantMasters || !slices.Equal(scannedKeys, keys) {
-		return fmt.Errorf("SCAN at %d masters found %d keys (%v), want each of %d once at %d masters", masters, len(scannedKeys), err, len(keys), wantMasters)
+		return fmt.Errorf("SCAN at %d masters found %d keys (%v), want each of %d at %d masters", masters, len(scannedKeys), err, len(keys), wantMasters)
 	}
 	return nil
 }

@@ -64,7 +64,7 @@ func useSecuredFinder(t *testing.T, host string) {
 		t.Helper()
 		wait.NoError(t, func() error {
 			clusterClient.ReloadState(t.Context()) // the first slot map may predate the nodes' discovery of each other
-			return writeAndScan(t.Context(), c, clusterClient, masters)
+			return writeAndScan(t.Context(), clusterClient, masters)
 		})
 		wait.NoError(t, func() error { return sentinelClient.MSet(t.Context(), "key:0", "a", "key:1", "b").Err() })
 		wait.NoError(t, func() (err error) {
@@ -133,6 +133,6 @@ func TestFinderPortTaken(t *testing.T) {
 			return fmt.Errorf("the other Sentinels are %v (%v), want only n3", others, err)
 		}
 		clusterClient.ReloadState(t.Context())
-		return writeAndScan(t.Context(), c, clusterClient, 2 /* wantMasters */)
+		return writeAndScan(t.Context(), clusterClient, 2 /* wantMasters */)
 	})
 }
