@@ -72,7 +72,7 @@ func readRuleMutants() []*mutant {
 		{
 			name:    "rule-watch-misses-the-stored-version",
 			breaks:  "only a write aborts a transaction that watches a key",
-			changes: in("resp/multi.go", "AnyType = true", "AnyType = false"),
+			changes: in("resp/ops.go", "AnyType = true", "AnyType = false"),
 			killers: by("./tests/virtual", "TestWatchingAnExpiredHashAbortsNothing"),
 		},
 	}
