@@ -198,7 +198,11 @@ func testEtcdNames(t *testing.T, n testNode) {
 		c := dialEtcd(t, n, host)
 		members := succeed(pb.NewClusterClient(c.conn).MemberList(c.ctx, new(pb.MemberListRequest)))(t).Members
 		state := succeed(c.Status(c.ctx, new(pb.StatusRequest)))(t)
-		if got := c.value("k"); got != want || len(members) != 1 || !slices.Equal(members[0].ClientURLs, []string{"http://" + host}) || state.Leader != members[0].ID {
+		wantURL := "http://" + host
+		if !strings.HasSuffix(host, ":2379") {
+			wantURL += n.Addresses().Etcd[strings.LastIndex(n.Addresses().Etcd, ":"):]
+		}
+		if got := c.value("k"); got != want || len(members) != 1 || !slices.Equal(members[0].ClientURLs, []string{wantURL}) || state.Leader != members[0].ID {
 			t.Errorf("%s: got the value %q, the members %v and the status %v; want %q, and one member at that host that leads", host, got, members, state, want)
 		}
 	}

@@ -1,8 +1,16 @@
 package node
 
 import (
+	"bufio"
+	"encoding/json"
 	"errors"
+	"fmt"
+	"io"
+	"net"
 	"net/http"
+	"net/textproto"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -23,7 +31,53 @@ import (
 func TestEtcdParity(t *testing.T) {
 	eachWithEtcdNode(t, map[string]func(*testing.T, testNode){
 		"gzip": testEtcdGzip, "login": testEtcdNeedlessLogin, "health": testEtcdHealthWithoutLogin,
-		"delete and put": testEtcdDeleteAndPut, "older import": testEtcdOlderImport,
+		"delete and put": testEtcdDeleteAndPut, "older import": testEtcdOlderImport, "chunks": testEtcdJSONChunks,
+	})
+}
+
+// testEtcdJSONChunks checks that each HTTP chunk of a stream is one whole message, whatever its size.
+func testEtcdJSONChunks(t *testing.T, n testNode) {
+	c := newEtcd(t, n, "a", store.Settings{})
+	conn := succeed(n.cl.Dial(c.ctx, "tcp", n.Addresses().Etcd))(t)
+	defer conn.Close()
+	const create = `{"create_request":{"key":"aw=="}}`
+	fmt.Fprintf(conn, "POST /v3/watch HTTP/1.1\r\nHost: %s\r\nContent-Length: %d\r\n\r\n%s", c.host, len(create), create)
+	stream := textproto.NewReader(bufio.NewReader(conn))
+	succeed(stream.ReadLine())(t)
+	succeed(stream.ReadMIMEHeader())(t)
+	expectMessage := func(bytesMin int) {
+		t.Helper()
+		size := succeed(strconv.ParseUint(succeed(stream.ReadLine())(t), 16, 31))(t)
+		chunk := make([]byte, int(size)+len("\r\n"))
+		succeed(io.ReadFull(stream.R, chunk))(t)
+		if !json.Valid(chunk) || len(chunk) < bytesMin {
+			t.Fatalf("a chunk of %d bytes is no message of at least %d bytes: %.100s", size, bytesMin, chunk)
+		}
+	}
+	expectMessage(0)
+	for _, size := range []int{1, 1400, 2048, 5000, 1 << 20, 1} {
+		c.put("k", strings.Repeat("x", size))
+		expectMessage(size)
+	}
+}
+
+// TestEtcdMembersForAnAuthorityWithoutAPort checks that a client which sends only the host learns addresses that it can
+// dial, and those of the other nodes too.
+func TestEtcdMembersForAnAuthorityWithoutAPort(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		nodes := cl.etcdCluster(3, nil)
+		want := dialEtcd(t, nodes[1], nodes[1].Addresses().Etcd).urls()
+		host, _, _ := net.SplitHostPort(nodes[1].Addresses().Etcd)
+		c := dialEtcd(t, nodes[1], host)
+		if got := c.urls(); !slices.Equal(got, want) || len(got) != len(nodes) {
+			t.Errorf("got %s, want %s", got, want)
+		}
+		asJSON := string(succeed(io.ReadAll(c.request("POST", "/v3/cluster/member/list", nil).Body))(t))
+		for _, url := range want {
+			if !strings.Contains(asJSON, strconv.Quote(url)) {
+				t.Errorf("%s lacks %s", asJSON, url)
+			}
+		}
 	})
 }
 

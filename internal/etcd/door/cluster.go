@@ -6,12 +6,14 @@ import (
 	"context"
 	"errors"
 	"hash/crc32"
+	"net/url"
 	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -64,7 +66,9 @@ func (v *clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest
 	c, _ := callerOf(ctx)
 	header := store.Header(0 /* id */, 0 /* revision */)
 	member := &pb.Member{Name: cmp.Or(c.etcd, store.Default)}
-	addrs := c.endpoints
+	liveAddrs := v.s.options.Nodes()
+	formerAddrs := v.s.roster.formerAddrs(liveAddrs, v.s.options.Client.Map())
+	addrs := dialedAddrs(ctx, c.endpoints, slices.Concat(liveAddrs, formerAddrs))
 	switch {
 	case err == nil:
 		header = described.header()
@@ -72,20 +76,36 @@ func (v *clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest
 		member.Name = described.Name
 		fallthrough
 	case errors.Is(err, store.ErrUnnamed):
-		liveAddrs := v.s.options.Nodes()
-		addrs = addressesFor(c.endpoints, member.Name, liveAddrs, v.s.roster.formerAddrs(liveAddrs, v.s.options.Client.Map()))
+		addrs = addressesFor(addrs, member.Name, liveAddrs, formerAddrs)
 	case !errors.Is(err, rpctypes.ErrGRPCUserEmpty):
 		return nil, err
 	}
-	scheme := "http://"
+	scheme := "http"
 	if v.s.options.TLS != nil {
-		scheme = "https://"
+		scheme = "https"
 	}
 	for _, addr := range addrs {
-		member.ClientURLs = append(member.ClientURLs, scheme+addr)
+		member.ClientURLs = append(member.ClientURLs, (&url.URL{Scheme: scheme, Host: addr}).String())
 	}
 	member.PeerURLs = member.ClientURLs[:1]
 	return &pb.MemberListResponse{Header: header, Members: []*pb.Member{member}}, nil
+}
+
+// dialedAddrs returns the endpoints of a caller with their ports. nodeAddrs are the etcd ports of all nodes, this one
+// first. A host that is no node, such as a load balancer, is assumed to have the port that this node advertises. That
+// does not apply to JSON, because HTTP omits only the default port of the scheme.
+func dialedAddrs(ctx context.Context, endpoints, nodeAddrs []string) (addrs []string) {
+	_, defaultPort := splitEndpoint(nodeAddrs[0])
+	if ctx.Value(viaGateway{}) != nil {
+		defaultPort = ""
+	}
+	if p, ok := peer.FromContext(ctx); ok && p.LocalAddr != nil {
+		nodeAddrs = slices.Concat([]string{p.LocalAddr.String()}, nodeAddrs)
+	}
+	for _, endpoint := range endpoints {
+		addrs = append(addrs, addMissingPort(endpoint, nodeAddrs, defaultPort))
+	}
+	return addrs
 }
 
 type maintenanceService struct {

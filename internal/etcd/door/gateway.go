@@ -7,8 +7,8 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -262,11 +262,14 @@ func (x *exchange) SendMsg(m any) error {
 	return http.NewResponseController(x.w).Flush()
 }
 
+// write sends a message with a single Write, which net/http turns into a single chunk. Clients such as etcd3gw parse
+// each chunk of a stream as one message.
 func (x *exchange) write(prefix string, m any, suffix string) error {
 	text, err := toJSON.Marshal(m.(proto.Message))
 	if err != nil {
 		return err
 	}
+	text = append(slices.Insert(text, 0, []byte(prefix)...), suffix...)
 	// Release the call's memory now, because the client may read slowly. The gate still sees the encoded text,
 	// because it measures the heap.
 	x.call.ReleaseReply()
@@ -278,7 +281,7 @@ func (x *exchange) write(prefix string, m any, suffix string) error {
 	defer owner.AddPending(-len(text))
 	x.responseStarted = true
 	x.w.Header().Set("Content-Type", "application/json")
-	_, err = (&net.Buffers{[]byte(prefix), text, []byte(suffix)}).WriteTo(x.w)
+	_, err = x.w.Write(text)
 	return err
 }
 

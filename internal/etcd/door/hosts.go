@@ -14,6 +14,7 @@ import (
 
 // endpointsOf returns the addresses in an authority header, at least one. Most clients send HOST:PORT. Other forms are:
 //
+//	HOST                               the Go client 3.5.9, which also omits the brackets of an IPv6 address
 //	http://HOST:PORT                   etcdctl 3.4
 //	#initially=[HOST:PORT;HOST:PORT]   the Go client 3.5.0
 //	HOST:PORT,HOST:PORT                the C core of gRPC, also with escapes
@@ -31,16 +32,44 @@ func endpointsOf(authority string) []string {
 			endpoints[i] = strings.Trim(rest, "/")
 		}
 	}
-	return endpoints
+	otherEndpoints := slices.DeleteFunc(endpoints[1:], func(endpoint string) bool { return endpoint == "" })
+	return endpoints[:1+len(otherEndpoints)]
+}
+
+// splitEndpoint returns the host and the port of an address. Either may be empty.
+func splitEndpoint(endpoint string) (host, port string) {
+	host, port, err := net.SplitHostPort(endpoint)
+	if err != nil {
+		return strings.Trim(endpoint, "[]"), ""
+	}
+	return host, port
+}
+
+// addMissingPort completes an address that has no port, because a client cannot dial it. The port is that of the first of
+// knownAddrs with the same host, or else defaultPort, which may be empty. An empty address becomes knownAddrs[0].
+func addMissingPort(endpoint string, knownAddrs []string, defaultPort string) string {
+	host, port := splitEndpoint(endpoint)
+	switch {
+	case port != "":
+		return endpoint
+	case host == "":
+		return knownAddrs[0]
+	}
+	// An invalid name is no prefix of any address.
+	etcd, _ := etcdAt(endpoint)
+	for _, addr := range knownAddrs {
+		knownHost, knownPort := splitEndpoint(addr)
+		if strings.EqualFold(host, knownHost) || strings.EqualFold(host, etcd+"."+knownHost) {
+			return net.JoinHostPort(host, knownPort)
+		}
+	}
+	return strings.TrimSuffix(net.JoinHostPort(host, defaultPort), ":")
 }
 
 // etcdAt returns the virtual etcd that an address names: the first label of its host. It returns "" for an IP address
 // and for localhost.
 func etcdAt(endpoint string) (name string, err error) {
-	host, _, err := net.SplitHostPort(endpoint)
-	if err != nil {
-		host = strings.Trim(endpoint, "[]")
-	}
+	host, _ := splitEndpoint(endpoint)
 	name, _, _ = strings.Cut(strings.ToLower(host), ".")
 	if _, err := netip.ParseAddr(host); err == nil || name == "localhost" || host == "" {
 		return "", nil

@@ -57,3 +57,25 @@ func TestAddressesAdvertisedToAClient(t *testing.T) {
 		t.Errorf("two etcds in a large cluster get the addresses %s and %s, want urlsMax each and different lists", addrsOfA, addrsOfB)
 	}
 }
+
+func TestAddressesGetTheirMissingPort(t *testing.T) {
+	nodes := []string{"10.0.0.1:1", "10.0.0.1:2", "10.0.0.2:3", "N3.test:4", "[fd00::4]:5"}
+	for authority, want := range map[string]string{
+		"10.0.0.1":           "10.0.0.1:1",
+		"10.0.0.1:":          "10.0.0.1:1",
+		"10.0.0.1:9":         "10.0.0.1:9",
+		"http://10.0.0.2":    "10.0.0.2:3",
+		"10.0.0.2,10.0.0.1,": "10.0.0.2:3 10.0.0.1:1",
+		"a.n3.test":          "a.n3.test:4",
+		"fd00::4":            "[fd00::4]:5",
+		"[fd00::4]":          "[fd00::4]:5",
+		"fe80::1%eth0":       "[fe80::1%eth0]:1",
+		"localhost":          "localhost:1",
+		"a.balancer.test":    "a.balancer.test:1",
+		"":                   "10.0.0.1:1",
+	} {
+		if got := strings.Join(dialedAddrs(t.Context(), endpointsOf(authority), nodes), " "); got != want {
+			t.Errorf("%q: got %s, want %s", authority, got, want)
+		}
+	}
+}
