@@ -2,6 +2,7 @@ package resp
 
 import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
@@ -69,19 +70,38 @@ const (
 // errReadUnanswered is for a read that has travelled with writes whose outcome is unknown.
 const errReadUnanswered = notApplied + "the commands for this shard got no answer in time"
 
-// statusText returns the error line for a status that means an error whatever the shape, and "" for any other status.
-func statusText(s flotillav1.Result_Status) string {
-	switch s {
+// resultFault returns the error line for a result, or "" if the result is no error for a reply of that shape.
+func resultFault(s shape, r *flotillav1.Result) string {
+	switch r.GetStatus() {
 	case flotillav1.Result_NOT_AN_INTEGER:
 		return errNotInteger
 	case flotillav1.Result_OVERFLOW:
 		return errOverflow
 	case flotillav1.Result_TOO_LARGE:
+		if s == shapePrevious {
+			return errPreviousTooLarge
+		}
 		return errTooLarge
 	case flotillav1.Result_WRONG_TYPE:
 		return errWrongType
+	case flotillav1.Result_CONDITION_FAILED:
+		if s == shapePrevious {
+			return missingValueFault(keyspace.Kind(r.GetType()))
+		}
 	}
 	return ""
+}
+
+// missingValueFault returns the error line for a failed condition whose result lacks the previous value, or "" if the
+// result has it. A put checks its condition first, so only the type that it has found shows the lack.
+func missingValueFault(found keyspace.Kind) string {
+	switch found {
+	case keyspace.KindString:
+		return ""
+	case keyspace.KindString | keyspace.FlagLarge:
+		return errPreviousTooLarge
+	}
+	return errWrongType
 }
 
 // fillReplies sets the replies of the parts that have ended after the response to a request.
@@ -169,11 +189,8 @@ func (it *item) fill(replies *replies, c *cluster, results []*flotillav1.Result)
 		return
 	}
 	for _, r := range results {
-		if text := statusText(r.GetStatus()); text != "" {
-			if text == errTooLarge && it.shape == shapePrevious {
-				text = errPreviousTooLarge
-			}
-			*it.dst = reply.Error(text)
+		if fault := resultFault(it.shape, r); fault != "" {
+			*it.dst = reply.Error(fault)
 			return
 		}
 	}

@@ -84,7 +84,6 @@ var otherTextMatches = map[string][]string{
 		"resp/config.go:runConfigSet",
 		"resp/errors.go:partialFailure",
 		"resp/reader.go:run",
-		"resp/results.go:fill",
 		"shardctrler/internal/topology/explain_check.go:checkDecision",
 		"shardkv/internal/machine/exactly_once.go:openSession",
 	},

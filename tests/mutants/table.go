@@ -5,7 +5,7 @@ import "slices"
 // allMutants returns the whole table.
 func allMutants() []*mutant {
 	return slices.Concat(
-		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(), redisCrowdMutants(),
+		coreMutants(), nodeMutants(), storeMutants(), lookupMutants(), keyMutants(), moveMutants(), respMutants(), differenceMutants(), redisCrowdMutants(),
 		admitMutants(), memoryMutants(),
 		costMutants(), crowdMutants(), trafficMutants(),
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), blobMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),

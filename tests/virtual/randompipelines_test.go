@@ -1,7 +1,6 @@
 package virtual
 
 import (
-	"bufio"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -111,6 +110,7 @@ func TestRandomPipelinesAreAsInRedis(t *testing.T) {
 	t.Parallel()
 	reference := redistest.Start(t)
 	forms := formsOf(isComparable)
+	translated, values := translatedForms(), valueForms()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Bootstrap(3, cluster.Shape{Shards: 8, Groups: 2})
 		tags := keyOfEachGroup(c)
@@ -129,6 +129,19 @@ func TestRandomPipelinesAreAsInRedis(t *testing.T) {
 			}
 			keyCount := 1 + random.IntN(len(keys))
 			commands := []string{fmt.Sprint("select ", seed%2)}
+			ours := connTo(c, random.IntN(len(c.Nodes)))
+			var replies []any
+			if seed%5 < 2 {
+				// Only translated commands meet values of all types. The values come first, in a pipeline of their own.
+				for _, key := range keys {
+					commands = append(commands, fillForm(random, "del K; "+values[random.IntN(len(values))], func() string { return key })...)
+				}
+				replies = ours.pipeline(t, commands)
+				usedForms = nil
+				for range 1 << random.IntN(6) {
+					usedForms = append(usedForms, translated[random.IntN(len(translated))])
+				}
+			}
 			for range 60 {
 				form := usedForms[random.IntN(len(usedForms))]
 				if seed%3 == 0 && random.IntN(4) == 0 {
@@ -136,16 +149,10 @@ func TestRandomPipelinesAreAsInRedis(t *testing.T) {
 				}
 				commands = append(commands, fillForm(random, form, func() string { return keys[random.IntN(keyCount)] })...)
 			}
-			ours := connTo(c, random.IntN(len(c.Nodes)))
-			replies := append(ours.pipeline(t, commands), ours.pipeline(t, readAll)...)
+			replies = slices.Concat(replies, ours.pipeline(t, commands[len(replies):]), ours.pipeline(t, readAll))
 			ours.close()
 			commands = append(commands, readAll...)
-			for i, command := range commands {
-				want, _ := parseReply(bufio.NewReader(strings.NewReader(reference.Do(t, strings.Fields(command)...))))
-				if got, want := fmt.Sprintf("%#v", replies[i]), fmt.Sprintf("%#v", want); got != want {
-					t.Fatalf("seed %d: %s returned %s, want %s, after %q", seed, command, got, want, commands[:i])
-				}
-			}
+			mustBeAsInRedis(t, reference, fmt.Sprint("seed ", seed), commands, replies)
 		}
 	})
 }

@@ -1,0 +1,13 @@
+package main
+
+// differenceMutants returns bugs that make a reply of the Redis port differ from that of Redis.
+func differenceMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "failed-set-returns-an-empty-string",
+			breaks:  "SET with NX and GET fails if it cannot return the value that it has found",
+			changes: in("resp/results.go", "return missingValueFault(keyspace.Kind(r.GetType()))", `return ""`),
+			killers: by("./tests/virtual", "TestTranslatedCommandsAreAsInRedis", "TestAFailedSetReturnsNoWrongValue"),
+		},
+	}
+}
