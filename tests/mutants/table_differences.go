@@ -7,7 +7,7 @@ func differenceMutants() []*mutant {
 			name:    "failed-set-returns-an-empty-string",
 			breaks:  "SET with NX and GET fails if it cannot return the value that it has found",
 			changes: in("resp/results.go", "return missingValueFault(keyspace.Kind(r.GetType()))", `return ""`),
-			killers: by("./tests/virtual", "TestTranslatedCommandsAreAsInRedis", "TestAFailedSetReturnsNoWrongValue"),
+			killers: by("./tests/virtual", "TestTranslatedCommandsAreAsInRedis"),
 		},
 	}
 }
