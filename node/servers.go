@@ -130,6 +130,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 		Host:      n.host.Load,
 		Clients:   &s.pool,
 		CountKeys: n.ctrl.CountKeyspace,
+		Settings:  n.ctrl.Settings(),
 	})
 	s.resp, err = resp.New(resp.Options{
 		Listener:         n.security.RespListener(n.delayUntilUsersFetched(n.listeners.resp), n.options.RespPassword),

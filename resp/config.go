@@ -1,12 +1,14 @@
 package resp
 
 import (
+	"context"
 	"slices"
 	"strconv"
-	"strings"
 
+	"github.com/flotilla-kv/flotilla/internal/base/keyevents"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
@@ -38,7 +40,8 @@ func parameters() []parameter {
 		{"maxmemory", constant("0"), neverEvicts},
 		{"maxmemory-policy", constant("noeviction"), neverEvicts},
 		{"min-replicas-to-write", constant("0"), "each write is on a majority of its nodes"},
-		{topicNotifications, enabledNotifications, "the only events are del (g) and expired (x), with K and E"},
+		{keyevents.Name, enabledNotifications,
+			"the only events are del (g) and expired (x), with K and E, until you upgrade all nodes and run flotilla upgrade finish"},
 		{"proto-max-bulk-len", func(s *Server) string { return itoa(int64(limits.StringBytesMaxAt(s.level()))) }, "the largest size of values is fixed"},
 		{"requirepass", func(s *Server) string { return s.options.Password }, needsRestart},
 		{"save", constant(""), ""},
@@ -51,14 +54,20 @@ func enabledNotifications(s *Server) string {
 	if !s.feed.available() {
 		return ""
 	}
-	return s.feed.notifier.classes()
+	return s.feed.notifier.classes.current().String()
 }
 
 // refusalReason returns why the parameter cannot have a value, "" if it can.
 func (p *parameter) refusalReason(s *Server, value string) string {
 	current := p.value(s)
-	if p.name == topicNotifications && s.feed.available() && strings.Trim(value, notificationClasses) == "" {
-		return ""
+	if p.name == keyevents.Name {
+		classes, ok := keyevents.Parse(value)
+		switch {
+		case !ok:
+			return errEventClass
+		case s.feed.available() && (keyevents.Default.Has(classes) || s.feed.notifier.classes.canStore()):
+			return ""
+		}
 	}
 	sizeBytes, isSize := parseBytes(value)
 	if p.fixedReason == "" || value == current {
@@ -70,7 +79,10 @@ func (p *parameter) refusalReason(s *Server, value string) string {
 	return p.fixedReason
 }
 
-const errImmutable = "can't set immutable config"
+const (
+	errImmutable  = "can't set immutable config"
+	errEventClass = "Invalid event class character. Use '" + keyevents.Syntax + "'."
+)
 
 func configCommand() *command {
 	return newCommand("config", "Read parameters", 0, nil,
@@ -80,7 +92,7 @@ func configCommand() *command {
 		newCommand("config|rewrite", "Refused: there is no file", 0, always(reply.Error("ERR The server is running without a config file"))),
 		newCommand("config|help", "Describe CONFIG's subcommands", 0, help(
 			"GET <pattern>", "    List the settings whose names match.",
-			"SET <directive> <value>", "    Set a parameter of this node until it restarts.",
+			"SET <directive> <value>", "    Set a parameter of this node until it restarts. notify-keyspace-events applies to all nodes.",
 			"RESETSTAT", "    Set the counters of INFO to zero.")),
 	)
 }
@@ -122,8 +134,8 @@ func runConfigSet(j *job) {
 	params := parameters()
 	settings := allSettings()
 	newValues := make(map[string]string)
-	// classes holds the new value of notify-keyspace-events, if there is one.
-	var classes [][]byte
+	// classes is the new value of notify-keyspace-events, if there is one.
+	var classes *keyevents.Classes
 	for i := 0; i < len(pairs); i += 2 {
 		value := string(pairs[i+1])
 		name := clip(pairs[i], quotedBytesMax)
@@ -148,10 +160,11 @@ func runConfigSet(j *job) {
 		}
 		switch reason := params[index].refusalReason(j.c.server, value); reason {
 		case "":
-			if params[index].name == topicNotifications && j.c.server.feed.available() {
-				classes = pairs[i+1 : i+2]
+			if params[index].name == keyevents.Name && j.c.server.feed.available() {
+				classes = new(keyevents.Classes)
+				*classes, _ = keyevents.Parse(value)
 			}
-		case errImmutable:
+		case errImmutable, errEventClass:
 			j.fail("ERR " + errorPrefix + reason)
 			return
 		default:
@@ -159,15 +172,27 @@ func runConfigSet(j *job) {
 			return
 		}
 	}
-	j.c.server.settings.set(newValues)
-	for _, value := range classes {
-		// Tell all nodes, because the client may subscribe at another one.
-		j.c.server.pubsub.Broadcast(topicNotifications, slices.Clone(value))
+	if classes != nil && !j.setNotificationClasses(*classes) {
+		return
 	}
+	j.c.server.settings.set(newValues)
 	if thresholdUs, ok := syntax.ParseInt([]byte(newValues[slowLogThresholdSetting])); ok {
 		j.c.server.stats.slowThresholdUs.Store(thresholdUs)
 	}
 	j.reply(reply.OK())
+}
+
+// setNotificationClasses changes notify-keyspace-events on behalf of the client. If it returns false, it has set an
+// error reply.
+func (j *job) setNotificationClasses(classes keyevents.Classes) bool {
+	caller := access.Remote{OnBehalfOf: access.OnBehalfOf(j.c.mailbox.login.name()), ClientHost: j.c.host}
+	ctx, cancel := context.WithTimeout(access.WithCaller(context.Background(), caller), j.c.server.options.RequestTimeout)
+	defer cancel()
+	fault := j.c.server.feed.notifier.classes.set(ctx, classes)
+	if fault != "" {
+		j.fail(fault)
+	}
+	return fault == ""
 }
 
 func runConfigResetStat(j *job) {

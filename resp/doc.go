@@ -47,6 +47,7 @@
 //	pipe      output.go, subscriber.go   What if a client does not read its replies or messages?
 //	          feed.go                    Which keys of the cluster change?
 //	          notifications.go           Which subscribers are notified?
+//	          notificationclasses.go     Which notifications are enabled?
 //	          sentinelchannels.go        Who may publish and subscribe on Sentinel's channels?
 //	          mailbox.go                 How does a message reach a client?
 //	          pipe.go, admission.go, reread.go, windows.go, outbox.go   How do reader, writer and cluster work at once? What waits for memory?

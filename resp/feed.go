@@ -14,7 +14,8 @@ import (
 )
 
 // Names reports which keys of the cluster change, for client-side caching and keyspace notifications. It passes on
-// only the names of the keys, not their values.
+// only the names of the keys, not their values. If it also has a method StoreSetting(ctx context.Context, name, value
+// string) error, which changes a setting of the cluster, CONFIG SET can enable notifications of writes.
 type Names interface {
 	// FollowNames calls the function notify with each change, until ctx ends or the watch fails.
 	// The first change of each shard is NamesResumed.
@@ -27,6 +28,10 @@ type Change struct {
 	Shard    int
 	Database int
 	Key      string
+	// Type is the type of a written key, as the command TYPE names it. Empty means a string.
+	Type string
+	// Expires is true if a written key has an expiry time.
+	Expires bool
 }
 
 // ChangeKind is the type of a Change.
@@ -72,7 +77,8 @@ type feed struct {
 func newFeed(s *Server) *feed {
 	ctx, stop := context.WithCancel(context.Background())
 	f := &feed{names: s.options.Names, cluster: &s.cluster, trackers: s.trackers, stop: stop}
-	f.notifier = &notifier{hub: s.pubsub}
+	store, _ := s.options.Names.(settingStore)
+	f.notifier = &notifier{hub: s.pubsub, classes: notificationClasses{cluster: &s.cluster, hub: s.pubsub, store: store}}
 	onFailure := func(err error) {
 		if !errors.Is(err, errNoNames) {
 			s.options.Logger.Warn("resp: cannot follow the changes of keys, trying again", "error", err)

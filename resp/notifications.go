@@ -6,70 +6,82 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"github.com/flotilla-kv/flotilla/internal/base/keyevents"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
-// notificationPrefix begins the names of the channels for keyspace notifications. Notifications are enabled by default,
-// because a setting would be lost when its node restarts. To avoid surprising applications, they go only to channels
-// and patterns that begin with this prefix, and not to the pattern "*".
+// notificationPrefix begins the names of the channels for keyspace notifications. Some are enabled by default. To avoid
+// surprising applications, they go only to channels and patterns that begin with this prefix, and not to the pattern "*".
 const notificationPrefix = "__key"
 
-// notificationClasses are the supported letters of notify-keyspace-events: del, expired, and both kinds of channels.
-const notificationClasses = "gxKE"
-
-// topicNotifications is the topic on which nodes broadcast a new value of notify-keyspace-events.
-const topicNotifications = "notify-keyspace-events"
-
-// notifier tells the subscribers of this node which keys were deleted or have expired.
+// notifier tells the subscribers of this node which keys have changed.
 type notifier struct {
 	hub *pubsub.Hub
 	// subscriptions counts the subscriptions that may receive notifications.
 	subscriptions atomic.Int64
-	// enabledClasses is the enabled subset of notificationClasses. If it is nil, all are enabled.
-	enabledClasses atomic.Pointer[string]
+	classes       notificationClasses
 }
 
 func wantsNotifications(space pubsub.Space, name string) bool {
 	return space != pubsub.ShardChannels && strings.HasPrefix(name, notificationPrefix)
 }
 
-func (n *notifier) classes() string {
-	if enabled := n.enabledClasses.Load(); enabled != nil {
-		return *enabled
+// writeEvent returns the event for a write, and its class. The feed knows the type of the key but not the command, so the
+// event is that of the command that usually writes the type. It returns false for types that Redis does not have.
+func writeEvent(keyType string) (event string, class keyevents.Classes, ok bool) {
+	switch keyType {
+	case "string", "":
+		return "set", keyevents.String, true
+	case "hash":
+		return "hset", keyevents.Hash, true
+	case "list":
+		return "rpush", keyevents.List, true
+	case "set":
+		return "sadd", keyevents.Set, true
+	case "zset":
+		return "zadd", keyevents.SortedSet, true
+	case "stream":
+		return "xadd", keyevents.Stream, true
 	}
-	return notificationClasses
-}
-
-// setClasses enables exactly the supported classes that appear in a value of notify-keyspace-events.
-func (n *notifier) setClasses(value []byte) {
-	enabled := strings.Map(func(class rune) rune {
-		if bytes.ContainsRune(value, class) {
-			return class
-		}
-		return -1
-	}, notificationClasses)
-	n.enabledClasses.Store(&enabled)
+	return "", 0, false
 }
 
 func (n *notifier) publishChange(c *Change) {
-	if c.Kind == KeyWritten || n.subscriptions.Load() == 0 {
+	if n.subscriptions.Load() == 0 {
 		return
 	}
-	event := "del"
-	class := "g"
-	classes := n.classes()
-	if c.Kind == KeyExpired {
-		event, class = "expired", "x"
-	}
-	publish := func(channelClass, channel, name, payload string) {
-		if strings.Contains(classes, class) && strings.Contains(classes, channelClass) {
-			n.hub.PublishHere([]byte(channel+strconv.Itoa(c.Database)+"__:"+name), []byte(payload), func(sub pubsub.Subscriber, name []byte) bool {
-				return bytes.HasPrefix(name, []byte(notificationPrefix)) && isNotifiedOf(sub, c)
-			})
+	enabled := n.classes.current()
+	publish := func(event string, class keyevents.Classes) {
+		if enabled.Has(class | keyevents.Keyspace) {
+			n.publish(c, "__keyspace@", c.Key, event)
+		}
+		if enabled.Has(class | keyevents.Keyevent) {
+			n.publish(c, "__keyevent@", event, c.Key)
 		}
 	}
-	publish("K", "__keyspace@", c.Key, event)
-	publish("E", "__keyevent@", event, c.Key)
+	switch c.Kind {
+	case KeyDeleted:
+		publish("del", keyevents.Generic)
+	case KeyExpired:
+		publish("expired", keyevents.Expired)
+	case KeyWritten:
+		event, class, ok := writeEvent(c.Type)
+		if !ok {
+			return
+		}
+		publish(event, class)
+		if c.Expires {
+			// This needs the class of the write too, so that the default classes report no writes.
+			publish("expire", class|keyevents.Generic)
+		}
+	}
+}
+
+// publish sends a message about a change on the channel that consists of a prefix, the database and a name.
+func (n *notifier) publish(c *Change, prefix, name, payload string) {
+	n.hub.PublishHere([]byte(prefix+strconv.Itoa(c.Database)+"__:"+name), []byte(payload), func(sub pubsub.Subscriber, name []byte) bool {
+		return bytes.HasPrefix(name, []byte(notificationPrefix)) && isNotifiedOf(sub, c)
+	})
 }
 
 // isNotifiedOf reports whether a subscriber gets the notifications of a key.

@@ -15,6 +15,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
+	"github.com/flotilla-kv/flotilla/internal/base/keyevents"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -41,6 +42,8 @@ func allSettings() []setting {
 		{topology.SettingVerifyEvery, "how often all data is checked for damage", "a time such as 7d or 12h, or off", parseTimeOrOff},
 		{topology.SettingClusterName, "nodes and clients that expect another name are refused",
 			clustername.Syntax + ", or " + clustername.None, parseClusterName},
+		{topology.SettingKeyspaceEvents, "the keyspace notifications that Redis clients get",
+			"letters of " + keyevents.Syntax + ", such as KEA, or " + keyevents.None, parseKeyspaceEvents},
 	}
 }
 
@@ -109,6 +112,12 @@ func parseClusterName(value string, command *topology.Set) bool {
 	return value != "" && clustername.Check(value) == nil
 }
 
+func parseKeyspaceEvents(value string, command *topology.Set) bool {
+	classes, ok := keyevents.ParseStored(value)
+	command.Text = classes.Stored()
+	return ok
+}
+
 func parseZone(value string, command *topology.Set) bool {
 	if value != "any" {
 		command.Text = value
@@ -141,7 +150,7 @@ func settingsToWire(state *topology.State) *flotillav1.ClusterSettings {
 	w := new(flotillav1.ClusterSettings)
 	for _, s := range allSettings() {
 		// Below level 4 no setting can be changed, but the settings of that level have values.
-		isLater := s.name == topology.SettingVerifyEvery || s.name == topology.SettingClusterName
+		isLater := s.name == topology.SettingVerifyEvery || s.name == topology.SettingClusterName || s.name == topology.SettingKeyspaceEvents
 		if isLater && state.CheckSettingLevel(s.name) != nil {
 			continue
 		}

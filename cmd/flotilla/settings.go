@@ -63,7 +63,10 @@ and does not wait for the copies that follow from it, unless you use --wait.
                  old one no longer find a node.
   verify-every   How often nodes read their files and groups compare their
                  replicas in the background, such as 7d or 12h. off: only
-                 "flotilla verify" does.`,
+                 "flotilla verify" does.
+  notify-keyspace-events
+                 The keyspace notifications that Redis clients get: the letters
+                 of Redis, such as KEA, or none. CONFIG SET changes it too.`,
 		Example: `  flotilla settings set groups auto
   flotilla settings set copy-rate 50MiB`,
 		Args: checkArgs,

@@ -45,6 +45,9 @@ type Map struct {
 	// ClusterName is the name that an operator has given the cluster. It is empty if there is none, and below
 	// feature level 6.
 	ClusterName string
+	// KeyspaceEvents is the setting notify-keyspace-events: the letters of Redis, or "none". It is empty if it was never
+	// set, and below feature level 8.
+	KeyspaceEvents string
 }
 
 // DefaultMasterName is the default of the setting master-name.

@@ -717,6 +717,8 @@ type ShardMap struct {
 	// cluster_name is the setting cluster-name. It is empty if the cluster has no name, and below feature level 6.
 	ClusterName string  `protobuf:"bytes,17,opt,name=cluster_name,json=clusterName,proto3" json:"cluster_name,omitempty"`
 	Hash        KeyHash `protobuf:"varint,18,opt,name=hash,proto3,enum=flotilla.v1.KeyHash" json:"hash,omitempty"`
+	// keyspace_events is the setting notify-keyspace-events. It is empty if that was never set, and below feature level 8.
+	KeyspaceEvents string `protobuf:"bytes,19,opt,name=keyspace_events,json=keyspaceEvents,proto3" json:"keyspace_events,omitempty"`
 	// holds is only sent to nodes. It is absent if nothing is paused, cancelled or held.
 	Holds         *CopyHolds `protobuf:"bytes,110,opt,name=holds,proto3" json:"holds,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -870,6 +872,13 @@ func (x *ShardMap) GetHash() KeyHash {
 		return x.Hash
 	}
 	return KeyHash_XXHASH
+}
+
+func (x *ShardMap) GetKeyspaceEvents() string {
+	if x != nil {
+		return x.KeyspaceEvents
+	}
+	return ""
 }
 
 func (x *ShardMap) GetHolds() *CopyHolds {
@@ -7763,7 +7772,7 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"only_fresh\x18\x05 \x01(\bR\tonlyFresh\x12\x19\n" +
 	"\bany_hash\x18\x06 \x01(\bR\aanyHashB\x10\n" +
-	"\x0e_changes_since\"\x9b\x05\n" +
+	"\x0e_changes_since\"\xc4\x05\n" +
 	"\bShardMap\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x1a\n" +
@@ -7785,7 +7794,8 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	"\x06change\x18\x0f \x01(\v2\x16.flotilla.v1.MapChangeR\x06change\x12&\n" +
 	"\x0fverify_every_ms\x18\x10 \x01(\x04R\rverifyEveryMs\x12!\n" +
 	"\fcluster_name\x18\x11 \x01(\tR\vclusterName\x12(\n" +
-	"\x04hash\x18\x12 \x01(\x0e2\x14.flotilla.v1.KeyHashR\x04hash\x12,\n" +
+	"\x04hash\x18\x12 \x01(\x0e2\x14.flotilla.v1.KeyHashR\x04hash\x12'\n" +
+	"\x0fkeyspace_events\x18\x13 \x01(\tR\x0ekeyspaceEvents\x12,\n" +
 	"\x05holds\x18n \x01(\v2\x16.flotilla.v1.CopyHoldsR\x05holds\"\xa2\x01\n" +
 	"\tMapChange\x12\x12\n" +
 	"\x04base\x18\x01 \x01(\x06R\x04base\x12\x16\n" +

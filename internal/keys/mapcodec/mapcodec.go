@@ -29,7 +29,8 @@ func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
 func Encode(m *shardmap.Map) *flotillav1.ShardMap {
 	message := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level,
 		Replicas: m.GroupReplicas, CopyRate: m.CopyRate, VerifyEveryMs: uint64(m.VerifyEvery.Milliseconds()),
-		RightsTimeoutMs: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName, ClusterName: m.ClusterName, Hash: flotillav1.KeyHash(m.Hash)}
+		RightsTimeoutMs: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName, ClusterName: m.ClusterName, Hash: flotillav1.KeyHash(m.Hash),
+		KeyspaceEvents: m.KeyspaceEvents}
 	assignments := make([]flotillav1.Assignment, len(m.Shards))
 	message.Shards = make([]*flotillav1.Assignment, len(m.Shards))
 	for i, a := range m.Shards {
@@ -84,12 +85,13 @@ func decode(message *flotillav1.ShardMap) *shardmap.Map {
 		Access:    shardmap.Access{Revision: message.GetUsers().GetRevision(), Enforced: message.GetUsers().GetEnforced()},
 		Holds:     decodeHolds(message.GetHolds()),
 
-		GroupReplicas: message.GetReplicas(),
-		CopyRate:      message.GetCopyRate(),
-		RightsTimeout: time.Duration(min(message.GetRightsTimeoutMs(), millisecondsMax)) * time.Millisecond,
-		MasterName:    message.GetMasterName(),
-		ClusterName:   message.GetClusterName(),
-		VerifyEvery:   time.Duration(min(message.GetVerifyEveryMs(), millisecondsMax)) * time.Millisecond,
+		GroupReplicas:  message.GetReplicas(),
+		CopyRate:       message.GetCopyRate(),
+		RightsTimeout:  time.Duration(min(message.GetRightsTimeoutMs(), millisecondsMax)) * time.Millisecond,
+		MasterName:     message.GetMasterName(),
+		ClusterName:    message.GetClusterName(),
+		KeyspaceEvents: message.GetKeyspaceEvents(),
+		VerifyEvery:    time.Duration(min(message.GetVerifyEveryMs(), millisecondsMax)) * time.Millisecond,
 	}
 	for _, u := range message.GetUsers().GetUsers() {
 		m.Access.Users = append(m.Access.Users, shardmap.User{Name: u.GetName(), Rules: string(u.GetRules()), Revision: u.GetRevision()})

@@ -3,6 +3,7 @@ package redisbackend
 import (
 	"context"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/follow"
@@ -26,6 +27,7 @@ type Options struct {
 	Clients *ownclient.Pool
 	// CountKeys asks the nodes for the number of keys, and of expiring keys, in each database.
 	CountKeys func(context.Context) (keys, expiring []int64)
+	Settings  flotillav1.SettingsServer
 }
 
 // Backend connects the RESP port with the node's own client.
@@ -82,8 +84,15 @@ func (b *Backend) FollowNames(ctx context.Context, notify func(resp.Change)) err
 		return err
 	}
 	return follow.Each(ctx, w, func(e client.Event) {
-		notify(resp.Change{Kind: changeKinds[e.Kind], Shard: e.Shard, Database: e.Database, Key: e.Key})
+		notify(resp.Change{Kind: changeKinds[e.Kind], Shard: e.Shard, Database: e.Database, Key: e.Key,
+			Type: e.Type.String(), Expires: !e.Expires.IsZero()})
 	})
+}
+
+// StoreSetting changes a setting of the cluster. It is the optional method of resp.Names.
+func (b *Backend) StoreSetting(ctx context.Context, name, value string) error {
+	_, err := b.options.Settings.SetSetting(ctx, &flotillav1.SetSettingRequest{Name: name, Value: value})
+	return err
 }
 
 // Info returns the data for the command INFO.

@@ -202,12 +202,16 @@ func (c *codec) record(s *State, k recordKey) bool {
 	case recordSettings:
 		c.settings(&s.Policy)
 		// The fields of later levels are left out while they are unused, so that earlier releases write the same bytes.
-		usesLevel6 := s.Policy.ClusterName != "" || s.Policy.Hash != shardmap.XXHash
+		usesLevel8 := s.Policy.KeyspaceEvents != ""
+		usesLevel6 := s.Policy.ClusterName != "" || s.Policy.Hash != shardmap.XXHash || usesLevel8
 		if s.Policy.VerifyEvery != 0 || usesLevel6 || c.hasMore() {
 			c.fields(&s.Policy.VerifyEvery)
 		}
 		if usesLevel6 || c.hasMore() {
 			c.fields(&s.Policy.ClusterName, &s.Policy.Hash)
+		}
+		if usesLevel8 || c.hasMore() {
+			c.fields(&s.Policy.KeyspaceEvents)
 		}
 		return s.Policy != Policy{Replicas: s.Policy.Replicas, Groups: s.Policy.Groups, ReplaceAfter: s.Policy.ReplaceAfter}
 	}

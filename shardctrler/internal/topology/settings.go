@@ -6,6 +6,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/base/clustername"
+	"github.com/flotilla-kv/flotilla/internal/base/keyevents"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -45,6 +46,10 @@ type Policy struct {
 	ClusterName string
 	// Hash is set by Init, and cannot be changed. It is shardmap.XXHash below feature level 6.
 	Hash shardmap.Hash
+
+	// KeyspaceEvents selects the keyspace notifications of the Redis port; see keyevents.Classes.Stored. It is empty if it
+	// was never set, and below feature level 8.
+	KeyspaceEvents string
 }
 
 // replaceAfterDefault is the default of Policy.ReplaceAfter.
@@ -95,16 +100,17 @@ func periodText(d time.Duration) string {
 
 // The names of the settings. They are stored in commands and events.
 const (
-	SettingReplicas      = "replicas"
-	SettingGroups        = "groups"
-	SettingCopyRate      = "copy-rate"
-	SettingReplaceAfter  = "replace-after"
-	SettingBalancing     = "balancing"
-	SettingLeaderZone    = "leader-zone"
-	SettingRightsTimeout = "rights-timeout"
-	SettingMasterName    = "master-name"
-	SettingVerifyEvery   = "verify-every"
-	SettingClusterName   = "cluster-name"
+	SettingReplicas       = "replicas"
+	SettingGroups         = "groups"
+	SettingCopyRate       = "copy-rate"
+	SettingReplaceAfter   = "replace-after"
+	SettingBalancing      = "balancing"
+	SettingLeaderZone     = "leader-zone"
+	SettingRightsTimeout  = "rights-timeout"
+	SettingMasterName     = "master-name"
+	SettingVerifyEvery    = "verify-every"
+	SettingClusterName    = "cluster-name"
+	SettingKeyspaceEvents = keyevents.Name
 )
 
 // Setting returns the value of a setting as an operator writes it. It is stored in events, so it must not
@@ -131,6 +137,8 @@ func (p Policy) Setting(name string) string {
 		return periodText(p.verifyEvery())
 	case SettingClusterName:
 		return choose(p.ClusterName == "", clustername.None, p.ClusterName)
+	case SettingKeyspaceEvents:
+		return choose(p.KeyspaceEvents == "", keyevents.Default.String(), p.KeyspaceEvents)
 	}
 	return ""
 }
@@ -141,7 +149,7 @@ type Set struct {
 	// Number is the new value, in the same unit as the corresponding field of Policy. For the setting "groups", 1 means
 	// auto. For "balancing", 1 means on. For "verify-every", 0 means off.
 	Number uint64
-	// Text is the value of leader-zone, master-name or cluster-name.
+	// Text is the value of leader-zone, master-name, cluster-name or notify-keyspace-events.
 	Text string
 }
 
@@ -178,6 +186,8 @@ func (s *State) CheckSettingLevel(name string) error {
 		return ErrNoChecksYet
 	case name == SettingClusterName && !s.Has(protocol.Level6):
 		return Stalef("a name for the cluster needs feature level 6: upgrade all nodes to release 0.6.0 or later, and run flotilla upgrade finish")
+	case name == SettingKeyspaceEvents && !s.Has(protocol.Level8):
+		return Stalef("%s needs feature level 8: upgrade all nodes to release 0.8.0 or later, and run flotilla upgrade finish", name)
 	}
 	return nil
 }
@@ -218,6 +228,8 @@ func (p Policy) withSetting(c Set) (Policy, error) {
 		p.MasterName = c.Text
 	case SettingClusterName:
 		p.ClusterName = c.Text
+	case SettingKeyspaceEvents:
+		p.KeyspaceEvents = c.Text
 	case SettingVerifyEvery:
 		switch {
 		case c.Number == 0:

@@ -84,6 +84,20 @@ func TestRebalanceRefusals(t *testing.T) {
 	refuses("is fixed", Rebalance{Config: config, Add: []NewGroup{group}})
 }
 
+func TestKeyspaceEventsAreStoredFromLevel8On(t *testing.T) {
+	for level, want := range map[uint32]string{7: "", 8: "AKE"} {
+		initCmd := autoGroups(16)
+		initCmd.ClusterID, initCmd.Level, initCmd.First = "c", level, registrationOf("a")
+		records := newMemoryRecords()
+		commands := [][]byte{EncodeCommand(initCmd), EncodeCommand(Set{Name: SettingKeyspaceEvents, Text: "AKE"})}
+		s := applyStored(t, new(State), records, 1, 0, commands, make([]any, len(commands)))
+		restored, err := Restore(records)
+		if err != nil || restored.Policy != s.Policy || restored.Map().KeyspaceEvents != want {
+			t.Errorf("at level %d, Restore returns %+v, %v; want %+v with the events %q", level, restored.Policy, err, s.Policy, want)
+		}
+	}
+}
+
 // The name is stored beside the other settings, and only from level 6 on.
 func TestTheClusterNameIsStored(t *testing.T) {
 	for level, want := range map[uint32][]string{5: {"", "", "", "", ""}, 6: {"first", "first", "second", "second", ""}} {

@@ -195,10 +195,9 @@ func (w *Watch) readEvent(e *machine.Event, c *cursor) (neededBytes int, err err
 		return 0, historyGap(fmt.Sprintf("group %d shard %d: the history goes from version %d to %d", w.source.Group, e.Shard, c.version, e.Version))
 	}
 	if w.selection.AllDatabases {
-		// The client wants only the names of changed keys.
+		// The client wants only the names and types of changed keys.
 		e.Value = nil
 		e.ValueOmitted = false
-		e.Type = 0
 	}
 	if e.ValueOmitted && e.Kind == machine.EventClear {
 		// The history has dropped the cleared span.
