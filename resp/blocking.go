@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -8,7 +9,6 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
-	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 )
 
 // A blocking command, such as BLPOP, runs like any other. If it finds nothing, the client waits in the queues of its
@@ -33,7 +33,7 @@ func runBlocking(j *job) {
 		return
 	}
 	args := cloneArgs(j.args)
-	names := j.storedKeys(argsAt(args, keys))
+	names := slices.DeleteFunc(j.storedKeys(argsAt(args, keys)), isImpossible)
 	if _, ok := j.shardsOf(names); !ok {
 		return
 	}
@@ -167,8 +167,8 @@ func (j *job) runAndWait(args [][]byte, receipt *flotillav1.Once, asUser bool) (
 	if asUser {
 		j.c.mailbox.login.attachUser(op)
 	}
-	shards, ok := j.shardsOf(pipeline.Keys(op))
-	if !ok || !j.mayCrossShards(shards) {
+	shards, ok := j.shardsOfRun(op)
+	if !ok {
 		return *j.dst, false
 	}
 	j.c.pipe.arrival.ReceivedAt = time.Now()

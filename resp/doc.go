@@ -66,6 +66,7 @@
 //	          login.go                   Which user does a connection have?
 //	          rate.go                    How many commands and bytes are there per second?
 //	          ops.go, backend.go         How does an operation look? How does a request reach the cluster?
+//	          impossiblekeys.go          Which names cannot be keys?
 //	          errors.go, command.go      Which error does a client get? What is a row of the command table?
 //
 // Four tasks have packages of their own:
@@ -175,7 +176,8 @@
 // # Differences from Redis
 //
 //   - A header and a bulk string must end with CR LF. Redis accepts any two bytes.
-//   - Keys have 1 to 65,535 bytes. In databases other than 0, the maximum is 10 bytes less.
+//   - Keys have 1 to 65,535 bytes. In databases other than 0, the maximum is 10 bytes less. Any other name
+//     reads as a missing key.
 //   - HELLO, AUTH, ACL SETUSER, ACL DELUSER, CLIENT REPLY and SUBSCRIBE are not allowed inside MULTI.
 //   - SCAN returns at most 10,240 keys at a time, and KEYS up to 64 MiB.
 //   - CONFIG SET refuses what would change a guarantee. It keeps the settings that only tune Redis, see settings.go.

@@ -269,7 +269,7 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 	if run := op.GetRun(); !isRead && (j.cmd.Group == "scripting" || j.is("flushdb") || j.is("flushall")) {
 		run.Sender, run.SenderHost = j.c.sender()
 	}
-	op.GetRun().Others = j.cmd.Others(args)
+	op.GetRun().Others = slices.DeleteFunc(j.cmd.Others(args), isImpossible)
 	op.GetRun().Once = receipt
 	isLoneScript := j.slot.script != nil && j.exec == nil
 	op.GetRun().Quick = j.cmd.IsQuick() || (isLoneScript && j.slot.script.MayShare())
@@ -298,14 +298,20 @@ func (j *job) partFor(run *flotillav1.Op) (p pipeline.Part, ok bool) {
 		p.Shard, ok = j.shard(key)
 		return p, ok
 	}
+	shards, ok := j.shardsOfRun(run)
+	if !ok {
+		return p, false
+	}
+	return j.partOn(shards), true
+}
+
+// shardsOfRun returns the shards to which a Run is sent: at least one. If it returns false, the reply is an error.
+func (j *job) shardsOfRun(run *flotillav1.Op) ([]shardmap.ShardID, bool) {
 	shards, ok := j.shardsOf(pipeline.Keys(run))
 	if ok && len(shards) == 0 {
 		shards, ok = j.anyShard()
 	}
-	if !ok || !j.mayCrossShards(shards) {
-		return p, false
-	}
-	return j.partOn(shards), true
+	return shards, ok && j.mayCrossShards(shards)
 }
 
 // receipt returns what the leader needs to store or find the receipt of the job's command, or nil without ONCE.
@@ -314,7 +320,7 @@ func (j *job) receipt() *flotillav1.Once {
 		return nil
 	}
 	keyPositions, _ := j.cmd.KeysOf(j.args)
-	key := slices.Clone(j.key(keyPositions[0]))
+	key := slices.Clone(j.key(possibleKeys(j.c.session.database, j.args, keyPositions)[0]))
 	return &flotillav1.Once{Key: key, Id: j.once.id, Digest: j.once.digest, KeepMs: j.once.keepMs, KeepsErrors: j.exec != nil || j.cmd.Group == "scripting"}
 }
 

@@ -72,9 +72,10 @@ func runWatch(j *job) {
 	if !j.accepts(j.c.session.watchedMemory.fit(j.c.owner, bytes)) {
 		return
 	}
+	keys = slices.DeleteFunc(j.storedKeys(keys), isImpossible) // Those never change.
 	newWatches := make([]watchedKey, len(keys))
 	requests := make([]*flotillav1.Request, len(keys))
-	for i, key := range cloneArgs(j.storedKeys(keys)) {
+	for i, key := range cloneArgs(keys) {
 		shard, ok := j.shard(key)
 		if !ok {
 			return
@@ -185,6 +186,8 @@ func (j *job) needsLeader(queued []queued, keys []watchedKey) bool {
 		switch keyPositions, _ := q.cmd.KeysOf(q.args); {
 		case q.cmd.is(atLeaderInMulti) || q.once != nil, q.cmd.Name == "set" && catalog.SetHasComparison(q.args):
 			return true
+		case j.needsLeaderForKeys(q.cmd, q.args, db):
+			return true
 		case q.cmd.Name == "select":
 			if n, fault := databaseOf(q.args[1]); fault == "" {
 				db = n
@@ -199,6 +202,12 @@ func (j *job) needsLeader(queued []queued, keys []watchedKey) bool {
 		}
 	}
 	return isWatchedRead && len(pipeline.DistinctShards(shards)) > 1
+}
+
+// needsLeaderForKeys reports whether a command cannot be expressed as operations, because it names an impossible key.
+// Below feature level 2 no leader runs commands, so the operations are refused.
+func (j *job) needsLeaderForKeys(cmd *command, args [][]byte, db int) bool {
+	return cmd.namesImpossibleKey(db, args) && j.shards() > 0 && j.c.server.allowsCrossShard()
 }
 
 // start runs the handler of the job's command. If atLeader is true, the command is sent to the leader even if it could

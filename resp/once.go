@@ -60,10 +60,13 @@ func (j *job) unwrap() (fault string) {
 	}
 	// A command with invalid arguments needs no receipt: it fails later, without an effect.
 	keyPositions, hasValidArgs := cmd.KeysOf(args)
-	if hasValidArgs && len(keyPositions) == 0 {
+	hasPossibleKey := len(possibleKeys(j.c.nextDatabase(), args, keyPositions)) > 0
+	// Only a script can have an effect without a key that could hold its receipt.
+	needsKey := len(keyPositions) == 0 || cmd.Group == "scripting"
+	if hasValidArgs && needsKey && !hasPossibleKey {
 		return unsupported + "ONCE needs a command that names a key, and '" + cmd.Name + "' names none"
 	}
-	if hasValidArgs && !cmd.Reads() {
+	if hasPossibleKey && !cmd.Reads() {
 		j.once = &once{id: bytes.Clone(id), digest: digestOf(cmd, args), keepMs: seconds * 1000}
 	}
 	j.cmd, j.args = cmd, args

@@ -98,13 +98,13 @@ func newRun(db int, args [][]byte, keys []int, isRead bool) *flotillav1.Op {
 	return new(runOp).set(db, args, keys, isRead)
 }
 
-// set initializes the operation. It copies the slice args, but not the arguments in it.
+// set initializes the operation. It copies the slice args, but not the arguments in it. It declares no impossible keys.
 func (o *runOp) set(db int, args [][]byte, keys []int, isRead bool) *flotillav1.Op {
 	o.run.Args = append(o.args[:0], args...)
 	o.run.Keys = o.keys[:0]
 	o.run.Reads = isRead
 	o.run.Database = uint32(db)
-	for _, position := range keys {
+	for _, position := range possibleKeys(db, args, keys) {
 		o.run.Keys = append(o.run.Keys, uint32(position))
 	}
 	o.oneof.Run = &o.run

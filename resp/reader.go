@@ -307,7 +307,7 @@ func (c *conn) dispatch(j *job) {
 		}
 		c.server.monitors.show(c, cmd, originalArgs)
 		needsReceipt := j.once != nil && cmd.Blocks == nil
-		j.start(needsReceipt)
+		j.start(needsReceipt || (cmd.Blocks == nil && j.needsLeaderForKeys(cmd, j.args, c.session.database)))
 	case cmd.is(notInMulti):
 		c.refuse(j, "ERR Command not allowed inside a transaction")
 	default:
@@ -344,11 +344,7 @@ func (j *job) admit() (fault string) {
 		c.mailbox.login.reportedAsDefault.Store(true)
 		c.server.options.Access.SawUnnamed(c.certificateName(), c.nc.RemoteAddr())
 	}
-	db := c.session.database
-	if c.session.tx != nil {
-		db = c.session.tx.database
-	}
-	if refusal := c.checkPermission(j.cmd, j.args, db); refusal != nil {
+	if refusal := c.checkPermission(j.cmd, j.args, c.nextDatabase()); refusal != nil {
 		return refusal.Reply()
 	}
 	return ""

@@ -174,8 +174,8 @@ func TestStrings(t *testing.T) {
 	c.expect("+OK\r\n", "SET", "empty", "")
 	c.expect("$0\r\n\r\n", "GET", "empty")
 	c.expect("*2\r\n$0\r\n\r\n$-1\r\n", "MGET", "empty", "none")
-	c.expect("-UNSUPPORTED a key has 1 to 65535 bytes\r\n", "SET", "", "v")
-	c.expect("-UNSUPPORTED a key has 1 to 65535 bytes\r\n", "GET", strings.Repeat("k", 65536))
+	c.expect("$-1\r\n", "GET", "")
+	c.expect("$-1\r\n", "GET", strings.Repeat("k", 65536))
 	c.expect("+OK\r\n", "MSET", "a", "1", "b", "2", "c", "3", "d", "4")
 	c.expect("*2\r\n$1\r\n1\r\n$1\r\n4\r\n", "MGET", "a", "d")
 }

@@ -86,3 +86,11 @@ func (t *transaction) drop() {
 	t.bytes = 0
 	t.args = 0
 }
+
+// nextDatabase returns the database in which the next command runs. Inside MULTI, that follows the queued SELECTs.
+func (c *conn) nextDatabase() int {
+	if c.session.tx != nil {
+		return c.session.tx.database
+	}
+	return c.session.database
+}

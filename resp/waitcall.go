@@ -38,7 +38,7 @@ type waitingCall struct {
 	database int
 	// keyPositions lists the positions in args of the keys that the command waits for.
 	keyPositions []int
-	// storedKeys holds the stored names of those keys.
+	// storedKeys holds the stored names of those keys, except for impossible ones.
 	storedKeys [][]byte
 	// valueType is the value type that the command needs, as reported by TYPE.
 	valueType string

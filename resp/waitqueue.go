@@ -147,7 +147,7 @@ func newWaitQueues(c *cluster, o *Options) *waitQueues {
 }
 
 // newWaiter returns a waiter for a command with the arguments args. keyPositions locates the keys for which it waits in
-// args, and storedKeys holds the same keys with their database prefix.
+// args, and storedKeys holds the possible ones among them, with their database prefix.
 func newWaiter(c *conn, cmd *catalog.Entry, args [][]byte, keyPositions []int, storedKeys [][]byte) *waiter {
 	call := waitingCall{cmd: cmd, args: args, database: c.session.database, keyPositions: keyPositions, storedKeys: storedKeys}
 	call.valueType, call.competitionKey = cmd.WaitsFor(args)
@@ -180,8 +180,9 @@ func (qs *waitQueues) enter(w *waiter) (mayRunDirectly bool) {
 	defer qs.mu.Unlock()
 	qs.arrivals++
 	w.arrivalNumber = cmp.Or(w.arrivalNumber, qs.arrivals)
+	positions := possibleKeys(w.call.database, w.call.args, w.call.keyPositions)
 	for i, key := range w.call.storedKeys {
-		entry := &queueEntry{waiter: w, queue: qs.byKey[string(key)], keyPosition: w.call.keyPositions[i]}
+		entry := &queueEntry{waiter: w, queue: qs.byKey[string(key)], keyPosition: positions[i]}
 		w.entries = append(w.entries, entry)
 		if entry.queue != nil {
 			// The client's own command will observe the changes so far.
@@ -293,6 +294,7 @@ func (qs *waitQueues) leave(w *waiter) reply.Reply {
 		w.state = waiterLeaving
 	case w.state == waiterWaits:
 		w.finish(reply.NullArray())
+		delete(qs.byConn, w.conn.id) // A client that waits only for impossible keys is in no queue.
 	}
 	qs.mu.Unlock()
 	select {

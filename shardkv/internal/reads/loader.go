@@ -60,6 +60,9 @@ func (l *loader) open(name []byte) (openCopy, Outcome) {
 
 // Load implements keyspace.Source.
 func (l *loader) Load(name []byte) (keyspace.Stored, bool, error) {
+	if !batches.IsKey(name) {
+		return keyspace.Stored{}, true, nil
+	}
 	if keyname.IsPage(name) {
 		l.pagesLeft--
 	}
