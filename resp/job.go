@@ -51,6 +51,8 @@ type job struct {
 	exec  *execBuilder
 	parts []pipeline.Part
 	spare spareOps
+	// isQuestion is true if a script has called the command. There is then no connection and no slot; see questions.go.
+	isQuestion bool
 	// mayHaveRun is set by runRequests, unless all its requests were refused.
 	mayHaveRun bool
 

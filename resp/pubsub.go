@@ -144,15 +144,16 @@ func listChannels(space pubsub.Space) func(*job) {
 }
 
 func countSubscribers(space pubsub.Space) func(*job) {
-	return func(j *job) {
-		names := j.args[2:]
-		var list reply.Builder
-		for i, n := range j.subscribers(space, names) {
-			list.Add(reply.Bulk(names[i]))
-			list.Add(reply.Int(int64(n)))
-		}
-		j.reply(list.Reply(reply.KindArray))
+	return func(j *job) { j.reply(subscribersReply(j.args[2:], j.subscribers(space, j.args[2:]))) }
+}
+
+func subscribersReply(names [][]byte, counts []uint64) reply.Reply {
+	var list reply.Builder
+	for i, n := range counts {
+		list.Add(reply.Bulk(names[i]))
+		list.Add(reply.Int(int64(n)))
 	}
+	return list.Reply(reply.KindArray)
 }
 
 func runNumPat(j *job) {

@@ -7,6 +7,9 @@ import "github.com/flotilla-kv/flotilla/internal/keys/reply"
 func withLargeReply(run func(*job)) func(*job) {
 	return func(j *job) {
 		run(j)
+		if j.isQuestion { // Package script limits the answers.
+			return
+		}
 		size, owner := j.dst.Bytes(), j.c.owner
 		if j.exec != nil || size <= owner.Allowance() || owner.Fits(size) { // EXEC has a limit of its own.
 			return

@@ -22,7 +22,9 @@ const (
 )
 
 // shareScripts makes this node load and forget the scripts that clients of other nodes load and flush.
+// It also makes the server answer the questions of scripts that run on this node.
 func (s *Server) shareScripts() {
+	script.SetPort(s.scripts, s.answerQuestions)
 	s.pubsub.Handle(topicScriptLoad, func(source []byte) { s.scripts.Load(source) })
 	s.pubsub.Handle(topicScriptFlush, func([]byte) { s.scripts.Flush() })
 	s.pubsub.HandleScripts(func(sha1 string) []byte {

@@ -65,9 +65,8 @@ func runSlowLogGet(j *job) {
 	}
 	entries, nextID := j.slowLog()
 	r := reply.Array()
-	u := j.c.mailbox.login.restrictedUser()
-	// Hide the first argument from restricted users: it may be a key, or a script that names one.
-	hidesFirstArg := u != nil && !u.ReadsAll()
+	// The first argument may be a key, or a script that names one.
+	hidesFirstArg := !j.readsAllKeys()
 	for i := range entries[:min(count, int64(len(entries)))] {
 		e := &entries[i]
 		args := reply.Array()
@@ -81,6 +80,15 @@ func runSlowLogGet(j *job) {
 			args, reply.Text(e.client.String()), reply.Text(e.name)))
 	}
 	j.reply(r)
+}
+
+// readsAllKeys reports whether the job's user is known to have the right to read all keys.
+func (j *job) readsAllKeys() bool {
+	if j.isQuestion {
+		return false
+	}
+	u := j.c.mailbox.login.restrictedUser()
+	return u == nil || u.ReadsAll()
 }
 
 // slowLog returns the latest slow commands, up to slowlog-max-len, and the ID of the next entry.

@@ -133,6 +133,7 @@ var interruptions = map[batches.Reason]leader.Interruption{
 	batches.ShardNotServed:  leader.ShardNotServed,
 	batches.NeedsListing:    leader.Suspended,
 	batches.NeedsReceivers:  leader.Suspended,
+	batches.NeedsAnswers:    leader.Suspended,
 	batches.NeedsRoom:       leader.Suspended,
 	batches.ReadFailed:      leader.Suspended,
 	batches.PageMissing:     leader.Suspended,
@@ -155,6 +156,8 @@ func (b *batchRun) interrupt(unfinished []batches.UnfinishedProgram) {
 			c.listKeys(u.Prefix)
 		case batches.NeedsReceivers:
 			c.countReceivers(u.Messages)
+		case batches.NeedsAnswers:
+			c.resolveQuestions()
 		case batches.NeedsRoom:
 			// Do not wait after a conflict, because the program may be blocking other writes
 			// to its keys.
@@ -239,6 +242,22 @@ func (c *call) countReceivers(messages []keyspace.Message) {
 		return
 	}
 	onCounts(make([]int, len(messages)))
+}
+
+// resolveQuestions has the node's Redis port answer the commands about the server that a program's scripts call. Then it
+// resumes the program.
+func (c *call) resolveQuestions() {
+	s := c.group.server
+	resolve := func() {
+		c.program.Questions.Resolve(s.interpreter.Scripts)
+		c.resume()
+	}
+	switch {
+	case s.options.Manual:
+		resolve()
+	case !s.runners.run(resolve):
+		c.answer(stopping())
+	}
 }
 
 // listKeys lists the keys with a prefix for a program, and then resumes it.

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/redis/redistest"
 )
 
@@ -206,6 +207,87 @@ func TestOnceAndWaitsSkipImpossibleKeys(t *testing.T) {
 		s.mustDo(pusher, "XADD events 1-1 f v")
 		if reply, err := c.receive(readTimeout); fmt.Sprint(reply) != "[[events [[1-1 [f v]]]]]" {
 			s.t.Errorf("XREAD replies %v (%v), want the new entry", reply, err)
+		}
+	})
+}
+
+func TestScriptsAskAboutTheServerAsInRedis(t *testing.T) {
+	checkAsRedis(t, dialogOf(`
+		EVAL "return redis.call('pubsub', 'numsub', 'a', 'b')" 0
+		EVAL_RO "return redis.call('PUBSUB', 'SHARDNUMSUB', 'a')" 1 k
+		EVAL "return {redis.call('pubsub', 'channels'), redis.call('pubsub', 'numpat'), redis.call('pubsub', 'numsub')}" 0
+		EVAL "return string.match(redis.call('info', 'server'), 'redis_version:(%d+.%d+)')" 0
+		EVAL "return string.match(redis.call('info'), 'role:(%a+)')" 1 k
+		EVAL "redis.setresp(3) return redis.call('info', 'cluster').verbatim_string.string" 0
+		EVAL "return redis.call('lastsave') > 0 and redis.call('command', 'count') > 200" 0
+		EVAL "return redis.call('command', 'getkeys', 'mset', 'a', 1, 'b', 2)" 0
+		EVAL "return redis.call('command', 'info', 'get')[1][2]" 0
+		EVAL "return redis.call('memory', 'purge')" 0
+		EVAL "return redis.pcall('cluster', 'info')" 0
+		EVAL "return redis.pcall('readonly')" 0
+		EVAL "return redis.pcall('pubsub')" 0
+		EVAL "return redis.pcall('pubsub', 'nothing')" 0
+		EVAL "return redis.pcall('pubsub', 'numpat', 'x')" 0
+		EVAL "return redis.pcall('sentinel', 'masters')" 0
+		EVAL "return redis.pcall('client', 'id')" 0
+		EVAL "return redis.pcall('config', 'get', 'save')" 0
+		EVAL "return redis.pcall('subscribe', 'a')" 0
+		EVAL "return redis.acl_check_cmd('info')" 0
+		EVAL "redis.call('incr', KEYS[1]) pcall(redis.call, 'info') return redis.call('incr', KEYS[1])" 1 n
+		MULTI
+		INCR n
+		EVAL "return redis.call('pubsub', 'numsub', redis.call('incr', KEYS[1]))" 1 n
+		EXEC
+		ACL SETUSER quiet on >secret ~* +@all -info -pubsub|numsub
+		AUTH quiet secret
+		EVAL "return redis.pcall('info')" 0
+		EVAL "return redis.pcall('pubsub', 'numsub', 'a')" 0
+		EVAL "return {redis.acl_check_cmd('info'), redis.call('pubsub', 'numpat')}" 0`, ""), false)
+}
+
+// TestScriptsMayCallWhatRedisAllows calls each command of the port that lacks the flag noscript.
+func TestScriptsMayCallWhatRedisAllows(t *testing.T) {
+	runScenario(t, fault{}, "", func(s *scenario) {
+		c := s.dial(0)
+		for _, e := range catalog.All() {
+			if e.AtLeader || e.Has("noscript") || e.Has("write") {
+				continue
+			}
+			args := strings.Split(e.Name, "|")
+			for !e.Takes(len(args)) {
+				args = append(args, "1")
+			}
+			command := strings.Join(args, " ")
+			_, directErr := c.do(command)
+			_, err := c.do(`EVAL "return redis.call(unpack(ARGV))" 0`, command)
+			if err != nil && directErr == nil {
+				s.t.Errorf("%s works by itself, but not in a script: %v", command, err)
+			}
+		}
+	})
+}
+
+// TestAScriptCountsTheSubscribersOfAllNodes has a script that removes the workers without a subscription, as Nchan does.
+func TestAScriptCountsTheSubscribersOfAllNodes(t *testing.T) {
+	runScenario(t, fault{}, "", func(s *scenario) {
+		const workers = 60
+		c := s.dial(0)
+		subscribers := []*conn{s.dial(0), s.dial(1), s.dial(2)}
+		for i := range workers {
+			s.mustDo(c, "SADD workers", fmt.Sprint("w", i))
+			if i%2 == 0 {
+				s.mustDo(subscribers[i%3], "SUBSCRIBE", fmt.Sprint("w", i))
+			}
+		}
+		const prune = `EVAL "redis.call('incr', 'runs') for _, w in ipairs(redis.call('smembers', KEYS[1])) do ` +
+			`if redis.call('pubsub', 'numsub', w)[2] == 0 then redis.call('srem', KEYS[1], w) end end ` +
+			`return {redis.call('scard', KEYS[1]), redis.call('get', 'runs')}" 1 workers`
+		if got, want := fmt.Sprint(s.mustDo(c, prune)), fmt.Sprint([]int{workers / 2, 1}); got != want {
+			s.t.Errorf("the script replies %s, want %s: the subscribed workers, and one run with an effect", got, want)
+		}
+		_, err := c.do(`EVAL "return redis.call('pubsub', 'numsub', redis.call('time')[2])" 0`)
+		if err == nil || !strings.Contains(err.Error(), "asks too much") {
+			s.t.Errorf("a script with a new question in each run ends with %v, want a refusal", err)
 		}
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"strings"
 	"sync"
+	"sync/atomic"
 )
 
 // CacheMemoryDivisor is the number by which a node's memory is divided to get the size of its Cache.
@@ -15,6 +16,9 @@ const CacheBytes = 64 << 20
 // Cache is an LRU cache of compiled scripts, keyed by the SHA1 of their source. Scripts from SCRIPT LOAD are evicted
 // last, because applications may rely on them. It is safe for concurrent use.
 type Cache struct {
+	// port is nil until SetPort has been called.
+	port atomic.Pointer[Port]
+
 	// compileMu serializes the compilation of long sources, which takes a hundred times their size in memory.
 	compileMu sync.Mutex
 

@@ -4,7 +4,8 @@
 //	r, undo := s.Run(env, keys, args, options) // often, and concurrently
 //
 // Scripts run on the gopher-lua interpreter. This package implements the Lua libraries of Redis 7.0, with the same
-// behavior but with resource limits. A script reads and changes keys through package commands.
+// behavior but with resource limits. A script reads and changes keys through package commands. The node's
+// Redis port answers its commands about the server; see questions.go.
 //
 // # Terms
 //

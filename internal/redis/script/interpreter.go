@@ -28,6 +28,7 @@ type interpreter struct {
 	threads []*hook
 	env     *commands.Env
 	options Options
+	caller  Caller
 	random  random48
 	resp3   bool
 	json    jsonOptions

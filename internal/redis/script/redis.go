@@ -59,12 +59,17 @@ func (c call) run() (v lua.LValue, failed bool) {
 	if fault != "" {
 		return c.errorTable("ERR " + fault), true
 	}
-	command := catalog.FindAtLeader(args)
+	command := catalog.Find(args)
 	if fault := c.checkAllowed(command, args); fault != "" {
 		return c.errorTable("ERR " + fault), true
 	}
-	c.in.env.ReplyUnused = frameOf(c.LState).NRet == 0
-	r := commands.Run(c.in.env, args)
+	var r reply.Reply
+	if command.AtLeader {
+		c.in.env.ReplyUnused = frameOf(c.LState).NRet == 0
+		r = commands.Run(c.in.env, args)
+	} else {
+		r = c.ask(command, args)
+	}
 	c.in.countCall()
 	if c.in.shouldAbandon() {
 		c.in.stop(c.LState, errAbandoned)
@@ -74,6 +79,21 @@ func (c call) run() (v lua.LValue, failed bool) {
 	}
 	c.chargeBytes(2 * r.Bytes())
 	return c.toLua(&r), false
+}
+
+// ask runs a command about the server; see questions.go.
+func (c call) ask(command *catalog.Entry, args [][]byte) reply.Reply {
+	env := c.in.env
+	if env.Rights != nil {
+		if fault := env.Rights.Begin(env.Space.Database(), args); fault != "" {
+			return reply.Error(fault)
+		}
+	}
+	r, mayGoOn := c.in.caller.Questions.ask(command, args)
+	if !mayGoOn {
+		c.in.stop(c.LState, errAbandoned)
+	}
+	return r
 }
 
 func (c call) commandArgs() (args [][]byte, fault string) {
@@ -99,14 +119,12 @@ func (c call) commandArgs() (args [][]byte, fault string) {
 // checkAllowed returns the reason why a script must not call a command with these arguments, or "" if it may.
 func (c call) checkAllowed(command *catalog.Entry, args [][]byte) (fault string) {
 	switch {
-	case command == nil && isClientOnly(c.Get(1)):
-		return "This Redis command is not allowed from script"
 	case command == nil:
 		return "Unknown Redis command called from script"
 	case !command.Takes(len(args)):
 		return "Wrong number of args calling Redis command from script"
-	case command.Has("noscript"):
-		return "This Redis command is not allowed from script"
+	case command.Has("noscript"), !command.AtLeader && command.Has("write"):
+		return errNotAllowed
 	case c.in.options.ReadOnly && (countsAsWrite(command)):
 		return "Write commands are not allowed from read-only scripts."
 	}
@@ -118,16 +136,6 @@ func (c call) checkAllowed(command *catalog.Entry, args [][]byte) (fault string)
 func countsAsWrite(c *catalog.Entry) bool {
 	return c.Has("write") || c.Name == "publish" || c.Name == "spublish"
 }
-
-// isClientOnly reports whether name is a connection or server command, which scripts cannot call.
-func isClientOnly(name lua.LValue) bool {
-	return strings.Contains(clientCommands, " "+strings.ToLower(textOf(name))+" ")
-}
-
-const clientCommands = " acl asking auth bgrewriteaof bgsave client cluster command config debug discard exec failover " +
-	"fcall fcall_ro function hello info lastsave latency lolwut migrate module monitor move multi " +
-	"psubscribe psync pubsub punsubscribe quit readonly readwrite replconf replicaof reset role save shutdown " +
-	"slaveof slowlog ssubscribe subscribe sunsubscribe swapdb sync unsubscribe unwatch wait watch "
 
 // errorTable returns the table {err = text}, which represents an error in Lua. If text is a single word, it adds the
 // code ERR.
@@ -234,7 +242,7 @@ func redisACLCheck(c call) int {
 	if fault != "" {
 		c.failRedis(fault)
 	}
-	if catalog.FindAtLeader(args) == nil {
+	if catalog.Find(args) == nil {
 		c.failRedis("Invalid command passed to redis.acl_check_cmd()")
 	}
 	env := c.in.env

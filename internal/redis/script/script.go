@@ -199,17 +199,30 @@ var idleInterpreters = sync.Pool{New: func() any { return newInterpreter() }}
 // Run may return early if it needs keys that env.Space has not loaded, or if env.Space has stopped. The reply then means
 // nothing. As after any command, the caller must check env.Space for these conditions.
 func (s *Script) Run(env *commands.Env, keys, args [][]byte, o Options) (r reply.Reply, undo bool) {
+	return Caller{}.Run(s, env, keys, args, o)
+}
+
+// Caller holds what the leader of a group adds to Options. It is a separate type, because Options is public.
+type Caller struct {
+	// Questions belongs to the script's program. If it is nil, commands about the server are refused.
+	Questions *Questions
+}
+
+// Run is like Script.Run. The reply also means nothing if c.Questions has open questions afterwards.
+func (c Caller) Run(s *Script, env *commands.Env, keys, args [][]byte, o Options) (r reply.Reply, undo bool) {
 	if o.ReadOnly && s.header.hasShebang && !s.header.noWrites {
 		return reply.Error("ERR Can not execute a script with write flag using *_ro command."), false
 	}
 	in := idleInterpreters.Get().(*interpreter)
 	o.ReadOnly = o.ReadOnly || s.header.noWrites
+	in.caller = c
 	r = in.run(s, env, keys, args, o)
 	s.noteRun(in.stepsLeft == stepsMax && in.calls <= quickCallsMax && in.speculativeCalls == 0 && !env.Space.Stopped())
 	undo = in.stopReason != "" && in.stopReason != errAbandoned
 	if in.reusable {
 		in.env = nil
 		in.options = Options{}
+		in.caller = Caller{}
 		idleInterpreters.Put(in)
 	}
 	return r, undo

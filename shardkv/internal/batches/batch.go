@@ -114,6 +114,8 @@ const (
 	NeedsListing
 	// NeedsReceivers means that the program runs again once the subscribers for Messages are counted.
 	NeedsReceivers
+	// NeedsAnswers means that the program runs again once its Questions are resolved.
+	NeedsAnswers
 	// NeedsRoom means that the program runs again once there is memory for its answer.
 	NeedsRoom
 	// ReadFailed means that the store could not be read. The program fails with Err.
@@ -352,6 +354,9 @@ func (x *source) diagnose(p *Program, space *keyspace.Space) UnfinishedProgram {
 	}
 	if messages := space.Uncounted(); len(messages) > 0 && len(space.Missing()) == 0 {
 		return UnfinishedProgram{Program: p, Reason: NeedsReceivers, Messages: messages}
+	}
+	if p.Questions.HasOpen() && len(space.Missing()) == 0 {
+		return UnfinishedProgram{Program: p, Reason: NeedsAnswers}
 	}
 	if space.Torn() {
 		if refusal := x.noteTorn(p, space); refusal != nil {

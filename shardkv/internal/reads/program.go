@@ -75,7 +75,7 @@ func (r *program) runAt(s *Source, now int64) Outcome {
 		return Outcome{Kind: notServed}
 	case o.Kind == notServed && o.shard == r.Shard:
 		return o
-	case o.Kind == notServed || needsListing:
+	case o.Kind == notServed || needsListing || r.Questions.HasOpen():
 		r.CrossesGroups = r.CrossesGroups || o.Kind == notServed
 		return Outcome{Kind: NeedsGroups}
 	case o.Kind == Locked:
