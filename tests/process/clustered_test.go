@@ -48,7 +48,9 @@ func startFinders(t *testing.T) []string {
 	for _, addr := range finders {
 		finder := redis.NewClient(&redis.Options{Addr: addr})
 		defer finder.Close()
-		wait.For(t, "the finder port advertises all three nodes", func() bool { return len(finder.ClusterShards(t.Context()).Val()) == 3 })
+		wait.For(t, "the finder port advertises all three nodes", func() bool {
+			return strings.Count(finder.ClusterNodes(t.Context()).Val(), " connected") == 3
+		})
 	}
 	return finders
 }

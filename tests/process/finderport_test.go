@@ -129,8 +129,9 @@ func TestFinderPortTaken(t *testing.T) {
 	defer clusterClient.Close()
 	wait.NoError(t, func() error {
 		others, err := sentinel.Sentinels(t.Context(), "mymaster").Result()
+		others = slices.DeleteFunc(others, func(s map[string]string) bool { return s["flags"] == "s_down,sentinel,disconnected" })
 		if err != nil || len(others) != 1 || net.JoinHostPort(others[0]["ip"], others[0]["port"]) != c.FinderAddr(2) {
-			return fmt.Errorf("the other Sentinels are %v (%v), want only n3", others, err)
+			return fmt.Errorf("the other Sentinels that are up are %v (%v), want only n3", others, err)
 		}
 		clusterClient.ReloadState(t.Context())
 		return writeAndScan(t.Context(), clusterClient, 2 /* wantMasters */)

@@ -30,9 +30,13 @@ func (r *Roster) Shards(usesTLS bool) reply.Reply {
 	for _, s := range r.ranges() {
 		bounds[s.owner] = append(bounds[s.owner], reply.Int(int64(s.first)), reply.Int(int64(s.last)))
 	}
-	for _, i := range r.active {
+	for i := range r.nodes {
 		listed := &r.nodes[i]
-		node := textMap("id", listed.runID, "ip", listed.host, "endpoint", listed.host, "role", "master", "health", "online")
+		health := "online"
+		if !listed.takesClients() {
+			health = "fail"
+		}
+		node := textMap("id", listed.runID, "ip", listed.host, "endpoint", listed.host, "role", "master", "health", health)
 		port := reply.Int(int64(listed.finderPort()))
 		node.Elems = append(node.Elems, reply.Text("replication-offset"), reply.Int(0), reply.Text("port"), port)
 		if usesTLS {
@@ -43,8 +47,9 @@ func (r *Roster) Shards(usesTLS bool) reply.Reply {
 	return list
 }
 
-// Nodes returns the reply to CLUSTER NODES. It lists this node and those that take clients. There is no cluster bus, so
-// the bus port is 0.
+// Nodes returns the reply to CLUSTER NODES. Another node that takes no clients looks like a failed master whose slots have
+// been taken over. If it vanished instead, clients such as Nchan would keep waiting for it. There is no cluster bus, so the
+// bus port is 0.
 func (r *Roster) Nodes() reply.Reply {
 	ranges := make([]string, len(r.nodes))
 	for _, s := range r.ranges() {
@@ -53,13 +58,14 @@ func (r *Roster) Nodes() reply.Reply {
 	var b strings.Builder
 	for i := range r.nodes {
 		listed := &r.nodes[i]
-		flags := "master"
-		if i == r.self {
+		flags, link := "master", "connected"
+		switch {
+		case i == r.self:
 			flags = "myself,master"
+		case !listed.takesClients():
+			flags, link = "master,fail", "disconnected"
 		}
-		if i == r.self || listed.takesClients() {
-			fmt.Fprintf(&b, "%s %s@0 %s - 0 0 %d connected%s\n", listed.runID, listed.finderAddr(), flags, listed.id, ranges[i])
-		}
+		fmt.Fprintf(&b, "%s %s@0 %s - 0 0 %d %s%s\n", listed.runID, listed.finderAddr(), flags, listed.id, link, ranges[i])
 	}
 	return reply.Verbatim(b.String())
 }
@@ -67,7 +73,8 @@ func (r *Roster) Nodes() reply.Reply {
 // Info returns the reply to CLUSTER INFO.
 func (r *Roster) Info() reply.Reply {
 	return reply.Verbatim(fmt.Sprintf("cluster_state:ok\r\ncluster_slots_assigned:%d\r\ncluster_slots_ok:%[1]d\r\ncluster_slots_pfail:0\r\ncluster_slots_fail:0\r\n"+
-		"cluster_known_nodes:%d\r\ncluster_size:%[2]d\r\ncluster_current_epoch:%d\r\ncluster_my_epoch:%d\r\n", slotCount, len(r.active), r.nodes[len(r.nodes)-1].id, r.nodes[r.self].id))
+		"cluster_known_nodes:%d\r\ncluster_size:%d\r\ncluster_current_epoch:%d\r\ncluster_my_epoch:%d\r\n",
+		slotCount, len(r.nodes), len(r.active), r.nodes[len(r.nodes)-1].id, r.nodes[r.self].id))
 }
 
 // MasterName returns the only master name that Sentinel clients can ask for.
@@ -87,15 +94,19 @@ func (r *Roster) Master(client netip.Addr) reply.Reply {
 	master := r.master(client)
 	return textMap("name", r.masterName, "ip", master.host, "port", strconv.Itoa(master.port), "runid", master.runID,
 		"flags", "master", "role-reported", "master", "config-epoch", "0", "num-slaves", "0",
-		"num-other-sentinels", strconv.Itoa(len(r.Sentinels().Elems)), "quorum", "1")
+		"num-other-sentinels", strconv.Itoa(len(r.nodes)-1), "quorum", "1")
 }
 
 // Sentinels returns the reply to SENTINEL SENTINELS.
 func (r *Roster) Sentinels() reply.Reply {
 	list := reply.Array()
-	for _, i := range r.active {
+	for i := range r.nodes {
 		if sentinel := &r.nodes[i]; i != r.self {
-			list.Elems = append(list.Elems, textMap("name", sentinel.runID, "ip", sentinel.host, "port", strconv.Itoa(sentinel.finderPort()), "runid", sentinel.runID, "flags", "sentinel"))
+			flags := "sentinel"
+			if !sentinel.takesClients() {
+				flags = "s_down,sentinel,disconnected"
+			}
+			list.Elems = append(list.Elems, textMap("name", sentinel.runID, "ip", sentinel.host, "port", strconv.Itoa(sentinel.finderPort()), "runid", sentinel.runID, "flags", flags))
 		}
 	}
 	return list

@@ -1,0 +1,25 @@
+package main
+
+// notificationMutants returns bugs in how Redis clients learn of writes and of failed nodes.
+func notificationMutants() []*mutant {
+	return []*mutant{
+		{
+			name:    "notifications-end-with-a-restart",
+			breaks:  "notify-keyspace-events holds at nodes that restart or join",
+			changes: in("resp/notificationclasses.go", `m != nil && m.KeyspaceEvents != ""`, "false"),
+			killers: by("./tests/virtual", "TestNotificationsOfWritesOutliveNodes"),
+		},
+		{
+			name:    "notifications-forget-the-type",
+			breaks:  "the class of a notification is that of the key's type",
+			changes: in("shardkv/internal/watches/events.go", "\t\te.ValueOmitted = false\n", "\t\te.ValueOmitted = false\n\t\te.Type = 0\n"),
+			killers: by("./tests/virtual", "TestNotificationsAsRedis"),
+		},
+		{
+			name:    "dead-node-looks-alive",
+			breaks:  "CLUSTER NODES marks a dead node with fail",
+			changes: in("resp/internal/finder/replies.go", "case !listed.takesClients():", "case false:"),
+			killers: by("./resp", "TestADeadNodeIsListedAsFailed"),
+		},
+	}
+}
