@@ -9,7 +9,7 @@ func allMutants() []*mutant {
 		admitMutants(), memoryMutants(),
 		costMutants(), crowdMutants(), trafficMutants(),
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), blobMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
-		failoverMutants(),
+		failoverMutants(), notificationMutants(),
 		watchedKeyMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), readRuleMutants(), collectionMutants(), fieldMutants(), probationMutants(), joiningMutants(), fileMutants(), wrongCopyMutants(),
