@@ -49,6 +49,8 @@ type measuredSize struct {
 	// Only the running estimate uses them.
 	totalBytes int64
 	moves      *movesView
+	// etcdsIndex is the applied index at which the virtual etcds were last measured. Only the running estimate uses it.
+	etcdsIndex raft.Index
 }
 
 // startIfDue reports whether an estimate is due, and if so records that it starts.
@@ -87,7 +89,7 @@ func (m *measuredSize) shardBytes(shard shardmap.ShardID) int64 {
 
 // Size estimates the disk space of a group's replica. It returns nil if that is not known.
 // The result must not be modified. Size returns the same pointer until the size has changed
-// by a few percent, or a shard moves.
+// by a few percent, a shard moves, or a virtual etcd that is nearly full changes.
 func (s *Server) Size(id raft.GroupID) *flotillav1.GroupSize {
 	g := s.group(id)
 	if g == nil || !g.machine.Born() {
@@ -98,7 +100,11 @@ func (s *Server) Size(id raft.GroupID) *flotillav1.GroupSize {
 			if s.ctx.Err() != nil {
 				return
 			}
-			if err := g.measureSize(); err != nil {
+			err := g.measureSize()
+			if err == nil {
+				err = g.measureEtcds()
+			}
+			if err != nil {
 				s.logger.Warn("cannot estimate the size of a group", "group", id, "error", err)
 			}
 			g.size.end(s.now())
@@ -131,7 +137,9 @@ func (g *group) measureSize() error {
 	m.moves = moves
 	m.shards.Store(&served)
 	bytes := uint64(max(0, total-otherBytes))
-	m.size.Store(&flotillav1.GroupSize{Bytes: bytes, Shards: uint64(len(served)), Unusual: unusualShards(slices.Clone(served))})
+	oldSize := m.size.Load()
+	m.size.Store(&flotillav1.GroupSize{Bytes: bytes, Shards: uint64(len(served)), Unusual: unusualShards(slices.Clone(served)),
+		NearlyFullEtcds: oldSize.GetNearlyFullEtcds(), FullestEtcds: oldSize.GetFullestEtcds()})
 	return nil
 }
 

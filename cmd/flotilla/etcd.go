@@ -123,6 +123,8 @@ type etcdJSON struct {
 	MaxWatches         int64  `json:"max_watches"`
 	MaxRate            int64  `json:"max_rate"`
 	ProgressIntervalMs int64  `json:"progress_interval_ms"`
+	MaxTxnOps          int64  `json:"max_txn_ops"`
+	KeepRevisions      int64  `json:"keep_revisions"`
 }
 
 // toEtcdJSON describes a virtual etcd for the output. It needs the client's shard map, so c must have completed a
@@ -131,7 +133,8 @@ func toEtcdJSON(c *client.Client, name string, i *store.Info) etcdJSON {
 	shard, owner := c.Map().Owner([]byte(store.Key(name)))
 	return etcdJSON{Name: name, Revision: i.Revision, Compacted: i.Compacted, Keys: i.Keys, Leases: i.Leases, Bytes: i.Bytes,
 		Importing: i.Loading, Damaged: i.Damaged, Shard: uint64(shard), Group: uint64(owner.Group), MaxBytes: i.MaxBytes, MaxRequestBytes: i.MaxRequestBytes,
-		MaxWatches: i.MaxWatches, MaxRate: i.MaxRate, ProgressIntervalMs: i.ProgressInterval.Milliseconds()}
+		MaxWatches: i.MaxWatches, MaxRate: i.MaxRate, ProgressIntervalMs: i.ProgressInterval.Milliseconds(),
+		MaxTxnOps: i.TxnOpsLimit(), KeepRevisions: i.KeepRevisions}
 }
 
 // etcdLimits holds the flags for store.Settings.
@@ -154,6 +157,8 @@ func (l *etcdLimits) add(c *cobra.Command, showDefaults bool) {
 	f.Int64Var(&l.MaxWatches, "max-watches", 0, help("watchers at each node", d.MaxWatches))
 	f.Int64Var(&l.MaxRate, "max-rate", 0, help("calls a second at each node", d.MaxRate))
 	f.DurationVar(&l.ProgressInterval, "progress-interval", 0, help("time between progress notifications of an idle watch", d.ProgressInterval))
+	f.Int64Var(&l.MaxTxnOps, "max-txn-ops", 0, help("refuse transactions with more than `N` compares, or operations in a branch", d.TxnOpsLimit()))
+	f.Int64Var(&l.KeepRevisions, "keep-revisions", 0, help("compact automatically, and keep `N` old revisions; 0 turns that off", d.KeepRevisions))
 }
 
 // read validates the flags and returns the settings. A setting whose flag is not given is 0.
@@ -171,12 +176,31 @@ func (l *etcdLimits) read(c *cobra.Command) (store.Settings, error) {
 		{"max-watches", "more than 0", s.MaxWatches > 0},
 		{"max-rate", "more than 0", s.MaxRate > 0},
 		{"progress-interval", "at least " + store.ProgressIntervalMin.String(), s.ProgressInterval >= store.ProgressIntervalMin},
+		{"max-txn-ops", fmt.Sprint("a number from 1 to ", store.TxnOpsMax), s.MaxTxnOps > 0 && s.MaxTxnOps <= store.TxnOpsMax},
+		{"keep-revisions", "0 or more", s.KeepRevisions >= 0},
 	} {
 		if flag := c.Flag(f.name); flag.Changed && !f.valid {
 			return s, usagef("--%s %q: want %s", f.name, flag.Value, f.want)
 		}
 	}
+	if c.Flag("keep-revisions").Changed && s.KeepRevisions == 0 {
+		s.KeepRevisions = store.KeepAll
+	}
 	return s, nil
+}
+
+// withClientFor is like withEtcdClient, but refuses settings for which the cluster's feature level is too low.
+func (g *globals) withClientFor(ctx context.Context, s store.Settings, run func(context.Context, *client.Client) error) error {
+	return g.withEtcdClient(ctx, func(ctx context.Context, c *client.Client) error {
+		m, err := c.WaitMap(ctx)
+		if err != nil {
+			return err
+		}
+		if err := s.CheckLevel(m.Level); err != nil {
+			return withoutCode(err)
+		}
+		return run(ctx, c)
+	})
 }
 
 func newEtcdCreateCommand(g *globals) *cobra.Command {
@@ -209,7 +233,7 @@ etcds. For read-only access, run:
 		if err != nil {
 			return err
 		}
-		return g.withEtcdClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+		return g.withClientFor(cmd.Context(), settings, func(ctx context.Context, c *client.Client) error {
 			created, err := eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
 				info, err := virtual.Call(ctx, e, store.Create, &store.Creation{Settings: settings})
 				if status.Code(err) == codes.AlreadyExists {
@@ -368,10 +392,14 @@ func newEtcdSetCommand(g *globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "set NAME...",
 		Short: "Change the limits of virtual etcds",
-		Long: `Change the limits that are given; the others stay. Sizes apply at once. A node
-learns of the other limits within 30 seconds.`,
-		Example: "  flotilla etcd set team-a --max-bytes 4GiB",
-		Args:    checkArgs,
+		Long: `Change the limits that are given; the others stay. A node learns of --max-watches,
+--max-rate and --progress-interval within 30 seconds. The others apply at once.
+
+With --keep-revisions, the etcd compacts its history within seconds, also if it is
+full already. Older revisions are then gone for good.`,
+		Example: `  flotilla etcd set team-a --max-bytes 4GiB
+  flotilla etcd set team-b --keep-revisions 10000`,
+		Args: checkArgs,
 	}
 	limits.add(command, false /* showDefaults */)
 	g.addOutputFlag(command)
@@ -387,7 +415,7 @@ learns of the other limits within 30 seconds.`,
 		if err != nil {
 			return err
 		}
-		return g.withEtcdClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+		return g.withClientFor(cmd.Context(), settings, func(ctx context.Context, c *client.Client) error {
 			changed, err := eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
 				return virtual.Call(ctx, e, store.Configure, &settings)
 			})

@@ -33,6 +33,9 @@ func TestEtcdUsageErrors(t *testing.T) {
 		"etcd create a --max-watches 0":          "more than 0",
 		"etcd create a --max-rate -1":            "more than 0",
 		"etcd create a --progress-interval 1ms":  "at least 100ms",
+		"etcd create a --max-txn-ops 0":          "from 1 to 65536",
+		"etcd set a --max-txn-ops 65537":         "from 1 to 65536",
+		"etcd set a --keep-revisions -1":         "0 or more",
 		"etcd set a":                             "missing a limit",
 		"etcd list a.b":                          "cannot be the name",
 		"etcd delete a}":                         "cannot be the name",
@@ -124,11 +127,14 @@ func TestEtcdCommands(t *testing.T) {
 	e.must(json.Unmarshal([]byte(e.expect("shard locate etcd:{a} -o json", exitOK)), &placement))
 	etcds := e.list()
 	want := etcdJSON{Name: "a", Revision: 2, Keys: 1, Bytes: etcds[0].Bytes, Shard: uint64(placement.Shard), Group: uint64(placement.Group),
-		MaxBytes: 1 << 20, MaxRequestBytes: 1 << 10, MaxWatches: 7, MaxRate: 5, ProgressIntervalMs: 1000}
+		MaxBytes: 1 << 20, MaxRequestBytes: 1 << 10, MaxWatches: 7, MaxRate: 5, ProgressIntervalMs: 1000, MaxTxnOps: 128}
 	if len(etcds) != 3 || etcds[0] != want {
 		t.Errorf("got %+v; want three, and first %+v", etcds, want)
 	}
 	e.expect("etcd list a", exitOK, "SHARD", "1.0 MiB")
+	e.expect("etcd create new --max-txn-ops 500 --keep-revisions 9 -o json", exitOK, `"max_txn_ops": 500`, `"keep_revisions": 9`)
+	e.expect("etcd set new --keep-revisions 0 -o json", exitOK, `"max_txn_ops": 500`, `"keep_revisions": 0`)
+	e.expect("etcd delete new", exitOK)
 	e.expect("etcd list c", exitFailed, "there is no virtual etcd c")
 
 	e.expect("etcd delete a b", exitFailed, "nothing was deleted", "a has 1 key: add --accept-loss")
@@ -185,6 +191,7 @@ func TestEtcdSaveAndImport(t *testing.T) {
 	e.expect("etcd import crashed member/snap/db --accept-loss", exitOK)
 	e.expect("etcd import later whole --bump-revision -1", exitUsage, "want a number from 1")
 	e.expect("etcd import later whole --bump-revision 1000", exitOK, "at revision 1014")
+	e.expect("etcd import small whole --keep-revisions 3 --max-txn-ops 4 -o json", exitOK, `"max_txn_ops": 4`, `"keep_revisions": 3`)
 	e.expect("etcd import new whole", exitOK, "imported new: 8 keys and 2 leases at revision 14")
 
 	anySize := func(int) error { return nil }

@@ -249,6 +249,13 @@ groups:
         annotations:
           summary: '{{ $value }} node(s) of {{ $labels.job }} have a full disk.'
           runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-disk-is-nearly-full
+      - alert: FlotillaEtcdNearlyFull
+        expr: max by (job) (flotilla_concerns{kind="EtcdNearlyFull"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A virtual etcd of {{ $labels.job }} is more than 80 % full. It refuses puts when it is full.'
+          runbook_url: https://github.com/flotilla-kv/flotilla/blob/main/docs/monitoring.md#a-virtual-etcd-is-nearly-full
       - alert: FlotillaConnectionsRefused
         expr: max by (job) (flotilla_concerns{kind="ConnectionsRefused"}) > 0
         for: 5m

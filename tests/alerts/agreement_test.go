@@ -144,6 +144,9 @@ var faults = map[concern.Kind]func(*scenario){
 		s.Verification = &flotillav1.Verification{Losses: []*flotillav1.Loss{{Group: 2}}}
 		s.gauge("groups_beyond_repair", 1)
 	},
+	concern.EtcdNearlyFull: func(s *scenario) {
+		s.Groups[1].Size = &flotillav1.GroupSize{NearlyFullEtcds: 1, FullestEtcds: []*flotillav1.EtcdSize{{Name: "a", Bytes: 9, MaxBytes: 10}}}
+	},
 	concern.NoZone:             func(s *scenario) { s.Nodes[0].Node.Zone = "" },
 	concern.NotReady:           func(s *scenario) { s.Nodes[0].NotReady = []string{"the shard map"} },
 	concern.CannotRestart:      func(s *scenario) { s.vitals.CertificateExpiresMs = 1 },

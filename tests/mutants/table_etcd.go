@@ -73,8 +73,20 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-put-and-delete-in-one-revision",
 			breaks:  "no key changes twice in a revision",
-			changes: in("internal/etcd/store/txn.go", "earlierWrites.conflictsWith(&w) || w.conflictsWith(&earlierWrites)", "earlierWrites.conflictsWith(&w)"),
+			changes: in("internal/etcd/store/txncheck.go", "if !s.isOpenEnded() {", "if false {"),
 			killers: by(store, "TestErrors"),
+		},
+		{
+			name:    "etcd-member-lacks-its-port",
+			breaks:  "a client can dial the addresses in the list of members",
+			changes: in("internal/etcd/door/cluster.go", "addMissingPort(endpoint, nodeAddrs, defaultPort)", "endpoint+defaultPort[:0]"),
+			killers: by("./node", "TestEtcdMembersForAnAuthorityWithoutAPort"),
+		},
+		{
+			name:    "etcd-writes-outrun-sweeps",
+			breaks:  "no writer fills an etcd that compacts itself",
+			changes: in("internal/etcd/store/op.go", "e.sweepAfterWrite(changeCount)", "_ = changeCount"),
+			killers: by(store, "TestNoWriterFillsAnEtcdThatCompactsItself"),
 		},
 		{
 			name:    "etcd-sweep-ignores-old-values",
@@ -150,10 +162,9 @@ func etcdMutants() []*mutant {
 			killers: by(store, "TestAFullEtcdTakesWritesAgain"),
 		},
 		{
-			name:   "etcd-members-name-one-node",
-			breaks: "the list of members has the addresses of several nodes",
-			changes: in("internal/etcd/door/cluster.go",
-				"addrs = addressesFor(c.endpoints, member.Name, liveAddrs, v.s.roster.formerAddrs(liveAddrs, v.s.options.Client.Map()))", "_ = liveAddrs"),
+			name:    "etcd-members-name-one-node",
+			breaks:  "the list of members has the addresses of several nodes",
+			changes: in("internal/etcd/door/cluster.go", "\t\taddrs = addressesFor(addrs, member.Name, liveAddrs, formerAddrs)\n", ""),
 			killers: append(by("./internal/etcd/door", "TestAClientThatNamesAFailedNodeGetsTheOtherAddresses"),
 				by("./node", "TestEtcdClientsOfSeveralNodes")...),
 		},

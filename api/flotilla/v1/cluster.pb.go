@@ -2151,9 +2151,13 @@ type GroupSize struct {
 	// shards is the number of shards that the group served when it was measured.
 	Shards uint64 `protobuf:"varint,2,opt,name=shards,proto3" json:"shards,omitempty"`
 	// unusual lists the shards that are far larger or smaller than the others, in ascending order.
-	Unusual       []*ShardSize `protobuf:"bytes,3,rep,name=unusual,proto3" json:"unusual,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Unusual []*ShardSize `protobuf:"bytes,3,rep,name=unusual,proto3" json:"unusual,omitempty"`
+	// nearly_full_etcds counts the virtual etcds that are close to their limit of bytes, and fullest_etcds lists a few of
+	// them. Releases up to 0.7.0 report none.
+	NearlyFullEtcds uint64      `protobuf:"varint,4,opt,name=nearly_full_etcds,json=nearlyFullEtcds,proto3" json:"nearly_full_etcds,omitempty"`
+	FullestEtcds    []*EtcdSize `protobuf:"bytes,5,rep,name=fullest_etcds,json=fullestEtcds,proto3" json:"fullest_etcds,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *GroupSize) Reset() {
@@ -2207,6 +2211,90 @@ func (x *GroupSize) GetUnusual() []*ShardSize {
 	return nil
 }
 
+func (x *GroupSize) GetNearlyFullEtcds() uint64 {
+	if x != nil {
+		return x.NearlyFullEtcds
+	}
+	return 0
+}
+
+func (x *GroupSize) GetFullestEtcds() []*EtcdSize {
+	if x != nil {
+		return x.FullestEtcds
+	}
+	return nil
+}
+
+// EtcdSize is the size of a virtual etcd, with the settings that govern it.
+type EtcdSize struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Bytes    int64                  `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	MaxBytes int64                  `protobuf:"varint,3,opt,name=max_bytes,json=maxBytes,proto3" json:"max_bytes,omitempty"`
+	// keep_revisions is 0 if the etcd does not compact itself.
+	KeepRevisions int64 `protobuf:"varint,4,opt,name=keep_revisions,json=keepRevisions,proto3" json:"keep_revisions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EtcdSize) Reset() {
+	*x = EtcdSize{}
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EtcdSize) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EtcdSize) ProtoMessage() {}
+
+func (x *EtcdSize) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EtcdSize.ProtoReflect.Descriptor instead.
+func (*EtcdSize) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *EtcdSize) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *EtcdSize) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *EtcdSize) GetMaxBytes() int64 {
+	if x != nil {
+		return x.MaxBytes
+	}
+	return 0
+}
+
+func (x *EtcdSize) GetKeepRevisions() int64 {
+	if x != nil {
+		return x.KeepRevisions
+	}
+	return 0
+}
+
 type ShardSize struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Shard         uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
@@ -2217,7 +2305,7 @@ type ShardSize struct {
 
 func (x *ShardSize) Reset() {
 	*x = ShardSize{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2229,7 +2317,7 @@ func (x *ShardSize) String() string {
 func (*ShardSize) ProtoMessage() {}
 
 func (x *ShardSize) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[22]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2242,7 +2330,7 @@ func (x *ShardSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardSize.ProtoReflect.Descriptor instead.
 func (*ShardSize) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ShardSize) GetShard() uint64 {
@@ -2278,7 +2366,7 @@ type ReplicaStatus struct {
 
 func (x *ReplicaStatus) Reset() {
 	*x = ReplicaStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2290,7 +2378,7 @@ func (x *ReplicaStatus) String() string {
 func (*ReplicaStatus) ProtoMessage() {}
 
 func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[23]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2303,7 +2391,7 @@ func (x *ReplicaStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStatus.ProtoReflect.Descriptor instead.
 func (*ReplicaStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ReplicaStatus) GetReplicaId() uint64 {
@@ -2371,7 +2459,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2383,7 +2471,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[24]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2396,7 +2484,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ShardStatus) GetShard() uint64 {
@@ -2475,7 +2563,7 @@ type GetNodeReportRequest struct {
 
 func (x *GetNodeReportRequest) Reset() {
 	*x = GetNodeReportRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2487,7 +2575,7 @@ func (x *GetNodeReportRequest) String() string {
 func (*GetNodeReportRequest) ProtoMessage() {}
 
 func (x *GetNodeReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[25]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2500,7 +2588,7 @@ func (x *GetNodeReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReportRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeReportRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetNodeReportRequest) GetShards() bool {
@@ -2657,7 +2745,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2669,7 +2757,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[26]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2682,7 +2770,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *NodeReport) GetNodeId() uint64 {
@@ -3045,7 +3133,7 @@ type NodeFailure struct {
 
 func (x *NodeFailure) Reset() {
 	*x = NodeFailure{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3057,7 +3145,7 @@ func (x *NodeFailure) String() string {
 func (*NodeFailure) ProtoMessage() {}
 
 func (x *NodeFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[27]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3070,7 +3158,7 @@ func (x *NodeFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeFailure.ProtoReflect.Descriptor instead.
 func (*NodeFailure) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *NodeFailure) GetNumber() uint64 {
@@ -3111,7 +3199,7 @@ type KeyCounts struct {
 
 func (x *KeyCounts) Reset() {
 	*x = KeyCounts{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3123,7 +3211,7 @@ func (x *KeyCounts) String() string {
 func (*KeyCounts) ProtoMessage() {}
 
 func (x *KeyCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[28]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3136,7 +3224,7 @@ func (x *KeyCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyCounts.ProtoReflect.Descriptor instead.
 func (*KeyCounts) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *KeyCounts) GetGroups() []*GroupKeys {
@@ -3160,7 +3248,7 @@ type GroupKeys struct {
 
 func (x *GroupKeys) Reset() {
 	*x = GroupKeys{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3172,7 +3260,7 @@ func (x *GroupKeys) String() string {
 func (*GroupKeys) ProtoMessage() {}
 
 func (x *GroupKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[29]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3185,7 +3273,7 @@ func (x *GroupKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupKeys.ProtoReflect.Descriptor instead.
 func (*GroupKeys) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GroupKeys) GetGroup() uint64 {
@@ -3228,7 +3316,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3240,7 +3328,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[30]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3253,7 +3341,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SnapshotProgress) GetGroup() uint64 {
@@ -3304,7 +3392,7 @@ type Absence struct {
 
 func (x *Absence) Reset() {
 	*x = Absence{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3316,7 +3404,7 @@ func (x *Absence) String() string {
 func (*Absence) ProtoMessage() {}
 
 func (x *Absence) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[31]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3329,7 +3417,7 @@ func (x *Absence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Absence.ProtoReflect.Descriptor instead.
 func (*Absence) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Absence) GetNodeId() uint64 {
@@ -3371,7 +3459,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3383,7 +3471,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[32]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3396,7 +3484,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Requests) GetEndMs() int64 {
@@ -3480,7 +3568,7 @@ type SlowRequest struct {
 
 func (x *SlowRequest) Reset() {
 	*x = SlowRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3492,7 +3580,7 @@ func (x *SlowRequest) String() string {
 func (*SlowRequest) ProtoMessage() {}
 
 func (x *SlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[33]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3505,7 +3593,7 @@ func (x *SlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
 func (*SlowRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SlowRequest) GetNodeId() uint64 {
@@ -3634,7 +3722,7 @@ type GroupLoad struct {
 
 func (x *GroupLoad) Reset() {
 	*x = GroupLoad{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3646,7 +3734,7 @@ func (x *GroupLoad) String() string {
 func (*GroupLoad) ProtoMessage() {}
 
 func (x *GroupLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[34]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3659,7 +3747,7 @@ func (x *GroupLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLoad.ProtoReflect.Descriptor instead.
 func (*GroupLoad) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GroupLoad) GetGroup() uint64 {
@@ -3705,7 +3793,7 @@ type ShardLoad struct {
 
 func (x *ShardLoad) Reset() {
 	*x = ShardLoad{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3717,7 +3805,7 @@ func (x *ShardLoad) String() string {
 func (*ShardLoad) ProtoMessage() {}
 
 func (x *ShardLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[35]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3730,7 +3818,7 @@ func (x *ShardLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardLoad.ProtoReflect.Descriptor instead.
 func (*ShardLoad) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ShardLoad) GetShard() uint64 {
@@ -3799,7 +3887,7 @@ type HotKey struct {
 
 func (x *HotKey) Reset() {
 	*x = HotKey{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3811,7 +3899,7 @@ func (x *HotKey) String() string {
 func (*HotKey) ProtoMessage() {}
 
 func (x *HotKey) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[36]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3824,7 +3912,7 @@ func (x *HotKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HotKey.ProtoReflect.Descriptor instead.
 func (*HotKey) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *HotKey) GetKey() []byte {
@@ -3864,7 +3952,7 @@ type GetConfigRequest struct {
 
 func (x *GetConfigRequest) Reset() {
 	*x = GetConfigRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3876,7 +3964,7 @@ func (x *GetConfigRequest) String() string {
 func (*GetConfigRequest) ProtoMessage() {}
 
 func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[37]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3889,7 +3977,7 @@ func (x *GetConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetConfigRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetConfigRequest) GetNum() uint64 {
@@ -3915,7 +4003,7 @@ type Config struct {
 
 func (x *Config) Reset() {
 	*x = Config{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3927,7 +4015,7 @@ func (x *Config) String() string {
 func (*Config) ProtoMessage() {}
 
 func (x *Config) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[38]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3940,7 +4028,7 @@ func (x *Config) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Config.ProtoReflect.Descriptor instead.
 func (*Config) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Config) GetNum() uint64 {
@@ -3996,7 +4084,7 @@ type ListEventsRequest struct {
 
 func (x *ListEventsRequest) Reset() {
 	*x = ListEventsRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4008,7 +4096,7 @@ func (x *ListEventsRequest) String() string {
 func (*ListEventsRequest) ProtoMessage() {}
 
 func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[39]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4021,7 +4109,7 @@ func (x *ListEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsRequest.ProtoReflect.Descriptor instead.
 func (*ListEventsRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListEventsRequest) GetAfter() uint64 {
@@ -4047,7 +4135,7 @@ type ListEventsResponse struct {
 
 func (x *ListEventsResponse) Reset() {
 	*x = ListEventsResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4059,7 +4147,7 @@ func (x *ListEventsResponse) String() string {
 func (*ListEventsResponse) ProtoMessage() {}
 
 func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[40]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4072,7 +4160,7 @@ func (x *ListEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListEventsResponse.ProtoReflect.Descriptor instead.
 func (*ListEventsResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListEventsResponse) GetEvents() []*Event {
@@ -4111,7 +4199,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4123,7 +4211,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[41]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4136,7 +4224,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Event) GetId() uint64 {
@@ -4252,7 +4340,7 @@ type ClearedRange struct {
 
 func (x *ClearedRange) Reset() {
 	*x = ClearedRange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4264,7 +4352,7 @@ func (x *ClearedRange) String() string {
 func (*ClearedRange) ProtoMessage() {}
 
 func (x *ClearedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[42]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4277,7 +4365,7 @@ func (x *ClearedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClearedRange.ProtoReflect.Descriptor instead.
 func (*ClearedRange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ClearedRange) GetKind() string {
@@ -4345,7 +4433,7 @@ type RecordClearsRequest struct {
 
 func (x *RecordClearsRequest) Reset() {
 	*x = RecordClearsRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4357,7 +4445,7 @@ func (x *RecordClearsRequest) String() string {
 func (*RecordClearsRequest) ProtoMessage() {}
 
 func (x *RecordClearsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[43]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4370,7 +4458,7 @@ func (x *RecordClearsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordClearsRequest.ProtoReflect.Descriptor instead.
 func (*RecordClearsRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *RecordClearsRequest) GetClears() []*ClearRecord {
@@ -4388,7 +4476,7 @@ type RecordClearsResponse struct {
 
 func (x *RecordClearsResponse) Reset() {
 	*x = RecordClearsResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4400,7 +4488,7 @@ func (x *RecordClearsResponse) String() string {
 func (*RecordClearsResponse) ProtoMessage() {}
 
 func (x *RecordClearsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[44]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4413,7 +4501,7 @@ func (x *RecordClearsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordClearsResponse.ProtoReflect.Descriptor instead.
 func (*RecordClearsResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 // ClearRecord is a node's record of a clear, or of several of one range. Times are in Unix milliseconds.
@@ -4434,7 +4522,7 @@ type ClearRecord struct {
 
 func (x *ClearRecord) Reset() {
 	*x = ClearRecord{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4446,7 +4534,7 @@ func (x *ClearRecord) String() string {
 func (*ClearRecord) ProtoMessage() {}
 
 func (x *ClearRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[45]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4459,7 +4547,7 @@ func (x *ClearRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClearRecord.ProtoReflect.Descriptor instead.
 func (*ClearRecord) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ClearRecord) GetUser() string {
@@ -4527,7 +4615,7 @@ type ExecuteRequest struct {
 
 func (x *ExecuteRequest) Reset() {
 	*x = ExecuteRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4539,7 +4627,7 @@ func (x *ExecuteRequest) String() string {
 func (*ExecuteRequest) ProtoMessage() {}
 
 func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[46]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4552,7 +4640,7 @@ func (x *ExecuteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteRequest.ProtoReflect.Descriptor instead.
 func (*ExecuteRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ExecuteRequest) GetClusterId() string {
@@ -4704,7 +4792,7 @@ type Settle struct {
 
 func (x *Settle) Reset() {
 	*x = Settle{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4716,7 +4804,7 @@ func (x *Settle) String() string {
 func (*Settle) ProtoMessage() {}
 
 func (x *Settle) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[47]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4729,7 +4817,7 @@ func (x *Settle) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settle.ProtoReflect.Descriptor instead.
 func (*Settle) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Settle) GetGroups() []uint64 {
@@ -4782,7 +4870,7 @@ type Recover struct {
 
 func (x *Recover) Reset() {
 	*x = Recover{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4794,7 +4882,7 @@ func (x *Recover) String() string {
 func (*Recover) ProtoMessage() {}
 
 func (x *Recover) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[48]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4807,7 +4895,7 @@ func (x *Recover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recover.ProtoReflect.Descriptor instead.
 func (*Recover) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Recover) GetReplica() uint64 {
@@ -4851,7 +4939,7 @@ type ImportShard struct {
 
 func (x *ImportShard) Reset() {
 	*x = ImportShard{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4863,7 +4951,7 @@ func (x *ImportShard) String() string {
 func (*ImportShard) ProtoMessage() {}
 
 func (x *ImportShard) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[49]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4876,7 +4964,7 @@ func (x *ImportShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportShard.ProtoReflect.Descriptor instead.
 func (*ImportShard) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ImportShard) GetShard() uint64 {
@@ -4944,7 +5032,7 @@ type MoveReport struct {
 
 func (x *MoveReport) Reset() {
 	*x = MoveReport{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4956,7 +5044,7 @@ func (x *MoveReport) String() string {
 func (*MoveReport) ProtoMessage() {}
 
 func (x *MoveReport) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[50]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4969,7 +5057,7 @@ func (x *MoveReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReport.ProtoReflect.Descriptor instead.
 func (*MoveReport) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *MoveReport) GetId() uint64 {
@@ -5058,7 +5146,7 @@ type TransferLeader struct {
 
 func (x *TransferLeader) Reset() {
 	*x = TransferLeader{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5070,7 +5158,7 @@ func (x *TransferLeader) String() string {
 func (*TransferLeader) ProtoMessage() {}
 
 func (x *TransferLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[51]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5083,7 +5171,7 @@ func (x *TransferLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeader.ProtoReflect.Descriptor instead.
 func (*TransferLeader) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *TransferLeader) GetToNode() uint64 {
@@ -5103,7 +5191,7 @@ type ChangeMembership struct {
 
 func (x *ChangeMembership) Reset() {
 	*x = ChangeMembership{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5115,7 +5203,7 @@ func (x *ChangeMembership) String() string {
 func (*ChangeMembership) ProtoMessage() {}
 
 func (x *ChangeMembership) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[52]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5128,7 +5216,7 @@ func (x *ChangeMembership) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeMembership.ProtoReflect.Descriptor instead.
 func (*ChangeMembership) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ChangeMembership) GetMembers() []*GroupMember {
@@ -5150,7 +5238,7 @@ type Birth struct {
 
 func (x *Birth) Reset() {
 	*x = Birth{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5162,7 +5250,7 @@ func (x *Birth) String() string {
 func (*Birth) ProtoMessage() {}
 
 func (x *Birth) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[53]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5175,7 +5263,7 @@ func (x *Birth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Birth.ProtoReflect.Descriptor instead.
 func (*Birth) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Birth) GetShards() []uint64 {
@@ -5210,7 +5298,7 @@ type ExecuteResponse struct {
 
 func (x *ExecuteResponse) Reset() {
 	*x = ExecuteResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5222,7 +5310,7 @@ func (x *ExecuteResponse) String() string {
 func (*ExecuteResponse) ProtoMessage() {}
 
 func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[54]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5235,7 +5323,7 @@ func (x *ExecuteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ExecuteResponse) GetAccepted() bool {
@@ -5290,7 +5378,7 @@ type ReplicaStateRequest struct {
 
 func (x *ReplicaStateRequest) Reset() {
 	*x = ReplicaStateRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5302,7 +5390,7 @@ func (x *ReplicaStateRequest) String() string {
 func (*ReplicaStateRequest) ProtoMessage() {}
 
 func (x *ReplicaStateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[55]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5315,7 +5403,7 @@ func (x *ReplicaStateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStateRequest.ProtoReflect.Descriptor instead.
 func (*ReplicaStateRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReplicaStateRequest) GetGroup() uint64 {
@@ -5342,7 +5430,7 @@ type ReplicaStateResponse struct {
 
 func (x *ReplicaStateResponse) Reset() {
 	*x = ReplicaStateResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5354,7 +5442,7 @@ func (x *ReplicaStateResponse) String() string {
 func (*ReplicaStateResponse) ProtoMessage() {}
 
 func (x *ReplicaStateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[56]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5367,7 +5455,7 @@ func (x *ReplicaStateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaStateResponse.ProtoReflect.Descriptor instead.
 func (*ReplicaStateResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReplicaStateResponse) GetRemoved() bool {
@@ -5395,7 +5483,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5407,7 +5495,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[57]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5420,7 +5508,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *MoveShardRequest) GetShard() uint64 {
@@ -5448,7 +5536,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5460,7 +5548,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[58]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5473,7 +5561,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *MoveShardResponse) GetMoveId() uint64 {
@@ -5499,7 +5587,7 @@ type CancelMoveRequest struct {
 
 func (x *CancelMoveRequest) Reset() {
 	*x = CancelMoveRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5511,7 +5599,7 @@ func (x *CancelMoveRequest) String() string {
 func (*CancelMoveRequest) ProtoMessage() {}
 
 func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[59]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5524,7 +5612,7 @@ func (x *CancelMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveRequest.ProtoReflect.Descriptor instead.
 func (*CancelMoveRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CancelMoveRequest) GetMoveId() uint64 {
@@ -5542,7 +5630,7 @@ type CancelMoveResponse struct {
 
 func (x *CancelMoveResponse) Reset() {
 	*x = CancelMoveResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5554,7 +5642,7 @@ func (x *CancelMoveResponse) String() string {
 func (*CancelMoveResponse) ProtoMessage() {}
 
 func (x *CancelMoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[60]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5567,7 +5655,7 @@ func (x *CancelMoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMoveResponse.ProtoReflect.Descriptor instead.
 func (*CancelMoveResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 type ListMovesRequest struct {
@@ -5582,7 +5670,7 @@ type ListMovesRequest struct {
 
 func (x *ListMovesRequest) Reset() {
 	*x = ListMovesRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5594,7 +5682,7 @@ func (x *ListMovesRequest) String() string {
 func (*ListMovesRequest) ProtoMessage() {}
 
 func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[61]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5607,7 +5695,7 @@ func (x *ListMovesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesRequest.ProtoReflect.Descriptor instead.
 func (*ListMovesRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ListMovesRequest) GetActive() bool {
@@ -5635,7 +5723,7 @@ type ListMovesResponse struct {
 
 func (x *ListMovesResponse) Reset() {
 	*x = ListMovesResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5647,7 +5735,7 @@ func (x *ListMovesResponse) String() string {
 func (*ListMovesResponse) ProtoMessage() {}
 
 func (x *ListMovesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[62]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5660,7 +5748,7 @@ func (x *ListMovesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMovesResponse.ProtoReflect.Descriptor instead.
 func (*ListMovesResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListMovesResponse) GetMoves() []*Move {
@@ -5707,7 +5795,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5719,7 +5807,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[63]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5732,7 +5820,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Move) GetId() uint64 {
@@ -5877,7 +5965,7 @@ type ChangeClusterRequest struct {
 
 func (x *ChangeClusterRequest) Reset() {
 	*x = ChangeClusterRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5889,7 +5977,7 @@ func (x *ChangeClusterRequest) String() string {
 func (*ChangeClusterRequest) ProtoMessage() {}
 
 func (x *ChangeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[64]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5902,7 +5990,7 @@ func (x *ChangeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ChangeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ChangeClusterRequest) GetChange() isChangeClusterRequest_Change {
@@ -6195,7 +6283,7 @@ type RecoverGroup struct {
 
 func (x *RecoverGroup) Reset() {
 	*x = RecoverGroup{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6207,7 +6295,7 @@ func (x *RecoverGroup) String() string {
 func (*RecoverGroup) ProtoMessage() {}
 
 func (x *RecoverGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[65]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6220,7 +6308,7 @@ func (x *RecoverGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverGroup.ProtoReflect.Descriptor instead.
 func (*RecoverGroup) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RecoverGroup) GetGroup() uint64 {
@@ -6259,7 +6347,7 @@ type ChangeClusterResponse struct {
 
 func (x *ChangeClusterResponse) Reset() {
 	*x = ChangeClusterResponse{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6271,7 +6359,7 @@ func (x *ChangeClusterResponse) String() string {
 func (*ChangeClusterResponse) ProtoMessage() {}
 
 func (x *ChangeClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[66]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6284,7 +6372,7 @@ func (x *ChangeClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeClusterResponse.ProtoReflect.Descriptor instead.
 func (*ChangeClusterResponse) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ChangeClusterResponse) GetConfigNum() uint64 {
@@ -6346,7 +6434,7 @@ type MoveShards struct {
 
 func (x *MoveShards) Reset() {
 	*x = MoveShards{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6358,7 +6446,7 @@ func (x *MoveShards) String() string {
 func (*MoveShards) ProtoMessage() {}
 
 func (x *MoveShards) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[67]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6371,7 +6459,7 @@ func (x *MoveShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShards.ProtoReflect.Descriptor instead.
 func (*MoveShards) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *MoveShards) GetShards() []*MoveShardRequest {
@@ -6393,7 +6481,7 @@ type DrainNodes struct {
 
 func (x *DrainNodes) Reset() {
 	*x = DrainNodes{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6405,7 +6493,7 @@ func (x *DrainNodes) String() string {
 func (*DrainNodes) ProtoMessage() {}
 
 func (x *DrainNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[68]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6418,7 +6506,7 @@ func (x *DrainNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodes.ProtoReflect.Descriptor instead.
 func (*DrainNodes) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DrainNodes) GetNodes() []uint64 {
@@ -6448,7 +6536,7 @@ type MaintainNode struct {
 
 func (x *MaintainNode) Reset() {
 	*x = MaintainNode{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6460,7 +6548,7 @@ func (x *MaintainNode) String() string {
 func (*MaintainNode) ProtoMessage() {}
 
 func (x *MaintainNode) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[69]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6473,7 +6561,7 @@ func (x *MaintainNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainNode.ProtoReflect.Descriptor instead.
 func (*MaintainNode) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *MaintainNode) GetNode() uint64 {
@@ -6510,7 +6598,7 @@ type Maintenances struct {
 
 func (x *Maintenances) Reset() {
 	*x = Maintenances{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6522,7 +6610,7 @@ func (x *Maintenances) String() string {
 func (*Maintenances) ProtoMessage() {}
 
 func (x *Maintenances) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[70]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6535,7 +6623,7 @@ func (x *Maintenances) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Maintenances.ProtoReflect.Descriptor instead.
 func (*Maintenances) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Maintenances) GetRevision() uint64 {
@@ -6564,7 +6652,7 @@ type MoveReplica struct {
 
 func (x *MoveReplica) Reset() {
 	*x = MoveReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6576,7 +6664,7 @@ func (x *MoveReplica) String() string {
 func (*MoveReplica) ProtoMessage() {}
 
 func (x *MoveReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[71]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6589,7 +6677,7 @@ func (x *MoveReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveReplica.ProtoReflect.Descriptor instead.
 func (*MoveReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *MoveReplica) GetGroup() uint64 {
@@ -6628,7 +6716,7 @@ type Pins struct {
 
 func (x *Pins) Reset() {
 	*x = Pins{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6640,7 +6728,7 @@ func (x *Pins) String() string {
 func (*Pins) ProtoMessage() {}
 
 func (x *Pins) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[72]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6653,7 +6741,7 @@ func (x *Pins) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pins.ProtoReflect.Descriptor instead.
 func (*Pins) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Pins) GetShards() []uint64 {
@@ -6692,7 +6780,7 @@ type RemakeShards struct {
 
 func (x *RemakeShards) Reset() {
 	*x = RemakeShards{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6704,7 +6792,7 @@ func (x *RemakeShards) String() string {
 func (*RemakeShards) ProtoMessage() {}
 
 func (x *RemakeShards) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[73]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6717,7 +6805,7 @@ func (x *RemakeShards) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemakeShards.ProtoReflect.Descriptor instead.
 func (*RemakeShards) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{73}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RemakeShards) GetShards() []uint64 {
@@ -6758,7 +6846,7 @@ type RemakePlan struct {
 
 func (x *RemakePlan) Reset() {
 	*x = RemakePlan{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6770,7 +6858,7 @@ func (x *RemakePlan) String() string {
 func (*RemakePlan) ProtoMessage() {}
 
 func (x *RemakePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[74]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6783,7 +6871,7 @@ func (x *RemakePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemakePlan.ProtoReflect.Descriptor instead.
 func (*RemakePlan) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{74}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *RemakePlan) GetLost() []uint64 {
@@ -6832,7 +6920,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6844,7 +6932,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[75]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6857,7 +6945,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{75}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Recovery) GetGroup() uint64 {
@@ -6926,7 +7014,7 @@ type LocalReplica struct {
 
 func (x *LocalReplica) Reset() {
 	*x = LocalReplica{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6938,7 +7026,7 @@ func (x *LocalReplica) String() string {
 func (*LocalReplica) ProtoMessage() {}
 
 func (x *LocalReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[76]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6951,7 +7039,7 @@ func (x *LocalReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalReplica.ProtoReflect.Descriptor instead.
 func (*LocalReplica) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{76}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *LocalReplica) GetGroup() uint64 {
@@ -7082,7 +7170,7 @@ type Foresight struct {
 
 func (x *Foresight) Reset() {
 	*x = Foresight{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7094,7 +7182,7 @@ func (x *Foresight) String() string {
 func (*Foresight) ProtoMessage() {}
 
 func (x *Foresight) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[77]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7107,7 +7195,7 @@ func (x *Foresight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Foresight.ProtoReflect.Descriptor instead.
 func (*Foresight) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{77}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Foresight) GetShards() []*ShardChange {
@@ -7180,7 +7268,7 @@ type NodeChange struct {
 
 func (x *NodeChange) Reset() {
 	*x = NodeChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7192,7 +7280,7 @@ func (x *NodeChange) String() string {
 func (*NodeChange) ProtoMessage() {}
 
 func (x *NodeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[78]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7205,7 +7293,7 @@ func (x *NodeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeChange.ProtoReflect.Descriptor instead.
 func (*NodeChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{78}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *NodeChange) GetNodeId() uint64 {
@@ -7256,7 +7344,7 @@ type ShardChange struct {
 
 func (x *ShardChange) Reset() {
 	*x = ShardChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7268,7 +7356,7 @@ func (x *ShardChange) String() string {
 func (*ShardChange) ProtoMessage() {}
 
 func (x *ShardChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[79]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7281,7 +7369,7 @@ func (x *ShardChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardChange.ProtoReflect.Descriptor instead.
 func (*ShardChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{79}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ShardChange) GetShard() uint64 {
@@ -7326,7 +7414,7 @@ type ReplicaChange struct {
 
 func (x *ReplicaChange) Reset() {
 	*x = ReplicaChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7338,7 +7426,7 @@ func (x *ReplicaChange) String() string {
 func (*ReplicaChange) ProtoMessage() {}
 
 func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[80]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7351,7 +7439,7 @@ func (x *ReplicaChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaChange.ProtoReflect.Descriptor instead.
 func (*ReplicaChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{80}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ReplicaChange) GetGroup() uint64 {
@@ -7394,7 +7482,7 @@ type LeaderChange struct {
 
 func (x *LeaderChange) Reset() {
 	*x = LeaderChange{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[81]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7406,7 +7494,7 @@ func (x *LeaderChange) String() string {
 func (*LeaderChange) ProtoMessage() {}
 
 func (x *LeaderChange) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[81]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7419,7 +7507,7 @@ func (x *LeaderChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderChange.ProtoReflect.Descriptor instead.
 func (*LeaderChange) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{81}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *LeaderChange) GetGroup() uint64 {
@@ -7458,7 +7546,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[82]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7470,7 +7558,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[82]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7483,7 +7571,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{82}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ExplainRequest) GetWhat() isExplainRequest_What {
@@ -7572,7 +7660,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[83]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7584,7 +7672,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[83]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7597,7 +7685,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{83}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Explanation) GetSubject() string {
@@ -7649,7 +7737,7 @@ type Candidate struct {
 
 func (x *Candidate) Reset() {
 	*x = Candidate{}
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[84]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7661,7 +7749,7 @@ func (x *Candidate) String() string {
 func (*Candidate) ProtoMessage() {}
 
 func (x *Candidate) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_cluster_proto_msgTypes[84]
+	mi := &file_flotilla_v1_cluster_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7674,7 +7762,7 @@ func (x *Candidate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Candidate.ProtoReflect.Descriptor instead.
 func (*Candidate) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{84}
+	return file_flotilla_v1_cluster_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Candidate) GetId() uint64 {
@@ -7921,11 +8009,18 @@ const file_flotilla_v1_cluster_proto_rawDesc = "" +
 	" \x01(\x03R\bbackedUp\x12*\n" +
 	"\x04size\x18\v \x01(\v2\x16.flotilla.v1.GroupSizeR\x04size\x12.\n" +
 	"\aclosure\x18\f \x01(\v2\x14.flotilla.v1.ClosureR\aclosure\x126\n" +
-	"\boutgoing\x18\x0e \x03(\v2\x1a.flotilla.v1.ReplicaStatusR\boutgoing\"k\n" +
+	"\boutgoing\x18\x0e \x03(\v2\x1a.flotilla.v1.ReplicaStatusR\boutgoing\"\xd3\x01\n" +
 	"\tGroupSize\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\x04R\x06shards\x120\n" +
-	"\aunusual\x18\x03 \x03(\v2\x16.flotilla.v1.ShardSizeR\aunusual\"7\n" +
+	"\aunusual\x18\x03 \x03(\v2\x16.flotilla.v1.ShardSizeR\aunusual\x12*\n" +
+	"\x11nearly_full_etcds\x18\x04 \x01(\x04R\x0fnearlyFullEtcds\x12:\n" +
+	"\rfullest_etcds\x18\x05 \x03(\v2\x15.flotilla.v1.EtcdSizeR\ffullestEtcds\"x\n" +
+	"\bEtcdSize\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1b\n" +
+	"\tmax_bytes\x18\x03 \x01(\x03R\bmaxBytes\x12%\n" +
+	"\x0ekeep_revisions\x18\x04 \x01(\x03R\rkeepRevisions\"7\n" +
 	"\tShardSize\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\x04R\x05shard\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\"\xc9\x01\n" +
@@ -8448,7 +8543,7 @@ func file_flotilla_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_flotilla_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 86)
+var file_flotilla_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
 var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(KeyHash)(0),                  // 0: flotilla.v1.KeyHash
 	(*InitRequest)(nil),           // 1: flotilla.v1.InitRequest
@@ -8473,82 +8568,83 @@ var file_flotilla_v1_cluster_proto_goTypes = []any{
 	(*NodeStatus)(nil),            // 20: flotilla.v1.NodeStatus
 	(*GroupStatus)(nil),           // 21: flotilla.v1.GroupStatus
 	(*GroupSize)(nil),             // 22: flotilla.v1.GroupSize
-	(*ShardSize)(nil),             // 23: flotilla.v1.ShardSize
-	(*ReplicaStatus)(nil),         // 24: flotilla.v1.ReplicaStatus
-	(*ShardStatus)(nil),           // 25: flotilla.v1.ShardStatus
-	(*GetNodeReportRequest)(nil),  // 26: flotilla.v1.GetNodeReportRequest
-	(*NodeReport)(nil),            // 27: flotilla.v1.NodeReport
-	(*NodeFailure)(nil),           // 28: flotilla.v1.NodeFailure
-	(*KeyCounts)(nil),             // 29: flotilla.v1.KeyCounts
-	(*GroupKeys)(nil),             // 30: flotilla.v1.GroupKeys
-	(*SnapshotProgress)(nil),      // 31: flotilla.v1.SnapshotProgress
-	(*Absence)(nil),               // 32: flotilla.v1.Absence
-	(*Requests)(nil),              // 33: flotilla.v1.Requests
-	(*SlowRequest)(nil),           // 34: flotilla.v1.SlowRequest
-	(*GroupLoad)(nil),             // 35: flotilla.v1.GroupLoad
-	(*ShardLoad)(nil),             // 36: flotilla.v1.ShardLoad
-	(*HotKey)(nil),                // 37: flotilla.v1.HotKey
-	(*GetConfigRequest)(nil),      // 38: flotilla.v1.GetConfigRequest
-	(*Config)(nil),                // 39: flotilla.v1.Config
-	(*ListEventsRequest)(nil),     // 40: flotilla.v1.ListEventsRequest
-	(*ListEventsResponse)(nil),    // 41: flotilla.v1.ListEventsResponse
-	(*Event)(nil),                 // 42: flotilla.v1.Event
-	(*ClearedRange)(nil),          // 43: flotilla.v1.ClearedRange
-	(*RecordClearsRequest)(nil),   // 44: flotilla.v1.RecordClearsRequest
-	(*RecordClearsResponse)(nil),  // 45: flotilla.v1.RecordClearsResponse
-	(*ClearRecord)(nil),           // 46: flotilla.v1.ClearRecord
-	(*ExecuteRequest)(nil),        // 47: flotilla.v1.ExecuteRequest
-	(*Settle)(nil),                // 48: flotilla.v1.Settle
-	(*Recover)(nil),               // 49: flotilla.v1.Recover
-	(*ImportShard)(nil),           // 50: flotilla.v1.ImportShard
-	(*MoveReport)(nil),            // 51: flotilla.v1.MoveReport
-	(*TransferLeader)(nil),        // 52: flotilla.v1.TransferLeader
-	(*ChangeMembership)(nil),      // 53: flotilla.v1.ChangeMembership
-	(*Birth)(nil),                 // 54: flotilla.v1.Birth
-	(*ExecuteResponse)(nil),       // 55: flotilla.v1.ExecuteResponse
-	(*ReplicaStateRequest)(nil),   // 56: flotilla.v1.ReplicaStateRequest
-	(*ReplicaStateResponse)(nil),  // 57: flotilla.v1.ReplicaStateResponse
-	(*MoveShardRequest)(nil),      // 58: flotilla.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),     // 59: flotilla.v1.MoveShardResponse
-	(*CancelMoveRequest)(nil),     // 60: flotilla.v1.CancelMoveRequest
-	(*CancelMoveResponse)(nil),    // 61: flotilla.v1.CancelMoveResponse
-	(*ListMovesRequest)(nil),      // 62: flotilla.v1.ListMovesRequest
-	(*ListMovesResponse)(nil),     // 63: flotilla.v1.ListMovesResponse
-	(*Move)(nil),                  // 64: flotilla.v1.Move
-	(*ChangeClusterRequest)(nil),  // 65: flotilla.v1.ChangeClusterRequest
-	(*RecoverGroup)(nil),          // 66: flotilla.v1.RecoverGroup
-	(*ChangeClusterResponse)(nil), // 67: flotilla.v1.ChangeClusterResponse
-	(*MoveShards)(nil),            // 68: flotilla.v1.MoveShards
-	(*DrainNodes)(nil),            // 69: flotilla.v1.DrainNodes
-	(*MaintainNode)(nil),          // 70: flotilla.v1.MaintainNode
-	(*Maintenances)(nil),          // 71: flotilla.v1.Maintenances
-	(*MoveReplica)(nil),           // 72: flotilla.v1.MoveReplica
-	(*Pins)(nil),                  // 73: flotilla.v1.Pins
-	(*RemakeShards)(nil),          // 74: flotilla.v1.RemakeShards
-	(*RemakePlan)(nil),            // 75: flotilla.v1.RemakePlan
-	(*Recovery)(nil),              // 76: flotilla.v1.Recovery
-	(*LocalReplica)(nil),          // 77: flotilla.v1.LocalReplica
-	(*Foresight)(nil),             // 78: flotilla.v1.Foresight
-	(*NodeChange)(nil),            // 79: flotilla.v1.NodeChange
-	(*ShardChange)(nil),           // 80: flotilla.v1.ShardChange
-	(*ReplicaChange)(nil),         // 81: flotilla.v1.ReplicaChange
-	(*LeaderChange)(nil),          // 82: flotilla.v1.LeaderChange
-	(*ExplainRequest)(nil),        // 83: flotilla.v1.ExplainRequest
-	(*Explanation)(nil),           // 84: flotilla.v1.Explanation
-	(*Candidate)(nil),             // 85: flotilla.v1.Candidate
-	nil,                           // 86: flotilla.v1.Maintenances.UntilMsEntry
-	(*CopyHolds)(nil),             // 87: flotilla.v1.CopyHolds
-	(*Verification)(nil),          // 88: flotilla.v1.Verification
-	(*HealthFacts)(nil),           // 89: flotilla.v1.HealthFacts
-	(*CopyProgress)(nil),          // 90: flotilla.v1.CopyProgress
-	(*Wait)(nil),                  // 91: flotilla.v1.Wait
-	(*Vitals)(nil),                // 92: flotilla.v1.Vitals
-	(*Closure)(nil),               // 93: flotilla.v1.Closure
-	(*NodeChecks)(nil),            // 94: flotilla.v1.NodeChecks
-	(*RecordedChecks)(nil),        // 95: flotilla.v1.RecordedChecks
-	(*Concern)(nil),               // 96: flotilla.v1.Concern
-	(*Links)(nil),                 // 97: flotilla.v1.Links
-	(*Oversight)(nil),             // 98: flotilla.v1.Oversight
+	(*EtcdSize)(nil),              // 23: flotilla.v1.EtcdSize
+	(*ShardSize)(nil),             // 24: flotilla.v1.ShardSize
+	(*ReplicaStatus)(nil),         // 25: flotilla.v1.ReplicaStatus
+	(*ShardStatus)(nil),           // 26: flotilla.v1.ShardStatus
+	(*GetNodeReportRequest)(nil),  // 27: flotilla.v1.GetNodeReportRequest
+	(*NodeReport)(nil),            // 28: flotilla.v1.NodeReport
+	(*NodeFailure)(nil),           // 29: flotilla.v1.NodeFailure
+	(*KeyCounts)(nil),             // 30: flotilla.v1.KeyCounts
+	(*GroupKeys)(nil),             // 31: flotilla.v1.GroupKeys
+	(*SnapshotProgress)(nil),      // 32: flotilla.v1.SnapshotProgress
+	(*Absence)(nil),               // 33: flotilla.v1.Absence
+	(*Requests)(nil),              // 34: flotilla.v1.Requests
+	(*SlowRequest)(nil),           // 35: flotilla.v1.SlowRequest
+	(*GroupLoad)(nil),             // 36: flotilla.v1.GroupLoad
+	(*ShardLoad)(nil),             // 37: flotilla.v1.ShardLoad
+	(*HotKey)(nil),                // 38: flotilla.v1.HotKey
+	(*GetConfigRequest)(nil),      // 39: flotilla.v1.GetConfigRequest
+	(*Config)(nil),                // 40: flotilla.v1.Config
+	(*ListEventsRequest)(nil),     // 41: flotilla.v1.ListEventsRequest
+	(*ListEventsResponse)(nil),    // 42: flotilla.v1.ListEventsResponse
+	(*Event)(nil),                 // 43: flotilla.v1.Event
+	(*ClearedRange)(nil),          // 44: flotilla.v1.ClearedRange
+	(*RecordClearsRequest)(nil),   // 45: flotilla.v1.RecordClearsRequest
+	(*RecordClearsResponse)(nil),  // 46: flotilla.v1.RecordClearsResponse
+	(*ClearRecord)(nil),           // 47: flotilla.v1.ClearRecord
+	(*ExecuteRequest)(nil),        // 48: flotilla.v1.ExecuteRequest
+	(*Settle)(nil),                // 49: flotilla.v1.Settle
+	(*Recover)(nil),               // 50: flotilla.v1.Recover
+	(*ImportShard)(nil),           // 51: flotilla.v1.ImportShard
+	(*MoveReport)(nil),            // 52: flotilla.v1.MoveReport
+	(*TransferLeader)(nil),        // 53: flotilla.v1.TransferLeader
+	(*ChangeMembership)(nil),      // 54: flotilla.v1.ChangeMembership
+	(*Birth)(nil),                 // 55: flotilla.v1.Birth
+	(*ExecuteResponse)(nil),       // 56: flotilla.v1.ExecuteResponse
+	(*ReplicaStateRequest)(nil),   // 57: flotilla.v1.ReplicaStateRequest
+	(*ReplicaStateResponse)(nil),  // 58: flotilla.v1.ReplicaStateResponse
+	(*MoveShardRequest)(nil),      // 59: flotilla.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),     // 60: flotilla.v1.MoveShardResponse
+	(*CancelMoveRequest)(nil),     // 61: flotilla.v1.CancelMoveRequest
+	(*CancelMoveResponse)(nil),    // 62: flotilla.v1.CancelMoveResponse
+	(*ListMovesRequest)(nil),      // 63: flotilla.v1.ListMovesRequest
+	(*ListMovesResponse)(nil),     // 64: flotilla.v1.ListMovesResponse
+	(*Move)(nil),                  // 65: flotilla.v1.Move
+	(*ChangeClusterRequest)(nil),  // 66: flotilla.v1.ChangeClusterRequest
+	(*RecoverGroup)(nil),          // 67: flotilla.v1.RecoverGroup
+	(*ChangeClusterResponse)(nil), // 68: flotilla.v1.ChangeClusterResponse
+	(*MoveShards)(nil),            // 69: flotilla.v1.MoveShards
+	(*DrainNodes)(nil),            // 70: flotilla.v1.DrainNodes
+	(*MaintainNode)(nil),          // 71: flotilla.v1.MaintainNode
+	(*Maintenances)(nil),          // 72: flotilla.v1.Maintenances
+	(*MoveReplica)(nil),           // 73: flotilla.v1.MoveReplica
+	(*Pins)(nil),                  // 74: flotilla.v1.Pins
+	(*RemakeShards)(nil),          // 75: flotilla.v1.RemakeShards
+	(*RemakePlan)(nil),            // 76: flotilla.v1.RemakePlan
+	(*Recovery)(nil),              // 77: flotilla.v1.Recovery
+	(*LocalReplica)(nil),          // 78: flotilla.v1.LocalReplica
+	(*Foresight)(nil),             // 79: flotilla.v1.Foresight
+	(*NodeChange)(nil),            // 80: flotilla.v1.NodeChange
+	(*ShardChange)(nil),           // 81: flotilla.v1.ShardChange
+	(*ReplicaChange)(nil),         // 82: flotilla.v1.ReplicaChange
+	(*LeaderChange)(nil),          // 83: flotilla.v1.LeaderChange
+	(*ExplainRequest)(nil),        // 84: flotilla.v1.ExplainRequest
+	(*Explanation)(nil),           // 85: flotilla.v1.Explanation
+	(*Candidate)(nil),             // 86: flotilla.v1.Candidate
+	nil,                           // 87: flotilla.v1.Maintenances.UntilMsEntry
+	(*CopyHolds)(nil),             // 88: flotilla.v1.CopyHolds
+	(*Verification)(nil),          // 89: flotilla.v1.Verification
+	(*HealthFacts)(nil),           // 90: flotilla.v1.HealthFacts
+	(*CopyProgress)(nil),          // 91: flotilla.v1.CopyProgress
+	(*Wait)(nil),                  // 92: flotilla.v1.Wait
+	(*Vitals)(nil),                // 93: flotilla.v1.Vitals
+	(*Closure)(nil),               // 94: flotilla.v1.Closure
+	(*NodeChecks)(nil),            // 95: flotilla.v1.NodeChecks
+	(*RecordedChecks)(nil),        // 96: flotilla.v1.RecordedChecks
+	(*Concern)(nil),               // 97: flotilla.v1.Concern
+	(*Links)(nil),                 // 98: flotilla.v1.Links
+	(*Oversight)(nil),             // 99: flotilla.v1.Oversight
 }
 var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	9,   // 0: flotilla.v1.RegisterResponse.map:type_name -> flotilla.v1.ShardMap
@@ -8558,133 +8654,134 @@ var file_flotilla_v1_cluster_proto_depIdxs = []int32{
 	11,  // 4: flotilla.v1.ShardMap.users:type_name -> flotilla.v1.Users
 	10,  // 5: flotilla.v1.ShardMap.change:type_name -> flotilla.v1.MapChange
 	0,   // 6: flotilla.v1.ShardMap.hash:type_name -> flotilla.v1.KeyHash
-	87,  // 7: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
+	88,  // 7: flotilla.v1.ShardMap.holds:type_name -> flotilla.v1.CopyHolds
 	12,  // 8: flotilla.v1.Users.users:type_name -> flotilla.v1.User
 	15,  // 9: flotilla.v1.Group.members:type_name -> flotilla.v1.GroupMember
 	20,  // 10: flotilla.v1.ClusterStatus.nodes:type_name -> flotilla.v1.NodeStatus
 	21,  // 11: flotilla.v1.ClusterStatus.groups:type_name -> flotilla.v1.GroupStatus
-	25,  // 12: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
-	64,  // 13: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
-	35,  // 14: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
+	26,  // 12: flotilla.v1.ClusterStatus.shards:type_name -> flotilla.v1.ShardStatus
+	65,  // 13: flotilla.v1.ClusterStatus.moves:type_name -> flotilla.v1.Move
+	36,  // 14: flotilla.v1.ClusterStatus.loads:type_name -> flotilla.v1.GroupLoad
 	19,  // 15: flotilla.v1.ClusterStatus.txn_waits:type_name -> flotilla.v1.TxnWait
-	33,  // 16: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
-	34,  // 17: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
-	88,  // 18: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
-	89,  // 19: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
-	90,  // 20: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
+	34,  // 16: flotilla.v1.ClusterStatus.requests:type_name -> flotilla.v1.Requests
+	35,  // 17: flotilla.v1.ClusterStatus.slow:type_name -> flotilla.v1.SlowRequest
+	89,  // 18: flotilla.v1.ClusterStatus.verification:type_name -> flotilla.v1.Verification
+	90,  // 19: flotilla.v1.ClusterStatus.health:type_name -> flotilla.v1.HealthFacts
+	91,  // 20: flotilla.v1.ClusterStatus.progress:type_name -> flotilla.v1.CopyProgress
 	0,   // 21: flotilla.v1.ClusterStatus.hash:type_name -> flotilla.v1.KeyHash
-	87,  // 22: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
-	91,  // 23: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
+	88,  // 22: flotilla.v1.ClusterStatus.holds:type_name -> flotilla.v1.CopyHolds
+	92,  // 23: flotilla.v1.ClusterStatus.waits:type_name -> flotilla.v1.Wait
 	16,  // 24: flotilla.v1.NodeStatus.node:type_name -> flotilla.v1.Node
-	92,  // 25: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
-	91,  // 26: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
-	24,  // 27: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
+	93,  // 25: flotilla.v1.NodeStatus.vitals:type_name -> flotilla.v1.Vitals
+	92,  // 26: flotilla.v1.NodeStatus.waits:type_name -> flotilla.v1.Wait
+	25,  // 27: flotilla.v1.GroupStatus.replicas:type_name -> flotilla.v1.ReplicaStatus
 	22,  // 28: flotilla.v1.GroupStatus.size:type_name -> flotilla.v1.GroupSize
-	93,  // 29: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
-	24,  // 30: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
-	23,  // 31: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
-	21,  // 32: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
-	25,  // 33: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
-	51,  // 34: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
-	35,  // 35: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
-	35,  // 36: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
-	77,  // 37: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
-	19,  // 38: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
-	32,  // 39: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
-	71,  // 40: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
-	33,  // 41: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
-	34,  // 42: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
-	31,  // 43: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
-	28,  // 44: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
-	29,  // 45: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
-	94,  // 46: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
-	95,  // 47: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
-	96,  // 48: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
-	92,  // 49: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
-	97,  // 50: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
-	98,  // 51: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
-	90,  // 52: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
-	91,  // 53: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
-	96,  // 54: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
-	91,  // 55: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
-	30,  // 56: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
-	36,  // 57: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
-	37,  // 58: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
-	14,  // 59: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
-	73,  // 60: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
-	42,  // 61: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
-	43,  // 62: flotilla.v1.Event.cleared:type_name -> flotilla.v1.ClearedRange
-	46,  // 63: flotilla.v1.RecordClearsRequest.clears:type_name -> flotilla.v1.ClearRecord
-	43,  // 64: flotilla.v1.ClearRecord.range:type_name -> flotilla.v1.ClearedRange
-	52,  // 65: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
-	53,  // 66: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
-	54,  // 67: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
-	50,  // 68: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
-	49,  // 69: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
-	48,  // 70: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
-	15,  // 71: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
-	51,  // 72: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
-	25,  // 73: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
-	64,  // 74: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
-	66,  // 75: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
-	58,  // 76: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
-	74,  // 77: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
-	68,  // 78: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
-	69,  // 79: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
-	72,  // 80: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
-	70,  // 81: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
-	78,  // 82: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
-	76,  // 83: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
-	75,  // 84: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
-	58,  // 85: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
-	86,  // 86: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
-	72,  // 87: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
-	72,  // 88: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
-	77,  // 89: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
-	80,  // 90: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
-	81,  // 91: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
-	82,  // 92: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
-	79,  // 93: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
-	85,  // 94: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
-	42,  // 95: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
-	84,  // 96: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
-	1,   // 97: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
-	5,   // 98: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
-	7,   // 99: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
-	8,   // 100: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
-	17,  // 101: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
-	26,  // 102: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
-	38,  // 103: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
-	40,  // 104: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
-	47,  // 105: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
-	56,  // 106: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
-	58,  // 107: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
-	60,  // 108: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
-	62,  // 109: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
-	65,  // 110: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
-	83,  // 111: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
-	44,  // 112: flotilla.v1.Clears.RecordClears:input_type -> flotilla.v1.RecordClearsRequest
-	2,   // 113: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
-	6,   // 114: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
-	9,   // 115: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
-	9,   // 116: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
-	18,  // 117: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
-	27,  // 118: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
-	39,  // 119: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
-	41,  // 120: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
-	55,  // 121: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
-	57,  // 122: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
-	59,  // 123: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
-	61,  // 124: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
-	63,  // 125: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
-	67,  // 126: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
-	84,  // 127: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
-	45,  // 128: flotilla.v1.Clears.RecordClears:output_type -> flotilla.v1.RecordClearsResponse
-	113, // [113:129] is the sub-list for method output_type
-	97,  // [97:113] is the sub-list for method input_type
-	97,  // [97:97] is the sub-list for extension type_name
-	97,  // [97:97] is the sub-list for extension extendee
-	0,   // [0:97] is the sub-list for field type_name
+	94,  // 29: flotilla.v1.GroupStatus.closure:type_name -> flotilla.v1.Closure
+	25,  // 30: flotilla.v1.GroupStatus.outgoing:type_name -> flotilla.v1.ReplicaStatus
+	24,  // 31: flotilla.v1.GroupSize.unusual:type_name -> flotilla.v1.ShardSize
+	23,  // 32: flotilla.v1.GroupSize.fullest_etcds:type_name -> flotilla.v1.EtcdSize
+	21,  // 33: flotilla.v1.NodeReport.groups:type_name -> flotilla.v1.GroupStatus
+	26,  // 34: flotilla.v1.NodeReport.shards:type_name -> flotilla.v1.ShardStatus
+	52,  // 35: flotilla.v1.NodeReport.moves:type_name -> flotilla.v1.MoveReport
+	36,  // 36: flotilla.v1.NodeReport.loads:type_name -> flotilla.v1.GroupLoad
+	36,  // 37: flotilla.v1.NodeReport.follower_loads:type_name -> flotilla.v1.GroupLoad
+	78,  // 38: flotilla.v1.NodeReport.replica:type_name -> flotilla.v1.LocalReplica
+	19,  // 39: flotilla.v1.NodeReport.txn_waits:type_name -> flotilla.v1.TxnWait
+	33,  // 40: flotilla.v1.NodeReport.absences:type_name -> flotilla.v1.Absence
+	72,  // 41: flotilla.v1.NodeReport.maintenances:type_name -> flotilla.v1.Maintenances
+	34,  // 42: flotilla.v1.NodeReport.requests:type_name -> flotilla.v1.Requests
+	35,  // 43: flotilla.v1.NodeReport.slow:type_name -> flotilla.v1.SlowRequest
+	32,  // 44: flotilla.v1.NodeReport.snapshots:type_name -> flotilla.v1.SnapshotProgress
+	29,  // 45: flotilla.v1.NodeReport.failures:type_name -> flotilla.v1.NodeFailure
+	30,  // 46: flotilla.v1.NodeReport.keys:type_name -> flotilla.v1.KeyCounts
+	95,  // 47: flotilla.v1.NodeReport.checks:type_name -> flotilla.v1.NodeChecks
+	96,  // 48: flotilla.v1.NodeReport.recorded_checks:type_name -> flotilla.v1.RecordedChecks
+	97,  // 49: flotilla.v1.NodeReport.concerns:type_name -> flotilla.v1.Concern
+	93,  // 50: flotilla.v1.NodeReport.vitals:type_name -> flotilla.v1.Vitals
+	98,  // 51: flotilla.v1.NodeReport.links:type_name -> flotilla.v1.Links
+	99,  // 52: flotilla.v1.NodeReport.oversight:type_name -> flotilla.v1.Oversight
+	91,  // 53: flotilla.v1.NodeReport.progress:type_name -> flotilla.v1.CopyProgress
+	92,  // 54: flotilla.v1.NodeReport.waits:type_name -> flotilla.v1.Wait
+	97,  // 55: flotilla.v1.NodeReport.planner_concerns:type_name -> flotilla.v1.Concern
+	92,  // 56: flotilla.v1.NodeReport.lost_shards:type_name -> flotilla.v1.Wait
+	31,  // 57: flotilla.v1.KeyCounts.groups:type_name -> flotilla.v1.GroupKeys
+	37,  // 58: flotilla.v1.GroupLoad.shards:type_name -> flotilla.v1.ShardLoad
+	38,  // 59: flotilla.v1.ShardLoad.hot_keys:type_name -> flotilla.v1.HotKey
+	14,  // 60: flotilla.v1.Config.groups:type_name -> flotilla.v1.Group
+	74,  // 61: flotilla.v1.Config.pins:type_name -> flotilla.v1.Pins
+	43,  // 62: flotilla.v1.ListEventsResponse.events:type_name -> flotilla.v1.Event
+	44,  // 63: flotilla.v1.Event.cleared:type_name -> flotilla.v1.ClearedRange
+	47,  // 64: flotilla.v1.RecordClearsRequest.clears:type_name -> flotilla.v1.ClearRecord
+	44,  // 65: flotilla.v1.ClearRecord.range:type_name -> flotilla.v1.ClearedRange
+	53,  // 66: flotilla.v1.ExecuteRequest.transfer_leader:type_name -> flotilla.v1.TransferLeader
+	54,  // 67: flotilla.v1.ExecuteRequest.change_membership:type_name -> flotilla.v1.ChangeMembership
+	55,  // 68: flotilla.v1.ExecuteRequest.birth:type_name -> flotilla.v1.Birth
+	51,  // 69: flotilla.v1.ExecuteRequest.import_shard:type_name -> flotilla.v1.ImportShard
+	50,  // 70: flotilla.v1.ExecuteRequest.recover:type_name -> flotilla.v1.Recover
+	49,  // 71: flotilla.v1.ExecuteRequest.settle:type_name -> flotilla.v1.Settle
+	15,  // 72: flotilla.v1.ChangeMembership.members:type_name -> flotilla.v1.GroupMember
+	52,  // 73: flotilla.v1.ExecuteResponse.move:type_name -> flotilla.v1.MoveReport
+	26,  // 74: flotilla.v1.ExecuteResponse.shards:type_name -> flotilla.v1.ShardStatus
+	65,  // 75: flotilla.v1.ListMovesResponse.moves:type_name -> flotilla.v1.Move
+	67,  // 76: flotilla.v1.ChangeClusterRequest.recover_group:type_name -> flotilla.v1.RecoverGroup
+	59,  // 77: flotilla.v1.ChangeClusterRequest.move_shard:type_name -> flotilla.v1.MoveShardRequest
+	75,  // 78: flotilla.v1.ChangeClusterRequest.remake_shards:type_name -> flotilla.v1.RemakeShards
+	69,  // 79: flotilla.v1.ChangeClusterRequest.move_shards:type_name -> flotilla.v1.MoveShards
+	70,  // 80: flotilla.v1.ChangeClusterRequest.drain_nodes:type_name -> flotilla.v1.DrainNodes
+	73,  // 81: flotilla.v1.ChangeClusterRequest.move_replica:type_name -> flotilla.v1.MoveReplica
+	71,  // 82: flotilla.v1.ChangeClusterRequest.maintain_node:type_name -> flotilla.v1.MaintainNode
+	79,  // 83: flotilla.v1.ChangeClusterResponse.foresight:type_name -> flotilla.v1.Foresight
+	77,  // 84: flotilla.v1.ChangeClusterResponse.recovery:type_name -> flotilla.v1.Recovery
+	76,  // 85: flotilla.v1.ChangeClusterResponse.remake:type_name -> flotilla.v1.RemakePlan
+	59,  // 86: flotilla.v1.MoveShards.shards:type_name -> flotilla.v1.MoveShardRequest
+	87,  // 87: flotilla.v1.Maintenances.until_ms:type_name -> flotilla.v1.Maintenances.UntilMsEntry
+	73,  // 88: flotilla.v1.Pins.moving:type_name -> flotilla.v1.MoveReplica
+	73,  // 89: flotilla.v1.Pins.placed:type_name -> flotilla.v1.MoveReplica
+	78,  // 90: flotilla.v1.Recovery.replicas:type_name -> flotilla.v1.LocalReplica
+	81,  // 91: flotilla.v1.Foresight.shards:type_name -> flotilla.v1.ShardChange
+	82,  // 92: flotilla.v1.Foresight.replicas:type_name -> flotilla.v1.ReplicaChange
+	83,  // 93: flotilla.v1.Foresight.leaders:type_name -> flotilla.v1.LeaderChange
+	80,  // 94: flotilla.v1.Foresight.nodes:type_name -> flotilla.v1.NodeChange
+	86,  // 95: flotilla.v1.Explanation.candidates:type_name -> flotilla.v1.Candidate
+	43,  // 96: flotilla.v1.Explanation.events:type_name -> flotilla.v1.Event
+	85,  // 97: flotilla.v1.Explanation.parts:type_name -> flotilla.v1.Explanation
+	1,   // 98: flotilla.v1.Cluster.Init:input_type -> flotilla.v1.InitRequest
+	5,   // 99: flotilla.v1.Cluster.Register:input_type -> flotilla.v1.RegisterRequest
+	7,   // 100: flotilla.v1.Cluster.GetMap:input_type -> flotilla.v1.GetMapRequest
+	8,   // 101: flotilla.v1.Cluster.WatchMap:input_type -> flotilla.v1.WatchMapRequest
+	17,  // 102: flotilla.v1.Cluster.GetStatus:input_type -> flotilla.v1.GetStatusRequest
+	27,  // 103: flotilla.v1.Cluster.GetNodeReport:input_type -> flotilla.v1.GetNodeReportRequest
+	39,  // 104: flotilla.v1.Cluster.GetConfig:input_type -> flotilla.v1.GetConfigRequest
+	41,  // 105: flotilla.v1.Cluster.ListEvents:input_type -> flotilla.v1.ListEventsRequest
+	48,  // 106: flotilla.v1.Cluster.Execute:input_type -> flotilla.v1.ExecuteRequest
+	57,  // 107: flotilla.v1.Cluster.ReplicaState:input_type -> flotilla.v1.ReplicaStateRequest
+	59,  // 108: flotilla.v1.Cluster.MoveShard:input_type -> flotilla.v1.MoveShardRequest
+	61,  // 109: flotilla.v1.Cluster.CancelMove:input_type -> flotilla.v1.CancelMoveRequest
+	63,  // 110: flotilla.v1.Cluster.ListMoves:input_type -> flotilla.v1.ListMovesRequest
+	66,  // 111: flotilla.v1.Cluster.ChangeCluster:input_type -> flotilla.v1.ChangeClusterRequest
+	84,  // 112: flotilla.v1.Cluster.Explain:input_type -> flotilla.v1.ExplainRequest
+	45,  // 113: flotilla.v1.Clears.RecordClears:input_type -> flotilla.v1.RecordClearsRequest
+	2,   // 114: flotilla.v1.Cluster.Init:output_type -> flotilla.v1.InitResponse
+	6,   // 115: flotilla.v1.Cluster.Register:output_type -> flotilla.v1.RegisterResponse
+	9,   // 116: flotilla.v1.Cluster.GetMap:output_type -> flotilla.v1.ShardMap
+	9,   // 117: flotilla.v1.Cluster.WatchMap:output_type -> flotilla.v1.ShardMap
+	18,  // 118: flotilla.v1.Cluster.GetStatus:output_type -> flotilla.v1.ClusterStatus
+	28,  // 119: flotilla.v1.Cluster.GetNodeReport:output_type -> flotilla.v1.NodeReport
+	40,  // 120: flotilla.v1.Cluster.GetConfig:output_type -> flotilla.v1.Config
+	42,  // 121: flotilla.v1.Cluster.ListEvents:output_type -> flotilla.v1.ListEventsResponse
+	56,  // 122: flotilla.v1.Cluster.Execute:output_type -> flotilla.v1.ExecuteResponse
+	58,  // 123: flotilla.v1.Cluster.ReplicaState:output_type -> flotilla.v1.ReplicaStateResponse
+	60,  // 124: flotilla.v1.Cluster.MoveShard:output_type -> flotilla.v1.MoveShardResponse
+	62,  // 125: flotilla.v1.Cluster.CancelMove:output_type -> flotilla.v1.CancelMoveResponse
+	64,  // 126: flotilla.v1.Cluster.ListMoves:output_type -> flotilla.v1.ListMovesResponse
+	68,  // 127: flotilla.v1.Cluster.ChangeCluster:output_type -> flotilla.v1.ChangeClusterResponse
+	85,  // 128: flotilla.v1.Cluster.Explain:output_type -> flotilla.v1.Explanation
+	46,  // 129: flotilla.v1.Clears.RecordClears:output_type -> flotilla.v1.RecordClearsResponse
+	114, // [114:130] is the sub-list for method output_type
+	98,  // [98:114] is the sub-list for method input_type
+	98,  // [98:98] is the sub-list for extension type_name
+	98,  // [98:98] is the sub-list for extension extendee
+	0,   // [0:98] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_cluster_proto_init() }
@@ -8698,9 +8795,9 @@ func file_flotilla_v1_cluster_proto_init() {
 	file_flotilla_v1_verify_proto_init()
 	file_flotilla_v1_cluster_proto_msgTypes[6].OneofWrappers = []any{}
 	file_flotilla_v1_cluster_proto_msgTypes[7].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[25].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[33].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[46].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[26].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[34].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[47].OneofWrappers = []any{
 		(*ExecuteRequest_TransferLeader)(nil),
 		(*ExecuteRequest_ChangeMembership)(nil),
 		(*ExecuteRequest_Birth)(nil),
@@ -8708,7 +8805,7 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ExecuteRequest_Recover)(nil),
 		(*ExecuteRequest_Settle)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[64].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[65].OneofWrappers = []any{
 		(*ChangeClusterRequest_AddGroups)(nil),
 		(*ChangeClusterRequest_RemoveGroup)(nil),
 		(*ChangeClusterRequest_DrainNode)(nil),
@@ -8725,8 +8822,8 @@ func file_flotilla_v1_cluster_proto_init() {
 		(*ChangeClusterRequest_UnpinReplicas)(nil),
 		(*ChangeClusterRequest_MaintainNode)(nil),
 	}
-	file_flotilla_v1_cluster_proto_msgTypes[77].OneofWrappers = []any{}
-	file_flotilla_v1_cluster_proto_msgTypes[82].OneofWrappers = []any{
+	file_flotilla_v1_cluster_proto_msgTypes[78].OneofWrappers = []any{}
+	file_flotilla_v1_cluster_proto_msgTypes[83].OneofWrappers = []any{
 		(*ExplainRequest_Shard)(nil),
 		(*ExplainRequest_Group)(nil),
 		(*ExplainRequest_Node)(nil),
@@ -8738,7 +8835,7 @@ func file_flotilla_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_cluster_proto_rawDesc), len(file_flotilla_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   86,
+			NumMessages:   87,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -34,6 +34,7 @@ const (
 	WritesRefused     Kind = "WritesRefused"
 	DiskSlow          Kind = "DiskSlow"
 	CompactionsBehind Kind = "CompactionsBehind"
+	EtcdNearlyFull    Kind = "EtcdNearlyFull"
 
 	RequestsFail       Kind = "RequestsFail"
 	RequestsSlow       Kind = "RequestsSlow"
@@ -68,7 +69,7 @@ func Kinds() []Kind {
 	return []Kind{
 		NodeDown, NotReady, NoQuorum, NoLeader, FewCopies, LastCopy, WeakZone, NoZone, ShardsLost,
 		CannotRestart, CertificateExpires, ClockWrong, NodeSlow, Standstill, NodeOnProbation,
-		DiskFull, DiskSpaceLow, WritesRefused, DiskSlow, CompactionsBehind,
+		DiskFull, DiskSpaceLow, WritesRefused, DiskSlow, CompactionsBehind, EtcdNearlyFull,
 		RequestsFail, RequestsSlow, Overloaded, MemoryShort, ConnectionsRefused, TransactionsWait,
 		DamageFound, DamageNotRepaired, FileDamaged, ReplicasDiffered, BeyondRepair, VerificationOverdue,
 		MoveHeld, MoveFailed, Stalled, CannotPlace,

@@ -37,9 +37,10 @@ func (e *etcd) planSweep() {
 	}
 }
 
-// sweepHistory removes one batch of compacted history. Up to the revision sweepTo, it removes superseded changes and
-// deletions. The changes of sweepTo itself are kept until the next sweep, because a watch may start at that revision.
-func (e *etcd) sweepHistory() {
+// sweepHistory goes through up to changesMax changes of compacted history. Up to the revision sweepTo, it removes
+// superseded changes and deletions. The changes of sweepTo itself are kept until the next sweep, because a watch may
+// start at that revision.
+func (e *etcd) sweepHistory(changesMax int) {
 	if e.sweepAt == 0 || e.sweepAt > e.now {
 		return
 	}
@@ -49,7 +50,7 @@ func (e *etcd) sweepHistory() {
 	e.swept = historyPosition{revision: e.sweepTo}
 	e.sweepAt = 0
 	e.history.Each(from.key(), historyPosition{revision: e.sweepTo + 1}.key(), func(positionKey, b []byte) bool {
-		if len(changes) == sweptChangesMax || size > sweptBytesMax {
+		if len(changes) == changesMax || size > sweptBytesMax {
 			e.swept = positionOf(positionKey)
 			e.sweepAt = e.now + 1
 			return false

@@ -28,4 +28,5 @@
 //
 // A sweep revokes expired leases and removes compacted history. The state machine asks the leader for a sweep when the
 // next lease expires, and shortly after a compaction. So sweeps do not depend on the node that a client has called.
+// An etcd can also compact itself, in its writes and sweeps; see retention.go.
 package store

@@ -3,7 +3,6 @@ package store
 import (
 	"encoding/binary"
 	"math/rand/v2"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -50,15 +49,21 @@ type head struct {
 	// loading is 1 while an import is in progress.
 	loading int64
 	Settings
-	// importedAt is when the import of the etcd was completed, in unix ms. It is stored last, and only if it is not 0.
+	// importedAt is when the import of the etcd was completed, in unix ms, or 0.
 	importedAt int64
+	retention
 }
 
 // numbers returns the fields in their stored order. sweptNumber stands in for swept.number, which is not an int64.
-// Future releases may append fields.
 func (h *head) numbers(sweptNumber *int64) [13]*int64 {
 	return [...]*int64{&h.revision, &h.compacted, &h.swept.revision, sweptNumber, &h.sweepTo, &h.sweepAt, &h.nextLeaseExpiry, &h.loading,
 		&h.MaxBytes, &h.MaxRequestBytes, &h.MaxWatches, &h.MaxRate, (*int64)(&h.ProgressInterval)}
+}
+
+// laterNumbers returns the fields that are stored after those of numbers. Zeros at the end are not stored. All but the
+// first are 0 below feature level 8, because a leader of an earlier release would drop them.
+func (h *head) laterNumbers() []*int64 {
+	return []*int64{&h.importedAt, &h.MaxTxnOps, &h.KeepRevisions, &h.compactTo, &h.compactAt}
 }
 
 // open loads the head and the maps. If the key does not exist, the etcd is empty.
@@ -71,31 +76,54 @@ func (e *etcd) open() {
 		*n = r.int()
 	}
 	e.swept.number = uint32(number)
-	e.importedAt = r.int()
+	for _, n := range e.laterNumbers() {
+		*n = r.int()
+	}
+}
+
+// completeRevision makes the changes so far a revision.
+func (e *etcd) completeRevision() {
+	e.revision = e.currentRevision()
+	e.changeCount = 0
 }
 
 // save completes the pending revision, stores the head, and schedules the next sweep.
 func (e *etcd) save() {
-	e.revision = e.currentRevision()
-	e.changeCount = 0
+	e.completeRevision()
 	number := int64(e.swept.number)
 	b := make([]byte, 0, 64)
 	for _, n := range e.numbers(&number) {
 		b = binary.AppendVarint(b, *n)
 	}
-	if e.importedAt != 0 {
-		b = binary.AppendVarint(b, e.importedAt)
+	laterNumbers := e.laterNumbers()
+	for len(laterNumbers) > 0 && *laterNumbers[len(laterNumbers)-1] == 0 {
+		laterNumbers = laterNumbers[:len(laterNumbers)-1]
 	}
-	dueAt := e.nextLeaseExpiry
-	isSweepSooner := e.sweepAt != 0 && e.sweepAt < dueAt
-	if dueAt == 0 || isSweepSooner {
-		dueAt = e.sweepAt
+	for _, n := range laterNumbers {
+		b = binary.AppendVarint(b, *n)
 	}
-	if e.loading != 0 {
+	e.tables.SetHead(b, e.nextSweepAt())
+}
+
+// nextSweepAt returns when a sweep has something to do, or 0 for never.
+func (h *head) nextSweepAt() int64 {
+	if h.loading != 0 {
 		// During an import a sweep does nothing, so a sweep that is due would be requested over and over.
-		dueAt = 0
+		return 0
 	}
-	e.tables.SetHead(b, dueAt)
+	dueAt := earlier(h.nextLeaseExpiry, h.sweepAt)
+	if h.compactTo != 0 {
+		dueAt = earlier(dueAt, h.compactAt)
+	}
+	return dueAt
+}
+
+// earlier returns the earlier of two times. 0 means never.
+func earlier(a, b int64) int64 {
+	if a == 0 || b == 0 {
+		return max(a, b)
+	}
+	return min(a, b)
 }
 
 // currentRevision returns the revision, including the changes that the operation has made so far.
@@ -112,28 +140,6 @@ func (e *etcd) header() *pb.ResponseHeader { return Header(e.tables.ID(), e.curr
 func Header(id uint64, revision int64) *pb.ResponseHeader {
 	return &pb.ResponseHeader{ClusterId: id, MemberId: id, Revision: revision, RaftTerm: 1}
 }
-
-// Settings are the limits of a virtual etcd. In a request, a field that is 0 keeps its current value.
-type Settings struct {
-	// MaxBytes limits the total size of keys, values and history.
-	MaxBytes int64 `json:"max_bytes"`
-	// MaxRequestBytes limits the size of a write request.
-	MaxRequestBytes int64 `json:"max_request_bytes"`
-	// MaxWatches limits the number of watches at each node.
-	MaxWatches int64 `json:"max_watches"`
-	// MaxRate limits the calls per second at each node.
-	MaxRate          int64         `json:"max_rate"`
-	ProgressInterval time.Duration `json:"progress_interval_ns"`
-}
-
-// Defaults are the settings of a new virtual etcd.
-var Defaults = Settings{MaxBytes: 2 << 30, MaxRequestBytes: 3 << 19, MaxWatches: 10_000, MaxRate: 100_000, ProgressInterval: 5 * time.Second}
-
-// Limits of Settings.
-const (
-	RequestBytesMax     = 4 << 20
-	ProgressIntervalMin = 100 * time.Millisecond
-)
 
 // reader decodes varints. It returns 0 once the input is exhausted.
 type reader []byte

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 
@@ -80,21 +79,6 @@ func (e *etcd) runCreate(q *Creation) (*Info, error) {
 		e.loading = 1
 	}
 	return e.runConfigure(&q.Settings)
-}
-
-func (e *etcd) runConfigure(q *Settings) (*Info, error) {
-	s := Settings{cmp.Or(q.MaxBytes, e.MaxBytes), cmp.Or(q.MaxRequestBytes, e.MaxRequestBytes), cmp.Or(q.MaxWatches, e.MaxWatches),
-		cmp.Or(q.MaxRate, e.MaxRate), cmp.Or(q.ProgressInterval, e.ProgressInterval)}
-	switch {
-	case min(s.MaxBytes, s.MaxRequestBytes, s.MaxWatches, s.MaxRate) < 0:
-		return nil, status.Error(codes.InvalidArgument, "a limit cannot be negative")
-	case s.MaxRequestBytes > RequestBytesMax:
-		return nil, status.Errorf(codes.InvalidArgument, "a request can have at most %d MiB", RequestBytesMax>>20)
-	case s.ProgressInterval < ProgressIntervalMin:
-		return nil, status.Errorf(codes.InvalidArgument, "the interval of progress must be at least %v", ProgressIntervalMin)
-	}
-	e.Settings = s
-	return e.runDescribe(nil)
 }
 
 func (e *etcd) runDrop(*Nothing) (*Nothing, error) {

@@ -21,7 +21,7 @@ import (
 )
 
 // The operations. Their names must not change, because nodes of different releases exchange them. TxnOp chooses between
-// Txn and ReadTxn. KeepAlives was added in release 0.4.0, and DropIf in 0.5.0.
+// Txn and ReadTxn. KeepAlives was added in release 0.4.0, DropIf in 0.5.0, and Hold in 0.8.0.
 var (
 	Range      = define("range", readOnly, (*etcd).runRange)
 	Put        = define("put", quick, (*etcd).runPut)
@@ -29,6 +29,7 @@ var (
 	Txn        = define("txn", quick, (*etcd).runTxn)
 	ReadTxn    = define("readtxn", readOnly, (*etcd).runTxn)
 	Compact    = define("compact", quick|runsWhenFull, (*etcd).runCompact)
+	Hold       = define("hold", quick|runsWhenFull|anySize, (*etcd).runHold)
 	ReadEvents = define("events", readOnly, (*etcd).runEvents)
 
 	Grant      = define("grant", quick, (*etcd).runGrant)
@@ -223,9 +224,20 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 	oldHead := e.head
 	response, err := op.run(e, request)
 	if err == nil && (e.changeCount > 0 || e.head != oldHead) {
-		e.save()
+		e.finishWrite()
 	}
 	return response, err
+}
+
+// finishWrite saves the etcd after an operation that has changed it.
+func (e *etcd) finishWrite() {
+	changeCount := int(e.changeCount)
+	e.completeRevision()
+	if e.loading == 0 {
+		e.compactAutomatically()
+		e.sweepAfterWrite(changeCount)
+	}
+	e.save()
 }
 
 func newEtcd(env *commands.Env, key *keyspace.Key) *etcd {
@@ -233,7 +245,8 @@ func newEtcd(env *commands.Env, key *keyspace.Key) *etcd {
 		responseBytesLeft: limits.ProgramResultBytesMax, level: env.Level}
 }
 
-// Sweep revokes expired leases and removes compacted history. It returns false if the key is not a virtual etcd.
+// Sweep revokes expired leases, makes a planned compaction, and removes compacted history. It returns false if the key is
+// not a virtual etcd.
 func Sweep(env *commands.Env, key []byte) bool {
 	e := newEtcd(env, env.Space.Key(key))
 	if e.key.Kind() != keyspace.KindEtcd {
@@ -243,7 +256,8 @@ func Sweep(env *commands.Env, key []byte) bool {
 	oldHead := e.head
 	if e.loading == 0 {
 		e.endLeases()
-		e.sweepHistory()
+		e.compactAutomatically()
+		e.sweepHistory(sweptChangesMax)
 	}
 	if e.head != oldHead {
 		e.save()

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
-// This file runs operations outside a Raft group: on an empty etcd, and on an etcd that is being restored.
+// This file runs operations outside a Raft group: on an empty etcd, and on the stored head of an etcd.
 
 // oneKey is a keyspace.Source that has only the key of a virtual etcd, without the pages of its maps.
 type oneKey struct {
@@ -64,10 +64,7 @@ func RestoredValue(kind byte, value []byte, startRevision, increment int64) (byt
 	if keyspace.Kind(kind).Plain() != keyspace.KindEtcd {
 		return kind, value
 	}
-	source := oneKey{Key(Default), keyspace.Stored{Version: 1, Kind: keyspace.Kind(kind), Body: value}}
-	env := source.env()
-	e := newEtcd(env, env.Space.Key([]byte(source.name)))
-	e.open()
+	e := openStored(kind, value)
 	if e.loading != 0 {
 		return kind, value
 	}
@@ -79,10 +76,39 @@ func RestoredValue(kind byte, value []byte, startRevision, increment int64) (byt
 	e.compacted = e.revision
 	e.planSweep()
 	e.save()
-	for _, c := range env.Space.Changes() {
+	for _, c := range e.space.Changes() {
 		if !c.Page {
 			kind, value = byte(c.Kind), c.Body
 		}
 	}
 	return kind, value
+}
+
+// nearlyFullPercent is how full an etcd must be to get a warning.
+const nearlyFullPercent = 80
+
+// Usage is the size of a virtual etcd, with the settings that govern it.
+type Usage struct {
+	Name                           string
+	Bytes, MaxBytes, KeepRevisions int64
+}
+
+// NearlyFull returns the usage of the etcd in a stored record, and whether it deserves a warning. The result is false for
+// all other records. It reads no pages.
+func NearlyFull(key []byte, kind byte, value []byte) (Usage, bool) {
+	name, isEtcdKey := NameOf(string(key))
+	if !isEtcdKey || keyspace.Kind(kind).Plain() != keyspace.KindEtcd {
+		return Usage{}, false
+	}
+	e := openStored(kind, value)
+	return Usage{name, int64(e.tables.Bytes()), e.MaxBytes, e.KeepRevisions}, e.isFullerThan(nearlyFullPercent)
+}
+
+// openStored opens the head of a stored etcd.
+func openStored(kind byte, value []byte) *etcd {
+	source := oneKey{Key(Default), keyspace.Stored{Version: 1, Kind: keyspace.Kind(kind), Body: value}}
+	env := source.env()
+	e := newEtcd(env, env.Space.Key([]byte(source.name)))
+	e.open()
+	return e
 }

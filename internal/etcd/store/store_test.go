@@ -280,7 +280,7 @@ func TestManyPutsAreCheckedQuickly(t *testing.T) {
 	n := 0
 	q := threeLevelTxn(func() *pb.RequestOp { n++; return putOp(&pb.PutRequest{Key: fmt.Appendf(nil, "%06d", n)}) })
 	var err error
-	if cpuTime := cputime.Measure(func() { _, err = checkTxn(q, txnOpsMax) }); err != nil || cpuTime > 15*time.Second {
+	if cpuTime := cputime.Measure(func() { _, err = checkTxn(q, txnOpsDefault, 0 /* depth */) }); err != nil || cpuTime > 15*time.Second {
 		t.Errorf("%d puts are checked in %v: %v", n, cpuTime, err)
 	}
 }

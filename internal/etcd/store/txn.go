@@ -15,9 +15,6 @@ import (
 // evaluates the compares, and checks that the selected operations can run. runBranches runs them. As in etcd, nested
 // compares see the keys as they were before the outermost transaction.
 
-// txnOpsMax is etcd's limit on the number of compares, and on the number of operations in a branch.
-const txnOpsMax = 128
-
 // TxnOp returns the operation for a transaction. A read-only transaction does not go through the log.
 func TxnOp(q *pb.TxnRequest) Op[pb.TxnRequest, pb.TxnResponse] {
 	if txnReads(q) {
@@ -48,7 +45,7 @@ func txnPuts(q *pb.TxnRequest) bool {
 }
 
 func (e *etcd) runTxn(q *pb.TxnRequest) (*pb.TxnResponse, error) {
-	w, err := checkTxn(q, txnOpsMax)
+	w, err := checkTxn(q, int(e.TxnOpsLimit()), 0 /* depth */)
 	if err != nil {
 		return nil, err
 	}
@@ -63,96 +60,6 @@ func (e *etcd) runTxn(q *pb.TxnRequest) (*pb.TxnResponse, error) {
 	}
 	e.runBranches(q, a)
 	return a, nil
-}
-
-// writeSet holds the keys that some operations may write.
-type writeSet struct {
-	puts sortedKeys
-	// updates are the puts that keep the value or the lease, so their key must exist.
-	updates sortedKeys
-	deletes []keyRange
-	// changesKeyTwice is true if a key may be both put and deleted.
-	changesKeyTwice bool
-}
-
-// sortedKeys is a set of keys for binary search. Nested transactions can have a hundred thousand keys.
-type sortedKeys [][]byte
-
-func (keys sortedKeys) anyIn(s keyRange) bool {
-	i, _ := slices.BinarySearchFunc(keys, s.key, bytes.Compare)
-	return i < len(keys) && s.contains(keys[i])
-}
-
-func (keys *sortedKeys) add(otherKeys sortedKeys) {
-	if len(otherKeys) > 0 {
-		*keys = append(*keys, otherKeys...)
-		slices.SortFunc(*keys, bytes.Compare)
-	}
-}
-
-// conflictsWith reports whether w puts or deletes a key that the other set puts. As in etcd, it ignores open-ended
-// deletions, whose range has no upper bound.
-func (w *writeSet) conflictsWith(others *writeSet) bool {
-	return slices.ContainsFunc(others.puts, func(key []byte) bool { return w.puts.anyIn(keyRange{key: key}) }) ||
-		slices.ContainsFunc(w.deletes, func(s keyRange) bool { return !s.isOpenEnded() && others.puts.anyIn(s) })
-}
-
-func (w *writeSet) add(other *writeSet) {
-	w.puts.add(other.puts)
-	w.updates.add(other.updates)
-	w.deletes = append(w.deletes, other.deletes...)
-	w.changesKeyTwice = w.changesKeyTwice || other.changesKeyTwice
-}
-
-// checkTxn validates a transaction, and returns the keys that its branches may write. A branch must not put a key twice.
-// It may both put and delete a key only if the deletion is open-ended.
-func checkTxn(q *pb.TxnRequest, opsMax int) (allWrites writeSet, err error) {
-	ops := max(len(q.Compare), len(q.Success), len(q.Failure))
-	if ops > opsMax {
-		return allWrites, rpctypes.ErrGRPCTooManyOps
-	}
-	if slices.ContainsFunc(q.Compare, func(c *pb.Compare) bool { return len(c.Key) == 0 }) {
-		return allWrites, rpctypes.ErrGRPCEmptyKey
-	}
-	for _, branch := range [...][]*pb.RequestOp{q.Success, q.Failure} {
-		var earlierWrites writeSet
-		for _, op := range branch {
-			w, err := checkOp(op, opsMax-ops)
-			if err != nil {
-				return allWrites, err
-			}
-			if earlierWrites.conflictsWith(&w) || w.conflictsWith(&earlierWrites) || slices.ContainsFunc(earlierWrites.deletes, w.updates.anyIn) {
-				return allWrites, rpctypes.ErrGRPCDuplicateKey
-			}
-			if slices.ContainsFunc(earlierWrites.deletes, w.puts.anyIn) || slices.ContainsFunc(w.deletes, earlierWrites.puts.anyIn) {
-				earlierWrites.changesKeyTwice = true
-			}
-			earlierWrites.add(&w)
-		}
-		allWrites.add(&earlierWrites)
-	}
-	return allWrites, nil
-}
-
-func checkOp(op *pb.RequestOp, opsMax int) (writeSet, error) {
-	switch op := op.GetRequest().(type) {
-	case *pb.RequestOp_RequestRange:
-		return writeSet{}, checkRange(op.RequestRange)
-	case *pb.RequestOp_RequestPut:
-		q := op.RequestPut
-		w := writeSet{puts: sortedKeys{q.Key}}
-		if q.IgnoreValue || q.IgnoreLease {
-			w.updates = sortedKeys{q.Key}
-		}
-		return w, checkPut(q)
-	case *pb.RequestOp_RequestDeleteRange:
-		q := op.RequestDeleteRange
-		return writeSet{deletes: []keyRange{{q.Key, q.RangeEnd}}}, checkDelete(q)
-	case *pb.RequestOp_RequestTxn:
-		return checkTxn(op.RequestTxn, opsMax)
-	}
-	// etcd returns this error for an empty operation.
-	return writeSet{}, rpctypes.ErrGRPCKeyNotFound
 }
 
 func branchOf(q *pb.TxnRequest, a *pb.TxnResponse) []*pb.RequestOp {

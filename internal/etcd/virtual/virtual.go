@@ -263,6 +263,7 @@ func (e Etcd) keepEachAlive(ctx context.Context, ids []int64) (*store.RenewalRes
 // EachPage reads a range page by page, at the revision of the first page. Only the first page has the correct header and
 // count.
 func (e Etcd) EachPage(ctx context.Context, q *pb.RangeRequest, visit func(*pb.RangeResponse) error) error {
+	holdAt := time.Now().Add(holdAfter)
 	for id := uint64(0); ; {
 		a, err := Call(ctx, e, store.Range, q)
 		if err != nil {
@@ -278,6 +279,26 @@ func (e Etcd) EachPage(ctx context.Context, q *pb.RangeRequest, visit func(*pb.R
 		id = a.Header.GetClusterId()
 		q = nextPageRequest(q, a)
 		e = e.WithRetries()
+		if time.Now().After(holdAt) {
+			e.holdHistory(ctx)
+			holdAt = time.Now().Add(holdEvery)
+		}
+	}
+}
+
+// A read of several pages postpones automatic compactions once it has taken holdAfter, and again each holdEvery.
+const (
+	holdAfter = time.Second
+	holdEvery = store.HoldMs * time.Millisecond / 3
+)
+
+// holdHistory keeps an etcd that compacts itself from doing so during a long read. It ignores errors, because at worst
+// the read finds its revision compacted.
+func (e Etcd) holdHistory(ctx context.Context) {
+	// The reader's memory holds its pages, and must not be offered for these small responses.
+	e.memory = nil
+	if info, err := e.Describe(ctx); err == nil && info.KeepRevisions != 0 {
+		_, _ = Call(ctx, e, store.Hold, new(store.Nothing))
 	}
 }
 

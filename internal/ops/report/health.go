@@ -58,6 +58,7 @@ func Judge(s *flotillav1.ClusterStatus, now time.Time) Health {
 	j.checkReadiness()
 	j.addReported()
 	j.checkGroupSpace()
+	j.checkEtcds()
 	for _, n := range s.GetNodes() {
 		j.checkVitals(n)
 	}

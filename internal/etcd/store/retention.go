@@ -1,0 +1,75 @@
+package store
+
+// An etcd with Settings.KeepRevisions compacts itself. A write plans the compaction, and a later write or a sweep makes
+// it, so an idle etcd needs no timer. The delay lets a client finish a read, and start a watch at its revision. If the
+// etcd runs short of space, there is no delay, because a refused write does more harm than a repeated read.
+
+const (
+	// compactAfterMs is how long a revision can still be read after it has become too old.
+	compactAfterMs = 5000
+	// HoldMs is how long Hold postpones automatic compactions.
+	HoldMs = 30_000
+	// A compaction is planned once the history exceeds KeepRevisions by 1/retentionSlack. This spares an etcd with few
+	// writes a sweep for each of them.
+	retentionSlack = 8
+	// tightPercent is how full an etcd must be to compact without delay. It is below nearlyFullPercent, so that there is
+	// a warning only if compactions do not help.
+	tightPercent = 75
+)
+
+// retention is the state of automatic compaction.
+type retention struct {
+	// compactTo is the revision of the planned compaction, or 0 if none is planned.
+	compactTo int64
+	// compactAt is the earliest time for a compaction, in Unix milliseconds.
+	compactAt int64
+}
+
+// compactAutomatically plans or makes a compaction after a write or in a sweep. The write's revision must be complete.
+func (e *etcd) compactAutomatically() {
+	if e.KeepRevisions == 0 {
+		e.retention = retention{}
+		return
+	}
+	oldestKept := e.revision - e.KeepRevisions
+	switch {
+	case e.isTight():
+		e.compacted = max(e.compacted, oldestKept)
+		e.compactTo = 0
+	case e.compactAt <= e.now:
+		// KeepRevisions may have been raised since the plan.
+		e.compacted = max(e.compacted, min(e.compactTo, oldestKept))
+		e.compactTo = 0
+	}
+	e.planSweep()
+	if e.compactTo == 0 && oldestKept-e.compacted > e.KeepRevisions/retentionSlack {
+		e.compactTo = oldestKept
+		e.compactAt = max(e.compactAt, e.now+compactAfterMs)
+	}
+}
+
+// sweepAfterWrite lets a write with changeCount changes remove more history than it has added. Sweeps alone run about ten
+// times a second, and would fall behind a busy writer.
+func (e *etcd) sweepAfterWrite(changeCount int) {
+	if e.KeepRevisions == 0 {
+		return
+	}
+	if e.isTight() {
+		e.sweepAt = min(e.sweepAt, e.now)
+	}
+	e.sweepHistory(sweptChangesMax + 2*changeCount)
+}
+
+func (e *etcd) isTight() bool { return e.isFullerThan(tightPercent) }
+
+func (e *etcd) isFullerThan(percent float64) bool {
+	return float64(e.tables.Bytes()) > percent/100*float64(e.MaxBytes)
+}
+
+// runHold postpones automatic compactions for a long read, unless the etcd runs short of space.
+func (e *etcd) runHold(*Nothing) (*Nothing, error) {
+	if e.KeepRevisions != 0 {
+		e.compactAt = e.now + HoldMs
+	}
+	return new(Nothing), nil
+}
