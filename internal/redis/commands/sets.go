@@ -1,10 +1,13 @@
 package commands
 
 import (
+	"cmp"
 	"math"
+	"slices"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
 func setFamily() family {
@@ -27,6 +30,24 @@ func membersOf(s *keyspace.Set) [][]byte {
 	s.Each(func(m []byte) bool {
 		members = append(members, m)
 		return true
+	})
+	return members
+}
+
+// sortIfIntegers sorts the members of a reply by value, in place, if they are few and all integers. Redis keeps such a
+// set in that order. It promises none, but programs and their tests have come to expect it of sets of IDs.
+func sortIfIntegers(members [][]byte) [][]byte {
+	isNoInteger := func(member []byte) bool {
+		_, isInteger := syntax.ParseInt(member)
+		return !isInteger
+	}
+	if len(members) > setCompactMax || slices.ContainsFunc(members, isNoInteger) {
+		return members
+	}
+	slices.SortFunc(members, func(a, b []byte) int {
+		x, _ := syntax.ParseInt(a)
+		y, _ := syntax.ParseInt(b)
+		return cmp.Compare(x, y)
 	})
 	return members
 }
@@ -60,7 +81,7 @@ func runSMIsMember(c *Call) {
 func runSCard(c *Call) { c.answerInt(c.set(1).Len()) }
 func runSMembers(c *Call) {
 	if s := c.set(1); !c.mustRunAlone(s.Len()) {
-		c.answer(reply.BulkSet(membersOf(s)))
+		c.answer(reply.BulkSet(sortIfIntegers(membersOf(s))))
 	}
 }
 
@@ -74,7 +95,11 @@ func runSPop(c *Call) {
 	if hasCount {
 		n = c.nonNegativeArg(2, errNotPositive)
 	}
-	popped := c.set(1).Pop(c.Random, int(min(n, math.MaxInt)))
+	s := c.set(1)
+	popped := s.Pop(c.Random, int(min(n, math.MaxInt)))
+	if s.Len() == 0 {
+		sortIfIntegers(popped)
+	}
 	if hasCount {
 		c.answer(reply.BulkSet(popped))
 	} else {
@@ -101,6 +126,10 @@ func runSRandMember(c *Call) {
 	}
 	n, _ := c.randomCount("")
 	s := c.set(1)
+	if n >= s.Len() {
+		c.answer(reply.Bulks(sortIfIntegers(membersOf(s))))
+		return
+	}
 	if n >= 0 {
 		c.answer(reply.Bulks(c.sample(s, n)))
 		return
@@ -135,6 +164,11 @@ func runSMove(c *Call) {
 
 func runSScan(c *Call) {
 	c.scan(keyspace.KindSet, func(k *keyspace.Key, cursor uint64, count int, add func(name []byte, values ...[]byte)) uint64 {
-		return k.Set().Scan(cursor, count, func(member []byte) { add(member) })
+		var page [][]byte
+		next := k.Set().Scan(cursor, count, func(member []byte) { page = append(page, member) })
+		for _, member := range sortIfIntegers(page) {
+			add(member)
+		}
+		return next
 	})
 }

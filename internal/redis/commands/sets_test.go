@@ -99,6 +99,30 @@ func TestRandomMembersLikeRedis(t *testing.T) {
 		srandmember s x`)
 }
 
+// TestSetsOfIntegersAreSortedLikeRedis adds the members out of order. The last set is large enough to have pages.
+func TestSetsOfIntegersAreSortedLikeRedis(t *testing.T) {
+	var large strings.Builder
+	for i := range setCompactMax {
+		large.WriteString(" " + strconv.FormatInt(1e18+int64(i*7%setCompactMax), 10))
+	}
+	likeRedis(t, `
+		sadd a 10 -3 2 9223372036854775807 0
+		sadd b 7 2 10 -9223372036854775808
+		smembers a
+		sscan a 0
+		srandmember a 5
+		srandmember a 6
+		sinter a b
+		sunion b a
+		sdiff a b
+		sunionstore c b a
+		smembers c
+		spop c 100
+		sadd d`+large.String()+`
+		smembers d
+		sscan d 0 match *7`)
+}
+
 // The sets hold a few integers, because Redis returns only such sets in a defined order.
 func TestSetAlgebraLikeRedis(t *testing.T) {
 	likeRedis(t, `
