@@ -278,7 +278,7 @@ func runLog(j *job) {
 		j.reply(reply.OK())
 		return
 	}
-	entriesMax, _ := syntax.ParseInt([]byte(j.c.server.settings.get(findSetting(allSettings(), []byte(aclLogMaxSetting)))))
+	entriesMax := j.c.server.settings.number(aclLogMaxSetting)
 	entries := reply.Array()
 	for _, e := range record.Refusals[:max(0, min(count, entriesMax, int64(len(record.Refusals))))] {
 		age := max(0, time.Since(time.Unix(0, e.LastNs))).Round(time.Millisecond)

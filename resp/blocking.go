@@ -70,7 +70,11 @@ func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 	w.disconnected, stop = j.c.input.watch()
 	j.c.server.blocked.join(w)
 	j.c.reviewIfChanged()
+	// A worker may send its name together with its first BLPOP, and others look for it in CLIENT LIST.
+	j.c.updateProfile(j.cmd)
+	j.c.profile.setBlocked(true)
 	r := j.wait(w, timeout)
+	j.c.profile.setBlocked(false)
 	stop()
 	// One large stream entry may wake many readers. If the reply does not fit, read it again under admission control.
 	if size := r.Bytes(); w.call.cmd.Reads() && size > j.c.owner.Allowance() && !j.c.owner.Fits(size) {

@@ -189,7 +189,7 @@ func (j *job) clientFilter(args [][]byte) (matches func(*conn) bool, ok bool) {
 		ids := make(map[uint64]bool)
 		for _, a := range args[1:] {
 			id, ok := syntax.ParseInt(a)
-			if !ok || id <= 0 {
+			if !ok {
 				return nil, j.failed("ERR Invalid client ID")
 			}
 			ids[uint64(id)] = true

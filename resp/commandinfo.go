@@ -17,13 +17,15 @@ func commandCommand() *command {
 		newCommand("command|docs", "Describe commands for people", 0, withLargeReply(runCommandDocs)),
 		newCommand("command|list", "Names of the commands", 0, withLargeReply(runCommandList)),
 		newCommand("command|getkeys", "Keys in a command", 0, runCommandGetKeys),
+		newCommand("command|getkeysandflags", "Keys in a command, and how it uses them", 0, runCommandGetKeysAndFlags),
 		newCommand("command|help", "Describe COMMAND's subcommands", 0, help(
 			"(no subcommand)", "    Describe every command.",
 			"COUNT", "    Count the commands.",
 			"LIST", "    List the names of the commands.",
 			"INFO [<name> ...]", "    Return the arity, flags and key positions of commands.",
 			"DOCS [<name> ...]", "    Return the summaries of commands.",
-			"GETKEYS <command> [<argument> ...]", "    Return the arguments that are keys.")),
+			"GETKEYS <command> [<argument> ...]", "    Return the arguments that are keys.",
+			"GETKEYSANDFLAGS <command> [<argument> ...]", "    Like GETKEYS, and say how the command uses each key.")),
 	)
 }
 
@@ -174,44 +176,57 @@ func runCommandList(j *job) {
 			category := "@" + strings.ToLower(string(value))
 			matches = func(c *command) bool { return strings.Contains(c.Categories+" ", category+" ") }
 		case syntax.IsWord(args[1], "pattern"):
-			matches = func(c *command) bool { return glob.Match(value, []byte(c.Name)) }
+			matches = func(c *command) bool { return glob.Match(lowerOf(value), []byte(c.Name)) }
 		default:
 			j.fail(errSyntax)
 			return
 		}
 	}
 	names := [][]byte{}
-	for _, c := range j.c.commands.all {
+	j.c.commands.forEach(func(c *command) {
 		if matches(c) {
 			names = append(names, []byte(c.Name))
 		}
-		for _, s := range c.subcommands {
-			if len(j.args) > 2 && matches(s) {
-				names = append(names, []byte(s.Name))
-			}
-		}
-	}
+	})
 	j.reply(reply.Bulks(names))
 }
 
 func runCommandGetKeys(j *job) {
+	if c, keyPositions := keysOfCall(j); c != nil {
+		j.reply(reply.Bulks(argsAt(j.args[2:], keyPositions)))
+	}
+}
+
+func runCommandGetKeysAndFlags(j *job) {
+	c, _ := keysOfCall(j)
+	if c == nil {
+		return
+	}
+	args := j.args[2:]
+	var list reply.Builder
+	for _, key := range c.AppendKeys(nil, args) {
+		list.Add(reply.Array(reply.Bulk(args[key.At]), wordsReply(c.FlagsOf(key))))
+	}
+	j.reply(list.Reply(reply.KindArray))
+}
+
+// keysOfCall returns the command that follows COMMAND GETKEYS, and the positions of its keys. If the command is nil, the
+// reply is an error.
+func keysOfCall(j *job) (*command, []int) {
 	args := j.args[2:]
 	c, _ := j.c.commands.lookup(args)
-	switch topCommand := j.c.commands.find(args[0]); {
-	case topCommand == nil:
-		j.fail("ERR Invalid command specified")
-		return
-	case c == nil:
+	switch {
+	case c == nil && catalog.Find(args) != nil && j.c.commands.find(args[0]) != nil:
 		j.fail("ERR Invalid number of arguments specified for command")
-		return
+	case c == nil:
+		j.fail("ERR Invalid command specified")
 	case c.Keys[0] == 0 && c.FindKeys == nil:
 		j.fail("ERR The command has no key arguments")
-		return
-	}
-	keyPositions, ok := c.KeysOf(args)
-	if !ok && !c.Has("no_mandatory_keys") {
+	default:
+		if keyPositions, ok := c.KeysOf(args); ok || c.Has("no_mandatory_keys") {
+			return c, keyPositions
+		}
 		j.fail("ERR Invalid arguments specified for command")
-		return
 	}
-	j.reply(reply.Bulks(argsAt(args, keyPositions)))
+	return nil, nil
 }

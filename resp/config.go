@@ -2,8 +2,10 @@ package resp
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyevents"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -27,28 +29,47 @@ func parameters() []parameter {
 	const (
 		needsRestart = "this cannot be changed while the node runs"
 		neverEvicts  = "no keys are ever evicted"
+		onMajority   = "each write is on a majority of its nodes"
+		followsNode  = "the memory of clients follows from --memory"
 	)
 	constant := func(v string) func(*Server) string {
 		return func(*Server) string { return v }
 	}
+	// Parameters that name files, such as dir, are missing on purpose. A job that copies dump.rdb should fail.
 	return []parameter{
+		{"acl-pubsub-default", constant("resetchannels"), "new users have no channels"},
+		{"aclfile", constant(""), errImmutable},
 		// Writes are always synced, whatever the client sets for appendfsync or appendonly.
 		{"appendfsync", constant("always"), ""},
 		{"appendonly", constant("yes"), ""},
+		{"client-output-buffer-limit", constant(fmt.Sprintf("normal 0 0 0 slave 0 0 0 pubsub %d %d 60", inboxBytesMax, inboxBytesSoft)), followsNode},
+		{"cluster-enabled", constant("no"), errImmutable},
+		{"daemonize", constant("no"), errImmutable},
 		{"databases", constant(strconv.Itoa(keyname.DatabaseCount)), errImmutable},
+		{"enable-debug-command", constant("no"), errImmutable},
+		{"enable-module-command", constant("no"), errImmutable},
+		{"io-threads", constant("1"), errImmutable},
 		{"maxclients", func(s *Server) string { return itoa(int64(s.options.MaxClients)) }, needsRestart},
 		{"maxmemory", constant("0"), neverEvicts},
+		{"maxmemory-clients", constant("0"), followsNode},
 		{"maxmemory-policy", constant("noeviction"), neverEvicts},
-		{"min-replicas-to-write", constant("0"), "each write is on a majority of its nodes"},
+		{"min-replicas-to-write", constant("0"), onMajority},
+		{"min-slaves-to-write", constant("0"), onMajority},
 		{keyevents.Name, enabledNotifications,
 			"the only events are del (g) and expired (x), with K and E, until you upgrade all nodes and run flotilla upgrade finish"},
+		{"port", func(s *Server) string { return strconv.Itoa(s.tcpPort()) }, needsRestart},
 		{"proto-max-bulk-len", func(s *Server) string { return itoa(int64(limits.StringBytesMaxAt(s.level()))) }, "the largest size of values is fixed"},
+		{"replicaof", constant(""), errImmutable},
 		{"requirepass", func(s *Server) string { return s.options.Password }, needsRestart},
 		{"save", constant(""), ""},
-		{"tcp-keepalive", constant("15"), needsRestart},
+		{"slaveof", constant(""), errImmutable},
+		{"tcp-keepalive", constant("15"), ""},
 		{"timeout", func(s *Server) string { return itoa(int64(s.options.IdleTimeout.Seconds())) }, needsRestart},
 	}
 }
+
+// finderValues has the parameters whose values differ at the finder port, which looks like a Redis Cluster.
+var finderValues = map[string]string{"databases": "1", "cluster-enabled": "yes"}
 
 func enabledNotifications(s *Server) string {
 	if !s.feed.available() {
@@ -71,6 +92,9 @@ func (p *parameter) refusalReason(s *Server, value string) string {
 	}
 	sizeBytes, isSize := parseBytes(value)
 	if p.fixedReason == "" || value == current {
+		return ""
+	}
+	if p.name == "maxmemory-policy" && strings.EqualFold(value, current) {
 		return ""
 	}
 	if isSize && strconv.FormatUint(sizeBytes, 10) == current {
@@ -105,9 +129,8 @@ func runConfigGet(j *job) {
 		}
 	}
 	for _, p := range parameters() {
-		if p.name == "databases" && j.c.finder != nil {
-			// Redis Cluster has only one database.
-			p.value = func(*Server) string { return "1" }
+		if value, differs := finderValues[p.name]; differs && j.c.finder != nil {
+			p.value = func(*Server) string { return value }
 		}
 		addIfMatches(p.name, func() string { return p.value(j.c.server) })
 	}
@@ -128,7 +151,7 @@ func lowerOf(b []byte) []byte {
 func runConfigSet(j *job) {
 	pairs := j.args[2:]
 	if len(pairs)%2 != 0 {
-		j.fail(wrongArity("config|set"))
+		j.fail(errSyntax)
 		return
 	}
 	params := parameters()

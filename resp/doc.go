@@ -178,7 +178,8 @@
 //   - A header and a bulk string must end with CR LF. Redis accepts any two bytes.
 //   - Keys have 1 to 65,535 bytes. In databases other than 0, the maximum is 10 bytes less. Any other name
 //     reads as a missing key.
-//   - HELLO, AUTH, ACL SETUSER, ACL DELUSER, CLIENT REPLY and SUBSCRIBE are not allowed inside MULTI.
+//   - HELLO, AUTH, ACL SETUSER, ACL DELUSER, CLIENT REPLY, MONITOR and the commands that subscribe or unsubscribe are not
+//     allowed inside MULTI.
 //   - SCAN returns at most 10,240 keys at a time, and KEYS up to 64 MiB.
 //   - CONFIG SET refuses what would change a guarantee. It keeps the settings that only tune Redis, see settings.go.
 package resp

@@ -38,13 +38,16 @@ func infoSections() []infoSection {
 		{name: "Stats", lines: statsLines},
 		{name: "Replication", lines: replicationLines},
 		{name: "CPU", lines: cpuLines},
-		{name: "Modules", lines: func(*Server) []string { return nil }},
+		{name: "Modules", lines: noLines},
 		{name: "Commandstats", lines: commandStatsLines, isOptional: true},
 		{name: "Errorstats", lines: errorStatsLines},
+		{name: "Latencystats", lines: noLines, isOptional: true},
 		{name: "Cluster", lines: clusterLines},
 		{name: "Keyspace", lines: func(s *Server) []string { return keyspaceLines(s, nil) }, finderLines: keyspaceLines},
 	}
 }
+
+func noLines(*Server) []string { return nil }
 
 // finderReplacements maps a line of INFO to the line that replaces it at the finder port.
 var finderReplacements = map[string]string{"redis_mode:standalone": "redis_mode:cluster", "cluster_enabled:0": "cluster_enabled:1"}
@@ -73,7 +76,7 @@ func (section *infoSection) linesFor(c *conn) []string {
 	if c.finder != nil && section.finderLines != nil {
 		return section.finderLines(c.server, c.roster())
 	}
-	return section.lines(c.server)
+	return append(section.lines(c.server), constantLines(section.name)...)
 }
 
 // selectsSection reports whether the arguments of INFO select a section. No arguments select all but the optional ones.
@@ -93,10 +96,7 @@ func selectsSection(args [][]byte, section infoSection) bool {
 func serverLines(s *Server) []string {
 	uptime := time.Since(s.stats.started)
 	info := identityOf(s.options.Backend)
-	port := 0
-	if tcp, ok := s.options.Listener.Addr().(*net.TCPAddr); ok {
-		port = tcp.Port
-	}
+	hz := s.settings.number(hzSetting)
 	return []string{
 		"redis_version:" + redisVersion,
 		"flotilla_version:" + s.options.Version,
@@ -105,21 +105,29 @@ func serverLines(s *Server) []string {
 		fmt.Sprintf("arch_bits:%d", 32<<(^uint(0)>>63)),
 		fmt.Sprintf("process_id:%d", os.Getpid()),
 		"run_id:" + finder.RunID(info.ClusterID, info.NodeID),
-		fmt.Sprintf("tcp_port:%d", port),
+		fmt.Sprintf("tcp_port:%d", s.tcpPort()),
 		fmt.Sprintf("server_time_usec:%d", s.now().UnixMicro()),
 		fmt.Sprintf("uptime_in_seconds:%d", int64(uptime.Seconds())),
 		fmt.Sprintf("uptime_in_days:%d", int64(uptime.Hours()/24)),
-		"config_file:",
+		fmt.Sprintf("hz:%d", hz),
+		fmt.Sprintf("configured_hz:%d", hz),
 		"flotilla_cluster_id:" + info.ClusterID,
 		fmt.Sprintf("flotilla_node_id:%d", info.NodeID),
 		"flotilla_node_name:" + info.NodeName,
 	}
 }
 
+// tcpPort returns the number of the Redis port, or 0 if the listener has none.
+func (s *Server) tcpPort() int {
+	if tcp, ok := s.options.Listener.Addr().(*net.TCPAddr); ok {
+		return tcp.Port
+	}
+	return 0
+}
+
 func clientLines(s *Server) []string {
 	return []string{
 		fmt.Sprintf("connected_clients:%d", s.Stats().Clients),
-		"cluster_connections:0",
 		fmt.Sprintf("maxclients:%d", s.options.MaxClients),
 		fmt.Sprintf("blocked_clients:%d", s.blocked.blockedCount()),
 		fmt.Sprintf("tracking_clients:%d", s.trackers.ClientCount()),
@@ -128,19 +136,33 @@ func clientLines(s *Server) []string {
 
 // memoryLines describes the memory of the node's process, not the data set, which is on disk.
 func memoryLines(s *Server) []string {
-	heapBytes, totalBytes := usedMemory()
-	_, _, peak := process.Usage()
+	heapBytes, totalBytes, peakBytes := usedMemory()
+	scriptCount, scriptBytes := s.scripts.Size()
+	unusedRatio := float64(totalBytes) / float64(max(heapBytes, 1))
+	unusedBytes := int64(totalBytes) - int64(heapBytes)
 	lines := []string{
-		fmt.Sprintf("mem_fragmentation_ratio:%.2f", float64(totalBytes)/float64(max(heapBytes, 1))),
+		fmt.Sprintf("used_memory_peak_perc:%.2f%%", 100*float64(heapBytes)/float64(max(peakBytes, 1))),
+		fmt.Sprintf("used_memory_overhead:%d", heapBytes),
+		fmt.Sprintf("used_memory_scripts_eval:%d", scriptBytes),
+		fmt.Sprintf("number_of_cached_scripts:%d", scriptCount),
+		fmt.Sprintf("allocator_allocated:%d", heapBytes),
+		fmt.Sprintf("allocator_active:%d", totalBytes),
+		fmt.Sprintf("allocator_resident:%d", totalBytes),
+		fmt.Sprintf("allocator_frag_ratio:%.2f", unusedRatio),
+		fmt.Sprintf("allocator_frag_bytes:%d", unusedBytes),
+		fmt.Sprintf("mem_fragmentation_ratio:%.2f", unusedRatio),
+		fmt.Sprintf("mem_fragmentation_bytes:%d", unusedBytes),
 		fmt.Sprintf("mem_clients_normal:%d", s.pool.held.Load()),
-		"maxmemory_policy:noeviction",
-		"mem_allocator:go",
-		"active_defrag_running:0",
 	}
 	for _, size := range []struct {
 		name  string
 		bytes uint64
-	}{{"used_memory", heapBytes}, {"used_memory_rss", totalBytes}, {"used_memory_peak", max(peak, totalBytes)}, {"maxmemory", 0}} {
+	}{
+		{"used_memory", heapBytes}, {"used_memory_rss", totalBytes}, {"used_memory_peak", peakBytes},
+		{"used_memory_scripts", uint64(scriptBytes)},
+		// Without maxmemory, programs compare used_memory with this field. So it has the limit of the process.
+		{"total_system_memory", uint64(s.pool.gate.Budget().Bytes)},
+	} {
 		lines = append(lines, fmt.Sprintf("%s:%d", size.name, size.bytes), size.name+"_human:"+humanBytes(size.bytes))
 	}
 	return lines
@@ -160,26 +182,14 @@ func humanBytes(n uint64) string {
 	return fmt.Sprintf("%.2f%c", size, "KMGTP"[unit])
 }
 
-// persistenceLines reports no unsaved changes, because a write is on disk before it is acknowledged.
 func persistenceLines(s *Server) []string {
-	return []string{
-		"loading:0",
-		"async_loading:0",
-		"rdb_changes_since_last_save:0",
-		"rdb_bgsave_in_progress:0",
-		fmt.Sprintf("rdb_last_save_time:%d", s.now().Unix()),
-		"rdb_last_bgsave_status:ok",
-		"aof_enabled:1",
-		"aof_rewrite_in_progress:0",
-		"aof_rewrite_scheduled:0",
-		"aof_last_bgrewrite_status:ok",
-		"aof_last_write_status:ok",
-	}
+	return []string{fmt.Sprintf("rdb_last_save_time:%d", s.now().Unix())}
 }
 
 func statsLines(s *Server) []string {
 	stats := s.Stats()
 	pubsubStats := s.pubsub.Stats()
+	trackedKeys, trackedPrefixes := s.trackers.Size()
 	now := time.Now()
 	kbps := func(r *rate) float64 { return float64(r.current(now)) / 1024 }
 	return []string{
@@ -191,15 +201,13 @@ func statsLines(s *Server) []string {
 		fmt.Sprintf("instantaneous_input_kbps:%.2f", kbps(&s.stats.received)),
 		fmt.Sprintf("instantaneous_output_kbps:%.2f", kbps(&s.stats.sent)),
 		fmt.Sprintf("rejected_connections:%d", stats.Rejected),
-		"evicted_keys:0",
-		"evicted_clients:0",
 		fmt.Sprintf("keyspace_hits:%d", s.stats.hits.Load()),
 		fmt.Sprintf("keyspace_misses:%d", s.stats.misses.Load()),
 		fmt.Sprintf("pubsub_channels:%d", pubsubStats.Channels),
 		fmt.Sprintf("pubsub_patterns:%d", pubsubStats.Patterns),
 		fmt.Sprintf("pubsubshard_channels:%d", pubsubStats.ShardChannels),
-		"latest_fork_usec:0",
-		"total_forks:0",
+		fmt.Sprintf("tracking_total_keys:%d", trackedKeys),
+		fmt.Sprintf("tracking_total_prefixes:%d", trackedPrefixes),
 		fmt.Sprintf("total_error_replies:%d", s.stats.errors.count()),
 		fmt.Sprintf("flotilla_protocol_errors:%d", stats.ProtocolErrors),
 	}
@@ -212,8 +220,7 @@ func cpuLines(*Server) []string {
 
 func replicationLines(s *Server) []string {
 	info := identityOf(s.options.Backend)
-	return []string{"role:master", "connected_slaves:0", "master_failover_state:no-failover", "master_replid:" + finder.RunID(info.ClusterID, info.NodeID),
-		"master_repl_offset:0", "second_repl_offset:-1", "repl_backlog_active:0"}
+	return []string{"role:master", "connected_slaves:0", "master_failover_state:no-failover", "master_replid:" + finder.RunID(info.ClusterID, info.NodeID)}
 }
 
 func clusterLines(*Server) []string { return []string{"cluster_enabled:0"} }
@@ -265,10 +272,13 @@ func errorStatsLines(s *Server) (lines []string) {
 	return lines
 }
 
-// usedMemory returns the bytes of objects on the heap, and all memory that the node has from the system now.
-func usedMemory() (heapBytes, totalBytes uint64) {
+// usedMemory returns the bytes of objects on the heap, all memory that the node has from the system now, and the most
+// that it has had.
+func usedMemory() (heapBytes, totalBytes, peakBytes uint64) {
 	sample := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/total:bytes"},
 		{Name: "/memory/classes/heap/released:bytes"}}
 	metrics.Read(sample)
-	return sample[0].Value.Uint64(), sample[1].Value.Uint64() - sample[2].Value.Uint64()
+	totalBytes = sample[1].Value.Uint64() - sample[2].Value.Uint64()
+	_, _, peakBytes = process.Usage()
+	return sample[0].Value.Uint64(), totalBytes, max(peakBytes, totalBytes)
 }

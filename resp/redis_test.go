@@ -615,6 +615,10 @@ var sameAsRedis = []struct{ name, script string }{
 		latency latest
 		latency history foo
 		latency reset
+		latency graph foo
+		bgsave now
+		bgsave schedule now
+		client list id 0
 		memory usage none
 		memory usage none foo 5
 		memory usage none samples a
@@ -718,6 +722,15 @@ var sameAsRedis = []struct{ name, script string }{
 		config set maxmemory-samples 0
 		config set maxmemory-samples 5.5
 		config set maxmemory 0mb
+		config set maxmemory-policy NoEviction
+		config set hz 10 save
+		config set tcp-keepalive 60
+		config set min-slaves-to-write 0
+		config set cluster-enabled yes
+		config get cluster-enabled
+		config get slave-read-only
+		config get replicaof
+		config get acl-pubsub-default
 		config set loglevel loud
 		config set slowlog-max-len 0
 		slowlog len
@@ -742,6 +755,20 @@ var sameAsRedis = []struct{ name, script string }{
 		command getkeys foo bar
 		command getkeys get
 		command getkeys ping
+		command getkeys object foo
+		command getkeys object encoding
+		command getkeysandflags foo bar
+		command getkeysandflags ping x
+		command getkeysandflags get a b
+		command getkeysandflags set a 1
+		command getkeysandflags set a 1 get
+		command getkeysandflags bitfield a get u8 0
+		command getkeysandflags bitfield a set u8 0 1
+		command getkeysandflags sort a store b
+		command getkeysandflags georadius a 1 1 1 m store b
+		command getkeysandflags eval x 2 a b
+		command getkeysandflags eval x 0
+		command list filterby pattern CLIENT|ID
 		command getkeys mset a 1 b 2
 		command getkeys del a b c
 		command docs nope

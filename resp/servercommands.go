@@ -54,19 +54,25 @@ func serverCommands() []*command {
 		newCommand("role", "Answer master: any node takes writes", 0, always(reply.Array(reply.Text("master"), reply.Int(0), reply.Array()))),
 		newCommand("lastsave", "Answer the time: all writes are on disk", 0, runLastSave),
 		newCommand("save", "Accepted: all writes are on disk", notInMulti, always(reply.OK())),
-		newCommand("bgsave", "Likewise", 0, always(reply.Status("Background saving started"))),
+		newCommand("bgsave", "Likewise", 0, runBackgroundSave),
 		newCommand("bgrewriteaof", "Likewise", 0, always(reply.Status("Background append only file rewriting started"))),
+		newCommand("lolwut", "Show the version", 0, runShowVersion),
 		aclCommand(),
 		newCommand("module", "There are no modules", 0, nil,
 			newCommand("module|list", "Modules: none", 0, always(reply.Array())),
+			newCommand("module|help", "Describe MODULE's subcommands", 0, help("LIST", "    Return an empty list: there are no modules.")),
 		),
 		newCommand("function", "There are no functions", 0, nil,
 			newCommand("function|list", "Functions: none", 0, always(reply.Array())),
 			newCommand("function|flush", "Accepted: there is nothing to delete", 0, always(reply.OK())),
+			newCommand("function|help", "Describe FUNCTION's subcommands", 0, help(
+				"FLUSH", "    Accepted and without effect.",
+				"LIST", "    Return an empty list: there are no functions.")),
 		),
 		newCommand("latency", "Latency events: none are recorded", 0, nil,
 			newCommand("latency|latest", "Latest events", 0, always(reply.Array())),
 			newCommand("latency|history", "Earlier events", 0, always(reply.Array())),
+			newCommand("latency|graph", "Refused: there are no events to draw", 0, runLatencyGraph),
 			newCommand("latency|histogram", "Distribution of times", 0, always(reply.Map())),
 			newCommand("latency|reset", "Forget events", 0, always(reply.Int(0))),
 			newCommand("latency|doctor", "Advice", 0, always(reply.Verbatim("No latency events are recorded. See SLOWLOG GET and INFO commandstats.\n"))),
@@ -81,6 +87,7 @@ func serverCommands() []*command {
 			newCommand("memory|usage", "Size of a key and its value", 0, runMemoryUsage),
 			newCommand("memory|stats", "Memory of this node", 0, runMemoryStats),
 			newCommand("memory|doctor", "Advice", 0, always(reply.Verbatim("Memory is fine. The dataset is on disk.\n"))),
+			newCommand("memory|malloc-stats", "Advice", 0, always(reply.Verbatim("The memory of Go is described by INFO memory.\n"))),
 			newCommand("memory|purge", "Accepted and without effect", 0, always(reply.OK())),
 			newCommand("memory|help", "Describe MEMORY's subcommands", 0, help(
 				"DOCTOR", "    Report that the data is on disk.",
@@ -100,6 +107,22 @@ func runMonitor(j *job) {
 func runTime(j *job) {
 	s := j.c.server
 	j.reply(commands.ReplyTime(s.timeSource.Next(s.now().UnixMicro())))
+}
+
+func runBackgroundSave(j *job) {
+	if len(j.args) > 2 || (len(j.args) == 2 && !syntax.IsWord(j.arg(1), "schedule")) {
+		j.fail(errSyntax)
+		return
+	}
+	j.reply(reply.Status("Background saving started"))
+}
+
+func runShowVersion(j *job) {
+	j.reply(reply.Verbatim("Flotilla " + j.c.server.options.Version + ", Redis ver. " + redisVersion + "\n"))
+}
+
+func runLatencyGraph(j *job) {
+	j.fail("ERR No samples available for event '" + clip(j.arg(2), quotedBytesMax) + "'")
 }
 
 func runLastSave(j *job) { j.reply(reply.Int(j.c.server.now().Unix())) }
@@ -126,14 +149,31 @@ func runMemoryUsage(j *job) {
 	j.read(j.key(2), shapeMemory)
 }
 
+// runMemoryStats describes the process, as INFO memory does. The keys are on disk, so they take no memory.
 func runMemoryStats(j *job) {
-	objects, total := usedMemory()
-	keys := max(j.c.server.options.Backend.Info().Keys, 0)
-	j.reply(reply.Map(
-		reply.Text("total.allocated"), reply.Int(int64(objects)),
-		reply.Text("clients.normal"), reply.Int(j.c.server.pool.held.Load()),
-		reply.Text("keys.count"), reply.Int(keys),
-		reply.Text("allocator.allocated"), reply.Int(int64(objects)),
-		reply.Text("allocator.resident"), reply.Int(int64(total)),
-	))
+	s := j.c.server
+	heapBytes, totalBytes, peakBytes := usedMemory()
+	_, scriptBytes := s.scripts.Size()
+	heap, total := int64(heapBytes), int64(totalBytes)
+	unusedRatio := float64(total) / float64(max(heap, 1))
+	var elems []reply.Reply
+	add := func(value reply.Reply, names ...string) {
+		for _, name := range names {
+			elems = append(elems, reply.Text(name), value)
+		}
+	}
+	add(reply.Int(int64(peakBytes)), "peak.allocated")
+	add(reply.Int(heap), "total.allocated", "overhead.total", "allocator.allocated")
+	add(reply.Int(total), "allocator.active", "allocator.resident")
+	add(reply.Int(total-heap), "allocator-fragmentation.bytes", "fragmentation.bytes")
+	add(reply.Double(unusedRatio), "allocator-fragmentation.ratio", "fragmentation")
+	add(reply.Double(100*float64(heap)/float64(max(peakBytes, 1))), "peak.percentage")
+	add(reply.Int(s.pool.held.Load()), "clients.normal")
+	add(reply.Int(int64(scriptBytes)), "lua.caches")
+	add(reply.Int(max(s.options.Backend.Info().Keys, 0)), "keys.count")
+	add(reply.Int(0), "startup.allocated", "replication.backlog", "clients.slaves", "cluster.links", "aof.buffer", "functions.caches",
+		"keys.bytes-per-key", "dataset.bytes", "allocator-rss.bytes", "rss-overhead.bytes")
+	add(reply.Double(0), "dataset.percentage")
+	add(reply.Double(1), "allocator-rss.ratio", "rss-overhead.ratio")
+	j.reply(reply.Map(elems...))
 }

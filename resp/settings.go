@@ -41,16 +41,24 @@ func allSettings() []setting {
 		{aliases("active-expire-effort"), "1", number(1, 10)},
 		{aliases("activedefrag"), "no", yesOrNo},
 		{aliases("activerehashing"), "yes", yesOrNo},
+		{aliases("aof-load-truncated"), "yes", yesOrNo},
 		{aliases("aof-rewrite-incremental-fsync"), "yes", yesOrNo},
+		{aliases("aof-timestamp-enabled"), "no", yesOrNo},
 		{aliases("aof-use-rdb-preamble"), "yes", yesOrNo},
 		{aliases("auto-aof-rewrite-min-size"), "67108864", bytesAtLeast(0)},
 		{aliases("auto-aof-rewrite-percentage"), "100", number(0, maxInt32)},
 		{aliases("busy-reply-threshold", "lua-time-limit"), "5000", number(0, maxInt64)},
+		{aliases("cluster-allow-replica-migration"), "yes", yesOrNo},
+		{aliases("cluster-migration-barrier"), "1", number(0, maxInt32)},
+		{aliases("cluster-node-timeout"), "15000", number(0, maxInt64)},
+		{aliases("cluster-replica-validity-factor", "cluster-slave-validity-factor"), "10", number(0, maxInt32)},
+		{aliases("crash-log-enabled"), "yes", yesOrNo},
+		{aliases("crash-memcheck-enabled"), "yes", yesOrNo},
 		{aliases("dynamic-hz"), "yes", yesOrNo},
 		{aliases("hash-max-listpack-entries", "hash-max-ziplist-entries"), "512", number(0, maxInt64)},
 		{aliases("hash-max-listpack-value", "hash-max-ziplist-value"), "64", bytesAtLeast(0)},
 		{aliases("hll-sparse-max-bytes"), "3000", bytesAtLeast(0)},
-		{aliases("hz"), "10", clamped(1, 500, number(0, maxInt32))},
+		{aliases(hzSetting), "10", clamped(1, 500, number(0, maxInt32))},
 		{aliases("jemalloc-bg-thread"), "yes", yesOrNo},
 		{aliases("latency-monitor-threshold"), "0", number(0, maxInt64)},
 		{aliases("latency-tracking"), "no", yesOrNo},
@@ -66,14 +74,29 @@ func allSettings() []setting {
 		{aliases("loglevel"), "notice", oneOf("debug", "verbose", "notice", "warning")},
 		{aliases("maxmemory-eviction-tenacity"), "10", number(0, 100)},
 		{aliases("maxmemory-samples"), "5", number(1, maxInt32)},
+		{aliases("min-replicas-max-lag", "min-slaves-max-lag"), "10", number(0, maxInt32)},
 		{aliases("no-appendfsync-on-rewrite"), "no", yesOrNo},
+		{aliases("rdb-del-sync-files"), "no", yesOrNo},
 		{aliases("rdb-save-incremental-fsync"), "yes", yesOrNo},
 		{aliases("rdbcompression"), "yes", yesOrNo},
 		{aliases("repl-backlog-size"), "1048576", clamped(16<<10, maxInt64, bytesAtLeast(1))},
 		{aliases("repl-backlog-ttl"), "3600", number(0, maxInt64)},
+		{aliases("repl-disable-tcp-nodelay"), "no", yesOrNo},
+		{aliases("repl-diskless-load"), "disabled", oneOf("disabled", "on-empty-db", "swapdb")},
+		{aliases("repl-diskless-sync"), "yes", yesOrNo},
+		{aliases("repl-diskless-sync-delay"), "5", number(0, maxInt32)},
+		{aliases("repl-diskless-sync-max-replicas"), "0", number(0, maxInt32)},
+		{aliases("repl-ping-replica-period", "repl-ping-slave-period"), "10", number(1, maxInt32)},
+		{aliases("repl-timeout"), "60", number(1, maxInt32)},
+		{aliases("replica-announced"), "yes", yesOrNo},
+		{aliases("replica-ignore-maxmemory", "slave-ignore-maxmemory"), "yes", yesOrNo},
 		{aliases("replica-lazy-flush", "slave-lazy-flush"), "no", yesOrNo},
+		{aliases("replica-priority", "slave-priority"), "100", number(0, maxInt32)},
+		{aliases("replica-read-only", "slave-read-only"), "yes", yesOrNo},
+		{aliases("replica-serve-stale-data", "slave-serve-stale-data"), "yes", yesOrNo},
 		{aliases("sanitize-dump-payload"), "yes", oneOf("no", "yes", "clients")},
 		{aliases("set-max-intset-entries"), "512", number(0, maxInt64)},
+		{aliases("shutdown-timeout"), "10", number(0, maxInt32)},
 		{aliases(slowLogThresholdSetting), strconv.Itoa(int(requests.SlowTime / time.Microsecond)), number(-1, maxInt64)},
 		{aliases(slowLogMaxSetting), strconv.Itoa(requests.LatestMax), number(0, maxInt64)},
 		{aliases("stop-writes-on-bgsave-error"), "yes", yesOrNo},
@@ -91,6 +114,9 @@ const (
 	slowLogThresholdSetting = "slowlog-log-slower-than"
 	slowLogMaxSetting       = "slowlog-max-len"
 )
+
+// hzSetting is shown by INFO.
+const hzSetting = "hz"
 
 // findSetting looks up a setting by its name or an alias. It returns nil if there is none.
 func findSetting(all []setting, name []byte) *setting {
@@ -117,6 +143,12 @@ func (s *settings) get(target *setting) string {
 		return value
 	}
 	return target.defaultValue
+}
+
+// number returns the value of a setting that is an integer.
+func (s *settings) number(name string) int64 {
+	n, _ := syntax.ParseInt([]byte(s.get(findSetting(allSettings(), []byte(name)))))
+	return n
 }
 
 func (s *settings) set(values map[string]string) {

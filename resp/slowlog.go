@@ -94,8 +94,7 @@ func (j *job) readsAllKeys() bool {
 // slowLog returns the latest slow commands, up to slowlog-max-len, and the ID of the next entry.
 func (j *job) slowLog() ([]slowCommand, uint64) {
 	entries, nextID := j.c.server.stats.slowLog.Items()
-	setting := findSetting(allSettings(), []byte(slowLogMaxSetting))
-	entriesMax, _ := syntax.ParseInt([]byte(j.c.server.settings.get(setting)))
+	entriesMax := j.c.server.settings.number(slowLogMaxSetting)
 	return entries[:min(entriesMax, int64(len(entries)))], nextID
 }
 

@@ -324,7 +324,9 @@ func (r *recorder) addSlow(slots []*slot, now time.Time, latency time.Duration) 
 
 // args returns the command with its first argument. The others were not kept.
 func (e *slowCommand) args() []string {
-	args := []string{e.call.cmd.Name}
+	// The name of a subcommand is the first argument.
+	name, _, _ := strings.Cut(e.call.cmd.Name, "|")
+	args := []string{name}
 	switch omittedBytes := e.firstArgBytes - len(e.call.firstArg); {
 	case e.call.argCount < 2:
 	case e.call.cmd.Name == "auth":
@@ -358,17 +360,26 @@ func (p *profile) set(snapshot profileSnapshot) {
 	p.snapshot = snapshot
 }
 
-// profileSnapshot is what CLIENT LIST shows of a connection, as of the last read from its socket.
+func (p *profile) setBlocked(isBlocked bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.snapshot.isBlocked = isBlocked
+}
+
+// profileSnapshot is what CLIENT LIST shows of a connection, as of the last read from its socket, or of the command in
+// which it waits.
 type profileSnapshot struct {
 	takenAt time.Time
 	command *command
 	// queued is the number of commands queued since MULTI, or -1 outside a transaction.
-	queued   int
-	resp3    bool
-	database int
-	name     string
-	library  string
-	version  string
+	queued int
+	// isBlocked is true while a command such as BLPOP waits for its keys.
+	isBlocked bool
+	resp3     bool
+	database  int
+	name      string
+	library   string
+	version   string
 	// redirect is the ID of the connection that gets the invalidations: 0 for this one, -1 without client-side caching.
 	redirect int64
 	// subs is the number of subscriptions to channels, patterns and shard channels.

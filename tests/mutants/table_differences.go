@@ -9,5 +9,11 @@ func differenceMutants() []*mutant {
 			changes: in("resp/results.go", "return missingValueFault(keyspace.Kind(r.GetType()))", `return ""`),
 			killers: by("./tests/virtual", "TestTranslatedCommandsAreAsInRedis"),
 		},
+		{
+			name:    "blocked-client-is-listed-without-its-name",
+			breaks:  "CLIENT LIST shows the commands that a client has sent before it blocked",
+			changes: in("resp/blocking.go", "j.c.updateProfile(j.cmd)", ""),
+			killers: by("./resp", "TestClientListShowsABlockedClient"),
+		},
 	}
 }

@@ -37,9 +37,8 @@ var keylessRefused = strings.Fields(`
 	cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports cluster|countkeysinslot
 	cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget cluster|getkeysinslot
 	cluster|links cluster|meet cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch
-	cluster|setslot command|getkeysandflags function|delete function|dump function|help function|kill function|load
-	function|restore function|stats latency|graph lolwut memory|malloc-stats module|help module|load module|loadex
-	module|unload failover psync replconf replicaof shutdown slaveof sync`)
+	cluster|setslot function|delete function|dump function|kill function|load function|restore function|stats
+	module|load module|loadex module|unload failover psync replconf replicaof shutdown slaveof sync`)
 
 // keylessNotInRedis lists the commands that Redis Cluster 7.0 lacks. A command's name also covers its subcommands.
 var keylessNotInRedis = strings.Fields("sentinel flotilla once client|setinfo client|no-touch")

@@ -111,6 +111,17 @@ func (e *Entry) AppendKeys(keys []Key, args [][]byte) []Key {
 	return keys
 }
 
+// FlagsOf returns the flags of a key from AppendKeys, as COMMAND GETKEYSANDFLAGS shows them.
+func (e *Entry) FlagsOf(k Key) string {
+	if e.special == noSpecial {
+		// Specifications of one command that have the same use also have the same flags.
+		if i := slices.IndexFunc(e.Specs, func(s Spec) bool { return s.use == k.Use }); i >= 0 {
+			return e.Specs[i].Flags
+		}
+	}
+	return [...]string{Read: "RO access", Write: "OW update", Read | Write: "RW access update"}[k.Use]
+}
+
 // searchStart returns the index at which the search for keys begins, or 0 if the specification does not apply to args.
 func (s *Spec) searchStart(args [][]byte) int {
 	switch {

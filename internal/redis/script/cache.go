@@ -49,6 +49,13 @@ func NewCache(bytesMax int) *Cache {
 	return &Cache{scripts: make(map[string]*cacheEntry), bytesMax: bytesMax}
 }
 
+// Size returns the number of cached scripts, and the memory that they take.
+func (c *Cache) Size() (scripts, bytes int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.scripts), c.bytes
+}
+
 // Get returns the script for a source, compiling it if it is not cached. If it does not compile, fault is the text of
 // the error reply.
 func (c *Cache) Get(source []byte) (s *Script, fault string) { return c.get(source, &c.evalList) }

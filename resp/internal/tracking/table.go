@@ -93,6 +93,13 @@ func (table *Table) ClientCount() int {
 	return len(table.byID)
 }
 
+// Size returns the number of tracked keys and prefixes.
+func (table *Table) Size() (keys, prefixes int) {
+	table.mu.Lock()
+	defer table.mu.Unlock()
+	return len(table.readers), len(table.byPrefix)
+}
+
 // RecordRead records that a client is about to read a key.
 func (table *Table) RecordRead(t *Tracker, db int, key []byte) {
 	table.mu.Lock()
