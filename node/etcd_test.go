@@ -400,15 +400,16 @@ func testEtcdLimits(t *testing.T, n testNode) {
 	wait.For(t, "a stream that has ended makes room", func() bool { return !second.create(new(pb.WatchCreateRequest)).Canceled })
 
 	rateLimited := newEtcd(t, n, "slow", store.Settings{MaxRate: 1})
-	wait.For(t, "calls are refused", func() bool { return errors.Is(put(rateLimited, 1), rpctypes.ErrGRPCRequestTooManyRequests) })
-	wait.For(t, "watches are refused with a code after which clients try again", func() bool {
-		ctx, cancel := context.WithCancel(rateLimited.ctx)
+	wait.For(t, "writes that cannot wait are refused", func() bool {
+		ctx, cancel := context.WithTimeout(rateLimited.ctx, 500*time.Millisecond)
 		defer cancel()
-		response, err := (&etcdWatch{succeed(pb.NewWatchClient(rateLimited.conn).Watch(ctx))(t), t, cancel}).try(new(pb.WatchCreateRequest))
-		return response == nil && status.Code(err) == codes.Unavailable
+		_, err := rateLimited.Put(ctx, &pb.PutRequest{Key: []byte("k")})
+		return errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests)
 	})
 	large.put("k", "others go on")
-	wait.For(t, "calls are admitted again", func() bool { return put(rateLimited, 1) == nil })
+	if err := put(rateLimited, 1); err != nil {
+		t.Errorf("a write that can wait for the rate: %v", err)
+	}
 	wait.For(t, "the compaction makes room", func() bool { return put(c, 4000) == nil })
 }
 

@@ -38,7 +38,7 @@
 //	          steps.go                   How does it ask the cluster several times?
 //	          job.go                     How does it name its keys, its operations and its reply?
 //	session   review.go                  Who may log in? What if the rights of a client change?
-//	          userlimits.go              What if a user has too many connections, or sends too many commands?
+//	          userlimits.go, turn.go     What if a user has too many connections, or sends too many commands?
 //	          waitqueue.go, waitcall.go  Which clients wait for a key? Which of them get something when it changes?
 //	          cursor.go                  Where does a SCAN continue?
 //	          monitor.go                 Who sees the commands of all clients?

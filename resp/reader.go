@@ -126,7 +126,7 @@ func (c *conn) admitUnfinished() bool {
 	receivedBefore := in.parser.ReceivedBytes
 	in.reportAwaited(0)
 	// Wait for the user's rate before the command takes memory.
-	fault := c.awaitCredit(1)
+	fault := c.awaitCredit(1, false /* isComplete */)
 	if fault == "" {
 		fault = c.pipe.admitPartial(d)
 	}

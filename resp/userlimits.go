@@ -1,15 +1,18 @@
 package resp
 
 import (
-	"context"
+	"strings"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
-// A connection of a user above its rate waits in the reader, and reads nothing meanwhile. So a long pipeline slows down,
-// but does not fail. A command is refused only if the connection gets no turn at all within userlimit.WaitMax.
+// Redis has no error for a rate, so libraries and programs expect none: they send SUBSCRIBE only once, and workers exit.
+// So a connection of a user above its rate waits in the reader, for as long as its client does; see turn.go.
+
+// errMaxClients is the error of Redis for a connection that it does not accept. Libraries match its exact text.
+const errMaxClients = "ERR max number of clients reached"
 
 // userLimits is what a connection knows about the limits of its user. The reader owns it.
 type userLimits struct {
@@ -17,8 +20,12 @@ type userLimits struct {
 	seat *userlimit.Seat
 	// credit is the number of commands that are charged, but have not run yet.
 	credit int
-	// rateFault refuses the rest of the input that has been received, so that no command overtakes a refused one.
+	// waited is how long the current command or transaction has waited for the rate since it was received.
+	waited time.Duration
+	// rateFault refuses the remaining commands of a client that has stopped waiting.
 	rateFault string
+	// hasRun is true once a command has run that must not be repeated; see isCheap.
+	hasRun bool
 	// connectionFault refuses all further commands, because the user has too many connections. Otherwise a command
 	// could run although the AUTH or SELECT before it has failed.
 	connectionFault string
@@ -39,24 +46,32 @@ func (c *conn) leaveSeat() {
 	c.countCommands()
 	c.limits.seat.Leave()
 	c.limits.seat = nil
-	c.limits.rateFault = ""
 }
 
 // claimSeat returns an error line if the user has too many connections.
+//
+// A new connection is refused as in Redis. Libraries then send their whole pipeline again. So a connection that has run
+// commands gets another error, and stays open until it is dismissed.
 func (c *conn) claimSeat() (fault string) {
-	if err := c.limits.seat.Claim(); err != nil {
-		c.limits.connectionFault = notApplied + err.Error()
+	l := &c.limits
+	switch err := l.seat.ClaimOrBar(); {
+	case err == nil:
+	case l.hasRun:
+		l.connectionFault = notApplied + err.Error()
+	default:
+		l.connectionFault = errMaxClients
+		c.quits = true
 	}
-	return c.limits.connectionFault
+	return l.connectionFault
 }
 
 // dismiss closes a connection beyond its user's limit. A client that has sent nothing yet is told why.
-func (c *conn) dismiss(reason error) {
+func (c *conn) dismiss(error) {
 	go func() {
 		c.pipe.abandon()
 		if c.output.lastInput.Load() == 0 {
 			c.nc.SetWriteDeadline(time.Now().Add(refusalTime))
-			c.nc.Write([]byte("-" + notApplied + reason.Error() + "\r\n"))
+			c.nc.Write([]byte("-" + errMaxClients + "\r\n"))
 		}
 		c.giveUp()
 	}()
@@ -76,8 +91,8 @@ func (c *conn) giveBackCredit() {
 // endInput is called when all complete commands of a read have run. A command that is still arriving keeps the credit.
 func (c *conn) endInput() {
 	c.countCommands()
-	c.limits.rateFault = ""
 	if !c.input.parser.HasPartialCommand() {
+		c.limits.waited = 0
 		c.giveBackCredit()
 	}
 }
@@ -89,26 +104,48 @@ func (c *conn) chargeCommand(cmd *command, args [][]byte) (fault string) {
 	switch {
 	case l.connectionFault != "" && (cmd == nil || cmd.Name != "quit"):
 		return l.connectionFault
-	case !l.seat.IsLimited():
-		return ""
 	case cmd != nil && cmd.is(beforeAuth):
 		// A client that is about to log in does not belong to the default user.
 		return ""
+	case !l.seat.IsLimited() && l.rateFault == "":
+		l.hasRun = l.hasRun || (l.seat != nil && !isCheap(cmd))
+		return ""
 	case c.claimSeat() != "":
 		return l.connectionFault
-	case cmd != nil && c.session.tx != nil && (cmd.Name == "exec" || cmd.Name == "discard"):
+	}
+	l.hasRun = l.hasRun || !isCheap(cmd)
+	inTransaction := c.session.tx != nil
+	if inTransaction && cmd != nil && (cmd.Name == "exec" || cmd.Name == "discard") {
 		// The queued commands have been charged.
+		return c.avoidTimeout(len(c.session.tx.queued))
+	}
+	if l.credit == 0 && l.rateFault == "" && isCheap(cmd) && (l.seat.TryTake(1) || l.seat.TryTakeSpare()) {
 		return ""
 	}
-	fault = c.awaitCredit(1 + c.input.parser.UnparsedBytes()/wireBytes(args))
-	switch {
-	case fault == "":
-		l.credit = max(l.credit-1, 0)
-	case cmd != nil && (cmd.Group == "connection" || cmd.Group == "transactions"):
-		// Commands such as SELECT, WATCH and MULTI use no keys, but determine what later commands do.
-		return ""
+	if fault := c.awaitCredit(1+c.input.parser.UnparsedBytes()/wireBytes(args), true /* isComplete */); fault != "" {
+		return fault
 	}
-	return fault
+	if !inTransaction && c.avoidTimeout(0 /* queued */) != "" {
+		return l.rateFault
+	}
+	l.credit = max(l.credit-1, 0)
+	return ""
+}
+
+// isCheap reports whether a command is one of those with which libraries prepare a connection, subscribe, find a node
+// or check its health. Repeating it does no harm. cmd is nil if the command is unknown.
+func isCheap(cmd *command) bool {
+	if cmd == nil {
+		return true
+	}
+	switch cmd.Group {
+	case "connection", "transactions", "cluster", "sentinel":
+		return true
+	case "pubsub":
+		return strings.HasSuffix(cmd.Name, "subscribe")
+	}
+	name, _, _ := strings.Cut(cmd.Name, "|")
+	return name == "info" || name == "role" || name == "command" || name == "config"
 }
 
 // wireBytes returns about how many bytes a client sends for a command.
@@ -118,41 +155,6 @@ func wireBytes(args [][]byte) int {
 		bytes += len("$1\r\n\r\n") + len(arg)
 	}
 	return bytes
-}
-
-// awaitCredit waits until at least one command may run. pending estimates how many have been received.
-func (c *conn) awaitCredit(pending int) (fault string) {
-	l := &c.limits
-	switch {
-	case l.connectionFault != "":
-		return l.connectionFault
-	case l.credit > 0 || !l.seat.IsLimited():
-		return ""
-	case c.server.closing.Load():
-		// A server that closes finishes the pipelines that it has received, and has little time for that.
-		return ""
-	case l.rateFault != "":
-		l.seat.CountRefusal(1)
-		return l.rateFault
-	}
-	commands := min(pending, l.seat.Portion())
-	if !l.seat.TryTake(commands) {
-		if err := c.waitForTurn(commands); err != nil {
-			l.rateFault = notApplied + err.Error()
-			return l.rateFault
-		}
-	}
-	l.credit = commands
-	return ""
-}
-
-func (c *conn) waitForTurn(commands int) error {
-	c.pipe.flush()
-	c.pipe.endGrants()
-	c.countCommands()
-	// The wait is not the node's latency, so it must appear neither in the slow log nor in the node's health.
-	defer func() { c.pipe.arrival.ProcessingBeganAt = time.Now() }()
-	return c.limits.seat.Wait(context.Background(), userlimit.Request{Commands: commands})
 }
 
 // giveBackCommand undoes chargeCommand for a command that the client will send to another node.

@@ -64,6 +64,7 @@ func (r *limitedRequest) begin(message *messageMemory) {
 	case exemption == requests.Free:
 		r.commands = 0
 	case exemption == requests.LaterStep && seat.TryTakeForLaterStep(r.commands):
+	case exemption == requests.LockRenewal && seat.TryTakeAhead(r.commands):
 	case !seat.TryTake(r.commands):
 		message.releaseShare()
 		r.wait()
@@ -79,7 +80,7 @@ func (r *limitedRequest) submit(message *messageMemory) {
 // wait runs or refuses the request later. It leaves half of the caller's time for running it.
 func (r *limitedRequest) wait() {
 	q, began := r.request, time.Now()
-	patience := serverTimeout(q.TimeoutMs) / 2
+	patience := min(serverTimeout(q.TimeoutMs)/2, userlimit.WaitMax)
 	if deadline, ok := r.origin.ctx.Deadline(); ok {
 		patience = max(min(patience, deadline.Sub(began)/2), 1)
 	}

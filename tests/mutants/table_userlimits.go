@@ -19,8 +19,26 @@ func userLimitMutants() []*mutant {
 		{
 			name:    "user-limits-let-commands-overtake",
 			breaks:  "no command of a pipeline overtakes one that the rate has refused",
-			changes: in("resp/userlimits.go", `case l.rateFault != "":`, "case false:"),
+			changes: in("resp/userlimits.go", "	l := &c.limits\n	switch {\n", "	l := &c.limits\n	l.rateFault, l.waited = \"\", 0\n	switch {\n"),
 			killers: by(virtual, "TestARefusedCommandHasNoEffect"),
+		},
+		{
+			name:    "user-limits-run-commands-at-the-timeout",
+			breaks:  "a command that has waited for the rate does not run when its client times out",
+			changes: in("internal/base/admit/userlimit/pause.go", "if nextSecond == 0 {", "if nextSecond >= 0 {"),
+			killers: by(virtual, "TestAWriteDoesNotRunWhenItsClientTimesOut"),
+		},
+		{
+			name:    "user-limits-refuse-clean-ups",
+			breaks:  "a rate leaves no lock of etcd blocked",
+			changes: in("internal/etcd/door/tenant.go", "p.isCleanUp = isCleanUp(q)", "p.isCleanUp = false"),
+			killers: by(virtual, "TestNoLockStaysBlockedAboveARate"),
+		},
+		{
+			name:    "user-limits-seat-refused-connections",
+			breaks:  "a refused Redis connection never takes the seat of another",
+			changes: in("internal/base/admit/userlimit/seat.go", "s.isBarred = s.isBarred || isLastTry", "s.isBarred = false"),
+			killers: by(virtual, "TestARefusedConnectionEndsAndKeepsNoSeat"),
 		},
 		{
 			name:    "user-limits-delay-renewals",

@@ -23,6 +23,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
+// maxClients is how Redis refuses a connection.
+const maxClients = "-ERR max number of clients reached"
+
 // addBatchAndWeb creates two users that may do everything.
 func addBatchAndWeb(c *processes.Cluster) {
 	for _, user := range []string{"batch", "web"} {
@@ -151,8 +154,8 @@ func TestTeamsLeakedConnectionsKeepNobodyOut(t *testing.T) {
 	wait.NoError(t, webGetsIn)
 	// The refused connections are leaked too.
 	for i := range slots + 100 {
-		if _, err := logInAt(t, c.RESP(0), "batch"); err == nil || !strings.Contains(err.Error(), "its limit is 100") {
-			t.Fatalf("a further connection of batch: %v; want a refusal that names the limit", err)
+		if _, err := logInAt(t, c.RESP(0), "batch"); err == nil || !strings.Contains(err.Error(), maxClients) {
+			t.Fatalf("a further connection of batch: %v; want a refusal", err)
 		}
 		if i%100 == 0 {
 			if err := webGetsIn(); err != nil {
@@ -180,7 +183,7 @@ func TestTeamsLeakedConnectionsKeepNobodyOut(t *testing.T) {
 		}
 	}
 	last.SetReadDeadline(time.Now().Add(wait.Deadline))
-	if text, err := io.ReadAll(last); err != nil || !strings.Contains(string(text), "its limit is 10 ") {
+	if text, err := io.ReadAll(last); err != nil || !strings.Contains(string(text), maxClients) {
 		t.Errorf("a silent connection reads %q, %v; want a refusal and the end", text, err)
 	}
 	for _, command := range [][]string{{"status"}, {"get", "k", "--timeout", "1s"}} {

@@ -1,6 +1,7 @@
 package virtual
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -27,6 +28,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/node"
 )
+
+// errMaxClients is how Redis refuses a connection.
+const errMaxClients = refusal("ERR max number of clients reached")
 
 // batchCluster is a cluster with the users batch and ops.
 type batchCluster struct {
@@ -87,8 +91,12 @@ func (m *batchCluster) etcdConn() *grpc.ClientConn {
 	return c
 }
 
+func (m *batchCluster) etcdContext() context.Context {
+	return metadata.AppendToOutgoingContext(m.t.Context(), "token", m.etcdToken)
+}
+
 func (m *batchCluster) etcdPut(c *grpc.ClientConn) error {
-	_, err := pb.NewKVClient(c).Put(metadata.AppendToOutgoingContext(m.t.Context(), "token", m.etcdToken), &pb.PutRequest{Key: []byte("k")})
+	_, err := pb.NewKVClient(c).Put(m.etcdContext(), &pb.PutRequest{Key: []byte("k")})
 	return err
 }
 
@@ -218,6 +226,7 @@ func TestAPipelineSlowsDownAndCountsWhereItEnters(t *testing.T) {
 	})
 }
 
+// The Redis clients close their sending direction at once, as nc does. The node cannot tell whether they still read.
 func TestARefusedCommandHasNoEffect(t *testing.T) {
 	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
 		m.set("batch max-rate=2")
@@ -227,6 +236,7 @@ func TestARefusedCommandHasNoEffect(t *testing.T) {
 			c := m.redis()
 			callers.Go(func() {
 				c.send("SELECT 1\nINCR n\nMULTI\nINCR n\nEXEC\nINCR n")
+				c.netConn.(interface{ CloseWrite() error }).CloseWrite()
 				wasRefused := false
 				for i := range 6 {
 					reply, err := c.receive(userlimit.WaitMax + time.Second)
@@ -239,11 +249,12 @@ func TestARefusedCommandHasNoEffect(t *testing.T) {
 						increments.Add(1)
 					case err == nil:
 					case i == 4 && strings.HasPrefix(err.Error(), "EXECABORT"):
-					case i != 0 && i != 2 && strings.HasPrefix(err.Error(), `NOTAPPLIED user "batch" sends too many commands`):
+					case i != 0 && strings.HasPrefix(err.Error(), "NOTAPPLIED"):
 						wasRefused = true
 						refusals.Add(1)
 					default:
 						t.Errorf("command %d: %v", i, err)
+						return
 					}
 				}
 			})
@@ -254,16 +265,20 @@ func TestARefusedCommandHasNoEffect(t *testing.T) {
 		if n := m.must(m.ops, "INCRBY n 0"); n != int(increments.Load()) || inFirst != 0 || refusals.Load() == 0 {
 			t.Errorf("the counter is %v after %d increments and %d refusals, and exists in database 0: %v", n, increments.Load(), refusals.Load(), inFirst)
 		}
-		etcd, tooMany := m.etcdConn(), atomic.Int64{}
+		etcd, tooMany := pb.NewKVClient(m.etcdConn()), atomic.Int64{}
+		ctx, cancel := context.WithTimeout(m.etcdContext(), 3*time.Second)
+		defer cancel()
 		for range 20 {
 			callers.Go(func() {
-				if err := m.etcdPut(etcd); errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+				if _, err := etcd.Put(ctx, &pb.PutRequest{Key: []byte("k")}); errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
 					tooMany.Add(1)
 				}
 			})
 		}
-		if callers.Wait(); tooMany.Load() < 14 {
-			t.Errorf("%d of 20 calls got etcd's error for too many requests; want all but a few", tooMany.Load())
+		callers.Wait()
+		r, err := etcd.Range(m.etcdContext(), &pb.RangeRequest{Key: []byte("k")})
+		if err != nil || tooMany.Load() < 14 || r.Kvs[0].Version != 20-tooMany.Load() {
+			t.Errorf("%d of 20 calls got etcd's error for too many requests, and the key is %v (%v); want all but a few", tooMany.Load(), r, err)
 		}
 	})
 }
@@ -367,11 +382,12 @@ func TestAllPortsShareTheConnectionsOfAUser(t *testing.T) {
 		}
 		m.must(redis, "AUTH batch secret")
 		refused := connTo(m.Cluster, 0)
-		_, authErr := refused.do("HELLO 3 AUTH batch secret")
-		_, setErr := refused.do("SET k v")
+		if _, err := refused.do("HELLO 3 AUTH batch secret\nSET k v"); err != errMaxClients {
+			t.Errorf("HELLO: %v; want a refusal of the connection", err)
+		}
 		kv := m.goClient("batch", time.Second)
 		_, putErr := kv.Put(t.Context(), "k", nil)
-		for name, err := range map[string]error{"HELLO": authErr, "SET after it": setErr, "gRPC": putErr, "etcd": m.etcdPut(m.etcdConn()), "JSON": m.jsonPut(m.jsonClient())} {
+		for name, err := range map[string]error{"gRPC": putErr, "etcd": m.etcdPut(m.etcdConn()), "JSON": m.jsonPut(m.jsonClient())} {
 			if err == nil || !strings.Contains(err.Error(), "has too many connections") {
 				t.Errorf("%s: %v; want a refusal of the connection", name, err)
 			}
@@ -409,7 +425,7 @@ func TestAFullDefaultUserKeepsNobodyElseOut(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := connTo(m.Cluster, 0).do("PING"); err == nil || !strings.HasPrefix(err.Error(), "NOTAPPLIED") {
+		if _, err := connTo(m.Cluster, 0).do("PING"); err != errMaxClients {
 			t.Errorf("a further client of default: %v; want a refusal", err)
 		}
 		m.must(first, "PING")
@@ -418,7 +434,7 @@ func TestAFullDefaultUserKeepsNobodyElseOut(t *testing.T) {
 		if m.must(other, "PING"); time.Since(began) > 100*time.Millisecond {
 			t.Errorf("another user has waited %v for the rate of default", time.Since(began))
 		}
-		if text, err := io.ReadAll(silent); err != nil || !strings.HasPrefix(string(text), `-NOTAPPLIED user "default" has too many connections`) {
+		if text, err := io.ReadAll(silent); err != nil || string(text) != "-"+errMaxClients.Error()+"\r\n" {
 			t.Errorf("a silent client reads %q, %v; want an error, and the end", text, err)
 		}
 		time.Sleep(userlimit.LobbyTime)

@@ -260,7 +260,7 @@ func (v *authService) Authenticate(ctx context.Context, q *pb.AuthenticateReques
 		v.s.logRefusal(&c, &access.Refusal{User: q.Name, Reason: access.ReasonAuth, Object: "Authenticate"})
 		return nil, rpctypes.ErrGRPCAuthFailed
 	}
-	if err := v.s.applyUserLimits(ctx, c.user, true /* isExempt */); err != nil {
+	if _, err := v.s.applyUserLimits(ctx, c.user, purpose{isExempt: true}); err != nil {
 		return nil, err
 	}
 	return &pb.AuthenticateResponse{Header: store.Header(0, 0), Token: tokenOf(q.Name, q.Password)}, nil

@@ -27,7 +27,8 @@
 //	roster.go    the addresses of current and former nodes
 //	caller.go    authentication and authorization
 //	default.go   the virtual etcd for a call that names none
-//	tenant.go    the limits of each user and each virtual etcd at this node; virtual.Scheduler limits all etcds together
+//	tenant.go    the admission of a call to its virtual etcd; virtual.Scheduler limits all etcds together
+//	rates.go     how calls wait for the limits of their user and of their etcd
 //	leader.go    calls that must fail at once without a leader
 //	health.go    /health
 //	reply.go     memory accounting for replies

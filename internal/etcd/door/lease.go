@@ -59,7 +59,7 @@ func (v *leaseService) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) erro
 			}
 		case err := <-ended:
 			return cmp.Or(v.renewAll(stream, queue.take()), err)
-		case <-v.s.stopping:
+		case <-v.s.stopping.Done():
 			return errStopping
 		}
 	}

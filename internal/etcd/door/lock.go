@@ -162,6 +162,10 @@ func (v *lockService) Observe(q *lockpb.Name, stream lockpb.Election_ObserveServ
 func (v *lockService) acquire(
 	ctx context.Context, q *lockpb.Claim, errLost error,
 ) (*lockpb.Mandate, *pb.ResponseHeader, error) {
+	// Wait for the rates now, while the client can still cancel. The later steps are not charged.
+	if _, err := v.s.admit(ctx, writeRights); err != nil {
+		return nil, nil, err
+	}
 	mandate, header, err := v.join(ctx, q)
 	if err != nil || header != nil {
 		return mandate, header, err

@@ -76,11 +76,12 @@ type Server struct {
 	// ctx is canceled by Close.
 	ctx  context.Context
 	stop context.CancelFunc
-	// stopping is closed when Close begins.
-	stopping chan struct{}
-	running  sync.WaitGroup
-	grpc     *admitrpc.Server
-	http     *http.Server
+	// stopping is canceled when Close begins.
+	stopping      context.Context
+	beginStopping context.CancelFunc
+	running       sync.WaitGroup
+	grpc          *admitrpc.Server
+	http          *http.Server
 
 	tenants   tenants
 	scheduler *virtual.Scheduler
@@ -138,13 +139,13 @@ const (
 
 // Serve starts a server. Close ends it, and closes the listener.
 func Serve(o Options) *Server {
-	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax), stopping: make(chan struct{}),
-		roster: roster{seen: make(map[string]time.Time)}}
+	s := &Server{options: o, snapshots: make(chan struct{}, snapshotsMax), roster: roster{seen: make(map[string]time.Time)}}
 	o.Gate.FollowShare(replyShare, s.setReplyLimit)
 	s.sizes.seed = maphash.MakeSeed()
 	s.roster.load(o.RosterFile)
 	s.namedEtcds.lock = make(chan struct{}, 1)
 	s.ctx, s.stop = context.WithCancel(context.Background())
+	s.stopping, s.beginStopping = context.WithCancel(context.Background())
 	s.feeds.keyWatch = s.newKeyWatch()
 	turns := turnsPerCPU * runtime.GOMAXPROCS(0)
 	s.scheduler = virtual.NewScheduler(turns, s.groupOf)
@@ -233,7 +234,7 @@ const (
 // drain waits until the clients have disconnected. A client that does not read its streams never does, so drain also
 // returns after two consecutive polls without a unary call.
 func (s *Server) drain(ctx context.Context) {
-	close(s.stopping)
+	s.beginStopping()
 	ctx, cancel := context.WithTimeout(ctx, drainMax)
 	defer cancel()
 	s.running.Go(func() {

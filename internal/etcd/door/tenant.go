@@ -2,27 +2,23 @@ package door
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"golang.org/x/time/rate"
-
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
-	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// tenant holds this node's rate limiter for a virtual etcd.
+// tenant holds this node's rate for a virtual etcd.
 type tenant struct {
-	limiter *rate.Limiter
+	rate *userlimit.Rate
 	// readAt is when the etcd's settings were last read, in Unix milliseconds.
 	readAt atomic.Int64
 }
@@ -52,11 +48,12 @@ func (ts *tenants) forgetIdle(ctx context.Context) {
 
 // record creates or updates a tenant from settings that were just read.
 func (ts *tenants) record(name string, info *store.Info) *tenant {
-	burst := int(min(info.MaxRate, 1<<30))
-	stored, _ := ts.byName.LoadOrStore(name, &tenant{limiter: rate.NewLimiter(rate.Limit(info.MaxRate), burst)})
+	stored, exists := ts.byName.Load(name)
+	if !exists {
+		stored, _ = ts.byName.LoadOrStore(name, &tenant{rate: userlimit.NewRate()})
+	}
 	t := stored.(*tenant)
-	t.limiter.SetLimit(rate.Limit(info.MaxRate))
-	t.limiter.SetBurst(burst)
+	t.rate.Set(int(min(info.MaxRate, 1<<30)))
 	t.readAt.Store(time.Now().UnixMilli())
 	return t
 }
@@ -69,8 +66,10 @@ type purpose struct {
 	// isLaterRequest is true for the requests of a stream after its first. They wait for a leader, even if the client
 	// has asked that the stream fail at once without one.
 	isLaterRequest bool
-	// isExempt is true if the call does not count against the rate of its user.
+	// isExempt is true if the call counts against no rate.
 	isExempt bool
+	// isCleanUp is true if the call only deletes.
+	isCleanUp bool
 }
 
 // admitted is a call that has passed the checks of Server.admit.
@@ -82,11 +81,15 @@ type admitted struct {
 
 // admit finds the virtual etcd of a call, and checks the caller's rights and the rate limit.
 func (s *Server) admit(ctx context.Context, use catalog.Use) (*admitted, error) {
+	return s.admitAs(ctx, s.purposeOf(use))
+}
+
+func (s *Server) purposeOf(use catalog.Use) purpose {
 	p := purpose{scheduler: s.scheduler, use: use}
 	if use&catalog.Write != 0 {
 		p.need = needsEtcd
 	}
-	return s.admitAs(ctx, p)
+	return p
 }
 
 func (s *Server) admitAs(ctx context.Context, p purpose) (*admitted, error) {
@@ -102,7 +105,8 @@ func (s *Server) admitAs(ctx context.Context, p purpose) (*admitted, error) {
 	}
 	admit.OwnerOf(ctx).SetUser(admittedCall.Name)
 	admit.SetLogin(admit.OwnerOf(ctx), admittedCall.user)
-	if err := s.applyUserLimits(ctx, admittedCall.user, p.isExempt); err != nil {
+	isCharged, err := s.applyUserLimits(ctx, admittedCall.user, p)
+	if err != nil {
 		return nil, err
 	}
 	if !p.isLaterRequest {
@@ -110,21 +114,15 @@ func (s *Server) admitAs(ctx context.Context, p purpose) (*admitted, error) {
 			return nil, err
 		}
 	}
-	return admittedCall, s.chargeRateLimit(ctx, admittedCall)
-}
-
-// applyUserLimits counts the connection of a call for its user, and charges the call to the user's rate. A call that
-// takes several steps, such as Lock, is charged once.
-func (s *Server) applyUserLimits(ctx context.Context, user string, isExempt bool) error {
-	if err := admitrpc.LogIn(ctx, access.LimiterOf(s.options.Users), user).Claim(); err != nil || isExempt {
-		return admitrpc.Refusal(err)
+	t, err := s.tenantOf(ctx, admittedCall)
+	if err == nil && t != nil && isCharged {
+		err = s.applyEtcdRate(ctx, t, p)
 	}
-	err := admitrpc.TakeTurn(ctx)
-	if err != nil && !errors.Is(err, admit.ErrBusy) {
-		// Clients recognize this error by its exact text.
-		return rpctypes.ErrGRPCRequestTooManyRequests
+	if err == nil && s.options.Users.Table() != users {
+		// The rights may have changed during a long wait.
+		err = s.checkPermission(s.options.Users.Table(), &admittedCall.caller, p.use)
 	}
-	return err
+	return admittedCall, err
 }
 
 // mayRead checks the rights of a long call again.
@@ -142,8 +140,8 @@ func (s *Server) groupOf(etcd string) raft.GroupID {
 	return owner.Group
 }
 
-// chargeRateLimit charges a call to the rate limit of its virtual etcd.
-func (s *Server) chargeRateLimit(ctx context.Context, admittedCall *admitted) error {
+// tenantOf returns the tenant of a call, or nil if the call reads an etcd that is still empty.
+func (s *Server) tenantOf(ctx context.Context, admittedCall *admitted) (*tenant, error) {
 	stored, _ := s.tenants.byName.Load(admittedCall.Name)
 	t, _ := stored.(*tenant)
 	now := time.Now()
@@ -151,18 +149,15 @@ func (s *Server) chargeRateLimit(ctx context.Context, admittedCall *admitted) er
 		switch info, err := s.describe(ctx, admittedCall); {
 		case err == nil && admittedCall.Cluster == virtual.EmptyCluster{}:
 			s.tenants.byName.Delete(admittedCall.Name)
-			return nil
+			return nil, nil
 		case err == nil:
 			t = s.tenants.record(admittedCall.Name, info)
 		case t == nil || store.IsMissing(err) || ctx.Err() != nil:
 			// Only these cases fail the call. After any other error, it continues with the cached settings.
-			return err
+			return nil, err
 		}
 	}
-	if !t.limiter.Allow() {
-		return rpctypes.ErrGRPCRequestTooManyRequests
-	}
-	return nil
+	return t, nil
 }
 
 // claimRefresh reports whether the settings should be read again. It returns true to only one of several concurrent
@@ -174,7 +169,9 @@ func (t *tenant) claimRefresh(now time.Time) bool {
 
 // call admits and runs an operation. The call keeps the reservation for the response until the reply is encoded.
 func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
-	admittedCall, err := s.admit(ctx, rightsFor(op.IsRead()))
+	p := s.purposeOf(rightsFor(op.IsRead()))
+	p.isCleanUp = isCleanUp(q)
+	admittedCall, err := s.admitAs(ctx, p)
 	if err != nil {
 		return nil, err
 	}

@@ -5,11 +5,11 @@ import (
 	"context"
 	"errors"
 	"io"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"golang.org/x/time/rate"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
@@ -44,8 +44,8 @@ type watchStream struct {
 	wake   signal
 	// info is the most recently read state of the etcd.
 	info *store.Info
-	// limiter throttles the stream's requests.
-	limiter *rate.Limiter
+	// tenant has the rate of the etcd. The goroutine that receives reads it too.
+	tenant atomic.Pointer[tenant]
 
 	watchers map[int64]*watcher
 	nextID   int64
@@ -79,12 +79,9 @@ func (v *watchService) Watch(stream pb.Watch_WatchServer) error {
 	w.memory = v.s.newReplyMemory(ctx)
 	w.memory.take = takeForWatch
 	err := w.serve()
-	// Replace the errors after which clients would give up their watches instead of retrying.
-	switch {
-	case errors.Is(err, rpctypes.ErrGRPCNoLeader) && !w.wantsLeader:
+	if errors.Is(err, rpctypes.ErrGRPCNoLeader) && !w.wantsLeader {
+		// After that error, clients would give up their watches instead of retrying.
 		return status.Error(codes.Unavailable, "the virtual etcd has no leader")
-	case errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests):
-		return status.Error(codes.Unavailable, "the virtual etcd has too many requests")
 	}
 	return err
 }
@@ -127,7 +124,7 @@ func (w *watchStream) serve() error {
 		case <-w.wake:
 		case <-users.Replaced():
 		case err = <-receiveErrors:
-		case <-w.s.stopping:
+		case <-w.s.stopping.Done():
 			err = errStopping
 		case <-w.ctx.Done():
 			err = status.FromContextError(w.ctx.Err()).Err()
@@ -150,7 +147,7 @@ func (w *watchStream) receive(requests chan<- *pb.WatchRequest, receiveErrors ch
 		// Release the memory that was reserved for the request. The stream may be waiting for memory, and must not hold
 		// a reservation meanwhile.
 		admitrpc.KeepRequestMemory(w.ctx)()
-		if err := w.takeTurn(); err != nil {
+		if err := w.takeTurns(q); err != nil {
 			receiveErrors <- err
 			return
 		}
@@ -162,20 +159,23 @@ func (w *watchStream) receive(requests chan<- *pb.WatchRequest, receiveErrors ch
 	}
 }
 
-// takeTurn charges a request on the stream to the rate of its user. It waits for as long as that takes, because a refusal
-// would end all watches of the stream, and the client would create them all again.
-func (w *watchStream) takeTurn() error {
-	seat := admitrpc.SeatOf(w.ctx)
-	seat.Count(1)
-	if seat.TryTake(1) {
-		return nil
+// takeTurns charges a request on the stream to the rates of its user and its etcd. It waits for as long as that takes,
+// because a refusal would end all watches of the stream, and the client would create them all again.
+func (w *watchStream) takeTurns(q *pb.WatchRequest) error {
+	seats := []*userlimit.Seat{admitrpc.SeatOf(w.ctx)}
+	seats[0].Count(1)
+	if q.GetCreateRequest() != nil || q.GetProgressRequest() != nil {
+		seats = append(seats, admitrpc.SeatAt(w.ctx, w.tenant.Load().rate))
 	}
-	for {
-		err := seat.Wait(w.ctx, userlimit.Request{Commands: 1})
-		if err == nil || w.ctx.Err() != nil || seat.Claim() != nil {
+	for _, seat := range seats {
+		if seat.TryTake(1) {
+			continue
+		}
+		if err := seat.Wait(w.ctx, userlimit.Request{Commands: 1}); err != nil {
 			return admitrpc.Refusal(err)
 		}
 	}
+	return nil
 }
 
 // A watcher counts as one more watch for every watcherBytes of keys and filters, so that MaxWatches also bounds memory.
@@ -240,9 +240,6 @@ func (w *watchStream) handle(q *pb.WatchRequest) error {
 	if q.GetRequestUnion() == nil {
 		return nil
 	}
-	if err := w.limiter.Wait(w.ctx); err != nil {
-		return status.Error(codes.DeadlineExceeded, err.Error())
-	}
 	create := q.GetCreateRequest()
 	knownRevision := max(w.info.Revision, w.feed.currentState().revision)
 	// A watcher with a start revision does not need the current one. That saves reads when thousands resume at once.
@@ -280,7 +277,7 @@ func (w *watchStream) describe() error {
 
 func (w *watchStream) setInfo(info *store.Info) {
 	w.info = info
-	w.limiter = w.s.tenants.record(w.call.Name, info).limiter
+	w.tenant.Store(w.s.tenants.record(w.call.Name, info))
 	if info.Revision > w.feed.currentState().revision {
 		w.feed.changed.raise()
 	}

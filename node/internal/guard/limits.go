@@ -5,6 +5,7 @@ import (
 
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
+	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
@@ -38,5 +39,8 @@ func (c *caller) applyLimits(ctx context.Context) error {
 		// An administrator must be able to raise a limit that keeps it out.
 		return nil
 	}
-	return admitrpc.TakeTurn(ctx)
+	if !admitrpc.BeginCharge(ctx) {
+		return nil
+	}
+	return admitrpc.Turn{Patience: userlimit.WaitMax}.Take(ctx, admitrpc.SeatOf(ctx))
 }

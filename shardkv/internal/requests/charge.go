@@ -8,6 +8,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 )
 
 // Commands returns what requests count against the rate of their user: one for each operation, or for each command of
@@ -92,7 +93,14 @@ const (
 	Free
 	// LaterStep is for a step that claims to continue a transaction, and has operations.
 	LaterStep
+	// LockRenewal is for a write that keeps an existing place in the queue of a lock, or claims the lock.
+	LockRenewal
 )
+
+func renewsLock(put *flotillav1.Put) bool {
+	mustExist := put.GetCondition() == flotillav1.Put_IF_PRESENT || (put.GetCondition() == flotillav1.Put_IF_VERSION && put.Version != 0)
+	return mustExist && put.TtlMs > 0 && lockqueue.IsKey(put.Key)
+}
 
 // ExemptionOf returns the exemption of a request of the named user.
 func ExemptionOf(user string, q *flotillav1.Request) Exemption {
@@ -104,6 +112,8 @@ func ExemptionOf(user string, q *flotillav1.Request) Exemption {
 		return NotExempt
 	case txn == nil && len(q.GetOps()) == 1 && (renewsOwnLease(user, q.Ops[0]) || renewsOwnLease("", q.Ops[0])):
 		return Free
+	case txn == nil && len(q.GetOps()) == 1 && renewsLock(q.Ops[0].GetPut()):
+		return LockRenewal
 	case txn == nil || len(q.GetOps()) > 0:
 		return NotExempt
 	}

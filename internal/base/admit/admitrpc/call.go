@@ -33,7 +33,7 @@ type Call struct {
 	// uncountedBytes is the size of the replies since the last one that was counted as unsent.
 	uncountedBytes int
 
-	// seat, isCharged and limitedNs are set by LogIn and TakeTurn.
+	// seat, isCharged and limitedNs are set by LogIn, BeginCharge and Turn.Take.
 	seat      atomic.Pointer[userlimit.Seat]
 	isCharged atomic.Bool
 	limitedNs atomic.Int64

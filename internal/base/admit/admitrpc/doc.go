@@ -28,7 +28,7 @@
 // # Limits of users
 //
 // An interceptor or a handler that has authenticated a call passes its user to [LogIn], and charges the call with
-// [TakeTurn]; see package userlimit.
+// [BeginCharge] and [Turn.Take]; see package userlimit.
 //
 // # Replies
 //

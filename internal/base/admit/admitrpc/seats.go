@@ -4,9 +4,7 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
-	"time"
 
-	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/admit/userlimit"
 )
 
@@ -14,6 +12,8 @@ import (
 type seats struct {
 	// latest is the seat of the latest call. Most connections have no other.
 	latest atomic.Pointer[userlimit.Seat]
+	// atRate is the latest result of SeatAt.
+	atRate atomic.Pointer[userlimit.Seat]
 
 	// mu guards the following fields.
 	mu     sync.Mutex
@@ -44,6 +44,17 @@ func SeatOf(ctx context.Context) *userlimit.Seat {
 	return nil
 }
 
+// SeatAt returns the seat of a call's connection at a rate that belongs to no user. It returns nil for the call of a node.
+func SeatAt(ctx context.Context, rate *userlimit.Rate) *userlimit.Seat {
+	c := callOf(ctx)
+	if c == nil {
+		return nil
+	}
+	seat := rate.SeatFor(c.conn.owner, c.conn.seats.atRate.Load())
+	c.conn.seats.atRate.Store(seat)
+	return seat
+}
+
 func (c *Conn) seatOf(limiter *userlimit.Limiter, user string) *userlimit.Seat {
 	s := &c.seats
 	s.mu.Lock()
@@ -70,43 +81,4 @@ func (s *seats) close() {
 	for _, seat := range s.byUser {
 		seat.Leave()
 	}
-}
-
-// TakeTurn charges a call as one command to the user of LogIn, and waits if the user is above its rate. Meanwhile the
-// call gives up the reservation of its request. Only the first TakeTurn of a call has an effect. The error is a Refusal.
-func TakeTurn(ctx context.Context) error {
-	c := callOf(ctx)
-	if c == nil || c.isCharged.Swap(true) {
-		return nil
-	}
-	seat := c.seat.Load()
-	seat.Count(1)
-	if seat.TryTake(1) {
-		return nil
-	}
-	began := time.Now()
-	defer func() { c.limitedNs.Store(int64(time.Since(began))) }()
-	c.mu.Lock()
-	reservedBytes := admit.BytesOf(c.requestGrant.reservation)
-	c.mu.Unlock()
-	if reservedBytes > 0 {
-		c.Release()
-	}
-	requestBytes := reservedBytes / admit.RequestCopies
-	waitCtx, cancel := admit.BeforeDeadline(ctx, requestBytes)
-	defer cancel()
-	if err := seat.Wait(waitCtx, userlimit.Request{Commands: 1, Bytes: callBytes + requestBytes}); err != nil || reservedBytes == 0 {
-		return Refusal(err)
-	}
-	reservation, err := take(ctx, c.conn.owner, reservedBytes, 0 /* bufferedBytes */)
-	c.hold(grant{reservation: reservation})
-	return err
-}
-
-// TimeLimited returns how long TakeTurn has made a call wait.
-func TimeLimited(ctx context.Context) time.Duration {
-	if c := callOf(ctx); c != nil {
-		return time.Duration(c.limitedNs.Load())
-	}
-	return 0
 }

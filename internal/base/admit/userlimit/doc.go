@@ -3,6 +3,9 @@
 //	limiter.go   the users and their limits
 //	seat.go      which connections count, and what happens to the others
 //	turns.go     when a command may run
+//	passes.go    commands that pass the waiting ones
+//	pause.go     how a command avoids its client's timeout (pure)
+//	rate.go      a rate that belongs to no user
 //	bucket.go    how many commands the rate allows (pure)
 //	usage.go     the counts for metrics
 //
@@ -16,7 +19,8 @@
 //
 // All seats of a user share a token bucket. If it is empty, they take turns: the seat that has run the fewest commands
 // goes first. The requests of one seat run in order. A request that costs more than the bucket holds runs when the
-// bucket is full, and leaves a debt. A request that does not get its turn in time is refused, and has had no effect.
+// bucket is full, and leaves a debt. A request waits for as long as its caller asks. If it gets no turn by then, or if
+// the waiting requests take too much memory, it is refused and has had no effect.
 //
 // A caller must hold neither a reservation of memory nor a processor while it waits; see package admit.
 //

@@ -36,10 +36,13 @@ type Seat struct {
 	element *list.Element
 	// lobbyTimer is nil unless the seat is in the lobby.
 	lobbyTimer *time.Timer
+	// isBarred is true if the seat can no longer leave the lobby.
+	isBarred bool
 
-	flow flow
-	// lastSweep is guarded by the same lock as flow.
+	// The lock of the user's turns guards the following fields.
+	flow      flow
 	lastSweep sweep
+	spares    bucket
 }
 
 // Join returns a seat for a connection that has authenticated as a user. The caller must call Claim to learn whether it
@@ -77,7 +80,12 @@ func (s *Seat) IsLimited() bool {
 }
 
 // Claim returns nil if the connection is within its user's limit of connections. A seat in the lobby gets another try.
-func (s *Seat) Claim() error {
+func (s *Seat) Claim() error { return s.claim(false /* isLastTry */) }
+
+// ClaimOrBar is Claim for a connection that is useless after a refusal. Its seat then never counts again.
+func (s *Seat) ClaimOrBar() error { return s.claim(true /* isLastTry */) }
+
+func (s *Seat) claim(isLastTry bool) error {
 	if s == nil || s.exceededLimit.Load() == 0 {
 		return nil
 	}
@@ -87,13 +95,14 @@ func (s *Seat) Claim() error {
 	if s.promote(); s.exceededLimit.Load() == 0 {
 		return nil
 	}
+	s.isBarred = s.isBarred || isLastTry
 	admit.CountLimitRefusal(s.owner)
 	return s.refusal()
 }
 
 // promote lets a seat in the lobby count, if its user has room by now.
 func (s *Seat) promote() {
-	if s.lobbyTimer != nil && s.user.hasRoom() {
+	if s.lobbyTimer != nil && !s.isBarred && s.user.hasRoom() {
 		s.unlist()
 		s.element = s.user.counted.PushBack(s)
 		s.exceededLimit.Store(0)

@@ -15,8 +15,7 @@ import (
 )
 
 const (
-	// WaitMax is the longest wait for a turn. Some Redis libraries time out after three seconds, and then send their
-	// commands again.
+	// WaitMax is the patience of a request whose client will send it again, or may have left.
 	WaitMax = 2 * time.Second
 	// burstsPerSecond sets the capacity of the bucket to the rate of a quarter second.
 	burstsPerSecond = 4
@@ -28,8 +27,6 @@ const (
 	pauseMin = time.Millisecond
 	// The waiting requests of a user may take 1/waitingShare of the standing memory, which is a 32nd of the node's.
 	waitingShare = 8
-	// laterStepsMin is how many later steps pass at once even at a low rate. Many transactions may have been delayed.
-	laterStepsMin = 64
 )
 
 // turns is the rate of a user, with the seats that wait for it.
@@ -38,13 +35,15 @@ type turns struct {
 	rate atomic.Int64
 
 	// mu guards the fields below, and the flows of the user's seats.
-	mu         sync.Mutex
-	bucket     bucket
-	laterSteps bucket
+	mu     sync.Mutex
+	bucket bucket
+	// laterSteps and advances limit the requests that pass the waiting ones.
+	laterSteps, advances bucket
 	// waiting has the flows with waiters.
 	waiting      flowHeap
 	waitingBytes int
-	// clock is what the flow that was served last had been served before. A flow that was idle starts there.
+	// clock is where a flow that was idle starts: one command after the start of the latest turn. So a stream of new
+	// connections cannot starve the old ones.
 	clock    int64
 	arrivals uint64
 	// wake signals a change to the goroutine of serve. It is nil while none runs.
@@ -59,6 +58,9 @@ type flow struct {
 	arrival uint64
 	// index is the position in turns.waiting.
 	index int
+	// keepsPlace is true from a refusal until the next turn. Otherwise a client that retries would never reach the
+	// front of a queue that is longer than its patience.
+	keepsPlace bool
 }
 
 // Request is work that needs a turn.
@@ -66,8 +68,11 @@ type Request struct {
 	Commands int
 	// Bytes is the memory that the request occupies while it waits.
 	Bytes int
-	// Patience shortens the wait, if it is positive and below WaitMax.
+	// Patience limits the wait. Zero means unlimited.
 	Patience time.Duration
+	// IsCleanUp is true if a refusal would leave something blocked, such as a lock. If the request cannot wait any
+	// longer, it runs ahead of its turn; see Seat.TryTakeAhead.
+	IsCleanUp bool
 }
 
 type waiter struct {
@@ -75,7 +80,8 @@ type waiter struct {
 	seat     *Seat
 	done     func(error)
 	queuedAt time.Time
-	timer    *time.Timer
+	// timer is nil if the patience is unlimited.
+	timer *time.Timer
 	// element is nil once the waiter has left its flow.
 	element *list.Element
 }
@@ -113,7 +119,7 @@ func (t *turns) setRate(rate int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.rate.Store(int64(rate))
-	t.bucket, t.laterSteps = bucket{}, bucket{}
+	t.bucket, t.laterSteps, t.advances = bucket{}, bucket{}, bucket{}
 	wakeup.Send(t.wake)
 }
 
@@ -132,28 +138,6 @@ func (s *Seat) TryTake(commands int) bool {
 		return false
 	}
 	t.bucket.take(commands)
-	return true
-}
-
-// TryTakeForLaterStep is TryTake for a step of a transaction that holds locks. Such a step passes the waiting requests,
-// and its commands are charged afterwards.
-//
-// The node cannot tell whether the transaction has really begun at another node. But if it has, its first step has
-// passed the rate there. So the result is false if there are more steps than all nodes together would have let through.
-func (s *Seat) TryTakeForLaterStep(commands int) bool {
-	t := &s.user.turns
-	rate := t.lock()
-	defer t.mu.Unlock()
-	if rate == 0 {
-		return true
-	}
-	clusterRate := rate * max(int(s.user.limiter.nodes.Load()), 1)
-	t.laterSteps.refill(time.Now(), clusterRate)
-	if t.laterSteps.delay(1, max(clusterRate, laterStepsMin), clusterRate) > 0 {
-		return false
-	}
-	t.laterSteps.take(1)
-	t.bucket.takeUpTo(commands, rate)
 	return true
 }
 
@@ -176,51 +160,60 @@ func (s *Seat) GiveBack(commands int) {
 // Wait waits for a turn. After an error, the request must not run. The wait ends with ctx.
 func (s *Seat) Wait(ctx context.Context, r Request) error {
 	result := make(chan error, 1)
-	w := s.enqueue(r, func(err error) { result <- err })
+	endWait := s.Enqueue(r, func(err error) { result <- err })
 	select {
 	case err := <-result:
 		return err
 	case <-ctx.Done():
-		w.refuse()
+		endWait()
 		return <-result
 	}
 }
 
 // Enqueue is like Wait, but passes the result to the function done, perhaps before it returns. That function must not
-// block. For the requests that may run, it is called in their order.
-func (s *Seat) Enqueue(r Request, done func(error)) { s.enqueue(r, done) }
-
-func (s *Seat) enqueue(r Request, done func(error)) *waiter {
+// block. For the requests that get their turn, it is called in their order. The function endWait has the same effect as
+// the end of the request's patience.
+func (s *Seat) Enqueue(r Request, done func(error)) (endWait func()) {
 	w := &waiter{Request: r, seat: s, done: done, queuedAt: time.Now()}
 	if err := s.Claim(); err != nil {
 		done(err)
 	} else if !s.user.turns.push(w) {
 		done(w.refusal())
 	}
-	return w
+	return w.refuse
 }
 
-// push returns false if the user's waiting requests take too much memory.
+// reserve takes the memory of a waiting request, and reports whether there is any. Clean-ups may use twice as much.
+func (t *turns) reserve(w *waiter) bool {
+	bytesMax := admit.StandingLimitOf(w.seat.owner) / waitingShare
+	if w.IsCleanUp {
+		bytesMax *= 2
+	}
+	isWithinShare := len(t.waiting) == 0 || t.waitingBytes+w.Bytes <= bytesMax
+	return isWithinShare && w.seat.owner.Reserve(w.Bytes) == nil
+}
+
+// push returns false if the waiting requests take too much memory.
 func (t *turns) push(w *waiter) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.waiting) > 0 && w.Bytes > 0 && t.waitingBytes+w.Bytes > admit.StandingLimitOf(w.seat.owner)/waitingShare {
+	if w.Bytes > 0 && !t.reserve(w) {
 		return false
 	}
 	t.waitingBytes += w.Bytes
 	f := &w.seat.flow
 	w.element = f.waiters.PushBack(w)
 	if f.waiters.Len() == 1 {
-		t.arrivals++
-		f.served, f.arrival = max(f.served, t.clock), t.arrivals
+		if !f.keepsPlace {
+			t.arrivals++
+			f.served, f.arrival = max(f.served, t.clock), t.arrivals
+		}
 		heap.Push(&t.waiting, f)
 	}
 	admit.BeginLimitWait(w.seat.owner)
-	patience := WaitMax
 	if w.Patience > 0 {
-		patience = min(patience, w.Patience)
+		w.timer = time.AfterFunc(w.Patience, w.refuse)
 	}
-	w.timer = time.AfterFunc(patience, w.refuse)
 	if t.wake == nil {
 		t.wake = make(chan struct{}, 1)
 		go t.serve(t.wake)
@@ -235,8 +228,13 @@ func (t *turns) remove(w *waiter) {
 	f := &w.seat.flow
 	f.waiters.Remove(w.element)
 	w.element = nil
-	w.timer.Stop()
+	if w.timer != nil {
+		w.timer.Stop()
+	}
 	t.waitingBytes -= w.Bytes
+	if w.Bytes > 0 {
+		w.seat.owner.Release(w.Bytes)
+	}
 	if f.waiters.Len() == 0 {
 		heap.Remove(&t.waiting, f.index)
 	} else {
@@ -247,13 +245,14 @@ func (t *turns) remove(w *waiter) {
 	w.seat.user.tally.Load().waitedNs.Add(int64(waited))
 }
 
-// refuse ends the wait with an error, unless it has ended.
+// refuse ends the wait without a turn, unless it has ended.
 func (w *waiter) refuse() {
 	t := &w.seat.user.turns
 	t.mu.Lock()
 	isWaiting := w.element != nil
 	if isWaiting {
 		t.remove(w)
+		w.seat.flow.keepsPlace = true
 		wakeup.Send(t.wake)
 	}
 	t.mu.Unlock()
@@ -262,8 +261,11 @@ func (w *waiter) refuse() {
 	}
 }
 
-// refusal records that the request is refused, and returns its error.
+// refusal records that the request is refused, and returns its error. It returns nil for a clean-up that may run anyway.
 func (w *waiter) refusal() error {
+	if w.IsCleanUp && w.seat.TryTakeAhead(w.Commands) {
+		return nil
+	}
 	u := w.seat.user
 	w.seat.CountRefusal(w.Commands)
 	return fmt.Errorf("user %q sends too many commands to this node: its limit is %d a second (see flotilla user set --max-rate)",
@@ -326,7 +328,9 @@ func (t *turns) next() (_ *waiter, delay time.Duration) {
 		}
 		t.bucket.take(w.Commands)
 	}
-	t.clock = max(t.clock, f.served)
+	// A flow that has kept its place may be far behind. It gets one turn for that, and does not catch up.
+	f.served, f.keepsPlace = max(f.served, t.clock-1), false
+	t.clock = max(t.clock, f.served+int64(min(w.Commands, 1)))
 	f.served += int64(w.Commands)
 	t.remove(w)
 	return w, 0

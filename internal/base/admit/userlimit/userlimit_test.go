@@ -37,7 +37,7 @@ func (c *connection) take(commands int) error {
 	if c.TryTake(commands) {
 		return nil
 	}
-	return c.Wait(context.Background(), Request{Commands: commands})
+	return c.Wait(context.Background(), Request{Commands: commands, Patience: WaitMax})
 }
 
 func TestConnectionsShareTheRateEvenly(t *testing.T) {
@@ -80,7 +80,7 @@ func TestWaitsAreBoundedAndKeepTheirOrder(t *testing.T) {
 		c, began := connect(l, "batch"), time.Now()
 		results := make(chan int, 100)
 		for i := range cap(results) {
-			c.Enqueue(Request{Commands: 1}, func(err error) {
+			c.Enqueue(Request{Commands: 1, Patience: WaitMax}, func(err error) {
 				if err != nil {
 					i = -1
 				}
@@ -107,7 +107,7 @@ func TestALargeRequestRunsAndLeavesADebt(t *testing.T) {
 		l := limiterWith(Limits{Rate: 100})
 		small, large := connect(l, "batch"), connect(l, "batch")
 		for range 100 {
-			small.Enqueue(Request{Commands: 1}, func(error) {})
+			small.Enqueue(Request{Commands: 1, Patience: WaitMax}, func(error) {})
 		}
 		if err := large.take(500); err != nil {
 			t.Fatalf("a request of five times the rate: %v", err)
@@ -150,6 +150,58 @@ func TestLaterStepsPassButAreBounded(t *testing.T) {
 		began := time.Now()
 		if err := c.take(25); err != nil || time.Since(began).Round(10*time.Millisecond) != time.Second {
 			t.Errorf("%v after %v; want the steps to leave a debt of one second", err, time.Since(began))
+		}
+	})
+}
+
+// The queue is far longer than WaitMax, because new connections arrive faster than the rate.
+func TestNewConnectionsStarveNobody(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		l, end := limiterWith(Limits{Rate: 5}), time.Now().Add(time.Minute)
+		var callers sync.WaitGroup
+		for range 25 {
+			callers.Go(func() {
+				for time.Now().Before(end) {
+					connect(l, "batch").Wait(t.Context(), Request{Commands: 1})
+				}
+			})
+		}
+		for _, patience := range []time.Duration{0, WaitMax} {
+			callers.Go(func() {
+				c, turns := connect(l, "batch"), 0
+				ctx, cancel := context.WithDeadline(t.Context(), end)
+				defer cancel()
+				for ctx.Err() == nil {
+					if c.Wait(ctx, Request{Commands: 1, Patience: patience}) == nil {
+						turns++
+					}
+				}
+				if turns < 9 || turns > 13 {
+					t.Errorf("a connection with the patience %v has had %d turns; want a 27th of 300", patience, turns)
+				}
+			})
+		}
+		callers.Wait()
+	})
+}
+
+func TestCleanUpsThatCannotWaitStayWithinTheRate(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		l, end := limiterWith(Limits{Rate: 10}), time.Now().Add(100*time.Second)
+		var cleanUps, others atomic.Int64
+		var callers sync.WaitGroup
+		for count, request := range map[*atomic.Int64]Request{&cleanUps: {Commands: 1, Patience: time.Millisecond, IsCleanUp: true}, &others: {Commands: 1}} {
+			callers.Go(func() {
+				for c := connect(l, "batch"); time.Now().Before(end); {
+					if c.Wait(t.Context(), request) == nil {
+						count.Add(1)
+					}
+				}
+			})
+		}
+		callers.Wait()
+		if c, o := cleanUps.Load(), others.Load(); c < 500 || o < 200 || c+o > 1010 {
+			t.Errorf("%d clean-ups and %d other commands have run in 100 s at a rate of 10", c, o)
 		}
 	})
 }
