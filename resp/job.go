@@ -10,9 +10,11 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -273,14 +275,15 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 	}
 	op.GetRun().Others = slices.DeleteFunc(j.cmd.Others(args), isImpossible)
 	op.GetRun().Once = receipt
-	isLoneScript := j.slot.script != nil && j.exec == nil
-	op.GetRun().Quick = j.cmd.IsQuick() || (isLoneScript && j.slot.script.MayShare())
+	op.GetRun().Quick = j.cmd.IsQuick()
+	isTrial := j.cmd.Group == "scripting" && j.describeScript(op.GetRun())
 	p, ok := j.partFor(op)
 	if !ok {
 		return
 	}
 	p.IsRun = true
 	p.IsWrite = !isRead
+	p.IsTrial = isTrial
 	p.Wakeup = wakeup
 	p.MayPublish = j.cmd.Group == "scripting" || j.cmd.Group == "pubsub"
 	p.Bytes = argsBytes(args) + receipt.SizeVT()
@@ -292,6 +295,28 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 		p.Bytes -= p.SourceBytes
 	}
 	j.add(p)
+}
+
+// describeScript says in a Run how the job's script is sent. It reports whether the call is a trial: a script that may
+// write, and is first sent as a read.
+func (j *job) describeScript(run *flotillav1.Run) (isTrial bool) {
+	s := j.slot.script
+	// A leader takes EVAL for a write, unless it has this flag. A script that has declared no-writes never ends early.
+	run.IsTrial = run.Reads && !j.cmd.Reads()
+	if j.exec != nil {
+		return false
+	}
+	// Below level 8, a leader may ignore the flag. It would let the script write, without a guard against a second run.
+	mayBeTried := !run.Reads && run.Once == nil && j.c.server.level() >= protocol.Level8
+	trials := script.TrialsOf(s)
+	isTrial = mayBeTried && trials.Next()
+	if isTrial {
+		run.Reads, run.IsTrial = true, true
+	}
+	// A frame refuses reads more often than writes, and a refusal would keep the script's writes out of frames too.
+	isProbe := isTrial && trials.AreDoubtful()
+	run.Quick = run.Quick || (!isProbe && s.MayShare())
+	return isTrial
 }
 
 // partFor returns a part without operations for the shards of a Run. If it returns false, the reply is an error.

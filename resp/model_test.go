@@ -310,16 +310,17 @@ func (m *model) run(ops []*flotillav1.Op) (results []*flotillav1.Result) {
 	env := &commands.Env{Space: space, Random: rand.New(rand.NewPCG(rand.Uint64(), 1))}
 	// sources holds the scripts of this request by their SHA1.
 	sources := make(map[string][]byte)
+	isRead := !slices.ContainsFunc(ops, wire.IsWrite)
 	for _, op := range ops {
 		space.Select(int(op.GetRun().Database))
-		r := runAsLeader(env, op.GetRun().Args, sources)
+		r := runAsLeader(script.Caller{IsTrial: isRead}, env, op.GetRun().Args, sources)
 		changes, messages := space.Take()
 		if len(messages) > 0 {
 			published := make(chan []int)
 			m.pubsub.PublishAll(messages, func(receivers []int) { published <- receivers })
 			r = reply.Int(int64((<-published)[0]))
 		}
-		if len(changes) > 0 && op.GetRun().Reads {
+		if len(changes) > 0 && op.GetRun().Reads && !op.GetRun().IsTrial {
 			panic(fmt.Sprintf("%q writes", op.GetRun().Args))
 		}
 		for _, c := range changes {
@@ -330,7 +331,7 @@ func (m *model) run(ops []*flotillav1.Op) (results []*flotillav1.Result) {
 	return results
 }
 
-func runAsLeader(env *commands.Env, args [][]byte, sources map[string][]byte) reply.Reply {
+func runAsLeader(caller script.Caller, env *commands.Env, args [][]byte, sources map[string][]byte) reply.Reply {
 	c := catalog.FindAtLeader(args)
 	if c == nil || c.Group != "scripting" {
 		return commands.Run(env, args)
@@ -346,7 +347,7 @@ func runAsLeader(env *commands.Env, args [][]byte, sources map[string][]byte) re
 		panic(fault)
 	}
 	n, _ := syntax.ParseInt(args[2])
-	r, undo := s.Run(env, args[3:3+n], args[3+n:], script.Options{ReadOnly: c.Reads()})
+	r, undo := caller.Run(s, env, args[3:3+n], args[3+n:], script.Options{ReadOnly: c.Reads()})
 	if undo {
 		env.Space.Undo()
 	}

@@ -114,7 +114,7 @@ func (p *pipe) resume() {
 	q := &p.rereads
 	for q.dropped.Len() > 0 && !q.waitsAtGate && !p.abandoned() {
 		r := requestOf(q.dropped.First())
-		isStalledWrite := r.IsWrite && p.output == outputStalled
+		isStalledWrite := r.MayWrite() && p.output == outputStalled
 		allowed := p.hasShareFor(r.DroppedBytes) || p.blocksNextReply(r) || isStalledWrite
 		if allowed {
 			if reservation, ok := p.replies.owner.TryTake(r.DroppedBytes * admit.ReplyCopies); ok {
@@ -122,7 +122,7 @@ func (p *pipe) resume() {
 				continue
 			}
 		}
-		if p.output == outputStalled && !r.IsWrite {
+		if p.output == outputStalled && !r.MayWrite() {
 			// Only reads fail here. A write must not, because later writes may depend on it.
 			p.failRead(q.pop(), errUnread)
 			continue
@@ -152,7 +152,7 @@ func (p *pipe) askForReplyMemory(r *request) {
 	q := &p.rereads
 	q.waitsAtGate = true
 	take := p.replies.owner.Take
-	if r.IsWrite {
+	if r.MayWrite() {
 		take = p.replies.owner.TakeEvenIfGone
 	}
 	p.requestReservation(take, r.DroppedBytes*admit.ReplyCopies, func(reservation *admit.Reservation, err error) {
@@ -162,7 +162,7 @@ func (p *pipe) askForReplyMemory(r *request) {
 		} else {
 			p.failRead(r, refusalText(err))
 		}
-		for errors.Is(err, admit.ErrBusy) && q.dropped.Len() > 0 && !q.dropped.First().IsWrite {
+		for errors.Is(err, admit.ErrBusy) && q.dropped.Len() > 0 && !q.dropped.First().MayWrite() {
 			p.failRead(q.pop(), refusalText(err))
 		}
 		p.resume()

@@ -6,6 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/ownership"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 )
 
@@ -117,6 +118,9 @@ func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output
 		case s.fault != "":
 		case endedPart.Outcome == pipeline.Done:
 			found.add(endedPart)
+			if endedPart.WasTrial {
+				script.TrialsOf(s.script).Succeeded()
+			}
 			if endedPart.RanAsRun {
 				it.shape = shapeRun
 			}
@@ -145,6 +149,9 @@ func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output
 		if s := itemOf(&out.RefusedParts[i]).slot.script; s != nil {
 			s.WasRefused()
 		}
+	}
+	for i := range out.EndedTrials {
+		script.TrialsOf(itemOf(&out.EndedTrials[i]).slot.script).EndedEarly()
 	}
 }
 

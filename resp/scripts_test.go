@@ -74,3 +74,48 @@ func TestOneSourceForATransaction(t *testing.T) {
 }
 
 func sha1Of(source string) string { return script.SHA1([]byte(source)) }
+
+// TestWhichCallsOfAScriptAreTrials counts the calls that are sent as reads.
+func TestWhichCallsOfAScriptAreTrials(t *testing.T) {
+	const (
+		calls  = 1000
+		reader = "return redis.call('get', KEYS[1])"
+		writer = "if KEYS[1] then return redis.call('incr', KEYS[1]) end"
+	)
+	for _, c := range []struct {
+		name       string
+		level      uint32
+		pipeline   [][]string
+		wantTrials int64
+	}{
+		{"a reader", protocol.Level8, [][]string{{"EVAL", reader, "1", "k"}}, calls},
+		{"beside nodes of 0.7.0", protocol.Level7, [][]string{{"EVAL", reader, "1", "k"}}, 0},
+		{"under ONCE", protocol.Level8, [][]string{{"ONCE", "id", "60", "EVAL", reader, "1", "k"}}, 0},
+		{"in MULTI", protocol.Level8, [][]string{{"MULTI"}, {"EVAL", reader, "1", "k"}, {"EXEC"}}, 0},
+		{"a writer", protocol.Level8, [][]string{{"EVAL", writer, "1", "k"}}, 12},
+		{"a writer without a branch", protocol.Level8, [][]string{{"EVAL", "local n = tonumber(redis.call('INCR', KEYS[1])) return n", "1", "k"}}, 0},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			s, m := startModel(t, 1, nil)
+			m.level = c.level
+			var trials atomic.Int64
+			m.fail = func(req *flotillav1.Request) (*flotillav1.Response, error) {
+				if run := req.Ops[0].GetRun(); run.GetReads() || run.GetIsTrial() {
+					trials.Add(1)
+				}
+				return nil, nil
+			}
+			client := dial(t, s.Addr().String())
+			for range calls {
+				for _, args := range c.pipeline {
+					if r := client.do(args...); r[0] == '-' {
+						t.Fatalf("%q replies %q", args, r)
+					}
+				}
+			}
+			if got := trials.Load(); got != c.wantTrials {
+				t.Errorf("%d of %d calls were trials, want %d", got, calls, c.wantTrials)
+			}
+		})
+	}
+}

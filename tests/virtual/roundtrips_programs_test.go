@@ -47,6 +47,15 @@ var programTrips = []tripRow{
 	{"rate limiter: fixed window", 1, 2, sends("INCR $a; EXPIRE $a 600")},
 	{"rate limiter: MULTI", 1, 2, sends("MULTI; ZREMRANGEBYSCORE $a 0 5; ZADD $a 9 m; ZCARD $a; EXPIRE $a 600; EXEC")},
 	{"rate limiter: script", 1, 2, sends(scriptOf("$a", "SET $a 0 EX 600 NX; INCRBY $a 1; PTTL $a"))},
+
+	{"script that only reads", 1, 1, sends(scriptOf("$a", "GET $a; PTTL $a"))},
+	{"script that may write, first call", 2, 3, sends(`EVAL "if KEYS[1] then redis.call('set', KEYS[1], '$p') end" 1 $a`)},
+	{"script that may write, later call", 1, 2, func(l *tripLab) {
+		const call = `EVAL "if KEYS[1] then redis.call('incr', KEYS[1]) end" 1 $a`
+		sends(call, call, call, call)(l)
+		l.begin()
+		l.send(call)
+	}},
 }
 
 // celeryJob has the steps of a task.

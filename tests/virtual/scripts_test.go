@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"strings"
 	"testing"
@@ -288,6 +289,94 @@ func TestAScriptCountsTheSubscribersOfAllNodes(t *testing.T) {
 		_, err := c.do(`EVAL "return redis.call('pubsub', 'numsub', redis.call('time')[2])" 0`)
 		if err == nil || !strings.Contains(err.Error(), "asks too much") {
 			s.t.Errorf("a script with a new question in each run ends with %v, want a refusal", err)
+		}
+	})
+}
+
+// proposedEntries returns how many log entries the leaders have proposed.
+func (s *scenario) proposedEntries() (n int) {
+	for i := range s.Nodes {
+		n += int(s.Metric(i, "flotilla_entries_proposed_total"))
+	}
+	return n
+}
+
+func TestAScriptThatWritesNothingCostsNoLogEntry(t *testing.T) {
+	runScenario(t, fault{}, "", func(s *scenario) {
+		const (
+			calls = 100
+			// otherEntriesMax allows for what the cluster logs by itself meanwhile.
+			otherEntriesMax = calls / 10
+			getOrSet        = `EVAL "return redis.call('get', KEYS[1]) or redis.call('set', KEYS[1], 1)" 1 `
+		)
+		tags, c := keyOfEachGroup(s.Cluster), s.dial(0)
+		names := strings.NewReplacer("$a", tags[0], "$b", tags[1])
+		s.mustDo(c, names.Replace("MSET $a 1 $b 2"))
+		s.mustDo(c, getOrSet+"new")
+		for _, call := range []string{
+			`EVAL "return redis.call('get', KEYS[1])" 1 $a`,
+			`EVAL "return redis.call('mget', KEYS[1], KEYS[2])" 2 $a $b`,
+			`EVAL "return {redis.call('get', KEYS[1]), redis.call('get', ARGV[1])}" 1 $a $b`,
+			`EVAL "return redis.call('get', ARGV[1])" 0 $b`,
+			`EVAL "#!lua flags=no-writes\nreturn redis.call('get', KEYS[1])" 1 $a`,
+			getOrSet + "new",
+		} {
+			before := s.proposedEntries()
+			for range calls {
+				s.mustDo(c, names.Replace(call))
+			}
+			if n := s.proposedEntries() - before; n > otherEntriesMax {
+				s.t.Errorf("%d calls of %s took %d log entries", calls, call, n)
+			}
+		}
+	})
+}
+
+// TestNoScriptCatchesTheEndOfItsTrial has a new script in each line, so each is tried as a read.
+func TestNoScriptCatchesTheEndOfItsTrial(t *testing.T) {
+	checkAsRedis(t, dialogOf(`
+		EVAL "if KEYS then return redis.pcall('incr', KEYS[1]) end" 1 n
+		EVAL "local ok, n = pcall(redis.call, 'incr', KEYS[1]) return ok and n or 'caught'" 1 n
+		EVAL "return {xpcall(function() return redis.call('incr', KEYS[1]) end, function() return 'caught' end)}" 1 n
+		EVAL "return {coroutine.resume(coroutine.create(function() return redis.call('incr', KEYS[1]) end))}" 1 n
+		EVAL "return select(2, pcall(pcall, redis.pcall, 'incr', KEYS[1]))" 1 n
+		EVAL "return {pcall(redis.call, 'publish', 'news', 'x')}" 0
+		EVAL "return redis.error_reply('NOTAPPLIED the script must be sent as a write')" 1 n
+		GET n`, ""), false)
+}
+
+// TestTrialsKeepTheOrderOfAConnection sends a pipeline in which scripts that only read, scripts that turn out to write, and
+// plain commands use one counter. Some scripts also have a key in another group.
+func TestTrialsKeepTheOrderOfAConnection(t *testing.T) {
+	runScenario(t, fault{}, "", func(s *scenario) {
+		tags, c := keyOfEachGroup(s.Cluster), s.dial(0)
+		random := rand.New(rand.NewPCG(1, 2))
+		count := 0
+		s.mustDo(c, "SET", tags[0], 0)
+		for round := range 100 {
+			var commands []string
+			var want []any
+			for range 1 + random.IntN(12) {
+				// A script has few calls, because its writes would end its trials.
+				script := fmt.Sprintf(`EVAL "if ARGV[1] then redis.call('incr', KEYS[1]) end return redis.call('get', KEYS[1]) -- %d" `, round)
+				script += []string{"1 " + tags[0], "2 " + tags[0] + " " + tags[1]}[random.IntN(4)/3]
+				switch random.IntN(8) {
+				case 0, 1:
+					count++
+					commands, want = append(commands, script+" write"), append(want, count)
+				case 2:
+					count++
+					commands, want = append(commands, "INCR "+tags[0]), append(want, count)
+				case 3, 4:
+					commands, want = append(commands, "GET "+tags[0]), append(want, count)
+				default:
+					commands, want = append(commands, script), append(want, count)
+				}
+			}
+			got, err := c.doAll(commands...)
+			if err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
+				s.t.Fatalf("%q\nreplies %v (%v), want %v", commands, got, err, want)
+			}
 		}
 	})
 }

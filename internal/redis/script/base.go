@@ -333,7 +333,7 @@ func (c call) load(source, name string) int {
 	}
 	c.chargeBytes(64 * len(source))
 	c.chargeSteps(100 * len(source))
-	proto, fault := compile(source, chunkName(name))
+	proto, _, fault := compile(source, chunkName(name))
 	if fault != "" {
 		return c.results(lua.LNil, lua.LString(fault))
 	}

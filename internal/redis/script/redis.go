@@ -63,6 +63,9 @@ func (c call) run() (v lua.LValue, failed bool) {
 	if fault := c.checkAllowed(command, args); fault != "" {
 		return c.errorTable("ERR " + fault), true
 	}
+	if c.in.caller.IsTrial && countsAsWrite(command) {
+		c.in.stop(c.LState, errTrialEnded)
+	}
 	var r reply.Reply
 	if command.AtLeader {
 		c.in.env.ReplyUnused = frameOf(c.LState).NRet == 0

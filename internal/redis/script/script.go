@@ -12,6 +12,7 @@ import (
 	"time"
 
 	lua "github.com/yuin/gopher-lua"
+	"github.com/yuin/gopher-lua/ast"
 	"github.com/yuin/gopher-lua/parse"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -41,6 +42,7 @@ type Script struct {
 	quickRunsNeeded atomic.Int32
 	// soloCallsLeft is how many more calls must be sent by themselves; see MayShare.
 	soloCallsLeft atomic.Int32
+	trials        Trials
 }
 
 // Options say how a script runs.
@@ -71,12 +73,13 @@ func Compile(source string) (s *Script, fault string) {
 	if fault != "" {
 		return nil, "ERR " + fault
 	}
-	proto, fault := compile(code, "user_script")
+	proto, chunk, fault := compile(code, "user_script")
 	if fault != "" {
 		return nil, "ERR Error compiling script (new function): " + fault
 	}
 	text := []byte(source)
 	s = &Script{SHA: SHA1(text), Source: text, code: proto, header: h}
+	s.trials.isUseless = alwaysWrites(chunk)
 	// The source counts twice, because the code has copies of its names and strings.
 	s.bytes = 2*len(source) + shrink(proto)
 	// A new script counts as slow until its first quick run.
@@ -116,7 +119,7 @@ func (s *Script) noteRun(wasQuick bool) {
 }
 
 // compile compiles Lua code. fault is an error message that begins with the chunk name and, if known, the line.
-func compile(code, name string) (proto *lua.FunctionProto, fault string) {
+func compile(code, name string) (proto *lua.FunctionProto, chunk []ast.Stmt, fault string) {
 	defer func() {
 		if e := recover(); e != nil {
 			proto = nil
@@ -125,19 +128,19 @@ func compile(code, name string) (proto *lua.FunctionProto, fault string) {
 	}()
 	chunk, err := parse.Parse(strings.NewReader(code), name)
 	if err != nil {
-		return nil, parseFault(err, code, name)
+		return nil, nil, parseFault(err, code, name)
 	}
 	if isNestedTooDeeply(reflect.ValueOf(chunk), nestingMax) {
-		return nil, name + ": chunk has too many syntax levels"
+		return nil, nil, name + ": chunk has too many syntax levels"
 	}
 	proto, err = lua.Compile(chunk, name)
 	if err != nil {
 		if e := (*lua.CompileError)(nil); errors.As(err, &e) {
-			return nil, name + ":" + strconv.Itoa(e.Line) + ": " + e.Message
+			return nil, nil, name + ":" + strconv.Itoa(e.Line) + ": " + e.Message
 		}
-		return nil, name + ": " + err.Error()
+		return nil, nil, name + ": " + err.Error()
 	}
-	return proto, ""
+	return proto, chunk, ""
 }
 
 // parseFault formats a syntax error with Lua's wording.
@@ -206,6 +209,9 @@ func (s *Script) Run(env *commands.Env, keys, args [][]byte, o Options) (r reply
 type Caller struct {
 	// Questions belongs to the script's program. If it is nil, commands about the server are refused.
 	Questions *Questions
+	// IsTrial makes the script end with reply.TrialEnd instead of writing or reaching a limit; see trials.go. It does not
+	// apply to a read-only script.
+	IsTrial bool
 }
 
 // Run is like Script.Run. The reply also means nothing if c.Questions has open questions afterwards.
@@ -215,8 +221,15 @@ func (c Caller) Run(s *Script, env *commands.Env, keys, args [][]byte, o Options
 	}
 	in := idleInterpreters.Get().(*interpreter)
 	o.ReadOnly = o.ReadOnly || s.header.noWrites
+	c.IsTrial = c.IsTrial && !o.ReadOnly
+	if c.IsTrial {
+		o.Time = trialTimeMax
+	}
 	in.caller = c
 	r = in.run(s, env, keys, args, o)
+	if c.IsTrial && in.stopReason != "" && in.stopReason != errAbandoned {
+		return reply.TrialEnd(), false
+	}
 	s.noteRun(in.stepsLeft == stepsMax && in.calls <= quickCallsMax && in.speculativeCalls == 0 && !env.Space.Stopped())
 	undo = in.stopReason != "" && in.stopReason != errAbandoned
 	if in.reusable {

@@ -41,6 +41,8 @@ type Output struct {
 	EndedParts []EndedPart
 	// RefusedParts lists the parts that the group has refused in a frame. They have not ended, and will be sent again.
 	RefusedParts []Target
+	// EndedTrials lists the trials that have ended early. They will be sent again as writes.
+	EndedTrials []Target
 	// DividedParts lists the parts that are sent again in pieces, and so are no longer atomic.
 	DividedParts []Target
 
@@ -58,6 +60,7 @@ func (o *Output) Reset() {
 	o.ToSubmit = o.ToSubmit[:0]
 	o.EndedParts = o.EndedParts[:0]
 	o.RefusedParts = nil
+	o.EndedTrials = nil
 	o.DividedParts = nil
 	o.decoded = o.decoded[:0]
 }
@@ -74,6 +77,8 @@ type EndedPart struct {
 	Outcome Outcome
 	// IsRead is true if the part, or its whole transaction, only reads. Its request may be a write nevertheless.
 	IsRead bool
+	// WasTrial is true if the part has run as a trial.
+	WasTrial bool
 	// RanAsRun is true if the part was sent as the Run from Options.AsRun. Results then has only the result of that Run.
 	RanAsRun bool
 
@@ -131,6 +136,10 @@ func (p *Pipeline) answer(r *Request, a *Answer, out *Output) {
 	case a.Code == flotillav1.Code_INVALID && r.splittable():
 		// The request had no effect. It may have been refused only for its size or the size of its response.
 		p.sendAgain(r, r.items, a, out)
+	case a.Code == flotillav1.Code_INVALID && r.isTrial(&r.items[0]):
+		// A write may succeed: its reply may be larger, and its client need not be there.
+		r.items[0].endTrial(out)
+		p.sendAgain(r, r.items, a, out)
 	default:
 		firstEnded := len(out.EndedParts)
 		if refusedItems := r.readResults(a, out); refusedItems != nil {
@@ -163,6 +172,7 @@ func (r *Request) readResults(a *Answer, out *Output) (refusedItems []item) {
 	}
 	unreadFrame := a.Frame
 	firstEnded := len(out.EndedParts)
+	var trials endedTrials
 	for i := range r.items {
 		it := &r.items[i]
 		lastIndex := len(out.EndedParts)
@@ -172,6 +182,7 @@ func (r *Request) readResults(a *Answer, out *Output) (refusedItems []item) {
 		endedPart.Shard = r.Shards[0]
 		endedPart.Ops = it.ops
 		endedPart.IsRead = !r.IsWrite
+		endedPart.WasTrial = r.isTrial(it)
 		endedPart.number = it.number
 		endedPart.Outcome = requestOutcome
 		if r.spread {
@@ -183,6 +194,11 @@ func (r *Request) readResults(a *Answer, out *Output) (refusedItems []item) {
 			endedPart.Results, endedPart.Outcome = out.decodeNext(&unreadFrame, int(it.ops))
 		default:
 			endedPart.Results = a.Response.Results[it.first : it.first+it.ops]
+		}
+		if r.hasTrials && trials.voids(r, it, endedPart.Results, out) {
+			refusedItems = append(refusedItems, *it)
+			out.EndedParts = slices.Delete(out.EndedParts, lastIndex, lastIndex+1)
+			continue
 		}
 		if r.members != nil && refusedItems != nil && endedPart.Outcome != refused {
 			// A frame runs no command of a shard after it has refused one, and answerMembers relies on that.

@@ -42,7 +42,7 @@ func (r *Request) follower() *Request {
 
 // commandBytes returns r.Bytes without the estimate for the response.
 func (r *Request) commandBytes() int {
-	if r.IsWrite && r.IsRun {
+	if r.MayWrite() && r.IsRun {
 		return r.Bytes
 	}
 	return max(r.Bytes-r.ValueBytes(), 0)
@@ -69,8 +69,8 @@ func (p *Pipeline) appendQueue(members []*Request, first *Request) []*Request {
 // admitReads decides whether a mix of reads and writes may be combined. It returns the members that remain, and the value
 // for Request.LoggedBytes.
 func (p *Pipeline) admitReads(members []*Request) (_ []*Request, loggedBytes int) {
-	firstOther := slices.IndexFunc(members, func(r *Request) bool { return r.IsWrite != members[0].IsWrite })
-	if firstOther < 0 {
+	firstOther := slices.IndexFunc(members, func(r *Request) bool { return r.MayWrite() != members[0].MayWrite() })
+	if firstOther < 0 || !slices.ContainsFunc(members, func(r *Request) bool { return r.IsWrite }) {
 		return members, 0
 	}
 	loggedBytes = 2 * frame.CommandBytesMax // With two operations that makes 64 KiB, the lowest limit that leaders enforce.
@@ -104,6 +104,7 @@ func (p *Pipeline) combine(first *Request) *Request {
 	c.framed = true
 	for _, m := range members {
 		c.IsWrite = c.IsWrite || m.IsWrite
+		c.hasTrials = c.hasTrials || m.hasTrials
 		// Conditions would apply to all members, but a Run checks its own.
 		c.IsRun = c.IsRun || m.IsRun || m.hasBatchOffer || len(m.Message.Compares) > 0
 		c.framed = c.framed && m.framed
@@ -185,14 +186,14 @@ func (p *Pipeline) answerMembers(c *Request, a *Answer, out *Output) {
 		return
 	}
 	firstEnded := len(out.EndedParts)
-	c.readResults(a, out)
+	refusedItems := c.readResults(a, out)
 	// After a refusal, a frame runs no later command of the shard. So the parts that have ended are the first ones.
 	ended := out.EndedParts[firstEnded:]
 	for i, m := range c.members {
 		n := min(len(ended), len(m.items))
 		for j := range n {
 			ended[j].Ops = m.items[j].ops
-			ended[j].IsRead = !m.IsWrite
+			ended[j].IsRead = !c.IsWrite || !m.MayWrite()
 			ended[j].RanAsRun = c.IsRun != m.IsRun
 		}
 		p.recordEnds(ended[:n])
@@ -204,6 +205,7 @@ func (p *Pipeline) answerMembers(c *Request, a *Answer, out *Output) {
 				later.isCarried = false
 				later.unframe()
 			}
+			m.items[n].mustWrite = refusedItems[0].mustWrite
 			p.sendAgain(m, m.items[n:], a, out)
 			p.remove(m, out)
 			return

@@ -15,6 +15,7 @@
 //
 //   - A part ([Part]) holds operations of one command that take effect together. Most commands have one part.
 //   - A Run is an operation that holds a Redis command for the leader to execute.
+//   - A trial is a script that is sent as a read, although it may turn out to write.
 //   - A wake-up is a command that can wake or notify other clients, such as LPUSH.
 //   - A request is crossing, or cross-shard, if one of its parts has keys in several shards.
 //   - The lane is the caller's connection to the cluster, to which it submits the requests.
@@ -36,12 +37,13 @@
 // request holds operations, and succeeds or fails as a whole. A request keeps its form while it is being filled: a
 // command that does not fit a frame starts the next request.
 //
-// Commands are sent again in four cases:
+// Commands are sent again in five cases:
 //
 //	the group refused them in a frame   one request per shard
 //	their request was invalid           one request per command, or per shard for a command such as MGET
 //	the response was too large to keep  the same request or one per command, once the caller has the memory
 //	a group offered a batch             one request of Runs, in the time that is left
+//	a trial has turned out to write     one write per shard
 //
 // # Where to look
 //
@@ -50,6 +52,7 @@
 //	request.go   what a request may hold
 //	combine.go   how the requests that wait for one shard travel as one
 //	offers.go    how a write across groups becomes Runs if its keys are in demand
+//	trials.go    how a script is tried as a read
 //	progress.go  which commands have ended
 //	messages.go  when a PUBLISH may be sent
 //	wakeups.go   which commands wait until earlier writes have taken effect

@@ -12,6 +12,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -42,6 +43,7 @@ func TestOrder(t *testing.T) {
 		"frame", "spread request", "refusal", "invalid request", "divided part", "unmet condition", "timeout",
 		"no time left", "dropped frame", "dropped response", "split response", "retry with memory", "no memory",
 		"combined request", "combined frame", "combined across shards", "refusal in a combined frame", "translated part", "message",
+		"trial that only reads", "trial that ends early", "trial that ends early in a combined request", "trial in a write",
 	} {
 		if seedsRun == seeds && events[event] < seeds/20 {
 			t.Errorf("%q occurred only %d times in %d seeds", event, events[event], seeds)
@@ -57,6 +59,8 @@ type command struct {
 	write                bool
 	wakeup               string
 	mayPublish, hasWatch bool
+	// isTrial is true for a script that is tried as a read. The field write says what it turns out to do.
+	isTrial bool
 	// openOps counts the operations that have not ended.
 	openOps int
 	// message is set if the command is a message.
@@ -250,6 +254,11 @@ func (m *model) addCommand() {
 		m.p.AddTransaction(r, shards, c.wakeup, Arrival{ReceivedAt: m.now})
 		return
 	}
+	if part.Wakeup == "eval" && part.IsRun && !m.oneIn(4) {
+		part.IsTrial, c.isTrial = true, true
+		part.Op.GetRun().IsTrial, part.Op.GetRun().Reads = true, true
+		c.write = m.oneIn(2)
+	}
 	for _, shard := range shards {
 		part.Groups = append(part.Groups, groupOf(shard))
 	}
@@ -392,6 +401,7 @@ func (m *model) answerOne() {
 	isCombined := r.members != nil
 	m.p.HandleAnswer(m.now, r, &a, &m.out)
 	m.countIf("refusal in a combined frame", isCombined && len(m.out.RefusedParts) > 0)
+	m.countIf("trial that ends early in a combined request", isCombined && len(m.out.EndedTrials) > 0)
 	if a.DroppedBytes > 0 && r.Ended() {
 		m.events["split response"]++
 	}
@@ -434,7 +444,7 @@ func (m *model) answer(r *Request) Answer {
 
 // execute runs a message as a group would.
 func (m *model) execute(message *flotillav1.Request) *flotillav1.Response {
-	response := &flotillav1.Response{Compared: true, Results: m.apply(message.Ops)}
+	response := &flotillav1.Response{Compared: true, Results: m.apply(message.Ops, slices.ContainsFunc(message.Ops, wire.IsWrite))}
 	if message.Spread {
 		m.events["spread request"]++
 	}
@@ -452,17 +462,33 @@ func (m *model) execute(message *flotillav1.Request) *flotillav1.Response {
 			continue
 		}
 		ops, _ := wire.AppendOps(nil, framed)
-		response.Frame = wire.AppendAnswer(response.Frame, m.apply(ops))
+		response.Frame = wire.AppendAnswer(response.Frame, m.apply(ops, framed.Kind&frame.Writes != 0))
 	}
 	return response
 }
 
 // apply runs operations. The value of a result lists "key=ID " for each key, with the ID of the key's last writer.
-func (m *model) apply(ops []*flotillav1.Op) (results []*flotillav1.Result) {
+func (m *model) apply(ops []*flotillav1.Op, isWrite bool) (results []*flotillav1.Result) {
 	for _, op := range ops {
 		writer := op.GetPut().GetValue()
 		if run := op.GetRun(); run != nil && !run.Reads {
 			writer = run.Args[0]
+		}
+		if run := op.GetRun(); run != nil {
+			id, _ := strconv.Atoi(string(run.Args[0]))
+			switch {
+			case id == 0 || !m.commands[id-1].isTrial:
+			case !m.commands[id-1].write:
+				writer = nil
+				m.countIf("trial that only reads", !isWrite)
+			case isWrite:
+				writer = run.Args[0]
+				m.countIf("trial in a write", run.IsTrial)
+			default:
+				m.events["trial that ends early"]++
+				results = append(results, &flotillav1.Result{Value: new(reply.TrialEnd()).Append(nil)})
+				continue
+			}
 		}
 		result := new(flotillav1.Result)
 		for _, name := range Keys(op) {
@@ -497,7 +523,10 @@ func (m *model) checkEnded(end EndedPart) {
 		m.events["divided part"]++
 	}
 	m.countIf("translated part", end.RanAsRun)
-	if end.IsRead == c.write {
+	if c.isTrial && end.IsRead && slices.Contains(m.writes[c.keys[0]], c.id) {
+		m.t.Fatalf("trial %d has written, but has ended as a read", c.id)
+	}
+	if !c.isTrial && end.IsRead == c.write {
 		m.t.Fatalf("command %d writes: %v, but has ended with IsRead %v", c.id, c.write, end.IsRead)
 	}
 	if end.Outcome == Done && !end.RanAsRun && len(end.Results) != int(end.Ops) {

@@ -80,8 +80,8 @@ func (p *Pipeline) StartedCount() int { return p.started }
 
 // frameKey is what the parts in a frame have in common.
 type frameKey struct {
-	group      raft.GroupID
-	write, run bool
+	group             raft.GroupID
+	write, run, trial bool
 }
 
 // tail is the last request on a shard.
@@ -176,7 +176,7 @@ func (p *Pipeline) merge(part *Part, number uint64, arrival Arrival) {
 	}
 	r := p.tails[part.Shard].request
 	isShardIdle := r == nil
-	key := frameKey{part.FrameGroup, part.IsWrite, part.IsRun}
+	key := frameKey{part.FrameGroup, part.IsWrite, part.IsRun, part.IsTrial}
 	if isShardIdle && part.FrameGroup != 0 {
 		r = p.joinable[key]
 	}
@@ -191,7 +191,7 @@ func (p *Pipeline) merge(part *Part, number uint64, arrival Arrival) {
 		}
 		return
 	}
-	r = p.reuseRequest(part.IsWrite, part.IsRun)
+	r = p.reuseRequest(part.travelsAsWrite(), part.IsRun)
 	r.isWakeup = part.Wakeup != ""
 	r.group = part.FrameGroup
 	r.framed = part.FrameGroup != 0 && p.options.Frames
@@ -211,7 +211,7 @@ func (p *Pipeline) mergeCrossing(part *Part, number uint64, arrival Arrival) {
 	r := p.lastCrossing
 	isUnsent := r != nil && r.blockers > 0
 	if canJoin := isUnsent && r.accepts(part) && p.mayJoin(r, shards, part.Groups); !canJoin {
-		r = p.newRequest(part.IsWrite, part.IsRun)
+		r = p.newRequest(part.travelsAsWrite(), part.IsRun)
 		r.isWakeup = part.Wakeup != ""
 		r.Shards = shards
 		r.groups = part.Groups

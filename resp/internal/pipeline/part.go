@@ -37,6 +37,8 @@ type Part struct {
 	IsWrite bool
 	// IsRun is true if the operation is a Run, which is a command that the leader executes.
 	IsRun bool
+	// IsTrial is true for a wake-up that is first sent as a read; see trials.go. IsWrite is set too.
+	IsTrial bool
 	// Divisible is true if the operations may take effect one by one when they cannot take effect together.
 	Divisible bool
 	// Copied is set by Add if it has encoded the operations into a frame. The caller may then reuse them.

@@ -53,6 +53,8 @@ type Request struct {
 	combining
 	// isWakeup is true if the parts are wake-ups.
 	isWakeup bool
+	// hasTrials is true if a part has Part.IsTrial.
+	hasTrials bool
 	// mayPublish is true for a transaction with a part that may publish.
 	mayPublish bool
 
@@ -118,6 +120,9 @@ type item struct {
 	valueBytes int32
 	// divisible is true if the part has several operations, which may take effect one by one.
 	divisible bool
+	isTrial   bool
+	// mustWrite is true for a trial that has ended early.
+	mustWrite bool
 }
 
 // Ended reports whether the request has ended. A request whose response was dropped has not.
@@ -150,6 +155,14 @@ func (r *Request) ValueBytes() (bytes int) {
 // isCrossShard reports whether a single part of the request may have keys in several shards.
 func (r *Request) isCrossShard() bool { return len(r.Shards) > 1 && !r.spread }
 
+// queueOf returns a shard that is the same for the items that must keep their order.
+func (r *Request) queueOf(it *item) shardmap.ShardID {
+	if r.spread {
+		return it.shard
+	}
+	return r.Shards[0]
+}
+
 // opsOf returns the operations of an item. The request must not be a frame.
 func (r *Request) opsOf(it *item) []*flotillav1.Op { return r.Message.Ops[it.first : it.first+it.ops] }
 
@@ -158,12 +171,12 @@ func (r *Request) opsOf(it *item) []*flotillav1.Op { return r.Message.Ops[it.fir
 func (r *Request) accepts(part *Part) bool {
 	limit := mergeReadBytesMax
 	switch {
-	case r.IsWrite && r.IsRun:
+	case r.MayWrite() && r.IsRun:
 		limit = MergeRunBytesMax
 	case r.IsWrite:
 		limit = mergeWriteBytesMax
 	}
-	sameKind := r.IsWrite == part.IsWrite && r.IsRun == part.IsRun && r.isWakeup == (part.Wakeup != "")
+	sameKind := r.MayWrite() == part.IsWrite && r.hasTrials == part.IsTrial && r.IsRun == part.IsRun && r.isWakeup == (part.Wakeup != "")
 	fitsFrame := r.framed && part.FrameGroup != 0 && len(r.Message.Frame) <= frame.BytesMax/2
 	fitsForm := !r.framed || fitsFrame
 	return sameKind && fitsForm && !r.sealed && !r.isCarried && part.Compares == nil && r.Ops+part.Ops() <= mergeOpsMax &&
@@ -199,6 +212,8 @@ func (r *Request) add(part *Part, number uint64) {
 	it.ops = int32(part.Ops())
 	it.valueBytes = int32(part.ValueBytes)
 	it.divisible = part.Divisible && len(part.MoreOps) > 0
+	it.isTrial = part.IsTrial
+	r.hasTrials = r.hasTrials || part.IsTrial
 	r.staysApart = r.staysApart || part.StaysApart
 	r.Ops += part.Ops()
 	r.Bytes += part.Bytes

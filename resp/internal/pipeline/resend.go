@@ -15,8 +15,9 @@ import (
 func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer, out *Output) {
 	r.unframe()
 	switch {
-	case r.Applied():
-		// The group has refused these items, and has run the rest of the frame.
+	case r.Applied() || items[0].mustWrite:
+		// These items were refused in a frame, or begin with a trial that has ended early. Any others have run.
+		r.state = max(r.state, requestEnded)
 		p.replace(r, p.splitByShard(r, items))
 	case a.DroppedBytes > 0 && (a.KeepTogether || r.IsSingleCommand() || r.sealed):
 		r.DroppedBytes = a.DroppedBytes
@@ -70,23 +71,30 @@ func (p *Pipeline) replace(r *Request, pieces []*Request) {
 func (it *item) part(ops []*flotillav1.Op, bytes int) Part {
 	return Part{
 		Shard: it.shard, Op: ops[0], MoreOps: ops[1:], Divisible: it.divisible, Bytes: bytes,
-		ValueBytes: int(it.valueBytes), Target: it.target,
+		ValueBytes: int(it.valueBytes), Target: it.target, IsTrial: it.isTrial,
 	}
 }
 
-// splitByShard returns one request for each shard of the given items.
+// splitByShard returns one request for each shard of the given items, or a single one if r is a cross-shard request.
 func (p *Pipeline) splitByShard(r *Request, items []item) (pieces []*Request) {
 	byShard := make(map[shardmap.ShardID]*Request)
 	for i := range items {
 		it := &items[i]
-		piece := byShard[it.shard]
+		shard := r.queueOf(it)
+		piece := byShard[shard]
 		if piece == nil {
-			piece = p.newRequest(r.IsWrite, r.IsRun)
-			piece.Shards = append(piece.Shards, it.shard)
-			byShard[it.shard] = piece
+			piece = p.newRequest(r.IsWrite || it.mustWrite, r.IsRun)
+			piece.Shards = append(piece.Shards, shard)
+			if r.isCrossShard() {
+				piece.Shards = append(piece.Shards, r.Shards[1:]...)
+			}
+			byShard[shard] = piece
 			pieces = append(pieces, piece)
 		}
 		part := it.part(r.opsOf(it), r.Bytes/len(r.items))
+		if piece.IsWrite && part.IsTrial {
+			part.makeWrite()
+		}
 		piece.add(&part, it.number)
 	}
 	return pieces

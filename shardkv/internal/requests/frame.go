@@ -171,7 +171,7 @@ func addPart(p *batches.Program, i int, run *flotillav1.Run, sharding shardmap.S
 	if !traits.Quick || traits.NamesScript {
 		return
 	}
-	if p.IsReadOnly && (traits.Writes || run.Once != nil) {
+	if p.IsReadOnly && (mayWrite(run, traits) || run.Once != nil) {
 		return
 	}
 	command := batches.Command{Args: run.Args, Database: int(run.Database), User: run.User}

@@ -126,7 +126,7 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 		}
 		p.Commands = append(p.Commands, command)
 		p.Bytes += size
-		onlyReads := run.GetReads() && command.Once == nil && !traits.Writes
+		onlyReads := run.GetReads() && command.Once == nil && !mayWrite(run, traits)
 		p.IsReadOnly = p.IsReadOnly && (onlyReads || p.IsDryRun)
 		p.HasSlowCommand = p.HasSlowCommand || traits.Slow
 		p.MayPublish = p.MayPublish || traits.MayPublish
@@ -147,6 +147,12 @@ func decodeProgram(q *flotillav1.Request, r Request, sharding shardmap.Sharding)
 	r.Program = p
 	r.Bytes = p.Bytes
 	return r, nil
+}
+
+// mayWrite reports whether a command needs a request that writes, even if its sender has marked it as read-only.
+func mayWrite(run *flotillav1.Run, traits batches.Traits) bool {
+	isTrial := run.IsTrial && traits.Script
+	return traits.Writes && !isTrial
 }
 
 // checkUndoing validates the fields with which a command can undo its request.
