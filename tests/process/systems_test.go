@@ -3,6 +3,9 @@
 package process
 
 import (
+	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"regexp"
@@ -11,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
@@ -51,4 +55,22 @@ func runIsolated(t *testing.T, body func(t *testing.T)) {
 	if code != 0 || !strings.Contains(stdout, "--- PASS: "+t.Name()+" ") {
 		t.Fatalf("the isolated test has not passed: exit %d", code)
 	}
+}
+
+// checkHTTPStatus sends a request, and returns an error unless the response has one of the wanted statuses.
+func checkHTTPStatus(t *testing.T, method, url, body string, want ...int) error {
+	request, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(body))
+	if err != nil {
+		return err
+	}
+	response, err := (&http.Client{Timeout: wait.Deadline}).Do(request)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if err == nil && !slices.Contains(want, response.StatusCode) {
+		return fmt.Errorf("%s %s: got %s %q, want %v", method, url, response.Status, text, want)
+	}
+	return err
 }
