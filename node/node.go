@@ -23,6 +23,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/version"
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/keys/cursors"
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
@@ -290,6 +291,7 @@ func (n *Node) openServices(identity logstore.Identity) {
 	n.scripts = script.NewCache(n.admission.Share(script.CacheMemoryDivisor))
 	n.admission.FollowShare(script.CacheMemoryDivisor, n.scripts.Resize)
 	n.servers.clears = n.newClearRecorder()
+	n.servers.cursors = cursors.New(n.admission)
 	n.kv = shardkv.NewServer(n.kvOptions())
 	n.ctrl = shardctrler.New(n.controllerOptions(identity))
 	n.assignments = n.newAssignments()
@@ -313,6 +315,7 @@ func (n *Node) openServices(identity logstore.Identity) {
 		Dial:          n.connector.Calls.Get,
 		RefusalReason: n.closures.Refusal,
 	})
+	n.servers.cursors.Connect(n.pubsub)
 }
 
 // fail reports the first fatal error; see Failed.

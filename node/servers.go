@@ -17,6 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/door"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
+	"github.com/flotilla-kv/flotilla/internal/keys/cursors"
 	"github.com/flotilla-kv/flotilla/internal/ops/console"
 	"github.com/flotilla-kv/flotilla/internal/ops/top"
 	"github.com/flotilla-kv/flotilla/internal/ops/usage"
@@ -45,8 +46,10 @@ type servers struct {
 	pool ownclient.Pool
 	// clears records the clears at all ports.
 	clears *clearlog.Recorder
-	resp   *resp.Server
-	http   *httpport.Server
+	// cursors holds the cursors of SCAN, for the Redis port and for scripts.
+	cursors *cursors.Table
+	resp    *resp.Server
+	http    *httpport.Server
 	// etcd is nil if the etcd port is closed.
 	etcd *door.Server
 
@@ -145,6 +148,7 @@ func (n *Node) startServers(limits openfiles.ClientLimits) error {
 		ClusterClock:     clusterClock,
 		PubSub:           n.pubsub,
 		Scripts:          n.scripts,
+		Cursors:          cursors.HandleOf(s.cursors),
 		Changes:          backend,
 		Names:            backend,
 		Closure:          n.closures,

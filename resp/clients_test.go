@@ -191,8 +191,8 @@ func goRedisScan(t *testing.T, c *redis.Client) {
 			}
 		}
 	}
-	if err := c.Scan(ctx, 12345, "", 10).Err(); err == nil || !strings.Contains(err.Error(), "unknown cursor") {
-		t.Errorf("SCAN with an unknown cursor returned %v, want an error that says so", err)
+	if err := c.Scan(ctx, 12345, "", 10).Err(); err != nil {
+		t.Errorf("SCAN with an invented cursor returned %v, want a page", err)
 	}
 	expectEqual(t, "KEYS", len(must[[]string](t)(c.Keys(ctx, "scan:*").Result())), 2000)
 	must[string](t)(c.FlushAll(ctx).Result())

@@ -6,6 +6,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/resp/internal/finder"
 )
 
 // coverage selects the keys that a keyspace command such as SCAN reports. Clients of the finder port combine the
@@ -46,28 +47,50 @@ func (j *job) includesKey(c coverage, key []byte) bool {
 	return j.is("scan") && j.c.roster().HasGivenAway(hashslot.Slot(key), time.Now())
 }
 
-// widenIfSlotsMoved restarts a scan of this node's slots as a scan of all keys if slots have moved since it began. A
-// slot may have moved to a node that the client has scanned already, or does not know. SCAN may repeat keys, but must
-// not miss any. A scan restarts at most once.
-func (j *job) widenIfSlotsMoved(s *keyScan) {
-	oldRoster := s.pos.roster
-	if oldRoster == nil || oldRoster == j.c.roster() {
-		return
+// share is what a command on all keys covers. A scan keeps its share even if the cluster's feature level rises.
+type share struct {
+	coverage coverage
+	// The command reads the shards from first to end, exclusive.
+	first, end int
+	// roster is the slot assignment that a scan has used so far. It is nil unless the coverage is ownSlots.
+	roster *finder.Roster
+}
+
+// shareOf returns the share for a rule. If it returns false, the reply is an error.
+func (j *job) shareOf(c coverage) (_ share, ok bool) {
+	s := share{coverage: c, end: j.shards()} // This call waits for the first shard map.
+	switch {
+	case s.end == 0 || j.c.server.backend.Map() == nil:
+		return share{}, j.failed(errNoShards)
+	case c == ownShards:
+		s.first, s.end = j.c.roster().OwnRange(s.end)
+	case c == ownSlots:
+		s.roster = j.c.roster()
+	}
+	return s, true
+}
+
+// followSlots updates the roster of a scan of this node's slots. It returns false if slots with keys of the prefix have
+// moved, possibly to a node that the client has scanned already, or does not know. SCAN may repeat keys, but must not miss
+// any. So the scan must then start over and cover all keys, which happens at most once.
+func (s *share) followSlots(j *job, prefix []byte) bool {
+	if s.roster == nil || s.roster == j.c.roster() {
+		return true
 	}
 	newRoster := j.c.roster()
 	from := 0
 	to := hashslot.Count
-	if hasLiteralTag(s.prefix) { // All keys of the scan are in one slot.
-		from = hashslot.Slot(s.prefix)
+	if hasLiteralTag(prefix) { // All keys of the scan are in one slot.
+		from = hashslot.Slot(prefix)
 		to = from + 1
 	}
 	for slot := from; slot < to; slot++ {
-		if !oldRoster.HasSameOwner(newRoster, slot) {
-			s.pos = position{order: s.pos.order, coverage: allKeys}
-			return
+		if !s.roster.HasSameOwner(newRoster, slot) {
+			return false
 		}
 	}
-	s.pos.roster = newRoster
+	s.roster = newRoster
+	return true
 }
 
 // hasLiteralTag reports whether a pattern has a {tag} without wildcards.

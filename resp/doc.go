@@ -40,7 +40,6 @@
 //	session   review.go                  Who may log in? What if the rights of a client change?
 //	          userlimits.go, turn.go     What if a user has too many connections, or sends too many commands?
 //	          waitqueue.go, waitcall.go  Which clients wait for a key? Which of them get something when it changes?
-//	          cursor.go                  Where does a SCAN continue?
 //	          monitor.go                 Who sees the commands of all clients?
 //	          conn.go, transaction.go    What does the server know about a client? What has it queued in MULTI?
 //	          watched.go                 Which keys does it WATCH, and how are their leaders asked?
@@ -141,9 +140,8 @@
 //     if many of its commands need a shard that is down. Commands that are received after a failure have
 //     the full time again. While commands wait, the server receives up to 16 MiB more, so a larger pipeline
 //     may take that long for each 16 MiB.
-//   - SCAN returns every key that exists from its beginning to its end exactly once. The node keeps a
-//     cursor for ten minutes after its last use, and a limited number of them. At the Redis port it fetches
-//     the cursor of another node from there. An unknown cursor is an error.
+//   - SCAN returns every key that exists from its beginning to its end. It repeats keys only after a lost cursor
+//     (see package cursors), or at the finder port. Every number is a valid cursor.
 //
 // # Limits
 //

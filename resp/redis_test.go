@@ -919,6 +919,13 @@ var sameAsRedis = []struct{ name, script string }{
 		scan 0 foo 1
 		scan 0
 		scan -1
+		scan 12345
+		scan +7
+		scan ""
+		scan 9007199254740991
+		scan 18446744073709551615
+		scan 18446744073709551616
+		scan 1.5e+15
 		set k v
 		scan 0
 		scan 0 match x*

@@ -131,8 +131,6 @@ func errorLines(t *testing.T, patterns ...string) map[string]string {
 // ignorableErrors lists errors that begin with ERR although redis-server does not have them in this form. An application loses
 // nothing if it ignores them.
 var ignorableErrors = []string{
-	// phpredis returns false for any error of SCAN.
-	errCursor,
 	// Redis inserts the names into this text.
 	errDebug,
 	// Redis 7.2 has this error for CLIENT SETINFO.

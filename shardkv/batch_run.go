@@ -153,7 +153,7 @@ func (b *batchRun) interrupt(unfinished []batches.UnfinishedProgram) {
 	for _, u := range unfinished {
 		switch c := callOf(u.Request); u.Reason {
 		case batches.NeedsListing:
-			c.listKeys(u.Prefix)
+			c.listKeys(u.Prefix, u.Step)
 		case batches.NeedsReceivers:
 			c.countReceivers(u.Messages)
 		case batches.NeedsAnswers:
@@ -215,6 +215,10 @@ func (b *batchRun) waitForMemory() {
 // end hands the batch back to the leader.
 func (b *batchRun) end(finished []*batches.Program, ran leader.BatchRan) {
 	b.fences.lift(b.group.server)
+	if ran.IsPermanent && len(finished) == 1 && finished[0].ShrinkScans() {
+		b.leaderBatch.Retries = append(b.leaderBatch.Retries, &finished[0].Program)
+		finished, ran = nil, leader.BatchRan{}
+	}
 	ran.Batch = b.leaderBatch
 	b.leaderBatch.DonePrograms = b.leaderBatch.Programs[:0] // Reuse the list, which is no longer needed.
 	for _, p := range finished {
@@ -258,31 +262,6 @@ func (c *call) resolveQuestions() {
 	case !s.runners.run(resolve):
 		c.answer(stopping())
 	}
-}
-
-// listKeys lists the keys with a prefix for a program, and then resumes it.
-func (c *call) listKeys(prefix []byte) {
-	s, p := c.group.server, c.program
-	switch {
-	case s.options.Send == nil:
-		c.answer(cannotSend())
-		return
-	case len(p.Listings) >= batches.ListingsMax:
-		c.answer(invalid("a script can only list keys with %d prefixes", batches.ListingsMax))
-		return
-	}
-	batches.ListKeys(s.options.Send, s.options.Shards(), prefix, func(names [][]byte, refusal *flotillav1.Response) {
-		if refusal != nil {
-			c.answer(refusal)
-			return
-		}
-		if p.Listings == nil {
-			p.Listings = make(map[string][][]byte)
-		}
-		p.Listings[string(prefix)] = names
-		c.group.raiseMoment(s.latestMoment.Load())
-		c.resume()
-	})
 }
 
 // batchRunners tracks the goroutines of batches and detached reads. A manual server has no

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/pace"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears/clearlog"
+	"github.com/flotilla-kv/flotilla/internal/keys/cursors"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -83,6 +84,9 @@ type Options struct {
 	// Scripts caches the scripts of Redis clients for the whole node. If it is nil, the
 	// server has its own cache.
 	Scripts *script.Cache
+	// Cursors holds the cursors of SCAN for the whole node. If it is zero, the server has its own, which neither the
+	// Redis port nor other nodes know.
+	Cursors cursors.Handle
 	// Users holds the rights of the users on whose behalf Redis commands run. If it is nil,
 	// only the user "default" exists.
 	Users *access.Users

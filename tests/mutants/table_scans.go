@@ -145,10 +145,22 @@ func scanMutants() []*mutant {
 			killers: by(virtual, "TestWhatAScanCosts"),
 		},
 		{
-			name:    "scan-cursor-repeats-a-merged-page",
-			breaks:  "SCAN continues behind all shards of a merged page",
-			changes: in("resp/keyspace.go", "if resp.FurtherMerged {", "if false {"),
-			killers: by(virtual, "TestWhatAScanCosts"),
+			name:    "walk-passes-an-unscanned-shard",
+			breaks:  "a page of SCAN ends before the first shard that no response covers",
+			changes: in("internal/keys/shardscan/walk.go", "if page == nil || !w.take(page, keysMax) {", "if !w.take(&flotillav1.Result{Pairs: page.GetPairs(), Next: page.GetNext()}, keysMax) {"),
+			killers: by("./internal/keys/shardscan", "TestAWalkFindsEachKeyOnce"),
+		},
+		{
+			name:    "old-cursor-names-a-shard",
+			breaks:  "a lost cursor of release 0.7.0 starts its scan over",
+			changes: in("internal/keys/cursors/number.go", "cursor&mark == mark && ", ""),
+			killers: by("./internal/keys/cursors", "TestALostCursorOfAnOldReleaseStartsOver"),
+		},
+		{
+			name:    "refused-script-keeps-all-keys",
+			breaks:  "a script that is refused with all keys runs again, and its SCAN takes steps",
+			changes: in("shardkv/internal/batches/batch.go", "case p.IsRefused() && p.ShrinkScans():", "case false:"),
+			killers: by(virtual, "TestScanInAScriptTakesStepsOnlyIfItMust"),
 		},
 		{
 			name:    "merged-pages-before-the-upgrade",

@@ -40,6 +40,12 @@ func userMutants() []*mutant {
 			killers: by("./resp", "TestListingsHaveOnlyReadableKeys"),
 		},
 		{
+			name:    "scan-pages-reveal-all-keys",
+			breaks:  "the pages of SCAN include only keys that the user may read",
+			changes: in("resp/scan.go", "w.j.c.mailbox.login.maySee(w.Database, name)", "true"),
+			killers: by("./resp", "TestListingsHaveOnlyReadableKeys"),
+		},
+		{
 			name:    "dbsize-counts-all-keys",
 			breaks:  "DBSIZE counts only keys that the user may read",
 			changes: in("resp/keyspace.go", "needsNames := u != nil &&", "needsNames := false &&"),

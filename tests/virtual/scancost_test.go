@@ -127,7 +127,7 @@ func TestWhatAScanCosts(t *testing.T) {
 		if cost := costOf(c, scan(kv, slices.Concat(tagged, keys[:10]), client.Limit(110))); cost.merged != groups+1 {
 			t.Errorf("a scan of keys with one tag costs %+v, want one further page", cost)
 		}
-		// SCAN stops at its COUNT after a merged page, and must continue behind all shards of that page.
+		// SCAN may exceed its COUNT with merged pages, and must not return their keys again.
 		var found []string
 		for cursor := any(nil); cursor != "0"; {
 			reply, err := redis.do("SCAN", cmp.Or(cursor, "0"), "MATCH", prefix+"*", "COUNT", 1)

@@ -33,7 +33,7 @@ func (e element) cursor() uint64 {
 	if len(e.key) < positionBytes {
 		return 0
 	}
-	return uint64(binary.BigEndian.Uint32(e.key))<<(63-8*positionBytes) | 1
+	return cursorAt(uint64(binary.BigEndian.Uint32(e.key)) << (63 - 8*positionBytes))
 }
 
 func (f fieldTree) get(name []byte) (value []byte, exists bool) {
@@ -78,7 +78,7 @@ func (f fieldTree) scan(cursor uint64, count int, visit func(element)) (next uin
 		})
 		return 0
 	}
-	startKey := binary.BigEndian.AppendUint32(nil, uint32(cursor>>(63-8*positionBytes)))
+	startKey := binary.BigEndian.AppendUint32(nil, uint32(cursorAt(cursor)>>(63-8*positionBytes)))
 	pos, _ := f.find(startKey)
 	visitedCount := 0
 	lastCursor := uint64(0)

@@ -13,13 +13,63 @@ type Lister interface {
 	List(prefix []byte) (names [][]byte, known bool)
 }
 
+// Step is one call of SCAN.
+type Step struct {
+	// Prefix is a stored name.
+	Prefix string
+	Cursor uint64
+	Count  int
+}
+
+// NamePage is the result of a Step.
+type NamePage struct {
+	// Names holds stored names.
+	Names [][]byte
+	// Next is the cursor of the next step, or 0 at the end.
+	Next uint64
+	// IsFirst is true if the page begins a scan, or has all keys.
+	IsFirst bool
+}
+
+// Pager is a Lister that can divide a listing into the pages of SCAN. It may also answer any step with all keys, because
+// SCAN may return a key twice.
+type Pager interface {
+	// Page returns the page of a step. known is false if the source has not listed it yet.
+	Page(Step) (_ NamePage, known bool)
+}
+
+// ScanKeys is like Space.Keys, for one step of SCAN. It also returns the next cursor.
+func ScanKeys(s *Space, prefix []byte, cursor uint64, count int, matches func(name []byte) bool) (keys []*Key, next uint64) {
+	pager, ok := s.source.(Pager)
+	if !ok {
+		return s.Keys(prefix, matches), 0
+	}
+	prefix = keyname.InDatabase(s.db, prefix)
+	step := Step{Prefix: string(prefix), Cursor: cursor, Count: count}
+	page, known := pager.Page(step)
+	if !known {
+		s.unlistedPrefix = append([]byte{}, prefix...)
+		s.unlistedStep = &step
+		return nil, 0
+	}
+	return s.keysOf(page, prefix, s.shown(matches)), page.Next
+}
+
+// UnlistedStep returns the step for which Space.Unlisted is true, or nil if the program needs all keys of the prefix.
+func UnlistedStep(s *Space) *Step { return s.unlistedStep }
+
 // Keys returns the keys in the selected database that have the prefix, satisfy the function matches, and are shown by
 // the guard. They are in no particular order. It may miss a key that another client creates concurrently. A concurrent
 // deletion is detected at commit, because the results depend on the existence of each returned key.
 func (s *Space) Keys(prefix []byte, matches func(name []byte) bool) []*Key {
-	return s.list(keyname.InDatabase(s.db, prefix), func(name []byte) bool {
+	return s.list(keyname.InDatabase(s.db, prefix), s.shown(matches))
+}
+
+// shown narrows a condition on names to the keys that the guard shows.
+func (s *Space) shown(matches func(name []byte) bool) func(name []byte) bool {
+	return func(name []byte) bool {
 		return matches(name) && (s.guard == nil || s.guard.Shows(keyname.InDatabase(s.db, name)))
-	})
+	}
 }
 
 // Clear deletes all keys of the selected database, or of all databases.
@@ -54,10 +104,17 @@ func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key
 	}
 	if !known {
 		s.unlistedPrefix = append([]byte{}, prefix...)
+		s.unlistedStep = nil
 		return nil
 	}
-	seen := make(map[*Key]struct{}, len(listedNames))
-	for _, name := range listedNames {
+	return s.keysOf(NamePage{Names: listedNames, IsFirst: true}, prefix, matches)
+}
+
+// keysOf returns the keys of a page that exist and satisfy the function matches. The first page also gets those that the
+// source cannot have listed, because programs have created them in this space.
+func (s *Space) keysOf(page NamePage, prefix []byte, matches func(name []byte) bool) (keys []*Key) {
+	seen := make(map[*Key]struct{}, len(page.Names))
+	for _, name := range page.Names {
 		if _, nameInDB := keyname.Split(name); !matches(nameInDB) {
 			continue
 		}
@@ -70,8 +127,13 @@ func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key
 			return nil
 		}
 	}
-	// Add the keys that programs have created in this space.
+	if !page.IsFirst {
+		return keys
+	}
 	for _, k := range s.keysInOrder {
+		if isChanged := k.changedEarlier || k.changeKind != unchanged; page.Next != 0 && !isChanged {
+			continue // A later page has it.
+		}
 		isMatch := k.isLoaded && bytes.HasPrefix(k.name, prefix) && keyname.IsReserved(k.name) == keyname.IsReserved(prefix) && matches(k.Name())
 		if _, isListed := seen[k]; !isListed && isMatch && k.IsPresent() {
 			keys = append(keys, k)

@@ -27,14 +27,14 @@ func scan[T any](elements []T, name func(T) []byte, cursor uint64, count int, vi
 	}
 	var rest []positionedElement
 	for _, e := range elements {
-		if position := scanPosition(name(e)); position >= cursor {
+		if position := scanPosition(name(e)); cursorAt(position) >= cursorAt(cursor) {
 			rest = append(rest, positionedElement{position, e})
 		}
 	}
 	slices.SortFunc(rest, func(a, b positionedElement) int { return cmp.Compare(a.position, b.position) })
 	for i, p := range rest {
-		if i >= max(count, scanPageMin) && p.position != rest[i-1].position {
-			return p.position
+		if i >= max(count, scanPageMin) && cursorAt(p.position) != cursorAt(rest[i-1].position) {
+			return cursorAt(p.position)
 		}
 		visit(p.element)
 	}
@@ -44,3 +44,23 @@ func scan[T any](elements []T, name func(T) []byte, cursor uint64, count int, vi
 // scanPosition returns an element's position in scan order. It depends only on the name, so cursors stay valid when the
 // collection changes. It is never 0, and fits in an int64, because some clients parse cursors as signed.
 func scanPosition(name []byte) uint64 { return xxhash.Sum64(name)>>1 | 1 }
+
+// cursorShift is the number of low bits of a position that a cursor ignores. A page never ends between two elements that
+// differ only in those, so the other 31 bits are enough to continue.
+const cursorShift = 32
+
+// cursorAt returns the cursor with which a scan continues at a position. It is never above the position, so it also
+// suits releases up to 0.7.0, which compare more bits.
+func cursorAt(position uint64) uint64 { return position>>cursorShift<<cursorShift | 1 }
+
+// ShortCursor returns the form of a collection's cursor that fits into 31 bits. Releases up to 0.7.0 take it for the
+// beginning of the collection.
+func ShortCursor(cursor uint64) uint64 { return cursor >> cursorShift }
+
+// LongCursor is the inverse of ShortCursor. It returns other cursors as they are.
+func LongCursor(cursor uint64) uint64 {
+	if cursor < 1<<(63-cursorShift) {
+		return cursor << cursorShift
+	}
+	return cursor
+}

@@ -101,6 +101,8 @@ type Space struct {
 	tornKey *Key
 	// unlistedPrefix is a prefix whose keys the current program needs and the source has not listed yet; see Unlisted.
 	unlistedPrefix []byte
+	// unlistedStep is set if the program needs only one step of SCAN with that prefix.
+	unlistedStep *Step
 
 	// publishedMessages holds the messages that the current program has published.
 	publishedMessages []Message
@@ -313,6 +315,7 @@ func (s *Space) reset() {
 	s.missingKeys = nil
 	s.skippedKeys = nil
 	s.unlistedPrefix = nil
+	s.unlistedStep = nil
 	s.tornKey = nil
 	s.uncountedMessages = nil
 	s.denial = nil

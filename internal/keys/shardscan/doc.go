@@ -9,6 +9,8 @@
 // and [AddMergedRun] asks for one page with the keys of all their shards. The node may decline or stop early. The caller
 // then reads the remaining shards in ordinary runs.
 //
+// A [Walk] uses these to read one page of the Redis command SCAN.
+//
 // Below feature level 4, each run has a single shard, because nodes of release 0.3.0 scan only the first shard of a
 // request.
 package shardscan

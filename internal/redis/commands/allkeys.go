@@ -2,6 +2,7 @@ package commands
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -25,7 +26,11 @@ func allKeysFamily() family {
 
 // matchingKeys returns the keys that match a pattern. A nil pattern matches all keys.
 func (c *Call) matchingKeys(pattern []byte) []*keyspace.Key {
-	return c.Space.Keys(glob.Prefix(pattern), func(name []byte) bool { return pattern == nil || glob.Match(pattern, name) })
+	return c.Space.Keys(glob.Prefix(pattern), matcher(pattern))
+}
+
+func matcher(pattern []byte) func(name []byte) bool {
+	return func(name []byte) bool { return pattern == nil || glob.Match(pattern, name) }
 }
 
 func replyNames(keys []*keyspace.Key) reply.Reply {
@@ -38,10 +43,9 @@ func replyNames(keys []*keyspace.Key) reply.Reply {
 
 func runKeys(c *Call) { c.answer(replyNames(c.matchingKeys(c.arg(1)))) }
 
-// runScan returns all keys in one reply. It ignores the cursor, which may come from a SCAN outside the transaction.
-// That is safe, because SCAN is allowed to return a key twice. It only must not omit one.
+// runScan returns all keys in one reply, unless they are too many; see keyspace.Pager.
 func runScan(c *Call) {
-	c.cursorArg(1)
+	cursor := c.cursorArg(1)
 	kind := ""
 	for i := 2; i+1 < len(c.args); i += 2 {
 		if c.argIs(i, "type") {
@@ -50,12 +54,12 @@ func runScan(c *Call) {
 			break
 		}
 	}
-	_, pattern := c.scanOptions(2)
-	keys := c.matchingKeys(pattern)
+	count, pattern := c.scanOptions(2)
+	keys, next := keyspace.ScanKeys(c.Space, glob.Prefix(pattern), cursor, count, matcher(pattern))
 	if kind != "" {
 		keys = slices.DeleteFunc(keys, func(k *keyspace.Key) bool { return k.Kind().String() != kind })
 	}
-	c.answer(reply.Array(reply.Text("0"), replyNames(keys)))
+	c.answer(reply.Array(reply.Text(strconv.FormatUint(next, 10)), replyNames(keys)))
 }
 
 func runRandomKey(c *Call) {

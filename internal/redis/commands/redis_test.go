@@ -31,6 +31,8 @@ type localDB struct {
 
 	// shortStrings runs commands at feature level 2, which has neither large strings nor expiring fields.
 	shortStrings bool
+	// level is the feature level, or 0 for the default.
+	level uint32
 	// now is the time in Unix milliseconds, or 0 to use the real clock.
 	now int64
 }
@@ -79,6 +81,7 @@ func (l *localDB) do(args ...string) string {
 		space.AllowLargeStrings()
 		env.Level = protocol.Level3
 	}
+	env.Level = cmp.Or(l.level, env.Level)
 	r := Run(env, bytes)
 	changes, _ := space.Take()
 	if violation := l.violation(bytes, r, changes); violation != "" {

@@ -3,6 +3,7 @@ package commands
 import (
 	"strconv"
 
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/glob"
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -23,13 +24,16 @@ func (c *Call) scan(kind keyspace.Kind, scanOnePage scanPage) {
 	// Redis does not validate the options if the key is absent.
 	if k.Exists() {
 		count, pattern := c.scanOptions(3)
-		cursor = scanOnePage(k, cursor, count, func(name []byte, values ...[]byte) {
+		cursor = scanOnePage(k, keyspace.LongCursor(cursor), count, func(name []byte, values ...[]byte) {
 			if pattern == nil || glob.Match(pattern, name) {
 				elements = append(append(elements, name), values...)
 			}
 		})
 	} else {
 		cursor = 0
+	}
+	if c.Level >= protocol.Level8 {
+		cursor = keyspace.ShortCursor(cursor)
 	}
 	c.answer(reply.Array(reply.Text(strconv.FormatUint(cursor, 10)), reply.Bulks(elements)))
 }
@@ -55,17 +59,17 @@ func (c *Call) scanOptions(i int) (count int, pattern []byte) {
 
 // cursorArg parses argument i as the cursor of a scan.
 func (c *Call) cursorArg(i int) uint64 {
-	cursor, ok := parseCursor(c.arg(i))
+	cursor, ok := ParseCursor(c.arg(i))
 	if !ok {
 		c.fail("ERR invalid cursor")
 	}
 	return cursor
 }
 
-// parseCursor parses a cursor like C's strtoul, which accepts an empty string and a sign.
-func parseCursor(b []byte) (cursor uint64, ok bool) {
+// ParseCursor parses a cursor like C's strtoul, which accepts an empty string and a sign.
+func ParseCursor(b []byte) (cursor uint64, ok bool) {
 	if len(b) > 0 && (b[0] == '+' || b[0] == '-') {
-		cursor, ok = parseCursor(b[1:])
+		cursor, ok = ParseCursor(b[1:])
 		if b[0] == '-' {
 			cursor = -cursor
 		}

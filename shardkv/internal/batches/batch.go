@@ -90,6 +90,8 @@ type UnfinishedProgram struct {
 	Err error
 	// Prefix is set for NeedsListing.
 	Prefix []byte
+	// Step is set for NeedsListing if SCAN needs the keys.
+	Step *keyspace.Step
 	// Messages is set for NeedsReceivers.
 	Messages []keyspace.Message
 	// AnswerBytes is set for NeedsRoom.
@@ -163,6 +165,8 @@ func (b *Batch) Run(interpreter *Interpreter, keys Keys, now int64) (r Result) {
 			return r
 		}
 		switch {
+		case p.IsRefused() && p.ShrinkScans():
+			r.Unfinished = append(r.Unfinished, UnfinishedProgram{Program: p})
 		case b.writesOtherGroups(p, keys):
 			r.Unfinished = append(r.Unfinished, UnfinishedProgram{Program: p, Reason: UsesOtherGroups})
 		case len(r.DonePrograms) > 0 && entryBytes+p.size() > changeBytesMax(env.Level):
@@ -230,6 +234,7 @@ func (r *Result) lookAhead(interpreter *Interpreter, env *Env, source *source, p
 			return
 		}
 		u := UnfinishedProgram{Program: p}
+		source.program = p
 		if !interpreter.Run(p, env) {
 			u = source.diagnose(p, env.Space)
 		}
@@ -288,6 +293,11 @@ func (x *source) Load(name []byte) (keyspace.Stored, bool, error) {
 func (x *source) List(prefix []byte) (names [][]byte, known bool) {
 	names, known = x.program.Listings[string(prefix)]
 	return names, known
+}
+
+// Page implements keyspace.Pager.
+func (x *source) Page(step keyspace.Step) (_ keyspace.NamePage, known bool) {
+	return x.program.page(step, x.keys.Level())
 }
 
 // Receivers implements keyspace.Audience.
@@ -350,7 +360,7 @@ func (x *source) diagnose(p *Program, space *keyspace.Space) UnfinishedProgram {
 		return UnfinishedProgram{Program: p, Reason: ReadFailed, Err: err}
 	}
 	if prefix, found := space.Unlisted(); found {
-		return UnfinishedProgram{Program: p, Reason: NeedsListing, Prefix: prefix}
+		return UnfinishedProgram{Program: p, Reason: NeedsListing, Prefix: prefix, Step: keyspace.UnlistedStep(space)}
 	}
 	if messages := space.Uncounted(); len(messages) > 0 && len(space.Missing()) == 0 {
 		return UnfinishedProgram{Program: p, Reason: NeedsReceivers, Messages: messages}

@@ -11,7 +11,7 @@ import (
 )
 
 // If a script calls KEYS or SCAN, the leader lists the keys of all shards, and runs the script again. Shards are listed
-// at different times, but all of them after the script was sent.
+// at different times, but all of them after the script was sent. If the keys are too many, SCAN takes steps; see scans.go.
 
 const (
 	// listedKeysMax limits the keys in a listing. A script that deletes them needs a compare and an operation for each.
@@ -75,7 +75,7 @@ func (l *listing) addPage(shard int, a *flotillav1.Response, err error) (nextSha
 		err = errors.New("the answer does not fit the request")
 	}
 	if err != nil {
-		l.failure = &flotillav1.Response{Code: flotillav1.Code_BUSY, Message: fmt.Sprintf("listing the keys: %v", err)}
+		l.failure = listingFailed(err)
 	}
 	if l.failure != nil {
 		return 0, nil, false
@@ -96,4 +96,8 @@ func (l *listing) addPage(shard int, a *flotillav1.Response, err error) (nextSha
 	}
 	l.nextShard++
 	return l.nextShard - 1, nil, true
+}
+
+func listingFailed(err error) *flotillav1.Response {
+	return &flotillav1.Response{Code: flotillav1.Code_BUSY, Message: fmt.Sprintf("listing the keys: %v", err)}
 }

@@ -102,6 +102,12 @@ func (p *Program) AddKey(key []byte) {
 	}
 }
 
+// ForgetKeys removes all but the first n keys from p.Keys.
+func (p *Program) ForgetKeys(n int) {
+	p.Keys = slices.Clone(p.Keys[:n])
+	p.keySet = nil
+}
+
 // addedKeysMax limits the keys per shard that AddKeysReadBy adds.
 const addedKeysMax = 64
 

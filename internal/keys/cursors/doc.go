@@ -1,0 +1,25 @@
+// Package cursors turns the places of SCAN into numbers, and back. The Redis port and the scripts of a node share a
+// [Table], so a cursor can pass between them, and between nodes.
+//
+// A place is a shard and a name (shardscan.Place). The number holds the shard. The name does not fit, so the node that
+// issues the cursor remembers it. If it has forgotten the name or does not answer, the cursor is lost, and the scan
+// continues at the beginning of the shard. Every number is a valid cursor. docs/decisions/0083 has the reasons.
+//
+// # Format
+//
+// A cursor has 46 bits, because Lua prints 14 digits. From feature level 8 on, it is:
+//
+//	bits              field   meaning
+//	0 to 4            node    the lowest bits of the ID of the node that remembers the name
+//	5                 script  1 if a script or a transaction has issued the cursor
+//	6 to 9            mark    all 1
+//	log2(shards)      shard   where the scan continues if the cursor is lost
+//	the rest          serial  tells the node's cursors apart
+//
+// At the beginning of a shard, node and serial are 0, and nothing is remembered. The shard is in the lowest 32 bits, so a
+// cursor that a program has cut to that size is merely lost.
+//
+// Below level 8, a cursor is opaque: the lowest 10 bits of the node's ID, and then a serial. Release 0.7.0 has the same
+// format with 53 bits. If such a cursor is lost, the scan starts over. The mark tells the formats apart, because node IDs
+// count up from 1. If a node's ID looks like a mark, a lost cursor that it may have issued counts as opaque.
+package cursors

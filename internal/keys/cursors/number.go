@@ -1,0 +1,68 @@
+package cursors
+
+import (
+	"math/bits"
+
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// The fields of a cursor; see the package's comment.
+const (
+	cursorBits = 46
+	nodeMask   = 1<<5 - 1
+	scriptBit  = 1 << 5
+	mark       = 0b1111 << 6
+	// lowBits is the size of node, script and mark together, and that of an opaque cursor's node.
+	lowBits = 10
+	lowMask = 1<<lowBits - 1
+	// opaqueBits is the size of the cursors of release 0.7.0.
+	opaqueBits = 53
+)
+
+// number is a cursor in the format of feature level 8.
+type number struct {
+	node         uint64
+	isFromScript bool
+	shard        int
+	serial       uint64
+}
+
+// shardBits returns the size of the shard field. The number of shards is a power of two.
+func shardBits(shards int) int { return bits.Len(uint(shards - 1)) }
+
+func (n number) encode(shards int) uint64 {
+	cursor := (n.serial<<shardBits(shards)|uint64(n.shard))<<lowBits | mark | n.node&nodeMask
+	if n.isFromScript {
+		cursor |= scriptBit
+	}
+	return cursor & (1<<cursorBits - 1)
+}
+
+// decode returns false if the cursor has another format.
+func decode(cursor uint64, shards int) (_ number, ok bool) {
+	if int64(cursor) < 0 {
+		// A program has kept the cursor in a signed integer of 32 bits.
+		cursor = uint64(uint32(cursor))
+	}
+	high := cursor >> lowBits
+	n := number{
+		node:         cursor & nodeMask,
+		isFromScript: cursor&scriptBit != 0,
+		shard:        int(high & (1<<shardBits(shards) - 1)),
+		serial:       high >> shardBits(shards),
+	}
+	return n, cursor&mark == mark && cursor < 1<<cursorBits && n.shard < shards
+}
+
+// IsFromScript reports whether a script or a transaction has issued the cursor, so that its scan is known to be large.
+func IsFromScript(cursor uint64) bool {
+	n, ok := decode(cursor, 1)
+	return ok && n.isFromScript
+}
+
+func encodeOpaque(node raft.NodeID, serial uint64) uint64 {
+	return (serial<<lowBits | uint64(node)&lowMask) & (1<<cursorBits - 1)
+}
+
+// mayBeOpaqueOf reports whether a node may have issued the cursor as an opaque one.
+func mayBeOpaqueOf(node raft.NodeID, cursor uint64) bool { return (cursor^uint64(node))&lowMask == 0 }

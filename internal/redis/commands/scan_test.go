@@ -1,0 +1,63 @@
+package commands
+
+import (
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// TestCursorsOfCollections keeps the cursor as programs do, and changes the feature level between the pages.
+func TestCursorsOfCollections(t *testing.T) {
+	const long, short = protocol.Level7, protocol.Level8
+	// The smaller collections fit into one record, and the larger ones are trees.
+	for _, elements := range []int{600, 3000} {
+		local := newLocal()
+		hset, sadd, zadd := []string{"hset", "h"}, []string{"sadd", "s"}, []string{"zadd", "z"}
+		for i := range elements {
+			name := "e" + strconv.FormatInt(int64(i), 36)
+			hset, sadd, zadd = append(hset, name, "1"), append(sadd, name), append(zadd, "1", name)
+		}
+		for _, fill := range [][]string{hset, sadd, zadd} {
+			local.do(fill...)
+			command, key := fill[1]+"scan", fill[1]
+			for _, levels := range [][]uint32{{short}, {long}, {long, short}, {short, long}} {
+				seen := make(map[string]bool)
+				for cursor, pages := uint64(0), 0; cursor != 0 || pages == 0; pages++ {
+					local.level = levels[pages%len(levels)]
+					words := strings.Fields(local.do(command, key, strconv.FormatUint(cursor, 10)))
+					for _, word := range words {
+						if seen[word] {
+							t.Fatalf("%s at levels %v returns %s twice", command, levels, word)
+						}
+						if word[0] == 'e' {
+							seen[word] = true
+						}
+					}
+					asDouble, err := strconv.ParseFloat(words[2], 64)
+					if cursor = uint64(asDouble); err != nil || (local.level == short && cursor >= 1<<31) {
+						t.Fatalf("%s at level %d returns the cursor %s", command, local.level, words[2])
+					}
+				}
+				if len(seen) != elements {
+					t.Errorf("%s at levels %v returns %d of %d elements", command, levels, len(seen), elements)
+				}
+			}
+		}
+	}
+}
+
+func TestInventedCursorsLikeRedis(t *testing.T) {
+	likeRedis(t, `
+		hset h f v
+		zadd z 1 m
+		sadd s 1
+		hscan h 12345
+		zscan z 4294967296
+		sscan s -1
+		sscan s 18446744073709551615
+		sscan s 18446744073709551616
+		hscan h 1.5e+15
+		hscan absent 77`)
+}

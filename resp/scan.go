@@ -1,0 +1,207 @@
+package resp
+
+import (
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/keys/cursors"
+	"github.com/flotilla-kv/flotilla/internal/keys/glob"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
+	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+)
+
+const (
+	scanCountDefault = 10
+	// randomKeyCandidates limits the keys among which RANDOMKEY chooses.
+	randomKeyCandidates = 100
+)
+
+// scanOptions are the options of SCAN.
+type scanOptions struct {
+	count   int
+	pattern []byte
+	// kind is the TYPE option. If it is empty, all types match.
+	kind string
+}
+
+func (o *scanOptions) parse(j *job, args [][]byte) bool {
+	o.count = scanCountDefault
+	for i := 0; i < len(args); i += 2 {
+		if i+1 == len(args) {
+			return j.failed(errSyntax)
+		}
+		value := args[i+1]
+		switch {
+		case syntax.IsWord(args[i], "count"):
+			n, ok := j.integer(value)
+			if !ok {
+				return false
+			}
+			if n < 1 {
+				return j.failed(errSyntax)
+			}
+			o.count = int(min(n, shardscan.CountMax))
+		case syntax.IsWord(args[i], "match"):
+			o.pattern = value
+		case syntax.IsWord(args[i], "type"):
+			o.kind = strings.ToLower(string(value))
+		default:
+			return j.failed(errSyntax)
+		}
+	}
+	return true
+}
+
+func (o *scanOptions) matches(key []byte) bool {
+	return o.pattern == nil || glob.Match(o.pattern, key)
+}
+
+// runScan returns one page.
+func runScan(j *job) {
+	cursor, ok := commands.ParseCursor(j.arg(1))
+	if !ok {
+		j.fail("ERR invalid cursor")
+		return
+	}
+	var o scanOptions
+	if !o.parse(j, j.args[2:]) {
+		return
+	}
+	all, ok := j.shareOf(allKeys)
+	if !ok {
+		return
+	}
+	table := j.c.server.cursors
+	scan := cursors.Scan{
+		Shards: all.end, Level: j.c.server.level(), Database: j.c.session.database, Prefix: glob.Prefix(o.pattern),
+		IsAtFinderPort: j.c.finder != nil,
+	}
+	from, isLost := table.Find(scan, cursor)
+	covered, hasShare := from.Share.(share)
+	switch {
+	case cursor == 0:
+		if covered, ok = j.shareOf(j.coverage(o.pattern)); !ok {
+			return
+		}
+		from.Shard = covered.first
+	case !hasShare:
+		covered = all
+	}
+	w := newKeyWalk(j, from.Place, covered, o.count)
+	w.Prefix = scan.Prefix
+	w.FinishesShard = isLost
+	w.MayMerge = cursor == 0 && j.mayMerge(scan.Database, scan.Prefix)
+	for hasMore := true; hasMore; {
+		if hasMore, ok = w.advance(); !ok {
+			return
+		}
+	}
+	keys := slices.DeleteFunc(w.Names, func(key []byte) bool { return !o.matches(key) || !j.includesKey(covered.coverage, key) })
+	if keys, ok = j.filterByType(keys, o.kind); !ok {
+		return
+	}
+	next := uint64(0)
+	switch {
+	case !covered.followSlots(j, scan.Prefix):
+		next = table.Issue(scan, cursor, cursors.Position{})
+	case w.IsAtEnd():
+	case covered.coverage == allKeys:
+		next = table.Issue(scan, cursor, cursors.Position{Place: w.Place})
+	default:
+		next = table.Issue(scan, cursor, cursors.Position{Place: w.Place, Share: covered})
+	}
+	j.reply(reply.Array(reply.Text(strconv.FormatUint(next, 10)), reply.Bulks(keys)))
+}
+
+// keyWalk reads one page of the keys that a client may read.
+type keyWalk struct {
+	shardscan.Walk
+	j *job
+}
+
+func newKeyWalk(j *job, from shardscan.Place, covered share, count int) *keyWalk {
+	w := &keyWalk{j: j}
+	w.Walk = shardscan.Walk{Place: from, End: covered.end, Database: j.c.session.database, Count: count, Filter: w}
+	return w
+}
+
+// Shows implements shardscan.Filter.
+func (w *keyWalk) Shows(name []byte) bool { return w.j.c.mailbox.login.maySee(w.Database, name) }
+
+// Skip implements shardscan.Filter.
+func (w *keyWalk) Skip(name []byte) []byte { return w.j.skipHidden(name) }
+
+// advance sends the next requests. hasMore is false if the page was complete. If ok is false, the reply is an error.
+func (w *keyWalk) advance() (hasMore, ok bool) {
+	requests := w.Requests(w.j.c.server.backend.Map())
+	if len(requests) == 0 {
+		return false, true
+	}
+	responses, ok := w.j.runRequests(requests)
+	if ok && w.Add(responses) != nil {
+		return false, w.j.failed(errBadResponse)
+	}
+	return ok, ok
+}
+
+// filterByType returns the keys whose values have the given type. It queries the shards, because scans do not return
+// types.
+func (j *job) filterByType(keys [][]byte, kind string) (matching [][]byte, ok bool) {
+	if kind == "" || len(keys) == 0 {
+		return keys, true
+	}
+	var requests []*flotillav1.Request
+	for _, key := range keys {
+		shard, ok := j.shard(keyname.InDatabase(j.c.session.database, key))
+		if !ok {
+			return nil, false
+		}
+		if n := len(requests); n == 0 || requests[n-1].Shard != uint64(shard) {
+			requests = append(requests, &flotillav1.Request{Shard: uint64(shard)})
+		}
+		last := requests[len(requests)-1]
+		last.Ops = append(last.Ops, newRun(j.c.session.database, [][]byte{[]byte("type"), key}, []int{1} /* keys */, true /* isRead */))
+	}
+	responses, ok := j.runRequests(requests)
+	for _, resp := range responses {
+		for _, r := range resp.Results {
+			if typeReply, err := reply.Decode(r.GetValue()); err == nil && typeReply.Text == kind {
+				matching = append(matching, keys[0])
+			}
+			keys = keys[1:]
+		}
+	}
+	return matching, ok
+}
+
+// runRandomKey starts at a random shard, and returns one of the first keys that it finds.
+func runRandomKey(j *job) {
+	covered, ok := j.shareOf(j.coverage(nil))
+	if !ok {
+		return
+	}
+	// The first round starts at the random shard. The second wraps around to the beginning.
+	for _, first := range []int{covered.first + rand.IntN(max(covered.end-covered.first, 1)), covered.first} {
+		for w := newKeyWalk(j, shardscan.Place{Shard: first}, covered, randomKeyCandidates); !w.IsAtEnd(); {
+			hasMore, ok := w.advance()
+			if !ok {
+				return
+			}
+			found := slices.DeleteFunc(slices.Clone(w.Names), func(key []byte) bool { return !j.includesKey(covered.coverage, key) })
+			if len(found) > 0 {
+				j.reply(reply.Bulk(found[rand.IntN(len(found))]))
+				return
+			}
+			if !hasMore {
+				w = newKeyWalk(j, w.Place, covered, randomKeyCandidates)
+			}
+		}
+	}
+	j.reply(reply.Null())
+}

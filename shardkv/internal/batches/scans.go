@@ -1,0 +1,147 @@
+package batches
+
+import (
+	"fmt"
+	"sync"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/keys/cursors"
+	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
+	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Programs written for earlier releases rely on SCAN to return all keys at once in a script or a transaction. So it tries
+// that first. From feature level 8 on, a program that is refused with all keys runs again, and SCAN takes steps as it does
+// at the Redis port. The cursor then says so, and the later steps of the scan skip the attempt.
+
+// StepsMax limits the steps of SCAN in one program, which runs again from its beginning for each of them.
+const StepsMax = 16
+
+// TooManyStepsText refuses a program that needs more steps.
+var TooManyStepsText = fmt.Sprintf("the keys are too many for one script, which can take only %d steps of SCAN: "+
+	"return the cursor, and go on with another call", StepsMax)
+
+// pageSize is how many keys the SCANs of a program return.
+type pageSize uint8
+
+const (
+	allAtOnce pageSize = iota
+	// byCount returns up to COUNT keys, and more after a lost cursor; see shardscan.Walk.FinishesShard.
+	byCount
+	// strictlyByCount never exceeds COUNT.
+	strictlyByCount
+)
+
+// scans is the state of a program's SCANs.
+type scans struct {
+	size pageSize
+	// pages holds the steps that were listed. They outlast conflicts, because a scan may miss new keys, and the program
+	// checks that each key still exists.
+	pages map[keyspace.Step]keyspace.NamePage
+	// exceedsCount is true if a SCAN has got more keys than its COUNT at the current size.
+	exceedsCount bool
+	// ownKeys is the length of Program.Keys before the first SCAN.
+	ownKeys int
+}
+
+// page returns the keys for a step, if they were listed. level is the feature level of the group.
+func (p *Program) page(step keyspace.Step, level uint32) (page keyspace.NamePage, known bool) {
+	if p.scans == nil && level >= protocol.Level8 {
+		p.scans = &scans{pages: make(map[keyspace.Step]keyspace.NamePage), ownKeys: len(p.Keys)}
+	}
+	if p.TakesStep(step) {
+		page, known = p.scans.pages[step]
+	} else {
+		page.Names, known = p.Listings[step.Prefix]
+		page.IsFirst = true
+	}
+	if p.scans != nil && len(page.Names) > step.Count {
+		p.scans.exceedsCount = true
+	}
+	return page, known
+}
+
+// TakesStep reports whether a step gets a page instead of all keys.
+func (p *Program) TakesStep(step keyspace.Step) bool {
+	return p.scans != nil && (p.scans.size != allAtOnce || cursors.IsFromScript(step.Cursor))
+}
+
+// MayFinishShards reports whether a step with a lost cursor may exceed its COUNT.
+func (p *Program) MayFinishShards() bool { return p.scans.size != strictlyByCount }
+
+// HasRoomForStep reports whether the program may take another step.
+func (p *Program) HasRoomForStep() bool { return len(p.scans.pages) < StepsMax }
+
+// SetPage records the page of a step for the program's next runs.
+func (p *Program) SetPage(step keyspace.Step, page keyspace.NamePage) { p.scans.pages[step] = page }
+
+// TakeSteps makes the program's SCANs take steps, because a listing is too large. It returns false if the feature level
+// does not allow that.
+func (p *Program) TakeSteps() bool {
+	if p.scans != nil {
+		p.scans.exceedsCount = true
+	}
+	return p.ShrinkScans()
+}
+
+// ShrinkScans prepares a refused program to run again with fewer keys from SCAN. It returns false if no SCAN has returned
+// more keys than it was asked for.
+func (p *Program) ShrinkScans() bool {
+	s := p.scans
+	if s == nil || !s.exceedsCount || s.size == strictlyByCount {
+		return false
+	}
+	s.size++
+	s.exceedsCount = false
+	clear(s.pages)
+	p.Listings = nil
+	p.MissingMemoryBytes = 0
+	p.ForgetKeys(s.ownKeys)
+	return true
+}
+
+// RunWalk sends the requests of a walk until its page is complete. It calls the function done exactly once; failure is nil
+// on success.
+func RunWalk(send SendFunc, m *shardmap.Map, w *shardscan.Walk, done func(failure *flotillav1.Response)) {
+	requests := w.Requests(m)
+	if len(requests) == 0 {
+		done(nil)
+		return
+	}
+	sendAll(send, requests, func(responses []*flotillav1.Response, err error) {
+		if err == nil {
+			err = w.Add(responses)
+		}
+		if err != nil {
+			done(listingFailed(err))
+			return
+		}
+		RunWalk(send, m, w, done)
+	})
+}
+
+// sendAll sends reads concurrently, and calls the function done with their responses or with one of their errors.
+func sendAll(send SendFunc, requests []*flotillav1.Request, done func([]*flotillav1.Response, error)) {
+	var mu sync.Mutex // mu guards the three variables below.
+	responses := make([]*flotillav1.Response, len(requests))
+	unanswered := len(requests)
+	var failure error
+	for i, q := range requests {
+		q.TimeoutMs = CrossGroupTimeoutMs
+		send(q, func(r *flotillav1.Response, err error) {
+			mu.Lock()
+			responses[i] = r
+			if err != nil {
+				failure = err
+			}
+			unanswered--
+			isLast := unanswered == 0
+			mu.Unlock()
+			if isLast {
+				done(responses, failure)
+			}
+		})
+	}
+}
