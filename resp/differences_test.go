@@ -114,7 +114,10 @@ func TestClientListShowsABlockedClient(t *testing.T) {
 		shows := func(pattern string) func() bool {
 			return func() bool { return regexp.MustCompile(pattern).MatchString(observer.do("CLIENT", "LIST")) }
 		}
-		wait.For(t, "the worker is listed as blocked", shows(`name=worker .* flags=b .* cmd=blpop`))
+		wait.For(t, "the worker is listed as blocked", shows(`flags=b `))
+		if !shows(`name=worker .* flags=b .* cmd=blpop`)() {
+			t.Fatalf("the blocked worker lacks its name or command: %q", observer.do("CLIENT", "LIST"))
+		}
 		observer.do("RPUSH", "jobs", "1")
 		wait.For(t, "the worker is listed as normal", shows(`name=worker .* flags=N `))
 	}
