@@ -29,13 +29,13 @@ func commandCommand() *command {
 	)
 }
 
-func runCommand(j *job) { j.replyCommandInfo(nil) }
+func runCommand(j *job) { replyCommandInfo(j, nil) }
 
 func runCommandCount(j *job) { j.reply(reply.Int(int64(len(j.c.commands.all)))) }
 
 func runCommandInfo(j *job) {
-	if j.checkNameCount() {
-		j.replyCommandInfo(j.args[2:])
+	if checkNameCount(j) {
+		replyCommandInfo(j, j.args[2:])
 	}
 }
 
@@ -43,13 +43,13 @@ func runCommandInfo(j *job) {
 // It is well above the number of commands.
 const commandNamesMax = 1024
 
-func (j *job) checkNameCount() bool {
+func checkNameCount(j *job) bool {
 	return len(j.args)-2 <= commandNamesMax ||
 		j.failed(unsupported+"ask for at most "+itoa(commandNamesMax)+" commands at once")
 }
 
 // replyCommandInfo describes the named commands, or all if there are no names.
-func (j *job) replyCommandInfo(names [][]byte) {
+func replyCommandInfo(j *job, names [][]byte) {
 	table := j.c.commands
 	if len(names) == 0 {
 		elems := make([]reply.Reply, len(table.all))
@@ -128,7 +128,7 @@ func wordsReply(words string) reply.Reply {
 }
 
 func runCommandDocs(j *job) {
-	if !j.checkNameCount() {
+	if !checkNameCount(j) {
 		return
 	}
 	table := j.c.commands

@@ -63,7 +63,7 @@ func runSlowLogGet(j *job) {
 			count = requests.LatestMax
 		}
 	}
-	entries, nextID := j.slowLog()
+	entries, nextID := latestSlowCommands(j.c.server)
 	r := reply.Array()
 	// The first argument may be a key, or a script that names one.
 	hidesFirstArg := !j.readsAllKeys()
@@ -91,15 +91,15 @@ func (j *job) readsAllKeys() bool {
 	return u == nil || u.ReadsAll()
 }
 
-// slowLog returns the latest slow commands, up to slowlog-max-len, and the ID of the next entry.
-func (j *job) slowLog() ([]slowCommand, uint64) {
-	entries, nextID := j.c.server.stats.slowLog.Items()
-	entriesMax := j.c.server.settings.number(slowLogMaxSetting)
+// latestSlowCommands returns the latest slow commands, up to slowlog-max-len, and the ID of the next entry.
+func latestSlowCommands(s *Server) ([]slowCommand, uint64) {
+	entries, nextID := s.stats.slowLog.Items()
+	entriesMax := s.settings.number(slowLogMaxSetting)
 	return entries[:min(entriesMax, int64(len(entries)))], nextID
 }
 
 func runSlowLogLen(j *job) {
-	entries, _ := j.slowLog()
+	entries, _ := latestSlowCommands(j.c.server)
 	j.reply(reply.Int(int64(len(entries))))
 }
 
