@@ -230,7 +230,7 @@ func testEtcdJSON(t *testing.T, n testNode) {
 		{"POST", "/v3/lease/keepalive", `{"ID":7}`, nil, 200, `"ID":"7","TTL":"60"}}`},
 		{"POST", "/v3/kv/lease/revoke", `{"ID":7}`, nil, 200, `"header"`},
 		{"POST", "/v3/cluster/member/list", ``, nil, 200, `"clientURLs":["http://json.etcd.test"]`},
-		{"GET", "/version", ``, nil, 200, `"etcdserver":"3.`},
+		{"GET", "/version", ``, nil, 200, `{"etcdserver":"3.`},
 		{"GET", "/health", ``, nil, 200, `"health":"true"`},
 		{"POST", "/v3/lease/revoke", `{"ID":7}`, nil, 404, `"code":5,"error":"etcdserver: requested lease not found"`},
 		{"POST", "/v3/kv/range", `{"key":"aw==","revision":99}`, nil, 400, `future revision`},
@@ -239,6 +239,7 @@ func testEtcdJSON(t *testing.T, n testNode) {
 		{"POST", "/v3/kv/txn", `{"success":[null]}`, nil, 400, `"code":3`},
 		{"POST", "/v3/watch", `[]`, nil, 400, `"code":3`},
 		{"POST", "/v3/cluster/member/add", `{}`, nil, 501, `"code":12`},
+		{"POST", "/v3/auth/user/add", `{}`, nil, 501, `use flotilla user`},
 		{"POST", "/v3/kv/put", `{"key":"aw=="}`, []string{"Origin", "http://page.test"}, 403, `web pages`},
 		{"POST", "/v3/kv/put", `{"key":"aw=="}`, []string{"Authorization", "?"}, 401, `invalid auth token`},
 		{"GET", "/v3/kv/range", ``, nil, 405, ``},
@@ -279,7 +280,7 @@ func testEtcdJSONStreams(t *testing.T, n testNode) {
 	expect(requestOpen, `"watch_id":"-1"`)
 	succeed(virtual.Call(c.ctx, c.direct, store.Drop, new(store.Nothing)))(t)
 	expect(requestEnded, `{"error":{"code":9`)
-	expect(requestOpen, `{"error":{"code":9`)
+	expect(requestOpen, `{"error":{"code":9,"grpc_code":9,"http_code":400,`)
 	if r := c.request("POST", "/v3/watch", strings.NewReader(create)); r.StatusCode != http.StatusNotFound || !r.Close {
 		t.Errorf("a stream that is refused before its body is read: %s, the connection ends: %v", r.Status, r.Close)
 	}

@@ -32,6 +32,7 @@ func TestEtcdParity(t *testing.T) {
 	eachWithEtcdNode(t, map[string]func(*testing.T, testNode){
 		"gzip": testEtcdGzip, "login": testEtcdNeedlessLogin, "health": testEtcdHealthWithoutLogin,
 		"delete and put": testEtcdDeleteAndPut, "older import": testEtcdOlderImport, "chunks": testEtcdJSONChunks,
+		"JSON keep-alives": testEtcdKeepAlivesShareAConnection,
 	})
 }
 
@@ -58,6 +59,29 @@ func testEtcdJSONChunks(t *testing.T, n testNode) {
 	for _, size := range []int{1, 1400, 2048, 5000, 1 << 20, 1} {
 		c.put("k", strings.Repeat("x", size))
 		expectMessage(size)
+	}
+}
+
+// testEtcdKeepAlivesShareAConnection renews a lease as JSON clients do, with one request each time.
+func testEtcdKeepAlivesShareAConnection(t *testing.T, n testNode) {
+	c := newEtcd(t, n, "a", store.Settings{})
+	succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{ID: 7, TTL: 600}))(t)
+	conn := succeed(n.cl.Dial(c.ctx, "tcp", n.Addresses().Etcd))(t)
+	defer conn.Close()
+	responses := bufio.NewReader(conn)
+	post := func(body string, length int) *http.Response {
+		fmt.Fprintf(conn, "POST /v3/lease/keepalive HTTP/1.1\r\nHost: %s\r\nContent-Length: %d\r\n\r\n%s", c.host, length, body)
+		return succeed(http.ReadResponse(responses, nil))(t)
+	}
+	const renewal = `{"ID":7}`
+	for range 20 {
+		r := post(renewal, len(renewal))
+		if text := succeed(io.ReadAll(r.Body))(t); r.Close || !strings.Contains(string(text), `"600"`) {
+			t.Fatalf("got %s, and the connection ends: %v", text, r.Close)
+		}
+	}
+	if r := post(renewal, 2*len(renewal)); !r.Close {
+		t.Error("a connection is reused, although the rest of its request may never be read")
 	}
 }
 

@@ -85,13 +85,13 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-writes-outrun-sweeps",
 			breaks:  "no writer fills an etcd that compacts itself",
-			changes: in("internal/etcd/store/op.go", "e.sweepAfterWrite(changeCount)", "_ = changeCount"),
+			changes: in("internal/etcd/store/op.go", "e.sweepAfterWrite(changeCount, addedBytes)", "_, _ = changeCount, addedBytes"),
 			killers: by(store, "TestNoWriterFillsAnEtcdThatCompactsItself"),
 		},
 		{
 			name:    "etcd-sweep-ignores-old-values",
 			breaks:  "one sweep of compacted revisions removes only a few bytes, because writes wait for it",
-			changes: in("internal/etcd/store/compact.go", "size-e.tables.Bytes() > sweptBytesMax", "size < 0"),
+			changes: in("internal/etcd/store/compact.go", "size-e.tables.Bytes() > bytesMax", "size < 0"),
 			killers: by(store, "TestSweepsAreSmall"),
 		},
 		{

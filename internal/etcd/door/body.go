@@ -3,6 +3,7 @@ package door
 import (
 	"io"
 	"net/http"
+	"sync/atomic"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
@@ -22,6 +23,8 @@ type admittedBody struct {
 	// readBytes is the number of bytes read for the current message, and admittedBytes is the limit of that number.
 	readBytes, admittedBytes int
 	refusal                  error
+	// isComplete is true once the body has been read to its end. The sending goroutine reads it too.
+	isComplete atomic.Bool
 }
 
 // beginMessage releases the memory of the previous message. endMessage must follow.
@@ -50,6 +53,9 @@ func (b *admittedBody) Read(p []byte) (int, error) {
 	}
 	n, err := b.request.Body.Read(p[:min(len(p), b.admittedBytes-b.readBytes)])
 	b.readBytes += n
+	if err == io.EOF {
+		b.isComplete.Store(true)
+	}
 	return n, err
 }
 

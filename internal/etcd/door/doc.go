@@ -39,6 +39,7 @@
 //	lease.go     leases
 //	lock.go      locks and elections
 //	cluster.go   members, status, snapshots and logins
+//	refused.go   advice for the calls that are not implemented
 //	feed.go      the latest events of a virtual etcd, read once for all its watchers
 //	history.go   older events, read together for the watchers that are behind
 //	watch.go     a stream of watchers

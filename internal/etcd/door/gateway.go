@@ -47,10 +47,13 @@ var (
 	fromJSON = protojson.UnmarshalOptions{DiscardUnknown: true}
 )
 
+// versionJSON has etcd's order of fields, because scripts cut the version out by its position.
+const versionJSON = `{"etcdserver":"` + serverVersion + `","etcdcluster":"` + clusterVersion + `","storage":"` + clusterVersion + `"}`
+
 func newGateway(s *Server) *gateway {
 	g := &gateway{http.NewServeMux(), s}
 	g.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusOK, map[string]string{"etcdserver": serverVersion, "etcdcluster": clusterVersion, "storage": clusterVersion})
+		writeJSON(w, http.StatusOK, json.RawMessage(versionJSON))
 	})
 	g.HandleFunc("GET /health", g.health)
 	probes := map[string]func() bool{"/livez": func() bool { return true }, "/readyz": s.options.Ready}
@@ -102,8 +105,7 @@ func (g *gateway) RegisterService(d *grpc.ServiceDesc, service any) {
 		info := &grpc.StreamServerInfo{FullMethod: "/" + d.ServiceName + "/" + m.StreamName}
 		g.route(d.ServiceName, m.StreamName, func(x *exchange) error {
 			x.expectsOneMessage = !m.ClientStreams
-			// A stream may end with part of its body unread, which would break the next request on the connection.
-			x.w.Header().Set("Connection", "close")
+			x.isStream = true
 			if err := http.NewResponseController(x.w).EnableFullDuplex(); err != nil {
 				return err
 			}
@@ -175,8 +177,9 @@ type viaGateway struct{}
 // use.
 type exchange struct {
 	grpc.ServerStream
-	call *admitrpc.Call
-	w    http.ResponseWriter
+	call     *admitrpc.Call
+	w        http.ResponseWriter
+	isStream bool
 	// responseStarted is true once part of the response has been written.
 	responseStarted bool
 	// expectsOneMessage is true if the client sends exactly one message. An empty body then means an empty message.
@@ -279,17 +282,28 @@ func (x *exchange) write(prefix string, m any, suffix string) error {
 	owner := admit.OwnerOf(x.call)
 	owner.AddPending(len(text))
 	defer owner.AddPending(-len(text))
-	x.responseStarted = true
+	x.startResponse()
 	x.w.Header().Set("Content-Type", "application/json")
 	_, err = x.w.Write(text)
 	return err
 }
 
+// startResponse must precede each write. A stream may end with part of its body unread, which would break the next
+// request on the connection. So the connection is reused only if the body has been read, as that of a single keep-alive.
+func (x *exchange) startResponse() {
+	if x.isStream && !x.responseStarted && !x.source.isComplete.Load() {
+		x.w.Header().Set("Connection", "close")
+	}
+	x.responseStarted = true
+}
+
 // end stops any goroutines that are still reading or sending. It then sends err to the client, if it is not nil.
 func (x *exchange) end(err error) {
 	if !x.readMu.TryLock() {
-		// Interrupt the blocked read. This fails only if the connection is broken.
-		_ = http.NewResponseController(x.w).SetReadDeadline(time.Now())
+		if !x.source.isComplete.Load() {
+			// Interrupt the blocked read. This fails only if the connection is broken.
+			_ = http.NewResponseController(x.w).SetReadDeadline(time.Now())
+		}
 		x.readMu.Lock()
 	}
 	x.drained = true
@@ -301,14 +315,27 @@ func (x *exchange) end(err error) {
 	}
 	x.ended = true
 	x.sendMu.Unlock()
-	switch s := status.Convert(err); {
+	isFirstResponse := !x.responseStarted
+	if isFirstResponse && x.isStream {
+		// The read above may have been interrupted just as the body became complete.
+		x.w.Header().Set("Connection", "close")
+	}
+	switch {
 	case err == nil:
-	case !x.responseStarted:
+	case isFirstResponse:
 		writeError(x.w, err)
 	default:
 		// The error is ignored, because the client may have disconnected.
-		_ = json.NewEncoder(x.w).Encode(map[string]any{"error": map[string]any{"code": s.Code(), "grpc_code": s.Code(), "message": s.Message()}})
+		_ = json.NewEncoder(x.w).Encode(map[string]any{"error": streamErrorFields(err)})
 	}
+}
+
+// streamErrorFields returns the JSON form of an error that ends a stream, with the fields of both etcd 3.5 and 3.6.
+func streamErrorFields(err error) map[string]any {
+	s := status.Convert(err)
+	httpCode := runtime.HTTPStatusFromCode(s.Code())
+	return map[string]any{"code": s.Code(), "grpc_code": s.Code(), "message": s.Message(),
+		"http_code": httpCode, "http_status": http.StatusText(httpCode)}
 }
 
 func writeError(w http.ResponseWriter, err error) {
@@ -322,7 +349,8 @@ func errorFields(err error) map[string]any {
 }
 
 func writeJSON(w http.ResponseWriter, code int, v any) {
+	text, _ := json.Marshal(v) // Marshaling strings and numbers cannot fail.
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(code)
-	_ = json.NewEncoder(w).Encode(v) // The client may have disconnected.
+	_, _ = w.Write(text) // The client may have disconnected.
 }

@@ -268,7 +268,7 @@ func (s *Server) observeCall(ctx context.Context, q any, info *grpc.UnaryServerI
 	began := time.Now()
 	a, err := handle(ctx, q)
 	s.options.Observe(info.FullMethod, time.Since(began)-admitrpc.TimeLimited(ctx), err)
-	return a, err
+	return a, withAlternative(info.FullMethod, err)
 }
 
 // observeStream reserves memory for a stream, runs it, and reports its result. It reports no duration, because the

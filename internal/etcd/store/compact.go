@@ -6,7 +6,7 @@ import (
 )
 
 // sweepAfterMs is how long history is kept after a compaction, so that slightly lagging watchers still get their
-// events.
+// events. It does not apply to an etcd that is short of space; see sweepAfterWrite.
 const sweepAfterMs = 3000
 
 // These limits keep a sweep short, because writes wait for it.
@@ -37,10 +37,10 @@ func (e *etcd) planSweep() {
 	}
 }
 
-// sweepHistory goes through up to changesMax changes of compacted history. Up to the revision sweepTo, it removes
+// sweepHistory goes through one batch of compacted history. Up to the revision sweepTo, it removes
 // superseded changes and deletions. The changes of sweepTo itself are kept until the next sweep, because a watch may
 // start at that revision.
-func (e *etcd) sweepHistory(changesMax int) {
+func (e *etcd) sweepHistory(changesMax, bytesMax int) {
 	if e.sweepAt == 0 || e.sweepAt > e.now {
 		return
 	}
@@ -50,7 +50,7 @@ func (e *etcd) sweepHistory(changesMax int) {
 	e.swept = historyPosition{revision: e.sweepTo}
 	e.sweepAt = 0
 	e.history.Each(from.key(), historyPosition{revision: e.sweepTo + 1}.key(), func(positionKey, b []byte) bool {
-		if len(changes) == changesMax || size > sweptBytesMax {
+		if len(changes) == changesMax || size > bytesMax {
 			e.swept = positionOf(positionKey)
 			e.sweepAt = e.now + 1
 			return false
@@ -62,7 +62,7 @@ func (e *etcd) sweepHistory(changesMax int) {
 	size = e.tables.Bytes()
 	for _, c := range changes {
 		// Limit the removed bytes too, because small changes may have replaced large values.
-		if size-e.tables.Bytes() > sweptBytesMax {
+		if size-e.tables.Bytes() > bytesMax {
 			e.swept = c.position
 			e.sweepAt = e.now + 1
 			break

@@ -221,21 +221,21 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 	case op.flags&(readOnly|anySize) == 0 && int64(len(request)) > e.MaxRequestBytes:
 		return nil, rpctypes.ErrGRPCRequestTooLarge
 	}
-	oldHead := e.head
+	oldHead, oldBytes := e.head, e.tables.Bytes()
 	response, err := op.run(e, request)
 	if err == nil && (e.changeCount > 0 || e.head != oldHead) {
-		e.finishWrite()
+		e.finishWrite(e.tables.Bytes() - oldBytes)
 	}
 	return response, err
 }
 
 // finishWrite saves the etcd after an operation that has changed it.
-func (e *etcd) finishWrite() {
+func (e *etcd) finishWrite(addedBytes int) {
 	changeCount := int(e.changeCount)
 	e.completeRevision()
 	if e.loading == 0 {
 		e.compactAutomatically()
-		e.sweepAfterWrite(changeCount)
+		e.sweepAfterWrite(changeCount, addedBytes)
 	}
 	e.save()
 }
@@ -257,7 +257,7 @@ func Sweep(env *commands.Env, key []byte) bool {
 	if e.loading == 0 {
 		e.endLeases()
 		e.compactAutomatically()
-		e.sweepHistory(sweptChangesMax)
+		e.sweepHistory(sweptChangesMax, sweptBytesMax)
 	}
 	if e.head != oldHead {
 		e.save()

@@ -48,16 +48,16 @@ func (e *etcd) compactAutomatically() {
 	}
 }
 
-// sweepAfterWrite lets a write with changeCount changes remove more history than it has added. Sweeps alone run about ten
-// times a second, and would fall behind a busy writer.
-func (e *etcd) sweepAfterWrite(changeCount int) {
-	if e.KeepRevisions == 0 {
-		return
-	}
+// sweepAfterWrite lets a write remove more history than it has added. Sweeps alone run about ten times a second, and
+// would fall behind a busy writer. An etcd that is short of space does so even if only its clients compact it, because
+// they expect to write again as soon as they have compacted.
+func (e *etcd) sweepAfterWrite(changeCount, addedBytes int) {
 	if e.isTight() {
 		e.sweepAt = min(e.sweepAt, e.now)
+	} else if e.KeepRevisions == 0 {
+		return
 	}
-	e.sweepHistory(sweptChangesMax + 2*changeCount)
+	e.sweepHistory(sweptChangesMax+2*changeCount, max(sweptBytesMax, 2*addedBytes))
 }
 
 func (e *etcd) isTight() bool { return e.isFullerThan(tightPercent) }

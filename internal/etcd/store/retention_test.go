@@ -94,8 +94,8 @@ func TestAPlannedCompactionGivesWay(t *testing.T) {
 // TestNoWriterFillsAnEtcdThatCompactsItself writes many times the etcd's limit while the clock stands still, so no
 // sweep helps.
 func TestNoWriterFillsAnEtcdThatCompactsItself(t *testing.T) {
-	for _, c := range []struct{ writes, keys, size int }{{3000, 1, 1000}, {40, 1, 100_000}, {40, 1000, 40}} {
-		w := newWorldAtLevel8(t, Settings{MaxBytes: 1 << 20, KeepRevisions: 3, MaxTxnOps: 1000})
+	for _, c := range []struct{ writes, keys, size, limitMiB int }{{3000, 1, 1000, 1}, {40, 1, 100_000, 1}, {40, 1000, 40, 1}, {20, 100, 40_000, 32}} {
+		w := newWorldAtLevel8(t, Settings{MaxBytes: int64(c.limitMiB) << 20, MaxRequestBytes: RequestBytesMax, KeepRevisions: 3, MaxTxnOps: 1000})
 		w.commit()
 		w.fetched = make(map[string]bool)
 		must(w, Hold, new(Nothing))

@@ -85,3 +85,14 @@ func TestRequestsAllowedOnFullDisks(t *testing.T) {
 		}
 	}
 }
+
+// TestAFullEtcdTakesWritesRightAfterACompaction follows the usual recipe for a full etcd, which does not wait.
+func TestAFullEtcdTakesWritesRightAfterACompaction(t *testing.T) {
+	w := newWorld(t, Settings{MaxBytes: 1 << 20})
+	q := &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 1000)}
+	for err := error(nil); !errors.Is(err, rpctypes.ErrGRPCNoSpace); {
+		_, err = do(w, Put, q)
+	}
+	must(w, Compact, &pb.CompactionRequest{Revision: w.info().Revision, Physical: true})
+	w.putTimes(800, 1000)
+}

@@ -74,6 +74,7 @@ func RestoredValue(kind byte, value []byte, startRevision, increment int64) (byt
 		e.revision += increment
 	}
 	e.compacted = e.revision
+	e.retention = retention{}
 	e.planSweep()
 	e.save()
 	for _, c := range e.space.Changes() {
