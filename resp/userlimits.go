@@ -24,8 +24,8 @@ type userLimits struct {
 	waited time.Duration
 	// rateFault refuses the remaining commands of a client that has stopped waiting.
 	rateFault string
-	// hasRun is true once a command has run that must not be repeated; see isCheap.
-	hasRun bool
+	// isMidPipeline is true if the input that is being received has run a command that must not be repeated.
+	isMidPipeline bool
 	// connectionFault refuses all further commands, because the user has too many connections. Otherwise a command
 	// could run although the AUTH or SELECT before it has failed.
 	connectionFault string
@@ -50,13 +50,13 @@ func (c *conn) leaveSeat() {
 
 // claimSeat returns an error line if the user has too many connections.
 //
-// A new connection is refused as in Redis. Libraries then send their whole pipeline again. So a connection that has run
-// commands gets another error, and stays open until it is dismissed.
+// The connection is refused as in Redis. Libraries then send their whole pipeline again. So if a lowered limit meets a
+// pipeline that has begun, its rest gets another error first.
 func (c *conn) claimSeat() (fault string) {
 	l := &c.limits
 	switch err := l.seat.ClaimOrBar(); {
 	case err == nil:
-	case l.hasRun:
+	case l.isMidPipeline:
 		l.connectionFault = notApplied + err.Error()
 	default:
 		l.connectionFault = errMaxClients
@@ -92,7 +92,7 @@ func (c *conn) giveBackCredit() {
 func (c *conn) endInput() {
 	c.countCommands()
 	if !c.input.parser.HasPartialCommand() {
-		c.limits.waited = 0
+		c.limits.waited, c.limits.isMidPipeline = 0, false
 		c.giveBackCredit()
 	}
 }
@@ -103,17 +103,17 @@ func (c *conn) chargeCommand(cmd *command, args [][]byte) (fault string) {
 	l := &c.limits
 	switch {
 	case l.connectionFault != "" && (cmd == nil || cmd.Name != "quit"):
-		return l.connectionFault
+		return c.claimSeat()
 	case cmd != nil && cmd.is(beforeAuth):
 		// A client that is about to log in does not belong to the default user.
 		return ""
 	case !l.seat.IsLimited() && l.rateFault == "":
-		l.hasRun = l.hasRun || (l.seat != nil && !isCheap(cmd))
+		l.isMidPipeline = l.isMidPipeline || (l.seat != nil && !isCheap(cmd))
 		return ""
 	case c.claimSeat() != "":
 		return l.connectionFault
 	}
-	l.hasRun = l.hasRun || !isCheap(cmd)
+	l.isMidPipeline = l.isMidPipeline || !isCheap(cmd)
 	inTransaction := c.session.tx != nil
 	if inTransaction && cmd != nil && (cmd.Name == "exec" || cmd.Name == "discard") {
 		// The queued commands have been charged.

@@ -40,6 +40,18 @@ func TestEtcdJudgeGoClient(t *testing.T) {
 		run(t, c, "fill")
 		t.Logf("the nodes have used %v of CPU for the watchers", run(t, c, "resume"))
 	})
+	for name, commands := range map[string][][]string{
+		"locks above the rate of a user":  {{"etcd", "create", "default"}, {"user", "set", "default", "--max-rate", "3"}},
+		"locks above the rate of an etcd": {{"etcd", "create", "default", "--max-rate", "3"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := bootstrapWithEtcd(t, cluster.Shape{})
+			for _, command := range commands {
+				c.MustRun(command...)
+			}
+			run(t, c, "locks")
+		})
+	}
 	// Each node is stopped and restarted in turn. The client starts with a single address, and none of its writes may fail.
 	t.Run("SIGTERM", func(t *testing.T) {
 		c := bootstrapWithEtcd(t, cluster.Shape{})

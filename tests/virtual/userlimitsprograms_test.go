@@ -280,27 +280,69 @@ func TestAWriteDoesNotRunWhenItsClientTimesOut(t *testing.T) {
 
 func TestARefusedConnectionEndsAndKeepsNoSeat(t *testing.T) {
 	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
-		m.set("batch max-connections=2")
-		first, second, third := m.redis(), m.redis(), connTo(m.Cluster, 0)
-		m.must(second, "SET k 1")
-		if _, err := third.do("AUTH batch secret\nSET k 2"); err != errMaxClients {
-			t.Errorf("a new connection: %v; want %v", err, errMaxClients)
+		mustBeRefused := func(c *conn, commands string) {
+			t.Helper()
+			if _, err := c.do(commands); err != errMaxClients {
+				t.Errorf("%q: %v; want %v", commands, err, errMaxClients)
+			}
+			if reply, err := c.receive(100 * time.Millisecond); !errors.Is(err, io.EOF) {
+				t.Errorf("after the refusal comes %v, %v; want the end", reply, err)
+			}
 		}
-		if reply, err := third.receive(100 * time.Millisecond); !errors.Is(err, io.EOF) {
-			t.Errorf("after the refusal comes %v, %v; want the end", reply, err)
+		m.set("batch max-connections=4 max-rate=2")
+		first, idle, busy, stalled := m.redis(), m.redis(), m.redis(), m.redis()
+		m.must(idle, "SET k 1")
+		mustBeRefused(connTo(m.Cluster, 0), "AUTH batch secret\nSET k 2")
+
+		// After the error of Redis, a library would repeat the part of its pipeline that has run.
+		const depth = 20
+		for _, c := range []*conn{busy, stalled} {
+			m.must(c, strings.Repeat("INCR n\n", depth-1)+"INCR n")
 		}
-		// After the error of Redis, a library would repeat the commands that have run.
 		m.set("batch max-connections=1")
-		if _, err := second.do("SET k 3"); err == nil || !strings.HasPrefix(err.Error(), `NOTAPPLIED user "batch" has too many connections`) {
-			t.Errorf("a connection that has written: %v; want NOTAPPLIED", err)
+		mustBeRefused(idle, "SET k 3")
+		for _, c := range []*conn{busy, stalled} {
+			var err error
+			for range depth - 1 {
+				_, err = c.receive(userlimit.LobbyTime)
+			}
+			if err == nil || !strings.HasPrefix(err.Error(), `NOTAPPLIED user "batch" has too many connections`) {
+				t.Fatalf("the end of a pipeline that has begun: %v; want NOTAPPLIED", err)
+			}
 		}
 		first.close()
-		if reply, err := second.receive(userlimit.LobbyTime + time.Second); !errors.Is(err, io.EOF) {
+		mustBeRefused(busy, "SET k 4")
+		if reply, err := stalled.receive(userlimit.LobbyTime + time.Second); !errors.Is(err, io.EOF) {
 			t.Errorf("after the refusal comes %v, %v; want the end, although a seat is free", reply, err)
 		}
 		if value := m.must(m.redis(), "GET k"); value != "1" {
 			t.Errorf("a refused connection has written %v", value)
 		}
+	})
+}
+
+func TestAWatchOfTheGoClientOutlastsBothLimits(t *testing.T) {
+	withBatchUser(t, 1, func(t *testing.T, m *batchCluster) {
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer cancel()
+		m.set("batch max-rate=5")
+		_, stop := m.crowd(m.etcdConn())
+		others := []*conn{m.redis(), m.redis(), m.redis(), m.redis()}
+		kv := m.goClient("batch", time.Minute)
+		watcher, err := kv.Watch(ctx, "k")
+		stop()
+		mustSucceed(t, err)
+		defer watcher.Close()
+		m.set("batch max-connections=5")
+		time.Sleep(10 * userlimit.LobbyTime)
+		m.must(m.ops, "SET k 1")
+		for _, c := range others {
+			c.close()
+		}
+		_, err = watcher.Next(ctx)
+		mustSucceed(t, err)
+		_, err = kv.Put(ctx, "k", nil)
+		mustSucceed(t, err)
 	})
 }
 

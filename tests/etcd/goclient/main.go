@@ -5,6 +5,7 @@
 //	goclient leases HOST:PORT...   keeps 25,000 leases of 10 s for half a minute
 //	goclient fill HOST:PORT...     makes 50,000 puts
 //	goclient resume HOST:PORT...   has 200 clients watch these puts from the first one on, each for its own key
+//	goclient locks HOST:PORT...    has 20 sessions compete for locks and an election for 15 s, and checks that all are free
 //	goclient write HOST:PORT...    takes its endpoints from the list of members, and writes until SIGINT
 package main
 
@@ -31,10 +32,10 @@ const (
 
 func main() {
 	tasks := map[string]func(context.Context, *clientv3.Client) error{
-		"leases": keepLeases, "fill": fill, "resume": resume, "write": write,
+		"leases": keepLeases, "fill": fill, "resume": resume, "locks": useLocks, "write": write,
 	}
 	if len(os.Args) < 3 || tasks[os.Args[1]] == nil {
-		fmt.Fprintln(os.Stderr, "usage: goclient leases|fill|resume|write HOST:PORT...")
+		fmt.Fprintln(os.Stderr, "usage: goclient leases|fill|resume|locks|write HOST:PORT...")
 		os.Exit(2)
 	}
 	c, err := connect(os.Args[2:])
