@@ -301,13 +301,14 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 // write, and is first sent as a read.
 func (j *job) describeScript(run *flotillav1.Run) (isTrial bool) {
 	s := j.slot.script
-	// A leader takes EVAL for a write, unless it has this flag. A script that has declared no-writes never ends early.
-	run.IsTrial = run.Reads && !j.cmd.Reads()
+	// Below level 8, a leader may ignore the flag IsTrial. It would let the script write, without a guard against a second run.
+	knowsTrials := j.c.server.level() >= protocol.Level8
+	// A leader takes EVAL for a write, unless it has the flag. A script that has declared no-writes never ends early.
+	run.IsTrial = knowsTrials && run.Reads && !j.cmd.Reads()
 	if j.exec != nil {
 		return false
 	}
-	// Below level 8, a leader may ignore the flag. It would let the script write, without a guard against a second run.
-	mayBeTried := !run.Reads && run.Once == nil && j.c.server.level() >= protocol.Level8
+	mayBeTried := knowsTrials && !run.Reads && run.Once == nil
 	trials := script.TrialsOf(s)
 	isTrial = mayBeTried && trials.Next()
 	if isTrial {

@@ -19,7 +19,7 @@ import (
 func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches.Program) {
 	hasWrites := slices.ContainsFunc(entry.Parts, func(p machine.TxnPart) bool { return len(p.Ops) > 0 })
 	switch {
-	case !hasWrites && !b.NeedsSnapshot && !b.IsRestarted:
+	case !hasWrites && b.ShouldRestartOnSnapshot():
 		// The batch has only read, but from cached or separately fetched values. Run it again on values that are
 		// all read as of one time. It may then need no locks.
 		for _, p := range finished {

@@ -307,19 +307,27 @@ func TestAScriptThatWritesNothingCostsNoLogEntry(t *testing.T) {
 			calls = 100
 			// otherEntriesMax allows for what the cluster logs by itself meanwhile.
 			otherEntriesMax = calls / 10
-			getOrSet        = `EVAL "return redis.call('get', KEYS[1]) or redis.call('set', KEYS[1], 1)" 1 `
+			// lookUp is like the script of JuiceFS. Its second key is a field, whose value is the name of a key.
+			lookUp   = `EVAL "return redis.call('get', redis.call('hget', KEYS[1], KEYS[2]))" 2 `
+			getOrSet = `EVAL "return redis.call('get', KEYS[1]) or redis.call('set', KEYS[1], 1)" 1 `
 		)
 		tags, c := keyOfEachGroup(s.Cluster), s.dial(0)
 		names := strings.NewReplacer("$a", tags[0], "$b", tags[1])
 		s.mustDo(c, names.Replace("MSET $a 1 $b 2"))
 		s.mustDo(c, getOrSet+"new")
+		for i := range 1000 { // These directories have pages.
+			s.mustDoAll(c, names.Replace(fmt.Sprint("HSET $a-dir name", i, " $b")), names.Replace(fmt.Sprint("HSET $b-dir name", i, " $a")))
+		}
+		s.mustDoAll(c, names.Replace("HSET $a-dir $a $b $b $b"), names.Replace("HSET $b-dir $a $a $b $a"), names.Replace("MSET $a-1 $b-2 $b-2 $a-3"))
 		for _, call := range []string{
 			`EVAL "return redis.call('get', KEYS[1])" 1 $a`,
 			`EVAL "return redis.call('mget', KEYS[1], KEYS[2])" 2 $a $b`,
 			`EVAL "return {redis.call('get', KEYS[1]), redis.call('get', ARGV[1])}" 1 $a $b`,
 			`EVAL "return redis.call('get', ARGV[1])" 0 $b`,
 			`EVAL "#!lua flags=no-writes\nreturn redis.call('get', KEYS[1])" 1 $a`,
+			`EVAL "return redis.call('get', redis.call('get', redis.call('get', KEYS[1])))" 1 $a-1`,
 			getOrSet + "new",
+			lookUp + "$a-dir $a", lookUp + "$a-dir $b", lookUp + "$b-dir $a", lookUp + "$b-dir $b",
 		} {
 			before := s.proposedEntries()
 			for range calls {

@@ -95,6 +95,22 @@ func (b *Batch) PrepareFetch() {
 	b.MixesSnapshots = !b.NeedsSnapshot
 }
 
+// restartedKeysMax limits the keys that a read-only batch fetches a second time to avoid a transaction.
+const restartedKeysMax = 1024
+
+// ShouldRestartOnSnapshot reports whether a batch that has written nothing should run again on a consistent snapshot,
+// instead of comparing its keys in a transaction.
+func (b *Batch) ShouldRestartOnSnapshot() bool {
+	switch {
+	case b.IsRestarted:
+		return false
+	case !b.NeedsSnapshot:
+		return true
+	}
+	// A script may have read keys of this group that the snapshot did not have.
+	return b.MixesSnapshots && len(b.Fetched) <= restartedKeysMax && !slices.ContainsFunc(b.Programs, (*Program).MayChange)
+}
+
 // RestartOnSnapshot resets the batch, so that the given programs run again on a consistent snapshot.
 func (b *Batch) RestartOnSnapshot(programs []*Program) {
 	b.Programs = programs

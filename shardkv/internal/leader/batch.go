@@ -83,8 +83,13 @@ func (g *Group) addToBatch(b *Batch, r *Request) {
 	}
 }
 
-// frameClass keeps frames and other programs in different batches, because they take effect in different ways.
-const frameClass locks.Class = 1
+// Programs of different classes never share a batch.
+const (
+	// frameClass is for frames, which take effect in another way than other programs.
+	frameClass locks.Class = iota + 1
+	// readerClass is for read-only programs across groups. Their batch records nothing, so any group can be its home.
+	readerClass
+)
 
 // queueProgram requests the locks on a program's declared keys. The program gets a new batch, or joins one that has
 // room. If isRetry is true, the program is a retry: it keeps its position in the queue, and is accepted even if the
@@ -106,10 +111,13 @@ func (g *Group) queueProgram(r *Request, isRetry bool) {
 	w.IsExclusive = p.MustRunAlone
 	w.Keys = locks.SortUnique(appendKeys(make([]locks.Key, 0, len(p.Keys)), p))
 	b.holder.Keys = slices.Clone(w.Keys)
-	if p.IsFrame() {
+	switch {
+	case p.IsFrame():
 		w.Class = frameClass
-		b.holder.Class = frameClass
+	case p.IsReadOnly && p.CrossesGroups:
+		w.Class = readerClass
 	}
+	b.holder.Class = w.Class
 	if !p.MustRunAlone {
 		b.holder.Vacancies = batchProgramsMax - 1
 		b.holder.VacantBytes = batchBytesMax - r.Bytes

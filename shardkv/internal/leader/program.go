@@ -227,8 +227,9 @@ func (g *Group) becomeHome(r *Request) bool {
 	switch {
 	case home == g.id:
 	case p.IsReadOnly:
-		// A read-only program records nothing, so any group can be its home, as long as it runs alone.
-		p.MustRunAlone = true
+		// A read-only program records nothing, so any group can be its home, as long as no write shares its batch.
+		isAmongReaders := p.waiter != nil && p.waiter.Class == readerClass
+		p.MustRunAlone = p.MustRunAlone || !isAmongReaders
 	default:
 		redirect := refusal(WrongHome, "the program uses keys of a group with a higher ID")
 		redirect.Home = homeShard

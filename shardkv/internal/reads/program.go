@@ -77,6 +77,7 @@ func (r *program) runAt(s *Source, now int64) Outcome {
 		return o
 	case o.Kind == notServed || needsListing || r.Questions.HasOpen():
 		r.CrossesGroups = r.CrossesGroups || o.Kind == notServed
+		r.declareUsedKeys(space)
 		return Outcome{Kind: NeedsGroups}
 	case o.Kind == Locked:
 		return r.waitFor(keys)
@@ -152,6 +153,36 @@ func (r *program) addTouchedKeys(space *keyspace.Space) {
 			isKnown[string(key)] = true
 			r.knownKeys = append(r.knownKeys, bytes.Clone(key))
 			r.touchedBytes += len(key) + touchedKeyOverheadBytes
+		}
+	}
+}
+
+// usedKeysMax limits the keys and pages that declareUsedKeys declares.
+const usedKeysMax = 1024
+
+// declareUsedKeys tells the batch that takes over a script which keys and pages to fetch. It can then read them as of one
+// time at its first attempt. Declared keys that the script has not asked for are dropped, unless the lack of another
+// declared key may have ended it early. Programs declare names that are no keys, and each may be in a further group.
+func (r *program) declareUsedKeys(space *keyspace.Space) {
+	if !r.HasSlowCommand || !r.CrossesGroups {
+		return
+	}
+	missing, reads := space.Missing(), space.Reads()
+	if len(missing) == 0 || len(missing)+len(reads)+len(r.Keys) > usedKeysMax {
+		return
+	}
+	isDeclared := func(name []byte) bool {
+		return slices.ContainsFunc(r.Keys, func(key []byte) bool { return bytes.Equal(key, name) })
+	}
+	if !slices.ContainsFunc(missing, isDeclared) {
+		r.ForgetKeys(0)
+	}
+	for _, name := range missing {
+		r.AddKey(name)
+	}
+	for _, read := range reads {
+		if batches.IsKey(read.Key) {
+			r.AddKey(read.Key)
 		}
 	}
 }
