@@ -100,7 +100,8 @@
 // less; see directCommands. A request cannot mix forwarded commands and KV operations. So EXEC forwards all its
 // commands if one of them cannot be translated. If both kinds wait for one shard, the operations are translated back.
 //
-// Scripts are commands, too. The request has the source, so any leader can run them (see scripts.go).
+// Scripts are commands, too. The request has the source, so any leader can run them (see scripts.go). A script
+// that may write is first tried as a read; see package pipeline.
 //
 // Messages of channels (package pubsub) wait in an inbox of the connection. The writer sends them between
 // replies. They may overtake replies that are not complete, but not the confirmation of a subscription.

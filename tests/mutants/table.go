@@ -11,6 +11,7 @@ func allMutants() []*mutant {
 		commandMutants(), nameMutants(), diskMutants(), damageMutants(), blockMutants(), blobMutants(), compareMutants(), levelMutants(), upgradeMutants(), coordinatorMutants(),
 		failoverMutants(), notificationMutants(),
 		watchedKeyMutants(),
+		scriptMutants(),
 		txnMutants(), batchMutants(), spreadMutants(), frameMutants(),
 		lineMutants(), readRuleMutants(), collectionMutants(), fieldMutants(), probationMutants(), joiningMutants(), fileMutants(), wrongCopyMutants(),
 		voteMutants(), lostWriteMutants(), speedMutants(), reliefMutants(), maintenanceMutants(), verificationMutants(),

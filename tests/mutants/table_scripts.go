@@ -1,0 +1,38 @@
+package main
+
+// scriptMutants returns bugs in what scripts see, and in their trials as reads.
+func scriptMutants() []*mutant {
+	const virtual = "./tests/virtual"
+	return []*mutant{
+		{
+			name:    "impossible-keys-are-declared",
+			breaks:  "KEYS may hold an empty string",
+			changes: in("resp/ops.go", "range possibleKeys(db, args, keys) {", "range keys {"),
+			killers: by(virtual, "TestImpossibleKeysOfScriptsAtTheFinderPortAndWithRights"),
+		},
+		{
+			name:    "script-keeps-a-guessed-count",
+			breaks:  "a run that has guessed a number of subscribers has no effect",
+			changes: in("shardkv/internal/batches/program.go", " || space.Short() || p.Questions.HasOpen()", " || space.Short()"),
+			killers: by(virtual, "TestAScriptCountsTheSubscribersOfAllNodes"),
+		},
+		{
+			name:    "trial-goes-on-after-a-write",
+			breaks:  "a script that is tried as a read ends at its first write",
+			changes: in("internal/redis/script/redis.go", "if c.in.caller.IsTrial && countsAsWrite(command) {", "if false {"),
+			killers: by(virtual, "TestNoScriptCatchesTheEndOfItsTrial"),
+		},
+		{
+			name:    "reads-overtake-an-ended-trial",
+			breaks:  "the commands behind a trial that turns out to write see its changes",
+			changes: in("resp/internal/pipeline/trials.go", "if slices.Contains(*e, shard) {", "if slices.Contains(*e, shard) && it.isTrial {"),
+			killers: by("./resp/internal/pipeline", "TestOrder"),
+		},
+		{
+			name:    "trials-go-to-old-leaders",
+			breaks:  "a leader of 0.7.0 never gets a script that may write as a read",
+			changes: in("resp/job.go", "mayBeTried := knowsTrials && ", "mayBeTried := "),
+			killers: by("./resp", "TestWhichCallsOfAScriptAreTrials"),
+		},
+	}
+}
