@@ -6,7 +6,7 @@ func userMutants() []*mutant {
 		{
 			name:    "redis-command-unchecked",
 			breaks:  "a Redis command is checked when it arrives",
-			changes: in("resp/reader.go", "j.args, db); refusal != nil {", "j.args, db); false {"),
+			changes: in("resp/reader.go", "j.args, c.nextDatabase()); refusal != nil {", "j.args, c.nextDatabase()); false {"),
 			killers: by("./resp", "TestCommandsAreCheckedWhenTheyArrive"),
 		},
 		{
@@ -18,7 +18,7 @@ func userMutants() []*mutant {
 		{
 			name:    "queued-command-checked-in-old-database",
 			breaks:  "a queued command is checked in the database that the transaction has selected",
-			changes: in("resp/reader.go", "db = c.session.tx.database", "db = c.session.database"),
+			changes: in("resp/transaction.go", "return c.session.tx.database", "return c.session.database"),
 			killers: by("./resp", "TestATransactionIsCheckedInItsDatabaseAndAtExec"),
 		},
 		{
