@@ -157,6 +157,18 @@ func scanMutants() []*mutant {
 			killers: by("./internal/keys/cursors", "TestALostCursorOfAnOldReleaseStartsOver"),
 		},
 		{
+			name:    "lost-cursor-finishes-no-shard",
+			breaks:  "a scan of small shards ends even if each cursor is lost",
+			changes: in("resp/scan.go", "w.FinishesShard = isLost", "_ = isLost"),
+			killers: by("./resp", "TestAScanEndsIfEachCursorIsLost"),
+		},
+		{
+			name:    "collection-cursor-stays-long",
+			breaks:  "the cursors of collections have 31 bits",
+			changes: in("internal/redis/commands/scan.go", "if c.Level >= protocol.Level8 {", "if c.Level > protocol.Level8 {"),
+			killers: by("./internal/redis/commands", "TestCursorsOfCollections"),
+		},
+		{
 			name:    "refused-script-keeps-all-keys",
 			breaks:  "a script that is refused with all keys runs again, and its SCAN takes steps",
 			changes: in("shardkv/internal/batches/batch.go", "case p.IsRefused() && p.ShrinkScans():", "case false:"),

@@ -706,6 +706,7 @@ func (x *GetCursorResponse) GetCursor() *Cursor {
 type Cursor struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// shards lists all shards of the scan, in the order in which it reads them.
+	// It is empty if the highest bit of the request's id is set. The order is then that of their numbers.
 	Shards []uint32 `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
 	// next is the index of the current shard in shards.
 	Next uint32 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`
