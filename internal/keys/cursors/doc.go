@@ -16,8 +16,8 @@
 //	log2(shards)      shard   where the scan continues if the cursor is lost
 //	the rest          serial  tells the node's cursors apart
 //
-// At the beginning of a shard, node and serial are 0, and nothing is remembered. The shard is in the lowest 32 bits, so a
-// cursor that a program has cut to that size is merely lost.
+// At the beginning of a shard, the serial is 0 and nothing is remembered. The field node then says about how many shards
+// fill a page. The shard is in the lowest 32 bits, so a cursor that a program has cut to that size is merely lost.
 //
 // Below level 8, a cursor is opaque: the lowest 10 bits of the node's ID, and then a serial. Release 0.7.0 has the same
 // format with 53 bits. If such a cursor is lost, the scan starts over. The mark tells the formats apart, because node IDs

@@ -1,6 +1,7 @@
 package cursors
 
 import (
+	"math"
 	"math/bits"
 
 	"github.com/flotilla-kv/flotilla/raft"
@@ -21,6 +22,7 @@ const (
 
 // number is a cursor in the format of feature level 8.
 type number struct {
+	// node holds the result of encodePageShards if serial is 0.
 	node         uint64
 	isFromScript bool
 	shard        int
@@ -52,6 +54,13 @@ func decode(cursor uint64, shards int) (_ number, ok bool) {
 		serial:       high >> shardBits(shards),
 	}
 	return n, cursor&mark == mark && cursor < 1<<cursorBits && n.shard < shards
+}
+
+// encodePageShards rounds a number of shards down to a power of the square root of 2, which fits into the field node.
+func encodePageShards(shards int) uint64 { return uint64(min(bits.Len(uint(shards*shards)), nodeMask)) }
+
+func decodePageShards(field uint64) int {
+	return int(math.Round(math.Sqrt(float64(uint64(1) << field / 2))))
 }
 
 // IsFromScript reports whether a script or a transaction has issued the cursor, so that its scan is known to be large.

@@ -108,7 +108,7 @@ func (s *Scan) decode(cursor uint64) (_ number, ok bool) {
 // Issue returns the cursor for a position. previous is the cursor of the step that has led there.
 func (t *Table) Issue(s Scan, previous uint64, p Position) uint64 {
 	if s.Level >= protocol.Level8 && p.Start == nil && p.Share == nil {
-		return number{isFromScript: s.IsInScript, shard: p.Shard}.encode(s.Shards)
+		return number{node: encodePageShards(p.PageShards), isFromScript: s.IsInScript, shard: p.Shard}.encode(s.Shards)
 	}
 	p.Start = bytes.Clone(p.Start) // It may be a part of a large response.
 	e := &entry{Position: p, shards: s.Shards, previousKey: previous}
@@ -148,7 +148,7 @@ func (t *Table) Find(s Scan, cursor uint64) (p Position, isLost bool) {
 		p, ok = t.find(s, cursor, func(node raft.NodeID) bool { return mayBeOpaqueOf(node, cursor) })
 		return p, !ok
 	case n.serial == 0:
-		return Position{Place: shardscan.Place{Shard: n.shard}}, false
+		return Position{Place: shardscan.Place{Shard: n.shard, PageShards: decodePageShards(n.node)}}, false
 	}
 	mayBeOpaque := mayBeOpaqueOf(t.peers.Self(), cursor)
 	p, ok = t.find(s, s.keyOf(n.encode(s.Shards)), func(node raft.NodeID) bool {

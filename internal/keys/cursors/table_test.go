@@ -103,6 +103,17 @@ func TestCursorsAreSmall(t *testing.T) {
 	}
 }
 
+func TestACursorKeepsTheSizeOfItsPages(t *testing.T) {
+	table, s := network{}.start(1), scanAt(protocol.Level8)
+	for shards := range 1 << 15 {
+		p := at(9, "")
+		p.PageShards = shards
+		if got, _ := table.Find(s, table.Issue(s, 0, p)); got.Shard != 9 || got.PageShards > shards || 3*got.PageShards < 2*shards {
+			t.Fatalf("pages of %d shards become %+v", shards, got)
+		}
+	}
+}
+
 // One in 128 cursors of release 0.7.0 is as small as ours.
 func TestALostCursorOfAnOldReleaseStartsOver(t *testing.T) {
 	// Node IDs jump by 10,000 in a recovery. The last two look like a mark.

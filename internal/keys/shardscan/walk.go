@@ -21,9 +21,9 @@ const (
 	walkRequestsAtOnce = 64
 	// The first window has up to firstShardsMax shards, and fewer if they could return more than firstKeysMax keys.
 	firstShardsMax = 16
-	firstKeysMax   = 256
+	firstKeysMax   = 128
 	// windowGrowth is how many times wider than its predecessor a window may be.
-	windowGrowth = 8
+	windowGrowth = 16
 	// A walk may exceed its count to return all keys of a prefix at once: up to one key for every shardsPerSurplusKey
 	// shards. Going through the shards for so few keys would cost much more.
 	shardsPerSurplusKey = 4
@@ -35,6 +35,8 @@ type Place struct {
 	Shard int
 	// Start is the next name, without its database prefix. It is nil at the beginning of the shard.
 	Start []byte
+	// PageShards estimates how many shards fill the next page, or is 0. It only saves requests.
+	PageShards int
 }
 
 // Filter hides keys from a walk. Hidden keys do not count.
@@ -57,7 +59,7 @@ type Walk struct {
 	End      int
 	Database int
 	Prefix   []byte
-	// Count is the number of names at which the page ends. It must be positive.
+	// Count limits the names of the page. It must be positive.
 	Count int
 	// FinishesShard lets the page have up to FinishKeysMax names of its first shard, whatever Count is.
 	FinishesShard bool
@@ -73,7 +75,9 @@ type Walk struct {
 	// width is the number of shards in the next window, or 0 if nothing is known about their keys.
 	width        int
 	requestCount int
-	isFull       bool
+	// origin is the place at which the page has begun.
+	origin Place
+	isFull bool
 }
 
 // window is a range of shards that begins at the walk's place.
@@ -95,6 +99,10 @@ func (w *Walk) IsAtEnd() bool { return w.Shard >= w.End }
 func (w *Walk) Requests(m *shardmap.Map) []*flotillav1.Request {
 	if w.isFull || w.IsAtEnd() || w.requestCount >= walkRequestsMax {
 		return nil
+	}
+	if w.requestCount == 0 {
+		w.origin = w.Place
+		w.width = w.PageShards
 	}
 	win := &w.window
 	if win.pages == nil {
@@ -206,8 +214,9 @@ func (win *window) add(firstShard int, run []uint32, r *flotillav1.Response) err
 	if err != nil {
 		return err
 	}
+	empty := new(flotillav1.Result)
 	for _, shard := range run[:scannedShards] {
-		win.pages[int(shard)-firstShard] = new(flotillav1.Result)
+		win.pages[int(shard)-firstShard] = empty
 	}
 	for _, page := range pages {
 		win.keyCount += len(page.GetPairs())
@@ -223,8 +232,8 @@ func (win *window) add(firstShard int, run []uint32, r *flotillav1.Response) err
 			if _, isScanned := slices.BinarySearch(run[:scannedShards], shard); !isScanned {
 				return errMismatch
 			}
-			own := win.pages[int(shard)-firstShard]
-			own.Pairs = append(own.Pairs, pair)
+			i := int(shard) - firstShard
+			win.pages[i] = &flotillav1.Result{Pairs: append(win.pages[i].Pairs, pair)}
 		}
 	}
 	return nil
@@ -247,7 +256,15 @@ func (w *Walk) closeWindow(keysMax int) {
 	}
 	shardsDone := w.Shard - before.Shard
 	w.FinishesShard = w.FinishesShard && shardsDone == 0
-	w.isFull = w.isFull || w.room() <= 0
+	w.PageShards = 0
+	if w.origin.Start == nil {
+		w.PageShards = min((w.Shard-w.origin.Shard)*w.Count/max(len(w.Names), 1), w.End)
+	}
+	// Another window would read keys that do not fit. But the first page has all keys if they do fit, because some programs
+	// read only that one.
+	isFirstPage := w.origin.Shard == 0 && w.origin.Start == nil
+	isFullEnough := !isFirstPage && w.Start == nil && 2*len(w.Names) >= w.Count
+	w.isFull = w.isFull || w.room() <= 0 || isFullEnough
 	switch found := len(w.Names) - namesBefore; {
 	case before.Start != nil: // The end of a shard says nothing about the size of others.
 	case shardsDone < len(pages):
@@ -255,7 +272,7 @@ func (w *Walk) closeWindow(keysMax int) {
 	case found == 0:
 		w.width = windowGrowth * shardsDone
 	default:
-		w.width = min(windowGrowth*shardsDone, max(w.room(), 0)*shardsDone/found+1)
+		w.width = min(windowGrowth*shardsDone, max(w.room()*shardsDone/found, 1))
 	}
 }
 

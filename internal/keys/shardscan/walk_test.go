@@ -162,7 +162,7 @@ func TestWhatAWalkCosts(t *testing.T) {
 		wantAll                bool
 	}{
 		{"no keys", 1024, 8, 0, Walk{Count: 10}, 80, 3, true},
-		{"no keys in the largest cluster", 65536, 200, 0, Walk{Count: 10}, 800, 16, true},
+		{"no keys in the largest cluster", 65536, 200, 0, Walk{Count: 10}, walkRequestsMax, 16, true},
 		{"fewer keys than the count", 1024, 8, 900, Walk{Count: 1000}, 90, 5, true},
 		{"a small prefix", 1024, 8, 100, Walk{Count: 10, MayMerge: true}, 8, 2, true},
 		{"a large prefix", 64, 4, 20_000, Walk{Count: 100, MayMerge: true}, 1, 1, false},
@@ -171,17 +171,21 @@ func TestWhatAWalkCosts(t *testing.T) {
 		c := newFakeCluster(x.shards, x.groups, numbered("k%d", x.keys))
 		w := c.page(t, x.walk)
 		if c.requests > x.requestsMax || c.rounds > x.roundsMax || w.IsAtEnd() != x.wantAll {
-			t.Errorf("%s: %d requests in %d rounds end at shard %d, want %+v", x.name, c.requests, c.rounds, w.Shard, x)
+			t.Errorf("%s: %d requests in %d rounds end at shard %d, want at most %d in %d, and the end: %t",
+				x.name, c.requests, c.rounds, w.Shard, x.requestsMax, x.roundsMax, x.wantAll)
 		}
 	}
 }
 
 func TestPagesEndBetweenSmallShards(t *testing.T) {
-	c := newFakeCluster(64, 4, numbered("k%d", 2000))
-	for place := (Place{}); place.Shard < 64; {
+	c, pages := newFakeCluster(512, 4, numbered("k%d", 5000)), 0
+	for place := (Place{}); place.Shard < 512; pages++ {
 		if place = c.page(t, Walk{Place: place, Count: 120}).Place; place.Start != nil {
 			t.Fatalf("a page ends at %q in shard %d", place.Start, place.Shard)
 		}
+	}
+	if c.rounds > pages+pages/10 {
+		t.Errorf("%d pages take %d rounds of requests, want about one each", pages, c.rounds)
 	}
 }
 
