@@ -37,6 +37,19 @@ func (e *etcd) planSweep() {
 	}
 }
 
+// hurrySweep makes the planned sweep due, and extends it to the compacted revision.
+func (e *etcd) hurrySweep() {
+	if e.sweepAt == 0 {
+		return
+	}
+	if e.swept.revision == e.sweepTo && e.sweepTo < e.compacted {
+		// The sweep has kept some changes of this revision, which it can remove now.
+		e.swept.number = 0
+	}
+	e.sweepTo = e.compacted
+	e.sweepAt = min(e.sweepAt, e.now)
+}
+
 // sweepHistory goes through one batch of compacted history. Up to the revision sweepTo, it removes
 // superseded changes and deletions. The changes of sweepTo itself are kept until the next sweep, because a watch may
 // start at that revision.

@@ -63,7 +63,7 @@ func (h *head) numbers(sweptNumber *int64) [13]*int64 {
 // laterNumbers returns the fields that are stored after those of numbers. Zeros at the end are not stored. All but the
 // first are 0 below feature level 8, because a leader of an earlier release would drop them.
 func (h *head) laterNumbers() []*int64 {
-	return []*int64{&h.importedAt, &h.MaxTxnOps, &h.KeepRevisions, &h.compactTo, &h.compactAt}
+	return []*int64{&h.importedAt, &h.MaxTxnOps, &h.KeepRevisions, &h.compactTo, &h.compactAt, &h.heldUntil}
 }
 
 // open loads the head and the maps. If the key does not exist, the etcd is empty.

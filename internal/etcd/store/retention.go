@@ -7,22 +7,25 @@ package store
 const (
 	// compactAfterMs is how long a revision can still be read after it has become too old.
 	compactAfterMs = 5000
-	// HoldMs is how long Hold postpones automatic compactions.
+	// HoldMs is how long Hold protects a revision from automatic compactions.
 	HoldMs = 30_000
 	// A compaction is planned once the history exceeds KeepRevisions by 1/retentionSlack. This spares an etcd with few
 	// writes a sweep for each of them.
 	retentionSlack = 8
-	// tightPercent is how full an etcd must be to compact without delay. It is below nearlyFullPercent, so that there is
-	// a warning only if compactions do not help.
-	tightPercent = 75
+	// An etcd is short of space if it is more than tightPercent full, and has no room for tightRequests of the largest
+	// requests. The percentage decides for small etcds, which a single request could fill.
+	tightPercent  = 75
+	tightRequests = 4
 )
 
 // retention is the state of automatic compaction.
 type retention struct {
 	// compactTo is the revision of the planned compaction, or 0 if none is planned.
 	compactTo int64
-	// compactAt is the earliest time for a compaction, in Unix milliseconds.
+	// compactAt is when the planned compaction is due, in Unix milliseconds.
 	compactAt int64
+	// heldUntil is the earliest time at which a newly planned compaction may be due; see runHold.
+	heldUntil int64
 }
 
 // compactAutomatically plans or makes a compaction after a write or in a sweep. The write's revision must be complete.
@@ -33,7 +36,7 @@ func (e *etcd) compactAutomatically() {
 	}
 	oldestKept := e.revision - e.KeepRevisions
 	switch {
-	case e.isTight():
+	case e.isShortOfSpace():
 		e.compacted = max(e.compacted, oldestKept)
 		e.compactTo = 0
 	case e.compactAt <= e.now:
@@ -44,7 +47,7 @@ func (e *etcd) compactAutomatically() {
 	e.planSweep()
 	if e.compactTo == 0 && oldestKept-e.compacted > e.KeepRevisions/retentionSlack {
 		e.compactTo = oldestKept
-		e.compactAt = max(e.compactAt, e.now+compactAfterMs)
+		e.compactAt = max(e.heldUntil, e.now+compactAfterMs)
 	}
 }
 
@@ -52,24 +55,32 @@ func (e *etcd) compactAutomatically() {
 // would fall behind a busy writer. An etcd that is short of space does so even if only its clients compact it, because
 // they expect to write again as soon as they have compacted.
 func (e *etcd) sweepAfterWrite(changeCount, addedBytes int) {
-	if e.isTight() {
-		e.sweepAt = min(e.sweepAt, e.now)
+	if e.isShortOfSpace() {
+		e.hurrySweep()
 	} else if e.KeepRevisions == 0 {
 		return
 	}
 	e.sweepHistory(sweptChangesMax+2*changeCount, max(sweptBytesMax, 2*addedBytes))
 }
 
-func (e *etcd) isTight() bool { return e.isFullerThan(tightPercent) }
+func (e *etcd) isShortOfSpace() bool {
+	return e.isFullerThan(tightPercent) && e.MaxBytes-int64(e.tables.Bytes()) < tightRequests*e.MaxRequestBytes
+}
 
 func (e *etcd) isFullerThan(percent float64) bool {
 	return float64(e.tables.Bytes()) > percent/100*float64(e.MaxBytes)
 }
 
-// runHold postpones automatic compactions for a long read, unless the etcd runs short of space.
-func (e *etcd) runHold(*Nothing) (*Nothing, error) {
+// HeldRevision is the revision of a long read.
+type HeldRevision struct{ Revision int64 }
+
+// runHold keeps a revision readable for HoldMs, unless the etcd runs short of space. It lowers the planned compaction to
+// that revision, and delays the next one until the reader has had time to lower it too. It does not postpone the planned
+// compaction, because overlapping reads would do so forever.
+func (e *etcd) runHold(q *HeldRevision) (*Nothing, error) {
 	if e.KeepRevisions != 0 {
-		e.compactAt = e.now + HoldMs
+		e.compactTo = min(e.compactTo, q.Revision)
+		e.heldUntil = e.now + HoldMs
 	}
 	return new(Nothing), nil
 }

@@ -76,9 +76,10 @@ func TestAPlannedCompactionGivesWay(t *testing.T) {
 		"other":    {func(w *world) { must(w, Configure, &Settings{MaxRate: 5}) }, 90},
 		"a client": {func(w *world) { must(w, Compact, &pb.CompactionRequest{Revision: 100}) }, 100},
 		"held": {func(w *world) {
-			must(w, Hold, new(Nothing))
-			w.advance(HoldMs - 1)
-			w.expectCompacted(0)
+			must(w, Hold, &HeldRevision{Revision: 2})
+			w.advance(compactAfterMs)
+			w.advance(HoldMs - compactAfterMs - 1)
+			w.expectCompacted(2)
 		}, 90},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -98,7 +99,7 @@ func TestNoWriterFillsAnEtcdThatCompactsItself(t *testing.T) {
 		w := newWorldAtLevel8(t, Settings{MaxBytes: int64(c.limitMiB) << 20, MaxRequestBytes: RequestBytesMax, KeepRevisions: 3, MaxTxnOps: 1000})
 		w.commit()
 		w.fetched = make(map[string]bool)
-		must(w, Hold, new(Nothing))
+		must(w, Hold, &HeldRevision{Revision: 1})
 		q := new(pb.TxnRequest)
 		for i := range c.keys {
 			q.Success = append(q.Success, putOp(&pb.PutRequest{Key: fmt.Append(nil, i), Value: make([]byte, c.size)}))
@@ -173,4 +174,69 @@ func TestAnEtcdThatStaysShortOfSpaceBecomesIdle(t *testing.T) {
 	w.put("large", make([]byte, 90_000))
 	w.settle()
 	w.expectCompacted(9)
+}
+
+// TestAnEtcdWithRoomLeftKeepsItsDelays fills most of an etcd with keys that no compaction can free.
+func TestAnEtcdWithRoomLeftKeepsItsDelays(t *testing.T) {
+	for _, keep := range []int64{0, 1} {
+		w := newWorldAtLevel8(t, Settings{MaxBytes: 1 << 20, MaxRequestBytes: 20_000, KeepRevisions: keep})
+		for i := range 85 {
+			w.put(fmt.Sprint(i), make([]byte, 10_000))
+		}
+		w.settle()
+		readRevision := w.info().Revision
+		w.putTimes(5, 1)
+		if _, err := do(w, Range, &pb.RangeRequest{Key: []byte("0"), Revision: readRevision}); err != nil {
+			t.Errorf("keeping %d: the next page of a read fails: %v", keep, err)
+		}
+		must(w, Compact, &pb.CompactionRequest{Revision: readRevision + 5})
+		a := must(w, ReadEvents, &EventsQuery{End: everything, From: readRevision + 1, Through: readRevision + 5, Live: true})
+		if len(a.List) != 5 {
+			t.Errorf("keeping %d: a watcher that was up to date just now gets %+v, want 5 events", keep, a)
+		}
+	}
+}
+
+// TestLongReadsDoNotStopCompactions lets a read begin every 10 seconds and last a minute.
+func TestLongReadsDoNotStopCompactions(t *testing.T) {
+	w := newWorldAtLevel8(t, Settings{KeepRevisions: 1})
+	var readRevisions []int64
+	for range 30 {
+		readRevisions = append(readRevisions[max(0, len(readRevisions)-5):], w.info().Revision)
+		for _, revision := range readRevisions {
+			must(w, Range, &pb.RangeRequest{Key: []byte("k"), Revision: revision})
+			must(w, Hold, &HeldRevision{Revision: revision})
+		}
+		for range 10 {
+			w.put("k", nil)
+			w.advance(1000)
+		}
+	}
+	if info := w.info(); info.Revision-info.Compacted > 120 {
+		t.Errorf("the etcd is compacted up to %d of %d, want at most two minutes of history", info.Compacted, info.Revision)
+	}
+}
+
+func TestAPendingSweepDoesNotLetAWriterFillAnEtcd(t *testing.T) {
+	w := newWorldAtLevel8(t, Settings{MaxBytes: 1 << 20, KeepRevisions: 1})
+	w.putTimes(5, 1)
+	w.advance(compactAfterMs)
+	w.putTimes(10, 240_000)
+}
+
+// TestAHurriedSweepLeavesNoDeletionsBehind extends a sweep that has stopped in the middle of its last revision.
+func TestAHurriedSweepLeavesNoDeletionsBehind(t *testing.T) {
+	w := newWorldAtLevel8(t, Settings{MaxTxnOps: 1000})
+	must(w, Txn, txnOfSize(3*sweptChangesMax))
+	revision := must(w, Delete, &pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}).Header.Revision
+	must(w, Compact, &pb.CompactionRequest{Revision: revision})
+	w.advance(sweepAfterMs)
+	w.advance(1)
+	w.put("k", nil)
+	must(w, Compact, &pb.CompactionRequest{Revision: revision + 1})
+	must(w, Configure, &Settings{MaxBytes: 100})
+	w.settle()
+	if bytes := w.info().Bytes; bytes > 50 {
+		t.Errorf("one empty key takes %d bytes", bytes)
+	}
 }

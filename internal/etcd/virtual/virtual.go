@@ -279,27 +279,28 @@ func (e Etcd) EachPage(ctx context.Context, q *pb.RangeRequest, visit func(*pb.R
 		id = a.Header.GetClusterId()
 		q = nextPageRequest(q, a)
 		e = e.WithRetries()
-		if time.Now().After(holdAt) {
-			e.holdHistory(ctx)
+		// If the hold fails, it is tried again after the next page. At worst the read finds its revision compacted.
+		if time.Now().After(holdAt) && e.hold(ctx, q.Revision) == nil {
 			holdAt = time.Now().Add(holdEvery)
 		}
 	}
 }
 
-// A read of several pages postpones automatic compactions once it has taken holdAfter, and again each holdEvery.
+// A read of several pages holds its revision once it has taken holdAfter, and again each holdEvery.
 const (
 	holdAfter = time.Second
 	holdEvery = store.HoldMs * time.Millisecond / 3
 )
 
-// holdHistory keeps an etcd that compacts itself from doing so during a long read. It ignores errors, because at worst
-// the read finds its revision compacted.
-func (e Etcd) holdHistory(ctx context.Context) {
-	// The reader's memory holds its pages, and must not be offered for these small responses.
-	e.memory = nil
-	if info, err := e.Describe(ctx); err == nil && info.KeepRevisions != 0 {
-		_, _ = Call(ctx, e, store.Hold, new(store.Nothing))
+// hold protects a revision from automatic compactions for a while. It writes nothing to an etcd that has none.
+func (e Etcd) hold(ctx context.Context, revision int64) error {
+	// The reader needs its memory and its retries for the pages.
+	e.memory, e.retriesLeft = nil, nil
+	info, err := e.Describe(ctx)
+	if err == nil && info.KeepRevisions != 0 {
+		_, err = Call(ctx, e, store.Hold, &store.HeldRevision{Revision: revision})
 	}
+	return err
 }
 
 // ErrReplaced is returned if a virtual etcd was deleted and recreated during a call.
