@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/etcd/lockpb"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
@@ -57,7 +58,15 @@ func TestAnEtcdThatFillsUpGetsAWarningWithARemedy(t *testing.T) {
 }
 
 func TestEtcdSettingsOfLevel8(t *testing.T) {
-	eachWithEtcdNode(t, map[string]func(*testing.T, testNode){"slow read": testEtcdSlowReadOutlastsCompactions, "transactions": testEtcdLargeTransaction})
+	eachWithEtcdNode(t, map[string]func(*testing.T, testNode){"slow read": testEtcdSlowReadOutlastsCompactions,
+		"transactions": testEtcdLargeTransaction, "locks": testEtcdLocksWithTheSmallestTransactions})
+}
+
+func testEtcdLocksWithTheSmallestTransactions(t *testing.T, n testNode) {
+	c := newEtcd(t, n, "a", store.Settings{MaxTxnOps: store.TxnOpsMin})
+	if err := c.conn.Invoke(c.ctx, "/v3lockpb.Lock/Lock", &lockpb.Claim{Name: []byte("l")}, new(lockpb.Locked)); err != nil {
+		t.Error(err)
+	}
 }
 
 // testEtcdSlowReadOutlastsCompactions reads as an export does, while another client writes.

@@ -176,7 +176,8 @@ func (l *etcdLimits) read(c *cobra.Command) (store.Settings, error) {
 		{"max-watches", "more than 0", s.MaxWatches > 0},
 		{"max-rate", "more than 0", s.MaxRate > 0},
 		{"progress-interval", "at least " + store.ProgressIntervalMin.String(), s.ProgressInterval >= store.ProgressIntervalMin},
-		{"max-txn-ops", fmt.Sprint("a number from 1 to ", store.TxnOpsMax), s.MaxTxnOps > 0 && s.MaxTxnOps <= store.TxnOpsMax},
+		{"max-txn-ops", fmt.Sprintf("a number from %d to %d", store.TxnOpsMin, store.TxnOpsMax),
+			s.MaxTxnOps >= store.TxnOpsMin && s.MaxTxnOps <= store.TxnOpsMax},
 		{"keep-revisions", "0 or more", s.KeepRevisions >= 0},
 	} {
 		if flag := c.Flag(f.name); flag.Changed && !f.valid {

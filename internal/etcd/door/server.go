@@ -133,7 +133,7 @@ const (
 // memory.
 const (
 	partBytes = 128
-	// partsBytesMax is far more than the largest valid transaction needs.
+	// partsBytesMax also limits the transactions of an etcd with a high store.Settings.MaxTxnOps.
 	partsBytesMax = 8 << 20
 )
 

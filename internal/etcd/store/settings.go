@@ -38,7 +38,9 @@ var Defaults = Settings{MaxBytes: 2 << 30, MaxRequestBytes: 3 << 19, MaxWatches:
 const (
 	RequestBytesMax     = 4 << 20
 	ProgressIntervalMin = 100 * time.Millisecond
-	// TxnOpsMax is the number of parts that the etcd port accepts in a request.
+	// TxnOpsMin is what the port's own transactions for locks and elections need.
+	TxnOpsMin = 3
+	// TxnOpsMax is the number of parts that the etcd port accepts in a request. An operation has two parts.
 	TxnOpsMax = 64 << 10
 	// txnOpsDefault is etcd's default.
 	txnOpsDefault = 128
@@ -50,7 +52,7 @@ func (s Settings) TxnOpsLimit() int64 { return cmp.Or(s.MaxTxnOps, txnOpsDefault
 // CheckLevel returns an error if a request with these settings needs a higher feature level. Its sender must check this
 // too, because a leader of release 0.7.0 ignores the settings that it does not know.
 func (s Settings) CheckLevel(level uint32) error {
-	if level >= protocol.Level8 || (s.MaxTxnOps == 0 && s.KeepRevisions == 0) {
+	if level >= protocol.Level8 || (s.MaxTxnOps == 0 && s.KeepRevisions <= 0) {
 		return nil
 	}
 	return status.Error(codes.FailedPrecondition,
@@ -80,8 +82,8 @@ func (s Settings) check() error {
 		return status.Errorf(codes.InvalidArgument, "a request can have at most %d MiB", RequestBytesMax>>20)
 	case s.ProgressInterval < ProgressIntervalMin:
 		return status.Errorf(codes.InvalidArgument, "the interval of progress must be at least %v", ProgressIntervalMin)
-	case s.MaxTxnOps > TxnOpsMax:
-		return status.Errorf(codes.InvalidArgument, "a transaction can have at most %d operations", TxnOpsMax)
+	case s.TxnOpsLimit() < TxnOpsMin, s.TxnOpsLimit() > TxnOpsMax:
+		return status.Errorf(codes.InvalidArgument, "the limit on the operations of a transaction must be from %d to %d", TxnOpsMin, TxnOpsMax)
 	}
 	return nil
 }

@@ -66,4 +66,5 @@ func TestNewSettingsNeedLevel8(t *testing.T) {
 			t.Errorf("%+v: got %v, want a refusal", s, err)
 		}
 	}
+	must(w, Configure, &Settings{KeepRevisions: KeepAll})
 }
