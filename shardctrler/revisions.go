@@ -235,7 +235,9 @@ func (v *revisionTracker) collectWaits(shards Shards) {
 			waits = txns.TxnWaits(id)
 			v.waits = append(v.waits, waits...)
 		}
-		if len(moves)+len(waits) == 0 && !g.hasLoad && v.refreshedAt.Sub(g.activeAt) >= busyFor {
+		// A size estimate can take longer than busyFor, and a warning must not outlast its cause.
+		hasWarning := g.status.Size.GetNearlyFullEtcds() > 0
+		if len(moves)+len(waits) == 0 && !g.hasLoad && !hasWarning && v.refreshedAt.Sub(g.activeAt) >= busyFor {
 			delete(v.busy, id)
 		}
 	}

@@ -20,7 +20,10 @@ type quietNode struct {
 	calls int
 	// stuck makes Changes fail, as if the workers responded too late.
 	stuck bool
+	sizes map[raft.GroupID]*flotillav1.GroupSize
 }
+
+func (n *quietNode) Size(id raft.GroupID) *flotillav1.GroupSize { return n.sizes[id] }
 
 func (n *quietNode) Leader(raft.GroupID) (raft.Member, raft.Term, bool) {
 	return raft.Member{}, 0, false
@@ -147,6 +150,28 @@ func TestAStuckWorkerForgetsNothing(t *testing.T) {
 		}
 		if len(observer.groups) != 1000 {
 			t.Errorf("the observer has %d groups, want 1000", len(observer.groups))
+		}
+	})
+}
+
+// The estimate that ends a warning may be ready only after the group has become idle.
+func TestAWarningOfAnIdleGroupEnds(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		n := &quietNode{sizes: make(map[raft.GroupID]*flotillav1.GroupSize)}
+		c := New(Options{Shards: n, Ready: func() (bool, []string) { return true, nil }})
+		c.Attach(Identity{ClusterID: "c", Node: 1}, n)
+		var observer nodeGroups
+		for _, want := range []uint64{1, 1, 0} {
+			n.sizes[5] = &flotillav1.GroupSize{NearlyFullEtcds: want}
+			time.Sleep(busyFor)
+			r, err := c.GetNodeReport(t.Context(), &flotillav1.GetNodeReportRequest{GroupsAfter: &observer.revision})
+			if err != nil {
+				t.Fatal(err)
+			}
+			observer.record(r, make(map[uint64]bool))
+			if got := observer.groups[5].Size.NearlyFullEtcds; got != want {
+				t.Errorf("the observer knows of %d nearly full etcds, want %d", got, want)
+			}
 		}
 	})
 }
