@@ -83,6 +83,18 @@ func etcdMutants() []*mutant {
 			killers: by("./node", "TestEtcdMembersForAnAuthorityWithoutAPort"),
 		},
 		{
+			name:    "etcd-with-room-cancels-watchers",
+			breaks:  "a compaction spares readers and watchers for a few seconds, unless the etcd is short of space",
+			changes: in("internal/etcd/store/retention.go", "< tightRequests*e.MaxRequestBytes", "< e.MaxBytes"),
+			killers: by(store, "TestAnEtcdWithRoomLeftKeepsItsDelays"),
+		},
+		{
+			name:    "etcd-status-names-hidden-etcds",
+			breaks:  "a user sees only the names of virtual etcds that it may read",
+			changes: in("node/internal/guard/etcds.go", "!mayReadEtcd(u, e.Name)", "false"),
+			killers: by("./node/internal/guard", "TestNamesOfKeysAreWithheld"),
+		},
+		{
 			name:    "etcd-writes-outrun-sweeps",
 			breaks:  "no writer fills an etcd that compacts itself",
 			changes: in("internal/etcd/store/op.go", "e.sweepAfterWrite(changeCount, addedBytes)", "_, _ = changeCount, addedBytes"),

@@ -32,12 +32,8 @@ func changeOf(before, after *State, timeDue bool) map[string]any {
 	addValue(patch, "cluster", before.Cluster, after.Cluster)
 	addValue(patch, "version", before.Version, after.Version)
 	addValue(patch, "config", before.Config, after.Config)
-	if !reflect.DeepEqual(before.Health, after.Health) {
-		patch["health"] = patchOf(toJSONValue(before.Health), toJSONValue(after.Health))
-	}
-	if !reflect.DeepEqual(before.Queue, after.Queue) {
-		patch["queue"] = patchOf(toJSONValue(before.Queue), toJSONValue(after.Queue))
-	}
+	addStruct(patch, "health", before.Health, after.Health)
+	addStruct(patch, "queue", before.Queue, after.Queue)
 	addMap(patch, "nodes", before.Nodes, after.Nodes, isEqual[Node])
 	addMap(patch, "groups", before.Groups, after.Groups, Group.equal)
 	addMap(patch, "loads", before.Loads, after.Loads, Load.equal)
@@ -56,6 +52,12 @@ func isEqual[V comparable](a, b V) bool { return a == b }
 func addValue[V comparable](patch map[string]any, name string, before, after V) {
 	if before != after {
 		patch[name] = after
+	}
+}
+
+func addStruct[V any](patch map[string]any, name string, before, after V) {
+	if !reflect.DeepEqual(before, after) {
+		patch[name] = patchOf(toJSONValue(before), toJSONValue(after))
 	}
 }
 
@@ -97,15 +99,18 @@ func patchFrom(oldValue, newValue any) any {
 	return patchOf(toJSONValue(oldValue), toJSONValue(newValue))
 }
 
-// shownTo removes from a change the key names that an audience must not see. Only loads and events contain them.
+// shownTo removes from a change the key names that an audience must not see. Only the health, loads and events
+// contain them.
 func shownTo(viewers audience, change map[string]any, before, after *State) map[string]any {
-	if viewers == withNames || (change["loads"] == nil && change["events"] == nil) {
+	if viewers == withNames || (change["health"] == nil && change["loads"] == nil && change["events"] == nil) {
 		return change
 	}
 	public := maps.Clone(change)
+	delete(public, "health")
 	delete(public, "loads")
 	delete(public, "events")
 	before, after = before.shownTo(viewers), after.shownTo(viewers)
+	addStruct(public, "health", before.Health, after.Health)
 	addMap(public, "loads", before.Loads, after.Loads, Load.equal)
 	addMap(public, "events", before.Events, after.Events, isEqual[Event])
 	return public

@@ -2,12 +2,14 @@ package console
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/base/refusals"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
@@ -42,6 +44,16 @@ func healthOf(s *flotillav1.ClusterStatus, health report.Health, now time.Time) 
 		if health.Survival.Failures >= 0 {
 			h.Summary += " The data " + health.Survival.Phrase() + "."
 		}
+	}
+	return h
+}
+
+// withoutEtcdNames replaces the warnings about virtual etcds by a single one that has no names.
+func (h Health) withoutEtcdNames() Health {
+	isAboutEtcd := func(p Problem) bool { return p.Kind == concern.EtcdNearlyFull }
+	if first := slices.IndexFunc(h.Problems, isAboutEtcd); first >= 0 {
+		nameless := Problem{Kind: concern.EtcdNearlyFull, Level: h.Problems[first].Level, Text: "A virtual etcd is nearly full", Command: "flotilla etcd list"}
+		h.Problems = slices.Insert(slices.DeleteFunc(slices.Clone(h.Problems), isAboutEtcd), first, nameless)
 	}
 	return h
 }

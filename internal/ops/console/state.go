@@ -229,6 +229,7 @@ func (s *State) shownTo(viewers audience) *State {
 		return s
 	}
 	public := *s
+	public.Health = s.Health.withoutEtcdNames()
 	public.Loads = make(map[uint64]Load, len(s.Loads))
 	for shard, l := range s.Loads {
 		keys := slices.Clone(l.Keys)

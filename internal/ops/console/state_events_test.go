@@ -3,6 +3,8 @@ package console
 import (
 	"strings"
 	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
 )
 
 func TestRulesAreShownLikeKeyNames(t *testing.T) {
@@ -11,6 +13,20 @@ func TestRulesAreShownLikeKeyNames(t *testing.T) {
 	for viewers := range audienceCount {
 		for _, sent := range [][]byte{encode(after.shownTo(viewers)), encode(shownTo(viewers, change, before, after))} {
 			if text := string(sent); !strings.Contains(text, "user batch") || strings.Contains(text, "jobs") != (viewers == withNames) {
+				t.Errorf("audience %d gets %s", viewers, text)
+			}
+		}
+	}
+}
+
+func TestFullEtcdsAreNamedLikeKeys(t *testing.T) {
+	full := Problem{Kind: concern.EtcdNearlyFull, Text: "The virtual etcd secret has 9 MiB", Command: "flotilla etcd list secret"}
+	before, after := new(State), &State{Health: Health{Problems: []Problem{full, full, {Text: "n2 is down"}}}}
+	change := changeOf(before, after, false /* timeDue */)
+	for viewers := range audienceCount {
+		for _, sent := range [][]byte{encode(after.shownTo(viewers)), encode(shownTo(viewers, change, before, after))} {
+			text := string(sent)
+			if !strings.Contains(text, "virtual etcd") || !strings.Contains(text, "n2 is down") || strings.Contains(text, "secret") != (viewers == withNames) {
 				t.Errorf("audience %d gets %s", viewers, text)
 			}
 		}

@@ -34,8 +34,9 @@ func (j *judge) checkEtcds() {
 		j.add(Warning, concern.EtcdNearlyFull, "the virtual etcd %s has %s of %s, and refuses puts when it is full: %s",
 			e.Name, bytesize.Text(e.Bytes), bytesize.Text(e.MaxBytes), j.etcdRemedy(e)).Command = "flotilla etcd list " + e.Name
 	}
-	if others := count - len(fullest); others > 0 {
-		j.add(Warning, concern.EtcdNearlyFull, "further virtual etcds that are nearly full: %d", others).Command = "flotilla etcd list"
+	// The status lacks the names of etcds that its reader may not read.
+	if count > len(fullest) {
+		j.add(Warning, concern.EtcdNearlyFull, "virtual etcds that are nearly full: %d", count).Command = "flotilla etcd list"
 	}
 }
 
@@ -46,7 +47,7 @@ func percentFull(e *flotillav1.EtcdSize) float64 {
 func (j *judge) etcdRemedy(e *flotillav1.EtcdSize) string {
 	switch {
 	case e.KeepRevisions > 0:
-		return fmt.Sprintf("delete keys, or use `flotilla etcd set %s` to raise --max-bytes or to lower --keep-revisions from %d", e.Name, e.KeepRevisions)
+		return fmt.Sprintf("use `flotilla etcd set %s` to raise --max-bytes or to lower --keep-revisions from %d, or delete keys and compact it", e.Name, e.KeepRevisions)
 	case j.status.Level < protocol.Level8:
 		return fmt.Sprintf("run `etcdctl compact`, or `flotilla etcd set %s --max-bytes SIZE`", e.Name)
 	}

@@ -19,7 +19,7 @@ func TestThousandsOfFullEtcdsTakeFewLines(t *testing.T) {
 	}
 	s.Groups[100].Closure = new(flotillav1.Closure)
 	concerns := Judge(s, time.Now()).ConcernsOfKind(concern.EtcdNearlyFull)
-	wants := []string{"set e99` to raise --max-bytes or to lower", "set e98 --keep-revisions N", "e97", "e96", "e95", "nearly full: 2495"}
+	wants := []string{"set e99` to raise --max-bytes or to lower", "set e98 --keep-revisions N", "e97", "e96", "e95", "nearly full: 2500"}
 	if len(concerns) != len(wants) {
 		t.Fatalf("got %v, want %d concerns", concerns, len(wants))
 	}

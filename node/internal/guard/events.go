@@ -4,10 +4,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/base/oldtext"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
-	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/clears"
 )
 
@@ -35,7 +33,7 @@ func withoutHiddenEvents(u *access.User, response any) any {
 func maySee(u *access.User, r *flotillav1.ClearedRange) bool {
 	switch clears.Kind(r.Kind) {
 	case clears.Etcd, clears.EtcdKeys:
-		return u.May(catalog.Read, 0, []byte(keyname.EtcdPrefix+string(r.Etcd)+"}"))
+		return mayReadEtcd(u, string(r.Etcd))
 	case clears.Keys:
 		return u.ReadsPrefix(int(r.Database), r.Prefix)
 	}

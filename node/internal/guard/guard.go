@@ -106,7 +106,7 @@ func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 		g.noteRestore(ctx, c, request)
 	}
 	if u := c.User(); err == nil && u != nil && !u.ReadsAll() {
-		response = withoutHiddenEvents(u, withoutKeys(response))
+		response = withoutHiddenEtcds(u, withoutHiddenEvents(u, withoutKeys(response)))
 	}
 	return response, err
 }

@@ -381,7 +381,8 @@ func TestNamesOfKeysAreWithheld(t *testing.T) {
 	w := newWorldWithUsers(t, true /* enforced */)
 	slow := []*v1.SlowRequest{{Key: []byte("slow-key"), Command: "get"}}
 	loads := []*v1.GroupLoad{{Shards: []*v1.ShardLoad{{HotKeys: []*v1.HotKey{{Key: []byte("hot-key")}}}}}}
-	for _, response := range []proto.Message{&v1.ClusterStatus{Slow: slow, Loads: loads}, &v1.NodeReport{Slow: slow, Loads: loads}} {
+	groups := []*v1.GroupStatus{{}, {Size: &v1.GroupSize{FullestEtcds: []*v1.EtcdSize{{Name: "full-etcd"}}}}}
+	for _, response := range []proto.Message{&v1.ClusterStatus{Slow: slow, Loads: loads, Groups: groups}, &v1.NodeReport{Slow: slow, Loads: loads, Groups: groups}} {
 		// The viewer goes first. Responses share their data, so hiding keys from the viewer
 		// must not hide them from the admin.
 		for _, name := range []string{"viewer", "admin"} {
@@ -391,7 +392,7 @@ func TestNamesOfKeysAreWithheld(t *testing.T) {
 				t.Fatal(err)
 			}
 			encoded, _ := proto.Marshal(got.(proto.Message))
-			for word, want := range map[string]bool{"slow-key": name == "admin", "hot-key": name == "admin", "get": true} {
+			for word, want := range map[string]bool{"slow-key": name == "admin", "hot-key": name == "admin", "full-etcd": name == "admin", "get": true} {
 				if strings.Contains(string(encoded), word) != want {
 					t.Errorf("%T for %s: that it contains %q should be %v", response, name, word, want)
 				}
