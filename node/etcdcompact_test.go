@@ -75,16 +75,17 @@ func testEtcdSlowReadOutlastsCompactions(t *testing.T, n testNode) {
 	for i := range 12 {
 		c.put(fmt.Sprint(i), strings.Repeat("x", 1<<20))
 	}
-	began := time.Now()
+	began, pause := time.Now(), 4*time.Second
 	err := c.direct.EachPage(c.ctx, virtual.RangeAll(0), func(page *pb.RangeResponse) error {
 		for range 3 {
 			c.put("busy", "")
 		}
-		time.Sleep(4 * time.Second)
+		time.Sleep(pause)
+		pause = 15 * time.Second
 		return nil
 	})
-	if took := time.Since(began); err != nil || took < 12*time.Second {
-		t.Fatalf("the read has ended after %v with %v, want at least three pages and no error", took, err)
+	if took := time.Since(began); err != nil || took < store.HoldMs*time.Millisecond+2*pause {
+		t.Fatalf("the read has ended after %v with %v, want it to outlast a hold", took, err)
 	}
 	time.Sleep(store.HoldMs * time.Millisecond)
 	wait.For(t, "the idle etcd compacts itself", func() bool {
