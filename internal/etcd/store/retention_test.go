@@ -197,8 +197,8 @@ func TestAnEtcdWithRoomLeftKeepsItsDelays(t *testing.T) {
 	}
 }
 
-// TestLongReadsDoNotStopCompactions lets a read begin every 10 seconds and last a minute.
-func TestLongReadsDoNotStopCompactions(t *testing.T) {
+// TestOverlappingReadsDoNotStopCompactions lets a read begin every 10 seconds and last a minute.
+func TestOverlappingReadsDoNotStopCompactions(t *testing.T) {
 	w := newWorldAtLevel8(t, Settings{KeepRevisions: 1})
 	var readRevisions []int64
 	for range 30 {
