@@ -49,8 +49,10 @@ type measuredSize struct {
 	// Only the running estimate uses them.
 	totalBytes int64
 	moves      *movesView
-	// etcdsIndex is the applied index at which the virtual etcds were last measured. Only the running estimate uses it.
+	// etcdsIndex is the applied index at which the virtual etcds were last measured, and etcdsDueAt is the earliest time
+	// to do so again. Only the running estimate uses them.
 	etcdsIndex raft.Index
+	etcdsDueAt time.Time
 }
 
 // startIfDue reports whether an estimate is due, and if so records that it starts.
@@ -102,7 +104,7 @@ func (s *Server) Size(id raft.GroupID) *flotillav1.GroupSize {
 			}
 			err := g.measureSize()
 			if err == nil {
-				err = g.measureEtcds()
+				err = g.measureEtcds(s.now())
 			}
 			if err != nil {
 				s.logger.Warn("cannot estimate the size of a group", "group", id, "error", err)

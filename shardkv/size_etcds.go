@@ -3,6 +3,7 @@ package shardkv
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -14,10 +15,17 @@ import (
 // namedEtcdsMax limits the nearly full virtual etcds that a group reports by name.
 const namedEtcdsMax = 5
 
+// etcdsPausePerShard spaces out the searches of a group that has no virtual etcds, because a search makes a seek in each
+// shard. It exceeds sizeInterval only for groups with more than a thousand shards.
+const etcdsPausePerShard = 4 * time.Millisecond
+
 // measureEtcds adds the virtual etcds that are nearly full to g.size, which measureSize must have set. It reads only the
 // local replica, and only if that has changed. So it wakes no idle group.
-func (g *group) measureEtcds() error {
+func (g *group) measureEtcds(now time.Time) error {
 	m := &g.size
+	if now.Before(m.etcdsDueAt) {
+		return nil
+	}
 	if index, err := g.replica.Index(); err != nil || index == m.etcdsIndex {
 		return err
 	}
@@ -27,7 +35,9 @@ func (g *group) measureEtcds() error {
 	}
 	defer view.Close()
 	var etcds []*flotillav1.EtcdSize
+	pause := time.Duration(m.size.Load().GetShards()) * etcdsPausePerShard
 	err = machine.EachEtcd(view, func(key []byte, r machine.Record) {
+		pause = 0
 		if u, ok := batches.NearlyFullEtcd(key, r.Type, r.Value); ok {
 			etcds = append(etcds, &flotillav1.EtcdSize{Name: u.Name, Bytes: u.Bytes, MaxBytes: u.MaxBytes, KeepRevisions: u.KeepRevisions})
 		}
@@ -44,6 +54,7 @@ func (g *group) measureEtcds() error {
 	if !proto.Equal(size, m.size.Load()) {
 		m.size.Store(size)
 	}
+	m.etcdsDueAt = now.Add(pause)
 	m.etcdsIndex, err = view.Index()
 	return err
 }

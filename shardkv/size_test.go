@@ -4,6 +4,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
 // TestAReportDoesNotWaitForASlowEstimate checks that Size returns the previous size while an estimate is running, and
@@ -22,6 +24,27 @@ func TestAReportDoesNotWaitForASlowEstimate(t *testing.T) {
 		synctest.Wait()
 		if got := b.server.Size(testGroup); got.GetBytes() < 1<<20 {
 			t.Errorf("the size after the estimate is %v, want at least 1 MiB", got)
+		}
+	})
+}
+
+func TestManyShardsWithoutEtcdsAreSeldomSearched(t *testing.T) {
+	withServer(t, func(t *testing.T, b *testServer) {
+		g, searches := b.server.group(testGroup), 0
+		g.size.size.Store(&flotillav1.GroupSize{Shards: 16 << 10})
+		for range 20 {
+			b.do(newRequest(wirePut(keyIn(0), "v")))
+			time.Sleep(sizeInterval)
+			oldIndex := g.size.etcdsIndex
+			if err := g.measureEtcds(time.Now()); err != nil {
+				t.Fatal(err)
+			}
+			if g.size.etcdsIndex != oldIndex {
+				searches++
+			}
+		}
+		if searches != 2 {
+			t.Errorf("the group was searched %d times in 100 seconds, want 2", searches)
 		}
 	})
 }
