@@ -158,10 +158,16 @@ func words(line string) []string {
 // match according to redistest.SameReplies.
 func likeRedis(t *testing.T, script string) {
 	t.Helper()
+	likeRedisAt(t, 0 /* level */, script)
+}
+
+// likeRedisAt is likeRedis at a feature level. 0 means the default of localDB.
+func likeRedisAt(t *testing.T, level uint32, script string) {
+	t.Helper()
 	redis := redistest.Start(t)
 	for _, resp3 := range []bool{false, true} {
 		local, start := newLocal(), time.Now()
-		local.resp3 = resp3
+		local.resp3, local.level = resp3, level
 		redis.Do(t, "flushall")
 		if resp3 {
 			redis.Do(t, "hello", "3")
