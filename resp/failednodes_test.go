@@ -51,6 +51,30 @@ func TestADeadNodeIsListedAsFailed(t *testing.T) {
 	}
 }
 
+func TestOnlyNchanLeavesAMovedChannelWithoutConfirmation(t *testing.T) {
+	_, redisAddr, finderAddr := startFinder(t)
+	// This node has the slot of the channel own, but not that of the channel moved.
+	const own, moved, nchan = "{b}own", "{a}moved", "nchan_worker:{7:time:1:x}"
+	confirmation := func(command, channel string, count int) string {
+		return fmt.Sprintf("*3\r\n%s%s:%d\r\n", bulkOf(command), bulkOf(channel), count)
+	}
+	for _, client := range []struct {
+		addr, channel string
+		isConfirmed   bool
+	}{{finderAddr, nchan, false}, {finderAddr, "other", true}, {redisAddr, nchan, true}} {
+		c := dial(t, client.addr)
+		c.do("subscribe", client.channel)
+		c.do("ssubscribe", own)
+		c.do("ssubscribe", moved)
+		if client.isConfirmed {
+			c.expect(confirmation("sunsubscribe", moved, 1), "sunsubscribe", moved)
+		} else {
+			c.send(array("sunsubscribe", moved))
+		}
+		c.expect(confirmation("sunsubscribe", own, 0), "sunsubscribe", own)
+	}
+}
+
 // TestADeadNodeOfRedisCluster checks that the previous test expects what Redis does.
 func TestADeadNodeOfRedisCluster(t *testing.T) {
 	t.Parallel()

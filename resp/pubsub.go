@@ -109,6 +109,10 @@ func runUnsubscribe(j *job, space pubsub.Space) {
 	}
 	for _, name := range names {
 		s.unsubscribe(space, string(name))
+		if space == pubsub.ShardChannels && j.c.isNchanFollowingSlot(name) {
+			j.slot.silent = true // Confirmations of other names are still sent.
+			continue
+		}
 		j.addConfirmation(name, s.count(space))
 	}
 	if len(names) == 0 {

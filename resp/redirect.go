@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"bytes"
 	"fmt"
 	"iter"
 	"slices"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/flotilla-kv/flotilla/internal/base/hashslot"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/resp/internal/finder"
 )
 
@@ -40,6 +42,21 @@ func (j *job) redirect() bool {
 	}
 	j.cmd = nil
 	return true
+}
+
+// nchanWorkerPrefix begins the only channel that Nchan subscribes to with SUBSCRIBE. It identifies its connections.
+const nchanWorkerPrefix = "nchan_worker:"
+
+// isNchanFollowingSlot reports whether the client is Nchan, and leaves a shard channel because another node has its slot.
+// It must get no confirmation then. It has already subscribed at the other node, takes the confirmation for the end of
+// that subscription, and aborts. Redis sends none either, because it ends a subscription itself if the slot moves. That is
+// not possible here: slots move between live nodes at each failure, and most clients would not subscribe again.
+func (c *conn) isNchanFollowingSlot(channel []byte) bool {
+	if c.finder == nil || c.subs == nil || len(c.subs.names[pubsub.Channels]) != 1 {
+		return false
+	}
+	isNchan := bytes.HasPrefix(c.subs.namesIn(pubsub.Channels)[0], []byte(nchanWorkerPrefix))
+	return isNchan && !c.roster().Owns(hashslot.Slot(channel))
 }
 
 // describeForFinder returns the arguments for finder.Redirects.Decide.
