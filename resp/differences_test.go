@@ -54,8 +54,13 @@ func TestInfoHasTheFieldsOfRedis(t *testing.T) {
 	}
 	ours.do("SCRIPT", "LOAD", "return 1")
 	ours.do("CONFIG", "SET", "hz", "20")
-	if fields := infoFields(t, ours); fields["number_of_cached_scripts"] != "1" || fields["hz"] != "20" || fields["total_system_memory"] == "0" {
+	if fields := infoFields(t, ours); fields["number_of_cached_scripts"] != "1" || fields["hz"] != "20" {
 		t.Errorf("INFO does not follow the server: %v", fields)
+	}
+	for _, capacity := range []string{"total_system_memory", "maxclients", "used_memory_peak", "repl_backlog_size"} {
+		if fields[capacity] == "0" {
+			t.Errorf("%s is 0, but monitoring divides by it", capacity)
+		}
 	}
 }
 

@@ -220,7 +220,8 @@ func cpuLines(*Server) []string {
 
 func replicationLines(s *Server) []string {
 	info := identityOf(s.options.Backend)
-	return []string{"role:master", "connected_slaves:0", "master_failover_state:no-failover", "master_replid:" + finder.RunID(info.ClusterID, info.NodeID)}
+	return []string{"role:master", "connected_slaves:0", "master_failover_state:no-failover", "master_replid:" + finder.RunID(info.ClusterID, info.NodeID),
+		fmt.Sprintf("repl_backlog_size:%d", s.settings.number(backlogSetting))}
 }
 
 func clusterLines(*Server) []string { return []string{"cluster_enabled:0"} }

@@ -46,7 +46,7 @@ var constantFields = map[string]string{
 		total_reads_processed total_writes_processed io_threaded_reads_processed io_threaded_writes_processed
 		reply_buffer_shrinks reply_buffer_expands`,
 	"Replication": `master_replid2:0000000000000000000000000000000000000000 master_repl_offset second_repl_offset:-1
-		repl_backlog_active repl_backlog_size repl_backlog_first_byte_offset repl_backlog_histlen`,
+		repl_backlog_active repl_backlog_first_byte_offset repl_backlog_histlen`,
 	"CPU": `used_cpu_sys_children:0.000000 used_cpu_user_children:0.000000
 		used_cpu_sys_main_thread:0.000000 used_cpu_user_main_thread:0.000000`,
 }

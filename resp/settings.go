@@ -79,7 +79,7 @@ func allSettings() []setting {
 		{aliases("rdb-del-sync-files"), "no", yesOrNo},
 		{aliases("rdb-save-incremental-fsync"), "yes", yesOrNo},
 		{aliases("rdbcompression"), "yes", yesOrNo},
-		{aliases("repl-backlog-size"), "1048576", clamped(16<<10, maxInt64, bytesAtLeast(1))},
+		{aliases(backlogSetting), "1048576", clamped(16<<10, maxInt64, bytesAtLeast(1))},
 		{aliases("repl-backlog-ttl"), "3600", number(0, maxInt64)},
 		{aliases("repl-disable-tcp-nodelay"), "no", yesOrNo},
 		{aliases("repl-diskless-load"), "disabled", oneOf("disabled", "on-empty-db", "swapdb")},
@@ -115,8 +115,11 @@ const (
 	slowLogMaxSetting       = "slowlog-max-len"
 )
 
-// hzSetting is shown by INFO.
-const hzSetting = "hz"
+// INFO shows these settings.
+const (
+	hzSetting      = "hz"
+	backlogSetting = "repl-backlog-size"
+)
 
 // findSetting looks up a setting by its name or an alias. It returns nil if there is none.
 func findSetting(all []setting, name []byte) *setting {
