@@ -22,7 +22,10 @@ type settingStore interface {
 //
 // From feature level 8 on, the cluster stores the setting, and the shard map carries it. So it also holds at nodes that
 // restart or join. A client may write and subscribe at other nodes as soon as CONFIG SET returns, before their maps have
-// the change. So the node that has made the change also announces it. Below level 8 there is only the announcement.
+// the change. So the node that has made the change also announces it.
+//
+// Until a value is stored, one that only removes letters of the default is only announced, and holds until the nodes
+// restart. Releases up to 0.7.0 promise that, and need no config group for it.
 type notificationClasses struct {
 	cluster *cluster
 	hub     *pubsub.Hub
@@ -43,11 +46,11 @@ type announcedClasses struct {
 // current returns the enabled classes.
 func (n *notificationClasses) current() keyevents.Classes {
 	m, announced := n.cluster.backend.Map(), n.announced.Load()
-	isStored := m != nil && m.KeyspaceEvents != ""
+	isInMap := m != nil && m.KeyspaceEvents != ""
 	switch {
-	case announced != nil && (!isStored || announced.revision > m.Revision):
+	case announced != nil && (!isInMap || announced.revision > m.Revision):
 		return announced.classes
-	case isStored:
+	case isInMap:
 		classes, _ := keyevents.ParseStored(m.KeyspaceEvents)
 		return classes
 	}
@@ -58,9 +61,15 @@ func (n *notificationClasses) canStore() bool {
 	return n.store != nil && n.cluster.level() >= protocol.Level8
 }
 
+// isStored reports whether this node knows that the cluster stores a value.
+func (n *notificationClasses) isStored() bool {
+	announced := n.announced.Load()
+	return n.cluster.backend.Map().KeyspaceEvents != "" || (announced != nil && announced.revision > 0)
+}
+
 // set enables exactly the given classes at all nodes. It returns an error line if that may have failed.
 func (n *notificationClasses) set(ctx context.Context, classes keyevents.Classes) (fault string) {
-	if !n.canStore() {
+	if !n.canStore() || (keyevents.Default.Has(classes) && !n.isStored()) {
 		n.hub.Broadcast(keyevents.Name, []byte(classes.String()))
 		return ""
 	}

@@ -75,6 +75,25 @@ func TestNotificationsOfWritesNeedLevel8(t *testing.T) {
 	c.expect(array(keyevents.Name, "AK"), "config", "get", keyevents.Name)
 }
 
+// Programs for release 0.7.0 may send such values at each connection, and different ones.
+func TestRemovingDefaultLettersNeedsNoConfigGroup(t *testing.T) {
+	s, setting := startWithSetting(t, protocol.Level8)
+	c := dial(t, s.Addr().String())
+	setting.isDown.Store(true)
+	for _, value := range []string{"xE", "", "gxKE"} {
+		c.expect("+OK\r\n", "config", "set", keyevents.Name, value)
+		c.expect(array(keyevents.Name, value), "config", "get", keyevents.Name)
+	}
+
+	// Another node has stored a value, and its announcement has overtaken the map.
+	setting.isDown.Store(false)
+	s.pubsub.Broadcast(keyevents.Name, []byte("AKE "+itoa(int64(setting.Map().Revision+1))))
+	c.expect("+OK\r\n", "config", "set", keyevents.Name, "Ex")
+	if got := setting.Map().KeyspaceEvents; got != "xE" {
+		t.Errorf("the cluster stores %q, want xE", got)
+	}
+}
+
 func TestTheNewestNotificationClassesApply(t *testing.T) {
 	s, setting := startWithSetting(t, protocol.Level8)
 	c := dial(t, s.Addr().String())
