@@ -36,12 +36,15 @@ var skippedRedisTests string
 // lacks, such as Redis's replication, eviction and persistence.
 var redisUnits = []string{
 	"unit/type/string", "unit/type/incr", "unit/type/hash", "unit/type/list", "unit/type/list-2", "unit/type/list-3", "unit/type/set",
-	"unit/type/zset", "unit/type/stream", "unit/type/stream-cgroups", "unit/expire", "unit/multi", evalUnit, "unit/pubsub",
+	"unit/type/zset", "unit/type/stream", "unit/type/stream-cgroups", "unit/expire", "unit/multi", evalUnit, pubsubUnit,
 	"unit/bitops", "unit/bitfield", "unit/geo", "unit/hyperloglog", "unit/keyspace", "unit/scan", "unit/sort", "unit/other",
 }
 
 // evalUnit is a copy of unit/scripting that runs its tests only with EVAL. The original also runs them as functions.
 const evalUnit = "unit/scripting-eval"
+
+// pubsubUnit is a copy of unit/pubsub whose tests of keyspace notifications subscribe to __key* instead of *.
+const pubsubUnit = "unit/pubsub-prefix"
 
 // TestRedisUnits runs Redis's own test suite against a cluster.
 func TestRedisUnits(t *testing.T) {
@@ -50,6 +53,7 @@ func TestRedisUnits(t *testing.T) {
 	}
 	needProgram(t, "tclsh")
 	writeEvalUnit(t, *redisSource)
+	writePubsubUnit(t, *redisSource)
 	skipFile := filepath.Join(t.TempDir(), "skipped")
 	var names []string
 	for line := range strings.Lines(skippedRedisTests) {
@@ -142,6 +146,23 @@ func writeEvalUnit(t *testing.T, source string) {
 		t.Fatal("unit/scripting is not that of Redis 7.0")
 	}
 	if err := os.WriteFile(filepath.Join(source, "tests", evalUnit+".tcl"), half, 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// writePubsubUnit writes the file of pubsubUnit.
+func writePubsubUnit(t *testing.T, source string) {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(source, "tests/unit/pubsub.tcl"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	first := bytes.Index(text, []byte(`test "Keyspace notifications:`))
+	if first < 0 {
+		t.Fatal("unit/pubsub is not that of Redis 7.0")
+	}
+	withPrefix := strings.NewReplacer("$rd1 *]", "$rd1 __key*]", "pmessage * ", "pmessage __key* ").Replace(string(text[first:]))
+	if err := os.WriteFile(filepath.Join(source, "tests", pubsubUnit+".tcl"), append(text[:first], withPrefix...), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }

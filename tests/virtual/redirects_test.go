@@ -124,6 +124,52 @@ func TestNoCommandOvertakesARedirectedOne(t *testing.T) {
 	}
 }
 
+// TestWhenATransactionGetsMoved pins what the manual says for node-redis before 6.2, which follows no MOVED for EXEC.
+func TestWhenATransactionGetsMoved(t *testing.T) {
+	t.Parallel()
+	for _, hash := range []string{"xxhash", "slots"} {
+		t.Run(hash, func(t *testing.T) {
+			nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
+				c.Bootstrap(3, cluster.Shape{Groups: 3, Hash: hash})
+				s := &scenario{Cluster: c, t: t}
+				s.waitAdvertised()
+				c.Kill(2)
+				time.Sleep(10 * time.Second) // From now on, the same slots are lent.
+				key, node := s.redirectedKey()
+				transaction := "MULTI\nINCR " + key + "\nEXEC"
+				for _, step := range []struct {
+					name   string
+					writes []string
+					// moved has the replies that are MOVED, counted from 0.
+					moved []int
+					want  any
+				}{
+					{name: "alone", writes: []string{transaction}, want: "1"},
+					{name: "in one write with another command", writes: []string{"SET " + key + " 5\n" + transaction}, want: "6"},
+					{name: "behind a redirected command", writes: []string{"SET " + key + " 5", transaction}, moved: []int{0, 3}},
+				} {
+					client := s.finderConn(node)
+					for _, write := range step.writes {
+						mustSucceed(t, client.send(write))
+						time.Sleep(time.Millisecond)
+					}
+					var moved []int
+					for i := range strings.Count(strings.Join(step.writes, "\n"), "\n") + 1 {
+						if _, err := client.receive(readTimeout); isMoved(err) {
+							moved = append(moved, i)
+						} else {
+							mustSucceed(t, err)
+						}
+					}
+					if got := s.mustDo(connTo(c, node), "GETDEL", key); got != step.want || !slices.Equal(moved, step.moved) {
+						t.Errorf("%s, the replies %v are MOVED and the value is %v; want %v and %v", step.name, moved, got, step.moved, step.want)
+					}
+				}
+			})
+		})
+	}
+}
+
 // TestAStreamDoesNotKeepARedirectAlive sends commands on two slots, of which one was redirected. A write before each of
 // them means that some MOVED is always unsent.
 func TestAStreamDoesNotKeepARedirectAlive(t *testing.T) {
