@@ -368,7 +368,12 @@ func restoreAll(c *cobra.Command, point *restorePoint, repo *repository.Reposito
 	}
 	return rebuildIn(ctx, dir, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 		b.RaiseRevisions(int64(bump))
-		b.BeforeOpening = users.transfer
+		var warning string
+		b.BeforeOpening = func(ctx context.Context, m *shardmap.Map) {
+			// The setting comes first, because the rights may not allow the caller to change it.
+			warning = backup.InheritNotifications(ctx, nodes, users.records.Own)
+			users.transfer(ctx, m)
+		}
 		if err := warnOfBrokenKeys(c, b, nil /* selection */); err != nil {
 			return err
 		}
@@ -376,6 +381,9 @@ func restoreAll(c *cobra.Command, point *restorePoint, repo *repository.Reposito
 		writeStage := beginStage(c.ErrOrStderr(), "written")
 		contents, err := b.Load(ctx, nodes, writeStage.progress)
 		writeStage.end()
+		if warning != "" {
+			fmt.Fprintln(c.ErrOrStderr(), "flotilla: warning:", warning)
+		}
 		if err == nil {
 			fmt.Fprintln(c.OutOrStdout(), restoredText(name, contents, began))
 		}

@@ -16,6 +16,12 @@ func notificationMutants() []*mutant {
 			killers: by("./tests/virtual", "TestNotificationsAsRedis"),
 		},
 		{
+			name:    "notifications-end-with-a-take-over",
+			breaks:  "a successor inherits notify-keyspace-events",
+			changes: in("internal/ops/backup/create.go", "\tr.KeyspaceEvents = s.m.KeyspaceEvents\n", ""),
+			killers: by("./cmd/flotilla", "TestSuccessorsInheritKeyspaceNotifications"),
+		},
+		{
 			name:    "dead-node-looks-alive",
 			breaks:  "CLUSTER NODES marks a dead node with fail",
 			changes: in("resp/internal/finder/replies.go", "case !listed.takesClients():", "case false:"),

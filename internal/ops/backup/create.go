@@ -193,6 +193,7 @@ func (s *series) next() (*Record, error) {
 	if r.Users, err = s.users.record(s.ctx, s, s.m); err != nil {
 		return nil, err
 	}
+	r.KeyspaceEvents = s.m.KeyspaceEvents
 	return r, nil
 }
 

@@ -61,6 +61,8 @@ type Record struct {
 	LacksShards bool `json:"lacks_shards,omitempty"`
 	// Users is nil in the records of releases up to 0.7.0, which ignore it.
 	Users *RecordedUsers `json:"users,omitempty"`
+	// KeyspaceEvents is the setting notify-keyspace-events, or "" if the cluster stores none.
+	KeyspaceEvents string `json:"keyspace_events,omitempty"`
 }
 
 // Sharding returns how the cluster assigned keys to shards.

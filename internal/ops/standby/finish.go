@@ -124,6 +124,11 @@ func (f *Follower) finish(ctx context.Context, lossless bool) error {
 			return err
 		}
 	}
+	// The setting comes first, because the rights may not allow this process to change it. A take-over tries again at its end,
+	// and reports a failure then.
+	if warning := backup.InheritNotifications(ctx, f.Standby, f.users.record); warning != "" && !f.users.isTakeOver {
+		f.Logf("WARNING: %s", warning)
+	}
 	f.users.install(ctx, f.Repository, f.Logf)
 	return s.MarkComplete(ctx)
 }

@@ -71,6 +71,9 @@ func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverR
 		return r, err
 	}
 	r.Rights = f.users.complete(ctx, f.Repository, f.primaryID, state.primary == "" /* wasOpen */)
+	if warning := backup.InheritNotifications(ctx, f.Standby, f.users.record); warning != "" {
+		r.Warnings = append(r.Warnings, warning)
+	}
 	if r.Rights.Summary() != "" {
 		// The error is ignored, because only a later take-over with --users needs this.
 		_ = f.amendClaim(ctx, func(o *repository.Ownership) { o.Users = repository.UsersInstalled })
