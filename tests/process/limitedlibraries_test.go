@@ -97,12 +97,7 @@ func (u *limitedUser) meetLimits(writers steadyWriters) {
 	writers.waitAllKeys(u.t)
 	for _, exceed := range []func(){u.exceedRate, u.exceedConnections} {
 		exceed()
-		endedAt := time.Now()
-		failures := writers.waitAllKeys(u.t)
-		for _, w := range writers {
-			recoveredAt, _, _ := w.recovery()
-			u.t.Logf("%-20s %2d errors, works again after %.1f s", w.name, failures[w.name], recoveredAt.Sub(endedAt).Seconds())
-		}
+		u.t.Logf("errors at the limit: %v", writers.waitAllKeys(u.t))
 	}
 }
 
@@ -187,6 +182,10 @@ func startSubscribers(t *testing.T, c *processes.Cluster) (subscribers steadyWri
 
 // startWorker runs the program of a job queue, and gives it five jobs a second. A job that is done counts as a write.
 func startWorker(t *testing.T, q jobQueue, addr string) *steadyWriter {
+	if q.name == "Celery" {
+		// Without these flags, Celery 5.2 may take no more jobs after it has reconnected, also with Redis.
+		q.program = slices.Concat(q.program, []string{"--without-heartbeat", "--without-gossip", "--without-mingle"})
+	}
 	cmd := programCommand(t.Context(), q.program, []string{addr})
 	// The workers are children of the program.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

@@ -33,6 +33,10 @@ func useLocks(ctx context.Context, c *clientv3.Client) error {
 	}
 	var held, failed atomic.Int64
 	end := time.Now().Add(lockTime)
+	// A blocked lock must not keep the others waiting forever.
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	time.AfterFunc(lockTime+time.Minute, stop)
 	err = forEach(sessions, sessions, func(i int) error {
 		withTimeout := func(call func(context.Context) error) error {
 			if i%2 == 0 {
@@ -47,10 +51,11 @@ func useLocks(ctx context.Context, c *clientv3.Client) error {
 		if i < 4 {
 			acquire, release = func(ctx context.Context) error { return election.Campaign(ctx, "") }, election.Resign
 		}
-		for time.Now().Before(end) {
+		for time.Now().Before(end) && ctx.Err() == nil {
 			if withTimeout(acquire) != nil {
 				failed.Add(1)
 			} else if err := withTimeout(release); err != nil {
+				stop()
 				return fmt.Errorf("session %d cannot release its lock: %w", i, err)
 			} else {
 				held.Add(1)

@@ -1,6 +1,6 @@
 """Pushes the jobs that are named on stdin to Celery and does them, until stdin ends. TestJobs runs it.
 
-The names on a line are pushed as a group.
+The names on a line are pushed as a group. Arguments are passed to the worker.
 """
 
 import os
@@ -41,7 +41,7 @@ def push(line):
 
 
 if __name__ == "__main__":
-    worker = subprocess.Popen([sys.executable, "-m", "celery", "--quiet", "-A", "jobs_celery", "worker", "--concurrency", "4"], stdin=subprocess.DEVNULL)
+    worker = subprocess.Popen([sys.executable, "-m", "celery", "--quiet", "-A", "jobs_celery", "worker", "--concurrency", "4", *sys.argv[1:]], stdin=subprocess.DEVNULL)
     with ThreadPoolExecutor(4) as pool:
         pool.map(push, sys.stdin)
     worker.terminate()
