@@ -182,9 +182,14 @@ func TestALockIsReleasedBeyondTheLimitOfConnections(t *testing.T) {
 		if _, err := second.Range(ctx, &pb.RangeRequest{Key: []byte("lock")}); status.Code(err) != codes.Unavailable {
 			t.Errorf("a read: %v; want the code after which clients try another endpoint", err)
 		}
-		_, err = second.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("lock")})
-		mustSucceed(t, err)
+		for end := time.Now().Add(2 * userlimit.LobbyTime); time.Now().Before(end); {
+			_, err = second.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte("lock")})
+			mustSucceed(t, err)
+		}
 		m.mustHaveNoLocks(first)
+		if n := m.metric(0, "refused_connections_total"); n != 1 {
+			t.Errorf("%v connections were refused; want one, which stays open while it deletes", n)
+		}
 	})
 }
 

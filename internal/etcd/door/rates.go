@@ -45,6 +45,8 @@ func (s *Server) applyUserLimits(ctx context.Context, user string, p purpose) (i
 	if err := seat.Claim(); err != nil {
 		// A client with several endpoints may have taken its lock through a node at which it is within the limit.
 		if p.isCleanUp && seat.TryTakeAhead(1) {
+			// If the connection ended now, the client would lose this call or the next.
+			seat.Prolong()
 			return admitrpc.BeginCharge(ctx), nil
 		}
 		return false, admitrpc.Refusal(err)

@@ -137,6 +137,16 @@ func (s *Seat) enterLobby() {
 	})
 }
 
+// Prolong gives a seat in the lobby another LobbyTime, unless the lobby becomes too full.
+func (s *Seat) Prolong() {
+	l := s.user.limiter
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if s.lobbyTimer != nil {
+		s.lobbyTimer.Reset(LobbyTime)
+	}
+}
+
 // unlist removes the seat from the lobby, or from the seats that count.
 func (s *Seat) unlist() {
 	if s.lobbyTimer != nil {
