@@ -16,10 +16,14 @@ import (
 const ownerCheckInterval = 100 * time.Millisecond
 
 // mayBeDropped reports whether a call may be cancelled when its owner disconnects. That is true for a read with Redis
-// commands, which may take long at the leader, and whose result only its owner needs.
+// commands, which may take long at the leader, and whose result only its owner needs. A script that is tried as a read is no such
+// read, because its result says whether it has to be sent as a write.
 func (c *Call) mayBeDropped() bool {
-	return c.Request.GetOwner() != 0 && c.kind == kindRead && !c.internal && hasRedisCommands(c.Request)
+	return c.Request.GetOwner() != 0 && c.kind == kindRead && !c.internal && hasRedisCommands(c.Request) &&
+		!slices.ContainsFunc(c.Request.Ops, isTrial)
 }
+
+func isTrial(op *flotillav1.Op) bool { return op.GetRun().GetIsTrial() }
 
 // watchOwner schedules a run of cancelOrphanedReads, if that function may have to cancel the call.
 func (r *Router) watchOwner(now time.Time, c *Call) {

@@ -79,7 +79,7 @@ func (r *Router) homeShard(now time.Time, q *flotillav1.Request) (home shardmap.
 			home = redirectShard
 		}
 	}
-	if spansGroups && q.GetOps()[0].GetRun().GetIsTrial() && kindOf(q) != kindWrite {
+	if spansGroups && isTrial(q.GetOps()[0]) && kindOf(q) != kindWrite {
 		if key := firstKey(q); key != nil {
 			home = sharding.Shard(key)
 		}
