@@ -11,11 +11,19 @@ import (
 // send such names nevertheless, for example as a placeholder in the KEYS of a script. So a command that names one runs at
 // the leader, and does not declare it. The leader finds the key missing, and refuses a request that would create it.
 
-// isImpossible reports whether no key can have a stored name.
-func isImpossible(key []byte) bool {
-	_, name := keyname.Split(key)
-	return len(name) == 0 || len(key) > limits.KeyBytesMax || keyname.IsHidden(key)
+// faultOfKey returns the error line that says why no key can have a stored name, or "" if one can.
+func faultOfKey(key []byte) string {
+	switch _, name := keyname.Split(key); {
+	case len(name) == 0 || len(key) > limits.KeyBytesMax:
+		return errKeyLength
+	case keyname.IsHidden(key):
+		return errReserved
+	}
+	return ""
 }
+
+// isImpossible reports whether no key can have a stored name.
+func isImpossible(key []byte) bool { return faultOfKey(key) != "" }
 
 // mayBeImpossible is a quick test that holds for each name that is impossible in any database.
 func mayBeImpossible(name []byte) bool {
@@ -38,4 +46,23 @@ func (c *command) namesImpossibleKey(db int, args [][]byte) bool {
 	}
 	positions, _ := c.KeysOf(args)
 	return len(possibleKeys(db, args, positions)) < len(positions)
+}
+
+// mayCreateKeys reports whether a command other than a script may create one of its keys.
+func (c *command) mayCreateKeys() bool {
+	return c.Has("denyoom") || slices.Contains([]string{"rename", "renamenx", "move", "smove"}, c.Name)
+}
+
+// refuseImpossibleKeys fails the job's command if it may create an impossible key, and reports whether it has. In a
+// transaction that cannot be left to the leader, which would refuse the other commands too.
+func (j *job) refuseImpossibleKeys(args [][]byte, keyPositions []int) bool {
+	if !slices.ContainsFunc(args, mayBeImpossible) || !j.cmd.mayCreateKeys() {
+		return false
+	}
+	keys := slices.Concat(j.storedKeys(argsAt(args, keyPositions)), j.cmd.Others(args))
+	i := slices.IndexFunc(keys, isImpossible)
+	if i >= 0 {
+		j.fail(faultOfKey(keys[i]))
+	}
+	return i >= 0
 }

@@ -100,11 +100,8 @@ func (j *job) integer(arg []byte) (int64, bool) {
 
 // shard returns the shard of a stored key, and counts the command as one on that key. If it returns false, the reply is an error.
 func (j *job) shard(key []byte) (shardmap.ShardID, bool) {
-	switch _, name := keyname.Split(key); {
-	case len(name) == 0 || len(key) > limits.KeyBytesMax:
-		return 0, j.failed(errKeyLength)
-	case keyname.IsHidden(key):
-		return 0, j.failed(errReserved)
+	if fault := faultOfKey(key); fault != "" {
+		return 0, j.failed(fault)
 	}
 	sharding := j.sharding()
 	if sharding.Shards == 0 {
@@ -259,6 +256,9 @@ func runAtLeader(j *job) {
 // sendToLeader adds a command that runs at the leader of its keys. keyPositions locates the keys in args. For
 // wakeup, see pipeline.Part.Wakeup.
 func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeup string) {
+	if j.exec != nil && j.refuseImpossibleKeys(args, keyPositions) {
+		return
+	}
 	if len(keyPositions) > 0 && keyPositions[0] != 1 {
 		j.slot.call.key = args[keyPositions[0]]
 	}
