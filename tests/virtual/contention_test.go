@@ -177,3 +177,18 @@ func TestAMoveLeavesNoFenceBehind(t *testing.T) {
 		}
 	})
 }
+
+// TestScriptsThatFollowAChangingKeyDoNotStarve reads a key whose name is in a key of another group. That name changes
+// faster than a leader can fetch both.
+func TestScriptsThatFollowAChangingKeyDoNotStarve(t *testing.T) {
+	t.Parallel()
+	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
+		c := newRivalry(t, nodes)
+		for _, keys := range [][2]string{{"$a", "$b"}, {"$c", "$a"}} {
+			follow := fmt.Sprintf(`return redis.call('exists', '%s' .. (redis.call('get', KEYS[1]) or 0))" 1 %s`, keys[1], keys[0])
+			for _, command := range []string{`EVAL "`, `EVAL "#!lua flags=no-writes\n`, `EVAL_RO "`} {
+				c.beside("INCR "+keys[0], 3, command+follow)
+			}
+		}
+	})
+}

@@ -68,11 +68,32 @@ func (b *Batch) NoteFailedCommit(programs []*Program) {
 	}
 }
 
+// noteLackingKeys records that a run of p has needed keys that its batch has not fetched. A read-only program then gets a
+// new snapshot that has them. But a script may take the names of keys from other keys, and would never catch up if those
+// kept changing. So it counts as contended if it lacks keys again, and one of its keys has changed in between.
+func (b *Batch) noteLackingKeys(p *Program) {
+	if b.Fetched == nil || b.IsImport || !p.HasSlowCommand || p.fetchesAsWriter() {
+		return
+	}
+	versions := make(map[string]uint64)
+	for _, key := range p.Keys {
+		if stored, isFetched := b.Fetched[string(key)]; isFetched {
+			earlier, isKnown := p.fetchedVersions[string(key)]
+			p.IsContended = p.IsContended || (isKnown && earlier != stored.Version)
+			versions[string(key)] = stored.Version
+		}
+	}
+	p.fetchedVersions = versions
+}
+
+// fetchesAsWriter reports whether a program may get keys that are not of one snapshot, and fences if it is contended.
+func (p *Program) fetchesAsWriter() bool { return p.MayChange() || (p.IsContended && p.HasSlowCommand) }
+
 // NeedsFences reports whether the batch must keep other clients from writing the keys that it fetches. Below feature
 // level 7 some leaders may ignore fences, and fences in only some of the groups can deadlock.
 func (b *Batch) NeedsFences(level uint32) bool {
 	return level >= protocol.Level7 && !b.IsImport &&
-		slices.ContainsFunc(b.Programs, func(p *Program) bool { return p.IsContended && p.MayChange() })
+		slices.ContainsFunc(b.Programs, func(p *Program) bool { return p.IsContended && p.fetchesAsWriter() })
 }
 
 // MayUseCache reports whether the batch may run on cached values. A batch that is read-only or expects conflicts reads a
@@ -137,7 +158,7 @@ func (b *Batch) ShouldFetchAndRerun(r *Result, programs []*Program, keys Keys, l
 		return false
 	}
 	// Read-only programs need a consistent snapshot, which an additional fetch would break.
-	if !slices.ContainsFunc(programs, (*Program).MayChange) {
+	if !slices.ContainsFunc(programs, (*Program).fetchesAsWriter) {
 		return false
 	}
 	if len(programs) > 1 && slices.ContainsFunc(programs, func(p *Program) bool { return p.MustRunAlone }) {

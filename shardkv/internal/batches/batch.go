@@ -384,6 +384,7 @@ func (x *source) diagnose(p *Program, space *keyspace.Space) UnfinishedProgram {
 		p.CrossesGroups = true
 	}
 	if p.CrossesGroups {
+		x.batch.noteLackingKeys(p)
 		return UnfinishedProgram{Program: p, Reason: UsesOtherGroups}
 	}
 	return UnfinishedProgram{Program: p}
