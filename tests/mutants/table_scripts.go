@@ -29,6 +29,30 @@ func scriptMutants() []*mutant {
 			killers: by("./resp/internal/pipeline", "TestOrder"),
 		},
 		{
+			name:    "commands-behind-an-ended-trial-stand",
+			breaks:  "the read behind a script in a pipeline sees its write, also beside moves and kills",
+			changes: in("resp/internal/pipeline/trials.go", "\t*e = append(*e, shard)\n", ""),
+			killers: by(virtual, "TestScriptHistories"),
+		},
+		{
+			name:    "trial-reads-groups-at-different-times",
+			breaks:  "a script that only reads sees the keys of all groups as of one time",
+			changes: in("shardkv/batch_fetch.go", "q.SkipSnapshot = !f.batch.NeedsSnapshot", "q.SkipSnapshot = true"),
+			killers: by(virtual, "TestScriptHistories"),
+		},
+		{
+			name:    "reading-script-never-catches-up",
+			breaks:  "a script that only reads ends although the names of its keys keep changing",
+			changes: in("shardkv/internal/batches/batch.go", "x.batch.noteLackingKeys(p)", ""),
+			killers: by(virtual, "TestScriptsThatFollowAChangingKeyDoNotStarve"),
+		},
+		{
+			name:    "trial-is-dropped-with-its-client",
+			breaks:  "a script writes although its client has disconnected",
+			changes: in("client/routing/gone.go", "!slices.ContainsFunc(c.Request.Ops, isTrial)", "true"),
+			killers: by(virtual, "TestAScriptWritesAfterItsClientHasGone"),
+		},
+		{
 			name:    "trials-go-to-old-leaders",
 			breaks:  "a leader of 0.7.0 never gets a script that may write as a read",
 			changes: in("resp/job.go", "mayBeTried := knowsTrials && ", "mayBeTried := "),

@@ -48,6 +48,33 @@ func TestRedisHistoriesOnTwoShards(t *testing.T) {
 	}
 }
 
+// TestScriptHistories sends most operations as calls of one script, which so writes in some calls and only reads in others.
+// The fault hits the group of the first key, where a call is tried as a read, or that of the second.
+func TestScriptHistories(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		name                  string
+		first, second, target int
+	}{
+		{"one-group", 0, 0, 0}, {"ascending-groups", 0, 1, 0}, {"descending-groups", 1, 0, 0},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			runScenario(t, fault{}, "{history}", func(s *scenario) {
+				s.SetSetting("balancing", "off") // The planner must not move the shard while the test does.
+				tags := keyOfEachGroup(s.Cluster)
+				s.key = tags[c.target]
+				var callers []history.Caller
+				for i := range 2 * nodes {
+					twins := &twinConn{conn: connTo(s.Cluster, i%nodes), tags: []string{tags[c.first] + "a", tags[c.second] + "b"}, usesScripts: true}
+					defer twins.close()
+					callers = append(callers, history.Caller{Conn: twins})
+				}
+				checkHistoryDuring(s, []fault{movedShard, isolatedLeader, killedLeader}, callers, 60*time.Millisecond)
+			})
+		})
+	}
+}
+
 // combinedRoute marks a transaction that has shared its request with an earlier one of its pipeline.
 const combinedRoute history.Route = "combined"
 
@@ -55,7 +82,8 @@ const combinedRoute history.Route = "combined"
 // history.Conn.
 type twinConn struct {
 	*conn
-	tags []string
+	tags        []string
+	usesScripts bool
 }
 
 // Do implements history.Conn.
@@ -114,15 +142,18 @@ func (c *twinConn) receiveLast(n int, deadline time.Time) (reply any, err error)
 func (c *twinConn) commandsFor(op history.Op) string {
 	forms := twinForms[op.Kind]
 	form := forms.onString
+	isScript := c.usesScripts && rand.IntN(4) > 0
 	switch {
 	case op.InHash:
 		form = forms.onHash
 	case op.HasOld:
 		form = fmt.Sprint("SET $a $v IFEQ ", op.Old)
-	case forms.onBoth != "" && rand.IntN(2) == 0:
+	case forms.onBoth != "" && !isScript && rand.IntN(2) == 0:
 		form = forms.onBoth
 	}
-	if form != forms.onBoth {
+	if isScript {
+		form = asTwinScript(form)
+	} else if form != forms.onBoth {
 		form += "; " + strings.ReplaceAll(form, "$a", "$b")
 		if !op.Kind.IsRead() {
 			form += "; SET $astamp 1 EX 600; PEXPIRETIME $astamp"
@@ -130,6 +161,13 @@ func (c *twinConn) commandsFor(op history.Op) string {
 		form = "MULTI; " + form + "; EXEC"
 	}
 	return strings.NewReplacer("$a", c.tags[0]+op.Key, "$b", c.tags[1]+op.Key, "$v", fmt.Sprint(op.Value)).Replace(form)
+}
+
+// asTwinScript turns a command on $a into a script that runs it on both copies. Every other call declares only the first.
+func asTwinScript(form string) string {
+	const source = `"local function run(key) return redis.call(ARGV[2], key, unpack(ARGV, 3)) end return {run(KEYS[1]), run(ARGV[1])}"`
+	keys := []string{"1 $a", "2 $a $b"}[rand.IntN(2)]
+	return strings.Join([]string{"EVAL", source, keys, "$b", strings.Replace(form, " $a", "", 1)}, " ")
 }
 
 // twinForms has the commands for each kind of operation. $a and $b stand for the copies, and $v for the value.

@@ -186,6 +186,33 @@ func TestImpossibleKeysAreNeverStored(t *testing.T) {
 	})
 }
 
+// TestAnImpossibleKeyFailsOnlyItsCommandOfATransaction tries each command that writes, with the empty key in each place,
+// and with values of each type in the other keys.
+func TestAnImpossibleKeyFailsOnlyItsCommandOfATransaction(t *testing.T) {
+	forms := formsOf(func(e *catalog.Entry) bool { return e.Has("write") })
+	forms = append(forms, "blmove K K left right 1", "xadd K * f v", "xgroup create K g $ mkstream", "copy K K db 2")
+	runScenario(t, fault{}, "", func(s *scenario) {
+		c, random := s.dial(0), rand.New(rand.NewPCG(1, 2))
+		for _, form := range forms {
+			for emptyAt := range strings.Count(form, "K") {
+				for _, value := range []string{"set k 1", "rpush k 1", "sadd k 1 2 3", "zadd k 1 1"} {
+					position := -1
+					command := fillForm(random, form, func() string {
+						if position++; position == emptyAt {
+							return `""`
+						}
+						return "k"
+					})[0]
+					replies := c.pipeline(s.t, []string{"multi", "del k", value, command, "echo done", "exec"})
+					if results, _ := replies[5].([]any); len(results) != 4 {
+						s.t.Fatalf("a transaction with %s and %s replies %v, want a result for each command", value, command, replies)
+					}
+				}
+			}
+		}
+	})
+}
+
 func TestOnceAndWaitsSkipImpossibleKeys(t *testing.T) {
 	runScenario(t, fault{}, "", func(s *scenario) {
 		c, pusher := s.dial(0), s.dial(1)
@@ -384,6 +411,26 @@ func TestTrialsKeepTheOrderOfAConnection(t *testing.T) {
 			got, err := c.doAll(commands...)
 			if err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
 				s.t.Fatalf("%q\nreplies %v (%v), want %v", commands, got, err, want)
+			}
+		}
+	})
+}
+
+// TestAScriptWritesAfterItsClientHasGone closes the connection while the script is still being tried as a read.
+func TestAScriptWritesAfterItsClientHasGone(t *testing.T) {
+	runScenario(t, fault{}, "", func(s *scenario) {
+		tags := keyOfEachGroup(s.Cluster)
+		s.SetDelay(slowLink)
+		for i := range nodes {
+			c := s.dial(i)
+			s.mustDo(c, "PING")
+			// The node notices the end of the connection when it writes the reply to PING.
+			source := fmt.Sprint("if redis.call('mget', KEYS[1], KEYS[2]) then redis.call('incr', KEYS[1]) end -- ", i)
+			mustSucceed(s.t, c.send(fmt.Sprintf("PING\nEVAL %q 2 %s %s", source, tags[0], tags[1])))
+			c.close()
+			time.Sleep(readTimeout)
+			if got := s.mustDo(s.dial(i), "GET", tags[0]); got != fmt.Sprint(i+1) {
+				s.t.Fatalf("%d scripts have counted to %v", i+1, got)
 			}
 		}
 	})
